@@ -7,10 +7,12 @@
 //! Pure: no clock, no files and no log lines.
 
 mod authorizer;
+mod claims;
 mod client;
 mod names;
 mod super_users;
 
 pub use authorizer::{Authorizer, denying_acl};
+pub use claims::Claims;
 pub use client::{Client, Verdict};
 pub use super_users::SuperUsers;

@@ -3,6 +3,7 @@
 use crate::fetch::session::{PartitionKey, Sessions};
 use crate::login::state::Login;
 use crate::quotas::limits::Limits;
+use flowstone_access::Claims;
 use flowstone_controller::{ConnectionId, Sender};
 use flowstone_types::Uuid;
 use flowstone_wire::{RequestHeader, StrBytes, string};
@@ -38,6 +39,8 @@ pub struct Client {
     pub connection: ConnectionId,
     /// Who it is, as in ACLs.
     pub principal: Arc<str>,
+    /// The claims of the token that it has logged in with.
+    claims: Option<Claims>,
     /// `client.id` of its last request.
     pub id: Option<StrBytes>,
     /// API version of its last request.
@@ -106,6 +109,7 @@ impl Client {
             is_forwarded: false,
             connection: ConnectionId(0),
             principal: ANONYMOUS.into(),
+            claims: None,
             id: None,
             version: 0,
             writable: WritableTopics::default(),
@@ -113,6 +117,17 @@ impl Client {
             limits: Limits::default(),
             habit: Cell::default(),
         }
+    }
+
+    /// Notes the claims of its token. Each login calls this, also one that renews a session.
+    pub fn set_claims(&mut self, claims: Option<Claims>) {
+        self.claims = claims;
+        self.writable = WritableTopics::default();
+    }
+
+    /// The claims of the token that it has logged in with.
+    pub fn claims(&self) -> Option<&Claims> {
+        self.claims.as_ref()
     }
 
     /// Notes the header of a request.

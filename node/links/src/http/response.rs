@@ -1,0 +1,168 @@
+//! Reads a response as its bytes arrive (RFC 9112). `httparse` reads the head and the sizes of chunks.
+
+use super::{HttpError, Response};
+use httparse::Status;
+use std::mem;
+
+/// The most bytes of a head, of the line before a chunk, and of a trailer line.
+const HEAD_BYTES_MAX: usize = 64 << 10;
+/// The most headers of a response.
+const HEADERS_MAX: usize = 128;
+
+/// Reads one response.
+pub struct Parser {
+    body_bytes_max: usize,
+    /// What has arrived and is not read yet.
+    unread: Vec<u8>,
+    next: Next,
+    status: u16,
+    body: Vec<u8>,
+    has_begun: bool,
+    closes: bool,
+}
+
+/// What is expected next.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Next {
+    Head,
+    /// So many bytes of the body.
+    Body(usize),
+    /// The body, until the connection ends.
+    BodyToEnd,
+    ChunkSize,
+    /// So many bytes of a chunk, and its line end.
+    Chunk(usize),
+    Trailer,
+    Nothing,
+}
+
+impl Parser {
+    pub fn new(body_bytes_max: usize) -> Self {
+        Self {
+            body_bytes_max,
+            unread: Vec::new(),
+            next: Next::Head,
+            status: 0,
+            body: Vec::new(),
+            has_begun: false,
+            closes: false,
+        }
+    }
+
+    /// Whether any byte has arrived.
+    pub fn has_begun(&self) -> bool {
+        self.has_begun
+    }
+
+    /// Whether another request may follow the complete response.
+    pub fn may_keep_connection(&self) -> bool {
+        self.next == Next::Nothing && !self.closes && self.unread.is_empty()
+    }
+
+    /// Takes bytes that have arrived. Returns the response once it is complete.
+    pub fn take(&mut self, bytes: &[u8]) -> Result<Option<Response>, HttpError> {
+        self.has_begun = true;
+        let mut unread = mem::take(&mut self.unread);
+        unread.extend_from_slice(bytes);
+        let mut read = 0;
+        while let Some(step) = self.step(&unread[read..])? {
+            read += step;
+        }
+        unread.drain(..read);
+        self.unread = unread;
+        if self.unread.len() > HEAD_BYTES_MAX {
+            return Err(malformed(format!("its head has more than {HEAD_BYTES_MAX} bytes")));
+        }
+        Ok((self.next == Next::Nothing).then(|| self.response()))
+    }
+
+    /// The connection has ended.
+    pub fn end(&mut self) -> Result<Response, HttpError> {
+        if self.next == Next::BodyToEnd {
+            return Ok(self.response());
+        }
+        Err(HttpError::Lost("the server closed it before the end of its response".to_owned()))
+    }
+
+    fn response(&mut self) -> Response {
+        Response { status: self.status, body: mem::take(&mut self.body) }
+    }
+
+    /// Reads one part. Returns its length, or `None` if it needs more bytes.
+    fn step(&mut self, bytes: &[u8]) -> Result<Option<usize>, HttpError> {
+        let (read, next) = match self.next {
+            Next::Body(0) => (0, Next::Nothing),
+            Next::Nothing => return Ok(None),
+            _ if bytes.is_empty() => return Ok(None),
+            Next::Head => return self.head(bytes),
+            Next::Body(left) => {
+                let read = self.append(bytes, left)?;
+                (read, Next::Body(left - read))
+            }
+            Next::BodyToEnd => (self.append(bytes, usize::MAX)?, Next::BodyToEnd),
+            Next::ChunkSize => match httparse::parse_chunk_size(bytes).map_err(malformed)? {
+                Status::Partial => return Ok(None),
+                Status::Complete((read, 0)) => (read, Next::Trailer),
+                Status::Complete((read, size)) => (read, Next::Chunk(self.fitting(size)?)),
+            },
+            Next::Chunk(0) => match bytes {
+                [b'\r'] => return Ok(None),
+                [b'\r', b'\n', ..] => (2, Next::ChunkSize),
+                _ => return Err(malformed("a chunk is longer than its size")),
+            },
+            Next::Chunk(left) => {
+                let read = self.append(bytes, left)?;
+                (read, Next::Chunk(left - read))
+            }
+            Next::Trailer => match bytes.iter().position(|byte| *byte == b'\n') {
+                None => return Ok(None),
+                Some(end) if bytes[..end].trim_ascii().is_empty() => (end + 1, Next::Nothing),
+                Some(end) => (end + 1, Next::Trailer),
+            },
+        };
+        self.next = next;
+        Ok(Some(read))
+    }
+
+    fn head(&mut self, bytes: &[u8]) -> Result<Option<usize>, HttpError> {
+        let mut headers = [httparse::EMPTY_HEADER; HEADERS_MAX];
+        let mut head = httparse::Response::new(&mut headers);
+        let Status::Complete(read) = head.parse(bytes).map_err(malformed)? else { return Ok(None) };
+        let value = |name: &str| {
+            let found = head.headers.iter().find(|header| header.name.eq_ignore_ascii_case(name));
+            found.map(|header| String::from_utf8_lossy(header.value).trim().to_ascii_lowercase())
+        };
+        self.status = head.code.unwrap_or_default();
+        self.closes =
+            head.version == Some(0) || value("connection").is_some_and(|it| it.contains("close"));
+        self.next = match (self.status, value("transfer-encoding"), value("content-length")) {
+            (100..200, ..) => Next::Head,
+            (204 | 304, ..) => Next::Nothing,
+            (_, Some(coding), _) if coding == "chunked" => Next::ChunkSize,
+            (_, Some(_), _) => return Err(malformed("its Transfer-Encoding is not chunked")),
+            (_, None, Some(length)) => {
+                let length = length.parse().map_err(|_| malformed("a bad Content-Length"))?;
+                Next::Body(self.fitting(length)?)
+            }
+            (_, None, None) => Next::BodyToEnd,
+        };
+        Ok(Some(read))
+    }
+
+    /// Refuses so many more bytes if the body has no room for them.
+    fn fitting(&self, more: u64) -> Result<usize, HttpError> {
+        let room = self.body_bytes_max - self.body.len();
+        let more = usize::try_from(more).ok().filter(|more| *more <= room);
+        more.ok_or(HttpError::TooLarge(self.body_bytes_max))
+    }
+
+    fn append(&mut self, bytes: &[u8], most: usize) -> Result<usize, HttpError> {
+        let read = self.fitting(bytes.len().min(most) as u64)?;
+        self.body.extend_from_slice(&bytes[..read]);
+        Ok(read)
+    }
+}
+
+fn malformed(why: impl std::fmt::Display) -> HttpError {
+    HttpError::Malformed(why.to_string())
+}
