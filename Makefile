@@ -8,7 +8,7 @@ SETUP := tools/clients/setup.sh
 STEPS := python3 tools/clients/steps.py
 PYTEST := $(BUILD)/clients/venv/bin/pytest -c tools/clients/pytest.ini
 
-.PHONY: help build packages packages-test demo cluster test fuzz mutants clients kill faults soak idle bench bench-quick micro flame audit cargo
+.PHONY: help build packages packages-fips packages-test demo cluster test fuzz mutants clients kill faults soak idle bench bench-quick micro flame audit cargo
 .DEFAULT_GOAL := help
 
 help: ## Says what there is to make.
@@ -25,8 +25,13 @@ packages: cargo ## Builds the deb and the rpm, with their debug symbols, into th
 	@$(SETUP) base packages
 	@python3 packaging/build.py
 
+packages-fips: cargo ## The same of flowstone-fips: the FIPS build with the OpenSSL FIPS Provider 3.1.2.
+	@$(SETUP) base packages fips
+	@python3 packaging/build.py --fips
+
 packages-test: build ## Lints the packages, then installs, runs, upgrades and removes each under a systemd of its own, the deb on a virtual machine too; plays the alerts. Needs root. 15 minutes.
-	@$(SETUP) packages package-tests machine python promtool
+	@$(SETUP) packages package-tests machine python promtool fips
+	@python3 tools/clients/fips.py
 	@PYTHONPATH=packaging:packaging/monitoring $(PYTEST) --rootdir tools/clients packaging
 
 demo: build ## The main job on real input: the machine's packages, kcat, a consumer group, a SIGKILL, and a count of every byte.
@@ -37,7 +42,7 @@ cluster: build ## 3 controllers and 3 brokers lose one node after the other unde
 	@$(SETUP) jars python
 	@$(BUILD)/clients/venv/bin/python tools/cluster/cluster.py
 
-test: cargo ## Format, lints, docs, unit tests, simulation, and real clients (the quick part). Ends with the totals.
+test: cargo ## Format, lints, docs, unit tests, simulation, and real clients (the quick part), and the FIPS build. Ends with the totals.
 	@$(SETUP) base
 	@$(STEPS) test
 

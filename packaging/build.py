@@ -1,5 +1,7 @@
 """Builds the deb and the rpm: `make packages`, or `packaging/build.py --binaries DIR --out DIR` for programs that are built already.
 
+With `--fips`, it builds the package flowstone-fips instead: `make packages-fips`.
+
 The same commit and compiler give the same bytes: times come from the commit, and paths of this machine are taken out of the programs.
 """
 
@@ -14,6 +16,7 @@ import subprocess
 import sys
 import tomllib
 from collections.abc import Iterator, Mapping
+from dataclasses import dataclass
 from datetime import UTC, datetime
 from pathlib import Path
 
@@ -34,6 +37,33 @@ ARCHITECTURES = {"x86_64": "amd64", "aarch64": "arm64"}
 # The newest symbols that RHEL 9 has, the oldest of the systems in docs/install.md.
 OLDEST = {"GLIBC": (2, 34), "GCC": (7, 0)}
 EXECUTABLE, PLAIN, SECRET = 0o755, 0o644, 0o640
+
+# Where flowstone-fips keeps its module, and the configuration that its installation writes. The programs know the latter, too.
+PRIVATE, OPENSSL_CONF = "usr/lib/flowstone", "/etc/flowstone/openssl.cnf"
+
+
+@dataclass(frozen=True)
+class Product:
+    """What is packed: the programs in a folder, and for the FIPS build the folder that fips/module.sh has filled."""
+
+    binaries: Path
+    module: Path | None
+
+    @property
+    def name(self) -> str:
+        """The name of the package."""
+        return "flowstone-fips" if self.module else "flowstone"
+
+    @property
+    def description(self) -> str:
+        """What the package says of itself."""
+        return DESCRIPTION + ("\nThis build does its cryptography with the OpenSSL FIPS Provider 3.1.2." if self.module else "")
+
+    @property
+    def steps(self) -> dict[str, str]:
+        """The values for the package's scripts."""
+        install = f"/{PRIVATE}/install-module /{PRIVATE}/fips.so {OPENSSL_CONF}"
+        return {"INSTALL_MODULE": install, "REMOVE_MODULE": f"rm -f {OPENSSL_CONF}"} if self.module else {"INSTALL_MODULE": ":", "REMOVE_MODULE": ":"}
 
 
 def output(*command: str | Path, cwd: Path = REPO, env: Mapping[str, str] | None = None) -> str:
@@ -58,14 +88,14 @@ def commit_time() -> int:
     return int(output("git", "log", "-1", "--format=%ct"))
 
 
-def compile_programs(target: Path) -> Path:
+def compile_programs(target: Path, is_fips: bool) -> Path:
     """Builds both programs without paths of this machine in them; returns their folder."""
     cargo_home = Path(os.environ.get("CARGO_HOME") or Path.home() / ".cargo")
     maps = {str(REPO): "/usr/src/flowstone", str(cargo_home): "/usr/src/cargo", str(target): "/usr/src/build"}
     flags = [os.environ.get("RUSTFLAGS", ""), *(f"--remap-path-prefix={here}={there}" for here, there in maps.items())]
     c_flags = " ".join(f"-ffile-prefix-map={here}={there}" for here, there in maps.items())
     env = os.environ | {"RUSTFLAGS": " ".join(flags).strip(), "CFLAGS": c_flags, "CARGO_INCREMENTAL": "0"}
-    command = ["cargo", "build", "--release", "--locked", "--target-dir", str(target), "-p", "flowstone-broker", "-p", "flowstone-cli"]
+    command = ["cargo", "build", "--release", "--locked", "--target-dir", str(target), *notices.selection(is_fips)]
     if subprocess.run(command, cwd=REPO, env=env, check=False).returncode != 0:
         sys.exit("build.py: the programs could not be built")
     for name in PROGRAMS:
@@ -111,9 +141,14 @@ class Tree:
             os.utime(path, (seconds, seconds), follow_symlinks=False)
 
 
-def instance_unit() -> str:
+def unit(product: Product) -> str:
+    """`flowstone.service`."""
+    text = (HERE / "service/flowstone.service").read_text().replace("/doc/flowstone/", f"/doc/{product.name}/")
+    return text.replace("\nExecStart=", f"\nEnvironment=OPENSSL_CONF={OPENSSL_CONF}\nExecStart=") if product.module else text
+
+
+def instance_unit(text: str) -> str:
     """`flowstone@NAME.service`, for several nodes on one host: the same unit with a configuration and a folder for each."""
-    text = (HERE / "service/flowstone.service").read_text()
     for one, many in {
         "Description=Flowstone event broker": "Description=Flowstone event broker %i",
         "/etc/flowstone/server.properties": "/etc/flowstone/%i.properties",
@@ -143,11 +178,12 @@ def add_programs(tree: Tree, debug: Tree, binaries: Path) -> list[str]:
     return ids
 
 
-def add_shared_files(tree: Tree, binaries: Path, work: Path) -> None:
-    """Adds what both packages have beside the programs."""
-    for file in ("flowstone.service", "flowstone.slice"):
-        tree.add(f"usr/lib/systemd/system/{file}", HERE / "service" / file)
-    tree.add("usr/lib/systemd/system/flowstone@.service", instance_unit())
+def add_shared_files(tree: Tree, product: Product, work: Path) -> None:
+    """Adds what the deb and the rpm have beside the programs."""
+    binaries = product.binaries
+    tree.add("usr/lib/systemd/system/flowstone.slice", HERE / "service/flowstone.slice")
+    tree.add("usr/lib/systemd/system/flowstone.service", unit(product))
+    tree.add("usr/lib/systemd/system/flowstone@.service", instance_unit(unit(product)))
     tree.add("usr/lib/sysusers.d/flowstone.conf", HERE / "service/flowstone.sysusers")
     tree.add("etc/flowstone/server.properties", HERE / "service/server.properties", SECRET)
 
@@ -167,11 +203,16 @@ def add_shared_files(tree: Tree, binaries: Path, work: Path) -> None:
     output(sys.executable, HERE / "monitoring/boards.py", tree.root / monitoring)
     for board in (tree.root / monitoring).iterdir():
         board.chmod(PLAIN)
-    docs = "usr/share/doc/flowstone"
+    docs = f"usr/share/doc/{product.name}"
     for page in sorted((REPO / "docs").glob("*.md")):
         tree.add(f"{docs}/{page.name}", page)
     tree.add_compressed(f"{docs}/changelog", (REPO / "CHANGELOG.md").read_bytes())
-    tree.add_compressed(f"{docs}/third-party-licences", notices.text(REPO).encode())
+    tree.add_compressed(f"{docs}/third-party-licences", notices.text(REPO, product.module is not None).encode())
+    if product.module:
+        # Byte for byte as it was built: it is never stripped.
+        tree.add(f"{PRIVATE}/fips.so", product.module / "fips.so")
+        tree.add(f"{PRIVATE}/install-module", HERE / "fips/install-module", EXECUTABLE)
+        tree.add_compressed(f"{docs}/openssl-licence", (product.module / "LICENSE.txt").read_bytes())
 
 
 def script(path: Path, **values: str) -> str:
@@ -211,65 +252,71 @@ def libraries(tree: Tree, work: Path) -> str:
     return output("dpkg-shlibdeps", "-O", *programs, cwd=work).strip().removeprefix("shlibs:Depends=")
 
 
-def debs(binaries: Path, out: Path, work: Path, env: Mapping[str, str]) -> list[Path]:
+def debs(product: Product, out: Path, work: Path, env: Mapping[str, str]) -> list[Path]:
     """The package and its debug symbols."""
-    architecture = ARCHITECTURES[platform.machine()]
+    binaries, package, architecture = product.binaries, product.name, ARCHITECTURES[platform.machine()]
     tree, debug = Tree(work / "deb"), Tree(work / "deb-debug")
     ids = add_programs(tree, debug, binaries)
-    add_shared_files(tree, binaries, work)
+    add_shared_files(tree, product, work)
     tree.add("usr/share/zsh/vendor-completions/_flowstone", output(binaries / "flowstone", "completions", "zsh"))
     date = datetime.fromtimestamp(int(env["SOURCE_DATE_EPOCH"]), UTC).strftime("%a, %d %b %Y %H:%M:%S +0000")
-    entry = f"flowstone ({version()}-{REVISION}) stable; urgency=medium\n\n  * What is new: changelog.gz.\n\n -- {maintainer()}  {date}\n"
-    tree.add_compressed("usr/share/doc/flowstone/changelog.Debian", entry.encode())
-    tree.add("usr/share/doc/flowstone/copyright", (HERE / "deb/copyright").read_text())
-    tree.add("usr/share/lintian/overrides/flowstone", HERE / "deb/lintian-overrides")
+    entry = f"{package} ({version()}-{REVISION}) stable; urgency=medium\n\n  * What is new: changelog.gz.\n\n -- {maintainer()}  {date}\n"
+    tree.add_compressed(f"usr/share/doc/{package}/changelog.Debian", entry.encode())
+    tree.add(f"usr/share/doc/{package}/copyright", (HERE / "deb/copyright").read_text().replace("/doc/flowstone/", f"/doc/{package}/"))
+    overrides = (HERE / "deb/lintian-overrides").read_text().replace("\nflowstone:", f"\n{package}:")
+    tree.add(f"usr/share/lintian/overrides/{package}", overrides + ((HERE / "fips/lintian-overrides").read_text() if product.module else ""))
     tree.add("DEBIAN/conffiles", "/etc/flowstone/server.properties\n")
     for name in ("postinst", "prerm", "postrm"):
-        tree.add(f"DEBIAN/{name}", script(HERE / "deb" / name), EXECUTABLE)
+        tree.add(f"DEBIAN/{name}", script(HERE / "deb" / name, **product.steps), EXECUTABLE)
     control = {
-        "Package": "flowstone",
+        "Package": package,
         "Architecture": architecture,
         "Section": "net",
         "Priority": "optional",
-        "Depends": f"{libraries(tree, work)}, systemd",
-        "Description": f"{SUMMARY}\n " + DESCRIPTION.replace("\n", "\n "),
+        "Depends": f"{libraries(tree, work)}, systemd" + (", openssl (>= 3.0.0)" if product.module else ""),
+        **({"Conflicts": "flowstone", "Replaces": "flowstone"} if product.module else {}),
+        "Description": f"{SUMMARY}\n " + product.description.replace("\n", "\n "),
     }
     symbols = {
-        "Package": "flowstone-dbgsym",
+        "Package": f"{package}-dbgsym",
         "Architecture": architecture,
         "Section": "debug",
         "Priority": "optional",
         "Auto-Built-Package": "debug-symbols",
-        "Depends": f"flowstone (= {version()}-{REVISION})",
-        "Description": "debug symbols for flowstone",
+        "Depends": f"{package} (= {version()}-{REVISION})",
+        "Description": f"debug symbols for {package}",
         "Build-Ids": " ".join(ids),
     }
     (debug.root / "usr/share/doc").mkdir(parents=True)
-    (debug.root / "usr/share/doc/flowstone-dbgsym").symlink_to("flowstone")
+    (debug.root / f"usr/share/doc/{package}-dbgsym").symlink_to(package)
     return [build_deb(tree, out, control, env), build_deb(debug, out, symbols, env)]
 
 
-def rpms(binaries: Path, out: Path, work: Path, env: Mapping[str, str]) -> list[Path]:
+def rpms(product: Product, out: Path, work: Path, env: Mapping[str, str]) -> list[Path]:
     """The same as rpms."""
+    binaries, package = product.binaries, product.name
     tree, debug = Tree(work / "rpm"), Tree(work / "rpm-debug")
     add_programs(tree, debug, binaries)
-    add_shared_files(tree, binaries, work)
+    add_shared_files(tree, product, work)
     tree.add("usr/share/zsh/site-functions/_flowstone", output(binaries / "flowstone", "completions", "zsh"))
     tree.add("usr/lib/systemd/system-preset/50-flowstone.preset", HERE / "service/flowstone.preset")
-    tree.add("usr/share/licenses/flowstone/LICENSE", REPO / "LICENSE")
+    tree.add(f"usr/share/licenses/{package}/LICENSE", REPO / "LICENSE")
     marks = {"etc/flowstone/server.properties": "%config(noreplace) ", "usr/share/doc/": "%doc ", "usr/share/licenses/": "%license "}
-    listed = ["%dir /etc/flowstone"]
+    listed = ["%dir /etc/flowstone", *([f"%dir /{PRIVATE}"] if product.module else [])]
     for path in tree.files():
         name = str(path.relative_to(tree.root))
         listed.append(next((mark for start, mark in marks.items() if name.startswith(start)), "") + f"/{name}")
     tree.date(int(env["SOURCE_DATE_EPOCH"]))
     debug.date(int(env["SOURCE_DATE_EPOCH"]))
-    values = {
+    values = product.steps | {
+        "NAME": package,
+        # The module is private: it provides nothing to other packages.
+        "RELATIONS": "Requires: openssl >= 3.0.0\nConflicts: flowstone\nAutoProv: no" if product.module else "",
         "VERSION": version(),
         "REVISION": REVISION,
         "PACKAGER": maintainer(),
         "DATE": datetime.fromtimestamp(int(env["SOURCE_DATE_EPOCH"]), UTC).strftime("%a %b %d %Y"),
-        "DESCRIPTION": DESCRIPTION,
+        "DESCRIPTION": product.description,
         "TREE": str(tree.root),
         "DEBUG_TREE": str(debug.root),
         "FILES": "\n".join(listed),
@@ -292,7 +339,14 @@ def rpms(binaries: Path, out: Path, work: Path, env: Mapping[str, str]) -> list[
     defines = [word for name, value in macros.items() for word in ("--define", f"{name} {value}")]
     output("rpmbuild", "-bb", *defines, spec, env=env)
     architecture = platform.machine()
-    return [out / f"{name}-{version()}-{REVISION}.{architecture}.rpm" for name in ("flowstone", "flowstone-debuginfo")]
+    return [out / f"{name}-{version()}-{REVISION}.{architecture}.rpm" for name in (package, f"{package}-debuginfo")]
+
+
+def check_kind(product: Product) -> None:
+    """Both builds have the same file names: a package must not get the programs of the other one."""
+    for name in PROGRAMS:
+        if ("libcrypto.so" in output("readelf", "--dynamic", product.binaries / name)) != (product.module is not None):
+            sys.exit(f"build.py: {product.binaries / name} is of the other build, not of {product.name}: see --fips")
 
 
 def main() -> None:
@@ -301,13 +355,16 @@ def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--binaries", type=Path, help="folder with flowstone and flowstoned; built where this is missing")
     parser.add_argument("--out", type=Path, default=build / "packages", help="folder for the packages")
+    parser.add_argument("--fips", action="store_true", help="flowstone-fips, with the module of `tools/clients/setup.sh fips`")
     asked = parser.parse_args()
     out = asked.out.resolve()
     work = out / "work"
     work.mkdir(parents=True, exist_ok=True)
-    binaries = asked.binaries.resolve() if asked.binaries else compile_programs(build / "packages-build")
+    binaries = asked.binaries.resolve() if asked.binaries else compile_programs(build / "packages-build", asked.fips)
+    product = Product(binaries, build / "tools/fips" if asked.fips else None)
+    check_kind(product)
     env = os.environ | {"SOURCE_DATE_EPOCH": str(commit_time())}
-    for package in [*debs(binaries, out, work, env), *rpms(binaries, out, work, env)]:
+    for package in [*debs(product, out, work, env), *rpms(product, out, work, env)]:
         print(f"{package}  {package.stat().st_size / 1e6:.1f} MB")
     shutil.rmtree(work)
 

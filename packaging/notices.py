@@ -6,31 +6,32 @@ from functools import cache
 from pathlib import Path
 from typing import Any
 
-ROOTS = ("flowstone-broker", "flowstone-cli")
+
+def selection(is_fips: bool) -> list[str]:
+    """Cargo's words for both programs, of one build."""
+    return ["-p", "flowstone-broker", "-p", "flowstone-cli", *(["--no-default-features", "--features", "fips"] if is_fips else [])]
 
 
-def linked(metadata: dict[str, Any]) -> list[dict[str, Any]]:
+def linked(repo: Path, is_fips: bool) -> list[dict[str, Any]]:
     """The packages from elsewhere that the programs are built of; without those for tests and build scripts."""
-    packages = {package["id"]: package for package in metadata["packages"]}
-    nodes = {node["id"]: node for node in metadata["resolve"]["nodes"]}
-    waiting = [name for name, package in packages.items() if package["name"] in ROOTS]
-    seen = set(waiting)
-    while waiting:
-        for dependency in nodes[waiting.pop()]["deps"]:
-            if dependency["pkg"] not in seen and any(kind["kind"] is None for kind in dependency["dep_kinds"]):
-                seen.add(dependency["pkg"])
-                waiting.append(dependency["pkg"])
-    return sorted((packages[name] for name in seen if packages[name]["source"]), key=lambda package: (package["name"], package["version"]))
+
+    def cargo(*words: str) -> str:
+        return subprocess.run(["cargo", *words, "--locked", "--offline"], cwd=repo, capture_output=True, text=True, check=True).stdout
+
+    tree = cargo("tree", *selection(is_fips), "--edges", "normal", "--prefix", "none")
+    used = {tuple(line.split()[:2]) for line in tree.splitlines()}
+    features = ["--features", "flowstone-tls/fips"] if is_fips else []
+    known = json.loads(cargo("metadata", "--format-version", "1", "--filter-platform", "x86_64-unknown-linux-gnu", *features))["packages"]
+    found = (package for package in known if package["source"] and (package["name"], f"v{package['version']}") in used)
+    return sorted(found, key=lambda package: (package["name"], package["version"]))
 
 
 @cache
-def text(repo: Path) -> str:
+def text(repo: Path, is_fips: bool) -> str:
     """One text: each package with its licence, and each licence text once."""
-    command = ["cargo", "metadata", "--format-version", "1", "--locked", "--offline", "--filter-platform", "x86_64-unknown-linux-gnu"]
-    metadata = json.loads(subprocess.run(command, cwd=repo, capture_output=True, check=True).stdout)
     users: dict[str, list[str]] = {}
     lines = ["Flowstone's programs contain these packages of crates.io. Their source is at https://crates.io/crates/NAME.", ""]
-    for package in linked(metadata):
+    for package in linked(repo, is_fips):
         name = f"{package['name']} {package['version']}"
         lines.append(f"{name}: {package['license'] or 'see below'}")
         for file in sorted(Path(package["manifest_path"]).parent.iterdir()):

@@ -23,9 +23,11 @@ def programs() -> Path:
     return folder
 
 
-def build(out: Path, version: str) -> dict[str, Path]:
+def build(out: Path, version: str, is_fips: bool = False) -> dict[str, Path]:
     """All packages of one version, each by its name and kind, such as `flowstone.deb`."""
-    command = [sys.executable, str(HERE / "build.py"), "--binaries", str(programs()), "--out", str(out)]
+    # tools/clients/fips.py makes the programs of the FIPS build.
+    source = [str(BUILD / "fips-programs" / "bin"), "--fips"] if is_fips else [str(programs())]
+    command = [sys.executable, str(HERE / "build.py"), "--binaries", *source, "--out", str(out)]
     given = {"VERSION": version, "LEVEL": "0", "SOURCE_DATE_EPOCH": "1700000000", "PACKAGER": "Test <test@example.com>"}
     done = subprocess.run(command, env=os.environ | given, stdin=subprocess.DEVNULL, capture_output=True, text=True, check=False)
     if done.returncode != 0:

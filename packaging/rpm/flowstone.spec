@@ -1,16 +1,17 @@
-Name: flowstone
+Name: @NAME@
 Version: @VERSION@
 Release: @REVISION@
 Summary: Kafka-compatible event broker for bare-metal servers
 License: Apache-2.0
 Packager: @PACKAGER@
 Requires: systemd
+@RELATIONS@
 
 %description
 @DESCRIPTION@
 
 %package debuginfo
-Summary: Debug symbols of flowstone
+Summary: Debug symbols of @NAME@
 
 %description debuginfo
 With these, a backtrace of flowstoned names functions and lines.
@@ -22,6 +23,7 @@ cp -a @DEBUG_TREE@/. %{buildroot}
 %post
 @COMMON@
 prepare_host
+@INSTALL_MODULE@
 if [ "$1" -eq 1 ]; then
 	systemctl --no-reload preset flowstone.service >/dev/null || :
 fi
@@ -41,6 +43,7 @@ if [ "$1" -eq 0 ]; then
 		done
 	fi
 	systemctl --no-reload disable flowstone.service >/dev/null 2>&1 || :
+	@REMOVE_MODULE@
 	say_where_data_is
 fi
 
@@ -57,4 +60,4 @@ fi
 
 %changelog
 * @DATE@ @PACKAGER@ - @VERSION@-@REVISION@
-- What is new: /usr/share/doc/flowstone/changelog.gz
+- What is new: /usr/share/doc/@NAME@/changelog.gz

@@ -1,7 +1,7 @@
 //! All cryptography: TLS, keystores, the names in certificates, and SASL mechanisms with secrets.
 //!
 //! Bytes in, bytes out: no sockets and no files. Time is a value. Random numbers are drawn here, since their quality
-//! is a matter of the back end (`crypto.rs`).
+//! is a matter of the back end (`crypto`). The FIPS build loads its module from a file: see [`fips_status`].
 //!
 //! [`ServerTls`] and [`ClientTls`] are made from Kafka's `ssl.*` keys, and make a [`Session`] for each connection.
 //! [`PrincipalRules`] make a principal from the certificate of a client. [`scram`] and [`plain`] check passwords, and
@@ -9,6 +9,7 @@
 
 mod certificates;
 mod crypto;
+pub mod fips;
 mod names;
 mod principal_rules;
 mod refusal;
@@ -19,7 +20,7 @@ mod trial;
 mod verify;
 
 pub use certificates::store::StoreError;
-pub use crypto::{random, sha256};
+pub use crypto::{fips_status, random, sha256};
 pub use names::{Names, OtherNames};
 pub use principal_rules::{InvalidRules, NoRuleApplies, PrincipalRules};
 pub use refusal::Refusal;

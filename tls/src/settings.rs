@@ -5,11 +5,11 @@
 
 use crate::certificates::store::{self, StoreError};
 use crate::certificates::{der, elliptic};
-use crate::crypto;
 use crate::names::Names;
 use crate::refusal::Refusal;
 use crate::session::Session;
 use crate::verify::{Clients, Servers, Trusted};
+use crate::{crypto, fips};
 use flowstone_types::Timestamp;
 use rustls::client::Resumption;
 use rustls::crypto::CryptoProvider;
@@ -168,6 +168,8 @@ impl ServerTls {
         let (certificate_ends, names) = (identity.ends, identity.names);
         let mut config = builder.with_cert_resolver(Arc::new(SingleCertAndKey::from(identity.key)));
         config.ignore_client_order = true; // As Java's servers do.
+        config.require_ems = fips::IS_BUILD; // FIPS 140-3 approves TLS 1.2 only with it.
+        assert_eq!(config.fips(), fips::IS_BUILD);
         if mandatory.is_some() {
             // A resumed session has no certificates: the client's may have ended or have been revoked meanwhile.
             config.session_storage = Arc::new(NoServerSessionStorage {});
@@ -224,6 +226,8 @@ impl ClientTls {
             None => builder.with_no_client_auth(),
         };
         config.resumption = Resumption::disabled(); // So that the server's certificate is checked each time.
+        config.require_ems = fips::IS_BUILD;
+        assert_eq!(config.fips(), fips::IS_BUILD);
         Ok(Self { config: Arc::new(config), certificate_ends, warnings })
     }
 

@@ -6,13 +6,14 @@ use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use common::{NOW, client, pem, server, server_on_host, server_with_lists, set_clock, talk};
 use flowstone_tls::{
-    ClientTls, OtherNames, Refusal, ServerTls, Session, Settings, SettingsError, StoreError,
+    ClientTls, OtherNames, Refusal, ServerTls, Session, Settings, SettingsError, StoreError, fips,
 };
 use flowstone_types::Timestamp;
 use std::io::IoSlice;
 
-const JKS: [(&str, &str); 3] = [
-    ("keystore.location", "rsa-jks"),
+/// The FIPS build gets the same key as PEM.
+const BROKER: [(&str, &str); 3] = [
+    ("keystore.location", if fips::IS_BUILD { "rsa.pem" } else { "rsa-jks" }),
     ("keystore.password", "store-secret"),
     ("key.password", "key-secret"),
 ];
@@ -23,7 +24,7 @@ fn store(file: &str) -> [(&str, &str); 2] {
 
 const TRUST: [(&str, &str); 3] = [
     ("client.auth", "required"),
-    ("truststore.location", "trust-jks"),
+    ("truststore.location", if fips::IS_BUILD { "ca.pem" } else { "trust-jks" }),
     ("truststore.password", "trust-secret"),
 ];
 
@@ -38,6 +39,7 @@ fn handshake(
 }
 
 #[test]
+#[cfg(feature = "ring")]
 fn keystores_of_every_type_open() {
     let from = [
         ("rsa-jks", Some("key-secret")),
@@ -73,6 +75,7 @@ fn keystores_of_every_type_open() {
 
 /// Its lengths and strings are those of BER. It has many iterations, so it is opened once.
 #[test]
+#[cfg(feature = "ring")]
 fn the_keystore_of_bouncy_castle_opens() {
     let tls = server(&store("bouncycastle-pkcs12")).unwrap();
     assert_eq!(handshake(&tls, &client(&[]).unwrap(), "localhost").2, [None, None]);
@@ -80,13 +83,13 @@ fn the_keystore_of_bouncy_castle_opens() {
 
 #[test]
 fn clients_have_the_subject_of_their_certificate() {
-    let tls = server(&[JKS, TRUST].concat()).unwrap();
+    let tls = server(&[BROKER, TRUST].concat()).unwrap();
     let inline = pem("client.pem").replace('\n', " ");
     for identity in [
         vec![("keystore.type", "PEM"), ("keystore.location", "client.pem")],
         vec![("keystore.location", "client-encrypted.pem"), ("key.password", "key-secret")],
         vec![("keystore.location", "client-sec1.pem")],
-        store("client-pkcs12").to_vec(),
+        store(if fips::IS_BUILD { "client.pem" } else { "client-pkcs12" }).to_vec(),
         vec![("keystore.key", inline.as_str()), ("keystore.certificate.chain", inline.as_str())],
     ] {
         let (_, server, errors) = handshake(&tls, &client(&identity).unwrap(), "localhost");
@@ -98,7 +101,7 @@ fn clients_have_the_subject_of_their_certificate() {
 /// As in Java, which then trusts the CAs of the JVM.
 #[test]
 fn without_a_truststore_the_cas_of_the_host_count() {
-    let required = [&JKS[..], &[("client.auth", "required")]].concat();
+    let required = [&BROKER[..], &[("client.auth", "required")]].concat();
     let tls = server_on_host(&required, &pem("ca.pem")).unwrap();
     assert!(
         tls.warnings[0].starts_with("ssl.truststore.location is not set"),
@@ -117,7 +120,7 @@ fn without_a_truststore_the_cas_of_the_host_count() {
 #[test]
 fn clients_are_refused_with_a_reason() {
     let lists = [pem("revoked-list.pem").into_bytes()];
-    let tls = server_with_lists(&[JKS, TRUST].concat(), &lists).unwrap();
+    let tls = server_with_lists(&[BROKER, TRUST].concat(), &lists).unwrap();
     let refused = |identity: &[(&str, &str)]| {
         let (_, _, [told, reason]) = handshake(&tls, &client(identity).unwrap(), "localhost");
         assert!(told.is_some(), "the client knows: {reason:?}");
@@ -133,7 +136,7 @@ fn clients_are_refused_with_a_reason() {
     assert_eq!(errors, [None, None]);
     assert!(accepted.peer_subject().is_some());
 
-    let requested = [JKS.as_slice(), &[("client.auth", "requested")], &TRUST[1..]].concat();
+    let requested = [BROKER.as_slice(), &[("client.auth", "requested")], &TRUST[1..]].concat();
     let tls = server(&requested).unwrap();
     let (_, accepted, errors) = handshake(&tls, &client(&[]).unwrap(), "localhost");
     assert_eq!((errors, accepted.peer_subject()), ([None, None], None));
@@ -146,7 +149,7 @@ fn clients_are_refused_with_a_reason() {
 fn revocation_lists_must_be_there_and_new() {
     let check = |list: &str| {
         let lists = [pem(list).into_bytes()];
-        let tls = server_with_lists(&[JKS, TRUST].concat(), &lists).unwrap();
+        let tls = server_with_lists(&[BROKER, TRUST].concat(), &lists).unwrap();
         let days = (tls.list_ends.unwrap().0 - NOW.0) / (24 * 3_600_000);
         assert!((300..400).contains(&days), "{days}");
         let client = client(&[("keystore.location", "client.pem")]).unwrap();
@@ -156,13 +159,13 @@ fn revocation_lists_must_be_there_and_new() {
     assert_eq!(check("other-list.pem"), Some(Refusal::NoRevocationList));
     set_clock(Timestamp(NOW.0 + 400 * 24 * 3_600_000));
     assert_eq!(check("revoked-list.pem"), Some(Refusal::RevocationListExpired));
-    let error = server_with_lists(&[JKS, TRUST].concat(), &[b"# none".to_vec()]).unwrap_err();
+    let error = server_with_lists(&[BROKER, TRUST].concat(), &[b"# none".to_vec()]).unwrap_err();
     assert!(error.to_string().starts_with("revocation list: "), "{error}");
 }
 
 #[test]
 fn the_clock_decides_about_certificates() {
-    let tls = server(&JKS).unwrap();
+    let tls = server(&BROKER).unwrap();
     let client = client(&[]).unwrap();
     set_clock(Timestamp(0));
     assert_eq!(handshake(&tls, &client, "localhost").2[0], Some(Refusal::NotValidYet));
@@ -174,7 +177,7 @@ fn the_clock_decides_about_certificates() {
 
 #[test]
 fn servers_are_refused_with_a_reason() {
-    let tls = server(&JKS).unwrap();
+    let tls = server(&BROKER).unwrap();
     let wrong = handshake(&tls, &client(&[]).unwrap(), "broker.example.com").2;
     assert_eq!(wrong[0], Some(Refusal::WrongName("broker.example.com".into())));
     assert!(matches!(&wrong[1], Some(Refusal::NotTrusted(_))), "{wrong:?}");
@@ -196,7 +199,7 @@ fn only_a_ca_signs_certificates() {
     let both = [pem("client.pem"), pem("ca.pem")].concat();
     let with_ca = [("client.auth", "required"), ("truststore.certificates", both.as_str())];
     for trust in [alone, with_ca] {
-        let tls = server(&[&JKS[..], &trust].concat()).unwrap();
+        let tls = server(&[&BROKER[..], &trust].concat()).unwrap();
         let reason = |file| {
             let client = client(&[("keystore.location", file)]).unwrap();
             handshake(&tls, &client, "localhost").2[1].clone()
@@ -224,7 +227,7 @@ fn certificates_of_version_1_are_checked_too() {
 
     let reason = |trust: &str, identity: &str| {
         let trust = [("client.auth", "required"), ("truststore.location", trust)];
-        let tls = server(&[&JKS[..], &trust].concat()).unwrap();
+        let tls = server(&[&BROKER[..], &trust].concat()).unwrap();
         let pem = [("keystore.key", identity), ("keystore.certificate.chain", identity)];
         handshake(&tls, &client(&pem).unwrap(), "localhost").2[1].clone()
     };
@@ -264,7 +267,7 @@ fn a_self_signed_certificate_is_trusted_if_it_is_in_the_truststore() {
 #[test]
 fn protocols_and_cipher_suites_have_the_names_of_java() {
     let agreed = |properties: &[(&str, &str)]| {
-        let tls = server(&[&JKS, properties].concat()).unwrap();
+        let tls = server(&[&BROKER, properties].concat()).unwrap();
         let (client, _, errors) = handshake(&tls, &client(&[]).unwrap(), "localhost");
         assert_eq!(errors, [None, None]);
         let agreed = client.agreed().unwrap();
@@ -281,7 +284,7 @@ fn protocols_and_cipher_suites_have_the_names_of_java() {
         ("TLSv1.3", "TLS_AES_128_GCM_SHA256".into(), 1)
     );
 
-    let only = |version| [JKS.as_slice(), &[("enabled.protocols", version)]].concat();
+    let only = |version| [BROKER.as_slice(), &[("enabled.protocols", version)]].concat();
     let old = server(&only("TLSv1.2")).unwrap();
     let new = client(&[("enabled.protocols", "TLSv1.3")]).unwrap();
     let [told, reason] = handshake(&old, &new, "localhost").2;
@@ -289,7 +292,7 @@ fn protocols_and_cipher_suites_have_the_names_of_java() {
     assert!(matches!(reason, Some(Refusal::NothingInCommon(_))), "{reason:?}");
 
     let refused = |properties: &[(&str, &str)]| {
-        server(&[&JKS[..], properties].concat()).unwrap_err().to_string()
+        server(&[&BROKER[..], properties].concat()).unwrap_err().to_string()
     };
     let error = refused(&[("enabled.protocols", "TLSv1.1")]);
     assert_eq!(error, "ssl.enabled.protocols: `TLSv1.1` is not supported; use TLSv1.3, TLSv1.2");
@@ -306,19 +309,25 @@ fn stores_that_do_not_open_say_why() {
     };
     let with =
         |file, password| error(&[("keystore.location", file), ("keystore.password", password)]);
-    assert_eq!(with("rsa-jks", "wrong"), StoreError::WrongPassword);
-    assert_eq!(with("rsa-jks", "store-secret"), StoreError::WrongKeyPassword);
-    assert_eq!(with("ec-pkcs12", "wrong"), StoreError::WrongPassword);
-    assert_eq!(error(&[("keystore.location", "ec-pkcs12")]), StoreError::PasswordMissing);
-    assert_eq!(error(&[("keystore.location", "ec-jks")]), StoreError::PasswordMissing);
+    if fips::IS_BUILD {
+        for file in ["rsa-jks", "ec-pkcs12", "java8-pkcs12"] {
+            assert_eq!(with(file, "store-secret"), StoreError::TypeNotApproved);
+        }
+    } else {
+        assert_eq!(with("rsa-jks", "wrong"), StoreError::WrongPassword);
+        assert_eq!(with("rsa-jks", "store-secret"), StoreError::WrongKeyPassword);
+        assert_eq!(with("ec-pkcs12", "wrong"), StoreError::WrongPassword);
+        assert_eq!(error(&[("keystore.location", "ec-pkcs12")]), StoreError::PasswordMissing);
+        assert_eq!(error(&[("keystore.location", "ec-jks")]), StoreError::PasswordMissing);
+        assert_eq!(with("trust-jks", "trust-secret"), StoreError::NoKey);
+        assert_eq!(with("p521-pkcs12", "store-secret"), StoreError::UnsupportedKey);
+    }
     assert_eq!(
         error(&[("keystore.location", "client-encrypted.pem")]),
         StoreError::PasswordMissing
     );
     assert_eq!(with("client-encrypted.pem", "wrong"), StoreError::WrongPassword);
-    assert_eq!(with("trust-jks", "trust-secret"), StoreError::NoKey);
     assert_eq!(with("make.sh", ""), StoreError::UnknownType);
-    assert_eq!(with("p521-pkcs12", "store-secret"), StoreError::UnsupportedKey);
 
     let text = |properties: &[(&str, &str)]| server(properties).unwrap_err().to_string();
     assert!(text(&[]).starts_with("ssl.keystore.location is not set"));
@@ -327,14 +336,14 @@ fn stores_that_do_not_open_say_why() {
             .starts_with("ssl.keystore.location: cannot read none: No such")
     );
     assert!(
-        text(&[&JKS[..], &[("client.auth", "required")]].concat())
+        text(&[&BROKER[..], &[("client.auth", "required")]].concat())
             .starts_with("ssl.truststore.location is not set")
     );
     let [chain, key] = [pem("ca.pem"), pem("client.pem")];
     let mixed = [("keystore.certificate.chain", chain.as_str()), ("keystore.key", key.as_str())];
     assert!(text(&mixed).contains("do not belong together"), "{}", text(&mixed));
     assert!(text(&mixed[..1]).contains("ssl.keystore.key is not set"));
-    assert!(text(&[&JKS[..], &mixed].concat()).contains("both set"));
+    assert!(text(&[&BROKER[..], &mixed].concat()).contains("both set"));
     let old = key
         .replace("KEY-----\n", "KEY-----\nProc-Type: 4,ENCRYPTED\nDEK-Info: DES-EDE3-CBC,00\n\n");
     let old = [("keystore.certificate.chain", chain.as_str()), ("keystore.key", old.as_str())];
@@ -344,7 +353,7 @@ fn stores_that_do_not_open_say_why() {
 /// Bytes of a store changed, and the store cut off: an error, never a panic, and never another certificate.
 #[test]
 fn damaged_stores_are_refused() {
-    let broker = server(&store("ec-pkcs12")).unwrap();
+    let broker = server(&BROKER).unwrap();
     for (file, step) in [("trust-jks", 1), ("trust-pkcs12", 31)] {
         let whole = common::read(file).unwrap();
         let open = |store: &[u8]| {
@@ -377,7 +386,7 @@ fn damaged_stores_are_refused() {
 #[test]
 fn bytes_go_through_in_both_directions() {
     let (mut client, mut server, errors) =
-        handshake(&server(&JKS).unwrap(), &client(&[]).unwrap(), "localhost");
+        handshake(&server(&BROKER).unwrap(), &client(&[]).unwrap(), "localhost");
     assert_eq!(errors, [None, None]);
     let sent: Vec<u8> = (0..200_000_u32).map(|at| (at % 251) as u8).collect();
     check_sending(&mut client, &mut server, &sent);
@@ -402,7 +411,7 @@ fn check_sending(from: &mut Session, to: &mut Session, sent: &[u8]) {
 
 #[test]
 fn plaintext_is_no_handshake() {
-    let tls = server(&JKS).unwrap();
+    let tls = server(&BROKER).unwrap();
     let metadata_request =
         [0, 0, 0, 20, 0, 3, 0, 12, 0, 0, 0, 1, 0, 4, b't', b'e', b's', b't', 0, 1, 0, 0, 0, 0];
     for bytes in [&metadata_request[..], b"GET /metrics HTTP/1.1\r\n\r\n"] {
@@ -421,7 +430,7 @@ fn a_new_certificate_has_the_old_names() {
     assert_eq!(client.check_new(&client, false, false), Ok(()));
     let error = client.check_new(&other, false, true).unwrap_err();
     assert!(error.to_string().contains("ssl.allow.dn.changes"), "{error}");
-    let broker = server(&JKS).unwrap().names;
+    let broker = server(&BROKER).unwrap().names;
     assert_eq!(broker.check_new(&client, true, false), Err(OtherNames::Alternative));
     assert_eq!(broker.check_new(&client, true, true), Ok(()));
     assert_eq!(client.check_new(&broker, true, false), Ok(()), "more names do no harm");
@@ -429,18 +438,18 @@ fn a_new_certificate_has_the_old_names() {
 
 #[test]
 fn brokers_see_whether_they_can_connect_to_each_other() {
-    let tls = server(&JKS).unwrap();
+    let tls = server(&BROKER).unwrap();
     assert_eq!(client(&[]).unwrap().check(&tls, "localhost"), Ok(()));
     let wrong_name = client(&[]).unwrap().check(&tls, "broker-1");
     assert_eq!(wrong_name, Err(Refusal::WrongName("broker-1".into())));
-    let mutual = server(&[JKS, TRUST].concat()).unwrap();
+    let mutual = server(&[BROKER, TRUST].concat()).unwrap();
     assert_eq!(client(&[]).unwrap().check(&mutual, "localhost"), Err(Refusal::NoCertificate));
 }
 
 /// Whatever a peer sends, in whatever pieces, ends in an error or goes on. The node that has the session must not end.
 #[test]
 fn changed_bytes_do_no_harm() {
-    let mutual = server(&[JKS, TRUST].concat()).unwrap();
+    let mutual = server(&[BROKER, TRUST].concat()).unwrap();
     let clients = ["TLSv1.2", "TLSv1.3"].map(|version| {
         client(&[("enabled.protocols", version), ("keystore.location", "client.pem")]).unwrap()
     });
@@ -488,7 +497,7 @@ fn changed_bytes_do_no_harm() {
 fn clients_with_certificates_show_them_each_time() {
     for version in ["TLSv1.2", "TLSv1.3"] {
         set_clock(NOW);
-        let tls = server(&[JKS, TRUST].concat()).unwrap();
+        let tls = server(&[BROKER, TRUST].concat()).unwrap();
         let same = [("enabled.protocols", version), ("keystore.location", "client.pem")];
         let same = client(&same).unwrap();
         assert_eq!(handshake(&tls, &same, "localhost").2, [None, None]);

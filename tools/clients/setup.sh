@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
 # Brings what the demo and the tests need, each thing once: `setup.sh THING...`, each of
-#   base kcat jars python lint librdkafka rdkafka-perf node go deny valgrind perf inferno charts xfs faketime packages package-tests machine promtool
+#   base kcat jars python lint librdkafka rdkafka-perf node go deny valgrind perf inferno charts xfs faketime packages package-tests machine promtool fips
 # Debian's packages are installed only where a command is missing, and named first. All the rest goes into the build folder
 # ($FLOWSTONE_BUILD, or target/ in the clone), so deleting that folder undoes it.
 set -euo pipefail
@@ -77,6 +77,11 @@ declare_packages() {
         want qemu-system-x86 "a virtual machine to install in" qemu-system-x86_64 --version
         want swtpm "its TPM" swtpm --version
         want mmdebstrap "its system" mmdebstrap --version ;;
+      fips)
+        want libssl-dev "the FIPS build links OpenSSL" pkg-config --exists openssl
+        want openssl "installs the FIPS module" openssl version
+        want perl "builds the FIPS module" perl -MFindBin -e 1
+        want unifdef "checks the source of the FIPS module" command -v unifdef ;;
       lint) want python3-venv "ruff and mypy, in a virtual environment" python3 -c 'import venv, ensurepip' ;;
       charts) want python3-venv "draws charts, in a virtual environment" python3 -c 'import venv, ensurepip' ;;
       node | go | deny | inferno | promtool) ;;
@@ -202,6 +207,17 @@ bring_promtool() {
   dpkg-deb -x "$build"/tools/prometheus_*.deb "$build/tools/prometheus.new"
   mv "$build/tools/prometheus.new" "$build/tools/prometheus"
   rm "$build"/tools/prometheus_*.deb
+}
+
+# With openssl.cnf for OPENSSL_CONF, made as the package makes its own.
+bring_fips() {
+  local stamp=fips-$(sum_of "$repo"/packaging/fips/{module.sh,Cargo.lock}) folder=$build/tools/fips
+  if ! done_before "$stamp" || [ ! -e "$folder/fips.so" ]; then
+    say "the OpenSSL FIPS Provider 3.1.2, from its crate, into $folder (a minute or two)"
+    "$repo/packaging/fips/module.sh" "$folder" >"$clients/fips.log" 2>&1 || { tail -n 20 "$clients/fips.log" >&2; exit 1; }
+    mark_done "$stamp"
+  fi
+  "$repo/packaging/fips/install-module" "$folder/fips.so" "$folder/openssl.cnf"
 }
 
 bring_inferno() {

@@ -14,6 +14,8 @@ import time
 from dataclasses import dataclass, field
 from pathlib import Path
 
+import fips
+
 REPO = Path(__file__).resolve().parent.parent.parent
 CLIENTS = REPO / "tools" / "clients"
 BUILD = Path(os.environ.get("FLOWSTONE_BUILD") or REPO / "target").resolve()
@@ -24,6 +26,7 @@ SEEDS = os.environ.get("SEEDS", "500")
 SKIPS_FAIL = os.environ.get("SKIPS") == "fail"  # For machines that have all that tests need.
 NEW_SEEDS = 50  # Other ones for each state of the repository, besides those that every run plays.
 SCENARIOS = ("storage", "broker", "crash-points")  # Of flowstone-simulator.
+FIPS_TESTS = ("fips", "tls", "logins", "acls", "drill")  # Of security/.
 
 
 @dataclass
@@ -192,9 +195,21 @@ def new_seeds():
     return int(tree[:8], 16)
 
 
+def fips_build(run, fetched):
+    """The FIPS build, unoptimised: its lints, and the tests that need cryptography."""
+    every = ["-p", "flowstone-tls", *fips.CRATES, *fips.FEATURES]
+    run.step("FIPS: lints", ["cargo", "clippy", *every, "--all-targets", "--", "-D", "warnings"], of_one, background=fetched)
+    module = {"OPENSSL_CONF": str(fips.CONFIG)}
+    run.step("FIPS: unit tests of tls", ["cargo", "test", "-p", "flowstone-tls", *fips.FEATURES, "--no-fail-fast"], of_cargo, env=module, background=fetched)
+    if run.step("FIPS: build", [sys.executable, str(CLIENTS / "fips.py")], of_one, background=fetched):
+        programs = {"FIPS": "1", "FLOWSTONED": str(fips.PROGRAMS / "flowstoned")}
+        files = [str(CLIENTS / "security" / f"test_{name}.py") for name in FIPS_TESTS]
+        run.step("FIPS: the module, TLS, logins and ACLs", pytest("-m", "not whole", *files), of_pytest, env=programs)
+
+
 def test(run):
     # Fetched while cargo compiles: Debian's packages, Kafka's jars, the Python clients, librdkafka's tests.
-    fetched = Background("setup", [str(CLIENTS / "setup.sh"), "kcat", "xfs", "faketime", "lint", "jars", "python", "librdkafka", "valgrind", "packages", "promtool"])
+    fetched = Background("setup", [str(CLIENTS / "setup.sh"), "kcat", "xfs", "faketime", "lint", "jars", "python", "librdkafka", "valgrind", "packages", "promtool", "fips"])
     run.step("Format", ["cargo", "fmt", "--all", "--check"], of_one)
     run.step("Lints", ["cargo", "clippy", "--workspace", "--all-targets", "--locked", "--", "-D", "warnings"], of_one)
     run.step("Documentation", ["cargo", "doc", "--workspace", "--no-deps", "--locked"], of_one, env={"RUSTDOCFLAGS": "-D warnings"})
@@ -222,6 +237,7 @@ def test(run):
         paths = {"PYTHONPATH": f"{packaging}:{packaging / 'monitoring'}"}
         run.step("Packages and monitoring, the quick part", pytest("-m", "not whole", str(packaging)), of_pytest, env=paths, background=fetched)
         run.step("Real clients, the quick part", pytest("-m", "not whole", str(CLIENTS)), of_pytest, background=fetched)
+    fips_build(run, fetched)
     run.step("Python's format, lints and types", [str(BUILD / "clients" / "lint" / "bin" / "python"), str(CLIENTS / "lint.py")], of_one, background=fetched)
     compare = REPO / "benches" / "compare"
     run.step("The comparison's arithmetic", pytest(str(compare)), of_pytest, env={"PYTHONPATH": str(compare)}, background=fetched)

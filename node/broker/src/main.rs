@@ -10,6 +10,7 @@ use flowstone_coordinators::LOG_BYTES_MIN;
 use flowstone_host::{Root, is_dir_encrypted};
 use flowstone_runtime::{Plan, launch, probe, set_memory_limit};
 use flowstone_store::{Action, StorageError};
+use flowstone_tls::{fips, fips_status};
 use rustix::fs::{FlockOperation, fcntl_lock};
 use rustix::io::Errno;
 use std::collections::BTreeMap;
@@ -90,7 +91,8 @@ Examples:
   flowstoned --config server.properties
   flowstoned config --list
 
-Exit status: 0 stopped as told, 1 failed, 2 wrong configuration or command line, 101 a bug of ours.";
+Exit status: 0 stopped as told, 1 failed, 2 wrong configuration or command line, 78 no usable FIPS module,
+101 a bug of ours.";
 
 /// The crates that `flowstone.log.filter` can name. build.rs lists them.
 const CRATES: &[&str] = include!(concat!(env!("OUT_DIR"), "/crates.rs"));
@@ -130,8 +132,17 @@ fn main() -> ExitCode {
             return ExitCode::from(if problems.may_pass() { EXIT_FAILED } else { EXIT_USAGE });
         }
     };
+    let module = match fips_status() {
+        Ok(module) => module,
+        Err(why) => return fail(fips::EXIT_UNUSABLE, &anyhow!("{why}")),
+    };
     if let Err(why) = log_to_stderr(&config) {
         return fail(EXIT_USAGE, &why);
+    }
+    if module.is_approved() {
+        info!("{module}");
+    } else if fips::IS_BUILD {
+        warn!("{module}");
     }
     for warning in warnings {
         warn!("{warning}");

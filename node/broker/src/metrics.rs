@@ -395,6 +395,9 @@ metrics! {
     // Only in Flowstone.
     Gauge "flowstone_build_info" [version]
         "The release that runs; always 1." = |_, out| out.put(&[env!("CARGO_PKG_VERSION")], 1);
+    Gauge "flowstone_fips_approved" [module, version, certificate]
+        "1 if a FIPS module with a known certificate does all cryptography; the labels name it." =
+        |_, out| fips_module(out);
     Gauge "flowstone_cluster_info" [cluster_id]
         "The cluster that the node belongs to; always 1." =
         |all, out| out.put(&[&all.node.cluster_id], 1);
@@ -472,6 +475,13 @@ metrics! {
 
 /// The labels of Kafka's metrics of its authorizer.
 const AUTHORIZER: [&str; 2] = ["StandardAuthorizer", "authorizer.class.name"];
+
+fn fips_module(out: &mut Series<'_>) {
+    let Ok(status) = flowstone_tls::fips_status() else { return };
+    let Some(module) = status.0 else { return out.put(&["", "", ""], 0) };
+    let certificate = module.certificate.map(|number| number.to_string()).unwrap_or_default();
+    out.put(&[&module.name, &module.version, &certificate], u8::from(status.is_approved()));
+}
 
 fn seconds(nanos: u64) -> f64 {
     nanos as f64 / 1e9

@@ -3,9 +3,7 @@
 
 use super::der::{INTEGER, NotDer, OBJECT_ID, OCTET_STRING, SEQUENCE, Value, Values};
 use super::store::StoreError;
-use crate::crypto::{self, Hash};
-use cbc::cipher::block_padding::Pkcs7;
-use cbc::cipher::{BlockCipherDecrypt, BlockModeDecrypt, KeyInit, KeyIvInit};
+use crate::crypto::{self, Cipher, Hash, NotDecrypted};
 use std::num::NonZeroU32;
 
 /// The most iterations of a key derivation: about two seconds. Java has the same limit for PKCS #12.
@@ -41,9 +39,9 @@ pub fn decrypt(algorithm: &Value<'_>, data: &[u8], password: &str) -> Result<Vec
         |purpose, bytes| pkcs12_key(Hash::Sha1, purpose, password, salt, iterations, bytes);
     let iv = || derive(Purpose::Iv, 8);
     match id.strip_prefix(PKCS12_PBE) {
-        Some([3]) => cbc::<des::TdesEde3>(&derive(Purpose::Key, 24), &iv(), data),
-        Some([5]) => cbc::<rc2::Rc2>(&derive(Purpose::Key, 16), &iv(), data),
-        Some([6]) => cbc::<rc2::Rc2>(&derive(Purpose::Key, 5), &iv(), data),
+        Some([3]) => cbc(Cipher::TripleDes, &derive(Purpose::Key, 24), &iv(), data),
+        Some([5]) => cbc(Cipher::Rc2, &derive(Purpose::Key, 16), &iv(), data),
+        Some([6]) => cbc(Cipher::Rc2, &derive(Purpose::Key, 5), &iv(), data),
         _ => Err(StoreError::Unsupported("its encryption")),
     }
 }
@@ -75,11 +73,11 @@ fn pbes2(parameters: &mut Values<'_>, data: &[u8], password: &str) -> Result<Vec
     let iv = scheme.expect(OCTET_STRING)?.content;
     let derive = |bytes| crypto::pbkdf2(hash, password.as_bytes(), salt, iterations, bytes);
     match cipher.strip_prefix(AES) {
-        Some([2]) => cbc::<aes::Aes128>(&derive(16), iv, data),
-        Some([22]) => cbc::<aes::Aes192>(&derive(24), iv, data),
-        Some([42]) => cbc::<aes::Aes256>(&derive(32), iv, data),
+        Some([2]) => cbc(Cipher::Aes128, &derive(16), iv, data),
+        Some([22]) => cbc(Cipher::Aes192, &derive(24), iv, data),
+        Some([42]) => cbc(Cipher::Aes256, &derive(32), iv, data),
         _ if cipher == [0x2a, 0x86, 0x48, 0x86, 0xf7, 0x0d, 3, 7] => {
-            cbc::<des::TdesEde3>(&derive(24), iv, data)
+            cbc(Cipher::TripleDes, &derive(24), iv, data)
         }
         _ => Err(StoreError::Unsupported("its encryption")),
     }
@@ -93,17 +91,13 @@ fn iterations(parameters: &mut Values<'_>) -> Result<NonZeroU32, StoreError> {
     Ok(iterations)
 }
 
-fn cbc<C>(key: &[u8], iv: &[u8], data: &[u8]) -> Result<Vec<u8>, StoreError>
-where
-    C: BlockCipherDecrypt + KeyInit,
-{
-    let cipher = cbc::Decryptor::<C>::new_from_slices(key, iv).map_err(|_| NotDer)?;
-    let mut data = data.to_vec();
-    // The wrong password gives the wrong padding, nearly always.
-    let bytes = cipher.decrypt_padded::<Pkcs7>(&mut data).map_err(|_| StoreError::WrongPassword)?;
-    let bytes = bytes.len();
-    data.truncate(bytes);
-    Ok(data)
+fn cbc(cipher: Cipher, key: &[u8], iv: &[u8], data: &[u8]) -> Result<Vec<u8>, StoreError> {
+    crypto::decrypt(cipher, key, iv, data).map_err(|why| match why {
+        NotDecrypted::Parameters => StoreError::Damaged,
+        NotDecrypted::Padding => StoreError::WrongPassword,
+        #[cfg(feature = "fips")]
+        NotDecrypted::NotApproved => StoreError::CipherNotApproved,
+    })
 }
 
 /// What a key of PKCS #12 is for.

@@ -5,6 +5,7 @@
 
 use super::der::{self, NotDer, Values};
 use super::{encryption, jks, pem, pkcs12};
+use crate::{crypto, fips};
 use thiserror::Error;
 
 /// Why a store cannot be used.
@@ -30,6 +31,18 @@ pub enum StoreError {
          -deststoretype PKCS12, and a PEM key with openssl pkcs8 -topk8 -in OLD -out NEW"
     )]
     Unsupported(&'static str),
+    /// The algorithms that protect JKS and PKCS12 stores are not approved.
+    #[error(
+        "the FIPS build takes PEM only; make PKCS12 of JKS with keytool -importkeystore -srckeystore OLD -destkeystore \
+         NEW.p12 -deststoretype PKCS12, and PEM of PKCS12 with openssl pkcs12 -in NEW.p12 -nodes -out NEW.pem"
+    )]
+    TypeNotApproved,
+    /// The cipher of a PEM key is not approved.
+    #[error(
+        "the FIPS build takes keys that are encrypted with AES, or not at all; convert it with openssl pkcs8 -topk8 \
+         -v2 aes-256-cbc -in OLD -out NEW"
+    )]
+    CipherNotApproved,
     /// It is cut off or was changed.
     #[error("the store is damaged")]
     Damaged,
@@ -43,9 +56,7 @@ pub enum StoreError {
     #[error("it has no certificate")]
     NoCertificate,
     /// The private key is of another type or too short.
-    #[error(
-        "the private key is not supported; use RSA with 2048 to 4096 bits, EC with the curve P-256 or P-384, or Ed25519"
-    )]
+    #[error("the private key is not supported; use {}", crypto::KEYS)]
     UnsupportedKey,
     /// The certificate is for another private key.
     #[error("the private key and the certificate do not belong together")]
@@ -95,6 +106,11 @@ fn read(
     keys: Keys,
 ) -> Result<Option<Content>, StoreError> {
     match store {
+        [0xfe, 0xed, 0xfe, 0xed, ..] | [0xce, 0xce, 0xce, 0xce, ..] | [der::SEQUENCE, ..]
+            if fips::IS_BUILD =>
+        {
+            Err(StoreError::TypeNotApproved)
+        }
         [0xfe, 0xed, 0xfe, 0xed, ..] => jks::read(store, password, key_password, keys).map(Some),
         [0xce, 0xce, 0xce, 0xce, ..] => Err(StoreError::Unsupported("the type JCEKS")),
         [der::SEQUENCE, ..] => pkcs12::read(store, password, key_password, keys).map(Some),

@@ -3,6 +3,7 @@
 //! Separate so that statuses are decided in one place, and so that each message says what is wrong,
 //! where, and what to do.
 
+use flowstone_tls::fips;
 use flowstone_wire::ErrorCode;
 
 /// An error with an exit status of its own; any other error ends with [`FAILED`].
@@ -45,6 +46,9 @@ pub enum Failure {
     /// Files that are not whole.
     #[error("{0}")]
     Damaged(String),
+    /// The FIPS build has no module to work with.
+    #[error("{0}")]
+    Fips(&'static fips::Unusable),
 }
 
 /// Exit status of an error without one of its own.
@@ -58,7 +62,8 @@ Exit status:
   2  wrong usage
   3  the broker cannot be reached
   4  the broker refused: the message has Kafka's error code
-  5  files are damaged (log dump, audit verify)";
+  5  files are damaged (log dump, audit verify)
+  78 the FIPS build has no usable module";
 
 impl Failure {
     /// The exit status.
@@ -68,6 +73,7 @@ impl Failure {
             Self::Unreachable { .. } => 3,
             Self::Refused { .. } | Self::Unsupported { .. } => 4,
             Self::Damaged(_) => 5,
+            Self::Fips(_) => fips::EXIT_UNUSABLE,
         }
     }
 
@@ -78,7 +84,7 @@ impl Failure {
                 ErrorCode::from_number(*code).is_some_and(ErrorCode::is_retriable)
             }
             Self::Unreachable { .. } => true,
-            Self::Usage(_) | Self::Unsupported { .. } | Self::Damaged(_) => false,
+            Self::Usage(_) | Self::Unsupported { .. } | Self::Damaged(_) | Self::Fips(_) => false,
         }
     }
 

@@ -122,6 +122,9 @@ enum Command {
     /// Check a node's audit log
     #[command(subcommand)]
     Audit(commands::audit::Audit),
+    /// Show the cryptographic module of the FIPS build
+    #[command(subcommand)]
+    Fips(commands::fips::Fips),
     /// Try on a running cluster what should work, and what should be refused
     #[command(subcommand)]
     Drill(commands::drill::Drill),
@@ -163,6 +166,11 @@ enum UuidCommand {
 
 fn main() -> ExitCode {
     let Cli { common, command } = Cli::parse();
+    let prints_text_only = matches!(command, Command::Completions(_) | Command::ManPages(_));
+    if !prints_text_only && let Err(why) = flowstone_tls::fips_status() {
+        eprintln!("flowstone: {why}");
+        return ExitCode::from(Failure::Fips(why).status());
+    }
     let result = match command {
         Command::Format(FormatOrUuid { format: Some(format), .. }) => format.run(&common),
         Command::Format(FormatOrUuid { format: None, .. }) | Command::RandomUuid => {
@@ -177,6 +185,7 @@ fn main() -> ExitCode {
         Command::Cluster(cluster) => cluster.run(&common),
         Command::Log(log) => log.run(&common),
         Command::Audit(audit) => audit.run(&common),
+        Command::Fips(fips) => fips.run(&common),
         Command::Drill(drill) => drill.run(&common),
         Command::Doctor(doctor) => doctor.run(&common),
         Command::Disk(disk) => disk.run(&common),

@@ -1,4 +1,4 @@
-//! Randomness for ids and keys: the kernel's, read as a file, so that no crate is needed for a few bytes.
+//! Randomness for ids. Keys come from `flowstone_tls::random`, which is the FIPS module's in the FIPS build.
 
 use std::fs::File;
 use std::io::{self, Read};

@@ -4,6 +4,8 @@ import subprocess
 from dataclasses import dataclass
 from pathlib import Path
 
+from harness.places import IS_FIPS
+
 PASSWORD = "store-secret"
 
 
@@ -14,7 +16,12 @@ class Identity:
     key: Path
     certificate: Path
     keystore: Path
-    """PKCS12, with PASSWORD."""
+    """PKCS12, with PASSWORD. For the FIPS build it is PEM, without a password."""
+
+    def keys(self) -> dict[str, str]:
+        """The keystore in Kafka's keys."""
+        kind = {"ssl.keystore.type": "PEM"} if IS_FIPS else {"ssl.keystore.type": "PKCS12", "ssl.keystore.password": PASSWORD}
+        return kind | {"ssl.keystore.location": str(self.keystore)}
 
 
 class Authority:
@@ -36,6 +43,9 @@ class Authority:
         openssl("x509", "-req", "-in", str(request), *by, "-out", str(certificate))
         chain = ["-in", str(certificate), "-inkey", str(key), "-certfile", str(self.certificate)]
         openssl("pkcs12", "-export", *chain, "-name", name, "-passout", f"pass:{PASSWORD}", "-out", str(keystore))
+        if IS_FIPS:
+            keystore = keystore.with_suffix(".store")
+            keystore.write_text(key.read_text() + certificate.read_text() + self.certificate.read_text())
         return Identity(key, certificate, keystore)
 
 

@@ -13,6 +13,8 @@ KAFKA_LIBS = CLIENTS / "kafka" / "libs"
 RUNNER = CLIENTS / "kafka" / "runner"
 FLOWSTONED = Path(os.environ.get("FLOWSTONED") or BUILD / "release" / "flowstoned")
 FLOWSTONE = FLOWSTONED.with_name("flowstone")
+# Whether these programs are the FIPS build (fips.py).
+IS_FIPS = bool(os.environ.get("FIPS"))
 
 # What a broker on this machine may call itself to its clients.
 LOOPBACK = ("127.0.0.1", "localhost")

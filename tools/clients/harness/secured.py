@@ -7,7 +7,7 @@ from confluent_kafka import KafkaException  # type: ignore[import-not-found]
 from confluent_kafka.admin import AdminClient  # type: ignore[import-not-found]
 
 from harness import broker as brokers
-from harness.certificates import PASSWORD, Authority, Identity
+from harness.certificates import Authority, Identity
 from harness.places import FLOWSTONE, free_port
 
 CLUSTER_ID = "MkU3OEVBNTcwNTJENDM2Qg"
@@ -64,9 +64,7 @@ class Secured(brokers.Broker):
                 "listener.security.protocol.map": "PLAINTEXT:PLAINTEXT,SSL:SSL,MUTUAL:SSL,CONTROLLER:SSL",
                 "inter.broker.listener.name": "SSL",
                 "log.dirs": str(self.data),
-                "ssl.keystore.type": "PKCS12",
-                "ssl.keystore.location": str(self.identity.keystore),
-                "ssl.keystore.password": PASSWORD,
+                **self.identity.keys(),
                 "ssl.truststore.type": "PEM",
                 "ssl.truststore.location": str(authority.certificate),
                 "listener.name.mutual.ssl.client.auth": "required",
@@ -82,7 +80,7 @@ class Secured(brokers.Broker):
         """A file for the tools of Apache Kafka."""
         keys = {"security.protocol": "SSL", "ssl.truststore.type": "PEM", "ssl.truststore.location": str(self.authority.certificate)}
         if identity:
-            keys |= {"ssl.keystore.type": "PKCS12", "ssl.keystore.location": str(identity.keystore), "ssl.keystore.password": PASSWORD}
+            keys |= identity.keys()
         file: Path = self.folder / ("mutual.properties" if identity else "client.properties")
         file.write_text("".join(f"{key}={value}\n" for key, value in keys.items()))
         return file
@@ -94,7 +92,7 @@ class Member(brokers.Broker):
     def __init__(self, folder: Path, authority: Authority, number: int, role: str, port: int, voters: str, settings: dict[str, str] | None = None) -> None:
         super().__init__(folder)
         self.port = port
-        identity = authority.sign(f"node-{number}", f"/O=Acme/CN=node-{number}", HOSTS)
+        self.identity = identity = authority.sign(f"node-{number}", f"/O=Acme/CN=node-{number}", HOSTS)
         listener = "CONTROLLER" if role == "controller" else "SSL"
         keys = (
             brokers.SETTINGS
@@ -108,9 +106,7 @@ class Member(brokers.Broker):
                 "listener.security.protocol.map": "SSL:SSL,CONTROLLER:SSL",
                 "security.inter.broker.protocol": "SSL",
                 "log.dirs": str(self.data),
-                "ssl.keystore.type": "PKCS12",
-                "ssl.keystore.location": str(identity.keystore),
-                "ssl.keystore.password": PASSWORD,
+                **identity.keys(),
                 "ssl.truststore.type": "PEM",
                 "ssl.truststore.location": str(authority.certificate),
                 "ssl.client.auth": "required",

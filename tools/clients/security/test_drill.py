@@ -10,7 +10,7 @@ import pytest
 from confluent_kafka.admin import AclBinding, AclOperation, AclPermissionType, AdminClient, NewTopic, ResourcePatternType, ResourceType
 from harness import broker as brokers
 from harness.broker import Broker
-from harness.places import FLOWSTONE, REPO, free_port
+from harness.places import FLOWSTONE, IS_FIPS, REPO, free_port
 from harness.secured import is_kafka
 from harness.until import until
 
@@ -80,6 +80,9 @@ def scene(run_folder: Path) -> Iterator[Scene]:
         "authorizer.class.name": "org.apache.kafka.metadata.authorizer.StandardAuthorizer",
         "super.users": "User:ANONYMOUS;User:admin",
     }
+    if IS_FIPS:
+        (folder / "node.pem").write_text((STORES / "rsa.pem").read_text().replace("TEST KEY", "PRIVATE KEY"))
+        settings |= {"ssl.keystore.type": "PEM", "ssl.keystore.location": str(folder / "node.pem"), "ssl.key.password": "key-secret"}
     if not is_kafka():
         settings |= {"flowstone.audit.dir": str(folder / "audit"), "flowstone.ssl.crl.location": str(STORES / "revoked-list.pem")}
     broker = brokers.chosen()(folder / "node", settings=settings)

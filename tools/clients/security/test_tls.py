@@ -138,7 +138,7 @@ def test_nodes_have_certificates_for_each_other(run_folder, name):
             producer.produce(name, bytes([at]) * 20_000)
         assert producer.flush(30) == 0
         # The controller has other listeners: only the broker can judge this.
-        renew(admin, 2, str(authority.folder / "node-2.p12")).result(20)
+        renew(admin, 2, str(nodes[1].identity.keystore)).result(20)
         with pytest.raises(KafkaException):
             renew(admin, 2, "/none").result(20)
     finally:

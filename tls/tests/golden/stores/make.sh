@@ -64,6 +64,11 @@ keystore ec-jks JKS EC store-secret
 keystore ec-pkcs12 PKCS12 EC store-secret
 keystore java8-pkcs12 PKCS12 EC store-secret -J-Dkeystore.pkcs12.legacy
 
+# The same key for the FIPS build, converted as docs/fips.md says.
+keytool -importkeystore -srckeystore rsa-jks -srcstorepass store-secret -srcalias broker -srckeypass key-secret \
+    -destkeystore "$work/rsa.p12" -deststoretype PKCS12 -deststorepass key-secret -destkeypass key-secret
+openssl pkcs12 -in "$work/rsa.p12" -passin pass:key-secret -passout pass:key-secret -out rsa.pem
+
 keytool -genkeypair -keystore p521-pkcs12 -storetype PKCS12 -storepass store-secret -alias broker -keyalg EC -groupname secp521r1 -dname "CN=x"
 
 # Bouncy Castle writes BER.

@@ -2,6 +2,7 @@
 
 use crate::base64;
 use flowstone_metadata::records::UserScramCredentialRecord;
+use flowstone_tls::fips::{self, SALT_BYTES_MIN};
 use flowstone_tls::scram::{Credential, Mechanism, nonce};
 use std::collections::BTreeMap;
 use std::num::NonZeroU32;
@@ -33,6 +34,11 @@ pub fn credential(text: &str) -> Result<UserScramCredentialRecord, String> {
     };
     let user = known.remove("name").filter(|user| !user.is_empty()).ok_or("name is missing")?;
     let given_salt = known.remove("salt").map(|salt| bytes("salt", salt)).transpose()?;
+    if fips::IS_BUILD && given_salt.as_ref().is_some_and(|salt| salt.len() < SALT_BYTES_MIN) {
+        return Err(format!(
+            "the FIPS build needs a salt of at least {SALT_BYTES_MIN} bytes; without salt, it makes one"
+        ));
+    }
     let iterations = match known.remove("iterations") {
         None => ITERATIONS,
         Some(count) => {

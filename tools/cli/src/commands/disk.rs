@@ -123,7 +123,7 @@ fn perform_with_new_key(
     show_key: impl FnOnce(&str) -> io::Result<()>,
     tell: impl FnMut(&Step) -> io::Result<()>,
 ) -> anyhow::Result<String> {
-    let key = disk::new_recovery_key().context("/dev/urandom")?;
+    let key = disk::new_recovery_key();
     match key_file {
         Some(file) => write_key(file, &key).with_context(|| file.display().to_string())?,
         None => show_key(&format!("\nRecovery key: {key}\n"))?,

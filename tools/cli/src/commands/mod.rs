@@ -10,6 +10,7 @@ pub mod consume;
 pub mod disk;
 pub mod doctor;
 pub mod drill;
+pub mod fips;
 pub mod format;
 pub mod groups;
 pub mod host;

@@ -176,11 +176,11 @@ pub fn new_uuid() -> io::Result<String> {
 }
 
 /// A random key of 256 bits that a person can type.
-pub fn new_recovery_key() -> io::Result<String> {
+pub fn new_recovery_key() -> String {
     let digits = |byte: u8| [byte >> 4, byte & 15].map(|digit| KEY_DIGITS[usize::from(digit)]);
-    let bytes = random::bytes::<32>()?;
+    let bytes = flowstone_tls::random::<32>();
     let groups = bytes.chunks(4).map(|group| group.iter().flat_map(|byte| digits(*byte)).collect());
-    Ok(groups.collect::<Vec<String>>().join("-"))
+    groups.collect::<Vec<String>>().join("-")
 }
 
 #[cfg(test)]
@@ -189,10 +189,10 @@ mod tests {
 
     #[test]
     fn keys_and_ids_are_random_and_well_formed() {
-        let key = new_recovery_key().unwrap();
+        let key = new_recovery_key();
         assert_eq!((key.len(), key.split('-').count()), (71, 8));
         assert!(key.chars().all(|c| c == '-' || KEY_DIGITS.contains(&c)), "{key}");
-        assert_ne!(key, new_recovery_key().unwrap());
+        assert_ne!(key, new_recovery_key());
         let uuid = new_uuid().unwrap();
         assert_eq!(uuid.split('-').map(str::len).collect::<Vec<_>>(), [8, 4, 4, 4, 12]);
         assert_eq!(uuid.as_bytes()[14], b'4');

@@ -1,0 +1,50 @@
+"""The package flowstone-fips, from the programs of tools/clients/fips.py, under a systemd of its own."""
+
+import os
+import shutil
+import subprocess
+
+import pytest
+from quick_build import BUILD, build
+from scratch_root import ScratchRoot
+
+APPROVED = "fips: approved (OpenSSL FIPS Provider 3.1.2, certificate #4985)"
+FORMAT = "runuser -u flowstone -- flowstone format --standalone -t $(flowstone random-uuid) -c /etc/flowstone/server.properties"
+RPM = "rpm --force-debian --nodeps"
+
+pytestmark = [
+    pytest.mark.whole,
+    pytest.mark.timeout(900),
+    pytest.mark.skipif(os.geteuid() != 0 or not shutil.which("systemd-nspawn"), reason="needs root and systemd-nspawn"),
+]
+
+
+@pytest.fixture(scope="module")
+def packages(tmp_path_factory):
+    return build(tmp_path_factory.mktemp("packages"), "0.1.0", is_fips=True)
+
+
+def test_it_conflicts_with_the_other_build(packages):
+    for command in (["dpkg-deb", "--field", packages["flowstone-fips.deb"], "Conflicts"], ["rpm", "-qp", "--conflicts", packages["flowstone-fips.rpm"]]):
+        assert subprocess.run(command, capture_output=True, text=True, check=True).stdout == "flowstone\n"
+
+
+@pytest.mark.parametrize(("kind", "install", "remove"), [("deb", "dpkg -i", "dpkg -r"), ("rpm", f"{RPM} -i", f"{RPM} -e")])
+def test_the_node_runs_with_the_module_and_only_with_it(packages, tmp_path, kind, install, remove):
+    with ScratchRoot(tmp_path / "scratch") as root:
+        root.run(f"{install} {root.copy_in(packages[f'flowstone-fips.{kind}'])}")
+        root.run(f"cmp /usr/lib/flowstone/fips.so {root.copy_in(BUILD / 'tools/fips/fips.so')}")
+        licences = root.run("zcat /usr/share/doc/flowstone-fips/third-party-licences.gz")
+        assert ("\nrustls-openssl " in licences, "\nring " in licences) == (True, False)
+        assert root.run("flowstone fips status").startswith(APPROVED)
+        root.run(f"{FORMAT}; systemctl start flowstone")
+        root.run("flowstone topics create orders --partitions 1; echo hello | flowstone produce orders")
+        assert root.run("flowstone consume orders --from beginning --exit") == "hello\n"
+        root.run("grep -q /usr/lib/flowstone/fips.so /proc/$(systemctl show --value -p MainPID flowstone)/maps")
+
+        # It ends, and systemd does not try again.
+        root.run("systemctl stop flowstone; echo >>/usr/lib/flowstone/fips.so; ! systemctl start flowstone")
+        assert sorted(root.run("systemctl show -p ExecMainStatus -p ActiveState flowstone").split()) == ["ActiveState=failed", "ExecMainStatus=78"]
+
+        root.run(f"{remove} flowstone-fips")
+        root.run("test ! -e /etc/flowstone/openssl.cnf; test ! -e /usr/lib/flowstone; test -e /var/lib/flowstone/data/meta.properties")

@@ -1,0 +1,100 @@
+//! The default back end: `ring`, and the ciphers of keystores that it lacks.
+
+use super::algorithms::{Cipher, Hash, NotDecrypted};
+use crate::fips::{Module, Unusable};
+use cbc::cipher::block_padding::Pkcs7;
+use cbc::cipher::{BlockCipherDecrypt, BlockModeDecrypt, KeyInit, KeyIvInit};
+use ring::rand::SecureRandom;
+use ring::{digest, hmac, pbkdf2, rand};
+use rustls::crypto::CryptoProvider;
+use std::num::NonZeroU32;
+
+/// The private keys that it takes.
+pub const KEYS: &str = "RSA with 2048 to 4096 bits, EC with the curve P-256 or P-384, or Ed25519";
+
+#[expect(clippy::unnecessary_wraps, reason = "the other back end can fail")]
+pub fn module() -> Result<Option<&'static Module>, &'static Unusable> {
+    Ok(None)
+}
+
+pub fn provider() -> CryptoProvider {
+    #[expect(
+        deprecated,
+        reason = "rustls prefers a back end with post-quantum key exchange, which ring lacks"
+    )]
+    rustls::crypto::ring::default_provider()
+}
+
+pub fn digest(hash: Hash, parts: &[&[u8]]) -> Vec<u8> {
+    let mut context = digest::Context::new(match hash {
+        Hash::Sha1 => &digest::SHA1_FOR_LEGACY_USE_ONLY,
+        Hash::Sha256 => &digest::SHA256,
+        Hash::Sha384 => &digest::SHA384,
+        Hash::Sha512 => &digest::SHA512,
+    });
+    for part in parts {
+        context.update(part);
+    }
+    context.finish().as_ref().to_vec()
+}
+
+pub fn hmac(hash: Hash, key: &[u8], message: &[u8]) -> Vec<u8> {
+    let algorithm = match hash {
+        Hash::Sha1 => hmac::HMAC_SHA1_FOR_LEGACY_USE_ONLY,
+        Hash::Sha256 => hmac::HMAC_SHA256,
+        Hash::Sha384 => hmac::HMAC_SHA384,
+        Hash::Sha512 => hmac::HMAC_SHA512,
+    };
+    hmac::sign(&hmac::Key::new(algorithm, key), message).as_ref().to_vec()
+}
+
+/// PBKDF2 with HMAC (RFC 8018).
+pub fn pbkdf2(
+    hash: Hash,
+    password: &[u8],
+    salt: &[u8],
+    iterations: NonZeroU32,
+    bytes: usize,
+) -> Vec<u8> {
+    let algorithm = match hash {
+        Hash::Sha1 => pbkdf2::PBKDF2_HMAC_SHA1,
+        Hash::Sha256 => pbkdf2::PBKDF2_HMAC_SHA256,
+        Hash::Sha384 => pbkdf2::PBKDF2_HMAC_SHA384,
+        Hash::Sha512 => pbkdf2::PBKDF2_HMAC_SHA512,
+    };
+    let mut key = vec![0; bytes];
+    pbkdf2::derive(algorithm, iterations, salt, password, &mut key);
+    key
+}
+
+/// Decrypts in the mode CBC, and removes the padding.
+pub fn decrypt(
+    cipher: Cipher,
+    key: &[u8],
+    iv: &[u8],
+    data: &[u8],
+) -> Result<Vec<u8>, NotDecrypted> {
+    match cipher {
+        Cipher::Aes128 => cbc::<aes::Aes128>(key, iv, data),
+        Cipher::Aes192 => cbc::<aes::Aes192>(key, iv, data),
+        Cipher::Aes256 => cbc::<aes::Aes256>(key, iv, data),
+        Cipher::TripleDes => cbc::<des::TdesEde3>(key, iv, data),
+        Cipher::Rc2 => cbc::<rc2::Rc2>(key, iv, data),
+    }
+}
+
+fn cbc<C>(key: &[u8], iv: &[u8], data: &[u8]) -> Result<Vec<u8>, NotDecrypted>
+where
+    C: BlockCipherDecrypt + KeyInit,
+{
+    let cipher =
+        cbc::Decryptor::<C>::new_from_slices(key, iv).map_err(|_| NotDecrypted::Parameters)?;
+    let mut data = data.to_vec();
+    let bytes = cipher.decrypt_padded::<Pkcs7>(&mut data).map_err(|_| NotDecrypted::Padding)?.len();
+    data.truncate(bytes);
+    Ok(data)
+}
+
+pub fn fill_random(bytes: &mut [u8]) {
+    rand::SystemRandom::new().fill(bytes).expect("the kernel has random numbers");
+}
