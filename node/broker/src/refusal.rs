@@ -8,7 +8,7 @@ use flowstone_controller::{ApiError, ErrorKind};
 use flowstone_log::{ProducerError, Refused};
 use flowstone_partition as partition;
 use flowstone_quorum::Undecided;
-use flowstone_store::{AppendError, ReadError, StorageError};
+use flowstone_store::{AppendError, MoveError, ReadError, StorageError};
 use flowstone_wire::ErrorCode;
 use std::fmt;
 
@@ -114,6 +114,19 @@ impl From<AppendError> for Refusal {
             AppendError::Refused(Refused::Epoch { .. }) => ErrorCode::FencedLeaderEpoch,
             AppendError::DiskFull | AppendError::Offline(_) => ErrorCode::KafkaStorageError,
             AppendError::Closed => ErrorCode::NotLeaderOrFollower,
+        };
+        Self::new(code, error.to_string())
+    }
+}
+
+/// A replica does not move to another log directory.
+impl From<MoveError> for Refusal {
+    fn from(error: MoveError) -> Self {
+        let code = match &error {
+            MoveError::NameTooLong => ErrorCode::InvalidTopicException,
+            MoveError::Offline(StorageError::Closed) => ErrorCode::ReplicaNotAvailable,
+            MoveError::Offline(_) | MoveError::NotBegun => ErrorCode::KafkaStorageError,
+            MoveError::TooManyWishes => ErrorCode::PolicyViolation,
         };
         Self::new(code, error.to_string())
     }

@@ -35,6 +35,8 @@ enum Condition {
     Full(Uuid),
     /// It can be neither written nor read before the next start.
     Failed,
+    /// Its log directory is offline. Heartbeats tell of that, but the replica may have moved there a moment ago.
+    Offline(Uuid),
 }
 
 /// Tells the controller what it does not know yet. Called once a second.
@@ -49,7 +51,8 @@ pub fn tell(shard: &Rc<Shard>) {
         let directory = condition.and_then(|is| directory_to_tell(&image, *id, shard.node.id, is));
         found.extend(directory.map(|directory| (*id, directory)));
         // What is in trouble is looked at until it is over.
-        directory.is_some() || !matches!(condition, None | Some(Condition::Takes(_)))
+        directory.is_some()
+            || !matches!(condition, None | Some(Condition::Takes(_) | Condition::Offline(_)))
     });
     let lost = found.iter().filter(|(_, directory)| *directory == LOST_DIRECTORY).count();
     let known = work.lost.replace(lost);
@@ -103,10 +106,10 @@ fn condition(shard: &Shard, id: PartitionId, since: Instant, now: Instant) -> Op
         LogState::Full => Some(Condition::Pauses(directory)),
         LogState::Online => Some(Condition::Takes(directory)),
         LogState::Failed(_) => {
-            // Heartbeats tell of directories that have failed.
             let mut dirs = shard.node.dirs.iter();
             let own = dirs.find(|dir| dir.directory_id() == directory);
-            own.is_some_and(|dir| dir.failure().is_none()).then_some(Condition::Failed)
+            let is_online = own.is_some_and(|dir| dir.failure().is_none());
+            Some(if is_online { Condition::Failed } else { Condition::Offline(directory) })
         }
         LogState::Closed => None,
     }
@@ -137,10 +140,11 @@ fn directory_to_tell(
     };
     let right = match condition {
         Condition::Full(_) | Condition::Failed if hands_over => LOST_DIRECTORY,
+        Condition::Offline(directory) if !is_lost => directory,
         Condition::Takes(directory) | Condition::Pauses(directory) | Condition::Full(directory) => {
             directory
         }
-        Condition::Failed => return None,
+        Condition::Failed | Condition::Offline(_) => return None,
     };
     (told(me) != Some(right)).then_some(right)
 }
@@ -215,6 +219,9 @@ mod tests {
             (image(LOST_DIRECTORY, 2, &[2], &[]), takes, Some(MINE)),
             (image(LOST_DIRECTORY, -1, &[], &[1]), full, Some(MINE)), // It can be read.
             (image(LOST_DIRECTORY, -1, &[], &[1]), failed, None),
+            (image(MINE, 1, &[1, 2], &[]), Condition::Offline(MINE), None),
+            (image(Uuid(1004), 1, &[1, 2], &[]), Condition::Offline(MINE), Some(MINE)),
+            (image(LOST_DIRECTORY, 2, &[2], &[]), Condition::Offline(MINE), None),
         ] {
             let got = directory_to_tell(&image, ID, ME, condition);
             assert_eq!(got, told, "{condition:?} {:?}", image.topics.partition(ID));

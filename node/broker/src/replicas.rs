@@ -223,7 +223,7 @@ pub fn rules(view: &ClusterView, topic: &TopicSettings) -> Rules {
 
 /// Deletes a log. Logs an error if that fails.
 pub async fn delete_log(store: &Store, log: Log) {
-    let path = log.path().to_owned();
+    let path = log.path();
     match store.delete(log).await {
         Ok(()) | Err(StorageError::Closed) => {} // The node stops. Its next start deletes the log.
         Err(why) => error!(log = %path.display(), "could not delete a log directory: {why}"),

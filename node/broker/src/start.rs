@@ -144,6 +144,7 @@ impl Boot {
             retention_check_ms: self.config.settings.log_retention_check_interval_ms,
             checkpoint_ms: i64::from(self.config.settings.recovery_checkpoint_interval_ms),
             producer_expiration_ms: i64::from(self.config.settings.producer_id_expiration_ms),
+            move_throttle: Some(Arc::clone(&node.status.throttles) as _),
             dirs_for_new: node.dirs.len(),
             ..StoreConfig::new(node.all_dirs())
         });

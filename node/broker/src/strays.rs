@@ -65,7 +65,7 @@ async fn remove(dir: &LogDir, gone: &[FoundPartition]) {
         return;
     }
     let (path, partitions) = (dir.path().display(), gone.len());
-    let gone: Vec<(&str, i32)> = gone.iter().map(|found| (&*found.topic, found.index)).collect();
+    let gone: Vec<&str> = gone.iter().map(|found| &*found.name).collect();
     match dir.discard(&gone).await {
         Ok(()) => {
             info!(dir = %path, partitions, "removed partition directories of deleted topics, or of replicas that moved to other brokers");

@@ -5,6 +5,7 @@
 use flowstone_config::Settings;
 use flowstone_partition::ReplicationQuota;
 use flowstone_runtime::now;
+use flowstone_store::MoveThrottle;
 use std::sync::{Mutex, PoisonError};
 
 /// The throttles of a broker.
@@ -14,6 +15,8 @@ pub struct Throttles {
     pub leader: Throttle,
     /// What its followers receive: `follower.replication.throttled.rate`.
     pub follower: Throttle,
+    /// What moves between its log directories copy: `replica.alter.log.dirs.io.max.bytes.per.second`.
+    log_dirs: Throttle,
 }
 
 /// What the configs of a topic say of this broker's replica of a partition.
@@ -40,6 +43,17 @@ impl Throttles {
     pub fn configure(&self, settings: &Settings) {
         self.leader.set_rate(settings.leader_throttled_rate);
         self.follower.set_rate(settings.follower_throttled_rate);
+        self.log_dirs.set_rate(settings.log_dirs_throttled_rate);
+    }
+}
+
+impl MoveThrottle for Throttles {
+    fn record(&self, bytes: usize) {
+        self.log_dirs.record(bytes);
+    }
+
+    fn is_exceeded(&self) -> bool {
+        self.log_dirs.is_exceeded()
     }
 }
 

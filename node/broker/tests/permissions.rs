@@ -286,6 +286,12 @@ fn request(api: Api, when: &str, topic_of_round: &str) -> Body {
             let request = m::IncrementalAlterConfigsRequest::default().with_validate_only(true);
             Body::IncrementalAlterConfigs(request.with_resources(vec![resource]))
         }
+        Api::AlterReplicaLogDirs => {
+            let topic = m::alter_replica_log_dirs_request::AlterReplicaLogDirTopic::default();
+            let dir = m::alter_replica_log_dirs_request::AlterReplicaLogDir::default()
+                .with_topics(vec![topic.with_name(name).with_partitions(vec![0])]);
+            Body::AlterReplicaLogDirs(m::AlterReplicaLogDirsRequest::default().with_dirs(vec![dir]))
+        }
         Api::DescribeLogDirs => Body::DescribeLogDirs(m::DescribeLogDirsRequest::default()),
         Api::CreatePartitions => {
             let topic = m::create_partitions_request::CreatePartitionsTopic::default();

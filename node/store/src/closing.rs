@@ -26,7 +26,7 @@ impl Store {
         }
         shard.logs.borrow_mut().remove(&inner.id);
         let given_up = self.give_up(&log).await;
-        shard.config.dirs[inner.dir].release(&inner.topic, inner.partition.index);
+        shard.config.dirs[inner.dir()].release(&inner.topic, inner.partition.index);
         given_up
     }
 
@@ -34,19 +34,18 @@ impl Store {
     async fn give_up(&self, log: &Log) -> Result<(), StorageError> {
         let (shard, inner) = (&self.0, &log.0);
         let delay = millis(log.config().file_delete_delay_ms);
-        let dir = &shard.config.dirs[inner.dir];
+        let dir = &shard.config.dirs[inner.dir()];
         dir.forget(&inner.topic, inner.partition.index);
         let unique = u128::from_be_bytes(random_bytes());
         let name =
             names::retired_dir(&inner.topic, inner.partition.index, unique, names::DELETE_DIR);
         let retired = dir.path().join(name);
-        if let Err(error) = fs::rename(&inner.path, &retired).await {
+        if let Err(error) = fs::rename(&inner.path(), &retired).await {
             dir.adopt(&inner.topic, inner.partition.index); // The next of its name finds it, and puts it aside.
-            return Err(StorageError::io(Action::Rename, &inner.path)(error));
+            return Err(StorageError::io(Action::Rename, &inner.path())(error));
         }
-        if let Err(error) = fs::sync_dir(dir.path()).await {
-            let error = StorageError::io(Action::Flush, dir.path())(error);
-            shard.fail_dir(inner.dir, &error);
+        if let Err(error) = dir.sync().await {
+            shard.fail_dir(inner.dir(), &error);
             return Err(error);
         }
         inner.disk().checkpoint_due.set(true);
@@ -65,12 +64,12 @@ impl Store {
         let results = gather_bounded(logs.clone(), at_once, close).await;
         for (at, committer) in shard.committers.iter().enumerate() {
             committer.stop();
-            let mut of_dir = logs.iter().zip(&results).filter(|(log, _)| log.0.dir == at);
+            let mut of_dir = logs.iter().zip(&results).filter(|(log, _)| log.0.dir() == at);
             committer.journal.close(of_dir.all(|(_, result)| result.is_ok())).await;
         }
         shard.logs.borrow_mut().clear();
         for Log(log) in &logs {
-            shard.config.dirs[log.dir].release(&log.topic, log.partition.index);
+            shard.config.dirs[log.dir()].release(&log.topic, log.partition.index);
         }
         shard.files.borrow_mut().forget(|_| true);
         results.into_iter().collect()
@@ -90,7 +89,8 @@ impl Inner {
         self.idle.notify_all(); // Whoever waits for its next write gives up.
         self.quiet(|state| {
             let works = state.busy || state.storing || state.renaming > 0;
-            !works && !state.writing && !state.flushing && state.truncations.are_over()
+            let changes = !state.truncations.are_over() || state.moving.is_some();
+            !works && !state.writing && !state.flushing && !changes
         })
         .await;
         let unwritten = self.state.borrow_mut().give_up_built();
@@ -101,7 +101,7 @@ impl Inner {
         self.shard.active_indexes.set(self.shard.active_indexes.get() - indexes);
         self.state.borrow_mut().tail = Tail::default();
         if self.is_apart() {
-            self.committer.stop();
+            self.committer().stop();
         }
     }
 
@@ -126,7 +126,7 @@ impl Inner {
         .await;
         let result = match self.state.borrow().health {
             Health::Online => Ok(()),
-            Health::Full => Err(StorageError::DiskFull(self.path.clone())),
+            Health::Full => Err(StorageError::DiskFull(self.path().to_path_buf())),
             Health::Failed(ref error) => Err(error.clone()),
             Health::Closed => return Ok(()),
         };
@@ -142,7 +142,7 @@ impl Inner {
             Err(error) => Err(error),
         };
         if let Err(error) = &result {
-            self.shard.fail_dir(self.dir, error);
+            self.shard.fail_dir(self.dir(), error);
         }
         self.note();
         self.close().await;

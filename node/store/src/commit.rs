@@ -92,6 +92,14 @@ impl Committer {
         self.wake.notify_all();
     }
 
+    /// Takes `log` out of its queues.
+    pub fn forget(&self, log: &Inner) {
+        for queue in [&self.dirty, &self.full] {
+            queue.borrow_mut().retain(|queued| queued.id != log.id);
+        }
+        log.state.borrow_mut().queued = false;
+    }
+
     /// Ends the task once its queue is empty.
     pub fn stop(&self) {
         self.stopped.set(true);
@@ -200,7 +208,7 @@ impl Committer {
             tracing::error!(%error, "cannot write to the journal");
             let Piece { log, .. } = &pieces[0];
             log.shard
-                .fail_dir(log.dir, &StorageError::io(Action::Write, self.journal.dir())(error));
+                .fail_dir(log.dir(), &StorageError::io(Action::Write, self.journal.dir())(error));
             return false; // Where it was for want of space, segments are written directly for a while.
         }
         for Piece { log, run, .. } in pieces {
@@ -293,12 +301,13 @@ impl Inner {
     /// Starts to write what is journaled to its segment.
     pub fn write_back(self: &Rc<Self>) {
         let log = self.clone();
-        log.disk().writing_back.set(log.disk().writing_back.get() + 1);
         spawn(async move {
+            let writing_back = &log.disk().writing_back;
+            writing_back.set(writing_back.get() + 1);
             if let Err(error) = log.write().await {
                 log.trouble(&error);
             }
-            log.disk().writing_back.set(log.disk().writing_back.get() - 1);
+            writing_back.set(writing_back.get() - 1);
         });
     }
 }

@@ -6,6 +6,7 @@ use flowstone_log::LogConfig;
 use flowstone_types::{LeaderEpoch, PartitionId, Uuid};
 
 use crate::dir::LogDir;
+use crate::moving::MoveThrottle;
 
 /// The storage of one shard.
 #[derive(Clone)]
@@ -30,6 +31,8 @@ pub struct StoreConfig {
     pub checkpoint_ms: i64,
     /// `producer.id.expiration.ms`.
     pub producer_expiration_ms: i64,
+    /// Limits moves between the directories.
+    pub move_throttle: Option<Arc<dyn MoveThrottle>>,
 }
 
 impl StoreConfig {
@@ -48,6 +51,7 @@ impl StoreConfig {
             retention_check_ms: 300_000,
             checkpoint_ms: 60_000,
             producer_expiration_ms: 86_400_000,
+            move_throttle: None,
         }
     }
 }

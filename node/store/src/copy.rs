@@ -74,7 +74,7 @@ impl Log {
         }
         self.0.queue();
         if let Err(error) = outcome {
-            tracing::warn!(log = %self.0.path.display(), %error, "only the batches before this one were copied");
+            tracing::warn!(log = %self.0.path().display(), %error, "only the batches before this one were copied");
         }
         Ok(copied)
     }

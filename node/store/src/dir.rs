@@ -27,6 +27,9 @@ use crate::redo::{NotRedone, drop_journal, redo};
 const LOOK_AGAIN_MIN: Duration = Duration::from_millis(1);
 const LOOK_AGAIN_MAX: Duration = Duration::from_secs(1);
 
+/// Replicas that do not exist yet and are to be made in one directory. Clients may name any.
+const WISHES_MAX: usize = 100_000;
+
 /// One of `log.dirs`. Clones are the same directory; any shard may hold one.
 #[derive(Clone)]
 pub struct LogDir(Arc<Shared>);
@@ -49,6 +52,10 @@ struct Table {
     starts: Offsets,
     high_watermarks: Offsets,
     partitions: BTreeSet<(String, i32)>,
+    /// The names of future directories.
+    futures: BTreeSet<String>,
+    /// Partitions that are to be here once their logs are opened.
+    wished: BTreeSet<(String, i32)>,
     /// Those whose logs are open, or being opened or deleted, with the ids of their topics.
     open: BTreeMap<(String, i32), Uuid>,
     /// Those that were not shut down cleanly and are not recovered yet.
@@ -90,6 +97,8 @@ pub(crate) enum Claim {
 /// A partition's directory that was found at start.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct FoundPartition {
+    /// The directory's name.
+    pub name: String,
     /// Its topic's name.
     pub topic: String,
     /// Its index.
@@ -160,6 +169,9 @@ impl LogDir {
         }
         if table.old_journal.is_none() {
             drop_journal(&path, &redone.files).await?;
+        } else {
+            // A process may have been killed between the rename of a partition's directory and its flush.
+            fs::sync_dir(&path).await.map_err(StorageError::io(Action::Flush, &path))?;
         }
         let entries = fs::read_dir(&path).await.map_err(StorageError::io(Action::List, &path))?;
         for entry in entries.iter().filter(|entry| entry.is_dir) {
@@ -170,6 +182,8 @@ impl LogDir {
                 }
             } else if let Some((topic, index)) = names::parse_partition_dir(&entry.name) {
                 table.partitions.insert((topic.to_owned(), index));
+            } else if names::parse_future_dir(&entry.name).is_some() {
+                table.futures.insert(entry.name.clone());
             }
         }
         if !clean {
@@ -254,13 +268,20 @@ impl LogDir {
         decode_clean_shutdown(self.0.marker.as_ref()?).filter(|epoch| *epoch >= 0)
     }
 
-    /// The partitions that had a directory here when it was opened: to find those that no topic has
-    /// any more.
+    /// The partitions that had a directory here when it was opened, or a future directory: to find those that no topic
+    /// has any more.
     pub async fn partitions(&self) -> Result<Vec<FoundPartition>, StorageError> {
-        let found: Vec<(String, i32)> = self.table().partitions.iter().cloned().collect();
+        let found: Vec<String> = {
+            let table = self.table();
+            let own = table.partitions.iter().map(|(topic, at)| names::partition_dir(topic, *at));
+            own.chain(table.futures.iter().cloned()).collect()
+        };
         let mut partitions = Vec::with_capacity(found.len());
-        for (topic, index) in found {
-            let path = self.path().join(names::partition_dir(&topic, index));
+        for name in found {
+            let parsed =
+                names::parse_partition_dir(&name).or_else(|| names::parse_future_dir(&name));
+            let Some((topic, index)) = parsed else { continue };
+            let (topic, path) = (topic.to_owned(), self.path().join(&name));
             let topic_id = match fs::read(&path.join(names::PARTITION_METADATA)).await {
                 Ok(bytes) => {
                     flowstone_log::decode_partition_metadata(&String::from_utf8_lossy(&bytes)).ok()
@@ -268,7 +289,7 @@ impl LogDir {
                 Err(_) => None,
             };
             let is_unused = topic_id.is_none() && home::is_unused(&path).await?;
-            partitions.push(FoundPartition { topic, index, topic_id, is_unused });
+            partitions.push(FoundPartition { name, topic, index, topic_id, is_unused });
         }
         Ok(partitions)
     }
@@ -448,6 +469,54 @@ impl LogDir {
     /// Notes that it has one now, or is to have it when its log is made.
     pub fn adopt(&self, topic: &str, index: i32) {
         self.table().partitions.insert((topic.to_owned(), index));
+    }
+
+    /// Notes a future directory.
+    pub(crate) fn add_future(&self, name: &str) {
+        self.table().futures.insert(name.to_owned());
+    }
+
+    /// Forgets a future directory.
+    pub(crate) fn forget_future(&self, name: &str) {
+        self.table().futures.remove(name);
+    }
+
+    /// The names of a partition's future directories.
+    pub(crate) fn futures_of(&self, topic: &str, index: i32) -> Vec<String> {
+        let (table, prefix) = (self.table(), names::partition_dir(topic, index) + ".");
+        let near = table.futures.range(prefix.clone()..).take_while(|it| it.starts_with(&prefix));
+        near.filter(|name| names::parse_future_dir(name) == Some((topic, index))).cloned().collect()
+    }
+
+    /// Notes that a partition is to be here once its log is opened. Returns `false` where too many are.
+    pub(crate) fn wish(&self, topic: &str, index: i32) -> bool {
+        let wished = &mut self.table().wished;
+        let has_room = wished.len() < WISHES_MAX;
+        if has_room {
+            wished.insert((topic.to_owned(), index));
+        }
+        has_room
+    }
+
+    /// Whether a partition is to be here.
+    pub(crate) fn is_wished(&self, topic: &str, index: i32) -> bool {
+        self.table().wished.contains(&(topic.to_owned(), index))
+    }
+
+    /// The same, and forgets it.
+    pub(crate) fn take_wish(&self, topic: &str, index: i32) -> bool {
+        self.table().wished.remove(&(topic.to_owned(), index))
+    }
+
+    /// Puts the names in it on stable storage.
+    pub(crate) async fn sync(&self) -> Result<(), StorageError> {
+        fs::sync_dir(self.path()).await.map_err(StorageError::io(Action::Flush, self.path()))
+    }
+
+    /// Renames a partition's directory in it, on stable storage.
+    pub(crate) async fn rename(&self, from: &Path, to: &Path) -> Result<(), StorageError> {
+        fs::rename(from, to).await.map_err(StorageError::io(Action::Rename, from))?;
+        self.sync().await
     }
 
     /// Takes the directory of a partition for its log, on behalf of all shards: the next topic of a name may belong to

@@ -1,6 +1,8 @@
-//! Partitions of deleted topics whose directories a crash left: given up before any store opens them.
+//! Partition directories that no log uses: those that a crash left of deleted topics, and future directories.
 //!
 //! Separate from [`crate::Store::delete`], which has a log to close.
+
+use std::io::ErrorKind;
 
 use flowstone_log::names;
 use flowstone_runtime::{fs, random_bytes, spawn};
@@ -10,19 +12,33 @@ use crate::dir::LogDir;
 use crate::error::{Action, StorageError};
 
 impl LogDir {
-    /// Gives up the directories of these partitions, which no store has opened: renamed when it returns, on
+    /// Gives up the partition directories with these names, which no store has opened: renamed when it returns, on
     /// stable storage, and removed meanwhile or with the next start.
-    pub async fn discard(&self, partitions: &[(&str, i32)]) -> Result<(), StorageError> {
-        let mut retired = Vec::with_capacity(partitions.len());
-        for (topic, index) in partitions {
-            let path = self.path().join(names::partition_dir(topic, *index));
+    pub async fn discard(&self, directories: &[&str]) -> Result<(), StorageError> {
+        let mut retired = Vec::with_capacity(directories.len());
+        for name in directories {
+            let future = names::parse_future_dir(name);
+            let (topic, index) =
+                future.or_else(|| names::parse_partition_dir(name)).expect("a partition's name");
+            let path = self.path().join(name);
             let unique = u128::from_be_bytes(random_bytes());
-            let to = self.path().join(names::retired_dir(topic, *index, unique, names::DELETE_DIR));
-            fs::rename(&path, &to).await.map_err(StorageError::io(Action::Rename, &path))?;
-            self.forget(topic, *index);
-            retired.push(to);
+            let to = self.path().join(names::retired_dir(topic, index, unique, names::DELETE_DIR));
+            match fs::rename(&path, &to).await {
+                Ok(()) => retired.push(to),
+                Err(error) if error.kind() == ErrorKind::NotFound => {}
+                // The disk has no space for another name, and gets it back this way.
+                Err(error) if error.kind() == ErrorKind::StorageFull => {
+                    let removed = fs::remove_dir_all(&path).await;
+                    removed.map_err(StorageError::io(Action::Remove, &path))?;
+                }
+                Err(error) => return Err(StorageError::io(Action::Rename, &path)(error)),
+            }
+            match future {
+                Some(_) => self.forget_future(name),
+                None => self.forget(topic, index),
+            }
         }
-        fs::sync_dir(self.path()).await.map_err(StorageError::io(Action::Flush, self.path()))?;
+        self.sync().await?;
         spawn(async move {
             for path in retired {
                 if let Err(error) = fs::remove_dir_all(&path).await {

@@ -24,6 +24,8 @@ pub struct Disk {
     pub opening: Semaphore,
     pub deleting: Semaphore,
     pub reading: Semaphore,
+    /// Held by the log that is copied here from another log directory.
+    pub receiving: Semaphore,
     /// Logs with bytes in the journal that are not in their segments, by when that began.
     pub journaled: RefCell<VecDeque<Rc<Inner>>>,
     /// How many of them are being written.
@@ -46,6 +48,7 @@ impl Disk {
             opening: Semaphore::new(AT_ONCE),
             deleting: Semaphore::new(AT_ONCE),
             reading: Semaphore::new(READS_AT_ONCE),
+            receiving: Semaphore::new(1),
             journaled: RefCell::default(),
             writing_back: Cell::default(),
             retired: RefCell::default(),
@@ -60,6 +63,6 @@ impl Disk {
 impl Inner {
     /// Its shard's part of its log directory.
     pub fn disk(&self) -> &Disk {
-        &self.shard.disks[self.dir]
+        &self.shard.disks[self.dir()]
     }
 }

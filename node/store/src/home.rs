@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 use bytes::Bytes;
 use flowstone_log::{FileKind, names};
 use flowstone_runtime::{Buffer, File, OpenOptions, fs};
-use flowstone_types::Uuid;
+use flowstone_types::{Offset, Uuid};
 
 use crate::dir::LogDir;
 use crate::error::{Action, StorageError};
@@ -70,7 +70,7 @@ pub(crate) async fn make_durable(dir: &LogDir, path: &Path, id: Uuid) -> Result<
     let file = path.join(names::PARTITION_METADATA);
     let text = flowstone_log::encode_partition_metadata(id).into_bytes();
     fs::write_atomic(&file, text).await.map_err(StorageError::io(Action::Write, &file))?;
-    fs::sync_dir(dir.path()).await.map_err(StorageError::io(Action::Flush, dir.path()))
+    dir.sync().await
 }
 
 /// Which topic a partition's directory belongs to, by its `partition.metadata`.
@@ -138,6 +138,16 @@ fn bits_apart(one: &[u8], other: &[u8]) -> u32 {
         return u32::MAX;
     }
     one.iter().zip(other).map(|(a, b)| (a ^ b).count_ones()).sum()
+}
+
+/// The files of segments in a partition's directory.
+pub(crate) async fn segment_files(path: &Path) -> Result<Vec<(Offset, FileKind)>, StorageError> {
+    let entries = fs::read_dir(path).await.map_err(StorageError::io(Action::List, path))?;
+    let segment = |name: &str| match names::classify(name) {
+        names::Named::Segment(base, kind) => Some((base, kind)),
+        _ => None,
+    };
+    Ok(entries.iter().filter_map(|entry| segment(&entry.name)).collect())
 }
 
 /// The segments of a partition that take space.

@@ -1,8 +1,8 @@
 //! One open log: appending, and queries that need no I/O.
 
-use std::cell::RefCell;
+use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, VecDeque};
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::rc::Rc;
 use std::sync::Arc;
 
@@ -16,6 +16,7 @@ use flowstone_types::{Instant, LeaderEpoch, Offset, PartitionId, Timestamp, Uuid
 use crate::commit::Committer;
 use crate::ends::Ends;
 use crate::error::{AppendError, StorageError};
+use crate::moving::Moving;
 use crate::read::DamageLines;
 use crate::store::Shard;
 use crate::tail::{Tail, Waiting};
@@ -31,6 +32,8 @@ pub trait Watcher {
     /// The disk is full. What waits to be durable is written once there is space; whoever cannot
     /// wait may be told of an unknown outcome.
     fn stalled(&self, _error: &StorageError) {}
+    /// The log is in another log directory now: see [`Log::move_to`].
+    fn moved(&self) {}
 }
 
 /// Where an appended batch is.
@@ -68,10 +71,11 @@ pub struct Log(pub(crate) Rc<Inner>);
 pub(crate) struct Inner {
     pub id: u64,
     pub shard: Rc<Shard>,
-    pub dir: usize,
-    /// Who writes its groups.
-    pub committer: Rc<Committer>,
-    pub path: PathBuf,
+    /// Its log directory, and its own directory there. A move changes both, while nobody uses its files.
+    pub dir: Cell<usize>,
+    pub path: RefCell<Rc<Path>>,
+    /// Who writes its groups, if that is not the committer of its log directory.
+    pub own_committer: Option<Rc<Committer>>,
     pub topic: Arc<str>,
     pub partition: PartitionId,
     pub watcher: Rc<dyn Watcher>,
@@ -139,6 +143,8 @@ pub(crate) struct State {
     /// What is committed, where somebody tells it.
     pub high_watermark: Option<Offset>,
     pub truncations: Truncations,
+    /// Its move to another log directory.
+    pub moving: Option<Box<Moving>>,
     /// Expired segments whose files a truncation kept from being removed, oldest first. The next retention removes them.
     pub unretired: Vec<Offset>,
     /// In the weaker modes: from here on, nothing is durable before the next flush.
@@ -193,6 +199,7 @@ impl State {
             ends: Ends::at(end),
             high_watermark: None,
             truncations: Truncations::default(),
+            moving: None,
             unretired: Vec::new(),
             barrier: None,
             last_barrier: None,
@@ -292,7 +299,7 @@ impl Log {
         }
         let state = self.0.state.borrow();
         match &state.health {
-            Health::Online if state.truncations.are_over() => Ok(()),
+            Health::Online if !state.truncations.is_cutting() => Ok(()),
             Health::Online | Health::Full => Err(AppendError::DiskFull),
             Health::Failed(error) => Err(AppendError::Offline(error.clone())),
             Health::Closed => Err(AppendError::Closed),
@@ -385,12 +392,12 @@ impl Log {
 
     /// The id of the log directory it is in.
     pub fn directory_id(&self) -> Uuid {
-        self.0.shard.config.dirs[self.0.dir].directory_id()
+        self.0.shard.config.dirs[self.0.dir()].directory_id()
     }
 
     /// Its own directory.
-    pub fn path(&self) -> &std::path::Path {
-        &self.0.path
+    pub fn path(&self) -> Rc<Path> {
+        self.0.path()
     }
 
     /// Its topic's name.
@@ -416,7 +423,7 @@ impl Log {
             state.core.advance_start(to, committed)
         };
         self.0.note();
-        self.0.shard.config.dirs[self.0.dir].checkpoint().await?;
+        self.0.shard.config.dirs[self.0.dir()].checkpoint().await?;
         Ok(start)
     }
 }
@@ -438,6 +445,27 @@ impl State {
         matches!(self.health, Health::Online | Health::Full)
     }
 
+    /// The same as an error.
+    pub fn must_go_on(&self) -> Result<(), StorageError> {
+        match &self.health {
+            Health::Online | Health::Full => Ok(()),
+            Health::Failed(error) => Err(error.clone()),
+            Health::Closed => Err(StorageError::Closed),
+        }
+    }
+
+    /// Whether no task works on its files, beside the committer.
+    pub const fn is_idle(&self) -> bool {
+        let works = self.writing || self.flushing || self.storing;
+        !works && self.renaming == 0 && self.readers == 0
+    }
+
+    /// The start offset for the checkpoint. A log that was started anew may start inside of its first batch, which it does
+    /// not have yet.
+    pub fn stored_start(&self) -> Offset {
+        self.core.start().min(self.ends.durable())
+    }
+
     /// Queues a segment that ended for storing.
     pub fn seal(&mut self, sealed: Sealed) {
         let sealed = Rc::new(sealed);
@@ -448,13 +476,28 @@ impl State {
 }
 
 impl Inner {
+    /// Its log directory.
+    pub const fn dir(&self) -> usize {
+        self.dir.get()
+    }
+
+    /// Its own directory.
+    pub fn path(&self) -> Rc<Path> {
+        self.path.borrow().clone()
+    }
+
+    /// Who writes its groups.
+    pub fn committer(&self) -> &Rc<Committer> {
+        self.own_committer.as_ref().unwrap_or_else(|| &self.shard.committers[self.dir()])
+    }
+
     /// The file of the segment at `base`.
     pub fn log_path(&self, base: Offset) -> PathBuf {
         self.file_path(base, FileKind::Log)
     }
 
     pub fn file_path(&self, base: Offset, kind: FileKind) -> PathBuf {
-        self.path.join(names::segment_file(base, kind))
+        self.path().join(names::segment_file(base, kind))
     }
 
     /// Queues a batch, which has its place, for the next group.
@@ -485,17 +528,17 @@ impl Inner {
         }
         state.queued = true;
         drop(state);
-        self.committer.queue(self.clone());
+        self.committer().queue(self.clone());
     }
 
     /// Whether its committer works for no other log.
-    pub fn is_apart(&self) -> bool {
-        !Rc::ptr_eq(&self.committer, &self.shard.committers[self.dir])
+    pub const fn is_apart(&self) -> bool {
+        self.own_committer.is_some()
     }
 
     /// Why its directory is offline, if it is.
     pub fn dir_failure(&self) -> Option<StorageError> {
-        self.shard.config.dirs[self.dir].failure()
+        self.shard.config.dirs[self.dir()].failure()
     }
 
     /// Tells the watcher if the durable end moved.
@@ -516,7 +559,7 @@ impl Inner {
 
     /// Takes the log offline, and its directory where a write or flush failed.
     pub fn fail(&self, error: &StorageError) {
-        self.shard.fail_dir(self.dir, error);
+        self.shard.fail_dir(self.dir(), error);
         self.go_offline(error);
     }
 
@@ -527,7 +570,7 @@ impl Inner {
             return;
         }
         if self.dir_failure().is_none() {
-            tracing::error!(log = %self.path.display(), %error, "the partition is offline until the next start");
+            tracing::error!(log = %self.path().display(), %error, "the partition is offline until the next start");
         }
         let durable = state.stable().max(match state.core.config().durability {
             Durability::Flushed => Offset::ZERO,
@@ -544,6 +587,7 @@ impl Inner {
         self.disk().room.give(waiting);
         self.shard.unwritten.set(self.shard.unwritten.get().saturating_sub(unwritten));
         self.watcher.failed(error);
+        self.idle.notify_all(); // Its move ends.
     }
 
     /// Notes this log's offsets for the next checkpoint. Not those of a deleted log: the next topic of its name would
@@ -553,14 +597,12 @@ impl Inner {
         if matches!(state.health, Health::Closed) || !state.truncations.know_files() {
             return;
         }
-        // A log that was started anew may start inside of its first batch, which it does not have yet.
-        let start = state.core.start().min(state.ends.durable());
-        self.note_offsets(state.ends.flushed(), start, state.high_watermark());
+        self.note_offsets(state.ends.flushed(), state.stored_start(), state.high_watermark());
     }
 
     /// Notes these offsets: the recovery point, the log's start, the high watermark.
     pub fn note_offsets(&self, recovery_point: Offset, start: Offset, high_watermark: Offset) {
-        let dir = &self.shard.config.dirs[self.dir];
+        let dir = &self.shard.config.dirs[self.dir()];
         dir.note(&self.topic, self.partition.index, recovery_point, start, high_watermark);
     }
 }

@@ -1,6 +1,6 @@
 //! Opening a log: which directory it is in, whose that is, and what it holds.
 
-use std::cell::RefCell;
+use std::cell::{Cell, RefCell};
 use std::path::PathBuf;
 use std::rc::Rc;
 use std::sync::Arc;
@@ -56,6 +56,7 @@ impl Store {
                 }
                 sleep(LOOK).await;
             }
+            shard.finish_switch(&spec).await?;
             let at = shard.dir_of(&spec).await?;
             match shard.config.dirs[at].claim(&topic, id) {
                 Claim::Granted => break at,
@@ -146,13 +147,9 @@ impl Store {
         let log = Log(Rc::new(Inner {
             id: number,
             shard: shard.clone(),
-            dir: at,
-            committer: if is_apart {
-                shard.new_committer(at)
-            } else {
-                shard.committers[at].clone()
-            },
-            path,
+            dir: Cell::new(at),
+            own_committer: is_apart.then(|| shard.new_committer(at)),
+            path: RefCell::new(path.into()),
             topic,
             partition: id,
             watcher,
@@ -170,16 +167,17 @@ impl Store {
         log.tell_undecided();
         if gave_up {
             dir.checkpoint().await?;
-            load::remove(log.path(), &[names::CUT_ALLOWED.to_owned()]).await?;
+            load::remove(&log.path(), &[names::CUT_ALLOWED.to_owned()]).await?;
         }
         shard.logs.borrow_mut().insert(number, log.clone());
+        log.0.resume_move();
         Ok(log)
     }
 }
 
 impl Shard {
     /// The directory of a partition in one of the log directories.
-    fn home(&self, at: usize, topic: &str, id: PartitionId) -> PathBuf {
+    pub fn home(&self, at: usize, topic: &str, id: PartitionId) -> PathBuf {
         self.config.dirs[at].path().join(names::partition_dir(topic, id.index))
     }
 
@@ -194,6 +192,9 @@ impl Shard {
             (0..dirs.len()).filter(|at| dirs[*at].holds(topic, id.index)).collect();
         let Some(first) = holding.first() else {
             let at = self.dir_for_new(spec.whereabouts)?;
+            let is_wished =
+                |dir: &LogDir| dir.failure().is_none() && dir.is_wished(topic, id.index);
+            let at = dirs.iter().position(is_wished).unwrap_or(at);
             if dirs[at].failure().is_none() {
                 dirs[at].adopt(topic, id.index); // Now: a topic's partitions are opened at once.
             }
@@ -250,6 +251,22 @@ impl Shard {
         Ok(at.filter(|at| dirs[*at].failure().is_some()))
     }
 
+    /// Frees a partition's name in a log directory, for its log that moves there.
+    pub async fn clear_home(
+        &self,
+        at: usize,
+        topic: &str,
+        id: PartitionId,
+    ) -> Result<(), StorageError> {
+        let path = self.home(at, topic, id);
+        if fs::exists(&path).await.map_err(StorageError::io(Action::Find, &path))? {
+            let stray = self.put_aside(at, topic, id).await?;
+            self.config.dirs[at].forget(topic, id.index);
+            tracing::warn!(path = %path.display(), renamed_to = %stray, "partition directory is in the way of a log that moves: renamed, not deleted");
+        }
+        Ok(())
+    }
+
     /// Renames a partition's directory that must not be used. Returns its new name.
     async fn put_aside(
         &self,
@@ -270,15 +287,16 @@ impl Shard {
         let dirs = &self.config.dirs[..self.config.dirs_for_new];
         let directory = told.directory();
         let at = dirs.iter().position(|dir| Some(dir.directory_id()) == directory);
+        let are_online = dirs.iter().all(|dir| dir.failure().is_none());
         if let Some(at) = at {
-            return Ok(at);
+            // It may have moved to the one that is offline, just before the controller would have been told.
+            let may_begin = are_online || matches!(told, Whereabouts::Copied(_));
+            return if may_begin { Ok(at) } else { Err(StorageError::Missing { directory: None }) };
         }
         let may_begin = match told {
             Whereabouts::New => true,
             Whereabouts::In(_) => false,
-            Whereabouts::Untold | Whereabouts::Copied(_) => {
-                dirs.iter().all(|dir| dir.failure().is_none())
-            }
+            Whereabouts::Untold | Whereabouts::Copied(_) => are_online,
         };
         if !may_begin {
             return Err(StorageError::Missing { directory });

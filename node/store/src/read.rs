@@ -603,7 +603,7 @@ impl Inner {
             Err(error) if error.may_pass() || !self.has_segment(base) => Err(error.into()),
             Err(error) => {
                 self.damage.tell(|left_out| {
-                    tracing::warn!(log = %self.path.display(), %base, %error, left_out, "index is damaged or missing: rebuilding it from the segment");
+                    tracing::warn!(log = %self.path().display(), %base, %error, left_out, "index is damaged or missing: rebuilding it from the segment");
                 });
                 self.rebuild_indexes(base, bytes).await
             }

@@ -30,9 +30,8 @@ impl Inner {
         let log = self.clone();
         spawn(async move {
             if let Err(error) = log.store_left().await {
-                let log_dir = log.path.display();
-                tracing::warn!(log = %log_dir, %error, "indexes of a full segment not written: next attempt in a second");
-                log.shard.fail_dir(log.dir, &error);
+                tracing::warn!(log = %log.path().display(), %error, "indexes of a full segment not written: next attempt in a second");
+                log.shard.fail_dir(log.dir(), &error);
                 log.shard.unstored.borrow_mut().push(log.clone());
             }
             log.state.borrow_mut().storing = false;
@@ -72,7 +71,7 @@ impl Inner {
     pub async fn store_segment(self: &Rc<Self>, sealed: &Sealed) -> Result<(), StorageError> {
         let store = async {
             self.cut_file(sealed.segment.base, sealed.segment.bytes).await?;
-            store_files(&self.path, sealed).await
+            store_files(&self.path(), sealed).await
         };
         let stored = store.await;
         if stored.is_err() && sealed.epochs.is_some() {

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use std::rc::Rc;
 
 use flowstone_runtime::{File, now, spawn};
-use flowstone_types::{Instant, Offset};
+use flowstone_types::{Instant, Offset, Uuid};
 
 use crate::caches::{INDEXES_SHARE, Slot};
 use crate::commit::{CommitStats, Committer};
@@ -120,7 +120,7 @@ impl Store {
         let mut commits = CommitStats::default();
         let mut oldest = Instant::NEVER;
         let logs = shard.logs.borrow();
-        let apart = logs.values().filter(|log| log.0.is_apart()).map(|log| &log.0.committer);
+        let apart = logs.values().filter_map(|log| log.0.own_committer.as_ref());
         for committer in shard.committers.iter().chain(apart) {
             let one = committer.stats.get();
             commits.groups += one.groups;
@@ -154,6 +154,12 @@ impl Store {
 }
 
 impl Shard {
+    /// Which of its log directories has this id.
+    pub fn dir_with_id(&self, id: Uuid) -> usize {
+        let at = self.config.dirs.iter().position(|dir| dir.directory_id() == id);
+        at.expect("the caller names one of the store's directories")
+    }
+
     /// A committer for one log of a directory.
     pub fn new_committer(&self, at: usize) -> Rc<Committer> {
         let (dir, direct_io) = (self.config.dirs[at].clone(), self.config.direct_io);
@@ -175,7 +181,7 @@ impl Shard {
     pub fn follow_dir(&self, at: usize) {
         let Some(error) = self.config.dirs[at].failure() else { return };
         let logs: Vec<Log> = self.logs.borrow().values().cloned().collect();
-        for log in logs.iter().filter(|log| log.0.dir == at) {
+        for log in logs.iter().filter(|log| log.0.dir() == at) {
             log.0.go_offline(&error);
         }
     }

@@ -118,7 +118,7 @@ impl Store {
         }
         // Behind retention, which may have made room, and takes nothing that is being stored.
         let unstored: Vec<_> =
-            shard.unstored.borrow_mut().extract_if(.., |log| log.dir == at).collect();
+            shard.unstored.borrow_mut().extract_if(.., |log| log.dir() == at).collect();
         unstored.iter().for_each(Inner::store_sealed);
         if began >= disk.next_checkpoint.get() || disk.checkpoint_due.take() {
             disk.next_checkpoint.set(began.after(millis(shard.config.checkpoint_ms)));
@@ -130,7 +130,7 @@ impl Store {
     }
 
     fn logs_in(&self, at: usize) -> impl Iterator<Item = Log> {
-        self.logs().into_iter().filter(move |log| log.0.dir == at)
+        self.logs().into_iter().filter(move |log| log.0.dir() == at)
     }
 
     /// Applies retention to all logs, as at `time`.
@@ -151,7 +151,7 @@ impl Store {
                 Ok(bases) if bases.is_empty() => {}
                 Ok(bases) => gone.push((log, bases)),
                 Err(error) => {
-                    warn!(log = %log.0.path.display(), %error, "retention failed: next attempt at the next check");
+                    warn!(log = %log.0.path().display(), %error, "retention failed: next attempt at the next check");
                 }
             }
         }
@@ -166,7 +166,7 @@ impl Store {
             let due = now().after(millis(log.config().file_delete_delay_ms));
             for base in bases {
                 if let Err(error) = log.0.retire(base, due, one_by_one).await {
-                    warn!(log = %log.0.path.display(), %base, %error, "expired segments not deleted from this one on: retention deletes them after the next start");
+                    warn!(log = %log.0.path().display(), %base, %error, "expired segments not deleted from this one on: retention deletes them after the next start");
                     break; // What a start finds has no gaps.
                 }
             }
@@ -299,7 +299,7 @@ impl Inner {
         self.store_sealed(); // Others wanted to, perhaps, while the producers were stored.
         self.note();
         if !gone.is_empty() {
-            info!(log = %self.path.display(), segments = gone.len(), %start, "retention deleted segments");
+            info!(log = %self.path().display(), segments = gone.len(), %start, "retention deleted segments");
         }
         Ok(gone)
     }
@@ -327,11 +327,11 @@ impl Inner {
         match stored {
             Ok(()) => Ok(true),
             Err(error) if error.may_pass() => {
-                warn!(log = %self.path.display(), %error, "expired segments not deleted yet: their producers must be stored first, and there is no space");
+                warn!(log = %self.path().display(), %error, "expired segments not deleted yet: their producers must be stored first, and there is no space");
                 Ok(false)
             }
             Err(error) => {
-                self.shard.fail_dir(self.dir, &error);
+                self.shard.fail_dir(self.dir(), &error);
                 Err(error)
             }
         }
@@ -350,7 +350,7 @@ impl Inner {
         };
         let make = async {
             self.shard.file(self, base, true).await?;
-            fs::sync_dir(&self.path).await.map_err(StorageError::io(Action::Flush, &self.path))
+            fs::sync_dir(&self.path()).await.map_err(StorageError::io(Action::Flush, &self.path()))
         };
         self.with_names(make).await.unwrap_or(Ok(()))
     }
@@ -395,8 +395,8 @@ impl Inner {
                     Err(error) => return Err(StorageError::io(Action::Rename, &path)(error)),
                 }
                 if one_by_one {
-                    let sync = fs::sync_dir(&self.path).await;
-                    sync.map_err(StorageError::io(Action::Flush, &self.path))?;
+                    let sync = fs::sync_dir(&self.path()).await;
+                    sync.map_err(StorageError::io(Action::Flush, &self.path()))?;
                 }
             }
             Ok(())

@@ -23,7 +23,7 @@ impl Log {
     pub(crate) fn tell_undecided(&self) {
         let Some(Range { start, end }) = self.0.state.borrow().core.undecided() else { return };
         tracing::warn!(
-            log = %self.0.path.display(), last_stable_offset = %start, %end,
+            log = %self.0.path().display(), last_stable_offset = %start, %end,
             "read_committed consumers wait: Apache Kafka left a transaction open; run Apache Kafka on this directory to end it, or delete the records below `end` to give them up"
         );
     }
@@ -77,7 +77,7 @@ impl Log {
         next: Option<Offset>,
         offset: Offset,
     ) -> Result<TransactionIndex, ReadError> {
-        let loaded = load(&self.0.path, base, next).await;
+        let loaded = load(&self.0.path(), base, next).await;
         self.must_have(offset)?;
         loaded.map_err(|error| {
             if matches!(error, StorageError::Damaged { .. }) {

@@ -90,7 +90,8 @@ impl State {
     /// start must be: neither written in a weaker mode and not flushed, nor refused by a full disk.
     fn may_journal(&self, run: &Run) -> bool {
         let mode = self.core.config().durability;
-        run.len() < DIRECT_BYTES_MIN && mode == Durability::Flushed && run.first <= self.stable()
+        let is_wanted = run.len() < DIRECT_BYTES_MIN && mode == Durability::Flushed;
+        is_wanted && run.first <= self.stable() && !self.avoids_journal()
     }
 
     /// Nothing to build was found: if nothing else waits either, the log takes writes again.
@@ -225,11 +226,11 @@ impl Inner {
     /// nothing that is journaled is put into a directory that a later topic of this name may have.
     pub async fn keep_names(&self) -> Result<(), StorageError> {
         if self.state.borrow().is_home_durable {
-            let flushed = fs::sync_dir(&self.path).await;
-            return flushed.map_err(StorageError::io(Action::Flush, &self.path));
+            let flushed = fs::sync_dir(&self.path()).await;
+            return flushed.map_err(StorageError::io(Action::Flush, &self.path()));
         }
-        let dir = &self.shard.config.dirs[self.dir];
-        make_durable(dir, &self.path, self.partition.topic).await?;
+        let dir = &self.shard.config.dirs[self.dir()];
+        make_durable(dir, &self.path(), self.partition.topic).await?;
         self.state.borrow_mut().is_home_durable = true;
         Ok(())
     }
@@ -404,7 +405,7 @@ impl Inner {
             self.cut_file(writer.base, 0).await?;
             self.shard.forget_file(self.id, writer.base);
             let name = names::segment_file(writer.base, FileKind::Log);
-            remove(&self.path, &[name]).await?;
+            remove(&self.path(), &[name]).await?;
         }
         let mut state = self.state.borrow_mut();
         if matches!(state.pending.front(), Some(Pending::Move(_))) {
@@ -423,10 +424,10 @@ impl Inner {
         }
         let mut state = self.state.borrow_mut();
         if !std::mem::replace(&mut state.queued, true) {
-            self.committer.retry(self.clone());
+            self.committer().retry(self.clone());
         }
         if matches!(state.health, Health::Online) {
-            tracing::warn!(log = %self.path.display(), %error, "the log takes no records until this write succeeds: it is tried again twice a second");
+            tracing::warn!(log = %self.path().display(), %error, "the log takes no records until this write succeeds: it is tried again twice a second");
             state.health = Health::Full;
             // What waits here keeps no one else from writing.
             let waiting = state.room_waiting + state.room_in_flight;

@@ -19,13 +19,6 @@ use flowstone_store::{
 };
 use flowstone_types::{LeaderEpoch, Offset, PartitionId, Uuid};
 
-fn live_in<F: Future<Output = ()> + 'static>(life: impl Fn(Control, MachineId) -> F + 'static) {
-    let world = World::new(1);
-    let machine = world.machine("node");
-    let control = world.control();
-    live_on(&world, machine, move || life(control.clone(), machine));
-}
-
 /// A log of the next topic with the usual name.
 async fn open_next(store: &Store) -> Log {
     let spec = LogSpec {
@@ -41,7 +34,7 @@ async fn open_next(store: &Store) -> Log {
 /// The next topic of a name may belong to another shard. Its log has the directory for itself.
 #[test]
 fn a_log_waits_until_the_one_before_it_is_gone() {
-    live_in(|control, machine| async move {
+    live_in(1, |control, machine| async move {
         let (dir, store) = store_in(Path::new("/data")).await;
         let other = Store::new(StoreConfig::new(vec![dir]));
         let (old, ear) = open(&store, LogConfig::default()).await;
@@ -72,7 +65,7 @@ fn a_log_waits_until_the_one_before_it_is_gone() {
 /// A replica whose log directory is not there may copy the records of others, and only then.
 #[test]
 fn a_missing_log_begins_anew_only_where_others_have_its_records() {
-    live_in(|_, _| async move {
+    live_in(1, |_, _| async move {
         let (_dir, store) = store_in(Path::new("/data")).await;
         let gone = Uuid(500);
         let open = |index, whereabouts| {
@@ -96,7 +89,7 @@ fn a_missing_log_begins_anew_only_where_others_have_its_records() {
 /// of its name on another shard.
 #[test]
 fn a_log_that_waits_for_its_turn_is_not_put_aside() {
-    live_in(|control, machine| async move {
+    live_in(1, |control, machine| async move {
         let (dir, store) = store_in(Path::new("/data")).await;
         let (log, ear) = open(&store, LogConfig::default()).await;
         append(&log, batch(1, 100));
@@ -136,7 +129,7 @@ fn a_log_that_waits_for_its_turn_is_not_put_aside() {
 /// A log may have begun anew while its directory was away. When that comes back, the old log must not be used.
 #[test]
 fn of_two_logs_the_one_that_the_metadata_names_is_opened() {
-    live_in(|control, machine| async move {
+    live_in(1, |control, machine| async move {
         for ids in [[501, 502], [502, 501]] {
             let mut dirs = Vec::new();
             for id in ids {
@@ -177,7 +170,7 @@ fn of_two_logs_the_one_that_the_metadata_names_is_opened() {
 /// The directory with the newer one of two logs may be offline at a start. The older one must not take its place.
 #[test]
 fn no_log_is_opened_elsewhere_while_its_directory_is_offline() {
-    live_in(|_, _| async move {
+    live_in(1, |_, _| async move {
         let (dir, store) = store_in(Path::new("/data")).await;
         let (log, ear) = open(&store, LogConfig::default()).await;
         append(&log, batch(1, 100));

@@ -37,17 +37,6 @@ fn config() -> LogConfig {
     LogConfig { segment_bytes: 8_000, index_interval_bytes: 1_000, ..LogConfig::default() }
 }
 
-/// One life on one shard: what it does, up to its end.
-fn live_in<F: Future<Output = ()> + 'static>(world: &World, life: impl Fn(World2) -> F + 'static) {
-    let machine = world.machine("node");
-    let control = world.control();
-    world.boot(machine, 1, move |_| life((control.clone(), machine)));
-    let control = world.control();
-    world.run(async move { control.ended(machine).await });
-}
-
-type World2 = (flowstone_runtime::sim::Control, flowstone_runtime::sim::MachineId);
-
 async fn fill(store: &Store, index: i32) -> (Log, Rc<Ear>) {
     let (log, ear) = open_at(store, "topic", index, config()).await;
     while log.log_end() < Offset(COUNT) {
@@ -63,7 +52,7 @@ async fn fill(store: &Store, index: i32) -> (Log, Rc<Ear>) {
 /// with the disk's cache. All of it is offline, and a new log is, too; a second directory goes on.
 #[test]
 fn s14_after_a_flush_that_failed_once_its_directory_says_yes_to_nothing() {
-    live_in(&World::new(1), |(control, machine)| async move {
+    live_in(1, |control, machine| async move {
         let (_, store) = store().await;
         let (log, ear) = fill(&store, 0).await;
         let (other, other_ear) = fill(&store, 1).await;
@@ -96,7 +85,7 @@ fn s14_after_a_flush_that_failed_once_its_directory_says_yes_to_nothing() {
 /// of what others wrote, and its directory stays online.
 #[test]
 fn s16_a_read_that_fails_on_the_way_of_a_write_takes_no_directory_offline() {
-    live_in(&World::new(1), |(control, machine)| async move {
+    live_in(1, |control, machine| async move {
         let (dir, store) = store().await;
         fill(&store, 0).await;
         fill(&store, 1).await;
@@ -118,7 +107,7 @@ fn s16_a_read_that_fails_on_the_way_of_a_write_takes_no_directory_offline() {
 /// other partitions' and the next one of this go on, and the log takes writes.
 #[test]
 fn s16_a_cold_segment_that_cannot_be_read_fails_that_fetch_only() {
-    live_in(&World::new(2), |(control, machine)| async move {
+    live_in(2, |control, machine| async move {
         let (_, store) = store().await;
         let (log, ear) = fill(&store, 0).await;
         let (other, _) = fill(&store, 1).await;
@@ -139,7 +128,7 @@ fn s16_a_cold_segment_that_cannot_be_read_fails_that_fetch_only() {
 /// A response had no room left for the batch. It is not read twice: the disk would fail the second time.
 #[test]
 fn a_batch_that_did_not_fit_is_kept_for_the_next_read() {
-    live_in(&World::new(4), |(control, machine)| async move {
+    live_in(4, |control, machine| async move {
         let (_, store) = store().await;
         let (log, _) = fill(&store, 0).await;
         fill(&store, 1).await; // Takes the memory.
@@ -357,8 +346,7 @@ fn kind(path: &Path) -> String {
 fn s6_no_jump_of_the_wall_clock_loses_or_stops_anything() {
     const HOUR_MS: i64 = 3_600_000;
     for seed in 0..5 {
-        let world = World::new(seed);
-        live_in(&world, |(control, machine)| async move {
+        live_in(seed, |control, machine| async move {
             let kept = LogConfig { retention_ms: 3 * HOUR_MS, ..config() };
             let (dir, store) = store().await;
             let (log, ear) = open_at(&store, "topic", 0, kept.clone()).await;
@@ -393,7 +381,7 @@ fn s6_no_jump_of_the_wall_clock_loses_or_stops_anything() {
 /// The counts of commits grow only when a commit ends.
 #[test]
 fn the_age_of_a_commit_grows_while_its_disk_hangs() {
-    live_in(&World::new(1), |(control, machine)| async move {
+    live_in(1, |control, machine| async move {
         let (_, store) = store().await;
         let (log, _ear) = fill(&store, 0).await;
         sleep(Duration::from_secs(1)).await;

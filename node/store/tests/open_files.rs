@@ -12,18 +12,6 @@ use flowstone_store::{LogConfig, LogState, segment_files};
 
 const LOGS: i32 = 60;
 
-fn live_in<F: Future<Output = ()> + 'static>(
-    seed: u64,
-    life: impl Fn(Control, MachineId) -> F + 'static,
-) {
-    let world = World::new(seed);
-    let machine = world.machine("node");
-    let control = world.control();
-    world.boot(machine, 1, move |_| life(control.clone(), machine));
-    let control = world.control();
-    world.run(async move { control.ended(machine).await });
-}
-
 /// One group commit for more logs than files may be open.
 #[test]
 fn more_logs_than_files_take_writes_at_once() {

@@ -17,19 +17,6 @@ use flowstone_types::{Offset, Timestamp, Uuid};
 const DATA: &str = "/data";
 const HOUR_MS: i64 = 3_600_000;
 
-/// One life on one shard: what it does, up to its end.
-fn live_in<F: Future<Output = ()> + 'static>(
-    seed: u64,
-    life: impl Fn(Control, MachineId) -> F + 'static,
-) {
-    let world = World::new(seed);
-    let machine = world.machine("node");
-    let control = world.control();
-    world.boot(machine, 1, move |_| life(control.clone(), machine));
-    let control = world.control();
-    world.run(async move { control.ended(machine).await });
-}
-
 /// A store that looks at retention with each tick.
 async fn eager() -> (LogDir, Store) {
     store_with(Path::new(DATA), |config| {

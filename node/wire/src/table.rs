@@ -372,6 +372,11 @@ apis! {
         },
         "Replace all configs of a topic or broker (the old way)",
         { 0.. "[1s[ss]]1", 2.. "(1S(SST)T)1T" };
+    34 AlterReplicaLogDirs(AlterReplicaLogDirsRequest => AlterReplicaLogDirsResponse) 1..=2, advertised from 1, Broker, Broker,
+        at most LISTS,
+        needs { Alter Cluster; },
+        "Move replicas to other data directories of their broker",
+        { 1.. "[s[s[4]]]", 2.. "(S(S(4)T)T)T" };
     35 DescribeLogDirs(DescribeLogDirsRequest => DescribeLogDirsResponse) 1..=5, advertised from 1, Broker, Broker,
         at most LISTS,
         needs { Describe Cluster; },

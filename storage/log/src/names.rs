@@ -7,7 +7,7 @@ use alloc::string::{String, ToString};
 use flowstone_types::Offset;
 
 /// What one file of a segment holds.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub enum FileKind {
     /// `.log`: the batches.
     Log,
@@ -77,10 +77,14 @@ pub const DISTRUSTED: &str = "flowstone-distrusted";
 /// An operator creates it to accept a loss: in a partition's directory, to truncate a damaged log; in a log directory, to
 /// start with a damaged journal. Kafka has no such file.
 pub const CUT_ALLOWED: &str = "flowstone-cut-allowed";
+/// Holds disk space in a log directory for a truncation on a full disk. Kafka has no such file.
+pub const RESERVE: &str = "flowstone-reserve";
 /// Begins the name of a journal's file (our own: see [`crate::journal`]); a number follows.
 pub const JOURNAL: &str = "flowstone-journal-";
 /// Ends the name of a partition directory that waits for its removal.
 pub const DELETE_DIR: &str = "-delete";
+/// Ends the name of the copy of a partition directory that moves to another log directory (KIP-113).
+pub const FUTURE_DIR: &str = "-future";
 /// Ends the name of a partition directory that belongs to no topic we know.
 pub const STRAY_DIR: &str = "-stray";
 
@@ -156,6 +160,18 @@ pub fn is_retired_dir(name: &str) -> bool {
         && name.as_bytes()[name.len() - 33 - DELETE_DIR.len()] == b'.'
 }
 
+/// Name of the copy of a partition's directory that moves. `None` where it would be too long: Kafka does not cut it.
+pub fn future_dir(topic: &str, partition: i32, unique: u128) -> Option<String> {
+    let name = format!("{topic}-{partition}.{unique:032x}{FUTURE_DIR}");
+    (name.len() <= FILE_NAME_BYTES_MAX).then_some(name)
+}
+
+/// Topic and partition of such a copy; `None` for any other name.
+pub fn parse_future_dir(name: &str) -> Option<(&str, i32)> {
+    let (partition, _) = name.strip_suffix(FUTURE_DIR)?.rsplit_once('.')?;
+    parse_partition_dir(partition)
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -190,5 +206,9 @@ mod tests {
         assert!(is_retired_dir(&retired));
         assert!(!is_retired_dir("orders-delete"));
         assert_eq!(parse_partition_dir(&retired), None);
+        let future = future_dir("a.b-1", 12, 0xab).unwrap();
+        assert_eq!(future, "a.b-1-12.000000000000000000000000000000ab-future");
+        assert_eq!(parse_future_dir(&future), Some(("a.b-1", 12)));
+        assert_eq!((parse_future_dir("a-1-future"), future_dir(&long, 12, 7)), (None, None));
     }
 }

@@ -21,6 +21,8 @@ struct Held {
     topic: Arc<str>,
     index: i32,
     bytes: i64,
+    /// Of the copy of a log that moves: the offsets that it lacks.
+    future_lag: Option<i64>,
 }
 
 /// Answers for every directory. If the request names no topics, all logs are listed.
@@ -45,7 +47,9 @@ pub async fn handle(
         }
         let partition = DescribeLogDirsPartition::default()
             .with_partition_index(log.index)
-            .with_partition_size(log.bytes);
+            .with_partition_size(log.bytes)
+            .with_offset_lag(log.future_lag.unwrap_or(0))
+            .with_is_future_key(log.future_lag.is_some());
         let topics = by_directory.entry(log.directory).or_default();
         topics.entry(log.topic).or_default().push(partition);
     }
@@ -76,11 +80,16 @@ pub async fn handle(
 fn held(shard: &Shard) -> Vec<Held> {
     let logs = shard.store.logs();
     let topics = logs.iter().filter(|log| &**log.topic() != CLUSTER_METADATA);
-    let held = topics.map(|log| Held {
-        directory: log.directory_id(),
-        topic: Arc::clone(log.topic()),
-        index: log.id().index,
-        bytes: i64::try_from(log.size()).unwrap_or(i64::MAX),
+    let held = topics.flat_map(|log| {
+        let held = |directory, bytes: u64, future_lag| Held {
+            directory,
+            topic: Arc::clone(log.topic()),
+            index: log.id().index,
+            bytes: i64::try_from(bytes).unwrap_or(i64::MAX),
+            future_lag,
+        };
+        let future = log.future().map(|it| held(it.directory_id, it.bytes, Some(it.lag)));
+        [held(log.directory_id(), log.size(), None)].into_iter().chain(future)
     });
     held.collect()
 }

@@ -21,6 +21,7 @@ mod acls;
 mod alter_client_quotas;
 mod alter_configs;
 mod alter_partition_reassignments;
+mod alter_replica_log_dirs;
 mod alter_user_scram_credentials;
 mod api_versions;
 mod config_resource;
@@ -264,6 +265,9 @@ pub async fn answer(
         }
         Body::OffsetDelete(delete) => {
             offset_delete::handle(shard, permissions, delete).await.into()
+        }
+        Body::AlterReplicaLogDirs(alter) => {
+            alter_replica_log_dirs::handle(shard, &alter).await.into()
         }
         Body::DescribeLogDirs(describe) => {
             describe_log_dirs::handle(shard, client, describe).await.into()

@@ -1,7 +1,8 @@
 //! Responses to requests that are refused as a whole: the client lacks a permission on the cluster (`Row::needs_of_whole`
 //! says which APIs these are), or the active controller has not answered.
 
-use super::{alter_client_quotas, delete_topics, describe_client_quotas, elect_leaders};
+use super::{alter_client_quotas, alter_replica_log_dirs};
+use super::{delete_topics, describe_client_quotas, elect_leaders};
 use crate::refusal::Refusal;
 use flowstone_wire::messages::alter_configs_response::AlterConfigsResourceResponse;
 use flowstone_wire::messages::alter_partition_reassignments_response::{
@@ -43,6 +44,9 @@ pub fn response(version: i16, request: &RequestBody, refusal: &Refusal) -> Respo
                 DeleteAclsFilterResult::default().with_error_code(code).with_error_message(text());
             let results = vec![result; request.filters.len()];
             DeleteAclsResponse::default().with_filter_results(results).into()
+        }
+        Body::AlterReplicaLogDirs(request) => {
+            alter_replica_log_dirs::refused(request, refusal).into()
         }
         Body::DescribeLogDirs(_) => DescribeLogDirsResponse::default().with_error_code(code).into(),
         Body::ElectLeaders(request) => elect_leaders::refused(version, request, refusal).into(),

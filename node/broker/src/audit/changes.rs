@@ -8,6 +8,7 @@ use flowstone_metadata::ResourceKind;
 use flowstone_types::{AclOperation, AclPattern, AclPermission, AclResource};
 use flowstone_wire::messages::alter_client_quotas_request::EntryData;
 use flowstone_wire::messages::create_topics_request::CreatableTopic;
+use flowstone_wire::messages::{AlterReplicaLogDirsRequest, AlterReplicaLogDirsResponse};
 use flowstone_wire::{
     Api, ErrorCode, RequestBody as Asked, ResponseBody as Answer, StrBytes, uuid_from_wire,
 };
@@ -168,6 +169,9 @@ pub fn changes(asked: &Asked, answer: &Answer) -> Vec<Change> {
             });
             partitions.collect()
         }
+        (Asked::AlterReplicaLogDirs(asked), Answer::AlterReplicaLogDirs(answer)) => {
+            of_moves(asked, answer)
+        }
         (Asked::UpdateFeatures(asked), Answer::UpdateFeatures(answer)) if !asked.validate_only => {
             let features = asked.feature_updates.iter().map(|it| {
                 let details = format!("level {}", it.max_version_level);
@@ -217,6 +221,28 @@ fn of_topics<'a>(
     topics: impl Iterator<Item = (&'a str, i16)>,
 ) -> Vec<Change> {
     topics.map(|(name, code)| change("TOPIC", name, details.get(name), code)).collect()
+}
+
+fn of_moves(
+    asked: &AlterReplicaLogDirsRequest,
+    answer: &AlterReplicaLogDirsResponse,
+) -> Vec<Change> {
+    let mut paths = BTreeMap::new();
+    for dir in &asked.dirs {
+        for topic in &dir.topics {
+            paths
+                .extend(topic.partitions.iter().map(|index| ((&**topic.name, *index), &*dir.path)));
+        }
+    }
+    let partitions = answer.results.iter().flat_map(|topic| {
+        let name = &**topic.topic_name;
+        topic.partitions.iter().map(move |it| (name, it.partition_index, it.error_code))
+    });
+    let partitions = partitions.map(|(name, index, code)| {
+        let path = kept(paths.get(&(name, index)).copied().unwrap_or_default());
+        change("TOPIC", name, Some(&format!("partition {index} to log directory {path}")), code)
+    });
+    partitions.collect()
 }
 
 fn listed(items: impl Iterator<Item = String>) -> String {

@@ -72,6 +72,7 @@ fn codes(response: &ResponseBody) -> Codes<'_> {
         Body::DeleteAcls(r) => of(&r.filter_results, |filter| filter.error_code),
         Body::DescribeConfigs(r) => of(&r.results, |resource| resource.error_code),
         Body::AlterConfigs(r) => of(&r.responses, |resource| resource.error_code),
+        Body::AlterReplicaLogDirs(r) => within(&r.results, |t| &t.partitions, |p| p.error_code),
         Body::DescribeLogDirs(r) => {
             Box::new(one(r.error_code).chain(of(&r.results, |dir| dir.error_code)))
         }

@@ -314,6 +314,10 @@ impl Watcher for Shell {
         self.tell(Replica::stalled);
     }
 
+    fn moved(&self) {
+        self.work.place(self.id);
+    }
+
     fn failed(&self, _error: &StorageError) {
         self.work.place(self.id);
         self.end(Replica::failed);

@@ -7,7 +7,6 @@
 //!   later ones.
 
 use std::io::ErrorKind;
-use std::path::Path;
 use std::rc::Rc;
 
 use flowstone_log::{FileKind, names};
@@ -16,6 +15,7 @@ use flowstone_types::Offset;
 
 use super::rest::Rest;
 use crate::error::{Action, StorageError};
+use crate::home::segment_files;
 use crate::load::remove;
 use crate::log::Inner;
 
@@ -33,15 +33,15 @@ impl Inner {
             (state.core.start(), state.high_watermark(), state.core.epochs.clone())
         };
         self.note_offsets(rest.end, start.min(rest.end), committed.min(to));
-        self.shard.config.dirs[self.dir].checkpoint().await?;
+        self.shard.config.dirs[self.dir()].checkpoint().await?;
         epochs.truncate_from_end(rest.end);
         epochs.mark_dirty(); // A segment that ended had them stored with it, and perhaps goes unstored.
         if let Some(text) = epochs.take_dirty() {
-            let file = self.path.join(names::EPOCHS);
+            let file = self.path().join(names::EPOCHS);
             let written = fs::write_atomic(&file, text.into_bytes()).await;
             written.map_err(StorageError::io(Action::Write, &file))?;
         }
-        let files = files(&self.path).await?;
+        let files = segment_files(&self.path()).await?;
         let mut gone: Vec<Offset> = logs(&files).filter(|base| *base > segment).collect();
         gone.sort_unstable();
         for base in gone.into_iter().rev() {
@@ -55,7 +55,7 @@ impl Inner {
             }
         };
         let stale = files.iter().filter(|(base, kind)| is_stale(*base, *kind));
-        remove(&self.path, &named(stale)).await?;
+        remove(&self.path(), &named(stale)).await?;
         if rest.is_made {
             self.cut_file(segment, rest.active.bytes).await?;
         }
@@ -80,7 +80,7 @@ impl Inner {
         base: Offset,
         log_start: Offset,
     ) -> Result<(), StorageError> {
-        let dir = &self.shard.config.dirs[self.dir];
+        let dir = &self.shard.config.dirs[self.dir()];
         // What is left on the way ends at or behind this offset, or has no segment.
         let (start, holding) = {
             let state = self.state.borrow();
@@ -91,7 +91,7 @@ impl Inner {
         let anew = base.min(log_start);
         self.note_offsets(start.min(anew), start, start);
         dir.checkpoint().await?;
-        let files = files(&self.path).await?;
+        let files = segment_files(&self.path()).await?;
         let mut later: Vec<Offset> = logs(&files).filter(|base| *base > holding).collect();
         later.sort_unstable();
         for base in later.into_iter().rev() {
@@ -100,7 +100,7 @@ impl Inner {
         let others = files.iter().filter(|file| **file != (holding, FileKind::Log));
         let mut others = named(others);
         others.push(names::EPOCHS.to_owned());
-        remove(&self.path, &others).await?;
+        remove(&self.path(), &others).await?;
         self.remove_last_segment(holding).await?;
         self.note_offsets(start.min(anew), anew, anew);
         dir.checkpoint().await?;
@@ -110,7 +110,7 @@ impl Inner {
 
     async fn remove_segment(&self, base: Offset) -> Result<(), StorageError> {
         self.shard.forget_file(self.id, base);
-        remove(&self.path, &[names::segment_file(base, FileKind::Log)]).await
+        remove(&self.path(), &[names::segment_file(base, FileKind::Log)]).await
     }
 
     /// Removes the only segment by way of another name. A start after a kill finds that name, and flushes the directory when it
@@ -118,15 +118,15 @@ impl Inner {
     async fn remove_last_segment(&self, base: Offset) -> Result<(), StorageError> {
         self.shard.forget_file(self.id, base);
         let name = names::segment_file(base, FileKind::Log);
-        let (path, retired) = (self.path.join(&name), format!("{name}{}", names::DELETED));
-        match fs::rename(&path, &self.path.join(&retired)).await {
+        let (path, retired) = (self.path().join(&name), format!("{name}{}", names::DELETED));
+        match fs::rename(&path, &self.path().join(&retired)).await {
             Ok(()) => {
-                let flushed = fs::sync_dir(&self.path).await;
-                flushed.map_err(StorageError::io(Action::Flush, &self.path))?;
-                remove(&self.path, &[retired]).await
+                let flushed = fs::sync_dir(&self.path()).await;
+                flushed.map_err(StorageError::io(Action::Flush, &self.path()))?;
+                remove(&self.path(), &[retired]).await
             }
             Err(error) if matches!(error.kind(), ErrorKind::NotFound | ErrorKind::StorageFull) => {
-                remove(&self.path, &[name]).await
+                remove(&self.path(), &[name]).await
             }
             Err(error) => Err(StorageError::io(Action::Rename, &path)(error)),
         }
@@ -137,16 +137,6 @@ impl Inner {
         self.shard.file(self, base, true).await?;
         self.keep_names().await
     }
-}
-
-/// The files of segments in a partition's directory.
-async fn files(path: &Path) -> Result<Vec<(Offset, FileKind)>, StorageError> {
-    let entries = fs::read_dir(path).await.map_err(StorageError::io(Action::List, path))?;
-    let segment = |name: &str| match names::classify(name) {
-        names::Named::Segment(base, kind) => Some((base, kind)),
-        _ => None,
-    };
-    Ok(entries.iter().filter_map(|entry| segment(&entry.name)).collect())
 }
 
 fn logs(files: &[(Offset, FileKind)]) -> impl Iterator<Item = Offset> {

@@ -19,13 +19,13 @@ use flowstone_types::{LeaderEpoch, Offset};
 
 use crate::ends::Ends;
 use crate::error::StorageError;
-use crate::log::{Health, Inner, Log, Pending, State, Writer};
+use crate::log::{Inner, Log, Pending, State, Writer};
 use crate::tail::Tail;
 
 /// How long until a step that found no space or no file descriptor is tried again.
 const RETRY: Duration = Duration::from_millis(500);
 
-/// The truncations of a log that were asked for.
+/// The truncations of a log that were asked for. They take turns, with each other and with the switch of a move.
 #[derive(Default)]
 pub(crate) struct Truncations {
     asked: u64,
@@ -38,10 +38,24 @@ pub(crate) struct Truncations {
     is_unfinished: bool,
     /// The epoch that is to begin at the new end.
     epoch: Option<LeaderEpoch>,
+    /// The turn is that of a switch, which changes no batch.
+    is_switching: bool,
 }
 
 impl Truncations {
-    /// Whether none is under way.
+    /// Whether one was asked for and is not done. Appends are refused meanwhile.
+    pub const fn is_cutting(&self) -> bool {
+        self.asked - self.done > self.is_switching as u64
+    }
+
+    /// Gives the turn to the switch of a move, until [`Inner::end_turn`].
+    pub fn begin_switch(&mut self) {
+        assert!(self.are_over(), "a switch waits for truncations");
+        self.asked += 1;
+        (self.is_switching, self.alone) = (true, true);
+    }
+
+    /// Whether none is under way, and no switch.
     pub const fn are_over(&self) -> bool {
         self.asked == self.done
     }
@@ -97,10 +111,10 @@ impl Log {
     /// truncate (KIP-279). During a truncation it begins at the new end.
     pub fn begin_epoch(&self, epoch: LeaderEpoch) {
         let mut state = self.0.state.borrow_mut();
-        if state.truncations.are_over() {
-            state.core.lead(epoch);
-        } else {
+        if state.truncations.is_cutting() {
             state.truncations.epoch = state.truncations.epoch.max(Some(epoch));
+        } else {
+            state.core.lead(epoch);
         }
     }
 }
@@ -134,17 +148,17 @@ impl Inner {
                 log.state.borrow_mut().truncations.is_unfinished = true;
                 log.fail(error);
             }
-            log.end_truncation();
+            log.end_turn();
             let _ = done.send(result); // The caller may have gone on.
         });
         ended
     }
 
     /// Lets the others go on, after the last of the truncations that were asked for.
-    fn end_truncation(self: &Rc<Self>) {
+    pub fn end_turn(self: &Rc<Self>) {
         {
             let mut state = self.state.borrow_mut();
-            state.truncations.alone = false;
+            (state.truncations.alone, state.truncations.is_switching) = (false, false);
             state.truncations.done += 1;
             if state.truncations.are_over() {
                 state.truncations.bound = None;
@@ -177,14 +191,14 @@ impl Inner {
         };
         match aim {
             Aim::Below(to) if to >= start.max(first) => {
-                tracing::info!(log = %self.path.display(), from = %end, %to, "truncating the log");
+                tracing::info!(log = %self.path().display(), from = %end, %to, "truncating the log");
                 self.take_alone(to).await?;
                 self.end_at(to).await
             }
             Aim::Below(base) | Aim::Nothing { base, .. } => {
                 let log_start =
                     if let Aim::Nothing { log_start, .. } = aim { log_start } else { base };
-                tracing::info!(log = %self.path.display(), %start, %end, %base, %log_start, "the log begins anew, empty");
+                tracing::info!(log = %self.path().display(), %start, %end, %base, %log_start, "the log begins anew, empty");
                 self.take_alone(Offset::ZERO).await?;
                 self.begin_anew(base, log_start).await
             }
@@ -194,6 +208,7 @@ impl Inner {
     /// Drops what waits for its write from the batch that holds `to` on, and brings the rest to its segments. Returns
     /// when nobody else works on the log, and the journal has nothing of it.
     async fn take_alone(self: &Rc<Self>, to: Offset) -> Result<(), StorageError> {
+        self.state.borrow_mut().outdate_copy(to);
         self.quiet(|state| !state.busy).await;
         self.drop_waiting(to);
         self.insist(async || {
@@ -209,13 +224,9 @@ impl Inner {
             std::mem::take(&mut state.room_in_flight)
         };
         self.disk().room.give(written);
-        self.committer.journal.release(self).await?;
+        self.committer().journal.release(self).await?;
         self.state.borrow_mut().truncations.alone = true;
-        self.quiet(|state| {
-            let works = state.writing || state.flushing || state.storing;
-            !works && state.renaming == 0 && state.readers == 0
-        })
-        .await;
+        self.quiet(State::is_idle).await;
         self.state.borrow().must_go_on()
     }
 
@@ -245,7 +256,7 @@ impl Inner {
                 Err(error) if error.may_pass() && !self.shard.closed.get() => {
                     self.state.borrow().must_go_on()?;
                     if !std::mem::replace(&mut is_told, true) {
-                        tracing::warn!(log = %self.path.display(), %error, "the log is not truncated yet: this is tried again twice a second");
+                        tracing::warn!(log = %self.path().display(), %error, "the log is not truncated yet: this is tried again twice a second");
                     }
                     sleep(RETRY).await;
                 }
@@ -313,15 +324,6 @@ impl Inner {
 }
 
 impl State {
-    /// Why a truncation cannot go on, if it cannot.
-    fn must_go_on(&self) -> Result<(), StorageError> {
-        match &self.health {
-            Health::Online | Health::Full => Ok(()),
-            Health::Failed(error) => Err(error.clone()),
-            Health::Closed => Err(StorageError::Closed),
-        }
-    }
-
     /// Nothing waits for its write or its flush, and the files are not those of a clean shutdown.
     fn is_truncated(&mut self) {
         assert!(self.pending.is_empty(), "what waited was written or dropped");

@@ -119,7 +119,7 @@ impl Inner {
             (state.core.locate(base).next, has_aborted)
         };
         let aborted = if has_aborted {
-            transactions::load(&self.path, base, next).await?
+            transactions::load(&self.path(), base, next).await?
         } else {
             TransactionIndex::new()
         };
@@ -133,8 +133,8 @@ impl Inner {
 
     /// Producer state as the files have it at `at`.
     async fn producers_at(&self, at: Offset) -> Result<ProducerState, StorageError> {
-        let entries = fs::read_dir(&self.path).await;
-        let entries = entries.map_err(StorageError::io(Action::List, &self.path))?;
+        let entries = fs::read_dir(&self.path()).await;
+        let entries = entries.map_err(StorageError::io(Action::List, &self.path()))?;
         let snapshot = |name: &str| match names::classify(name) {
             names::Named::Segment(at, FileKind::Snapshot) => Some(at),
             _ => None,
@@ -151,7 +151,7 @@ impl Inner {
             (segments, state.core.start())
         };
         let direct = self.shard.config.direct_io;
-        let files = Files { path: &self.path, direct, snapshots, segments, start };
+        let files = Files { path: &self.path(), direct, snapshots, segments, start };
         files.state_at(at, |_| {}).await
     }
 }

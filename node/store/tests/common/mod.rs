@@ -10,7 +10,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 
 use bytes::Bytes;
 use flowstone_batch::{BatchBuilder, Checked, Origin, Rules, check};
-use flowstone_runtime::sim::{Image, MachineId, Moment, Rng, World};
+use flowstone_runtime::sim::{Control, Image, MachineId, Moment, Rng, World};
 use flowstone_runtime::{Plan, launch, local::Notify, wall_clock};
 use flowstone_store::{
     Appended, Log, LogConfig, LogDir, LogSpec, StorageError, Store, StoreConfig, Watcher,
@@ -75,6 +75,16 @@ pub fn live_on<F: Future<Output = ()> + 'static>(
     world.boot(machine, 1, move |_| life());
     let control = world.control();
     world.run(async move { control.ended(machine).await });
+}
+
+/// The same in a world of its own.
+pub fn live_in<F: Future<Output = ()> + 'static>(
+    seed: u64,
+    life: impl Fn(Control, MachineId) -> F + 'static,
+) {
+    let world = World::new(seed);
+    let (control, machine) = (world.control(), world.machine("node"));
+    live_on(&world, machine, move || life(control.clone(), machine));
 }
 
 /// Runs `life` on a shard of its own, with a folder. Whatever it leaves open ends with it, as by a

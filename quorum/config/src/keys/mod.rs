@@ -204,7 +204,6 @@ impl Key {
 // Why a key has no effect here, or is refused.
 const LINKS: &str = "calls between nodes have fixed limits";
 const AT_ONCE: &str = "metadata records are written at once";
-const MOVES: &str = "replicas do not move between the log directories of a broker yet";
 const REPLICATION_WINDOW: &str = "replication quotas look back on 11 seconds";
 const POOLS: &str = "each shard is one thread; there are no pools to size";
 const MEMORY: &str = "flowstone.memory.bytes bounds what waits and what is cached";

@@ -2,9 +2,9 @@
 
 use super::{
     ANY, AT_ONCE, CLASSES, COMPACTION, COORDINATOR, CORDONS, Fallback, KIP_848, Key, Kind, LINKS,
-    MEMORY, METADATA_FIXED, METRICS, MOVES, NON_EMPTY, ONE_CHECKPOINT, ONE_DIR, OTHER_LOGINS,
-    OWN_SESSION, PLAIN_OFFSETS, POOLS, REPLICATION_WINDOW, Range, SHARE, STREAMS, TIERED_OFF,
-    TRANSACTIONS, Treatment, Updates, at_least, between, fallback, other_keys, real,
+    MEMORY, METADATA_FIXED, METRICS, NON_EMPTY, ONE_CHECKPOINT, ONE_DIR, OTHER_LOGINS, OWN_SESSION,
+    PLAIN_OFFSETS, POOLS, REPLICATION_WINDOW, Range, SHARE, STREAMS, TIERED_OFF, TRANSACTIONS,
+    Treatment, Updates, at_least, between, fallback, other_keys, real,
 };
 
 other_keys! {
@@ -15,11 +15,6 @@ other_keys! {
             "Samples that replication quotas look back on.";
         "replication.quota.window.size.seconds" Int = "1", at_least(1), ReadOnly,
             "Length of a sample of replication quotas.";
-    }
-    Treatment::NotNeeded(MOVES) => {
-        "replica.alter.log.dirs.io.max.bytes.per.second" Long =
-            "9223372036854775807", at_least(0), ClusterWide,
-            "Bytes a second that moves between data directories take at most.";
         "alter.log.dirs.replication.quota.window.num" Int = "11", at_least(1), ReadOnly,
             "Samples that the quota of moves between directories looks back on.";
         "alter.log.dirs.replication.quota.window.size.seconds" Int = "1", at_least(1), ReadOnly,

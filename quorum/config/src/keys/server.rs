@@ -168,6 +168,9 @@ typed_keys! {
     "follower.replication.throttled.rate" follower_throttled_rate: i64 =
         "9223372036854775807", at_least(0), ClusterWide,
         "Bytes a second that throttled replicas receive at most.";
+    "replica.alter.log.dirs.io.max.bytes.per.second" log_dirs_throttled_rate: i64 =
+        "9223372036854775807", at_least(0), ClusterWide,
+        "Bytes a second that moves between data directories copy at most.";
     "replica.fetch.max.bytes" replica_fetch_bytes_max: i32 = "1048576", at_least(0), ReadOnly,
         "Bytes a follower asks for, of each partition.";
     "replica.fetch.wait.max.ms" replica_fetch_wait_ms_max: i32 = "500", ANY, ReadOnly,

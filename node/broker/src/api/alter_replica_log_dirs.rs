@@ -1,0 +1,108 @@
+//! AlterReplicaLogDirs (key 34): moves replicas of this broker to other log directories (KIP-113).
+//!
+//! The answer says that a move has begun. DescribeLogDirs shows how far it is.
+
+use crate::refusal::Refusal;
+use crate::replicas::is_assigned;
+use crate::shard::Shard;
+use flowstone_log::names;
+use flowstone_store::MoveError;
+use flowstone_types::{PartitionId, Uuid, valid_topic_name};
+use flowstone_wire::messages::alter_replica_log_dirs_response::{
+    AlterReplicaLogDirPartitionResult, AlterReplicaLogDirTopicResult,
+};
+use flowstone_wire::messages::{AlterReplicaLogDirsRequest, AlterReplicaLogDirsResponse};
+use flowstone_wire::{ErrorCode, topic_name};
+use std::collections::BTreeMap;
+use std::path::Path;
+use std::rc::Rc;
+
+/// Something for each partition of a request, by topic and index.
+type Each<'a, T> = BTreeMap<&'a str, BTreeMap<i32, T>>;
+
+/// Answers for every partition in the request.
+pub async fn handle(
+    shard: &Rc<Shard>,
+    request: &AlterReplicaLogDirsRequest,
+) -> AlterReplicaLogDirsResponse {
+    let asked = asked(request);
+    let topics = asked.iter().map(|(topic, paths)| {
+        let items = paths.iter().map(|(index, path)| match directory(shard, topic, *index, path) {
+            Ok(directory) => (replica(shard, topic, *index, directory), directory),
+            Err(refusal) => (Err(refusal), Uuid::ZERO),
+        });
+        ((*topic, paths), items.collect())
+    });
+    let moved = shard.scatter(topics, |partition, directory| {
+        let begun = partition.log.move_to(directory);
+        async move { begun.await.map_err(Refusal::from) }
+    });
+    let codes = moved.await.into_iter().map(|((topic, paths), outcomes)| {
+        let code = |outcome: Result<(), Refusal>| match outcome.map_err(|refusal| refusal.code) {
+            Ok(()) => ErrorCode::None,
+            Err(ErrorCode::NotLeaderOrFollower) => ErrorCode::ReplicaNotAvailable,
+            Err(code) => code,
+        };
+        (topic, paths.keys().copied().zip(outcomes.into_iter().map(code)).collect())
+    });
+    response(codes.collect(), |code| code)
+}
+
+/// The response to a request that is refused as a whole.
+pub fn refused(
+    request: &AlterReplicaLogDirsRequest,
+    refusal: &Refusal,
+) -> AlterReplicaLogDirsResponse {
+    response(asked(request), |_| refusal.code)
+}
+
+/// The path for each partition. As in Kafka, the last one counts where a partition is named twice.
+fn asked(request: &AlterReplicaLogDirsRequest) -> Each<'_, &str> {
+    let mut asked: Each<'_, &str> = Each::new();
+    for dir in &request.dirs {
+        for topic in dir.topics.iter().filter(|topic| !topic.partitions.is_empty()) {
+            let paths = topic.partitions.iter().map(|index| (*index, &*dir.path));
+            asked.entry(&topic.name).or_default().extend(paths);
+        }
+    }
+    asked
+}
+
+/// The id of the log directory at `path`, if a replica of this name may move there.
+fn directory(shard: &Shard, topic: &str, index: i32, path: &str) -> Result<Uuid, Refusal> {
+    if names::future_dir(topic, index, 0).is_none() {
+        return Err(MoveError::NameTooLong.into());
+    }
+    let dir = shard.node.dirs.iter().find(|dir| dir.path() == Path::new(path));
+    match dir.map(|dir| (dir.directory_id(), dir.failure())) {
+        None => Err(ErrorCode::LogDirNotFound.into()),
+        Some((_, Some(error))) => Err(MoveError::Offline(error).into()),
+        Some((id, None)) => Ok(id),
+    }
+}
+
+/// The replica that is to move. The directory is remembered for it, in case that it does not exist or is not open yet.
+fn replica(shard: &Shard, topic: &str, index: i32, to: Uuid) -> Result<PartitionId, Refusal> {
+    let id = shard.view.resolve(topic, Uuid::ZERO, index);
+    if valid_topic_name(topic)
+        && let Err(error) = shard.store.wish(topic, index, to)
+        && !id.as_ref().is_ok_and(|id| is_assigned(&shard.view.image(), *id, shard.node.id))
+    {
+        return Err(error.into());
+    }
+    id
+}
+
+fn response<T>(all: Each<'_, T>, code: impl Fn(T) -> ErrorCode) -> AlterReplicaLogDirsResponse {
+    let topics = all.into_iter().map(|(topic, partitions)| {
+        let partitions = partitions.into_iter().map(|(index, outcome)| {
+            AlterReplicaLogDirPartitionResult::default()
+                .with_partition_index(index)
+                .with_error_code(code(outcome) as i16)
+        });
+        AlterReplicaLogDirTopicResult::default()
+            .with_topic_name(topic_name(topic))
+            .with_partitions(partitions.collect())
+    });
+    AlterReplicaLogDirsResponse::default().with_results(topics.collect())
+}

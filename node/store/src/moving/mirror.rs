@@ -1,0 +1,283 @@
+//! Copies the files of a log to its future directory, byte for byte, while the log is in use.
+//!
+//! Segments only grow, go at the front by retention, or change from some offset on by a truncation. So a pass removes what the
+//! log has no more, and adds what is new. Invariants: a segment is flushed before the next one is made. Only segments that
+//! are stored get their indexes: whoever opens the copy reads the others.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::io::ErrorKind;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use flowstone_log::{FileKind, names};
+use flowstone_runtime::{Buffer, File, OpenOptions, PAGE_BYTES, fs, sleep};
+use flowstone_types::Offset;
+
+use super::SWITCH_BYTES_MAX;
+use crate::error::{Action, StorageError};
+use crate::home::segment_files;
+use crate::load::remove;
+use crate::log::{Inner, State};
+
+/// Bytes that are read and written at once: the largest pooled buffer.
+const STEP_BYTES: u64 = 1 << 20;
+/// Steps between two flushes. One large flush would delay the commits of other logs.
+const STEPS_UNFLUSHED: u64 = 32;
+/// How long a move that is throttled waits before it asks again.
+const THROTTLED_PAUSE: Duration = Duration::from_millis(50);
+
+/// What the future directory has.
+pub(super) struct Mirror {
+    /// Its log directory.
+    to: usize,
+    pub path: PathBuf,
+    /// Segments by their bases, with the bytes that are flushed. `None` for one that was only begun.
+    segments: BTreeMap<Offset, Option<u64>>,
+    /// Indexes and producer snapshots.
+    others: BTreeSet<(Offset, FileKind)>,
+    epochs: Option<Vec<u8>>,
+}
+
+/// A segment as the log has it on disk.
+#[derive(Clone, Copy)]
+struct Original {
+    bytes: u64,
+    /// The offset after its last batch.
+    end: Offset,
+    is_stored: bool,
+}
+
+/// Whether a pass waits for the throttle.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Pace {
+    Throttled,
+    /// Clients wait for it.
+    AtOnce,
+}
+
+impl State {
+    /// The segments that the writer has reached, by their bases.
+    fn originals(&self) -> BTreeMap<Offset, Original> {
+        let writer = self.writer;
+        let mut originals = BTreeMap::new();
+        let written =
+            Original { bytes: writer.position, end: self.ends.written(), is_stored: false };
+        originals.insert(writer.base, written);
+        let mut end = writer.base;
+        for segment in self.core.sealed().iter().rev().filter(|it| it.base < writer.base) {
+            let is_stored = !self.sealing.contains_key(&segment.base);
+            originals.insert(segment.base, Original { bytes: segment.bytes, end, is_stored });
+            end = segment.base;
+        }
+        originals
+    }
+
+    /// Whether a truncation may have changed what was copied.
+    fn outdates_copy(&self) -> bool {
+        let was_truncated = self.moving.as_ref().is_some_and(|it| it.truncated.is_some());
+        was_truncated || !self.truncations.are_over()
+    }
+
+    fn first_base(&self) -> Option<Offset> {
+        self.core.sealed().first().map(|segment| segment.base)
+    }
+}
+
+impl Mirror {
+    /// An empty one at `path`, in the log directory `to`.
+    pub const fn new(to: usize, path: PathBuf) -> Self {
+        Self { to, path, segments: BTreeMap::new(), others: BTreeSet::new(), epochs: None }
+    }
+
+    /// Makes a pass while the log goes on. Returns whether little is left to copy.
+    pub async fn catch_up(&mut self, log: &Inner) -> Result<bool, StorageError> {
+        log.quiet(|state| state.truncations.are_over() || !log.is_bound_for(state, self.to)).await;
+        let first = log.state.borrow().first_base();
+        let passed = self.pass(log, Pace::Throttled).await;
+        let state = log.state.borrow();
+        match passed {
+            Ok(()) => Ok(self.is_near(&state)),
+            // A file was cut or removed while it was read.
+            Err(StorageError::Io { action: Action::Open | Action::Read, .. })
+                if state.outdates_copy() || state.first_base() != first =>
+            {
+                Ok(false)
+            }
+            Err(error) => Err(error),
+        }
+    }
+
+    /// Whether so little is left to copy that clients may wait for it.
+    pub fn is_near(&self, state: &State) -> bool {
+        let originals = state.originals();
+        let left = originals.iter().map(|(base, it)| it.bytes.saturating_sub(self.copied(*base)));
+        !state.outdates_copy() && left.sum::<u64>() <= SWITCH_BYTES_MAX
+    }
+
+    fn copied(&self, base: Offset) -> u64 {
+        self.segments.get(&base).copied().flatten().unwrap_or(0)
+    }
+
+    /// Brings the copy to what the log had on disk at the call. It is on stable storage when this returns.
+    pub async fn pass(&mut self, log: &Inner, pace: Pace) -> Result<(), StorageError> {
+        let passed = self.copy_all(log, pace).await;
+        log.in_dir(self.to, passed) // All that writes is done there.
+    }
+
+    async fn copy_all(&mut self, log: &Inner, pace: Pace) -> Result<(), StorageError> {
+        log.must_be_bound_for(self.to)?;
+        let (originals, from) = (log.state.borrow().originals(), log.path());
+        self.remove_outdated(log, &originals).await?;
+        let files = segment_files(&from).await?;
+        let mut before = 0;
+        for (base, original) in &originals {
+            // A log has no file for its next batch before it needs one.
+            let exists = original.bytes > 0 || files.contains(&(*base, FileKind::Log));
+            if exists && self.segments.get(base) != Some(&Some(original.bytes)) {
+                self.copy_segment(log, *base, *original, before, pace).await?;
+            }
+            before += original.bytes;
+            log.with_move(|moving| moving.copied = (before, original.end));
+        }
+        for (base, kind) in files {
+            if belongs(&originals, base, kind) && !self.others.contains(&(base, kind)) {
+                self.wait_for_throttle(log, pace).await?;
+                let name = names::segment_file(base, kind);
+                let file = from.join(&name);
+                let bytes = fs::read(&file).await.map_err(StorageError::io(Action::Read, &file))?;
+                count(log, bytes.len());
+                self.write(&name, bytes).await?;
+                self.others.insert((base, kind));
+            }
+        }
+        self.copy_epochs(&from).await?;
+        fs::sync_dir(&self.path).await.map_err(StorageError::io(Action::Flush, &self.path))
+    }
+
+    /// Removes the copies of what retention has deleted, and of segments that a truncation may have changed.
+    async fn remove_outdated(
+        &mut self,
+        log: &Inner,
+        originals: &BTreeMap<Offset, Original>,
+    ) -> Result<(), StorageError> {
+        let truncated = log.with_move(|moving| moving.truncated.take());
+        let holding = |to| self.segments.range(..=to).next_back().map_or(Offset::ZERO, |it| *it.0);
+        let changed_from = truncated.map(holding);
+        let is_changed = |base: Offset| changed_from.is_some_and(|from| base >= from);
+        let segments = self.segments.keys().copied();
+        let segments = segments.filter(|base| is_changed(*base) || !originals.contains_key(base));
+        let others = self.others.iter().copied();
+        let others =
+            others.filter(|(base, kind)| is_changed(*base) || !belongs(originals, *base, *kind));
+        let gone: Vec<_> = others.chain(segments.map(|base| (base, FileKind::Log))).collect();
+        let named: Vec<_> =
+            gone.iter().map(|(base, kind)| names::segment_file(*base, *kind)).collect();
+        if let Err(error) = remove(&self.path, &named).await {
+            truncated.into_iter().for_each(|to| log.state.borrow_mut().outdate_copy(to));
+            return Err(error);
+        }
+        for (base, kind) in gone {
+            if kind == FileKind::Log {
+                self.segments.remove(&base);
+            } else {
+                self.others.remove(&(base, kind));
+            }
+        }
+        Ok(())
+    }
+
+    /// Copies what is new in a segment. The segments before it have `before` bytes.
+    async fn copy_segment(
+        &mut self,
+        log: &Inner,
+        base: Offset,
+        original: Original,
+        before: u64,
+        pace: Pace,
+    ) -> Result<(), StorageError> {
+        let from = log.log_path(base);
+        let to = self.path.join(names::segment_file(base, FileKind::Log));
+        let options = OpenOptions { direct: log.shard.config.direct_io, ..OpenOptions::default() };
+        let source =
+            File::open(&from, options).await.map_err(StorageError::io(Action::Open, &from))?;
+        self.segments.entry(base).or_insert(None);
+        let copy = File::open(&to, OpenOptions { create: true, write: true, ..options }).await;
+        let copy = copy.map_err(StorageError::io(Action::Open, &to))?;
+        let first_page = self.copied(base) / PAGE_BYTES as u64 * PAGE_BYTES as u64;
+        for (step, at) in (1..).zip((first_page..original.bytes).step_by(STEP_BYTES as usize)) {
+            self.wait_for_throttle(log, pace).await?;
+            let len = STEP_BYTES.min(original.bytes - at) as usize;
+            let (read, mut buffer) = source.read_at(Buffer::with_capacity(len), at).await;
+            let whole =
+                |read| if read < len { Err(ErrorKind::UnexpectedEof.into()) } else { Ok(()) };
+            read.and_then(whole).map_err(StorageError::io(Action::Read, &from))?;
+            buffer.truncate(len);
+            buffer.extend_with_zeros(len.next_multiple_of(PAGE_BYTES));
+            let written = copy.write_at(vec![buffer.freeze()], at).await;
+            written.map_err(StorageError::io(Action::Write, &to))?;
+            if u64::is_multiple_of(step, STEPS_UNFLUSHED) {
+                copy.datasync().await.map_err(StorageError::io(Action::Flush, &to))?;
+            }
+            count(log, len);
+            let done = at + len as u64;
+            let offsets = i128::from(original.end.0 - base.0) * i128::from(done);
+            let end = base.plus((offsets / i128::from(original.bytes)) as i64);
+            log.with_move(|moving| moving.copied = (before + done, end));
+        }
+        copy.set_len(original.bytes).await.map_err(StorageError::io(Action::Cut, &to))?;
+        copy.sync().await.map_err(StorageError::io(Action::Flush, &to))?;
+        self.segments.insert(base, Some(original.bytes));
+        Ok(())
+    }
+
+    async fn copy_epochs(&mut self, from: &Path) -> Result<(), StorageError> {
+        let file = from.join(names::EPOCHS);
+        let epochs = match fs::read(&file).await {
+            Ok(bytes) => Some(bytes),
+            Err(error) if error.kind() == ErrorKind::NotFound => None,
+            Err(error) => return Err(StorageError::io(Action::Read, &file)(error)),
+        };
+        match &epochs {
+            same if *same == self.epochs => {}
+            Some(bytes) => self.write(names::EPOCHS, bytes.clone()).await?,
+            None => remove(&self.path, &[names::EPOCHS.to_owned()]).await?,
+        }
+        self.epochs = epochs;
+        Ok(())
+    }
+
+    async fn write(&self, name: &str, bytes: Vec<u8>) -> Result<(), StorageError> {
+        let file = self.path.join(name);
+        fs::write_atomic(&file, bytes).await.map_err(StorageError::io(Action::Write, &file))
+    }
+
+    /// Returns an error where the move has ended.
+    async fn wait_for_throttle(&self, log: &Inner, pace: Pace) -> Result<(), StorageError> {
+        let throttle = log.shard.config.move_throttle.as_ref().filter(|_| pace == Pace::Throttled);
+        loop {
+            log.must_be_bound_for(self.to)?;
+            if throttle.is_none_or(|throttle| !throttle.is_exceeded()) {
+                return Ok(());
+            }
+            sleep(THROTTLED_PAUSE).await;
+        }
+    }
+}
+
+/// Counts bytes for the throttle.
+fn count(log: &Inner, bytes: usize) {
+    if let Some(throttle) = &log.shard.config.move_throttle {
+        throttle.record(bytes);
+    }
+}
+
+/// Whether the copy of a log with these segments is to have this index or producer snapshot.
+fn belongs(originals: &BTreeMap<Offset, Original>, base: Offset, kind: FileKind) -> bool {
+    match kind {
+        FileKind::Log => false,
+        FileKind::Snapshot => originals.range(..=base).next().is_some(),
+        FileKind::OffsetIndex | FileKind::TimeIndex | FileKind::TransactionIndex => {
+            originals.get(&base).is_some_and(|original| original.is_stored)
+        }
+    }
+}

@@ -1,0 +1,295 @@
+//! Moves an open log to another log directory of its node (KIP-113).
+//!
+//! The log stays the same [`Log`], with all that it has in memory. Its files are copied to a future directory while it is
+//! written and read (`mirror.rs`). Once little is left, its writes pause, and the copy takes the place of the files
+//! (`switch.rs`). `futures.rs` has the future directories, also those of an earlier run.
+//!
+//! Invariants: a log has one task that moves it, and one future directory. A move that fails before the switch leaves the log as
+//! it was. The task ends before the log is closed.
+
+mod futures;
+mod mirror;
+mod switch;
+
+use std::future::poll_fn;
+use std::pin::pin;
+use std::rc::Rc;
+use std::task::Poll;
+use std::time::Duration;
+
+use flowstone_log::names;
+use flowstone_runtime::local::Permit;
+use flowstone_runtime::{deadline, now, spawn};
+use flowstone_types::{Offset, Uuid};
+use thiserror::Error;
+use tracing::{error, info};
+
+use crate::error::StorageError;
+use crate::log::{Health, Inner, Log, State};
+use crate::store::Store;
+use mirror::Mirror;
+
+/// The switch begins once so few bytes are left to copy.
+const SWITCH_BYTES_MAX: u64 = 4 << 20;
+/// How long until the next attempt, after a switch that took too long or a lack of file descriptors.
+const RETRY: Duration = Duration::from_secs(5);
+
+/// Limits how fast moves copy, over all shards.
+pub trait MoveThrottle: Send + Sync {
+    /// Counts bytes that were copied.
+    fn record(&self, bytes: usize);
+    /// Whether moves must wait.
+    fn is_exceeded(&self) -> bool;
+}
+
+/// Why a log does not move.
+#[derive(Clone, Debug, Error)]
+pub enum MoveError {
+    /// The name of its future directory would be too long.
+    #[error("the topic's name is too long for a move between log directories")]
+    NameTooLong,
+    /// The log or a log directory is offline.
+    #[error(transparent)]
+    Offline(#[from] StorageError),
+    /// The future directory could not be made. The reason was logged.
+    #[error("the future replica could not be made")]
+    NotBegun,
+    /// The log directory remembers no more replicas that do not exist yet.
+    #[error("too many replicas that do not exist are assigned to this log directory")]
+    TooManyWishes,
+}
+
+/// The copy of a log that moves.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct FutureLog {
+    /// The id of its log directory.
+    pub directory_id: Uuid,
+    /// Bytes of batches that it has.
+    pub bytes: u64,
+    /// Offsets that it lacks. Within a segment, this is estimated from the bytes.
+    pub lag: i64,
+}
+
+/// The move of a log.
+pub(crate) struct Moving {
+    /// Where the log is to be. Its own directory, if the move is cancelled.
+    to: usize,
+    /// Where its future directory is.
+    made: Option<usize>,
+    /// Bytes that are copied, and the offset at which they end.
+    copied: (u64, Offset),
+    /// The lowest offset to which the log was truncated since the copy last looked.
+    truncated: Option<Offset>,
+    /// The switch is near: groups go to their segments.
+    avoids_journal: bool,
+}
+
+impl State {
+    /// Notes that the files of a log that moves change from `to` on.
+    pub fn outdate_copy(&mut self, to: Offset) {
+        if let Some(moving) = &mut self.moving {
+            moving.truncated = Some(moving.truncated.map_or(to, |before| before.min(to)));
+        }
+    }
+
+    /// Whether the log is about to leave its directory, whose journal must not have any of it then.
+    pub fn avoids_journal(&self) -> bool {
+        self.moving.as_ref().is_some_and(|moving| moving.avoids_journal)
+    }
+}
+
+impl Store {
+    /// Has a log that is not open yet made in, or moved to, the log directory with this id. It counts until the process ends.
+    pub fn wish(&self, topic: &str, index: i32, directory_id: Uuid) -> Result<(), MoveError> {
+        self.0.take_wish(topic, index);
+        let dir = &self.0.config.dirs[self.0.dir_with_id(directory_id)];
+        if dir.wish(topic, index) { Ok(()) } else { Err(MoveError::TooManyWishes) }
+    }
+}
+
+impl Log {
+    /// Moves the log to the log directory with this id, in the background. It replaces a move under way; the log's own directory
+    /// cancels that. The future resolves once the future directory exists. The [`crate::Watcher`] is told of the switch.
+    pub fn move_to(
+        &self,
+        directory_id: Uuid,
+    ) -> impl Future<Output = Result<(), MoveError>> + use<> {
+        let (log, to) = (self.0.clone(), self.0.shard.dir_with_id(directory_id));
+        log.shard.take_wish(&log.topic, log.partition.index);
+        let begun = log.begin_move(to);
+        async move {
+            begun?;
+            log.quiet(|state| state.moving.as_ref().is_none_or(|it| it.made == Some(it.to))).await;
+            let goes_on = log.state.borrow().moving.is_some() || log.dir() == to;
+            if goes_on { Ok(()) } else { Err(MoveError::NotBegun) }
+        }
+    }
+
+    /// Its copy in another log directory, while it moves.
+    pub fn future(&self) -> Option<FutureLog> {
+        let state = self.0.state.borrow();
+        let moving = state.moving.as_ref().filter(|moving| moving.to != self.0.dir())?;
+        let nothing = (0, Offset::ZERO);
+        let (bytes, end) = if moving.made == Some(moving.to) { moving.copied } else { nothing };
+        let lag = (state.readable().0 - end.max(state.core.start()).0).max(0);
+        let directory_id = self.0.shard.config.dirs[moving.to].directory_id();
+        Some(FutureLog { directory_id, bytes, lag })
+    }
+}
+
+impl Inner {
+    /// Sets where the log is to be, and starts the task that brings it there.
+    pub fn begin_move(self: &Rc<Self>, to: usize) -> Result<(), MoveError> {
+        if names::future_dir(&self.topic, self.partition.index, 0).is_none() {
+            return Err(MoveError::NameTooLong);
+        }
+        if self.shard.closed.get() {
+            return Err(StorageError::Closed.into());
+        }
+        // As in Kafka: a directory that is offline may have a future directory of this log already.
+        let failure = self.shard.config.dirs.iter().find_map(crate::LogDir::failure);
+        if let Some(error) = failure.filter(|_| to != self.dir()) {
+            return Err(error.into());
+        }
+        let mut state = self.state.borrow_mut();
+        state.must_go_on()?;
+        if let Some(moving) = &mut state.moving {
+            moving.to = to;
+            drop(state);
+            self.idle.notify_all();
+            return Ok(());
+        }
+        let copied = (0, Offset::ZERO);
+        let moving = Moving { to, made: None, copied, truncated: None, avoids_journal: false };
+        state.moving = Some(Box::new(moving));
+        drop(state);
+        spawn(self.clone().run_moves());
+        Ok(())
+    }
+
+    /// The move, for its task.
+    fn with_move<T>(&self, change: impl FnOnce(&mut Moving) -> T) -> T {
+        change(self.state.borrow_mut().moving.as_mut().expect("only its task ends a move"))
+    }
+
+    /// Whether the log is still to move to `to`.
+    fn is_bound_for(&self, state: &State, to: usize) -> bool {
+        let is_wanted = state.moving.as_ref().is_some_and(|moving| moving.to == to);
+        is_wanted && state.goes_on() && !self.shard.closed.get()
+    }
+
+    /// The same as an error: [`StorageError::Closed`] ends a move that nobody wants any more.
+    fn must_be_bound_for(&self, to: usize) -> Result<(), StorageError> {
+        if !self.is_bound_for(&self.state.borrow(), to) {
+            return Err(StorageError::Closed);
+        }
+        self.shard.config.dirs[to].failure().map_or(Ok(()), Err)
+    }
+
+    async fn run_moves(self: Rc<Self>) {
+        loop {
+            let (to, from) = (self.with_move(|moving| moving.to), self.path());
+            let outcome = self.move_once(to).await;
+            let is_given_up = self.is_bound_for(&self.state.borrow(), to);
+            self.with_move(|moving| (moving.made, moving.avoids_journal) = (None, false));
+            let (log, dir) = (from.display(), self.shard.config.dirs[to].path().display());
+            match &outcome {
+                Ok(()) => {}
+                Err(StorageError::Closed) => {
+                    info!(%log, to = %dir, "move between log directories stopped")
+                }
+                Err(error) => {
+                    error!(%log, to = %dir, %error, "move between log directories failed. Remove the cause, then ask for the move again");
+                }
+            }
+            // The next start goes on with a move that a stop or a failure of the log has ended.
+            let is_failed = matches!(self.state.borrow().health, Health::Failed(_));
+            if outcome.is_err()
+                && !is_failed
+                && !self.shard.closed.get()
+                && let Err(error) = self.discard_futures().await
+            {
+                error!(%log, %error, "future replica not removed");
+            }
+            let mut state = self.state.borrow_mut();
+            let next = state.moving.as_ref().map_or(to, |moving| moving.to);
+            let is_over = next == to && (outcome.is_ok() || is_given_up);
+            if is_over || !self.is_bound_for(&state, next) {
+                state.moving = None;
+                drop(state);
+                self.idle.notify_all();
+                return;
+            }
+        }
+    }
+
+    /// Returns `Ok` once the log is in the directory `to`.
+    async fn move_once(self: &Rc<Self>, to: usize) -> Result<(), StorageError> {
+        self.discard_futures().await?;
+        if to == self.dir() {
+            return Ok(());
+        }
+        let name = self.in_dir(to, self.make_future(to).await)?;
+        let dir = &self.shard.config.dirs[to];
+        info!(log = %self.path().display(), to = %dir.path().display(), "moving to another log directory");
+        self.with_move(|moving| (moving.made, moving.copied) = (Some(to), (0, Offset::ZERO)));
+        self.idle.notify_all();
+        let mut mirror = Mirror::new(to, dir.path().join(&name));
+        loop {
+            match self.round(to, &name, &mut mirror).await {
+                Ok(Round::Switched) => return Ok(()),
+                Ok(Round::Behind) => {}
+                Ok(Round::TooSlow) | Err(StorageError::Exhausted { .. }) => {
+                    self.with_move(|moving| moving.avoids_journal = false);
+                    let ended = self.quiet(|state| !self.is_bound_for(state, to));
+                    deadline(now().after(RETRY), ended).await;
+                }
+                Err(error) => return Err(error),
+            }
+        }
+    }
+
+    /// Copies what the log has now, and switches if little is left then.
+    async fn round(
+        self: &Rc<Self>,
+        to: usize,
+        name: &str,
+        mirror: &mut Mirror,
+    ) -> Result<Round, StorageError> {
+        let _turn = self.turn_to_copy(to).await?;
+        if !mirror.catch_up(self).await? {
+            return Ok(Round::Behind);
+        }
+        self.with_move(|moving| moving.avoids_journal = true);
+        self.quiet(|state| !state.busy).await;
+        self.committer().journal.release(self).await?;
+        self.switch(to, name, mirror).await
+    }
+
+    /// Waits for the other logs of this shard that move to `to`. One after the other, the first ones give their space back early.
+    async fn turn_to_copy(&self, to: usize) -> Result<Permit, StorageError> {
+        self.must_be_bound_for(to)?;
+        let mut turn = pin!(self.shard.disks[to].receiving.acquire());
+        let mut ended = pin!(self.quiet(|state| !self.is_bound_for(state, to)));
+        poll_fn(|context| match turn.as_mut().poll(context) {
+            Poll::Ready(permit) => Poll::Ready(Ok(permit)),
+            Poll::Pending => ended.as_mut().poll(context).map(|()| Err(StorageError::Closed)),
+        })
+        .await
+    }
+
+    /// Takes the log directory `at` offline if this is a write that failed there.
+    fn in_dir<T>(&self, at: usize, result: Result<T, StorageError>) -> Result<T, StorageError> {
+        result.inspect_err(|error| self.shard.fail_dir(at, error))
+    }
+}
+
+/// How a round of a move has ended.
+enum Round {
+    /// The log is in its new directory.
+    Switched,
+    /// There is more to copy.
+    Behind,
+    /// The pause was over before the copy was ready.
+    TooSlow,
+}
