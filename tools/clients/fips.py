@@ -8,6 +8,8 @@ import os
 import shlex
 import subprocess
 import sys
+from collections.abc import Iterator
+from contextlib import contextmanager
 from pathlib import Path
 
 REPO = Path(__file__).resolve().parent.parent.parent
@@ -15,9 +17,24 @@ BUILD = Path(os.environ.get("FLOWSTONE_BUILD") or REPO / "target").resolve()
 PROGRAMS = BUILD / "fips-programs"
 CONFIG = BUILD / "tools" / "fips" / "openssl.cnf"
 FEATURES = ["--locked", "--no-default-features", "--features", "fips"]
+NAMES = ("flowstoned", "flowstone")
 CRATES = ["-p", "flowstone-broker", "-p", "flowstone-cli"]
 # Cryptography outside of the module.
 BANNED = {"ring", "aws-lc-rs", "aes", "des", "rc2", "cbc", "md-5", "sha1", "sha2", "sha3", "hmac", "pbkdf2", "rsa", "p256", "openssl-src"}
+
+
+@contextmanager
+def other_build_kept() -> Iterator[None]:
+    """Afterwards, `debug` has the programs that it had before: tests of the other build look for them there."""
+    paths = [BUILD / "debug" / name for name in NAMES]
+    kept = {path: path.replace(path.with_suffix(".kept")) for path in paths if path.exists()}
+    try:
+        yield
+    finally:
+        for path in paths:
+            path.unlink(missing_ok=True)
+        for path, aside in kept.items():
+            aside.replace(path)
 
 
 def main() -> None:
@@ -28,11 +45,13 @@ def main() -> None:
     names = {line.split()[0] for line in tree.stdout.splitlines() if line}
     if names & BANNED or "rustls-openssl" not in names:
         sys.exit(f"the FIPS build must use rustls-openssl alone, and has: {sorted(names & BANNED)}")
-    subprocess.run(["cargo", "build", *CRATES, *FEATURES, "--target-dir", BUILD], cwd=REPO, check=True)
     (PROGRAMS / "bin").mkdir(parents=True, exist_ok=True)
-    for name in ("flowstoned", "flowstone"):
+    with other_build_kept():
+        subprocess.run(["cargo", "build", *CRATES, *FEATURES, "--target-dir", BUILD], cwd=REPO, check=True)
+        for name in NAMES:
+            subprocess.run(["strip", "--strip-debug", "-o", PROGRAMS / "bin" / name, BUILD / "debug" / name], check=True)
+    for name in NAMES:
         copy, script = PROGRAMS / "bin" / name, PROGRAMS / name
-        subprocess.run(["strip", "--strip-debug", "-o", copy, BUILD / "debug" / name], check=True)
         script.write_text(f'#!/bin/sh\nOPENSSL_CONF={shlex.quote(str(CONFIG))} exec {shlex.quote(str(copy))} "$@"\n')
         script.chmod(0o755)
 
