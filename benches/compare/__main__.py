@@ -15,7 +15,7 @@ from pathlib import Path
 import places  # First: it makes tools/clients/harness importable.
 import flame
 import report
-from brokers import SIDES, new, remove
+from brokers import SIDES, remove
 from clients import Feeder
 from machine import described
 from rows import ROWS
@@ -108,7 +108,7 @@ class Started:
     def run(self, bench, row, side, topic):
         try:
             if not self.broker:
-                self.broker = new(self.kind)
+                self.broker = row.new(self.kind)
                 self.broker.start()
             return row.run(bench, row, side, self.broker, topic)
         except Exception:
@@ -190,7 +190,8 @@ def main():
     rows = [row for row in ROWS if row.name in options.rows]
     bench.say(results.machine["line"])
     try:
-        steady_rows(bench, [row for row in rows if row.load], options.brokers, results)
+        for new in dict.fromkeys(row.new for row in rows):
+            steady_rows(bench, [row for row in rows if row.load and row.new is new], options.brokers, results)
         starting_rows(bench, [row for row in rows if not row.load], options.brokers, results)
     except KeyboardInterrupt:
         bench.say("interrupted: what there is so far follows")

@@ -13,6 +13,7 @@ from places import BENCH, BLAST, CLIENT_CPU, CLIENTS, KAFKA_LIBS, on_cpus
 LOOK_SECONDS = 0.05
 DRAIN_SECONDS = 90  # More than flowstone-blast waits for its last replies.
 PATIENCE_SECONDS = 400  # Longest that a client runs; a broker that hangs fails its row, and does not end the run.
+NICE = ["nice", "-n", "19"]
 
 RDKAFKA = CLIENTS / "librdkafka" / "examples" / "rdkafka_performance"
 
@@ -33,8 +34,8 @@ def words_of(options):
 class Blast:
     """flowstone-blast beside us: asked by a line, it tells its counts; it ends with its standard input."""
 
-    def __init__(self, what, broker, /, cpus=(CLIENT_CPU,), **options):
-        command = [*on_cpus(*cpus), str(BLAST), what, "--address", broker.bootstrap, *words_of(options)]
+    def __init__(self, what, broker, /, cpus=(CLIENT_CPU,), nice=False, **options):
+        command = [*(NICE if nice else []), *on_cpus(*cpus), str(BLAST), what, "--address", broker.bootstrap, *words_of(options)]
         self.process = subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, stderr=subprocess.PIPE, text=True)
         self.pid = self.process.pid
 
@@ -69,7 +70,7 @@ class Blast:
 
 def blast(what, broker, /, nice=False, **options):
     """One call of flowstone-blast to its end; its last line, if it tells one."""
-    command = [*(["nice", "-n", "19"] if nice else []), *on_cpus(CLIENT_CPU), str(BLAST), what, "--address", broker.bootstrap, *words_of(options)]
+    command = [*(NICE if nice else []), *on_cpus(CLIENT_CPU), str(BLAST), what, "--address", broker.bootstrap, *words_of(options)]
     done = subprocess.run(command, stdin=subprocess.DEVNULL, capture_output=True, text=True, check=False, timeout=PATIENCE_SECONDS)
     if done.returncode != 0:
         raise ClientFailed(done.stderr)

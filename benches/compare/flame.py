@@ -8,7 +8,7 @@ import shutil
 import subprocess
 
 import steady
-from brokers import FLOWSTONE, SIDES, new, remove
+from brokers import FLOWSTONE, SIDES, remove
 from places import BENCH, BUILD
 
 SAMPLES_A_SECOND = 299
@@ -23,7 +23,7 @@ def draw(bench, row):
     if not perf:
         return "no profile: perf is missing (Debian's package linux-perf)"
     data, svg = BENCH / "perf.data", BENCH / f"flame-{row.name}.svg"
-    broker = new(FLOWSTONE)
+    broker = row.new(FLOWSTONE)
     try:
         broker.start()
         steady.create(broker, "flame", row.load.partitions, SIDES["flowstone"])

@@ -2,8 +2,10 @@
 
 from dataclasses import dataclass
 
+import brokers
 import clients
 import replicated
+import secured
 import starts
 import steady
 from steady import FanOut, Fetch, Produce, Tool
@@ -56,6 +58,7 @@ class Row:
     goals: tuple = ()
     limits: tuple = ()
     run: object = steady.run
+    new: object = brokers.new  # Makes the broker of a row with a load. Rows with the same one share its start.
     seconds: float | None = None
     is_latency: bool = False
     rounds_max: int = 9  # Fewer where a round takes minutes, so that all rows fit into an hour.
@@ -192,6 +195,64 @@ ROWS = [
         CPU_GB,
         Tool("kafka-consume", clients.kafka_consume, 2_000_000, reads=True),
         run=steady.run_tool,
+    ),
+    Row(
+        "tls-produce-16k",
+        "produce over TLS, 16 KiB batches, 16 partitions, 16 connections x 2 in flight",
+        ("flowstone", "kafka"),
+        CPU_GB,
+        secured.Produce(16, 2, batch_bytes=16 << 10),
+        (Goal("kafka", 3, 5),),
+        new=secured.new,
+    ),
+    Row(
+        "tls-produce-1m",
+        "produce over TLS, 1 MB batches, 16 partitions, 4 connections x 2 in flight",
+        ("flowstone", "kafka"),
+        CPU_GB,
+        secured.Produce(4, 2, batch_bytes=1_000_000),
+        (Goal("kafka", 3, 5),),
+        new=secured.new,
+    ),
+    Row(
+        "tls-fetch-16k",
+        "fetch over TLS of 1 GB in 16 KiB batches that was written just before, 1 MiB a partition, 4 connections",
+        ("flowstone", "kafka"),
+        CPU_GB,
+        secured.Fetch(1, 16 << 10),
+        (Goal("kafka", 2, 3),),
+        new=secured.new,
+    ),
+    Row(
+        "tls-fetch-1m",
+        "fetch over TLS of 1 GB in 1 MB batches that was written just before, 1 MiB a partition, 4 connections",
+        ("flowstone", "kafka"),
+        CPU_GB,
+        secured.Fetch(1, 1_000_000),
+        (Goal("kafka", 2, 3),),
+        new=secured.new,
+    ),
+    Row(
+        "tls-handshakes",
+        "new connections, 32 at a time: a full TLS 1.3 handshake with a P-256 certificate, and one ApiVersions",
+        ("flowstone", "kafka"),
+        Metric("requests_s", "handshakes/s", 0, more_is_better=True),
+        secured.Handshakes(),
+        extra=(Metric("us_per_request", "broker us/handshake", 0),),
+        new=secured.new,
+    ),
+    Row(
+        "login-storm",
+        "producers over SASL_SSL, 1,000 requests/s, beside 1,000 new connections a second with TLS and SCRAM: p99 with them by p99 without",
+        ("flowstone", "kafka"),
+        Metric("p99_factor", "x p99"),
+        secured.LoggedIn(),
+        run=secured.login_storm,
+        new=secured.new,
+        seconds=10,
+        is_latency=True,
+        extra=(Metric("p99_alone_ms", "p99 ms alone"), Metric("p99_ms", "p99 ms beside"), Metric("logins_s", "logins/s", 0, more_is_better=True)),
+        limits=(Limit("p99_factor", 2, 1.2), Limit("logins_s", 990, 990)),
     ),
     Row(
         "rf3",

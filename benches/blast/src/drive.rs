@@ -8,28 +8,18 @@
 
 use std::collections::VecDeque;
 use std::io::{self, IoSlice, Write};
-use std::net::TcpStream;
 use std::thread;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail};
 use bytes::{Buf, Bytes};
-use hdrhistogram::Histogram;
 use rustix::buffer::spare_capacity;
 use rustix::event::Timespec;
 use rustix::event::epoll::{self, CreateFlags, EventData, EventFlags};
 use rustix::fd::{AsFd, OwnedFd};
-use serde_json::json;
 
-/// What one reply was worth.
-#[derive(Clone, Copy, Default, Debug)]
-pub struct Counted {
-    pub records: u64,
-    /// Bytes of batches.
-    pub bytes: u64,
-    /// Kafka's error code.
-    pub error: i16,
-}
+use crate::counts::{Counted, Counts};
+use crate::link::{Link, frame_bytes};
 
 /// What is sent on each connection, and how replies are read.
 pub trait Work {
@@ -68,13 +58,21 @@ const DRAIN: Duration = Duration::from_mins(1);
 const INPUT: u64 = u64::MAX;
 
 struct Lane {
-    stream: TcpStream,
+    link: Link,
     /// Intended send time of each request without a reply.
     waiting: VecDeque<Instant>,
     out: VecDeque<Bytes>,
     blocked: bool,
     /// The beginning of a reply that is not whole yet.
     partial: Vec<u8>,
+}
+
+impl Lane {
+    fn push(&mut self, request: &Bytes, intended: Instant) -> Result<()> {
+        self.out.push_back(self.link.sealed(request)?);
+        self.waiting.push_back(intended);
+        Ok(())
+    }
 }
 
 /// Everything of one run.
@@ -91,34 +89,36 @@ pub struct Drive<W> {
     counts: Counts,
 }
 
-struct Counts {
-    requests: u64,
-    records: u64,
-    bytes: u64,
-    errors: u64,
-    first_error: Option<i16>,
-    latency_us: Histogram<u64>,
-}
-
 impl<W: Work> Drive<W> {
     /// Takes over connected sockets.
-    pub fn new(streams: Vec<TcpStream>, work: W, plan: Plan) -> Result<Self> {
+    pub fn new(links: Vec<Link>, work: W, plan: Plan) -> Result<Self> {
         let epoll = epoll::create(CreateFlags::CLOEXEC)?;
-        let mut lanes = Vec::with_capacity(streams.len());
-        for stream in streams {
-            stream.set_nonblocking(true)?;
-            stream.set_nodelay(true)?;
-            epoll::add(&epoll, &stream, EventData::new_u64(lanes.len() as u64), EventFlags::IN)?;
+        let mut lanes = Vec::with_capacity(links.len());
+        for link in links {
+            link.stream.set_nonblocking(true)?;
+            epoll::add(
+                &epoll,
+                &link.stream,
+                EventData::new_u64(lanes.len() as u64),
+                EventFlags::IN,
+            )?;
             let (waiting, out) = (VecDeque::new(), VecDeque::new());
-            lanes.push(Lane { stream, waiting, out, blocked: false, partial: Vec::new() });
+            lanes.push(Lane { link, waiting, out, blocked: false, partial: Vec::new() });
         }
         // A regular file or /dev/null cannot be waited for: then only `run_time` ends the run.
         let _ = epoll::add(&epoll, io::stdin(), EventData::new_u64(INPUT), EventFlags::IN);
-        let latency_us = Histogram::new(3).expect("three digits are allowed");
-        let counts =
-            Counts { requests: 0, records: 0, bytes: 0, errors: 0, first_error: None, latency_us };
         let (start, scratch) = (Instant::now(), Vec::with_capacity(READ_BYTES));
-        Ok(Self { work, plan, lanes, epoll, start, due: 0, turn: 0, scratch, counts })
+        Ok(Self {
+            work,
+            plan,
+            lanes,
+            epoll,
+            start,
+            due: 0,
+            turn: 0,
+            scratch,
+            counts: Counts::new(start),
+        })
     }
 
     /// Runs to the end, when every request has its reply.
@@ -186,8 +186,7 @@ impl<W: Work> Drive<W> {
         let now = Instant::now();
         while self.lanes[at].waiting.len() < self.plan.in_flight {
             let Some(request) = self.work.next(at) else { break };
-            self.lanes[at].out.push_back(request);
-            self.lanes[at].waiting.push_back(now);
+            self.lanes[at].push(&request, now)?;
         }
         self.write(at)
     }
@@ -206,8 +205,7 @@ impl<W: Work> Drive<W> {
                 .find(|at| self.lanes[*at].waiting.len() < self.plan.in_flight);
             let Some(at) = room else { return Ok(()) };
             let Some(request) = self.work.next(at) else { return Ok(()) };
-            self.lanes[at].out.push_back(request);
-            self.lanes[at].waiting.push_back(intended);
+            self.lanes[at].push(&request, intended)?;
             (self.turn, self.due) = (at + 1, self.due + 1);
             self.write(at)?;
         }
@@ -232,7 +230,7 @@ impl<W: Work> Drive<W> {
             for (slice, frame) in slices.iter_mut().zip(&lane.out) {
                 *slice = IoSlice::new(frame);
             }
-            let mut written = match (&lane.stream).write_vectored(&slices[..count]) {
+            let mut written = match (&lane.link.stream).write_vectored(&slices[..count]) {
                 Err(error) if error.kind() == io::ErrorKind::WouldBlock => {
                     lane.blocked = true;
                     break;
@@ -252,13 +250,16 @@ impl<W: Work> Drive<W> {
         if lane.blocked != was_blocked {
             let out = if lane.blocked { EventFlags::OUT } else { EventFlags::empty() };
             let data = EventData::new_u64(at as u64);
-            epoll::modify(&self.epoll, lane.stream.as_fd(), data, EventFlags::IN | out)?;
+            epoll::modify(&self.epoll, lane.link.stream.as_fd(), data, EventFlags::IN | out)?;
         }
         Ok(())
     }
 
     /// Reads what is there, and counts each whole reply.
     fn read(&mut self, at: usize) -> Result<()> {
+        if self.lanes[at].link.tls.is_some() {
+            return self.read_tls(at);
+        }
         let mut scratch = std::mem::take(&mut self.scratch);
         loop {
             // A long reply is read to where it stays; short ones share a buffer, and nothing of them is moved.
@@ -274,12 +275,7 @@ impl<W: Work> Drive<W> {
                 &mut scratch
             };
             let room = into.capacity() - into.len();
-            let read = match rustix::io::read(&self.lanes[at].stream, spare_capacity(into)) {
-                Ok(0) => bail!("the broker closed a connection"),
-                Ok(read) => read,
-                Err(rustix::io::Errno::AGAIN | rustix::io::Errno::INTR) => 0,
-                Err(error) => return Err(error).context("reading from the broker"),
-            };
+            let read = read_some(&self.lanes[at].link, into)?;
             let used = self.replies(at, into)?;
             into.drain(..used);
             if missing.is_none() {
@@ -294,6 +290,23 @@ impl<W: Work> Drive<W> {
         Ok(())
     }
 
+    /// The same with TLS: all replies are decrypted to where they stay.
+    fn read_tls(&mut self, at: usize) -> Result<()> {
+        loop {
+            let lane = &mut self.lanes[at];
+            self.scratch.clear();
+            let read = read_some(&lane.link, &mut self.scratch)?;
+            let mut plain = std::mem::take(&mut lane.partial);
+            lane.link.tls.as_mut().expect("it has TLS").receive(&self.scratch, &mut plain)?;
+            let used = self.replies(at, &plain)?;
+            plain.drain(..used);
+            self.lanes[at].partial = plain;
+            if read < self.scratch.capacity() {
+                return Ok(());
+            }
+        }
+    }
+
     /// Counts the whole replies at the front of `bytes`; returns how many bytes they are.
     fn replies(&mut self, at: usize, bytes: &[u8]) -> Result<usize> {
         let now = Instant::now();
@@ -304,17 +317,7 @@ impl<W: Work> Drive<W> {
             };
             let counted = self.work.reply(at, &bytes[used + 4..used + len])?;
             used += len;
-            let counts = &mut self.counts;
-            if counted.error != 0 {
-                counts.errors += 1;
-                counts.first_error.get_or_insert(counted.error);
-                continue;
-            }
-            counts.requests += 1;
-            counts.records += counted.records;
-            counts.bytes += counted.bytes;
-            let latency = now.saturating_duration_since(intended).as_micros() as u64;
-            counts.latency_us.record(latency).expect("the histogram grows");
+            self.counts.add(counted, now.saturating_duration_since(intended));
         }
         Ok(used)
     }
@@ -331,37 +334,24 @@ impl<W: Work> Drive<W> {
 
     /// Prints the counts so far.
     pub fn tell(&mut self) -> Result<()> {
-        let counts = &mut self.counts;
-        let latency = &counts.latency_us;
-        let at = |quantile: f64| latency.value_at_quantile(quantile);
-        let line = json!({
-            "seconds": self.start.elapsed().as_secs_f64(),
-            "requests": counts.requests,
-            "records": counts.records,
-            "bytes": counts.bytes,
-            "errors": counts.errors,
-            "first_error": counts.first_error,
-            "latency_us": {
-                "count": latency.len(), "p50": at(0.5), "p90": at(0.9), "p99": at(0.99),
-                "p99.9": at(0.999), "p99.99": at(0.9999), "max": latency.max(),
-            },
-        });
-        counts.latency_us.reset();
-        let mut out = io::stdout().lock();
-        writeln!(out, "{line}")?;
-        Ok(out.flush()?)
+        Ok(self.counts.tell()?)
     }
 }
 
-/// Bytes of the frame that `bytes` begin with, its length prefix included.
-fn frame_bytes(bytes: &[u8]) -> Option<usize> {
-    let prefix = bytes.first_chunk::<4>()?;
-    Some(4 + u32::from_be_bytes(*prefix) as usize)
+/// Appends what has come, as far as there is room.
+fn read_some(link: &Link, into: &mut Vec<u8>) -> Result<usize> {
+    match rustix::io::read(&link.stream, spare_capacity(into)) {
+        Ok(0) => bail!("the broker closed a connection"),
+        Ok(read) => Ok(read),
+        Err(rustix::io::Errno::AGAIN | rustix::io::Errno::INTR) => Ok(0),
+        Err(error) => Err(error).context("reading from the broker"),
+    }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::link::Dialer;
     use std::io::Read;
     use std::net::TcpListener;
 
@@ -395,9 +385,10 @@ mod tests {
     }
 
     /// A peer that answers each number with what `answer` makes of it, in two pieces, so that replies arrive torn.
-    fn peer(answer: impl Fn(i32) -> i32 + Send + 'static) -> TcpStream {
+    fn peer(answer: impl Fn(i32) -> i32 + Send + 'static) -> Link {
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
-        let stream = TcpStream::connect(listener.local_addr().unwrap()).unwrap();
+        let address = listener.local_addr().unwrap().to_string();
+        let link = Dialer::new(&address, None, None).unwrap().connect().unwrap();
         thread::spawn(move || {
             let mut stream = listener.accept().unwrap().0;
             stream.set_nodelay(true).unwrap();
@@ -409,7 +400,7 @@ mod tests {
                 let _ = stream.write_all(first).and_then(|()| stream.write_all(rest));
             }
         });
-        stream
+        link
     }
 
     fn run(

@@ -1,13 +1,16 @@
 //! `flowstone-blast`: the load of the comparisons in benches/compare, cheap enough that the broker is what is measured.
 
+mod counts;
 mod drive;
 mod feed;
+mod link;
+mod login;
 mod requests;
+mod storm;
 mod wire;
 mod work;
 
-use std::io::{Read, Write};
-use std::net::TcpStream;
+use std::path::PathBuf;
 use std::process::ExitCode;
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
@@ -16,6 +19,8 @@ use bytes::Bytes;
 use clap::{Args, Parser, Subcommand, ValueEnum};
 
 use drive::{Drive, Plan};
+use link::{Dialer, Link};
+use login::Login;
 use requests::{BatchShape, FetchShape};
 use work::{Fetch, FetchMode, Frames, Produce, Target, Touch};
 
@@ -66,6 +71,17 @@ enum What {
         #[arg(long, value_enum, default_value = "again")]
         mode: Mode,
     },
+    /// Makes new connections, each for one ApiVersions after its handshake and login.
+    Connect {
+        #[command(flatten)]
+        broker: Broker,
+        /// Connections that are being made at a time, each by a thread.
+        #[arg(long, default_value_t = 1)]
+        at_once: usize,
+        /// Connections a second in all; without it as many as go.
+        #[arg(long)]
+        rate: Option<f64>,
+    },
     /// Says how many records a topic has, by its partitions' end offsets.
     Ends {
         #[command(flatten)]
@@ -94,9 +110,23 @@ enum What {
 }
 
 #[derive(Args)]
-struct Topics {
+struct Broker {
     #[arg(long, default_value = "127.0.0.1:9092")]
     address: String,
+    /// With TLS: the PEM file of the CA that has signed the broker's certificate.
+    #[arg(long, value_name = "FILE")]
+    ca: Option<PathBuf>,
+    /// With a login by SCRAM-SHA-256.
+    #[arg(long, requires = "password")]
+    user: Option<String>,
+    #[arg(long, requires = "user")]
+    password: Option<String>,
+}
+
+#[derive(Args)]
+struct Topics {
+    #[command(flatten)]
+    broker: Broker,
     #[arg(long, default_value = "blast")]
     topic: String,
     /// How many topics.
@@ -161,8 +191,7 @@ fn run() -> Result<()> {
         What::Produce { common, batch, rate, stick } => {
             let targets = common.topics.targets()?;
             let work = Produce::new(batch.frames(&targets)?, common.connections, stick);
-            let streams = common.connect()?;
-            Drive::new(streams, work, common.plan(rate))?.run()?.tell()?;
+            Drive::new(common.connect()?, work, common.plan(rate))?.run()?.tell()?;
         }
         What::Touch { common, batch, patience_seconds } => {
             touch(&common, &batch, Duration::from_secs(patience_seconds))?;
@@ -179,6 +208,7 @@ fn run() -> Result<()> {
             let work = Fetch::new(&targets, common.connections, shape, mode);
             Drive::new(common.connect()?, work, common.plan(None))?.run()?.tell()?;
         }
+        What::Connect { broker, at_once, rate } => storm::run(&broker.dialer()?, at_once, rate)?,
         What::Ends { topics } => {
             let mut records = 0;
             for topic in topics.names() {
@@ -242,6 +272,14 @@ fn touch(common: &Common, batch: &BatchArgs, patience: Duration) -> Result<()> {
     Ok(())
 }
 
+impl Broker {
+    fn dialer(&self) -> Result<Dialer> {
+        let given = self.user.as_deref().zip(self.password.as_deref());
+        let login = given.map(|(user, password)| Login::new(user, password));
+        Dialer::new(&self.address, self.ca.as_deref(), login)
+    }
+}
+
 impl Topics {
     fn names(&self) -> Vec<String> {
         match self.count {
@@ -250,32 +288,31 @@ impl Topics {
         }
     }
 
-    fn connect(&self, count: usize) -> Result<Vec<TcpStream>> {
+    fn connect(&self, count: usize) -> Result<Vec<Link>> {
         // A broker whose queue of new connections is full drops the next, which is tried again only a second later (Kafka's is 50 by default).
         const QUEUE: usize = 32;
         const PAUSE: Duration = Duration::from_millis(1);
+        let dialer = self.broker.dialer()?;
         let one = |number| {
             if number >= QUEUE {
                 std::thread::sleep(PAUSE);
             }
-            TcpStream::connect(&self.address)
+            dialer.connect()
         };
-        let streams: Result<Vec<_>, _> = (0..count).map(one).collect();
-        streams.with_context(|| format!("cannot reach {}", self.address))
+        (0..count).map(one).collect()
     }
 
     /// Sends one request on a connection of its own and returns the reply.
     fn ask(&self, request: &Bytes) -> Result<Vec<u8>> {
-        let mut stream = self.connect(1)?.remove(0);
-        ask(&mut stream, request)
+        self.broker.dialer()?.connect()?.ask(request)
     }
 
     /// Every partition of the topics; fails where one has no leader yet.
     fn targets(&self) -> Result<Vec<Target>> {
-        let mut stream = self.connect(1)?.remove(0);
+        let mut link = self.broker.dialer()?.connect()?;
         let mut targets = Vec::new();
         for topic in self.names() {
-            let found = requests::topic(&ask(&mut stream, &requests::metadata(&topic))?)?;
+            let found = requests::topic(&link.ask(&requests::metadata(&topic))?)?;
             if found.error != 0 || found.partitions == 0 {
                 bail!("topic {topic}: error code {}", found.error);
             }
@@ -286,17 +323,8 @@ impl Topics {
     }
 }
 
-fn ask(stream: &mut TcpStream, request: &Bytes) -> Result<Vec<u8>> {
-    stream.write_all(request)?;
-    let mut len = [0; 4];
-    stream.read_exact(&mut len)?;
-    let mut reply = vec![0; u32::from_be_bytes(len) as usize];
-    stream.read_exact(&mut reply)?;
-    Ok(reply)
-}
-
 impl Common {
-    fn connect(&self) -> Result<Vec<TcpStream>> {
+    fn connect(&self) -> Result<Vec<Link>> {
         self.topics.connect(self.connections)
     }
 

@@ -1,5 +1,6 @@
 //! The requests that are sent, and how their replies are read: produce v13 and fetch v13 (topics by id, as Kafka 4.3's own clients
-//! send them), Metadata v12, ListOffsets v7, CreateTopics v7, DeleteTopics v6.
+//! send them), Metadata v12, ListOffsets v7, CreateTopics v7, DeleteTopics v6, ApiVersions v3, SaslHandshake v1,
+//! SaslAuthenticate v2.
 //!
 //! Pure: bytes in, bytes out. A produce frame is built once and sent as it is, again and again: its correlation id is its own
 //! number, and replies come in order, so nothing in it changes from one sending to the next.
@@ -223,6 +224,50 @@ pub fn batches(mut records: &[u8]) -> impl Iterator<Item = Batch<'_>> {
         records = &records[bytes.len()..];
         Some(batch)
     })
+}
+
+/// The first request of a client.
+pub fn api_versions() -> Bytes {
+    request(18, 3, 1, |out| {
+        out.string("blast").string("1").tags();
+    })
+}
+
+/// Chooses a mechanism. This request has no flexible version.
+pub fn sasl_handshake(mechanism: &str) -> Bytes {
+    let mut out = Writer::default();
+    out.i32(12 + mechanism.len() as i32).i16(17).i16(1).i32(1).i16(-1);
+    out.i16(mechanism.len() as i16).raw(mechanism.as_bytes());
+    out.0.into()
+}
+
+/// Reads a reply to [`api_versions`] or [`sasl_handshake`].
+pub fn accepted(reply: &[u8]) -> Result<()> {
+    let mut reader = Reader(reply);
+    reader.i32()?;
+    match reader.i16()? {
+        0 => Ok(()),
+        error => bail!("error code {error}"),
+    }
+}
+
+/// A message of a login.
+pub fn sasl_message(message: &str) -> Bytes {
+    request(36, 2, 1, |out| {
+        out.string(message).tags();
+    })
+}
+
+/// Reads a reply to [`sasl_message`].
+pub fn sasl_answer(reply: &[u8]) -> Result<String> {
+    let mut reader = Reader(reply);
+    reader.i32()?;
+    reader.tags()?;
+    let (error, why) = (reader.i16()?, String::from_utf8_lossy(reader.bytes()?));
+    if error != 0 {
+        bail!("error code {error}: {why}");
+    }
+    Ok(String::from_utf8(reader.bytes()?.to_vec())?)
 }
 
 /// Asks for one topic.

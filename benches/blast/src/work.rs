@@ -5,7 +5,8 @@ use std::collections::VecDeque;
 use anyhow::{Result, bail};
 use bytes::Bytes;
 
-use crate::drive::{Counted, Work};
+use crate::counts::Counted;
+use crate::drive::Work;
 use crate::requests::{
     BatchShape, FetchShape, Position, TopicId, batch, batches, fetch, fetched, produce, produced,
 };

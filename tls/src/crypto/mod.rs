@@ -24,6 +24,7 @@ pub(crate) use algorithms::{Cipher, Hash, NotDecrypted};
 pub(crate) use back_end::{KEYS, decrypt, digest, hmac, pbkdf2};
 use rustls::crypto::{CipherSuiteCommon, CryptoProvider};
 use rustls::{SupportedCipherSuite, Tls12CipherSuite};
+use std::num::NonZeroU32;
 use std::sync::LazyLock;
 use subtle::ConstantTimeEq;
 
@@ -78,6 +79,16 @@ pub fn sha256(bytes: &[u8]) -> [u8; 32] {
     digest(Hash::Sha256, &[bytes]).try_into().expect("SHA-256 has 32 bytes")
 }
 
+/// HMAC with SHA-256.
+pub fn hmac_sha256(key: &[u8], message: &[u8]) -> Vec<u8> {
+    hmac(Hash::Sha256, key, message)
+}
+
+/// PBKDF2 with HMAC and SHA-256: a key of 32 bytes.
+pub fn pbkdf2_sha256(password: &[u8], salt: &[u8], iterations: NonZeroU32) -> Vec<u8> {
+    pbkdf2(Hash::Sha256, password, salt, iterations, 32)
+}
+
 /// Random bytes for nonces, salts and keys.
 pub fn random<const N: usize>() -> [u8; N] {
     let mut bytes = [0; N];
@@ -103,7 +114,7 @@ mod tests {
     #[test]
     fn keys_passwords_and_salts_may_be_empty() {
         assert_eq!(hmac(Hash::Sha256, b"", b"")[..4], [0xb6, 0x13, 0x67, 0x9a]);
-        let once = std::num::NonZeroU32::MIN;
+        let once = NonZeroU32::MIN;
         assert_eq!(pbkdf2(Hash::Sha256, b"", b"", once, 32)[..4], [0xf7, 0xce, 0x0b, 0x65]);
     }
 }
