@@ -146,10 +146,19 @@ impl Authorizer {
     pub fn client(&self, principal: &str, address: IpAddr) -> Client<'_> {
         Client {
             authorizer: self,
-            super_user: self.super_users.contains(principal),
-            grants: [principal, EVERYONE].map(|of| self.grants.get(of).map(|grants| &**grants)),
+            super_user: self.is_super_user(principal),
+            grants: [principal, EVERYONE].map(|of| self.grants_of(of)),
+            further: &[],
             address: address.to_canonical(),
         }
+    }
+
+    pub(crate) fn is_super_user(&self, principal: &str) -> bool {
+        self.super_users.contains(principal)
+    }
+
+    pub(crate) fn grants_of(&self, principal: &str) -> Option<&ByResource<Vec<Grant>>> {
+        self.grants.get(principal).map(|grants| &**grants)
     }
 
     /// Whether a resource is open to everyone, because no ACL is for it and the settings allow that.

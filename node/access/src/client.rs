@@ -11,6 +11,8 @@ pub struct Client<'a> {
     pub(crate) super_user: bool,
     /// The ACLs for its principal, and those for `User:*`.
     pub(crate) grants: [Option<&'a ByResource<Vec<Grant>>>; 2],
+    /// Its further principals.
+    pub(crate) further: &'a [String],
     pub(crate) address: IpAddr,
 }
 
@@ -39,7 +41,26 @@ impl Verdict {
     }
 }
 
-impl Client<'_> {
+impl<'a> Client<'a> {
+    /// The same client with further principals. What an ACL allows to one of its principals is allowed, unless an ACL denies it
+    /// to one of them. It is a super user if one of them is.
+    #[must_use]
+    pub fn with_principals(self, further: &'a [String]) -> Self {
+        let is_super = |principal: &String| self.authorizer.is_super_user(principal);
+        Self { super_user: self.super_user || further.iter().any(is_super), further, ..self }
+    }
+
+    /// Whether `super.users` names it.
+    pub fn is_super_user(&self) -> bool {
+        self.super_user
+    }
+
+    /// The ACLs for all its principals.
+    fn all_grants(&self) -> impl Iterator<Item = &'a ByResource<Vec<Grant>>> {
+        let further = self.further.iter().filter_map(|of| self.authorizer.grants_of(of));
+        self.grants.into_iter().flatten().chain(further)
+    }
+
     /// Whether the client may do `operation` on the resource. The cluster's name is `kafka-cluster`.
     pub fn may(&self, operation: AclOperation, resource: AclResource, name: &str) -> Verdict {
         if self.super_user {
@@ -71,7 +92,7 @@ impl Client<'_> {
         let named = Operations::only(operation);
         let allows = |grants: &Vec<Grant>| self.sum(grants.iter()).0.meets(named);
         let denies = |grants: &Vec<Grant>| self.sum(grants.iter()).1.meets(named);
-        let all = || self.grants.iter().flatten().map(|grants| &grants[index(resource)]);
+        let all = || self.all_grants().map(|grants| &grants[index(resource)]);
         if all().any(|names| names.every.as_ref().is_some_and(denies)) {
             return false;
         }
@@ -91,7 +112,7 @@ impl Client<'_> {
 
     /// The operations that ACLs allow and deny.
     fn operations(&self, resource: AclResource, name: &str) -> (Operations, Operations) {
-        let names = self.grants.iter().flatten().map(|grants| &grants[index(resource)]);
+        let names = self.all_grants().map(|grants| &grants[index(resource)]);
         self.sum(names.flat_map(|names| names.matching(name)).flatten())
     }
 

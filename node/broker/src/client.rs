@@ -2,12 +2,13 @@
 
 use crate::fetch::session::{PartitionKey, Sessions};
 use crate::login::state::Login;
+use crate::policy::remembered::Remembered;
 use crate::quotas::limits::Limits;
 use flowstone_access::Claims;
 use flowstone_controller::{ConnectionId, Sender};
 use flowstone_types::Uuid;
 use flowstone_wire::{RequestHeader, StrBytes, string};
-use std::cell::{Cell, RefCell};
+use std::cell::{Cell, OnceCell, RefCell};
 use std::net::SocketAddr;
 use std::sync::Arc;
 
@@ -41,6 +42,14 @@ pub struct Client {
     pub principal: Arc<str>,
     /// The claims of the token that it has logged in with.
     claims: Option<Claims>,
+    /// The further principals that the claims give. They are found on first use.
+    pub principals: OnceCell<Vec<String>>,
+    /// What the policy has answered about it.
+    pub remembered: RefCell<Remembered>,
+    /// The name and version of its software (KIP-511). They are kept only for a policy.
+    pub software: RefCell<Option<Box<(String, String)>>>,
+    /// API key and correlation id of its last request.
+    pub asked: Cell<(i16, i32)>,
     /// `client.id` of its last request.
     pub id: Option<StrBytes>,
     /// API version of its last request.
@@ -110,6 +119,10 @@ impl Client {
             connection: ConnectionId(0),
             principal: ANONYMOUS.into(),
             claims: None,
+            principals: OnceCell::new(),
+            remembered: RefCell::default(),
+            software: RefCell::default(),
+            asked: Cell::default(),
             id: None,
             version: 0,
             writable: WritableTopics::default(),
@@ -122,12 +135,28 @@ impl Client {
     /// Notes the claims of its token. Each login calls this, also one that renews a session.
     pub fn set_claims(&mut self, claims: Option<Claims>) {
         self.claims = claims;
+        self.principals.take();
+        self.remembered.get_mut().outdate();
         self.writable = WritableTopics::default();
     }
 
     /// The claims of the token that it has logged in with.
     pub fn claims(&self) -> Option<&Claims> {
         self.claims.as_ref()
+    }
+
+    /// The same client, as a controller sees it that knows nothing of claims.
+    pub fn without_claims(&self) -> Self {
+        let Self { address, listener, on_controller_listener, version, .. } = *self;
+        let (principal, id, asked) =
+            (Arc::clone(&self.principal), self.id.clone(), self.asked.clone());
+        Self {
+            principal,
+            id,
+            version,
+            asked,
+            ..Self::new(address, listener, on_controller_listener)
+        }
     }
 
     /// Notes the header of a request.
@@ -138,6 +167,7 @@ impl Client {
             self.limits.outdate();
         }
         self.version = header.version;
+        self.asked.set((header.api as i16, header.correlation_id));
     }
 
     /// What the controller is told about the sender of its request.

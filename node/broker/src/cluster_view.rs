@@ -3,13 +3,14 @@
 
 use crate::acls::Acls;
 use crate::node::Node;
+use crate::policy::decisions::Decisions;
 use crate::refusal::Refusal;
 use crate::settings::{self, TopicSettings};
 use flowstone_config::Config;
 use flowstone_metadata::Image;
 use flowstone_types::{Offset, PartitionId, Uuid};
 use flowstone_wire::ErrorCode;
-use std::cell::RefCell;
+use std::cell::{OnceCell, RefCell};
 use std::collections::HashMap;
 use std::rc::Rc;
 use std::sync::Arc;
@@ -22,6 +23,8 @@ pub struct ClusterView {
     settings: RefCell<HashMap<Uuid, Rc<TopicSettings>>>,
     /// The ACLs in force. `None` without an authorizer.
     acls: RefCell<Option<Arc<Acls>>>,
+    /// The policy, if one decides instead of the ACLs. It is set before the listeners open.
+    pub policy: OnceCell<Decisions>,
 }
 
 impl ClusterView {
@@ -32,6 +35,7 @@ impl ClusterView {
             config: RefCell::new(Rc::new(config.clone())),
             settings: RefCell::default(),
             acls: RefCell::new(Acls::unknown(config)),
+            policy: OnceCell::new(),
         }
     }
 

@@ -10,6 +10,7 @@ use crate::quorum_images;
 use crate::replies::Reply;
 use crate::shard::Shard;
 use bytes::Bytes;
+use flowstone_access::Claims;
 use flowstone_controller::messages::{EnvelopeRequest, EnvelopeResponse};
 use flowstone_quorum::MetadataQuorum;
 use flowstone_wire::{self as wire, ErrorCode, RunsOn};
@@ -41,6 +42,10 @@ pub async fn open(
     let Ok(principal) = principal::decode(&envelope.request_principal.unwrap_or_default()) else {
         return refuse(ErrorCode::PrincipalDeserializationFailure);
     };
+    let claims = match envelope.claims.as_deref().map(Claims::from_json) {
+        Some(None) => return refuse(ErrorCode::PrincipalDeserializationFailure),
+        claims => claims.flatten(),
+    };
     let Some(host) = host(&envelope.client_host_address) else {
         return refuse(ErrorCode::InvalidRequest);
     };
@@ -52,6 +57,7 @@ pub async fn open(
     }
     let mut client = Client::new(SocketAddr::new(host, 0), listener, false);
     client.principal = principal;
+    client.set_claims(claims);
     client.is_forwarded = true;
     client.asks(&request.header);
     let sessions = Sessions::new(shard.node.session_room.clone());

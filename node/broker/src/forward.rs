@@ -7,6 +7,7 @@ use crate::replies::Reply;
 use crate::shard::Shard;
 use crate::to_controller::{self, NoAnswer};
 use bytes::Bytes;
+use flowstone_access::Claims;
 use flowstone_audit::Who;
 use flowstone_controller::messages::{EnvelopeRequest, EnvelopeResponse};
 use flowstone_links::CallError;
@@ -27,6 +28,7 @@ const RETRY: Duration = Duration::from_millis(50);
 #[derive(Clone)]
 pub struct Requester {
     principal: Arc<str>,
+    claims: Option<Claims>,
     address: IpAddr,
     client_id: Option<StrBytes>,
 }
@@ -36,6 +38,7 @@ impl Requester {
     pub fn client(client: &Client) -> Self {
         Self {
             principal: Arc::clone(&client.principal),
+            claims: client.claims().cloned(),
             address: client.address.ip(),
             client_id: client.id.clone(),
         }
@@ -130,6 +133,7 @@ pub async fn call(shard: &Rc<Shard>, from: &Requester, frame: Bytes) -> Result<B
             request_data: frame.clone(),
             request_principal: Some(principal.clone()),
             client_host_address: address_bytes(from.address),
+            claims: from.claims.as_ref().map(|claims| claims.to_json().into()),
             ..EnvelopeRequest::default()
         };
         let why = match to_controller::ask(shard, envelope).await {

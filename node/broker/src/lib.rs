@@ -50,6 +50,7 @@ mod peer_log;
 mod peer_requests;
 mod peers;
 mod permissions;
+mod policy;
 mod principal;
 mod produce_room;
 mod producer_ids;

@@ -279,6 +279,15 @@ metrics! {
     Counter "flowstone_authorization_denials_total" []
         "What clients asked for and were not allowed to do." =
         |all, out| out.put(&[], all.sum(|shard| shard.denials));
+    Counter "flowstone_opa_queries_total" []
+        "Questions to the policy: those that the cache could not answer." =
+        |all, out| out.put(&[], all.sum(|shard| shard.policy.queries));
+    Counter "flowstone_opa_errors_total" []
+        "Questions for which the policy had no decision." =
+        |all, out| out.put(&[], all.sum(|shard| shard.policy.errors));
+    Gauge "flowstone_opa_cached_decisions" []
+        "Decisions of the policy that are in the cache." =
+        |all, out| out.put(&[], all.sum(|shard| shard.policy.cached));
 
     // Quotas, under the names of the JMX exporter's rules.
     Gauge "kafka_server_quota_byte_rate" [resource, user, clientId]

@@ -8,6 +8,7 @@ use crate::permissions::Permissions;
 use crate::replies::Reply;
 use crate::shard::Shard;
 use bytes::Bytes;
+use flowstone_access::Question;
 use flowstone_controller::ConnectedBroker;
 use flowstone_controller::messages::{
     AllocateProducerIdsRequest, AlterPartitionRequest, AssignReplicasToDirsRequest,
@@ -37,6 +38,8 @@ pub async fn answer(shard: &Rc<Shard>, client: &Client, api: &PeerApi, frame: By
         Ok((head, body)) => {
             let name = api.name.trim_end_matches("Request");
             let permissions = Permissions::new(&shard.view, client, name, &shard.denials);
+            client.asked.set((head.key, i32::from_be_bytes(head.correlation)));
+            permissions.foresee([Question::cluster(api.needs)]).await;
             if let Err(refusal) = permissions.check_cluster(api.needs) {
                 return match refuse(&head, refusal.code as i16) {
                     Ok(frame) => Reply::Parts(vec![frame.into()]),

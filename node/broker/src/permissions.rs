@@ -1,15 +1,17 @@
 //! What the client of one request may do.
 //!
 //! Handlers ask for each resource that a request names. Each denial is counted, and is a line in the log. Without an
-//! authorizer, every client may do everything.
+//! authorizer, every client may do everything. Where a policy decides, the questions must have been foreseen
+//! (`api/questions.rs`).
 
 use crate::audit::Audit;
 use crate::client::Client;
 use crate::cluster_view::ClusterView;
 use crate::metrics::per_minute::PerMinute;
 use crate::peer_log::PeerLog;
+use crate::policy::decisions::Decisions;
 use crate::refusal::Refusal;
-use flowstone_access::{self as access, Verdict, denying_acl};
+use flowstone_access::{self as access, Question, Verdict, denying_acl};
 use flowstone_audit::constant;
 use flowstone_metadata::records::AccessControlEntryRecord;
 use flowstone_runtime::now;
@@ -18,8 +20,6 @@ use flowstone_wire::ErrorCode;
 use std::rc::Rc;
 use tracing::info;
 
-/// The name of the cluster in ACLs.
-const CLUSTER: &str = "kafka-cluster";
 /// A longer name of a resource is cut in the log.
 const SHOWN_CHARACTERS_MAX: usize = 300;
 
@@ -56,7 +56,50 @@ impl<'a> Permissions<'a> {
         api: &'static str,
         denials: &'a Denials,
     ) -> Self {
+        if view.policy.get().is_some() {
+            client.remembered.borrow_mut().begin(now());
+        }
         Self { view, client, api, denials }
+    }
+
+    /// Whether the policy decides for this client, so that questions must be foreseen.
+    pub fn needs_foresight(&self) -> bool {
+        self.policy().is_some()
+    }
+
+    /// Has the policy answer these questions. Returns whether one of them was new. Without a policy, it does nothing.
+    pub async fn foresee<'q>(&self, questions: impl IntoIterator<Item = Question<'q>>) -> bool {
+        let Some(policy) = self.policy() else { return false };
+        let new: Vec<_> =
+            questions.into_iter().filter(|it| self.remembered(*it).is_none()).collect();
+        if !new.is_empty() {
+            Box::pin(policy.answer(self.client, &new)).await;
+        }
+        !new.is_empty()
+    }
+
+    /// Grows when what the client was allowed must be asked again, although the ACLs are the same.
+    pub fn generation(&self) -> u64 {
+        self.client.remembered.borrow().generation
+    }
+
+    /// The answer to a question. A denial is not logged.
+    pub fn answer(&self, question: Question<'_>) -> bool {
+        if self.needs_foresight() {
+            return self.remembered(question) == Some(true);
+        }
+        let Question { operation, resource, name } = question;
+        let ask = |client: &access::Client<'_>| match name {
+            Some(name) => client.may(operation, resource, name).allows(),
+            None => client.may_on_any(operation, resource),
+        };
+        self.ask(ask).unwrap_or(true)
+    }
+
+    /// Refuses what the client may not do. `None` needs no permission.
+    pub fn require(&self, question: Option<Question<'_>>) -> Result<(), Refusal> {
+        question
+            .map_or(Ok(()), |it| self.check(it.operation, it.resource, it.name.unwrap_or_default()))
     }
 
     /// Whether the client may do this. It has asked for it, so a denial is logged.
@@ -70,7 +113,7 @@ impl<'a> Permissions<'a> {
 
     /// The same, without a log line. For what is only left out of a response, or allowed by another permission.
     pub fn allows(&self, operation: AclOperation, resource: AclResource, name: &str) -> bool {
-        self.ask(|client| client.may(operation, resource, name).allows()).unwrap_or(true)
+        self.answer(Question::new(operation, resource, name))
     }
 
     /// Refuses what the client may not do.
@@ -97,30 +140,35 @@ impl<'a> Permissions<'a> {
 
     /// Refuses what the client may not do with the cluster.
     pub fn check_cluster(&self, operation: AclOperation) -> Result<(), Refusal> {
-        self.check(operation, AclResource::Cluster, CLUSTER)
+        self.require(Some(Question::cluster(operation)))
     }
 
     /// Whether the client may do this with the cluster. A denial is not logged.
     pub fn allows_cluster(&self, operation: AclOperation) -> bool {
-        self.allows(operation, AclResource::Cluster, CLUSTER)
+        self.answer(Question::cluster(operation))
     }
 
     /// Whether the client may do this with at least one resource of the type. A denial is not logged.
     pub fn allows_any(&self, operation: AclOperation, resource: AclResource) -> bool {
-        self.ask(|client| client.may_on_any(operation, resource)).unwrap_or(true)
+        self.answer(Question::any(operation, resource))
     }
 
     /// The `authorized_operations` of a resource, as a bit set (KIP-430). Without an authorizer, these are all operations
     /// that the resource has.
     pub fn operations(&self, resource: AclResource, name: &str) -> i32 {
-        let all = || resource.operations().iter().fold(0, |bits, one| bits | 1 << one.number());
-        self.ask(|client| client.authorized_operations(resource, name)).unwrap_or_else(all)
+        let by_acls = || self.ask(|client| client.authorized_operations(resource, name));
+        (!self.needs_foresight()).then(by_acls).flatten().unwrap_or_else(|| {
+            let allowed =
+                resource.operations().iter().filter(|it| self.allows(**it, resource, name));
+            allowed.fold(0, |bits, one| bits | 1 << one.number())
+        })
     }
 
     /// The same for the cluster. Nothing, if the client may not describe it.
     pub fn cluster_operations(&self) -> i32 {
-        match self.check_cluster(AclOperation::Describe) {
-            Ok(()) => self.operations(AclResource::Cluster, CLUSTER),
+        let describe = Question::cluster(AclOperation::Describe);
+        match self.require(Some(describe)) {
+            Ok(()) => self.operations(describe.resource, describe.name.unwrap_or_default()),
             Err(_) => 0,
         }
     }
@@ -138,6 +186,10 @@ impl<'a> Permissions<'a> {
             if id.is_zero() {
                 self.check(operation, AclResource::Topic, name)?;
             } else if let Some(name) = self.view.topic_name(id) {
+                let question = Question::new(operation, AclResource::Topic, &name);
+                if self.needs_foresight() && self.remembered(question).is_none() {
+                    return Err(ErrorCode::UnknownTopicId.into()); // It is newer than the request. The client asks again.
+                }
                 self.check(operation, AclResource::Topic, &name)?;
             }
         }
@@ -151,12 +203,12 @@ impl<'a> Permissions<'a> {
         Ok(found)
     }
 
-    /// Identifies what the connection may remember: the state of the ACLs, and the interval of the audit log. Both numbers only
-    /// grow. `None` if nothing depends on the client.
+    /// Identifies what the connection may remember: the state of the ACLs, of the policy's answers, and the interval of the audit log. All
+    /// numbers only grow. `None` if nothing depends on the client.
     fn state(&self) -> Option<u64> {
         let (acls, round) = (self.view.acls_state(), self.denials.audit.round());
         acls.or(round)?;
-        Some(acls.unwrap_or(0) + round.unwrap_or(0))
+        Some(acls.unwrap_or(0) + round.unwrap_or(0) + self.generation())
     }
 
     /// The same for a producer. The connection remembers the topics that it may write to, until the ACLs change or the audit log
@@ -177,9 +229,51 @@ impl<'a> Permissions<'a> {
         Ok(found)
     }
 
+    /// The policy, unless the client is a super user.
+    fn policy(&self) -> Option<&'a Decisions> {
+        let is_restricted =
+            |_: &&Decisions| self.ask(|client| client.is_super_user()) == Some(false);
+        self.view.policy.get().filter(is_restricted)
+    }
+
+    fn remembered(&self, question: Question<'_>) -> Option<bool> {
+        self.client.remembered.borrow().answers.get(question)
+    }
+
+    /// The principals that the claims of the client's token give.
+    fn further_principals(&self) -> &'a [String] {
+        let Some(claims) = self.client.claims() else { return &[] };
+        let find = || claims.principals(self.view.config().settings.claim_principals());
+        self.client.principals.get_or_init(find)
+    }
+
     fn ask<T>(&self, ask: impl FnOnce(&access::Client<'_>) -> T) -> Option<T> {
         let Client { principal, address, .. } = self.client;
-        self.view.with_acls(|acls| ask(&acls.authorizer.client(principal, address.ip())))
+        self.view.with_acls(|acls| {
+            let client = acls.authorizer.client(principal, address.ip());
+            ask(&client.with_principals(self.further_principals()))
+        })
+    }
+
+    /// Why this is denied, for the log.
+    fn denying_rule(&self, asked: (AclOperation, AclResource, &str)) -> String {
+        let (operation, resource, name) = asked;
+        if self.needs_foresight() {
+            let answer = self.remembered(Question::new(operation, resource, name));
+            return if answer.is_some() { "Policy" } else { "PolicyWasNotAsked" }.to_owned();
+        }
+        // To find the ACL takes long if there are many. So only one principal is looked for.
+        let host = self.client.address.ip();
+        let rule = self.view.with_acls(|acls| {
+            let further = self.further_principals().iter().map(String::as_str);
+            let is_denied = |principal: &&str| {
+                let client = acls.authorizer.client(principal, host);
+                client.may(operation, resource, name) == Verdict::DeniedByAcl
+            };
+            let denied = std::iter::once(&*self.client.principal).chain(further).find(is_denied)?;
+            denying_acl(&acls.image, (denied, host), asked).map(matching)
+        });
+        rule.flatten().unwrap_or_else(|| "DefaultDeny".to_owned())
     }
 
     /// Counts a denial, and logs it as Kafka's authorizer does.
@@ -189,14 +283,7 @@ impl<'a> Permissions<'a> {
         self.denials.log.line(|left_out| {
             let Client { principal, address, .. } = self.client;
             let (host, api) = (address.ip(), self.api);
-            let rule = self.view.with_acls(|acls| {
-                let asked = (operation, resource, name);
-                let verdict = acls.authorizer.client(principal, host).may(operation, resource, name);
-                let is_by_acl = verdict == Verdict::DeniedByAcl; // To find it takes long if there are many.
-                let acl = is_by_acl.then(|| denying_acl(&acls.image, (principal, host), asked));
-                acl.flatten().map(matching)
-            });
-            let rule = rule.flatten().unwrap_or_else(|| "DefaultDeny".to_owned());
+            let rule = self.denying_rule((operation, resource, name));
             let (principal, name, operation) = (shown(principal), shown(name), constant(operation));
             info!(
                 left_out,

@@ -13,6 +13,8 @@ use crate::login::settings::Accounts;
 use crate::node::{Endpoint, LISTENER_SHARD, ListenerPlan, MemoryPlan, Node, Served};
 use crate::notify::{self, Event};
 use crate::peers::{self, Job, MAILBOX_JOBS_MAX, Peers};
+use crate::policy::decisions::Decisions;
+use crate::policy::source::Source;
 use crate::shard::Shard;
 use crate::store_room::StoreRoom;
 use crate::tls::load::Loaded;
@@ -165,6 +167,7 @@ impl Boot {
         if let Some(Err(why)) = Accounts::new(&self.config)?.to_brokers {
             warn!("no connections to other brokers are possible: {why}");
         }
+        let policy = Source::load(&self.config).await?;
         let audit = Writer::open(&self.config, &self.audit).await?;
         let metrics = http::open(&self.config, self.served).await?;
         let (listeners, plans) = listener::bind(&self.config).await?;
@@ -182,6 +185,9 @@ impl Boot {
         spawn(peers::serve(Rc::clone(&shard), jobs));
         let audit = audit.map(Writer::start);
         self.secure(&shard, tls).await;
+        if let Some(policy) = policy {
+            enforce(&shard, policy).await;
+        }
         let metrics = metrics.map(|(address, status)| {
             status.follow(&shard);
             address
@@ -281,6 +287,16 @@ impl Boot {
         }
         Ok(Some(quorum))
     }
+}
+
+/// Lets a policy decide on all shards.
+async fn enforce(shard: &Rc<Shard>, policy: Source) {
+    let enforce = move |shard: Rc<Shard>| {
+        let decisions = Decisions::new(policy.clone(), &shard.node.config, shard.node.shards);
+        assert!(shard.view.policy.set(decisions).is_ok(), "a node starts once");
+        async {}
+    };
+    shard.on_all(enforce).await;
 }
 
 /// Returns an error once the node cannot go on: the log directory with the metadata log has failed, or all log

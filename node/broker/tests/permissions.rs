@@ -5,7 +5,9 @@
 mod daemon;
 
 use bytes::{Buf, Bytes};
+use daemon::opa::{self, OPA, decision};
 use daemon::{Daemon, ask, fresh_dir};
+use flowstone_audit::constant;
 use flowstone_types::{AclOperation as Op, AclPattern, AclPermission, AclResource as Resource};
 use flowstone_wire::messages::{self as m, GroupId};
 use flowstone_wire::{
@@ -16,6 +18,7 @@ use rustix::net::{AddressFamily, SocketType, bind, connect, socket};
 use rustix::process::Signal;
 use std::io::{Read, Write};
 use std::net::{Ipv4Addr, SocketAddr, SocketAddrV4, TcpStream};
+use std::sync::{Arc, Mutex};
 
 const ADMIN: Ipv4Addr = Ipv4Addr::LOCALHOST;
 const USER: Ipv4Addr = Ipv4Addr::new(127, 0, 0, 9);
@@ -425,7 +428,58 @@ fn another(resource: Resource, than: &[(Op, On)]) -> Op {
 
 #[test]
 fn each_api_asks_for_the_permissions_of_its_row() {
-    let (_dir, daemon, mut admin) = start("permissions");
+    let (_dir, daemon, admin) = start("permissions");
+    try_each_api(&daemon, admin, &Rights::Acls);
+}
+
+/// A handler is denied what `api/questions.rs` has not foreseen.
+#[test]
+fn each_api_asks_a_policy_for_the_permissions_of_its_row() {
+    let granted = Granted::default();
+    let known = Arc::clone(&granted);
+    let url = opa::serve(move |input| {
+        let (asked, pattern) = (&input["action"]["operation"], &input["action"]["resourcePattern"]);
+        let allows = |(operation, resource, name): &(Op, Resource, String)| {
+            let describes = matches!(operation, Op::Read | Op::Write | Op::Delete | Op::Alter);
+            (*operation == Op::All
+                || *asked == constant(*operation)
+                || describes && asked == "DESCRIBE")
+                && pattern["resourceType"] == constant(*resource)
+                && (pattern["name"] == *name || pattern["patternType"] == "PREFIXED")
+        };
+        let is_admin = input["requestContext"]["clientAddress"] == format!("/{ADMIN}");
+        Some(decision(is_admin || known.lock().unwrap().iter().any(allows)))
+    });
+    let keys = [OPA, &url, "opa.authorizer.cache.maximum.size=0", "offsets.topic.num.partitions=1"];
+    let daemon = Daemon::dev(&fresh_dir("permissions-by-policy"), &keys);
+    try_each_api(&daemon, Connection::new(ADMIN, daemon.clients), &Rights::Policy(granted));
+}
+
+type Granted = Arc<Mutex<Vec<(Op, Resource, String)>>>;
+
+/// Where the permissions of the user are kept.
+enum Rights {
+    Acls,
+    Policy(Granted),
+}
+
+impl Rights {
+    fn add(&self, admin: &mut Connection, operation: Op, resource: Resource, name: &str) {
+        match self {
+            Self::Acls => admin.add_acl(operation, resource, name, USER),
+            Self::Policy(all) => all.lock().unwrap().push((operation, resource, name.to_owned())),
+        }
+    }
+
+    fn remove_all(&self, admin: &mut Connection) {
+        match self {
+            Self::Acls => admin.remove_acls(),
+            Self::Policy(all) => all.lock().unwrap().clear(),
+        }
+    }
+}
+
+fn try_each_api(daemon: &Daemon, mut admin: Connection, rights: &Rights) {
     assert!(admin.ask(create_topic("t", false)).contains("error_code: 0"));
     // Creates the group, and __consumer_offsets before it.
     while !admin.ask(request(Api::OffsetCommit, "", "")).contains("error_code: 0") {
@@ -453,10 +507,14 @@ fn each_api_asks_for_the_permissions_of_its_row() {
                     let is_for_controller =
                         (*api, need.when) == (Api::DescribeCluster, "controllers");
                     let connection = if is_for_controller { &mut to_controller } else { &mut user };
+                    if matches!(rights, Rights::Policy(_)) {
+                        // A connection remembers the answers of a policy for a second.
+                        *connection = Connection::new(USER, connection.0.peer_addr().unwrap());
+                    }
                     let response = connection.ask(asks);
                     (is_denied(*api, need.when, &response), response)
                 };
-                admin.remove_acls();
+                rights.remove_all(&mut admin);
                 // DeleteGroups has deleted the group.
                 admin.ask(request(Api::OffsetCommit, "", ""));
                 // Most needs with a condition are for other requests.
@@ -467,17 +525,17 @@ fn each_api_asks_for_the_permissions_of_its_row() {
                 for other in needs.iter().filter(is_other) {
                     let (operation, on) = other.any_of[0];
                     let (resource, name) = named(on, topic);
-                    admin.add_acl(operation, resource, name, USER);
+                    rights.add(&mut admin, operation, resource, name);
                 }
                 let (is_denied, response) = ask();
                 assert!(is_denied, "{what}, without: {response}");
                 let (resource, name) = named(right.1, topic);
-                admin.add_acl(another(resource, need.any_of), resource, name, USER);
+                rights.add(&mut admin, another(resource, need.any_of), resource, name);
                 let (is_denied, response) = ask();
                 assert!(is_denied, "{what}, with less: {response}");
                 // Kafka has no ACL for DELETE on the cluster.
                 let all = (resource, right.0) == (Resource::Cluster, Op::Delete);
-                admin.add_acl(if all { Op::All } else { right.0 }, resource, name, USER);
+                rights.add(&mut admin, if all { Op::All } else { right.0 }, resource, name);
                 let (is_denied, response) = ask();
                 assert!(!is_denied, "{what}, with it: {response}");
             }

@@ -48,7 +48,8 @@ pub(crate) fn judge(name: &str, text: &str) -> Result<Verdict, String> {
 const PLUGINS: &str = "for a Java class, which cannot be loaded";
 
 /// Keys that begin like this are never a plugin's: a wrong one that is ignored may leave a listener open.
-const SERVER_PREFIXES: [&str; 5] = ["ssl.", "sasl.", "security.", "authorizer.", "flowstone."];
+const SERVER_PREFIXES: [&str; 6] =
+    ["ssl.", "sasl.", "security.", "authorizer.", "opa.authorizer.", "flowstone."];
 
 /// The same for a file that names a Java class, such as a metrics reporter. It may have keys of its own, so an unknown key
 /// that does not look like a misspelled one is accepted.

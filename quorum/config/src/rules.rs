@@ -1,7 +1,9 @@
 //! Rules between several keys: those that Kafka checks at start, and the limits of a single node.
 
 use crate::config::{Config, Roles};
-use crate::keys::{LISTENER_PREFIX, RACK_AWARE_SELECTOR, STANDARD_AUTHORIZER, Settings};
+use crate::keys::{
+    LISTENER_PREFIX, OPA_AUTHORIZER, RACK_AWARE_SELECTOR, STANDARD_AUTHORIZER, Settings,
+};
 use crate::layers::Layers;
 use crate::listeners::{self, Endpoint, SecurityProtocol, check_distinct, parse_all};
 use crate::log_filter::LogFilter;
@@ -140,11 +142,22 @@ pub(crate) fn warnings(layers: &Layers) -> Vec<String> {
 fn warn_of_access(layers: &Layers, warnings: &mut Vec<String>) {
     let authorizer = "authorizer.class.name";
     let has_authorizer = layers.effective(authorizer).is_some_and(|class| !class.is_empty());
-    for key in ["super.users", "allow.everyone.if.no.acl.found", "early.start.listeners"] {
+    for key in [
+        "super.users",
+        "allow.everyone.if.no.acl.found",
+        "early.start.listeners",
+        "flowstone.claims.principals",
+    ] {
         if layers.fixed.contains_key(key) && !has_authorizer {
             warnings.push(format!(
                 "{key} has no effect, because {authorizer} is not set: every client may do everything"
             ));
+        }
+    }
+    for key in ["opa.authorizer.url", "flowstone.opa.policy.path"] {
+        if layers.fixed.contains_key(key) && layers.effective(authorizer) != Some(OPA_AUTHORIZER) {
+            warnings
+                .push(format!("{key} has no effect, because {authorizer} is not {OPA_AUTHORIZER}"));
         }
     }
     let users = layers.effective("super.users").unwrap_or_default();
@@ -166,6 +179,7 @@ pub(crate) fn warn_of_own_links(config: &Config) -> Option<String> {
         && config.static_voters.len() <= 1
         && config.bootstrap_servers.len() <= 1;
     if !config.settings.has_authorizer()
+        || config.settings.has_policy()
         || is_alone
         || config.settings.super_users().contains(&ANONYMOUS)
     {
@@ -192,11 +206,31 @@ pub(crate) fn warn_of_own_links(config: &Config) -> Option<String> {
 /// Checks the keys of the authorizer.
 fn access(settings: &Settings, protocols: &[(String, SecurityProtocol)], found: &mut Found) {
     let class = settings.authorizer_class_name.as_str();
-    if settings.has_authorizer() && class != STANDARD_AUTHORIZER {
+    if settings.has_authorizer() && class != STANDARD_AUTHORIZER && !settings.has_policy() {
         let text = format!(
-            "authorizer.class.name is {class}: Java classes cannot be loaded. {STANDARD_AUTHORIZER} is built in"
+            "authorizer.class.name is {class}: Java classes cannot be loaded. {STANDARD_AUTHORIZER} is built in, and so is {OPA_AUTHORIZER}"
         );
         found.push(("authorizer.class.name", text));
+    }
+    if settings.has_policy() && settings.opa_url.is_some() == settings.opa_policy_path.is_some() {
+        let text = format!(
+            "{OPA_AUTHORIZER} needs one of opa.authorizer.url and flowstone.opa.policy.path"
+        );
+        found.push(("authorizer.class.name", text));
+    }
+    for (kind, claim) in settings.claim_principals() {
+        let key = "flowstone.claims.principals";
+        if kind.is_empty() || claim.is_empty() {
+            found.push((
+                key,
+                format!("{key}: write each entry as TYPE:CLAIM, such as Group:groups"),
+            ));
+        } else if kind == "User" {
+            found.push((
+                key,
+                format!("{key}: the type User is for logins; choose another, such as Group"),
+            ));
+        }
     }
     // Without an authorizer, nothing reads them.
     for user in settings.super_users().into_iter().filter(|_| settings.has_authorizer()) {
@@ -608,6 +642,9 @@ log.retention.check.interval.ms=300000
                 "super.users=User:a;bob authorizer.class.name=org.apache.kafka.metadata.authorizer.StandardAuthorizer",
                 "\"bob\" is no principal",
             ),
+            ("authorizer.class.name=org.openpolicyagent.kafka.OpaAuthorizer", "needs one of"),
+            ("flowstone.claims.principals=groups", "as TYPE:CLAIM"),
+            ("flowstone.claims.principals=Group:groups,User:email", "User is for logins"),
             ("early.start.listeners=OTHER", "not one of the listeners"),
             ("replica.fetch.wait.max.ms=40000", "must not be above replica.socket.timeout.ms"),
             ("queued.max.request.bytes=5", "at least socket.request.max.bytes"),

@@ -114,6 +114,10 @@ pub async fn delete(shard: &Rc<Shard>, request: DeleteAclsRequest) -> DeleteAcls
 /// As in Kafka, a node without an authorizer has no ACLs to speak of.
 fn has_authorizer(shard: &Shard) -> Result<(), Refusal> {
     match shard.view.acls_state() {
+        Some(_) if shard.view.policy.get().is_some() => Err(Refusal::new(
+            ErrorCode::SecurityDisabled,
+            "ACLs have no effect: a policy of OPA decides (authorizer.class.name)",
+        )),
         Some(_) => Ok(()),
         None => Err(Refusal::new(
             ErrorCode::SecurityDisabled,

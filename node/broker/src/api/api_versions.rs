@@ -4,6 +4,7 @@ use crate::client::Client;
 use crate::cluster_view::ClusterView;
 use crate::node::Node;
 use crate::peer_api::PEER_APIS;
+use flowstone_audit::kept;
 use flowstone_metadata::MetadataVersion;
 use flowstone_metadata::features::{FEATURES, Feature, KRAFT_VERSION, METADATA_VERSION};
 use flowstone_wire::messages::{ApiVersionsRequest, ApiVersionsResponse};
@@ -19,6 +20,10 @@ pub fn handle(
     header: &RequestHeader,
     request: &ApiVersionsRequest,
 ) -> ApiVersionsResponse {
+    if view.policy.get().is_some() && !request.client_software_name.is_empty() {
+        let (name, version) = (&request.client_software_name, &request.client_software_version);
+        client.software.replace(Some(Box::new((kept(name), kept(version)))));
+    }
     let (image, offset) = view.image_at();
     let mut finalized: Vec<FinalizedFeature> = image
         .features

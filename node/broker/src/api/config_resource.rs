@@ -2,6 +2,7 @@
 
 use crate::permissions::Permissions;
 use crate::refusal::Refusal;
+use flowstone_access::Question;
 use flowstone_controller::Sender;
 use flowstone_metadata::{ConfigResource, Image, ResourceKind};
 use flowstone_types::{AclOperation, AclResource, NodeId};
@@ -62,14 +63,18 @@ pub fn check(
     kind: i8,
     name: &str,
 ) -> Result<(), Refusal> {
+    permissions.require(question(operation, kind, name))
+}
+
+/// The permission that this operation on the configs of a resource needs.
+pub fn question(operation: AclOperation, kind: i8, name: &str) -> Option<Question<'_>> {
     match ResourceKind::from_number(kind) {
-        Some(ResourceKind::Topic) => permissions.check(operation, AclResource::Topic, name),
-        Some(ResourceKind::Group) => permissions.check(operation, AclResource::Group, name),
+        Some(ResourceKind::Topic) => Some(Question::new(operation, AclResource::Topic, name)),
+        Some(ResourceKind::Group) => Some(Question::new(operation, AclResource::Group, name)),
         Some(ResourceKind::Broker | ResourceKind::ClientMetrics) => {
-            permissions.check_cluster(operation)
+            Some(Question::cluster(operation))
         }
-        None if kind == BROKER_LOGGER => permissions.check_cluster(operation),
-        None => Ok(()),
+        None => (kind == BROKER_LOGGER).then_some(Question::cluster(operation)),
     }
 }
 

@@ -8,6 +8,7 @@ use crate::group_calls::partition_of;
 use crate::permissions::Permissions;
 use crate::refusal::Refusal;
 use crate::shard::Shard;
+use flowstone_access::Question;
 use flowstone_types::{AclOperation, AclResource, CONSUMER_OFFSETS, NodeId};
 use flowstone_wire::messages::find_coordinator_response::Coordinator;
 use flowstone_wire::messages::{FindCoordinatorRequest, FindCoordinatorResponse};
@@ -34,7 +35,7 @@ pub async fn handle(
 ) -> FindCoordinatorResponse {
     let is_single = client.version < BATCHES_SINCE;
     let keys = if is_single { vec![request.key] } else { request.coordinator_keys };
-    let allowed = keys.iter().map(|key| check(permissions, request.key_type, key));
+    let allowed = keys.iter().map(|key| permissions.require(question(request.key_type, key)));
     let allowed: Vec<Result<(), Refusal>> = allowed.collect();
     let ready = if allowed.iter().any(Result::is_ok) {
         prepare(shard, request.key_type).await
@@ -89,12 +90,15 @@ pub async fn handle(
     FindCoordinatorResponse::default().with_coordinators(coordinators)
 }
 
-fn check(permissions: &Permissions<'_>, key_type: i8, key: &str) -> Result<(), Refusal> {
+/// The permission that a key needs. An unknown type needs none: it is refused later.
+pub fn question(key_type: i8, key: &str) -> Option<Question<'_>> {
     match key_type {
-        GROUP => permissions.check(AclOperation::Describe, AclResource::Group, key),
-        TRANSACTION => permissions.check(AclOperation::Describe, AclResource::TransactionalId, key),
-        SHARE => permissions.check_cluster(AclOperation::ClusterAction),
-        _ => Ok(()),
+        GROUP => Some(Question::new(AclOperation::Describe, AclResource::Group, key)),
+        TRANSACTION => {
+            Some(Question::new(AclOperation::Describe, AclResource::TransactionalId, key))
+        }
+        SHARE => Some(Question::cluster(AclOperation::ClusterAction)),
+        _ => None,
     }
 }
 

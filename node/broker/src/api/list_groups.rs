@@ -5,6 +5,7 @@ use crate::client::Client;
 use crate::group_calls::{ask_partitions, partitions};
 use crate::permissions::Permissions;
 use crate::shard::Shard;
+use flowstone_access::Question;
 use flowstone_coordinators::{Answer, Error, ListGroups, ListedGroup as Group, Request};
 use flowstone_types::{AclOperation, AclResource};
 use flowstone_wire::messages::list_groups_response::ListedGroup;
@@ -41,6 +42,12 @@ pub async fn handle(
         }
     }
     if !permissions.allows_cluster(AclOperation::Describe) {
+        let names = listed.iter().map(|group: &Group| &*group.group);
+        permissions
+            .foresee(
+                names.map(|name| Question::new(AclOperation::Describe, AclResource::Group, name)),
+            )
+            .await;
         listed.retain(|group: &Group| {
             permissions.allows(AclOperation::Describe, AclResource::Group, &group.group)
         });

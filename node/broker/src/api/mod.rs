@@ -8,6 +8,7 @@ use crate::fetch::partitions::FetchedPartitions;
 use crate::metrics::errors;
 use crate::permissions::Permissions;
 use crate::quotas::enforce;
+use crate::refusal::Refusal;
 use crate::replies::{Pending, Reply};
 use crate::shard::Shard;
 use bytes::Bytes;
@@ -60,6 +61,7 @@ mod offset_delete;
 mod offset_fetch;
 mod offset_for_leader_epoch;
 mod produce;
+mod questions;
 mod raft_voters;
 pub mod refused;
 mod sasl;
@@ -107,6 +109,9 @@ pub async fn answer(
     let client = &connection.client;
     let row = request.header.api.row();
     let permissions = &Permissions::new(&shard.view, client, row.name, &shard.denials);
+    if permissions.needs_foresight() {
+        Box::pin(foresee(shard, client, permissions, &request)).await;
+    }
     if let Some(operation) = row.needs_of_whole()
         && let Err(refusal) = permissions.check_cluster(operation)
     {
@@ -295,6 +300,7 @@ pub async fn answer(
         client.met_no_controller.set(true);
     }
     throttle(shard, client, &mut response);
+    client.remembered.borrow_mut().trim();
     if let Some(change) = change {
         shard.audit.changed(client, &change, &response);
     }
@@ -312,6 +318,17 @@ pub async fn refuse(shard: &Rc<Shard>, client: &Client, request: &Request) -> Op
     let began = now();
     let row = request.header.api.row();
     let permissions = &Permissions::new(&shard.view, client, row.name, &shard.denials);
+    if client.claims().is_some()
+        && let Err(refusal) = check_claims(shard, client, permissions, request).await
+    {
+        let response = refused::response(request.header.version, &request.body, &refusal);
+        return Some(encode(shard, request.header.reply_to(), &response, began));
+    }
+    let is_checked_here =
+        matches!(request.body, Body::AlterConfigs(_) | Body::IncrementalAlterConfigs(_));
+    if is_checked_here && permissions.needs_foresight() {
+        foresee(shard, client, permissions, request).await;
+    }
     let response: ResponseBody = match &request.body {
         Body::AlterConfigs(alter) => alter_configs::refuse(shard, permissions, alter).await?.into(),
         Body::IncrementalAlterConfigs(alter) => {
@@ -320,6 +337,35 @@ pub async fn refuse(shard: &Rc<Shard>, client: &Client, request: &Request) -> Op
         _ => return None,
     };
     Some(encode(shard, request.header.reply_to(), &response, began))
+}
+
+/// Has the policy answer the questions of a request. They depend on the topics, which may change meanwhile.
+async fn foresee(shard: &Shard, client: &Client, permissions: &Permissions<'_>, request: &Request) {
+    const ROUNDS_MAX: usize = 3;
+    for _ in 0..ROUNDS_MAX {
+        let image = shard.view.image();
+        if !permissions.foresee(questions::of(&request.body, client, &image)).await {
+            return;
+        }
+    }
+}
+
+/// Refuses a request for the controller if the claims of its client take away a permission that the request uses. A controller of
+/// Apache Kafka does not see claims, and would allow it.
+async fn check_claims(
+    shard: &Shard,
+    client: &Client,
+    permissions: &Permissions<'_>,
+    request: &Request,
+) -> Result<(), Refusal> {
+    let image = shard.view.image();
+    let mut asked = questions::of(&request.body, client, &image);
+    permissions.foresee(asked.iter().copied()).await;
+    asked.retain(|question| !permissions.answer(*question));
+    let bare = client.without_claims();
+    let of_bare = Permissions::new(&shard.view, &bare, "", &shard.denials);
+    of_bare.foresee(asked.iter().copied()).await;
+    permissions.require(asked.into_iter().find(|question| of_bare.answer(*question)))
 }
 
 /// Throttles the client of a request that has taken too much time, and tells it.

@@ -8,6 +8,7 @@ use crate::client::Client;
 use crate::group_calls::{ask_partition, partition_of};
 use crate::permissions::Permissions;
 use crate::shard::Shard;
+use flowstone_access::Question;
 use flowstone_coordinators::{
     Answer, Error, FetchTopic, FetchedOffset, FetchedTopic, OffsetFetch, Request, Text,
 };
@@ -55,6 +56,14 @@ pub async fn handle(
         groups.iter_mut().map(|group| take_out(&image, version, &may, group)).collect();
     let fetches = groups.iter().map(|group| fetch(&image, group, require_stable)).collect();
     let results = fetch_all(shard, fetches).await;
+    let found_topics = results.iter().flatten().flatten();
+    permissions
+        .foresee(
+            found_topics.map(|topic| {
+                Question::new(AclOperation::Describe, AclResource::Topic, &topic.name)
+            }),
+        )
+        .await;
     let groups = groups.into_iter().zip(results).zip(left_out);
     let groups = groups.map(|((group, result), left_out)| match result {
         Ok(mut topics) => {

@@ -21,8 +21,10 @@ use crate::client::Client;
 use crate::permissions::Permissions;
 use crate::refusal::Refusal;
 use crate::shard::Shard;
+use flowstone_access::Question;
+use flowstone_metadata::Image;
 use flowstone_runtime::{deadline, now};
-use flowstone_types::{AclOperation, Instant, PartitionId};
+use flowstone_types::{AclOperation, AclResource, Instant, PartitionId};
 use flowstone_wire::ErrorCode;
 use memory::{DISK_READ_BYTES_MIN, ResponseMemory};
 use partition_read::{Again, Attempt, ReadResult, Room, read_partition};
@@ -57,6 +59,9 @@ pub async fn read(
 ) -> (Vec<ReadResult>, ResponseMemory) {
     let Shard { node, view, replicas, .. } = &**shard;
     let is_follower = limits.reader.is_follower();
+    if permissions.needs_foresight() {
+        Box::pin(foresee(&view.image(), permissions, wanted, is_follower)).await;
+    }
     let follower_may =
         !is_follower || permissions.check_cluster(AclOperation::ClusterAction).is_ok();
     let named = |key: &PartitionKey| -> Result<PartitionId, Refusal> {
@@ -73,7 +78,7 @@ pub async fn read(
         FetchedPartition::find(shard.index, node, replicas, named(key)?, waiting)
     };
     // What a follower may read tells nothing of what a consumer may.
-    let generation = || (replicas.generation(), is_follower);
+    let generation = || (replicas.generation() + permissions.generation(), is_follower);
     let keys = || wanted.iter().map(|wanted| &wanted.key);
     partitions.look_up(generation(), client, keys(), find);
     let unknown = partitions.unknown();
@@ -112,6 +117,27 @@ pub async fn read(
         deadline(limits.until, next_move).await;
         remote.forget_waits().await;
     }
+}
+
+/// Has the policy answer what a fetch of these partitions needs.
+async fn foresee(
+    image: &Image,
+    permissions: &Permissions<'_>,
+    wanted: &[Wanted<PartitionKey>],
+    is_follower: bool,
+) {
+    if is_follower {
+        permissions.foresee([Question::cluster(AclOperation::ClusterAction)]).await;
+        return;
+    }
+    let topics = wanted.chunk_by(|a, b| a.key.is_beside(&b.key)).map(|topic| &topic[0].key);
+    let names = topics.filter_map(|key| match key.topic_id {
+        id if id.is_zero() => Some(&**key.topic),
+        id => image.topics.with_id(id).map(|topic| &*topic.name),
+    });
+    permissions
+        .foresee(names.map(|name| Question::new(AclOperation::Read, AclResource::Topic, name)))
+        .await;
 }
 
 /// One round over all partitions of a fetch.

@@ -5,6 +5,7 @@ use super::process::{self, Process};
 use super::text::Series;
 use crate::life::Stage;
 use crate::node::{LISTENER_SHARD, Node};
+use crate::policy::decisions;
 use crate::replication::peer;
 use crate::settings;
 use crate::shard::Shard;
@@ -97,6 +98,8 @@ pub struct OfShard {
     pub denials: u64,
     /// The same, in the last minute.
     pub denials_per_minute: f64,
+    /// The decisions of the policy.
+    pub policy: decisions::Counts,
     /// What clients with a quota use. One shard tells it.
     quotas: Vec<QuotaFigures>,
     /// Memory and flushes of its store.
@@ -220,6 +223,7 @@ impl OfShard {
             peer_faults: shard.peer_log.count(),
             denials: shard.denials.rate.total(),
             denials_per_minute: shard.denials.rate.rate(now()),
+            policy: shard.view.policy.get().map(decisions::Decisions::counts).unwrap_or_default(),
             quotas: shard.quotas.paces.borrow().figures(now()),
             store: shard.store.usage(),
             arriving_bytes: shard.memory.arriving.used(),

@@ -146,7 +146,7 @@ pub async fn look(files: &Files) -> Files {
 }
 
 /// Reads a file. Anything else, such as a device or a pipe, may have no end.
-fn read_file(path: &str) -> io::Result<Vec<u8>> {
+pub fn read_file(path: &str) -> io::Result<Vec<u8>> {
     if !std::fs::metadata(path)?.is_file() {
         return Err(io::Error::other("it is not a regular file"));
     }

@@ -3,6 +3,7 @@
 #![allow(dead_code, reason = "each test file uses its part")]
 
 pub mod client;
+pub mod opa;
 
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::Value;

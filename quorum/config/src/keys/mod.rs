@@ -4,6 +4,7 @@
 //! of Apache Kafka 4.3.1, so that any `server.properties` can be read. Each key is used, or accepted without an
 //! effect, or refused because ignoring it would be wrong.
 
+mod access;
 mod by_name;
 mod logins;
 mod not_needed;
@@ -15,7 +16,7 @@ mod topic_and_group;
 use alloc::format;
 use alloc::string::String;
 pub use server::Settings;
-pub(crate) use server::{RACK_AWARE_SELECTOR, STANDARD_AUTHORIZER};
+pub(crate) use server::{OPA_AUTHORIZER, RACK_AWARE_SELECTOR, STANDARD_AUTHORIZER};
 pub use topic_and_group::TopicConfig;
 
 use crate::log_filter::LogFilter;
@@ -92,11 +93,12 @@ pub enum Treatment {
 }
 
 /// The server keys.
-const SERVER: [&[Key]; 6] = [
+const SERVER: [&[Key]; 7] = [
     server::SETTINGS,
     server::TOPIC_DEFAULTS,
     logins::LOGINS,
     tls::TLS,
+    access::ACCESS,
     not_needed::NOT_NEEDED,
     refused::REFUSED,
 ];
@@ -334,7 +336,7 @@ mod tests {
 
     #[test]
     fn the_keys_are_kafkas_and_ours() {
-        let is_ours = |name: &&str| name.starts_with("flowstone.");
+        let is_ours = |name: &&str| name.starts_with("flowstone.") || name.starts_with("opa.");
         let server: Vec<&str> = server_keys().map(|key| key.name).collect();
         let unique: BTreeSet<&str> = server.iter().copied().collect();
         assert!(server.iter().all(|name| server_key(name).is_some_and(|key| key.name == *name)));

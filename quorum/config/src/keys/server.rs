@@ -16,6 +16,9 @@ pub(crate) const RACK_AWARE_SELECTOR: &str =
 pub(crate) const STANDARD_AUTHORIZER: &str =
     "org.apache.kafka.metadata.authorizer.StandardAuthorizer";
 
+/// The authorizer of opa-kafka-plugin.
+pub(crate) const OPA_AUTHORIZER: &str = "org.openpolicyagent.kafka.OpaAuthorizer";
+
 /// The values of `flowstone.audit.events`.
 const AUDIT_EVENTS: &[&str] = &["logins", "changes", "denials", "access"];
 
@@ -25,7 +28,19 @@ impl Settings {
         !self.audit_dir.is_empty() && self.audit_events.0.iter().any(|name| name == events)
     }
 
-    /// Whether ACLs are enforced.
+    /// Whether a policy of the Open Policy Agent decides, instead of ACLs.
+    pub fn has_policy(&self) -> bool {
+        self.authorizer_class_name == OPA_AUTHORIZER
+    }
+
+    /// The entries of `flowstone.claims.principals`: a type of principal, and a claim. The claim of a wrong entry is empty.
+    pub fn claim_principals(&self) -> impl Iterator<Item = (&str, &str)> {
+        let entries = self.claim_principals.0.iter();
+        let entries = entries.map(|entry| entry.split_once(':').unwrap_or((entry, "")));
+        entries.map(|(kind, claim)| (kind.trim(), claim.trim()))
+    }
+
+    /// Whether permissions are enforced.
     pub fn has_authorizer(&self) -> bool {
         !self.authorizer_class_name.is_empty()
     }
@@ -113,11 +128,29 @@ typed_keys! {
         "PLAINTEXT", Range::OneOf(&["PLAINTEXT", "SSL", "SASL_PLAINTEXT", "SASL_SSL"]), ReadOnly,
         "The security protocol brokers use among themselves, where no listener is named for it.";
     "authorizer.class.name" authorizer_class_name: String = "", ANY, ReadOnly,
-        "org.apache.kafka.metadata.authorizer.StandardAuthorizer enforces ACLs; without it, every client may do everything.";
+        "org.apache.kafka.metadata.authorizer.StandardAuthorizer enforces ACLs, org.openpolicyagent.kafka.OpaAuthorizer a policy of OPA; without one, every client may do everything.";
     "super.users" super_users: Option<String> = none, ANY, ReadOnly,
         "Principals that no ACL restricts, as User:name, separated by semicolons.";
     "allow.everyone.if.no.acl.found" allow_if_no_acl: bool = "false", ANY, ReadOnly,
         "Whether everyone may use a resource that has no ACL.";
+    "flowstone.claims.principals" claim_principals: List = "", ANY, ReadOnly,
+        "Claims of OAuth tokens that give a client further principals, as TYPE:CLAIM, such as Group:groups,Role:realm_access.roles.";
+    "opa.authorizer.url" opa_url: Option<String> = none, ANY, ReadOnly,
+        "The rule of an OPA server that decides, such as http://opa:8181/v1/data/kafka/authz/allow.";
+    "opa.authorizer.allow.on.error" opa_allows_on_error: bool = "false", ANY, ReadOnly,
+        "Whether an operation is allowed if the policy has no answer.";
+    "opa.authorizer.cache.maximum.size" opa_cache_entries_max: i32 = "50000", at_least(0), ReadOnly,
+        "Most decisions of the policy that this node keeps.";
+    "opa.authorizer.cache.expire.after.seconds" opa_cache_seconds: i32 = "3600", at_least(0), ReadOnly,
+        "Time for which a decision of the policy is kept.";
+    "opa.authorizer.truststore.path" opa_truststore_path: Option<String> = none, ANY, ReadOnly,
+        "Truststore for an OPA server with HTTPS; the CAs of this host where not set.";
+    "flowstone.opa.policy.path" opa_policy_path: Option<String> = none, ANY, ReadOnly,
+        "A Rego file, or a directory with *.rego and data.json files. The node evaluates it itself, instead of opa.authorizer.url.";
+    "flowstone.opa.policy.rule" opa_policy_rule: String = "data.kafka.authz.allow", ANY, ReadOnly,
+        "The rule in flowstone.opa.policy.path that decides.";
+    "flowstone.opa.timeout.ms" opa_timeout_ms: i32 = "5000", at_least(1), ReadOnly,
+        "Most time for one decision of the policy.";
     "early.start.listeners" early_start_listeners: Option<List> = none, ANY, ReadOnly,
         "Controllers' listeners that open before the ACLs are known, for super users only; all of them where not set.";
     "socket.request.max.bytes" socket_request_bytes_max: i32 = "104857600", at_least(1), ReadOnly,

@@ -12,6 +12,8 @@ schema! {
         request_principal: Option<Bytes>,
         /// The bytes of the client's address.
         client_host_address: Bytes,
+        /// The claims of the client's token, as JSON. Only Flowstone has this field; Apache Kafka skips it.
+        claims: Option<Bytes> [tag(10_000)],
     }
 
     /// Answers [`EnvelopeRequest`].

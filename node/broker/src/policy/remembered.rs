@@ -1,0 +1,51 @@
+//! The answers of the policy that a connection has. They stay the same while a request is handled.
+
+use flowstone_access::Answers;
+use flowstone_types::Instant;
+use std::time::Duration;
+
+/// A request that begins later than this after the first answer asks the shard's cache again.
+const LIFE: Duration = Duration::from_secs(1);
+/// With answers for more names, none are kept for the next request.
+const NAMES_MAX: usize = 4096;
+
+/// The answers that a connection has.
+#[derive(Default)]
+pub struct Remembered {
+    /// The answers.
+    pub answers: Answers,
+    /// A hash of what the policy is told about the client. It is made on first use.
+    pub subject: Option<[u8; 32]>,
+    /// How often the answers were forgotten.
+    pub generation: u64,
+    until: Instant,
+}
+
+impl Remembered {
+    /// A request begins.
+    pub fn begin(&mut self, now: Instant) {
+        self.trim();
+        if now >= self.until {
+            self.forget();
+            self.until = now.after(LIFE);
+        }
+    }
+
+    /// Frees the answers if they are many.
+    pub fn trim(&mut self) {
+        if self.answers.names() > NAMES_MAX {
+            self.forget();
+        }
+    }
+
+    /// The client has other claims.
+    pub fn outdate(&mut self) {
+        self.subject = None;
+        self.forget();
+    }
+
+    fn forget(&mut self) {
+        self.answers = Answers::default();
+        self.generation += 1;
+    }
+}

@@ -1,0 +1,166 @@
+//! One version of a policy.
+
+use crate::builtins;
+use regorus::utils::limits::{ExecutionTimerConfig, TimeSource, set_time_source};
+use regorus::{Engine, Value};
+use std::collections::BTreeMap;
+use std::num::NonZeroU32;
+use std::sync::LazyLock;
+use std::time::{Duration, Instant};
+
+/// Steps of the interpreter between two looks at the clock.
+const STEPS_PER_LOOK: NonZeroU32 = NonZeroU32::new(64).unwrap();
+
+/// The content of a file.
+pub struct Source {
+    /// Its path, for messages.
+    pub name: String,
+    pub text: String,
+    /// If it is JSON: its place below `data`.
+    pub data_at: Option<Vec<String>>,
+}
+
+/// Why a policy cannot be used, or has no answer.
+#[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
+pub enum PolicyError {
+    /// A file or a directory cannot be read.
+    #[error("cannot read {file}: {why}")]
+    Unreadable {
+        /// Its path.
+        file: String,
+        /// The reason.
+        why: String,
+    },
+    /// A file is no valid Rego or JSON.
+    #[error("{file} is not valid: {why}")]
+    Invalid {
+        /// Its path.
+        file: String,
+        /// The reason.
+        why: String,
+    },
+    /// The files do not have the rule, or do not fit together.
+    #[error("the rule {rule} cannot be used: {why}")]
+    Rule {
+        /// The rule.
+        rule: String,
+        /// The reason.
+        why: String,
+    },
+    /// The evaluation failed, or took too long.
+    #[error("the policy failed: {0}")]
+    Failed(String),
+}
+
+/// Parsed files, and the rule that decides.
+pub struct Policy {
+    engine: Engine,
+    rule: String,
+}
+
+impl Policy {
+    /// `limit` is the time for one decision.
+    pub fn new(sources: Vec<Source>, rule: &str, limit: Duration) -> Result<Self, PolicyError> {
+        let _ = set_time_source(&Clock); // It is set already after the first policy.
+        let mut engine = Engine::new();
+        engine.set_strict_builtin_errors(false); // As in OPA, a wrong argument makes the expression undefined.
+        for source in sources {
+            let file = source.name.clone();
+            add(&mut engine, source)
+                .map_err(|why| PolicyError::Invalid { file, why: line(&why) })?;
+        }
+        let unusable = |why| PolicyError::Rule { rule: rule.to_owned(), why: line(&why) };
+        builtins::add(&mut engine).map_err(unusable)?;
+        engine.compile_with_entrypoint(&rule.into()).map_err(unusable)?;
+        let check_interval = STEPS_PER_LOOK;
+        engine.set_execution_timer_config(ExecutionTimerConfig { limit, check_interval });
+        Ok(Self { engine, rule: rule.to_owned() })
+    }
+
+    /// Whether the rule is `true` for this input, which is JSON.
+    pub fn allows(&mut self, input: &str) -> Result<bool, PolicyError> {
+        let failed = |why| PolicyError::Failed(line(&why));
+        self.engine.set_input_json(input).map_err(failed)?;
+        Ok(self.engine.eval_rule(self.rule.clone()).map_err(failed)? == Value::Bool(true))
+    }
+}
+
+fn add(engine: &mut Engine, Source { name, text, data_at }: Source) -> anyhow::Result<()> {
+    if let Some(dirs) = data_at {
+        let within =
+            |inner, dir: &String| Value::from(BTreeMap::from([(dir.as_str().into(), inner)]));
+        return engine.add_data(dirs.iter().rev().fold(Value::from_json_str(&text)?, within));
+    }
+    // A policy for OPA before 1.0 has rules without `if`.
+    engine.set_rego_v0(false);
+    let Err(why) = engine.add_policy(name.clone(), text.clone()) else { return Ok(()) };
+    engine.set_rego_v0(true);
+    engine.add_policy(name, text).map(drop).map_err(|_| why)
+}
+
+/// An error of regorus, on one line.
+fn line(error: &anyhow::Error) -> String {
+    format!("{error:#}").split_whitespace().collect::<Vec<_>>().join(" ")
+}
+
+struct Clock;
+
+impl TimeSource for Clock {
+    fn now(&self) -> Option<Duration> {
+        static BEGAN: LazyLock<Instant> = LazyLock::new(Instant::now);
+        Some(BEGAN.elapsed())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn policy(rules: &str, limit: Duration) -> Result<Policy, PolicyError> {
+        let source = |name: &str, text, data_at| Source { name: name.to_owned(), text, data_at };
+        let teams = source("data.json", r#"{"a": ["x"]}"#.into(), Some(vec!["teams".to_owned()]));
+        let rules = source("p.rego", format!("package kafka.authz\n{rules}"), None);
+        Policy::new(vec![teams, rules], "data.kafka.authz.allow", limit)
+    }
+
+    #[test]
+    fn usual_policies_decide() {
+        for rules in [
+            "allow if input.name in data.teams.a",
+            "import rego.v1\ndefault allow := false\nallow if input.name == \"x\"",
+            "default allow = false\nallow { input.name == \"x\" }",
+            "import future.keywords.in\nallow { not deny }\ndeny { input.name in {\"1\"} }",
+            r"allow if regex.match(`^\D$`, input.name)",
+            "allow if glob.match(\"[a-z]*\", [], input.name)",
+            "allow if net.cidr_contains(\"10.0.0.0/8\", trim_prefix(input.from, \"/\"))",
+        ] {
+            let mut policy = policy(rules, Duration::from_mins(1)).expect(rules);
+            assert_eq!(policy.allows(r#"{"name": "x", "from": "/10.0.0.7"}"#), Ok(true), "{rules}");
+            assert_eq!(policy.allows(r#"{"name": "1", "from": "/::1"}"#), Ok(false), "{rules}");
+        }
+    }
+
+    #[test]
+    fn a_wrong_policy_is_refused_with_its_place() {
+        let why = |rules| policy(rules, Duration::MAX).err().expect(rules).to_string();
+        assert!(why("allow if {").contains("p.rego:2"), "{}", why("allow if {"));
+        assert!(why("other := true").contains("data.kafka.authz.allow"));
+    }
+
+    /// A denial that cannot be evaluated must not count as "not denied".
+    #[test]
+    fn a_missing_function_allows_nothing() {
+        let rules = "allow if not deny\ndeny if http.send({}).status_code == 200";
+        let outcome = policy(rules, Duration::from_mins(1)).and_then(|mut it| it.allows("{}"));
+        assert!(outcome.unwrap_err().to_string().contains("http.send"));
+    }
+
+    #[test]
+    fn a_slow_decision_ends_and_the_next_one_works() {
+        let rules = "allow if input.quick\nallow if { not input.quick; r := numbers.range(1, 2000); \
+                     some a in r; some b in r; some c in r; a + b + c < 0 }";
+        let mut policy = policy(rules, Duration::from_millis(500)).unwrap();
+        assert!(matches!(policy.allows("{}"), Err(PolicyError::Failed(_))));
+        assert_eq!(policy.allows(r#"{"quick": true}"#), Ok(true));
+    }
+}
