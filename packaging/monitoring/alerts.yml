@@ -131,10 +131,11 @@ groups:
         expr: >-
           increase(flowstone_audit_lost_total{job="flowstone"}[10m]) > 0
           or increase(flowstone_audit_failures_total{job="flowstone"}[10m]) > 0
+          or increase(flowstone_audit_topic_dropped_total{job="flowstone"}[10m]) > 0
         labels: {severity: critical}
         annotations:
           summary: "{{ $labels.instance }} cannot write its audit log, or events are missing in it"
-          action: "Look at the disk of flowstone.audit.dir. The log itself says how many events it lacks, and since when."
+          action: "Look at the disk of flowstone.audit.dir. The log itself says how many events it lacks, and since when. The log of the node says why lines did not reach flowstone.audit.topic."
       - alert: FlowstoneSlowDisk
         expr: rate(flowstone_commit_seconds_total{job="flowstone"}[5m]) / rate(flowstone_commit_groups_total{job="flowstone"}[5m]) > 0.1
         for: 10m

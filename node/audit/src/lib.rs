@@ -7,6 +7,7 @@
 //! Pure: no clock, no files.
 
 mod check;
+mod copies;
 mod event;
 mod fields;
 mod files;
@@ -16,6 +17,7 @@ mod repeats;
 mod time;
 
 pub use check::{Check, Found, Wanted, Wrong};
+pub use copies::{ToCopy, identify};
 pub use event::{Action, Change, Event, Who};
 pub use fields::{constant, kept};
 pub use files::{End, FileName, TAIL_BYTES, Torn};

@@ -152,9 +152,9 @@ impl Client {
             (Arc::clone(&self.principal), self.id.clone(), self.asked.clone());
         Self {
             principal,
+            asked,
             id,
             version,
-            asked,
             ..Self::new(address, listener, on_controller_listener)
         }
     }

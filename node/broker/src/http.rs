@@ -3,22 +3,31 @@
 //! They have a port of their own. It opens first and closes last, so that a node can be observed while it
 //! starts and stops. A connection carries one request. The number of connections, their bytes and their time
 //! are limited.
+//!
+//! With `flowstone.metrics.tls`, the port speaks HTTPS and HTTP: probes and the tools on this host need no truststore. Other
+//! hosts get `/metrics` by HTTPS only. `flowstone.metrics.password` is for `/metrics`, from every host.
 
 use crate::life::Stage;
 use crate::listener::bind_one;
 use crate::metrics;
 use crate::node::Served;
+use crate::peer_log::PeerLog;
 use crate::shard::Shard;
+use crate::tls::load::Loaded;
 use anyhow::{Context, anyhow};
+use base64::prelude::{BASE64_STANDARD, Engine};
 use bytes::Bytes;
-use flowstone_config::{Config, server_key};
+use flowstone_config::{Config, METRICS_LISTENER, server_key};
 use flowstone_runtime::local::Semaphore;
 use flowstone_runtime::{Buffer, Connection, Listener, SocketOptions, deadline, now, sleep, spawn};
+use flowstone_tls::ServerTls;
+use flowstone_transport::{HandshakeError, Stream, Turns};
 use std::cell::{OnceCell, RefCell};
 use std::collections::BTreeMap;
-use std::net::{SocketAddr, ToSocketAddrs};
+use std::net::{Ipv4Addr, SocketAddr, ToSocketAddrs};
 use std::rc::Rc;
 use std::time::Duration;
+use subtle::ConstantTimeEq;
 use tracing::{info, warn};
 
 /// Connections served at a time. Others wait in the kernel.
@@ -35,6 +44,8 @@ const HEADERS_MAX: usize = 64;
 const PATIENCE: Duration = Duration::from_secs(10);
 /// The pause after a failed accept.
 const ACCEPT_RETRY: Duration = Duration::from_secs(1);
+/// The first byte of a TLS handshake (RFC 8446, 5.1). No HTTP request begins with it.
+const TLS_HANDSHAKE: u8 = 22;
 
 /// Tells how far the node is. It is empty until the first shard runs.
 #[derive(Default)]
@@ -47,10 +58,16 @@ impl Status {
     }
 }
 
+/// The URL of `/metrics` at this address.
+pub fn url(config: &Config, address: SocketAddr) -> String {
+    format!("{}://{address}/metrics", if config.settings.metrics_tls { "https" } else { "http" })
+}
+
 /// Opens `flowstone.metrics.listener`, if it is set, and answers requests there.
 pub async fn open(
     config: &Config,
     served: Served,
+    tls: &Loaded,
 ) -> anyhow::Result<Option<(SocketAddr, Rc<Status>)>> {
     const KEY: &str = "flowstone.metrics.listener";
     let Some((host, port)) = &config.metrics_address else { return Ok(None) };
@@ -78,7 +95,17 @@ pub async fn open(
         )
     })?;
     let (address, status) = (listener.local_addr(), Rc::<Status>::default());
-    spawn(accept(listener, Rc::clone(&status)));
+    let first_tls = tls.of(METRICS_LISTENER).filter(|_| config.settings.metrics_tls);
+    let port = Port {
+        status: Rc::clone(&status),
+        silent: RefCell::default(),
+        expositions: Semaphore::new(EXPOSITIONS_MAX),
+        first_tls: first_tls.map(|entrance| entrance.tls.clone()),
+        turns: Turns::default(),
+        login: config.metrics_login(),
+        log: PeerLog::default(),
+    };
+    spawn(accept(listener, Rc::new(port)));
     Ok(Some((address, status)))
 }
 
@@ -88,11 +115,53 @@ struct Port {
     /// Those that have not sent their request, by the order in which they came.
     silent: RefCell<BTreeMap<u64, Connection>>,
     expositions: Semaphore,
+    /// The TLS at the start, if the port has TLS. Once the first shard runs, it has the current one.
+    first_tls: Option<ServerTls>,
+    turns: Turns,
+    /// What `/metrics` asks for, as `user:password`.
+    login: Option<String>,
+    log: PeerLog,
 }
 
-async fn accept(listener: Listener, status: Rc<Status>) {
-    let expositions = Semaphore::new(EXPOSITIONS_MAX);
-    let port = Rc::new(Port { status, silent: RefCell::default(), expositions });
+impl Port {
+    /// Performs the TLS handshake if the peer begins one. Returns the stream, whether it has TLS, and the start of its request.
+    async fn open(&self, connection: &Connection) -> Option<(Stream, bool, Buffer)> {
+        let (plain, buffer) =
+            (Stream::plain(connection.clone()), Buffer::with_capacity(REQUEST_BYTES_MAX));
+        let Some(first_tls) = &self.first_tls else { return Some((plain, false, buffer)) };
+        let (received, mut buffer) = connection.recv_upto(buffer, 1).await;
+        received.ok()?;
+        if *buffer.first()? != TLS_HANDSHAKE {
+            return Some((plain, false, buffer));
+        }
+        let current = self.status.0.get().and_then(|shard| shard.tls.of(METRICS_LISTENER));
+        let mut session = current.as_ref().unwrap_or(first_tls).accept();
+        session.receive(&buffer, &mut Vec::new()).ok()?;
+        buffer.clear();
+        let stream = Stream::secured(connection.clone(), session);
+        match stream.handshake(&self.turns).await {
+            Ok(()) => return Some((stream, true, buffer)),
+            Err(HandshakeError::Lost(_)) => {}
+            Err(why) => self.log.line(|left_out| {
+                warn!(peer = %connection.peer(), left_out, "closed a connection for metrics: {why}");
+            }),
+        }
+        None
+    }
+
+    /// The answer to a request for `/metrics` that must not be served.
+    fn refusal(&self, asked: &Asked, connection: &Connection, has_tls: bool) -> Option<Answer> {
+        let peer = connection.peer().ip().to_canonical();
+        let is_own = peer == Ipv4Addr::LOCALHOST || peer == connection.local().ip().to_canonical();
+        if self.first_tls.is_some() && !has_tls && !is_own {
+            return Some(Answer::text("403 Forbidden", "use https\n"));
+        }
+        let is_right = bool::from(self.login.as_ref()?.as_bytes().ct_eq(&asked.login));
+        (!is_right).then(|| Answer::text(UNAUTHORIZED, "the user or the password is wrong\n"))
+    }
+}
+
+async fn accept(listener: Listener, port: Rc<Port>) {
     let places = Semaphore::new(CONNECTIONS_MAX);
     for number in 0.. {
         let connection = match listener.accept().await {
@@ -121,51 +190,62 @@ async fn accept(listener: Listener, status: Rc<Status>) {
 
 /// Answers the one request of the connection that came as this `number`.
 async fn respond(connection: &Connection, number: u64, port: &Port) {
-    let Some(asked) = request(connection).await else { return };
+    let Some((stream, has_tls, buffer)) = port.open(connection).await else { return };
+    let Some(asked) = request(&stream, buffer).await else { return };
     port.silent.borrow_mut().remove(&number);
-    let is_exposition = asked.as_ref().is_ok_and(|asked| asked.path == "/metrics");
+    let for_metrics = asked.as_ref().ok().filter(|asked| asked.path == "/metrics");
+    let refusal = for_metrics.and_then(|asked| port.refusal(asked, connection, has_tls));
+    let is_exposition = for_metrics.is_some() && refusal.is_none();
     let _turn = if is_exposition { Some(port.expositions.acquire().await) } else { None };
-    let Answer { status: line, kind, body, head_only } = match asked {
-        Ok(asked) => answer(&asked, &port.status).await,
-        Err(line) => Answer::text(line, format!("{line}\n")),
+    let Answer { status: line, kind, body } = match (&asked, refusal) {
+        (_, Some(refusal)) => refusal,
+        (Ok(asked), None) => answer(asked, &port.status).await,
+        (Err(line), None) => Answer::text(line, format!("{line}\n")),
     };
+    let asks =
+        if line == UNAUTHORIZED { "WWW-Authenticate: Basic realm=\"flowstone\"\r\n" } else { "" };
     let head = format!(
-        "HTTP/1.1 {line}\r\nContent-Type: {kind}\r\nContent-Length: {}\r\nConnection: close\r\n\r\n",
+        "HTTP/1.1 {line}\r\nContent-Type: {kind}\r\nContent-Length: {}\r\n{asks}Connection: close\r\n\r\n",
         body.len()
     );
+    let head_only = asked.is_ok_and(|asked| asked.method == "HEAD");
     let mut parts = vec![Bytes::from(head)];
     parts.extend((!head_only && !body.is_empty()).then(|| Bytes::from(body)));
-    let _ = connection.send(parts).await; // An error means that the peer is gone.
+    // An error means that the peer is gone.
+    if stream.send(parts).await.is_ok() {
+        stream.close().await;
+    }
 }
 
 struct Asked {
     method: String,
     path: String,
+    /// `user:password` of basic authentication (RFC 7617). Empty if there is none.
+    login: Vec<u8>,
 }
 
 struct Answer {
     status: &'static str,
     kind: &'static str,
     body: String,
-    head_only: bool,
 }
 
 impl Answer {
     fn text(status: &'static str, body: impl Into<String>) -> Self {
         let kind = "text/plain; charset=utf-8";
-        Self { status, kind, body: body.into(), head_only: false }
+        Self { status, kind, body: body.into() }
     }
 }
 
 const OK: &str = "200 OK";
+const UNAUTHORIZED: &str = "401 Unauthorized";
 const UNAVAILABLE: &str = "503 Service Unavailable";
 
 /// Reads the request. A bad one gives the status line of the answer. Returns `None` if none came.
-async fn request(connection: &Connection) -> Option<Result<Asked, &'static str>> {
-    let mut buffer = Buffer::with_capacity(REQUEST_BYTES_MAX);
+async fn request(stream: &Stream, mut buffer: Buffer) -> Option<Result<Asked, &'static str>> {
     loop {
         let received;
-        (received, buffer) = connection.recv(buffer).await;
+        (received, buffer) = stream.recv(buffer).await;
         if received.ok()? == 0 {
             return None;
         }
@@ -187,11 +267,20 @@ fn parse(bytes: &[u8]) -> Result<Option<Asked>, &'static str> {
         Ok(httparse::Status::Complete(_)) => {
             let path = request.path.unwrap_or_default().split('?').next().unwrap_or_default();
             let method = request.method.unwrap_or_default();
-            Ok(Some(Asked { method: method.to_owned(), path: path.to_owned() }))
+            let login = request.headers.iter().find_map(basic_login).unwrap_or_default();
+            Ok(Some(Asked { method: method.to_owned(), path: path.to_owned(), login }))
         }
         Err(httparse::Error::TooManyHeaders) => Err("431 Request Header Fields Too Large"),
         Err(_) => Err("400 Bad Request"),
     }
+}
+
+/// The `user:password` in a header, if it is the one for that.
+fn basic_login(header: &httparse::Header<'_>) -> Option<Vec<u8>> {
+    let (scheme, encoded) = str::from_utf8(header.value).ok()?.split_once(' ')?;
+    let is_it =
+        header.name.eq_ignore_ascii_case("authorization") && scheme.eq_ignore_ascii_case("basic");
+    is_it.then(|| BASE64_STANDARD.decode(encoded.trim()).ok())?
 }
 
 async fn answer(asked: &Asked, status: &Status) -> Answer {
@@ -200,7 +289,7 @@ async fn answer(asked: &Asked, status: &Status) -> Answer {
     }
     let shard = status.0.get();
     let stage = shard.map_or(Stage::Starting, |shard| shard.life.stage());
-    let answer = match asked.path.as_str() {
+    match asked.path.as_str() {
         "/healthz" => Answer::text(OK, "ok\n"),
         "/readyz" => match stage {
             Stage::Ready => Answer::text(OK, "ready\n"),
@@ -215,8 +304,7 @@ async fn answer(asked: &Asked, status: &Status) -> Answer {
             None => Answer::text(UNAVAILABLE, "starting\n"),
         },
         _ => Answer::text("404 Not Found", "there are /metrics, /healthz and /readyz\n"),
-    };
-    Answer { head_only: asked.method == "HEAD", ..answer }
+    }
 }
 
 #[cfg(test)]

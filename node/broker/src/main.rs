@@ -218,6 +218,9 @@ fn log_to_stderr(config: &Config) -> anyhow::Result<()> {
 }
 
 fn run(config: Config, dev: bool) -> anyhow::Result<()> {
+    if !config.settings.core_dumps {
+        forbid_core_dumps();
+    }
     let host = probe()?;
     let cpus = cpus(&config, &host.topology.cpus)?;
     let (_locks, unlocked) = lock_data(&config, dev)?;
@@ -244,6 +247,21 @@ fn run(config: Config, dev: bool) -> anyhow::Result<()> {
     let shards = boot.clone();
     launch(Plan { cpus }, move |index| shards.clone().run(index))?;
     boot.outcome()
+}
+
+/// Keeps secrets out of core dumps. The kernel ignores the limit if `kernel.core_pattern` names a program; the filter then leaves
+/// all memory out. `PR_SET_DUMPABLE` would do both, but would also close `/proc/PID` to monitoring and to profilers.
+fn forbid_core_dumps() {
+    use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
+    let none = Rlimit { current: Some(0), ..getrlimit(Resource::Core) };
+    let limited = setrlimit(Resource::Core, none).map_err(io::Error::from);
+    let filtered = std::fs::write("/proc/self/coredump_filter", "0");
+    // A kernel without core dumps has no filter.
+    if let Err(why) = limited.and(filtered)
+        && why.kind() != io::ErrorKind::NotFound
+    {
+        warn!(%why, "cannot turn core dumps off: a dump would have passwords and private keys");
+    }
 }
 
 /// Without `flowstone.memory.bytes`, Flowstone uses one part in this many of the memory that the process may

@@ -310,6 +310,12 @@ metrics! {
     Counter "flowstone_audit_failures_total" []
         "Writes of the audit log that failed and were tried again." =
         |all, out| all.audit.iter().for_each(|audit| out.put(&[], audit.failures));
+    Gauge "flowstone_audit_topic_waiting_lines" []
+        "Lines of the audit log that are not in its topic yet." =
+        |all, out| all.audit.iter().filter_map(|audit| audit.topic).for_each(|(waiting, _)| out.put(&[], waiting));
+    Counter "flowstone_audit_topic_dropped_total" []
+        "Lines of the audit log that were gone from its files before they were in its topic." =
+        |all, out| all.audit.iter().filter_map(|audit| audit.topic).for_each(|(_, dropped)| out.put(&[], dropped));
 
     // Logs and groups.
     Gauge "kafka_log_log_size" [topic, partition]

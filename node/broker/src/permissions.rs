@@ -231,9 +231,8 @@ impl<'a> Permissions<'a> {
 
     /// The policy, unless the client is a super user.
     fn policy(&self) -> Option<&'a Decisions> {
-        let is_restricted =
-            |_: &&Decisions| self.ask(|client| client.is_super_user()) == Some(false);
-        self.view.policy.get().filter(is_restricted)
+        let policy = self.view.policy.get()?;
+        self.ask(|client| (!client.is_super_user()).then_some(policy))?
     }
 
     fn remembered(&self, question: Question<'_>) -> Option<bool> {

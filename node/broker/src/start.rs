@@ -5,6 +5,7 @@
 //! code runs on the real back end and in the simulator.
 
 use crate::audit::Way;
+use crate::audit::topic as audit_topic;
 use crate::audit::writer::Writer;
 use crate::groups::Coordinators;
 use crate::life::Stage;
@@ -169,7 +170,7 @@ impl Boot {
         }
         let policy = Source::load(&self.config).await?;
         let audit = Writer::open(&self.config, &self.audit).await?;
-        let metrics = http::open(&self.config, self.served).await?;
+        let metrics = http::open(&self.config, self.served, &tls).await?;
         let (listeners, plans) = listener::bind(&self.config).await?;
         if self.served == Served::Dev {
             disks::format_if_new(&self.config, &plans).await?;
@@ -281,6 +282,7 @@ impl Boot {
         shard.life.set(Stage::Ready);
         announce(shard, metrics, now().since(began));
         notify::tell_of_serving(shard);
+        audit_topic::start(shard);
         spawn(notify::keep_watchdog(Rc::clone(shard), Stage::Stopping));
         if self.served == Served::Dev && io::stdout().is_terminal() {
             welcome(&shard.node, metrics);
@@ -369,12 +371,20 @@ fn shown(listener: &ListenerPlan) -> String {
 /// Logs one line that says what this node serves.
 fn announce(shard: &Shard, metrics: Option<SocketAddr>, took: Duration) {
     let node = &shard.node;
+    let is_open =
+        |it: &&ListenerPlan| !it.protocol.has_tls() && !it.bound.ip().to_canonical().is_loopback();
+    for listener in node.listeners.iter().filter(is_open) {
+        warn!(
+            "listener {} has no TLS, and other hosts can reach it: everybody on the way can read its traffic; see security.md",
+            shown(listener)
+        );
+    }
     let listeners: Vec<String> = node.listeners.iter().map(shown).collect();
     info!(
         node = node.id.0,
         cluster = node.cluster_id,
         listeners = listeners.join(","),
-        metrics = metrics.map_or("off".to_owned(), |address| format!("http://{address}/metrics")),
+        metrics = metrics.map_or("off".to_owned(), |address| http::url(&node.config, address)),
         io = if node.direct_io { "direct" } else { "buffered" },
         ?took,
         "ready"
@@ -400,7 +410,7 @@ fn welcome(node: &Node, metrics: Option<SocketAddr>) {
   Data     {dirs}"
     );
     if let Some(address) = metrics {
-        println!("  Metrics  http://{address}/metrics");
+        println!("  Metrics  {}", http::url(&node.config, address));
     }
     println!("  Ctrl-C stops it; what was acknowledged stays.\n");
 }

@@ -11,6 +11,8 @@ pub struct Traffic {
     pub bytes_in: Cell<u64>,
     /// Bytes of batches sent to consumers.
     pub bytes_out: Cell<u64>,
+    /// Bytes in `bytes_out` that a throttled consumer did not get. So many of the next bytes are not counted.
+    pub unsent: Cell<u64>,
     /// Produce requests that touched it, and those of them that failed.
     pub produce_requests: Cell<u64>,
     /// See `produce_requests`.
@@ -49,6 +51,13 @@ pub struct Totals {
 }
 
 impl Traffic {
+    /// Counts bytes for a consumer.
+    pub fn count_out(&self, bytes: u64) {
+        let counted = self.unsent.get().min(bytes);
+        self.unsent.set(self.unsent.get() - counted);
+        add(&self.bytes_out, bytes - counted);
+    }
+
     /// The counters as they are now.
     pub fn totals(&self) -> Totals {
         Totals {

@@ -228,3 +228,38 @@ fn a_log_that_cannot_be_written_stops_the_start() {
     let why = complaint(&stderr);
     assert!(why.contains("flowstone.audit.dir: the audit log in /proc/audit"), "{why}");
 }
+
+/// The node may write to the topic although its authorizer allows nothing.
+#[test]
+fn lines_are_copied_to_the_topic_once_and_cause_no_lines() {
+    let log = Log(fresh_dir("audit-topic"));
+    let keys = [AUTHORIZER, "flowstone.audit.topic=audit"];
+    let copied = |daemon: &Daemon, lines: u64| {
+        wait_for(daemon, lines);
+        let until = Instant::now() + Duration::from_mins(1);
+        while daemon.count("flowstone_audit_topic_waiting_lines") > 0 {
+            assert!(Instant::now() < until, "lines wait");
+            std::thread::sleep(Duration::from_millis(20));
+        }
+        assert_eq!(daemon.count(LAST_LINE), lines);
+        let records = daemon.count(r#"kafka_log_log_logendoffset{topic="audit",partition="0"}"#);
+        (records, daemon.count("flowstone_audit_topic_dropped_total"))
+    };
+    assert!(log.start(&[]).end_by(Signal::TERM).success());
+    let daemon = log.start(&keys);
+    assert_eq!(copied(&daemon, 3), (3, 0), "with the lines from before there was a topic");
+    assert!(daemon.end_by(Signal::TERM).success());
+    let daemon = log.start(&keys);
+    assert_eq!(copied(&daemon, 5), (5, 0));
+    assert!(daemon.end_by(Signal::TERM).success());
+
+    // A file with line 6 is removed before that is copied.
+    assert!(log.start(&[]).end_by(Signal::TERM).success());
+    let file = |first| log.0.join("audit").join(FileName { node: 1, first }.to_string());
+    let text = std::fs::read_to_string(file(1)).unwrap();
+    std::fs::write(file(7), text.split_inclusive('\n').skip(6).collect::<String>()).unwrap();
+    std::fs::remove_file(file(1)).unwrap();
+    let mut daemon = log.start(&keys);
+    assert_eq!(copied(&daemon, 9), (8, 1));
+    assert_eq!(daemon.line("lines of the audit log were gone")["dropped"], 1);
+}

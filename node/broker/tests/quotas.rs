@@ -148,3 +148,28 @@ fn new_connections_of_the_node_wait_for_their_rate() {
     assert!((0..4).all(|_| daemon.serves()));
     assert!(began.elapsed() > Duration::from_millis(1500), "{:?}", began.elapsed());
 }
+
+#[test]
+fn a_fetch_above_the_quota_has_no_records_and_does_not_count() {
+    let daemon = Daemon::dev(&fresh_dir("throttled-fetch"), &["quota.window.num=2"]);
+    let mut client = daemon.connect();
+    create_topic(&mut client, "t", 1);
+    produce(&mut client, 5000);
+    set_quota(&daemon, USER, "consumer_byte_rate", 2000.0);
+    let fetch = daemon::client::Fetch { from: &[("t", 0, 0)], ..Default::default() };
+    let bytes = fetch.ask(&mut client)[0].bytes;
+    assert!(bytes > 5000, "a batch that is larger than the quota is served");
+    // After some seconds without a request, the quota has room again.
+    let mut sent = bytes;
+    let refused = loop {
+        let answer = ask(&mut client, 1, 4, &fetch.body()).unwrap();
+        if number(&answer[4..8]) == 0 {
+            break answer;
+        }
+        sent += bytes;
+    };
+    assert!((1..5200).contains(&number(&refused[..4])), "{refused:?}");
+    assert_eq!(fetch.ask(&mut client)[0].bytes, bytes, "it gets them after the throttle");
+    let counted = daemon.count(r#"kafka_server_brokertopicmetrics_bytesout_total{topic="t"}"#);
+    assert_eq!(counted as usize, sent + bytes);
+}

@@ -285,3 +285,73 @@ fn a_mistyped_reference_shows_no_secret() {
     assert_eq!(status, 1, "{stderr}");
     assert!(complaint(&stderr).contains("cannot read [hidden]") && !stderr.contains("hunter2"));
 }
+
+#[test]
+fn metrics_need_tls_from_other_hosts_and_the_password() {
+    use rustix::net::{AddressFamily, SocketType, bind, connect, socket};
+    let keystore = format!("listener.name.metrics.ssl.keystore.location={STORES}/ec-pkcs12");
+    let keys = [
+        "flowstone.metrics.tls=true",
+        "flowstone.metrics.password=open sesame",
+        "ssl.client.auth=required",
+        &keystore,
+        PASSWORD,
+    ];
+    let daemon = Daemon::dev(&fresh_dir("metrics-tls"), &keys);
+    let get = |has_tls: bool, host: u8, path: &str, login: &str| {
+        let from = socket(AddressFamily::INET, SocketType::STREAM, None).unwrap();
+        bind(&from, &std::net::SocketAddr::from(([127, 0, 0, host], 0))).unwrap();
+        connect(&from, &daemon.http).unwrap();
+        let mut stream = TcpStream::from(from);
+        let request = format!("GET {path} HTTP/1.1\r\nauthorization: basic {login}\r\n\r\n");
+        let mut plain = Vec::new();
+        if has_tls {
+            let session = client(None).connect("localhost").unwrap();
+            let mut client = Client { stream, session, plain };
+            client.session.send(&[IoSlice::new(request.as_bytes())]).unwrap();
+            client.send();
+            while client.receive() {}
+            assert!(client.session.is_closed());
+            plain = client.plain;
+        } else {
+            stream.write_all(request.as_bytes()).unwrap();
+            stream.read_to_end(&mut plain).unwrap();
+        }
+        let answer = String::from_utf8(plain).unwrap();
+        (answer[9..12].to_owned(), answer.contains(r#"{listener="METRICS"}"#))
+    };
+    let (right, wrong) = ("cHJvbWV0aGV1czpvcGVuIHNlc2FtZQ==", "cHJvbWV0aGV1czpvcGVuIHNlc2FtRQ==");
+    for (has_tls, host, path, login, status) in [
+        (true, 9, "/metrics", right, "200"),
+        (true, 9, "/metrics", wrong, "401"),
+        (true, 9, "/metrics?a", "?", "401"),
+        (false, 9, "/metrics", right, "403"),
+        (false, 1, "/metrics", right, "200"),
+        (false, 1, "/metrics", "", "401"),
+        (false, 9, "/readyz", "", "200"),
+        (true, 9, "/healthz", "", "200"),
+    ] {
+        let want = (status.to_owned(), (path, status) == ("/metrics", "200"));
+        assert_eq!(get(has_tls, host, path, login), want, "{has_tls} {host} {path} {login}");
+    }
+    assert!(daemon.lines_with("listener.name.metrics").is_empty(), "its keys have an effect");
+}
+
+#[test]
+fn a_node_tells_of_plaintext_for_other_hosts_and_dumps_no_memory() {
+    let has_no_dump = |daemon: &Daemon| {
+        let filter = format!("/proc/{}/coredump_filter", daemon.pid().as_raw_nonzero());
+        std::fs::read_to_string(filter).unwrap().trim() == "00000000"
+    };
+    let daemon = Daemon::dev(&fresh_dir("plaintext-here"), &[]);
+    assert!(daemon.lines_with("listener ").is_empty() && has_no_dump(&daemon));
+    let keys = [
+        "listeners=PLAINTEXT://0.0.0.0:0,CONTROLLER://127.0.0.1:0",
+        "advertised.listeners=PLAINTEXT://127.0.0.1:0",
+        "flowstone.core.dumps=true",
+    ];
+    let daemon = Daemon::dev(&fresh_dir("plaintext-everywhere"), &keys);
+    assert_eq!(daemon.lines_with("listener ").len(), 1);
+    assert_eq!(daemon.lines_with("listener PLAINTEXT://0.0.0.0").len(), 1);
+    assert!(!has_no_dump(&daemon));
+}

@@ -144,7 +144,7 @@ impl Endpoint {
             if let Some(open) = kept {
                 match self.exchange(open, request.clone(), limits).await {
                     (Err(HttpError::Lost(_)), parser) if !parser.has_begun() => {
-                        self.idle.borrow_mut().clear()
+                        self.idle.borrow_mut().clear();
                     }
                     (outcome, _) => return outcome,
                 }

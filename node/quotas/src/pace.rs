@@ -75,11 +75,22 @@ impl Pace {
         let (Ok(before) | Err(before)) = self.used_until.fetch_update(Relaxed, Relaxed, next);
         self.units.fetch_add(units, Relaxed);
         let throttle = self.throttle(before, units, now);
+        self.count_throttle(throttle);
+        throttle
+    }
+
+    /// As [`Self::take_within`], and counts in the totals. After the time in the error, the same units fit.
+    pub fn admit(&self, units: u64, now: Instant) -> Result<(), Duration> {
+        self.take_within(units, now).inspect_err(|throttle| self.count_throttle(*throttle))?;
+        self.units.fetch_add(units, Relaxed);
+        Ok(())
+    }
+
+    fn count_throttle(&self, throttle: Duration) {
         if !throttle.is_zero() {
             self.throttles.fetch_add(1, Relaxed);
             self.throttled_ms.fetch_add(throttle.as_millis() as u64, Relaxed);
         }
-        throttle
     }
 
     /// Counts units only if nobody has to be throttled for them. The error is how long. Where nothing was used, any number is

@@ -57,7 +57,7 @@ fn expression(pattern: &str, delimiters: &str) -> anyhow::Result<String> {
     let (mut out, mut braces, mut in_class) = ("(?s)^(?:".to_owned(), 0_usize, false);
     let mut rest = pattern.chars().peekable();
     while let Some(c) = rest.next() {
-        out += &match c {
+        let part: String = match c {
             '\\' => rest.next().map(literal).unwrap_or_default(),
             ']' if in_class => {
                 in_class = false;
@@ -83,6 +83,7 @@ fn expression(pattern: &str, delimiters: &str) -> anyhow::Result<String> {
             }
             c => literal(c),
         };
+        out += &part;
     }
     if in_class || braces > 0 {
         bail!("glob.match: the pattern has a [ or a {{ without its end");

@@ -98,7 +98,7 @@ impl Worker {
                         info!(path = %self.path.display(), "the changed policy is in force");
                     }
                     Err(why) => {
-                        error!("the changed policy cannot be used; the old one stays: {why}")
+                        error!("the changed policy cannot be used; the old one stays: {why}");
                     }
                 }
             }

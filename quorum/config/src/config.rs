@@ -16,7 +16,7 @@ use crate::problem::{Place, Problem, Problems};
 use crate::properties::Property;
 use crate::providers::{Outside, Providers};
 use crate::rules::Found;
-use crate::{known, properties, rules};
+use crate::{joined, known, properties, rules};
 
 /// The complete and checked configuration of one node.
 #[derive(Clone, PartialEq, Debug)]
@@ -216,6 +216,17 @@ impl Config {
         name.map_or_else(|| "CONTROLLER".to_owned(), Clone::clone)
     }
 
+    /// Whether this node connects to brokers. A controller does that only for `flowstone.audit.topic`.
+    pub fn calls_brokers(&self) -> bool {
+        self.roles.broker || self.settings.audit_topic.is_some()
+    }
+
+    /// What `/metrics` asks for, as `user:password`. `None` if it has no password.
+    pub fn metrics_login(&self) -> Option<String> {
+        let password = self.server_text("flowstone.metrics.password")?;
+        Some(format!("{}:{password}", self.settings.metrics_username))
+    }
+
     /// The command that formats the directories of this node.
     pub fn format_command(&self) -> &'static str {
         if self.static_voters.is_empty() {
@@ -357,6 +368,10 @@ impl Loading {
         let in_set = set.iter().map(|(name, text)| (name.as_str(), text.as_str()));
         let mut both = in_file.clone().chain(in_set.clone());
         self.has_plugins = both.any(|(name, text)| known::names_plugin(name, text));
+        let joined = file.map(|file| self.judge_joined(file.name, &properties)).unwrap_or_default();
+        if !self.problems.is_empty() && !joined.is_empty() {
+            return Err(Problems(self.problems)); // Any other message may have a part of the secret.
+        }
         match Providers::new(&in_file.chain(in_set).collect(), outside) {
             Ok(providers) => self.providers = providers,
             Err((_, text)) => self.problems.push(Problem::new(Place::Nowhere, text)),
@@ -367,6 +382,7 @@ impl Loading {
         for (name, text) in set {
             self.take(name, text, Place::Flag);
         }
+        self.hidden.extend(joined);
         self.name_node_twice();
         self.note_missing();
         if !self.problems.is_empty() {
@@ -433,6 +449,20 @@ impl Loading {
             self.problems.push(Problem::new(place, text));
             Vec::new()
         })
+    }
+
+    /// Finds the keys whose value has another line with a secret. Such a value is refused if it would be used: it may be the name
+    /// of a directory or of a rack, which cannot be hidden.
+    fn judge_joined(&mut self, file: &str, properties: &[Property]) -> Vec<String> {
+        let judge = if self.has_plugins { known::judge_beside_plugins } else { known::judge };
+        let joined = joined::lines(file, properties).map(|(property, problem)| {
+            match judge(&property.key, &property.value) {
+                Ok(known::Verdict::NotNeeded(_)) => self.warnings.push(format!("{problem}")),
+                Ok(known::Verdict::Used) | Err(_) => self.problems.push(problem),
+            }
+            property.key.clone()
+        });
+        joined.collect()
     }
 
     fn take_file(&mut self, file: &str, properties: Vec<Property>) {
@@ -575,6 +605,21 @@ ssl.keystore.password=${env:PASSWORD}
         assert_eq!((refused.to_string().as_str(), refused.may_pass()), (text, true));
         let refused = load("log.dir=${env:DIR}\nlog.retention.hour=1").unwrap_err();
         assert!(!refused.may_pass(), "{refused}");
+    }
+
+    #[test]
+    fn a_secret_in_a_joined_line_is_never_shown() {
+        let joined = |line: &str| load(&format!("{line}\\\nssl.key.password=top,secret\n"));
+        for line in
+            ["num.partitions=3", "broker.rack=a", "log.dirs=/a", "num.io.threads=8", "no.key=1"]
+        {
+            let refused = joined(line).expect_err(line).to_string();
+            assert!(refused.starts_with("server.properties:9: the value of"), "{refused}");
+            assert!(!refused.contains("top"), "{refused}");
+        }
+        let Loaded { config, warnings } = joined("metrics.recording.level=INFO").unwrap();
+        assert!(warnings[0].contains("backslash"), "{warnings:?}");
+        assert!(!format!("{:?}{warnings:?}", config.describe_broker()).contains("top,secret"));
     }
 
     #[test]

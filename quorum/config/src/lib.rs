@@ -17,6 +17,7 @@ extern crate alloc;
 mod config;
 mod describe;
 mod foreign;
+pub mod joined;
 mod keys;
 mod known;
 mod layers;
@@ -38,7 +39,7 @@ pub use keys::{
     client_metrics_keys, group_key, group_keys, server_key, server_keys, topic_key, topic_keys,
 };
 pub use layers::{Overrides, Source};
-pub use listeners::{Endpoint, SecurityProtocol};
+pub use listeners::{Endpoint, METRICS_LISTENER, SecurityProtocol};
 pub use log_filter::{LogFilter, LogLevel};
 pub use problem::{Place, Problem, Problems};
 pub use providers::{Outside, resolve_references};

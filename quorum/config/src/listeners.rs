@@ -6,6 +6,9 @@ use alloc::string::String;
 use alloc::vec::Vec;
 use core::fmt;
 
+/// The name of `flowstone.metrics.listener` in `listener.name.` keys, in the log and in metrics.
+pub const METRICS_LISTENER: &str = "METRICS";
+
 /// A listener name with an address: `PLAINTEXT://host:9092`.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Endpoint {

@@ -5,7 +5,9 @@ use crate::keys::{
     LISTENER_PREFIX, OPA_AUTHORIZER, RACK_AWARE_SELECTOR, STANDARD_AUTHORIZER, Settings,
 };
 use crate::layers::Layers;
-use crate::listeners::{self, Endpoint, SecurityProtocol, check_distinct, parse_all};
+use crate::listeners::{
+    self, Endpoint, METRICS_LISTENER, SecurityProtocol, check_distinct, parse_all,
+};
 use crate::log_filter::LogFilter;
 use crate::sasl;
 use crate::value::{CleanupPolicy, Value};
@@ -13,6 +15,7 @@ use alloc::borrow::ToOwned;
 use alloc::format;
 use alloc::string::String;
 use alloc::vec::Vec;
+use flowstone_types::{CLUSTER_METADATA, is_internal_topic, valid_topic_name};
 
 /// The error for the policy `compact`.
 const NO_COMPACTION: &str =
@@ -49,6 +52,13 @@ pub(crate) fn check(settings: &Settings, layers: &Layers, is_dev: bool) -> Resul
     logs(settings, layers, &mut found);
     replication(layers, &mut found);
     access(settings, &protocols, &mut found);
+    audit_topic(settings, &mut found);
+    if settings.metrics_tls && protocols.iter().any(|(name, _)| name == METRICS_LISTENER) {
+        let text = format!(
+            "flowstone.metrics.tls uses the name {METRICS_LISTENER}: give that listener another one"
+        );
+        found.push(("flowstone.metrics.tls", text));
+    }
     if settings.data_buffered && !is_dev {
         let text = "flowstone.data.buffered is for flowstoned dev: a server needs direct I/O";
         found.push(("flowstone.data.buffered", text.to_owned()));
@@ -92,12 +102,15 @@ pub(crate) fn warnings(layers: &Layers) -> Vec<String> {
              broker.session.timeout.ms ({session})"
         ));
     }
-    let names = ["listeners", "controller.listener.names"].map(|key| layers.effective(key));
+    let names = ["listeners", "controller.listener.names", "inter.broker.listener.name"]
+        .map(|key| layers.effective(key));
     let names = names.into_iter().flatten().collect::<Vec<_>>().join(",").to_lowercase();
     for key in layers.fixed.keys().filter_map(|key| key.strip_prefix(LISTENER_PREFIX)) {
         let listener = key.split('.').next().unwrap_or(key);
         let is_it = |name: &str| name.split("://").next().map(str::trim) == Some(listener);
-        if !names.split(',').any(is_it) {
+        let is_of_metrics = listener.eq_ignore_ascii_case(METRICS_LISTENER)
+            && layers.effective("flowstone.metrics.tls").and_then(bool::parse) == Some(true);
+        if !names.split(',').any(is_it) && !is_of_metrics {
             warnings.push(format!(
                 "{LISTENER_PREFIX}{key} has no effect: no listener of this node has the name {listener}"
             ));
@@ -250,6 +263,20 @@ fn access(settings: &Settings, protocols: &[(String, SecurityProtocol)], found: 
     }
 }
 
+fn audit_topic(settings: &Settings, found: &mut Found) {
+    let key = "flowstone.audit.topic";
+    let Some(topic) = &settings.audit_topic else { return };
+    if settings.audit_dir.is_empty() {
+        found.push((
+            key,
+            format!("{key} gets a copy of the files of the audit log: set flowstone.audit.dir"),
+        ));
+    }
+    if !valid_topic_name(topic) || is_internal_topic(topic) || topic == CLUSTER_METADATA {
+        found.push((key, format!("{key}: {topic:?} is no name for a topic of your own")));
+    }
+}
+
 /// The voters in `controller.quorum.voters`: id, host and port.
 type Voters = Vec<(i32, String, u16)>;
 /// `controller.quorum.bootstrap.servers`: host and port.
@@ -349,7 +376,6 @@ fn network(settings: &Settings, roles: Roles, layers: &Layers, found: &mut Found
         found.push(("listeners", text.to_owned()));
     }
 
-    let protocols = protocols(settings, &all, &controller_names, layers, found);
     let advertised = advertised(settings, roles, &all, &clients, found);
 
     let by_name = settings.inter_broker_listener_name.as_ref().map(upper);
@@ -359,6 +385,8 @@ fn network(settings: &Settings, roles: Roles, layers: &Layers, found: &mut Found
         found.push(("inter.broker.listener.name", text.to_owned()));
     }
     let inter_broker = by_name.unwrap_or_else(|| settings.security_inter_broker_protocol.clone());
+    let of_brokers = (!roles.broker && settings.audit_topic.is_some()).then_some(&inter_broker);
+    let protocols = protocols(settings, &all, &controller_names, of_brokers, layers, found);
     if roles.broker && !advertised.is_empty() {
         if controller_names.contains(&inter_broker) {
             let text = format!("{inter_broker} is a controllers' listener, not for brokers");
@@ -381,11 +409,12 @@ fn network(settings: &Settings, roles: Roles, layers: &Layers, found: &mut Found
     }
 }
 
-/// The security protocol of each listener.
+/// The security protocol of each listener. `of_brokers` is the one to which a controller connects, if it does.
 fn protocols(
     settings: &Settings,
     all: &[Endpoint],
     controller_names: &[String],
+    of_brokers: Option<&String>,
     layers: &Layers,
     found: &mut Found,
 ) -> Vec<(String, SecurityProtocol)> {
@@ -403,7 +432,7 @@ fn protocols(
     let names = || all.iter().map(|e| &e.listener).chain(controller_names);
     let lenient = !layers.fixed.contains_key(key) && !names().any(|name| secured(name));
     let mut asked: Vec<(String, SecurityProtocol)> = Vec::new();
-    for name in names() {
+    for name in names().chain(of_brokers) {
         if asked.iter().any(|(known, _)| known == name) {
             continue;
         }
@@ -652,6 +681,11 @@ log.retention.check.interval.ms=300000
             ("flowstone.metrics.listener=9644", "expected host:port"),
             ("log.dirs=/a,/b/ flowstone.audit.dir=/b/audit", "is in the log directory /b/"),
             ("flowstone.audit.dir=/a flowstone.audit.events=reads", "Invalid value reads"),
+            ("flowstone.audit.topic=audit", "set flowstone.audit.dir"),
+            (
+                "flowstone.audit.dir=/a flowstone.audit.topic=__consumer_offsets",
+                "no name for a topic",
+            ),
             ("num.partitions=0", "Value must be at least 1"),
             ("log.segment.bytes=1000", "Value must be at least 1048576"),
         ] {

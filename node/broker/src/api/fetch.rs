@@ -13,7 +13,9 @@ use crate::fetch::session::{Asked, PartitionKey, Plan, Said, SessionError, Sessi
 use crate::fetch::{self, FetchLimits};
 use crate::leader_hints::LeaderHints;
 use crate::permissions::Permissions;
+use crate::quotas::enforce;
 use crate::shard::Shard;
+use crate::traffic::add;
 use bytes::Bytes;
 use flowstone_partition::Isolation;
 use flowstone_runtime::now;
@@ -73,16 +75,41 @@ pub async fn handle(
             .min(quota),
         reader,
     };
-    let isolation = limits.reader.isolation();
+    let (isolation, is_follower) = (limits.reader.isolation(), limits.reader.is_follower());
     // The request holds its frame, and a fetch at the tail waits.
     drop(request);
     let (reads, memory) =
         fetch::read(shard, client, permissions, partitions, &plan.wanted, limits).await;
+    let bytes = || reads.iter().flatten().map(|read| read.bytes).sum();
+    if !is_follower && !enforce::admit_fetch(client, bytes) {
+        Box::pin(take_back(shard, &plan.wanted, &reads)).await;
+        // As in Kafka: no partitions, and no new session.
+        let session_id = if plan.incremental { plan.session_id } else { 0 };
+        let response = FetchResponse::default().with_session_id(session_id);
+        return (Fetched { response, records: Vec::new() }, None);
+    }
     let mut fetched = respond(sessions, plan, reads, isolation);
     if client.version >= LEADER_HINTS_SINCE_VERSION {
         tell_leaders(shard, client, &mut fetched.response);
     }
     (fetched, Some(memory))
+}
+
+/// Tells the partitions that these records were not sent, for their metrics.
+async fn take_back(shard: &Shard, wanted: &[Wanted<PartitionKey>], reads: &[ReadResult]) {
+    for (Wanted { key, .. }, read) in wanted.iter().zip(reads) {
+        let bytes = read.as_ref().map_or(0, |read| read.bytes as u64);
+        if bytes > 0
+            && let Ok(id) = shard.view.resolve(&key.topic, key.topic_id, key.index)
+        {
+            let note = move |owner: &Rc<Shard>| {
+                if let Some(partition) = owner.replicas.find(id) {
+                    add(&partition.traffic.unsent, bytes);
+                }
+            };
+            shard.peers.send(shard.node.owner_of(id), Box::new(note)).await;
+        }
+    }
 }
 
 /// The follower that has sent a request. `None` if it is from a consumer.

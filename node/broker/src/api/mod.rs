@@ -60,7 +60,7 @@ mod offset_commit;
 mod offset_delete;
 mod offset_fetch;
 mod offset_for_leader_epoch;
-mod produce;
+pub mod produce;
 mod questions;
 mod raft_voters;
 pub mod refused;
@@ -151,9 +151,7 @@ pub async fn answer(
             let (mut fetched, memory) =
                 fetch::handle(shard, client, permissions, sessions, partitions, fetch).await;
             if !is_from_follower {
-                let bytes = || fetched.records.iter().flatten().map(Bytes::len).sum();
-                let throttle_ms =
-                    enforce::charge(shard, client, &[Kind::Fetch, Kind::Request], bytes);
+                let throttle_ms = enforce::charge(shard, client, &[Kind::Request], || 0);
                 fetched.response.throttle_time_ms = throttle_ms;
             }
             let response = fetched.response.into();

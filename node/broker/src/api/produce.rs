@@ -161,6 +161,25 @@ pub async fn begin(
     begun
 }
 
+/// Appends a small batch that this node has made itself, and waits for all in-sync replicas. It needs no permission.
+pub async fn append_own(
+    shard: &Rc<Shard>,
+    id: PartitionId,
+    records: Bytes,
+    time: Duration,
+) -> Result<(), Refusal> {
+    let batch = batch::check(records, &shard.view.settings(id.topic)?.rules(true), wall_clock())?;
+    let until = now().after(time);
+    let work = move |owner: &Rc<Shard>| {
+        let appending = append(owner, id, batch, Wish { acks: Some(Acks::All), until });
+        async move {
+            let (appended, waits) = appending?;
+            commit(appended, waits, until).await.map(drop)
+        }
+    };
+    shard.call(shard.node.owner_of(id), work).await
+}
+
 impl Begun {
     /// Waits until all appended batches are committed, or the request's time is over.
     pub async fn answer(mut self) -> ProduceResponse {

@@ -1,9 +1,11 @@
 //! The audit log of this node.
 //!
 //! Shards hand over events ([`Audit`]) and never wait. One task on the first shard writes them ([`writer`]). What a line has and
-//! how lines are proved is decided in `flowstone_audit`.
+//! how lines are proved is decided in `flowstone_audit`. Another task copies the files to a topic ([`topic`]).
 
 pub mod changes;
+mod produce;
+pub mod topic;
 pub mod writer;
 
 use crate::client::Client;
@@ -45,6 +47,10 @@ pub struct Counts {
     lost_since: AtomicI64,
     /// Writes that failed.
     pub failures: AtomicU64,
+    /// The number of the last line that the topic has.
+    pub copied: AtomicU64,
+    /// Lines that were gone from the files before they were in the topic.
+    pub not_copied: AtomicU64,
 }
 
 impl Counts {

@@ -111,13 +111,14 @@ pub async fn read_partition<K>(
         return attempt;
     }
     add(&traffic.fetch_requests, 1);
-    let sent = if reader.is_follower() { &traffic.replicated_out } else { &traffic.bytes_out };
     match &attempt.result {
         Ok(read) => {
             let more = read.bytes.saturating_sub(room.counted);
-            add(sent, more as u64);
             if reader.is_follower() {
+                add(&traffic.replicated_out, more as u64);
                 partition.has_sent(more);
+            } else {
+                traffic.count_out(more as u64);
             }
         }
         Err(_) => add(&traffic.fetch_failed, 1),

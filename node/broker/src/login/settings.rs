@@ -145,7 +145,7 @@ impl Accounts {
             let account = Account::new(client_mechanism(mechanism), &module);
             Ok(Some(account.map_err(|error| format!("{}: {error}", jaas_key()))))
         };
-        let to_brokers = if config.roles.broker {
+        let to_brokers = if config.calls_brokers() {
             account(&config.inter_broker_listener, "sasl.mechanism.inter.broker.protocol")?
         } else {
             None

@@ -146,6 +146,8 @@ pub struct OfPartition {
 
 /// The audit log.
 pub struct OfAudit {
+    /// If it has a topic: the lines that wait for it, and those that were dropped.
+    pub topic: Option<(u64, u64)>,
     /// The number of its last line.
     pub last: u64,
     /// Events that are missing.
@@ -271,6 +273,11 @@ impl Scrape {
             shards,
             accepts_failed: shard.metrics.accepts_failed.get(),
             audit: shard.audit.counts().map(|counts| OfAudit {
+                topic: shard.node.config.settings.audit_topic.is_some().then(|| {
+                    let waiting =
+                        counts.last.load(Relaxed).saturating_sub(counts.copied.load(Relaxed));
+                    (waiting, counts.not_copied.load(Relaxed))
+                }),
                 last: counts.last.load(Relaxed),
                 lost: counts.lost.load(Relaxed),
                 failures: counts.failures.load(Relaxed),

@@ -111,7 +111,7 @@ impl Decisions {
                     let allows = self.decide(client, question).await;
                     client.remembered.borrow_mut().answers.set(question, allows);
                 }
-                if next.get() % IN_A_ROW_MAX == 0 {
+                if next.get().is_multiple_of(IN_A_ROW_MAX) {
                     yield_now().await;
                 }
             }
@@ -148,7 +148,7 @@ impl Decisions {
         self.count(|counts| &mut counts.errors);
         let outcome = if allows { "allowed (opa.authorizer.allow.on.error)" } else { "denied" };
         self.log.line(|left_out| {
-            warn!(left_out, "OPA has no decision, so the operation is {outcome}: {why}")
+            warn!(left_out, "OPA has no decision, so the operation is {outcome}: {why}");
         });
         allows
     }

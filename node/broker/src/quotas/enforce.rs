@@ -14,6 +14,8 @@ use std::time::Duration;
 
 /// The shard that keeps what the clients of this node have used.
 const KEEPER_SHARD: usize = 0;
+/// A fetch without its records is throttled at least this long. Clients take an empty response without a throttle time for an error.
+const REFUSAL_MIN: Duration = Duration::from_millis(5);
 
 /// Looks up the quotas of a client. This is needed once for each connection, and after a change.
 pub async fn look_up(shard: &Rc<Shard>, client: &mut Client) {
@@ -68,6 +70,21 @@ pub fn charge(
     });
     limits.throttle(now, taken.max().unwrap_or_default());
     limits.throttle_time_ms(now)
+}
+
+/// Whether a consumer gets these bytes. If they are above its quota, they do not count, and it is throttled until they fit. Its next
+/// fetch gets its records in any case: other consumers with the same quota may take the room again and again with smaller fetches.
+pub fn admit_fetch(client: &Client, bytes: impl FnOnce() -> usize) -> bool {
+    let limits = &client.limits;
+    let Some(pace) = limits.pace(Kind::Fetch) else { return true };
+    let (now, bytes) = (now(), bytes() as u64);
+    if limits.was_refused.take() || bytes == 0 {
+        limits.throttle(now, pace.take(bytes, now));
+    } else if let Err(time) = pace.admit(bytes, now) {
+        limits.throttle(now, time.max(REFUSAL_MIN));
+        limits.was_refused.set(true);
+    }
+    !limits.was_refused.get()
 }
 
 /// Waits until a client is no longer throttled. A change of quotas ends that, too: the old one may have been a mistake.

@@ -71,6 +71,8 @@ pub struct Limits {
     pub paces: Vec<(Kind, Arc<Pace>)>,
     /// Bytes of its current request.
     pub request_bytes: usize,
+    /// Whether its last fetch got no records because of its quota.
+    pub was_refused: Cell<bool>,
     /// Its next request is not read before. 0 if it is not throttled.
     throttled_until: Cell<Instant>,
 }

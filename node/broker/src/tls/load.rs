@@ -2,7 +2,7 @@
 
 use crate::node::ListenerPlan;
 use anyhow::{Context, anyhow};
-use flowstone_config::{Config, Endpoint, List, SecurityProtocol, Value};
+use flowstone_config::{Config, Endpoint, List, METRICS_LISTENER, SecurityProtocol, Value};
 use flowstone_runtime::{offload, wall_clock};
 use flowstone_tls::{CAS_OF_HOST, ClientTls, PrincipalRules, ServerTls, Settings, SettingsError};
 use flowstone_types::Timestamp;
@@ -66,6 +66,11 @@ impl Loaded {
         self.entrances.is_empty() && self.to_brokers.is_none() && self.to_controllers.is_none()
     }
 
+    /// The TLS of a listener.
+    pub fn of(&self, listener: &str) -> Option<&Entrance> {
+        self.entrances.iter().find(|entrance| entrance.listener == listener)
+    }
+
     /// Whether this has the same content as another one.
     pub fn is_like(&self, other: &Self) -> bool {
         (self.values, &self.files) == (other.values, &other.files)
@@ -114,7 +119,7 @@ impl Loaded {
             (&self.to_controllers, &of_controllers),
         ];
         let doubt = |(outward, listener): (&Outward, &String)| {
-            let entrance = self.entrances.iter().find(|it| it.listener == *listener)?;
+            let entrance = self.of(listener)?;
             let plan = listeners.iter().find(|plan| plan.name == listener)?;
             let host = &plan.advertised.host;
             let why = match outward.as_ref()? {
@@ -185,13 +190,13 @@ impl<'a> Loading<'a> {
             let why = config.without_secrets(format!("{why:#}"));
             failures.entry(listener.to_owned()).or_insert(why);
         };
-        for listener in config.listeners.iter().chain(&config.controller_listeners) {
-            let listener = &listener.listener;
-            if config.protocol_of(listener).has_tls() {
-                match self.entrance(listener) {
-                    Ok(entrance) => entrances.push(entrance),
-                    Err(why) => fails(listener, &why),
-                }
+        let all = config.listeners.iter().chain(&config.controller_listeners);
+        let secured = all.map(|it| &*it.listener).filter(|it| config.protocol_of(it).has_tls());
+        let has_metrics = config.settings.metrics_tls && config.metrics_address.is_some();
+        for listener in secured.chain(has_metrics.then_some(METRICS_LISTENER)) {
+            match self.entrance(listener) {
+                Ok(entrance) => entrances.push(entrance),
+                Err(why) => fails(listener, &why),
             }
         }
         let mut outward = |listener: &str| {
@@ -201,7 +206,7 @@ impl<'a> Loading<'a> {
             })
         };
         let to_brokers =
-            if config.roles.broker { outward(&config.inter_broker_listener) } else { None };
+            if config.calls_brokers() { outward(&config.inter_broker_listener) } else { None };
         let to_controllers = outward(&config.controller_listener_name());
         let warnings = self.warnings.into_iter().map(|text| config.without_secrets(text));
         let warnings: BTreeSet<String> = warnings.collect();
@@ -306,8 +311,10 @@ impl<'a> Loading<'a> {
 
     fn value(&self, listener: &str, key: &str) -> Option<String> {
         // As in Kafka, clients that log in by SASL need a certificate only if the listener itself says so.
+        // The same holds for the clients of `/metrics`.
+        let is_metrics = self.config.settings.metrics_tls && listener == METRICS_LISTENER;
         let needs_own = key == CLIENT_AUTH
-            && self.config.protocol_of(listener) == SecurityProtocol::SaslSsl
+            && (is_metrics || self.config.protocol_of(listener) == SecurityProtocol::SaslSsl)
             && self.config.listener_key(listener, key) == key;
         let text = self.config.listener_text(listener, key).filter(|_| !needs_own);
         let text = text.filter(|text| !text.is_empty() || key == HOST_NAMES);

@@ -13,7 +13,7 @@ pub mod stored;
 use crate::node::ListenerPlan;
 use flowstone_links::Security;
 use flowstone_runtime::Connection;
-use flowstone_tls::PrincipalRules;
+use flowstone_tls::{PrincipalRules, ServerTls};
 use flowstone_transport::{Stream, Turns};
 use flowstone_types::Timestamp;
 use load::{Entrance, Loaded};
@@ -60,9 +60,13 @@ impl Tls {
             return Some((Stream::plain(socket), None));
         }
         let loaded = self.loaded.borrow();
-        let found = loaded.entrances.iter().find(|entrance| entrance.listener == plan.name);
-        let Entrance { tls, rules, .. } = found?;
+        let Entrance { tls, rules, .. } = loaded.of(plan.name)?;
         Some((Stream::secured(socket, tls.accept()), Some(Arc::clone(rules))))
+    }
+
+    /// The TLS of a listener, as it is now.
+    pub fn of(&self, listener: &str) -> Option<ServerTls> {
+        self.loaded.borrow().of(listener).map(|entrance| entrance.tls.clone())
     }
 
     /// A config of this broker was set: it may name other stores, or the same ones with other content.

@@ -104,7 +104,7 @@ impl Daemon {
             Self { child, lines, clients: nowhere, controllers: nowhere, http: nowhere };
         let ready = daemon.line("ready");
         let http = ready["metrics"].as_str().unwrap();
-        let http = http.strip_prefix("http://").unwrap().strip_suffix("/metrics").unwrap();
+        let http = http.split_once("://").unwrap().1.strip_suffix("/metrics").unwrap();
         daemon.http = http.parse().unwrap();
         daemon.clients = daemon.listener("PLAINTEXT");
         daemon.controllers = daemon.address_of("CONTROLLER").unwrap_or(nowhere);

@@ -8,6 +8,8 @@ other_keys! {
     Treatment::Used => {
         "opa.authorizer.truststore.password" Password = none, ANY, ReadOnly,
             "Password of opa.authorizer.truststore.path; changeit where not set.";
+        "flowstone.metrics.password" Password = none, ANY, ReadOnly,
+            "Password that /metrics asks for, by HTTP basic authentication.";
     }
     Treatment::NotNeeded("the type of a store is found by its content") => {
         "opa.authorizer.truststore.type" String = "PKCS12", ANY, ReadOnly,

@@ -2,8 +2,8 @@
 
 use super::{
     ANY, CompressedCheck, DataEncryption, Durability, Fallback, GZIP_LEVEL, Key, Kind, LOG_FILTER,
-    List, LogFilter, LogFormat, Range, Treatment, Updates, Value, at_least, between, fallback,
-    other_keys, real, typed_keys,
+    List, LogFilter, LogFormat, NON_EMPTY, Range, Treatment, Updates, Value, at_least, between,
+    fallback, other_keys, real, typed_keys,
 };
 use alloc::string::String;
 use alloc::vec::Vec;
@@ -270,12 +270,20 @@ typed_keys! {
         "Time after which the controller fences a broker that alone has lost all its connections, if none comes back; broker.session.timeout.ms is the limit all the same.";
     "flowstone.metrics.listener" metrics_listener: String = "127.0.0.1:9644", ANY, ReadOnly,
         "Address of /metrics, /healthz and /readyz, as host:port; empty is off.";
+    "flowstone.metrics.tls" metrics_tls: bool = "false", ANY, ReadOnly,
+        "Whether other hosts get /metrics by HTTPS only. It uses the ssl.* keys, or those with listener.name.metrics. in front.";
+    "flowstone.metrics.username" metrics_username: String = "prometheus", NON_EMPTY, ReadOnly,
+        "The user for flowstone.metrics.password.";
+    "flowstone.core.dumps" core_dumps: bool = "false", ANY, ReadOnly,
+        "Whether a crash may write a core dump. A dump has passwords, private keys and records.";
     "flowstone.log.format" log_format: LogFormat = "auto", Range::OneOf(LogFormat::NAMES), ReadOnly,
         "How the daemon logs: human, json, or auto, which is human on a terminal.";
     "flowstone.log.filter" log_filter: LogFilter = "info", LOG_FILTER, ReadOnly,
         "What the daemon logs: a level, or levels by module, such as info,flowstone_store=debug.";
     "flowstone.audit.dir" audit_dir: String = "", ANY, ReadOnly,
         "Directory of the audit log; empty is off.";
+    "flowstone.audit.topic" audit_topic: Option<String> = none, ANY, ReadOnly,
+        "Topic that gets a copy of each line of the audit log.";
     "flowstone.audit.events" audit_events: List =
         "logins,changes,denials,access", Range::EachOf(AUDIT_EVENTS), ReadOnly,
         "What the audit log has: logins, changes of the cluster, denials, and access to the data of topics.";

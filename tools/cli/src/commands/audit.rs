@@ -1,5 +1,7 @@
 //! `flowstone audit`: proves that a node's audit log is whole.
 
+mod from_topic;
+
 use std::collections::BTreeMap;
 use std::fs::{self, File};
 use std::io::{self, BufRead, BufReader, Read};
@@ -18,6 +20,7 @@ const EXAMPLES: &str = "\
 Examples:
   flowstone audit verify /var/lib/flowstone/audit
   flowstone audit verify copy-of-node-1 --expect 1042:9f86d081884c7d659a2feaa0c55ad015a3bf4f1b2b0b822cd15d6c15b0f00a08
+  kcat -b HOST:PORT -t audit -C -e -q > audit.jsonl && flowstone audit verify --from-topic audit.jsonl
 
 Each line has the hash of the line before, so a change in the middle is found by itself. That lines are missing at the end,
 or that all lines were written anew, is found with a mark that was kept elsewhere: the column MARK of an earlier check, or
@@ -41,7 +44,13 @@ pub struct Verify {
     /// A mark that must be there. Can be given more than once
     #[arg(long, value_name = "NUMBER:HASH")]
     expect: Vec<Mark>,
+    /// The files have the records of flowstone.audit.topic, one on each line
+    #[arg(long)]
+    from_topic: bool,
 }
+
+/// What the lines of one node show, or the first line that does not fit.
+type Checked = Result<Option<Found>, String>;
 
 /// The files of one node, in the order of their lines.
 type Files = BTreeMap<FileName, PathBuf>;
@@ -50,12 +59,8 @@ impl Audit {
     /// Does it.
     pub fn run(&self, common: &Common) -> anyhow::Result<()> {
         let Self::Verify(verify) = self;
-        let mut nodes: BTreeMap<i32, Files> = BTreeMap::new();
-        for path in &verify.paths {
-            for (name, file) in files(path)? {
-                add(nodes.entry(name.node).or_default(), name, file)?;
-            }
-        }
+        let check = if verify.from_topic { from_topic::check } else { check_files };
+        let nodes = check(&verify.paths, &verify.expect)?;
         if nodes.len() > 1 && !verify.expect.is_empty() {
             let text = "--expect needs the log of one node; these are of several";
             return Err(Failure::Usage(text.to_owned()).into());
@@ -64,8 +69,8 @@ impl Audit {
         let mut table =
             Table::new(&["node", "first", "last", "lines", "events_lost", "crashes", "mark"]);
         let mut problems = Vec::new();
-        for (node, files) in &nodes {
-            match check(files, &verify.expect)? {
+        for (node, checked) in nodes {
+            match checked {
                 Ok(Some(found)) => {
                     problems.extend(judge(&found, is_whole));
                     let (last, mark) = (found.last.number, found.last.to_string());
@@ -87,6 +92,17 @@ impl Audit {
         table.print(common.json)?;
         if problems.is_empty() { Ok(()) } else { Err(Failure::Damaged(problems.join("\n")).into()) }
     }
+}
+
+/// Checks the log of each node that has files there.
+fn check_files(paths: &[PathBuf], expect: &[Mark]) -> anyhow::Result<BTreeMap<i32, Checked>> {
+    let mut nodes: BTreeMap<i32, Files> = BTreeMap::new();
+    for path in paths {
+        for (name, file) in files(path)? {
+            add(nodes.entry(name.node).or_default(), name, file)?;
+        }
+    }
+    nodes.into_iter().map(|(node, files)| Ok((node, check(&files, expect)?))).collect()
 }
 
 /// The files of the log in a directory, or the file itself.
@@ -136,7 +152,7 @@ fn next_line<'a>(file: &mut impl BufRead, line: &'a mut Vec<u8>) -> io::Result<O
 }
 
 /// Reads all lines. The inner error names the first line that does not fit.
-fn check(files: &Files, expect: &[Mark]) -> anyhow::Result<Result<Option<Found>, String>> {
+fn check(files: &Files, expect: &[Mark]) -> anyhow::Result<Checked> {
     let mut check = Check::new(expect);
     let paths: Vec<&PathBuf> = files.values().collect();
     let misfit =

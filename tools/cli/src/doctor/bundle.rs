@@ -75,7 +75,7 @@ fn contents(facts: &Facts, root: &Root) -> Vec<(String, Vec<u8>)> {
     if let Some(Ok(file)) = &facts.file
         && let Some(address) = &file.metrics
     {
-        let metrics = target::get(address, "/metrics");
+        let metrics = target::get(address, "/metrics", file.metrics_login.as_deref());
         let metrics = metrics.unwrap_or_else(|error| format!("{address}: {error:#}\n").into());
         files.push(("metrics.txt".to_owned(), secrets::cut_lines(&metrics)));
     }

@@ -109,8 +109,11 @@ pub fn collect(sources: &Sources) -> Facts {
 
 fn read_certificates(node: &NodeFile) -> Result<Vec<Certificate>, String> {
     let address = node.metrics.as_ref().ok_or("flowstone.metrics.listener is off")?;
-    let metrics = target::get(address, "/metrics");
+    let metrics = target::get(address, "/metrics", node.metrics_login.as_deref());
     let metrics = metrics.map_err(|error| format!("{address}/metrics: {error:#}"))?;
+    if metrics.starts_with(b"HTTP/1.1 401") {
+        return Err(format!("{address}/metrics refuses flowstone.metrics.password of this file"));
+    }
     Ok(certificates::parse(&String::from_utf8_lossy(&metrics), now_ms() / 1000))
 }
 
@@ -154,7 +157,8 @@ fn read_file(path: &Path, root: &Root, security: &Security) -> Result<NodeFile, 
         target: target::of_node(&loaded.config, |protocol| security.is_for(protocol)),
         cluster_id,
         metrics: target::metrics_address(&loaded.config),
-        has_tls,
+        metrics_login: loaded.config.metrics_login(),
+        has_tls: has_tls || loaded.config.settings.metrics_tls,
         set: set.map(|key| (key.name, key.value)).collect(),
         warnings: loaded.warnings,
         dirs: dirs.collect(),

@@ -92,6 +92,8 @@ pub struct NodeFile {
     pub target: Target,
     /// Where it serves its metrics, as seen from this host.
     pub metrics: Option<String>,
+    /// The user and the password for them.
+    pub metrics_login: Option<String>,
     /// Whether one of its listeners has TLS.
     pub has_tls: bool,
     /// The keys that the file sets. Secret values are `None`.

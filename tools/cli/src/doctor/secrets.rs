@@ -1,12 +1,10 @@
-//! Secrets that a typing error has put into the value of another key.
-//!
-//! A missing line end, or a backslash too many, joins two lines of a file. The value of the first key then has the
-//! second key and its secret, and appears in configs, error texts, metrics and the log like any other value.
+//! Keeps secrets that a typing error has put into the value of another key out of reports. A log may be older than the
+//! daemon that refuses such a file.
 
 use std::sync::LazyLock;
 
-use flowstone_config::properties::{self, Property};
-use flowstone_config::{File, Kind, server_keys};
+use flowstone_config::joined::{self, secret_keys};
+use flowstone_config::{File, properties};
 use serde_json::Value;
 
 /// A secret may follow each of these. Keys of listeners end with the name of a server key.
@@ -41,28 +39,7 @@ pub fn cut_lines(bytes: &[u8]) -> Vec<u8> {
 /// directory, may be a part of the secret without any mark.
 pub fn joined_lines(file: File<'_>) -> Vec<String> {
     let properties = properties::parse(&properties::decode(file.bytes)).unwrap_or_default();
-    let is_joined = |it: &&Property| has_secret_key(&it.value) && !is_secret_key(&it.key);
-    let error = |Property { key, line, .. }: &Property| {
-        format!(
-            "{}:{line}: the value of {key} has the key of a secret in it; look for a missing line end, or for a backslash at the end of a line",
-            file.name
-        )
-    };
-    properties.iter().filter(is_joined).map(error).collect()
-}
-
-/// Whether a value has a secret key, followed by a separator and more. `${file:/secrets:ssl.key.password}` has not.
-fn has_secret_key(value: &str) -> bool {
-    let mut rests = secret_keys().flat_map(|key| value.split(key).skip(1));
-    rests.any(|rest| rest.trim_end().starts_with(['=', ':', ' ', '\t']))
-}
-
-fn secret_keys() -> impl Iterator<Item = &'static str> {
-    server_keys().filter(|key| key.kind == Kind::Password).map(|key| key.name)
-}
-
-fn is_secret_key(key: &str) -> bool {
-    secret_keys().any(|secret| key.ends_with(secret))
+    joined::lines(file.name, &properties).map(|(_, problem)| problem.to_string()).collect()
 }
 
 fn secret_start(text: &str) -> Option<usize> {

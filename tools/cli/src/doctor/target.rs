@@ -5,6 +5,7 @@ use std::net::{TcpStream, ToSocketAddrs};
 use std::time::Duration;
 
 use anyhow::anyhow;
+use base64::prelude::{BASE64_STANDARD, Engine};
 use flowstone_config::{Config, SecurityProtocol};
 
 /// Most bytes of an answer: the metrics of some 100,000 partitions.
@@ -62,12 +63,16 @@ fn local(host: Option<&String>, port: u16) -> String {
     }
 }
 
-/// Asks a node by HTTP, such as for `/metrics`.
-pub fn get(address: &str, path: &str) -> anyhow::Result<Vec<u8>> {
+/// Asks a node by HTTP, such as for `/metrics`. `login` is `user:password`. A node with `flowstone.metrics.tls` answers its own
+/// host without TLS, too.
+pub fn get(address: &str, path: &str, login: Option<&str>) -> anyhow::Result<Vec<u8>> {
     let resolved = address.to_socket_addrs()?.next().ok_or_else(|| anyhow!("no address"))?;
     let mut stream = TcpStream::connect_timeout(&resolved, ANSWER_TIME_MAX)?;
     stream.set_read_timeout(Some(ANSWER_TIME_MAX))?;
-    let request = format!("GET {path} HTTP/1.1\r\nHost: {address}\r\nConnection: close\r\n\r\n");
+    let login = login.map(|it| format!("Authorization: Basic {}\r\n", BASE64_STANDARD.encode(it)));
+    let login = login.unwrap_or_default();
+    let request =
+        format!("GET {path} HTTP/1.1\r\nHost: {address}\r\n{login}Connection: close\r\n\r\n");
     stream.write_all(request.as_bytes())?;
     let mut answer = Vec::new();
     stream.take(ANSWER_BYTES_MAX).read_to_end(&mut answer)?;
@@ -76,7 +81,7 @@ pub fn get(address: &str, path: &str) -> anyhow::Result<Vec<u8>> {
 
 /// Whether a controller is ready, or why not.
 pub fn is_ready(address: &str) -> Result<(), String> {
-    let answer = get(address, "/readyz").map_err(|error| format!("{address}: {error:#}"))?;
+    let answer = get(address, "/readyz", None).map_err(|error| format!("{address}: {error:#}"))?;
     let answer = String::from_utf8_lossy(&answer);
     if answer.starts_with("HTTP/1.1 200") {
         return Ok(());

@@ -99,6 +99,7 @@ fn healthy() -> Facts {
             node: 1,
             cluster_id: Some("ours".to_owned()),
             metrics: None,
+            metrics_login: None,
             has_tls: true,
             target: Target::Broker("broker1:9092".to_owned()),
             set: BTreeMap::from([
