@@ -29,6 +29,7 @@ mod envelope;
 mod fetch;
 mod forward;
 mod frames;
+mod full_disks;
 mod group_calls;
 mod group_log;
 mod groups;

@@ -21,7 +21,8 @@ use crate::store_room::StoreRoom;
 use crate::tls::load::Loaded;
 use crate::tls::{renewal, stored};
 use crate::{
-    connection_watch, disks, groups, http, image_changes, joining, quorum_images, replica_dirs,
+    connection_watch, disks, full_disks, groups, http, image_changes, joining, quorum_images,
+    replica_dirs,
 };
 use anyhow::{Context, anyhow, bail};
 use flowstone_config::Config;
@@ -359,6 +360,7 @@ fn run_tasks(shard: &Rc<Shard>) {
             let opening = Rc::clone(&shard);
             spawn(async move { image_changes::retry_offline(&opening).await });
             replica_dirs::tell(&shard);
+            full_disks::look_after(&shard);
         }
     });
 }

@@ -21,6 +21,7 @@ use crate::error::{Action, StorageError};
 use crate::home;
 use crate::load::remove;
 use crate::redo::{NotRedone, drop_journal, redo};
+use crate::reserve::Reserve;
 
 /// Who waits for another's checkpoint looks again after a hundredth of the time so far, within these limits. So those who
 /// wait for a disk that hangs keep no shard busy.
@@ -43,6 +44,7 @@ struct Shared {
     distrusted: bool,
     /// Whether [`Table::failure`] is there, for those who ask often.
     failed: AtomicBool,
+    reserve: Reserve,
     table: Mutex<Table>,
 }
 
@@ -196,6 +198,7 @@ impl LogDir {
             marker,
             distrusted: has(names::DISTRUSTED),
             failed: AtomicBool::new(false),
+            reserve: Reserve::default(),
             table: Mutex::new(table),
         })))
     }
@@ -211,6 +214,7 @@ impl LogDir {
             marker: None,
             distrusted: false,
             failed: AtomicBool::new(true),
+            reserve: Reserve::default(),
             table: Mutex::new(Table { failure: Some(error), ..Table::default() }),
         }))
     }
@@ -223,6 +227,11 @@ impl LogDir {
     /// Its own id (KIP-858); zero for one that was offline from the start and does not tell it.
     pub fn directory_id(&self) -> Uuid {
         self.0.directory_id
+    }
+
+    /// The space that it holds back.
+    pub(crate) fn reserve(&self) -> &Reserve {
+        &self.0.reserve
     }
 
     /// Whether it was shut down cleanly before it was opened.

@@ -30,6 +30,7 @@ mod opening;
 mod producers;
 mod read;
 mod redo;
+mod reserve;
 mod room;
 mod scan;
 mod seal;

@@ -423,7 +423,8 @@ impl Log {
             state.core.advance_start(to, committed)
         };
         self.0.note();
-        self.0.shard.config.dirs[self.0.dir()].checkpoint().await?;
+        let dir = &self.0.shard.config.dirs[self.0.dir()];
+        dir.with_reserve(async || dir.checkpoint().await).await?;
         Ok(start)
     }
 }

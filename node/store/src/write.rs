@@ -204,11 +204,15 @@ impl Inner {
         if end <= from {
             return Ok(());
         }
+        let is_lent = self.shard.config.dirs[self.dir()].reserve().is_lent();
+        if is_lent && !self.is_apart() && !self.state.borrow().truncations.is_cutting() {
+            return Err(StorageError::DiskFull(path));
+        }
         let page = PAGE_BYTES as u64;
         let end = end.next_multiple_of(page);
         let segment_bytes = u64::from(self.state.borrow().core.config().segment_bytes);
         let least = if self.is_apart() { GROW_APART_BYTES_MIN } else { GROW_BYTES_MIN };
-        let step = from.clamp(least, GROW_BYTES_MAX);
+        let step = if is_lent { 0 } else { from.clamp(least, GROW_BYTES_MAX) };
         let target = (from + step).min(segment_bytes.next_multiple_of(page)).max(end);
         let allocated = match allocate(&file, from, target).await {
             // Little space left: just what is needed, then.

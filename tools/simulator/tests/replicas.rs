@@ -206,6 +206,36 @@ fn a_leader_whose_disk_is_full_hands_over_and_follows_later() {
     });
 }
 
+/// The follower does not fetch while it waits for space. It learns of the new log start offset all the same.
+#[test]
+fn deleted_records_free_a_follower_whose_disk_is_full() {
+    use flowstone_wire::messages::DeleteRecordsRequest;
+    use flowstone_wire::messages::delete_records_request as delete;
+    Cluster::with(|cluster, _| async move {
+        assert!(cluster.configure(2, "segment.bytes", "1048576").await);
+        assert!(cluster.configure(2, "file.delete.delay.ms", "0").await);
+        for _ in 0..40 {
+            assert!(cluster.produce(100_000).await);
+        }
+        sleep(Duration::from_secs(2)).await;
+        let (leader, in_sync) = cluster.led().await;
+        let follower = in_sync.into_iter().find(|id| *id != leader).unwrap();
+        let (control, machine) = (&cluster.control, cluster.broker(follower).unwrap().0.machine);
+        control.set_capacity(machine, Some(control.disk_used(machine)));
+        while cluster.led().await.1.len() == 3 {
+            cluster.produce(100_000).await;
+        }
+        let partition = delete::DeleteRecordsPartition::default().with_offset(-1);
+        let topic = delete::DeleteRecordsTopic::default().with_name(topic_name("t"));
+        let topics = vec![topic.with_partitions(vec![partition])];
+        let request = DeleteRecordsRequest::default().with_topics(topics).with_timeout_ms(1_000);
+        let mut client =
+            Client::connect(cluster.broker(leader).unwrap().1, PATIENCE).await.unwrap();
+        client.ask(1, &request).await.unwrap();
+        cluster.until("it follows", async |it| it.led().await.1.len() == 3).await;
+    });
+}
+
 /// A broker with its old node id and an empty disk copies its replicas from their leaders.
 #[test]
 fn a_broker_with_an_empty_disk_copies_its_replicas() {

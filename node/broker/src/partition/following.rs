@@ -5,6 +5,7 @@ use super::shell::EpochsOf;
 use bytes::Bytes;
 use flowstone_partition::{FetchError, FetchPosition, Fetched, LeaderRange, Role};
 use flowstone_runtime::{now, sleep, spawn};
+use flowstone_store::LogState;
 use flowstone_types::{LeaderEpoch, NodeId};
 use std::rc::Rc;
 use std::time::Duration;
@@ -64,6 +65,14 @@ impl Partition {
     pub fn leader_range(&self, epoch: LeaderEpoch, range: LeaderRange) {
         if self.shell.is_cutting() {
             return;
+        }
+        // A follower that waits for space has asked for this (`full_disks.rs`). The records below the start of a rewritten log
+        // stay until their copies are here.
+        let start = range.start.min(self.high_watermark());
+        let may_delete = epoch == self.leader_epoch() && !self.shell.replica().rules().is_rewritten;
+        if may_delete && matches!(self.log.state(), LogState::Full) && start > self.log.log_start()
+        {
+            self.shell.raise_log_start(start);
         }
         self.shell.run(|replica, effects| replica.leader_range(epoch, range, effects));
         self.shell.set_alarm();

@@ -177,7 +177,7 @@ impl Shell {
     }
 
     /// A follower deletes what its leader has deleted. On the leader, the request that deletes records does it.
-    fn raise_log_start(&self, to: Offset) {
+    pub fn raise_log_start(&self, to: Offset) {
         if matches!(self.replica().role(), Role::Leader(_)) {
             return;
         }

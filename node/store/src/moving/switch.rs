@@ -124,8 +124,10 @@ impl Inner {
         let unique = u128::from_be_bytes(random_bytes());
         let retired = names::retired_dir(&self.topic, index, unique, names::DELETE_DIR);
         let retired = old_dir.path().join(retired);
-        let renamed = fs::rename(&old, &retired).await;
-        self.in_dir(from, renamed.map_err(StorageError::io(Action::Rename, &old)))?;
+        let rename = async || {
+            fs::rename(&old, &retired).await.map_err(StorageError::io(Action::Rename, &old))
+        };
+        self.in_dir(from, old_dir.with_reserve(rename).await)?;
         old_dir.sync().await.inspect_err(|error| self.fail(error))?;
         let named =
             fs::rename(future, &new).await.map_err(StorageError::io(Action::Rename, future));

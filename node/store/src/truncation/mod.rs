@@ -245,14 +245,14 @@ impl Inner {
         self.disk().room.give(dropped);
     }
 
-    /// Does a step until it lacks nothing that may come back, or until the store shuts down.
+    /// Does a step until it lacks nothing that may come back, or until the store shuts down. It may use the reserve.
     async fn insist<T>(
         &self,
         step: impl AsyncFn() -> Result<T, StorageError>,
     ) -> Result<T, StorageError> {
         let mut is_told = false;
         loop {
-            match step().await {
+            match self.shard.config.dirs[self.dir()].with_reserve(&step).await {
                 Err(error) if error.may_pass() && !self.shard.closed.get() => {
                     self.state.borrow().must_go_on()?;
                     if !std::mem::replace(&mut is_told, true) {

@@ -1,0 +1,25 @@
+//! Lets a broker whose disk is full get its space back: it keeps a reserve, and its followers learn of deleted records.
+
+use crate::node::CONTROLLER_SHARD;
+use crate::shard::Shard;
+use flowstone_runtime::spawn;
+use flowstone_store::LogState;
+
+/// Called once a second.
+pub fn look_after(shard: &Shard) {
+    let (dirs, work) = (&shard.node.dirs, &shard.replicas.work);
+    // A single broker with a single directory neither truncates nor moves a log.
+    if shard.index == CONTROLLER_SHARD && (dirs.len() > 1 || shard.view.image().brokers.len() > 1) {
+        for dir in dirs.iter().cloned() {
+            spawn(async move { dir.keep_reserve().await });
+        }
+    }
+    // A follower that waits for space does not fetch, and only a fetch tells it the leader's log start offset.
+    let troubled: Vec<_> = work.to_place.borrow().keys().copied().collect();
+    for partition in troubled.into_iter().filter_map(|id| shard.replicas.find(id)) {
+        let follows = partition.leader().is_some_and(|leader| leader != shard.node.id);
+        if follows && matches!(partition.log.state(), LogState::Full) {
+            work.ask_range(partition.id, partition.leader_epoch());
+        }
+    }
+}

@@ -1,0 +1,104 @@
+//! Disk space that a log directory holds back for steps that free space, but need a little first.
+//!
+//! A truncation writes checkpoints before it removes anything, and a move renames a directory. On a full disk, the reserve
+//! is emptied for such a step and filled again after it. Meanwhile, other logs of the directory take no space.
+
+use std::io::ErrorKind;
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering::SeqCst};
+
+use flowstone_log::names;
+use flowstone_runtime::{File, OpenOptions};
+use tracing::warn;
+
+use crate::dir::LogDir;
+use crate::error::{Action, StorageError};
+
+/// Enough for a checkpoint of 50,000 partitions, and for what a follower has fetched.
+const RESERVE_BYTES: u64 = 4 << 20;
+/// It grows by so much at a time.
+const STEP_BYTES: u64 = 256 << 10;
+
+/// What the shards know of a directory's reserve.
+#[derive(Default)]
+pub(crate) struct Reserve {
+    /// Steps that use its space now.
+    borrowers: AtomicUsize,
+    /// The file has its size, or is getting it, or cannot get it on this file system.
+    is_kept: AtomicBool,
+}
+
+impl Reserve {
+    /// Whether the free space is meant for a step that has emptied the reserve.
+    pub fn is_lent(&self) -> bool {
+        self.borrowers.load(SeqCst) > 0
+    }
+}
+
+impl LogDir {
+    /// Makes the reserve, or fills it, unless it is whole. Call it again and again: the disk may have no space now.
+    pub async fn keep_reserve(&self) {
+        let reserve = self.reserve();
+        if self.failure().is_some() || reserve.is_lent() || reserve.is_kept.swap(true, SeqCst) {
+            return;
+        }
+        let path = self.path().join(names::RESERVE);
+        let options = OpenOptions { create: true, write: true, ..OpenOptions::default() };
+        let fill = async {
+            let file = File::open(&path, options).await?;
+            // In steps: the last borrower may have kept a part of the space.
+            let from = file.len().await? / STEP_BYTES * STEP_BYTES;
+            for at in (from..RESERVE_BYTES).step_by(STEP_BYTES as usize) {
+                file.allocate(at, STEP_BYTES).await?;
+            }
+            Ok::<(), std::io::Error>(())
+        };
+        let error = match fill.await {
+            Err(error) if error.kind() != ErrorKind::Unsupported => error,
+            Ok(()) | Err(_) => return,
+        };
+        match StorageError::io(Action::Allocate, &path)(error) {
+            error if error.may_pass() => reserve.is_kept.store(false, SeqCst),
+            error => {
+                warn!(%error, "no disk space is reserved: on a full disk, a truncation waits for space")
+            }
+        }
+    }
+
+    /// Does a step. If the disk is full and has a reserve, does it once more with that space.
+    pub(crate) async fn with_reserve<T>(
+        &self,
+        step: impl AsyncFn() -> Result<T, StorageError>,
+    ) -> Result<T, StorageError> {
+        let done = step().await;
+        if !matches!(done, Err(StorageError::DiskFull(_))) {
+            return done;
+        }
+        let options = OpenOptions { write: true, ..OpenOptions::default() };
+        let Ok(file) = File::open(&self.path().join(names::RESERVE), options).await else {
+            return done;
+        };
+        let done = {
+            let _loan = Loan::of(self.reserve());
+            if file.set_len(0).await.is_ok() { step().await } else { done }
+        };
+        self.keep_reserve().await;
+        done
+    }
+}
+
+/// Counts in [`Reserve::borrowers`]: also of a step that is given up on the way.
+struct Loan<'a>(&'a Reserve);
+
+impl<'a> Loan<'a> {
+    fn of(reserve: &'a Reserve) -> Self {
+        reserve.borrowers.fetch_add(1, SeqCst);
+        Self(reserve)
+    }
+}
+
+impl Drop for Loan<'_> {
+    fn drop(&mut self) {
+        self.0.is_kept.store(false, SeqCst);
+        self.0.borrowers.fetch_sub(1, SeqCst);
+    }
+}
