@@ -7,11 +7,13 @@
 //! - A file is used again only when all its batches are flushed in their segments. Each use begins with an empty frame,
 //!   which is durable before the next one follows.
 //! - One write is in flight.
-//! - Once segments are removed, no file keeps a copy of their records for long: see [`Journal::erase_step`].
+//! - Once segments are removed, no file keeps a copy of their records for long: see `journal/erase.rs`.
 //! - Frames overwrite blocks that were written and flushed before, so a synchronous write changes no metadata.
 //!
 //! The journal is optional. While it has no room (a file is being prepared, the disk is full, all four files wait for
 //! their segments), groups go to their segments directly.
+
+mod erase;
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
@@ -37,6 +39,7 @@ use crate::gather::gather_bounded;
 use crate::keep::keep_of;
 use crate::log::{Health, Inner};
 use crate::tail::Run;
+use erase::Erasure;
 
 const _: () = assert!(FRAME_ALIGN_BYTES == PAGE_BYTES, "a frame is whole pages");
 
@@ -60,8 +63,6 @@ const EMPTY_RETRY: Duration = Duration::from_secs(1);
 const CLOSE_PATIENCE: Duration = Duration::from_secs(10);
 /// How long until the next attempt to make or extend a file for which there was no space.
 const PREPARE_RETRY: Duration = Duration::from_mins(1);
-/// The least time between two rounds that erase the files. A round writes up to the whole journal.
-const ERASE_PAUSE: Duration = Duration::from_mins(5);
 
 /// What is journaled of one log: its run, and from where on it is new.
 pub(crate) struct Piece {
@@ -91,10 +92,7 @@ struct Books {
     preparing: bool,
     /// The disk was full: no file is made or extended before.
     prepare_at: Instant,
-    /// Segments were removed since the last round of erasing began.
-    has_removed: bool,
-    /// No such round begins before.
-    erase_at: Instant,
+    erasure: Erasure,
     /// Frames are being written.
     appending: bool,
     /// A write failed, or the store closes: nothing more goes in.
@@ -225,30 +223,6 @@ impl Journal {
                 }
             }
             deadline(now().after(EMPTY_RETRY), changed).await;
-        }
-    }
-
-    /// Notes that segments were removed. The files may still hold their records.
-    pub fn segments_removed(&self) {
-        self.books.borrow_mut().has_removed = true;
-    }
-
-    /// Has one more file emptied and overwritten with zeros, if one may hold records of removed segments. Otherwise a quiet
-    /// node would keep them, whatever retention says. Call it again and again.
-    pub fn erase_step(self: &Rc<Self>) {
-        let mut books = self.books.borrow_mut();
-        if books.has_removed && now() >= books.erase_at {
-            (books.has_removed, books.erase_at) = (false, now().after(ERASE_PAUSE));
-            for file in &mut books.files {
-                file.is_to_erase = file.used > PAGE_BYTES as u64;
-            }
-        }
-        let is_free = |at| !(books.closed || books.appending && at == books.current);
-        let mut files = books.files.iter().enumerate();
-        let next = files.position(|(at, file)| file.is_to_erase && !file.emptying && is_free(at));
-        drop(books);
-        if let Some(at) = next {
-            self.empty(at, Duration::ZERO);
         }
     }
 

@@ -381,20 +381,7 @@ impl Inner {
             self.shard.forget_file(self.id, base);
             // The batches first: without their indexes, all of the log would be read again after a crash.
             for kind in FileKind::ALL.into_iter().rev() {
-                let path = self.file_path(base, kind);
-                let mut retired = path.clone().into_os_string();
-                retired.push(names::DELETED);
-                match fs::rename(&path, retired.as_ref()).await {
-                    Ok(()) => self.disk().retired.borrow_mut().push((due, retired.into())),
-                    Err(error) if error.kind() == ErrorKind::NotFound => continue,
-                    // The disk has no space for the longer name, and gets it back this way.
-                    Err(error) if error.kind() == ErrorKind::StorageFull => {
-                        let removed = fs::remove_file(&path).await;
-                        removed.map_err(StorageError::io(Action::Remove, &path))?;
-                    }
-                    Err(error) => return Err(StorageError::io(Action::Rename, &path)(error)),
-                }
-                if one_by_one {
+                if self.retire_file(base, kind, due).await? && one_by_one {
                     let sync = fs::sync_dir(&self.path()).await;
                     sync.map_err(StorageError::io(Action::Flush, &self.path()))?;
                 }
@@ -402,6 +389,29 @@ impl Inner {
             Ok(())
         };
         self.with_names(rename).await.unwrap_or(Ok(()))
+    }
+
+    /// Renames one file of a segment, to be removed when `due`. Returns whether it was there.
+    pub async fn retire_file(
+        &self,
+        base: Offset,
+        kind: FileKind,
+        due: Instant,
+    ) -> Result<bool, StorageError> {
+        let path = self.file_path(base, kind);
+        let mut retired = path.clone().into_os_string();
+        retired.push(names::DELETED);
+        match fs::rename(&path, retired.as_ref()).await {
+            Ok(()) => self.disk().retired.borrow_mut().push((due, retired.into())),
+            Err(error) if error.kind() == ErrorKind::NotFound => return Ok(false),
+            // The disk has no space for the longer name, and gets it back this way.
+            Err(error) if error.kind() == ErrorKind::StorageFull => {
+                fs::remove_file(&path).await.map_err(StorageError::io(Action::Remove, &path))?;
+                self.committer().journal.segments_removed();
+            }
+            Err(error) => return Err(StorageError::io(Action::Rename, &path)(error)),
+        }
+        Ok(true)
     }
 
     /// Makes or renames files of this log, while its directory stays where it is: of a log that is

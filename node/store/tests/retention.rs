@@ -66,20 +66,43 @@ fn expired_records_of_a_quiet_topic_go() {
     }
 }
 
+/// The number of the first record that is to be removed.
+const FIRST: u64 = 0x5ec2_e75e_c2e7_0000;
+
+/// The journal's files that have records with such numbers.
+async fn files_with_removed() -> usize {
+    let mut found = 0;
+    for entry in fs::read_dir(Path::new(DATA)).await.unwrap() {
+        if entry.name.starts_with("flowstone-journal-") {
+            let bytes = fs::read(&Path::new(DATA).join(entry.name)).await.unwrap();
+            found += usize::from(bytes.windows(7).any(|key| key == &FIRST.to_be_bytes()[..7]));
+        }
+    }
+    found
+}
+
+#[test]
+fn the_journal_keeps_no_copy_of_truncated_records() {
+    live_in(1, |_, _| async {
+        let (_, store) = eager().await;
+        let (log, ear) = open(&store, LogConfig::default()).await;
+        for number in 0..40 {
+            append(&log, batch(FIRST + number, 100));
+            ear.until_durable(number as i64 + 1).await;
+        }
+        assert_eq!(files_with_removed().await, 1);
+        log.truncate(Offset(1)).await.unwrap();
+        for _ in 0..5 {
+            store.tick(wall_clock()).await;
+            sleep(Duration::from_secs(1)).await;
+        }
+        assert_eq!(files_with_removed().await, 0);
+    });
+}
+
 /// Retention is often a legal promise, and on a quiet node nothing else overwrites the journal.
 #[test]
 fn the_journal_keeps_no_copy_of_expired_records() {
-    const FIRST: u64 = 0x5ec2_e75e_c2e7_0000;
-    async fn files_with_expired() -> usize {
-        let mut found = 0;
-        for entry in fs::read_dir(Path::new(DATA)).await.unwrap() {
-            if entry.name.starts_with("flowstone-journal-") {
-                let bytes = fs::read(&Path::new(DATA).join(entry.name)).await.unwrap();
-                found += usize::from(bytes.windows(7).any(|key| key == &FIRST.to_be_bytes()[..7]));
-            }
-        }
-        found
-    }
     live_in(1, |_, _| async {
         let (_, store) = eager().await;
         let config = LogConfig { retention_ms: HOUR_MS, ..LogConfig::default() };
@@ -90,12 +113,12 @@ fn the_journal_keeps_no_copy_of_expired_records() {
             ear.until_durable(number as i64 + 1).await;
             trickle(&young, &young_ear, 1, 0).await;
         }
-        assert_eq!(files_with_expired().await, 1);
+        assert_eq!(files_with_removed().await, 1);
         for _ in 0..70 {
             store.tick(wall_clock()).await;
             sleep(Duration::from_secs(1)).await;
         }
-        assert_eq!(files_with_expired().await, 0);
+        assert_eq!(files_with_removed().await, 0);
         let journaled = store.usage().commits.journaled;
         trickle(&young, &young_ear, 10, 0).await;
         assert_eq!(store.usage().commits.journaled, journaled + 10, "the journal is in use again");

@@ -6,11 +6,10 @@
 //! - Nothing of what belonged to removed batches (indexes, producer snapshots, epochs) is left to be taken for that of
 //!   later ones.
 
-use std::io::ErrorKind;
 use std::rc::Rc;
 
 use flowstone_log::{FileKind, names};
-use flowstone_runtime::fs;
+use flowstone_runtime::{fs, now};
 use flowstone_types::Offset;
 
 use super::rest::Rest;
@@ -113,23 +112,12 @@ impl Inner {
         remove(&self.path(), &[names::segment_file(base, FileKind::Log)]).await
     }
 
-    /// Removes the only segment by way of another name. A start after a kill finds that name, and flushes the directory when it
+    /// Removes the only segment by way of another name, which the next tick removes. A start after a kill finds that name, and flushes the directory when it
     /// removes it. It does not flush an empty directory, so a later power cut would bring the segment back.
     async fn remove_last_segment(&self, base: Offset) -> Result<(), StorageError> {
         self.shard.forget_file(self.id, base);
-        let name = names::segment_file(base, FileKind::Log);
-        let (path, retired) = (self.path().join(&name), format!("{name}{}", names::DELETED));
-        match fs::rename(&path, &self.path().join(&retired)).await {
-            Ok(()) => {
-                let flushed = fs::sync_dir(&self.path()).await;
-                flushed.map_err(StorageError::io(Action::Flush, &self.path()))?;
-                remove(&self.path(), &[retired]).await
-            }
-            Err(error) if matches!(error.kind(), ErrorKind::NotFound | ErrorKind::StorageFull) => {
-                remove(&self.path(), &[name]).await
-            }
-            Err(error) => Err(StorageError::io(Action::Rename, &path)(error)),
-        }
+        self.retire_file(base, FileKind::Log, now()).await?;
+        self.keep_names().await
     }
 
     /// Makes the file of an empty segment, durably.

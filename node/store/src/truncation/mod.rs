@@ -225,6 +225,7 @@ impl Inner {
         };
         self.disk().room.give(written);
         self.committer().journal.release(self).await?;
+        self.committer().journal.segments_removed();
         self.state.borrow_mut().truncations.alone = true;
         self.quiet(State::is_idle).await;
         self.state.borrow().must_go_on()
