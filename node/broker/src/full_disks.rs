@@ -10,7 +10,8 @@ pub fn look_after(shard: &Shard) {
     let (dirs, work) = (&shard.node.dirs, &shard.replicas.work);
     // A single broker with a single directory neither truncates nor moves a log.
     if shard.index == CONTROLLER_SHARD && (dirs.len() > 1 || shard.view.image().brokers.len() > 1) {
-        for dir in dirs.iter().cloned() {
+        for dir in dirs {
+            let dir = dir.clone();
             spawn(async move { dir.keep_reserve().await });
         }
     }

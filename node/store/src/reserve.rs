@@ -59,7 +59,7 @@ impl LogDir {
         match StorageError::io(Action::Allocate, &path)(error) {
             error if error.may_pass() => reserve.is_kept.store(false, SeqCst),
             error => {
-                warn!(%error, "no disk space is reserved: on a full disk, a truncation waits for space")
+                warn!(%error, "no disk space is reserved: on a full disk, a truncation waits for space");
             }
         }
     }

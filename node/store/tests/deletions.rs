@@ -12,7 +12,6 @@ use std::time::Duration;
 
 use common::*;
 use flowstone_runtime::local::oneshot;
-use flowstone_runtime::sim::{Control, MachineId, World};
 use flowstone_runtime::{sleep, spawn};
 use flowstone_store::{
     Log, LogConfig, LogDir, LogSpec, StorageError, Store, StoreConfig, Whereabouts,

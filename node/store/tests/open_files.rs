@@ -6,7 +6,6 @@ use std::path::Path;
 use std::time::Duration;
 
 use common::*;
-use flowstone_runtime::sim::{Control, MachineId, World};
 use flowstone_runtime::{sleep, spawn, wall_clock};
 use flowstone_store::{LogConfig, LogState, segment_files};
 

@@ -9,7 +9,7 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use common::*;
-use flowstone_runtime::sim::{Control, DiskFaults, MachineId, World};
+use flowstone_runtime::sim::{Control, DiskFaults};
 use flowstone_runtime::{fs, now, random_u64, sleep, spawn, wall_clock};
 use flowstone_store::{Durability, Log, LogConfig, LogDir, ReadError, Store, StoreConfig};
 use flowstone_types::{Offset, Timestamp, Uuid};

@@ -173,7 +173,9 @@ impl Mirror {
         let named: Vec<_> =
             gone.iter().map(|(base, kind)| names::segment_file(*base, *kind)).collect();
         if let Err(error) = remove(&self.path, &named).await {
-            truncated.into_iter().for_each(|to| log.state.borrow_mut().outdate_copy(to));
+            if let Some(to) = truncated {
+                log.state.borrow_mut().outdate_copy(to);
+            }
             return Err(error);
         }
         for (base, kind) in gone {

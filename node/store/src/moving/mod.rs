@@ -196,7 +196,7 @@ impl Inner {
             match &outcome {
                 Ok(()) => {}
                 Err(StorageError::Closed) => {
-                    info!(%log, to = %dir, "move between log directories stopped")
+                    info!(%log, to = %dir, "move between log directories stopped");
                 }
                 Err(error) => {
                     error!(%log, to = %dir, %error, "move between log directories failed. Remove the cause, then ask for the move again");
