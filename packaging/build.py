@@ -274,7 +274,7 @@ def debs(product: Product, out: Path, work: Path, env: Mapping[str, str]) -> lis
         "Section": "net",
         "Priority": "optional",
         "Depends": f"{libraries(tree, work)}, systemd" + (", openssl (>= 3.0.0)" if product.module else ""),
-        **({"Conflicts": "flowstone", "Replaces": "flowstone"} if product.module else {}),
+        **({"Conflicts": "flowstone", "Replaces": "flowstone"} if product.module else {"Recommends": "libgssapi-krb5-2"}),
         "Description": f"{SUMMARY}\n " + product.description.replace("\n", "\n "),
     }
     symbols = {

@@ -6,6 +6,7 @@ License: Apache-2.0
 Packager: @PACKAGER@
 Requires: systemd
 @RELATIONS@
+Recommends: krb5-libs
 
 %description
 @DESCRIPTION@

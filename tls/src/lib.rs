@@ -5,7 +5,8 @@
 //!
 //! [`ServerTls`] and [`ClientTls`] are made from Kafka's `ssl.*` keys, and make a [`Session`] for each connection.
 //! [`PrincipalRules`] make a principal from the certificate of a client. [`scram`] and [`plain`] check passwords, and
-//! [`jaas`] reads the lines that hold them. With an [`account`], this node logs in to others.
+//! [`jaas`] reads the lines that hold them. [`oauth`] checks OAuth tokens, and [`kerberos`] makes user names of Kerberos
+//! names. With [`credentials`], this node logs in to others.
 
 mod certificates;
 mod crypto;
@@ -24,6 +25,6 @@ pub use crypto::{fips_status, hmac_sha256, pbkdf2_sha256, random, sha256};
 pub use names::{Names, OtherNames};
 pub use principal_rules::{InvalidRules, NoRuleApplies, PrincipalRules};
 pub use refusal::Refusal;
-pub use sasl::{account, jaas, plain, scram};
+pub use sasl::{account, credentials, delegation, jaas, kerberos, oauth, plain, scram};
 pub use session::{Agreed, Session};
 pub use settings::{CAS_OF_HOST, ClientTls, ServerTls, Settings, SettingsError};

@@ -17,7 +17,7 @@ enum Rule {
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-enum Case {
+pub(crate) enum Case {
     Keep,
     Lower,
     Upper,
@@ -25,7 +25,7 @@ enum Case {
 
 /// A part of a replacement.
 #[derive(Clone, PartialEq, Eq, Debug)]
-enum Piece {
+pub(crate) enum Piece {
     Text(String),
     /// What this group of the pattern matched.
     Group(usize),
@@ -153,18 +153,23 @@ impl Rule {
         if !whole.is_match(subject) {
             return None;
         }
-        let replaced = replace_all(subject, pattern, replacement);
-        Some(match case {
-            Case::Keep => replaced,
-            Case::Lower => replaced.to_lowercase(),
-            Case::Upper => replaced.to_uppercase(),
-        })
+        Some(case.apply(replace(subject, pattern, replacement, true)))
+    }
+}
+
+impl Case {
+    pub(crate) fn apply(self, name: String) -> String {
+        match self {
+            Self::Keep => name,
+            Self::Lower => name.to_lowercase(),
+            Self::Upper => name.to_uppercase(),
+        }
     }
 }
 
 /// A pattern of Java in the syntax of `regex`. Java's classes have ASCII characters only, a dot matches no end of a
 /// line, and a slash is escaped in a rule.
-fn translated(pattern: &str) -> String {
+pub(crate) fn translated(pattern: &str) -> String {
     let mut translated = String::with_capacity(pattern.len());
     let mut rest = pattern.chars();
     let mut brackets = 0;
@@ -199,9 +204,9 @@ fn translated(pattern: &str) -> String {
     translated
 }
 
-/// Replaces every match, as Java's `String.replaceAll` does. Unlike `Regex::replace_all`, it also replaces an
+/// Replaces the first match, or `all` as Java's `String.replaceAll` does. Unlike `Regex::replace_all`, it also replaces an
 /// empty match right behind another match.
-fn replace_all(text: &str, pattern: &Regex, replacement: &[Piece]) -> String {
+pub(crate) fn replace(text: &str, pattern: &Regex, replacement: &[Piece], all: bool) -> String {
     let (mut result, mut copied, mut from) = (String::new(), 0, 0);
     while let Some(found) = pattern.captures_at(text, from) {
         let whole = found.get_match();
@@ -215,6 +220,9 @@ fn replace_all(text: &str, pattern: &Regex, replacement: &[Piece]) -> String {
             }
         }
         copied = whole.end();
+        if !all {
+            break;
+        }
         from = if whole.is_empty() {
             match text[copied..].chars().next() {
                 Some(next) => copied + next.len_utf8(),
@@ -230,7 +238,7 @@ fn replace_all(text: &str, pattern: &Regex, replacement: &[Piece]) -> String {
 /// The parts of a replacement for a pattern with this many groups. `$12` is group 1 and the digit 2 if there is no
 /// group 12. A group that does not exist is text, as in Kafka, unless the pattern has no groups at all. `None` if
 /// Java would fail when the rule applies.
-fn pieces(replacement: &str, groups: usize) -> Option<Vec<Piece>> {
+pub(crate) fn pieces(replacement: &str, groups: usize) -> Option<Vec<Piece>> {
     let mut pieces = Vec::new();
     let mut text = String::new();
     let mut rest = replacement.chars();

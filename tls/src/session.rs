@@ -91,7 +91,7 @@ impl Session {
     /// Encrypts all parts, in records that are as full as possible. Before the end of the handshake, they wait for it.
     /// Fails once the session has refused what came from the peer.
     pub fn send(&mut self, parts: &[IoSlice<'_>]) -> Result<(), Refusal> {
-        let wanted = parts.iter().map(|part| part.len()).sum();
+        let wanted: usize = parts.iter().map(|part| part.len()).sum();
         let taken = self.connection.writer().write_vectored(parts);
         let taken = taken.map_err(|error| Refusal::Failed(error.to_string()))?;
         assert_eq!(taken, wanted, "the session has no limit for what it holds");

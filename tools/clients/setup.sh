@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
 # Brings what the demo and the tests need, each thing once: `setup.sh THING...`, each of
-#   base kcat jars python lint librdkafka rdkafka-perf node go deny valgrind perf inferno charts xfs faketime packages package-tests machine promtool fips
+#   base kcat kerberos jars python lint librdkafka rdkafka-perf node go deny valgrind perf inferno charts xfs faketime packages package-tests machine promtool fips
 # Debian's packages are installed only where a command is missing, and named first. All the rest goes into the build folder
 # ($FLOWSTONE_BUILD, or target/ in the clone), so deleting that folder undoes it.
 set -euo pipefail
@@ -54,6 +54,10 @@ declare_packages() {
         want libhwloc-dev "the machine's topology" pkg-config --exists hwloc
         want python3 "runs the test steps and adds up their totals" python3 --version ;;
       kcat) want kcat "an unchanged client for the demo and the tests" kcat -V ;;
+      kerberos)
+        want krb5-kdc "a KDC that the tests start on loopback" test -x /usr/sbin/krb5kdc
+        want krb5-admin-server "kadmin.local makes its principals" test -x /usr/sbin/kadmin.local
+        want libsasl2-modules-gssapi-mit "GSSAPI for kcat" test -e /usr/lib/x86_64-linux-gnu/sasl2/libgssapiv2.so ;;
       jars)
         want openjdk-17-jdk-headless "Kafka's own tools" javac -version
         want maven "fetches Kafka by name from Maven Central" mvn --version ;;
@@ -229,5 +233,5 @@ bring_inferno() {
 declare_packages "$@"
 install_packages
 for thing in "$@"; do
-  case $thing in base | kcat | valgrind | perf | xfs | faketime | packages | package-tests | machine) ;; *) "bring_$thing" ;; esac
+  case $thing in base | kcat | kerberos | valgrind | perf | xfs | faketime | packages | package-tests | machine) ;; *) "bring_$thing" ;; esac
 done

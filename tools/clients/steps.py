@@ -209,7 +209,7 @@ def fips_build(run, fetched):
 
 def test(run):
     # Fetched while cargo compiles: Debian's packages, Kafka's jars, the Python clients, librdkafka's tests.
-    fetched = Background("setup", [str(CLIENTS / "setup.sh"), "kcat", "xfs", "faketime", "lint", "jars", "python", "librdkafka", "valgrind", "packages", "promtool", "fips"])
+    fetched = Background("setup", [str(CLIENTS / "setup.sh"), "kcat", "kerberos", "xfs", "faketime", "lint", "jars", "python", "librdkafka", "valgrind", "packages", "promtool", "fips"])
     run.step("Format", ["cargo", "fmt", "--all", "--check"], of_one)
     run.step("Lints", ["cargo", "clippy", "--workspace", "--all-targets", "--locked", "--", "-D", "warnings"], of_one)
     run.step("Documentation", ["cargo", "doc", "--workspace", "--no-deps", "--locked"], of_one, env={"RUSTDOCFLAGS": "-D warnings"})

@@ -40,6 +40,8 @@ pub struct Client {
     pub connection: ConnectionId,
     /// Who it is, as in ACLs.
     pub principal: Arc<str>,
+    /// Whether it has logged in with a delegation token.
+    pub is_delegated: bool,
     /// The claims of the token that it has logged in with.
     claims: Option<Claims>,
     /// The further principals that the claims give. They are found on first use.
@@ -118,6 +120,7 @@ impl Client {
             is_forwarded: false,
             connection: ConnectionId(0),
             principal: ANONYMOUS.into(),
+            is_delegated: false,
             claims: None,
             principals: OnceCell::new(),
             remembered: RefCell::default(),

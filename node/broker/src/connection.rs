@@ -241,6 +241,8 @@ async fn requests(
                 replies.drained().await?;
                 Box::pin(perform::log_in(shard, &handle.socket, frames, state, Some(frame)))
                     .await?;
+                // Another token may allow other topics.
+                fetched = FetchedPartitions::new(Rc::clone(&handle.waiting));
                 handle.rests();
                 continue;
             }

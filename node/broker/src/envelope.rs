@@ -39,7 +39,9 @@ pub async fn open(
         return refuse(ErrorCode::NotController);
     }
     quorum_images::acls_in_force(shard).await;
-    let Ok(principal) = principal::decode(&envelope.request_principal.unwrap_or_default()) else {
+    let Ok((principal, is_delegated)) =
+        principal::decode(&envelope.request_principal.unwrap_or_default())
+    else {
         return refuse(ErrorCode::PrincipalDeserializationFailure);
     };
     let claims = match envelope.claims.as_deref().map(Claims::from_json) {
@@ -58,6 +60,7 @@ pub async fn open(
     let mut client = Client::new(SocketAddr::new(host, 0), listener, false);
     client.principal = principal;
     client.set_claims(claims);
+    client.is_delegated = is_delegated;
     client.is_forwarded = true;
     client.asks(&request.header);
     let sessions = Sessions::new(shard.node.session_room.clone());

@@ -29,6 +29,7 @@ const RETRY: Duration = Duration::from_millis(50);
 pub struct Requester {
     principal: Arc<str>,
     claims: Option<Claims>,
+    is_delegated: bool,
     address: IpAddr,
     client_id: Option<StrBytes>,
 }
@@ -39,6 +40,7 @@ impl Requester {
         Self {
             principal: Arc::clone(&client.principal),
             claims: client.claims().cloned(),
+            is_delegated: client.is_delegated,
             address: client.address.ip(),
             client_id: client.id.clone(),
         }
@@ -126,7 +128,7 @@ pub async fn call(shard: &Rc<Shard>, from: &Requester, frame: Bytes) -> Result<B
     let until = now().after(PATIENCE);
     let failed = |code, why: String| Unanswered { code, why };
     let unknown = Some(ErrorCode::UnknownServerError);
-    let principal = principal::encode(&from.principal);
+    let principal = principal::encode(&from.principal, from.is_delegated);
     let principal = principal.map_err(|error| failed(unknown, error.to_string()))?;
     loop {
         let envelope = EnvelopeRequest {

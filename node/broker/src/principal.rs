@@ -16,11 +16,11 @@ schema! {
     }
 }
 
-/// Writes a principal, which is given as `User:name`.
-pub fn encode(principal: &str) -> Result<Bytes, EncodeError> {
+/// Writes a principal, which is given as `User:name`, and whether it has logged in with a delegation token.
+pub fn encode(principal: &str, token_authenticated: bool) -> Result<Bytes, EncodeError> {
     let (kind, name) = principal.split_once(':').unwrap_or(("User", principal));
     let (kind, name) = (kind.to_owned(), name.to_owned());
-    let data = PrincipalData { kind, name, ..PrincipalData::default() };
+    let data = PrincipalData { kind, name, token_authenticated, ..PrincipalData::default() };
     let mut bytes = 0_i16.to_be_bytes().to_vec(); // The version.
     data.encode(0, &mut bytes)?;
     Ok(bytes.into())
@@ -31,12 +31,12 @@ pub fn user(principal: &str) -> &str {
     principal.split_once(':').map_or(principal, |(_, name)| name)
 }
 
-/// Reads a principal.
-pub fn decode(bytes: &[u8]) -> Result<Arc<str>, DecodeError> {
+/// Reads a principal, and whether it has logged in with a delegation token.
+pub fn decode(bytes: &[u8]) -> Result<(Arc<str>, bool), DecodeError> {
     let mut reader = Reader::new(bytes);
     let version = i16::from_be_bytes(reader.array()?);
     let data = PrincipalData::decode_from(version, &mut reader)?;
-    Ok(format!("{}:{}", data.kind, data.name).into())
+    Ok((format!("{}:{}", data.kind, data.name).into(), data.token_authenticated))
 }
 
 #[cfg(test)]
@@ -47,10 +47,13 @@ mod tests {
     fn principals_come_back_as_they_were() {
         // Written by Apache Kafka 4.3.1's `DefaultKafkaPrincipalBuilder`.
         let alice = b"\0\0\x05User\x06alice\0\0";
-        assert_eq!(encode("User:alice").unwrap(), &alice[..]);
-        assert_eq!(&*decode(alice).unwrap(), "User:alice");
+        assert_eq!(encode("User:alice", false).unwrap(), &alice[..]);
+        assert_eq!(decode(alice).unwrap(), ("User:alice".into(), false));
         let by_certificate = "User:CN=a,OU=b:c";
-        assert_eq!(&*decode(&encode(by_certificate).unwrap()).unwrap(), by_certificate);
+        assert_eq!(
+            decode(&encode(by_certificate, true).unwrap()).unwrap(),
+            (by_certificate.into(), true)
+        );
         assert_eq!(user(by_certificate), "CN=a,OU=b:c");
         for bad in [&b""[..], b"\0", b"\0\x01\x05User\x06alice\0\0", b"\0\0\x05User\x7falice\0\0"] {
             assert!(decode(bad).is_err(), "{bad:?}");

@@ -14,7 +14,6 @@ use crate::creations::Creations;
 use crate::fetch::session::SessionIds;
 use crate::groups::Coordinators;
 use crate::life::Life;
-use crate::login::settings::Accounts;
 use crate::membership::Membership;
 use crate::metrics::counts::ShardMetrics;
 use crate::node::Node;
@@ -30,9 +29,13 @@ use crate::store_room::StoreRoom;
 use crate::tls::Tls;
 use crate::wakes::WaitingFetches;
 use flowstone_links::Links;
+use flowstone_runtime::local::Semaphore;
 use flowstone_store::Store;
 use std::rc::Rc;
 use std::sync::Arc;
+
+/// Most logins of a shard whose slow work is done at the same time.
+const LOGINS_AT_WORK_MAX: usize = 2;
 
 /// One shard of this node.
 pub struct Shard {
@@ -54,6 +57,8 @@ pub struct Shard {
     pub connections: Connections,
     /// TLS of connections, those to other nodes included.
     pub tls: Tls,
+    /// Turns for the slow work of logins, beside the shard.
+    pub login_turns: Semaphore,
     /// Memory for their requests and responses.
     pub memory: ClientMemory,
     /// Fetches of its clients that wait for partitions of other shards.
@@ -101,10 +106,6 @@ impl Shard {
     ) -> Rc<Self> {
         let audit = Rc::new(audit);
         let tls = Tls::default();
-        let accounts = Accounts::new(&node.config).expect("they were checked at the start");
-        accounts.to_brokers.into_iter().for_each(|account| tls.to_brokers.log_in_as(account));
-        let to_controllers = accounts.to_controllers.into_iter();
-        to_controllers.for_each(|account| tls.to_controllers.log_in_as(Ok(account)));
         Rc::new(Self {
             index,
             peers,
@@ -113,6 +114,7 @@ impl Shard {
             view: Rc::new(ClusterView::new(&node.config)),
             replicas: Replicas::new(&node),
             connections: Connections::new(node.shards),
+            login_turns: Semaphore::new(LOGINS_AT_WORK_MAX),
             memory: ClientMemory::new(&node.memory),
             fetches: WaitingFetches::default(),
             session_ids: SessionIds::new(index, node.shards),

@@ -10,7 +10,7 @@ use crate::audit::writer::Writer;
 use crate::groups::Coordinators;
 use crate::life::Stage;
 use crate::listener;
-use crate::login::settings::Accounts;
+use crate::login::accounts::Accounts;
 use crate::node::{Endpoint, LISTENER_SHARD, ListenerPlan, MemoryPlan, Node, Served};
 use crate::notify::{self, Event};
 use crate::peers::{self, Job, MAILBOX_JOBS_MAX, Peers};
@@ -22,7 +22,7 @@ use crate::tls::load::Loaded;
 use crate::tls::{renewal, stored};
 use crate::{
     connection_watch, disks, full_disks, groups, http, image_changes, joining, quorum_images,
-    replica_dirs,
+    replica_dirs, token_sweep,
 };
 use anyhow::{Context, anyhow, bail};
 use flowstone_config::Config;
@@ -38,7 +38,7 @@ use std::io::{self, IsTerminal};
 use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::rc::Rc;
-use std::sync::{Arc, Mutex};
+use std::sync::{Arc, Mutex, OnceLock};
 use std::time::Duration;
 use tracing::{error, info, warn};
 
@@ -61,6 +61,8 @@ pub struct Boot {
     mailers: Vec<Mailer<Job<Shard>>>,
     room: StoreRoom,
     audit: Way,
+    /// Shard 0 reads them before it starts the others.
+    accounts: OnceLock<Accounts>,
     /// Each shard takes its own mailboxes, once.
     mailboxes: Mutex<Vec<Option<ShardMail>>>,
     starts: Vec<Mailer<Option<Arc<Node>>>>,
@@ -98,6 +100,7 @@ impl Boot {
         let mailboxes = Mutex::new(mailboxes);
         Arc::new(Self {
             audit: Way::new(&config),
+            accounts: OnceLock::new(),
             config,
             shards,
             memory,
@@ -155,7 +158,12 @@ impl Boot {
         let peers = Peers::new(self.mailers.clone());
         let coordinators = Coordinators::new(self.offsets_log_bytes_min);
         let audit = self.audit.of_shard();
-        Shard::new(index, node, peers, self.room.clone(), store, coordinators, audit)
+        let shard = Shard::new(index, node, peers, self.room.clone(), store, coordinators, audit);
+        let Accounts { to_brokers, to_controllers } =
+            self.accounts.get().expect("they were read").clone();
+        to_brokers.into_iter().for_each(|account| shard.tls.to_brokers.log_in_as(account));
+        to_controllers.into_iter().for_each(|it| shard.tls.to_controllers.log_in_as(Ok(it)));
+        shard
     }
 
     /// Runs shard 0: starts the node, serves, and stops it.
@@ -166,13 +174,19 @@ impl Boot {
         let mut told = Box::pin(termination());
         let told_early = poll_once(&mut told).await.is_some();
         let tls = stored::load_for_start(&self.config).await?;
-        if let Some(Err(why)) = Accounts::new(&self.config)?.to_brokers {
+        let accounts = Accounts::new(&self.config)?;
+        if let Some(Err(why)) = &self.accounts.get_or_init(|| accounts).to_brokers {
             warn!("no connections to other brokers are possible: {why}");
         }
         let policy = Source::load(&self.config).await?;
         let audit = Writer::open(&self.config, &self.audit).await?;
         let metrics = http::open(&self.config, self.served, &tls).await?;
         let (listeners, plans) = listener::bind(&self.config).await?;
+        for plan in &plans {
+            if let Some(keys) = plan.logins.as_ref().and_then(|logins| logins.signing_keys()) {
+                keys.start(plan.name).await?;
+            }
+        }
         if self.served == Served::Dev {
             disks::format_if_new(&self.config, &plans).await?;
         }
@@ -249,6 +263,7 @@ impl Boot {
         let quorum = quorum_images::start(shard, bootstrap).await;
         let quorum = quorum.context("cannot start from the metadata log")?;
         run_tasks(shard);
+        token_sweep::start(shard);
         let accept = |(listener, plan): (Listener, &ListenerPlan)| {
             let (shard, plan) = (Rc::clone(shard), plan.clone());
             let waits = !shard.node.config.settings.starts_early(plan.name);

@@ -81,7 +81,9 @@ fn the_packaged_configuration_is_taken_without_a_warning() {
 fn the_steps_to_tls_are_taken() {
     let text = std::fs::read_to_string(page("configuration.md")).unwrap();
     let [_, example, _] = cut(&text, EXAMPLE);
-    let text = std::fs::read_to_string(page("security.md")).unwrap();
+    let text =
+        ["security.md", "logins.md"].map(|name| std::fs::read_to_string(page(name)).unwrap());
+    let text = text.concat();
     let blocks = text.split("```properties\n").skip(1).filter_map(|rest| rest.split("```").next());
     let mut whole = example.to_owned();
     for block in blocks.filter(|block| !block.starts_with("security.protocol")) {

@@ -384,7 +384,19 @@ fn request(api: Api, when: &str, topic_of_round: &str) -> Body {
             let request = m::AlterUserScramCredentialsRequest::default();
             Body::AlterUserScramCredentials(request.with_deletions(vec![unknown]))
         }
-        Api::ApiVersions | Api::SaslHandshake | Api::SaslAuthenticate => {
+        Api::CreateDelegationToken => Body::CreateDelegationToken(
+            m::CreateDelegationTokenRequest::default()
+                .with_owner_principal_type(Some(string("User")))
+                .with_owner_principal_name(Some(string("owner"))),
+        ),
+        Api::DescribeDelegationToken => Body::DescribeDelegationToken(
+            m::DescribeDelegationTokenRequest::default().with_owners(None),
+        ),
+        Api::RenewDelegationToken
+        | Api::ExpireDelegationToken
+        | Api::ApiVersions
+        | Api::SaslHandshake
+        | Api::SaslAuthenticate => {
             unreachable!("it needs nothing")
         }
     }
@@ -394,10 +406,13 @@ fn request(api: Api, when: &str, topic_of_round: &str) -> Body {
 fn is_denied(api: Api, when: &str, response: &str) -> bool {
     match (api, when) {
         (Api::ListGroups, _) => !response.contains("\"g\""),
+        (Api::DescribeDelegationToken, _) => !response.contains("token_id"),
         (Api::DescribeCluster, "authorized operations") => {
             response.contains("cluster_authorized_operations: 0,")
         }
-        _ => [29, 30, 31, 53].iter().any(|code| response.contains(&format!("error_code: {code}"))),
+        _ => [29, 30, 31, 53, 65]
+            .iter()
+            .any(|code| response.contains(&format!("error_code: {code}"))),
     }
 }
 
@@ -408,6 +423,8 @@ fn named(on: On, topic: &str) -> (Resource, &str) {
         On::Topic | On::AnyTopic => (Resource::Topic, topic),
         On::Group => (Resource::Group, "g"),
         On::TransactionalId => (Resource::TransactionalId, "x"),
+        On::DelegationToken => (Resource::DelegationToken, "*"),
+        On::User => (Resource::User, "User:owner"),
     }
 }
 
@@ -488,7 +505,7 @@ fn try_each_api(daemon: &Daemon, mut admin: Connection, rights: &Rights) {
     let mut user = Connection::new(USER, daemon.clients);
     let mut to_controller = Connection::new(USER, daemon.controllers);
     let mut round = 0;
-    for api in Api::ALL {
+    for api in Api::ALL.iter().filter(|api| !OF_TOKENS.contains(api)) {
         let needs = api.row().needs;
         for need in needs {
             for right in need.any_of {
@@ -542,6 +559,53 @@ fn try_each_api(daemon: &Daemon, mut admin: Connection, rights: &Rights) {
         }
     }
     assert!(round > 60, "{round}");
+}
+
+/// These need a login, besides their permissions.
+const OF_TOKENS: [Api; 2] = [Api::CreateDelegationToken, Api::DescribeDelegationToken];
+
+#[test]
+fn the_apis_of_delegation_tokens_ask_for_the_permissions_of_their_rows() {
+    let keys = [
+        AUTHORIZER,
+        "super.users=User:admin",
+        "delegation.token.secret.key=key",
+        "listener.security.protocol.map=CONTROLLER:PLAINTEXT,PLAINTEXT:SASL_PLAINTEXT",
+        "sasl.enabled.mechanisms=PLAIN",
+        "sasl.mechanism.inter.broker.protocol=PLAIN",
+        "listener.name.plaintext.plain.sasl.jaas.config=org.apache.kafka.common.security.plain.PlainLoginModule \
+         required user_admin=\"p\" user_ANONYMOUS=\"p\";",
+    ];
+    let daemon = Daemon::dev(&fresh_dir("token-permissions"), &keys);
+    let [mut admin, mut user] = [(ADMIN, "admin"), (USER, "ANONYMOUS")].map(|(host, name)| {
+        let mut connection = Connection::new(host, daemon.clients);
+        connection.ask(Body::SaslHandshake(
+            m::SaslHandshakeRequest::default().with_mechanism(string("PLAIN")),
+        ));
+        let message =
+            m::SaslAuthenticateRequest::default().with_auth_bytes(format!("\0{name}\0p").into());
+        assert!(connection.ask(Body::SaslAuthenticate(message)).contains("error_code: 0"));
+        connection
+    });
+    assert!(admin.ask(request(Api::CreateDelegationToken, "", "")).contains("error_code: 0"));
+    // The user would see the tokens that it has created.
+    for api in OF_TOKENS.into_iter().rev() {
+        for (operation, on) in api.row().needs.iter().flat_map(|need| need.any_of) {
+            let mut is_refused = || is_denied(api, "", &user.ask(request(api, "", "")));
+            admin.remove_acls();
+            assert!(is_refused(), "{api:?} {on:?}, without");
+            admin.add_acl(
+                another(Resource::User, api.row().needs[0].any_of),
+                Resource::User,
+                "User:owner",
+                USER,
+            );
+            assert!(is_refused(), "{api:?} {on:?}, with less");
+            let (resource, name) = named(*on, "");
+            admin.add_acl(*operation, resource, name, USER);
+            assert!(!is_refused(), "{api:?} {on:?}, with it");
+        }
+    }
 }
 
 /// A denial of Describe protects a topic from those who may delete all topics and give its name.

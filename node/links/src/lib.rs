@@ -13,6 +13,7 @@ mod link;
 mod links;
 mod lookup;
 mod security;
+mod tokens;
 
 pub use address::Address;
 pub use api_versions::{ApiVersions, SupportedFeature};

@@ -224,7 +224,7 @@ impl Inner {
             code => return Err(format!("it answered ApiVersions with error {code}")),
         };
         let until = match self.security.account() {
-            Some(account) => self.log_in(&open, &versions, &account?).await?,
+            Some(account) => self.log_in(&open, &versions, &*account?).await?,
             None => Instant::NEVER,
         };
         Ok((open, versions, until))

@@ -1,12 +1,12 @@
 //! How connections to other nodes are secured.
 
+use crate::tokens::Tokens;
 use flowstone_runtime::Connection;
 use flowstone_tls::ClientTls;
-use flowstone_tls::account::Account;
+use flowstone_tls::credentials::Credentials;
 use flowstone_transport::{Stream, Turns};
 use std::cell::RefCell;
 use std::rc::Rc;
-use std::sync::Arc;
 
 /// How the connections of a shard to other brokers, or to the controllers, are secured. Clones are the same. A change is
 /// for new connections.
@@ -19,7 +19,8 @@ struct Inner {
     tls: RefCell<Option<Result<ClientTls, String>>>,
     turns: Turns,
     /// Who logs in on new connections. `None` if the peers have no SASL. An error says why nobody can.
-    account: RefCell<Option<Result<Arc<Account>, String>>>,
+    account: RefCell<Option<Result<Rc<Credentials>, String>>>,
+    tokens: Tokens,
 }
 
 impl Security {
@@ -29,13 +30,18 @@ impl Security {
     }
 
     /// From now on, this user logs in on new connections. Without one, they fail for this reason.
-    pub fn log_in_as(&self, account: Result<Account, String>) {
-        self.0.account.replace(Some(account.map(Arc::new)));
+    pub fn log_in_as(&self, account: Result<Credentials, String>) {
+        self.0.account.replace(Some(account.map(Rc::new)));
     }
 
     /// Who logs in on a new connection.
-    pub(crate) fn account(&self) -> Option<Result<Arc<Account>, String>> {
+    pub(crate) fn account(&self) -> Option<Result<Rc<Credentials>, String>> {
         self.0.account.borrow().clone()
+    }
+
+    /// The OAuth token of these connections.
+    pub(crate) fn tokens(&self) -> &Tokens {
+        &self.0.tokens
     }
 
     /// Secures a connection that was just opened to `host`. An error says why that is impossible.

@@ -79,6 +79,10 @@ pub enum On {
     Group,
     /// The transactional id that the request names.
     TransactionalId,
+    /// Each delegation token, by its id.
+    DelegationToken,
+    /// The owner of a delegation token, as `User:name`.
+    User,
 }
 
 impl On {
@@ -89,6 +93,8 @@ impl On {
             Self::Topic | Self::AnyTopic => AclResource::Topic,
             Self::Group => AclResource::Group,
             Self::TransactionalId => AclResource::TransactionalId,
+            Self::DelegationToken => AclResource::DelegationToken,
+            Self::User => AclResource::User,
         }
     }
 }
@@ -162,6 +168,8 @@ fn permission((operation, on): (AclOperation, On)) -> String {
         On::AnyTopic => "any topic",
         On::Group => "the group",
         On::TransactionalId => "the transactional id",
+        On::DelegationToken => "the delegation token",
+        On::User => "the user that owns it",
     };
     format!("{operation:?} on {on}")
 }

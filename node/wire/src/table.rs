@@ -392,6 +392,26 @@ apis! {
         needs { Alter Topic; },
         "More partitions for a topic",
         { 0.. "[s4[[4]]]41", 2.. "(S4((4)T)T)41T" };
+    38 CreateDelegationToken(CreateDelegationTokenRequest => CreateDelegationTokenResponse) 1..=3, advertised from 1, BrokerAndController, Controller,
+        at most SMALL,
+        needs { "a token for another owner": CreateTokens User; },
+        "A new delegation token; for another owner since 3",
+        { 1.. "[ss]8", 2.. "(SST)8T", 3.. "SS(SST)8T" };
+    39 RenewDelegationToken(RenewDelegationTokenRequest => RenewDelegationTokenResponse) 1..=2, advertised from 1, BrokerAndController, Controller,
+        at most SMALL,
+        needs {},
+        "Extend the life of a delegation token, by its owner or a renewer",
+        { 1.. "b8", 2.. "S8T" };
+    40 ExpireDelegationToken(ExpireDelegationTokenRequest => ExpireDelegationTokenResponse) 1..=2, advertised from 1, BrokerAndController, Controller,
+        at most SMALL,
+        needs {},
+        "End a delegation token, by its owner or a renewer",
+        { 1.. "b8", 2.. "S8T" };
+    41 DescribeDelegationToken(DescribeDelegationTokenRequest => DescribeDelegationTokenResponse) 1..=3, advertised from 1, BrokerAndController, Broker,
+        at most SMALL,
+        needs { "tokens of others": Describe DelegationToken | DescribeTokens User; },
+        "Delegation tokens, with their secrets",
+        { 1.. "[ss]", 2.. "(SST)T" };
     42 DeleteGroups(DeleteGroupsRequest => DeleteGroupsResponse) 0..=2, advertised from 0, Broker, Broker,
         at most LISTS,
         needs { Delete Group; },

@@ -222,7 +222,7 @@ mod tests {
     fn what_would_be_wrong_to_ignore_is_refused() {
         check("principal.builder.class", "com.acme.Principals", "Java classes");
         check("ssl.engine.factory.class", "com.acme.Engines", "Java classes");
-        check("sasl.kerberos.service.name", "kafka", "only PLAIN and SCRAM");
+        check("sasl.oauthbearer.assertion.file", "/a", "with a client secret");
         check("create.topic.policy.class.name", "com.acme.Policy", "Java policies");
         check("remote.log.storage.system.enable", "true", "remote storage is not there yet");
         check(
@@ -232,7 +232,7 @@ mod tests {
         );
         check("listener.name.external.ssl.client.auth", "yes", "must be one of: required");
         check("listener.name.EXTERNAL.ssl.client.auth", "none", "listener.name.external.ssl");
-        check("listener.name.sasl_ssl.gssapi.sasl.login.class", "x", "only PLAIN");
+        check("listener.name.sasl_ssl.gssapi.sasl.login.class", "x", "Java classes");
         check("listener.name.external.max.connections", "5", "set max.connections for all");
         check("listener.name.external.nonsense", "5", "per listener");
     }
@@ -327,7 +327,8 @@ mod tests {
 
     #[test]
     fn secrets_are_not_repeated() {
-        let refused = judge("delegation.token.secret.key", "hunter2").unwrap_err();
+        let refused =
+            judge("sasl.oauthbearer.assertion.private.key.passphrase", "hunter2").unwrap_err();
         assert!(!refused.contains("hunter2"));
         let line = "MIIEvQIBADANBgkqhkiG9w0BAQEFAASCBKcwggSjAgEAAoIBAQC7VJTUt9Us8cKj";
         assert!(!judge(line, "").unwrap_err().contains("MIIE"), "pasted without backslashes");

@@ -652,7 +652,7 @@ log.retention.check.interval.ms=300000
             ("security.inter.broker.protocol=PLAINTEXT", "set only one of"),
             (
                 "listener.security.protocol.map=CONTROLLER:PLAINTEXT,PLAINTEXT:SASL_SSL",
-                "GSSAPI is not there yet",
+                "but no JAAS line",
             ),
             ("listener.security.protocol.map=PLAINTEXT:TLS", "no security protocol"),
             ("max.connections.per.ip=0", "only if"),

@@ -24,11 +24,16 @@ pub enum SaslMechanism {
     ScramSha256,
     /// SCRAM with SHA-512.
     ScramSha512,
+    /// An OAuth token.
+    OAuthBearer,
+    /// Kerberos.
+    Gssapi,
 }
 
 impl SaslMechanism {
     /// All of them.
-    pub const ALL: [Self; 3] = [Self::Plain, Self::ScramSha256, Self::ScramSha512];
+    pub const ALL: [Self; 5] =
+        [Self::Plain, Self::ScramSha256, Self::ScramSha512, Self::OAuthBearer, Self::Gssapi];
 
     /// The name in `sasl.enabled.mechanisms` and in SaslHandshake.
     pub const fn name(self) -> &'static str {
@@ -36,6 +41,25 @@ impl SaslMechanism {
             Self::Plain => "PLAIN",
             Self::ScramSha256 => "SCRAM-SHA-256",
             Self::ScramSha512 => "SCRAM-SHA-512",
+            Self::OAuthBearer => "OAUTHBEARER",
+            Self::Gssapi => "GSSAPI",
+        }
+    }
+
+    /// What its JAAS line looks like, if a listener needs one.
+    const fn needed_line(self) -> Option<&'static str> {
+        match self {
+            Self::Plain => Some(
+                "org.apache.kafka.common.security.plain.PlainLoginModule required user_NAME=\"PASSWORD\";",
+            ),
+            Self::ScramSha256 | Self::ScramSha512 => None,
+            Self::OAuthBearer => Some(
+                "org.apache.kafka.common.security.oauthbearer.OAuthBearerLoginModule required;",
+            ),
+            Self::Gssapi => Some(
+                "com.sun.security.auth.module.Krb5LoginModule required useKeyTab=true storeKey=true keyTab=\"FILE\" \
+                 principal=\"kafka/HOST@REALM\";",
+            ),
         }
     }
 
@@ -109,7 +133,7 @@ impl Config {
 
 /// Whether this is the name of a mechanism of Kafka, in lower case.
 fn is_mechanism(name: &str) -> bool {
-    ["plain", "scram-sha-256", "scram-sha-512", "oauthbearer", "gssapi"].contains(&name)
+    SaslMechanism::ALL.iter().any(|mechanism| mechanism.name().to_lowercase() == name)
 }
 
 /// `listener.name.<listener>.<mechanism>.<key>`, as in the file.
@@ -131,16 +155,13 @@ pub(crate) fn check(
         let List(enabled) = List::parse(text).unwrap_or_default();
         let unknown = enabled.iter().find(|name| SaslMechanism::named(name).is_none());
         let why = match unknown {
-            Some(other) => format!("{other} is not there yet"),
+            Some(other) => format!("{other} is unknown"),
             None if enabled.is_empty() => "no mechanism is named".into(),
             None => String::new(),
         };
         if !why.is_empty() {
-            let default = server_key(ENABLED).and_then(|key| key.default.text()) == Some(text);
-            let hint = if default { " (the default)" } else { "" };
             let all = SaslMechanism::ALL.map(SaslMechanism::name).join(", ");
-            let text =
-                format!("listener {name}: {ENABLED} is {text:?}{hint}: {why}; there are {all}");
+            let text = format!("listener {name}: {ENABLED} is {text:?}: {why}; there are {all}");
             found.push((ENABLED, text));
         } else if inter_broker == Some(name) {
             let own = layers.of_listener(name, OF_BROKERS).unwrap_or_default();
@@ -152,12 +173,17 @@ pub(crate) fn check(
                 found.push((OF_BROKERS, text));
             }
         }
-        if enabled.iter().any(|name| name == SaslMechanism::Plain.name()) {
-            let key = mechanism_key(name, SaslMechanism::Plain, JAAS);
+        for mechanism in enabled.iter().filter_map(|name| SaslMechanism::named(name)) {
+            let Some(line) = mechanism.needed_line() else { continue };
+            let key = mechanism_key(name, mechanism, JAAS);
             if layers.effective(&key).is_none_or(|line| line.trim().is_empty()) {
+                let is_default =
+                    server_key(ENABLED).and_then(|key| key.default.text()) == Some(text);
+                let hint =
+                    if is_default { format!(" (the default of {ENABLED})") } else { String::new() };
+                let mechanism = mechanism.name();
                 let text = format!(
-                    "listener {name} has PLAIN, but no users: set {key} to \
-                     org.apache.kafka.common.security.plain.PlainLoginModule required user_NAME=\"PASSWORD\";"
+                    "listener {name} has {mechanism}{hint}, but no JAAS line: set {key} to {line}"
                 );
                 found.push((JAAS, text));
             }
@@ -216,10 +242,33 @@ mod tests {
         }
     }
 
+    /// CVE-2025-27817: who may alter configs must not make a node read a URL or a file.
+    #[test]
+    fn no_key_of_a_login_changes_while_the_node_runs() {
+        let is_of_logins =
+            |name: &str| name.starts_with("sasl.") || name.starts_with("delegation.");
+        let used = crate::keys::server_keys()
+            .filter(|key| is_of_logins(key.name) && key.treatment == crate::keys::Treatment::Used);
+        let names: Vec<_> = used.map(|key| key.name).collect();
+        assert!(names.contains(&"sasl.oauthbearer.jwks.endpoint.url"));
+        for name in names {
+            assert!(crate::config::is_fixed(name), "{name}");
+            for prefix in ["listener.name.out.", "listener.name.out.oauthbearer."] {
+                let own = format!("{prefix}{name}");
+                assert!(crate::config::is_fixed(&own) || name.starts_with("delegation."), "{own}");
+            }
+        }
+    }
+
     #[test]
     fn a_listener_without_a_way_in_is_refused() {
         for (lines, want) in [
-            ("", "GSSAPI is not there yet"),
+            ("", "GSSAPI (the default of sasl.enabled.mechanisms), but no JAAS line"),
+            ("sasl.enabled.mechanisms=OAUTHBEARER", "OAuthBearerLoginModule required;"),
+            (
+                "listener.name.out.plain.sasl.server.callback.handler.class=com.acme.Ldap",
+                "must be one of",
+            ),
             ("sasl.enabled.mechanisms=", "no mechanism is named"),
             ("sasl.enabled.mechanisms=scram-sha-256", "there are PLAIN, SCRAM-SHA-256"),
             ("sasl.enabled.mechanisms=PLAIN", "set listener.name.out.plain.sasl.jaas.config to"),

@@ -41,6 +41,9 @@ pub struct NewToken {
 /// Only users can renew tokens.
 const USER_PREFIX: &str = "User:";
 
+/// The longest string that a metadata record can have.
+const PRINCIPAL_BYTES_MAX: usize = i16::MAX as usize;
+
 /// Creates a token (CreateDelegationToken). `lifetimes` is `None` if no secret key is configured.
 pub fn create_delegation_token(
     image: &Image,
@@ -51,6 +54,11 @@ pub fn create_delegation_token(
     let lifetimes = enabled(image, lifetimes)?;
     if token.renewers.iter().any(|renewer| !renewer.starts_with(USER_PREFIX)) {
         return Err(ErrorKind::InvalidPrincipalType.into());
+    }
+    let principals = token.renewers.iter().chain(&token.owner).chain([&token.requester]);
+    if principals.map(String::len).max() > Some(PRINCIPAL_BYTES_MAX) {
+        let why = "A principal of a delegation token can have at most 32767 bytes.";
+        return Err(ApiError::new(ErrorKind::InvalidRequest, why));
     }
     let max_ms = shorter(lifetimes.max_ms, token.max_lifetime_ms);
     let max_timestamp = now.0.saturating_add(max_ms);
@@ -119,8 +127,8 @@ pub fn sweep_delegation_tokens(image: &Image, now: Timestamp) -> Decision<bool> 
     Decision::atomic(records, over.next().is_some())
 }
 
-/// The tokens that `principal` may see (DescribeDelegationToken). `owners` selects tokens by their owner or
-/// renewer (`None` for all). The principal sees tokens that it owns or may renew, and those that `may_describe`
+/// The tokens that `principal` may see (DescribeDelegationToken). `owners` selects tokens by their owner,
+/// requester or renewer (`None` for all). The principal sees tokens for which it is one of these, and those that `may_describe`
 /// allows (by DESCRIBE on the token, or `DESCRIBE_TOKENS` on its owner).
 pub fn describe_delegation_tokens<'a>(
     image: &'a Image,
@@ -128,9 +136,12 @@ pub fn describe_delegation_tokens<'a>(
     principal: &str,
     may_describe: impl Fn(&DelegationTokenRecord) -> bool,
 ) -> Vec<&'a DelegationTokenRecord> {
+    let concerns = |token: &DelegationTokenRecord, principal: &str| {
+        may_renew(token, principal) || token.requester == principal
+    };
     let shown = |token: &&DelegationTokenRecord| {
-        let asked = owners.is_none_or(|owners| owners.iter().any(|owner| may_renew(token, owner)));
-        asked && (may_renew(token, principal) || may_describe(token))
+        let asked = owners.is_none_or(|owners| owners.iter().any(|owner| concerns(token, owner)));
+        asked && (concerns(token, principal) || may_describe(token))
     };
     image.delegation_tokens.values().map(|token| &**token).filter(shown).collect()
 }

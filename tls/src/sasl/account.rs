@@ -1,4 +1,4 @@
-//! The client's side of a login, by any mechanism: for links to other nodes, and for our tools.
+//! The client's side of a login with a password: for links to other nodes, and for our tools.
 
 use super::jaas::LoginModule;
 use super::plain;
@@ -6,7 +6,7 @@ use super::scram::{self, Answered, Greeting, ScramError};
 use std::fmt;
 use thiserror::Error;
 
-/// A mechanism that a client can log in with.
+/// A mechanism with a password.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Mechanism {
     /// PLAIN.
@@ -40,6 +40,8 @@ pub struct Account {
     pub user: String,
     /// The password.
     pub password: String,
+    /// Whether these are the id and the HMAC of a delegation token (`tokenauth="true"`).
+    pub is_token: bool,
 }
 
 impl fmt::Debug for Account {
@@ -68,7 +70,8 @@ impl Account {
     /// The account in a JAAS line: its `username` and `password`.
     pub fn new(mechanism: Mechanism, module: &LoginModule) -> Result<Self, NoAccount> {
         let option = |name| module.options.get(name).cloned().ok_or(NoAccount(name));
-        Ok(Self { mechanism, user: option("username")?, password: option("password")? })
+        let is_token = module.is_on("tokenauth");
+        Ok(Self { mechanism, user: option("username")?, password: option("password")?, is_token })
     }
 
     /// Begins a login with this message.
@@ -77,7 +80,7 @@ impl Account {
             Mechanism::Plain => (Awaited::Nothing, plain::message(&self.user, &self.password)),
             Mechanism::Scram(mechanism) => {
                 let (greeting, message) =
-                    Greeting::new(mechanism, &self.user, false, scram::nonce());
+                    Greeting::new(mechanism, &self.user, self.is_token, scram::nonce());
                 (Awaited::Challenge(greeting), message)
             }
         }

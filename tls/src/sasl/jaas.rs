@@ -17,6 +17,24 @@ pub struct LoginModule {
     pub options: BTreeMap<String, String>,
 }
 
+impl LoginModule {
+    /// The value of an option, unless it is missing or blank.
+    pub fn option(&self, name: &str) -> Option<&str> {
+        self.options.get(name).map(|value| value.trim()).filter(|value| !value.is_empty())
+    }
+
+    /// Whether an option is `true`.
+    pub fn is_on(&self, name: &str) -> bool {
+        self.option(name).is_some_and(|value| value.eq_ignore_ascii_case("true"))
+    }
+
+    /// Checks that this is the module that a mechanism needs.
+    pub fn must_be(&self, class: &str, mechanism: &str) -> Result<(), String> {
+        let name = &self.name;
+        if name == class { Ok(()) } else { Err(format!("{mechanism} needs {class}, not {name}")) }
+    }
+}
+
 impl fmt::Debug for LoginModule {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{} with {:?}", self.name, self.options.keys())

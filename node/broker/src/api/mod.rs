@@ -28,6 +28,7 @@ mod api_versions;
 mod config_resource;
 mod create_partitions;
 mod create_topics;
+mod delegation_tokens;
 mod delete_groups;
 mod delete_records;
 mod delete_topics;
@@ -204,6 +205,19 @@ pub async fn answer(
         Body::AlterUserScramCredentials(alter) => {
             alter_user_scram_credentials::handle(shard, alter).await.into()
         }
+        Body::CreateDelegationToken(create) => {
+            delegation_tokens::create(shard, client, permissions, create).await.into()
+        }
+        Body::RenewDelegationToken(renew) => {
+            delegation_tokens::renew(shard, client, renew).await.into()
+        }
+        Body::ExpireDelegationToken(expire) => {
+            delegation_tokens::expire(shard, client, expire).await.into()
+        }
+        Body::DescribeDelegationToken(describe) => {
+            let (config, image) = (&shard.node.config, shard.view.image());
+            delegation_tokens::describe(config, &image, client, permissions, &describe).into()
+        }
         Body::DeleteRecords(delete) => {
             delete_records::handle(shard, permissions, delete).await.into()
         }
@@ -310,10 +324,19 @@ pub async fn answer(
 /// refused.
 pub async fn refuse(shard: &Rc<Shard>, client: &Client, request: &Request) -> Option<Reply> {
     use RequestBody as Body;
+    let began = now();
+    if let Body::CreateDelegationToken(_)
+    | Body::RenewDelegationToken(_)
+    | Body::ExpireDelegationToken(_) = request.body
+    {
+        let refusal = delegation_tokens::check_client(&shard.node.config, client).err()?;
+        shard.audit.token_changed(client, request.header.api, "", "", refusal.code as i16);
+        let response = refused::response(request.header.version, &request.body, &refusal);
+        return Some(encode(shard, request.header.reply_to(), &response, began));
+    }
     if client.sender() != Sender::OwnClient {
         return None;
     }
-    let began = now();
     let row = request.header.api.row();
     let permissions = &Permissions::new(&shard.view, client, row.name, &shard.denials);
     if client.claims().is_some()

@@ -2,7 +2,7 @@
 //! says which APIs these are), or the active controller has not answered.
 
 use super::{alter_client_quotas, alter_replica_log_dirs};
-use super::{delete_topics, describe_client_quotas, elect_leaders};
+use super::{delegation_tokens, delete_topics, describe_client_quotas, elect_leaders};
 use crate::refusal::Refusal;
 use flowstone_wire::messages::alter_configs_response::AlterConfigsResourceResponse;
 use flowstone_wire::messages::alter_partition_reassignments_response::{
@@ -18,8 +18,9 @@ use flowstone_wire::messages::{
     AlterConfigsResponse, AlterPartitionReassignmentsResponse, AlterUserScramCredentialsResponse,
     CreateAclsResponse, CreatePartitionsResponse, CreateTopicsResponse, DeleteAclsResponse,
     DescribeAclsResponse, DescribeLogDirsResponse, DescribeQuorumResponse,
-    DescribeUserScramCredentialsResponse, IncrementalAlterConfigsResponse,
-    ListConfigResourcesResponse, ListPartitionReassignmentsResponse, RemoveRaftVoterResponse,
+    DescribeUserScramCredentialsResponse, ExpireDelegationTokenResponse,
+    IncrementalAlterConfigsResponse, ListConfigResourcesResponse,
+    ListPartitionReassignmentsResponse, RemoveRaftVoterResponse, RenewDelegationTokenResponse,
     UnregisterBrokerResponse, UpdateFeaturesResponse,
 };
 use flowstone_wire::{RequestBody, ResponseBody, string};
@@ -145,6 +146,15 @@ pub fn response(version: i16, request: &RequestBody, refusal: &Refusal) -> Respo
             });
             AlterUserScramCredentialsResponse::default().with_results(results.collect()).into()
         }
+        Body::CreateDelegationToken(_) => delegation_tokens::not_created(refusal).into(),
+        Body::RenewDelegationToken(_) => RenewDelegationTokenResponse::default()
+            .with_error_code(code)
+            .with_expiry_timestamp_ms(-1)
+            .into(),
+        Body::ExpireDelegationToken(_) => ExpireDelegationTokenResponse::default()
+            .with_error_code(code)
+            .with_expiry_timestamp_ms(-1)
+            .into(),
         // These ask for each resource, or need no permission, and no controller.
         Body::Produce(_)
         | Body::SaslHandshake(_)
@@ -166,6 +176,7 @@ pub fn response(version: i16, request: &RequestBody, refusal: &Refusal) -> Respo
         | Body::InitProducerId(_)
         | Body::OffsetForLeaderEpoch(_)
         | Body::DescribeConfigs(_)
+        | Body::DescribeDelegationToken(_)
         | Body::DeleteGroups(_)
         | Body::OffsetDelete(_)
         | Body::DescribeCluster(_)
@@ -196,6 +207,9 @@ mod tests {
             RequestBody::DeleteAcls(m::DeleteAclsRequest::default()),
             RequestBody::AlterConfigs(m::AlterConfigsRequest::default()),
             RequestBody::CreatePartitions(m::CreatePartitionsRequest::default()),
+            RequestBody::CreateDelegationToken(m::CreateDelegationTokenRequest::default()),
+            RequestBody::RenewDelegationToken(m::RenewDelegationTokenRequest::default()),
+            RequestBody::ExpireDelegationToken(m::ExpireDelegationTokenRequest::default()),
             RequestBody::ElectLeaders(election),
             RequestBody::IncrementalAlterConfigs(m::IncrementalAlterConfigsRequest::default()),
             RequestBody::AlterPartitionReassignments(

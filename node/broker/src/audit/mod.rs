@@ -215,6 +215,16 @@ impl Audit {
         }
     }
 
+    /// A client has asked to create, renew or end the delegation token with this id. `code` is the error in the response.
+    pub fn token_changed(&self, client: &Client, api: Api, id: &str, details: &str, code: i16) {
+        let is_denial = code == ErrorCode::DelegationTokenAuthorizationFailed as i16;
+        if let Some(post) = self.post.as_ref().filter(|post| post.changes && !is_denial) {
+            let change = changes::change("DELEGATION_TOKEN", id, Some(&details.to_owned()), code);
+            let client_id = kept(client.id.as_deref().unwrap_or_default());
+            post.send(Event::Change(who(client), api.row().name, client_id, change));
+        }
+    }
+
     /// This node has created topics, because a client uses them.
     pub fn created(&self, who: &Who, topics: &[(String, Option<ErrorCode>)]) {
         let Some(post) = self.post.as_ref().filter(|post| post.changes) else { return };

@@ -2,7 +2,7 @@
 //!
 //! A client that has not logged in holds none of the memory that the requests of others need, and has a time limit.
 
-use super::state::{Answer, Login, Refused};
+use super::state::{Answer, Login, Next, Now, Refused};
 use crate::api;
 use crate::client::ConnectionState;
 use crate::fetch::partitions::FetchedPartitions;
@@ -10,7 +10,7 @@ use crate::frames::{FrameError, Frames};
 use crate::replies::Reply;
 use crate::shard::Shard;
 use bytes::Bytes;
-use flowstone_runtime::{now, sleep};
+use flowstone_runtime::{now, offload, sleep, wall_clock};
 use flowstone_transport::Stream;
 use flowstone_wire::messages::{SaslAuthenticateResponse, SaslHandshakeResponse};
 use flowstone_wire::{
@@ -64,6 +64,7 @@ pub async fn log_in(
     let messages = messages(shard, socket, &mut own, state, first);
     // Not a deadline: a send must not be dropped half-way.
     let (outcome, is_late) = socket.within(LOGIN_MAX, messages).await;
+    let outcome = outcome.map_err(|error| login(state).refusal().map_or(error, LoginError::from));
     match &outcome {
         // Kafka counts them apart.
         Ok(()) | Err(LoginError::Refused(_)) if is_renewal => {}
@@ -79,7 +80,9 @@ pub async fn log_in(
         shard.audit.login_failed(&state.client, claimed, &why.to_string());
     }
     outcome?;
-    state.client.principal = login(state).principal().expect("the client has logged in");
+    let who = login(state).who().expect("the client has logged in").clone();
+    (state.client.principal, state.client.is_delegated) = (who.principal, who.is_delegated);
+    state.client.set_claims(who.claims);
     let mechanism = login(state).mechanism().unwrap_or_default();
     shard.audit.login(&state.client, mechanism);
     frames.put_back(own.into_staged());
@@ -111,7 +114,7 @@ async fn messages(
         };
         let (answer, refused) = if is_bare {
             // There is no form for an error.
-            match take(shard, state, &frame) {
+            match take(shard, state, &frame).await {
                 Ok(answer) => (vec![bare(&answer.message)], None),
                 Err(refused) => (Vec::new(), Some(refused)),
             }
@@ -130,8 +133,25 @@ async fn messages(
 }
 
 /// Takes a message of a mechanism.
-fn take(shard: &Shard, state: &mut ConnectionState, message: &[u8]) -> Result<Answer, Refused> {
-    login(state).take(message, &shard.view.image(), now())
+async fn take(
+    shard: &Shard,
+    state: &mut ConnectionState,
+    message: &[u8],
+) -> Result<Answer, Refused> {
+    let time = || Now { steady: now(), wall: wall_clock() };
+    let mut next = login(state).take(message, &shard.view.image(), time())?;
+    loop {
+        let work = match next {
+            Next::Answer(answer) => return Ok(answer),
+            Next::Work(work) => work,
+        };
+        if let Some(keys) = work.outdated {
+            keys.look_again().await;
+        }
+        let _turn = shard.login_turns.acquire().await;
+        let step = offload(work.run).await;
+        next = login(state).go_on(step, time())?;
+    }
 }
 
 /// A message of a mechanism without a response around it.
@@ -169,7 +189,7 @@ async fn answer(
         }
         RequestBody::SaslAuthenticate(authenticate) => {
             let response = SaslAuthenticateResponse::default();
-            let (response, refused) = match take(shard, state, &authenticate.auth_bytes) {
+            let (response, refused) = match take(shard, state, &authenticate.auth_bytes).await {
                 Ok(answer) => {
                     let response = response
                         .with_error_message(None)

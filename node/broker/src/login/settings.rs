@@ -1,15 +1,24 @@
 //! The logins that a listener takes, made from its configuration.
 
-use anyhow::{Context, ensure};
-use flowstone_config::{Config, JAAS, SaslMechanism, mechanism_key};
+use super::signing_keys::{self, SigningKeys, Times};
+use crate::delegation::Delegation;
+use anyhow::{Context, Error};
+use flowstone_config::{Config, JAAS, List, SaslMechanism, Value, mechanism_key};
+use flowstone_gssapi::Acceptor;
+use flowstone_runtime::wall_clock;
 use flowstone_tls::account::{self, Account};
-use flowstone_tls::jaas;
+use flowstone_tls::delegation::SecretKey;
+use flowstone_tls::jaas::{self, LoginModule};
+use flowstone_tls::kerberos::{Identity, Rules};
+use flowstone_tls::oauth::{self, Place, Signed, Unsigned, Validator};
 use flowstone_tls::plain::PlainUsers;
 use flowstone_tls::scram::{self, Credential};
+use flowstone_tls::{CAS_OF_HOST, Settings};
 use flowstone_wire::frame::UNAUTHENTICATED_BYTES_MAX;
 use std::num::NonZeroU32;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
+use tracing::warn;
 
 /// The login module of SCRAM. The credentials are in the metadata log.
 const SCRAM_MODULE: &str = "org.apache.kafka.common.security.scram.ScramLoginModule";
@@ -36,12 +45,52 @@ pub struct Logins {
 pub struct Enabled {
     /// The mechanism.
     pub mechanism: SaslMechanism,
-    /// The users of PLAIN. Empty for the others.
-    pub plain: PlainUsers,
-    /// On a listener for controllers: the user of SCRAM that the nodes log in as, by their own configuration.
-    pub nodes: Option<NodesUser>,
+    /// How its clients are checked.
+    pub method: Method,
     /// `connections.max.reauth.ms`, if clients have to log in again.
     pub session_max: Option<Duration>,
+}
+
+/// How the clients of a mechanism are checked.
+#[derive(Debug)]
+pub enum Method {
+    /// PLAIN, with its users.
+    Plain(PlainUsers),
+    /// SCRAM.
+    Scram(Box<Scram>),
+    /// OAUTHBEARER.
+    Bearer(Arc<Bearer>),
+    /// GSSAPI.
+    Kerberos(Arc<Kerberos>),
+}
+
+/// Who can log in by SCRAM, besides the users in the metadata log.
+#[derive(Debug)]
+pub struct Scram {
+    /// Its hash.
+    pub mechanism: scram::Mechanism,
+    /// On a listener for controllers: the user that the nodes log in as, by their own configuration.
+    pub nodes: Option<NodesUser>,
+    /// The key of delegation tokens.
+    pub secret_key: Option<SecretKey>,
+}
+
+/// Which OAuth tokens are taken.
+#[derive(Debug)]
+pub struct Bearer {
+    /// The rules.
+    pub validator: Validator,
+    /// The keys for signed tokens.
+    pub keys: Option<Arc<SigningKeys>>,
+}
+
+/// Which Kerberos tickets are taken.
+#[derive(Debug)]
+pub struct Kerberos {
+    /// Whom they must be for.
+    pub identity: Identity,
+    /// Make user names.
+    pub rules: Rules,
 }
 
 /// The user that controllers log in as. Its password in this node's configuration is right beside that in the metadata
@@ -87,16 +136,13 @@ impl Logins {
         if !config.protocol_of(listener).has_sasl() {
             return Ok(None);
         }
-        let own = &config.controller_listeners;
-        let for_controllers = own.iter().any(|endpoint| endpoint.listener == listener);
         let enabled = config.sasl_mechanisms(listener).into_iter();
         let enabled = enabled.map(|mechanism| {
             let ms = config.mechanism_number(listener, mechanism, "connections.max.reauth.ms");
-            let (plain, nodes) = users(config, listener, mechanism)?;
+            let method = method(config, listener, mechanism);
             Ok(Enabled {
                 mechanism,
-                plain,
-                nodes: nodes.filter(|_| for_controllers),
+                method: method.with_context(|| mechanism_key(listener, mechanism, JAAS))?,
                 session_max: u64::try_from(ms).ok().filter(|ms| *ms > 0).map(Duration::from_millis),
             })
         });
@@ -113,74 +159,111 @@ impl Logins {
             failure_delay: Duration::from_millis(delay_ms.into()).min(FAILURE_DELAY_MAX),
         })))
     }
-}
 
-/// Whom this node logs in as at other nodes. `None` if their listener has no SASL.
-#[derive(Debug)]
-pub struct Accounts {
-    /// At other brokers. An error says why that is impossible: a broker that is alone needs no account.
-    pub to_brokers: Option<Result<Account, String>>,
-    /// At controllers.
-    pub to_controllers: Option<Account>,
-}
-
-impl Accounts {
-    /// The accounts in the JAAS lines of both listeners.
-    pub fn new(config: &Config) -> anyhow::Result<Self> {
-        let account = |listener: &str, key: &str| -> anyhow::Result<_> {
-            let known = config.protocols.iter().find(|(name, _)| name == listener);
-            if !known.is_some_and(|(_, protocol)| protocol.has_sasl()) {
-                return Ok(None);
-            }
-            let name = config.listener_text(listener, key).unwrap_or_default();
-            let mechanism = SaslMechanism::named(name).with_context(|| {
-                format!("listener {listener}: nodes cannot log in by {name:?}: set {key}")
-            })?;
-            let jaas_key = || mechanism_key(listener, mechanism, JAAS);
-            let Some(line) = config.mechanism_text(listener, mechanism, JAAS) else {
-                let why = format!("{} is missing: it says whom this node logs in as", jaas_key());
-                return Ok(Some(Err(why)));
-            };
-            let module = jaas::parse(line).with_context(jaas_key)?;
-            let account = Account::new(client_mechanism(mechanism), &module);
-            Ok(Some(account.map_err(|error| format!("{}: {error}", jaas_key()))))
-        };
-        let to_brokers = if config.calls_brokers() {
-            account(&config.inter_broker_listener, "sasl.mechanism.inter.broker.protocol")?
-        } else {
-            None
-        };
-        let of_controllers = config.controller_listener_name();
-        let to_controllers = account(&of_controllers, "sasl.mechanism.controller.protocol")?;
-        let to_controllers = to_controllers.transpose().map_err(anyhow::Error::msg)?;
-        Ok(Self { to_brokers, to_controllers })
+    /// The keys of the identity provider, if the listener takes signed tokens.
+    pub fn signing_keys(&self) -> Option<Arc<SigningKeys>> {
+        self.mechanisms.iter().find_map(|enabled| match &enabled.method {
+            Method::Bearer(bearer) => bearer.keys.clone(),
+            _ => None,
+        })
     }
 }
 
-fn client_mechanism(mechanism: SaslMechanism) -> account::Mechanism {
-    match mechanism {
-        SaslMechanism::Plain => account::Mechanism::Plain,
-        SaslMechanism::ScramSha256 => account::Mechanism::Scram(scram::Mechanism::Sha256),
-        SaslMechanism::ScramSha512 => account::Mechanism::Scram(scram::Mechanism::Sha512),
-    }
-}
-
-/// Reads the JAAS line of a mechanism: the users of PLAIN, and the user of SCRAM that this node logs in as.
-fn users(
+/// Calls `read` with the keys of a mechanism, and with the host's CAs if OAuth may need them. It reads files, and is for the
+/// start of the node.
+pub fn with_settings<T>(
     config: &Config,
     listener: &str,
     mechanism: SaslMechanism,
-) -> anyhow::Result<(PlainUsers, Option<NodesUser>)> {
-    let Some(line) = config.mechanism_text(listener, mechanism, JAAS) else {
-        return Ok((PlainUsers::default(), None));
+    read: impl FnOnce(&Settings<'_>, &str) -> T,
+) -> T {
+    let value = |key: &str| {
+        let text = config.mechanism_text(listener, mechanism, key)?.trim();
+        (!text.is_empty()).then(|| text.to_owned())
     };
-    let key = || mechanism_key(listener, mechanism, JAAS);
-    let module = jaas::parse(line).with_context(key)?;
-    let account::Mechanism::Scram(scram) = client_mechanism(mechanism) else {
-        return Ok((PlainUsers::new(&module).with_context(key)?, None));
+    let mut cas = CAS_OF_HOST.iter().filter(|_| mechanism == SaslMechanism::OAuthBearer);
+    let cas = cas.find_map(|path| std::fs::read_to_string(path).ok()).unwrap_or_default();
+    let file = |path: &str| std::fs::read(path);
+    read(&Settings { value: &value, read: &file, revocation_lists: &[], clock: wall_clock }, &cas)
+}
+
+/// Reads the JAAS line and the keys of a mechanism.
+fn method(config: &Config, listener: &str, mechanism: SaslMechanism) -> anyhow::Result<Method> {
+    let module = config.mechanism_text(listener, mechanism, JAAS).map(jaas::parse).transpose()?;
+    let needed = || module.as_ref().expect("a configuration without the line is refused");
+    let hash = match mechanism {
+        SaslMechanism::Plain => return Ok(Method::Plain(PlainUsers::new(needed())?)),
+        SaslMechanism::OAuthBearer => {
+            return Ok(Method::Bearer(Arc::new(bearer(config, listener, needed())?)));
+        }
+        SaslMechanism::Gssapi => {
+            return Ok(Method::Kerberos(Arc::new(kerberos(config, listener, needed())?)));
+        }
+        SaslMechanism::ScramSha256 => scram::Mechanism::Sha256,
+        SaslMechanism::ScramSha512 => scram::Mechanism::Sha512,
     };
-    let name = &module.name;
-    ensure!(name == SCRAM_MODULE, "{}: SCRAM needs {SCRAM_MODULE}, not {name}", key());
-    let account = Account::new(account::Mechanism::Scram(scram), &module).ok();
-    Ok((PlainUsers::default(), account.map(|account| NodesUser::new(scram, account))))
+    if let Some(module) = &module {
+        module.must_be(SCRAM_MODULE, "SCRAM").map_err(Error::msg)?;
+    }
+    let for_controllers = config.controller_listeners.iter().any(|it| it.listener == listener);
+    let own = module.filter(|_| for_controllers);
+    let own = own.and_then(|module| Account::new(account::Mechanism::Scram(hash), &module).ok());
+    Ok(Method::Scram(Box::new(Scram {
+        mechanism: hash,
+        nodes: own.map(|account| NodesUser::new(hash, account)),
+        secret_key: Delegation::of(config).map(|delegation| delegation.key),
+    })))
+}
+
+fn bearer(config: &Config, listener: &str, module: &LoginModule) -> anyhow::Result<Bearer> {
+    const HANDLER: &str = "sasl.server.callback.handler.class";
+    const OWN: SaslMechanism = SaslMechanism::OAuthBearer;
+    module.must_be(oauth::MODULE, oauth::NAME).map_err(Error::msg)?;
+    let handler = config.mechanism_text(listener, OWN, HANDLER).unwrap_or_default();
+    if !handler.trim().ends_with(".OAuthBearerValidatorCallbackHandler") {
+        warn!(
+            "listener {listener} takes unsigned OAuth tokens: everybody can log in as any user. For signed tokens, set {} to \
+             org.apache.kafka.common.security.oauthbearer.OAuthBearerValidatorCallbackHandler, and {}",
+            mechanism_key(listener, OWN, HANDLER),
+            signing_keys::URL
+        );
+        let validator = Validator::Unsigned(Unsigned::new(module).map_err(Error::msg)?);
+        return Ok(Bearer { validator, keys: None });
+    }
+    let name = |key| format!("sasl.oauthbearer.{key}");
+    let text = |key| config.mechanism_text(listener, OWN, &name(key)).unwrap_or_default().trim();
+    let number = |key| config.mechanism_number(listener, OWN, &name(key)).max(0);
+    let time = |key| Duration::from_millis(number(key).unsigned_abs());
+    let signed = Signed {
+        issuer: Some(text("expected.issuer").to_owned()).filter(|issuer| !issuer.is_empty()),
+        audiences: List::parse(text("expected.audience")).unwrap_or_default().0,
+        skew_ms: number("clock.skew.seconds") * 1000,
+        user_claim: text("sub.claim.name").to_owned(),
+        scope_claim: text("scope.claim.name").to_owned(),
+    };
+    if signed.issuer.is_none() || signed.audiences.is_empty() {
+        warn!(
+            "listener {listener} may take OAuth tokens that are meant for others: set sasl.oauthbearer.expected.issuer and \
+             sasl.oauthbearer.expected.audience"
+        );
+    }
+    let place = with_settings(config, listener, OWN, |settings, cas| {
+        Place::new(signing_keys::URL, module, settings, cas)
+    });
+    let times = Times {
+        refresh: time("jwks.endpoint.refresh.ms"),
+        retry: time("jwks.endpoint.retry.backoff.ms"),
+        retry_max: time("jwks.endpoint.retry.backoff.max.ms"),
+    };
+    let keys = SigningKeys::new(place.map_err(Error::msg)?, times);
+    Ok(Bearer { validator: Validator::Signed(signed), keys: Some(keys) })
+}
+
+fn kerberos(config: &Config, listener: &str, module: &LoginModule) -> anyhow::Result<Kerberos> {
+    const RULES: &str = "sasl.kerberos.principal.to.local.rules";
+    let identity = Identity::new(module).map_err(Error::msg)?;
+    let rules = config.mechanism_text(listener, SaslMechanism::Gssapi, RULES).and_then(List::parse);
+    let rules = Rules::parse(&rules.unwrap_or_default().0, &flowstone_gssapi::default_realm()?)?;
+    Acceptor::new(&identity)?; // The keytab has a key of the principal.
+    Ok(Kerberos { identity, rules })
 }

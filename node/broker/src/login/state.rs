@@ -2,10 +2,10 @@
 //!
 //! Pure: the caller reads, answers and waits.
 
-use super::exchange::{Exchange, Invalid, Step, Users};
+use super::exchange::{Exchange, Invalid, Proved, Step, Users, Work};
 use super::settings::{Enabled, Logins};
 use flowstone_metadata::Image;
-use flowstone_types::Instant;
+use flowstone_types::{Instant, Timestamp};
 use flowstone_wire::Api;
 use std::sync::Arc;
 use std::time::Duration;
@@ -13,6 +13,8 @@ use thiserror::Error;
 
 /// A client can renew its login this often.
 const RENEWAL_MIN: Duration = Duration::from_secs(1);
+/// A token that lives longer gives a session of this length: a year. Clients count it in nanoseconds.
+const SESSION_MAX: Duration = Duration::from_hours(365 * 24);
 /// Most characters of a client's text in an error.
 const SHOWN_MAX: usize = 32;
 
@@ -41,6 +43,8 @@ enum Stage {
         /// Whether messages come without a request around them (SaslHandshake version 0).
         is_bare: bool,
     },
+    /// The outcome of slow work is next.
+    Working { mechanism: usize, is_bare: bool },
     /// The client has logged in.
     Done,
 }
@@ -48,11 +52,28 @@ enum Stage {
 #[derive(Debug)]
 struct Session {
     mechanism: usize,
-    principal: Arc<str>,
+    who: Proved,
     /// When the client must have logged in again.
     end: Option<Instant>,
     /// When its last renewal began.
     renewed: Option<Instant>,
+}
+
+/// The time, by both clocks.
+#[derive(Clone, Copy, Debug)]
+pub struct Now {
+    /// Sessions end by this one.
+    pub steady: Instant,
+    /// Tokens end by this one.
+    pub wall: Timestamp,
+}
+
+/// What follows a message of a mechanism.
+pub enum Next {
+    /// The client is answered.
+    Answer(Answer),
+    /// The caller does this work beside the shard, and gives its outcome to [`Login::go_on`].
+    Work(Work),
 }
 
 /// The answer to a message of a mechanism.
@@ -101,7 +122,9 @@ impl Refused {
     pub fn told(&self) -> String {
         match self {
             Self::Invalid(Invalid::Plain(why), _) => why.to_string(),
-            Self::Invalid(Invalid::Scram(_), mechanism) => format!(
+            Self::Invalid(Invalid::Token(why), _) => why.told(),
+            Self::Invalid(why @ Invalid::OtherUser, _) => why.to_string(),
+            Self::Invalid(_, mechanism) => format!(
                 "Authentication failed during authentication due to invalid credentials with SASL mechanism {mechanism}"
             ),
             _ => self.to_string(),
@@ -161,7 +184,7 @@ impl Login {
             Stage::Start => matches!(api, Some(Api::ApiVersions | Api::SaslHandshake)),
             Stage::Handshake => api == Some(Api::SaslHandshake),
             Stage::Messages { .. } => api == Some(Api::SaslAuthenticate),
-            Stage::Done => false,
+            Stage::Working { .. } | Stage::Done => false,
         };
         if is_next { Ok(()) } else { Err(Refused::Unexpected(key)) }
     }
@@ -183,47 +206,68 @@ impl Login {
             let before = self.enabled(before.mechanism).mechanism.name();
             return Err(Refused::OtherMechanism(shown(), before));
         }
-        let exchange = Exchange::new(self.enabled(mechanism).mechanism);
-        self.stage = Stage::Messages { mechanism, exchange, is_bare: version == 0 };
+        self.stage =
+            Stage::Messages { mechanism, exchange: Exchange::Start, is_bare: version == 0 };
         Ok(())
     }
 
     /// Takes a message of the mechanism.
-    pub fn take(&mut self, message: &[u8], image: &Image, now: Instant) -> Result<Answer, Refused> {
+    pub fn take(&mut self, message: &[u8], image: &Image, now: Now) -> Result<Next, Refused> {
         let before = std::mem::replace(&mut self.stage, Stage::Start);
         let Stage::Messages { mechanism, exchange, is_bare } = before else {
             unreachable!("the caller has asked what is next");
         };
-        let enabled = &self.logins.mechanisms[mechanism];
-        let users = Users { enabled, image };
+        let users =
+            Users { method: &self.logins.mechanisms[mechanism].method, image, now: now.wall };
         if let Some(user) = exchange.claimed(message, &users) {
-            self.claimed = Some(format!("User:{user}").into());
+            self.claimed = Some(user);
         }
         let step = exchange.take(message, &users);
+        self.stage = Stage::Working { mechanism, is_bare };
+        self.go_on(step, now)
+    }
+
+    /// Takes the outcome of [`Next::Work`].
+    pub fn go_on(&mut self, step: Result<Step, Invalid>, now: Now) -> Result<Next, Refused> {
+        let Stage::Working { mechanism, is_bare } = self.stage else {
+            unreachable!("the caller was given work");
+        };
+        let enabled = &self.logins.mechanisms[mechanism];
         match step.map_err(|why| Refused::Invalid(why, enabled.mechanism.name()))? {
+            Step::Slow(work) => Ok(Next::Work(work)),
             Step::Challenge(exchange, message) => {
                 self.stage = Stage::Messages { mechanism, exchange, is_bare };
-                Ok(Answer { message, session_ms: 0 })
+                Ok(Next::Answer(Answer { message, session_ms: 0 }))
             }
-            Step::Done { user, message } => {
-                let principal: Arc<str> = format!("User:{user}").into();
-                let session_max = enabled.session_max;
+            Step::Done(who, message) => {
                 let before = self.session.take();
-                let from = before.as_ref().map(|before| Arc::clone(&before.principal));
-                if let Some(from) = from.filter(|from| *from != principal) {
-                    return Err(Refused::OtherPrincipal { from, to: principal });
+                let from = before.as_ref().map(|before| Arc::clone(&before.who.principal));
+                if let Some(from) = from.filter(|from| *from != who.principal) {
+                    return Err(Refused::OtherPrincipal { from, to: who.principal });
                 }
+                let left = who.ends.map(|ends| ends.0.saturating_sub(now.wall.0).max(0) as u64);
+                let left = left.map(|ms| Duration::from_millis(ms).min(SESSION_MAX));
+                let length = left.into_iter().chain(enabled.session_max).min();
                 self.session = Some(Session {
                     mechanism,
-                    principal,
-                    end: session_max.map(|max| now.after(max)),
+                    who,
+                    end: length.map(|length| now.steady.after(length)),
                     renewed: before.and_then(|before| before.renewed),
                 });
                 self.stage = Stage::Done;
-                let session_ms = session_max.map_or(0, |max| max.as_millis() as i64);
-                Ok(Answer { message, session_ms })
+                let session_ms = length.map_or(0, |length| length.as_millis() as i64);
+                Ok(Next::Answer(Answer { message, session_ms }))
             }
         }
+    }
+
+    /// Why the client will be refused, if it was told so already. Some clients hang up at that point.
+    pub fn refusal(&self) -> Option<Refused> {
+        let Stage::Messages { mechanism, exchange: Exchange::TokenRefused(why), .. } = &self.stage
+        else {
+            return None;
+        };
+        Some(Refused::Invalid(why.clone().into(), self.enabled(*mechanism).mechanism.name()))
     }
 
     /// Whom the client wanted to log in as, if there is such a user.
@@ -237,8 +281,8 @@ impl Login {
     }
 
     /// Who has logged in.
-    pub fn principal(&self) -> Option<Arc<str>> {
-        self.session.as_ref().map(|session| Arc::clone(&session.principal))
+    pub fn who(&self) -> Option<&Proved> {
+        self.session.as_ref().map(|session| &session.who)
     }
 
     fn enabled(&self, at: usize) -> &Enabled {

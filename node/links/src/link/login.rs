@@ -4,15 +4,21 @@ use super::Inner;
 use crate::ApiVersions;
 use crate::connection::Open;
 use bytes::Bytes;
-use flowstone_runtime::{now, offload};
+use flowstone_runtime::{now, offload, sleep};
 use flowstone_schema::{Request, schema};
-use flowstone_tls::account::Account;
+use flowstone_tls::credentials::{self, Conversation, Credentials};
 use flowstone_types::Instant;
-use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 /// A new connection replaces one whose login is about to expire: after this many tenths of the session.
 const SESSION_TENTHS: u32 = 8;
+/// Most threads of the process that wait for a KDC. The other threads of `offload` stay free while it is away.
+const KDC_CALLS_MAX: usize = 2;
+/// How often a link looks whether it may ask the KDC.
+const KDC_LOOK: Duration = Duration::from_millis(10);
+/// How long it looks.
+const KDC_WAIT_MAX: Duration = Duration::from_secs(5);
 
 schema! {
     /// Chooses the mechanism.
@@ -62,10 +68,22 @@ impl Inner {
         &self,
         open: &Open,
         versions: &ApiVersions,
-        account: &Arc<Account>,
+        account: &Credentials,
     ) -> Result<Instant, String> {
-        let mechanism = account.mechanism.name();
-        let failed = |why: &str| format!("the login of {account:?} failed: {why}");
+        let mechanism = account.mechanism();
+        let failed = |why: &str| format!("the login of {account} failed: {why}");
+        let conversation = match account {
+            Credentials::Password(account) => credentials::with_password(account),
+            Credentials::Token(client) => {
+                let token = self.security.tokens().get(&client.source).await;
+                client.conversation(&token.map_err(|why| failed(&why))?)
+            }
+            Credentials::Kerberos(identity, service) => {
+                flowstone_gssapi::initiator(identity, service, &self.to.host)
+            }
+        };
+        let first = begin(conversation, matches!(account, Credentials::Kerberos(..))).await;
+        let (mut conversation, mut message) = first.map_err(|why| failed(&why))?;
         let request =
             SaslHandshakeRequest { mechanism: mechanism.to_owned(), ..Default::default() };
         let answer =
@@ -76,7 +94,6 @@ impl Inner {
         }
         let version = versions.in_common::<SaslAuthenticateRequest>();
         let version = version.ok_or_else(|| failed("the peer has no SaslAuthenticate"))?;
-        let (mut awaited, mut message) = account.begin();
         loop {
             let request =
                 SaslAuthenticateRequest { auth_bytes: message.into(), ..Default::default() };
@@ -85,17 +102,52 @@ impl Inner {
             if answer.error_code != 0 {
                 let code = answer.error_code;
                 let why = answer.error_message.unwrap_or_else(|| format!("error {code}"));
+                self.security.tokens().refused(&why);
                 return Err(failed(&why));
             }
             // Hashing the password takes milliseconds.
-            let (own, challenge) = (Arc::clone(account), answer.auth_bytes);
-            let next = offload(move || own.take(awaited, &challenge)).await;
-            let Some(next) = next.map_err(|error| failed(&error.to_string()))? else {
+            let challenge = answer.auth_bytes;
+            let next;
+            (conversation, next) = offload(move || {
+                let next = conversation.answer(&challenge);
+                (conversation, next)
+            })
+            .await;
+            let Some(next) = next.map_err(|why| failed(&why))? else {
                 let session = u64::try_from(answer.session_lifetime_ms).unwrap_or(0);
                 let usable = Duration::from_millis(session) / 10 * SESSION_TENTHS;
                 return Ok(if session == 0 { Instant::NEVER } else { now().after(usable) });
             };
-            (awaited, message) = next;
+            message = next;
         }
     }
+}
+
+/// Makes the first message of a login. Only that of Kerberos can block.
+async fn begin(
+    mut conversation: Box<dyn Conversation>,
+    asks_kdc: bool,
+) -> Result<(Box<dyn Conversation>, Vec<u8>), String> {
+    static CALLS: AtomicUsize = AtomicUsize::new(0);
+    let first = move || {
+        let message = conversation.answer(&[])?.expect("the client begins");
+        Ok((conversation, message))
+    };
+    if !asks_kdc {
+        return first();
+    }
+    let one_more = |calls| (calls < KDC_CALLS_MAX).then_some(calls + 1);
+    let until = now().after(KDC_WAIT_MAX);
+    while CALLS.try_update(Ordering::Relaxed, Ordering::Relaxed, one_more).is_err() {
+        if now() > until {
+            return Err("other logins still wait for the KDC".to_owned());
+        }
+        sleep(KDC_LOOK).await;
+    }
+    offload(move || {
+        let first = first();
+        CALLS.fetch_sub(1, Ordering::Relaxed);
+        first
+    })
+    .await
 }

@@ -215,7 +215,6 @@ const ONE_CHECKPOINT: &str =
 const OWN_SESSION: &str = "each connection has one fetch session, which ends with it";
 const ONE_DIR: &str = "a failed or full directory takes only its own partitions offline";
 const CORDONS: &str = "log directories cannot be cordoned yet";
-const OTHER_LOGINS: &str = "Kerberos and delegation tokens are not there yet";
 const COMPACTION: &str = "nothing is compacted yet";
 const COORDINATOR: &str = "each group lives on one shard, which writes at once";
 const PLAIN_OFFSETS: &str = "offsets are kept uncompressed";
@@ -232,8 +231,7 @@ const PRINCIPALS: &str =
     "Java classes cannot be loaded, and with other principals ACLs would apply to others";
 const CLASSES: &str = "Java classes cannot be loaded";
 const BUILT_IN: &str = "TLS does not use Java";
-const SASL: &str = "of SASL, only PLAIN and SCRAM are there yet";
-const TOKENS: &str = "delegation tokens are not there yet";
+const ASSERTIONS: &str = "nodes get OAuth tokens with a client secret or from a file only";
 const TIERED: &str = "remote storage is not there yet";
 const TWO_PHASE: &str = "transactions are not served yet";
 

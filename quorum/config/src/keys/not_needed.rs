@@ -2,7 +2,7 @@
 
 use super::{
     ANY, AT_ONCE, CLASSES, COMPACTION, COORDINATOR, CORDONS, Fallback, KIP_848, Key, Kind, LINKS,
-    MEMORY, METADATA_FIXED, METRICS, NON_EMPTY, ONE_CHECKPOINT, ONE_DIR, OTHER_LOGINS, OWN_SESSION,
+    MEMORY, METADATA_FIXED, METRICS, NON_EMPTY, ONE_CHECKPOINT, ONE_DIR, OWN_SESSION,
     PLAIN_OFFSETS, POOLS, REPLICATION_WINDOW, Range, SHARE, STREAMS, TIERED_OFF, TRANSACTIONS,
     Treatment, Updates, at_least, between, fallback, other_keys, real,
 };
@@ -87,20 +87,6 @@ other_keys! {
             "Bytes read at a time when offsets are loaded.";
         "group.coordinator.cached.buffer.max.bytes" Int = "1048588", at_least(524_288), ClusterWide,
             "Largest buffer that the group coordinator keeps for its next write.";
-    }
-    Treatment::NotNeeded(OTHER_LOGINS) => {
-        "sasl.kerberos.ticket.renew.window.factor" Double = "0.8", ANY, PerBroker,
-            "Share of a ticket's life after which it is renewed.";
-        "sasl.kerberos.ticket.renew.jitter" Double = "0.05", ANY, PerBroker,
-            "Random part of the share of a ticket's life after which it is renewed.";
-        "sasl.kerberos.min.time.before.relogin" Long = "60000", ANY, PerBroker,
-            "Shortest time between two logins.";
-        "delegation.token.max.lifetime.ms" Long = "604800000", at_least(1), ReadOnly,
-            "Longest life of a delegation token.";
-        "delegation.token.expiry.time.ms" Long = "86400000", at_least(1), ReadOnly,
-            "Life of a delegation token without renewal.";
-        "delegation.token.expiry.check.interval.ms" Long = "3600000", at_least(1), ReadOnly,
-            "How often expired delegation tokens are removed.";
     }
     Treatment::NotNeeded(CORDONS) => {
         "cordoned.log.dirs" List = "", ANY, PerBroker,

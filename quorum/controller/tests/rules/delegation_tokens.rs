@@ -67,6 +67,8 @@ fn owners_and_renewers() {
     assert_eq!((&*others.owner, &*others.requester), (BOB, ALICE));
     let group = NewToken { renewers: vec!["Group:staff".into()], ..token("t") };
     assert_eq!(made(group).unwrap_err().kind, InvalidPrincipalType);
+    let long = NewToken { owner: Some(format!("User:{}", "a".repeat(32_763))), ..token("t") };
+    assert_eq!(made(long).unwrap_err().kind, InvalidRequest);
 }
 
 #[test]
@@ -158,4 +160,16 @@ fn tokens_are_shown_to_whom_they_concern() {
     assert_eq!(shown(None, "User:eve", true), ["t", "u"]);
     assert_eq!(shown(Some(&[ALICE]), BOB, false), ["t"]);
     assert_eq!(shown(Some(&[]), BOB, true), [""; 0]);
+}
+
+/// `TokenInformation.ownerOrRenewer` includes the requester. `allowedToRenew` does not.
+#[test]
+fn the_requester_sees_a_token_of_another_owner_but_does_not_renew_it() {
+    let image = with(&[NewToken { owner: Some(BOB.into()), renewers: vec![], ..token("t") }]);
+    assert_eq!(
+        describe_delegation_tokens(&image, Some(&[ALICE.into()]), ALICE, |_| false).len(),
+        1
+    );
+    let renewed = renew_delegation_token(&image, Some("t"), ALICE, -1, LIFETIMES, NOW);
+    assert_eq!(end(&image, renewed), Err(DelegationTokenOwnerMismatch));
 }

@@ -6,7 +6,7 @@ use std::net::{TcpStream, ToSocketAddrs};
 use std::time::Duration;
 
 use bytes::Bytes;
-use flowstone_tls::account::Account;
+use flowstone_tls::credentials::Credentials;
 use flowstone_wire::client::{self, Message, Request};
 use flowstone_wire::messages::{
     ApiVersionsRequest, ApiVersionsResponse, SaslAuthenticateRequest, SaslHandshakeRequest,
@@ -51,29 +51,29 @@ impl Connection {
         };
         connection.negotiate()?;
         if let Some(account) = security.account() {
-            connection.log_in(account)?;
+            connection.log_in(security, account)?;
         }
         Ok(connection)
     }
 
-    fn log_in(&mut self, account: &Account) -> Result<(), Failure> {
+    fn log_in(&mut self, security: &Security, account: &Credentials) -> Result<(), Failure> {
         let address = self.address.clone();
-        let what = || format!("the login of {account:?} at {address}");
-        let name = string(account.mechanism.name());
+        let what = || format!("the login of {account} at {address}");
+        let impossible = |why: String| Failure::Usage(format!("{} cannot begin: {why}", what()));
+        let host = address.rsplit_once(':').map_or(&*address, |(host, _)| host);
+        let mut conversation = security.converse(account, host).map_err(impossible)?;
+        let mut next = conversation.answer(&[]).map_err(impossible)?;
+        let name = string(account.mechanism());
         let chosen = self.call(|_| SaslHandshakeRequest::default().with_mechanism(name))?;
         crate::failure::check(what, chosen.error_code, None)?;
-        let (mut awaited, mut message) = account.begin();
-        loop {
+        while let Some(message) = next {
             let bytes = Bytes::from(message);
             let answer =
                 self.call(|_| SaslAuthenticateRequest::default().with_auth_bytes(bytes))?;
             crate::failure::check(what, answer.error_code, answer.error_message.as_deref())?;
-            let next = account.take(awaited, &answer.auth_bytes);
-            match next.map_err(|error| self.lost(&error.to_string()))? {
-                Some(next) => (awaited, message) = next,
-                None => return Ok(()),
-            }
+            next = conversation.answer(&answer.auth_bytes).map_err(|why| self.lost(&why))?;
         }
+        Ok(())
     }
 
     /// Where it leads, as host:port.

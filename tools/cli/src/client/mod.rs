@@ -11,6 +11,7 @@ mod isolation;
 mod produce;
 mod security;
 mod socket;
+mod tokens;
 
 use cluster::LAYOUT_AGE_MAX;
 pub use cluster::{Cluster, Partition, Topic, addresses};

@@ -1,5 +1,6 @@
 //! Kafka's client properties, as far as they say how connections are secured (`--command-config`).
 
+use std::cell::RefCell;
 use std::fs;
 use std::io;
 use std::net::TcpStream;
@@ -8,11 +9,13 @@ use std::rc::Rc;
 use std::time::{SystemTime, UNIX_EPOCH};
 
 use flowstone_config::{SecurityProtocol, hide, properties, resolve_references};
-use flowstone_tls::account::{Account, Mechanism};
+use flowstone_tls::credentials::{self, Conversation, Credentials};
+use flowstone_tls::oauth::Token;
 use flowstone_tls::{CAS_OF_HOST, ClientTls, Settings, jaas};
 use flowstone_types::Timestamp;
 
 use super::socket::Socket;
+use super::tokens;
 use crate::failure::Failure;
 use crate::outside::OUTSIDE;
 
@@ -20,7 +23,9 @@ use crate::outside::OUTSIDE;
 #[derive(Clone, Debug, Default)]
 pub struct Security {
     tls: Option<Rc<ClientTls>>,
-    account: Option<Rc<Account>>,
+    account: Option<Rc<Credentials>>,
+    /// The last OAuth token.
+    token: Rc<RefCell<Option<Token>>>,
 }
 
 impl Security {
@@ -46,20 +51,21 @@ impl Security {
             let known = "PLAINTEXT, SSL, SASL_PLAINTEXT or SASL_SSL";
             wrong(format!("security.protocol={name} is unknown; use {known}"))
         })?;
-        let account =
-            if protocol.has_sasl() { Some(Rc::new(account(&value).map_err(wrong)?)) } else { None };
-        if !protocol.has_tls() {
-            return Ok(Self { tls: None, account });
-        }
         let cas = CAS_OF_HOST.iter().find_map(|path| fs::read_to_string(path).ok());
         let read = |path: &str| fs::read(path);
         let settings = Settings { value: &value, read: &read, revocation_lists: &[], clock };
-        let tls = ClientTls::new(&settings, &cas.unwrap_or_default());
+        let cas = cas.unwrap_or_default();
+        let account = protocol.has_sasl().then(|| account(&settings, &cas).map(Rc::new));
+        let plain = Self { account: account.transpose().map_err(wrong)?, ..Self::default() };
+        if !protocol.has_tls() {
+            return Ok(plain);
+        }
+        let tls = ClientTls::new(&settings, &cas);
         let tls = tls.map_err(|error| wrong(error.to_string()))?;
         for warning in &tls.warnings {
             eprintln!("flowstone: {shown}: {warning}");
         }
-        Ok(Self { tls: Some(Rc::new(tls)), account })
+        Ok(Self { tls: Some(Rc::new(tls)), ..plain })
     }
 
     /// Whether it is for listeners with this protocol.
@@ -68,8 +74,27 @@ impl Security {
     }
 
     /// Who logs in on a new connection.
-    pub fn account(&self) -> Option<&Account> {
+    pub fn account(&self) -> Option<&Credentials> {
         self.account.as_deref()
+    }
+
+    /// Begins a login of `account` at `host`.
+    pub fn converse(
+        &self,
+        account: &Credentials,
+        host: &str,
+    ) -> Result<Box<dyn Conversation>, String> {
+        Ok(match account {
+            Credentials::Password(account) => credentials::with_password(account),
+            Credentials::Token(client) => {
+                let kept = self.token.take().filter(|token| clock() < token.stale);
+                let token = kept.map_or_else(|| tokens::fetch(&client.source, clock()), Ok)?;
+                client.conversation(self.token.borrow_mut().insert(token))
+            }
+            Credentials::Kerberos(identity, service) => {
+                flowstone_gssapi::initiator(identity, service, host)
+            }
+        })
     }
 
     /// Secures a connection to `host`.
@@ -80,14 +105,12 @@ impl Security {
 }
 
 /// Reads `sasl.mechanism` and `sasl.jaas.config`.
-fn account(value: &dyn Fn(&str) -> Option<String>) -> Result<Account, String> {
+fn account(settings: &Settings<'_>, cas: &str) -> Result<Credentials, String> {
+    let value = settings.value;
     let name = value("sasl.mechanism").unwrap_or_else(|| "GSSAPI".to_owned());
-    let mechanism = Mechanism::named(&name).ok_or_else(|| {
-        format!("sasl.mechanism {name} is not supported; use SCRAM-SHA-512, SCRAM-SHA-256 or PLAIN")
-    })?;
     let line = value("sasl.jaas.config").ok_or("sasl.jaas.config is missing")?;
     let module = jaas::parse(&line).map_err(|error| error.to_string())?;
-    Account::new(mechanism, &module).map_err(|error| error.to_string())
+    Credentials::new(&name, &module, settings, cas)
 }
 
 fn clock() -> Timestamp {
@@ -130,7 +153,7 @@ mod tests {
         let text = "security.protocol=SASL_PLAINTEXT\nsasl.mechanism=PLAIN\nsasl.jaas.config=\
                     org.apache.kafka.common.security.plain.PlainLoginModule required \
                     username=\"anna\" password=\"secret\";";
-        assert_eq!(read("account", text).unwrap().account().unwrap().user, "anna");
+        assert_eq!(read("account", text).unwrap().account().unwrap().to_string(), "anna by PLAIN");
         let refused = read("nobody", &text.replace("username", "user")).err().unwrap().to_string();
         assert!(refused.contains("no username") && !refused.contains("secret"), "{refused}");
     }

@@ -1,36 +1,63 @@
 //! Logins by each mechanism, and what a client must not do.
 
 use super::*;
-use crate::login::settings::NodesUser;
+use crate::login::settings::{Bearer, Method, NodesUser, Scram};
 use flowstone_config::SaslMechanism;
 use flowstone_metadata::Delta;
-use flowstone_metadata::records::UserScramCredentialRecord;
+use flowstone_metadata::records::{DelegationTokenRecord, UserScramCredentialRecord};
 use flowstone_tls::account::{Account, Mechanism};
+use flowstone_tls::delegation::SecretKey;
 use flowstone_tls::jaas;
+use flowstone_tls::oauth::{Unsigned, Validator};
 use flowstone_tls::plain::PlainUsers;
 use flowstone_tls::scram::{self, Credential};
 use std::num::NonZeroU32;
 
 const START: Instant = Instant(1_000_000_000_000);
+const WALL: Timestamp = Timestamp(1_000_000);
+const TOKEN_LIFE_MS: i64 = 5000;
+/// The base64 of the HMAC of the token `id`, by the key `key`.
+const TOKEN_PASSWORD: &str =
+    "aSA7IkWyB8Yvd5QD6kFnqpTOWxStWVN2+Jx9S1KGvERNr7Vtzbym26dQs3UQ858IduHslsBkS5g2QsF591iFjA==";
 const SESSION: Duration = Duration::from_mins(1);
 const LINE: &str = "org.apache.kafka.common.security.plain.PlainLoginModule required \
                     user_anna=\"plain secret\" user_ben=\"b\";";
 
 fn logins() -> Arc<Logins> {
     let users = PlainUsers::new(&jaas::parse(LINE).unwrap()).unwrap();
-    let enabled =
-        |mechanism, plain, session_max| Enabled { mechanism, plain, nodes: None, session_max };
+    let enabled = |mechanism, method, session_max| Enabled { mechanism, method, session_max };
+    let validator =
+        Validator::Unsigned(Unsigned::new(&jaas::parse("a.B required;").unwrap()).unwrap());
+    let bearer = Method::Bearer(Arc::new(Bearer { validator, keys: None }));
     Arc::new(Logins {
         mechanisms: vec![
-            enabled(SaslMechanism::Plain, users, Some(SESSION)),
-            enabled(SaslMechanism::ScramSha512, PlainUsers::default(), None),
+            enabled(SaslMechanism::Plain, Method::Plain(users), Some(SESSION)),
+            enabled(SaslMechanism::ScramSha512, scram(None), None),
+            enabled(SaslMechanism::OAuthBearer, bearer, Some(SESSION)),
         ],
         request_bytes_max: 1000,
         failure_delay: Duration::ZERO,
     })
 }
 
-/// A cluster that knows anna's password for SCRAM-SHA-512.
+fn scram(nodes: Option<NodesUser>) -> Method {
+    let (mechanism, secret_key) = (scram::Mechanism::Sha512, SecretKey::new("key"));
+    Method::Scram(Box::new(Scram { mechanism, nodes, secret_key }))
+}
+
+/// Takes a message, and does the slow work at once.
+fn take(login: &mut Login, message: &[u8], steady: Instant) -> Result<Answer, Refused> {
+    let now = Now { steady, wall: Timestamp(WALL.0 + steady.since(START).as_millis() as i64) };
+    let mut next = login.take(message, &image(), now)?;
+    loop {
+        match next {
+            Next::Answer(answer) => return Ok(answer),
+            Next::Work(work) => next = login.go_on((work.run)(), now)?,
+        }
+    }
+}
+
+/// A cluster that knows anna's password for SCRAM-SHA-512, and a delegation token of ben.
 fn image() -> Image {
     let iterations = NonZeroU32::new(4096).unwrap();
     let known = Credential::new(scram::Mechanism::Sha512, "scram secret", b"salt", iterations);
@@ -45,12 +72,19 @@ fn image() -> Image {
     };
     let mut image = Image::default();
     image.apply(record.into(), &mut Delta::default()).unwrap();
+    let token = DelegationTokenRecord {
+        token_id: "id".into(),
+        owner: "User:ben".into(),
+        expiration_timestamp: WALL.0 + TOKEN_LIFE_MS,
+        ..DelegationTokenRecord::default()
+    };
+    image.apply(token.into(), &mut Delta::default()).unwrap();
     image
 }
 
 fn account(mechanism: &str, user: &str, password: &str) -> Account {
     let mechanism = Mechanism::named(mechanism).unwrap();
-    Account { mechanism, user: user.into(), password: password.into() }
+    Account { mechanism, user: user.into(), password: password.into(), is_token: false }
 }
 
 /// Logs in at `now`. Returns the length of the session.
@@ -60,7 +94,7 @@ fn log_in(login: &mut Login, account: &Account, now: Instant) -> Result<i64, Ref
     let (mut awaited, mut message) = account.begin();
     loop {
         login.expects(Api::SaslAuthenticate as i16)?;
-        let answer = login.take(&message, &image(), now)?;
+        let answer = take(login, &message, now)?;
         match account.take(awaited, &answer.message).unwrap() {
             Some(next) => (awaited, message) = next,
             None => return Ok(answer.session_ms),
@@ -79,10 +113,10 @@ fn each_mechanism_logs_in() {
         (account("SCRAM-SHA-512", "anna", "scram secret"), 0),
     ] {
         let mut login = fresh();
-        assert!(!login.is_done() && login.principal().is_none());
+        assert!(!login.is_done() && login.who().is_none());
         assert_eq!(log_in(&mut login, &account, START), Ok(session_ms));
         assert!(login.is_done());
-        assert_eq!(login.principal().as_deref(), Some("User:anna"));
+        assert_eq!(&*login.who().unwrap().principal, "User:anna");
     }
 }
 
@@ -92,7 +126,7 @@ fn an_unknown_user_is_told_what_a_wrong_password_is_told() {
         let refused = [("anna", "wrong"), ("nobody", "plain secret")].map(|(user, password)| {
             let mut login = fresh();
             let refused = log_in(&mut login, &account(mechanism, user, password), START);
-            assert!(!login.is_done() && login.principal().is_none());
+            assert!(!login.is_done() && login.who().is_none());
             refused.unwrap_err()
         });
         assert_eq!(refused[0].told(), refused[1].told());
@@ -162,24 +196,64 @@ fn a_login_without_an_end_stays() {
 #[test]
 fn controllers_know_the_user_of_the_nodes_by_their_configuration_too() {
     let own = NodesUser::new(scram::Mechanism::Sha512, account("SCRAM-SHA-512", "anna", "own"));
-    let enabled = Enabled {
-        mechanism: SaslMechanism::ScramSha512,
-        plain: PlainUsers::default(),
-        nodes: Some(own),
-        session_max: None,
-    };
+    let method = scram(Some(own));
     let logs_in = |user: &str, password: &str, image: &Image| {
         let account = account("SCRAM-SHA-512", user, password);
-        let users = Users { enabled: &enabled, image };
+        let users = Users { method: &method, image, now: WALL };
         let (awaited, first) = account.begin();
-        let step = Exchange::new(enabled.mechanism).take(&first, &users).unwrap();
+        let step = Exchange::Start.take(&first, &users).unwrap();
         let Step::Challenge(exchange, challenge) = step else { panic!("a challenge is next") };
         let (awaited, answer) = account.take(awaited, &challenge).unwrap().unwrap();
-        let Ok(Step::Done { message, .. }) = exchange.take(&answer, &users) else { return false };
+        let Ok(Step::Done(_, message)) = exchange.take(&answer, &users) else { return false };
         account.take(awaited, &message).expect("the server knows the password").is_none()
     };
     let (empty, known) = (Image::default(), image());
     assert!(logs_in("anna", "own", &empty) && !logs_in("anna", "scram secret", &empty));
     assert!(logs_in("anna", "own", &known) && logs_in("anna", "scram secret", &known));
     assert!(!logs_in("anna", "wrong", &known) && !logs_in("ben", "own", &known));
+}
+
+/// KIP-48.
+#[test]
+fn a_delegation_token_logs_in_as_its_owner_until_it_ends() {
+    let plain = account("SCRAM-SHA-512", "id", TOKEN_PASSWORD);
+    let token = Account { is_token: true, ..plain.clone() };
+    let mut login = fresh();
+    assert_eq!(log_in(&mut login, &token, START), Ok(TOKEN_LIFE_MS));
+    let who = login.who().unwrap();
+    assert_eq!((&*who.principal, who.is_delegated), ("User:ben", true));
+    let end = START.after(Duration::from_millis(TOKEN_LIFE_MS as u64));
+    assert!(login.is_expired(|| end.after(Duration::from_millis(1))));
+    assert!(log_in(&mut fresh(), &token, end).is_err());
+    assert!(log_in(&mut fresh(), &plain, START).is_err(), "a token is no user");
+    let user = Account { is_token: true, ..account("SCRAM-SHA-512", "anna", "scram secret") };
+    assert!(log_in(&mut fresh(), &user, START).is_err(), "a user is no token");
+}
+
+/// RFC 7628, section 3.2.3, and KIP-368.
+#[test]
+fn an_oauth_token_bounds_the_session_and_an_error_is_acknowledged() {
+    // {"alg":"none"} and {"sub":"anna","exp":1100}
+    let token = "eyJhbGciOiJub25lIn0.eyJzdWIiOiJhbm5hIiwiZXhwIjoxMTAwfQ.";
+    let send = |header: &str, seconds| {
+        let mut login = fresh();
+        login.choose("OAUTHBEARER", 1).unwrap();
+        let message = format!("n,{header},\x01auth=Bearer {token}\x01trace=7\x01\x01");
+        let answer =
+            take(&mut login, message.as_bytes(), START.after(Duration::from_secs(seconds)));
+        (login, answer)
+    };
+    let (login, answer) = send("", 0);
+    assert_eq!(answer.unwrap().session_ms, 60_000, "connections.max.reauth.ms is shorter");
+    assert_eq!(login.who().unwrap().claims.as_ref().unwrap().all()["sub"], "anna");
+    assert_eq!(send("a=anna", 70).1.unwrap().session_ms, 30_000);
+    assert_eq!(send("a=ben", 0).1, Err(Refused::Invalid(Invalid::OtherUser, "OAUTHBEARER")));
+
+    let (mut login, answer) = send("", 100);
+    let error = r#"{"status":"invalid_token"}"#;
+    assert_eq!(answer.unwrap().message, error.as_bytes());
+    assert!(!login.is_done() && login.refusal().is_some());
+    let refused = take(&mut login, b"\x01", START).unwrap_err();
+    assert_eq!(refused.told(), error);
+    assert!(refused.to_string().contains("expired") && login.who().is_none());
 }

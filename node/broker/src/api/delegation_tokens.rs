@@ -1,0 +1,245 @@
+//! CreateDelegationToken, RenewDelegationToken, ExpireDelegationToken and DescribeDelegationToken (keys 38 to 41; KIP-48,
+//! KIP-373).
+
+use crate::client::{ANONYMOUS, Client};
+use crate::controller_calls::decide;
+use crate::delegation::Delegation;
+use crate::permissions::Permissions;
+use crate::refusal::Refusal;
+use crate::shard::Shard;
+use bytes::Bytes;
+use flowstone_config::{Config, SecurityProtocol};
+use flowstone_controller::{
+    ApiError, Decision, NewToken, TokenLifetimes, create_delegation_token,
+    describe_delegation_tokens, expire_delegation_token, renew_delegation_token,
+};
+use flowstone_metadata::Image;
+use flowstone_metadata::records::DelegationTokenRecord;
+use flowstone_runtime::{offload, wall_clock};
+use flowstone_tls::delegation::SecretKey;
+use flowstone_types::{AclOperation, AclResource, Timestamp, Uuid};
+use flowstone_wire::messages::describe_delegation_token_response::{
+    DescribedDelegationToken, DescribedDelegationTokenRenewer,
+};
+use flowstone_wire::messages::{
+    CreateDelegationTokenRequest, CreateDelegationTokenResponse, DescribeDelegationTokenRequest,
+    DescribeDelegationTokenResponse, ExpireDelegationTokenRequest, ExpireDelegationTokenResponse,
+    RenewDelegationTokenRequest, RenewDelegationTokenResponse,
+};
+use flowstone_wire::{Api, ErrorCode, StrBytes, string};
+use std::rc::Rc;
+
+/// Refuses a client that has not proved who it is, or that has used a token: a token must not lead to others. Only the node
+/// that a client is connected to knows its listener.
+pub fn check_client(config: &Config, client: &Client) -> Result<(), Refusal> {
+    let is_known = client.is_forwarded
+        || match config.protocol_of(client.listener) {
+            SecurityProtocol::Plaintext => false,
+            SecurityProtocol::Ssl => &*client.principal != ANONYMOUS,
+            SecurityProtocol::SaslPlaintext | SecurityProtocol::SaslSsl => true,
+        };
+    if is_known && !client.is_delegated {
+        Ok(())
+    } else {
+        Err(ErrorCode::DelegationTokenRequestNotAllowed.into())
+    }
+}
+
+fn enabled(config: &Config) -> Result<Delegation, Refusal> {
+    Ok(Delegation::of(config).ok_or(ErrorCode::DelegationTokenAuthDisabled)?)
+}
+
+/// Creates a token.
+pub async fn create(
+    shard: &Rc<Shard>,
+    client: &Client,
+    permissions: &Permissions<'_>,
+    request: CreateDelegationTokenRequest,
+) -> CreateDelegationTokenResponse {
+    let requester = client.principal.to_string();
+    let owner = match &request.owner_principal_name {
+        Some(name) if !name.is_empty() => {
+            joined(request.owner_principal_type.as_deref().unwrap_or_default(), name)
+        }
+        _ => requester.clone(),
+    };
+    let renewers = request.renewers.iter().map(|it| joined(&it.principal_type, &it.principal_name));
+    let token = NewToken {
+        token_id: new_id(),
+        requester,
+        owner: Some(owner.clone()),
+        renewers: renewers.collect(),
+        max_lifetime_ms: request.max_lifetime_ms,
+    };
+    let details = format!("owner {owner:?}, renewers {:?}", token.renewers);
+    let created = async {
+        check_client(&shard.node.config, client)?;
+        if owner != token.requester {
+            permissions.check(AclOperation::CreateTokens, AclResource::User, &owner)?;
+        }
+        let Delegation { key, lifetimes, .. } = enabled(&shard.node.config)?;
+        let made = decide(shard, move |image, _| {
+            Decision::of(create_delegation_token(image, token, Some(lifetimes), wall_clock()))
+        });
+        Ok::<_, Refusal>((key, made.await??))
+    };
+    let response = match created.await {
+        Ok((key, token)) => CreateDelegationTokenResponse::default()
+            .with_issue_timestamp_ms(token.issue_timestamp)
+            .with_expiry_timestamp_ms(token.expiration_timestamp)
+            .with_max_timestamp_ms(token.max_timestamp)
+            .with_hmac(key.hmac(&token.token_id).into())
+            .with_token_id(string(token.token_id)),
+        Err(refusal) => not_created(&refusal),
+    };
+    let api = Api::CreateDelegationToken;
+    shard.audit.token_changed(client, api, &response.token_id, &details, response.error_code);
+    let (kind, name) = parts(&owner);
+    let response = response.with_principal_type(kind).with_principal_name(name);
+    if client.version < 3 {
+        return response;
+    }
+    let (kind, name) = parts(&client.principal);
+    response.with_token_requester_principal_type(kind).with_token_requester_principal_name(name)
+}
+
+/// The response if no token was created.
+pub fn not_created(refusal: &Refusal) -> CreateDelegationTokenResponse {
+    CreateDelegationTokenResponse::default()
+        .with_error_code(refusal.code as i16)
+        .with_issue_timestamp_ms(-1)
+        .with_expiry_timestamp_ms(-1)
+        .with_max_timestamp_ms(-1)
+}
+
+fn new_id() -> String {
+    let id = std::iter::repeat_with(flowstone_tls::random).find_map(Uuid::from_random);
+    id.expect("there is no end of random numbers").to_string()
+}
+
+/// Extends the life of a token.
+pub async fn renew(
+    shard: &Rc<Shard>,
+    client: &Client,
+    request: RenewDelegationTokenRequest,
+) -> RenewDelegationTokenResponse {
+    let asked = (Api::RenewDelegationToken, request.hmac, request.renew_period_ms);
+    let (code, ends) = set_end(shard, client, asked, renew_delegation_token).await;
+    RenewDelegationTokenResponse::default().with_error_code(code).with_expiry_timestamp_ms(ends)
+}
+
+/// Ends a token, now or later.
+pub async fn expire(
+    shard: &Rc<Shard>,
+    client: &Client,
+    request: ExpireDelegationTokenRequest,
+) -> ExpireDelegationTokenResponse {
+    let asked = (Api::ExpireDelegationToken, request.hmac, request.expiry_time_period_ms);
+    let (code, ends) = set_end(shard, client, asked, expire_delegation_token).await;
+    ExpireDelegationTokenResponse::default().with_error_code(code).with_expiry_timestamp_ms(ends)
+}
+
+type EndRule = fn(
+    &Image,
+    Option<&str>,
+    &str,
+    i64,
+    Option<TokenLifetimes>,
+    Timestamp,
+) -> Result<Decision<Timestamp>, ApiError>;
+
+/// Lets `rule` decide about the token with this HMAC. Returns the error code, and the token's end.
+async fn set_end(
+    shard: &Rc<Shard>,
+    client: &Client,
+    (api, hmac, period_ms): (Api, Bytes, i64),
+    rule: EndRule,
+) -> (i16, i64) {
+    let mut id = None;
+    let ends = async {
+        check_client(&shard.node.config, client)?;
+        let Delegation { key, lifetimes, .. } = enabled(&shard.node.config)?;
+        // It takes one HMAC for each token.
+        let image = shard.view.image();
+        let find =
+            move || image.delegation_tokens.keys().find(|id| key.is_hmac(id, &hmac)).cloned();
+        id = offload(find).await;
+        let (id, principal) = (id.clone(), client.principal.clone());
+        let ends = decide(shard, move |image, _| {
+            Decision::of(rule(
+                image,
+                id.as_deref(),
+                &principal,
+                period_ms,
+                Some(lifetimes),
+                wall_clock(),
+            ))
+        });
+        Ok::<_, Refusal>(ends.await??)
+    };
+    let (code, ends, details) = match ends.await {
+        Ok(Timestamp(ends)) => (0, ends, format!("expiry timestamp {ends}")),
+        Err(refusal) => (refusal.code as i16, -1, String::new()),
+    };
+    shard.audit.token_changed(client, api, &id.unwrap_or_default(), &details, code);
+    (code, ends)
+}
+
+/// Tells the tokens that the client may see, with their secrets.
+pub fn describe(
+    config: &Config,
+    image: &Image,
+    client: &Client,
+    permissions: &Permissions<'_>,
+    request: &DescribeDelegationTokenRequest,
+) -> DescribeDelegationTokenResponse {
+    let response = DescribeDelegationTokenResponse::default();
+    let key = match check_client(config, client).and_then(|()| enabled(config)) {
+        Ok(delegation) => delegation.key,
+        Err(refusal) => return response.with_error_code(refusal.code as i16),
+    };
+    let owners: Option<Vec<String>> = request.owners.as_ref().map(|owners| {
+        owners.iter().map(|it| joined(&it.principal_type, &it.principal_name)).collect()
+    });
+    let tokens = describe_delegation_tokens(image, owners.as_deref(), &client.principal, |token| {
+        permissions.allows(AclOperation::Describe, AclResource::DelegationToken, &token.token_id)
+            || permissions.allows(AclOperation::DescribeTokens, AclResource::User, &token.owner)
+    });
+    response.with_tokens(tokens.into_iter().map(|it| described(it, &key, client.version)).collect())
+}
+
+fn described(
+    token: &DelegationTokenRecord,
+    key: &SecretKey,
+    version: i16,
+) -> DescribedDelegationToken {
+    let renewers = token.renewers.iter().map(|renewer| {
+        let (kind, name) = parts(renewer);
+        DescribedDelegationTokenRenewer::default()
+            .with_principal_type(kind)
+            .with_principal_name(name)
+    });
+    let (kind, name) = parts(&token.owner);
+    let requester = if version < 3 { Default::default() } else { parts(&token.requester) };
+    DescribedDelegationToken::default()
+        .with_principal_type(kind)
+        .with_principal_name(name)
+        .with_token_requester_principal_type(requester.0)
+        .with_token_requester_principal_name(requester.1)
+        .with_issue_timestamp(token.issue_timestamp)
+        .with_expiry_timestamp(token.expiration_timestamp)
+        .with_max_timestamp(token.max_timestamp)
+        .with_token_id(string(token.token_id.clone()))
+        .with_hmac(key.hmac(&token.token_id).into())
+        .with_renewers(renewers.collect())
+}
+
+fn joined(kind: &str, name: &str) -> String {
+    format!("{kind}:{name}")
+}
+
+/// The type and the name of a principal.
+fn parts(principal: &str) -> (StrBytes, StrBytes) {
+    let (kind, name) = principal.split_once(':').unwrap_or(("User", principal));
+    (string(kind), string(name))
+}

@@ -1,0 +1,27 @@
+//! The active controller removes delegation tokens that have ended.
+
+use crate::controller_calls::decide;
+use crate::delegation::Delegation;
+use crate::life::Stage;
+use crate::shard::Shard;
+use flowstone_controller::sweep_delegation_tokens;
+use flowstone_runtime::{sleep, spawn, wall_clock};
+use std::rc::Rc;
+
+/// Begins to do so, if this node is a controller with tokens.
+pub fn start(shard: &Rc<Shard>) {
+    let config = &shard.node.config;
+    let Some(delegation) = Delegation::of(config).filter(|_| config.roles.controller) else {
+        return;
+    };
+    let shard = Rc::clone(shard);
+    spawn(async move {
+        while shard.life.stage() < Stage::Stopping {
+            // The decision fails on a controller that is not the active one.
+            let swept = decide(&shard, |image, _| sweep_delegation_tokens(image, wall_clock()));
+            if !matches!(swept.await, Ok(true)) {
+                sleep(delegation.sweep).await;
+            }
+        }
+    });
+}
