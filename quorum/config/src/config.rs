@@ -29,7 +29,7 @@ pub struct Config {
     pub listeners: Vec<Endpoint>,
     /// The listeners for controllers.
     pub controller_listeners: Vec<Endpoint>,
-    /// The addresses that clients are told, by listener.
+    /// The addresses that clients and other nodes are told, by listener.
     pub advertised: Vec<Endpoint>,
     /// The name of the listener for connections between brokers.
     pub inter_broker_listener: String,

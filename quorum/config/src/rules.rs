@@ -460,7 +460,7 @@ fn advertised(
 ) -> Vec<Endpoint> {
     let key = "advertised.listeners";
     let mut problems = Vec::new();
-    let advertised = match &settings.advertised_listeners {
+    let (mut advertised, of_controllers) = match &settings.advertised_listeners {
         Some(list) if !list.0.is_empty() => {
             let advertised = parse_all(&list.0, &mut problems);
             // KIP-291: advertised ports may be equal, because they may belong to a load balancer.
@@ -474,17 +474,21 @@ fn advertised(
             let of_clients = |endpoint: &Endpoint| {
                 clients.iter().any(|known| known.listener == endpoint.listener)
             };
-            advertised.into_iter().filter(of_clients).collect()
+            advertised.into_iter().partition(of_clients)
         }
-        Some(_) | None => clients.to_vec(),
+        Some(_) | None => (clients.to_vec(), Vec::new()),
     };
-    if advertised.iter().any(|endpoint| endpoint.host.as_deref() == Some("0.0.0.0")) {
+    let is_of_all = |endpoint: &Endpoint| endpoint.host.as_deref() == Some("0.0.0.0");
+    if advertised.iter().any(is_of_all) {
         let text = "nobody can connect to 0.0.0.0: set advertised.listeners to a name or address \
                     that clients can reach";
         problems.push(text.to_owned());
     }
     if roles.broker && advertised.is_empty() && problems.is_empty() && !all.is_empty() {
         problems.push("a broker must advertise at least one listener to clients".to_owned());
+    }
+    if problems.is_empty() {
+        advertised.extend(of_controllers.into_iter().filter(|endpoint| !is_of_all(endpoint)));
     }
     found.extend(problems.into_iter().map(|text| (key, text)));
     advertised
@@ -615,6 +619,7 @@ log.retention.check.interval.ms=300000
         assert_eq!(config.listeners.len(), 1);
         assert_eq!(config.controller_listeners[0].port, 9093);
         assert_eq!(config.advertised[0].to_string(), "PLAINTEXT://localhost:9092");
+        assert_eq!(config.advertised[1].to_string(), "CONTROLLER://localhost:9093");
         assert_eq!(config.inter_broker_listener, "PLAINTEXT");
         assert_eq!(config.data_dirs, ["/var/kraft-combined-logs"]);
         assert_eq!(config.metadata_dir, config.data_dirs[0]);
