@@ -161,8 +161,12 @@ impl Boot {
         let shard = Shard::new(index, node, peers, self.room.clone(), store, coordinators, audit);
         let Accounts { to_brokers, to_controllers } =
             self.accounts.get().expect("they were read").clone();
-        to_brokers.into_iter().for_each(|account| shard.tls.to_brokers.log_in_as(account));
-        to_controllers.into_iter().for_each(|it| shard.tls.to_controllers.log_in_as(Ok(it)));
+        if let Some(account) = to_brokers {
+            shard.tls.to_brokers.log_in_as(account);
+        }
+        if let Some(account) = to_controllers {
+            shard.tls.to_controllers.log_in_as(Ok(account));
+        }
         shard
     }
 

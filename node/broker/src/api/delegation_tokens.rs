@@ -8,6 +8,7 @@ use crate::permissions::Permissions;
 use crate::refusal::Refusal;
 use crate::shard::Shard;
 use bytes::Bytes;
+use flowstone_access::Question;
 use flowstone_config::{Config, SecurityProtocol};
 use flowstone_controller::{
     ApiError, Decision, NewToken, TokenLifetimes, create_delegation_token,
@@ -49,6 +50,30 @@ fn enabled(config: &Config) -> Result<Delegation, Refusal> {
     Ok(Delegation::of(config).ok_or(ErrorCode::DelegationTokenAuthDisabled)?)
 }
 
+fn owner_of(request: &CreateDelegationTokenRequest, client: &Client) -> String {
+    match &request.owner_principal_name {
+        Some(name) if !name.is_empty() => {
+            joined(request.owner_principal_type.as_deref().unwrap_or_default(), name)
+        }
+        _ => client.principal.to_string(),
+    }
+}
+
+/// Refuses a token for another owner without the permission. As in Kafka, the broker and the controller both check it.
+pub async fn check_owner(
+    client: &Client,
+    permissions: &Permissions<'_>,
+    request: &CreateDelegationTokenRequest,
+) -> Result<(), Refusal> {
+    let owner = owner_of(request, client);
+    if *owner == *client.principal {
+        return Ok(());
+    }
+    let (operation, resource) = (AclOperation::CreateTokens, AclResource::User);
+    permissions.foresee(vec![Question::new(operation, resource, &owner)]).await;
+    permissions.check(operation, resource, &owner)
+}
+
 /// Creates a token.
 pub async fn create(
     shard: &Rc<Shard>,
@@ -57,12 +82,7 @@ pub async fn create(
     request: CreateDelegationTokenRequest,
 ) -> CreateDelegationTokenResponse {
     let requester = client.principal.to_string();
-    let owner = match &request.owner_principal_name {
-        Some(name) if !name.is_empty() => {
-            joined(request.owner_principal_type.as_deref().unwrap_or_default(), name)
-        }
-        _ => requester.clone(),
-    };
+    let owner = owner_of(&request, client);
     let renewers = request.renewers.iter().map(|it| joined(&it.principal_type, &it.principal_name));
     let token = NewToken {
         token_id: new_id(),
@@ -74,9 +94,7 @@ pub async fn create(
     let details = format!("owner {owner:?}, renewers {:?}", token.renewers);
     let created = async {
         check_client(&shard.node.config, client)?;
-        if owner != token.requester {
-            permissions.check(AclOperation::CreateTokens, AclResource::User, &owner)?;
-        }
+        check_owner(client, permissions, &request).await?;
         let Delegation { key, lifetimes, .. } = enabled(&shard.node.config)?;
         let made = decide(shard, move |image, _| {
             Decision::of(create_delegation_token(image, token, Some(lifetimes), wall_clock()))
@@ -186,7 +204,7 @@ async fn set_end(
 }
 
 /// Tells the tokens that the client may see, with their secrets.
-pub fn describe(
+pub async fn describe(
     config: &Config,
     image: &Image,
     client: &Client,
@@ -201,6 +219,19 @@ pub fn describe(
     let owners: Option<Vec<String>> = request.owners.as_ref().map(|owners| {
         owners.iter().map(|it| joined(&it.principal_type, &it.principal_name)).collect()
     });
+    if permissions.needs_foresight() {
+        let questions = image.delegation_tokens.values().flat_map(|token| {
+            [
+                Question::new(
+                    AclOperation::Describe,
+                    AclResource::DelegationToken,
+                    &token.token_id,
+                ),
+                Question::new(AclOperation::DescribeTokens, AclResource::User, &token.owner),
+            ]
+        });
+        permissions.foresee(questions.collect::<Vec<_>>()).await;
+    }
     let tokens = describe_delegation_tokens(image, owners.as_deref(), &client.principal, |token| {
         permissions.allows(AclOperation::Describe, AclResource::DelegationToken, &token.token_id)
             || permissions.allows(AclOperation::DescribeTokens, AclResource::User, &token.owner)

@@ -216,7 +216,7 @@ pub async fn answer(
         }
         Body::DescribeDelegationToken(describe) => {
             let (config, image) = (&shard.node.config, shard.view.image());
-            delegation_tokens::describe(config, &image, client, permissions, &describe).into()
+            delegation_tokens::describe(config, &image, client, permissions, &describe).await.into()
         }
         Body::DeleteRecords(delete) => {
             delete_records::handle(shard, permissions, delete).await.into()
@@ -325,11 +325,17 @@ pub async fn answer(
 pub async fn refuse(shard: &Rc<Shard>, client: &Client, request: &Request) -> Option<Reply> {
     use RequestBody as Body;
     let began = now();
+    let row = request.header.api.row();
+    let permissions = &Permissions::new(&shard.view, client, row.name, &shard.denials);
     if let Body::CreateDelegationToken(_)
     | Body::RenewDelegationToken(_)
     | Body::ExpireDelegationToken(_) = request.body
     {
-        let refusal = delegation_tokens::check_client(&shard.node.config, client).err()?;
+        let mut checked = delegation_tokens::check_client(&shard.node.config, client);
+        if let (Ok(()), Body::CreateDelegationToken(create)) = (&checked, &request.body) {
+            checked = delegation_tokens::check_owner(client, permissions, create).await;
+        }
+        let refusal = checked.err()?;
         shard.audit.token_changed(client, request.header.api, "", "", refusal.code as i16);
         let response = refused::response(request.header.version, &request.body, &refusal);
         return Some(encode(shard, request.header.reply_to(), &response, began));
@@ -337,8 +343,6 @@ pub async fn refuse(shard: &Rc<Shard>, client: &Client, request: &Request) -> Op
     if client.sender() != Sender::OwnClient {
         return None;
     }
-    let row = request.header.api.row();
-    let permissions = &Permissions::new(&shard.view, client, row.name, &shard.denials);
     if client.claims().is_some()
         && let Err(refusal) = check_claims(shard, client, permissions, request).await
     {
