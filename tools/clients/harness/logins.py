@@ -10,7 +10,7 @@ from harness.places import FLOWSTONE, KAFKA_LIBS, free_port
 from harness.tools import LOGGING, QUICK_START
 
 CLUSTER = "MkU3OEVBNTcwNTJENDM2Qg"
-ON_KAFKA = brokers.chosen() is brokers.Kafka  # type: ignore[no-untyped-call]
+ON_KAFKA = brokers.chosen() is brokers.Kafka
 AUTHORIZER = {"authorizer.class.name": "org.apache.kafka.metadata.authorizer.StandardAuthorizer"}
 
 
@@ -32,7 +32,7 @@ class Node(brokers.Broker):
     """A node of the broker under test. Both kinds get the same file."""
 
     def __init__(self, folder: Path, port: int, keys: dict[str, str]) -> None:
-        super().__init__(folder)  # type: ignore[no-untyped-call]
+        super().__init__(folder)
         self.port = port
         self.properties = write(folder / "server.properties", brokers.SETTINGS | brokers.FLOWSTONE_ALONE | keys | {"log.dirs": str(folder / "data")})
         words = ["format", "-t", CLUSTER, "-c", str(self.properties)]
@@ -66,14 +66,14 @@ def broker_with_controller(folder: Path, keys: dict[str, str], host: str = "127.
     nodes = [Node(folder / "controller", of_controller, common | controller | keys), Node(folder / "broker", of_broker, common | broker | keys)]
     try:
         for node in nodes:
-            node.launch()  # type: ignore[no-untyped-call]
+            node.launch()
         for node in nodes:
-            node.wait_for_answer()  # type: ignore[no-untyped-call]
+            node.wait_for_answer()
         yield nodes[1]
     finally:
         for node in nodes:
-            if node.alive():  # type: ignore[no-untyped-call]
-                node.kill()  # type: ignore[no-untyped-call]
+            if node.alive():
+                node.kill()
 
 
 def of_both(mechanism: str, keys: dict[str, str]) -> dict[str, str]:
