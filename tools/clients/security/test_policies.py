@@ -1,18 +1,22 @@
-"""A cluster with TLS in which a Rego policy decides, and whose nodes copy their audit logs to a topic."""
+"""A cluster with TLS in which a Rego policy decides, and whose nodes copy their audit logs to a topic. And an OPA server with HTTPS."""
 
 import json
+import ssl
 import subprocess
-from collections.abc import Iterator
+import threading
+from collections.abc import Callable, Iterator
 from dataclasses import dataclass
+from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from pathlib import Path
 from typing import Any
 
 import pytest
 from confluent_kafka import OFFSET_BEGINNING, Consumer, KafkaError, KafkaException, Producer, TopicPartition
 from confluent_kafka.admin import AdminClient, NewTopic
+from harness.broker import Broker
 from harness.certificates import Authority
 from harness.places import FLOWSTONE, free_port
-from harness.secured import Member, brokers_of, is_kafka
+from harness.secured import HOSTS, Member, brokers_of, is_kafka
 from harness.until import until
 
 pytestmark = pytest.mark.skipif(is_kafka(), reason="Apache Kafka has neither Rego nor an audit log")
@@ -72,9 +76,9 @@ def scene(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Scene]:
                 node.kill()
 
 
-def created(admin: AdminClient, topic: str) -> int:
+def created(admin: AdminClient, topic: str, replicas: int = 2) -> int:
     try:
-        admin.create_topics([NewTopic(topic, 2, 2)])[topic].result(30)
+        admin.create_topics([NewTopic(topic, 2, replicas)])[topic].result(30)
     except KafkaException as refused:
         return int(refused.args[0].code())
     return int(KafkaError.NO_ERROR)
@@ -129,3 +133,39 @@ def test_the_topic_proves_the_log_of_each_node_across_a_restart(scene: Scene, tm
     assert [(row["node"], row["first"]) for row in json.loads(whole.stdout)] == [(1, 1), (2, 1), (3, 1)]
     cut = verify([value for value in values if not value.startswith(b'{"number":2,')])
     assert (cut.returncode, "number 3 instead of 2" in cut.stderr) == (5, True), cut.stderr
+
+
+class Opa(BaseHTTPRequestHandler):
+    """Allows the topic `open` to librdkafka's clients."""
+
+    protocol_version = "HTTP/1.1"
+
+    def do_POST(self) -> None:
+        asked = json.loads(self.rfile.read(int(self.headers["Content-Length"])))["input"]
+        software = asked["requestContext"]["clientInformation"]["softwareName"]
+        body = json.dumps({"result": asked["action"]["resourcePattern"]["name"] == "open" and software == "confluent-kafka-python"}).encode()
+        self.send_response(200)
+        self.send_header("Content-Length", str(len(body)))
+        self.end_headers()
+        self.wfile.write(body)
+
+
+@pytest.mark.parametrize("is_trusted", [True, False])
+def test_a_server_with_https_counts_only_if_it_is_trusted(new_broker: Callable[..., Broker], tmp_path: Path, is_trusted: bool) -> None:
+    authority = Authority(tmp_path / "ca")
+    identity = authority.sign("opa", "/CN=opa", HOSTS)
+    context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+    context.load_cert_chain(identity.certificate, identity.key)
+    with ThreadingHTTPServer(("127.0.0.1", 0), Opa) as server:
+        server.socket = context.wrap_socket(server.socket, server_side=True)
+        threading.Thread(target=server.serve_forever, daemon=True).start()
+        trusted = authority if is_trusted else Authority(tmp_path / "other", "Other CA")
+        settings = {
+            "authorizer.class.name": "org.openpolicyagent.kafka.OpaAuthorizer",
+            "opa.authorizer.url": f"https://localhost:{server.server_port}/v1/data/kafka/authz/allow",
+            "opa.authorizer.truststore.path": str(trusted.certificate),
+        }
+        admin = AdminClient({"bootstrap.servers": new_broker(settings=settings).start().bootstrap})
+        codes = [created(admin, topic, 1) for topic in ("open", "closed")]
+        server.shutdown()
+    assert codes == [KafkaError.NO_ERROR if is_trusted else KafkaError.TOPIC_AUTHORIZATION_FAILED, KafkaError.TOPIC_AUTHORIZATION_FAILED]
