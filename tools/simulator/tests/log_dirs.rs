@@ -216,12 +216,16 @@ async fn format_others(node: i32) {
 }
 
 fn pass(play: fn(&World) -> Stats, seeds: u64) {
-    let seeds = std::env::var("SEEDS").map_or(seeds, |seeds| seeds.parse().unwrap());
-    let stats = run(&Scenario { name: "log dirs", about: "", play }, 0..seeds, 200);
+    pass_these(play, 0..std::env::var("SEEDS").map_or(seeds, |seeds| seeds.parse().unwrap()));
+}
+
+fn pass_these(play: fn(&World) -> Stats, seeds: std::ops::Range<u64>) {
+    let count = seeds.end - seeds.start;
+    let stats = run(&Scenario { name: "log dirs", about: "", play }, seeds, 200);
     let stats = stats.unwrap_or_else(|failure| {
         panic!("{}seed {}: {}", failure.trace, failure.seed, failure.message)
     });
-    assert!(stats.acknowledged > 50 * seeds && stats.power_losses > 0, "{stats:?}");
+    assert!(stats.acknowledged > 50 * count && (count == 1 || stats.power_losses > 0), "{stats:?}");
 }
 
 #[test]
@@ -232,4 +236,10 @@ fn the_only_replica_moves_and_loses_nothing() {
 #[test]
 fn leaders_and_followers_move_and_lose_nothing() {
     pass(cluster, 2);
+}
+
+/// The flush after the last rename of a switch fails, before the controller knows where the replica is.
+#[test]
+fn a_switch_that_fails_leaves_one_directory_with_the_partitions_name() {
+    pass_these(alone, 15..16);
 }

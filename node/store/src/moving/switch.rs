@@ -136,6 +136,10 @@ impl Inner {
         if let Err(error) = self.in_dir(to, named) {
             if !is_refused {
                 self.go_offline(&error);
+                // With two directories of the partition's name, a start needs the metadata to choose.
+                if let Err(error) = new_dir.rename(&new, future).await {
+                    warn!(%error, "the partition may be in two log directories now: both have the same records");
+                }
             }
             // Also for a log that is offline: the next start would remove the old files, and the new disk may be lost.
             old_dir.rename(&retired, &old).await.inspect_err(|error| self.fail(error))?;
