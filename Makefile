@@ -62,8 +62,8 @@ kill: build ## 200 cycles of SIGKILL under load: nothing acknowledged may be los
 	@$(SETUP) kcat jars python
 	@KILL_CYCLES=$(or $(CYCLES),200) $(PYTEST) tools/clients/crash -s
 
-faults: build ## Every fault scenario against the real daemon: kills, power loss, full and failing disks, bad networks. ONLY=S10-xfs for one.
-	@$(SETUP) xfs faketime
+faults: build ## Every fault scenario against the real daemon: kills, power loss, full and failing disks, bad networks. ONLY=S10-xfs for one, ONLY=cluster for those of several nodes.
+	@$(SETUP) xfs faketime network
 	cargo build --release --locked -p flowstone-faults
 	@$(BUILD)/release/flowstone-faults run $(or $(ONLY),all) --json $(BUILD)/faults.json
 

@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
 # Brings what the demo and the tests need, each thing once: `setup.sh THING...`, each of
-#   base kcat kerberos jars python lint librdkafka rdkafka-perf node go deny valgrind perf inferno charts xfs faketime packages package-tests machine promtool fips
+#   base kcat kerberos jars python lint librdkafka rdkafka-perf node go deny valgrind perf inferno charts xfs faketime network packages package-tests machine promtool fips
 # Debian's packages are installed only where a command is missing, and named first. All the rest goes into the build folder
 # ($FLOWSTONE_BUILD, or target/ in the clone), so deleting that folder undoes it.
 set -euo pipefail
@@ -69,6 +69,9 @@ declare_packages() {
       valgrind) want valgrind "counts instructions, which a loaded machine does not change" valgrind --version ;;
       perf) want linux-perf "profiles the broker" perf --version ;;
       xfs) want xfsprogs "makes the XFS whose power is cut" mkfs.xfs -V ;;
+      network)
+        want iproute2 "connects the network namespaces of a cluster" ip -V
+        want nftables "cuts and spoils the network between them" nft --version ;;
       faketime) want libfaketime "moves the clock of the daemon" test -e /usr/lib/x86_64-linux-gnu/faketime/libfaketimeMT.so.1 ;;
       packages)
         want dpkg-dev "builds the deb" dpkg-shlibdeps --version
@@ -233,5 +236,5 @@ bring_inferno() {
 declare_packages "$@"
 install_packages
 for thing in "$@"; do
-  case $thing in base | kcat | kerberos | valgrind | perf | xfs | faketime | packages | package-tests | machine) ;; *) "bring_$thing" ;; esac
+  case $thing in base | kcat | kerberos | valgrind | perf | xfs | faketime | network | packages | package-tests | machine) ;; *) "bring_$thing" ;; esac
 done

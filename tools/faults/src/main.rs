@@ -26,7 +26,8 @@ use clap::{Parser, Subcommand};
 
 use crate::report::{Outcome, Report, Run};
 use crate::scenario::{SCENARIOS, Scenario};
-use crate::stage::{Options, Stage};
+use crate::scenarios::cluster;
+use crate::stage::{Options, Size, Stage};
 
 /// Does to a real daemon what machines, disks and networks do, and says whether it kept its promises.
 #[derive(Parser)]
@@ -42,7 +43,7 @@ enum What {
     List,
     /// Runs scenarios, one after another.
     Run {
-        /// Their ids, or `all`.
+        /// Their ids, `cluster` for those of several nodes, or `all`.
         #[arg(value_name = "ID", required_unless_present = "quick")]
         ids: Vec<String>,
         /// The quick ones, which take a minute together.
@@ -54,7 +55,11 @@ enum What {
         /// Rounds, where a scenario has rounds; without it, as many as its criterion asks for.
         #[arg(long, value_name = "N")]
         rounds: Option<u32>,
-        /// The daemon; without it, the one beside this program.
+        /// Partitions of S36-cluster, S36-failover and S36-takeover.
+        #[arg(long, value_name = "N", default_value_t = 10_000)]
+        #[arg(value_parser = clap::value_parser!(u32).range(3..=1_000_000))]
+        partitions: u32,
+        /// The daemon; without it, the one beside this program. Clusters need `flowstone` beside it.
         #[arg(long, value_name = "FILE")]
         flowstoned: Option<PathBuf>,
         /// Where data are kept while a scenario runs; without it, a folder beside this program.
@@ -71,6 +76,8 @@ Examples:
   flowstone-faults list
   flowstone-faults run S2 --seed 7
   flowstone-faults run S10 --rounds 10
+  flowstone-faults run cluster
+  flowstone-faults run S36-failover --partitions 100000
   flowstone-faults run all --json faults.json
 
 A failed scenario keeps its folder, with the daemon's log. Exit status: 0 nothing failed, 1 something
@@ -79,13 +86,13 @@ did, 2 wrong command line.";
 fn main() -> ExitCode {
     let outcome = match Command::parse().what {
         What::List => {
-            for scenario in SCENARIOS {
+            for scenario in all() {
                 println!("{scenario}\n");
             }
             Ok(true)
         }
-        What::Run { ids, quick, seed, rounds, flowstoned, work, json } => {
-            run(&ids, quick, seed, rounds, flowstoned, work, json)
+        What::Run { ids, quick, seed, rounds, partitions, flowstoned, work, json } => {
+            run(&ids, Size { quick, rounds, partitions }, seed, flowstoned, work, json)
         }
     };
     match outcome {
@@ -100,14 +107,13 @@ fn main() -> ExitCode {
 
 fn run(
     ids: &[String],
-    quick: bool,
+    size: Size,
     seed: Option<u64>,
-    rounds: Option<u32>,
     flowstoned: Option<PathBuf>,
     work: Option<PathBuf>,
     json: Option<PathBuf>,
 ) -> anyhow::Result<bool> {
-    let chosen = choose(ids, quick)?;
+    let chosen = choose(ids, size.quick)?;
     let beside = std::env::current_exe().context("where is this program?")?;
     let flowstoned = flowstoned.unwrap_or_else(|| beside.with_file_name("flowstoned"));
     if !flowstoned.is_file() {
@@ -125,7 +131,7 @@ fn run(
         let folder = work.join(scenario.id);
         std::fs::create_dir_all(&folder)
             .with_context(|| format!("cannot make {}", folder.display()))?;
-        let options = Options { seed, quick, rounds, flowstoned: flowstoned.clone(), folder };
+        let options = Options { seed, size, flowstoned: flowstoned.clone(), folder };
         Report::begins(scenario);
         report.ended(play(scenario, options));
     }
@@ -137,18 +143,26 @@ fn run(
     Ok(report.all_well())
 }
 
+fn all() -> impl Iterator<Item = &'static Scenario> {
+    SCENARIOS.iter().chain(cluster::SCENARIOS)
+}
+
 fn choose(ids: &[String], quick: bool) -> anyhow::Result<Vec<&'static Scenario>> {
     if quick {
-        return Ok(SCENARIOS.iter().filter(|scenario| scenario.quick).collect());
+        return Ok(all().filter(|scenario| scenario.quick).collect());
     }
     if ids.iter().any(|id| id == "all") {
-        return Ok(SCENARIOS.iter().collect());
+        return Ok(all().collect());
     }
-    let find = |id: &String| {
-        let found = SCENARIOS.iter().find(|scenario| scenario.id.eq_ignore_ascii_case(id));
-        found.with_context(|| format!("there is no scenario {id:?}: see `flowstone-faults list`"))
-    };
-    ids.iter().map(find).collect()
+    let mut chosen = Vec::new();
+    for id in ids {
+        match all().find(|scenario| scenario.id.eq_ignore_ascii_case(id)) {
+            Some(scenario) => chosen.push(scenario),
+            None if id.eq_ignore_ascii_case("cluster") => chosen.extend(cluster::SCENARIOS),
+            None => bail!("there is no scenario {id:?}: see `flowstone-faults list`"),
+        }
+    }
+    Ok(chosen)
 }
 
 /// Plays one scenario to its end, whatever that is.
@@ -159,7 +173,7 @@ fn play(scenario: &'static Scenario, options: Options) -> Run {
     let played = match scenario.needs.missing() {
         Some(reason) => Outcome::Skipped(reason),
         None => match catch_unwind(AssertUnwindSafe(|| (scenario.play)(&mut stage))) {
-            Ok(Ok(())) => Outcome::Passed,
+            Ok(Ok(())) => stage.was_in_time().map_or_else(Outcome::Failed, |()| Outcome::Passed),
             Ok(Err(why)) => Outcome::Failed(why),
             Err(panic) => Outcome::Failed(anyhow!("{}", said(panic.as_ref()))),
         },

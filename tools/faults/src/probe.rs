@@ -1,7 +1,8 @@
 //! What the daemon costs while things are done to it: memory, files, threads, CPU; and its answers.
 
 use std::fs;
-use std::net::SocketAddr;
+use std::io::{Read, Write};
+use std::net::{SocketAddr, TcpStream};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread::{JoinHandle, sleep};
@@ -12,7 +13,7 @@ use flowstone_wire::ErrorCode;
 use hdrhistogram::Histogram;
 use rustix::process::Pid;
 
-use crate::client::{Client, Wanted, create_topic, fetch, plain_batch, produce};
+use crate::client::{Client, MUCH_WITHIN, Wanted, create_topic, fetch, plain_batch, produce};
 
 /// A MiB, in bytes.
 pub const MIB: u64 = 1 << 20;
@@ -50,6 +51,32 @@ pub fn held(pid: Pid) -> anyhow::Result<Held> {
         files: fs::read_dir(format!("{folder}/fd"))?.count() as u64,
         threads: number("Threads:")?,
     })
+}
+
+/// Its mappings of memory and files.
+pub fn mappings(pid: Pid) -> anyhow::Result<usize> {
+    Ok(fs::read_to_string(format!("/proc/{}/maps", pid.as_raw_nonzero()))?.lines().count())
+}
+
+/// TCP connections that were begun in its network namespace.
+pub fn connections_begun(pid: Pid) -> anyhow::Result<u64> {
+    let text = fs::read_to_string(format!("/proc/{}/net/snmp", pid.as_raw_nonzero()))?;
+    let mut lines = text.lines().filter(|line| line.starts_with("Tcp:")).map(str::split_whitespace);
+    let (names, values) = lines.next().zip(lines.next()).context("no figures of TCP")?;
+    let found = names.zip(values).find(|(name, _)| *name == "ActiveOpens");
+    Ok(found.context("no ActiveOpens")?.1.parse()?)
+}
+
+/// The sum of all series of a metric.
+pub fn metric(address: SocketAddr, name: &str) -> anyhow::Result<f64> {
+    let mut stream = TcpStream::connect_timeout(&address, MUCH_WITHIN)?;
+    stream.set_read_timeout(Some(MUCH_WITHIN))?;
+    stream.write_all(b"GET /metrics HTTP/1.1\r\nHost: localhost\r\n\r\n")?;
+    let mut text = String::new();
+    stream.read_to_string(&mut text)?;
+    let series = text.lines().filter(|line| line.split(['{', ' ']).next() == Some(name));
+    let values = series.filter_map(|line| line.rsplit(' ').next()?.parse::<f64>().ok());
+    values.reduce(|sum, value| sum + value).with_context(|| format!("{address} has no {name}"))
 }
 
 /// CPU time that it used so far.

@@ -1,7 +1,8 @@
 //! The table of scenarios: each is declared once, with its fault, its criterion and its function.
 //!
 //! The ids are those of the catalogue of faults that Flowstone is held to; what is done to several
-//! brokers there is done to one node here, and `pass` says what is checked then.
+//! brokers there is done to one node here, and `pass` says what is checked then. The scenarios of
+//! several nodes are in `scenarios/cluster/table.rs`.
 
 use std::fmt;
 
@@ -29,7 +30,7 @@ pub struct Scenario {
     pub play: fn(&mut Stage) -> anyhow::Result<()>,
 }
 
-/// All of them, in the order in which `run all` plays them.
+/// Those of one node, in the order in which `run all` plays them.
 pub static SCENARIOS: &[Scenario] = &[
     Scenario {
         id: "S2",

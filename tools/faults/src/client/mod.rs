@@ -3,6 +3,7 @@
 //! Separate from the tool's client, which behaves well and hides connections: here every byte can be
 //! chosen. Invariant: nothing waits longer than its time limit.
 
+pub mod cluster;
 mod configs;
 mod members;
 mod raw;
@@ -18,9 +19,10 @@ pub use configs::{Configured, configs, set_config};
 pub use members::{heartbeat_answer, join_group, send_heartbeat};
 pub use raw::{Answer, Raw, header};
 pub use requests::{
-    FETCH_VERSION, PRODUCE_VERSION, Produced, Wanted, commit, committed, create_topic, fetch,
-    fetch_request, find_coordinator, init_producer, now, plain_batch, produce, produce_request,
-    produce_requests, produced, produced_all,
+    FETCH_VERSION, PRODUCE_VERSION, Placement, Produced, Wanted, code, commit, committed,
+    create_placed, create_topic, fetch, fetch_in_epoch, fetch_request, find_coordinator,
+    init_producer, now, plain_batch, produce, produce_request, produce_requests, produced,
+    produced_all,
 };
 pub use topics::{EARLIEST, delete_topic, offset_for_time, offsets, topic_names};
 

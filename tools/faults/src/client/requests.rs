@@ -5,7 +5,9 @@ use std::time::{Duration, SystemTime};
 use bytes::Bytes;
 use flowstone_batch::BatchBuilder;
 use flowstone_types::{Offset, Timestamp};
-use flowstone_wire::messages::create_topics_request::{CreatableTopic, CreatableTopicConfig};
+use flowstone_wire::messages::create_topics_request::{
+    CreatableReplicaAssignment, CreatableTopic, CreatableTopicConfig,
+};
 use flowstone_wire::messages::fetch_request::{FetchPartition, FetchTopic};
 use flowstone_wire::messages::offset_commit_request::{
     OffsetCommitRequestPartition, OffsetCommitRequestTopic,
@@ -63,22 +65,51 @@ pub struct Wanted {
     pub wait: Duration,
 }
 
+/// Where the replicas of a new topic go.
+#[derive(Clone, Debug)]
+pub enum Placement {
+    /// The controller places so many replicas of so many partitions.
+    Spread { partitions: i32, replicas: i16 },
+    /// These brokers for each partition. The first one leads.
+    On(Vec<Vec<i32>>),
+}
+
 /// A number that the protocol calls an error code.
-fn code(number: i16) -> ErrorCode {
+pub fn code(number: i16) -> ErrorCode {
     ErrorCode::from_number(number).unwrap_or(ErrorCode::UnknownServerError)
 }
 
-/// Makes a topic. What the broker says: an error that can be retried is not retried here.
+/// Makes a topic with one replica. What the broker says: an error that can be retried is not retried here.
 pub fn create_topic(
     client: &mut Client,
     name: &str,
     partitions: i32,
     configs: &[(&str, String)],
 ) -> Result<ErrorCode, ClientError> {
+    create_placed(client, name, &Placement::Spread { partitions, replicas: 1 }, configs)
+}
+
+/// The same with any replicas.
+pub fn create_placed(
+    client: &mut Client,
+    name: &str,
+    placement: &Placement,
+    configs: &[(&str, String)],
+) -> Result<ErrorCode, ClientError> {
     let mut topic = CreatableTopic::default();
     topic.name = topic_name(name);
-    topic.num_partitions = partitions;
-    topic.replication_factor = 1;
+    (topic.num_partitions, topic.replication_factor) = match placement {
+        Placement::Spread { partitions, replicas } => (*partitions, *replicas),
+        Placement::On(all) => {
+            let assignment = |(index, brokers): (i32, &Vec<i32>)| {
+                CreatableReplicaAssignment::default()
+                    .with_partition_index(index)
+                    .with_broker_ids(brokers.iter().map(|id| (*id).into()).collect())
+            };
+            topic.assignments = (0..).zip(all).map(assignment).collect();
+            (-1, -1)
+        }
+    };
     let config = |(name, value): &(&str, String)| {
         let mut config = CreatableTopicConfig::default();
         config.name = string(*name);
@@ -187,7 +218,18 @@ pub fn fetch_request(topic: &str, wanted: Wanted) -> FetchRequest {
 
 /// Reads one partition.
 pub fn fetch(client: &mut Client, topic: &str, wanted: Wanted) -> Result<Fetched, ClientError> {
-    let request = fetch_request(topic, wanted);
+    fetch_in_epoch(client, topic, wanted, -1)
+}
+
+/// The same from the leader of this epoch only; -1 for any.
+pub fn fetch_in_epoch(
+    client: &mut Client,
+    topic: &str,
+    wanted: Wanted,
+    leader_epoch: i32,
+) -> Result<Fetched, ClientError> {
+    let mut request = fetch_request(topic, wanted);
+    request.topics[0].partitions[0].current_leader_epoch = leader_epoch;
     let response = client.ask(FETCH_VERSION, &request)?;
     let answer = response.responses.into_iter().next().and_then(|mut it| it.partitions.pop());
     Ok(answer.map_or(

@@ -7,7 +7,7 @@ use anyhow::bail;
 use flowstone_types::Timestamp;
 
 use super::read::Found;
-use super::{AGAIN_AFTER, Link, SETTLE_MAX, Shared};
+use super::{AGAIN_AFTER, Link, SETTLE_MAX, Shared, To};
 use crate::client::{EARLIEST, offset_for_time};
 use crate::stage::Random;
 
@@ -28,13 +28,16 @@ pub(super) fn check(shared: &Shared, partition: i32, log: &[Found]) -> anyhow::R
         let right = right.expect("the record itself is one");
         loop {
             let topic = &shared.plan.topic;
-            match link.with(|client| offset_for_time(client, topic, partition, time)) {
+            match link.with(To::Leader(partition), |client| {
+                offset_for_time(client, topic, partition, time)
+            }) {
                 Some(Ok(found)) if found == right => break,
                 Some(Ok(found)) => {
                     // Retention may have taken the right one since the log was read. What it had taken before may be back
                     // after a power loss, with such a time.
-                    let start =
-                        link.with(|client| offset_for_time(client, topic, partition, EARLIEST));
+                    let start = link.with(To::Leader(partition), |client| {
+                        offset_for_time(client, topic, partition, EARLIEST)
+                    });
                     let is_back = |start| start <= found && found < log[0].offset;
                     if matches!(start, Some(Ok(start)) if start > right || is_back(start)) {
                         break;

@@ -10,8 +10,9 @@ mod by_time;
 mod content;
 mod produce;
 mod read;
+mod route;
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -23,6 +24,7 @@ use flowstone_history::{Commits, PartitionHistory, Retention, Violation};
 use flowstone_wire::ErrorCode;
 use hdrhistogram::Histogram;
 
+use self::route::{Leaders, Route, To};
 use crate::client::{Client, ClientError, create_topic};
 
 /// A client that was cut off tries again after this.
@@ -108,7 +110,7 @@ pub struct Load {
 }
 
 struct Shared {
-    address: SocketAddr,
+    route: Route,
     plan: Plan,
     partitions: Vec<Mutex<Partition>>,
     latency_us: Mutex<Histogram<u64>>,
@@ -123,6 +125,11 @@ struct Shared {
 struct Partition {
     /// Records.
     acknowledged: u64,
+    last_acknowledged: Instant,
+    /// The longest time between two acknowledgements since [`Load::take_longest_gap`].
+    longest_gap: Duration,
+    /// The leader epoch in which the high watermark was told last; -1 on a single node.
+    watermark_epoch: i32,
     history: PartitionHistory,
     commits: Commits,
 }
@@ -136,7 +143,19 @@ impl Partition {
         let (ms, bytes) = (limit("retention.ms"), limit("retention.bytes"));
         let retention = Retention { ms, bytes: bytes.map(i64::cast_unsigned) };
         let history = PartitionHistory::new(retention);
-        Self { acknowledged: 0, history, commits: Commits::default() }
+        Self {
+            acknowledged: 0,
+            last_acknowledged: Instant::now(),
+            longest_gap: Duration::ZERO,
+            watermark_epoch: -1,
+            history,
+            commits: Commits::default(),
+        }
+    }
+
+    fn end_gap(&mut self) {
+        self.longest_gap = self.longest_gap.max(self.last_acknowledged.elapsed());
+        self.last_acknowledged = Instant::now();
     }
 }
 
@@ -144,9 +163,26 @@ impl Load {
     /// Makes the topic, and starts.
     pub fn start(address: SocketAddr, plan: Plan) -> anyhow::Result<Self> {
         make_topic(address, &plan)?;
+        Ok(Self::begin(Route::One(address), plan))
+    }
+
+    /// Starts on a topic that the cluster of these brokers has. The clients follow its leaders, and each producer keeps
+    /// to one partition.
+    pub fn follow(brokers: &BTreeMap<i32, SocketAddr>, plan: Plan) -> Self {
+        let load = Self::begin(Route::Cluster(Leaders::new(brokers.clone())), plan);
+        for &broker in brokers.values() {
+            let shared = Arc::clone(&load.shared);
+            std::thread::spawn(move || {
+                shared.route.watch(broker, &shared.plan.topic, || shared.over());
+            });
+        }
+        load
+    }
+
+    fn begin(route: Route, plan: Plan) -> Self {
         let histogram = Histogram::new_with_bounds(1, LATENCY_US_MAX, 3).expect("bounds in order");
         let shared = Arc::new(Shared {
-            address,
+            route,
             partitions: (0..plan.partitions).map(|_| Mutex::new(Partition::new(&plan))).collect(),
             latency_us: Mutex::new(histogram),
             acknowledged: (0..plan.producers).map(|_| AtomicU64::new(0)).collect(),
@@ -164,7 +200,7 @@ impl Load {
             let shared = Arc::clone(&shared);
             clients.push(std::thread::spawn(move || read::run(&shared, number)));
         }
-        Ok(Self { shared, clients })
+        Self { shared, clients }
     }
 
     /// Records that were acknowledged so far.
@@ -216,6 +252,28 @@ impl Load {
             }
         })?;
         Ok(producers + partitions)
+    }
+
+    /// Waits until readers are told of more records in each partition.
+    pub fn wait_for_reads(&self, at_most: Duration) -> anyhow::Result<Duration> {
+        let watermarks = || self.shared.partitions.iter().map(|it| lock(it).history.watermark());
+        let before: Vec<_> = watermarks().collect();
+        self.wait_until(at_most, || {
+            match before.iter().zip(watermarks()).position(|(before, now)| *before == now) {
+                Some(partition) => Err(format!("nothing is read of partition {partition}")),
+                None => Ok(()),
+            }
+        })
+    }
+
+    /// The longest time without an acknowledgement that a partition had since the last call.
+    pub fn take_longest_gap(&self) -> Duration {
+        let gaps = self.shared.partitions.iter().map(|partition| {
+            let mut partition = lock(partition);
+            partition.end_gap();
+            std::mem::take(&mut partition.longest_gap)
+        });
+        gaps.max().unwrap_or_default()
     }
 
     fn wait_until(
@@ -352,6 +410,7 @@ impl Shared {
     /// Notes an error that is retried.
     fn refused(&self, what: &str, code: ErrorCode) {
         lock(&self.refusals).insert(format!("{what}: {code}"));
+        self.route.doubt();
     }
 
     fn place(&self, partition: i32) -> String {
@@ -359,25 +418,34 @@ impl Shared {
     }
 }
 
-/// A connection that comes back.
+/// Connections that come back.
 struct Link<'a> {
     shared: &'a Shared,
-    client: Option<Client>,
+    clients: BTreeMap<SocketAddr, Client>,
 }
 
 impl<'a> Link<'a> {
     fn new(shared: &'a Shared) -> Self {
-        Self { shared, client: None }
+        Self { shared, clients: BTreeMap::new() }
     }
 
     /// What `ask` says over a connection; `None` where there is none, or it failed.
-    fn with<T>(&mut self, ask: impl FnOnce(&mut Client) -> Result<T, ClientError>) -> Option<T> {
-        let Shared { address, plan, .. } = self.shared;
-        if self.client.is_none() {
-            self.client = Client::connect(*address, plan.answer_within).ok();
-        }
-        let answer = self.client.as_mut().and_then(|client| match ask(client) {
-            Ok(answer) => Some(answer),
+    fn with<T>(
+        &mut self,
+        to: To,
+        ask: impl FnOnce(&mut Client) -> Result<T, ClientError>,
+    ) -> Option<T> {
+        let Shared { route, plan, .. } = self.shared;
+        let address = route.address(to);
+        let client = address.and_then(|address| {
+            let open = self.clients.remove(&address);
+            open.or_else(|| Client::connect(address, plan.answer_within).ok())
+        });
+        let answer = address.zip(client).and_then(|(address, mut client)| match ask(&mut client) {
+            Ok(answer) => {
+                self.clients.insert(address, client);
+                Some(answer)
+            }
             // No answer at all is a fault's doing; an answer that makes no sense is the broker's.
             Err(ClientError::Io(_)) => None,
             Err(error) => {
@@ -386,7 +454,7 @@ impl<'a> Link<'a> {
             }
         });
         if answer.is_none() {
-            self.client = None;
+            route.doubt();
             sleep(AGAIN_AFTER);
         }
         answer

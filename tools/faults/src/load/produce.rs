@@ -11,7 +11,7 @@ use flowstone_types::{Offset, ProducerId, Timestamp};
 use flowstone_wire::ErrorCode;
 use flowstone_wire::messages::ProduceRequest;
 
-use super::{Identity, Link, Shared, content, lock};
+use super::{Identity, Link, Route, Shared, To, content, lock};
 use crate::client::{
     ClientError, PRODUCE_VERSION, Produced, init_producer, now, produce_request, produced,
 };
@@ -46,7 +46,11 @@ pub(super) fn run(shared: &Shared, number: u32) {
     while !shared.stopping() {
         let mut window = Vec::new();
         for _ in 0..random.between(1, u64::from(shared.plan.in_flight) + 1) {
-            let partition = random.between(0, next.len() as u64) as i32;
+            let partition = match shared.route {
+                Route::One(_) => random.between(0, next.len() as u64) as i32,
+                // A window goes to one leader, and a partition that waits holds up no other.
+                Route::Cluster(_) => number as i32 % shared.plan.partitions,
+            };
             let count = random.between(1, u64::from(shared.plan.batch_records_max) + 1) as u32;
             let first = next[partition as usize];
             let numbers = first..first + count;
@@ -62,7 +66,7 @@ pub(super) fn run(shared: &Shared, number: u32) {
 
 fn identity(shared: &Shared, link: &mut Link) -> Option<(i64, i16)> {
     while !shared.over() {
-        match link.with(init_producer) {
+        match link.with(To::Any, init_producer) {
             Some(Ok(identity)) => return Some(identity),
             Some(Err(code)) if code.is_retriable() => {
                 shared.refused("identity", code);
@@ -132,7 +136,7 @@ fn round(
         }
     }
     let mut answers = Vec::new();
-    link.with(|client| {
+    link.with(To::Leader(window[0].partition), |client| {
         let mut sent = Vec::new();
         for batch in &window {
             sent.push((client.send(PRODUCE_VERSION, &batch.request)?, Instant::now()));
@@ -182,6 +186,7 @@ fn heard(shared: &Shared, producer: u32, batch: &Batch, answer: Produced, waits:
             }
             let count = u64::from(batch.numbers.end - batch.numbers.start);
             guard.acknowledged += count;
+            guard.end_gap();
             shared.acknowledged[producer as usize].fetch_add(count, Ordering::Relaxed);
             true
         }

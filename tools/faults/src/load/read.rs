@@ -10,8 +10,8 @@ use flowstone_history::{RecordId, Violation};
 use flowstone_types::Timestamp;
 use flowstone_wire::ErrorCode;
 
-use super::{Link, Shared, content};
-use crate::client::{Wanted, commit, committed, fetch, find_coordinator, now, offsets};
+use super::{Link, Shared, To, content};
+use crate::client::{Wanted, commit, committed, fetch_in_epoch, find_coordinator, now, offsets};
 use crate::stage::Random;
 
 /// Most bytes of one answer.
@@ -110,7 +110,7 @@ pub(super) fn whole(
         if Instant::now() > until {
             bail!("group {} has no answer: {:?}", group(partition), shared.refusals.lock());
         }
-        link.with(|client| find_coordinator(client, &group(partition)));
+        link.with(To::Any, |client| find_coordinator(client, &group(partition)));
         sleep(super::AGAIN_AFTER);
     }
     super::lock(&shared.broken).clone().map_or(Ok(log), |broken| bail!("{broken}"))
@@ -120,7 +120,9 @@ pub(super) fn whole(
 fn look(shared: &Shared, link: &mut Link, wanted: Wanted) -> Option<Read> {
     let Wanted { partition, offset: position, .. } = wanted;
     let floor = shared.partition(partition).history.watermark();
-    let answer = link.with(|client| fetch(client, &shared.plan.topic, wanted))?;
+    let (leader, epoch) = (To::Leader(partition), shared.route.leader_epoch(partition));
+    let answer =
+        link.with(leader, |client| fetch_in_epoch(client, &shared.plan.topic, wanted, epoch))?;
     let mut guard = shared.partition(partition);
     match answer.code {
         ErrorCode::None => {}
@@ -128,7 +130,8 @@ fn look(shared: &Shared, link: &mut Link, wanted: Wanted) -> Option<Read> {
         ErrorCode::OffsetOutOfRange => {
             drop(guard);
             let topic = &shared.plan.topic;
-            let (start, end) = link.with(|client| offsets(client, topic, partition))?.ok()?;
+            let (start, end) =
+                link.with(leader, |client| offsets(client, topic, partition))?.ok()?;
             // What retention had taken may be back for a while, if the daemon died meanwhile.
             let start = start.max(shared.partition(partition).history.start());
             if start <= position {
@@ -149,7 +152,17 @@ fn look(shared: &Shared, link: &mut Link, wanted: Wanted) -> Option<Read> {
             return None;
         }
     }
+    if answer.high_watermark < floor && epoch > guard.watermark_epoch {
+        // As in Kafka, a new leader's fetches tell less until its followers have fetched. ListOffsets must not (KIP-207).
+        drop(guard);
+        let topic = &shared.plan.topic;
+        let (_, end) = link.with(leader, |client| offsets(client, topic, partition))?.ok()?;
+        let judged = shared.partition(partition).history.watermark_is(floor, end);
+        shared.judge(partition, judged);
+        return None;
+    }
     shared.judge(partition, guard.history.watermark_is(floor, answer.high_watermark))?;
+    guard.watermark_epoch = epoch;
     if answer.log_start > guard.history.start() && answer.log_start <= position {
         shared.judge(partition, guard.history.starts_at(answer.log_start, now().0))?;
     }
@@ -213,13 +226,15 @@ fn commit_to(shared: &Shared, link: &mut Link, partition: i32, position: i64) {
     let group = group(partition);
     while !shared.over() {
         shared.partition(partition).commits.committing(position);
-        match link.with(|client| commit(client, &group, &shared.plan.topic, partition, position)) {
+        match link.with(To::Coordinator(&group), |client| {
+            commit(client, &group, &shared.plan.topic, partition, position)
+        }) {
             Some(ErrorCode::None) => {
                 return shared.partition(partition).commits.committed(position);
             }
             Some(code) if code.is_retriable() => {
                 shared.refused("commit", code);
-                link.with(|client| find_coordinator(client, &group));
+                link.with(To::Any, |client| find_coordinator(client, &group));
                 sleep(super::AGAIN_AFTER);
             }
             Some(code) => shared.broken(format!("group {group}: a commit was refused: {code}")),
@@ -232,7 +247,9 @@ fn commit_to(shared: &Shared, link: &mut Link, partition: i32, position: i64) {
 fn ask_commit(shared: &Shared, link: &mut Link, partition: i32) -> Option<()> {
     let group = group(partition);
     let floor = shared.partition(partition).commits.floor();
-    match link.with(|client| committed(client, &group, &shared.plan.topic, partition))? {
+    match link.with(To::Coordinator(&group), |client| {
+        committed(client, &group, &shared.plan.topic, partition)
+    })? {
         Ok(offset) => {
             let judged = shared.partition(partition).commits.is(floor, offset);
             if let Err(violation) = judged {

@@ -14,13 +14,13 @@ use crate::stage::Stage;
 const PARTITIONS: i32 = 10_000;
 /// A load's own partitions among them: each holds records when the daemon dies.
 const WRITTEN: i32 = 500;
-const READY_WITHIN: Duration = Duration::from_secs(10);
+pub(super) const READY_WITHIN: Duration = Duration::from_secs(10);
 /// Open files of a partition, on the average: its log.
-const FILES_PER_PARTITION: u64 = 2;
+pub(super) const FILES_PER_PARTITION: u64 = 2;
 const MEMORY_BYTES_MAX: u64 = 300 * MIB;
 /// CPU of an idle broker: 5 % of one core.
-const IDLE_SHARE_MAX: f64 = 0.05;
-const IDLE_FOR: Duration = Duration::from_secs(10);
+pub(super) const IDLE_SHARE_MAX: f64 = 0.05;
+pub(super) const IDLE_FOR: Duration = Duration::from_secs(10);
 
 /// See the file.
 pub fn partitions(stage: &mut Stage) -> anyhow::Result<()> {

@@ -6,6 +6,7 @@ pub mod batches;
 pub mod breadth;
 mod chart;
 pub mod clock;
+pub mod cluster;
 pub mod crowds;
 pub mod damage;
 pub mod deletion;

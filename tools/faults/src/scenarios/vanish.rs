@@ -17,21 +17,21 @@ use crate::probe::{MIB, held};
 use crate::stage::Stage;
 
 /// Connections at once.
-const PEERS: usize = 2_000;
+pub(super) const PEERS: usize = 2_000;
 /// Times that all of them come and go.
 const ROUNDS: (u32, u32) = (2, 12);
 /// `connections.max.idle.ms` here.
-const IDLE_MS_MAX: u64 = 5_000;
+pub(super) const IDLE_MS_MAX: u64 = 5_000;
 /// When the last idle connection must be gone: the timeout, and a look at the connections now and then.
-const GONE_WITHIN: Duration = Duration::from_millis(IDLE_MS_MAX * 2 + 5_000);
+pub(super) const GONE_WITHIN: Duration = Duration::from_millis(IDLE_MS_MAX * 2 + 5_000);
 /// `flowstone.memory.bytes` here: caches that the load beside fills are full soon, and what grows behind
 /// that is a leak.
-const CACHES_BYTES: u64 = 64 * MIB;
+pub(super) const CACHES_BYTES: u64 = 64 * MIB;
 /// Memory that may stay behind all of them: pools, tails of the load's logs, what the allocator keeps.
 const KEPT_BYTES_MAX: u64 = CACHES_BYTES + 16 * MIB;
 /// An address of the documentation's (RFC 5737), which peers have as long as they are there.
 const ELSEWHERE: Ipv4Addr = Ipv4Addr::new(198, 51, 100, 7);
-const SESSION_TIMEOUT: Duration = Duration::from_secs(6);
+pub(super) const SESSION_TIMEOUT: Duration = Duration::from_secs(6);
 
 /// RST in the middle of a request, behind one, and before the answer is read.
 pub fn resets(stage: &mut Stage) -> anyhow::Result<()> {
@@ -163,7 +163,7 @@ fn from_elsewhere(address: SocketAddr) -> anyhow::Result<TcpStream> {
 }
 
 /// Waits until no more than its own files (and those of a few clients that come and go) are open.
-fn settles(pid: Pid, files: u64, at_most: Duration) -> anyhow::Result<()> {
+pub(super) fn settles(pid: Pid, files: u64, at_most: Duration) -> anyhow::Result<()> {
     let until = Instant::now() + at_most;
     while held(pid)?.files > files + 10 {
         if Instant::now() > until {
@@ -175,7 +175,12 @@ fn settles(pid: Pid, files: u64, at_most: Duration) -> anyhow::Result<()> {
 }
 
 /// What stays behind a round is bounded, however many rounds there are.
-fn remembers(stage: &mut Stage, pid: Pid, round: u32, before: u64) -> anyhow::Result<()> {
+pub(super) fn remembers(
+    stage: &mut Stage,
+    pid: Pid,
+    round: u32,
+    before: u64,
+) -> anyhow::Result<()> {
     let kept = held(pid)?.bytes.saturating_sub(before);
     stage.say(&format!("round {round}: {} MiB more than before all", kept / MIB));
     ensure!(kept <= KEPT_BYTES_MAX, "round {round}: {} MiB more than before all", kept / MIB);
@@ -185,7 +190,7 @@ fn remembers(stage: &mut Stage, pid: Pid, round: u32, before: u64) -> anyhow::Re
 }
 
 /// Waits until the coordinator gave up the member.
-fn released(address: SocketAddr, group: &str) -> anyhow::Result<()> {
+pub(super) fn released(address: SocketAddr, group: &str) -> anyhow::Result<()> {
     let mut client = Client::connect(address, ANSWER_WITHIN)?;
     let until = Instant::now() + SESSION_TIMEOUT * 3;
     let mut request = DescribeGroupsRequest::default();

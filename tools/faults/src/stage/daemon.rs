@@ -5,7 +5,7 @@
 
 use std::fs::{self, File};
 use std::io::{Read, Seek, SeekFrom};
-use std::net::{Ipv4Addr, SocketAddr, TcpStream};
+use std::net::{SocketAddr, TcpStream};
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, ExitStatus, Stdio};
 use std::thread::sleep;
@@ -33,7 +33,7 @@ pub struct Launch {
     flowstoned: PathBuf,
     data: PathBuf,
     log: PathBuf,
-    port: u16,
+    address: SocketAddr,
     settings: Vec<(String, String)>,
     config: Option<PathBuf>,
     /// Words before the daemon's own: a program that starts it under limits.
@@ -43,10 +43,27 @@ pub struct Launch {
 impl Launch {
     /// On a free port, which stays the same for all its starts.
     pub fn new(flowstoned: &Path, data: PathBuf, log: PathBuf) -> Self {
-        let port = free_port();
+        let address = free_address();
         let settings = vec![("flowstone.metrics.listener".to_owned(), String::new())];
         let flowstoned = flowstoned.to_owned();
-        Self { flowstoned, data, log, port, settings, config: None, under: Vec::new() }
+        Self { flowstoned, data, log, address, settings, config: None, under: Vec::new() }
+    }
+
+    /// A node of a cluster. Its `server.properties` names `data` and `address`.
+    pub fn of_node(
+        flowstoned: &Path,
+        config: PathBuf,
+        data: PathBuf,
+        log: PathBuf,
+        address: SocketAddr,
+    ) -> Self {
+        let (flowstoned, config) = (flowstoned.to_owned(), Some(config));
+        Self { flowstoned, data, log, address, settings: Vec::new(), config, under: Vec::new() }
+    }
+
+    /// What it logged in all its starts.
+    pub fn said(&self) -> String {
+        since(&self.log, 0)
     }
 
     /// Sets a configuration key.
@@ -58,7 +75,7 @@ impl Launch {
 
     /// The same on another port, where nobody waits for it.
     pub fn on_another_port(&self) -> Self {
-        Self { port: free_port(), ..self.clone() }
+        Self { address: free_address(), ..self.clone() }
     }
 
     /// Where its data are.
@@ -68,7 +85,7 @@ impl Launch {
 
     /// Where clients connect.
     pub fn address(&self) -> SocketAddr {
-        (Ipv4Addr::LOCALHOST, self.port).into()
+        self.address
     }
 
     /// Starts it by these words, to which its own are added: a program that limits or deceives it.
@@ -91,12 +108,12 @@ impl Launch {
                 command
             }
         };
-        match &self.config {
-            Some(file) => command.arg("--config").arg(file),
-            None => {
-                command.args(["dev", "--port", &self.port.to_string(), "--data"]).arg(&self.data)
-            }
-        };
+        if let Some(file) = &self.config {
+            command.arg("--config").arg(file);
+        } else {
+            let port = self.address.port().to_string();
+            command.args(["dev", "--port", &port, "--data"]).arg(&self.data);
+        }
         for (key, value) in &self.settings {
             command.args(["--set", &format!("{key}={value}")]);
         }
@@ -116,7 +133,7 @@ impl Launch {
     pub fn start(&self) -> anyhow::Result<Daemon> {
         let began = Instant::now();
         let mut daemon = self.begin()?;
-        daemon.wait_for("\"message\":\"ready\"", START_MAX)?;
+        daemon.wait_until_ready()?;
         daemon.ready_after = began.elapsed();
         Ok(daemon)
     }
@@ -160,6 +177,11 @@ impl Daemon {
     /// What it logged since this start.
     pub fn said(&self) -> String {
         since(&self.log, self.log_from)
+    }
+
+    /// Waits until it says that it is ready.
+    pub fn wait_until_ready(&mut self) -> anyhow::Result<()> {
+        self.wait_for("\"message\":\"ready\"", START_MAX)
     }
 
     /// Waits until it logged this.
@@ -252,8 +274,8 @@ impl Drop for Daemon {
 }
 
 /// Free now; should another process take it in between, the start says so.
-fn free_port() -> u16 {
-    free_listener().local_addr().expect("it is bound").port()
+fn free_address() -> SocketAddr {
+    free_listener().local_addr().expect("it is bound")
 }
 
 fn wait(child: &mut Child, at_most: Duration) -> anyhow::Result<Option<ExitStatus>> {

@@ -57,6 +57,10 @@ struct Faults {
     /// Reads of these bytes fail.
     bad: Vec<Range<u64>>,
     reads_failed: u32,
+    /// What each write takes.
+    write_takes: Duration,
+    /// No write ends before this.
+    hangs_until: Option<Instant>,
 }
 
 /// What a disk does with its cache when a flush fails.
@@ -97,6 +101,16 @@ impl Disk {
     /// The next flush fails and puts nothing into the medium; those after it succeed as [`AfterFailure`] says.
     pub fn fail_next_flush(&self, then: AfterFailure) {
         self.state.faults().fail_next = Some(then);
+    }
+
+    /// Each write takes this long from now on.
+    pub fn slow_down(&self, write_takes: Duration) {
+        self.state.faults().write_takes = write_takes;
+    }
+
+    /// No write ends before this time. It ends by itself, so a scenario that fails meanwhile can unmount.
+    pub fn hang_until(&self, until: Instant) {
+        self.state.faults().hangs_until = Some(until);
     }
 
     /// How many flushes failed.
@@ -290,6 +304,12 @@ impl Filesystem for Served {
         _: Option<LockOwner>,
         reply: ReplyWrite,
     ) {
+        let wait = {
+            let Faults { write_takes, hangs_until, .. } = *self.0.faults();
+            let left = hangs_until.map(|until| until.saturating_duration_since(Instant::now()));
+            write_takes.max(left.unwrap_or_default())
+        };
+        std::thread::sleep(wait);
         match self.0.write(&mut self.0.faults(), offset, data) {
             Ok(()) => reply.written(data.len() as u32),
             Err(_) => reply.error(Errno::EIO),

@@ -1,17 +1,24 @@
 //! What a scenario is given to play on: a seed, a folder, daemons, file systems, and a place for figures.
 
+mod cluster;
 mod daemon;
+mod delay;
 mod disk;
 mod filesystem;
+mod network;
 mod ports;
 mod random;
 
 use std::path::PathBuf;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
+use anyhow::ensure;
+
+pub use cluster::{CLUSTER_ID, Cluster, Layout, PATIENCE};
 pub use daemon::{Daemon, Launch};
 pub use disk::AfterFailure;
 pub use filesystem::{FileSystem, Kind, run};
+pub use network::{CLIENTS, Network, Rule};
 pub use ports::free_listener;
 pub use random::Random;
 
@@ -31,6 +38,10 @@ pub enum Needs {
     That(fn() -> Option<String>),
     /// The same for ext4, and FUSE below it.
     FailingDisk,
+    /// Root, network namespaces, nftables and TUN devices.
+    Network,
+    /// All of these.
+    All(&'static [Needs]),
 }
 
 impl Needs {
@@ -42,18 +53,29 @@ impl Needs {
             Self::Cgroup(controller) => Cgroup::missing(controller),
             Self::That(missing) => missing(),
             Self::FailingDisk => disk::missing().or_else(|| filesystem::missing(&[Kind::Ext4])),
+            Self::Network => network::missing(),
+            Self::All(needs) => needs.iter().find_map(|needs| needs.missing()),
         }
     }
+}
+
+/// How much a scenario does.
+#[derive(Clone, Copy)]
+pub struct Size {
+    /// Whether this is the run of the quick ones: fewer rounds.
+    pub quick: bool,
+    /// How many rounds, where the caller says.
+    pub rounds: Option<u32>,
+    /// Partitions of a cluster that has many.
+    pub partitions: u32,
 }
 
 /// What a stage is made from.
 pub struct Options {
     /// Decides every choice of the scenario.
     pub seed: u64,
-    /// Whether this is the run of the quick ones: fewer rounds.
-    pub quick: bool,
-    /// How many rounds, where the caller says.
-    pub rounds: Option<u32>,
+    /// How much it does.
+    pub size: Size,
     /// The daemon's binary.
     pub flowstoned: PathBuf,
     /// The scenario's own folder; it is there, and empty.
@@ -67,6 +89,8 @@ pub struct Stage {
     options: Options,
     figures: Figures,
     began: Instant,
+    /// Limits of time that were missed.
+    late: Vec<String>,
 }
 
 impl Stage {
@@ -77,6 +101,7 @@ impl Stage {
             options,
             figures: Figures::new(),
             began: Instant::now(),
+            late: Vec::new(),
         }
     }
 
@@ -87,7 +112,18 @@ impl Stage {
 
     /// How many rounds: as the caller says, else `quick` in the run of the quick ones, else `all`.
     pub fn rounds(&self, quick: u32, all: u32) -> u32 {
-        self.options.rounds.unwrap_or(if self.options.quick { quick } else { all })
+        let size = self.options.size;
+        size.rounds.unwrap_or(if size.quick { quick } else { all })
+    }
+
+    /// Partitions of a cluster that has many.
+    pub fn partitions(&self) -> u32 {
+        self.options.size.partitions
+    }
+
+    /// A cluster in the scenario's folder: formatted, not yet started.
+    pub fn cluster(&self, layout: Layout) -> anyhow::Result<Cluster> {
+        Cluster::format(&self.options.flowstoned, &self.options.folder, layout)
     }
 
     /// A daemon on the directory of this name in the scenario's folder, not yet started.
@@ -114,6 +150,27 @@ impl Stage {
             Some((_, most)) => *most = most.max(value),
             None => self.figures.push((name, value)),
         }
+    }
+
+    /// Keeps the longest time of a figure, in seconds. Above `limit` the scenario goes on and fails at its end, so
+    /// that a slow machine hides no loss.
+    pub fn within(&mut self, name: &'static str, took: Duration, limit: Duration) {
+        self.at_most(name, took.as_secs_f64());
+        if took > limit {
+            self.too_slow(format!("{name}: {took:.2?}, above {limit:.2?}"));
+        }
+    }
+
+    /// Notes a criterion of speed that was missed: see [`Stage::within`].
+    pub fn too_slow(&mut self, what: String) {
+        self.say(&format!("too slow: {what}"));
+        self.late.push(what);
+    }
+
+    /// An error if a criterion of speed was missed.
+    pub fn was_in_time(&self) -> anyhow::Result<()> {
+        ensure!(self.late.is_empty(), "too slow, all else held: {}", self.late.join("; "));
+        Ok(())
     }
 
     /// One line on the terminal about how it goes.

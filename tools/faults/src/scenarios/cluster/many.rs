@@ -1,0 +1,185 @@
+//! S36: three brokers have a replica each of many partitions. All time-outs are the defaults.
+
+use std::collections::BTreeMap;
+use std::thread::sleep;
+use std::time::{Duration, Instant};
+
+use anyhow::{Context, ensure};
+use flowstone_wire::ErrorCode;
+
+use super::{LEDGER, LEDGER_PARTITIONS, admin, ending, goes_on, load, plan, start, without};
+use crate::client::cluster::{live_brokers, not_served, partitions};
+use crate::client::{Client, Placement, create_topic};
+use crate::load::Load;
+use crate::probe::{MIB, cpu, held, mappings};
+use crate::scenarios::many::{FILES_PER_PARTITION, IDLE_FOR, IDLE_SHARE_MAX, READY_WITHIN};
+use crate::stage::{Cluster, Layout, PATIENCE, Stage};
+
+/// Partitions of one topic.
+const OF_TOPIC: u32 = 1_000;
+/// Mappings of a process, however many partitions it has.
+const MAPPINGS_MAX: usize = 1_000;
+/// `flowstone.broker.disconnect.grace.ms`: a broker is not fenced sooner after its end.
+const GRACE: Duration = Duration::from_millis(500);
+/// From the fencing of a broker until others serve all its partitions.
+const LED_WITHIN: Duration = Duration::from_secs(2);
+/// `controller.quorum.fetch.timeout.ms`.
+const FETCH_TIMEOUT: Duration = Duration::from_secs(2);
+/// From the end of that time until another controller has committed a change.
+const SERVES_WITHIN: Duration = Duration::from_secs(1);
+
+/// With the usual load on a few of them.
+fn start_many(stage: &mut Stage) -> anyhow::Result<(Cluster, Load)> {
+    let memory = (128 * MIB).max(u64::from(stage.partitions()) * 16_000);
+    let mut cluster =
+        start(stage, Layout::separate().set("flowstone.memory.bytes", &memory.to_string()))?;
+    let began = Instant::now();
+    for first in (0..stage.partitions()).step_by(OF_TOPIC as usize) {
+        let partitions = OF_TOPIC.min(stage.partitions() - first) as i32;
+        let placement = Placement::Spread { partitions, replicas: 3 };
+        let topic = format!("many-{first}");
+        admin::create(&mut cluster, &topic, &placement, &[])?;
+        are_served(&mut cluster, Some(&[&topic]), &[])?;
+    }
+    stage.count("partitions", stage.partitions().into());
+    stage.at_most("seconds to create", began.elapsed().as_secs_f64());
+    let load = load(&mut cluster, plan(LEDGER, LEDGER_PARTITIONS))?;
+    Ok((cluster, load))
+}
+
+/// Waits until each partition of these topics, or of all, has a leader that is not `dead` and tells the partition's end.
+fn are_served(cluster: &mut Cluster, topics: Option<&[&str]>, dead: &[i32]) -> anyhow::Result<()> {
+    let live = without(&cluster.broker_ids(), dead);
+    cluster.until("all partitions to be served", |cluster| {
+        let told = partitions(&mut admin::connect(cluster, live[0])?, topics)?;
+        let mut led = BTreeMap::<i32, BTreeMap<&str, Vec<i32>>>::new();
+        for (topic, states) in &told {
+            for (index, state) in (0..).zip(states) {
+                let leader = state.leader.filter(|id| live.contains(id));
+                let leader = leader.with_context(|| format!("{topic}-{index}: {state:?}"))?;
+                led.entry(leader).or_default().entry(topic).or_default().push(index);
+            }
+        }
+        for (id, partitions) in &led {
+            let left = not_served(&mut admin::connect(cluster, *id)?, partitions)?;
+            ensure!(left == 0, "broker {id} does not serve {left} of its partitions");
+        }
+        Ok(())
+    })
+}
+
+/// The broker that leads the most partitions, and how many.
+fn busiest(cluster: &mut Cluster) -> anyhow::Result<(i32, usize)> {
+    let whole = admin::whole(cluster)?;
+    let led = |id| whole.values().flatten().filter(|state| state.leader == Some(id)).count();
+    let all = cluster.broker_ids().into_iter().map(|id| (id, led(id)));
+    all.max_by_key(|(_, led)| *led).context("there is no broker")
+}
+
+/// One broker is killed and started again.
+pub fn restart(stage: &mut Stage) -> anyhow::Result<()> {
+    let (mut cluster, mut load) = start_many(stage)?;
+    for _ in 0..stage.rounds(1, 1) {
+        let (victim, _) = busiest(&mut cluster)?;
+        cluster.kill(&[victim])?;
+        goes_on(&load)?;
+        let ready = cluster.start(&[victim])?;
+        stage.within("seconds to ready", ready, READY_WITHIN);
+        let began = Instant::now();
+        admin::whole(&mut cluster)?;
+        stage.at_most("seconds to all in sync after that", began.elapsed().as_secs_f64());
+        goes_on(&load)?;
+    }
+    load.settle()?;
+    sleep(Duration::from_secs(5)); // What follows a start and a load (flushes) is not idleness.
+    let pids: Vec<_> = cluster.ids().into_iter().map(|id| (id, cluster.daemon(id).pid())).collect();
+    let before = pids.iter().map(|(_, pid)| cpu(*pid)).collect::<anyhow::Result<Vec<_>>>()?;
+    sleep(IDLE_FOR);
+    for ((id, pid), before) in pids.into_iter().zip(before) {
+        let share = cpu(pid)?.saturating_sub(before).as_secs_f64() / IDLE_FOR.as_secs_f64();
+        let (held, mappings) = (held(pid)?, mappings(pid)?);
+        stage.at_most("files", held.files as f64);
+        stage.at_most("mappings", mappings as f64);
+        stage.at_most("MiB resident", (held.bytes / MIB) as f64);
+        stage.at_most("% of a core, idle", share * 100.0);
+        let files_max = u64::from(stage.partitions().max(OF_TOPIC)) * FILES_PER_PARTITION;
+        ensure!(held.files <= files_max, "node {id} has {} open files", held.files);
+        ensure!(mappings <= MAPPINGS_MAX, "node {id} has {mappings} mappings");
+        if share > IDLE_SHARE_MAX {
+            stage.too_slow(format!(
+                "node {id} takes {:.1} % of a core with nothing to do",
+                share * 100.0
+            ));
+        }
+    }
+    ending::judge(stage, cluster, [load])
+}
+
+/// The broker that leads the most is killed. The time counts from the earliest moment at which it can be fenced, and
+/// includes the questions that show who leads.
+pub fn failover(stage: &mut Stage) -> anyhow::Result<()> {
+    let (mut cluster, load) = start_many(stage)?;
+    for _ in 0..stage.rounds(1, 2) {
+        let (victim, led) = busiest(&mut cluster)?;
+        let other = without(&cluster.broker_ids(), &[victim])[0];
+        load.take_longest_gap();
+        let killed = Instant::now();
+        cluster.kill(&[victim])?;
+        cluster.until("the broker to be fenced", |cluster| {
+            ensure!(
+                !live_brokers(&mut admin::connect(cluster, other)?)?.contains(&victim),
+                "it is not"
+            );
+            Ok(())
+        })?;
+        let known = killed.elapsed();
+        are_served(&mut cluster, None, &[victim])?;
+        let served = killed.elapsed();
+        stage.say(&format!(
+            "broker {victim} led {led} partitions: broker {other} knows that it is fenced {known:.2?} after the kill, all are served after {served:.2?}"
+        ));
+        stage.within(
+            "seconds from fencing to all led elsewhere",
+            served.saturating_sub(GRACE),
+            LED_WITHIN,
+        );
+        goes_on(&load)?;
+        stage.at_most("longest gap, s", load.take_longest_gap().as_secs_f64());
+        cluster.start(&[victim])?;
+    }
+    ending::judge(stage, cluster, [load])
+}
+
+/// The active controller is killed. Another one serves when it has created a topic.
+pub fn takeover(stage: &mut Stage) -> anyhow::Result<()> {
+    let (mut cluster, load) = start_many(stage)?;
+    for round in 0..stage.rounds(1, 3) {
+        let active = admin::voters_follow(&mut cluster)?.leader;
+        let others = cluster.controllers.iter().filter(|(id, _)| **id != active);
+        let others = others.map(|(_, address)| Client::connect(*address, PATIENCE));
+        let mut others = others.collect::<Result<Vec<_>, _>>()?;
+        let killed = Instant::now();
+        cluster.kill(&[active])?;
+        cluster.until("another controller to create a topic", |_| {
+            let mut codes = Vec::new();
+            for client in &mut others {
+                match create_topic(client, &format!("after-{round}"), 1, &[])? {
+                    ErrorCode::None | ErrorCode::TopicAlreadyExists => return Ok(()),
+                    code => codes.push(code),
+                }
+            }
+            anyhow::bail!("{codes:?}")
+        })?;
+        let serves = killed.elapsed();
+        stage.say(&format!("controller {active} is killed: another one serves after {serves:.2?}"));
+        stage.within(
+            "seconds from the time-out to a change",
+            serves.saturating_sub(FETCH_TIMEOUT),
+            SERVES_WITHIN,
+        );
+        cluster.start(&[active])?;
+        goes_on(&load)?;
+        stage.at_most("longest gap, s", load.take_longest_gap().as_secs_f64());
+    }
+    ending::judge(stage, cluster, [load])
+}
