@@ -71,7 +71,8 @@ impl Active {
     /// epoch that it stored at a clean shutdown (in requests from version 3 on). `kraft_version` is the quorum's level.
     ///
     /// Another incarnation is refused while the registered one may be running, even if that one is fenced: it may
-    /// be recovering its logs. A new incarnation first leaves all ISRs. After an unclean shutdown, it is also no longer
+    /// be recovering its logs. It is not running if it is absent, and the new one has its log directories, which one
+    /// process at a time can lock. A new incarnation first leaves all ISRs. After an unclean shutdown, it is also no longer
     /// an eligible leader replica, because a power cut may have removed the end of its logs (KIP-966). The same holds for
     /// its replicas in log directories that it does not have any more. So it may copy them from others.
     pub fn register(
@@ -86,7 +87,12 @@ impl Active {
         let alive = self.sessions.is_alive(id, &self.settings, self.now);
         // Who read the epoch of the one before from its clean-shutdown file proves that it has ended.
         let in_order = another.is_some_and(|known| previous_epoch == Some(known.broker_epoch));
-        if another.is_some() && alive && !in_order {
+        let has_its_disks = another.is_some_and(|known| {
+            known.log_dirs.iter().any(|directory| registration.log_dirs.contains(directory))
+        });
+        let has_ended =
+            in_order || (has_its_disks && self.sessions.is_absent(id, &self.settings, self.now));
+        if another.is_some() && alive && !has_ended {
             let message = "Another broker is registered with that broker id.";
             return Err(ApiError::new(ErrorKind::DuplicateBrokerRegistration, message));
         }

@@ -240,6 +240,20 @@ impl Sessions {
         self.brokers.get(&id).is_some_and(alive)
     }
 
+    /// Whether the broker has had no connection for longer than a living one needs to find this controller, and than the grace:
+    /// since this one leads, or since its last connection has ended. A bad network looks the same.
+    pub fn is_absent(&self, id: NodeId, settings: &Settings, now: Instant) -> bool {
+        let since = self.brokers.get(&id).and_then(|session| {
+            if session.metadata_offset < Offset::ZERO {
+                return Some(session.heard);
+            }
+            session.lost.filter(|lost| session.returns && *lost >= session.heard)
+        });
+        since.is_some_and(|since| {
+            now.since(since) >= FINDS_CONTROLLER.max(settings.disconnect_grace)
+        }) && !self.connections.values().any(|(other, _)| *other == id)
+    }
+
     /// The unfenced broker whose session ends first, and when.
     pub fn next_to_end(&self, image: &Image, settings: &Settings) -> Option<(Instant, NodeId)> {
         let unfenced =

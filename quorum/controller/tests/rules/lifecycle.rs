@@ -52,6 +52,38 @@ fn a_fenced_broker_that_lives_is_not_replaced() {
     cluster.register(1, 902, None).unwrap();
 }
 
+/// All nodes were killed, or all brokers. They do not wait for the sessions of processes whose directories they have locked.
+#[test]
+fn an_absent_broker_is_replaced_by_who_has_its_directory() {
+    let absent_for = Duration::from_millis(800);
+    let is_refused = |cluster: &mut Cluster, id, directory| {
+        let registered = cluster.register_with(id, 950, None, Uuid(directory));
+        registered.is_err_and(|error| error.kind == DuplicateBrokerRegistration)
+    };
+    let mut before = Cluster::new(&[]);
+    for id in [1, 2] {
+        before.register(id, 900, None).unwrap();
+        assert!(!before.heartbeat(&before.beat(id)).is_fenced);
+    }
+    let mut cluster = Cluster::of(before.controller.image().clone());
+    cluster.fall_silent(1);
+    cluster.connect(2, 20, true);
+    assert!(is_refused(&mut cluster, 1, 1001), "it may still look for the new controller");
+    cluster.pass(absent_for);
+    assert!(is_refused(&mut cluster, 1, 7777), "another machine");
+    assert!(is_refused(&mut cluster, 2, 1002), "a copy of the disk of a broker that is connected");
+    assert!(!is_refused(&mut cluster, 1, 1001));
+
+    // No other broker is heard of, so it is not fenced before its session ends.
+    cluster.heartbeat(&cluster.beat(2));
+    cluster.fall_silent(2);
+    cluster.disconnect(20);
+    assert!(is_refused(&mut cluster, 2, 1002), "it may connect again");
+    cluster.pass(absent_for);
+    assert!(is_refused(&mut cluster, 2, 7777), "another machine");
+    assert!(!is_refused(&mut cluster, 2, 1002));
+}
+
 /// A broker that was told to shut down may start again at once. Apache's waits for the end of its session.
 #[test]
 fn a_broker_that_stopped_in_order_is_replaced_at_once() {
