@@ -39,6 +39,8 @@ const RECONNECT: Duration = Duration::from_millis(10);
 const HANDOVER_MAX: Duration = Duration::from_mins(1);
 /// The same, if no controller answers. An election takes a few seconds.
 const HANDOVER_UNANSWERED_MAX: Duration = Duration::from_secs(10);
+/// How long after `replica.fetch.wait.max.ms` the next fetch of a follower may come.
+const FOLLOWER_LATE_MAX: Duration = Duration::from_secs(1);
 /// How often a change of the own state is looked for in new images.
 const LOOK: Duration = Duration::from_millis(5);
 
@@ -265,7 +267,37 @@ fn controller_registration(node: &Node) -> ControllerRegistrationRequest {
 
 fn start_beating(shard: &Rc<Shard>) {
     if !shard.membership.beats.replace(true) {
+        shard.membership.answered.set(now());
         spawn(beat(Rc::clone(shard)));
+        spawn(watch_answers(Rc::clone(shard)));
+    }
+}
+
+/// Tells all shards while the controller has answered no heartbeat for a session: it may have fenced this broker.
+async fn watch_answers(shard: Rc<Shard>) {
+    let (settings, membership) = (&shard.node.config.settings, &shard.membership);
+    let millis = |setting: i32| Duration::from_millis(setting.max(0) as u64);
+    // A broker's file may have a long interval, and lack the controller's long session.
+    let session = millis(settings.broker_session_timeout_ms).max(2 * interval(&shard.node));
+    let patience = millis(settings.replica_fetch_wait_ms_max) + FOLLOWER_LATE_MAX;
+    let mut told = None;
+    while !membership.leaves.get() && !membership.is_replaced.get() {
+        let left = session.saturating_sub(now().since(membership.answered.get()));
+        let unconfirmed = left.is_zero().then_some(patience);
+        if unconfirmed != told {
+            told = unconfirmed;
+            if unconfirmed.is_some() {
+                warn!(
+                    "no controller has answered for broker.session.timeout.ms: partitions whose followers have stopped \
+                     fetching refuse acks=0 and acks=1"
+                );
+            }
+            let tell = move |shard: Rc<Shard>| async move {
+                shard.replicas.work.unconfirmed.set(unconfirmed);
+            };
+            shard.on_all(tell).await;
+        }
+        sleep(if left.is_zero() { RETRY } else { left }).await;
     }
 }
 

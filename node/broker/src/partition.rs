@@ -148,8 +148,7 @@ impl Partition {
         let traffic = &self.traffic;
         let (bytes, count) = (batch.bytes.len() as u64, batch.header.count);
         add(&traffic.produce_requests, 1);
-        let may_append = self.shell.replica().may_append(acks);
-        let appended = match may_append {
+        let appended = match self.shell.may_append(acks) {
             Ok(epoch) => {
                 self.log.append(batch, origin, epoch, wall_clock()).map_err(NotAppended::Log)
             }

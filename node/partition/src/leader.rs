@@ -17,6 +17,7 @@ use crate::progress::{LastFetch, Progress};
 use crate::replica::{Replica, Role};
 use crate::waits::On;
 use alloc::vec::Vec;
+use core::time::Duration;
 use flowstone_types::{Instant, LeaderEpoch, NodeId, Offset};
 
 /// Which replicas must have the records before a producer is acknowledged. With acks=0, nothing waits.
@@ -222,6 +223,26 @@ impl<A, W> Replica<A, W> {
             return Err(Refused::NotEnoughReplicas);
         }
         Ok(self.leader_epoch)
+    }
+
+    /// The same on a broker that has not heard the controller for a session. Either the quorum is lost, and the followers
+    /// go on fetching; or this broker is fenced, and they have another leader. Records that wait for no follower would be
+    /// lost then, so they are refused if no in-sync follower has fetched within `patience`.
+    pub fn may_append_unconfirmed(
+        &self,
+        acks: Option<Acks>,
+        now: Instant,
+        patience: Duration,
+    ) -> Result<LeaderEpoch, Refused> {
+        let leader = self.leader_or_refused()?;
+        let is_in_sync = |follower: &&Progress| leader.isr.committed().contains(&follower.node);
+        let heard = |follower: &Progress| follower.last.map(|last| last.at).or(follower.caught_up);
+        let last_heard = leader.followers.iter().filter(is_in_sync).map(heard).max();
+        let is_left = last_heard.is_some_and(|at| at.is_none_or(|at| now.since(at) > patience));
+        if is_left && acks != Some(Acks::All) {
+            return Err(self.not_leader());
+        }
+        self.may_append(acks)
     }
 
     /// The batch that `may_append` allowed is in the log, which now ends at `end`.

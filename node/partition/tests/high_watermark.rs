@@ -160,6 +160,27 @@ fn too_few_replicas_refuse_only_acks_all() {
     assert_eq!(sut.replica.may_append(None), Ok(LeaderEpoch(5)));
 }
 
+/// Its followers tell a broker that is fenced from one whose quorum is lost.
+#[test]
+fn without_controller_and_followers_acks_one_is_refused() {
+    let patience = std::time::Duration::from_secs(2);
+    let takes =
+        |sut: &Sut, acks| sut.replica.may_append_unconfirmed(acks, sut.now, patience).is_ok();
+    let mut sut = Sut::leading(&[1, 2]);
+    assert!(takes(&sut, Some(Acks::Leader)), "its follower has had no time to fetch");
+    sut.now = sut.now.after(2 * patience);
+    sut.fetch(3, 0);
+    assert!(!takes(&sut, Some(Acks::Leader)), "a replica that is not in sync tells nothing");
+    assert!(!takes(&sut, None));
+    assert!(takes(&sut, Some(Acks::All)), "it waits for the followers");
+    sut.fetch(2, 10);
+    assert!(takes(&sut, Some(Acks::Leader)));
+
+    let mut alone = Sut::leading(&[1]);
+    alone.now = alone.now.after(2 * patience);
+    assert!(takes(&alone, Some(Acks::Leader)), "no follower is expected");
+}
+
 /// acks=1: the leader's own disk, whatever the followers do.
 #[test]
 fn acks_one_waits_for_this_disk() {

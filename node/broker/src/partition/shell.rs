@@ -11,7 +11,7 @@ use crate::throttles::Throttles;
 use crate::wakes::Wake;
 use bytes::Bytes;
 use flowstone_partition::{
-    Effect, EpochCache, EpochEnd, LogEnds, NotCommitted, Replica, Role, Rules,
+    Acks, Effect, EpochCache, EpochEnd, LogEnds, NotCommitted, Refused, Replica, Role, Rules,
 };
 use flowstone_runtime::{local, now, spawn, wall_clock};
 use flowstone_store::{AppendError, CopyError, Log, StorageError, Watcher};
@@ -98,6 +98,14 @@ impl Shell {
     /// The replica, for questions.
     pub fn replica(&self) -> Ref<'_, Core> {
         self.replica.borrow()
+    }
+
+    /// Whether a batch may be appended now, and with which leader epoch.
+    pub fn may_append(&self, acks: Option<Acks>) -> Result<LeaderEpoch, Refused> {
+        match self.work.unconfirmed.get() {
+            None => self.replica().may_append(acks),
+            Some(patience) => self.replica().may_append_unconfirmed(acks, now(), patience),
+        }
     }
 
     /// Changes what waits at the replica. That has no effects.

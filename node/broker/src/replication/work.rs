@@ -12,6 +12,7 @@ use flowstone_types::{Instant, LeaderEpoch, NodeId, PartitionId};
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
+use std::time::Duration;
 
 /// The work of one shard's replicas. No list has more entries than the shard has replicas, apart from a few that new
 /// leader epochs add.
@@ -36,6 +37,9 @@ pub struct Work {
     pub lost: Cell<usize>,
     /// The controller is being told of them.
     pub is_telling: Cell<bool>,
+    /// While the controller has answered no heartbeat for a session: how long followers may be silent before a leader
+    /// takes itself for replaced.
+    pub unconfirmed: Cell<Option<Duration>>,
     /// Changes of ISRs, for metrics.
     pub isrs: IsrCounts,
     /// The throttles of this broker.
