@@ -60,7 +60,7 @@ def build(layers):
 def find(layer, seeds):
     """Runs the seeds; returns (the first seed that broke a rule, the rule), or None."""
     if layer in SCENARIOS:
-        command = [str(TARGET / "release" / "flowstone-simulator"), "--scenario", layer, "--seeds", str(seeds), "--trace", "0"]
+        command = [str(TARGET / "release" / "flowstone-simulator"), "--scenario", layer, "--seeds", str(seeds), "--trace", "0", "--one-process"]
     else:
         command = [str(TARGET / "release" / "core-sim"), "--layer", layer, "--seeds", str(seeds), "--brief"]
     done = subprocess.run(["prlimit", f"--cpu={CPU_SECONDS_MAX}", *command], capture_output=True, text=True, check=False)

@@ -17,7 +17,6 @@ use flowstone_partition::{AlterPartitionError, Altered};
 use flowstone_types::{NodeId, Offset, PartitionId, Uuid};
 
 use super::cast::Stage;
-use super::chief::Chief;
 use super::invariants::UNCLEAN;
 use super::message::{Io, Message, View};
 use super::shipped::{Answer, Shipped};
@@ -54,16 +53,19 @@ const fn alter_error(kind: ErrorKind) -> AlterPartitionError {
     }
 }
 
-impl Chief for Shipped {
-    fn view(&self) -> &Arc<View> {
+impl Shipped {
+    /// The metadata that is committed.
+    pub fn view(&self) -> &Arc<View> {
         &self.view
     }
 
-    fn take_changed(&mut self) -> Vec<PartitionId> {
+    /// Partitions that changed since this was asked last.
+    pub fn take_changed(&mut self) -> Vec<PartitionId> {
         std::mem::take(&mut self.changed)
     }
 
-    fn start(&mut self, stage: &mut Stage<'_>) -> Result<(), Violation> {
+    /// The process starts.
+    pub fn start(&mut self, stage: &mut Stage<'_>) -> Result<(), Violation> {
         self.committing = false;
         self.heard.clear();
         self.waiting.clear();
@@ -94,7 +96,8 @@ impl Chief for Shipped {
         })
     }
 
-    fn ended(&mut self) {
+    /// The process is gone.
+    pub fn ended(&mut self) {
         if let Some(controller) = self.controller.take() {
             controller.resign(&mut Vec::new());
         }
@@ -103,7 +106,8 @@ impl Chief for Shipped {
         self.uncommitted.truncate(kept as usize);
     }
 
-    fn message(
+    /// A message arrives.
+    pub fn message(
         &mut self,
         from: Machine,
         message: Message,
@@ -215,7 +219,8 @@ impl Chief for Shipped {
         Ok(())
     }
 
-    fn wake(&mut self, stage: &mut Stage<'_>) -> Result<(), Violation> {
+    /// Its time has come.
+    pub fn wake(&mut self, stage: &mut Stage<'_>) -> Result<(), Violation> {
         let now = self.now(stage);
         let Some(controller) = &mut self.controller else { return Ok(()) };
         let mut effects = Vec::new();
@@ -239,13 +244,15 @@ impl Chief for Shipped {
         self.perform(effects, stage)
     }
 
-    fn done(&mut self, what: Io, stage: &mut Stage<'_>) -> Result<(), Violation> {
+    /// Something of its machine's own is done.
+    pub fn done(&mut self, what: Io, stage: &mut Stage<'_>) -> Result<(), Violation> {
         let Io::MetadataCommitted { end } = what else { unreachable!("a controller has one disk") };
         self.committing = false;
         self.commit(end, stage)
     }
 
-    fn create(
+    /// Creates a topic of one partition; one that may lose what was committed.
+    pub fn create(
         &mut self,
         topic: u64,
         replicas: &[NodeId],
@@ -273,14 +280,16 @@ impl Chief for Shipped {
         })
     }
 
-    fn delete(&mut self, id: PartitionId, stage: &mut Stage<'_>) -> Result<(), Violation> {
+    /// Deletes a partition's topic.
+    pub fn delete(&mut self, id: PartitionId, stage: &mut Stage<'_>) -> Result<(), Violation> {
         self.decide(stage, |active| {
             let choice = TopicChoice { name: None, id: id.topic };
             delete_topics(active.image(), &[choice]).map(|_| Answer::Nothing)
         })
     }
 
-    fn reassign(
+    /// Moves a partition to other replicas, or calls that off.
+    pub fn reassign(
         &mut self,
         id: PartitionId,
         replicas: Option<Vec<NodeId>>,
@@ -295,7 +304,8 @@ impl Chief for Shipped {
         })
     }
 
-    fn configure(
+    /// Sets a config of a partition's topic, or removes it.
+    pub fn configure(
         &mut self,
         id: PartitionId,
         key: &str,
@@ -314,7 +324,8 @@ impl Chief for Shipped {
         })
     }
 
-    fn elect(&mut self, id: PartitionId, stage: &mut Stage<'_>) -> Result<(), Violation> {
+    /// Has anybody lead a partition that nobody leads, be it uncleanly.
+    pub fn elect(&mut self, id: PartitionId, stage: &mut Stage<'_>) -> Result<(), Violation> {
         let Some(topic) = self.committed.topics.with_id(id.topic) else { return Ok(()) };
         let wanted = [(topic.name.to_string(), vec![id.index])];
         tell!(stage.story, stage.world.now(), "anybody is to lead {} if nobody does", Name(id));
@@ -324,7 +335,8 @@ impl Chief for Shipped {
         })
     }
 
-    fn disconnected(&mut self, node: NodeId, stage: &mut Stage<'_>) -> Result<(), Violation> {
+    /// A broker's connections to it are gone, whatever became of the broker.
+    pub fn disconnected(&mut self, node: NodeId, stage: &mut Stage<'_>) -> Result<(), Violation> {
         let now = self.now(stage);
         let Some(controller) = &mut self.controller else { return Ok(()) };
         let Some(known) = controller.image().brokers.get(&node) else { return Ok(()) };
@@ -341,9 +353,7 @@ impl Chief for Shipped {
         }
         self.perform(Vec::new(), stage)
     }
-}
 
-impl Shipped {
     /// Whether another process of this broker was heard so lately that it counts as alive. Where the shell
     /// said that its connections are gone, it does so no longer than the grace.
     fn lives(&self, node: NodeId, incarnation: u64, stage: &Stage<'_>) -> bool {

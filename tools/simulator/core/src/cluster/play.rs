@@ -1,4 +1,4 @@
-//! The layer `partition`: brokers with the shipped replicas under a simple controller.
+//! The layer `cluster`: brokers with the shipped replicas under the shipped controller.
 
 use std::sync::Arc;
 
@@ -6,10 +6,8 @@ use flowstone_types::{NodeId, Offset, PartitionId};
 
 use super::broker::Broker;
 use super::cast::{Cast, Stage};
-use super::chief::Chief;
 use super::clients::Clients;
 use super::message::{Io, Message, PartitionView, View};
-use super::model::Model;
 use super::setup::{Deed, Setup};
 use super::shipped::Shipped;
 use super::truth::{Name, Truth};
@@ -22,32 +20,12 @@ use crate::story::Story;
 use crate::tell;
 use crate::world::{Clock, Happening, Machine, Micros, SECOND, World};
 
-/// Brokers, their partitions and their clients, under a simple controller.
-pub const PARTITIONS: Layer = Layer {
-    name: "partition",
-    about: "leaders and followers of partitions, ISR, high watermarks, truncation, under a simple controller",
-    play: |asked, progress, story| {
-        let chief = |cast, _: &Setup| Box::new(Model::new(cast)) as Box<dyn Chief>;
-        play(asked, progress, story, &chief)
-    },
-};
-
-/// The same under the shipped controller: eligible leader replicas, reassignments, preferred leaders.
+/// Brokers, their partitions and their clients, under the shipped controller.
 pub const CLUSTER: Layer = Layer {
     name: "cluster",
-    about: "the shipped controller: sessions, elections, eligible leader replicas, reassignments, its brokers",
-    play: |asked, progress, story| {
-        let seed = asked.seed;
-        let chief = |cast, setup: &Setup| {
-            let Setup { rules, climate, .. } = setup;
-            Box::new(Shipped::new(cast, *rules, climate.flush, seed)) as Box<dyn Chief>
-        };
-        play(asked, progress, story, &chief)
-    },
+    about: "replicas and their controller: ISR, high watermarks, truncation, sessions, elections, reassignments",
+    play,
 };
-
-/// Makes the controller of a run.
-type MakeChief<'a> = &'a dyn Fn(Cast, &Setup) -> Box<dyn Chief>;
 
 /// After the faults end everything has settled within this time, whatever happened.
 const SETTLES_WITHIN: Micros = 90 * SECOND;
@@ -64,7 +42,7 @@ struct Play<'a> {
     world: World<Message, Io>,
     story: &'a mut Story,
     truth: Truth,
-    chief: Box<dyn Chief>,
+    controller: Shipped,
     /// The metadata when the clients last looked.
     seen: Arc<View>,
     brokers: Vec<Broker>,
@@ -76,12 +54,7 @@ struct Play<'a> {
     mended: bool,
 }
 
-fn play(
-    asked: &Asked,
-    progress: &mut Progress,
-    story: &mut Story,
-    chief: MakeChief<'_>,
-) -> Result<(), Violation> {
+fn play(asked: &Asked, progress: &mut Progress, story: &mut Story) -> Result<(), Violation> {
     let setup = Setup::draw(asked);
     let cast =
         Cast { controller: 0, first_broker: 1, brokers: setup.brokers, clients: setup.brokers + 1 };
@@ -99,7 +72,7 @@ fn play(
     let brokers = (0..setup.brokers).map(broker).collect();
     let clients = Clients::new(cast, setup.producers, setup.pause, asked.seed);
     let mut play = Play {
-        chief: chief(cast, &setup),
+        controller: Shipped::new(cast, setup.rules, flush, asked.seed),
         seen: Arc::default(),
         setup,
         cast,
@@ -178,7 +151,7 @@ impl Play<'_> {
             self.brokers[node.0 as usize].start(stage);
         } else if machine == self.cast.controller {
             tell!(stage.story, stage.world.now(), "the controller starts");
-            self.chief.start(stage)?;
+            self.controller.start(stage)?;
         } else {
             self.clients.start(stage);
         }
@@ -195,7 +168,7 @@ impl Play<'_> {
             Happening::Planned(number) => self.planned(number)?,
             Happening::Wake { machine } => match self.cast.broker(machine) {
                 Some(node) => self.brokers[node.0 as usize].wake(stage)?,
-                None if machine == self.cast.controller => self.chief.wake(stage)?,
+                None if machine == self.cast.controller => self.controller.wake(stage)?,
                 None => {}
             },
             Happening::Message { from, to, message } => match self.cast.broker(to) {
@@ -211,7 +184,9 @@ impl Play<'_> {
                         stage.world.stop(to, SECOND);
                     }
                 }
-                None if to == self.cast.controller => self.chief.message(from, message, stage)?,
+                None if to == self.cast.controller => {
+                    self.controller.message(from, message, stage)?;
+                }
                 None => self.clients.message(&message, stage),
             },
             Happening::Done { machine, what } => match (self.cast.broker(machine), what) {
@@ -219,7 +194,7 @@ impl Play<'_> {
                     self.clients.produce(producer, attempt, stage);
                 }
                 (Some(node), what) => self.brokers[node.0 as usize].done(what, stage)?,
-                (None, what) => self.chief.done(what, stage)?,
+                (None, what) => self.controller.done(what, stage)?,
             },
         }
         self.check()
@@ -228,11 +203,11 @@ impl Play<'_> {
     /// What must hold between those who took part.
     fn check(&mut self) -> Result<(), Violation> {
         let mut touched = std::mem::take(&mut self.truth.touched);
-        touched.append(&mut self.chief.take_changed());
+        touched.append(&mut self.controller.take_changed());
         self.follow_topics();
         for id in touched.drain(..) {
             let log_of = |node: NodeId| self.brokers[node.0 as usize].log(id);
-            self.truth.in_sync(self.chief.view(), id, log_of)?;
+            self.truth.in_sync(self.controller.view(), id, log_of)?;
         }
         self.truth.touched = touched;
         Ok(())
@@ -240,10 +215,10 @@ impl Play<'_> {
 
     /// Clients learn of topics that came and went.
     fn follow_topics(&mut self) {
-        if Arc::ptr_eq(&self.seen, self.chief.view()) {
+        if Arc::ptr_eq(&self.seen, self.controller.view()) {
             return;
         }
-        let before = std::mem::replace(&mut self.seen, Arc::clone(self.chief.view()));
+        let before = std::mem::replace(&mut self.seen, Arc::clone(self.controller.view()));
         let Self { world, story, truth, .. } = self;
         let stage = &mut Stage { world, story, truth };
         for id in before.partitions.keys().filter(|id| !self.seen.partitions.contains_key(id)) {
@@ -287,28 +262,28 @@ impl Play<'_> {
             Deed::Create { topic, may_lose } => self.create(topic, may_lose, &mut random)?,
             Deed::Delete { place } => {
                 if let Some(id) = self.some_partition(place).filter(|_| self.partitions.len() > 1) {
-                    let Self { world, story, truth, chief, .. } = self;
-                    chief.delete(id, &mut Stage { world, story, truth })?;
+                    let Self { world, story, truth, controller, .. } = self;
+                    controller.delete(id, &mut Stage { world, story, truth })?;
                 }
             }
             Deed::Reassign { place, first, off } => {
                 if let Some(id) = self.some_partition(place) {
                     let replicas = self.some_replicas(first);
-                    let Self { world, story, truth, chief, .. } = self;
+                    let Self { world, story, truth, controller, .. } = self;
                     let target = (!off).then_some(replicas);
-                    chief.reassign(id, target, &mut Stage { world, story, truth })?;
+                    controller.reassign(id, target, &mut Stage { world, story, truth })?;
                 }
             }
             Deed::Configure { place, key, value } => {
                 if let Some(id) = self.some_partition(place) {
-                    let Self { world, story, truth, chief, .. } = self;
-                    chief.configure(id, key, value, &mut Stage { world, story, truth })?;
+                    let Self { world, story, truth, controller, .. } = self;
+                    controller.configure(id, key, value, &mut Stage { world, story, truth })?;
                 }
             }
             Deed::Elect { place } => {
                 if let Some(id) = self.some_partition(place) {
-                    let Self { world, story, truth, chief, .. } = self;
-                    chief.elect(id, &mut Stage { world, story, truth })?;
+                    let Self { world, story, truth, controller, .. } = self;
+                    controller.elect(id, &mut Stage { world, story, truth })?;
                 }
             }
             Deed::Disconnect(node) => self.disconnected(node)?,
@@ -345,8 +320,8 @@ impl Play<'_> {
             return Ok(());
         }
         tell!(self.story, self.world.now(), "broker {node} has no connection to the controller");
-        let Self { world, story, truth, chief, .. } = self;
-        chief.disconnected(node, &mut Stage { world, story, truth })
+        let Self { world, story, truth, controller, .. } = self;
+        controller.disconnected(node, &mut Stage { world, story, truth })
     }
 
     fn create(&mut self, topic: u64, may_lose: bool, random: &mut Random) -> Result<(), Violation> {
@@ -354,8 +329,8 @@ impl Play<'_> {
             return Ok(());
         }
         let replicas = self.some_replicas(random.bits() >> 32);
-        let Self { world, story, truth, chief, .. } = self;
-        chief.create(topic, &replicas, may_lose, &mut Stage { world, story, truth })
+        let Self { world, story, truth, controller, .. } = self;
+        controller.create(topic, &replicas, may_lose, &mut Stage { world, story, truth })
     }
 
     fn fault(&mut self, fault: Fault) {
@@ -401,7 +376,7 @@ impl Play<'_> {
             self.brokers[node.0 as usize].ended(with_power);
         }
         if machine == self.cast.controller && ran {
-            self.chief.ended();
+            self.controller.ended();
         }
     }
 
@@ -411,7 +386,7 @@ impl Play<'_> {
         let lost = |partition: &PartitionView| {
             partition.leader.is_none() && partition.isr.is_empty() && partition.eligible.is_empty()
         };
-        let View { partitions, brokers } = &**self.chief.view();
+        let View { partitions, brokers } = &**self.controller.view();
         for node in (0..self.setup.brokers).map(|node| NodeId(node.into())) {
             if brokers.get(&node).is_none_or(|broker| broker.fenced) {
                 return Some(format!("broker {node} is fenced, or not even registered"));
