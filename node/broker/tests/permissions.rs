@@ -358,6 +358,9 @@ fn request(api: Api, when: &str, topic_of_round: &str) -> Body {
                 request.with_topics(vec![topic.with_name(topic_name(&t()))]),
             )
         }
+        Api::AddRaftVoter => {
+            Body::AddRaftVoter(m::AddRaftVoterRequest::default().with_voter_id(99))
+        }
         Api::RemoveRaftVoter => {
             Body::RemoveRaftVoter(m::RemoveRaftVoterRequest::default().with_voter_id(99))
         }

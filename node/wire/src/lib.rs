@@ -8,6 +8,7 @@
 //!
 //! Decoding a request allocates no more than a small multiple of the bytes that arrived: see `shape.rs`.
 
+mod add_voter;
 mod api;
 mod api_versions;
 pub mod client;
@@ -23,6 +24,7 @@ mod response;
 mod shape;
 mod table;
 
+pub use add_voter::acks_when_committed;
 pub use api::{Api, Listener, Need, On, Row, RunsOn, compatibility_table, permissions_table};
 pub use api_versions::{
     FinalizedFeature, PeerApi, SupportedFeature, VersionsAnswer, api_versions_error,

@@ -13,7 +13,7 @@ use kafka_protocol::messages as m;
 use kafka_protocol::protocol::{Decodable, Encodable, HeaderVersion};
 
 use crate::api::{LISTS, LOGIN, Listener, Need, On, RECORDS, Row, RunsOn, SMALL};
-use crate::newest;
+use crate::{add_voter, newest};
 
 /// Sets the throttle time of a response. The third argument is there if the response has none.
 macro_rules! set_throttle_time {
@@ -83,6 +83,7 @@ macro_rules! apis {
                 match self {
                     Self::ListOffsets => version.min(10), // 11 adds a special time (KIP-1023).
                     Self::DescribeLogDirs => version.min(4), // 5 changes the response's body.
+                    Self::AddRaftVoter => 0,                 // 1 changes the request's body.
                     _ => version,
                 }
             }
@@ -120,6 +121,7 @@ macro_rules! apis {
                     (Api::OffsetFetch, 10..) => {
                         return newest::offset_fetch(version, body).map(Self::OffsetFetch);
                     }
+                    (Api::AddRaftVoter, 1..) => return add_voter::read(body).map(Self::AddRaftVoter),
                     _ => {}
                 }
                 let version = api.codec_version(version);
@@ -138,6 +140,7 @@ macro_rules! apis {
                     (Self::OffsetFetch(request), 10..) => {
                         return newest::put_offset_fetch(request, version, buffer);
                     }
+                    (Self::AddRaftVoter(request), _) => return add_voter::put(request, version, buffer),
                     _ => {}
                 }
                 let version = self.api().codec_version(version);
@@ -501,6 +504,11 @@ apis! {
         needs { Describe Topic; },
         "Topics and their partitions, page by page",
         { 0.. "(ST)4?{S4T}T" };
+    80 AddRaftVoter(AddRaftVoterRequest => AddRaftVoterResponse) 0..=1, advertised from 0, Broker, Controller,
+        at most SMALL,
+        needs { Alter Cluster; },
+        "Make an observer of the metadata quorum a voter",
+        { 0.. "S44u(SS2T)T", 1.. "S44u(SS2T)1T" };
     81 RemoveRaftVoter(RemoveRaftVoterRequest => RemoveRaftVoterResponse) 0..=0, advertised from 0, Broker, Controller,
         at most SMALL,
         needs { Alter Cluster; },

@@ -305,6 +305,7 @@ pub async fn answer(
         Body::UnregisterBroker(unregister) => {
             unregister_broker::handle(shard, unregister).await.into()
         }
+        Body::AddRaftVoter(add) => raft_voters::add(shard, client, add).await.into(),
         Body::RemoveRaftVoter(remove) => raft_voters::remove(shard, client, remove).await.into(),
     };
     // Only the broker that has passed a request on looks for another controller.
@@ -433,7 +434,12 @@ fn encode_fetch(
 /// Whether a response tells that this node is not the active controller. For DescribeQuorum, there is another error, as in
 /// Kafka's `RequestChannel.Request.shouldReturnNotController`.
 fn is_of_no_controller(response: &ResponseBody) -> bool {
-    let tells_leader = matches!(response, ResponseBody::DescribeQuorum(_));
+    let tells_leader = matches!(
+        response,
+        ResponseBody::DescribeQuorum(_)
+            | ResponseBody::AddRaftVoter(_)
+            | ResponseBody::RemoveRaftVoter(_)
+    );
     let mut found = false;
     errors::each(response, |code| {
         found |= code == ErrorCode::NotController as i16

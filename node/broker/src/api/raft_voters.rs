@@ -1,14 +1,45 @@
-//! RemoveRaftVoter (key 81): takes a voter out of the metadata quorum (KIP-853).
+//! AddRaftVoter (key 80) and RemoveRaftVoter (81): change the voters of the metadata quorum (KIP-853).
 //!
-//! AddRaftVoter is served on controller listeners only, by the quorum itself.
+//! On controller listeners, the quorum itself answers them.
 
 use crate::client::Client;
 use crate::node::CONTROLLER_SHARD;
 use crate::shard::Shard;
+use flowstone_raft::control::VoterEndpoint;
 use flowstone_raft::{Request, Response, messages};
-use flowstone_wire::messages::{RemoveRaftVoterRequest, RemoveRaftVoterResponse};
-use flowstone_wire::{ErrorCode, string, uuid_from_wire};
+use flowstone_wire::messages::{
+    AddRaftVoterRequest, AddRaftVoterResponse, RemoveRaftVoterRequest, RemoveRaftVoterResponse,
+};
+use flowstone_wire::{ErrorCode, acks_when_committed, string, uuid_from_wire};
 use std::rc::Rc;
+
+/// Makes an observer a voter.
+pub async fn add(
+    shard: &Rc<Shard>,
+    client: &Client,
+    request: AddRaftVoterRequest,
+) -> AddRaftVoterResponse {
+    let listeners = request.listeners.iter().map(|listener| VoterEndpoint {
+        name: listener.name.to_string(),
+        host: listener.host.to_string(),
+        port: listener.port,
+        ..VoterEndpoint::default()
+    });
+    let request = Request::AddRaftVoter(messages::AddRaftVoterRequest {
+        cluster_id: request.cluster_id.as_deref().map(str::to_owned),
+        timeout_ms: request.timeout_ms,
+        voter_id: request.voter_id,
+        voter_directory_id: uuid_from_wire(request.voter_directory_id),
+        listeners: listeners.collect(),
+        ack_when_committed: acks_when_committed(&request),
+        ..messages::AddRaftVoterRequest::default()
+    });
+    let (code, message) = match ask(shard, client, request).await {
+        Some(Response::AddRaftVoter(response)) => (response.error_code, response.error_message),
+        _ => stopping(),
+    };
+    AddRaftVoterResponse::default().with_error_code(code).with_error_message(message.map(string))
+}
 
 /// Makes a voter an observer.
 pub async fn remove(

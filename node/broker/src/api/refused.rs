@@ -15,10 +15,10 @@ use flowstone_wire::messages::create_topics_response::CreatableTopicResult;
 use flowstone_wire::messages::delete_acls_response::DeleteAclsFilterResult;
 use flowstone_wire::messages::incremental_alter_configs_response as alter_configs_resource;
 use flowstone_wire::messages::{
-    AlterConfigsResponse, AlterPartitionReassignmentsResponse, AlterUserScramCredentialsResponse,
-    CreateAclsResponse, CreatePartitionsResponse, CreateTopicsResponse, DeleteAclsResponse,
-    DescribeAclsResponse, DescribeLogDirsResponse, DescribeQuorumResponse,
-    DescribeUserScramCredentialsResponse, ExpireDelegationTokenResponse,
+    AddRaftVoterResponse, AlterConfigsResponse, AlterPartitionReassignmentsResponse,
+    AlterUserScramCredentialsResponse, CreateAclsResponse, CreatePartitionsResponse,
+    CreateTopicsResponse, DeleteAclsResponse, DescribeAclsResponse, DescribeLogDirsResponse,
+    DescribeQuorumResponse, DescribeUserScramCredentialsResponse, ExpireDelegationTokenResponse,
     IncrementalAlterConfigsResponse, ListConfigResourcesResponse,
     ListPartitionReassignmentsResponse, RemoveRaftVoterResponse, RenewDelegationTokenResponse,
     UnregisterBrokerResponse, UpdateFeaturesResponse,
@@ -124,6 +124,9 @@ pub fn response(version: i16, request: &RequestBody, refusal: &Refusal) -> Respo
         Body::ListConfigResources(_) => {
             ListConfigResourcesResponse::default().with_error_code(code).into()
         }
+        Body::AddRaftVoter(_) => {
+            AddRaftVoterResponse::default().with_error_code(code).with_error_message(text()).into()
+        }
         Body::RemoveRaftVoter(_) => RemoveRaftVoterResponse::default()
             .with_error_code(code)
             .with_error_message(text())
@@ -221,6 +224,7 @@ mod tests {
             RequestBody::DescribeQuorum(m::DescribeQuorumRequest::default()),
             RequestBody::UpdateFeatures(m::UpdateFeaturesRequest::default()),
             RequestBody::UnregisterBroker(m::UnregisterBrokerRequest::default()),
+            RequestBody::AddRaftVoter(m::AddRaftVoterRequest::default()),
             RequestBody::RemoveRaftVoter(m::RemoveRaftVoterRequest::default()),
         ];
         let forwarded = Api::ALL.iter().filter(|api| api.row().runs_on == RunsOn::Controller);

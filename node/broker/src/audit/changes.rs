@@ -182,6 +182,9 @@ pub fn changes(asked: &Asked, answer: &Answer) -> Vec<Change> {
         (Asked::UnregisterBroker(asked), Answer::UnregisterBroker(answer)) => {
             vec![change("BROKER", &asked.broker_id.0.to_string(), None, answer.error_code)]
         }
+        (Asked::AddRaftVoter(asked), Answer::AddRaftVoter(answer)) => {
+            vec![change("VOTER", &asked.voter_id.to_string(), None, answer.error_code)]
+        }
         (Asked::RemoveRaftVoter(asked), Answer::RemoveRaftVoter(answer)) => {
             vec![change("VOTER", &asked.voter_id.to_string(), None, answer.error_code)]
         }

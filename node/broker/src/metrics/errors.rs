@@ -108,6 +108,7 @@ fn codes(response: &ResponseBody) -> Codes<'_> {
         Body::ListPartitionReassignments(r) => one(r.error_code),
         Body::UpdateFeatures(r) => one(r.error_code),
         Body::UnregisterBroker(r) => one(r.error_code),
+        Body::AddRaftVoter(r) => one(r.error_code),
         Body::RemoveRaftVoter(r) => one(r.error_code),
         Body::SaslHandshake(r) => one(r.error_code),
         Body::CreateDelegationToken(r) => one(r.error_code),
