@@ -240,6 +240,12 @@ impl<A, W> Replica<A, W> {
             return self.truncate(to, effects);
         }
         let end = self.log.end;
+        let is_known =
+            self.high_watermark >= end || asked.last_fetched_epoch == Some(asked.leader_epoch);
+        if answer.log_start >= end && !is_known {
+            // The leader has deleted the records by which it could tell where the logs diverge. Ours may never have been committed.
+            return self.skip_to(answer.log_start, effects);
+        }
         if let Some(batches) = answer.batches {
             // The leader's log may start within a batch. A log without records accepts the whole batch.
             let starts_within = self.log.start == end && batches.base < end;
@@ -348,11 +354,16 @@ impl<A, W> Replica<A, W> {
         if range.end < self.log.end {
             self.truncate(range.end, effects);
         } else if range.start > self.log.end {
-            self.begin_anew(range.start, effects);
-            self.set_high_watermark(range.start, effects);
+            self.skip_to(range.start, effects);
         } else {
             self.fetch_on(effects);
         }
+    }
+
+    /// Empties the log, and goes on at the leader's log start.
+    fn skip_to(&mut self, start: Offset, effects: &mut Vec<Effect<A, W>>) {
+        self.begin_anew(start, effects);
+        self.set_high_watermark(start, effects);
     }
 
     fn begin_anew(&mut self, base: Offset, effects: &mut Vec<Effect<A, W>>) {

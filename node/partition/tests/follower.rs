@@ -281,6 +281,21 @@ fn a_cut_below_the_logs_start_begins_anew() {
     assert_eq!((log.start, log.end, log.durable), (Offset(2), Offset(2), Offset(2)));
 }
 
+/// The leader answers for an epoch that it has deleted that it ends at its log start. The records from 5 to 10 here may be
+/// others than it had. If they stayed, they would count as committed.
+#[test]
+fn records_that_the_leader_cannot_vouch_for_any_more_are_removed() {
+    let mut sut = Sut::following();
+    let effects =
+        sut.fetched(&sut.position(), &Fetched { log_start: Offset(10), ..batches(10, 12, 12) });
+    let begin = Effect::StartAt { base: Offset(10), log_start: Offset(10) };
+    assert_eq!(effects, [begin, Effect::HighWatermark(Offset(10))]);
+    let mut sut = Sut::following();
+    let effects =
+        sut.fetched(&sut.position(), &Fetched { log_start: Offset(9), ..batches(10, 12, 12) });
+    assert_eq!(effects, [append(5)], "the leader has compared record 9");
+}
+
 fn following_a_coordinator() -> Sut {
     let mut sut = Sut::following();
     sut.replica.reconfigure(Rules { is_rewritten: true, ..Rules::default() }, &mut Vec::new());
