@@ -170,8 +170,10 @@ impl Coordinators {
         let coordinator = self.of(id);
         async move {
             match coordinator {
-                Some(coordinator) => coordinator.ask(request).await,
-                None => request.refused(Error::NotCoordinator),
+                Some(coordinator) if coordinator.is_current(&request).await => {
+                    coordinator.ask(request).await
+                }
+                Some(_) | None => request.refused(Error::NotCoordinator),
             }
         }
     }
@@ -250,15 +252,20 @@ impl Coordinator {
         }
     }
 
+    /// Whether this coordinator may answer a request. It tells committed offsets only once it knows that it was not replaced.
+    /// Its successor may have newer ones, and a consumer would read those records twice.
+    async fn is_current(&self, request: &Request) -> bool {
+        let must_know = matches!(request, Request::Fetch(_)) && self.partition.has_followers();
+        let until = now().after(self.commit_timeout);
+        !must_know || self.partition.confirm_leadership(until).await.is_ok()
+    }
+
     /// Asks at once. The answer may take a rebalance or a commit.
     fn ask(self: &Rc<Self>, request: Request) -> impl Future<Output = Answer> + use<> {
         let refused = match &*self.state.borrow() {
             State::Loading => Some(Error::CoordinatorLoadInProgress),
             State::Gone => Some(Error::NotCoordinator),
-            // Another coordinator may have newer offsets. A consumer would read those records twice.
-            State::Serving(_) => (matches!(request, Request::Fetch(_))
-                && self.partition.is_leadership_in_doubt())
-            .then_some(Error::NotCoordinator),
+            State::Serving(_) => None,
         };
         let too_late = too_late(&request);
         let (sender, answer) = local::oneshot();

@@ -25,7 +25,7 @@ use flowstone_store::{AppendError, Appended, Log, LogState};
 use flowstone_types::{Instant, LeaderEpoch, NodeId, Offset, PartitionId};
 use flowstone_wire::ErrorCode;
 use shell::{EpochsOf, Shell};
-use std::cell::Cell;
+use std::cell::{Cell, Ref};
 use std::rc::Rc;
 use std::sync::Arc;
 use tracing::debug;
@@ -123,9 +123,14 @@ impl Partition {
         matches!(self.shell.replica().role(), Role::Leader(_))
     }
 
-    /// Whether this broker leads it, but has reason to think that it was replaced.
-    pub fn is_leadership_in_doubt(&self) -> bool {
-        matches!(self.shell.replica().role(), Role::Leader(leader) if leader.isr().is_in_doubt())
+    /// Its replica, for questions.
+    pub fn replica(&self) -> Ref<'_, shell::Core> {
+        self.shell.replica()
+    }
+
+    /// Whether its log is being truncated.
+    pub fn is_truncating(&self) -> bool {
+        self.shell.is_cutting()
     }
 
     /// The current leader epoch.
@@ -216,7 +221,8 @@ impl Partition {
         }
     }
 
-    fn has_followers(&self) -> bool {
+    /// Whether this broker leads it, and it has other replicas.
+    pub fn has_followers(&self) -> bool {
         match self.shell.replica().role() {
             Role::Leader(leader) => !leader.followers().is_empty(),
             Role::Follower(_) | Role::Offline(_) => false,

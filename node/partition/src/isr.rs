@@ -140,12 +140,6 @@ impl Isr {
         self.change == Change::Settled
     }
 
-    /// Whether another replica may lead by now: a member has stopped following, or the election was unclean, and the
-    /// controller has not confirmed this leader's change of the ISR.
-    pub fn is_in_doubt(&self) -> bool {
-        !self.is_settled() && self.adds().is_none()
-    }
-
     /// When to send a failed request again.
     pub(crate) fn retry_at(&self) -> Option<Instant> {
         match self.change {

@@ -41,6 +41,8 @@ pub struct Leader {
     must_report_recovery: bool,
     /// When to check next which followers must leave the ISR.
     pub(crate) next_shrink_check: Instant,
+    /// How often the followers were asked to confirm this leadership.
+    pub(crate) round: u64,
 }
 
 /// A follower's fetch of this partition.
@@ -82,7 +84,7 @@ pub struct NextData {
     pub high_watermark: Offset,
     /// The log start offset for the answer.
     pub log_start: Offset,
-    /// Whether to answer even without records, because the follower's high watermark is outdated.
+    /// Whether to answer even without records, because the follower's high watermark is outdated or its next fetch is awaited.
     pub has_news: bool,
 }
 
@@ -102,6 +104,7 @@ impl Leader {
             me: brokers.broker(me),
             must_report_recovery: told.recovering,
             next_shrink_check: Instant::NEVER,
+            round: 0,
         };
         leader.assign(told, me, brokers, rules, now);
         leader
@@ -285,7 +288,8 @@ impl<A, W> Replica<A, W> {
             below: log.end,
             high_watermark: self.high_watermark,
             log_start: log.start,
-            has_news: fetch.high_watermark.is_some_and(|known| known < self.high_watermark),
+            has_news: fetch.high_watermark.is_some_and(|known| known < self.high_watermark)
+                || follower.rounds.owes(leader.round),
         }))
     }
 
@@ -313,6 +317,9 @@ impl<A, W> Replica<A, W> {
             broker_epoch: fetch.broker_epoch,
             leader_end: self.log.end,
         });
+        if follower.rounds.fetched(leader.round) {
+            self.waits.ring(On::Confirmation, effects);
+        }
         if before.map(|last| last.log_start) != Some(fetch.log_start) {
             self.waits.ring(On::LowWatermark, effects);
         }
@@ -411,6 +418,7 @@ impl<A, W> Replica<A, W> {
                 self.raise_high_watermark(effects);
             }
         }
+        self.waits.ring(On::Confirmation, effects);
     }
 
     /// Applies new metadata within the same leadership.
@@ -429,6 +437,7 @@ impl<A, W> Replica<A, W> {
             self.partition_epoch = told.partition_epoch;
             leader.must_report_recovery = told.recovering;
             leader.isr.commit(told.isr);
+            self.waits.ring(On::Confirmation, effects);
         }
         self.raise_high_watermark(effects);
         self.report_recovery(effects);

@@ -25,6 +25,7 @@
 #![no_std]
 extern crate alloc;
 
+mod confirm;
 mod effect;
 mod follower;
 mod isr;
@@ -36,6 +37,7 @@ mod replica;
 mod throttle;
 mod waits;
 
+pub use confirm::Confirmation;
 pub use effect::{Effect, NotCommitted, Refused};
 pub use follower::{
     FetchError, FetchPosition, Fetched, FetchedBatches, Fetching, Follower, LeaderRange,

@@ -5,6 +5,7 @@
 //! Invariant: everything here comes from fetches in the current leader epoch. A follower may have truncated its
 //! log in an epoch that this leader never saw, so nothing is kept from earlier ones.
 
+use crate::confirm::Rounds;
 use crate::metadata::Broker;
 use core::time::Duration;
 use flowstone_types::{Instant, NodeId, Offset};
@@ -20,6 +21,7 @@ pub struct Progress {
     pub last: Option<LastFetch>,
     /// The latest time at which it had all records of the leader. `None` if that was never so.
     pub caught_up: Option<Instant>,
+    pub(crate) rounds: Rounds,
 }
 
 /// A fetch of a follower, as it was received.
@@ -38,12 +40,8 @@ pub struct LastFetch {
 }
 
 impl Progress {
-    pub(crate) const fn new(
-        node: NodeId,
-        broker: Option<Broker>,
-        caught_up: Option<Instant>,
-    ) -> Self {
-        Self { node, broker, last: None, caught_up }
+    pub(crate) fn new(node: NodeId, broker: Option<Broker>, caught_up: Option<Instant>) -> Self {
+        Self { node, broker, last: None, caught_up, rounds: Rounds::default() }
     }
 
     /// Whether a fetch with `broker_epoch` comes from an earlier run of the broker (KIP-903).

@@ -21,6 +21,8 @@ pub enum On {
     LogEnd,
     /// A change of a replica's log start offset. DeleteRecords waits for it.
     LowWatermark,
+    /// A follower confirms the leadership, or the ISR changes. Reads that must not be outdated wait for it.
+    Confirmation,
 }
 
 /// Identifies a wake-up. Keys are never reused, so a late `forget` cannot remove another one.
@@ -35,7 +37,7 @@ pub(crate) struct Waits<A, W> {
     pub committed: Acknowledgements<A>,
     /// Produce requests with acks=1. They wait for this replica's own disk.
     pub durable: Acknowledgements<A>,
-    bells: [Bell<W>; 3],
+    bells: [Bell<W>; 4],
     next_number: u64,
 }
 
@@ -44,7 +46,7 @@ impl<A, W> Waits<A, W> {
         Self {
             committed: Acknowledgements::new(),
             durable: Acknowledgements::new(),
-            bells: [Bell::new(), Bell::new(), Bell::new()],
+            bells: [const { Bell::new() }; 4],
             next_number: 0,
         }
     }

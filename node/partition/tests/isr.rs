@@ -189,19 +189,36 @@ fn a_wish_that_did_not_arrive_is_sent_again() {
     assert_eq!(sut.tick(pause), [], "once");
 }
 
+/// The first fetch may have been sent before the question.
 #[test]
-fn a_leader_is_in_doubt_until_the_controller_confirms_a_smaller_isr() {
+fn a_leadership_is_confirmed_by_two_fetches_of_each_member() {
     let mut sut = Sut::leading(&[1, 2]);
     sut.append(20);
-    assert!(!sut.leader().isr().is_in_doubt());
+    sut.fetch(2, 20);
+    sut.listen(On::LogEnd, 'f');
+    sut.listen(On::Confirmation, 'r');
+    let mut effects = Vec::new();
+    let asked = sut.replica.ask_followers(&mut effects).unwrap();
+    assert_eq!(wakes(&effects), "f", "a fetch that waits is answered");
+    assert_eq!(wakes(&sut.fetch(2, 20)), "");
+    assert_eq!(sut.replica.is_confirmed(asked), Ok(false));
+    let later = sut.replica.ask_followers(&mut effects).unwrap();
+    assert_eq!(wakes(&sut.fetch(2, 20)), "r");
+    assert_eq!(sut.replica.is_confirmed(asked), Ok(true), "3 is not in the ISR");
+    assert_eq!(sut.replica.is_confirmed(later), Ok(false));
+}
+
+#[test]
+fn a_silent_member_holds_a_confirmation_up_until_the_controller_has_removed_it() {
+    let mut sut = Sut::leading(&[1, 2]);
+    sut.append(20);
+    let asked = sut.replica.ask_followers(&mut Vec::new()).unwrap();
     sut.now = sut.now.after(LAG);
     let wish = wished(&sut.tick(LAG));
-    sut.answered(&wish, Err(AlterPartitionError::Retriable));
-    assert!(sut.leader().isr().is_in_doubt());
-    sut.applied(&wish);
-    assert!(!sut.leader().isr().is_in_doubt());
-    wished(&sut.fetch(2, 20));
-    assert!(!sut.leader().isr().is_in_doubt(), "a replica that joins follows this leader");
+    assert_eq!(sut.replica.is_confirmed(asked), Ok(false));
+    sut.listen(On::Confirmation, 'r');
+    assert_eq!(wakes(&sut.applied(&wish)), "r");
+    assert_eq!(sut.replica.is_confirmed(asked), Ok(true));
 }
 
 /// "This response is out of date so we ignore it."

@@ -31,7 +31,7 @@ pub struct PartitionRead {
     pub diverging: Option<EpochEnd>,
     /// The replica that the consumer should read from instead (KIP-392).
     pub elsewhere: Option<NodeId>,
-    /// Whether the follower's high watermark is outdated.
+    /// Whether the follower is answered without records, too.
     pub has_news: bool,
 }
 

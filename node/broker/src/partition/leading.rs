@@ -1,11 +1,11 @@
 //! What a leader does for its followers, and with the controller.
 
 use super::Partition;
-use super::shell::EpochsOf;
+use super::shell::{Core, EpochsOf};
 use crate::refusal::Refusal;
 use crate::wakes::Wake;
 use flowstone_partition::{
-    AlterPartitionError, Altered, ChangeId, FollowerAnswer, FollowerFetch, On, Role,
+    AlterPartitionError, Altered, ChangeId, FollowerAnswer, FollowerFetch, On, Refused, Role,
 };
 use flowstone_runtime::local::Notify;
 use flowstone_runtime::{deadline, now};
@@ -70,15 +70,32 @@ impl Partition {
         }
         let start = self.ask(|replica, effects| replica.delete_records(before, effects))?;
         self.log.advance_log_start(start).await?;
+        let low = |replica: &Core| Ok(replica.low_watermark()?.filter(|low| *low >= start));
+        self.wait_for(On::LowWatermark, until, low).await
+    }
+
+    /// Returns once the in-sync replicas have confirmed that this broker leads now. They have until `until`.
+    pub async fn confirm_leadership(&self, until: Instant) -> Result<(), Refusal> {
+        self.check_epoch(None, true)?;
+        let asked = self.ask(Core::ask_followers)?;
+        let confirmed = |replica: &Core| Ok(replica.is_confirmed(asked)?.then_some(()));
+        self.wait_for(On::Confirmation, until, confirmed).await
+    }
+
+    /// Asks the replica after each change of `on`, until there is an answer.
+    async fn wait_for<T>(
+        &self,
+        on: On,
+        until: Instant,
+        answer: impl Fn(&Core) -> Result<Option<T>, Refused>,
+    ) -> Result<T, Refusal> {
         let change = Rc::new(Notify::new());
         loop {
             let next = change.notified();
-            if let Some(low) = self.ask(|replica, _| replica.low_watermark())?
-                && low >= start
-            {
-                return Ok(low);
+            if let Some(answer) = self.ask(|replica, _| answer(replica))? {
+                return Ok(answer);
             }
-            let key = self.await_change(On::LowWatermark, Rc::clone(&change) as Wake);
+            let key = self.await_change(on, Rc::clone(&change) as Wake);
             let in_time = deadline(until, next).await;
             if let Some(key) = key {
                 self.forget(key);

@@ -6,7 +6,7 @@
 //! Invariant: the replica gets no input before the effects of the last one are done. A truncation takes time. Until it is
 //! done, all inputs that change the replica wait.
 
-use crate::replication::work::Work;
+use crate::replication::work::{Source, Work};
 use crate::throttles::Throttles;
 use crate::wakes::Wake;
 use bytes::Bytes;
@@ -153,7 +153,7 @@ impl Shell {
                 Effect::RaiseLogStart(to) => self.raise_log_start(to),
                 Effect::Fetch => {
                     if let Some(leader) = self.replica().current_leader().leader {
-                        self.work.fetch(leader, self.id);
+                        self.fetch_from(leader);
                     }
                 }
                 Effect::AskLeaderRange(epoch) => self.work.ask_range(self.id, epoch),
@@ -286,8 +286,13 @@ impl Shell {
         if let Some(position) = position
             && position.leader_epoch == epoch
         {
-            self.work.fetch(position.leader, self.id);
+            self.fetch_from(position.leader);
         }
+    }
+
+    fn fetch_from(&self, leader: NodeId) {
+        let of_groups = self.replica().rules().is_rewritten;
+        self.work.fetch(Source { leader, of_groups }, self.id);
     }
 
     /// This broker has begun or ceased to lead the partition.

@@ -4,6 +4,7 @@
 //! again once it has stored the records of its last answer durably.
 
 use super::lanes::{LANES, Lanes, SHORT_POLL};
+use super::work::Source;
 use super::{peer, ranges};
 use crate::life::Stage;
 use crate::partition::Partition;
@@ -18,7 +19,7 @@ use flowstone_raft::messages::{
     FetchPartition, FetchRequest, FetchResponse, FetchTopic, FetchedPartition, ReplicaEpoch,
 };
 use flowstone_runtime::{spawn, yield_now};
-use flowstone_types::{LeaderEpoch, NodeId, Offset, PartitionId};
+use flowstone_types::{LeaderEpoch, Offset, PartitionId};
 use flowstone_wire::ErrorCode;
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, HashMap, HashSet};
@@ -32,14 +33,14 @@ const COPIED_AT_ONCE: usize = 1 << 20;
 /// Fetches from all leaders until the node stops.
 pub async fn run(shard: Rc<Shard>) {
     let work = &shard.replicas.work;
-    let mut fetchers: BTreeMap<NodeId, Rc<Fetcher>> = BTreeMap::new();
+    let mut fetchers: BTreeMap<Source, Rc<Fetcher>> = BTreeMap::new();
     let links = Links::new(format!("broker-{}", shard.node.id), &shard.tls.to_brokers);
     let links = Rc::new(links);
     while shard.life.stage() < Stage::Stopping {
         let more = work.fetches_wait.notified();
         ranges::ask(&shard, &links);
-        for leader in work.leaders() {
-            fetchers.entry(leader).or_insert_with(|| Rc::new(Fetcher::new(leader))).send(&shard);
+        for source in work.sources() {
+            fetchers.entry(source).or_insert_with(|| Rc::new(Fetcher::new(source))).send(&shard);
         }
         more.await;
         yield_now().await; // One commit makes many logs durable: their replicas go into one request.
@@ -48,7 +49,7 @@ pub async fn run(shard: Rc<Shard>) {
 
 /// Fetches from one leader.
 struct Fetcher {
-    leader: NodeId,
+    source: Source,
     lanes: RefCell<Lanes>,
     links: RefCell<[Option<Link>; LANES]>,
     /// Whether the last request failed.
@@ -62,9 +63,9 @@ struct Asked {
 }
 
 impl Fetcher {
-    fn new(leader: NodeId) -> Self {
+    fn new(source: Source) -> Self {
         Self {
-            leader,
+            source,
             lanes: RefCell::default(),
             links: RefCell::default(),
             is_failing: Cell::new(false),
@@ -79,7 +80,7 @@ impl Fetcher {
             return;
         }
         let listener = &shard.view.config().inter_broker_listener;
-        let Some(address) = peer::address(&shard.view.image(), self.leader, listener) else {
+        let Some(address) = peer::address(&shard.view.image(), self.source.leader, listener) else {
             self.failed(&asked, format_args!("it has no listener {listener}"));
             return;
         };
@@ -96,7 +97,7 @@ impl Fetcher {
     /// Takes the replicas that are ready.
     fn ready(&self, shard: &Shard) -> Vec<Asked> {
         let mut seen = HashSet::new();
-        let ids = shard.replicas.work.take_fetches(self.leader).into_iter();
+        let ids = shard.replicas.work.take_fetches(self.source).into_iter();
         ids.filter(|id| seen.insert(*id))
             .filter_map(|id| {
                 let partition = shard.replicas.find(id)?;
@@ -108,7 +109,7 @@ impl Fetcher {
                     return None;
                 }
                 let position = partition.fetch_position()?;
-                (position.leader == self.leader).then_some(Asked { partition, position })
+                (position.leader == self.source.leader).then_some(Asked { partition, position })
             })
             .collect()
     }
@@ -139,12 +140,12 @@ impl Fetcher {
             }
         };
         if self.is_failing.replace(false) {
-            info!(leader = self.leader.0, "fetches from this broker again");
+            info!(leader = self.source.leader.0, "fetches from this broker again");
         }
         let (mut bytes, mut since) = (0, 0);
         for Asked { partition, position } in asked {
             let copied = if let Some(answer) = answers.remove(&partition.id) {
-                let by = format_args!("broker {}", self.leader.0);
+                let by = format_args!("broker {}", self.source.leader.0);
                 shard.own_rights.note(answer.error_code, by, "ClusterAction on the cluster");
                 take(partition, position, answer).await
             } else {
@@ -165,7 +166,7 @@ impl Fetcher {
     fn failed(&self, asked: &[Asked], why: std::fmt::Arguments<'_>) {
         if !self.is_failing.replace(true) {
             warn!(
-                leader = self.leader.0,
+                leader = self.source.leader.0,
                 partitions = asked.len(),
                 "cannot fetch from this broker; will try again: {why}"
             );

@@ -305,10 +305,11 @@ fn a_leader_that_learns_of_it_later_is_asked_again_soon() {
         let [one, two] = two(&folder, &first.clone().into()).await;
         let again = Arc::new(led_by(&first, 1));
         two.apply(&again);
-        two.work.take_fetches(one.id);
+        let source = super::work::Source { leader: one.id, of_groups: false };
+        two.work.take_fetches(source);
         let asked = now();
         two.fetch(&one).await;
-        while two.work.take_fetches(one.id).is_empty() {
+        while two.work.take_fetches(source).is_empty() {
             sleep(Duration::from_millis(1)).await;
         }
         assert!(now().since(asked) < Rules::default().fetch_backoff);

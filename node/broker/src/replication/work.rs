@@ -14,12 +14,22 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
+/// What is fetched in the same requests.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub struct Source {
+    /// The leader.
+    pub leader: NodeId,
+    /// Whether the partitions are those of committed offsets. Commits do not wait behind the records of other topics, and a
+    /// confirmation of their leader does not make it look at thousands of other partitions.
+    pub of_groups: bool,
+}
+
 /// The work of one shard's replicas. No list has more entries than the shard has replicas, apart from a few that new
 /// leader epochs add.
 #[derive(Default)]
 pub struct Work {
-    /// Replicas whose next fetch may be sent, by leader, in the order in which they became ready.
-    fetches: RefCell<BTreeMap<NodeId, Vec<PartitionId>>>,
+    /// Replicas whose next fetch may be sent, in the order in which they became ready.
+    fetches: RefCell<BTreeMap<Source, Vec<PartitionId>>>,
     /// Replicas that must know where the leader's log starts and ends.
     ranges: RefCell<Vec<(PartitionId, LeaderEpoch)>>,
     /// There is something to fetch or to ask.
@@ -65,20 +75,20 @@ impl Work {
         Self { throttles, ..Self::default() }
     }
 
-    /// The next fetch from `leader` may include this replica.
-    pub fn fetch(&self, leader: NodeId, id: PartitionId) {
-        self.fetches.borrow_mut().entry(leader).or_default().push(id);
+    /// The next fetch from `source` may include this replica.
+    pub fn fetch(&self, source: Source, id: PartitionId) {
+        self.fetches.borrow_mut().entry(source).or_default().push(id);
         self.fetches_wait.notify_all();
     }
 
-    /// The leaders that something can be fetched from.
-    pub fn leaders(&self) -> Vec<NodeId> {
+    /// Where something can be fetched.
+    pub fn sources(&self) -> Vec<Source> {
         self.fetches.borrow().keys().copied().collect()
     }
 
-    /// Takes all replicas that can fetch from `leader`.
-    pub fn take_fetches(&self, leader: NodeId) -> Vec<PartitionId> {
-        self.fetches.borrow_mut().remove(&leader).unwrap_or_default()
+    /// Takes all replicas that can fetch from `source`.
+    pub fn take_fetches(&self, source: Source) -> Vec<PartitionId> {
+        self.fetches.borrow_mut().remove(&source).unwrap_or_default()
     }
 
     /// This replica must know where the leader's log starts and ends.

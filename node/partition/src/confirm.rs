@@ -1,0 +1,67 @@
+//! Whether a leader still leads, for reads that must not be outdated.
+//!
+//! A leader that is cut off from the controller does not hear of its successor. Every possible successor is in its maximal ISR,
+//! unless that is below the minimum. So it still led at some time if each of them has fetched in its epoch after that time.
+//!
+//! A fetch that arrives now may have been sent long ago. The next one of that follower was sent after the answer to it. So a
+//! confirmation takes two fetches, which are answered at once.
+
+use crate::effect::{Effect, Refused};
+use crate::replica::{Replica, Role};
+use crate::waits::On;
+use alloc::vec::Vec;
+use flowstone_types::LeaderEpoch;
+
+/// A question to the followers whether they still follow.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct Confirmation {
+    epoch: LeaderEpoch,
+    round: u64,
+}
+
+/// The rounds of questions that one follower has taken part in.
+#[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
+pub(crate) struct Rounds {
+    /// The latest round when its last fetch arrived.
+    seen: u64,
+    /// It has fetched after this round began.
+    confirmed: u64,
+}
+
+impl Rounds {
+    /// A fetch has arrived in this round. Returns whether that confirms another round.
+    pub const fn fetched(&mut self, round: u64) -> bool {
+        let before = self.confirmed;
+        *self = Self { seen: round, confirmed: self.seen };
+        self.confirmed > before
+    }
+
+    /// Whether the follower still has to confirm this round.
+    pub const fn owes(self, round: u64) -> bool {
+        self.confirmed < round
+    }
+}
+
+impl<A, W> Replica<A, W> {
+    /// Asks the followers whether this replica leads now. Their waiting fetches are answered.
+    pub fn ask_followers(
+        &mut self,
+        effects: &mut Vec<Effect<A, W>>,
+    ) -> Result<Confirmation, Refused> {
+        let refused = self.not_leader();
+        let Role::Leader(leader) = &mut self.role else { return Err(refused) };
+        leader.round += 1;
+        let round = leader.round;
+        self.waits.ring(On::LogEnd, effects);
+        Ok(Confirmation { epoch: self.leader_epoch, round })
+    }
+
+    /// Whether all members of the maximal ISR have confirmed. If not, wait for [`On::Confirmation`].
+    pub fn is_confirmed(&self, asked: Confirmation) -> Result<bool, Refused> {
+        self.check_leader_epoch(Some(asked.epoch))?;
+        let leader = self.leader_or_refused()?;
+        let mut members =
+            leader.followers.iter().filter(|it| leader.isr.is_maximal_member(it.node));
+        Ok(!members.any(|member| member.rounds.owes(asked.round)))
+    }
+}
