@@ -13,10 +13,12 @@ mod groups;
 mod partitions;
 pub mod per_minute;
 mod process;
+mod quorum;
 mod scrape;
 mod text;
 
 use crate::shard::Shard;
+use flowstone_quorum::Cause;
 use flowstone_quotas::Figures;
 use flowstone_runtime::offload;
 use flowstone_types::{NodeId, Offset};
@@ -155,7 +157,7 @@ metrics! {
         |all, out| out.put(&[], all.cluster().imbalanced);
     Counter "kafka_controller_controllerstats_uncleanleaderelections_total" []
         "Leaders that this controller elected from outside the ISR: records may be lost." =
-        |all, out| out.put(&[], all.unclean_elections);
+        |all, out| out.put(&[], all.raft.as_ref().map_or(0, |raft| raft.changes.of(Cause::UncleanElection)));
     Gauge "kafka_controller_kafkacontroller_lastappliedrecordoffset" []
         "Offset of the last metadata record that this node follows." =
         |all, out| out.put(&[], all.image_offset.0 - 1);
@@ -175,6 +177,15 @@ metrics! {
     Gauge "kafka_controller_kafkacontroller_metadataerrorcount" []
         "Metadata records that this node could not read or apply, and snapshots that it could not write." =
         |all, out| all.raft(out, |raft| raft.errors + all.metadata_problems);
+
+    Gauge "kafka_controller_kafkacontroller_timedoutbrokerheartbeatcount" []
+        "Brokers that this controller has fenced because they were not heard." =
+        |all, out| all.raft(out, |raft| raft.timed_out_brokers);
+    Counter "flowstone_metadata_changes_total" [cause]
+        "Metadata records that this node has written as the active controller: elections, registrations, fencings, and so on." =
+        |all, out| for (raft, cause) in all.raft.iter().flat_map(|raft| Cause::ALL.map(|cause| (raft, cause))) {
+            out.put(&[cause.name()], raft.changes.of(cause));
+        };
 
     // The broker's copy of the metadata log.
     Gauge "kafka_server_brokermetadatametrics_last_applied_record_offset" []
@@ -234,6 +245,9 @@ metrics! {
     Gauge "kafka_server_raftmetrics_number_of_observers" []
         "Nodes that follow the metadata log without a vote; only the leader knows them." =
         |all, out| out.put(&[], all.quorum.as_ref().map_or(0, |quorum| quorum.observers.len()));
+    Gauge "flowstone_quorum_replica_lag_records" [replica, directory, role]
+        "Metadata records that a voter or an observer is behind the leader; only the leader knows them." =
+        |all, out| all.quorum.iter().for_each(|quorum| quorum::lags(quorum, out));
 
     // Requests and connections.
     Counter "kafka_network_requestmetrics_requests_total" [request, version]

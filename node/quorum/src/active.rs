@@ -3,6 +3,7 @@
 //! Invariants: there is a controller only while this node leads the quorum, has applied its whole log, and all of it is
 //! committed. A decision is appended in the same turn in which it is made.
 
+use crate::changes::{Cause, Storm};
 use crate::quorum::MetadataQuorum;
 use flowstone_controller::{
     Active, Append, ConnectedBroker, ConnectionId, Controller, Decision, Effect, Heartbeat,
@@ -14,7 +15,7 @@ use flowstone_raft::Input;
 use flowstone_runtime::{local, now, wall_clock};
 use flowstone_store::AppendError;
 use flowstone_types::{LeaderEpoch, NodeId, Offset};
-use tracing::{error, info};
+use tracing::{error, info, warn};
 
 /// Waits for a commit. It is dropped without an answer if this node loses the leadership.
 pub type Ack = local::Sender<()>;
@@ -204,7 +205,11 @@ impl MetadataQuorum {
             }
             active.controller.tick(now(), end, &mut effects);
         }
+        let counts = &self.0.counts;
+        let fenced = || counts.changes.get().of(Cause::BrokerFenced);
+        let before = fenced();
         self.perform_decided(effects);
+        counts.timed_out_brokers.set(counts.timed_out_brokers.get() + fenced() - before);
     }
 
     /// When [`Self::tick_controller`] is due.
@@ -215,7 +220,7 @@ impl MetadataQuorum {
     }
 
     fn leads_in(&self, epoch: LeaderEpoch) -> bool {
-        self.0.raft.borrow().leading().is_some_and(|(leading, _)| leading == epoch)
+        self.leading_epoch() == Some(epoch)
     }
 
     fn perform_decided(&self, effects: Vec<Effect<Ack>>) {
@@ -229,12 +234,20 @@ impl MetadataQuorum {
         }
     }
 
+    fn count(&self, records: &[MetadataRecord]) {
+        let brokers = self.0.applied.borrow().image.brokers.len();
+        let mut changes = self.0.counts.changes.get();
+        for Storm { count, of } in changes.count(now(), records, brokers) {
+            warn!(within_a_minute = count, "a storm of {of}");
+        }
+        self.0.counts.changes.set(changes);
+    }
+
     /// Appends the records of a decision. If that is impossible, this node gives up the leadership: its controller has
     /// already gone on from the decision.
     fn append(&self, append: &Append) {
         let Append { base, records: all, atomic: _, version } = append;
-        let unclean = all.iter().filter(|record| is_unclean_election(record)).count() as u64;
-        self.0.unclean_elections.set(self.0.unclean_elections.get() + unclean);
+        self.count(all);
         let leading = self.0.raft.borrow().leading();
         let (epoch, _) = leading.expect("only a leader decides");
         let batches = match records::batches(all, *version, *base, epoch, wall_clock()) {
@@ -259,13 +272,6 @@ impl MetadataQuorum {
             }
         }
     }
-}
-
-/// Whether a leader is elected from outside the ISR. Such a leader has to recover.
-fn is_unclean_election(record: &MetadataRecord) -> bool {
-    const RECOVERING: i8 = 1;
-    matches!(record, MetadataRecord::PartitionChangeRecord(change)
-        if change.leader >= 0 && change.leader_recovery_state == RECOVERING)
 }
 
 /// Whether the records of a decision can take effect together, if they must.

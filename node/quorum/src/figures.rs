@@ -1,5 +1,6 @@
 //! Figures of the metadata quorum for metrics: those of Kafka's `KafkaRaftMetrics` and `QuorumControllerMetrics`.
 
+use crate::changes::Changes;
 use crate::quorum::MetadataQuorum;
 use flowstone_raft::ReplicaKey;
 use flowstone_runtime::now;
@@ -37,6 +38,10 @@ pub struct Figures {
     pub errors: u64,
     /// Active controllers that it has seen begin.
     pub controllers_seen: u64,
+    /// What it has decided as the active controller.
+    pub changes: Changes,
+    /// Brokers that it has fenced because they were not heard.
+    pub timed_out_brokers: u64,
     /// Milliseconds until a decision of this controller was committed.
     pub commits: Sum,
     /// Milliseconds without a known leader.
@@ -118,6 +123,8 @@ pub(crate) struct Counts {
     pub errors: Cell<u64>,
     pub controllers_seen: Cell<u64>,
     pub applied_at: Cell<Timestamp>,
+    pub changes: Cell<Changes>,
+    pub timed_out_brokers: Cell<u64>,
     pub commits: Window,
     pub elections: Window,
     pub appended: Window,
@@ -160,6 +167,8 @@ impl MetadataQuorum {
             applied_at: counts.applied_at.get(),
             errors: counts.errors.get(),
             controllers_seen: counts.controllers_seen.get(),
+            changes: counts.changes.get(),
+            timed_out_brokers: counts.timed_out_brokers.get(),
             commits: counts.commits.sum(now),
             elections: counts.elections.sum(now),
             appended: counts.appended.sum(now),

@@ -10,6 +10,7 @@
 //! | `active.rs` | the active controller: decisions, and their answers after the commit |
 //! | `features.rs` | changes of feature levels |
 //! | `figures.rs` | figures for metrics |
+//! | `changes.rs` | counts decisions by their cause |
 //! | `follow.rs` | applies what is committed, and publishes the images |
 //! | `deleted.rs` | looks for deleted topics in the log |
 //! | `files.rs` | the log, the snapshots and `quorum-state` |
@@ -19,6 +20,7 @@
 //! holds a borrow while it waits.
 
 mod active;
+mod changes;
 mod deleted;
 mod features;
 mod figures;
@@ -30,6 +32,7 @@ mod quorum;
 mod settings;
 
 pub use active::{Decided, Undecided};
+pub use changes::{Cause, Changes};
 pub use figures::{Figures, Sum};
 pub use follow::{Follower, Published};
 pub use quorum::{Leader, MetadataQuorum};

@@ -87,7 +87,6 @@ pub(crate) struct Inner {
     pub own_broker: Cell<Option<i64>>,
     /// The broker epoch of this node; -1 before its broker is registered.
     pub broker_epoch: Cell<i64>,
-    pub unclean_elections: Cell<u64>,
     /// When this node last warned that others refuse its requests.
     pub refusal_told: Cell<Instant>,
     pub counts: Counts,
@@ -169,7 +168,6 @@ impl MetadataQuorum {
             leader_changed: Notify::new(),
             own_broker: Cell::new(None),
             broker_epoch: Cell::new(-1),
-            unclean_elections: Cell::new(0),
             refusal_told: Cell::default(),
             counts: Counts::default(),
             failure: RefCell::default(),
@@ -249,9 +247,9 @@ impl MetadataQuorum {
         self.0.broker_epoch.set(epoch);
     }
 
-    /// Elections of a leader from outside the ISR that this node has decided.
-    pub fn unclean_elections(&self) -> u64 {
-        self.0.unclean_elections.get()
+    /// The epoch in which this node leads the quorum, if it does.
+    pub fn leading_epoch(&self) -> Option<LeaderEpoch> {
+        self.0.raft.borrow().leading().map(|(epoch, _)| epoch)
     }
 
     /// Whether this node is the only voter.

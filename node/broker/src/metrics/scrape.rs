@@ -53,8 +53,6 @@ pub struct Scrape {
     pub committed: Offset,
     /// Dynamic broker configs of the image that could not be applied.
     pub metadata_problems: u64,
-    /// Unclean leader elections by this node as the controller.
-    pub unclean_elections: u64,
     /// The shards, by number.
     pub shards: Vec<OfShard>,
     /// Connections that could not be accepted.
@@ -269,7 +267,6 @@ impl Scrape {
             raft: quorum.map(MetadataQuorum::figures),
             committed: quorum.map_or(Offset::ZERO, MetadataQuorum::committed_end),
             metadata_problems: shard.metrics.metadata_problems.get(),
-            unclean_elections: quorum.map_or(0, MetadataQuorum::unclean_elections),
             shards,
             accepts_failed: shard.metrics.accepts_failed.get(),
             audit: shard.audit.counts().map(|counts| OfAudit {
