@@ -11,6 +11,7 @@ use flowstone_runtime::local::Notify;
 use std::cell::{Cell, RefCell};
 use std::collections::HashMap;
 use std::net::IpAddr;
+use std::ops::Range;
 
 /// The numbers of open connections, by shard and by address.
 pub struct ConnectionCounts {
@@ -103,10 +104,15 @@ impl ConnectionCounts {
         self.changed.notified().await;
     }
 
-    /// Counts a new connection of `address`. Returns its id, and the shard with the fewest connections, which gets it.
-    pub fn enter(&self, address: IpAddr, for_controllers: bool) -> (ConnectionId, usize) {
+    /// Counts a new connection of `address`. Returns its id, and the one of `shards` with the fewest connections, which gets it.
+    pub fn enter(
+        &self,
+        address: IpAddr,
+        for_controllers: bool,
+        shards: Range<usize>,
+    ) -> (ConnectionId, usize) {
         let mut per_shard = self.per_shard.borrow_mut();
-        let least = (0..per_shard.len()).min_by_key(|shard| per_shard[*shard]);
+        let least = shards.min_by_key(|shard| per_shard[*shard]);
         let shard = least.expect("a node has a shard");
         per_shard[shard] += 1;
         let side = self.side(for_controllers);

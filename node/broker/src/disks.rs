@@ -120,6 +120,7 @@ async fn open_each(
         metadata_dir,
         direct_io,
         shards,
+        data_shards: crate::node::data_shards(config, shards),
         memory,
         listeners,
         started: wall_clock(),

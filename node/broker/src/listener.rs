@@ -205,7 +205,8 @@ async fn admit(shard: &Rc<Shard>, socket: Connection, plan: &ListenerPlan, limit
         return;
     };
     let to;
-    (client.connection, to) = counts.enter(address, plan.for_controllers);
+    let shards = shard.node.shards_for(plan.for_controllers);
+    (client.connection, to) = counts.enter(address, plan.for_controllers, shards);
     let room = shard.node.session_room.clone();
     let login = plan.logins.as_ref().map(|logins| Box::new(Login::new(Arc::clone(logins))));
     let moving = Moving::accepted(socket.detach(), rules, client, room, login);

@@ -14,6 +14,7 @@ use flowstone_raft::control::{KraftVersionRange, KraftVoter, KraftVoters, VoterE
 use flowstone_store::LogDir;
 use flowstone_types::{NodeId, PartitionId, Timestamp, Uuid};
 use std::net::SocketAddr;
+use std::ops::Range;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicI16, AtomicI32, AtomicI64, Ordering};
 
@@ -21,6 +22,19 @@ use std::sync::atomic::{AtomicBool, AtomicI16, AtomicI32, AtomicI64, Ordering};
 pub const LISTENER_SHARD: usize = 0;
 /// The shard that the controller runs on.
 pub const CONTROLLER_SHARD: usize = 0;
+
+/// From this many shards on, a combined node can spare one for its controller.
+const SHARDS_TO_SPARE_ONE: usize = 8;
+
+/// The shards, out of `count`, that have partitions and clients. The controller's shard is left out if it is dedicated: load
+/// then delays neither elections nor the heartbeats of brokers.
+pub fn data_shards(config: &Config, count: usize) -> Range<usize> {
+    let has_others = config.static_voters.len().max(config.bootstrap_servers.len()) > 1;
+    let by_default = has_others && count >= SHARDS_TO_SPARE_ONE;
+    let is_wanted = config.settings.controller_shard_dedicated.unwrap_or(by_default);
+    let is_combined = config.roles.controller && config.roles.broker;
+    if is_wanted && is_combined && count > 1 { CONTROLLER_SHARD + 1..count } else { 0..count }
+}
 
 /// Which disks the node accepts.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -51,6 +65,8 @@ pub struct Node {
     pub direct_io: bool,
     /// The number of shards.
     pub shards: usize,
+    /// Those that have partitions and clients.
+    pub data_shards: Range<usize>,
     /// How its memory is divided.
     pub memory: MemoryPlan,
     /// The open listeners.
@@ -186,7 +202,17 @@ fn owner_of(id: PartitionId, count: usize) -> usize {
 impl Node {
     /// The shard that owns a partition.
     pub fn owner_of(&self, id: PartitionId) -> usize {
-        owner_of(id, self.shards)
+        self.data_shards.start + owner_of(id, self.data_shards.len())
+    }
+
+    /// The shards that may get a new connection to this kind of listeners.
+    pub fn shards_for(&self, for_controllers: bool) -> Range<usize> {
+        let is_dedicated = !self.data_shards.contains(&CONTROLLER_SHARD);
+        if for_controllers && is_dedicated {
+            CONTROLLER_SHARD..CONTROLLER_SHARD + 1
+        } else {
+            self.data_shards.clone()
+        }
     }
 
     /// The address that clients of `listener` are told.
@@ -304,6 +330,23 @@ impl Node {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_controller_among_others_gets_a_shard_if_one_is_to_spare() {
+        let shards = |set: &[(&str, &str)], count| {
+            let set: Vec<_> = set.iter().map(|(k, v)| ((*k).to_owned(), (*v).to_owned())).collect();
+            let mut config = Config::dev("data", 9092, &set).unwrap().config;
+            let alone = data_shards(&config, count);
+            config.bootstrap_servers = vec![("c1".to_owned(), 9093), ("c2".to_owned(), 9093)];
+            (alone, data_shards(&config, count))
+        };
+        const KEY: &str = "flowstone.controller.shard.dedicated";
+        assert_eq!(shards(&[], 7), (0..7, 0..7));
+        assert_eq!(shards(&[], 8), (0..8, 1..8));
+        assert_eq!(shards(&[(KEY, "false")], 8), (0..8, 0..8));
+        assert_eq!(shards(&[(KEY, "true")], 2), (1..2, 1..2));
+        assert_eq!(shards(&[(KEY, "true")], 1), (0..1, 0..1));
+    }
 
     #[test]
     fn a_topics_partitions_are_spread_evenly() {

@@ -11,11 +11,12 @@ use crate::groups::Coordinators;
 use crate::life::Stage;
 use crate::listener;
 use crate::login::accounts::Accounts;
-use crate::node::{Endpoint, LISTENER_SHARD, ListenerPlan, MemoryPlan, Node, Served};
+use crate::node::{Endpoint, LISTENER_SHARD, ListenerPlan, MemoryPlan, Node, Served, data_shards};
 use crate::notify::{self, Event};
 use crate::peers::{self, Job, MAILBOX_JOBS_MAX, Peers};
 use crate::policy::decisions::Decisions;
 use crate::policy::source::Source;
+use crate::probe::Probe;
 use crate::shard::Shard;
 use crate::store_room::StoreRoom;
 use crate::tls::load::Loaded;
@@ -88,7 +89,7 @@ impl Boot {
         served: Served,
         unlocked: BTreeMap<PathBuf, StorageError>,
     ) -> Arc<Self> {
-        let memory = MemoryPlan::new(memory_bytes, shards);
+        let memory = MemoryPlan::new(memory_bytes, data_shards(&config, shards).len());
         let (mut mailers, mut starts, mut mailboxes) = (Vec::new(), Vec::new(), Vec::new());
         for _ in 0..shards {
             let (mailer, jobs) = mailbox(MAILBOX_JOBS_MAX);

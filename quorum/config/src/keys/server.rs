@@ -262,6 +262,8 @@ typed_keys! {
         "Shards, each a thread with a core of its own; one for each CPU where not set.";
     "flowstone.cpus" cpus: Option<String> = none, ANY, ReadOnly,
         "CPUs to run on, such as 0-3,8; all that the process may use where not set.";
+    "flowstone.controller.shard.dedicated" controller_shard_dedicated: Option<bool> = none, ANY, ReadOnly,
+        "Whether the controller of a combined node has a shard without partitions and clients; where not set, from 8 shards on if there are other controllers.";
     "flowstone.memory.bytes" memory_bytes: Option<i64> = none, at_least(67_108_864), ReadOnly,
         "Most memory for caches and requests together; a share of the host or cgroup where not set.";
     "flowstone.journal.bytes" journal_bytes: i64 = "536870912", at_least(0), ReadOnly,
