@@ -54,6 +54,7 @@ mod peers;
 mod permissions;
 mod policy;
 mod principal;
+mod probe;
 mod produce_room;
 mod producer_ids;
 mod quorum;
@@ -79,4 +80,5 @@ mod volumes;
 mod wakes;
 
 pub use node::Served;
+pub use probe::{Probe, ProbedReplica, ReplicaState};
 pub use start::Boot;

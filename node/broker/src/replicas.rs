@@ -69,6 +69,11 @@ impl Replicas {
         all
     }
 
+    /// Calls `look` with each open partition, in no particular order.
+    pub fn for_each(&self, mut look: impl FnMut(&Partition)) {
+        self.open.borrow().values().for_each(|partition| look(partition));
+    }
+
     /// Grows whenever earlier lookups may have become invalid.
     pub fn generation(&self) -> u64 {
         self.generation.get()

@@ -124,17 +124,23 @@ impl Boot {
 
     /// Runs one shard until the node stops. `launch` calls it on each shard.
     pub async fn run(self: Arc<Self>, index: usize) {
+        self.run_probed(index, &drop).await;
+    }
+
+    /// The same for the simulator. `started` gets a probe of the shard, once that exists.
+    pub async fn run_probed(self: Arc<Self>, index: usize, started: &dyn Fn(Probe)) {
         let mail = self.mailboxes.lock().expect("no shard panics and lives")[index].take();
         let ShardMail { jobs, mut start } = mail.expect("each shard runs once");
         if index != LISTENER_SHARD {
             let Some(node) = start.recv().await else { return };
             let shard = self.shard(index, node);
+            started(Probe::of(&shard));
             spawn(peers::serve(Rc::clone(&shard), jobs));
             run_tasks(&shard);
             shard.life.ended().await;
             return;
         }
-        if let Err(why) = self.lead(jobs).await {
+        if let Err(why) = self.lead(jobs, started).await {
             *self.failure.lock().expect("no shard panics and lives") = Some(why);
             // Shards that still wait for the node end now.
             for start in &self.starts[1..] {
@@ -172,7 +178,7 @@ impl Boot {
     }
 
     /// Runs shard 0: starts the node, serves, and stops it.
-    async fn lead(&self, jobs: Mailbox<Job<Shard>>) -> anyhow::Result<()> {
+    async fn lead(&self, jobs: Mailbox<Job<Shard>>, started: &dyn Fn(Probe)) -> anyhow::Result<()> {
         let began = now();
         // Listens for signals before the logs are opened. A signal during the start then stops the node in
         // order, once the logs are open, instead of killing it.
@@ -203,6 +209,7 @@ impl Boot {
             assert!(start.send(Some(Arc::clone(&node))).is_ok(), "the first mail of an empty box");
         }
         let shard = self.shard(LISTENER_SHARD, Arc::clone(&node));
+        started(Probe::of(&shard));
         spawn(peers::serve(Rc::clone(&shard), jobs));
         let audit = audit.map(Writer::start);
         self.secure(&shard, tls).await;

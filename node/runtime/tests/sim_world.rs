@@ -305,3 +305,28 @@ fn the_trace_can_be_read() {
     let noted = |line: &str| line.contains("alpha") && line.ends_with("made the directory");
     assert!(trace.lines().any(noted), "{trace}");
 }
+
+#[test]
+fn a_paused_process_goes_on_later_and_is_watched_at_each_step() {
+    let world = World::new(1);
+    let (control, machine) = (world.control(), world.machine("one"));
+    let (ticks, seen) = (Rc::new(Cell::new(0)), Rc::new(Cell::new(0)));
+    let (ticking, seeing) = (Rc::clone(&ticks), Rc::clone(&seen));
+    world.boot(machine, 1, move |_| {
+        let (control, ticks, seen) = (control.clone(), Rc::clone(&ticking), Rc::clone(&seeing));
+        async move {
+            let watched = Rc::clone(&ticks);
+            control.after_each_step(move || seen.set(watched.get()));
+            loop {
+                sleep(Duration::from_millis(100)).await;
+                ticks.set(ticks.get() + 1);
+            }
+        }
+    });
+    world.run_for(Duration::from_millis(250));
+    world.pause(machine, Duration::from_secs(5));
+    world.run_for(Duration::from_secs(4));
+    assert_eq!((ticks.get(), seen.get()), (2, 2));
+    world.run_for(Duration::from_millis(1_050));
+    assert_eq!((ticks.get(), seen.get()), (3, 3));
+}

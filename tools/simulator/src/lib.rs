@@ -11,6 +11,7 @@ mod daemon_log;
 mod link;
 pub mod members;
 pub mod nemesis;
+pub mod parts;
 pub mod passing;
 pub mod records;
 pub mod scenarios;

@@ -3,8 +3,13 @@
 use std::process::ExitCode;
 
 use clap::Parser;
+use flowstone_simulator::parts::{play_part, report};
 use flowstone_simulator::scenarios::{CRASH_POINTS, SCENARIOS};
-use flowstone_simulator::seeds::{TRACE_LINES, report, report_crashes};
+use flowstone_simulator::seeds::{TRACE_LINES, report_crashes};
+
+/// The daemon's allocator.
+#[global_allocator]
+static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
 /// Where all scenarios are played for many seeds, one in so many is a life whose moments are tried.
 const CRASHING_EVERY: u64 = 25;
@@ -32,6 +37,9 @@ struct Arguments {
     /// How many of the last events to print of a seed that fails.
     #[arg(long, default_value_t = TRACE_LINES)]
     trace: usize,
+    /// Plays all seeds in this process, and prints only bare counts.
+    #[arg(long)]
+    one_process: bool,
 }
 
 fn main() -> ExitCode {
@@ -42,7 +50,8 @@ fn main() -> ExitCode {
     };
     let wanted = |name: &str| arguments.scenario.as_deref().is_none_or(|only| only == name);
     let mut chosen = SCENARIOS.iter().filter(|scenario| wanted(scenario.name));
-    let mut passed = chosen.all(|scenario| report(scenario, seeds.clone(), arguments.trace));
+    let play = if arguments.one_process { play_part } else { report };
+    let mut passed = chosen.all(|scenario| play(scenario, seeds.clone(), arguments.trace));
     if passed && wanted(CRASH_POINTS.name) {
         let seeds = match arguments.scenario {
             Some(_) => seeds,

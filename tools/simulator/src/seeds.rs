@@ -182,41 +182,6 @@ fn text(panic: &(dyn Any + Send)) -> String {
     plain.or_else(|| panic.downcast_ref::<String>().cloned()).unwrap_or_default()
 }
 
-/// Runs and prints: for the command line. Whether all went well.
-pub fn report(scenario: &Scenario, seeds: Range<u64>, trace_lines: usize) -> bool {
-    println!("{}: {}", scenario.name, scenario.about);
-    let begun = Instant::now();
-    let count = seeds.end - seeds.start;
-    let result = run(scenario, seeds, trace_lines);
-    let seconds = begun.elapsed().as_secs_f64();
-    match result {
-        Ok(stats) => {
-            let rate = stats.events as f64 / seconds / 1e3;
-            println!(
-                "{}: {count} seeds in {seconds:.1} s, {} events ({rate:.0} k/s), {} records sent, \
-                 {} acknowledged, {} crashes, {} power losses: nothing lost, duplicated, \
-                 reordered or torn",
-                scenario.name,
-                stats.events,
-                stats.sent,
-                stats.acknowledged,
-                stats.crashes,
-                stats.power_losses,
-            );
-            true
-        }
-        Err(failure) => {
-            print!("{}", failure.trace);
-            println!("{}: seed {} failed: {}", scenario.name, failure.seed, failure.message);
-            println!(
-                "again: cargo run --release -p flowstone-simulator -- --scenario {} --seed {}",
-                scenario.name, failure.seed
-            );
-            false
-        }
-    }
-}
-
 /// Tries up to `points` crash points in the lives of each of `seeds`, and prints: for the command line.
 /// Whether all went well.
 pub fn report_crashes(crashing: &Crashing, seeds: Range<u64>, points: u64) -> bool {

@@ -15,12 +15,10 @@ fn the_first_seeds_pass() {
     assert!(stats.acknowledged > 2_000, "{stats:?}");
 }
 
-/// 12: a leader on the active controller's node could not enlarge its ISR.
-/// 201: a coordinator that was cut off from the controller and replaced told old offsets.
-/// 285: a producer came back to a leader that did not know of its successor yet.
+/// 155: a former leader kept records that were never committed, because its successor had deleted those of its epoch.
 #[test]
 fn the_seeds_that_found_something_pass() {
-    for seed in [12, 201, 285] {
+    for seed in [155] {
         let stats = run(&Scenario { name: "cluster", about: "", play }, seed..seed + 1, 200);
         stats.unwrap_or_else(|failure| panic!("{}{}", failure.trace, failure.message));
     }

@@ -236,6 +236,55 @@ fn deleted_records_free_a_follower_whose_disk_is_full() {
     });
 }
 
+/// Whichever controller it is, the metadata can be changed meanwhile. With space, it counts for the majority again.
+#[test]
+fn a_controller_whose_disk_is_full_goes_on_once_it_has_space() {
+    Cluster::with(|cluster, _| async move {
+        let (control, mut value) = (&cluster.control, 1_000_000_000);
+        for full in &cluster.members[..3] {
+            control.set_capacity(full.machine, Some(control.disk_used(full.machine)));
+            control.set_thin(full.machine, true);
+            for _ in 0..300 {
+                value += 1;
+                let value = value.to_string();
+                cluster
+                    .until("it changes", async |it| it.configure(2, "retention.ms", &value).await)
+                    .await;
+            }
+            control.set_capacity(full.machine, None);
+            assert!(control.is_running(full.machine));
+        }
+    });
+}
+
+/// A coordinator that is cut off from all other nodes does not hear of its successor. It must not tell its old offsets.
+#[test]
+fn a_replaced_coordinator_tells_no_offsets() {
+    Cluster::with(|cluster, _| async move {
+        cluster.until("it has a coordinator", async |it| it.coordinator().await.is_some()).await;
+        let first = cluster.coordinator().await.unwrap();
+        let (old, address) = (&cluster.members[first], cluster.addresses[first]);
+        cluster
+            .until("it is stored", async |it| it.commit(address, 7).await == Some(ErrorCode::None))
+            .await;
+        let asked = now();
+        assert_eq!(cluster.committed(address).await, Some(7));
+        assert!(now().since(asked) < Duration::from_millis(50), "no fetch waits meanwhile");
+        for other in cluster.members.iter().filter(|member| member.id != old.id) {
+            cluster.control.cut(old.machine, other.machine);
+            cluster.control.cut(other.machine, old.machine);
+        }
+        let others: Vec<_> = (3..6).filter(|at| *at != first).collect();
+        let commits = async |it: &Cluster| {
+            let stored =
+                async |at: usize| it.commit(it.addresses[at], 8).await == Some(ErrorCode::None);
+            stored(others[0]).await || stored(others[1]).await
+        };
+        cluster.until("another one coordinates", commits).await;
+        assert_eq!(cluster.committed(address).await, None);
+    });
+}
+
 /// A broker with its old node id and an empty disk copies its replicas from their leaders.
 #[test]
 fn a_broker_with_an_empty_disk_copies_its_replicas() {

@@ -161,6 +161,22 @@ impl Control {
         end(machine, false);
     }
 
+    /// Lets no task of the machine run for this long, like SIGSTOP. Its connections stay open, and its clocks go on. The end
+    /// of the process cancels it.
+    pub fn pause(&self, machine: MachineId, length: Duration) {
+        with(|state| state.machines[machine.0].paused_until = state.now + length.as_nanos() as u64);
+    }
+
+    /// Calls `watcher` each time after a task has run on the shard whose code runs now, until the process ends.
+    pub fn after_each_step(&self, watcher: impl Fn() + 'static) {
+        let Here { machine, shard, shards, .. } = super::world::here();
+        with(|state| {
+            let watchers = &mut state.machines[machine].watchers;
+            watchers.resize(shards, None);
+            watchers[shard] = Some(Rc::new(watcher));
+        });
+    }
+
     /// Turns the machine on without starting a program.
     pub fn power_on(&self, machine: MachineId) {
         with(|state| state.machines[machine.0].powered = true);
@@ -383,6 +399,8 @@ fn end(MachineId(machine): MachineId, powered: bool) {
         home.terminated = false;
         home.planned.clear();
         home.hanging.clear();
+        home.paused_until = 0;
+        home.watchers.clear();
         home.waiting_for_termination.clear();
         std::mem::take(&mut home.waiting_for_end).into_iter().for_each(Waker::wake);
     });

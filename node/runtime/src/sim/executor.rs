@@ -123,6 +123,11 @@ fn poll(waker: &Arc<TaskWaker>) {
     let task = waker.task;
     let taken = with(|state| {
         let Task { home, future, .. } = state.tasks.get_mut(&task)?;
+        let paused_until = state.machines[home.machine].paused_until;
+        if paused_until > state.now {
+            state.schedule(paused_until, Event::Wake(Waker::from(Arc::clone(waker))));
+            return None;
+        }
         let (home, future) = (*home, future.take().expect("a task does not run inside itself"));
         state.event(home.machine, Kind::Poll, [task, home.shard as u64, 0]);
         let nanos = state.rng.between(POLL_NANOS.0, POLL_NANOS.1);
@@ -131,18 +136,24 @@ fn poll(waker: &Arc<TaskWaker>) {
         Some((home, future))
     });
     let Some((home, mut future)) = taken else {
-        return; // Its process is dead.
+        return; // Its process is dead or paused.
     };
     let wakes = Waker::from(Arc::clone(waker));
     at(home, || {
         let done = future.as_mut().poll(&mut Context::from_waker(&wakes)).is_ready();
         let mut left = Some(future);
-        with(|state| match state.tasks.get_mut(&task) {
-            Some(_) if done => drop(state.tasks.remove(&task)), // The future is not in the entry.
-            Some(entry) => entry.future = left.take(),
-            None => {} // It ended its own process.
+        let watcher = with(|state| {
+            match state.tasks.get_mut(&task) {
+                Some(_) if done => drop(state.tasks.remove(&task)), // The future is not in the entry.
+                Some(entry) => entry.future = left.take(),
+                None => {} // It ended its own process.
+            }
+            state.machines[home.machine].watchers.get(home.shard)?.clone()
         });
         drop(left);
+        if let Some(watcher) = watcher {
+            watcher();
+        }
     });
 }
 

@@ -61,6 +61,10 @@ pub struct Machine {
     pub waiting_for_termination: Vec<Waker>,
     pub waiting_for_end: Vec<Waker>,
     pub wall_clock_skew_ms: i64,
+    /// See `Control::pause`.
+    pub paused_until: u64,
+    /// See `Control::after_each_step`. By shard.
+    pub watchers: Vec<Option<Rc<dyn Fn()>>>,
     pub next_port: u16,
     /// The moments recorded since `Control::record`.
     pub record: Option<Recording>,
@@ -135,6 +139,8 @@ impl State {
             waiting_for_termination: Vec::new(),
             waiting_for_end: Vec::new(),
             wall_clock_skew_ms: 0,
+            paused_until: 0,
+            watchers: Vec::new(),
             next_port: 32_768,
             record: None,
             mark: 0,

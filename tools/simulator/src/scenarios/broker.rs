@@ -10,7 +10,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use flowstone_batch::Codec;
-use flowstone_broker::{Boot, Served};
+use flowstone_broker::{Boot, Probe, Served};
 use flowstone_config::Config;
 use flowstone_runtime::sim::{Control, MachineId, World};
 
@@ -132,13 +132,27 @@ pub fn run(
     config: Config,
     served: Served,
 ) {
+    run_probed(control, machine, shards, memory_bytes, config, served, Rc::new(drop));
+}
+
+/// The same. `started` gets a probe of each shard, on that shard.
+pub fn run_probed(
+    control: &Control,
+    machine: MachineId,
+    shards: usize,
+    memory_bytes: u64,
+    config: Config,
+    served: Served,
+    started: Rc<dyn Fn(Probe)>,
+) {
     let (log_bytes_min, unlocked) = (OFFSETS_LOG_BYTES_MIN, BTreeMap::new());
     let boot = Boot::new(config, shards, memory_bytes, log_bytes_min, served, unlocked);
     let (control, kept) = (control.clone(), Rc::new(boot));
     control.clone().boot(machine, shards, move |shard| {
         let (boot, control) = (Arc::clone(&kept), control.clone());
+        let started = Rc::clone(&started);
         async move {
-            Arc::clone(&boot).run(shard).await;
+            Arc::clone(&boot).run_probed(shard, &*started).await;
             if let Err(why) = boot.outcome() {
                 control.note(format_args!("the daemon ends: {why:#}"));
                 control.crash(machine);

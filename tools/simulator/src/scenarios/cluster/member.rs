@@ -1,0 +1,249 @@
+//! The nodes of a simulated cluster: their configurations, their disks and their starts.
+
+use std::cell::Cell;
+use std::net::SocketAddr;
+use std::path::{Path, PathBuf};
+use std::rc::Rc;
+use std::time::Duration;
+
+use flowstone_broker::Served;
+use flowstone_config::{Config, File};
+use flowstone_metadata::MetadataVersion;
+use flowstone_metadata::format::{Format, InitialControllers};
+
+use flowstone_runtime::sim::{Control, MachineId, World};
+use flowstone_runtime::{fs, sleep, wall_clock};
+use flowstone_types::{NodeId, Uuid};
+
+use super::witness::Witness;
+use crate::scenarios::broker::run_probed;
+
+/// What clients connect to.
+pub const PORT: u16 = 9092;
+/// What nodes connect to.
+pub const CONTROLLER_PORT: u16 = 9093;
+/// The name of that listener.
+pub const CONTROLLER_LISTENER: &str = "CONTROLLER";
+/// Sessions as short as runs are.
+pub const SHORT_SESSIONS: &str =
+    "broker.heartbeat.interval.ms=200\nbroker.session.timeout.ms=1000\n";
+/// Memory for caches and requests.
+const MEMORY_BYTES: u64 = 16 << 20;
+/// Where a node's data is.
+const DATA: &str = "/data";
+
+/// One machine of the cluster.
+#[derive(Clone)]
+pub struct Member {
+    /// Its node id.
+    pub id: i32,
+    /// The machine.
+    pub machine: MachineId,
+    /// The id of its only log directory.
+    pub directory: Uuid,
+    /// Whether the cluster starts without it.
+    pub is_spare: bool,
+    shards: usize,
+    properties: Rc<str>,
+    /// The voters that it is formatted with, if they are not in its properties.
+    initial_voters: Option<InitialControllers>,
+    witness: Rc<Witness>,
+}
+
+/// Which nodes a cluster has.
+#[derive(Clone, Copy, Debug)]
+pub struct Layout {
+    /// The voters at the start.
+    pub controllers: i32,
+    /// Whether they are the brokers, too. Otherwise there are three more nodes.
+    pub combined: bool,
+    /// Whether the voters are in the metadata log and can change (KIP-853).
+    pub dynamic: bool,
+    /// Whether a broker can be added, and a controller if the voters are dynamic.
+    pub has_spares: bool,
+}
+
+impl Member {
+    /// Whether clients connect to it.
+    pub fn is_broker(&self) -> bool {
+        self.properties.contains("PLAINTEXT://")
+    }
+
+    /// Whether it can be a voter.
+    pub fn is_controller(&self) -> bool {
+        self.properties.contains("CONTROLLER://")
+    }
+
+    /// What clients connect to.
+    pub fn address(&self, control: &Control) -> SocketAddr {
+        SocketAddr::new(control.address(self.machine), PORT)
+    }
+
+    /// What watches all nodes of its cluster.
+    pub(super) fn witness(&self) -> &Rc<Witness> {
+        &self.witness
+    }
+
+    /// Another machine with the same node id, and an empty disk. Only for brokers that are no controllers.
+    #[must_use]
+    pub fn replaced_by(&self, world: &World, machine: MachineId) -> Self {
+        let ip = |machine| world.address(machine).to_string();
+        let properties = self.properties.replace(&ip(self.machine), &ip(machine));
+        let directory = Uuid(self.directory.0 + 1_000);
+        Self { machine, directory, properties: properties.into(), ..self.clone() }
+    }
+
+    /// Starts it.
+    pub fn boot(&self, control: &Control) {
+        let file = File { name: "server.properties", bytes: self.properties.as_bytes() };
+        let loaded =
+            Config::load(Some(file), &[]).unwrap_or_else(|problems| panic!("{problems:?}"));
+        let (witness, node, watching) =
+            (Rc::clone(&self.witness), NodeId(self.id), control.clone());
+        let started = Rc::new(move |probe| witness.watch(&watching, node, probe));
+        let Self { machine, shards, .. } = *self;
+        run_probed(
+            control,
+            machine,
+            shards,
+            MEMORY_BYTES,
+            loaded.config,
+            Served::Formatted,
+            started,
+        );
+    }
+
+    /// Writes what `flowstone format` writes.
+    pub async fn format(&self, control: &Control) {
+        let format = Format {
+            cluster_id: Uuid(7).to_string(),
+            node_id: NodeId(self.id),
+            version: MetadataVersion::LATEST,
+            features: Vec::new(),
+            credentials: Vec::new(),
+            standalone: None,
+            directory_ids: vec![self.directory],
+        };
+        let files = match &self.initial_voters {
+            Some(voters) => format.files_of_quorum(voters, CONTROLLER_LISTENER, wall_clock()),
+            None => format.files(wall_clock()),
+        };
+        let done = Rc::new(Cell::new(false));
+        let told = Rc::clone(&done);
+        control.spawn_on(self.machine, async move {
+            for file in files.expect("a valid format") {
+                let path = PathBuf::from(DATA).join(&file.path);
+                let folder = path.parent().expect("it is in the log directory");
+                fs::create_dir_all(folder).await.expect("a healthy disk");
+                fs::write_atomic(&path, file.bytes.to_vec()).await.expect("a healthy disk");
+            }
+            fs::sync_dir(Path::new("/")).await.expect("a healthy disk");
+            told.set(true);
+        });
+        while !done.get() {
+            sleep(Duration::from_millis(1)).await;
+        }
+    }
+}
+
+/// The nodes: three controllers and three brokers, or three that are both. Their sessions are short.
+pub fn members(world: &World, combined: bool, shards: impl Fn() -> usize) -> Vec<Member> {
+    members_with(world, 3, combined, SHORT_SESSIONS, shards)
+}
+
+/// The same with another number of controllers, and with these lines in `server.properties`.
+pub fn members_with(
+    world: &World,
+    controllers: i32,
+    combined: bool,
+    properties: &str,
+    shards: impl Fn() -> usize,
+) -> Vec<Member> {
+    Layout { controllers, combined, dynamic: false, has_spares: false }
+        .members(world, properties, shards)
+}
+
+impl Layout {
+    /// The nodes, with these lines in `server.properties`: controllers, brokers, spares.
+    pub fn members(
+        self,
+        world: &World,
+        properties: &str,
+        shards: impl Fn() -> usize,
+    ) -> Vec<Member> {
+        // Whether it is a controller, whether it is a broker, whether it is a spare.
+        let mut kinds = vec![(true, self.combined, false); self.controllers as usize];
+        kinds.extend(vec![(false, true, false); if self.combined { 0 } else { 3 }]);
+        kinds.extend(self.has_spares.then_some((false, true, true)));
+        kinds.extend((self.has_spares && self.dynamic).then_some((true, false, true)));
+        let nodes: Vec<_> = (1..)
+            .zip(kinds)
+            .map(|(id, kind)| (id, world.machine(&format!("node {id}")), kind))
+            .collect();
+        let ip = |machine| world.address(machine);
+        let directory = |id: i32| Uuid(1_000 + id as u128);
+        let controllers = |with_spares: bool, entry: &dyn Fn(i32, String) -> String| {
+            let all =
+                nodes.iter().filter(|(.., (is_one, _, spare))| *is_one && (with_spares || !spare));
+            let all = all
+                .map(|(id, machine, _)| entry(*id, format!("{}:{CONTROLLER_PORT}", ip(*machine))));
+            all.collect::<Vec<_>>().join(",")
+        };
+        let quorum = if self.dynamic {
+            format!("bootstrap.servers={}", controllers(true, &|_, address| address))
+        } else {
+            format!("voters={}", controllers(false, &|id, address| format!("{id}@{address}")))
+        };
+        let initial =
+            controllers(false, &|id, address| format!("{id}@{address}:{}", directory(id)));
+        let witness = Rc::<Witness>::default();
+        let member = |&(id, machine, (is_controller, is_broker, is_spare)): &(
+            i32,
+            MachineId,
+            (bool, bool, bool),
+        )| {
+            let roles = match (is_controller, is_broker) {
+                (true, true) => "broker,controller",
+                (true, false) => "controller",
+                _ => "broker",
+            };
+            let mut listeners = Vec::new();
+            if is_broker {
+                listeners.push(format!("PLAINTEXT://{}:{PORT}", ip(machine)));
+            }
+            if is_controller {
+                listeners.push(format!("CONTROLLER://{}:{CONTROLLER_PORT}", ip(machine)));
+            }
+            let listeners = listeners.join(",");
+            let properties = format!(
+                "process.roles={roles}\n\
+                 node.id={id}\n\
+                 controller.quorum.{quorum}\n\
+                 listeners={listeners}\n\
+                 controller.listener.names=CONTROLLER\n\
+                 listener.security.protocol.map=CONTROLLER:PLAINTEXT,PLAINTEXT:PLAINTEXT\n\
+                 log.dirs={DATA}\n\
+                 flowstone.metrics.listener=\n\
+                 offsets.topic.num.partitions=3\n\
+                 offsets.topic.replication.factor=3\n\
+                 min.insync.replicas=2\n\
+                 log.retention.check.interval.ms=500\n\
+                 {properties}\
+                 replica.lag.time.max.ms=1500\n\
+                 replica.socket.timeout.ms=3000\n"
+            );
+            let is_initial = self.dynamic && is_controller && !is_spare;
+            Member {
+                id,
+                machine,
+                directory: directory(id),
+                is_spare,
+                shards: shards(),
+                properties: properties.into(),
+                initial_voters: is_initial.then(|| initial.parse().expect("a valid list")),
+                witness: Rc::clone(&witness),
+            }
+        };
+        nodes.iter().map(member).collect()
+    }
+}

@@ -1,0 +1,117 @@
+//! What a cluster must come to once its faults have ended and nothing is written.
+
+use std::rc::Rc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use flowstone_metadata::Image;
+use flowstone_runtime::sim::Control;
+use flowstone_runtime::{now, sleep};
+use flowstone_types::{NodeId, Offset, PartitionId};
+use flowstone_wire::messages::FetchRequest;
+use flowstone_wire::messages::fetch_request::{FetchPartition, FetchTopic};
+use flowstone_wire::{ErrorCode, topic_name};
+
+use super::member::Member;
+use super::operator::Operator;
+use super::witness::Witness;
+use crate::link::Link;
+use crate::workload::code;
+
+/// How long it may take.
+const SETTLES_WITHIN: Duration = Duration::from_mins(1);
+/// How often it is looked at.
+const LOOK: Duration = Duration::from_millis(100);
+
+/// Waits until every node follows the metadata, no reassignment is under way, and every replica is in sync and has the same
+/// bytes as its leader.
+pub async fn settles(control: &Control, operator: &Operator, witness: &Witness) {
+    let (until, (_, offset)) = (now().after(SETTLES_WITHIN), witness.image());
+    loop {
+        operator.tidy().await;
+        let members = operator.in_service();
+        let Err(what) = is_settled(control, &members, witness, offset).await else { return };
+        assert!(now() < until, "not settled after {SETTLES_WITHIN:?}: {what}");
+        sleep(LOOK).await;
+    }
+}
+
+async fn is_settled(
+    control: &Control,
+    members: &[&Member],
+    witness: &Witness,
+    offset: Offset,
+) -> Result<(), String> {
+    let (image, _) = witness.image();
+    for member in members {
+        let id = NodeId(member.id);
+        assert!(control.is_running(member.machine), "node {id} has ended");
+        if witness.followed_by(id) < offset {
+            return Err(format!("node {id} does not follow the metadata log"));
+        }
+        if member.is_broker() && !image.is_active(id) {
+            return Err(format!("broker {id} is fenced"));
+        }
+    }
+    for topic in image.topics.iter() {
+        for (index, told) in topic.partitions() {
+            let id = PartitionId { topic: topic.id, index };
+            let is_moving = !told.adding.is_empty() || !told.removing.is_empty();
+            if is_moving || told.isr.len() < told.replicas.len() {
+                return Err(format!("{}-{index} is {told:?}", topic.name));
+            }
+            let states = told.replicas.iter().map(|node| witness.replica(id, *node));
+            let states: Option<Vec<_>> = states.collect();
+            let states = states.ok_or_else(|| format!("{}-{index} lacks a log", topic.name))?;
+            let end = states[0].end;
+            if states.iter().any(|it| it.end != end || it.high_watermark != end) {
+                return Err(format!("{}-{index} has the replicas {states:?}", topic.name));
+            }
+            let start = states.iter().map(|it| it.start).max().expect("it has replicas");
+            let mut first = None;
+            for member in members.iter().filter(|it| told.replicas.contains(&NodeId(it.id))) {
+                let log = read(control, member, &image, id, start, end).await?;
+                let is_equal = *first.get_or_insert_with(|| log.clone()) == log;
+                assert!(is_equal, "{}-{index} has other bytes on node {}", topic.name, member.id);
+            }
+        }
+    }
+    Ok(())
+}
+
+/// The batches that one replica has between two offsets.
+async fn read(
+    control: &Control,
+    member: &Member,
+    image: &Image,
+    id: PartitionId,
+    mut from: Offset,
+    end: Offset,
+) -> Result<Vec<Bytes>, String> {
+    let name = &image.topics.with_id(id.topic).expect("it is of this image").name;
+    let (mut link, mut log) = (Link::new(&Rc::from([member.address(control)])), Vec::new());
+    while from < end {
+        let failed =
+            |why: &str| format!("node {} at {name}-{}, {from}: {why}", member.id, id.index);
+        let partition = FetchPartition::default()
+            .with_partition(id.index)
+            .with_fetch_offset(from.0)
+            .with_partition_max_bytes(1 << 20);
+        let topic = FetchTopic::default().with_topic(topic_name(name));
+        let request =
+            FetchRequest::default().with_topics(vec![topic.with_partitions(vec![partition])]);
+        let response = link.ask(11, &request).await.ok_or_else(|| failed("no answer"))?;
+        let answer = &response.responses[0].partitions[0];
+        let records = answer.records.clone().unwrap_or_default();
+        if code(answer.error_code) != ErrorCode::None || records.is_empty() {
+            return Err(failed(code(answer.error_code).name()));
+        }
+        for (at, header, batch) in flowstone_batch::batches(&records).map_while(Result::ok) {
+            if header.base_offset < end {
+                log.push(records.slice(at..at + batch.len()));
+            }
+            from = header.last_offset().plus(1);
+        }
+    }
+    Ok(log)
+}
