@@ -13,6 +13,7 @@ from harness.places import HERE, KAFKA_LIBS, RUNNER
 MAINS = {
     "kafka-acls": "org.apache.kafka.tools.AclCommand",
     "kafka-broker-api-versions": "org.apache.kafka.tools.BrokerApiVersionsCommand",
+    "kafka-cluster": "org.apache.kafka.tools.ClusterTool",
     "kafka-configs": "kafka.admin.ConfigCommand",
     "kafka-console-consumer": "org.apache.kafka.tools.consumer.ConsoleConsumer",
     "kafka-console-producer": "org.apache.kafka.tools.ConsoleProducer",
@@ -21,7 +22,9 @@ MAINS = {
     "kafka-delegation-tokens": "org.apache.kafka.tools.DelegationTokenCommand",
     "kafka-delete-records": "org.apache.kafka.tools.DeleteRecordsCommand",
     "kafka-dump-log": "org.apache.kafka.tools.DumpLogSegments",
+    "kafka-features": "org.apache.kafka.tools.FeatureCommand",
     "kafka-get-offsets": "org.apache.kafka.tools.GetOffsetShell",
+    "kafka-leader-election": "org.apache.kafka.tools.LeaderElectionCommand",
     "kafka-log-dirs": "org.apache.kafka.tools.LogDirsCommand",
     "kafka-metadata-quorum": "org.apache.kafka.tools.MetadataQuorumCommand",
     "kafka-producer-perf-test": "org.apache.kafka.tools.ProducerPerformance",
@@ -92,7 +95,7 @@ class Tools:
     def start(self, tool, *args, bootstrap=None, stdin=""):
         """Starts a tool beside the caller."""
         args = [str(arg) for arg in args]
-        if tool not in OFFLINE:
+        if tool not in OFFLINE and bootstrap is not None:
             args = ["--bootstrap-server", bootstrap, *args]
         if tool in OWN_JVM:
             command = ["java", *QUICK_START, LOGGING, "-cp", f"{KAFKA_LIBS}/*", MAINS[tool], *args]
