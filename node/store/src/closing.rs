@@ -25,6 +25,7 @@ impl Store {
             return Err(StorageError::Closed);
         }
         shard.logs.borrow_mut().remove(&inner.id);
+        inner.committer().journal.deleted(inner);
         let given_up = self.give_up(&log).await;
         shard.config.dirs[inner.dir()].release(&inner.topic, inner.partition.index);
         given_up

@@ -20,7 +20,7 @@ use tracing::{error, info, warn};
 use crate::error::{Action, StorageError};
 use crate::home;
 use crate::load::remove;
-use crate::redo::{NotRedone, drop_journal, redo};
+use crate::redo::{NotRedone, Partition, drop_journal, redo};
 use crate::reserve::Reserve;
 
 /// Who waits for another's checkpoint looks again after a hundredth of the time so far, within these limits. So those who
@@ -555,6 +555,11 @@ impl LogDir {
     /// Notes that its log is whole and flushed, whatever happened before the start.
     pub(crate) fn recovered(&self, topic: &str, index: i32) {
         self.table().unrecovered.remove(&(topic.to_owned(), index));
+    }
+
+    /// Notes that the next start replays records of a log that has failed. No new log of its partition may begin here before.
+    pub(crate) fn keeps_for_next_start(&self, partition: Partition, cause: &StorageError) {
+        self.table().not_redone.insert(partition, StorageError::NotRedone(Arc::new(cause.clone())));
     }
 
     /// Why this log cannot be opened before the next start, if records of it are in the journal only.

@@ -93,6 +93,8 @@ struct Books {
     /// The disk was full: no file is made or extended before.
     prepare_at: Instant,
     erasure: Erasure,
+    /// Deleted logs that a file still names, by partition.
+    deleted: BTreeMap<PartitionId, u64>,
     /// Frames are being written.
     appending: bool,
     /// A write failed, or the store closes: nothing more goes in.
@@ -197,11 +199,43 @@ impl Journal {
     /// Files are emptied for all logs that wait for that.
     pub async fn release(self: &Rc<Self>, log: &Inner) -> Result<(), StorageError> {
         let mut closing = None;
+        let is_wanted = || {
+            let is_late = log.shard.closed.get()
+                && now() >= closing.get_or_insert_with(now).after(CLOSE_PATIENCE);
+            !is_late && log.state.borrow().goes_on()
+        };
+        self.release_while(log.id, is_wanted).await
+    }
+
+    /// Notes that a closed log is being deleted.
+    pub fn deleted(&self, log: &Inner) {
+        let mut books = self.books.borrow_mut();
+        if books.files.iter().any(|file| file.logs.contains_key(&log.id)) {
+            books.deleted.insert(log.partition, log.id);
+        }
+    }
+
+    /// Returns once no file has records of a deleted log of this partition. A replica that moves away and comes back has the same
+    /// topic id, so a replay would write them into its new log.
+    pub async fn release_deleted(
+        self: &Rc<Self>,
+        id: PartitionId,
+        is_wanted: impl FnMut() -> bool,
+    ) -> Result<(), StorageError> {
+        let Some(log) = self.books.borrow().deleted.get(&id).copied() else { return Ok(()) };
+        self.release_while(log, is_wanted).await
+    }
+
+    async fn release_while(
+        self: &Rc<Self>,
+        log: u64,
+        mut is_wanted: impl FnMut() -> bool,
+    ) -> Result<(), StorageError> {
         loop {
             let changed = self.changed.notified();
             let (naming, may_empty) = {
                 let books = self.books.borrow();
-                let names = |file: &JournalFile| file.logs.contains_key(&log.id);
+                let names = |file: &JournalFile| file.logs.contains_key(&log);
                 let naming: Vec<usize> =
                     (0..books.files.len()).filter(|at| names(&books.files[*at])).collect();
                 (naming, !books.appending)
@@ -212,9 +246,7 @@ impl Journal {
             if let Some(error) = self.dir.failure() {
                 return Err(error);
             }
-            let is_late = log.shard.closed.get()
-                && now() >= closing.get_or_insert_with(now).after(CLOSE_PATIENCE);
-            if is_late || !log.state.borrow().goes_on() || self.books.borrow().closed {
+            if !is_wanted() || self.books.borrow().closed {
                 return Err(StorageError::Closed);
             }
             if may_empty {
@@ -395,6 +427,11 @@ impl Journal {
             tracing::warn!(%error, "the journal keeps records of partitions that are offline: next attempt in a second");
             return false;
         }
+        for log in logs {
+            if let Health::Failed(cause) = &log.state.borrow().health {
+                self.dir.keeps_for_next_start(name(log), cause);
+            }
+        }
         if let Some(file) = self.books.borrow_mut().files.get_mut(at) {
             file.logs.retain(|id, _| logs.iter().all(|log| log.id != *id));
         }
@@ -423,6 +460,8 @@ impl Journal {
                 if erase_to.is_some() {
                     (file.used, file.is_to_erase) = (file.position, false);
                 }
+                let Books { files, deleted, .. } = &mut *books;
+                deleted.retain(|_, log| files.iter().any(|file| file.logs.contains_key(log)));
             }
             (Err(error), _) if passes(&error) => return false,
             (Err(error), _) => {

@@ -81,6 +81,7 @@ impl Store {
     ) -> Result<Log, StorageError> {
         let (shard, dir) = (&self.0, &self.0.config.dirs[at]);
         let LogSpec { topic, id, config, leader_epoch, whereabouts: _ } = spec;
+        shard.committers[at].journal.release_deleted(id, || !shard.closed.get()).await?;
         let _permit = shard.disks[at].opening.acquire().await;
         if shard.closed.get() {
             return Err(StorageError::Closed);

@@ -174,6 +174,26 @@ fn a_topic_made_again_gets_nothing_of_the_first_from_segments_or_journal() {
     assert!(tried > 300 && most == 12, "{tried} disks, at most {most} batches");
 }
 
+/// A replica moves to another broker and comes back. Its new log has the topic id of the deleted one.
+#[test]
+fn a_replica_that_comes_back_gets_nothing_of_its_first_log_from_the_journal() {
+    let world = World::new(3);
+    let machine = world.machine("node");
+    live_once(&world, machine, || async {
+        let store = store().await;
+        let mut logs = Vec::new();
+        for index in 0..LOGS {
+            logs.push(open_life(&store, index, 1).await);
+        }
+        fill(&logs, 1, 60, |_| ()).await;
+        store.delete(logs.remove(1).0).await.unwrap();
+        fill(&[open_life(&store, 1, 1).await], 2, 2, |_| ()).await;
+    });
+    let image = world.image(machine);
+    drop(world); // Another one begins.
+    assert_eq!(found(&image, 1, 1), [(0, 2), (1, 2)]);
+}
+
 /// A batch was damaged and those behind it were not, and an operator gave them up, so recovery cut them off. What
 /// is appended then has their sizes: they do not come back behind it. Nor do they out of a journal that the
 /// first process removed before it was killed, which a power cut may undo.

@@ -256,6 +256,8 @@ impl Inner {
         name: &str,
         mirror: &mut Mirror,
     ) -> Result<Round, StorageError> {
+        let is_wanted = || self.must_be_bound_for(to).is_ok();
+        self.shard.committers[to].journal.release_deleted(self.partition, is_wanted).await?;
         let _turn = self.turn_to_copy(to).await?;
         if !mirror.catch_up(self).await? {
             return Ok(Round::Behind);
