@@ -69,9 +69,11 @@ pub(crate) struct Consumer {
     limits: Limits,
     /// Where it is in each of its partitions; those that were served last come last.
     positions: Vec<(i32, i64)>,
-    /// The session's id and the epoch of the next request; and the positions that the broker knows.
+    /// The session's id and the epoch of the next request; and the positions and leader epochs that the broker knows.
     session: (i32, i32),
-    known: BTreeMap<i32, i64>,
+    known: BTreeMap<i32, (i64, i32)>,
+    /// The leader epochs in its last fetch, by partition.
+    epochs: Vec<i32>,
 }
 
 impl Consumer {
@@ -80,7 +82,16 @@ impl Consumer {
         let positions: Vec<_> = partitions.map(|partition| (partition, 0)).collect();
         let (link, limits) = (Link::new(&all.servers), Limits::draw(positions.len()));
         all.control.note(format_args!("consumer {number}: {positions:?}, {limits:?}"));
-        Self { all, number, link, limits, positions, session: (0, 0), known: BTreeMap::new() }
+        Self {
+            all,
+            number,
+            link,
+            limits,
+            positions,
+            session: (0, 0),
+            known: BTreeMap::new(),
+            epochs: Vec::new(),
+        }
     }
 
     /// Its life.
@@ -165,16 +176,19 @@ impl Consumer {
 
     async fn ask(&mut self) -> Option<FetchResponse> {
         let (id, epoch) = self.session;
+        self.epochs =
+            self.all.numbers().map(|partition| self.all.leader_epoch(partition)).collect();
+        let epoch_of = |partition: i32| self.epochs[partition as usize];
         let is_full = !self.limits.in_session || epoch == 0;
         let wanted = |(partition, position): &(i32, i64)| {
             let mut wanted = FetchPartition::default();
             (wanted.partition, wanted.fetch_offset) = (*partition, *position);
-            wanted.current_leader_epoch = -1;
+            wanted.current_leader_epoch = epoch_of(*partition);
             wanted.partition_max_bytes = self.limits.partition_max_bytes;
             wanted
         };
         let changed = |(partition, position): &&(i32, i64)| {
-            is_full || self.known.get(partition) != Some(position)
+            is_full || self.known.get(partition) != Some(&(*position, epoch_of(*partition)))
         };
         let partitions: Vec<_> = self.positions.iter().filter(changed).map(wanted).collect();
         let mut topic = FetchTopic::default();
@@ -187,7 +201,8 @@ impl Consumer {
             if self.limits.in_session { (id, epoch) } else { (0, -1) };
         request.topics = if topic.partitions.is_empty() { Vec::new() } else { vec![topic] };
         let floors: Vec<_> = self.all.numbers().map(|it| (it, self.all.watermark(it))).collect();
-        let (asked, sent) = (now(), self.positions.clone());
+        let sent = self.positions.iter().map(|(it, position)| (*it, (*position, epoch_of(*it))));
+        let (asked, sent) = (now(), sent.collect());
         let response = self.link.ask(11, &request).await;
         self.session = (0, 0);
         let response = response?;
@@ -200,8 +215,7 @@ impl Consumer {
             return None;
         }
         if self.limits.in_session && response.session_id != 0 {
-            (self.session, self.known) =
-                ((response.session_id, epoch + 1), sent.into_iter().collect());
+            (self.session, self.known) = ((response.session_id, epoch + 1), sent);
         }
         for answer in response.responses.iter().flat_map(|topic| &topic.partitions) {
             if answer.error_code == 0 {
@@ -230,7 +244,8 @@ impl Consumer {
         match code(answer.error_code) {
             ErrorCode::None => {}
             ErrorCode::OffsetOutOfRange => {
-                let start = self.list(partition, EARLIEST).await??;
+                let start =
+                    self.list(partition, self.epochs[partition as usize], EARLIEST).await??;
                 let start = start.max(self.start(partition)); // After a crash, what was deleted may be back.
                 if start <= from {
                     let (what, before) = ("the end of the log", from);
@@ -287,16 +302,16 @@ impl Consumer {
     /// Asks for the first record from a time on; `None` where there was no answer.
     pub async fn look_up(&mut self, partition: i32, time: i64) -> Option<()> {
         let floor = self.all.watermark(partition);
-        let found = self.list(partition, time).await?;
+        let found = self.list(partition, self.all.leader_epoch(partition), time).await?;
         self.all.judge_time(partition, floor, time, found);
         Some(())
     }
 
     /// What ListOffsets says: the first offset from a time on, if there is one.
-    async fn list(&mut self, partition: i32, time: i64) -> Option<Option<i64>> {
+    async fn list(&mut self, partition: i32, epoch: i32, time: i64) -> Option<Option<i64>> {
         let mut wanted = ListOffsetsPartition::default();
         (wanted.partition_index, wanted.timestamp) = (partition, time);
-        wanted.current_leader_epoch = -1;
+        wanted.current_leader_epoch = epoch;
         let mut topic = ListOffsetsTopic::default();
         (topic.name, topic.partitions) = (topic_name(TOPIC), vec![wanted]);
         let mut request = ListOffsetsRequest::default();

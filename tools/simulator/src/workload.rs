@@ -4,7 +4,7 @@
 //! after a few tries so as not to write one record for ever. Once the faults are mended, each client
 //! must be served, and soon. What breaks a promise is a panic: the trace ends there.
 
-use std::cell::{Cell, RefCell};
+use std::cell::{Cell, OnceCell, RefCell};
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 use std::rc::Rc;
@@ -76,6 +76,8 @@ pub struct Workload {
     /// Since when the broker and its network are well; and who was served since.
     well_since: Cell<Instant>,
     served: RefCell<BTreeSet<Client>>,
+    /// Tells the newest leader epoch of a partition.
+    epochs: OnceCell<Box<dyn Fn(i32) -> i32>>,
 }
 
 impl Workload {
@@ -102,7 +104,19 @@ impl Workload {
             running: Cell::new(0),
             well_since: Cell::new(Instant::NEVER),
             served: RefCell::default(),
+            epochs: OnceCell::new(),
         })
+    }
+
+    /// Lets the consumers name the leader epoch of a partition, as Kafka's do (KIP-320). A leader that does not know of its
+    /// successor then refuses them.
+    pub fn know_epochs(&self, epoch_of: impl Fn(i32) -> i32 + 'static) {
+        assert!(self.epochs.set(Box::new(epoch_of)).is_ok(), "they are told once");
+    }
+
+    /// The leader epoch for a request; -1 for none.
+    pub(crate) fn leader_epoch(&self, partition: i32) -> i32 {
+        self.epochs.get().map_or(-1, |epoch_of| epoch_of(partition))
     }
 
     /// The tasks of all clients: to be spawned on machines of their own.

@@ -22,14 +22,14 @@ pub use member::{Member, members, members_with};
 use crate::nemesis::{Kinds, Victim};
 use crate::records::{Style, Times};
 use crate::seeds::Stats;
-use crate::workload::{Plan, Workload};
+use crate::workload::{Plan, TOPIC, Workload};
 use member::{Layout, SHORT_SESSIONS};
 use operator::Operator;
 
 /// How many nodes are tormented, one after the other.
 const VICTIMS: u64 = 4;
 /// How long clients and nodes may take to finish once everything is mended.
-const FINISHES_WITHIN: Duration = Duration::from_mins(10);
+const FINISHES_WITHIN: Duration = Duration::from_mins(4);
 /// A node is paused or cut off for at most this long. It is longer than a session, and than an election.
 const APART_MS_MAX: u64 = 4_000;
 /// The clock of a node is wrong by at most this much.
@@ -78,6 +78,12 @@ pub fn play(world: &World) -> Stats {
     let brokers = members.iter().filter(|member| member.is_broker());
     let brokers: Vec<_> = brokers.map(|member| member.address(&control)).collect();
     let workload = Workload::new(world.control(), plan, &brokers);
+    let witness = Rc::clone(members[0].witness());
+    workload.know_epochs(move |partition| {
+        let (image, _) = witness.image();
+        let told = image.topics.named(TOPIC).and_then(|topic| topic.partition(partition));
+        told.map_or(-1, |told| told.leader_epoch.0)
+    });
     let clients: Vec<_> =
         workload.clients().into_iter().map(|it| (world.machine("client"), it)).collect();
     let operator = Operator::new(world.control(), Rc::clone(&members), layout.dynamic);
