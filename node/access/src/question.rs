@@ -49,6 +49,7 @@ impl<'a> Question<'a> {
 pub struct Answers {
     named: HashMap<Box<str>, Bits>,
     any: Bits,
+    bytes: usize,
 }
 
 /// A bit for each type of resource and operation.
@@ -68,7 +69,10 @@ impl Answers {
     /// Notes an answer.
     pub fn set(&mut self, question: Question<'_>, allows: bool) {
         let bits = match question.name {
-            Some(name) => self.named.entry(name.into()).or_default(),
+            Some(name) => self.named.entry(name.into()).or_insert_with(|| {
+                self.bytes += size_of::<(Box<str>, Bits)>() + name.len();
+                Bits::default()
+            }),
             None => &mut self.any,
         };
         let bit = question.bit();
@@ -76,9 +80,9 @@ impl Answers {
         bits.allowed = if allows { bits.allowed | bit } else { bits.allowed & !bit };
     }
 
-    /// For how many names there are answers.
-    pub fn names(&self) -> usize {
-        self.named.len()
+    /// The memory that they take, with their names.
+    pub fn bytes(&self) -> usize {
+        self.bytes
     }
 }
 

@@ -18,6 +18,7 @@ use flowstone_runtime::now;
 use flowstone_types::{AclOperation, AclPattern, AclPermission, AclResource, PartitionId, Uuid};
 use flowstone_wire::ErrorCode;
 use std::rc::Rc;
+use std::sync::Arc;
 use tracing::info;
 
 /// A longer name of a resource is cut in the log.
@@ -229,6 +230,18 @@ impl<'a> Permissions<'a> {
         Ok(found)
     }
 
+    /// Whether an ACL denies something to one of the principals that the client's claims give.
+    pub fn is_restricted_by_claims(&self) -> bool {
+        let further = self.further_principals();
+        let restricts = |acl: &Arc<AccessControlEntryRecord>| {
+            acl.permission_type == AclPermission::Deny.number() && further.contains(&acl.principal)
+        };
+        !further.is_empty()
+            && self.view.policy.get().is_none()
+            && self.ask(|client| !client.is_super_user()) == Some(true)
+            && self.view.with_acls(|acls| acls.image.acls.values().any(restricts)) == Some(true)
+    }
+
     /// The policy, unless the client is a super user.
     fn policy(&self) -> Option<&'a Decisions> {
         let policy = self.view.policy.get()?;
@@ -293,6 +306,12 @@ impl<'a> Permissions<'a> {
     }
 }
 
+impl Drop for Permissions<'_> {
+    fn drop(&mut self) {
+        self.client.remembered.borrow_mut().trim();
+    }
+}
+
 /// An ACL, as Kafka's log has it.
 fn matching(acl: &AccessControlEntryRecord) -> String {
     let named = |name: Option<String>| name.unwrap_or_default();
@@ -317,6 +336,21 @@ fn shown(text: &str) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn an_idle_connection_keeps_no_long_names() {
+        let config = flowstone_config::Config::dev("data", 9092, &[]).unwrap().config;
+        let (view, denials) = (ClusterView::new(&config), Denials::default());
+        let client = Client::new(([127, 0, 0, 1], 1).into(), "PLAINTEXT", false);
+        for (bytes, is_kept) in [(249, true), (1 << 20, false)] {
+            let name = "t".repeat(bytes);
+            let question = Question::new(AclOperation::Write, AclResource::Topic, &name);
+            let permissions = Permissions::new(&view, &client, "Produce", &denials);
+            client.remembered.borrow_mut().answers.set(question, false);
+            drop(permissions);
+            assert_eq!(client.remembered.borrow().answers.get(question).is_some(), is_kept);
+        }
+    }
 
     #[test]
     fn acls_are_shown_as_kafka_shows_them() {

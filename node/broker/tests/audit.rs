@@ -263,3 +263,19 @@ fn lines_are_copied_to_the_topic_once_and_cause_no_lines() {
     assert_eq!(copied(&daemon, 9), (8, 1));
     assert_eq!(daemon.line("lines of the audit log were gone")["dropped"], 1);
 }
+
+#[test]
+fn lines_that_have_waited_fit_into_a_topic_with_small_batches() {
+    let log = Log(fresh_dir("audit-small-batches"));
+    for _ in 0..3 {
+        assert!(log.start(&[]).end_by(Signal::TERM).success());
+    }
+    let daemon = log.start(&["flowstone.audit.topic=audit", "message.max.bytes=600"]);
+    wait_for(&daemon, 7);
+    let until = Instant::now() + Duration::from_secs(30);
+    while daemon.count("flowstone_audit_topic_waiting_lines") > 0 {
+        assert!(Instant::now() < until, "lines wait");
+        std::thread::sleep(Duration::from_millis(20));
+    }
+    assert_eq!(daemon.count(r#"kafka_log_log_logendoffset{topic="audit",partition="0"}"#), 7);
+}

@@ -12,9 +12,13 @@ use flowstone_types::{AclOperation, AclPattern, AclPermission, AclResource};
 use flowstone_wire::client::{decode, encode};
 use flowstone_wire::messages::create_acls_request::AclCreation;
 use flowstone_wire::messages::create_topics_request::CreatableTopic;
-use flowstone_wire::messages::{CreateAclsRequest, CreateTopicsRequest};
+use flowstone_wire::messages::{
+    CreateAclsRequest, CreateDelegationTokenRequest, CreateTopicsRequest,
+    DescribeTopicPartitionsRequest,
+};
 use flowstone_wire::{string, topic_name};
 use serde_json::{Value, json};
+use std::io::{Read, Write};
 use std::net::TcpStream;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::sync::{Arc, Mutex, mpsc};
@@ -22,6 +26,7 @@ use std::time::{Duration, Instant};
 
 const ACLS: &str = "authorizer.class.name=org.apache.kafka.metadata.authorizer.StandardAuthorizer";
 const TOPIC_AUTHORIZATION_FAILED: i16 = 29;
+const TOKEN_REQUEST_NOT_ALLOWED: i16 = 64;
 
 /// Whether the client may read a topic.
 fn may_read(client: &mut TcpStream, topic: &str) -> bool {
@@ -73,6 +78,7 @@ fn claims_give_principals_to_acls_and_super_users() {
         ACLS,
         "super.users=User:ANONYMOUS;Role:admin",
         "flowstone.claims.principals=Group:groups, Role:realm_access.roles",
+        "delegation.token.secret.key=key",
     ];
     let mut daemon = Daemon::dev(&fresh_dir("claims"), &keys);
     let acl = |principal: &str, permission: AclPermission, prefix: &str| {
@@ -101,6 +107,11 @@ fn claims_give_principals_to_acls_and_super_users() {
     ] {
         let may = ["own", "bills", "other"].map(|it| may_create(&daemon, it, claims.as_ref()));
         assert_eq!(may, want, "{claims:?}");
+        // A login with a delegation token would be rid of the denials for guests.
+        let request = encode(&CreateDelegationTokenRequest::default(), 2, 1, None).unwrap();
+        let response = forward(&daemon, &request, claims.as_ref());
+        let code = decode::<CreateDelegationTokenRequest>(2, response).unwrap().error_code;
+        assert_eq!(code, if want[0] { 0 } else { TOKEN_REQUEST_NOT_ALLOWED }, "{claims:?}");
     }
     let by_group =
         |line: &Value| line["message"].as_str().unwrap().contains("principal=Group:guests");
@@ -177,6 +188,7 @@ fn without_an_answer_the_setting_decides_and_nothing_is_cached() {
             "conflict" => Some((500, json!({"message": "two values"}).to_string())),
             "package" => Some((200, json!({"result": {"allow": true}}).to_string())),
             "proxy" => Some((502, "<html>".into())),
+            "empty" => Some((401, String::new())),
             "closed" => None,
             _ => {
                 std::thread::sleep(Duration::from_secs(30));
@@ -187,17 +199,17 @@ fn without_an_answer_the_setting_decides_and_nothing_is_cached() {
         let keys = [OPA, &url, &setting, "flowstone.opa.timeout.ms=2000"];
         let mut daemon = Daemon::dev(&fresh_dir(&format!("opa-away-{on_error}")), &keys);
         let mut client = daemon.connect();
-        let topics = ["conflict", "package", "proxy", "closed", "silent"];
+        let topics = ["conflict", "package", "empty", "proxy", "closed", "silent"];
         assert_eq!(
             topics.map(|it| may_read(&mut client, it)),
-            [false, false, on_error, on_error, on_error]
+            [false, false, false, on_error, on_error, on_error]
         );
         let line = daemon.line("OPA has no decision");
         assert!(
             line["message"].as_str().unwrap().ends_with("status 500, \"two values\""),
             "{line}"
         );
-        assert_eq!(daemon.count("flowstone_opa_errors_total"), 5);
+        assert_eq!(daemon.count("flowstone_opa_errors_total"), 6);
         works.store(true, Relaxed);
         until("the server decides again", || may_read(&mut client, "silent") != on_error);
     }
@@ -242,4 +254,51 @@ fn rego_files_decide_and_are_read_again() {
     command.arg(dir.join("other"));
     let (status, said) = run(command);
     assert!(status != 0 && complaint(&said).contains("kafka.rego is not valid"), "{said}");
+}
+
+#[test]
+fn a_rego_file_that_fails_or_lacks_its_data_allows_nothing() {
+    let dir = fresh_dir("rego-fails");
+    let policy = dir.join("policy");
+    std::fs::create_dir_all(&policy).unwrap();
+    let rules = "package kafka.authz\nname := input.action.resourcePattern.name\n\
+        allow := true if startswith(name, \"a\")\nallow := false if endswith(name, \"z\")";
+    std::fs::write(policy.join("kafka.rego"), rules).unwrap();
+    let path = format!("flowstone.opa.policy.path={}", policy.display());
+    let keys = [OPA, &path, "opa.authorizer.allow.on.error=true"];
+    let mut daemon = Daemon::dev(&dir.join("data"), &keys);
+    assert_eq!(["a", "az"].map(|it| may_read(&mut daemon.connect(), it)), [true, false]);
+    std::fs::write(policy.join("data.yaml"), "banned: [a]").unwrap();
+    let line = daemon.line("the changed policy cannot be used");
+    assert!(line["message"].as_str().unwrap().contains("write data.json"), "{line}");
+}
+
+#[test]
+fn the_policy_is_asked_for_the_operations_of_topics_in_the_response_only() {
+    let asked = Arc::new(Mutex::new(Vec::new()));
+    let seen = Arc::clone(&asked);
+    let url = opa::serve(move |input| {
+        if input["action"]["operation"] == "WRITE" {
+            seen.lock().unwrap().push(name(input).to_owned());
+        }
+        Some(decision(name(input) != "a" || input["action"]["operation"] != "DESCRIBE"))
+    });
+    let daemon = Daemon::dev(&fresh_dir("opa-pages"), &[OPA, &url]);
+    let mut client = daemon.connect();
+    for topic in ["a", "b", "c", "d"] {
+        daemon::client::create_topic(&mut client, topic, 2);
+    }
+    let request = DescribeTopicPartitionsRequest::default().with_response_partition_limit(3);
+    client.write_all(&encode(&request, 0, 1, None).unwrap()).unwrap();
+    let mut length = [0; 4];
+    client.read_exact(&mut length).unwrap();
+    let mut response = vec![0; u32::from_be_bytes(length) as usize];
+    client.read_exact(&mut response).unwrap();
+    let topics = decode::<DescribeTopicPartitionsRequest>(0, response.into()).unwrap().topics;
+    let may_write = |bits: i32| bits & 1 << AclOperation::Write.number() != 0;
+    let told: Vec<_> = topics.iter().map(|it| may_write(it.topic_authorized_operations)).collect();
+    let mut asked = asked.lock().unwrap();
+    asked.sort();
+    assert_eq!(told, [true, true]);
+    assert_eq!(*asked, ["b", "c"]);
 }

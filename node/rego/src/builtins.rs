@@ -11,8 +11,38 @@ pub fn add(engine: &mut Engine) -> anyhow::Result<()> {
     let glob = |arguments: Vec<Value>| glob_match(&arguments);
     let cidr =
         |arguments: Vec<Value>| Ok(cidr_contains(&arguments).map_or(Value::Undefined, Value::from));
+    let regex = |arguments: Vec<Value>| regex_match(&arguments);
+    engine.add_extension("regex.match".to_owned(), 2, Box::new(regex))?;
     engine.add_extension("glob.match".to_owned(), 3, Box::new(glob))?;
     engine.add_extension("net.cidr_contains".to_owned(), 2, Box::new(cidr))
+}
+
+/// `regex.match(pattern, text)`. That of regorus fails on a few `\w`, and is undefined for a pattern that only OPA can read. A denial
+/// with such a pattern would not count.
+fn regex_match(arguments: &[Value]) -> anyhow::Result<Value> {
+    let [Value::String(pattern), Value::String(text)] = arguments else {
+        return Ok(Value::Undefined);
+    };
+    Ok(Regex::new(&with_ascii_classes(pattern))?.is_match(text).into())
+}
+
+/// In OPA, `\d`, `\s`, `\w` and `\b` know ASCII only.
+fn with_ascii_classes(pattern: &str) -> String {
+    let (mut out, mut rest) = (String::new(), pattern.chars());
+    while let Some(c) = rest.next() {
+        match (c == '\\').then(|| rest.next()).flatten() {
+            None => out.push(c),
+            Some('d') => out += "[0-9]",
+            Some('D') => out += "[^0-9]",
+            Some('s') => out += r"[\t\n\f\r ]",
+            Some('S') => out += r"[^\t\n\f\r ]",
+            Some('w') => out += "[0-9A-Za-z_]",
+            Some('W') => out += "[^0-9A-Za-z_]",
+            Some('b') => out += r"(?-u:\b)",
+            Some(escaped) => out.extend([c, escaped]),
+        }
+    }
+    out
 }
 
 /// `net.cidr_contains(network, address or network)`.

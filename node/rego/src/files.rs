@@ -45,6 +45,10 @@ impl Listing {
         if !found.is_dir() {
             let data_at = match names.split_last() {
                 Some((name, dirs)) if name == "data.json" => Some(dirs.to_vec()),
+                // To leave it out would leave out its denials.
+                Some((name, _)) if name == "data.yaml" || name == "data.yml" => {
+                    return Err(failed(io::Error::other("YAML is not read; write data.json")));
+                }
                 Some(_) if path.extension().is_none_or(|it| it != "rego") => return Ok(()),
                 Some(_) | None => None,
             };

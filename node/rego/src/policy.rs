@@ -131,6 +131,8 @@ mod tests {
             "default allow = false\nallow { input.name == \"x\" }",
             "import future.keywords.in\nallow { not deny }\ndeny { input.name in {\"1\"} }",
             r"allow if regex.match(`^\D$`, input.name)",
+            r"allow if regex.match(`^[\w.-]{0,249}\bx\\?$`, input.name)",
+            r#"allow if { input.name == "x"; not regex.match(`\w|\d`, "ä٣") }"#,
             "allow if glob.match(\"[a-z]*\", [], input.name)",
             "allow if net.cidr_contains(\"10.0.0.0/8\", trim_prefix(input.from, \"/\"))",
         ] {
@@ -153,6 +155,13 @@ mod tests {
         let rules = "allow if not deny\ndeny if http.send({}).status_code == 200";
         let outcome = policy(rules, Duration::from_mins(1)).and_then(|mut it| it.allows("{}"));
         assert!(outcome.unwrap_err().to_string().contains("http.send"));
+    }
+
+    #[test]
+    fn a_pattern_that_cannot_be_read_allows_nothing() {
+        let rules = "allow if not deny\ndeny if regex.match(`^\\Qa.b\\E`, \"a.b\")";
+        let outcome = policy(rules, Duration::from_mins(1)).unwrap().allows("{}");
+        assert!(matches!(outcome, Err(PolicyError::Failed(_))), "{outcome:?}");
     }
 
     #[test]

@@ -364,14 +364,37 @@ impl Loading {
         is_dev: bool,
     ) -> Result<Loaded, Problems> {
         let properties = file.map(|file| self.parse(file)).unwrap_or_default();
+        let joined = joined::lines(file.map_or("", |file| file.name), &properties);
+        let (keys, joined): (Vec<String>, Vec<Problem>) =
+            joined.map(|(property, problem)| (property.key.clone(), problem)).unzip();
+        match self.build(file, properties, set, outside, is_dev) {
+            loaded if joined.is_empty() => loaded,
+            // Any other message may have a part of the secret.
+            Err(_) => Err(Problems(joined)),
+            Ok(Loaded { mut config, .. }) => {
+                config.layers.hidden.extend(keys);
+                let warn = |problem| {
+                    format!(
+                        "{problem}. Correct it, and change the secret. Until then, other warnings about this file are left out"
+                    )
+                };
+                Ok(Loaded { config, warnings: joined.iter().map(warn).collect() })
+            }
+        }
+    }
+
+    fn build(
+        mut self,
+        file: Option<File<'_>>,
+        properties: Vec<Property>,
+        set: &[(String, String)],
+        outside: Option<Outside>,
+        is_dev: bool,
+    ) -> Result<Loaded, Problems> {
         let in_file = properties.iter().map(|it| (it.key.as_str(), it.value.as_str()));
         let in_set = set.iter().map(|(name, text)| (name.as_str(), text.as_str()));
         let mut both = in_file.clone().chain(in_set.clone());
         self.has_plugins = both.any(|(name, text)| known::names_plugin(name, text));
-        let joined = file.map(|file| self.judge_joined(file.name, &properties)).unwrap_or_default();
-        if !self.problems.is_empty() && !joined.is_empty() {
-            return Err(Problems(self.problems)); // Any other message may have a part of the secret.
-        }
         match Providers::new(&in_file.chain(in_set).collect(), outside) {
             Ok(providers) => self.providers = providers,
             Err((_, text)) => self.problems.push(Problem::new(Place::Nowhere, text)),
@@ -382,7 +405,6 @@ impl Loading {
         for (name, text) in set {
             self.take(name, text, Place::Flag);
         }
-        self.hidden.extend(joined);
         self.name_node_twice();
         self.note_missing();
         if !self.problems.is_empty() {
@@ -449,20 +471,6 @@ impl Loading {
             self.problems.push(Problem::new(place, text));
             Vec::new()
         })
-    }
-
-    /// Finds the keys whose value has another line with a secret. Such a value is refused if it would be used: it may be the name
-    /// of a directory or of a rack, which cannot be hidden.
-    fn judge_joined(&mut self, file: &str, properties: &[Property]) -> Vec<String> {
-        let judge = if self.has_plugins { known::judge_beside_plugins } else { known::judge };
-        let joined = joined::lines(file, properties).map(|(property, problem)| {
-            match judge(&property.key, &property.value) {
-                Ok(known::Verdict::NotNeeded(_)) => self.warnings.push(format!("{problem}")),
-                Ok(known::Verdict::Used) | Err(_) => self.problems.push(problem),
-            }
-            property.key.clone()
-        });
-        joined.collect()
     }
 
     fn take_file(&mut self, file: &str, properties: Vec<Property>) {
@@ -610,16 +618,17 @@ ssl.keystore.password=${env:PASSWORD}
     #[test]
     fn a_secret_in_a_joined_line_is_never_shown() {
         let joined = |line: &str| load(&format!("{line}\\\nssl.key.password=top,secret\n"));
-        for line in
-            ["num.partitions=3", "broker.rack=a", "log.dirs=/a", "num.io.threads=8", "no.key=1"]
-        {
+        for line in ["num.partitions=3", "listeners=A://:1", "num.io.threads=8", "no.key=1"] {
             let refused = joined(line).expect_err(line).to_string();
             assert!(refused.starts_with("server.properties:9: the value of"), "{refused}");
             assert!(!refused.contains("top"), "{refused}");
         }
-        let Loaded { config, warnings } = joined("metrics.recording.level=INFO").unwrap();
-        assert!(warnings[0].contains("backslash"), "{warnings:?}");
-        assert!(!format!("{:?}{warnings:?}", config.describe_broker()).contains("top,secret"));
+        // These values are valid, so the node starts.
+        for line in ["metrics.recording.level=INFO", "broker.rack=a", "log.dirs=/a"] {
+            let Loaded { config, warnings } = joined(line).expect(line);
+            assert!(warnings[0].contains("backslash"), "{warnings:?}");
+            assert!(!format!("{:?}{warnings:?}", config.describe_broker()).contains("top,secret"));
+        }
     }
 
     #[test]

@@ -60,6 +60,8 @@ fn owner_of(request: &CreateDelegationTokenRequest, client: &Client) -> String {
 }
 
 /// Refuses a token for another owner without the permission. As in Kafka, the broker and the controller both check it.
+///
+/// A login with a token has no claims. So a client must not get its own token to be rid of a denial for one of its groups.
 pub async fn check_owner(
     client: &Client,
     permissions: &Permissions<'_>,
@@ -67,6 +69,9 @@ pub async fn check_owner(
 ) -> Result<(), Refusal> {
     let owner = owner_of(request, client);
     if *owner == *client.principal {
+        if permissions.is_restricted_by_claims() {
+            return Err(ErrorCode::DelegationTokenRequestNotAllowed.into());
+        }
         return Ok(());
     }
     let (operation, resource) = (AclOperation::CreateTokens, AclResource::User);

@@ -313,7 +313,6 @@ pub async fn answer(
         client.met_no_controller.set(true);
     }
     throttle(shard, client, &mut response);
-    client.remembered.borrow_mut().trim();
     if let Some(change) = change {
         shard.audit.changed(client, &change, &response);
     }
@@ -365,9 +364,9 @@ pub async fn refuse(shard: &Rc<Shard>, client: &Client, request: &Request) -> Op
     Some(encode(shard, request.header.reply_to(), &response, began))
 }
 
-/// Has the policy answer the questions of a request. They depend on the topics, which may change meanwhile.
+/// Has the policy answer the questions of a request. They depend on earlier answers, and on the topics, which may change meanwhile.
 async fn foresee(shard: &Shard, client: &Client, permissions: &Permissions<'_>, request: &Request) {
-    const ROUNDS_MAX: usize = 3;
+    const ROUNDS_MAX: usize = 5;
     for _ in 0..ROUNDS_MAX {
         let image = shard.view.image();
         if !permissions.foresee(questions::of(&request.body, client, &image)).await {

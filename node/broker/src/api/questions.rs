@@ -15,7 +15,7 @@ use flowstone_types::AclResource::{Group, Topic, TransactionalId};
 use flowstone_types::{AclOperation, Uuid};
 use flowstone_wire::{RequestBody, uuid_from_wire};
 
-/// The questions of a request.
+/// The questions of a request. Those that matter only if the client may describe a resource come once it is known that it may.
 pub fn of<'a>(request: &'a RequestBody, client: &Client, image: &'a Image) -> Vec<Question<'a>> {
     use RequestBody as Body;
     let topic = |operation, name: &'a str| Question::new(operation, Topic, name);
@@ -27,6 +27,8 @@ pub fn of<'a>(request: &'a RequestBody, client: &Client, image: &'a Image) -> Ve
     let configs = |operation: AclOperation, kind, name: &'a str| {
         config_resource::question(operation, kind, name)
     };
+    let may =
+        |question: &Question<'_>| client.remembered.borrow().answers.get(*question) == Some(true);
     let mut all = Vec::from_iter(request.api().row().needs_of_whole().map(Question::cluster));
     match request {
         Body::Produce(it) => {
@@ -48,6 +50,9 @@ pub fn of<'a>(request: &'a RequestBody, client: &Client, image: &'a Image) -> Ve
             };
             for name in names {
                 all.push(topic(Describe, name));
+                if !may(&topic(Describe, name)) {
+                    continue;
+                }
                 if it.include_topic_authorized_operations {
                     all.extend(topic(Describe, name).each_operation());
                 }
@@ -91,7 +96,7 @@ pub fn of<'a>(request: &'a RequestBody, client: &Client, image: &'a Image) -> Ve
         Body::DescribeGroups(it) => {
             for name in &it.groups {
                 all.push(group(Describe, name));
-                if it.include_authorized_operations {
+                if it.include_authorized_operations && may(&group(Describe, name)) {
                     all.extend(group(Describe, name).each_operation());
                 }
             }
@@ -119,9 +124,27 @@ pub fn of<'a>(request: &'a RequestBody, client: &Client, image: &'a Image) -> Ve
         }
         Body::DescribeProducers(it) => all.extend(it.topics.iter().map(|it| topic(Read, &it.name))),
         Body::DescribeTopicPartitions(it) => {
-            let every = it.topics.is_empty().then(every_topic).into_iter().flatten();
-            let names = it.topics.iter().map(|it| &**it.name).chain(every);
-            all.extend(names.flat_map(|name| topic(Describe, name).each_operation()));
+            if it.topics.is_empty() {
+                let from = it.cursor.as_ref().map_or("", |cursor| &cursor.topic_name);
+                // The topic of the cursor may have no partition left. Each other one takes room in the response.
+                let mut room = it.response_partition_limit.max(1) as usize;
+                for it in image.topics.iter_from(from) {
+                    let describe = topic(Describe, &it.name);
+                    all.push(describe);
+                    if room > 0 && may(&describe) {
+                        all.extend(describe.each_operation());
+                        if &*it.name != from {
+                            room = room.saturating_sub(it.partition_count());
+                        }
+                    }
+                }
+            }
+            for describe in it.topics.iter().map(|it| topic(Describe, &it.name)) {
+                all.push(describe);
+                if may(&describe) {
+                    all.extend(describe.each_operation());
+                }
+            }
         }
         Body::CreateTopics(it) => {
             all.push(Question::cluster(Create));

@@ -2,6 +2,7 @@
 
 use crate::api::produce::append_own;
 use crate::brokers;
+use crate::refusal::Refusal;
 use crate::shard::Shard;
 use bytes::Bytes;
 use flowstone_links::{Address, Links};
@@ -96,17 +97,19 @@ pub async fn produce(
     links: &Links,
     (name, id): (&str, PartitionId),
     batch: Bytes,
-) -> Result<(), String> {
+) -> Result<(), Refusal> {
+    let away = |why: String| Refusal::new(ErrorCode::LeaderNotAvailable, why);
     let (image, listener) = (shard.view.image(), &shard.node.config.inter_broker_listener);
-    let leader = image.topics.partition(id).ok_or("it was deleted")?.leader;
+    let leader =
+        image.topics.partition(id).ok_or_else(|| away("it was deleted".to_owned()))?.leader;
     if leader == shard.node.id {
-        return append_own(shard, id, batch, COMMIT_MAX).await.map_err(|refusal| refusal.text());
+        return append_own(shard, id, batch, COMMIT_MAX).await;
     }
     let broker = brokers::alive(&shard.node, &image, listener, leader).ok_or_else(|| {
-        format!(
+        away(format!(
             "partition {} has no leader with the listener {listener} (inter.broker.listener.name)",
             id.index
-        )
+        ))
     })?;
     drop(image);
     let address = Address { host: broker.endpoint.host, port: broker.endpoint.port };
@@ -121,16 +124,14 @@ pub async fn produce(
         ..ProduceRequest::default()
     };
     let response = links.to(&address).call(&request, 2 * COMMIT_MAX).await;
-    let response = response.map_err(|error| error.to_string())?;
+    let response = response.map_err(|error| away(error.to_string()))?;
     let answer = response.responses.first().and_then(|topic| topic.partition_responses.first());
-    match answer.and_then(|answer| ErrorCode::from_number(answer.error_code)) {
-        Some(ErrorCode::None) => Ok(()),
-        Some(ErrorCode::TopicAuthorizationFailed) => {
-            Err(format!("broker {leader} refuses: this node's principal needs Write on the topic"))
-        }
-        code => Err(format!(
-            "broker {leader} answers {}",
-            code.map_or("an unknown error", ErrorCode::name)
-        )),
-    }
+    let code = answer.and_then(|answer| ErrorCode::from_number(answer.error_code));
+    let code = code.unwrap_or(ErrorCode::UnknownServerError);
+    let why = match code {
+        ErrorCode::None => return Ok(()),
+        ErrorCode::TopicAuthorizationFailed => "this node's principal needs Write on the topic",
+        code => code.name(),
+    };
+    Err(Refusal::new(code, format!("broker {leader} refuses: {why}")))
 }

@@ -15,6 +15,7 @@ use flowstone_batch::BatchBuilder;
 use flowstone_links::Links;
 use flowstone_runtime::{Buffer, File, OpenOptions, fs, sleep, spawn, wall_clock};
 use flowstone_types::{Offset, PartitionId, Uuid};
+use flowstone_wire::ErrorCode;
 use std::io;
 use std::path::PathBuf;
 use std::rc::Rc;
@@ -39,6 +40,8 @@ struct Copier {
     topic: Option<Uuid>,
     /// Where the next line is looked for: a file, and an offset in it.
     place: Option<(FileName, u64)>,
+    /// The most lines in a batch. It is halved when a batch is above the topic's `max.message.bytes`.
+    lines_max: u64,
 }
 
 /// Begins to copy, if a topic is set.
@@ -47,7 +50,18 @@ pub fn start(shard: &Rc<Shard>) {
     let Some(name) = settings.audit_topic.clone() else { return };
     let links = Links::new(format!("node-{}-audit", shard.node.id), &shard.tls.to_brokers);
     let dir = settings.audit_dir.clone().into();
-    spawn(Copier { shard: Rc::clone(shard), name, dir, links, topic: None, place: None }.run());
+    spawn(
+        Copier {
+            shard: Rc::clone(shard),
+            name,
+            dir,
+            links,
+            topic: None,
+            place: None,
+            lines_max: u64::MAX,
+        }
+        .run(),
+    );
 }
 
 impl Copier {
@@ -96,7 +110,8 @@ impl Copier {
             return Ok(false);
         }
         let (file, through) = self.file_after(after).await.map_err(of_dir)?;
-        let through = through.min(last);
+        let before = after.max(file.first.saturating_sub(1));
+        let through = through.min(last).min(before.saturating_add(self.lines_max));
         let offset = self.place.filter(|(known, _)| *known == file).map_or(0, |(_, at)| at);
         let bytes = self.read(file, offset).await.map_err(of_dir)?;
         let found = ToCopy::find(&bytes, after, through);
@@ -106,7 +121,13 @@ impl Copier {
             for line in &found.lines {
                 batch.push(wall_clock(), Some(key.as_bytes()), Some(line), &[]);
             }
-            produce(&self.shard, &self.links, (&self.name, partition), batch.build()).await?;
+            match produce(&self.shard, &self.links, (&self.name, partition), batch.build()).await {
+                Err(why) if why.code == ErrorCode::MessageTooLarge && found.lines.len() > 1 => {
+                    self.lines_max = found.lines.len() as u64 / 2;
+                    return Ok(true);
+                }
+                produced => produced.map_err(|why| why.text())?,
+            }
         }
         // If nothing can be read, the file has lost the rest of its lines.
         let copied = if found.read == 0 { through } else { found.last };

@@ -67,7 +67,8 @@ pub struct Counts {
 enum Failure {
     /// There is no valid answer. `opa.authorizer.allow.on.error` decides.
     NoAnswer(String),
-    /// OPA has answered with an error of its own. As with opa-kafka-plugin, that is always a denial.
+    /// The policy has failed, on a server or in this process. As with opa-kafka-plugin, that is always a denial: a client may be
+    /// able to cause it.
     Refused(String),
 }
 
@@ -179,7 +180,7 @@ impl Decisions {
             Decider::Files(evaluator) => {
                 let (tell, mut told) = mailbox(1);
                 evaluator.evaluate(input, move |decision| drop(tell.send(decision)));
-                told.recv().await.map_err(|why| Failure::NoAnswer(why.to_string()))
+                told.recv().await.map_err(|why| Failure::Refused(why.to_string()))
             }
             Decider::Server(server, limits) => self.call(server, *limits, &input).await,
         }
@@ -202,6 +203,9 @@ impl Decisions {
         self.answered.set(now());
         if self.away_until.take().is_some() {
             info!("OPA answers again");
+        }
+        if body.trim_ascii().is_empty() {
+            return Err(Failure::Refused(format!("{url}: status {status}, and no body")));
         }
         let Ok(body) = serde_json::from_slice::<Value>(&body) else {
             return Err(Failure::NoAnswer(format!(

@@ -6,8 +6,8 @@ use std::time::Duration;
 
 /// A request that begins later than this after the first answer asks the shard's cache again.
 const LIFE: Duration = Duration::from_secs(1);
-/// With answers for more names, none are kept for the next request.
-const NAMES_MAX: usize = 4096;
+/// If the answers take more memory, none are kept for the next request. That is enough for some 4,000 topics.
+const BYTES_MAX: usize = 320 << 10;
 
 /// The answers that a connection has.
 #[derive(Default)]
@@ -24,16 +24,15 @@ pub struct Remembered {
 impl Remembered {
     /// A request begins.
     pub fn begin(&mut self, now: Instant) {
-        self.trim();
         if now >= self.until {
             self.forget();
             self.until = now.after(LIFE);
         }
     }
 
-    /// Frees the answers if they are many.
+    /// A request ends. Frees the answers if they are large.
     pub fn trim(&mut self) {
-        if self.answers.names() > NAMES_MAX {
+        if self.answers.bytes() > BYTES_MAX {
             self.forget();
         }
     }

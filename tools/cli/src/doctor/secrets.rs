@@ -1,5 +1,5 @@
-//! Keeps secrets that a typing error has put into the value of another key out of reports. A log may be older than the
-//! daemon that refuses such a file.
+//! Keeps secrets that a typing error has put into the value of another key out of reports. The value may be in the log and in
+//! metrics, such as in the name of a directory.
 
 use std::sync::LazyLock;
 
