@@ -142,7 +142,11 @@ impl Inner {
             },
             Err(error) => Err(error),
         };
-        if let Err(error) = &result {
+        // What has failed before was dealt with then. At the end of a move, it may have been another directory.
+        let has_failed = matches!(self.state.borrow().health, Health::Failed(_));
+        if let Err(error) = &result
+            && !has_failed
+        {
             self.shard.fail_dir(self.dir(), error);
         }
         self.note();

@@ -212,6 +212,23 @@ fn a_log_stays_where_the_other_disk_is_full_or_fails() {
     }
 }
 
+#[test]
+fn a_switch_that_fails_on_the_other_disk_leaves_this_one_trusted() {
+    live_in(1, |control, machine| async move {
+        let node = Node::start().await;
+        let (log, _ear) = node.filled().await;
+        log.move_to(B).await.unwrap();
+        while control.image(machine).paths().iter().any(|path| path.starts_with("/a/topic-0")) {
+            sleep(Duration::from_micros(10)).await;
+        }
+        control.fail_next(machine, DiskOperation::Sync, "/b", 1);
+        until_moved(&log).await;
+        assert!(matches!(log.state(), LogState::Failed(_)));
+        node.store.shutdown().await.unwrap_err();
+        assert!(node.dirs[0].failure().is_none() && node.dirs[1].failure().is_some());
+    });
+}
+
 /// What waits for space is written in the new directory.
 #[test]
 fn a_log_leaves_a_full_disk() {
