@@ -7,10 +7,12 @@
 //! confirmation takes two fetches, which are answered at once.
 
 use crate::effect::{Effect, Refused};
+use crate::progress::Progress;
 use crate::replica::{Replica, Role};
 use crate::waits::On;
 use alloc::vec::Vec;
-use flowstone_types::LeaderEpoch;
+use core::time::Duration;
+use flowstone_types::{Instant, LeaderEpoch};
 
 /// A question to the followers whether they still follow.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -39,6 +41,14 @@ impl Rounds {
     /// Whether the follower still has to confirm this round.
     pub const fn owes(self, round: u64) -> bool {
         self.confirmed < round
+    }
+}
+
+impl Progress {
+    /// Whether it has to confirm `round`, and has not fetched for `lag_time_max`. It leaves the ISR then, even with all records:
+    /// on a partition without writes, it would hold up every confirmation.
+    pub(crate) fn holds_up(&self, round: u64, now: Instant, lag_time_max: Duration) -> bool {
+        self.rounds.owes(round) && self.last.is_some_and(|last| now.since(last.at) > lag_time_max)
     }
 }
 

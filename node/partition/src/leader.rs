@@ -353,10 +353,10 @@ impl<A, W> Replica<A, W> {
         if !leader.isr.is_settled() {
             return;
         }
-        let stays = |node: &NodeId| {
-            *node == me
-                || leader.follower(*node).is_some_and(|known| known.is_caught_up(end, now, lag))
+        let follows = |known: &Progress| {
+            known.is_caught_up(end, now, lag) && !known.holds_up(leader.round, now, lag)
         };
+        let stays = |node: &NodeId| *node == me || leader.follower(*node).is_some_and(follows);
         let staying = leader.isr.committed().iter().copied().filter(stays);
         if staying.clone().count() < leader.isr.committed().len() {
             let members = leader.members(me, staying);

@@ -221,6 +221,28 @@ fn a_silent_member_holds_a_confirmation_up_until_the_controller_has_removed_it()
     assert_eq!(sut.replica.is_confirmed(asked), Ok(true));
 }
 
+/// Its broker lives, but does not reach the leader. Nothing is written, so it has all records.
+#[test]
+fn a_silent_member_with_all_records_is_removed_once_a_confirmation_waits() {
+    let mut sut = Sut::leading(&[1, 2]);
+    sut.append(20);
+    sut.fetch(2, 20);
+    assert_eq!(sut.tick(2 * LAG), [], "nobody waits for it");
+    let asked = sut.replica.ask_followers(&mut Vec::new()).unwrap();
+    let wish = wished(&sut.tick(LAG / 2));
+    sut.applied(&wish);
+    assert_eq!(sut.replica.is_confirmed(asked), Ok(true));
+}
+
+#[test]
+fn a_member_that_has_fetched_lately_has_time_to_confirm() {
+    let mut sut = Sut::leading(&[1, 2]);
+    sut.append(20);
+    sut.fetch(2, 20);
+    sut.replica.ask_followers(&mut Vec::new()).unwrap();
+    assert_eq!(sut.tick(LAG / 2), []);
+}
+
 /// "This response is out of date so we ignore it."
 #[test]
 fn a_late_answer_is_ignored() {
