@@ -12,8 +12,8 @@ use crate::peer_log::PeerLog;
 use crate::settings::{TopicSettings, group_config};
 use flowstone_config::Settings;
 use flowstone_coordinators::{
-    Answer, Config, Effect, Error, GroupFigures, Groups, Input, Loading, Record, Request,
-    RequestId, WriteId,
+    Answer, Config, Effect, Error, GroupFigures, Groups, Input, Loading, OffsetFetch, Record,
+    Request, RequestId, WriteId,
 };
 use flowstone_runtime::local::{self, Notify, Semaphore};
 use flowstone_runtime::{deadline, now, sleep, spawn, wall_clock, yield_now};
@@ -165,16 +165,42 @@ impl Coordinators {
         self.by_partition.borrow().values().cloned().collect()
     }
 
-    /// Asks the coordinator of one partition.
+    /// Asks the coordinator of one partition. Committed offsets come from [`Self::fetch_offsets`].
     pub fn ask(&self, id: PartitionId, request: Request) -> impl Future<Output = Answer> + use<> {
+        assert!(!matches!(request, Request::Fetch(_)), "offsets need a confirmed leadership");
         let coordinator = self.of(id);
         async move {
             match coordinator {
-                Some(coordinator) if coordinator.is_current(&request).await => {
-                    coordinator.ask(request).await
-                }
-                Some(_) | None => request.refused(Error::NotCoordinator),
+                Some(coordinator) => coordinator.ask(request).await,
+                None => request.refused(Error::NotCoordinator),
             }
+        }
+    }
+
+    /// Fetches the offsets of several groups of one partition, one after the other. One confirmation of the leadership counts
+    /// for all of them.
+    pub fn fetch_offsets(
+        &self,
+        id: PartitionId,
+        fetches: Vec<OffsetFetch>,
+    ) -> impl Future<Output = Vec<Answer>> + use<> {
+        let coordinator = self.of(id);
+        async move {
+            let current = match coordinator {
+                Some(coordinator) if coordinator.is_current().await => Some(coordinator),
+                Some(_) | None => None,
+            };
+            let mut answers = Vec::with_capacity(fetches.len());
+            for request in fetches.into_iter().map(Request::Fetch) {
+                if !answers.is_empty() {
+                    yield_now().await;
+                }
+                answers.push(match &current {
+                    Some(coordinator) => coordinator.ask(request).await,
+                    None => request.refused(Error::NotCoordinator),
+                });
+            }
+            answers
         }
     }
 
@@ -252,12 +278,11 @@ impl Coordinator {
         }
     }
 
-    /// Whether this coordinator may answer a request. It tells committed offsets only once it knows that it was not replaced.
+    /// Whether this coordinator may tell committed offsets: only once it knows that it was not replaced.
     /// Its successor may have newer ones, and a consumer would read those records twice.
-    async fn is_current(&self, request: &Request) -> bool {
-        let must_know = matches!(request, Request::Fetch(_)) && self.partition.has_followers();
+    async fn is_current(&self) -> bool {
         let until = now().after(self.commit_timeout);
-        !must_know || self.partition.confirm_leadership(until).await.is_ok()
+        !self.partition.has_followers() || self.partition.confirm_leadership(until).await.is_ok()
     }
 
     /// Asks at once. The answer may take a rebalance or a commit.

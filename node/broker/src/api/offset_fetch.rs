@@ -5,12 +5,12 @@
 
 use super::group_words::{code, text, wire};
 use crate::client::Client;
-use crate::group_calls::{ask_partition, partition_of};
+use crate::group_calls::partition_of;
 use crate::permissions::Permissions;
 use crate::shard::Shard;
 use flowstone_access::Question;
 use flowstone_coordinators::{
-    Answer, Error, FetchTopic, FetchedOffset, FetchedTopic, OffsetFetch, Request, Text,
+    Answer, Error, FetchTopic, FetchedOffset, FetchedTopic, OffsetFetch, Text,
 };
 use flowstone_metadata::Image;
 use flowstone_runtime::{local, spawn};
@@ -185,11 +185,10 @@ async fn fetch_all(
     let ask = |(id, fetches): (PartitionId, Vec<(usize, OffsetFetch)>)| {
         let (shard, (sender, coming)) = (Rc::clone(shard), local::oneshot());
         spawn(async move {
-            let mut answers = Vec::with_capacity(fetches.len());
-            for (place, fetch) in fetches {
-                answers.push((place, ask_partition(&shard, id, Request::Fetch(fetch)).await));
-            }
-            drop(sender.send(answers));
+            let (places, fetches): (Vec<_>, Vec<_>) = fetches.into_iter().unzip();
+            let fetch = move |shard: &Rc<Shard>| shard.coordinators.fetch_offsets(id, fetches);
+            let answers = shard.call(shard.node.owner_of(id), fetch).await;
+            drop(sender.send(places.into_iter().zip(answers)));
         });
         coming
     };

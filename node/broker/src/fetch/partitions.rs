@@ -56,7 +56,7 @@ pub struct LocalPartition {
     waiters: [OnceCell<Rc<FetchWaiter>>; KINDS_OF_CHANGE],
 }
 
-/// The number of variants of [`On`].
+/// The variants of [`On`] that a fetch may wait for: the first ones.
 const KINDS_OF_CHANGE: usize = 3;
 
 /// A fetch that waits at a partition.

@@ -8,12 +8,12 @@ use crate::replication::work::Work;
 use crate::settings::TopicSettings;
 use flowstone_config::Config;
 use flowstone_coordinators::{
-    Answer, Commit, CommitTopic, Error, Heartbeat, OffsetCommit, Request,
+    Answer, Commit, CommitTopic, Error, Heartbeat, OffsetCommit, OffsetFetch, Request,
 };
 use flowstone_metadata::records::{RegisterBrokerRecord, TopicRecord};
 use flowstone_metadata::{Delta, Image, MetadataVersion, Partition as Told};
-use flowstone_partition::Rules;
-use flowstone_runtime::{now, sleep};
+use flowstone_partition::{FollowerFetch, Rules};
+use flowstone_runtime::{now, sleep, spawn};
 use flowstone_store::{
     LogConfig, LogDir, LogSpec, StorageError, Store, StoreConfig, Watcher, Whereabouts,
 };
@@ -138,6 +138,38 @@ fn commits_are_refused_at_once_while_too_few_replicas_are_in_sync() {
         assert_eq!(partition.log.log_end(), Offset::ZERO, "nothing is in the log");
         partition.reconfigure(Rules { min_insync_replicas: 1, ..Rules::default() });
         assert_eq!(broker.commit().await, None);
+    });
+}
+
+/// A lag monitor asks for all groups in one request. Each confirmation costs every follower two fetches, or a time-out.
+#[test]
+fn one_confirmation_counts_for_all_groups_of_a_request() {
+    live("groups-confirmed", |folder| async move {
+        let broker = Broker::start(&folder).await;
+        let (partition, _) = broker.lead(1).await;
+        let told = Told::clone(broker.image.topics.partition(PARTITION).unwrap());
+        let told = Told { isr: [ME, NodeId(2)].into(), partition_epoch: 1, ..told };
+        partition.apply(ME, &Arc::new(told), &broker.image);
+        let fetch = FollowerFetch {
+            node: NodeId(2),
+            broker_epoch: -1,
+            leader_epoch: None,
+            offset: partition.log.log_end(),
+            last_fetched_epoch: None,
+            log_start: Offset::ZERO,
+            high_watermark: None,
+        };
+        spawn(async move {
+            for _ in 0..2 {
+                sleep(Duration::from_millis(1)).await;
+                partition.follower_reads(&fetch, true).unwrap();
+            }
+        });
+        let of_group = |_| OffsetFetch { group: "g".into(), topics: None, require_stable: false };
+        let fetches = (0..3).map(of_group).collect();
+        let answers = broker.coordinators.fetch_offsets(PARTITION, fetches).await;
+        let is_told = |answer: &&Answer| matches!(answer, Answer::Fetch(Ok(it)) if it.len() == 1);
+        assert_eq!(answers.iter().filter(is_told).count(), 3, "{answers:?}");
     });
 }
 
