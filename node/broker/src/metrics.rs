@@ -178,7 +178,7 @@ metrics! {
         "Metadata records that this node could not read or apply, and snapshots that it could not write." =
         |all, out| all.raft(out, |raft| raft.errors + all.metadata_problems);
 
-    Gauge "kafka_controller_kafkacontroller_timedoutbrokerheartbeatcount" []
+    Counter "flowstone_brokers_timed_out_total" []
         "Brokers that this controller has fenced because they were not heard." =
         |all, out| all.raft(out, |raft| raft.timed_out_brokers);
     Counter "flowstone_metadata_changes_total" [cause]

@@ -145,7 +145,7 @@ def test_a_broker_is_lost_for_good_and_the_metrics_tell(new_site):
     assert (changes("topic_created"), changes("broker_registered"), changes("broker_fenced"), changes("leader_elected")) == (1, 3, 0, 0)
     site.hosts[4].lose_disk()
     until(lambda: changes("broker_fenced") == 1, what="the fencing")
-    assert (changes("leader_elected"), active.metrics()["kafka_controller_kafkacontroller_timedoutbrokerheartbeatcount"]) == (1, 1)
+    assert (changes("leader_elected"), active.metrics()["flowstone_brokers_timed_out_total"]) == (1, 1)
 
     def lag_of(number):
         return next(lag for series, lag in active.metrics().items() if series.startswith(f'flowstone_quorum_replica_lag_records{{replica="{number}"'))
