@@ -21,7 +21,7 @@ mod trial;
 mod verify;
 
 pub use certificates::store::StoreError;
-pub use crypto::{fips_status, hmac_sha256, pbkdf2_sha256, random, sha256};
+pub use crypto::{equal, fips_status, hmac_sha256, pbkdf2_sha256, random, sha256};
 pub use names::{Names, OtherNames};
 pub use principal_rules::{InvalidRules, NoRuleApplies, PrincipalRules};
 pub use refusal::Refusal;

@@ -27,7 +27,6 @@ use std::collections::BTreeMap;
 use std::net::{Ipv4Addr, SocketAddr, ToSocketAddrs};
 use std::rc::Rc;
 use std::time::Duration;
-use subtle::ConstantTimeEq;
 use tracing::{info, warn};
 
 /// Connections served at a time. Others wait in the kernel.
@@ -156,7 +155,7 @@ impl Port {
         if self.first_tls.is_some() && !has_tls && !is_own {
             return Some(Answer::text("403 Forbidden", "use https\n"));
         }
-        let is_right = bool::from(self.login.as_ref()?.as_bytes().ct_eq(&asked.login));
+        let is_right = flowstone_tls::equal(self.login.as_ref()?.as_bytes(), &asked.login);
         (!is_right).then(|| Answer::text(UNAUTHORIZED, "the user or the password is wrong\n"))
     }
 }
