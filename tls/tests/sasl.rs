@@ -208,6 +208,8 @@ fn invalid_messages_are_refused() {
     }
     assert_eq!(read("n,a=b,n=a,r=c"), Err(ScramError::OtherUser));
     assert!(read("n,a=a,n=a,r=c").is_ok());
+    let is_taken = |bytes: usize| read(&format!("{:c<bytes$}", "n,,n=a,r=")).is_ok();
+    assert_eq!([4096, 4097].map(is_taken), [true, false]);
     assert!(read("n,,n=id,r=c,tokenauth=true").unwrap().is_token);
     assert!(!read("n,,n=id,r=c,x=y").unwrap().is_token);
     for end in ["", "c=biws", "c=biws,r=x", "c=biws,r=x,p=*", "c=,r=x,p=AAAA"] {

@@ -8,6 +8,9 @@ use super::scram_messages::{attribute, decode, encode, masked, signed, text, une
 use crate::crypto::{self, Hash};
 use std::fmt;
 
+/// The longest first message. The server keeps several copies of it for a client that has proved nothing yet.
+const FIRST_BYTES_MAX: usize = 4096;
+
 /// The client's first message.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct ClientFirst {
@@ -82,6 +85,9 @@ pub struct LoggedIn {
 impl ClientFirst {
     /// Reads the message. The caller then looks up the credential of `user`, or that of the token.
     pub fn read(mechanism: Mechanism, message: &[u8]) -> Result<Self, ScramError> {
+        if message.len() > FIRST_BYTES_MAX {
+            return Err(ScramError::Invalid("the first one has more than 4096 bytes"));
+        }
         let message = text(message)?;
         let behind = message
             .strip_prefix("n,")
