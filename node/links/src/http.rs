@@ -14,6 +14,7 @@ use bytes::Bytes;
 use flowstone_runtime::{Buffer, connect, deadline, local, now, spawn};
 use flowstone_tls::ClientTls;
 use flowstone_transport::{Stream, Turns};
+use flowstone_types::Instant;
 use response::Parser;
 use std::cell::{Cell, RefCell};
 use std::fmt::Write;
@@ -22,6 +23,9 @@ use std::time::Duration;
 
 /// An endpoint keeps at most this many connections for later calls.
 const IDLE_MAX: usize = 16;
+/// A connection that was idle for longer is not used again. Firewalls and load balancers forget such connections without a
+/// notice, and a call on one would wait for all of its time.
+const IDLE_TIME_MAX: Duration = Duration::from_secs(30);
 /// The most bytes of one receive.
 const RECEIVE_BYTES: usize = 16 << 10;
 
@@ -75,7 +79,8 @@ pub struct Endpoint {
     lookup: Lookup,
     /// Attempts to connect that have failed. After each, the next address of the host is tried.
     failures: Cell<u64>,
-    idle: RefCell<Vec<Open>>,
+    /// Each with the end of its last call.
+    idle: RefCell<Vec<(Open, Instant)>>,
 }
 
 /// A connection. Dropping it ends what still waits on it.
@@ -140,8 +145,9 @@ impl Endpoint {
 
     async fn call(&self, request: Bytes, limits: Limits) -> Result<Response, HttpError> {
         let call = async {
+            self.idle.borrow_mut().retain(|(_, used)| now().since(*used) < IDLE_TIME_MAX);
             let kept = self.idle.borrow_mut().pop();
-            if let Some(open) = kept {
+            if let Some((open, _)) = kept {
                 match self.exchange(open, request.clone(), limits).await {
                     (Err(HttpError::Lost(_)), parser) if !parser.has_begun() => {
                         self.idle.borrow_mut().clear();
@@ -202,7 +208,7 @@ impl Endpoint {
             apart(async move { (talk(&stream, request, &mut parser).await, parser) }).await;
         let mut idle = self.idle.borrow_mut();
         if parser.may_keep_connection() && idle.len() < IDLE_MAX {
-            idle.push(open);
+            idle.push((open, now()));
         }
         (outcome, parser)
     }

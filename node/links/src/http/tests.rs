@@ -65,7 +65,8 @@ fn a_cut_or_changed_response_keeps_the_limit() {
     assert!(matches!(read(endless.as_bytes(), 16_000), Err(HttpError::Malformed(_))));
 }
 
-/// The server answers with the number of the connection. It closes each after two requests, and its third is silent.
+/// The server answers with the number of the connection. It closes each after two requests, and its third is silent. The
+/// fourth is idle for too long.
 #[test]
 fn a_connection_is_kept_replaced_and_given_up() {
     let world = World::new(7);
@@ -104,8 +105,8 @@ fn a_connection_is_kept_replaced_and_given_up() {
             Endpoint::new(url.parse().unwrap(), None)
         };
         let (endpoint, mut bodies) = (at(8181), Vec::new());
-        for _ in 0..6 {
-            sleep(Duration::from_millis(100)).await;
+        for pause_ms in [100, 100, 100, 100, 100, 100, 60_000] {
+            sleep(Duration::from_millis(pause_ms)).await;
             let response = endpoint.post(&[("A", "b")], b"{}", LIMITS).await;
             bodies.push(response.map(|response| response.body[0]));
         }
@@ -114,7 +115,7 @@ fn a_connection_is_kept_replaced_and_given_up() {
     });
     let (bodies, bad, nobody) = world.run(outcome).unwrap();
     let late = Err(HttpError::TimedOut(LIMITS.time));
-    assert_eq!(bodies, [Ok(b'1'), Ok(b'1'), Ok(b'2'), Ok(b'2'), late, Ok(b'4')]);
+    assert_eq!(bodies, [Ok(b'1'), Ok(b'1'), Ok(b'2'), Ok(b'2'), late, Ok(b'4'), Ok(b'5')]);
     assert_eq!(bad, Err(HttpError::Header("A".into())));
     assert!(matches!(nobody, Err(HttpError::Connect(_))), "{nobody:?}");
     let want = format!(
