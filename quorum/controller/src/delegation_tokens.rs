@@ -7,6 +7,7 @@
 
 use crate::Decision;
 use crate::error::{ApiError, ErrorKind};
+use alloc::collections::BTreeSet;
 use alloc::string::String;
 use alloc::vec;
 use alloc::vec::Vec;
@@ -44,6 +45,16 @@ const USER_PREFIX: &str = "User:";
 /// The longest string that a metadata record can have.
 const PRINCIPAL_BYTES_MAX: usize = i16::MAX as usize;
 
+/// The most memory for the tokens of one requester: about 50,000 usual ones. Each node has all tokens in its memory, and a user
+/// needs no permission to create one.
+const REQUESTER_BYTES_MAX: usize = 16 << 20;
+
+/// About the memory that a token takes.
+fn bytes_of(token: &DelegationTokenRecord) -> usize {
+    let principals = token.renewers.iter().chain([&token.owner, &token.requester]);
+    200 + principals.map(|principal| 32 + principal.len()).sum::<usize>()
+}
+
 /// Creates a token (CreateDelegationToken). `lifetimes` is `None` if no secret key is configured.
 pub fn create_delegation_token(
     image: &Image,
@@ -72,6 +83,12 @@ pub fn create_delegation_token(
         token_id: token.token_id,
         ..DelegationTokenRecord::default()
     };
+    let earlier = image.delegation_tokens.values().filter(|it| it.requester == record.requester);
+    if earlier.map(|it| bytes_of(it)).sum::<usize>() + bytes_of(&record) > REQUESTER_BYTES_MAX {
+        let why =
+            "The delegation tokens of one requester can take at most 16 MiB. Expire some of them.";
+        return Err(ApiError::new(ErrorKind::PolicyViolation, why));
+    }
     Ok(Decision::atomic(vec![record.clone().into()], record))
 }
 
@@ -136,12 +153,12 @@ pub fn describe_delegation_tokens<'a>(
     principal: &str,
     may_describe: impl Fn(&DelegationTokenRecord) -> bool,
 ) -> Vec<&'a DelegationTokenRecord> {
-    let concerns = |token: &DelegationTokenRecord, principal: &str| {
-        may_renew(token, principal) || token.requester == principal
-    };
+    // The request and the tokens may both have long lists.
+    let owners: Option<BTreeSet<&String>> = owners.map(|owners| owners.iter().collect());
     let shown = |token: &&DelegationTokenRecord| {
-        let asked = owners.is_none_or(|owners| owners.iter().any(|owner| concerns(token, owner)));
-        asked && (concerns(token, principal) || may_describe(token))
+        let concerned = || [&token.owner, &token.requester].into_iter().chain(&token.renewers);
+        let asked = owners.as_ref().is_none_or(|owners| concerned().any(|it| owners.contains(it)));
+        asked && (concerned().any(|it| it == principal) || may_describe(token))
     };
     image.delegation_tokens.values().map(|token| &**token).filter(shown).collect()
 }
@@ -167,12 +184,8 @@ fn is_over(token: &DelegationTokenRecord, now: Timestamp) -> bool {
     token.max_timestamp < now.0 || token.expiration_timestamp < now.0
 }
 
-fn may_renew(token: &DelegationTokenRecord, principal: &str) -> bool {
-    token.owner == principal || token.renewers.iter().any(|renewer| renewer == principal)
-}
-
 fn check_renewer(token: &DelegationTokenRecord, principal: &str) -> Result<(), ApiError> {
-    if may_renew(token, principal) {
+    if token.owner == principal || token.renewers.iter().any(|renewer| renewer == principal) {
         Ok(())
     } else {
         Err(ErrorKind::DelegationTokenOwnerMismatch.into())

@@ -173,3 +173,25 @@ fn the_requester_sees_a_token_of_another_owner_but_does_not_renew_it() {
     let renewed = renew_delegation_token(&image, Some("t"), ALICE, -1, LIFETIMES, NOW);
     assert_eq!(end(&image, renewed), Err(DelegationTokenOwnerMismatch));
 }
+
+#[test]
+fn the_tokens_of_one_requester_take_limited_memory() {
+    let large = |id| NewToken { renewers: vec![format!("User:{:30000}", ""); 200], ..token(id) };
+    let image = with(&[large("t"), large("u")]);
+    let refused = |image: &Image, token| {
+        create_delegation_token(image, token, LIFETIMES, NOW).err().map(|error| error.kind)
+    };
+    assert_eq!(refused(&image, large("v")), Some(PolicyViolation));
+    assert_eq!(refused(&image, token("v")), None);
+    assert_eq!(refused(&image, NewToken { requester: BOB.into(), ..large("v") }), None);
+    let expired = expire_delegation_token(&image, Some("t"), ALICE, -1, LIFETIMES, NOW).unwrap();
+    assert_eq!(refused(&after(&image, &expired), large("v")), None);
+}
+
+/// Comparing each owner with each renewer would take minutes.
+#[test]
+fn many_owners_are_compared_with_many_renewers_quickly() {
+    let users = |name| (0..200_000).map(|at| format!("User:{name}{at:06}")).collect::<Vec<_>>();
+    let image = with(&[NewToken { renewers: users("a"), ..token("t") }]);
+    assert!(describe_delegation_tokens(&image, Some(&users("b")), ALICE, |_| true).is_empty());
+}
