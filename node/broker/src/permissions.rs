@@ -230,16 +230,17 @@ impl<'a> Permissions<'a> {
         Ok(found)
     }
 
-    /// Whether an ACL denies something to one of the principals that the client's claims give.
+    /// Whether a policy sees the client's claims, or an ACL denies something to one of the principals that they give.
     pub fn is_restricted_by_claims(&self) -> bool {
         let further = self.further_principals();
         let restricts = |acl: &Arc<AccessControlEntryRecord>| {
             acl.permission_type == AclPermission::Deny.number() && further.contains(&acl.principal)
         };
-        !further.is_empty()
-            && self.view.policy.get().is_none()
+        let is_denied = || self.view.with_acls(|acls| acls.image.acls.values().any(restricts));
+        self.client.claims().is_some()
             && self.ask(|client| !client.is_super_user()) == Some(true)
-            && self.view.with_acls(|acls| acls.image.acls.values().any(restricts)) == Some(true)
+            && (self.view.policy.get().is_some()
+                || (!further.is_empty() && is_denied() == Some(true)))
     }
 
     /// The policy, unless the client is a super user.

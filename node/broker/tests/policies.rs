@@ -119,6 +119,27 @@ fn claims_give_principals_to_acls_and_super_users() {
     until("the log names the ACL", || daemon.lines_with("Principal").iter().any(by_group));
 }
 
+/// A delegation token has no claims, so it would escape what they deny.
+#[test]
+fn a_client_whose_claims_a_policy_sees_gets_no_delegation_token() {
+    let url = opa::serve(|_| Some(decision(true)));
+    let keys = [
+        OPA,
+        &url,
+        "delegation.token.secret.key=key",
+        "super.users=User:ANONYMOUS;Role:admin",
+        "flowstone.claims.principals=Role:roles",
+    ];
+    let daemon = Daemon::dev(&fresh_dir("opa-tokens"), &keys);
+    let request = encode(&CreateDelegationTokenRequest::default(), 3, 1, None).unwrap();
+    let claims = [None, Some(json!({"sub": "alice"})), Some(json!({"roles": ["admin"]}))];
+    let codes = claims.map(|claims| {
+        let response = forward(&daemon, &request, claims.as_ref());
+        decode::<CreateDelegationTokenRequest>(3, response).unwrap().error_code
+    });
+    assert_eq!(codes, [0, TOKEN_REQUEST_NOT_ALLOWED, 0]);
+}
+
 #[test]
 fn a_server_gets_the_input_of_the_plugin_once_for_each_question() {
     let inputs = Arc::new(Mutex::new(Vec::new()));

@@ -60,7 +60,7 @@ class Key:
 class Issuer:
     """Serves `keys` at /keys. /token gives each client with SECRET a token for its id, signed with the last key."""
 
-    def __init__(self, keys: list[Key], identity: Identity | None = None) -> None:
+    def __init__(self, keys: list[Key], identity: Identity | None = None, port: int | None = None) -> None:
         self.keys = keys
         self.fetches = 0
         self.token_seconds = 600
@@ -89,7 +89,7 @@ class Issuer:
             def log_message(self, *_: object) -> None:
                 pass
 
-        self.server = ThreadingHTTPServer(("127.0.0.1", free_port()), Handler)
+        self.server = ThreadingHTTPServer(("127.0.0.1", port or free_port()), Handler)
         self.url = f"{'https' if identity else 'http'}://127.0.0.1:{self.server.server_port}"
         if identity:
             context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)

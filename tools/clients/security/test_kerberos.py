@@ -7,13 +7,13 @@ from harness.logins import AUTHORIZER, ON_KAFKA, broker_with_controller, client_
 from harness.places import FLOWSTONE, IS_FIPS
 from harness.until import until
 
-pytestmark = pytest.mark.skipif(IS_FIPS, reason="the FIPS build has no GSSAPI")
-
 SERVICE = {"sasl.kerberos.service.name": "kafka"}
 
 
 @pytest.fixture(scope="module")
 def kdc(run_folder):
+    if IS_FIPS:
+        pytest.skip("the FIPS build has no GSSAPI")
     kdc = Kdc(run_folder / "kdc")
     try:
         until(kdc.listens, 60, "the KDC")
@@ -76,3 +76,15 @@ def test_a_keytab_without_the_principal_stops_the_start(kdc, run_folder):
     with pytest.raises(BrokerDied), broker_with_controller(run_folder / "typo", of_both("GSSAPI", {"sasl.jaas.config": line}) | SERVICE):
         pass
     assert words in (run_folder / "typo" / "controller" / "broker.log").read_text()
+
+
+@pytest.mark.skipif(ON_KAFKA, reason="Java has Kerberos built in")
+def test_a_host_without_the_library_and_the_fips_build_say_why_they_do_not_start(run_folder, monkeypatch):
+    folder = run_folder / "no-library"
+    folder.mkdir()
+    (folder / "libgssapi_krb5.so.2").touch()  # It is found first, and cannot be loaded.
+    monkeypatch.setenv("LD_LIBRARY_PATH", str(folder))
+    line = 'com.sun.security.auth.module.Krb5LoginModule required useKeyTab=true keyTab="kafka.keytab" principal="kafka/localhost";'
+    with pytest.raises(BrokerDied), broker_with_controller(folder, of_both("GSSAPI", {"sasl.jaas.config": line}) | SERVICE):
+        pass
+    assert ("the FIPS build has no GSSAPI" if IS_FIPS else "install libgssapi-krb5-2") in (folder / "controller" / "broker.log").read_text()

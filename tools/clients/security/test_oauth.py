@@ -1,9 +1,11 @@
 """Logins by OAUTHBEARER: signed tokens against the keys of an identity provider, for clients, tools and the nodes themselves."""
 
 import hmac
+import json
 import socket
 import struct
 import time
+from contextlib import contextmanager
 
 import pytest
 from confluent_kafka import KafkaError, KafkaException, Producer
@@ -11,7 +13,7 @@ from confluent_kafka.admin import AdminClient, NewTopic
 from harness.certificates import Authority
 from harness.issuer import AUDIENCE, NAME, SECRET, Issuer, Key, encoded
 from harness.logins import AUTHORIZER, ON_KAFKA, broker_with_controller, client_file, java, of_both, run
-from harness.places import FLOWSTONE
+from harness.places import FLOWSTONE, free_port
 from harness.until import until
 
 PACKAGE = "org.apache.kafka.common.security.oauthbearer"
@@ -54,18 +56,26 @@ def node(issuer, run_folder):
         yield node
 
 
-def log_in(node, token):
-    """The length of the session in seconds, or None if the token is refused in the error round of RFC 7628."""
+@contextmanager
+def connected(node):
+    """Gives a function that sends a request in version 1, and returns the response."""
 
     def call(key, body):
         request = struct.pack(">hhih", key, 1, 1, -1) + body
         client.sendall(struct.pack(">i", len(request)) + request)
         return answers.read(int.from_bytes(answers.read(4)))[4:]
 
+    with socket.create_connection(("127.0.0.1", node.port), timeout=60) as client, client.makefile("rb") as answers:
+        yield call
+
+
+def log_in(node, token):
+    """The length of the session in seconds, or None if the token is refused in the error round of RFC 7628."""
+
     def send(message):
         return call(36, struct.pack(">i", len(message)) + message)
 
-    with socket.create_connection(("127.0.0.1", node.port), timeout=60) as client, client.makefile("rb") as answers:
+    with connected(node) as call:
         assert call(17, b"\0\x0bOAUTHBEARER")[:2] == b"\0\0"
         answer = send(f"n,,\x01auth=Bearer {token}\x01\x01".encode())
         assert answer[:2] == b"\0\0", answer
@@ -174,3 +184,68 @@ def test_without_a_handler_tokens_are_unsigned(issuer, run_folder):
         assert log_in(node, f"{encoded({'alg': 'none'})}.{encoded({'sub': 'anna', 'exp': time.time() + 60})}.")
         assert log_in(node, issuer.keys[-1].token()) is None
         assert ON_KAFKA or "everybody can log in as any user" in node.log.read_text()
+
+
+def with_keys_at(folder, url, more=None):
+    """Clients log in with signed tokens. The controller's listener has no login."""
+    handler = {"sasl.jaas.config": f"{MODULE};", "sasl.server.callback.handler.class": f"{PACKAGE}.OAuthBearerValidatorCallbackHandler"}
+    keys = {
+        "listener.security.protocol.map": "BROKER:SASL_PLAINTEXT,CONTROLLER:PLAINTEXT",
+        "sasl.oauthbearer.jwks.endpoint.url": url,
+        "sasl.oauthbearer.expected.audience": AUDIENCE,
+    }
+    return broker_with_controller(folder, of_both("OAUTHBEARER", handler) | keys | (more or {}))
+
+
+def key_file(file, *keys):
+    file.write_text(json.dumps({"keys": [key.public for key in keys]}))
+    return f"file://{file}"
+
+
+@pytest.mark.skipif(ON_KAFKA, reason="Kafka's broker needs a token of its own")
+def test_a_key_that_is_removed_from_a_file_ends(issuer, run_folder):
+    old, new, file = issuer.keys[-1], Key(issuer.folder, "of-file"), run_folder / "keys.json"
+    with with_keys_at(run_folder / "file", key_file(file, old, new)) as node:
+        token = old.token()
+        assert log_in(node, token)
+        key_file(file, new)
+        until(lambda: log_in(node, token) is None, 30, "the end of the old key")
+        file.write_text("{")
+        until(lambda: "it is not JSON" in node.log.read_text(), 30, "the warning")
+        assert log_in(node, new.token())
+
+
+@pytest.mark.skipif(ON_KAFKA, reason="Kafka does not start without its provider")
+def test_a_node_starts_without_its_provider_and_keeps_the_last_keys(issuer, run_folder):
+    port, token = free_port(), issuer.keys[-1].token()
+    with with_keys_at(run_folder / "away", f"http://127.0.0.1:{port}/keys", {"sasl.oauthbearer.jwks.endpoint.refresh.ms": "200"}) as node:
+        assert log_in(node, token) is None
+        provider = Issuer(issuer.keys, port=port)
+        try:
+            until(lambda: log_in(node, token), 60, "a login once the provider is there")
+            until(lambda: "jwks.endpoint.url again" in node.log.read_text(), 30, "the notice")
+        finally:
+            provider.close()
+        until(lambda: node.log.read_text().count("cannot fetch") == 2, 30, "the second warning")
+        assert log_in(node, token)
+
+
+@pytest.mark.skipif(ON_KAFKA, reason="claims give no principals in Kafka")
+def test_a_client_whose_group_is_denied_something_has_no_delegation_tokens(issuer, run_folder):
+    """Create, renew, expire and describe, each with empty fields."""
+    requests = {38: struct.pack(">iq", 0, -1), 39: struct.pack(">iq", 0, -1), 40: struct.pack(">iq", 0, -1), 41: struct.pack(">i", -1)}
+    keys = AUTHORIZER | {"super.users": "User:ANONYMOUS;User:admin", "flowstone.claims.principals": "Group:groups", "delegation.token.secret.key": "key"}
+    deny_guests = {30: b"\0\0\0\x01\x02\0\x01t\x03\0\x0cGroup:guests\0\x01*\x03\x02"}  # CreateAcls: Read on the topic t.
+
+    def codes(node, requests=requests, **claims):
+        with connected(node) as call:
+            assert call(17, b"\0\x0bOAUTHBEARER")[:2] == b"\0\0"
+            message = f"n,,\x01auth=Bearer {issuer.keys[-1].token(**claims)}\x01\x01".encode()
+            assert INVALID not in call(36, struct.pack(">i", len(message)) + message)
+            return [int.from_bytes(call(key, body)[:2]) for key, body in requests.items()]
+
+    with with_keys_at(run_folder / "claims", key_file(run_folder / "claims.json", issuer.keys[-1]), keys) as node:
+        codes(node, deny_guests, sub="admin")
+        until(lambda: codes(node, groups=["guests"])[-1], 60, "the ACL on the broker")
+        assert codes(node, groups=["staff"]) == [0, KafkaError.DELEGATION_TOKEN_NOT_FOUND, KafkaError.DELEGATION_TOKEN_NOT_FOUND, 0]
+        assert codes(node, groups=["guests"]) == [KafkaError.DELEGATION_TOKEN_REQUEST_NOT_ALLOWED] * 4

@@ -32,14 +32,21 @@ use std::rc::Rc;
 
 /// Refuses a client that has not proved who it is, or that has used a token: a token must not lead to others. Only the node
 /// that a client is connected to knows its listener.
-pub fn check_client(config: &Config, client: &Client) -> Result<(), Refusal> {
+///
+/// A delegation token has no claims. So a client that may be denied by its claims must neither get the secret of one nor extend
+/// its life.
+pub fn check_client(
+    config: &Config,
+    client: &Client,
+    permissions: &Permissions<'_>,
+) -> Result<(), Refusal> {
     let is_known = client.is_forwarded
         || match config.protocol_of(client.listener) {
             SecurityProtocol::Plaintext => false,
             SecurityProtocol::Ssl => &*client.principal != ANONYMOUS,
             SecurityProtocol::SaslPlaintext | SecurityProtocol::SaslSsl => true,
         };
-    if is_known && !client.is_delegated {
+    if is_known && !client.is_delegated && !permissions.is_restricted_by_claims() {
         Ok(())
     } else {
         Err(ErrorCode::DelegationTokenRequestNotAllowed.into())
@@ -60,8 +67,6 @@ fn owner_of(request: &CreateDelegationTokenRequest, client: &Client) -> String {
 }
 
 /// Refuses a token for another owner without the permission. As in Kafka, the broker and the controller both check it.
-///
-/// A login with a token has no claims. So a client must not get its own token to be rid of a denial for one of its groups.
 pub async fn check_owner(
     client: &Client,
     permissions: &Permissions<'_>,
@@ -69,9 +74,6 @@ pub async fn check_owner(
 ) -> Result<(), Refusal> {
     let owner = owner_of(request, client);
     if *owner == *client.principal {
-        if permissions.is_restricted_by_claims() {
-            return Err(ErrorCode::DelegationTokenRequestNotAllowed.into());
-        }
         return Ok(());
     }
     let (operation, resource) = (AclOperation::CreateTokens, AclResource::User);
@@ -98,7 +100,7 @@ pub async fn create(
     };
     let details = format!("owner {owner:?}, renewers {:?}", token.renewers);
     let created = async {
-        check_client(&shard.node.config, client)?;
+        check_client(&shard.node.config, client, permissions)?;
         check_owner(client, permissions, &request).await?;
         let Delegation { key, lifetimes, .. } = enabled(&shard.node.config)?;
         let made = decide(shard, move |image, _| {
@@ -144,10 +146,11 @@ fn new_id() -> String {
 pub async fn renew(
     shard: &Rc<Shard>,
     client: &Client,
+    permissions: &Permissions<'_>,
     request: RenewDelegationTokenRequest,
 ) -> RenewDelegationTokenResponse {
     let asked = (Api::RenewDelegationToken, request.hmac, request.renew_period_ms);
-    let (code, ends) = set_end(shard, client, asked, renew_delegation_token).await;
+    let (code, ends) = set_end(shard, client, permissions, asked, renew_delegation_token).await;
     RenewDelegationTokenResponse::default().with_error_code(code).with_expiry_timestamp_ms(ends)
 }
 
@@ -155,10 +158,11 @@ pub async fn renew(
 pub async fn expire(
     shard: &Rc<Shard>,
     client: &Client,
+    permissions: &Permissions<'_>,
     request: ExpireDelegationTokenRequest,
 ) -> ExpireDelegationTokenResponse {
     let asked = (Api::ExpireDelegationToken, request.hmac, request.expiry_time_period_ms);
-    let (code, ends) = set_end(shard, client, asked, expire_delegation_token).await;
+    let (code, ends) = set_end(shard, client, permissions, asked, expire_delegation_token).await;
     ExpireDelegationTokenResponse::default().with_error_code(code).with_expiry_timestamp_ms(ends)
 }
 
@@ -175,12 +179,13 @@ type EndRule = fn(
 async fn set_end(
     shard: &Rc<Shard>,
     client: &Client,
+    permissions: &Permissions<'_>,
     (api, hmac, period_ms): (Api, Bytes, i64),
     rule: EndRule,
 ) -> (i16, i64) {
     let mut id = None;
     let ends = async {
-        check_client(&shard.node.config, client)?;
+        check_client(&shard.node.config, client, permissions)?;
         let Delegation { key, lifetimes, .. } = enabled(&shard.node.config)?;
         // It takes one HMAC for each token.
         let image = shard.view.image();
@@ -217,7 +222,7 @@ pub async fn describe(
     request: &DescribeDelegationTokenRequest,
 ) -> DescribeDelegationTokenResponse {
     let response = DescribeDelegationTokenResponse::default();
-    let key = match check_client(config, client).and_then(|()| enabled(config)) {
+    let key = match check_client(config, client, permissions).and_then(|()| enabled(config)) {
         Ok(delegation) => delegation.key,
         Err(refusal) => return response.with_error_code(refusal.code as i16),
     };

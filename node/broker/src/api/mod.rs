@@ -209,10 +209,10 @@ pub async fn answer(
             delegation_tokens::create(shard, client, permissions, create).await.into()
         }
         Body::RenewDelegationToken(renew) => {
-            delegation_tokens::renew(shard, client, renew).await.into()
+            delegation_tokens::renew(shard, client, permissions, renew).await.into()
         }
         Body::ExpireDelegationToken(expire) => {
-            delegation_tokens::expire(shard, client, expire).await.into()
+            delegation_tokens::expire(shard, client, permissions, expire).await.into()
         }
         Body::DescribeDelegationToken(describe) => {
             let (config, image) = (&shard.node.config, shard.view.image());
@@ -331,7 +331,7 @@ pub async fn refuse(shard: &Rc<Shard>, client: &Client, request: &Request) -> Op
     | Body::RenewDelegationToken(_)
     | Body::ExpireDelegationToken(_) = request.body
     {
-        let mut checked = delegation_tokens::check_client(&shard.node.config, client);
+        let mut checked = delegation_tokens::check_client(&shard.node.config, client, permissions);
         if let (Ok(()), Body::CreateDelegationToken(create)) = (&checked, &request.body) {
             checked = delegation_tokens::check_owner(client, permissions, create).await;
         }

@@ -18,6 +18,8 @@ const LIMITS: Limits = Limits { body_bytes: DOCUMENT_BYTES_MAX, time: Duration::
 const ASKED_MIN: Duration = Duration::from_secs(10);
 /// How often the task looks whether it was asked, and a login whether it was answered.
 const LOOK: Duration = Duration::from_millis(100);
+/// A file is read this often. Kafka reads it whenever it has changed, so a key that is removed from it ends at once.
+const FILE_REFRESH: Duration = Duration::from_secs(1);
 /// A login waits this long for new keys.
 const WAIT_MAX: Duration = Duration::from_secs(5);
 
@@ -89,6 +91,10 @@ impl SigningKeys {
         if let (Source::File(_), Err(why)) = (&source, &outcome) {
             return Err(anyhow!("{}: {why:#}", whose()));
         }
+        let refresh = match source {
+            Source::File(_) => FILE_REFRESH,
+            Source::Web(_) => self.times.refresh,
+        };
         spawn(async move {
             let (mut retry, mut has_failed) = (self.times.retry, false);
             loop {
@@ -103,8 +109,7 @@ impl SigningKeys {
                     _ => {}
                 }
                 has_failed = outcome.is_err();
-                let due =
-                    now().after(if has_failed { retry } else { self.times.refresh }.max(LOOK));
+                let due = now().after(if has_failed { retry } else { refresh }.max(LOOK));
                 retry = if has_failed {
                     retry.saturating_mul(2).min(self.times.retry_max)
                 } else {
