@@ -25,7 +25,7 @@ use crate::peer_api;
 use crate::peer_requests;
 use crate::quorum_images;
 use crate::quotas::enforce;
-use crate::replies::{Broken, Pending, Share};
+use crate::replies::{Broken, Share};
 use crate::shard::Shard;
 use bytes::Bytes;
 use flowstone_quotas::Kind;
@@ -35,7 +35,6 @@ use flowstone_transport::{Detached, HandshakeError, Stream};
 use flowstone_wire::{self as wire, Api, DecodeError};
 use futures_lite::future::{or, zip};
 use std::future::{pending, ready};
-use std::pin::Pin;
 use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
@@ -319,9 +318,7 @@ async fn requests(
             Box::pin(enforce::look_up(shard, &mut state.client)).await;
         }
         let has_quota = state.client.limits.pace(Kind::Request).is_some();
-        // Boxed, so that an idle connection does not hold 5 KiB for this future; dynamic, so that its code is in the program once.
-        let answer: Pin<Box<dyn Future<Output = Pending> + '_>> =
-            Box::pin(api::answer(shard, state, &mut fetched, request));
+        let answer = api::answer(shard, state, &mut fetched, request);
         let answer = enforce::measured(shard, has_quota, answer);
         let reply = match wait {
             Wait::Short | Wait::ForRecords => answer.await,

@@ -66,7 +66,7 @@ pub async fn open(
     let sessions = Sessions::new(shard.node.session_room.clone());
     let mut connection = ConnectionState { client, sessions, login: None };
     let mut partitions = FetchedPartitions::new(Rc::default());
-    let answer = Box::pin(api::answer(shard, &mut connection, &mut partitions, request)).await;
+    let answer = api::answer(shard, &mut connection, &mut partitions, request).await;
     match answer.await {
         // The broker asks the next controller, as with Apache Kafka's. Its client does not know controllers.
         _ if connection.client.met_no_controller.get() => refuse(ErrorCode::NotController),

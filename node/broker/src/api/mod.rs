@@ -15,7 +15,9 @@ use bytes::Bytes;
 use flowstone_controller::Sender;
 use flowstone_quotas::Kind;
 use flowstone_runtime::now;
-use flowstone_wire::{ErrorCode, ReplyTo, Request, RequestBody, ResponseBody};
+use flowstone_wire::messages::ProduceRequest;
+use flowstone_wire::{Api, ErrorCode, ReplyTo, Request, RequestBody, ResponseBody};
+use std::pin::Pin;
 use std::rc::Rc;
 
 mod acls;
@@ -98,7 +100,64 @@ pub fn wait(request: &Request) -> Wait {
 
 /// Handles a request. The returned future gives the reply: at once, or, for a produce, once its records are
 /// committed.
-pub async fn answer(
+///
+/// It is boxed, so that an idle connection does not hold its memory, and so that its code is in the program once. A produce has a
+/// future of its own: that of all other requests has several KiB, which would be copied for each.
+pub fn answer<'a>(
+    shard: &'a Rc<Shard>,
+    connection: &'a mut ConnectionState,
+    partitions: &'a mut FetchedPartitions,
+    request: Request,
+) -> Pin<Box<dyn Future<Output = Pending> + 'a>> {
+    match request.body {
+        RequestBody::Produce(produce) => {
+            Box::pin(answer_produce(shard, &connection.client, request.header.reply_to(), produce))
+        }
+        _ => boxed_answer(shard, connection, partitions, request),
+    }
+}
+
+/// Apart, so that a produce does not make room on the stack for this future.
+#[inline(never)]
+fn boxed_answer<'a>(
+    shard: &'a Rc<Shard>,
+    connection: &'a mut ConnectionState,
+    partitions: &'a mut FetchedPartitions,
+    request: Request,
+) -> Pin<Box<dyn Future<Output = Pending> + 'a>> {
+    Box::pin(answer_other(shard, connection, partitions, request))
+}
+
+async fn answer_produce(
+    shard: &Rc<Shard>,
+    client: &Client,
+    reply_to: ReplyTo,
+    request: ProduceRequest,
+) -> Pending {
+    let (began, acks) = (now(), request.acks);
+    let permissions =
+        &Permissions::new(&shard.view, client, Api::Produce.row().name, &shard.denials);
+    if permissions.needs_foresight() {
+        let body = RequestBody::Produce(request.clone()); // The records are shared, not copied.
+        Box::pin(async move { foresee(shard, client, permissions, &body).await }).await;
+    }
+    let begun = produce::begin(shard, client, permissions, request, began).await;
+    // As in Kafka, a client that gets no response is not held to its time.
+    let kinds = if acks == 0 { &[Kind::Produce][..] } else { &[Kind::Produce, Kind::Request] };
+    let throttle_ms = enforce::charge(shard, client, kinds, || client.limits.request_bytes);
+    let shard = Rc::clone(shard);
+    Box::pin(async move {
+        let response = begun.answer().await.with_throttle_time_ms(throttle_ms);
+        if acks == 0 {
+            let failure = produce::failure(&response);
+            shard.metrics.answered(reply_to, false, &response.into(), began);
+            return failure.map_or(Reply::Nothing, Reply::HangUp);
+        }
+        encode(&shard, reply_to, &response.into(), began)
+    })
+}
+
+async fn answer_other(
     shard: &Rc<Shard>,
     connection: &mut ConnectionState,
     partitions: &mut FetchedPartitions,
@@ -111,7 +170,7 @@ pub async fn answer(
     let row = request.header.api.row();
     let permissions = &Permissions::new(&shard.view, client, row.name, &shard.denials);
     if permissions.needs_foresight() {
-        Box::pin(foresee(shard, client, permissions, &request)).await;
+        Box::pin(foresee(shard, client, permissions, &request.body)).await;
     }
     if let Some(operation) = row.needs_of_whole()
         && let Err(refusal) = permissions.check_cluster(operation)
@@ -122,28 +181,7 @@ pub async fn answer(
     }
     let change = shard.audit.change(&request.body);
     let mut response: ResponseBody = match request.body {
-        Body::Produce(produce) => {
-            let acks = produce.acks;
-            let begun = produce::begin(shard, client, permissions, produce).await;
-            // As in Kafka, a client that gets no response is not held to its time.
-            let kinds =
-                if acks == 0 { &[Kind::Produce][..] } else { &[Kind::Produce, Kind::Request] };
-            let bytes = || client.limits.request_bytes;
-            let throttle_ms = enforce::charge(shard, client, kinds, bytes);
-            let shard = Rc::clone(shard);
-            return Box::pin(async move {
-                let response = begun.answer().await.with_throttle_time_ms(throttle_ms);
-                if acks == 0 {
-                    let failure = produce::failure(&response);
-                    shard.metrics.answered(reply_to, false, &response.into(), began);
-                    return match failure {
-                        None => Reply::Nothing,
-                        Some(why) => Reply::HangUp(why),
-                    };
-                }
-                encode(&shard, reply_to, &response.into(), began)
-            });
-        }
+        Body::Produce(_) => unreachable!("it has a way of its own"),
         Body::Fetch(fetch) => {
             // The header holds the frame.
             drop(request.header);
@@ -352,7 +390,7 @@ pub async fn refuse(shard: &Rc<Shard>, client: &Client, request: &Request) -> Op
     let is_checked_here =
         matches!(request.body, Body::AlterConfigs(_) | Body::IncrementalAlterConfigs(_));
     if is_checked_here && permissions.needs_foresight() {
-        foresee(shard, client, permissions, request).await;
+        foresee(shard, client, permissions, &request.body).await;
     }
     let response: ResponseBody = match &request.body {
         Body::AlterConfigs(alter) => alter_configs::refuse(shard, permissions, alter).await?.into(),
@@ -365,11 +403,16 @@ pub async fn refuse(shard: &Rc<Shard>, client: &Client, request: &Request) -> Op
 }
 
 /// Has the policy answer the questions of a request. They depend on earlier answers, and on the topics, which may change meanwhile.
-async fn foresee(shard: &Shard, client: &Client, permissions: &Permissions<'_>, request: &Request) {
+async fn foresee(
+    shard: &Shard,
+    client: &Client,
+    permissions: &Permissions<'_>,
+    request: &RequestBody,
+) {
     const ROUNDS_MAX: usize = 5;
     for _ in 0..ROUNDS_MAX {
         let image = shard.view.image();
-        if !permissions.foresee(questions::of(&request.body, client, &image)).await {
+        if !permissions.foresee(questions::of(request, client, &image)).await {
             return;
         }
     }

@@ -87,6 +87,7 @@ pub async fn begin(
     client: &Client,
     permissions: &Permissions<'_>,
     request: ProduceRequest,
+    began: Instant,
 ) -> Begun {
     let timeout = Duration::from_millis(request.timeout_ms.max(0) as u64);
     let may_hint = client.version >= LEADER_HINTS_SINCE_VERSION;
@@ -94,7 +95,7 @@ pub async fn begin(
         response: ProduceResponse::default(),
         local: Vec::new(),
         remote: Vec::new(),
-        until: now().after(timeout.max(PATIENCE_MIN)),
+        until: began.after(timeout.max(PATIENCE_MIN)),
         hints: may_hint.then(|| (Rc::clone(shard), client.listener)),
     };
     let acks = match request.acks {
@@ -102,7 +103,7 @@ pub async fn begin(
         1 => Some(Acks::Leader),
         _ => Some(Acks::All),
     };
-    let wish = Wish { acks, until: now().after(timeout) };
+    let wish = Wish { acks, until: began.after(timeout) };
     let refused = refuse_whole(permissions, &request);
     let mut away: BTreeMap<usize, Vec<Entry>> = BTreeMap::new();
     let mut turn = Turn::default();

@@ -213,7 +213,7 @@ async fn answer(
             };
             let request = Request { header: request.header, body };
             let mut partitions = FetchedPartitions::new(Rc::default());
-            let reply = Box::pin(api::answer(shard, state, &mut partitions, request)).await.await;
+            let reply = api::answer(shard, state, &mut partitions, request).await.await;
             login(state).told_versions(refused.is_none());
             match reply {
                 Reply::Parts(parts) => Ok((parts, None)),
