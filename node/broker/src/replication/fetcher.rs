@@ -3,7 +3,7 @@
 //! A request names all replicas that are ready to fetch from one leader and are in no other request. A replica is ready
 //! again once it has stored the records of its last answer durably.
 
-use super::lanes::{LANES, Lanes, SHORT_POLL};
+use super::lanes::{LANES, Lanes, SHORT_POLL, long_poll};
 use super::work::Source;
 use super::{peer, ranges};
 use crate::life::Stage;
@@ -182,6 +182,20 @@ fn millis(setting: i32) -> u64 {
     setting.max(0).unsigned_abs().into()
 }
 
+/// How long a request for so many replicas waits at the leader.
+fn wait(settings: &Settings, is_short: bool, replicas: usize) -> Duration {
+    let usual = Duration::from_millis(millis(settings.replica_fetch_wait_ms_max));
+    if is_short {
+        return usual.min(SHORT_POLL);
+    }
+    if settings.replica_fetch_bytes_min > 1 {
+        return usual; // Records wait for this time, too.
+    }
+    let lag = settings.replica_lag_time_ms_max.unsigned_abs();
+    let limit = Duration::from_millis(lag.min(millis(settings.replica_socket_timeout_ms)) / 2);
+    long_poll(usual, replicas, limit)
+}
+
 fn request(shard: &Shard, settings: &Settings, is_short: bool, asked: &[Asked]) -> FetchRequest {
     let mut topics: Vec<FetchTopic> = Vec::new();
     for Asked { partition, position } in asked {
@@ -208,7 +222,6 @@ fn request(shard: &Shard, settings: &Settings, is_short: bool, asked: &[Asked]) 
             }),
         }
     }
-    let wait = settings.replica_fetch_wait_ms_max;
     FetchRequest {
         replica_id: shard.node.id.0,
         replica_state: ReplicaEpoch {
@@ -216,7 +229,8 @@ fn request(shard: &Shard, settings: &Settings, is_short: bool, asked: &[Asked]) 
             replica_epoch: shard.node.broker_epoch(),
             ..ReplicaEpoch::default()
         },
-        max_wait_ms: if is_short { wait.min(SHORT_POLL.as_millis() as i32) } else { wait },
+        max_wait_ms: i32::try_from(wait(settings, is_short, asked.len()).as_millis())
+            .unwrap_or(i32::MAX),
         min_bytes: settings.replica_fetch_bytes_min,
         max_bytes: settings.replica_fetch_response_bytes_max,
         topics,

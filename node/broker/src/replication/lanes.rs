@@ -16,6 +16,18 @@ pub const LANES: usize = LONG + 1;
 /// How long a short poll waits at the leader. A replica waits at most this long for a connection.
 pub const SHORT_POLL: Duration = Duration::from_millis(10);
 
+/// From this many replicas on, a long poll waits longer: without traffic, their polls are all that a broker does.
+const MANY_REPLICAS: usize = 256;
+/// By at most this much. A leader without a controller takes a follower for gone that is a second late.
+const LONGER_BY_MAX: Duration = Duration::from_millis(500);
+
+/// How long a long poll for so many replicas waits for records. `usual` is `replica.fetch.wait.max.ms`. It is extended up to
+/// `limit`, and at most doubled.
+pub fn long_poll(usual: Duration, replicas: usize, limit: Duration) -> Duration {
+    let longer = (usual + usual.min(LONGER_BY_MAX)).min(limit);
+    if replicas >= MANY_REPLICAS { usual.max(longer) } else { usual }
+}
+
 /// The connections to one leader that are in use.
 #[derive(Default)]
 pub struct Lanes {
@@ -66,6 +78,16 @@ mod tests {
         }
         assert_eq!(lanes.free(), None);
         lanes
+    }
+
+    #[test]
+    fn many_replicas_are_polled_less_often() {
+        let ms = Duration::from_millis;
+        assert_eq!(long_poll(ms(500), 255, ms(15_000)), ms(500));
+        assert_eq!(long_poll(ms(500), 256, ms(15_000)), ms(1_000));
+        assert_eq!(long_poll(ms(2_000), 256, ms(15_000)), ms(2_500));
+        assert_eq!(long_poll(ms(500), 256, ms(750)), ms(750));
+        assert_eq!(long_poll(ms(500), 256, ms(0)), ms(500));
     }
 
     #[test]

@@ -207,7 +207,7 @@ typed_keys! {
     "replica.fetch.max.bytes" replica_fetch_bytes_max: i32 = "1048576", at_least(0), ReadOnly,
         "Bytes a follower asks for, of each partition.";
     "replica.fetch.wait.max.ms" replica_fetch_wait_ms_max: i32 = "500", ANY, ReadOnly,
-        "How long a follower's fetch may wait for data.";
+        "How long a follower's fetch may wait for data; up to half a second longer if it is for hundreds of partitions.";
     "replica.fetch.min.bytes" replica_fetch_bytes_min: i32 = "1", ANY, ReadOnly,
         "Bytes a follower's fetch waits for.";
     "replica.fetch.backoff.ms" replica_fetch_backoff_ms: i32 = "1000", at_least(0), ReadOnly,
