@@ -31,7 +31,8 @@ def replicas(cluster, topic):
 
 
 def test_metadata_quorum(cluster):
-    for shown in (cluster.tool("kafka-metadata-quorum", "describe", "--replication"), at_controller(cluster, "kafka-metadata-quorum", "describe", "--replication")):
+    words = ("kafka-metadata-quorum", "describe", "--replication")
+    for shown in (cluster.tool(*words), at_controller(cluster, *words)):
         rows = {int(row.split()[0]): row.split()[-1] for row in shown.splitlines()[1:]}
         assert sorted(rows[number] for number in (1, 2, 3)) == ["Follower", "Follower", "Leader"]
         assert [rows[number] for number in (4, 5, 6)] == ["Observer"] * 3
