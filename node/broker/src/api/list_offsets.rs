@@ -124,24 +124,18 @@ async fn find(partition: Rc<Partition>, question: Question) -> Result<Found, Ref
         Some(isolation) => partition.readable_end(isolation),
         None => log.log_end(),
     };
+    // A new leader may not yet know what is committed. That is asked before the search, which ends at `end`.
+    let latest = question.isolation.map_or(Ok(end), |it| partition.latest_offset(known, it));
     let found = match question.timestamp {
-        LATEST => {
-            let latest = match question.isolation {
-                Some(isolation) => partition.latest_offset(known, isolation)?,
-                None => end,
-            };
-            return Ok(Found { epoch: partition.leader_epoch(), ..at(latest) });
-        }
+        LATEST => return Ok(Found { epoch: partition.leader_epoch(), ..at(latest?) }),
         EARLIEST | EARLIEST_LOCAL => return Ok(at(log.log_start())),
         LATEST_TIERED | EARLIEST_PENDING_UPLOAD => return Ok(nothing),
         MAX_TIMESTAMP => log.offset_of_max_timestamp(end).await?,
         time => log.offset_for_timestamp(Timestamp(time), end).await?,
     };
-    match (found, question.isolation) {
-        (Some(found), _) => Ok(found.into()),
-        // A new leader may not yet know that a matching record is committed.
-        (None, Some(isolation)) => partition.latest_offset(known, isolation).map(|_| nothing),
-        (None, None) => Ok(nothing),
+    match found {
+        Some(found) => Ok(found.into()),
+        None => latest.map(|_| nothing),
     }
 }
 
