@@ -43,6 +43,9 @@ const OPTIONS: [&str; 4] = [
     "leader.imbalance.check.interval.seconds=1\n",
 ];
 
+/// The quorum may be lost for longer than the minute after which a broker that starts gives up.
+const PATIENT_STARTS: &str = "initial.broker.registration.timeout.ms=600000\n";
+
 /// The faults that only a node among others can have.
 #[derive(Clone, Copy, Debug)]
 struct Estrangement {
@@ -63,7 +66,7 @@ pub fn play(world: &World) -> Stats {
         has_spares: has_operator,
     };
     let options = OPTIONS.into_iter().filter(|_| draw(2) == 0);
-    let properties: String = options.chain([SHORT_SESSIONS]).collect();
+    let properties: String = options.chain([SHORT_SESSIONS, PATIENT_STARTS]).collect();
     let members: Rc<[Member]> = layout.members(world, &properties, || 1 + draw(2) as usize).into();
     let has_retention = draw(4) == 0;
     let plan = plan(&control, has_retention);
