@@ -133,13 +133,14 @@ impl Store {
             let unstored = Vec::new();
             load::Loaded { opened, writer, unstored, is_stored: true, gave_up: false }
         };
-        dir.recovered(&topic, id.index);
         if let Some(error) = dir.failure() {
             return Err(error);
         }
         if shard.closed.get() {
             return Err(StorageError::Closed);
         }
+        // Only now: what recovery has found is in memory, until a clean stop of the open log stores it.
+        dir.recovered(&topic, id.index);
         let stored_high_watermark = stored.high_watermark.max(opened.start).min(opened.end);
         let mut core = Core::new(config, random_u64(), opened);
         core.lead(leader_epoch);

@@ -144,3 +144,34 @@ fn a_checkpoint_that_lacks_the_epochs_of_a_segment_is_completed() {
         check_on(&image, 2, format!("cleanly: {cleanly}, {count} batches"));
     }
 }
+
+/// A stop gives up a log whose recovery is under way. The marker of that stop must not speak for it: its epochs are not stored.
+#[test]
+fn a_recovery_that_a_stop_overtakes_is_done_again() {
+    for micros in (0..20_000).step_by(500) {
+        let world = World::new(micros);
+        let machine = world.machine("node");
+        live_on(&world, machine, || async {
+            let (_, store) = store_in(Path::new(DATA)).await;
+            let (log, ear) = open_in(&store, 1, config()).await;
+            fill(&log, &ear, 1, 2).await;
+            fill(&log, &ear, 2, 2).await;
+        });
+        world.crash(machine);
+        live_on(&world, machine, move || async move {
+            let (dir, store) = store_in(Path::new(DATA)).await;
+            let (opening, (told, ended)) = (store.clone(), flowstone_runtime::local::oneshot());
+            flowstone_runtime::spawn(async move {
+                let _ = try_open(&opening, "topic", 0, config()).await;
+                let _ = told.send(());
+            });
+            sleep(Duration::from_micros(micros)).await;
+            store.shutdown().await.unwrap();
+            ended.await;
+            dir.close(-1).await.unwrap();
+        });
+        let image = world.image(machine);
+        drop(world); // Another one begins.
+        check_on(&image, 3, format!("stopped after {micros} us"));
+    }
+}
