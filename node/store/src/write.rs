@@ -287,19 +287,22 @@ impl Inner {
     /// of two at once, the kernel tells one of the error, and the other lies (fsyncgate).
     pub async fn flush(self: &Rc<Self>) -> Result<(), StorageError> {
         self.quiet(|state| !state.flushing).await;
-        let (base, written) = {
+        let (Writer { base, created, .. }, written) = {
             let mut state = self.state.borrow_mut();
             if let Health::Failed(error) = &state.health {
                 return Err(error.clone());
             }
             state.flushing = true;
-            (state.writer.base, state.ends.written())
+            (state.writer, state.ends.written())
         };
-        let opened = self.shard.file(self, base, false).await;
+        // The segment may have ended while this waited. It was flushed then, and the next one has no file yet.
+        let opened =
+            if created { self.shard.file(self, base, false).await.map(Some) } else { Ok(None) };
         // Not tried yet, and tried later: no flush failed.
         let is_put_off = matches!(&opened, Err(error) if error.may_pass());
         let result = match opened {
-            Ok(file) => {
+            Ok(None) => Ok(()),
+            Ok(Some(file)) => {
                 file.datasync().await.map_err(StorageError::io(Action::Flush, &self.log_path(base)))
             }
             Err(error) => Err(error),

@@ -18,9 +18,11 @@ fn the_first_seeds_pass() {
 /// 155: a former leader kept records that were never committed, because its successor had deleted those of its epoch.
 /// 217: the journal wrote records of a deleted replica into its new log.
 /// 2378: a new leader learned its high watermark during a search by time, and found nothing.
+/// 2739: a stop overtook a recovery, and the next start believed the old leader epochs.
+/// 3223: a flush for the journal came between the end of a segment and the file of the next, and took the log offline.
 #[test]
 fn the_seeds_that_found_something_pass() {
-    for seed in [155, 217, 2378] {
+    for seed in [155, 217, 2378, 2739, 3223] {
         let stats = run(&Scenario { name: "cluster", about: "", play }, seed..seed + 1, 200);
         stats.unwrap_or_else(|failure| panic!("{}{}", failure.trace, failure.message));
     }
