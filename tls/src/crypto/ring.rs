@@ -7,6 +7,7 @@ use cbc::cipher::{BlockCipherDecrypt, BlockModeDecrypt, KeyInit, KeyIvInit};
 use ring::rand::SecureRandom;
 use ring::{digest, hmac, pbkdf2, rand};
 use rustls::crypto::CryptoProvider;
+use rustls::crypto::ring::kx_group;
 use std::num::NonZeroU32;
 
 /// The private keys that it takes.
@@ -22,7 +23,10 @@ pub fn provider() -> CryptoProvider {
         deprecated,
         reason = "rustls prefers a back end with post-quantum key exchange, which ring lacks"
     )]
-    rustls::crypto::ring::default_provider()
+    let mut provider = rustls::crypto::ring::default_provider();
+    // A client offers the first one. rustls has P-384 there, which costs both sides a millisecond.
+    provider.kx_groups = vec![kx_group::X25519, kx_group::SECP256R1, kx_group::SECP384R1];
+    provider
 }
 
 pub fn digest(hash: Hash, parts: &[&[u8]]) -> Vec<u8> {
@@ -97,4 +101,12 @@ where
 
 pub fn fill_random(bytes: &mut [u8]) {
     rand::SystemRandom::new().fill(bytes).expect("the kernel has random numbers");
+}
+
+#[cfg(test)]
+mod tests {
+    #[test]
+    fn a_client_offers_the_cheapest_key_exchange() {
+        assert_eq!(super::provider().kx_groups[0].name(), rustls::NamedGroup::X25519);
+    }
 }
