@@ -16,9 +16,19 @@ schema! {
     }
 }
 
+/// The type and the name of a principal that is given as `User:name`.
+pub fn split(principal: &str) -> (&str, &str) {
+    principal.split_once(':').unwrap_or(("User", principal))
+}
+
+/// A principal of this type and name, as `User:name`.
+pub fn join(kind: &str, name: &str) -> String {
+    format!("{kind}:{name}")
+}
+
 /// Writes a principal, which is given as `User:name`, and whether it has logged in with a delegation token.
 pub fn encode(principal: &str, token_authenticated: bool) -> Result<Bytes, EncodeError> {
-    let (kind, name) = principal.split_once(':').unwrap_or(("User", principal));
+    let (kind, name) = split(principal);
     let (kind, name) = (kind.to_owned(), name.to_owned());
     let data = PrincipalData { kind, name, token_authenticated, ..PrincipalData::default() };
     let mut bytes = 0_i16.to_be_bytes().to_vec(); // The version.
@@ -28,7 +38,7 @@ pub fn encode(principal: &str, token_authenticated: bool) -> Result<Bytes, Encod
 
 /// The user in quotas: the name of a principal that is given as `User:name`.
 pub fn user(principal: &str) -> &str {
-    principal.split_once(':').map_or(principal, |(_, name)| name)
+    split(principal).1
 }
 
 /// Reads a principal, and whether it has logged in with a delegation token.
@@ -36,7 +46,7 @@ pub fn decode(bytes: &[u8]) -> Result<(Arc<str>, bool), DecodeError> {
     let mut reader = Reader::new(bytes);
     let version = i16::from_be_bytes(reader.array()?);
     let data = PrincipalData::decode_from(version, &mut reader)?;
-    Ok((format!("{}:{}", data.kind, data.name).into(), data.token_authenticated))
+    Ok((join(&data.kind, &data.name).into(), data.token_authenticated))
 }
 
 #[cfg(test)]

@@ -5,6 +5,7 @@ use crate::client::{ANONYMOUS, Client};
 use crate::controller_calls::decide;
 use crate::delegation::Delegation;
 use crate::permissions::Permissions;
+use crate::principal;
 use crate::refusal::Refusal;
 use crate::shard::Shard;
 use bytes::Bytes;
@@ -60,7 +61,7 @@ fn enabled(config: &Config) -> Result<Delegation, Refusal> {
 fn owner_of(request: &CreateDelegationTokenRequest, client: &Client) -> String {
     match &request.owner_principal_name {
         Some(name) if !name.is_empty() => {
-            joined(request.owner_principal_type.as_deref().unwrap_or_default(), name)
+            principal::join(request.owner_principal_type.as_deref().unwrap_or_default(), name)
         }
         _ => client.principal.to_string(),
     }
@@ -90,7 +91,8 @@ pub async fn create(
 ) -> CreateDelegationTokenResponse {
     let requester = client.principal.to_string();
     let owner = owner_of(&request, client);
-    let renewers = request.renewers.iter().map(|it| joined(&it.principal_type, &it.principal_name));
+    let renewers =
+        request.renewers.iter().map(|it| principal::join(&it.principal_type, &it.principal_name));
     let token = NewToken {
         token_id: new_id(),
         requester,
@@ -227,7 +229,7 @@ pub async fn describe(
         Err(refusal) => return response.with_error_code(refusal.code as i16),
     };
     let owners: Option<Vec<String>> = request.owners.as_ref().map(|owners| {
-        owners.iter().map(|it| joined(&it.principal_type, &it.principal_name)).collect()
+        owners.iter().map(|it| principal::join(&it.principal_type, &it.principal_name)).collect()
     });
     if permissions.needs_foresight() {
         let questions = image.delegation_tokens.values().flat_map(|token| {
@@ -275,12 +277,8 @@ fn described(
         .with_renewers(renewers.collect())
 }
 
-fn joined(kind: &str, name: &str) -> String {
-    format!("{kind}:{name}")
-}
-
 /// The type and the name of a principal.
 fn parts(principal: &str) -> (StrBytes, StrBytes) {
-    let (kind, name) = principal.split_once(':').unwrap_or(("User", principal));
+    let (kind, name) = principal::split(principal);
     (string(kind), string(name))
 }

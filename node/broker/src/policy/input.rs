@@ -1,6 +1,7 @@
 //! The document that a policy sees as `input`. It is that of opa-kafka-plugin, with the claims of a token.
 
 use crate::client::Client;
+use crate::principal;
 use flowstone_access::Question;
 use flowstone_audit::constant;
 use flowstone_config::SecurityProtocol;
@@ -10,7 +11,7 @@ use std::net::IpAddr;
 
 /// The input for a question of this client, whose listener has this protocol.
 pub fn document(client: &Client, protocol: SecurityProtocol, question: Question<'_>) -> String {
-    let (kind, name) = client.principal.split_once(':').unwrap_or(("User", &client.principal));
+    let (kind, name) = principal::split(&client.principal);
     let mut principal = json!({ "principalType": kind, "name": name });
     if let Some(claims) = client.claims() {
         principal["claims"] = Value::Object(claims.all().clone());
@@ -26,12 +27,6 @@ pub fn document(client: &Client, protocol: SecurityProtocol, question: Question<
         Api::from_key(key).map_or(2, |api| api.request_header_version(client.version));
     let software = client.software.borrow();
     let (software, version) = software.as_deref().map_or(("unknown", "unknown"), |(a, b)| (a, b));
-    let protocol = match protocol {
-        SecurityProtocol::Plaintext => "PLAINTEXT",
-        SecurityProtocol::Ssl => "SSL",
-        SecurityProtocol::SaslPlaintext => "SASL_PLAINTEXT",
-        SecurityProtocol::SaslSsl => "SASL_SSL",
-    };
     let input = json!({
         "action": {
             "operation": constant(question.operation),
@@ -53,7 +48,7 @@ pub fn document(client: &Client, protocol: SecurityProtocol, question: Question<
             "header": { "name": header, "data": header, "headerVersion": header_version },
             "listenerName": client.listener,
             "principal": principal,
-            "securityProtocol": protocol,
+            "securityProtocol": protocol.name(),
         },
     });
     input.to_string()
