@@ -2,8 +2,8 @@
 
 use std::rc::Rc;
 
-use flowstone_log::{Sealed, names};
-use flowstone_runtime::{fs, now, random_bytes, wall_clock};
+use flowstone_log::Sealed;
+use flowstone_runtime::{fs, now, wall_clock};
 
 use crate::disk::AT_ONCE;
 use crate::error::{Action, StorageError};
@@ -37,10 +37,7 @@ impl Store {
         let delay = millis(log.config().file_delete_delay_ms);
         let dir = &shard.config.dirs[inner.dir()];
         dir.forget(&inner.topic, inner.partition.index);
-        let unique = u128::from_be_bytes(random_bytes());
-        let name =
-            names::retired_dir(&inner.topic, inner.partition.index, unique, names::DELETE_DIR);
-        let retired = dir.path().join(name);
+        let retired = dir.retired_path(&inner.topic, inner.partition.index);
         if let Err(error) = fs::rename(&inner.path(), &retired).await {
             dir.adopt(&inner.topic, inner.partition.index); // The next of its name finds it, and puts it aside.
             return Err(StorageError::io(Action::Rename, &inner.path())(error));

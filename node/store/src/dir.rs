@@ -122,7 +122,7 @@ impl LogDir {
         if !fs::exists(&path).await.map_err(StorageError::io(Action::Find, &path))? {
             fs::create_dir_all(&path).await.map_err(StorageError::io(Action::Make, &path))?;
             for parent in path.ancestors().skip(1).filter(|parent| !parent.as_os_str().is_empty()) {
-                fs::sync_dir(parent).await.map_err(StorageError::io(Action::Flush, parent))?;
+                home::flush_names(parent).await?;
             }
         }
         let entries = fs::read_dir(&path).await.map_err(StorageError::io(Action::List, &path))?;
@@ -133,7 +133,7 @@ impl LogDir {
             let file = path.join(names::CLEAN_SHUTDOWN);
             marker = Some(read_text(&file).await?);
             fs::remove_file(&file).await.map_err(StorageError::io(Action::Remove, &file))?;
-            fs::sync_dir(&path).await.map_err(StorageError::io(Action::Flush, &path))?;
+            home::flush_names(&path).await?;
         }
         let clean = marker.is_some();
         let mut table = Table::default();
@@ -173,7 +173,7 @@ impl LogDir {
             drop_journal(&path, &redone.files).await?;
         } else {
             // A process may have been killed between the rename of a partition's directory and its flush.
-            fs::sync_dir(&path).await.map_err(StorageError::io(Action::Flush, &path))?;
+            home::flush_names(&path).await?;
         }
         let entries = fs::read_dir(&path).await.map_err(StorageError::io(Action::List, &path))?;
         for entry in entries.iter().filter(|entry| entry.is_dir) {
@@ -519,7 +519,7 @@ impl LogDir {
 
     /// Puts the names in it on stable storage.
     pub(crate) async fn sync(&self) -> Result<(), StorageError> {
-        fs::sync_dir(self.path()).await.map_err(StorageError::io(Action::Flush, self.path()))
+        home::flush_names(self.path()).await
     }
 
     /// Renames a partition's directory in it, on stable storage.

@@ -3,6 +3,7 @@
 //! Separate from [`crate::Store::delete`], which has a log to close.
 
 use std::io::ErrorKind;
+use std::path::PathBuf;
 
 use flowstone_log::names;
 use flowstone_runtime::{fs, random_bytes, spawn};
@@ -12,6 +13,12 @@ use crate::dir::LogDir;
 use crate::error::{Action, StorageError};
 
 impl LogDir {
+    /// A new name here for a partition's directory that is given up. A start removes what has such a name.
+    pub(crate) fn retired_path(&self, topic: &str, index: i32) -> PathBuf {
+        let unique = u128::from_be_bytes(random_bytes());
+        self.path().join(names::retired_dir(topic, index, unique, names::DELETE_DIR))
+    }
+
     /// Gives up the partition directories with these names, which no store has opened: renamed when it returns, on
     /// stable storage, and removed meanwhile or with the next start.
     pub async fn discard(&self, directories: &[&str]) -> Result<(), StorageError> {
@@ -21,8 +28,7 @@ impl LogDir {
             let (topic, index) =
                 future.or_else(|| names::parse_partition_dir(name)).expect("a partition's name");
             let path = self.path().join(name);
-            let unique = u128::from_be_bytes(random_bytes());
-            let to = self.path().join(names::retired_dir(topic, index, unique, names::DELETE_DIR));
+            let to = self.retired_path(topic, index);
             match fs::rename(&path, &to).await {
                 Ok(()) => retired.push(to),
                 Err(error) if error.kind() == ErrorKind::NotFound => {}

@@ -140,6 +140,11 @@ fn bits_apart(one: &[u8], other: &[u8]) -> u32 {
     one.iter().zip(other).map(|(a, b)| (a ^ b).count_ones()).sum()
 }
 
+/// Puts the names in a directory on stable storage.
+pub(crate) async fn flush_names(path: &Path) -> Result<(), StorageError> {
+    fs::sync_dir(path).await.map_err(StorageError::io(Action::Flush, path))
+}
+
 /// The files of segments in a partition's directory.
 pub(crate) async fn segment_files(path: &Path) -> Result<Vec<(Offset, FileKind)>, StorageError> {
     let entries = fs::read_dir(path).await.map_err(StorageError::io(Action::List, path))?;

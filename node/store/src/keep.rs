@@ -11,9 +11,10 @@ use flowstone_log::journal::{
     Content, FRAME_ALIGN_BYTES, FRAME_HEAD_BYTES, Place, Stamp, checksum, seal_frame,
 };
 use flowstone_log::names;
-use flowstone_runtime::{Buffer, File, OpenOptions, fs, random_u64};
+use flowstone_runtime::{Buffer, File, OpenOptions, random_u64};
 
 use crate::error::{Action, StorageError};
+use crate::home::flush_names;
 use crate::redo::{Partition, Piece, Pieces, end_of, index};
 
 /// Copies what a journal's file has of these partitions, whose logs are offline.
@@ -63,7 +64,7 @@ pub(crate) async fn keep(dir: &Path, partitions: &Pieces) -> Result<(), StorageE
     stamp.settled = stamp.number;
     put(empty_frame(stamp)).await?;
     file.sync().await.map_err(StorageError::io(Action::Flush, &path))?;
-    fs::sync_dir(dir).await.map_err(StorageError::io(Action::Flush, dir))
+    flush_names(dir).await
 }
 
 fn empty_frame(stamp: Stamp) -> Buffer {

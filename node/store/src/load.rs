@@ -21,6 +21,7 @@ use tracing::{info, warn};
 
 use crate::epochs;
 use crate::error::{Action, StorageError, how_to_give_up};
+use crate::home::flush_names;
 use crate::log::Writer;
 use crate::producers;
 use crate::scan::SegmentScan;
@@ -558,5 +559,5 @@ pub(crate) async fn remove(path: &Path, names: &[String]) -> Result<(), StorageE
     if names.is_empty() {
         return Ok(());
     }
-    fs::sync_dir(path).await.map_err(StorageError::io(Action::Flush, path))
+    flush_names(path).await
 }

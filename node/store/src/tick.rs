@@ -17,6 +17,7 @@ use tracing::{info, warn};
 
 use crate::disk::Disk;
 use crate::error::{Action, ReadError, StorageError};
+use crate::home::flush_names;
 use crate::log::{Health, Inner, Log};
 use crate::store::Store;
 
@@ -350,7 +351,7 @@ impl Inner {
         };
         let make = async {
             self.shard.file(self, base, true).await?;
-            fs::sync_dir(&self.path()).await.map_err(StorageError::io(Action::Flush, &self.path()))
+            flush_names(&self.path()).await
         };
         self.with_names(make).await.unwrap_or(Ok(()))
     }
@@ -382,8 +383,7 @@ impl Inner {
             // The batches first: without their indexes, all of the log would be read again after a crash.
             for kind in FileKind::ALL.into_iter().rev() {
                 if self.retire_file(base, kind, due).await? && one_by_one {
-                    let sync = fs::sync_dir(&self.path()).await;
-                    sync.map_err(StorageError::io(Action::Flush, &self.path()))?;
+                    flush_names(&self.path()).await?;
                 }
             }
             Ok(())

@@ -9,11 +9,11 @@ use std::rc::Rc;
 use bytes::Bytes;
 use flowstone_log::journal::checksum;
 use flowstone_log::{Durability, FileKind, Sealed, names};
-use flowstone_runtime::{Buffer, File, PAGE_BYTES, fs, now};
+use flowstone_runtime::{Buffer, File, PAGE_BYTES, now};
 use flowstone_types::Offset;
 
 use crate::error::{Action, StorageError};
-use crate::home::make_durable;
+use crate::home::{flush_names, make_durable};
 use crate::load::remove;
 use crate::log::{Health, Inner, Pending, State, Writer};
 use crate::tail::{Run, Waiting};
@@ -230,8 +230,7 @@ impl Inner {
     /// nothing that is journaled is put into a directory that a later topic of this name may have.
     pub async fn keep_names(&self) -> Result<(), StorageError> {
         if self.state.borrow().is_home_durable {
-            let flushed = fs::sync_dir(&self.path()).await;
-            return flushed.map_err(StorageError::io(Action::Flush, &self.path()));
+            return flush_names(&self.path()).await;
         }
         let dir = &self.shard.config.dirs[self.dir()];
         make_durable(dir, &self.path(), self.partition.topic).await?;

@@ -15,7 +15,7 @@ use flowstone_types::Offset;
 
 use super::SWITCH_BYTES_MAX;
 use crate::error::{Action, StorageError};
-use crate::home::segment_files;
+use crate::home::{flush_names, segment_files};
 use crate::load::remove;
 use crate::log::{Inner, State};
 
@@ -151,7 +151,7 @@ impl Mirror {
             }
         }
         self.copy_epochs(&from).await?;
-        fs::sync_dir(&self.path).await.map_err(StorageError::io(Action::Flush, &self.path))
+        flush_names(&self.path).await
     }
 
     /// Removes the copies of what retention has deleted, and of segments that a truncation may have changed.

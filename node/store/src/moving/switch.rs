@@ -12,8 +12,7 @@ use std::path::Path;
 use std::rc::Rc;
 use std::time::Duration;
 
-use flowstone_log::names;
-use flowstone_runtime::{fs, now, random_bytes, sleep, spawn};
+use flowstone_runtime::{fs, now, sleep, spawn};
 use tracing::{info, warn};
 
 use super::Round;
@@ -121,9 +120,7 @@ impl Inner {
         let (from, index) = (self.dir(), self.partition.index);
         let (old_dir, new_dir) = (&self.shard.config.dirs[from], &self.shard.config.dirs[to]);
         let (old, new) = (self.path(), self.shard.home(to, &self.topic, self.partition));
-        let unique = u128::from_be_bytes(random_bytes());
-        let retired = names::retired_dir(&self.topic, index, unique, names::DELETE_DIR);
-        let retired = old_dir.path().join(retired);
+        let retired = old_dir.retired_path(&self.topic, index);
         let rename = async || {
             fs::rename(&old, &retired).await.map_err(StorageError::io(Action::Rename, &old))
         };

@@ -3,12 +3,13 @@
 use std::rc::Rc;
 
 use flowstone_log::{
-    Active, FileKind, OffsetIndex, ProducerState, Scanner, TimeIndex, TransactionIndex, names,
+    Active, FileKind, OffsetIndex, ProducerState, Scanner, TimeIndex, TransactionIndex,
 };
-use flowstone_runtime::{fs, wall_clock};
+use flowstone_runtime::wall_clock;
 use flowstone_types::{Offset, Timestamp};
 
-use crate::error::{Action, StorageError};
+use crate::error::StorageError;
+use crate::home::segment_files;
 use crate::log::Inner;
 use crate::producers::Files;
 use crate::scan::SegmentScan;
@@ -133,14 +134,9 @@ impl Inner {
 
     /// Producer state as the files have it at `at`.
     async fn producers_at(&self, at: Offset) -> Result<ProducerState, StorageError> {
-        let entries = fs::read_dir(&self.path()).await;
-        let entries = entries.map_err(StorageError::io(Action::List, &self.path()))?;
-        let snapshot = |name: &str| match names::classify(name) {
-            names::Named::Segment(at, FileKind::Snapshot) => Some(at),
-            _ => None,
-        };
+        let files = segment_files(&self.path()).await?.into_iter();
         let mut snapshots: Vec<Offset> =
-            entries.iter().filter_map(|entry| snapshot(&entry.name)).collect();
+            files.filter(|(_, kind)| *kind == FileKind::Snapshot).map(|(at, _)| at).collect();
         snapshots.sort_unstable();
         let (segments, start) = {
             let state = self.state.borrow();
