@@ -4,9 +4,6 @@ use crate::authorizer::index;
 use flowstone_types::{AclOperation, AclResource};
 use std::collections::HashMap;
 
-/// The name of the cluster in ACLs.
-const CLUSTER: &str = "kafka-cluster";
-
 /// May a client do an operation on a resource?
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Question<'a> {
@@ -26,7 +23,7 @@ impl<'a> Question<'a> {
 
     /// About the cluster.
     pub const fn cluster(operation: AclOperation) -> Self {
-        Self::new(operation, AclResource::Cluster, CLUSTER)
+        Self::new(operation, AclResource::Cluster, AclResource::CLUSTER_NAME)
     }
 
     /// About at least one resource of a type.

@@ -1,13 +1,12 @@
 //! Counts the decisions of the active controller by their cause, and names a storm of them.
 
 use flowstone_metadata::MetadataRecord;
+use flowstone_metadata::records::NO_LEADER_CHANGE;
 use flowstone_types::Instant;
 use std::time::Duration;
 
 /// A storm is counted over this time, and is named once in it.
 const STORM_WINDOW: Duration = Duration::from_mins(1);
-/// Of `PartitionChangeRecord`: the leader stays.
-const SAME_LEADER: i32 = -2;
 /// Of `PartitionChangeRecord`: the leader is not from the ISR, and has to recover.
 const RECOVERING: i8 = 1;
 
@@ -86,7 +85,7 @@ impl Cause {
             R::RemoveTopicRecord(_) => Self::TopicDeleted,
             R::PartitionRecord(_) => Self::PartitionCreated,
             R::PartitionChangeRecord(change) => match change.leader {
-                SAME_LEADER | -1 => Self::PartitionChanged,
+                NO_LEADER_CHANGE | -1 => Self::PartitionChanged,
                 _ if change.leader_recovery_state == RECOVERING => Self::UncleanElection,
                 _ => Self::LeaderElected,
             },
@@ -190,7 +189,7 @@ mod tests {
                 PartitionChangeRecord { leader, leader_recovery_state, ..Default::default() };
             Cause::of(&record.into())
         };
-        assert_eq!(change(SAME_LEADER, -1), Some(Cause::PartitionChanged));
+        assert_eq!(change(NO_LEADER_CHANGE, -1), Some(Cause::PartitionChanged));
         assert_eq!(change(-1, -1), Some(Cause::PartitionChanged));
         assert_eq!(change(0, -1), Some(Cause::LeaderElected));
         assert_eq!(change(4, RECOVERING), Some(Cause::UncleanElection));

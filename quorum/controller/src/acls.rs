@@ -15,8 +15,6 @@ use flowstone_metadata::records::{AccessControlEntryRecord, RemoveAccessControlE
 use flowstone_metadata::{Image, MetadataRecord};
 use flowstone_types::{AclOperation, AclPattern, AclPermission, AclResource, Uuid};
 
-/// The only resource name for the cluster.
-const CLUSTER_NAME: &str = "kafka-cluster";
 /// A literal name that matches every name.
 const EVERY_NAME: &str = "*";
 
@@ -92,8 +90,11 @@ fn check_new(acl: &AccessControlEntryRecord) -> Result<(), ApiError> {
     if acl.resource_name.is_empty() {
         return Err(invalid("Resource name should not be empty"));
     }
-    if resource == AclResource::Cluster && acl.resource_name != CLUSTER_NAME {
-        let message = format!("The only valid name for the CLUSTER resource is {CLUSTER_NAME}");
+    if resource == AclResource::Cluster && acl.resource_name != AclResource::CLUSTER_NAME {
+        let message = format!(
+            "The only valid name for the CLUSTER resource is {}",
+            AclResource::CLUSTER_NAME
+        );
         return Err(invalid(message));
     }
     if !acl.principal.contains(':') {

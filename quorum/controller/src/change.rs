@@ -16,7 +16,7 @@ use crate::partitions::default_directory;
 use alloc::vec;
 use alloc::vec::Vec;
 use flowstone_metadata::features::ELR_VERSION;
-use flowstone_metadata::records::PartitionChangeRecord;
+use flowstone_metadata::records::{NO_LEADER_CHANGE, PartitionChangeRecord};
 use flowstone_metadata::{ConfigResource, Image, MetadataVersion, Partition, raw};
 use flowstone_types::{NodeId, PartitionId, Uuid};
 
@@ -298,9 +298,6 @@ impl<'a> Change<'a> {
         self.replicas.iter().map(of).collect()
     }
 }
-
-/// This value means that the leader has not changed.
-pub(crate) const NO_LEADER_CHANGE: i32 = -2;
 
 /// Kafka's `DirectoryId.LOST`: the directory of a replica whose broker cannot use its log.
 pub const LOST_DIRECTORY: Uuid = Uuid(2);

@@ -389,6 +389,3 @@ impl Partition {
         Ok(after)
     }
 }
-
-/// This value means that the leader has not changed.
-const NO_LEADER_CHANGE: i32 = -2;

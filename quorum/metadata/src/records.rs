@@ -8,6 +8,9 @@ use bytes::Bytes;
 use flowstone_schema::schema;
 use flowstone_types::Uuid;
 
+/// The `leader` of a [`PartitionChangeRecord`] that leaves the leader as it is.
+pub const NO_LEADER_CHANGE: i32 = -2;
+
 schema! {
     /// A broker has registered, with a new epoch. It starts fenced.
     message RegisterBrokerRecord = 0, versions 0..=4, flexible 0 {

@@ -96,6 +96,9 @@ numbered! {
 use AclOperation as O;
 
 impl AclResource {
+    /// The only name of the resource [`Self::Cluster`].
+    pub const CLUSTER_NAME: &str = "kafka-cluster";
+
     /// The operations that exist on a resource of this type, as in Kafka's `AclEntry.supportedOperations`.
     pub const fn operations(self) -> &'static [AclOperation] {
         match self {

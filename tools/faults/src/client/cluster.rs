@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::net::SocketAddr;
 
 use anyhow::{Context, ensure};
+use flowstone_types::CLUSTER_METADATA;
 use flowstone_wire::messages::alter_partition_reassignments_request::{
     ReassignablePartition, ReassignableTopic,
 };
@@ -24,8 +25,6 @@ use flowstone_wire::{ErrorCode, Uuid, string, topic_name};
 
 use super::{Client, ClientError, code};
 
-/// The topic that keeps groups.
-pub const OFFSETS_TOPIC: &str = "__consumer_offsets";
 /// How long the controller may take over a change.
 const TIMEOUT_MS: i32 = 10_000;
 
@@ -78,7 +77,7 @@ pub fn live_brokers(client: &mut Client) -> Result<Vec<i32>, ClientError> {
     Ok(response.brokers.iter().map(|broker| broker.node_id.0).collect())
 }
 
-/// Which partition of [`OFFSETS_TOPIC`] keeps a group: Java's hash of its name decides.
+/// Which partition of `__consumer_offsets` keeps a group: Java's hash of its name decides.
 pub fn offsets_partition(group: &str, partitions: usize) -> usize {
     let step = |hash: i32, unit: u16| hash.wrapping_mul(31).wrapping_add(unit.into());
     group.encode_utf16().fold(0, step).checked_abs().unwrap_or(0) as usize % partitions
@@ -164,7 +163,7 @@ pub fn elect_preferred(client: &mut Client, topic: &str) -> Result<ErrorCode, Cl
 /// An error from a controller that does not lead.
 pub fn quorum(client: &mut Client) -> anyhow::Result<Quorum> {
     let topic = describe_quorum_request::TopicData::default()
-        .with_topic_name(topic_name("__cluster_metadata"))
+        .with_topic_name(topic_name(CLUSTER_METADATA))
         .with_partitions(vec![describe_quorum_request::PartitionData::default()]);
     let mut response = client.ask(2, &DescribeQuorumRequest::default().with_topics(vec![topic]))?;
     succeeded(response.error_code)?;

@@ -10,8 +10,10 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::thread::sleep;
 use std::time::{Duration, Instant};
 
+use flowstone_types::CONSUMER_OFFSETS;
+
 use super::lock;
-use crate::client::cluster::{OFFSETS_TOPIC, PartitionState, offsets_partition, partitions};
+use crate::client::cluster::{PartitionState, offsets_partition, partitions};
 use crate::client::{ANSWER_WITHIN, Client};
 
 /// The least time between two questions to one broker.
@@ -103,10 +105,11 @@ impl Route {
                 (seen, due) = (doubts, Instant::now() + KNOWN_FOR);
                 let client = open.or_else(|| Client::connect(broker, ANSWER_WITHIN).ok());
                 open = client.and_then(|mut client| {
-                    let mut told = partitions(&mut client, Some(&[topic, OFFSETS_TOPIC])).ok()?;
+                    let mut told =
+                        partitions(&mut client, Some(&[topic, CONSUMER_OFFSETS])).ok()?;
                     let mut of = |name: &str| told.remove(name).unwrap_or_default();
                     learn(&mut lock(&leaders.of_topic), of(topic));
-                    learn(&mut lock(&leaders.of_offsets), of(OFFSETS_TOPIC));
+                    learn(&mut lock(&leaders.of_offsets), of(CONSUMER_OFFSETS));
                     Some(client)
                 });
             }

@@ -5,12 +5,12 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use anyhow::{Context, anyhow, ensure};
+use flowstone_types::CONSUMER_OFFSETS;
 use flowstone_wire::ErrorCode;
 
 use super::without;
 use crate::client::cluster::{
-    OFFSETS_TOPIC, PartitionState, Partitions, Quorum, elect_preferred, live_brokers, partitions,
-    quorum, reassign,
+    PartitionState, Partitions, Quorum, elect_preferred, live_brokers, partitions, quorum, reassign,
 };
 use crate::client::{ANSWER_WITHIN, Client, Placement, create_placed, find_coordinator};
 use crate::stage::Cluster;
@@ -76,12 +76,12 @@ pub fn create(
 
 /// It needs three brokers, so it is made before any fault.
 pub fn create_offsets_topic(cluster: &mut Cluster) -> anyhow::Result<()> {
-    ask(cluster, OFFSETS_TOPIC, |client| {
+    ask(cluster, CONSUMER_OFFSETS, |client| {
         find_coordinator(client, "any")?;
-        ensure!(!of_topic(client, OFFSETS_TOPIC)?.is_empty(), "it is not there");
+        ensure!(!of_topic(client, CONSUMER_OFFSETS)?.is_empty(), "it is not there");
         Ok(())
     })?;
-    known(cluster, OFFSETS_TOPIC)
+    known(cluster, CONSUMER_OFFSETS)
 }
 
 fn known(cluster: &mut Cluster, topic: &str) -> anyhow::Result<()> {

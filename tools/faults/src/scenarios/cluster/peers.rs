@@ -6,9 +6,10 @@ use std::thread::sleep;
 use std::time::Duration;
 
 use anyhow::Context;
+use flowstone_types::CONSUMER_OFFSETS;
 
 use super::{admin, ending, goes_on, start_loaded};
-use crate::client::cluster::{OFFSETS_TOPIC, offsets_partition};
+use crate::client::cluster::offsets_partition;
 use crate::client::{ANSWER_WITHIN, Client, Raw, header, join_group};
 use crate::probe::held;
 use crate::scenarios::vanish::{
@@ -45,7 +46,7 @@ pub fn end(stage: &mut Stage) -> anyhow::Result<()> {
         stage.within("seconds to writes after resets between nodes", goes_on(&load)?, BACK_WITHIN);
 
         let group = format!("half-open-{round}");
-        let offsets = &admin::whole(&mut cluster)?[OFFSETS_TOPIC];
+        let offsets = &admin::whole(&mut cluster)?[CONSUMER_OFFSETS];
         let broker =
             offsets[offsets_partition(&group, offsets.len())].leader.context("no leader")?;
         let active = admin::active_controller(&mut cluster, &[])?;
