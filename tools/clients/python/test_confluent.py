@@ -235,6 +235,10 @@ def test_member_that_dies_is_replaced(broker, make_topic):
     alive.subscribe([topic])
     # `dead` is not polled any more.
     until(lambda: alive.poll(0.1) is None and len(alive.assignment()) == 2, what="both partitions at the one that lives")
+    # It learns of its loss, and joins again. Without that, librdkafka's close() may never return: it races with the revocation that is still queued.
+    error = until(lambda: None if (message := dead.poll(0.1)) is None else message.error(), what="the end of its membership")
+    assert error.code() == KafkaError._MAX_POLL_EXCEEDED
+    until(lambda: [(member.poll(0.1), len(member.assignment())) for member in (dead, alive)] == [(None, 1)] * 2, what="a partition each")
     alive.close()
     dead.close()
 
