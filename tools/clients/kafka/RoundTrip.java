@@ -3,6 +3,7 @@ import java.lang.reflect.*;
 import java.nio.ByteBuffer;
 import java.util.*;
 import org.apache.kafka.common.message.ApiMessageType;
+import org.apache.kafka.common.message.EnvelopeRequestData;
 import org.apache.kafka.common.metadata.MetadataRecordType;
 import org.apache.kafka.common.protocol.*;
 import org.apache.kafka.common.protocol.types.RawTaggedField;
@@ -65,6 +66,11 @@ public final class RoundTrip {
         return MessageUtil.toByteBufferAccessor(message, version).buffer().array();
     }
 
+    /** Flowstone's own field of an envelope: the claims of a token. Kafka must pass over it. */
+    static boolean isOurs(Message message, RawTaggedField field) {
+        return message instanceof EnvelopeRequestData && field.tag() == 10_000;
+    }
+
     /** A tagged field under a number that Kafka does not know would come back unchanged, too. */
     static void checkKnown(Message message) {
         for (Field field : message.getClass().getDeclaredFields()) {
@@ -77,7 +83,7 @@ public final class RoundTrip {
                 throw new IllegalStateException(e);
             }
             for (Object part : value instanceof Collection<?> all ? all : Collections.singletonList(value)) {
-                if (part instanceof RawTaggedField unknown) throw new IllegalStateException("unknown tag " + unknown.tag());
+                if (part instanceof RawTaggedField unknown && !isOurs(message, unknown)) throw new IllegalStateException("unknown tag " + unknown.tag());
                 if (part instanceof Message nested) checkKnown(nested);
             }
         }
