@@ -4,6 +4,7 @@ import socket
 import struct
 import subprocess
 import time
+from contextlib import ExitStack
 
 import pytest
 from confluent_kafka import Consumer, KafkaError, KafkaException, Producer
@@ -306,3 +307,16 @@ def test_a_long_first_message_in_pieces_is_refused(broker):
             client.sendall(b"x" * left)
         assert client.recv(1) == b""
     assert broker.alive()
+
+
+@pytest.mark.skipif(brokers.chosen() is brokers.Kafka, reason="Kafka has no limit for the memory of logins")
+def test_logins_that_stand_still_give_way(broker: brokers.Broker) -> None:
+    """Together they announce more than the memory for logins, and send a part of it."""
+    host, port = broker.sasl.split(":")
+    with ExitStack() as stack:
+        for _ in range(40):
+            client = stack.enter_context(socket.create_connection((host, int(port)), timeout=10))
+            client.sendall(struct.pack(">ih", 500_000, 36) + bytes(20_000))
+        until(lambda: "the rest of its login did not come" in broker.log.read_text(), 10, "the end of a login that stands still")
+        _, took = refused(broker, login("PLAIN", password="x" * 20_000))
+        assert took < 10, "a large login is answered meanwhile"

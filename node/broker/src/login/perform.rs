@@ -1,12 +1,14 @@
 //! Reads what a client sends to log in, and answers it.
 //!
-//! A client that has not logged in holds none of the memory that the requests of others need, and has a time limit.
+//! A client that has not logged in holds none of the memory that the requests of others need, and has a time limit. Its large
+//! frames count in the memory for logins until they are handled.
 
 use super::state::{Answer, Login, Next, Now, Refused};
 use crate::api;
+use crate::arriving::Arrival;
 use crate::client::ConnectionState;
 use crate::fetch::partitions::FetchedPartitions;
-use crate::frames::{FrameError, Frames};
+use crate::frames::{Frame, FrameError, Frames};
 use crate::replies::Reply;
 use crate::shard::Shard;
 use bytes::Bytes;
@@ -17,6 +19,9 @@ use flowstone_wire::{
     self as wire, Api, DecodeError, ErrorCode, ReplyTo, Request, RequestBody, ResponseBody,
     api_versions_error, string,
 };
+use futures_lite::future::or;
+use std::cell::Cell;
+use std::future::pending;
 use std::io;
 use std::rc::Rc;
 use std::time::Duration;
@@ -25,6 +30,8 @@ use thiserror::Error;
 /// The most time for a login. Kafka's clients give up a new connection after 30 seconds too
 /// (`socket.connection.setup.timeout.max.ms`).
 const LOGIN_MAX: Duration = Duration::from_secs(30);
+/// How often a connection that waits for a frame looks whether it holds up other logins.
+const LOOK: Duration = Duration::from_millis(500);
 
 /// Why a client has not logged in.
 #[derive(Debug, Error)]
@@ -47,6 +54,9 @@ pub enum LoginError {
     /// It took too long.
     #[error("no login within {} seconds", LOGIN_MAX.as_secs())]
     TooSlow,
+    /// Its frame holds memory for too long.
+    #[error("the rest of its login did not come, and others wait for the memory")]
+    InTheWay,
 }
 
 /// Lets the client of a connection log in. `first` is its first request, if that was read already.
@@ -59,9 +69,10 @@ pub async fn log_in(
 ) -> Result<(), LoginError> {
     let logins = Rc::clone(&shard.memory.logins);
     let limit = login(state).logins().request_bytes_max;
-    let mut own = Frames::new(frames.take_staged(), limit, logins, Rc::default());
+    let arrival = Rc::default();
+    let mut own = Frames::new(frames.take_staged(), limit, logins, Rc::clone(&arrival));
     let is_renewal = login(state).is_renewal();
-    let messages = messages(shard, socket, &mut own, state, first);
+    let messages = messages(shard, socket, &mut own, &arrival, state, first);
     // Not a deadline: a send must not be dropped half-way.
     let (outcome, is_late) = socket.within(LOGIN_MAX, messages).await;
     let outcome = outcome.map_err(|error| login(state).refusal().map_or(error, LoginError::from));
@@ -102,25 +113,26 @@ async fn messages(
     shard: &Rc<Shard>,
     socket: &Stream,
     frames: &mut Frames,
+    arrival: &Arrival,
     state: &mut ConnectionState,
     mut first: Option<Bytes>,
 ) -> Result<(), LoginError> {
     while !login(state).is_done() {
         let is_bare = login(state).is_bare();
-        let frame = match first.take() {
-            Some(frame) => frame,
-            None if is_bare => frames.next_bare(socket).await?.bytes,
-            None => frames.next(socket).await?.bytes,
+        let Frame { bytes: frame, arrived } = match first.take() {
+            Some(bytes) => Frame { bytes, arrived: None },
+            None => next_frame(shard, socket, frames, arrival, is_bare).await?,
         };
         let (answer, refused) = if is_bare {
             // There is no form for an error.
-            match take(shard, state, &frame).await {
+            match take(shard, state, frame).await {
                 Ok(answer) => (vec![bare(&answer.message)], None),
                 Err(refused) => (Vec::new(), Some(refused)),
             }
         } else {
             answer(shard, state, frame).await?
         };
+        drop(arrived);
         if refused.is_some() {
             sleep(login(state).logins().failure_delay).await;
         }
@@ -132,14 +144,40 @@ async fn messages(
     Ok(())
 }
 
+/// Waits for a frame. While other logins wait for memory, each piece of it must come within a second.
+async fn next_frame(
+    shard: &Shard,
+    socket: &Stream,
+    frames: &mut Frames,
+    arrival: &Arrival,
+    is_bare: bool,
+) -> Result<Frame, LoginError> {
+    // The buffer of a receive is not counted. This keeps it small.
+    frames.can_wait();
+    let next =
+        async { if is_bare { frames.next_bare(socket).await } else { frames.next(socket).await } };
+    let is_in_the_way = Cell::new(false);
+    let watch = async {
+        // Single bytes do not count as progress.
+        while !arrival.is_in_the_way(&shard.memory.logins, now(), || Duration::MAX) {
+            sleep(LOOK).await;
+        }
+        is_in_the_way.set(true);
+        socket.shutdown();
+        pending().await // A receive must not be dropped half-way.
+    };
+    let frame = or(next, watch).await;
+    if is_in_the_way.get() { Err(LoginError::InTheWay) } else { Ok(frame?) }
+}
+
 /// Takes a message of a mechanism.
 async fn take(
     shard: &Shard,
     state: &mut ConnectionState,
-    message: &[u8],
+    message: Bytes,
 ) -> Result<Answer, Refused> {
     let time = || Now { steady: now(), wall: wall_clock() };
-    let mut next = login(state).take(message, &shard.view.image(), time())?;
+    let mut next = login(state).take(&message, &shard.view.image(), time())?;
     loop {
         let work = match next {
             Next::Answer(answer) => return Ok(answer),
@@ -189,7 +227,7 @@ async fn answer(
         }
         RequestBody::SaslAuthenticate(authenticate) => {
             let response = SaslAuthenticateResponse::default();
-            let (response, refused) = match take(shard, state, &authenticate.auth_bytes).await {
+            let (response, refused) = match take(shard, state, authenticate.auth_bytes).await {
                 Ok(answer) => {
                     let response = response
                         .with_error_message(None)
