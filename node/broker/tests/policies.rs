@@ -323,3 +323,30 @@ fn the_policy_is_asked_for_the_operations_of_topics_in_the_response_only() {
     assert_eq!(told, [true, true]);
     assert_eq!(*asked, ["b", "c"]);
 }
+
+#[test]
+fn clients_that_go_leave_no_queue_for_the_rego_thread() {
+    const JOIN_GROUP: i16 = 11;
+    let dir = fresh_dir("rego-queue");
+    std::fs::create_dir_all(&dir).unwrap();
+    let rules = "package kafka.authz\nmany := numbers.range(1, 1000)\n\
+        allow if { input.action.resourcePattern.resourceType == \"GROUP\"; \
+        some a in many; some b in many; some c in many; a + b + c == 0 }";
+    std::fs::write(dir.join("kafka.rego"), rules).unwrap();
+    let path = format!("flowstone.opa.policy.path={}", dir.join("kafka.rego").display());
+    let keys = [OPA, &path, "flowstone.opa.timeout.ms=60000"];
+    let daemon = Daemon::dev(&dir.join("data"), &keys);
+    let (queries, open) =
+        ("flowstone_opa_queries_total", r#"flowstone_shard_connections{shard="0"}"#);
+    let before = (daemon.count(queries), daemon.count(open));
+    // The group `g`, a session of 10 seconds, and empty fields.
+    let join = b"\0\x01g\0\0\x27\x10\0\0\0\0\0\0\0\0";
+    let mut clients: Vec<_> = (0..20).map(|_| daemon.connect()).collect();
+    for client in &mut clients {
+        daemon::send(client, JOIN_GROUP, 0, join).unwrap();
+    }
+    until("the policy is asked", || daemon.count(queries) > before.0);
+    drop(clients);
+    until("the connections end", || daemon.count(open) <= before.1);
+    assert_eq!(daemon.count(queries), before.0 + 1);
+}

@@ -1,7 +1,7 @@
 //! Asks the policy for the clients of one shard.
 //!
-//! Load never counts as an error: a question waits for its turn without a time limit. Otherwise a client could get what
-//! `opa.authorizer.allow.on.error` allows by asking a lot.
+//! A question waits for its turn without a time limit, and is denied if too many wait. Load never counts as a missing answer.
+//! Otherwise a client could get what `opa.authorizer.allow.on.error` allows by asking a lot.
 
 use super::input;
 use super::source::{Source, time_max};
@@ -11,18 +11,23 @@ use flowstone_access::{DecisionCache, Question};
 use flowstone_config::{Config, SecurityProtocol};
 use flowstone_links::http::{Endpoint, HttpError, Limits, Response};
 use flowstone_rego::Evaluator;
-use flowstone_runtime::local::Semaphore;
-use flowstone_runtime::{mailbox, now, yield_now};
+use flowstone_runtime::local::{Permit, Semaphore, oneshot};
+use flowstone_runtime::{mailbox, now, spawn, yield_now};
 use flowstone_tls::sha256;
 use flowstone_types::Instant;
 use futures_lite::future::zip;
 use serde_json::{Value, json};
 use std::cell::{Cell, RefCell};
+use std::rc::Rc;
 use std::time::Duration;
 use tracing::{info, warn};
 
 /// Calls of one shard to the server at a time. One request makes at most two of them.
 const CALLS_MAX: usize = 16;
+/// Inputs of one shard that the thread of the Rego files has at a time. This limits its queue.
+const EVALUATIONS_MAX: usize = 1;
+/// Questions of one shard that wait for the policy. One connection has at most two of them.
+const WAITING_MAX: usize = 8192;
 /// The most bytes of the server's response.
 const RESPONSE_BYTES_MAX: usize = 64 << 10;
 /// A server that is away is not asked for this long.
@@ -35,7 +40,7 @@ const IN_A_ROW_MAX: usize = 128;
 /// The policy, as one shard asks it.
 pub struct Decisions {
     decider: Decider,
-    turns: Semaphore,
+    turns: Turns,
     cache: RefCell<DecisionCache>,
     allows_on_error: bool,
     protocols: Vec<(String, SecurityProtocol)>,
@@ -45,6 +50,24 @@ pub struct Decisions {
     away_until: Cell<Option<Instant>>,
     counts: Cell<Counts>,
     log: PeerLog,
+}
+
+/// The queue of questions.
+struct Turns {
+    places: Semaphore,
+    at_work: Semaphore,
+}
+
+impl Turns {
+    fn new(at_work: usize) -> Self {
+        Self { places: Semaphore::new(WAITING_MAX), at_work: Semaphore::new(at_work) }
+    }
+
+    /// Waits for a turn. Returns `None` at once if the queue is full.
+    async fn take(&self) -> Option<Permit> {
+        let _place = self.places.try_acquire()?;
+        Some(self.at_work.acquire().await)
+    }
 }
 
 enum Decider {
@@ -81,13 +104,13 @@ impl Decisions {
                 let limits = Limits { body_bytes: RESPONSE_BYTES_MAX, time: time_max(config) };
                 (Decider::Server(Box::new(Endpoint::new(url, tls)), limits), CALLS_MAX)
             }
-            Source::Files(evaluator) => (Decider::Files(evaluator), 1),
+            Source::Files(evaluator) => (Decider::Files(evaluator), EVALUATIONS_MAX),
         };
         let entries_max = (settings.opa_cache_entries_max as usize).div_ceil(shards);
         let life = Duration::from_secs(settings.opa_cache_seconds.unsigned_abs().into());
         Self {
             decider,
-            turns: Semaphore::new(turns),
+            turns: Turns::new(turns),
             cache: RefCell::new(DecisionCache::new(entries_max, life)),
             allows_on_error: settings.opa_allows_on_error,
             protocols: config.protocols.clone(),
@@ -129,7 +152,9 @@ impl Decisions {
         if let Some(allows) = cached() {
             return allows;
         }
-        let _turn = self.turns.acquire().await;
+        let Some(turn) = self.turns.take().await.map(Rc::new) else {
+            return self.fail(false, &format!("{WAITING_MAX} questions of this shard wait for it"));
+        };
         if let Some(allows) = cached() {
             return allows; // Another client has asked the same meanwhile.
         }
@@ -138,14 +163,18 @@ impl Decisions {
             return self.allows_on_error;
         }
         self.count(|counts| &mut counts.queries);
-        let (allows, why) = match self.ask(client, question).await {
+        match self.ask(client, question, &turn).await {
             Ok(allows) => {
                 self.cache.borrow_mut().put(key, allows, now());
-                return allows;
+                allows
             }
-            Err(Failure::NoAnswer(why)) => (self.allows_on_error, why),
-            Err(Failure::Refused(why)) => (false, why),
-        };
+            Err(Failure::NoAnswer(why)) => self.fail(self.allows_on_error, &why),
+            Err(Failure::Refused(why)) => self.fail(false, &why),
+        }
+    }
+
+    /// Counts and logs a question without a decision. Returns `allows`.
+    fn fail(&self, allows: bool, why: &str) -> bool {
         self.count(|counts| &mut counts.errors);
         let outcome = if allows { "allowed (opa.authorizer.allow.on.error)" } else { "denied" };
         self.log.line(|left_out| {
@@ -172,7 +201,12 @@ impl Decisions {
         sha256(&[&subject[..], &version.to_be_bytes(), &kind, name].concat())
     }
 
-    async fn ask(&self, client: &Client, question: Question<'_>) -> Result<bool, Failure> {
+    async fn ask(
+        &self,
+        client: &Client,
+        question: Question<'_>,
+        turn: &Rc<Permit>,
+    ) -> Result<bool, Failure> {
         let protocol = self.protocols.iter().find(|(name, _)| name == client.listener);
         let protocol = protocol.map_or(SecurityProtocol::Plaintext, |(_, protocol)| *protocol);
         let input = input::document(client, protocol, question);
@@ -180,7 +214,11 @@ impl Decisions {
             Decider::Files(evaluator) => {
                 let (tell, mut told) = mailbox(1);
                 evaluator.evaluate(input, move |decision| drop(tell.send(decision)));
-                told.recv().await.map_err(|why| Failure::Refused(why.to_string()))
+                // A client may go while it waits. Its turn lasts until the thread is done with its input.
+                let ((pass_on, decision), turn) = (oneshot(), Rc::clone(turn));
+                spawn(async move { drop((pass_on.send(told.recv().await), turn)) });
+                let decision = decision.await.expect("a task is not cancelled");
+                decision.map_err(|why| Failure::Refused(why.to_string()))
             }
             Decider::Server(server, limits) => self.call(server, *limits, &input).await,
         }
@@ -229,5 +267,22 @@ impl Decisions {
         let mut counts = self.counts.get();
         *which(&mut counts) += 1;
         self.counts.set(counts);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use futures_lite::future::{block_on, poll_once};
+
+    #[test]
+    fn a_full_queue_refuses_at_once() {
+        let turns = Turns::new(1);
+        let _at_work = block_on(turns.take());
+        let mut waiting: Vec<_> = (0..WAITING_MAX).map(|_| Box::pin(turns.take())).collect();
+        assert!(waiting.iter_mut().all(|turn| block_on(poll_once(turn)).is_none()));
+        assert!(matches!(block_on(poll_once(turns.take())), Some(None)));
+        waiting.pop();
+        assert!(block_on(poll_once(turns.take())).is_none(), "a client that goes frees its place");
     }
 }
