@@ -173,3 +173,16 @@ fn a_fetch_above_the_quota_has_no_records_and_does_not_count() {
     let counted = daemon.count(r#"kafka_server_brokertopicmetrics_bytesout_total{topic="t"}"#);
     assert_eq!(counted as usize, sent + bytes);
 }
+
+#[test]
+fn a_fetch_above_the_quota_of_time_has_no_records() {
+    let daemon = Daemon::dev(&fresh_dir("fetch-time"), &[AT_ONCE]);
+    let mut client = daemon.connect();
+    create_topic(&mut client, "t", 1);
+    produce(&mut client, 5000);
+    set_quota(&daemon, USER, "request_percentage", 0.00001);
+    let fetch = daemon::client::Fetch { from: &[("t", 0, 0)], ..Default::default() };
+    let refused = ask(&mut client, 1, 4, &fetch.body()).unwrap();
+    assert_eq!([&refused[..4], &refused[4..]].map(number), [1000, 0], "a throttle, and no topics");
+    assert!(fetch.ask(&mut client)[0].bytes > 5000, "it gets them after the throttle");
+}

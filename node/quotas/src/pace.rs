@@ -79,6 +79,11 @@ impl Pace {
         throttle
     }
 
+    /// How long [`Self::take`] would throttle for these units. Nothing is counted.
+    pub fn foresee(&self, units: u64, now: Instant) -> Duration {
+        self.throttle(self.used_until.load(Relaxed), units, now)
+    }
+
     /// As [`Self::take_within`], and counts in the totals. After the time in the error, the same units fit.
     pub fn admit(&self, units: u64, now: Instant) -> Result<(), Duration> {
         self.take_within(units, now).inspect_err(|throttle| self.count_throttle(*throttle))?;

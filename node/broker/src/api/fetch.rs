@@ -81,7 +81,7 @@ pub async fn handle(
     let (reads, memory) =
         fetch::read(shard, client, permissions, partitions, &plan.wanted, limits).await;
     let bytes = || reads.iter().flatten().map(|read| read.bytes).sum();
-    if !is_follower && !enforce::admit_fetch(client, bytes) {
+    if !is_follower && !enforce::admit_fetch(shard, client, bytes) {
         Box::pin(take_back(shard, &plan.wanted, &reads)).await;
         // As in Kafka: no partitions, and no new session.
         let session_id = if plan.incremental { plan.session_id } else { 0 };

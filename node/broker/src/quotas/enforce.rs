@@ -1,5 +1,6 @@
 //! Holds clients to their quotas.
 
+use super::limits::THROTTLE_MIN;
 use crate::client::Client;
 use crate::principal;
 use crate::shard::Shard;
@@ -72,19 +73,27 @@ pub fn charge(
     limits.throttle_time_ms(now)
 }
 
-/// Whether a consumer gets these bytes. If they are above its quota, they do not count, and it is throttled until they fit. Its next
-/// fetch gets its records in any case: other consumers with the same quota may take the room again and again with smaller fetches.
-pub fn admit_fetch(client: &Client, bytes: impl FnOnce() -> usize) -> bool {
+/// Whether a consumer gets these bytes. As in Kafka, it does not if they or the time of its request are above a quota. Then the bytes
+/// do not count, and it is throttled. The time counts in any case, in [`charge`].
+///
+/// Its next fetch gets its records in any case: other clients with the same quota may take the room again and again.
+pub fn admit_fetch(shard: &Shard, client: &Client, bytes: impl FnOnce() -> usize) -> bool {
     let limits = &client.limits;
-    let Some(pace) = limits.pace(Kind::Fetch) else { return true };
-    let (now, bytes) = (now(), bytes() as u64);
-    if limits.was_refused.take() || bytes == 0 {
-        limits.throttle(now, pace.take(bytes, now));
-    } else if let Err(time) = pace.admit(bytes, now) {
-        limits.throttle(now, time.max(REFUSAL_MIN));
-        limits.was_refused.set(true);
+    if limits.paces.is_empty() {
+        return true;
     }
-    !limits.was_refused.get()
+    let (now, bytes, of_bytes) = (now(), bytes() as u64, limits.pace(Kind::Fetch));
+    if limits.was_refused.take() || bytes == 0 {
+        limits.throttle(now, of_bytes.map(|pace| pace.take(bytes, now)).unwrap_or_default());
+        return true;
+    }
+    let worked = || shard.quotas.worked().as_nanos() as u64;
+    let for_time = limits.pace(Kind::Request).map(|pace| pace.foresee(worked(), now));
+    let for_time = for_time.filter(|time| *time >= THROTTLE_MIN);
+    let Some(time) = for_time.or_else(|| of_bytes?.admit(bytes, now).err()) else { return true };
+    limits.throttle(now, time.max(REFUSAL_MIN));
+    limits.was_refused.set(true);
+    false
 }
 
 /// Waits until a client is no longer throttled. A change of quotas ends that, too: the old one may have been a mistake.

@@ -11,6 +11,8 @@ use std::time::Duration;
 
 /// The state of a client whose quotas have to be looked up.
 const OUTDATED: u64 = u64::MAX;
+/// The shortest throttle. A response cannot tell of a shorter one.
+pub const THROTTLE_MIN: Duration = Duration::from_millis(1);
 
 /// The quotas as one shard knows them.
 pub struct Quotas {
@@ -71,7 +73,7 @@ pub struct Limits {
     pub paces: Vec<(Kind, Arc<Pace>)>,
     /// Bytes of its current request.
     pub request_bytes: usize,
-    /// Whether its last fetch got no records because of its quota.
+    /// Whether its last fetch got no records because of a quota.
     pub was_refused: Cell<bool>,
     /// Its next request is not read before. 0 if it is not throttled.
     throttled_until: Cell<Instant>,
@@ -106,7 +108,7 @@ impl Limits {
 
     /// Throttles the client for this time. Less than a millisecond counts only for what it uses next.
     pub fn throttle(&self, now: Instant, time: Duration) {
-        if time >= Duration::from_millis(1) {
+        if time >= THROTTLE_MIN {
             self.throttled_until.set(self.throttled_until.get().max(now.after(time)));
         }
     }
