@@ -8,6 +8,7 @@ use crate::certificates::der::{self, INTEGER, SEQUENCE};
 use crate::crypto;
 use rustls::pki_types::{AlgorithmIdentifier, SignatureVerificationAlgorithm, alg_id};
 use serde_json::Value;
+use std::sync::LazyLock;
 
 /// Most keys that are tried for a token, if several fit.
 const TRIED_MAX: usize = 8;
@@ -115,6 +116,8 @@ type Verifier = &'static dyn SignatureVerificationAlgorithm;
 
 /// The back end's algorithm with this name in a token. There is none for `none` and for HMAC.
 fn verifier(name: &str) -> Option<Verifier> {
+    static ALL: LazyLock<&[Verifier]> =
+        LazyLock::new(|| crypto::provider().signature_verification_algorithms.all);
     let rsa = alg_id::RSA_ENCRYPTION;
     let wanted = match name {
         "RS256" => (rsa, alg_id::RSA_PKCS1_SHA256),
@@ -128,8 +131,7 @@ fn verifier(name: &str) -> Option<Verifier> {
         "EdDSA" => (alg_id::ED25519, alg_id::ED25519),
         _ => return None,
     };
-    let mut all = crypto::provider().signature_verification_algorithms.all.iter().copied();
-    all.find(|one| (one.public_key_alg_id(), one.signature_alg_id()) == wanted)
+    ALL.iter().copied().find(|one| (one.public_key_alg_id(), one.signature_alg_id()) == wanted)
 }
 
 /// Two unsigned numbers in DER: an RSA key, or a signature of ECDSA.
