@@ -27,4 +27,4 @@ pub use principal_rules::{InvalidRules, NoRuleApplies, PrincipalRules};
 pub use refusal::Refusal;
 pub use sasl::{account, credentials, delegation, jaas, kerberos, oauth, plain, scram};
 pub use session::{Agreed, Session};
-pub use settings::{CAS_OF_HOST, ClientTls, ServerTls, Settings, SettingsError};
+pub use settings::{ClientTls, ServerTls, Settings, SettingsError, cas_of_host};

@@ -30,8 +30,15 @@ use thiserror::Error;
 
 /// A client without a truststore trusts the CAs in the first of these files that is there: those of Debian, of Red Hat,
 /// and of others.
-pub const CAS_OF_HOST: [&str; 3] =
+const CAS_OF_HOST: [&str; 3] =
     ["/etc/ssl/certs/ca-certificates.crt", "/etc/pki/tls/certs/ca-bundle.crt", "/etc/ssl/cert.pem"];
+
+/// The CA certificates of this host, in PEM. `None` if it has none. `read` gives the content of a file.
+pub fn cas_of_host(read: impl Fn(&str) -> io::Result<Vec<u8>>) -> Option<String> {
+    let found = CAS_OF_HOST.iter().find_map(|path| read(path).ok())?;
+    // Comments between the certificates may be in another encoding.
+    Some(String::from_utf8_lossy(&found).into_owned())
+}
 
 /// Where settings come from.
 #[derive(Clone, Copy)]

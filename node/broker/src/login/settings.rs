@@ -13,7 +13,7 @@ use flowstone_tls::kerberos::{Identity, Rules};
 use flowstone_tls::oauth::{self, Place, Signed, Unsigned, Validator};
 use flowstone_tls::plain::PlainUsers;
 use flowstone_tls::scram::{self, Credential};
-use flowstone_tls::{CAS_OF_HOST, Settings};
+use flowstone_tls::{Settings, cas_of_host};
 use flowstone_wire::frame::UNAUTHENTICATED_BYTES_MAX;
 use std::num::NonZeroU32;
 use std::sync::{Arc, Mutex};
@@ -181,9 +181,9 @@ pub fn with_settings<T>(
         let text = config.mechanism_text(listener, mechanism, key)?.trim();
         (!text.is_empty()).then(|| text.to_owned())
     };
-    let mut cas = CAS_OF_HOST.iter().filter(|_| mechanism == SaslMechanism::OAuthBearer);
-    let cas = cas.find_map(|path| std::fs::read_to_string(path).ok()).unwrap_or_default();
     let file = |path: &str| std::fs::read(path);
+    let cas = (mechanism == SaslMechanism::OAuthBearer).then(|| cas_of_host(file));
+    let cas = cas.flatten().unwrap_or_default();
     read(&Settings { value: &value, read: &file, revocation_lists: &[], clock: wall_clock }, &cas)
 }
 

@@ -6,7 +6,7 @@ use flowstone_config::Config;
 use flowstone_links::http::Url;
 use flowstone_rego::Evaluator;
 use flowstone_runtime::{offload, wall_clock};
-use flowstone_tls::{CAS_OF_HOST, ClientTls, Settings};
+use flowstone_tls::{ClientTls, Settings, cas_of_host};
 use std::time::Duration;
 
 /// The password of a truststore, if none is set. It is Java's, and that of opa-kafka-plugin.
@@ -62,10 +62,9 @@ fn tls(config: &Config) -> anyhow::Result<ClientTls> {
         "ssl.truststore.password" => Some(password.unwrap_or(TRUSTSTORE_PASSWORD).to_owned()),
         _ => None,
     };
-    let of_host = CAS_OF_HOST.iter().find_map(|path| read_file(path).ok()).unwrap_or_default();
     let settings =
         Settings { value: &value, read: &read_file, revocation_lists: &[], clock: wall_clock };
-    ClientTls::new(&settings, &String::from_utf8_lossy(&of_host)).map_err(|why| {
+    ClientTls::new(&settings, &cas_of_host(read_file).unwrap_or_default()).map_err(|why| {
         let why = why.to_string().replace("ssl.truststore.location", "ssl.truststore.path");
         anyhow!(why.replace("ssl.truststore.", "opa.authorizer.truststore."))
     })

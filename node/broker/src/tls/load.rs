@@ -4,7 +4,7 @@ use crate::node::ListenerPlan;
 use anyhow::{Context, anyhow};
 use flowstone_config::{Config, Endpoint, List, METRICS_LISTENER, SecurityProtocol, Value};
 use flowstone_runtime::{offload, wall_clock};
-use flowstone_tls::{CAS_OF_HOST, ClientTls, PrincipalRules, ServerTls, Settings, SettingsError};
+use flowstone_tls::{ClientTls, PrincipalRules, ServerTls, Settings, SettingsError, cas_of_host};
 use flowstone_types::Timestamp;
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
@@ -270,8 +270,7 @@ impl<'a> Loading<'a> {
         if names.iter().any(|key| self.value(listener, key).is_some()) {
             return Some(String::new());
         }
-        let found = CAS_OF_HOST.iter().find_map(|path| self.read(path).ok());
-        found.and_then(|cas| String::from_utf8(cas).ok())
+        cas_of_host(|path| self.read(path))
     }
 
     fn revocation_lists(&self, listener: &str) -> anyhow::Result<Vec<Vec<u8>>> {

@@ -11,7 +11,7 @@ use std::time::{SystemTime, UNIX_EPOCH};
 use flowstone_config::{SecurityProtocol, hide, properties, resolve_references};
 use flowstone_tls::credentials::{self, Conversation, Credentials};
 use flowstone_tls::oauth::Token;
-use flowstone_tls::{CAS_OF_HOST, ClientTls, Settings, jaas};
+use flowstone_tls::{ClientTls, Settings, cas_of_host, jaas};
 use flowstone_types::Timestamp;
 
 use super::socket::Socket;
@@ -51,10 +51,9 @@ impl Security {
             let known = "PLAINTEXT, SSL, SASL_PLAINTEXT or SASL_SSL";
             wrong(format!("security.protocol={name} is unknown; use {known}"))
         })?;
-        let cas = CAS_OF_HOST.iter().find_map(|path| fs::read_to_string(path).ok());
         let read = |path: &str| fs::read(path);
         let settings = Settings { value: &value, read: &read, revocation_lists: &[], clock };
-        let cas = cas.unwrap_or_default();
+        let cas = cas_of_host(read).unwrap_or_default();
         let account = protocol.has_sasl().then(|| account(&settings, &cas).map(Rc::new));
         let plain = Self { account: account.transpose().map_err(wrong)?, ..Self::default() };
         if !protocol.has_tls() {
