@@ -8,9 +8,10 @@ use flowstone_tls::scram::{
     Answered, Challenged, ClientFirst, Credential, Decoys, Greeting, Mechanism, ScramError, nonce,
 };
 use std::num::NonZeroU32;
+use std::sync::LazyLock;
 
 const ITERATIONS: NonZeroU32 = NonZeroU32::new(4096).unwrap();
-const DECOYS: Decoys = Decoys { secret: [7; 32], iterations: 4096 };
+static DECOYS: LazyLock<Decoys> = LazyLock::new(|| Decoys::new(vec![7; 32], []));
 
 /// RFC 7677, section 3.
 #[test]

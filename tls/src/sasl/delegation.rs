@@ -36,9 +36,13 @@ impl SecretKey {
 
     /// The credential of a token, the same on all brokers. This hashes the password a few thousand times.
     pub fn credential(&self, mechanism: Mechanism, id: &str) -> Credential {
-        let made = crypto::digest(Hash::Sha256, &[b"salt", id.as_bytes()]);
-        let salt = letters(*made.first_chunk().expect("SHA-256 has 32 bytes"));
         let iterations = NonZeroU32::new(ITERATIONS_MIN).expect("it is not 0");
-        Credential::new(mechanism, &encode(&self.hmac(id)), salt.as_bytes(), iterations)
+        Credential::new(mechanism, &encode(&self.hmac(id)), salt(id).as_bytes(), iterations)
     }
+}
+
+/// The salt of a token. It does not tell whether the token exists.
+pub(super) fn salt(id: &str) -> String {
+    let made = crypto::digest(Hash::Sha256, &[b"salt", id.as_bytes()]);
+    letters(*made.first_chunk().expect("SHA-256 has 32 bytes"))
 }

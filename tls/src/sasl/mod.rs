@@ -12,5 +12,6 @@ pub mod oauth;
 pub mod plain;
 pub mod scram;
 mod scram_client;
+mod scram_decoys;
 mod scram_messages;
 mod scram_server;

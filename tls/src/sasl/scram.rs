@@ -4,7 +4,8 @@
 //! [`Answered`]. Nonces are arguments: see [`nonce`].
 
 pub use super::scram_client::{Answered, Greeting};
-pub use super::scram_server::{Challenged, ClientFirst, Decoys, LoggedIn};
+pub use super::scram_decoys::Decoys;
+pub use super::scram_server::{Challenged, ClientFirst, LoggedIn};
 
 use crate::crypto::{self, Hash};
 use std::fmt;

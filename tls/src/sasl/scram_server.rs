@@ -1,12 +1,10 @@
 //! The server's side of SCRAM.
 //!
-//! A client learns nothing about which users exist: an unknown user gets a challenge too, always the same one, and
-//! fails with the same work at the same step as a wrong password.
+//! An unknown user gets a challenge too ([`Decoys`]), and fails with the same work at the same step as a wrong password.
 
-use super::scram::{Credential, ITERATIONS_MIN, Mechanism, ScramError, letters};
+use super::scram::{Credential, Decoys, Mechanism, ScramError};
 use super::scram_messages::{attribute, decode, encode, masked, signed, text, unescaped};
-use crate::crypto::{self, Hash};
-use std::fmt;
+use crate::crypto;
 
 /// The longest first message. The server keeps several copies of it for a client that has proved nothing yet.
 const FIRST_BYTES_MAX: usize = 4096;
@@ -24,41 +22,6 @@ pub struct ClientFirst {
     /// The message behind the header.
     bare: String,
     nonce: String,
-}
-
-/// Challenges for users that do not exist.
-pub struct Decoys {
-    /// All brokers of a cluster have the same one, and nobody else knows it. Otherwise, two challenges tell.
-    pub secret: [u8; 32],
-    /// As most credentials have.
-    pub iterations: u32,
-}
-
-impl fmt::Debug for Decoys {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Decoys").field("iterations", &self.iterations).finish_non_exhaustive()
-    }
-}
-
-impl Decoys {
-    /// With the secret of a key that all brokers of a cluster have.
-    pub fn new(key: &[u8], iterations: u32) -> Self {
-        let digest = crypto::digest(Hash::Sha256, &[b"unknown users", key]);
-        let secret = digest.try_into().expect("SHA-256 has 32 bytes");
-        Self { secret, iterations }
-    }
-
-    fn credential(&self, mechanism: Mechanism, user: &str) -> Credential {
-        let made =
-            crypto::hmac(Hash::Sha256, &self.secret, format!("{mechanism:?} {user}").as_bytes());
-        Credential {
-            salt: letters(*made.first_chunk().expect("SHA-256 has 32 bytes")).into_bytes(),
-            // A proof for this key would take the inverse of the hash. `exists` refuses it in any case.
-            stored_key: crypto::digest(mechanism.hash(), &[&made]),
-            server_key: crypto::digest(mechanism.hash(), &[b"server", &made]),
-            iterations: self.iterations.max(ITERATIONS_MIN),
-        }
-    }
 }
 
 /// The client has its challenge. Its answer is awaited.
@@ -127,7 +90,7 @@ impl ClientFirst {
         decoys: &Decoys,
         nonce: &str,
     ) -> (Challenged, Vec<u8>) {
-        let decoy = decoys.credential(self.mechanism, &self.user);
+        let decoy = decoys.credential(self.mechanism, &self.user, self.is_token);
         let exists = credential.is_some();
         let credential = credential.unwrap_or(decoy);
         let nonce = format!("{}{nonce}", self.nonce);

@@ -10,7 +10,7 @@ use flowstone_metadata::records::DelegationTokenRecord;
 use flowstone_tls::kerberos::NoLocalName;
 use flowstone_tls::oauth::{self, InvalidMessage, InvalidToken, Jwt};
 use flowstone_tls::plain::PlainError;
-use flowstone_tls::scram::{self, Challenged, ClientFirst, Credential, Decoys, ScramError};
+use flowstone_tls::scram::{self, Challenged, ClientFirst, Credential, ScramError};
 use flowstone_types::Timestamp;
 use std::sync::Arc;
 use thiserror::Error;
@@ -111,6 +111,8 @@ pub struct Users<'a> {
     pub method: &'a Method,
     /// The cluster, with the credentials of SCRAM and the delegation tokens.
     pub image: &'a Image,
+    /// The id of the cluster.
+    pub cluster_id: &'a str,
     /// Tokens end by this clock.
     pub now: Timestamp,
 }
@@ -169,10 +171,11 @@ impl Exchange {
 
 /// Answers the first message of SCRAM.
 fn challenge(scram: &Scram, message: &[u8], users: &Users<'_>) -> Result<Step, ScramError> {
-    let (mechanism, decoys) = (scram.mechanism, users.decoys());
+    let (mechanism, key) = (scram.mechanism, scram.secret_key.as_ref());
+    let decoys = scram.decoys.of(users.image, number(mechanism), users.cluster_id, key);
     let first = ClientFirst::read(mechanism, message)?;
     if first.is_token {
-        let key = scram.secret_key.clone().filter(|_| users.token(&first.user).is_some());
+        let key = key.cloned().filter(|_| users.token(&first.user).is_some());
         return Ok(Step::Slow(slow(move || {
             let known = key.map(|key| key.credential(mechanism, &first.user));
             let (challenged, message) = first.challenge(known, &decoys, &scram::nonce());
@@ -245,25 +248,20 @@ impl Users<'_> {
     }
 
     fn credential(&self, mechanism: scram::Mechanism, user: &str) -> Option<Credential> {
-        let number = match mechanism {
-            scram::Mechanism::Sha256 => ScramMechanism::Sha256,
-            scram::Mechanism::Sha512 => ScramMechanism::Sha512,
-        }
-        .number();
-        self.image.scram.get(&(number, user.to_owned())).map(|known| Credential {
+        self.image.scram.get(&(number(mechanism), user.to_owned())).map(|known| Credential {
             salt: known.salt.to_vec(),
             stored_key: known.stored_key.to_vec(),
             server_key: known.server_key.to_vec(),
             iterations: known.iterations.unsigned_abs(),
         })
     }
+}
 
-    /// All brokers have the same credentials, and nobody else knows the keys in them. So the first one makes the same
-    /// challenges for unknown users on all brokers.
-    fn decoys(&self) -> Decoys {
-        let first = self.image.scram.values().next();
-        let (key, iterations) =
-            first.map_or((&[][..], 0), |first| (&first.server_key[..], first.iterations));
-        Decoys::new(key, iterations.unsigned_abs())
+/// The number of a mechanism in the metadata log.
+fn number(mechanism: scram::Mechanism) -> i8 {
+    match mechanism {
+        scram::Mechanism::Sha256 => ScramMechanism::Sha256,
+        scram::Mechanism::Sha512 => ScramMechanism::Sha512,
     }
+    .number()
 }

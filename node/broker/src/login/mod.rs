@@ -1,10 +1,12 @@
 //! SASL logins of clients (KIP-43, KIP-152), and logins that are renewed on an open connection (KIP-368).
 //!
 //! [`state`] decides what a client may send until it has logged in, and [`exchange`] the messages of each mechanism.
+//! `decoys` are for unknown users.
 //! [`perform`] reads and answers them. [`settings`] has what a listener is configured to take, and [`signing_keys`]
 //! the keys of its identity provider. [`accounts`] are for the logins of this node at others.
 
 pub mod accounts;
+mod decoys;
 pub mod exchange;
 pub mod perform;
 pub mod settings;

@@ -177,7 +177,8 @@ async fn take(
     message: Bytes,
 ) -> Result<Answer, Refused> {
     let time = || Now { steady: now(), wall: wall_clock() };
-    let mut next = login(state).take(&message, &shard.view.image(), time())?;
+    let mut next =
+        login(state).take(&message, &shard.view.image(), &shard.node.cluster_id, time())?;
     loop {
         let work = match next {
             Next::Answer(answer) => return Ok(answer),

@@ -1,5 +1,6 @@
 //! The logins that a listener takes, made from its configuration.
 
+use super::decoys::LastDecoys;
 use super::signing_keys::{self, SigningKeys, Times};
 use crate::delegation::Delegation;
 use anyhow::{Context, Error};
@@ -73,6 +74,8 @@ pub struct Scram {
     pub nodes: Option<NodesUser>,
     /// The key of delegation tokens.
     pub secret_key: Option<SecretKey>,
+    /// The challenges for all others.
+    pub decoys: LastDecoys,
 }
 
 /// Which OAuth tokens are taken.
@@ -212,6 +215,7 @@ fn method(config: &Config, listener: &str, mechanism: SaslMechanism) -> anyhow::
         mechanism: hash,
         nodes: own.map(|account| NodesUser::new(hash, account)),
         secret_key: Delegation::of(config).map(|delegation| delegation.key),
+        decoys: LastDecoys::default(),
     })))
 }
 

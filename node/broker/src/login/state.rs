@@ -212,13 +212,19 @@ impl Login {
     }
 
     /// Takes a message of the mechanism.
-    pub fn take(&mut self, message: &[u8], image: &Image, now: Now) -> Result<Next, Refused> {
+    pub fn take(
+        &mut self,
+        message: &[u8],
+        image: &Image,
+        cluster_id: &str,
+        now: Now,
+    ) -> Result<Next, Refused> {
         let before = std::mem::replace(&mut self.stage, Stage::Start);
         let Stage::Messages { mechanism, exchange, is_bare } = before else {
             unreachable!("the caller has asked what is next");
         };
-        let users =
-            Users { method: &self.logins.mechanisms[mechanism].method, image, now: now.wall };
+        let method = &self.logins.mechanisms[mechanism].method;
+        let users = Users { method, image, cluster_id, now: now.wall };
         if let Some(user) = exchange.claimed(message, &users) {
             self.claimed = Some(user);
         }

@@ -1,6 +1,7 @@
 //! Logins by each mechanism, and what a client must not do.
 
 use super::*;
+use crate::login::decoys::LastDecoys;
 use crate::login::settings::{Bearer, Method, NodesUser, Scram};
 use flowstone_config::SaslMechanism;
 use flowstone_metadata::Delta;
@@ -42,13 +43,13 @@ fn logins() -> Arc<Logins> {
 
 fn scram(nodes: Option<NodesUser>) -> Method {
     let (mechanism, secret_key) = (scram::Mechanism::Sha512, SecretKey::new("key"));
-    Method::Scram(Box::new(Scram { mechanism, nodes, secret_key }))
+    Method::Scram(Box::new(Scram { mechanism, nodes, secret_key, decoys: LastDecoys::default() }))
 }
 
 /// Takes a message, and does the slow work at once.
 fn take(login: &mut Login, message: &[u8], steady: Instant) -> Result<Answer, Refused> {
     let now = Now { steady, wall: Timestamp(WALL.0 + steady.since(START).as_millis() as i64) };
-    let mut next = login.take(message, &image(), now)?;
+    let mut next = login.take(message, &image(), "cluster", now)?;
     loop {
         match next {
             Next::Answer(answer) => return Ok(answer),
@@ -136,6 +137,26 @@ fn an_unknown_user_is_told_what_a_wrong_password_is_told() {
     assert!(log_in(&mut fresh(), &account("PLAIN", "anna", "scram secret"), START).is_err());
 }
 
+#[test]
+fn the_salt_of_an_unknown_user_depends_on_the_cluster_and_on_no_password() {
+    let salt = |method: &Method, image: &Image, cluster_id| {
+        let users = Users { method, image, cluster_id, now: WALL };
+        let step = Exchange::Start.take(b"n,,n=nobody,r=1", &users).unwrap();
+        let Step::Challenge(_, challenge) = step else { panic!("a challenge is next") };
+        String::from_utf8(challenge).unwrap().split_once(",s=").unwrap().1.to_owned()
+    };
+    let (method, mut image) = (scram(None), image());
+    let before = salt(&method, &image, "a");
+    assert_ne!(salt(&scram(None), &image, "b"), before);
+    let mut anna = (**image.scram.values().next().unwrap()).clone();
+    anna.server_key = vec![7; 64].into();
+    image.apply(anna.clone().into(), &mut Delta::default()).unwrap();
+    assert_eq!(salt(&method, &image, "a"), before);
+    anna.iterations = 8192;
+    image.apply(anna.into(), &mut Delta::default()).unwrap();
+    assert!(salt(&method, &image, "a").ends_with(",i=8192"));
+}
+
 /// `SaslServerAuthenticator`: ApiVersions once, then SaslHandshake, then the messages.
 #[test]
 fn requests_come_in_order() {
@@ -199,7 +220,7 @@ fn controllers_know_the_user_of_the_nodes_by_their_configuration_too() {
     let method = scram(Some(own));
     let logs_in = |user: &str, password: &str, image: &Image| {
         let account = account("SCRAM-SHA-512", user, password);
-        let users = Users { method: &method, image, now: WALL };
+        let users = Users { method: &method, image, cluster_id: "cluster", now: WALL };
         let (awaited, first) = account.begin();
         let step = Exchange::Start.take(&first, &users).unwrap();
         let Step::Challenge(exchange, challenge) = step else { panic!("a challenge is next") };
