@@ -1,12 +1,14 @@
 //! Copies the logs of other leaders.
 //!
-//! A request names all replicas that are ready to fetch from one leader and are in no other request. A replica is ready
+//! A request is for all replicas that are ready to fetch from one leader and are in no other request. A replica is ready
 //! again once it has stored the records of its last answer durably.
 
 use super::lanes::{LANES, Lanes, SHORT_POLL, long_poll};
+use super::session::{Asking, Session};
 use super::work::Source;
 use super::{peer, ranges};
 use crate::life::Stage;
+use crate::node::Node;
 use crate::partition::Partition;
 use crate::shard::Shard;
 use crate::traffic::add;
@@ -16,11 +18,13 @@ use flowstone_config::Settings;
 use flowstone_links::{Address, CallError, Link, Links};
 use flowstone_partition::{EpochEnd, FetchError, FetchPosition, Fetched, FetchedBatches};
 use flowstone_raft::messages::{
-    FetchPartition, FetchRequest, FetchResponse, FetchTopic, FetchedPartition, ReplicaEpoch,
+    FetchPartition, FetchRequest, FetchTopic, FetchedPartition, FetchedTopic, ForgottenTopic,
+    ReplicaEpoch,
 };
 use flowstone_runtime::{spawn, yield_now};
 use flowstone_types::{LeaderEpoch, Offset, PartitionId};
 use flowstone_wire::ErrorCode;
+use foldhash::fast::FixedState;
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, HashMap, HashSet};
 use std::rc::Rc;
@@ -29,6 +33,9 @@ use tracing::{debug, info, warn};
 
 /// Other tasks get their turn after this many copied bytes.
 const COPIED_AT_ONCE: usize = 1 << 20;
+
+/// The answers that a response has.
+type Answers = HashMap<PartitionId, FetchedPartition, FixedState>;
 
 /// Fetches from all leaders until the node stops.
 pub async fn run(shard: Rc<Shard>) {
@@ -52,6 +59,7 @@ struct Fetcher {
     source: Source,
     lanes: RefCell<Lanes>,
     links: RefCell<[Option<Link>; LANES]>,
+    sessions: [RefCell<Session>; LANES],
     /// Whether the last request failed.
     is_failing: Cell<bool>,
 }
@@ -68,6 +76,7 @@ impl Fetcher {
             source,
             lanes: RefCell::default(),
             links: RefCell::default(),
+            sessions: Default::default(),
             is_failing: Cell::new(false),
         }
     }
@@ -88,7 +97,7 @@ impl Fetcher {
         self.lanes.borrow_mut().sent(lane);
         let (fetcher, shard) = (Rc::clone(self), Rc::clone(shard));
         spawn(async move {
-            let had_records = fetcher.fetch(&shard, &link, Lanes::is_short(lane), &asked).await;
+            let had_records = fetcher.fetch(&shard, &link, lane, &asked).await;
             fetcher.lanes.borrow_mut().ended(lane, had_records);
             shard.replicas.work.fetches_wait.notify_all();
         });
@@ -96,8 +105,8 @@ impl Fetcher {
 
     /// Takes the replicas that are ready.
     fn ready(&self, shard: &Shard) -> Vec<Asked> {
-        let mut seen = HashSet::new();
         let ids = shard.replicas.work.take_fetches(self.source).into_iter();
+        let mut seen = HashSet::with_capacity_and_hasher(ids.len(), FixedState::default());
         ids.filter(|id| seen.insert(*id))
             .filter_map(|id| {
                 let partition = shard.replicas.find(id)?;
@@ -126,14 +135,42 @@ impl Fetcher {
         }
     }
 
+    /// Asks the leader, in the session of the lane. If the leader has lost that, it is asked again in full.
+    async fn ask(
+        &self,
+        shard: &Shard,
+        link: &Link,
+        lane: usize,
+        asked: &[Asked],
+    ) -> Result<Answers, CallError> {
+        let (config, session) = (shard.view.config(), &self.sessions[lane]);
+        let settings = &config.settings;
+        let patience = Duration::from_millis(millis(settings.replica_socket_timeout_ms));
+        let wait = wait(settings, Lanes::is_short(lane), asked.len());
+        loop {
+            let all = asked.iter().map(|asked| (asked.partition.id, wanted(settings, asked)));
+            let asking = session.borrow_mut().ask(all);
+            let response =
+                link.call(&request(&shard.node, settings, wait, &asking), patience).await;
+            let response = response.inspect_err(|_| session.borrow_mut().failed())?;
+            if response.error_code == 0 {
+                let answers = by_partition(response.responses);
+                session.borrow_mut().answered(response.session_id, answers.iter());
+                return Ok(answers);
+            }
+            session.borrow_mut().failed();
+            if !asking.is_incremental() {
+                let error = ErrorCode::from_number(response.error_code);
+                let why = error.map_or("an unknown error", ErrorCode::name).to_owned();
+                return Err(CallError::Unsupported { to: link.address().clone(), why });
+            }
+        }
+    }
+
     /// Sends one request, and gives its answers to the replicas. Returns whether there were records.
-    async fn fetch(&self, shard: &Shard, link: &Link, is_short: bool, asked: &[Asked]) -> bool {
-        let config = shard.view.config();
-        let request = request(shard, &config.settings, is_short, asked);
-        let patience = Duration::from_millis(millis(config.settings.replica_socket_timeout_ms));
-        let answer = link.call(&request, patience).await.and_then(|answer| whole(link, answer));
-        let mut answers: HashMap<PartitionId, FetchedPartition> = match answer {
-            Ok(answer) => by_partition(answer),
+    async fn fetch(&self, shard: &Shard, link: &Link, lane: usize, asked: &[Asked]) -> bool {
+        let mut answers = match self.ask(shard, link, lane, asked).await {
+            Ok(answers) => answers,
             Err(why) => {
                 self.failed(asked, format_args!("{why}"));
                 return false;
@@ -144,7 +181,8 @@ impl Fetcher {
         }
         let (mut bytes, mut since) = (0, 0);
         for Asked { partition, position } in asked {
-            let copied = if let Some(answer) = answers.remove(&partition.id) {
+            let unchanged = || self.sessions[lane].borrow().unchanged(partition.id);
+            let copied = if let Some(answer) = answers.remove(&partition.id).or_else(unchanged) {
                 let by = format_args!("broker {}", self.source.leader.0);
                 shard.own_rights.note(answer.error_code, by, "ClusterAction on the cluster");
                 take(partition, position, answer).await
@@ -196,61 +234,56 @@ fn wait(settings: &Settings, is_short: bool, replicas: usize) -> Duration {
     long_poll(usual, replicas, limit)
 }
 
-fn request(shard: &Shard, settings: &Settings, is_short: bool, asked: &[Asked]) -> FetchRequest {
-    let mut topics: Vec<FetchTopic> = Vec::new();
-    for Asked { partition, position } in asked {
-        let id = partition.id;
-        let mut wanted = FetchPartition {
-            partition: id.index,
-            current_leader_epoch: position.leader_epoch.0,
-            fetch_offset: position.offset.0,
-            last_fetched_epoch: position.last_fetched_epoch.unwrap_or(LeaderEpoch::NONE).0,
-            log_start_offset: position.log_start.0,
-            partition_max_bytes: settings.replica_fetch_bytes_max,
-            ..FetchPartition::default()
-        };
-        if settings.reads_from_near_replicas() {
-            // Consumers read here. The leader then tells a new high watermark at once.
-            wanted.high_watermark = position.high_watermark.0;
-        }
-        match topics.last_mut() {
-            Some(topic) if topic.topic_id == id.topic => topic.partitions.push(wanted),
-            _ => topics.push(FetchTopic {
-                topic_id: id.topic,
-                partitions: vec![wanted],
-                ..FetchTopic::default()
-            }),
-        }
+fn wanted(settings: &Settings, Asked { partition, position }: &Asked) -> FetchPartition {
+    let mut wanted = FetchPartition {
+        partition: partition.id.index,
+        current_leader_epoch: position.leader_epoch.0,
+        fetch_offset: position.offset.0,
+        last_fetched_epoch: position.last_fetched_epoch.unwrap_or(LeaderEpoch::NONE).0,
+        log_start_offset: position.log_start.0,
+        partition_max_bytes: settings.replica_fetch_bytes_max,
+        ..FetchPartition::default()
+    };
+    if settings.reads_from_near_replicas() {
+        // Consumers read here. The leader then tells a new high watermark at once.
+        wanted.high_watermark = position.high_watermark.0;
     }
+    wanted
+}
+
+fn request(node: &Node, settings: &Settings, wait: Duration, asking: &Asking) -> FetchRequest {
+    let topics = asking.named.chunk_by(|a, b| a.0.topic == b.0.topic).map(|named| FetchTopic {
+        topic_id: named[0].0.topic,
+        partitions: named.iter().map(|(_, wanted)| wanted.clone()).collect(),
+        ..FetchTopic::default()
+    });
+    let forgotten =
+        asking.forgotten.chunk_by(|a, b| a.topic == b.topic).map(|ids| ForgottenTopic {
+            topic_id: ids[0].topic,
+            partitions: ids.iter().map(|id| id.index).collect(),
+            ..ForgottenTopic::default()
+        });
     FetchRequest {
-        replica_id: shard.node.id.0,
+        replica_id: node.id.0,
         replica_state: ReplicaEpoch {
-            replica_id: shard.node.id.0,
-            replica_epoch: shard.node.broker_epoch(),
+            replica_id: node.id.0,
+            replica_epoch: node.broker_epoch(),
             ..ReplicaEpoch::default()
         },
-        max_wait_ms: i32::try_from(wait(settings, is_short, asked.len()).as_millis())
-            .unwrap_or(i32::MAX),
+        max_wait_ms: i32::try_from(wait.as_millis()).unwrap_or(i32::MAX),
         min_bytes: settings.replica_fetch_bytes_min,
         max_bytes: settings.replica_fetch_response_bytes_max,
-        topics,
+        session_id: asking.id,
+        session_epoch: asking.epoch,
+        topics: topics.collect(),
+        forgotten_topics_data: forgotten.collect(),
         ..FetchRequest::default()
     }
 }
 
-/// An answer without an error of the whole request.
-fn whole(link: &Link, answer: FetchResponse) -> Result<FetchResponse, CallError> {
-    if answer.error_code == 0 {
-        return Ok(answer);
-    }
-    let error =
-        ErrorCode::from_number(answer.error_code).map_or("an unknown error", ErrorCode::name);
-    Err(CallError::Unsupported { to: link.address().clone(), why: error.to_owned() })
-}
-
-fn by_partition(answer: FetchResponse) -> HashMap<PartitionId, FetchedPartition> {
-    let topics = answer.responses.into_iter();
+fn by_partition(topics: Vec<FetchedTopic>) -> Answers {
     topics
+        .into_iter()
         .flat_map(|topic| {
             let of_topic = move |partition: FetchedPartition| {
                 (PartitionId { topic: topic.topic_id, index: partition.partition_index }, partition)

@@ -8,6 +8,7 @@
 //! | `work.rs` | what the replicas want, and when they must be looked at |
 //! | `fetcher.rs` | copies the logs of the leaders that this shard's replicas follow |
 //! | `lanes.rs` | which connection to a leader gets the next request |
+//! | `session.rs` | what a request and its response leave out |
 //! | `ranges.rs` | asks a leader where its log starts and ends |
 //! | `isr_changes.rs` | asks the controller for other ISRs |
 //! | `leaderships.rs` | starts and ends the coordination of groups |
@@ -19,6 +20,7 @@ pub mod leaderships;
 pub mod messages;
 pub mod peer;
 mod ranges;
+mod session;
 #[cfg(test)]
 pub mod tests;
 pub mod work;
@@ -28,6 +30,9 @@ use crate::node::CONTROLLER_SHARD;
 use crate::shard::Shard;
 use flowstone_runtime::{deadline, now, spawn};
 use std::rc::Rc;
+
+/// The most connections that one shard has to one leader: the lanes for committed offsets and for other topics, and one for ranges.
+pub const CONNECTIONS_OF_A_SHARD: usize = 2 * lanes::LANES + 1;
 
 /// Starts the tasks of a shard. They end when the node stops.
 pub fn start(shard: &Rc<Shard>) {

@@ -1,4 +1,4 @@
-//! Fetch (key 1), as Raft replicas use it: versions 12 to 18, which are flexible. Topic ids exist since version
+//! Fetch (key 1), as Raft replicas and the followers of partitions use it: versions 12 to 18, which are flexible. Topic ids exist since version
 //! 13, the replica state since 15, endpoints since 16, directories since 17 (KIP-853), and the high watermark
 //! since 18 (KIP-1166). All fields are declared, so that any request and response of these versions can be
 //! decoded.

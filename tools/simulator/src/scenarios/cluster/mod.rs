@@ -17,13 +17,13 @@ use flowstone_runtime::sim::{Control, MachineId, World};
 use flowstone_runtime::sleep;
 
 pub(super) use member::PORT;
-pub use member::{Member, members, members_with};
+pub use member::{Member, SHORT_SESSIONS, members, members_with};
 
 use crate::nemesis::{Kinds, Victim};
 use crate::records::{Style, Times};
 use crate::seeds::Stats;
 use crate::workload::{Plan, TOPIC, Workload};
-use member::{Layout, SHORT_SESSIONS};
+use member::Layout;
 use operator::Operator;
 
 /// How many nodes are tormented, one after the other.
@@ -42,6 +42,9 @@ const OPTIONS: [&str; 4] = [
     "flowstone.controller.shard.dedicated=true\n",
     "leader.imbalance.check.interval.seconds=1\n",
 ];
+
+/// With so many, followers use fetch sessions. Few runs have them, because they take longer.
+const MANY_PARTITIONS: &str = "offsets.topic.num.partitions=50\n";
 
 /// The quorum may be lost for longer than the minute after which a broker that starts gives up.
 const PATIENT_STARTS: &str = "initial.broker.registration.timeout.ms=600000\n";
@@ -65,7 +68,8 @@ pub fn play(world: &World) -> Stats {
         dynamic: draw(2) == 0,
         has_spares: has_operator,
     };
-    let options = OPTIONS.into_iter().filter(|_| draw(2) == 0);
+    let many = (draw(8) == 0).then_some(MANY_PARTITIONS);
+    let options = OPTIONS.into_iter().filter(|_| draw(2) == 0).chain(many);
     let properties: String = options.chain([SHORT_SESSIONS, PATIENT_STARTS]).collect();
     let members: Rc<[Member]> = layout.members(world, &properties, || 1 + draw(2) as usize).into();
     let has_retention = draw(4) == 0;
