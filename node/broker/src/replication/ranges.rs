@@ -1,4 +1,4 @@
-//! Asks a leader where its log starts and ends. A follower needs that if the leader does not have its fetch offset.
+//! Asks a leader where its logs start and end. A follower needs that if the leader does not have its fetch offset.
 
 use super::messages::{AskedPartition, AskedTopic, ListOffsetsRequest};
 use super::peer;
@@ -7,7 +7,8 @@ use crate::shard::Shard;
 use flowstone_links::Links;
 use flowstone_partition::LeaderRange;
 use flowstone_runtime::spawn;
-use flowstone_types::{LeaderEpoch, Offset};
+use flowstone_types::{LeaderEpoch, NodeId, Offset, PartitionId};
+use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::time::Duration;
 use tracing::debug;
@@ -17,67 +18,85 @@ const LATEST: i64 = -1;
 /// The first offset on the leader's disks.
 const EARLIEST_LOCAL: i64 = -4;
 
-/// Asks for all replicas that need it.
+/// A replica that asks, and the leader epoch in which it does.
+type Asking = (Rc<Partition>, LeaderEpoch);
+/// The offsets that a leader has told, by topic and partition.
+type Found = BTreeMap<String, BTreeMap<i32, Offset>>;
+
+/// Asks for all replicas that need it, in two requests to each leader.
 pub fn ask(shard: &Rc<Shard>, links: &Rc<Links>) {
-    for (id, epoch) in shard.replicas.work.take_ranges() {
-        let Some(partition) = shard.replicas.find(id) else { continue };
+    // A request must not name a partition twice. The latest question counts.
+    let latest: BTreeMap<PartitionId, _> = shard.replicas.work.take_ranges().into_iter().collect();
+    let mut by_leader: BTreeMap<Option<NodeId>, Vec<Asking>> = BTreeMap::new();
+    for (id, epoch) in latest {
+        if let Some(partition) = shard.replicas.find(id) {
+            by_leader.entry(partition.leader()).or_default().push((partition, epoch));
+        }
+    }
+    for (leader, all) in by_leader {
         let (shard, links) = (Rc::clone(shard), Rc::clone(links));
         spawn(async move {
-            match range(&shard, &links, &partition, epoch).await {
-                Ok(range) => partition.leader_range(epoch, range),
-                Err(why) => {
-                    debug!(
-                        topic = &*partition.topic,
-                        partition = id.index,
-                        "cannot ask for the range of the leader's log; will try again: {why}"
-                    );
-                    partition.leader_range_failed(epoch);
+            let ask = async |timestamp| offsets(&shard, &links, leader, &all, timestamp).await;
+            let both = async { Ok::<_, String>((ask(EARLIEST_LOCAL).await?, ask(LATEST).await?)) };
+            let (starts, ends) = both.await.unwrap_or_else(|why| {
+                debug!("cannot ask for the ranges of a leader's logs; will try again: {why}");
+                Default::default()
+            });
+            for (partition, epoch) in &all {
+                let of =
+                    |found: &Found| found.get(&*partition.topic)?.get(&partition.id.index).copied();
+                match of(&starts).zip(of(&ends)) {
+                    Some((start, end)) => {
+                        partition.leader_range(*epoch, LeaderRange { start, end })
+                    }
+                    None => partition.leader_range_failed(*epoch),
                 }
             }
         });
     }
 }
 
-async fn range(
+/// The offsets at `timestamp`. Partitions for which the leader has an error are left out.
+async fn offsets(
     shard: &Shard,
     links: &Links,
-    partition: &Partition,
-    epoch: LeaderEpoch,
-) -> Result<LeaderRange, String> {
-    let leader = partition.leader().ok_or("there is no leader")?;
+    leader: Option<NodeId>,
+    all: &[Asking],
+    timestamp: i64,
+) -> Result<Found, String> {
+    let leader = leader.ok_or("there is no leader")?;
     let config = shard.view.config();
     let address = peer::address(&shard.view.image(), leader, &config.inter_broker_listener);
-    let link = links.to(&address.ok_or("its leader is not registered")?);
+    let link = links.to(&address.ok_or("the leader is not registered")?);
     let timeout = config.settings.replica_socket_timeout_ms;
     let timeout = Duration::from_millis(timeout.max(0).unsigned_abs().into());
-    let mut found = [Offset::ZERO; 2];
-    for (offset, timestamp) in found.iter_mut().zip([EARLIEST_LOCAL, LATEST]) {
-        let asked = AskedPartition {
-            partition_index: partition.id.index,
-            current_leader_epoch: epoch.0,
-            timestamp,
-            ..AskedPartition::default()
-        };
-        let topic = AskedTopic {
-            name: partition.topic.to_string(),
-            partitions: vec![asked],
-            ..AskedTopic::default()
-        };
-        let request = ListOffsetsRequest {
-            replica_id: shard.node.id.0,
-            topics: vec![topic],
-            ..ListOffsetsRequest::default()
-        };
-        let answer = link.call(&request, timeout).await.map_err(|error| error.to_string())?;
-        let answer = answer.topics.first().and_then(|topic| topic.partitions.first());
-        let answer = answer.ok_or("the answer is empty")?;
-        let by = format_args!("broker {}", leader.0);
-        shard.own_rights.note(answer.error_code, by, "Describe on all topics");
-        if answer.error_code != 0 || answer.offset < 0 {
-            return Err(format!("the leader answered with error {}", answer.error_code));
+    let asked = |(partition, epoch): &Asking| AskedPartition {
+        partition_index: partition.id.index,
+        current_leader_epoch: epoch.0,
+        timestamp,
+        ..AskedPartition::default()
+    };
+    let topics = all.chunk_by(|a, b| a.0.id.topic == b.0.id.topic).map(|of_topic| AskedTopic {
+        name: of_topic[0].0.topic.to_string(),
+        partitions: of_topic.iter().map(asked).collect(),
+        ..AskedTopic::default()
+    });
+    let request = ListOffsetsRequest {
+        replica_id: shard.node.id.0,
+        topics: topics.collect(),
+        ..ListOffsetsRequest::default()
+    };
+    let response = link.call(&request, timeout).await.map_err(|error| error.to_string())?;
+    let mut found = Found::new();
+    for topic in response.topics {
+        let of_topic = found.entry(topic.name).or_default();
+        for answer in topic.partitions {
+            let by = format_args!("broker {}", leader.0);
+            shard.own_rights.note(answer.error_code, by, "Describe on all topics");
+            if answer.error_code == 0 && answer.offset >= 0 {
+                of_topic.insert(answer.partition_index, Offset(answer.offset));
+            }
         }
-        *offset = Offset(answer.offset);
     }
-    let [start, end] = found;
-    Ok(LeaderRange { start, end })
+    Ok(found)
 }
