@@ -11,6 +11,7 @@
 mod certificates;
 mod crypto;
 pub mod fips;
+mod hello;
 mod names;
 mod principal_rules;
 mod refusal;

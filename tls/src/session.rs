@@ -2,17 +2,21 @@
 //!
 //! The owner of the socket gives what it received to [`Session::receive`] and what it wants to send to
 //! [`Session::send`]. After either, it sends what [`Session::take_outgoing`] returns, even after an error: that
-//! tells the peer why. A session holds at most one record of the peer, and what is not taken yet.
+//! tells the peer why. A session holds at most one record of the peer (the whole first message of a client), and what is not taken yet.
 
 use crate::certificates::{der, name};
+use crate::hello::{Choice, Hello};
 use crate::refusal::Refusal;
-use rustls::{Connection, ProtocolVersion};
+use rustls::{Connection, ProtocolVersion, ServerConfig, ServerConnection};
 use std::io::{BufRead, IoSlice, Write};
+use std::sync::Arc;
 
 /// A TLS connection, of a server or a client. It can go to another thread.
 #[derive(Debug)]
 pub struct Session {
     connection: Connection,
+    /// Of a server, until the first message of its client has come.
+    hello: Option<Box<Hello>>,
     closed: bool,
     arriving: ArrivingRecord,
 }
@@ -58,13 +62,33 @@ pub struct Agreed {
 impl Session {
     pub(crate) fn new(mut connection: Connection) -> Self {
         connection.set_buffer_limit(None); // The owner takes what is there after each call.
-        Self { connection, closed: false, arriving: ArrivingRecord::default() }
+        Self { connection, hello: None, closed: false, arriving: ArrivingRecord::default() }
+    }
+
+    /// Of a server. It has this configuration, unless the client's first message calls for another.
+    pub(crate) fn accepted(config: Arc<ServerConfig>, hello: Hello) -> Self {
+        Self { hello: Some(Box::new(hello)), ..Self::of_server(config) }
+    }
+
+    fn of_server(config: Arc<ServerConfig>) -> Self {
+        let connection = ServerConnection::new(config);
+        Self::new(connection.expect("a server's settings suit every connection").into())
     }
 
     /// Takes what came from the peer. Writes the decrypted bytes to `plain`, which must take them all. With what was
     /// left of a record before, they are never more than came.
-    pub fn receive(&mut self, mut tls: &[u8], plain: &mut impl Write) -> Result<(), Refusal> {
+    pub fn receive(&mut self, tls: &[u8], plain: &mut impl Write) -> Result<(), Refusal> {
         self.arriving.advance(tls);
+        let Some(hello) = &mut self.hello else { return self.process(tls, plain) };
+        let Some(Choice { instead, received }) = hello.take(tls) else { return Ok(()) };
+        self.hello = None;
+        if let Some(config) = instead {
+            self.connection = Self::of_server(config).connection;
+        }
+        self.process(&received, plain)
+    }
+
+    fn process(&mut self, mut tls: &[u8], plain: &mut dyn Write) -> Result<(), Refusal> {
         while !tls.is_empty() {
             let taken = self
                 .connection
@@ -88,7 +112,7 @@ impl Session {
         Ok(())
     }
 
-    /// Encrypts all parts, in records that are as full as possible. Before the end of the handshake, they wait for it.
+    /// Encrypts all parts, in records that are as full as possible. Before the end of the handshake, those of a client wait for it.
     /// Fails once the session has refused what came from the peer.
     pub fn send(&mut self, parts: &[IoSlice<'_>]) -> Result<(), Refusal> {
         let wanted: usize = parts.iter().map(|part| part.len()).sum();

@@ -5,6 +5,7 @@
 
 use crate::certificates::store::{self, StoreError};
 use crate::certificates::{der, elliptic};
+use crate::hello::{self, Hello};
 use crate::names::Names;
 use crate::refusal::Refusal;
 use crate::session::Session;
@@ -16,17 +17,23 @@ use rustls::crypto::CryptoProvider;
 use rustls::pki_types::{
     CertificateDer, CertificateRevocationListDer, PrivateKeyDer, ServerName, UnixTime,
 };
-use rustls::server::NoServerSessionStorage;
+use rustls::server::danger::ClientCertVerifier;
+use rustls::server::{
+    NoServerSessionStorage, ServerSessionMemoryCache, StoresServerSessions, WebPkiClientVerifier,
+};
 use rustls::sign::{CertifiedKey, SingleCertAndKey};
 use rustls::time_provider::TimeProvider;
 use rustls::{
-    ClientConfig, ClientConnection, ServerConfig, ServerConnection, SupportedCipherSuite,
-    SupportedProtocolVersion, version,
+    ClientConfig, ClientConnection, ServerConfig, SupportedCipherSuite, SupportedProtocolVersion,
+    version,
 };
 use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 use thiserror::Error;
+
+/// How many sessions of a listener their clients can resume.
+const RESUMABLE_SESSIONS_MAX: usize = 256;
 
 /// A client without a truststore trusts the CAs in the first of these files that is there: those of Debian, of Red Hat,
 /// and of others.
@@ -105,6 +112,8 @@ pub enum SettingsError {
 #[derive(Clone, Debug)]
 pub struct ServerTls {
     config: Arc<ServerConfig>,
+    /// The same with the quick key exchanges only.
+    quick: Arc<ServerConfig>,
     /// The names in our own certificate.
     pub names: Names,
     /// When our own certificate ends.
@@ -136,9 +145,6 @@ impl ServerTls {
                 key: "ssl.keystore.location",
                 why: "a TLS listener needs a private key and a certificate",
             })?;
-        let builder = ServerConfig::builder_with_details(Arc::clone(&provider), settings.time())
-            .with_protocol_versions(&versions)
-            .map_err(|_| settings.no_suites())?;
         let auth = settings.get("ssl.client.auth").unwrap_or_default().to_lowercase();
         let mandatory = match auth.as_str() {
             "required" => Some(true),
@@ -150,7 +156,7 @@ impl ServerTls {
             }
         };
         let mut list_ends = None;
-        let builder = if let Some(mandatory) = mandatory {
+        let clients: Arc<dyn ClientCertVerifier> = if let Some(mandatory) = mandatory {
             let key = "ssl.truststore.location";
             let trusted = if let Some(trusted) = settings.trusted(&mut warnings)? {
                 trusted
@@ -167,28 +173,40 @@ impl ServerTls {
             let lists = settings.revocation_lists()?;
             let ends = lists.iter().filter_map(|list| der::end_of_list(list).ok().flatten());
             list_ends = ends.min().map(|seconds| Timestamp(seconds * 1000));
-            let clients = Clients::new(trusted, lists, mandatory, provider);
-            builder.with_client_cert_verifier(Arc::new(clients.map_err(revocation_list)?))
+            let clients = Clients::new(trusted, lists, mandatory, Arc::clone(&provider));
+            Arc::new(clients.map_err(revocation_list)?)
         } else {
-            builder.with_no_client_auth()
+            WebPkiClientVerifier::no_client_auth()
         };
         let (certificate_ends, names) = (identity.ends, identity.names);
-        let mut config = builder.with_cert_resolver(Arc::new(SingleCertAndKey::from(identity.key)));
-        config.ignore_client_order = true; // As Java's servers do.
-        config.require_ems = fips::IS_BUILD; // FIPS 140-3 approves TLS 1.2 only with it.
-        assert_eq!(config.fips(), fips::IS_BUILD);
-        if mandatory.is_some() {
-            // A resumed session has no certificates: the client's may have ended or have been revoked meanwhile.
-            config.session_storage = Arc::new(NoServerSessionStorage {});
-            config.send_tls13_tickets = 0;
-        }
-        Ok(Self { config: Arc::new(config), names, certificate_ends, list_ends, warnings })
+        let key = Arc::new(SingleCertAndKey::from(identity.key));
+        // A resumed session has no certificates: the client's may have ended or have been revoked meanwhile.
+        let sessions: Arc<dyn StoresServerSessions> = match mandatory {
+            Some(_) => Arc::new(NoServerSessionStorage {}),
+            None => ServerSessionMemoryCache::new(RESUMABLE_SESSIONS_MAX),
+        };
+        let with = |provider| -> Result<_, SettingsError> {
+            let mut config = ServerConfig::builder_with_details(provider, settings.time())
+                .with_protocol_versions(&versions)
+                .map_err(|_| settings.no_suites())?
+                .with_client_cert_verifier(Arc::clone(&clients))
+                .with_cert_resolver(key.clone());
+            config.ignore_client_order = true; // As Java's servers do.
+            config.require_ems = fips::IS_BUILD; // FIPS 140-3 approves TLS 1.2 only with it.
+            assert_eq!(config.fips(), fips::IS_BUILD);
+            config.session_storage = Arc::clone(&sessions);
+            if mandatory.is_some() {
+                config.send_tls13_tickets = 0;
+            }
+            Ok(Arc::new(config))
+        };
+        let (quick, config) = (with(hello::quick(&provider).into())?, with(provider)?);
+        Ok(Self { config, quick, names, certificate_ends, list_ends, warnings })
     }
 
     /// A connection that a client opened.
     pub fn accept(&self) -> Session {
-        let connection = ServerConnection::new(Arc::clone(&self.config));
-        Session::new(connection.expect("a server's settings suit every connection").into())
+        Session::accepted(Arc::clone(&self.quick), Hello::new(Arc::clone(&self.config)))
     }
 }
 

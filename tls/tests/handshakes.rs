@@ -507,3 +507,18 @@ fn clients_with_certificates_show_them_each_time() {
         assert!(errors[0].is_some(), "{version}: {errors:?}");
     }
 }
+
+#[test]
+fn a_first_message_that_comes_byte_by_byte_is_answered() {
+    let mut client =
+        client(&[("truststore.location", "ca.pem")]).unwrap().connect("localhost").unwrap();
+    let (mut server, mut hello) = (server(&BROKER).unwrap().accept(), Vec::new());
+    client.take_outgoing(&mut hello);
+    for byte in hello {
+        server.receive(&[byte], &mut Vec::new()).unwrap();
+    }
+    let mut answer = Vec::new();
+    server.take_outgoing(&mut answer);
+    client.receive(&answer, &mut Vec::new()).unwrap();
+    assert!(!client.is_handshaking(), "one round trip is enough");
+}

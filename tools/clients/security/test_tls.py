@@ -154,6 +154,15 @@ def renew(admin, broker, path):
     return admin.incremental_alter_configs([resource])[resource]
 
 
+@pytest.mark.parametrize("version", ["-tls1_2", "-tls1_3"])
+@pytest.mark.parametrize(("groups", "agreed"), [("P-256:P-384", "prime256v1"), ("P-384:P-256", "secp384r1")])
+def test_the_first_key_exchange_of_the_client_is_taken(node, version, groups, agreed):
+    """The other one would cost a round trip, and P-384 a millisecond."""
+    words = ["openssl", "s_client", "-connect", f"127.0.0.1:{node.tls}", version, "-groups", groups, "-msg"]
+    shown = subprocess.run(words, stdin=subprocess.DEVNULL, capture_output=True, text=True, timeout=20, check=False).stdout
+    assert f"Temp Key: ECDH, {agreed}" in shown and shown.count("ClientHello") == 1, shown
+
+
 def served_by(node):
     """The certificate that clients of the listener SSL get."""
     words = ["openssl", "s_client", "-connect", f"127.0.0.1:{node.tls}", "-showcerts"]
