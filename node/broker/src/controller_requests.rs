@@ -113,10 +113,15 @@ impl ToController for BrokerHeartbeatRequest {
                 should_shut_down: answer.should_shut_down,
                 ..BrokerHeartbeatResponse::default()
             },
-            Err(refusal) => BrokerHeartbeatResponse {
-                error_code: refusal.code as i16,
-                ..BrokerHeartbeatResponse::default()
-            },
+            Err(refusal) => {
+                if let Some(quorum) = shard.quorum.replica() {
+                    quorum.heard(&heartbeat);
+                }
+                BrokerHeartbeatResponse {
+                    error_code: refusal.code as i16,
+                    ..BrokerHeartbeatResponse::default()
+                }
+            }
         }
     }
 }

@@ -17,7 +17,7 @@ use flowstone_metadata::features;
 use flowstone_metadata::records::BrokerFeature;
 use flowstone_quorum::MetadataQuorum;
 use flowstone_runtime::{deadline, now, sleep, spawn};
-use flowstone_store::LogDir;
+use flowstone_store::{LogDir, LogState};
 use flowstone_types::Uuid;
 use flowstone_wire::ErrorCode;
 use futures_lite::future::or;
@@ -43,6 +43,8 @@ const HANDOVER_UNANSWERED_MAX: Duration = Duration::from_secs(10);
 const FOLLOWER_LATE_MAX: Duration = Duration::from_secs(1);
 /// How often a change of the own state is looked for in new images.
 const LOOK: Duration = Duration::from_millis(5);
+/// How often the state of the metadata log is looked at.
+const LOOK_AT_DISK: Duration = Duration::from_secs(1);
 
 /// Joins the cluster. Returns once this node serves its part: a broker is registered, has opened its logs, and may lead
 /// partitions; a controller knows the leader of the quorum.
@@ -200,6 +202,7 @@ fn listeners<'a>(plans: impl Iterator<Item = &'a ListenerPlan>) -> Vec<Registere
         name: plan.name.to_owned(),
         host: plan.advertised.host.clone(),
         port: plan.advertised.port,
+        security_protocol: plan.protocol as i16,
         ..RegisteredListener::default()
     };
     plans.map(listener).collect()
@@ -273,7 +276,13 @@ fn start_beating(shard: &Rc<Shard>) {
     }
 }
 
-/// Tells all shards while the controller has answered no heartbeat for a session: it may have fenced this broker.
+/// Whether the disk of the metadata log is full, and its last space is used. This broker then learns of no new leader.
+fn is_metadata_stuck(shard: &Shard) -> bool {
+    shard.quorum.replica().is_some_and(|quorum| matches!(quorum.log().state(), LogState::Full))
+}
+
+/// Tells all shards while others may lead in this broker's place without its knowledge: the controller has answered no
+/// heartbeat for a session, or the metadata cannot be stored.
 async fn watch_answers(shard: Rc<Shard>) {
     let (settings, membership) = (&shard.node.config.settings, &shard.membership);
     let millis = |setting: i32| Duration::from_millis(setting.max(0) as u64);
@@ -283,13 +292,17 @@ async fn watch_answers(shard: Rc<Shard>) {
     let mut told = None;
     while !membership.leaves.get() && !membership.is_replaced.get() {
         let left = session.saturating_sub(now().since(membership.answered.get()));
-        let unconfirmed = left.is_zero().then_some(patience);
+        let unconfirmed = (left.is_zero() || is_metadata_stuck(&shard)).then_some(patience);
         if unconfirmed != told {
             told = unconfirmed;
             if unconfirmed.is_some() {
+                let why = if left.is_zero() {
+                    "no controller has answered for broker.session.timeout.ms"
+                } else {
+                    "the disk of the metadata log is full, so this broker asks to be fenced until there is space"
+                };
                 warn!(
-                    "no controller has answered for broker.session.timeout.ms: partitions whose followers have stopped \
-                     fetching refuse acks=0 and acks=1"
+                    "{why}: partitions whose followers have stopped fetching refuse acks=0 and acks=1"
                 );
             }
             let tell = move |shard: Rc<Shard>| async move {
@@ -297,7 +310,7 @@ async fn watch_answers(shard: Rc<Shard>) {
             };
             shard.on_all(tell).await;
         }
-        sleep(if left.is_zero() { RETRY } else { left }).await;
+        sleep(if told.is_some() { RETRY } else { left.min(LOOK_AT_DISK) }).await;
     }
 }
 
@@ -356,7 +369,7 @@ fn heartbeat(shard: &Shard) -> BrokerHeartbeatRequest {
         broker_id: node.id.0,
         broker_epoch: node.broker_epoch(),
         current_metadata_offset: applied.0 - 1,
-        want_fence: !membership.is_ready.get(),
+        want_fence: !membership.is_ready.get() || is_metadata_stuck(shard),
         want_shut_down: membership.leaves.get(),
         offline_log_dirs: offline
             .map(LogDir::directory_id)
@@ -367,12 +380,11 @@ fn heartbeat(shard: &Shard) -> BrokerHeartbeatRequest {
     }
 }
 
-/// Hands over the partitions that this broker leads. Returns whether the controller has agreed to the shutdown, so that
-/// the logs are known to be complete.
-pub async fn leave(shard: &Rc<Shard>) -> bool {
+/// Hands over the partitions that this broker leads.
+pub async fn leave(shard: &Rc<Shard>) {
     let membership = &shard.membership;
     if !membership.beats.get() || !shard.node.config.settings.controlled_shutdown {
-        return !membership.beats.get();
+        return;
     }
     info!("hands over the partitions that this broker leads");
     membership.leaves.set(true);
@@ -385,9 +397,8 @@ pub async fn leave(shard: &Rc<Shard>) -> bool {
             let why =
                 if unanswered < until { "no controller answers" } else { "it takes too long" };
             warn!("partitions are not handed over: {why}. This broker stops all the same");
-            return false;
+            return;
         }
         deadline(until.min(unanswered), membership.changed.notified()).await;
     }
-    true
 }

@@ -1,13 +1,14 @@
 //! Accepts connections, enforces the connection limits, and gives each connection to the shard that has the
 //! fewest.
 
-use crate::address_limits::AddressLimits;
+use crate::address_limits::{self, AddressLimits, Followers};
 use crate::client::Client;
 use crate::connection::{self, Moving};
 use crate::login::settings::Logins;
 use crate::login::state::Login;
 use crate::node::{Endpoint, ListenerPlan};
 use crate::quotas::arrivals::Arrivals;
+use crate::replication::{CONNECTIONS_OF_A_SHARD, peer};
 use crate::shard::Shard;
 use crate::traffic::add;
 use anyhow::{Context, anyhow};
@@ -136,7 +137,7 @@ pub async fn accept(shard: Rc<Shard>, listener: Listener, plan: ListenerPlan) {
     // As with Kafka's `ConnectionQuotas.protectedListener`, clients at their limit do not lock out brokers.
     let is_protected = plan.name == shard.node.config.inter_broker_listener
         && shard.node.listeners.iter().any(|it| !it.for_controllers && it.name != plan.name);
-    let mut limits = AddressLimits::new(shard.view.config()).await;
+    let mut limits = AddressLimits::new(shard.view.config(), Followers::default()).await;
     let mut arrivals = Arrivals::new(&shard);
     while !counts.is_closed() {
         match listener.accept().await {
@@ -156,8 +157,9 @@ pub async fn accept(shard: Rc<Shard>, listener: Listener, plan: ListenerPlan) {
                     });
                     counts.change().await;
                 }
-                if !limits.are_of(&shard.view.config()) {
-                    limits = AddressLimits::new(shard.view.config()).await;
+                let followers = followers(&shard, &plan);
+                if !limits.are_of(&shard.view.config(), &followers) {
+                    limits = AddressLimits::new(shard.view.config(), followers).await;
                 }
                 if let Some(socket) = arrivals.admit(&shard, socket, &plan).await {
                     admit(&shard, socket, &plan, &limits).await;
@@ -179,6 +181,17 @@ fn room(for_controllers: bool) -> usize {
     let kept = if for_controllers { OWN_FILES_SHARE_LEAST } else { OWN_FILES_SHARE };
     let files = getrlimit(Resource::Nofile).current.and_then(|count| usize::try_from(count).ok());
     files.map_or(usize::MAX, |files| files - files / kept)
+}
+
+/// The other brokers, if they come to this listener and addresses have limits. They are taken to have as many shards as this one.
+fn followers(shard: &Shard, plan: &ListenerPlan) -> Followers {
+    let (config, image) = (shard.view.config(), shard.view.image());
+    if plan.name != config.inter_broker_listener || !address_limits::are_set(&config) {
+        return Followers::default();
+    }
+    let others = image.brokers.keys().filter(|id| **id != shard.node.id);
+    let hosts = others.filter_map(|id| Some(peer::address(&image, *id, plan.name)?.host)).collect();
+    Followers { hosts, connections: shard.node.shards_for(false).len() * CONNECTIONS_OF_A_SHARD }
 }
 
 async fn admit(shard: &Rc<Shard>, socket: Connection, plan: &ListenerPlan, limits: &AddressLimits) {

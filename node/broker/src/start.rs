@@ -451,7 +451,9 @@ async fn stop(shard: &Rc<Shard>, served: bool) -> anyhow::Result<()> {
         info!("stopping");
     }
     notify::send(Event::Stopping); // Also after a failure: the watchdog must not end what closes its logs.
-    let handed_over = served && joining::leave(shard).await;
+    if served {
+        joining::leave(shard).await;
+    }
     if let Some(quorum) = shard.quorum.replica() {
         quorum.resign().await; // While the others can still reach it.
     }
@@ -474,7 +476,7 @@ async fn stop(shard: &Rc<Shard>, served: bool) -> anyhow::Result<()> {
         }
     }
     if served && outcome.is_ok() {
-        outcome = mark_clean(&shard.node, handed_over).await;
+        outcome = mark_clean(&shard.node).await;
     }
     if served && outcome.is_ok() {
         info!("stopped");
@@ -483,10 +485,10 @@ async fn stop(shard: &Rc<Shard>, served: bool) -> anyhow::Result<()> {
     outcome
 }
 
-/// Leaves the marker of a clean shutdown. It has the broker epoch if the controller knows that this broker has stopped in
-/// order: its replicas are complete then (KIP-966).
-async fn mark_clean(node: &Node, handed_over: bool) -> anyhow::Result<()> {
-    let epoch = if handed_over { node.broker_epoch() } else { -1 };
+/// Leaves the marker of a clean shutdown. Its broker epoch tells the controller at the next start that the replicas are
+/// complete (KIP-966), whether or not their leadership was handed over.
+async fn mark_clean(node: &Node) -> anyhow::Result<()> {
+    let epoch = node.broker_epoch();
     for dir in node.all_dirs().into_iter().filter(|dir| dir.failure().is_none()) {
         let closed = dir.close(epoch).await;
         closed.with_context(|| format!("cannot mark {} as clean", dir.path().display()))?;

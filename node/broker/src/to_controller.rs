@@ -5,8 +5,10 @@ use crate::node::CONTROLLER_SHARD;
 use crate::shard::Shard;
 use flowstone_controller::messages::{CreateTopicsRequest, EnvelopeRequest};
 use flowstone_links::CallError;
-use flowstone_runtime::{deadline, now};
+use flowstone_quorum::MetadataQuorum;
+use flowstone_runtime::{deadline, now, sleep};
 use flowstone_schema::Message;
+use flowstone_types::NodeId;
 use futures_lite::future::or;
 use std::future::pending;
 use std::rc::Rc;
@@ -16,6 +18,8 @@ use std::time::Duration;
 const TIMEOUT: Duration = Duration::from_secs(5);
 /// How long a request of a client, or for an internal topic, may take. It is not sent again while the controller may still be at it.
 const FORWARD_TIMEOUT: Duration = Duration::from_secs(30);
+/// How long a controller may take to answer once its successor is known. One that is silent is not waited for any longer.
+const LAST_ANSWERS: Duration = Duration::from_millis(200);
 /// How long a request waits while nobody leads the metadata quorum.
 const ELECTION: Duration = Duration::from_secs(1);
 
@@ -62,15 +66,34 @@ async fn ask_here<R: ToController>(shard: &Rc<Shard>, request: R) -> Result<R::R
         }
         let leader = quorum.leader();
         if let Some(address) = leader.address.filter(|_| leader.id != Some(shard.node.id)) {
-            let quorum = &shard.quorum;
             let (links, timeout) = match R::KEY {
                 EnvelopeRequest::KEY | CreateTopicsRequest::KEY => {
-                    (&quorum.forwards, FORWARD_TIMEOUT)
+                    (&shard.quorum.forwards, FORWARD_TIMEOUT)
                 }
-                _ => (&quorum.links, TIMEOUT),
+                _ => (&shard.quorum.links, TIMEOUT),
             };
-            return Ok(links.to(&address).call(&request, timeout).await?);
+            let link = links.to(&address);
+            let given_up = async {
+                succeeded(quorum, leader.id).await;
+                link.close("another controller is active");
+                Err(CallError::TimedOut { to: address.clone() })
+            };
+            return Ok(or(link.call(&request, timeout), given_up).await?);
         }
         deadline(until, changed).await.ok_or(NoAnswer::NoController)?;
+    }
+}
+
+/// Waits until another controller than `asked` is active, and `asked` has had time for its last answers.
+async fn succeeded(quorum: &MetadataQuorum, asked: Option<NodeId>) {
+    let has_successor = || quorum.leader().id.is_some_and(|id| Some(id) != asked);
+    loop {
+        while !has_successor() {
+            quorum.leader_changed().await;
+        }
+        sleep(LAST_ANSWERS).await;
+        if has_successor() {
+            return;
+        }
     }
 }

@@ -99,6 +99,13 @@ impl MetadataQuorum {
         Ok(Decided { response, end })
     }
 
+    /// Notes a heartbeat that could not be decided. Its broker must not be fenced because this controller is busy or has no space.
+    pub fn heard(&self, heartbeat: &Heartbeat) {
+        if let Some(active) = &mut *self.0.active.borrow_mut() {
+            active.controller.heard(now(), heartbeat);
+        }
+    }
+
     /// Notes that a request of a broker came on this connection.
     pub fn connected(&self, connection: ConnectionId, broker: ConnectedBroker) {
         if let Some(active) = &mut *self.0.active.borrow_mut()

@@ -125,6 +125,16 @@ impl Files {
         read.await.with_context(|| format!("cannot read {}", path.display()))
     }
 
+    /// Deletes what has come of snapshots whose transfer was given up.
+    pub async fn remove_parts(&self) -> anyhow::Result<()> {
+        for entry in fs::read_dir(&self.dir).await? {
+            if entry.name.strip_suffix(PART).and_then(SnapshotId::from_file_name).is_some() {
+                fs::remove_file(&self.dir.join(&entry.name)).await?;
+            }
+        }
+        Ok(())
+    }
+
     /// Writes a piece of a snapshot from the leader.
     pub async fn write_piece(
         &self,
@@ -133,12 +143,12 @@ impl Files {
         bytes: &Bytes,
     ) -> anyhow::Result<()> {
         let path = self.part(id);
+        if position == 0 {
+            self.remove_parts().await?;
+        }
         let write = async || {
             let options = OpenOptions { create: true, write: true, ..OpenOptions::default() };
             let file = File::open(&path, options).await?;
-            if position == 0 {
-                file.set_len(0).await?; // Another transfer may have left something.
-            }
             file.write_at(vec![bytes.clone()], position).await
         };
         patiently(&path, write).await

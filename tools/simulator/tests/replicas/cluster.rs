@@ -1,0 +1,204 @@
+//! Three controllers and three brokers with one topic, and what the tests ask of them.
+
+use std::net::SocketAddr;
+use std::rc::Rc;
+use std::time::Duration;
+
+use flowstone_batch::BatchBuilder;
+use flowstone_runtime::sim::{Control, World};
+use flowstone_runtime::{now, sleep, wall_clock};
+use flowstone_simulator::client::Client;
+use flowstone_simulator::scenarios::cluster::{Member, SHORT_SESSIONS, members_with};
+use flowstone_types::Offset;
+use flowstone_wire::messages::alter_partition_reassignments_request::{
+    ReassignablePartition, ReassignableTopic,
+};
+use flowstone_wire::messages::create_topics_request::CreatableTopic;
+use flowstone_wire::messages::incremental_alter_configs_request::{
+    AlterConfigsResource, AlterableConfig,
+};
+use flowstone_wire::messages::metadata_request::MetadataRequestTopic;
+use flowstone_wire::messages::offset_commit_request::{
+    OffsetCommitRequestPartition, OffsetCommitRequestTopic,
+};
+use flowstone_wire::messages::produce_request::{PartitionProduceData, TopicProduceData};
+use flowstone_wire::messages::{
+    AlterPartitionReassignmentsRequest, BrokerId, CreateTopicsRequest, FindCoordinatorRequest,
+    GroupId, IncrementalAlterConfigsRequest, MetadataRequest, OffsetCommitRequest,
+    OffsetFetchRequest, ProduceRequest,
+};
+use flowstone_wire::{ErrorCode, string, topic_name};
+
+/// How long one waits for an answer.
+pub const PATIENCE: Duration = Duration::from_secs(3);
+/// Nothing here takes as long.
+const AT_LAST: Duration = Duration::from_secs(30);
+
+pub struct Cluster {
+    pub control: Control,
+    pub members: Vec<Member>,
+    pub addresses: Vec<SocketAddr>,
+}
+
+impl Cluster {
+    /// Plays `story` with three controllers and three brokers, of which the first has a double that does not run. There is
+    /// a topic with three replicas, and a record in it.
+    pub fn with<F: Future<Output = ()> + 'static>(story: fn(Rc<Self>, Member) -> F) {
+        Self::with_properties(SHORT_SESSIONS, story);
+    }
+
+    /// The same with other lines in `server.properties` than those for short sessions.
+    pub fn with_properties<F: Future<Output = ()> + 'static>(
+        properties: &str,
+        story: fn(Rc<Self>, Member) -> F,
+    ) {
+        let world = World::new(1);
+        let members = members_with(&world, 3, false, properties, || 1);
+        let double = members[3].replaced_by(&world, world.machine("double"));
+        let address = |member: &Member| SocketAddr::new(world.address(member.machine), 9092);
+        let addresses = members.iter().map(address).collect();
+        let cluster = Rc::new(Self { control: world.control(), members, addresses });
+        world.run(async move {
+            for member in &cluster.members {
+                member.format(&cluster.control).await;
+            }
+            double.format(&cluster.control).await;
+            for member in &cluster.members {
+                member.boot(&cluster.control);
+            }
+            cluster.until("there is a topic", async |it| it.create().await).await;
+            cluster.until("it takes a record", async |it| it.produce(10).await).await;
+            cluster.until("all are in sync", async |it| it.led().await.1.len() == 3).await;
+            story(cluster, double).await;
+        });
+    }
+
+    pub async fn until(&self, what: &str, is_so: impl AsyncFn(&Self) -> bool) {
+        let end = now().after(AT_LAST);
+        while !is_so(self).await {
+            assert!(now() < end, "{what}: not in time");
+            sleep(Duration::from_millis(50)).await;
+        }
+    }
+
+    pub fn broker(&self, id: i32) -> Option<(&Member, SocketAddr)> {
+        let found = self.members.iter().position(|member| member.id == id)?;
+        Some((&self.members[found], self.addresses[found]))
+    }
+
+    pub async fn create(&self) -> bool {
+        let mut topic = CreatableTopic::default();
+        topic.name = topic_name("t");
+        (topic.num_partitions, topic.replication_factor) = (1, 3);
+        let mut request = CreateTopicsRequest::default();
+        (request.topics, request.timeout_ms) = (vec![topic], 1_000);
+        let Ok(mut client) = Client::connect(self.addresses[5], PATIENCE).await else {
+            return false;
+        };
+        let Ok(response) = client.ask(5, &request).await else { return false };
+        let code = ErrorCode::from_number(response.topics[0].error_code);
+        matches!(code, Some(ErrorCode::None | ErrorCode::TopicAlreadyExists))
+    }
+
+    /// The leader and the ISR, as the last broker knows them.
+    pub async fn led(&self) -> (i32, Vec<i32>) {
+        let topic = MetadataRequestTopic::default().with_name(Some(topic_name("t")));
+        let request = MetadataRequest::default().with_topics(Some(vec![topic]));
+        let Ok(mut client) = Client::connect(self.addresses[5], PATIENCE).await else {
+            return (-1, Vec::new());
+        };
+        let Ok(response) = client.ask(8, &request).await else { return (-1, Vec::new()) };
+        let Some(partition) = response.topics[0].partitions.first() else {
+            return (-1, Vec::new());
+        };
+        (partition.leader_id.0, partition.isr_nodes.iter().map(|node| node.0).collect())
+    }
+
+    /// The brokers that are not fenced, as the last broker knows them.
+    pub async fn brokers(&self) -> Vec<i32> {
+        let Ok(mut client) = Client::connect(self.addresses[5], PATIENCE).await else {
+            return Vec::new();
+        };
+        let Ok(response) = client.ask(8, &MetadataRequest::default()).await else {
+            return Vec::new();
+        };
+        response.brokers.iter().map(|broker| broker.node_id.0).collect()
+    }
+
+    /// Assigns the partition to these brokers. Returns whether that is done.
+    pub async fn assign(&self, brokers: &[i32]) -> bool {
+        let mut partition = ReassignablePartition::default();
+        partition.replicas = Some(brokers.iter().map(|id| BrokerId(*id)).collect());
+        let mut topic = ReassignableTopic::default();
+        (topic.name, topic.partitions) = (topic_name("t"), vec![partition]);
+        let mut request = AlterPartitionReassignmentsRequest::default();
+        (request.topics, request.timeout_ms) = (vec![topic], 1_000);
+        let Ok(mut client) = Client::connect(self.addresses[5], PATIENCE).await else {
+            return false;
+        };
+        let Ok(response) = client.ask(0, &request).await else { return false };
+        response.error_code == 0 && response.responses[0].partitions[0].error_code == 0
+    }
+
+    /// Which member coordinates the group.
+    pub async fn coordinator(&self) -> Option<usize> {
+        let request = FindCoordinatorRequest::default().with_key(string("g"));
+        let mut client = Client::connect(self.addresses[5], PATIENCE).await.ok()?;
+        let response = client.ask(3, &request).await.ok()?;
+        self.members.iter().position(|member| member.id == response.node_id.0)
+    }
+
+    /// Sets a config of the topic (resource 2) or of all brokers (4).
+    pub async fn configure(&self, resource: i8, key: &str, value: &str) -> bool {
+        let mut config = AlterableConfig::default();
+        (config.name, config.value) = (string(key), Some(string(value)));
+        let mut changed = AlterConfigsResource::default();
+        (changed.resource_type, changed.configs) = (resource, vec![config]);
+        changed.resource_name = string(if resource == 2 { "t" } else { "" });
+        let request = IncrementalAlterConfigsRequest::default().with_resources(vec![changed]);
+        let Ok(mut client) = Client::connect(self.addresses[5], PATIENCE).await else {
+            return false;
+        };
+        client.ask(0, &request).await.is_ok_and(|response| response.responses[0].error_code == 0)
+    }
+
+    /// Commits an offset of a group at this broker.
+    pub async fn commit(&self, address: SocketAddr, offset: i64) -> Option<ErrorCode> {
+        let partition = OffsetCommitRequestPartition::default().with_committed_offset(offset);
+        let topic = OffsetCommitRequestTopic::default().with_name(topic_name("t"));
+        let mut request = OffsetCommitRequest::default();
+        (request.group_id, request.generation_id_or_member_epoch) = (GroupId(string("g")), -1);
+        request.topics = vec![topic.with_partitions(vec![partition])];
+        let mut client = Client::connect(address, Duration::from_secs(10)).await.ok()?;
+        let response = client.ask(8, &request).await.ok()?;
+        ErrorCode::from_number(response.topics[0].partitions[0].error_code)
+    }
+
+    /// The offset that this broker gives for the group.
+    pub async fn committed(&self, address: SocketAddr) -> Option<i64> {
+        let request = OffsetFetchRequest::default().with_group_id(GroupId(string("g")));
+        let mut client = Client::connect(address, Duration::from_secs(10)).await.ok()?;
+        let response = client.ask(5, &request.with_topics(None)).await.ok()?;
+        Some(response.topics.first()?.partitions[0].committed_offset)
+    }
+
+    /// Whether the leader acknowledges a record of so many bytes for all in-sync replicas.
+    pub async fn produce(&self, bytes: usize) -> bool {
+        let Some((_, leader)) = self.broker(self.led().await.0) else { return false };
+        self.produce_to(leader, bytes).await == Some(ErrorCode::None)
+    }
+
+    pub async fn produce_to(&self, address: SocketAddr, bytes: usize) -> Option<ErrorCode> {
+        let mut builder = BatchBuilder::new(Offset::ZERO);
+        builder.push(wall_clock(), None, Some(&vec![7; bytes]), &[]);
+        let mut data = PartitionProduceData::default();
+        data.records = Some(builder.build());
+        let mut topic = TopicProduceData::default();
+        (topic.name, topic.partition_data) = (topic_name("t"), vec![data]);
+        let mut request = ProduceRequest::default();
+        (request.acks, request.timeout_ms, request.topic_data) = (-1, 1_000, vec![topic]);
+        let mut client = Client::connect(address, PATIENCE).await.ok()?;
+        let response = client.ask(8, &request).await.ok()?;
+        ErrorCode::from_number(response.responses[0].partition_responses[0].error_code)
+    }
+}
