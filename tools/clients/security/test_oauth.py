@@ -5,7 +5,8 @@ import json
 import socket
 import struct
 import time
-from contextlib import contextmanager
+from contextlib import ExitStack, closing, contextmanager
+from pathlib import Path
 
 import pytest
 from confluent_kafka import KafkaError, KafkaException, Producer
@@ -249,3 +250,33 @@ def test_a_client_whose_group_is_denied_something_has_no_delegation_tokens(issue
         until(lambda: codes(node, groups=["guests"])[-1], 60, "the ACL on the broker")
         assert codes(node, groups=["staff"]) == [0, KafkaError.DELEGATION_TOKEN_NOT_FOUND, KafkaError.DELEGATION_TOKEN_NOT_FOUND, 0]
         assert codes(node, groups=["guests"]) == [KafkaError.DELEGATION_TOKEN_REQUEST_NOT_ALLOWED] * 4
+
+
+@pytest.mark.skipif(ON_KAFKA, reason="Kafka does not come with Strimzi's classes")
+def test_strimzis_handler_takes_signed_tokens_until_its_keys_end(tmp_path: Path) -> None:
+    authority = Authority(tmp_path / "ca")
+    key, without_use = Key(tmp_path, "key"), Key(tmp_path, "without-use")
+    del without_use.public["use"]
+    provider = Issuer([key, without_use], authority.sign("issuer", "/CN=issuer", "IP:127.0.0.1"))
+    options = {
+        "jwks.endpoint.uri": f"{provider.url}/keys",
+        "jwks.refresh.seconds": 1,
+        "jwks.expiry.seconds": 5,
+        "valid.issuer.uri": NAME,
+        "username.claim": "name",
+        "ssl.truststore.type": "pem",
+        "ssl.truststore.location": authority.certificate,
+    }
+    line = " ".join(f'oauth.{option}="{value}"' for option, value in options.items())
+    handler = "io.strimzi.kafka.oauth.server.JaasServerOauthValidatorCallbackHandler"
+    keys = of_both("OAUTHBEARER", {"sasl.jaas.config": f"{MODULE} {line};", "sasl.server.callback.handler.class": handler})
+    keys["listener.security.protocol.map"] = "BROKER:SASL_PLAINTEXT,CONTROLLER:PLAINTEXT"
+    with ExitStack() as running:
+        with closing(provider):
+            node = running.enter_context(broker_with_controller(tmp_path / "nodes", keys))
+            good = key.token(typ="Bearer", name="anna")
+            assert log_in(node, good)
+            unsigned = f"{encoded({'alg': 'none'})}.{good.split('.')[1]}."
+            for token in (unsigned, key.token(name="anna"), key.token(typ="Bearer"), without_use.token(typ="Bearer", name="anna")):
+                assert log_in(node, token) is None, token
+        until(lambda: log_in(node, good) is None, 30, "the end of the keys")

@@ -206,10 +206,10 @@ fn check_token(bearer: &Arc<Bearer>, message: &[u8], now: Timestamp) -> Result<S
         Ok(token) => token,
         Err(why) => return Ok(refuse(why)),
     };
-    let outdated = bearer.keys.clone().filter(|keys| keys.current().lacks_key_of(&token));
+    let outdated = bearer.keys.clone().filter(|keys| keys.current(now).lacks_key_of(&token));
     let bearer = Arc::clone(bearer);
     let work = slow(move || {
-        let keys = bearer.keys.as_ref().map(|keys| keys.current()).unwrap_or_default();
+        let keys = bearer.keys.as_ref().map(|keys| keys.current(now)).unwrap_or_default();
         match bearer.validator.check(&token, &keys, now) {
             Err(why) => Ok(refuse(why)),
             Ok(valid) if authorization.is_some_and(|other| other != valid.user) => {

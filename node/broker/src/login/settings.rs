@@ -1,7 +1,7 @@
 //! The logins that a listener takes, made from its configuration.
 
 use super::decoys::LastDecoys;
-use super::signing_keys::{self, SigningKeys, Times};
+use super::signing_keys::{SigningKeys, Times};
 use crate::delegation::Delegation;
 use anyhow::{Context, Error};
 use flowstone_config::{Config, JAAS, List, SaslMechanism, Value, mechanism_key};
@@ -11,7 +11,7 @@ use flowstone_tls::account::{self, Account};
 use flowstone_tls::delegation::SecretKey;
 use flowstone_tls::jaas::{self, LoginModule};
 use flowstone_tls::kerberos::{Identity, Rules};
-use flowstone_tls::oauth::{self, Place, Signed, Unsigned, Validator};
+use flowstone_tls::oauth::{self, Place, Signed, Strimzi, Unsigned, Validator};
 use flowstone_tls::plain::PlainUsers;
 use flowstone_tls::scram::{self, Credential};
 use flowstone_tls::{Settings, cas_of_host};
@@ -23,6 +23,9 @@ use tracing::warn;
 
 /// The login module of SCRAM. The credentials are in the metadata log.
 const SCRAM_MODULE: &str = "org.apache.kafka.common.security.scram.ScramLoginModule";
+
+/// The key with the URL of the identity provider's keys.
+const KEYS_URL: &str = "sasl.oauthbearer.jwks.endpoint.url";
 
 /// As often as clients accept at least, and Kafka's tools choose.
 const ITERATIONS: NonZeroU32 = NonZeroU32::new(4096).unwrap();
@@ -224,20 +227,35 @@ fn bearer(config: &Config, listener: &str, module: &LoginModule) -> anyhow::Resu
     const OWN: SaslMechanism = SaslMechanism::OAuthBearer;
     module.must_be(oauth::MODULE, oauth::NAME).map_err(Error::msg)?;
     let handler = config.mechanism_text(listener, OWN, HANDLER).unwrap_or_default();
+    let name = |key| format!("sasl.oauthbearer.{key}");
+    let text = |key| config.mechanism_text(listener, OWN, &name(key)).unwrap_or_default().trim();
+    let number = |key| config.mechanism_number(listener, OWN, &name(key)).max(0);
+    let time = |key| Duration::from_millis(number(key).unsigned_abs());
+    let times = Times {
+        refresh: time("jwks.endpoint.refresh.ms"),
+        retry: time("jwks.endpoint.retry.backoff.ms"),
+        retry_max: time("jwks.endpoint.retry.backoff.max.ms"),
+        expiry: None,
+    };
+    if handler.trim() == Strimzi::HANDLER {
+        let rules = with_settings(config, listener, OWN, |settings, cas| {
+            Strimzi::new(module, &|name| std::env::var(name).ok(), settings, cas)
+        });
+        let rules = Box::new(rules.map_err(Error::msg)?);
+        let times = Times { refresh: rules.refresh, expiry: Some(rules.expiry), ..times };
+        let keys = SigningKeys::new(Strimzi::URL, rules.place.clone(), times);
+        return Ok(Bearer { validator: Validator::Strimzi(rules), keys: Some(keys) });
+    }
     if !handler.trim().ends_with(".OAuthBearerValidatorCallbackHandler") {
         warn!(
             "listener {listener} takes unsigned OAuth tokens: everybody can log in as any user. For signed tokens, set {} to \
              org.apache.kafka.common.security.oauthbearer.OAuthBearerValidatorCallbackHandler, and {}",
             mechanism_key(listener, OWN, HANDLER),
-            signing_keys::URL
+            KEYS_URL
         );
         let validator = Validator::Unsigned(Unsigned::new(module).map_err(Error::msg)?);
         return Ok(Bearer { validator, keys: None });
     }
-    let name = |key| format!("sasl.oauthbearer.{key}");
-    let text = |key| config.mechanism_text(listener, OWN, &name(key)).unwrap_or_default().trim();
-    let number = |key| config.mechanism_number(listener, OWN, &name(key)).max(0);
-    let time = |key| Duration::from_millis(number(key).unsigned_abs());
     let signed = Signed {
         issuer: Some(text("expected.issuer").to_owned()).filter(|issuer| !issuer.is_empty()),
         audiences: List::parse(text("expected.audience")).unwrap_or_default().0,
@@ -252,14 +270,9 @@ fn bearer(config: &Config, listener: &str, module: &LoginModule) -> anyhow::Resu
         );
     }
     let place = with_settings(config, listener, OWN, |settings, cas| {
-        Place::new(signing_keys::URL, module, settings, cas)
+        Place::new(KEYS_URL, module, settings, cas)
     });
-    let times = Times {
-        refresh: time("jwks.endpoint.refresh.ms"),
-        retry: time("jwks.endpoint.retry.backoff.ms"),
-        retry_max: time("jwks.endpoint.retry.backoff.max.ms"),
-    };
-    let keys = SigningKeys::new(place.map_err(Error::msg)?, times);
+    let keys = SigningKeys::new(KEYS_URL, place.map_err(Error::msg)?, times);
     Ok(Bearer { validator: Validator::Signed(signed), keys: Some(keys) })
 }
 

@@ -4,15 +4,14 @@
 
 use anyhow::{Context, anyhow, ensure};
 use flowstone_links::http::{Endpoint, Limits, Url};
-use flowstone_runtime::{fs, now, sleep, spawn};
+use flowstone_runtime::{fs, now, sleep, spawn, wall_clock};
 use flowstone_tls::oauth::{DOCUMENT_BYTES_MAX, KeySet, Place};
+use flowstone_types::Timestamp;
 use std::path::Path;
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 use tracing::{info, warn};
 
-/// The key with the URL.
-pub const URL: &str = "sasl.oauthbearer.jwks.endpoint.url";
 const LIMITS: Limits = Limits { body_bytes: DOCUMENT_BYTES_MAX, time: Duration::from_secs(10) };
 /// Tokens with unknown keys cause at most one fetch in this time. Everybody can send such tokens.
 const ASKED_MIN: Duration = Duration::from_secs(10);
@@ -26,6 +25,8 @@ const WAIT_MAX: Duration = Duration::from_secs(5);
 /// The keys of one listener.
 #[derive(Debug)]
 pub struct SigningKeys {
+    /// The key or the option with the URL.
+    name: &'static str,
     place: Place,
     times: Times,
     state: Mutex<State>,
@@ -40,11 +41,15 @@ pub struct Times {
     pub retry: Duration,
     /// `retry.backoff.max`.
     pub retry_max: Duration,
+    /// How long keys count after a fetch, if they end. Kafka has no key for this; Strimzi has an option.
+    pub expiry: Option<Duration>,
 }
 
 #[derive(Debug, Default)]
 struct State {
     keys: Arc<KeySet>,
+    /// When they end.
+    end: Option<Timestamp>,
     /// When a login has last caused a fetch.
     asked: Option<flowstone_types::Instant>,
     /// Whether that fetch is not over yet.
@@ -53,13 +58,15 @@ struct State {
 
 impl SigningKeys {
     /// No keys yet.
-    pub fn new(place: Place, times: Times) -> Arc<Self> {
-        Arc::new(Self { place, times, state: Mutex::default() })
+    pub fn new(name: &'static str, place: Place, times: Times) -> Arc<Self> {
+        Arc::new(Self { name, place, times, state: Mutex::default() })
     }
 
-    /// The keys of the last fetch that has succeeded.
-    pub fn current(&self) -> Arc<KeySet> {
-        Arc::clone(&self.state().keys)
+    /// The keys of the last fetch that has succeeded, unless they have ended.
+    pub fn current(&self, now: Timestamp) -> Arc<KeySet> {
+        let state = self.state();
+        let has_ended = state.end.is_some_and(|end| now >= end);
+        if has_ended { Arc::default() } else { Arc::clone(&state.keys) }
     }
 
     /// A token has an unknown key. Returns once the keys were fetched again, or at once if that was done a moment ago.
@@ -79,7 +86,8 @@ impl SigningKeys {
     /// Fetches the keys, and keeps them up to date. A file that cannot be used is an error. A provider that is away is not: the
     /// node must be able to start without it.
     pub async fn start(self: Arc<Self>, listener: &'static str) -> anyhow::Result<()> {
-        let whose = || format!("listener {listener}: {URL}");
+        let name = self.name;
+        let whose = || format!("listener {listener}: {name}");
         let source = match &self.place {
             Place::File(path) => Source::File(path.clone()),
             Place::Web(url, tls) => Source::Web(Box::new(Endpoint::new(
@@ -102,10 +110,10 @@ impl SigningKeys {
                     (Err(why), false) => {
                         warn!(
                             listener,
-                            "cannot fetch {URL}; tokens with new keys are refused meanwhile: {why:#}"
+                            "cannot fetch {name}; tokens with new keys are refused meanwhile: {why:#}"
                         );
                     }
-                    (Ok(()), true) => info!(listener, "fetched {URL} again"),
+                    (Ok(()), true) => info!(listener, "fetched {name} again"),
                     _ => {}
                 }
                 has_failed = outcome.is_err();
@@ -138,7 +146,9 @@ impl SigningKeys {
         let keys = KeySet::parse(&bytes).map_err(anyhow::Error::msg)?;
         let is_empty = keys.is_empty();
         // Also if there are none: the provider has withdrawn the old ones.
-        self.state().keys = Arc::new(keys);
+        let end = |expiry: Duration| Timestamp(wall_clock().0 + expiry.as_millis() as i64);
+        let mut state = self.state();
+        (state.keys, state.end) = (Arc::new(keys), self.times.expiry.map(end));
         ensure!(!is_empty, "it has no key for signatures by RSA, P-256, P-384 or Ed25519");
         Ok(())
     }

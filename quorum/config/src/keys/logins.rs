@@ -7,10 +7,11 @@ const TICKETS: &str = "the Kerberos library gets new tickets with the keytab";
 const TOKEN_CALLS: &str =
     "a node gets a new OAuth token after 80 % of the life of the last one, with fixed time limits";
 
-/// Kafka's classes whose work is built in. No other class can be loaded.
+/// Classes whose work is built in. No other class can be loaded.
 const SERVER_HANDLERS: Range = Range::OneOf(&[
     "org.apache.kafka.common.security.oauthbearer.OAuthBearerValidatorCallbackHandler",
     "org.apache.kafka.common.security.oauthbearer.internals.unsecured.OAuthBearerUnsecuredValidatorCallbackHandler",
+    "io.strimzi.kafka.oauth.server.JaasServerOauthValidatorCallbackHandler",
 ]);
 const LOGIN_HANDLERS: Range = Range::OneOf(&[
     "org.apache.kafka.common.security.oauthbearer.OAuthBearerLoginCallbackHandler",
@@ -45,7 +46,7 @@ other_keys! {
         "sasl.mechanism.controller.protocol" String = "GSSAPI", ANY, ReadOnly,
             "SASL mechanism by which this node logs in to controllers.";
         "sasl.server.callback.handler.class" Class = none, SERVER_HANDLERS, ReadOnly,
-            "Kafka's class that checks OAuth tokens. Without one, OAUTHBEARER takes unsigned tokens.";
+            "Kafka's or Strimzi's class that checks OAuth tokens. Without one, OAUTHBEARER takes unsigned tokens.";
         "sasl.login.callback.handler.class" Class = none, LOGIN_HANDLERS, ReadOnly,
             "Kafka's class that gets this node's OAuth tokens. Without one, the node makes unsigned tokens.";
         "sasl.oauthbearer.jwt.validator.class" Class =

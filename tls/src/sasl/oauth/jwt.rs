@@ -34,7 +34,7 @@ pub enum InvalidToken {
     #[error("the token's algorithm is {0:?}; this listener takes {1}")]
     Algorithm(String, &'static str),
     /// No key fits.
-    #[error("sasl.oauthbearer.jwks.endpoint.url has no key {0:?} for {1}")]
+    #[error("the identity provider has no current key {0:?} for {1}")]
     UnknownKey(String, String),
     /// The signature is wrong.
     #[error("the token's signature is wrong")]
@@ -54,6 +54,9 @@ pub enum InvalidToken {
     /// It is for another audience.
     #[error("the token's audience {0:?} is not in sasl.oauthbearer.expected.audience")]
     Audience(String),
+    /// A claim is not what an option of Strimzi's handler wants.
+    #[error("the token's claim {0} does not pass {1}")]
+    Fails(&'static str, &'static str),
     /// It lacks one of these scopes.
     #[error("the token does not have all of the scopes {0:?}")]
     Scope(Vec<String>),

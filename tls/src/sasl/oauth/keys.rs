@@ -23,6 +23,8 @@ struct Key {
     id: Option<String>,
     /// The only algorithm that it is for, if it says so.
     algorithm: Option<String>,
+    /// Whether it says that it is for signatures.
+    has_use: bool,
     kind: AlgorithmIdentifier,
     /// As in a certificate.
     bytes: Vec<u8>,
@@ -50,10 +52,12 @@ impl KeySet {
             .is_some_and(|verifier| self.fitting(token, verifier).next().is_none())
     }
 
-    pub(super) fn verify(&self, token: &Jwt) -> Result<(), InvalidToken> {
+    /// With `needs_use`, only keys with `"use": "sig"` count.
+    pub(super) fn verify(&self, token: &Jwt, needs_use: bool) -> Result<(), InvalidToken> {
         let name = &token.algorithm;
         let verifier = verifier(name).ok_or_else(|| InvalidToken::Algorithm(shown(name), TAKEN))?;
-        let mut keys = self.fitting(token, verifier).take(TRIED_MAX).peekable();
+        let keys = self.fitting(token, verifier).filter(|key| key.has_use || !needs_use);
+        let mut keys = keys.take(TRIED_MAX).peekable();
         if keys.peek().is_none() {
             let id = shown(token.key_id.as_deref().unwrap_or_default());
             return Err(InvalidToken::UnknownKey(id, name.clone()));
@@ -108,7 +112,13 @@ impl Key {
             _ => return None,
         };
         let owned = |name| text(name).map(str::to_owned);
-        Some(Self { id: owned("kid"), algorithm: owned("alg"), kind, bytes })
+        Some(Self {
+            id: owned("kid"),
+            algorithm: owned("alg"),
+            has_use: text("use").is_some(),
+            kind,
+            bytes,
+        })
     }
 }
 

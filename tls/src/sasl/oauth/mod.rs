@@ -8,6 +8,7 @@ mod jwt;
 mod keys;
 mod messages;
 mod place;
+mod strimzi;
 mod validator;
 
 pub use client::{Client, Source, Token, TokenRequest};
@@ -15,6 +16,7 @@ pub use jwt::{InvalidToken, Jwt};
 pub use keys::KeySet;
 pub use messages::{ClientFirst, InvalidMessage};
 pub use place::Place;
+pub use strimzi::Strimzi;
 pub use validator::{Signed, Unsigned, Validator, Verified};
 
 /// The name of the mechanism.

@@ -1,7 +1,8 @@
-//! Decides whether a token lets a client in, as Kafka's two callback handlers do.
+//! Decides whether a token lets a client in, as the callback handlers of Kafka and Strimzi do.
 
 use super::jwt::{InvalidToken, Jwt, Object, shown, time};
 use super::keys::KeySet;
+use super::strimzi::Strimzi;
 use crate::sasl::jaas::LoginModule;
 use flowstone_types::Timestamp;
 use serde_json::{Map, Value};
@@ -13,6 +14,8 @@ pub enum Validator {
     Signed(Signed),
     /// `OAuthBearerUnsecuredValidatorCallbackHandler`: everybody can make such a token.
     Unsigned(Unsigned),
+    /// Strimzi's `JaasServerOauthValidatorCallbackHandler`.
+    Strimzi(Box<Strimzi>),
 }
 
 /// The `sasl.oauthbearer.*` keys.
@@ -58,32 +61,44 @@ impl Validator {
         keys: &KeySet,
         now: Timestamp,
     ) -> Result<Verified, InvalidToken> {
-        let (user_claim, skew_ms) = match self {
+        let skew_ms = match self {
             Self::Signed(signed) => {
-                keys.verify(token)?;
-                (&signed.user_claim, signed.skew_ms)
+                keys.verify(token, false)?;
+                signed.skew_ms
+            }
+            Self::Strimzi(strimzi) => {
+                keys.verify(token, strimzi.needs_key_use)?;
+                0
             }
             Self::Unsigned(_) if token.algorithm != "none" || !token.signature.is_empty() => {
                 let taken = "unsigned tokens only, since sasl.server.callback.handler.class is not \
                              OAuthBearerValidatorCallbackHandler";
                 return Err(InvalidToken::Algorithm(shown(&token.algorithm), taken));
             }
-            Self::Unsigned(unsigned) => (&unsigned.user_claim, unsigned.skew_ms),
+            Self::Unsigned(unsigned) => unsigned.skew_ms,
         };
         let claims = token.claims()?;
         let ends = time(&claims, "exp")?.ok_or_else(|| wrong("exp"))?;
         if now.0.saturating_sub(skew_ms) >= ends {
             return Err(InvalidToken::Expired);
         }
-        let user = claims.get(user_claim).and_then(Value::as_str);
-        let user =
-            user.filter(|user| !trimmed(user).is_empty()).ok_or_else(|| wrong(user_claim))?;
+        let named = |claim: &str| {
+            let user = claims.get(claim).and_then(Value::as_str);
+            user.filter(|user| !trimmed(user).is_empty()).ok_or_else(|| wrong(claim))
+        };
         let latest = now.0.saturating_add(skew_ms);
         let user = match self {
-            Self::Signed(signed) => signed.check(&claims, ends, latest).map(|()| trimmed(user)),
-            Self::Unsigned(unsigned) => unsigned.check(&claims, ends, latest).map(|()| user),
+            Self::Signed(signed) => {
+                let user = named(&signed.user_claim)?;
+                signed.check(&claims, ends, latest).map(|()| trimmed(user).to_owned())
+            }
+            Self::Unsigned(unsigned) => {
+                let user = named(&unsigned.user_claim)?;
+                unsigned.check(&claims, ends, latest).map(|()| user.to_owned())
+            }
+            Self::Strimzi(strimzi) => strimzi.check(&claims, now),
         };
-        Ok(Verified { user: user?.to_owned(), ends: Timestamp(ends), claims })
+        Ok(Verified { user: user?, ends: Timestamp(ends), claims })
     }
 }
 
@@ -147,7 +162,10 @@ impl Unsigned {
 }
 
 /// A claim that is a text or a list of texts.
-fn texts<'a>(claims: &'a Object, name: &str) -> Result<Option<Vec<&'a str>>, InvalidToken> {
+pub(super) fn texts<'a>(
+    claims: &'a Object,
+    name: &str,
+) -> Result<Option<Vec<&'a str>>, InvalidToken> {
     let all = match claims.get(name) {
         None | Some(Value::Null) => return Ok(None),
         Some(Value::Array(all)) => all.as_slice(),
