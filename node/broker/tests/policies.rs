@@ -27,6 +27,9 @@ use std::time::{Duration, Instant};
 const ACLS: &str = "authorizer.class.name=org.apache.kafka.metadata.authorizer.StandardAuthorizer";
 const TOPIC_AUTHORIZATION_FAILED: i16 = 29;
 const TOKEN_REQUEST_NOT_ALLOWED: i16 = 64;
+/// What OPA answers if a rule has two values.
+const CONFLICT: &str = r#"{"code": "internal_error", "message": "error(s) occurred while evaluating query",
+    "errors": [{"code": "eval_conflict_error", "message": "complete rules must not produce multiple outputs"}]}"#;
 
 /// Whether the client may read a topic.
 fn may_read(client: &mut TcpStream, topic: &str) -> bool {
@@ -206,7 +209,7 @@ fn without_an_answer_the_setting_decides_and_nothing_is_cached() {
         let is_working = Arc::clone(&works);
         let url = opa::serve(move |input| match name(input) {
             _ if is_working.load(Relaxed) => Some(decision(!on_error)),
-            "conflict" => Some((500, json!({"message": "two values"}).to_string())),
+            "conflict" => Some((500, CONFLICT.into())),
             "package" => Some((200, json!({"result": {"allow": true}}).to_string())),
             "proxy" => Some((502, "<html>".into())),
             "empty" => Some((401, String::new())),
@@ -226,10 +229,7 @@ fn without_an_answer_the_setting_decides_and_nothing_is_cached() {
             [false, false, false, on_error, on_error, on_error]
         );
         let line = daemon.line("OPA has no decision");
-        assert!(
-            line["message"].as_str().unwrap().ends_with("status 500, \"two values\""),
-            "{line}"
-        );
+        assert!(line["message"].as_str().unwrap().contains("eval_conflict_error"), "{line}");
         assert_eq!(daemon.count("flowstone_opa_errors_total"), 6);
         works.store(true, Relaxed);
         until("the server decides again", || may_read(&mut client, "silent") != on_error);

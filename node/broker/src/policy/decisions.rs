@@ -251,7 +251,9 @@ impl Decisions {
             )));
         };
         if status != 200 {
-            return Err(Failure::Refused(format!("{url}: status {status}, {}", body["message"])));
+            // If a policy has failed, `message` says only that, and `errors` say why.
+            let why = body["errors"].get(0).unwrap_or_else(|| &body["message"]);
+            return Err(Failure::Refused(format!("{url}: status {status}, {why}")));
         }
         if body["result"].is_object() {
             return Err(Failure::Refused(format!(
