@@ -160,7 +160,8 @@ def test_the_first_key_exchange_of_the_client_is_taken(node, version, groups, ag
     """The other one would cost a round trip, and P-384 a millisecond."""
     words = ["openssl", "s_client", "-connect", f"127.0.0.1:{node.tls}", version, "-groups", groups, "-msg"]
     shown = subprocess.run(words, stdin=subprocess.DEVNULL, capture_output=True, text=True, timeout=20, check=False).stdout
-    assert f"Temp Key: ECDH, {agreed}" in shown and shown.count("ClientHello") == 1, shown
+    assert f"Temp Key: ECDH, {agreed}" in shown, shown
+    assert shown.count("ClientHello") == 1
 
 
 def served_by(node):

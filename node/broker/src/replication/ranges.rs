@@ -47,7 +47,7 @@ pub fn ask(shard: &Rc<Shard>, links: &Rc<Links>) {
                     |found: &Found| found.get(&*partition.topic)?.get(&partition.id.index).copied();
                 match of(&starts).zip(of(&ends)) {
                     Some((start, end)) => {
-                        partition.leader_range(*epoch, LeaderRange { start, end })
+                        partition.leader_range(*epoch, LeaderRange { start, end });
                     }
                     None => partition.leader_range_failed(*epoch),
                 }
