@@ -4,63 +4,76 @@
 //! another broker may have these in addition.
 
 use flowstone_config::Config;
-use flowstone_runtime::offload;
+use flowstone_runtime::{offload, sleep, spawn};
+use std::cell::{Cell, RefCell};
 use std::net::{IpAddr, ToSocketAddrs};
 use std::rc::Rc;
+use std::time::Duration;
 use tracing::warn;
 
-/// The other brokers whose followers come to a listener.
-#[derive(Default, PartialEq, Eq)]
-pub struct Followers {
-    /// The host of each.
-    pub hosts: Vec<String>,
-    /// How many connections each one may have.
-    pub connections: usize,
-}
+/// The least time between two lookups of the other brokers.
+const LOOKUP_PAUSE: Duration = Duration::from_secs(2);
 
 /// The limits of one configuration, with the addresses of the hosts that it names.
 pub struct AddressLimits {
     config: Rc<Config>,
     overrides: Vec<(IpAddr, i32)>,
-    followers: Followers,
+}
+
+/// The addresses of the other brokers, as they were last looked up.
+#[derive(Default)]
+pub struct BrokerAddresses {
     /// An address is here once for each broker that has it.
-    of_followers: Vec<IpAddr>,
+    found: RefCell<Vec<IpAddr>>,
+    is_looking: Cell<bool>,
 }
 
 impl AddressLimits {
     /// Looks up the hosts.
-    pub async fn new(config: Rc<Config>, followers: Followers) -> Self {
-        let (mut overrides, mut of_followers) = (Vec::new(), Vec::new());
+    pub async fn new(config: Rc<Config>) -> Self {
+        let mut overrides = Vec::new();
         for (host, limit) in &config.connections_per_ip {
             let found = look_up("max.connections.per.ip.overrides", host).await;
             overrides.extend(found.into_iter().map(|address| (address, *limit)));
         }
-        for host in &followers.hosts {
-            of_followers.extend(look_up("max.connections.per.ip of other brokers", host).await);
-        }
-        Self { config, overrides, followers, of_followers }
+        Self { config, overrides }
     }
 
-    /// Whether these are the limits of `config` and `followers`.
-    pub fn are_of(&self, config: &Rc<Config>, followers: &Followers) -> bool {
-        Rc::ptr_eq(&self.config, config) && self.followers == *followers
+    /// Whether these are the limits of `config`.
+    pub fn are_of(&self, config: &Rc<Config>) -> bool {
+        Rc::ptr_eq(&self.config, config)
     }
 
     /// How many connections `address` may have.
     pub fn of(&self, address: IpAddr) -> usize {
         let own = self.overrides.iter().find(|(host, _)| *host == address).map(|(_, limit)| *limit);
         let limit = own.unwrap_or(self.config.settings.connections_per_ip_max);
-        let brokers = self.of_followers.iter().filter(|broker| **broker == address).count();
-        match usize::try_from(limit) {
-            Ok(0) | Err(_) => 0, // The address is locked out.
-            Ok(limit) => limit + brokers * self.followers.connections,
-        }
+        usize::try_from(limit).unwrap_or(0)
     }
 }
 
-/// Whether any address has a limit.
-pub fn are_set(config: &Config) -> bool {
-    config.settings.connections_per_ip_max < i32::MAX || !config.connections_per_ip.is_empty()
+impl BrokerAddresses {
+    /// How many brokers have this address.
+    pub fn count(&self, address: IpAddr) -> usize {
+        self.found.borrow().iter().filter(|broker| **broker == address).count()
+    }
+
+    /// Looks the brokers up in the background, unless that was done just now. A slow resolver holds up no connection.
+    pub fn look_again(self: &Rc<Self>, hosts: impl FnOnce() -> Vec<String>) {
+        if self.is_looking.replace(true) {
+            return;
+        }
+        let (brokers, hosts) = (Rc::clone(self), hosts());
+        spawn(async move {
+            let mut found = Vec::new();
+            for host in &hosts {
+                found.extend(look_up("max.connections.per.ip of other brokers", host).await);
+            }
+            brokers.found.replace(found);
+            sleep(LOOKUP_PAUSE).await;
+            brokers.is_looking.set(false);
+        });
+    }
 }
 
 /// The addresses of a host. `purpose` is for the log.

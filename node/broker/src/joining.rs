@@ -17,7 +17,7 @@ use flowstone_metadata::features;
 use flowstone_metadata::records::BrokerFeature;
 use flowstone_quorum::MetadataQuorum;
 use flowstone_runtime::{deadline, now, sleep, spawn};
-use flowstone_store::{LogDir, LogState};
+use flowstone_store::LogDir;
 use flowstone_types::Uuid;
 use flowstone_wire::ErrorCode;
 use futures_lite::future::or;
@@ -276,9 +276,9 @@ fn start_beating(shard: &Rc<Shard>) {
     }
 }
 
-/// Whether the disk of the metadata log is full, and its last space is used. This broker then learns of no new leader.
+/// Whether the disk of the metadata log is full, so that this broker learns of no new leader.
 fn is_metadata_stuck(shard: &Shard) -> bool {
-    shard.quorum.replica().is_some_and(|quorum| matches!(quorum.log().state(), LogState::Full))
+    shard.quorum.replica().is_some_and(MetadataQuorum::waits_for_space)
 }
 
 /// Tells all shards while others may lead in this broker's place without its knowledge: the controller has answered no

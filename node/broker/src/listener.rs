@@ -1,7 +1,7 @@
 //! Accepts connections, enforces the connection limits, and gives each connection to the shard that has the
 //! fewest.
 
-use crate::address_limits::{self, AddressLimits, Followers};
+use crate::address_limits::{AddressLimits, BrokerAddresses};
 use crate::client::Client;
 use crate::connection::{self, Moving};
 use crate::login::settings::Logins;
@@ -17,7 +17,7 @@ use flowstone_runtime::{Connection, Listener, SocketOptions, host_name, now, sle
 use rustix::io::Errno;
 use rustix::process::{Resource, getrlimit};
 use std::io::ErrorKind;
-use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr, ToSocketAddrs};
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, ToSocketAddrs};
 use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
@@ -137,7 +137,8 @@ pub async fn accept(shard: Rc<Shard>, listener: Listener, plan: ListenerPlan) {
     // As with Kafka's `ConnectionQuotas.protectedListener`, clients at their limit do not lock out brokers.
     let is_protected = plan.name == shard.node.config.inter_broker_listener
         && shard.node.listeners.iter().any(|it| !it.for_controllers && it.name != plan.name);
-    let mut limits = AddressLimits::new(shard.view.config(), Followers::default()).await;
+    let mut limits = AddressLimits::new(shard.view.config()).await;
+    let brokers = Rc::new(BrokerAddresses::default());
     let mut arrivals = Arrivals::new(&shard);
     while !counts.is_closed() {
         match listener.accept().await {
@@ -157,12 +158,11 @@ pub async fn accept(shard: Rc<Shard>, listener: Listener, plan: ListenerPlan) {
                     });
                     counts.change().await;
                 }
-                let followers = followers(&shard, &plan);
-                if !limits.are_of(&shard.view.config(), &followers) {
-                    limits = AddressLimits::new(shard.view.config(), followers).await;
+                if !limits.are_of(&shard.view.config()) {
+                    limits = AddressLimits::new(shard.view.config()).await;
                 }
                 if let Some(socket) = arrivals.admit(&shard, socket, &plan).await {
-                    admit(&shard, socket, &plan, &limits).await;
+                    admit(&shard, socket, &plan, &limits, &brokers).await;
                 }
             }
             Err(error) => {
@@ -183,23 +183,41 @@ fn room(for_controllers: bool) -> usize {
     files.map_or(usize::MAX, |files| files - files / kept)
 }
 
-/// The other brokers, if they come to this listener and addresses have limits. They are taken to have as many shards as this one.
-fn followers(shard: &Shard, plan: &ListenerPlan) -> Followers {
-    let (config, image) = (shard.view.config(), shard.view.image());
-    if plan.name != config.inter_broker_listener || !address_limits::are_set(&config) {
-        return Followers::default();
+/// How many more connections than others an address may have, because other brokers follow from there. They are taken to have as
+/// many shards as this one.
+fn for_followers(
+    shard: &Shard,
+    plan: &ListenerPlan,
+    brokers: &Rc<BrokerAddresses>,
+    address: IpAddr,
+) -> usize {
+    if plan.name != shard.view.config().inter_broker_listener {
+        return 0;
     }
-    let others = image.brokers.keys().filter(|id| **id != shard.node.id);
-    let hosts = others.filter_map(|id| Some(peer::address(&image, *id, plan.name)?.host)).collect();
-    Followers { hosts, connections: shard.node.shards_for(false).len() * CONNECTIONS_OF_A_SHARD }
+    brokers.look_again(|| {
+        let image = shard.view.image();
+        let others = image.brokers.keys().filter(|id| **id != shard.node.id);
+        others.filter_map(|id| Some(peer::address(&image, *id, plan.name)?.host)).collect()
+    });
+    brokers.count(address) * shard.node.shards_for(false).len() * CONNECTIONS_OF_A_SHARD
 }
 
-async fn admit(shard: &Rc<Shard>, socket: Connection, plan: &ListenerPlan, limits: &AddressLimits) {
+async fn admit(
+    shard: &Rc<Shard>,
+    socket: Connection,
+    plan: &ListenerPlan,
+    limits: &AddressLimits,
+    brokers: &Rc<BrokerAddresses>,
+) {
     let counts = &shard.connections.counts;
     let mut client = Client::new(socket.peer(), plan.name, plan.for_controllers);
     let address = client.address.ip();
-    let limit = limits.of(address);
+    let mut limit = limits.of(address);
     let here = counts.of_address(address, plan.for_controllers);
+    // From half of the limit on, so that the lookup is done in time. A limit of 0 locks brokers out too.
+    if limit > 0 && here >= limit / 2 {
+        limit += for_followers(shard, plan, brokers, address);
+    }
     if counts.is_closed() {
         socket.shutdown();
         return;

@@ -11,12 +11,12 @@ use flowstone_raft::control::KraftVoters;
 use flowstone_raft::{Quorum, QuorumState, SnapshotFile, SnapshotId};
 use flowstone_runtime::{Buffer, File, OpenOptions, fs, offload, sleep, wall_clock};
 use flowstone_store::{
-    AppendError, CopyError, Log, LogSpec, StorageError, Store, Watcher, Whereabouts,
+    AppendError, CopyError, Log, LogSpec, LogState, StorageError, Store, Watcher, Whereabouts,
 };
 use flowstone_types::{
     CLUSTER_METADATA, LeaderEpoch, NodeId, Offset, PartitionId, Timestamp, Uuid,
 };
-use std::cell::RefCell;
+use std::cell::{Cell, RefCell};
 use std::path::{Path, PathBuf};
 use std::rc::Rc;
 use std::sync::Arc;
@@ -39,6 +39,8 @@ pub struct Files {
     pub log: Log,
     /// The snapshots, the oldest first.
     snapshots: RefCell<Vec<SnapshotId>>,
+    /// A write of another file than the log waits for space.
+    is_waiting: Cell<bool>,
 }
 
 impl Files {
@@ -53,7 +55,7 @@ impl Files {
         };
         let log = store.open_apart(spec, watcher).await?; // Elections do not wait behind produces.
         let dir = dir.join(format!("{CLUSTER_METADATA}-0"));
-        Ok(Self { dir, log, snapshots: RefCell::default() })
+        Ok(Self { dir, log, snapshots: RefCell::default(), is_waiting: Cell::new(false) })
     }
 
     /// Its directory.
@@ -75,7 +77,8 @@ impl Files {
     ) -> anyhow::Result<()> {
         let path = self.dir.join(QUORUM_STATE);
         let text = state.to_text(kraft_version, voters);
-        patiently(&path, async || fs::write_atomic(&path, text.clone().into_bytes()).await).await
+        self.patiently(&path, async || fs::write_atomic(&path, text.clone().into_bytes()).await)
+            .await
     }
 
     /// Appends whole batches, whose offsets and epochs are set. While the disk is full, it waits for space.
@@ -151,7 +154,7 @@ impl Files {
             let file = File::open(&path, options).await?;
             file.write_at(vec![bytes.clone()], position).await
         };
-        patiently(&path, write).await
+        self.patiently(&path, write).await
     }
 
     /// Reads a snapshot that has come whole. `None` if it is damaged; it is deleted then.
@@ -178,7 +181,7 @@ impl Files {
     /// completed by the next start.
     pub async fn install(&self, id: SnapshotId) -> anyhow::Result<()> {
         let (part, path) = (self.part(id), self.dir.join(id.to_string()));
-        patiently(&path, async || {
+        self.patiently(&path, async || {
             File::open(&part, OpenOptions { write: true, ..OpenOptions::default() })
                 .await?
                 .sync()
@@ -229,6 +232,31 @@ impl Files {
         Ok(())
     }
 
+    /// Whether the log or another file waits for disk space. This node learns of no changes meanwhile.
+    pub fn waits_for_space(&self) -> bool {
+        self.is_waiting.get() || matches!(self.log.state(), LogState::Full)
+    }
+
+    /// Tries a write again while the disk is full.
+    async fn patiently(
+        &self,
+        path: &Path,
+        write: impl AsyncFn() -> std::io::Result<()>,
+    ) -> anyhow::Result<()> {
+        while let Err(error) = write().await {
+            let error = StorageError::io(flowstone_store::Action::Write, path)(error);
+            if !error.may_pass() {
+                return Err(error.into());
+            }
+            if !self.is_waiting.replace(true) {
+                warn!(%error, "the metadata log waits for disk space");
+            }
+            sleep(FULL_RETRY).await;
+        }
+        self.is_waiting.set(false);
+        Ok(())
+    }
+
     fn part(&self, id: SnapshotId) -> PathBuf {
         self.dir.join(format!("{id}{PART}"))
     }
@@ -242,25 +270,6 @@ pub struct Taken {
     pub image: Image,
     /// The voters, where it has them.
     pub quorum: Option<Quorum>,
-}
-
-/// Tries a write again while the disk is full.
-async fn patiently(
-    path: &Path,
-    write: impl AsyncFn() -> std::io::Result<()>,
-) -> anyhow::Result<()> {
-    let mut told = false;
-    loop {
-        let Err(error) = write().await else { return Ok(()) };
-        let error = StorageError::io(flowstone_store::Action::Write, path)(error);
-        if !error.may_pass() {
-            return Err(error.into());
-        }
-        if !std::mem::replace(&mut told, true) {
-            warn!(%error, "the metadata log waits for disk space");
-        }
-        sleep(FULL_RETRY).await;
-    }
 }
 
 /// The epoch of the last of these batches.

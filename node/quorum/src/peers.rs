@@ -35,8 +35,8 @@ impl MetadataQuorum {
         self.0.asking.set(self.0.asking.get() + 1);
         spawn(async move {
             let response = ask(&link, request, quorum.0.request_timeout).await;
-            if response.as_ref().is_ok_and(|response| error_code(response) == NOT_ALLOWED) {
-                quorum.tell_of_refusal(&address);
+            if let Some(what) = response.as_ref().ok().and_then(refusal) {
+                quorum.tell_of_refusal(&address, &what);
             }
             if let Some(id) = told
                 && response.is_err()
@@ -58,17 +58,34 @@ impl MetadataQuorum {
         });
     }
 
-    /// Warns that another node's authorizer refuses this node.
-    fn tell_of_refusal(&self, by: &Address) {
+    /// Warns that another node refuses this one.
+    fn tell_of_refusal(&self, by: &Address, what: &str) {
         let told = self.0.refusal_told.get();
         if told != Instant::default() && now().since(told) < TOLD_EVERY {
             return;
         }
         self.0.refusal_told.set(now());
-        warn!(
-            "{by} refuses the requests of this node: its principal must be in super.users of that node, or have an \
-             ACL for ClusterAction on the cluster"
-        );
+        warn!("{by} refuses {what}");
+    }
+}
+
+/// What a response refuses and why, if an operator has to know that.
+fn refusal(response: &Response) -> Option<String> {
+    let (operation, message) = match response {
+        Response::AddRaftVoter(response) => ("Alter", Some(&response.error_message)),
+        Response::RemoveRaftVoter(response) => ("Alter", Some(&response.error_message)),
+        _ => ("ClusterAction", None),
+    };
+    match error_code(response) {
+        0 => None,
+        NOT_ALLOWED => Some(format!(
+            "the requests of this node: its principal must be in super.users of that node, or have an ACL for \
+             {operation} on the cluster"
+        )),
+        code => {
+            let message = message?.as_deref().unwrap_or_default();
+            Some(format!("this node as a voter; it will ask again: error {code} {message:?}"))
+        }
     }
 }
 
@@ -120,4 +137,26 @@ async fn ask(link: &Link, request: Request, timeout: Duration) -> Result<Respons
             Response::ApiVersions { error: Code::None, kraft_version }
         }
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use flowstone_raft::messages::{AddRaftVoterResponse, FetchResponse};
+
+    #[test]
+    fn a_refused_join_is_told_with_its_reason() {
+        let join = |error_code| {
+            let error_message = Some("not caught up".to_owned());
+            let response = AddRaftVoterResponse { error_code, error_message, ..Default::default() };
+            refusal(&Response::AddRaftVoter(response))
+        };
+        let fetch = |error_code| {
+            refusal(&Response::Fetch(FetchResponse { error_code, ..Default::default() }))
+        };
+        assert_eq!((join(0), fetch(7)), (None, None));
+        assert!(join(7).unwrap().ends_with("error 7 \"not caught up\""));
+        assert!(join(NOT_ALLOWED).unwrap().ends_with("Alter on the cluster"));
+        assert!(fetch(NOT_ALLOWED).unwrap().ends_with("ClusterAction on the cluster"));
+    }
 }

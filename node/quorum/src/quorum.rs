@@ -211,6 +211,11 @@ impl MetadataQuorum {
         self.0.stopping.get()
     }
 
+    /// Whether the metadata cannot be stored for lack of disk space. This node learns of no changes meanwhile.
+    pub fn waits_for_space(&self) -> bool {
+        self.0.files.waits_for_space()
+    }
+
     /// The log, for who wants to look back in it.
     pub fn log(&self) -> &Log {
         &self.0.files.log

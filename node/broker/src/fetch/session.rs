@@ -219,7 +219,10 @@ impl<K: Clone + Eq + Hash> Sessions<K> {
 
 impl<K: Clone + Eq + Hash> Session<K> {
     /// `None` if there is no room: the request is then answered in full, as Kafka does when its cache is full.
-    fn open(id: i32, wanted: &[Wanted<K>], room: Taken) -> Option<Self> {
+    fn open(id: i32, wanted: &[Wanted<K>], mut room: Taken) -> Option<Self> {
+        if !room.resize(wanted.len()) {
+            return None;
+        }
         let (order, partitions) = (Vec::new(), HashMap::new());
         let mut session = Self { id, next_epoch: 1, order, partitions, room };
         (!wanted.is_empty() && session.update(wanted.to_vec(), &[])).then_some(session)

@@ -10,7 +10,7 @@ use flowstone_types::PartitionId;
 use foldhash::fast::FixedState;
 use std::collections::HashMap;
 
-/// A request for fewer replicas has no session. It would gain little, and Apache Kafka has room for 1,000 sessions.
+/// A request for fewer replicas opens no session. It would gain little, and Apache Kafka has room for 1,000 sessions.
 const REPLICAS_MIN: usize = 8;
 /// The id of no session.
 const NO_SESSION: i32 = 0;
@@ -63,7 +63,7 @@ impl Session {
         all: impl ExactSizeIterator<Item = (PartitionId, FetchPartition)>,
     ) -> Asking {
         let (count, epoch) = (all.len(), self.epoch);
-        if count < REPLICAS_MIN {
+        if epoch == OPENS && count < REPLICAS_MIN {
             let id = std::mem::take(self).id;
             return Asking { id, epoch: CLOSES, named: all.collect(), forgotten: Vec::new() };
         }
@@ -199,8 +199,10 @@ mod tests {
     }
 
     #[test]
-    fn a_small_request_closes_the_session() {
+    fn a_small_request_keeps_a_session_and_opens_none() {
         let mut session = opened();
+        assert_eq!(ask(&mut session, 0..2, -1).forgotten.len(), 8);
+        session.failed();
         assert_eq!(named(&ask(&mut session, 0..2, -1)), (77, -1, vec![0, 1]));
         answer(&mut session, NO_SESSION, 0..2, 0);
         assert_eq!(named(&ask(&mut session, 0..2, -1)), (0, -1, vec![0, 1]));

@@ -29,13 +29,35 @@ fn a_broker_that_cannot_store_the_metadata_is_fenced_until_it_has_space() {
     });
 }
 
+/// It cannot store the new epoch, so it fetches no more metadata, although its log has room.
+#[test]
+fn a_broker_with_a_full_disk_is_fenced_after_an_election() {
+    Cluster::with(|cluster, _| async move {
+        let (control, machine) = (&cluster.control, cluster.members[3].machine);
+        control.set_capacity(machine, Some(control.disk_used(machine)));
+        control.pause(machine, Duration::from_secs(8));
+        for controller in &cluster.members[..3] {
+            control.terminate(controller.machine);
+            cluster.until("it ends", async |_| !control.is_running(controller.machine)).await;
+            controller.boot(control);
+            sleep(Duration::from_secs(1)).await;
+        }
+        sleep(Duration::from_secs(15)).await;
+        assert_eq!(cluster.brokers().await, [5, 6]);
+        control.set_capacity(machine, None);
+        cluster.until("it follows", async |it| it.led().await.1.len() == 3).await;
+    });
+}
+
 /// A site is shut down with its controllers first. Its logs are complete, so two of three brokers can serve them.
 #[test]
 fn a_stop_without_a_controller_is_clean() {
     Cluster::with(|cluster, _| async move {
         let control = &cluster.control;
         for nodes in cluster.members.chunks(3) {
-            nodes.iter().for_each(|node| control.terminate(node.machine));
+            for node in nodes {
+                control.terminate(node.machine);
+            }
             let have_ended = || nodes.iter().all(|node| !control.is_running(node.machine));
             cluster.until("they end", async |_| have_ended()).await;
         }
