@@ -259,7 +259,7 @@ impl Boot {
             warn!("TLS: {text}");
         }
         renewal::install(shard, &tls).await;
-        spawn(renewal::keep(Rc::clone(shard), tls, asked));
+        spawn(renewal::keep(Rc::clone(shard), asked));
     }
 
     /// Starts to serve. Returns the metadata quorum, or nothing if the node was told to stop meanwhile.
@@ -294,6 +294,7 @@ impl Boot {
         let joined = async {
             joining::join(shard, &quorum).await?;
             quorum_images::acls_known(shard).await;
+            renewal::catch_up(shard).await;
             Ok(true)
         };
         let failed = or(quorum_fails(&quorum), is_replaced(shard));

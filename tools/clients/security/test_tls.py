@@ -1,6 +1,9 @@
 """Clients over TLS and mutual TLS. Apache Kafka takes the same server.properties, and its tools the same client.properties."""
 
 import json
+import socket
+import ssl
+import struct
 import subprocess
 
 import pytest
@@ -113,6 +116,39 @@ def test_a_renewed_certificate_needs_no_restart(node, all_tools):
     missing = "listener.name.ssl.ssl.keystore.location=/none"
     words = ["--alter", "--entity-type", "brokers", "--entity-name", 1, "--add-config", missing]
     all_tools.run("kafka-configs", *words, bootstrap=node.bootstrap, fails=True)
+
+
+def test_a_ca_that_was_removed_by_a_config_stays_removed_after_a_restart(run_folder):
+    folder = run_folder / "trust"
+    new, old = Authority(folder / "new"), Authority(folder / "old", "Old CA")
+    both = folder / "both.pem"
+    both.write_text(new.certificate.read_text() + old.certificate.read_text())
+    node = Secured(folder, new, {"ssl.truststore.location": str(both)})
+    context = ssl.create_default_context(cafile=new.certificate)
+    client = old.sign("client", "/CN=client")
+    context.load_cert_chain(client.certificate, client.key)
+
+    def is_served():
+        try:
+            with socket.create_connection(("127.0.0.1", node.mutual), 10) as plain, context.wrap_socket(plain, server_hostname="localhost") as secured:
+                secured.sendall(struct.pack(">ihhih", 10, 18, 0, 1, -1))  # ApiVersions
+                return bool(secured.recv(4))
+        except OSError:
+            return False
+
+    try:
+        node.start()
+        assert is_served()
+        entry = ConfigEntry("listener.name.mutual.ssl.truststore.location", str(new.certificate), incremental_operation=AlterConfigOpType.SET)
+        resource = ConfigResource(ConfigResource.Type.BROKER, "1", incremental_configs=[entry])
+        admin = AdminClient({"bootstrap.servers": node.bootstrap, "log_level": 0})
+        admin.incremental_alter_configs([resource])[resource].result(20)
+        until(lambda: not is_served(), what="the refusal")
+        node.stop()
+        node.start()
+        assert not is_served()
+    finally:
+        node.close()
 
 
 def test_nodes_have_certificates_for_each_other(run_folder, name):

@@ -1,7 +1,7 @@
 //! Reads keystores, truststores and revocation lists again without a restart: after SIGHUP, after a change of this broker's
 //! configs, and when a file has changed. Connections that are open keep their settings.
 
-use super::load::{self, Loaded, days_until, load};
+use super::load::{self, Files, Loaded, days_until, load};
 use crate::life::Stage;
 use crate::node::ListenerPlan;
 use crate::refusal::Refusal;
@@ -38,13 +38,13 @@ pub async fn install(shard: &Rc<Shard>, loaded: &Loaded) {
 }
 
 /// Keeps the settings up to date until the node stops. `asked` is set by SIGHUP.
-pub async fn keep(shard: Rc<Shard>, mut loaded: Loaded, asked: Arc<AtomicBool>) {
+pub async fn keep(shard: Rc<Shard>, asked: Arc<AtomicBool>) {
     let (mut looked, mut warned) = (now(), None);
-    let mut seen = loaded.files.clone();
+    let mut seen = shard.tls.loaded.borrow().files.clone();
     while shard.life.stage() < Stage::Stopping {
         if warned.is_none_or(|at| now().since(at) >= WARN) {
             warned = Some(now());
-            warn_of_ends(&loaded);
+            warn_of_ends(&shard.tls.loaded.borrow());
         }
         sleep(TURN).await;
         let by_signal = asked.swap(false, Ordering::Relaxed);
@@ -58,26 +58,41 @@ pub async fn keep(shard: Rc<Shard>, mut loaded: Loaded, asked: Arc<AtomicBool>) 
         if !by_signal && !by_config && files == seen {
             continue;
         }
-        let config = shard.view.config();
-        let mut new = load(&config).await;
-        check(&config, &shard.node.listeners, &loaded, &mut new);
-        for (listener, why) in &new.failures {
-            error!(listener, "TLS: its new settings cannot be used; the old ones stay: {why}");
+        seen = files; // With those that a failed listener does not come to.
+        if renew(&shard, &mut seen, by_signal).await {
+            warned = None;
         }
-        seen = files; // With those that a failed listener did not come to.
-        seen.extend(new.files.clone());
-        if new.is_like(&loaded) {
-            if by_signal && new.failures.is_empty() {
-                info!("TLS: no store has changed");
-            }
-            continue;
-        }
-        new.keep_failed(&config, &loaded);
-        install(&shard, &new).await;
-        info!("TLS: the stores were read again; new connections use them");
-        loaded = new;
-        warned = None;
     }
+}
+
+/// Uses the stores that this broker's dynamic configs name. It comes before the first client: they may trust fewer CAs than those
+/// of `server.properties`.
+pub async fn catch_up(shard: &Rc<Shard>) {
+    if shard.tls.was_outdated.get() && !shard.tls.loaded.borrow().is_empty() {
+        renew(shard, &mut Files::new(), false).await;
+    }
+}
+
+/// Reads the stores, and adds their files to `seen`. Returns whether anything has changed.
+async fn renew(shard: &Rc<Shard>, seen: &mut Files, by_signal: bool) -> bool {
+    let config = shard.view.config();
+    let mut new = load(&config).await;
+    let old = shard.tls.loaded.borrow().clone();
+    check(&config, &shard.node.listeners, &old, &mut new);
+    for (listener, why) in &new.failures {
+        error!(listener, "TLS: its new settings cannot be used; the old ones stay: {why}");
+    }
+    seen.extend(new.files.clone());
+    if new.is_like(&old) {
+        if by_signal && new.failures.is_empty() {
+            info!("TLS: no store has changed");
+        }
+        return false;
+    }
+    new.keep_failed(&config, &old);
+    install(shard, &new).await;
+    info!("TLS: the stores were read again; new connections use them");
+    true
 }
 
 /// Checks a change of this broker's configs: whether the stores that they name can be used. `after` has all its configs,
