@@ -10,8 +10,8 @@ use std::sync::Arc;
 
 /// The key exchanges that take a tenth of a millisecond.
 const QUICK: [NamedGroup; 2] = [NamedGroup::X25519, NamedGroup::secp256r1];
-/// rustls refuses a longer first message.
-const HELLO_BYTES_MAX: usize = 64 << 10;
+/// A longer first message gets the quick key exchanges. Those of real clients have up to 2 KiB.
+const HELLO_BYTES_MAX: usize = 8 << 10;
 
 /// The same with the quick key exchanges only.
 pub fn quick(provider: &CryptoProvider) -> CryptoProvider {

@@ -2,7 +2,7 @@
 //!
 //! The owner of the socket gives what it received to [`Session::receive`] and what it wants to send to
 //! [`Session::send`]. After either, it sends what [`Session::take_outgoing`] returns, even after an error: that
-//! tells the peer why. A session holds at most one record of the peer (the whole first message of a client), and what is not taken yet.
+//! tells the peer why. A session holds at most one record of the peer (during the handshake, one message), and what is not taken yet.
 
 use crate::certificates::{der, name};
 use crate::hello::{Choice, Hello};

@@ -26,7 +26,7 @@ SEEDS = os.environ.get("SEEDS", "500")
 SKIPS_FAIL = os.environ.get("SKIPS") == "fail"  # For machines that have all that tests need.
 NEW_SEEDS = 50  # Other ones for each state of the repository, besides those that every run plays.
 SCENARIOS = ("storage", "broker", "crash-points")  # Of flowstone-simulator.
-FIPS_TESTS = ("fips", "tls", "logins", "acls", "drill", "all_paths", "oauth", "delegation_tokens", "kerberos")  # Of security/.
+FIPS_TESTS = ("fips", "tls", "logins", "acls", "drill", "all_paths", "oauth", "claims", "policies", "delegation_tokens", "kerberos")  # Of security/.
 
 
 @dataclass

@@ -183,26 +183,24 @@ async fn identify(
         client.on_controller_listener || client.listener == shard.node.config.inter_broker_listener;
     let turns = if is_for_nodes { &shard.tls.turns_of_nodes } else { &shard.tls.turns };
     let shaken = socket.handshake(turns).await;
+    let refused = |client: &Client, why: String| {
+        shard.metrics.authenticated(client.listener, false);
+        shard.audit.login_failed(client, None, &why);
+    };
     match &shaken {
-        Ok(()) if login.is_some() => {}
-        Ok(()) => shard.metrics.authenticated(client.listener, true),
-        Err(HandshakeError::Lost(_)) => {}
-        Err(why) => {
-            shard.metrics.authenticated(client.listener, false);
-            shard.audit.login_failed(client, None, &why.to_string());
-        }
+        Ok(()) | Err(HandshakeError::Lost(_)) => {}
+        Err(why) => refused(client, why.to_string()),
     }
     shaken?;
-    if login.is_none()
-        && let Some(subject) = socket.peer_subject()
-    {
-        let named = rules.apply(&subject);
-        if let Err(why) = &named {
-            shard.audit.login_failed(client, None, &why.to_string());
-        }
-        client.principal = format!("User:{}", named?).into();
+    if login.is_some() {
+        return Ok(());
+    }
+    if let Some(subject) = socket.peer_subject() {
+        let name = rules.apply(&subject).inspect_err(|why| refused(client, why.to_string()))?;
+        client.principal = format!("User:{name}").into();
         shard.audit.login(client, "SSL");
     }
+    shard.metrics.authenticated(client.listener, true);
     Ok(())
 }
 

@@ -265,6 +265,12 @@ metrics! {
     Counter "kafka_server_socket_server_metrics_failed_authentication_total" [listener, networkProcessor]
         "Clients that were refused: a TLS handshake or a login failed." =
         |all, out| all.logins(out, |logins| logins.failed);
+    Counter "kafka_server_socket_server_metrics_successful_reauthentication_total" [listener, networkProcessor]
+        "Clients that have logged in again on their connection." =
+        |all, out| all.logins(out, |logins| logins.renewed);
+    Counter "kafka_server_socket_server_metrics_failed_reauthentication_total" [listener, networkProcessor]
+        "Clients that were refused when they logged in again." =
+        |all, out| all.logins(out, |logins| logins.not_renewed);
     Gauge "flowstone_certificate_ends_timestamp_seconds" [listener]
         "When the certificate of a TLS listener ends, in seconds since 1970." =
         |all, out| all.certificates(out);

@@ -59,6 +59,8 @@ pub struct Shard {
     pub tls: Tls,
     /// Turns for the slow work of logins, beside the shard.
     pub login_turns: Semaphore,
+    /// One search for the delegation token of an HMAC runs at a time. The other threads stay free for handshakes.
+    pub token_searches: Semaphore,
     /// Memory for their requests and responses.
     pub memory: ClientMemory,
     /// Fetches of its clients that wait for partitions of other shards.
@@ -115,6 +117,7 @@ impl Shard {
             replicas: Replicas::new(&node),
             connections: Connections::new(node.shards),
             login_turns: Semaphore::new(LOGINS_AT_WORK_MAX),
+            token_searches: Semaphore::new(1),
             memory: ClientMemory::new(&node.memory),
             fetches: WaitingFetches::default(),
             session_ids: SessionIds::new(index, node.shards),

@@ -193,7 +193,9 @@ async fn set_end(
         let image = shard.view.image();
         let find =
             move || image.delegation_tokens.keys().find(|id| key.is_hmac(id, &hmac)).cloned();
+        let turn = shard.token_searches.acquire().await;
         id = offload(find).await;
+        drop(turn);
         let (id, principal) = (id.clone(), client.principal.clone());
         let ends = decide(shard, move |image, _| {
             Decision::of(rule(

@@ -13,6 +13,7 @@ use flowstone_wire::{
     Api, ErrorCode, RequestBody as Asked, ResponseBody as Answer, StrBytes, uuid_from_wire,
 };
 use std::collections::BTreeMap;
+use std::collections::HashMap;
 
 const CLUSTER: &str = "CLUSTER";
 
@@ -121,10 +122,12 @@ pub fn changes(asked: &Asked, answer: &Answer) -> Vec<Change> {
         (Asked::AlterUserScramCredentials(asked), Answer::AlterUserScramCredentials(answer)) => {
             let set = asked.upsertions.iter().map(|it| (&it.name, "set", it.mechanism));
             let removed = asked.deletions.iter().map(|it| (&it.name, "remove", it.mechanism));
-            let all: Vec<_> = set.chain(removed).collect();
+            let mut all: HashMap<&str, Vec<String>> = HashMap::new();
+            for (user, verb, by) in set.chain(removed) {
+                all.entry(user).or_default().push(format!("{verb} {}", mechanism(by)));
+            }
             let users = answer.results.iter().map(|result| {
-                let own = all.iter().filter(|(user, ..)| **user == result.user);
-                let details = listed(own.map(|(_, verb, by)| format!("{verb} {}", mechanism(*by))));
+                let details = listed(all.get(&*result.user).into_iter().flatten().cloned());
                 change("USER", &result.user, Some(&details), result.error_code)
             });
             users.collect()

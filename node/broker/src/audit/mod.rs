@@ -22,7 +22,8 @@ use std::sync::{Arc, Mutex};
 
 /// Events that wait for the writer, of all shards together. One that finds no room is lost, and counted.
 const WAITING_MAX: usize = 32_768;
-/// So many of these places are for changes only. Any client can cause denials and failed logins faster than they are written.
+/// So many of these places are for changes that were made. Any client can cause denials, failed logins and failed changes
+/// faster than they are written.
 const KEPT_FOR_CHANGES: usize = 8192;
 
 /// Accesses to data that a shard remembers. With more, it hands them over again; the writer leaves them out.
@@ -240,7 +241,7 @@ impl Audit {
 impl Post {
     fn send(&self, event: Event) {
         let time = wall_clock();
-        let may_wait = matches!(event, Event::Change(..))
+        let may_wait = matches!(&event, Event::Change(.., change) if change.error.is_empty())
             || self.mailer.len() < WAITING_MAX - KEPT_FOR_CHANGES;
         if !may_wait || self.mailer.send(Mail::Event(time, event)).is_err() {
             self.counts.lose(time);
@@ -271,7 +272,10 @@ mod tests {
         }
         let denials = lost();
         assert!(denials > 0);
-        audit.created(&who(&client), &[("t".to_owned(), None)]);
-        assert_eq!(lost(), denials);
+        let mut topics =
+            vec![("?".to_owned(), Some(ErrorCode::InvalidTopicException)); WAITING_MAX];
+        topics.push(("t".to_owned(), None));
+        audit.created(&who(&client), &topics);
+        assert_eq!(lost(), denials + WAITING_MAX as u64, "only the failed ones");
     }
 }

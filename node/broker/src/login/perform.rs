@@ -12,7 +12,7 @@ use crate::frames::{Frame, FrameError, Frames};
 use crate::replies::Reply;
 use crate::shard::Shard;
 use bytes::Bytes;
-use flowstone_runtime::{now, offload, sleep, wall_clock};
+use flowstone_runtime::{PAGE_BYTES, now, offload, sleep, wall_clock};
 use flowstone_transport::Stream;
 use flowstone_wire::messages::{SaslAuthenticateResponse, SaslHandshakeResponse};
 use flowstone_wire::{
@@ -32,6 +32,8 @@ use thiserror::Error;
 const LOGIN_MAX: Duration = Duration::from_secs(30);
 /// How often a connection that waits for a frame looks whether it holds up other logins.
 const LOOK: Duration = Duration::from_millis(500);
+/// The same for one that waits for the keys of an identity provider.
+const LOOK_WHILE_KEYS_COME: Duration = Duration::from_millis(50);
 
 /// Why a client has not logged in.
 #[derive(Debug, Error)]
@@ -77,8 +79,9 @@ pub async fn log_in(
     let (outcome, is_late) = socket.within(LOGIN_MAX, messages).await;
     let outcome = outcome.map_err(|error| login(state).refusal().map_or(error, LoginError::from));
     match &outcome {
-        // Kafka counts them apart.
-        Ok(()) | Err(LoginError::Refused(_)) if is_renewal => {}
+        Ok(()) | Err(LoginError::Refused(_)) if is_renewal => {
+            shard.metrics.reauthenticated(state.client.listener, outcome.is_ok());
+        }
         Ok(()) => shard.metrics.authenticated(state.client.listener, true),
         Err(LoginError::Refused(_)) => {
             shard.metrics.authenticated(state.client.listener, false);
@@ -185,7 +188,13 @@ async fn take(
             Next::Work(work) => work,
         };
         if let Some(keys) = work.outdated {
-            keys.look_again().await;
+            // A long token holds memory. If others wait for that, it is judged with the keys that are known.
+            let is_in_the_way = async {
+                while message.len() <= PAGE_BYTES || !shard.memory.logins.is_awaited() {
+                    sleep(LOOK_WHILE_KEYS_COME).await;
+                }
+            };
+            or(keys.look_again(), is_in_the_way).await;
         }
         let _turn = shard.login_turns.acquire().await;
         let step = offload(work.run).await;

@@ -41,6 +41,10 @@ pub struct Logins {
     pub succeeded: u64,
     /// They were refused.
     pub failed: u64,
+    /// They have logged in again on their connection.
+    pub renewed: u64,
+    /// They were refused when they did.
+    pub not_renewed: u64,
 }
 
 #[derive(Clone, Copy)]
@@ -114,6 +118,13 @@ impl ShardMetrics {
         let mut logins = self.logins.borrow_mut();
         let counts = logins.entry(listener).or_default();
         *if succeeded { &mut counts.succeeded } else { &mut counts.failed } += 1;
+    }
+
+    /// Counts a client that has logged in again on its connection, or was refused then.
+    pub fn reauthenticated(&self, listener: &'static str, succeeded: bool) {
+        let mut logins = self.logins.borrow_mut();
+        let counts = logins.entry(listener).or_default();
+        *if succeeded { &mut counts.renewed } else { &mut counts.not_renewed } += 1;
     }
 
     /// The current counts of authentications, by listener.

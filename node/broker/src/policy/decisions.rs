@@ -1,7 +1,7 @@
 //! Asks the policy for the clients of one shard.
 //!
-//! A question waits for its turn without a time limit, and is denied if too many wait. Load never counts as a missing answer.
-//! Otherwise a client could get what `opa.authorizer.allow.on.error` allows by asking a lot.
+//! A question waits for its turn without a time limit. A connection has at most two, so `max.connections` limits the queue.
+//! Load never counts as a missing answer. Otherwise a client could get what `opa.authorizer.allow.on.error` allows by asking a lot.
 
 use super::input;
 use super::source::{Source, time_max};
@@ -26,8 +26,6 @@ use tracing::{info, warn};
 const CALLS_MAX: usize = 16;
 /// Inputs of one shard that the thread of the Rego files has at a time. This limits its queue.
 const EVALUATIONS_MAX: usize = 1;
-/// Questions of one shard that wait for the policy. One connection has at most two of them.
-const WAITING_MAX: usize = 8192;
 /// The most bytes of the server's response.
 const RESPONSE_BYTES_MAX: usize = 64 << 10;
 /// A server that is away is not asked for this long.
@@ -40,7 +38,7 @@ const IN_A_ROW_MAX: usize = 128;
 /// The policy, as one shard asks it.
 pub struct Decisions {
     decider: Decider,
-    turns: Turns,
+    turns: Semaphore,
     cache: RefCell<DecisionCache>,
     allows_on_error: bool,
     protocols: Vec<(String, SecurityProtocol)>,
@@ -50,24 +48,6 @@ pub struct Decisions {
     away_until: Cell<Option<Instant>>,
     counts: Cell<Counts>,
     log: PeerLog,
-}
-
-/// The queue of questions.
-struct Turns {
-    places: Semaphore,
-    at_work: Semaphore,
-}
-
-impl Turns {
-    fn new(at_work: usize) -> Self {
-        Self { places: Semaphore::new(WAITING_MAX), at_work: Semaphore::new(at_work) }
-    }
-
-    /// Waits for a turn. Returns `None` at once if the queue is full.
-    async fn take(&self) -> Option<Permit> {
-        let _place = self.places.try_acquire()?;
-        Some(self.at_work.acquire().await)
-    }
 }
 
 enum Decider {
@@ -110,7 +90,7 @@ impl Decisions {
         let life = Duration::from_secs(settings.opa_cache_seconds.unsigned_abs().into());
         Self {
             decider,
-            turns: Turns::new(turns),
+            turns: Semaphore::new(turns),
             cache: RefCell::new(DecisionCache::new(entries_max, life)),
             allows_on_error: settings.opa_allows_on_error,
             protocols: config.protocols.clone(),
@@ -152,9 +132,7 @@ impl Decisions {
         if let Some(allows) = cached() {
             return allows;
         }
-        let Some(turn) = self.turns.take().await.map(Rc::new) else {
-            return self.fail(false, &format!("{WAITING_MAX} questions of this shard wait for it"));
-        };
+        let turn = Rc::new(self.turns.acquire().await);
         if let Some(allows) = cached() {
             return allows; // Another client has asked the same meanwhile.
         }
@@ -269,22 +247,5 @@ impl Decisions {
         let mut counts = self.counts.get();
         *which(&mut counts) += 1;
         self.counts.set(counts);
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use futures_lite::future::{block_on, poll_once};
-
-    #[test]
-    fn a_full_queue_refuses_at_once() {
-        let turns = Turns::new(1);
-        let _at_work = block_on(turns.take());
-        let mut waiting: Vec<_> = (0..WAITING_MAX).map(|_| Box::pin(turns.take())).collect();
-        assert!(waiting.iter_mut().all(|turn| block_on(poll_once(turn)).is_none()));
-        assert!(matches!(block_on(poll_once(turns.take())), Some(None)));
-        waiting.pop();
-        assert!(block_on(poll_once(turns.take())).is_none(), "a client that goes frees its place");
     }
 }

@@ -208,6 +208,7 @@ impl Strimzi {
         }
         if let Some(own) = &self.audience
             && !texts(claims, "aud")?.unwrap_or_default().contains(&own.as_str())
+            && !text("aud").is_some_and(|all| all.split(' ').any(|one| one == own))
         {
             return Err(InvalidToken::Fails("aud", "oauth.check.audience"));
         }
@@ -280,6 +281,7 @@ mod tests {
             ("", json!({"typ": null}), ""),
             ("oauth.check.access.token.type=false", json!({"typ": null}), "7"),
             (audience, json!({}), ""),
+            (audience, json!({"aud": "a kafka"}), "7"),
             (audience, json!({"aud": ["a", "kafka"]}), "7"),
             (names, json!({"name": "anna", "client": "shop"}), "u-anna"),
             (names, json!({"name": "", "client": "shop"}), "c-shop"),
