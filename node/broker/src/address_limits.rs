@@ -5,7 +5,10 @@
 
 use flowstone_config::Config;
 use flowstone_runtime::{offload, sleep, spawn};
+use flowstone_types::NodeId;
 use std::cell::{Cell, RefCell};
+use std::collections::BTreeMap;
+use std::io;
 use std::net::{IpAddr, ToSocketAddrs};
 use std::rc::Rc;
 use std::time::Duration;
@@ -23,8 +26,8 @@ pub struct AddressLimits {
 /// The addresses of the other brokers, as they were last looked up.
 #[derive(Default)]
 pub struct BrokerAddresses {
-    /// An address is here once for each broker that has it.
-    found: RefCell<Vec<IpAddr>>,
+    /// By node id. It has none if its host could never be resolved.
+    found: RefCell<BTreeMap<NodeId, Vec<IpAddr>>>,
     is_looking: Cell<bool>,
 }
 
@@ -33,8 +36,12 @@ impl AddressLimits {
     pub async fn new(config: Rc<Config>) -> Self {
         let mut overrides = Vec::new();
         for (host, limit) in &config.connections_per_ip {
-            let found = look_up("max.connections.per.ip.overrides", host).await;
-            overrides.extend(found.into_iter().map(|address| (address, *limit)));
+            match look_up(host).await {
+                Ok(found) => overrides.extend(found.into_iter().map(|address| (address, *limit))),
+                Err(why) => warn!(
+                    "max.connections.per.ip.overrides: {host} is ignored, it cannot be resolved: {why}"
+                ),
+            }
         }
         Self { config, overrides }
     }
@@ -55,39 +62,44 @@ impl AddressLimits {
 impl BrokerAddresses {
     /// How many brokers have this address.
     pub fn count(&self, address: IpAddr) -> usize {
-        self.found.borrow().iter().filter(|broker| **broker == address).count()
+        self.found.borrow().values().filter(|all| all.contains(&address)).count()
     }
 
     /// Looks the brokers up in the background, unless that was done just now. A slow resolver holds up no connection.
-    pub fn look_again(self: &Rc<Self>, hosts: impl FnOnce() -> Vec<String>) {
+    pub fn look_again(self: &Rc<Self>, hosts: impl FnOnce() -> BTreeMap<NodeId, String>) {
         if self.is_looking.replace(true) {
             return;
         }
         let (brokers, hosts) = (Rc::clone(self), hosts());
         spawn(async move {
-            let mut found = Vec::new();
-            for host in &hosts {
-                found.extend(look_up("max.connections.per.ip of other brokers", host).await);
+            brokers.found.borrow_mut().retain(|id, _| hosts.contains_key(id));
+            for (id, host) in hosts {
+                let found = look_up(&host).await;
+                let mut known = brokers.found.borrow_mut();
+                match found {
+                    Ok(found) => drop(known.insert(id, found)),
+                    // It is told once. Addresses from before stay.
+                    Err(why) => {
+                        known.entry(id).or_insert_with(|| {
+                        warn!("max.connections.per.ip leaves no room for the broker at {host}, it cannot be resolved: {why}");
+                        Vec::new()
+                    });
+                    }
+                }
             }
-            brokers.found.replace(found);
             sleep(LOOKUP_PAUSE).await;
             brokers.is_looking.set(false);
         });
     }
 }
 
-/// The addresses of a host. `purpose` is for the log.
-async fn look_up(purpose: &str, host: &str) -> Vec<IpAddr> {
+/// The addresses of a host.
+async fn look_up(host: &str) -> io::Result<Vec<IpAddr>> {
     if let Ok(address) = host.parse::<IpAddr>() {
-        return vec![address.to_canonical()];
+        return Ok(vec![address.to_canonical()]);
     }
     let name = host.to_owned();
     // The system's resolver blocks.
-    match offload(move || (name.as_str(), 0).to_socket_addrs().map(Vec::from_iter)).await {
-        Ok(found) => found.iter().map(|found| found.ip().to_canonical()).collect(),
-        Err(why) => {
-            warn!("{purpose}: {host} is ignored, it cannot be resolved: {why}");
-            Vec::new()
-        }
-    }
+    let found = offload(move || (name.as_str(), 0).to_socket_addrs().map(Vec::from_iter)).await?;
+    Ok(found.iter().map(|found| found.ip().to_canonical()).collect())
 }

@@ -197,7 +197,7 @@ fn for_followers(
     brokers.look_again(|| {
         let image = shard.view.image();
         let others = image.brokers.keys().filter(|id| **id != shard.node.id);
-        others.filter_map(|id| Some(peer::address(&image, *id, plan.name)?.host)).collect()
+        others.filter_map(|id| Some((*id, peer::address(&image, *id, plan.name)?.host))).collect()
     });
     brokers.count(address) * shard.node.shards_for(false).len() * CONNECTIONS_OF_A_SHARD
 }

@@ -243,12 +243,15 @@ impl Files {
         path: &Path,
         write: impl AsyncFn() -> std::io::Result<()>,
     ) -> anyhow::Result<()> {
+        let mut told = false;
         while let Err(error) = write().await {
             let error = StorageError::io(flowstone_store::Action::Write, path)(error);
             if !error.may_pass() {
                 return Err(error.into());
             }
-            if !self.is_waiting.replace(true) {
+            // A lack of open files or of memory may be over at the second attempt.
+            self.is_waiting.set(told || matches!(error, StorageError::DiskFull(_)));
+            if !std::mem::replace(&mut told, true) {
                 warn!(%error, "the metadata log waits for disk space");
             }
             sleep(FULL_RETRY).await;

@@ -9,6 +9,7 @@ import subprocess
 import pytest
 from confluent_kafka import Consumer, KafkaError, KafkaException, Producer
 from confluent_kafka.admin import AdminClient, AlterConfigOpType, ConfigEntry, ConfigResource, NewTopic
+from harness.broker import BrokerDied
 from harness.certificates import Authority
 from harness.places import FLOWSTONE, free_port
 from harness.secured import HOSTS, Member, Secured, brokers_of
@@ -147,6 +148,10 @@ def test_a_ca_that_was_removed_by_a_config_stays_removed_after_a_restart(run_fol
         node.stop()
         node.start()
         assert not is_served()
+        node.stop()
+        new.certificate.unlink()
+        with pytest.raises(BrokerDied):
+            node.start()
     finally:
         node.close()
 

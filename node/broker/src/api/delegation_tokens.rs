@@ -4,6 +4,7 @@
 use crate::client::{ANONYMOUS, Client};
 use crate::controller_calls::decide;
 use crate::delegation::Delegation;
+use crate::node::CONTROLLER_SHARD;
 use crate::permissions::Permissions;
 use crate::principal;
 use crate::refusal::Refusal;
@@ -177,6 +178,13 @@ type EndRule = fn(
     Timestamp,
 ) -> Result<Decision<Timestamp>, ApiError>;
 
+/// The id of the token with this HMAC. It takes one HMAC for each token, so one shard runs all searches of a node in turn.
+async fn token_with(shard: Rc<Shard>, key: SecretKey, hmac: Bytes) -> Option<String> {
+    let _turn = shard.token_searches.acquire().await;
+    let image = shard.view.image();
+    offload(move || image.delegation_tokens.keys().find(|id| key.is_hmac(id, &hmac)).cloned()).await
+}
+
 /// Lets `rule` decide about the token with this HMAC. Returns the error code, and the token's end.
 async fn set_end(
     shard: &Rc<Shard>,
@@ -189,13 +197,7 @@ async fn set_end(
     let ends = async {
         check_client(&shard.node.config, client, permissions)?;
         let Delegation { key, lifetimes, .. } = enabled(&shard.node.config)?;
-        // It takes one HMAC for each token.
-        let image = shard.view.image();
-        let find =
-            move || image.delegation_tokens.keys().find(|id| key.is_hmac(id, &hmac)).cloned();
-        let turn = shard.token_searches.acquire().await;
-        id = offload(find).await;
-        drop(turn);
+        id = shard.call(CONTROLLER_SHARD, |shard| token_with(Rc::clone(shard), key, hmac)).await;
         let (id, principal) = (id.clone(), client.principal.clone());
         let ends = decide(shard, move |image, _| {
             Decision::of(rule(

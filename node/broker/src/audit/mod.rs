@@ -241,12 +241,17 @@ impl Audit {
 impl Post {
     fn send(&self, event: Event) {
         let time = wall_clock();
-        let may_wait = matches!(&event, Event::Change(.., change) if change.error.is_empty())
+        let may_wait = matches!(&event, Event::Change(.., change) if may_be_made(change))
             || self.mailer.len() < WAITING_MAX - KEPT_FOR_CHANGES;
         if !may_wait || self.mailer.send(Mail::Event(time, event)).is_err() {
             self.counts.lose(time);
         }
     }
+}
+
+/// Whether a change was made, or may have been.
+fn may_be_made(change: &flowstone_audit::Change) -> bool {
+    change.error.is_empty() || change.error == ErrorCode::RequestTimedOut.name()
 }
 
 fn who(client: &Client) -> Who {

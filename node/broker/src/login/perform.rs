@@ -12,7 +12,7 @@ use crate::frames::{Frame, FrameError, Frames};
 use crate::replies::Reply;
 use crate::shard::Shard;
 use bytes::Bytes;
-use flowstone_runtime::{PAGE_BYTES, now, offload, sleep, wall_clock};
+use flowstone_runtime::{now, offload, sleep, wall_clock};
 use flowstone_transport::Stream;
 use flowstone_wire::messages::{SaslAuthenticateResponse, SaslHandshakeResponse};
 use flowstone_wire::{
@@ -59,6 +59,11 @@ pub enum LoginError {
     /// Its frame holds memory for too long.
     #[error("the rest of its login did not come, and others wait for the memory")]
     InTheWay,
+    /// Its token holds memory for too long.
+    #[error(
+        "the identity provider has not yet sent the key of its token, and others wait for the memory"
+    )]
+    KeysAreLate,
 }
 
 /// Lets the client of a connection log in. `first` is its first request, if that was read already.
@@ -126,14 +131,15 @@ async fn messages(
             Some(bytes) => Frame { bytes, arrived: None },
             None => next_frame(shard, socket, frames, arrival, is_bare).await?,
         };
+        let holds_memory = arrived.is_some();
         let (answer, refused) = if is_bare {
             // There is no form for an error.
-            match take(shard, state, frame).await {
+            match take(shard, state, frame, holds_memory).await? {
                 Ok(answer) => (vec![bare(&answer.message)], None),
                 Err(refused) => (Vec::new(), Some(refused)),
             }
         } else {
-            answer(shard, state, frame).await?
+            answer(shard, state, frame, holds_memory).await?
         };
         drop(arrived);
         if refused.is_some() {
@@ -173,32 +179,38 @@ async fn next_frame(
     if is_in_the_way.get() { Err(LoginError::InTheWay) } else { Ok(frame?) }
 }
 
-/// Takes a message of a mechanism.
+/// Takes a message of a mechanism. One that holds memory does not wait for an identity provider while others wait for that memory:
+/// its connection is closed, and the client tries again.
 async fn take(
     shard: &Shard,
     state: &mut ConnectionState,
     message: Bytes,
-) -> Result<Answer, Refused> {
+    holds_memory: bool,
+) -> Result<Result<Answer, Refused>, LoginError> {
     let time = || Now { steady: now(), wall: wall_clock() };
-    let mut next =
-        login(state).take(&message, &shard.view.image(), &shard.node.cluster_id, time())?;
+    let mut next = login(state).take(&message, &shard.view.image(), &shard.node.cluster_id, time());
     loop {
         let work = match next {
-            Next::Answer(answer) => return Ok(answer),
-            Next::Work(work) => work,
+            Ok(Next::Answer(answer)) => return Ok(Ok(answer)),
+            Ok(Next::Work(work)) => work,
+            Err(refused) => return Ok(Err(refused)),
         };
         if let Some(keys) = work.outdated {
-            // A long token holds memory. If others wait for that, it is judged with the keys that are known.
+            let have_come = async {
+                keys.look_again().await;
+                Ok(())
+            };
             let is_in_the_way = async {
-                while message.len() <= PAGE_BYTES || !shard.memory.logins.is_awaited() {
+                while !holds_memory || !shard.memory.logins.is_awaited() {
                     sleep(LOOK_WHILE_KEYS_COME).await;
                 }
+                Err(LoginError::KeysAreLate)
             };
-            or(keys.look_again(), is_in_the_way).await;
+            or(have_come, is_in_the_way).await?;
         }
         let _turn = shard.login_turns.acquire().await;
         let step = offload(work.run).await;
-        next = login(state).go_on(step, time())?;
+        next = login(state).go_on(step, time());
     }
 }
 
@@ -213,6 +225,7 @@ async fn answer(
     shard: &Rc<Shard>,
     state: &mut ConnectionState,
     frame: Bytes,
+    holds_memory: bool,
 ) -> Result<(Vec<Bytes>, Option<Refused>), LoginError> {
     // Other requests are not decoded: strangers reach no more code than they must.
     if let Err(refused) = login(state).expects(i16::from_be_bytes([frame[0], frame[1]])) {
@@ -237,21 +250,22 @@ async fn answer(
         }
         RequestBody::SaslAuthenticate(authenticate) => {
             let response = SaslAuthenticateResponse::default();
-            let (response, refused) = match take(shard, state, authenticate.auth_bytes).await {
-                Ok(answer) => {
-                    let response = response
-                        .with_error_message(None)
-                        .with_auth_bytes(answer.message.into())
-                        .with_session_lifetime_ms(answer.session_ms);
-                    (response, None)
-                }
-                Err(refused) => {
-                    let response = response
-                        .with_error_code(ErrorCode::SaslAuthenticationFailed as i16)
-                        .with_error_message(Some(string(refused.told())));
-                    (response, Some(refused))
-                }
-            };
+            let (response, refused) =
+                match take(shard, state, authenticate.auth_bytes, holds_memory).await? {
+                    Ok(answer) => {
+                        let response = response
+                            .with_error_message(None)
+                            .with_auth_bytes(answer.message.into())
+                            .with_session_lifetime_ms(answer.session_ms);
+                        (response, None)
+                    }
+                    Err(refused) => {
+                        let response = response
+                            .with_error_code(ErrorCode::SaslAuthenticationFailed as i16)
+                            .with_error_message(Some(string(refused.told())));
+                        (response, Some(refused))
+                    }
+                };
             Ok((encode(reply_to, response)?, refused))
         }
         body => {

@@ -65,8 +65,8 @@ pub async fn keep(shard: Rc<Shard>, asked: Arc<AtomicBool>) {
     }
 }
 
-/// Uses the stores that this broker's dynamic configs name. It comes before the first client: they may trust fewer CAs than those
-/// of `server.properties`.
+/// Uses the stores that this broker's dynamic configs name. It comes before the first client: they may have changed while the
+/// node was away.
 pub async fn catch_up(shard: &Rc<Shard>) {
     if shard.tls.was_outdated.get() && !shard.tls.loaded.borrow().is_empty() {
         renew(shard, &mut Files::new(), false).await;

@@ -1,6 +1,6 @@
 //! The dynamic configs of this broker as its disk has them, for the start.
 //!
-//! A renewal may have set the path of a new store, and the old one may be gone. The node needs the new one before it takes
+//! A renewal may have set the path of a new store, and the old one may be gone or trust more CAs. The node needs the new one before it takes
 //! part in the metadata quorum. Whether the last configs are committed is not known then: if they are not, the stores are
 //! read again soon.
 
@@ -12,38 +12,45 @@ use flowstone_metadata::log::{Entry, read_batch};
 use flowstone_metadata::{ConfigResource, MetadataRecord};
 use flowstone_raft::SnapshotId;
 use flowstone_runtime::fs;
-use flowstone_types::{CLUSTER_METADATA, NodeId};
+use flowstone_types::{CLUSTER_METADATA, NodeId, Offset};
 use std::io;
 use std::path::Path;
 use tracing::warn;
 
-/// Reads all stores for the start. If one cannot be used, or has an expired certificate, the disk may know a newer one.
+/// Reads all stores for the start. Those of dynamic configs come first. If they cannot be used, those of `server.properties` stand
+/// in, unless they may trust more.
 pub async fn load_for_start(config: &Config) -> anyhow::Result<Loaded> {
-    let mut tls = load(config).await;
-    if !tls.failures.is_empty() || tls.has_expired() {
-        let newer = load(&with_dynamic(config).await).await;
-        if newer.failures.is_empty() || !tls.failures.is_empty() {
-            tls = newer;
-        }
+    let of_file = load(config).await;
+    if of_file.is_empty() && of_file.failures.is_empty() {
+        return Ok(of_file);
     }
-    tls.whole(config)
+    let set = dynamic_configs(config).await;
+    if !set.keys().any(|key| key.contains(".ssl.")) {
+        return of_file.whole(config);
+    }
+    let dynamic = load(&config.with_dynamic(None, Some(&set)).0).await;
+    let is_usable = |tls: &Loaded| tls.failures.is_empty() && !tls.has_expired();
+    let sets_trust = set.keys().any(|key| key.contains(".ssl.truststore."));
+    let falls_back = !sets_trust
+        && !is_usable(&dynamic)
+        && (is_usable(&of_file) || of_file.failures.is_empty() && !dynamic.failures.is_empty());
+    if falls_back { of_file } else { dynamic }.whole(config)
 }
 
-/// This configuration, with the dynamic configs that the disk has for this broker.
-async fn with_dynamic(config: &Config) -> Config {
+/// The dynamic configs that the disk has for this broker.
+async fn dynamic_configs(config: &Config) -> Overrides {
     let dir = Path::new(&config.metadata_dir).join(partition_dir(CLUSTER_METADATA, 0));
     let broker = ConfigResource::broker(NodeId(config.settings.node_id));
-    match read(&dir, &broker).await {
-        Ok(set) => config.with_dynamic(None, Some(&set)).0,
-        Err(error) if error.kind() == io::ErrorKind::NotFound => config.clone(), // It is new.
-        Err(error) => {
+    read(&dir, &broker).await.unwrap_or_else(|error| {
+        // A new node has no log.
+        if error.kind() != io::ErrorKind::NotFound {
             warn!("cannot read dynamic configs in {}: {error}", dir.display());
-            config.clone()
         }
-    }
+        Overrides::new()
+    })
 }
 
-/// Reads the newest snapshot and the log. The log may begin before the end of the snapshot: the last value counts anyway.
+/// Reads the newest snapshot and the log. What the log has before the end of the snapshot is passed over.
 async fn read(dir: &Path, of: &ConfigResource) -> io::Result<Overrides> {
     let names = fs::read_dir(dir).await?.into_iter().map(|entry| entry.name);
     let is_segment = |name: &String| name.ends_with(FileKind::Log.suffix());
@@ -51,12 +58,17 @@ async fn read(dir: &Path, of: &ConfigResource) -> io::Result<Overrides> {
     segments.sort();
     let newest = others.iter().filter_map(|name| SnapshotId::from_file_name(name)).max();
     let mut set = Overrides::new();
-    for name in newest.map(|id| id.to_string()).into_iter().chain(segments) {
+    let covered = newest.map_or(Offset::ZERO, |id| id.end);
+    let snapshot = newest.map(|id| (id.to_string(), Offset::ZERO));
+    for (name, from) in snapshot.into_iter().chain(segments.into_iter().map(|name| (name, covered)))
+    {
         let file = Bytes::from(fs::read(&dir.join(name)).await?);
         // What follows the last batch of a segment is free space.
         for (at, header, _) in flowstone_batch::batches(&file).map_while(Result::ok) {
             let batch = file.slice(at..at + header.total_len());
-            if let Ok((_, Entry::Records(records))) = read_batch(&batch) {
+            if header.last_offset() >= from
+                && let Ok((_, Entry::Records(records))) = read_batch(&batch)
+            {
                 for record in records {
                     take(&mut set, of, record);
                 }
