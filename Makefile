@@ -55,7 +55,7 @@ fuzz: cargo ## Hostile bytes under libFuzzer (needs a nightly compiler): all tar
 	@python3 tools/fuzz/fuzz.py --seconds $(or $(SECONDS),60) $(TARGET)
 
 clients: build ## Every client suite we have, whole: Kafka's tools, librdkafka's tests, Python, kcat, Node, Go. About half an hour.
-	@$(SETUP) kcat kerberos jars python librdkafka node go
+	@$(SETUP) kcat kerberos jars python librdkafka node go fips
 	@$(STEPS) clients
 
 kill: build ## 200 cycles of SIGKILL under load: nothing acknowledged may be lost, doubled or out of order. CYCLES=n for another count.

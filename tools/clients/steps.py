@@ -27,6 +27,7 @@ SKIPS_FAIL = os.environ.get("SKIPS") == "fail"  # For machines that have all tha
 NEW_SEEDS = 50  # Other ones for each state of the repository, besides those that every run plays.
 SCENARIOS = ("storage", "broker", "crash-points")  # Of flowstone-simulator.
 FIPS_TESTS = ("fips", "tls", "logins", "acls", "drill", "all_paths", "oauth", "claims", "policies", "delegation_tokens", "kerberos")  # Of security/.
+WITH_FIPS = {"FIPS": "1", "FLOWSTONED": str(fips.PROGRAMS / "flowstoned")}
 
 
 @dataclass
@@ -202,9 +203,8 @@ def fips_build(run, fetched):
     module = {"OPENSSL_CONF": str(fips.CONFIG)}
     run.step("FIPS: unit tests of tls", ["cargo", "test", "-p", "flowstone-tls", *fips.FEATURES, "--no-fail-fast"], of_cargo, env=module, background=fetched)
     if run.step("FIPS: build", [sys.executable, str(CLIENTS / "fips.py")], of_one, background=fetched):
-        programs = {"FIPS": "1", "FLOWSTONED": str(fips.PROGRAMS / "flowstoned")}
         files = [str(CLIENTS / "security" / f"test_{name}.py") for name in FIPS_TESTS]
-        run.step("FIPS: the module, TLS, logins and ACLs", pytest("-m", "not whole", *files), of_pytest, env=programs)
+        run.step("FIPS: the module, TLS, logins and ACLs", pytest("-m", "not whole", *files), of_pytest, env=WITH_FIPS)
 
 
 def test(run):
@@ -261,6 +261,8 @@ def clients(run):
         ("librdkafka's own tests", "librdkafka"),
     ]:
         run.step(title, pytest(str(CLIENTS / folder)), of_pytest)
+    if run.step("FIPS: build", [sys.executable, str(CLIENTS / "fips.py")], of_one):
+        run.step("TLS and ACLs, with the FIPS build", pytest(str(CLIENTS / "security")), of_pytest, env=WITH_FIPS)
 
 
 def audit(run):

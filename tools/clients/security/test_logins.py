@@ -1,6 +1,8 @@
 """Logins by SASL: PLAIN and SCRAM, right, wrong and unknown credentials, with librdkafka, kafka-python and Kafka's own tools."""
 
+import base64
 import socket
+import statistics
 import struct
 import subprocess
 import time
@@ -13,6 +15,7 @@ from harness import broker as brokers
 from harness.certificates import PASSWORD, Authority
 from harness.places import FLOWSTONE, free_port
 from harness.until import until
+from harness.wire import Connection, data, string
 from kafka import KafkaProducer
 from kafka.errors import KafkaError as PythonError
 
@@ -107,6 +110,34 @@ def test_wrong_and_unknown_credentials_look_alike(broker):
             KafkaProducer(bootstrap_servers=broker.sasl, security_protocol="SASL_PLAINTEXT", max_block_ms=3000, **keys).send("t", b"x").get(5)
     log = broker.log.read_text()
     assert not [secret for secret in PASSWORDS.values() if secret in log]
+
+
+def time_of_refusal(port: int, mechanism: str, user: str) -> float:
+    """The seconds that a broker takes for all messages of a login with a wrong password."""
+    with Connection(port) as connection:
+        assert connection.ask(17, 1, string(mechanism)).int16() == 0
+        began = time.perf_counter()
+        last = f"\0{user}\0wrong".encode()
+        if mechanism != "PLAIN":
+            challenge = connection.ask(36, 0, data(f"n,,n={user},r=nonce".encode()))
+            assert (challenge.int16(), challenge.string()) == (0, None)
+            last = b"c=biws," + challenge.data().split(b",")[0] + b",p=" + base64.b64encode(bytes(int(mechanism[-3:]) // 8))
+        assert connection.ask(36, 0, data(last)).int16() == KafkaError.SASL_AUTHENTICATION_FAILED
+        return time.perf_counter() - began
+
+
+@pytest.mark.whole
+@pytest.mark.skipif(brokers.chosen() is brokers.Kafka, reason="Kafka refuses an unknown user at the first message of SCRAM")
+def test_an_unknown_user_takes_as_long_as_a_wrong_password(new_broker, bind_tools):
+    """Without the delay after a failure, which would hide a difference."""
+    broker = secured(new_broker, **{"connection.failed.authentication.delay.ms": "0"})
+    set_passwords(bind_tools, broker, "anna", dict.fromkeys(MECHANISMS[1:], "secret"))
+    port = int(broker.sasl.split(":")[1])
+    for mechanism in MECHANISMS:
+        pairs = [[time_of_refusal(port, mechanism, user) for user in ("anna", "nemo")] for _ in range(1000)]
+        wrong, unknown = map(statistics.median, zip(*pairs, strict=True))
+        print(f"{mechanism}: wrong password {wrong * 1e6:.1f} us, unknown user {unknown * 1e6:.1f} us")
+        assert unknown == pytest.approx(wrong, rel=0.1)
 
 
 def test_a_client_without_a_login_is_not_served(broker):
