@@ -131,7 +131,8 @@ def time_of_refusal(port: int, mechanism: str, user: str) -> float:
 def test_an_unknown_user_takes_as_long_as_a_wrong_password(new_broker, bind_tools):
     """Without the delay after a failure, which would hide a difference."""
     broker = secured(new_broker, **{"connection.failed.authentication.delay.ms": "0"})
-    set_passwords(bind_tools, broker, "anna", dict.fromkeys(MECHANISMS[1:], "secret"))
+    for mechanism in MECHANISMS[1:]:
+        set_passwords(bind_tools, broker, "anna", {mechanism: "secret"})
     port = int(broker.sasl.split(":")[1])
     for mechanism in MECHANISMS:
         pairs = [[time_of_refusal(port, mechanism, user) for user in ("anna", "nemo")] for _ in range(1000)]
