@@ -212,12 +212,17 @@ public final class ClusterLife {
 
     void format() throws Exception {
         Uuid[] directories = new Uuid[NODES + 1];
+        // All stay open until the last one is chosen: the kernel may give a closed port again.
+        List<ServerSocket> held = new ArrayList<>();
         for (int node = 1; node <= NODES; node++) {
             directories[node] = Uuid.randomUuid();
             for (int[] ports : List.of(plain, sasl, controller)) {
-                try (ServerSocket free = new ServerSocket(0)) { ports[node] = free.getLocalPort(); }
+                ServerSocket free = new ServerSocket(0);
+                held.add(free);
+                ports[node] = free.getLocalPort();
             }
         }
+        for (ServerSocket free : held) free.close();
         String voters = IntStream.rangeClosed(1, NODES).mapToObj(node -> node + "@127.0.0.1:" + controller[node] + ":" + directories[node]).collect(Collectors.joining(","));
         for (int node = 1; node <= NODES; node++) {
             Path home = Files.createDirectories(folder.resolve("" + node)), config = home.resolve("server.properties");

@@ -9,7 +9,7 @@ from contextlib import ExitStack, closing, contextmanager
 from pathlib import Path
 
 import pytest
-from confluent_kafka import KafkaError, KafkaException, Producer
+from confluent_kafka import KafkaError, Producer
 from confluent_kafka.admin import AdminClient, NewTopic
 from harness.certificates import Authority
 from harness.issuer import AUDIENCE, NAME, SECRET, Issuer, Key, encoded
@@ -129,8 +129,11 @@ def test_a_new_key_is_fetched_and_unknown_keys_cause_few_fetches(issuer, node):
 
 
 def test_librdkafka_logs_in_again_before_its_token_ends(issuer, node, name):
+    given = []
+
     def settings(user):
         def token(_):
+            given.append(user)
             return issuer.keys[-1].token(seconds=6, sub=user), time.time() + 5
 
         return {"bootstrap.servers": node.bootstrap, "security.protocol": "SASL_PLAINTEXT", "sasl.mechanism": "OAUTHBEARER", "oauth_cb": token}
@@ -139,18 +142,21 @@ def test_librdkafka_logs_in_again_before_its_token_ends(issuer, node, name):
         admin = AdminClient(settings(user))
         made = admin.create_topics([NewTopic(name, 1, 1)])[name]
         until(lambda: admin.poll(0.05) is None or made.done(), 60, "the answer")
-        made.result()
+        # Not raised: a traceback would keep the client alive. If its own thread then collects it in `token`, librdkafka aborts.
+        return made.exception()
 
-    with pytest.raises(KafkaException) as refused:
-        create("ben")
-    assert refused.value.args[0].code() == KafkaError.TOPIC_AUTHORIZATION_FAILED
-    create("anna")
+    assert create("ben").args[0].code() == KafkaError.TOPIC_AUTHORIZATION_FAILED
+    assert create("anna") is None
     producer, outcomes, end = Producer(settings("anna")), [], time.monotonic() + 7
     while time.monotonic() < end:
         producer.produce(name, "x", on_delivery=lambda error, _: outcomes.append(error))
         assert producer.flush(60) == 0
         time.sleep(0.2)
     assert set(outcomes) == {None}
+    del producer
+    renewals = len(given)
+    time.sleep(5)
+    assert len(given) == renewals, "no client of this test is left"
 
 
 def tool_file(issuer, node, secret=SECRET, url=None):
