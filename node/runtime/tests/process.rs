@@ -1,6 +1,8 @@
 //! What concerns a whole process: how it ends (by a signal, in order; by a panic, at once), what it
 //! costs when idle, and that it does not grow. So each test runs itself again, alone, as a child.
 
+#[path = "all/common/mod.rs"]
+#[expect(dead_code, reason = "the other test binary uses the rest")]
 mod common;
 
 use std::io::{BufRead, BufReader};

@@ -1,5 +1,7 @@
 //! What a damaged log writes into the operator's log: told, and not once for each reader that asks.
 
+#[path = "all/common/mod.rs"]
+#[expect(dead_code, reason = "the other test binary uses the rest")]
 mod common;
 
 use std::path::Path;

@@ -7,7 +7,7 @@
 //!
 //! It prints its address, and runs until its standard input ends.
 
-#[path = "../tests/common/sink.rs"]
+#[path = "../tests/all/sink.rs"]
 mod sink;
 
 fn main() -> std::io::Result<()> {

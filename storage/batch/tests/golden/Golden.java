@@ -3,7 +3,7 @@
 //   java -cp 'libs/*' Golden.java write <dir>    # libs: those of Kafka 4.3.1's binary release, or kafka-clients,
 //   java -cp 'libs/*' Golden.java read <file>... # kafka-storage and their dependencies from Maven Central.
 //
-// `data` below is what tests/golden.rs expects to find in each data batch.
+// `data` below is what tests/all/golden.rs expects to find in each data batch.
 
 import java.io.File;
 import java.lang.reflect.Method;

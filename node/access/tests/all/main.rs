@@ -1,0 +1,4 @@
+//! Authorization: Kafka's own answers, and a model.
+
+mod kafka;
+mod model;

@@ -1,0 +1,279 @@
+//! The audit log of the built daemon: what is in it, and that it can be proved after a kill and in several files.
+
+use crate::daemon::client::{Fetch, batch, create_topic, produce};
+use crate::daemon::{Daemon, ask, complaint, flowstoned, fresh_dir, run};
+use flowstone_audit::{Check, FileName, Found};
+use flowstone_raft::messages::{AddRaftVoterRequest, RemoveRaftVoterRequest};
+use flowstone_schema::Message;
+use rustix::process::Signal;
+use serde_json::Value;
+use std::path::{Path, PathBuf};
+use std::time::{Duration, Instant};
+
+const DELETE_TOPICS: i16 = 20;
+const ALTER_CLIENT_QUOTAS: i16 = 49;
+const AUTHORIZER: &str =
+    "authorizer.class.name=org.apache.kafka.metadata.authorizer.StandardAuthorizer";
+const LAST_LINE: &str = "flowstone_audit_last_line";
+
+struct Log(PathBuf);
+
+impl Log {
+    fn start(&self, more: &[&str]) -> Daemon {
+        let dir = format!("flowstone.audit.dir={}", self.0.join("audit").display());
+        // The second interval since 1970. It ends in 2033.
+        let long = "flowstone.audit.access.interval.ms=1000000000000";
+        Daemon::dev(&self.0.join("data"), &[&[&*dir, long], more].concat())
+    }
+
+    /// Oldest first.
+    fn files(&self) -> Vec<PathBuf> {
+        let entries = std::fs::read_dir(self.0.join("audit")).unwrap();
+        let mut paths: Vec<PathBuf> = entries.map(|entry| entry.unwrap().path()).collect();
+        paths.sort();
+        let name = |path: &Path| path.file_name().unwrap().to_str().unwrap().parse::<FileName>();
+        assert!(paths.iter().all(|path| name(path).is_ok()), "{paths:?}");
+        paths
+    }
+
+    /// Proves that the log is whole, and returns its lines.
+    fn read(&self) -> (Found, Vec<Value>) {
+        let (mut check, mut lines) = (Check::new(&[]), Vec::new());
+        for (at, path) in self.files().into_iter().enumerate() {
+            if at > 0 {
+                check.next_file();
+            }
+            let text = std::fs::read_to_string(path).unwrap();
+            for (place, line) in (1..).zip(text.lines()) {
+                check.line(place, line.as_bytes()).unwrap();
+                lines.extend(serde_json::from_str::<Value>(line));
+            }
+        }
+        (check.finish().unwrap().unwrap(), lines)
+    }
+}
+
+/// Waits until the log has so many lines.
+fn wait_for(daemon: &Daemon, lines: u64) {
+    let until = Instant::now() + Duration::from_secs(20);
+    while daemon.count(LAST_LINE) < lines {
+        assert!(Instant::now() < until, "{} lines", daemon.count(LAST_LINE));
+        std::thread::sleep(Duration::from_millis(20));
+    }
+}
+
+fn of<'a>(lines: &'a [Value], field: &str) -> Vec<&'a str> {
+    lines.iter().map(|line| line[field].as_str().unwrap_or_default()).collect()
+}
+
+#[test]
+fn who_did_what_is_in_the_log() {
+    let log = Log(fresh_dir("audit"));
+    let daemon = log.start(&[]);
+    let mut client = daemon.connect();
+    create_topic(&mut client, "orders", 2);
+    for _ in 0..3 {
+        produce(&mut client, "orders", &[(0, batch(10)), (1, batch(10))]).unwrap();
+        let from = &[("orders", 0, 0), ("orders", 1, 0)];
+        assert_eq!(Fetch { from, ..Fetch::default() }.ask(&mut client).len(), 2);
+    }
+    // After the first second, the node looks at the clock, and connections forget their permissions.
+    std::thread::sleep(Duration::from_millis(1500));
+    produce(&mut daemon.connect(), "orders", &[(0, batch(10))]).unwrap();
+    produce(&mut client, "orders", &[(0, batch(10))]).unwrap();
+    assert_eq!(daemon.count("flowstone_audit_lost_total"), 0);
+    drop(client);
+    assert!(daemon.end_by(Signal::TERM).success());
+
+    let (found, lines) = log.read();
+    assert_eq!(of(&lines, "event"), ["start", "change", "access", "access", "stop"], "{lines:#?}");
+    assert_eq!((found.first, found.last.number, found.torn), (1, 5, 0));
+    let change = &lines[1];
+    assert_eq!((&change["api"], &change["name"]), (&"CreateTopics".into(), &"orders".into()));
+    assert!(change["details"].as_str().unwrap().starts_with("partitions=2"), "{change}");
+    for line in &lines[1..4] {
+        let who = ["principal", "address", "listener"].map(|field| line[field].as_str().unwrap());
+        assert_eq!(who, ["User:ANONYMOUS", "127.0.0.1", "PLAINTEXT"]);
+    }
+    assert_eq!(of(&lines[2..4], "operation"), ["WRITE", "READ"]);
+}
+
+#[test]
+fn denials_are_in_the_log() {
+    let log = Log(fresh_dir("audit-denials"));
+    let daemon = log.start(&[AUTHORIZER, "flowstone.audit.events=denials"]);
+    let from = &[("a\"\n{", 0, 0)];
+    let fetched = Fetch { from, max_wait_ms: 0, ..Fetch::default() }.ask(&mut daemon.connect());
+    assert_eq!(fetched[0].error, 29, "TOPIC_AUTHORIZATION_FAILED");
+    assert!(daemon.end_by(Signal::TERM).success());
+    let (_, lines) = log.read();
+    let denied: Vec<&Value> = lines.iter().filter(|line| line["name"] == "a\"\n{").collect();
+    assert_eq!(denied.len(), 1, "{lines:#?}");
+    let what = ["event", "api", "operation", "resource"].map(|field| denied[0][field].as_str());
+    assert_eq!(what, ["denied", "Fetch", "READ", "TOPIC"].map(Some));
+}
+
+/// The writer takes them in several turns.
+#[test]
+fn each_event_of_a_burst_is_counted() {
+    const DENIALS: u64 = 1000;
+    let log = Log(fresh_dir("audit-burst"));
+    let daemon = log.start(&[AUTHORIZER, "flowstone.audit.events=denials"]);
+    let from: Vec<_> = (0..DENIALS).map(|index| ("t", index as i32, 0)).collect();
+    Fetch { from: &from, max_wait_ms: 0, ..Fetch::default() }.ask(&mut daemon.connect());
+    assert!(daemon.end_by(Signal::TERM).success());
+    let (_, lines) = log.read();
+    let denied = lines.iter().filter(|line| line["name"] == "t");
+    let denied: Vec<&Value> = denied.map(|line| &line["number"]).collect();
+    let repeated = lines.iter().filter(|line| denied.contains(&&line["line"]));
+    let repeated: u64 = repeated.map(|line| line["count"].as_u64().unwrap()).sum();
+    assert_eq!(denied.len() as u64 + repeated, DENIALS, "{lines:#?}");
+}
+
+#[test]
+fn a_changed_quota_is_named() {
+    let log = Log(fresh_dir("audit-quota"));
+    let daemon = log.start(&["flowstone.audit.events=changes"]);
+    for validate_only in [1, 0] {
+        // One entry, with one entity and one key, which is not removed.
+        let entry = b"\0\0\0\x01\0\0\0\x01\0\x04user\0\x04shop\0\0\0\x01\0\x12producer_byte_rate";
+        let body = [&entry[..], &7_f64.to_be_bytes(), &[0, validate_only]].concat();
+        ask(&mut daemon.connect(), ALTER_CLIENT_QUOTAS, 0, &body).unwrap();
+    }
+    assert!(daemon.end_by(Signal::TERM).success());
+    let (_, lines) = log.read();
+    assert_eq!(of(&lines, "event"), ["start", "change", "stop"], "{lines:#?}");
+    let what = ["resource", "name", "details", "error"].map(|field| of(&lines, field)[1]);
+    assert_eq!(what, ["QUOTA", "user=\"shop\"", "producer_byte_rate=7", ""]);
+}
+
+/// `kafka-metadata-quorum.sh --bootstrap-controller` asks for them on the listener for controllers.
+#[test]
+fn changes_of_voters_are_in_the_log() {
+    fn ask_controller<M: Message>(daemon: &Daemon, request: &M) {
+        let mut body = vec![0]; // The header has no tagged fields.
+        request.encode(0, &mut body).unwrap();
+        ask(&mut crate::daemon::connect(daemon.controllers), M::KEY, 0, &body).unwrap();
+    }
+    let log = Log(fresh_dir("audit-voters"));
+    let daemon = log.start(&["flowstone.audit.events=changes"]);
+    ask_controller(&daemon, &AddRaftVoterRequest { voter_id: 7, ..Default::default() });
+    ask_controller(&daemon, &RemoveRaftVoterRequest { voter_id: 8, ..Default::default() });
+    assert!(daemon.end_by(Signal::TERM).success());
+    let (_, lines) = log.read();
+    assert_eq!(of(&lines, "api"), ["", "AddRaftVoter", "RemoveRaftVoter", ""], "{lines:#?}");
+    assert_eq!(of(&lines[1..3], "name"), ["7", "8"]);
+    assert!(!of(&lines[1..3], "error").contains(&""), "both are incomplete: {lines:#?}");
+}
+
+/// What a crash has left is kept and explained, and does not stop the start.
+#[test]
+fn the_log_goes_on_after_a_kill() {
+    let log = Log(fresh_dir("audit-kill"));
+    let daemon = log.start(&[]);
+    create_topic(&mut daemon.connect(), "a", 1);
+    wait_for(&daemon, 2);
+    daemon.end_by(Signal::KILL);
+    let file = log.files().pop().unwrap();
+    let mut text = std::fs::read(&file).unwrap();
+    text.extend(b"{\"number\":3,\"ti");
+    std::fs::write(&file, text).unwrap();
+
+    let mut daemon = log.start(&[]);
+    let told = daemon.line("the audit log goes on")["audit_last"].as_str().unwrap().to_owned();
+    assert!(told.starts_with("2:"), "{told}");
+    create_topic(&mut daemon.connect(), "b", 1);
+    assert!(daemon.end_by(Signal::TERM).success());
+    let (found, lines) = log.read();
+    assert_eq!((found.torn, found.behind, found.last.number), (1, 0, 6));
+    assert_eq!(of(&lines, "event"), ["start", "change", "torn", "start", "change", "stop"]);
+}
+
+#[test]
+fn old_files_are_removed_and_the_log_says_so() {
+    let log = Log(fresh_dir("audit-files"));
+    let daemon = log.start(&["flowstone.audit.file.bytes=65536", "flowstone.audit.files=2"]);
+    let names = 0..2000;
+    let mut body = (names.len() as u32).to_be_bytes().to_vec();
+    for name in names.clone().map(|name| name.to_string()) {
+        body.extend((name.len() as u16).to_be_bytes());
+        body.extend(name.as_bytes());
+    }
+    body.extend(10_000_i32.to_be_bytes());
+    ask(&mut daemon.connect(), DELETE_TOPICS, 1, &body).unwrap();
+    wait_for(&daemon, 2001);
+    assert!(daemon.end_by(Signal::TERM).success());
+    let (found, lines) = log.read();
+    assert_eq!(log.files().len(), 2);
+    assert!(found.begins_well && found.first > 1000, "{found:?}");
+    let last = lines.iter().rfind(|line| line["event"] == "change").unwrap();
+    assert_eq!(
+        (&last["name"], &last["error"]),
+        (&"1999".into(), &"UNKNOWN_TOPIC_OR_PARTITION".into())
+    );
+}
+
+#[test]
+fn a_log_that_cannot_be_written_stops_the_start() {
+    let dir = fresh_dir("audit-nowhere");
+    let mut command = flowstoned(["dev", "--port", "0", "--data"]);
+    command.arg(dir).args(["--set", "flowstone.metrics.listener=", "--set"]);
+    let (status, stderr) = run({
+        command.arg("flowstone.audit.dir=/proc/audit");
+        command
+    });
+    assert_eq!(status, 1, "{stderr}");
+    let why = complaint(&stderr);
+    assert!(why.contains("flowstone.audit.dir: the audit log in /proc/audit"), "{why}");
+}
+
+/// The node may write to the topic although its authorizer allows nothing.
+#[test]
+fn lines_are_copied_to_the_topic_once_and_cause_no_lines() {
+    let log = Log(fresh_dir("audit-topic"));
+    let keys = [AUTHORIZER, "flowstone.audit.topic=audit"];
+    let copied = |daemon: &Daemon, lines: u64| {
+        wait_for(daemon, lines);
+        let until = Instant::now() + Duration::from_mins(1);
+        while daemon.count("flowstone_audit_topic_waiting_lines") > 0 {
+            assert!(Instant::now() < until, "lines wait");
+            std::thread::sleep(Duration::from_millis(20));
+        }
+        assert_eq!(daemon.count(LAST_LINE), lines);
+        let records = daemon.count(r#"kafka_log_log_logendoffset{topic="audit",partition="0"}"#);
+        (records, daemon.count("flowstone_audit_topic_dropped_total"))
+    };
+    assert!(log.start(&[]).end_by(Signal::TERM).success());
+    let daemon = log.start(&keys);
+    assert_eq!(copied(&daemon, 3), (3, 0), "with the lines from before there was a topic");
+    assert!(daemon.end_by(Signal::TERM).success());
+    let daemon = log.start(&keys);
+    assert_eq!(copied(&daemon, 5), (5, 0));
+    assert!(daemon.end_by(Signal::TERM).success());
+
+    // A file with line 6 is removed before that is copied.
+    assert!(log.start(&[]).end_by(Signal::TERM).success());
+    let file = |first| log.0.join("audit").join(FileName { node: 1, first }.to_string());
+    let text = std::fs::read_to_string(file(1)).unwrap();
+    std::fs::write(file(7), text.split_inclusive('\n').skip(6).collect::<String>()).unwrap();
+    std::fs::remove_file(file(1)).unwrap();
+    let mut daemon = log.start(&keys);
+    assert_eq!(copied(&daemon, 9), (8, 1));
+    assert_eq!(daemon.line("lines of the audit log were gone")["dropped"], 1);
+}
+
+#[test]
+fn lines_that_have_waited_fit_into_a_topic_with_small_batches() {
+    let log = Log(fresh_dir("audit-small-batches"));
+    for _ in 0..3 {
+        assert!(log.start(&[]).end_by(Signal::TERM).success());
+    }
+    let daemon = log.start(&["flowstone.audit.topic=audit", "message.max.bytes=600"]);
+    wait_for(&daemon, 7);
+    let until = Instant::now() + Duration::from_secs(30);
+    while daemon.count("flowstone_audit_topic_waiting_lines") > 0 {
+        assert!(Instant::now() < until, "lines wait");
+        std::thread::sleep(Duration::from_millis(20));
+    }
+    assert_eq!(daemon.count(r#"kafka_log_log_logendoffset{topic="audit",partition="0"}"#), 7);
+}

@@ -1,0 +1,17 @@
+//! The daemon as a process, with clients that write the protocol by hand.
+
+mod audit;
+mod connections;
+mod daemon;
+mod deleted_topics;
+mod dirs;
+mod docs;
+mod fetching;
+mod groups;
+mod memory;
+mod permissions;
+mod policies;
+mod quotas;
+mod startup;
+mod structure;
+mod tls;

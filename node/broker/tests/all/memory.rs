@@ -1,0 +1,244 @@
+//! The built daemon's memory for clients: bounded, and shared so that nobody is starved.
+
+use crate::daemon::client::{Fetch, batch, create_topic, produce, produce_body};
+use crate::daemon::{API_VERSIONS, Daemon, METADATA, ask, frame, fresh_dir};
+use std::io::Write;
+use std::net::TcpStream;
+use std::thread;
+use std::time::{Duration, Instant};
+
+const KIB: usize = 1024;
+const MIB: usize = 1024 * KIB;
+/// The least that `flowstone.memory.bytes` may be.
+const LEAST_MEMORY: &str = "flowstone.memory.bytes=67108864";
+const PRODUCE: i16 = 0;
+
+fn assert_soon(work: impl FnOnce()) {
+    let began = Instant::now();
+    work();
+    let took = began.elapsed();
+    assert!(took < Duration::from_secs(2), "{took:?}");
+}
+
+/// A hung host, or a cable that was cut, in the middle of a request.
+#[test]
+fn producers_that_stand_still_hold_up_nobody() {
+    const STALLED: usize = 40;
+    let dir = fresh_dir("memory-stalled");
+    let daemon = Daemon::dev(&dir, &[LEAST_MEMORY]);
+    let mut healthy = daemon.connect();
+    create_topic(&mut healthy, "t", 8);
+    let request = frame(PRODUCE, 3, &produce_body("t", &[(0, batch(MIB - 100))]));
+    let mut stalled: Vec<TcpStream> = (0..STALLED).map(|_| daemon.connect()).collect();
+    for client in &mut stalled {
+        client.set_write_timeout(Some(Duration::from_millis(50))).unwrap();
+        let _ = client.write_all(&request[..600 * KIB]);
+    }
+    for _ in 0..20 {
+        assert_soon(|| produce(&mut healthy, "t", &[(0, batch(64 * KIB))]).expect("acknowledged"));
+        let fetch = Fetch { from: &[("t", 0, 0)], ..Fetch::default() };
+        assert_soon(|| assert!(ask(&mut healthy, 1, 4, &fetch.body()).is_some()));
+    }
+    for _ in 0..5 {
+        let large = [(0, batch(MIB - 100))];
+        assert_soon(|| produce(&mut daemon.connect(), "t", &large).expect("acknowledged"));
+    }
+    // One that the kernel cannot hold has to wait for memory: those that stand still give way.
+    stalled.truncate(6);
+    let began = Instant::now();
+    let huge: Vec<_> = (0..8).map(|partition| (partition, batch(MIB - 100))).collect();
+    produce(&mut daemon.connect(), "t", &huge).expect("acknowledged");
+    assert!(began.elapsed() < Duration::from_secs(15), "{:?}", began.elapsed());
+}
+
+/// Their requests are as small as those of the healthy one, so they want the same memory.
+#[test]
+fn many_small_requests_that_stand_still_hold_up_nobody() {
+    const STALLED: usize = 200;
+    let dir = fresh_dir("memory-stalled-small");
+    let daemon = Daemon::dev(&dir, &[LEAST_MEMORY]);
+    let mut healthy = daemon.connect();
+    create_topic(&mut healthy, "t", 1);
+    let request = frame(PRODUCE, 3, &produce_body("t", &[(0, batch(64 * KIB))]));
+    let mut stalled: Vec<TcpStream> = (0..STALLED).map(|_| daemon.connect()).collect();
+    for client in &mut stalled {
+        client.write_all(&request[..40 * KIB]).unwrap();
+    }
+    for _ in 0..20 {
+        assert_soon(|| produce(&mut healthy, "t", &[(0, batch(64 * KIB))]).expect("acknowledged"));
+    }
+}
+
+/// A response that is no fetch response is made before its size is known, and waits for no memory.
+#[test]
+fn who_leaves_much_metadata_unread_is_closed() {
+    const CLIENTS: usize = 50;
+    /// Each unknown topic is told with its name: a response of nearly a megabyte.
+    const TOPICS: u32 = 4000;
+    let dir = fresh_dir("memory-unread-metadata");
+    let settings =
+        [LEAST_MEMORY, "socket.send.buffer.bytes=16384", "auto.create.topics.enable=false"];
+    let mut daemon = Daemon::dev(&dir, &settings);
+    let mut body = TOPICS.to_be_bytes().to_vec();
+    for topic in 0..TOPICS {
+        body.extend(240_u16.to_be_bytes());
+        body.extend(format!("{topic:0240}").bytes());
+    }
+    let mut deaf: Vec<TcpStream> = (0..CLIENTS).map(|_| daemon.connect()).collect();
+    for client in &mut deaf {
+        client.write_all(&frame(METADATA, 1, &body)).unwrap();
+    }
+    daemon.line("closed a connection: it does not read its response, and unread responses");
+    assert!(ask(&mut daemon.connect(), METADATA, 1, &body).is_some());
+}
+
+/// A slow link: bytes come all the time, and nobody needs the memory.
+#[test]
+fn a_slow_producer_is_let_finish() {
+    let dir = fresh_dir("memory-slow");
+    let daemon = Daemon::dev(&dir, &[LEAST_MEMORY]);
+    let mut client = daemon.connect();
+    create_topic(&mut client, "t", 1);
+    let request = frame(PRODUCE, 3, &produce_body("t", &[(0, batch(MIB - 100))]));
+    for piece in request.chunks(request.len() / 50) {
+        client.write_all(piece).unwrap();
+        thread::sleep(Duration::from_millis(100));
+    }
+    let mut prefix = [0; 4];
+    std::io::Read::read_exact(&mut client, &mut prefix).expect("answered");
+}
+
+/// Consumers at the tail come and go, so some request is always being worked on.
+#[test]
+fn a_large_request_gets_its_turn_beside_waiting_consumers() {
+    const CONSUMERS: usize = 12;
+    let dir = fresh_dir("memory-large");
+    let daemon = Daemon::dev(&dir, &[LEAST_MEMORY]);
+    let mut producer = daemon.connect();
+    create_topic(&mut producer, "t", 12);
+    let address = daemon.clients;
+    for consumer in 0..CONSUMERS {
+        thread::spawn(move || {
+            let mut stream = crate::daemon::connect(address);
+            thread::sleep(Duration::from_millis(40 * consumer as u64));
+            let fetch = Fetch { max_wait_ms: 500, from: &[("t", 11, 0)], ..Fetch::default() };
+            while ask(&mut stream, 1, 4, &fetch.body()).is_some() {}
+        });
+    }
+    thread::sleep(Duration::from_millis(600));
+    let large: Vec<_> = (0..11).map(|partition| (partition, batch(MIB - 100))).collect();
+    let began = Instant::now();
+    produce(&mut producer, "t", &large).expect("acknowledged");
+    assert!(began.elapsed() < Duration::from_secs(10), "{:?}", began.elapsed());
+}
+
+/// 3,299 bytes of zstd hold one record of 100 MiB. By its frame, a decompressor has to keep all of it.
+#[test]
+fn large_windows_of_decompressors_are_bounded() {
+    const PRODUCERS: usize = 6;
+    const ZSTD_SINCE_VERSION: i16 = 7;
+    const ERROR_CODE_AT: usize = 4 + 2 + "t".len() + 4 + 4;
+    let dir = fresh_dir("memory-windows");
+    let daemon = Daemon::dev(&dir, &[LEAST_MEMORY]);
+    create_topic(&mut daemon.connect(), "t", 1);
+    let body = produce_body("t", &[(0, include_bytes!("daemon/one_long_record.batch")[..].into())]);
+    thread::scope(|scope| {
+        for _ in 0..PRODUCERS {
+            scope.spawn(|| {
+                let answer = ask(&mut daemon.connect(), PRODUCE, ZSTD_SINCE_VERSION, &body);
+                assert_eq!(answer.expect("an answer")[ERROR_CODE_AT..][..2], [0, 0], "appended");
+            });
+        }
+    });
+    let status = format!("/proc/{}/status", daemon.pid().as_raw_nonzero());
+    let status = std::fs::read_to_string(status).expect("it runs");
+    let peak = status.lines().find_map(|line| line.strip_prefix("VmHWM:")).expect("a peak");
+    let peak_kib: usize = peak.trim().trim_end_matches(" kB").parse().expect("a number");
+    assert!(peak_kib < 300 * KIB, "{peak_kib} KiB");
+}
+
+/// Many consumers catch up after an outage, and do not read what they asked for.
+#[test]
+fn responses_that_nobody_reads_are_bounded() {
+    const CONSUMERS: usize = 20;
+    const PARTITIONS: i32 = 50;
+    /// Beside the limit: the program itself, stacks, and what lies between buffers.
+    const OVERHEAD: f64 = 48.0 * MIB as f64;
+    let dir = fresh_dir("memory-unread");
+    // Or the kernel holds a megabyte of each response.
+    let daemon = Daemon::dev(&dir, &[LEAST_MEMORY, "socket.send.buffer.bytes=16384"]);
+    let mut client = daemon.connect();
+    create_topic(&mut client, "t", PARTITIONS);
+    for partition in 0..PARTITIONS {
+        for _ in 0..3 {
+            produce(&mut client, "t", &[(partition, batch(MIB - 100))]).unwrap();
+        }
+    }
+    let all: Vec<_> = (0..PARTITIONS).map(|partition| ("t", partition, 0)).collect();
+    let mut deaf: Vec<TcpStream> = (0..CONSUMERS).map(|_| daemon.connect()).collect();
+    for consumer in &mut deaf {
+        Fetch { from: &all, ..Fetch::default() }.send(consumer);
+    }
+    thread::sleep(Duration::from_secs(3));
+    for round in 0..10 {
+        assert_soon(|| produce(&mut client, "t", &[(0, batch(64 * KIB))]).expect("acknowledged"));
+        let from = &[("t", round, 1)];
+        let fetched = Fetch { from, ..Fetch::default() }.ask(&mut client);
+        assert!(fetched[0].bytes > 1000 * KIB, "{fetched:?}");
+    }
+    let resident = daemon.metric("process_resident_memory_bytes");
+    assert!(resident <= 64.0 * MIB as f64 + OVERHEAD, "{} MiB", resident / MIB as f64);
+    let responses = daemon.metric("flowstone_memory_bytes{shard=\"0\",kind=\"responses\"}");
+    assert!(responses > MIB as f64, "{responses}: they count");
+}
+
+/// A client that hangs after it asked for much, with a large request behind that.
+#[test]
+fn who_reads_nothing_does_not_keep_the_memory_for_requests() {
+    let dir = fresh_dir("memory-unread-requests");
+    let daemon = Daemon::dev(&dir, &[LEAST_MEMORY, "socket.send.buffer.bytes=16384"]);
+    let (mut client, mut hung) = (daemon.connect(), daemon.connect());
+    create_topic(&mut client, "t", 12);
+    let large: Vec<_> = (0..12).map(|partition| (partition, batch(MIB - 100))).collect();
+    for _ in 0..2 {
+        produce(&mut client, "t", &large).unwrap();
+    }
+    let all: Vec<_> = (0..12).map(|partition| ("t", partition, 0)).collect();
+    Fetch { from: &all, ..Fetch::default() }.send(&mut hung);
+    hung.write_all(&frame(PRODUCE, 3, &produce_body("t", &large))).unwrap();
+    thread::sleep(Duration::from_secs(1));
+    // One with acks=0 closes once all is sent, long before there is memory for it.
+    let mut body = produce_body("t", &[(1, batch(KIB))]);
+    body[2..4].copy_from_slice(&0_i16.to_be_bytes());
+    let request = frame(PRODUCE, 3, &body);
+    daemon.connect().write_all(&request.repeat(3)).unwrap();
+    client.set_read_timeout(Some(Duration::from_secs(15))).unwrap();
+    produce(&mut client, "t", &[(0, batch(KIB))]).expect("acknowledged");
+    let sent = Fetch { from: &[("t", 1, 3)], min_bytes: 3 * KIB as i32, ..Fetch::default() };
+    assert!(sent.ask(&mut client)[0].bytes > 3 * KIB, "all of it is there");
+}
+
+/// Whatever it sent before: thousands of connections are idle most of the time.
+#[test]
+fn an_idle_connection_keeps_a_page() {
+    const CLIENTS: usize = 200;
+    let dir = fresh_dir("memory-idle");
+    let daemon = Daemon::dev(&dir, &[]);
+    create_topic(&mut daemon.connect(), "t", 1);
+    for bytes in [100, 3 * KIB, 10 * KIB, 100 * KIB] {
+        let used = "flowstone_buffer_bytes{state=\"used\"}";
+        let mut idle: Vec<TcpStream> = (0..CLIENTS).map(|_| daemon.connect()).collect();
+        let mut ask_all = |api, version, body: &[u8]| {
+            for client in &mut idle {
+                assert!(ask(client, api, version, body).is_some());
+            }
+        };
+        ask_all(API_VERSIONS, 0, &[]);
+        let before = daemon.metric(used);
+        // An unknown topic: nothing of it is kept elsewhere.
+        let body = produce_body("none", &[(0, batch(bytes))]);
+        ask_all(PRODUCE, 3, &body);
+        let grown = (daemon.metric(used) - before) / CLIENTS as f64;
+        assert!(grown <= 64.0, "{grown} bytes more for each connection after {bytes}");
+    }
+}

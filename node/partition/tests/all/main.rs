@@ -1,0 +1,9 @@
+//! The rules of a partition's leader and follower.
+
+mod follower;
+mod high_watermark;
+mod isr;
+mod reads;
+mod support;
+mod throttle;
+mod waits;

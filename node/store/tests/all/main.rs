@@ -1,0 +1,21 @@
+//! The store, on real and on simulated disks.
+
+mod common;
+mod damage;
+mod deletions;
+mod ends;
+mod epochs;
+mod faults;
+mod follower;
+mod golden;
+mod index_memory;
+mod indexes;
+mod journal;
+mod moves;
+mod open_files;
+mod reserve;
+mod retention;
+mod sim;
+mod stale;
+mod store;
+mod transactions;

@@ -1,0 +1,6 @@
+//! TLS handshakes, SASL mechanisms and tokens.
+
+mod common;
+mod handshakes;
+mod sasl;
+mod tokens_and_tickets;

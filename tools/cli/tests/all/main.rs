@@ -1,0 +1,9 @@
+//! The command `flowstone` as a process.
+
+mod bench;
+mod cluster;
+mod daemon;
+mod host;
+mod released;
+mod secrets;
+mod sink;

@@ -1,0 +1,13 @@
+//! Simulated nodes and clusters, with fixed seeds and with scripts.
+
+mod audit;
+mod broker;
+mod cluster;
+mod crash_points;
+mod deletions;
+mod follower;
+mod judge;
+mod log_dirs;
+mod replicas;
+mod space;
+mod storage;

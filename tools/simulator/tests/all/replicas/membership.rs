@@ -1,0 +1,117 @@
+//! Which brokers the controller counts on: when disks fill up, controllers fall silent, and all nodes stop.
+
+use std::path::PathBuf;
+use std::time::Duration;
+
+use super::cluster::Cluster;
+use flowstone_runtime::{now, sleep};
+
+/// Writes more to the metadata log than the 4 MiB that it has set aside.
+async fn fill_metadata_log(cluster: &Cluster) {
+    for broker in 100..260 {
+        let replicas: Vec<_> = (1_000..4_300).map(|index| format!("{index}:{broker}")).collect();
+        let (key, value) = ("leader.replication.throttled.replicas", replicas.join(","));
+        cluster.until("it changes", async |it| it.configure(2, key, &value).await).await;
+    }
+}
+
+/// It learns of no new leader, so it must not stay one.
+#[test]
+fn a_broker_that_cannot_store_the_metadata_is_fenced_until_it_has_space() {
+    Cluster::with(|cluster, _| async move {
+        let (control, machine) = (&cluster.control, cluster.members[3].machine);
+        control.set_capacity(machine, Some(control.disk_used(machine)));
+        fill_metadata_log(&cluster).await;
+        cluster.until("it is fenced", async |it| it.brokers().await == [5, 6]).await;
+        cluster.until("the others serve", async |it| it.produce(10).await).await;
+        control.set_capacity(machine, None);
+        cluster.until("it follows", async |it| it.led().await.1.len() == 3).await;
+    });
+}
+
+/// It cannot store the new epoch, so it fetches no more metadata, although its log has room.
+#[test]
+fn a_broker_with_a_full_disk_is_fenced_after_an_election() {
+    Cluster::with(|cluster, _| async move {
+        let (control, machine) = (&cluster.control, cluster.members[3].machine);
+        control.set_capacity(machine, Some(control.disk_used(machine)));
+        control.pause(machine, Duration::from_secs(8));
+        for controller in &cluster.members[..3] {
+            control.terminate(controller.machine);
+            cluster.until("it ends", async |_| !control.is_running(controller.machine)).await;
+            controller.boot(control);
+            sleep(Duration::from_secs(1)).await;
+        }
+        sleep(Duration::from_secs(15)).await;
+        assert_eq!(cluster.brokers().await, [5, 6]);
+        control.set_capacity(machine, None);
+        cluster.until("it follows", async |it| it.led().await.1.len() == 3).await;
+    });
+}
+
+/// A site is shut down with its controllers first. Its logs are complete, so two of three brokers can serve them.
+#[test]
+fn a_stop_without_a_controller_is_clean() {
+    Cluster::with(|cluster, _| async move {
+        let control = &cluster.control;
+        for nodes in cluster.members.chunks(3) {
+            for node in nodes {
+                control.terminate(node.machine);
+            }
+            let have_ended = || nodes.iter().all(|node| !control.is_running(node.machine));
+            cluster.until("they end", async |_| have_ended()).await;
+        }
+        for member in cluster.members.iter().filter(|member| member.id != 4) {
+            member.boot(control);
+        }
+        cluster.until("it takes a record", async |it| it.produce(10).await).await;
+    });
+}
+
+/// Whichever controller hangs, requests go to its successor as soon as there is one.
+#[test]
+fn nobody_waits_for_a_silent_controller_that_has_a_successor() {
+    let sessions = "broker.heartbeat.interval.ms=500\nbroker.session.timeout.ms=3000\n";
+    Cluster::with_properties(sessions, |cluster, _| async move {
+        for silent in &cluster.members[..3] {
+            cluster.control.pause(silent.machine, Duration::from_secs(12));
+            let until = now().after(Duration::from_secs(12));
+            while now() < until {
+                assert_eq!(cluster.brokers().await, [4, 5, 6]);
+                sleep(Duration::from_millis(20)).await;
+            }
+            sleep(Duration::from_secs(3)).await;
+        }
+    });
+}
+
+/// Apache Kafka's follower has one connection. A limit that was made for it must not keep ours from its leader.
+#[test]
+fn a_limit_for_each_address_leaves_room_for_followers() {
+    Cluster::with(|cluster, _| async move {
+        assert!(cluster.configure(4, "max.connections.per.ip", "1").await);
+        sleep(Duration::from_secs(1)).await;
+        cluster.until("there is a coordinator", async |it| it.coordinator().await.is_some()).await;
+        sleep(Duration::from_secs(5)).await;
+        let at = cluster.addresses[cluster.coordinator().await.unwrap()];
+        sleep(Duration::from_millis(100)).await;
+        assert_eq!(cluster.commit(at, 7).await, Some(flowstone_wire::ErrorCode::None));
+    });
+}
+
+/// A transfer was interrupted, and the leader has newer snapshots by now.
+#[test]
+fn a_start_deletes_snapshots_that_have_come_in_part() {
+    Cluster::with(|cluster, _| async move {
+        let (control, member) = (&cluster.control, &cluster.members[3]);
+        let name = "/data/__cluster_metadata-0/00000000000000000007-0000000001.checkpoint.part";
+        let has_part = || control.files(member.machine).contains_key(&PathBuf::from(name));
+        control.spawn_on(member.machine, async move {
+            flowstone_runtime::fs::write_atomic(&PathBuf::from(name), vec![7]).await.unwrap();
+        });
+        cluster.until("it is there", async |_| has_part()).await;
+        control.crash(member.machine);
+        member.boot(control);
+        cluster.until("it is gone", async |_| !has_part()).await;
+    });
+}
