@@ -5,9 +5,9 @@
 //! (`api/questions.rs`).
 
 use crate::audit::Audit;
-use crate::client::Client;
 use crate::cluster_view::ClusterView;
 use crate::metrics::per_minute::PerMinute;
+use crate::network::client::Client;
 use crate::peer_log::PeerLog;
 use crate::policy::decisions::Decisions;
 use crate::refusal::Refusal;

@@ -7,24 +7,24 @@
 //! it belongs to. A function that needs several parts takes them as arguments.
 
 use crate::audit::Audit;
-use crate::client_memory::ClientMemory;
+use crate::cluster::membership::Membership;
+use crate::cluster::pending_topics::Creations;
+use crate::cluster::producer_ids::ProducerIds;
+use crate::cluster::quorum::Quorum;
 use crate::cluster_view::ClusterView;
-use crate::connections::Connections;
-use crate::creations::Creations;
+use crate::coordinator::groups::Coordinators;
 use crate::fetch::session::SessionIds;
-use crate::groups::Coordinators;
 use crate::life::Life;
-use crate::membership::Membership;
 use crate::metrics::counts::ShardMetrics;
+use crate::network::client_memory::ClientMemory;
+use crate::network::open_connections::Connections;
 use crate::node::Node;
 use crate::own_rights::OwnRights;
 use crate::peer_log::PeerLog;
-use crate::peers::Peers;
 use crate::permissions::Denials;
-use crate::producer_ids::ProducerIds;
-use crate::quorum::Quorum;
 use crate::quotas::limits::Quotas;
 use crate::replicas::Replicas;
+use crate::shard_mail::Peers;
 use crate::store_room::StoreRoom;
 use crate::tls::Tls;
 use crate::wakes::WaitingFetches;

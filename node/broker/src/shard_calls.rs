@@ -1,9 +1,9 @@
 //! Runs work on other shards: on the owner of a partition, or on all shards.
 
 use crate::partition::Partition;
-use crate::peers::{Answer, Job};
 use crate::refusal::Refusal;
 use crate::shard::Shard;
+use crate::shard_mail::{Answer, Job};
 use flowstone_runtime::local::oneshot;
 use flowstone_runtime::spawn;
 use flowstone_types::PartitionId;

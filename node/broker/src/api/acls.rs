@@ -1,6 +1,6 @@
 //! DescribeAcls (key 29), CreateAcls (30) and DeleteAcls (31).
 
-use crate::controller_calls::decide;
+use crate::cluster::controller_calls::decide;
 use crate::refusal::Refusal;
 use crate::shard::Shard;
 use flowstone_controller::{AclFilter, Random, create_acls, delete_acls, describe_acls};

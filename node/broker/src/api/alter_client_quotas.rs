@@ -1,6 +1,6 @@
 //! AlterClientQuotas (key 49): sets and removes quotas (KIP-546).
 
-use crate::controller_calls::decide;
+use crate::cluster::controller_calls::decide;
 use crate::refusal::Refusal;
 use crate::shard::Shard;
 use flowstone_controller::{QuotaAlteration, alter_client_quotas};

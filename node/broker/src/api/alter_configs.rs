@@ -2,11 +2,11 @@
 
 use super::config_resource::{self, changed_resource, is_broker, refused};
 use super::incremental_alter_configs::outcomes;
-use crate::controller_calls::decide;
+use crate::cluster::controller_calls::decide;
+use crate::network::tls_renewal;
 use crate::permissions::Permissions;
 use crate::refusal::Refusal;
 use crate::shard::Shard;
-use crate::tls::renewal;
 use flowstone_controller::{NewConfigs, Sender, replace_configs};
 use flowstone_metadata::{ConfigResource, Image};
 use flowstone_types::{AclOperation, NodeId};
@@ -88,7 +88,7 @@ async fn read(
             // All others are removed.
             let before = image.configs.get(resource).into_iter().flat_map(|before| before.keys());
             let keys = before.chain(set.keys()).cloned().collect();
-            if let Err(refusal) = renewal::check_change(shard, &set, &keys).await {
+            if let Err(refusal) = tls_renewal::check_change(shard, &set, &keys).await {
                 wanted = Err(refusal);
             }
         }

@@ -1,6 +1,6 @@
 //! AlterPartitionReassignments (key 45): moves partitions to other brokers (KIP-455).
 
-use crate::controller_calls::decide_as;
+use crate::cluster::controller_calls::decide_as;
 use crate::refusal::Refusal;
 use crate::shard::Shard;
 use flowstone_controller::{Active, ApiError, Decision, Target};

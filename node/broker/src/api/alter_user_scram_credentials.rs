@@ -1,6 +1,6 @@
 //! AlterUserScramCredentials (key 51): sets and deletes SCRAM credentials (KIP-554).
 
-use crate::controller_calls::decide;
+use crate::cluster::controller_calls::decide;
 use crate::refusal::Refusal;
 use crate::shard::Shard;
 use flowstone_controller::{

@@ -1,9 +1,9 @@
 //! ApiVersions (key 18): the supported APIs and features. Clients adapt to them.
 
-use crate::client::Client;
+use crate::cluster::node_apis::PEER_APIS;
 use crate::cluster_view::ClusterView;
+use crate::network::client::Client;
 use crate::node::Node;
-use crate::peer_api::PEER_APIS;
 use flowstone_audit::kept;
 use flowstone_metadata::MetadataVersion;
 use flowstone_metadata::features::{FEATURES, Feature, KRAFT_VERSION, METADATA_VERSION};

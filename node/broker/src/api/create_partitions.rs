@@ -1,6 +1,6 @@
 //! CreatePartitions (key 37): adds partitions to a topic.
 
-use crate::client::Client;
+use crate::network::client::Client;
 use crate::permissions::Permissions;
 use crate::quotas::mutations::decide_within;
 use crate::refusal::Refusal;

@@ -1,7 +1,7 @@
 //! CreateTopics (key 19): creates topics with configs and replica assignments, or only validates the request.
 
-use crate::auto_create::topic_defaults;
-use crate::client::Client;
+use crate::cluster::auto_create::topic_defaults;
+use crate::network::client::Client;
 use crate::permissions::Permissions;
 use crate::quotas::mutations::decide_within;
 use crate::refusal::Refusal;

@@ -1,9 +1,9 @@
 //! CreateDelegationToken, RenewDelegationToken, ExpireDelegationToken and DescribeDelegationToken (keys 38 to 41; KIP-48,
 //! KIP-373).
 
-use crate::client::{ANONYMOUS, Client};
-use crate::controller_calls::decide;
+use crate::cluster::controller_calls::decide;
 use crate::delegation::Delegation;
+use crate::network::client::{ANONYMOUS, Client};
 use crate::node::CONTROLLER_SHARD;
 use crate::permissions::Permissions;
 use crate::principal;

@@ -1,7 +1,7 @@
 //! DeleteGroups (key 42): deletes empty groups with their offsets.
 
 use super::group_words::{by_partition, code, group_id};
-use crate::group_calls::ask_partitions;
+use crate::coordinator::group_calls::ask_partitions;
 use crate::permissions::Permissions;
 use crate::shard::Shard;
 use flowstone_coordinators::{Answer, DeleteGroups, Error, Request};

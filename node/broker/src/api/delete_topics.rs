@@ -1,6 +1,6 @@
 //! DeleteTopics (key 20): by name, or by id since version 6.
 
-use crate::client::Client;
+use crate::network::client::Client;
 use crate::permissions::Permissions;
 use crate::quotas::mutations::decide_within;
 use crate::refusal::Refusal;

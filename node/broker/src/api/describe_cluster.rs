@@ -1,8 +1,8 @@
 //! DescribeCluster (key 60): the cluster's id and its brokers, or its controllers.
 
 use super::metadata::broker_id;
-use crate::brokers::{self, Reachable};
-use crate::client::Client;
+use crate::cluster::brokers::{self, Reachable};
+use crate::network::client::Client;
 use crate::node::Node;
 use crate::permissions::Permissions;
 use flowstone_metadata::Image;

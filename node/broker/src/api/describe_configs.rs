@@ -1,8 +1,8 @@
 //! DescribeConfigs (key 32): configs with their sources, synonyms, types and documentation.
 
 use super::config_resource::{self, own_resource};
-use crate::client::Client;
 use crate::cluster_view::ClusterView;
+use crate::network::client::Client;
 use crate::permissions::Permissions;
 use crate::refusal::Refusal;
 use flowstone_config::{Described, Overrides};

@@ -1,8 +1,8 @@
 //! DescribeGroups (key 15): the state and the members of classic groups.
 
 use super::group_words::{by_partition, code, group_id, wire};
-use crate::client::Client;
-use crate::group_calls::ask_partitions;
+use crate::coordinator::group_calls::ask_partitions;
+use crate::network::client::Client;
 use crate::permissions::Permissions;
 use crate::shard::Shard;
 use flowstone_coordinators::{

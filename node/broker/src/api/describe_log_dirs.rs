@@ -1,6 +1,6 @@
 //! DescribeLogDirs (key 35): the log directories, their free space, and the logs in them.
 
-use crate::client::Client;
+use crate::network::client::Client;
 use crate::shard::Shard;
 use flowstone_types::{CLUSTER_METADATA, Uuid};
 use flowstone_wire::messages::describe_log_dirs_response::{

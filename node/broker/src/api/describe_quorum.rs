@@ -1,6 +1,6 @@
 //! DescribeQuorum (key 55): the leader, voters and observers of the metadata quorum.
 
-use crate::client::Client;
+use crate::network::client::Client;
 use crate::node::CONTROLLER_SHARD;
 use crate::shard::Shard;
 use flowstone_quorum::MetadataQuorum;

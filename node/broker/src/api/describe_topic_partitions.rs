@@ -1,7 +1,7 @@
 //! DescribeTopicPartitions (key 75, KIP-966): topics and their partitions, in pages.
 
 use super::metadata::{broker_id, why_unknown};
-use crate::brokers::Replicas;
+use crate::cluster::brokers::Replicas;
 use crate::permissions::Permissions;
 use flowstone_metadata::{Image, Partition, Topic};
 use flowstone_types::{AclOperation, AclResource, NodeId, is_internal_topic};
@@ -145,8 +145,8 @@ fn describe(
 mod tests {
     use super::super::group_words::image_with;
     use super::*;
-    use crate::client::Client;
     use crate::cluster_view::ClusterView;
+    use crate::network::client::Client;
     use crate::permissions::Denials;
     use flowstone_config::Config;
     use flowstone_wire::messages::describe_topic_partitions_request::{

@@ -1,6 +1,6 @@
 //! ElectLeaders (key 43): elections that an operator asks for.
 
-use crate::controller_calls::decide_as;
+use crate::cluster::controller_calls::decide_as;
 use crate::refusal::Refusal;
 use crate::shard::Shard;
 use flowstone_controller::{ApiError, ElectionType};

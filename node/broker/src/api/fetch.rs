@@ -3,7 +3,7 @@
 //! This file handles the protocol: names, sessions (KIP-227, `fetch/session.rs`), and what a response leaves
 //! out. `fetch/mod.rs` reads and waits.
 
-use crate::client::Client;
+use crate::cluster::leader_hints::LeaderHints;
 use crate::fetch::memory::ResponseMemory;
 use crate::fetch::partition_read::{PartitionRead, ReadResult};
 use crate::fetch::partitions::FetchedPartitions;
@@ -11,7 +11,7 @@ use crate::fetch::reader::Reader;
 use crate::fetch::reader::isolation;
 use crate::fetch::session::{Asked, PartitionKey, Plan, Said, SessionError, Sessions, Wanted};
 use crate::fetch::{self, FetchLimits};
-use crate::leader_hints::LeaderHints;
+use crate::network::client::Client;
 use crate::permissions::Permissions;
 use crate::quotas::enforce;
 use crate::shard::Shard;

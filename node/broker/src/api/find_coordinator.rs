@@ -1,10 +1,9 @@
 //! FindCoordinator (key 10): which broker coordinates a group.
 
 use super::metadata::broker_id;
-use crate::auto_create;
-use crate::brokers;
-use crate::client::Client;
-use crate::group_calls::partition_of;
+use crate::cluster::{auto_create, brokers};
+use crate::coordinator::group_calls::partition_of;
+use crate::network::client::Client;
 use crate::permissions::Permissions;
 use crate::refusal::Refusal;
 use crate::shard::Shard;

@@ -1,6 +1,6 @@
 //! Converts between Kafka's group messages and the types of node/coordinators.
 
-use crate::group_calls::partition_of;
+use crate::coordinator::group_calls::partition_of;
 use flowstone_coordinators::{Error, PartitionResult, Text, wire_code};
 use flowstone_metadata::{Image, Topic};
 use flowstone_types::PartitionId;

@@ -1,7 +1,7 @@
 //! Heartbeat (key 12): keeps a member of a classic group alive, and tells it about a rebalance.
 
 use super::group_words::{code, optional, text};
-use crate::group_calls::ask_group;
+use crate::coordinator::group_calls::ask_group;
 use crate::permissions::Permissions;
 use crate::shard::Shard;
 use flowstone_coordinators::{Answer, Heartbeat, Request};

@@ -1,11 +1,11 @@
 //! IncrementalAlterConfigs (key 44, KIP-339): sets, deletes, appends to and subtracts from configs.
 
 use super::config_resource::{self, changed_resource, is_broker, refused};
-use crate::controller_calls::decide;
+use crate::cluster::controller_calls::decide;
+use crate::network::tls_renewal;
 use crate::permissions::Permissions;
 use crate::refusal::Refusal;
 use crate::shard::Shard;
-use crate::tls::renewal;
 use flowstone_controller::{ConfigChange, ConfigOp, Sender, alter_configs};
 use flowstone_metadata::{ConfigResource, Image};
 use flowstone_types::{AclOperation, NodeId};
@@ -83,7 +83,7 @@ async fn read(
         {
             let keys = changes.iter().map(|change| change.key.clone()).collect();
             let after = after(&image, resource, changes);
-            if let Err(refusal) = renewal::check_change(shard, &after, &keys).await {
+            if let Err(refusal) = tls_renewal::check_change(shard, &after, &keys).await {
                 wanted = Err(refusal);
             }
         }

@@ -1,6 +1,6 @@
 //! InitProducerId (key 22): gives an idempotent producer its id (KIP-98).
 
-use crate::controller_calls::new_producer_id;
+use crate::cluster::controller_calls::new_producer_id;
 use crate::permissions::Permissions;
 use crate::refusal::Refusal;
 use crate::shard::Shard;

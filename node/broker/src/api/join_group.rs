@@ -1,8 +1,8 @@
 //! JoinGroup (key 11): joins a classic group. The answer comes once all members have joined.
 
 use super::group_words::{code, host, optional, text, wire};
-use crate::client::Client;
-use crate::group_calls::ask_group;
+use crate::coordinator::group_calls::ask_group;
+use crate::network::client::Client;
 use crate::permissions::Permissions;
 use crate::shard::Shard;
 use bytes::Bytes;

@@ -1,8 +1,8 @@
 //! LeaveGroup (key 13): members leave a classic group, or an operator removes them (KIP-345).
 
 use super::group_words::{code, optional, text, wire};
-use crate::client::Client;
-use crate::group_calls::ask_group;
+use crate::coordinator::group_calls::ask_group;
+use crate::network::client::Client;
 use crate::permissions::Permissions;
 use crate::shard::Shard;
 use flowstone_coordinators::{Answer, Error, LeaveGroup, Leaving, Left, Request};

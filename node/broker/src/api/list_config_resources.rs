@@ -1,7 +1,7 @@
 //! ListConfigResources (key 74, KIP-1142): the resources that have configs, or can have them.
 
 use super::config_resource::BROKER_LOGGER;
-use crate::client::Client;
+use crate::network::client::Client;
 use flowstone_metadata::Image;
 use flowstone_metadata::ResourceKind;
 use flowstone_wire::messages::list_config_resources_response::ConfigResource;

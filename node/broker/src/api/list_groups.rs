@@ -1,8 +1,8 @@
 //! ListGroups (key 16): the groups of this broker, optionally filtered by state and type.
 
 use super::group_words::{code, group_id, text, wire};
-use crate::client::Client;
-use crate::group_calls::{ask_partitions, partitions};
+use crate::coordinator::group_calls::{ask_partitions, partitions};
+use crate::network::client::Client;
 use crate::permissions::Permissions;
 use crate::shard::Shard;
 use flowstone_access::Question;

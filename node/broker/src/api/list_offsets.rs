@@ -1,7 +1,7 @@
 //! ListOffsets (key 2): finds offsets by timestamp. Negative timestamps have special meanings.
 
-use crate::client::Client;
 use crate::fetch::reader::isolation;
+use crate::network::client::Client;
 use crate::partition::{Partition, known_epoch};
 use crate::permissions::Permissions;
 use crate::refusal::Refusal;

@@ -1,6 +1,6 @@
 //! ListPartitionReassignments (key 46): partitions that are being moved.
 
-use crate::controller_calls::decide_as;
+use crate::cluster::controller_calls::decide_as;
 use crate::shard::Shard;
 use flowstone_controller::{Active, Decision, Reassignment};
 use flowstone_types::NodeId;

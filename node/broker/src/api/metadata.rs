@@ -1,9 +1,9 @@
 //! Metadata (key 3): brokers, topics and partition leaders. Creates missing topics if that is enabled.
 
-use crate::auto_create;
-use crate::brokers::{self, Reachable, Replicas};
-use crate::client::Client;
-use crate::forward::Requester;
+use crate::cluster::auto_create;
+use crate::cluster::brokers::{self, Reachable, Replicas};
+use crate::cluster::forward::Requester;
+use crate::network::client::Client;
 use crate::node::Node;
 use crate::permissions::Permissions;
 use crate::shard::Shard;

@@ -3,13 +3,13 @@
 //! `RequestBody` has one variant for each row of the API table in node/wire. So an advertised API without a
 //! handler does not compile.
 
-use crate::client::{Client, ConnectionState};
 use crate::fetch::partitions::FetchedPartitions;
 use crate::metrics::errors;
+use crate::network::client::{Client, ConnectionState};
+use crate::network::replies::{Pending, Reply};
 use crate::permissions::Permissions;
 use crate::quotas::enforce;
 use crate::refusal::Refusal;
-use crate::replies::{Pending, Reply};
 use crate::shard::Shard;
 use bytes::Bytes;
 use flowstone_controller::Sender;
@@ -64,6 +64,7 @@ mod offset_delete;
 mod offset_fetch;
 mod offset_for_leader_epoch;
 pub mod produce;
+mod produce_room;
 mod questions;
 mod raft_voters;
 pub mod refused;

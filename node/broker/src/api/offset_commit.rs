@@ -1,8 +1,8 @@
 //! OffsetCommit (key 8): stores a group's offsets. The answer comes once they are on stable storage.
 
 use super::group_words::{optional, partition_codes, text};
-use crate::client::Client;
-use crate::group_calls::ask_group;
+use crate::coordinator::group_calls::ask_group;
+use crate::network::client::Client;
 use crate::permissions::Permissions;
 use crate::refusal::Refusal;
 use crate::shard::Shard;

@@ -2,7 +2,7 @@
 //! (KIP-496).
 
 use super::group_words::{code, partition_codes, text};
-use crate::group_calls::ask_group;
+use crate::coordinator::group_calls::ask_group;
 use crate::permissions::Permissions;
 use crate::shard::Shard;
 use flowstone_coordinators::{Answer, Error, OffsetDelete, Request, TopicResult};

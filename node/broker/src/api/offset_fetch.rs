@@ -4,8 +4,8 @@
 //! As in Kafka, a topic need not exist. If no offset was committed, the answer is -1 without an error.
 
 use super::group_words::{code, text, wire};
-use crate::client::Client;
-use crate::group_calls::partition_of;
+use crate::coordinator::group_calls::partition_of;
+use crate::network::client::Client;
 use crate::permissions::Permissions;
 use crate::shard::Shard;
 use flowstone_access::Question;

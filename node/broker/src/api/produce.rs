@@ -3,11 +3,11 @@
 //! There are two steps, so that the next request of a connection does not wait for this one's flush. `begin`
 //! checks and appends, in the order of the requests. `Begun::answer` waits for the commits.
 
-use crate::client::Client;
-use crate::leader_hints::LeaderHints;
+use super::produce_room;
+use crate::cluster::leader_hints::LeaderHints;
+use crate::network::client::Client;
 use crate::partition::Acknowledged;
 use crate::permissions::Permissions;
-use crate::produce_room;
 use crate::refusal::Refusal;
 use crate::shard::Shard;
 use bytes::Bytes;
@@ -52,7 +52,7 @@ pub struct Begun {
     /// Batches appended on this shard, with their places in the response.
     local: Vec<(Place, Appended, Acknowledged)>,
     /// The outcomes from other shards.
-    remote: Vec<crate::peers::Answer<Vec<(Place, Outcome)>>>,
+    remote: Vec<crate::shard_mail::Answer<Vec<(Place, Outcome)>>>,
     until: Instant,
     /// For the leaders of partitions that this broker does not lead. `None` if the client does not know such hints.
     hints: Option<(Rc<Shard>, &'static str)>,

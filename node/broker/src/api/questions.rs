@@ -4,7 +4,7 @@
 //! `Permissions::foresee` itself. A question that was not foreseen is denied.
 
 use super::{config_resource, find_coordinator};
-use crate::client::Client;
+use crate::network::client::Client;
 use flowstone_access::Question;
 use flowstone_metadata::Image;
 use flowstone_types::AclOperation::{

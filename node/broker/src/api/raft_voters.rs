@@ -2,7 +2,7 @@
 //!
 //! On controller listeners, the quorum itself answers them.
 
-use crate::client::Client;
+use crate::network::client::Client;
 use crate::node::CONTROLLER_SHARD;
 use crate::shard::Shard;
 use flowstone_raft::control::VoterEndpoint;

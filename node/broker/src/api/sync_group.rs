@@ -1,8 +1,8 @@
 //! SyncGroup (key 14): the leader sends the assignment, and every member receives its part.
 
 use super::group_words::{code, optional, text, wire};
-use crate::client::Client;
-use crate::group_calls::ask_group;
+use crate::coordinator::group_calls::ask_group;
+use crate::network::client::Client;
 use crate::permissions::Permissions;
 use crate::shard::Shard;
 use bytes::Bytes;

@@ -1,6 +1,6 @@
 //! UnregisterBroker (key 64): forgets a broker that is gone for good.
 
-use crate::controller_calls::decide_as;
+use crate::cluster::controller_calls::decide_as;
 use crate::refusal::Refusal;
 use crate::shard::Shard;
 use flowstone_controller::{Active, Decision};

@@ -1,6 +1,6 @@
 //! UpdateFeatures (key 57): changes feature levels of the cluster (KIP-584, KIP-778).
 
-use crate::client::Client;
+use crate::network::client::Client;
 use crate::node::CONTROLLER_SHARD;
 use crate::refusal::Refusal;
 use crate::shard::Shard;

@@ -4,11 +4,9 @@
 //! how lines are proved is decided in `flowstone_audit`. Another task copies the files to a topic ([`topic`]).
 
 pub mod changes;
-mod produce;
-pub mod topic;
 pub mod writer;
 
-use crate::client::Client;
+use crate::network::client::Client;
 use flowstone_audit::{Action, Event, Who, kept};
 use flowstone_config::Config;
 use flowstone_runtime::{Mailbox, Mailer, mailbox, wall_clock};

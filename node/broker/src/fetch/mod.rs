@@ -17,7 +17,7 @@ mod remote;
 pub mod session;
 pub mod session_room;
 
-use crate::client::Client;
+use crate::network::client::Client;
 use crate::permissions::Permissions;
 use crate::refusal::Refusal;
 use crate::shard::Shard;

@@ -8,7 +8,7 @@
 //! removed.
 
 use super::session::PartitionKey;
-use crate::client::Client;
+use crate::network::client::Client;
 use crate::node::Node;
 use crate::partition::Partition;
 use crate::refusal::Refusal;

@@ -8,7 +8,6 @@
 pub mod accounts;
 mod decoys;
 pub mod exchange;
-pub mod perform;
 pub mod settings;
 pub mod signing_keys;
 pub mod state;

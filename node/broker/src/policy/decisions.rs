@@ -5,7 +5,7 @@
 
 use super::input;
 use super::source::{Source, time_max};
-use crate::client::Client;
+use crate::network::client::Client;
 use crate::peer_log::PeerLog;
 use flowstone_access::{DecisionCache, Question};
 use flowstone_config::{Config, SecurityProtocol};

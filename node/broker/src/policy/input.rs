@@ -1,6 +1,6 @@
 //! The document that a policy sees as `input`. It is that of opa-kafka-plugin, with the claims of a token.
 
-use crate::client::Client;
+use crate::network::client::Client;
 use crate::principal;
 use flowstone_access::Question;
 use flowstone_audit::constant;

@@ -1,7 +1,7 @@
 //! Holds clients to their quotas.
 
 use super::limits::THROTTLE_MIN;
-use crate::client::Client;
+use crate::network::client::Client;
 use crate::principal;
 use crate::shard::Shard;
 use crate::wakes::FetchWait;

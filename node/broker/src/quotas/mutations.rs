@@ -1,7 +1,7 @@
 //! The quota on changes of topics and partitions (KIP-599). The active controller keeps it, for the whole cluster.
 
-use crate::client::Client;
-use crate::controller_calls::decide_as;
+use crate::cluster::controller_calls::decide_as;
+use crate::network::client::Client;
 use crate::principal;
 use crate::refusal::Refusal;
 use crate::shard::Shard;

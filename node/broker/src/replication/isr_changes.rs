@@ -1,8 +1,8 @@
 //! Asks the controller for other ISRs. One request at a time has the changes of all partitions of the shard.
 
+use crate::cluster::controller_link;
 use crate::life::Stage;
 use crate::shard::Shard;
-use crate::to_controller;
 use crate::traffic::add;
 use flowstone_controller::messages::{
     AlterPartitionRequest, AlterPartitionResponse, AlteredPartition, IsrBroker, IsrPartition,
@@ -31,7 +31,7 @@ pub async fn run(shard: Rc<Shard>) {
         }
         debug!(?changes, "asks for other ISRs");
         let request = request(shard.node.id, shard.node.broker_epoch(), &changes);
-        let mut answers = match to_controller::ask(&shard, request).await {
+        let mut answers = match controller_link::ask(&shard, request).await {
             Ok(response) => answers(response),
             Err(why) => {
                 debug!("cannot ask the controller for other ISRs; will try again: {why}");

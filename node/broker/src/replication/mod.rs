@@ -11,12 +11,10 @@
 //! | `session.rs` | what a request and its response leave out |
 //! | `ranges.rs` | asks a leader where its log starts and ends |
 //! | `isr_changes.rs` | asks the controller for other ISRs |
-//! | `leaderships.rs` | starts and ends the coordination of groups |
 
 mod fetcher;
 mod isr_changes;
 mod lanes;
-pub mod leaderships;
 pub mod messages;
 pub mod peer;
 mod ranges;
@@ -25,6 +23,7 @@ mod session;
 pub mod tests;
 pub mod work;
 
+use crate::coordinator::leaderships;
 use crate::life::Stage;
 use crate::node::CONTROLLER_SHARD;
 use crate::shard::Shard;

@@ -4,10 +4,8 @@
 //! |---|---|
 //! | `load.rs` | reads the stores that the configuration names |
 //! | `stored.rs` | finds the stores that were set by dynamic configs, for the start |
-//! | `renewal.rs` | reads them again when they change, and warns before a certificate ends |
 
 pub mod load;
-pub mod renewal;
 pub mod stored;
 
 use crate::node::ListenerPlan;
@@ -32,16 +30,16 @@ pub struct Tls {
     /// For those on the listeners that nodes use, so that nodes do not wait for clients of other listeners.
     pub turns_of_nodes: Turns,
     /// The settings in force.
-    loaded: RefCell<Loaded>,
+    pub loaded: RefCell<Loaded>,
     /// Whether the stores must be read again. The shard that accepts connections does that.
-    is_outdated: Cell<bool>,
+    pub is_outdated: Cell<bool>,
     /// That was so at any time since the start.
-    was_outdated: Cell<bool>,
+    pub was_outdated: Cell<bool>,
 }
 
 impl Tls {
     /// Uses new settings for new connections.
-    fn install(&self, loaded: Loaded) {
+    pub fn install(&self, loaded: Loaded) {
         if let Some(tls) = &loaded.to_brokers {
             self.to_brokers.use_tls(tls.clone());
         }

@@ -85,7 +85,7 @@ fn no_file_imports_itself_by_way_of_others() {
     let mut left: BTreeMap<&str, BTreeSet<String>> =
         all.keys().map(|module| (module.as_str(), imports(module, &all))).collect();
     assert!(left["shard"].contains("replicas"), "the imports are read");
-    assert!(left["api"].contains("client"), "those of folders, too");
+    assert!(left["api"].contains("network::client"), "those of folders, too");
     assert!(left["api"].contains("api::produce"), "and what a parent uses of its children");
     // Whoever imports nothing that is left is in no circle.
     while let Some(leaf) =

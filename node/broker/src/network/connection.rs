@@ -8,24 +8,21 @@
 //!
 //! A connection moves to the shard that owns most of the partitions that it uses.
 
+use super::client::{Client, ConnectionState};
+use super::frames::{Frame, FrameError, Frames};
+use super::open_connections::Handle;
+use super::replies::{Broken, Share};
+use super::sasl::{self, LoginError};
 use crate::api::{self, Wait};
 use crate::budget::Budget;
-use crate::client::{Client, ConnectionState};
-use crate::connections::Handle;
+use crate::cluster::{forward, node_apis, node_requests, quorum_task};
 use crate::fetch::partitions::FetchedPartitions;
 use crate::fetch::session::Sessions;
 use crate::fetch::session_room::SessionRoom;
-use crate::forward;
-use crate::frames::{Frame, FrameError, Frames};
 use crate::life::Stage;
-use crate::login::perform::{self, LoginError};
 use crate::login::state::Login;
 use crate::node::{CONTROLLER_SHARD, LISTENER_SHARD};
-use crate::peer_api;
-use crate::peer_requests;
-use crate::quorum_images;
 use crate::quotas::enforce;
-use crate::replies::{Broken, Share};
 use crate::shard::Shard;
 use bytes::Bytes;
 use flowstone_quotas::Kind;
@@ -225,7 +222,7 @@ async fn requests(
     let mut fetched = FetchedPartitions::new(Rc::clone(&handle.waiting));
     let mut overlapping = 0;
     if state.login.as_ref().is_some_and(|login| !login.is_done()) {
-        Box::pin(perform::log_in(shard, &handle.socket, frames, state, None)).await?;
+        Box::pin(sasl::log_in(shard, &handle.socket, frames, state, None)).await?;
     }
     loop {
         if state.client.limits.is_throttled() && frames.can_wait() {
@@ -234,10 +231,9 @@ async fn requests(
         let Frame { bytes: frame, arrived } = frames.next(&handle.socket).await?;
         handle.working.set(true);
         if let Some(login) = &mut state.login {
-            if perform::is_handshake(&frame) && login.renews(now()) {
+            if sasl::is_handshake(&frame) && login.renews(now()) {
                 replies.drained().await?;
-                Box::pin(perform::log_in(shard, &handle.socket, frames, state, Some(frame)))
-                    .await?;
+                Box::pin(sasl::log_in(shard, &handle.socket, frames, state, Some(frame))).await?;
                 // Another token may allow other topics.
                 fetched = FetchedPartitions::new(Rc::clone(&handle.waiting));
                 handle.rests();
@@ -255,13 +251,13 @@ async fn requests(
         }
         drop(arrived);
         let peer_api =
-            if state.client.on_controller_listener { peer_api::of_frame(&frame) } else { None };
+            if state.client.on_controller_listener { node_apis::of_frame(&frame) } else { None };
         if let Some(api) = peer_api {
             replies.drained().await?;
             // A follower of the metadata log waits for news.
             handle.awaits_others.set(true);
-            let follows = peer_api::is_fetch(&frame);
-            let answer = Box::pin(peer_requests::answer(shard, &state.client, api, frame));
+            let follows = node_apis::is_fetch(&frame);
+            let answer = Box::pin(node_requests::answer(shard, &state.client, api, frame));
             let answered = async { Some(answer.await) };
             let gone = async {
                 if !follows {
@@ -310,7 +306,7 @@ async fn requests(
             continue;
         }
         if row.runs_on == wire::RunsOn::Controller {
-            Box::pin(quorum_images::acls_in_force(shard)).await;
+            Box::pin(quorum_task::acls_in_force(shard)).await;
         }
         if !state.client.limits.are_of(shard.quotas.state()) {
             Box::pin(enforce::look_up(shard, &mut state.client)).await;

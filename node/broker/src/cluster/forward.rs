@@ -1,11 +1,11 @@
 //! Requests of clients that only the active controller can answer: a broker passes them on in an Envelope (KIP-590).
 
+use super::controller_link::{self, NoAnswer};
 use crate::api::refused;
-use crate::client::Client;
+use crate::network::client::Client;
+use crate::network::replies::Reply;
 use crate::principal;
-use crate::replies::Reply;
 use crate::shard::Shard;
-use crate::to_controller::{self, NoAnswer};
 use bytes::Bytes;
 use flowstone_access::Claims;
 use flowstone_audit::Who;
@@ -138,7 +138,7 @@ pub async fn call(shard: &Rc<Shard>, from: &Requester, frame: Bytes) -> Result<B
             claims: from.claims.as_ref().map(|claims| claims.to_json().into()),
             ..EnvelopeRequest::default()
         };
-        let why = match to_controller::ask(shard, envelope).await {
+        let why = match controller_link::ask(shard, envelope).await {
             Ok(EnvelopeResponse { response_data: Some(response), error_code: 0, .. }) => {
                 return Ok(response);
             }

@@ -1,6 +1,6 @@
 //! The memory that the clients of one shard share. A client that needs more than is free waits for its turn.
 
-use crate::arriving::ArrivingMemory;
+use super::partial_frames::ArrivingMemory;
 use crate::budget::Budget;
 use crate::node::MemoryPlan;
 use std::rc::Rc;

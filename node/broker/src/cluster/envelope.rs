@@ -1,14 +1,13 @@
 //! Answers a client's request that a broker has passed on in an Envelope (KIP-590).
 
-use crate::api;
-use crate::client::{Client, ConnectionState};
-use crate::controller_requests::ToController;
+use super::controller_rpcs::ToController;
+use super::quorum_task;
 use crate::fetch::partitions::FetchedPartitions;
 use crate::fetch::session::Sessions;
-use crate::principal;
-use crate::quorum_images;
-use crate::replies::Reply;
+use crate::network::client::{Client, ConnectionState};
+use crate::network::replies::Reply;
 use crate::shard::Shard;
+use crate::{api, principal};
 use bytes::Bytes;
 use flowstone_access::Claims;
 use flowstone_controller::messages::{EnvelopeRequest, EnvelopeResponse};
@@ -38,7 +37,7 @@ pub async fn open(
     if !shard.quorum.replica().is_some_and(MetadataQuorum::is_active) {
         return refuse(ErrorCode::NotController);
     }
-    quorum_images::acls_in_force(shard).await;
+    quorum_task::acls_in_force(shard).await;
     let Ok((principal, is_delegated)) =
         principal::decode(&envelope.request_principal.unwrap_or_default())
     else {

@@ -3,10 +3,10 @@
 //! A decision sees all earlier ones, and returns records. They are committed, and the new image is published to every
 //! shard. The caller gets its answer once all shards of this node follow the new image.
 
+use super::controller_link::{self, NoAnswer};
 use crate::node::CONTROLLER_SHARD;
 use crate::refusal::Refusal;
 use crate::shard::Shard;
-use crate::to_controller::{self, NoAnswer};
 use flowstone_controller::messages::AllocateProducerIdsRequest;
 use flowstone_controller::{Active, Decision};
 use flowstone_metadata::Image;
@@ -52,7 +52,7 @@ pub async fn new_producer_id(shard: &Rc<Shard>) -> Result<ProducerId, Refusal> {
             broker_epoch: shard.node.broker_epoch(),
             ..AllocateProducerIdsRequest::default()
         };
-        let block = to_controller::ask(shard, request)
+        let block = controller_link::ask(shard, request)
             .await
             .map_err(|error| unreachable_controller(&error))?;
         if let Some(code) =

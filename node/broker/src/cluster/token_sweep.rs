@@ -1,6 +1,6 @@
 //! The active controller removes delegation tokens that have ended.
 
-use crate::controller_calls::decide;
+use super::controller_calls::decide;
 use crate::delegation::Delegation;
 use crate::life::Stage;
 use crate::shard::Shard;

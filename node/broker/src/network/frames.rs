@@ -5,7 +5,7 @@
 //!
 //! Invariant: a connection that waits for bytes holds no more than a page, or memory that a budget counts.
 
-use crate::arriving::{Arrival, ArrivingFrame, ArrivingMemory};
+use super::partial_frames::{Arrival, ArrivingFrame, ArrivingMemory};
 use crate::budget::Growing;
 use bytes::{Buf, Bytes};
 use flowstone_runtime::Buffer;

@@ -4,27 +4,27 @@
 //! controllers first: they need each other to start. It opens those for clients last, and closes them first. The same
 //! code runs on the real back end and in the simulator.
 
+use super::audit_topic;
+use super::probe::Probe;
+use super::systemd::{self, Event};
+use super::{full_disks, log_dirs};
 use crate::audit::Way;
-use crate::audit::topic as audit_topic;
 use crate::audit::writer::Writer;
-use crate::groups::Coordinators;
+use crate::cluster::{image_changes, membership_task, quorum_task, replica_dirs, token_sweep};
+use crate::coordinator::groups;
+use crate::coordinator::groups::Coordinators;
 use crate::life::Stage;
-use crate::listener;
 use crate::login::accounts::Accounts;
+use crate::metrics::http;
+use crate::network::{connection_watch, listener, tls_renewal};
 use crate::node::{Endpoint, LISTENER_SHARD, ListenerPlan, MemoryPlan, Node, Served, data_shards};
-use crate::notify::{self, Event};
-use crate::peers::{self, Job, MAILBOX_JOBS_MAX, Peers};
 use crate::policy::decisions::Decisions;
 use crate::policy::source::Source;
-use crate::probe::Probe;
 use crate::shard::Shard;
+use crate::shard_mail::{self, Job, MAILBOX_JOBS_MAX, Peers};
 use crate::store_room::StoreRoom;
 use crate::tls::load::Loaded;
-use crate::tls::{renewal, stored};
-use crate::{
-    connection_watch, disks, full_disks, groups, http, image_changes, joining, quorum_images,
-    replica_dirs, token_sweep,
-};
+use crate::tls::stored;
 use anyhow::{Context, anyhow, bail};
 use flowstone_config::Config;
 use flowstone_quorum::MetadataQuorum;
@@ -135,7 +135,7 @@ impl Boot {
             let Some(node) = start.recv().await else { return };
             let shard = self.shard(index, node);
             started(Probe::of(&shard));
-            spawn(peers::serve(Rc::clone(&shard), jobs));
+            spawn(shard_mail::serve(Rc::clone(&shard), jobs));
             run_tasks(&shard);
             shard.life.ended().await;
             return;
@@ -199,18 +199,25 @@ impl Boot {
             }
         }
         if self.served == Served::Dev {
-            disks::format_if_new(&self.config, &plans).await?;
+            log_dirs::format_if_new(&self.config, &plans).await?;
         }
         let node = Arc::new(
-            disks::open(&self.config, &self.unlocked, self.shards, self.memory, self.served, plans)
-                .await?,
+            log_dirs::open(
+                &self.config,
+                &self.unlocked,
+                self.shards,
+                self.memory,
+                self.served,
+                plans,
+            )
+            .await?,
         );
         for start in &self.starts[1..] {
             assert!(start.send(Some(Arc::clone(&node))).is_ok(), "the first mail of an empty box");
         }
         let shard = self.shard(LISTENER_SHARD, Arc::clone(&node));
         started(Probe::of(&shard));
-        spawn(peers::serve(Rc::clone(&shard), jobs));
+        spawn(shard_mail::serve(Rc::clone(&shard), jobs));
         let audit = audit.map(Writer::start);
         self.secure(&shard, tls).await;
         if let Some(policy) = policy {
@@ -241,7 +248,7 @@ impl Boot {
             audit.stop().await;
         }
         if has_not_served && stopped.is_ok() {
-            disks::leave_as_they_were(&shard.node.all_dirs()).await;
+            log_dirs::leave_as_they_were(&shard.node.all_dirs()).await;
         }
         served.map(drop).and(stopped)
     }
@@ -258,8 +265,8 @@ impl Boot {
         for text in tls.warnings.iter().chain(doubts.values()) {
             warn!("TLS: {text}");
         }
-        renewal::install(shard, &tls).await;
-        spawn(renewal::keep(Rc::clone(shard), asked));
+        tls_renewal::install(shard, &tls).await;
+        spawn(tls_renewal::keep(Rc::clone(shard), asked));
     }
 
     /// Starts to serve. Returns the metadata quorum, or nothing if the node was told to stop meanwhile.
@@ -271,8 +278,8 @@ impl Boot {
         began: flowstone_types::Instant,
         told: impl Future<Output = anyhow::Result<()>>,
     ) -> anyhow::Result<Option<MetadataQuorum>> {
-        let bootstrap = disks::bootstrap_records(&shard.node).await?;
-        let quorum = quorum_images::start(shard, bootstrap).await;
+        let bootstrap = log_dirs::bootstrap_records(&shard.node).await?;
+        let quorum = quorum_task::start(shard, bootstrap).await;
         let quorum = quorum.context("cannot start from the metadata log")?;
         run_tasks(shard);
         token_sweep::start(shard);
@@ -281,7 +288,7 @@ impl Boot {
             let waits = !shard.node.config.settings.starts_early(plan.name);
             spawn(async move {
                 if waits {
-                    quorum_images::acls_known(&shard).await;
+                    quorum_task::acls_known(&shard).await;
                 }
                 listener::accept(shard, listener, plan).await;
             });
@@ -290,11 +297,11 @@ impl Boot {
         let (for_controllers, for_clients): (Vec<_>, Vec<_>) =
             all.partition(|(_, plan)| plan.for_controllers);
         for_controllers.into_iter().for_each(accept);
-        spawn(notify::tell_of_waiting(Rc::clone(shard), quorum.clone()));
+        spawn(systemd::tell_of_waiting(Rc::clone(shard), quorum.clone()));
         let joined = async {
-            joining::join(shard, &quorum).await?;
-            quorum_images::acls_known(shard).await;
-            renewal::catch_up(shard).await;
+            membership_task::join(shard, &quorum).await?;
+            quorum_task::acls_known(shard).await;
+            tls_renewal::catch_up(shard).await;
             Ok(true)
         };
         let failed = or(quorum_fails(&quorum), is_replaced(shard));
@@ -310,9 +317,9 @@ impl Boot {
         }
         shard.life.set(Stage::Ready);
         announce(shard, metrics, now().since(began));
-        notify::tell_of_serving(shard);
+        systemd::tell_of_serving(shard);
         audit_topic::start(shard);
-        spawn(notify::keep_watchdog(Rc::clone(shard), Stage::Stopping));
+        spawn(systemd::keep_watchdog(Rc::clone(shard), Stage::Stopping));
         if self.served == Served::Dev && io::stdout().is_terminal() {
             welcome(&shard.node, metrics);
         }
@@ -451,9 +458,9 @@ async fn stop(shard: &Rc<Shard>, served: bool) -> anyhow::Result<()> {
     if served {
         info!("stopping");
     }
-    notify::send(Event::Stopping); // Also after a failure: the watchdog must not end what closes its logs.
+    systemd::send(Event::Stopping); // Also after a failure: the watchdog must not end what closes its logs.
     if served {
-        joining::leave(shard).await;
+        membership_task::leave(shard).await;
     }
     if let Some(quorum) = shard.quorum.replica() {
         quorum.resign().await; // While the others can still reach it.

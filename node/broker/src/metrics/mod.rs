@@ -10,6 +10,7 @@ pub mod counts;
 mod ends;
 pub mod errors;
 mod groups;
+pub mod http;
 mod partitions;
 pub mod per_minute;
 mod process;
@@ -550,8 +551,8 @@ mod tests {
     #[test]
     fn alerts_and_boards_ask_for_metrics_that_exist() {
         let texts = [
-            include_str!("../../../packaging/monitoring/alerts.yml"),
-            include_str!("../../../packaging/monitoring/boards.py"),
+            include_str!("../../../../packaging/monitoring/alerts.yml"),
+            include_str!("../../../../packaging/monitoring/boards.py"),
         ];
         let is_served = |word: &str| {
             METRICS.iter().any(|Metric { family: metric, .. }| match metric.kind {

@@ -1,6 +1,6 @@
 //! Requests of this broker to the active controller, wherever that is.
 
-use crate::controller_requests::ToController;
+use super::controller_rpcs::ToController;
 use crate::node::CONTROLLER_SHARD;
 use crate::shard::Shard;
 use flowstone_controller::messages::{CreateTopicsRequest, EnvelopeRequest};

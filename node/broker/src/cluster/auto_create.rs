@@ -1,12 +1,12 @@
 //! Creates topics that clients use before they exist, and internal topics.
 
-use crate::controller_calls::decide_as;
-use crate::controller_requests::ToController;
-use crate::forward::{self, Requester};
+use super::controller_calls::decide_as;
+use super::controller_link;
+use super::controller_rpcs::ToController;
+use super::forward::{self, Requester};
 use crate::node::Node;
 use crate::refusal::Refusal;
 use crate::shard::Shard;
-use crate::to_controller;
 use flowstone_config::Settings;
 use flowstone_controller::messages::{self, AskedConfig, AskedTopic, CreatedTopicResult};
 use flowstone_controller::{
@@ -51,7 +51,7 @@ pub async fn ensure_internal(shard: &Rc<Shard>, name: &str) -> Result<(), Refusa
         Refusal::new(ErrorCode::CoordinatorNotAvailable, format!("cannot create {name}: {why}"))
     };
     let request = request(describe(&shard.node.config.settings, name));
-    let response = to_controller::ask(shard, request).await;
+    let response = controller_link::ask(shard, request).await;
     let response = response.map_err(|error| failed(&error.to_string()))?;
     let code = response.topics.first().map_or(0, |topic| topic.error_code);
     shard.own_rights.note(code, "the active controller", "Create on the cluster");

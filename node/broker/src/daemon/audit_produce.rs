@@ -1,7 +1,7 @@
 //! Appends a batch of this node to a partition, whichever broker leads it.
 
 use crate::api::produce::append_own;
-use crate::brokers;
+use crate::cluster::brokers;
 use crate::refusal::Refusal;
 use crate::shard::Shard;
 use bytes::Bytes;

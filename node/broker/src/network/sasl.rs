@@ -3,13 +3,13 @@
 //! A client that has not logged in holds none of the memory that the requests of others need, and has a time limit. Its large
 //! frames count in the memory for logins until they are handled.
 
-use super::state::{Answer, Login, Next, Now, Refused};
+use super::client::ConnectionState;
+use super::frames::{Frame, FrameError, Frames};
+use super::partial_frames::Arrival;
+use super::replies::Reply;
 use crate::api;
-use crate::arriving::Arrival;
-use crate::client::ConnectionState;
 use crate::fetch::partitions::FetchedPartitions;
-use crate::frames::{Frame, FrameError, Frames};
-use crate::replies::Reply;
+use crate::login::state::{Answer, Login, Next, Now, Refused};
 use crate::shard::Shard;
 use bytes::Bytes;
 use flowstone_runtime::{now, offload, sleep, wall_clock};

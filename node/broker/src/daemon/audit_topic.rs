@@ -5,9 +5,9 @@
 //!
 //! The copy makes no line for each batch. Another broker logs this node's login, and its access once in an interval.
 
-use super::Counts;
-use super::produce::produce;
-use crate::auto_create::ensure_internal;
+use super::audit_produce::produce;
+use crate::audit::Counts;
+use crate::cluster::auto_create::ensure_internal;
 use crate::life::Stage;
 use crate::shard::Shard;
 use flowstone_audit::{FileName, TAIL_BYTES, ToCopy};

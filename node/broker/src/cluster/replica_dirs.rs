@@ -5,8 +5,8 @@
 //! ISR, and another one leads. Once its log takes records again, the controller is told the real directory, and the replica
 //! follows. Without another replica that can lead, nothing changes.
 
+use super::controller_link;
 use crate::shard::Shard;
-use crate::to_controller;
 use flowstone_controller::LOST_DIRECTORY;
 use flowstone_controller::messages::{
     AssignReplicasToDirsRequest, Directory, DirectoryPartition, DirectoryTopic,
@@ -75,7 +75,7 @@ pub fn tell(shard: &Rc<Shard>) {
             directories: by_directory(&found),
             ..AssignReplicasToDirsRequest::default()
         };
-        let why = match to_controller::ask(&shard, request).await {
+        let why = match controller_link::ask(&shard, request).await {
             Ok(response) if response.error_code == 0 => None,
             Ok(response) => {
                 let code = ErrorCode::from_number(response.error_code);

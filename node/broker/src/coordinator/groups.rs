@@ -4,8 +4,8 @@
 //! requests, the time and the outcome of its writes to the pure core. Then it does what the core says: append
 //! these records, answer that request. Nothing is decided here.
 
+use super::group_log::{self, NotAppended};
 use crate::cluster_view::ClusterView;
-use crate::group_log::{self, NotAppended};
 use crate::life::{Life, Stage};
 use crate::partition::{Partition, Uncommitted};
 use crate::peer_log::PeerLog;

@@ -4,10 +4,11 @@
 //! are deleted and opened. So a new topic can usually be written to as soon as the client that created it gets its answer,
 //! and a new leader does not wait for the logs of other partitions.
 
+use crate::coordinator::leaderships;
 use crate::node::{CONTROLLER_SHARD, Node};
 use crate::partition::Partition;
 use crate::replicas::{self, delete_log, is_assigned};
-use crate::replication::{self, leaderships};
+use crate::replication::{self};
 use crate::shard::Shard;
 use crate::traffic::add;
 use flowstone_controller::told_directory;

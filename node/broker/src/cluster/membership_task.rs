@@ -2,10 +2,11 @@
 //!
 //! A broker that is the only one, beside the only controller, needs no heartbeats: its own process decides.
 
-use crate::controller_requests::ToController;
+use super::controller_rpcs::ToController;
+use super::{controller_link, quorum_task};
 use crate::node::{ListenerPlan, Node};
 use crate::shard::Shard;
-use crate::{quorum_images, strays, to_controller};
+use crate::strays;
 use anyhow::bail;
 use flowstone_controller::messages::{
     BrokerHeartbeatRequest, BrokerHeartbeatResponse, BrokerRegistrationRequest,
@@ -72,7 +73,7 @@ pub async fn join(shard: &Rc<Shard>, quorum: &MetadataQuorum) -> anyhow::Result<
     register(shard).await?;
     start_beating(shard);
     strays::clear(node, &shard.view.image(), quorum).await;
-    quorum_images::open_logs(shard).await;
+    quorum_task::open_logs(shard).await;
     shard.membership.is_ready.set(true);
     shard.membership.changed.notify_all();
     while !shard.view.image().is_active(node.id) {
@@ -109,7 +110,7 @@ async fn join_alone(shard: &Rc<Shard>, quorum: &MetadataQuorum) -> anyhow::Resul
     unfenced.response?;
     quorum.followed(unfenced.end).await;
     strays::clear(node, &shard.view.image(), quorum).await;
-    quorum_images::open_logs(shard).await;
+    quorum_task::open_logs(shard).await;
     shard.membership.is_ready.set(true);
     spawn(watch_for_others(Rc::clone(shard), quorum.clone()));
     Ok(())
@@ -169,7 +170,7 @@ async fn register(shard: &Rc<Shard>) -> anyhow::Result<()> {
 
 /// Sends a registration. Returns the broker epoch, or why there is none.
 async fn ask_to_register(shard: &Rc<Shard>) -> Result<i64, String> {
-    let response = to_controller::ask(shard, registration(&shard.node)).await;
+    let response = controller_link::ask(shard, registration(&shard.node)).await;
     let response = response.map_err(|error| error.to_string())?;
     if response.error_code == 0 {
         return Ok(response.broker_epoch);
@@ -252,7 +253,7 @@ async fn register_as_controller(shard: Rc<Shard>, quorum: MetadataQuorum) {
         // Before metadata.version 3.7-IV0, controllers are not registered.
         if shard.view.image().metadata_version().has_controller_registration() {
             // Whatever fails is tried again.
-            let _ = to_controller::ask(&shard, controller_registration(node)).await;
+            let _ = controller_link::ask(&shard, controller_registration(node)).await;
         }
         sleep(RETRY).await;
     }
@@ -320,7 +321,7 @@ async fn beat(shard: Rc<Shard>) {
     let (mut told, mut failing) = (String::new(), None);
     while !membership.may_stop.get() && !membership.is_replaced.get() {
         register_directories(&shard, &mut told).await;
-        let pause = match to_controller::ask(&shard, heartbeat(&shard)).await {
+        let pause = match controller_link::ask(&shard, heartbeat(&shard)).await {
             Ok(BrokerHeartbeatResponse { error_code: 0, should_shut_down, is_fenced, .. }) => {
                 membership.answered.set(now());
                 failing = None;
@@ -353,7 +354,7 @@ async fn beat(shard: Rc<Shard>) {
             }
         };
         let controller_changed = async {
-            to_controller::controller_changed(&shard).await;
+            controller_link::controller_changed(&shard).await;
             sleep(RECONNECT).await;
         };
         let changed = or(membership.changed.notified(), controller_changed);

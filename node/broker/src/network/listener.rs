@@ -1,9 +1,9 @@
 //! Accepts connections, enforces the connection limits, and gives each connection to the shard that has the
 //! fewest.
 
-use crate::address_limits::{AddressLimits, BrokerAddresses};
-use crate::client::Client;
-use crate::connection::{self, Moving};
+use super::address_limits::{AddressLimits, BrokerAddresses};
+use super::client::Client;
+use super::connection::{self, Moving};
 use crate::login::settings::Logins;
 use crate::login::state::Login;
 use crate::node::{Endpoint, ListenerPlan};

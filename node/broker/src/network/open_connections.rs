@@ -1,10 +1,10 @@
 //! The open connections of a shard. Decides which are idle, abandoned, or hold memory that others wait for, and
 //! closes them.
 
-use crate::arriving::Arrival;
-use crate::client_memory::ClientMemory;
-use crate::connection_counts::ConnectionCounts;
-use crate::replies::Replies;
+use super::client_memory::ClientMemory;
+use super::connection_counts::ConnectionCounts;
+use super::partial_frames::Arrival;
+use super::replies::Replies;
 use crate::wakes::FetchWait;
 use flowstone_runtime::now;
 use flowstone_transport::Stream;

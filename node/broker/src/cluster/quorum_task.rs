@@ -1,9 +1,9 @@
 //! Takes part in the metadata quorum, and has every shard follow its images, one after the other.
 
+use super::{image_changes, quorum};
 use crate::acls::Acls;
 use crate::node::CONTROLLER_SHARD;
 use crate::shard::Shard;
-use crate::{image_changes, quorum};
 use flowstone_metadata::{Delta, Image, MetadataRecord};
 use flowstone_quorum::{Follower, MetadataQuorum, Published};
 use flowstone_runtime::{deadline, now, spawn};

@@ -1,11 +1,11 @@
 //! Answers the requests of other nodes on controller listeners.
 
-use crate::client::Client;
-use crate::controller_requests::ToController;
-use crate::envelope;
+use super::controller_rpcs::ToController;
+use super::envelope;
+use crate::network::client::Client;
+use crate::network::replies::Reply;
 use crate::node::CONTROLLER_SHARD;
 use crate::permissions::Permissions;
-use crate::replies::Reply;
 use crate::shard::Shard;
 use bytes::Bytes;
 use flowstone_access::Question;

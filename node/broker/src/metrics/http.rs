@@ -8,8 +8,8 @@
 //! hosts get `/metrics` by HTTPS only. `flowstone.metrics.password` is for `/metrics`, from every host.
 
 use crate::life::Stage;
-use crate::listener::bind_one;
 use crate::metrics;
+use crate::network::listener::bind_one;
 use crate::node::Served;
 use crate::peer_log::PeerLog;
 use crate::shard::Shard;

@@ -1,11 +1,11 @@
 //! Reads keystores, truststores and revocation lists again without a restart: after SIGHUP, after a change of this broker's
 //! configs, and when a file has changed. Connections that are open keep their settings.
 
-use super::load::{self, Files, Loaded, days_until, load};
 use crate::life::Stage;
 use crate::node::ListenerPlan;
 use crate::refusal::Refusal;
 use crate::shard::Shard;
+use crate::tls::load::{self, Files, Loaded, days_until, load};
 use flowstone_config::Config;
 use flowstone_runtime::{now, sleep};
 use flowstone_wire::ErrorCode;

@@ -1,0 +1,30 @@
+//! This node in its cluster: the metadata quorum, the broker's registration, and requests to and from the controller.
+//!
+//! | direction | files |
+//! |---|---|
+//! | metadata comes in | `quorum_task` receives each image, and `image_changes` applies the image to the replicas |
+//! | to the active controller | `controller_link` sends requests of this broker, and `forward` those of clients |
+//! | from other nodes | `node_apis` lists the requests, `node_requests` dispatches them to the quorum, `controller_rpcs` or `envelope` |
+//! | within this node | `controller_calls` reaches the controller from any shard |
+//!
+//! `quorum`, `membership` and `pending_topics` hold state. `quorum_task`, `membership_task` and `auto_create` change that state.
+
+pub mod auto_create;
+pub mod brokers;
+pub mod controller_calls;
+pub mod controller_link;
+pub mod controller_rpcs;
+pub mod envelope;
+pub mod forward;
+pub mod image_changes;
+pub mod leader_hints;
+pub mod membership;
+pub mod membership_task;
+pub mod node_apis;
+pub mod node_requests;
+pub mod pending_topics;
+pub mod producer_ids;
+pub mod quorum;
+pub mod quorum_task;
+pub mod replica_dirs;
+pub mod token_sweep;
