@@ -345,7 +345,8 @@ def rpms(product: Product, out: Path, work: Path, env: Mapping[str, str]) -> lis
 def check_kind(product: Product) -> None:
     """Both builds have the same file names: a package must not get the programs of the other one."""
     for name in PROGRAMS:
-        if ("libcrypto.so" in output("readelf", "--dynamic", product.binaries / name)) != (product.module is not None):
+        tests_module = "OSSL_PROVIDER_self_test" in output("readelf", "--dyn-syms", "--wide", product.binaries / name)
+        if tests_module != (product.module is not None):
             sys.exit(f"build.py: {product.binaries / name} is of the other build, not of {product.name}: see --fips")
 
 

@@ -123,6 +123,8 @@ def test_an_rpm_is_installed_upgraded_and_erased(root):
         "config",
         "ld-linux-x86-64.so.2",
         "ld-linux-aarch64.so.1",
+        "libcrypto.so.3",
+        "libssl.so.3",
         "libc.so.6",
         "libgcc_s.so.1",
         "libm.so.6",

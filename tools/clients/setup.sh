@@ -50,7 +50,8 @@ declare_packages() {
     case $thing in
       base)
         want build-essential "a linker and a C compiler for the crates that build C" cc --version
-        want pkg-config "finds hwloc" pkg-config --version
+        want pkg-config "finds hwloc and OpenSSL" pkg-config --version
+        want libssl-dev "libcrypto validates certificates" pkg-config --exists openssl
         want libhwloc-dev "the machine's topology" pkg-config --exists hwloc
         want python3 "runs the test steps and adds up their totals" python3 --version ;;
       kcat) want kcat "an unchanged client for the demo and the tests" kcat -V ;;
@@ -85,7 +86,6 @@ declare_packages() {
         want swtpm "its TPM" swtpm --version
         want mmdebstrap "its system" mmdebstrap --version ;;
       fips)
-        want libssl-dev "the FIPS build links OpenSSL" pkg-config --exists openssl
         want openssl "installs the FIPS module" openssl version
         want perl "builds the FIPS module" perl -MFindBin -e 1
         want unifdef "checks the source of the FIPS module" command -v unifdef ;;
