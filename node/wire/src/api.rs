@@ -144,7 +144,7 @@ pub fn compatibility_table() -> String {
     table
 }
 
-/// The table in docs/security.md: the permissions that each API needs.
+/// The table in docs/acls.md: the permissions that each API needs.
 pub fn permissions_table() -> String {
     let mut table = String::from("| API | Needs |\n|---|---|\n");
     for row in Api::ALL.iter().map(|api| api.row()) {

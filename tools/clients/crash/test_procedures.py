@@ -1,4 +1,4 @@
-"""The procedures of docs/cluster.md, step by step: grow a cluster, and repair it."""
+"""The procedures of docs/cluster.md and docs/repair.md, step by step: grow a cluster, and repair it."""
 
 import json
 import shutil

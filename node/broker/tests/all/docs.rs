@@ -44,7 +44,7 @@ fn the_table_of_apis_is_the_one_that_is_served() {
 
 #[test]
 fn the_table_of_permissions_is_the_one_that_is_enforced() {
-    check_table("security.md", PERMISSIONS, &permissions_table());
+    check_table("acls.md", PERMISSIONS, &permissions_table());
 }
 
 #[test]
@@ -81,9 +81,8 @@ fn the_packaged_configuration_is_taken_without_a_warning() {
 fn the_steps_to_tls_are_taken() {
     let text = std::fs::read_to_string(page("configuration.md")).unwrap();
     let [_, example, _] = cut(&text, EXAMPLE);
-    let text =
-        ["security.md", "logins.md"].map(|name| std::fs::read_to_string(page(name)).unwrap());
-    let text = text.concat();
+    let pages = ["tls.md", "security.md", "acls.md", "audit-log.md", "authentication.md"];
+    let text = pages.map(|name| std::fs::read_to_string(page(name)).unwrap()).concat();
     let blocks = text.split("```properties\n").skip(1).filter_map(|rest| rest.split("```").next());
     let mut whole = example.to_owned();
     for block in blocks.filter(|block| !block.starts_with("security.protocol")) {
@@ -101,7 +100,7 @@ fn the_steps_to_tls_are_taken() {
 #[test]
 fn settings_in_the_text_are_taken() {
     let mut settings = Vec::new();
-    for name in ["install.md", "operations.md", "configuration.md", "durability.md"] {
+    for name in ["install.md", "operations.md", "metrics.md", "configuration.md", "durability.md"] {
         let text = std::fs::read_to_string(page(name)).unwrap();
         let code = text.split('`').skip(1).step_by(2).filter_map(|code| code.split_once('='));
         let ours = code.filter(|(key, _)| server_key(key).is_some());

@@ -50,7 +50,7 @@ fn listeners(cluster: &ClusterFacts, broker: &Broker) -> Finding {
         );
     }
     let advice =
-        "Whoever sees the network can read and change what is sent. Use TLS: see docs/security.md.";
+        "Whoever sees the network can read and change what is sent. Use TLS: see docs/tls.md.";
     Finding::new(
         CHECK,
         State::Warning,
@@ -88,7 +88,7 @@ fn access(broker: &Broker) -> Finding {
     };
     let authorizer = broker.setting("authorizer.class.name");
     if authorizer.is_empty() {
-        let advice = "Each client may read, write and delete everything. Set authorizer.class.name: see docs/security.md.";
+        let advice = "Each client may read, write and delete everything. Set authorizer.class.name: see docs/acls.md.";
         return warning("none", advice);
     }
     if broker.setting("super.users").split(';').any(|user| user.trim() == ANONYMOUS) {
@@ -105,7 +105,7 @@ fn access(broker: &Broker) -> Finding {
 fn acls(grants: &[Grant]) -> Finding {
     const CHECK: &str = "ACLs";
     if grants.is_empty() {
-        let advice = "No client has just the permissions that it needs. docs/security.md has ACLs for each role.";
+        let advice = "No client has just the permissions that it needs. docs/acls.md has ACLs for each role.";
         return Finding::new(CHECK, State::Warning, "none allows anything", advice);
     }
     let open =
