@@ -8,6 +8,7 @@ use flowstone_types::{AclOperation, AclResource};
 
 use crate::frame::UNAUTHENTICATED_BYTES_MAX;
 pub use crate::table::Api;
+use crate::table::ResponseBody;
 
 /// Everything about one API.
 #[derive(Debug)]
@@ -28,6 +29,12 @@ pub struct Row {
     pub runs_on: RunsOn,
     /// Whether it is allowed before authentication. It is then limited to [`UNAUTHENTICATED_BYTES_MAX`].
     pub before_authentication: bool,
+    /// Whether a request may be handled before the responses to earlier requests of its connection are sent.
+    pub overlaps: bool,
+    /// What a request mainly waits for.
+    pub wait: Wait,
+    /// Which requests wait for memory of the shard before they are decoded.
+    pub needs_shard_memory: ShardMemory,
     /// Maximum size of a request, in bytes. `socket.request.max.bytes` applies too.
     pub request_bytes_max: usize,
     /// The permissions that the principal must have: every one that applies to the request.
@@ -54,6 +61,37 @@ pub enum RunsOn {
     Broker,
     /// The active controller. The broker forwards the request to it (KIP-590).
     Controller,
+}
+
+/// What a request mainly waits for.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Wait {
+    /// Nothing but its own work.
+    Short,
+    /// Records, up to the `max_wait_ms` of the request.
+    ForRecords,
+    /// The other members of a group, up to a rebalance timeout.
+    ForMembers,
+}
+
+/// Which requests of an API count against the shard's memory for requests. Produce requests may hold all of that memory while
+/// a disk is slow.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum ShardMemory {
+    /// Every request, because a connection may have many at a time.
+    Always,
+    /// Only large requests. So heartbeats of group members do not wait.
+    IfLarge,
+    /// None, because followers send these requests and must not wait for producers.
+    Never,
+}
+
+/// The request of an API in the table.
+pub trait ApiRequest: Clone {
+    /// Its API.
+    const API: Api;
+    /// Its response.
+    type Response: Into<ResponseBody>;
 }
 
 /// A permission that an API asks for.
@@ -106,11 +144,43 @@ impl Row {
     }
 
     /// The permission on the cluster without which the whole request is refused, if there is one.
-    pub fn needs_of_whole(&self) -> Option<AclOperation> {
-        self.needs.iter().find_map(|need| match need.any_of {
-            [(operation, On::Cluster)] if need.when.is_empty() => Some(*operation),
-            _ => None,
-        })
+    pub const fn needs_of_whole(&self) -> Option<AclOperation> {
+        let mut needs = self.needs;
+        while let [need, others @ ..] = needs {
+            if let [(operation, On::Cluster)] = need.any_of
+                && need.when.is_empty()
+            {
+                return Some(*operation);
+            }
+            needs = others;
+        }
+        None
+    }
+
+    /// Whether a request can be refused as a whole: for a permission on the cluster, or because no controller answers.
+    pub const fn is_refused_as_whole(&self) -> bool {
+        self.needs_of_whole().is_some() || matches!(self.runs_on, RunsOn::Controller)
+    }
+
+    /// Whether a request changes the cluster, judged by the permissions that it needs.
+    pub const fn changes_cluster(&self) -> bool {
+        use AclOperation::{Alter, AlterConfigs, Create, Delete};
+        // Metadata lets the broker create topics with a request of its own. DescribeCluster needs Alter to list controllers.
+        if matches!(self.api, Api::Metadata | Api::DescribeCluster) {
+            return false;
+        }
+        let mut needs = self.needs;
+        while let [need, others @ ..] = needs {
+            let mut any_of = need.any_of;
+            while let [(operation, _), further @ ..] = any_of {
+                if matches!(operation, Alter | AlterConfigs | Create | Delete) {
+                    return true;
+                }
+                any_of = further;
+            }
+            needs = others;
+        }
+        false
     }
 
     /// The shape of a request body of `version`, which must be supported.
@@ -213,6 +283,7 @@ mod tests {
                     assert!(exists || only_by_all, "{name}: {operation:?} {on:?}");
                 }
             }
+            assert_eq!(row.overlaps, row.needs_shard_memory == ShardMemory::Always, "{name}");
             if row.before_authentication {
                 assert!(row.needs.is_empty(), "{name}: nobody is known yet");
                 assert!(row.request_bytes_max <= UNAUTHENTICATED_BYTES_MAX, "{name}");
@@ -242,6 +313,19 @@ mod tests {
         assert_eq!(Api::DeleteAcls.row().needs_of_whole(), Some(AclOperation::Alter));
         assert_eq!(Api::ListGroups.row().needs_of_whole(), None);
         assert_eq!(Api::Fetch.row().needs_of_whole(), None);
+    }
+
+    #[test]
+    fn requests_that_change_the_cluster_are_known_by_their_permissions() {
+        let rows = Api::ALL.iter().map(|api| api.row());
+        let changes: Vec<&str> =
+            rows.filter(|row| row.changes_cluster()).map(|row| row.name).collect();
+        for api in ["CreateTopics", "DeleteRecords", "CreateAcls", "AlterConfigs", "OffsetDelete"] {
+            assert!(changes.contains(&api), "{api}");
+        }
+        for api in ["Produce", "Fetch", "Metadata", "DescribeConfigs", "DescribeCluster"] {
+            assert!(!changes.contains(&api), "{api}");
+        }
     }
 
     #[test]

@@ -25,7 +25,10 @@ mod shape;
 mod table;
 
 pub use add_voter::acks_when_committed;
-pub use api::{Api, Listener, Need, On, Row, RunsOn, compatibility_table, permissions_table};
+pub use api::{
+    Api, ApiRequest, Listener, Need, On, Row, RunsOn, ShardMemory, Wait, compatibility_table,
+    permissions_table,
+};
 pub use api_versions::{
     FinalizedFeature, PeerApi, SupportedFeature, VersionsAnswer, api_versions_error,
     api_versions_response,

@@ -1,18 +1,30 @@
 //! The table of APIs: every fact about each supported request.
 //!
-//! `ApiVersions`, decoding, encoding, dispatch (the broker matches on [`RequestBody`]), size limits,
+//! `ApiVersions`, decoding, encoding, dispatch (`with_request!`), the broker's request loop, size limits,
 //! authorisation and the table in docs/apis.md use it. An API is added only when the daemon has a handler for
 //! it, so every advertised API works.
 //!
-//! To add an API, add a row, its shape for each version (see `shape.rs`) and a handler. The shape tests compare
-//! the shape with kafka-protocol.
+//! CONTRIBUTING.md lists the steps to add an API. The shape tests compare the shapes of a row (see `shape.rs`) with
+//! kafka-protocol.
+//!
+//! These columns are optional. They stand in this order before `at most`:
+//!
+//! | column | field | without it |
+//! |---|---|---|
+//! | `before authentication` | [`Row::before_authentication`] | the client must be authenticated |
+//! | `without throttle_time` | | the response has a throttle time |
+//! | `overlaps others` | [`Row::overlaps`] | the request waits for earlier responses |
+//! | `waits ForRecords` | [`Row::wait`] | [`Wait::Short`] |
+//! | `shard memory Never` | [`Row::needs_shard_memory`] | [`ShardMemory::IfLarge`] |
 
 use bytes::{Bytes, BytesMut};
 use flowstone_types::AclOperation;
 use kafka_protocol::messages as m;
 use kafka_protocol::protocol::{Decodable, Encodable, HeaderVersion};
 
-use crate::api::{LISTS, LOGIN, Listener, Need, On, RECORDS, Row, RunsOn, SMALL};
+use crate::api::{
+    ApiRequest, LISTS, LOGIN, Listener, Need, On, RECORDS, Row, RunsOn, SMALL, ShardMemory, Wait,
+};
 use crate::{add_voter, newest};
 
 /// Sets the throttle time of a response. The third argument is there if the response has none.
@@ -29,7 +41,8 @@ macro_rules! apis {
     ($(
         $key:literal $name:ident($request:ident => $response:ident) $lowest:literal..=$highest:literal,
         advertised from $advertised:literal, $listener:ident, $runs_on:ident,
-        $(before $authentication:ident,)? $(without $throttle_time:ident,)? at most $limit:ident,
+        $(before $authentication:ident,)? $(without $throttle_time:ident,)?
+        $(overlaps $others:ident,)? $(waits $wait:ident,)? $(shard memory $memory:ident,)? at most $limit:ident,
         needs { $( $($when:literal:)? $($operation:ident $on:ident)|+; )* },
         $about:literal,
         { $($since:literal.. $shape:literal),+ };
@@ -65,6 +78,9 @@ macro_rules! apis {
                         listener: Listener::$listener,
                         runs_on: RunsOn::$runs_on,
                         before_authentication: false $(|| stringify!($authentication).len() > 0)?,
+                        overlaps: false $(|| stringify!($others).len() > 0)?,
+                        wait: [$( Wait::$wait, )? Wait::Short][0],
+                        needs_shard_memory: [$( ShardMemory::$memory, )? ShardMemory::IfLarge][0],
                         request_bytes_max: $limit,
                         needs: &[$( Need {
                             when: concat!($($when)?),
@@ -205,6 +221,22 @@ macro_rules! apis {
             }
         }
 
+        /// Evaluates an expression with the request in a [`RequestBody`], which has another type for each API:
+        /// `with_request!(body, request => answer(request))`.
+        #[macro_export]
+        macro_rules! with_request {
+            ($body:expr, $each:ident => $work:expr) => {
+                match $body {
+                    $( $crate::RequestBody::$name($each) => $work, )+
+                }
+            };
+        }
+
+        $( impl ApiRequest for m::$request {
+            const API: Api = Api::$name;
+            type Response = m::$response;
+        } )+
+
         $( impl From<m::$response> for ResponseBody {
             fn from(response: m::$response) -> Self {
                 Self::$name(response)
@@ -215,12 +247,12 @@ macro_rules! apis {
 
 apis! {
     0 Produce(ProduceRequest => ProduceResponse) 3..=13, advertised from 0, Broker, Broker,
-        at most RECORDS,
+        overlaps others, shard memory Always, at most RECORDS,
         needs { Write Topic; "a transaction": Write TransactionalId; },
         "Append record batches; acks 0, 1 and all; topic ids since 13",
         { 3.. "s24[s[4b]]", 9.. "S24(S(4ST)T)T", 13.. "S24(u(4ST)T)T" };
     1 Fetch(FetchRequest => FetchResponse) 4..=18, advertised from 4, Broker, Broker,
-        at most LISTS,
+        waits ForRecords, shard memory Never, at most LISTS,
         needs { "a consumer": Read Topic; "a follower": ClusterAction Cluster; },
         "Read record batches; long poll, sessions, topic ids since 13",
         {
@@ -232,7 +264,7 @@ apis! {
             18.. "444144(u(448484<0u;18>)T)(u(4)T)S<0S;148T>"
         };
     2 ListOffsets(ListOffsetsRequest => ListOffsetsResponse) 1..=11, advertised from 1, Broker, Broker,
-        at most LISTS,
+        shard memory Never, at most LISTS,
         needs { Describe Topic; },
         "Offsets by time: earliest, latest, greatest timestamp, any timestamp",
         {
@@ -272,7 +304,7 @@ apis! {
         "Which broker coordinates a group",
         { 0.. "s", 1.. "s1", 3.. "S1T", 4.. "1(S)T" };
     11 JoinGroup(JoinGroupRequest => JoinGroupResponse) 0..=9, advertised from 0, Broker, Broker,
-        at most LISTS,
+        waits ForMembers, at most LISTS,
         needs { Read Group; },
         "Enter a classic group; static members since 5",
         {
@@ -290,7 +322,7 @@ apis! {
         "Leave a classic group, or have members leave",
         { 0.. "ss", 3.. "s[ss]", 4.. "S(SST)T", 5.. "S(SSST)T" };
     14 SyncGroup(SyncGroupRequest => SyncGroupResponse) 0..=5, advertised from 0, Broker, Broker,
-        at most LISTS,
+        waits ForMembers, at most LISTS,
         needs { Read Group; },
         "Hand out and get a classic group's assignment",
         { 0.. "s4s[sb]", 3.. "s4ss[sb]", 4.. "S4SS(SST)T", 5.. "S4SSSS(SST)T" };
@@ -338,7 +370,7 @@ apis! {
         "An id for an idempotent producer",
         { 0.. "s4", 2.. "S4T", 3.. "S482T" };
     23 OffsetForLeaderEpoch(OffsetForLeaderEpochRequest => OffsetForLeaderEpochResponse) 2..=4, advertised from 2, Broker, Broker,
-        at most LISTS,
+        shard memory Never, at most LISTS,
         needs { Describe Topic | ClusterAction Cluster; },
         "Where a leader's epoch ended",
         { 2.. "[s[444]]", 3.. "4[s[444]]", 4.. "4(S(444T)T)T" };
