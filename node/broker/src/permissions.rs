@@ -2,7 +2,7 @@
 //!
 //! Handlers ask for each resource that a request names. Each denial is counted, and is a line in the log. Without an
 //! authorizer, every client may do everything. Where a policy decides, the questions must have been foreseen
-//! (`api/questions.rs`).
+//! (`Handler::questions` in the broker).
 
 use crate::audit::Audit;
 use crate::cluster_view::ClusterView;

@@ -2,9 +2,12 @@
 //!
 //! The answer says that a move has begun. DescribeLogDirs shows how far it is.
 
+use super::handler::{Call, Changes, Handler, Questions, Refused, Respond};
+use crate::audit::changes::change;
 use crate::refusal::Refusal;
 use crate::replicas::is_assigned;
 use crate::shard::Shard;
+use flowstone_audit::{Change, kept};
 use flowstone_log::names;
 use flowstone_store::MoveError;
 use flowstone_types::{PartitionId, Uuid, valid_topic_name};
@@ -15,42 +18,55 @@ use flowstone_wire::messages::{AlterReplicaLogDirsRequest, AlterReplicaLogDirsRe
 use flowstone_wire::{ErrorCode, topic_name};
 use std::collections::BTreeMap;
 use std::path::Path;
-use std::rc::Rc;
 
 /// Something for each partition of a request, by topic and index.
 type Each<'a, T> = BTreeMap<&'a str, BTreeMap<i32, T>>;
 
-/// Answers for every partition in the request.
-pub async fn handle(
-    shard: &Rc<Shard>,
-    request: &AlterReplicaLogDirsRequest,
-) -> AlterReplicaLogDirsResponse {
-    let asked = asked(request);
-    let topics = asked.iter().map(|(topic, paths)| {
-        let items = paths.iter().map(|(index, path)| match directory(shard, topic, *index, path) {
-            Ok(directory) => (replica(shard, topic, *index, directory), directory),
-            Err(refusal) => (Err(refusal), Uuid::ZERO),
+impl Respond for AlterReplicaLogDirsRequest {
+    /// Answers for every partition in the request.
+    async fn respond(request: Self, Call { shard, .. }: Call<'_>) -> AlterReplicaLogDirsResponse {
+        let asked = asked(&request);
+        let topics = asked.iter().map(|(topic, paths)| {
+            let items =
+                paths.iter().map(|(index, path)| match directory(shard, topic, *index, path) {
+                    Ok(directory) => (replica(shard, topic, *index, directory), directory),
+                    Err(refusal) => (Err(refusal), Uuid::ZERO),
+                });
+            ((*topic, paths), items.collect())
         });
-        ((*topic, paths), items.collect())
-    });
-    let moved = shard.scatter(topics, |partition, directory| {
-        let begun = partition.log.move_to(directory);
-        async move { begun.await.map_err(Refusal::from) }
-    });
-    let codes = moved.await.into_iter().map(|((topic, paths), outcomes)| {
-        let code = |outcome: Result<(), Refusal>| match outcome.map_err(|refusal| refusal.code) {
-            Ok(()) => ErrorCode::None,
-            Err(ErrorCode::NotLeaderOrFollower) => ErrorCode::ReplicaNotAvailable,
-            Err(code) => code,
-        };
-        (topic, paths.keys().copied().zip(outcomes.into_iter().map(code)).collect())
-    });
-    response(codes.collect(), |code| code)
+        let moved = shard.scatter(topics, |partition, directory| {
+            let begun = partition.log.move_to(directory);
+            async move { begun.await.map_err(Refusal::from) }
+        });
+        let codes = moved.await.into_iter().map(|((topic, paths), outcomes)| {
+            let code = |outcome: Result<(), Refusal>| match outcome.map_err(|refusal| refusal.code)
+            {
+                Ok(()) => ErrorCode::None,
+                Err(ErrorCode::NotLeaderOrFollower) => ErrorCode::ReplicaNotAvailable,
+                Err(code) => code,
+            };
+            (topic, paths.keys().copied().zip(outcomes.into_iter().map(code)).collect())
+        });
+        response(codes.collect(), |code| code)
+    }
+}
+
+impl Handler for AlterReplicaLogDirsRequest {
+    const REFUSED: Option<Refused<Self>> = Some(refused);
+    const CHANGES: Option<Changes<Self>> = Some(changes);
+
+    fn questions(_: &Self, _: &mut Questions<'_>) {}
+
+    fn errors(response: &AlterReplicaLogDirsResponse) -> impl Iterator<Item = i16> {
+        let partitions = response.results.iter().flat_map(|topic| &topic.partitions);
+        partitions.map(|partition| partition.error_code)
+    }
 }
 
 /// The response to a request that is refused as a whole.
-pub fn refused(
+fn refused(
     request: &AlterReplicaLogDirsRequest,
+    _: i16,
     refusal: &Refusal,
 ) -> AlterReplicaLogDirsResponse {
     response(asked(request), |_| refusal.code)
@@ -105,4 +121,26 @@ fn response<T>(all: Each<'_, T>, code: impl Fn(T) -> ErrorCode) -> AlterReplicaL
             .with_partitions(partitions.collect())
     });
     AlterReplicaLogDirsResponse::default().with_results(topics.collect())
+}
+
+fn changes(
+    request: &AlterReplicaLogDirsRequest,
+    response: &AlterReplicaLogDirsResponse,
+) -> Vec<Change> {
+    let mut paths = BTreeMap::new();
+    for dir in &request.dirs {
+        for topic in &dir.topics {
+            paths
+                .extend(topic.partitions.iter().map(|index| ((&**topic.name, *index), &*dir.path)));
+        }
+    }
+    let partitions = response.results.iter().flat_map(|topic| {
+        let name = &**topic.topic_name;
+        topic.partitions.iter().map(move |it| (name, it.partition_index, it.error_code))
+    });
+    let partitions = partitions.map(|(name, index, code)| {
+        let path = kept(paths.get(&(name, index)).copied().unwrap_or_default());
+        change("TOPIC", name, Some(&format!("partition {index} to log directory {path}")), code)
+    });
+    partitions.collect()
 }

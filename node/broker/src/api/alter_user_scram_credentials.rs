@@ -1,8 +1,10 @@
 //! AlterUserScramCredentials (key 51): sets and deletes SCRAM credentials (KIP-554).
 
+use super::handler::{Call, Changes, Handler, Questions, Refused, Respond};
+use crate::audit::changes::{change, listed};
 use crate::cluster::controller_calls::decide;
 use crate::refusal::Refusal;
-use crate::shard::Shard;
+use flowstone_audit::Change;
 use flowstone_controller::{
     ApiError, ScramDeletion, ScramMechanism, ScramUpsertion, alter_user_scram_credentials,
 };
@@ -13,31 +15,46 @@ use flowstone_wire::messages::{
     AlterUserScramCredentialsRequest, AlterUserScramCredentialsResponse,
 };
 use flowstone_wire::string;
-use std::collections::BTreeSet;
+use std::collections::{BTreeSet, HashMap};
 use std::num::NonZeroU32;
-use std::rc::Rc;
 
-/// Answers for each user.
-pub async fn handle(
-    shard: &Rc<Shard>,
-    request: AlterUserScramCredentialsRequest,
-) -> AlterUserScramCredentialsResponse {
-    let deletions = request
-        .deletions
-        .iter()
-        .map(|asked| ScramDeletion { user: asked.name.to_string(), mechanism: asked.mechanism });
-    let deletions: Vec<_> = deletions.collect();
-    let upsertions: Vec<_> = request.upsertions.iter().map(upsertion).collect();
-    let users = deletions.iter().map(|asked| &asked.user);
-    let users: BTreeSet<String> =
-        users.chain(upsertions.iter().map(|asked| &asked.user)).cloned().collect();
-    let decided =
-        decide(shard, move |image, _| alter_user_scram_credentials(image, &deletions, &upsertions));
-    let results = match decided.await {
-        Ok(answers) => answers.into_iter().map(|(user, altered)| result(user, altered)).collect(),
-        Err(refusal) => users.into_iter().map(|user| refused(user, &refusal)).collect(),
-    };
-    AlterUserScramCredentialsResponse::default().with_results(results)
+impl Respond for AlterUserScramCredentialsRequest {
+    /// Answers for each user.
+    async fn respond(
+        request: Self,
+        Call { shard, .. }: Call<'_>,
+    ) -> AlterUserScramCredentialsResponse {
+        let deletions = request.deletions.iter().map(|asked| ScramDeletion {
+            user: asked.name.to_string(),
+            mechanism: asked.mechanism,
+        });
+        let deletions: Vec<_> = deletions.collect();
+        let upsertions: Vec<_> = request.upsertions.iter().map(upsertion).collect();
+        let users = deletions.iter().map(|asked| &asked.user);
+        let users: BTreeSet<String> =
+            users.chain(upsertions.iter().map(|asked| &asked.user)).cloned().collect();
+        let decided = decide(shard, move |image, _| {
+            alter_user_scram_credentials(image, &deletions, &upsertions)
+        });
+        let results = match decided.await {
+            Ok(answers) => {
+                answers.into_iter().map(|(user, altered)| result(user, altered)).collect()
+            }
+            Err(refusal) => users.into_iter().map(|user| refused(user, &refusal)).collect(),
+        };
+        AlterUserScramCredentialsResponse::default().with_results(results)
+    }
+}
+
+impl Handler for AlterUserScramCredentialsRequest {
+    const REFUSED: Option<Refused<Self>> = Some(refuse_all);
+    const CHANGES: Option<Changes<Self>> = Some(changes);
+
+    fn questions(_: &Self, _: &mut Questions<'_>) {}
+
+    fn errors(response: &AlterUserScramCredentialsResponse) -> impl Iterator<Item = i16> {
+        response.results.iter().map(|user| user.error_code)
+    }
 }
 
 /// The client has salted the password. The keys are calculated here.
@@ -75,4 +92,42 @@ fn refused(user: String, refusal: &Refusal) -> AlterUserScramCredentialsResult {
         .with_user(string(user))
         .with_error_code(refusal.code as i16)
         .with_error_message(Some(string(refusal.text())))
+}
+
+fn refuse_all(
+    request: &AlterUserScramCredentialsRequest,
+    _: i16,
+    refusal: &Refusal,
+) -> AlterUserScramCredentialsResponse {
+    let deleted = request.deletions.iter().map(|asked| &asked.name);
+    let users: BTreeSet<_> =
+        deleted.chain(request.upsertions.iter().map(|asked| &asked.name)).collect();
+    let results = users.into_iter().map(|user| refused(user.to_string(), refusal));
+
+    AlterUserScramCredentialsResponse::default().with_results(results.collect())
+}
+
+fn changes(
+    request: &AlterUserScramCredentialsRequest,
+    response: &AlterUserScramCredentialsResponse,
+) -> Vec<Change> {
+    let set = request.upsertions.iter().map(|it| (&it.name, "set", it.mechanism));
+    let removed = request.deletions.iter().map(|it| (&it.name, "remove", it.mechanism));
+    let mut all: HashMap<&str, Vec<String>> = HashMap::new();
+    for (user, verb, by) in set.chain(removed) {
+        all.entry(user).or_default().push(format!("{verb} {}", mechanism(by)));
+    }
+    let users = response.results.iter().map(|result| {
+        let details = listed(all.get(&*result.user).into_iter().flatten().cloned());
+        change("USER", &result.user, Some(&details), result.error_code)
+    });
+    users.collect()
+}
+
+fn mechanism(number: i8) -> &'static str {
+    match ScramMechanism::from_number(number) {
+        Some(ScramMechanism::Sha256) => "SCRAM-SHA-256",
+        Some(ScramMechanism::Sha512) => "SCRAM-SHA-512",
+        None => "an unknown mechanism",
+    }
 }

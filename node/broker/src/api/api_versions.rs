@@ -1,49 +1,64 @@
 //! ApiVersions (key 18): the supported APIs and features. Clients adapt to them.
 
+use super::handler::{Call, Changes, Handler, Questions, Refused, Respond};
 use crate::cluster::node_apis::PEER_APIS;
-use crate::cluster_view::ClusterView;
-use crate::network::client::Client;
-use crate::node::Node;
 use flowstone_audit::kept;
 use flowstone_metadata::MetadataVersion;
 use flowstone_metadata::features::{FEATURES, Feature, KRAFT_VERSION, METADATA_VERSION};
 use flowstone_wire::messages::{ApiVersionsRequest, ApiVersionsResponse};
 use flowstone_wire::{
-    FinalizedFeature, RequestHeader, SupportedFeature, VersionsAnswer, api_versions_response,
+    FinalizedFeature, ReplyTo, RequestHeader, SupportedFeature, VersionsAnswer,
+    api_versions_response,
 };
+use std::iter::once;
 
-/// Answers in any version (KIP-511).
-pub fn handle(
-    node: &Node,
-    view: &ClusterView,
-    client: &Client,
-    header: &RequestHeader,
-    request: &ApiVersionsRequest,
-) -> ApiVersionsResponse {
-    if view.policy.get().is_some() && !request.client_software_name.is_empty() {
-        let (name, version) = (&request.client_software_name, &request.client_software_version);
-        client.software.replace(Some(Box::new((kept(name), kept(version)))));
+impl Respond for ApiVersionsRequest {
+    /// Answers in any version (KIP-511).
+    async fn respond(
+        request: Self,
+        Call { shard, client, reply_to, .. }: Call<'_>,
+    ) -> ApiVersionsResponse {
+        let (node, view) = (&shard.node, &shard.view);
+        // `reply_to` has version 0 if the version of the request is unknown.
+        let ReplyTo { api, correlation_id, .. } = reply_to;
+        let header =
+            &RequestHeader { api, version: client.version, correlation_id, client_id: None };
+        if view.policy.get().is_some() && !request.client_software_name.is_empty() {
+            let (name, version) = (&request.client_software_name, &request.client_software_version);
+            client.software.replace(Some(Box::new((kept(name), kept(version)))));
+        }
+        let (image, offset) = view.image_at();
+        let mut finalized: Vec<FinalizedFeature> = image
+            .features
+            .iter()
+            .map(|(name, level)| FinalizedFeature { name: name.clone(), level: *level })
+            .collect();
+        // `kraft.version` is in the quorum's control records, not in the image. Level 0 is not reported.
+        let kraft_version = Some(node.kraft_version()).filter(|level| *level > 0);
+        let name = KRAFT_VERSION.to_owned();
+        finalized.extend(kraft_version.map(|level| FinalizedFeature { name, level }));
+        let supported = supported();
+        let answer = VersionsAnswer {
+            on_controller_listener: client.on_controller_listener,
+            of_peers: PEER_APIS,
+            supported: &supported,
+            finalized: &finalized,
+            finalized_epoch: offset.0,
+            throttle_time_ms: 0,
+        };
+        api_versions_response(header, &request, &answer)
     }
-    let (image, offset) = view.image_at();
-    let mut finalized: Vec<FinalizedFeature> = image
-        .features
-        .iter()
-        .map(|(name, level)| FinalizedFeature { name: name.clone(), level: *level })
-        .collect();
-    // `kraft.version` is in the quorum's control records, not in the image. Level 0 is not reported.
-    let kraft_version = Some(node.kraft_version()).filter(|level| *level > 0);
-    let name = KRAFT_VERSION.to_owned();
-    finalized.extend(kraft_version.map(|level| FinalizedFeature { name, level }));
-    let supported = supported();
-    let answer = VersionsAnswer {
-        on_controller_listener: client.on_controller_listener,
-        of_peers: PEER_APIS,
-        supported: &supported,
-        finalized: &finalized,
-        finalized_epoch: offset.0,
-        throttle_time_ms: 0,
-    };
-    api_versions_response(header, request, &answer)
+}
+
+impl Handler for ApiVersionsRequest {
+    const REFUSED: Option<Refused<Self>> = None;
+    const CHANGES: Option<Changes<Self>> = None;
+
+    fn questions(_: &Self, _: &mut Questions<'_>) {}
+
+    fn errors(response: &ApiVersionsResponse) -> impl Iterator<Item = i16> {
+        once(response.error_code)
+    }
 }
 
 /// The features that this release supports.

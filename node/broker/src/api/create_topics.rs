@@ -1,13 +1,15 @@
 //! CreateTopics (key 19): creates topics with configs and replica assignments, or only validates the request.
 
+use super::config_changes;
+use super::handler::{Call, Changes, Handler, Questions, Refused, Respond};
+use crate::audit::changes::{change, listed};
 use crate::cluster::auto_create::topic_defaults;
-use crate::network::client::Client;
-use crate::permissions::Permissions;
 use crate::quotas::mutations::decide_within;
 use crate::refusal::Refusal;
-use crate::shard::Shard;
+use flowstone_audit::Change;
 use flowstone_config::Config;
 use flowstone_controller::{CreatedTopic, NewTopic, Random, create_topics_within, repeated};
+use flowstone_metadata::ResourceKind;
 use flowstone_runtime::random_u64;
 use flowstone_types::{AclOperation, AclResource, NodeId};
 use flowstone_wire::messages::create_topics_request::CreatableTopic;
@@ -16,68 +18,95 @@ use flowstone_wire::messages::create_topics_response::{
 };
 use flowstone_wire::messages::{CreateTopicsRequest, CreateTopicsResponse};
 use flowstone_wire::{ErrorCode, string, topic_name, uuid_to_wire};
-use std::rc::Rc;
+use std::collections::BTreeMap;
 
 /// From this version on, the answer has the topic's configs and counts (KIP-525).
 const TELLS_CONFIGS_SINCE: i16 = 5;
 /// From this version on, clients know THROTTLING_QUOTA_EXCEEDED (KIP-599).
 const QUOTA_IS_STRICT_SINCE: i16 = 6;
 
-/// Answers once the topics can be written to.
-pub async fn handle(
-    shard: &Rc<Shard>,
-    client: &Client,
-    permissions: &Permissions<'_>,
-    mut request: CreateTopicsRequest,
-) -> CreateTopicsResponse {
-    let mut refused = Vec::new();
-    if !permissions.allows_cluster(AclOperation::Create) {
-        // Who asks does not matter for a name that is given twice: no such topic is created.
-        let twice = repeated(request.topics.iter().map(|topic| topic.name.clone()));
-        request.topics.retain(|topic| {
-            if twice.contains(&topic.name) {
-                return true;
-            }
-            match permissions.check(AclOperation::Create, AclResource::Topic, &topic.name) {
-                Ok(()) => true,
-                Err(refusal) => {
-                    refused.push(failed(&topic.name, &refusal));
-                    false
+impl Respond for CreateTopicsRequest {
+    /// Answers once the topics can be written to.
+    async fn respond(
+        mut request: Self,
+        Call { shard, client, permissions, .. }: Call<'_>,
+    ) -> CreateTopicsResponse {
+        let mut refused = Vec::new();
+        if !permissions.allows_cluster(AclOperation::Create) {
+            // Who asks does not matter for a name that is given twice: no such topic is created.
+            let twice = repeated(request.topics.iter().map(|topic| topic.name.clone()));
+            request.topics.retain(|topic| {
+                if twice.contains(&topic.name) {
+                    return true;
                 }
+                match permissions.check(AclOperation::Create, AclResource::Topic, &topic.name) {
+                    Ok(()) => true,
+                    Err(refusal) => {
+                        refused.push(failed(&topic.name, &refusal));
+                        false
+                    }
+                }
+            });
+        }
+        let topics: Vec<NewTopic> = request.topics.iter().map(new_topic).collect();
+        let config = shard.view.config();
+        let (defaults, validate_only) = (topic_defaults(&shard.node), request.validate_only);
+        let rules = (*config).clone();
+        let decided =
+            decide_within(shard, client, QUOTA_IS_STRICT_SINCE, move |image, allowance| {
+                let mut draw = random_u64;
+                let random = &mut Random(&mut draw);
+                create_topics_within(
+                    image,
+                    &topics,
+                    defaults,
+                    validate_only,
+                    &rules,
+                    random,
+                    allowance,
+                )
+            })
+            .await;
+        let answers = match decided {
+            Ok(answers) => answers,
+            Err(refusal) => {
+                let unanswered = |topic: CreatableTopic| failed(&topic.name, &refusal);
+                return CreateTopicsResponse::default().with_topics(
+                    request.topics.into_iter().map(unanswered).chain(refused).collect(),
+                );
             }
+        };
+        let tells_configs = client.version >= TELLS_CONFIGS_SINCE;
+        let answers = answers.into_iter().map(|(name, answer)| match answer {
+            Ok(created) if !tells_configs => succeeded(&name, &created),
+            Ok(created)
+                if permissions.allows(AclOperation::DescribeConfigs, AclResource::Topic, &name) =>
+            {
+                with_configs(&config, succeeded(&name, &created), &created)
+            }
+            Ok(created) => succeeded(&name, &created)
+                .with_topic_config_error_code(ErrorCode::TopicAuthorizationFailed as i16),
+            Err(error) => failed(&name, &error.into()),
         });
+        CreateTopicsResponse::default().with_topics(answers.chain(refused).collect())
     }
-    let topics: Vec<NewTopic> = request.topics.iter().map(new_topic).collect();
-    let config = shard.view.config();
-    let (defaults, validate_only) = (topic_defaults(&shard.node), request.validate_only);
-    let rules = (*config).clone();
-    let decided = decide_within(shard, client, QUOTA_IS_STRICT_SINCE, move |image, allowance| {
-        let mut draw = random_u64;
-        let random = &mut Random(&mut draw);
-        create_topics_within(image, &topics, defaults, validate_only, &rules, random, allowance)
-    })
-    .await;
-    let answers = match decided {
-        Ok(answers) => answers,
-        Err(refusal) => {
-            let unanswered = |topic: CreatableTopic| failed(&topic.name, &refusal);
-            return CreateTopicsResponse::default()
-                .with_topics(request.topics.into_iter().map(unanswered).chain(refused).collect());
+}
+
+impl Handler for CreateTopicsRequest {
+    const REFUSED: Option<Refused<Self>> = Some(refuse_all);
+    const CHANGES: Option<Changes<Self>> = Some(changes);
+
+    fn questions<'a>(request: &'a Self, ask: &mut Questions<'a>) {
+        ask.cluster(AclOperation::Create);
+        for topic in &request.topics {
+            ask.topic(AclOperation::Create, &topic.name);
+            ask.topic(AclOperation::DescribeConfigs, &topic.name);
         }
-    };
-    let tells_configs = client.version >= TELLS_CONFIGS_SINCE;
-    let answers = answers.into_iter().map(|(name, answer)| match answer {
-        Ok(created) if !tells_configs => succeeded(&name, &created),
-        Ok(created)
-            if permissions.allows(AclOperation::DescribeConfigs, AclResource::Topic, &name) =>
-        {
-            with_configs(&config, succeeded(&name, &created), &created)
-        }
-        Ok(created) => succeeded(&name, &created)
-            .with_topic_config_error_code(ErrorCode::TopicAuthorizationFailed as i16),
-        Err(error) => failed(&name, &error.into()),
-    });
-    CreateTopicsResponse::default().with_topics(answers.chain(refused).collect())
+    }
+
+    fn errors(response: &CreateTopicsResponse) -> impl Iterator<Item = i16> {
+        response.topics.iter().map(|topic| topic.error_code)
+    }
 }
 
 fn new_topic(topic: &CreatableTopic) -> NewTopic {
@@ -131,4 +160,30 @@ fn failed(name: &str, refusal: &Refusal) -> CreatableTopicResult {
         .with_name(topic_name(name))
         .with_error_code(refusal.code as i16)
         .with_error_message(Some(string(refusal.text())))
+}
+
+fn refuse_all(request: &CreateTopicsRequest, _: i16, refusal: &Refusal) -> CreateTopicsResponse {
+    let topics = request.topics.iter().map(|topic| failed(&topic.name, refusal));
+
+    CreateTopicsResponse::default().with_topics(topics.collect())
+}
+
+fn changes(request: &CreateTopicsRequest, response: &CreateTopicsResponse) -> Vec<Change> {
+    if request.validate_only {
+        return Vec::new();
+    }
+    let details = request.topics.iter().map(|topic| (&**topic.name, details(topic)));
+    let details: BTreeMap<&str, String> = details.collect();
+    let topics = response.topics.iter().map(|topic| (&**topic.name, topic.error_code));
+    topics.map(|(name, code)| change("TOPIC", name, details.get(name), code)).collect()
+}
+
+fn details(topic: &CreatableTopic) -> String {
+    let (kind, configs) = (ResourceKind::Topic.number(), topic.configs.iter());
+    let configs = configs.map(|it| config_changes::shown(kind, &it.name, "=", it.value.as_ref()));
+    let counts = [
+        format!("partitions={}", topic.num_partitions),
+        format!("replication factor={}", topic.replication_factor),
+    ];
+    listed(counts.into_iter().chain(configs))
 }

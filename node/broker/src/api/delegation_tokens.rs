@@ -1,6 +1,7 @@
 //! CreateDelegationToken, RenewDelegationToken, ExpireDelegationToken and DescribeDelegationToken (keys 38 to 41; KIP-48,
 //! KIP-373).
 
+use super::handler::{Call, Changes, Handler, Questions, Refused, Respond};
 use crate::cluster::controller_calls::decide;
 use crate::delegation::Delegation;
 use crate::network::client::{ANONYMOUS, Client};
@@ -30,6 +31,7 @@ use flowstone_wire::messages::{
     RenewDelegationTokenRequest, RenewDelegationTokenResponse,
 };
 use flowstone_wire::{Api, ErrorCode, StrBytes, string};
+use std::iter::once;
 use std::rc::Rc;
 
 /// Refuses a client that has not proved who it is, or that has used a token: a token must not lead to others. Only the node
@@ -37,7 +39,7 @@ use std::rc::Rc;
 ///
 /// A delegation token has no claims. So a client that may be denied by its claims must neither get the secret of one nor extend
 /// its life.
-pub fn check_client(
+fn check_client(
     config: &Config,
     client: &Client,
     permissions: &Permissions<'_>,
@@ -69,7 +71,7 @@ fn owner_of(request: &CreateDelegationTokenRequest, client: &Client) -> String {
 }
 
 /// Refuses a token for another owner without the permission. As in Kafka, the broker and the controller both check it.
-pub async fn check_owner(
+async fn check_owner(
     client: &Client,
     permissions: &Permissions<'_>,
     request: &CreateDelegationTokenRequest,
@@ -83,56 +85,102 @@ pub async fn check_owner(
     permissions.check(operation, resource, &owner)
 }
 
-/// Creates a token.
-pub async fn create(
-    shard: &Rc<Shard>,
-    client: &Client,
-    permissions: &Permissions<'_>,
-    request: CreateDelegationTokenRequest,
-) -> CreateDelegationTokenResponse {
-    let requester = client.principal.to_string();
-    let owner = owner_of(&request, client);
-    let renewers =
-        request.renewers.iter().map(|it| principal::join(&it.principal_type, &it.principal_name));
-    let token = NewToken {
-        token_id: new_id(),
-        requester,
-        owner: Some(owner.clone()),
-        renewers: renewers.collect(),
-        max_lifetime_ms: request.max_lifetime_ms,
-    };
-    let details = format!("owner {owner:?}, renewers {:?}", token.renewers);
-    let created = async {
-        check_client(&shard.node.config, client, permissions)?;
-        check_owner(client, permissions, &request).await?;
-        let Delegation { key, lifetimes, .. } = enabled(&shard.node.config)?;
-        let made = decide(shard, move |image, _| {
-            Decision::of(create_delegation_token(image, token, Some(lifetimes), wall_clock()))
-        });
-        Ok::<_, Refusal>((key, made.await??))
-    };
-    let response = match created.await {
-        Ok((key, token)) => CreateDelegationTokenResponse::default()
-            .with_issue_timestamp_ms(token.issue_timestamp)
-            .with_expiry_timestamp_ms(token.expiration_timestamp)
-            .with_max_timestamp_ms(token.max_timestamp)
-            .with_hmac(key.hmac(&token.token_id).into())
-            .with_token_id(string(token.token_id)),
-        Err(refusal) => not_created(&refusal),
-    };
-    let api = Api::CreateDelegationToken;
-    shard.audit.token_changed(client, api, &response.token_id, &details, response.error_code);
-    let (kind, name) = parts(&owner);
-    let response = response.with_principal_type(kind).with_principal_name(name);
-    if client.version < 3 {
-        return response;
+/// The checks of the broker that forwards a request. A refusal is a line in its audit log.
+async fn check_before_forwarding(
+    creation: Option<&CreateDelegationTokenRequest>,
+    Call { shard, client, permissions, reply_to, .. }: Call<'_>,
+) -> Result<(), Refusal> {
+    let mut checked = check_client(&shard.node.config, client, permissions);
+    if let (Ok(()), Some(creation)) = (&checked, creation) {
+        checked = check_owner(client, permissions, creation).await;
     }
-    let (kind, name) = parts(&client.principal);
-    response.with_token_requester_principal_type(kind).with_token_requester_principal_name(name)
+    checked.inspect_err(|refusal| {
+        shard.audit.token_changed(client, reply_to.api, "", "", refusal.code as i16);
+    })
+}
+
+impl Respond for CreateDelegationTokenRequest {
+    /// Creates a token.
+    async fn respond(
+        request: Self,
+        Call { shard, client, permissions, .. }: Call<'_>,
+    ) -> CreateDelegationTokenResponse {
+        let requester = client.principal.to_string();
+        let owner = owner_of(&request, client);
+        let renewers = request
+            .renewers
+            .iter()
+            .map(|it| principal::join(&it.principal_type, &it.principal_name));
+        let token = NewToken {
+            token_id: new_id(),
+            requester,
+            owner: Some(owner.clone()),
+            renewers: renewers.collect(),
+            max_lifetime_ms: request.max_lifetime_ms,
+        };
+        let details = format!("owner {owner:?}, renewers {:?}", token.renewers);
+        let created = async {
+            check_client(&shard.node.config, client, permissions)?;
+            check_owner(client, permissions, &request).await?;
+            let Delegation { key, lifetimes, .. } = enabled(&shard.node.config)?;
+            let made = decide(shard, move |image, _| {
+                Decision::of(create_delegation_token(image, token, Some(lifetimes), wall_clock()))
+            });
+            Ok::<_, Refusal>((key, made.await??))
+        };
+        let response = match created.await {
+            Ok((key, token)) => CreateDelegationTokenResponse::default()
+                .with_issue_timestamp_ms(token.issue_timestamp)
+                .with_expiry_timestamp_ms(token.expiration_timestamp)
+                .with_max_timestamp_ms(token.max_timestamp)
+                .with_hmac(key.hmac(&token.token_id).into())
+                .with_token_id(string(token.token_id)),
+            Err(refusal) => not_created(&refusal),
+        };
+        let api = Api::CreateDelegationToken;
+        shard.audit.token_changed(client, api, &response.token_id, &details, response.error_code);
+        let (kind, name) = parts(&owner);
+        let response = response.with_principal_type(kind).with_principal_name(name);
+        if client.version < 3 {
+            return response;
+        }
+        let (kind, name) = parts(&client.principal);
+        response.with_token_requester_principal_type(kind).with_token_requester_principal_name(name)
+    }
+}
+
+impl Handler for CreateDelegationTokenRequest {
+    const REFUSED: Option<Refused<Self>> = Some(create_refused);
+    /// The handler writes the audit line, because only it knows the token's id.
+    const CHANGES: Option<Changes<Self>> = None;
+
+    fn questions(_: &Self, _: &mut Questions<'_>) {
+        // The handler has its questions answered itself.
+    }
+
+    fn errors(response: &CreateDelegationTokenResponse) -> impl Iterator<Item = i16> {
+        once(response.error_code)
+    }
+
+    async fn refuse_forwarding(
+        request: &Self,
+        call: Call<'_>,
+    ) -> Option<CreateDelegationTokenResponse> {
+        let refusal = check_before_forwarding(Some(request), call).await.err()?;
+        Some(create_refused(request, call.client.version, &refusal))
+    }
+}
+
+fn create_refused(
+    _: &CreateDelegationTokenRequest,
+    _: i16,
+    refusal: &Refusal,
+) -> CreateDelegationTokenResponse {
+    not_created(refusal)
 }
 
 /// The response if no token was created.
-pub fn not_created(refusal: &Refusal) -> CreateDelegationTokenResponse {
+fn not_created(refusal: &Refusal) -> CreateDelegationTokenResponse {
     CreateDelegationTokenResponse::default()
         .with_error_code(refusal.code as i16)
         .with_issue_timestamp_ms(-1)
@@ -145,28 +193,91 @@ fn new_id() -> String {
     id.expect("there is no end of random numbers").to_string()
 }
 
-/// Extends the life of a token.
-pub async fn renew(
-    shard: &Rc<Shard>,
-    client: &Client,
-    permissions: &Permissions<'_>,
-    request: RenewDelegationTokenRequest,
-) -> RenewDelegationTokenResponse {
-    let asked = (Api::RenewDelegationToken, request.hmac, request.renew_period_ms);
-    let (code, ends) = set_end(shard, client, permissions, asked, renew_delegation_token).await;
-    RenewDelegationTokenResponse::default().with_error_code(code).with_expiry_timestamp_ms(ends)
+impl Respond for RenewDelegationTokenRequest {
+    /// Extends the life of a token.
+    async fn respond(
+        request: Self,
+        Call { shard, client, permissions, .. }: Call<'_>,
+    ) -> RenewDelegationTokenResponse {
+        let asked = (Api::RenewDelegationToken, request.hmac, request.renew_period_ms);
+        let (code, ends) = set_end(shard, client, permissions, asked, renew_delegation_token).await;
+        RenewDelegationTokenResponse::default().with_error_code(code).with_expiry_timestamp_ms(ends)
+    }
 }
 
-/// Ends a token, now or later.
-pub async fn expire(
-    shard: &Rc<Shard>,
-    client: &Client,
-    permissions: &Permissions<'_>,
-    request: ExpireDelegationTokenRequest,
+impl Handler for RenewDelegationTokenRequest {
+    const REFUSED: Option<Refused<Self>> = Some(renew_refused);
+    /// The handler writes the audit line, because only it knows the token's id.
+    const CHANGES: Option<Changes<Self>> = None;
+
+    fn questions(_: &Self, _: &mut Questions<'_>) {}
+
+    fn errors(response: &RenewDelegationTokenResponse) -> impl Iterator<Item = i16> {
+        once(response.error_code)
+    }
+
+    async fn refuse_forwarding(
+        request: &Self,
+        call: Call<'_>,
+    ) -> Option<RenewDelegationTokenResponse> {
+        let refusal = check_before_forwarding(None, call).await.err()?;
+        Some(renew_refused(request, call.client.version, &refusal))
+    }
+}
+
+fn renew_refused(
+    _: &RenewDelegationTokenRequest,
+    _: i16,
+    refusal: &Refusal,
+) -> RenewDelegationTokenResponse {
+    RenewDelegationTokenResponse::default()
+        .with_error_code(refusal.code as i16)
+        .with_expiry_timestamp_ms(-1)
+}
+
+impl Respond for ExpireDelegationTokenRequest {
+    /// Ends a token, now or later.
+    async fn respond(
+        request: Self,
+        Call { shard, client, permissions, .. }: Call<'_>,
+    ) -> ExpireDelegationTokenResponse {
+        let asked = (Api::ExpireDelegationToken, request.hmac, request.expiry_time_period_ms);
+        let (code, ends) =
+            set_end(shard, client, permissions, asked, expire_delegation_token).await;
+        ExpireDelegationTokenResponse::default()
+            .with_error_code(code)
+            .with_expiry_timestamp_ms(ends)
+    }
+}
+
+impl Handler for ExpireDelegationTokenRequest {
+    const REFUSED: Option<Refused<Self>> = Some(expire_refused);
+    /// The handler writes the audit line, because only it knows the token's id.
+    const CHANGES: Option<Changes<Self>> = None;
+
+    fn questions(_: &Self, _: &mut Questions<'_>) {}
+
+    fn errors(response: &ExpireDelegationTokenResponse) -> impl Iterator<Item = i16> {
+        once(response.error_code)
+    }
+
+    async fn refuse_forwarding(
+        request: &Self,
+        call: Call<'_>,
+    ) -> Option<ExpireDelegationTokenResponse> {
+        let refusal = check_before_forwarding(None, call).await.err()?;
+        Some(expire_refused(request, call.client.version, &refusal))
+    }
+}
+
+fn expire_refused(
+    _: &ExpireDelegationTokenRequest,
+    _: i16,
+    refusal: &Refusal,
 ) -> ExpireDelegationTokenResponse {
-    let asked = (Api::ExpireDelegationToken, request.hmac, request.expiry_time_period_ms);
-    let (code, ends) = set_end(shard, client, permissions, asked, expire_delegation_token).await;
-    ExpireDelegationTokenResponse::default().with_error_code(code).with_expiry_timestamp_ms(ends)
+    ExpireDelegationTokenResponse::default()
+        .with_error_code(refusal.code as i16)
+        .with_expiry_timestamp_ms(-1)
 }
 
 type EndRule = fn(
@@ -219,40 +330,65 @@ async fn set_end(
     (code, ends)
 }
 
-/// Tells the tokens that the client may see, with their secrets.
-pub async fn describe(
-    config: &Config,
-    image: &Image,
-    client: &Client,
-    permissions: &Permissions<'_>,
-    request: &DescribeDelegationTokenRequest,
-) -> DescribeDelegationTokenResponse {
-    let response = DescribeDelegationTokenResponse::default();
-    let key = match check_client(config, client, permissions).and_then(|()| enabled(config)) {
-        Ok(delegation) => delegation.key,
-        Err(refusal) => return response.with_error_code(refusal.code as i16),
-    };
-    let owners: Option<Vec<String>> = request.owners.as_ref().map(|owners| {
-        owners.iter().map(|it| principal::join(&it.principal_type, &it.principal_name)).collect()
-    });
-    if permissions.needs_foresight() {
-        let questions = image.delegation_tokens.values().flat_map(|token| {
-            [
-                Question::new(
+impl Respond for DescribeDelegationTokenRequest {
+    /// Tells the tokens that the client may see, with their secrets.
+    async fn respond(
+        request: Self,
+        Call { shard, client, permissions, .. }: Call<'_>,
+    ) -> DescribeDelegationTokenResponse {
+        let (config, image) = (&shard.node.config, &shard.view.image());
+        let response = DescribeDelegationTokenResponse::default();
+        let key = match check_client(config, client, permissions).and_then(|()| enabled(config)) {
+            Ok(delegation) => delegation.key,
+            Err(refusal) => return response.with_error_code(refusal.code as i16),
+        };
+        let owners: Option<Vec<String>> = request.owners.as_ref().map(|owners| {
+            owners
+                .iter()
+                .map(|it| principal::join(&it.principal_type, &it.principal_name))
+                .collect()
+        });
+        if permissions.needs_foresight() {
+            let questions = image.delegation_tokens.values().flat_map(|token| {
+                [
+                    Question::new(
+                        AclOperation::Describe,
+                        AclResource::DelegationToken,
+                        &token.token_id,
+                    ),
+                    Question::new(AclOperation::DescribeTokens, AclResource::User, &token.owner),
+                ]
+            });
+            permissions.foresee(questions.collect::<Vec<_>>()).await;
+        }
+        let tokens =
+            describe_delegation_tokens(image, owners.as_deref(), &client.principal, |token| {
+                permissions.allows(
                     AclOperation::Describe,
                     AclResource::DelegationToken,
                     &token.token_id,
-                ),
-                Question::new(AclOperation::DescribeTokens, AclResource::User, &token.owner),
-            ]
-        });
-        permissions.foresee(questions.collect::<Vec<_>>()).await;
+                ) || permissions.allows(
+                    AclOperation::DescribeTokens,
+                    AclResource::User,
+                    &token.owner,
+                )
+            });
+        response
+            .with_tokens(tokens.into_iter().map(|it| described(it, &key, client.version)).collect())
     }
-    let tokens = describe_delegation_tokens(image, owners.as_deref(), &client.principal, |token| {
-        permissions.allows(AclOperation::Describe, AclResource::DelegationToken, &token.token_id)
-            || permissions.allows(AclOperation::DescribeTokens, AclResource::User, &token.owner)
-    });
-    response.with_tokens(tokens.into_iter().map(|it| described(it, &key, client.version)).collect())
+}
+
+impl Handler for DescribeDelegationTokenRequest {
+    const REFUSED: Option<Refused<Self>> = None;
+    const CHANGES: Option<Changes<Self>> = None;
+
+    fn questions(_: &Self, _: &mut Questions<'_>) {
+        // The handler has its questions answered itself.
+    }
+
+    fn errors(response: &DescribeDelegationTokenResponse) -> impl Iterator<Item = i16> {
+        once(response.error_code)
+    }
 }
 
 fn described(

@@ -1,47 +1,71 @@
 //! DeleteGroups (key 42): deletes empty groups with their offsets.
 
 use super::group_words::{by_partition, code, group_id};
+use super::handler::{Call, Changes, Handler, Questions, Refused, Respond};
+use crate::audit::changes::change;
 use crate::coordinator::group_calls::ask_partitions;
-use crate::permissions::Permissions;
-use crate::shard::Shard;
+use flowstone_audit::Change;
 use flowstone_coordinators::{Answer, DeleteGroups, Error, Request};
 use flowstone_types::{AclOperation, AclResource};
 use flowstone_wire::ErrorCode;
 use flowstone_wire::messages::delete_groups_response::DeletableGroupResult;
 use flowstone_wire::messages::{DeleteGroupsRequest, DeleteGroupsResponse, GroupId};
 use std::collections::BTreeSet;
-use std::rc::Rc;
 
-/// Answers for every group. A group that is named twice gets one answer.
-pub async fn handle(
-    shard: &Rc<Shard>,
-    permissions: &Permissions<'_>,
-    request: DeleteGroupsRequest,
-) -> DeleteGroupsResponse {
-    let mut names = request.groups_names;
-    let mut seen = BTreeSet::new();
-    names.retain(|group| seen.insert(group.clone()));
-    let may =
-        |group: &mut GroupId| permissions.may(AclOperation::Delete, AclResource::Group, group);
-    let refused: Vec<GroupId> = names.extract_if(.., |group| !may(group)).collect();
-    let ask = |groups| Request::DeleteGroups(DeleteGroups { groups });
-    let answers = match by_partition(&shard.view.image(), &names) {
-        Ok(groups) => {
-            ask_partitions(shard, groups.into_iter().map(|(id, groups)| (id, ask(groups)))).await
+impl Respond for DeleteGroupsRequest {
+    /// Answers for every group. A group that is named twice gets one answer.
+    async fn respond(
+        request: Self,
+        Call { shard, permissions, .. }: Call<'_>,
+    ) -> DeleteGroupsResponse {
+        let mut names = request.groups_names;
+        let mut seen = BTreeSet::new();
+        names.retain(|group| seen.insert(group.clone()));
+        let may =
+            |group: &mut GroupId| permissions.may(AclOperation::Delete, AclResource::Group, group);
+        let refused: Vec<GroupId> = names.extract_if(.., |group| !may(group)).collect();
+        let ask = |groups| Request::DeleteGroups(DeleteGroups { groups });
+        let answers = match by_partition(&shard.view.image(), &names) {
+            Ok(groups) => {
+                ask_partitions(shard, groups.into_iter().map(|(id, groups)| (id, ask(groups))))
+                    .await
+            }
+            Err(groups) => vec![ask(groups).refused(Error::NotCoordinator)],
+        };
+        let results = answers.into_iter().flat_map(|answer| {
+            let Answer::DeleteGroups(results) = answer else { unreachable!("a deletion's answer") };
+            results
+        });
+        let results = results.map(|(group, error)| {
+            DeletableGroupResult::default()
+                .with_group_id(group_id(&group))
+                .with_error_code(code(error))
+        });
+        let refused = refused.into_iter().map(|group| {
+            DeletableGroupResult::default()
+                .with_group_id(group)
+                .with_error_code(ErrorCode::GroupAuthorizationFailed as i16)
+        });
+        DeleteGroupsResponse::default().with_results(results.chain(refused).collect())
+    }
+}
+
+impl Handler for DeleteGroupsRequest {
+    const REFUSED: Option<Refused<Self>> = None;
+    const CHANGES: Option<Changes<Self>> = Some(changes);
+
+    fn questions<'a>(request: &'a Self, ask: &mut Questions<'a>) {
+        for name in &request.groups_names {
+            ask.group(AclOperation::Delete, name);
         }
-        Err(groups) => vec![ask(groups).refused(Error::NotCoordinator)],
-    };
-    let results = answers.into_iter().flat_map(|answer| {
-        let Answer::DeleteGroups(results) = answer else { unreachable!("a deletion's answer") };
-        results
-    });
-    let results = results.map(|(group, error)| {
-        DeletableGroupResult::default().with_group_id(group_id(&group)).with_error_code(code(error))
-    });
-    let refused = refused.into_iter().map(|group| {
-        DeletableGroupResult::default()
-            .with_group_id(group)
-            .with_error_code(ErrorCode::GroupAuthorizationFailed as i16)
-    });
-    DeleteGroupsResponse::default().with_results(results.chain(refused).collect())
+    }
+
+    fn errors(response: &DeleteGroupsResponse) -> impl Iterator<Item = i16> {
+        response.results.iter().map(|group| group.error_code)
+    }
+}
+
+fn changes(_: &DeleteGroupsRequest, response: &DeleteGroupsResponse) -> Vec<Change> {
+    let groups = response.results.iter();
+    groups.map(|group| change("GROUP", &group.group_id, None, group.error_code)).collect()
 }

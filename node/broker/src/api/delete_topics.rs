@@ -1,10 +1,13 @@
 //! DeleteTopics (key 20): by name, or by id since version 6.
 
+use super::handler::{Call, Changes, Handler, Questions, Refused, Respond};
+use crate::audit::changes::change;
 use crate::network::client::Client;
 use crate::permissions::Permissions;
 use crate::quotas::mutations::decide_within;
 use crate::refusal::Refusal;
 use crate::shard::Shard;
+use flowstone_audit::Change;
 use flowstone_controller::{DeletedTopic, TopicChoice, delete_topics_within};
 use flowstone_metadata::Image;
 use flowstone_types::{AclOperation, AclResource, Uuid};
@@ -22,40 +25,62 @@ const MESSAGES_SINCE: i16 = 5;
 /// From this version on, clients know TOPIC_DELETION_DISABLED.
 const DISABLED_SINCE: i16 = 3;
 
-/// Answers once no shard has the topics any more. Their files are deleted a little later.
-pub async fn handle(
-    shard: &Rc<Shard>,
-    client: &Client,
-    permissions: &Permissions<'_>,
-    request: DeleteTopicsRequest,
-) -> DeleteTopicsResponse {
-    if !shard.node.config.settings.delete_topics {
-        let code = match client.version {
-            ..DISABLED_SINCE => ErrorCode::InvalidRequest,
-            _ => ErrorCode::TopicDeletionDisabled,
-        };
-        return refuse_all(client.version, &request, &code.into());
-    }
-    let mut choices = choices(client.version, &request);
-    let mut refusals = Vec::new();
-    if !permissions.allows_cluster(AclOperation::Delete) {
-        let image = shard.view.image();
-        choices.retain(|choice| match check(&image, permissions, choice) {
-            Ok(()) => true,
-            Err((told, refusal)) => {
-                refusals.push(refused(client.version, &told, &refusal));
-                false
-            }
-        });
-    }
-    let mut results: Vec<DeletableTopicResult> = match delete(shard, client, &choices).await {
-        Ok(deleted) => deleted.into_iter().map(|one| result(client.version, one)).collect(),
-        Err(refusal) => {
-            choices.iter().map(|choice| refused(client.version, choice, &refusal)).collect()
+impl Respond for DeleteTopicsRequest {
+    /// Answers once no shard has the topics any more. Their files are deleted a little later.
+    async fn respond(
+        request: Self,
+        Call { shard, client, permissions, .. }: Call<'_>,
+    ) -> DeleteTopicsResponse {
+        if !shard.node.config.settings.delete_topics {
+            let code = match client.version {
+                ..DISABLED_SINCE => ErrorCode::InvalidRequest,
+                _ => ErrorCode::TopicDeletionDisabled,
+            };
+            return refuse_all(&request, client.version, &code.into());
         }
-    };
-    results.append(&mut refusals);
-    DeleteTopicsResponse::default().with_responses(results)
+        let mut choices = choices(client.version, &request);
+        let mut refusals = Vec::new();
+        if !permissions.allows_cluster(AclOperation::Delete) {
+            let image = shard.view.image();
+            choices.retain(|choice| match check(&image, permissions, choice) {
+                Ok(()) => true,
+                Err((told, refusal)) => {
+                    refusals.push(refused(client.version, &told, &refusal));
+                    false
+                }
+            });
+        }
+        let mut results: Vec<DeletableTopicResult> = match delete(shard, client, &choices).await {
+            Ok(deleted) => deleted.into_iter().map(|one| result(client.version, one)).collect(),
+            Err(refusal) => {
+                choices.iter().map(|choice| refused(client.version, choice, &refusal)).collect()
+            }
+        };
+        results.append(&mut refusals);
+        DeleteTopicsResponse::default().with_responses(results)
+    }
+}
+
+impl Handler for DeleteTopicsRequest {
+    const REFUSED: Option<Refused<Self>> = Some(refuse_all);
+    const CHANGES: Option<Changes<Self>> = Some(changes);
+
+    fn questions<'a>(request: &'a Self, ask: &mut Questions<'a>) {
+        ask.cluster(AclOperation::Delete);
+        let mut names: Vec<&str> = request.topic_names.iter().map(|name| &***name).collect();
+        for topic in &request.topics {
+            names.extend(topic.name.as_ref().map(|name| &***name));
+            names.extend(ask.topic_name(None, topic.topic_id));
+        }
+        for name in names {
+            ask.topic(AclOperation::Delete, name);
+            ask.topic(AclOperation::Describe, name);
+        }
+    }
+
+    fn errors(response: &DeleteTopicsResponse) -> impl Iterator<Item = i16> {
+        response.responses.iter().map(|topic| topic.error_code)
+    }
 }
 
 /// Refuses a topic that the client may not delete, with what it is told of the topic. An id that this node does not know
@@ -96,9 +121,9 @@ fn check(
 }
 
 /// The response if the whole request is refused.
-pub fn refuse_all(
-    version: i16,
+fn refuse_all(
     request: &DeleteTopicsRequest,
+    version: i16,
     refusal: &Refusal,
 ) -> DeleteTopicsResponse {
     let choices = choices(version, request);
@@ -150,4 +175,13 @@ fn named(name: Option<&str>, id: Uuid) -> DeletableTopicResult {
         .with_name(name.map(topic_name))
         .with_topic_id(uuid_to_wire(id))
         .with_error_message(None)
+}
+
+fn changes(_: &DeleteTopicsRequest, response: &DeleteTopicsResponse) -> Vec<Change> {
+    let topics = response.responses.iter().map(|topic| {
+        let id = || uuid_from_wire(topic.topic_id).to_string();
+        let name = topic.name.as_ref().map_or_else(id, |name| name.to_string());
+        change("TOPIC", &name, None, topic.error_code)
+    });
+    topics.collect()
 }

@@ -1,5 +1,6 @@
 //! DescribeClientQuotas (key 48): the quotas of users, client ids and addresses (KIP-546).
 
+use super::handler::{Call, Changes, Handler, Questions, Refused, Respond};
 use crate::refusal::Refusal;
 use flowstone_controller::{ApiError, QuotaMatch, describe_client_quotas};
 use flowstone_metadata::Image;
@@ -7,22 +8,41 @@ use flowstone_wire::messages::describe_client_quotas_request::ComponentData;
 use flowstone_wire::messages::describe_client_quotas_response::{EntityData, EntryData, ValueData};
 use flowstone_wire::messages::{DescribeClientQuotasRequest, DescribeClientQuotasResponse};
 use flowstone_wire::string;
+use std::iter::once;
 
-/// Describes the quotas that match the filter.
-pub fn handle(
-    image: &Image,
-    request: &DescribeClientQuotasRequest,
-) -> DescribeClientQuotasResponse {
-    match entries(image, request) {
-        Ok(entries) => DescribeClientQuotasResponse::default()
-            .with_error_message(None)
-            .with_entries(Some(entries)),
-        Err(error) => refused(&error.into()),
+impl Respond for DescribeClientQuotasRequest {
+    /// Describes the quotas that match the filter.
+    async fn respond(
+        request: Self,
+        Call { shard, client, .. }: Call<'_>,
+    ) -> DescribeClientQuotasResponse {
+        let image = &shard.view.image();
+        match entries(image, &request) {
+            Ok(entries) => DescribeClientQuotasResponse::default()
+                .with_error_message(None)
+                .with_entries(Some(entries)),
+            Err(error) => refused(&request, client.version, &error.into()),
+        }
+    }
+}
+
+impl Handler for DescribeClientQuotasRequest {
+    const REFUSED: Option<Refused<Self>> = Some(refused);
+    const CHANGES: Option<Changes<Self>> = None;
+
+    fn questions(_: &Self, _: &mut Questions<'_>) {}
+
+    fn errors(response: &DescribeClientQuotasResponse) -> impl Iterator<Item = i16> {
+        once(response.error_code)
     }
 }
 
 /// The response if the whole request is refused.
-pub fn refused(refusal: &Refusal) -> DescribeClientQuotasResponse {
+fn refused(
+    _: &DescribeClientQuotasRequest,
+    _: i16,
+    refusal: &Refusal,
+) -> DescribeClientQuotasResponse {
     DescribeClientQuotasResponse::default()
         .with_error_code(refusal.code as i16)
         .with_error_message(Some(string(refusal.text())))

@@ -1,15 +1,17 @@
 //! DescribeCluster (key 60): the cluster's id and its brokers, or its controllers.
 
+use super::handler::{Call, Changes, Handler, Questions, Refused, Respond};
 use super::metadata::broker_id;
 use crate::cluster::brokers::{self, Reachable};
 use crate::network::client::Client;
 use crate::node::Node;
-use crate::permissions::Permissions;
+use flowstone_access::Question;
 use flowstone_metadata::Image;
 use flowstone_types::AclOperation;
 use flowstone_wire::messages::describe_cluster_response::DescribeClusterBroker;
 use flowstone_wire::messages::{DescribeClusterRequest, DescribeClusterResponse};
 use flowstone_wire::{ErrorCode, string};
+use std::iter::once;
 
 /// `endpoint_type` of brokers (KIP-919).
 const BROKERS: i8 = 1;
@@ -18,53 +20,71 @@ const FENCED_SINCE: i16 = 2;
 /// `endpoint_type` of controllers.
 const CONTROLLERS: i8 = 2;
 
-/// Answers with the brokers or the controllers, depending on the listener.
-pub fn handle(
-    node: &Node,
-    image: &Image,
-    client: &Client,
-    permissions: &Permissions<'_>,
-    request: &DescribeClusterRequest,
-) -> DescribeClusterResponse {
-    if client.on_controller_listener
-        && let Err(refusal) = permissions.check_cluster(AclOperation::Alter)
-    {
-        return DescribeClusterResponse::default()
-            .with_error_code(refusal.code as i16)
-            .with_error_message(Some(string(refusal.text())));
-    }
-    let mut response = DescribeClusterResponse::default()
-        .with_endpoint_type(request.endpoint_type)
-        .with_cluster_id(string(node.cluster_id.clone()))
-        .with_controller_id(broker_id(if client.on_controller_listener {
-            node.quorum_leader()
+impl Respond for DescribeClusterRequest {
+    /// Answers with the brokers or the controllers, depending on the listener.
+    async fn respond(
+        request: Self,
+        Call { shard, client, permissions, .. }: Call<'_>,
+    ) -> DescribeClusterResponse {
+        let (node, image) = (&shard.node, &shard.view.image());
+        if client.on_controller_listener
+            && let Err(refusal) = permissions.check_cluster(AclOperation::Alter)
+        {
+            return DescribeClusterResponse::default()
+                .with_error_code(refusal.code as i16)
+                .with_error_message(Some(string(refusal.text())));
+        }
+        let mut response = DescribeClusterResponse::default()
+            .with_endpoint_type(request.endpoint_type)
+            .with_cluster_id(string(node.cluster_id.clone()))
+            .with_controller_id(broker_id(if client.on_controller_listener {
+                node.quorum_leader()
+            } else {
+                node.id
+            }));
+        let refused = match (request.endpoint_type, client.on_controller_listener) {
+            (BROKERS, false) | (CONTROLLERS, true) => None,
+            (CONTROLLERS, false) => Some((
+                ErrorCode::MismatchedEndpointType,
+                "this is a broker's listener: ask a controller's for controllers",
+            )),
+            (BROKERS, true) => Some((
+                ErrorCode::MismatchedEndpointType,
+                "this is a controller's listener: ask a broker's for brokers",
+            )),
+            _ => Some((ErrorCode::UnsupportedEndpointType, "an endpoint type is 1 or 2")),
+        };
+        if let Some((code, text)) = refused {
+            return response.with_error_code(code as i16).with_error_message(Some(string(text)));
+        }
+        response.brokers = if client.on_controller_listener {
+            controllers(image, client)
         } else {
-            node.id
-        }));
-    let refused = match (request.endpoint_type, client.on_controller_listener) {
-        (BROKERS, false) | (CONTROLLERS, true) => None,
-        (CONTROLLERS, false) => Some((
-            ErrorCode::MismatchedEndpointType,
-            "this is a broker's listener: ask a controller's for controllers",
-        )),
-        (BROKERS, true) => Some((
-            ErrorCode::MismatchedEndpointType,
-            "this is a controller's listener: ask a broker's for brokers",
-        )),
-        _ => Some((ErrorCode::UnsupportedEndpointType, "an endpoint type is 1 or 2")),
-    };
-    if let Some((code, text)) = refused {
-        return response.with_error_code(code as i16).with_error_message(Some(string(text)));
+            brokers(node, image, client, request.include_fenced_brokers)
+        };
+        if request.include_cluster_authorized_operations {
+            response.cluster_authorized_operations = permissions.cluster_operations();
+        }
+        response
     }
-    response.brokers = if client.on_controller_listener {
-        controllers(image, client)
-    } else {
-        brokers(node, image, client, request.include_fenced_brokers)
-    };
-    if request.include_cluster_authorized_operations {
-        response.cluster_authorized_operations = permissions.cluster_operations();
+}
+
+impl Handler for DescribeClusterRequest {
+    const REFUSED: Option<Refused<Self>> = None;
+    const CHANGES: Option<Changes<Self>> = None;
+
+    fn questions<'a>(request: &'a Self, ask: &mut Questions<'a>) {
+        if ask.client.on_controller_listener {
+            ask.cluster(AclOperation::Alter);
+        }
+        if request.include_cluster_authorized_operations {
+            ask.extend(Question::cluster(AclOperation::Describe).each_operation());
+        }
     }
-    response
+
+    fn errors(response: &DescribeClusterResponse) -> impl Iterator<Item = i16> {
+        once(response.error_code)
+    }
 }
 
 fn brokers(

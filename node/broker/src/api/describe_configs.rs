@@ -1,6 +1,7 @@
 //! DescribeConfigs (key 32): configs with their sources, synonyms, types and documentation.
 
 use super::config_resource::{self, own_resource};
+use super::handler::{Call, Changes, Handler, Questions, Refused, Respond};
 use crate::cluster_view::ClusterView;
 use crate::network::client::Client;
 use crate::permissions::Permissions;
@@ -24,9 +25,34 @@ const TYPES_SINCE: i16 = 3;
 /// request.
 const AT_ONCE: usize = 50;
 
+impl Respond for DescribeConfigsRequest {
+    async fn respond(
+        request: Self,
+        Call { shard, client, permissions, .. }: Call<'_>,
+    ) -> DescribeConfigsResponse {
+        handle(shard.node.id, &shard.view, client, permissions, &request).await
+    }
+}
+
+impl Handler for DescribeConfigsRequest {
+    const REFUSED: Option<Refused<Self>> = None;
+    const CHANGES: Option<Changes<Self>> = None;
+
+    fn questions<'a>(request: &'a Self, ask: &mut Questions<'a>) {
+        for resource in &request.resources {
+            let (kind, name) = (resource.resource_type, &resource.resource_name);
+            ask.extend(config_resource::question(AclOperation::DescribeConfigs, kind, name));
+        }
+    }
+
+    fn errors(response: &DescribeConfigsResponse) -> impl Iterator<Item = i16> {
+        response.results.iter().map(|resource| resource.error_code)
+    }
+}
+
 /// Answers for every resource in the request. One that it names twice is answered once, because an answer is a thousand times
 /// as long as a name.
-pub async fn handle(
+async fn handle(
     me: NodeId,
     view: &ClusterView,
     client: &Client,

@@ -1,10 +1,10 @@
 //! DescribeGroups (key 15): the state and the members of classic groups.
 
 use super::group_words::{by_partition, code, group_id, wire};
+use super::handler::{Call, Changes, Handler, Questions, Refused, Respond};
 use crate::coordinator::group_calls::ask_partitions;
-use crate::network::client::Client;
-use crate::permissions::Permissions;
 use crate::shard::Shard;
+use flowstone_access::Question;
 use flowstone_coordinators::{
     Answer, DescribeGroups, DescribedGroup as Group, DescribedMember, Error, Request,
 };
@@ -17,31 +17,51 @@ use std::rc::Rc;
 /// From this version on, an error can have a message (KIP-1043).
 const MESSAGE_SINCE: i16 = 6;
 
-/// Answers for every group. A group that is named twice gets one answer.
-pub async fn handle(
-    shard: &Rc<Shard>,
-    client: &Client,
-    permissions: &Permissions<'_>,
-    mut request: DescribeGroupsRequest,
-) -> DescribeGroupsResponse {
-    let version = client.version;
-    let may =
-        |group: &mut GroupId| permissions.may(AclOperation::Describe, AclResource::Group, group);
-    let refused: Vec<GroupId> = request.groups.extract_if(.., |group| !may(group)).collect();
-    let described = describe(shard, version, &request).await;
-    // Versions before 3 do not have this field; it is then false.
-    let asks_for_operations = request.include_authorized_operations;
-    let groups = described.into_iter().map(|group| {
-        let operations = || permissions.operations(AclResource::Group, &group.group);
-        let operations = asks_for_operations.then(operations);
-        respond(version, operations, group)
-    });
-    let refused = refused.into_iter().map(|group| {
-        DescribedGroup::default()
-            .with_error_code(ErrorCode::GroupAuthorizationFailed as i16)
-            .with_group_id(group)
-    });
-    DescribeGroupsResponse::default().with_groups(groups.chain(refused).collect())
+impl Respond for DescribeGroupsRequest {
+    /// Answers for every group. A group that is named twice gets one answer.
+    async fn respond(
+        mut request: Self,
+        Call { shard, client, permissions, .. }: Call<'_>,
+    ) -> DescribeGroupsResponse {
+        let version = client.version;
+        let may = |group: &mut GroupId| {
+            permissions.may(AclOperation::Describe, AclResource::Group, group)
+        };
+        let refused: Vec<GroupId> = request.groups.extract_if(.., |group| !may(group)).collect();
+        let described = describe(shard, version, &request).await;
+        // Versions before 3 do not have this field; it is then false.
+        let asks_for_operations = request.include_authorized_operations;
+        let groups = described.into_iter().map(|group| {
+            let operations = || permissions.operations(AclResource::Group, &group.group);
+            let operations = asks_for_operations.then(operations);
+            respond(version, operations, group)
+        });
+        let refused = refused.into_iter().map(|group| {
+            DescribedGroup::default()
+                .with_error_code(ErrorCode::GroupAuthorizationFailed as i16)
+                .with_group_id(group)
+        });
+        DescribeGroupsResponse::default().with_groups(groups.chain(refused).collect())
+    }
+}
+
+impl Handler for DescribeGroupsRequest {
+    const REFUSED: Option<Refused<Self>> = None;
+    const CHANGES: Option<Changes<Self>> = None;
+
+    fn questions<'a>(request: &'a Self, ask: &mut Questions<'a>) {
+        for name in &request.groups {
+            let describe = Question::new(AclOperation::Describe, AclResource::Group, name);
+            ask.add(describe);
+            if request.include_authorized_operations && ask.is_allowed(describe) {
+                ask.extend(describe.each_operation());
+            }
+        }
+    }
+
+    fn errors(response: &DescribeGroupsResponse) -> impl Iterator<Item = i16> {
+        response.groups.iter().map(|group| group.error_code)
+    }
 }
 
 async fn describe(shard: &Rc<Shard>, version: i16, request: &DescribeGroupsRequest) -> Vec<Group> {

@@ -1,6 +1,7 @@
 //! DescribeLogDirs (key 35): the log directories, their free space, and the logs in them.
 
-use crate::network::client::Client;
+use super::handler::{Call, Changes, Handler, Questions, Refused, Respond};
+use crate::refusal::Refusal;
 use crate::shard::Shard;
 use flowstone_types::{CLUSTER_METADATA, Uuid};
 use flowstone_wire::messages::describe_log_dirs_response::{
@@ -9,6 +10,7 @@ use flowstone_wire::messages::describe_log_dirs_response::{
 use flowstone_wire::messages::{DescribeLogDirsRequest, DescribeLogDirsResponse};
 use flowstone_wire::{ErrorCode, string, topic_name};
 use std::collections::{BTreeMap, BTreeSet};
+use std::iter::once;
 use std::rc::Rc;
 use std::sync::Arc;
 
@@ -25,55 +27,69 @@ struct Held {
     future_lag: Option<i64>,
 }
 
-/// Answers for every directory. If the request names no topics, all logs are listed.
-pub async fn handle(
-    shard: &Rc<Shard>,
-    client: &Client,
-    request: DescribeLogDirsRequest,
-) -> DescribeLogDirsResponse {
-    let wanted: Option<BTreeSet<(String, i32)>> = request.topics.map(|topics| {
-        let named = topics.iter().flat_map(|topic| {
-            topic.partitions.iter().map(|index| (topic.topic.to_string(), *index))
+impl Respond for DescribeLogDirsRequest {
+    /// Answers for every directory. If the request names no topics, all logs are listed.
+    async fn respond(
+        request: Self,
+        Call { shard, client, .. }: Call<'_>,
+    ) -> DescribeLogDirsResponse {
+        let wanted: Option<BTreeSet<(String, i32)>> = request.topics.map(|topics| {
+            let named = topics.iter().flat_map(|topic| {
+                topic.partitions.iter().map(|index| (topic.topic.to_string(), *index))
+            });
+            named.collect()
         });
-        named.collect()
-    });
-    let held = shard.on_all(|shard: Rc<Shard>| async move { held(&shard) }).await;
-    let mut by_directory: BTreeMap<Uuid, BTreeMap<Arc<str>, Vec<DescribeLogDirsPartition>>> =
-        BTreeMap::new();
-    for log in held.into_iter().flatten() {
-        let key = (log.topic.to_string(), log.index);
-        if wanted.as_ref().is_some_and(|wanted| !wanted.contains(&key)) {
-            continue;
+        let held = shard.on_all(|shard: Rc<Shard>| async move { held(&shard) }).await;
+        let mut by_directory: BTreeMap<Uuid, BTreeMap<Arc<str>, Vec<DescribeLogDirsPartition>>> =
+            BTreeMap::new();
+        for log in held.into_iter().flatten() {
+            let key = (log.topic.to_string(), log.index);
+            if wanted.as_ref().is_some_and(|wanted| !wanted.contains(&key)) {
+                continue;
+            }
+            let partition = DescribeLogDirsPartition::default()
+                .with_partition_index(log.index)
+                .with_partition_size(log.bytes)
+                .with_offset_lag(log.future_lag.unwrap_or(0))
+                .with_is_future_key(log.future_lag.is_some());
+            let topics = by_directory.entry(log.directory).or_default();
+            topics.entry(log.topic).or_default().push(partition);
         }
-        let partition = DescribeLogDirsPartition::default()
-            .with_partition_index(log.index)
-            .with_partition_size(log.bytes)
-            .with_offset_lag(log.future_lag.unwrap_or(0))
-            .with_is_future_key(log.future_lag.is_some());
-        let topics = by_directory.entry(log.directory).or_default();
-        topics.entry(log.topic).or_default().push(partition);
+        let mut results = Vec::new();
+        for (dir, volume) in shard.node.dirs.iter().zip(&shard.node.volumes) {
+            let topics = by_directory.remove(&dir.directory_id()).unwrap_or_default();
+            let topics = topics.into_iter().map(|(name, partitions)| {
+                DescribeLogDirsTopic::default()
+                    .with_name(topic_name(&name))
+                    .with_partitions(partitions)
+            });
+            let mut result = DescribeLogDirsResult::default()
+                .with_log_dir(string(dir.path().display().to_string()))
+                .with_topics(topics.collect());
+            if client.version >= SPACE_SINCE
+                && let Some(space) = volume.space().await
+            {
+                result.total_bytes = i64::try_from(space.total).unwrap_or(i64::MAX);
+                result.usable_bytes = i64::try_from(space.usable).unwrap_or(i64::MAX);
+            }
+            if dir.failure().is_some() {
+                result.error_code = ErrorCode::KafkaStorageError as i16;
+            }
+            results.push(result);
+        }
+        DescribeLogDirsResponse::default().with_results(results)
     }
-    let mut results = Vec::new();
-    for (dir, volume) in shard.node.dirs.iter().zip(&shard.node.volumes) {
-        let topics = by_directory.remove(&dir.directory_id()).unwrap_or_default();
-        let topics = topics.into_iter().map(|(name, partitions)| {
-            DescribeLogDirsTopic::default().with_name(topic_name(&name)).with_partitions(partitions)
-        });
-        let mut result = DescribeLogDirsResult::default()
-            .with_log_dir(string(dir.path().display().to_string()))
-            .with_topics(topics.collect());
-        if client.version >= SPACE_SINCE
-            && let Some(space) = volume.space().await
-        {
-            result.total_bytes = i64::try_from(space.total).unwrap_or(i64::MAX);
-            result.usable_bytes = i64::try_from(space.usable).unwrap_or(i64::MAX);
-        }
-        if dir.failure().is_some() {
-            result.error_code = ErrorCode::KafkaStorageError as i16;
-        }
-        results.push(result);
+}
+
+impl Handler for DescribeLogDirsRequest {
+    const REFUSED: Option<Refused<Self>> = Some(refused);
+    const CHANGES: Option<Changes<Self>> = None;
+
+    fn questions(_: &Self, _: &mut Questions<'_>) {}
+
+    fn errors(response: &DescribeLogDirsResponse) -> impl Iterator<Item = i16> {
+        once(response.error_code).chain(response.results.iter().map(|dir| dir.error_code))
     }
-    DescribeLogDirsResponse::default().with_results(results)
 }
 
 /// The shard's logs without the metadata log. Kafka leaves that out too, because it belongs to the quorum.
@@ -92,4 +108,8 @@ fn held(shard: &Shard) -> Vec<Held> {
         [held(log.directory_id(), log.size(), None)].into_iter().chain(future)
     });
     held.collect()
+}
+
+fn refused(_: &DescribeLogDirsRequest, _: i16, refusal: &Refusal) -> DescribeLogDirsResponse {
+    DescribeLogDirsResponse::default().with_error_code(refusal.code as i16)
 }

@@ -1,9 +1,8 @@
 //! DescribeProducers (key 61, KIP-664): the active producers of a partition.
 
+use super::handler::{Call, Changes, Handler, Questions, Refused, Respond};
 use crate::partition::Partition;
-use crate::permissions::Permissions;
 use crate::refusal::Refusal;
-use crate::shard::Shard;
 use flowstone_log::ActiveProducer;
 use flowstone_types::{AclOperation, AclResource, Uuid};
 use flowstone_wire::messages::describe_producers_response::{
@@ -13,35 +12,54 @@ use flowstone_wire::messages::{DescribeProducersRequest, DescribeProducersRespon
 use flowstone_wire::string;
 use std::rc::Rc;
 
-/// Answers for every partition in the request.
-pub async fn handle(
-    shard: &Rc<Shard>,
-    permissions: &Permissions<'_>,
-    request: DescribeProducersRequest,
-) -> DescribeProducersResponse {
-    let topics = request.topics.into_iter().map(|topic| {
-        let allowed = permissions.check(AclOperation::Read, AclResource::Topic, &topic.name);
-        let items = topic.partition_indexes.iter().map(|index| {
-            let find = |()| shard.view.resolve(&topic.name, Uuid::ZERO, *index);
-            (allowed.clone().and_then(find), ())
+impl Respond for DescribeProducersRequest {
+    /// Answers for every partition in the request.
+    async fn respond(
+        request: Self,
+        Call { shard, permissions, .. }: Call<'_>,
+    ) -> DescribeProducersResponse {
+        let topics = request.topics.into_iter().map(|topic| {
+            let allowed = permissions.check(AclOperation::Read, AclResource::Topic, &topic.name);
+            let items = topic.partition_indexes.iter().map(|index| {
+                let find = |()| shard.view.resolve(&topic.name, Uuid::ZERO, *index);
+                (allowed.clone().and_then(find), ())
+            });
+            let items = items.collect();
+            (topic, items)
         });
-        let items = items.collect();
-        (topic, items)
-    });
-    let answers = shard.scatter(topics, active).await.into_iter().map(|(topic, found)| {
-        let partitions = topic.partition_indexes.iter().zip(found).map(|(index, found)| {
-            let response = PartitionResponse::default().with_partition_index(*index);
-            match found {
-                Ok(active) => response.with_active_producers(active.iter().map(state).collect()),
-                Err(refusal) => response
-                    .with_error_code(refusal.code as i16)
-                    .with_error_message(Some(string(refusal.text()))),
-            }
+        let answers = shard.scatter(topics, active).await.into_iter().map(|(topic, found)| {
+            let partitions = topic.partition_indexes.iter().zip(found).map(|(index, found)| {
+                let response = PartitionResponse::default().with_partition_index(*index);
+                match found {
+                    Ok(active) => {
+                        response.with_active_producers(active.iter().map(state).collect())
+                    }
+                    Err(refusal) => response
+                        .with_error_code(refusal.code as i16)
+                        .with_error_message(Some(string(refusal.text()))),
+                }
+            });
+            let partitions = partitions.collect();
+            TopicResponse::default().with_name(topic.name).with_partitions(partitions)
         });
-        let partitions = partitions.collect();
-        TopicResponse::default().with_name(topic.name).with_partitions(partitions)
-    });
-    DescribeProducersResponse::default().with_topics(answers.collect())
+        DescribeProducersResponse::default().with_topics(answers.collect())
+    }
+}
+
+impl Handler for DescribeProducersRequest {
+    const REFUSED: Option<Refused<Self>> = None;
+    const CHANGES: Option<Changes<Self>> = None;
+
+    fn questions<'a>(request: &'a Self, ask: &mut Questions<'a>) {
+        for topic in &request.topics {
+            ask.topic(AclOperation::Read, &topic.name);
+        }
+    }
+
+    fn errors(response: &DescribeProducersResponse) -> impl Iterator<Item = i16> {
+        let partitions = response.topics.iter().flat_map(|topic| &topic.partitions);
+        partitions.map(|partition| partition.error_code)
+    }
 }
 
 async fn active(partition: Rc<Partition>, (): ()) -> Result<Vec<ActiveProducer>, Refusal> {

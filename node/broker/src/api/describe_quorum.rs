@@ -1,7 +1,8 @@
 //! DescribeQuorum (key 55): the leader, voters and observers of the metadata quorum.
 
-use crate::network::client::Client;
+use super::handler::{Call, Changes, Handler, Questions, Refused, Respond};
 use crate::node::CONTROLLER_SHARD;
+use crate::refusal::Refusal;
 use crate::shard::Shard;
 use flowstone_quorum::MetadataQuorum;
 use flowstone_raft::{QuorumDescription, ReplicaState as Replica};
@@ -11,6 +12,7 @@ use flowstone_wire::messages::describe_quorum_response::{
 };
 use flowstone_wire::messages::{BrokerId, DescribeQuorumRequest, DescribeQuorumResponse};
 use flowstone_wire::{ErrorCode, string, uuid_to_wire};
+use std::iter::once;
 use std::rc::Rc;
 
 /// From this version on, the answer has fetch times (KIP-836).
@@ -18,37 +20,52 @@ const TIMES_SINCE: i16 = 1;
 /// From this version on, the answer has directories, nodes and messages (KIP-853).
 const NODES_SINCE: i16 = 2;
 
-/// Answers for `__cluster_metadata-0`, the only partition with a Raft quorum.
-pub async fn handle(
-    shard: &Rc<Shard>,
-    client: &Client,
-    request: &DescribeQuorumRequest,
-) -> DescribeQuorumResponse {
-    let ask = |shard: &Rc<Shard>| {
-        let described = shard.quorum.replica().and_then(MetadataQuorum::describe);
-        std::future::ready(described)
-    };
-    let described = shard.call(CONTROLLER_SHARD, ask).await;
-    let mut response = DescribeQuorumResponse::default();
-    let topics = request.topics.iter().map(|topic| {
-        let partitions = topic.partitions.iter().map(|partition| {
-            let index = partition.partition_index;
-            let data = PartitionData::default().with_partition_index(index);
-            let known = &**topic.topic_name == CLUSTER_METADATA && index == 0;
-            match &described {
-                Some(described) if known => tell(data, described, client.version),
-                Some(_) => data.with_error_code(ErrorCode::UnknownTopicOrPartition as i16),
-                None => data.with_error_code(ErrorCode::NotLeaderOrFollower as i16),
-            }
+impl Respond for DescribeQuorumRequest {
+    /// Answers for `__cluster_metadata-0`, the only partition with a Raft quorum.
+    async fn respond(
+        request: Self,
+        Call { shard, client, .. }: Call<'_>,
+    ) -> DescribeQuorumResponse {
+        let ask = |shard: &Rc<Shard>| {
+            let described = shard.quorum.replica().and_then(MetadataQuorum::describe);
+            std::future::ready(described)
+        };
+        let described = shard.call(CONTROLLER_SHARD, ask).await;
+        let mut response = DescribeQuorumResponse::default();
+        let topics = request.topics.iter().map(|topic| {
+            let partitions = topic.partitions.iter().map(|partition| {
+                let index = partition.partition_index;
+                let data = PartitionData::default().with_partition_index(index);
+                let known = &**topic.topic_name == CLUSTER_METADATA && index == 0;
+                match &described {
+                    Some(described) if known => tell(data, described, client.version),
+                    Some(_) => data.with_error_code(ErrorCode::UnknownTopicOrPartition as i16),
+                    None => data.with_error_code(ErrorCode::NotLeaderOrFollower as i16),
+                }
+            });
+            let partitions = partitions.collect();
+            TopicData::default()
+                .with_topic_name(topic.topic_name.clone())
+                .with_partitions(partitions)
         });
-        let partitions = partitions.collect();
-        TopicData::default().with_topic_name(topic.topic_name.clone()).with_partitions(partitions)
-    });
-    response.topics = topics.collect();
-    if client.version >= NODES_SINCE {
-        response.nodes = described.iter().flat_map(nodes).collect();
+        response.topics = topics.collect();
+        if client.version >= NODES_SINCE {
+            response.nodes = described.iter().flat_map(nodes).collect();
+        }
+        response
     }
-    response
+}
+
+impl Handler for DescribeQuorumRequest {
+    const REFUSED: Option<Refused<Self>> = Some(refused);
+    const CHANGES: Option<Changes<Self>> = None;
+
+    fn questions(_: &Self, _: &mut Questions<'_>) {}
+
+    fn errors(response: &DescribeQuorumResponse) -> impl Iterator<Item = i16> {
+        let partitions = response.topics.iter().flat_map(|topic| &topic.partitions);
+        once(response.error_code).chain(partitions.map(|partition| partition.error_code))
+    }
 }
 
 fn tell(data: PartitionData, quorum: &QuorumDescription, version: i16) -> PartitionData {
@@ -85,4 +102,8 @@ fn nodes(quorum: &QuorumDescription) -> Vec<Node> {
         Node::default().with_node_id(BrokerId(voter.voter_id)).with_listeners(listeners.collect())
     });
     nodes.collect()
+}
+
+fn refused(_: &DescribeQuorumRequest, _: i16, refusal: &Refusal) -> DescribeQuorumResponse {
+    DescribeQuorumResponse::default().with_error_code(refusal.code as i16)
 }

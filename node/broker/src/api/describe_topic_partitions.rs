@@ -1,8 +1,10 @@
 //! DescribeTopicPartitions (key 75, KIP-966): topics and their partitions, in pages.
 
+use super::handler::{Call, Changes, Handler, Questions, Refused, Respond};
 use super::metadata::{broker_id, why_unknown};
 use crate::cluster::brokers::Replicas;
 use crate::permissions::Permissions;
+use flowstone_access::Question;
 use flowstone_metadata::{Image, Partition, Topic};
 use flowstone_types::{AclOperation, AclResource, NodeId, is_internal_topic};
 use flowstone_wire::messages::describe_topic_partitions_response::{
@@ -15,8 +17,53 @@ use flowstone_wire::{ErrorCode, topic_name, uuid_to_wire};
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
+impl Respond for DescribeTopicPartitionsRequest {
+    async fn respond(
+        request: Self,
+        Call { shard, client, permissions, .. }: Call<'_>,
+    ) -> DescribeTopicPartitionsResponse {
+        let partitions_max = shard.node.config.settings.describe_partitions_max;
+        handle(partitions_max, &shard.view.image(), client.listener, permissions, &request)
+    }
+}
+
+impl Handler for DescribeTopicPartitionsRequest {
+    const REFUSED: Option<Refused<Self>> = None;
+    const CHANGES: Option<Changes<Self>> = None;
+
+    fn questions<'a>(request: &'a Self, ask: &mut Questions<'a>) {
+        let describe = |name| Question::new(AclOperation::Describe, AclResource::Topic, name);
+        if request.topics.is_empty() {
+            let from = request.cursor.as_ref().map_or("", |cursor| &cursor.topic_name);
+            // The topic of the cursor may have no partition left. Each other one takes room in the response.
+            let mut room = request.response_partition_limit.max(1) as usize;
+            let image = ask.image;
+            for topic in image.topics.iter_from(from) {
+                let describe = describe(&*topic.name);
+                ask.add(describe);
+                if room > 0 && ask.is_allowed(describe) {
+                    ask.extend(describe.each_operation());
+                    if &*topic.name != from {
+                        room = room.saturating_sub(topic.partition_count());
+                    }
+                }
+            }
+        }
+        for describe in request.topics.iter().map(|topic| describe(&**topic.name)) {
+            ask.add(describe);
+            if ask.is_allowed(describe) {
+                ask.extend(describe.each_operation());
+            }
+        }
+    }
+
+    fn errors(response: &DescribeTopicPartitionsResponse) -> impl Iterator<Item = i16> {
+        response.topics.iter().map(|topic| topic.error_code)
+    }
+}
+
 /// Answers with one page of up to `partitions_max` partitions, and the cursor of the next one.
-pub fn handle(
+fn handle(
     partitions_max: i32,
     image: &Image,
     listener: &str,

@@ -1,55 +1,68 @@
 //! ElectLeaders (key 43): elections that an operator asks for.
 
+use super::handler::{Call, Changes, Handler, Questions, Refused, Respond};
+use crate::audit::changes::change;
 use crate::cluster::controller_calls::decide_as;
 use crate::refusal::Refusal;
-use crate::shard::Shard;
+use flowstone_audit::Change;
 use flowstone_controller::{ApiError, ElectionType};
 use flowstone_wire::messages::elect_leaders_response::{PartitionResult, ReplicaElectionResult};
 use flowstone_wire::messages::{ElectLeadersRequest, ElectLeadersResponse};
 use flowstone_wire::{ErrorCode, string, topic_name};
-use std::rc::Rc;
+use std::iter::once;
 
 /// From this version on, the response has an error of its own.
 const ERROR_SINCE: i16 = 1;
 
-/// Elects the leaders, and answers for each partition.
-pub async fn handle(
-    shard: &Rc<Shard>,
-    version: i16,
-    request: ElectLeadersRequest,
-) -> ElectLeadersResponse {
-    // Version 0 has no type: it is 0 then.
-    let election = match request.election_type {
-        0 => ElectionType::Preferred,
-        1 => ElectionType::Unclean,
-        _ => return refused(version, &request, &ErrorCode::InvalidRequest.into()),
-    };
-    let partitions: Option<Vec<(String, Vec<i32>)>> =
-        request.topic_partitions.as_ref().map(|topics| {
-            topics.iter().map(|topic| (topic.topic.to_string(), topic.partitions.clone())).collect()
+impl Respond for ElectLeadersRequest {
+    /// Elects the leaders, and answers for each partition.
+    async fn respond(request: Self, Call { shard, client, .. }: Call<'_>) -> ElectLeadersResponse {
+        let version = client.version;
+        // Version 0 has no type: it is 0 then.
+        let election = match request.election_type {
+            0 => ElectionType::Preferred,
+            1 => ElectionType::Unclean,
+            _ => return refused(&request, version, &ErrorCode::InvalidRequest.into()),
+        };
+        let partitions: Option<Vec<(String, Vec<i32>)>> =
+            request.topic_partitions.as_ref().map(|topics| {
+                topics
+                    .iter()
+                    .map(|topic| (topic.topic.to_string(), topic.partitions.clone()))
+                    .collect()
+            });
+        let elect = move |active: &mut flowstone_controller::Active| {
+            active.elect_leaders(election, partitions.as_deref())
+        };
+        let elected = match decide_as(shard, elect).await {
+            Ok(elected) => elected,
+            Err(refusal) => return refused(&request, version, &refusal),
+        };
+        let results = elected.into_iter().map(|(topic, partitions)| {
+            let partitions = partitions.into_iter().map(|(index, elected)| result(index, elected));
+            ReplicaElectionResult::default()
+                .with_topic(topic_name(&topic))
+                .with_partition_result(partitions.collect())
         });
-    let elect = move |active: &mut flowstone_controller::Active| {
-        active.elect_leaders(election, partitions.as_deref())
-    };
-    let elected = match decide_as(shard, elect).await {
-        Ok(elected) => elected,
-        Err(refusal) => return refused(version, &request, &refusal),
-    };
-    let results = elected.into_iter().map(|(topic, partitions)| {
-        let partitions = partitions.into_iter().map(|(index, elected)| result(index, elected));
-        ReplicaElectionResult::default()
-            .with_topic(topic_name(&topic))
-            .with_partition_result(partitions.collect())
-    });
-    ElectLeadersResponse::default().with_replica_election_results(results.collect())
+        ElectLeadersResponse::default().with_replica_election_results(results.collect())
+    }
+}
+
+impl Handler for ElectLeadersRequest {
+    const REFUSED: Option<Refused<Self>> = Some(refused);
+    const CHANGES: Option<Changes<Self>> = Some(changes);
+
+    fn questions(_: &Self, _: &mut Questions<'_>) {}
+
+    fn errors(response: &ElectLeadersResponse) -> impl Iterator<Item = i16> {
+        let partitions =
+            response.replica_election_results.iter().flat_map(|topic| &topic.partition_result);
+        once(response.error_code).chain(partitions.map(|partition| partition.error_code))
+    }
 }
 
 /// The response if the whole request is refused. Like Kafka's, it has the error for each partition, too.
-pub fn refused(
-    version: i16,
-    request: &ElectLeadersRequest,
-    refusal: &Refusal,
-) -> ElectLeadersResponse {
+fn refused(request: &ElectLeadersRequest, version: i16, refusal: &Refusal) -> ElectLeadersResponse {
     let code = refusal.code as i16;
     let topics = request.topic_partitions.iter().flatten().map(|topic| {
         let partition = |index: &i32| {
@@ -75,4 +88,9 @@ fn result(index: i32, elected: Result<(), ApiError>) -> PartitionResult {
             .with_error_code(refusal.code as i16)
             .with_error_message(Some(string(refusal.text()))),
     }
+}
+
+fn changes(_: &ElectLeadersRequest, response: &ElectLeadersResponse) -> Vec<Change> {
+    let first = ElectLeadersRequest::errors(response).find(|code| *code != 0);
+    vec![change("CLUSTER", "", None, first.unwrap_or(0))]
 }

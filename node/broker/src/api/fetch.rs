@@ -3,21 +3,23 @@
 //! This file handles the protocol: names, sessions (KIP-227, `fetch/session.rs`), and what a response leaves
 //! out. `fetch/mod.rs` reads and waits.
 
+use super::handler::{Call, Changes, Fetching, Handler, Questions, Refused, Response, Serve};
 use crate::cluster::leader_hints::LeaderHints;
 use crate::fetch::memory::ResponseMemory;
 use crate::fetch::partition_read::{PartitionRead, ReadResult};
 use crate::fetch::partitions::FetchedPartitions;
-use crate::fetch::reader::Reader;
-use crate::fetch::reader::isolation;
+use crate::fetch::reader::{Reader, isolation};
 use crate::fetch::session::{Asked, PartitionKey, Plan, Said, SessionError, Sessions, Wanted};
 use crate::fetch::{self, FetchLimits};
 use crate::network::client::Client;
+use crate::network::replies::{Pending, Reply};
 use crate::permissions::Permissions;
 use crate::quotas::enforce;
 use crate::shard::Shard;
 use crate::traffic::add;
 use bytes::Bytes;
 use flowstone_partition::Isolation;
+use flowstone_quotas::Kind;
 use flowstone_runtime::now;
 use flowstone_types::{NodeId, PartitionId, Uuid};
 use flowstone_wire::messages::fetch_response::{
@@ -26,6 +28,8 @@ use flowstone_wire::messages::fetch_response::{
 };
 use flowstone_wire::messages::{BrokerId, FetchRequest, FetchResponse, ProducerId, TopicName};
 use flowstone_wire::{ErrorCode, string, uuid_from_wire, uuid_to_wire};
+use std::future::ready;
+use std::iter::once;
 use std::rc::Rc;
 use std::time::Duration;
 
@@ -37,15 +41,48 @@ const FOLLOWERS_ANSWER_SINCE_VERSION: i16 = 11;
 const LEADER_HINTS_SINCE_VERSION: i16 = 16;
 
 /// A response and its records, as slices of the log.
-pub struct Fetched {
+struct Fetched {
     /// The response without its records.
-    pub response: FetchResponse,
+    response: FetchResponse,
     /// The records of each partition, in the order of the response.
-    pub records: Vec<Vec<Bytes>>,
+    records: Vec<Vec<Bytes>>,
+}
+
+impl Serve for FetchRequest {
+    async fn serve(request: Self, call: Call<'_>, fetching: Fetching<'_>) -> Pending {
+        let Call { shard, client, permissions, reply_to, began } = call;
+        let Fetching { sessions, partitions } = fetching;
+        let is_from_follower = follower(&request).is_some();
+        let (Fetched { mut response, records }, memory) =
+            handle(shard, client, permissions, sessions, partitions, request).await;
+        if !is_from_follower {
+            response.throttle_time_ms = enforce::charge(shard, client, &[Kind::Request], || 0);
+        }
+        let response = Response::of::<Self>(response);
+        let reply = response.encode_fetch(shard, reply_to, is_from_follower, records, began);
+        Box::pin(ready(match (reply, memory) {
+            (Reply::Parts(parts), Some(memory)) => Reply::Fetched(parts, memory),
+            (reply, _) => reply,
+        }))
+    }
+}
+
+impl Handler for FetchRequest {
+    const REFUSED: Option<Refused<Self>> = None;
+    const CHANGES: Option<Changes<Self>> = None;
+
+    fn questions(_: &Self, _: &mut Questions<'_>) {
+        // The session knows the partitions, so `fetch::read` has the questions answered.
+    }
+
+    fn errors(response: &FetchResponse) -> impl Iterator<Item = i16> {
+        let partitions = response.responses.iter().flat_map(|topic| &topic.partitions);
+        once(response.error_code).chain(partitions.map(|partition| partition.error_code))
+    }
 }
 
 /// Answers a fetch. Also returns the memory that the records hold.
-pub async fn handle(
+async fn handle(
     shard: &Rc<Shard>,
     client: &Client,
     permissions: &Permissions<'_>,
@@ -113,7 +150,7 @@ async fn take_back(shard: &Shard, wanted: &[Wanted<PartitionKey>], reads: &[Read
 }
 
 /// The follower that has sent a request. `None` if it is from a consumer.
-pub fn follower(request: &FetchRequest) -> Option<NodeId> {
+fn follower(request: &FetchRequest) -> Option<NodeId> {
     // The id has moved in version 15.
     let id = request.replica_id.0.max(request.replica_state.replica_id.0);
     (id >= 0).then_some(NodeId(id))

@@ -1,10 +1,9 @@
 //! FindCoordinator (key 10): which broker coordinates a group.
 
+use super::handler::{Call, Changes, Handler, Questions, Refused, Respond};
 use super::metadata::broker_id;
 use crate::cluster::{auto_create, brokers};
 use crate::coordinator::group_calls::partition_of;
-use crate::network::client::Client;
-use crate::permissions::Permissions;
 use crate::refusal::Refusal;
 use crate::shard::Shard;
 use flowstone_access::Question;
@@ -12,6 +11,7 @@ use flowstone_types::{AclOperation, AclResource, CONSUMER_OFFSETS, NodeId};
 use flowstone_wire::messages::find_coordinator_response::Coordinator;
 use flowstone_wire::messages::{FindCoordinatorRequest, FindCoordinatorResponse};
 use flowstone_wire::{ErrorCode, StrBytes, string};
+use std::iter::once;
 use std::rc::Rc;
 
 /// From this version on, the answer has a message.
@@ -25,72 +25,87 @@ const TRANSACTION: i8 = 1;
 /// `key_type` of a share group's partition.
 const SHARE: i8 = 2;
 
-/// Answers for every key: the broker that leads the group's partition of `__consumer_offsets`.
-pub async fn handle(
-    shard: &Rc<Shard>,
-    client: &Client,
-    permissions: &Permissions<'_>,
-    request: FindCoordinatorRequest,
-) -> FindCoordinatorResponse {
-    let is_single = client.version < BATCHES_SINCE;
-    let keys = if is_single { vec![request.key] } else { request.coordinator_keys };
-    let allowed = keys.iter().map(|key| permissions.require(question(request.key_type, key)));
-    let allowed: Vec<Result<(), Refusal>> = allowed.collect();
-    let ready = if allowed.iter().any(Result::is_ok) {
-        prepare(shard, request.key_type).await
-    } else {
-        Ok(()) // Who may not ask creates no topic either.
-    };
-    let image = shard.view.image();
-    let find = |group: &str, allowed: Result<(), Refusal>| {
-        allowed?;
-        ready.clone()?;
-        let leader = partition_of(&image, group).and_then(|id| image.topics.partition(id));
-        let leader = leader.map_or(NodeId::NONE, |partition| partition.leader);
-        let broker = brokers::alive(&shard.node, &image, client.listener, leader);
-        broker.ok_or_else(|| Refusal::from(ErrorCode::CoordinatorNotAvailable))
-    };
-    let mut keys = keys.into_iter().zip(allowed);
-    if is_single {
-        let (key, allowed) = keys.next().expect("there is one key");
-        return match find(&key, allowed) {
-            Ok(broker) => {
-                let mut response = FindCoordinatorResponse::default()
-                    .with_node_id(broker_id(broker.id))
-                    .with_host(string(broker.endpoint.host))
-                    .with_port(i32::from(broker.endpoint.port));
-                if client.version >= MESSAGES_SINCE {
-                    // Kafka returns this text for success. The test suite of kafkajs accepts only this or null.
-                    response.error_message = Some(StrBytes::from_static_str("NONE"));
+impl Respond for FindCoordinatorRequest {
+    /// Answers for every key: the broker that leads the group's partition of `__consumer_offsets`.
+    async fn respond(
+        request: Self,
+        Call { shard, client, permissions, .. }: Call<'_>,
+    ) -> FindCoordinatorResponse {
+        let is_single = client.version < BATCHES_SINCE;
+        let keys = if is_single { vec![request.key] } else { request.coordinator_keys };
+        let allowed = keys.iter().map(|key| permissions.require(question(request.key_type, key)));
+        let allowed: Vec<Result<(), Refusal>> = allowed.collect();
+        let ready = if allowed.iter().any(Result::is_ok) {
+            prepare(shard, request.key_type).await
+        } else {
+            Ok(()) // Who may not ask creates no topic either.
+        };
+        let image = shard.view.image();
+        let find = |group: &str, allowed: Result<(), Refusal>| {
+            allowed?;
+            ready.clone()?;
+            let leader = partition_of(&image, group).and_then(|id| image.topics.partition(id));
+            let leader = leader.map_or(NodeId::NONE, |partition| partition.leader);
+            let broker = brokers::alive(&shard.node, &image, client.listener, leader);
+            broker.ok_or_else(|| Refusal::from(ErrorCode::CoordinatorNotAvailable))
+        };
+        let mut keys = keys.into_iter().zip(allowed);
+        if is_single {
+            let (key, allowed) = keys.next().expect("there is one key");
+            return match find(&key, allowed) {
+                Ok(broker) => {
+                    let mut response = FindCoordinatorResponse::default()
+                        .with_node_id(broker_id(broker.id))
+                        .with_host(string(broker.endpoint.host))
+                        .with_port(i32::from(broker.endpoint.port));
+                    if client.version >= MESSAGES_SINCE {
+                        // Kafka returns this text for success. The test suite of kafkajs accepts only this or null.
+                        response.error_message = Some(StrBytes::from_static_str("NONE"));
+                    }
+                    response
                 }
-                response
-            }
-            Err(refusal) => FindCoordinatorResponse::default()
+                Err(refusal) => FindCoordinatorResponse::default()
+                    .with_error_code(refusal.code as i16)
+                    .with_error_message(Some(string(refusal.text())))
+                    .with_node_id(broker_id(NodeId::NONE))
+                    .with_port(-1),
+            };
+        }
+        let one = |(key, allowed): (StrBytes, _)| match find(&key, allowed) {
+            Ok(broker) => Coordinator::default()
+                .with_key(key)
+                .with_node_id(broker_id(broker.id))
+                .with_host(string(broker.endpoint.host))
+                .with_port(i32::from(broker.endpoint.port)),
+            Err(refusal) => Coordinator::default()
+                .with_key(key)
                 .with_error_code(refusal.code as i16)
                 .with_error_message(Some(string(refusal.text())))
                 .with_node_id(broker_id(NodeId::NONE))
                 .with_port(-1),
         };
+        let coordinators = keys.map(one).collect();
+        FindCoordinatorResponse::default().with_coordinators(coordinators)
     }
-    let one = |(key, allowed): (StrBytes, _)| match find(&key, allowed) {
-        Ok(broker) => Coordinator::default()
-            .with_key(key)
-            .with_node_id(broker_id(broker.id))
-            .with_host(string(broker.endpoint.host))
-            .with_port(i32::from(broker.endpoint.port)),
-        Err(refusal) => Coordinator::default()
-            .with_key(key)
-            .with_error_code(refusal.code as i16)
-            .with_error_message(Some(string(refusal.text())))
-            .with_node_id(broker_id(NodeId::NONE))
-            .with_port(-1),
-    };
-    let coordinators = keys.map(one).collect();
-    FindCoordinatorResponse::default().with_coordinators(coordinators)
+}
+
+impl Handler for FindCoordinatorRequest {
+    const REFUSED: Option<Refused<Self>> = None;
+    const CHANGES: Option<Changes<Self>> = None;
+
+    fn questions<'a>(request: &'a Self, ask: &mut Questions<'a>) {
+        let single = request.coordinator_keys.is_empty().then_some(&request.key);
+        let keys = request.coordinator_keys.iter().chain(single);
+        ask.extend(keys.filter_map(|key| question(request.key_type, key)));
+    }
+
+    fn errors(response: &FindCoordinatorResponse) -> impl Iterator<Item = i16> {
+        once(response.error_code).chain(response.coordinators.iter().map(|found| found.error_code))
+    }
 }
 
 /// The permission that a key needs. An unknown type needs none: it is refused later.
-pub fn question(key_type: i8, key: &str) -> Option<Question<'_>> {
+fn question(key_type: i8, key: &str) -> Option<Question<'_>> {
     match key_type {
         GROUP => Some(Question::new(AclOperation::Describe, AclResource::Group, key)),
         TRANSACTION => {

@@ -1,169 +1,126 @@
 //! IncrementalAlterConfigs (key 44, KIP-339): sets, deletes, appends to and subtracts from configs.
 
-use super::config_resource::{self, changed_resource, is_broker, refused};
-use crate::cluster::controller_calls::decide;
-use crate::network::tls_renewal;
-use crate::permissions::Permissions;
+use super::config_changes::{self, Outcome, Resource, Rule, shown};
+use super::handler::{Call, Changes, Handler, Questions, Refused, Respond};
+use crate::audit::changes::listed;
 use crate::refusal::Refusal;
-use crate::shard::Shard;
-use flowstone_controller::{ConfigChange, ConfigOp, Sender, alter_configs};
-use flowstone_metadata::{ConfigResource, Image};
-use flowstone_types::{AclOperation, NodeId};
+use flowstone_audit::Change;
+use flowstone_config::Overrides;
+use flowstone_controller::{ConfigChange, ConfigOp, alter_configs};
+use flowstone_wire::ErrorCode;
 use flowstone_wire::messages::incremental_alter_configs_request::AlterConfigsResource;
 use flowstone_wire::messages::incremental_alter_configs_response::AlterConfigsResourceResponse;
 use flowstone_wire::messages::{IncrementalAlterConfigsRequest, IncrementalAlterConfigsResponse};
-use flowstone_wire::{ErrorCode, StrBytes, string};
-use std::collections::{BTreeMap, HashMap};
-use std::rc::Rc;
+use std::collections::BTreeSet;
 
-/// What a request wants for one resource.
-type Asked = Result<(ConfigResource, Vec<ConfigChange>), Refusal>;
+impl Respond for IncrementalAlterConfigsRequest {
+    /// Answers for every resource, once the changes are applied.
+    async fn respond(request: Self, call: Call<'_>) -> IncrementalAlterConfigsResponse {
+        let outcomes = config_changes::alter(&request.resources, request.validate_only, call).await;
+        response(&request, outcomes)
+    }
+}
 
-/// Answers for every resource, once the changes are applied.
-pub async fn handle(
-    shard: &Rc<Shard>,
-    permissions: &Permissions<'_>,
-    sender: Sender,
-    request: IncrementalAlterConfigsRequest,
+impl Handler for IncrementalAlterConfigsRequest {
+    const REFUSED: Option<Refused<Self>> = Some(refused);
+    const CHANGES: Option<Changes<Self>> = Some(changes);
+
+    fn questions<'a>(request: &'a Self, ask: &mut Questions<'a>) {
+        config_changes::questions(&request.resources, ask);
+    }
+
+    fn errors(response: &IncrementalAlterConfigsResponse) -> impl Iterator<Item = i16> {
+        response.responses.iter().map(|resource| resource.error_code)
+    }
+
+    async fn refuse_forwarding(
+        request: &Self,
+        call: Call<'_>,
+    ) -> Option<IncrementalAlterConfigsResponse> {
+        Some(response(request, config_changes::refuse(request, &request.resources, call).await?))
+    }
+}
+
+impl Resource for AlterConfigsResource {
+    type Changes = Vec<ConfigChange>;
+    const RULE: Rule<Self::Changes> = alter_configs;
+
+    fn named(&self) -> (i8, &str) {
+        (self.resource_type, &self.resource_name)
+    }
+
+    fn changes(&self) -> Result<Self::Changes, Refusal> {
+        let changes = self.configs.iter().map(|config| {
+            let op = match config.config_operation {
+                0 => ConfigOp::Set,
+                1 => ConfigOp::Delete,
+                2 => ConfigOp::Append,
+                3 => ConfigOp::Subtract,
+                op => {
+                    let text = format!("Unknown config operation {op} on {}", &*config.name);
+                    return Err(Refusal::new(ErrorCode::InvalidRequest, text));
+                }
+            };
+            let value = config.value.as_ref().map(ToString::to_string);
+            Ok(ConfigChange { key: config.name.to_string(), op, value })
+        });
+        changes.collect()
+    }
+
+    /// Changes of lists are left out: no store is one.
+    fn after(mut configs: Overrides, changes: &Self::Changes) -> (Overrides, BTreeSet<String>) {
+        for ConfigChange { key, op, value } in changes {
+            match (op, value) {
+                (ConfigOp::Set, Some(value)) => drop(configs.insert(key.clone(), value.clone())),
+                (ConfigOp::Delete, _) => drop(configs.remove(key)),
+                (ConfigOp::Set | ConfigOp::Append | ConfigOp::Subtract, _) => {}
+            }
+        }
+        (configs, changes.iter().map(|change| change.key.clone()).collect())
+    }
+
+    fn details(&self) -> String {
+        let kind = self.resource_type;
+        listed(self.configs.iter().map(|it| match it.config_operation {
+            0 => shown(kind, &it.name, "=", it.value.as_ref()),
+            1 => format!("delete {}", it.name.escape_debug()),
+            2 => shown(kind, &it.name, "+=", it.value.as_ref()),
+            _ => shown(kind, &it.name, "-=", it.value.as_ref()),
+        }))
+    }
+}
+
+fn response(
+    request: &IncrementalAlterConfigsRequest,
+    outcomes: Vec<Outcome>,
 ) -> IncrementalAlterConfigsResponse {
-    let named = read(shard, permissions, sender, &request.resources).await;
-    let valid: Vec<_> = named.iter().flatten().cloned().collect();
-    let config = (*shard.view.config()).clone();
-    let validate_only = request.validate_only;
-    let decided =
-        decide(shard, move |image, _| alter_configs(image, &valid, validate_only, &config, sender))
-            .await;
-    let outcomes = outcomes(decided);
-    let responses = request.resources.into_iter().zip(named).map(|(asked, named)| {
-        let outcome = named.and_then(|(resource, _)| outcomes.of(&resource));
-        response(asked.resource_type, asked.resource_name, outcome)
+    let responses = request.resources.iter().zip(outcomes).map(|(resource, outcome)| {
+        let (code, message) = config_changes::error(outcome);
+        AlterConfigsResourceResponse::default()
+            .with_resource_type(resource.resource_type)
+            .with_resource_name(resource.resource_name.clone())
+            .with_error_code(code)
+            .with_error_message(message)
     });
     IncrementalAlterConfigsResponse::default().with_responses(responses.collect())
 }
 
-/// Checks a request before it is passed on to the controller, which does not judge the configs of brokers. Returns the
-/// response if it is refused.
-pub async fn refuse(
-    shard: &Rc<Shard>,
-    permissions: &Permissions<'_>,
+fn refused(
     request: &IncrementalAlterConfigsRequest,
-) -> Option<IncrementalAlterConfigsResponse> {
-    let all = &request.resources;
-    let of_brokers = all.iter().filter(|asked| is_broker(asked.resource_type)).cloned();
-    let sender = Sender::OwnClient;
-    let named = read(shard, permissions, sender, &of_brokers.collect::<Vec<_>>()).await;
-    let valid: Vec<_> = named.iter().flatten().cloned().collect();
-    let (image, config) = (shard.view.image(), shard.view.config());
-    let outcomes = outcomes(Ok(alter_configs(&image, &valid, true, &config, sender).response));
-    let of_brokers = named.into_iter().map(|named| outcomes.of(&named?.0));
-    let answers = refused(all.iter().map(|asked| asked.resource_type), of_brokers.collect())?;
-    let responses = all.iter().zip(answers).map(|(asked, refusal)| {
-        response(asked.resource_type, asked.resource_name.clone(), Err(refusal))
-    });
-    Some(IncrementalAlterConfigsResponse::default().with_responses(responses.collect()))
+    _: i16,
+    refusal: &Refusal,
+) -> IncrementalAlterConfigsResponse {
+    response(request, vec![Err(refusal.clone()); request.resources.len()])
 }
 
-/// Reads what a request wants, and checks the stores of this broker if one of its clients has sent it.
-async fn read(
-    shard: &Shard,
-    permissions: &Permissions<'_>,
-    sender: Sender,
-    resources: &[AlterConfigsResource],
-) -> Vec<Asked> {
-    let image = shard.view.image();
-    let mut named = Vec::with_capacity(resources.len());
-    for asked in resources {
-        let (kind, name) = (asked.resource_type, &asked.resource_name);
-        let mut wanted =
-            config_resource::check(permissions, AclOperation::AlterConfigs, kind, name)
-                .and_then(|()| changes(&image, shard.node.id, sender, asked));
-        if let Ok((resource, changes)) = &wanted
-            && sender == Sender::OwnClient
-            && *resource == ConfigResource::broker(shard.node.id)
-        {
-            let keys = changes.iter().map(|change| change.key.clone()).collect();
-            let after = after(&image, resource, changes);
-            if let Err(refusal) = tls_renewal::check_change(shard, &after, &keys).await {
-                wanted = Err(refusal);
-            }
-        }
-        named.push(wanted);
+fn changes(
+    request: &IncrementalAlterConfigsRequest,
+    response: &IncrementalAlterConfigsResponse,
+) -> Vec<Change> {
+    if request.validate_only {
+        return Vec::new();
     }
-    named
-}
-
-fn changes(image: &Image, me: NodeId, sender: Sender, asked: &AlterConfigsResource) -> Asked {
-    let (kind, name) = (asked.resource_type, &asked.resource_name);
-    let resource = changed_resource(image, me, sender, kind, name)?;
-    let changes = asked.configs.iter().map(|config| {
-        let op = match config.config_operation {
-            0 => ConfigOp::Set,
-            1 => ConfigOp::Delete,
-            2 => ConfigOp::Append,
-            3 => ConfigOp::Subtract,
-            op => {
-                let text = format!("Unknown config operation {op} on {}", &*config.name);
-                return Err(Refusal::new(ErrorCode::InvalidRequest, text));
-            }
-        };
-        let value = config.value.as_ref().map(ToString::to_string);
-        Ok(ConfigChange { key: config.name.to_string(), op, value })
-    });
-    Ok((resource, changes.collect::<Result<_, _>>()?))
-}
-
-/// The configs of a resource after these changes. Changes of lists are left out: no store is one.
-fn after(
-    image: &Image,
-    resource: &ConfigResource,
-    changes: &[ConfigChange],
-) -> BTreeMap<String, String> {
-    let mut configs = image.configs.get(resource).map(|set| (**set).clone()).unwrap_or_default();
-    for ConfigChange { key, op, value } in changes {
-        match (op, value) {
-            (ConfigOp::Set, Some(value)) => drop(configs.insert(key.clone(), value.clone())),
-            (ConfigOp::Delete, _) => drop(configs.remove(key)),
-            (ConfigOp::Set | ConfigOp::Append | ConfigOp::Subtract, _) => {}
-        }
-    }
-    configs
-}
-
-/// The outcome for each resource, or one error for all of them.
-pub struct Outcomes(Result<HashMap<ConfigResource, Outcome>, Refusal>);
-
-type Outcome = Result<(), Refusal>;
-
-impl Outcomes {
-    /// The outcome for one resource. A resource that is named twice gets an error.
-    pub fn of(&self, resource: &ConfigResource) -> Outcome {
-        match &self.0 {
-            Ok(each) => each.get(resource).cloned().unwrap_or(Ok(())),
-            Err(refusal) => Err(refusal.clone()),
-        }
-    }
-}
-
-/// What the controller answers.
-type Decided<E> = Vec<(ConfigResource, Result<(), E>)>;
-
-/// The controller's answers by resource.
-pub fn outcomes<E: Into<Refusal>>(decided: Result<Decided<E>, Refusal>) -> Outcomes {
-    let each = |(resource, answer): (_, Result<(), E>)| (resource, answer.map_err(Into::into));
-    Outcomes(decided.map(|answers| answers.into_iter().map(each).collect()))
-}
-
-fn response(
-    kind: i8,
-    name: StrBytes,
-    outcome: Result<(), Refusal>,
-) -> AlterConfigsResourceResponse {
-    let response =
-        AlterConfigsResourceResponse::default().with_resource_type(kind).with_resource_name(name);
-    match outcome {
-        Ok(()) => response.with_error_message(None),
-        Err(refusal) => response
-            .with_error_code(refusal.code as i16)
-            .with_error_message(Some(string(refusal.text()))),
-    }
+    let answers = response.responses.iter();
+    let answers = answers.map(|it| (it.resource_type, &*it.resource_name, it.error_code));
+    config_changes::changes(&request.resources, answers)
 }

@@ -1,10 +1,9 @@
 //! JoinGroup (key 11): joins a classic group. The answer comes once all members have joined.
 
 use super::group_words::{code, host, optional, text, wire};
+use super::handler::{Call, Changes, Handler, Questions, Refused, Respond};
 use crate::coordinator::group_calls::ask_group;
 use crate::network::client::Client;
-use crate::permissions::Permissions;
-use crate::shard::Shard;
 use bytes::Bytes;
 use flowstone_coordinators::{Answer, JoinGroup, JoinRefused, Joined, Protocol, Request, Text};
 use flowstone_runtime::random_bytes;
@@ -12,29 +11,42 @@ use flowstone_types::{AclOperation, AclResource};
 use flowstone_wire::StrBytes;
 use flowstone_wire::messages::join_group_response::JoinGroupResponseMember;
 use flowstone_wire::messages::{JoinGroupRequest, JoinGroupResponse};
-use std::rc::Rc;
+use std::iter::once;
 
 /// From this version on, the protocol may be null. Before, an empty name means none.
 const NULL_PROTOCOL_SINCE: i16 = 7;
 
-/// Answers when the group's next generation begins, or at once if the member cannot join.
-pub async fn handle(
-    shard: &Rc<Shard>,
-    client: &Client,
-    permissions: &Permissions<'_>,
-    request: JoinGroupRequest,
-) -> JoinGroupResponse {
-    let allowed = permissions.check(AclOperation::Read, AclResource::Group, &request.group_id);
-    if let Err(refusal) = allowed {
-        return failed(client.version, refusal.code as i16, &Text::from(""));
+impl Respond for JoinGroupRequest {
+    /// Answers when the group's next generation begins, or at once if the member cannot join.
+    async fn respond(
+        request: Self,
+        Call { shard, client, permissions, .. }: Call<'_>,
+    ) -> JoinGroupResponse {
+        let allowed = permissions.check(AclOperation::Read, AclResource::Group, &request.group_id);
+        if let Err(refusal) = allowed {
+            return failed(client.version, refusal.code as i16, &Text::from(""));
+        }
+        let join = join(client, &request, u128::from_le_bytes(random_bytes()));
+        // The request would keep its frame in memory until all members have joined.
+        drop(request);
+        let group = Text::clone(&join.group);
+        let answer = ask_group(shard, &group, Request::Join(join)).await;
+        let Answer::Join(result) = answer else { unreachable!("a join's answer") };
+        respond(client.version, result)
     }
-    let join = join(client, &request, u128::from_le_bytes(random_bytes()));
-    // The request would keep its frame in memory until all members have joined.
-    drop(request);
-    let group = Text::clone(&join.group);
-    let answer = ask_group(shard, &group, Request::Join(join)).await;
-    let Answer::Join(result) = answer else { unreachable!("a join's answer") };
-    respond(client.version, result)
+}
+
+impl Handler for JoinGroupRequest {
+    const REFUSED: Option<Refused<Self>> = None;
+    const CHANGES: Option<Changes<Self>> = None;
+
+    fn questions<'a>(request: &'a Self, ask: &mut Questions<'a>) {
+        ask.group(AclOperation::Read, &request.group_id);
+    }
+
+    fn errors(response: &JoinGroupResponse) -> impl Iterator<Item = i16> {
+        once(response.error_code)
+    }
 }
 
 fn join(client: &Client, request: &JoinGroupRequest, fresh: u128) -> JoinGroup {

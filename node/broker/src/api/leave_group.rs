@@ -1,36 +1,49 @@
 //! LeaveGroup (key 13): members leave a classic group, or an operator removes them (KIP-345).
 
 use super::group_words::{code, optional, text, wire};
+use super::handler::{Call, Changes, Handler, Questions, Refused, Respond};
 use crate::coordinator::group_calls::ask_group;
-use crate::network::client::Client;
-use crate::permissions::Permissions;
-use crate::shard::Shard;
 use flowstone_coordinators::{Answer, Error, LeaveGroup, Leaving, Left, Request};
 use flowstone_types::{AclOperation, AclResource};
 use flowstone_wire::messages::leave_group_response::MemberResponse;
 use flowstone_wire::messages::{LeaveGroupRequest, LeaveGroupResponse};
-use std::rc::Rc;
+use std::iter::once;
 
 /// From this version on, a request has several members. Before, it has one member, and the response has one
 /// error.
 const MEMBERS_SINCE: i16 = 3;
 
-/// Answers once they have left.
-pub async fn handle(
-    shard: &Rc<Shard>,
-    client: &Client,
-    permissions: &Permissions<'_>,
-    request: LeaveGroupRequest,
-) -> LeaveGroupResponse {
-    let allowed = permissions.check(AclOperation::Read, AclResource::Group, &request.group_id);
-    if let Err(refusal) = allowed {
-        return LeaveGroupResponse::default().with_error_code(refusal.code as i16);
+impl Respond for LeaveGroupRequest {
+    /// Answers once they have left.
+    async fn respond(
+        request: Self,
+        Call { shard, client, permissions, .. }: Call<'_>,
+    ) -> LeaveGroupResponse {
+        let allowed = permissions.check(AclOperation::Read, AclResource::Group, &request.group_id);
+        if let Err(refusal) = allowed {
+            return LeaveGroupResponse::default().with_error_code(refusal.code as i16);
+        }
+        let leave = LeaveGroup {
+            group: text(&request.group_id),
+            members: leaving(client.version, &request),
+        };
+        let answer = ask_group(shard, &request.group_id, Request::Leave(leave)).await;
+        let Answer::Leave(result) = answer else { unreachable!("a leave's answer") };
+        respond(client.version, result)
     }
-    let leave =
-        LeaveGroup { group: text(&request.group_id), members: leaving(client.version, &request) };
-    let answer = ask_group(shard, &request.group_id, Request::Leave(leave)).await;
-    let Answer::Leave(result) = answer else { unreachable!("a leave's answer") };
-    respond(client.version, result)
+}
+
+impl Handler for LeaveGroupRequest {
+    const REFUSED: Option<Refused<Self>> = None;
+    const CHANGES: Option<Changes<Self>> = None;
+
+    fn questions<'a>(request: &'a Self, ask: &mut Questions<'a>) {
+        ask.group(AclOperation::Read, &request.group_id);
+    }
+
+    fn errors(response: &LeaveGroupResponse) -> impl Iterator<Item = i16> {
+        once(response.error_code).chain(response.members.iter().map(|member| member.error_code))
+    }
 }
 
 fn leaving(version: i16, request: &LeaveGroupRequest) -> Vec<Leaving> {

@@ -1,59 +1,74 @@
 //! ListGroups (key 16): the groups of this broker, optionally filtered by state and type.
 
 use super::group_words::{code, group_id, text, wire};
+use super::handler::{Call, Changes, Handler, Questions, Refused, Respond};
 use crate::coordinator::group_calls::{ask_partitions, partitions};
-use crate::network::client::Client;
-use crate::permissions::Permissions;
-use crate::shard::Shard;
 use flowstone_access::Question;
 use flowstone_coordinators::{Answer, Error, ListGroups, ListedGroup as Group, Request};
 use flowstone_types::{AclOperation, AclResource};
 use flowstone_wire::messages::list_groups_response::ListedGroup;
 use flowstone_wire::messages::{ListGroupsRequest, ListGroupsResponse};
 use flowstone_wire::string;
-use std::rc::Rc;
+use std::iter::once;
 
 /// From this version on, the answer has a group's state (KIP-518).
 const STATE_SINCE: i16 = 4;
 /// From this version on, the answer has a group's type (KIP-848).
 const TYPE_SINCE: i16 = 5;
 
-/// Answers with the groups of all partitions, or with an error while one of them is still loading.
-pub async fn handle(
-    shard: &Rc<Shard>,
-    client: &Client,
-    permissions: &Permissions<'_>,
-    request: ListGroupsRequest,
-) -> ListGroupsResponse {
-    let list = ListGroups {
-        states: request.states_filter.iter().map(text).collect(),
-        types: request.types_filter.iter().map(text).collect(),
-    };
-    let questions = partitions(&shard.view.image()).into_iter();
-    let questions = questions.map(|id| (id, Request::List(list.clone())));
-    let mut listed = Vec::new();
-    for answer in ask_partitions(shard, questions).await {
-        let Answer::List(result) = answer else { unreachable!("a list's answer") };
-        match result {
-            Ok(groups) => listed.extend(groups),
-            // Another broker coordinates these groups, or none does.
-            Err(Error::NotCoordinator) => {}
-            Err(error) => return ListGroupsResponse::default().with_error_code(code(Some(error))),
+impl Respond for ListGroupsRequest {
+    /// Answers with the groups of all partitions, or with an error while one of them is still loading.
+    async fn respond(
+        request: Self,
+        Call { shard, client, permissions, .. }: Call<'_>,
+    ) -> ListGroupsResponse {
+        let list = ListGroups {
+            states: request.states_filter.iter().map(text).collect(),
+            types: request.types_filter.iter().map(text).collect(),
+        };
+        let questions = partitions(&shard.view.image()).into_iter();
+        let questions = questions.map(|id| (id, Request::List(list.clone())));
+        let mut listed = Vec::new();
+        for answer in ask_partitions(shard, questions).await {
+            let Answer::List(result) = answer else { unreachable!("a list's answer") };
+            match result {
+                Ok(groups) => listed.extend(groups),
+                // Another broker coordinates these groups, or none does.
+                Err(Error::NotCoordinator) => {}
+                Err(error) => {
+                    return ListGroupsResponse::default().with_error_code(code(Some(error)));
+                }
+            }
         }
+        if !permissions.allows_cluster(AclOperation::Describe) {
+            let names = listed.iter().map(|group: &Group| &*group.group);
+            permissions
+                .foresee(
+                    names.map(|name| {
+                        Question::new(AclOperation::Describe, AclResource::Group, name)
+                    }),
+                )
+                .await;
+            listed.retain(|group: &Group| {
+                permissions.allows(AclOperation::Describe, AclResource::Group, &group.group)
+            });
+        }
+        let groups = listed.iter().map(|group| respond(client.version, group));
+        ListGroupsResponse::default().with_groups(groups.collect())
     }
-    if !permissions.allows_cluster(AclOperation::Describe) {
-        let names = listed.iter().map(|group: &Group| &*group.group);
-        permissions
-            .foresee(
-                names.map(|name| Question::new(AclOperation::Describe, AclResource::Group, name)),
-            )
-            .await;
-        listed.retain(|group: &Group| {
-            permissions.allows(AclOperation::Describe, AclResource::Group, &group.group)
-        });
+}
+
+impl Handler for ListGroupsRequest {
+    const REFUSED: Option<Refused<Self>> = None;
+    const CHANGES: Option<Changes<Self>> = None;
+
+    fn questions(_: &Self, ask: &mut Questions<'_>) {
+        ask.cluster(AclOperation::Describe);
     }
-    let groups = listed.iter().map(|group| respond(client.version, group));
-    ListGroupsResponse::default().with_groups(groups.collect())
+
+    fn errors(response: &ListGroupsResponse) -> impl Iterator<Item = i16> {
+        once(response.error_code)
+    }
 }
 
 fn respond(version: i16, group: &Group) -> ListedGroup {

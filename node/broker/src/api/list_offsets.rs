@@ -1,11 +1,9 @@
 //! ListOffsets (key 2): finds offsets by timestamp. Negative timestamps have special meanings.
 
+use super::handler::{Call, Changes, Handler, Questions, Refused, Respond};
 use crate::fetch::reader::isolation;
-use crate::network::client::Client;
 use crate::partition::{Partition, known_epoch};
-use crate::permissions::Permissions;
 use crate::refusal::Refusal;
-use crate::shard::Shard;
 use flowstone_partition::Isolation;
 use flowstone_types::{AclOperation, AclResource, LeaderEpoch, Offset, Timestamp, Uuid};
 use flowstone_wire::ErrorCode;
@@ -61,47 +59,65 @@ struct Found {
     epoch: LeaderEpoch,
 }
 
-/// Answers for every partition in the request.
-pub async fn handle(
-    shard: &Rc<Shard>,
-    client: &Client,
-    permissions: &Permissions<'_>,
-    request: ListOffsetsRequest,
-) -> ListOffsetsResponse {
-    let mut seen = HashSet::new();
-    let replica = request.replica_id.0;
-    let isolation = (replica == CONSUMER).then(|| isolation(request.isolation_level));
-    let topics = request.topics.into_iter().map(|topic| {
-        let allowed = permissions.check(AclOperation::Describe, AclResource::Topic, &topic.name);
-        let items = topic.partitions.iter().map(|partition| {
-            let index = partition.partition_index;
-            let asked = allowed.clone().and_then(|()| check(client.version, partition.timestamp));
-            let id = asked.and_then(|()| {
-                if seen.insert((topic.name.clone(), index)) {
-                    shard.view.resolve(&topic.name, Uuid::ZERO, index)
-                } else {
-                    Err(ErrorCode::InvalidRequest.into()) // The request names this partition twice.
-                }
+impl Respond for ListOffsetsRequest {
+    /// Answers for every partition in the request.
+    async fn respond(
+        request: Self,
+        Call { shard, client, permissions, .. }: Call<'_>,
+    ) -> ListOffsetsResponse {
+        let mut seen = HashSet::new();
+        let replica = request.replica_id.0;
+        let isolation = (replica == CONSUMER).then(|| isolation(request.isolation_level));
+        let topics = request.topics.into_iter().map(|topic| {
+            let allowed =
+                permissions.check(AclOperation::Describe, AclResource::Topic, &topic.name);
+            let items = topic.partitions.iter().map(|partition| {
+                let index = partition.partition_index;
+                let asked =
+                    allowed.clone().and_then(|()| check(client.version, partition.timestamp));
+                let id = asked.and_then(|()| {
+                    if seen.insert((topic.name.clone(), index)) {
+                        shard.view.resolve(&topic.name, Uuid::ZERO, index)
+                    } else {
+                        Err(ErrorCode::InvalidRequest.into()) // The request names this partition twice.
+                    }
+                });
+                let question = Question {
+                    timestamp: partition.timestamp,
+                    current_leader_epoch: partition.current_leader_epoch,
+                    isolation,
+                    leader_only: replica != DEBUGGER,
+                };
+                (id, question)
             });
-            let question = Question {
-                timestamp: partition.timestamp,
-                current_leader_epoch: partition.current_leader_epoch,
-                isolation,
-                leader_only: replica != DEBUGGER,
-            };
-            (id, question)
+            let items = items.collect();
+            (topic, items)
         });
-        let items = items.collect();
-        (topic, items)
-    });
-    let answers = shard.scatter(topics, find).await.into_iter().map(|(topic, found)| {
-        let partitions = topic.partitions.iter().zip(found);
-        let partitions = partitions
-            .map(|(partition, found)| answer(client.version, partition.partition_index, found));
-        let partitions = partitions.collect();
-        ListOffsetsTopicResponse::default().with_name(topic.name).with_partitions(partitions)
-    });
-    ListOffsetsResponse::default().with_topics(answers.collect())
+        let answers = shard.scatter(topics, find).await.into_iter().map(|(topic, found)| {
+            let partitions = topic.partitions.iter().zip(found);
+            let partitions = partitions
+                .map(|(partition, found)| answer(client.version, partition.partition_index, found));
+            let partitions = partitions.collect();
+            ListOffsetsTopicResponse::default().with_name(topic.name).with_partitions(partitions)
+        });
+        ListOffsetsResponse::default().with_topics(answers.collect())
+    }
+}
+
+impl Handler for ListOffsetsRequest {
+    const REFUSED: Option<Refused<Self>> = None;
+    const CHANGES: Option<Changes<Self>> = None;
+
+    fn questions<'a>(request: &'a Self, ask: &mut Questions<'a>) {
+        for topic in &request.topics {
+            ask.topic(AclOperation::Describe, &topic.name);
+        }
+    }
+
+    fn errors(response: &ListOffsetsResponse) -> impl Iterator<Item = i16> {
+        let partitions = response.topics.iter().flat_map(|topic| &topic.partitions);
+        partitions.map(|partition| partition.error_code)
+    }
 }
 
 fn check(version: i16, timestamp: i64) -> Result<(), Refusal> {

@@ -1,7 +1,8 @@
 //! ListPartitionReassignments (key 46): partitions that are being moved.
 
+use super::handler::{Call, Changes, Handler, Questions, Refused, Respond};
 use crate::cluster::controller_calls::decide_as;
-use crate::shard::Shard;
+use crate::refusal::Refusal;
 use flowstone_controller::{Active, Decision, Reassignment};
 use flowstone_types::NodeId;
 use flowstone_wire::messages::list_partition_reassignments_response::{
@@ -11,30 +12,46 @@ use flowstone_wire::messages::{
     BrokerId, ListPartitionReassignmentsRequest, ListPartitionReassignmentsResponse,
 };
 use flowstone_wire::{string, topic_name};
-use std::rc::Rc;
+use std::iter::once;
 
-/// Lists the reassignments of some partitions, or of all.
-pub async fn handle(
-    shard: &Rc<Shard>,
-    request: ListPartitionReassignmentsRequest,
-) -> ListPartitionReassignmentsResponse {
-    let told: Option<Vec<(String, Vec<i32>)>> = request.topics.map(|topics| {
-        topics.into_iter().map(|topic| (topic.name.to_string(), topic.partition_indexes)).collect()
-    });
-    let list = move |active: &mut Active| Decision::read(active.reassignments(told.as_deref()));
-    let response = ListPartitionReassignmentsResponse::default().with_error_message(None);
-    match decide_as(shard, list).await {
-        Ok(topics) => {
-            let topics = topics.into_iter().map(|(name, partitions)| {
-                OngoingTopicReassignment::default()
-                    .with_name(topic_name(&name))
-                    .with_partitions(partitions.into_iter().map(ongoing).collect())
-            });
-            response.with_topics(topics.collect())
+impl Respond for ListPartitionReassignmentsRequest {
+    /// Lists the reassignments of some partitions, or of all.
+    async fn respond(
+        request: Self,
+        Call { shard, .. }: Call<'_>,
+    ) -> ListPartitionReassignmentsResponse {
+        let told: Option<Vec<(String, Vec<i32>)>> = request.topics.map(|topics| {
+            topics
+                .into_iter()
+                .map(|topic| (topic.name.to_string(), topic.partition_indexes))
+                .collect()
+        });
+        let list = move |active: &mut Active| Decision::read(active.reassignments(told.as_deref()));
+        let response = ListPartitionReassignmentsResponse::default().with_error_message(None);
+        match decide_as(shard, list).await {
+            Ok(topics) => {
+                let topics = topics.into_iter().map(|(name, partitions)| {
+                    OngoingTopicReassignment::default()
+                        .with_name(topic_name(&name))
+                        .with_partitions(partitions.into_iter().map(ongoing).collect())
+                });
+                response.with_topics(topics.collect())
+            }
+            Err(refusal) => response
+                .with_error_code(refusal.code as i16)
+                .with_error_message(Some(string(refusal.text()))),
         }
-        Err(refusal) => response
-            .with_error_code(refusal.code as i16)
-            .with_error_message(Some(string(refusal.text()))),
+    }
+}
+
+impl Handler for ListPartitionReassignmentsRequest {
+    const REFUSED: Option<Refused<Self>> = Some(refused);
+    const CHANGES: Option<Changes<Self>> = None;
+
+    fn questions(_: &Self, _: &mut Questions<'_>) {}
+
+    fn errors(response: &ListPartitionReassignmentsResponse) -> impl Iterator<Item = i16> {
+        once(response.error_code)
     }
 }
 
@@ -45,4 +62,14 @@ fn ongoing(reassignment: Reassignment) -> OngoingPartitionReassignment {
         .with_replicas(ids(reassignment.replicas))
         .with_adding_replicas(ids(reassignment.adding))
         .with_removing_replicas(ids(reassignment.removing))
+}
+
+fn refused(
+    _: &ListPartitionReassignmentsRequest,
+    _: i16,
+    refusal: &Refusal,
+) -> ListPartitionReassignmentsResponse {
+    ListPartitionReassignmentsResponse::default()
+        .with_error_code(refusal.code as i16)
+        .with_error_message(Some(string(refusal.text())))
 }

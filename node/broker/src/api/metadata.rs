@@ -1,12 +1,13 @@
 //! Metadata (key 3): brokers, topics and partition leaders. Creates missing topics if that is enabled.
 
+use super::handler::{Call, Changes, Handler, Questions, Refused, Respond};
 use crate::cluster::auto_create;
 use crate::cluster::brokers::{self, Reachable, Replicas};
 use crate::cluster::forward::Requester;
 use crate::network::client::Client;
 use crate::node::Node;
 use crate::permissions::Permissions;
-use crate::shard::Shard;
+use flowstone_access::Question;
 use flowstone_metadata::{Image, Topic};
 use flowstone_types::{
     AclOperation, AclResource, NodeId, Uuid, is_internal_topic, valid_topic_name,
@@ -17,7 +18,6 @@ use flowstone_wire::messages::metadata_response::{
 use flowstone_wire::messages::{BrokerId, MetadataRequest, MetadataResponse};
 use flowstone_wire::{ErrorCode, string, topic_name, uuid_from_wire, uuid_to_wire};
 use std::collections::BTreeSet;
-use std::rc::Rc;
 use std::sync::Arc;
 
 /// From this version on, an empty list means no topics, and null means all. Before, an empty list means all.
@@ -45,66 +45,113 @@ impl Named {
     }
 }
 
-/// Answers at once. Missing topics are created in the background. As in Kafka, this answer reports them as
-/// unknown, and the client asks again.
-pub fn handle(
-    shard: &Rc<Shard>,
-    client: &Client,
-    permissions: &Permissions<'_>,
-    request: MetadataRequest,
-) -> MetadataResponse {
-    let named: Option<Vec<Named>> = request.topics.map(|topics| {
-        let named = topics.into_iter().map(|topic| match (topic.name, topic.topic_id) {
-            // An id takes precedence over a name: Java's client sends an empty name with it.
-            (Some(name), id) if id.is_nil() => Named::Name(name.to_string()),
-            (_, id) => Named::Id(uuid_from_wire(id)),
+impl Respond for MetadataRequest {
+    /// Answers at once. Missing topics are created in the background. As in Kafka, this answer reports them as
+    /// unknown, and the client asks again.
+    async fn respond(
+        request: Self,
+        Call { shard, client, permissions, .. }: Call<'_>,
+    ) -> MetadataResponse {
+        let named: Option<Vec<Named>> = request.topics.map(|topics| {
+            let named = topics.into_iter().map(|topic| match (topic.name, topic.topic_id) {
+                // An id takes precedence over a name: Java's client sends an empty name with it.
+                (Some(name), id) if id.is_nil() => Named::Name(name.to_string()),
+                (_, id) => Named::Id(uuid_from_wire(id)),
+            });
+            once_each(named)
         });
-        once_each(named)
-    });
-    let named = named.filter(|named| !named.is_empty() || client.version >= EMPTY_MEANS_NONE_SINCE);
-    let creates = (client.version < AUTO_CREATE_FLAG_SINCE || request.allow_auto_topic_creation)
-        && shard.node.config.settings.auto_create_topics;
-    let image = shard.view.image();
-    let replicas = Replicas::new(&image, client.listener);
-    let mut topics: Vec<MetadataResponseTopic> = if let Some(named) = &named {
-        let missing = |named: &Named| is_missing(&image, named);
-        let may = |named: &Named| {
-            may_describe(&image, permissions, named)
-                && (!creates || exists(&image, named) || may_create(permissions, named))
+        let named =
+            named.filter(|named| !named.is_empty() || client.version >= EMPTY_MEANS_NONE_SINCE);
+        let creates = (client.version < AUTO_CREATE_FLAG_SINCE
+            || request.allow_auto_topic_creation)
+            && shard.node.config.settings.auto_create_topics;
+        let image = shard.view.image();
+        let replicas = Replicas::new(&image, client.listener);
+        let mut topics: Vec<MetadataResponseTopic> = if let Some(named) = &named {
+            let missing = |named: &Named| is_missing(&image, named);
+            let may = |named: &Named| {
+                may_describe(&image, permissions, named)
+                    && (!creates || exists(&image, named) || may_create(permissions, named))
+            };
+            let (allowed, refused): (Vec<_>, Vec<_>) = named.iter().partition(|named| may(named));
+            if creates {
+                let missing = allowed.iter().filter(|named| missing(named));
+                let names = missing.filter_map(|named| named.name().map(str::to_owned));
+                auto_create::begin(shard, Requester::client(client), names);
+            }
+            let allowed =
+                allowed.into_iter().map(|named| find(&image, &replicas, client.version, named));
+            allowed.chain(refused.into_iter().map(refuse)).collect()
+        } else {
+            let may = |topic: &&Arc<Topic>| {
+                permissions.allows(AclOperation::Describe, AclResource::Topic, &topic.name)
+            };
+            let topics = image.topics.iter().filter(may);
+            topics.map(|topic| describe(&replicas, client.version, topic)).collect()
         };
-        let (allowed, refused): (Vec<_>, Vec<_>) = named.iter().partition(|named| may(named));
-        if creates {
-            let missing = allowed.iter().filter(|named| missing(named));
-            let names = missing.filter_map(|named| named.name().map(str::to_owned));
-            auto_create::begin(shard, Requester::client(client), names);
+        for topic in &mut topics {
+            if request.include_topic_authorized_operations
+                && topic.error_code != ErrorCode::TopicAuthorizationFailed as i16
+                && let Some(name) = &topic.name
+            {
+                topic.topic_authorized_operations =
+                    permissions.operations(AclResource::Topic, name);
+            }
         }
-        let allowed =
-            allowed.into_iter().map(|named| find(&image, &replicas, client.version, named));
-        allowed.chain(refused.into_iter().map(refuse)).collect()
-    } else {
-        let may = |topic: &&Arc<Topic>| {
-            permissions.allows(AclOperation::Describe, AclResource::Topic, &topic.name)
+        let mut response = MetadataResponse::default()
+            .with_brokers(brokers(&shard.node, &image, client))
+            .with_cluster_id(Some(string(shard.node.cluster_id.clone())))
+            .with_controller_id(broker_id(shard.node.id))
+            .with_topics(topics);
+        if request.include_cluster_authorized_operations {
+            response.cluster_authorized_operations = permissions.cluster_operations();
+        }
+        response
+    }
+}
+
+impl Handler for MetadataRequest {
+    const REFUSED: Option<Refused<Self>> = None;
+    const CHANGES: Option<Changes<Self>> = None;
+
+    fn questions<'a>(request: &'a Self, ask: &mut Questions<'a>) {
+        let image = ask.image;
+        let names: Vec<&str> = match &request.topics {
+            Some(topics) if ask.client.version >= EMPTY_MEANS_NONE_SINCE || !topics.is_empty() => {
+                let named =
+                    topics.iter().map(|it| (it.name.as_ref().map(|it| &***it), it.topic_id));
+                named.filter_map(|(name, id)| ask.topic_name(name, id)).collect()
+            }
+            Some(_) | None => image.topics.iter().map(|topic| &*topic.name).collect(),
         };
-        let topics = image.topics.iter().filter(may);
-        topics.map(|topic| describe(&replicas, client.version, topic)).collect()
-    };
-    for topic in &mut topics {
-        if request.include_topic_authorized_operations
-            && topic.error_code != ErrorCode::TopicAuthorizationFailed as i16
-            && let Some(name) = &topic.name
-        {
-            topic.topic_authorized_operations = permissions.operations(AclResource::Topic, name);
+        for name in names {
+            let describe = Question::new(AclOperation::Describe, AclResource::Topic, name);
+            ask.add(describe);
+            if !ask.is_allowed(describe) {
+                continue;
+            }
+            if request.include_topic_authorized_operations {
+                ask.extend(describe.each_operation());
+            }
+            // Versions without the field have its default, which allows the creation.
+            if request.allow_auto_topic_creation && image.topics.named(name).is_none() {
+                ask.cluster(AclOperation::Create);
+                ask.topic(AclOperation::Create, name);
+            }
+        }
+        if request.include_cluster_authorized_operations {
+            ask.extend(Question::cluster(AclOperation::Describe).each_operation());
         }
     }
-    let mut response = MetadataResponse::default()
-        .with_brokers(brokers(&shard.node, &image, client))
-        .with_cluster_id(Some(string(shard.node.cluster_id.clone())))
-        .with_controller_id(broker_id(shard.node.id))
-        .with_topics(topics);
-    if request.include_cluster_authorized_operations {
-        response.cluster_authorized_operations = permissions.cluster_operations();
+
+    fn errors(response: &MetadataResponse) -> impl Iterator<Item = i16> {
+        let partitions = response.topics.iter().flat_map(|topic| &topic.partitions);
+        response
+            .topics
+            .iter()
+            .map(|topic| topic.error_code)
+            .chain(partitions.map(|partition| partition.error_code))
     }
-    response
 }
 
 /// Removes duplicate topics, because clients add up what they get.

@@ -1,11 +1,9 @@
 //! OffsetCommit (key 8): stores a group's offsets. The answer comes once they are on stable storage.
 
 use super::group_words::{optional, partition_codes, text};
+use super::handler::{Call, Changes, Handler, Questions, Refused, Respond};
 use crate::coordinator::group_calls::ask_group;
-use crate::network::client::Client;
-use crate::permissions::Permissions;
 use crate::refusal::Refusal;
-use crate::shard::Shard;
 use flowstone_coordinators::{Answer, Commit, CommitTopic, OffsetCommit, Request, TopicResult};
 use flowstone_metadata::{Image, Topic};
 use flowstone_types::{AclOperation, AclResource};
@@ -15,44 +13,62 @@ use flowstone_wire::messages::offset_commit_response::{
 };
 use flowstone_wire::messages::{OffsetCommitRequest, OffsetCommitResponse};
 use flowstone_wire::{ErrorCode, uuid_from_wire};
-use std::rc::Rc;
 
-/// Answers for every partition, once the offsets are stored. Partitions that do not exist get an error.
-pub async fn handle(
-    shard: &Rc<Shard>,
-    client: &Client,
-    permissions: &Permissions<'_>,
-    request: OffsetCommitRequest,
-) -> OffsetCommitResponse {
-    let image = shard.view.image();
-    let of_group = permissions.check(AclOperation::Read, AclResource::Group, &request.group_id);
-    let may = |topic: &str| permissions.check(AclOperation::Read, AclResource::Topic, topic);
-    let meant: Vec<Result<&Topic, ErrorCode>> = match of_group {
-        Ok(()) => request.topics.iter().map(|t| meant(client.version, &image, &may, t)).collect(),
-        Err(refusal) => vec![Err(refusal.code); request.topics.len()],
-    };
-    let topics: Vec<CommitTopic> = meant
-        .iter()
-        .zip(&request.topics)
-        .filter_map(|(topic, asked)| existing((*topic).ok()?, asked))
-        .collect();
-    let mut results = Vec::new();
-    if !topics.is_empty() {
-        let commit = OffsetCommit {
-            version: client.version,
-            group: text(&request.group_id),
-            generation: request.generation_id_or_member_epoch,
-            member: text(&request.member_id),
-            instance: optional(request.group_instance_id.as_ref()),
-            // In versions without this field, it is -1.
-            retention_ms: request.retention_time_ms,
-            topics,
+impl Respond for OffsetCommitRequest {
+    /// Answers for every partition, once the offsets are stored. Partitions that do not exist get an error.
+    async fn respond(
+        request: Self,
+        Call { shard, client, permissions, .. }: Call<'_>,
+    ) -> OffsetCommitResponse {
+        let image = shard.view.image();
+        let of_group = permissions.check(AclOperation::Read, AclResource::Group, &request.group_id);
+        let may = |topic: &str| permissions.check(AclOperation::Read, AclResource::Topic, topic);
+        let meant: Vec<Result<&Topic, ErrorCode>> = match of_group {
+            Ok(()) => {
+                request.topics.iter().map(|t| meant(client.version, &image, &may, t)).collect()
+            }
+            Err(refusal) => vec![Err(refusal.code); request.topics.len()],
         };
-        let answer = ask_group(shard, &request.group_id, Request::Commit(commit)).await;
-        let Answer::Commit(committed) = answer else { unreachable!("a commit's answer") };
-        results = committed;
+        let topics: Vec<CommitTopic> = meant
+            .iter()
+            .zip(&request.topics)
+            .filter_map(|(topic, asked)| existing((*topic).ok()?, asked))
+            .collect();
+        let mut results = Vec::new();
+        if !topics.is_empty() {
+            let commit = OffsetCommit {
+                version: client.version,
+                group: text(&request.group_id),
+                generation: request.generation_id_or_member_epoch,
+                member: text(&request.member_id),
+                instance: optional(request.group_instance_id.as_ref()),
+                // In versions without this field, it is -1.
+                retention_ms: request.retention_time_ms,
+                topics,
+            };
+            let answer = ask_group(shard, &request.group_id, Request::Commit(commit)).await;
+            let Answer::Commit(committed) = answer else { unreachable!("a commit's answer") };
+            results = committed;
+        }
+        respond(&meant, request, results)
     }
-    respond(&meant, request, results)
+}
+
+impl Handler for OffsetCommitRequest {
+    const REFUSED: Option<Refused<Self>> = None;
+    const CHANGES: Option<Changes<Self>> = None;
+
+    fn questions<'a>(request: &'a Self, ask: &mut Questions<'a>) {
+        ask.group(AclOperation::Read, &request.group_id);
+        for topic in &request.topics {
+            ask.topic_or_id(AclOperation::Read, &topic.name, topic.topic_id);
+        }
+    }
+
+    fn errors(response: &OffsetCommitResponse) -> impl Iterator<Item = i16> {
+        let partitions = response.topics.iter().flat_map(|topic| &topic.partitions);
+        partitions.map(|partition| partition.error_code)
+    }
 }
 
 /// From this version on, topics have ids and no names (KIP-848).

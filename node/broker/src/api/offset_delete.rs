@@ -2,9 +2,11 @@
 //! (KIP-496).
 
 use super::group_words::{code, partition_codes, text};
+use super::handler::{Call, Changes, Handler, Questions, Refused, Respond};
+use crate::audit::changes::{change, listed};
 use crate::coordinator::group_calls::ask_group;
 use crate::permissions::Permissions;
-use crate::shard::Shard;
+use flowstone_audit::Change;
 use flowstone_coordinators::{Answer, Error, OffsetDelete, Request, TopicResult};
 use flowstone_metadata::{Image, Topic};
 use flowstone_types::{AclOperation, AclResource};
@@ -14,30 +16,51 @@ use flowstone_wire::messages::offset_delete_response::{
     OffsetDeleteResponsePartition, OffsetDeleteResponseTopic,
 };
 use flowstone_wire::messages::{OffsetDeleteRequest, OffsetDeleteResponse};
-use std::rc::Rc;
+use std::iter::once;
 use std::sync::Arc;
 
-/// Answers for every partition, once the offsets are deleted. Partitions that do not exist get an error.
-pub async fn handle(
-    shard: &Rc<Shard>,
-    permissions: &Permissions<'_>,
-    request: OffsetDeleteRequest,
-) -> OffsetDeleteResponse {
-    let of_group = permissions.check(AclOperation::Delete, AclResource::Group, &request.group_id);
-    if let Err(refusal) = of_group {
-        return OffsetDeleteResponse::default().with_error_code(refusal.code as i16);
+impl Respond for OffsetDeleteRequest {
+    /// Answers for every partition, once the offsets are deleted. Partitions that do not exist get an error.
+    async fn respond(
+        request: Self,
+        Call { shard, permissions, .. }: Call<'_>,
+    ) -> OffsetDeleteResponse {
+        let of_group =
+            permissions.check(AclOperation::Delete, AclResource::Group, &request.group_id);
+        if let Err(refusal) = of_group {
+            return OffsetDeleteResponse::default().with_error_code(refusal.code as i16);
+        }
+        let image = shard.view.image();
+        let meant: Vec<Result<&Topic, ErrorCode>> =
+            request.topics.iter().map(|topic| meant(&image, permissions, &topic.name)).collect();
+        let topics = meant.iter().zip(&request.topics);
+        let topics = topics.filter_map(|(topic, asked)| existing((*topic).ok()?, asked)).collect();
+        let delete = OffsetDelete { group: text(&request.group_id), topics };
+        // The coordinator is asked even if there is nothing to delete: an error of the group takes precedence over
+        // all others.
+        let answer = ask_group(shard, &request.group_id, Request::DeleteOffsets(delete)).await;
+        let Answer::DeleteOffsets(result) = answer else {
+            unreachable!("an offset deletion's answer")
+        };
+        respond(&meant, request, result)
     }
-    let image = shard.view.image();
-    let meant: Vec<Result<&Topic, ErrorCode>> =
-        request.topics.iter().map(|topic| meant(&image, permissions, &topic.name)).collect();
-    let topics = meant.iter().zip(&request.topics);
-    let topics = topics.filter_map(|(topic, asked)| existing((*topic).ok()?, asked)).collect();
-    let delete = OffsetDelete { group: text(&request.group_id), topics };
-    // The coordinator is asked even if there is nothing to delete: an error of the group takes precedence over
-    // all others.
-    let answer = ask_group(shard, &request.group_id, Request::DeleteOffsets(delete)).await;
-    let Answer::DeleteOffsets(result) = answer else { unreachable!("an offset deletion's answer") };
-    respond(&meant, request, result)
+}
+
+impl Handler for OffsetDeleteRequest {
+    const REFUSED: Option<Refused<Self>> = None;
+    const CHANGES: Option<Changes<Self>> = Some(changes);
+
+    fn questions<'a>(request: &'a Self, ask: &mut Questions<'a>) {
+        ask.group(AclOperation::Delete, &request.group_id);
+        for topic in &request.topics {
+            ask.topic(AclOperation::Read, &topic.name);
+        }
+    }
+
+    fn errors(response: &OffsetDeleteResponse) -> impl Iterator<Item = i16> {
+        let partitions = response.topics.iter().flat_map(|topic| &topic.partitions);
+        once(response.error_code).chain(partitions.map(|partition| partition.error_code))
+    }
 }
 
 /// The topic that a request names, or the error for all its partitions.
@@ -83,4 +106,10 @@ fn respond(
         OffsetDeleteResponseTopic::default().with_name(asked.name).with_partitions(partitions)
     });
     OffsetDeleteResponse::default().with_topics(topics.collect())
+}
+
+fn changes(request: &OffsetDeleteRequest, response: &OffsetDeleteResponse) -> Vec<Change> {
+    let topics = listed(request.topics.iter().map(|topic| topic.name.to_string()));
+    let details = format!("remove the offsets of {topics}");
+    vec![change("GROUP", &request.group_id, Some(&details), response.error_code)]
 }

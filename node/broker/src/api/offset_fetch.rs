@@ -4,9 +4,8 @@
 //! As in Kafka, a topic need not exist. If no offset was committed, the answer is -1 without an error.
 
 use super::group_words::{code, text, wire};
+use super::handler::{Call, Changes, Handler, Questions, Refused, Respond};
 use crate::coordinator::group_calls::partition_of;
-use crate::network::client::Client;
-use crate::permissions::Permissions;
 use crate::shard::Shard;
 use flowstone_access::Question;
 use flowstone_coordinators::{
@@ -25,6 +24,7 @@ use flowstone_wire::messages::offset_fetch_response::{
 use flowstone_wire::messages::{OffsetFetchRequest, OffsetFetchResponse, TopicName};
 use flowstone_wire::{ErrorCode, string, topic_name, uuid_from_wire, uuid_to_wire};
 use std::collections::BTreeMap;
+use std::iter::once;
 use std::rc::Rc;
 
 /// From this version on, a request has several groups.
@@ -35,48 +35,76 @@ const GROUP_ERROR_SINCE: i16 = 2;
 /// From this version on, topics have ids and no names (KIP-848).
 const IDS_SINCE: i16 = 10;
 
-/// Answers for every group.
-pub async fn handle(
-    shard: &Rc<Shard>,
-    client: &Client,
-    permissions: &Permissions<'_>,
-    request: OffsetFetchRequest,
-) -> OffsetFetchResponse {
-    let (image, version) = (shard.view.image(), client.version);
-    let require_stable = request.require_stable;
-    let mut groups = groups_of(version, request);
-    let may_group =
-        |group: &str| permissions.may(AclOperation::Describe, AclResource::Group, group);
-    let refused = groups.extract_if(.., |group| !may_group(&group.group_id));
-    let refused: Vec<_> = refused
-        .map(|group| failed(version, group, ErrorCode::GroupAuthorizationFailed as i16))
-        .collect();
-    let may = |topic: &str| permissions.may(AclOperation::Describe, AclResource::Topic, topic);
-    let left_out: Vec<_> =
-        groups.iter_mut().map(|group| take_out(&image, version, &may, group)).collect();
-    let fetches = groups.iter().map(|group| fetch(&image, group, require_stable)).collect();
-    let results = fetch_all(shard, fetches).await;
-    let found_topics = results.iter().flatten().flatten();
-    permissions
-        .foresee(
-            found_topics.map(|topic| {
+impl Respond for OffsetFetchRequest {
+    /// Answers for every group.
+    async fn respond(
+        request: Self,
+        Call { shard, client, permissions, .. }: Call<'_>,
+    ) -> OffsetFetchResponse {
+        let (image, version) = (shard.view.image(), client.version);
+        let require_stable = request.require_stable;
+        let mut groups = groups_of(version, request);
+        let may_group =
+            |group: &str| permissions.may(AclOperation::Describe, AclResource::Group, group);
+        let refused = groups.extract_if(.., |group| !may_group(&group.group_id));
+        let refused: Vec<_> = refused
+            .map(|group| failed(version, group, ErrorCode::GroupAuthorizationFailed as i16))
+            .collect();
+        let may = |topic: &str| permissions.may(AclOperation::Describe, AclResource::Topic, topic);
+        let left_out: Vec<_> =
+            groups.iter_mut().map(|group| take_out(&image, version, &may, group)).collect();
+        let fetches = groups.iter().map(|group| fetch(&image, group, require_stable)).collect();
+        let results = fetch_all(shard, fetches).await;
+        let found_topics = results.iter().flatten().flatten();
+        permissions
+            .foresee(found_topics.map(|topic| {
                 Question::new(AclOperation::Describe, AclResource::Topic, &topic.name)
-            }),
-        )
-        .await;
-    let groups = groups.into_iter().zip(results).zip(left_out);
-    let groups = groups.map(|((group, result), left_out)| match result {
-        Ok(mut topics) => {
-            if group.topics.is_none() {
-                topics.retain(|topic| {
-                    permissions.allows(AclOperation::Describe, AclResource::Topic, &topic.name)
-                });
+            }))
+            .await;
+        let groups = groups.into_iter().zip(results).zip(left_out);
+        let groups = groups.map(|((group, result), left_out)| match result {
+            Ok(mut topics) => {
+                if group.topics.is_none() {
+                    topics.retain(|topic| {
+                        permissions.allows(AclOperation::Describe, AclResource::Topic, &topic.name)
+                    });
+                }
+                tell(&image, version, found(group, topics), left_out)
             }
-            tell(&image, version, found(group, topics), left_out)
+            Err(error) => failed(version, group, code(Some(error))),
+        });
+        respond(version, groups.chain(refused).collect())
+    }
+}
+
+impl Handler for OffsetFetchRequest {
+    const REFUSED: Option<Refused<Self>> = None;
+    const CHANGES: Option<Changes<Self>> = None;
+
+    fn questions<'a>(request: &'a Self, ask: &mut Questions<'a>) {
+        if request.groups.is_empty() {
+            ask.group(AclOperation::Describe, &request.group_id);
+            for topic in request.topics.iter().flatten() {
+                ask.topic(AclOperation::Describe, &topic.name);
+            }
         }
-        Err(error) => failed(version, group, code(Some(error))),
-    });
-    respond(version, groups.chain(refused).collect())
+        for group in &request.groups {
+            ask.group(AclOperation::Describe, &group.group_id);
+            for topic in group.topics.iter().flatten() {
+                ask.topic_or_id(AclOperation::Describe, &topic.name, topic.topic_id);
+            }
+        }
+    }
+
+    fn errors(response: &OffsetFetchResponse) -> impl Iterator<Item = i16> {
+        let partitions = response.topics.iter().flat_map(|topic| &topic.partitions);
+        let topics = response.groups.iter().flat_map(|group| &group.topics);
+        let of_groups = topics.flat_map(|topic| &topic.partitions);
+        once(response.error_code)
+            .chain(partitions.map(|partition| partition.error_code))
+            .chain(response.groups.iter().map(|group| group.error_code))
+            .chain(of_groups.map(|partition| partition.error_code))
+    }
 }
 
 /// Converts the request to the newest version's form.

@@ -3,16 +3,21 @@
 //! There are two steps, so that the next request of a connection does not wait for this one's flush. `begin`
 //! checks and appends, in the order of the requests. `Begun::answer` waits for the commits.
 
+use super::handler::{Call, Changes, Fetching, Handler, Questions, Refused, Response, Serve};
 use super::produce_room;
 use crate::cluster::leader_hints::LeaderHints;
 use crate::network::client::Client;
+use crate::network::replies::{Pending, Reply};
 use crate::partition::Acknowledged;
 use crate::permissions::Permissions;
+use crate::quotas::enforce;
 use crate::refusal::Refusal;
 use crate::shard::Shard;
 use bytes::Bytes;
+use flowstone_access::Question;
 use flowstone_batch::{self as batch, Checked, Origin};
 use flowstone_partition::Acks;
+use flowstone_quotas::Kind;
 use flowstone_runtime::{deadline, now, offload, wall_clock, yield_now};
 use flowstone_store::Appended;
 use flowstone_types::{AclOperation, AclResource, Instant, PartitionId};
@@ -47,7 +52,7 @@ const TURN_MAX: Duration = Duration::from_millis(2);
 const DISK_HANGS: &str = "the disk of this partition does not answer";
 
 /// A request whose batches were appended or refused.
-pub struct Begun {
+struct Begun {
     response: ProduceResponse,
     /// Batches appended on this shard, with their places in the response.
     local: Vec<(Place, Appended, Acknowledged)>,
@@ -81,8 +86,48 @@ struct Entry {
     batch: Checked,
 }
 
+impl Serve for ProduceRequest {
+    async fn serve(request: Self, call: Call<'_>, _: Fetching<'_>) -> Pending {
+        let Call { shard, client, permissions, reply_to, began } = call;
+        let acks = request.acks;
+        let begun = begin(shard, client, permissions, request, began).await;
+        // As in Kafka, a client that gets no response is not held to its time.
+        let kinds = if acks == 0 { &[Kind::Produce][..] } else { &[Kind::Produce, Kind::Request] };
+        let throttle_ms = enforce::charge(shard, client, kinds, || client.limits.request_bytes);
+        let shard = Rc::clone(shard);
+        Box::pin(async move {
+            let response = begun.answer().await.with_throttle_time_ms(throttle_ms);
+            if acks == 0 {
+                let failed = failure(&response);
+                Response::of::<Self>(response).count(&shard, reply_to, began);
+                return failed.map_or(Reply::Nothing, Reply::HangUp);
+            }
+            Response::of::<Self>(response).encode(&shard, reply_to, began)
+        })
+    }
+}
+
+impl Handler for ProduceRequest {
+    const REFUSED: Option<Refused<Self>> = None;
+    const CHANGES: Option<Changes<Self>> = None;
+
+    fn questions<'a>(request: &'a Self, ask: &mut Questions<'a>) {
+        if let Some(id) = request.transactional_id.as_ref().filter(|id| !id.is_empty()) {
+            ask.add(Question::new(AclOperation::Write, AclResource::TransactionalId, id));
+        }
+        for topic in &request.topic_data {
+            ask.topic_or_id(AclOperation::Write, &topic.name, topic.topic_id);
+        }
+    }
+
+    fn errors(response: &ProduceResponse) -> impl Iterator<Item = i16> {
+        let partitions = response.responses.iter().flat_map(|topic| &topic.partition_responses);
+        partitions.map(|partition| partition.error_code)
+    }
+}
+
 /// Checks and appends the batches. The result only waits for the disk.
-pub async fn begin(
+async fn begin(
     shard: &Rc<Shard>,
     client: &Client,
     permissions: &Permissions<'_>,
@@ -183,7 +228,7 @@ pub async fn append_own(
 
 impl Begun {
     /// Waits until all appended batches are committed, or the request's time is over.
-    pub async fn answer(mut self) -> ProduceResponse {
+    async fn answer(mut self) -> ProduceResponse {
         for (place, appended, waits) in std::mem::take(&mut self.local) {
             let outcome = commit(appended, waits, self.until).await;
             self.fill(place, &outcome);
@@ -236,7 +281,7 @@ fn tell_leaders(shard: &Shard, listener: &'static str, response: &mut ProduceRes
 
 /// The error of a request that asked for no response. Closing the connection is the only way to tell the
 /// client.
-pub fn failure(response: &ProduceResponse) -> Option<String> {
+fn failure(response: &ProduceResponse) -> Option<String> {
     let mut partitions = response.responses.iter().flat_map(|topic| &topic.partition_responses);
     let code = partitions.find(|partition| partition.error_code != 0)?.error_code;
     let name = ErrorCode::from_number(code).map_or("an error", ErrorCode::name);

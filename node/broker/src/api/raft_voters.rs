@@ -2,62 +2,121 @@
 //!
 //! On controller listeners, the quorum itself answers them.
 
+use super::handler::{Call, Changes, Handler, Questions, Refused, Respond};
+use crate::audit::changes::change;
 use crate::network::client::Client;
 use crate::node::CONTROLLER_SHARD;
+use crate::refusal::Refusal;
 use crate::shard::Shard;
+use flowstone_audit::Change;
 use flowstone_raft::control::VoterEndpoint;
 use flowstone_raft::{Request, Response, messages};
 use flowstone_wire::messages::{
     AddRaftVoterRequest, AddRaftVoterResponse, RemoveRaftVoterRequest, RemoveRaftVoterResponse,
 };
 use flowstone_wire::{ErrorCode, acks_when_committed, string, uuid_from_wire};
+use std::iter::once;
 use std::rc::Rc;
 
-/// Makes an observer a voter.
-pub async fn add(
-    shard: &Rc<Shard>,
-    client: &Client,
-    request: AddRaftVoterRequest,
-) -> AddRaftVoterResponse {
-    let listeners = request.listeners.iter().map(|listener| VoterEndpoint {
-        name: listener.name.to_string(),
-        host: listener.host.to_string(),
-        port: listener.port,
-        ..VoterEndpoint::default()
-    });
-    let request = Request::AddRaftVoter(messages::AddRaftVoterRequest {
-        cluster_id: request.cluster_id.as_deref().map(str::to_owned),
-        timeout_ms: request.timeout_ms,
-        voter_id: request.voter_id,
-        voter_directory_id: uuid_from_wire(request.voter_directory_id),
-        listeners: listeners.collect(),
-        ack_when_committed: acks_when_committed(&request),
-        ..messages::AddRaftVoterRequest::default()
-    });
-    let (code, message) = match ask(shard, client, request).await {
-        Some(Response::AddRaftVoter(response)) => (response.error_code, response.error_message),
-        _ => stopping(),
-    };
-    AddRaftVoterResponse::default().with_error_code(code).with_error_message(message.map(string))
+impl Respond for AddRaftVoterRequest {
+    /// Makes an observer a voter.
+    async fn respond(request: Self, Call { shard, client, .. }: Call<'_>) -> AddRaftVoterResponse {
+        let listeners = request.listeners.iter().map(|listener| VoterEndpoint {
+            name: listener.name.to_string(),
+            host: listener.host.to_string(),
+            port: listener.port,
+            ..VoterEndpoint::default()
+        });
+        let request = Request::AddRaftVoter(messages::AddRaftVoterRequest {
+            cluster_id: request.cluster_id.as_deref().map(str::to_owned),
+            timeout_ms: request.timeout_ms,
+            voter_id: request.voter_id,
+            voter_directory_id: uuid_from_wire(request.voter_directory_id),
+            listeners: listeners.collect(),
+            ack_when_committed: acks_when_committed(&request),
+            ..messages::AddRaftVoterRequest::default()
+        });
+        let (code, message) = match ask(shard, client, request).await {
+            Some(Response::AddRaftVoter(response)) => (response.error_code, response.error_message),
+            _ => stopping(),
+        };
+        AddRaftVoterResponse::default()
+            .with_error_code(code)
+            .with_error_message(message.map(string))
+    }
 }
 
-/// Makes a voter an observer.
-pub async fn remove(
-    shard: &Rc<Shard>,
-    client: &Client,
-    request: RemoveRaftVoterRequest,
+impl Handler for AddRaftVoterRequest {
+    const REFUSED: Option<Refused<Self>> = Some(add_refused);
+    const CHANGES: Option<Changes<Self>> = Some(add_changes);
+
+    fn questions(_: &Self, _: &mut Questions<'_>) {}
+
+    fn errors(response: &AddRaftVoterResponse) -> impl Iterator<Item = i16> {
+        once(response.error_code)
+    }
+}
+
+fn add_refused(_: &AddRaftVoterRequest, _: i16, refusal: &Refusal) -> AddRaftVoterResponse {
+    AddRaftVoterResponse::default()
+        .with_error_code(refusal.code as i16)
+        .with_error_message(Some(string(refusal.text())))
+}
+
+fn add_changes(request: &AddRaftVoterRequest, response: &AddRaftVoterResponse) -> Vec<Change> {
+    vec![change("VOTER", &request.voter_id.to_string(), None, response.error_code)]
+}
+
+impl Respond for RemoveRaftVoterRequest {
+    /// Makes a voter an observer.
+    async fn respond(
+        request: Self,
+        Call { shard, client, .. }: Call<'_>,
+    ) -> RemoveRaftVoterResponse {
+        let request = Request::RemoveRaftVoter(messages::RemoveRaftVoterRequest {
+            cluster_id: request.cluster_id.map(|id| id.to_string()),
+            voter_id: request.voter_id,
+            voter_directory_id: uuid_from_wire(request.voter_directory_id),
+            ..messages::RemoveRaftVoterRequest::default()
+        });
+        let (code, message) = match ask(shard, client, request).await {
+            Some(Response::RemoveRaftVoter(response)) => {
+                (response.error_code, response.error_message)
+            }
+            _ => stopping(),
+        };
+        RemoveRaftVoterResponse::default()
+            .with_error_code(code)
+            .with_error_message(message.map(string))
+    }
+}
+
+impl Handler for RemoveRaftVoterRequest {
+    const REFUSED: Option<Refused<Self>> = Some(remove_refused);
+    const CHANGES: Option<Changes<Self>> = Some(remove_changes);
+
+    fn questions(_: &Self, _: &mut Questions<'_>) {}
+
+    fn errors(response: &RemoveRaftVoterResponse) -> impl Iterator<Item = i16> {
+        once(response.error_code)
+    }
+}
+
+fn remove_refused(
+    _: &RemoveRaftVoterRequest,
+    _: i16,
+    refusal: &Refusal,
 ) -> RemoveRaftVoterResponse {
-    let request = Request::RemoveRaftVoter(messages::RemoveRaftVoterRequest {
-        cluster_id: request.cluster_id.map(|id| id.to_string()),
-        voter_id: request.voter_id,
-        voter_directory_id: uuid_from_wire(request.voter_directory_id),
-        ..messages::RemoveRaftVoterRequest::default()
-    });
-    let (code, message) = match ask(shard, client, request).await {
-        Some(Response::RemoveRaftVoter(response)) => (response.error_code, response.error_message),
-        _ => stopping(),
-    };
-    RemoveRaftVoterResponse::default().with_error_code(code).with_error_message(message.map(string))
+    RemoveRaftVoterResponse::default()
+        .with_error_code(refusal.code as i16)
+        .with_error_message(Some(string(refusal.text())))
+}
+
+fn remove_changes(
+    request: &RemoveRaftVoterRequest,
+    response: &RemoveRaftVoterResponse,
+) -> Vec<Change> {
+    vec![change("VOTER", &request.voter_id.to_string(), None, response.error_code)]
 }
 
 /// Asks this node's replica of the metadata log. `None` if it stops.

@@ -1,52 +1,63 @@
 //! SyncGroup (key 14): the leader sends the assignment, and every member receives its part.
 
 use super::group_words::{code, optional, text, wire};
+use super::handler::{Call, Changes, Handler, Questions, Refused, Respond};
 use crate::coordinator::group_calls::ask_group;
-use crate::network::client::Client;
-use crate::permissions::Permissions;
-use crate::shard::Shard;
 use bytes::Bytes;
 use flowstone_coordinators::{Answer, Error, Request, SyncGroup, Synced, Text};
 use flowstone_types::{AclOperation, AclResource};
 use flowstone_wire::messages::{SyncGroupRequest, SyncGroupResponse};
-use std::rc::Rc;
+use std::iter::once;
 
 /// From this version on, a member sends the protocol that it expects (KIP-559).
 const PROTOCOL_SINCE: i16 = 5;
 
-/// Answers once the leader's assignment is stored.
-pub async fn handle(
-    shard: &Rc<Shard>,
-    client: &Client,
-    permissions: &Permissions<'_>,
-    request: SyncGroupRequest,
-) -> SyncGroupResponse {
-    if let Err(error) = check(client.version, &request) {
-        return respond(Err(error));
+impl Respond for SyncGroupRequest {
+    /// Answers once the leader's assignment is stored.
+    async fn respond(
+        request: Self,
+        Call { shard, client, permissions, .. }: Call<'_>,
+    ) -> SyncGroupResponse {
+        if let Err(error) = check(client.version, &request) {
+            return respond(Err(error));
+        }
+        let allowed = permissions.check(AclOperation::Read, AclResource::Group, &request.group_id);
+        if let Err(refusal) = allowed {
+            return SyncGroupResponse::default().with_error_code(refusal.code as i16);
+        }
+        let assignments = request.assignments.iter();
+        let sync = SyncGroup {
+            group: text(&request.group_id),
+            generation: request.generation_id,
+            member: text(&request.member_id),
+            instance: optional(request.group_instance_id.as_ref()),
+            protocol_type: optional(request.protocol_type.as_ref()),
+            protocol: optional(request.protocol_name.as_ref()),
+            assignments: assignments
+                // Copied, because they are kept as long as the generation.
+                .map(|one| (text(&one.member_id), Bytes::copy_from_slice(&one.assignment)))
+                .collect(),
+        };
+        // The request would keep its frame in memory until the leader's assignment has come.
+        drop(request);
+        let group = Text::clone(&sync.group);
+        let answer = ask_group(shard, &group, Request::Sync(sync)).await;
+        let Answer::Sync(result) = answer else { unreachable!("a sync's answer") };
+        respond(result)
     }
-    let allowed = permissions.check(AclOperation::Read, AclResource::Group, &request.group_id);
-    if let Err(refusal) = allowed {
-        return SyncGroupResponse::default().with_error_code(refusal.code as i16);
+}
+
+impl Handler for SyncGroupRequest {
+    const REFUSED: Option<Refused<Self>> = None;
+    const CHANGES: Option<Changes<Self>> = None;
+
+    fn questions<'a>(request: &'a Self, ask: &mut Questions<'a>) {
+        ask.group(AclOperation::Read, &request.group_id);
     }
-    let assignments = request.assignments.iter();
-    let sync = SyncGroup {
-        group: text(&request.group_id),
-        generation: request.generation_id,
-        member: text(&request.member_id),
-        instance: optional(request.group_instance_id.as_ref()),
-        protocol_type: optional(request.protocol_type.as_ref()),
-        protocol: optional(request.protocol_name.as_ref()),
-        assignments: assignments
-            // Copied, because they are kept as long as the generation.
-            .map(|one| (text(&one.member_id), Bytes::copy_from_slice(&one.assignment)))
-            .collect(),
-    };
-    // The request would keep its frame in memory until the leader's assignment has come.
-    drop(request);
-    let group = Text::clone(&sync.group);
-    let answer = ask_group(shard, &group, Request::Sync(sync)).await;
-    let Answer::Sync(result) = answer else { unreachable!("a sync's answer") };
-    respond(result)
+
+    fn errors(response: &SyncGroupResponse) -> impl Iterator<Item = i16> {
+        once(response.error_code)
+    }
 }
 
 fn check(version: i16, request: &SyncGroupRequest) -> Result<(), Error> {

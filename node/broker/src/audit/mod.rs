@@ -11,11 +11,12 @@ use flowstone_audit::{Action, Event, Who, kept};
 use flowstone_config::Config;
 use flowstone_runtime::{Mailbox, Mailer, mailbox, wall_clock};
 use flowstone_types::{AclOperation, AclResource, Timestamp, Uuid};
-use flowstone_wire::{Api, ErrorCode, RequestBody, ResponseBody};
+use flowstone_wire::{Api, ErrorCode};
 use std::cell::{Cell, RefCell};
 use std::collections::HashSet;
 use std::net::IpAddr;
-use std::sync::atomic::{AtomicI64, AtomicU64, Ordering::Relaxed};
+use std::sync::atomic::Ordering::Relaxed;
+use std::sync::atomic::{AtomicI64, AtomicU64};
 use std::sync::{Arc, Mutex};
 
 /// Events that wait for the writer, of all shards together. One that finds no room is lost, and counted.
@@ -190,17 +191,15 @@ impl Audit {
         }
     }
 
-    /// A copy of a request that changes the cluster, if changes are in the log.
-    pub fn change(&self, request: &RequestBody) -> Option<RequestBody> {
-        let is_kept = self.post.as_ref()?.changes && changes::is_change(request.api());
-        is_kept.then(|| request.clone())
+    /// Whether changes of the cluster are in the log.
+    pub fn keeps_changes(&self) -> bool {
+        self.post.as_ref().is_some_and(|post| post.changes)
     }
 
     /// A request that changes the cluster was answered.
-    pub fn changed(&self, client: &Client, request: &RequestBody, response: &ResponseBody) {
+    pub fn changed(&self, client: &Client, api: Api, changes: Vec<flowstone_audit::Change>) {
         let Some(post) = &self.post else { return };
-        let api: Api = request.api();
-        for change in changes::changes(request, response) {
+        for change in changes {
             let id = kept(client.id.as_deref().unwrap_or_default());
             post.send(Event::Change(who(client), api.row().name, id, change));
         }

@@ -1,7 +1,7 @@
 //! Requests of clients that only the active controller can answer: a broker passes them on in an Envelope (KIP-590).
 
 use super::controller_link::{self, NoAnswer};
-use crate::api::refused;
+use crate::api;
 use crate::network::client::Client;
 use crate::network::replies::Reply;
 use crate::principal;
@@ -115,7 +115,7 @@ fn throttle_time(request: &Request, response: &[u8]) -> Duration {
 /// The error response to a request.
 fn refuse(request: &Request, code: ErrorCode) -> Reply {
     let reply_to = request.header.reply_to();
-    let response = refused::response(reply_to.version, &request.body, &code.into());
+    let response = api::refused(reply_to.version, &request.body, &code.into());
     let mut parts = Vec::new();
     match reply_to.encode(&response, &mut parts) {
         Ok(_) => Reply::Parts(parts),

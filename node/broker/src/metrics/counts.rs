@@ -1,10 +1,9 @@
 //! What a shard counts while it serves. Each shard has its own counters, so they need no lock.
 
-use super::errors;
 use crate::traffic::Totals;
 use flowstone_runtime::{busy_nanos, now};
 use flowstone_types::Instant;
-use flowstone_wire::{Api, ReplyTo, ResponseBody};
+use flowstone_wire::{Api, ReplyTo};
 use hdrhistogram::Histogram;
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
@@ -96,12 +95,12 @@ impl Default for ShardMetrics {
 }
 
 impl ShardMetrics {
-    /// Counts an answered request that was decoded at `began`.
+    /// Counts an answered request that was decoded at `began`, and the `errors` in its response.
     pub fn answered(
         &self,
         reply_to: ReplyTo,
         is_from_follower: bool,
-        response: &ResponseBody,
+        errors: &[i16],
         began: Instant,
     ) {
         let at = now();
@@ -109,7 +108,9 @@ impl ShardMetrics {
         let counted = Counted { api: reply_to.api, is_from_follower };
         let of_api = requests.entry(counted).or_insert_with(|| OfApi::new(at));
         *of_api.by_version.entry(reply_to.version).or_default() += 1;
-        errors::each(response, |code| *of_api.by_error.entry(code).or_default() += 1);
+        for code in errors {
+            *of_api.by_error.entry(*code).or_default() += 1;
+        }
         of_api.latency.took(at, at.since(began));
     }
 

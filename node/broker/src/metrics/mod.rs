@@ -8,7 +8,6 @@
 
 pub mod counts;
 mod ends;
-pub mod errors;
 mod groups;
 pub mod http;
 mod partitions;

@@ -13,7 +13,7 @@ use super::frames::{Frame, FrameError, Frames};
 use super::open_connections::Handle;
 use super::replies::{Broken, Share};
 use super::sasl::{self, LoginError};
-use crate::api::{self, Wait};
+use crate::api;
 use crate::budget::Budget;
 use crate::cluster::{forward, node_apis, node_requests, quorum_task};
 use crate::fetch::partitions::FetchedPartitions;
@@ -29,7 +29,7 @@ use flowstone_quotas::Kind;
 use flowstone_runtime::{now, sleep, spawn, yield_now};
 use flowstone_tls::{NoRuleApplies, PrincipalRules};
 use flowstone_transport::{Detached, HandshakeError, Stream};
-use flowstone_wire::{self as wire, Api, DecodeError};
+use flowstone_wire::{self as wire, Api, DecodeError, PeerApi, ShardMemory, Wait};
 use futures_lite::future::{or, zip};
 use std::future::{pending, ready};
 use std::rc::Rc;
@@ -45,10 +45,10 @@ const CONNECTION_BYTES_MAX: u64 = 8 * 1024 * 1024;
 /// What a request takes besides its frame until its reply is sent.
 const REPLY_BYTES: u64 = 1024;
 
-/// A request up to this size takes no memory of the shard, unless it is a produce: a connection has only one of them at a time.
+/// A request up to this size is not large, for the column `needs_shard_memory` of the API table.
 const SMALL_BYTES_MAX: usize = 4 * 1024;
 
-/// How many produce requests of one connection are handled before others have a turn. One receive may bring
+/// How many overlapping requests of one connection are handled before others have a turn. One receive may bring
 /// thousands of small ones.
 const REQUESTS_IN_A_ROW_MAX: usize = 64;
 
@@ -201,13 +201,14 @@ async fn identify(
     Ok(())
 }
 
-/// Whether a request must wait for memory of the shard. Produces may hold all of it while a disk is slow. Heartbeats of group
-/// members and the requests of followers do not wait for that.
+/// Whether a request must wait for memory of the shard before it is decoded.
 fn needs_shard_memory(frame: &[u8]) -> bool {
-    const OF_FOLLOWERS: [Api; 3] = [Api::Fetch, Api::ListOffsets, Api::OffsetForLeaderEpoch];
-    let key = frame.first_chunk().map(|key| i16::from_be_bytes(*key));
-    let is_one_of = |apis: &[Api]| apis.iter().any(|api| Some(*api as i16) == key);
-    is_one_of(&[Api::Produce]) || (frame.len() > SMALL_BYTES_MAX && !is_one_of(&OF_FOLLOWERS))
+    let api = frame.first_chunk().and_then(|key| Api::from_key(i16::from_be_bytes(*key)));
+    match api.map_or(ShardMemory::IfLarge, |api| api.row().needs_shard_memory) {
+        ShardMemory::Always => true,
+        ShardMemory::IfLarge => frame.len() > SMALL_BYTES_MAX,
+        ShardMemory::Never => false,
+    }
 }
 
 /// Reads requests and has them answered. Returns the shard that the connection should move to.
@@ -250,28 +251,11 @@ async fn requests(
             of_shard = Some(shard.memory.requests.take(bytes).await);
         }
         drop(arrived);
-        let peer_api =
-            if state.client.on_controller_listener { node_apis::of_frame(&frame) } else { None };
-        if let Some(api) = peer_api {
-            replies.drained().await?;
-            // A follower of the metadata log waits for news.
-            handle.awaits_others.set(true);
-            let follows = node_apis::is_fetch(&frame);
-            let answer = Box::pin(node_requests::answer(shard, &state.client, api, frame));
-            let answered = async { Some(answer.await) };
-            let gone = async {
-                if !follows {
-                    pending::<()>().await;
-                }
-                closed_by_peer(&handle.socket).await;
-                None
-            };
-            let reply = or(answered, gone).await.ok_or(FrameError::Closed)?;
-            replies.push(Box::pin(ready(reply)), Share { of_connection, of_shard: None });
-            handle.rests();
-            if shard.life.stage() >= Stage::Ended {
-                return Err(End::Stopping);
-            }
+        if state.client.on_controller_listener
+            && let Some(api) = node_apis::of_frame(&frame)
+        {
+            let share = Share { of_connection, of_shard };
+            Box::pin(controller_request(shard, handle, &state.client, api, frame, share)).await?;
             continue;
         }
         state.client.limits.request_bytes = frame.len();
@@ -281,12 +265,11 @@ async fn requests(
         if state.client.on_controller_listener && row.listener == wire::Listener::Broker {
             return Err(End::ForBrokers(row.name));
         }
-        let wait = api::wait(&request);
-        handle.awaits_others.set(wait != Wait::Short);
-        if wait != Wait::Short {
+        handle.awaits_others.set(row.wait != Wait::Short);
+        if row.wait != Wait::Short {
             of_shard = None; // A request that waits would otherwise keep memory from other clients.
         }
-        if api::overlaps(&request) {
+        if row.overlaps {
             replies.check()?;
             overlapping += 1;
             if overlapping == REQUESTS_IN_A_ROW_MAX {
@@ -314,7 +297,7 @@ async fn requests(
         let has_quota = state.client.limits.pace(Kind::Request).is_some();
         let answer = api::answer(shard, state, &mut fetched, request);
         let answer = enforce::measured(shard, has_quota, answer);
-        let reply = match wait {
+        let reply = match row.wait {
             Wait::Short | Wait::ForRecords => answer.await,
             Wait::ForMembers => {
                 let answered = async { Some(answer.await) };
@@ -342,6 +325,37 @@ async fn requests(
             return Ok(to);
         }
     }
+}
+
+/// Answers a request of another node to the metadata quorum or to the active controller.
+async fn controller_request(
+    shard: &Rc<Shard>,
+    handle: &Handle,
+    client: &Client,
+    api: &'static PeerApi,
+    frame: Bytes,
+    share: Share,
+) -> Result<(), End> {
+    handle.replies.drained().await?;
+    // A follower of the metadata log waits for news.
+    handle.awaits_others.set(true);
+    let follows = node_apis::is_fetch(&frame);
+    let answer = node_requests::answer(shard, client, api, frame);
+    let answered = async { Some(answer.await) };
+    let gone = async {
+        if !follows {
+            pending::<()>().await;
+        }
+        closed_by_peer(&handle.socket).await;
+        None
+    };
+    let reply = or(answered, gone).await.ok_or(FrameError::Closed)?;
+    handle.replies.push(Box::pin(ready(reply)), share);
+    handle.rests();
+    if shard.life.stage() >= Stage::Ended {
+        return Err(End::Stopping);
+    }
+    Ok(())
 }
 
 /// Waits until the peer has closed the connection. The active controller must know that soon, even if a fetch waits.

@@ -450,7 +450,7 @@ fn each_api_asks_for_the_permissions_of_its_row() {
     try_each_api(&daemon, admin, &Rights::Acls);
 }
 
-/// A handler is denied what `api/questions.rs` has not foreseen.
+/// A handler is denied what `Handler::questions` has not foreseen.
 #[test]
 fn each_api_asks_a_policy_for_the_permissions_of_its_row() {
     let granted = Granted::default();

@@ -86,7 +86,7 @@ fn no_file_imports_itself_by_way_of_others() {
         all.keys().map(|module| (module.as_str(), imports(module, &all))).collect();
     assert!(left["shard"].contains("replicas"), "the imports are read");
     assert!(left["api"].contains("network::client"), "those of folders, too");
-    assert!(left["api"].contains("api::produce"), "and what a parent uses of its children");
+    assert!(left["api"].contains("api::handler"), "and what a parent uses of its children");
     // Whoever imports nothing that is left is in no circle.
     while let Some(leaf) =
         left.iter().find(|(_, imports)| imports.is_empty()).map(|(leaf, _)| *leaf)

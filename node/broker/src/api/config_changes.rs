@@ -1,0 +1,166 @@
+//! What AlterConfigs and IncrementalAlterConfigs have in common.
+
+use super::config_resource::{self, changed_resource, is_broker};
+use super::handler::{Asks, Call, Questions};
+use crate::audit::changes::change;
+use crate::cluster::controller_calls::decide;
+use crate::network::tls_renewal;
+use crate::refusal::Refusal;
+use flowstone_audit::Change;
+use flowstone_config::{Config, Overrides, server_key};
+use flowstone_controller::{ApiError, Decision, Sender};
+use flowstone_metadata::{ConfigResource, Image, ResourceKind};
+use flowstone_types::AclOperation;
+use flowstone_wire::{StrBytes, string};
+use std::collections::{BTreeMap, BTreeSet, HashMap};
+
+/// The outcome for one resource.
+pub type Outcome = Result<(), Refusal>;
+
+/// The controller's answer for each resource.
+type Answers = Vec<(ConfigResource, Result<(), ApiError>)>;
+
+/// The controller's rule for changes of type `C`. The flag is `validate_only`.
+pub type Rule<C> = fn(&Image, &[(ConfigResource, C)], bool, &Config, Sender) -> Decision<Answers>;
+
+/// A resource in a request, with the changes of its configs.
+pub trait Resource: 'static {
+    /// The changes, as the controller takes them.
+    type Changes: Clone + Send + 'static;
+    /// How the controller decides.
+    const RULE: Rule<Self::Changes>;
+
+    /// The type and the name of the resource.
+    fn named(&self) -> (i8, &str);
+    /// Reads the changes.
+    fn changes(&self) -> Result<Self::Changes, Refusal>;
+    /// The configs after the changes, and the keys that the changes touch.
+    fn after(before: Overrides, changes: &Self::Changes) -> (Overrides, BTreeSet<String>);
+    /// The changes, for the audit log.
+    fn details(&self) -> String;
+}
+
+/// What a request wants for one resource.
+type Asked<R> = Result<(ConfigResource, <R as Resource>::Changes), Refusal>;
+
+/// Returns the outcome for every resource, once the changes are applied.
+pub async fn alter<R: Resource>(
+    resources: &[R],
+    validate_only: bool,
+    call: Call<'_>,
+) -> Vec<Outcome> {
+    let (shard, sender) = (call.shard, call.client.sender());
+    let asked = read(resources.iter(), call).await;
+    let valid: Vec<_> = asked.iter().flatten().cloned().collect();
+    let config = (*shard.view.config()).clone();
+    let alter = move |image: &_, _| R::RULE(image, &valid, validate_only, &config, sender);
+    outcomes::<R>(asked, decide(shard, alter).await)
+}
+
+/// Checks a request before it is forwarded to the controller, which does not judge the configs of brokers. Returns the outcome
+/// for every resource if the request is refused.
+pub async fn refuse<R: Resource>(
+    request: &dyn Asks,
+    resources: &[R],
+    call: Call<'_>,
+) -> Option<Vec<Outcome>> {
+    let (shard, sender) = (call.shard, call.client.sender());
+    if sender != Sender::OwnClient {
+        return None;
+    }
+    if call.permissions.needs_foresight() {
+        call.foresee(request).await;
+    }
+    let asked = read(resources.iter().filter(|resource| is_broker(resource.named().0)), call).await;
+    let valid: Vec<_> = asked.iter().flatten().cloned().collect();
+    let (image, config) = (shard.view.image(), shard.view.config());
+    let of_brokers =
+        outcomes::<R>(asked, Ok(R::RULE(&image, &valid, true, &config, sender).response));
+    let kinds = resources.iter().map(|resource| resource.named().0);
+    Some(config_resource::refused(kinds, of_brokers)?.into_iter().map(Err).collect())
+}
+
+/// Reads what a request wants, and checks the stores of this broker if one of its clients has sent the request.
+async fn read<R: Resource>(
+    resources: impl Iterator<Item = &R>,
+    Call { shard, client, permissions, .. }: Call<'_>,
+) -> Vec<Asked<R>> {
+    let (image, sender) = (shard.view.image(), client.sender());
+    let me = shard.node.id;
+    let mut all = Vec::new();
+    for resource in resources {
+        let (kind, name) = resource.named();
+        let mut asked = config_resource::check(permissions, AclOperation::AlterConfigs, kind, name)
+            .and_then(|()| {
+                Ok((changed_resource(&image, me, sender, kind, name)?, resource.changes()?))
+            });
+        if let Ok((resource, changes)) = &asked
+            && sender == Sender::OwnClient
+            && *resource == ConfigResource::broker(me)
+        {
+            let before = image.configs.get(resource).map(|set| (**set).clone());
+            let (after, keys) = R::after(before.unwrap_or_default(), changes);
+            if let Err(refusal) = tls_renewal::check_change(shard, &after, &keys).await {
+                asked = Err(refusal);
+            }
+        }
+        all.push(asked);
+    }
+    all
+}
+
+/// Merges the controller's answers with the resources that were refused before. A resource that is named twice gets an error.
+fn outcomes<R: Resource>(asked: Vec<Asked<R>>, decided: Result<Answers, Refusal>) -> Vec<Outcome> {
+    let each =
+        |(resource, answer): (_, Result<(), ApiError>)| (resource, answer.map_err(Into::into));
+    let decided: Result<HashMap<ConfigResource, Outcome>, Refusal> =
+        decided.map(|answers| answers.into_iter().map(each).collect());
+    let outcome = |asked: Asked<R>| {
+        let (resource, _) = asked?;
+        decided.as_ref().map_err(Refusal::clone)?.get(&resource).cloned().unwrap_or(Ok(()))
+    };
+    asked.into_iter().map(outcome).collect()
+}
+
+/// The error code and the message of an outcome.
+pub fn error(outcome: Outcome) -> (i16, Option<StrBytes>) {
+    outcome.err().map_or((0, None), |refusal| (refusal.code as i16, Some(string(refusal.text()))))
+}
+
+/// Adds the permission for each resource.
+pub fn questions<'a>(resources: &'a [impl Resource], ask: &mut Questions<'a>) {
+    for (kind, name) in resources.iter().map(Resource::named) {
+        ask.extend(config_resource::question(AclOperation::AlterConfigs, kind, name));
+    }
+}
+
+/// The lines for the audit log. `answers` has the type, the name and the error code of each resource in the response.
+pub fn changes<'a>(
+    resources: &[impl Resource],
+    answers: impl Iterator<Item = (i8, &'a str, i16)>,
+) -> Vec<Change> {
+    let details = resources.iter().map(|resource| (resource.named(), resource.details()));
+    let details: BTreeMap<(i8, &str), String> = details.collect();
+    let changes = answers.map(|(kind, name, code)| {
+        let resource = match ResourceKind::from_number(kind) {
+            Some(ResourceKind::Topic) => "TOPIC",
+            Some(ResourceKind::Broker) => "BROKER",
+            Some(ResourceKind::ClientMetrics) => "CLIENT_METRICS",
+            Some(ResourceKind::Group) => "GROUP",
+            None => "BROKER_LOGGER",
+        };
+        change(resource, name, details.get(&(kind, name)), code)
+    });
+    changes.collect()
+}
+
+/// A config that is set, for the audit log. Its value is shown if it cannot be a secret.
+pub fn shown(kind: i8, name: &str, how: &str, value: Option<&StrBytes>) -> String {
+    let is_shown = !is_broker(kind) || server_key(name).is_some_and(|key| !key.is_sensitive());
+    let name = name.escape_debug();
+    match value {
+        Some(value) if is_shown => format!("{name}{how}{:?}", &**value),
+        Some(_) => format!("{name}{how}[hidden]"),
+        None => format!("{name}{how}null"),
+    }
+}

@@ -1,0 +1,343 @@
+//! What the file of each API implements for its request: [`Handler`] and [`Respond`].
+
+use crate::fetch::partitions::FetchedPartitions;
+use crate::fetch::session::{PartitionKey, Sessions};
+use crate::network::client::Client;
+use crate::network::replies::{Pending, Reply};
+use crate::permissions::Permissions;
+use crate::quotas::enforce;
+use crate::refusal::Refusal;
+use crate::shard::Shard;
+use bytes::Bytes;
+use flowstone_access::Question;
+use flowstone_audit::Change;
+use flowstone_metadata::Image;
+use flowstone_quotas::Kind;
+use flowstone_types::{AclOperation, AclResource, Instant};
+use flowstone_wire::{Api, ApiRequest, ErrorCode, ReplyTo, ResponseBody, uuid_from_wire};
+use std::future::ready;
+use std::rc::Rc;
+
+/// Makes the response to a request of this version that is refused as a whole. Like Kafka's, it has the error wherever there is
+/// room.
+pub type Refused<R> = fn(&R, i16, &Refusal) -> <R as ApiRequest>::Response;
+
+/// Lists the changes that a request has asked for, with their errors. Passwords and secret configs are left out.
+pub type Changes<R> = fn(&R, &<R as ApiRequest>::Response) -> Vec<Change>;
+
+/// What the broker must know of an API besides its response.
+pub trait Handler: ApiRequest {
+    /// The response if the client lacks the permission on the cluster, or the active controller has not answered. `None` does
+    /// not compile for a row where that can happen.
+    const REFUSED: Option<Refused<Self>>;
+
+    /// The lines for the audit log. `None` does not compile for a row that changes the cluster.
+    const CHANGES: Option<Changes<Self>>;
+
+    /// Lists the permissions that the handler may ask for, besides the row's permission for the whole request. A policy answers
+    /// them before the handler runs, and a question that was not foreseen is denied.
+    ///
+    /// A handler that learns names later (Fetch from its session, ListGroups from the coordinators) calls
+    /// `Permissions::foresee` itself.
+    fn questions<'a>(request: &'a Self, ask: &mut Questions<'a>);
+
+    /// All error codes in a response, for the metrics. Those of successes may be among them.
+    fn errors(response: &Self::Response) -> impl Iterator<Item = i16>;
+
+    /// Checks what only this broker can check before it forwards a request to the controller. Returns the response if the
+    /// request is refused.
+    fn refuse_forwarding(_: &Self, _: Call<'_>) -> impl Future<Output = Option<Self::Response>> {
+        ready(None)
+    }
+}
+
+/// The handler of an API.
+pub trait Respond: Handler {
+    /// Checks the permissions on single resources, does the work, and returns the response.
+    async fn respond(request: Self, call: Call<'_>) -> Self::Response;
+}
+
+/// The whole way from a permitted request to its reply. Every [`Respond`] has it. Produce and Fetch implement it themselves:
+/// one replies later, and the other sends records without a copy.
+pub trait Serve: Handler {
+    /// Handles a request. The returned future gives the reply.
+    async fn serve(request: Self, call: Call<'_>, fetching: Fetching<'_>) -> Pending;
+}
+
+impl<R: Respond> Serve for R {
+    async fn serve(request: Self, call: Call<'_>, _: Fetching<'_>) -> Pending {
+        let is_audited = R::CHANGES.is_some() && call.shard.audit.keeps_changes();
+        let audited = is_audited.then(|| request.clone());
+        let response = R::respond(request, call).await;
+        if let Some(request) = audited {
+            call.shard.audit.changed(call.client, R::API, changes(&request, &response));
+        }
+        call.reply(Response::of::<R>(response))
+    }
+}
+
+/// A request's context.
+#[derive(Clone, Copy)]
+pub struct Call<'a> {
+    /// The shard that has received the request.
+    pub shard: &'a Rc<Shard>,
+    /// Its sender, with the version of the request.
+    pub client: &'a Client,
+    /// What the client may do.
+    pub permissions: &'a Permissions<'a>,
+    /// What the response's header needs.
+    pub reply_to: ReplyTo,
+    /// When the request was decoded.
+    pub began: Instant,
+}
+
+/// What a connection remembers from one fetch to the next.
+pub struct Fetching<'a> {
+    /// Its fetch sessions.
+    pub sessions: &'a mut Sessions<PartitionKey>,
+    /// The partitions that it reads.
+    pub partitions: &'a mut FetchedPartitions,
+}
+
+impl Call<'_> {
+    /// Has the policy answer the questions of a request. They depend on earlier answers, and on the topics, which may change
+    /// meanwhile.
+    pub async fn foresee(self, request: &dyn Asks) {
+        const ROUNDS_MAX: usize = 5;
+        for _ in 0..ROUNDS_MAX {
+            let image = self.shard.view.image();
+            if !self.permissions.foresee(request.all_questions(self.client, &image)).await {
+                return;
+            }
+        }
+    }
+
+    /// Throttles the client if the request has taken too much time, and encodes the response.
+    pub fn reply(self, mut response: Response) -> Pending {
+        let Self { shard, client, reply_to, began, .. } = self;
+        // Only the broker that has forwarded a request looks for another controller.
+        if client.is_forwarded && response.is_of_no_controller() {
+            client.met_no_controller.set(true);
+        }
+        let ms = enforce::charge(shard, client, &[Kind::Request], || 0);
+        if ms > 0 {
+            response.body.set_throttle_time(ms);
+        }
+        Box::pin(ready(response.encode(shard, reply_to, began)))
+    }
+}
+
+/// A response of any API.
+pub struct Response {
+    body: ResponseBody,
+    /// Its error codes without the successes. An empty list allocates nothing.
+    errors: Vec<i16>,
+}
+
+impl Response {
+    /// The response to a request of type `R`.
+    pub fn of<R: Handler>(response: R::Response) -> Self {
+        let errors = without_successes(&mut R::errors(&response));
+        Self { body: response.into(), errors }
+    }
+
+    /// Encodes and counts the response. If its version cannot express the response, that is our bug. A client may be able to
+    /// trigger it, so it closes the connection and does not stop the node.
+    pub fn encode(&self, shard: &Shard, reply_to: ReplyTo, began: Instant) -> Reply {
+        self.encode_fetch(shard, reply_to, false, Vec::new(), began)
+    }
+
+    /// The same, with the records of a Fetch response.
+    pub fn encode_fetch(
+        &self,
+        shard: &Shard,
+        reply_to: ReplyTo,
+        is_from_follower: bool,
+        records: Vec<Vec<Bytes>>,
+        began: Instant,
+    ) -> Reply {
+        let mut parts = Vec::new();
+        let encoded = reply_to.encode_fetch(&self.body, records, &mut parts);
+        shard.metrics.answered(reply_to, is_from_follower, &self.errors, began);
+        match encoded {
+            Ok(_) => Reply::Parts(parts),
+            Err(error) => Reply::HangUp(error.to_string()),
+        }
+    }
+
+    /// Counts a response that is not sent.
+    pub fn count(&self, shard: &Shard, reply_to: ReplyTo, began: Instant) {
+        shard.metrics.answered(reply_to, false, &self.errors, began);
+    }
+
+    /// Whether the response says that this node is not the active controller. The APIs of the quorum have another error for
+    /// that, as in Kafka's `RequestChannel.Request.shouldReturnNotController`.
+    fn is_of_no_controller(&self) -> bool {
+        let has = |code: ErrorCode| self.errors.contains(&(code as i16));
+        let is_of_quorum = matches!(
+            self.body.api(),
+            Api::DescribeQuorum | Api::AddRaftVoter | Api::RemoveRaftVoter
+        );
+        has(ErrorCode::NotController) || is_of_quorum && has(ErrorCode::NotLeaderOrFollower)
+    }
+}
+
+/// Not generic, so that its code is in the program once.
+fn without_successes(codes: &mut dyn Iterator<Item = i16>) -> Vec<i16> {
+    codes.filter(|code| *code != 0).collect()
+}
+
+/// The changes for the audit log. What the client was not allowed to do is left out, because a denial has its own line.
+pub fn changes<R: Handler>(request: &R, response: &R::Response) -> Vec<Change> {
+    let Some(changes) = R::CHANGES else { return Vec::new() };
+    let mut changes = changes(request, response);
+    changes.retain(is_no_denial);
+    changes
+}
+
+fn is_no_denial(change: &Change) -> bool {
+    !change.error.ends_with("_AUTHORIZATION_FAILED")
+}
+
+/// A request of any API, as far as its permissions go.
+pub trait Asks {
+    /// All permissions that its handling may ask for.
+    fn all_questions<'a>(&'a self, client: &'a Client, image: &'a Image) -> Vec<Question<'a>>;
+}
+
+impl<R: Handler> Asks for R {
+    fn all_questions<'a>(&'a self, client: &'a Client, image: &'a Image) -> Vec<Question<'a>> {
+        let mut ask = Questions { client, image, all: Vec::new() };
+        ask.extend(R::API.row().needs_of_whole().map(Question::cluster));
+        R::questions(self, &mut ask);
+        ask.all
+    }
+}
+
+/// Collects the permissions that a handler may ask for.
+pub struct Questions<'a> {
+    /// The sender of the request.
+    pub client: &'a Client,
+    /// The current metadata.
+    pub image: &'a Image,
+    all: Vec<Question<'a>>,
+}
+
+impl<'a> Questions<'a> {
+    /// Adds a question.
+    pub fn add(&mut self, question: Question<'a>) {
+        self.all.push(question);
+    }
+
+    /// Adds several.
+    pub fn extend(&mut self, questions: impl IntoIterator<Item = Question<'a>>) {
+        self.all.extend(questions);
+    }
+
+    /// Adds a question about the cluster.
+    pub fn cluster(&mut self, operation: AclOperation) {
+        self.add(Question::cluster(operation));
+    }
+
+    /// Adds a question about a group.
+    pub fn group(&mut self, operation: AclOperation, name: &'a str) {
+        self.add(Question::new(operation, AclResource::Group, name));
+    }
+
+    /// Adds a question about a topic.
+    pub fn topic(&mut self, operation: AclOperation, name: &'a str) {
+        self.add(Question::new(operation, AclResource::Topic, name));
+    }
+
+    /// The same for a topic that a request names by its id, or by its name if the id is zero. An unknown id adds nothing.
+    pub fn topic_or_id(
+        &mut self,
+        operation: AclOperation,
+        name: &'a str,
+        id: flowstone_wire::Uuid,
+    ) {
+        if let Some(name) = self.topic_name(Some(name), id) {
+            self.topic(operation, name);
+        }
+    }
+
+    /// The name of a topic that a request names by its id, or by its name if the id is zero.
+    pub fn topic_name(&self, name: Option<&'a str>, id: flowstone_wire::Uuid) -> Option<&'a str> {
+        let id = uuid_from_wire(id);
+        if id.is_zero() { name } else { self.image.topics.with_id(id).map(|topic| &*topic.name) }
+    }
+
+    /// Whether the policy has already allowed this. Questions that matter only then are added in the next round.
+    pub fn is_allowed(&self, question: Question<'_>) -> bool {
+        self.client.remembered.borrow().answers.get(question) == Some(true)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use flowstone_wire::messages::alter_user_scram_credentials_request::ScramCredentialUpsertion;
+    use flowstone_wire::messages::alter_user_scram_credentials_response::AlterUserScramCredentialsResult;
+    use flowstone_wire::messages::incremental_alter_configs_request::{
+        AlterConfigsResource, AlterableConfig,
+    };
+    use flowstone_wire::messages::incremental_alter_configs_response::AlterConfigsResourceResponse;
+    use flowstone_wire::messages::{
+        AlterUserScramCredentialsRequest, AlterUserScramCredentialsResponse, DescribeQuorumRequest,
+        DescribeQuorumResponse, ElectLeadersRequest, ElectLeadersResponse,
+        IncrementalAlterConfigsRequest, IncrementalAlterConfigsResponse,
+    };
+    use flowstone_wire::string;
+
+    #[test]
+    fn a_node_that_leads_no_more_is_no_controller() {
+        let described = |code: ErrorCode| {
+            let response = DescribeQuorumResponse::default().with_error_code(code as i16);
+            Response::of::<DescribeQuorumRequest>(response).is_of_no_controller()
+        };
+        let elected = |code: ErrorCode| {
+            let response = ElectLeadersResponse::default().with_error_code(code as i16);
+            Response::of::<ElectLeadersRequest>(response).is_of_no_controller()
+        };
+        assert!(described(ErrorCode::NotLeaderOrFollower) && described(ErrorCode::NotController));
+        assert!(!elected(ErrorCode::NotLeaderOrFollower) && elected(ErrorCode::NotController));
+        assert!(!described(ErrorCode::None));
+    }
+
+    #[test]
+    fn no_secret_is_in_the_details() {
+        let config = |name: &str, value: &str| {
+            AlterableConfig::default().with_name(string(name)).with_value(Some(string(value)))
+        };
+        let configs = vec![
+            config("ssl.keystore.password", "hunter2"),
+            config("listener.name.a.plain.sasl.jaas.config", "hunter2"),
+            config("log.retention.ms", "7"),
+        ];
+        let resource = AlterConfigsResource::default().with_resource_type(4).with_configs(configs);
+        let asked = IncrementalAlterConfigsRequest::default().with_resources(vec![resource]);
+        let answer = AlterConfigsResourceResponse::default().with_resource_type(4);
+        let answer = IncrementalAlterConfigsResponse::default().with_responses(vec![answer]);
+        let found = changes(&asked, &answer);
+        let want = "ssl.keystore.password=[hidden], listener.name.a.plain.sasl.jaas.config=[hidden], \
+                    log.retention.ms=\"7\"";
+        assert_eq!((found[0].resource, &*found[0].details), ("BROKER", want));
+
+        let user = ScramCredentialUpsertion::default()
+            .with_name(string("anna"))
+            .with_mechanism(2)
+            .with_salted_password(b"hunter2".to_vec().into());
+        let asked = AlterUserScramCredentialsRequest::default().with_upsertions(vec![user]);
+        let answer = |code| {
+            let result = AlterUserScramCredentialsResult::default().with_user(string("anna"));
+            let results = vec![result.with_error_code(code)];
+            AlterUserScramCredentialsResponse::default().with_results(results)
+        };
+        let found = changes(&asked, &answer(0));
+        let want = ("USER", "anna", "set SCRAM-SHA-512", "");
+        let Change { resource, name, details, error } = &found[0];
+        assert_eq!((*resource, &**name, &**details, &**error), want);
+        assert_eq!(changes(&asked, &answer(3))[0].error, "UNKNOWN_TOPIC_OR_PARTITION");
+        assert!(changes(&asked, &answer(31)).is_empty(), "a denial has a line of its own");
+    }
+}
