@@ -168,7 +168,7 @@ impl Groups {
             }
             // Kafka removes an empty group without offsets in its next round, however new it is. Here, a group
             // stays if a member was just asked to join it.
-            let gone = || group.offsets.all_newest().next().is_none();
+            let gone = || group.offsets.partitions().next().is_none();
             let is_empty = matches!(group.state, State::Empty) && group.roster.invited().is_empty();
             if pass.ages_at.is_some() && is_empty && gone() {
                 drops.group(group, write);
@@ -211,8 +211,8 @@ impl Groups {
                         Some(Error::NonEmptyGroup)
                     }
                     State::Empty => {
-                        let all: Vec<(Text, i32)> = (group.offsets.all_newest())
-                            .map(|(topic, partition, _)| (topic.clone(), partition))
+                        let all: Vec<(Text, i32)> = (group.offsets.partitions())
+                            .map(|(topic, partition)| (topic.clone(), partition))
                             .collect();
                         for (topic, partition) in all {
                             drops.offset(group, &topic, partition, write);
@@ -282,15 +282,19 @@ impl Group {
             }
             *looks += 1;
             last = Some((topic, partition));
-            let Some(value) = slot.newest() else { continue };
+            // An open transaction keeps the offset from expiring. Its own offset goes with a deleted topic.
+            let pending = self.offsets.pending(topic, partition).last();
+            let newest = pending.and_then(|entry| Some((entry.value.as_ref()?, entry.write)));
+            let newest = newest.or_else(|| Some((slot.newest()?, slot.first_written())));
+            let Some((value, written)) = newest else { continue };
             let asked = (topic, value.topic_id);
             let exists = match known {
                 Some((same, exists)) if same == asked => exists,
                 _ => (rules.exists)(topic, value.topic_id),
             };
             known = Some((asked, exists));
-            let deleted = !exists && slot.first_written() < rules.topics_known;
-            if deleted || (expired(value) && !self.is_subscribed_to(topic)) {
+            let deleted = !exists && written.max(slot.first_written()) < rules.topics_known;
+            if deleted || (expired(value) && pending.is_none() && !self.is_subscribed_to(topic)) {
                 ended.push((topic.clone(), partition));
             }
         }

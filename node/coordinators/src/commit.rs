@@ -1,40 +1,47 @@
-//! OffsetCommit, OffsetFetch and OffsetDelete.
+//! OffsetCommit, TxnOffsetCommit and its markers, OffsetFetch and OffsetDelete.
 
-use crate::config::{Config, GROUPS_MAX, OFFSET_METADATA_UNITS_MAX, OFFSETS_PER_GROUP_MAX};
+use crate::config::{
+    Config, GROUPS_MAX, OFFSET_METADATA_UNITS_MAX, OFFSETS_PER_GROUP_MAX, PENDING_OFFSETS_MAX,
+};
 use crate::error::Error;
 use crate::group::{Group, State};
-use crate::groups::{Effect, Groups, RequestId, turn};
+use crate::groups::{Batching, Effect, Groups, RequestId, turn};
 use crate::offsets::{Committed, OffsetKey, Offsets};
+use crate::pending::{Entry, Marker};
 use crate::records;
 use crate::request::{
     Answer, Commit, CommitTopic, FetchTopic, FetchedOffset, FetchedTopic, OffsetCommit,
-    OffsetDelete, OffsetFetch, PartitionResult, Request, TopicResult,
+    OffsetDelete, OffsetFetch, PartitionResult, Request, Text, TopicResult,
 };
 use crate::writes::{Then, WriteId};
 use alloc::string::{String, ToString};
 use alloc::vec::Vec;
-use flowstone_types::{Now, Timestamp, Uuid, valid_topic_name};
+use flowstone_types::{Now, ProducerId, Timestamp, Uuid, valid_topic_name};
 
 /// From this version of OffsetCommit on, the error for an unknown group is GROUP_ID_NOT_FOUND (KIP-848).
 const GROUP_ID_NOT_FOUND_SINCE: i16 = 9;
 
 impl Groups {
+    /// `transaction` is the producer and its epoch, if the request is a TxnOffsetCommit.
     pub(crate) fn commit(
         &mut self,
         now: Now,
         id: RequestId,
         commit: OffsetCommit,
+        transaction: Option<(ProducerId, i16)>,
         effects: &mut Vec<Effect>,
     ) {
         let key = commit.group.clone();
         let new = !self.by_id.contains_key(&key);
         let room = self.by_id.len() < GROUPS_MAX;
         let allowed = match self.by_id.get_mut(&key) {
-            Some(group) => group.may_commit(&commit),
+            Some(group) => group.may_commit(&commit, transaction.is_some()),
             // A group without members is created by its first offset.
             None if commit.generation < 0 && room => Ok(()),
             None if commit.generation < 0 => Err(Error::CoordinatorNotAvailable),
-            None if commit.version >= GROUP_ID_NOT_FOUND_SINCE => Err(Error::GroupIdNotFound),
+            None if transaction.is_none() && commit.version >= GROUP_ID_NOT_FOUND_SINCE => {
+                Err(Error::GroupIdNotFound)
+            }
             None => Err(Error::IllegalGeneration),
         };
         if let Err(error) = allowed {
@@ -45,7 +52,9 @@ impl Groups {
         let group =
             self.by_id.entry(key.clone()).or_insert_with(|| Group::new(key.clone(), now.wall));
         // Like a heartbeat, a commit shows that the member is alive.
-        if matches!(group.state, State::Stable { .. } | State::Preparing(_)) {
+        if transaction.is_none()
+            && matches!(group.state, State::Stable { .. } | State::Preparing(_))
+        {
             group.hear_from(&commit.member, now.clock);
         }
         let write = self.writes.next();
@@ -53,8 +62,14 @@ impl Groups {
         for topic in &commit.topics {
             let mut partitions = Vec::with_capacity(topic.partitions.len());
             for one in &topic.partitions {
-                let known = group.offsets.newest(&topic.name, one.partition).is_some();
-                let full = !known && group.offsets.len() >= OFFSETS_PER_GROUP_MAX;
+                let known = group.offsets.has(&topic.name, one.partition);
+                let pending = group.offsets.pending(&topic.name, one.partition);
+                let is_crowded = |(producer, _)| {
+                    pending.len() >= PENDING_OFFSETS_MAX
+                        && pending.iter().all(|entry| entry.producer != producer)
+                };
+                let full = (!known && group.offsets.len() >= OFFSETS_PER_GROUP_MAX)
+                    || transaction.is_some_and(is_crowded);
                 let error = problem_of(topic, one, full, &self.config);
                 partitions.push(PartitionResult { partition: one.partition, error });
                 if error.is_some() {
@@ -67,7 +82,13 @@ impl Groups {
                     partition: one.partition,
                 };
                 records.push(records::offset(&key, &value));
-                group.offsets.begin(&topic.name, one.partition, write, Some(value));
+                let value = Some(value);
+                match transaction {
+                    None => group.offsets.begin(&topic.name, one.partition, write, value),
+                    Some((producer, _)) => {
+                        group.offsets.begin_pending(&key, Entry { producer, write, value });
+                    }
+                }
                 keys.push(key);
             }
             results.push(TopicResult { name: topic.name.clone(), id: topic.id, partitions });
@@ -78,6 +99,12 @@ impl Groups {
                 self.forget(&key);
             }
             effects.push(Effect::Answer { id, answer });
+        } else if let Some((producer, epoch)) = transaction {
+            self.rewrite.stop();
+            self.transactions.entry(producer).or_default().extend(keys.iter().cloned());
+            let then = Then::Pending { producer, keys, answer: (id, answer) };
+            let batching = Batching::Transaction { producer, epoch };
+            turn(&self.config, &mut self.writes, now, effects).append_as(batching, records, then);
         } else {
             let then = Then::Offsets { keys, deleted: Vec::new(), answer: Some((id, answer)) };
             turn(&self.config, &mut self.writes, now, effects).append(records, then);
@@ -85,10 +112,17 @@ impl Groups {
         self.reschedule(&key);
     }
 
+    /// Notes that the shell has just appended a marker of `producer`. The shell must report the returned write as
+    /// durable. The transaction's offsets are then committed or dropped.
+    pub fn marker_appended(&mut self, producer: ProducerId, committed: bool) -> WriteId {
+        let keys = self.transactions.remove(&producer).unwrap_or_default();
+        let marker = Marker { producer, write: self.writes.next(), committed };
+        self.writes.begin(Then::Marker { marker, keys })
+    }
+
     pub(crate) fn fetch(&mut self, id: RequestId, fetch: OffsetFetch, effects: &mut Vec<Effect>) {
-        // In Kafka 4, such a fetch waits for the writes in progress. Earlier versions returned
-        // UNSTABLE_OFFSET_COMMIT (KIP-447). So no client has to retry, and none gets an offset that is already
-        // outdated.
+        // As in Kafka 4, such a fetch waits for the writes in progress, so that it gets no outdated offset. Only
+        // open transactions cause UNSTABLE_OFFSET_COMMIT (KIP-447).
         let waits = (fetch.require_stable && !self.is_stalled) || self.may_be_outdated(&fetch);
         if let Some(newest) = self.writes.newest().filter(|_| waits) {
             self.stable_fetches.push_back((newest, id, fetch));
@@ -152,13 +186,25 @@ impl Groups {
     /// An unknown group has no offsets. That is not an error.
     fn fetched(&self, fetch: &OffsetFetch) -> Vec<FetchedTopic> {
         let offsets = self.by_id.get(&fetch.group).map(|group| &group.offsets);
+        let stable = |topic: &Text, found: FetchedOffset| {
+            let is_pending =
+                |offsets: &Offsets| !offsets.pending(topic, found.partition).is_empty();
+            if fetch.require_stable && offsets.is_some_and(is_pending) {
+                missing_at(found.partition, Some(Error::UnstableOffsetCommit))
+            } else {
+                found
+            }
+        };
         let Some(topics) = &fetch.topics else {
             let all = offsets.into_iter().flat_map(Offsets::all_durable);
             return all
                 .map(|(name, found)| FetchedTopic {
                     name: name.clone(),
                     id: Uuid::ZERO,
-                    partitions: found.into_iter().map(|(at, value)| found_at(at, value)).collect(),
+                    partitions: found
+                        .into_iter()
+                        .map(|(at, value)| stable(name, found_at(at, value)))
+                        .collect(),
                 })
                 .collect();
         };
@@ -168,15 +214,8 @@ impl Groups {
             let same = |value: &&Committed| {
                 value.topic_id.is_zero() || topic.id.is_zero() || value.topic_id == topic.id
             };
-            match value.filter(same) {
-                Some(value) => found_at(partition, value),
-                None => FetchedOffset {
-                    partition,
-                    offset: -1,
-                    leader_epoch: -1,
-                    metadata: String::new(),
-                },
-            }
+            let found = value.filter(same).map(|value| found_at(partition, value));
+            stable(&topic.name, found.unwrap_or_else(|| missing_at(partition, None)))
         };
         let topic = |topic: &FetchTopic| FetchedTopic {
             name: topic.name.clone(),
@@ -218,7 +257,7 @@ impl Groups {
                 partitions: partitions.iter().map(result).collect(),
             });
             for partition in partitions.iter().filter(|_| !subscribed) {
-                if group.offsets.newest(topic, *partition).is_some() {
+                if group.offsets.has(topic, *partition) {
                     let group_id = delete.group.clone();
                     let key =
                         OffsetKey { group: group_id, topic: topic.clone(), partition: *partition };
@@ -240,7 +279,7 @@ impl Groups {
 
 impl Group {
     /// Makes Kafka's checks, in its order.
-    fn may_commit(&self, commit: &OffsetCommit) -> Result<(), Error> {
+    fn may_commit(&self, commit: &OffsetCommit, in_transaction: bool) -> Result<(), Error> {
         let empty = match self.state {
             State::Dead => return Err(Error::CoordinatorNotAvailable),
             State::Empty => true,
@@ -254,13 +293,18 @@ impl Group {
             if commit.generation != self.generation {
                 return Err(Error::IllegalGeneration);
             }
-        } else {
-            return Err(Error::UnknownMemberId); // In a group with members, only they may commit.
+        } else if !in_transaction {
+            // In a group with members, only they may commit. Producers need not name their consumer.
+            return Err(Error::UnknownMemberId);
         }
         match self.state {
             // The member knows the generation, but not yet its assignment.
-            State::Completing { .. } => Err(Error::RebalanceInProgress),
-            State::Empty | State::Preparing(_) | State::Stable { .. } | State::Dead => Ok(()),
+            State::Completing { .. } if !in_transaction => Err(Error::RebalanceInProgress),
+            State::Empty
+            | State::Preparing(_)
+            | State::Completing { .. }
+            | State::Stable { .. }
+            | State::Dead => Ok(()),
         }
     }
 
@@ -310,5 +354,10 @@ fn found_at(partition: i32, value: &Committed) -> FetchedOffset {
         offset: value.offset,
         leader_epoch: value.leader_epoch,
         metadata: value.metadata.to_string(),
+        error: None,
     }
+}
+
+fn missing_at(partition: i32, error: Option<Error>) -> FetchedOffset {
+    FetchedOffset { partition, offset: -1, leader_epoch: -1, metadata: String::new(), error }
 }

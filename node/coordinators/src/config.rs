@@ -83,6 +83,9 @@ pub const GROUP_BYTES_MAX: usize = 64 << 20;
 pub const MEMBER_BYTES_MAX: usize = 256 << 20;
 /// Maximum number of offsets in one group. The API accepts only partitions that exist.
 pub const OFFSETS_PER_GROUP_MAX: usize = 500_000;
+/// Maximum number of open transactions with an offset of one group for one partition. A partition has one
+/// consumer, so there are rarely more than two.
+pub const PENDING_OFFSETS_MAX: usize = 100;
 /// The highest effective value of `offset.metadata.max.bytes`, in UTF-16 units. A record with a client's own
 /// retention time has 16 bits for the length, and a unit takes up to 3 bytes (3 x 10 922 = 32 766).
 pub const OFFSET_METADATA_UNITS_MAX: usize = i16::MAX as usize / 3;

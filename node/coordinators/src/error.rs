@@ -27,6 +27,10 @@ pub enum Error {
     RebalanceInProgress,
     /// The request exceeds one of our limits.
     InvalidRequest,
+    /// A newer epoch of the producer has fenced this one.
+    InvalidProducerEpoch,
+    /// The producer has no open transaction on the group's partition.
+    InvalidTxnState,
     /// The group has members.
     NonEmptyGroup,
     /// There is no such group.
@@ -39,6 +43,8 @@ pub enum Error {
     FencedInstanceId,
     /// A member of the group is subscribed to this topic (KIP-496).
     GroupSubscribedToTopic,
+    /// An open transaction has an offset for this partition (KIP-447).
+    UnstableOffsetCommit,
 }
 
 /// The only function that converts coordinator errors to Kafka's codes.
@@ -56,12 +62,15 @@ pub fn wire_code(error: Error) -> i16 {
         Error::InvalidSessionTimeout => 26,
         Error::RebalanceInProgress => 27,
         Error::InvalidRequest => 42,
+        Error::InvalidProducerEpoch => 47,
+        Error::InvalidTxnState => 48,
         Error::NonEmptyGroup => 68,
         Error::GroupIdNotFound => 69,
         Error::MemberIdRequired => 79,
         Error::GroupMaxSizeReached => 81,
         Error::FencedInstanceId => 82,
         Error::GroupSubscribedToTopic => 86,
+        Error::UnstableOffsetCommit => 88,
     }
 }
 
@@ -75,6 +84,10 @@ pub enum Refusal {
     Unavailable,
     /// This broker is not the leader of the partition, or its log is offline.
     Offline,
+    /// The log knows a newer epoch of the transaction's producer.
+    InvalidProducerEpoch,
+    /// The transaction has ended since it was verified.
+    InvalidTxnState,
 }
 
 impl From<Refusal> for Error {
@@ -84,6 +97,8 @@ impl From<Refusal> for Error {
             Refusal::TooLarge => Self::UnknownServerError,
             Refusal::Unavailable => Self::CoordinatorNotAvailable,
             Refusal::Offline => Self::NotCoordinator,
+            Refusal::InvalidProducerEpoch => Self::InvalidProducerEpoch,
+            Refusal::InvalidTxnState => Self::InvalidTxnState,
         }
     }
 }

@@ -6,14 +6,15 @@ use crate::config::{Config, GROUP_ID_BYTES_MAX, GROUPS_MAX, MEMBER_BYTES_MAX};
 use crate::error::{Error, Refusal};
 use crate::group::Group;
 use crate::join::{bytes_of, problem_of};
+use crate::offsets::OffsetKey;
 use crate::records::Record;
-use crate::request::{Answer, JoinRefused, Left, OffsetFetch, Request, Text};
+use crate::request::{Answer, JoinRefused, Left, OffsetFetch, Request, Text, TxnOffsetCommit};
 use crate::rewrite::Rewrite;
 use crate::writes::{Then, WriteId, Writes};
 use alloc::collections::{BTreeMap, BTreeSet, VecDeque};
 use alloc::vec::Vec;
 use core::time::Duration;
-use flowstone_types::{Instant, Now, Uuid};
+use flowstone_types::{Instant, Now, ProducerId, Uuid};
 
 /// Identifies a request, so that the shell can answer it.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
@@ -65,17 +66,16 @@ pub type TopicExists<'a> = dyn Fn(&str, Uuid) -> bool + 'a;
 /// An action for the shell. It performs the effects in order.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Effect {
-    /// Append these records to the partition in order, and report the outcome once: durable or refused. The
-    /// records are independent, so they may be split into several batches. A refusal must then come before any
-    /// batch was appended. If the outcome is uncertain, the shell must call [`Groups::unload`].
+    /// Append these records to the partition in order, and report the outcome once: durable or refused. A refusal
+    /// must come before any batch was appended. If the outcome is uncertain, the shell must call
+    /// [`Groups::unload`].
     Append {
         /// Identifies the write when its outcome is reported.
         write: WriteId,
         /// The encoded keys and values.
         records: Vec<Record>,
-        /// They are in the log already, and are written again to shorten it. No limit of size refuses them: a limit
-        /// that was lowered since would keep the log from ever being shortened.
-        again: bool,
+        /// How the records form batches.
+        batching: Batching,
     },
     /// Remember the current end of the log.
     MarkEnd,
@@ -87,6 +87,24 @@ pub enum Effect {
         id: RequestId,
         /// The answer.
         answer: Answer,
+    },
+}
+
+/// How the records of a write form batches.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Batching {
+    /// The records are independent, so they may be split into several batches.
+    Split,
+    /// The records must be one batch, because a failover may keep only the first of several.
+    One,
+    /// The records are in the log already, and are written again to shorten it. No limit of size refuses them.
+    Again,
+    /// The records are one batch of a transaction.
+    Transaction {
+        /// The transaction's producer.
+        producer: ProducerId,
+        /// The producer's epoch.
+        epoch: i16,
     },
 }
 
@@ -104,6 +122,8 @@ pub struct Groups {
     pub(crate) writes: Writes,
     /// Fetches that wait for writes that were in progress when they came, oldest first.
     pub(crate) stable_fetches: VecDeque<(WriteId, RequestId, OffsetFetch)>,
+    /// The offsets in the open transaction of each producer.
+    pub(crate) transactions: BTreeMap<ProducerId, BTreeSet<OffsetKey>>,
     pub(crate) cleanup: Cleanup,
     pub(crate) rewrite: Rewrite,
     /// Records of group types that are not supported.
@@ -135,10 +155,13 @@ impl Turn<'_> {
     }
 
     pub fn append(&mut self, records: Vec<Record>, then: Then) -> WriteId {
+        self.append_as(Batching::Split, records, then)
+    }
+
+    pub fn append_as(&mut self, batching: Batching, records: Vec<Record>, then: Then) -> WriteId {
         self.writes.log_bytes += records.iter().map(|r| r.log_bytes() as u64).sum::<u64>();
-        let again = matches!(then, Then::Rewritten(_));
         let write = self.writes.begin(then);
-        self.effects.push(Effect::Append { write, records, again });
+        self.effects.push(Effect::Append { write, records, batching });
         write
     }
 }
@@ -164,6 +187,7 @@ impl Groups {
             rewrite,
             carried,
             stable_fetches: VecDeque::new(),
+            transactions: BTreeMap::new(),
             is_stalled: false,
             stood_still: Duration::ZERO,
             went_on: now.clock,
@@ -240,7 +264,9 @@ impl Groups {
         let error = Error::NotCoordinator;
         let newest = self.writes.newest().unwrap_or(WriteId(0));
         while let Some((_, then)) = self.writes.take_oldest(newest) {
-            if let Then::Offsets { answer: Some((id, answer)), .. } = then {
+            if let Then::Offsets { answer: Some((id, answer)), .. }
+            | Then::Pending { answer: (id, answer), .. } = then
+            {
                 effects.push(Effect::Answer { id, answer: answer.failed(error) });
             }
         }
@@ -320,7 +346,10 @@ impl Groups {
                 let left = left.unwrap_or_else(|| Ok(leave.members.iter().map(unknown).collect()));
                 effects.push(Effect::Answer { id, answer: Answer::Leave(left) });
             }
-            Request::Commit(commit) => self.commit(now, id, commit, effects),
+            Request::Commit(commit) => self.commit(now, id, commit, None, effects),
+            Request::TxnCommit(TxnOffsetCommit { commit, producer, epoch }) => {
+                self.commit(now, id, commit, Some((producer, epoch)), effects);
+            }
             Request::Fetch(fetch) => self.fetch(id, fetch, effects),
             Request::DeleteOffsets(delete) => self.delete_offsets(now, id, &delete, effects),
             Request::DeleteGroups(delete) => self.delete_groups(now, id, &delete, effects),
@@ -401,6 +430,7 @@ fn id_problem(request: &Request) -> Option<Error> {
         Request::Leave(leave) => (&leave.group, false),
         Request::DeleteOffsets(delete) => (&delete.group, false),
         Request::Commit(commit) => (&commit.group, true),
+        Request::TxnCommit(txn) => (&txn.commit.group, false),
         Request::Fetch(fetch) => (&fetch.group, true),
         Request::DeleteGroups(_) | Request::Describe(_) | Request::List(_) => return None,
     };

@@ -31,6 +31,7 @@ mod load;
 mod member;
 mod offsets;
 mod partition;
+mod pending;
 mod rebalance;
 mod records;
 mod request;
@@ -46,12 +47,12 @@ pub use carried::CARRIED_BYTES_MAX;
 pub use config::{
     CLEANUP_RECORDS_MAX, Config, GROUP_BYTES_MAX, GROUP_ID_BYTES_MAX, GROUP_MEMBERS_MAX,
     GROUPS_MAX, JOIN_BYTES_MAX, LOG_BYTES_MIN, MEMBER_BYTES_MAX, MEMBER_TEXT_BYTES_MAX,
-    NEW_MEMBER_JOIN_TIMEOUT_MS, OFFSET_METADATA_UNITS_MAX, OFFSETS_PER_GROUP_MAX, PROTOCOLS_MAX,
-    STEP_LOOKS_MAX,
+    NEW_MEMBER_JOIN_TIMEOUT_MS, OFFSET_METADATA_UNITS_MAX, OFFSETS_PER_GROUP_MAX,
+    PENDING_OFFSETS_MAX, PROTOCOLS_MAX, STEP_LOOKS_MAX,
 };
 pub use error::{Error, Refusal, wire_code};
 pub use figures::GroupFigures;
-pub use groups::{Effect, Groups, Input, RequestId, TopicExists};
+pub use groups::{Batching, Effect, Groups, Input, RequestId, TopicExists};
 pub use load::{Loading, ReplayError, Replayed};
 pub use partition::partition_for;
 pub use records::{
@@ -63,5 +64,6 @@ pub use request::{
     FetchTopic, FetchedOffset, FetchedTopic, Heartbeat, JoinGroup, JoinRefused, Joined,
     JoinedMember, LeaveGroup, Leaving, Left, ListGroups, ListedGroup, OffsetCommit, OffsetDelete,
     OffsetFetch, PartitionResult, Protocol, Request, SyncGroup, Synced, Text, TopicResult,
+    TxnOffsetCommit,
 };
 pub use writes::WriteId;

@@ -8,7 +8,8 @@ use crate::config::{Config, millis};
 use crate::group::{Group, State};
 use crate::groups::{Effect, Groups};
 use crate::member::{Member, Waiting};
-use crate::offsets::OffsetKey;
+use crate::offsets::{Committed, OffsetKey};
+use crate::pending::{Entry, Marker};
 use crate::records::{
     GroupMetadataKey, GroupMetadataValue, LEGACY_OFFSET_COMMIT_KEY, MemberMetadata,
     OffsetCommitKey, OffsetCommitValue, group_of, log_bytes,
@@ -17,11 +18,11 @@ use crate::request::{Protocol, Text};
 use crate::rewrite::Rewrite;
 use crate::slot::Slot;
 use crate::writes::{Then, WriteId, Writes};
-use alloc::collections::BTreeMap;
+use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::vec::Vec;
 use bytes::Bytes;
 use flowstone_schema::{DecodeError, Message};
-use flowstone_types::{Instant, Now, Timestamp};
+use flowstone_types::{Instant, Now, ProducerId, Timestamp};
 
 /// The groups that have been read so far.
 #[derive(Default, Debug)]
@@ -36,6 +37,8 @@ pub struct Loading {
     must_stay: bool,
     /// The offsets that are not committed yet. `None` until [`Loading::uncommitted`].
     uncommitted: Option<Vec<OffsetKey>>,
+    /// The offsets in the open transaction of each producer.
+    transactions: BTreeMap<ProducerId, BTreeSet<OffsetKey>>,
 }
 
 /// The outcome of a record.
@@ -81,9 +84,12 @@ impl Loading {
         let (kind, key) = numbered(key)?;
         match kind {
             LEGACY_OFFSET_COMMIT_KEY | OffsetCommitKey::KEY => {
-                let key = OffsetCommitKey::decode(0, key)?;
+                let key = offset_key(key)?;
                 let value = value.map(read::<OffsetCommitValue>).transpose()?;
-                self.replay_offset(&key, value.as_ref());
+                if let Some(group) = self.groups.get_mut(&key.group) {
+                    group.offsets.overwrite_pending(&key.topic, key.partition, value.is_none());
+                }
+                self.replay_offset(key, value.as_ref().map(OffsetCommitValue::committed));
             }
             GroupMetadataKey::KEY => {
                 let key = GroupMetadataKey::decode(0, key)?;
@@ -109,6 +115,41 @@ impl Loading {
         Ok(Replayed::Applied)
     }
 
+    /// Applies the next record, which is in a transaction of `producer`. As in Kafka, only offsets wait for the
+    /// marker.
+    pub fn replay_in_transaction(
+        &mut self,
+        producer: ProducerId,
+        key: &[u8],
+        value: Option<&[u8]>,
+    ) -> Result<Replayed, ReplayError> {
+        let (kind, body) = numbered(key)?;
+        let (LEGACY_OFFSET_COMMIT_KEY | OffsetCommitKey::KEY, Some(value)) = (kind, value) else {
+            return self.replay(key, value);
+        };
+        self.records += 1;
+        self.log_bytes += log_bytes(key, Some(value)) as u64;
+        let key = offset_key(body)?;
+        let value = Some(read::<OffsetCommitValue>(value)?.committed());
+        let entry = Entry { producer, write: WriteId::LOADED, value };
+        self.group(&key.group).offsets.begin_pending(&key, entry);
+        self.transactions.entry(producer).or_default().insert(key);
+        Ok(Replayed::Applied)
+    }
+
+    /// Applies the next record, which is a marker of `producer`.
+    pub fn replay_marker(&mut self, producer: ProducerId, committed: bool) {
+        let marker = Marker { producer, write: WriteId::LAST, committed };
+        for key in self.transactions.remove(&producer).unwrap_or_default() {
+            let group = self.groups.get_mut(&key.group);
+            if let Some((_, value)) =
+                group.and_then(|group| group.offsets.take_pending(&key, marker))
+            {
+                self.replay_offset(key, Some(value));
+            }
+        }
+    }
+
     /// The records from here on are not known to be committed, and may still be lost. As in Kafka, groups go on from them. A
     /// client that asks for their offsets waits for [`Input::Durable`](crate::Input::Durable) of [`WriteId::UNCOMMITTED`].
     pub fn uncommitted(&mut self) {
@@ -127,7 +168,7 @@ impl Loading {
 
     /// Whether the log can never be shortened, and so grows.
     pub fn must_keep_log(&self) -> bool {
-        self.must_stay || self.carried.too_many
+        self.must_stay || self.carried.too_many || !self.transactions.is_empty()
     }
 
     /// Everything was read. All sessions start anew, so that members have time to find this coordinator.
@@ -139,6 +180,7 @@ impl Loading {
             assert!(writes.begin(Then::Loaded(keys)) == WriteId::UNCOMMITTED, "it is the first");
         }
         let mut groups = Groups::new(config, self.groups, self.carried, writes, rewrite, now);
+        groups.transactions = self.transactions;
         // The members of unsupported groups are unknown. The retention of their offsets starts now.
         for id in groups.carried.groups() {
             if let Some(group) = groups.by_id.get_mut(id) {
@@ -166,31 +208,22 @@ impl Loading {
         self.log_bytes / self.records.max(1) * left as u64
     }
 
-    fn replay_offset(&mut self, key: &OffsetCommitKey, value: Option<&OffsetCommitValue>) {
-        let topic = Text::from(key.topic.as_str());
-        if let Some(uncommitted) = &mut self.uncommitted {
-            let group = Text::from(key.group.as_str());
-            let new = || Group::new(group.clone(), Timestamp::NONE);
-            let offsets = &mut self.groups.entry(group.clone()).or_insert_with(new).offsets;
-            if !offsets.awaits(&topic, key.partition, WriteId::UNCOMMITTED) {
-                let (topic, partition) = (topic.clone(), key.partition);
-                uncommitted.push(OffsetKey { group, topic, partition });
+    fn replay_offset(&mut self, key: OffsetKey, value: Option<Committed>) {
+        if value.is_none() && self.uncommitted.is_none() {
+            if let Some(group) = self.groups.get_mut(&key.group) {
+                group.offsets.unload(&key.topic, key.partition);
             }
-            let value = value.map(OffsetCommitValue::committed);
-            offsets.begin(&topic, key.partition, WriteId::UNCOMMITTED, value);
             return;
         }
-        match value {
-            Some(value) => {
-                // A group without members may have no record of its own.
-                let group = self.group(&key.group);
-                group.offsets.load(&topic, key.partition, value.committed());
-            }
-            None => {
-                if let Some(group) = self.groups.get_mut(key.group.as_str()) {
-                    group.offsets.unload(&topic, key.partition);
-                }
-            }
+        // A group without members may have no record of its own.
+        let new = || Group::new(key.group.clone(), Timestamp::NONE);
+        let offsets = &mut self.groups.entry(key.group.clone()).or_insert_with(new).offsets;
+        if let Some(uncommitted) = &mut self.uncommitted {
+            let is_listed = offsets.awaits(&key.topic, key.partition, WriteId::UNCOMMITTED);
+            offsets.begin(&key.topic, key.partition, WriteId::UNCOMMITTED, value);
+            uncommitted.extend((!is_listed).then_some(key));
+        } else if let Some(value) = value {
+            offsets.load(&key.topic, key.partition, value);
         }
     }
 
@@ -262,6 +295,11 @@ fn loaded(member: MemberMetadata, protocol: Text) -> Member {
         synced: true,
         deadline: Instant::NEVER, // It is set once everything is loaded.
     }
+}
+
+fn offset_key(body: &[u8]) -> Result<OffsetKey, ReplayError> {
+    let OffsetCommitKey { group, topic, partition, .. } = OffsetCommitKey::decode(0, body)?;
+    Ok(OffsetKey { group: group.into(), topic: topic.into(), partition })
 }
 
 fn numbered(bytes: &[u8]) -> Result<(i16, &[u8]), ReplayError> {

@@ -1,8 +1,9 @@
 //! The committed offsets of one group: the durable ones, and those being written.
 //!
 //! Separate because decisions use the newest offset, while clients may only read a durable one. Each partition
-//! has a [`Slot`] with both.
+//! has a [`Slot`] with both. A partition that only has an offset in an open transaction has a slot without a value.
 
+use crate::pending::{Entry, Marker, Pending};
 use crate::request::Text;
 use crate::slot::Slot;
 use crate::writes::WriteId;
@@ -10,7 +11,7 @@ use alloc::boxed::Box;
 use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
 use core::ops::Bound;
-use flowstone_types::{Timestamp, Uuid};
+use flowstone_types::{ProducerId, Timestamp, Uuid};
 
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) struct Committed {
@@ -26,7 +27,7 @@ pub(crate) struct Committed {
 }
 
 /// The key of an offset.
-#[derive(Clone, PartialEq, Eq, Debug)]
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub(crate) struct OffsetKey {
     pub group: Text,
     pub topic: Text,
@@ -37,10 +38,11 @@ pub(crate) struct OffsetKey {
 pub(crate) struct Offsets {
     topics: BTreeMap<Text, BTreeMap<i32, Slot<Committed>>>,
     len: usize,
+    pending: Pending,
 }
 
 impl Offsets {
-    /// The number of partitions with an offset, including those being written.
+    /// The number of partitions with an offset, including those being written and those in open transactions.
     pub fn len(&self) -> usize {
         self.len
     }
@@ -70,13 +72,20 @@ impl Offsets {
         self.topics.get(topic)?.get(&partition)?.newest()
     }
 
-    /// All newest offsets, even if they are not durable yet.
-    pub fn all_newest(&self) -> impl Iterator<Item = (&Text, i32, &Committed)> {
-        self.topics.iter().flat_map(|(topic, slots)| {
-            slots
-                .iter()
-                .filter_map(move |(partition, slot)| Some((topic, *partition, slot.newest()?)))
-        })
+    /// The offsets of a partition in open transactions.
+    pub fn pending(&self, topic: &Text, partition: i32) -> &[Entry] {
+        self.pending.of(topic, partition)
+    }
+
+    /// Whether a partition has an offset, even if it is not durable yet or is in an open transaction.
+    pub fn has(&self, topic: &Text, partition: i32) -> bool {
+        self.newest(topic, partition).is_some() || !self.pending(topic, partition).is_empty()
+    }
+
+    /// All partitions for which [`Self::has`] is true.
+    pub fn partitions(&self) -> impl Iterator<Item = (&Text, i32)> {
+        let all = self.slots_after(None).map(|(topic, partition, _)| (topic, partition));
+        all.filter(|(topic, partition)| self.has(topic, *partition))
     }
 
     /// All partitions after `after`, or all if it is `None`. The order is always the same.
@@ -108,17 +117,62 @@ impl Offsets {
         self.slot(topic, partition).begin_again(write, value);
     }
 
+    /// Notes that `write` sets an offset in a transaction.
+    pub fn begin_pending(&mut self, key: &OffsetKey, entry: Entry) {
+        self.slot(&key.topic, key.partition);
+        self.pending.add((key.topic.clone(), key.partition), entry);
+    }
+
     /// Notes that `write` is durable, or was `refused`.
-    pub fn settle(&mut self, topic: &str, partition: i32, write: WriteId, refused: bool) {
-        let Some(slots) = self.topics.get_mut(topic) else { return };
-        let Some(slot) = slots.get_mut(&partition) else { return };
+    pub fn settle(&mut self, topic: &Text, partition: i32, write: WriteId, refused: bool) {
+        let slot = self.topics.get_mut(topic).and_then(|slots| slots.get_mut(&partition));
+        let Some(slot) = slot else { return };
         slot.settle(write, refused);
-        if slot.is_free() {
-            slots.remove(&partition);
-            self.len -= 1;
-            if slots.is_empty() {
-                self.topics.remove(topic);
-            }
+        // Loading has already applied its records to the open transactions, in their order.
+        if !refused && write != WriteId::UNCOMMITTED && !self.pending.is_empty() {
+            self.pending.overwrite(&(topic.clone(), partition), write, slot.durable().is_none());
+        }
+        self.release(topic, partition);
+    }
+
+    /// Notes that a write of a transaction is durable, or was `refused`. A durable write replaces the producer's
+    /// earlier offset.
+    pub fn settle_pending(
+        &mut self,
+        key: &OffsetKey,
+        producer: ProducerId,
+        write: WriteId,
+        refused: bool,
+    ) {
+        self.pending.remove(&(key.topic.clone(), key.partition), |entry| {
+            entry.producer == producer
+                && if refused { entry.write == write } else { entry.write < write }
+        });
+        self.release(&key.topic, key.partition);
+    }
+
+    /// Applies a durable marker.
+    pub fn end_transaction(&mut self, key: &OffsetKey, marker: Marker) {
+        if let Some((write, value)) = self.take_pending(key, marker) {
+            self.slot(&key.topic, key.partition).commit(write, value);
+        }
+    }
+
+    /// Removes the offset that a marker ends. Returns the offset if the marker commits it.
+    pub fn take_pending(
+        &mut self,
+        key: &OffsetKey,
+        marker: Marker,
+    ) -> Option<(WriteId, Committed)> {
+        let committed = self.pending.end(&(key.topic.clone(), key.partition), marker);
+        self.release(&key.topic, key.partition);
+        committed
+    }
+
+    /// Applies a record from the log to the offsets of open transactions.
+    pub fn overwrite_pending(&mut self, topic: &Text, partition: i32, is_tombstone: bool) {
+        if !self.pending.is_empty() {
+            self.pending.overwrite(&(topic.clone(), partition), WriteId::LAST, is_tombstone);
         }
     }
 
@@ -139,13 +193,21 @@ impl Offsets {
     }
 
     /// Applies a tombstone from the log.
-    pub fn unload(&mut self, topic: &str, partition: i32) {
+    pub fn unload(&mut self, topic: &Text, partition: i32) {
+        *self.slot(topic, partition) = Slot::default();
+        self.release(topic, partition);
+    }
+
+    /// Removes the slot of a partition that has no offset of any kind.
+    fn release(&mut self, topic: &Text, partition: i32) {
         let Some(slots) = self.topics.get_mut(topic) else { return };
-        if slots.remove(&partition).is_some() {
+        let is_free = slots.get(&partition).is_some_and(Slot::is_free);
+        if is_free && self.pending.of(topic, partition).is_empty() {
+            slots.remove(&partition);
             self.len -= 1;
-        }
-        if slots.is_empty() {
-            self.topics.remove(topic);
+            if slots.is_empty() {
+                self.topics.remove(topic);
+            }
         }
     }
 

@@ -8,7 +8,7 @@ use alloc::string::String;
 use alloc::sync::Arc;
 use alloc::vec::Vec;
 use bytes::Bytes;
-use flowstone_types::Uuid;
+use flowstone_types::{ProducerId, Uuid};
 
 /// An id or name. It is stored once and shared.
 pub type Text = Arc<str>;
@@ -26,6 +26,8 @@ pub enum Request {
     Leave(LeaveGroup),
     /// Key 8.
     Commit(OffsetCommit),
+    /// Key 28.
+    TxnCommit(TxnOffsetCommit),
     /// Key 9, one of its groups.
     Fetch(OffsetFetch),
     /// Key 47.
@@ -49,7 +51,7 @@ pub enum Answer {
     Heartbeat(Result<(), Error>),
     /// To [`Request::Leave`].
     Leave(Result<Vec<Left>, Error>),
-    /// To [`Request::Commit`].
+    /// To [`Request::Commit`] and [`Request::TxnCommit`].
     Commit(Vec<TopicResult>),
     /// To [`Request::Fetch`].
     Fetch(Result<Vec<FetchedTopic>, Error>),
@@ -230,6 +232,17 @@ pub struct OffsetCommit {
     pub topics: Vec<CommitTopic>,
 }
 
+/// TxnOffsetCommit. The shell has verified that the transaction includes the group's partition.
+#[derive(Clone, Debug)]
+pub struct TxnOffsetCommit {
+    /// The member and its offsets. `version` is that of TxnOffsetCommit.
+    pub commit: OffsetCommit,
+    /// The transaction's producer.
+    pub producer: ProducerId,
+    /// The producer's epoch.
+    pub epoch: i16,
+}
+
 /// Offsets of one topic.
 #[derive(Clone, Debug)]
 pub struct CommitTopic {
@@ -281,7 +294,7 @@ pub struct OffsetFetch {
     pub group: Text,
     /// The partitions to look up. `None` for all offsets of the group.
     pub topics: Option<Vec<FetchTopic>>,
-    /// Whether to wait for commits in progress (KIP-447).
+    /// Whether to wait for commits in progress, and to refuse offsets that open transactions may change (KIP-447).
     pub require_stable: bool,
 }
 
@@ -318,6 +331,8 @@ pub struct FetchedOffset {
     pub leader_epoch: i32,
     /// The client's own note.
     pub metadata: String,
+    /// Why the offset is not given.
+    pub error: Option<Error>,
 }
 
 /// OffsetDelete, version 0.
@@ -418,7 +433,9 @@ impl Request {
             }
             Self::Heartbeat(_) => Answer::Heartbeat(Err(error)),
             Self::Leave(_) => Answer::Leave(Err(error)),
-            Self::Commit(commit) => Answer::Commit(commit.all_failed(error)),
+            Self::Commit(commit) | Self::TxnCommit(TxnOffsetCommit { commit, .. }) => {
+                Answer::Commit(commit.all_failed(error))
+            }
             Self::Fetch(_) => Answer::Fetch(Err(error)),
             Self::DeleteOffsets(_) => Answer::DeleteOffsets(Err(error)),
             Self::DeleteGroups(delete) => Answer::DeleteGroups(

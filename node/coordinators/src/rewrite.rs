@@ -16,7 +16,7 @@
 
 use crate::cleanup::Place;
 use crate::config::{CLEANUP_RECORDS_MAX, STEP_LOOKS_MAX};
-use crate::groups::{Effect, Groups, turn};
+use crate::groups::{Batching, Effect, Groups, turn};
 use crate::offsets::OffsetKey;
 use crate::records::{self, Record};
 use crate::request::Text;
@@ -116,6 +116,12 @@ impl Rewrite {
     pub const fn new(left: u64, impossible: bool) -> Self {
         Self { left, impossible, rests_until: Instant(0), round: None }
     }
+
+    /// Ends all rewriting. A copy of an old offset would replace the offset of an open transaction.
+    pub fn stop(&mut self) {
+        self.impossible = true;
+        self.round = None;
+    }
 }
 
 impl Groups {
@@ -165,7 +171,8 @@ impl Groups {
         round.awaits = None;
         if !step.records.is_empty() {
             let turn = &mut turn(&self.config, &mut self.writes, now, effects);
-            round.awaits = Some(turn.append(step.records, Then::Rewritten(step.keys)));
+            round.awaits =
+                Some(turn.append_as(Batching::Again, step.records, Then::Rewritten(step.keys)));
         }
         round.at = match next {
             Some(next) => next,

@@ -23,7 +23,7 @@ use crate::writes::{Replacement, Then, WriteId};
 use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
 use bytes::Bytes;
-use flowstone_types::{Instant, Now};
+use flowstone_types::{Instant, Now, ProducerId};
 
 impl Groups {
     pub(crate) fn durable(&mut self, now: Now, through: WriteId, effects: &mut Vec<Effect>) {
@@ -54,6 +54,17 @@ impl Groups {
                         self.delete_now(&group);
                     }
                     effects.extend(answer.map(|(id, answer)| Effect::Answer { id, answer }));
+                }
+                Then::Pending { producer, keys, answer: (id, answer) } => {
+                    self.settle_pending(&keys, producer, write, false);
+                    effects.push(Effect::Answer { id, answer });
+                }
+                Then::Marker { marker, keys } => {
+                    for key in &keys {
+                        if let Some(group) = self.by_id.get_mut(&key.group) {
+                            group.offsets.end_transaction(key, marker);
+                        }
+                    }
                 }
                 Then::Loaded(keys) => self.settle_loaded(&keys, write, false),
                 Then::Rewritten(keys) => self.rewritten(now, keys, write, false),
@@ -113,6 +124,14 @@ impl Groups {
                     answer.map(|(id, answer)| Effect::Answer { id, answer: answer.failed(error) }),
                 );
             }
+            Some(Then::Pending { producer, keys, answer: (id, answer) }) => {
+                self.settle_pending(&keys, producer, write, true);
+                for key in &keys {
+                    self.forget_if_vacant(&key.group);
+                }
+                effects.push(Effect::Answer { id, answer: answer.failed(error) });
+            }
+            Some(Then::Marker { .. }) => unreachable!("a marker is reported after it was appended"),
             Some(Then::Loaded(keys)) => self.settle_loaded(&keys, write, true),
             Some(Then::Rewritten(keys)) => self.rewritten(now, keys, write, true),
         }
@@ -132,6 +151,28 @@ impl Groups {
         for key in keys {
             if let Some(group) = self.by_id.get_mut(&key.group) {
                 group.offsets.settle(&key.topic, key.partition, write, refused);
+            }
+        }
+    }
+
+    fn settle_pending(
+        &mut self,
+        keys: &[OffsetKey],
+        producer: ProducerId,
+        write: WriteId,
+        refused: bool,
+    ) {
+        for key in keys {
+            let Some(group) = self.by_id.get_mut(&key.group) else { continue };
+            group.offsets.settle_pending(key, producer, write, refused);
+            let pending = group.offsets.pending(&key.topic, key.partition);
+            // No marker may follow a refused write, so the producer's keys are removed here.
+            if !pending.iter().any(|entry| entry.producer == producer)
+                && let Some(open) = self.transactions.get_mut(&producer)
+                && open.remove(key)
+                && open.is_empty()
+            {
+                self.transactions.remove(&producer);
             }
         }
     }

@@ -69,6 +69,13 @@ impl<T> Slot<T> {
         self.push(write, value);
     }
 
+    /// Sets the durable value to one that `write` had in a transaction. Writes in progress come after it.
+    pub fn commit(&mut self, write: WriteId, value: T) {
+        self.durable = Some(value);
+        self.written = write;
+        self.first_written = self.first_written.max(write);
+    }
+
     /// Notes that `write` has the durable value again.
     pub fn begin_again(&mut self, write: WriteId, value: T) {
         self.push(write, Some(value));

@@ -5,11 +5,13 @@
 use crate::groups::RequestId;
 use crate::member::Member;
 use crate::offsets::OffsetKey;
+use crate::pending::Marker;
 use crate::request::{Answer, Text};
 use crate::rewrite::Key;
-use alloc::collections::BTreeMap;
+use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::vec::Vec;
 use bytes::Bytes;
+use flowstone_types::ProducerId;
 
 /// Identifies an [`Effect::Append`](crate::Effect::Append). Later writes have higher ids.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
@@ -21,6 +23,8 @@ impl WriteId {
     /// Stands for the records that were loaded before they were committed, if there are any. Their outcome is reported as
     /// that of a write: see [`Loading::uncommitted`](crate::Loading::uncommitted).
     pub const UNCOMMITTED: Self = Self(1);
+    /// Later than any write.
+    pub(crate) const LAST: Self = Self(u64::MAX);
 
     pub(crate) const fn next(self) -> Self {
         Self(self.0 + 1)
@@ -40,6 +44,10 @@ pub(crate) enum Then {
     Replaced { group: Text, returned: Vec<Replacement> },
     /// Offsets were committed or removed, or groups were deleted with their offsets.
     Offsets { keys: Vec<OffsetKey>, deleted: Vec<Text>, answer: Option<(RequestId, Answer)> },
+    /// Offsets were committed in a transaction.
+    Pending { producer: ProducerId, keys: Vec<OffsetKey>, answer: (RequestId, Answer) },
+    /// A marker ends a transaction with these offsets.
+    Marker { marker: Marker, keys: BTreeSet<OffsetKey> },
     /// They are from an earlier coordinator, and were not committed yet when this one read them.
     Loaded(Vec<OffsetKey>),
     /// Values were written again, so that the log before them can be deleted.

@@ -238,6 +238,7 @@ fn found(group: OffsetFetchRequestGroup, topics: Vec<FetchedTopic>) -> OffsetFet
             .with_committed_offset(found.offset)
             .with_committed_leader_epoch(found.leader_epoch)
             .with_metadata(Some(string(found.metadata)))
+            .with_error_code(code(found.error))
     };
     let topics = topics.into_iter().map(|topic| {
         OffsetFetchResponseTopics::default()
@@ -318,6 +319,7 @@ mod tests {
                 offset: 7,
                 leader_epoch: 1,
                 metadata: "note".to_owned(),
+                error: None,
             };
             let topic =
                 FetchedTopic { name: Text::from("t"), id: Uuid::ZERO, partitions: vec![partition] };
@@ -383,6 +385,7 @@ mod tests {
                 offset: 5,
                 leader_epoch: 1,
                 metadata: String::new(),
+                error: None,
             }],
         };
         let told = |mut group: OffsetFetchRequestGroup, results| {

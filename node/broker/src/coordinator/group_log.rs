@@ -8,15 +8,14 @@ use crate::peer_log::PeerLog;
 use anyhow::ensure;
 use bytes::Bytes;
 use flowstone_batch::{
-    BatchBuilder, ControlType, HEADER_LEN, Limits, Origin, Record as LogRecord, Rules, batches,
-    check, records,
+    BatchBuilder, ControlType, HEADER_LEN, Limits, Origin, Rules, batches, check, records,
 };
-use flowstone_coordinators::{Loading, Record, Refusal, Replayed};
+use flowstone_coordinators::{Batching, Loading, Record, Refusal, Replayed};
 use flowstone_partition::{Acks, Refused};
 use flowstone_runtime::{wall_clock, yield_now};
 use flowstone_store::AppendError;
-use flowstone_types::{Offset, ProducerId, Timestamp};
-use std::collections::{BTreeMap, HashMap};
+use flowstone_types::{Offset, Timestamp};
+use std::collections::BTreeMap;
 use tracing::warn;
 
 /// Bytes that loading reads at a time. That is a few milliseconds of work; other tasks run in between.
@@ -39,12 +38,13 @@ pub enum NotAppended {
 pub fn append(
     partition: &Partition,
     records: &[Record],
+    batching: Batching,
     rules: &Rules,
     peer_log: &PeerLog,
 ) -> Result<Offset, NotAppended> {
     let now = wall_clock();
     // All batches are checked before the first is appended: a refusal must leave nothing in the log.
-    let checked: Result<Vec<_>, _> = split(records, rules.max_message_bytes, now)
+    let checked: Result<Vec<_>, _> = split(records, batching, rules.max_message_bytes, now)
         .map(|batch| check(batch, rules, now))
         .collect();
     let checked = checked.map_err(|rejected| {
@@ -89,12 +89,24 @@ fn bytes_of(record: &Record) -> usize {
     record.key.len() + record.value.as_ref().map_or(0, Bytes::len) + RECORD_OVERHEAD_MAX
 }
 
-/// Splits the records into batches of up to `bytes_max`. A larger record gets a batch of its own.
-fn split(records: &[Record], bytes_max: usize, now: Timestamp) -> impl Iterator<Item = Bytes> {
+/// Splits the records into batches of up to `bytes_max`, if `batching` allows it. A larger record gets a batch of its own.
+fn split(
+    records: &[Record],
+    batching: Batching,
+    bytes_max: usize,
+    now: Timestamp,
+) -> impl Iterator<Item = Bytes> {
+    let bytes_max = match batching {
+        Batching::Split | Batching::Again => bytes_max,
+        Batching::One | Batching::Transaction { .. } => usize::MAX,
+    };
     let mut rest = records.iter().peekable();
     std::iter::from_fn(move || {
         rest.peek()?;
         let mut builder = BatchBuilder::new(Offset::ZERO);
+        if let Batching::Transaction { producer, epoch } = batching {
+            builder = builder.producer(producer, epoch, 0).transactional();
+        }
         while let Some(record) = rest
             .next_if(|record| builder.is_empty() || builder.len() + bytes_of(record) <= bytes_max)
         {
@@ -119,19 +131,12 @@ pub async fn replay(partition: &Partition) -> anyhow::Result<(Loading, Offset)> 
     Ok((replay.finish(partition), end))
 }
 
-/// The value that an open transaction gives a key, and the offset of that record.
-type Uncommitted = (Offset, Option<Bytes>);
-
 /// What has been read of the partition so far.
 #[derive(Default)]
 struct Replay {
     loading: Loading,
     /// Everything below this offset was committed when it began. `None` means everything.
     committed: Option<Offset>,
-    /// The changes of open transactions, by producer.
-    open: HashMap<ProducerId, BTreeMap<Bytes, Uncommitted>>,
-    /// Records of aborted transactions.
-    aborted: usize,
     /// Records of kinds that this release does not know, counted by kind.
     unknown: BTreeMap<i16, usize>,
 }
@@ -148,68 +153,29 @@ impl Replay {
             }
             for record in records(&bytes.slice(at..at + batch.len()), &Limits::default())? {
                 let record = record?;
+                let producer = header.producer_id;
                 if header.attributes.is_control() {
-                    self.transaction_ended(header.producer_id, &record)?;
-                } else if header.attributes.is_transactional() {
-                    let open = self.open.entry(header.producer_id).or_default();
-                    // A slice would keep its batch in memory until the transaction ends.
-                    let copy = |bytes: Bytes| Bytes::copy_from_slice(&bytes);
-                    if let Some(key) = record.key {
-                        open.insert(copy(key), (record.offset, record.value.map(copy)));
+                    if let Some(kind) = ControlType::of(&record)? {
+                        self.loading.replay_marker(producer, kind == ControlType::Commit);
                     }
-                } else if let Some(key) = record.key {
-                    self.record(record.offset, &key, record.value.as_deref())?;
+                    continue;
+                }
+                let (Some(key), value) = (&record.key, record.value.as_deref()) else { continue };
+                let replayed = if header.attributes.is_transactional() {
+                    self.loading.replay_in_transaction(producer, key, value)?
+                } else {
+                    self.loading.replay(key, value)?
+                };
+                if let Replayed::Skipped { kind } = replayed {
+                    *self.unknown.entry(kind).or_default() += 1;
                 }
             }
         }
         Ok(end)
     }
 
-    fn record(&mut self, at: Offset, key: &[u8], value: Option<&[u8]>) -> anyhow::Result<()> {
-        if value.is_some() {
-            // As in Kafka, the record with the higher offset wins, even if its transaction ends first.
-            for open in self.open.values_mut() {
-                if open.get(key).is_some_and(|(offset, _)| *offset < at) {
-                    open.remove(key);
-                }
-            }
-        }
-        if let Replayed::Skipped { kind } = self.loading.replay(key, value)? {
-            *self.unknown.entry(kind).or_default() += 1;
-        }
-        Ok(())
-    }
-
-    fn transaction_ended(
-        &mut self,
-        producer: ProducerId,
-        marker: &LogRecord,
-    ) -> anyhow::Result<()> {
-        let Some(kind) = ControlType::of(marker)? else { return Ok(()) };
-        let changes = self.open.remove(&producer).unwrap_or_default();
-        if kind == ControlType::Commit {
-            for (key, (offset, value)) in changes {
-                self.record(offset, &key, value.as_deref())?;
-            }
-        } else {
-            self.aborted += changes.len();
-        }
-        Ok(())
-    }
-
-    fn finish(mut self, partition: &Partition) -> Loading {
+    fn finish(self, partition: &Partition) -> Loading {
         let (topic, index) = (&*partition.topic, partition.id.index);
-        let unfinished: usize = self.open.values().map(BTreeMap::len).sum();
-        if self.aborted + unfinished > 0 {
-            let aborted = self.aborted;
-            warn!(
-                topic,
-                partition = index,
-                aborted,
-                unfinished,
-                "left out what transactions did not commit"
-            );
-        }
         if !self.unknown.is_empty() {
             let kinds = &self.unknown;
             warn!(
@@ -219,14 +185,10 @@ impl Replay {
                 "ignored records of group types that this release does not serve; the log keeps them"
             );
         }
-        if unfinished > 0 {
-            self.loading.keep_log();
-        }
         if self.loading.must_keep_log() {
             warn!(
                 topic,
                 partition = index,
-                unfinished,
                 "this log is never shortened and grows with each commit: it holds offsets of transactions that have not ended, or too many records of groups that are not served here. End those transactions, or delete those groups, with Apache Kafka on this directory"
             );
         }
@@ -241,7 +203,7 @@ mod tests {
     use flowstone_coordinators::{
         Answer, Config, Effect, Groups, Input, OffsetFetch, Request, RequestId,
     };
-    use flowstone_types::{Instant, Now};
+    use flowstone_types::{Instant, Now, ProducerId};
 
     const NOW: Timestamp = Timestamp(1_000);
 
@@ -338,17 +300,20 @@ mod tests {
     #[test]
     fn records_are_split_where_a_batch_would_be_too_large() {
         let records: Vec<Record> = (0..100).map(|index| offset(index, 1)).collect();
-        let batches: Vec<Bytes> = split(&records, 1_000, NOW).collect();
+        let batches: Vec<Bytes> = split(&records, Batching::Split, 1_000, NOW).collect();
         assert!(batches.len() > 1);
         assert!(batches.iter().all(|batch| batch.len() <= 1_000));
         let want: Vec<_> = (0..100).map(|index| (index, 1)).collect();
         assert_eq!(loaded(batches), want, "all of them, in order");
+        assert_eq!(split(&records, Batching::One, 1_000, NOW).count(), 1);
         // One that fits no batch has its own, and is refused for its size.
-        assert_eq!(split(&records[..3], 10, NOW).count(), 3);
+        assert_eq!(split(&records[..3], Batching::Split, 10, NOW).count(), 3);
         let mut rules = Rules { max_message_bytes: 10, ..Rules::default() };
-        assert!(check(split(&records, 10, NOW).next().unwrap(), &rules, NOW).is_err());
+        assert!(
+            check(split(&records, Batching::Split, 10, NOW).next().unwrap(), &rules, NOW).is_err()
+        );
         admit(&records, &mut rules);
-        for batch in split(&records, rules.max_message_bytes, NOW) {
+        for batch in split(&records, Batching::Again, rules.max_message_bytes, NOW) {
             assert!(check(batch, &rules, NOW).is_ok(), "it is in the log already");
         }
     }

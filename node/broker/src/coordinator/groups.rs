@@ -12,8 +12,8 @@ use crate::peer_log::PeerLog;
 use crate::settings::{TopicSettings, group_config};
 use flowstone_config::Settings;
 use flowstone_coordinators::{
-    Answer, Config, Effect, Error, GroupFigures, Groups, Input, Loading, OffsetFetch, Record,
-    Request, RequestId, WriteId,
+    Answer, Batching, Config, Effect, Error, GroupFigures, Groups, Input, Loading, OffsetFetch,
+    Record, Request, RequestId, WriteId,
 };
 use flowstone_runtime::local::{self, Notify, Semaphore};
 use flowstone_runtime::{deadline, now, sleep, spawn, wall_clock, yield_now};
@@ -358,8 +358,8 @@ impl Coordinator {
                 Effect::DropBeforeMark => self.drop_before_mark(),
                 // Unloading answers the requests that wait for this write.
                 Effect::Append { .. } if failed => {}
-                Effect::Append { write, records, again } => {
-                    match self.append(write, &records, again) {
+                Effect::Append { write, records, batching } => {
+                    match self.append(write, &records, batching) {
                         Ok(()) => {}
                         Err(NotAppended::Refused(refusal)) => {
                             inputs.push_back(Input::Refused { write, refusal });
@@ -384,13 +384,13 @@ impl Coordinator {
         self: &Rc<Self>,
         write: WriteId,
         records: &[Record],
-        again: bool,
+        batching: Batching,
     ) -> Result<(), NotAppended> {
         let mut rules = self.topic.borrow().coordinator_rules();
-        if again {
+        if batching == Batching::Again {
             group_log::admit(records, &mut rules);
         }
-        let end = group_log::append(&self.partition, records, &rules, &self.peer_log)?;
+        let end = group_log::append(&self.partition, records, batching, &rules, &self.peer_log)?;
         self.report_commit(write, end);
         Ok(())
     }
@@ -519,9 +519,10 @@ impl Coordinator {
 /// no such limit.
 fn too_late(request: &Request) -> Option<Answer> {
     let error = match request {
-        Request::Commit(_) | Request::DeleteOffsets(_) | Request::DeleteGroups(_) => {
-            Error::CoordinatorNotAvailable
-        }
+        Request::Commit(_)
+        | Request::TxnCommit(_)
+        | Request::DeleteOffsets(_)
+        | Request::DeleteGroups(_) => Error::CoordinatorNotAvailable,
         Request::Fetch(_) => Error::NotCoordinator,
         Request::Join(_)
         | Request::Sync(_)

@@ -6,7 +6,7 @@ use flowstone_coordinators::{
     JoinGroup, JoinRefused, Joined, LeaveGroup, Leaving, Left, Loading, OffsetCommit, OffsetFetch,
     Protocol, Record, Refusal, Request, RequestId, SyncGroup, Synced, Text, WriteId,
 };
-use flowstone_types::{Instant, Now, Timestamp, Uuid};
+use flowstone_types::{Instant, Now, ProducerId, Timestamp, Uuid};
 use std::collections::{BTreeMap, VecDeque};
 
 pub const GROUP: &str = "g";
@@ -54,6 +54,10 @@ impl Coordinator {
         for record in log {
             loading.replay(&record.key, record.value.as_deref()).expect("our own record");
         }
+        Self::finish(loading, config, log, now_ms)
+    }
+
+    pub fn finish(loading: Loading, config: Config, log: &[Record], now_ms: u64) -> Self {
         let mut effects = Vec::new();
         let groups = loading.finish(config, now(now_ms), &mut effects);
         let mut this = Self {
@@ -133,6 +137,13 @@ impl Coordinator {
         if self.prompt {
             self.flush();
         }
+    }
+
+    /// The shell appends a marker.
+    pub fn marker(&mut self, producer: ProducerId, committed: bool) {
+        let write = self.groups.marker_appended(producer, committed);
+        self.under_way.push_back((write, Vec::new()));
+        self.perform(Vec::new());
     }
 
     /// All writes under way become durable.

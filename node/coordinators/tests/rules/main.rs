@@ -13,3 +13,4 @@ mod refused_writes;
 mod rewrite;
 mod sessions;
 mod static_members;
+mod transactions;

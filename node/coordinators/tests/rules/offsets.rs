@@ -205,6 +205,7 @@ fn all_offsets_of_a_group() {
         offset,
         leader_epoch,
         metadata: metadata.into(),
+        error: None,
     };
     assert_eq!(topics[0].partitions, [found(0, 5, -1, ""), found(3, 6, 2, "note")]);
     let id = c.ask(all("nobody"));

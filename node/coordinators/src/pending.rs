@@ -1,0 +1,95 @@
+//! The offsets of one group that transactions have committed, until their markers arrive.
+//!
+//! Compaction keeps the record with the highest log offset, so that record must also win in memory. A marker
+//! therefore applies an offset only if no later record has replaced it.
+//!
+//! Invariant: the entries of a partition are in log order. The outcomes of writes arrive in that order too.
+
+use crate::offsets::Committed;
+use crate::request::Text;
+use crate::writes::WriteId;
+use alloc::collections::BTreeMap;
+use alloc::vec::Vec;
+use flowstone_types::ProducerId;
+
+/// A topic and a partition index.
+pub(crate) type TopicPartition = (Text, i32);
+
+#[derive(Default, Debug)]
+pub(crate) struct Pending {
+    by_partition: BTreeMap<TopicPartition, Vec<Entry>>,
+}
+
+#[derive(Debug)]
+pub(crate) struct Entry {
+    pub producer: ProducerId,
+    pub write: WriteId,
+    /// `None` if a later record has replaced the offset. The partition stays unstable until the marker.
+    pub value: Option<Committed>,
+}
+
+impl Pending {
+    pub fn is_empty(&self) -> bool {
+        self.by_partition.is_empty()
+    }
+
+    pub fn of(&self, topic: &Text, partition: i32) -> &[Entry] {
+        if self.is_empty() {
+            return &[];
+        }
+        self.by_partition.get(&(topic.clone(), partition)).map_or(&[], Vec::as_slice)
+    }
+
+    pub fn add(&mut self, at: TopicPartition, entry: Entry) {
+        let entries = self.by_partition.entry(at).or_default();
+        // A request may name a partition twice. The last offset counts.
+        entries.retain(|other| (other.producer, other.write) != (entry.producer, entry.write));
+        entries.push(entry);
+    }
+
+    /// Removes the entries of a partition for which `removed` returns true.
+    pub fn remove(&mut self, at: &TopicPartition, removed: impl Fn(&Entry) -> bool) {
+        let Some(entries) = self.by_partition.get_mut(at) else { return };
+        entries.retain(|entry| !removed(entry));
+        if entries.is_empty() {
+            self.by_partition.remove(at);
+        }
+    }
+
+    /// Applies a record outside of transactions, which follows the writes before `before`. An offset replaces
+    /// their entries. A tombstone removes them.
+    pub fn overwrite(&mut self, at: &TopicPartition, before: WriteId, is_tombstone: bool) {
+        if is_tombstone {
+            self.remove(at, |entry| entry.write < before);
+        } else if let Some(entries) = self.by_partition.get_mut(at) {
+            for entry in entries.iter_mut().filter(|entry| entry.write < before) {
+                entry.value = None;
+            }
+        }
+    }
+
+    /// Applies a marker. Returns the offset that it commits, if any, and the write of that offset.
+    pub fn end(&mut self, at: &TopicPartition, marker: Marker) -> Option<(WriteId, Committed)> {
+        let ended = |entry: &Entry| entry.producer == marker.producer && entry.write < marker.write;
+        let entries = self.by_partition.get_mut(at)?;
+        let last = entries.iter().rposition(ended)?;
+        let value = entries[last].value.take().filter(|_| marker.committed);
+        let write = entries[last].write;
+        if value.is_some() {
+            for earlier in &mut entries[..last] {
+                earlier.value = None;
+            }
+        }
+        self.remove(at, ended);
+        Some((write, value?))
+    }
+}
+
+/// The end of a transaction.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Marker {
+    pub producer: ProducerId,
+    /// The marker ends the producer's writes before this one.
+    pub write: WriteId,
+    pub committed: bool,
+}
