@@ -194,7 +194,7 @@ impl BatchBuilder {
             return finish(header, self.bytes);
         }
         let array = &self.bytes[HEADER_LEN..];
-        let mut deflater = Deflater::new(codec, self.level, array.len(), vec![0; HEADER_LEN]);
+        let mut deflater = Deflater::new(codec, self.level, Some(array.len()), vec![0; HEADER_LEN]);
         deflater.write(array);
         finish(header, deflater.finish())
     }
@@ -208,11 +208,11 @@ pub(crate) fn finish(header: BatchHeader, mut bytes: Vec<u8>) -> Bytes {
     bytes.into()
 }
 
-fn field_len(field: Option<&[u8]>) -> usize {
+pub(crate) fn field_len(field: Option<&[u8]>) -> usize {
     field.map_or(1, |bytes| varint_len(bytes.len() as i32) + bytes.len())
 }
 
-fn put_field(out: &mut Vec<u8>, field: Option<&[u8]>) {
+pub(crate) fn put_field(out: &mut Vec<u8>, field: Option<&[u8]>) {
     match field {
         None => put_varint(out, -1),
         Some(bytes) => {

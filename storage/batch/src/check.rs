@@ -434,7 +434,7 @@ fn convert(
         Compression::Fixed { level, .. } => level,
         Compression::Producer => None,
     };
-    let mut deflater = Deflater::new(target, level, bytes, vec![0; HEADER_LEN]);
+    let mut deflater = Deflater::new(target, level, Some(bytes), vec![0; HEADER_LEN]);
     match inflated {
         None => deflater.write(sent),
         Some(Inflated { array: Some(array), .. }) => deflater.write(array),

@@ -69,9 +69,14 @@ impl Deflater {
     /// Each piece but the last has a multiple of these bytes, so that blocks are full.
     pub(crate) const PIECE_MULTIPLE: usize = lz4::BLOCK_BYTES;
 
-    /// Will append to `out` what becomes of `bytes` bytes. `level` is by the codec's own scale, `None` for its
+    /// Will append to `out` what becomes of `bytes` bytes, where that number is known. `level` is by the codec's own scale, `None` for its
     /// default. Snappy has no levels. LZ4's level is not used: only its fast compressor exists here.
-    pub(crate) fn new(codec: Codec, level: Option<i32>, bytes: usize, mut out: Vec<u8>) -> Self {
+    pub(crate) fn new(
+        codec: Codec,
+        level: Option<i32>,
+        bytes: Option<usize>,
+        mut out: Vec<u8>,
+    ) -> Self {
         match codec {
             Codec::None => Self::None(out),
             Codec::Gzip => {
@@ -93,7 +98,8 @@ impl Deflater {
             Codec::Zstd => {
                 let level = level.unwrap_or(zstd::DEFAULT_COMPRESSION_LEVEL);
                 let mut encoder = zstd::Encoder::new(out, level).expect("zstd clamps its level");
-                encoder.set_pledged_src_size(Some(bytes as u64)).expect("nothing was written yet");
+                let pledged = bytes.map(|bytes| bytes as u64);
+                encoder.set_pledged_src_size(pledged).expect("nothing was written yet");
                 Self::Zstd(encoder)
             }
         }

@@ -154,6 +154,14 @@ impl Attributes {
     pub const fn control(self) -> Self {
         Self(self.0 | Self::CONTROL)
     }
+
+    pub(crate) const fn with_delete_horizon(self) -> Self {
+        Self(self.0 | Self::DELETE_HORIZON)
+    }
+
+    pub(crate) const fn without_delete_horizon(self) -> Self {
+        Self(self.0 & !Self::DELETE_HORIZON)
+    }
 }
 
 /// A batch's header as numbers, read without allocating. Only magic and length are known to be
@@ -259,6 +267,11 @@ impl BatchHeader {
         } else {
             sequence_plus(self.base_sequence, self.last_offset_delta)
         }
+    }
+
+    /// When compaction may remove its tombstones or its marker (KIP-534).
+    pub const fn delete_horizon(&self) -> Option<Timestamp> {
+        if self.attributes.has_delete_horizon() { Some(self.base_timestamp) } else { None }
     }
 
     /// Whether an idempotent or transactional producer wrote it.

@@ -10,6 +10,7 @@ mod check;
 mod compress;
 mod control;
 mod error;
+mod filter;
 mod header;
 mod inflate;
 mod inspect;
@@ -27,6 +28,7 @@ pub use check::{
 pub use compress::Limits;
 pub use control::{ControlType, EndTxnMarker};
 pub use error::{BatchError, Malformed};
+pub use filter::{Keyed, Selection, each_key, emptied};
 pub use header::{
     Attributes, BatchHeader, Batches, Codec, HEADER_LEN, LOG_OVERHEAD, MAGIC, NO_PRODUCER_EPOCH,
     NO_SEQUENCE, TimestampType, batches, crc_ok, sequence_plus, stamp,

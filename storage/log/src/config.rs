@@ -1,5 +1,7 @@
 //! What one log asks of its storage: the topic configs that decide when it rolls, flushes and forgets.
 
+use flowstone_types::Timestamp;
+
 /// When a produce counts as durable (`flowstone.durability`).
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub enum Durability {
@@ -13,7 +15,7 @@ pub enum Durability {
 }
 
 /// The configs of one log. Times in ms, sizes in bytes; -1 is "no limit" where Kafka has it so.
-#[derive(Clone, PartialEq, Eq, Debug)]
+#[derive(Clone, PartialEq, Debug)]
 pub struct LogConfig {
     /// `segment.bytes`: size that closes a segment.
     pub segment_bytes: u32,
@@ -27,6 +29,8 @@ pub struct LogConfig {
     pub index_interval_bytes: u32,
     /// Whether `cleanup.policy` contains `delete`; without it nothing is deleted.
     pub delete: bool,
+    /// `Some` where `cleanup.policy` contains `compact`.
+    pub compaction: Option<Compaction>,
     /// `retention.ms`, by a segment's largest timestamp; -1 keeps for ever.
     pub retention_ms: i64,
     /// `retention.bytes` of the whole log; -1 keeps everything.
@@ -51,12 +55,49 @@ impl Default for LogConfig {
             segment_index_bytes: 10 << 20,
             index_interval_bytes: 4096,
             delete: true,
+            compaction: None,
             retention_ms: 7 * 24 * 3_600_000,
             retention_bytes: -1,
             flush_messages: i64::MAX,
             flush_ms: i64::MAX,
             file_delete_delay_ms: 60_000,
             durability: Durability::Flushed,
+        }
+    }
+}
+
+/// The configs of a compacted log.
+#[derive(Clone, Copy, PartialEq, Debug)]
+pub struct Compaction {
+    /// `delete.retention.ms`: how long tombstones and markers stay after the older records that they concern are gone.
+    pub delete_retention_ms: i64,
+    /// `min.compaction.lag.ms`: a segment with a younger record is not compacted.
+    pub min_lag_ms: i64,
+    /// `max.compaction.lag.ms`: a log with an older dirty record is compacted, whatever its dirty ratio is.
+    pub max_lag_ms: i64,
+    /// `min.cleanable.dirty.ratio`.
+    pub min_dirty_ratio: f64,
+    /// For the log of a coordinator, which reads all of it at a failover. From this size on, the active segment is rolled
+    /// when it is much larger than the clean segments.
+    pub early_roll_bytes: Option<u64>,
+}
+
+impl Compaction {
+    /// How far a dirty record with this timestamp is past `max.compaction.lag.ms`; 0 if it is not.
+    pub fn delay_ms(&self, timestamp: Timestamp, now: Timestamp) -> i64 {
+        now.0.saturating_sub(timestamp.0).saturating_sub(self.max_lag_ms).max(0)
+    }
+}
+
+impl Default for Compaction {
+    /// Kafka's defaults.
+    fn default() -> Self {
+        Self {
+            delete_retention_ms: 86_400_000,
+            min_lag_ms: 0,
+            max_lag_ms: i64::MAX,
+            min_dirty_ratio: 0.5,
+            early_roll_bytes: None,
         }
     }
 }

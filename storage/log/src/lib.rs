@@ -9,6 +9,7 @@
 extern crate alloc;
 
 mod checkpoint;
+pub mod compaction;
 mod config;
 mod epochs;
 mod index;
@@ -26,7 +27,7 @@ pub use checkpoint::{
     CorruptCheckpoint, MetaProperties, Offsets, decode_clean_shutdown, decode_offsets,
     decode_partition_metadata, encode_clean_shutdown, encode_offsets, encode_partition_metadata,
 };
-pub use config::{Durability, LogConfig};
+pub use config::{Compaction, Durability, LogConfig};
 pub use epochs::Epochs;
 pub use index::{CorruptIndex, OffsetIndex, TimeIndex, TimestampOffset};
 pub use log::{

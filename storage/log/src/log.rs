@@ -4,6 +4,7 @@
 //! offsets grow from segment to segment; `log_start <= log_end`; a segment is only given up when
 //! all of it is below what the caller says is durable.
 
+mod compacted;
 mod copied;
 mod truncated;
 

@@ -51,14 +51,16 @@ pub fn journal(number: u64) -> String {
 
 /// Ends the name of a file that waits for its removal.
 pub const DELETED: &str = ".deleted";
-/// Ends the name of an unfinished result of Kafka's compaction.
+/// Ends the name of an unfinished result of compaction.
 pub const CLEANED: &str = ".cleaned";
 /// Ends the name of a file that is written, and then takes the place of another one.
 const TEMPORARY: &str = ".tmp";
-/// Ends the name of a finished result of Kafka's compaction that is not in its place yet.
+/// Ends the name of a finished result of compaction that is not in its place yet.
 pub const SWAP: &str = ".swap";
 /// The leader epochs of a log and where each began.
 pub const EPOCHS: &str = "leader-epoch-checkpoint";
+/// How far a log is compacted: see [`crate::compaction::Checkpoint`]. Kafka has no such file.
+pub const CLEANER_CHECKPOINT: &str = "flowstone-cleaner-checkpoint";
 /// The topic id of a log.
 pub const PARTITION_METADATA: &str = "partition.metadata";
 /// Identity of a log directory.
@@ -107,7 +109,7 @@ pub fn classify(name: &str) -> Named {
         return Named::Other;
     }
     if let Some(whole) = name.strip_suffix(TEMPORARY) {
-        let is_ours = matches!(whole, EPOCHS | PARTITION_METADATA)
+        let is_ours = matches!(whole, EPOCHS | PARTITION_METADATA | CLEANER_CHECKPOINT)
             || matches!(classify(whole), Named::Segment(..));
         return if is_ours { Named::Leftover } else { Named::Other };
     }

@@ -7,6 +7,7 @@
 //! Not here yet: new transactions. Those in logs that Kafka wrote are followed, but a transactional append is refused. So
 //! what Kafka's coordinator left open stays undecided.
 
+mod last;
 mod snapshot;
 
 use alloc::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -23,6 +24,7 @@ use thiserror::Error;
 
 use crate::transactions::AbortedTransaction;
 
+pub use last::LastBatches;
 pub use snapshot::SnapshotError;
 
 /// Batches remembered of each producer: a client has at most this many in flight

@@ -51,12 +51,12 @@ pub struct Plan {
     pub segments: Vec<PlannedSegment>,
     /// Offsets at which a producer snapshot exists, ascending.
     pub snapshots: Vec<Offset>,
-    /// A compaction by Kafka was interrupted while it put its results in place: only Kafka can end it.
-    pub interrupted_compaction: bool,
 }
 
 /// Decides from the files of a partition's directory. `clean`: the directory was shut down cleanly;
 /// `recovery_point`: everything below is known to be flushed; `start`: everything below was given up.
+///
+/// Interrupted swaps of compaction must be finished before: see [`crate::compaction::swap`].
 ///
 /// A power cut can undo the removal of some files below `start` and not of others. Those files have gaps, so producer
 /// state cannot be read from them. They are not read, and retention removes them again.
@@ -68,7 +68,6 @@ pub fn plan(files: &[Found], clean: bool, recovery_point: Offset, start: Offset)
     for file in files {
         match classify(&file.name) {
             Named::Leftover => plan.remove.push(file.name.clone()),
-            Named::Swap => plan.interrupted_compaction = true,
             Named::Segment(base, FileKind::Log) => {
                 logs.insert(base, (file.bytes, file.modified));
             }
@@ -82,7 +81,7 @@ pub fn plan(files: &[Found], clean: bool, recovery_point: Offset, start: Offset)
             Named::Segment(base, FileKind::TransactionIndex) => {
                 aborted.insert(base, file.bytes);
             }
-            Named::Other => {}
+            Named::Swap | Named::Other => {}
         }
     }
     for file in files {
@@ -261,7 +260,6 @@ mod tests {
         assert_eq!(plan.remove.len(), 3);
         assert_eq!(plan.remove[2], "00000000000000000300.index");
         assert_eq!(plan.snapshots, vec![Offset(300)]);
-        assert!(!plan.interrupted_compaction);
     }
 
     #[test]

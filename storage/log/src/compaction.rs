@@ -1,0 +1,81 @@
+//! Log compaction, decided: which log is due, which records stay, and how an interrupted swap ends.
+//!
+//! A pass has two stages. A [`Mapping`] reads the dirty segments and notes the last offset of each key. A [`Sweep`] then reads
+//! the segments from the log start on, in groups, and makes one cleaned segment of each group. The shell reads and writes
+//! the files, and feeds both stages through a [`SpanReader`].
+//!
+//! Invariants:
+//! - The last committed record of each key stays, unless it is a tombstone past its delete horizon.
+//! - A marker stays while a batch of its transaction does. So a pass may stop after any group.
+//! - A cleaned segment has the base offset and the last batch of its group. So offsets are never missing between two
+//!   segments, and the segments that it replaces can be told from its batches alone.
+
+mod checkpoint;
+mod choice;
+mod keys;
+mod mapping;
+mod reader;
+pub mod swap;
+mod sweep;
+mod transactions;
+
+use flowstone_batch::BatchError;
+use flowstone_types::Offset;
+use thiserror::Error;
+
+use crate::scan::End;
+use crate::segment::Segment;
+
+pub use checkpoint::Checkpoint;
+pub use choice::{Backlog, groups, must_roll};
+pub use keys::KeyMap;
+pub use mapping::Mapping;
+pub use reader::{Fed, SpanReader, Stage};
+pub use sweep::{Rules, Sweep};
+
+/// A sealed segment and where it ends.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct Span {
+    /// The segment.
+    pub segment: Segment,
+    /// The base offset of the next segment.
+    pub end: Offset,
+}
+
+/// Why a log cannot be compacted. The group of segments with the cause stays as it is.
+#[derive(Clone, PartialEq, Eq, Debug, Error)]
+pub enum Uncleanable {
+    /// A segment does not consist of whole batches.
+    #[error("segment {base} has {} at byte {position}", found.describe())]
+    Segment {
+        /// Its base offset.
+        base: Offset,
+        /// Where its good batches end.
+        position: u64,
+        /// What is there.
+        found: End,
+    },
+    /// The records of a batch cannot be read.
+    #[error("the batch at offset {offset} cannot be read: {error}")]
+    Batch {
+        /// Its base offset.
+        offset: Offset,
+        /// What is wrong.
+        error: BatchError,
+    },
+    /// A marker and the transaction index disagree on whether a transaction was aborted.
+    #[error("the transaction marker at offset {0} contradicts the .txnindex file of its segment")]
+    Marker(Offset),
+    /// Delete horizons or another compressor made a segment larger than its index can address.
+    #[error("segment {0} would be larger than 2 GiB after compaction")]
+    TooLarge(Offset),
+}
+
+impl Uncleanable {
+    fn batch(offset: Offset) -> impl Fn(BatchError) -> Self {
+        move |error| Self::Batch { offset, error }
+    }
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,116 @@
+//! When a log is compacted, which of its segments, and in which groups.
+
+use alloc::vec::Vec;
+use flowstone_types::{Offset, Timestamp};
+
+use super::{Checkpoint, Span};
+use crate::config::Compaction;
+use crate::log::Log;
+use crate::segment::Segment;
+
+/// Segments are merged up to this size at most. A cleaned segment can be larger than its group, and must stay below 2 GiB.
+const GROUP_BYTES_MAX: u64 = 1 << 30;
+
+/// A log that is rolled early has at most so many times its clean bytes in its active segment.
+const ACTIVE_PER_CLEAN_BYTE: u64 = 3;
+
+/// The segments of a log that a pass may read.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct Backlog {
+    /// From the segment of the log start on.
+    pub spans: Vec<Span>,
+    /// Where the dirty records begin. Not below the log start.
+    pub first_dirty: Offset,
+    horizon: Option<Timestamp>,
+}
+
+impl Backlog {
+    /// The segments that end at or below `stable` and are older than `min.compaction.lag.ms`. Everything below `stable` is
+    /// committed, decided and stored. With such a lag, a dirty segment must be dated to count.
+    pub fn new(
+        log: &Log,
+        config: &Compaction,
+        checkpoint: Checkpoint,
+        stable: Offset,
+        now: Timestamp,
+    ) -> Self {
+        let first_dirty = checkpoint.first_dirty.max(log.start());
+        let is_old = |segment: &Segment| {
+            let has_waited = |at: Timestamp| now.0.saturating_sub(at.0) >= config.min_lag_ms;
+            config.min_lag_ms == 0 || segment.age_by().is_some_and(has_waited)
+        };
+        let is_cleanable =
+            |span: &Span| span.end <= stable && (span.end <= first_dirty || is_old(&span.segment));
+        let mut spans: Vec<Span> = log.spans().take_while(is_cleanable).collect();
+        // A pass must read all clean records: it finds their earliest delete horizon anew.
+        if spans.last().is_some_and(|last| last.end < first_dirty) {
+            spans.clear();
+        }
+        Self { spans, first_dirty, horizon: checkpoint.horizon }
+    }
+
+    /// The segments that have dirty records.
+    pub fn dirty(&self) -> &[Span] {
+        &self.spans[self.spans.partition_point(|span| span.end <= self.first_dirty)..]
+    }
+
+    /// Bytes of the segments that have dirty records.
+    pub fn dirty_bytes(&self) -> u64 {
+        bytes(self.dirty())
+    }
+
+    /// The share of those bytes in all.
+    pub fn dirty_ratio(&self) -> f64 {
+        self.dirty_bytes() as f64 / bytes(&self.spans).max(1) as f64
+    }
+
+    /// Whether a pass is due. `oldest_dirty` is the time of the first dirty record; `may_expire` is that of [`super::Rules`].
+    pub fn is_due(
+        &self,
+        config: &Compaction,
+        oldest_dirty: Option<Timestamp>,
+        may_expire: bool,
+        now: Timestamp,
+    ) -> bool {
+        let is_late = oldest_dirty.is_some_and(|oldest| config.delay_ms(oldest, now) > 0);
+        let has_expired = may_expire && self.horizon.is_some_and(|horizon| horizon <= now);
+        self.dirty_ratio() > config.min_dirty_ratio
+            || (is_late && self.dirty_bytes() > 0)
+            || (has_expired && !self.spans.is_empty())
+    }
+}
+
+fn bytes(spans: &[Span]) -> u64 {
+    spans.iter().map(|span| span.segment.bytes).sum()
+}
+
+/// Whether the active segment must end, so that it can be compacted. Appends end it too, but a quiet log has none.
+pub fn must_roll(log: &Log, config: &Compaction, first_dirty: Offset, now: Timestamp) -> bool {
+    let active = log.active();
+    let first = active.first_timestamp.filter(|first| *first != Timestamp::NONE);
+    let is_late = config.delay_ms(first.map_or(active.created, |it| it.min(now)), now) > 0;
+    let is_old = now.0.saturating_sub(active.created.0) > log.config().segment_ms;
+    let is_large = config.early_roll_bytes.is_some_and(|least| {
+        let clean = log.spans().take_while(|span| span.end <= first_dirty);
+        let clean_bytes: u64 = clean.map(|span| span.segment.bytes).sum();
+        active.bytes >= least.max(ACTIVE_PER_CLEAN_BYTE * clean_bytes)
+    });
+    active.bytes > 0 && (is_late || is_old || is_large)
+}
+
+/// Cuts the segments that begin below `end` into groups. Each group becomes one segment of at most about `segment_bytes`.
+pub fn groups(spans: &[Span], end: Offset, segment_bytes: u32) -> impl Iterator<Item = &[Span]> {
+    let bytes_max = u64::from(segment_bytes).min(GROUP_BYTES_MAX);
+    let mut left = &spans[..spans.partition_point(|span| span.segment.base < end)];
+    core::iter::from_fn(move || {
+        let (base, mut bytes) = (left.first()?.segment.base, 0);
+        let fits = |span: &&Span| {
+            bytes += span.segment.bytes;
+            // The indexes hold offsets as 32 bits from the base offset.
+            bytes <= bytes_max && span.end.0 - 1 - base.0 <= i64::from(i32::MAX)
+        };
+        let (group, rest) = left.split_at(left.iter().take_while(fits).count().max(1));
+        left = rest;
+        Some(group)
+    })
+}

@@ -1,0 +1,118 @@
+//! The last offset of each key in the dirty part of a log.
+//!
+//! A key is known by 96 bits of its SipHash. The secret of the hash is new in each pass, so no producer can make two keys
+//! collide. By chance, a pass over ten million keys takes two for one with a probability of 10^-15.
+
+use alloc::vec;
+use alloc::vec::Vec;
+use flowstone_types::Offset;
+use siphasher::sip128::SipHasher13;
+
+/// Three words of the hash, then the offset less [`KeyMap::before`]. The offset of a free slot is 0.
+type Slot = [u32; 4];
+
+/// A hash table of fixed size, with linear probing.
+pub struct KeyMap {
+    hasher: SipHasher13,
+    slots: Vec<Slot>,
+    len: usize,
+    len_max: usize,
+    /// The offset before the first one that was put.
+    before: Offset,
+}
+
+impl KeyMap {
+    /// Bytes of a slot.
+    pub const SLOT_BYTES: usize = size_of::<Slot>();
+
+    /// A map for up to `keys_max` keys, as far as they fit `load_factor` of `bytes_max`. It always takes one key.
+    pub fn new(keys_max: u64, bytes_max: usize, load_factor: f64, secret: [u8; 16]) -> Self {
+        let slots_max = (bytes_max / Self::SLOT_BYTES).clamp(2, u32::MAX as usize);
+        let len_max = ((slots_max as f64 * load_factor) as usize).clamp(1, slots_max - 1);
+        let len_max = len_max.min(keys_max.max(1) as usize);
+        Self {
+            hasher: SipHasher13::new_with_key(&secret),
+            slots: vec![[0; 4]; slots_max.min(2 * len_max)],
+            len: 0,
+            len_max,
+            before: Offset::ZERO,
+        }
+    }
+
+    /// Notes the last offset of a key. Offsets must grow from call to call. Returns `false` if the map has no room for it.
+    #[must_use]
+    pub fn put(&mut self, key: &[u8], offset: Offset) -> bool {
+        if self.len == 0 {
+            self.before = offset.plus(-1);
+        }
+        let Ok(relative) = u32::try_from(offset.0 - self.before.0) else { return false };
+        let (at, [a, b, c]) = self.find(key);
+        let known = self.slots[at][3];
+        assert!(relative > known, "offsets grow");
+        if known == 0 {
+            if self.len == self.len_max {
+                return false;
+            }
+            self.len += 1;
+        }
+        self.slots[at] = [a, b, c, relative];
+        true
+    }
+
+    /// The last offset of a key.
+    pub fn get(&self, key: &[u8]) -> Option<Offset> {
+        if self.len == 0 {
+            return None;
+        }
+        let relative = self.slots[self.find(key).0][3];
+        (relative > 0).then(|| self.before.plus(i64::from(relative)))
+    }
+
+    /// The number of keys.
+    pub const fn len(&self) -> usize {
+        self.len
+    }
+
+    /// Whether it has no key.
+    pub const fn is_empty(&self) -> bool {
+        self.len == 0
+    }
+
+    /// The key's slot, or the free one that it would get; and its hash. One slot is always free.
+    fn find(&self, key: &[u8]) -> (usize, [u32; 3]) {
+        let hash = self.hasher.hash(key);
+        let [a, b, c] = [hash.h1 as u32, (hash.h1 >> 32) as u32, hash.h2 as u32];
+        let mut at = (((hash.h2 >> 32) * self.slots.len() as u64) >> 32) as usize;
+        loop {
+            let slot = &self.slots[at];
+            if slot[3] == 0 || (slot[0] == a && slot[1] == b && slot[2] == c) {
+                return (at, [a, b, c]);
+            }
+            at = if at + 1 == self.slots.len() { 0 } else { at + 1 };
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_full_map_takes_only_the_keys_that_it_has() {
+        let mut map = KeyMap::new(u64::MAX, 1_600, 0.9, [7; 16]);
+        let taken = (0..100_u8).take_while(|key| map.put(&[*key], Offset(i64::from(*key))));
+        assert_eq!(taken.count(), 90);
+        assert!(map.put(&[3], Offset(500)));
+        let found = [0, 3, 89, 90].map(|key| map.get(&[key]).map(|offset| offset.0));
+        assert_eq!(found, [Some(0), Some(500), Some(89), None]);
+    }
+
+    #[test]
+    fn the_smallest_map_takes_one_key_at_any_offset() {
+        let (mut map, first) = (KeyMap::new(0, 0, 0.0, [7; 16]), Offset(1 << 40));
+        assert!(map.put(b"", first));
+        assert!(!map.put(b"other", first.plus(1)));
+        assert!(!map.put(b"", first.plus(1 << 32)), "too far from the first offset");
+        assert_eq!(map.get(b""), Some(first));
+    }
+}

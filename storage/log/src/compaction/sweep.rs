@@ -1,0 +1,244 @@
+//! The second stage of a pass: decides what stays of each batch, and builds the cleaned segments.
+//!
+//! A group of one segment is only examined at first. At the first change, the reader is stopped, and the group is read again
+//! for its cleaned segment. So a segment in which nothing changes is not written.
+
+use alloc::collections::BTreeSet;
+use alloc::vec::Vec;
+use core::ops::ControlFlow;
+
+use bytes::Bytes;
+use flowstone_batch::{BatchHeader, Keyed, Limits, Selection, emptied};
+use flowstone_types::{Offset, ProducerId, Timestamp};
+
+use super::transactions::{Control, Transactions};
+use super::{Checkpoint, KeyMap, Mapping, Span, Stage, Uncleanable};
+use crate::producers::LastBatches;
+use crate::segment::Active;
+use crate::transactions::AbortedTransaction;
+
+/// What a pass goes by, beside the keys.
+pub struct Rules {
+    /// `delete.retention.ms`.
+    pub delete_retention_ms: i64,
+    /// `index.interval.bytes`.
+    pub index_interval_bytes: u32,
+    /// Whether tombstones and markers may be removed after their delete horizon: every replica has them.
+    pub may_expire: bool,
+    /// The batches that tell a new replica the state of the producers.
+    pub last_batches: LastBatches,
+}
+
+/// Cleans the groups of a pass, one after the other.
+pub struct Sweep {
+    keys: KeyMap,
+    /// The first offset that `keys` does not cover. Records from here on stay.
+    end: Offset,
+    rules: Rules,
+    now: Timestamp,
+    progress: Progress,
+    /// `progress` at the start of the current group.
+    before_group: Progress,
+    /// The base offset of the group's last segment that has batches.
+    last_segment: Option<Offset>,
+    is_in_last_segment: bool,
+    /// `None` while the group is only examined.
+    cleaned: Option<Active>,
+    /// Batches of the cleaned segment that the shell has not taken yet.
+    output: Vec<Bytes>,
+}
+
+#[derive(Clone)]
+struct Progress {
+    transactions: Transactions,
+    /// Producers whose next marker stays, because a producer snapshot has their transaction open. A recovery from that
+    /// snapshot would otherwise never see the transaction end.
+    pinned: BTreeSet<i64>,
+    /// The earliest delete horizon at which a later pass can remove something.
+    horizon: Option<Timestamp>,
+}
+
+/// What becomes of a batch.
+enum Verdict {
+    Keep,
+    Replace(Bytes),
+    Remove,
+}
+
+impl Sweep {
+    /// Follows a mapping that has ended. The first group must begin with the segment of the log start.
+    pub fn new(mapping: Mapping, rules: Rules) -> Self {
+        let transactions = Transactions::new(mapping.log_start);
+        let progress = Progress { transactions, pinned: BTreeSet::new(), horizon: None };
+        Self {
+            end: mapping.end(),
+            keys: mapping.keys,
+            rules,
+            now: Timestamp::NONE,
+            before_group: progress.clone(),
+            progress,
+            last_segment: None,
+            is_in_last_segment: false,
+            cleaned: None,
+            output: Vec::new(),
+        }
+    }
+
+    /// Begins the next group. `open` are the producers with an open transaction in the producer snapshot at its base offset.
+    pub fn begin_group(&mut self, group: &[Span], open: &[ProducerId], now: Timestamp) {
+        self.now = now;
+        self.progress.pinned.extend(open.iter().map(|producer| producer.0));
+        self.before_group = self.progress.clone();
+        let last = group.iter().rfind(|span| span.segment.bytes > 0);
+        self.last_segment = last.map(|span| span.segment.base);
+    }
+
+    /// Builds a cleaned segment at `base` from the current group, which is read from its start after this call.
+    pub fn begin_output(&mut self, base: Offset) {
+        self.progress = self.before_group.clone();
+        self.cleaned = Some(Active::new(base, self.now));
+    }
+
+    /// The next batches of the cleaned segment.
+    pub fn take_output(&mut self) -> Vec<Bytes> {
+        core::mem::take(&mut self.output)
+    }
+
+    /// The cleaned segment with its indexes, after the last batch of its group.
+    pub fn end_output(&mut self) -> Active {
+        assert!(self.output.is_empty(), "the shell has all batches");
+        self.cleaned.take().expect("the output was begun")
+    }
+
+    /// How far the log is clean, after the last group.
+    pub const fn checkpoint(&self) -> Checkpoint {
+        Checkpoint { first_dirty: self.end, horizon: self.progress.horizon }
+    }
+
+    fn data(
+        &mut self,
+        header: &BatchHeader,
+        batch: &Bytes,
+        must_stay: bool,
+    ) -> Result<Verdict, Uncleanable> {
+        if self.progress.transactions.data(header) {
+            if header.base_offset >= self.end && header.count > 0 {
+                return Ok(Verdict::Keep);
+            }
+            let keeps_tombstones = !self.has_expired(header);
+            let keep = |record: Keyed<'_>| match record.key {
+                Some(key) if record.offset < self.end => {
+                    let is_last = self.keys.get(key).is_none_or(|last| last <= record.offset);
+                    is_last && (keeps_tombstones || !record.is_tombstone)
+                }
+                Some(_) | None => true,
+            };
+            let selection = Selection::new(batch, &Limits::default(), keep);
+            let selection = selection.map_err(Uncleanable::batch(header.base_offset))?;
+            if !selection.is_empty() {
+                // The time of a tombstone begins when the older records of its key are gone.
+                let expires = selection.has_tombstones() && header.last_offset() < self.end;
+                return self.rewrite(header, &selection, expires);
+            }
+        }
+        Ok(match (must_stay, header.count) {
+            (false, _) => Verdict::Remove,
+            (true, 0) => Verdict::Keep,
+            (true, _) => Verdict::Replace(emptied(header)),
+        })
+    }
+
+    fn control(
+        &mut self,
+        header: &BatchHeader,
+        batch: &Bytes,
+        must_stay: bool,
+    ) -> Result<Verdict, Uncleanable> {
+        let (progress, producer) = (&mut self.progress, header.producer_id.0);
+        match progress.transactions.control(header, batch)? {
+            Control::Empty if !must_stay => Ok(Verdict::Remove),
+            Control::Empty | Control::Other => Ok(Verdict::Keep),
+            Control::Needed(aborted) => {
+                progress.pinned.remove(&producer);
+                if let (Some(cleaned), Some(aborted)) = (&mut self.cleaned, aborted) {
+                    cleaned.aborted.push(aborted);
+                }
+                Ok(Verdict::Keep)
+            }
+            Control::Unneeded => {
+                if progress.pinned.remove(&producer) || must_stay {
+                    return Ok(Verdict::Keep);
+                }
+                if self.has_expired(header) {
+                    return Ok(Verdict::Remove);
+                }
+                let all = Selection::new(batch, &Limits::default(), |_| true);
+                self.rewrite(header, &all.map_err(Uncleanable::batch(header.base_offset))?, true)
+            }
+        }
+    }
+
+    /// The batch with the selected records. If some of them are to expire, it gets a delete horizon.
+    fn rewrite(
+        &mut self,
+        header: &BatchHeader,
+        selection: &Selection,
+        expires: bool,
+    ) -> Result<Verdict, Uncleanable> {
+        let unreadable = Uncleanable::batch(header.base_offset);
+        let horizon = Timestamp(self.now.0.saturating_add(self.rules.delete_retention_ms));
+        let new = selection.rewrite(expires.then_some(horizon), &Limits::default());
+        let new = new.map_err(&unreadable)?;
+        if expires {
+            let header = new.as_deref().map_or(Ok(*header), BatchHeader::parse);
+            let horizons = [self.progress.horizon, header.map_err(&unreadable)?.delete_horizon()];
+            self.progress.horizon = horizons.into_iter().flatten().min();
+        }
+        Ok(new.map_or(Verdict::Keep, Verdict::Replace))
+    }
+
+    fn has_expired(&self, header: &BatchHeader) -> bool {
+        self.rules.may_expire && header.delete_horizon().is_some_and(|horizon| horizon <= self.now)
+    }
+}
+
+impl Stage for Sweep {
+    fn begin_segment(&mut self, span: &Span, aborted: Vec<AbortedTransaction>) {
+        self.progress.transactions.begin_segment(aborted);
+        self.is_in_last_segment = self.last_segment == Some(span.segment.base);
+    }
+
+    fn batch(
+        &mut self,
+        header: &BatchHeader,
+        batch: &Bytes,
+        is_last: bool,
+    ) -> Result<ControlFlow<()>, Uncleanable> {
+        let ends_group = is_last && self.is_in_last_segment;
+        let must_stay = ends_group || self.rules.last_batches.contains(header);
+        let verdict = if header.attributes.is_control() {
+            self.control(header, batch, must_stay)?
+        } else {
+            self.data(header, batch, must_stay)?
+        };
+        let Some(cleaned) = &mut self.cleaned else {
+            return Ok(match verdict {
+                Verdict::Keep => ControlFlow::Continue(()),
+                Verdict::Replace(_) | Verdict::Remove => ControlFlow::Break(()),
+            });
+        };
+        let (header, batch) = match verdict {
+            Verdict::Keep => (*header, batch.clone()),
+            Verdict::Replace(new) => {
+                (BatchHeader::parse(&new).map_err(Uncleanable::batch(header.base_offset))?, new)
+            }
+            Verdict::Remove => return Ok(ControlFlow::Continue(())),
+        };
+        if cleaned.bytes + batch.len() as u64 > i32::MAX as u64 {
+            return Err(Uncleanable::TooLarge(cleaned.base));
+        }
+        cleaned.push(&header, self.rules.index_interval_bytes);
+        self.output.push(batch);
+        Ok(ControlFlow::Continue(()))
+    }
+}

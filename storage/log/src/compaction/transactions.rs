@@ -1,0 +1,90 @@
+//! Follows transactions through a pass: which batches were aborted, and which markers still have batches before them.
+//!
+//! A pass reads below the last stable offset only. So a transactional batch that the transaction indexes do not name was
+//! committed. Markers are checked against that, because a wrong index would make aborted records replace committed ones.
+
+use alloc::collections::BTreeMap;
+use alloc::vec::Vec;
+
+use bytes::Bytes;
+use flowstone_batch::{BatchHeader, ControlType, Limits, records};
+use flowstone_types::Offset;
+
+use super::Uncleanable;
+use crate::transactions::AbortedTransaction;
+
+/// The transactions of a log, as far as a stage has read it.
+#[derive(Clone)]
+pub(super) struct Transactions {
+    log_start: Offset,
+    /// The aborted transactions of the current segment, by producer id and the offset of the marker.
+    aborted: BTreeMap<(i64, Offset), AbortedTransaction>,
+    /// Producers with a batch since their last marker. The outcome by the index, if such a batch had readable records.
+    open: BTreeMap<i64, Option<ControlType>>,
+}
+
+/// What a control batch is.
+pub(super) enum Control {
+    /// A marker with batches of its transaction before it, and its entry in the index if it aborts them.
+    Needed(Option<AbortedTransaction>),
+    /// A marker without any.
+    Unneeded,
+    /// A batch whose marker Apache Kafka has removed.
+    Empty,
+    /// Another kind of control record.
+    Other,
+}
+
+impl Transactions {
+    pub const fn new(log_start: Offset) -> Self {
+        Self { log_start, aborted: BTreeMap::new(), open: BTreeMap::new() }
+    }
+
+    pub fn begin_segment(&mut self, aborted: Vec<AbortedTransaction>) {
+        self.aborted = aborted.into_iter().map(|it| ((it.producer.0, it.last), it)).collect();
+    }
+
+    /// Notes a data batch. Returns whether its records count: they are neither aborted nor all below the log start.
+    pub fn data(&mut self, header: &BatchHeader) -> bool {
+        let is_readable = header.last_offset() >= self.log_start;
+        if !header.attributes.is_transactional() {
+            return is_readable;
+        }
+        let is_aborted = self.aborted_at(header).is_some();
+        let outcome = self.open.entry(header.producer_id.0).or_default();
+        if is_readable && header.count > 0 {
+            outcome.get_or_insert(if is_aborted {
+                ControlType::Abort
+            } else {
+                ControlType::Commit
+            });
+        }
+        is_readable && !is_aborted
+    }
+
+    /// Notes a control batch.
+    pub fn control(&mut self, header: &BatchHeader, batch: &Bytes) -> Result<Control, Uncleanable> {
+        let unreadable = Uncleanable::batch(header.base_offset);
+        let first = records(batch, &Limits::default()).map_err(&unreadable)?.next();
+        let Some(record) = first.transpose().map_err(&unreadable)? else {
+            return Ok(Control::Empty);
+        };
+        let kind = ControlType::of(&record).map_err(&unreadable)?;
+        if !matches!(kind, Some(ControlType::Abort | ControlType::Commit)) {
+            return Ok(Control::Other);
+        }
+        match self.open.remove(&header.producer_id.0) {
+            None => Ok(Control::Unneeded),
+            Some(outcome) if outcome.is_none() || outcome == kind => {
+                let entry = self.aborted.get(&(header.producer_id.0, header.base_offset));
+                Ok(Control::Needed(entry.copied()))
+            }
+            Some(_) => Err(Uncleanable::Marker(header.base_offset)),
+        }
+    }
+
+    fn aborted_at(&self, header: &BatchHeader) -> Option<&AbortedTransaction> {
+        let (_, next) = self.aborted.range((header.producer_id.0, header.base_offset)..).next()?;
+        (next.producer == header.producer_id && next.first <= header.last_offset()).then_some(next)
+    }
+}

@@ -1,0 +1,32 @@
+//! A log whose sealed segments are replaced by cleaned ones.
+
+use super::Log;
+use crate::compaction::Span;
+use crate::segment::Segment;
+
+impl Log {
+    /// The sealed segments, from the one with the log start on.
+    pub fn spans(&self) -> impl Iterator<Item = Span> {
+        let ends = self.sealed.iter().skip(1).map(|next| next.base).chain([self.active.base]);
+        let spans = self.sealed.iter().zip(ends).map(|(it, end)| Span { segment: *it, end });
+        spans.skip_while(|span| span.end <= self.start)
+    }
+
+    /// Whether these are still sealed segments of the log.
+    pub fn has_spans(&self, group: &[Span]) -> bool {
+        group.iter().all(|span| {
+            let found = self.locate(span.segment.base);
+            (found.base, found.bytes, found.next)
+                == (span.segment.base, span.segment.bytes, Some(span.end))
+        })
+    }
+
+    /// Puts a cleaned segment in the place of its group.
+    pub fn replace(&mut self, group: &[Span], cleaned: Segment) {
+        assert!(self.has_spans(group), "nothing changes a group during its swap");
+        assert_eq!(group[0].segment.base, cleaned.base);
+        let from = self.sealed.partition_point(|segment| segment.base < cleaned.base);
+        self.sealed[from] = cleaned;
+        self.sealed.drain(from + 1..from + group.len());
+    }
+}
