@@ -54,6 +54,7 @@ impl TopicSettings {
             // Retention never deletes records of internal topics, whatever is configured: offsets that a quiet
             // group committed long ago are still valid.
             delete: config.cleanup_policy.delete && !internal,
+            compaction: None,
             retention_ms: config.retention_ms,
             retention_bytes: config.retention_bytes,
             flush_messages: config.flush_messages,

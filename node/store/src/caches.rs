@@ -1,6 +1,7 @@
 //! What a shard keeps in memory of its logs: open files, indexes, read-ahead, tails. Each has a limit.
 
 use std::mem::size_of;
+use std::ops::Range;
 use std::rc::Rc;
 use std::time::Duration;
 
@@ -74,7 +75,12 @@ impl Shard {
 
     /// Lets go what was kept of a log's segments from the one at `base` on, and all that was read ahead.
     pub fn forget_segments(&self, log: u64, base: Offset) {
-        let goes = |(owner, at): &(u64, Offset)| *owner == log && *at >= base;
+        self.forget_between(log, &(base..Offset(i64::MAX)));
+    }
+
+    /// The same for the segments with these base offsets.
+    pub fn forget_between(&self, log: u64, bases: &Range<Offset>) {
+        let goes = |(owner, at): &(u64, Offset)| *owner == log && bases.contains(at);
         self.files.borrow_mut().forget(goes);
         self.indexes.borrow_mut().forget(goes);
         self.ahead.borrow_mut().forget(|(owner, _)| *owner == log);

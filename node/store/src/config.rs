@@ -5,6 +5,7 @@ use std::sync::Arc;
 use flowstone_log::LogConfig;
 use flowstone_types::{LeaderEpoch, PartitionId, Uuid};
 
+use crate::cleaning::Cleaner;
 use crate::dir::LogDir;
 use crate::moving::MoveThrottle;
 
@@ -33,6 +34,8 @@ pub struct StoreConfig {
     pub producer_expiration_ms: i64,
     /// Limits moves between the directories.
     pub move_throttle: Option<Arc<dyn MoveThrottle>>,
+    /// Limits compaction, shared with the other shards.
+    pub cleaner: Cleaner,
 }
 
 impl StoreConfig {
@@ -52,6 +55,7 @@ impl StoreConfig {
             checkpoint_ms: 60_000,
             producer_expiration_ms: 86_400_000,
             move_throttle: None,
+            cleaner: Cleaner::default(),
         }
     }
 }

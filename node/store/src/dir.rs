@@ -370,6 +370,15 @@ impl LogDir {
         result
     }
 
+    /// Returns once no journal file of an earlier run is left for the next start to replay.
+    pub(crate) async fn drop_old_journal(&self) -> Result<(), StorageError> {
+        while self.table().old_journal.is_some() {
+            self.table().dirty = true;
+            self.checkpoint().await?;
+        }
+        Ok(())
+    }
+
     async fn write_checkpoint(&self, files: [(&str, String); 3]) -> Result<(), StorageError> {
         for (name, text) in files {
             write_text(self.path(), name, text).await?;

@@ -26,6 +26,10 @@ pub struct Disk {
     pub reading: Semaphore,
     /// Held by the log that is copied here from another log directory.
     pub receiving: Semaphore,
+    /// Held by the task that compacts its logs.
+    pub cleaning: Semaphore,
+    /// When that task last found no more to do.
+    pub cleaned_at: Cell<Option<Instant>>,
     /// Logs with bytes in the journal that are not in their segments, by when that began.
     pub journaled: RefCell<VecDeque<Rc<Inner>>>,
     /// How many of them are being written.
@@ -49,6 +53,8 @@ impl Disk {
             deleting: Semaphore::new(AT_ONCE),
             reading: Semaphore::new(READS_AT_ONCE),
             receiving: Semaphore::new(1),
+            cleaning: Semaphore::new(1),
+            cleaned_at: Cell::default(),
             journaled: RefCell::default(),
             writing_back: Cell::default(),
             retired: RefCell::default(),

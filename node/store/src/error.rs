@@ -147,9 +147,6 @@ pub enum StorageError {
         "{0}. The newest records of this partition are still in the journal: repair the file, then restart"
     )]
     NotRedone(Arc<Self>),
-    /// Kafka's compaction was interrupted there; only Kafka can bring it to its end.
-    #[error("{} has files of an unfinished compaction (*.swap). Only Apache Kafka can finish it: start and stop Kafka on this log directory once", .0.display())]
-    InterruptedCompaction(PathBuf),
     /// The log is in none of the directories that are here, and was made before: begun anew it would lack its records.
     #[error(
         "the partition's directory is missing: {}. Bring that log directory back and restart, or delete the topic to accept the loss",
@@ -209,7 +206,6 @@ impl StorageError {
             | Self::OldFormat { .. }
             | Self::DamagedJournal { .. }
             | Self::NotRedone(_)
-            | Self::InterruptedCompaction(_)
             | Self::Missing { .. }
             | Self::Twice { .. }
             | Self::AlreadyOpen(_)

@@ -117,6 +117,8 @@ struct JournalFile {
     is_to_erase: bool,
     /// The logs with batches in this file, and up to which offset.
     logs: BTreeMap<u64, (Rc<Inner>, Offset)>,
+    /// The oldest segment of each log that a frame of this use may name, also one whose write failed.
+    oldest_segments: BTreeMap<u64, Offset>,
     emptying: bool,
 }
 
@@ -170,6 +172,10 @@ impl Journal {
                 frame(pieces, Stamp { generation, number: file.frames, settled }, &mut parts);
                 file.frames += 1;
             }
+            // Of all logs: a topic can become a compacted one at any time.
+            for Piece { log, run, .. } in pieces {
+                file.oldest_segments.entry(log.id).or_insert(run.segment);
+            }
             (file.file.clone(), file.position)
         };
         let bytes: usize = parts.iter().map(Bytes::len).sum();
@@ -204,7 +210,19 @@ impl Journal {
                 && now() >= closing.get_or_insert_with(now).after(CLOSE_PATIENCE);
             !is_late && log.state.borrow().goes_on()
         };
-        self.release_while(log.id, is_wanted).await
+        self.release_while(|file| file.logs.contains_key(&log.id), is_wanted).await
+    }
+
+    /// Returns once a replay writes nothing to the segments of this log below `end`, which are sealed. The log may go on.
+    pub async fn release_below(
+        self: &Rc<Self>,
+        log: &Inner,
+        end: Offset,
+        is_wanted: impl FnMut() -> bool,
+    ) -> Result<(), StorageError> {
+        let names =
+            |file: &JournalFile| file.oldest_segments.get(&log.id).is_some_and(|it| *it < end);
+        self.release_while(names, is_wanted).await
     }
 
     /// Notes that a closed log is being deleted.
@@ -223,19 +241,18 @@ impl Journal {
         is_wanted: impl FnMut() -> bool,
     ) -> Result<(), StorageError> {
         let Some(log) = self.books.borrow().deleted.get(&id).copied() else { return Ok(()) };
-        self.release_while(log, is_wanted).await
+        self.release_while(|file| file.logs.contains_key(&log), is_wanted).await
     }
 
     async fn release_while(
         self: &Rc<Self>,
-        log: u64,
+        names: impl Fn(&JournalFile) -> bool,
         mut is_wanted: impl FnMut() -> bool,
     ) -> Result<(), StorageError> {
         loop {
             let changed = self.changed.notified();
             let (naming, may_empty) = {
                 let books = self.books.borrow();
-                let names = |file: &JournalFile| file.logs.contains_key(&log);
                 let naming: Vec<usize> =
                     (0..books.files.len()).filter(|at| names(&books.files[*at])).collect();
                 (naming, !books.appending)
@@ -344,6 +361,7 @@ impl Journal {
             used: PAGE_BYTES as u64,
             is_to_erase: false,
             logs: BTreeMap::new(),
+            oldest_segments: BTreeMap::new(),
             emptying: false,
         });
         Ok(())
@@ -455,6 +473,7 @@ impl Journal {
         match (begun, books.files.get_mut(at)) {
             (Ok(generation), Some(file)) => {
                 file.logs.clear();
+                file.oldest_segments.clear();
                 (file.generation, file.frames) = (generation, 1);
                 file.position = PAGE_BYTES as u64;
                 if erase_to.is_some() {

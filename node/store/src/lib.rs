@@ -5,9 +5,10 @@
 //!
 //! The path of a batch: [`Log::append`] assigns its offsets. `commit.rs` makes it durable with its group, small groups
 //! through `journal.rs`. The [`Watcher`] is told. `write.rs` writes it to its segment. [`Log::read`] serves it from
-//! memory, later from disk.
+//! memory, later from disk. `cleaning/` compacts the sealed segments.
 
 mod caches;
+mod cleaning;
 mod closing;
 mod commit;
 mod config;
@@ -42,12 +43,13 @@ mod truncation;
 mod watermark;
 mod write;
 
+pub use cleaning::{Cleaner, CleanerSettings, CleanerStats, CleaningUsage, CompactionPause};
 pub use commit::CommitStats;
 pub use config::{LogSpec, StoreConfig, Whereabouts, segment_files};
 pub use copy::{Copied, CopyError};
 pub use dir::{FoundPartition, LogDir};
 pub use error::{Action, AppendError, ReadError, StorageError};
-pub use flowstone_log::{Durability, LogConfig};
+pub use flowstone_log::{Compaction, Durability, LogConfig};
 pub use log::{Appended, Log, LogState, Watcher};
 pub use moving::{FutureLog, MoveError, MoveThrottle};
 pub use read::ReadOut;

@@ -11,6 +11,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
+use flowstone_log::compaction::Checkpoint;
 use flowstone_log::{
     Active, Durability, End, Epochs, FileKind, LogConfig, OffsetIndex, Opened, ProducerState,
     Scanner, Sealed, Segment, TimeIndex, TransactionIndex, names, recovery,
@@ -19,6 +20,7 @@ use flowstone_runtime::{Buffer, File, OpenOptions, PAGE_BYTES, fs, now, wall_clo
 use flowstone_types::Offset;
 use tracing::{info, warn};
 
+use crate::cleaning;
 use crate::epochs;
 use crate::error::{Action, StorageError, how_to_give_up};
 use crate::home::flush_names;
@@ -67,12 +69,18 @@ pub(crate) struct Loaded {
     pub is_stored: bool,
     /// The operator accepted a loss. The new end must be in the checkpoint before [`names::CUT_ALLOWED`] is removed.
     pub gave_up: bool,
+    /// How far it is compacted.
+    pub cleaned: Checkpoint,
 }
 
 /// Loads a partition's directory.
 pub(crate) async fn load(found: &Found<'_>) -> Result<Loaded, StorageError> {
     let Found { path, .. } = *found;
-    let listing = fs::read_dir(path).await.map_err(StorageError::io(Action::List, path))?;
+    let list = async || fs::read_dir(path).await.map_err(StorageError::io(Action::List, path));
+    let mut listing = list().await?;
+    if cleaning::finish_swaps(path, &listing).await? {
+        listing = list().await?;
+    }
     let files: Vec<recovery::Found> = listing
         .into_iter()
         .filter(|entry| !entry.is_dir)
@@ -89,9 +97,6 @@ pub(crate) async fn load(found: &Found<'_>) -> Result<Loaded, StorageError> {
     let known = if may_cut { None } else { found.recovery_point };
     let recovery_point = known.unwrap_or(Offset::ZERO);
     let mut plan = recovery::plan(&files, is_clean, recovery_point, found.start);
-    if plan.interrupted_compaction {
-        return Err(StorageError::InterruptedCompaction(path.to_owned()));
-    }
     remove(path, &plan.remove).await?;
     if is_distrusted {
         warn!(log = %path.display(), "a write or flush failed here in an earlier run, or a recovery was interrupted: records that may not be on the disk are written again");
@@ -126,7 +131,12 @@ pub(crate) async fn load(found: &Found<'_>) -> Result<Loaded, StorageError> {
     }
     loader.check_aborted(&mut plan).await?;
     let (active, end) = loader.segments(&mut plan).await?;
-    loader.finish(&plan, active, end).await
+    let mut loaded = loader.finish(&plan, active, end).await?;
+    if files.iter().any(|file| file.name == names::CLEANER_CHECKPOINT) {
+        let Opened { epochs, end, .. } = &loaded.opened;
+        loaded.cleaned = cleaning::load_checkpoint(path, epochs, *end).await?;
+    }
+    Ok(loaded)
 }
 
 struct Loader<'a> {
@@ -520,7 +530,7 @@ impl Loader<'_> {
         let (epochs, producers) = (self.epochs, self.producers);
         let opened = Opened { sealed: self.sealed, active, start, end, epochs, producers };
         let (unstored, gave_up) = (self.unstored, self.may_cut);
-        Ok(Loaded { opened, writer, unstored, is_stored, gave_up })
+        Ok(Loaded { opened, writer, unstored, is_stored, gave_up, cleaned: Checkpoint::default() })
     }
 }
 

@@ -13,6 +13,7 @@ use flowstone_log::{
 use flowstone_runtime::local::{Notify, Semaphore};
 use flowstone_types::{Instant, LeaderEpoch, Offset, PartitionId, Timestamp, Uuid};
 
+use crate::cleaning::Cleaning;
 use crate::commit::Committer;
 use crate::ends::Ends;
 use crate::error::{AppendError, StorageError};
@@ -143,6 +144,7 @@ pub(crate) struct State {
     /// What is committed, where somebody tells it.
     pub high_watermark: Option<Offset>,
     pub truncations: Truncations,
+    pub cleaning: Cleaning,
     /// Its move to another log directory.
     pub moving: Option<Box<Moving>>,
     /// Expired segments whose files a truncation kept from being removed, oldest first. The next retention removes them.
@@ -199,6 +201,7 @@ impl State {
             ends: Ends::at(end),
             high_watermark: None,
             truncations: Truncations::default(),
+            cleaning: Cleaning::default(),
             moving: None,
             unretired: Vec::new(),
             barrier: None,
@@ -459,6 +462,11 @@ impl State {
     pub const fn is_idle(&self) -> bool {
         let works = self.writing || self.flushing || self.storing;
         !works && self.renaming == 0 && self.readers == 0
+    }
+
+    /// Whether a truncation, the switch of a move or a swap of compaction changes its files. Readers wait.
+    pub const fn are_files_changing(&self) -> bool {
+        self.truncations.is_alone() || self.cleaning.is_swapping()
     }
 
     /// The start offset for the checkpoint. A log that was started anew may start inside of its first batch, which it does

@@ -6,11 +6,13 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 
+use flowstone_log::compaction::Checkpoint;
 use flowstone_log::{Log as Core, Opened, names};
 use flowstone_runtime::local::{Notify, Semaphore};
 use flowstone_runtime::{fs, random_bytes, random_u64, sleep, wall_clock};
 use flowstone_types::{Offset, PartitionId};
 
+use crate::cleaning::Cleaning;
 use crate::config::{LogSpec, Whereabouts};
 use crate::dir::{Claim, LogDir, Stored};
 use crate::error::{Action, StorageError};
@@ -108,7 +110,7 @@ impl Store {
             }
         }
         let stored = if exists { dir.offsets(&topic, id.index) } else { Stored::default() };
-        let load::Loaded { opened, writer, unstored, is_stored, gave_up } = if exists {
+        let load::Loaded { opened, writer, unstored, is_stored, gave_up, cleaned } = if exists {
             let Stored { recovery_point, start, .. } = stored;
             let found = load::Found {
                 path: &path,
@@ -130,8 +132,8 @@ impl Store {
         } else {
             home::create(dir, &path, &topic, id.index, id.topic).await?;
             let (opened, writer) = (Opened::empty(wall_clock()), Writer::new(Offset::ZERO));
-            let unstored = Vec::new();
-            load::Loaded { opened, writer, unstored, is_stored: true, gave_up: false }
+            let (unstored, cleaned) = (Vec::new(), Checkpoint::default());
+            load::Loaded { opened, writer, unstored, is_stored: true, gave_up: false, cleaned }
         };
         if let Some(error) = dir.failure() {
             return Err(error);
@@ -155,7 +157,10 @@ impl Store {
             topic,
             partition: id,
             watcher,
-            state: RefCell::new(State::new(core, writer, unstored, is_stored)),
+            state: RefCell::new(State {
+                cleaning: Cleaning::new(cleaned),
+                ..State::new(core, writer, unstored, is_stored)
+            }),
             idle: Notify::new(),
             indexing: Semaphore::new(1),
             damage: DamageLines::default(),

@@ -136,7 +136,7 @@ impl Log {
             match self.glance(from, below, bytes_max, at_least_one)? {
                 Glance::Read(out) => return Ok(out),
                 Glance::Wanted(wanted) if self.0.may_read() => break wanted,
-                Glance::Wanted(_) => self.0.quiet(|state| !state.truncations.is_alone()).await,
+                Glance::Wanted(_) => self.0.quiet(|state| !state.are_files_changing()).await,
             }
         };
         let _reading = self.0.begin_to_read();
@@ -382,7 +382,7 @@ impl Drop for Reading<'_> {
     fn drop(&mut self) {
         let mut state = self.0.state.borrow_mut();
         state.readers -= 1;
-        let is_awaited = state.readers == 0 && state.truncations.is_alone();
+        let is_awaited = state.readers == 0 && state.are_files_changing();
         drop(state);
         if is_awaited {
             self.0.idle.notify_all();
@@ -391,14 +391,14 @@ impl Drop for Reading<'_> {
 }
 
 impl Inner {
-    /// Waits for a truncation that changes the log's files. The next one waits for the reader.
+    /// Waits for a truncation or a swap that changes the log's files. The next one waits for the reader.
     pub async fn reading(&self) -> Reading<'_> {
-        self.quiet(|state| !state.truncations.is_alone()).await;
+        self.quiet(|state| !state.are_files_changing()).await;
         self.begin_to_read()
     }
 
     fn may_read(&self) -> bool {
-        !self.state.borrow().truncations.is_alone()
+        !self.state.borrow().are_files_changing()
     }
 
     fn begin_to_read(&self) -> Reading<'_> {

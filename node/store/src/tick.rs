@@ -1,4 +1,4 @@
-//! What is done now and then: retention, late flushes, checkpoints, removal of what was given up.
+//! What is done now and then: retention, compaction, late flushes, checkpoints, removal of what was given up.
 //!
 //! Each log directory has its own housekeeping: one whose disk hangs holds up no other. When something is
 //! due again goes by the monotonic clock. Only the age of records goes by the wall
@@ -121,6 +121,7 @@ impl Store {
         let unstored: Vec<_> =
             shard.unstored.borrow_mut().extract_if(.., |log| log.dir() == at).collect();
         unstored.iter().for_each(Inner::store_sealed);
+        self.begin_cleaning(at, time);
         if began >= disk.next_checkpoint.get() || disk.checkpoint_due.take() {
             disk.next_checkpoint.set(began.after(millis(shard.config.checkpoint_ms)));
             for log in self.logs_in(at) {
@@ -130,7 +131,7 @@ impl Store {
         }
     }
 
-    fn logs_in(&self, at: usize) -> impl Iterator<Item = Log> {
+    pub(crate) fn logs_in(&self, at: usize) -> impl Iterator<Item = Log> {
         self.logs().into_iter().filter(move |log| log.0.dir() == at)
     }
 
@@ -146,6 +147,7 @@ impl Store {
         for log in self.logs_in(at) {
             let expiration = self.shard().producer_expiration_ms.get();
             log.0.state.borrow_mut().core.producers.expire(time, expiration);
+            log.0.quiet(|state| !state.cleaning.is_swapping()).await;
             let retained = log.0.with_names(log.0.retain(time)).await;
             let with_earlier = |bases| [log.0.take_unretired(), bases].concat();
             match retained.unwrap_or(Ok(Vec::new())).map(with_earlier) {
@@ -260,7 +262,7 @@ impl Inner {
     }
 
     /// Ends the active segment, as an append does, and waits until it is stored.
-    async fn roll(self: &Rc<Self>, now: Timestamp) {
+    pub async fn roll(self: &Rc<Self>, now: Timestamp) {
         let base = {
             let mut state = self.state.borrow_mut();
             let sealed = state.core.roll(now);
@@ -340,7 +342,7 @@ impl Inner {
 
     /// Makes the file of an empty active segment: its name holds the log's end, should all other
     /// segments go.
-    async fn make_active(self: &Rc<Self>) -> Result<(), StorageError> {
+    pub async fn make_active(self: &Rc<Self>) -> Result<(), StorageError> {
         self.quiet(|state| state.writer.created || !state.busy).await; // A busy writer may make it itself.
         let base = {
             let state = self.state.borrow();

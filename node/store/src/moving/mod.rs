@@ -162,6 +162,7 @@ impl Inner {
         let copied = (0, Offset::ZERO);
         let moving = Moving { to, made: None, copied, truncated: None, avoids_journal: false };
         state.moving = Some(Box::new(moving));
+        state.cleaning.interrupt();
         drop(state);
         spawn(self.clone().run_moves());
         Ok(())
@@ -187,6 +188,8 @@ impl Inner {
     }
 
     async fn run_moves(self: Rc<Self>) {
+        // No other swap begins during a move: the copy goes on where its file of the same name ends.
+        self.quiet(|state| !state.cleaning.is_swapping()).await;
         loop {
             let (to, from) = (self.with_move(|moving| moving.to), self.path());
             let outcome = self.move_once(to).await;

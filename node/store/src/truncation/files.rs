@@ -54,7 +54,9 @@ impl Inner {
             }
         };
         let stale = files.iter().filter(|(base, kind)| is_stale(*base, *kind));
-        remove(&self.path(), &named(stale)).await?;
+        let mut stale = named(stale);
+        stale.extend(self.state.borrow().cleaning.outdated_file(to));
+        remove(&self.path(), &stale).await?;
         if rest.is_made {
             self.cut_file(segment, rest.active.bytes).await?;
         }
@@ -99,6 +101,7 @@ impl Inner {
         let others = files.iter().filter(|file| **file != (holding, FileKind::Log));
         let mut others = named(others);
         others.push(names::EPOCHS.to_owned());
+        others.extend(self.state.borrow().cleaning.outdated_file(Offset::ZERO));
         remove(&self.path(), &others).await?;
         self.remove_last_segment(holding).await?;
         self.note_offsets(start.min(anew), anew, anew);

@@ -135,6 +135,7 @@ impl Inner {
                 Aim::Below(to) => to,
                 Aim::Nothing { base, .. } => base,
             };
+            state.cleaning.truncate(if let Aim::Below(to) = aim { to } else { Offset::ZERO });
             let truncations = &mut state.truncations;
             truncations.bound = Some(truncations.bound(end));
             truncations.asked += 1;
@@ -247,7 +248,7 @@ impl Inner {
     }
 
     /// Does a step until it lacks nothing that may come back, or until the store shuts down. It may use the reserve.
-    async fn insist<T>(
+    pub async fn insist<T>(
         &self,
         step: impl AsyncFn() -> Result<T, StorageError>,
     ) -> Result<T, StorageError> {
@@ -257,7 +258,7 @@ impl Inner {
                 Err(error) if error.may_pass() && !self.shard.closed.get() => {
                     self.state.borrow().must_go_on()?;
                     if !std::mem::replace(&mut is_told, true) {
-                        tracing::warn!(log = %self.path().display(), %error, "the log is not truncated yet: this is tried again twice a second");
+                        tracing::warn!(log = %self.path().display(), %error, "a truncation or compaction of the log cannot be finished yet: this is tried again twice a second");
                     }
                     sleep(RETRY).await;
                 }

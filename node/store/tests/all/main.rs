@@ -1,6 +1,7 @@
 //! The store, on real and on simulated disks.
 
 mod common;
+mod compaction;
 mod damage;
 mod deletions;
 mod ends;

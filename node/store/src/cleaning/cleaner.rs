@@ -1,0 +1,155 @@
+//! What the passes of all shards share: how many run at once, their memory, and their bandwidth.
+//!
+//! The limits are those of the node, because a key map is worth more the larger it is: divided among the shards, the memory
+//! would need many more passes. The mutex is held for a few instructions, never across an await.
+
+use std::collections::VecDeque;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use flowstone_runtime::{now, sleep};
+use flowstone_types::Instant;
+
+/// A pass that waits for its turn looks again after a tenth of the time so far, within these limits.
+const LOOK_AGAIN_MIN: Duration = Duration::from_millis(2);
+const LOOK_AGAIN_MAX: Duration = Duration::from_secs(1);
+
+/// The `log.cleaner.*` keys.
+#[derive(Clone, Copy, PartialEq, Debug)]
+pub struct CleanerSettings {
+    /// `log.cleaner.threads`: passes that run at once. With 0, nothing is compacted.
+    pub passes_max: usize,
+    /// `log.cleaner.dedupe.buffer.size`: memory of the key maps of all passes.
+    pub map_bytes: usize,
+    /// `log.cleaner.io.buffer.load.factor`: how full a key map may get.
+    pub load_factor: f64,
+    /// `log.cleaner.io.max.bytes.per.second`: what all passes may read and write.
+    pub bytes_per_second: f64,
+    /// `log.cleaner.backoff.ms`: the time between two looks at the logs.
+    pub backoff: Duration,
+}
+
+impl Default for CleanerSettings {
+    /// Kafka's defaults.
+    fn default() -> Self {
+        Self {
+            passes_max: 1,
+            map_bytes: 128 << 20,
+            load_factor: 0.9,
+            bytes_per_second: f64::MAX,
+            backoff: Duration::from_secs(15),
+        }
+    }
+}
+
+/// What the passes of a node have done, for metrics.
+#[derive(Clone, Copy, PartialEq, Debug, Default)]
+pub struct CleanerStats {
+    /// Passes that were completed.
+    pub passes: u64,
+    /// Bytes of segments that were read.
+    pub read_bytes: u64,
+    /// Bytes of cleaned segments that were written.
+    pub written_bytes: u64,
+    /// How long the last pass took.
+    pub last_duration: Duration,
+    /// The share of its memory that the keys of the last pass took.
+    pub last_utilization: f64,
+}
+
+/// The log cleaner of a node. Clones are the same cleaner; any shard may hold one.
+#[derive(Clone, Default)]
+pub struct Cleaner(Arc<Mutex<Shared>>);
+
+#[derive(Default)]
+struct Shared {
+    settings: CleanerSettings,
+    stats: CleanerStats,
+    /// The passes that run, then those that wait. Each shard has at most one for each log directory.
+    queue: VecDeque<u64>,
+    next_ticket: u64,
+    /// When the bytes so far are within the bandwidth limit.
+    paid_at: Instant,
+}
+
+/// The right of one pass to run.
+pub(super) struct Turn {
+    cleaner: Cleaner,
+    ticket: u64,
+}
+
+impl Drop for Turn {
+    fn drop(&mut self) {
+        self.cleaner.lock().queue.retain(|ticket| *ticket != self.ticket);
+    }
+}
+
+impl Cleaner {
+    /// Puts other settings in force. Passes that run keep their key maps.
+    pub fn reconfigure(&self, settings: CleanerSettings) {
+        let mut shared = self.lock();
+        if shared.settings != settings {
+            (shared.settings, shared.paid_at) = (settings, Instant::default());
+        }
+    }
+
+    /// The settings in force.
+    pub fn settings(&self) -> CleanerSettings {
+        self.lock().settings
+    }
+
+    /// What the passes have done since the start.
+    pub fn stats(&self) -> CleanerStats {
+        self.lock().stats
+    }
+
+    /// Waits for the passes that asked earlier. `None` once `is_wanted` says no.
+    pub(super) async fn turn(&self, is_wanted: impl Fn() -> bool) -> Option<Turn> {
+        let ticket = {
+            let mut shared = self.lock();
+            let ticket = shared.next_ticket;
+            shared.next_ticket += 1;
+            shared.queue.push_back(ticket);
+            ticket
+        };
+        let (turn, since) = (Turn { cleaner: self.clone(), ticket }, now());
+        while is_wanted() {
+            let may_run = {
+                let shared = self.lock();
+                shared.queue.iter().take(shared.settings.passes_max).any(|it| *it == ticket)
+            };
+            if may_run {
+                return Some(turn);
+            }
+            sleep((now().since(since) / 10).clamp(LOOK_AGAIN_MIN, LOOK_AGAIN_MAX)).await;
+        }
+        None
+    }
+
+    /// Counts bytes that were read and written.
+    pub(super) fn count(&self, read: usize, written: usize) {
+        let mut shared = self.lock();
+        shared.stats.read_bytes += read as u64;
+        shared.stats.written_bytes += written as u64;
+        let seconds = (read + written) as f64 / shared.settings.bytes_per_second.max(1.0);
+        shared.paid_at = shared.paid_at.max(now()).after(Duration::from_secs_f64(seconds));
+    }
+
+    /// How long passes must wait before they ask again, if they are above the bandwidth limit.
+    pub(super) fn delay(&self) -> Option<Duration> {
+        let delay = self.lock().paid_at.since(now());
+        (!delay.is_zero()).then_some(delay.min(LOOK_AGAIN_MAX))
+    }
+
+    /// Counts a pass that was completed.
+    pub(super) fn passed(&self, duration: Duration, utilization: f64) {
+        let stats = &mut self.lock().stats;
+        stats.passes += 1;
+        (stats.last_duration, stats.last_utilization) = (duration, utilization);
+    }
+
+    fn lock(&self) -> MutexGuard<'_, Shared> {
+        // A panic ends the process; a poisoned lock is only ever seen on the way out.
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}

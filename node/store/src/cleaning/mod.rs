@@ -1,0 +1,366 @@
+//! Log compaction: performs what `flowstone_log::compaction` decides.
+//!
+//! Each shard looks at the compacted logs of each log directory now and then, and gives those that are due a pass
+//! (`pass.rs`). A pass writes cleaned segments (`output.rs`) and puts them in place (`swap.rs`). The [`Cleaner`] limits the
+//! passes of all shards (`cleaner.rs`).
+//!
+//! Invariants:
+//! - A pass reads only segments that are stored, committed and below the last stable offset.
+//! - Everything else goes before a pass. A truncation, retention, a move or a shutdown makes it give up.
+//! - A pass that fails or gives up leaves each group of segments either as it was or cleaned.
+
+mod cleaner;
+mod output;
+mod pass;
+mod swap;
+
+use std::rc::Rc;
+use std::time::Duration;
+
+use flowstone_batch::BatchHeader;
+use flowstone_log::compaction::{Backlog, Checkpoint, Span, Uncleanable, must_roll};
+use flowstone_log::{Compaction, Epochs, names};
+use flowstone_runtime::{Buffer, PAGE_BYTES, fs, now, spawn};
+use flowstone_types::{Instant, Offset, Timestamp};
+use thiserror::Error;
+use tracing::{error, warn};
+
+use crate::error::{Action, ReadError, StorageError};
+use crate::load::remove;
+use crate::log::{Health, Inner, Log, State};
+use crate::store::Store;
+
+pub use cleaner::{Cleaner, CleanerSettings, CleanerStats};
+pub(crate) use swap::finish_swaps;
+
+/// How long until a log that cannot be compacted is tried again.
+const UNCLEANABLE_RETRY: Duration = Duration::from_mins(10);
+/// How long until a pass that found no space or no file descriptor is tried again.
+const EXHAUSTED_RETRY: Duration = Duration::from_mins(1);
+
+/// What one log knows of its compaction.
+#[derive(Default)]
+pub(crate) struct Cleaning {
+    checkpoint: Checkpoint,
+    /// The first dirty offset in the checkpoint file is not above this one.
+    stored: Offset,
+    /// While a pass may go on: it relies on all records below this offset.
+    pass_below: Option<Offset>,
+    /// Cleaned files take the place of the old ones: readers of files, retention and moves wait.
+    is_swapping: bool,
+    pauses: u32,
+    is_fully_replicated: bool,
+    /// The base offset of the first dirty segment, and the time of its first record.
+    oldest_dirty: Option<(Offset, Timestamp)>,
+    not_before: Instant,
+    /// Its last pass failed on its files.
+    is_uncleanable: bool,
+}
+
+impl Cleaning {
+    /// Of a log that was opened with this checkpoint.
+    pub fn new(checkpoint: Checkpoint) -> Self {
+        Self { checkpoint, stored: checkpoint.first_dirty, ..Self::default() }
+    }
+
+    pub const fn is_swapping(&self) -> bool {
+        self.is_swapping
+    }
+
+    /// Notes that the log is about to lose its records from `to` on.
+    pub fn truncate(&mut self, to: Offset) {
+        self.pass_below = self.pass_below.filter(|below| *below <= to);
+        self.checkpoint.first_dirty = self.checkpoint.first_dirty.min(to);
+        self.oldest_dirty = None;
+    }
+
+    /// The name of the checkpoint file, if a truncation to `to` must remove it.
+    pub fn outdated_file(&self, to: Offset) -> Option<String> {
+        (to < self.stored).then(|| names::CLEANER_CHECKPOINT.to_owned())
+    }
+
+    /// Makes the pass that is under way give up.
+    pub const fn interrupt(&mut self) {
+        self.pass_below = None;
+    }
+}
+
+/// Reads the checkpoint of the log at `path`, whose file exists. One that does not fit the log is removed.
+pub(crate) async fn load_checkpoint(
+    path: &std::path::Path,
+    epochs: &Epochs,
+    end: Offset,
+) -> Result<Checkpoint, StorageError> {
+    let bytes = fs::read(&path.join(names::CLEANER_CHECKPOINT)).await.unwrap_or_default();
+    if let Some(checkpoint) = Checkpoint::decode(&String::from_utf8_lossy(&bytes), epochs, end) {
+        return Ok(checkpoint);
+    }
+    warn!(log = %path.display(), "the cleaner checkpoint does not fit the log: compaction begins at the log start offset");
+    remove(path, &[names::CLEANER_CHECKPOINT.to_owned()]).await?;
+    Ok(Checkpoint::default())
+}
+
+/// Why a pass ended early.
+#[derive(Debug, Error)]
+enum Stop {
+    /// Not a failure: the log was truncated, moved or closed, or lost segments to retention.
+    #[error("the log has changed")]
+    Outdated,
+    #[error(transparent)]
+    Uncleanable(#[from] Uncleanable),
+    #[error(transparent)]
+    Storage(#[from] StorageError),
+    #[error(transparent)]
+    Read(ReadError),
+}
+
+impl From<ReadError> for Stop {
+    fn from(error: ReadError) -> Self {
+        match error {
+            ReadError::OutOfRange { .. } | ReadError::Closed => Self::Outdated,
+            ReadError::Storage(error) => Self::Storage(error),
+            ReadError::OldFormat { .. } | ReadError::Corrupt { .. } => Self::Read(error),
+        }
+    }
+}
+
+/// The time that retention uses, while it goes on.
+#[derive(Clone, Copy)]
+struct Clock {
+    time: Timestamp,
+    at: Instant,
+}
+
+impl Clock {
+    fn now(self) -> Timestamp {
+        Timestamp(self.time.0.saturating_add(now().since(self.at).as_millis() as i64))
+    }
+}
+
+/// How far the compacted logs of one shard are behind, for metrics.
+#[derive(Clone, Copy, PartialEq, Debug, Default)]
+pub struct CleaningUsage {
+    /// The largest dirty ratio.
+    pub dirty_ratio_max: f64,
+    /// The longest time that a dirty record is past `max.compaction.lag.ms`.
+    pub delay_ms_max: i64,
+    /// Logs whose last pass failed on their files.
+    pub uncleanable: usize,
+    /// Their dirty bytes.
+    pub uncleanable_bytes: u64,
+    /// Logs that keep tombstones or markers past their delete horizon, because a replica is not in sync.
+    pub held_back: usize,
+}
+
+/// No segment of the log is replaced while this exists.
+pub struct CompactionPause(Log);
+
+impl Drop for CompactionPause {
+    fn drop(&mut self) {
+        self.0.0.state.borrow_mut().cleaning.pauses -= 1;
+        self.0.0.idle.notify_all();
+    }
+}
+
+impl Log {
+    /// For a reader that must see one state of the whole log, as a coordinator that loads it.
+    #[must_use]
+    pub fn pause_compaction(&self) -> CompactionPause {
+        self.0.state.borrow_mut().cleaning.pauses += 1;
+        CompactionPause(self.clone())
+    }
+
+    /// Tells whether all replicas of the partition are in sync. Until they are, tombstones and markers stay: a replica that
+    /// missed one would keep a deleted key, or never end a transaction.
+    pub fn set_fully_replicated(&self, is_fully_replicated: bool) {
+        self.0.state.borrow_mut().cleaning.is_fully_replicated = is_fully_replicated;
+    }
+
+    /// The offset below which the log is compacted.
+    pub fn first_dirty(&self) -> Offset {
+        let state = self.0.state.borrow();
+        state.cleaning.checkpoint.first_dirty.max(state.core.start())
+    }
+}
+
+impl Store {
+    /// Gives all compacted logs the passes that are due at `time`. Only logs that were told their high watermark are compacted.
+    pub async fn clean(&self, time: Timestamp) {
+        let clock = Clock { time, at: now() };
+        for at in 0..self.shard().disks.len() {
+            let _turn = self.shard().disks[at].cleaning.acquire().await;
+            while self.clean_in(at, clock).await {}
+        }
+    }
+
+    /// Begins the same for one log directory, unless it is under way or `log.cleaner.backoff.ms` has not passed.
+    pub(crate) fn begin_cleaning(&self, at: usize, time: Timestamp) {
+        let (disk, cleaner) = (&self.shard().disks[at], &self.shard().config.cleaner);
+        let is_time = |since| now().since(since) >= cleaner.settings().backoff;
+        if !disk.cleaned_at.get().is_none_or(is_time) {
+            return;
+        }
+        let Some(turn) = disk.cleaning.try_acquire() else { return };
+        disk.cleaned_at.set(Some(now()));
+        if !self.logs_in(at).any(|log| log.config().compaction.is_some()) {
+            return;
+        }
+        let (store, clock) = (self.clone(), Clock { time, at: now() });
+        spawn(async move {
+            let has_more = store.clean_in(at, clock).await;
+            store.shard().disks[at].cleaned_at.set((!has_more).then(now));
+            drop(turn);
+        });
+    }
+
+    /// Gives each log that is due one pass, the dirtiest first. Returns whether a pass left dirty records for the next one.
+    async fn clean_in(&self, at: usize, clock: Clock) -> bool {
+        if self.shard().config.cleaner.settings().passes_max == 0 {
+            return false;
+        }
+        let mut due = Vec::new();
+        for Log(log) in self.logs_in(at) {
+            if let Err(stop) = log.prepare_cleaning(clock.now()).await {
+                log.cleaning_stopped(&stop);
+            }
+            let backlog = log.due(clock.now());
+            due.extend(backlog.map(|(_, backlog)| (backlog.dirty_ratio(), log)));
+        }
+        due.sort_by(|a, b| b.0.total_cmp(&a.0));
+        let mut has_more = false;
+        for (_, log) in due {
+            match pass::run(&log, at, clock).await {
+                Ok(is_short) => has_more |= is_short,
+                Err(stop) => log.cleaning_stopped(&stop),
+            }
+        }
+        has_more
+    }
+
+    /// How far its compacted logs are behind at `time`.
+    pub fn cleaning(&self, time: Timestamp) -> CleaningUsage {
+        let mut usage = CleaningUsage::default();
+        for log in self.shard().logs.borrow().values() {
+            let state = log.0.state.borrow();
+            let Some(config) = state.core.config().compaction else { continue };
+            let (backlog, cleaning) = (state.backlog(&config, time), &state.cleaning);
+            if cleaning.is_uncleanable {
+                usage.uncleanable += 1;
+                usage.uncleanable_bytes += backlog.dirty_bytes();
+                continue;
+            }
+            usage.dirty_ratio_max = usage.dirty_ratio_max.max(backlog.dirty_ratio());
+            let delay_ms = state.oldest_dirty(&backlog).map(|it| config.delay_ms(it, time));
+            usage.delay_ms_max = usage.delay_ms_max.max(delay_ms.unwrap_or(0));
+            let has_expired = cleaning.checkpoint.horizon.is_some_and(|horizon| horizon <= time);
+            usage.held_back += usize::from(has_expired && !cleaning.is_fully_replicated);
+        }
+        usage
+    }
+}
+
+impl State {
+    /// Everything below is committed, decided, and in segments that are stored.
+    fn cleanable_end(&self) -> Offset {
+        let stored = self.sealing.keys().next().map_or(self.writer.base, |base| *base);
+        let decided = self.core.undecided().map_or(self.core.end(), |open| open.start);
+        self.committed().min(decided).min(stored).min(self.writer.base)
+    }
+
+    fn backlog(&self, config: &Compaction, time: Timestamp) -> Backlog {
+        Backlog::new(&self.core, config, self.cleaning.checkpoint, self.cleanable_end(), time)
+    }
+
+    fn oldest_dirty(&self, backlog: &Backlog) -> Option<Timestamp> {
+        let (base, oldest) = self.cleaning.oldest_dirty?;
+        (backlog.dirty().first()?.segment.base == base).then_some(oldest)
+    }
+}
+
+impl Inner {
+    /// Its compaction configs, if it may be compacted now.
+    fn compaction(&self) -> Option<Compaction> {
+        let state = self.state.borrow();
+        let config = state.core.config().compaction?;
+        let is_online = matches!(state.health, Health::Online) && !self.shard.closed.get();
+        let is_free = state.truncations.are_over() && state.moving.is_none();
+        let is_ready = state.high_watermark.is_some() && now() >= state.cleaning.not_before;
+        (is_online && is_free && is_ready && self.dir_failure().is_none()).then_some(config)
+    }
+
+    /// The configs and the segments of its next pass, if one is due.
+    fn due(&self, time: Timestamp) -> Option<(Compaction, Backlog)> {
+        let (config, state) = (self.compaction()?, self.state.borrow());
+        let backlog = state.backlog(&config, time);
+        let (oldest, may_expire) =
+            (state.oldest_dirty(&backlog), state.cleaning.is_fully_replicated);
+        backlog.is_due(&config, oldest, may_expire, time).then_some((config, backlog))
+    }
+
+    /// Rolls the active segment if that is due, and reads the timestamps that the compaction lags need.
+    async fn prepare_cleaning(self: &Rc<Self>, time: Timestamp) -> Result<(), Stop> {
+        let Some(config) = self.compaction() else { return Ok(()) };
+        let first_dirty = Log(self.clone()).first_dirty();
+        if must_roll(&self.state.borrow().core, &config, first_dirty, time) {
+            self.roll(time).await;
+        }
+        if config.min_lag_ms == 0 && config.max_lag_ms == i64::MAX {
+            return Ok(());
+        }
+        let _reading = self.reading().await;
+        let dirty: Vec<Span> = {
+            let state = self.state.borrow();
+            let (spans, end) = (state.core.spans(), state.cleanable_end());
+            spans.filter(|span| span.end > first_dirty && span.end <= end).collect()
+        };
+        let read = async {
+            for span in dirty.iter().filter(|it| it.segment.largest.is_none()) {
+                let indexes = self.indexes(span.segment.base, span.segment.bytes).await?;
+                self.state.borrow_mut().core.dated(span.segment.base, indexes.times.last());
+            }
+            let known = self.state.borrow().cleaning.oldest_dirty.map(|(base, _)| base);
+            if let Some(first) = dirty.first().filter(|first| Some(first.segment.base) != known) {
+                let oldest = self.first_timestamp(first).await?;
+                self.state.borrow_mut().cleaning.oldest_dirty = Some((first.segment.base, oldest));
+            }
+            Ok(())
+        };
+        let read: Result<(), Stop> = read.await;
+        let state = self.state.borrow();
+        read.map_err(|stop| {
+            if state.goes_on() && state.core.has_spans(&dirty) { stop } else { Stop::Outdated }
+        })
+    }
+
+    /// The time of a segment's first batch; that of its file if the batch has none, or one in the future.
+    async fn first_timestamp(&self, span: &Span) -> Result<Timestamp, StorageError> {
+        let (base, modified) = (span.segment.base, span.segment.modified);
+        let file = self.shard.file(self, base, false).await?;
+        let (result, page) = file.read_at(Buffer::with_capacity(PAGE_BYTES), 0).await;
+        result.map_err(StorageError::io(Action::Read, &self.log_path(base)))?;
+        let first = BatchHeader::parse(&page).map_or(Timestamp::NONE, |it| it.max_timestamp);
+        Ok(if first == Timestamp::NONE { modified } else { first.min(modified) })
+    }
+
+    /// Logs why a pass ended early, and sets the time of the next attempt.
+    fn cleaning_stopped(&self, stop: &Stop) {
+        let path = self.path();
+        let (log, error) = (path.display(), stop);
+        let retry = match stop {
+            Stop::Outdated | Stop::Storage(StorageError::Closed) => return,
+            Stop::Storage(error) if error.is_failed_write() => {
+                return self.shard.fail_dir(self.dir(), error);
+            }
+            Stop::Storage(error) if error.may_pass() => {
+                warn!(%log, %error, "compaction stopped: next attempt in a minute. It needs free space for one segment");
+                EXHAUSTED_RETRY
+            }
+            Stop::Uncleanable(_) | Stop::Storage(_) | Stop::Read(_) => {
+                error!(%log, %error, "this partition cannot be compacted, so it grows. No record was lost, and other partitions are still compacted. Next attempt in ten minutes");
+                self.state.borrow_mut().cleaning.is_uncleanable = true;
+                UNCLEANABLE_RETRY
+            }
+        };
+        self.state.borrow_mut().cleaning.not_before = now().after(retry);
+    }
+}

@@ -1,0 +1,128 @@
+//! Writes the files of one cleaned segment. They are no part of the log before their swap.
+
+use std::path::{Path, PathBuf};
+
+use bytes::Bytes;
+use flowstone_log::compaction::swap::{Unfinished, cleaned_file, swap_file};
+use flowstone_log::{Active, FileKind, Segment};
+use flowstone_runtime::{Buffer, File, OpenOptions, PAGE_BYTES, fs};
+use flowstone_types::{Offset, Timestamp};
+
+use super::Stop;
+use super::pass::Pass;
+use super::swap::{rename, unfinished};
+use crate::error::{Action, StorageError};
+use crate::home::flush_names;
+use crate::load::remove;
+
+/// Bytes of one write: the largest pooled buffer.
+const STEP_BYTES_MAX: u64 = 1 << 20;
+/// Bytes between two flushes. One large flush would delay the commits of other logs.
+const UNFLUSHED_BYTES_MAX: u64 = 32 * STEP_BYTES_MAX;
+
+/// A cleaned segment that is being written.
+pub(super) struct Output<'a> {
+    pass: &'a Pass<'a>,
+    path: PathBuf,
+    file: File,
+    /// Bytes of one write: whole pages.
+    step: usize,
+    /// Batches that wait for their write, and where in the file they begin.
+    buffer: Buffer,
+    position: u64,
+}
+
+impl<'a> Output<'a> {
+    /// Creates the file of the batches, for a group of `bytes`.
+    pub async fn create(pass: &'a Pass<'a>, base: Offset, bytes: u64) -> Result<Self, Stop> {
+        let path = pass.log.path().join(cleaned_file(base, FileKind::Log));
+        let direct = pass.log.shard.config.direct_io;
+        let file = pass.with_files(async { Ok(create(&path, direct).await?) }).await?;
+        let step = (bytes.clamp(1, STEP_BYTES_MAX) as usize).next_multiple_of(PAGE_BYTES);
+        Ok(Self { pass, path, file, step, buffer: Buffer::with_capacity(step), position: 0 })
+    }
+
+    /// Appends batches.
+    pub async fn write(&mut self, batches: Vec<Bytes>) -> Result<(), Stop> {
+        for batch in &batches {
+            let mut left = &batch[..];
+            while !left.is_empty() {
+                let (now, later) = left.split_at(left.len().min(self.step - self.buffer.len()));
+                self.buffer.extend_from_slice(now);
+                left = later;
+                if self.buffer.len() == self.step {
+                    self.write_buffer().await?;
+                }
+            }
+        }
+        Ok(())
+    }
+
+    async fn write_buffer(&mut self) -> Result<(), Stop> {
+        self.pass.pace().await?;
+        let mut pages = std::mem::replace(&mut self.buffer, Buffer::with_capacity(self.step));
+        let bytes = pages.len().next_multiple_of(PAGE_BYTES);
+        pages.extend_with_zeros(bytes);
+        let written = self.file.write_at(vec![pages.freeze()], self.position).await;
+        written.map_err(StorageError::io(Action::Write, &self.path))?;
+        self.pass.log.shard.config.cleaner.count(0, bytes);
+        self.position += bytes as u64;
+        if self.position.is_multiple_of(UNFLUSHED_BYTES_MAX) {
+            self.file.datasync().await.map_err(StorageError::io(Action::Flush, &self.path))?;
+        }
+        Ok(())
+    }
+
+    /// Puts the segment and its indexes on stable storage. Only the batches are still named `*.cleaned` then: their rename
+    /// decides the swap.
+    pub async fn finish(mut self, cleaned: Active, modified: Timestamp) -> Result<Segment, Stop> {
+        if !self.buffer.is_empty() {
+            self.write_buffer().await?;
+        }
+        let (file, path) = (&self.file, &self.path);
+        file.set_len(cleaned.bytes).await.map_err(StorageError::io(Action::Cut, path))?;
+        file.sync().await.map_err(StorageError::io(Action::Flush, path))?;
+        let aborted = cleaned.aborted.encode();
+        let (segment, index, times) = cleaned.seal(modified);
+        let mut indexes =
+            vec![(FileKind::OffsetIndex, index.encode()), (FileKind::TimeIndex, times.encode())];
+        indexes.extend(segment.has_aborted.then_some((FileKind::TransactionIndex, aborted)));
+        let (log, base) = (self.pass.log, segment.base);
+        let store = async {
+            let (dir, kinds) = (log.path(), indexes.iter().map(|it| it.0).collect::<Vec<_>>());
+            for (kind, bytes) in indexes {
+                let path = dir.join(cleaned_file(base, kind));
+                let file = create(&path, false).await?;
+                let written = file.write_at(vec![Bytes::from(bytes)], 0).await;
+                written.map_err(StorageError::io(Action::Write, &path))?;
+                file.sync().await.map_err(StorageError::io(Action::Flush, &path))?;
+            }
+            // Without the name of the batches, a start would take the renamed indexes for a swap that counts.
+            flush_names(&dir).await?;
+            for kind in kinds {
+                rename(&dir, &cleaned_file(base, kind), &swap_file(base, kind)).await?;
+            }
+            Ok(flush_names(&dir).await?)
+        };
+        self.pass.with_files(store).await?;
+        Ok(segment)
+    }
+}
+
+async fn create(path: &Path, direct: bool) -> Result<File, StorageError> {
+    let options = OpenOptions { create_new: true, write: true, direct, ..OpenOptions::default() };
+    File::open(path, options).await.map_err(StorageError::io(Action::Open, path))
+}
+
+/// Removes the files of cleaned segments that were given up, from the partition at `path`.
+pub(super) async fn discard(path: &Path) -> Result<(), StorageError> {
+    let entries = fs::read_dir(path).await.map_err(StorageError::io(Action::List, path))?;
+    let Unfinished { abandoned, cleaned, .. } = unfinished(&entries);
+    if cleaned.is_empty() {
+        return Ok(());
+    }
+    // An earlier attempt may have removed `*.swap` files, and failed to flush that.
+    flush_names(path).await?;
+    remove(path, &abandoned).await?;
+    remove(path, &cleaned).await
+}

@@ -1,0 +1,179 @@
+//! Puts a cleaned segment in the place of its group: in a log that is open, or at a start after a crash.
+//!
+//! The steps, each on stable storage before the next: the journal lets go of the old segments; the cleaned batches are renamed
+//! to `*.swap`, which decides the swap; the old files go; the batches get their name; the indexes get theirs. Appends, commits
+//! and reads from memory go on. Reads from disk wait for the last four steps.
+//!
+//! Invariant: a swap that was decided is finished, or the log goes offline and the next start finishes it.
+
+use std::ops::Range;
+use std::path::Path;
+
+use flowstone_log::compaction::Span;
+use flowstone_log::compaction::swap::{Unfinished, cleaned_file, replaces, swap_file};
+use flowstone_log::names::segment_file;
+use flowstone_log::{End, FileKind, Scanner, Segment};
+use flowstone_runtime::{DirEntry, File, OpenOptions, fs, now};
+use flowstone_types::Offset;
+use tracing::info;
+
+use super::Stop;
+use super::pass::Pass;
+use crate::error::{Action, StorageError};
+use crate::home::{flush_names, segment_files};
+use crate::load::remove;
+use crate::log::Inner;
+use crate::scan::SegmentScan;
+
+impl Pass<'_> {
+    /// Replaces a group with the segment that [`super::output::Output::finish`] has stored.
+    pub async fn swap(&self, group: &[Span], cleaned: Segment) -> Result<(), Stop> {
+        let (log, offsets) = (self.log, cleaned.base..group[group.len() - 1].end);
+        // A replay writes by segment name and position: it would overwrite the cleaned segment.
+        log.shard.config.dirs[log.dir()].drop_old_journal().await?;
+        log.committer().journal.release_below(log, offsets.end, || self.check().is_ok()).await?;
+        if log.state.borrow().writer.base == offsets.end {
+            // Otherwise the next start would append to the cleaned segment.
+            self.with_files(async { Ok(log.make_active().await?) }).await?;
+        }
+        log.quiet(|state| state.cleaning.pauses == 0 && state.truncations.are_over()).await;
+        self.with_files(async {
+            log.begin_swap(offsets.end);
+            let swapped = self.swap_alone(group, cleaned, &offsets).await;
+            log.state.borrow_mut().cleaning.is_swapping = false;
+            log.idle.notify_all();
+            swapped
+        })
+        .await
+    }
+
+    async fn swap_alone(
+        &self,
+        group: &[Span],
+        cleaned: Segment,
+        offsets: &Range<Offset>,
+    ) -> Result<(), Stop> {
+        let (log, base) = (self.log, cleaned.base);
+        // Retention counts among those who rename, as this swap does.
+        log.quiet(|state| state.readers == 0 && state.renaming == 1).await;
+        let dir = log.path();
+        let mut old = segment_files(&dir).await?;
+        old.retain(|file| replaces(offsets, *file));
+        self.check()?;
+        if !log.state.borrow().core.has_spans(group) {
+            return Err(Stop::Outdated);
+        }
+        rename(&dir, &cleaned_file(base, FileKind::Log), &swap_file(base, FileKind::Log)).await?;
+        if let Err(error) = log.finish_swap(&old, cleaned).await {
+            log.fail(&error);
+            return Err(error.into());
+        }
+        log.state.borrow_mut().core.replace(group, cleaned);
+        log.shard.forget_between(log.id, offsets);
+        Ok(())
+    }
+}
+
+impl Inner {
+    /// Makes new readers of the files wait, and lets the tail go below `end`.
+    fn begin_swap(&self, end: Offset) {
+        let mut state = self.state.borrow_mut();
+        state.cleaning.is_swapping = true;
+        let written = end.min(state.ends.written());
+        while let Some(bytes) = state.tail.drop_oldest(written) {
+            self.shard.let_go.set(self.shard.let_go.get() + bytes as u64);
+        }
+        let memory = state.tail.memory();
+        drop(state);
+        self.shard.tail_used(self.id, memory);
+    }
+
+    /// The steps after the decision. Each is tried until it lacks neither space nor file descriptors.
+    async fn finish_swap(
+        &self,
+        old: &[(Offset, FileKind)],
+        cleaned: Segment,
+    ) -> Result<(), StorageError> {
+        let (dir, base) = (self.path(), cleaned.base);
+        let flush = async || self.insist(async || flush_names(&dir).await).await;
+        let name = async |kind| {
+            let (from, to) = (swap_file(base, kind), segment_file(base, kind));
+            self.insist(async || rename(&dir, &from, &to).await).await
+        };
+        flush().await?;
+        for (base, kind) in old {
+            // By way of another name: removing a large file takes long, and readers wait.
+            self.insist(async || self.retire_file(*base, *kind, now()).await).await?;
+        }
+        flush().await?;
+        name(FileKind::Log).await?;
+        flush().await?;
+        name(FileKind::OffsetIndex).await?;
+        name(FileKind::TimeIndex).await?;
+        if cleaned.has_aborted {
+            name(FileKind::TransactionIndex).await?;
+        }
+        flush().await
+    }
+}
+
+/// Ends the swaps that a crash interrupted in the partition at `path`, which has these entries. They may be Apache Kafka's.
+/// Returns whether it changed any file.
+pub(crate) async fn finish_swaps(path: &Path, entries: &[DirEntry]) -> Result<bool, StorageError> {
+    let Unfinished { abandoned, cleaned, swaps } = unfinished(entries);
+    if cleaned.is_empty() && swaps.is_empty() {
+        return Ok(false);
+    }
+    // After a kill, a power cut could still undo the renames that the listing shows.
+    flush_names(path).await?;
+    remove(path, &abandoned).await?;
+    remove(path, &cleaned).await?;
+    let (logs, indexes): (Vec<_>, Vec<_>) = swaps.iter().partition(|it| it.1 == FileKind::Log);
+    let mut replaced = Vec::new();
+    for (base, _) in &logs {
+        replaced.push(offsets_of_swap(path, *base).await?);
+        info!(log = %path.display(), segment = %base, "finishing an interrupted compaction");
+    }
+    let mut old = segment_files(path).await?;
+    old.retain(|file| replaced.iter().any(|offsets| replaces(offsets, *file)));
+    let old: Vec<String> = old.iter().map(|(base, kind)| segment_file(*base, *kind)).collect();
+    remove(path, &old).await?;
+    for files in [logs, indexes] {
+        for (base, kind) in files {
+            rename(path, &swap_file(base, kind), &segment_file(base, kind)).await?;
+        }
+        flush_names(path).await?;
+    }
+    Ok(true)
+}
+
+/// The offsets of the cleaned segment at `base`. It was flushed before it got its name, so it must be whole.
+async fn offsets_of_swap(dir: &Path, base: Offset) -> Result<Range<Offset>, StorageError> {
+    let path = dir.join(swap_file(base, FileKind::Log));
+    let file = File::open(&path, OpenOptions::default()).await;
+    let file = file.map_err(StorageError::io(Action::Open, &path))?;
+    let bytes = file.len().await.map_err(StorageError::io(Action::Read, &path))?;
+    let mut scan = SegmentScan::open(file, path.clone(), Scanner::new(base, 0, base, bytes, true));
+    while scan.next().await?.is_some() {}
+    match scan.ended() {
+        (End::Clean, good) if good == bytes => Ok(base..scan.next_offset()),
+        (End::OldFormat(version), _) => Err(StorageError::OldFormat { path, version }),
+        (found, good) => {
+            let what = format!(
+                "this result of a compaction has {} at byte {good}. The partition is offline. Restore its directory from a copy, then restart",
+                found.describe()
+            );
+            Err(StorageError::Damaged { path, what })
+        }
+    }
+}
+
+pub(super) fn unfinished(entries: &[DirEntry]) -> Unfinished {
+    Unfinished::among(entries.iter().map(|entry| entry.name.as_str()))
+}
+
+/// Renames a file of the partition at `dir`.
+pub(super) async fn rename(dir: &Path, from: &str, to: &str) -> Result<(), StorageError> {
+    let from = dir.join(from);
+    fs::rename(&from, &dir.join(to)).await.map_err(StorageError::io(Action::Rename, &from))
+}
