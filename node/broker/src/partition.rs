@@ -9,10 +9,10 @@ mod leading;
 pub mod shell;
 mod throttled;
 
-use crate::refusal::Refusal;
-use crate::throttles::Throttled;
 use crate::traffic::{Traffic, add};
 use crate::wakes::Wake;
+use flowstone_base::refusal::Refusal;
+use flowstone_base::throttles::Throttled;
 use flowstone_batch::{Checked, Origin};
 use flowstone_controller::LOST_DIRECTORY;
 use flowstone_metadata::{Image, Partition as Told};

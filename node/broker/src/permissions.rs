@@ -4,41 +4,22 @@
 //! authorizer, every client may do everything. Where a policy decides, the questions must have been foreseen
 //! (`Handler::questions` in the broker).
 
-use crate::audit::Audit;
-use crate::cluster_view::ClusterView;
-use crate::metrics::per_minute::PerMinute;
 use crate::network::client::Client;
-use crate::peer_log::PeerLog;
 use crate::policy::decisions::Decisions;
-use crate::refusal::Refusal;
+use crate::security::Security;
 use flowstone_access::{self as access, Question, Verdict, denying_acl};
 use flowstone_audit::constant;
+use flowstone_base::cluster_view::ClusterView;
+use flowstone_base::refusal::Refusal;
 use flowstone_metadata::records::AccessControlEntryRecord;
 use flowstone_runtime::now;
 use flowstone_types::{AclOperation, AclPattern, AclPermission, AclResource, PartitionId, Uuid};
 use flowstone_wire::ErrorCode;
-use std::rc::Rc;
 use std::sync::Arc;
 use tracing::info;
 
 /// A longer name of a resource is cut in the log.
 const SHOWN_CHARACTERS_MAX: usize = 300;
-
-/// The denials of one shard.
-#[derive(Default)]
-pub struct Denials {
-    /// How many there were.
-    pub rate: PerMinute,
-    log: PeerLog,
-    audit: Rc<Audit>,
-}
-
-impl Denials {
-    /// None yet. They will be in the audit log, too.
-    pub fn new(audit: &Rc<Audit>) -> Self {
-        Self { audit: Rc::clone(audit), ..Self::default() }
-    }
-}
 
 /// Answers for the client of one request.
 pub struct Permissions<'a> {
@@ -46,7 +27,7 @@ pub struct Permissions<'a> {
     client: &'a Client,
     /// The name of its API, for the log.
     api: &'static str,
-    denials: &'a Denials,
+    security: &'a Security,
 }
 
 impl<'a> Permissions<'a> {
@@ -55,12 +36,12 @@ impl<'a> Permissions<'a> {
         view: &'a ClusterView,
         client: &'a Client,
         api: &'static str,
-        denials: &'a Denials,
+        security: &'a Security,
     ) -> Self {
-        if view.policy.get().is_some() {
+        if security.policy.get().is_some() {
             client.remembered.borrow_mut().begin(now());
         }
-        Self { view, client, api, denials }
+        Self { view, client, api, security }
     }
 
     /// Whether the policy decides for this client, so that questions must be foreseen.
@@ -183,7 +164,7 @@ impl<'a> Permissions<'a> {
         id: Uuid,
         index: i32,
     ) -> Result<PartitionId, Refusal> {
-        if self.view.acls_state().is_some() {
+        if self.security.acls_state().is_some() {
             if id.is_zero() {
                 self.check(operation, AclResource::Topic, name)?;
             } else if let Some(name) = self.view.topic_name(id) {
@@ -195,7 +176,7 @@ impl<'a> Permissions<'a> {
             }
         }
         let found = self.view.resolve(name, id, index)?;
-        let audit = &self.denials.audit;
+        let audit = &self.security.audit;
         if audit.round().is_some()
             && let Some(name) = self.view.topic_name(found.topic)
         {
@@ -207,7 +188,7 @@ impl<'a> Permissions<'a> {
     /// Identifies what the connection may remember: the state of the ACLs, of the policy's answers, and the interval of the audit log. All
     /// numbers only grow. `None` if nothing depends on the client.
     fn state(&self) -> Option<u64> {
-        let (acls, round) = (self.view.acls_state(), self.denials.audit.round());
+        let (acls, round) = (self.security.acls_state(), self.security.audit.round());
         acls.or(round)?;
         Some(acls.unwrap_or(0) + round.unwrap_or(0) + self.generation())
     }
@@ -236,16 +217,16 @@ impl<'a> Permissions<'a> {
         let restricts = |acl: &Arc<AccessControlEntryRecord>| {
             acl.permission_type == AclPermission::Deny.number() && further.contains(&acl.principal)
         };
-        let is_denied = || self.view.with_acls(|acls| acls.image.acls.values().any(restricts));
+        let is_denied = || self.security.with_acls(|acls| acls.image.acls.values().any(restricts));
         self.client.claims().is_some()
             && self.ask(|client| !client.is_super_user()) == Some(true)
-            && (self.view.policy.get().is_some()
+            && (self.security.policy.get().is_some()
                 || (!further.is_empty() && is_denied() == Some(true)))
     }
 
     /// The policy, unless the client is a super user.
     fn policy(&self) -> Option<&'a Decisions> {
-        let policy = self.view.policy.get()?;
+        let policy = self.security.policy.get()?;
         self.ask(|client| (!client.is_super_user()).then_some(policy))?
     }
 
@@ -262,7 +243,7 @@ impl<'a> Permissions<'a> {
 
     fn ask<T>(&self, ask: impl FnOnce(&access::Client<'_>) -> T) -> Option<T> {
         let Client { principal, address, .. } = self.client;
-        self.view.with_acls(|acls| {
+        self.security.with_acls(|acls| {
             let client = acls.authorizer.client(principal, address.ip());
             ask(&client.with_principals(self.further_principals()))
         })
@@ -277,7 +258,7 @@ impl<'a> Permissions<'a> {
         }
         // To find the ACL takes long if there are many. So only one principal is looked for.
         let host = self.client.address.ip();
-        let rule = self.view.with_acls(|acls| {
+        let rule = self.security.with_acls(|acls| {
             let further = self.further_principals().iter().map(String::as_str);
             let is_denied = |principal: &&str| {
                 let client = acls.authorizer.client(principal, host);
@@ -291,9 +272,9 @@ impl<'a> Permissions<'a> {
 
     /// Counts a denial, and logs it as Kafka's authorizer does.
     fn denied(&self, operation: AclOperation, resource: AclResource, name: &str) {
-        self.denials.rate.note(now());
-        self.denials.audit.denied(self.client, self.api, (operation, resource, name));
-        self.denials.log.line(|left_out| {
+        self.security.denials.rate.note(now());
+        self.security.audit.denied(self.client, self.api, (operation, resource, name));
+        self.security.denials.log.line(|left_out| {
             let Client { principal, address, .. } = self.client;
             let (host, api) = (address.ip(), self.api);
             let rule = self.denying_rule((operation, resource, name));
@@ -341,12 +322,12 @@ mod tests {
     #[test]
     fn an_idle_connection_keeps_no_long_names() {
         let config = flowstone_config::Config::dev("data", 9092, &[]).unwrap().config;
-        let (view, denials) = (ClusterView::new(&config), Denials::default());
+        let (view, security) = (ClusterView::new(&config), Security::new(&config));
         let client = Client::new(([127, 0, 0, 1], 1).into(), "PLAINTEXT", false);
         for (bytes, is_kept) in [(249, true), (1 << 20, false)] {
             let name = "t".repeat(bytes);
             let question = Question::new(AclOperation::Write, AclResource::Topic, &name);
-            let permissions = Permissions::new(&view, &client, "Produce", &denials);
+            let permissions = Permissions::new(&view, &client, "Produce", &security);
             client.remembered.borrow_mut().answers.set(question, false);
             drop(permissions);
             assert_eq!(client.remembered.borrow().answers.get(question).is_some(), is_kept);

@@ -2,14 +2,17 @@
 //!
 //! Opens the log of a partition and reports the result. `image_changes.rs` decides what a new image requires.
 
-use crate::cluster_view::ClusterView;
 use crate::deleted_topics::DeletedTopics;
-use crate::node::Node;
+use crate::fetch::session::SessionIds;
 use crate::partition::Partition;
 use crate::partition::shell::Shell;
-use crate::refusal::Refusal;
 use crate::replication::work::Work;
-use crate::settings::TopicSettings;
+use crate::store_room::StoreRoom;
+use crate::wakes::WaitingFetches;
+use flowstone_base::cluster_view::ClusterView;
+use flowstone_base::node::Node;
+use flowstone_base::refusal::Refusal;
+use flowstone_base::settings::TopicSettings;
 use flowstone_controller::told_directory;
 use flowstone_metadata::{Image, Partition as Told};
 use flowstone_partition::Rules;
@@ -25,7 +28,6 @@ use std::time::Duration;
 use tracing::error;
 
 /// The partitions of one shard.
-#[derive(Default)]
 pub struct Replicas {
     /// Looked up in every request. A fast hash is safe here: nobody can choose colliding keys, because topic
     /// ids are random numbers of our controller.
@@ -43,13 +45,31 @@ pub struct Replicas {
     pub first_opening: Cell<Option<local::Receiver<()>>>,
     /// What the replicas need of other nodes.
     pub work: Rc<Work>,
+    /// Which shards' stores have room for more batches.
+    pub room: StoreRoom,
+    /// Fetches of this shard's clients that wait for partitions of other shards.
+    pub fetches: WaitingFetches,
+    /// Ids for the fetch sessions of this shard's clients.
+    pub session_ids: SessionIds,
 }
 
 impl Replicas {
-    /// No replicas yet, on a shard of `node`.
-    pub fn new(node: &Node) -> Self {
+    /// No replicas yet, on shard `index` of `node`.
+    pub fn new(index: usize, node: &Node, room: StoreRoom) -> Self {
         let throttles = Arc::clone(&node.status.throttles);
-        Self { work: Rc::new(Work::new(throttles)), ..Self::default() }
+        Self {
+            open: RefCell::default(),
+            offline: RefCell::default(),
+            opening: RefCell::default(),
+            deleted_topics: DeletedTopics::default(),
+            generation: Cell::new(0),
+            follow_images: Cell::new(false),
+            first_opening: Cell::new(None),
+            work: Rc::new(Work::new(throttles)),
+            room,
+            fetches: WaitingFetches::default(),
+            session_ids: SessionIds::new(index, node.shards),
+        }
     }
 
     /// An open partition.

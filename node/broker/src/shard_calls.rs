@@ -1,9 +1,9 @@
 //! Runs work on other shards: on the owner of a partition, or on all shards.
 
 use crate::partition::Partition;
-use crate::refusal::Refusal;
 use crate::shard::Shard;
 use crate::shard_mail::{Answer, Job};
+use flowstone_base::refusal::Refusal;
 use flowstone_runtime::local::oneshot;
 use flowstone_runtime::spawn;
 use flowstone_types::PartitionId;
@@ -54,9 +54,9 @@ where
 impl Shard {
     /// Sends `job` to shard `to`, without waiting for room in its mailbox.
     pub fn dispatch(self: &Rc<Self>, to: usize, job: Job<Self>) {
-        if let Err(job) = self.peers.try_send(to, job) {
+        if let Err(job) = self.mail.try_send(to, job) {
             let shard = Rc::clone(self);
-            spawn(async move { shard.peers.send(to, job).await });
+            spawn(async move { shard.mail.send(to, job).await });
         }
     }
 
@@ -69,16 +69,16 @@ impl Shard {
         W: FnOnce(&Rc<Self>) -> F + Send + 'static,
     {
         let home = self.index;
-        let (key, answer) = self.peers.expect_answer();
+        let (key, answer) = self.mail.expect_answer();
         let job: Job<Self> = Box::new(move |shard| {
             let working = work(shard);
             let shard = Rc::clone(shard);
             spawn(async move {
                 let answer: Box<dyn Any + Send> = Box::new(working.await);
-                shard.dispatch(home, Box::new(move |home| home.peers.answered(key, answer)));
+                shard.dispatch(home, Box::new(move |home| home.mail.answered(key, answer)));
             });
         });
-        self.peers.send(to, job).await;
+        self.mail.send(to, job).await;
         answer
     }
 
@@ -102,8 +102,8 @@ impl Shard {
         F: Future<Output = T> + 'static,
         W: Fn(Rc<Self>) -> F + Clone + Send + 'static,
     {
-        let mut answers = Vec::with_capacity(self.peers.count());
-        for to in 0..self.peers.count() {
+        let mut answers = Vec::with_capacity(self.mail.count());
+        for to in 0..self.mail.count() {
             let work = work.clone();
             answers.push(self.post(to, move |shard: &Rc<Self>| work(Rc::clone(shard))).await);
         }

@@ -22,13 +22,13 @@ pub const MAILBOX_JOBS_MAX: usize = 16_384;
 const FULL_MAILBOX_PAUSE: Duration = Duration::from_millis(1);
 
 /// Sends jobs to the shards of this node, and receives the answers.
-pub struct Peers<S> {
+pub struct ShardMail<S> {
     mailers: Vec<Mailer<Job<S>>>,
     answers: RefCell<HashMap<u64, local::Sender<Box<dyn Any + Send>>>>,
     next_answer: Cell<u64>,
 }
 
-impl<S: 'static> Peers<S> {
+impl<S: 'static> ShardMail<S> {
     /// `mailers[i]` sends to shard `i`.
     pub fn new(mailers: Vec<Mailer<Job<S>>>) -> Self {
         Self { mailers, answers: RefCell::default(), next_answer: Cell::new(0) }

@@ -8,7 +8,7 @@
 //! A replica may move while this broker does not run, or a stop may interrupt the deletion of its log. The directory is
 //! removed if other replicas are in sync.
 
-use crate::node::Node;
+use flowstone_base::node::Node;
 use flowstone_metadata::Image;
 use flowstone_quorum::MetadataQuorum;
 use flowstone_store::{FoundPartition, LogDir};

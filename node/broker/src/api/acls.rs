@@ -3,9 +3,9 @@
 use super::handler::{Call, Changes, Handler, Questions, Refused, Respond};
 use crate::audit::changes::change;
 use crate::cluster::controller_calls::decide;
-use crate::refusal::Refusal;
 use crate::shard::Shard;
 use flowstone_audit::{Change, constant};
+use flowstone_base::refusal::Refusal;
 use flowstone_controller::{AclFilter, Random, create_acls, delete_acls, describe_acls};
 use flowstone_metadata::records::AccessControlEntryRecord;
 use flowstone_runtime::random_u64;
@@ -203,8 +203,8 @@ fn delete_changes(_: &DeleteAclsRequest, response: &DeleteAclsResponse) -> Vec<C
 
 /// As in Kafka, a node without an authorizer has no ACLs to speak of.
 fn has_authorizer(shard: &Shard) -> Result<(), Refusal> {
-    match shard.view.acls_state() {
-        Some(_) if shard.view.policy.get().is_some() => Err(Refusal::new(
+    match shard.security.acls_state() {
+        Some(_) if shard.security.policy.get().is_some() => Err(Refusal::new(
             ErrorCode::SecurityDisabled,
             "ACLs have no effect: a policy of OPA decides (authorizer.class.name)",
         )),

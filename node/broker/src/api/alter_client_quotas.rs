@@ -3,8 +3,8 @@
 use super::handler::{Call, Changes, Handler, Questions, Refused, Respond};
 use crate::audit::changes::{change, listed};
 use crate::cluster::controller_calls::decide;
-use crate::refusal::Refusal;
 use flowstone_audit::Change;
+use flowstone_base::refusal::Refusal;
 use flowstone_controller::{QuotaAlteration, alter_client_quotas};
 use flowstone_metadata::QuotaEntity;
 use flowstone_wire::messages::alter_client_quotas_request::{self as asked, OpData};

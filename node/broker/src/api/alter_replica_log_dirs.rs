@@ -4,10 +4,10 @@
 
 use super::handler::{Call, Changes, Handler, Questions, Refused, Respond};
 use crate::audit::changes::change;
-use crate::refusal::Refusal;
 use crate::replicas::is_assigned;
 use crate::shard::Shard;
 use flowstone_audit::{Change, kept};
+use flowstone_base::refusal::Refusal;
 use flowstone_log::names;
 use flowstone_store::MoveError;
 use flowstone_types::{PartitionId, Uuid, valid_topic_name};

@@ -3,8 +3,8 @@
 use super::handler::{Call, Changes, Handler, Questions, Refused, Respond};
 use crate::audit::changes::{change, listed};
 use crate::cluster::controller_calls::decide;
-use crate::refusal::Refusal;
 use flowstone_audit::Change;
+use flowstone_base::refusal::Refusal;
 use flowstone_controller::{
     ApiError, ScramDeletion, ScramMechanism, ScramUpsertion, alter_user_scram_credentials,
 };

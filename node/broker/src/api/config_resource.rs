@@ -1,8 +1,8 @@
 //! Finds the resource that a request for configs names.
 
 use crate::permissions::Permissions;
-use crate::refusal::Refusal;
 use flowstone_access::Question;
+use flowstone_base::refusal::Refusal;
 use flowstone_controller::Sender;
 use flowstone_metadata::{ConfigResource, Image, ResourceKind};
 use flowstone_types::{AclOperation, AclResource, NodeId};

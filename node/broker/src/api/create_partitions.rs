@@ -3,8 +3,8 @@
 use super::handler::{Call, Changes, Handler, Questions, Refused, Respond};
 use crate::audit::changes::change;
 use crate::quotas::mutations::decide_within;
-use crate::refusal::Refusal;
 use flowstone_audit::Change;
+use flowstone_base::refusal::Refusal;
 use flowstone_controller::{NewPartitions, Random, create_partitions_within, repeated};
 use flowstone_runtime::random_u64;
 use flowstone_types::{AclOperation, AclResource, NodeId};

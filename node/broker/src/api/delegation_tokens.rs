@@ -5,13 +5,13 @@ use super::handler::{Call, Changes, Handler, Questions, Refused, Respond};
 use crate::cluster::controller_calls::decide;
 use crate::delegation::Delegation;
 use crate::network::client::{ANONYMOUS, Client};
-use crate::node::CONTROLLER_SHARD;
 use crate::permissions::Permissions;
 use crate::principal;
-use crate::refusal::Refusal;
 use crate::shard::Shard;
 use bytes::Bytes;
 use flowstone_access::Question;
+use flowstone_base::node::CONTROLLER_SHARD;
+use flowstone_base::refusal::Refusal;
 use flowstone_config::{Config, SecurityProtocol};
 use flowstone_controller::{
     ApiError, Decision, NewToken, TokenLifetimes, create_delegation_token,
@@ -95,7 +95,7 @@ async fn check_before_forwarding(
         checked = check_owner(client, permissions, creation).await;
     }
     checked.inspect_err(|refusal| {
-        shard.audit.token_changed(client, reply_to.api, "", "", refusal.code as i16);
+        shard.security.audit.token_changed(client, reply_to.api, "", "", refusal.code as i16);
     })
 }
 
@@ -138,7 +138,13 @@ impl Respond for CreateDelegationTokenRequest {
             Err(refusal) => not_created(&refusal),
         };
         let api = Api::CreateDelegationToken;
-        shard.audit.token_changed(client, api, &response.token_id, &details, response.error_code);
+        shard.security.audit.token_changed(
+            client,
+            api,
+            &response.token_id,
+            &details,
+            response.error_code,
+        );
         let (kind, name) = parts(&owner);
         let response = response.with_principal_type(kind).with_principal_name(name);
         if client.version < 3 {
@@ -291,7 +297,7 @@ type EndRule = fn(
 
 /// The id of the token with this HMAC. It takes one HMAC for each token, so one shard runs all searches of a node in turn.
 async fn token_with(shard: Rc<Shard>, key: SecretKey, hmac: Bytes) -> Option<String> {
-    let _turn = shard.token_searches.acquire().await;
+    let _turn = shard.security.token_searches.acquire().await;
     let image = shard.view.image();
     offload(move || image.delegation_tokens.keys().find(|id| key.is_hmac(id, &hmac)).cloned()).await
 }
@@ -326,7 +332,7 @@ async fn set_end(
         Ok(Timestamp(ends)) => (0, ends, format!("expiry timestamp {ends}")),
         Err(refusal) => (refusal.code as i16, -1, String::new()),
     };
-    shard.audit.token_changed(client, api, &id.unwrap_or_default(), &details, code);
+    shard.security.audit.token_changed(client, api, &id.unwrap_or_default(), &details, code);
     (code, ends)
 }
 

@@ -1,7 +1,7 @@
 //! DescribeClientQuotas (key 48): the quotas of users, client ids and addresses (KIP-546).
 
 use super::handler::{Call, Changes, Handler, Questions, Refused, Respond};
-use crate::refusal::Refusal;
+use flowstone_base::refusal::Refusal;
 use flowstone_controller::{ApiError, QuotaMatch, describe_client_quotas};
 use flowstone_metadata::Image;
 use flowstone_wire::messages::describe_client_quotas_request::ComponentData;

@@ -2,10 +2,10 @@
 
 use super::config_resource::{self, own_resource};
 use super::handler::{Call, Changes, Handler, Questions, Refused, Respond};
-use crate::cluster_view::ClusterView;
 use crate::network::client::Client;
 use crate::permissions::Permissions;
-use crate::refusal::Refusal;
+use flowstone_base::cluster_view::ClusterView;
+use flowstone_base::refusal::Refusal;
 use flowstone_config::{Described, Overrides};
 use flowstone_metadata::{ConfigResource, ResourceKind};
 use flowstone_runtime::yield_now;
@@ -146,7 +146,7 @@ fn tell(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::permissions::Denials;
+    use crate::security::Security;
     use flowstone_config::Config;
     use futures_lite::future::{block_on, poll_once};
 
@@ -154,9 +154,9 @@ mod tests {
     #[test]
     fn a_request_for_many_topics_lets_others_go_on() {
         let config = Config::dev("data", 9092, &[]).expect("the defaults are right").config;
-        let (view, denials) = (ClusterView::new(&config), Denials::default());
+        let (view, security) = (ClusterView::new(&config), Security::new(&config));
         let client = Client::new(([127, 0, 0, 1], 1).into(), "PLAINTEXT", false);
-        let permissions = Permissions::new(&view, &client, "", &denials);
+        let permissions = Permissions::new(&view, &client, "", &security);
         let topic = |number: usize| {
             DescribeConfigsResource::default()
                 .with_resource_type(ResourceKind::Topic.number())

@@ -1,8 +1,8 @@
 //! DescribeLogDirs (key 35): the log directories, their free space, and the logs in them.
 
 use super::handler::{Call, Changes, Handler, Questions, Refused, Respond};
-use crate::refusal::Refusal;
 use crate::shard::Shard;
+use flowstone_base::refusal::Refusal;
 use flowstone_types::{CLUSTER_METADATA, Uuid};
 use flowstone_wire::messages::describe_log_dirs_response::{
     DescribeLogDirsPartition, DescribeLogDirsResult, DescribeLogDirsTopic,

@@ -2,7 +2,7 @@
 
 use super::handler::{Call, Changes, Handler, Questions, Refused, Respond};
 use crate::partition::Partition;
-use crate::refusal::Refusal;
+use flowstone_base::refusal::Refusal;
 use flowstone_log::ActiveProducer;
 use flowstone_types::{AclOperation, AclResource, Uuid};
 use flowstone_wire::messages::describe_producers_response::{

@@ -1,9 +1,9 @@
 //! DescribeQuorum (key 55): the leader, voters and observers of the metadata quorum.
 
 use super::handler::{Call, Changes, Handler, Questions, Refused, Respond};
-use crate::node::CONTROLLER_SHARD;
-use crate::refusal::Refusal;
 use crate::shard::Shard;
+use flowstone_base::node::CONTROLLER_SHARD;
+use flowstone_base::refusal::Refusal;
 use flowstone_quorum::MetadataQuorum;
 use flowstone_raft::{QuorumDescription, ReplicaState as Replica};
 use flowstone_types::CLUSTER_METADATA;
@@ -27,7 +27,7 @@ impl Respond for DescribeQuorumRequest {
         Call { shard, client, .. }: Call<'_>,
     ) -> DescribeQuorumResponse {
         let ask = |shard: &Rc<Shard>| {
-            let described = shard.quorum.replica().and_then(MetadataQuorum::describe);
+            let described = shard.cluster.quorum.replica().and_then(MetadataQuorum::describe);
             std::future::ready(described)
         };
         let described = shard.call(CONTROLLER_SHARD, ask).await;

@@ -192,9 +192,9 @@ fn describe(
 mod tests {
     use super::super::group_words::image_with;
     use super::*;
-    use crate::cluster_view::ClusterView;
     use crate::network::client::Client;
-    use crate::permissions::Denials;
+    use crate::security::Security;
+    use flowstone_base::cluster_view::ClusterView;
     use flowstone_config::Config;
     use flowstone_wire::messages::describe_topic_partitions_request::{
         Cursor as AskedCursor, TopicRequest,
@@ -216,9 +216,9 @@ mod tests {
             .with_response_partition_limit(2)
             .with_cursor(from);
         let config = Config::dev("data", 9092, &[]).expect("the defaults are right").config;
-        let (view, denials) = (ClusterView::new(&config), Denials::default());
+        let (view, security) = (ClusterView::new(&config), Security::new(&config));
         let client = Client::new(([127, 0, 0, 1], 1).into(), "PLAINTEXT", false);
-        let permissions = Permissions::new(&view, &client, "", &denials);
+        let permissions = Permissions::new(&view, &client, "", &security);
         let response = handle(2000, &image_with("t", 3), "PLAINTEXT", &permissions, &request);
         let topics = response.topics.into_iter().map(|topic| {
             (topic.name.unwrap().to_string(), topic.error_code, topic.partitions.len())

@@ -1,7 +1,7 @@
 //! DescribeUserScramCredentials (key 50): which users have SCRAM credentials, without the keys (KIP-554).
 
 use super::handler::{Call, Changes, Handler, Questions, Refused, Respond};
-use crate::refusal::Refusal;
+use flowstone_base::refusal::Refusal;
 use flowstone_controller::{DescribedScram, describe_user_scram_credentials};
 use flowstone_wire::messages::describe_user_scram_credentials_response::{
     CredentialInfo, DescribeUserScramCredentialsResult,

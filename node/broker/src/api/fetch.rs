@@ -95,7 +95,7 @@ async fn handle(
         id: request.session_id,
         epoch: if sessionless { -1 } else { request.session_epoch },
     };
-    let new_id = shard.session_ids.next();
+    let new_id = shard.replicas.session_ids.next();
     let plan = sessions.plan(asked, wanted(&request), &forgotten(&request), new_id);
     let plan = match plan {
         Ok(plan) => plan,
@@ -144,7 +144,7 @@ async fn take_back(shard: &Shard, wanted: &[Wanted<PartitionKey>], reads: &[Read
                     add(&partition.traffic.unsent, bytes);
                 }
             };
-            shard.peers.send(shard.node.owner_of(id), Box::new(note)).await;
+            shard.mail.send(shard.node.owner_of(id), Box::new(note)).await;
         }
     }
 }

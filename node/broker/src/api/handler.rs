@@ -6,11 +6,11 @@ use crate::network::client::Client;
 use crate::network::replies::{Pending, Reply};
 use crate::permissions::Permissions;
 use crate::quotas::enforce;
-use crate::refusal::Refusal;
 use crate::shard::Shard;
 use bytes::Bytes;
 use flowstone_access::Question;
 use flowstone_audit::Change;
+use flowstone_base::refusal::Refusal;
 use flowstone_metadata::Image;
 use flowstone_quotas::Kind;
 use flowstone_types::{AclOperation, AclResource, Instant};
@@ -66,11 +66,11 @@ pub trait Serve: Handler {
 
 impl<R: Respond> Serve for R {
     async fn serve(request: Self, call: Call<'_>, _: Fetching<'_>) -> Pending {
-        let is_audited = R::CHANGES.is_some() && call.shard.audit.keeps_changes();
+        let is_audited = R::CHANGES.is_some() && call.shard.security.audit.keeps_changes();
         let audited = is_audited.then(|| request.clone());
         let response = R::respond(request, call).await;
         if let Some(request) = audited {
-            call.shard.audit.changed(call.client, R::API, changes(&request, &response));
+            call.shard.security.audit.changed(call.client, R::API, changes(&request, &response));
         }
         call.reply(Response::of::<R>(response))
     }

@@ -3,8 +3,8 @@
 use super::config_changes::{self, Outcome, Resource, Rule, shown};
 use super::handler::{Call, Changes, Handler, Questions, Refused, Respond};
 use crate::audit::changes::listed;
-use crate::refusal::Refusal;
 use flowstone_audit::Change;
+use flowstone_base::refusal::Refusal;
 use flowstone_config::Overrides;
 use flowstone_controller::{ConfigChange, ConfigOp, alter_configs};
 use flowstone_wire::ErrorCode;

@@ -2,8 +2,8 @@
 
 use super::handler::{Call, Changes, Handler, Questions, Refused, Respond};
 use crate::cluster::controller_calls::new_producer_id;
-use crate::refusal::Refusal;
 use flowstone_access::Question;
+use flowstone_base::refusal::Refusal;
 use flowstone_types::{AclOperation, AclResource};
 use flowstone_wire::ErrorCode;
 use flowstone_wire::messages::{InitProducerIdRequest, InitProducerIdResponse, ProducerId};

@@ -2,7 +2,7 @@
 
 use super::config_resource::BROKER_LOGGER;
 use super::handler::{Call, Changes, Handler, Questions, Refused, Respond};
-use crate::refusal::Refusal;
+use flowstone_base::refusal::Refusal;
 use flowstone_metadata::ResourceKind;
 use flowstone_wire::messages::list_config_resources_response::ConfigResource;
 use flowstone_wire::messages::{ListConfigResourcesRequest, ListConfigResourcesResponse};

@@ -3,7 +3,7 @@
 use super::handler::{Call, Changes, Handler, Questions, Refused, Respond};
 use crate::fetch::reader::isolation;
 use crate::partition::{Partition, known_epoch};
-use crate::refusal::Refusal;
+use flowstone_base::refusal::Refusal;
 use flowstone_partition::Isolation;
 use flowstone_types::{AclOperation, AclResource, LeaderEpoch, Offset, Timestamp, Uuid};
 use flowstone_wire::ErrorCode;

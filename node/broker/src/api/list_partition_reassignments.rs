@@ -2,7 +2,7 @@
 
 use super::handler::{Call, Changes, Handler, Questions, Refused, Respond};
 use crate::cluster::controller_calls::decide_as;
-use crate::refusal::Refusal;
+use flowstone_base::refusal::Refusal;
 use flowstone_controller::{Active, Decision, Reassignment};
 use flowstone_types::NodeId;
 use flowstone_wire::messages::list_partition_reassignments_response::{

@@ -7,8 +7,8 @@ use crate::fetch::partitions::FetchedPartitions;
 use crate::network::client::{Client, ConnectionState};
 use crate::network::replies::{Pending, Reply};
 use crate::permissions::Permissions;
-use crate::refusal::Refusal;
 use crate::shard::Shard;
+use flowstone_base::refusal::Refusal;
 use flowstone_controller::Sender;
 use flowstone_runtime::now;
 use flowstone_wire::{ReplyTo, Request, RequestBody, ResponseBody, with_request};
@@ -105,7 +105,8 @@ fn answer_as<'a, R: Serve + 'a>(
     }
     Box::pin(async move {
         let began = now();
-        let permissions = &Permissions::new(&shard.view, client, R::API.row().name, &shard.denials);
+        let permissions =
+            &Permissions::new(&shard.view, client, R::API.row().name, &shard.security);
         let call = Call { shard, client, permissions, reply_to, began };
         if permissions.needs_foresight() {
             Box::pin(call.foresee(&request)).await;
@@ -124,7 +125,7 @@ fn answer_as<'a, R: Serve + 'a>(
 pub async fn refuse(shard: &Rc<Shard>, client: &Client, request: &Request) -> Option<Reply> {
     let (began, reply_to) = (now(), request.header.reply_to());
     let permissions =
-        &Permissions::new(&shard.view, client, reply_to.api.row().name, &shard.denials);
+        &Permissions::new(&shard.view, client, reply_to.api.row().name, &shard.security);
     let call = Call { shard, client, permissions, reply_to, began };
     let response = with_request!(&request.body, body => refuse_as(body, call)).await?;
     Some(response.encode(shard, reply_to, began))
@@ -157,7 +158,7 @@ async fn check_claims(
     permissions.foresee(asked.iter().copied()).await;
     asked.retain(|question| !permissions.answer(*question));
     let bare = client.without_claims();
-    let of_bare = Permissions::new(&shard.view, &bare, "", &shard.denials);
+    let of_bare = Permissions::new(&shard.view, &bare, "", &shard.security);
     of_bare.foresee(asked.iter().copied()).await;
     permissions.require(asked.into_iter().find(|question| of_bare.answer(*question)))
 }

@@ -3,7 +3,7 @@
 use super::group_words::{optional, partition_codes, text};
 use super::handler::{Call, Changes, Handler, Questions, Refused, Respond};
 use crate::coordinator::group_calls::ask_group;
-use crate::refusal::Refusal;
+use flowstone_base::refusal::Refusal;
 use flowstone_coordinators::{Answer, Commit, CommitTopic, OffsetCommit, Request, TopicResult};
 use flowstone_metadata::{Image, Topic};
 use flowstone_types::{AclOperation, AclResource};

@@ -11,10 +11,10 @@ use crate::network::replies::{Pending, Reply};
 use crate::partition::Acknowledged;
 use crate::permissions::Permissions;
 use crate::quotas::enforce;
-use crate::refusal::Refusal;
 use crate::shard::Shard;
 use bytes::Bytes;
 use flowstone_access::Question;
+use flowstone_base::refusal::Refusal;
 use flowstone_batch::{self as batch, Checked, Origin};
 use flowstone_partition::Acks;
 use flowstone_quotas::Kind;
@@ -343,7 +343,7 @@ async fn check(
             checked
         } else {
             let window = batch::window_bytes(&records) as u64;
-            let _window = shard.memory.windows.take(window).await;
+            let _window = shard.connections.memory.windows.take(window).await;
             offload(move || batch::check(records, &rules, now)).await
         }
     };
@@ -355,7 +355,7 @@ async fn check(
 fn append(shard: &Shard, id: PartitionId, batch: Checked, wish: Wish) -> Appending {
     let partition = shard.replicas.get(id)?;
     let appended = partition.append(batch, Origin::Client, wish.acks)?;
-    shard.room.tell(shard.index, shard.store.has_room());
+    shard.replicas.room.tell(shard.index, shard.store.has_room());
     // With acks=0, an error of the own disk still closes the connection.
     let acks = wish.acks.unwrap_or(Acks::Leader);
     let waits = partition.acknowledged(acks, appended.last_offset.plus(1), wish.until);

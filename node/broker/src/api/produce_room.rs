@@ -14,7 +14,7 @@ pub async fn wait(
     ids: impl Iterator<Item = PartitionId>,
 ) -> Vec<PartitionId> {
     let is_here = owner == shard.index;
-    if if is_here { shard.store.has_room() } else { shard.room.is_at(owner) } {
+    if if is_here { shard.store.has_room() } else { shard.replicas.room.is_at(owner) } {
         return Vec::new();
     }
     let ids: Vec<PartitionId> = ids.collect();
@@ -24,13 +24,13 @@ pub async fn wait(
             let owner = Rc::clone(owner);
             async move {
                 let found = wait_here(&owner, ids).await;
-                owner.room.tell(owner.index, owner.store.has_room());
+                owner.replicas.room.tell(owner.index, owner.store.has_room());
                 found
             }
         };
         let (waited, hanging) = shard.call(owner, wait).await;
         // Check again after a wait: other requests waited too.
-        if !waited || shard.room.is_at(owner) {
+        if !waited || shard.replicas.room.is_at(owner) {
             return hanging;
         }
     }

@@ -5,10 +5,10 @@
 use super::handler::{Call, Changes, Handler, Questions, Refused, Respond};
 use crate::audit::changes::change;
 use crate::network::client::Client;
-use crate::node::CONTROLLER_SHARD;
-use crate::refusal::Refusal;
 use crate::shard::Shard;
 use flowstone_audit::Change;
+use flowstone_base::node::CONTROLLER_SHARD;
+use flowstone_base::refusal::Refusal;
 use flowstone_raft::control::VoterEndpoint;
 use flowstone_raft::{Request, Response, messages};
 use flowstone_wire::messages::{
@@ -124,7 +124,7 @@ async fn ask(shard: &Rc<Shard>, client: &Client, request: Request) -> Option<Res
     let listener = client.listener;
     let ask = move |shard: &Rc<Shard>| {
         let shard = Rc::clone(shard);
-        async move { shard.quorum.replica()?.request(listener, request).await }
+        async move { shard.cluster.quorum.replica()?.request(listener, request).await }
     };
     shard.call(CONTROLLER_SHARD, ask).await
 }

@@ -3,8 +3,8 @@
 use super::handler::{Call, Changes, Handler, Questions, Refused, Respond};
 use crate::audit::changes::change;
 use crate::cluster::controller_calls::decide_as;
-use crate::refusal::Refusal;
 use flowstone_audit::Change;
+use flowstone_base::refusal::Refusal;
 use flowstone_controller::{Active, Decision};
 use flowstone_types::NodeId;
 use flowstone_wire::messages::{UnregisterBrokerRequest, UnregisterBrokerResponse};

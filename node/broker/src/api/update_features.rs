@@ -2,10 +2,10 @@
 
 use super::handler::{Call, Changes, Handler, Questions, Refused, Respond};
 use crate::audit::changes::change;
-use crate::node::CONTROLLER_SHARD;
-use crate::refusal::Refusal;
 use crate::shard::Shard;
 use flowstone_audit::Change;
+use flowstone_base::node::CONTROLLER_SHARD;
+use flowstone_base::refusal::Refusal;
 use flowstone_controller::{FeatureUpdate, UpgradeType};
 use flowstone_wire::messages::update_features_response::UpdatableFeatureResult;
 use flowstone_wire::messages::{UpdateFeaturesRequest, UpdateFeaturesResponse};
@@ -34,7 +34,7 @@ impl Respond for UpdateFeaturesRequest {
         let update = move |shard: &Rc<Shard>| {
             let shard = Rc::clone(shard);
             async move {
-                let quorum = shard.quorum.replica().ok_or(ErrorCode::NotController)?;
+                let quorum = shard.cluster.quorum.replica().ok_or(ErrorCode::NotController)?;
                 let decided = quorum.update_features(&updates, validate_only).await?;
                 quorum.followed(decided.end).await;
                 decided.response.map_err(Refusal::from)

@@ -4,9 +4,9 @@ use super::controller_calls::decide_as;
 use super::controller_link;
 use super::controller_rpcs::ToController;
 use super::forward::{self, Requester};
-use crate::node::Node;
-use crate::refusal::Refusal;
 use crate::shard::Shard;
+use flowstone_base::node::Node;
+use flowstone_base::refusal::Refusal;
 use flowstone_config::Settings;
 use flowstone_controller::messages::{self, AskedConfig, AskedTopic, CreatedTopicResult};
 use flowstone_controller::{
@@ -27,7 +27,7 @@ const CREATION_MS_MAX: i32 = 30_000;
 
 /// Starts to create topics for a client, with the broker's defaults. A topic that is already being created is left out.
 pub fn begin(shard: &Rc<Shard>, client: Requester, names: impl Iterator<Item = String>) {
-    let begun = shard.creations.begin(names);
+    let begun = shard.cluster.pending_topics.begin(names);
     if begun.is_empty() {
         return;
     }
@@ -38,7 +38,7 @@ pub fn begin(shard: &Rc<Shard>, client: Requester, names: impl Iterator<Item = S
         if let Err(why) = create(&shard, &client, topics).await {
             debug!("cannot create the topics that clients asked for: {why}");
         }
-        shard.creations.end(&begun);
+        shard.cluster.pending_topics.end(&begun);
     });
 }
 
@@ -137,7 +137,7 @@ async fn create(
         return create_elsewhere(shard, from, &topics).await;
     }
     let created = create_here(shard, Some(from.clone()), topics).await?;
-    shard.audit.created(&from.who(), &created);
+    shard.security.audit.created(&from.who(), &created);
     Ok(created)
 }
 

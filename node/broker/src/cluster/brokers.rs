@@ -1,6 +1,6 @@
 //! The brokers that clients are told of, each with its address on the listener that the client has used.
 
-use crate::node::{Endpoint, Node};
+use flowstone_base::node::{Endpoint, Node};
 use flowstone_controller::is_online;
 use flowstone_metadata::{Image, Partition};
 use flowstone_types::{NodeId, Uuid};

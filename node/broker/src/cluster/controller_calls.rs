@@ -4,9 +4,9 @@
 //! shard. The caller gets its answer once all shards of this node follow the new image.
 
 use super::controller_link::{self, NoAnswer};
-use crate::node::CONTROLLER_SHARD;
-use crate::refusal::Refusal;
 use crate::shard::Shard;
+use flowstone_base::node::CONTROLLER_SHARD;
+use flowstone_base::refusal::Refusal;
 use flowstone_controller::messages::AllocateProducerIdsRequest;
 use flowstone_controller::{Active, Decision};
 use flowstone_metadata::Image;
@@ -32,7 +32,7 @@ where
     let ask = move |shard: &Rc<Shard>| {
         let shard = Rc::clone(shard);
         async move {
-            let quorum = shard.quorum.replica().ok_or(ErrorCode::NotController)?;
+            let quorum = shard.cluster.quorum.replica().ok_or(ErrorCode::NotController)?;
             let decided = quorum.decide(decide).await?;
             quorum.followed(decided.end).await;
             Ok(decided.response)
@@ -44,7 +44,7 @@ where
 /// Returns a producer id that was never handed out before.
 pub async fn new_producer_id(shard: &Rc<Shard>) -> Result<ProducerId, Refusal> {
     loop {
-        if let Some(id) = shard.producer_ids.next() {
+        if let Some(id) = shard.cluster.producer_ids.next() {
             return Ok(id);
         }
         let request = AllocateProducerIdsRequest {
@@ -63,7 +63,7 @@ pub async fn new_producer_id(shard: &Rc<Shard>) -> Result<ProducerId, Refusal> {
         }
         // If two callers ask at once, both get a block. The ids left over in one block are lost.
         let start = block.producer_id_start;
-        shard.producer_ids.refill(start..start + i64::from(block.producer_id_len));
+        shard.cluster.producer_ids.refill(start..start + i64::from(block.producer_id_len));
     }
 }
 

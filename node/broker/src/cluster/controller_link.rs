@@ -1,8 +1,8 @@
 //! Requests of this broker to the active controller, wherever that is.
 
 use super::controller_rpcs::ToController;
-use crate::node::CONTROLLER_SHARD;
 use crate::shard::Shard;
+use flowstone_base::node::CONTROLLER_SHARD;
 use flowstone_controller::messages::{CreateTopicsRequest, EnvelopeRequest};
 use flowstone_links::CallError;
 use flowstone_quorum::MetadataQuorum;
@@ -36,11 +36,11 @@ pub enum NoAnswer {
 
 /// Waits until the connection to the active controller has ended, or another controller is active.
 pub async fn controller_changed(shard: &Shard) {
-    let Some(quorum) = shard.quorum.replica() else { return pending().await };
+    let Some(quorum) = shard.cluster.quorum.replica() else { return pending().await };
     let changed = quorum.leader_changed();
     match quorum.leader().address.filter(|_| !quorum.is_active()) {
         Some(address) => {
-            let link = shard.quorum.links.to(&address);
+            let link = shard.cluster.quorum.links.to(&address);
             or(changed, link.lost()).await;
         }
         None => changed.await,
@@ -57,7 +57,7 @@ pub async fn ask<R: ToController>(shard: &Rc<Shard>, request: R) -> Result<R::Re
 }
 
 async fn ask_here<R: ToController>(shard: &Rc<Shard>, request: R) -> Result<R::Response, NoAnswer> {
-    let quorum = shard.quorum.replica().ok_or(NoAnswer::NoController)?;
+    let quorum = shard.cluster.quorum.replica().ok_or(NoAnswer::NoController)?;
     let until = now().after(ELECTION);
     loop {
         let changed = quorum.leader_changed();
@@ -68,9 +68,9 @@ async fn ask_here<R: ToController>(shard: &Rc<Shard>, request: R) -> Result<R::R
         if let Some(address) = leader.address.filter(|_| leader.id != Some(shard.node.id)) {
             let (links, timeout) = match R::KEY {
                 EnvelopeRequest::KEY | CreateTopicsRequest::KEY => {
-                    (&shard.quorum.forwards, FORWARD_TIMEOUT)
+                    (&shard.cluster.quorum.forwards, FORWARD_TIMEOUT)
                 }
-                _ => (&shard.quorum.links, TIMEOUT),
+                _ => (&shard.cluster.quorum.links, TIMEOUT),
             };
             let link = links.to(&address);
             let given_up = async {

@@ -2,8 +2,8 @@
 //!
 //! The rules are in `flowstone_controller`.
 
-use crate::refusal::Refusal;
 use crate::shard::Shard;
+use flowstone_base::refusal::Refusal;
 use flowstone_controller::messages::{
     AllocateProducerIdsRequest, AllocateProducerIdsResponse, AlterPartitionRequest,
     AlterPartitionResponse, AlteredPartition, AlteredTopic, AssignReplicasToDirsRequest,
@@ -64,7 +64,7 @@ fn features(features: Vec<RegisteredFeature>) -> Vec<BrokerFeature> {
 
 impl ToController for BrokerRegistrationRequest {
     async fn answer(self, shard: &Rc<Shard>) -> Self::Response {
-        let quorum = shard.quorum.replica();
+        let quorum = shard.cluster.quorum.replica();
         let kraft_version = quorum.map_or(0, MetadataQuorum::kraft_version);
         let previous = (self.previous_broker_epoch >= 0).then_some(self.previous_broker_epoch);
         let registration = BrokerRegistration {
@@ -106,7 +106,7 @@ impl ToController for BrokerHeartbeatRequest {
             offline_log_dirs: self.offline_log_dirs,
             cordoned_log_dirs: self.cordoned_log_dirs,
         };
-        match decide(shard.quorum.replica(), |active| active.heartbeat(&heartbeat)).await {
+        match decide(shard.cluster.quorum.replica(), |active| active.heartbeat(&heartbeat)).await {
             Ok(answer) => BrokerHeartbeatResponse {
                 is_caught_up: answer.is_caught_up,
                 is_fenced: answer.is_fenced,
@@ -114,7 +114,7 @@ impl ToController for BrokerHeartbeatRequest {
                 ..BrokerHeartbeatResponse::default()
             },
             Err(refusal) => {
-                if let Some(quorum) = shard.quorum.replica() {
+                if let Some(quorum) = shard.cluster.quorum.replica() {
                     quorum.heard(&heartbeat);
                 }
                 BrokerHeartbeatResponse {
@@ -136,7 +136,7 @@ impl ToController for ControllerRegistrationRequest {
         let features = features(self.features);
         let register =
             |active: &mut Active| register_controller(active.image(), registration, features);
-        match decide(shard.quorum.replica(), register).await {
+        match decide(shard.cluster.quorum.replica(), register).await {
             Ok(()) => ControllerRegistrationResponse::default(),
             Err(refusal) => ControllerRegistrationResponse {
                 error_code: refusal.code as i16,
@@ -151,7 +151,7 @@ impl ToController for AllocateProducerIdsRequest {
     async fn answer(self, shard: &Rc<Shard>) -> Self::Response {
         let (broker, epoch) = (NodeId(self.broker_id), self.broker_epoch);
         let allocate = |active: &mut Active| allocate_producer_ids(active.image(), broker, epoch);
-        match decide(shard.quorum.replica(), allocate).await {
+        match decide(shard.cluster.quorum.replica(), allocate).await {
             Ok(block) => AllocateProducerIdsResponse {
                 producer_id_start: block.start,
                 producer_id_len: (block.end - block.start) as i32,
@@ -189,7 +189,7 @@ impl ToController for AlterPartitionRequest {
             .collect();
         let (broker, epoch) = (NodeId(self.broker_id), self.broker_epoch);
         let alter = |active: &mut Active| active.alter_partitions(broker, epoch, &alterations);
-        let answers = match decide(shard.quorum.replica(), alter).await {
+        let answers = match decide(shard.cluster.quorum.replica(), alter).await {
             Ok(answers) => answers,
             Err(refusal) => {
                 return AlterPartitionResponse {
@@ -247,7 +247,7 @@ impl ToController for AssignReplicasToDirsRequest {
         let (broker, epoch) = (NodeId(self.broker_id), self.broker_epoch);
         let assign =
             |active: &mut Active| active.assign_to_directories(broker, epoch, &assignments);
-        match decide(shard.quorum.replica(), assign).await {
+        match decide(shard.cluster.quorum.replica(), assign).await {
             Ok(assigned) => {
                 let directories = assigned.into_iter().map(|(id, partitions)| {
                     let mut topics: BTreeMap<Uuid, Vec<AssignedPartition>> = BTreeMap::new();

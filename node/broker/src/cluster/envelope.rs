@@ -34,7 +34,7 @@ pub async fn open(
         error_code: code as i16,
         ..EnvelopeResponse::default()
     };
-    if !shard.quorum.replica().is_some_and(MetadataQuorum::is_active) {
+    if !shard.cluster.quorum.replica().is_some_and(MetadataQuorum::is_active) {
         return refuse(ErrorCode::NotController);
     }
     quorum_task::acls_in_force(shard).await;

@@ -5,12 +5,12 @@
 //! and a new leader does not wait for the logs of other partitions.
 
 use crate::coordinator::leaderships;
-use crate::node::{CONTROLLER_SHARD, Node};
 use crate::partition::Partition;
 use crate::replicas::{self, delete_log, is_assigned};
-use crate::replication::{self};
+use crate::replication;
 use crate::shard::Shard;
 use crate::traffic::add;
+use flowstone_base::node::{CONTROLLER_SHARD, Node};
 use flowstone_controller::told_directory;
 use flowstone_metadata::{ConfigResource, Delta, Image, Partition as Told, ResourceKind, Topic};
 use flowstone_quorum::Published;
@@ -83,7 +83,7 @@ pub fn watch(shard: &Shard, published: Published) {
         }
     }
     if delta.configs.contains(&own) {
-        shard.tls.outdate();
+        shard.security.tls.outdate();
     }
     if delta.client_quotas {
         shard.quotas.change(offset);
@@ -98,8 +98,8 @@ pub fn watch(shard: &Shard, published: Published) {
 /// Images from before the registration of this process say what an earlier process led. They change nothing here. After
 /// that, another process may register with the same node id, if this one was not heard for long. Then this one ends.
 fn follow(shard: &Rc<Shard>, before: &Image, image: &Arc<Image>, delta: &Delta) -> Vec<ToOpen> {
-    let Shard { node, replicas, membership, .. } = &**shard;
-    if membership.is_replaced.get() {
+    let (node, replicas) = (&shard.node, &shard.replicas);
+    if shard.cluster.membership.is_replaced.get() {
         return Vec::new();
     }
     let is_first = !replicas.follow_images.get();
@@ -189,8 +189,8 @@ fn cease(shard: &Shard) {
     shard.coordinators.resign();
     let all = shard.replicas.all();
     close(shard, all.iter().map(|partition| partition.id));
-    shard.membership.is_replaced.set(true);
-    shard.membership.changed.notify_all();
+    shard.cluster.membership.is_replaced.set(true);
+    shard.cluster.membership.changed.notify_all();
 }
 
 /// Closes a replica that moved to another broker, and deletes its log.
@@ -205,8 +205,8 @@ fn remove(shard: &Rc<Shard>, id: PartitionId) {
         shard.replicas.hold(id);
         let shard = Rc::clone(shard);
         spawn(async move {
-            let Shard { node, store, view, replicas, .. } = &*shard;
-            replicas.delete(node.id, store, view, id, (*partition.log).clone()).await;
+            let log = (*partition.log).clone();
+            shard.replicas.delete(shard.node.id, &shard.store, &shard.view, id, log).await;
         });
     }
 }
@@ -246,7 +246,7 @@ async fn open_logs(shard: &Rc<Shard>, logs: Vec<ToOpen>) {
 }
 
 async fn open_log(shard: &Shard, id: PartitionId, is_new: bool) {
-    let Shard { node, store, view, replicas, .. } = shard;
+    let (node, store, view, replicas) = (&shard.node, &shard.store, &shard.view, &shard.replicas);
     let before = view.settings(id.topic).ok();
     let Some(partition) = replicas.open(node.id, store, view, id, is_new).await else { return };
     let is_same = |now| before.is_some_and(|before| Rc::ptr_eq(&before, &now));

@@ -1,7 +1,7 @@
 //! Tells a client which broker leads a partition, in the answer of one that does not (KIP-951).
 
 use super::brokers::{self, Reachable};
-use crate::node::Node;
+use flowstone_base::node::Node;
 use flowstone_metadata::Image;
 use flowstone_types::{LeaderEpoch, NodeId, PartitionId};
 use std::collections::BTreeMap;

@@ -4,10 +4,10 @@
 
 use super::controller_rpcs::ToController;
 use super::{controller_link, quorum_task};
-use crate::node::{ListenerPlan, Node};
 use crate::shard::Shard;
 use crate::strays;
 use anyhow::bail;
+use flowstone_base::node::{ListenerPlan, Node};
 use flowstone_controller::messages::{
     BrokerHeartbeatRequest, BrokerHeartbeatResponse, BrokerRegistrationRequest,
     ControllerRegistrationRequest, RegisteredFeature, RegisteredListener,
@@ -74,8 +74,8 @@ pub async fn join(shard: &Rc<Shard>, quorum: &MetadataQuorum) -> anyhow::Result<
     start_beating(shard);
     strays::clear(node, &shard.view.image(), quorum).await;
     quorum_task::open_logs(shard).await;
-    shard.membership.is_ready.set(true);
-    shard.membership.changed.notify_all();
+    shard.cluster.membership.is_ready.set(true);
+    shard.cluster.membership.changed.notify_all();
     while !shard.view.image().is_active(node.id) {
         sleep(LOOK).await;
     }
@@ -111,7 +111,7 @@ async fn join_alone(shard: &Rc<Shard>, quorum: &MetadataQuorum) -> anyhow::Resul
     quorum.followed(unfenced.end).await;
     strays::clear(node, &shard.view.image(), quorum).await;
     quorum_task::open_logs(shard).await;
-    shard.membership.is_ready.set(true);
+    shard.cluster.membership.is_ready.set(true);
     spawn(watch_for_others(Rc::clone(shard), quorum.clone()));
     Ok(())
 }
@@ -137,7 +137,7 @@ async fn register(shard: &Rc<Shard>) -> anyhow::Result<()> {
     let until = now().after(Duration::from_millis(patience));
     let mut told = String::new();
     let epoch = loop {
-        if shard.membership.is_replaced.get() {
+        if shard.cluster.membership.is_replaced.get() {
             bail!("another process has registered with this node id");
         }
         let why = match ask_to_register(shard).await {
@@ -156,7 +156,7 @@ async fn register(shard: &Rc<Shard>) -> anyhow::Result<()> {
         sleep(RETRY).await;
     };
     node.set_broker_epoch(epoch);
-    if let Some(quorum) = shard.quorum.replica() {
+    if let Some(quorum) = shard.cluster.quorum.replica() {
         quorum.set_broker_epoch(epoch);
     }
     let is_mine = |image: &Image| {
@@ -270,8 +270,8 @@ fn controller_registration(node: &Node) -> ControllerRegistrationRequest {
 }
 
 fn start_beating(shard: &Rc<Shard>) {
-    if !shard.membership.beats.replace(true) {
-        shard.membership.answered.set(now());
+    if !shard.cluster.membership.beats.replace(true) {
+        shard.cluster.membership.answered.set(now());
         spawn(beat(Rc::clone(shard)));
         spawn(watch_answers(Rc::clone(shard)));
     }
@@ -279,13 +279,13 @@ fn start_beating(shard: &Rc<Shard>) {
 
 /// Whether the disk of the metadata log is full, so that this broker learns of no new leader.
 fn is_metadata_stuck(shard: &Shard) -> bool {
-    shard.quorum.replica().is_some_and(MetadataQuorum::waits_for_space)
+    shard.cluster.quorum.replica().is_some_and(MetadataQuorum::waits_for_space)
 }
 
 /// Tells all shards while others may lead in this broker's place without its knowledge: the controller has answered no
 /// heartbeat for a session, or the metadata cannot be stored.
 async fn watch_answers(shard: Rc<Shard>) {
-    let (settings, membership) = (&shard.node.config.settings, &shard.membership);
+    let (settings, membership) = (&shard.node.config.settings, &shard.cluster.membership);
     let millis = |setting: i32| Duration::from_millis(setting.max(0) as u64);
     // A broker's file may have a long interval, and lack the controller's long session.
     let session = millis(settings.broker_session_timeout_ms).max(2 * interval(&shard.node));
@@ -317,7 +317,7 @@ async fn watch_answers(shard: Rc<Shard>) {
 
 /// Sends heartbeats until the node stops.
 async fn beat(shard: Rc<Shard>) {
-    let (node, membership) = (&shard.node, &shard.membership);
+    let (node, membership) = (&shard.node, &shard.cluster.membership);
     let (mut told, mut failing) = (String::new(), None);
     while !membership.may_stop.get() && !membership.is_replaced.get() {
         register_directories(&shard, &mut told).await;
@@ -363,7 +363,7 @@ async fn beat(shard: Rc<Shard>) {
 }
 
 fn heartbeat(shard: &Shard) -> BrokerHeartbeatRequest {
-    let (node, membership) = (&shard.node, &shard.membership);
+    let (node, membership) = (&shard.node, &shard.cluster.membership);
     let offline = node.dirs.iter().filter(|dir| dir.failure().is_some());
     let (_, applied) = shard.view.image_at();
     BrokerHeartbeatRequest {
@@ -383,7 +383,7 @@ fn heartbeat(shard: &Shard) -> BrokerHeartbeatRequest {
 
 /// Hands over the partitions that this broker leads.
 pub async fn leave(shard: &Rc<Shard>) {
-    let membership = &shard.membership;
+    let membership = &shard.cluster.membership;
     if !membership.beats.get() || !shard.node.config.settings.controlled_shutdown {
         return;
     }

@@ -27,4 +27,5 @@ pub mod producer_ids;
 pub mod quorum;
 pub mod quorum_task;
 pub mod replica_dirs;
+pub mod state;
 pub mod token_sweep;

@@ -4,11 +4,11 @@ use super::controller_rpcs::ToController;
 use super::envelope;
 use crate::network::client::Client;
 use crate::network::replies::Reply;
-use crate::node::CONTROLLER_SHARD;
 use crate::permissions::Permissions;
 use crate::shard::Shard;
 use bytes::Bytes;
 use flowstone_access::Question;
+use flowstone_base::node::CONTROLLER_SHARD;
 use flowstone_controller::ConnectedBroker;
 use flowstone_controller::messages::{
     AllocateProducerIdsRequest, AlterPartitionRequest, AssignReplicasToDirsRequest,
@@ -37,7 +37,7 @@ pub async fn answer(shard: &Rc<Shard>, client: &Client, api: &PeerApi, frame: By
     match read_head(api, &frame) {
         Ok((head, body)) => {
             let name = api.name.trim_end_matches("Request");
-            let permissions = Permissions::new(&shard.view, client, name, &shard.denials);
+            let permissions = Permissions::new(&shard.view, client, name, &shard.security);
             client.asked.set((head.key, i32::from_be_bytes(head.correlation)));
             permissions.foresee([Question::cluster(api.needs)]).await;
             if let Err(refusal) = permissions.check_cluster(api.needs) {
@@ -51,7 +51,7 @@ pub async fn answer(shard: &Rc<Shard>, client: &Client, api: &PeerApi, frame: By
             let voter = voter_of(&head, &body);
             let serve = move |shard: &Rc<Shard>| {
                 // At once: the end of this connection is told in the same order.
-                if let (Some(quorum), Some(broker)) = (shard.quorum.replica(), broker) {
+                if let (Some(quorum), Some(broker)) = (shard.cluster.quorum.replica(), broker) {
                     quorum.connected(connection, broker);
                 }
                 let shard = Rc::clone(shard);
@@ -60,7 +60,12 @@ pub async fn answer(shard: &Rc<Shard>, client: &Client, api: &PeerApi, frame: By
             match shard.call(CONTROLLER_SHARD, serve).await {
                 Ok(frame) => {
                     if let Some(voter) = voter {
-                        shard.audit.voter_changed(client, name, voter, error_of_voter(&frame));
+                        shard.security.audit.voter_changed(
+                            client,
+                            name,
+                            voter,
+                            error_of_voter(&frame),
+                        );
                     }
                     Reply::Parts(vec![frame.into()])
                 }
@@ -176,7 +181,7 @@ async fn serve(
     head: &Head,
     body: &Bytes,
 ) -> Result<Vec<u8>, String> {
-    let quorum = shard.quorum.replica().ok_or("the metadata log is not open yet")?;
+    let quorum = shard.cluster.quorum.replica().ok_or("the metadata log is not open yet")?;
     macro_rules! raft {
         ($kind:ident, $request:ty) => {{
             let request = RaftRequest::$kind(decode::<$request>(head, body)?);

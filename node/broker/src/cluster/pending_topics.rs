@@ -9,9 +9,9 @@ const AT_ONCE_MAX: usize = 1000;
 
 /// The names of these topics.
 #[derive(Default)]
-pub struct Creations(RefCell<BTreeSet<String>>);
+pub struct PendingTopics(RefCell<BTreeSet<String>>);
 
-impl Creations {
+impl PendingTopics {
     /// Adds those of `names` that are not being created yet. Returns them.
     pub fn begin(&self, names: impl Iterator<Item = String>) -> Vec<String> {
         let mut under_way = self.0.borrow_mut();
@@ -35,7 +35,7 @@ mod tests {
 
     #[test]
     fn a_topic_is_created_once_however_many_ask() {
-        let creations = Creations::default();
+        let creations = PendingTopics::default();
         let names = |names: &[&str]| names.iter().map(ToString::to_string).collect::<Vec<_>>();
         assert_eq!(creations.begin(names(&["a", "b", "a"]).into_iter()), ["a", "b"]);
         assert_eq!(creations.begin(names(&["b", "c"]).into_iter()), ["c"]);

@@ -1,6 +1,6 @@
 //! The metadata quorum of this node: one shard takes part in it.
 
-use crate::node::Node;
+use flowstone_base::node::Node;
 use flowstone_controller::ConnectionId;
 use flowstone_links::{Address, Links, Security};
 use flowstone_metadata::MetadataRecord;

@@ -2,8 +2,8 @@
 
 use super::{image_changes, quorum};
 use crate::acls::Acls;
-use crate::node::CONTROLLER_SHARD;
 use crate::shard::Shard;
+use flowstone_base::node::CONTROLLER_SHARD;
 use flowstone_metadata::{Delta, Image, MetadataRecord};
 use flowstone_quorum::{Follower, MetadataQuorum, Published};
 use flowstone_runtime::{deadline, now, spawn};
@@ -16,9 +16,13 @@ pub async fn start(
     shard: &Rc<Shard>,
     bootstrap: Vec<MetadataRecord>,
 ) -> anyhow::Result<MetadataQuorum> {
-    let settings = quorum::settings(&shard.node, shard.tls.to_controllers.clone(), bootstrap);
+    let settings =
+        quorum::settings(&shard.node, shard.security.tls.to_controllers.clone(), bootstrap);
     let quorum = MetadataQuorum::open(settings, &shard.store).await?;
-    assert!(shard.quorum.replica.set(quorum.clone()).is_ok(), "a node opens its metadata log once");
+    assert!(
+        shard.cluster.quorum.replica.set(quorum.clone()).is_ok(),
+        "a node opens its metadata log once"
+    );
     quorum.run(follower(shard));
     spawn(note_leader(Rc::clone(shard), quorum.clone()));
     spawn(load_acls(Rc::clone(shard), quorum.clone()));
@@ -38,33 +42,33 @@ async fn note_leader(shard: Rc<Shard>, quorum: MetadataQuorum) {
 
 /// Enforces the cluster's ACLs once they are known. The image on disk may lack the last ones.
 async fn load_acls(shard: Rc<Shard>, quorum: MetadataQuorum) {
-    if shard.view.acls_state().is_some() {
+    if shard.security.acls_state().is_some() {
         quorum.caught_up().await;
-        let _turn = shard.quorum.turn.acquire().await;
+        let _turn = shard.cluster.quorum.turn.acquire().await;
         enforce_acls(&shard, &shard.view.image()).await;
     }
-    shard.quorum.knows_acls.set(true);
-    shard.quorum.acls_known.notify_all();
+    shard.cluster.quorum.knows_acls.set(true);
+    shard.cluster.quorum.acls_known.notify_all();
 }
 
 /// Waits until the cluster's ACLs are enforced.
 pub async fn acls_known(shard: &Shard) {
-    while !shard.quorum.knows_acls.get() {
-        shard.quorum.acls_known.notified().await;
+    while !shard.cluster.quorum.knows_acls.get() {
+        shard.cluster.quorum.acls_known.notified().await;
     }
 }
 
 /// Waits until this node enforces the ACLs that are committed now. Requests to the active controller may come before: it
 /// decides as soon as it leads. Any shard may call this.
 pub async fn acls_in_force(shard: &Rc<Shard>) {
-    if shard.view.acls_state().is_none() {
+    if shard.security.acls_state().is_none() {
         return; // There is no authorizer.
     }
     let wait = |shard: &Rc<Shard>| {
         let shard = Rc::clone(shard);
         async move {
             acls_known(&shard).await;
-            if let Some(quorum) = shard.quorum.replica() {
+            if let Some(quorum) = shard.cluster.quorum.replica() {
                 quorum.followed(quorum.committed_end()).await;
             }
         }
@@ -74,10 +78,10 @@ pub async fn acls_in_force(shard: &Rc<Shard>) {
 
 /// Enforces the ACLs of an image on all shards, if there is an authorizer.
 async fn enforce_acls(shard: &Rc<Shard>, image: &Image) {
-    let Some(before) = shard.view.acls() else { return };
+    let Some(before) = shard.security.acls() else { return };
     let acls = Acls::after(&before, &shard.node.config, image).await;
     let enforce = move |shard: Rc<Shard>| {
-        shard.view.set_acls(Arc::clone(&acls));
+        shard.security.set_acls(Arc::clone(&acls));
         shard.replicas.outdate(); // Partitions that consumers have looked up may be closed to them now.
         async {}
     };
@@ -91,11 +95,11 @@ fn follower(shard: &Rc<Shard>) -> Follower {
 }
 
 async fn follow(shard: Rc<Shard>, published: Published) {
-    let _turn = shard.quorum.turn.acquire().await;
-    if published.delta.acls && shard.quorum.knows_acls.get() {
+    let _turn = shard.cluster.quorum.turn.acquire().await;
+    if published.delta.acls && shard.cluster.quorum.knows_acls.get() {
         enforce_acls(&shard, &published.image).await;
     }
-    if shard.quorum.opens_logs.get() {
+    if shard.cluster.quorum.opens_logs.get() {
         take_over(&shard, published).await;
         return;
     }
@@ -108,8 +112,8 @@ async fn follow(shard: Rc<Shard>, published: Published) {
 
 /// Opens the logs of this broker, as the latest image has them. From now on, each new image changes them.
 pub async fn open_logs(shard: &Rc<Shard>) {
-    let turn = shard.quorum.turn.acquire().await;
-    shard.quorum.opens_logs.set(true);
+    let turn = shard.cluster.quorum.turn.acquire().await;
+    shard.cluster.quorum.opens_logs.set(true);
     let (image, offset) = shard.view.image_at();
     let delta = Arc::new(Delta::between(&Image::default(), &image));
     take_over(shard, Published { image, delta, offset }).await;

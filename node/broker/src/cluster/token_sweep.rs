@@ -2,8 +2,8 @@
 
 use super::controller_calls::decide;
 use crate::delegation::Delegation;
-use crate::life::Stage;
 use crate::shard::Shard;
+use flowstone_base::life::Stage;
 use flowstone_controller::sweep_delegation_tokens;
 use flowstone_runtime::{sleep, spawn, wall_clock};
 use std::rc::Rc;

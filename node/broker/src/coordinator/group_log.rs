@@ -4,9 +4,9 @@
 //! coordinator would read them, also from a log that Apache Kafka wrote (compressed batches, transactions).
 
 use crate::partition::{self, Partition};
-use crate::peer_log::PeerLog;
 use anyhow::ensure;
 use bytes::Bytes;
+use flowstone_base::peer_log::PeerLog;
 use flowstone_batch::{
     BatchBuilder, ControlType, HEADER_LEN, Limits, Origin, Rules, batches, check, records,
 };

@@ -5,11 +5,11 @@
 //! these records, answer that request. Nothing is decided here.
 
 use super::group_log::{self, NotAppended};
-use crate::cluster_view::ClusterView;
-use crate::life::{Life, Stage};
 use crate::partition::{Partition, Uncommitted};
-use crate::peer_log::PeerLog;
-use crate::settings::{TopicSettings, group_config};
+use flowstone_base::cluster_view::ClusterView;
+use flowstone_base::life::{Life, Stage};
+use flowstone_base::peer_log::PeerLog;
+use flowstone_base::settings::TopicSettings;
 use flowstone_config::Settings;
 use flowstone_coordinators::{
     Answer, Batching, Config, Effect, Error, GroupFigures, Groups, Input, Loading, OffsetFetch,
@@ -536,6 +536,20 @@ fn too_late(request: &Request) -> Option<Answer> {
 
 fn time() -> Now {
     Now { clock: now(), wall: wall_clock() }
+}
+
+/// The settings of the group coordinators.
+fn group_config(settings: &Settings) -> Config {
+    Config {
+        session_timeout_ms_min: settings.group_session_timeout_ms_min,
+        session_timeout_ms_max: settings.group_session_timeout_ms_max,
+        initial_rebalance_delay_ms: settings.group_initial_rebalance_delay_ms,
+        group_size_max: settings.group_size_max,
+        offset_metadata_max: settings.offset_metadata_bytes_max,
+        offsets_retention_ms: i64::from(settings.offsets_retention_minutes) * 60_000,
+        cleanup_interval_ms: settings.offsets_retention_check_interval_ms,
+        ..Config::default()
+    }
 }
 
 #[cfg(test)]

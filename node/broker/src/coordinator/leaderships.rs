@@ -6,7 +6,7 @@ use flowstone_types::CONSUMER_OFFSETS;
 
 /// Follows all leaderships that have begun or ended.
 pub fn follow(shard: &Shard) {
-    let Shard { view, replicas, coordinators, .. } = shard;
+    let (view, replicas, coordinators) = (&shard.view, &shard.replicas, &shard.coordinators);
     for id in replicas.work.take_leaderships() {
         let Some(partition) = replicas.find(id) else { continue };
         if &*partition.topic != CONSUMER_OFFSETS {

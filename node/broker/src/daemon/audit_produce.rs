@@ -2,9 +2,9 @@
 
 use crate::api::produce::append_own;
 use crate::cluster::brokers;
-use crate::refusal::Refusal;
 use crate::shard::Shard;
 use bytes::Bytes;
+use flowstone_base::refusal::Refusal;
 use flowstone_links::{Address, Links};
 use flowstone_schema::{Request, schema};
 use flowstone_types::PartitionId;

@@ -8,9 +8,9 @@
 use super::audit_produce::produce;
 use crate::audit::Counts;
 use crate::cluster::auto_create::ensure_internal;
-use crate::life::Stage;
 use crate::shard::Shard;
 use flowstone_audit::{FileName, TAIL_BYTES, ToCopy};
+use flowstone_base::life::Stage;
 use flowstone_batch::BatchBuilder;
 use flowstone_links::Links;
 use flowstone_runtime::{Buffer, File, OpenOptions, fs, sleep, spawn, wall_clock};
@@ -48,7 +48,7 @@ struct Copier {
 pub fn start(shard: &Rc<Shard>) {
     let settings = &shard.node.config.settings;
     let Some(name) = settings.audit_topic.clone() else { return };
-    let links = Links::new(format!("node-{}-audit", shard.node.id), &shard.tls.to_brokers);
+    let links = Links::new(format!("node-{}-audit", shard.node.id), &shard.security.tls.to_brokers);
     let dir = settings.audit_dir.clone().into();
     spawn(
         Copier {
@@ -93,7 +93,7 @@ impl Copier {
     }
 
     fn counts(&self) -> &Counts {
-        self.shard.audit.counts().expect("a topic needs flowstone.audit.dir")
+        self.shard.security.audit.counts().expect("a topic needs flowstone.audit.dir")
     }
 
     /// Copies one batch. Returns whether more lines may wait.

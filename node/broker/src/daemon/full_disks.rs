@@ -1,7 +1,7 @@
 //! Lets a broker whose disk is full get its space back: it keeps a reserve, and its followers learn of deleted records.
 
-use crate::node::CONTROLLER_SHARD;
 use crate::shard::Shard;
+use flowstone_base::node::CONTROLLER_SHARD;
 use flowstone_runtime::spawn;
 use flowstone_store::LogState;
 

@@ -3,12 +3,12 @@
 //! `meta.properties` says whose a directory is (cluster id, node id, directory id). Any other directory is
 //! refused: an operator may have mounted the wrong disk, and writing to it would destroy data.
 
-use crate::fetch::session_room::SessionRoom;
-use crate::node::Served;
-use crate::node::{ListenerPlan, MemoryPlan, Node, Status};
-use crate::volumes::Volume;
 use anyhow::{Context, bail, ensure};
 use bytes::Bytes;
+use flowstone_base::node::Served;
+use flowstone_base::node::{ListenerPlan, MemoryPlan, Node, Status};
+use flowstone_base::session_room::SessionRoom;
+use flowstone_base::volumes::Volume;
 use flowstone_config::Config;
 use flowstone_log::{MetaProperties, names};
 use flowstone_metadata::format::{BOOTSTRAP_CHECKPOINT, Endpoint, Format};
@@ -120,7 +120,7 @@ async fn open_each(
         metadata_dir,
         direct_io,
         shards,
-        data_shards: crate::node::data_shards(config, shards),
+        data_shards: flowstone_base::node::data_shards(config, shards),
         memory,
         listeners,
         started: wall_clock(),

@@ -45,7 +45,7 @@ impl Probe {
 
     /// The epoch in which this shard leads the metadata quorum, if it does.
     pub fn leads_quorum_in(&self) -> Option<LeaderEpoch> {
-        self.0.upgrade()?.quorum.replica()?.leading_epoch()
+        self.0.upgrade()?.cluster.quorum.replica()?.leading_epoch()
     }
 
     /// Shows each open replica.

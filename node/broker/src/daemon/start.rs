@@ -13,24 +13,26 @@ use crate::audit::writer::Writer;
 use crate::cluster::{image_changes, membership_task, quorum_task, replica_dirs, token_sweep};
 use crate::coordinator::groups;
 use crate::coordinator::groups::Coordinators;
-use crate::life::Stage;
 use crate::login::accounts::Accounts;
 use crate::metrics::http;
 use crate::network::{connection_watch, listener, tls_renewal};
-use crate::node::{Endpoint, LISTENER_SHARD, ListenerPlan, MemoryPlan, Node, Served, data_shards};
 use crate::policy::decisions::Decisions;
 use crate::policy::source::Source;
 use crate::shard::Shard;
-use crate::shard_mail::{self, Job, MAILBOX_JOBS_MAX, Peers};
+use crate::shard_mail::{self, Job, MAILBOX_JOBS_MAX, ShardMail};
 use crate::store_room::StoreRoom;
 use crate::tls::load::Loaded;
 use crate::tls::stored;
 use anyhow::{Context, anyhow, bail};
+use flowstone_base::life::Stage;
+use flowstone_base::node::{
+    Endpoint, LISTENER_SHARD, ListenerPlan, MemoryPlan, Node, Served, data_shards,
+};
 use flowstone_config::Config;
 use flowstone_quorum::MetadataQuorum;
 use flowstone_runtime::{
-    Listener, Mailbox, Mailer, hangups, mailbox, now, open_files_max, shard_count, sleep, spawn,
-    termination, wall_clock,
+    Mailbox, Mailer, hangups, mailbox, now, open_files_max, shard_count, sleep, spawn, termination,
+    wall_clock,
 };
 use flowstone_store::{LogDir, StorageError, Store, StoreConfig, segment_files};
 use futures_lite::future::{or, poll_once};
@@ -65,14 +67,14 @@ pub struct Boot {
     /// Shard 0 reads them before it starts the others.
     accounts: OnceLock<Accounts>,
     /// Each shard takes its own mailboxes, once.
-    mailboxes: Mutex<Vec<Option<ShardMail>>>,
+    mailboxes: Mutex<Vec<Option<Mailboxes>>>,
     starts: Vec<Mailer<Option<Arc<Node>>>>,
     failure: Mutex<Option<anyhow::Error>>,
     /// Log directories that could not be locked, with the reason for each. They are offline.
     unlocked: BTreeMap<PathBuf, StorageError>,
 }
 
-struct ShardMail {
+struct Mailboxes {
     jobs: Mailbox<Job<Shard>>,
     start: Mailbox<Option<Arc<Node>>>,
 }
@@ -96,7 +98,7 @@ impl Boot {
             let (starter, start) = mailbox(1);
             mailers.push(mailer);
             starts.push(starter);
-            mailboxes.push(Some(ShardMail { jobs, start }));
+            mailboxes.push(Some(Mailboxes { jobs, start }));
         }
         let mailboxes = Mutex::new(mailboxes);
         Arc::new(Self {
@@ -130,7 +132,7 @@ impl Boot {
     /// The same for the simulator. `started` gets a probe of the shard, once that exists.
     pub async fn run_probed(self: Arc<Self>, index: usize, started: &dyn Fn(Probe)) {
         let mail = self.mailboxes.lock().expect("no shard panics and lives")[index].take();
-        let ShardMail { jobs, mut start } = mail.expect("each shard runs once");
+        let Mailboxes { jobs, mut start } = mail.expect("each shard runs once");
         if index != LISTENER_SHARD {
             let Some(node) = start.recv().await else { return };
             let shard = self.shard(index, node);
@@ -162,17 +164,17 @@ impl Boot {
             dirs_for_new: node.dirs.len(),
             ..StoreConfig::new(node.all_dirs())
         });
-        let peers = Peers::new(self.mailers.clone());
+        let mail = ShardMail::new(self.mailers.clone());
         let coordinators = Coordinators::new(self.offsets_log_bytes_min);
         let audit = self.audit.of_shard();
-        let shard = Shard::new(index, node, peers, self.room.clone(), store, coordinators, audit);
+        let shard = Shard::new(index, node, mail, self.room.clone(), store, coordinators, audit);
         let Accounts { to_brokers, to_controllers } =
             self.accounts.get().expect("they were read").clone();
         if let Some(account) = to_brokers {
-            shard.tls.to_brokers.log_in_as(account);
+            shard.security.tls.to_brokers.log_in_as(account);
         }
         if let Some(account) = to_controllers {
-            shard.tls.to_controllers.log_in_as(Ok(account));
+            shard.security.tls.to_controllers.log_in_as(Ok(account));
         }
         shard
     }
@@ -193,8 +195,8 @@ impl Boot {
         let audit = Writer::open(&self.config, &self.audit).await?;
         let metrics = http::open(&self.config, self.served, &tls).await?;
         let (listeners, plans) = listener::bind(&self.config).await?;
-        for plan in &plans {
-            if let Some(keys) = plan.logins.as_ref().and_then(|logins| logins.signing_keys()) {
+        for (listener, plan) in listeners.iter().zip(&plans) {
+            if let Some(keys) = listener.logins.as_ref().and_then(|logins| logins.signing_keys()) {
                 keys.start(plan.name).await?;
             }
         }
@@ -273,7 +275,7 @@ impl Boot {
     async fn serve(
         &self,
         shard: &Rc<Shard>,
-        listeners: Vec<Listener>,
+        listeners: Vec<listener::Bound>,
         metrics: Option<SocketAddr>,
         began: flowstone_types::Instant,
         told: impl Future<Output = anyhow::Result<()>>,
@@ -283,7 +285,7 @@ impl Boot {
         let quorum = quorum.context("cannot start from the metadata log")?;
         run_tasks(shard);
         token_sweep::start(shard);
-        let accept = |(listener, plan): (Listener, &ListenerPlan)| {
+        let accept = |(listener, plan): (listener::Bound, &ListenerPlan)| {
             let (shard, plan) = (Rc::clone(shard), plan.clone());
             let waits = !shard.node.config.settings.starts_early(plan.name);
             spawn(async move {
@@ -312,7 +314,7 @@ impl Boot {
         }
         for (listener, plan) in for_clients {
             let shown = shown(plan);
-            listener.listen().with_context(|| format!("cannot listen on {shown}"))?;
+            listener.socket.listen().with_context(|| format!("cannot listen on {shown}"))?;
             accept((listener, plan));
         }
         shard.life.set(Stage::Ready);
@@ -331,7 +333,7 @@ impl Boot {
 async fn enforce(shard: &Rc<Shard>, policy: Source) {
     let enforce = move |shard: Rc<Shard>| {
         let decisions = Decisions::new(policy.clone(), &shard.node.config, shard.node.shards);
-        assert!(shard.view.policy.set(decisions).is_ok(), "a node starts once");
+        assert!(shard.security.policy.set(decisions).is_ok(), "a node starts once");
         async {}
     };
     shard.on_all(enforce).await;
@@ -365,7 +367,7 @@ async fn quorum_fails(quorum: &MetadataQuorum) -> anyhow::Result<()> {
 /// Returns an error once another process has registered with this node id. Its replicas may be others, so this one must not
 /// take over again by itself. Apache Kafka's broker goes on, and sends heartbeats in vain.
 async fn is_replaced(shard: &Shard) -> anyhow::Result<()> {
-    let membership = &shard.membership;
+    let membership = &shard.cluster.membership;
     while !membership.is_replaced.get() {
         membership.changed.notified().await;
     }
@@ -377,8 +379,8 @@ async fn is_replaced(shard: &Shard) -> anyhow::Result<()> {
 
 /// Tasks that every shard runs while it lives.
 fn run_tasks(shard: &Rc<Shard>) {
-    let Shard { coordinators, view, life, .. } = &**shard;
-    spawn(groups::keep_time(Rc::clone(coordinators), Rc::clone(view), Rc::clone(life)));
+    let (view, life) = (Rc::clone(&shard.view), Rc::clone(&shard.life));
+    spawn(groups::keep_time(Rc::clone(&shard.coordinators), view, life));
     spawn(connection_watch::watch(Rc::clone(shard)));
     let shard = Rc::clone(shard);
     spawn(async move {
@@ -386,7 +388,7 @@ fn run_tasks(shard: &Rc<Shard>) {
             sleep(TICK).await;
             shard.metrics.tick();
             shard.quotas.paces.borrow_mut().tick(now());
-            if shard.audit.turns() {
+            if shard.security.audit.turns() {
                 shard.replicas.outdate(); // Each fetch looks its partitions up again, and so is in the log.
             }
             // Each has a task of its own, so that a hanging disk does not delay the others.
@@ -462,12 +464,12 @@ async fn stop(shard: &Rc<Shard>, served: bool) -> anyhow::Result<()> {
     if served {
         membership_task::leave(shard).await;
     }
-    if let Some(quorum) = shard.quorum.replica() {
+    if let Some(quorum) = shard.cluster.quorum.replica() {
         quorum.resign().await; // While the others can still reach it.
     }
     shard.connections.counts.close();
     shard.on_all(drain).await;
-    if let Some(quorum) = shard.quorum.replica() {
+    if let Some(quorum) = shard.cluster.quorum.replica() {
         quorum.stop().await;
     }
     let closed = shard

@@ -3,8 +3,8 @@
 //! The protocol is that of sd_notify(3): one datagram to the socket in `NOTIFY_SOCKET` for each
 //! message. Without that variable nothing is sent.
 
-use crate::life::Stage;
 use crate::shard::Shard;
+use flowstone_base::life::Stage;
 use flowstone_metadata::Partition;
 use flowstone_quorum::MetadataQuorum;
 use flowstone_runtime::{now, sleep, spawn};

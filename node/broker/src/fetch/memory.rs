@@ -3,7 +3,7 @@
 //! Separate because a consumer that reads slowly keeps its response for minutes. Records from a log's tail
 //! share the tail's memory. They count here once the tail may have released them.
 
-use crate::budget::{Budget, Held};
+use flowstone_base::budget::{Budget, Held};
 use std::rc::Rc;
 
 /// The smallest read from disk that is worthwhile: what the store reads at once for a small request.

@@ -15,13 +15,12 @@ pub mod partitions;
 pub mod reader;
 mod remote;
 pub mod session;
-pub mod session_room;
 
 use crate::network::client::Client;
 use crate::permissions::Permissions;
-use crate::refusal::Refusal;
 use crate::shard::Shard;
 use flowstone_access::Question;
+use flowstone_base::refusal::Refusal;
 use flowstone_metadata::Image;
 use flowstone_runtime::{deadline, now};
 use flowstone_types::{AclOperation, AclResource, Instant, PartitionId};
@@ -57,7 +56,7 @@ pub async fn read(
     wanted: &[Wanted<PartitionKey>],
     mut limits: FetchLimits,
 ) -> (Vec<ReadResult>, ResponseMemory) {
-    let Shard { node, view, replicas, .. } = &**shard;
+    let (node, view, replicas) = (&shard.node, &shard.view, &shard.replicas);
     let is_follower = limits.reader.is_follower();
     if permissions.needs_foresight() {
         Box::pin(foresee(&view.image(), permissions, wanted, is_follower)).await;
@@ -95,7 +94,7 @@ pub async fn read(
         // deleted topic would otherwise retry without a pause. A partition that disappears now ends the wait.
         let nothing_to_wait_for =
             partitions.unknown() == wanted.len() || partitions.unknown() > unknown;
-        let budget = shard.memory.for_responses(limits.reader.is_follower());
+        let budget = shard.connections.memory.for_responses(limits.reader.is_follower());
         let mut round = Round {
             results: Vec::with_capacity(wanted.len()),
             bytes_left: limits.max_bytes,

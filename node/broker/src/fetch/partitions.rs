@@ -9,11 +9,11 @@
 
 use super::session::PartitionKey;
 use crate::network::client::Client;
-use crate::node::Node;
 use crate::partition::Partition;
-use crate::refusal::Refusal;
 use crate::replicas::Replicas;
 use crate::wakes::{FetchWait, Wake, WakeUp};
+use flowstone_base::node::Node;
+use flowstone_base::refusal::Refusal;
 use flowstone_partition::{On, WaitKey};
 use flowstone_types::PartitionId;
 use std::cell::{Cell, OnceCell};

@@ -2,7 +2,7 @@
 
 use super::session::Wanted;
 use crate::partition::Partition;
-use crate::refusal::Refusal;
+use flowstone_base::refusal::Refusal;
 use flowstone_metadata::Image;
 use flowstone_partition::{
     ConsumerAnswer, ConsumerRead, EpochEnd, FollowerAnswer, FollowerFetch, Isolation, NextData, On,

@@ -44,7 +44,7 @@ pub struct RemoteReads<'a> {
 impl Drop for RemoteReads<'_> {
     fn drop(&mut self) {
         if let Some(key) = self.key {
-            self.shard.fetches.leave(key);
+            self.shard.replicas.fetches.leave(key);
         }
     }
 }
@@ -67,7 +67,8 @@ impl<'a> RemoteReads<'a> {
     ) -> RemoteResults {
         let reader = reader.clone();
         let (home, shard) = (self.shard.index, self.shard);
-        let key = may_wait.then(|| *self.key.get_or_insert_with(|| shard.fetches.enter(waiting)));
+        let key = may_wait
+            .then(|| *self.key.get_or_insert_with(|| shard.replicas.fetches.enter(waiting)));
         let work = move |owner: &Rc<Shard>| {
             let owner = Rc::clone(owner);
             let wake =
@@ -91,7 +92,7 @@ impl<'a> RemoteReads<'a> {
                     }
                 }
             };
-            self.shard.peers.send(owner, Box::new(forget)).await;
+            self.shard.mail.send(owner, Box::new(forget)).await;
         }
     }
 }
@@ -106,7 +107,8 @@ struct WakeUpAt {
 impl WakeUp for WakeUpAt {
     fn wake(self: Rc<Self>) {
         let key = self.key;
-        self.shard.dispatch(self.home, Box::new(move |home: &Rc<Shard>| home.fetches.wake(key)));
+        self.shard
+            .dispatch(self.home, Box::new(move |home: &Rc<Shard>| home.replicas.fetches.wake(key)));
     }
 }
 

@@ -9,7 +9,7 @@
 //!
 //! Pure: no clock, no I/O; session ids arrive as values.
 
-use super::session_room::{SessionRoom, Taken};
+use flowstone_base::session_room::{SessionRoom, Taken};
 use flowstone_types::Uuid;
 use flowstone_wire::messages::TopicName;
 use std::cell::Cell;

@@ -29,11 +29,11 @@ pub async fn ask(shard: &Rc<Shard>, wanted: Wanted) -> ReadableEnds {
     let (image, config) = (shard.view.image(), shard.view.config());
     let address = |id: &NodeId| peer::address(&image, *id, &config.inter_broker_listener);
     let addresses: BTreeSet<_> = image.brokers.keys().filter_map(address).collect();
-    shard.to_leaders.retain(|address| addresses.contains(address));
+    shard.cluster.to_leaders.retain(|address| addresses.contains(address));
     let mut coming = Vec::with_capacity(wanted.len());
     for (leader, partitions) in wanted {
         let Some(address) = address(&leader) else { continue };
-        let (link, shard) = (shard.to_leaders.to(&address), Rc::clone(shard));
+        let (link, shard) = (shard.cluster.to_leaders.to(&address), Rc::clone(shard));
         let (done, answer) = oneshot();
         spawn(async move {
             let request = request(&partitions);

@@ -7,16 +7,16 @@
 //! With `flowstone.metrics.tls`, the port speaks HTTPS and HTTP: probes and the tools on this host need no truststore. Other
 //! hosts get `/metrics` by HTTPS only. `flowstone.metrics.password` is for `/metrics`, from every host.
 
-use crate::life::Stage;
 use crate::metrics;
 use crate::network::listener::bind_one;
-use crate::node::Served;
-use crate::peer_log::PeerLog;
 use crate::shard::Shard;
 use crate::tls::load::Loaded;
 use anyhow::{Context, anyhow};
 use base64::prelude::{BASE64_STANDARD, Engine};
 use bytes::Bytes;
+use flowstone_base::life::Stage;
+use flowstone_base::node::Served;
+use flowstone_base::peer_log::PeerLog;
 use flowstone_config::{Config, METRICS_LISTENER, server_key};
 use flowstone_runtime::local::Semaphore;
 use flowstone_runtime::{Buffer, Connection, Listener, SocketOptions, deadline, now, sleep, spawn};
@@ -133,7 +133,7 @@ impl Port {
         if *buffer.first()? != TLS_HANDSHAKE {
             return Some((plain, false, buffer));
         }
-        let current = self.status.0.get().and_then(|shard| shard.tls.of(METRICS_LISTENER));
+        let current = self.status.0.get().and_then(|shard| shard.security.tls.of(METRICS_LISTENER));
         let mut session = current.as_ref().unwrap_or(first_tls).accept();
         session.receive(&buffer, &mut Vec::new()).ok()?;
         buffer.clear();

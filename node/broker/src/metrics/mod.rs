@@ -11,7 +11,6 @@ mod ends;
 mod groups;
 pub mod http;
 mod partitions;
-pub mod per_minute;
 mod process;
 mod quorum;
 mod scrape;

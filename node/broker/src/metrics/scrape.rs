@@ -3,13 +3,13 @@
 use super::counts::{Counted, Logins, OfApi};
 use super::process::{self, Process};
 use super::text::Series;
-use crate::life::Stage;
-use crate::node::{LISTENER_SHARD, Node};
 use crate::policy::decisions;
 use crate::replication::peer;
-use crate::settings;
 use crate::shard::Shard;
 use crate::traffic::Totals;
+use flowstone_base::life::Stage;
+use flowstone_base::node::{LISTENER_SHARD, Node};
+use flowstone_base::settings;
 use flowstone_config::Config;
 use flowstone_coordinators::GroupFigures;
 use flowstone_host::{Root, is_dir_encrypted};
@@ -208,27 +208,35 @@ impl OfShard {
             lag: partition.lag(),
         });
         let changes = &shard.replicas.work.isrs;
-        let certificates_end =
-            if shard.index == LISTENER_SHARD { shard.tls.certificates_end() } else { Vec::new() };
+        let certificates_end = if shard.index == LISTENER_SHARD {
+            shard.security.tls.certificates_end()
+        } else {
+            Vec::new()
+        };
         let mut connections = BTreeMap::new();
         shard.connections.for_each(|connection| {
             *connections.entry(connection.listener).or_default() += 1;
         });
         Self {
             busy_nanos: busy_nanos(),
-            mailbox_jobs: shard.peers.queue_depths().nth(shard.index).unwrap_or(0),
+            mailbox_jobs: shard.mail.queue_depths().nth(shard.index).unwrap_or(0),
             connections,
             logins: shard.metrics.logins(),
             certificates_end,
             peer_faults: shard.peer_log.count(),
-            denials: shard.denials.rate.total(),
-            denials_per_minute: shard.denials.rate.rate(now()),
-            policy: shard.view.policy.get().map(decisions::Decisions::counts).unwrap_or_default(),
+            denials: shard.security.denials.rate.total(),
+            denials_per_minute: shard.security.denials.rate.rate(now()),
+            policy: shard
+                .security
+                .policy
+                .get()
+                .map(decisions::Decisions::counts)
+                .unwrap_or_default(),
             quotas: shard.quotas.paces.borrow().figures(now()),
             store: shard.store.usage(),
-            arriving_bytes: shard.memory.arriving.used(),
-            request_bytes: shard.memory.requests.used(),
-            response_bytes: shard.memory.responses.used(),
+            arriving_bytes: shard.connections.memory.arriving.used(),
+            request_bytes: shard.connections.memory.requests.used(),
+            response_bytes: shard.connections.memory.responses.used(),
             idle_share: shard.metrics.idle_share(),
             groups,
             isr_shrinks: changes.shrinks.get(),
@@ -258,7 +266,7 @@ impl Scrape {
             dirs.push(OfDir { path, is_offline: dir.failure().is_some(), space, is_encrypted });
         }
         let (image, image_offset) = shard.view.image_at();
-        let quorum = shard.quorum.replica();
+        let quorum = shard.cluster.quorum.replica();
         Self {
             node: Arc::clone(&shard.node),
             image,
@@ -269,7 +277,7 @@ impl Scrape {
             metadata_problems: shard.metrics.metadata_problems.get(),
             shards,
             accepts_failed: shard.metrics.accepts_failed.get(),
-            audit: shard.audit.counts().map(|counts| OfAudit {
+            audit: shard.security.audit.counts().map(|counts| OfAudit {
                 topic: shard.node.config.settings.audit_topic.is_some().then(|| {
                     let waiting =
                         counts.last.load(Relaxed).saturating_sub(counts.copied.load(Relaxed));

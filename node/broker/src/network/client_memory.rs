@@ -1,8 +1,8 @@
 //! The memory that the clients of one shard share. A client that needs more than is free waits for its turn.
 
 use super::partial_frames::ArrivingMemory;
-use crate::budget::Budget;
-use crate::node::MemoryPlan;
+use flowstone_base::budget::Budget;
+use flowstone_base::node::MemoryPlan;
 use std::rc::Rc;
 
 /// The largest window that consumers accept. Levels up to 19 of zstd use 8 MiB at most, level 22 all of it.

@@ -14,17 +14,17 @@ use super::open_connections::Handle;
 use super::replies::{Broken, Share};
 use super::sasl::{self, LoginError};
 use crate::api;
-use crate::budget::Budget;
 use crate::cluster::{forward, node_apis, node_requests, quorum_task};
 use crate::fetch::partitions::FetchedPartitions;
 use crate::fetch::session::Sessions;
-use crate::fetch::session_room::SessionRoom;
-use crate::life::Stage;
 use crate::login::state::Login;
-use crate::node::{CONTROLLER_SHARD, LISTENER_SHARD};
 use crate::quotas::enforce;
 use crate::shard::Shard;
 use bytes::Bytes;
+use flowstone_base::budget::Budget;
+use flowstone_base::life::Stage;
+use flowstone_base::node::{CONTROLLER_SHARD, LISTENER_SHARD};
+use flowstone_base::session_room::SessionRoom;
 use flowstone_quotas::Kind;
 use flowstone_runtime::{now, sleep, spawn, yield_now};
 use flowstone_tls::{NoRuleApplies, PrincipalRules};
@@ -113,7 +113,7 @@ pub async fn serve(shard: Rc<Shard>, arrived: Moving) {
     if let Some(from) = from {
         // The new shard sends this, so that the listener's shard counts the move before the connection's end.
         shard
-            .peers
+            .mail
             .send(LISTENER_SHARD, Box::new(move |s| s.connections.counts.moved(from, here)))
             .await;
     }
@@ -121,7 +121,7 @@ pub async fn serve(shard: Rc<Shard>, arrived: Moving) {
     let handle = Rc::new(Handle::new(socket.clone(), state.client.listener));
     let entry = shard.connections.enter(Rc::clone(&handle));
     let limit = shard.node.config.settings.socket_request_bytes_max as usize;
-    let memory = Rc::clone(&shard.memory.arriving);
+    let memory = Rc::clone(&shard.connections.memory.arriving);
     let mut frames = Frames::new(staged, limit, memory, Rc::clone(&handle.arrival));
     let reading = async {
         let ended = match rules {
@@ -146,7 +146,7 @@ pub async fn serve(shard: Rc<Shard>, arrived: Moving) {
             let (socket, staged) = (socket.detach(), frames.into_staged());
             let moving = Moving { socket, rules: None, staged, state, from: Some(here) };
             let arrive = move |shard: &Rc<Shard>| spawn(serve(Rc::clone(shard), moving));
-            shard.peers.send(to, Box::new(arrive)).await;
+            shard.mail.send(to, Box::new(arrive)).await;
         }
         Err(end) => {
             socket.close().await;
@@ -155,15 +155,15 @@ pub async fn serve(shard: Rc<Shard>, arrived: Moving) {
             let left = move |shard: &Rc<Shard>| {
                 shard.connections.counts.left(address.ip(), here, on_controller_listener);
             };
-            shard.peers.send(LISTENER_SHARD, Box::new(left)).await;
+            shard.mail.send(LISTENER_SHARD, Box::new(left)).await;
             if on_controller_listener {
                 let is_lost = !is_closed && end.is_of_peer();
                 let ended = move |shard: &Rc<Shard>| {
                     // A node that stops takes nobody back.
                     let is_lost = is_lost && !shard.connections.counts.is_closed();
-                    shard.quorum.disconnected(connection, is_lost);
+                    shard.cluster.quorum.disconnected(connection, is_lost);
                 };
-                shard.peers.send(CONTROLLER_SHARD, Box::new(ended)).await;
+                shard.mail.send(CONTROLLER_SHARD, Box::new(ended)).await;
             }
         }
     }
@@ -178,11 +178,12 @@ async fn identify(
 ) -> Result<(), End> {
     let is_for_nodes =
         client.on_controller_listener || client.listener == shard.node.config.inter_broker_listener;
-    let turns = if is_for_nodes { &shard.tls.turns_of_nodes } else { &shard.tls.turns };
+    let turns =
+        if is_for_nodes { &shard.security.tls.turns_of_nodes } else { &shard.security.tls.turns };
     let shaken = socket.handshake(turns).await;
     let refused = |client: &Client, why: String| {
         shard.metrics.authenticated(client.listener, false);
-        shard.audit.login_failed(client, None, &why);
+        shard.security.audit.login_failed(client, None, &why);
     };
     match &shaken {
         Ok(()) | Err(HandshakeError::Lost(_)) => {}
@@ -195,7 +196,7 @@ async fn identify(
     if let Some(subject) = socket.peer_subject() {
         let name = rules.apply(&subject).inspect_err(|why| refused(client, why.to_string()))?;
         client.principal = format!("User:{name}").into();
-        shard.audit.login(client, "SSL");
+        shard.security.audit.login(client, "SSL");
     }
     shard.metrics.authenticated(client.listener, true);
     Ok(())
@@ -248,7 +249,7 @@ async fn requests(
         let of_connection = budget.take(bytes).await;
         let mut of_shard = None;
         if !state.client.on_controller_listener && needs_shard_memory(&frame) {
-            of_shard = Some(shard.memory.requests.take(bytes).await);
+            of_shard = Some(shard.connections.memory.requests.take(bytes).await);
         }
         drop(arrived);
         if state.client.on_controller_listener

@@ -1,7 +1,7 @@
 //! Closes connections that are idle, whose client is gone, or that hold memory that others wait for.
 
-use crate::life::Stage;
 use crate::shard::Shard;
+use flowstone_base::life::Stage;
 use flowstone_runtime::{now, sleep};
 use std::rc::Rc;
 use std::time::Duration;
@@ -14,9 +14,9 @@ const LOOK_WHILE_SHORT: Duration = Duration::from_millis(100);
 
 /// Checks a shard's connections until the node stops.
 pub async fn watch(shard: Rc<Shard>) {
-    let Shard { memory, connections, life, .. } = &*shard;
+    let (connections, memory) = (&shard.connections, &shard.connections.memory);
     let idle = shard.node.config.settings.connections_idle_ms_max;
-    while life.stage() < Stage::Stopping {
+    while shard.life.stage() < Stage::Stopping {
         let is_short = memory.arriving.is_awaited()
             || memory.requests.is_awaited()
             || memory.responses.is_awaited();

@@ -6,8 +6,8 @@
 //! Invariant: a connection that waits for bytes holds no more than a page, or memory that a budget counts.
 
 use super::partial_frames::{Arrival, ArrivingFrame, ArrivingMemory};
-use crate::budget::Growing;
 use bytes::{Buf, Bytes};
+use flowstone_base::budget::Growing;
 use flowstone_runtime::Buffer;
 use flowstone_transport::Stream;
 use flowstone_wire as wire;

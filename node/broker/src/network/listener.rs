@@ -6,12 +6,12 @@ use super::client::Client;
 use super::connection::{self, Moving};
 use crate::login::settings::Logins;
 use crate::login::state::Login;
-use crate::node::{Endpoint, ListenerPlan};
 use crate::quotas::arrivals::Arrivals;
 use crate::replication::{CONNECTIONS_OF_A_SHARD, peer};
 use crate::shard::Shard;
 use crate::traffic::add;
 use anyhow::{Context, anyhow};
+use flowstone_base::node::{Endpoint, ListenerPlan};
 use flowstone_config::{self as config, Config};
 use flowstone_runtime::{Connection, Listener, SocketOptions, host_name, now, sleep, spawn};
 use rustix::io::Errno;
@@ -35,9 +35,17 @@ const BIND_PATIENCE: Duration = Duration::from_secs(1);
 /// The pause between two attempts.
 const BIND_RETRY: Duration = Duration::from_millis(20);
 
+/// A listener whose address is bound.
+pub struct Bound {
+    /// Its socket.
+    pub socket: Listener,
+    /// Its SASL mechanisms, if its clients have to authenticate.
+    pub logins: Option<Arc<Logins>>,
+}
+
 /// Binds the listeners for clients and for controllers. `advertised.listeners` gives the address that clients
 /// are told. Clients are refused until this node serves them, as in Kafka, so that they go to another broker.
-pub async fn bind(config: &Config) -> anyhow::Result<(Vec<Listener>, Vec<ListenerPlan>)> {
+pub async fn bind(config: &Config) -> anyhow::Result<(Vec<Bound>, Vec<ListenerPlan>)> {
     let (mut listeners, mut plans) = (Vec::new(), Vec::new());
     let options = socket_options(config);
     let clients = config.listeners.iter().map(|wanted| (wanted, false));
@@ -67,8 +75,8 @@ pub async fn bind(config: &Config) -> anyhow::Result<(Vec<Listener>, Vec<Listene
         let advertised = Endpoint { host, port };
         let (protocol, logins) = (config.protocol_of(name), Logins::of_listener(config, name)?);
         let name = name.clone().leak();
-        plans.push(ListenerPlan { name, protocol, logins, for_controllers, bound, advertised });
-        listeners.push(listener);
+        plans.push(ListenerPlan { name, protocol, for_controllers, bound, advertised });
+        listeners.push(Bound { socket: listener, logins });
     }
     Ok((listeners, plans))
 }
@@ -131,7 +139,7 @@ fn resolve(endpoint: &config::Endpoint) -> anyhow::Result<SocketAddr> {
 }
 
 /// Accepts connections on `listener` until the node stops.
-pub async fn accept(shard: Rc<Shard>, listener: Listener, plan: ListenerPlan) {
+pub async fn accept(shard: Rc<Shard>, listener: Bound, plan: ListenerPlan) {
     let counts = &shard.connections.counts;
     let (for_controllers, room) = (plan.for_controllers, room(plan.for_controllers));
     // As with Kafka's `ConnectionQuotas.protectedListener`, clients at their limit do not lock out brokers.
@@ -141,7 +149,7 @@ pub async fn accept(shard: Rc<Shard>, listener: Listener, plan: ListenerPlan) {
     let brokers = Rc::new(BrokerAddresses::default());
     let mut arrivals = Arrivals::new(&shard);
     while !counts.is_closed() {
-        match listener.accept().await {
+        match listener.socket.accept().await {
             Ok(socket) => {
                 // At the limit of all connections, the accepted one waits here until another ends, as in Kafka.
                 // Later ones wait in the kernel. The check follows the accept, because other listeners accept
@@ -162,7 +170,7 @@ pub async fn accept(shard: Rc<Shard>, listener: Listener, plan: ListenerPlan) {
                     limits = AddressLimits::new(shard.view.config()).await;
                 }
                 if let Some(socket) = arrivals.admit(&shard, socket, &plan).await {
-                    admit(&shard, socket, &plan, &limits, &brokers).await;
+                    admit(&shard, socket, &plan, listener.logins.as_ref(), &limits, &brokers).await;
                 }
             }
             Err(error) => {
@@ -206,6 +214,7 @@ async fn admit(
     shard: &Rc<Shard>,
     socket: Connection,
     plan: &ListenerPlan,
+    logins: Option<&Arc<Logins>>,
     limits: &AddressLimits,
     brokers: &Rc<BrokerAddresses>,
 ) {
@@ -229,7 +238,7 @@ async fn admit(
         socket.shutdown();
         return;
     }
-    let Some((socket, rules)) = shard.tls.accept(socket, plan) else {
+    let Some((socket, rules)) = shard.security.tls.accept(socket, plan) else {
         shard.peer_log.line(|left_out| {
             warn!(%address, left_out, "closed a connection: listener {} has no certificate", plan.name);
         });
@@ -239,12 +248,12 @@ async fn admit(
     let shards = shard.node.shards_for(plan.for_controllers);
     (client.connection, to) = counts.enter(address, plan.for_controllers, shards);
     let room = shard.node.session_room.clone();
-    let login = plan.logins.as_ref().map(|logins| Box::new(Login::new(Arc::clone(logins))));
+    let login = logins.map(|logins| Box::new(Login::new(Arc::clone(logins))));
     let moving = Moving::accepted(socket.detach(), rules, client, room, login);
     let arrive = move |shard: &Rc<Shard>| spawn(connection::serve(Rc::clone(shard), moving));
     if to == shard.index {
         arrive(shard);
     } else {
-        shard.peers.send(to, Box::new(arrive)).await;
+        shard.mail.send(to, Box::new(arrive)).await;
     }
 }

@@ -6,6 +6,7 @@ use super::connection_counts::ConnectionCounts;
 use super::partial_frames::Arrival;
 use super::replies::Replies;
 use crate::wakes::FetchWait;
+use flowstone_base::node::Node;
 use flowstone_runtime::now;
 use flowstone_transport::Stream;
 use flowstone_types::Instant;
@@ -137,15 +138,22 @@ impl Handle {
 pub struct Connections {
     /// How many connections each shard has. Only the listener's shard counts them.
     pub counts: ConnectionCounts,
+    /// Memory for their requests and responses.
+    pub memory: ClientMemory,
     /// Sorted by key, so that a simulated run is repeatable.
     open: RefCell<BTreeMap<u64, Rc<Handle>>>,
     next: Cell<u64>,
 }
 
 impl Connections {
-    /// No connections, on a node of `shards` shards.
-    pub fn new(shards: usize) -> Self {
-        Self { counts: ConnectionCounts::new(shards), open: RefCell::default(), next: Cell::new(0) }
+    /// No connections, on a shard of `node`.
+    pub fn new(node: &Node) -> Self {
+        Self {
+            counts: ConnectionCounts::new(node.shards),
+            memory: ClientMemory::new(&node.memory),
+            open: RefCell::default(),
+            next: Cell::new(0),
+        }
     }
 
     /// Adds a connection. Returns the key that removes it.

@@ -4,7 +4,7 @@
 //! closed one after the other. A frame that the kernel has received completely does not wait for them: it has memory of
 //! its own.
 
-use crate::budget::{Budget, Growing, Held};
+use flowstone_base::budget::{Budget, Growing, Held};
 use flowstone_runtime::{now, sleep};
 use flowstone_transport::Stream;
 use flowstone_types::Instant;

@@ -74,7 +74,7 @@ pub async fn log_in(
     state: &mut ConnectionState,
     first: Option<Bytes>,
 ) -> Result<(), LoginError> {
-    let logins = Rc::clone(&shard.memory.logins);
+    let logins = Rc::clone(&shard.connections.memory.logins);
     let limit = login(state).logins().request_bytes_max;
     let arrival = Rc::default();
     let mut own = Frames::new(frames.take_staged(), limit, logins, Rc::clone(&arrival));
@@ -96,14 +96,14 @@ pub async fn log_in(
     }
     if let Err(LoginError::Refused(why)) = &outcome {
         let claimed = login(state).claimed();
-        shard.audit.login_failed(&state.client, claimed, &why.to_string());
+        shard.security.audit.login_failed(&state.client, claimed, &why.to_string());
     }
     outcome?;
     let who = login(state).who().expect("the client has logged in").clone();
     (state.client.principal, state.client.is_delegated) = (who.principal, who.is_delegated);
     state.client.set_claims(who.claims);
     let mechanism = login(state).mechanism().unwrap_or_default();
-    shard.audit.login(&state.client, mechanism);
+    shard.security.audit.login(&state.client, mechanism);
     frames.put_back(own.into_staged());
     Ok(())
 }
@@ -168,7 +168,7 @@ async fn next_frame(
     let is_in_the_way = Cell::new(false);
     let watch = async {
         // Single bytes do not count as progress.
-        while !arrival.is_in_the_way(&shard.memory.logins, now(), || Duration::MAX) {
+        while !arrival.is_in_the_way(&shard.connections.memory.logins, now(), || Duration::MAX) {
             sleep(LOOK).await;
         }
         is_in_the_way.set(true);
@@ -201,14 +201,14 @@ async fn take(
                 Ok(())
             };
             let is_in_the_way = async {
-                while !holds_memory || !shard.memory.logins.is_awaited() {
+                while !holds_memory || !shard.connections.memory.logins.is_awaited() {
                     sleep(LOOK_WHILE_KEYS_COME).await;
                 }
                 Err(LoginError::KeysAreLate)
             };
             or(have_come, is_in_the_way).await?;
         }
-        let _turn = shard.login_turns.acquire().await;
+        let _turn = shard.security.login_turns.acquire().await;
         let step = offload(work.run).await;
         next = login(state).go_on(step, time());
     }

@@ -1,11 +1,11 @@
 //! Reads keystores, truststores and revocation lists again without a restart: after SIGHUP, after a change of this broker's
 //! configs, and when a file has changed. Connections that are open keep their settings.
 
-use crate::life::Stage;
-use crate::node::ListenerPlan;
-use crate::refusal::Refusal;
 use crate::shard::Shard;
 use crate::tls::load::{self, Files, Loaded, days_until, load};
+use flowstone_base::life::Stage;
+use flowstone_base::node::ListenerPlan;
+use flowstone_base::refusal::Refusal;
 use flowstone_config::Config;
 use flowstone_runtime::{now, sleep};
 use flowstone_wire::ErrorCode;
@@ -32,7 +32,7 @@ pub async fn install(shard: &Rc<Shard>, loaded: &Loaded) {
     let loaded = loaded.clone();
     let install = move |shard: Rc<Shard>| {
         let loaded = loaded.clone();
-        async move { shard.tls.install(loaded) }
+        async move { shard.security.tls.install(loaded) }
     };
     shard.on_all(install).await;
 }
@@ -40,15 +40,15 @@ pub async fn install(shard: &Rc<Shard>, loaded: &Loaded) {
 /// Keeps the settings up to date until the node stops. `asked` is set by SIGHUP.
 pub async fn keep(shard: Rc<Shard>, asked: Arc<AtomicBool>) {
     let (mut looked, mut warned) = (now(), None);
-    let mut seen = shard.tls.loaded.borrow().files.clone();
+    let mut seen = shard.security.tls.loaded.borrow().files.clone();
     while shard.life.stage() < Stage::Stopping {
         if warned.is_none_or(|at| now().since(at) >= WARN) {
             warned = Some(now());
-            warn_of_ends(&shard.tls.loaded.borrow());
+            warn_of_ends(&shard.security.tls.loaded.borrow());
         }
         sleep(TURN).await;
         let by_signal = asked.swap(false, Ordering::Relaxed);
-        let by_config = shard.tls.is_outdated.take();
+        let by_config = shard.security.tls.is_outdated.take();
         let is_time = now().since(looked) >= LOOK;
         if !by_signal && !by_config && !is_time {
             continue;
@@ -68,7 +68,7 @@ pub async fn keep(shard: Rc<Shard>, asked: Arc<AtomicBool>) {
 /// Uses the stores that this broker's dynamic configs name. It comes before the first client: they may have changed while the
 /// node was away.
 pub async fn catch_up(shard: &Rc<Shard>) {
-    if shard.tls.was_outdated.get() && !shard.tls.loaded.borrow().is_empty() {
+    if shard.security.tls.was_outdated.get() && !shard.security.tls.loaded.borrow().is_empty() {
         renew(shard, &mut Files::new(), false).await;
     }
 }
@@ -77,7 +77,7 @@ pub async fn catch_up(shard: &Rc<Shard>) {
 async fn renew(shard: &Rc<Shard>, seen: &mut Files, by_signal: bool) -> bool {
     let config = shard.view.config();
     let mut new = load(&config).await;
-    let old = shard.tls.loaded.borrow().clone();
+    let old = shard.security.tls.loaded.borrow().clone();
     check(&config, &shard.node.listeners, &old, &mut new);
     for (listener, why) in &new.failures {
         error!(listener, "TLS: its new settings cannot be used; the old ones stay: {why}");
@@ -106,7 +106,7 @@ pub async fn check_change(
         return Ok(());
     }
     let (config, _) = shard.node.config.with_dynamic(None, Some(after));
-    let old = shard.tls.loaded.borrow().clone();
+    let old = shard.security.tls.loaded.borrow().clone();
     let mut new = load(&config).await;
     check(&config, &shard.node.listeners, &old, &mut new);
     // Another listener may have failed before: its store may be gone.

@@ -2,8 +2,8 @@
 
 use super::Partition;
 use super::shell::{Core, EpochsOf};
-use crate::refusal::Refusal;
 use crate::wakes::Wake;
+use flowstone_base::refusal::Refusal;
 use flowstone_partition::{
     AlterPartitionError, Altered, ChangeId, FollowerAnswer, FollowerFetch, On, Refused, Role,
 };

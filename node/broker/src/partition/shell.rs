@@ -7,9 +7,9 @@
 //! done, all inputs that change the replica wait.
 
 use crate::replication::work::{Source, Work};
-use crate::throttles::Throttles;
 use crate::wakes::Wake;
 use bytes::Bytes;
+use flowstone_base::throttles::Throttles;
 use flowstone_partition::{
     Acks, Effect, EpochCache, EpochEnd, LogEnds, NotCommitted, Refused, Replica, Role, Rules,
 };

@@ -4,8 +4,8 @@
 //! takes nobody out of the ISR.
 
 use super::Partition;
-use crate::settings::TopicSettings;
-use crate::throttles::Throttled;
+use flowstone_base::settings::TopicSettings;
+use flowstone_base::throttles::Throttled;
 use flowstone_partition::Role;
 use flowstone_runtime::{sleep, spawn};
 use flowstone_types::NodeId;

@@ -6,8 +6,8 @@
 use super::input;
 use super::source::{Source, time_max};
 use crate::network::client::Client;
-use crate::peer_log::PeerLog;
 use flowstone_access::{DecisionCache, Question};
+use flowstone_base::peer_log::PeerLog;
 use flowstone_config::{Config, SecurityProtocol};
 use flowstone_links::http::{Endpoint, HttpError, Limits, Response};
 use flowstone_rego::Evaluator;

@@ -1,7 +1,7 @@
 //! The rates of new connections: of the node, of each listener, and of each address (KIP-612).
 
-use crate::node::ListenerPlan;
 use crate::shard::Shard;
+use flowstone_base::node::ListenerPlan;
 use flowstone_config::Config;
 use flowstone_quotas::{AddressRates, Pace};
 use flowstone_runtime::local::Semaphore;

@@ -3,8 +3,8 @@
 use crate::cluster::controller_calls::decide_as;
 use crate::network::client::Client;
 use crate::principal;
-use crate::refusal::Refusal;
 use crate::shard::Shard;
+use flowstone_base::refusal::Refusal;
 use flowstone_controller::{Active, Allowance, Decision, Enforcement};
 use flowstone_metadata::Image;
 use flowstone_runtime::now;

@@ -7,12 +7,12 @@ use super::lanes::{LANES, Lanes, SHORT_POLL, long_poll};
 use super::session::{Asking, Session};
 use super::work::Source;
 use super::{peer, ranges};
-use crate::life::Stage;
-use crate::node::Node;
 use crate::partition::Partition;
 use crate::shard::Shard;
 use crate::traffic::add;
 use bytes::Bytes;
+use flowstone_base::life::Stage;
+use flowstone_base::node::Node;
 use flowstone_batch::{BatchError, BatchHeader};
 use flowstone_config::Settings;
 use flowstone_links::{Address, CallError, Link, Links};
@@ -41,7 +41,7 @@ type Answers = HashMap<PartitionId, FetchedPartition, FixedState>;
 pub async fn run(shard: Rc<Shard>) {
     let work = &shard.replicas.work;
     let mut fetchers: BTreeMap<Source, Rc<Fetcher>> = BTreeMap::new();
-    let links = Links::new(format!("broker-{}", shard.node.id), &shard.tls.to_brokers);
+    let links = Links::new(format!("broker-{}", shard.node.id), &shard.security.tls.to_brokers);
     let links = Rc::new(links);
     while shard.life.stage() < Stage::Stopping {
         let more = work.fetches_wait.notified();
@@ -130,7 +130,7 @@ impl Fetcher {
             Some(link) if *link.address() == address => link.clone(),
             _ => {
                 let client_id = format!("broker-{}-fetcher-{lane}", shard.node.id);
-                place.insert(Link::new(address, client_id, &shard.tls.to_brokers)).clone()
+                place.insert(Link::new(address, client_id, &shard.security.tls.to_brokers)).clone()
             }
         }
     }

@@ -1,9 +1,9 @@
 //! Asks the controller for other ISRs. One request at a time has the changes of all partitions of the shard.
 
 use crate::cluster::controller_link;
-use crate::life::Stage;
 use crate::shard::Shard;
 use crate::traffic::add;
+use flowstone_base::life::Stage;
 use flowstone_controller::messages::{
     AlterPartitionRequest, AlterPartitionResponse, AlteredPartition, IsrBroker, IsrPartition,
     IsrTopic,

@@ -24,9 +24,9 @@ pub mod tests;
 pub mod work;
 
 use crate::coordinator::leaderships;
-use crate::life::Stage;
-use crate::node::CONTROLLER_SHARD;
 use crate::shard::Shard;
+use flowstone_base::life::Stage;
+use flowstone_base::node::CONTROLLER_SHARD;
 use flowstone_runtime::{deadline, now, spawn};
 use std::rc::Rc;
 

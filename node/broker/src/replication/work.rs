@@ -3,8 +3,8 @@
 //! Separate because a partition knows neither its shard nor the network. It notes here what its replica decided. The
 //! tasks of this folder do it.
 
-use crate::peer_log::PeerLog;
-use crate::throttles::Throttles;
+use flowstone_base::peer_log::PeerLog;
+use flowstone_base::throttles::Throttles;
 use flowstone_partition::AlterPartition;
 use flowstone_runtime::local::Notify;
 use flowstone_runtime::now;

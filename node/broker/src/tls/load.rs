@@ -1,7 +1,7 @@
 //! Reads the keystores, truststores and revocation lists that the configuration names.
 
-use crate::node::ListenerPlan;
 use anyhow::{Context, anyhow};
+use flowstone_base::node::ListenerPlan;
 use flowstone_config::{Config, Endpoint, List, METRICS_LISTENER, SecurityProtocol, Value};
 use flowstone_runtime::{offload, wall_clock};
 use flowstone_tls::{ClientTls, PrincipalRules, ServerTls, Settings, SettingsError, cas_of_host};

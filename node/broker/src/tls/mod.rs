@@ -8,7 +8,7 @@
 pub mod load;
 pub mod stored;
 
-use crate::node::ListenerPlan;
+use flowstone_base::node::ListenerPlan;
 use flowstone_links::Security;
 use flowstone_runtime::Connection;
 use flowstone_tls::{PrincipalRules, ServerTls};

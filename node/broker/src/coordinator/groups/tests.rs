@@ -5,7 +5,7 @@ use crate::partition::Partition;
 use crate::partition::shell::Shell;
 use crate::replication::tests::live;
 use crate::replication::work::Work;
-use crate::settings::TopicSettings;
+use flowstone_base::settings::TopicSettings;
 use flowstone_config::Config;
 use flowstone_coordinators::{
     Answer, Commit, CommitTopic, Error, Heartbeat, OffsetCommit, OffsetFetch, Request,

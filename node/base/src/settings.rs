@@ -1,8 +1,7 @@
 //! Translates the configuration into the settings of the crates that use it.
 
 use flowstone_batch::{Codec, Compression, Origin, Rules, TimestampType};
-use flowstone_config::{self as config, Config, Settings, TopicConfig};
-use flowstone_coordinators as coordinators;
+use flowstone_config::{self as config, Config, TopicConfig};
 use flowstone_log::{Durability, LogConfig};
 use flowstone_metadata::{ConfigResource, Image};
 use flowstone_partition::ThrottledReplicas;
@@ -120,20 +119,6 @@ fn compression(topic: &TopicConfig) -> Compression {
         Type::Snappy => fixed(Codec::Snappy, None),
         Type::Lz4 => fixed(Codec::Lz4, Some(topic.compression_lz4_level)),
         Type::Zstd => fixed(Codec::Zstd, Some(topic.compression_zstd_level)),
-    }
-}
-
-/// The settings of the group coordinators.
-pub fn group_config(settings: &Settings) -> coordinators::Config {
-    coordinators::Config {
-        session_timeout_ms_min: settings.group_session_timeout_ms_min,
-        session_timeout_ms_max: settings.group_session_timeout_ms_max,
-        initial_rebalance_delay_ms: settings.group_initial_rebalance_delay_ms,
-        group_size_max: settings.group_size_max,
-        offset_metadata_max: settings.offset_metadata_bytes_max,
-        offsets_retention_ms: i64::from(settings.offsets_retention_minutes) * 60_000,
-        cleanup_interval_ms: settings.offsets_retention_check_interval_ms,
-        ..coordinators::Config::default()
     }
 }
 

@@ -1,7 +1,6 @@
 //! What every shard knows about this node. It is fixed once the node has started.
 
-use crate::fetch::session_room::{SESSION_PARTITION_BYTES, SessionRoom};
-use crate::login::settings::Logins;
+use crate::session_room::{SESSION_PARTITION_BYTES, SessionRoom};
 use crate::throttles::Throttles;
 use crate::volumes::Volume;
 use flowstone_config::{Config, SecurityProtocol};
@@ -113,8 +112,6 @@ pub struct ListenerPlan {
     pub name: &'static str,
     /// How its connections are secured.
     pub protocol: SecurityProtocol,
-    /// How its clients log in, if they have to.
-    pub logins: Option<Arc<Logins>>,
     /// Whether it is for controllers and their tools. The others are for clients and brokers.
     pub for_controllers: bool,
     /// The address that it is bound to.

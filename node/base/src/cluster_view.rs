@@ -1,16 +1,14 @@
 //! The cluster as one shard knows it: its latest image of the metadata log, and the configuration that follows
 //! from it.
 
-use crate::acls::Acls;
 use crate::node::Node;
-use crate::policy::decisions::Decisions;
 use crate::refusal::Refusal;
 use crate::settings::{self, TopicSettings};
 use flowstone_config::Config;
 use flowstone_metadata::Image;
 use flowstone_types::{Offset, PartitionId, Uuid};
 use flowstone_wire::ErrorCode;
-use std::cell::{OnceCell, RefCell};
+use std::cell::RefCell;
 use std::collections::HashMap;
 use std::rc::Rc;
 use std::sync::Arc;
@@ -21,10 +19,6 @@ pub struct ClusterView {
     /// The node's configuration, overridden by the dynamic broker configs in the metadata log.
     config: RefCell<Rc<Config>>,
     settings: RefCell<HashMap<Uuid, Rc<TopicSettings>>>,
-    /// The ACLs in force. `None` without an authorizer.
-    acls: RefCell<Option<Arc<Acls>>>,
-    /// The policy, if one decides instead of the ACLs. It is set before the listeners open.
-    pub policy: OnceCell<Decisions>,
 }
 
 impl ClusterView {
@@ -34,29 +28,7 @@ impl ClusterView {
             image: RefCell::default(),
             config: RefCell::new(Rc::new(config.clone())),
             settings: RefCell::default(),
-            acls: RefCell::new(Acls::unknown(config)),
-            policy: OnceCell::new(),
         }
-    }
-
-    /// Asks the ACLs in force. `None` without an authorizer.
-    pub fn with_acls<T>(&self, ask: impl FnOnce(&Acls) -> T) -> Option<T> {
-        self.acls.borrow().as_deref().map(ask)
-    }
-
-    /// The ACLs in force. `None` without an authorizer.
-    pub fn acls(&self) -> Option<Arc<Acls>> {
-        self.acls.borrow().clone()
-    }
-
-    /// Identifies the state of the ACLs. `None` without an authorizer.
-    pub fn acls_state(&self) -> Option<u64> {
-        self.acls.borrow().as_ref().map(|acls| acls.state)
-    }
-
-    /// Puts other ACLs in force.
-    pub fn set_acls(&self, acls: Arc<Acls>) {
-        *self.acls.borrow_mut() = Some(acls);
     }
 
     /// The name of the topic with this id.

@@ -1,0 +1,54 @@
+//! The base of a shard: the node, the cluster's metadata, settings, errors and limits.
+//!
+//! node/replicas, node/security and node/broker all build on this crate. It holds only what at least two of them need.
+
+pub mod budget;
+pub mod cluster_view;
+pub mod life;
+pub mod node;
+pub mod own_rights;
+pub mod peer_log;
+pub mod per_minute;
+pub mod refusal;
+pub mod session_room;
+pub mod settings;
+pub mod throttles;
+pub mod volumes;
+
+use cluster_view::ClusterView;
+use life::Life;
+use node::Node;
+use own_rights::OwnRights;
+use peer_log::PeerLog;
+use std::rc::Rc;
+use std::sync::Arc;
+
+/// The state that every part of a shard needs.
+pub struct Base {
+    /// The shard's number, from 0.
+    pub index: usize,
+    /// What all shards know about the node.
+    pub node: Arc<Node>,
+    /// The latest cluster metadata that the shard has.
+    pub view: Rc<ClusterView>,
+    /// Whether the shard starts, serves or stops.
+    pub life: Rc<Life>,
+    /// Limits the log lines that clients and other nodes can cause.
+    pub peer_log: PeerLog,
+    /// The permissions that this node lacks on other nodes.
+    pub own_rights: OwnRights,
+}
+
+impl Base {
+    /// For shard `index` of `node`, before it has any metadata.
+    pub fn new(index: usize, node: Arc<Node>) -> Self {
+        Self {
+            index,
+            view: Rc::new(ClusterView::new(&node.config)),
+            node,
+            life: Rc::default(),
+            peer_log: PeerLog::default(),
+            own_rights: OwnRights::default(),
+        }
+    }
+}

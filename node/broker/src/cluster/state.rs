@@ -1,0 +1,36 @@
+//! The cluster state of one shard.
+
+use super::membership::Membership;
+use super::pending_topics::PendingTopics;
+use super::producer_ids::ProducerIds;
+use super::quorum::Quorum;
+use crate::tls::Tls;
+use flowstone_base::node::Node;
+use flowstone_links::Links;
+
+/// A shard's state of its work with the controller and with other brokers.
+pub struct Cluster {
+    /// The metadata quorum. One shard takes part in it.
+    pub quorum: Quorum,
+    /// This broker's membership in the cluster. The same shard keeps it.
+    pub membership: Membership,
+    /// Producer ids that this shard may hand out.
+    pub producer_ids: ProducerIds,
+    /// Topics that this shard is creating because clients asked for them (`auto.create.topics.enable`).
+    pub pending_topics: PendingTopics,
+    /// To brokers that are asked where their partitions end. Metrics of groups need that.
+    pub to_leaders: Links,
+}
+
+impl Cluster {
+    /// The state before the node has reached any other node.
+    pub fn new(node: &Node, tls: &Tls) -> Self {
+        Self {
+            quorum: Quorum::new(node, &tls.to_controllers),
+            membership: Membership::default(),
+            producer_ids: ProducerIds::default(),
+            pending_topics: PendingTopics::default(),
+            to_leaders: Links::new(format!("broker-{}-metrics", node.id), &tls.to_brokers),
+        }
+    }
+}
