@@ -1,9 +1,9 @@
 //! Runs work on other shards: on the owner of a partition, or on all shards.
 
-use crate::partition::Partition;
 use crate::shard::Shard;
 use crate::shard_mail::{Answer, Job};
 use flowstone_base::refusal::Refusal;
+use flowstone_replicas::partition::Partition;
 use flowstone_runtime::local::oneshot;
 use flowstone_runtime::spawn;
 use flowstone_types::PartitionId;

@@ -4,11 +4,11 @@
 
 use super::handler::{Call, Changes, Handler, Questions, Refused, Respond};
 use crate::audit::changes::change;
-use crate::replicas::is_assigned;
 use crate::shard::Shard;
 use flowstone_audit::{Change, kept};
 use flowstone_base::refusal::Refusal;
 use flowstone_log::names;
+use flowstone_replicas::replicas::is_assigned;
 use flowstone_store::MoveError;
 use flowstone_types::{PartitionId, Uuid, valid_topic_name};
 use flowstone_wire::messages::alter_replica_log_dirs_response::{

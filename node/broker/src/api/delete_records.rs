@@ -2,9 +2,9 @@
 
 use super::handler::{Call, Changes, Handler, Questions, Refused, Respond};
 use crate::audit::changes::change;
-use crate::partition::Partition;
 use flowstone_audit::Change;
 use flowstone_base::refusal::Refusal;
+use flowstone_replicas::partition::Partition;
 use flowstone_runtime::now;
 use flowstone_types::{AclOperation, AclResource, Instant, Offset, Uuid, is_internal_topic};
 use flowstone_wire::ErrorCode;

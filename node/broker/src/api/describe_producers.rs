@@ -1,9 +1,9 @@
 //! DescribeProducers (key 61, KIP-664): the active producers of a partition.
 
 use super::handler::{Call, Changes, Handler, Questions, Refused, Respond};
-use crate::partition::Partition;
 use flowstone_base::refusal::Refusal;
 use flowstone_log::ActiveProducer;
+use flowstone_replicas::partition::Partition;
 use flowstone_types::{AclOperation, AclResource, Uuid};
 use flowstone_wire::messages::describe_producers_response::{
     PartitionResponse, ProducerState, TopicResponse,

@@ -5,21 +5,23 @@
 
 use super::handler::{Call, Changes, Fetching, Handler, Questions, Refused, Response, Serve};
 use crate::cluster::leader_hints::LeaderHints;
-use crate::fetch::memory::ResponseMemory;
-use crate::fetch::partition_read::{PartitionRead, ReadResult};
 use crate::fetch::partitions::FetchedPartitions;
-use crate::fetch::reader::{Reader, isolation};
-use crate::fetch::session::{Asked, PartitionKey, Plan, Said, SessionError, Sessions, Wanted};
 use crate::fetch::{self, FetchLimits};
 use crate::network::client::Client;
 use crate::network::replies::{Pending, Reply};
 use crate::permissions::Permissions;
 use crate::quotas::enforce;
 use crate::shard::Shard;
-use crate::traffic::add;
 use bytes::Bytes;
 use flowstone_partition::Isolation;
 use flowstone_quotas::Kind;
+use flowstone_replicas::fetch::memory::ResponseMemory;
+use flowstone_replicas::fetch::partition_read::{PartitionRead, ReadResult};
+use flowstone_replicas::fetch::reader::{Reader, isolation};
+use flowstone_replicas::fetch::session::{
+    Asked, PartitionKey, Plan, Said, SessionError, Sessions, Wanted,
+};
+use flowstone_replicas::traffic::add;
 use flowstone_runtime::now;
 use flowstone_types::{NodeId, PartitionId, Uuid};
 use flowstone_wire::messages::fetch_response::{

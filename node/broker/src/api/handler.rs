@@ -1,7 +1,6 @@
 //! What the file of each API implements for its request: [`Handler`] and [`Respond`].
 
 use crate::fetch::partitions::FetchedPartitions;
-use crate::fetch::session::{PartitionKey, Sessions};
 use crate::network::client::Client;
 use crate::network::replies::{Pending, Reply};
 use crate::permissions::Permissions;
@@ -13,6 +12,7 @@ use flowstone_audit::Change;
 use flowstone_base::refusal::Refusal;
 use flowstone_metadata::Image;
 use flowstone_quotas::Kind;
+use flowstone_replicas::fetch::session::{PartitionKey, Sessions};
 use flowstone_types::{AclOperation, AclResource, Instant};
 use flowstone_wire::{Api, ApiRequest, ErrorCode, ReplyTo, ResponseBody, uuid_from_wire};
 use std::future::ready;

@@ -1,10 +1,10 @@
 //! ListOffsets (key 2): finds offsets by timestamp. Negative timestamps have special meanings.
 
 use super::handler::{Call, Changes, Handler, Questions, Refused, Respond};
-use crate::fetch::reader::isolation;
-use crate::partition::{Partition, known_epoch};
 use flowstone_base::refusal::Refusal;
 use flowstone_partition::Isolation;
+use flowstone_replicas::fetch::reader::isolation;
+use flowstone_replicas::partition::{Partition, known_epoch};
 use flowstone_types::{AclOperation, AclResource, LeaderEpoch, Offset, Timestamp, Uuid};
 use flowstone_wire::ErrorCode;
 use flowstone_wire::messages::list_offsets_response::{

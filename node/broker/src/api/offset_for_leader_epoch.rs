@@ -2,9 +2,9 @@
 //! was truncated (KIP-320).
 
 use super::handler::{Call, Changes, Handler, Questions, Refused, Respond};
-use crate::partition::{Partition, known_epoch};
 use flowstone_base::refusal::Refusal;
 use flowstone_partition::EpochEnd;
+use flowstone_replicas::partition::{Partition, known_epoch};
 use flowstone_types::{AclOperation, AclResource, LeaderEpoch, Uuid};
 use flowstone_wire::messages::offset_for_leader_epoch_response::{
     EpochEndOffset, OffsetForLeaderTopicResult,

@@ -4,16 +4,18 @@
 //! are deleted and opened. So a new topic can usually be written to as soon as the client that created it gets its answer,
 //! and a new leader does not wait for the logs of other partitions.
 
+use super::controller_link;
 use crate::coordinator::leaderships;
-use crate::partition::Partition;
-use crate::replicas::{self, delete_log, is_assigned};
-use crate::replication;
 use crate::shard::Shard;
-use crate::traffic::add;
 use flowstone_base::node::{CONTROLLER_SHARD, Node};
 use flowstone_controller::told_directory;
 use flowstone_metadata::{ConfigResource, Delta, Image, Partition as Told, ResourceKind, Topic};
 use flowstone_quorum::Published;
+use flowstone_replicas::partition::Partition;
+use flowstone_replicas::replicas::{self, delete_log, is_assigned};
+use flowstone_replicas::replication;
+use flowstone_replicas::replication::context::Context;
+use flowstone_replicas::traffic::add;
 use flowstone_runtime::local::{Semaphore, oneshot};
 use flowstone_runtime::{deadline, now, spawn};
 use flowstone_types::PartitionId;
@@ -115,7 +117,7 @@ fn follow(shard: &Rc<Shard>, before: &Image, image: &Arc<Image>, delta: &Delta) 
         }
     }
     if is_first {
-        replication::start(shard);
+        start_replication(shard);
     }
     let is_changed = |id: &PartitionId| delta.partitions.contains(&(id.topic, id.index));
     let ids: Vec<PartitionId> = if is_first || delta.brokers.contains(&node.id) {
@@ -155,6 +157,17 @@ fn follow(shard: &Rc<Shard>, before: &Image, image: &Arc<Image>, delta: &Delta) 
     }
     leaderships::follow(shard);
     to_open
+}
+
+fn start_replication(shard: &Rc<Shard>) {
+    let context = Context {
+        base: Rc::clone(&shard.base),
+        replicas: Rc::clone(&shard.replicas),
+        to_brokers: shard.security.tls.to_brokers.clone(),
+    };
+    let (asking, leading) = (Rc::clone(shard), Rc::clone(shard));
+    let alter_partition = async move |request| controller_link::ask(&asking, request).await;
+    replication::start(context, alter_partition, move || leaderships::follow(&leading));
 }
 
 /// Lets an open replica follow the image. If the image has another log directory for it, the controller must be told.

@@ -5,7 +5,6 @@
 use super::controller_rpcs::ToController;
 use super::{controller_link, quorum_task};
 use crate::shard::Shard;
-use crate::strays;
 use anyhow::bail;
 use flowstone_base::node::{ListenerPlan, Node};
 use flowstone_controller::messages::{
@@ -17,6 +16,7 @@ use flowstone_metadata::Image;
 use flowstone_metadata::features;
 use flowstone_metadata::records::BrokerFeature;
 use flowstone_quorum::MetadataQuorum;
+use flowstone_replicas::strays;
 use flowstone_runtime::{deadline, now, sleep, spawn};
 use flowstone_store::LogDir;
 use flowstone_types::Uuid;

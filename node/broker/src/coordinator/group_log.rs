@@ -3,7 +3,6 @@
 //! Separate from `groups.rs` because nothing here knows requests or time. Records are read as Kafka's own
 //! coordinator would read them, also from a log that Apache Kafka wrote (compressed batches, transactions).
 
-use crate::partition::{self, Partition};
 use anyhow::ensure;
 use bytes::Bytes;
 use flowstone_base::peer_log::PeerLog;
@@ -12,6 +11,7 @@ use flowstone_batch::{
 };
 use flowstone_coordinators::{Batching, Loading, Record, Refusal, Replayed};
 use flowstone_partition::{Acks, Refused};
+use flowstone_replicas::partition::{self, Partition};
 use flowstone_runtime::{wall_clock, yield_now};
 use flowstone_store::AppendError;
 use flowstone_types::{Offset, Timestamp};

@@ -5,7 +5,6 @@
 //! these records, answer that request. Nothing is decided here.
 
 use super::group_log::{self, NotAppended};
-use crate::partition::{Partition, Uncommitted};
 use flowstone_base::cluster_view::ClusterView;
 use flowstone_base::life::{Life, Stage};
 use flowstone_base::peer_log::PeerLog;
@@ -15,6 +14,7 @@ use flowstone_coordinators::{
     Answer, Batching, Config, Effect, Error, GroupFigures, Groups, Input, Loading, OffsetFetch,
     Record, Request, RequestId, WriteId,
 };
+use flowstone_replicas::partition::{Partition, Uncommitted};
 use flowstone_runtime::local::{self, Notify, Semaphore};
 use flowstone_runtime::{deadline, now, sleep, spawn, wall_clock, yield_now};
 use flowstone_store::{LogState, ReadError};

@@ -1,9 +1,9 @@
 //! Shows the state of a shard to the simulator, which checks the rules of a cluster after each step.
 
-use crate::partition::Partition;
 use crate::shard::Shard;
 use flowstone_metadata::Image;
 use flowstone_partition::Role;
+use flowstone_replicas::partition::Partition;
 use flowstone_types::{LeaderEpoch, NodeId, Offset, PartitionId};
 use std::rc::{Rc, Weak};
 use std::sync::Arc;

@@ -20,7 +20,6 @@ use crate::policy::decisions::Decisions;
 use crate::policy::source::Source;
 use crate::shard::Shard;
 use crate::shard_mail::{self, Job, MAILBOX_JOBS_MAX, ShardMail};
-use crate::store_room::StoreRoom;
 use crate::tls::load::Loaded;
 use crate::tls::stored;
 use anyhow::{Context, anyhow, bail};
@@ -30,6 +29,7 @@ use flowstone_base::node::{
 };
 use flowstone_config::Config;
 use flowstone_quorum::MetadataQuorum;
+use flowstone_replicas::store_room::StoreRoom;
 use flowstone_runtime::{
     Mailbox, Mailer, hangups, mailbox, now, open_files_max, shard_count, sleep, spawn, termination,
     wall_clock,

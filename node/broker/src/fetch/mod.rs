@@ -9,12 +9,8 @@
 //! Invariant: a response is filled in the order of its request, whichever shard owns a partition. If its memory ends
 //! before its limits do, the first partition is served in any case, and the others shard by shard.
 
-pub mod memory;
-pub mod partition_read;
 pub mod partitions;
-pub mod reader;
 mod remote;
-pub mod session;
 
 use crate::network::client::Client;
 use crate::permissions::Permissions;
@@ -22,15 +18,15 @@ use crate::shard::Shard;
 use flowstone_access::Question;
 use flowstone_base::refusal::Refusal;
 use flowstone_metadata::Image;
+use flowstone_replicas::fetch::memory::{DISK_READ_BYTES_MIN, ResponseMemory};
+use flowstone_replicas::fetch::partition_read::{Again, Attempt, ReadResult, Room, read_partition};
+use flowstone_replicas::fetch::reader::Reader;
+use flowstone_replicas::fetch::session::{PartitionKey, Wanted};
 use flowstone_runtime::{deadline, now};
 use flowstone_types::{AclOperation, AclResource, Instant, PartitionId};
 use flowstone_wire::ErrorCode;
-use memory::{DISK_READ_BYTES_MIN, ResponseMemory};
-use partition_read::{Again, Attempt, ReadResult, Room, read_partition};
 use partitions::{FetchedPartition, FetchedPartitions};
-use reader::Reader;
 use remote::{RemoteRead, RemoteReads};
-use session::{PartitionKey, Wanted};
 use std::collections::BTreeMap;
 use std::rc::Rc;
 

@@ -7,14 +7,14 @@
 //! All of this belongs to a connection on one shard. When the connection moves or ends, its wake-ups are
 //! removed.
 
-use super::session::PartitionKey;
 use crate::network::client::Client;
-use crate::partition::Partition;
-use crate::replicas::Replicas;
-use crate::wakes::{FetchWait, Wake, WakeUp};
 use flowstone_base::node::Node;
 use flowstone_base::refusal::Refusal;
 use flowstone_partition::{On, WaitKey};
+use flowstone_replicas::fetch::session::PartitionKey;
+use flowstone_replicas::partition::Partition;
+use flowstone_replicas::replicas::Replicas;
+use flowstone_replicas::wakes::{FetchWait, Wake, WakeUp};
 use flowstone_types::PartitionId;
 use std::cell::{Cell, OnceCell};
 use std::rc::{Rc, Weak};

@@ -1,12 +1,12 @@
 //! Reads partitions of other shards. Each shard is asked once a round, for all of its partitions.
 
-use super::memory::Allowance;
-use super::partition_read::{Attempt, Room, read_partition};
-use super::reader::Reader;
-use super::session::Wanted;
 use crate::shard::Shard;
-use crate::wakes::{FetchWait, Wake, WakeUp};
 use flowstone_partition::WaitKey;
+use flowstone_replicas::fetch::memory::Allowance;
+use flowstone_replicas::fetch::partition_read::{Attempt, Room, read_partition};
+use flowstone_replicas::fetch::reader::Reader;
+use flowstone_replicas::fetch::session::Wanted;
+use flowstone_replicas::wakes::{FetchWait, Wake, WakeUp};
 use flowstone_types::PartitionId;
 use std::rc::Rc;
 

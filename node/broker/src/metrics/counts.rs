@@ -1,6 +1,6 @@
 //! What a shard counts while it serves. Each shard has its own counters, so they need no lock.
 
-use crate::traffic::Totals;
+use flowstone_replicas::traffic::Totals;
 use flowstone_runtime::{busy_nanos, now};
 use flowstone_types::Instant;
 use flowstone_wire::{Api, ReplyTo};

@@ -1,9 +1,9 @@
 //! Asks other brokers where the partitions end that they lead. A group's coordinator needs that to tell the group's lag.
 
 use super::scrape::ReadableEnds;
-use crate::replication::messages::{AskedPartition, AskedTopic, ListOffsetsRequest};
-use crate::replication::peer;
 use crate::shard::Shard;
+use flowstone_replicas::replication::broker_address;
+use flowstone_replicas::replication::messages::{AskedPartition, AskedTopic, ListOffsetsRequest};
 use flowstone_runtime::local::oneshot;
 use flowstone_runtime::spawn;
 use flowstone_types::NodeId;
@@ -27,7 +27,7 @@ pub type Wanted = BTreeMap<NodeId, Partitions>;
 /// Asks all leaders at once. Partitions whose leader does not answer are left out.
 pub async fn ask(shard: &Rc<Shard>, wanted: Wanted) -> ReadableEnds {
     let (image, config) = (shard.view.image(), shard.view.config());
-    let address = |id: &NodeId| peer::address(&image, *id, &config.inter_broker_listener);
+    let address = |id: &NodeId| broker_address::address(&image, *id, &config.inter_broker_listener);
     let addresses: BTreeSet<_> = image.brokers.keys().filter_map(address).collect();
     shard.cluster.to_leaders.retain(|address| addresses.contains(address));
     let mut coming = Vec::with_capacity(wanted.len());

@@ -4,9 +4,7 @@ use super::counts::{Counted, Logins, OfApi};
 use super::process::{self, Process};
 use super::text::Series;
 use crate::policy::decisions;
-use crate::replication::peer;
 use crate::shard::Shard;
-use crate::traffic::Totals;
 use flowstone_base::life::Stage;
 use flowstone_base::node::{LISTENER_SHARD, Node};
 use flowstone_base::settings;
@@ -17,6 +15,8 @@ use flowstone_metadata::{ConfigResource, Image};
 use flowstone_quorum::{Figures, MetadataQuorum};
 use flowstone_quotas::Figures as QuotaFigures;
 use flowstone_raft::QuorumDescription;
+use flowstone_replicas::replication::broker_address;
+use flowstone_replicas::traffic::Totals;
 use flowstone_runtime::{Memory, Space, busy_nanos, memory, now, offload, wall_clock};
 use flowstone_store::{LogState, Usage};
 use flowstone_types::{NodeId, Offset, Timestamp};
@@ -522,7 +522,7 @@ impl Scrape {
     /// This broker's address and id, if clients are told of it.
     pub fn broker_info(&self, out: &mut Series<'_>) {
         let me = self.node.id;
-        let address = peer::address(&self.image, me, &self.config.inter_broker_listener);
+        let address = broker_address::address(&self.image, me, &self.config.inter_broker_listener);
         if let Some(address) = address.filter(|_| self.image.is_active(me)) {
             out.put(&[&address.to_string(), &me.0.to_string()], 1);
         }

@@ -1,11 +1,11 @@
 //! The client of a connection, and the shard whose partitions it uses most.
 
-use crate::fetch::session::{PartitionKey, Sessions};
 use crate::login::state::Login;
 use crate::policy::remembered::Remembered;
 use crate::quotas::limits::Limits;
 use flowstone_access::Claims;
 use flowstone_controller::{ConnectionId, Sender};
+use flowstone_replicas::fetch::session::{PartitionKey, Sessions};
 use flowstone_types::Uuid;
 use flowstone_wire::{RequestHeader, StrBytes, string};
 use std::cell::{Cell, OnceCell, RefCell};

@@ -52,7 +52,7 @@ impl ClientMemory {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::fetch::memory::{DISK_READ_BYTES_MIN, Memory, ResponseMemory, Source};
+    use flowstone_replicas::fetch::memory::{DISK_READ_BYTES_MIN, Memory, ResponseMemory, Source};
 
     #[test]
     fn consumers_that_do_not_read_leave_memory_for_followers() {

@@ -7,12 +7,13 @@ use super::connection::{self, Moving};
 use crate::login::settings::Logins;
 use crate::login::state::Login;
 use crate::quotas::arrivals::Arrivals;
-use crate::replication::{CONNECTIONS_OF_A_SHARD, peer};
 use crate::shard::Shard;
-use crate::traffic::add;
 use anyhow::{Context, anyhow};
 use flowstone_base::node::{Endpoint, ListenerPlan};
 use flowstone_config::{self as config, Config};
+use flowstone_replicas::replication::CONNECTIONS_OF_A_SHARD;
+use flowstone_replicas::replication::broker_address;
+use flowstone_replicas::traffic::add;
 use flowstone_runtime::{Connection, Listener, SocketOptions, host_name, now, sleep, spawn};
 use rustix::io::Errno;
 use rustix::process::{Resource, getrlimit};
@@ -205,7 +206,9 @@ fn for_followers(
     brokers.look_again(|| {
         let image = shard.view.image();
         let others = image.brokers.keys().filter(|id| **id != shard.node.id);
-        others.filter_map(|id| Some((*id, peer::address(&image, *id, plan.name)?.host))).collect()
+        others
+            .filter_map(|id| Some((*id, broker_address::address(&image, *id, plan.name)?.host)))
+            .collect()
     });
     brokers.count(address) * shard.node.shards_for(false).len() * CONNECTIONS_OF_A_SHARD
 }

@@ -3,9 +3,9 @@
 //! Separate from reading, so that a produce that waits for the disk does not hold up the next one. This queue
 //! keeps the order. Replies that are ready together leave in one send.
 
-use crate::fetch::memory::ResponseMemory;
 use bytes::Bytes;
 use flowstone_base::budget::Held;
+use flowstone_replicas::fetch::memory::ResponseMemory;
 use flowstone_runtime::{local::Notify, now};
 use flowstone_transport::Stream;
 use flowstone_types::Instant;

@@ -1,10 +1,6 @@
 //! Coordinators on real logs, whose other replica never answers.
 
 use super::Coordinators;
-use crate::partition::Partition;
-use crate::partition::shell::Shell;
-use crate::replication::tests::live;
-use crate::replication::work::Work;
 use flowstone_base::settings::TopicSettings;
 use flowstone_config::Config;
 use flowstone_coordinators::{
@@ -13,12 +9,15 @@ use flowstone_coordinators::{
 use flowstone_metadata::records::{RegisterBrokerRecord, TopicRecord};
 use flowstone_metadata::{Delta, Image, MetadataVersion, Partition as Told};
 use flowstone_partition::{FollowerFetch, Rules};
-use flowstone_runtime::{now, sleep, spawn};
+use flowstone_replicas::partition::Partition;
+use flowstone_replicas::partition::shell::Shell;
+use flowstone_replicas::replication::work::Work;
+use flowstone_runtime::{Plan, launch, now, sleep, spawn};
 use flowstone_store::{
     LogConfig, LogDir, LogSpec, StorageError, Store, StoreConfig, Watcher, Whereabouts,
 };
 use flowstone_types::{CONSUMER_OFFSETS, LeaderEpoch, NodeId, Offset, PartitionId, Uuid};
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
@@ -29,6 +28,15 @@ const TOPIC: Uuid = Uuid(0x77);
 const PATIENCE: Duration = Duration::from_secs(20);
 
 const PARTITION: PartitionId = PartitionId { topic: TOPIC, index: 0 };
+
+/// Runs a test on a shard of its own, with a folder.
+fn live<F: Future<Output = ()> + 'static>(name: &str, life: fn(PathBuf) -> F) {
+    let folder = std::env::temp_dir().join(format!("{name}-{}", std::process::id()));
+    std::fs::create_dir_all(&folder).unwrap();
+    let path = folder.clone();
+    launch(Plan { cpus: vec![0] }, move |_| life(path.clone())).unwrap();
+    std::fs::remove_dir_all(folder).unwrap();
+}
 
 /// A broker that leads the only partition of `__consumer_offsets`, and is the only one in sync.
 struct Broker {

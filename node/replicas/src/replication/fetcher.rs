@@ -3,12 +3,13 @@
 //! A request is for all replicas that are ready to fetch from one leader and are in no other request. A replica is ready
 //! again once it has stored the records of its last answer durably.
 
+use super::broker_address;
+use super::context::Context;
+use super::follower_session::{Asking, Session};
 use super::lanes::{LANES, Lanes, SHORT_POLL, long_poll};
-use super::session::{Asking, Session};
+use super::ranges;
 use super::work::Source;
-use super::{peer, ranges};
 use crate::partition::Partition;
-use crate::shard::Shard;
 use crate::traffic::add;
 use bytes::Bytes;
 use flowstone_base::life::Stage;
@@ -38,16 +39,16 @@ const COPIED_AT_ONCE: usize = 1 << 20;
 type Answers = HashMap<PartitionId, FetchedPartition, FixedState>;
 
 /// Fetches from all leaders until the node stops.
-pub async fn run(shard: Rc<Shard>) {
-    let work = &shard.replicas.work;
+pub async fn run(context: Rc<Context>) {
+    let work = &context.replicas.work;
     let mut fetchers: BTreeMap<Source, Rc<Fetcher>> = BTreeMap::new();
-    let links = Links::new(format!("broker-{}", shard.node.id), &shard.security.tls.to_brokers);
+    let links = Links::new(format!("broker-{}", context.base.node.id), &context.to_brokers);
     let links = Rc::new(links);
-    while shard.life.stage() < Stage::Stopping {
+    while context.base.life.stage() < Stage::Stopping {
         let more = work.fetches_wait.notified();
-        ranges::ask(&shard, &links);
+        ranges::ask(&context, &links);
         for source in work.sources() {
-            fetchers.entry(source).or_insert_with(|| Rc::new(Fetcher::new(source))).send(&shard);
+            fetchers.entry(source).or_insert_with(|| Rc::new(Fetcher::new(source))).send(&context);
         }
         more.await;
         yield_now().await; // One commit makes many logs durable: their replicas go into one request.
@@ -82,37 +83,42 @@ impl Fetcher {
     }
 
     /// Sends a request with all replicas that are ready, if there is a connection for it.
-    fn send(self: &Rc<Self>, shard: &Rc<Shard>) {
+    fn send(self: &Rc<Self>, context: &Rc<Context>) {
         let Some(lane) = self.lanes.borrow().free() else { return };
-        let asked = self.ready(shard);
+        let asked = self.ready(context);
         if asked.is_empty() {
             return;
         }
-        let listener = &shard.view.config().inter_broker_listener;
-        let Some(address) = peer::address(&shard.view.image(), self.source.leader, listener) else {
+        let listener = &context.base.view.config().inter_broker_listener;
+        let Some(address) =
+            broker_address::address(&context.base.view.image(), self.source.leader, listener)
+        else {
             self.failed(&asked, format_args!("it has no listener {listener}"));
             return;
         };
-        let link = self.link(shard, lane, address);
+        let link = self.link(context, lane, address);
         self.lanes.borrow_mut().sent(lane);
-        let (fetcher, shard) = (Rc::clone(self), Rc::clone(shard));
+        let (fetcher, context) = (Rc::clone(self), Rc::clone(context));
         spawn(async move {
-            let had_records = fetcher.fetch(&shard, &link, lane, &asked).await;
+            let had_records = fetcher.fetch(&context, &link, lane, &asked).await;
             fetcher.lanes.borrow_mut().ended(lane, had_records);
-            shard.replicas.work.fetches_wait.notify_all();
+            context.replicas.work.fetches_wait.notify_all();
         });
     }
 
     /// Takes the replicas that are ready.
-    fn ready(&self, shard: &Shard) -> Vec<Asked> {
-        let ids = shard.replicas.work.take_fetches(self.source).into_iter();
+    fn ready(&self, context: &Context) -> Vec<Asked> {
+        let ids = context.replicas.work.take_fetches(self.source).into_iter();
         let mut seen = HashSet::with_capacity_and_hasher(ids.len(), FixedState::default());
         ids.filter(|id| seen.insert(*id))
             .filter_map(|id| {
-                let partition = shard.replicas.find(id)?;
+                let partition = context.replicas.find(id)?;
                 let is_in_isr = || {
-                    let image = shard.view.image();
-                    image.topics.partition(id).is_some_and(|told| told.isr.contains(&shard.node.id))
+                    let image = context.base.view.image();
+                    image
+                        .topics
+                        .partition(id)
+                        .is_some_and(|told| told.isr.contains(&context.base.node.id))
                 };
                 if partition.puts_fetch_off(is_in_isr) {
                     return None;
@@ -124,13 +130,13 @@ impl Fetcher {
     }
 
     /// The link of a lane. There is a new one if the leader has moved.
-    fn link(&self, shard: &Shard, lane: usize, address: Address) -> Link {
+    fn link(&self, context: &Context, lane: usize, address: Address) -> Link {
         let place = &mut self.links.borrow_mut()[lane];
         match place {
             Some(link) if *link.address() == address => link.clone(),
             _ => {
-                let client_id = format!("broker-{}-fetcher-{lane}", shard.node.id);
-                place.insert(Link::new(address, client_id, &shard.security.tls.to_brokers)).clone()
+                let client_id = format!("broker-{}-fetcher-{lane}", context.base.node.id);
+                place.insert(Link::new(address, client_id, &context.to_brokers)).clone()
             }
         }
     }
@@ -138,12 +144,12 @@ impl Fetcher {
     /// Asks the leader, in the session of the lane. If the leader has lost that, it is asked again in full.
     async fn ask(
         &self,
-        shard: &Shard,
+        context: &Context,
         link: &Link,
         lane: usize,
         asked: &[Asked],
     ) -> Result<Answers, CallError> {
-        let (config, session) = (shard.view.config(), &self.sessions[lane]);
+        let (config, session) = (context.base.view.config(), &self.sessions[lane]);
         let settings = &config.settings;
         let patience = Duration::from_millis(millis(settings.replica_socket_timeout_ms));
         let wait = wait(settings, Lanes::is_short(lane), asked.len());
@@ -151,7 +157,7 @@ impl Fetcher {
             let all = asked.iter().map(|asked| (asked.partition.id, wanted(settings, asked)));
             let asking = session.borrow_mut().ask(all);
             let response =
-                link.call(&request(&shard.node, settings, wait, &asking), patience).await;
+                link.call(&request(&context.base.node, settings, wait, &asking), patience).await;
             let response = response.inspect_err(|_| session.borrow_mut().failed())?;
             if response.error_code == 0 {
                 let answers = by_partition(response.responses);
@@ -168,8 +174,8 @@ impl Fetcher {
     }
 
     /// Sends one request, and gives its answers to the replicas. Returns whether there were records.
-    async fn fetch(&self, shard: &Shard, link: &Link, lane: usize, asked: &[Asked]) -> bool {
-        let mut answers = match self.ask(shard, link, lane, asked).await {
+    async fn fetch(&self, context: &Context, link: &Link, lane: usize, asked: &[Asked]) -> bool {
+        let mut answers = match self.ask(context, link, lane, asked).await {
             Ok(answers) => answers,
             Err(why) => {
                 self.failed(asked, format_args!("{why}"));
@@ -184,7 +190,7 @@ impl Fetcher {
             let unchanged = || self.sessions[lane].borrow().unchanged(partition.id);
             let copied = if let Some(answer) = answers.remove(&partition.id).or_else(unchanged) {
                 let by = format_args!("broker {}", self.source.leader.0);
-                shard.own_rights.note(answer.error_code, by, "ClusterAction on the cluster");
+                context.base.own_rights.note(answer.error_code, by, "ClusterAction on the cluster");
                 take(partition, position, answer).await
             } else {
                 partition.fetch_failed(position, FetchError::Other);

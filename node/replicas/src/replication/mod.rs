@@ -8,49 +8,60 @@
 //! | `work.rs` | what the replicas want, and when they must be looked at |
 //! | `fetcher.rs` | copies the logs of the leaders that this shard's replicas follow |
 //! | `lanes.rs` | which connection to a leader gets the next request |
-//! | `session.rs` | what a request and its response leave out |
+//! | `follower_session.rs` | what a request and its response leave out |
 //! | `ranges.rs` | asks a leader where its log starts and ends |
 //! | `isr_changes.rs` | asks the controller for other ISRs |
 
+pub mod broker_address;
+pub mod context;
 mod fetcher;
+mod follower_session;
 mod isr_changes;
 mod lanes;
 pub mod messages;
-pub mod peer;
 mod ranges;
-mod session;
 #[cfg(test)]
-pub mod tests;
+mod tests;
 pub mod work;
 
-use crate::coordinator::leaderships;
-use crate::shard::Shard;
+use context::Context;
 use flowstone_base::life::Stage;
 use flowstone_base::node::CONTROLLER_SHARD;
+use flowstone_controller::messages::{AlterPartitionRequest, AlterPartitionResponse};
 use flowstone_runtime::{deadline, now, spawn};
+use std::fmt::Display;
 use std::rc::Rc;
 
 /// The most connections that one shard has to one leader: the lanes for committed offsets and for other topics, and one for ranges.
 pub const CONNECTIONS_OF_A_SHARD: usize = 2 * lanes::LANES + 1;
 
 /// Starts the tasks of a shard. They end when the node stops.
-pub fn start(shard: &Rc<Shard>) {
-    if shard.index == CONTROLLER_SHARD {
-        shard.node.status.throttles.configure(&shard.view.config().settings);
+///
+/// `alter_partition` sends a request to the active controller. `follow_leaderships` is called whenever
+/// [`work::Work::take_leaderships`] may have news.
+pub fn start<E: Display + 'static>(
+    context: Context,
+    alter_partition: impl AsyncFn(AlterPartitionRequest) -> Result<AlterPartitionResponse, E> + 'static,
+    follow_leaderships: impl Fn() + 'static,
+) {
+    let base = &context.base;
+    if base.index == CONTROLLER_SHARD {
+        base.node.status.throttles.configure(&base.view.config().settings);
     }
-    spawn(keep_time(Rc::clone(shard)));
-    spawn(fetcher::run(Rc::clone(shard)));
-    spawn(isr_changes::run(Rc::clone(shard)));
+    let context = Rc::new(context);
+    spawn(keep_time(Rc::clone(&context), follow_leaderships));
+    spawn(fetcher::run(Rc::clone(&context)));
+    spawn(isr_changes::run(context, alter_partition));
 }
 
 /// Wakes the replicas at their deadlines.
-async fn keep_time(shard: Rc<Shard>) {
-    let work = &shard.replicas.work;
-    while shard.life.stage() < Stage::Stopping {
+async fn keep_time(context: Rc<Context>, follow_leaderships: impl Fn()) {
+    let work = &context.replicas.work;
+    while context.base.life.stage() < Stage::Stopping {
         let earlier = work.earlier.notified();
-        leaderships::follow(&shard);
+        follow_leaderships();
         for id in work.take_due(now()) {
-            if let Some(partition) = shard.replicas.find(id) {
+            if let Some(partition) = context.replicas.find(id) {
                 partition.tick();
             }
         }

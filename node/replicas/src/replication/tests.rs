@@ -184,7 +184,7 @@ fn led_by(image: &Image, leader: i32) -> Image {
 }
 
 /// Runs a test on a shard of its own, with a folder.
-pub fn live<F: Future<Output = ()> + 'static>(name: &str, life: fn(PathBuf) -> F) {
+fn live<F: Future<Output = ()> + 'static>(name: &str, life: fn(PathBuf) -> F) {
     let folder = std::env::temp_dir().join(format!("{name}-{}", std::process::id()));
     std::fs::create_dir_all(&folder).unwrap();
     let path = folder.clone();

@@ -1,9 +1,9 @@
 //! Asks a leader where its logs start and end. A follower needs that if the leader does not have its fetch offset.
 
+use super::broker_address;
+use super::context::Context;
 use super::messages::{AskedPartition, AskedTopic, ListOffsetsRequest};
-use super::peer;
 use crate::partition::Partition;
-use crate::shard::Shard;
 use flowstone_links::Links;
 use flowstone_partition::LeaderRange;
 use flowstone_runtime::spawn;
@@ -24,19 +24,20 @@ type Asking = (Rc<Partition>, LeaderEpoch);
 type Found = BTreeMap<String, BTreeMap<i32, Offset>>;
 
 /// Asks for all replicas that need it, in two requests to each leader.
-pub fn ask(shard: &Rc<Shard>, links: &Rc<Links>) {
+pub fn ask(context: &Rc<Context>, links: &Rc<Links>) {
     // A request must not name a partition twice. The latest question counts.
-    let latest: BTreeMap<PartitionId, _> = shard.replicas.work.take_ranges().into_iter().collect();
+    let latest: BTreeMap<PartitionId, _> =
+        context.replicas.work.take_ranges().into_iter().collect();
     let mut by_leader: BTreeMap<Option<NodeId>, Vec<Asking>> = BTreeMap::new();
     for (id, epoch) in latest {
-        if let Some(partition) = shard.replicas.find(id) {
+        if let Some(partition) = context.replicas.find(id) {
             by_leader.entry(partition.leader()).or_default().push((partition, epoch));
         }
     }
     for (leader, all) in by_leader {
-        let (shard, links) = (Rc::clone(shard), Rc::clone(links));
+        let (context, links) = (Rc::clone(context), Rc::clone(links));
         spawn(async move {
-            let ask = async |timestamp| offsets(&shard, &links, leader, &all, timestamp).await;
+            let ask = async |timestamp| offsets(&context, &links, leader, &all, timestamp).await;
             let both = async { Ok::<_, String>((ask(EARLIEST_LOCAL).await?, ask(LATEST).await?)) };
             let (starts, ends) = both.await.unwrap_or_else(|why| {
                 debug!("cannot ask for the ranges of a leader's logs; will try again: {why}");
@@ -58,15 +59,16 @@ pub fn ask(shard: &Rc<Shard>, links: &Rc<Links>) {
 
 /// The offsets at `timestamp`. Partitions for which the leader has an error are left out.
 async fn offsets(
-    shard: &Shard,
+    context: &Context,
     links: &Links,
     leader: Option<NodeId>,
     all: &[Asking],
     timestamp: i64,
 ) -> Result<Found, String> {
     let leader = leader.ok_or("there is no leader")?;
-    let config = shard.view.config();
-    let address = peer::address(&shard.view.image(), leader, &config.inter_broker_listener);
+    let config = context.base.view.config();
+    let address =
+        broker_address::address(&context.base.view.image(), leader, &config.inter_broker_listener);
     let link = links.to(&address.ok_or("the leader is not registered")?);
     let timeout = config.settings.replica_socket_timeout_ms;
     let timeout = Duration::from_millis(timeout.max(0).unsigned_abs().into());
@@ -82,7 +84,7 @@ async fn offsets(
         ..AskedTopic::default()
     });
     let request = ListOffsetsRequest {
-        replica_id: shard.node.id.0,
+        replica_id: context.base.node.id.0,
         topics: topics.collect(),
         ..ListOffsetsRequest::default()
     };
@@ -92,7 +94,7 @@ async fn offsets(
         let of_topic = found.entry(topic.name).or_default();
         for answer in topic.partitions {
             let by = format_args!("broker {}", leader.0);
-            shard.own_rights.note(answer.error_code, by, "Describe on all topics");
+            context.base.own_rights.note(answer.error_code, by, "Describe on all topics");
             if answer.error_code == 0 && answer.offset >= 0 {
                 of_topic.insert(answer.partition_index, Offset(answer.offset));
             }

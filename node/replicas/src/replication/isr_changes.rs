@@ -1,7 +1,6 @@
 //! Asks the controller for other ISRs. One request at a time has the changes of all partitions of the shard.
 
-use crate::cluster::controller_link;
-use crate::shard::Shard;
+use super::context::Context;
 use crate::traffic::add;
 use flowstone_base::life::Stage;
 use flowstone_controller::messages::{
@@ -13,16 +12,20 @@ use flowstone_types::{LeaderEpoch, NodeId, PartitionId, Uuid};
 use flowstone_wire::ErrorCode;
 use std::cmp::Ordering;
 use std::collections::BTreeMap;
+use std::fmt::Display;
 use std::rc::Rc;
 use tracing::{debug, info};
 
 type Changes = BTreeMap<PartitionId, AlterPartition>;
 type Answer = Result<Altered, AlterPartitionError>;
 
-/// Sends changes until the node stops.
-pub async fn run(shard: Rc<Shard>) {
-    let work = &shard.replicas.work;
-    while shard.life.stage() < Stage::Stopping {
+/// Sends changes until the node stops. `ask` sends one request to the active controller.
+pub async fn run<E: Display>(
+    context: Rc<Context>,
+    ask: impl AsyncFn(AlterPartitionRequest) -> Result<AlterPartitionResponse, E>,
+) {
+    let work = &context.replicas.work;
+    while context.base.life.stage() < Stage::Stopping {
         let more = work.isr_changes_wait.notified();
         let changes = work.take_isr_changes();
         if changes.is_empty() {
@@ -30,15 +33,15 @@ pub async fn run(shard: Rc<Shard>) {
             continue;
         }
         debug!(?changes, "asks for other ISRs");
-        let request = request(shard.node.id, shard.node.broker_epoch(), &changes);
-        let mut answers = match controller_link::ask(&shard, request).await {
+        let request = request(context.base.node.id, context.base.node.broker_epoch(), &changes);
+        let mut answers = match ask(request).await {
             Ok(response) => answers(response),
             Err(why) => {
                 debug!("cannot ask the controller for other ISRs; will try again: {why}");
                 BTreeMap::new()
             }
         };
-        answered(&shard, changes, &mut answers);
+        answered(&context, changes, &mut answers);
     }
 }
 
@@ -116,12 +119,12 @@ fn answer(partition: AlteredPartition) -> Answer {
 }
 
 /// Tells the partitions. Those without an answer send their change again.
-fn answered(shard: &Shard, changes: Changes, answers: &mut BTreeMap<PartitionId, Answer>) {
-    let counts = &shard.replicas.work.isrs;
+fn answered(context: &Context, changes: Changes, answers: &mut BTreeMap<PartitionId, Answer>) {
+    let counts = &context.replicas.work.isrs;
     let (mut shrunk, mut expanded) = (0_u64, 0_u64);
     for (id, change) in changes {
         let answer = answers.remove(&id).unwrap_or(Err(AlterPartitionError::Retriable));
-        let Some(partition) = shard.replicas.find(id) else { continue };
+        let Some(partition) = context.replicas.find(id) else { continue };
         if let Err(why) = &answer {
             debug!(partition = ?id, ?why, "the ISR stays as it is");
             add(&counts.refused, 1);
@@ -136,7 +139,7 @@ fn answered(shard: &Shard, changes: Changes, answers: &mut BTreeMap<PartitionId,
     add(&counts.expands, expanded);
     if shrunk + expanded > 0 {
         info!(
-            shard = shard.index,
+            shard = context.base.index,
             shrunk, expanded, "changed in-sync replicas of partitions that this broker leads"
         );
     }

@@ -1,0 +1,8 @@
+//! The read of one partition for a consumer or a follower, with its memory and its fetch session.
+//!
+//! The broker's `fetch` folder reads all partitions of a request, on any shard.
+
+pub mod memory;
+pub mod partition_read;
+pub mod reader;
+pub mod session;
