@@ -3,28 +3,19 @@
 //! It is also a library, so that the simulator runs exactly this code. [`Boot`] is a node, and [`Boot::run`]
 //! runs one of its shards.
 //!
-//! Begin reading at `network/connection.rs`, then see "A request's way" in ARCHITECTURE.md.
+//! Begin reading at `network/connection.rs`. ARCHITECTURE.md describes the folders and the way of a request.
 
-mod acls;
 mod api;
-mod audit;
 mod cluster;
 mod coordinator;
 mod daemon;
-mod delegation;
 mod fetch;
-mod login;
 mod metrics;
 mod network;
-mod permissions;
-mod policy;
-mod principal;
 mod quotas;
-mod security;
 mod shard;
 mod shard_calls;
 mod shard_mail;
-mod tls;
 
 pub use daemon::probe::{Probe, ProbedReplica, ReplicaState};
 pub use daemon::start::Boot;

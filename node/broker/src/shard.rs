@@ -6,18 +6,18 @@
 //! Each part is a type of its own that does not know the shard. The state of a feature goes into the part that
 //! it belongs to. A function that needs several parts takes them as arguments.
 
-use crate::audit::Audit;
 use crate::cluster::state::Cluster;
 use crate::coordinator::groups::Coordinators;
 use crate::metrics::counts::ShardMetrics;
 use crate::network::open_connections::Connections;
 use crate::quotas::limits::Quotas;
-use crate::security::Security;
 use crate::shard_mail::ShardMail;
 use flowstone_base::Base;
 use flowstone_base::node::Node;
 use flowstone_replicas::replicas::Replicas;
 use flowstone_replicas::store_room::StoreRoom;
+use flowstone_security::Security;
+use flowstone_security::audit::Audit;
 use flowstone_store::Store;
 use std::ops::Deref;
 use std::rc::Rc;

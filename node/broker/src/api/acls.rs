@@ -1,7 +1,6 @@
 //! DescribeAcls (key 29), CreateAcls (30) and DeleteAcls (31).
 
 use super::handler::{Call, Changes, Handler, Questions, Refused, Respond};
-use crate::audit::changes::change;
 use crate::cluster::controller_calls::decide;
 use crate::shard::Shard;
 use flowstone_audit::{Change, constant};
@@ -9,6 +8,7 @@ use flowstone_base::refusal::Refusal;
 use flowstone_controller::{AclFilter, Random, create_acls, delete_acls, describe_acls};
 use flowstone_metadata::records::AccessControlEntryRecord;
 use flowstone_runtime::random_u64;
+use flowstone_security::audit::changes::change;
 use flowstone_types::{AclOperation, AclPattern, AclPermission, AclResource};
 use flowstone_wire::messages::create_acls_request::AclCreation;
 use flowstone_wire::messages::create_acls_response::AclCreationResult;

@@ -1,12 +1,12 @@
 //! AlterClientQuotas (key 49): sets and removes quotas (KIP-546).
 
 use super::handler::{Call, Changes, Handler, Questions, Refused, Respond};
-use crate::audit::changes::{change, listed};
 use crate::cluster::controller_calls::decide;
 use flowstone_audit::Change;
 use flowstone_base::refusal::Refusal;
 use flowstone_controller::{QuotaAlteration, alter_client_quotas};
 use flowstone_metadata::QuotaEntity;
+use flowstone_security::audit::changes::{change, listed};
 use flowstone_wire::messages::alter_client_quotas_request::{self as asked, OpData};
 use flowstone_wire::messages::alter_client_quotas_response::{EntityData, EntryData};
 use flowstone_wire::messages::{AlterClientQuotasRequest, AlterClientQuotasResponse};

@@ -2,11 +2,11 @@
 
 use super::config_changes::{self, Outcome, Resource, Rule, shown};
 use super::handler::{Call, Changes, Handler, Questions, Refused, Respond};
-use crate::audit::changes::listed;
 use flowstone_audit::Change;
 use flowstone_base::refusal::Refusal;
 use flowstone_config::Overrides;
 use flowstone_controller::{NewConfigs, replace_configs};
+use flowstone_security::audit::changes::listed;
 use flowstone_wire::messages::alter_configs_request::{AlterConfigsResource, AlterableConfig};
 use flowstone_wire::messages::alter_configs_response::AlterConfigsResourceResponse;
 use flowstone_wire::messages::{AlterConfigsRequest, AlterConfigsResponse};

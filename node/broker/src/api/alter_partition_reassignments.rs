@@ -1,11 +1,11 @@
 //! AlterPartitionReassignments (key 45): moves partitions to other brokers (KIP-455).
 
 use super::handler::{Call, Changes, Handler, Questions, Refused, Respond};
-use crate::audit::changes::{change, listed};
 use crate::cluster::controller_calls::decide_as;
 use flowstone_audit::Change;
 use flowstone_base::refusal::Refusal;
 use flowstone_controller::{Active, ApiError, Decision, Target};
+use flowstone_security::audit::changes::{change, listed};
 use flowstone_types::NodeId;
 use flowstone_wire::messages::alter_partition_reassignments_request::ReassignablePartition;
 use flowstone_wire::messages::alter_partition_reassignments_response::{

@@ -1,13 +1,13 @@
 //! AlterUserScramCredentials (key 51): sets and deletes SCRAM credentials (KIP-554).
 
 use super::handler::{Call, Changes, Handler, Questions, Refused, Respond};
-use crate::audit::changes::{change, listed};
 use crate::cluster::controller_calls::decide;
 use flowstone_audit::Change;
 use flowstone_base::refusal::Refusal;
 use flowstone_controller::{
     ApiError, ScramDeletion, ScramMechanism, ScramUpsertion, alter_user_scram_credentials,
 };
+use flowstone_security::audit::changes::{change, listed};
 use flowstone_tls::scram::{Credential, Mechanism};
 use flowstone_wire::messages::alter_user_scram_credentials_request::ScramCredentialUpsertion;
 use flowstone_wire::messages::alter_user_scram_credentials_response::AlterUserScramCredentialsResult;

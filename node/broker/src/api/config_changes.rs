@@ -2,7 +2,6 @@
 
 use super::config_resource::{self, changed_resource, is_broker};
 use super::handler::{Asks, Call, Questions};
-use crate::audit::changes::change;
 use crate::cluster::controller_calls::decide;
 use crate::network::tls_renewal;
 use flowstone_audit::Change;
@@ -10,6 +9,7 @@ use flowstone_base::refusal::Refusal;
 use flowstone_config::{Config, Overrides, server_key};
 use flowstone_controller::{ApiError, Decision, Sender};
 use flowstone_metadata::{ConfigResource, Image, ResourceKind};
+use flowstone_security::audit::changes::change;
 use flowstone_types::AclOperation;
 use flowstone_wire::{StrBytes, string};
 use std::collections::{BTreeMap, BTreeSet, HashMap};

@@ -1,10 +1,10 @@
 //! Finds the resource that a request for configs names.
 
-use crate::permissions::Permissions;
 use flowstone_access::Question;
 use flowstone_base::refusal::Refusal;
 use flowstone_controller::Sender;
 use flowstone_metadata::{ConfigResource, Image, ResourceKind};
+use flowstone_security::permissions::Permissions;
 use flowstone_types::{AclOperation, AclResource, NodeId};
 use flowstone_wire::ErrorCode;
 

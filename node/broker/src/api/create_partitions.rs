@@ -1,12 +1,12 @@
 //! CreatePartitions (key 37): adds partitions to a topic.
 
 use super::handler::{Call, Changes, Handler, Questions, Refused, Respond};
-use crate::audit::changes::change;
 use crate::quotas::mutations::decide_within;
 use flowstone_audit::Change;
 use flowstone_base::refusal::Refusal;
 use flowstone_controller::{NewPartitions, Random, create_partitions_within, repeated};
 use flowstone_runtime::random_u64;
+use flowstone_security::audit::changes::change;
 use flowstone_types::{AclOperation, AclResource, NodeId};
 use flowstone_wire::messages::create_partitions_request::CreatePartitionsTopic;
 use flowstone_wire::messages::create_partitions_response::CreatePartitionsTopicResult;

@@ -2,7 +2,6 @@
 
 use super::config_changes;
 use super::handler::{Call, Changes, Handler, Questions, Refused, Respond};
-use crate::audit::changes::{change, listed};
 use crate::cluster::auto_create::topic_defaults;
 use crate::quotas::mutations::decide_within;
 use flowstone_audit::Change;
@@ -11,6 +10,7 @@ use flowstone_config::Config;
 use flowstone_controller::{CreatedTopic, NewTopic, Random, create_topics_within, repeated};
 use flowstone_metadata::ResourceKind;
 use flowstone_runtime::random_u64;
+use flowstone_security::audit::changes::{change, listed};
 use flowstone_types::{AclOperation, AclResource, NodeId};
 use flowstone_wire::messages::create_topics_request::CreatableTopic;
 use flowstone_wire::messages::create_topics_response::{

@@ -3,10 +3,7 @@
 
 use super::handler::{Call, Changes, Handler, Questions, Refused, Respond};
 use crate::cluster::controller_calls::decide;
-use crate::delegation::Delegation;
-use crate::network::client::{ANONYMOUS, Client};
-use crate::permissions::Permissions;
-use crate::principal;
+use crate::network::client::Client;
 use crate::shard::Shard;
 use bytes::Bytes;
 use flowstone_access::Question;
@@ -20,6 +17,10 @@ use flowstone_controller::{
 use flowstone_metadata::Image;
 use flowstone_metadata::records::DelegationTokenRecord;
 use flowstone_runtime::{offload, wall_clock};
+use flowstone_security::delegation::Delegation;
+use flowstone_security::identity::ANONYMOUS;
+use flowstone_security::permissions::Permissions;
+use flowstone_security::principal;
 use flowstone_tls::delegation::SecretKey;
 use flowstone_types::{AclOperation, AclResource, Timestamp, Uuid};
 use flowstone_wire::messages::describe_delegation_token_response::{

@@ -2,10 +2,10 @@
 
 use super::group_words::{by_partition, code, group_id};
 use super::handler::{Call, Changes, Handler, Questions, Refused, Respond};
-use crate::audit::changes::change;
 use crate::coordinator::group_calls::ask_partitions;
 use flowstone_audit::Change;
 use flowstone_coordinators::{Answer, DeleteGroups, Error, Request};
+use flowstone_security::audit::changes::change;
 use flowstone_types::{AclOperation, AclResource};
 use flowstone_wire::ErrorCode;
 use flowstone_wire::messages::delete_groups_response::DeletableGroupResult;

@@ -1,11 +1,11 @@
 //! DeleteRecords (key 21): deletes the records below an offset.
 
 use super::handler::{Call, Changes, Handler, Questions, Refused, Respond};
-use crate::audit::changes::change;
 use flowstone_audit::Change;
 use flowstone_base::refusal::Refusal;
 use flowstone_replicas::partition::Partition;
 use flowstone_runtime::now;
+use flowstone_security::audit::changes::change;
 use flowstone_types::{AclOperation, AclResource, Instant, Offset, Uuid, is_internal_topic};
 use flowstone_wire::ErrorCode;
 use flowstone_wire::messages::delete_records_response::{

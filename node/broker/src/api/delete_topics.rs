@@ -1,15 +1,15 @@
 //! DeleteTopics (key 20): by name, or by id since version 6.
 
 use super::handler::{Call, Changes, Handler, Questions, Refused, Respond};
-use crate::audit::changes::change;
 use crate::network::client::Client;
-use crate::permissions::Permissions;
 use crate::quotas::mutations::decide_within;
 use crate::shard::Shard;
 use flowstone_audit::Change;
 use flowstone_base::refusal::Refusal;
 use flowstone_controller::{DeletedTopic, TopicChoice, delete_topics_within};
 use flowstone_metadata::Image;
+use flowstone_security::audit::changes::change;
+use flowstone_security::permissions::Permissions;
 use flowstone_types::{AclOperation, AclResource, Uuid};
 use flowstone_wire::messages::delete_topics_response::DeletableTopicResult;
 use flowstone_wire::messages::{DeleteTopicsRequest, DeleteTopicsResponse};

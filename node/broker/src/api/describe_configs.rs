@@ -3,12 +3,12 @@
 use super::config_resource::{self, own_resource};
 use super::handler::{Call, Changes, Handler, Questions, Refused, Respond};
 use crate::network::client::Client;
-use crate::permissions::Permissions;
 use flowstone_base::cluster_view::ClusterView;
 use flowstone_base::refusal::Refusal;
 use flowstone_config::{Described, Overrides};
 use flowstone_metadata::{ConfigResource, ResourceKind};
 use flowstone_runtime::yield_now;
+use flowstone_security::permissions::Permissions;
 use flowstone_types::{AclOperation, NodeId};
 use flowstone_wire::messages::describe_configs_request::DescribeConfigsResource;
 use flowstone_wire::messages::describe_configs_response::{
@@ -146,8 +146,8 @@ fn tell(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::security::Security;
     use flowstone_config::Config;
+    use flowstone_security::Security;
     use futures_lite::future::{block_on, poll_once};
 
     /// kafka-topics --describe and Cruise Control ask for all topics in one request.

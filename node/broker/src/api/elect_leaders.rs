@@ -1,11 +1,11 @@
 //! ElectLeaders (key 43): elections that an operator asks for.
 
 use super::handler::{Call, Changes, Handler, Questions, Refused, Respond};
-use crate::audit::changes::change;
 use crate::cluster::controller_calls::decide_as;
 use flowstone_audit::Change;
 use flowstone_base::refusal::Refusal;
 use flowstone_controller::{ApiError, ElectionType};
+use flowstone_security::audit::changes::change;
 use flowstone_wire::messages::elect_leaders_response::{PartitionResult, ReplicaElectionResult};
 use flowstone_wire::messages::{ElectLeadersRequest, ElectLeadersResponse};
 use flowstone_wire::{ErrorCode, string, topic_name};

@@ -9,7 +9,6 @@ use crate::fetch::partitions::FetchedPartitions;
 use crate::fetch::{self, FetchLimits};
 use crate::network::client::Client;
 use crate::network::replies::{Pending, Reply};
-use crate::permissions::Permissions;
 use crate::quotas::enforce;
 use crate::shard::Shard;
 use bytes::Bytes;
@@ -23,6 +22,7 @@ use flowstone_replicas::fetch::session::{
 };
 use flowstone_replicas::traffic::add;
 use flowstone_runtime::now;
+use flowstone_security::permissions::Permissions;
 use flowstone_types::{NodeId, PartitionId, Uuid};
 use flowstone_wire::messages::fetch_response::{
     AbortedTransaction, EpochEndOffset, FetchableTopicResponse, LeaderIdAndEpoch, NodeEndpoint,

@@ -3,7 +3,6 @@
 use crate::fetch::partitions::FetchedPartitions;
 use crate::network::client::Client;
 use crate::network::replies::{Pending, Reply};
-use crate::permissions::Permissions;
 use crate::quotas::enforce;
 use crate::shard::Shard;
 use bytes::Bytes;
@@ -13,6 +12,7 @@ use flowstone_base::refusal::Refusal;
 use flowstone_metadata::Image;
 use flowstone_quotas::Kind;
 use flowstone_replicas::fetch::session::{PartitionKey, Sessions};
+use flowstone_security::permissions::Permissions;
 use flowstone_types::{AclOperation, AclResource, Instant};
 use flowstone_wire::{Api, ApiRequest, ErrorCode, ReplyTo, ResponseBody, uuid_from_wire};
 use std::future::ready;

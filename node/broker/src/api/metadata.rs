@@ -5,10 +5,10 @@ use crate::cluster::auto_create;
 use crate::cluster::brokers::{self, Reachable, Replicas};
 use crate::cluster::forward::Requester;
 use crate::network::client::Client;
-use crate::permissions::Permissions;
 use flowstone_access::Question;
 use flowstone_base::node::Node;
 use flowstone_metadata::{Image, Topic};
+use flowstone_security::permissions::Permissions;
 use flowstone_types::{
     AclOperation, AclResource, NodeId, Uuid, is_internal_topic, valid_topic_name,
 };

@@ -6,11 +6,11 @@
 use crate::fetch::partitions::FetchedPartitions;
 use crate::network::client::{Client, ConnectionState};
 use crate::network::replies::{Pending, Reply};
-use crate::permissions::Permissions;
 use crate::shard::Shard;
 use flowstone_base::refusal::Refusal;
 use flowstone_controller::Sender;
 use flowstone_runtime::now;
+use flowstone_security::permissions::Permissions;
 use flowstone_wire::{ReplyTo, Request, RequestBody, ResponseBody, with_request};
 use handler::{Asks, Call, Fetching, Handler, Response, Serve};
 use std::pin::Pin;

@@ -3,12 +3,12 @@
 
 use super::group_words::{code, partition_codes, text};
 use super::handler::{Call, Changes, Handler, Questions, Refused, Respond};
-use crate::audit::changes::{change, listed};
 use crate::coordinator::group_calls::ask_group;
-use crate::permissions::Permissions;
 use flowstone_audit::Change;
 use flowstone_coordinators::{Answer, Error, OffsetDelete, Request, TopicResult};
 use flowstone_metadata::{Image, Topic};
+use flowstone_security::audit::changes::{change, listed};
+use flowstone_security::permissions::Permissions;
 use flowstone_types::{AclOperation, AclResource};
 use flowstone_wire::ErrorCode;
 use flowstone_wire::messages::offset_delete_request::OffsetDeleteRequestTopic;

@@ -8,7 +8,6 @@ use super::produce_room;
 use crate::cluster::leader_hints::LeaderHints;
 use crate::network::client::Client;
 use crate::network::replies::{Pending, Reply};
-use crate::permissions::Permissions;
 use crate::quotas::enforce;
 use crate::shard::Shard;
 use bytes::Bytes;
@@ -19,6 +18,7 @@ use flowstone_partition::Acks;
 use flowstone_quotas::Kind;
 use flowstone_replicas::partition::Acknowledged;
 use flowstone_runtime::{deadline, now, offload, wall_clock, yield_now};
+use flowstone_security::permissions::Permissions;
 use flowstone_store::Appended;
 use flowstone_types::{AclOperation, AclResource, Instant, PartitionId};
 use flowstone_wire::messages::produce_response::{

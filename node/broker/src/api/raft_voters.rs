@@ -3,7 +3,6 @@
 //! On controller listeners, the quorum itself answers them.
 
 use super::handler::{Call, Changes, Handler, Questions, Refused, Respond};
-use crate::audit::changes::change;
 use crate::network::client::Client;
 use crate::shard::Shard;
 use flowstone_audit::Change;
@@ -11,6 +10,7 @@ use flowstone_base::node::CONTROLLER_SHARD;
 use flowstone_base::refusal::Refusal;
 use flowstone_raft::control::VoterEndpoint;
 use flowstone_raft::{Request, Response, messages};
+use flowstone_security::audit::changes::change;
 use flowstone_wire::messages::{
     AddRaftVoterRequest, AddRaftVoterResponse, RemoveRaftVoterRequest, RemoveRaftVoterResponse,
 };

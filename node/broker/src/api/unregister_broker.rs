@@ -1,11 +1,11 @@
 //! UnregisterBroker (key 64): forgets a broker that is gone for good.
 
 use super::handler::{Call, Changes, Handler, Questions, Refused, Respond};
-use crate::audit::changes::change;
 use crate::cluster::controller_calls::decide_as;
 use flowstone_audit::Change;
 use flowstone_base::refusal::Refusal;
 use flowstone_controller::{Active, Decision};
+use flowstone_security::audit::changes::change;
 use flowstone_types::NodeId;
 use flowstone_wire::messages::{UnregisterBrokerRequest, UnregisterBrokerResponse};
 use flowstone_wire::string;

@@ -2,16 +2,17 @@
 
 use super::controller_rpcs::ToController;
 use super::quorum_task;
+use crate::api;
 use crate::fetch::partitions::FetchedPartitions;
 use crate::network::client::{Client, ConnectionState};
 use crate::network::replies::Reply;
 use crate::shard::Shard;
-use crate::{api, principal};
 use bytes::Bytes;
 use flowstone_access::Claims;
 use flowstone_controller::messages::{EnvelopeRequest, EnvelopeResponse};
 use flowstone_quorum::MetadataQuorum;
 use flowstone_replicas::fetch::session::Sessions;
+use flowstone_security::principal;
 use flowstone_wire::{self as wire, ErrorCode, RunsOn};
 use std::net::{IpAddr, SocketAddr};
 use std::rc::Rc;

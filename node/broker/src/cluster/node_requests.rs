@@ -4,7 +4,6 @@ use super::controller_rpcs::ToController;
 use super::envelope;
 use crate::network::client::Client;
 use crate::network::replies::Reply;
-use crate::permissions::Permissions;
 use crate::shard::Shard;
 use bytes::Bytes;
 use flowstone_access::Question;
@@ -21,6 +20,7 @@ use flowstone_raft::messages::{
 };
 use flowstone_raft::{Request as RaftRequest, Response as RaftResponse};
 use flowstone_schema::{Message, Reader, Request, read_tags};
+use flowstone_security::permissions::Permissions;
 use flowstone_types::NodeId;
 use flowstone_wire::PeerApi;
 use std::rc::Rc;

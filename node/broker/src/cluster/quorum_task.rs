@@ -1,12 +1,12 @@
 //! Takes part in the metadata quorum, and has every shard follow its images, one after the other.
 
 use super::{image_changes, quorum};
-use crate::acls::Acls;
 use crate::shard::Shard;
 use flowstone_base::node::CONTROLLER_SHARD;
 use flowstone_metadata::{Delta, Image, MetadataRecord};
 use flowstone_quorum::{Follower, MetadataQuorum, Published};
 use flowstone_runtime::{deadline, now, spawn};
+use flowstone_security::acls::Acls;
 use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;

@@ -4,9 +4,9 @@ use super::membership::Membership;
 use super::pending_topics::PendingTopics;
 use super::producer_ids::ProducerIds;
 use super::quorum::Quorum;
-use crate::tls::Tls;
 use flowstone_base::node::Node;
 use flowstone_links::Links;
+use flowstone_security::tls::Tls;
 
 /// A shard's state of its work with the controller and with other brokers.
 pub struct Cluster {

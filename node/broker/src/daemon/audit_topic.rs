@@ -6,7 +6,6 @@
 //! The copy makes no line for each batch. Another broker logs this node's login, and its access once in an interval.
 
 use super::audit_produce::produce;
-use crate::audit::Counts;
 use crate::cluster::auto_create::ensure_internal;
 use crate::shard::Shard;
 use flowstone_audit::{FileName, TAIL_BYTES, ToCopy};
@@ -14,6 +13,7 @@ use flowstone_base::life::Stage;
 use flowstone_batch::BatchBuilder;
 use flowstone_links::Links;
 use flowstone_runtime::{Buffer, File, OpenOptions, fs, sleep, spawn, wall_clock};
+use flowstone_security::audit::Counts;
 use flowstone_types::{Offset, PartitionId, Uuid};
 use flowstone_wire::ErrorCode;
 use std::io;

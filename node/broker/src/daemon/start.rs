@@ -8,20 +8,13 @@ use super::audit_topic;
 use super::probe::Probe;
 use super::systemd::{self, Event};
 use super::{full_disks, log_dirs};
-use crate::audit::Way;
-use crate::audit::writer::Writer;
 use crate::cluster::{image_changes, membership_task, quorum_task, replica_dirs, token_sweep};
 use crate::coordinator::groups;
 use crate::coordinator::groups::Coordinators;
-use crate::login::accounts::Accounts;
 use crate::metrics::http;
 use crate::network::{connection_watch, listener, tls_renewal};
-use crate::policy::decisions::Decisions;
-use crate::policy::source::Source;
 use crate::shard::Shard;
 use crate::shard_mail::{self, Job, MAILBOX_JOBS_MAX, ShardMail};
-use crate::tls::load::Loaded;
-use crate::tls::stored;
 use anyhow::{Context, anyhow, bail};
 use flowstone_base::life::Stage;
 use flowstone_base::node::{
@@ -34,6 +27,13 @@ use flowstone_runtime::{
     Mailbox, Mailer, hangups, mailbox, now, open_files_max, shard_count, sleep, spawn, termination,
     wall_clock,
 };
+use flowstone_security::audit::Way;
+use flowstone_security::audit::writer::Writer;
+use flowstone_security::login::accounts::Accounts;
+use flowstone_security::policy::decisions::Decisions;
+use flowstone_security::policy::source::Source;
+use flowstone_security::tls::load::Loaded;
+use flowstone_security::tls::stored;
 use flowstone_store::{LogDir, StorageError, Store, StoreConfig, segment_files};
 use futures_lite::future::{or, poll_once};
 use std::collections::BTreeMap;

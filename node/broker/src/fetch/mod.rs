@@ -13,7 +13,6 @@ pub mod partitions;
 mod remote;
 
 use crate::network::client::Client;
-use crate::permissions::Permissions;
 use crate::shard::Shard;
 use flowstone_access::Question;
 use flowstone_base::refusal::Refusal;
@@ -23,6 +22,7 @@ use flowstone_replicas::fetch::partition_read::{Again, Attempt, ReadResult, Room
 use flowstone_replicas::fetch::reader::Reader;
 use flowstone_replicas::fetch::session::{PartitionKey, Wanted};
 use flowstone_runtime::{deadline, now};
+use flowstone_security::permissions::Permissions;
 use flowstone_types::{AclOperation, AclResource, Instant, PartitionId};
 use flowstone_wire::ErrorCode;
 use partitions::{FetchedPartition, FetchedPartitions};

@@ -10,7 +10,6 @@
 use crate::metrics;
 use crate::network::listener::bind_one;
 use crate::shard::Shard;
-use crate::tls::load::Loaded;
 use anyhow::{Context, anyhow};
 use base64::prelude::{BASE64_STANDARD, Engine};
 use bytes::Bytes;
@@ -20,6 +19,7 @@ use flowstone_base::peer_log::PeerLog;
 use flowstone_config::{Config, METRICS_LISTENER, server_key};
 use flowstone_runtime::local::Semaphore;
 use flowstone_runtime::{Buffer, Connection, Listener, SocketOptions, deadline, now, sleep, spawn};
+use flowstone_security::tls::load::Loaded;
 use flowstone_tls::ServerTls;
 use flowstone_transport::{HandshakeError, Stream, Turns};
 use std::cell::{OnceCell, RefCell};

@@ -3,7 +3,6 @@
 use super::counts::{Counted, Logins, OfApi};
 use super::process::{self, Process};
 use super::text::Series;
-use crate::policy::decisions;
 use crate::shard::Shard;
 use flowstone_base::life::Stage;
 use flowstone_base::node::{LISTENER_SHARD, Node};
@@ -18,6 +17,7 @@ use flowstone_raft::QuorumDescription;
 use flowstone_replicas::replication::broker_address;
 use flowstone_replicas::traffic::Totals;
 use flowstone_runtime::{Memory, Space, busy_nanos, memory, now, offload, wall_clock};
+use flowstone_security::policy::decisions;
 use flowstone_store::{LogState, Usage};
 use flowstone_types::{NodeId, Offset, Timestamp};
 use flowstone_wire::{Api, ErrorCode};

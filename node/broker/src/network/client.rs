@@ -1,89 +1,45 @@
 //! The client of a connection, and the shard whose partitions it uses most.
 
-use crate::login::state::Login;
-use crate::policy::remembered::Remembered;
 use crate::quotas::limits::Limits;
-use flowstone_access::Claims;
-use flowstone_controller::{ConnectionId, Sender};
+use flowstone_controller::Sender;
 use flowstone_replicas::fetch::session::{PartitionKey, Sessions};
-use flowstone_types::Uuid;
-use flowstone_wire::{RequestHeader, StrBytes, string};
-use std::cell::{Cell, OnceCell, RefCell};
+use flowstone_security::identity::Identity;
+use flowstone_security::login::state::Login;
+use flowstone_wire::{RequestHeader, string};
+use std::cell::Cell;
 use std::net::SocketAddr;
-use std::sync::Arc;
+use std::ops::{Deref, DerefMut};
 
 /// `client.id` of Kafka's own admin clients inside brokers, which may write to internal topics.
 const ADMIN_CLIENT_ID: &str = "__admin_client";
-
-/// The principal of clients that did not log in.
-pub const ANONYMOUS: &str = "User:ANONYMOUS";
 
 /// After this many uses of partitions, the client's shard is chosen and counting starts again.
 const HABIT_TOUCHES: u32 = 64;
 /// The connection moves if at least this many of them were for one other shard: three quarters.
 const MOVE_TOUCHES: u32 = HABIT_TOUCHES / 4 * 3;
 
-/// Topics that a connection remembers as writable. With more, it forgets them and begins again.
-const WRITABLE_TOPICS_MAX: usize = 64;
-
-/// A connection's client.
+/// A connection's client. The fields of its [`Identity`] read as its own: `client.principal`.
 pub struct Client {
-    /// Its address.
-    pub address: SocketAddr,
-    /// The listener that it connected to.
-    pub listener: &'static str,
-    /// Whether that listener is for controllers.
-    pub on_controller_listener: bool,
-    /// Whether another broker has passed its request on.
-    pub is_forwarded: bool,
-    /// Identifies the connection to the active controller. Unique while the process runs.
-    pub connection: ConnectionId,
-    /// Who it is, as in ACLs.
-    pub principal: Arc<str>,
-    /// Whether it has logged in with a delegation token.
-    pub is_delegated: bool,
-    /// The claims of the token that it has logged in with.
-    claims: Option<Claims>,
-    /// The further principals that the claims give. They are found on first use.
-    pub principals: OnceCell<Vec<String>>,
-    /// What the policy has answered about it.
-    pub remembered: RefCell<Remembered>,
-    /// The name and version of its software (KIP-511). They are kept only for a policy.
-    pub software: RefCell<Option<Box<(String, String)>>>,
-    /// API key and correlation id of its last request.
-    pub asked: Cell<(i16, i32)>,
-    /// `client.id` of its last request.
-    pub id: Option<StrBytes>,
-    /// API version of its last request.
-    pub version: i16,
+    /// Who it is.
+    pub identity: Identity,
     /// Whether a request has found that this node is not the active controller any more.
     pub met_no_controller: Cell<bool>,
-    /// The topics that it may write to.
-    pub writable: WritableTopics,
     /// Its quotas.
     pub limits: Limits,
     habit: Cell<Habit>,
 }
 
-/// The topics that a client may write to, in one state of the ACLs.
-#[derive(Default)]
-pub struct WritableTopics(RefCell<(u64, Vec<Uuid>)>);
+impl Deref for Client {
+    type Target = Identity;
 
-impl WritableTopics {
-    /// Whether this topic is known to be writable in this state.
-    pub fn has(&self, state: u64, topic: Uuid) -> bool {
-        let (of, topics) = &*self.0.borrow();
-        *of == state && topics.contains(&topic)
+    fn deref(&self) -> &Identity {
+        &self.identity
     }
+}
 
-    /// Notes a topic.
-    pub fn add(&self, state: u64, topic: Uuid) {
-        let (of, topics) = &mut *self.0.borrow_mut();
-        if *of != state || topics.len() == WRITABLE_TOPICS_MAX {
-            topics.clear();
-        }
-        *of = state;
-        topics.push(topic);
+impl DerefMut for Client {
+    fn deref_mut(&mut self) -> &mut Identity {
+        &mut self.identity
     }
 }
 
@@ -110,55 +66,11 @@ struct Habit {
 impl Client {
     /// A client that has sent no request yet.
     pub fn new(address: SocketAddr, listener: &'static str, on_controller_listener: bool) -> Self {
-        // An IPv4 address is written as such, even on an IPv6 socket. Limits and logs know 127.0.0.1 by that
-        // name.
-        let address = SocketAddr::new(address.ip().to_canonical(), address.port());
         Self {
-            address,
-            listener,
-            on_controller_listener,
-            is_forwarded: false,
-            connection: ConnectionId(0),
-            principal: ANONYMOUS.into(),
-            is_delegated: false,
-            claims: None,
-            principals: OnceCell::new(),
-            remembered: RefCell::default(),
-            software: RefCell::default(),
-            asked: Cell::default(),
-            id: None,
-            version: 0,
-            writable: WritableTopics::default(),
+            identity: Identity::new(address, listener, on_controller_listener),
             met_no_controller: Cell::new(false),
             limits: Limits::default(),
             habit: Cell::default(),
-        }
-    }
-
-    /// Notes the claims of its token. Each login calls this, also one that renews a session.
-    pub fn set_claims(&mut self, claims: Option<Claims>) {
-        self.claims = claims;
-        self.principals.take();
-        self.remembered.get_mut().outdate();
-        self.writable = WritableTopics::default();
-    }
-
-    /// The claims of the token that it has logged in with.
-    pub fn claims(&self) -> Option<&Claims> {
-        self.claims.as_ref()
-    }
-
-    /// The same client, as a controller sees it that knows nothing of claims.
-    pub fn without_claims(&self) -> Self {
-        let Self { address, listener, on_controller_listener, version, .. } = *self;
-        let (principal, id, asked) =
-            (Arc::clone(&self.principal), self.id.clone(), self.asked.clone());
-        Self {
-            principal,
-            asked,
-            id,
-            version,
-            ..Self::new(address, listener, on_controller_listener)
         }
     }
 
@@ -174,7 +86,7 @@ impl Client {
     }
 
     /// What the controller is told about the sender of its request.
-    pub const fn sender(&self) -> Sender {
+    pub fn sender(&self) -> Sender {
         if self.is_forwarded {
             Sender::Broker
         } else if self.on_controller_listener {
@@ -221,25 +133,12 @@ impl Client {
 mod tests {
     use super::*;
     use bytes::Bytes;
-    use flowstone_wire::Api;
+    use flowstone_wire::{Api, StrBytes};
 
     fn home_after(touches: impl Iterator<Item = usize>) -> Option<usize> {
         let client = Client::new(([127, 0, 0, 1], 1).into(), "PLAINTEXT", false);
         touches.for_each(|owner| client.touches(owner));
         client.better_home(0)
-    }
-
-    #[test]
-    fn a_changed_acl_ends_what_is_remembered() {
-        let writable = WritableTopics::default();
-        assert!(!writable.has(0, Uuid(1)));
-        writable.add(0, Uuid(1));
-        writable.add(0, Uuid(2));
-        assert!(writable.has(0, Uuid(1)) && writable.has(0, Uuid(2)) && !writable.has(1, Uuid(1)));
-        writable.add(1, Uuid(2));
-        assert!(writable.has(1, Uuid(2)) && !writable.has(1, Uuid(1)) && !writable.has(0, Uuid(1)));
-        (0..1000).for_each(|id| writable.add(1, Uuid(id)));
-        assert!(writable.0.borrow().1.len() <= WRITABLE_TOPICS_MAX);
     }
 
     /// It would stay as long as the connection waits for its next request: up to `socket.request.max.bytes`.

@@ -16,7 +16,6 @@ use super::sasl::{self, LoginError};
 use crate::api;
 use crate::cluster::{forward, node_apis, node_requests, quorum_task};
 use crate::fetch::partitions::FetchedPartitions;
-use crate::login::state::Login;
 use crate::quotas::enforce;
 use crate::shard::Shard;
 use bytes::Bytes;
@@ -27,6 +26,8 @@ use flowstone_base::session_room::SessionRoom;
 use flowstone_quotas::Kind;
 use flowstone_replicas::fetch::session::Sessions;
 use flowstone_runtime::{now, sleep, spawn, yield_now};
+use flowstone_security::identity::Identity;
+use flowstone_security::login::state::Login;
 use flowstone_tls::{NoRuleApplies, PrincipalRules};
 use flowstone_transport::{Detached, HandshakeError, Stream};
 use flowstone_wire::{self as wire, Api, DecodeError, PeerApi, ShardMemory, Wait};
@@ -151,7 +152,8 @@ pub async fn serve(shard: Rc<Shard>, arrived: Moving) {
         Err(end) => {
             socket.close().await;
             report(&shard, &state.client, &end);
-            let Client { address, connection, on_controller_listener, .. } = state.client;
+            let Identity { address, connection, on_controller_listener, .. } =
+                state.client.identity;
             let left = move |shard: &Rc<Shard>| {
                 shard.connections.counts.left(address.ip(), here, on_controller_listener);
             };

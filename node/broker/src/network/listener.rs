@@ -4,8 +4,6 @@
 use super::address_limits::{AddressLimits, BrokerAddresses};
 use super::client::Client;
 use super::connection::{self, Moving};
-use crate::login::settings::Logins;
-use crate::login::state::Login;
 use crate::quotas::arrivals::Arrivals;
 use crate::shard::Shard;
 use anyhow::{Context, anyhow};
@@ -15,6 +13,8 @@ use flowstone_replicas::replication::CONNECTIONS_OF_A_SHARD;
 use flowstone_replicas::replication::broker_address;
 use flowstone_replicas::traffic::add;
 use flowstone_runtime::{Connection, Listener, SocketOptions, host_name, now, sleep, spawn};
+use flowstone_security::login::settings::Logins;
+use flowstone_security::login::state::Login;
 use rustix::io::Errno;
 use rustix::process::{Resource, getrlimit};
 use std::io::ErrorKind;

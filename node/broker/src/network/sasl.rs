@@ -9,10 +9,10 @@ use super::partial_frames::Arrival;
 use super::replies::Reply;
 use crate::api;
 use crate::fetch::partitions::FetchedPartitions;
-use crate::login::state::{Answer, Login, Next, Now, Refused};
 use crate::shard::Shard;
 use bytes::Bytes;
 use flowstone_runtime::{now, offload, sleep, wall_clock};
+use flowstone_security::login::state::{Answer, Login, Next, Now, Refused};
 use flowstone_transport::Stream;
 use flowstone_wire::messages::{SaslAuthenticateResponse, SaslHandshakeResponse};
 use flowstone_wire::{

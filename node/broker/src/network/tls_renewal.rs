@@ -2,12 +2,12 @@
 //! configs, and when a file has changed. Connections that are open keep their settings.
 
 use crate::shard::Shard;
-use crate::tls::load::{self, Files, Loaded, days_until, load};
 use flowstone_base::life::Stage;
 use flowstone_base::node::ListenerPlan;
 use flowstone_base::refusal::Refusal;
 use flowstone_config::Config;
 use flowstone_runtime::{now, sleep};
+use flowstone_security::tls::load::{self, Files, Loaded, days_until, load};
 use flowstone_wire::ErrorCode;
 use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;

@@ -2,11 +2,11 @@
 
 use super::limits::THROTTLE_MIN;
 use crate::network::client::Client;
-use crate::principal;
 use crate::shard::Shard;
 use flowstone_quotas::{Kind, quotas_of};
 use flowstone_replicas::wakes::FetchWait;
 use flowstone_runtime::{now, sleep_until};
+use flowstone_security::principal;
 use futures_lite::future::or;
 use std::future::{poll_fn, ready};
 use std::pin::pin;

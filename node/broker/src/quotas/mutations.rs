@@ -2,12 +2,12 @@
 
 use crate::cluster::controller_calls::decide_as;
 use crate::network::client::Client;
-use crate::principal;
 use crate::shard::Shard;
 use flowstone_base::refusal::Refusal;
 use flowstone_controller::{Active, Allowance, Decision, Enforcement};
 use flowstone_metadata::Image;
 use flowstone_runtime::now;
+use flowstone_security::principal;
 use std::rc::Rc;
 
 /// Lets the controller of this node decide, within the quota of the client. From version `strict_since` on, what exceeds the

@@ -1,12 +1,12 @@
 //! The audit log of this node.
 //!
 //! Shards hand over events ([`Audit`]) and never wait. One task on the first shard writes them ([`writer`]). What a line has and
-//! how lines are proved is decided in `flowstone_audit`. Another task copies the files to a topic ([`topic`]).
+//! how lines are proved is decided in `flowstone_audit`. A task of the broker copies the files to a topic.
 
 pub mod changes;
 pub mod writer;
 
-use crate::network::client::Client;
+use crate::identity::Identity;
 use flowstone_audit::{Action, Event, Who, kept};
 use flowstone_config::Config;
 use flowstone_runtime::{Mailbox, Mailer, mailbox, wall_clock};
@@ -126,14 +126,14 @@ impl Audit {
     }
 
     /// A client has logged in.
-    pub fn login(&self, client: &Client, mechanism: &'static str) {
+    pub fn login(&self, client: &Identity, mechanism: &'static str) {
         if let Some(post) = self.post.as_ref().filter(|post| post.logins) {
             post.send(Event::Login(who(client), mechanism));
         }
     }
 
     /// A client was refused. `principal` is whom it wanted to be, if there is such a user.
-    pub fn login_failed(&self, client: &Client, principal: Option<Arc<str>>, why: &str) {
+    pub fn login_failed(&self, client: &Identity, principal: Option<Arc<str>>, why: &str) {
         if let Some(post) = self.post.as_ref().filter(|post| post.logins) {
             let who = Who { principal: principal.unwrap_or_default(), ..who(client) };
             post.send(Event::LoginFailed(who, kept(why)));
@@ -143,7 +143,7 @@ impl Audit {
     /// A client is not allowed to do this.
     pub fn denied(
         &self,
-        client: &Client,
+        client: &Identity,
         api: &'static str,
         (operation, resource, name): (AclOperation, AclResource, &str),
     ) {
@@ -174,7 +174,7 @@ impl Audit {
     /// A client reads from a topic, or writes to it.
     pub fn access(
         &self,
-        client: &Client,
+        client: &Identity,
         api: &'static str,
         operation: AclOperation,
         (id, name): (Uuid, &str),
@@ -197,7 +197,7 @@ impl Audit {
     }
 
     /// A request that changes the cluster was answered.
-    pub fn changed(&self, client: &Client, api: Api, changes: Vec<flowstone_audit::Change>) {
+    pub fn changed(&self, client: &Identity, api: Api, changes: Vec<flowstone_audit::Change>) {
         let Some(post) = &self.post else { return };
         for change in changes {
             let id = kept(client.id.as_deref().unwrap_or_default());
@@ -206,7 +206,7 @@ impl Audit {
     }
 
     /// A client has asked this controller to add or remove a voter. `code` is the error in the response.
-    pub fn voter_changed(&self, client: &Client, api: &'static str, voter: i32, code: i16) {
+    pub fn voter_changed(&self, client: &Identity, api: &'static str, voter: i32, code: i16) {
         if let Some(post) = self.post.as_ref().filter(|post| post.changes) {
             let change = changes::change("VOTER", &voter.to_string(), None, code);
             post.send(Event::Change(who(client), api, String::new(), change));
@@ -214,7 +214,7 @@ impl Audit {
     }
 
     /// A client has asked to create, renew or end the delegation token with this id. `code` is the error in the response.
-    pub fn token_changed(&self, client: &Client, api: Api, id: &str, details: &str, code: i16) {
+    pub fn token_changed(&self, client: &Identity, api: Api, id: &str, details: &str, code: i16) {
         let is_denial = code == ErrorCode::DelegationTokenAuthorizationFailed as i16;
         if let Some(post) = self.post.as_ref().filter(|post| post.changes && !is_denial) {
             let change = changes::change("DELEGATION_TOKEN", id, Some(&details.to_owned()), code);
@@ -251,8 +251,8 @@ fn may_be_made(change: &flowstone_audit::Change) -> bool {
     change.error.is_empty() || change.error == ErrorCode::RequestTimedOut.name()
 }
 
-fn who(client: &Client) -> Who {
-    let Client { principal, address, listener, is_forwarded, .. } = client;
+fn who(client: &Identity) -> Who {
+    let Identity { principal, address, listener, is_forwarded, .. } = client;
     // The listener of a forwarded request is that of the broker.
     let listener = if *is_forwarded { "" } else { listener };
     Who { principal: Arc::clone(principal), address: address.ip(), listener }
@@ -268,7 +268,7 @@ mod tests {
         let way = Way::new(&Config::dev("/data", 9092, &set).unwrap().config);
         let audit = way.of_shard();
         let lost = || audit.counts().unwrap().lost.load(Relaxed);
-        let client = Client::new(([127, 0, 0, 1], 1).into(), "PLAINTEXT", false);
+        let client = Identity::new(([127, 0, 0, 1], 1).into(), "PLAINTEXT", false);
         for _ in 0..=WAITING_MAX {
             audit.denied(&client, "Fetch", (AclOperation::Read, AclResource::Topic, "t"));
         }

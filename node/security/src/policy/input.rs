@@ -1,6 +1,6 @@
 //! The document that a policy sees as `input`. It is that of opa-kafka-plugin, with the claims of a token.
 
-use crate::network::client::Client;
+use crate::identity::Identity;
 use crate::principal;
 use flowstone_access::Question;
 use flowstone_audit::constant;
@@ -10,7 +10,7 @@ use serde_json::{Value, json};
 use std::net::IpAddr;
 
 /// The input for a question of this client, whose listener has this protocol.
-pub fn document(client: &Client, protocol: SecurityProtocol, question: Question<'_>) -> String {
+pub fn document(client: &Identity, protocol: SecurityProtocol, question: Question<'_>) -> String {
     let (kind, name) = principal::split(&client.principal);
     let mut principal = json!({ "principalType": kind, "name": name });
     if let Some(claims) = client.claims() {
@@ -72,7 +72,7 @@ mod tests {
 
     #[test]
     fn the_input_has_the_forms_of_java_and_the_claims() {
-        let mut client = Client::new("[::1]:7".parse().unwrap(), "APPS", false);
+        let mut client = Identity::new("[::1]:7".parse().unwrap(), "APPS", false);
         client.principal = "User:CN=a:\"b".into();
         client.set_claims(Claims::from_json(br#"{"groups": ["x"]}"#));
         let any = Question::any(AclOperation::IdempotentWrite, AclResource::TransactionalId);

@@ -4,9 +4,9 @@
 //! authorizer, every client may do everything. Where a policy decides, the questions must have been foreseen
 //! (`Handler::questions` in the broker).
 
-use crate::network::client::Client;
+use crate::identity::Identity;
 use crate::policy::decisions::Decisions;
-use crate::security::Security;
+use crate::state::Security;
 use flowstone_access::{self as access, Question, Verdict, denying_acl};
 use flowstone_audit::constant;
 use flowstone_base::cluster_view::ClusterView;
@@ -24,7 +24,7 @@ const SHOWN_CHARACTERS_MAX: usize = 300;
 /// Answers for the client of one request.
 pub struct Permissions<'a> {
     view: &'a ClusterView,
-    client: &'a Client,
+    client: &'a Identity,
     /// The name of its API, for the log.
     api: &'static str,
     security: &'a Security,
@@ -34,7 +34,7 @@ impl<'a> Permissions<'a> {
     /// For a request of this client to `api`.
     pub fn new(
         view: &'a ClusterView,
-        client: &'a Client,
+        client: &'a Identity,
         api: &'static str,
         security: &'a Security,
     ) -> Self {
@@ -242,7 +242,7 @@ impl<'a> Permissions<'a> {
     }
 
     fn ask<T>(&self, ask: impl FnOnce(&access::Client<'_>) -> T) -> Option<T> {
-        let Client { principal, address, .. } = self.client;
+        let Identity { principal, address, .. } = self.client;
         self.security.with_acls(|acls| {
             let client = acls.authorizer.client(principal, address.ip());
             ask(&client.with_principals(self.further_principals()))
@@ -275,7 +275,7 @@ impl<'a> Permissions<'a> {
         self.security.denials.rate.note(now());
         self.security.audit.denied(self.client, self.api, (operation, resource, name));
         self.security.denials.log.line(|left_out| {
-            let Client { principal, address, .. } = self.client;
+            let Identity { principal, address, .. } = self.client;
             let (host, api) = (address.ip(), self.api);
             let rule = self.denying_rule((operation, resource, name));
             let (principal, name, operation) = (shown(principal), shown(name), constant(operation));
@@ -323,7 +323,7 @@ mod tests {
     fn an_idle_connection_keeps_no_long_names() {
         let config = flowstone_config::Config::dev("data", 9092, &[]).unwrap().config;
         let (view, security) = (ClusterView::new(&config), Security::new(&config));
-        let client = Client::new(([127, 0, 0, 1], 1).into(), "PLAINTEXT", false);
+        let client = Identity::new(([127, 0, 0, 1], 1).into(), "PLAINTEXT", false);
         for (bytes, is_kept) in [(249, true), (1 << 20, false)] {
             let name = "t".repeat(bytes);
             let question = Question::new(AclOperation::Write, AclResource::Topic, &name);

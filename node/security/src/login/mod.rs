@@ -2,7 +2,7 @@
 //!
 //! [`state`] decides what a client may send until it has logged in, and [`exchange`] the messages of each mechanism.
 //! `decoys` are for unknown users.
-//! [`perform`] reads and answers them. [`settings`] has what a listener is configured to take, and [`signing_keys`]
+//! The broker's `network/sasl.rs` reads and answers the messages. [`settings`] has what a listener is configured to take, and [`signing_keys`]
 //! the keys of its identity provider. [`accounts`] are for the logins of this node at others.
 
 pub mod accounts;

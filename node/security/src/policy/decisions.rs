@@ -5,7 +5,7 @@
 
 use super::input;
 use super::source::{Source, time_max};
-use crate::network::client::Client;
+use crate::identity::Identity;
 use flowstone_access::{DecisionCache, Question};
 use flowstone_base::peer_log::PeerLog;
 use flowstone_config::{Config, SecurityProtocol};
@@ -107,7 +107,7 @@ impl Decisions {
     }
 
     /// Gives the client an answer to each question.
-    pub async fn answer(&self, client: &Client, questions: &[Question<'_>]) {
+    pub async fn answer(&self, client: &Identity, questions: &[Question<'_>]) {
         let next = Cell::new(0);
         let work = async || {
             while let Some(&question) = questions.get(next.replace(next.get() + 1)) {
@@ -123,7 +123,7 @@ impl Decisions {
         zip(work(), work()).await;
     }
 
-    async fn decide(&self, client: &Client, question: Question<'_>) -> bool {
+    async fn decide(&self, client: &Identity, question: Question<'_>) -> bool {
         if question.name.is_some_and(|name| name.len() > NAME_BYTES_MAX) {
             return false;
         }
@@ -162,7 +162,7 @@ impl Decisions {
     }
 
     /// A hash of what a decision is kept for: the client, the version of the files, and the question.
-    fn key(&self, client: &Client, question: Question<'_>) -> [u8; 32] {
+    fn key(&self, client: &Identity, question: Question<'_>) -> [u8; 32] {
         let subject = *client.remembered.borrow_mut().subject.get_or_insert_with(|| {
             let (address, claims) =
                 (client.address.ip(), client.claims().map(flowstone_access::Claims::all));
@@ -181,7 +181,7 @@ impl Decisions {
 
     async fn ask(
         &self,
-        client: &Client,
+        client: &Identity,
         question: Question<'_>,
         turn: &Rc<Permit>,
     ) -> Result<bool, Failure> {

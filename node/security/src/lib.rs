@@ -1,0 +1,23 @@
+//! Authentication, authorization and the audit log of a shard.
+//!
+//! tls/, node/access, node/rego and node/audit decide. This crate has their state and their I/O, and knows no partition and no
+//! connection.
+//!
+//! | question | modules |
+//! |---|---|
+//! | Who is the client? | [`tls`], [`login`] and [`delegation`] find its [`identity`] |
+//! | What may the client do? | [`permissions`] asks the [`acls`] or the [`policy`] |
+//! | What has the client done? | [`audit`] |
+
+pub mod acls;
+pub mod audit;
+pub mod delegation;
+pub mod identity;
+pub mod login;
+pub mod permissions;
+pub mod policy;
+pub mod principal;
+mod state;
+pub mod tls;
+
+pub use state::{Denials, Security};
