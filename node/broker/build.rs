@@ -5,7 +5,7 @@ use std::{env, fs, io};
 
 fn main() -> io::Result<()> {
     let mut modules = Vec::new();
-    for name in ["broker", "runtime", "store"] {
+    for name in ["base", "broker", "replicas", "runtime", "security", "store"] {
         let folder = Path::new("..").join(name).join("src");
         println!("cargo::rerun-if-changed={}", folder.display());
         add(&folder, &format!("flowstone_{name}"), &mut modules)?;

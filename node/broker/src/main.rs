@@ -2,7 +2,7 @@
 
 use anyhow::{Context, anyhow, bail};
 use clap::{Args, CommandFactory, Parser, Subcommand};
-use flowstone_broker::{Boot, Served};
+use flowstone_broker::{Boot, Served, resolve_log_filter};
 use flowstone_config::{
     Config, DataEncryption, File, Loaded, LogFormat, Outside, Problems, reference,
 };
@@ -94,11 +94,6 @@ Examples:
 Exit status: 0 stopped as told, 1 failed, 2 wrong configuration or command line, 78 no usable FIPS module,
 101 a bug of ours.";
 
-/// The crates that `flowstone.log.filter` can name. build.rs lists them.
-const CRATES: &[&str] = include!(concat!(env!("OUT_DIR"), "/crates.rs"));
-/// The modules of the crates that write most lines.
-const MODULES: &[&str] = include!(concat!(env!("OUT_DIR"), "/modules.rs"));
-
 fn main() -> ExitCode {
     let command = Command::parse();
     if command.config.is_some() && command.mode.is_some() {
@@ -188,13 +183,7 @@ fn load(path: Option<&Path>, set: &[(String, String)]) -> anyhow::Result<Result<
 fn log_to_stderr(config: &Config) -> anyhow::Result<()> {
     let settings = &config.settings;
     // Modules come and go with releases: a configuration that names an old one still starts.
-    let is_known = |name: &str| {
-        let of_crate = name.split("::").next().unwrap_or(name);
-        let lists_modules = MODULES.contains(&of_crate);
-        CRATES.contains(&of_crate) && (!lists_modules || MODULES.contains(&name))
-    };
-    let mut filter = settings.log_filter.clone();
-    let unknown: Vec<_> = filter.modules.extract_if(.., |(name, _)| !is_known(name)).collect();
+    let (filter, unknown) = resolve_log_filter(&settings.log_filter);
     let filter: Targets = filter.to_string().parse()?;
     let human = match settings.log_format {
         LogFormat::Human => true,
@@ -208,7 +197,7 @@ fn log_to_stderr(config: &Config) -> anyhow::Result<()> {
     } else {
         filtered.with(lines.json().flatten_event(true)).init();
     }
-    for (name, _) in unknown {
+    for name in unknown {
         warn!(
             "flowstone.log.filter: there is no module {name}, so its level has no effect; there are flowstone_broker, \
              flowstone_store, flowstone_runtime, and those within them, such as flowstone_store::journal"

@@ -79,28 +79,43 @@ fn names_module(text: &str, name: &str) -> bool {
 
 #[test]
 fn no_file_imports_itself_by_way_of_others() {
-    let src = Path::new(env!("CARGO_MANIFEST_DIR")).join("src");
+    let broker = imports_in("broker");
+    assert!(broker["shard"].contains("shard_mail"), "the imports are read");
+    assert!(broker["api"].contains("network::client"), "those of folders, too");
+    assert!(broker["api"].contains("api::handler"), "and what a parent uses of its children");
+    for name in ["base", "broker", "replicas", "security"] {
+        let left = circles(imports_in(name));
+        assert!(left.is_empty(), "these files of node/{name} import each other: {left:#?}");
+    }
+}
+
+/// The modules that each module imports from.
+type Imports = BTreeMap<String, BTreeSet<String>>;
+
+/// The imports within the crate `node/{name}`.
+fn imports_in(name: &str) -> Imports {
+    let src = Path::new(env!("CARGO_MANIFEST_DIR")).join("..").join(name).join("src");
     let mut all = BTreeMap::new();
     modules(&src, "", &mut all);
-    let mut left: BTreeMap<&str, BTreeSet<String>> =
-        all.keys().map(|module| (module.as_str(), imports(module, &all))).collect();
-    assert!(left["shard"].contains("replicas"), "the imports are read");
-    assert!(left["api"].contains("network::client"), "those of folders, too");
-    assert!(left["api"].contains("api::handler"), "and what a parent uses of its children");
+    all.keys().map(|module| (module.clone(), imports(module, &all))).collect()
+}
+
+/// The modules that are part of a circle.
+fn circles(mut left: Imports) -> Imports {
     // Whoever imports nothing that is left is in no circle.
     while let Some(leaf) =
-        left.iter().find(|(_, imports)| imports.is_empty()).map(|(leaf, _)| *leaf)
+        left.iter().find(|(_, imports)| imports.is_empty()).map(|(leaf, _)| leaf.clone())
     {
-        left.remove(leaf);
+        left.remove(&leaf);
         for imports in left.values_mut() {
-            imports.remove(leaf);
+            imports.remove(&leaf);
         }
     }
     // Nor is whom nobody imports that is left.
     while let Some(root) =
-        left.keys().find(|module| left.values().all(|imports| !imports.contains(**module))).copied()
+        left.keys().find(|module| left.values().all(|imports| !imports.contains(*module))).cloned()
     {
-        left.remove(root);
+        left.remove(&root);
     }
-    assert!(left.is_empty(), "these files import each other: {left:#?}");
+    left
 }

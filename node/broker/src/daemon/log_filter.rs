@@ -1,0 +1,117 @@
+//! Resolves the module names in `flowstone.log.filter`.
+
+use flowstone_config::{LogFilter, LogLevel};
+use std::collections::BTreeMap;
+
+/// The crates that the filter can name. build.rs lists them.
+const CRATES: &[&str] = include!(concat!(env!("OUT_DIR"), "/crates.rs"));
+/// The modules of the crates that write most lines.
+const MODULES: &[&str] = include!(concat!(env!("OUT_DIR"), "/modules.rs"));
+
+const BROKER: &str = "flowstone_broker";
+/// `flowstone_broker` also names these crates, and `flowstone_broker::policy` the module `policy` in any of them.
+const PARTS: [&str; 3] = ["flowstone_base", "flowstone_replicas", "flowstone_security"];
+/// Further names below `flowstone_broker`, which configurations use, and the module that each name stands for.
+const ALIASES: &[(&str, &str)] = &[
+    ("address_limits", "flowstone_broker::network::address_limits"),
+    ("audit::topic", "flowstone_broker::daemon::audit_topic"),
+    ("auto_create", "flowstone_broker::cluster::auto_create"),
+    ("connection", "flowstone_broker::network::connection"),
+    ("connection_watch", "flowstone_broker::network::connection_watch"),
+    ("controller_requests", "flowstone_broker::cluster::controller_rpcs"),
+    ("disks", "flowstone_broker::daemon::log_dirs"),
+    ("forward", "flowstone_broker::cluster::forward"),
+    ("group_log", "flowstone_broker::coordinator::group_log"),
+    ("groups", "flowstone_broker::coordinator::groups"),
+    ("http", "flowstone_broker::metrics::http"),
+    ("image_changes", "flowstone_broker::cluster::image_changes"),
+    ("joining", "flowstone_broker::cluster::membership_task"),
+    ("listener", "flowstone_broker::network::listener"),
+    ("notify", "flowstone_broker::daemon::systemd"),
+    ("replica_dirs", "flowstone_broker::cluster::replica_dirs"),
+    ("start", "flowstone_broker::daemon::start"),
+    ("tls::renewal", "flowstone_broker::network::tls_renewal"),
+];
+
+/// Returns the filter with the modules that its names stand for, and the names that stand for no module.
+pub fn resolve(filter: &LogFilter) -> (LogFilter, Vec<String>) {
+    let mut named: Vec<_> = filter.modules.iter().collect();
+    // The longest name decides, as it does in tracing.
+    named.sort_by_key(|(name, _)| name.len());
+    let (mut levels, mut unknown) = (BTreeMap::<String, LogLevel>::new(), Vec::new());
+    for (name, level) in &named {
+        let others = other_modules(name);
+        if others.is_empty() && !exists(name) {
+            unknown.push(name.clone());
+        }
+        levels.extend(others.into_iter().map(|module| (module, *level)));
+    }
+    levels.extend(named.into_iter().filter(|(name, _)| exists(name)).cloned());
+    (LogFilter { level: filter.level, modules: levels.into_iter().collect() }, unknown)
+}
+
+fn exists(name: &str) -> bool {
+    let of_crate = name.split("::").next().unwrap_or(name);
+    let lists_modules = MODULES.contains(&of_crate);
+    CRATES.contains(&of_crate) && (!lists_modules || MODULES.contains(&name))
+}
+
+/// The modules that `name` stands for, besides a module of that name.
+fn other_modules(name: &str) -> Vec<String> {
+    let Some(path) = name.strip_prefix(BROKER) else { return Vec::new() };
+    let in_parts = PARTS.iter().map(|part| format!("{part}{path}")).filter(|name| exists(name));
+    // tracing takes a name as a prefix of the text, so `connection` also names `connection_watch`.
+    let is_named =
+        |alias: &str| path.strip_prefix("::").is_some_and(|path| alias.starts_with(path));
+    let aliased = ALIASES.iter().filter(|(alias, _)| is_named(alias));
+    in_parts.chain(aliased.map(|(_, module)| (*module).to_owned())).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use flowstone_config::Config;
+    use tracing::Level;
+    use tracing_subscriber::filter::Targets;
+
+    /// Whether `module` writes debug lines with this filter.
+    fn debugs(filter: &str, module: &str) -> bool {
+        let set = [("flowstone.log.filter".to_owned(), filter.to_owned())];
+        let config = Config::dev("data", 9092, &set).unwrap().config;
+        let (filter, unknown) = resolve(&config.settings.log_filter);
+        assert!(unknown.is_empty(), "{unknown:?}");
+        assert!(MODULES.contains(&module), "there is no module {module}");
+        filter.to_string().parse::<Targets>().unwrap().would_enable(module, &Level::DEBUG)
+    }
+
+    #[test]
+    fn every_alias_sets_the_level_of_a_module() {
+        for (alias, module) in ALIASES {
+            assert!(debugs(&format!("{BROKER}::{alias}=debug"), module), "{alias}");
+            assert!(!debugs(&format!("debug,{BROKER}::{alias}=info"), module), "{alias}");
+        }
+    }
+
+    #[test]
+    fn the_brokers_name_covers_its_parts() {
+        let fetcher = "flowstone_replicas::replication::fetcher";
+        for (filter, module, want) in [
+            ("flowstone_broker=debug", fetcher, true),
+            ("flowstone_broker=debug", "flowstone_base::own_rights", true),
+            ("flowstone_broker=debug", "flowstone_store::journal", false),
+            ("flowstone_broker::replication=debug", fetcher, true),
+            ("flowstone_broker::replication=debug", "flowstone_replicas::strays", false),
+            ("flowstone_broker::permissions=debug", "flowstone_security::permissions", true),
+            ("flowstone_broker::tls=debug", "flowstone_broker::network::tls_renewal", true),
+            ("flowstone_broker::replication::fetcher=info,flowstone_broker=debug", fetcher, false),
+            ("flowstone_broker=debug,flowstone_replicas=info", fetcher, false),
+            (
+                "flowstone_broker=info,flowstone_broker::daemon=debug",
+                "flowstone_broker::daemon::start",
+                true,
+            ),
+        ] {
+            assert_eq!(debugs(filter, module), want, "{filter}: {module}");
+        }
+    }
+}
