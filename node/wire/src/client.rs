@@ -1,14 +1,24 @@
-//! The client side, for the tools and the simulator: encodes requests and decodes responses.
+//! The client side: encodes requests and decodes responses.
 //!
 //! It does no I/O. It supports every message of kafka-protocol, because a tool may talk to other brokers than
-//! Flowstone.
+//! Flowstone. Decoding a response allocates no more than a small multiple of the bytes that arrived.
+
+mod shapes;
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use kafka_protocol::protocol::{Decodable, HeaderVersion};
 pub use kafka_protocol::protocol::{Message, Request};
 
+pub(crate) use shapes::response_shape;
+pub use shapes::{RequestVisitor, each_request};
+
 use crate::frame::PREFIX_LEN;
 use crate::response::EncodeError;
+use crate::{Malformed, shape};
+
+/// Maximum number of array elements and tagged fields in one response. The metadata of a million partitions with
+/// three replicas has 7 million.
+pub const RESPONSE_ELEMENTS_MAX: u32 = 1 << 24;
 
 /// Encodes a request as a whole frame, with its length prefix.
 pub fn encode<R: Request>(
@@ -57,8 +67,7 @@ pub fn correlation_id(frame: &[u8]) -> Option<i32> {
     frame.first_chunk().map(|bytes| i32::from_be_bytes(*bytes))
 }
 
-/// Decodes the response to an `R` that was sent in `version`. `frame` has no length prefix. Counts in it are
-/// trusted, because the tool chose its peer.
+/// Decodes the response to an `R` that was sent in `version`. `frame` has no length prefix.
 pub fn decode<R: Request>(version: i16, mut frame: Bytes) -> Result<R::Response, ResponseError> {
     let failed = |reason: String| ResponseError { what: name::<R>(), version, reason };
     if frame.len() < 4 {
@@ -66,9 +75,15 @@ pub fn decode<R: Request>(version: i16, mut frame: Bytes) -> Result<R::Response,
     }
     frame.advance(4); // The caller has already read the correlation id.
     if R::Response::header_version(version) >= 1 {
-        let tags = crate::shape::walk("T", &frame).map_err(|error| failed(error.to_string()))?;
+        let tags = shape::walk("T", &frame).map_err(|error| failed(error.to_string()))?;
         frame.advance(tags);
     }
+    let body =
+        response_shape(R::KEY, version).ok_or_else(|| failed("unknown version".to_owned()))?;
+    shape::walk_within(body, &frame, RESPONSE_ELEMENTS_MAX).map_err(|error| match error {
+        Malformed::TooManyElements => failed(format!("more than {RESPONSE_ELEMENTS_MAX} elements")),
+        other => failed(other.to_string()),
+    })?;
     R::Response::decode(&mut frame, version).map_err(|error| failed(format!("{error:#}")))
 }
 
@@ -117,13 +132,6 @@ mod tests {
             assert_eq!(correlation_id(&frame), Some(9));
             assert_eq!(decode::<HeartbeatRequest>(version, frame), Ok(response));
         }
-    }
-
-    #[test]
-    fn versions_in_common() {
-        assert_eq!(version_in_common::<HeartbeatRequest>(0, 9), Some(4));
-        assert_eq!(version_in_common::<HeartbeatRequest>(0, 2), Some(2));
-        assert_eq!(version_in_common::<HeartbeatRequest>(5, 9), None);
     }
 
     #[test]

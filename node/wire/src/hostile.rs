@@ -4,6 +4,8 @@
 //! decode each and leave no byte. Then they are bent, and an allocator that counts shows that
 //! decoding takes no more memory than a small multiple of what arrived, and that nothing panics.
 
+mod responses;
+
 use std::iter::repeat_n;
 
 use bytes::{BufMut, Bytes, BytesMut};
@@ -17,6 +19,19 @@ use crate::{Api, DecodeError, ELEMENTS_MAX, Malformed, RequestBody, decode, shap
 const HELD_PER_BYTE: usize = 128;
 /// What any error may cost besides: its text, and anyhow's box.
 const HELD_ALWAYS: usize = 4096;
+/// Counts and lengths that are negative, or far larger than a frame.
+const LIES: [&[u8]; 10] = [
+    b"\x7f\xff\xff\xff",
+    b"\x80\x00\x00\x00",
+    b"\xff\xff\xff\xfe",
+    b"\x00\xff\xff\xff",
+    b"\xff\xff\xff\xff\x0f",
+    b"\xff\xff\xff\xff\x07",
+    b"\x80\x80\x80\x80\x08",
+    b"\xff\xff\x7f",
+    b"\x7f\xff",
+    b"\x00",
+];
 
 /// The shapes in the table are those that kafka-protocol decodes by, in every version.
 #[test]
@@ -38,18 +53,6 @@ fn shapes_are_kafka_protocols() {
 /// no panic, no allocation above k x input, error or close".
 #[test]
 fn lies_at_every_offset_cost_nothing() {
-    const LIES: [&[u8]; 10] = [
-        b"\x7f\xff\xff\xff",
-        b"\x80\x00\x00\x00",
-        b"\xff\xff\xff\xfe",
-        b"\x00\xff\xff\xff",
-        b"\xff\xff\xff\xff\x0f",
-        b"\xff\xff\xff\xff\x07",
-        b"\x80\x80\x80\x80\x08",
-        b"\xff\xff\x7f",
-        b"\x7f\xff",
-        b"\x00",
-    ];
     let mut random = Random::new("lies");
     for_each_version(|api, version| {
         for _ in 0..2 {

@@ -1,13 +1,14 @@
-//! Checks the counts and lengths in a request body, before it is decoded.
+//! Checks the counts and lengths in the body of a request or response, before it is decoded.
 //!
 //! This comes before kafka-protocol's decoder, because that calls `Vec::with_capacity(n)` with an unchecked `n`
-//! from the request. Twelve bytes that claim 2^31 entries would ask for hundreds of gigabytes and abort the
+//! from the peer. Twelve bytes that claim 2^31 entries would ask for hundreds of gigabytes and abort the
 //! process.
 //!
 //! The check allocates nothing and reads each byte at most once. After it, every count in the body matches
 //! elements that really arrived. So the decoder allocates only for those.
 //!
-//! A shape is a text with one character for each field. `table.rs` has one for each version:
+//! A shape is a text with one character for each field. `table.rs` has one for each version of a request, and
+//! `client/shapes.rs` for each version of a response:
 //!
 //! | text | field |
 //! |---|---|
@@ -30,7 +31,16 @@ pub const ELEMENTS_MAX: u32 = 1 << 18;
 
 /// Checks `body` against `shape`. Returns the length of the body. Bytes after it are ignored, as in Kafka.
 pub(crate) fn walk(shape: &'static str, body: &[u8]) -> Result<usize, Malformed> {
-    let mut walk = Walk { rest: body, elements_left: ELEMENTS_MAX };
+    walk_within(shape, body, ELEMENTS_MAX)
+}
+
+/// The same, with another limit for the number of array elements and tagged fields.
+pub(crate) fn walk_within(
+    shape: &'static str,
+    body: &[u8],
+    elements_max: u32,
+) -> Result<usize, Malformed> {
+    let mut walk = Walk { rest: body, elements_left: elements_max };
     walk.fields(shape.as_bytes())?;
     Ok(body.len() - walk.rest.len())
 }

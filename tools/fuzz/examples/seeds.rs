@@ -35,6 +35,7 @@ fn main() -> Result<(), Failure> {
     if let Some(instances) = std::env::args().nth(1) {
         requests(&fs::read_to_string(instances)?)?;
     }
+    responses()?;
     batches()?;
     files()?;
     store()?;
@@ -79,6 +80,20 @@ fn requests(instances: &str) -> Result<(), Failure> {
         }
     }
     put("frame", "http", &[b"GET / HTTP/1.1\r\nHost: kafka\r\n\r\n"])
+}
+
+/// Responses with one element in each array: the API key, the version counted from the lowest, and the rest.
+fn responses() -> Result<(), Failure> {
+    let (one, name): (&[u8], &[u8]) = (&[0, 0, 0, 1], b"\0\x01t");
+    let broker = [one, one, name, &9092_i32.to_be_bytes()].concat();
+    let partition = [&[0; 10], one, one, one, one].concat();
+    put("response", "metadata-0", &[&[3, 0], &broker, one, &[0, 0], name, one, &partition])?;
+    put("response", "produce-3", &[&[0, 0], one, name, one, &[0; 26]])?;
+    let fetched = [&[0; 30][..], &[2], &[0; 17], &[0; 4], b"\x04abc", &[1, 1, 9], &[0; 9]].concat();
+    put("response", "fetch-12", &[&[1, 8, 0], &[0; 10], b"\x02\x02t\x02", &fetched, &[0, 0]])?;
+    let features = b"\x01\x00\x08\x02\x02f\0\0\0\x01\0";
+    put("response", "apiversions-3", &[&[18, 3, 0, 0, 2], &[0; 7], &[0; 4], features])?;
+    put("response", "two-billion-brokers", &[&[3, 0], &i32::MAX.to_be_bytes()])
 }
 
 fn batch(base: i64, count: i64, codec: Codec) -> Vec<u8> {

@@ -90,6 +90,13 @@ pub const TARGETS: &[Target] = &[
         wire::request,
     ),
     target_of(
+        "response",
+        "a response of any API and version",
+        (128, 8 * KIB),
+        64 * KIB,
+        wire::response,
+    ),
+    target_of(
         "batch",
         "a record batch, checked as a produce checks it",
         (64, 2 * MIB),

@@ -1,6 +1,7 @@
-//! Frames and requests.
+//! Frames, requests and responses.
 
 use bytes::Bytes;
+use flowstone_wire::client::{self, Message, Request, RequestVisitor, each_request};
 use flowstone_wire::frame::{
     FIXED_HEADER_LEN, PREFIX_LEN, UNAUTHENTICATED_BYTES_MAX, body_len, check_api_limit,
 };
@@ -39,6 +40,32 @@ pub(crate) fn request(data: &[u8]) {
     frame.extend(input.array::<4>());
     frame.extend(input.0);
     read(frame.into());
+}
+
+/// The first byte is the API key and the second chooses one of its versions. The rest follows the correlation id.
+pub(crate) fn response(data: &[u8]) {
+    struct Response<'a> {
+        key: i16,
+        version: i16,
+        rest: &'a [u8],
+    }
+
+    impl RequestVisitor for Response<'_> {
+        fn visit<R: Request>(&mut self) {
+            if R::KEY == self.key {
+                let known = R::Response::VERSIONS;
+                let version = known.min + self.version % (known.max - known.min + 1);
+                let frame = [&[0; 4], self.rest].concat();
+                if let Err(error) = client::decode::<R>(version, frame.into()) {
+                    assert_eq!(error.version, version, "{error}");
+                }
+            }
+        }
+    }
+
+    let mut input = Input(data);
+    let (key, version) = (input.byte().into(), input.byte().into());
+    each_request(&mut Response { key, version, rest: input.0 });
 }
 
 /// What decodes can be written, and decodes to the same; what was written is written the same again.

@@ -87,7 +87,7 @@ macro_rules! targets {
 }
 
 targets! {
-    frame, request, batch, inflate, segment, journal, index, producers, checkpoint, store, raft, control, metadata, snapshot,
+    frame, request, response, batch, inflate, segment, journal, index, producers, checkpoint, store, raft, control, metadata, snapshot,
     config, group_records, group_requests,
 }
 
