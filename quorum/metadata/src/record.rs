@@ -52,6 +52,14 @@ macro_rules! records {
                 }
             }
 
+            /// The fields of the record, with their names.
+            #[inline]
+            pub fn view(&self) -> flowstone_schema::View<'_> {
+                match self {
+                    $(Self::$record(record) => flowstone_schema::Field::view(&**record),)+
+                }
+            }
+
             fn encode_body(&self, version: i16, out: &mut Vec<u8>) -> Result<(), EncodeError> {
                 match self {
                     $(Self::$record(record) => record.encode(version, out),)+

@@ -2,7 +2,7 @@
 
 use crate::reader::{DecodeError, Problem, Reader};
 use crate::spec::EncodeError;
-use crate::{Message, varint};
+use crate::{Message, View, varint};
 use alloc::string::{String, ToString};
 use alloc::vec::Vec;
 use bytes::Bytes;
@@ -34,6 +34,9 @@ pub trait Field: Sized {
 
     /// Reads it.
     fn read(encoding: Encoding, reader: &mut Reader<'_>) -> Result<Self, DecodeError>;
+
+    /// Its value, with the names of all fields within it.
+    fn view(&self) -> View<'_>;
 
     /// Whether it is a null, which only some versions allow.
     fn is_null(&self) -> bool {
@@ -86,13 +89,17 @@ impl<T: Nullable> Field for Option<T> {
         self.is_none()
     }
 
+    fn view(&self) -> View<'_> {
+        self.as_ref().map_or(View::Null, T::view)
+    }
+
     fn example(version: i16, draw: &mut dyn FnMut() -> u64) -> Self {
         (!draw().is_multiple_of(4)).then(|| T::example(version, draw))
     }
 }
 
 macro_rules! numbers {
-    ($($number:ty),+) => { $(
+    ($($number:ty as $kind:ident),+) => { $(
         impl Field for $number {
             fn len_min(_: Encoding) -> usize {
                 size_of::<Self>()
@@ -107,6 +114,10 @@ macro_rules! numbers {
                 reader.array().map(Self::from_be_bytes)
             }
 
+            fn view(&self) -> View<'_> {
+                View::$kind((*self).into())
+            }
+
             #[allow(clippy::cast_lossless, reason = "one arm of the macro narrows, another does not")]
             fn example(_: i16, draw: &mut dyn FnMut() -> u64) -> Self {
                 draw() as Self
@@ -115,7 +126,8 @@ macro_rules! numbers {
     )+ };
 }
 
-numbers!(i8, i16, u16, i32, u32, i64, f64);
+numbers!(i8 as Integer, i16 as Integer, u16 as Integer, i32 as Integer, u32 as Integer);
+numbers!(i64 as Integer, f64 as Float);
 
 impl Field for bool {
     fn len_min(_: Encoding) -> usize {
@@ -129,6 +141,10 @@ impl Field for bool {
 
     fn read(_: Encoding, reader: &mut Reader<'_>) -> Result<Self, DecodeError> {
         reader.array().map(|[byte]| byte != 0)
+    }
+
+    fn view(&self) -> View<'_> {
+        View::Bool(*self)
     }
 
     fn example(_: i16, draw: &mut dyn FnMut() -> u64) -> Self {
@@ -148,6 +164,10 @@ impl Field for Uuid {
 
     fn read(_: Encoding, reader: &mut Reader<'_>) -> Result<Self, DecodeError> {
         reader.array().map(Self::from_bytes)
+    }
+
+    fn view(&self) -> View<'_> {
+        View::Uuid(*self)
     }
 
     fn example(_: i16, draw: &mut dyn FnMut() -> u64) -> Self {
@@ -222,6 +242,10 @@ impl Field for String {
         Self::read_nullable(encoding, reader)?.ok_or_else(|| Problem::Null.into())
     }
 
+    fn view(&self) -> View<'_> {
+        View::Text(self)
+    }
+
     fn example(_: i16, draw: &mut dyn FnMut() -> u64) -> Self {
         const LETTERS: [char; 8] = ['a', 'Z', '0', '.', '-', '_', 'ä', '界'];
         (0..draw() % EXAMPLE_LEN_MAX).map(|_| LETTERS[(draw() % 8) as usize]).collect()
@@ -263,6 +287,10 @@ impl Field for Bytes {
         Self::read_nullable(encoding, reader)?.ok_or_else(|| Problem::Null.into())
     }
 
+    fn view(&self) -> View<'_> {
+        View::Bytes(self)
+    }
+
     fn example(_: i16, draw: &mut dyn FnMut() -> u64) -> Self {
         (0..draw() % EXAMPLE_LEN_MAX).map(|_| draw() as u8).collect()
     }
@@ -299,6 +327,10 @@ impl<T: Field> Field for Vec<T> {
 
     fn read(encoding: Encoding, reader: &mut Reader<'_>) -> Result<Self, DecodeError> {
         Self::read_nullable(encoding, reader)?.ok_or_else(|| Problem::Null.into())
+    }
+
+    fn view(&self) -> View<'_> {
+        View::List(self.iter().map(T::view).collect())
     }
 
     fn example(version: i16, draw: &mut dyn FnMut() -> u64) -> Self {

@@ -35,10 +35,12 @@ mod macros;
 mod reader;
 mod spec;
 pub mod varint;
+mod view;
 
 pub use field::{Encoding, Field, Nullable};
 pub use reader::{DecodeError, Problem, Reader};
 pub use spec::{EncodeError, FieldSpec, NEVER, UnknownTags, null_checked, read_tags, write_tags};
+pub use view::View;
 
 use alloc::vec::Vec;
 use bytes::Bytes;

@@ -169,6 +169,12 @@ macro_rules! schema {
                 Ok(message)
             }
 
+            #[inline] // Only the tools compile it.
+            fn view(&self) -> $crate::View<'_> {
+                let fields = [$( (stringify!($field), $crate::Field::view(&self.$field)) ),*];
+                $crate::View::Struct(fields.into(), &self.unknown_tags)
+            }
+
             fn example(version: i16, draw: &mut dyn FnMut() -> u64) -> Self {
                 let mut message = Self::default();
                 $( {

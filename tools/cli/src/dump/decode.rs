@@ -10,10 +10,11 @@ use flowstone_coordinators::{
 };
 use flowstone_metadata::MetadataRecord;
 use flowstone_metadata::format::METADATA_LOG_DIR;
-use flowstone_schema::Message;
+use flowstone_raft::control::ControlRecord;
+use flowstone_schema::{Field, Message};
 use serde_json::{Value, json};
 
-use super::debug::to_json;
+use super::json::to_json;
 use crate::client::{assigned, subscribed};
 
 /// How records are told.
@@ -57,7 +58,7 @@ impl Decoder {
 /// A metadata record's value.
 pub fn metadata(value: &[u8]) -> Result<Value, String> {
     let (record, version) = MetadataRecord::decode(value).map_err(|error| error.to_string())?;
-    Ok(json!({ "type": record.name(), "version": version, "fields": to_json(&record) }))
+    Ok(json!({ "type": record.name(), "version": version, "fields": to_json(record.view()) }))
 }
 
 fn offsets(record: &Record) -> Result<Value, String> {
@@ -66,11 +67,11 @@ fn offsets(record: &Record) -> Result<Value, String> {
     let read = |error: flowstone_schema::DecodeError| error.to_string();
     let (name, key, value) = match kind {
         0 | OffsetCommitKey::KEY => {
-            let key = to_json(&OffsetCommitKey::decode(0, key).map_err(read)?);
+            let key = to_json(OffsetCommitKey::decode(0, key).map_err(read)?.view());
             ("OffsetCommit", key, versioned::<OffsetCommitValue>(record.value.as_ref())?)
         }
         GroupMetadataKey::KEY => {
-            let key = to_json(&GroupMetadataKey::decode(0, key).map_err(read)?);
+            let key = to_json(GroupMetadataKey::decode(0, key).map_err(read)?.view());
             ("GroupMetadata", key, group(record.value.as_ref())?)
         }
         other => {
@@ -103,14 +104,14 @@ fn group(value: Option<&Bytes>) -> Result<Value, String> {
 }
 
 /// A value behind its version; null for a tombstone.
-fn versioned<M: Message + std::fmt::Debug>(value: Option<&Bytes>) -> Result<Value, String> {
+fn versioned<M: Message>(value: Option<&Bytes>) -> Result<Value, String> {
     let Some(value) = value else { return Ok(Value::Null) };
     let (version, body) = numbered(value).ok_or("a value without a version")?;
-    Ok(to_json(&M::decode(version, body).map_err(|error| error.to_string())?))
+    Ok(to_json(M::decode(version, body).map_err(|error| error.to_string())?.view()))
 }
 
 /// What a control record says.
-pub fn control(record: &Record, of_quorum: Option<&dyn std::fmt::Debug>) -> Result<Value, String> {
+pub fn control(record: &Record, of_quorum: Option<&ControlRecord>) -> Result<Value, String> {
     let kind = ControlType::of(record).map_err(|error| error.to_string())?;
     let Some(kind) = kind else { return Ok(json!({ "type": "unknown control record" })) };
     let name = format!("{kind:?}");
@@ -120,8 +121,19 @@ pub fn control(record: &Record, of_quorum: Option<&dyn std::fmt::Debug>) -> Resu
             let epoch = marker.map_err(|error| error.to_string())?.coordinator_epoch;
             Ok(json!({ "type": name, "fields": { "coordinator_epoch": epoch } }))
         }
-        _ => Ok(json!({ "type": name, "fields": of_quorum.map(|record| to_json(&record)) })),
+        _ => Ok(json!({ "type": name, "fields": of_quorum.map(quorum_fields) })),
     }
+}
+
+fn quorum_fields(record: &ControlRecord) -> Value {
+    to_json(match record {
+        ControlRecord::LeaderChange(record) => record.view(),
+        ControlRecord::SnapshotHeader(record) => record.view(),
+        ControlRecord::SnapshotFooter(record) => record.view(),
+        ControlRecord::KraftVersion(record) => record.view(),
+        ControlRecord::KraftVoters(record) => record.view(),
+        ControlRecord::Other => return json!("Other"),
+    })
 }
 
 fn numbered(bytes: &[u8]) -> Option<(i16, &[u8])> {

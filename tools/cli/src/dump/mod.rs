@@ -3,9 +3,9 @@
 //! Names and formats are those of the crates that own them; a file that they refuse is damaged, which is
 //! told where it stands, and the rest goes on.
 
-mod debug;
 mod decode;
 mod journal;
+mod json;
 mod segment;
 mod small;
 

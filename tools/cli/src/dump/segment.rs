@@ -176,7 +176,7 @@ fn told(header: &BatchHeader, batch: &Bytes, decoder: Decoder) -> Result<Vec<Val
     for (at, record) in records(batch, &Limits::default()).map_err(|e| e.to_string())?.enumerate() {
         let record = record.map_err(|error| error.to_string())?;
         let mut object = if control {
-            decode::control(&record, quorum.get(at).map(|record| record as _))?
+            decode::control(&record, quorum.get(at))?
         } else {
             decoder.data(&record).map_err(|error| format!("record {}: {error}", record.offset))?
         };

@@ -110,7 +110,14 @@ impl Report<'_> {
             &format!("at offset {at}, {} producers", state.len()),
         )?;
         for producer in state.active() {
-            let object = super::debug::to_json(&producer);
+            let object = json!({
+                "id": producer.id.0,
+                "epoch": producer.epoch,
+                "last_sequence": producer.last_sequence,
+                "last_timestamp": producer.last_timestamp.0,
+                "coordinator_epoch": producer.coordinator_epoch,
+                "transaction_start": producer.transaction_start.map(|offset| offset.0),
+            });
             let line = format!(
                 "producer {}/{} last sequence {} at {}",
                 producer.id.0,
