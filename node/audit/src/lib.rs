@@ -23,4 +23,4 @@ pub use fields::{constant, kept};
 pub use files::{End, FileName, TAIL_BYTES, Torn};
 pub use line::{Mark, Misfit, NotAMark};
 pub use recorder::Recorder;
-pub use time::{date_of, utc};
+pub use time::utc;

@@ -3,11 +3,13 @@
 //! Two tasks do the I/O: callers only wait for local queues, so they may give up at any time.
 
 use bytes::Bytes;
+use flowstone_client::Socket;
 use flowstone_runtime::local::{self, Notify, Queue};
 use flowstone_runtime::{Buffer, spawn};
 use flowstone_transport::Stream;
 use std::cell::RefCell;
 use std::collections::VecDeque;
+use std::future::ready;
 use std::io;
 use std::rc::Rc;
 
@@ -46,13 +48,13 @@ impl Ended {
 
 impl Open {
     /// Starts to serve a connection that was just opened.
-    pub fn new(socket: Stream) -> Rc<Self> {
-        let open = Rc::new(Self {
+    pub fn new(socket: Stream) -> Self {
+        let open = Self {
             socket,
             outgoing: Queue::new(IN_FLIGHT_MAX),
             waiting: Rc::default(),
             ended: Rc::default(),
-        });
+        };
         // The tasks do not hold `open`: it ends with its last caller.
         spawn(send(open.socket.clone(), open.outgoing.clone(), Rc::clone(&open.ended)));
         let (waiting, ended) = (Rc::clone(&open.waiting), Rc::clone(&open.ended));
@@ -60,15 +62,12 @@ impl Open {
         open
     }
 
-    /// Sends a frame and waits for the response to it, without its length prefix. `None` if the connection ends
-    /// before.
-    pub async fn ask(&self, frame: Bytes) -> Option<Bytes> {
-        let (answer, coming) = local::oneshot();
-        if self.ended.why.borrow().is_some() || self.outgoing.push(frame).is_err() {
-            return None;
+    /// Queues a frame for the task that sends.
+    fn push(&self, frame: Bytes) -> Result<(), String> {
+        if let Some(why) = self.ended() {
+            return Err(why);
         }
-        self.waiting.borrow_mut().push_back(answer);
-        coming.await
+        self.outgoing.push(frame).map_err(|_| "too many requests in flight".to_owned())
     }
 
     /// Why it has ended, if it has.
@@ -91,6 +90,19 @@ impl Open {
         self.ended.set(|| why.to_owned());
         self.outgoing.close();
         self.socket.shutdown();
+    }
+}
+
+impl Socket for Open {
+    fn send(&self, frame: Bytes) -> impl Future<Output = Result<(), String>> {
+        ready(self.push(frame))
+    }
+
+    async fn exchange(&self, frame: Bytes) -> Result<Bytes, String> {
+        let (answer, coming) = local::oneshot();
+        self.push(frame)?;
+        self.waiting.borrow_mut().push_back(answer);
+        coming.await.ok_or_else(|| self.ended().unwrap_or_else(|| "closed".to_owned()))
     }
 }
 

@@ -1,7 +1,7 @@
 //! Why a call got no response.
 
 use crate::Address;
-use flowstone_schema::{DecodeError, EncodeError};
+use flowstone_client::Error;
 
 /// Why a call got no response.
 #[derive(Clone, Debug, thiserror::Error)]
@@ -34,12 +34,23 @@ pub enum CallError {
         /// The peer.
         to: Address,
         /// The reason.
-        why: DecodeError,
+        why: String,
     },
 }
 
 impl CallError {
-    pub(crate) fn unsupported(to: &Address, why: &EncodeError) -> Self {
-        Self::Unsupported { to: to.clone(), why: why.to_string() }
+    pub(crate) fn new(to: &Address, error: Error) -> Self {
+        let to = to.clone();
+        match error {
+            Error::Unreachable { cause, .. } => Self::Disconnected { to, why: cause },
+            Error::Malformed { cause, .. } => Self::Malformed { to, why: cause },
+            Error::Invalid(why) => Self::Unsupported { to, why },
+            Error::Unsupported { api, .. } => {
+                Self::Unsupported { to, why: format!("no common version of {api}") }
+            }
+            other @ (Error::Refused { .. } | Error::UnknownBroker(_) | Error::Damaged { .. }) => {
+                Self::Disconnected { to, why: other.to_string() }
+            }
+        }
     }
 }

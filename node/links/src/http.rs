@@ -2,20 +2,20 @@
 //!
 //! An [`Endpoint`] belongs to one shard. It follows no redirect and uses no proxy.
 
-mod response;
 #[cfg(test)]
 mod tests;
 mod url;
 
+pub use flowstone_client::http::{HttpError, Response};
 pub use url::{InvalidUrl, Url};
 
 use crate::lookup::Lookup;
 use bytes::Bytes;
+use flowstone_client::http::Parser;
 use flowstone_runtime::{Buffer, connect, deadline, local, now, spawn};
 use flowstone_tls::ClientTls;
 use flowstone_transport::{Stream, Turns};
 use flowstone_types::Instant;
-use response::Parser;
 use std::cell::{Cell, RefCell};
 use std::fmt::Write;
 use std::rc::Rc;
@@ -36,38 +36,6 @@ pub struct Limits {
     pub body_bytes: usize,
     /// The time for all of it: lookup, connection, handshake, request and response.
     pub time: Duration,
-}
-
-/// A response, with any status.
-#[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Response {
-    /// The status code.
-    pub status: u16,
-    /// The body, without the framing of chunks.
-    pub body: Vec<u8>,
-}
-
-/// Why a call got no response.
-#[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
-pub enum HttpError {
-    /// The host is unknown, nobody listens, or the TLS handshake failed.
-    #[error("cannot connect: {0}")]
-    Connect(String),
-    /// The connection ended before the response was complete.
-    #[error("the connection was lost: {0}")]
-    Lost(String),
-    /// The call took longer than [`Limits::time`].
-    #[error("no answer within {} ms", .0.as_millis())]
-    TimedOut(Duration),
-    /// The body is longer than [`Limits::body_bytes`].
-    #[error("the response has more than {0} bytes")]
-    TooLarge(usize),
-    /// The response is not HTTP/1.1.
-    #[error("the response is not valid HTTP: {0}")]
-    Malformed(String),
-    /// The value of a request header has a control character.
-    #[error("the header {0} has a line end or another control character")]
-    Header(String),
 }
 
 /// One URL, and the connections to its server. Calls may run at the same time: each has a connection of its own. Calls are

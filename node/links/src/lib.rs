@@ -1,11 +1,10 @@
 //! Calls to other nodes of the cluster. Knows no API's meaning.
 //!
 //! A [`Link`] is one connection to one address. It opens when it is first used, and again after it was lost. [`Links`]
-//! has those of one shard. Requests and responses are messages of `flowstone_schema`, so a response never allocates
-//! more than arrived. [`http`] calls servers that are no nodes.
+//! has those of one shard. `flowstone_client` asks for the API versions and authenticates. Requests and responses are
+//! messages of `flowstone_schema` or of `flowstone_wire`. [`http`] calls servers that are no nodes.
 
 mod address;
-mod api_versions;
 mod connection;
 mod error;
 pub mod http;
@@ -16,7 +15,6 @@ mod security;
 mod tokens;
 
 pub use address::Address;
-pub use api_versions::{ApiVersions, SupportedFeature};
 pub use error::CallError;
 pub use link::Link;
 pub use links::Links;

@@ -1,25 +1,29 @@
 //! A link to one address: opens its connection, and calls the peer.
 
-use crate::api_versions::{self, ApiVersions, ApiVersionsRequest, has_flexible_response};
 use crate::connection::Open;
 use crate::lookup::Lookup;
 use crate::{Address, CallError, Security};
 use bytes::{Buf, Bytes};
+use flowstone_client::Error;
 use flowstone_runtime::local::Notify;
 use flowstone_runtime::{connect, deadline, now, spawn};
-use flowstone_schema::{EncodeError, Message, Reader, Request, read_tags};
+use flowstone_schema::{DecodeError, EncodeError, Message, Reader, Request, read_tags};
 use flowstone_types::Instant;
+use flowstone_wire::client;
 use std::cell::{Cell, RefCell};
 use std::io;
+use std::ops::RangeInclusive;
 use std::rc::Rc;
 use std::time::Duration;
 
 mod login;
 
-/// UNSUPPORTED_VERSION.
-const UNSUPPORTED_VERSION: i16 = 35;
+/// The client software name in ApiVersions.
+const SOFTWARE: &str = "flowstone";
 /// The fixed part of a request header with its length prefix.
 const HEADER_BYTES: usize = 14;
+
+type Connection = flowstone_client::Connection<Open>;
 
 /// A link to one address. Clones are the same link.
 #[derive(Clone)]
@@ -35,7 +39,6 @@ struct Inner {
     attempts: Cell<u64>,
     lookup: Lookup,
     is_refused: Cell<bool>,
-    next_correlation: Cell<i32>,
 }
 
 enum State {
@@ -44,7 +47,7 @@ enum State {
     /// This attempt opens one.
     Opening(u64),
     /// It is used until its login is about to expire. Calls that wait on it then still get their answers.
-    Open(Rc<Open>, Rc<ApiVersions>, Instant),
+    Open(Rc<Connection>, Instant),
 }
 
 impl Link {
@@ -59,7 +62,6 @@ impl Link {
             attempts: Cell::new(0),
             lookup: Lookup::default(),
             is_refused: Cell::new(false),
-            next_correlation: Cell::new(0),
         }))
     }
 
@@ -75,13 +77,46 @@ impl Link {
         request: &R,
         timeout: Duration,
     ) -> Result<R::Response, CallError> {
-        self.in_time(timeout, self.0.call(request)).await
+        let call = async |open: &Connection| {
+            let address = || open.address().to_owned();
+            let version = open.highest(R::KEY, R::VERSION_MIN..=R::VERSION_MAX);
+            let version =
+                version.ok_or_else(|| Error::Unsupported { address: address(), api: R::NAME })?;
+            let frame = open.exchange(|correlation| {
+                encode(request, version, correlation, &self.0.client_id)
+                    .map_err(|why| Error::Invalid(why.to_string()))
+            });
+            decode::<R>(frame.await?, version)
+                .map_err(|why| Error::Malformed { address: address(), cause: why.to_string() })
+        };
+        self.in_time(timeout, call).await
     }
 
-    /// What the peer supports.
-    pub async fn versions(&self, timeout: Duration) -> Result<Rc<ApiVersions>, CallError> {
-        let versions = async { self.0.open().await.map(|(_, versions)| versions) };
-        self.in_time(timeout, versions).await
+    /// The same for a message of `flowstone_wire`, in the highest of `versions` that the peer supports.
+    pub async fn call_kafka<R: client::Request>(
+        &self,
+        versions: RangeInclusive<i16>,
+        request: &R,
+        timeout: Duration,
+    ) -> Result<R::Response, CallError> {
+        let call = async move |open: &Connection| {
+            open.call_in(open.version_in::<R>(versions)?, request).await
+        };
+        self.in_time(timeout, call).await
+    }
+
+    /// The lowest and the highest level of a feature that the peer supports.
+    pub async fn supported_feature(
+        &self,
+        name: &str,
+        timeout: Duration,
+    ) -> Result<Option<(i16, i16)>, CallError> {
+        let find = async |open: &Connection| {
+            let features = &open.api_versions().supported_features;
+            let feature = features.iter().find(|feature| &*feature.name == name);
+            Ok(feature.map(|feature| (feature.min_version, feature.max_version)))
+        };
+        self.in_time(timeout, find).await
     }
 
     /// Closes the connection. The next call opens another.
@@ -97,7 +132,7 @@ impl Link {
     /// Waits until the open connection has ended. If there is none, it waits for ever.
     pub async fn lost(&self) {
         let open = match &*self.0.state.borrow() {
-            State::Open(open, ..) => Some(open.over()),
+            State::Open(open, ..) => Some(open.socket().over()),
             State::Closed(_) | State::Opening(_) => None,
         };
         match open {
@@ -106,11 +141,21 @@ impl Link {
         }
     }
 
+    /// Runs `call` on the open connection. Opens a connection if there is none.
     async fn in_time<T>(
         &self,
         timeout: Duration,
-        call: impl Future<Output = Result<T, CallError>>,
+        call: impl AsyncFnOnce(&Connection) -> Result<T, Error>,
     ) -> Result<T, CallError> {
+        let call = async {
+            let open = self.0.open().await?;
+            call(&open).await.map_err(|error| {
+                if matches!(error, Error::Malformed { .. }) {
+                    open.socket().close("a bad response");
+                }
+                CallError::new(&self.0.to, error)
+            })
+        };
         let outcome = deadline(now().after(timeout), call).await;
         outcome.unwrap_or_else(|| {
             self.0.close("no answer in time");
@@ -120,46 +165,17 @@ impl Link {
 }
 
 impl Inner {
-    async fn call<R: Request>(self: &Rc<Self>, request: &R) -> Result<R::Response, CallError> {
-        let (open, versions) = self.open().await?;
-        let version = versions.in_common::<R>().ok_or_else(|| CallError::Unsupported {
-            to: self.to.clone(),
-            why: format!("no common version of {}", R::NAME),
-        })?;
-        self.ask(&open, request, version).await
-    }
-
-    /// Asks in this version.
-    async fn ask<R: Request>(
-        &self,
-        open: &Open,
-        request: &R,
-        version: i16,
-    ) -> Result<R::Response, CallError> {
-        let correlation = self.next_correlation.get();
-        self.next_correlation.set(correlation.wrapping_add(1));
-        let frame = encode(request, version, correlation, &self.client_id);
-        let frame = frame.map_err(|why| CallError::unsupported(&self.to, &why))?;
-        let Some(response) = open.ask(frame).await else {
-            let why = open.ended().unwrap_or_else(|| "too many requests in flight".to_owned());
-            return Err(CallError::Disconnected { to: self.to.clone(), why });
-        };
-        decode::<R>(response, version, correlation).map_err(|why| {
-            open.close("a bad response");
-            CallError::Malformed { to: self.to.clone(), why }
-        })
-    }
-
     /// The open connection. Opens one if there is none.
-    async fn open(self: &Rc<Self>) -> Result<(Rc<Open>, Rc<ApiVersions>), CallError> {
+    async fn open(self: &Rc<Self>) -> Result<Rc<Connection>, CallError> {
         let mut tried = false;
         loop {
             let changed = self.changed.notified();
             let attempt = match &*self.state.borrow() {
-                State::Open(open, versions, until)
-                    if open.ended().is_none() && (*until == Instant::NEVER || now() < *until) =>
+                State::Open(open, until)
+                    if open.socket().ended().is_none()
+                        && (*until == Instant::NEVER || now() < *until) =>
                 {
-                    return Ok((Rc::clone(open), Rc::clone(versions)));
+                    return Ok(Rc::clone(open));
                 }
                 State::Closed(why) if tried => {
                     let why = why.clone().unwrap_or_else(|| "closed".to_owned());
@@ -186,7 +202,7 @@ impl Inner {
             return;
         }
         *self.state.borrow_mut() = match opened {
-            Ok((open, versions, until)) => State::Open(open, Rc::new(versions), until),
+            Ok((open, until)) => State::Open(Rc::new(open), until),
             Err(why) => State::Closed(Some(why)),
         };
         self.changed.notify_all();
@@ -197,7 +213,7 @@ impl Inner {
         matches!(*self.state.borrow(), State::Opening(current) if current == attempt)
     }
 
-    async fn connect(&self, attempt: u64) -> Result<(Rc<Open>, ApiVersions, Instant), String> {
+    async fn connect(&self, attempt: u64) -> Result<(Connection, Instant), String> {
         let to = self.to.clone();
         let address = self.lookup.address(attempt, async move { to.look_up().await }).await;
         let address = address.map_err(|error| format!("cannot look up the host: {error}"))?;
@@ -209,31 +225,19 @@ impl Inner {
         self.is_refused.set(socket.as_ref().is_err_and(is_refused));
         let socket = socket.map_err(|error| error.to_string())?;
         let open = Open::new(self.security.secure(socket, &self.to.host).await?);
-        let request = api_versions::request();
-        let ask = async |version| {
-            self.ask(&open, &request, version).await.map_err(|error| error.to_string())
-        };
-        let mut response = ask(ApiVersionsRequest::VERSION_MAX).await?;
-        if response.error_code == UNSUPPORTED_VERSION {
-            // The peer tells which versions it supports (KIP-511).
-            let common = ApiVersions::new(response).in_common::<ApiVersionsRequest>();
-            response = ask(common.unwrap_or(0)).await?;
-        }
-        let versions = match response.error_code {
-            0 => ApiVersions::new(response),
-            code => return Err(format!("it answered ApiVersions with error {code}")),
-        };
+        let open = Connection::new(open, &self.to.to_string(), &self.client_id, SOFTWARE).await;
+        let open = open.map_err(|error| CallError::new(&self.to, error).to_string())?;
         let until = match self.security.account() {
-            Some(account) => self.log_in(&open, &versions, &*account?).await?,
+            Some(account) => self.log_in(&open, &*account?).await?,
             None => Instant::NEVER,
         };
-        Ok((open, versions, until))
+        Ok((open, until))
     }
 
     fn close(&self, why: &str) {
         let before = self.state.replace(State::Closed(Some(why.to_owned())));
         if let State::Open(open, ..) = before {
-            open.close(why);
+            open.socket().close(why);
         }
         self.changed.notify_all();
     }
@@ -263,37 +267,16 @@ fn encode<R: Request>(
     Ok(frame.into())
 }
 
-/// Reads the response to a request of this version.
-fn decode<R: Request>(
-    mut frame: Bytes,
-    version: i16,
-    correlation: i32,
-) -> Result<R::Response, flowstone_schema::DecodeError> {
+/// Reads the response to a request of this version. The connection has checked its correlation id.
+fn decode<R: Request>(mut frame: Bytes, version: i16) -> Result<R::Response, DecodeError> {
     let mut header = Reader::new(&frame);
-    let answered = i32::from_be_bytes(header.array()?);
-    if answered != correlation {
-        let place = "ResponseHeader.correlation_id";
-        let count = answered.into();
-        let problem = flowstone_schema::Problem::BadCount { count, remaining: frame.len() };
-        return Err(flowstone_schema::DecodeError { place, problem });
-    }
-    if has_flexible_response::<R>(version) {
+    header.array::<4>()?;
+    if version >= R::FLEXIBLE_SINCE {
         read_tags(&mut header, |_, _| Ok(false))?;
     }
     let body = frame.len() - header.remaining();
     frame.advance(body);
-    R::Response::decode_sharing(
-        if answered_old::<R>(&frame, version) { 0 } else { version },
-        &frame,
-    )
-}
-
-/// KIP-511: a peer that does not know the version of an ApiVersions request answers in version 0. The error is the
-/// first field in all versions.
-fn answered_old<R: Request>(body: &Bytes, version: i16) -> bool {
-    version > 0
-        && R::KEY == ApiVersionsRequest::KEY
-        && body.starts_with(&UNSUPPORTED_VERSION.to_be_bytes())
+    R::Response::decode_sharing(version, &frame)
 }
 
 #[cfg(test)]

@@ -131,9 +131,7 @@ async fn ask(link: &Link, request: Request, timeout: Duration) -> Result<Respons
             Response::UpdateRaftVoter(link.call(&request, timeout).await?)
         }
         Request::ApiVersions => {
-            let versions = link.versions(timeout).await?;
-            let feature = versions.features.iter().find(|feature| feature.name == KRAFT_VERSION);
-            let kraft_version = feature.map(|feature| (feature.min_version, feature.max_version));
+            let kraft_version = link.supported_feature(KRAFT_VERSION, timeout).await?;
             Response::ApiVersions { error: Code::None, kraft_version }
         }
     })

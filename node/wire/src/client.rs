@@ -87,12 +87,6 @@ pub fn decode<R: Request>(version: i16, mut frame: Bytes) -> Result<R::Response,
     R::Response::decode(&mut frame, version).map_err(|error| failed(format!("{error:#}")))
 }
 
-/// The highest version that both this crate and a peer with this range support, if there is one.
-pub fn version_in_common<R: Request>(peer_lowest: i16, peer_highest: i16) -> Option<i16> {
-    let version = peer_highest.min(R::VERSIONS.max);
-    (version >= peer_lowest && version >= R::VERSIONS.min).then_some(version)
-}
-
 /// Writes the length of a frame into the first four bytes of `buffer`. The frame has the bytes of `buffer` and
 /// `more` others.
 pub(crate) fn patch_length(buffer: &mut BytesMut, more: usize) -> Result<(), String> {

@@ -3,6 +3,8 @@
 //! Separate so that statuses are decided in one place, and so that each message says what is wrong,
 //! where, and what to do.
 
+pub use flowstone_client::code_name;
+use flowstone_client::{Error, is_retriable};
 use flowstone_tls::fips;
 use flowstone_wire::ErrorCode;
 
@@ -65,7 +67,33 @@ Exit status:
   5  files are damaged (log dump, audit verify)
   78 the FIPS build has no usable module";
 
+impl From<Error> for Failure {
+    fn from(error: Error) -> Self {
+        match error {
+            Error::Invalid(text) => Self::Usage(text),
+            Error::Unreachable { address, cause } | Error::Malformed { address, cause } => {
+                Self::Unreachable { address, cause }
+            }
+            Error::Refused { what, code, message } => Self::Refused { what, code, message },
+            Error::Unsupported { address, api } => Self::Unsupported { address, api },
+            Error::UnknownBroker(id) => Self::Refused {
+                what: format!("broker {id}"),
+                code: ErrorCode::BrokerNotAvailable as i16,
+                message: Some("the broker is not in the cluster now; `flowstone cluster brokers` shows those that are".to_owned()),
+            },
+            Error::Damaged { partition, .. } => Self::Damaged(format!(
+                "{error}. To read the records after the damage, use -p {partition} --from OFFSET"
+            )),
+        }
+    }
+}
+
 impl Failure {
+    /// Turns an error of the client into a `Failure`, which has an exit status and advice. Other errors stay.
+    pub fn of_client(error: anyhow::Error) -> anyhow::Error {
+        error.downcast::<Error>().map_or_else(|other| other, |error| Self::from(error).into())
+    }
+
     /// The exit status.
     pub const fn status(&self) -> u8 {
         match self {
@@ -80,9 +108,7 @@ impl Failure {
     /// Whether the same request may succeed in a moment.
     pub fn may_pass(&self) -> bool {
         match self {
-            Self::Refused { code, .. } => {
-                ErrorCode::from_number(*code).is_some_and(ErrorCode::is_retriable)
-            }
+            Self::Refused { code, .. } => is_retriable(*code),
             Self::Unreachable { .. } => true,
             Self::Usage(_) | Self::Unsupported { .. } | Self::Damaged(_) | Self::Fips(_) => false,
         }
@@ -100,25 +126,13 @@ pub fn check(
     code: i16,
     message: Option<&str>,
 ) -> Result<(), Failure> {
-    if code == ErrorCode::None as i16 {
-        return Ok(());
-    }
-    Err(Failure::Refused { what: what(), code, message: message.map(str::to_owned) })
-}
-
-/// Kafka's name of a code.
-pub fn code_name(code: i16) -> String {
-    ErrorCode::from_number(code).map_or_else(|| format!("ERROR_{code}"), |code| code.to_string())
+    Ok(flowstone_client::check(what, code, message)?)
 }
 
 fn refusal(what: &str, code: i16, message: Option<&str>) -> String {
-    let known = ErrorCode::from_number(code);
-    let words = message
-        .filter(|text| !text.is_empty())
-        .or(known.map(ErrorCode::message))
-        .unwrap_or("an error code that this tool does not know");
-    let advice = known.and_then(advice).map(|advice| format!("\n{advice}")).unwrap_or_default();
-    format!("{what}: {}: {words}{advice}", code_name(code))
+    let advice = ErrorCode::from_number(code).and_then(advice);
+    let advice = advice.map(|advice| format!("\n{advice}")).unwrap_or_default();
+    flowstone_client::refusal(what, code, message) + &advice
 }
 
 /// What to do about the errors that people meet.

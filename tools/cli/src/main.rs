@@ -3,7 +3,6 @@
 //! A command is one file in `commands`; what talks to brokers is in `client`; what reads a node's files
 //! is in `dump`; the load generator is in `bench`. Exit statuses are in `failure`.
 
-mod base64;
 mod bench;
 mod client;
 mod commands;
@@ -195,7 +194,7 @@ fn main() -> ExitCode {
         Command::Completions(completions) => completions.run::<Cli>(),
         Command::ManPages(pages) => pages.run::<Cli>(),
     };
-    match result {
+    match result.map_err(Failure::of_client) {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) if is_broken_pipe(&error) => ExitCode::SUCCESS, // `flowstone ... | head` has what it wants.
         Err(error) => {

@@ -4,8 +4,10 @@
 
 use std::io::{self, Write};
 
-use flowstone_audit::{date_of, utc};
+use flowstone_audit::utc;
 use flowstone_types::Timestamp;
+use jiff::civil::DateTime;
+use jiff::tz::Offset;
 use serde_json::{Map, Value};
 
 /// Rows under named columns.
@@ -132,31 +134,19 @@ pub fn parse_time(text: &str) -> Option<i64> {
         return Some(ms);
     }
     let (date, time) = text.split_once(['T', 't', ' ']).unwrap_or((text, "00:00"));
-    let mut numbers = date.split('-').map(|part| part.parse::<i64>().ok());
-    let (year, month, day) = (numbers.next()??, numbers.next()??, numbers.next()??);
     let (time, zone_minutes) = split_zone(time)?;
-    let mut parts = time.split(':');
-    let (hour, minute) = (parts.next()?.parse::<i64>().ok()?, parts.next()?.parse::<i64>().ok()?);
-    let seconds = parts.next().map_or(Some(0.0), |part| part.parse::<f64>().ok())?;
-    let in_range = (1..=12).contains(&month)
-        && (1..=31).contains(&day)
-        && (0..24).contains(&hour)
-        && (0..60).contains(&minute)
-        && (0.0..60.0).contains(&seconds)
-        && (1970..10_000).contains(&year);
-    if !in_range || numbers.next().is_some() || parts.next().is_some() {
+    let (mut date, mut time) = (date.split('-'), time.split(':'));
+    let year = date.next()?.parse().ok().filter(|year| *year >= 1970)?;
+    let number = |part: Option<&str>| part?.parse::<i8>().ok();
+    let (month, day) = (number(date.next())?, number(date.next())?);
+    let (hour, minute) = (number(time.next())?, number(time.next())?);
+    let seconds = time.next().map_or(Some(0.0), |part| part.parse::<f64>().ok())?;
+    if !(0.0..60.0).contains(&seconds) || date.next().is_some() || time.next().is_some() {
         return None;
     }
-    let year_from_march = if month <= 2 { year - 1 } else { year };
-    let (era, year_of_era) = (year_from_march / 400, year_from_march % 400);
-    let day_of_year = (153 * ((month + 9) % 12) + 2) / 5 + day - 1;
-    let day_of_era = year_of_era * 365 + year_of_era / 4 - year_of_era / 100 + day_of_year;
-    let days = era * 146_097 + day_of_era - 719_468;
-    if date_of(days) != (year, month, day) {
-        return None; // The 30th of February.
-    }
-    let minutes = (days * 24 + hour) * 60 + minute - zone_minutes;
-    Some(minutes * 60_000 + (seconds * 1000.0).round() as i64)
+    let at = DateTime::new(year, month, day, hour, minute, 0, 0).ok()?;
+    let since = at.duration_since(Offset::UTC.to_datetime(jiff::Timestamp::UNIX_EPOCH));
+    Some((since.as_mins() - zone_minutes) * 60_000 + (seconds * 1000.0).round() as i64)
 }
 
 /// A time of day and the minutes that its zone is ahead of UTC.

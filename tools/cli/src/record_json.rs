@@ -5,12 +5,18 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use base64::Engine;
+use base64::alphabet::STANDARD;
+use base64::engine::general_purpose::{GeneralPurpose, PAD};
 use flowstone_batch::Record;
 use serde_json::value::RawValue;
 use serde_json::{Deserializer, Map, Value, json};
 
-use crate::base64;
 use crate::client::{Header, Outgoing};
+
+/// Base64 with padding (RFC 4648, section 4). The unused bits of the last digit are ignored, as Java ignores them.
+pub const BASE64: GeneralPurpose =
+    GeneralPurpose::new(&STANDARD, PAD.with_decode_allow_trailing_bits(true));
 
 /// What the fields are, for the errors.
 const FIELDS: &str = "key, value, key_base64, value_base64, headers, partition, timestamp";
@@ -40,7 +46,7 @@ fn put(object: &mut Map<String, Value>, name: &str, bytes: Option<&[u8]>) {
         None => object.insert(name.to_owned(), Value::Null),
         Some((_, Ok(text))) => object.insert(name.to_owned(), json!(text)),
         Some((bytes, Err(_))) => {
-            object.insert(format!("{name}_base64"), json!(base64::encode(bytes)))
+            object.insert(format!("{name}_base64"), json!(BASE64.encode(bytes)))
         }
     };
 }
@@ -132,7 +138,7 @@ impl Fields {
             (Some(_), Some(_)) => Err(format!("both {name} and {in_base64} are given")),
             (None, None) => Ok(None),
             (None, Some(text)) => {
-                base64::decode(&text).map(Some).ok_or_else(|| format!("{in_base64} is not base64"))
+                BASE64.decode(&text).map(Some).map_err(|_| format!("{in_base64} is not base64"))
             }
             (Some(raw), None) => match raw.get() {
                 "null" => Ok(None),
@@ -289,6 +295,20 @@ mod tests {
         ] {
             let error = read(line.as_bytes(), 0).expect_err(line);
             assert!(error.contains(why), "{line}: {error}");
+        }
+    }
+
+    /// RFC 4648, section 10.
+    #[test]
+    fn base64_is_the_rfcs() {
+        for (bytes, text) in [("", ""), ("f", "Zg=="), ("fo", "Zm8="), ("foobar", "Zm9vYmFy")] {
+            assert_eq!(BASE64.encode(bytes), text);
+            assert_eq!(BASE64.decode(text), Ok(bytes.into()));
+        }
+        assert_eq!(BASE64.decode("Zh=="), Ok("f".into()));
+        assert_eq!(BASE64.encode([0xfb, 0xff, 0xfe]), "+//+");
+        for bad in ["Z", "Zg", "Zg=", "Z===", "====", "Zg==Zg==", "Zm 9", "Zm9v\n"] {
+            assert!(BASE64.decode(bad).is_err(), "{bad}");
         }
     }
 }

@@ -1,11 +1,10 @@
 //! Logs in to a peer whose listener has SASL (KIP-43, KIP-152).
 
-use super::Inner;
-use crate::ApiVersions;
-use crate::connection::Open;
+use super::{Connection, Inner};
+use crate::CallError;
 use bytes::Bytes;
+use flowstone_client::SaslError;
 use flowstone_runtime::{now, offload, sleep};
-use flowstone_schema::{Request, schema};
 use flowstone_tls::credentials::{self, Conversation, Credentials};
 use flowstone_types::Instant;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -20,57 +19,13 @@ const KDC_LOOK: Duration = Duration::from_millis(10);
 /// How long it looks.
 const KDC_WAIT_MAX: Duration = Duration::from_secs(5);
 
-schema! {
-    /// Chooses the mechanism.
-    message SaslHandshakeRequest = 17, versions 0..=1, flexible never {
-        /// Its name.
-        mechanism: String,
-    }
-
-    /// Answers [`SaslHandshakeRequest`].
-    message SaslHandshakeResponse = 17, versions 0..=1, flexible never {
-        /// The error.
-        error_code: i16,
-        /// The mechanisms that the peer takes.
-        mechanisms: Vec<String>,
-    }
-
-    /// A message of the mechanism.
-    message SaslAuthenticateRequest = 36, versions 0..=2, flexible 2 {
-        /// The message.
-        auth_bytes: Bytes,
-    }
-
-    /// Answers [`SaslAuthenticateRequest`].
-    message SaslAuthenticateResponse = 36, versions 0..=2, flexible 2 {
-        /// The error.
-        error_code: i16,
-        /// What went wrong.
-        error_message: Option<String>,
-        /// The peer's message.
-        auth_bytes: Bytes,
-        /// How long the connection can be used; 0 has no limit.
-        session_lifetime_ms: i64 [since(1).ignorable()],
-    }
-}
-
-impl Request for SaslHandshakeRequest {
-    type Response = SaslHandshakeResponse;
-}
-
-impl Request for SaslAuthenticateRequest {
-    type Response = SaslAuthenticateResponse;
-}
-
 impl Inner {
     /// Logs in on a new connection. Returns when another one is needed. An error says why the login failed.
     pub(super) async fn log_in(
         &self,
-        open: &Open,
-        versions: &ApiVersions,
+        open: &Connection,
         account: &Credentials,
     ) -> Result<Instant, String> {
-        let mechanism = account.mechanism();
         let failed = |why: &str| format!("the login of {account} failed: {why}");
         let conversation = match account {
             Credentials::Password(account) => credentials::with_password(account),
@@ -83,43 +38,31 @@ impl Inner {
             }
         };
         let first = begin(conversation, matches!(account, Credentials::Kerberos(..))).await;
-        let (mut conversation, mut message) = first.map_err(|why| failed(&why))?;
-        let request =
-            SaslHandshakeRequest { mechanism: mechanism.to_owned(), ..Default::default() };
-        let answer =
-            self.ask(open, &request, 1).await.map_err(|error| failed(&error.to_string()))?;
-        if answer.error_code != 0 {
-            let enabled = answer.mechanisms.join(", ");
-            return Err(failed(&format!("the peer takes {enabled} only")));
-        }
-        let version = versions.in_common::<SaslAuthenticateRequest>();
-        let version = version.ok_or_else(|| failed("the peer has no SaslAuthenticate"))?;
-        loop {
-            let request =
-                SaslAuthenticateRequest { auth_bytes: message.into(), ..Default::default() };
-            let answer = self.ask(open, &request, version).await;
-            let answer = answer.map_err(|error| failed(&error.to_string()))?;
-            if answer.error_code != 0 {
-                let code = answer.error_code;
-                let why = answer.error_message.unwrap_or_else(|| format!("error {code}"));
-                self.security.tokens().refused(&why);
-                return Err(failed(&why));
-            }
+        let (conversation, first) = first.map_err(|why| failed(&why))?;
+        let mut kept = Some(conversation);
+        let answer = async |challenge: Bytes| {
+            let mut conversation = kept.take().expect("each step puts it back");
             // Hashing the password takes milliseconds.
-            let challenge = answer.auth_bytes;
-            let next;
-            (conversation, next) = offload(move || {
-                let next = conversation.answer(&challenge);
-                (conversation, next)
-            })
-            .await;
-            let Some(next) = next.map_err(|why| failed(&why))? else {
-                let session = u64::try_from(answer.session_lifetime_ms).unwrap_or(0);
-                let usable = Duration::from_millis(session) / 10 * SESSION_TENTHS;
-                return Ok(if session == 0 { Instant::NEVER } else { now().after(usable) });
-            };
-            message = next;
-        }
+            let step = offload(move || (conversation.answer(&challenge), conversation));
+            let (next, conversation) = step.await;
+            kept = Some(conversation);
+            next
+        };
+        let why = match open.authenticate(account.mechanism(), first, answer).await {
+            Ok(None) => return Ok(Instant::NEVER),
+            Ok(Some(session)) => return Ok(now().after(session / 10 * SESSION_TENTHS)),
+            Err(SaslError::Call(error)) => CallError::new(&self.to, error).to_string(),
+            Err(SaslError::Handshake { enabled, .. }) => {
+                format!("the peer takes {} only", enabled.join(", "))
+            }
+            Err(SaslError::Refused { code, message }) => {
+                let why = message.unwrap_or_else(|| format!("error {code}"));
+                self.security.tokens().refused(&why);
+                why
+            }
+            Err(SaslError::Mechanism(why)) => why,
+        };
+        Err(failed(&why))
     }
 }
 

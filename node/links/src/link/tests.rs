@@ -1,10 +1,12 @@
 //! Calls to a small server, in the simulated world.
 
 use super::*;
-use crate::api_versions::{ApiVersion, ApiVersionsRequest, ApiVersionsResponse};
 use flowstone_runtime::sim::World;
 use flowstone_runtime::{Buffer, Connection, Listener, local, sleep};
 use flowstone_schema::schema;
+use flowstone_wire::messages::ApiVersionsResponse;
+use flowstone_wire::messages::api_versions_response::ApiVersion;
+use flowstone_wire::{Api, ErrorCode, ReplyTo};
 use std::net::SocketAddr;
 
 schema! {
@@ -49,15 +51,16 @@ async fn serve(connection: Connection, highest: i16, api_versions: i16) {
         out.extend(reader.array::<4>().unwrap());
         let client_id = i16::from_be_bytes(reader.array().unwrap());
         assert_eq!(reader.take(client_id as usize).unwrap(), b"node-1");
-        if key == ApiVersionsRequest::KEY {
+        if key == Api::ApiVersions as i16 {
             let known = version <= api_versions;
-            let wait = ApiVersion { api_key: 900, max_version: highest, ..ApiVersion::default() };
-            let response = ApiVersionsResponse {
-                error_code: if known { 0 } else { UNSUPPORTED_VERSION },
-                api_keys: if known { vec![wait] } else { Vec::new() },
-                ..ApiVersionsResponse::default()
-            };
-            response.encode(if known { version } else { 0 }, &mut out).unwrap();
+            let wait = ApiVersion::default().with_api_key(900).with_max_version(highest);
+            let response = ApiVersionsResponse::default()
+                .with_error_code(if known { 0 } else { ErrorCode::UnsupportedVersion as i16 })
+                .with_api_keys(if known { vec![wait] } else { Vec::new() });
+            let (version, mut parts) = (if known { version } else { 0 }, Vec::new());
+            let reply = ReplyTo { api: Api::ApiVersions, version, correlation_id: 0 };
+            reply.encode(&response.into(), &mut parts).unwrap();
+            out.extend(&parts.concat()[8..]);
         } else {
             if version >= 1 {
                 assert_eq!(reader.array(), Ok([0]));

@@ -1,17 +1,15 @@
-//! One connection: frames out and in, in versions that both sides speak.
+//! The I/O of `flowstone_client` on blocking sockets. They also work on a host without io_uring.
 
-use std::collections::BTreeMap;
+use std::cell::RefCell;
+use std::future::ready;
 use std::io::{self, Read, Write};
 use std::net::{TcpStream, ToSocketAddrs};
 use std::time::Duration;
 
 use bytes::Bytes;
+use flowstone_client::{Error, Network, SaslError, block_on};
 use flowstone_tls::credentials::Credentials;
-use flowstone_wire::client::{self, Message, Request};
-use flowstone_wire::messages::{
-    ApiVersionsRequest, ApiVersionsResponse, SaslAuthenticateRequest, SaslHandshakeRequest,
-};
-use flowstone_wire::{ErrorCode, string};
+use flowstone_types::Instant;
 
 use super::socket::Socket;
 use super::{CLIENT_ID, Security};
@@ -20,75 +18,53 @@ use crate::failure::Failure;
 /// Most bytes of a response; whatever says more is no Kafka broker.
 const RESPONSE_BYTES_MAX: usize = 1 << 30;
 
-/// A connection that knows what its broker speaks.
-pub struct Connection {
-    stream: Socket,
-    address: String,
-    correlation_id: i32,
-    versions: ApiVersionsResponse,
-    ranges: BTreeMap<i16, (i16, i16)>,
+/// A connection to a broker. Its calls run in [`block_on`].
+pub type Connection = flowstone_client::Connection<Frames>;
+
+/// Opens blocking connections.
+pub struct Tcp {
+    security: Security,
+    started: std::time::Instant,
 }
 
-impl Connection {
-    /// Connects to `address` (host:port) and learns what is spoken there.
-    pub fn open(address: &str, timeout: Duration, security: &Security) -> Result<Self, Failure> {
+impl Tcp {
+    /// Its connections are secured in this way.
+    pub fn new(security: Security) -> Self {
+        Self { security, started: std::time::Instant::now() }
+    }
+}
+
+impl Network for Tcp {
+    type Socket = Frames;
+
+    fn connect(
+        &self,
+        address: &str,
+        timeout: Duration,
+    ) -> impl Future<Output = Result<Connection, Error>> {
+        let security = &self.security;
         let stream = connect(address, timeout).and_then(|stream| secure(stream, address, security));
-        let stream = stream.map_err(|error| Failure::Unreachable {
-            address: address.to_owned(),
-            cause: describe(&error),
-        })?;
-        Self::begin(stream, address, security)
+        let stream = stream.map_err(|error| lost(address, describe(&error)));
+        ready(stream.and_then(|stream| begin(stream, address, security)))
     }
 
-    /// Logs in on a socket that is connected and secured, and learns what is spoken there.
-    pub fn begin(stream: Socket, address: &str, security: &Security) -> Result<Self, Failure> {
-        let mut connection = Self {
-            stream,
-            address: address.to_owned(),
-            correlation_id: 0,
-            versions: ApiVersionsResponse::default(),
-            ranges: BTreeMap::new(),
-        };
-        connection.negotiate()?;
-        if let Some(account) = security.account() {
-            connection.log_in(security, account)?;
-        }
-        Ok(connection)
+    fn sleep(&self, duration: Duration) -> impl Future<Output = ()> {
+        std::thread::sleep(duration);
+        ready(())
     }
 
-    fn log_in(&mut self, security: &Security, account: &Credentials) -> Result<(), Failure> {
-        let address = self.address.clone();
-        let what = || format!("the login of {account} at {address}");
-        let impossible = |why: String| Failure::Usage(format!("{} cannot begin: {why}", what()));
-        let host = address.rsplit_once(':').map_or(&*address, |(host, _)| host);
-        let mut conversation = security.converse(account, host).map_err(impossible)?;
-        let mut next = conversation.answer(&[]).map_err(impossible)?;
-        let name = string(account.mechanism());
-        let chosen = self.call(|_| SaslHandshakeRequest::default().with_mechanism(name))?;
-        crate::failure::check(what, chosen.error_code, None)?;
-        while let Some(message) = next {
-            let bytes = Bytes::from(message);
-            let answer =
-                self.call(|_| SaslAuthenticateRequest::default().with_auth_bytes(bytes))?;
-            crate::failure::check(what, answer.error_code, answer.error_message.as_deref())?;
-            next = conversation.answer(&answer.auth_bytes).map_err(|why| self.lost(&why))?;
-        }
-        Ok(())
+    fn now(&self) -> Instant {
+        Instant(0).after(self.started.elapsed())
     }
+}
 
-    /// Where it leads, as host:port.
-    pub fn address(&self) -> &str {
-        &self.address
-    }
+/// A socket that carries Kafka's frames.
+pub struct Frames(RefCell<Socket>);
 
-    /// What the broker said it speaks, features included.
-    pub const fn api_versions(&self) -> &ApiVersionsResponse {
-        &self.versions
-    }
-
+impl Frames {
     /// The socket, for `bench`, which drives it itself. Connections with TLS are refused.
     pub fn into_stream(self) -> Result<TcpStream, Failure> {
-        match self.stream {
+        match self.0.into_inner() {
             Socket::Plain(stream) => Ok(stream),
             Socket::Secured(_) => {
                 let text = "flowstone bench measures plaintext listeners only";
@@ -96,93 +72,59 @@ impl Connection {
             }
         }
     }
+}
 
-    /// Waits longer for answers than for the connection: a group's join takes as long as its members.
-    pub fn wait_up_to(&self, timeout: Duration) -> Result<(), Failure> {
-        let set = self.stream.stream().set_read_timeout(Some(timeout));
-        set.map_err(|error| self.lost(&describe(&error)))
+impl flowstone_client::Socket for Frames {
+    fn send(&self, frame: Bytes) -> impl Future<Output = Result<(), String>> {
+        ready(self.0.borrow_mut().write_all(&frame).map_err(|error| describe(&error)))
     }
 
-    /// The highest version of `R` that both sides speak.
-    pub fn version<R: Request>(&self) -> Result<i16, Failure> {
-        let api = name::<R>();
-        let unsupported = || Failure::Unsupported { address: self.address.clone(), api };
-        let (lowest, highest) = self.ranges.get(&R::KEY).ok_or_else(unsupported)?;
-        client::version_in_common::<R>(*lowest, *highest).ok_or_else(unsupported)
+    fn exchange(&self, frame: Bytes) -> impl Future<Output = Result<Bytes, String>> {
+        let mut socket = self.0.borrow_mut();
+        let response = socket.write_all(&frame).and_then(|()| read_frame(&mut socket));
+        ready(response.map_err(|error| describe(&error)))
     }
+}
 
-    /// Whether the broker speaks `R` at all.
-    pub fn speaks<R: Request>(&self) -> bool {
-        self.version::<R>().is_ok()
-    }
+/// Waits longer for responses than for the connection: a JoinGroup takes as long as the group's rebalance.
+pub fn wait_up_to(connection: &Connection, timeout: Duration) -> Result<(), Error> {
+    let set = connection.socket().0.borrow().stream().set_read_timeout(Some(timeout));
+    set.map_err(|error| lost(connection.address(), describe(&error)))
+}
 
-    /// Sends a request and waits for its response. `build` is told the version.
-    pub fn call<R: Request>(
-        &mut self,
-        build: impl FnOnce(i16) -> R,
-    ) -> Result<R::Response, Failure> {
-        let version = self.version::<R>()?;
-        let request = build(version);
-        let frame = self.exchange(&request, version)?;
-        client::decode::<R>(version, frame).map_err(|error| self.lost(&error.to_string()))
+/// Asks for the API versions and authenticates, on a socket that is connected and secured.
+pub fn begin(socket: Socket, address: &str, security: &Security) -> Result<Connection, Error> {
+    let frames = Frames(RefCell::new(socket));
+    let connection = block_on(Connection::new(frames, address, CLIENT_ID, CLIENT_ID))?;
+    if let Some(account) = security.account() {
+        log_in(&connection, security, account)?;
     }
+    Ok(connection)
+}
 
-    /// Sends a request that gets no response (a produce with acks=0).
-    pub fn send<R: Request>(&mut self, request: &R, version: i16) -> Result<(), Failure> {
-        self.correlation_id = self.correlation_id.wrapping_add(1);
-        let frame = client::encode(request, version, self.correlation_id, Some(CLIENT_ID))
-            .map_err(|error| Failure::Usage(error.to_string()))?;
-        self.stream.write_all(&frame).map_err(|error| self.lost(&describe(&error)))
-    }
+fn log_in(
+    connection: &Connection,
+    security: &Security,
+    account: &Credentials,
+) -> Result<(), Error> {
+    let address = connection.address();
+    let what = || format!("the login of {account} at {address}");
+    let impossible = |why: String| Error::Invalid(format!("{} cannot begin: {why}", what()));
+    let host = address.rsplit_once(':').map_or(address, |(host, _)| host);
+    let mut conversation = security.converse(account, host).map_err(impossible)?;
+    let first = conversation.answer(&[]).map_err(impossible)?.expect("the client begins");
+    let answer = async |message: Bytes| conversation.answer(&message);
+    let session = block_on(connection.authenticate(account.mechanism(), first, answer));
+    session.map(drop).map_err(|error| match error {
+        SaslError::Call(error) => error,
+        SaslError::Handshake { code, .. } => Error::Refused { what: what(), code, message: None },
+        SaslError::Refused { code, message } => Error::Refused { what: what(), code, message },
+        SaslError::Mechanism(why) => lost(address, why),
+    })
+}
 
-    fn exchange<R: Request>(&mut self, request: &R, version: i16) -> Result<Bytes, Failure> {
-        self.send(request, version)?;
-        let frame = read_frame(&mut self.stream).map_err(|error| self.lost(&describe(&error)))?;
-        if client::correlation_id(&frame) == Some(self.correlation_id) {
-            Ok(frame)
-        } else {
-            Err(self.lost("it answered another request than was sent"))
-        }
-    }
-
-    /// KIP-511: who does not know our version answers in version 0 which ones it knows.
-    fn negotiate(&mut self) -> Result<(), Failure> {
-        let mut version = ApiVersionsRequest::VERSIONS.max;
-        loop {
-            let mut request = ApiVersionsRequest::default();
-            if version >= 3 {
-                request.client_software_name = string(CLIENT_ID);
-                request.client_software_version = string(env!("CARGO_PKG_VERSION"));
-            }
-            let frame = self.exchange(&request, version)?;
-            let code = frame.get(4..6).map_or(0, |bytes| i16::from_be_bytes([bytes[0], bytes[1]]));
-            let refused = code == ErrorCode::UnsupportedVersion as i16;
-            let spoken = if refused { 0 } else { version };
-            let response = client::decode::<ApiVersionsRequest>(spoken, frame)
-                .map_err(|error| self.lost(&error.to_string()))?;
-            if !refused {
-                let what = || format!("ApiVersions of {}", self.address);
-                crate::failure::check(what, response.error_code, None)?;
-                self.ranges = response
-                    .api_keys
-                    .iter()
-                    .map(|api| (api.api_key, (api.min_version, api.max_version)))
-                    .collect();
-                self.versions = response;
-                return Ok(());
-            }
-            let own = response.api_keys.iter().find(|api| api.api_key == ApiVersionsRequest::KEY);
-            let highest = own.map_or(0, |api| api.max_version);
-            if version == 0 {
-                return Err(self.lost("it refuses every version of ApiVersions"));
-            }
-            version = highest.clamp(0, version - 1);
-        }
-    }
-
-    fn lost(&self, cause: &str) -> Failure {
-        Failure::Unreachable { address: self.address.clone(), cause: cause.to_owned() }
-    }
+fn lost(address: &str, cause: String) -> Error {
+    Error::Unreachable { address: address.to_owned(), cause }
 }
 
 /// Reads one frame, without its length.
@@ -239,19 +181,13 @@ pub fn describe(error: &io::Error) -> String {
     }
 }
 
-/// Kafka's name of a request, without `Request`.
-fn name<R>() -> &'static str {
-    let name = std::any::type_name::<R>().rsplit("::").next().unwrap_or_default();
-    name.strip_suffix("Request").unwrap_or(name)
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
     use std::net::TcpListener;
 
     fn open(address: &str) -> Result<Connection, Failure> {
-        Connection::open(address, Duration::from_secs(5), &Security::default())
+        Ok(block_on(Tcp::new(Security::default()).connect(address, Duration::from_secs(5)))?)
     }
 
     fn open_against(answer: &'static [u8]) -> Failure {

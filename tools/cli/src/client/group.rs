@@ -21,7 +21,8 @@ use flowstone_wire::messages::{
 };
 use flowstone_wire::{ErrorCode, StrBytes, string, topic_name};
 
-use super::{Cluster, Connection, LAYOUT_AGE_MAX, RETRY_EVERY, until};
+use super::connection::wait_up_to;
+use super::{Cluster, Connection, LAYOUT_AGE_MAX, RETRY_EVERY, block_on, until};
 use crate::failure::{Failure, check};
 
 schema! {
@@ -142,7 +143,7 @@ impl Member {
             self.shared_out = Some(SharedOut { topics, counts, compared: Instant::now() });
         }
         let (group, id, generation) = (self.group.clone(), self.id.clone(), self.generation);
-        let response = self.connection.call(|version| {
+        let response = block_on(self.connection.call(|version| {
             let request = SyncGroupRequest::default()
                 .with_group_id(group)
                 .with_generation_id(generation)
@@ -155,7 +156,7 @@ impl Member {
             } else {
                 request
             }
-        })?;
+        }))?;
         check(|| self.what(), response.error_code, None)?;
         self.assigned = assigned_of(&response.assignment, &self.topic).ok_or_else(|| {
             Failure::Damaged(format!(
@@ -187,7 +188,7 @@ impl Member {
             let protocol = JoinGroupRequestProtocol::default()
                 .with_name(string(ASSIGNOR))
                 .with_metadata(metadata.clone());
-            let response = self.connection.call(|version| {
+            let response = block_on(self.connection.call(|version| {
                 let request = JoinGroupRequest::default()
                     .with_group_id(group)
                     .with_session_timeout_ms(SESSION_TIMEOUT.as_millis() as i32)
@@ -196,7 +197,7 @@ impl Member {
                     .with_protocols(vec![protocol]);
                 let rebalance_ms = REBALANCE_TIMEOUT.as_millis() as i32;
                 if version >= 1 { request.with_rebalance_timeout_ms(rebalance_ms) } else { request }
-            })?;
+            }))?;
             if response.error_code == ErrorCode::MemberIdRequired as i16 && self.id.is_empty() {
                 self.id = response.member_id;
                 continue;
@@ -213,14 +214,16 @@ impl Member {
             return Ok(false);
         }
         let (group, id, generation) = (self.group.clone(), self.id.clone(), self.generation);
-        let response = self.connection.call(|_| {
+        let response = block_on(self.connection.call(|_| {
             HeartbeatRequest::default()
                 .with_group_id(group)
                 .with_generation_id(generation)
                 .with_member_id(id)
-        });
+        }));
         self.last_heartbeat = Instant::now();
-        let beat = response.and_then(|response| check(|| self.what(), response.error_code, None));
+        let beat = response
+            .map_err(Failure::from)
+            .and_then(|response| check(|| self.what(), response.error_code, None));
         match beat {
             Ok(()) => Ok(self.has_other_partitions(cluster)),
             Err(failure) if joins_again(&failure) || failure.may_pass() => Ok(true),
@@ -244,20 +247,20 @@ impl Member {
     pub fn commit(&mut self, positions: &BTreeMap<i32, i64>) -> Result<(), Failure> {
         let topics = BTreeMap::from([(self.topic.clone(), positions.clone())]);
         let owner = (self.generation, self.id.clone());
-        commit(&mut self.connection, &self.group, owner, &topics)
+        commit(&self.connection, &self.group, owner, &topics)
     }
 
     /// Leaves, so that the others need not wait for the session to end.
     pub fn leave(&mut self) -> Result<(), Failure> {
         let (group, id) = (self.group.clone(), self.id.clone());
-        let response = self.connection.call(|version| {
+        let response = block_on(self.connection.call(|version| {
             let request = LeaveGroupRequest::default().with_group_id(group);
             if version >= 3 {
                 request.with_members(vec![MemberIdentity::default().with_member_id(id)])
             } else {
                 request.with_member_id(id)
             }
-        })?;
+        }))?;
         check(|| self.what(), response.error_code, None)
     }
 
@@ -310,7 +313,7 @@ fn coordinator(cluster: &mut Cluster, group: &str) -> Result<Connection, Failure
     let node = cluster.coordinator(group)?;
     cluster.node(node)?; // Learns where it is.
     let connection = cluster.open(&cluster.brokers[&node].address)?;
-    connection.wait_up_to(REBALANCE_TIMEOUT + cluster.timeout)?;
+    wait_up_to(&connection, REBALANCE_TIMEOUT + cluster.timeout)?;
     Ok(connection)
 }
 
@@ -340,7 +343,7 @@ pub fn committed(
             if offset >= 0 {
                 all.entry(topic.to_owned()).or_default().insert(partition, offset);
             }
-            Ok(())
+            Ok::<_, Failure>(())
         };
         for topic in &response.topics {
             for p in &topic.partitions {
@@ -374,7 +377,7 @@ pub fn commit_without_member(
 }
 
 fn commit(
-    connection: &mut Connection,
+    connection: &Connection,
     group: &GroupId,
     (generation, member): (i32, StrBytes),
     offsets: &BTreeMap<String, BTreeMap<i32, i64>>,
@@ -391,13 +394,13 @@ fn commit(
             .with_partitions(partitions.collect())
     });
     let topics: Vec<_> = topics.collect();
-    let response = connection.call(|_| {
+    let response = block_on(connection.call(|_| {
         OffsetCommitRequest::default()
             .with_group_id(group.clone())
             .with_generation_id_or_member_epoch(generation)
             .with_member_id(member)
             .with_topics(topics)
-    })?;
+    }))?;
     for topic in response.topics {
         for partition in topic.partitions {
             let place = (topic.name.as_str(), partition.partition_index);

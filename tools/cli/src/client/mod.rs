@@ -1,36 +1,34 @@
-//! The client that all commands share: connections, the cluster's layout, group membership.
+//! `flowstone_client` for the commands: blocking sockets, client properties, and group membership.
 //!
 //! Blocking and single-threaded: a tool asks one thing at a time. Only `bench` has a path of its own
 //! to the sockets.
 
 mod cluster;
 mod connection;
-mod fetch;
 mod group;
-mod isolation;
-mod produce;
 mod security;
 mod socket;
 mod tokens;
 
-use cluster::LAYOUT_AGE_MAX;
-pub use cluster::{Cluster, Partition, Topic, addresses};
-pub use connection::{Connection, NO_ANSWER, connect, describe, secure};
-pub use fetch::Fetcher;
+pub use cluster::Cluster;
+pub use connection::{Connection, NO_ANSWER, begin, connect, describe, secure};
+pub use flowstone_client::{
+    Acks, Fetcher, Header, IsolationLevel, Outgoing, Partition, Producer, Topic, addresses,
+    block_on,
+};
 pub use group::{Member, assigned, commit_without_member, committed, subscribed};
-pub use isolation::IsolationLevel;
-pub use produce::{Acks, Header, Outgoing, Producer};
 pub use security::Security;
+pub use socket::read_http;
 
 use std::time::{Duration, Instant};
+
+use clap::builder::{PossibleValue, PossibleValuesParser, TypedValueParser};
+use flowstone_client::{LAYOUT_AGE_MAX, RETRY_EVERY};
 
 use crate::failure::Failure;
 
 /// Name under which brokers see this tool.
 pub const CLIENT_ID: &str = "flowstone-cli";
-
-/// How long to wait before a request is sent again.
-const RETRY_EVERY: Duration = Duration::from_millis(100);
 
 /// Tries until it works, fails for good, or `timeout` has passed.
 pub fn until<T>(
@@ -46,4 +44,32 @@ pub fn until<T>(
             done => return done,
         }
     }
+}
+
+/// The values of `--acks`.
+pub fn acks() -> impl TypedValueParser<Value = Acks> {
+    let values = [
+        PossibleValue::new("0").help("None: the broker sends no answer, and errors are not seen"),
+        PossibleValue::new("1").help("The leader"),
+        PossibleValue::new("all").alias("-1").help("All in-sync replicas"),
+    ];
+    PossibleValuesParser::new(values).map(|name| match &*name {
+        "0" => Acks::None,
+        "1" => Acks::Leader,
+        _ => Acks::All,
+    })
+}
+
+/// The values of `--isolation-level`.
+pub fn isolation_level() -> impl TypedValueParser<Value = IsolationLevel> {
+    let values = [
+        PossibleValue::new("read_uncommitted")
+            .help("All records, also those of aborted and open transactions"),
+        PossibleValue::new("read_committed")
+            .help("No aborted records, and none from the first open transaction on"),
+    ];
+    PossibleValuesParser::new(values).map(|name| match &*name {
+        "read_committed" => IsolationLevel::ReadCommitted,
+        _ => IsolationLevel::ReadUncommitted,
+    })
 }

@@ -3,6 +3,7 @@
 use std::io::{self, IoSlice, Read, Write};
 use std::net::TcpStream;
 
+use flowstone_client::http::{Parser, Response};
 use flowstone_tls::{Refusal, Session};
 
 /// Bytes that are received at a time.
@@ -44,6 +45,23 @@ impl Socket {
         match self {
             Self::Plain(stream) => stream,
             Self::Secured(secured) => &secured.stream,
+        }
+    }
+}
+
+/// Reads an HTTP response whose body has at most `body_bytes_max` bytes.
+pub fn read_http(mut stream: impl Read, body_bytes_max: usize) -> io::Result<Response> {
+    let (mut parser, mut bytes) = (Parser::new(body_bytes_max), vec![0; RECEIVE_BYTES]);
+    loop {
+        let response = match stream.read(&mut bytes) {
+            Ok(0) => parser.end().map(Some),
+            Ok(read) => parser.take(&bytes[..read]),
+            Err(error) if error.kind() == io::ErrorKind::Interrupted => continue,
+            // Many servers end a body without a length by a reset of the connection.
+            Err(error) => return parser.end().map_err(|_| error),
+        };
+        if let Some(response) = response.map_err(io::Error::other)? {
+            return Ok(response);
         }
     }
 }

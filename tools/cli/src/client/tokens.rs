@@ -1,14 +1,15 @@
 //! The OAuth token with which the tool logs in.
 
 use std::fs;
-use std::io::{self, Read, Write};
+use std::io::{self, Write};
 use std::time::Duration;
 
+use flowstone_client::http::Response;
 use flowstone_tls::oauth::{DOCUMENT_BYTES_MAX, Source, Token, TokenRequest};
 use flowstone_types::Timestamp;
 
 use super::connect;
-use super::socket::Socket;
+use super::socket::{Socket, read_http};
 
 /// For the connection, and for each part of the answer.
 const PATIENCE: Duration = Duration::from_secs(10);
@@ -24,15 +25,14 @@ pub fn fetch(source: &Source, now: Timestamp) -> Result<Token, String> {
         }
         Source::Endpoint(request) => {
             let answer = post(request);
-            let (status, body) =
+            let Response { status, body } =
                 answer.map_err(|why| format!("sasl.oauthbearer.token.endpoint.url: {why}"))?;
             Token::of_response(status, &body, now)
         }
     }
 }
 
-/// Returns the status and the body. The answer to HTTP/1.0 has no chunks, and ends with the connection.
-fn post(request: &TokenRequest) -> io::Result<(u16, Vec<u8>)> {
+fn post(request: &TokenRequest) -> io::Result<Response> {
     let (_, rest) = request.url.split_once("://").expect("it is a URL of HTTP");
     let (authority, path) = rest.split_once('/').unwrap_or((rest, ""));
     if authority.contains('@') {
@@ -55,13 +55,5 @@ fn post(request: &TokenRequest) -> io::Result<(u16, Vec<u8>)> {
         "POST /{path} HTTP/1.0\r\nHost: {authority}\r\n{headers}Content-Length: {length}\r\n\r\n{body}"
     );
     socket.write_all(text.as_bytes())?;
-    let mut answer = Vec::new();
-    let read = socket.take(DOCUMENT_BYTES_MAX as u64).read_to_end(&mut answer);
-    // Many servers end TLS without a last message. A body that was cut is no JSON.
-    let Some(end) = answer.windows(4).position(|bytes| bytes == b"\r\n\r\n") else {
-        return read.and(Err(io::Error::other("the answer is not HTTP")));
-    };
-    let status = answer.get(9..12).and_then(|code| str::from_utf8(code).ok()?.parse().ok());
-    let status = status.ok_or_else(|| io::Error::other("the answer is not HTTP"))?;
-    Ok((status, answer.split_off(end + 4)))
+    read_http(socket, DOCUMENT_BYTES_MAX)
 }

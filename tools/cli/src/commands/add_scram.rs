@@ -1,6 +1,7 @@
 //! `--add-scram`: the SCRAM credentials that a new cluster starts with, in the syntax of kafka-storage (KIP-900).
 
-use crate::base64;
+use crate::record_json::BASE64;
+use base64::Engine;
 use flowstone_metadata::records::UserScramCredentialRecord;
 use flowstone_tls::fips::{self, SALT_BYTES_MIN};
 use flowstone_tls::scram::{Credential, Mechanism, nonce};
@@ -30,7 +31,7 @@ pub fn credential(text: &str) -> Result<UserScramCredentialRecord, String> {
         known.insert(name, quoted.unwrap_or(value));
     }
     let bytes = |name: &str, value: &str| {
-        base64::decode(value).ok_or_else(|| format!("{name} is not in base64"))
+        BASE64.decode(value).map_err(|_| format!("{name} is not in base64"))
     };
     let user = known.remove("name").filter(|user| !user.is_empty()).ok_or("name is missing")?;
     let given_salt = known.remove("salt").map(|salt| bytes("salt", salt)).transpose()?;
@@ -87,11 +88,11 @@ mod tests {
         };
         let known = given("password=pencil");
         assert_eq!(
-            base64::encode(&known.stored_key),
+            BASE64.encode(&known.stored_key),
             "WG5d8oPm3OtcPnkdi4Uo7BkeZkBFzpcXkuLmtbsT4qY="
         );
         assert_eq!(
-            base64::encode(&known.server_key),
+            BASE64.encode(&known.server_key),
             "wfPLwcE6nTWhTAmQ7tl2KeoiWGPlZqQxSrmfPwDl2dU="
         );
         assert_eq!((known.mechanism, known.iterations, &*known.name), (1, 4096, "user"));

@@ -91,7 +91,7 @@ pub struct BenchProduce {
     #[arg(long, value_name = "BYTES", default_value = "1024", value_parser = units::bytes)]
     record_bytes: u64,
     /// Which replicas must have a batch before it counts as sent
-    #[arg(long, value_enum, default_value = "all")]
+    #[arg(long, value_parser = crate::client::acks(), default_value = "all")]
     acks: Acks,
     /// Compression codec. Batches are compressed once, before the start
     #[arg(short = 'z', long, value_name = "CODEC", default_value = "none", value_parser = codec)]
@@ -234,7 +234,7 @@ impl Shared {
             let address = cluster.brokers[leader].address.clone();
             let connection = cluster.open(&address)?;
             let load = load(&connection, &mine)?;
-            lanes.push(Lane::new(connection.into_stream()?, address, load)?);
+            lanes.push(Lane::new(connection.into_socket().into_stream()?, address, load)?);
         }
         Ok(lanes)
     }

@@ -56,7 +56,7 @@ impl ClusterCommand {
         match self {
             Self::Id => {
                 cluster.refresh(Some(&[]))?;
-                let id = cluster.id.unwrap_or_default();
+                let id = cluster.id.clone().unwrap_or_default();
                 Ok(done(common.json, &json!({ "cluster_id": id }), &id)?)
             }
             Self::Brokers => brokers(common, &mut cluster),

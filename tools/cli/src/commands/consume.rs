@@ -9,9 +9,10 @@ use std::time::{Duration, Instant};
 use anyhow::Context;
 use clap::{Args, ValueEnum};
 use flowstone_batch::Record;
+use flowstone_client::OffsetReset;
 
 use crate::Common;
-use crate::client::{Cluster, Fetcher, IsolationLevel, Member, committed};
+use crate::client::{Cluster, Fetcher, IsolationLevel, Member, block_on, committed};
 use crate::failure::Failure;
 use crate::output::{parse_time, time_text};
 use crate::record_json;
@@ -50,7 +51,7 @@ pub struct Consume {
     #[arg(short, long)]
     exit: bool,
     /// Which records of transactions are printed. With read_committed a partition ends at its last stable offset
-    #[arg(long, value_enum, value_name = "LEVEL", default_value = "read_uncommitted")]
+    #[arg(long, value_parser = crate::client::isolation_level(), value_name = "LEVEL", default_value = "read_uncommitted")]
     isolation_level: IsolationLevel,
     /// How records are printed
     #[arg(short, long, value_enum, default_value = "value")]
@@ -150,7 +151,11 @@ impl Consume {
                 std::thread::sleep(FETCH_WAIT); // More members than partitions.
                 continue;
             }
-            let fetched = match reading.fetcher.poll(cluster, FETCH_WAIT.min(common.timeout / 2)) {
+            let on_reset = |OffsetReset { partition, from, to, why }| {
+                eprintln!("{}-{partition}: offset {from} {why}. Reading from {to}.", self.topic);
+            };
+            let poll = reading.fetcher.poll(cluster, FETCH_WAIT.min(common.timeout / 2), on_reset);
+            let fetched = match block_on(poll).map_err(Failure::from) {
                 Err(failure) if failure.may_pass() => {
                     let failure = failure.to_string();
                     if told != failure {

@@ -38,7 +38,7 @@ pub fn for_each(
 ) -> anyhow::Result<()> {
     let mut last = None;
     for name in names {
-        if let Err(error) = each(name) {
+        if let Err(error) = each(name).map_err(Failure::of_client) {
             if error.downcast_ref::<Failure>().is_none() {
                 return Err(error); // Not the broker's word on this one: no use in going on.
             }

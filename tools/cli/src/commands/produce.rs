@@ -13,7 +13,7 @@ use flowstone_batch::Codec;
 use serde_json::json;
 
 use super::key_value;
-use crate::client::{Acks, Cluster, Header, Outgoing, Producer, Topic};
+use crate::client::{Acks, Cluster, Header, Outgoing, Producer, Topic, block_on};
 use crate::failure::Failure;
 use crate::output::done;
 use crate::{Common, record_json, units};
@@ -60,7 +60,7 @@ pub struct Produce {
     #[arg(short = 'z', long, value_name = "CODEC", default_value = "none", value_parser = codec)]
     compression: Codec,
     /// Which replicas must have a batch before it counts as sent
-    #[arg(long, value_enum, default_value = "all")]
+    #[arg(long, value_parser = crate::client::acks(), default_value = "all")]
     acks: Acks,
     /// Largest batch, before compression. A longer record is sent alone
     #[arg(long, value_name = "BYTES", default_value = "256KiB", value_parser = units::bytes)]
@@ -114,7 +114,8 @@ impl Produce {
         if let Some(partition) = self.partition {
             topic.partition(partition)?;
         }
-        let producer = Producer::new(&mut cluster, &self.topic, self.acks, self.compression)?;
+        let producer =
+            block_on(Producer::new(&mut cluster, &self.topic, self.acks, self.compression))?;
         let led = topic.led(&topic.indices());
         let filling = Filling::default();
         let mut sending = Sending { cluster, producer, topic, led, filling, turn: 0, sent: 0 };
@@ -264,7 +265,7 @@ impl Sending {
     /// Sends what is there. Where that fails it stays: nobody knows whether it is stored.
     fn flush(&mut self) -> anyhow::Result<()> {
         if !self.filling.records.is_empty() {
-            self.producer.send(&mut self.cluster, &self.filling.records)?;
+            block_on(self.producer.send(&mut self.cluster, &self.filling.records))?;
             // The topic may have more partitions by now. If no broker tells, the next batch is sent as before.
             if let Ok(topic) = self.cluster.topic(&self.topic.name) {
                 self.led = topic.led(&topic.indices());

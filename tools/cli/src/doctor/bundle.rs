@@ -76,7 +76,11 @@ fn contents(facts: &Facts, root: &Root) -> Vec<(String, Vec<u8>)> {
         && let Some(address) = &file.metrics
     {
         let metrics = target::get(address, "/metrics", file.metrics_login.as_deref());
-        let metrics = metrics.unwrap_or_else(|error| format!("{address}: {error:#}\n").into());
+        let metrics = match metrics {
+            Ok(response) if response.status == 200 => response.body,
+            Ok(response) => format!("{address}: HTTP status {}\n", response.status).into(),
+            Err(error) => format!("{address}: {error:#}\n").into(),
+        };
         files.push(("metrics.txt".to_owned(), secrets::cut_lines(&metrics)));
     }
     if facts.service.is_some() {

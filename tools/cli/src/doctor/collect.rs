@@ -111,10 +111,10 @@ fn read_certificates(node: &NodeFile) -> Result<Vec<Certificate>, String> {
     let address = node.metrics.as_ref().ok_or("flowstone.metrics.listener is off")?;
     let metrics = target::get(address, "/metrics", node.metrics_login.as_deref());
     let metrics = metrics.map_err(|error| format!("{address}/metrics: {error:#}"))?;
-    if metrics.starts_with(b"HTTP/1.1 401") {
+    if metrics.status == 401 {
         return Err(format!("{address}/metrics refuses flowstone.metrics.password of this file"));
     }
-    Ok(certificates::parse(&String::from_utf8_lossy(&metrics), now_ms() / 1000))
+    Ok(certificates::parse(&String::from_utf8_lossy(&metrics.body), now_ms() / 1000))
 }
 
 /// One line; the advice of the other commands is left out.

@@ -1,15 +1,18 @@
 //! Whom to ask about the node of this host, by its configuration file.
 
-use std::io::{Read, Write};
+use std::io::Write;
 use std::net::{TcpStream, ToSocketAddrs};
 use std::time::Duration;
 
 use anyhow::anyhow;
 use base64::prelude::{BASE64_STANDARD, Engine};
+use flowstone_client::http::Response;
 use flowstone_config::{Config, SecurityProtocol};
 
+use crate::client::read_http;
+
 /// Most bytes of an answer: the metrics of some 100,000 partitions.
-const ANSWER_BYTES_MAX: u64 = 256 << 20;
+const ANSWER_BYTES_MAX: usize = 256 << 20;
 const ANSWER_TIME_MAX: Duration = Duration::from_secs(5);
 
 /// Whom to ask.
@@ -65,7 +68,7 @@ fn local(host: Option<&String>, port: u16) -> String {
 
 /// Asks a node by HTTP, such as for `/metrics`. `login` is `user:password`. A node with `flowstone.metrics.tls` answers its own
 /// host without TLS, too.
-pub fn get(address: &str, path: &str, login: Option<&str>) -> anyhow::Result<Vec<u8>> {
+pub fn get(address: &str, path: &str, login: Option<&str>) -> anyhow::Result<Response> {
     let resolved = address.to_socket_addrs()?.next().ok_or_else(|| anyhow!("no address"))?;
     let mut stream = TcpStream::connect_timeout(&resolved, ANSWER_TIME_MAX)?;
     stream.set_read_timeout(Some(ANSWER_TIME_MAX))?;
@@ -74,20 +77,16 @@ pub fn get(address: &str, path: &str, login: Option<&str>) -> anyhow::Result<Vec
     let request =
         format!("GET {path} HTTP/1.1\r\nHost: {address}\r\n{login}Connection: close\r\n\r\n");
     stream.write_all(request.as_bytes())?;
-    let mut answer = Vec::new();
-    stream.take(ANSWER_BYTES_MAX).read_to_end(&mut answer)?;
-    Ok(answer)
+    Ok(read_http(stream, ANSWER_BYTES_MAX)?)
 }
 
 /// Whether a controller is ready, or why not.
 pub fn is_ready(address: &str) -> Result<(), String> {
     let answer = get(address, "/readyz", None).map_err(|error| format!("{address}: {error:#}"))?;
-    let answer = String::from_utf8_lossy(&answer);
-    if answer.starts_with("HTTP/1.1 200") {
+    if answer.status == 200 {
         return Ok(());
     }
-    let body = answer.split_once("\r\n\r\n").map_or("", |(_, body)| body.trim());
-    Err(format!("{address}/readyz says: {body}"))
+    Err(format!("{address}/readyz says: {}", String::from_utf8_lossy(&answer.body).trim()))
 }
 
 #[cfg(test)]

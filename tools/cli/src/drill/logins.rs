@@ -1,7 +1,7 @@
 //! Tries a credential at each address.
 
 use super::{Credential, Outcome, Seen, open, refused};
-use crate::client::Security;
+use crate::client::{Security, block_on};
 use flowstone_wire::messages::MetadataRequest;
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -29,7 +29,7 @@ pub fn try_all(
 
 /// Logs in, and asks something: a client without a login is not told before that it needs one.
 fn login(address: &str, security: &Security, timeout: Duration) -> Seen {
-    let mut connection = match open(address, security, timeout) {
+    let connection = match open(address, security, timeout) {
         Ok(connection) => connection,
         Err(seen) => return seen,
     };
@@ -37,5 +37,5 @@ fn login(address: &str, security: &Security, timeout: Duration) -> Seen {
         let nothing = MetadataRequest::default().with_topics(Some(Vec::new()));
         nothing.with_allow_auto_topic_creation(version < 4)
     });
-    asked.map_or_else(refused, |_| Seen::Yes)
+    block_on(asked).map_or_else(|error| refused(error.into()), |_| Seen::Yes)
 }

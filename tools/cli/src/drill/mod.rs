@@ -11,7 +11,7 @@ mod plan;
 pub use plan::{Ask, Credential, Plan};
 
 use crate::client::{
-    Cluster, Connection, NO_ANSWER, Security, addresses, connect, describe, secure,
+    Cluster, Connection, NO_ANSWER, Security, addresses, begin, connect, describe, secure,
 };
 use crate::failure::Failure;
 use crate::finding::State;
@@ -118,7 +118,7 @@ fn open(address: &str, security: &Security, timeout: Duration) -> Result<Connect
         let why = describe(&error);
         if is_by_broker(&error) { Seen::No(why) } else { Seen::Unknown(why) }
     })?;
-    Connection::begin(socket, address, security).map_err(refused)
+    begin(socket, address, security).map_err(|error| refused(error.into()))
 }
 
 /// What the failure of a request says.

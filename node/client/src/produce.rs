@@ -10,8 +10,7 @@ use flowstone_wire::messages::produce_request::{PartitionProduceData, TopicProdu
 use flowstone_wire::messages::{self, InitProducerIdRequest, ProduceRequest};
 use flowstone_wire::{ErrorCode, topic_name};
 
-use super::{Cluster, Topic, until};
-use crate::failure::{Failure, check};
+use crate::{Cluster, Error, Network, Topic, check};
 
 /// How many times longer than a request a batch may take: the cluster needs some seconds to replace a leader whose host has
 /// lost power, and the first request waits for its answer meanwhile.
@@ -20,16 +19,13 @@ const ATTEMPTS_MAX: u32 = 4;
 const TOPIC_IDS_SINCE: i16 = 13;
 
 /// Who must have a batch before it counts as sent.
-#[derive(Clone, Copy, PartialEq, Eq, Debug, clap::ValueEnum)]
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Acks {
     /// None: the broker sends no answer, and errors are not seen.
-    #[value(name = "0")]
     None,
     /// The leader.
-    #[value(name = "1")]
     Leader,
     /// All in-sync replicas.
-    #[value(name = "all", alias = "-1")]
     All,
 }
 
@@ -71,35 +67,40 @@ pub struct Producer {
 
 impl Producer {
     /// A producer; with acks=all it takes a producer id, where the broker has any.
-    pub fn new(
-        cluster: &mut Cluster,
+    pub async fn new(
+        cluster: &mut Cluster<impl Network>,
         topic: &str,
         acks: Acks,
         codec: Codec,
-    ) -> Result<Self, Failure> {
+    ) -> Result<Self, Error> {
         let mut identity = None;
-        if acks == Acks::All && cluster.any()?.speaks::<InitProducerIdRequest>() {
-            let timeout = cluster.timeout;
-            identity = Some(until(timeout, || {
-                let response = cluster.call_any(|_| {
-                    InitProducerIdRequest::default()
-                        .with_transactional_id(None)
-                        .with_transaction_timeout_ms(i32::MAX)
-                })?;
-                check(|| "producer id".to_owned(), response.error_code, None)?;
-                Ok((ProducerId(response.producer_id.0), response.producer_epoch))
-            })?);
+        if acks == Acks::All && cluster.any().await?.speaks::<InitProducerIdRequest>() {
+            identity = Some(
+                cluster
+                    .retry(cluster.timeout, async |cluster| {
+                        let response = cluster
+                            .call_any(|_| {
+                                InitProducerIdRequest::default()
+                                    .with_transactional_id(None)
+                                    .with_transaction_timeout_ms(i32::MAX)
+                            })
+                            .await?;
+                        check(|| "producer id".to_owned(), response.error_code, None)?;
+                        Ok((ProducerId(response.producer_id.0), response.producer_epoch))
+                    })
+                    .await?,
+            );
         }
         Ok(Self { topic: topic.to_owned(), acks, codec, identity, sequences: BTreeMap::new() })
     }
 
     /// Sends a batch to each partition and waits until they count as sent. Returns where each began
     /// (-1 with acks=0).
-    pub fn send(
+    pub async fn send(
         &mut self,
-        cluster: &mut Cluster,
+        cluster: &mut Cluster<impl Network>,
         records: &BTreeMap<i32, Vec<Outgoing>>,
-    ) -> Result<BTreeMap<i32, i64>, Failure> {
+    ) -> Result<BTreeMap<i32, i64>, Error> {
         let mut waiting: BTreeMap<i32, Bytes> = records
             .iter()
             .filter(|(_, records)| !records.is_empty())
@@ -107,40 +108,42 @@ impl Producer {
             .collect();
         let mut done = BTreeMap::new();
         let timeout = cluster.timeout * ATTEMPTS_MAX;
-        until(timeout, || {
-            let attempt = self.attempt(cluster, &mut waiting, &mut done);
-            if attempt.as_ref().is_err_and(Failure::may_pass) {
-                cluster.forget(&self.topic);
-            }
-            attempt
-        })?;
+        cluster
+            .retry(timeout, async |cluster| {
+                let attempt = self.attempt(cluster, &mut waiting, &mut done).await;
+                if attempt.as_ref().is_err_and(Error::may_pass) {
+                    cluster.forget(&self.topic);
+                }
+                attempt
+            })
+            .await?;
         Ok(done)
     }
 
     /// Sends what is waiting; what was acknowledged goes from there to `done`. The error is that of
     /// the last partition that failed.
-    fn attempt(
+    async fn attempt(
         &self,
-        cluster: &mut Cluster,
+        cluster: &mut Cluster<impl Network>,
         waiting: &mut BTreeMap<i32, Bytes>,
         done: &mut BTreeMap<i32, i64>,
-    ) -> Result<(), Failure> {
-        let topic = cluster.topic(&self.topic)?;
+    ) -> Result<(), Error> {
+        let topic = cluster.topic(&self.topic).await?;
         let partitions: Vec<i32> = waiting.keys().copied().collect();
         let mut result = Ok(());
         for (leader, indices) in topic.by_leader(&topic.led(&partitions))? {
             let build = |version| self.request(version, &topic, &indices, waiting);
             if self.acks == Acks::None {
-                let connection = cluster.node(leader)?;
+                let connection = cluster.node(leader).await?;
                 let version = connection.version::<ProduceRequest>()?;
-                connection.send(&build(version), version)?;
+                connection.send(version, &build(version)).await?;
                 for index in indices {
                     waiting.remove(&index);
                     done.insert(index, -1);
                 }
                 continue;
             }
-            let response = cluster.call(leader, build)?;
+            let response = cluster.call(leader, build).await?;
             for partition in response.responses.into_iter().flat_map(|t| t.partition_responses) {
                 let index = partition.index;
                 // What is already there was sent by us before the connection was lost.

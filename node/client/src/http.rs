@@ -1,13 +1,46 @@
-//! Reads a response as its bytes arrive (RFC 9112). `httparse` reads the head and the sizes of chunks.
+//! Reads an HTTP response as its bytes arrive (RFC 9112), such as that of an OAuth token endpoint. `httparse` reads the
+//! head and the sizes of chunks.
 
-use super::{HttpError, Response};
 use httparse::Status;
 use std::mem;
+use std::time::Duration;
 
 /// The most bytes of a head, of the line before a chunk, and of a trailer line.
 const HEAD_BYTES_MAX: usize = 64 << 10;
 /// The most headers of a response.
 const HEADERS_MAX: usize = 128;
+
+/// A response, with any status.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct Response {
+    /// The status code.
+    pub status: u16,
+    /// The body, without the framing of chunks.
+    pub body: Vec<u8>,
+}
+
+/// Why a call got no response.
+#[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
+pub enum HttpError {
+    /// The host is unknown, nobody listens, or the TLS handshake failed.
+    #[error("cannot connect: {0}")]
+    Connect(String),
+    /// The connection ended before the response was complete.
+    #[error("the connection was lost: {0}")]
+    Lost(String),
+    /// The call took longer than its limit.
+    #[error("no answer within {} ms", .0.as_millis())]
+    TimedOut(Duration),
+    /// The body is longer than its limit.
+    #[error("the response has more than {0} bytes")]
+    TooLarge(usize),
+    /// The response is not HTTP/1.1.
+    #[error("the response is not valid HTTP: {0}")]
+    Malformed(String),
+    /// The value of a request header has a control character.
+    #[error("the header {0} has a line end or another control character")]
+    Header(String),
+}
 
 /// Reads one response.
 pub struct Parser {
@@ -37,6 +70,7 @@ enum Next {
 }
 
 impl Parser {
+    /// A parser that refuses a longer body.
     pub fn new(body_bytes_max: usize) -> Self {
         Self {
             body_bytes_max,

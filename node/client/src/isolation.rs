@@ -6,17 +6,15 @@
 use std::cmp::Reverse;
 use std::collections::BTreeSet;
 
-use clap::ValueEnum;
 use flowstone_batch::{BatchError, BatchHeader, ControlType, Record};
 use flowstone_wire::messages::fetch_response::AbortedTransaction;
 
 /// Kafka's `isolation.level`, with its number on the wire.
-#[derive(Clone, Copy, PartialEq, Eq, Debug, ValueEnum)]
-#[value(rename_all = "snake_case")]
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum IsolationLevel {
-    /// All records, also those of aborted and open transactions
+    /// All records, also those of aborted and open transactions.
     ReadUncommitted = 0,
-    /// No aborted records, and none from the first open transaction on
+    /// No aborted records, and none from the first open transaction on.
     ReadCommitted = 1,
 }
 

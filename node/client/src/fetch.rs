@@ -1,6 +1,6 @@
 //! Reads record batches from partitions, each from its own offset.
 //!
-//! Outside of any session (KIP-227; epoch -1 is the default): a tool's few partitions are told anew with each request.
+//! Outside of any session (KIP-227; epoch -1 is the default): each request names all partitions.
 
 use std::collections::BTreeMap;
 use std::fmt::Display;
@@ -13,9 +13,8 @@ use flowstone_wire::messages::fetch_response::PartitionData;
 use flowstone_wire::messages::{BrokerId, FetchRequest, FetchResponse};
 use flowstone_wire::{ErrorCode, topic_name};
 
-use super::isolation::AbortedTransactions;
-use super::{Cluster, IsolationLevel, Topic};
-use crate::failure::{Failure, check};
+use crate::isolation::AbortedTransactions;
+use crate::{Cluster, Error, IsolationLevel, Network, Topic, check};
 
 /// First version that names topics by their id.
 const TOPIC_IDS_SINCE: i16 = 13;
@@ -35,6 +34,18 @@ pub struct Fetched {
     pub records: Vec<Record>,
 }
 
+/// The broker does not have the offset of a partition, and reading continues at the nearest offset.
+pub struct OffsetReset {
+    /// The index of the partition.
+    pub partition: i32,
+    /// The offset that was fetched.
+    pub from: i64,
+    /// The next offset to fetch.
+    pub to: i64,
+    /// The reason, such as `was deleted`.
+    pub why: &'static str,
+}
+
 /// Reads partitions of one topic and keeps their positions.
 pub struct Fetcher {
     /// The topic's name.
@@ -44,7 +55,7 @@ pub struct Fetcher {
     /// Which records of transactions are read.
     isolation: IsolationLevel,
     /// What went wrong beside records that are to be seen first.
-    failed: Option<Failure>,
+    failed: Option<Error>,
 }
 
 impl Fetcher {
@@ -59,15 +70,16 @@ impl Fetcher {
 
     /// Asks every leader once; waits up to `max_wait` for a first record. A failure of one partition is told once
     /// the records of the others were. Partitions without a leader are left out, unless all are.
-    pub fn poll(
+    pub async fn poll(
         &mut self,
-        cluster: &mut Cluster,
+        cluster: &mut Cluster<impl Network>,
         max_wait: Duration,
-    ) -> Result<Vec<Fetched>, Failure> {
+        mut on_reset: impl FnMut(OffsetReset),
+    ) -> Result<Vec<Fetched>, Error> {
         if let Some(failure) = self.failed.take() {
             return Err(failure);
         }
-        let topic = cluster.topic(&self.topic)?;
+        let topic = cluster.topic(&self.topic).await?;
         let partitions: Vec<i32> = self.positions.keys().copied().collect();
         let led = topic.led(&partitions);
         if led.len() < partitions.len() {
@@ -81,9 +93,11 @@ impl Fetcher {
                 request(version, &topic, &indices, &self.positions, max_wait)
                     .with_isolation_level(self.isolation as i8)
             });
-            if let Err(failure) =
-                response.and_then(|response| self.take(cluster, response, &mut all))
-            {
+            let taken = match response.await {
+                Ok(response) => self.take(cluster, response, &mut all, &mut on_reset).await,
+                Err(failure) => Err(failure),
+            };
+            if let Err(failure) = taken {
                 self.note(cluster, failure);
             }
         }
@@ -97,21 +111,22 @@ impl Fetcher {
     }
 
     /// Keeps a failure; one that does not pass goes before one that may.
-    fn note(&mut self, cluster: &mut Cluster, failure: Failure) {
+    fn note(&mut self, cluster: &mut Cluster<impl Network>, failure: Error) {
         if failure.may_pass() {
             cluster.forget(&self.topic);
         }
-        if self.failed.as_ref().is_none_or(Failure::may_pass) {
+        if self.failed.as_ref().is_none_or(Error::may_pass) {
             self.failed = Some(failure);
         }
     }
 
-    fn take(
+    async fn take(
         &mut self,
-        cluster: &mut Cluster,
+        cluster: &mut Cluster<impl Network>,
         response: FetchResponse,
         all: &mut Vec<Fetched>,
-    ) -> Result<(), Failure> {
+        on_reset: &mut impl FnMut(OffsetReset),
+    ) -> Result<(), Error> {
         check(|| format!("fetch of {}", self.topic), response.error_code, None)?;
         let sent = response.responses.iter().flat_map(|topic| &topic.partitions);
         let filled = sent.filter(|sent| sent.records.as_ref().is_some_and(|it| !it.is_empty()));
@@ -120,11 +135,12 @@ impl Fetcher {
             let index = partition.partition_index;
             let Some(position) = self.positions.get(&index).copied() else { continue };
             let next = if partition.error_code == ErrorCode::OffsetOutOfRange as i16 {
-                let start = cluster.offsets(&self.topic, &[index], -2)?[&index];
-                let end =
-                    cluster.visible_offsets(&self.topic, &[index], -1, self.isolation)?[&index];
+                let start = cluster.offsets(&self.topic, &[index], -2).await?[&index];
+                let end = cluster
+                    .visible_offsets(&self.topic, &[index], -1, self.isolation)
+                    .await?[&index];
                 let (next, why) = nearest(position, start, end);
-                eprintln!("{}-{index}: offset {position} {why}. Reading from {next}.", self.topic);
+                on_reset(OffsetReset { partition: index, from: position, to: next, why });
                 Ok(next)
             } else {
                 records_of(&self.topic, &partition, position, share).map(|(records, next)| {
@@ -156,12 +172,13 @@ fn records_of(
     partition: &PartitionData,
     position: i64,
     bytes_max: usize,
-) -> Result<(Vec<Record>, i64), Failure> {
+) -> Result<(Vec<Record>, i64), Error> {
     let index = partition.partition_index;
-    let damaged = |what: &dyn Display| {
-        Failure::Damaged(format!(
-            "{topic}-{index} is damaged at offset {position}: {what}. To read the records after the damage, use -p {index} --from OFFSET"
-        ))
+    let damaged = |cause: &dyn Display| Error::Damaged {
+        topic: topic.to_owned(),
+        partition: index,
+        offset: position,
+        cause: cause.to_string(),
     };
     // Clients may ask again, as it could have been damaged on its way; on the broker's disk it stays as it is.
     if partition.error_code == ErrorCode::CorruptMessage as i16 {

@@ -1,0 +1,69 @@
+//! The Kafka client: API versions, authentication, metadata, retries, an idempotent producer and a fetcher.
+//!
+//! It does no I/O and reads no clock. A [`Connection`] needs a [`Socket`]: the command `flowstone` provides a
+//! blocking one, and `flowstone-links` provides one on the daemon's runtime. A [`Cluster`] opens its own connections
+//! and waits between attempts, so it needs a [`Network`] too.
+
+mod cluster;
+mod connection;
+mod error;
+mod fetch;
+pub mod http;
+mod isolation;
+mod layout;
+mod produce;
+mod sasl;
+#[cfg(test)]
+mod tests;
+
+pub use cluster::{Cluster, LAYOUT_AGE_MAX, RETRY_EVERY};
+pub use connection::Connection;
+pub use error::{Error, check, code_name, is_retriable, refusal};
+pub use fetch::{Fetched, Fetcher, OffsetReset};
+pub use isolation::IsolationLevel;
+pub use layout::{Broker, Partition, Topic, addresses};
+pub use produce::{Acks, Header, Outgoing, Producer};
+pub use sasl::SaslError;
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use flowstone_types::Instant;
+
+/// An open connection to a broker, after its TLS handshake. It applies its own time limits. An error is the reason
+/// why the connection cannot be used any more.
+pub trait Socket {
+    /// Sends a frame with its length prefix. The request has no response.
+    fn send(&self, frame: Bytes) -> impl Future<Output = Result<(), String>>;
+
+    /// Sends a frame with its length prefix. Returns the response without its length prefix.
+    fn exchange(&self, frame: Bytes) -> impl Future<Output = Result<Bytes, String>>;
+}
+
+/// New connections, and time.
+pub trait Network {
+    /// The sockets of its connections.
+    type Socket: Socket;
+
+    /// Connects to `address` (host:port) and authenticates. `timeout` applies to that, and to each later request.
+    fn connect(
+        &self,
+        address: &str,
+        timeout: Duration,
+    ) -> impl Future<Output = Result<Connection<Self::Socket>, Error>>;
+
+    /// Waits.
+    fn sleep(&self, duration: Duration) -> impl Future<Output = ()>;
+
+    /// The monotonic clock.
+    fn now(&self) -> Instant;
+}
+
+/// Runs a call of this crate on a [`Socket`] and a [`Network`] that block the thread instead of yielding.
+pub fn block_on<T>(call: impl Future<Output = T>) -> T {
+    use std::task::{Context, Poll, Waker};
+    match std::pin::pin!(call).poll(&mut Context::from_waker(Waker::noop())) {
+        Poll::Ready(output) => output,
+        Poll::Pending => unreachable!("blocking I/O never yields"),
+    }
+}
