@@ -109,7 +109,11 @@ impl From<AppendError> for Refusal {
             AppendError::Refused(Refused::Producer(producer)) => match producer {
                 ProducerError::Fenced { .. } => ErrorCode::InvalidProducerEpoch,
                 ProducerError::OutOfOrder { .. } => ErrorCode::OutOfOrderSequenceNumber,
-                ProducerError::NoTransaction { .. } => ErrorCode::InvalidTxnState,
+                ProducerError::NoTransaction { .. } | ProducerError::InTransaction { .. } => {
+                    ErrorCode::InvalidTxnState
+                }
+                ProducerError::TooManyTransactions => ErrorCode::NotEnoughReplicas,
+                ProducerError::CoordinatorFenced { .. } => ErrorCode::TransactionCoordinatorFenced,
             },
             AppendError::Refused(Refused::Epoch { .. }) => ErrorCode::FencedLeaderEpoch,
             AppendError::DiskFull | AppendError::Offline(_) => ErrorCode::KafkaStorageError,

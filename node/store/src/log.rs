@@ -6,9 +6,10 @@ use std::path::{Path, PathBuf};
 use std::rc::Rc;
 use std::sync::Arc;
 
+use bytes::Bytes;
 use flowstone_batch::{Checked, Origin};
 use flowstone_log::{
-    ActiveProducer, Duplicate, Durability, FileKind, Log as Core, LogConfig, Sealed, names,
+    ActiveProducer, Duplicate, Durability, FileKind, Log as Core, LogConfig, Placed, Sealed, names,
 };
 use flowstone_runtime::local::{Notify, Semaphore};
 use flowstone_types::{Instant, LeaderEpoch, Offset, PartitionId, Timestamp, Uuid};
@@ -272,17 +273,24 @@ impl Log {
             flowstone_log::Appended::Duplicate(known) => return Ok(state.retried(&batch, known)),
         };
         let Checked { bytes, log_append_time, .. } = batch;
+        let (base_offset, last_offset) = (placed.base_offset, placed.last_offset);
+        let log_start = state.core.start();
+        drop(state);
+        self.write_placed(bytes, placed, epoch);
+        Ok(Appended { base_offset, last_offset, log_append_time, log_start, duplicate: false })
+    }
+
+    /// Queues a batch that the leader has just placed.
+    pub(crate) fn write_placed(&self, bytes: Bytes, placed: Placed, epoch: LeaderEpoch) {
+        let mut state = self.0.state.borrow_mut();
         if let Some(sealed) = placed.sealed {
             state.seal(sealed);
         }
-        let (base_offset, last_offset) = (placed.base_offset, placed.last_offset);
-        let (begins, base, last) = (base_offset, base_offset, last_offset);
-        self.0.enqueue(&mut state, Waiting { bytes, begins, base, last, epoch });
-        let log_start = state.core.start();
+        let (base, last) = (placed.base_offset, placed.last_offset);
+        self.0.enqueue(&mut state, Waiting { bytes, begins: base, base, last, epoch });
         self.0.count_indexes(&mut state);
         drop(state);
         self.0.queue();
-        Ok(Appended { base_offset, last_offset, log_append_time, log_start, duplicate: false })
     }
 
     /// Where this batch of a client is, if the log has it already: the retry of an idempotent producer. It needs no

@@ -171,7 +171,6 @@ impl Store {
         let (start, end) = (log.log_start(), log.durable_end());
         log.0.note_offsets(end, start, stored_high_watermark);
         log.0.store_sealed();
-        log.tell_undecided();
         if gave_up {
             dir.checkpoint().await?;
             load::remove(&log.path(), &[names::CUT_ALLOWED.to_owned()]).await?;

@@ -1,31 +1,54 @@
-//! What a log tells of transactions: where the first undecided one begins, and which were aborted.
-//!
-//! Transactions are in logs that Apache Kafka wrote; nobody appends to them or ends them here. So the index of a
-//! sealed segment never changes, and is read from its file when it is asked for.
+//! The transactions of a log: verification, markers, where the first undecided one begins, and which were aborted.
 
 use std::ops::Range;
 use std::path::Path;
 
-use flowstone_log::{AbortedTransaction, FileKind, TransactionIndex, names};
+use flowstone_log::{
+    AbortedTransaction, FileKind, Marker, Refused, Ticket, TransactionIndex, TransactionalWrite,
+    names,
+};
 use flowstone_runtime::fs;
-use flowstone_types::Offset;
+use flowstone_types::{LeaderEpoch, Offset, Timestamp};
 
-use crate::error::{Action, ReadError, StorageError};
+use crate::error::{Action, AppendError, ReadError, StorageError};
 use crate::log::Log;
 
 impl Log {
-    /// The first offset of which a transaction is still to decide; `None` where all are decided.
-    pub fn first_undecided(&self) -> Option<Offset> {
-        self.0.state.borrow().core.undecided().map(|undecided| undecided.start)
+    /// Begins to verify a transactional write. `None` if its transaction is open here already.
+    pub fn begin_verification(
+        &self,
+        write: &TransactionalWrite,
+        now: Timestamp,
+    ) -> Result<Option<Ticket>, AppendError> {
+        let core = &mut self.0.state.borrow_mut().core;
+        let end = core.end();
+        Ok(core.producers.begin_verification(write, end, now).map_err(Refused::from)?)
     }
 
-    /// Names the log, if open transactions hold consumers back.
-    pub(crate) fn tell_undecided(&self) {
-        let Some(Range { start, end }) = self.0.state.borrow().core.undecided() else { return };
-        tracing::warn!(
-            log = %self.0.path().display(), last_stable_offset = %start, %end,
-            "read_committed consumers wait: Apache Kafka left a transaction open; run Apache Kafka on this directory to end it, or delete the records below `end` to give them up"
-        );
+    /// Notes that the coordinator has verified a write. Returns false if a marker has voided that answer.
+    #[must_use]
+    pub fn confirm_verification(&self, ticket: Ticket) -> bool {
+        self.0.state.borrow_mut().core.producers.confirm(ticket)
+    }
+
+    /// Appends a marker, as [`Log::append`] appends a batch. Returns its offset.
+    pub fn append_marker(
+        &self,
+        marker: &Marker,
+        epoch: LeaderEpoch,
+        now: Timestamp,
+    ) -> Result<Offset, AppendError> {
+        self.takes()?;
+        let (bytes, placed) = self.0.state.borrow_mut().core.append_marker(marker, epoch, now)?;
+        let offset = placed.base_offset;
+        self.write_placed(bytes, placed, epoch);
+        Ok(offset)
+    }
+
+    /// The first offset of the oldest transaction without a marker below the high watermark. `None` if there is none.
+    pub fn first_undecided(&self) -> Option<Offset> {
+        let state = self.0.state.borrow();
+        state.core.first_undecided(state.high_watermark())
     }
 
     /// The aborted transactions that reach into `range`, of which the log has all.

@@ -10,7 +10,9 @@ impl Log {
     /// Notes that everything below `to` is committed, and nothing else. From now on neither retention nor
     /// [`Log::advance_log_start`] moves the log's start beyond it.
     pub fn set_high_watermark(&self, to: Offset) {
-        self.0.state.borrow_mut().high_watermark = Some(to);
+        let mut state = self.0.state.borrow_mut();
+        state.high_watermark = Some(to);
+        state.core.committed(to);
     }
 
     /// What `replication-offset-checkpoint` said when the log was opened, within the log's bounds of that time.

@@ -6,12 +6,13 @@
 
 mod compacted;
 mod copied;
+mod markers;
 mod truncated;
 
+use alloc::collections::VecDeque;
 use alloc::string::String;
 use alloc::sync::Arc;
 use alloc::vec::Vec;
-use core::ops::Range;
 
 use flowstone_batch::{BatchHeader, Origin};
 use flowstone_types::{LeaderEpoch, Offset, Timestamp};
@@ -33,6 +34,8 @@ pub struct Log {
     active: Active,
     start: Offset,
     end: Offset,
+    /// In log order. It has at most one entry for each marker above the high watermark.
+    ended: VecDeque<markers::Ended>,
     /// Which leader epoch began where.
     pub epochs: Epochs,
     /// What idempotent producers wrote.
@@ -180,7 +183,8 @@ impl Log {
         assert!(sealed.last().is_none_or(|last| last.base < active.base));
         assert!(start <= end);
         assert!(active.base <= end);
-        Self { config, jitter_seed, sealed, active, start, end, epochs, producers }
+        let ended = VecDeque::new();
+        Self { config, jitter_seed, sealed, active, start, end, ended, epochs, producers }
     }
 
     /// The configs in force.
@@ -239,25 +243,34 @@ impl Log {
         epoch: LeaderEpoch,
         now: Timestamp,
     ) -> Result<Appended, Refused> {
-        if let Some(latest) = self.epochs.latest()
-            && epoch < latest
-        {
-            return Err(Refused::Epoch { got: epoch, latest });
-        }
+        self.check_leader_epoch(epoch)?;
         let outcome = self.producers.check(header, origin, self.end)?;
         if let Some(known) = Duplicate::of(outcome) {
             return Ok(Appended::Duplicate(known));
         }
-        let base_offset = self.end;
-        let header = BatchHeader { base_offset, leader_epoch: epoch, ..*header };
-        let last_offset = header.last_offset();
-        let sealed = self.must_roll(&header, now).then(|| self.roll(now));
-        self.producers.apply(&header, base_offset, now);
-        self.epochs.assign(epoch, base_offset);
+        let header = BatchHeader { base_offset: self.end, leader_epoch: epoch, ..*header };
+        let placed = self.place(&header, now);
+        self.producers.apply(&header, header.base_offset, now);
+        Ok(Appended::Placed(placed))
+    }
+
+    fn check_leader_epoch(&self, epoch: LeaderEpoch) -> Result<(), Refused> {
+        match self.epochs.latest() {
+            Some(latest) if epoch < latest => Err(Refused::Epoch { got: epoch, latest }),
+            Some(_) | None => Ok(()),
+        }
+    }
+
+    /// Puts a batch at the log's end. Its producer is told afterwards: the snapshot of a segment that ends here must not
+    /// know the batch.
+    fn place(&mut self, header: &BatchHeader, now: Timestamp) -> Placed {
+        let (base_offset, last_offset) = (header.base_offset, header.last_offset());
+        let sealed = self.must_roll(header, now).then(|| self.roll(now));
+        self.epochs.assign(header.leader_epoch, base_offset);
         let position = self.active.bytes;
-        self.active.push(&header, self.config.index_interval_bytes);
+        self.active.push(header, self.config.index_interval_bytes);
         self.end = last_offset.plus(1);
-        Ok(Appended::Placed(Placed { base_offset, last_offset, position, sealed }))
+        Placed { base_offset, last_offset, position, sealed }
     }
 
     /// Where a client's batch is, if the log has it already.
@@ -323,11 +336,6 @@ impl Log {
         let holding = self.locate(offset).base;
         let from = self.sealed.partition_point(|segment| segment.base < holding);
         self.sealed[from..].iter().filter(|segment| segment.has_aborted)
-    }
-
-    /// The offsets that open transactions are to decide; `None` where all are decided.
-    pub fn undecided(&self) -> Option<Range<Offset>> {
-        self.producers.undecided(self.start)
     }
 
     /// Raises the log's start (DeleteRecords), to `durable` at most; returns where it is now.

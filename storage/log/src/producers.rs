@@ -3,16 +3,13 @@
 //! Separate because appends, recovery and DescribeProducers all ask it. Pure: time arrives as a
 //! value. Invariant: the state is a function of the batches applied, in log order; a batch that
 //! `check` lets pass is applied before the next is checked. Rules as Kafka's ProducerAppendInfo.
-//!
-//! Not here yet: new transactions. Those in logs that Kafka wrote are followed, but a transactional append is refused. So
-//! what Kafka's coordinator left open stays undecided.
 
 mod last;
 mod snapshot;
+mod verification;
 
 use alloc::collections::{BTreeMap, BTreeSet, VecDeque};
 use alloc::vec::Vec;
-use core::ops::Range;
 
 use bytes::Bytes;
 use flowstone_batch::{
@@ -26,6 +23,7 @@ use crate::transactions::AbortedTransaction;
 
 pub use last::LastBatches;
 pub use snapshot::SnapshotError;
+pub use verification::{Ticket, TransactionalWrite};
 
 /// Batches remembered of each producer: a client has at most this many in flight
 /// (`max.in.flight.requests.per.connection` <= 5 with idempotence).
@@ -33,9 +31,11 @@ pub const CACHED_BATCHES: usize = 5;
 
 /// Producers remembered per partition; at about 300 bytes each, 3 MiB. Kafka knows no limit but
 /// `producer.id.expiration.ms`, so that a client that takes a new id for each batch fills the heap.
-/// Above it, those silent the longest are forgotten, as if they had expired; none with an open transaction, which no
-/// client can open here.
+/// Above it, those silent the longest are forgotten, as if they had expired; none with an open transaction.
 pub const PRODUCERS_MAX: usize = 10_000;
+
+/// Open transactions per partition; another 3 MiB. Above it, a new transaction is refused until one has ended.
+pub const OPEN_TRANSACTIONS_MAX: usize = 10_000;
 
 /// How many are forgotten at once, so that the search for the oldest is paid once for many.
 const FORGOTTEN_AT_ONCE: usize = PRODUCERS_MAX / 16;
@@ -46,6 +46,8 @@ pub struct ProducerState {
     producers: BTreeMap<i64, Producer>,
     /// The open transactions, by their first offset: that, and the producer's id.
     open: BTreeSet<(Offset, i64)>,
+    /// By producer id and epoch.
+    verifications: BTreeMap<(i64, i16), verification::Verification>,
     loaded_at: Offset, // Of the snapshot this began with: what was before it is not known.
     /// The topic replaces a deleted one of the same name, and nobody has written to this log yet.
     follows_deleted_topic: bool,
@@ -126,6 +128,44 @@ pub enum ProducerError {
         /// The producer id.
         producer: i64,
     },
+    /// INVALID_TXN_STATE: the batch is not transactional, but its producer has a transaction open.
+    #[error(
+        "producer {producer} has a transaction open on this partition, and the batch is not transactional"
+    )]
+    InTransaction {
+        /// The producer id.
+        producer: i64,
+    },
+    /// NOT_ENOUGH_REPLICAS, which makes the producer retry.
+    #[error("this partition has {OPEN_TRANSACTIONS_MAX} open transactions, which is the limit")]
+    TooManyTransactions,
+    /// TRANSACTION_COORDINATOR_FENCED: a newer coordinator has written a marker for this producer.
+    #[error(
+        "the marker of producer {producer} has coordinator epoch {epoch}, epoch {current} has written already"
+    )]
+    CoordinatorFenced {
+        /// The producer id.
+        producer: i64,
+        /// The marker's coordinator epoch.
+        epoch: i32,
+        /// The newest that wrote.
+        current: i32,
+    },
+}
+
+/// Ends a producer's transaction in a partition.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct Marker {
+    /// The producer's id.
+    pub producer: ProducerId,
+    /// The producer's epoch.
+    pub epoch: i16,
+    /// The leader epoch of the coordinator's partition.
+    pub coordinator_epoch: i32,
+    /// Whether it commits or aborts.
+    pub is_commit: bool,
+    /// Whether `epoch` is known to be above that of the transaction's records (transaction version 2).
+    pub bumps_epoch: bool,
 }
 
 /// One row of DescribeProducers.
@@ -180,12 +220,14 @@ impl ProducerState {
             });
         }
         let epoch = header.producer_epoch;
-        let current = known.map_or(NO_PRODUCER_EPOCH, |producer| producer.epoch);
-        if epoch < current {
-            return Err(ProducerError::Fenced { producer: id, epoch, current });
-        }
-        if header.attributes.is_transactional() && !header.attributes.is_control() {
-            return Err(ProducerError::NoTransaction { producer: id });
+        self.check_epoch(id, epoch)?;
+        let first_sequence =
+            if header.attributes.is_control() { None } else { self.check_transaction(header)? };
+        if let (Origin::Client, None, Some(expected)) = (origin, known, first_sequence)
+            && header.base_sequence > expected
+        {
+            let sequence = header.base_sequence;
+            return Err(ProducerError::OutOfOrder { producer: id, sequence, expected });
         }
         match (origin, known) {
             // A coordinator numbers nothing. A producer that is not known may have been forgotten
@@ -213,6 +255,31 @@ impl ProducerState {
         }
     }
 
+    fn check_epoch(&self, producer: i64, epoch: i16) -> Result<(), ProducerError> {
+        let current = self.producers.get(&producer).map_or(NO_PRODUCER_EPOCH, |known| known.epoch);
+        if epoch < current {
+            return Err(ProducerError::Fenced { producer, epoch, current });
+        }
+        Ok(())
+    }
+
+    /// Whether the leader may append a marker.
+    pub(crate) fn check_marker(&self, marker: &Marker) -> Result<(), ProducerError> {
+        let (producer, epoch) = (marker.producer.0, marker.epoch);
+        self.check_epoch(producer, epoch)?;
+        let Some(known) = self.producers.get(&producer) else { return Ok(()) };
+        // The open transaction began after this marker was first written. The last epoch cannot be bumped.
+        let is_late = marker.bumps_epoch && epoch == known.epoch && epoch < i16::MAX;
+        if is_late && known.transaction.is_some() {
+            return Err(ProducerError::Fenced { producer, epoch, current: known.epoch });
+        }
+        let (epoch, current) = (marker.coordinator_epoch, known.coordinator_epoch);
+        if epoch < current {
+            return Err(ProducerError::CoordinatorFenced { producer, epoch, current });
+        }
+        Ok(())
+    }
+
     /// Notes a data batch that was appended at `base_offset`, or found there at recovery. Control
     /// batches are `end_transaction`'s.
     pub fn apply(&mut self, header: &BatchHeader, base_offset: Offset, now: Timestamp) {
@@ -234,6 +301,7 @@ impl ProducerState {
         if header.attributes.is_transactional() && producer.transaction.is_none() {
             producer.transaction = Some(base_offset);
             self.open.insert((base_offset, header.producer_id.0));
+            self.void_verifications(header.producer_id.0, header.producer_epoch);
         }
     }
 
@@ -251,28 +319,33 @@ impl ProducerState {
         }
         // None are left in the batch where compaction took the whole transaction.
         let record = flowstone_batch::records(batch, &Limits::default()).ok()?.next()?.ok()?;
-        let is_abort = match ControlType::of(&record).ok()?? {
-            ControlType::Abort => true,
-            ControlType::Commit => false,
+        let is_commit = match ControlType::of(&record).ok()?? {
+            ControlType::Abort => false,
+            ControlType::Commit => true,
             _ => return None,
         };
-        let marker = EndTxnMarker::parse(record.value.as_deref()?).ok()?;
-        let ended = self.end_transaction(header, header.base_offset, marker, now);
-        ended.filter(|_| is_abort)
+        let EndTxnMarker { coordinator_epoch } =
+            EndTxnMarker::parse(record.value.as_deref()?).ok()?;
+        let (producer, epoch) = (header.producer_id, header.producer_epoch);
+        let marker = Marker { producer, epoch, coordinator_epoch, is_commit, bumps_epoch: false };
+        self.end_transaction(header, &marker, now)
     }
 
-    /// Notes a transaction marker, found at `base_offset` in a log that Kafka wrote. Returns the transaction that it
-    /// ended, as it stands in the index if it was aborted; `None` if none of its records are in this partition.
-    fn end_transaction(
+    /// Notes a marker, whose batch has this header. Returns the transaction that it aborted, if that has records in this
+    /// partition.
+    pub(crate) fn end_transaction(
         &mut self,
         header: &BatchHeader,
-        base_offset: Offset,
-        marker: EndTxnMarker,
+        marker: &Marker,
         now: Timestamp,
     ) -> Option<AbortedTransaction> {
         if !header.has_producer() {
             return None;
         }
+        // A bumped epoch is that of the next transaction, whose first batch may wait for this marker.
+        let ended_epoch = marker.epoch.saturating_sub(marker.bumps_epoch.into());
+        self.void_verifications(marker.producer.0, ended_epoch);
+        let base_offset = header.base_offset;
         let producer = self.producer(header, now);
         producer.last_timestamp = header.max_timestamp;
         producer.coordinator_epoch = marker.coordinator_epoch;
@@ -280,7 +353,7 @@ impl ProducerState {
         let first = producer.transaction.take()?;
         self.open.remove(&(first, header.producer_id.0));
         let last_stable = self.open.first().map_or(base_offset.plus(1), |(first, _)| *first);
-        Some(AbortedTransaction {
+        (!marker.is_commit).then_some(AbortedTransaction {
             producer: header.producer_id,
             first,
             last: base_offset,
@@ -288,22 +361,9 @@ impl ProducerState {
         })
     }
 
-    /// The offsets that open transactions of a log which begins at `start` are to decide: from the first record of the
-    /// oldest one up to the last record of all.
-    ///
-    /// A transaction whose records are all below `start` decides nothing any more: it gets no others here. Kafka waits for
-    /// its marker all the same, which would hold consumers back for ever where nobody writes markers.
-    pub fn undecided(&self, start: Offset) -> Option<Range<Offset>> {
-        let mut undecided: Option<Range<Offset>> = None;
-        for (first, id) in &self.open {
-            let last = self.producers.get(id).and_then(|producer| producer.batches.back());
-            let end = last.map_or(first.plus(1), |last| last.last_offset.plus(1));
-            if end > start {
-                let so_far = undecided.get_or_insert(start.max(*first)..end);
-                so_far.end = so_far.end.max(end);
-            }
-        }
-        undecided
+    /// The first offset of the oldest open transaction.
+    pub fn first_open(&self) -> Option<Offset> {
+        self.open.first().map(|(first, _)| *first)
     }
 
     /// Looks for the open transactions, where more changed than one.
@@ -355,6 +415,7 @@ impl ProducerState {
     /// Forgets who has been silent for `producer.id.expiration.ms`; returns how many.
     /// A producer with an open transaction stays.
     pub fn expire(&mut self, now: Timestamp, expiration_ms: i64) -> usize {
+        self.verifications.retain(|_, found| now.0.saturating_sub(found.since.0) < expiration_ms);
         let before = self.producers.len();
         self.producers.retain(|_, producer| {
             producer.transaction.is_some()

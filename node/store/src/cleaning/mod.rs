@@ -263,7 +263,7 @@ impl State {
     /// Everything below is committed, decided, and in segments that are stored.
     fn cleanable_end(&self) -> Offset {
         let stored = self.sealing.keys().next().map_or(self.writer.base, |base| *base);
-        let decided = self.core.undecided().map_or(self.core.end(), |open| open.start);
+        let decided = self.core.first_undecided(self.high_watermark()).unwrap_or(self.core.end());
         self.committed().min(decided).min(stored).min(self.writer.base)
     }
 

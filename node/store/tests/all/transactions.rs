@@ -6,8 +6,9 @@ use std::path::Path;
 use crate::common::*;
 use bytes::Bytes;
 use flowstone_batch::{BatchBuilder, ControlType, EndTxnMarker};
+use flowstone_log::Marker;
 use flowstone_store::{Log, LogConfig, ReadError, StorageError};
-use flowstone_types::{Offset, ProducerId, Timestamp};
+use flowstone_types::{LeaderEpoch, Offset, ProducerId, Timestamp};
 
 fn data(at: i64, producer: i64) -> Bytes {
     let builder = BatchBuilder::new(Offset(at)).producer(ProducerId(producer), 0, at as i32);
@@ -173,6 +174,39 @@ fn retention_keeps_the_rest() {
         log.advance_log_start(Offset(11)).await.unwrap();
         assert_eq!(log.first_undecided(), Some(Offset(11)));
         log.advance_log_start(Offset(12)).await.unwrap();
-        assert_eq!(log.first_undecided(), None, "all of it is deleted");
+        assert_eq!(log.first_undecided(), Some(Offset(12)), "it waits for its marker");
+    });
+}
+
+#[test]
+fn a_marker_ends_what_kafka_left_open_and_survives_a_restart() {
+    let folder = Folder::new("transactions-marker");
+    write(&folder);
+    let config = || LogConfig { retention_ms: -1, ..LogConfig::default() };
+    live(&folder, move |path| async move {
+        let (dir, store) = store_in(&path).await;
+        let (log, _) = open(&store, config()).await;
+        log.set_high_watermark(Offset(12));
+        let producer = ProducerId(3);
+        let abort = Marker {
+            producer,
+            epoch: 1,
+            coordinator_epoch: 0,
+            is_commit: false,
+            bumps_epoch: true,
+        };
+        let epoch = log.latest_epoch().unwrap_or(LeaderEpoch(0));
+        assert_eq!(log.append_marker(&abort, epoch, Timestamp(12)).unwrap(), Offset(12));
+        assert_eq!(log.first_undecided(), Some(Offset(10)), "the marker is not committed");
+        log.set_high_watermark(Offset(13));
+        assert_eq!(log.first_undecided(), None);
+        store.shutdown().await.unwrap();
+        dir.close(0).await.unwrap();
+    });
+    live(&folder, move |path| async move {
+        let (_, store) = store_in(&path).await;
+        let (log, _) = open(&store, config()).await;
+        assert_eq!(log.first_undecided(), None);
+        assert_eq!(aborted(&log, 10..13).await, [(3, 10)]);
     });
 }

@@ -58,9 +58,11 @@ impl Log {
             return Err(NotCopied::Offsets { base, delta: header.last_offset_delta });
         }
         let segments = self.make_room(header, now);
+        let oldest = self.producers.first_open();
         if let Some(aborted) = self.producers.replay(header, batch, now) {
             self.active.aborted.push(aborted);
         }
+        self.note_ended(oldest, base);
         self.epochs.assign(header.leader_epoch, base);
         self.active.push(header, self.config.index_interval_bytes);
         self.end = last.plus(1);
@@ -168,7 +170,7 @@ mod tests {
         let mut log = empty_log(1 << 20);
         let data = batch(0, 0).producer(ProducerId(9), 0, 0).transactional();
         copy(&mut log, data).unwrap();
-        assert_eq!(log.undecided(), Some(Offset(0)..Offset(2)));
+        assert_eq!(log.first_undecided(Offset(2)), Some(Offset(0)));
         let marker = BatchBuilder::new(Offset(2)).producer(ProducerId(9), 0, -1);
         let mut marker = marker.transactional();
         marker.push_control(
@@ -177,7 +179,8 @@ mod tests {
             &EndTxnMarker { coordinator_epoch: 1 }.value(),
         );
         copy(&mut log, marker).unwrap();
-        assert_eq!(log.undecided(), None);
+        assert_eq!(log.first_undecided(Offset(2)), Some(Offset(0)));
+        assert_eq!(log.first_undecided(Offset(3)), None);
         let aborted = log.active().aborted.entries();
         assert_eq!((aborted.len(), aborted[0].last), (1, Offset(2)));
     }

@@ -40,7 +40,7 @@ impl Log {
             }
             Err(ProducerError::Fenced { current, .. }) => format!("fenced by {current}"),
             Err(ProducerError::OutOfOrder { expected, .. }) => format!("expected {expected}"),
-            Err(ProducerError::NoTransaction { .. }) => "no transaction".into(),
+            Err(other) => other.to_string(),
         }
     }
 }
@@ -216,7 +216,7 @@ fn kafkas_transactions_are_followed() {
 fn aborted_transactions_are_told_with_what_was_decided_then() {
     use ControlType::{Abort, Commit};
     let mut state = ProducerState::new();
-    let undecided = |state: &ProducerState| state.undecided(Offset(0)).map(|open| open.start.0);
+    let undecided = |state: &ProducerState| state.first_open().map(|first| first.0);
     assert_eq!(undecided(&state), None);
     write(&mut state, 1, 0);
     write(&mut state, 2, 1);
@@ -235,19 +235,6 @@ fn aborted_transactions_are_told_with_what_was_decided_then() {
     write(&mut state, 2, 8);
     assert!(state.truncate(Offset(8)));
     assert_eq!(undecided(&state), None, "its first record was cut");
-}
-
-#[test]
-fn a_transaction_whose_records_are_deleted_decides_nothing() {
-    let mut state = ProducerState::new();
-    for (producer, at) in [(1, 10), (2, 11), (1, 12), (3, 20)] {
-        write(&mut state, producer, at);
-    }
-    for (start, first) in [(0, 10), (10, 10), (11, 11), (12, 12), (13, 20), (20, 20)] {
-        assert_eq!(state.undecided(Offset(start)), Some(Offset(first)..Offset(21)), "{start}");
-    }
-    assert_eq!(state.undecided(Offset(21)), None);
-    assert_eq!(state.active().filter(|producer| producer.transaction_start.is_some()).count(), 3);
 }
 
 #[test]
