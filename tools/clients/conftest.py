@@ -18,10 +18,17 @@ def pytest_report_header():
     return f"broker under test: {brokers.chosen().name}"
 
 
+@pytest.hookimpl(tryfirst=True)
+def pytest_collection_modifyitems(items):
+    for item in items:
+        if "all_tools" in item.fixturenames:
+            item.add_marker(pytest.mark.jvm)
+
+
 @pytest.fixture(scope="session")
 def run_folder():
-    """A folder of this run in the build folder; the last run's is cleared when the next one starts."""
-    folder = CLIENTS / "runs" / brokers.chosen().name
+    """A folder of this run in the build folder; the last run's is cleared when the next one starts. Runs at the same time differ in FLOWSTONE_RUN."""
+    folder = CLIENTS / "runs" / os.environ.get("FLOWSTONE_RUN", brokers.chosen().name)
     if folder.exists():
         brokers.shutil.rmtree(folder)
     folder.mkdir(parents=True)

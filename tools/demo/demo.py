@@ -26,7 +26,7 @@ PARTITIONS = 4
 COPIES_BYTES = 96 * 1000 * 1000  # The second publication: long enough to die in its middle, short enough for a demo.
 LOAD_BYTES = 400 * 1000 * 1000
 KILL_AT = 0.4  # Of the second publication's records, acknowledged.
-SECONDS_MAX = 50  # For any one step; the whole stays under 60.
+SECONDS_MAX = 120  # A step that takes longer hangs.
 
 
 def main():

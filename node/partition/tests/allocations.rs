@@ -99,6 +99,15 @@ const ROUNDS: u32 = 10_000;
 /// With 100,000 requests in the queue, each commit looks at those that it concerns.
 #[test]
 fn a_commit_looks_only_at_whom_it_concerns() {
+    commit_one_by_one(time::Duration::MAX);
+}
+
+#[test]
+fn timing_a_commit_looks_only_at_whom_it_concerns() {
+    commit_one_by_one(time::Duration::from_secs(2));
+}
+
+fn commit_one_by_one(limit: time::Duration) {
     let (mut replica, mut effects) = alone();
     let epoch = replica.may_append(Some(Acks::All)).expect("it leads alone");
     replica.appended(epoch, Offset(WAITING), &mut effects);
@@ -113,7 +122,7 @@ fn a_commit_looks_only_at_whom_it_concerns() {
         effects.clear();
     }
     // A scan of all who wait would be 5,000,000,000 looks: many seconds, not some milliseconds.
-    assert!(began.elapsed() < time::Duration::from_secs(2), "{:?}", began.elapsed());
+    assert!(began.elapsed() < limit, "{:?}", began.elapsed());
     assert_eq!(ALLOCATIONS.get(), before);
 }
 

@@ -234,9 +234,9 @@ fn files_work_when_no_more_thread_can_be_made() {
 /// An idle broker costs nothing: no timer of ours wakes a shard that has no work (a heartbeat of
 /// 5 ms would be 200 wake-ups a second). Under 1 % of a core is the requirement; we ask for 0.2 %.
 #[test]
-fn idle_shards_cost_nothing() {
+fn timing_idle_shards_cost_nothing() {
     if !is_child() {
-        return check_success("idle_shards_cost_nothing");
+        return check_success("timing_idle_shards_cost_nothing");
     }
     on_shards(2, |index| async move {
         sleep(Duration::from_millis(100)).await;

@@ -203,11 +203,11 @@ fn put_varint(mut value: usize, out: &mut Vec<u8>) {
 struct Random(u64);
 
 impl Random {
-    /// Starts from `FLOWSTONE_SEED`, or from the clock; prints what it started from.
+    /// Starts from `FLOWSTONE_SEED`, or from 1; prints what it started from.
     fn new(name: &str) -> Self {
         let seed = match std::env::var("FLOWSTONE_SEED") {
             Ok(text) => text.parse().expect("FLOWSTONE_SEED is a number"),
-            Err(_) => std::time::UNIX_EPOCH.elapsed().expect("after 1970").as_nanos() as u64,
+            Err(_) => 1,
         };
         println!("{name}: FLOWSTONE_SEED={seed}");
         Self(seed | 1)

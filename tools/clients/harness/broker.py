@@ -37,8 +37,8 @@ KAFKA_ALONE = {
 # What only Flowstone is told: several may run on this machine, and its metrics have one port by default.
 FLOWSTONE_ALONE = {"flowstone.metrics.listener": ""}
 
-START_SECONDS_MAX = 60  # Kafka takes 3 to 5 on two idle cores; a loaded machine takes its time.
-STOP_SECONDS_MAX = 30
+START_SECONDS_MAX = 120  # Kafka takes 3 to 5 on two idle cores; a loaded machine takes its time.
+STOP_SECONDS_MAX = 120
 
 
 class BrokerDied(Exception):

@@ -1,5 +1,6 @@
 """Where things are: the clone, and the build folder with what setup.sh brought."""
 
+import collections
 import itertools
 import os
 import socket
@@ -25,13 +26,27 @@ FIRST_PORT, LAST_PORT = map(int, os.environ.get("FLOWSTONE_PORTS", "0-0").split(
 ports = itertools.cycle(range(FIRST_PORT, LAST_PORT + 1))
 
 
+# The sockets that reserve the latest ports. No test has more ports than this in use.
+reservations = collections.deque()
+RESERVATIONS_MAX = 128
+
+
 def free_port():
-    """A TCP port of the loopback address that nobody listens on now."""
+    """A TCP port of the loopback address that is reserved for the caller, also while its server restarts.
+
+    A socket stays bound to the port and never listens. The kernel then gives the port to no other process that asks for any port, but lets a
+    server with SO_REUSEADDR listen on it.
+    """
+    if len(reservations) == RESERVATIONS_MAX:
+        reservations.popleft().close()
     for _ in range(FIRST_PORT, LAST_PORT + 1):
-        with socket.socket() as probe:
-            try:
-                probe.bind(("127.0.0.1", next(ports)))
-                return probe.getsockname()[1]
-            except OSError:
-                continue
+        reservation = socket.socket()
+        reservation.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
+        try:
+            reservation.bind(("127.0.0.1", next(ports)))
+        except OSError:
+            reservation.close()
+            continue
+        reservations.append(reservation)
+        return reservation.getsockname()[1]
     raise OSError(f"every port from {FIRST_PORT} to {LAST_PORT} is taken")

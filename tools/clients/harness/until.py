@@ -3,7 +3,7 @@
 import time
 
 
-def until(true, seconds=20, what="it"):
+def until(true, seconds=120, what="it"):
     """Calls `true` until it returns something true, and returns that; fails after `seconds`."""
     deadline = time.monotonic() + seconds
     while True:

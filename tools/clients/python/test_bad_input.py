@@ -281,14 +281,15 @@ def bomb(codec):
 
 
 @pytest.mark.parametrize("codec", ["gzip", "zstd", "lz4"])
-def test_decompression_bombs(victim, topic, good, codec, broker):
+@pytest.mark.parametrize("limit", [120, pytest.param(20, marks=pytest.mark.timing)])
+def test_decompression_bombs(victim, topic, good, codec, broker, limit):
     bits, packed = bomb(codec)
     began = time.monotonic()
-    with Connection(victim.socket.getpeername()[1], timeout=30) as connection, may_close():
+    with Connection(victim.socket.getpeername()[1], timeout=limit + 10) as connection, may_close():
         error, _ = produce(connection, topic, batch([b"x"], attributes=bits, payload=packed), version=7)
         # A broker that does not look inside may take it: what it may not do is grow.
         assert error in (0, CORRUPT_MESSAGE, INVALID_RECORD, MESSAGE_TOO_LARGE)
-    assert time.monotonic() - began < 20
+    assert time.monotonic() - began < limit
 
 
 @pytest.mark.parametrize("internal", ["__consumer_offsets", "__transaction_state", "__cluster_metadata"])

@@ -350,16 +350,17 @@ def test_unknown_topic_without_auto_create(broker, name):
     reader.close()
 
 
-def test_long_poll_sees_a_record_at_once(broker, make_topic):
+@pytest.mark.parametrize("limit", [120, pytest.param(3, marks=pytest.mark.timing)])
+def test_long_poll_sees_a_record_at_once(broker, make_topic, limit):
     """A fetch that waits is answered when a record comes, not when its time is over."""
     topic = make_topic()
-    reader = consumer(broker, f"{topic}-group", **{"fetch.wait.max.ms": 20000, "socket.timeout.ms": 60000})
+    reader = consumer(broker, f"{topic}-group", **{"fetch.wait.max.ms": 240000, "socket.timeout.ms": 300000})
     reader.assign([TopicPartition(topic, 0, OFFSET_BEGINNING)])
     assert reader.poll(1.5) is None
     began = time.monotonic()
     produce(broker, topic, [(None, b"now", None, 0)])
     (message,) = read(reader, 1)
-    assert message.value() == b"now" and time.monotonic() - began < 3
+    assert message.value() == b"now" and time.monotonic() - began < limit
     reader.close()
 
 

@@ -3,6 +3,7 @@
 import time
 from concurrent.futures import ThreadPoolExecutor
 
+import pytest
 from confluent_kafka import Consumer, Producer, TopicPartition
 
 RATE = 100_000
@@ -61,6 +62,7 @@ def consumed(broker, topic):
     return result
 
 
+@pytest.mark.timing
 def test_clients_are_held_to_their_rate(new_broker, bind_tools, name):
     broker = new_broker(settings={"quota.window.num": str(BURST_SECONDS)}).start()
     quotas = f"producer_byte_rate={RATE},consumer_byte_rate={RATE}"

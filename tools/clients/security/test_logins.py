@@ -342,6 +342,7 @@ def test_a_long_first_message_in_pieces_is_refused(broker):
 
 
 @pytest.mark.skipif(brokers.chosen() is brokers.Kafka, reason="Kafka has no limit for the memory of logins")
+@pytest.mark.timing
 def test_logins_that_stand_still_give_way(broker: brokers.Broker) -> None:
     """Together they announce more than the memory for logins, and send a part of it."""
     host, port = broker.sasl.split(":")

@@ -1,7 +1,7 @@
 //! The audit log of the built daemon: what is in it, and that it can be proved after a kill and in several files.
 
 use crate::daemon::client::{Fetch, batch, create_topic, produce};
-use crate::daemon::{Daemon, ask, complaint, flowstoned, fresh_dir, run};
+use crate::daemon::{Daemon, PATIENCE, ask, complaint, flowstoned, fresh_dir, run};
 use flowstone_audit::{Check, FileName, Found};
 use flowstone_raft::messages::{AddRaftVoterRequest, RemoveRaftVoterRequest};
 use flowstone_schema::Message;
@@ -55,7 +55,7 @@ impl Log {
 
 /// Waits until the log has so many lines.
 fn wait_for(daemon: &Daemon, lines: u64) {
-    let until = Instant::now() + Duration::from_secs(20);
+    let until = Instant::now() + PATIENCE;
     while daemon.count(LAST_LINE) < lines {
         assert!(Instant::now() < until, "{} lines", daemon.count(LAST_LINE));
         std::thread::sleep(Duration::from_millis(20));
@@ -234,7 +234,7 @@ fn lines_are_copied_to_the_topic_once_and_cause_no_lines() {
     let keys = [AUTHORIZER, "flowstone.audit.topic=audit"];
     let copied = |daemon: &Daemon, lines: u64| {
         wait_for(daemon, lines);
-        let until = Instant::now() + Duration::from_mins(1);
+        let until = Instant::now() + PATIENCE;
         while daemon.count("flowstone_audit_topic_waiting_lines") > 0 {
             assert!(Instant::now() < until, "lines wait");
             std::thread::sleep(Duration::from_millis(20));
@@ -270,7 +270,7 @@ fn lines_that_have_waited_fit_into_a_topic_with_small_batches() {
     }
     let daemon = log.start(&["flowstone.audit.topic=audit", "message.max.bytes=600"]);
     wait_for(&daemon, 7);
-    let until = Instant::now() + Duration::from_secs(30);
+    let until = Instant::now() + PATIENCE;
     while daemon.count("flowstone_audit_topic_waiting_lines") > 0 {
         assert!(Instant::now() < until, "lines wait");
         std::thread::sleep(Duration::from_millis(20));

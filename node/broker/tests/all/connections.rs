@@ -2,7 +2,7 @@
 
 use crate::daemon::client::{Fetch, batch, create_topic, produce};
 use crate::daemon::{
-    API_VERSIONS, DESCRIBE_CLUSTER, Daemon, METADATA, ask, connect, fresh_dir, is_closed,
+    API_VERSIONS, DESCRIBE_CLUSTER, Daemon, METADATA, PATIENCE, ask, connect, fresh_dir, is_closed,
 };
 use flowstone_batch::{BatchBuilder, Codec};
 use flowstone_types::{Offset, Timestamp};
@@ -30,7 +30,7 @@ fn an_address_has_its_share_of_connections() {
     let line = daemon.line(CLOSED);
     assert!(line["message"].as_str().unwrap().contains("max.connections.per.ip"), "{line}");
     drop(first);
-    let until = Instant::now() + Duration::from_secs(5);
+    let until = Instant::now() + PATIENCE;
     while !is_served(&mut daemon.connect()) {
         assert!(Instant::now() < until, "the place of one that left is free");
     }
@@ -45,7 +45,7 @@ fn a_host_of_the_overrides_may_be_a_name() {
 
 /// Kafka's `Selector` counts every read as use.
 #[test]
-fn a_request_that_arrives_slowly_keeps_its_connection() {
+fn timing_a_request_that_arrives_slowly_keeps_its_connection() {
     let daemon = Daemon::dev(&fresh_dir("slow-line"), &["connections.max.idle.ms=1500"]);
     let mut stream = daemon.connect();
     let mut frame = Vec::from(40_i32.to_be_bytes());
@@ -70,7 +70,7 @@ fn at_the_limit_of_all_one_waits_until_another_leaves() {
     third.set_read_timeout(Some(Duration::from_millis(300))).unwrap();
     assert!(!is_served(&mut third));
     drop(first);
-    third.set_read_timeout(Some(Duration::from_secs(5))).unwrap();
+    third.set_read_timeout(Some(PATIENCE)).unwrap();
     let mut prefix = [0; 4];
     std::io::Read::read_exact(&mut third, &mut prefix).expect("answered once there is room");
 }
@@ -107,7 +107,7 @@ fn connections_to_controllers_have_a_limit_of_their_own() {
     second.set_read_timeout(Some(Duration::from_millis(300))).unwrap();
     assert!(!is_served(&mut second));
     drop(tool);
-    second.set_read_timeout(Some(Duration::from_secs(5))).unwrap();
+    second.set_read_timeout(Some(PATIENCE)).unwrap();
     let mut prefix = [0; 4];
     std::io::Read::read_exact(&mut second, &mut prefix).expect("answered once there is room");
 }
@@ -135,7 +135,13 @@ fn clients_at_the_limit_do_not_lock_out_brokers() {
 }
 
 #[test]
-fn who_is_idle_is_closed_and_who_is_not_is_kept() {
+fn an_idle_connection_is_closed() {
+    let daemon = Daemon::dev(&fresh_dir("idle-alone"), &["connections.max.idle.ms=300"]);
+    assert!(is_closed(&mut daemon.connect()));
+}
+
+#[test]
+fn timing_who_is_idle_is_closed_and_who_is_not_is_kept() {
     let dir = fresh_dir("idle");
     let daemon = Daemon::dev(&dir, &["connections.max.idle.ms=1500"]);
     let (mut idle, mut busy) = (daemon.connect(), daemon.connect());
@@ -280,13 +286,13 @@ fn controllers_have_a_listener_of_their_own() {
 
 /// A batch of JSON lines becomes ten times as large when it is checked.
 #[test]
-fn a_compressed_batch_holds_up_nobody_while_it_is_checked() {
+fn timing_a_compressed_batch_holds_up_nobody_while_it_is_checked() {
     assert_others_are_served("compressed-check", 1, 4, 40_000);
 }
 
 /// Each is small enough to be checked on the shard.
 #[test]
-fn nor_do_many_small_compressed_batches_of_one_request() {
+fn timing_nor_do_many_small_compressed_batches_of_one_request() {
     assert_others_are_served("compressed-checks", 50, 1, 10_000);
 }
 
@@ -352,6 +358,15 @@ const DASHBOARDS: &[&str] = &[
 
 #[test]
 fn http_answers_what_it_has_and_nothing_else() {
+    ask_by_http(PATIENCE);
+}
+
+#[test]
+fn timing_http_answers_what_it_has_and_nothing_else() {
+    ask_by_http(Duration::from_secs(2));
+}
+
+fn ask_by_http(limit: Duration) {
     let dir = fresh_dir("http");
     let daemon = Daemon::dev(&dir, &[]);
     assert!(daemon.serves());
@@ -367,7 +382,7 @@ fn http_answers_what_it_has_and_nothing_else() {
     let silent: Vec<TcpStream> = (0..100).map(|_| connect(daemon.http)).collect();
     let began = Instant::now();
     assert_eq!(daemon.http("GET", "/readyz").0, "HTTP/1.1 200 OK");
-    assert!(began.elapsed() < Duration::from_secs(2), "{:?}", began.elapsed());
+    assert!(began.elapsed() < limit, "{:?}", began.elapsed());
     drop(silent);
     let (_, text) = daemon.http("GET", "/metrics");
     for line in text.lines().filter(|line| !line.starts_with('#')) {

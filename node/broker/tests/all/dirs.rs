@@ -1,6 +1,6 @@
 //! The built daemon's log directories: one that fails beside one that does not, and one for the metadata log alone.
 
-use crate::daemon::{Daemon, ask, complaint, flowstoned, fresh_dir, run};
+use crate::daemon::{Daemon, PATIENCE, ask, complaint, flowstoned, fresh_dir, run};
 use flowstone_batch::BatchBuilder;
 use flowstone_types::{Offset, Timestamp};
 use rustix::process::Signal;
@@ -86,7 +86,7 @@ fn described(daemon: &Daemon, dir: &Path) -> i16 {
 }
 
 fn until(what: &str, reached: impl Fn() -> bool) {
-    let until = Instant::now() + Duration::from_secs(10);
+    let until = Instant::now() + PATIENCE;
     while !reached() {
         assert!(Instant::now() < until, "{what}: not in time");
         thread::sleep(Duration::from_millis(20));

@@ -1,7 +1,7 @@
 //! When the built daemon answers a fetch, and with what.
 
 use crate::daemon::client::{Fetch, Fetched, batch, create_topic, produce};
-use crate::daemon::{Daemon, fresh_dir};
+use crate::daemon::{Daemon, PATIENCE, fresh_dir};
 use rustix::process::Signal;
 use std::net::TcpStream;
 use std::thread;
@@ -9,6 +9,8 @@ use std::time::{Duration, Instant};
 
 const KIB: usize = 1024;
 const UNKNOWN_TOPIC_OR_PARTITION: i16 = 3;
+/// Longer than `PATIENCE`: a fetch with this `max_wait_ms` that is answered has not waited for its time to end.
+const FOR_EVER_MS: i32 = 600_000;
 
 fn took<T>(work: impl FnOnce() -> T) -> (Duration, T) {
     let began = Instant::now();
@@ -30,8 +32,8 @@ fn filled(client: &mut TcpStream, topic: &str, partitions: i32, count: usize, by
 fn a_fetch_without_partitions_waits_for_nothing() {
     let dir = fresh_dir("fetch-nothing");
     let daemon = Daemon::dev(&dir, &[]);
-    let (time, fetched) = took(|| Fetch::default().ask(&mut daemon.connect()));
-    assert!(time < Duration::from_secs(2) && fetched.is_empty(), "{time:?} {fetched:?}");
+    let fetched = Fetch { max_wait_ms: FOR_EVER_MS, ..Fetch::default() }.ask(&mut daemon.connect());
+    assert!(fetched.is_empty(), "{fetched:?}");
 }
 
 /// `fetch.min.bytes` above what the other limits allow: as in Kafka they end the wait.
@@ -42,15 +44,13 @@ fn a_backlog_is_not_waited_for() {
     let mut client = daemon.connect();
     filled(&mut client, "t", 1, 4, 600 * KIB);
     let from = &[("t", 0, 0)];
-    let backlog = Fetch { from, ..Fetch::default() };
+    let backlog = Fetch { from, max_wait_ms: FOR_EVER_MS, ..Fetch::default() };
     let cases = [
         Fetch { min_bytes: 10 << 20, max_bytes: 700 << 10, ..backlog },
         Fetch { min_bytes: 700 << 10, ..backlog }, // Two batches are above the partition's megabyte.
     ];
     for fetch in cases {
-        let (time, fetched) = took(|| fetch.ask(&mut client));
-        assert!(time < Duration::from_secs(2), "{time:?}");
-        assert!(fetched[0].bytes > 600 * KIB);
+        assert!(fetch.ask(&mut client)[0].bytes > 600 * KIB);
     }
     let all = Fetch { min_bytes: 10 << 20, partition_bytes: 5 << 20, max_wait_ms: 700, ..backlog };
     let (time, fetched) = took(|| all.ask(&mut client));
@@ -70,9 +70,8 @@ fn an_unknown_topic_settles_a_fetch_only_if_there_is_no_other() {
     assert!(time >= Duration::from_millis(700), "{time:?}");
     let errors: Vec<i16> = fetched.iter().map(|partition| partition.error).collect();
     assert_eq!(errors, [UNKNOWN_TOPIC_OR_PARTITION, 0]);
-    let alone = Fetch { from: &from[..1], max_wait_ms: 5000, ..wait };
-    let (time, fetched) = took(|| alone.ask(&mut client));
-    assert!(time < Duration::from_secs(2) && fetched.len() == 1, "{time:?}");
+    let alone = Fetch { from: &from[..1], max_wait_ms: FOR_EVER_MS, ..wait };
+    assert_eq!(alone.ask(&mut client).len(), 1);
 }
 
 /// Whichever shard a partition is on; the connection is on one of them.
@@ -128,7 +127,7 @@ fn records_count_once_as_sent() {
 
 /// What is left of the limits fits no batch: no partition is looked at again and again for it.
 #[test]
-fn a_full_response_costs_no_more_with_many_partitions_behind_it() {
+fn timing_a_full_response_costs_no_more_with_many_partitions_behind_it() {
     const PARTITIONS: i32 = 400;
     let dir = fresh_dir("fetch-full");
     let daemon = Daemon::dev(&dir, &["flowstone.shards=2"]);
@@ -155,8 +154,8 @@ fn a_large_batch_comes_from_another_shard_too() {
         let order = [0, 1, 2, 3].map(|index| ("t", index, i64::from(index < large)));
         for limit in [1000, 0] {
             let limits = Fetch { partition_bytes: limit, max_bytes: limit, ..Fetch::default() };
-            let (time, fetched) = took(|| Fetch { from: &order, ..limits }.ask(&mut client));
-            assert!(time < Duration::from_secs(2), "{time:?}");
+            let fetched =
+                Fetch { from: &order, max_wait_ms: FOR_EVER_MS, ..limits }.ask(&mut client);
             let with_records = |found: &&Fetched| found.bytes > 0;
             let found: Vec<_> =
                 fetched.iter().filter(with_records).map(|found| found.partition).collect();
@@ -187,12 +186,12 @@ fn a_client_that_goes_while_it_waits_is_noticed() {
     let daemon = Daemon::dev(&dir, &[]);
     create_topic(&mut daemon.connect(), "t", 1);
     let from = &[("t", 0, 0)];
-    let fetch = Fetch { max_wait_ms: 600_000, from, ..Fetch::default() };
+    let fetch = Fetch { max_wait_ms: FOR_EVER_MS, from, ..Fetch::default() };
     let before = daemon.count("process_open_fds");
     for _ in 0..CLIENTS {
         fetch.send(&mut daemon.connect());
     }
-    let until = Instant::now() + Duration::from_secs(15);
+    let until = Instant::now() + PATIENCE;
     while daemon.count("process_open_fds") > before + 5 {
         assert!(Instant::now() < until, "{} open", daemon.count("process_open_fds"));
         thread::sleep(Duration::from_millis(100));

@@ -1,7 +1,7 @@
 //! Consumer groups of the built daemon, as clients see them.
 
 use crate::daemon::client::{batch, create_topic, produce, produce_body};
-use crate::daemon::{Daemon, ask, fresh_dir};
+use crate::daemon::{Daemon, PATIENCE, ask, fresh_dir};
 use rustix::process::{Signal, kill_process};
 use std::io::{Read, Write};
 use std::net::TcpStream;
@@ -55,7 +55,7 @@ fn short_at(answer: &[u8], at: usize) -> i16 {
 
 /// Waits until the group's coordinator answers.
 fn find_coordinator(stream: &mut TcpStream, group: &str) {
-    let until = Instant::now() + Duration::from_secs(20);
+    let until = Instant::now() + PATIENCE;
     while Instant::now() < until {
         ask(stream, FIND_COORDINATOR, 0, &Body::default().text(group).0).unwrap();
         let heartbeat = Body::default().text(group).int(1).text("nobody").0;
@@ -83,7 +83,7 @@ fn join_alone(stream: &mut TcpStream, group: &str, session_ms: i32) -> String {
 /// A virtual machine that is moved stands still for longer than a session; the heartbeats of its
 /// clients lie in its sockets when it goes on.
 #[test]
-fn a_pause_of_the_process_ends_no_session() {
+fn timing_a_pause_of_the_process_ends_no_session() {
     const SESSION_MS: i32 = 3_000;
     let set = ["group.min.session.timeout.ms=100", "group.initial.rebalance.delay.ms=0"];
     let daemon = Daemon::dev(&fresh_dir("pause"), &set);
@@ -168,8 +168,7 @@ fn the_log_of_offsets_stays_short_and_loses_none() {
         assert_eq!(code(&answer), 0);
     }
     // 48 MB of commits; what counts is 120 KB.
-    let (log, until) =
-        (data.join("__consumer_offsets-0"), Instant::now() + Duration::from_secs(20));
+    let (log, until) = (data.join("__consumer_offsets-0"), Instant::now() + PATIENCE);
     while bytes_of(&log) > 12 << 20 {
         assert!(Instant::now() < until, "{} bytes are left", bytes_of(&log));
         sleep(Duration::from_millis(100));
@@ -308,7 +307,7 @@ fn lag_includes_partitions_of_other_brokers() {
     create_topic(&mut stream, "t", 2);
     let mut led = Vec::new();
     for partition in [0, 1] {
-        let until = Instant::now() + Duration::from_secs(20);
+        let until = Instant::now() + PATIENCE;
         let mut brokers = [&first, &second].into_iter().enumerate().cycle();
         let leader = brokers.find(|(_, daemon)| {
             assert!(Instant::now() < until, "nobody leads partition {partition}");

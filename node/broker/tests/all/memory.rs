@@ -1,7 +1,7 @@
 //! The built daemon's memory for clients: bounded, and shared so that nobody is starved.
 
 use crate::daemon::client::{Fetch, batch, create_topic, produce, produce_body};
-use crate::daemon::{API_VERSIONS, Daemon, METADATA, ask, frame, fresh_dir};
+use crate::daemon::{API_VERSIONS, Daemon, METADATA, PATIENCE, ask, frame, fresh_dir};
 use std::io::Write;
 use std::net::TcpStream;
 use std::thread;
@@ -12,17 +12,29 @@ const MIB: usize = 1024 * KIB;
 /// The least that `flowstone.memory.bytes` may be.
 const LEAST_MEMORY: &str = "flowstone.memory.bytes=67108864";
 const PRODUCE: i16 = 0;
+const RESPONSE_MEMORY: &str = r#"flowstone_memory_bytes{shard="0",kind="responses"}"#;
 
-fn assert_soon(work: impl FnOnce()) {
+/// The most that a healthy client may wait beside those that misbehave.
+const SOON: Duration = Duration::from_secs(2);
+
+fn assert_within(limit: Duration, work: impl FnOnce()) {
     let began = Instant::now();
     work();
-    let took = began.elapsed();
-    assert!(took < Duration::from_secs(2), "{took:?}");
+    assert!(began.elapsed() < limit, "{:?}", began.elapsed());
 }
 
 /// A hung host, or a cable that was cut, in the middle of a request.
 #[test]
 fn producers_that_stand_still_hold_up_nobody() {
+    produce_beside_stalled_producers(PATIENCE);
+}
+
+#[test]
+fn timing_producers_that_stand_still_hold_up_nobody() {
+    produce_beside_stalled_producers(SOON);
+}
+
+fn produce_beside_stalled_producers(limit: Duration) {
     const STALLED: usize = 40;
     let dir = fresh_dir("memory-stalled");
     let daemon = Daemon::dev(&dir, &[LEAST_MEMORY]);
@@ -35,25 +47,35 @@ fn producers_that_stand_still_hold_up_nobody() {
         let _ = client.write_all(&request[..600 * KIB]);
     }
     for _ in 0..20 {
-        assert_soon(|| produce(&mut healthy, "t", &[(0, batch(64 * KIB))]).expect("acknowledged"));
+        assert_within(limit, || {
+            produce(&mut healthy, "t", &[(0, batch(64 * KIB))]).expect("acknowledged");
+        });
         let fetch = Fetch { from: &[("t", 0, 0)], ..Fetch::default() };
-        assert_soon(|| assert!(ask(&mut healthy, 1, 4, &fetch.body()).is_some()));
+        assert_within(limit, || assert!(ask(&mut healthy, 1, 4, &fetch.body()).is_some()));
     }
     for _ in 0..5 {
         let large = [(0, batch(MIB - 100))];
-        assert_soon(|| produce(&mut daemon.connect(), "t", &large).expect("acknowledged"));
+        assert_within(limit, || produce(&mut daemon.connect(), "t", &large).expect("acknowledged"));
     }
     // One that the kernel cannot hold has to wait for memory: those that stand still give way.
     stalled.truncate(6);
-    let began = Instant::now();
     let huge: Vec<_> = (0..8).map(|partition| (partition, batch(MIB - 100))).collect();
-    produce(&mut daemon.connect(), "t", &huge).expect("acknowledged");
-    assert!(began.elapsed() < Duration::from_secs(15), "{:?}", began.elapsed());
+    let limit = limit.max(Duration::from_secs(15));
+    assert_within(limit, || produce(&mut daemon.connect(), "t", &huge).expect("acknowledged"));
 }
 
 /// Their requests are as small as those of the healthy one, so they want the same memory.
 #[test]
 fn many_small_requests_that_stand_still_hold_up_nobody() {
+    produce_beside_small_stalled_requests(PATIENCE);
+}
+
+#[test]
+fn timing_many_small_requests_that_stand_still_hold_up_nobody() {
+    produce_beside_small_stalled_requests(SOON);
+}
+
+fn produce_beside_small_stalled_requests(limit: Duration) {
     const STALLED: usize = 200;
     let dir = fresh_dir("memory-stalled-small");
     let daemon = Daemon::dev(&dir, &[LEAST_MEMORY]);
@@ -65,7 +87,9 @@ fn many_small_requests_that_stand_still_hold_up_nobody() {
         client.write_all(&request[..40 * KIB]).unwrap();
     }
     for _ in 0..20 {
-        assert_soon(|| produce(&mut healthy, "t", &[(0, batch(64 * KIB))]).expect("acknowledged"));
+        assert_within(limit, || {
+            produce(&mut healthy, "t", &[(0, batch(64 * KIB))]).expect("acknowledged");
+        });
     }
 }
 
@@ -111,6 +135,15 @@ fn a_slow_producer_is_let_finish() {
 /// Consumers at the tail come and go, so some request is always being worked on.
 #[test]
 fn a_large_request_gets_its_turn_beside_waiting_consumers() {
+    produce_much_beside_waiting_consumers(PATIENCE);
+}
+
+#[test]
+fn timing_a_large_request_gets_its_turn_beside_waiting_consumers() {
+    produce_much_beside_waiting_consumers(Duration::from_secs(10));
+}
+
+fn produce_much_beside_waiting_consumers(limit: Duration) {
     const CONSUMERS: usize = 12;
     let dir = fresh_dir("memory-large");
     let daemon = Daemon::dev(&dir, &[LEAST_MEMORY]);
@@ -125,11 +158,10 @@ fn a_large_request_gets_its_turn_beside_waiting_consumers() {
             while ask(&mut stream, 1, 4, &fetch.body()).is_some() {}
         });
     }
-    thread::sleep(Duration::from_millis(600));
+    let fetches = "kafka_server_brokertopicmetrics_totalfetchrequests_total";
+    daemon.wait_for_metric(fetches, |count| count >= CONSUMERS as f64);
     let large: Vec<_> = (0..11).map(|partition| (partition, batch(MIB - 100))).collect();
-    let began = Instant::now();
-    produce(&mut producer, "t", &large).expect("acknowledged");
-    assert!(began.elapsed() < Duration::from_secs(10), "{:?}", began.elapsed());
+    assert_within(limit, || produce(&mut producer, "t", &large).expect("acknowledged"));
 }
 
 /// 3,299 bytes of zstd hold one record of 100 MiB. By its frame, a decompressor has to keep all of it.
@@ -160,6 +192,15 @@ fn large_windows_of_decompressors_are_bounded() {
 /// Many consumers catch up after an outage, and do not read what they asked for.
 #[test]
 fn responses_that_nobody_reads_are_bounded() {
+    serve_beside_unread_responses(PATIENCE);
+}
+
+#[test]
+fn timing_responses_that_nobody_reads_are_bounded() {
+    serve_beside_unread_responses(SOON);
+}
+
+fn serve_beside_unread_responses(limit: Duration) {
     const CONSUMERS: usize = 20;
     const PARTITIONS: i32 = 50;
     /// Beside the limit: the program itself, stacks, and what lies between buffers.
@@ -179,22 +220,34 @@ fn responses_that_nobody_reads_are_bounded() {
     for consumer in &mut deaf {
         Fetch { from: &all, ..Fetch::default() }.send(consumer);
     }
-    thread::sleep(Duration::from_secs(3));
+    daemon.wait_for_metric(RESPONSE_MEMORY, |bytes| bytes > MIB as f64);
+    thread::sleep(Duration::from_secs(3)); // Memory that is not bounded grows meanwhile.
     for round in 0..10 {
-        assert_soon(|| produce(&mut client, "t", &[(0, batch(64 * KIB))]).expect("acknowledged"));
+        assert_within(limit, || {
+            produce(&mut client, "t", &[(0, batch(64 * KIB))]).expect("acknowledged");
+        });
         let from = &[("t", round, 1)];
         let fetched = Fetch { from, ..Fetch::default() }.ask(&mut client);
         assert!(fetched[0].bytes > 1000 * KIB, "{fetched:?}");
     }
     let resident = daemon.metric("process_resident_memory_bytes");
     assert!(resident <= 64.0 * MIB as f64 + OVERHEAD, "{} MiB", resident / MIB as f64);
-    let responses = daemon.metric("flowstone_memory_bytes{shard=\"0\",kind=\"responses\"}");
+    let responses = daemon.metric(RESPONSE_MEMORY);
     assert!(responses > MIB as f64, "{responses}: they count");
 }
 
 /// A client that hangs after it asked for much, with a large request behind that.
 #[test]
 fn who_reads_nothing_does_not_keep_the_memory_for_requests() {
+    produce_beside_a_client_that_hangs(PATIENCE);
+}
+
+#[test]
+fn timing_who_reads_nothing_does_not_keep_the_memory_for_requests() {
+    produce_beside_a_client_that_hangs(Duration::from_secs(15));
+}
+
+fn produce_beside_a_client_that_hangs(limit: Duration) {
     let dir = fresh_dir("memory-unread-requests");
     let daemon = Daemon::dev(&dir, &[LEAST_MEMORY, "socket.send.buffer.bytes=16384"]);
     let (mut client, mut hung) = (daemon.connect(), daemon.connect());
@@ -212,7 +265,7 @@ fn who_reads_nothing_does_not_keep_the_memory_for_requests() {
     body[2..4].copy_from_slice(&0_i16.to_be_bytes());
     let request = frame(PRODUCE, 3, &body);
     daemon.connect().write_all(&request.repeat(3)).unwrap();
-    client.set_read_timeout(Some(Duration::from_secs(15))).unwrap();
+    client.set_read_timeout(Some(limit)).unwrap();
     produce(&mut client, "t", &[(0, batch(KIB))]).expect("acknowledged");
     let sent = Fetch { from: &[("t", 1, 3)], min_bytes: 3 * KIB as i32, ..Fetch::default() };
     assert!(sent.ask(&mut client)[0].bytes > 3 * KIB, "all of it is there");

@@ -3,7 +3,7 @@
 //! The administrator and the user are both `User:ANONYMOUS`. Their ACLs differ by host: all of 127.0.0.0/8 is this one.
 
 use crate::daemon::opa::{self, OPA, decision};
-use crate::daemon::{Daemon, ask, fresh_dir};
+use crate::daemon::{Daemon, PATIENCE, ask, fresh_dir};
 use bytes::{Buf, Bytes};
 use flowstone_audit::constant;
 use flowstone_types::{AclOperation as Op, AclPattern, AclPermission, AclResource as Resource};
@@ -34,7 +34,7 @@ impl Connection {
         bind(&socket, &SocketAddrV4::new(from, 0)).unwrap();
         connect(&socket, &to).unwrap();
         let stream = TcpStream::from(socket);
-        stream.set_read_timeout(Some(std::time::Duration::from_secs(20))).unwrap();
+        stream.set_read_timeout(Some(PATIENCE)).unwrap();
         Self(stream)
     }
 

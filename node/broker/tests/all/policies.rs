@@ -2,7 +2,7 @@
 
 use crate::daemon::client::Fetch;
 use crate::daemon::opa::{self, OPA, decision};
-use crate::daemon::{Daemon, ask, complaint, connect, flowstoned, fresh_dir, run};
+use crate::daemon::{Daemon, PATIENCE, ask, complaint, connect, flowstoned, fresh_dir, run};
 use bytes::Bytes;
 use flowstone_controller::messages::{EnvelopeRequest, EnvelopeResponse};
 use flowstone_schema::Message;
@@ -36,7 +36,7 @@ fn may_read(client: &mut TcpStream, topic: &str) -> bool {
 }
 
 fn until(what: &str, mut is_so: impl FnMut() -> bool) {
-    let end = Instant::now() + Duration::from_secs(30);
+    let end = Instant::now() + PATIENCE;
     while !is_so() {
         assert!(Instant::now() < end, "never: {what}");
         std::thread::sleep(Duration::from_millis(20));

@@ -1,7 +1,7 @@
 //! Quotas, against the built daemon: a client is throttled for as long as its response says.
 
 use crate::daemon::client::{batch, create_topic, produce_body};
-use crate::daemon::{API_VERSIONS, Daemon, METADATA, ask, fresh_dir, send};
+use crate::daemon::{API_VERSIONS, Daemon, METADATA, PATIENCE, ask, fresh_dir, send};
 use bytes::Bytes;
 use flowstone_wire::client::{decode, encode};
 use flowstone_wire::messages::AlterClientQuotasRequest;
@@ -50,6 +50,15 @@ fn next_answer(client: &mut TcpStream) {
 
 #[test]
 fn a_producer_is_answered_at_once_and_then_throttled() {
+    throttle_a_producer(PATIENCE);
+}
+
+#[test]
+fn timing_a_producer_is_answered_at_once_and_then_throttled() {
+    throttle_a_producer(Duration::from_millis(2500));
+}
+
+fn throttle_a_producer(limit: Duration) {
     // The metrics tell of the last minute.
     let keys = [AT_ONCE, "quota.window.size.seconds=60"];
     let daemon = Daemon::dev(&fresh_dir("throttled"), &keys);
@@ -61,12 +70,12 @@ fn a_producer_is_answered_at_once_and_then_throttled() {
     let throttled = produce(&mut client, 5000);
     assert!((2500..2700).contains(&throttled), "{throttled}");
     let throttle = Duration::from_millis(throttled);
-    assert!(began.elapsed() < throttle, "the response waits for nothing");
+    assert!(began.elapsed() < limit, "the response waits for nothing");
     next_answer(&mut client);
     assert!(began.elapsed() >= throttle, "the next request waits");
     let began = Instant::now();
     next_answer(&mut client);
-    assert!(began.elapsed() < throttle, "once");
+    assert!(began.elapsed() < limit, "once");
     let labels = r#"{resource="Produce",user="ANONYMOUS"}"#;
     let told = daemon.count(&format!("kafka_server_quota_throttle_time{labels}"));
     assert_eq!(told, throttled);
@@ -98,6 +107,15 @@ fn time_has_a_quota_for_every_request() {
 /// As in Kafka: there is no response that could tell the client.
 #[test]
 fn time_is_free_for_a_produce_without_a_response() {
+    produce_without_a_response(PATIENCE);
+}
+
+#[test]
+fn timing_time_is_free_for_a_produce_without_a_response() {
+    produce_without_a_response(Duration::from_secs(3));
+}
+
+fn produce_without_a_response(limit: Duration) {
     let keys = [AT_ONCE, "quota.window.size.seconds=3"];
     let daemon = Daemon::dev(&fresh_dir("no-response"), &keys);
     let mut client = daemon.connect();
@@ -108,7 +126,7 @@ fn time_is_free_for_a_produce_without_a_response() {
     let began = Instant::now();
     send(&mut client, PRODUCE, 3, &body).unwrap();
     next_answer(&mut client);
-    assert!(began.elapsed() < Duration::from_secs(3), "the produce counted");
+    assert!(began.elapsed() < limit, "the produce counted");
     next_answer(&mut client);
     assert!(began.elapsed() >= Duration::from_secs(3), "other requests count");
 }

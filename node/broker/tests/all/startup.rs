@@ -1,6 +1,6 @@
 //! The built daemon's starts and ends: what an operator sees, and what is left on disk.
 
-use crate::daemon::{Daemon, complaint, flowstoned, fresh_dir, run};
+use crate::daemon::{Daemon, PATIENCE, complaint, flowstoned, fresh_dir, run};
 use flowstone_metadata::MetadataVersion;
 use flowstone_metadata::format::Format;
 use flowstone_types::{NodeId, Timestamp, Uuid};
@@ -51,6 +51,15 @@ fn with_file(dir: &Path, bytes: &[u8]) -> Command {
 
 #[test]
 fn sigterm_ends_it_within_seconds_and_marks_the_data_as_clean() {
+    end_by_sigterm(PATIENCE);
+}
+
+#[test]
+fn timing_sigterm_ends_it_within_seconds_and_marks_the_data_as_clean() {
+    end_by_sigterm(Duration::from_secs(3));
+}
+
+fn end_by_sigterm(limit: Duration) {
     let dir = fresh_dir("sigterm");
     let daemon = Daemon::dev(&dir, &[]);
     assert!(daemon.serves());
@@ -59,7 +68,7 @@ fn sigterm_ends_it_within_seconds_and_marks_the_data_as_clean() {
     let began = Instant::now();
     let status = daemon.end_by(Signal::TERM);
     assert_eq!(status.code(), Some(0));
-    assert!(began.elapsed() < Duration::from_secs(3), "{:?}", began.elapsed());
+    assert!(began.elapsed() < limit, "{:?}", began.elapsed());
     assert!(dir.join(CLEAN_SHUTDOWN).exists());
     assert!(crate::daemon::is_closed(&mut open));
 }
@@ -414,7 +423,7 @@ fn systemd_is_told_of_the_start_the_stop_and_the_life_between() {
     let dir = fresh_dir("notify");
     let path = dir.join("notify.socket");
     let socket = UnixDatagram::bind(&path).unwrap();
-    socket.set_read_timeout(Some(Duration::from_secs(20))).unwrap();
+    socket.set_read_timeout(Some(PATIENCE)).unwrap();
     let message = || {
         let mut bytes = [0; 256];
         let length = socket.recv(&mut bytes).unwrap();
@@ -439,7 +448,7 @@ fn a_node_that_waits_for_other_controllers_has_started() {
     format_for_static_voters(&data);
     let path = dir.join("notify.socket");
     let socket = UnixDatagram::bind(&path).unwrap();
-    socket.set_read_timeout(Some(Duration::from_secs(20))).unwrap();
+    socket.set_read_timeout(Some(PATIENCE)).unwrap();
     let other = TcpListener::bind("127.0.0.1:0").unwrap(); // It never answers.
     let voters = format!("1@127.0.0.1:9093,2@{}", other.local_addr().unwrap());
     let lines = format!("log.dirs={}\ncontroller.quorum.voters={voters}\n", data.display());

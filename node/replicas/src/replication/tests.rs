@@ -299,7 +299,7 @@ fn a_replica_that_is_too_far_behind_starts_anew() {
 }
 
 #[test]
-fn a_leader_that_learns_of_it_later_is_asked_again_soon() {
+fn timing_a_leader_that_learns_of_it_later_is_asked_again_soon() {
     live("new-leader", |folder| async move {
         let first = image(&[1, 2]);
         let [one, two] = two(&folder, &first.clone().into()).await;

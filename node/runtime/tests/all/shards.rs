@@ -76,7 +76,16 @@ fn clocks_and_randomness() {
 
 #[test]
 fn a_busy_task_starves_no_one() {
-    on_one_shard(|| async {
+    wait_beside_a_busy_task(Duration::MAX);
+}
+
+#[test]
+fn timing_a_busy_task_starves_no_one() {
+    wait_beside_a_busy_task(Duration::from_secs(1));
+}
+
+fn wait_beside_a_busy_task(limit: Duration) {
+    on_one_shard(move || async move {
         spawn(async {
             loop {
                 yield_now().await; // Always runnable: the shard never sleeps.
@@ -85,7 +94,7 @@ fn a_busy_task_starves_no_one() {
         let start = now();
         sleep(Duration::from_millis(5)).await;
         assert_eq!(offload(|| 5).await, 5);
-        assert!(now().since(start) < Duration::from_secs(1));
+        assert!(now().since(start) < limit);
     });
 }
 
@@ -122,7 +131,7 @@ fn offloaded_work_comes_back_even_if_there_is_much_of_it() {
 
 /// Neither long computations nor calls to a disk that hangs keep others from theirs.
 #[test]
-fn a_disk_is_asked_however_many_wait_for_another() {
+fn timing_a_disk_is_asked_however_many_wait_for_another() {
     const MANY: usize = 20;
     let fifo = Path::new(env!("CARGO_TARGET_TMPDIR")).join(format!("hangs-{}", std::process::id()));
     assert!(Command::new("mkfifo").arg(&fifo).status().unwrap().success());

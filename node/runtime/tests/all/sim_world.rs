@@ -108,13 +108,22 @@ fn one_seed_is_one_path() {
 
 #[test]
 fn days_pass_in_moments() {
+    let_a_month_pass(Duration::MAX);
+}
+
+#[test]
+fn timing_days_pass_in_moments() {
+    let_a_month_pass(Duration::from_secs(1));
+}
+
+fn let_a_month_pass(limit: Duration) {
     let world = World::new(1);
     let begun = std::time::Instant::now();
     let (start, wall) = (world.now(), wall_clock());
     world.run_for(Duration::from_hours(720));
     assert!(world.now().since(start) >= Duration::from_hours(720));
     assert_eq!(wall_clock().0 - wall.0, 30 * 86_400_000);
-    assert!(begun.elapsed() < Duration::from_secs(1));
+    assert!(begun.elapsed() < limit);
 }
 
 #[test]

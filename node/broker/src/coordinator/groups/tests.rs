@@ -25,7 +25,7 @@ use std::time::Duration;
 const ME: NodeId = NodeId(1);
 const TOPIC: Uuid = Uuid(0x77);
 /// Nothing here takes as long.
-const PATIENCE: Duration = Duration::from_secs(20);
+const PATIENCE: Duration = Duration::from_mins(2);
 
 const PARTITION: PartitionId = PartitionId { topic: TOPIC, index: 0 };
 
@@ -138,14 +138,25 @@ fn commits_are_refused_at_once_while_too_few_replicas_are_in_sync() {
     live("groups-refused", |folder| async move {
         let broker = Broker::start(&folder).await;
         let (partition, _) = broker.lead(2).await;
+        for _ in 0..10 {
+            assert_eq!(broker.commit().await, Some(Error::CoordinatorNotAvailable));
+        }
+        assert_eq!(partition.log.log_end(), Offset::ZERO, "nothing is in the log");
+        partition.reconfigure(Rules { min_insync_replicas: 1, ..Rules::default() });
+        assert_eq!(broker.commit().await, None);
+    });
+}
+
+#[test]
+fn timing_commits_are_refused_at_once_while_too_few_replicas_are_in_sync() {
+    live("groups-refused-at-once", |folder| async move {
+        let broker = Broker::start(&folder).await;
+        let _led = broker.lead(2).await;
         let began = now();
         for _ in 0..10 {
             assert_eq!(broker.commit().await, Some(Error::CoordinatorNotAvailable));
         }
         assert!(now().since(began) < Duration::from_secs(2));
-        assert_eq!(partition.log.log_end(), Offset::ZERO, "nothing is in the log");
-        partition.reconfigure(Rules { min_insync_replicas: 1, ..Rules::default() });
-        assert_eq!(broker.commit().await, None);
     });
 }
 

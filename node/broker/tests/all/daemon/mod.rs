@@ -14,12 +14,14 @@ use std::sync::{Arc, Mutex};
 use std::thread;
 use std::time::{Duration, Instant};
 
-/// More than anything here takes on a slow machine.
-const PATIENCE: Duration = Duration::from_secs(20);
+/// A wait that takes longer hangs. Only tests named `timing_*` have shorter limits.
+pub const PATIENCE: Duration = Duration::from_mins(2);
 
-/// A fresh directory for one test.
+/// A fresh directory for one test. A `timing_*` test does not share it with the test that has the same steps.
 pub fn fresh_dir(test: &str) -> PathBuf {
-    let dir = Path::new(env!("CARGO_TARGET_TMPDIR")).join(test);
+    let is_timing = thread::current().name().is_some_and(|name| name.contains("::timing_"));
+    let dir = Path::new(env!("CARGO_TARGET_TMPDIR")).join(if is_timing { "timing" } else { "" });
+    let dir = dir.join(test);
     let _ = std::fs::remove_dir_all(&dir);
     std::fs::create_dir_all(&dir).unwrap();
     dir
@@ -185,6 +187,15 @@ impl Daemon {
     /// The same, of what counts.
     pub fn count(&self, series: &str) -> u64 {
         self.metric(series) as u64
+    }
+
+    /// Waits until the value of one series is as `wanted` says.
+    pub fn wait_for_metric(&self, series: &str, wanted: impl Fn(f64) -> bool) {
+        let until = Instant::now() + PATIENCE;
+        while !wanted(self.metric(series)) {
+            assert!(Instant::now() < until, "{series} is {}", self.metric(series));
+            thread::sleep(Duration::from_millis(20));
+        }
     }
 
     /// The value of one series in `/metrics`.

@@ -12,9 +12,6 @@ pub const ATTRIBUTES: usize = 21;
 pub const LAST_OFFSET_DELTA: usize = 23;
 pub const BASE_TIMESTAMP: usize = 27;
 pub const MAX_TIMESTAMP: usize = 35;
-pub const PRODUCER_ID: usize = 43;
-pub const PRODUCER_EPOCH: usize = 51;
-pub const BASE_SEQUENCE: usize = 53;
 pub const COUNT: usize = 57;
 pub const RECORDS: usize = 61;
 
