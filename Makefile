@@ -5,10 +5,12 @@ BUILD := $(abspath $(or $(FLOWSTONE_BUILD),$(CARGO_TARGET_DIR),target))
 export FLOWSTONE_BUILD := $(BUILD)
 export CARGO_TARGET_DIR := $(BUILD)
 SETUP := tools/clients/setup.sh
-STEPS := python3 tools/clients/steps.py
+TESTS := python3 tools/gate/main.py
 PYTEST := $(BUILD)/clients/venv/bin/pytest -c tools/clients/pytest.ini
+COMPARE := FLOWSTONED=$(or $(FLOWSTONED),$(BUILD)/dist/flowstoned) $(BUILD)/clients/venv/bin/python benches/compare
+DIST_TIME := with link-time optimisation. The first build takes about 15 minutes on two cores.
 
-.PHONY: help build packages packages-fips packages-test demo cluster test fuzz mutants clients kill faults soak idle bench bench-quick micro flame audit cargo
+.PHONY: dist help build packages packages-fips packages-test demo cluster test test-all fuzz mutants clients kill faults soak idle bench bench-quick micro flame audit cargo
 .DEFAULT_GOAL := help
 
 help: ## Says what there is to make.
@@ -19,20 +21,22 @@ cargo:
 
 build: cargo ## Builds flowstoned and flowstone, optimised, into the build folder.
 	@$(SETUP) base
+	@echo "Compiling flowstoned and flowstone, optimised. The first build takes about 7 minutes on two cores."
 	cargo build --release --locked -p flowstone-broker -p flowstone-cli
 
 packages: cargo ## Builds the deb and the rpm, with their debug symbols, into the build folder.
 	@$(SETUP) base packages
+	@echo "Compiling flowstoned and flowstone, $(DIST_TIME)"
 	@python3 packaging/build.py
 
 packages-fips: cargo ## The same of flowstone-fips: the FIPS build with the OpenSSL FIPS Provider 3.1.2.
 	@$(SETUP) base packages fips
+	@echo "Compiling flowstoned and flowstone, $(DIST_TIME)"
 	@python3 packaging/build.py --fips
 
-packages-test: build ## Lints the packages, then installs, runs, upgrades and removes each under a systemd of its own, the deb on a virtual machine too; plays the alerts. Needs root. 15 minutes.
-	@$(SETUP) packages package-tests machine python promtool fips
-	@python3 tools/clients/fips.py
-	@PYTHONPATH=packaging:packaging/monitoring $(PYTEST) --rootdir tools/clients packaging
+packages-test: cargo ## Lints the packages, then installs, runs, upgrades and removes each under a systemd of its own, the deb on a virtual machine too; plays the alerts. Needs root. 15 minutes.
+	@$(SETUP) base
+	@$(TESTS) packages
 
 demo: build ## The main job on real input: the machine's packages, kcat, a consumer group, a SIGKILL, and a count of every byte.
 	@$(SETUP) kcat
@@ -42,9 +46,13 @@ cluster: build ## 3 controllers and 3 brokers lose one node after the other unde
 	@$(SETUP) jars python
 	@$(BUILD)/clients/venv/bin/python tools/cluster/cluster.py
 
-test: cargo ## Format, lints, docs, unit tests, simulation, and real clients (the quick part), and the FIPS build. Ends with the totals.
+test: cargo ## What every change must pass: format, lints, Rust tests, simulators, real clients without a JVM. Stops at the first failure.
 	@$(SETUP) base
-	@$(STEPS) test
+	@$(TESTS) gate
+
+test-all: cargo ## Every test. Takes hours. ONLY="fips faults" picks parts, QUICK=1 leaves out the longest tests (CONTRIBUTING.md).
+	@$(SETUP) base
+	@$(TESTS) --keep-going $(ONLY)
 
 mutants: cargo ## Breaks one rule of the product after another on purpose, and shows that the simulators find each.
 	@$(SETUP) base
@@ -54,9 +62,9 @@ fuzz: cargo ## Hostile bytes under libFuzzer (needs a nightly compiler): all tar
 	@$(SETUP) base
 	@python3 tools/fuzz/fuzz.py --seconds $(or $(SECONDS),60) $(TARGET)
 
-clients: build ## Every client suite we have, whole: Kafka's tools, librdkafka's tests, Python, kcat, Node, Go. About half an hour.
-	@$(SETUP) kcat kerberos jars python librdkafka node go fips
-	@$(STEPS) clients
+clients: cargo ## Every client suite we have, whole: Kafka's tools, librdkafka's tests, Python, kcat, Node, Go. About an hour.
+	@$(SETUP) base
+	@$(TESTS) --keep-going clients librdkafka fips timing
 
 kill: build ## 200 cycles of SIGKILL under load: nothing acknowledged may be lost, doubled or out of order. CYCLES=n for another count.
 	@$(SETUP) kcat jars python
@@ -74,27 +82,27 @@ soak: build ## Half load through retention with faults at random for MINUTES=30;
 idle: build ## What the daemon costs when nobody asks anything: time to the first answer, memory, CPU.
 	@python3 tools/demo/idle.py
 
-bench: cargo ## Flowstone beside Apache Kafka: CPU per GB and request, throughput, latency. ROWS=, BROKERS=, ROUNDS= choose (benches/README.md).
+dist: cargo
+	@$(SETUP) base
+	@echo "Compiling the load generator and the programs to measure, $(DIST_TIME)"
+	cargo build --profile dist --locked -p flowstone-blast $(if $(FLOWSTONED),,-p flowstone-broker -p flowstone-cli)
+
+bench: dist ## Flowstone beside Apache Kafka: CPU per GB and request, throughput, latency. ROWS=, BROKERS=, ROUNDS= choose (benches/README.md).
 	@$(SETUP) base jars python rdkafka-perf charts
-	cargo build --release --locked -p flowstone-blast
-	$(if $(FLOWSTONED),,cargo build --release --locked -p flowstone-broker)
-	@$(BUILD)/clients/venv/bin/python benches/compare $(BENCH)
+	@$(COMPARE) $(BENCH)
 
 bench-quick: BENCH := --quick ## The same as a tour of five minutes: one short round of the rows that say most.
 bench-quick: bench
 
 micro: cargo ## The pure hot parts by criterion, and the produce path's instructions against their budget.
-	@$(SETUP) base valgrind
-	cargo build --release --locked -p flowstone-micro
-	@$(BUILD)/release/flowstone-instructions
-	cargo bench --locked -p flowstone-micro
+	@$(SETUP) base
+	@$(TESTS) instructions
+	cargo bench --profile dist --locked -p flowstone-micro
 
-flame: cargo ## A flame graph of the broker under one row's load: ROW=produce-16k.
+flame: dist ## A flame graph of the broker under one row's load: ROW=produce-16k.
 	@$(SETUP) base jars python perf inferno
-	cargo build --release --locked -p flowstone-blast
-	$(if $(FLOWSTONED),,cargo build --release --locked -p flowstone-broker)
-	@$(BUILD)/clients/venv/bin/python benches/compare --flame $(or $(ROW),produce-16k)
+	@$(COMPARE) --flame $(or $(ROW),produce-16k)
 
 audit: cargo ## Licences, sources and bans of all dependencies, and known vulnerabilities where their database can be reached.
 	@$(SETUP) base deny
-	@$(STEPS) audit
+	@$(TESTS) audit

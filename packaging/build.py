@@ -95,14 +95,14 @@ def compile_programs(target: Path, is_fips: bool) -> Path:
     flags = [os.environ.get("RUSTFLAGS", ""), *(f"--remap-path-prefix={here}={there}" for here, there in maps.items())]
     c_flags = " ".join(f"-ffile-prefix-map={here}={there}" for here, there in maps.items())
     env = os.environ | {"RUSTFLAGS": " ".join(flags).strip(), "CFLAGS": c_flags, "CARGO_INCREMENTAL": "0"}
-    command = ["cargo", "build", "--release", "--locked", "--target-dir", str(target), *notices.selection(is_fips)]
+    command = ["cargo", "build", "--profile", "dist", "--locked", "--target-dir", str(target), *notices.selection(is_fips)]
     if subprocess.run(command, cwd=REPO, env=env, check=False).returncode != 0:
         sys.exit("build.py: the programs could not be built")
     for name in PROGRAMS:
-        for library, text in set(re.findall(r"\((GLIBC|GCC)_([0-9.]+)\)", output("objdump", "-T", target / "release" / name))):
+        for library, text in set(re.findall(r"\((GLIBC|GCC)_([0-9.]+)\)", output("objdump", "-T", target / "dist" / name))):
             if tuple(map(int, text.split(".")))[:2] > OLDEST[library]:
                 sys.exit(f"build.py: {name} needs {library}_{text}, which RHEL 9 lacks: build on Debian 12, with Rust's own linker")
-    return target / "release"
+    return target / "dist"
 
 
 class Tree:

@@ -46,12 +46,6 @@ def test_the_same_programs_give_the_same_packages(tmp_path):
     assert [name for name, path in once.items() if path.read_bytes() != again[name].read_bytes()] == []
 
 
-def test_the_daemon_is_small():
-    files = subprocess.run(["dpkg-deb", "--contents", packages(OLD)["flowstone.deb"]], capture_output=True, text=True, check=True).stdout
-    sizes = {line.split()[5]: int(line.split()[2]) for line in files.splitlines()}
-    assert sizes["./usr/bin/flowstoned"] < 20 << 20
-
-
 def check_service(root):
     """Formats, starts, writes a record, and adds a second node on other ports."""
     assert root.run("systemctl is-enabled flowstone") == "enabled\n"

@@ -50,9 +50,8 @@ declare_packages() {
     case $thing in
       base)
         want build-essential "a linker and a C compiler for the crates that build C" cc --version
-        want pkg-config "finds hwloc and OpenSSL" pkg-config --version
+        want pkg-config "finds OpenSSL" pkg-config --version
         want libssl-dev "libcrypto validates certificates" pkg-config --exists openssl
-        want libhwloc-dev "the machine's topology" pkg-config --exists hwloc
         want python3 "runs the test steps and adds up their totals" python3 --version ;;
       kcat) want kcat "an unchanged client for the demo and the tests" kcat -V ;;
       kerberos)
