@@ -8,7 +8,7 @@ groups:
         for: 1m
         labels: {severity: critical}
         annotations:
-          summary: "{{ $labels.instance }} does not answer"
+          summary: "{{ $labels.instance }} is unreachable"
           action: "See `systemctl status flowstone` and `journalctl -u flowstone` on the node."
       - alert: FlowstoneNoActiveController
         # Only voters know: they lead, or hear from who does. The active controller itself may be in another job.
@@ -29,7 +29,7 @@ groups:
         for: 2m
         labels: {severity: critical}
         annotations:
-          summary: "{{ $value }} brokers of the cluster {{ $labels.cluster_id }} are away"
+          summary: "{{ $value }} brokers of the cluster {{ $labels.cluster_id }} are fenced"
           action: "See `flowstone cluster brokers`."
       - alert: FlowstoneOfflinePartitions
         # Only the active controller serves Kafka's metric for this. It may be in another job, or there may be none.
@@ -45,7 +45,7 @@ groups:
         expr: kafka_log_logmanager_logdirectoryoffline{job="flowstone"} > 0
         labels: {severity: critical}
         annotations:
-          summary: "{{ $labels.instance }} lost the disk of {{ $labels.logDirectory }}"
+          summary: "{{ $labels.instance }} has an offline log directory: {{ $labels.logDirectory }}"
           action: "The node's log says which write failed. Repair or replace the disk, then restart the node."
       - alert: FlowstoneOfflineReplicas
         # While a node starts, its logs open one after another.
@@ -63,14 +63,14 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $value }} partitions of {{ $labels.instance }} have replicas that are not in sync"
-          action: "A broker is away or slow. `flowstone topics describe` shows which replicas are missing."
+          action: "A broker is down or slow. `flowstone topics describe` shows which replicas are missing."
       - alert: FlowstoneUnderMinIsr
         expr: kafka_server_replicamanager_underminisrpartitioncount{job="flowstone"} > 0
         for: 1m
         labels: {severity: critical}
         annotations:
           summary: "{{ $value }} partitions of {{ $labels.instance }} refuse producers with acks=all"
-          action: "Fewer replicas are in sync than min.insync.replicas. Bring back the brokers that are away."
+          action: "Fewer replicas are in sync than min.insync.replicas. Start the brokers that are down."
       - alert: FlowstoneUncleanLeaderElection
         # A controller that has just started may have elected one before it was first read.
         expr: >-
@@ -79,7 +79,7 @@ groups:
           unless kafka_controller_controllerstats_uncleanleaderelections_total{job="flowstone"} offset 10m
         labels: {severity: critical}
         annotations:
-          summary: "A leader was elected from outside the ISR: records may be lost"
+          summary: "An unclean leader election took place: records may be lost"
           action: "The controller's log names the partitions. Compare them with what producers sent."
       - alert: FlowstoneDiskFilling
         expr: 1 - flowstone_dir_usable_bytes{job="flowstone"} / flowstone_dir_size_bytes{job="flowstone"} > 0.75
@@ -103,7 +103,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.consumergroup }} is {{ $value }} records behind in {{ $labels.topic }}, and falls further behind"
-          action: "See `flowstone groups describe`. Add consumers, or find out what holds them up."
+          action: "See `flowstone groups describe`. Add consumers, or find out why they are slow."
       - alert: FlowstoneProduceFails
         expr: rate(kafka_server_brokertopicmetrics_failedproducerequests_total{job="flowstone", topic!=""}[5m]) > 0
         for: 5m
@@ -118,8 +118,8 @@ groups:
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: "{{ $value | humanize }} clients a minute are refused by the listener {{ $labels.listener }} of {{ $labels.instance }}"
-          action: "The node's log has their addresses and the reasons: a wrong or old password, an expired certificate, or somebody who guesses."
+          summary: "{{ $value | humanize }} authentications a minute fail on the listener {{ $labels.listener }} of {{ $labels.instance }}"
+          action: "The node's log has their addresses and the reasons: a wrong or old password, an expired certificate, or an attempt to guess passwords."
       - alert: FlowstoneDenials
         expr: rate(flowstone_authorization_denials_total{job="flowstone"}[5m]) * 60 > 10
         for: 5m
@@ -135,32 +135,32 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: "{{ $labels.instance }} cannot write its audit log, or events are missing in it"
-          action: "Look at the disk of flowstone.audit.dir. The log itself says how many events it lacks, and since when. The log of the node says why lines did not reach flowstone.audit.topic."
+          action: "Check the disk of flowstone.audit.dir. The audit log says how many events were lost, and since when. The node's log says why lines did not reach flowstone.audit.topic."
       - alert: FlowstoneSlowDisk
         expr: rate(flowstone_commit_seconds_total{job="flowstone"}[5m]) / rate(flowstone_commit_groups_total{job="flowstone"}[5m]) > 0.1
         for: 10m
         labels: {severity: warning}
         annotations:
-          summary: "A commit on {{ $labels.instance }} takes {{ $value | humanizeDuration }}"
-          action: "Producers wait for it. Look for errors and wear with `nvme smart-log`, and see `flowstone host check`."
+          summary: "A disk flush on {{ $labels.instance }} takes {{ $value | humanizeDuration }}"
+          action: "Producers wait for each flush. Look for errors and wear with `nvme smart-log`, and see `flowstone host check`."
       - alert: FlowstoneDiskHangs
         # FlowstoneSlowDisk counts only commits that end.
         expr: max without (shard) (flowstone_commit_running_seconds{job="flowstone"}) > 10
         for: 1m
         labels: {severity: critical}
         annotations:
-          summary: "A commit on {{ $labels.instance }} has waited for its disk for {{ $value | humanizeDuration }}"
-          action: "Producers of its partitions get no answer. `journalctl -k` may name the disk. Stop the node, so that other replicas lead."
+          summary: "A disk flush on {{ $labels.instance }} has been running for {{ $value | humanizeDuration }}"
+          action: "Producers of its partitions get no response. `journalctl -k` may name the disk. Stop the node, so that other replicas lead."
       - alert: FlowstoneOpenFiles
         expr: process_open_fds{job="flowstone"} / (process_max_fds{job="flowstone"} > 0) > 0.7
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.instance }} uses {{ $value | humanizePercentage }} of the files that it may open"
+          summary: "{{ $labels.instance }} uses {{ $value | humanizePercentage }} of its limit of open files"
           action: "Raise LimitNOFILE of the service, or find clients that open too many connections."
       - alert: FlowstoneCertificateEnds
         expr: flowstone_certificate_ends_timestamp_seconds{job="flowstone"} - time() < 14 * 86400
         labels: {severity: warning}
         annotations:
-          summary: "The certificate of the listener {{ $labels.listener }} on {{ $labels.instance }} ends in less than 14 days, or has ended"
-          action: "Renew it: then clients refuse the node, and if other nodes use the listener, the node cannot start again."
+          summary: "The certificate of the listener {{ $labels.listener }} on {{ $labels.instance }} expires in less than 14 days, or has expired"
+          action: "Renew the certificate. Clients refuse an expired one, and if other nodes use the listener, the node cannot restart with it."

@@ -83,7 +83,7 @@ def test_a_key_that_was_deleted_from_the_file_is_found(node):
 
 def test_a_certificate_that_ends_soon_is_found(node):
     node.certify(days=3)
-    finds(node, "warning certificates: listener SSL: ends in ")
+    finds(node, "warning certificates: listener SSL: expires in ")
 
 
 def test_the_review_reads_topics_file_systems_and_the_cluster_id(node, tmp_path):
@@ -133,9 +133,9 @@ def test_a_lost_broker_and_what_it_costs_are_found(nodes):
 def test_a_lost_controller_and_a_lost_quorum_are_found(nodes):
     first, second, third = nodes
     third.kill()
-    finds(first, "warning controllers: controller 3 was not heard")
+    finds(first, "warning controllers: controller 3 has not fetched")
     second.kill()
-    finds(first, "wrong controllers: no controller leads")
+    finds(first, "wrong controllers: no controller is active")
 
 
 def test_the_review_reads_places_roles_and_acls(nodes):

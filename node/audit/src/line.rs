@@ -47,12 +47,10 @@ impl FromStr for Mark {
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Error)]
 pub enum Misfit {
     /// It was changed, or is from elsewhere.
-    #[error("it is no line of an audit log")]
+    #[error("it is not an audit log line")]
     NoLine,
     /// Lines are missing, or are there twice.
-    #[error(
-        "it has number {found} instead of {expected}: lines are missing, or not in their order"
-    )]
+    #[error("it has number {found} instead of {expected}: lines are missing or out of order")]
     Number {
         /// The next number.
         expected: u64,

@@ -40,7 +40,7 @@ const LOCK_FILE: &str = ".lock";
 #[derive(Parser)]
 #[command(name = "flowstoned", version, max_term_width = 100, after_help = EXAMPLES)]
 struct Command {
-    /// Kafka's server.properties, with our own flowstone.* keys.
+    /// Kafka's server.properties, with the flowstone.* keys.
     #[arg(long, short, value_name = "FILE")]
     config: Option<PathBuf>,
     #[command(flatten)]
@@ -60,7 +60,7 @@ struct Set {
 enum Mode {
     /// Runs a node without a configuration file: broker and controller in one. Formats its data directory itself.
     Dev {
-        /// Where the data is kept.
+        /// The log directory.
         #[arg(long, value_name = "DIR", default_value = "flowstone-data")]
         data: PathBuf,
         /// Port for clients, on localhost. 0 takes a free port.
@@ -71,10 +71,10 @@ enum Mode {
     },
     /// Prints every configuration key, with type, default, range and meaning.
     Config {
-        /// All of them.
+        /// List all keys.
         #[arg(long, required = true)]
         list: bool,
-        /// As Markdown.
+        /// Print Markdown tables.
         #[arg(long)]
         markdown: bool,
     },
@@ -91,8 +91,8 @@ Examples:
   flowstoned --config server.properties
   flowstoned config --list
 
-Exit status: 0 stopped as told, 1 failed, 2 wrong configuration or command line, 78 no usable FIPS module,
-101 a bug of ours.";
+Exit status: 0 clean shutdown, 1 failure, 2 invalid configuration or command line, 78 no usable FIPS module,
+101 a bug in Flowstone.";
 
 fn main() -> ExitCode {
     let command = Command::parse();
@@ -266,7 +266,9 @@ fn cpus(config: &Config, allowed: &[usize]) -> anyhow::Result<Vec<usize>> {
         Some(list) => parse_cpus(list)?,
     };
     if let Some(missing) = chosen.iter().find(|cpu| !allowed.contains(cpu)) {
-        bail!("flowstone.cpus: this process may not run on CPU {missing}; it may on {allowed:?}");
+        bail!(
+            "flowstone.cpus: this process may not run on CPU {missing}; the allowed CPUs are {allowed:?}"
+        );
     }
     let shards = config.settings.shards.map_or(chosen.len(), |shards| shards as usize);
     if shards > chosen.len() {
@@ -282,12 +284,14 @@ fn parse_cpus(list: &str) -> anyhow::Result<Vec<usize>> {
         let (first, last) = part.split_once('-').unwrap_or((part, part));
         let parse = |text: &str| text.trim().parse::<u16>();
         let (Ok(first), Ok(last)) = (parse(first), parse(last)) else {
-            bail!("flowstone.cpus: {part:?} is no CPU and no range such as 0-3");
+            bail!("flowstone.cpus: {part:?} is not a CPU number or a range such as 0-3");
         };
         cpus.extend((first..=last).map(usize::from));
     }
     if cpus.is_empty() {
-        bail!("flowstone.cpus: {list:?} is no CPU: a range begins with its lowest, such as 0-3");
+        bail!(
+            "flowstone.cpus: {list:?} is not a CPU range: a range begins with its lowest CPU, such as 0-3"
+        );
     }
     Ok(cpus)
 }
@@ -305,7 +309,9 @@ fn check_encryption(config: &Config, unlocked: &Unlocked) -> anyhow::Result<()> 
                 "{dir} is not on an encrypted disk, and {REQUIRED}: put log.dirs on one (docs/install.md, \"Prepare the disks\")"
             ),
             Err(why) if is_required => {
-                bail!("{REQUIRED}, and the kernel does not tell whether {dir} is encrypted: {why}")
+                bail!(
+                    "{REQUIRED}, and the kernel does not report whether {dir} is encrypted: {why}"
+                )
             }
             Err(why) => info!(dir, %why, "disk encryption is unknown"),
         }
@@ -357,7 +363,7 @@ fn lock_data(config: &Config, dev: bool) -> anyhow::Result<(Vec<std::fs::File>, 
         match fcntl_lock(&file, FlockOperation::NonBlockingLockExclusive) {
             Ok(()) => {}
             Err(Errno::AGAIN | Errno::ACCESS) => bail!(
-                "{shown} is in use by another broker process: stop that one, or correct log.dirs"
+                "{shown} is in use by another broker process: stop that process, or correct log.dirs"
             ),
             Err(why) => return Err(why).with_context(|| format!("cannot lock {shown}")),
         }

@@ -260,7 +260,7 @@ impl MetadataQuorum {
         let batches = match records::batches(all, *version, *base, epoch, wall_clock()) {
             Ok(batches) => batches,
             Err(why) => {
-                error!("cannot write a decision to the metadata log: {why}");
+                error!("cannot write a change to the metadata log: {why}");
                 return self.tell(Input::Resign(epoch));
             }
         };

@@ -124,7 +124,7 @@ impl Cause {
             }
             Self::BrokerFenced => Some((
                 flapping,
-                "brokers that come and go. Check the network to the controllers, and the load of the brokers",
+                "broker fencings. Check the network to the controllers, and the load of the brokers",
             )),
             _ => None,
         }

@@ -83,7 +83,7 @@ pub async fn load(
     if let Err(error) = state {
         // No other node votes, so none can have been promised this vote.
         ensure!(stored.quorum.last().is_only(me), "{}: {error}", dir.join(QUORUM_STATE).display());
-        warn!(dir = %dir.display(), "quorum-state is empty: the only voter goes on without it");
+        warn!(dir = %dir.display(), "quorum-state is empty: this node is the only voter, and continues without the file");
     }
     // A controller that has taken part before knows the voters: by its log, or by its configuration.
     ensure!(
@@ -101,7 +101,7 @@ async fn complete_installation(log: &Log, newest: SnapshotId) -> anyhow::Result<
     let end = log.log_end();
     let epoch = log.epoch_of(end.plus(-1)).max(LeaderEpoch(0));
     if newest != SnapshotId::BOOTSTRAP && newest.replaces_log(epoch, end) {
-        info!(snapshot = %newest, "completes the installation of a snapshot of the metadata log");
+        info!(snapshot = %newest, "completing the installation of a snapshot of the metadata log");
         log.start_at(newest.end, newest.end).await?;
     }
     Ok(())

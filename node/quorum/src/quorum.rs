@@ -320,7 +320,7 @@ impl MetadataQuorum {
     }
 
     pub(crate) fn fail(&self, why: anyhow::Error) {
-        error!("the metadata log cannot go on: {why:#}");
+        error!("the metadata log has failed: {why:#}");
         self.0.counts.failed();
         self.0.failure.borrow_mut().get_or_insert(why);
         self.0.failed.notify_all();
@@ -383,7 +383,9 @@ impl MetadataQuorum {
         if leads() && matches!(self.0.files.log.takes(), Err(AppendError::DiskFull)) {
             self.tell(Input::LogFull);
             if !leads() {
-                warn!("the metadata log takes no records: another controller must lead");
+                warn!(
+                    "the metadata log cannot be written: resigning, so that another controller becomes active"
+                );
             }
         }
     }
@@ -413,7 +415,7 @@ impl MetadataQuorum {
                 files.append(batches, end).await?;
             }
             Effect::Truncate { end } => {
-                info!(%end, "cuts the metadata log where the leader's log differs");
+                info!(%end, "truncating the metadata log where it diverges from the leader's log");
                 files.log.truncate(end).await?;
                 self.tell(Input::Truncated);
                 // What was reported during the cut did not count.

@@ -95,10 +95,10 @@ impl Worker {
                     Ok(new) => {
                         policy = new;
                         self.version.fetch_add(1, Relaxed);
-                        info!(path = %self.path.display(), "the changed policy is in force");
+                        info!(path = %self.path.display(), "loaded the changed policy");
                     }
                     Err(why) => {
-                        error!("the changed policy cannot be used; the old one stays: {why}");
+                        error!("the changed policy cannot be used; keeping the old policy: {why}");
                     }
                 }
             }

@@ -29,7 +29,7 @@ pub enum CopyError {
     #[error(transparent)]
     Log(#[from] AppendError),
     /// The first bytes are no batch of format v2.
-    #[error("the leader sent no record batch: {0}")]
+    #[error("the leader sent an invalid record batch: {0}")]
     Batch(#[from] BatchError),
     /// The first batch is not as it was written.
     #[error("the leader sent a batch at offset {0} with a wrong checksum")]

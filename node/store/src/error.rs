@@ -292,7 +292,7 @@ pub enum AppendError {
     /// The disk is full, the process has too many open files, or the log is being truncated. Reading goes on, and so
     /// does writing once that has passed.
     #[error(
-        "the log takes no records now: its disk is full, the broker has too many open files, or the log is being truncated"
+        "the log cannot be written now: its disk is full, the broker has too many open files, or the log is being truncated"
     )]
     DiskFull,
     /// A write or flush failed: the log takes no more (KAFKA_STORAGE_ERROR).

@@ -433,7 +433,7 @@ impl Inner {
             self.committer().retry(self.clone());
         }
         if matches!(state.health, Health::Online) {
-            tracing::warn!(log = %self.path().display(), %error, "the log takes no records until this write succeeds: it is tried again twice a second");
+            tracing::warn!(log = %self.path().display(), %error, "the log cannot be written until this write succeeds; retrying twice a second");
             state.health = Health::Full;
             // What waits here keeps no one else from writing.
             let waiting = state.room_waiting + state.room_in_flight;

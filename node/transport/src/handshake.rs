@@ -28,7 +28,7 @@ pub enum HandshakeError {
     #[error("connection lost during the TLS handshake: {0}")]
     Lost(#[from] io::Error),
     /// It took too long.
-    #[error("the peer has let its TLS handshake wait for {} s", HANDSHAKE_MAX.as_secs())]
+    #[error("the peer's TLS handshake has stalled for {} s", HANDSHAKE_MAX.as_secs())]
     TimedOut,
     /// One of the two sides refused the other.
     #[error(transparent)]

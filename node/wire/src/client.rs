@@ -91,7 +91,8 @@ pub fn decode<R: Request>(version: i16, mut frame: Bytes) -> Result<R::Response,
 /// `more` others.
 pub(crate) fn patch_length(buffer: &mut BytesMut, more: usize) -> Result<(), String> {
     let bytes = buffer.len() - PREFIX_LEN + more;
-    let length = i32::try_from(bytes).map_err(|_| format!("{bytes} bytes are no frame"))?;
+    let length =
+        i32::try_from(bytes).map_err(|_| format!("{bytes} bytes are not a valid frame"))?;
     buffer[..PREFIX_LEN].copy_from_slice(&length.to_be_bytes());
     Ok(())
 }

@@ -26,7 +26,7 @@ pub enum FrameError {
         length: i32,
     },
     /// More than `limit` bytes.
-    #[error("frame of {length} bytes: at most {limit} are taken here")]
+    #[error("request of {length} bytes: the limit is {limit}")]
     TooLarge {
         /// The length in the prefix.
         length: i32,

@@ -86,7 +86,7 @@ pub enum DecodeError {
         version: i16,
     },
     /// The version is not supported.
-    #[error("{api:?} version {version} is not served")]
+    #[error("{api:?} version {version} is not supported")]
     UnsupportedVersion {
         /// The API asked for.
         api: Api,

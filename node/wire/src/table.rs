@@ -339,7 +339,7 @@ apis! {
     17 SaslHandshake(SaslHandshakeRequest => SaslHandshakeResponse) 0..=1, advertised from 0, BrokerAndController, Broker,
         before authentication, without throttle_time, at most SMALL,
         needs {},
-        "Choose the mechanism of a login",
+        "Choose the SASL mechanism",
         { 0.. "s" };
     18 ApiVersions(ApiVersionsRequest => ApiVersionsResponse) 0..=4, advertised from 0, BrokerAndController, Broker,
         before authentication, at most SMALL,
@@ -420,7 +420,7 @@ apis! {
     36 SaslAuthenticate(SaslAuthenticateRequest => SaslAuthenticateResponse) 0..=2, advertised from 0, BrokerAndController, Broker,
         before authentication, without throttle_time, at most LOGIN,
         needs {},
-        "The messages of a login; sessions with an end since 1",
+        "SASL authentication messages; session lifetimes since 1",
         { 0.. "b", 2.. "ST" };
     37 CreatePartitions(CreatePartitionsRequest => CreatePartitionsResponse) 0..=3, advertised from 0, BrokerAndController, Controller,
         at most LISTS,

@@ -302,7 +302,8 @@ pub enum Effect {
 pub enum Fault {
     /// The leader's log does not have all committed records.
     #[error(
-        "the leader of epoch {epoch} would have the log cut at {to}, below the high watermark {high_watermark}"
+        "the leader of epoch {epoch} requires a truncation of the metadata log to offset {to}, below the high watermark \
+         {high_watermark}: the controllers have older metadata than this node. See docs/repair.md"
     )]
     TruncationOfCommitted {
         /// The leader's epoch.
@@ -313,7 +314,10 @@ pub enum Fault {
         high_watermark: Offset,
     },
     /// Two nodes claim to lead one epoch.
-    #[error("both {known} and {told} are said to lead epoch {epoch}")]
+    #[error(
+        "nodes {known} and {told} are both reported as the leader of epoch {epoch}: the controllers may have been \
+         rebuilt from older metadata. See docs/repair.md"
+    )]
     TwoLeaders {
         /// The epoch.
         epoch: LeaderEpoch,
@@ -334,6 +338,6 @@ pub enum Fault {
         known: LeaderEpoch,
     },
     /// There is no higher epoch than the current one, 2^31 - 1.
-    #[error("there is no epoch left")]
+    #[error("the quorum epoch has reached its maximum")]
     NoEpochsLeft,
 }

@@ -39,13 +39,13 @@ impl Raft {
     /// The checks before every change of voters.
     fn check_change(&self, cluster: Option<&alloc::string::String>) -> Result<Offset, Refusal> {
         if !self.is_our_cluster(cluster) {
-            return Err((Code::InconsistentClusterId, "the request is of another cluster"));
+            return Err((Code::InconsistentClusterId, "the request has another cluster id"));
         }
         let State::Leader(leader) = &self.state else {
-            return Err((Code::NotLeaderOrFollower, "this node does not lead"));
+            return Err((Code::NotLeaderOrFollower, "this node is not the quorum leader"));
         };
         if leader.change.is_some() {
-            return Err((Code::RequestTimedOut, "another change of voters is under way"));
+            return Err((Code::RequestTimedOut, "another voter change is in progress"));
         }
         let unknown =
             (Code::RequestTimedOut, "the leader has not committed anything in its epoch yet");
@@ -55,10 +55,10 @@ impl Raft {
     /// The checks before a change that is written to the log.
     fn check_logged_change(&self, high_watermark: Offset) -> Result<(), Refusal> {
         if self.quorum().kraft_version < 1 {
-            return Err((Code::UnsupportedVersion, "kraft.version 0 has no changes of voters"));
+            return Err((Code::UnsupportedVersion, "voter changes need kraft.version 1"));
         }
         if self.quorums.last_offset().is_some_and(|told| told >= high_watermark) {
-            return Err((Code::RequestTimedOut, "the voters before are not committed yet"));
+            return Err((Code::RequestTimedOut, "the previous voter change is not committed yet"));
         }
         Ok(())
     }
@@ -85,12 +85,13 @@ impl Raft {
         self.check_logged_change(high_watermark)?;
         let id = NodeId(request.voter_id);
         if id.0 < 0 || request.voter_directory_id.is_zero() {
-            return Err((Code::InvalidRequest, "a voter has a node id and a directory id"));
+            return Err((Code::InvalidRequest, "a voter needs a node id and a directory id"));
         }
         if self.quorum().with_id(id).is_some() {
             return Err((Code::DuplicateVoter, "a voter has this node id already"));
         }
-        let missing = (Code::InvalidRequest, "the listeners lack the quorum's own");
+        let missing =
+            (Code::InvalidRequest, "the voter's listeners do not include the controller listener");
         let at = endpoint(&request.listeners, &self.settings.listener).ok_or(missing)?;
         if !self.links.is_ready(Peer::Node(id)) {
             return Err((Code::RequestTimedOut, "the new voter is not ready for a request"));
@@ -128,11 +129,11 @@ impl Raft {
         let new = ReplicaKey { id: voter, directory: request.voter_directory_id };
         let (least, most) = range.unwrap_or((0, 0));
         if !(least..=most).contains(&level) {
-            let why = "the new voter does not support the kraft.version in force";
+            let why = "the new voter does not support the current kraft.version";
             return self.respond(token, add_response(Code::InvalidRequest, why));
         }
         if !leader.is_caught_up(new, now) {
-            let why = "the new voter has not the whole log yet";
+            let why = "the new voter has not caught up with the metadata log yet";
             return self.respond(token, add_response(Code::RequestTimedOut, why));
         }
         let mut voters = self.quorum().voters.clone();
@@ -169,7 +170,7 @@ impl Raft {
                 return Err((Code::VoterNotFound, "there is no such voter"));
             }
             if self.quorum().len() == 1 {
-                return Err((Code::InvalidRequest, "the last voter cannot go"));
+                return Err((Code::InvalidRequest, "the last voter cannot be removed"));
             }
             Ok(())
         });
@@ -487,13 +488,15 @@ fn remove_response(error: Code, why: &str) -> Response {
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum UpgradeError {
     /// This node is not the leader.
-    #[error("this node does not lead")]
+    #[error("this node is not the quorum leader")]
     NotLeader,
     /// The leader has committed nothing in its epoch yet.
     #[error("the leader has not committed anything in its epoch yet")]
     NotReady,
     /// A voter has not sent its data. It is down, or too old.
-    #[error("voter {0} has not told its directory and endpoints: it is down, or too old")]
+    #[error(
+        "voter {0} has not reported its directory id and endpoints: it is down, or its version is too old"
+    )]
     Unknown(NodeId),
     /// A voter does not support level 1.
     #[error("voter {0} does not support kraft.version 1")]

@@ -510,7 +510,7 @@ impl Raft {
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum AppendError {
     /// This node does not lead that epoch.
-    #[error("this node does not lead that epoch")]
+    #[error("this node is not the leader of that epoch")]
     NotLeader,
     /// Too many batches are uncommitted, because a majority does not follow.
     #[error("{UNCOMMITTED_BATCHES_MAX} batches wait to be committed")]

@@ -221,7 +221,11 @@ impl Raft {
             self.respond(fetch.token, Response::Fetch(response));
         }
         if let Some(change) = leader.change {
-            self.answer_change(&change, Code::NotLeaderOrFollower, "this node leads no more");
+            self.answer_change(
+                &change,
+                Code::NotLeaderOrFollower,
+                "this node is no longer the quorum leader",
+            );
         }
     }
 

@@ -131,18 +131,18 @@ pub struct Stored {
 pub enum StartError {
     /// No voters are known, and no bootstrap servers.
     #[error(
-        "nothing tells who votes in the metadata quorum: format this node with --standalone or \
-         --initial-controllers, or set controller.quorum.bootstrap.servers"
+        "the voters of the metadata quorum are unknown: format this node with --standalone or --initial-controllers, or \
+         set controller.quorum.bootstrap.servers"
     )]
     NoVoters,
     /// A replica needs a directory id (KIP-853).
     #[error("the metadata log directory has no directory.id: format it")]
     NoDirectory,
     /// The other voters cannot reach this one.
-    #[error("no endpoint of this node is for the listener {0}")]
+    #[error("this node has no endpoint for the listener {0}")]
     NoEndpoint(String),
     /// The last epoch was 2^31 - 1, which is the highest.
-    #[error("there is no epoch left")]
+    #[error("the quorum epoch has reached its maximum")]
     NoEpochsLeft,
     /// The newest snapshot replaces the log, but recovery has not emptied the log. See [`Stored`].
     #[error(
@@ -158,7 +158,10 @@ pub enum StartError {
         log_end: Offset,
     },
     /// Records between a snapshot and the log are missing.
-    #[error("the log holds {log_start} to {log_end}, its newest snapshot ends at {snapshot}")]
+    #[error(
+        "metadata records are missing: the latest snapshot ends at offset {snapshot}, but the log covers \
+         {log_start} to {log_end}"
+    )]
     Gap {
         /// The log start offset.
         log_start: Offset,

@@ -216,10 +216,10 @@ pub enum SnapshotError {
     #[error("there is no snapshot header")]
     NoHeader,
     /// The file ends before its footer.
-    #[error("there is no snapshot footer: the file is not whole")]
+    #[error("there is no snapshot footer: the file is incomplete")]
     NoFooter,
     /// A data record has a key, headers or its own timestamp, or has no value.
-    #[error("the record at offset {0} is no metadata record")]
+    #[error("the record at offset {0} is not a metadata record")]
     Record(Offset),
 }
 

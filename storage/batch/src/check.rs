@@ -236,7 +236,11 @@ impl fmt::Display for RecordError {
                 self.index
             ),
             RecordFault::LogAppendTime => {
-                write!(f, "record {} claims log-append time, the broker's to set", self.index)
+                write!(
+                    f,
+                    "record {} has the timestamp type LogAppendTime, which only the broker may set",
+                    self.index
+                )
             }
         }
     }

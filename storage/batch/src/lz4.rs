@@ -66,7 +66,7 @@ impl Frame {
             0x50 => 256 << 10,
             0x60 => 1 << 20,
             0x70 => 4 << 20,
-            _ => return Err(bad("a block size that there is not")),
+            _ => return Err(bad("an invalid block size")),
         };
         let content_size = if flags & CONTENT_SIZE == 0 {
             None

@@ -123,7 +123,7 @@ pub enum Refused {
     #[error(transparent)]
     Producer(#[from] ProducerError),
     /// It was sent in a leader epoch that has passed.
-    #[error("leader epoch {got} is over, the log is in {latest}")]
+    #[error("leader epoch {got} is older than the log's latest epoch {latest}")]
     Epoch {
         /// The epoch of the append.
         got: LeaderEpoch,

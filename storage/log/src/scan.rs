@@ -28,8 +28,8 @@ impl End {
     pub const fn describe(self) -> &'static str {
         match self {
             Self::Clean => "end of data",
-            Self::Torn => "a batch that was not written whole",
-            Self::Invalid => "bytes that are no batch",
+            Self::Torn => "an incomplete batch",
+            Self::Invalid => "bytes that are not a batch",
             Self::Crc => "a batch with a wrong checksum",
             Self::OldFormat(_) => "records of a message format before v2",
         }

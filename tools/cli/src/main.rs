@@ -36,10 +36,10 @@ const BOOTSTRAP: &str = "127.0.0.1:9092";
 /// What every command takes.
 #[derive(Args, Clone, Debug)]
 pub struct Common {
-    /// Brokers to ask first, host:port, separated by commas [default: 127.0.0.1:9092]
+    /// Bootstrap brokers, host:port, separated by commas [default: 127.0.0.1:9092]
     #[arg(short = 'b', long, value_name = "HOST:PORT", env = "FLOWSTONE_BOOTSTRAP", global = true)]
     bootstrap_server: Option<String>,
-    /// File with Kafka's client properties: security.protocol and ssl.* for a TLS listener
+    /// File with Kafka's client properties: security.protocol, ssl.* and sasl.*
     #[arg(long, value_name = "FILE", env = "FLOWSTONE_COMMAND_CONFIG", global = true)]
     command_config: Option<PathBuf>,
     /// Print JSON instead of tables
@@ -93,7 +93,7 @@ Examples:
 
 #[derive(Subcommand, Debug)]
 enum Command {
-    /// Write a node's identity to its log directories, before its first start
+    /// Format a node's log directories, before its first start
     Format(FormatOrUuid),
     /// Print a new cluster id
     RandomUuid,
@@ -124,10 +124,10 @@ enum Command {
     /// Show the cryptographic module of the FIPS build
     #[command(subcommand)]
     Fips(commands::fips::Fips),
-    /// Try on a running cluster what should work, and what should be refused
+    /// Test that a running cluster allows and denies the right operations
     #[command(subcommand)]
     Drill(commands::drill::Drill),
-    /// Say what is wrong with a node, its cluster and its host, and what to do
+    /// Diagnose a node, its cluster and its host, and show what to do
     Doctor(commands::doctor::Doctor),
     /// Prepare encrypted disks for a node
     #[command(subcommand)]
@@ -135,7 +135,7 @@ enum Command {
     /// Check and tune this host for a node
     #[command(subcommand)]
     Host(commands::host::Host),
-    /// Say how many nodes, cores and disks a workload needs
+    /// Estimate the nodes, cores and disks that a workload needs
     Size(commands::size::Size),
     /// Measure a cluster under load
     #[command(subcommand)]

@@ -350,6 +350,6 @@ def test_logins_that_stand_still_give_way(broker: brokers.Broker) -> None:
         for _ in range(40):
             client = stack.enter_context(socket.create_connection((host, int(port)), timeout=10))
             client.sendall(struct.pack(">ih", 500_000, 36) + bytes(20_000))
-        until(lambda: "the rest of its login did not come" in broker.log.read_text(), 10, "the end of a login that stands still")
+        until(lambda: "the client stalled during SASL authentication" in broker.log.read_text(), 10, "the end of a login that stands still")
         _, took = refused(broker, login("PLAIN", password="x" * 20_000))
         assert took < 10, "a large login is answered meanwhile"

@@ -190,7 +190,7 @@ def test_without_a_handler_tokens_are_unsigned(issuer, run_folder):
     with broker_with_controller(run_folder / "unsigned", of_both("OAUTHBEARER", line)) as node:
         assert log_in(node, f"{encoded({'alg': 'none'})}.{encoded({'sub': 'anna', 'exp': time.time() + 60})}.")
         assert log_in(node, issuer.keys[-1].token()) is None
-        assert ON_KAFKA or "everybody can log in as any user" in node.log.read_text()
+        assert ON_KAFKA or "anybody can authenticate as any user" in node.log.read_text()
 
 
 def with_keys_at(folder, url, more=None):

@@ -46,13 +46,16 @@ impl Respond for DescribeClusterRequest {
             (BROKERS, false) | (CONTROLLERS, true) => None,
             (CONTROLLERS, false) => Some((
                 ErrorCode::MismatchedEndpointType,
-                "this is a broker's listener: ask a controller's for controllers",
+                "this is a broker listener: send requests for controller endpoints to a controller listener",
             )),
             (BROKERS, true) => Some((
                 ErrorCode::MismatchedEndpointType,
-                "this is a controller's listener: ask a broker's for brokers",
+                "this is a controller listener: send requests for broker endpoints to a broker listener",
             )),
-            _ => Some((ErrorCode::UnsupportedEndpointType, "an endpoint type is 1 or 2")),
+            _ => Some((
+                ErrorCode::UnsupportedEndpointType,
+                "the endpoint type must be 1 (brokers) or 2 (controllers)",
+            )),
         };
         if let Some((code, text)) = refused {
             return response.with_error_code(code as i16).with_error_message(Some(string(text)));

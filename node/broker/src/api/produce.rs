@@ -49,7 +49,7 @@ const INFLATED_HERE_BYTES_MAX: usize = 1 << 20;
 const TURN_MAX: Duration = Duration::from_millis(2);
 
 /// The error if the partition's disk has accepted no write for a while.
-const DISK_HANGS: &str = "the disk of this partition does not answer";
+const DISK_HANGS: &str = "the disk of this partition is not responding";
 
 /// A request whose batches were appended or refused.
 struct Begun {

@@ -36,7 +36,7 @@ pub fn begin(shard: &Rc<Shard>, client: Requester, names: impl Iterator<Item = S
         let topics = begun.iter().map(|name| describe(&shard.node.config.settings, name)).collect();
         // The error needs no answer: a client that asks again finds the topic, or starts its creation again.
         if let Err(why) = create(&shard, &client, topics).await {
-            debug!("cannot create the topics that clients asked for: {why}");
+            debug!("cannot auto-create topics: {why}");
         }
         shard.cluster.pending_topics.end(&begun);
     });

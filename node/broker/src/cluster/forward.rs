@@ -89,10 +89,10 @@ pub async fn pass_on(shard: &Rc<Shard>, client: &Client, request: &Request) -> R
             Reply::Parts(vec![Bytes::copy_from_slice(&length), response])
         }
         Err(Unanswered { code: None, why }) => {
-            Reply::HangUp(format!("the controller does not take this request: {why}"))
+            Reply::HangUp(format!("the controller does not accept this forwarded request: {why}"))
         }
         Err(Unanswered { code: Some(code), why }) => {
-            debug!("a request for the controller failed: {why}");
+            debug!("cannot forward a request to the controller: {why}");
             refuse(request, code)
         }
     }
@@ -164,7 +164,7 @@ pub async fn call(shard: &Rc<Shard>, from: &Requester, frame: Bytes) -> Result<B
         if now() >= until {
             return Err(failed(Some(ErrorCode::RequestTimedOut), why));
         }
-        debug!("a request for the controller is sent again: {why}");
+        debug!("retrying a request that is forwarded to the controller: {why}");
         sleep(RETRY).await;
     }
 }

@@ -213,7 +213,7 @@ fn remove(shard: &Rc<Shard>, id: PartitionId) {
         info!(
             topic = &*partition.topic,
             partition = id.index,
-            "deletes a replica that moved to another broker"
+            "deleting a replica that was reassigned to another broker"
         );
         shard.replicas.hold(id);
         let shard = Rc::clone(shard);

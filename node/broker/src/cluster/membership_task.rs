@@ -150,7 +150,7 @@ async fn register(shard: &Rc<Shard>) -> anyhow::Result<()> {
             );
         }
         if told != why {
-            info!("waits to register at the active controller: {why}");
+            info!("waiting to register with the active controller: {why}");
             told = why;
         }
         sleep(RETRY).await;
@@ -341,7 +341,9 @@ async fn beat(shard: Rc<Shard>) {
                     code,
                     Some(ErrorCode::StaleBrokerEpoch | ErrorCode::BrokerIdNotRegistered)
                 ) {
-                    warn!("the controller does not know this broker any more: it registers again");
+                    warn!(
+                        "the controller no longer has this broker's registration; registering again"
+                    );
                     if let Err(why) = register(&shard).await {
                         warn!("{why:#}");
                     }
@@ -387,7 +389,7 @@ pub async fn leave(shard: &Rc<Shard>) {
     if !membership.beats.get() || !shard.node.config.settings.controlled_shutdown {
         return;
     }
-    info!("hands over the partitions that this broker leads");
+    info!("starting controlled shutdown: moving leaderships to other brokers");
     membership.leaves.set(true);
     membership.changed.notify_all();
     let until = now().after(HANDOVER_MAX);
@@ -395,9 +397,10 @@ pub async fn leave(shard: &Rc<Shard>) {
     while !membership.may_stop.get() {
         let unanswered = membership.answered.get().after(HANDOVER_UNANSWERED_MAX);
         if now() >= until.min(unanswered) {
-            let why =
-                if unanswered < until { "no controller answers" } else { "it takes too long" };
-            warn!("partitions are not handed over: {why}. This broker stops all the same");
+            let why = if unanswered < until { "no controller answers" } else { "it timed out" };
+            warn!(
+                "controlled shutdown failed: {why}. The broker stops without moving its leaderships"
+            );
             return;
         }
         deadline(until.min(unanswered), membership.changed.notified()).await;

@@ -86,7 +86,7 @@ fn read_head(api: &PeerApi, frame: &Bytes) -> Result<(Head, Bytes), String> {
     let client_id = i16::from_be_bytes(reader.array().map_err(bad)?);
     reader.take(usize::try_from(client_id).unwrap_or(0)).map_err(bad)?;
     if !(api.lowest..=api.highest).contains(&version) {
-        return Err(format!("version {version} of API {key} is not served"));
+        return Err(format!("version {version} of API {key} is not supported"));
     }
     if is_flexible(key, version) {
         read_tags(&mut reader, |_, _| Ok(false)).map_err(bad)?;
@@ -187,7 +187,7 @@ async fn serve(
             let request = RaftRequest::$kind(decode::<$request>(head, body)?);
             match quorum.request(listener, request).await {
                 Some(RaftResponse::$kind(response)) => encode(head, &response),
-                _ => Err("the node stops".to_owned()),
+                _ => Err("the node is shutting down".to_owned()),
             }
         }};
     }

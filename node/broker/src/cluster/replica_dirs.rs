@@ -62,7 +62,8 @@ pub fn tell(shard: &Rc<Shard>) {
     if lost > known {
         warn!(
             partitions = lost,
-            "these replicas take no records, because their disk is full or their log has failed: asks the controller to let others lead"
+            "these replicas cannot be written, because their disk is full or their log has failed; asking the \
+             controller to elect other leaders"
         );
     }
     work.is_telling.set(true);
@@ -87,7 +88,7 @@ pub fn tell(shard: &Rc<Shard>) {
             shard.peer_log.line(|left_out| {
                 warn!(
                     left_out,
-                    "cannot tell the controller in which log directories partitions are; will try again: {why}"
+                    "cannot report the log directories of replicas to the controller; will try again: {why}"
                 );
             });
         }

@@ -101,7 +101,7 @@ pub async fn produce(
     let away = |why: String| Refusal::new(ErrorCode::LeaderNotAvailable, why);
     let (image, listener) = (shard.view.image(), &shard.node.config.inter_broker_listener);
     let leader =
-        image.topics.partition(id).ok_or_else(|| away("it was deleted".to_owned()))?.leader;
+        image.topics.partition(id).ok_or_else(|| away("the topic was deleted".to_owned()))?.leader;
     if leader == shard.node.id {
         return append_own(shard, id, batch, COMMIT_MAX).await;
     }

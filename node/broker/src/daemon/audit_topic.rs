@@ -72,7 +72,7 @@ impl Copier {
             match outcome {
                 Ok(has_more) => {
                     if std::mem::take(&mut failures) >= FAILURES_TOLD {
-                        info!(topic, "the audit log is copied to its topic again");
+                        info!(topic, "producing to flowstone.audit.topic has resumed");
                     }
                     if !has_more {
                         sleep(LOOK).await;
@@ -83,7 +83,8 @@ impl Copier {
                     if failures == FAILURES_TOLD {
                         warn!(
                             topic,
-                            "the audit log cannot be copied to its topic; its lines wait in the files: {why}"
+                            "cannot produce to flowstone.audit.topic; events stay in the audit files and will be \
+                             retried: {why}"
                         );
                     }
                     sleep(RETRY).await;
@@ -138,7 +139,7 @@ impl Copier {
                 dropped,
                 after,
                 topic = self.name,
-                "lines of the audit log were gone from its files before they were in the topic"
+                "audit log files were deleted before their lines were produced to flowstone.audit.topic"
             );
         }
         self.place = Some((file, offset + found.read as u64));

@@ -192,7 +192,7 @@ pub async fn format_if_new(config: &Config, listeners: &[ListenerPlan]) -> anyho
     // The directory of the metadata log comes first: `Format` puts the controller's first records there.
     let paths: Vec<PathBuf> = config.all_dirs().map(PathBuf::from).collect();
     for path in &paths {
-        make(path).await.with_context(|| format!("cannot make {}", path.display()))?;
+        make(path).await.with_context(|| format!("cannot create {}", path.display()))?;
         if fs::exists(&path.join(names::META_PROPERTIES)).await? {
             return Ok(());
         }
@@ -215,7 +215,7 @@ pub async fn format_if_new(config: &Config, listeners: &[ListenerPlan]) -> anyho
     for file in format.files(wall_clock())? {
         let path = paths[file.dir].join(&file.path);
         if let Some(parent) = path.parent() {
-            make(parent).await.with_context(|| format!("cannot make {}", parent.display()))?;
+            make(parent).await.with_context(|| format!("cannot create {}", parent.display()))?;
         }
         fs::write_atomic(&path, file.bytes.to_vec())
             .await
@@ -249,7 +249,7 @@ async fn direct_io(
     let mut direct = !config.settings.data_buffered;
     for path in dirs {
         let space =
-            fs::space(path).await.with_context(|| format!("cannot look at {}", path.display()))?;
+            fs::space(path).await.with_context(|| format!("cannot inspect {}", path.display()))?;
         let (dir, kind) = (path.display(), space.kind);
         info!(%dir, file_system = kind, usable_mib = space.usable >> 20, "data directory");
         if !direct || fs::supports_direct(path).await? {
@@ -290,8 +290,8 @@ fn report_old_images(dirs: &[LogDir]) {
                 dir = %dir.path().display(),
                 epoch,
                 newest,
-                "this data directory was last closed by an earlier run than the others. If it was restored from a \
-                 backup, newer records are missing in it"
+                "this log directory was last closed by an earlier run than the others. If it was restored from a \
+                 backup, it lacks newer records"
             );
         }
     }

@@ -189,7 +189,7 @@ impl Boot {
         let tls = stored::load_for_start(&self.config).await?;
         let accounts = Accounts::new(&self.config)?;
         if let Some(Err(why)) = &self.accounts.get_or_init(|| accounts).to_brokers {
-            warn!("no connections to other brokers are possible: {why}");
+            warn!("cannot connect to other brokers: {why}");
         }
         let policy = Source::load(&self.config).await?;
         let audit = Writer::open(&self.config, &self.audit).await?;
@@ -372,7 +372,8 @@ async fn is_replaced(shard: &Shard) -> anyhow::Result<()> {
         membership.changed.notified().await;
     }
     bail!(
-        "another process has registered with node.id={}: this one serves no partitions any more. Give each broker its own node.id",
+        "another process has registered with node.id={}: this broker has stopped serving its partitions. Give each \
+         broker its own node.id",
         shard.node.id
     )
 }
@@ -414,7 +415,7 @@ fn announce(shard: &Shard, metrics: Option<SocketAddr>, took: Duration) {
         |it: &&ListenerPlan| !it.protocol.has_tls() && !it.bound.ip().to_canonical().is_loopback();
     for listener in node.listeners.iter().filter(is_open) {
         warn!(
-            "listener {} has no TLS, and other hosts can reach it: everybody on the way can read its traffic; see security.md",
+            "listener {} has no TLS, and other hosts can reach it: its traffic can be read on the network; see docs/tls.md",
             shown(listener)
         );
     }

@@ -90,7 +90,7 @@ pub async fn tell_of_waiting(shard: Rc<Shard>, quorum: MetadataQuorum) {
             return;
         }
     }
-    info!("waits for other controllers");
+    info!("waiting for other controllers");
     send(Event::Waiting);
     keep_watchdog(shard, Stage::Ready).await;
 }

@@ -47,7 +47,7 @@ pub async fn ask(shard: &Rc<Shard>, wanted: Wanted) -> ReadableEnds {
         let (shard, leader, answer) = match answer.await.expect("a task runs to its end") {
             Ok(answer) => answer,
             Err(why) => {
-                debug!("cannot ask for the ends of partitions: {why}");
+                debug!("cannot get the end offsets of partitions for consumer lag: {why}");
                 continue;
             }
         };

@@ -78,7 +78,7 @@ pub async fn open(
         match Listener::bind(address).await {
             Err(why) => {
                 // Most likely another dev node uses the port. That is no reason to fail or to wait.
-                info!("metrics are on a free port: {address} cannot be used ({why})");
+                info!("cannot bind the metrics listener to {address} ({why}); using a random port");
                 address.set_port(0);
                 Listener::bind(address).await
             }
@@ -142,7 +142,7 @@ impl Port {
             Ok(()) => return Some((stream, true, buffer)),
             Err(HandshakeError::Lost(_)) => {}
             Err(why) => self.log.line(|left_out| {
-                warn!(peer = %connection.peer(), left_out, "closed a connection for metrics: {why}");
+                warn!(peer = %connection.peer(), left_out, "closed a connection to the metrics listener: {why}");
             }),
         }
         None
@@ -166,7 +166,7 @@ async fn accept(listener: Listener, port: Rc<Port>) {
         let connection = match listener.accept().await {
             Ok(connection) => connection,
             Err(error) => {
-                warn!(%error, "could not accept a connection for metrics");
+                warn!(%error, "could not accept a connection to the metrics listener");
                 sleep(ACCEPT_RETRY).await;
                 continue;
             }

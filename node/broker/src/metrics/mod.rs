@@ -80,16 +80,16 @@ metrics! {
     Counter "kafka_server_brokertopicmetrics_bytesout_total" [topic]
         "Bytes of record batches sent to consumers." = |all, out| all.traffic(out, |t| t.bytes_out);
     Counter "kafka_server_brokertopicmetrics_totalproducerequests_total" [topic]
-        "Batches that producers asked to append." = |all, out| all.traffic(out, |t| t.produce_requests);
+        "Batches in produce requests." = |all, out| all.traffic(out, |t| t.produce_requests);
     Counter "kafka_server_brokertopicmetrics_failedproducerequests_total" [topic]
         "Batches that could not be appended." = |all, out| all.traffic(out, |t| t.produce_failed);
     Counter "kafka_server_brokertopicmetrics_totalfetchrequests_total" [topic]
-        "Looks at a partition for a consumer." = |all, out| all.traffic(out, |t| t.fetch_requests);
+        "Partition reads for consumer fetches." = |all, out| all.traffic(out, |t| t.fetch_requests);
     Counter "kafka_server_brokertopicmetrics_failedfetchrequests_total" [topic]
-        "Looks at a partition that failed." = |all, out| all.traffic(out, |t| t.fetch_failed);
+        "Partition reads for consumer fetches that failed." = |all, out| all.traffic(out, |t| t.fetch_failed);
 
     Counter "kafka_server_brokertopicmetrics_replicationbytesin_total" []
-        "Bytes of record batches copied from leaders." =
+        "Bytes of record batches replicated from leaders." =
         |all, out| out.put(&[], all.traffic_total(|t| t.replicated_in));
     Counter "kafka_server_brokertopicmetrics_replicationbytesout_total" []
         "Bytes of record batches sent to followers." =
@@ -97,44 +97,44 @@ metrics! {
 
     // Partitions that this broker holds.
     Gauge "kafka_server_replicamanager_partitioncount" []
-        "Partitions that this broker holds." = |all, out| out.put(&[], all.partitions().count());
+        "Replicas on this broker." = |all, out| out.put(&[], all.partitions().count());
     Gauge "kafka_server_replicamanager_leadercount" []
         "Partitions that this broker leads." = |all, out| out.put(&[], all.cluster().leaders);
     Gauge "kafka_server_replicamanager_underreplicatedpartitions" []
-        "Partitions led here with fewer replicas in sync than assigned." =
+        "Partitions that this broker leads whose ISR is smaller than their replica list." =
         |all, out| out.put(&[], all.cluster().under_replicated);
     Gauge "kafka_server_replicamanager_underminisrpartitioncount" []
-        "Partitions led here with fewer replicas in sync than min.insync.replicas." =
+        "Partitions that this broker leads whose ISR is smaller than min.insync.replicas." =
         |all, out| out.put(&[], all.cluster().under_min_isr);
     Gauge "kafka_server_replicamanager_atminisrpartitioncount" []
-        "Partitions led here with just as many replicas in sync as min.insync.replicas." =
+        "Partitions that this broker leads whose ISR size equals min.insync.replicas." =
         |all, out| out.put(&[], all.cluster().at_min_isr);
     Gauge "kafka_cluster_partition_underminisr" [topic, partition]
-        "Whether a partition is led here with fewer replicas in sync than min.insync.replicas." =
+        "1 if this broker leads the partition and its ISR is smaller than min.insync.replicas." =
         |all, out| all.by_partition(out, |in_sync, min| in_sync < min);
     Gauge "kafka_cluster_partition_atminisr" [topic, partition]
-        "Whether a partition is led here with just as many replicas in sync as min.insync.replicas." =
+        "1 if this broker leads the partition and its ISR size equals min.insync.replicas." =
         |all, out| all.by_partition(out, |in_sync, min| in_sync == min);
     Gauge "kafka_cluster_partition_replicascount" [topic, partition]
-        "Replicas of a partition that is led here; 0 on a follower." = |all, out| all.replica_counts(out);
+        "Replicas of a partition that this broker leads; 0 on a follower." = |all, out| all.replica_counts(out);
     Gauge "kafka_server_replicamanager_offlinereplicacount" []
         "Replicas assigned to this broker that cannot be written: their disk failed or is full." =
         |all, out| out.put(&[], all.offline_replicas());
 
     Counter "kafka_server_replicamanager_isrshrinks_total" []
-        "ISRs of partitions led here that have lost replicas." =
+        "ISR shrinks of partitions that this broker leads." =
         |all, out| out.put(&[], all.sum(|shard| shard.isr_shrinks));
     Counter "kafka_server_replicamanager_isrexpands_total" []
-        "ISRs of partitions led here that have got replicas back." =
+        "ISR expansions of partitions that this broker leads." =
         |all, out| out.put(&[], all.sum(|shard| shard.isr_expands));
     Counter "kafka_server_replicamanager_failedisrupdates_total" []
-        "Changes of ISRs that the controller has refused." =
+        "ISR changes that the controller refused." =
         |all, out| out.put(&[], all.sum(|shard| shard.isr_refused));
     Gauge "kafka_server_replicafetchermanager_maxlag" [clientId]
-        "Most records that a follower here is behind its leader." =
+        "Largest lag of a follower replica on this broker, in records." =
         |all, out| out.put(&["Replica"], all.partitions().filter_map(|log| log.lag).max().unwrap_or(0));
     Gauge "kafka_server_fetcherlagmetrics_consumerlag" [topic, partition]
-        "Records that a follower here is behind its leader." = |all, out| all.lags(out);
+        "Lag of a follower replica on this broker, in records." = |all, out| all.lags(out);
 
     // The cluster, as the controller sees it.
     Gauge "kafka_controller_kafkacontroller_activecontrollercount" []
@@ -149,16 +149,16 @@ metrics! {
     Gauge "kafka_controller_kafkacontroller_globalpartitioncount" []
         "Partitions of the cluster." = |all, out| out.put(&[], all.cluster().partitions);
     Gauge "kafka_controller_kafkacontroller_offlinepartitionscount" []
-        "Partitions of the cluster without a leader; from the active controller only, since boards add it up." =
+        "Partitions of the cluster without a leader; only the active controller reports it, because dashboards sum it." =
         |all, out| all.of_active_controller(out, all.cluster().leaderless);
     Gauge "kafka_controller_kafkacontroller_preferredreplicaimbalancecount" []
-        "Partitions whose leader is not the first of their replicas." =
+        "Partitions whose leader is not the preferred replica." =
         |all, out| out.put(&[], all.cluster().imbalanced);
     Counter "kafka_controller_controllerstats_uncleanleaderelections_total" []
-        "Leaders that this controller elected from outside the ISR: records may be lost." =
+        "Unclean leader elections by this controller: records may be lost." =
         |all, out| out.put(&[], all.raft.as_ref().map_or(0, |raft| raft.changes.of(Cause::UncleanElection)));
     Gauge "kafka_controller_kafkacontroller_lastappliedrecordoffset" []
-        "Offset of the last metadata record that this node follows." =
+        "Offset of the last metadata record that this node has applied." =
         |all, out| out.put(&[], all.image_offset.0 - 1);
 
     Gauge "kafka_controller_kafkacontroller_lastcommittedrecordoffset" []
@@ -171,14 +171,14 @@ metrics! {
         "Age of the last metadata record that this node has applied, in milliseconds; 0 on the active controller." =
         |all, out| all.raft(out, metadata_lag_ms);
     Gauge "kafka_controller_kafkacontroller_newactivecontrollerscount" []
-        "Active controllers that this node has seen begin." =
+        "Changes of the active controller that this node has seen." =
         |all, out| all.raft(out, |raft| raft.controllers_seen);
     Gauge "kafka_controller_kafkacontroller_metadataerrorcount" []
         "Metadata records that this node could not read or apply, and snapshots that it could not write." =
         |all, out| all.raft(out, |raft| raft.errors + all.metadata_problems);
 
     Counter "flowstone_brokers_timed_out_total" []
-        "Brokers that this controller has fenced because they were not heard." =
+        "Brokers that this controller fenced because their heartbeats timed out." =
         |all, out| all.raft(out, |raft| raft.timed_out_brokers);
     Counter "flowstone_metadata_changes_total" [cause]
         "Metadata records that this node has written as the active controller: elections, registrations, fencings, and so on." =
@@ -188,13 +188,13 @@ metrics! {
 
     // The broker's copy of the metadata log.
     Gauge "kafka_server_brokermetadatametrics_last_applied_record_offset" []
-        "Offset of the last metadata record that this broker follows." =
+        "Offset of the last metadata record that this broker has applied." =
         |all, out| all.of_broker(out, |_| all.image_offset.0 - 1);
     Gauge "kafka_server_brokermetadatametrics_last_applied_record_timestamp" []
-        "When that record was written, in milliseconds since 1970." =
+        "When the last metadata record that this broker has applied was written, in milliseconds since 1970." =
         |all, out| all.of_broker(out, |raft| raft.applied_at.0);
     Gauge "kafka_server_brokermetadatametrics_last_applied_record_lag_ms" []
-        "Age of that record, in milliseconds; 0 on the active controller." =
+        "Age of the last metadata record that this broker has applied, in milliseconds; 0 on the active controller." =
         |all, out| all.of_broker(out, metadata_lag_ms);
     Counter "kafka_server_brokermetadatametrics_metadata_load_error_count" []
         "Failures to read the metadata log, or to write a snapshot of it." =
@@ -205,7 +205,7 @@ metrics! {
 
     // The metadata quorum.
     Gauge "kafka_server_raftmetrics_current_state" [current_state]
-        "What this node is in the metadata quorum; always 1." =
+        "This node's state in the metadata quorum, as a label; always 1." =
         |all, out| if let Some(raft) = &all.raft { out.put(&[raft.state], 1) };
     Gauge "kafka_server_raftmetrics_current_leader" []
         "The quorum's leader; -1 if this node knows none." =
@@ -219,33 +219,35 @@ metrics! {
         "Offset below which metadata records are committed; -1 if this node does not know it." =
         |all, out| all.raft(out, |raft| raft.high_watermark.unwrap_or(Offset(-1)).0);
     Gauge "kafka_server_raftmetrics_log_end_offset" []
-        "End of this node's metadata log." = |all, out| all.raft(out, |raft| raft.log_end.0);
+        "End offset of this node's metadata log." = |all, out| all.raft(out, |raft| raft.log_end.0);
     Gauge "kafka_server_raftmetrics_log_end_epoch" []
         "Epoch of the last batch in this node's metadata log." =
         |all, out| all.raft(out, |raft| raft.log_end_epoch.0);
     Gauge "kafka_server_raftmetrics_commit_latency_avg" []
-        "Average time until a decision of this controller was committed, in milliseconds, over the last minute." =
+        "Average commit latency of this controller's metadata changes over the last minute, in milliseconds." =
         |all, out| all.raft(out, |raft| raft.commits.average());
     Gauge "kafka_server_raftmetrics_commit_latency_max" []
-        "The longest such time, in milliseconds." = |all, out| all.raft(out, |raft| raft.commits.max());
+        "Longest commit latency of this controller's metadata changes over the last minute, in milliseconds." =
+        |all, out| all.raft(out, |raft| raft.commits.max());
     Gauge "kafka_server_raftmetrics_election_latency_avg" []
         "Average time that this node knew no leader, in milliseconds, over the last minute." =
         |all, out| all.raft(out, |raft| raft.elections.average());
     Gauge "kafka_server_raftmetrics_election_latency_max" []
-        "The longest such time, in milliseconds." = |all, out| all.raft(out, |raft| raft.elections.max());
+        "Longest time that this node knew no leader over the last minute, in milliseconds." =
+        |all, out| all.raft(out, |raft| raft.elections.max());
     Gauge "kafka_server_raftmetrics_append_records_rate" []
-        "Metadata records for each second that this node has appended as the leader." =
+        "Metadata records per second that this node appended as the leader." =
         |all, out| all.raft(out, |raft| raft.appended.rate());
     Gauge "kafka_server_raftmetrics_fetch_records_rate" []
-        "Metadata records for each second that this node has fetched from the leader." =
+        "Metadata records per second that this node fetched from the leader." =
         |all, out| all.raft(out, |raft| raft.fetched.rate());
     Gauge "kafka_server_raftmetrics_number_of_voters" []
         "Voters of the quorum." = |all, out| all.raft(out, |raft| raft.voters);
     Gauge "kafka_server_raftmetrics_number_of_observers" []
-        "Nodes that follow the metadata log without a vote; only the leader knows them." =
+        "Observers of the quorum; only the leader reports it." =
         |all, out| out.put(&[], all.quorum.as_ref().map_or(0, |quorum| quorum.observers.len()));
     Gauge "flowstone_quorum_replica_lag_records" [replica, directory, role]
-        "Metadata records that a voter or an observer is behind the leader; only the leader knows them." =
+        "Lag of a voter or an observer, in metadata records; only the leader reports it." =
         |all, out| all.quorum.iter().for_each(|quorum| quorum::lags(quorum, out));
 
     // Requests and connections.
@@ -259,25 +261,25 @@ metrics! {
     Gauge "kafka_server_socket_server_metrics_connection_count" [listener, networkProcessor]
         "Open connections, by listener and shard." = |all, out| all.connections_by_listener(out);
     Counter "kafka_server_socket_server_metrics_successful_authentication_total" [listener, networkProcessor]
-        "Clients that were authenticated, by listener and shard." =
+        "Successful authentications, by listener and shard." =
         |all, out| all.logins(out, |logins| logins.succeeded);
     Counter "kafka_server_socket_server_metrics_failed_authentication_total" [listener, networkProcessor]
-        "Clients that were refused: a TLS handshake or a login failed." =
+        "Failed TLS handshakes and SASL authentications." =
         |all, out| all.logins(out, |logins| logins.failed);
     Counter "kafka_server_socket_server_metrics_successful_reauthentication_total" [listener, networkProcessor]
-        "Clients that have logged in again on their connection." =
+        "Successful re-authentications." =
         |all, out| all.logins(out, |logins| logins.renewed);
     Counter "kafka_server_socket_server_metrics_failed_reauthentication_total" [listener, networkProcessor]
-        "Clients that were refused when they logged in again." =
+        "Failed re-authentications." =
         |all, out| all.logins(out, |logins| logins.not_renewed);
     Gauge "flowstone_certificate_ends_timestamp_seconds" [listener]
-        "When the certificate of a TLS listener ends, in seconds since 1970." =
+        "When the certificate of a TLS listener expires, in seconds since 1970." =
         |all, out| all.certificates(out);
     Gauge "kafka_network_socketserver_networkprocessoravgidle_percent" []
-        "Share of their time that the shards wait, from 0 to 1, over about a minute." =
+        "Idle fraction of the shards, from 0 to 1, over about a minute." =
         |all, out| out.put(&[], all.idle_share());
     Gauge "kafka_server_kafkarequesthandlerpool_requesthandleravgidle_percent" []
-        "The same: a shard reads requests and works on them." =
+        "Idle fraction of the shards, which both read and handle requests, from 0 to 1." =
         |all, out| out.put(&[], all.idle_share());
     Gauge "kafka_server_kafkaserver_brokerstate" []
         "The broker's state: 1 starting, 3 running, 7 shutting down." =
@@ -291,32 +293,32 @@ metrics! {
 
     // ACLs.
     Gauge "kafka_server_plugins_authorization_denied_rate_per_minute" [class, config]
-        "What clients asked for and were not allowed to do, a minute." =
+        "Denied operations per minute." =
         |all, out| out.put(&AUTHORIZER, all.shards.iter().map(|shard| shard.denials_per_minute).sum::<f64>());
     Gauge "kafka_server_plugins_acls_total_count" [class, config]
         "ACLs of the cluster." = |all, out| out.put(&AUTHORIZER, all.image.acls.len());
     Counter "flowstone_authorization_denials_total" []
-        "What clients asked for and were not allowed to do." =
+        "Denied operations." =
         |all, out| out.put(&[], all.sum(|shard| shard.denials));
     Counter "flowstone_opa_queries_total" []
-        "Questions to the policy: those that the cache could not answer." =
+        "Queries to the OPA policy that the cache could not answer." =
         |all, out| out.put(&[], all.sum(|shard| shard.policy.queries));
     Counter "flowstone_opa_errors_total" []
-        "Questions for which the policy had no decision." =
+        "Queries for which the OPA policy returned no decision." =
         |all, out| out.put(&[], all.sum(|shard| shard.policy.errors));
     Gauge "flowstone_opa_cached_decisions" []
-        "Decisions of the policy that are in the cache." =
+        "Cached decisions of the OPA policy." =
         |all, out| out.put(&[], all.sum(|shard| shard.policy.cached));
 
     // Quotas, under the names of the JMX exporter's rules.
     Gauge "kafka_server_quota_byte_rate" [resource, user, clientId]
-        "Bytes a second that clients with a quota produce and fetch." =
+        "Bytes per second that clients with a quota produce and fetch." =
         |all, out| all.quotas(out, Figures::byte_rate);
     Gauge "kafka_server_quota_request_time" [resource, user, clientId]
-        "Time that a shard works on requests of clients with a quota for it, in percent." =
+        "Request time of clients with a request_percentage quota, in percent of one shard." =
         |all, out| all.quotas(out, Figures::request_time);
     Gauge "kafka_server_quota_throttle_time" [resource, user, clientId]
-        "Milliseconds for which clients with a quota are throttled at a time." =
+        "Throttle time of clients with a quota, in milliseconds." =
         |all, out| all.quotas(out, |used| Some(used.throttle_ms));
 
     // The audit log.
@@ -324,25 +326,25 @@ metrics! {
         "Number of the last line of the audit log." =
         |all, out| all.audit.iter().for_each(|audit| out.put(&[], audit.last));
     Counter "flowstone_audit_lost_total" []
-        "Events that are missing in the audit log, because there was no room for them." =
+        "Audit events that were dropped because the queue was full." =
         |all, out| all.audit.iter().for_each(|audit| out.put(&[], audit.lost));
     Counter "flowstone_audit_failures_total" []
         "Writes of the audit log that failed and were tried again." =
         |all, out| all.audit.iter().for_each(|audit| out.put(&[], audit.failures));
     Gauge "flowstone_audit_topic_waiting_lines" []
-        "Lines of the audit log that are not in its topic yet." =
+        "Audit log lines that are not yet in flowstone.audit.topic." =
         |all, out| all.audit.iter().filter_map(|audit| audit.topic).for_each(|(waiting, _)| out.put(&[], waiting));
     Counter "flowstone_audit_topic_dropped_total" []
-        "Lines of the audit log that were gone from its files before they were in its topic." =
+        "Audit log lines whose files were deleted before they reached flowstone.audit.topic." =
         |all, out| all.audit.iter().filter_map(|audit| audit.topic).for_each(|(_, dropped)| out.put(&[], dropped));
 
     // Logs and groups.
     Gauge "kafka_log_log_size" [topic, partition]
         "Bytes of a partition's log." = |all, out| all.logs(out, |log| log.size as i64);
     Gauge "kafka_log_log_logstartoffset" [topic, partition]
-        "First offset of a partition's log." = |all, out| all.logs(out, |log| log.start.0);
+        "Log start offset of a partition." = |all, out| all.logs(out, |log| log.start.0);
     Gauge "kafka_log_log_logendoffset" [topic, partition]
-        "Offset that the next record of a partition gets." = |all, out| all.logs(out, |log| log.end.0);
+        "Log end offset of a partition." = |all, out| all.logs(out, |log| log.end.0);
     Gauge "kafka_log_log_numlogsegments" [topic, partition]
         "Segments of a partition's log." = |all, out| all.logs(out, |log| log.segments as i64);
     Gauge "kafka_log_logmanager_offlinelogdirectorycount" []
@@ -379,10 +381,10 @@ metrics! {
         "Whether a partition has fewer replicas in sync than assigned." =
         |all, out| all.reported_partitions(out, |it| usize::from(it.isr.len() < it.replicas.len()));
     Gauge "kafka_topic_partition_leader_is_preferred" [topic, partition]
-        "Whether the first of a partition's replicas leads it." =
+        "Whether the preferred replica is the leader." =
         |all, out| all.reported_partitions(out, |it| usize::from(it.replicas.first() == Some(&it.leader)));
     Gauge "kafka_topic_partition_current_offset" [topic, partition]
-        "Offset up to which consumers may read a partition that this broker leads." =
+        "High watermark of a partition that this broker leads." =
         |all, out| all.led_logs(out, |log| log.high_watermark.0);
     Gauge "kafka_topic_partition_oldest_offset" [topic, partition]
         "First offset of a partition that this broker leads." =
@@ -392,17 +394,17 @@ metrics! {
     Gauge "kafka_consumergroup_current_offset" [consumergroup, topic, partition]
         "Offset that a group committed." = |all, out| all.group_offsets(out, |group| Some(group.offset));
     Gauge "kafka_consumergroup_current_offset_sum" [consumergroup, topic]
-        "The same, added up over a topic's partitions." =
+        "Sum of a group's committed offsets over a topic's partitions." =
         |all, out| all.group_sums(out, |group| Some(group.offset));
     Gauge "kafka_consumergroup_lag" [consumergroup, topic, partition]
-        "Records of a partition that a group has not read; missing where its leader does not answer." =
+        "Lag of a group in a partition, in records; missing if the leader does not respond." =
         |all, out| all.group_offsets(out, |group| group.lag);
     Gauge "kafka_consumergroup_lag_sum" [consumergroup, topic]
-        "The same, added up over a topic's partitions." =
+        "Lag of a group, summed over a topic's partitions." =
         |all, out| all.group_sums(out, |group| group.lag);
 
     Gauge "flowstone_consumergroup_offsets_left_out" []
-        "Committed offsets that have no series by partition, since they are too many; their sums by topic are there." =
+        "Committed offsets without a series by partition, because there are too many; the sums by topic include them." =
         |all, out| out.put(&[], all.group_offsets_left_out());
     Gauge "flowstone_consumergroups_left_out" []
         "Groups without members that have no series, since this broker coordinates too many groups." =
@@ -421,14 +423,14 @@ metrics! {
     Gauge "process_open_fds" []
         "Open file descriptors." = |all, out| out.put(&[], all.process.open_fds);
     Gauge "process_max_fds" []
-        "File descriptors that may be open; 0 is no limit." = |all, out| out.put(&[], all.process.max_fds);
+        "Limit of open file descriptors; 0 is no limit." = |all, out| out.put(&[], all.process.max_fds);
     Gauge "process_start_time_seconds" []
         "When the node started, in seconds since 1970." =
         |all, out| out.put(&[], all.node.started.0 as f64 / 1000.0);
 
     // Only in Flowstone.
     Gauge "flowstone_build_info" [version]
-        "The release that runs; always 1." = |_, out| out.put(&[env!("CARGO_PKG_VERSION")], 1);
+        "The running version, as a label; always 1." = |_, out| out.put(&[env!("CARGO_PKG_VERSION")], 1);
     Gauge "flowstone_fips_approved" [module, version, certificate]
         "1 if a FIPS module with a known certificate does all cryptography; the labels name it." =
         |_, out| fips_module(out);
@@ -436,28 +438,28 @@ metrics! {
         "The cluster that the node belongs to; always 1." =
         |all, out| out.put(&[&all.node.cluster_id], 1);
     Gauge "flowstone_cluster_offline_partitions" []
-        "Partitions of the cluster without a leader, as this node knows them; every node serves it." =
+        "Partitions of the cluster without a leader, as far as this node knows; every node reports it." =
         |all, out| out.put(&[], all.cluster().leaderless);
     Counter "flowstone_shard_busy_seconds_total" [shard]
-        "Time that a shard worked rather than waited." =
+        "Time that a shard was busy." =
         |all, out| all.by_shard(out, |shard| seconds(shard.busy_nanos));
     Gauge "flowstone_shard_mailbox_jobs" [shard]
-        "Work from other shards that waits for a shard." =
+        "Queued messages from other shards." =
         |all, out| all.by_shard(out, |shard| shard.mailbox_jobs as f64);
     Gauge "flowstone_shard_connections" [shard]
-        "Client connections that live on a shard." =
+        "Client connections of a shard." =
         |all, out| all.by_shard(out, |shard| shard.connections.values().sum::<usize>() as f64);
     Counter "flowstone_peer_faults_total" [shard]
-        "Connections closed or refused because of what their client did." =
+        "Connections that were closed or refused because the client misbehaved." =
         |all, out| all.by_shard(out, |shard| shard.peer_faults as f64);
     Counter "flowstone_accept_failures_total" []
         "Connections that could not be accepted: too many open files, most likely." =
         |all, out| out.put(&[], all.accepts_failed);
     Gauge "flowstone_memory_bytes" [shard, kind]
-        "Memory by what it is for: tails of logs, indexes, batches that wait for the disk, large requests that are arriving, requests that are worked on, fetch responses that are not sent yet." =
+        "Memory by use: log tails, indexes, unwritten batches, large requests being received, requests being handled, unsent fetch responses." =
         |all, out| all.memory_by_kind(out);
     Gauge "flowstone_memory_limit_bytes" [kind]
-        "What flowstone.memory.bytes gives each shard for tails and indexes together (store), for requests that arrive, for those worked on, and for fetch responses." =
+        "Each shard's share of flowstone.memory.bytes: for tails and indexes together (store), requests being received, requests being handled, and fetch responses." =
         |all, out| {
             out.put(&["store"], all.node.memory.store_bytes);
             out.put(&["arriving"], all.node.memory.arriving_bytes);
@@ -465,7 +467,7 @@ metrics! {
             out.put(&["responses"], all.node.memory.response_bytes);
         };
     Gauge "flowstone_buffer_bytes" [state]
-        "Buffers of the process: held by somebody, or kept for reuse." = |all, out| {
+        "Buffers of the process: in use, or kept for reuse." = |all, out| {
             out.put(&["used"], all.buffers.used);
             out.put(&["pooled"], all.buffers.pooled);
         };
@@ -473,19 +475,19 @@ metrics! {
         "Segment files that a shard keeps open." =
         |all, out| all.by_shard(out, |shard| shard.store.files as f64);
     Counter "flowstone_commit_groups_total" [shard]
-        "Group commits: all that waited, made durable together." =
+        "Group commits. A group commit makes all waiting writes of a shard durable together." =
         |all, out| all.by_shard(out, |shard| shard.store.commits.groups as f64);
     Counter "flowstone_commit_journaled_total" [shard]
         "Group commits that went to the journal: one write for all logs." =
         |all, out| all.by_shard(out, |shard| shard.store.commits.journaled as f64);
     Counter "flowstone_commit_logs_total" [shard]
-        "Logs in group commits; over the groups, the size of a group." =
+        "Logs in group commits. Divide by the number of commits for the average size." =
         |all, out| all.by_shard(out, |shard| shard.store.commits.logs as f64);
     Counter "flowstone_commit_bytes_total" [shard]
         "Bytes of group commits." =
         |all, out| all.by_shard(out, |shard| shard.store.commits.bytes as f64);
     Counter "flowstone_commit_seconds_total" [shard]
-        "Time of group commits; over the groups, the latency of one." =
+        "Time spent in group commits. Divide by the number of commits for the average latency." =
         |all, out| all.by_shard(out, |shard| seconds(shard.store.commits.nanos));
     Gauge "flowstone_commit_seconds_max" [shard]
         "The slowest group commit since the start." =
@@ -494,13 +496,13 @@ metrics! {
         "Age of the oldest group commit that has not ended; 0 if none runs. It grows while a disk hangs." =
         |all, out| all.by_shard(out, |shard| seconds(shard.store.commit_running_nanos));
     Gauge "flowstone_dir_size_bytes" [dir]
-        "Size of a data directory's volume." =
+        "Size of a log directory's volume." =
         |all, out| all.volumes().for_each(|(path, space)| out.put(&[path], space.total));
     Gauge "flowstone_dir_usable_bytes" [dir]
-        "Free space of a data directory's volume." =
+        "Free space on a log directory's volume." =
         |all, out| all.volumes().for_each(|(path, space)| out.put(&[path], space.usable));
     Gauge "flowstone_dir_encrypted" [dir]
-        "Whether the disks below a data directory are encrypted; missing where the kernel does not tell." =
+        "Whether a log directory's disks are encrypted; missing if the kernel does not report it." =
         |all, out| {
             let known = all.dirs.iter().filter_map(|dir| Some((&dir.path, dir.is_encrypted?)));
             known.for_each(|(path, is_encrypted)| out.put(&[path], u8::from(is_encrypted)));

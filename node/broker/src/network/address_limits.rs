@@ -81,7 +81,8 @@ impl BrokerAddresses {
                     // It is told once. Addresses from before stay.
                     Err(why) => {
                         known.entry(id).or_insert_with(|| {
-                        warn!("max.connections.per.ip leaves no room for the broker at {host}, it cannot be resolved: {why}");
+                        warn!("cannot resolve the broker {host}, so max.connections.per.ip allows it no extra \
+                             connections: {why}");
                         Vec::new()
                     });
                     }

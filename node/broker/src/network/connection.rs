@@ -93,7 +93,7 @@ enum End {
     Frame(#[from] FrameError),
     #[error(transparent)]
     Login(#[from] LoginError),
-    #[error("its login has expired (connections.max.reauth.ms)")]
+    #[error("the client's SASL session has expired (connections.max.reauth.ms)")]
     Expired,
     #[error("bad request: {0}")]
     Request(#[from] DecodeError),
@@ -101,7 +101,7 @@ enum End {
     ForBrokers(&'static str),
     #[error(transparent)]
     Replies(#[from] Broken),
-    #[error("the node stops")]
+    #[error("the node is shutting down")]
     Stopping,
     #[error("closed by this broker")]
     Closed,

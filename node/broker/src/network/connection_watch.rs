@@ -27,7 +27,7 @@ pub async fn watch(shard: Rc<Shard>) {
         connections.for_each(|connection| {
             let peer = connection.socket.peer();
             let unread = (is_over_limit && connection.leaves_uncounted_unread(now)).then_some(
-                "it does not read its response, and unread responses take too much memory",
+                "the client does not read its response, and unread responses use too much memory",
             );
             let in_the_way = connection.is_in_the_way(memory, shard.store.let_go_bytes(), now);
             if let Some(why) = in_the_way.or(unread) {
@@ -39,7 +39,7 @@ pub async fn watch(shard: Rc<Shard>) {
                 debug!(%peer, "closed an idle connection");
                 connection.close();
             } else if connection.is_abandoned(now) {
-                debug!(%peer, "its client went while its request waits");
+                debug!(%peer, "the client disconnected while its request was waiting");
                 connection.close();
             }
         });

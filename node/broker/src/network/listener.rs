@@ -104,8 +104,8 @@ fn why_not_bound(error: &std::io::Error) -> &'static str {
     match error.kind() {
         ErrorKind::AddrInUse => ". Another program listens there: stop it, or change listeners",
         ErrorKind::AddrNotAvailable => {
-            ". No network interface of this host has that address: correct listeners; what clients \
-             connect to from elsewhere belongs into advertised.listeners"
+            ". No network interface of this host has that address: correct listeners, and put the address that clients \
+             use into advertised.listeners"
         }
         ErrorKind::PermissionDenied => {
             ". Ports below 1024 need the capability CAP_NET_BIND_SERVICE: give it, or change listeners"

@@ -98,7 +98,9 @@ impl Handle {
         now: Instant,
     ) -> Option<&'static str> {
         if self.arrival.is_in_the_way(&memory.arriving, now, || self.socket.traffic().received) {
-            return Some("the rest of its request did not come, and others wait for the memory");
+            return Some(
+                "the client stalled within a request, and other clients wait for the memory",
+            );
         }
         let sending = now.since(self.replies.sending_since()?);
         self.replies.count_shared(let_go);
@@ -108,7 +110,9 @@ impl Handle {
             || holds_requests && (memory.requests.is_awaited() || memory.arriving.is_awaited());
         let is_unread =
             sending >= UNREAD_MAX && is_short && self.socket.traffic().sent >= UNREAD_MAX;
-        is_unread.then_some("it does not read its response, and others wait for the memory")
+        is_unread.then_some(
+            "the client does not read its response, and other clients wait for the memory",
+        )
     }
 
     /// Whether its client has stopped reading a response that no budget counts.

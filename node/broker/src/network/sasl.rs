@@ -45,7 +45,7 @@ pub enum LoginError {
     #[error("connection lost: {0}")]
     Lost(#[from] io::Error),
     /// A request that cannot be read.
-    #[error("bad request before a login: {0}")]
+    #[error("invalid request before SASL authentication: {0}")]
     Request(#[from] DecodeError),
     /// The client was refused.
     #[error(transparent)]
@@ -54,14 +54,14 @@ pub enum LoginError {
     #[error("{0}")]
     Answer(String),
     /// It took too long.
-    #[error("no login within {} seconds", LOGIN_MAX.as_secs())]
+    #[error("the client did not authenticate within {} seconds", LOGIN_MAX.as_secs())]
     TooSlow,
     /// Its frame holds memory for too long.
-    #[error("the rest of its login did not come, and others wait for the memory")]
+    #[error("the client stalled during SASL authentication, and other clients wait for the memory")]
     InTheWay,
     /// Its token holds memory for too long.
     #[error(
-        "the identity provider has not yet sent the key of its token, and others wait for the memory"
+        "the identity provider has not yet sent the key for the client's token, and other clients wait for the memory"
     )]
     KeysAreLate,
 }

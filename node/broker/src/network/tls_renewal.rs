@@ -80,7 +80,10 @@ async fn renew(shard: &Rc<Shard>, seen: &mut Files, by_signal: bool) -> bool {
     let old = shard.security.tls.loaded.borrow().clone();
     check(&config, &shard.node.listeners, &old, &mut new);
     for (listener, why) in &new.failures {
-        error!(listener, "TLS: its new settings cannot be used; the old ones stay: {why}");
+        error!(
+            listener,
+            "TLS: the listener's new settings cannot be used; keeping the old settings: {why}"
+        );
     }
     seen.extend(new.files.clone());
     if new.is_like(&old) {
@@ -91,7 +94,7 @@ async fn renew(shard: &Rc<Shard>, seen: &mut Files, by_signal: bool) -> bool {
     }
     new.keep_failed(&config, &old);
     install(shard, &new).await;
-    info!("TLS: the stores were read again; new connections use them");
+    info!("TLS: reloaded the keystore and truststore; new connections use them");
     true
 }
 
@@ -158,14 +161,14 @@ fn warn_of_ends(loaded: &Loaded) {
         if days < 0 {
             error!(listener, "the certificate has expired: clients refuse this node; renew it");
         } else if days < SOON_DAYS {
-            warn!(listener, days, "the certificate ends soon; renew it");
+            warn!(listener, days, "the certificate expires soon; renew it");
         }
         match entrance.tls.list_ends.map(days_until) {
             Some(..0) => error!(
                 listener,
                 "a revocation list has expired: clients with certificates of its CA are refused; get the new list"
             ),
-            Some(0) => warn!(listener, "a revocation list ends within a day; get the new one"),
+            Some(0) => warn!(listener, "a revocation list expires within a day; get the new list"),
             Some(1..) | None => {}
         }
     }

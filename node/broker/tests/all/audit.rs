@@ -180,7 +180,7 @@ fn the_log_goes_on_after_a_kill() {
     std::fs::write(&file, text).unwrap();
 
     let mut daemon = log.start(&[]);
-    let told = daemon.line("the audit log goes on")["audit_last"].as_str().unwrap().to_owned();
+    let told = daemon.line("opened the audit log")["audit_last"].as_str().unwrap().to_owned();
     assert!(told.starts_with("2:"), "{told}");
     create_topic(&mut daemon.connect(), "b", 1);
     assert!(daemon.end_by(Signal::TERM).success());
@@ -259,7 +259,7 @@ fn lines_are_copied_to_the_topic_once_and_cause_no_lines() {
     std::fs::remove_file(file(1)).unwrap();
     let mut daemon = log.start(&keys);
     assert_eq!(copied(&daemon, 9), (8, 1));
-    assert_eq!(daemon.line("lines of the audit log were gone")["dropped"], 1);
+    assert_eq!(daemon.line("audit log files were deleted before")["dropped"], 1);
 }
 
 #[test]

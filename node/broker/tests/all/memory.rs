@@ -112,7 +112,7 @@ fn who_leaves_much_metadata_unread_is_closed() {
     for client in &mut deaf {
         client.write_all(&frame(METADATA, 1, &body)).unwrap();
     }
-    daemon.line("closed a connection: it does not read its response, and unread responses");
+    daemon.line("closed a connection: the client does not read its response, and unread responses");
     assert!(ask(&mut daemon.connect(), METADATA, 1, &body).is_some());
 }
 

@@ -392,7 +392,7 @@ fn a_range_of_cpus_that_cannot_be_is_named() {
         let line = format!("flowstone.cpus={range}");
         let (status, stderr) = run(server_properties(&fresh_dir("cpus"), &line));
         assert_eq!(status, FAILED, "{stderr}");
-        assert!(complaint(&stderr).contains(&format!("{range:?} is no CPU")), "{stderr}");
+        assert!(complaint(&stderr).contains(&format!("{range:?} is not a CPU")), "{stderr}");
     }
 }
 

@@ -26,7 +26,7 @@ impl Inner {
         open: &Connection,
         account: &Credentials,
     ) -> Result<Instant, String> {
-        let failed = |why: &str| format!("the login of {account} failed: {why}");
+        let failed = |why: &str| format!("authentication of {account} failed: {why}");
         let conversation = match account {
             Credentials::Password(account) => credentials::with_password(account),
             Credentials::Token(client) => {
@@ -83,7 +83,7 @@ async fn begin(
     let until = now().after(KDC_WAIT_MAX);
     while CALLS.try_update(Ordering::Relaxed, Ordering::Relaxed, one_more).is_err() {
         if now() > until {
-            return Err("other logins still wait for the KDC".to_owned());
+            return Err("other authentications are still waiting for the KDC".to_owned());
         }
         sleep(KDC_LOOK).await;
     }

@@ -93,7 +93,7 @@ impl Partition {
         self.shell.tell(move |replica, effects| {
             let led = matches!(replica.role(), Role::Leader(_));
             let metadata = metadata(me, &told, &image);
-            debug!(partition = ?id, ?metadata, "follows the metadata");
+            debug!(partition = ?id, ?metadata, "applying new partition metadata");
             replica.apply(&metadata, &brokers(&image, id), &EpochsOf(&log), now(), effects);
             if led != matches!(replica.role(), Role::Leader(_)) {
                 shell.leadership_changed();

@@ -214,7 +214,7 @@ impl Shell {
             }
             Err(why) => {
                 self.work.lines.line(|left_out| {
-                    warn!(log = %log.path().display(), left_out, "cannot copy records of the leader; will try again: {why}");
+                    warn!(log = %log.path().display(), left_out, "cannot append records from the leader; will try again: {why}");
                 });
                 self.run(|replica, _| replica.append_failed(now()));
             }

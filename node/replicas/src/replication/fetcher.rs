@@ -183,7 +183,7 @@ impl Fetcher {
             }
         };
         if self.is_failing.replace(false) {
-            info!(leader = self.source.leader.0, "fetches from this broker again");
+            info!(leader = self.source.leader.0, "fetching from this broker has resumed");
         }
         let (mut bytes, mut since) = (0, 0);
         for Asked { partition, position } in asked {

@@ -32,12 +32,12 @@ pub async fn run<E: Display>(
             more.await;
             continue;
         }
-        debug!(?changes, "asks for other ISRs");
+        debug!(?changes, "requesting ISR changes");
         let request = request(context.base.node.id, context.base.node.broker_epoch(), &changes);
         let mut answers = match ask(request).await {
             Ok(response) => answers(response),
             Err(why) => {
-                debug!("cannot ask the controller for other ISRs; will try again: {why}");
+                debug!("cannot send ISR changes to the controller; will try again: {why}");
                 BTreeMap::new()
             }
         };
@@ -126,7 +126,7 @@ fn answered(context: &Context, changes: Changes, answers: &mut BTreeMap<Partitio
         let answer = answers.remove(&id).unwrap_or(Err(AlterPartitionError::Retriable));
         let Some(partition) = context.replicas.find(id) else { continue };
         if let Err(why) = &answer {
-            debug!(partition = ?id, ?why, "the ISR stays as it is");
+            debug!(partition = ?id, ?why, "the ISR was not changed");
             add(&counts.refused, 1);
         }
         match partition.isr_answered(change.id, answer) {

@@ -40,7 +40,9 @@ pub fn ask(context: &Rc<Context>, links: &Rc<Links>) {
             let ask = async |timestamp| offsets(&context, &links, leader, &all, timestamp).await;
             let both = async { Ok::<_, String>((ask(EARLIEST_LOCAL).await?, ask(LATEST).await?)) };
             let (starts, ends) = both.await.unwrap_or_else(|why| {
-                debug!("cannot ask for the ranges of a leader's logs; will try again: {why}");
+                debug!(
+                    "cannot get the start and end offsets from the leader; will try again: {why}"
+                );
                 Default::default()
             });
             for (partition, epoch) in &all {

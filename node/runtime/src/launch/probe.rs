@@ -33,8 +33,7 @@ const PATIENCE: Duration = Duration::from_secs(5);
 const AGAIN_AFTER: Duration = Duration::from_millis(50);
 
 /// The error if the kernel could not create a thread for a ring, or for a shard.
-pub const NO_THREAD: &str = "no thread can be made: raise the limit of threads \
-    (systemd TasksMax=infinity; docker run --pids-limit -1; ulimit -u)";
+pub const NO_THREAD: &str = "cannot create a thread: raise the limit of threads (systemd TasksMax=infinity; docker run --pids-limit -1; ulimit -u)";
 
 /// A broker needs at least this many open files: each connection and each segment is one.
 const OPEN_FILES_MIN: u64 = 1024;
@@ -111,7 +110,7 @@ pub enum ProbeError {
         need_mib: u64,
     },
     /// ENOMEM, although no limit of locked memory applies to this process.
-    #[error("no memory for an io_uring: free some")]
+    #[error("not enough memory for an io_uring: free some memory")]
     NoMemory,
     /// ECANCELED or EAGAIN.
     #[error("{NO_THREAD}")]

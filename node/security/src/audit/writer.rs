@@ -93,7 +93,7 @@ impl Writer {
         let mut len = file.len().await?;
         let End { mut last, mut torn, is_clean } = end_of(&file, len, newest).await?;
         if last.is_none() && len > TAIL_BYTES as u64 {
-            bail!("{newest} has no line of an audit log at its end: move the files elsewhere");
+            bail!("{newest} does not end with an audit log line: move the files elsewhere");
         }
         if last.is_none() && torn.is_some() {
             // Nothing in it can be proved. It is kept for whoever wants to know.
@@ -111,7 +111,7 @@ impl Writer {
             }
         }
         if last.is_none() && newest.first != 1 {
-            bail!("no file before {newest} has a line of an audit log: move the files elsewhere");
+            bail!("no file before {newest} contains an audit log line: move the files elsewhere");
         }
         if !is_clean && len > 0 {
             // What is behind its last line stays. The first line of the next file explains it.
@@ -149,7 +149,7 @@ impl Writer {
 
     async fn run(mut self, done: Sender<()>) {
         let last = self.recorder.last();
-        info!(audit_last = %last, dir = %self.dir.display(), "the audit log goes on");
+        info!(audit_last = %last, dir = %self.dir.display(), "opened the audit log");
         let mut lines = Vec::new();
         self.recorder.started(wall_clock(), self.torn.as_ref(), &mut lines);
         let mut is_last = false;
@@ -172,7 +172,7 @@ impl Writer {
             }
             is_last = self.gather(&mut lines).await;
         }
-        info!(audit_last = %self.recorder.last(), "the audit log ends");
+        info!(audit_last = %self.recorder.last(), "closed the audit log");
         let _ = done.send(()); // The node may not have waited for it.
     }
 
@@ -231,7 +231,7 @@ impl Writer {
             self.file = self.insist(async || open_file(&self.dir, name).await).await;
             self.len = 0;
             self.files.push(name);
-            info!(audit_last = %last, file = %name, "the audit log goes on in another file");
+            info!(audit_last = %last, file = %name, "rolled the audit log to a new file");
         }
         let surplus = self.files.len().saturating_sub(self.files_max);
         if surplus > 0 {
@@ -255,7 +255,7 @@ impl Writer {
         loop {
             let why = match attempt().await {
                 Ok(done) if is_told => {
-                    info!("the audit log is written again");
+                    info!("writes to the audit log have resumed");
                     return done;
                 }
                 Ok(done) => return done,
@@ -264,7 +264,7 @@ impl Writer {
             self.post.counts.failures.fetch_add(1, Relaxed);
             if !is_told {
                 let dir = self.dir.display();
-                error!(%dir, %why, "the audit log cannot be written: events wait, and are lost when there is no more room");
+                error!(%dir, %why, "the audit log cannot be written: events are queued, and are lost when the queue is full");
             }
             is_told = true;
             sleep(RETRY).await;

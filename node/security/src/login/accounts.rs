@@ -27,11 +27,14 @@ impl Accounts {
             }
             let name = config.listener_text(listener, key).unwrap_or_default();
             let mechanism = SaslMechanism::named(name).with_context(|| {
-                format!("listener {listener}: nodes cannot log in by {name:?}: set {key}")
+                format!("listener {listener}: nodes cannot authenticate with {name:?}: set {key}")
             })?;
             let jaas_key = || mechanism_key(listener, mechanism, JAAS);
             let Some(line) = config.mechanism_text(listener, mechanism, JAAS) else {
-                let why = format!("{} is missing: it says whom this node logs in as", jaas_key());
+                let why = format!(
+                    "{} is missing: this node needs it to authenticate to other nodes",
+                    jaas_key()
+                );
                 return Ok(Some(Err(why)));
             };
             let module = jaas::parse(line).with_context(jaas_key)?;

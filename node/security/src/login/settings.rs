@@ -248,8 +248,9 @@ fn bearer(config: &Config, listener: &str, module: &LoginModule) -> anyhow::Resu
     }
     if !handler.trim().ends_with(".OAuthBearerValidatorCallbackHandler") {
         warn!(
-            "listener {listener} takes unsigned OAuth tokens: everybody can log in as any user. For signed tokens, set {} to \
-             org.apache.kafka.common.security.oauthbearer.OAuthBearerValidatorCallbackHandler, and {}",
+            "listener {listener} accepts unsigned OAuth tokens: anybody can authenticate as any user. For signed \
+             tokens, set {} to org.apache.kafka.common.security.oauthbearer.OAuthBearerValidatorCallbackHandler, and \
+             {}",
             mechanism_key(listener, OWN, HANDLER),
             KEYS_URL
         );
@@ -265,8 +266,8 @@ fn bearer(config: &Config, listener: &str, module: &LoginModule) -> anyhow::Resu
     };
     if signed.issuer.is_none() || signed.audiences.is_empty() {
         warn!(
-            "listener {listener} may take OAuth tokens that are meant for others: set sasl.oauthbearer.expected.issuer and \
-             sasl.oauthbearer.expected.audience"
+            "listener {listener} may accept OAuth tokens that are meant for other services: set \
+             sasl.oauthbearer.expected.issuer and sasl.oauthbearer.expected.audience"
         );
     }
     let place = with_settings(config, listener, OWN, |settings, cas| {

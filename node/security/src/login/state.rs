@@ -90,15 +90,17 @@ pub struct Answer {
 pub enum Refused {
     /// Another request than the one that is next.
     #[error(
-        "{} came before a login; security.protocol of clients must be that of this listener",
+        "unexpected {} request before SASL authentication; the client's security.protocol must match this listener",
         name(*.0)
     )]
     Unexpected(i16),
     /// The mechanism is not on.
-    #[error("the client wants to log in by {0:?}, which is not in sasl.enabled.mechanisms")]
+    #[error(
+        "the client requested the SASL mechanism {0:?}, which is not in sasl.enabled.mechanisms"
+    )]
     Mechanism(String),
     /// A renewal by another mechanism.
-    #[error("the client wants to renew its login by {0:?} instead of {1}")]
+    #[error("the client requested re-authentication with {0:?} instead of {1}")]
     OtherMechanism(String, &'static str),
     /// A renewal as another user.
     #[error("Cannot change principals during re-authentication from {from}: {to}")]
@@ -109,7 +111,7 @@ pub enum Refused {
         to: Arc<str>,
     },
     /// The mechanism refused.
-    #[error("login by {1} failed: {0}")]
+    #[error("{1} authentication failed: {0}")]
     Invalid(Invalid, &'static str),
 }
 

@@ -225,7 +225,7 @@ impl Decisions {
         }
         let Ok(body) = serde_json::from_slice::<Value>(&body) else {
             return Err(Failure::NoAnswer(format!(
-                "{url}: status {status}, and the body is no JSON"
+                "{url}: status {status}, and the body is not JSON"
             )));
         };
         if status != 200 {

@@ -59,7 +59,7 @@ impl Inner {
         };
         if let Err(error) = self.begin_move(to) {
             let (log, to) = (self.path(), shard.config.dirs[to].path().display());
-            warn!(log = %log.display(), %to, %error, "move between log directories not begun");
+            warn!(log = %log.display(), %to, %error, "cannot start a move between log directories");
         }
     }
 }

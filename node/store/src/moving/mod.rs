@@ -52,7 +52,7 @@ pub enum MoveError {
     #[error(transparent)]
     Offline(#[from] StorageError),
     /// The future directory could not be made. The reason was logged.
-    #[error("the future replica could not be made")]
+    #[error("the future replica could not be created")]
     NotBegun,
     /// The log directory remembers no more replicas that do not exist yet.
     #[error("too many replicas that do not exist are assigned to this log directory")]

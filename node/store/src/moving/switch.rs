@@ -67,7 +67,8 @@ impl Inner {
             if let Some(log) = log.upgrade()
                 && is_still_paused.replace(false)
             {
-                warn!(log = %log.path().display(), "a disk is too slow for the switch to the future replica: the log goes on, and the switch is tried again");
+                warn!(log = %log.path().display(), "a disk is too slow for the switch to the future replica: the log stays in its directory, and \
+                     the switch will be retried");
                 log.end_pause();
             }
         });

@@ -199,7 +199,7 @@ impl Inner {
             Aim::Below(base) | Aim::Nothing { base, .. } => {
                 let log_start =
                     if let Aim::Nothing { log_start, .. } = aim { log_start } else { base };
-                tracing::info!(log = %self.path().display(), %start, %end, %base, %log_start, "the log begins anew, empty");
+                tracing::info!(log = %self.path().display(), %start, %end, %base, %log_start, "truncating the log fully and starting at a new offset");
                 self.take_alone(Offset::ZERO).await?;
                 self.begin_anew(base, log_start).await
             }

@@ -22,7 +22,7 @@ pub enum NotCopied {
         end: Offset,
     },
     /// Its last offset is below its first one, or is the last one that there is.
-    #[error("the batch at offset {base} cannot end {delta} offsets later")]
+    #[error("the batch at offset {base} has an invalid lastOffsetDelta ({delta})")]
     Offsets {
         /// Its base offset.
         base: Offset,

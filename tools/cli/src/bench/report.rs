@@ -138,7 +138,7 @@ impl Report {
         }
         match &self.broker {
             None => text.push_str(
-                "broker: not on this machine (or not ours to see), so its CPU time is not known\n",
+                "broker: not on this machine, or not visible to this user, so its CPU time is not known\n",
             ),
             Some((pid, cpu, memory)) => {
                 let name = format!("broker (pid {pid})");

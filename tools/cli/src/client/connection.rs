@@ -15,7 +15,7 @@ use super::socket::Socket;
 use super::{CLIENT_ID, Security};
 use crate::failure::Failure;
 
-/// Most bytes of a response; whatever says more is no Kafka broker.
+/// Maximum size of a response; whatever says more is no Kafka broker.
 const RESPONSE_BYTES_MAX: usize = 1 << 30;
 
 /// A connection to a broker. Its calls run in [`block_on`].
@@ -108,7 +108,7 @@ fn log_in(
     account: &Credentials,
 ) -> Result<(), Error> {
     let address = connection.address();
-    let what = || format!("the login of {account} at {address}");
+    let what = || format!("authentication of {account} at {address}");
     let impossible = |why: String| Error::Invalid(format!("{} cannot begin: {why}", what()));
     let host = address.rsplit_once(':').map_or(address, |(host, _)| host);
     let mut conversation = security.converse(account, host).map_err(impossible)?;

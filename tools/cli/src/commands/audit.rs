@@ -30,7 +30,7 @@ The exit status is 5 if a line is missing or was changed. The message names the 
 /// `flowstone audit`.
 #[derive(Subcommand, Debug)]
 pub enum Audit {
-    /// Prove that no line is missing and none was changed
+    /// Verify that no line is missing or changed
     #[command(after_help = EXAMPLES)]
     Verify(Verify),
 }
@@ -110,7 +110,7 @@ fn files(path: &Path) -> anyhow::Result<Vec<(FileName, PathBuf)>> {
     let shown = path.display();
     let name = |path: &Path| path.file_name()?.to_str()?.parse::<FileName>().ok();
     if !path.is_dir() {
-        let missing = || Failure::Usage(format!("{shown} is no file of an audit log"));
+        let missing = || Failure::Usage(format!("{shown} is not an audit log file"));
         fs::metadata(path).with_context(|| format!("cannot read {shown}"))?;
         return Ok(vec![(name(path).ok_or_else(missing)?, path.to_owned())]);
     }
@@ -120,7 +120,7 @@ fn files(path: &Path) -> anyhow::Result<Vec<(FileName, PathBuf)>> {
         found.extend(name(&path).map(|name| (name, path)));
     }
     if found.is_empty() {
-        return Err(Failure::Usage(format!("{shown} has no file of an audit log")).into());
+        return Err(Failure::Usage(format!("{shown} contains no audit log file")).into());
     }
     Ok(found)
 }
@@ -281,7 +281,7 @@ mod tests {
 
         fs::write(&middle, "{\"numb").unwrap();
         let found = problems(&files, &[]);
-        assert!(found[0].contains("3.jsonl:1: it is no line of an audit log"), "{found:?}");
+        assert!(found[0].contains("3.jsonl:1: it is not an audit log line"), "{found:?}");
         fs::remove_dir_all(dir).unwrap();
     }
 }

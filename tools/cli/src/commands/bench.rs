@@ -53,10 +53,10 @@ pub enum Bench {
 
 #[derive(Args, Debug)]
 struct Shared {
-    /// Connections, spread over the brokers that lead
+    /// Connections, spread over the partition leaders
     #[arg(short, long, default_value_t = 1)]
     connections: usize,
-    /// Most requests in flight on a connection
+    /// Maximum number of requests in flight on a connection
     #[arg(short, long, default_value_t = 5)]
     in_flight: usize,
     /// Duration of the measurement
@@ -109,7 +109,7 @@ pub struct BenchConsume {
     /// Fetches a second. Default: no limit
     #[arg(short, long, value_name = "RATE")]
     rate: Option<f64>,
-    /// Most bytes of a response
+    /// Maximum size of a response
     #[arg(long, value_name = "BYTES", default_value = "1MiB", value_parser = units::bytes)]
     fetch_bytes: u64,
 }

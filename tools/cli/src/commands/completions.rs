@@ -33,7 +33,7 @@ impl Completions {
 #[derive(Args, Debug)]
 #[command(after_help = "Examples:\n  flowstone man-pages /usr/local/share/man/man1")]
 pub struct ManPages {
-    /// The folder; it must exist
+    /// The directory; it must exist
     dir: PathBuf,
 }
 

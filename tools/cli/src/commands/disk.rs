@@ -21,7 +21,7 @@ Examples:
   sudo flowstone disk prepare /dev/nvme1n1
   sudo flowstone disk prepare /dev/nvme1n1 --yes --recovery-key-file /root/disk1.key
 
-The disk gets LUKS2, XFS and a folder below /var/lib/flowstone. It is mounted now and at each boot.
+The disk gets LUKS2, XFS and a mount point below /var/lib/flowstone. It is mounted now and at each boot.
 The TPM opens it as long as the state of Secure Boot (PCR 7) stays as it is, and the recovery key always.";
 
 /// `flowstone disk`.
@@ -37,7 +37,7 @@ pub enum Disk {
 pub struct Prepare {
     /// The disk or partition to erase, such as /dev/nvme1n1
     device: PathBuf,
-    /// Name of the encrypted disk, and of its folder below /var/lib/flowstone [default: disk1, or the next that is free]
+    /// Name of the encrypted disk, and of its mount point below /var/lib/flowstone [default: disk1, or the next that is free]
     #[arg(long, value_parser = disk::parse_name)]
     name: Option<String>,
     /// Only show the steps

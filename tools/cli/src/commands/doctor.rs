@@ -27,7 +27,7 @@ records.";
 /// The file of the packages.
 const FILE: &str = "/etc/flowstone/server.properties";
 
-/// Say what is wrong with a node, its cluster and its host, and what to do.
+/// Diagnose a node, its cluster and its host, and show what to do.
 #[derive(Args, Debug)]
 #[command(after_help = EXAMPLES)]
 pub struct Doctor {
@@ -37,10 +37,10 @@ pub struct Doctor {
     /// Review the cluster before production instead
     #[arg(long)]
     readiness: bool,
-    /// Also write a tar file for support
+    /// Also write a support bundle to this tar file
     #[arg(long, value_name = "FILE")]
     bundle: Option<PathBuf>,
-    /// Look at the /proc, /sys and /etc in this folder
+    /// Read the /proc, /sys and /etc in this directory
     #[arg(long, value_name = "DIR", default_value = "/")]
     root: PathBuf,
 }

@@ -26,14 +26,14 @@ drill.properties names credentials, each a file with Kafka's client properties, 
   expired.login=refused
 
 Each credential is tried at each broker, or at the addresses in NAME.servers. Listeners without encryption are wrong, unless the
-file has plaintext.listeners=allowed. Nothing on the cluster is changed. Refused logins and denials count in its metrics.
+file has plaintext.listeners=allowed. Nothing on the cluster is changed. Failed authentications and denials appear in its metrics.
 
 The exit status is 1 if something is not as expected, or could not be tried.";
 
 /// `flowstone drill`.
 #[derive(Subcommand, Debug)]
 pub enum Drill {
-    /// Try credentials, permissions and listeners
+    /// Test credentials, permissions and listeners
     #[command(after_help = EXAMPLES)]
     Security(Security),
 }
@@ -41,7 +41,7 @@ pub enum Drill {
 /// `flowstone drill security`.
 #[derive(Args, Debug)]
 pub struct Security {
-    /// What should happen
+    /// The file that lists the credentials and the expected results
     #[arg(value_name = "FILE")]
     plan: PathBuf,
 }

@@ -13,7 +13,7 @@ Examples:
   flowstone fips status
   flowstone fips status --json
 
-It loads and tests the module as flowstoned does at its start. A node that runs tells its own module in the metric
+It loads and tests the module as flowstoned does at its start. A running node reports its module in the metric
 flowstone_fips_approved. The certificate is that of the module, not of Flowstone.
 The exit status is 0 only with a module whose certificate is known.";
 

@@ -36,7 +36,7 @@ All nodes of a cluster get the same cluster id. Unless controller.quorum.voters 
 one of --standalone, --initial-controllers and --no-initial-controllers.";
 const INFO_EXAMPLES: &str = "Examples:\n  flowstone info -c server.properties";
 
-/// Write a node's identity to its log directories, before its first start.
+/// Format a node's log directories, before its first start.
 #[derive(Args, Debug)]
 #[command(after_help = FORMAT_EXAMPLES)]
 pub struct Format {

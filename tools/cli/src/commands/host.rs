@@ -32,10 +32,10 @@ What is set, and the values from before, are in /etc/sysctl.d/zz-flowstone-host.
 /// `flowstone host`.
 #[derive(Subcommand, Debug)]
 pub enum Host {
-    /// Say what of this host is right for a node, what is not, and what that costs
+    /// Check this host's settings, and show the cost of each wrong one
     #[command(after_help = CHECK_EXAMPLES)]
     Check(Check),
-    /// Set what `host check` warns of, as far as it can be set
+    /// Correct the settings that `host check` warns about, where possible
     #[command(after_help = TUNE_EXAMPLES)]
     Tune(Tune),
 }
@@ -43,10 +43,10 @@ pub enum Host {
 /// `flowstone host check`.
 #[derive(Args, Debug)]
 pub struct Check {
-    /// The node's server.properties, to look at its disks too
+    /// The node's server.properties, to check its disks too
     #[arg(short, long, value_name = "FILE")]
     config: Option<PathBuf>,
-    /// Look at the /proc, /sys and /etc in this folder
+    /// Read the /proc, /sys and /etc in this directory
     #[arg(long, value_name = "DIR", default_value = "/")]
     root: PathBuf,
 }
@@ -57,10 +57,10 @@ pub struct Tune {
     /// Only show what would change
     #[arg(long)]
     dry_run: bool,
-    /// Restore the values from before
+    /// Restore the previous values
     #[arg(long, conflicts_with = "dry_run")]
     undo: bool,
-    /// Change the /proc, /sys and /etc in this folder
+    /// Change the /proc, /sys and /etc in this directory
     #[arg(long, value_name = "DIR", default_value = "/")]
     root: PathBuf,
 }

@@ -15,11 +15,11 @@ Examples:
   flowstone size --write 100MB --retention 7d
   flowstone size --write 20MB --retention 30d --readers 5 --partitions 2000 --disks 2 --disk-bytes 3.84TB";
 
-/// Say how many nodes, cores and disks a workload needs.
+/// Estimate the nodes, cores and disks that a workload needs.
 #[derive(Args, Debug)]
 #[command(after_help = EXAMPLES)]
 pub struct Size {
-    /// What producers send in a second at the busiest time, compressed, such as 100MB
+    /// Peak produce rate per second, after compression, such as 100MB
     #[arg(long, value_name = "BYTES", value_parser = units::bytes)]
     write: u64,
     /// How long records are kept, such as 7d
@@ -28,7 +28,7 @@ pub struct Size {
     /// How many consumer groups read each record
     #[arg(long, value_name = "N", default_value_t = 2)]
     readers: u32,
-    /// Copies of each record
+    /// The replication factor
     #[arg(long, value_name = "N", default_value_t = 1, value_parser = clap::value_parser!(u32).range(1..=100))]
     replicas: u32,
     /// Partitions of all topics

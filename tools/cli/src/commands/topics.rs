@@ -151,7 +151,7 @@ impl Create {
         match created {
             Err(failure) if self.if_not_exists && failure.is(ErrorCode::TopicAlreadyExists) => {
                 let answer = json!({ "topic": self.topic, "created": false });
-                Ok(done(common.json, &answer, format_args!("{} is there already", self.topic))?)
+                Ok(done(common.json, &answer, format_args!("{} already exists", self.topic))?)
             }
             Err(failure) => Err(failure.into()),
             Ok(answer) => {

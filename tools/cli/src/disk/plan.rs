@@ -190,14 +190,14 @@ pub fn steps(wanted: &Wanted) -> Vec<Step> {
     let mut words = groups.iter().flat_map(|groups| ["-d", groups]).collect::<Vec<_>>();
     words.push(&opened);
     steps.extend([
-        Step::run("Make the file system", "mkfs.xfs", &words),
+        Step::run("Create the file system", "mkfs.xfs", &words),
         Step::add(
             "Mount the disk at each boot",
             FSTAB,
             format!("{opened} {folder} xfs {MOUNT_OPTIONS} 0 0"),
         ),
         reload(),
-        Step::run("Make the folder", "mkdir", &["--parents", &folder])
+        Step::run("Create the mount point", "mkdir", &["--parents", &folder])
             .undone_by("rmdir", &[&folder]),
         Step::run("Mount the disk", "mount", &[&folder]).undone_by("umount", &[&folder]),
         Step::run("Give the disk to the service", "chown", &[&format!("{OWNER}:{OWNER}"), &folder]),

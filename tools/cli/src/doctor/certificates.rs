@@ -36,16 +36,16 @@ pub fn check(facts: &Facts) -> Option<Finding> {
         Err(why) => return Some(Finding::unknown(CHECK, why)),
     };
     let Some(least) = certificates.iter().map(|it| it.seconds_left).min() else {
-        return Some(Finding::unknown(CHECK, "the metrics of the node name none"));
+        return Some(Finding::unknown(CHECK, "the node's metrics list no certificate"));
     };
     if least >= SECONDS_LEFT_MIN {
-        let found = format!("the first ends in {} days", least / DAY_SECONDS);
+        let found = format!("the first expires in {} days", least / DAY_SECONDS);
         return Some(Finding::good(CHECK, found));
     }
     let text = |Certificate { listener, seconds_left }: &Certificate| match seconds_left {
         ..=0 => format!("listener {listener}: expired"),
-        1..DAY_SECONDS => format!("listener {listener}: ends within a day"),
-        _ => format!("listener {listener}: ends in {} days", seconds_left / DAY_SECONDS),
+        1..DAY_SECONDS => format!("listener {listener}: expires within a day"),
+        _ => format!("listener {listener}: expires in {} days", seconds_left / DAY_SECONDS),
     };
     let ending = certificates.iter().filter(|it| it.seconds_left < SECONDS_LEFT_MIN);
     let evidence: Vec<String> = ending.map(text).collect();

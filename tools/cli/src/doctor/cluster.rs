@@ -41,7 +41,8 @@ pub fn check(cluster: &ClusterFacts) -> Vec<Finding> {
 fn fenced(cluster: &ClusterFacts) -> Finding {
     let fenced = cluster.brokers.iter().filter(|broker| broker.fenced);
     let evidence: Vec<_> = fenced.map(|it| format!("broker {} is fenced", it.id)).collect();
-    let advice = "The controller does not hear from it. See `systemctl status flowstone` on its host, and the network between them.";
+    let advice = "The controller receives no heartbeats from the broker. See `systemctl status flowstone` on its host, and \
+         check the network between them.";
     judge("brokers", State::Wrong, &evidence, &format!("{} serve", cluster.brokers.len()), advice)
 }
 
@@ -53,27 +54,35 @@ fn advertised(cluster: &ClusterFacts) -> Finding {
             Some(format!("broker {} at {}: {why}", it.id, it.address))
         })
         .collect();
-    let advice = "Clients are told this address. If the broker is down, start it. If it runs, set advertised.listeners to a name and port that clients reach, and restart the broker.";
-    judge("addresses", State::Wrong, &evidence, "each broker is reached where it says", advice)
+    let advice = "The broker advertises this address. If the broker is down, start it. If it runs, set advertised.listeners \
+         to a name and port that clients can reach, and restart the broker.";
+    judge(
+        "addresses",
+        State::Wrong,
+        &evidence,
+        "each broker is reachable at its advertised address",
+        advice,
+    )
 }
 
 fn controllers(cluster: &ClusterFacts) -> Option<Finding> {
     const CHECK: &str = "controllers";
     let quorum = cluster.quorum.as_ref()?;
     if quorum.leader < 0 {
-        let advice = "Topics cannot be created or changed, and failed brokers are not replaced. Start the controllers that are away: more than half must run.";
+        let advice = "Topics cannot be created or changed, and no leaders are elected. Start the controllers that are down: \
+             more than half must run.";
         return Some(Finding::new(
             CHECK,
             State::Wrong,
-            "no controller leads, or the broker does not reach it",
+            "no controller is active, or the broker cannot reach it",
             advice,
         ));
     }
     // A quiet cluster writes few records, so a controller that is away lacks few.
     let trouble = |&Voter { id, lag, silent_ms, .. }: &Voter| match lag {
-        None => Some(format!("controller {id} was not heard since the election")),
+        None => Some(format!("controller {id} has not fetched since the election")),
         Some(_) if silent_ms > CONTROLLER_SILENCE_MS_MAX => {
-            Some(format!("controller {id} was not heard for {} s", silent_ms / 1000))
+            Some(format!("controller {id} has not fetched for {} s", silent_ms / 1000))
         }
         Some(lag) => {
             (lag > CONTROLLER_LAG_MAX).then(|| format!("controller {id} lacks {lag} records"))
@@ -81,7 +90,7 @@ fn controllers(cluster: &ClusterFacts) -> Option<Finding> {
     };
     let evidence: Vec<_> = quorum.voters.iter().filter_map(trouble).collect();
     let advice =
-        "It is away or slow, and the next failure may stop the cluster. See the log of its node.";
+        "The controller is down or slow, and the next failure may stop the cluster. See its log.";
     let good = format!("{} leads", quorum.leader);
     Some(judge(CHECK, State::Warning, &evidence, &good, advice))
 }
@@ -111,14 +120,15 @@ fn refusing(cluster: &ClusterFacts) -> Finding {
     let evidence = partitions(cluster, |topic, partition| {
         partition.leader >= 0 && partition.isr.len() < min_in_sync(topic, partition.replicas.len())
     });
-    let advice = "Producers with acks=all are refused: fewer replicas are in sync than min.insync.replicas. Bring back the brokers that are away.";
-    judge("writable", State::Wrong, &evidence, "each partition takes acks=all", advice)
+    let advice = "Producers with acks=all are refused: fewer replicas are in sync than min.insync.replicas. Start the \
+         brokers that are down.";
+    judge("writable", State::Wrong, &evidence, "each partition accepts acks=all", advice)
 }
 
 fn lagging_replicas(cluster: &ClusterFacts) -> Finding {
     let evidence =
         partitions(cluster, |_, partition| partition.isr.len() < partition.replicas.len());
-    let advice = "Some of their replicas are not in sync: a broker is away or slow. `flowstone topics describe` shows which.";
+    let advice = "Some of their replicas are not in sync: a broker is down or slow. `flowstone topics describe` shows which.";
     judge("replicas", State::Warning, &evidence, "all are in sync", advice)
 }
 

@@ -95,7 +95,7 @@ fn in_force(facts: &Facts, file: &NodeFile) -> Option<Finding> {
     let brokers = &facts.cluster.as_ref().ok()?.brokers;
     let broker = brokers.iter().find(|broker| broker.id == file.node)?;
     if broker.settings.is_empty() {
-        return Some(Finding::unknown(CHECK, format!("broker {} does not say", broker.id)));
+        return Some(Finding::unknown(CHECK, format!("broker {} does not report them", broker.id)));
     }
     let differs = |(key, value): (&String, &Option<String>)| {
         let running = broker.settings.get(key).filter(|running| !running.is_dynamic())?;

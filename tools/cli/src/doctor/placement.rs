@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use super::{Broker, ClusterFacts, NodeFile, Topic, Voter, host_of, judge, some_of};
 use crate::finding::{Finding, State};
 
-/// Copies of each record that survive a failure while one broker is down for maintenance.
+/// The replication factor that survive a failure while one broker is down for maintenance.
 const REPLICAS_ADVISED: usize = 3;
 
 /// Every point. `node` is the file of this host.
@@ -25,7 +25,7 @@ fn controllers(voters: &[Voter]) -> Finding {
     let count = voters.len();
     let warning = |found: String, advice| Finding::new(CHECK, State::Warning, found, advice);
     if count < 3 {
-        let advice = "The cluster stands still while one is away. Three tolerate the loss of one, five of two.";
+        let advice = "The quorum is lost while one controller is down. Three controllers tolerate the loss of one, and five of two.";
         return warning(count.to_string(), advice);
     }
     for host in voters.iter().filter_map(|voter| voter.host.as_ref()) {
@@ -36,7 +36,7 @@ fn controllers(voters: &[Voter]) -> Finding {
         }
     }
     if count.is_multiple_of(2) {
-        let advice = "An even number tolerates no more than one less. Take three or five.";
+        let advice = "An even number of controllers tolerates no more failures than one controller fewer. Run three or five.";
         return warning(count.to_string(), advice);
     }
     Finding::good(CHECK, count.to_string())
@@ -90,12 +90,13 @@ fn replicas(cluster: &ClusterFacts) -> Finding {
     const CHECK: &str = "copies of records";
     let single = topics(cluster, |topic| copies(topic) == Some(1));
     if !single.is_empty() {
-        let advice = "A failed disk or node takes these records away, for good if it cannot be repaired. Keep three copies on three nodes, or backups.";
+        let advice = "If a disk or node fails, these records are unavailable, or lost if it cannot be repaired. Keep three \
+             replicas on three nodes, or backups.";
         return Finding::new(CHECK, State::Warning, format!("one: {}", some_of(&single)), advice);
     }
     let few = topics(cluster, |topic| copies(topic).is_some_and(|count| count < REPLICAS_ADVISED));
     if !few.is_empty() {
-        let advice = "While one broker is down for maintenance, a failure of the other stops these topics. Keep three copies.";
+        let advice = "While one broker is down for maintenance, a failure of the other stops these topics. Keep three replicas.";
         return Finding::new(CHECK, State::Warning, format!("two: {}", some_of(&few)), advice);
     }
     // Before production, most topics are still to come.
@@ -106,7 +107,7 @@ fn replicas(cluster: &ClusterFacts) -> Finding {
             (count < REPLICAS_ADVISED).then(|| format!("broker {}: {key}={count}", broker.id))
         })
     });
-    let advice = "Topics that are created later get so few copies. Set 3, on all nodes.";
+    let advice = "New topics get too few replicas. Set the key to 3 on all nodes.";
     let good = if cluster.topics.is_empty() {
         "no topics are seen"
     } else {
@@ -123,8 +124,9 @@ fn acknowledgements(cluster: &ClusterFacts) -> Finding {
         (!(2..copies).contains(&needed))
             .then(|| format!("{}: {needed} of {copies} replicas", topic.name))
     });
-    let advice = "With one, an acknowledged record may be on a single disk. With all, each restart stops producers. Set min.insync.replicas=2.";
-    let good = "no topic with three copies waits for one only, or for all";
+    let advice = "With min.insync.replicas=1, an acknowledged record may be on a single disk. If it equals the replication \
+         factor, each restart stops producers. Set min.insync.replicas=2.";
+    let good = "no topic with three replicas requires only one in-sync replica, or all of them";
     judge("acknowledgements", State::Warning, &evidence.collect::<Vec<_>>(), good, advice)
 }
 
@@ -134,7 +136,8 @@ fn racks(cluster: &ClusterFacts) -> Finding {
     if cluster.brokers.len() < 2 || without == 0 {
         return Finding::good(CHECK, format!("brokers: {}", cluster.brokers.len()));
     }
-    let advice = "All copies of a partition may be in one rack and fail together. Set broker.rack.";
+    let advice =
+        "All replicas of a partition may be in one rack and fail together. Set broker.rack.";
     Finding::new(CHECK, State::Warning, format!("{without} brokers without broker.rack"), advice)
 }
 
@@ -151,12 +154,13 @@ fn spread(cluster: &ClusterFacts) -> Finding {
                 || share(&partition.replicas, |broker| Some(host_of(&broker.address)))
         })
     });
-    let advice = "These topics have partitions whose copies are all in one rack, or at one host name, and fail together. Move them with kafka-reassign-partitions.sh.";
+    let advice = "These topics have partitions whose replicas are all in one rack or on one host, and fail together. Move \
+         them with kafka-reassign-partitions.sh.";
     judge(
         "places of copies",
         State::Warning,
         &evidence,
-        "no partition has all of several copies in one place",
+        "no replicated partition has all its replicas in one place",
         advice,
     )
 }

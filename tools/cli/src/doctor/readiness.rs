@@ -37,7 +37,7 @@ pub fn check(facts: &Facts) -> Vec<Finding> {
     findings.extend([
         by_hand(
             "alerts",
-            "Load alerts.yml into Prometheus, stop a node, and see that somebody is told.",
+            "Load alerts.yml into Prometheus, stop a node, and check that somebody is notified.",
         ),
         by_hand(
             "failover",
@@ -52,7 +52,7 @@ pub fn check(facts: &Facts) -> Vec<Finding> {
 /// What was not read must not pass for ready.
 fn left_out(cluster: &ClusterFacts) -> Option<Finding> {
     let away = cluster.brokers.iter().filter(|broker| broker.fenced || broker.reached.is_err());
-    let away = away.map(|broker| format!("broker {} is away", broker.id));
+    let away = away.map(|broker| format!("broker {} is unreachable", broker.id));
     let evidence: Vec<String> = away.chain(cluster.unanswered.iter().cloned()).collect();
     let advice = "This review is not complete. It needs all brokers, and Describe and DescribeConfigs on the cluster and on all topics.";
     (!evidence.is_empty())
@@ -168,7 +168,7 @@ fn retention(cluster: &ClusterFacts, node: Option<&NodeFile>) -> Finding {
     }
     let by_time = topics(cluster, |topic| is_deleted(topic) && is(topic, "retention.bytes", "-1"));
     if by_time.is_empty() {
-        return Finding::good(CHECK, "what is kept fits the disks");
+        return Finding::good(CHECK, "the retained data fits on the disks");
     }
     let advice = "Only time limits these topics: producers that send more than usual fill the disk. Set retention.bytes as well.";
     Finding::new(CHECK, State::Warning, some_of(&by_time), advice)
@@ -177,7 +177,7 @@ fn retention(cluster: &ClusterFacts, node: Option<&NodeFile>) -> Finding {
 fn advertised(broker: &Broker) -> Finding {
     const CHECK: &str = "addresses";
     let host = host_of(&broker.address);
-    let found = format!("broker {}: clients are told {}", broker.id, broker.address);
+    let found = format!("broker {}: advertises {}", broker.id, broker.address);
     if !is_loopback(host) {
         return Finding::good(CHECK, found);
     }
@@ -200,7 +200,7 @@ fn durability(cluster: &ClusterFacts) -> Finding {
     if let Some((owner, _)) = values.iter().find(|(_, value)| value.is_empty())
         && weak.is_empty()
     {
-        return Finding::unknown(CHECK, format!("{owner} does not say"));
+        return Finding::unknown(CHECK, format!("{owner} does not report it"));
     }
     let advice =
         "A power cut loses records that were acknowledged. Set flowstone.durability=flushed.";
@@ -223,7 +223,7 @@ fn metrics(broker: &Broker) -> Finding {
     let found =
         format!("broker {}: {}", broker.id, if address.is_empty() { "off" } else { address });
     let advice = match address {
-        "" => "Nobody is told of a full disk or a failed node. Set flowstone.metrics.listener.",
+        "" => "No alert can report a full disk or a failed node. Set flowstone.metrics.listener.",
         _ if is_loopback(host) => {
             "Prometheus can read them on this host only. Set flowstone.metrics.listener=0.0.0.0:9644 if it runs elsewhere."
         }

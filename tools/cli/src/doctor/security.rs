@@ -92,7 +92,8 @@ fn access(broker: &Broker) -> Finding {
         return warning("none", advice);
     }
     if broker.setting("super.users").split(';').any(|user| user.trim() == ANONYMOUS) {
-        let advice = "Whoever does not log in may do everything. Give the nodes logins or certificates, and name those in super.users.";
+        let advice = "Unauthenticated clients may do everything. Give the nodes SASL users or certificates, and put those \
+             principals into super.users.";
         return warning(&format!("{ANONYMOUS} is a super user"), advice);
     }
     if broker.setting("allow.everyone.if.no.acl.found").eq_ignore_ascii_case("true") {

@@ -39,7 +39,7 @@ pub fn of_node(config: &Config, can_use: impl Fn(SecurityProtocol) -> bool) -> T
     let usable = |name: &str| can_use(config.protocol_of(name));
     let Some(listener) = config.listeners.iter().find(|it| usable(&it.listener)) else {
         return Target::Nobody(
-            "the listeners of this node need TLS or a login; give --command-config",
+            "the listeners of this node need TLS or SASL; give --command-config",
         );
     };
     // A certificate has the name that clients are told.

@@ -235,11 +235,16 @@ fn each_wrong_node_and_cluster_is_found_and_named() {
             |it| cluster(it).quorum.as_mut().unwrap().leader = -1,
             "controllers",
             Wrong,
-            "no controller leads",
+            "no controller is active",
         ),
         (|it| voters(it)[2].lag = Some(50_000), "controllers", Warning, "controller 9 lacks 50000"),
-        (|it| voters(it)[2].silent_ms = 11_000, "controllers", Warning, "9 was not heard for 11 s"),
-        (|it| voters(it)[2].lag = None, "controllers", Warning, "9 was not heard since"),
+        (
+            |it| voters(it)[2].silent_ms = 11_000,
+            "controllers",
+            Warning,
+            "9 has not fetched for 11 s",
+        ),
+        (|it| voters(it)[2].lag = None, "controllers", Warning, "9 has not fetched since"),
         (|it| cluster(it).topics[0].partitions[1].leader = -1, "leaders", Wrong, "orders-1"),
         (
             |it| cluster(it).topics[0].partitions[1].isr = vec![1, 3],
@@ -491,7 +496,12 @@ fn each_open_door_is_found_and_named() {
 #[test]
 fn what_was_not_read_does_not_pass_for_ready() {
     let cases: &[Case] = &[
-        (|it| cluster(it).brokers[1].fenced = true, "not reviewed", Warning, "broker 2 is away"),
+        (
+            |it| cluster(it).brokers[1].fenced = true,
+            "not reviewed",
+            Warning,
+            "broker 2 is unreachable",
+        ),
         (|it| cluster(it).unanswered.push("denied".to_owned()), "not reviewed", Warning, "denied"),
     ];
     check_cases(review, &BY_HAND, cases);
@@ -526,7 +536,12 @@ fn a_node_of_another_cluster_is_found_whatever_its_id() {
 fn a_certificate_that_ends_soon_is_found() {
     const CHECK: &str = "certificates";
     let cases: &[Case] = &[
-        (|it| it.certificates = Some(Ok(certificate(300_000))), CHECK, Warning, "SSL: ends in 3"),
+        (
+            |it| it.certificates = Some(Ok(certificate(300_000))),
+            CHECK,
+            Warning,
+            "SSL: expires in 3",
+        ),
         (|it| it.certificates = Some(Ok(certificate(-1))), CHECK, Wrong, "SSL: expired"),
         (|it| it.certificates = Some(Err("refused".to_owned())), CHECK, Unknown, "refused"),
     ];

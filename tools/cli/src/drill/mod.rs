@@ -27,7 +27,7 @@ pub struct Outcome {
     pub credential: String,
     /// What was tried.
     pub check: String,
-    /// What should happen.
+    /// The file that lists the credentials and the expected results.
     pub expected: &'static str,
     /// What happened.
     pub seen: String,

@@ -40,7 +40,7 @@ pub fn attempt(client: &mut Cluster, ask: &Ask, has_groups: bool) -> Seen {
         (_, operation) => match of_cluster(client) {
             // It may not describe the cluster. Alter would include that.
             Ok(0) if !matches!(operation, Operation::Describe | Operation::Alter) => {
-                let why = "brokers tell this only to those who may describe the cluster";
+                let why = "brokers report this only to clients that may describe the cluster";
                 return Seen::Unknown(why.to_owned());
             }
             told => told.map(Some),
@@ -48,7 +48,7 @@ pub fn attempt(client: &mut Cluster, ask: &Ask, has_groups: bool) -> Seen {
     };
     match answer {
         Ok(None) => Seen::Yes,
-        Ok(Some(NOT_TOLD)) => Seen::Unknown("the broker does not tell".to_owned()),
+        Ok(Some(NOT_TOLD)) => Seen::Unknown("the broker does not report it".to_owned()),
         Ok(Some(operations)) if operations & 1 << ask.operation.number() != 0 => Seen::Yes,
         Ok(Some(_)) => Seen::No(String::new()),
         Err(Failure::Refused { code, .. }) if is_denial(code) => Seen::No(String::new()),

@@ -50,7 +50,7 @@ impl Report<'_> {
                         ),
                     )?;
                 }
-                Err(error) => self.damage(path, &format!("at {position} is no batch: {error}"))?,
+                Err(error) => self.damage(path, &format!("no batch at {position}: {error}"))?,
             }
         }
         Ok(())

@@ -181,7 +181,8 @@ fn clock_source(root: &Root) -> Finding {
     match root.text(&format!("{folder}/current_clocksource")) {
         Err(why) => Finding::unknown(CHECK, why),
         Ok(name) if matches!(name.as_str(), "hpet" | "acpi_pm" | "jiffies" | "refined-jiffies") => {
-            let advice = "Each look at the clock costs microseconds. The kernel left the fast clock for a reason: see `dmesg | grep -i tsc`, and update the firmware.";
+            let advice = "Each clock read costs microseconds. The kernel has abandoned the fast clock source: see `dmesg | \
+                 grep -i tsc`, and update the firmware.";
             Finding::new(CHECK, State::Warning, name, advice)
         }
         Ok(name) => Finding::good(CHECK, name),

@@ -46,7 +46,7 @@ pub const SETTINGS: &[Setting] = &[
         path: "/sys/kernel/mm/transparent_hugepage/defrag",
         is_right: |value| value != "always",
         wanted: "madvise",
-        cost: "A shard stands still while the kernel moves memory to make huge pages.",
+        cost: "A shard stalls while the kernel compacts memory for huge pages.",
         no_matter: |_| None,
     },
     Setting {
@@ -70,7 +70,7 @@ pub const SETTINGS: &[Setting] = &[
         path: "/proc/sys/net/core/somaxconn",
         is_right: |value| !at_most(value, 1023),
         wanted: "4096",
-        cost: "Clients that reconnect all at once are turned away.",
+        cost: "Connections are dropped when many clients reconnect at once.",
         no_matter: |_| None,
     },
 ];

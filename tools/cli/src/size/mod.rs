@@ -11,7 +11,7 @@ pub struct Workload {
     pub readers: f64,
     /// Seconds that records are kept.
     pub retention: f64,
-    /// Copies of each record.
+    /// The replication factor.
     pub replicas: u32,
     /// Partitions, without their copies.
     pub partitions: u32,

@@ -46,7 +46,7 @@ pub fn check(paths: &[PathBuf], expect: &[Mark]) -> anyhow::Result<BTreeMap<i32,
                     length,
                 });
             } else if !text.is_empty() {
-                let why = "it is no line of an audit log; the file must have the value of one record on each line, in UTF-8";
+                let why = "it is not an audit log line; the file must have the value of one record on each line, in UTF-8";
                 return Err(Failure::Damaged(format!("{}:{place}: {why}", path.display())).into());
             }
         }
@@ -115,7 +115,7 @@ mod tests {
         let changed = a[1].replace("stop", "start");
         assert!(outcome(&[&a[0], &changed, &a[2]]).is_err());
         assert!(outcome(&[&a[0], &a[1], &changed]).is_err(), "two lines with one number");
-        assert!(outcome(&[&a[0], "1\tx"]).unwrap_err().contains(":2: it is no line"));
+        assert!(outcome(&[&a[0], "1\tx"]).unwrap_err().contains(":2: it is not an audit log line"));
         assert!(outcome(&[]).unwrap_err().contains("no line"));
         std::fs::remove_file(path).unwrap();
     }
