@@ -1,0 +1,28 @@
+//! The transaction coordinator (KIP-98, KIP-360), for transaction versions 1 and 2 (KIP-890).
+//!
+//! One [`Transactions`] coordinates the transactional ids of one `__transaction_state` partition. [`Loading`] rebuilds it
+//! from the log. It is pure: the time, the log and the configuration arrive in a [`Turn`].
+//!
+//! Each change takes the same steps. `rules` decides the next record. The log appends or refuses it at once. An appended
+//! record is applied by the function that loading uses. So memory always equals the log, and nothing is ever undone.
+//!
+//! Invariant: each [`Effect`] that others can see names the offset that the high watermark must reach first.
+
+#![no_std]
+
+extern crate alloc;
+
+mod coordinator;
+mod load;
+mod records;
+mod request;
+mod rules;
+mod table;
+mod transaction;
+
+pub use coordinator::{Config, Effect, HOLD_MAX, Log, Markers, RETRY, Transactions, Turn};
+pub use load::{Loading, ReplayError};
+pub use records::Record;
+pub use request::{Answer, Error, Operation, Reply, Request, RequestId, Version};
+pub use table::{IDS_BYTES_MAX, OPEN_BYTES_MAX, TRANSACTION_BYTES_MAX};
+pub use transaction::{Partitions, Producer, State, Text, Transaction};
