@@ -16,6 +16,7 @@ mod quotas;
 mod shard;
 mod shard_calls;
 mod shard_mail;
+mod transactions;
 
 pub use daemon::log_filter::resolve as resolve_log_filter;
 pub use daemon::probe::{Probe, ProbedReplica, ReplicaState};

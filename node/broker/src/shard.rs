@@ -1,24 +1,26 @@
 //! A shard: the part of the node that runs on one core.
 //!
-//! A partition belongs to one shard, with its log, its waiting requests and, for `__consumer_offsets`, its
-//! groups. Nothing is locked: a shard has one thread, and no borrow outlives the call that made it.
+//! A partition belongs to one shard, with its log, its waiting requests and, for an internal topic, its
+//! coordinator. Nothing is locked: a shard has one thread, and no borrow outlives the call that made it.
 //!
 //! Each part is a type of its own that does not know the shard. The state of a feature goes into the part that
 //! it belongs to. A function that needs several parts takes them as arguments.
 
 use crate::cluster::state::Cluster;
-use crate::coordinator::groups::Coordinators;
+use crate::coordinator::runtime::Coordinators;
 use crate::metrics::counts::ShardMetrics;
 use crate::network::open_connections::Connections;
 use crate::quotas::limits::Quotas;
 use crate::shard_mail::ShardMail;
 use flowstone_base::Base;
 use flowstone_base::node::Node;
+use flowstone_coordinators::Groups;
 use flowstone_replicas::replicas::Replicas;
 use flowstone_replicas::store_room::StoreRoom;
 use flowstone_security::Security;
 use flowstone_security::audit::Audit;
 use flowstone_store::Store;
+use flowstone_transactions::Transactions;
 use std::ops::Deref;
 use std::rc::Rc;
 use std::sync::Arc;
@@ -38,7 +40,9 @@ pub struct Shard {
     /// The connections that live here.
     pub connections: Connections,
     /// The groups whose partition belongs to this shard.
-    pub coordinators: Rc<Coordinators>,
+    pub coordinators: Rc<Coordinators<Groups>>,
+    /// The transactional ids whose partition belongs to this shard.
+    pub transactions: Rc<Coordinators<Transactions>>,
     /// Its work with the controller and with other brokers.
     pub cluster: Cluster,
     /// The quotas of clients.
@@ -51,26 +55,27 @@ impl Shard {
     /// A shard that owns nothing yet.
     pub fn new(
         index: usize,
-        node: Arc<Node>,
+        node: &Arc<Node>,
         mail: ShardMail<Self>,
         room: StoreRoom,
         store: Store,
-        coordinators: Coordinators,
         audit: Audit,
     ) -> Rc<Self> {
         let mut security = Security::new(&node.config);
         security.audit = audit;
+        let base = Rc::new(Base::new(index, Arc::clone(node)));
         Rc::new(Self {
             mail,
             store,
-            replicas: Rc::new(Replicas::new(index, &node, room)),
-            connections: Connections::new(&node),
-            coordinators: Rc::new(coordinators),
-            cluster: Cluster::new(&node, &security.tls),
+            replicas: Rc::new(Replicas::new(index, node, room)),
+            connections: Connections::new(node),
+            coordinators: Rc::new(Coordinators::new(Rc::clone(&base.view))),
+            transactions: Rc::new(Coordinators::new(Rc::clone(&base.view))),
+            cluster: Cluster::new(node, &security.tls),
             security,
             quotas: Quotas::new(&node.config.settings),
             metrics: ShardMetrics::default(),
-            base: Rc::new(Base::new(index, node)),
+            base,
         })
     }
 }

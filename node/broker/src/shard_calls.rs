@@ -114,6 +114,47 @@ impl Shard {
         results
     }
 
+    /// Runs `work` for each item on the shard that owns its partition, with one hop to each owner. On an owner, all of
+    /// the work begins before any of it is awaited. The results have the order of the items.
+    pub async fn on_owners<T, R, F, W>(
+        self: &Rc<Self>,
+        items: Vec<(PartitionId, T)>,
+        work: W,
+    ) -> Vec<R>
+    where
+        T: Send + 'static,
+        R: Send + 'static,
+        F: Future<Output = R> + 'static,
+        W: Fn(&Rc<Self>, PartitionId, T) -> F + Copy + Send + 'static,
+    {
+        let mut by_owner: BTreeMap<usize, Vec<(usize, PartitionId, T)>> = BTreeMap::new();
+        for (at, (id, item)) in items.into_iter().enumerate() {
+            by_owner.entry(self.node.owner_of(id)).or_default().push((at, id, item));
+        }
+        let begin = move |owner: &Rc<Self>, items: Vec<(usize, PartitionId, T)>| {
+            let begun = items.into_iter().map(|(at, id, item)| (at, work(owner, id, item)));
+            let begun: Vec<_> = begun.collect();
+            async move {
+                let mut done = Vec::with_capacity(begun.len());
+                for (at, working) in begun {
+                    done.push((at, working.await));
+                }
+                done
+            }
+        };
+        let here = by_owner.remove(&self.index).unwrap_or_default();
+        let mut coming = Vec::with_capacity(by_owner.len());
+        for (owner, items) in by_owner {
+            coming.push(self.post(owner, move |owner: &Rc<Self>| begin(owner, items)).await);
+        }
+        let mut done = begin(self, here).await;
+        for answer in coming {
+            done.extend(answer.get().await);
+        }
+        done.sort_unstable_by_key(|(at, _)| *at);
+        done.into_iter().map(|(_, result)| result).collect()
+    }
+
     /// Runs `work` for each partition that a request names, on the shard that owns it, with one hop to each
     /// owner. All of them go on at once. The results have the order of the request. A partition that does not exist is
     /// refused.

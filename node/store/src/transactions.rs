@@ -51,6 +51,11 @@ impl Log {
         state.core.first_undecided(state.high_watermark())
     }
 
+    /// When the oldest open transaction was last written to, or when the log was opened.
+    pub fn oldest_transaction_seen(&self) -> Option<Timestamp> {
+        self.0.state.borrow().core.producers.first_open_seen()
+    }
+
     /// The aborted transactions that reach into `range`, of which the log has all.
     pub async fn aborted(
         &self,

@@ -23,6 +23,7 @@ mod request;
 mod response;
 mod shape;
 mod table;
+pub mod transactions;
 
 pub use add_voter::acks_when_committed;
 pub use api::{

@@ -183,12 +183,16 @@ pub(crate) fn put_offset_fetch(
     put(&message, version, buffer)
 }
 
-fn put(message: &impl Message, version: i16, buffer: &mut BytesMut) -> Result<(), String> {
+pub(crate) fn put(
+    message: &impl Message,
+    version: i16,
+    buffer: &mut BytesMut,
+) -> Result<(), String> {
     buffer.put_slice(&message.to_vec(version).map_err(|error| error.to_string())?);
     Ok(())
 }
 
-fn read<M: Message>(api: Api, version: i16, body: &mut Bytes) -> Result<M, String> {
+pub(crate) fn read<M: Message>(api: Api, version: i16, body: &mut Bytes) -> Result<M, String> {
     let len = shape::walk(api.row().shape(version), body).map_err(|error| error.to_string())?;
     let message = M::decode(version, &body[..len]).map_err(|error| error.to_string());
     body.advance(len);

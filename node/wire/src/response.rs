@@ -108,7 +108,12 @@ mod tests {
                     (ReplyTo { api: *api, version, correlation_id: 1 }, vec![]);
                 assert_eq!(reply.encode(&response, &mut parts).err(), None, "{api:?} {version}");
                 let tells = parts.concat().windows(4).any(|bytes| bytes == [7; 4]);
-                let without = [Api::SaslHandshake, Api::SaslAuthenticate, Api::DescribeQuorum];
+                let without = [
+                    Api::SaslHandshake,
+                    Api::SaslAuthenticate,
+                    Api::DescribeQuorum,
+                    Api::WriteTxnMarkers,
+                ];
                 assert!(tells || version < row.highest || without.contains(api), "{api:?}");
             }
         }

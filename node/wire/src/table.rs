@@ -25,7 +25,7 @@ use kafka_protocol::protocol::{Decodable, Encodable, HeaderVersion};
 use crate::api::{
     ApiRequest, LISTS, LOGIN, Listener, Need, On, RECORDS, Row, RunsOn, SMALL, ShardMemory, Wait,
 };
-use crate::{add_voter, newest};
+use crate::{add_voter, newest, transactions};
 
 /// Sets the throttle time of a response. The third argument is there if the response has none.
 macro_rules! set_throttle_time {
@@ -99,6 +99,7 @@ macro_rules! apis {
                 match self {
                     Self::ListOffsets => version.min(10), // 11 adds a special time (KIP-1023).
                     Self::DescribeLogDirs => version.min(4), // 5 changes the response's body.
+                    Self::WriteTxnMarkers => 1,              // 2 changes the request's body.
                     Self::AddRaftVoter => 0,                 // 1 changes the request's body.
                     _ => version,
                 }
@@ -137,6 +138,9 @@ macro_rules! apis {
                     (Api::OffsetFetch, 10..) => {
                         return newest::offset_fetch(version, body).map(Self::OffsetFetch);
                     }
+                    (Api::WriteTxnMarkers, 2..) => {
+                        return transactions::markers(version, body).map(Self::WriteTxnMarkers);
+                    }
                     (Api::AddRaftVoter, 1..) => return add_voter::read(body).map(Self::AddRaftVoter),
                     _ => {}
                 }
@@ -155,6 +159,9 @@ macro_rules! apis {
                     }
                     (Self::OffsetFetch(request), 10..) => {
                         return newest::put_offset_fetch(request, version, buffer);
+                    }
+                    (Self::WriteTxnMarkers(request), 2..) => {
+                        return transactions::put_markers(request, version, buffer);
                     }
                     (Self::AddRaftVoter(request), _) => return add_voter::put(request, version, buffer),
                     _ => {}
@@ -301,7 +308,7 @@ apis! {
             "a transactional id": Describe TransactionalId;
             "a share group's state": ClusterAction Cluster;
         },
-        "Which broker coordinates a group",
+        "Which broker coordinates a group or a transactional id",
         { 0.. "s", 1.. "s1", 3.. "S1T", 4.. "1(S)T" };
     11 JoinGroup(JoinGroupRequest => JoinGroupResponse) 0..=9, advertised from 0, Broker, Broker,
         waits ForMembers, at most LISTS,
@@ -367,13 +374,42 @@ apis! {
             "a transactional producer": Write TransactionalId;
             "an idempotent producer": IdempotentWrite Cluster | Write AnyTopic;
         },
-        "An id for an idempotent producer",
+        "An id and an epoch for an idempotent or transactional producer",
         { 0.. "s4", 2.. "S4T", 3.. "S482T" };
     23 OffsetForLeaderEpoch(OffsetForLeaderEpochRequest => OffsetForLeaderEpochResponse) 2..=4, advertised from 2, Broker, Broker,
         shard memory Never, at most LISTS,
         needs { Describe Topic | ClusterAction Cluster; },
         "Where a leader's epoch ended",
         { 2.. "[s[444]]", 3.. "4[s[444]]", 4.. "4(S(444T)T)T" };
+    24 AddPartitionsToTxn(AddPartitionsToTxnRequest => AddPartitionsToTxnResponse) 0..=5, advertised from 0, Broker, Broker,
+        at most LISTS,
+        needs {
+            "a producer": Write TransactionalId;
+            "a producer": Write Topic;
+            "a broker": ClusterAction Cluster;
+        },
+        "Add partitions to a transaction; from brokers, also to verify them, since 4",
+        { 0.. "s82[s[4]]", 3.. "S82(S(4)T)T", 4.. "(S821(S(4)T)T)T" };
+    25 AddOffsetsToTxn(AddOffsetsToTxnRequest => AddOffsetsToTxnResponse) 0..=4, advertised from 0, Broker, Broker,
+        at most SMALL,
+        needs { Write TransactionalId; Read Group; },
+        "Add a group's offsets to a transaction",
+        { 0.. "s82s", 3.. "S82ST" };
+    26 EndTxn(EndTxnRequest => EndTxnResponse) 0..=5, advertised from 0, Broker, Broker,
+        at most SMALL,
+        needs { Write TransactionalId; },
+        "Commit or abort a transaction; a new epoch for each since 5",
+        { 0.. "s821", 3.. "S821T" };
+    27 WriteTxnMarkers(WriteTxnMarkersRequest => WriteTxnMarkersResponse) 1..=2, advertised from 1, Broker, Broker,
+        without throttle_time, at most LISTS,
+        needs { Alter Cluster | ClusterAction Cluster; },
+        "End a transaction in partitions",
+        { 1.. "(821(S(4)T)4T)T", 2.. "(821(S(4)T)41T)T" };
+    28 TxnOffsetCommit(TxnOffsetCommitRequest => TxnOffsetCommitResponse) 0..=5, advertised from 0, Broker, Broker,
+        at most LISTS,
+        needs { Write TransactionalId; Read Group; Read Topic; },
+        "Commit a group's offsets in a transaction",
+        { 0.. "ss82[s[48s]]", 2.. "ss82[s[484s]]", 3.. "SS824SS(S(484ST)T)T" };
     29 DescribeAcls(DescribeAclsRequest => DescribeAclsResponse) 1..=3, advertised from 1, BrokerAndController, Broker,
         at most SMALL,
         needs { Describe Cluster; },
@@ -526,6 +562,16 @@ apis! {
         needs { Alter Cluster; },
         "Forget a broker that is gone for good",
         { 0.. "4T" };
+    65 DescribeTransactions(DescribeTransactionsRequest => DescribeTransactionsResponse) 0..=0, advertised from 0, Broker, Broker,
+        at most LISTS,
+        needs { Describe TransactionalId; "its topics": Describe Topic; },
+        "The producer, state and partitions of transactional ids",
+        { 0.. "(S)T" };
+    66 ListTransactions(ListTransactionsRequest => ListTransactionsResponse) 0..=2, advertised from 0, Broker, Broker,
+        at most LISTS,
+        needs { Describe TransactionalId; },
+        "Transactional ids by state and producer id; by duration since 1, by pattern since 2",
+        { 0.. "(S)(8)T", 1.. "(S)(8)8T", 2.. "(S)(8)8ST" };
     74 ListConfigResources(ListConfigResourcesRequest => ListConfigResourcesResponse) 0..=1, advertised from 0, Broker, Broker,
         at most SMALL,
         needs { DescribeConfigs Cluster; },

@@ -104,7 +104,9 @@ impl Config {
              listeners=PLAINTEXT://127.0.0.1:{port},CONTROLLER://127.0.0.1:0\n\
              controller.listener.names=CONTROLLER\n\
              controller.quorum.bootstrap.servers=127.0.0.1:{port}\n\
-             offsets.topic.replication.factor=1\n"
+             offsets.topic.replication.factor=1\n\
+             transaction.state.log.replication.factor=1\n\
+             transaction.state.log.min.isr=1\n"
         );
         let data_dir = ("log.dirs".to_owned(), data_dir.to_owned());
         let set: Vec<_> = core::iter::once(data_dir).chain(set.iter().cloned()).collect();

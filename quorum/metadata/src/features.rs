@@ -9,6 +9,8 @@ use core::fmt;
 pub const METADATA_VERSION: &str = "metadata.version";
 /// The feature of the metadata quorum. Its level is in control records, not in the image.
 pub const KRAFT_VERSION: &str = "kraft.version";
+/// The feature of the transaction protocol (KIP-890).
+pub const TRANSACTION_VERSION: &str = "transaction.version";
 /// The feature of eligible leader replicas (KIP-966).
 pub const ELR_VERSION: &str = "eligible.leader.replicas.version";
 
@@ -190,7 +192,7 @@ pub const FEATURES: &[Feature] = &[
     feature("group.version", 1, MetadataVersion::V4_0_IV0),
     feature("share.version", 1, MetadataVersion::V4_2_IV0),
     feature("streams.version", 1, MetadataVersion::V4_2_IV1),
-    feature("transaction.version", 2, MetadataVersion::V4_0_IV2),
+    feature(TRANSACTION_VERSION, 2, MetadataVersion::V4_0_IV2),
 ];
 
 /// The supported ranges of all features, sorted by name. Nodes send them in their registration and in
@@ -214,18 +216,36 @@ pub fn supported() -> Vec<BrokerFeature> {
 /// Brokers of Apache Kafka do not list it, and compact logs.
 const COMPACTION: &str = "flowstone.compaction";
 
+/// Flowstone's brokers list this if they take transactional writes and markers.
+pub const TRANSACTIONS: &str = "flowstone.transactions";
+
+/// What Flowstone's brokers list in their registration besides Kafka's features, each with its highest level. These
+/// names are never finalized, because brokers of Apache Kafka could then not register.
+const OWN_FEATURES: &[(&str, i16)] = &[(COMPACTION, 0), (TRANSACTIONS, 1)];
+
 /// The features in the registration of this release's broker.
 pub fn supported_by_broker() -> Vec<BrokerFeature> {
     let mut all = supported();
-    all.push(BrokerFeature { name: COMPACTION.to_string(), ..BrokerFeature::default() });
+    all.extend(OWN_FEATURES.iter().map(|(name, level)| BrokerFeature {
+        name: (*name).to_string(),
+        max_supported_version: *level,
+        ..BrokerFeature::default()
+    }));
     all.sort_by(|a, b| a.name.cmp(&b.name));
     all
 }
 
+/// Whether a broker that is registered with these features serves one of Flowstone's own. A broker of Apache Kafka
+/// serves them all.
+pub fn serves(registered: &[BrokerFeature], name: &str) -> bool {
+    let level =
+        |name| registered.iter().find(|it| it.name == name).map(|it| it.max_supported_version);
+    level(COMPACTION).is_none() || level(name).is_some_and(|level| level > 0)
+}
+
 /// Whether a broker that is registered with these features compacts logs.
 pub fn compacts_logs(registered: &[BrokerFeature]) -> bool {
-    let told = registered.iter().find(|feature| feature.name == COMPACTION);
-    told.is_none_or(|feature| feature.max_supported_version > 0)
+    serves(registered, COMPACTION)
 }
 
 /// The records that formatting leaves for the first controller: `metadata.version`, then all features above

@@ -5,7 +5,7 @@
 //!
 //! Invariant: the same records in the same order give the same image on every node.
 
-use crate::features::{METADATA_VERSION, MetadataVersion};
+use crate::features::{METADATA_VERSION, MetadataVersion, serves};
 use crate::records::{
     AccessControlEntryRecord, DelegationTokenRecord, RegisterBrokerRecord,
     RegisterControllerRecord, UserScramCredentialRecord,
@@ -49,6 +49,14 @@ pub struct Image {
 pub type QuotaEntity = Vec<(String, Option<String>)>;
 
 impl Image {
+    /// A registered broker that is too old for one of Flowstone's own features.
+    pub fn broker_without(&self, feature: &str) -> Option<NodeId> {
+        self.brokers
+            .iter()
+            .find(|(_, broker)| !serves(&broker.features, feature))
+            .map(|(id, _)| *id)
+    }
+
     /// The `metadata.version`. The lowest one if the log has none yet.
     pub fn metadata_version(&self) -> MetadataVersion {
         self.features

@@ -366,6 +366,11 @@ impl ProducerState {
         self.open.first().map(|(first, _)| *first)
     }
 
+    /// When the producer of the oldest open transaction last wrote, or when the log was opened.
+    pub fn first_open_seen(&self) -> Option<Timestamp> {
+        self.open.first().and_then(|(_, id)| self.producers.get(id)).map(|known| known.last_seen)
+    }
+
     /// Looks for the open transactions, where more changed than one.
     fn find_open(&mut self) {
         let open = |(id, producer): (&i64, &Producer)| Some((producer.transaction?, *id));

@@ -17,6 +17,9 @@ from harness.places import FLOWSTONED, HERE, KAFKA_LIBS, free_port
 SETTINGS = {
     "offsets.topic.replication.factor": "1",
     "offsets.topic.num.partitions": "4",
+    "transaction.state.log.replication.factor": "1",
+    "transaction.state.log.min.isr": "1",
+    "transaction.state.log.num.partitions": "4",
     "group.initial.rebalance.delay.ms": "0",
     "group.min.session.timeout.ms": "1000",
     "log.segment.delete.delay.ms": "1000",
@@ -24,9 +27,6 @@ SETTINGS = {
 
 # What only Apache Kafka has to be told before it runs alone.
 KAFKA_ALONE = {
-    "transaction.state.log.replication.factor": "1",
-    "transaction.state.log.min.isr": "1",
-    "transaction.state.log.num.partitions": "4",
     "share.coordinator.state.topic.replication.factor": "1",
     "share.coordinator.state.topic.min.isr": "1",
     # After a SIGKILL it waits for its former self's session to end; nine seconds by default.

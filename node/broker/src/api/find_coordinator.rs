@@ -1,18 +1,20 @@
-//! FindCoordinator (key 10): which broker coordinates a group.
+//! FindCoordinator (key 10): which broker coordinates a group or a transactional id.
 
 use super::handler::{Call, Changes, Handler, Questions, Refused, Respond};
 use super::metadata::broker_id;
 use crate::cluster::{auto_create, brokers};
 use crate::coordinator::group_calls::partition_of;
 use crate::shard::Shard;
+use crate::transactions::calls;
 use flowstone_access::Question;
 use flowstone_base::refusal::Refusal;
-use flowstone_types::{AclOperation, AclResource, CONSUMER_OFFSETS, NodeId};
+use flowstone_types::{AclOperation, AclResource, CONSUMER_OFFSETS, NodeId, TRANSACTION_STATE};
 use flowstone_wire::messages::find_coordinator_response::Coordinator;
 use flowstone_wire::messages::{FindCoordinatorRequest, FindCoordinatorResponse};
 use flowstone_wire::{ErrorCode, StrBytes, string};
 use std::iter::once;
 use std::rc::Rc;
+use tracing::warn;
 
 /// From this version on, the answer has a message.
 const MESSAGES_SINCE: i16 = 1;
@@ -26,7 +28,7 @@ const TRANSACTION: i8 = 1;
 const SHARE: i8 = 2;
 
 impl Respond for FindCoordinatorRequest {
-    /// Answers for every key: the broker that leads the group's partition of `__consumer_offsets`.
+    /// Answers for every key: the broker that leads its partition of the internal topic.
     async fn respond(
         request: Self,
         Call { shard, client, permissions, .. }: Call<'_>,
@@ -41,10 +43,14 @@ impl Respond for FindCoordinatorRequest {
             Ok(()) // Who may not ask creates no topic either.
         };
         let image = shard.view.image();
-        let find = |group: &str, allowed: Result<(), Refusal>| {
+        let find = |key: &str, allowed: Result<(), Refusal>| {
             allowed?;
             ready.clone()?;
-            let leader = partition_of(&image, group).and_then(|id| image.topics.partition(id));
+            let id = match request.key_type {
+                TRANSACTION => calls::partition_of(&image, key),
+                _ => partition_of(&image, key),
+            };
+            let leader = id.and_then(|id| image.topics.partition(id));
             let leader = leader.map_or(NodeId::NONE, |partition| partition.leader);
             let broker = brokers::alive(&shard.node, &image, client.listener, leader);
             broker.ok_or_else(|| Refusal::from(ErrorCode::CoordinatorNotAvailable))
@@ -120,10 +126,16 @@ fn question(key_type: i8, key: &str) -> Option<Question<'_>> {
 async fn prepare(shard: &Rc<Shard>, key_type: i8) -> Result<(), Refusal> {
     match key_type {
         GROUP => auto_create::ensure_internal(shard, CONSUMER_OFFSETS).await,
-        TRANSACTION => Err(Refusal::new(
-            ErrorCode::InvalidRequest,
-            "transactions are not supported by this broker yet",
-        )),
+        TRANSACTION if shard.view.image().topics.named(TRANSACTION_STATE).is_some() => Ok(()),
+        TRANSACTION => {
+            calls::check_enabled(&shard.view.image())?;
+            // Clients retry without showing this error.
+            auto_create::ensure_internal(shard, TRANSACTION_STATE).await.inspect_err(|why| {
+                shard.peer_log.line(|left_out| {
+                    warn!(left_out, "transactional producers wait: {}. transaction.state.log.replication.factor must not be above the number of brokers", why.text());
+                });
+            })
+        }
         SHARE => Err(Refusal::new(
             ErrorCode::InvalidRequest,
             "share groups are not supported by this broker yet",

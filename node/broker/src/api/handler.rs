@@ -44,6 +44,11 @@ pub trait Handler: ApiRequest {
     /// All error codes in a response, for the metrics. Those of successes may be among them.
     fn errors(response: &Self::Response) -> impl Iterator<Item = i16>;
 
+    /// Whether the changes of this sender go to the audit log.
+    fn is_audited(_: Call<'_>) -> bool {
+        true
+    }
+
     /// Checks what only this broker can check before it forwards a request to the controller. Returns the response if the
     /// request is refused.
     fn refuse_forwarding(_: &Self, _: Call<'_>) -> impl Future<Output = Option<Self::Response>> {
@@ -66,7 +71,9 @@ pub trait Serve: Handler {
 
 impl<R: Respond> Serve for R {
     async fn serve(request: Self, call: Call<'_>, _: Fetching<'_>) -> Pending {
-        let is_audited = R::CHANGES.is_some() && call.shard.security.audit.keeps_changes();
+        let is_audited = R::CHANGES.is_some()
+            && call.shard.security.audit.keeps_changes()
+            && R::is_audited(call);
         let audited = is_audited.then(|| request.clone());
         let response = R::respond(request, call).await;
         if let Some(request) = audited {
@@ -242,6 +249,11 @@ impl<'a> Questions<'a> {
     /// Adds a question about a group.
     pub fn group(&mut self, operation: AclOperation, name: &'a str) {
         self.add(Question::new(operation, AclResource::Group, name));
+    }
+
+    /// Adds a question about a transactional id.
+    pub fn transactional_id(&mut self, operation: AclOperation, id: &'a str) {
+        self.add(Question::new(operation, AclResource::TransactionalId, id));
     }
 
     /// Adds a question about a topic.

@@ -1,46 +1,63 @@
-//! InitProducerId (key 22): gives an idempotent producer its id (KIP-98).
+//! InitProducerId (key 22): gives a producer its id and epoch (KIP-98).
+//!
+//! An idempotent producer gets a new id. A transactional one is answered by its coordinator, which fences earlier producers.
 
 use super::handler::{Call, Changes, Handler, Questions, Refused, Respond};
 use crate::cluster::controller_calls::new_producer_id;
+use crate::transactions::calls::{self, for_client};
 use flowstone_access::Question;
 use flowstone_base::refusal::Refusal;
+use flowstone_transactions::{Operation, Producer};
 use flowstone_types::{AclOperation, AclResource};
 use flowstone_wire::ErrorCode;
 use flowstone_wire::messages::{InitProducerIdRequest, InitProducerIdResponse, ProducerId};
 use std::iter::once;
 
+/// From this version on, a client knows PRODUCER_FENCED.
+const FENCED_SINCE: i16 = 4;
+
 impl Respond for InitProducerIdRequest {
-    /// Answers with an id that was never handed out before, and epoch 0.
-    async fn respond(
-        request: Self,
-        Call { shard, permissions, .. }: Call<'_>,
-    ) -> InitProducerIdResponse {
-        let allowed = match &request.transactional_id {
-            Some(id) => permissions.check(AclOperation::Write, AclResource::TransactionalId, id),
-            // Who may write to any topic may do so idempotently (KIP-679).
-            None if permissions.allows_any(AclOperation::Write, AclResource::Topic) => Ok(()),
-            None => permissions.check_cluster(AclOperation::IdempotentWrite),
-        };
-        let id = match (allowed, request.transactional_id) {
-            (Err(refusal), _) => Err(refusal),
-            // A client gets here only if it asks for transactions, which this broker does not offer.
-            (Ok(()), Some(_)) => Err(Refusal::from(ErrorCode::InvalidRequest)),
-            // KIP-360: a producer that has an id sends it together with its epoch.
-            (Ok(()), None) if (request.producer_id.0 < 0) != (request.producer_epoch < 0) => {
-                Err(Refusal::from(ErrorCode::InvalidRequest))
+    async fn respond(request: Self, call: Call<'_>) -> InitProducerIdResponse {
+        let response = InitProducerIdResponse::default();
+        match init(request, call).await {
+            Ok(Producer { id, epoch }) => {
+                response.with_producer_id(ProducerId(id.0)).with_producer_epoch(epoch)
             }
-            (Ok(()), None) => new_producer_id(shard).await,
-        };
-        match id {
-            Ok(id) => InitProducerIdResponse::default()
-                .with_producer_id(ProducerId(id.0))
-                .with_producer_epoch(0),
-            Err(refusal) => InitProducerIdResponse::default()
-                .with_error_code(refusal.code as i16)
+            Err(refusal) => response
+                .with_error_code(for_client(refusal.code, call.client.version >= FENCED_SINCE))
                 .with_producer_id(ProducerId(-1))
                 .with_producer_epoch(-1),
         }
     }
+}
+
+async fn init(
+    request: InitProducerIdRequest,
+    Call { shard, permissions, .. }: Call<'_>,
+) -> Result<Producer, Refusal> {
+    match &request.transactional_id {
+        Some(id) => permissions.check(AclOperation::Write, AclResource::TransactionalId, id)?,
+        // Who may write to any topic may do so idempotently (KIP-679).
+        None if permissions.allows_any(AclOperation::Write, AclResource::Topic) => {}
+        None => permissions.check_cluster(AclOperation::IdempotentWrite)?,
+    }
+    // KIP-360: a producer that has an id sends it together with its epoch.
+    let has_id = request.producer_id.0 >= 0;
+    if has_id != (request.producer_epoch >= 0) {
+        return Err(ErrorCode::InvalidRequest.into());
+    }
+    let Some(id) = &request.transactional_id else {
+        return Ok(Producer { id: new_producer_id(shard).await?, epoch: 0 });
+    };
+    if id.is_empty() {
+        return Err(ErrorCode::InvalidRequest.into());
+    }
+    let operation = Operation::Init {
+        timeout_ms: request.transaction_timeout_ms,
+        current: has_id.then(|| calls::producer(request.producer_id, request.producer_epoch)),
+        may_create: calls::check_enabled(&shard.view.image()).is_ok(),
+    };
+    Ok(calls::ask(shard, id, operation).await?.producer)
 }
 
 impl Handler for InitProducerIdRequest {
@@ -49,7 +66,7 @@ impl Handler for InitProducerIdRequest {
 
     fn questions<'a>(request: &'a Self, ask: &mut Questions<'a>) {
         if let Some(id) = &request.transactional_id {
-            ask.add(Question::new(AclOperation::Write, AclResource::TransactionalId, id));
+            ask.transactional_id(AclOperation::Write, id);
         } else {
             ask.add(Question::any(AclOperation::Write, AclResource::Topic));
             ask.cluster(AclOperation::IdempotentWrite);

@@ -17,6 +17,8 @@ use std::pin::Pin;
 use std::rc::Rc;
 
 mod acls;
+mod add_offsets_to_txn;
+mod add_partitions_to_txn;
 mod alter_client_quotas;
 mod alter_configs;
 mod alter_partition_reassignments;
@@ -39,11 +41,16 @@ mod describe_log_dirs;
 mod describe_producers;
 mod describe_quorum;
 mod describe_topic_partitions;
+mod describe_transactions;
 mod describe_user_scram_credentials;
 mod elect_leaders;
+mod end_txn;
 mod fetch;
 mod find_coordinator;
 mod group_words;
+mod list_transactions;
+mod txn_offset_commit;
+mod write_txn_markers;
 #[cfg(test)]
 pub use group_words::image_with;
 mod handler;

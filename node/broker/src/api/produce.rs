@@ -10,8 +10,8 @@ use crate::network::client::Client;
 use crate::network::replies::{Pending, Reply};
 use crate::quotas::enforce;
 use crate::shard::Shard;
+use crate::transactions::verification::{Unverified, Writer, verify};
 use bytes::Bytes;
-use flowstone_access::Question;
 use flowstone_base::refusal::Refusal;
 use flowstone_batch::{self as batch, Checked, Origin};
 use flowstone_partition::Acks;
@@ -20,6 +20,7 @@ use flowstone_replicas::partition::Acknowledged;
 use flowstone_runtime::{deadline, now, offload, wall_clock, yield_now};
 use flowstone_security::permissions::Permissions;
 use flowstone_store::Appended;
+use flowstone_transactions::{Producer, Version};
 use flowstone_types::{AclOperation, AclResource, Instant, PartitionId};
 use flowstone_wire::messages::produce_response::{
     BatchIndexAndErrorMessage, LeaderIdAndEpoch, NodeEndpoint, PartitionProduceResponse,
@@ -33,6 +34,10 @@ use std::time::Duration;
 
 /// From this version on, a broker that does not lead a partition tells who does (KIP-951).
 const LEADER_HINTS_SINCE_VERSION: i16 = 10;
+/// From this version on, a client knows TRANSACTION_ABORTABLE.
+const ABORTABLE_SINCE_VERSION: i16 = 11;
+/// From this version on, the leader adds its partition to the producer's transaction (KIP-890).
+const ADDS_PARTITIONS_SINCE_VERSION: i16 = 12;
 /// From this version on, batches may be compressed with zstd (KIP-110).
 const ZSTD_SINCE_VERSION: i16 = 7;
 
@@ -86,6 +91,16 @@ struct Entry {
     batch: Checked,
 }
 
+impl Entry {
+    fn is_transactional(&self) -> bool {
+        self.batch.header.attributes.is_transactional()
+    }
+
+    fn producer(&self) -> Producer {
+        Producer { id: self.batch.header.producer_id, epoch: self.batch.header.producer_epoch }
+    }
+}
+
 impl Serve for ProduceRequest {
     async fn serve(request: Self, call: Call<'_>, _: Fetching<'_>) -> Pending {
         let Call { shard, client, permissions, reply_to, began } = call;
@@ -113,7 +128,7 @@ impl Handler for ProduceRequest {
 
     fn questions<'a>(request: &'a Self, ask: &mut Questions<'a>) {
         if let Some(id) = request.transactional_id.as_ref().filter(|id| !id.is_empty()) {
-            ask.add(Question::new(AclOperation::Write, AclResource::TransactionalId, id));
+            ask.transactional_id(AclOperation::Write, id);
         }
         for topic in &request.topic_data {
             ask.topic_or_id(AclOperation::Write, &topic.name, topic.topic_id);
@@ -181,6 +196,17 @@ async fn begin(
         }
         begun.response.responses.push(answer);
     }
+    if away.values().flatten().any(Entry::is_transactional) {
+        // The next request of this connection waits meanwhile, so batches keep their order.
+        let id = request.transactional_id.as_ref().map_or("", |id| id);
+        let refused = Box::pin(unverified(shard, client, id, &away)).await;
+        for entries in away.values_mut() {
+            entries.retain(|entry| !refused.contains_key(&entry.place));
+        }
+        for (place, refusal) in refused {
+            begun.fill(place, &Err(refusal));
+        }
+    }
     for (owner, mut entries) in away {
         client.touches(owner);
         let hanging = produce_room::wait(shard, owner, entries.iter().map(|entry| entry.id)).await;
@@ -205,6 +231,40 @@ async fn begin(
         }
     }
     begun
+}
+
+/// Verifies the transactional batches of a request, of which there is at least one. Returns those that are refused.
+async fn unverified(
+    shard: &Rc<Shard>,
+    client: &Client,
+    transactional_id: &str,
+    entries: &BTreeMap<usize, Vec<Entry>>,
+) -> BTreeMap<Place, Refusal> {
+    let entries: Vec<&Entry> =
+        entries.values().flatten().filter(|it| it.is_transactional()).collect();
+    let all = |code: ErrorCode| entries.iter().map(|entry| (entry.place, code.into())).collect();
+    let producer = entries[0].producer();
+    if transactional_id.is_empty() {
+        return all(ErrorCode::TransactionalIdAuthorizationFailed);
+    }
+    if entries.iter().any(|entry| entry.producer() != producer) {
+        return all(ErrorCode::InvalidProducerIdMapping);
+    }
+    let version =
+        if client.version >= ADDS_PARTITIONS_SINCE_VERSION { Version::V2 } else { Version::V1 };
+    let knows_abortable = client.version >= ABORTABLE_SINCE_VERSION;
+    let writer = Writer { transactional_id, producer, version, knows_abortable };
+    let writes: Vec<_> = entries.iter().map(|it| (it.id, it.batch.header.base_sequence)).collect();
+    let refusal = |unverified| match unverified {
+        Unverified::Refused(refusal) => refusal,
+        // Every producer retries after this error.
+        Unverified::Later(code) => Refusal::new(
+            ErrorCode::NotEnoughReplicas,
+            format!("the transaction coordinator has not verified this write: {}", code.name()),
+        ),
+    };
+    let results = entries.iter().zip(verify(shard, &writer, &writes).await);
+    results.filter_map(|(entry, result)| Some((entry.place, refusal(result.err()?)))).collect()
 }
 
 /// Appends a small batch that this node has made itself, and waits for all in-sync replicas. It needs no permission.
@@ -295,10 +355,7 @@ fn refuse_whole(permissions: &Permissions<'_>, request: &ProduceRequest) -> Opti
     }
     // An empty id names no transaction: Kafka takes such a request.
     let transaction = &**request.transactional_id.as_ref().filter(|id| !id.is_empty())?;
-    let refusal = permissions.check(AclOperation::Write, AclResource::TransactionalId, transaction);
-    Some(refusal.err().unwrap_or_else(|| {
-        Refusal::new(ErrorCode::InvalidTxnState, "transactions are not supported by this broker")
-    }))
+    permissions.check(AclOperation::Write, AclResource::TransactionalId, transaction).err()
 }
 
 /// When a request began to inflate batches on the shard. Each may be small, and all together take long.

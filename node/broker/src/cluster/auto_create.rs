@@ -13,7 +13,7 @@ use flowstone_controller::{
     Active, Allowance, Enforcement, NewTopic, Random, TopicDefaults, create_topics_within,
 };
 use flowstone_runtime::{random_u64, spawn};
-use flowstone_types::is_internal_topic;
+use flowstone_types::{TRANSACTION_STATE, is_internal_topic};
 use flowstone_wire::frame::PREFIX_LEN;
 use flowstone_wire::messages::CreateTopicsRequest;
 use flowstone_wire::messages::create_topics_request::{CreatableTopic, CreatableTopicConfig};
@@ -115,8 +115,18 @@ fn describe(settings: &Settings, name: &str) -> NewTopic {
         assignments: Vec::new(),
         configs: Vec::new(),
     };
-    if is_internal_topic(name) {
-        let set = |key: &str, value: String| (key.to_owned(), Some(value));
+    let set = |key: &str, value: String| (key.to_owned(), Some(value));
+    if name == TRANSACTION_STATE {
+        topic.partitions = settings.transaction_log_partitions;
+        topic.replication_factor = settings.transaction_log_replication_factor;
+        topic.configs = vec![
+            set("cleanup.policy", "compact".to_owned()),
+            set("compression.type", "uncompressed".to_owned()),
+            set("min.insync.replicas", settings.transaction_log_min_isr.to_string()),
+            set("segment.bytes", settings.transaction_log_segment_bytes.to_string()),
+            set("unclean.leader.election.enable", "false".to_owned()),
+        ];
+    } else if is_internal_topic(name) {
         topic.partitions = settings.offsets_topic_partitions;
         topic.replication_factor = settings.offsets_topic_replication_factor;
         topic.configs = vec![

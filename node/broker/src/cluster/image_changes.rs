@@ -199,7 +199,7 @@ fn whose(image: &Image, node: &Node) -> Registration {
 
 /// Closes all replicas of the shard, because another process has taken over this node id. Nothing is acknowledged any more.
 fn cease(shard: &Shard) {
-    shard.coordinators.resign();
+    leaderships::resign(shard);
     let all = shard.replicas.all();
     close(shard, all.iter().map(|partition| partition.id));
     shard.cluster.membership.is_replaced.set(true);
@@ -210,6 +210,7 @@ fn cease(shard: &Shard) {
 fn remove(shard: &Rc<Shard>, id: PartitionId) {
     for partition in close(shard, std::iter::once(id)) {
         shard.coordinators.give_up(id);
+        shard.transactions.give_up(id);
         info!(
             topic = &*partition.topic,
             partition = id.index,
@@ -292,9 +293,10 @@ fn delete_logs(shard: &Rc<Shard>, topic: &Topic) {
         spawn(async move { delete_log(&shard.store, (*partition.log).clone()).await });
     }
     shard.coordinators.topic_deleted(topic.id);
+    shard.transactions.forget_topic(topic.id);
 }
 
-/// Applies the dynamic broker configs of an image to the logs and the coordinators.
+/// Applies the dynamic broker configs of an image to the logs.
 fn reconfigure(shard: &Shard, image: &Image) {
     let problems = shard.view.reconfigure(&shard.node, image);
     add(&shard.metrics.metadata_problems, problems.len() as u64);
@@ -326,6 +328,5 @@ fn reconfigure_partition(shard: &Shard, partition: &Partition) {
         partition.log.reconfigure(Arc::clone(&settings.log));
         partition.reconfigure(replicas::rules(&shard.view, &settings));
         partition.throttle(shard.node.id, &settings);
-        shard.coordinators.reconfigure(partition.id, &settings);
     }
 }

@@ -4,9 +4,12 @@ use super::membership::Membership;
 use super::pending_topics::PendingTopics;
 use super::producer_ids::ProducerIds;
 use super::quorum::Quorum;
+use crate::transactions::peers::Peers;
 use flowstone_base::node::Node;
 use flowstone_links::Links;
 use flowstone_security::tls::Tls;
+use flowstone_wire::transactions::{AddTransaction, MarkerEntry};
+use std::rc::Rc;
 
 /// A shard's state of its work with the controller and with other brokers.
 pub struct Cluster {
@@ -20,6 +23,10 @@ pub struct Cluster {
     pub pending_topics: PendingTopics,
     /// To brokers that are asked where their partitions end. Metrics of groups need that.
     pub to_leaders: Links,
+    /// To transaction coordinators, which verify writes.
+    pub verifications: Rc<Peers<AddTransaction>>,
+    /// To partition leaders, which take markers.
+    pub markers: Rc<Peers<MarkerEntry>>,
 }
 
 impl Cluster {
@@ -31,6 +38,8 @@ impl Cluster {
             producer_ids: ProducerIds::default(),
             pending_topics: PendingTopics::default(),
             to_leaders: Links::new(format!("broker-{}-metrics", node.id), &tls.to_brokers),
+            verifications: Peers::new(&format!("broker-{}-verify", node.id), &tls.to_brokers),
+            markers: Peers::new(&format!("broker-{}-markers", node.id), &tls.to_brokers),
         }
     }
 }

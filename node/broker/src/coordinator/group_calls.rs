@@ -1,7 +1,8 @@
 //! Sends requests to group coordinators on any shard.
 
+use super::runtime::Coordinators;
 use crate::shard::Shard;
-use flowstone_coordinators::{Answer, Error, Request, partition_for};
+use flowstone_coordinators::{Answer, Error, Groups, Request};
 use flowstone_metadata::Image;
 use flowstone_runtime::{local, spawn};
 use flowstone_types::{CONSUMER_OFFSETS, PartitionId};
@@ -41,10 +42,7 @@ pub async fn ask_partitions(
 
 /// The partition of `__consumer_offsets` that holds a group's records. `None` until that topic exists.
 pub fn partition_of(image: &Image, group: &str) -> Option<PartitionId> {
-    let topic = image.topics.named(CONSUMER_OFFSETS)?;
-    let count = u32::try_from(topic.partition_count()).expect("partitions are counted in 31 bits");
-    let index = i32::try_from(partition_for(group, count)).expect("below the count");
-    Some(PartitionId { topic: topic.id, index })
+    Coordinators::<Groups>::partition_of(image, group)
 }
 
 /// All partitions of `__consumer_offsets`.

@@ -1,180 +1,49 @@
-//! The log of a group coordinator: writes its records as batches, and reads them back.
-//!
-//! Separate from `groups.rs` because nothing here knows requests or time. Records are read as Kafka's own
-//! coordinator would read them, also from a log that Apache Kafka wrote (compressed batches, transactions).
+//! Reads the records of `__consumer_offsets` into node/coordinators.
 
-use anyhow::ensure;
-use bytes::Bytes;
-use flowstone_base::peer_log::PeerLog;
-use flowstone_batch::{
-    BatchBuilder, ControlType, HEADER_LEN, Limits, Origin, Rules, batches, check, records,
-};
-use flowstone_coordinators::{Batching, Loading, Record, Refusal, Replayed};
-use flowstone_partition::{Acks, Refused};
-use flowstone_replicas::partition::{self, Partition};
-use flowstone_runtime::{wall_clock, yield_now};
-use flowstone_store::AppendError;
-use flowstone_types::{Offset, Timestamp};
+use super::log::Replay;
+use flowstone_coordinators::{Loading, Replayed};
+use flowstone_replicas::partition::Partition;
+use flowstone_types::ProducerId;
 use std::collections::BTreeMap;
 use tracing::warn;
 
-/// Bytes that loading reads at a time. That is a few milliseconds of work; other tasks run in between.
-const LOAD_BYTES: usize = 1 << 20;
-
-/// Maximum size of a record beside its key and value: attributes, and six numbers of up to ten bytes.
-const RECORD_OVERHEAD_MAX: usize = 64;
-
-/// Why records are not in the log.
-#[derive(Debug, PartialEq, Eq)]
-pub enum NotAppended {
-    /// None of them is in the log. The core may undo what it decided.
-    Refused(Refusal),
-    /// The log takes no more records, and may have some of these.
-    LogFailed,
-}
-
-/// Appends records in order, in one batch or, if they do not fit, in several. Returns the end offset that must
-/// be committed.
-pub fn append(
-    partition: &Partition,
-    records: &[Record],
-    batching: Batching,
-    rules: &Rules,
-    peer_log: &PeerLog,
-) -> Result<Offset, NotAppended> {
-    let now = wall_clock();
-    // All batches are checked before the first is appended: a refusal must leave nothing in the log.
-    let checked: Result<Vec<_>, _> = split(records, batching, rules.max_message_bytes, now)
-        .map(|batch| check(batch, rules, now))
-        .collect();
-    let checked = checked.map_err(|rejected| {
-        // A record is too large, or a config admits no records at all. Trying again does not help.
-        let largest = records.iter().max_by_key(|record| bytes_of(record));
-        peer_log.line(|left_out| {
-            warn!(
-                group = largest.and_then(Record::group),
-                bytes = largest.map(bytes_of),
-                limit = rules.max_message_bytes,
-                left_out,
-                "a record of this group does not fit {}, and its members have to join again and again: {rejected}. Raise max.message.bytes of that topic",
-                partition.topic
-            );
-        });
-        NotAppended::Refused(Refusal::TooLarge)
-    })?;
-    let mut end = None;
-    for batch in checked {
-        // With too few replicas in sync it is refused at once. Clients repeat a commit, and each would wait in memory until a
-        // replica returns.
-        match partition.append(batch, Origin::Coordinator, Some(Acks::All)) {
-            Ok(appended) => end = Some(appended.last_offset.plus(1)),
-            Err(
-                partition::NotAppended::Log(AppendError::DiskFull)
-                | partition::NotAppended::Refused(Refused::NotEnoughReplicas),
-            ) if end.is_none() => return Err(NotAppended::Refused(Refusal::Unavailable)),
-            Err(_) => return Err(NotAppended::LogFailed),
-        }
-    }
-    Ok(end.expect("a write has records"))
-}
-
-/// Raises the limit of size so that each of these records fits.
-pub fn admit(records: &[Record], rules: &mut Rules) {
-    let largest = records.iter().map(bytes_of).max().unwrap_or(0) + HEADER_LEN;
-    rules.max_message_bytes = rules.max_message_bytes.max(largest);
-}
-
-/// Maximum size of the record in a batch.
-fn bytes_of(record: &Record) -> usize {
-    record.key.len() + record.value.as_ref().map_or(0, Bytes::len) + RECORD_OVERHEAD_MAX
-}
-
-/// Splits the records into batches of up to `bytes_max`, if `batching` allows it. A larger record gets a batch of its own.
-fn split(
-    records: &[Record],
-    batching: Batching,
-    bytes_max: usize,
-    now: Timestamp,
-) -> impl Iterator<Item = Bytes> {
-    let bytes_max = match batching {
-        Batching::Split | Batching::Again => bytes_max,
-        Batching::One | Batching::Transaction { .. } => usize::MAX,
-    };
-    let mut rest = records.iter().peekable();
-    std::iter::from_fn(move || {
-        rest.peek()?;
-        let mut builder = BatchBuilder::new(Offset::ZERO);
-        if let Batching::Transaction { producer, epoch } = batching {
-            builder = builder.producer(producer, epoch, 0).transactional();
-        }
-        while let Some(record) = rest
-            .next_if(|record| builder.is_empty() || builder.len() + bytes_of(record) <= bytes_max)
-        {
-            builder.push(now, Some(&record.key), record.value.as_deref(), &[]);
-        }
-        Some(builder.build())
-    })
-}
-
-/// Reads the whole partition, as far as it is committed and beyond. Returns the offset after the last record, too.
-pub async fn replay(partition: &Partition) -> anyhow::Result<(Loading, Offset)> {
-    let mut replay = Replay { committed: Some(partition.high_watermark()), ..Replay::default() };
-    let log = &partition.log;
-    let end = log.log_end();
-    let mut from = log.log_start();
-    while from < end {
-        let bytes = log.read(from, end, LOAD_BYTES, true).await?.joined();
-        ensure!(!bytes.is_empty(), "no batch at offset {from}, but the log ends at {end}");
-        from = replay.batches(&bytes)?;
-        yield_now().await;
-    }
-    Ok((replay.finish(partition), end))
-}
-
 /// What has been read of the partition so far.
 #[derive(Default)]
-struct Replay {
+pub struct GroupReplay {
     loading: Loading,
-    /// Everything below this offset was committed when it began. `None` means everything.
-    committed: Option<Offset>,
     /// Records of kinds that this release does not know, counted by kind.
     unknown: BTreeMap<i16, usize>,
 }
 
-impl Replay {
-    /// Reads whole batches. Returns the offset after them.
-    fn batches(&mut self, bytes: &Bytes) -> anyhow::Result<Offset> {
-        let mut end = Offset::ZERO;
-        for found in batches(bytes) {
-            let (at, header, batch) = found?;
-            end = header.last_offset().plus(1);
-            if self.committed.is_some_and(|committed| end > committed) {
-                self.loading.uncommitted();
-            }
-            for record in records(&bytes.slice(at..at + batch.len()), &Limits::default())? {
-                let record = record?;
-                let producer = header.producer_id;
-                if header.attributes.is_control() {
-                    if let Some(kind) = ControlType::of(&record)? {
-                        self.loading.replay_marker(producer, kind == ControlType::Commit);
-                    }
-                    continue;
-                }
-                let (Some(key), value) = (&record.key, record.value.as_deref()) else { continue };
-                let replayed = if header.attributes.is_transactional() {
-                    self.loading.replay_in_transaction(producer, key, value)?
-                } else {
-                    self.loading.replay(key, value)?
-                };
-                if let Replayed::Skipped { kind } = replayed {
-                    *self.unknown.entry(kind).or_default() += 1;
-                }
-            }
+impl Replay for GroupReplay {
+    fn record(
+        &mut self,
+        transaction: Option<ProducerId>,
+        key: &[u8],
+        value: Option<&[u8]>,
+    ) -> anyhow::Result<()> {
+        let replayed = match transaction {
+            Some(producer) => self.loading.replay_in_transaction(producer, key, value)?,
+            None => self.loading.replay(key, value)?,
+        };
+        if let Replayed::Skipped { kind } = replayed {
+            *self.unknown.entry(kind).or_default() += 1;
         }
-        Ok(end)
+        Ok(())
     }
 
-    fn finish(self, partition: &Partition) -> Loading {
+    fn marker(&mut self, producer: ProducerId, is_commit: bool) {
+        self.loading.replay_marker(producer, is_commit);
+    }
+
+    fn uncommitted(&mut self) {
+        self.loading.uncommitted();
+    }
+}
+
+impl GroupReplay {
+    /// Everything was read.
+    pub fn finish(self, partition: &Partition) -> Loading {
         let (topic, index) = (&*partition.topic, partition.id.index);
         if !self.unknown.is_empty() {
             let kinds = &self.unknown;
@@ -199,11 +68,13 @@ impl Replay {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use flowstone_batch::{Codec, EndTxnMarker};
+    use crate::coordinator::log::{admit, replay_batches, split};
+    use bytes::Bytes;
+    use flowstone_batch::{BatchBuilder, Codec, ControlType, EndTxnMarker, Rules, check};
     use flowstone_coordinators::{
-        Answer, Config, Effect, Groups, Input, OffsetFetch, Request, RequestId,
+        Answer, Batching, Config, Effect, Groups, Input, OffsetFetch, Record, Request, RequestId,
     };
-    use flowstone_types::{Instant, Now, ProducerId};
+    use flowstone_types::{Instant, Now, Offset, Timestamp};
 
     const NOW: Timestamp = Timestamp(1_000);
 
@@ -222,9 +93,9 @@ mod tests {
 
     /// What a log's batches come to: offsets by partition of "t".
     fn loaded(log: impl IntoIterator<Item = Bytes>) -> Vec<(i32, i64)> {
-        let mut replay = Replay::default();
+        let mut replay = GroupReplay::default();
         for batch in log {
-            replay.batches(&batch).unwrap();
+            replay_batches(&mut replay, &batch, Offset(i64::MAX)).unwrap();
         }
         let now = Now { clock: Instant::default(), wall: NOW };
         let mut effects = Vec::new();

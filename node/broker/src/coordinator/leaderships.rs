@@ -1,22 +1,18 @@
-//! Starts and ends the coordination of groups where this shard has begun or ceased to lead a partition of
-//! `__consumer_offsets`.
+//! Starts and ends coordinators where this shard has begun or ceased to lead a partition of an internal topic.
 
 use crate::shard::Shard;
-use flowstone_types::CONSUMER_OFFSETS;
 
 /// Follows all leaderships that have begun or ended.
 pub fn follow(shard: &Shard) {
-    let (view, replicas, coordinators) = (&shard.view, &shard.replicas, &shard.coordinators);
-    for id in replicas.work.take_leaderships() {
-        let Some(partition) = replicas.find(id) else { continue };
-        if &*partition.topic != CONSUMER_OFFSETS {
-            continue;
-        }
-        match view.settings(id.topic) {
-            Ok(settings) if partition.is_led() => {
-                coordinators.take_over(partition, settings, &view.config().settings);
-            }
-            Ok(_) | Err(_) => coordinators.give_up(id),
-        }
+    for id in shard.replicas.work.take_leaderships() {
+        let Some(partition) = shard.replicas.find(id) else { continue };
+        shard.coordinators.follow(&partition);
+        shard.transactions.follow(&partition);
     }
+}
+
+/// Ends all coordinators. Requests that wait for them are told to find another one.
+pub fn resign(shard: &Shard) {
+    shard.coordinators.resign();
+    shard.transactions.resign();
 }

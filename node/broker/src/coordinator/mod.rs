@@ -1,6 +1,10 @@
-//! The coordinators of a shard. They perform the decisions of node/coordinators on the partitions of `__consumer_offsets`.
+//! The coordinators of a shard. `runtime.rs` and `log.rs` serve every kind; `groups.rs` and `transactions.rs` connect one
+//! pure crate each.
 
 pub mod group_calls;
-pub mod group_log;
+mod group_log;
 pub mod groups;
 pub mod leaderships;
+mod log;
+pub mod runtime;
+pub mod transactions;

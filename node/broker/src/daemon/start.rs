@@ -9,12 +9,13 @@ use super::probe::Probe;
 use super::systemd::{self, Event};
 use super::{full_disks, log_dirs};
 use crate::cluster::{image_changes, membership_task, quorum_task, replica_dirs, token_sweep};
-use crate::coordinator::groups;
-use crate::coordinator::groups::Coordinators;
+use crate::coordinator::leaderships;
+use crate::coordinator::runtime::keep_time;
 use crate::metrics::http;
 use crate::network::{connection_watch, listener, tls_renewal};
 use crate::shard::Shard;
 use crate::shard_mail::{self, Job, MAILBOX_JOBS_MAX, ShardMail};
+use crate::transactions::markers;
 use anyhow::{Context, anyhow, bail};
 use flowstone_base::life::Stage;
 use flowstone_base::node::{
@@ -135,7 +136,7 @@ impl Boot {
         let Mailboxes { jobs, mut start } = mail.expect("each shard runs once");
         if index != LISTENER_SHARD {
             let Some(node) = start.recv().await else { return };
-            let shard = self.shard(index, node);
+            let shard = self.shard(index, &node);
             started(Probe::of(&shard));
             spawn(shard_mail::serve(Rc::clone(&shard), jobs));
             run_tasks(&shard);
@@ -151,7 +152,7 @@ impl Boot {
         }
     }
 
-    fn shard(&self, index: usize, node: Arc<Node>) -> Rc<Shard> {
+    fn shard(&self, index: usize, node: &Arc<Node>) -> Rc<Shard> {
         let store = Store::new(StoreConfig {
             direct_io: node.direct_io,
             memory_bytes: node.memory.store_bytes,
@@ -165,9 +166,9 @@ impl Boot {
             ..StoreConfig::new(node.all_dirs())
         });
         let mail = ShardMail::new(self.mailers.clone());
-        let coordinators = Coordinators::new(self.offsets_log_bytes_min);
         let audit = self.audit.of_shard();
-        let shard = Shard::new(index, node, mail, self.room.clone(), store, coordinators, audit);
+        let shard = Shard::new(index, node, mail, self.room.clone(), store, audit);
+        shard.coordinators.context.shared.log_bytes_min.set(self.offsets_log_bytes_min);
         let Accounts { to_brokers, to_controllers } =
             self.accounts.get().expect("they were read").clone();
         if let Some(account) = to_brokers {
@@ -217,7 +218,7 @@ impl Boot {
         for start in &self.starts[1..] {
             assert!(start.send(Some(Arc::clone(&node))).is_ok(), "the first mail of an empty box");
         }
-        let shard = self.shard(LISTENER_SHARD, Arc::clone(&node));
+        let shard = self.shard(LISTENER_SHARD, &node);
         started(Probe::of(&shard));
         spawn(shard_mail::serve(Rc::clone(&shard), jobs));
         let audit = audit.map(Writer::start);
@@ -380,8 +381,9 @@ async fn is_replaced(shard: &Shard) -> anyhow::Result<()> {
 
 /// Tasks that every shard runs while it lives.
 fn run_tasks(shard: &Rc<Shard>) {
-    let (view, life) = (Rc::clone(&shard.view), Rc::clone(&shard.life));
-    spawn(groups::keep_time(Rc::clone(&shard.coordinators), view, life));
+    spawn(keep_time(Rc::clone(&shard.coordinators), Rc::clone(&shard.life)));
+    spawn(keep_time(Rc::clone(&shard.transactions), Rc::clone(&shard.life)));
+    spawn(markers::serve_coordinators(Rc::clone(shard)));
     spawn(connection_watch::watch(Rc::clone(shard)));
     let shard = Rc::clone(shard);
     spawn(async move {
@@ -510,7 +512,7 @@ async fn mark_clean(node: &Node) -> anyhow::Result<()> {
 /// Closes each connection once none of its requests is under way, and the rest after [`DRAIN`].
 async fn drain(shard: Rc<Shard>) {
     shard.life.set(Stage::Stopping);
-    shard.coordinators.resign(); // Otherwise JoinGroup requests would wait for the group's next generation.
+    leaderships::resign(&shard); // Otherwise JoinGroup requests would wait for the group's next generation.
     let until = now().after(DRAIN);
     while shard.connections.len() > 0 && now() < until {
         shard.connections.for_each(|connection| connection.close_if_quiet());

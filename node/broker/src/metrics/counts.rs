@@ -27,6 +27,8 @@ pub struct ShardMetrics {
     apart: Cell<Totals>,
     /// Failed accepts. Only shard 0 counts them.
     pub accepts_failed: Cell<u64>,
+    /// Partitions of transactional writes that the coordinator has not verified.
+    pub verifications_failed: Cell<u64>,
     /// Dynamic broker configs that could not be applied.
     pub metadata_problems: Cell<u64>,
     /// By listener.
@@ -89,6 +91,7 @@ impl Default for ShardMetrics {
             apart: Cell::default(),
             accepts_failed: Cell::new(0),
             logins: RefCell::default(),
+            verifications_failed: Cell::new(0),
             metadata_problems: Cell::new(0),
         }
     }

@@ -15,11 +15,13 @@ mod process;
 mod quorum;
 mod scrape;
 mod text;
+mod transactions;
 
 use crate::shard::Shard;
 use flowstone_quorum::Cause;
 use flowstone_quotas::Figures;
 use flowstone_runtime::offload;
+use flowstone_transactions::State;
 use flowstone_types::{NodeId, Offset};
 use scrape::{Scrape, metadata_lag_ms};
 use std::rc::Rc;
@@ -360,6 +362,26 @@ metrics! {
     Gauge "kafka_coordinator_group_groupmetadatamanager_numgroupsempty" []
         "Groups without members that this broker coordinates." =
         |all, out| out.put(&[], all.empty_group_count());
+
+    // Transactions.
+    Gauge "kafka_server_replicamanager_partitionswithlatetransactionscount" []
+        "Partitions that this broker leads with a transaction that has been silent for 5 minutes more than transaction.max.timeout.ms." =
+        |all, out| out.put(&[], all.transactions(|of| of.late_partitions));
+    Counter "kafka_server_addpartitionstotxnmanager_verificationfailurerate_total" []
+        "Partitions of transactional writes that the transaction coordinator did not verify." =
+        |all, out| out.put(&[], all.transactions(|of| of.verifications_failed));
+    Gauge "flowstone_transactional_ids" [state]
+        "Transactional ids that this broker coordinates." =
+        |all, out| State::ALL.iter().for_each(|state| out.put(&[state.name()], all.transactions(|of| of.by_state[*state as usize])));
+    Counter "flowstone_transactions_committed_total" []
+        "Transactions that this broker has committed as their coordinator." =
+        |all, out| out.put(&[], all.transactions(|of| of.ended.committed));
+    Counter "flowstone_transactions_aborted_total" []
+        "Transactions that this broker has aborted as their coordinator, for any reason." =
+        |all, out| out.put(&[], all.transactions(|of| of.ended.aborted));
+    Counter "flowstone_transactions_timed_out_total" []
+        "Transactions that this broker has aborted because of their transaction.timeout.ms." =
+        |all, out| out.put(&[], all.transactions(|of| of.ended.timed_out));
 
     // What kafka_exporter adds to Kafka's own metrics, under its names. A cluster has each series once.
     Gauge "kafka_brokers" []

@@ -3,6 +3,7 @@
 use super::counts::{Counted, Logins, OfApi};
 use super::process::{self, Process};
 use super::text::Series;
+use super::transactions::OfTransactions;
 use crate::shard::Shard;
 use flowstone_base::life::Stage;
 use flowstone_base::node::{LISTENER_SHARD, Node};
@@ -108,6 +109,8 @@ pub struct OfShard {
     idle_share: f64,
     /// The groups that it coordinates.
     pub groups: Vec<GroupFigures>,
+    /// Its transactions.
+    pub transactions: OfTransactions,
     /// ISRs of its partitions that have lost replicas.
     pub isr_shrinks: u64,
     /// ISRs that have got replicas back.
@@ -194,6 +197,7 @@ pub struct Cluster {
 impl OfShard {
     async fn look(shard: &Shard) -> Self {
         let groups = shard.coordinators.figures().await;
+        let transactions = OfTransactions::look(shard).await;
         let partitions = shard.replicas.all();
         let partitions = partitions.iter().map(|partition| OfPartition {
             topic: Arc::clone(&partition.topic),
@@ -239,6 +243,7 @@ impl OfShard {
             response_bytes: shard.connections.memory.responses.used(),
             idle_share: shard.metrics.idle_share(),
             groups,
+            transactions,
             isr_shrinks: changes.shrinks.get(),
             isr_expands: changes.expands.get(),
             isr_refused: changes.refused.get(),
@@ -250,6 +255,11 @@ impl OfShard {
 }
 
 impl Scrape {
+    /// One figure of transactions, added up over the shards.
+    pub fn transactions(&self, of: impl Fn(&OfTransactions) -> u64) -> u64 {
+        self.shards.iter().map(|shard| of(&shard.transactions)).sum()
+    }
+
     /// Collects the figures of every shard. Runs on the shard that has the controller and the listeners.
     pub async fn gather(shard: &Rc<Shard>) -> Self {
         let shards =

@@ -24,6 +24,7 @@ const AUTHORIZER: &str =
     "authorizer.class.name=org.apache.kafka.metadata.authorizer.StandardAuthorizer";
 /// For the first ACLs. After them, each resource has one.
 const OPEN: &str = "allow.everyone.if.no.acl.found=true";
+const ONE_COORDINATOR: &str = "transaction.state.log.num.partitions=1";
 
 /// A connection from one host.
 struct Connection(TcpStream);
@@ -40,7 +41,7 @@ impl Connection {
 
     /// The response, as text.
     fn ask(&mut self, body: Body) -> String {
-        let (api, version) = (body.api(), version(body.api()));
+        let (api, version) = (body.api(), version(&body));
         let client_id = Some(StrBytes::from_static_str("test"));
         let header = RequestHeader { api, version, correlation_id: 1, client_id };
         let frame = Request { header, body }.encode().unwrap();
@@ -99,8 +100,10 @@ fn delete_acls(principal: &str, host: &str) -> Body {
 }
 
 /// The newest version, unless that has topic ids instead of names, or no decoder for its response.
-fn version(api: Api) -> i16 {
+fn version(body: &Body) -> i16 {
+    let api = body.api();
     match api {
+        _ if matches!(body, Body::AddPartitionsToTxn(it) if it.transactions.is_empty()) => 3,
         Api::Produce | Api::Fetch => 12,
         Api::OffsetCommit | Api::OffsetFetch => 9,
         Api::DescribeLogDirs => 4,
@@ -111,7 +114,8 @@ fn version(api: Api) -> i16 {
 /// A daemon with an authorizer, and its administrator.
 fn start(test: &str) -> (std::path::PathBuf, Daemon, Connection) {
     let dir = fresh_dir(test);
-    let daemon = Daemon::dev(&dir, &[AUTHORIZER, OPEN, "offsets.topic.num.partitions=1"]);
+    let daemon =
+        Daemon::dev(&dir, &[AUTHORIZER, OPEN, "offsets.topic.num.partitions=1", ONE_COORDINATOR]);
     let mut admin = Connection::new(ADMIN, daemon.clients);
     let everything = [
         (Resource::Topic, "*"),
@@ -135,6 +139,35 @@ fn create_topic(name: &str, validate_only: bool) -> Body {
         .with_replication_factor(1);
     let request = m::CreateTopicsRequest::default().with_topics(vec![topic]);
     Body::CreateTopics(request.with_timeout_ms(10_000).with_validate_only(validate_only))
+}
+
+const UNKNOWN_PRODUCER: m::ProducerId = m::ProducerId(999_999);
+
+fn transactional_id() -> m::TransactionalId {
+    m::TransactionalId(string("x"))
+}
+
+fn add_partition(producer: m::ProducerId) -> Body {
+    let topic = m::add_partitions_to_txn_request::AddPartitionsToTxnTopic::default();
+    let request = m::AddPartitionsToTxnRequest::default()
+        .with_v3_and_below_transactional_id(transactional_id())
+        .with_v3_and_below_producer_id(producer)
+        .with_v3_and_below_topics(vec![topic.with_name(topic_name("t")).with_partitions(vec![0])]);
+    Body::AddPartitionsToTxn(request)
+}
+
+/// Opens a transaction of "x" in "t". The first producer of a cluster gets id 0.
+fn open_transaction(admin: &mut Connection) {
+    let Body::InitProducerId(init) = request(Api::InitProducerId, "a transactional producer", "")
+    else {
+        unreachable!("it was asked for")
+    };
+    let init = Body::InitProducerId(init.with_transaction_timeout_ms(900_000));
+    while !admin.ask(init.clone()).contains("error_code: 0") {
+        admin.ask(request(Api::FindCoordinator, "a transactional id", ""));
+    }
+    let response = admin.ask(add_partition(m::ProducerId(0)));
+    assert!(response.contains("partition_error_code: 0"), "{response}");
 }
 
 /// A request that needs the permission with this `when`. `topic_of_round` is a new name in each round.
@@ -242,6 +275,47 @@ fn request(api: Api, when: &str, topic_of_round: &str) -> Body {
             let request = request.with_producer_id(m::ProducerId(-1)).with_producer_epoch(-1);
             Body::InitProducerId(request)
         }
+        Api::AddPartitionsToTxn if when == "a broker" => {
+            let transaction =
+                m::add_partitions_to_txn_request::AddPartitionsToTxnTransaction::default();
+            let transactions = vec![transaction.with_transactional_id(transactional_id())];
+            Body::AddPartitionsToTxn(
+                m::AddPartitionsToTxnRequest::default().with_transactions(transactions),
+            )
+        }
+        Api::AddPartitionsToTxn => add_partition(UNKNOWN_PRODUCER),
+        Api::AddOffsetsToTxn => {
+            let request = m::AddOffsetsToTxnRequest::default().with_producer_id(UNKNOWN_PRODUCER);
+            Body::AddOffsetsToTxn(
+                request.with_transactional_id(transactional_id()).with_group_id(group),
+            )
+        }
+        Api::EndTxn => {
+            let request = m::EndTxnRequest::default().with_producer_id(UNKNOWN_PRODUCER);
+            Body::EndTxn(request.with_transactional_id(transactional_id()))
+        }
+        Api::WriteTxnMarkers => {
+            let topic = m::write_txn_markers_request::WritableTxnMarkerTopic::default();
+            let marker = m::write_txn_markers_request::WritableTxnMarker::default()
+                .with_producer_id(UNKNOWN_PRODUCER)
+                .with_topics(vec![topic.with_name(name).with_partition_indexes(vec![7])]);
+            Body::WriteTxnMarkers(m::WriteTxnMarkersRequest::default().with_markers(vec![marker]))
+        }
+        Api::TxnOffsetCommit => {
+            let partition =
+                m::txn_offset_commit_request::TxnOffsetCommitRequestPartition::default();
+            let topic = m::txn_offset_commit_request::TxnOffsetCommitRequestTopic::default();
+            let request = m::TxnOffsetCommitRequest::default()
+                .with_transactional_id(transactional_id())
+                .with_producer_id(UNKNOWN_PRODUCER)
+                .with_topics(vec![topic.with_name(name).with_partitions(vec![partition])]);
+            Body::TxnOffsetCommit(request.with_group_id(group))
+        }
+        Api::DescribeTransactions => {
+            let request = m::DescribeTransactionsRequest::default();
+            Body::DescribeTransactions(request.with_transactional_ids(vec![transactional_id()]))
+        }
+        Api::ListTransactions => Body::ListTransactions(m::ListTransactionsRequest::default()),
         Api::OffsetForLeaderEpoch => {
             let partition = m::offset_for_leader_epoch_request::OffsetForLeaderPartition::default();
             let topic = m::offset_for_leader_epoch_request::OffsetForLeaderTopic::default()
@@ -407,6 +481,8 @@ fn request(api: Api, when: &str, topic_of_round: &str) -> Body {
 fn is_denied(api: Api, when: &str, response: &str) -> bool {
     match (api, when) {
         (Api::ListGroups, _) => !response.contains("\"g\""),
+        (Api::ListTransactions, _) => !response.contains("\"x\""),
+        (Api::DescribeTransactions, "its topics") => !response.contains("\"t\""),
         (Api::DescribeDelegationToken, _) => !response.contains("token_id"),
         (Api::DescribeCluster, "authorized operations") => {
             response.contains("cluster_authorized_operations: 0,")
@@ -468,7 +544,13 @@ fn each_api_asks_a_policy_for_the_permissions_of_its_row() {
         let is_admin = input["requestContext"]["clientAddress"] == format!("/{ADMIN}");
         Some(decision(is_admin || known.lock().unwrap().iter().any(allows)))
     });
-    let keys = [OPA, &url, "opa.authorizer.cache.maximum.size=0", "offsets.topic.num.partitions=1"];
+    let keys = [
+        OPA,
+        &url,
+        "opa.authorizer.cache.maximum.size=0",
+        "offsets.topic.num.partitions=1",
+        ONE_COORDINATOR,
+    ];
     let daemon = Daemon::dev(&fresh_dir("permissions-by-policy"), &keys);
     try_each_api(&daemon, Connection::new(ADMIN, daemon.clients), &Rights::Policy(granted));
 }
@@ -503,6 +585,7 @@ fn try_each_api(daemon: &Daemon, mut admin: Connection, rights: &Rights) {
     while !admin.ask(request(Api::OffsetCommit, "", "")).contains("error_code: 0") {
         admin.ask(request(Api::FindCoordinator, "a group", ""));
     }
+    open_transaction(&mut admin);
     let mut user = Connection::new(USER, daemon.clients);
     let mut to_controller = Connection::new(USER, daemon.controllers);
     let mut round = 0;
@@ -537,7 +620,9 @@ fn try_each_api(daemon: &Daemon, mut admin: Connection, rights: &Rights) {
                 admin.ask(request(Api::OffsetCommit, "", ""));
                 // Most needs with a condition are for other requests.
                 let is_other = |other: &&Need| {
-                    let is_of_same_request = other.when.is_empty() || *api == Api::CreateTopics;
+                    let is_of_same_request = other.when.is_empty()
+                        || other.when == need.when
+                        || *api == Api::CreateTopics;
                     is_of_same_request && !std::ptr::eq(*other, need)
                 };
                 for other in needs.iter().filter(is_other) {

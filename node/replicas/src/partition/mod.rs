@@ -8,6 +8,7 @@ mod following;
 mod leading;
 pub mod shell;
 mod throttled;
+pub mod transactions;
 
 use crate::traffic::{Traffic, add};
 use crate::wakes::Wake;

@@ -222,7 +222,7 @@ const KIP_714: &str = "clients are not asked for metrics; kept for brokers that 
 const KIP_848: &str = "consumer groups of the new protocol are not served yet";
 const SHARE: &str = "share groups are not served yet";
 const STREAMS: &str = "streams groups are not served yet";
-const TRANSACTIONS: &str = "transactions are not served yet";
+const TRANSACTIONS: &str = "each transaction has its own deadline, writes are always verified, and buffers and pauses are fixed";
 const METRICS: &str = "metrics are served as Prometheus text, see flowstone.metrics.listener";
 const TIERED_OFF: &str = "remote storage is off";
 const PREALLOCATE: &str = "flowstone.durability decides how segments are laid out";
@@ -233,7 +233,7 @@ const CLASSES: &str = "Java classes cannot be loaded";
 const BUILT_IN: &str = "TLS does not use Java";
 const ASSERTIONS: &str = "nodes get OAuth tokens with a client secret or from a file only";
 const TIERED: &str = "remote storage is not there yet";
-const TWO_PHASE: &str = "transactions are not served yet";
+const TWO_PHASE: &str = "two-phase commit (KIP-939) is not supported";
 
 macro_rules! fallback {
     (required) => {

@@ -257,20 +257,8 @@ other_keys! {
             "Longest assignment interval that a streams group may set.";
     }
     Treatment::NotNeeded(TRANSACTIONS) => {
-        "transaction.state.log.num.partitions" Int = "50", at_least(1), ReadOnly,
-            "Partitions of the topic that keeps transactions.";
-        "transaction.state.log.replication.factor" Short = "3", at_least(1), ReadOnly,
-            "Replicas of the topic that keeps transactions.";
-        "transaction.state.log.min.isr" Int = "2", at_least(1), ReadOnly,
-            "In-sync replicas of the topic that keeps transactions.";
-        "transaction.state.log.segment.bytes" Int = "104857600", at_least(1), ReadOnly,
-            "Segment size of the topic that keeps transactions.";
         "transaction.state.log.load.buffer.size" Int = "5242880", at_least(1), ReadOnly,
             "Bytes read at a time when transactions are loaded.";
-        "transaction.max.timeout.ms" Int = "900000", at_least(1), ReadOnly,
-            "Longest timeout a transaction may have.";
-        "transactional.id.expiration.ms" Int = "604800000", at_least(1), ReadOnly,
-            "How long an unused transactional id is remembered.";
         "transaction.abort.timed.out.transaction.cleanup.interval.ms" Int =
             "10000", at_least(1), ReadOnly,
             "How often timed out transactions are aborted.";

@@ -236,6 +236,21 @@ typed_keys! {
         "How often expired offsets are looked for.";
     "offsets.commit.timeout.ms" offsets_commit_timeout_ms: i32 = "5000", at_least(1), ReadOnly,
         "How long a commit may take to be durable.";
+    "transaction.state.log.num.partitions" transaction_log_partitions: i32 = "50", at_least(1), ReadOnly,
+        "Partitions of the topic that keeps transactions; must not change.";
+    "transaction.state.log.replication.factor" transaction_log_replication_factor: i16 =
+        "3", at_least(1), ReadOnly,
+        "Replicas of the topic that keeps transactions.";
+    "transaction.state.log.min.isr" transaction_log_min_isr: i32 = "2", at_least(1), ReadOnly,
+        "min.insync.replicas of the topic that keeps transactions.";
+    "transaction.state.log.segment.bytes" transaction_log_segment_bytes: i32 =
+        "104857600", at_least(1), ReadOnly,
+        "Segment size of the topic that keeps transactions.";
+    "transaction.max.timeout.ms" transaction_timeout_ms_max: i32 = "900000", at_least(1), ReadOnly,
+        "Longest transaction.timeout.ms that a producer may have.";
+    "transactional.id.expiration.ms" transactional_id_expiration_ms: i32 =
+        "604800000", at_least(1), ReadOnly,
+        "How long an unused transactional id is remembered.";
     "offset.metadata.max.bytes" offset_metadata_bytes_max: i32 = "4096", ANY, ReadOnly,
         "Longest text that may go with a committed offset.";
     "group.initial.rebalance.delay.ms" group_initial_rebalance_delay_ms: i32 =

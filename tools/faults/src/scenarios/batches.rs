@@ -84,6 +84,7 @@ pub fn lies(stage: &mut Stage) -> anyhow::Result<()> {
                         | ErrorCode::InvalidProducerEpoch
                         | ErrorCode::OutOfOrderSequenceNumber
                         | ErrorCode::InvalidTxnState
+                        | ErrorCode::TransactionalIdAuthorizationFailed
                         | ErrorCode::InvalidTimestamp)
             );
             ensure!(right, "{lie} ({len} bytes) was answered {answer:?}");

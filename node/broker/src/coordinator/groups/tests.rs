@@ -1,10 +1,10 @@
 //! Coordinators on real logs, whose other replica never answers.
 
-use super::Coordinators;
-use flowstone_base::settings::TopicSettings;
+use crate::coordinator::runtime::Coordinators;
+use flowstone_base::cluster_view::ClusterView;
 use flowstone_config::Config;
 use flowstone_coordinators::{
-    Answer, Commit, CommitTopic, Error, Heartbeat, OffsetCommit, OffsetFetch, Request,
+    Answer, Commit, CommitTopic, Error, Groups, Heartbeat, OffsetCommit, OffsetFetch, Request,
 };
 use flowstone_metadata::records::{RegisterBrokerRecord, TopicRecord};
 use flowstone_metadata::{Delta, Image, MetadataVersion, Partition as Told};
@@ -42,9 +42,8 @@ fn live<F: Future<Output = ()> + 'static>(name: &str, life: fn(PathBuf) -> F) {
 struct Broker {
     store: Store,
     work: Rc<Work>,
-    config: Config,
     image: Arc<Image>,
-    coordinators: Coordinators,
+    coordinators: Coordinators<Groups>,
 }
 
 impl Broker {
@@ -66,12 +65,16 @@ impl Broker {
         for record in [me.into(), topic.into(), told.into()] {
             image.apply(record, &mut Delta::default()).unwrap();
         }
+        let (image, view) =
+            (Arc::new(image), ClusterView::new(&Config::dev("data", 9092, &[]).unwrap().config));
+        view.set_image(Arc::clone(&image), Offset::ZERO);
+        let coordinators = Coordinators::<Groups>::new(Rc::new(view));
+        coordinators.context.shared.log_bytes_min.set(1 << 20);
         Self {
             store: Store::new(StoreConfig { direct_io: false, ..StoreConfig::new(vec![dir]) }),
             work: Rc::default(),
-            config: Config::dev("data", 9092, &[]).unwrap().config,
-            image: image.into(),
-            coordinators: Coordinators::new(1 << 20),
+            image,
+            coordinators,
         }
     }
 
@@ -100,8 +103,7 @@ impl Broker {
     }
 
     fn take_over(&self, partition: &Rc<Partition>) {
-        let topic = TopicSettings::resolve(&self.config, &self.image, &CONSUMER_OFFSETS.into());
-        self.coordinators.take_over(Rc::clone(partition), topic.into(), &self.config.settings);
+        self.coordinators.follow(partition);
     }
 
     async fn until_loaded(&self) {

@@ -1,0 +1,160 @@
+//! TxnOffsetCommit (key 28): stores a group's offsets in a transaction. They take effect when it commits.
+
+use super::group_words::{optional, partition_codes, text};
+use super::handler::{Call, Changes, Handler, Questions, Refused, Respond};
+use crate::coordinator::group_calls::{ask_group, partition_of};
+use crate::shard::Shard;
+use crate::transactions::calls;
+use crate::transactions::verification::{Unverified, Writer, verify};
+use flowstone_base::refusal::Refusal;
+use flowstone_coordinators::{
+    Answer, Commit, CommitTopic, OffsetCommit, Request, TopicResult, TxnOffsetCommit,
+};
+use flowstone_metadata::Topic;
+use flowstone_transactions::Version;
+use flowstone_types::{AclOperation, AclResource};
+use flowstone_wire::ErrorCode;
+use flowstone_wire::messages::txn_offset_commit_request::TxnOffsetCommitRequestTopic;
+use flowstone_wire::messages::txn_offset_commit_response::{
+    TxnOffsetCommitResponsePartition, TxnOffsetCommitResponseTopic,
+};
+use flowstone_wire::messages::{TxnOffsetCommitRequest, TxnOffsetCommitResponse};
+use std::rc::Rc;
+
+/// From this version on, a client retries after COORDINATOR_LOAD_IN_PROGRESS.
+const LOADING_SINCE: i16 = 2;
+/// From this version on, a client knows TRANSACTION_ABORTABLE.
+const ABORTABLE_SINCE: i16 = 4;
+/// From this version on, a client uses transaction version 2.
+const VERSION_2_SINCE: i16 = 5;
+
+impl Respond for TxnOffsetCommitRequest {
+    async fn respond(
+        request: Self,
+        Call { shard, client, permissions, .. }: Call<'_>,
+    ) -> TxnOffsetCommitResponse {
+        let image = shard.view.image();
+        let allowed = permissions
+            .check(AclOperation::Write, AclResource::TransactionalId, &request.transactional_id)
+            .and_then(|()| {
+                permissions.check(AclOperation::Read, AclResource::Group, &request.group_id)
+            });
+        let find = |asked: &TxnOffsetCommitRequestTopic| -> Result<&Topic, Refusal> {
+            allowed.clone()?;
+            permissions.check(AclOperation::Read, AclResource::Topic, &asked.name)?;
+            let topic =
+                image.topics.named(&asked.name).ok_or(ErrorCode::UnknownTopicOrPartition)?;
+            Ok(&**topic)
+        };
+        let found = request.topics.iter().map(|asked| find(asked).map_err(|refusal| refusal.code));
+        let mut found: Vec<_> = found.collect();
+        let topics = found.iter().zip(&request.topics);
+        let topics = topics.filter_map(|(topic, asked)| existing((*topic).ok()?, asked)).collect();
+        let results =
+            commit(shard, &request, client.version, topics).await.unwrap_or_else(|code| {
+                for topic in &mut found {
+                    *topic = topic.and(Err(code));
+                }
+                Vec::new()
+            });
+        let mut results = results.into_iter().flat_map(|topic| topic.partitions);
+        let topics = request.topics.into_iter().zip(found).map(|(asked, topic)| {
+            let indexes = asked.partitions.iter().map(|one| one.partition_index);
+            let codes = partition_codes(topic, indexes, &mut results).into_iter();
+            let partitions = codes.map(|(index, code)| {
+                let is_unknown = client.version < LOADING_SINCE
+                    && code == ErrorCode::CoordinatorLoadInProgress as i16;
+                let code =
+                    if is_unknown { ErrorCode::CoordinatorNotAvailable as i16 } else { code };
+                TxnOffsetCommitResponsePartition::default()
+                    .with_partition_index(index)
+                    .with_error_code(code)
+            });
+            let partitions = partitions.collect();
+            TxnOffsetCommitResponseTopic::default()
+                .with_name(asked.name)
+                .with_partitions(partitions)
+        });
+        TxnOffsetCommitResponse::default().with_topics(topics.collect())
+    }
+}
+
+impl Handler for TxnOffsetCommitRequest {
+    const REFUSED: Option<Refused<Self>> = None;
+    const CHANGES: Option<Changes<Self>> = None;
+
+    fn questions<'a>(request: &'a Self, ask: &mut Questions<'a>) {
+        ask.transactional_id(AclOperation::Write, &request.transactional_id);
+        ask.group(AclOperation::Read, &request.group_id);
+        for topic in &request.topics {
+            ask.topic(AclOperation::Read, &topic.name);
+        }
+    }
+
+    fn errors(response: &TxnOffsetCommitResponse) -> impl Iterator<Item = i16> {
+        let partitions = response.topics.iter().flat_map(|topic| &topic.partitions);
+        partitions.map(|partition| partition.error_code)
+    }
+}
+
+/// The existing partitions of a topic. `None` if none exist.
+fn existing(topic: &Topic, asked: &TxnOffsetCommitRequestTopic) -> Option<CommitTopic> {
+    let partitions = asked.partitions.iter();
+    let partitions = partitions.filter(|one| topic.partition(one.partition_index).is_some());
+    let partitions = partitions.map(|one| Commit {
+        partition: one.partition_index,
+        offset: one.committed_offset,
+        leader_epoch: one.committed_leader_epoch,
+        metadata: one.committed_metadata.as_ref().map(ToString::to_string),
+    });
+    let partitions: Vec<Commit> = partitions.collect();
+    let name = topic.name.clone();
+    (!partitions.is_empty()).then_some(CommitTopic { name, id: topic.id, partitions })
+}
+
+/// Verifies the transaction first, so that the group's coordinator checks the member in the same turn in which it writes.
+async fn commit(
+    shard: &Rc<Shard>,
+    request: &TxnOffsetCommitRequest,
+    version: i16,
+    topics: Vec<CommitTopic>,
+) -> Result<Vec<TopicResult>, ErrorCode> {
+    if topics.is_empty() {
+        return Ok(Vec::new());
+    }
+    if request.group_id.is_empty() {
+        return Err(ErrorCode::InvalidGroupId);
+    }
+    let producer = calls::producer(request.producer_id, request.producer_epoch);
+    let writer = Writer {
+        transactional_id: &request.transactional_id,
+        producer,
+        version: if version >= VERSION_2_SINCE { Version::V2 } else { Version::V1 },
+        knows_abortable: version >= ABORTABLE_SINCE,
+    };
+    let id =
+        partition_of(&shard.view.image(), &request.group_id).ok_or(ErrorCode::NotCoordinator)?;
+    verify(shard, &writer, &[(id, 0)]).await.remove(0).map_err(|unverified| match unverified {
+        // The client retries at the same group coordinator.
+        Unverified::Later(_) => ErrorCode::CoordinatorLoadInProgress,
+        Unverified::Refused(refusal) => match refusal.code {
+            ErrorCode::NotLeaderOrFollower | ErrorCode::KafkaStorageError => {
+                ErrorCode::NotCoordinator
+            }
+            code => code,
+        },
+    })?;
+    let commit = OffsetCommit {
+        version,
+        group: text(&request.group_id),
+        generation: request.generation_id,
+        member: text(&request.member_id),
+        instance: optional(request.group_instance_id.as_ref()),
+        retention_ms: -1,
+        topics,
+    };
+    let commit = TxnOffsetCommit { commit, producer: producer.id, epoch: producer.epoch };
+    let answer = ask_group(shard, &request.group_id, Request::TxnCommit(commit)).await;
+    let Answer::Commit(committed) = answer else { unreachable!("a commit's answer") };
+    Ok(committed)
+}

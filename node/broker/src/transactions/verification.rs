@@ -1,0 +1,189 @@
+//! Asks the transaction coordinator before a partition takes the first write of a transaction (KIP-890).
+//!
+//! With transaction version 1 the coordinator only confirms that the producer has added the partition. With version 2 it
+//! adds the partition.
+
+use super::calls;
+use super::peers::Codes;
+use crate::shard::Shard;
+use flowstone_base::refusal::Refusal;
+use flowstone_log::TransactionalWrite;
+use flowstone_replicas::replication::broker_address::address;
+use flowstone_replicas::traffic::add;
+use flowstone_runtime::sleep;
+use flowstone_transactions::{Operation, Partitions, Producer, Text, Version};
+use flowstone_types::PartitionId;
+use flowstone_wire::ErrorCode;
+use flowstone_wire::transactions::{AddTransaction, topics_of};
+use std::future::ready;
+use std::rc::Rc;
+use std::time::Duration;
+
+/// How often the coordinator is asked for one request. Then the producer has to retry.
+const ROUNDS_MAX: usize = 5;
+/// The pause after CONCURRENT_TRANSACTIONS. Apache Kafka's coordinator gives that answer at once, and does not wait.
+const BACKOFF: Duration = Duration::from_millis(20);
+
+/// The transaction that a request writes in.
+pub struct Writer<'a> {
+    /// The `transactional.id`. The client may write with it.
+    pub transactional_id: &'a str,
+    /// The producer.
+    pub producer: Producer,
+    /// Its protocol.
+    pub version: Version,
+    /// Whether the client knows TRANSACTION_ABORTABLE.
+    pub knows_abortable: bool,
+}
+
+/// Why a write is not verified.
+#[derive(Clone)]
+pub enum Unverified {
+    /// The write is not part of a transaction, or the partition refuses it.
+    Refused(Refusal),
+    /// The coordinator gave no answer. The client should retry.
+    Later(ErrorCode),
+}
+
+/// Verifies writes to partitions that this broker leads. Each write is a partition and the base sequence of its batch.
+pub async fn verify(
+    shard: &Rc<Shard>,
+    writer: &Writer<'_>,
+    writes: &[(PartitionId, i32)],
+) -> Vec<Result<(), Unverified>> {
+    let Producer { id: producer, epoch } = writer.producer;
+    let bumps_epoch = writer.version == Version::V2;
+    let mut results = vec![Err(Unverified::Later(ErrorCode::ConcurrentTransactions)); writes.len()];
+    let mut open: Vec<usize> = (0..writes.len()).collect();
+    for _ in 0..ROUNDS_MAX {
+        let begin = move |owner: &Rc<Shard>, id, sequence| {
+            let write = TransactionalWrite { producer, epoch, sequence, bumps_epoch };
+            ready(owner.replicas.get(id).and_then(|partition| partition.begin_verification(&write)))
+        };
+        let begun = shard.on_owners(open.iter().map(|at| writes[*at]).collect(), begin).await;
+        let mut tickets = Vec::new();
+        for (at, begun) in std::mem::take(&mut open).into_iter().zip(begun) {
+            match begun {
+                Ok(Some(ticket)) => tickets.push((at, ticket)),
+                Ok(None) => results[at] = Ok(()),
+                Err(refusal) => results[at] = Err(Unverified::Refused(refusal)),
+            }
+        }
+        if tickets.is_empty() {
+            break;
+        }
+        let answers = ask(shard, writer, tickets.iter().map(|(at, _)| writes[*at].0)).await;
+        let (mut places, mut verified) = (Vec::new(), Vec::new());
+        for ((at, ticket), answer) in tickets.into_iter().zip(answers) {
+            match answer {
+                Ok(()) => {
+                    places.push(at);
+                    verified.push((writes[at].0, ticket));
+                }
+                Err(ErrorCode::ConcurrentTransactions) => open.push(at),
+                Err(code) => {
+                    add(&shard.metrics.verifications_failed, 1);
+                    results[at] = Err(unverified(writer, code));
+                }
+            }
+        }
+        let must_pause = !open.is_empty();
+        let confirm = |owner: &Rc<Shard>, id, ticket| {
+            ready(owner.replicas.find(id).is_some_and(|it| it.confirm_verification(ticket)))
+        };
+        for (at, is_confirmed) in places.into_iter().zip(shard.on_owners(verified, confirm).await) {
+            if is_confirmed {
+                results[at] = Ok(());
+            } else {
+                open.push(at); // A marker has arrived meanwhile.
+            }
+        }
+        if open.is_empty() {
+            break;
+        }
+        if must_pause {
+            sleep(BACKOFF).await;
+        }
+    }
+    results
+}
+
+/// Asks the coordinator about each partition.
+async fn ask(
+    shard: &Rc<Shard>,
+    writer: &Writer<'_>,
+    ids: impl Iterator<Item = PartitionId>,
+) -> Vec<Result<(), ErrorCode>> {
+    let named: Vec<(Option<Text>, i32)> =
+        ids.map(|id| (shard.view.topic_name(id.topic), id.index)).collect();
+    let mut partitions = Partitions::new();
+    for (name, index) in &named {
+        if let Some(name) = name {
+            partitions.entry(name.clone()).or_default().insert(*index);
+        }
+    }
+    let each = |result: &dyn Fn(&str, i32) -> Result<(), ErrorCode>| {
+        let one = |(name, index): &(Option<Text>, i32)| {
+            result(name.as_ref().ok_or(ErrorCode::UnknownTopicOrPartition)?, *index)
+        };
+        named.iter().map(one).collect()
+    };
+    let Writer { transactional_id, producer, version, .. } = *writer;
+    let image = shard.view.image();
+    let told =
+        calls::partition_of(&image, transactional_id).and_then(|id| image.topics.partition(id));
+    let Some(leader) = told.map(|told| told.leader) else {
+        // No coordinator has ever given out a transactional id, or this broker's metadata is behind.
+        return each(&|_, _| Err(ErrorCode::CoordinatorNotAvailable));
+    };
+    if leader == shard.node.id {
+        let operation = match version {
+            Version::V1 => Operation::Verify { producer, partitions },
+            Version::V2 => Operation::Add { producer, partitions, version },
+        };
+        let answer = calls::ask(shard, transactional_id, operation).await;
+        return each(&|name, index| calls::result_of(&answer, name, index));
+    }
+    let Some(to) = address(&image, leader, &shard.node.config.inter_broker_listener) else {
+        return each(&|_, _| Err(ErrorCode::CoordinatorNotAvailable));
+    };
+    let transaction = AddTransaction {
+        transactional_id: transactional_id.to_owned(),
+        producer_id: producer.id.0,
+        producer_epoch: producer.epoch,
+        verify_only: version == Version::V1,
+        topics: topics_of(&partitions),
+        ..AddTransaction::default()
+    };
+    let outcome = shard.cluster.verifications.send(to, transaction).await;
+    if let Err(code) = &outcome {
+        let by = format_args!("broker {leader}");
+        shard.own_rights.note(*code as i16, by, "ClusterAction on the cluster");
+    }
+    let codes = Codes::of(&outcome);
+    each(&|name, index| codes.result(name, index))
+}
+
+/// What an error of the coordinator means for the write.
+fn unverified(writer: &Writer<'_>, code: ErrorCode) -> Unverified {
+    const NOT_ADDED: &str = "the partition was not added to the producer's transaction";
+    Unverified::Refused(match code {
+        ErrorCode::ProducerFenced => ErrorCode::InvalidProducerEpoch.into(),
+        ErrorCode::TransactionAbortable if writer.knows_abortable => Refusal::new(code, NOT_ADDED),
+        ErrorCode::TransactionAbortable | ErrorCode::InvalidTxnState => {
+            Refusal::new(ErrorCode::InvalidTxnState, NOT_ADDED)
+        }
+        ErrorCode::ClusterAuthorizationFailed => Refusal::new(
+            ErrorCode::InvalidTxnState,
+            "this broker lacks ClusterAction at the transaction coordinator",
+        ),
+        // The coordinator's metadata may be behind that of this broker.
+        ErrorCode::UnknownTopicOrPartition
+        | ErrorCode::OperationNotAttempted
+        | ErrorCode::NetworkException
+        | ErrorCode::NotCoordinator
+        | ErrorCode::CoordinatorLoadInProgress
+        | ErrorCode::CoordinatorNotAvailable => return Unverified::Later(code),
+        code => code.into(),
+    })
+}

@@ -1,0 +1,99 @@
+"""Transactions on three brokers, whose coordinators and leaders are killed, and of which one may be Apache Kafka."""
+
+import pytest
+from confluent_kafka import Consumer, Producer, TopicPartition
+from harness.broker import Kafka, chosen, java
+from harness.cluster import Cluster
+from harness.transactions import SECONDS, begin, read, write
+from harness.until import until
+
+PARTITIONS = 3
+SETTINGS = {"transaction.state.log.num.partitions": "3", "offsets.topic.num.partitions": "3", "offsets.topic.replication.factor": "3"}
+# One for each partition of __transaction_state, and as groups for each one of __consumer_offsets.
+IDS = ["a", "b", "c"]
+
+
+@pytest.fixture
+def cluster(run_folder, name):
+    cluster = Cluster(run_folder / f"transactions-{name}", settings=SETTINGS)
+    cluster.start()
+    yield cluster
+    cluster.close()
+
+
+def until_read(cluster, topic, values):
+    for partition in range(PARTITIONS):
+        until(lambda: read(cluster.bootstrap, topic, partition) == values, SECONDS, f"{values} in partition {partition}")  # noqa: B023
+
+
+def commit_and_abort(cluster, topic, producers, groups, step, between=lambda: None):
+    """Each producer aborts one transaction and commits one, with an offset of each group. Returns the committed values."""
+    for producer in producers:
+        write(producer, topic, "aborted", PARTITIONS)
+        producer.abort_transaction(SECONDS)
+        producer.begin_transaction()
+    values = [f"{step} of {number}" for number in range(len(producers))]
+    for producer, value in zip(producers, values, strict=True):
+        write(producer, topic, value, PARTITIONS)
+        for group in groups:
+            producer.send_offsets_to_transaction([TopicPartition(topic, 0, step)], group.consumer_group_metadata(), SECONDS)
+    between()
+    for producer in producers:
+        producer.commit_transaction(SECONDS)
+        producer.begin_transaction()
+    for group in groups:
+        assert group.committed([TopicPartition(topic, 0)], SECONDS)[0].offset == step
+    return values
+
+
+def clients(cluster):
+    groups = [Consumer({"bootstrap.servers": cluster.bootstrap, "group.id": group, "enable.auto.commit": False, "log_level": 0}) for group in IDS]
+    return [begin(cluster.bootstrap, name) for name in IDS], groups
+
+
+@pytest.mark.timeout(600)
+def test_open_transactions_commit_after_a_broker_is_killed(cluster):
+    cluster.create_topic("orders", PARTITIONS)
+    (producers, groups), values = clients(cluster), []
+    for step, broker in enumerate(cluster.brokers, 1):
+        values += commit_and_abort(cluster, "orders", producers, groups, step, broker.kill)
+        broker.start()
+        cluster.wait_until_whole()
+    until_read(cluster, "orders", values)
+    cluster.stop_brokers()
+    assert cluster.unequal_replicas("orders") == []
+
+
+@pytest.mark.whole
+@pytest.mark.jvm
+@pytest.mark.timeout(900)
+@pytest.mark.skipif(chosen() is Kafka, reason="has both brokers already")
+def test_transactions_span_apache_kafka_and_flowstone(cluster):
+    """Each broker coordinates, leads and verifies. Then Flowstone finishes what Kafka has left open."""
+    kafka = cluster.brokers[0]
+    kafka.change_to(kafka=True)
+    cluster.wait_until_whole()
+    for topic in "orders", "source", "copy":
+        cluster.create_topic(topic, PARTITIONS)
+    producers, groups = clients(cluster)
+    values = commit_and_abort(cluster, "orders", producers, groups, 1)
+    for topic in "orders", "copy", "__transaction_state", "__consumer_offsets":
+        assert kafka.number in cluster.leaders(topic)
+
+    # Kafka's Java producer uses transaction version 2. It writes to a partition of Kafka, and its offsets go to one of Flowstone.
+    partition = cluster.leaders("copy").index(kafka.number)
+    group = next(group for group in "xyz" if cluster.leaders("__consumer_offsets")[ord(group) % 3] != kafka.number)
+    copied = [str(number) for number in range(30)]
+    plain = Producer({"bootstrap.servers": cluster.bootstrap})
+    for value in copied:
+        write(plain, "source", value, PARTITIONS)
+    for number, name in enumerate(["d", "e", "f"]):
+        words = ["--broker-list", cluster.bootstrap, "--input-topic", "source", "--input-partition", str(partition), "--output-topic", "copy"]
+        words += ["--transactional-id", name, "--consumer-group", group, "--transaction-size", "2", "--max-messages", "10"]
+        java("org.apache.kafka.tools.TransactionalMessageCopier", *words, "--enable-random-aborts")
+        done = min(len(copied), 10 * (number + 1))
+        until(lambda: len(read(cluster.bootstrap, "copy", partition)) >= done, SECONDS, "the copy")  # noqa: B023
+    assert read(cluster.bootstrap, "copy", partition) == copied
+
+    values += commit_and_abort(cluster, "orders", producers, groups, 2, lambda: kafka.change_to(kafka=False))
+    until_read(cluster, "orders", values)
