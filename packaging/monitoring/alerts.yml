@@ -57,6 +57,13 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} cannot write {{ $value }} of its partitions"
           action: "Their disk is full or failed, or their files are damaged: the node's log says which."
+      - alert: FlowstoneUncleanablePartitions
+        expr: kafka_log_logcleanermanager_uncleanable_partitions_count{job="flowstone"} > 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} cannot compact {{ $value }} partitions in {{ $labels.logDirectory }}"
+          action: "They grow until their damaged files are replaced. The node's log names the partition and the offset."
       - alert: FlowstoneUnderReplicated
         expr: kafka_server_replicamanager_underreplicatedpartitions{job="flowstone"} > 0
         for: 5m

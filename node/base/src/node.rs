@@ -10,7 +10,7 @@ use flowstone_metadata::records::BrokerEndpoint;
 use flowstone_quorum::MetadataQuorum;
 use flowstone_raft::Retention;
 use flowstone_raft::control::{KraftVersionRange, KraftVoter, KraftVoters, VoterEndpoint};
-use flowstone_store::LogDir;
+use flowstone_store::{Cleaner, LogDir};
 use flowstone_types::{NodeId, PartitionId, Timestamp, Uuid};
 use std::net::SocketAddr;
 use std::ops::Range;
@@ -91,6 +91,8 @@ pub struct Status {
     is_only_controller: AtomicBool,
     /// The throttles of replication.
     pub throttles: Arc<Throttles>,
+    /// The limits of log compaction.
+    pub cleaner: Cleaner,
 }
 
 impl Default for Status {
@@ -101,6 +103,7 @@ impl Default for Status {
             quorum_leader: AtomicI32::new(NodeId::NONE.0),
             is_only_controller: AtomicBool::new(false),
             throttles: Arc::default(),
+            cleaner: Cleaner::default(),
         }
     }
 }

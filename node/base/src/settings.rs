@@ -1,12 +1,18 @@
 //! Translates the configuration into the settings of the crates that use it.
 
 use flowstone_batch::{Codec, Compression, Origin, Rules, TimestampType};
-use flowstone_config::{self as config, Config, TopicConfig};
-use flowstone_log::{Durability, LogConfig};
+use flowstone_config::{self as config, Config, Settings, TopicConfig};
+use flowstone_log::{Compaction, Durability, LogConfig};
 use flowstone_metadata::{ConfigResource, Image};
 use flowstone_partition::ThrottledReplicas;
-use flowstone_types::{NodeId, is_internal_topic};
+use flowstone_store::CleanerSettings;
+use flowstone_types::{NodeId, is_compacted_internal_topic, is_internal_topic};
 use std::sync::Arc;
+use std::time::Duration;
+
+/// The size from which the active segment of a coordinator's log may be rolled for compaction. A new coordinator reads so
+/// much in a few milliseconds.
+const COORDINATOR_ROLL_BYTES_MIN: u64 = 8 << 20;
 
 /// The settings of a topic.
 pub struct TopicSettings {
@@ -53,7 +59,7 @@ impl TopicSettings {
             // Retention never deletes records of internal topics, whatever is configured: offsets that a quiet
             // group committed long ago are still valid.
             delete: config.cleanup_policy.delete && !internal,
-            compaction: None,
+            compaction: compaction(&config, topic),
             retention_ms: config.retention_ms,
             retention_bytes: config.retention_bytes,
             flush_messages: config.flush_messages,
@@ -81,6 +87,34 @@ impl TopicSettings {
     /// The rules for batches from our own coordinators: intact, and within the topic's size limit.
     pub fn coordinator_rules(&self) -> Rules {
         Rules { origin: Origin::Coordinator, ..self.rules.clone() }
+    }
+}
+
+/// Internal topics are compacted or not by their kind, whatever policy is stored for them.
+fn compaction(config: &TopicConfig, topic: &str) -> Option<Compaction> {
+    let is_internal = is_internal_topic(topic);
+    let is_compacted = if is_internal {
+        is_compacted_internal_topic(topic)
+    } else {
+        config.cleanup_policy.compact
+    };
+    is_compacted.then_some(Compaction {
+        delete_retention_ms: config.delete_retention_ms,
+        min_lag_ms: config.min_compaction_lag_ms,
+        max_lag_ms: config.max_compaction_lag_ms,
+        min_dirty_ratio: config.min_cleanable_dirty_ratio,
+        early_roll_bytes: is_internal.then_some(COORDINATOR_ROLL_BYTES_MIN),
+    })
+}
+
+/// The settings of the log cleaner.
+pub fn cleaner(settings: &Settings) -> CleanerSettings {
+    CleanerSettings {
+        passes_max: if settings.cleaner_enable { settings.cleaner_threads as usize } else { 0 },
+        map_bytes: usize::try_from(settings.cleaner_map_bytes).unwrap_or(0),
+        load_factor: settings.cleaner_load_factor,
+        bytes_per_second: settings.cleaner_bytes_per_second,
+        backoff: Duration::from_millis(settings.cleaner_backoff_ms as u64),
     }
 }
 
@@ -127,7 +161,22 @@ mod tests {
     use super::*;
     use flowstone_metadata::records::ConfigRecord;
     use flowstone_metadata::{Delta, ResourceKind};
-    use flowstone_types::CONSUMER_OFFSETS;
+    use flowstone_types::{CONSUMER_OFFSETS, SHARE_GROUP_STATE};
+
+    #[test]
+    fn internal_topics_are_compacted_by_their_kind_and_others_by_their_policy() {
+        for policy in ["compact", "delete"] {
+            let set = [("log.cleanup.policy".to_owned(), policy.to_owned())];
+            let config = Config::dev("data", 9092, &set).expect("the key is right").config;
+            let is_compacted = |topic| {
+                let settings =
+                    TopicSettings::resolve(&config, &Image::default(), &Arc::from(topic));
+                settings.log.compaction.is_some()
+            };
+            let topics = [CONSUMER_OFFSETS, "__transaction_state", SHARE_GROUP_STATE, "t"];
+            assert_eq!(topics.map(is_compacted), [true, true, false, policy == "compact"]);
+        }
+    }
 
     /// An earlier release let `cleanup.policy=delete` be stored for them.
     #[test]

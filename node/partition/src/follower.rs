@@ -372,11 +372,18 @@ impl<A, W> Replica<A, W> {
         self.set_fetching(Fetching::Truncating);
     }
 
+    /// Tells how far compaction has read the log. To be called before an answer of the leader that can truncate it.
+    pub const fn log_compacted(&mut self, below: Offset) {
+        self.compacted_below = below;
+    }
+
     fn truncate(&mut self, to: Offset, effects: &mut Vec<Effect<A, W>>) {
         let mut to = to;
-        if self.rules.is_rewritten && to < self.high_watermark && self.log.start > Offset::ZERO {
-            // The uncleanly elected leader lacks committed records. They may be the only copies here of what is below
-            // the log start, and the leader still has the originals. So its whole log is copied.
+        let loses_copies =
+            self.rules.is_rewritten && to < self.high_watermark && self.log.start > Offset::ZERO;
+        if loses_copies || to < self.compacted_below {
+            // The uncleanly elected leader lacks committed records. Here they may have replaced older records, which the
+            // leader still has. So its whole log is copied.
             to = Offset::ZERO;
         }
         if to < self.log.start {

@@ -20,6 +20,8 @@ pub struct Replica<A, W> {
     pub(crate) role: Role,
     pub(crate) log: LogEnds,
     pub(crate) high_watermark: Offset,
+    /// Records below this offset may have replaced older ones in this log.
+    pub(crate) compacted_below: Offset,
     /// The leader according to the latest metadata, for clients that ask the wrong broker.
     pub(crate) leader: Option<NodeId>,
     pub(crate) leader_epoch: LeaderEpoch,
@@ -62,6 +64,7 @@ impl<A, W> Replica<A, W> {
             role: Role::Offline(WhyOffline::NotOpen),
             log: LogEnds { start: Offset::ZERO, end: Offset::ZERO, durable: Offset::ZERO },
             high_watermark: Offset::ZERO,
+            compacted_below: Offset::ZERO,
             leader: None,
             leader_epoch: LeaderEpoch::NONE,
             partition_epoch: -1,

@@ -18,7 +18,7 @@ use flowstone_metadata::{Image, Partition as Told};
 use flowstone_partition::Rules;
 use flowstone_runtime::local;
 use flowstone_store::{Log, LogSpec, StorageError, Store, Watcher, Whereabouts};
-use flowstone_types::{CONSUMER_OFFSETS, LeaderEpoch, NodeId, PartitionId};
+use flowstone_types::{LeaderEpoch, NodeId, PartitionId};
 use flowstone_wire::ErrorCode;
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet, HashMap};
@@ -242,7 +242,7 @@ pub fn rules(view: &ClusterView, topic: &TopicSettings) -> Rules {
         min_insync_replicas: usize::try_from(topic.min_insync_replicas).unwrap_or(1),
         lag_time_max: duration(config.settings.replica_lag_time_ms_max),
         fetch_backoff: duration(config.settings.replica_fetch_backoff_ms.into()),
-        is_rewritten: *topic.topic == *CONSUMER_OFFSETS,
+        is_rewritten: topic.is_internal,
     }
 }
 

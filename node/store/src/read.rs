@@ -52,7 +52,7 @@ pub struct ReadOut {
     pub parts: Vec<Bytes>,
     /// How many they are.
     pub bytes: usize,
-    /// The offset after the last batch; what was asked for where there is none.
+    /// The offset after the last batch; where there is none, what was asked for, or the end of the read if only a gap is left.
     pub next: Offset,
     /// Memory that the parts hold beside the log's tail, which some share.
     pub held_bytes: usize,
@@ -195,7 +195,9 @@ impl Log {
             match self.0.read_disk(stored).await {
                 Ok(Some(out)) => break Ok(out),
                 Err(error) => break Err(error),
-                Ok(None) if stored.below == wanted.below => break Ok(ReadOut::nothing(from)),
+                Ok(None) if stored.below == wanted.below => {
+                    break Ok(ReadOut::nothing(wanted.below));
+                }
                 Ok(None) => {}
             }
             // Offsets are missing up to what was in memory only.

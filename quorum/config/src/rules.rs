@@ -10,16 +10,12 @@ use crate::listeners::{
 };
 use crate::log_filter::LogFilter;
 use crate::sasl;
-use crate::value::{CleanupPolicy, Value};
+use crate::value::Value;
 use alloc::borrow::ToOwned;
 use alloc::format;
 use alloc::string::String;
 use alloc::vec::Vec;
 use flowstone_types::{CLUSTER_METADATA, is_internal_topic, valid_topic_name};
-
-/// The error for the policy `compact`.
-const NO_COMPACTION: &str =
-    "cleanup.policy compact is not there yet: Flowstone does not compact logs; use delete";
 
 /// The parts of the configuration that need several keys.
 pub(crate) struct Parts {
@@ -548,11 +544,6 @@ fn logs(settings: &Settings, layers: &Layers, found: &mut Found) {
     if let Some((key, 0)) = times.next() {
         found.push((key, format!("{key} must be -1 (for ever), or at least 1")));
     }
-    // The metadata log may have this policy from Kafka: its topics then keep all records. The controller refuses a new one.
-    let policy = layers.fixed.get("log.cleanup.policy").and_then(|text| CleanupPolicy::parse(text));
-    if policy.is_some_and(|policy| policy.compact) {
-        found.push(("log.cleanup.policy", NO_COMPACTION.to_owned()));
-    }
     let (min, max) = (settings.group_session_timeout_ms_min, settings.group_session_timeout_ms_max);
     if min > max {
         let text = format!(
@@ -666,7 +657,7 @@ log.retention.check.interval.ms=300000
             ("log.retention.hours=0", "at least 1"),
             ("log.dirs=/a,,/b", "must name a folder"),
             ("log.retention.hours=168  # a week", "a comment needs a line of its own"),
-            ("log.cleanup.policy=compact", "compact"),
+            ("log.cleanup.policy=keep", "compact, delete"),
             (
                 "group.min.session.timeout.ms=9 group.max.session.timeout.ms=8",
                 "no member could join",

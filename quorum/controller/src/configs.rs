@@ -16,7 +16,7 @@ use flowstone_config::{
 };
 use flowstone_metadata::records::ConfigRecord;
 use flowstone_metadata::{ConfigResource, Image, MetadataRecord, ResourceKind, features};
-use flowstone_types::{NodeId, is_internal_topic, valid_topic_name};
+use flowstone_types::{NodeId, is_compacted_internal_topic, is_internal_topic, valid_topic_name};
 
 /// The type of a config change.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -295,8 +295,7 @@ pub(crate) fn check_topic_configs(
 }
 
 /// Whether the brokers can compact what this config wants compacted. Without compaction, a topic with this policy
-/// would grow forever. Internal topics are different: such a broker limits their size itself, and they have Kafka's
-/// policy.
+/// would grow forever. Internal topics are different: a broker without compaction limits their size itself.
 pub(crate) fn check_compaction(
     image: &Image,
     resource: &ConfigResource,
@@ -318,27 +317,30 @@ pub(crate) fn check_compaction(
     let concerned = |id: &NodeId| of_all || *resource == ConfigResource::broker(*id);
     let mut brokers = image.brokers.iter().filter(|(id, _)| concerned(id));
     match brokers.find(|(_, broker)| !features::compacts_logs(&broker.features)) {
-        Some(_) => Err(ApiError::new(kind, NO_COMPACTION)),
+        Some((id, _)) => {
+            let message = format!(
+                "{key} cannot be compact while broker {id} does not compact logs. Upgrade that broker, or unregister it if it is gone."
+            );
+            Err(ApiError::new(kind, message))
+        }
         None => Ok(()),
     }
 }
 
-const NO_COMPACTION: &str =
-    "cleanup.policy compact is not there yet: Flowstone does not compact logs; use delete";
-
 /// Internal topics must not lose records by age or size, because offsets that a quiet group committed long ago
-/// are still valid. Brokers limit the size of these topics in another way.
+/// are still valid. The share coordinator is different: it prunes its topic, which has the policy `delete` without a
+/// retention limit.
 pub(crate) fn check_internal_policy(
     topic: &str,
     key: &str,
     value: Option<&str>,
 ) -> Result<(), ApiError> {
     let deletes = || value.and_then(CleanupPolicy::parse).is_some_and(|policy| policy.delete);
-    if key != "cleanup.policy" || !is_internal_topic(topic) || !deletes() {
+    if key != "cleanup.policy" || !is_compacted_internal_topic(topic) || !deletes() {
         return Ok(());
     }
     let message = format!(
-        "cleanup.policy of {topic} must be compact: delete would remove state that is still needed, such as committed offsets. The broker keeps this topic small by itself."
+        "cleanup.policy of {topic} must be compact: delete would remove state that is still needed, such as committed offsets."
     );
     Err(ApiError::new(ErrorKind::InvalidConfig, message))
 }

@@ -221,7 +221,7 @@ pub const TRANSACTIONS: &str = "flowstone.transactions";
 
 /// What Flowstone's brokers list in their registration besides Kafka's features, each with its highest level. These
 /// names are never finalized, because brokers of Apache Kafka could then not register.
-const OWN_FEATURES: &[(&str, i16)] = &[(COMPACTION, 0), (TRANSACTIONS, 1)];
+const OWN_FEATURES: &[(&str, i16)] = &[(COMPACTION, 1), (TRANSACTIONS, 1)];
 
 /// The features in the registration of this release's broker.
 pub fn supported_by_broker() -> Vec<BrokerFeature> {

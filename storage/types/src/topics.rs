@@ -6,12 +6,20 @@ pub const CONSUMER_OFFSETS: &str = "__consumer_offsets";
 /// The topic of transactional ids and their transactions.
 pub const TRANSACTION_STATE: &str = "__transaction_state";
 
+/// The topic of the share coordinator.
+pub const SHARE_GROUP_STATE: &str = "__share_group_state";
+
 /// The log of the metadata quorum: no topic to anyone.
 pub const CLUSTER_METADATA: &str = "__cluster_metadata";
 
-/// Whether brokers keep their own state in a topic: it is compacted, and clients may read it, not write it.
+/// Whether brokers keep their own state in a topic: clients may read it, not write it.
 pub fn is_internal_topic(name: &str) -> bool {
-    matches!(name, CONSUMER_OFFSETS | TRANSACTION_STATE | "__share_group_state")
+    matches!(name, CONSUMER_OFFSETS | TRANSACTION_STATE | SHARE_GROUP_STATE)
+}
+
+/// Whether an internal topic is compacted. [`SHARE_GROUP_STATE`] never is: it has many updates under one key, and needs all.
+pub fn is_compacted_internal_topic(name: &str) -> bool {
+    is_internal_topic(name) && name != SHARE_GROUP_STATE
 }
 
 /// The limits of a topic's name (`[a-zA-Z0-9._-]{1,249}`, neither `.` nor `..`).

@@ -26,8 +26,6 @@ WAIT_FOR_MEMBERS = {"0118"}
 # Tests that deny something by ACL. Without any ACL, everybody may do everything.
 ACLS = {"0109", "0115", "0119"}
 AUTHORIZER = {"authorizer.class.name": "org.apache.kafka.metadata.authorizer.StandardAuthorizer", "allow.everyone.if.no.acl.found": "true"}
-# 0011 but for records without a key in a compacted topic.
-BATCHES = ["test_single_partition", "test_partitioner", "test_message_partitioner_wo_per_message_flag", "test_per_message_partition_flag"]
 # 0081 is all of administration in one; these are its parts but for SCRAM users, which a name's beginning selects.
 ADMIN = [
     "CreateTopics", "DeleteTopics", "CreatePartitions", "AlterConfigs", "IncrementalAlterConfigs", "DescribeConfigs", "DeleteRecords", "ListConsumerGroups",
@@ -57,9 +55,6 @@ def cases():
         marks = [] if number in QUICK else [pytest.mark.whole]
         if number == "0081":
             yield from (pytest.param(number, "acls" if part.endswith("Acls") else "default", f"do_test_{part}", marks=marks, id=f"{number}-{part}") for part in ADMIN)
-            continue
-        if number == "0011":
-            yield from (pytest.param(number, "default", part, marks=marks, id=f"{number}-{part}") for part in BATCHES)
             continue
         scenario = "waiting" if number in WAIT_FOR_MEMBERS else "acls" if number in ACLS else "default"
         yield pytest.param(number, scenario, None, marks=marks, id=number)

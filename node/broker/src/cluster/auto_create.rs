@@ -13,7 +13,7 @@ use flowstone_controller::{
     Active, Allowance, Enforcement, NewTopic, Random, TopicDefaults, create_topics_within,
 };
 use flowstone_runtime::{random_u64, spawn};
-use flowstone_types::{TRANSACTION_STATE, is_internal_topic};
+use flowstone_types::{SHARE_GROUP_STATE, TRANSACTION_STATE, is_internal_topic};
 use flowstone_wire::frame::PREFIX_LEN;
 use flowstone_wire::messages::CreateTopicsRequest;
 use flowstone_wire::messages::create_topics_request::{CreatableTopic, CreatableTopicConfig};
@@ -126,6 +126,16 @@ fn describe(settings: &Settings, name: &str) -> NewTopic {
             set("segment.bytes", settings.transaction_log_segment_bytes.to_string()),
             set("unclean.leader.election.enable", "false".to_owned()),
         ];
+    } else if name == SHARE_GROUP_STATE {
+        topic.partitions = settings.share_topic_partitions;
+        topic.replication_factor = settings.share_topic_replication_factor;
+        topic.configs = vec![
+            set("cleanup.policy", "delete".to_owned()),
+            set("compression.type", "producer".to_owned()),
+            set("segment.bytes", settings.share_topic_segment_bytes.to_string()),
+            set("min.insync.replicas", settings.share_topic_min_isr.to_string()),
+            set("retention.ms", "-1".to_owned()),
+        ];
     } else if is_internal_topic(name) {
         topic.partitions = settings.offsets_topic_partitions;
         topic.replication_factor = settings.offsets_topic_replication_factor;
@@ -230,5 +240,15 @@ mod tests {
         let config = Config::dev("data", 9092, &set).expect("the keys are right").config;
         let topic = describe(&config.settings, "t");
         assert_eq!((topic.partitions, topic.replication_factor), (3, 2));
+    }
+
+    /// Compaction by a broker of Apache Kafka would destroy its updates.
+    #[test]
+    fn the_topic_of_share_state_is_not_compacted() {
+        let config = Config::dev("data", 9092, &[]).expect("the defaults are right").config;
+        let configs = describe(&config.settings, SHARE_GROUP_STATE).configs;
+        for (key, value) in [("cleanup.policy", "delete"), ("retention.ms", "-1")] {
+            assert!(configs.contains(&(key.to_owned(), Some(value.to_owned()))), "{key}");
+        }
     }
 }

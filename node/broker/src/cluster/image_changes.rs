@@ -8,6 +8,7 @@ use super::controller_link;
 use crate::coordinator::leaderships;
 use crate::shard::Shard;
 use flowstone_base::node::{CONTROLLER_SHARD, Node};
+use flowstone_base::settings;
 use flowstone_controller::told_directory;
 use flowstone_metadata::{ConfigResource, Delta, Image, Partition as Told, ResourceKind, Topic};
 use flowstone_quorum::Published;
@@ -302,6 +303,7 @@ fn reconfigure(shard: &Shard, image: &Image) {
     add(&shard.metrics.metadata_problems, problems.len() as u64);
     if shard.index == CONTROLLER_SHARD {
         shard.node.status.throttles.configure(&shard.view.config().settings);
+        shard.node.status.cleaner.reconfigure(settings::cleaner(&shard.view.config().settings));
         for text in problems {
             warn!("a dynamic broker config is ignored: {text}");
         }

@@ -111,6 +111,8 @@ async fn open_each(
     let online = dirs.iter().chain([&metadata_dir]).filter(|dir| dir.failure().is_none());
     let online: BTreeSet<&Path> = online.map(LogDir::path).collect();
     let direct_io = direct_io(config, served, &online).await?;
+    let status = Status::default();
+    status.cleaner.reconfigure(flowstone_base::settings::cleaner(&config.settings));
     Ok(Node {
         id: NodeId(config.settings.node_id),
         cluster_id,
@@ -125,7 +127,7 @@ async fn open_each(
         listeners,
         started: wall_clock(),
         session_room: SessionRoom::new(memory.session_partitions * shards),
-        status: Status::default(),
+        status,
         config: config.clone(),
     })
 }

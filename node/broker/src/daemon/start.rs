@@ -162,6 +162,7 @@ impl Boot {
             checkpoint_ms: i64::from(self.config.settings.recovery_checkpoint_interval_ms),
             producer_expiration_ms: i64::from(self.config.settings.producer_id_expiration_ms),
             move_throttle: Some(Arc::clone(&node.status.throttles) as _),
+            cleaner: node.status.cleaner.clone(),
             dirs_for_new: node.dirs.len(),
             ..StoreConfig::new(node.all_dirs())
         });

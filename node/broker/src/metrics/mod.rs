@@ -6,6 +6,7 @@
 //! Each shard keeps its own counts (`counts.rs`). A scrape collects them (`scrape.rs`) and writes the text
 //! (`text.rs`).
 
+mod cleaner;
 pub mod counts;
 mod ends;
 mod groups;
@@ -355,6 +356,30 @@ metrics! {
     Gauge "kafka_log_logmanager_logdirectoryoffline" [logDirectory]
         "Whether a log directory is offline." =
         |all, out| all.dirs.iter().for_each(|dir| out.put(&[&dir.path], u8::from(dir.is_offline)));
+    Gauge "kafka_log_logcleanermanager_max_dirty_percent" []
+        "Largest share of uncompacted bytes in a compacted log." =
+        |all, out| out.put(&[], all.cleaning_max(|it| (it.dirty_ratio_max * 100.0) as i64));
+    Gauge "kafka_log_logcleanermanager_uncleanable_partitions_count" [logDirectory]
+        "Partitions whose compaction fails on a damaged or unreadable file." = |all, out| all.uncleanable(out, |_| 1);
+    Gauge "kafka_log_logcleanermanager_uncleanable_bytes" [logDirectory]
+        "Uncompacted bytes of the partitions whose compaction fails." = |all, out| all.uncleanable(out, |bytes| bytes);
+    Gauge "kafka_log_logcleaner_max_compaction_delay_secs" []
+        "Longest time that an uncompacted record is past max.compaction.lag.ms." =
+        |all, out| out.put(&[], all.cleaning_max(|it| it.delay_ms_max / 1000));
+    Gauge "kafka_log_logcleaner_max_clean_time_secs" []
+        "Duration of the last compaction." = |all, out| out.put(&[], all.cleaner().last_duration.as_secs());
+    Gauge "kafka_log_logcleaner_max_buffer_utilization_percent" []
+        "Share of its key map's memory that the last compaction used." =
+        |all, out| out.put(&[], (all.cleaner().last_utilization * 100.0) as u64);
+    Counter "flowstone_cleaner_passes_total" []
+        "Compactions that were completed." = |all, out| out.put(&[], all.cleaner().passes);
+    Counter "flowstone_cleaner_read_bytes_total" []
+        "Bytes of segments that compaction has read." = |all, out| out.put(&[], all.cleaner().read_bytes);
+    Counter "flowstone_cleaner_written_bytes_total" []
+        "Bytes of segments that compaction has written." = |all, out| out.put(&[], all.cleaner().written_bytes);
+    Gauge "flowstone_cleaner_held_back_partitions" []
+        "Partitions that keep tombstones or transaction markers past delete.retention.ms, because a replica is not in sync." =
+        |all, out| out.put(&[], all.sum(|shard| shard.cleaning.held_back as u64));
     Counter "kafka_log_logflushstats_logflushrateandtimems_count" []
         "Flushes of logs to stable storage." = |all, out| out.put(&[], all.flushes());
     Gauge "kafka_coordinator_group_groupmetadatamanager_numgroups" []

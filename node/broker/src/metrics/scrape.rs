@@ -19,7 +19,7 @@ use flowstone_replicas::replication::broker_address;
 use flowstone_replicas::traffic::Totals;
 use flowstone_runtime::{Memory, Space, busy_nanos, memory, now, offload, wall_clock};
 use flowstone_security::policy::decisions;
-use flowstone_store::{LogState, Usage};
+use flowstone_store::{CleaningUsage, LogState, Usage};
 use flowstone_types::{NodeId, Offset, Timestamp};
 use flowstone_wire::{Api, ErrorCode};
 use std::cell::OnceCell;
@@ -103,6 +103,8 @@ pub struct OfShard {
     quotas: Vec<QuotaFigures>,
     /// Memory and flushes of its store.
     pub store: Usage,
+    /// How far its compacted logs are behind.
+    pub cleaning: CleaningUsage,
     arriving_bytes: u64,
     request_bytes: u64,
     response_bytes: u64,
@@ -238,6 +240,7 @@ impl OfShard {
                 .unwrap_or_default(),
             quotas: shard.quotas.paces.borrow().figures(now()),
             store: shard.store.usage(),
+            cleaning: shard.store.cleaning(wall_clock()),
             arriving_bytes: shard.connections.memory.arriving.used(),
             request_bytes: shard.connections.memory.requests.used(),
             response_bytes: shard.connections.memory.responses.used(),

@@ -317,6 +317,17 @@ fn offsets_of_groups_are_copied_whole_from_an_unclean_leader() {
     assert_eq!(sut.fetched(&sut.position(), &diverging(4, 8))[0], Effect::Truncate(Offset(8)));
 }
 
+/// A key had a value at offset 1, which the value at 6 has replaced here. The uncleanly elected leader has only the first.
+#[test]
+fn a_compacted_log_is_copied_whole_from_a_leader_that_lacks_its_records() {
+    for (compacted_below, to) in [(5, 5), (7, 0)] {
+        let mut sut = Sut::following();
+        sut.fetched(&sut.position(), &nothing(10));
+        sut.replica.log_compacted(Offset(compacted_below));
+        assert_eq!(sut.fetched(&sut.position(), &diverging(4, 5))[0], Effect::Truncate(Offset(to)));
+    }
+}
+
 #[test]
 fn old_offsets_of_groups_stay_until_their_copies_are_here() {
     let mut sut = following_a_coordinator();

@@ -29,6 +29,7 @@ impl Partition {
             return; // The answer is outdated.
         }
         self.shell.run_with(records, |replica, effects| {
+            replica.log_compacted(self.log.compacted_below());
             replica.fetched(asked, answer, &EpochsOf(&self.log), now(), effects);
         });
         self.shell.set_alarm();
@@ -74,7 +75,10 @@ impl Partition {
         {
             self.shell.raise_log_start(start);
         }
-        self.shell.run(|replica, effects| replica.leader_range(epoch, range, effects));
+        self.shell.run(|replica, effects| {
+            replica.log_compacted(self.log.compacted_below());
+            replica.leader_range(epoch, range, effects);
+        });
         self.shell.set_alarm();
     }
 

@@ -89,6 +89,7 @@ impl Partition {
 
     /// Applies the cluster's metadata of this partition, and of the brokers. `me` is this broker.
     pub fn apply(&self, me: NodeId, told: &Arc<Told>, image: &Arc<Image>) {
+        self.log.set_fully_replicated(told.replicas.iter().all(|id| told.isr.contains(id)));
         let (id, log, shell) = (self.id, Rc::clone(&self.log), Rc::clone(&self.shell));
         let (told, image) = (Arc::clone(told), Arc::clone(image));
         self.shell.tell(move |replica, effects| {

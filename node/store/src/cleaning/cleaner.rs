@@ -58,10 +58,10 @@ pub struct CleanerStats {
 }
 
 /// The log cleaner of a node. Clones are the same cleaner; any shard may hold one.
-#[derive(Clone, Default)]
+#[derive(Clone, Debug, Default)]
 pub struct Cleaner(Arc<Mutex<Shared>>);
 
-#[derive(Default)]
+#[derive(Debug, Default)]
 struct Shared {
     settings: CleanerSettings,
     stats: CleanerStats,

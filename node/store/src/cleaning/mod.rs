@@ -14,6 +14,7 @@ mod output;
 mod pass;
 mod swap;
 
+use std::path::{Path, PathBuf};
 use std::rc::Rc;
 use std::time::Duration;
 
@@ -44,6 +45,8 @@ pub(crate) struct Cleaning {
     checkpoint: Checkpoint,
     /// The first dirty offset in the checkpoint file is not above this one.
     stored: Offset,
+    /// How far the passes that have swapped a segment have read. Those that did not end are not in the checkpoint.
+    swapped_below: Offset,
     /// While a pass may go on: it relies on all records below this offset.
     pass_below: Option<Offset>,
     /// Cleaned files take the place of the old ones: readers of files, retention and moves wait.
@@ -71,6 +74,7 @@ impl Cleaning {
     pub fn truncate(&mut self, to: Offset) {
         self.pass_below = self.pass_below.filter(|below| *below <= to);
         self.checkpoint.first_dirty = self.checkpoint.first_dirty.min(to);
+        self.swapped_below = self.swapped_below.min(to);
         self.oldest_dirty = None;
     }
 
@@ -87,7 +91,7 @@ impl Cleaning {
 
 /// Reads the checkpoint of the log at `path`, whose file exists. One that does not fit the log is removed.
 pub(crate) async fn load_checkpoint(
-    path: &std::path::Path,
+    path: &Path,
     epochs: &Epochs,
     end: Offset,
 ) -> Result<Checkpoint, StorageError> {
@@ -138,16 +142,14 @@ impl Clock {
 }
 
 /// How far the compacted logs of one shard are behind, for metrics.
-#[derive(Clone, Copy, PartialEq, Debug, Default)]
+#[derive(Clone, PartialEq, Debug, Default)]
 pub struct CleaningUsage {
     /// The largest dirty ratio.
     pub dirty_ratio_max: f64,
     /// The longest time that a dirty record is past `max.compaction.lag.ms`.
     pub delay_ms_max: i64,
-    /// Logs whose last pass failed on their files.
-    pub uncleanable: usize,
-    /// Their dirty bytes.
-    pub uncleanable_bytes: u64,
+    /// For each log whose last pass failed on its files: its log directory, and its dirty bytes.
+    pub uncleanable: Vec<(PathBuf, u64)>,
     /// Logs that keep tombstones or markers past their delete horizon, because a replica is not in sync.
     pub held_back: usize,
 }
@@ -174,6 +176,12 @@ impl Log {
     /// missed one would keep a deleted key, or never end a transaction.
     pub fn set_fully_replicated(&self, is_fully_replicated: bool) {
         self.0.state.borrow_mut().cleaning.is_fully_replicated = is_fully_replicated;
+    }
+
+    /// Records below this offset may have replaced older ones. A truncation below it leaves a log that lacks those.
+    pub fn compacted_below(&self) -> Offset {
+        let cleaning = &self.0.state.borrow().cleaning;
+        cleaning.checkpoint.first_dirty.max(cleaning.swapped_below)
     }
 
     /// The offset below which the log is compacted.
@@ -245,8 +253,8 @@ impl Store {
             let Some(config) = state.core.config().compaction else { continue };
             let (backlog, cleaning) = (state.backlog(&config, time), &state.cleaning);
             if cleaning.is_uncleanable {
-                usage.uncleanable += 1;
-                usage.uncleanable_bytes += backlog.dirty_bytes();
+                let dir = self.shard().config.dirs[log.0.dir()].path();
+                usage.uncleanable.push((dir.to_owned(), backlog.dirty_bytes()));
                 continue;
             }
             usage.dirty_ratio_max = usage.dirty_ratio_max.max(backlog.dirty_ratio());

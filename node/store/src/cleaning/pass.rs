@@ -130,7 +130,7 @@ impl Pass<'_> {
         (sweep, _) = self.read(group, sweep, write).await?;
         let modified = group[group.len() - 1].segment.modified;
         let cleaned = output.finish(sweep.end_output(), modified).await?;
-        self.swap(group, cleaned).await?;
+        self.swap(group, cleaned, sweep.checkpoint().first_dirty).await?;
         Ok((sweep, cleaned.bytes))
     }
 

@@ -26,8 +26,8 @@ use crate::log::Inner;
 use crate::scan::SegmentScan;
 
 impl Pass<'_> {
-    /// Replaces a group with the segment that [`super::output::Output::finish`] has stored.
-    pub async fn swap(&self, group: &[Span], cleaned: Segment) -> Result<(), Stop> {
+    /// Replaces a group with the segment that [`super::output::Output::finish`] has stored. The key map ends at `mapped`.
+    pub async fn swap(&self, group: &[Span], cleaned: Segment, mapped: Offset) -> Result<(), Stop> {
         let (log, offsets) = (self.log, cleaned.base..group[group.len() - 1].end);
         // A replay writes by segment name and position: it would overwrite the cleaned segment.
         log.shard.config.dirs[log.dir()].drop_old_journal().await?;
@@ -38,7 +38,7 @@ impl Pass<'_> {
         }
         log.quiet(|state| state.cleaning.pauses == 0 && state.truncations.are_over()).await;
         self.with_files(async {
-            log.begin_swap(offsets.end);
+            log.begin_swap(offsets.end, mapped);
             let swapped = self.swap_alone(group, cleaned, &offsets).await;
             log.state.borrow_mut().cleaning.is_swapping = false;
             log.idle.notify_all();
@@ -76,9 +76,10 @@ impl Pass<'_> {
 
 impl Inner {
     /// Makes new readers of the files wait, and lets the tail go below `end`.
-    fn begin_swap(&self, end: Offset) {
+    fn begin_swap(&self, end: Offset, mapped: Offset) {
         let mut state = self.state.borrow_mut();
         state.cleaning.is_swapping = true;
+        state.cleaning.swapped_below = state.cleaning.swapped_below.max(mapped);
         let written = end.min(state.ends.written());
         while let Some(bytes) = state.tail.drop_oldest(written) {
             self.shard.let_go.set(self.shard.let_go.get() + bytes as u64);

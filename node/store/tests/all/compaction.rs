@@ -8,7 +8,9 @@ use std::time::Duration;
 
 use crate::common::*;
 use bytes::Bytes;
-use flowstone_batch::{BatchBuilder, ControlType, EndTxnMarker, Limits, batches, records};
+use flowstone_batch::{
+    BatchBuilder, ControlType, EndTxnMarker, Limits, Rules, batches, check, records,
+};
 use flowstone_log::names;
 use flowstone_runtime::local::oneshot;
 use flowstone_runtime::sim::{DiskOperation, Image, Moment, Rng, World};
@@ -260,7 +262,7 @@ fn a_crash_at_any_step_of_a_swap_loses_nothing() {
     let (mut rng, mut interrupted) = (Rng::new(3), 0);
     for moment in &moments {
         let promised = moment.mark as i64;
-        for image in endings(moment, &mut rng).iter().take(3) {
+        for image in endings(moment, &mut rng).iter().step_by(3) {
             judge(image, promised);
         }
         // A kill, and then a power cut during the recovery.
@@ -319,7 +321,7 @@ fn readers_see_whole_logs_while_passes_appends_and_truncations_go_on() {
             node.fill_and_rest(node.log.log_end().0 + 40).await;
             node.clean(0).await;
             assert!(assert_whole(&node.log).await < 40);
-            assert_eq!(node.store.cleaning(wall_clock()).uncleanable, 0);
+            assert_eq!(node.store.cleaning(wall_clock()).uncleanable, []);
             assert!(node.cleaner.stats().passes > 3);
             node.assert_no_unfinished_files().await;
         });
@@ -339,7 +341,7 @@ fn a_truncation_into_its_records_ends_a_pass() {
         node.log.truncate(Offset(10)).await.unwrap();
         cleaned.await;
         assert_eq!(assert_whole(&node.log).await, 8, "the newer records replaced nothing");
-        assert_eq!(node.store.cleaning(wall_clock()).uncleanable, 0);
+        assert_eq!(node.store.cleaning(wall_clock()).uncleanable, []);
         node.assert_no_unfinished_files().await;
     });
 }
@@ -366,7 +368,7 @@ fn the_checkpoint_outlasts_a_restart_but_not_a_truncation() {
         node.clean(2).await;
         assert!(assert_whole(&node.log).await < records, "the delete horizon was remembered");
         node.log.truncate(Offset(20)).await.unwrap();
-        assert_eq!(node.log.first_dirty(), Offset(20));
+        assert_eq!((node.log.first_dirty(), node.log.compacted_below()), (Offset(20), Offset(20)));
         node.ear.durable.set(20);
         node.fill_and_rest(60).await;
         node.stop().await;
@@ -391,13 +393,13 @@ fn a_bad_batch_stops_the_compaction_of_its_log_only() {
         assert!(matches!(bad.log.state(), LogState::Online));
         assert!(assert_whole(&good.log).await < 12);
         let usage = bad.store.cleaning(wall_clock());
-        assert!(usage.uncleanable == 1 && usage.uncleanable_bytes > bytes / 2, "{usage:?}");
+        assert!(matches!(usage.uncleanable[..], [(_, dirty)] if dirty > bytes / 2), "{usage:?}");
 
         control.corrupt(machine, &file, 100, &[0]);
         sleep(Duration::from_mins(10)).await;
         bad.clean(0).await;
         assert!(assert_whole(&bad.log).await < 12);
-        assert_eq!(bad.store.cleaning(wall_clock()).uncleanable, 0);
+        assert_eq!(bad.store.cleaning(wall_clock()).uncleanable, []);
     });
 }
 
@@ -515,6 +517,20 @@ fn a_log_that_moves_or_is_deleted_during_a_pass_stays_whole() {
     }
 }
 
+#[test]
+fn a_read_in_a_gap_at_the_end_of_the_log_reaches_the_end() {
+    live_in(1, |_, _| async {
+        let node = Node::start(config(2_000)).await;
+        node.fill(3).await;
+        node.log.append_as_follower(batch_at(20), LeaderEpoch(0), wall_clock()).unwrap();
+        node.log.truncate(Offset(10)).await.unwrap();
+        for from in [3, 9] {
+            let out = node.log.read(Offset(from), Offset(10), 500, true).await.unwrap();
+            assert_eq!((out.bytes, out.next), (0, Offset(10)));
+        }
+    });
+}
+
 /// Apache Kafka renames the batches first, and its cleaned segment may end before its group does.
 #[test]
 fn a_swap_of_apache_kafka_is_finished_or_abandoned_by_its_rule() {
@@ -537,4 +553,36 @@ fn a_swap_of_apache_kafka_is_finished_or_abandoned_by_its_rule() {
             node.assert_no_unfinished_files().await;
         });
     }
+}
+
+#[test]
+fn segments_of_several_windows_are_compacted_on_a_real_disk() {
+    let folder = Folder::new("compaction");
+    live(&folder, |path| async move {
+        let node = Node::start_in(&path, config(3 << 20)).await;
+        // The keys 0 to 29 twice. The last batches are larger than a window.
+        let large = |number: u64, bytes| {
+            let mut batch = BatchBuilder::new(Offset(0));
+            batch.push(wall_clock(), Some(&number.to_be_bytes()), Some(&vec![7; bytes]), &[]);
+            let rules = Rules { max_message_bytes: 3 << 20, ..Rules::default() };
+            check(batch.build(), &rules, wall_clock()).unwrap()
+        };
+        for number in (0..30).chain(0..30).chain([30, 31]) {
+            let bytes = if node.log.log_end().0 >= 59 { 1_200_000 } else { 60_000 };
+            append(&node.log, large(number, bytes));
+        }
+        append(&node.log, large(32, 2_000_000));
+        node.ear.until_durable(63).await;
+        node.log.set_high_watermark(Offset(63));
+        while node.log.first_dirty() < Offset(62) {
+            node.clean(0).await;
+            sleep(Duration::from_millis(1)).await;
+        }
+        let expected: Vec<u64> = (0..33).collect();
+        assert_eq!(numbers(&read_all(&node.log, 1 << 20).await), expected);
+        node.stop().await;
+        let node = Node::start_in(&path, config(3 << 20)).await;
+        assert_eq!(numbers(&read_all(&node.log, 1 << 20).await), expected);
+        node.stop().await;
+    });
 }

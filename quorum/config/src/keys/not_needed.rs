@@ -107,20 +107,8 @@ other_keys! {
             "Most incremental fetch sessions that are remembered.";
     }
     Treatment::NotNeeded(COMPACTION) => {
-        "log.cleaner.enable" Boolean = "true", ANY, ReadOnly,
-            "Whether compaction runs.";
-        "log.cleaner.threads" Int = "1", at_least(0), ClusterWide,
-            "Threads that compact.";
-        "log.cleaner.dedupe.buffer.size" Long = "134217728", ANY, ClusterWide,
-            "Memory for the keys of a compaction, over all threads.";
-        "log.cleaner.io.max.bytes.per.second" Double = "1.7976931348623157E308", ANY, ClusterWide,
-            "Most bytes a second that compaction reads and writes.";
         "log.cleaner.io.buffer.size" Int = "524288", at_least(0), ClusterWide,
             "Memory for a compaction's reads and writes, over all threads.";
-        "log.cleaner.io.buffer.load.factor" Double = "0.9", ANY, ClusterWide,
-            "How full the table of a compaction's keys may get.";
-        "log.cleaner.backoff.ms" Long = "15000", at_least(0), ClusterWide,
-            "Pause when there is nothing to compact.";
     }
     Treatment::NotNeeded(PLAIN_OFFSETS) => {
         "offsets.topic.compression.codec" Int = "0", ANY, ReadOnly,
@@ -206,14 +194,6 @@ other_keys! {
             "Highest number of record locks that a share group may set.";
         "group.share.max.share.sessions" Int = "2000", at_least(1), ReadOnly,
             "Most share sessions on one broker.";
-        "share.coordinator.state.topic.num.partitions" Int = "50", at_least(1), ReadOnly,
-            "Partitions of the topic that keeps share state.";
-        "share.coordinator.state.topic.replication.factor" Short = "3", at_least(1), ReadOnly,
-            "Replicas of the topic that keeps share state.";
-        "share.coordinator.state.topic.min.isr" Short = "2", at_least(1), ReadOnly,
-            "In-sync replicas of the topic that keeps share state.";
-        "share.coordinator.state.topic.segment.bytes" Int = "104857600", at_least(1), ReadOnly,
-            "Segment size of the topic that keeps share state.";
         "share.coordinator.state.topic.compression.codec" Int = "0", ANY, ReadOnly,
             "Compression of the topic that keeps share state.";
         "share.coordinator.append.linger.ms" Int = "-1", at_least(-1), ReadOnly,

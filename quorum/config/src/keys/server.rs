@@ -270,6 +270,30 @@ typed_keys! {
         "Samples for which an unused quota on changes of topics adds up.";
     "controller.quota.window.size.seconds" mutation_sample_seconds: i32 = "1", at_least(1), ReadOnly,
         "Length of a sample of the quota on changes of topics.";
+    "log.cleaner.enable" cleaner_enable: bool = "true", ANY, ReadOnly,
+        "Whether logs are compacted, those of internal topics too.";
+    "log.cleaner.threads" cleaner_threads: i32 = "1", at_least(0), ClusterWide,
+        "Logs that this broker compacts at the same time.";
+    "log.cleaner.dedupe.buffer.size" cleaner_map_bytes: i64 = "134217728", ANY, ClusterWide,
+        "Most memory for the keys of all running compactions, in addition to flowstone.memory.bytes.";
+    "log.cleaner.io.buffer.load.factor" cleaner_load_factor: f64 = "0.9", ANY, ClusterWide,
+        "How full the key map of a compaction may get.";
+    "log.cleaner.io.max.bytes.per.second" cleaner_bytes_per_second: f64 =
+        "1.7976931348623157E308", ANY, ClusterWide,
+        "Most bytes a second that compaction reads and writes on this broker.";
+    "log.cleaner.backoff.ms" cleaner_backoff_ms: i64 = "15000", at_least(0), ClusterWide,
+        "Time between two checks for logs to compact.";
+    "share.coordinator.state.topic.num.partitions" share_topic_partitions: i32 =
+        "50", at_least(1), ReadOnly,
+        "Partitions of the topic that keeps share state.";
+    "share.coordinator.state.topic.replication.factor" share_topic_replication_factor: i16 =
+        "3", at_least(1), ReadOnly,
+        "Replicas of the topic that keeps share state.";
+    "share.coordinator.state.topic.min.isr" share_topic_min_isr: i16 = "2", at_least(1), ReadOnly,
+        "In-sync replicas of the topic that keeps share state.";
+    "share.coordinator.state.topic.segment.bytes" share_topic_segment_bytes: i32 =
+        "104857600", at_least(1), ReadOnly,
+        "Segment size of the topic that keeps share state.";
     "producer.id.expiration.ms" producer_id_expiration_ms: i32 =
         "86400000", at_least(1), ClusterWide,
         "How long the producer ids of a partition are remembered after their last write.";

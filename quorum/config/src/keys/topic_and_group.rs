@@ -12,7 +12,7 @@ typed_keys! {
     TopicConfig, TOPIC_SETTINGS;
     "cleanup.policy" cleanup_policy: CleanupPolicy =
         "delete", Range::EachOf(&["compact", "delete"]), ClusterWide by ["log.cleanup.policy"],
-        "What happens to old records: delete. This release does not compact logs and refuses compact.";
+        "What happens to old records: delete, compact, or both.";
     "compression.type" compression_type: CompressionType =
         "producer", Range::OneOf(CompressionType::NAMES), ClusterWide by ["compression.type"],
         "How records are compressed in the log; producer keeps them as they came.";

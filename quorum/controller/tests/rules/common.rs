@@ -42,6 +42,14 @@ pub fn broker(id: i32, fenced: bool) -> MetadataRecord {
     .into()
 }
 
+/// The registration of a Flowstone broker that does not compact logs.
+pub fn broker_without_compaction(id: i32) -> MetadataRecord {
+    let mut features = features::supported_by_broker();
+    let own = features.iter_mut().filter(|feature| feature.name.starts_with("flowstone."));
+    own.for_each(|feature| feature.max_supported_version = 0);
+    RegisterBrokerRecord { broker_id: id, features, ..Default::default() }.into()
+}
+
 /// A formatted cluster with unfenced brokers.
 pub fn cluster(brokers: &[i32]) -> Image {
     let mut image = Image::default();

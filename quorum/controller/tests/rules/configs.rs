@@ -1,6 +1,6 @@
 //! Config changes: each rule of reference section 7.2 once.
 
-use crate::common::{after, apply, broker, cluster, config};
+use crate::common::{after, apply, broker_without_compaction, cluster, config};
 use flowstone_controller::ErrorKind::{self, *};
 use flowstone_controller::{
     ApiError, ConfigChange, ConfigOp, Decision, Sender, alter_configs, replace_configs,
@@ -234,19 +234,6 @@ fn bad_values_are_refused() {
     refused(all(), &[set("log.flush.interval.ms", "x")], InvalidRequest, "log.flush.interval.ms");
     refused(t(), &[set(KEY, "x")], InvalidConfig, KEY);
     refused(t(), &[set(THROTTLED, &"x".repeat(32_768))], InvalidConfig, "32767");
-    refused(t(), &[set("cleanup.policy", "compact")], InvalidConfig, "does not compact logs");
-    refused(
-        t(),
-        &[change(ConfigOp::Append, "cleanup.policy", "compact")],
-        InvalidConfig,
-        "does not compact logs",
-    );
-    refused(
-        all(),
-        &[set("log.cleanup.policy", "compact")],
-        InvalidRequest,
-        "does not compact logs",
-    );
 }
 
 /// Kafka Connect, Schema Registry and Kafka Streams need compacted topics. Brokers of Apache Kafka compact them.
@@ -269,8 +256,12 @@ fn topics_are_compacted_where_every_broker_can() {
         let decision = alter_configs(image, &requests, false, &config(), Sender::Broker);
         decision.response[0].1.clone().err().map(|error| error.kind)
     };
+    assert_eq!(kind(&image, t(), &compact), None);
     brokers(&mut image, &[2]);
+    apply(&mut image, [broker_without_compaction(1)]);
     assert_eq!(kind(&image, t(), &compact), Some(InvalidConfig), "1 cannot compact");
+    let appended = [change(ConfigOp::Append, "cleanup.policy", "compact")];
+    assert_eq!(kind(&image, t(), &appended), Some(InvalidConfig));
     assert_eq!(kind(&image, all(), &by_default), Some(InvalidRequest));
     assert_eq!(kind(&image, ConfigResource::broker(NodeId(2)), &by_default), None);
     brokers(&mut image, &[1]);
@@ -278,7 +269,7 @@ fn topics_are_compacted_where_every_broker_can() {
     assert_eq!(kind(&image, all(), &by_default), None);
     // A broker that cannot compact joins. The other configs of the topic can still be changed.
     let mut image = after(&image, &alter(&image, t(), &compact));
-    apply(&mut image, [broker(3, false)]);
+    apply(&mut image, [broker_without_compaction(3)]);
     assert_eq!(kind(&image, t(), &[set(KEY, "1000")]), None);
     assert_eq!(kind(&image, t(), &[set("cleanup.policy", "compact,delete")]), Some(InvalidConfig));
 }

@@ -1,6 +1,8 @@
 //! Topics and partitions: each rule of Kafka's ReplicationControlManager and ControllerApis once.
 
-use crate::common::{after, apply, broker, cluster, config, nodes, with_random};
+use crate::common::{
+    after, apply, broker, broker_without_compaction, cluster, config, nodes, with_random,
+};
 use flowstone_controller::ErrorKind::{self, *};
 use flowstone_controller::{
     CreatedTopic, Decision, NewPartitions, NewTopic, TopicChoice, TopicDefaults, create_partitions,
@@ -167,7 +169,11 @@ fn configs_are_checked() {
         "32767 bytes",
     );
     let compact = |name, policy| with_config(name, "cleanup.policy", Some(policy));
-    refused(&image, compact("t", "compact"), InvalidConfig, "does not compact logs");
+    assert!(create(&image, &[compact("t", "compact")]).response[0].1.is_ok());
+    assert!(create(&image, &[compact("__share_group_state", "delete")]).response[0].1.is_ok());
+    let mut image = image;
+    apply(&mut image, [broker_without_compaction(9)]);
+    refused(&image, compact("t", "compact"), InvalidConfig, "broker 9 does not compact logs");
     refused(&image, compact("t", "delete, compact"), InvalidConfig, "does not compact logs");
     assert!(create(&image, &[compact("__consumer_offsets", "compact")]).response[0].1.is_ok());
     refused(&image, compact("__consumer_offsets", "delete"), InvalidConfig, "committed offsets");
