@@ -24,22 +24,29 @@ mod commit;
 mod config;
 mod error;
 mod figures;
+#[path = "classic/group.rs"]
 mod group;
 mod groups;
+#[path = "classic/join.rs"]
 mod join;
 mod load;
+#[path = "classic/member.rs"]
 mod member;
 mod offsets;
 mod partition;
 mod pending;
+#[path = "classic/rebalance.rs"]
 mod rebalance;
 mod records;
 mod request;
 mod rewrite;
+#[path = "classic/roster.rs"]
 mod roster;
+#[path = "classic/session.rs"]
 mod session;
 mod settle;
 mod slot;
+#[path = "classic/subscription.rs"]
 mod subscription;
 mod writes;
 
