@@ -8,7 +8,7 @@ use flowstone_config::Config;
 use flowstone_metadata::Image;
 use flowstone_types::{Offset, PartitionId, Uuid};
 use flowstone_wire::ErrorCode;
-use std::cell::RefCell;
+use std::cell::{Cell, RefCell};
 use std::collections::HashMap;
 use std::rc::Rc;
 use std::sync::Arc;
@@ -16,6 +16,8 @@ use std::sync::Arc;
 /// The cluster metadata and the configuration of one shard.
 pub struct ClusterView {
     image: RefCell<(Arc<Image>, Offset)>,
+    /// The offset of the last image that created, deleted or enlarged a topic, or changed an ACL.
+    pub topics_changed_at: Cell<Offset>,
     /// The node's configuration, overridden by the dynamic broker configs in the metadata log.
     config: RefCell<Rc<Config>>,
     settings: RefCell<HashMap<Uuid, Rc<TopicSettings>>>,
@@ -26,6 +28,7 @@ impl ClusterView {
     pub fn new(config: &Config) -> Self {
         Self {
             image: RefCell::default(),
+            topics_changed_at: Cell::default(),
             config: RefCell::new(Rc::new(config.clone())),
             settings: RefCell::default(),
         }

@@ -6,7 +6,6 @@ use flowstone_broker::{Boot, Served, resolve_log_filter};
 use flowstone_config::{
     Config, DataEncryption, File, Loaded, LogFormat, Outside, Problems, reference,
 };
-use flowstone_coordinators::LOG_BYTES_MIN;
 use flowstone_host::{Root, is_dir_encrypted};
 use flowstone_runtime::{Plan, launch, probe, set_memory_limit};
 use flowstone_store::{Action, StorageError};
@@ -232,7 +231,7 @@ fn run(config: Config, dev: bool) -> anyhow::Result<()> {
         "flowstoned starts"
     );
     let served = if dev { Served::Dev } else { Served::Formatted };
-    let boot = Boot::new(config, cpus.len(), memory, LOG_BYTES_MIN, served, unlocked);
+    let boot = Boot::new(config, cpus.len(), memory, served, unlocked);
     let shards = boot.clone();
     launch(Plan { cpus }, move |index| shards.clone().run(index))?;
     boot.outcome()

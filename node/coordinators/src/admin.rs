@@ -1,36 +1,60 @@
-//! Answers DescribeGroups and ListGroups.
+//! Answers DescribeGroups, ConsumerGroupDescribe and ListGroups.
 
-use crate::error::Error;
-use crate::group::{Group, State};
+use crate::classic::{CONSUMER_PROTOCOL, ClassicGroup, Member, State};
+use crate::cluster::Cluster;
+use crate::consumer::DescribedConsumerGroup;
+use crate::error::{Error, Failure};
+use crate::group::{Group, Kind};
 use crate::groups::Groups;
+use crate::membership::no_consumer_group;
 use crate::request::{
     DescribeGroups, DescribedGroup, DescribedMember, ListGroups, ListedGroup, Text,
 };
 use alloc::format;
 use alloc::vec::Vec;
 use bytes::Bytes;
+use flowstone_types::Timestamp;
 
 /// From this version of DescribeGroups on, an unknown group is an error (KIP-1043).
 const NOT_FOUND_SINCE: i16 = 6;
-/// The only group type so far, written as Kafka's coordinator does.
-const GROUP_TYPE: &str = "classic";
 
 impl Groups {
     pub(crate) fn describe(&self, describe: &DescribeGroups) -> Vec<DescribedGroup> {
-        let one = |id: &Text| match self.by_id.get(id) {
-            Some(group) => group.describe(),
-            None if describe.version >= NOT_FOUND_SINCE => DescribedGroup {
-                message: Some(format!("Group {id} not found.")),
+        let one = |id: &Text| {
+            let message = match self.visible(id) {
+                Some(Kind::Classic(group)) => return group.describe(),
+                Some(Kind::Other(_)) => {
+                    return ClassicGroup::new(id.clone(), Timestamp::NONE).describe();
+                }
+                Some(Kind::Consumer(_)) => format!("Group {id} is not a classic group."),
+                None => format!("Group {id} not found."),
+            };
+            let is_error = describe.version >= NOT_FOUND_SINCE;
+            DescribedGroup {
+                error: is_error.then_some(Error::GroupIdNotFound),
+                message: is_error.then_some(message),
                 state: State::Dead.name(),
                 ..DescribedGroup::failed(id, Error::GroupIdNotFound)
-            },
-            None => DescribedGroup {
-                error: None,
-                state: State::Dead.name(),
-                ..DescribedGroup::failed(id, Error::GroupIdNotFound)
-            },
+            }
         };
         describe.groups.iter().map(one).collect()
+    }
+
+    pub(crate) fn describe_consumers(
+        &self,
+        ids: &[Text],
+        cluster: &dyn Cluster,
+    ) -> Vec<Result<DescribedConsumerGroup, Failure>> {
+        let one = |id: &Text| match self.visible(id) {
+            _ if id.is_empty() => Err(Error::InvalidGroupId.into()),
+            Some(Kind::Consumer(group)) => Ok(group.describe(&self.config.consumer, cluster)),
+            kind => Err(no_consumer_group(id, kind)),
+        };
+        ids.iter().map(one).collect()
+    }
+
+    fn visible(&self, id: &str) -> Option<&Kind> {
+        self.by_id.get(id).filter(|group| group.is_visible()).map(|group| &group.kind)
     }
 
     pub(crate) fn list(&self, list: &ListGroups) -> Vec<ListedGroup> {
@@ -39,25 +63,30 @@ impl Groups {
             list.states.is_empty()
                 || list.states.iter().any(|s| s.trim().eq_ignore_ascii_case(state))
         };
-        let of_type =
-            list.types.is_empty() || list.types.iter().any(|t| t.eq_ignore_ascii_case(GROUP_TYPE));
-        let wanted = |group: &&Group| of_type && of_state(group.state.name());
-        let one = |group: &Group| ListedGroup {
-            group: group.id.clone(),
-            protocol_type: group.protocol_type.clone().unwrap_or_else(|| Text::from("")),
-            state: group.state.name(),
-            group_type: GROUP_TYPE,
+        let of_type = |name: &str| {
+            list.types.is_empty() || list.types.iter().any(|t| t.eq_ignore_ascii_case(name))
         };
-        self.by_id.values().filter(wanted).map(one).collect()
+        let one = |(id, Group { kind, .. }): (&Text, &Group)| ListedGroup {
+            group: id.clone(),
+            protocol_type: match kind {
+                Kind::Classic(group) => group.protocol_type.clone().unwrap_or_default(),
+                Kind::Consumer(_) => Text::from(CONSUMER_PROTOCOL),
+                Kind::Other(_) => Text::default(),
+            },
+            state: kind.state(),
+            group_type: kind.name(),
+        };
+        let all = self.by_id.iter().filter(|(_, group)| group.is_visible()).map(one);
+        all.filter(|group| of_type(group.group_type) && of_state(group.state)).collect()
     }
 }
 
-impl Group {
+impl ClassicGroup {
     fn describe(&self) -> DescribedGroup {
         let stable = matches!(self.state, State::Stable { .. });
         // Only in a stable group do members and protocol certainly belong together.
         let protocol = self.protocol.clone().filter(|_| stable);
-        let member = |(id, member): (&Text, &crate::member::Member)| DescribedMember {
+        let member = |(id, member): (&Text, &Member)| DescribedMember {
             member: id.clone(),
             instance: member.instance.clone(),
             client_id: member.client_id.clone(),

@@ -5,14 +5,18 @@
 //! millions of offsets, and heartbeats must not wait for all of them. If the log refuses the tombstones, the
 //! pass starts again later.
 
+use crate::classic::{ClassicGroup, State};
+use crate::cluster::Cluster;
 use crate::config::{CLEANUP_RECORDS_MAX, STEP_LOOKS_MAX};
 use crate::error::Error;
-use crate::group::{Group, State};
-use crate::groups::{Effect, Groups, RequestId, TopicExists, turn};
+use crate::group::{Group, Kind};
+use crate::groups::{Batching, Effect, Groups, RequestId, turn};
 use crate::offsets::{Committed, OffsetKey};
 use crate::records::{self, Record};
 use crate::request::{Answer, DeleteGroups, Text};
 use crate::writes::{Then, WriteId};
+use alloc::boxed::Box;
+use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
 use core::ops::Bound;
 use core::time::Duration;
@@ -31,6 +35,11 @@ pub(crate) struct Cleanup {
     /// The time of the last check of ages.
     clocks: Now,
     pass: Option<Pass>,
+    /// When this coordinator began.
+    loaded_at: Timestamp,
+    /// The missing tombstones of groups that a classic record has ended. Without them,
+    /// such a group returns once compaction has removed the classic record.
+    pub leftovers: BTreeMap<Text, Vec<Record>>,
 }
 
 #[derive(Debug)]
@@ -43,11 +52,11 @@ struct Pass {
 
 /// A position in a pass over all offsets.
 #[derive(Debug)]
-pub(crate) struct Place {
+struct Place {
     /// The current group. If it is gone, the pass continues with the next one.
-    pub group: Text,
+    group: Text,
     /// The last offset of the group that was checked. `None` at its beginning.
-    pub after: Option<(Text, i32)>,
+    after: Option<(Text, i32)>,
 }
 
 impl Cleanup {
@@ -60,6 +69,8 @@ impl Cleanup {
             topics_known: next,
             clocks: now,
             pass: None,
+            loaded_at: now.wall,
+            leftovers: BTreeMap::new(),
         }
     }
 
@@ -69,7 +80,7 @@ impl Cleanup {
     }
 
     /// Whether a pass is in progress, or starts at once.
-    pub fn is_under_way(&self) -> bool {
+    fn is_under_way(&self) -> bool {
         self.pass.is_some() || self.topic_deleted
     }
 
@@ -104,42 +115,48 @@ const CLOCK_JUMP_MS_MAX: i64 = 60_000;
 struct Drops {
     records: Vec<Record>,
     keys: Vec<OffsetKey>,
-    deleted: Vec<Text>,
+    /// The groups, each as it was.
+    deleted: Vec<(Text, Kind)>,
 }
 
 impl Drops {
-    fn offset(&mut self, group: &mut Group, topic: &Text, partition: i32, write: WriteId) {
-        let key = OffsetKey { group: group.id.clone(), topic: topic.clone(), partition };
+    fn offset(
+        &mut self,
+        id: &Text,
+        group: &mut Group,
+        topic: &Text,
+        partition: i32,
+        write: WriteId,
+    ) {
+        let key = OffsetKey { group: id.clone(), topic: topic.clone(), partition };
         self.records.push(records::offset_tombstone(&key));
         self.keys.push(key);
         group.offsets.begin(topic, partition, write, None);
     }
 
     /// Removes the group itself. Nobody may use it until the log has its tombstone.
-    fn group(&mut self, group: &mut Group, write: WriteId) {
-        assert!(matches!(group.state, State::Empty), "only an empty group is deleted");
-        self.records.push(records::group_tombstone(&group.id));
-        self.deleted.push(group.id.clone());
-        group.record.begin(write, None);
-        group.state = State::Dead;
+    fn group(&mut self, id: &Text, group: &mut Group, now: Timestamp) {
+        assert!(group.kind.is_empty(), "only an empty group is deleted");
+        self.records.extend(group.kind.tombstones(id));
+        let dead = Kind::Classic(Box::new(ClassicGroup::dead(id.clone(), now)));
+        self.deleted.push((id.clone(), core::mem::replace(&mut group.kind, dead)));
     }
 }
 
 impl Groups {
     /// Runs one step of the clean-up, if one is due.
-    pub(crate) fn cleanup(
-        &mut self,
-        now: Now,
-        exists: &TopicExists<'_>,
-        effects: &mut Vec<Effect>,
-    ) {
+    pub(crate) fn cleanup(&mut self, now: Now, cluster: &dyn Cluster, effects: &mut Vec<Effect>) {
         let interval = self.config.cleanup_interval();
         let Some(mut pass) = self.cleanup.take_pass(now, interval) else { return };
+        if pass.at.is_none() {
+            self.write_leftovers(now, effects);
+        }
         let rules = Rules {
             retention_ms: self.config.offsets_retention_ms,
             now: pass.ages_at,
             topics_known: self.cleanup.topics_known,
-            exists,
+            loaded_at: self.cleanup.loaded_at,
+            cluster,
         };
         let write = self.writes.next();
         let mut drops = Drops::default();
@@ -152,32 +169,62 @@ impl Groups {
                 break;
             }
             looks += 1;
-            if matches!(group.state, State::Dead) {
+            if group.kind.is_dead() {
                 continue;
             }
             let place = place.as_ref().filter(|place| place.group == *id);
             let after = place.and_then(|place| place.after.as_ref());
             let room = CLEANUP_RECORDS_MAX - drops.records.len();
-            let (ended, rest) = group.ended(&rules, after, room, &mut looks);
+            let (ended, rest) = group.ended(id, &rules, after, room, &mut looks);
             for (topic, partition) in ended {
-                drops.offset(group, &topic, partition, write);
+                drops.offset(id, group, &topic, partition, write);
             }
             if rest.is_some() {
                 pass.at = rest;
                 break;
             }
             // Kafka removes an empty group without offsets in its next round, however new it is. Here, a group
-            // stays if a member was just asked to join it.
-            let gone = || group.offsets.partitions().next().is_none();
-            let is_empty = matches!(group.state, State::Empty) && group.roster.invited().is_empty();
-            if pass.ages_at.is_some() && is_empty && gone() {
-                drops.group(group, write);
+            // stays if a member was just asked to join it, or if its last change may still be undone.
+            let is_empty = match &group.kind {
+                Kind::Classic(group) => matches!(group.state, State::Empty) && group.is_vacant(),
+                Kind::Consumer(group) => group.members().is_empty(),
+                Kind::Other(_) => false,
+            };
+            if pass.ages_at.is_some()
+                && is_empty
+                && !self.writes.is_in_progress(group.last_write)
+                && group.offsets.partitions().next().is_none()
+            {
+                drops.group(id, group, now.wall);
             }
         }
         if pass.at.is_some() {
             self.cleanup.pass = Some(pass);
         }
         self.drop_all(now, drops, None, effects);
+    }
+
+    /// Writes the missing tombstones. Kafka cannot read them while a classic group has the name. So they stand between
+    /// that group's tombstone and its record, and wait for the end of a rebalance.
+    fn write_leftovers(&mut self, now: Now, effects: &mut Vec<Effect>) {
+        let turn = &mut turn(&self.config, &mut self.writes, now, effects);
+        self.cleanup.leftovers.retain(|id, tombstones| {
+            let mut records = tombstones.clone();
+            match self.by_id.get(id).map(|group| &group.kind) {
+                None => {}
+                Some(Kind::Classic(group))
+                    if matches!(group.state, State::Empty | State::Stable { .. }) =>
+                {
+                    records.insert(0, records::group_tombstone(id));
+                    records.push(records::group(group, |_, member| member.assignment.clone()));
+                }
+                Some(Kind::Classic(_)) => return true,
+                // The tombstones would hit the group that has the name now.
+                Some(Kind::Consumer(_) | Kind::Other(_)) => return false,
+            }
+            turn.append_as(Batching::One, records, Then::Leftovers { group: id.clone() });
+            true
+        });
     }
 
     /// The log accepts no writes now. The next pass starts from the beginning.
@@ -203,24 +250,20 @@ impl Groups {
         let mut drops = Drops::default();
         let mut results = Vec::with_capacity(delete.groups.len());
         for group_id in &delete.groups {
-            let error = match self.by_id.get_mut(group_id) {
+            let group = self.by_id.get_mut(group_id);
+            let error = match group.filter(|group| group.is_visible() && !group.kind.is_dead()) {
                 None => Some(Error::GroupIdNotFound),
-                Some(group) => match group.state {
-                    State::Dead => Some(Error::GroupIdNotFound),
-                    State::Preparing(_) | State::Completing { .. } | State::Stable { .. } => {
-                        Some(Error::NonEmptyGroup)
+                Some(group) if !group.kind.is_empty() => Some(Error::NonEmptyGroup),
+                Some(group) => {
+                    let all = group.offsets.partitions();
+                    let all: Vec<_> =
+                        all.map(|(topic, partition)| (topic.clone(), partition)).collect();
+                    for (topic, partition) in all {
+                        drops.offset(group_id, group, &topic, partition, write);
                     }
-                    State::Empty => {
-                        let all: Vec<(Text, i32)> = (group.offsets.partitions())
-                            .map(|(topic, partition)| (topic.clone(), partition))
-                            .collect();
-                        for (topic, partition) in all {
-                            drops.offset(group, &topic, partition, write);
-                        }
-                        drops.group(group, write);
-                        None
-                    }
-                },
+                    drops.group(group_id, group, now.wall);
+                    None
+                }
             };
             results.push((group_id.clone(), error));
         }
@@ -239,6 +282,9 @@ impl Groups {
             effects.extend(answer.map(|(id, answer)| Effect::Answer { id, answer }));
             return;
         }
+        for (id, _) in &deleted {
+            self.reschedule(id);
+        }
         let then = Then::Offsets { keys, deleted, answer };
         turn(&self.config, &mut self.writes, now, effects).append(records, then);
     }
@@ -250,7 +296,8 @@ struct Rules<'a> {
     /// `None` if ages are not checked.
     now: Option<Timestamp>,
     topics_known: WriteId,
-    exists: &'a TopicExists<'a>,
+    loaded_at: Timestamp,
+    cluster: &'a dyn Cluster,
 }
 
 impl Group {
@@ -258,12 +305,14 @@ impl Group {
     /// are more.
     fn ended(
         &self,
+        id: &Text,
         rules: &Rules<'_>,
         after: Option<&(Text, i32)>,
         room: usize,
         looks: &mut usize,
     ) -> (Vec<(Text, i32)>, Option<Place>) {
-        let since = rules.now.and_then(|now| Some((now, self.retained_since()?)));
+        let since =
+            rules.now.and_then(|now| Some((now, self.kind.retained_since(rules.loaded_at)?)));
         let expired = |value: &Committed| {
             since.is_some_and(|(now, since)| match value.expires_at {
                 Some(at) => at <= now,
@@ -278,44 +327,28 @@ impl Group {
         for (topic, partition, slot) in self.offsets.slots_after(after) {
             if *looks >= STEP_LOOKS_MAX || ended.len() >= room {
                 let after = last.map(|(topic, partition)| (Text::clone(topic), partition));
-                return (ended, Some(Place { group: self.id.clone(), after }));
+                return (ended, Some(Place { group: id.clone(), after }));
             }
             *looks += 1;
             last = Some((topic, partition));
             // An open transaction keeps the offset from expiring. Its own offset goes with a deleted topic.
             let pending = self.offsets.pending(topic, partition).last();
             let newest = pending.and_then(|entry| Some((entry.value.as_ref()?, entry.write)));
-            let newest = newest.or_else(|| Some((slot.newest()?, slot.first_written())));
+            let newest = newest.or_else(|| Some((slot.newest()?, slot.written())));
             let Some((value, written)) = newest else { continue };
             let asked = (topic, value.topic_id);
             let exists = match known {
                 Some((same, exists)) if same == asked => exists,
-                _ => (rules.exists)(topic, value.topic_id),
+                _ => rules.cluster.has_topic(topic, value.topic_id),
             };
             known = Some((asked, exists));
-            let deleted = !exists && written.max(slot.first_written()) < rules.topics_known;
-            if deleted || (expired(value) && pending.is_none() && !self.is_subscribed_to(topic)) {
+            let deleted = !exists && written.max(slot.written()) < rules.topics_known;
+            if deleted
+                || (expired(value) && pending.is_none() && !self.kind.is_subscribed_to(topic))
+            {
                 ended.push((topic.clone(), partition));
             }
         }
         (ended, None)
-    }
-
-    /// The retention time counts from here, or from the commit if that is later. `None` if no offset may expire
-    /// now.
-    ///
-    /// Kafka always counts from the time at which the group became empty. So in Kafka, an offset that a tool
-    /// sets days later is removed within minutes.
-    fn retained_since(&self) -> Option<Timestamp> {
-        match self.state {
-            State::Empty => Some(self.state_since.unwrap_or(Timestamp::NONE)),
-            // The offset may belong to a topic that the members no longer read.
-            State::Stable { .. } if self.uses_consumer_protocol() && self.subscribed.is_some() => {
-                Some(Timestamp::NONE)
-            }
-            State::Stable { .. } | State::Preparing(_) | State::Completing { .. } | State::Dead => {
-                None
-            }
-        }
     }
 }

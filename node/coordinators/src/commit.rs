@@ -1,10 +1,11 @@
 //! OffsetCommit, TxnOffsetCommit and its markers, OffsetFetch and OffsetDelete.
 
+use crate::classic::State;
 use crate::config::{
     Config, GROUPS_MAX, OFFSET_METADATA_UNITS_MAX, OFFSETS_PER_GROUP_MAX, PENDING_OFFSETS_MAX,
 };
 use crate::error::Error;
-use crate::group::{Group, State};
+use crate::group::{Group, Kind};
 use crate::groups::{Batching, Effect, Groups, RequestId, turn};
 use crate::offsets::{Committed, OffsetKey, Offsets};
 use crate::pending::{Entry, Marker};
@@ -34,8 +35,8 @@ impl Groups {
         let key = commit.group.clone();
         let new = !self.by_id.contains_key(&key);
         let room = self.by_id.len() < GROUPS_MAX;
-        let allowed = match self.by_id.get_mut(&key) {
-            Some(group) => group.may_commit(&commit, transaction.is_some()),
+        let allowed = match self.kind(&key) {
+            Some(kind) => kind.may_commit(&commit, transaction.is_some()),
             // A group without members is created by its first offset.
             None if commit.generation < 0 && room => Ok(()),
             None if commit.generation < 0 => Err(Error::CoordinatorNotAvailable),
@@ -49,13 +50,12 @@ impl Groups {
             effects.push(Effect::Answer { id, answer });
             return;
         }
-        let group =
-            self.by_id.entry(key.clone()).or_insert_with(|| Group::new(key.clone(), now.wall));
+        let group = self.by_id.entry(key.clone()).or_insert_with(|| Group::new(&key, now.wall));
         // Like a heartbeat, a commit shows that the member is alive.
-        if transaction.is_none()
-            && matches!(group.state, State::Stable { .. } | State::Preparing(_))
+        if let (Kind::Classic(classic), None) = (&mut group.kind, transaction)
+            && matches!(classic.state, State::Stable { .. } | State::Preparing(_))
         {
-            group.hear_from(&commit.member, now.clock);
+            classic.hear_from(&commit.member, now.clock);
         }
         let write = self.writes.next();
         let (mut records, mut keys, mut results) = (Vec::new(), Vec::new(), Vec::new());
@@ -100,7 +100,6 @@ impl Groups {
             }
             effects.push(Effect::Answer { id, answer });
         } else if let Some((producer, epoch)) = transaction {
-            self.rewrite.stop();
             self.transactions.entry(producer).or_default().extend(keys.iter().cloned());
             let then = Then::Pending { producer, keys, answer: (id, answer) };
             let batching = Batching::Transaction { producer, epoch };
@@ -121,6 +120,12 @@ impl Groups {
     }
 
     pub(crate) fn fetch(&mut self, id: RequestId, fetch: OffsetFetch, effects: &mut Vec<Effect>) {
+        if let Some(Kind::Consumer(group)) = self.kind(&fetch.group)
+            && let Err(error) = group.may_fetch(&fetch)
+        {
+            effects.push(Effect::Answer { id, answer: Answer::Fetch(Err(error)) });
+            return;
+        }
         // As in Kafka 4, such a fetch waits for the writes in progress, so that it gets no outdated offset. Only
         // open transactions cause UNSTABLE_OFFSET_COMMIT (KIP-447).
         let waits = (fetch.require_stable && !self.is_stalled) || self.may_be_outdated(&fetch);
@@ -232,23 +237,22 @@ impl Groups {
         delete: &OffsetDelete,
         effects: &mut Vec<Effect>,
     ) {
-        let group = self.by_id.get_mut(&delete.group);
-        let (group, allowed) = match group {
-            None => (None, Err(Error::GroupIdNotFound)),
-            Some(group) => {
-                let allowed = group.may_delete_offsets();
-                (Some(group), allowed)
+        let group = self.by_id.get_mut(&delete.group).filter(|group| group.is_visible());
+        let group = group.ok_or(Error::GroupIdNotFound).and_then(|group| match &group.kind {
+            Kind::Classic(classic) => classic.may_delete_offsets().map(|()| group),
+            Kind::Consumer(_) | Kind::Other(_) => Ok(group),
+        });
+        let group = match group {
+            Ok(group) => group,
+            Err(error) => {
+                return effects
+                    .push(Effect::Answer { id, answer: Answer::DeleteOffsets(Err(error)) });
             }
-        };
-        let Some(group) = group.filter(|_| allowed.is_ok()) else {
-            let answer = Answer::DeleteOffsets(Err(allowed.expect_err("filtered by it")));
-            effects.push(Effect::Answer { id, answer });
-            return;
         };
         let write = self.writes.next();
         let (mut records, mut keys, mut results) = (Vec::new(), Vec::new(), Vec::new());
         for (topic, partitions) in &delete.topics {
-            let subscribed = group.is_subscribed_to(topic);
+            let subscribed = group.kind.is_subscribed_to(topic);
             let error = subscribed.then_some(Error::GroupSubscribedToTopic);
             let result = |partition: &i32| PartitionResult { partition: *partition, error };
             results.push(TopicResult {
@@ -273,49 +277,6 @@ impl Groups {
         } else {
             let then = Then::Offsets { keys, deleted: Vec::new(), answer: Some((id, answer)) };
             turn(&self.config, &mut self.writes, now, effects).append(records, then);
-        }
-    }
-}
-
-impl Group {
-    /// Makes Kafka's checks, in its order.
-    fn may_commit(&self, commit: &OffsetCommit, in_transaction: bool) -> Result<(), Error> {
-        let empty = match self.state {
-            State::Dead => return Err(Error::CoordinatorNotAvailable),
-            State::Empty => true,
-            State::Preparing(_) | State::Completing { .. } | State::Stable { .. } => false,
-        };
-        if commit.generation < 0 && empty {
-            return Ok(()); // The client is a tool, or a consumer that assigns its own partitions.
-        }
-        if commit.generation >= 0 || !commit.member.is_empty() || commit.instance.is_some() {
-            self.validate(&commit.member, commit.instance.as_ref())?;
-            if commit.generation != self.generation {
-                return Err(Error::IllegalGeneration);
-            }
-        } else if !in_transaction {
-            // In a group with members, only they may commit. Producers need not name their consumer.
-            return Err(Error::UnknownMemberId);
-        }
-        match self.state {
-            // The member knows the generation, but not yet its assignment.
-            State::Completing { .. } if !in_transaction => Err(Error::RebalanceInProgress),
-            State::Empty
-            | State::Preparing(_)
-            | State::Completing { .. }
-            | State::Stable { .. }
-            | State::Dead => Ok(()),
-        }
-    }
-
-    /// Offsets of a group with members may be deleted only if the topics of its members are known (KIP-496).
-    fn may_delete_offsets(&self) -> Result<(), Error> {
-        match self.state {
-            State::Dead => Err(Error::GroupIdNotFound),
-            State::Empty => Ok(()),
-            State::Preparing(_) | State::Completing { .. } | State::Stable { .. } => {
-                if self.uses_consumer_protocol() { Ok(()) } else { Err(Error::NonEmptyGroup) }
-            }
         }
     }
 }

@@ -1,5 +1,7 @@
 //! The coordinator's configuration, and limits on what clients can store.
 
+use crate::assignors::Assignor;
+use alloc::vec::Vec;
 use core::time::Duration;
 
 /// The configuration keys of the coordinator. The config table has already checked the values.
@@ -19,8 +21,70 @@ pub struct Config {
     pub offsets_retention_ms: i64,
     /// `offsets.retention.check.interval.ms`.
     pub cleanup_interval_ms: i64,
-    /// A log smaller than this is not shortened. This is not a key of Kafka's.
-    pub log_bytes_min: u64,
+    /// The keys of consumer groups.
+    pub consumer: ConsumerConfig,
+}
+
+/// The keys `group.consumer.*`.
+#[derive(Clone, Debug)]
+pub struct ConsumerConfig {
+    /// `group.consumer.session.timeout.ms`.
+    pub session_timeout_ms: i32,
+    /// `group.consumer.heartbeat.interval.ms`.
+    pub heartbeat_interval_ms: i32,
+    /// `group.consumer.assignment.interval.ms`: the least time between two target assignments of a group.
+    pub assignment_interval_ms: i32,
+    /// `group.consumer.regex.refresh.interval.ms`.
+    pub regex_refresh_interval_ms: i32,
+    /// `group.consumer.max.size`; never more than [`GROUP_MEMBERS_MAX`].
+    pub group_size_max: i32,
+    /// `group.consumer.assignors`. The first is the default.
+    pub assignors: Vec<Assignor>,
+    /// `group.consumer.migration.policy`.
+    pub migration: Migration,
+}
+
+/// In which directions a group with members may change its protocol.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Migration {
+    /// In both.
+    Bidirectional,
+    /// From the classic protocol to the consumer protocol.
+    Upgrade,
+    /// From the consumer protocol to the classic protocol.
+    Downgrade,
+    /// In neither. Classic members cannot join a consumer group.
+    Disabled,
+}
+
+impl Default for ConsumerConfig {
+    /// Kafka 4.3's defaults.
+    fn default() -> Self {
+        Self {
+            session_timeout_ms: 45_000,
+            heartbeat_interval_ms: 5_000,
+            assignment_interval_ms: 1_000,
+            regex_refresh_interval_ms: 600_000,
+            group_size_max: i32::MAX,
+            assignors: [Assignor::Uniform, Assignor::Range].into(),
+            migration: Migration::Bidirectional,
+        }
+    }
+}
+
+impl ConsumerConfig {
+    pub(crate) fn members_max(&self) -> usize {
+        members_max(self.group_size_max)
+    }
+
+    /// The configured assignor that clients call `name`.
+    pub(crate) fn assignor(&self, name: &str) -> Option<Assignor> {
+        self.assignors.iter().copied().find(|assignor| assignor.name() == name)
+    }
+}
+
+fn members_max(configured: i32) -> usize {
+    usize::try_from(configured).unwrap_or(0).min(GROUP_MEMBERS_MAX)
 }
 
 impl Default for Config {
@@ -34,7 +98,7 @@ impl Default for Config {
             offset_metadata_max: 4_096,
             offsets_retention_ms: 7 * 24 * 60 * 60 * 1_000,
             cleanup_interval_ms: 600_000,
-            log_bytes_min: LOG_BYTES_MIN,
+            consumer: ConsumerConfig::default(),
         }
     }
 }
@@ -42,7 +106,7 @@ impl Default for Config {
 impl Config {
     /// The maximum number of members of a group.
     pub(crate) fn members_max(&self) -> usize {
-        usize::try_from(self.group_size_max).unwrap_or(0).min(GROUP_MEMBERS_MAX)
+        members_max(self.group_size_max)
     }
 
     /// It is never zero, because the clean-up would then never end.
@@ -73,7 +137,7 @@ pub const GROUPS_MAX: usize = 100_000;
 pub const GROUP_MEMBERS_MAX: usize = 10_000;
 /// Maximum number of protocols in one JoinGroup. The Java client sends one for each assignor, and has five.
 pub const PROTOCOLS_MAX: usize = 100;
-/// Maximum size of the texts and metadata in one JoinGroup. The record of one such member just fits into a
+/// Maximum size of the texts and metadata in one JoinGroup or ConsumerGroupHeartbeat. The record of one such member just fits into a
 /// batch (1 MiB).
 pub const JOIN_BYTES_MAX: usize = 1_000_000;
 /// Maximum memory for the members of one group. The leader gets all of it in one response, and the part for the
@@ -89,9 +153,6 @@ pub const PENDING_OFFSETS_MAX: usize = 100;
 /// The highest effective value of `offset.metadata.max.bytes`, in UTF-16 units. A record with a client's own
 /// retention time has 16 bits for the length, and a unit takes up to 3 bytes (3 x 10 922 = 32 766).
 pub const OFFSET_METADATA_UNITS_MAX: usize = i16::MAX as usize / 3;
-/// A log of committed offsets is not shortened below this size. A start reads the whole log: 50 partitions of 8
-/// MiB take less than a second.
-pub const LOG_BYTES_MIN: u64 = 8 << 20;
 /// Maximum number of tombstones in one step of the clean-up. A step then takes about a millisecond, and its
 /// records fit into a batch (1 000 records x about 100 bytes). The next step follows at once.
 pub const CLEANUP_RECORDS_MAX: usize = 1_000;
@@ -101,3 +162,10 @@ pub const STEP_LOOKS_MAX: usize = 10_000;
 /// How long a new member may wait for its first answer. It has no id for heartbeats yet, so a client that has
 /// gone away would not be noticed otherwise (KIP-394).
 pub const NEW_MEMBER_JOIN_TIMEOUT_MS: i32 = 5 * 60 * 1_000;
+/// The heartbeat interval of a consumer group during a rebalance. A partition that one member has revoked then has
+/// its new owner within this time.
+pub const REBALANCE_HEARTBEAT_MS: i32 = 100;
+/// How long after a change all members of a consumer group keep that interval.
+pub const REBALANCE_QUIET: Duration = Duration::from_secs(3);
+/// Maximum size of the tombstones of members that time out together: a quarter of a batch. The others follow at once.
+pub const REMOVAL_BYTES_MAX: usize = 256 << 10;

@@ -1,5 +1,7 @@
 //! Why a request is refused, and why a write is refused.
 
+use alloc::string::String;
+
 /// The errors of Kafka that a group coordinator returns.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Error {
@@ -25,7 +27,9 @@ pub enum Error {
     InvalidSessionTimeout,
     /// The member must join again.
     RebalanceInProgress,
-    /// The request exceeds one of our limits.
+    /// The request's version cannot be used with this group, or a broker is too old for consumer groups.
+    UnsupportedVersion,
+    /// The request is malformed, or exceeds one of our limits.
     InvalidRequest,
     /// A newer epoch of the producer has fenced this one.
     InvalidProducerEpoch,
@@ -45,6 +49,37 @@ pub enum Error {
     GroupSubscribedToTopic,
     /// An open transaction has an offset for this partition (KIP-447).
     UnstableOffsetCommit,
+    /// The member must give up its partitions and join again (KIP-848).
+    FencedMemberEpoch,
+    /// The member that has this group instance id has not left.
+    UnreleasedInstanceId,
+    /// `group.consumer.assignors` does not list the assignor.
+    UnsupportedAssignor,
+    /// The member must repeat the request with the epoch from its next heartbeat.
+    StaleMemberEpoch,
+    /// The subscribed regular expression cannot be compiled.
+    InvalidRegularExpression,
+}
+
+/// An error with a message, for responses that have room for one.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct Failure {
+    /// The error.
+    pub error: Error,
+    /// What is wrong.
+    pub message: Option<String>,
+}
+
+impl Failure {
+    pub(crate) fn new(error: Error, message: impl Into<String>) -> Self {
+        Self { error, message: Some(message.into()) }
+    }
+}
+
+impl From<Error> for Failure {
+    fn from(error: Error) -> Self {
+        Self { error, message: None }
+    }
 }
 
 /// The only function that converts coordinator errors to Kafka's codes.
@@ -61,6 +96,7 @@ pub fn wire_code(error: Error) -> i16 {
         Error::UnknownMemberId => 25,
         Error::InvalidSessionTimeout => 26,
         Error::RebalanceInProgress => 27,
+        Error::UnsupportedVersion => 35,
         Error::InvalidRequest => 42,
         Error::InvalidProducerEpoch => 47,
         Error::InvalidTxnState => 48,
@@ -71,6 +107,11 @@ pub fn wire_code(error: Error) -> i16 {
         Error::FencedInstanceId => 82,
         Error::GroupSubscribedToTopic => 86,
         Error::UnstableOffsetCommit => 88,
+        Error::FencedMemberEpoch => 110,
+        Error::UnreleasedInstanceId => 111,
+        Error::UnsupportedAssignor => 112,
+        Error::StaleMemberEpoch => 113,
+        Error::InvalidRegularExpression => 128,
     }
 }
 

@@ -10,6 +10,10 @@ use core::ops::Bound;
 pub struct GroupFigures {
     /// Its id.
     pub id: Text,
+    /// Kafka's name of its type.
+    pub group_type: &'static str,
+    /// Kafka's name of its state.
+    pub state: &'static str,
     /// How many members it has.
     pub members: usize,
     /// The offsets that it committed and that no crash can take back: by topic, each with its partition.
@@ -23,6 +27,7 @@ impl Groups {
         let first = after.map_or(Bound::Unbounded, Bound::Excluded);
         let mut seen = 0;
         let groups = self.by_id.range::<Text, _>((first, Bound::Unbounded));
+        let groups = groups.filter(|(_, group)| group.is_visible());
         let groups = groups.take_while(|(_, group)| {
             let more = seen < enough;
             seen += 1 + group.offsets.len();
@@ -35,7 +40,9 @@ impl Groups {
             });
             GroupFigures {
                 id: id.clone(),
-                members: group.roster.len(),
+                group_type: group.kind.name(),
+                state: group.kind.state(),
+                members: group.kind.member_count(),
                 committed: committed.collect(),
             }
         });

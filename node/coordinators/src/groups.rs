@@ -1,20 +1,20 @@
 //! All groups of one partition. Passes each input to its group, and calls groups whose timeouts have come.
 
-use crate::carried::Carried;
+use crate::changes::Step;
+use crate::classic::ClassicGroup;
 use crate::cleanup::Cleanup;
-use crate::config::{Config, GROUP_ID_BYTES_MAX, GROUPS_MAX, MEMBER_BYTES_MAX};
+use crate::cluster::Cluster;
+use crate::config::{Config, GROUP_ID_BYTES_MAX};
 use crate::error::{Error, Refusal};
-use crate::group::Group;
-use crate::join::{bytes_of, problem_of};
+use crate::group::{Group, Kind};
 use crate::offsets::OffsetKey;
 use crate::records::Record;
-use crate::request::{Answer, JoinRefused, Left, OffsetFetch, Request, Text, TxnOffsetCommit};
-use crate::rewrite::Rewrite;
+use crate::request::{Answer, OffsetFetch, Request, Text, TxnOffsetCommit};
 use crate::writes::{Then, WriteId, Writes};
 use alloc::collections::{BTreeMap, BTreeSet, VecDeque};
 use alloc::vec::Vec;
 use core::time::Duration;
-use flowstone_types::{Instant, Now, ProducerId, Uuid};
+use flowstone_types::{Instant, Now, ProducerId};
 
 /// Identifies a request, so that the shell can answer it.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
@@ -60,9 +60,6 @@ pub enum Input {
     TopicDeleted,
 }
 
-/// Whether a topic with this name and id exists. A zero id matches any topic of that name.
-pub type TopicExists<'a> = dyn Fn(&str, Uuid) -> bool + 'a;
-
 /// An action for the shell. It performs the effects in order.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Effect {
@@ -77,10 +74,6 @@ pub enum Effect {
         /// How the records form batches.
         batching: Batching,
     },
-    /// Remember the current end of the log.
-    MarkEnd,
-    /// Delete the log before the last mark. No record there is needed any more.
-    DropBeforeMark,
     /// Answer this request.
     Answer {
         /// The request.
@@ -95,10 +88,9 @@ pub enum Effect {
 pub enum Batching {
     /// The records are independent, so they may be split into several batches.
     Split,
-    /// The records must be one batch, because a failover may keep only the first of several.
+    /// The records must be one batch, because a failover may keep only the first of several. A refusal must
+    /// be the next input, apart from other refusals.
     One,
-    /// The records are in the log already, and are written again to shorten it. No limit of size refuses them.
-    Again,
     /// The records are one batch of a transaction.
     Transaction {
         /// The transaction's producer.
@@ -118,16 +110,15 @@ pub struct Groups {
     /// The entry of each group in `wakes`.
     woken_at: BTreeMap<Text, Instant>,
     /// The memory for all members of all groups.
-    member_bytes: usize,
+    pub(crate) member_bytes: usize,
     pub(crate) writes: Writes,
     /// Fetches that wait for writes that were in progress when they came, oldest first.
     pub(crate) stable_fetches: VecDeque<(WriteId, RequestId, OffsetFetch)>,
     /// The offsets in the open transaction of each producer.
     pub(crate) transactions: BTreeMap<ProducerId, BTreeSet<OffsetKey>>,
     pub(crate) cleanup: Cleanup,
-    pub(crate) rewrite: Rewrite,
-    /// Records of group types that are not supported.
-    pub(crate) carried: Carried,
+    /// Answers to members that wait for the last write of their group. Each is a request in progress.
+    pub(crate) held: BTreeMap<(WriteId, RequestId), Answer>,
     /// Whether the writes in progress wait for disk space.
     pub(crate) is_stalled: bool,
     /// The total length of all pauses of the process. Every timeout is extended by this time.
@@ -159,7 +150,6 @@ impl Turn<'_> {
     }
 
     pub fn append_as(&mut self, batching: Batching, records: Vec<Record>, then: Then) -> WriteId {
-        self.writes.log_bytes += records.iter().map(|r| r.log_bytes() as u64).sum::<u64>();
         let write = self.writes.begin(then);
         self.effects.push(Effect::Append { write, records, batching });
         write
@@ -171,9 +161,7 @@ impl Groups {
     pub(crate) fn new(
         config: Config,
         by_id: BTreeMap<Text, Group>,
-        carried: Carried,
         writes: Writes,
-        rewrite: Rewrite,
         now: Now,
     ) -> Self {
         Self {
@@ -184,8 +172,7 @@ impl Groups {
             woken_at: BTreeMap::new(),
             member_bytes: 0,
             writes,
-            rewrite,
-            carried,
+            held: BTreeMap::new(),
             stable_fetches: VecDeque::new(),
             transactions: BTreeMap::new(),
             is_stalled: false,
@@ -197,7 +184,7 @@ impl Groups {
     /// When [`Groups::tick`] is due.
     pub fn next_deadline(&self) -> Instant {
         let first = self.wakes.first().map_or(Instant::NEVER, |(at, _)| *at);
-        first.min(self.cleanup.next_deadline()).min(self.rewrite_deadline()).after(self.stood_still)
+        first.min(self.cleanup.next_deadline()).after(self.stood_still)
     }
 
     /// The number of groups.
@@ -211,34 +198,41 @@ impl Groups {
     }
 
     /// Handles `input`, and appends the resulting effects to `effects`.
-    pub fn handle(&mut self, now: Now, input: Input, effects: &mut Vec<Effect>) {
+    pub fn handle(
+        &mut self,
+        now: Now,
+        cluster: &dyn Cluster,
+        input: Input,
+        effects: &mut Vec<Effect>,
+    ) {
         let clock = now.clock;
         let now = self.running(now);
         match input {
-            Input::Request { id, request } => self.request(now, id, request, effects),
+            Input::Request { id, request } => {
+                self.request(id, request, &mut Step { now, cluster, effects });
+            }
             Input::Durable { through } => self.durable(now, through, effects),
             Input::Refused { write, refusal } => self.refused(now, write, refusal, effects),
             Input::Stalled => self.stalled(effects),
-            Input::TimedOut { id } => self.give_up_fetch(id, effects),
+            Input::TimedOut { id } => {
+                self.give_up_fetch(id, effects);
+                self.give_up_answer(id, effects);
+            }
             Input::StoodStill { time } => self.go_on(clock, time),
             Input::TopicDeleted => self.topic_deleted(),
         }
     }
 
     /// Handles timeouts. Call it at [`Groups::next_deadline`] or later.
-    pub fn tick(&mut self, now: Now, exists: &TopicExists<'_>, effects: &mut Vec<Effect>) {
+    pub fn tick(&mut self, now: Now, cluster: &dyn Cluster, effects: &mut Vec<Effect>) {
         let now = self.running(now);
         // Handles the groups that are due now. A group that is due again at once waits for the next tick.
         let later = self.wakes.split_off(&(Instant(now.clock.0.saturating_add(1)), Text::from("")));
         for (_, key) in core::mem::replace(&mut self.wakes, later) {
             self.woken_at.remove(&key);
-            self.with_group(now, &key, effects, Group::time_out);
+            self.time_out(&key, &mut Step { now, cluster, effects });
         }
-        self.cleanup(now, exists, effects);
-        // The two must not run together: an offset that is written again looks like a new commit.
-        if !self.cleanup.is_under_way() {
-            self.rewrite(now, effects);
-        }
+        self.cleanup(now, cluster, effects);
     }
 
     /// The process runs again after a pause of `time`.
@@ -263,117 +257,80 @@ impl Groups {
     pub fn unload(mut self, effects: &mut Vec<Effect>) {
         let error = Error::NotCoordinator;
         let newest = self.writes.newest().unwrap_or(WriteId(0));
-        while let Some((_, then)) = self.writes.take_oldest(newest) {
-            if let Then::Offsets { answer: Some((id, answer)), .. }
-            | Then::Pending { answer: (id, answer), .. } = then
-            {
-                effects.push(Effect::Answer { id, answer: answer.failed(error) });
+        while let Some((write, then)) = self.writes.take_oldest(newest) {
+            match then {
+                Then::Offsets { answer: Some((id, answer)), .. }
+                | Then::Pending { answer: (id, answer), .. } => {
+                    effects.push(Effect::Answer { id, answer: answer.failed(error) });
+                }
+                Then::Changed(change) => change.complete(error, effects),
+                _ => {}
             }
+            self.release_answers(write, Some(error), effects);
         }
         for (_, id, fetch) in self.stable_fetches {
             effects.push(Effect::Answer { id, answer: Request::Fetch(fetch).refused(error) });
         }
         for group in self.by_id.values_mut() {
-            group.answer_all_waiting(error, effects);
+            if let Kind::Classic(group) = &mut group.kind {
+                group.answer_all_waiting(error, effects);
+            }
         }
     }
 
-    fn request(&mut self, now: Now, id: RequestId, request: Request, effects: &mut Vec<Effect>) {
+    fn request(&mut self, id: RequestId, request: Request, step: &mut Step<'_>) {
         if let Some(error) = id_problem(&request) {
-            effects.push(Effect::Answer { id, answer: request.refused(error) });
+            step.effects.push(Effect::Answer { id, answer: request.refused(error) });
             return;
         }
-        match request {
-            Request::Join(join) => {
-                let member = join.member.clone();
-                let new = !self.by_id.contains_key(&join.group);
-                let room = (!new || self.by_id.len() < GROUPS_MAX)
-                    && self.member_bytes + bytes_of(&join) <= MEMBER_BYTES_MAX;
-                let refused = |error| Answer::Join(Err(JoinRefused { error, member }));
-                if let Some(error) = problem_of(&join, &self.config) {
-                    effects.push(Effect::Answer { id, answer: refused(error) });
-                } else if new && !join.member.is_empty() {
-                    effects.push(Effect::Answer { id, answer: refused(Error::UnknownMemberId) });
-                } else if !room {
-                    let answer = refused(Error::CoordinatorNotAvailable);
-                    effects.push(Effect::Answer { id, answer });
-                } else {
-                    let key = join.group.clone();
-                    let group = self
-                        .by_id
-                        .entry(key.clone())
-                        .or_insert_with(|| Group::new(key.clone(), now.wall));
-                    let turn = &mut turn(&self.config, &mut self.writes, now, effects);
-                    group.join(id, join, turn);
-                    if new && group.is_vacant() {
-                        self.forget(&key); // The join was refused.
-                    } else if new {
-                        group.write_beginning(turn);
-                    }
-                    self.reschedule(&key);
-                }
-            }
-            Request::Sync(sync) => {
-                let key = sync.group.clone();
-                match self.with_group(now, &key, effects, |group, turn| group.sync(id, sync, turn))
-                {
-                    Some(()) => {}
-                    None => effects.push(Effect::Answer {
-                        id,
-                        answer: Answer::Sync(Err(Error::UnknownMemberId)),
-                    }),
-                }
-            }
-            Request::Heartbeat(heartbeat) => {
-                let key = heartbeat.group.clone();
-                let result = self.with_group(now, &key, effects, |group, turn| {
-                    group.heartbeat(&heartbeat, turn.now)
-                });
-                let answer = Answer::Heartbeat(result.unwrap_or(Err(Error::UnknownMemberId)));
-                effects.push(Effect::Answer { id, answer });
-            }
-            Request::Leave(leave) => {
-                let key = leave.group.clone();
-                let left = self.with_group(now, &key, effects, |group, turn| {
-                    group.leave(&leave.members, turn)
-                });
-                // For an unknown group, each member gets its own error.
-                let unknown = |leaving: &crate::request::Leaving| Left {
-                    member: leaving.member.clone(),
-                    instance: leaving.instance.clone(),
-                    error: Some(Error::UnknownMemberId),
-                };
-                let left = left.unwrap_or_else(|| Ok(leave.members.iter().map(unknown).collect()));
-                effects.push(Effect::Answer { id, answer: Answer::Leave(left) });
-            }
-            Request::Commit(commit) => self.commit(now, id, commit, None, effects),
+        let now = step.now;
+        let answer = match request {
+            Request::Join(join) => return self.join(id, join, step),
+            Request::Sync(sync) => return self.sync(id, sync, step),
+            Request::Leave(leave) => return self.leave(id, &leave, step),
+            Request::Commit(commit) => return self.commit(now, id, commit, None, step.effects),
             Request::TxnCommit(TxnOffsetCommit { commit, producer, epoch }) => {
-                self.commit(now, id, commit, Some((producer, epoch)), effects);
+                return self.commit(now, id, commit, Some((producer, epoch)), step.effects);
             }
-            Request::Fetch(fetch) => self.fetch(id, fetch, effects),
-            Request::DeleteOffsets(delete) => self.delete_offsets(now, id, &delete, effects),
-            Request::DeleteGroups(delete) => self.delete_groups(now, id, &delete, effects),
-            Request::Describe(describe) => {
-                let answer = Answer::Describe(self.describe(&describe));
-                effects.push(Effect::Answer { id, answer });
+            Request::Fetch(fetch) => return self.fetch(id, fetch, step.effects),
+            Request::DeleteOffsets(delete) => {
+                return self.delete_offsets(now, id, &delete, step.effects);
             }
-            Request::List(list) => {
-                let answer = Answer::List(Ok(self.list(&list)));
-                effects.push(Effect::Answer { id, answer });
+            Request::DeleteGroups(delete) => {
+                return self.delete_groups(now, id, &delete, step.effects);
             }
-        }
+            Request::ConsumerHeartbeat(heartbeat) => {
+                let answer = Answer::ConsumerHeartbeat(self.consumer_heartbeat(&heartbeat, step));
+                return self.answer_when_durable(&heartbeat.group, id, answer, step.effects);
+            }
+            Request::Heartbeat(heartbeat) => Answer::Heartbeat(self.heartbeat(&heartbeat, step)),
+            Request::ResolveRegex(resolved) => {
+                self.resolve_regex(resolved, step);
+                Answer::ResolveRegex
+            }
+            Request::Describe(describe) => Answer::Describe(self.describe(&describe)),
+            Request::DescribeConsumers(groups) => {
+                Answer::DescribeConsumers(self.describe_consumers(&groups, step.cluster))
+            }
+            Request::List(list) => Answer::List(Ok(self.list(&list))),
+        };
+        step.effects.push(Effect::Answer { id, answer });
     }
 
-    /// Calls `act` on a group, and updates the time of its next timeout. Returns `None` if there is no such
+    pub(crate) fn kind(&self, key: &str) -> Option<&Kind> {
+        self.by_id.get(key).map(|group| &group.kind)
+    }
+
+    /// Calls `act` on a classic group, and updates the time of its next timeout. Returns `None` if there is no such
     /// group.
-    pub(crate) fn with_group<T>(
+    pub(crate) fn with_classic<T>(
         &mut self,
         now: Now,
         key: &Text,
         effects: &mut Vec<Effect>,
-        act: impl FnOnce(&mut Group, &mut Turn<'_>) -> T,
+        act: impl FnOnce(&mut ClassicGroup, &mut Turn<'_>) -> T,
     ) -> Option<T> {
-        let group = self.by_id.get_mut(key)?;
+        let Kind::Classic(group) = &mut self.by_id.get_mut(key)?.kind else { return None };
         let result = act(group, &mut turn(&self.config, &mut self.writes, now, effects));
         self.reschedule(key);
         Some(result)
@@ -387,14 +344,20 @@ impl Groups {
         Some(group)
     }
 
+    /// Removes a group that exists only because of a refused write, or of offsets that are deleted now.
+    pub(crate) fn forget_if_unused(&mut self, key: &Text) {
+        if self.by_id.get(key).is_some_and(Group::is_unused) {
+            self.forget(key);
+        }
+    }
+
     /// Updates the timeout and the memory that are stored for `key` outside of the group.
     pub(crate) fn reschedule(&mut self, key: &Text) {
         let mut wake = Instant::NEVER;
         if let Some(group) = self.by_id.get_mut(key) {
-            debug_assert!(group.wake <= group.earliest_deadline(), "a time-out would be missed");
-            wake = group.wake;
+            wake = group.kind.wake();
             self.member_bytes -= group.bytes_counted;
-            group.bytes_counted = group.roster.bytes();
+            group.bytes_counted = group.kind.bytes();
             self.member_bytes += group.bytes_counted;
         }
         let before = self.woken_at.get(key).copied();
@@ -432,7 +395,12 @@ fn id_problem(request: &Request) -> Option<Error> {
         Request::Commit(commit) => (&commit.group, true),
         Request::TxnCommit(txn) => (&txn.commit.group, false),
         Request::Fetch(fetch) => (&fetch.group, true),
-        Request::DeleteGroups(_) | Request::Describe(_) | Request::List(_) => return None,
+        Request::ConsumerHeartbeat(_)
+        | Request::ResolveRegex(_)
+        | Request::DeleteGroups(_)
+        | Request::Describe(_)
+        | Request::DescribeConsumers(_)
+        | Request::List(_) => return None,
     };
     let bad = (group.is_empty() && !may_be_empty) || group.len() > GROUP_ID_BYTES_MAX;
     bad.then_some(Error::InvalidGroupId)

@@ -3,24 +3,23 @@
 //! Separate because no request can be answered before it is complete. Meanwhile the shell answers
 //! `COORDINATOR_LOAD_IN_PROGRESS` ([`Request::refused`](crate::Request::refused)).
 
-use crate::carried::Carried;
+use crate::classic::{ClassicGroup, Member, State, Waiting};
 use crate::config::{Config, millis};
-use crate::group::{Group, State};
+use crate::consumer::{ConsumerGroup, Key};
+use crate::group::{Group, Kind};
 use crate::groups::{Effect, Groups};
-use crate::member::{Member, Waiting};
 use crate::offsets::{Committed, OffsetKey};
+use crate::other::OtherGroup;
 use crate::pending::{Entry, Marker};
 use crate::records::{
     GroupMetadataKey, GroupMetadataValue, LEGACY_OFFSET_COMMIT_KEY, MemberMetadata,
-    OffsetCommitKey, OffsetCommitValue, group_of, log_bytes,
+    OffsetCommitKey, OffsetCommitValue, Record, group_of,
 };
 use crate::request::{Protocol, Text};
-use crate::rewrite::Rewrite;
-use crate::slot::Slot;
 use crate::writes::{Then, WriteId, Writes};
+use alloc::boxed::Box;
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::vec::Vec;
-use bytes::Bytes;
 use flowstone_schema::{DecodeError, Message};
 use flowstone_types::{Instant, Now, ProducerId, Timestamp};
 
@@ -28,13 +27,8 @@ use flowstone_types::{Instant, Now, ProducerId, Timestamp};
 #[derive(Default, Debug)]
 pub struct Loading {
     groups: BTreeMap<Text, Group>,
-    carried: Carried,
-    /// The number of records so far.
-    records: u64,
-    /// The size of these records in the log.
-    log_bytes: u64,
-    /// Whether the log has data that [`Groups`] does not know, and must keep.
-    must_stay: bool,
+    /// The tombstones that the log lacks, by group.
+    leftovers: BTreeMap<Text, Vec<Record>>,
     /// The offsets that are not committed yet. `None` until [`Loading::uncommitted`].
     uncommitted: Option<Vec<OffsetKey>>,
     /// The offsets in the open transaction of each producer.
@@ -46,7 +40,7 @@ pub struct Loading {
 pub enum Replayed {
     /// It was applied to the groups.
     Applied,
-    /// Its type belongs to a feature that this release does not support, such as KIP-848. It is kept unchanged.
+    /// Its type belongs to a feature that this release does not support, such as share groups. It stays in the log.
     Skipped {
         /// The record's type.
         kind: i16,
@@ -78,13 +72,10 @@ impl Loading {
 
     /// Applies the next record of the partition. `value` is `None` for a tombstone.
     pub fn replay(&mut self, key: &[u8], value: Option<&[u8]>) -> Result<Replayed, ReplayError> {
-        self.records += 1;
-        self.log_bytes += log_bytes(key, value) as u64;
-        let whole_key = key;
-        let (kind, key) = numbered(key)?;
+        let (kind, body) = numbered(key)?;
         match kind {
             LEGACY_OFFSET_COMMIT_KEY | OffsetCommitKey::KEY => {
-                let key = offset_key(key)?;
+                let key = offset_key(body)?;
                 let value = value.map(read::<OffsetCommitValue>).transpose()?;
                 if let Some(group) = self.groups.get_mut(&key.group) {
                     group.offsets.overwrite_pending(&key.topic, key.partition, value.is_none());
@@ -92,22 +83,29 @@ impl Loading {
                 self.replay_offset(key, value.as_ref().map(OffsetCommitValue::committed));
             }
             GroupMetadataKey::KEY => {
-                let key = GroupMetadataKey::decode(0, key)?;
+                let id = Text::from(GroupMetadataKey::decode(0, body)?.group);
+                let group = value.map(|value| classic_group(&id, read(value)?)).transpose()?;
                 // As in Kafka, this ends a group of another type with the same name.
-                self.carried.forget(&key.group);
-                match value {
-                    Some(value) => {
-                        self.replay_group(&key.group, read::<GroupMetadataValue>(value)?)?;
-                        let group = self.group(&key.group);
-                        group.record = Slot::loaded(Bytes::copy_from_slice(value));
-                    }
-                    None => self.replay_group_end(&key.group),
+                if let Some(Group { kind: ended @ (Kind::Consumer(_) | Kind::Other(_)), .. }) =
+                    self.groups.get(&id)
+                {
+                    self.leftovers.insert(id.clone(), ended.tombstones(&id));
+                }
+                match group {
+                    Some(group) => self.group(&id).kind = Kind::Classic(Box::new(group)),
+                    None => self.replay_group_end(&id),
                 }
             }
-            kind => {
-                match group_of(whole_key) {
-                    Some(group) => self.carried.load(group, whole_key, value),
-                    None => self.must_stay = true,
+            _ => {
+                if let Some(read) = Key::read(kind, body) {
+                    let (id, entry) = read?;
+                    self.replay_consumer(&id, &entry, value)?;
+                    self.found_tombstone(&id, key, value);
+                    return Ok(Replayed::Applied);
+                }
+                if let Some(id) = group_of(key).filter(|_| OtherGroup::has_type(kind)) {
+                    self.replay_other(&Text::from(id), key, value.is_none());
+                    self.found_tombstone(id, key, value);
                 }
                 return Ok(Replayed::Skipped { kind });
             }
@@ -127,8 +125,6 @@ impl Loading {
         let (LEGACY_OFFSET_COMMIT_KEY | OffsetCommitKey::KEY, Some(value)) = (kind, value) else {
             return self.replay(key, value);
         };
-        self.records += 1;
-        self.log_bytes += log_bytes(key, Some(value)) as u64;
         let key = offset_key(body)?;
         let value = Some(read::<OffsetCommitValue>(value)?.committed());
         let entry = Entry { producer, write: WriteId::LOADED, value };
@@ -161,34 +157,19 @@ impl Loading {
         self.uncommitted.is_some()
     }
 
-    /// Marks the log as not replaceable, because it has data that only it knows, such as open transactions.
-    pub fn keep_log(&mut self) {
-        self.must_stay = true;
-    }
-
-    /// Whether the log can never be shortened, and so grows.
-    pub fn must_keep_log(&self) -> bool {
-        self.must_stay || self.carried.too_many || !self.transactions.is_empty()
-    }
-
     /// Everything was read. All sessions start anew, so that members have time to find this coordinator.
     pub fn finish(self, config: Config, now: Now, effects: &mut Vec<Effect>) -> Groups {
         let ids: Vec<Text> = self.groups.keys().cloned().collect();
-        let rewrite = Rewrite::new(self.bytes_left(), self.must_keep_log());
-        let mut writes = Writes::new(self.log_bytes);
+        let mut writes = Writes::new();
         if let Some(keys) = self.uncommitted {
             assert!(writes.begin(Then::Loaded(keys)) == WriteId::UNCOMMITTED, "it is the first");
         }
-        let mut groups = Groups::new(config, self.groups, self.carried, writes, rewrite, now);
+        let mut groups = Groups::new(config, self.groups, writes, now);
         groups.transactions = self.transactions;
-        // The members of unsupported groups are unknown. The retention of their offsets starts now.
-        for id in groups.carried.groups() {
-            if let Some(group) = groups.by_id.get_mut(id) {
-                group.state_since = Some(now.wall);
-            }
-        }
+        groups.cleanup.leftovers = self.leftovers;
         for id in ids {
-            groups.with_group(now, &id, effects, |group, turn| {
+            groups.reschedule(&id);
+            groups.with_classic(now, &id, effects, |group, turn| {
                 for member in group.roster.ids_where(|_| true) {
                     group.hear_from(&member, turn.now.clock);
                 }
@@ -201,13 +182,6 @@ impl Loading {
         groups
     }
 
-    /// An estimate of the bytes that are still needed, from the number of records that are.
-    fn bytes_left(&self) -> u64 {
-        let offsets: usize = self.groups.values().map(|group| group.offsets.len()).sum();
-        let left = offsets + self.groups.len() + self.carried.len();
-        self.log_bytes / self.records.max(1) * left as u64
-    }
-
     fn replay_offset(&mut self, key: OffsetKey, value: Option<Committed>) {
         if value.is_none() && self.uncommitted.is_none() {
             if let Some(group) = self.groups.get_mut(&key.group) {
@@ -216,7 +190,7 @@ impl Loading {
             return;
         }
         // A group without members may have no record of its own.
-        let new = || Group::new(key.group.clone(), Timestamp::NONE);
+        let new = || Group::new(&key.group, Timestamp::NONE);
         let offsets = &mut self.groups.entry(key.group.clone()).or_insert_with(new).offsets;
         if let Some(uncommitted) = &mut self.uncommitted {
             let is_listed = offsets.awaits(&key.topic, key.partition, WriteId::UNCOMMITTED);
@@ -227,53 +201,100 @@ impl Loading {
         }
     }
 
-    fn replay_group(&mut self, id: &str, value: GroupMetadataValue) -> Result<(), ReplayError> {
-        let contradiction = || ReplayError::Contradiction { group: Text::from(id) };
-        let offsets = self.groups.remove(id).map(|group| group.offsets).unwrap_or_default();
-        let mut group = Group::new(Text::from(id), Timestamp::NONE);
-        group.offsets = offsets;
-        group.generation = value.generation;
-        let protocol_type = Text::from(value.protocol_type);
-        group.protocol_type = Some(protocol_type).filter(|name| !name.is_empty());
-        group.protocol = value.protocol.map(Text::from);
-        group.leader = value.leader.map(Text::from);
-        group.state_since = (value.current_state_timestamp != -1)
-            .then_some(Timestamp(value.current_state_timestamp));
-        for member in value.members {
-            let protocol = group.protocol.clone().ok_or_else(contradiction)?;
-            let taken = |instance: &str| group.roster.static_id(instance).is_some();
-            if group.roster.contains(&member.member_id)
-                || member.group_instance_id.as_deref().is_some_and(taken)
-            {
-                return Err(contradiction());
+    fn replay_consumer(
+        &mut self,
+        id: &Text,
+        key: &Key,
+        value: Option<&[u8]>,
+    ) -> Result<(), ReplayError> {
+        let is_consumer =
+            matches!(self.groups.get(id), Some(Group { kind: Kind::Consumer(_), .. }));
+        match (key, value) {
+            // Compaction has removed the records that this tombstone ends.
+            (_, None) if !is_consumer => return Ok(()),
+            (Key::Group, None) => {
+                self.replay_group_end(id);
+                return Ok(());
             }
-            group.roster.add(Text::from(member.member_id.as_str()), loaded(member, protocol));
+            _ => {}
         }
-        if !group.roster.is_empty() {
-            group.state = State::Stable { sync_by: Instant::NEVER };
-            if !group.leader.as_ref().is_some_and(|leader| group.roster.contains(leader)) {
-                group.leader = group.roster.iter().next().map(|(id, _)| id.clone());
-            }
+        let last_write =
+            if self.has_uncommitted() { WriteId::UNCOMMITTED } else { WriteId::LOADED };
+        let group = self.group(id);
+        group.last_write = last_write;
+        if !is_consumer {
+            group.kind = Kind::Consumer(Box::new(ConsumerGroup::new(id.clone())));
         }
-        group.subscribed = group.find_subscribed();
-        self.groups.insert(group.id.clone(), group);
-        Ok(())
+        let Kind::Consumer(group) = &mut group.kind else { unreachable!("just set") };
+        group.replay(key, value)
     }
 
-    /// Applies a group's tombstone. Its offsets normally have tombstones of their own. If one has not, it stays
-    /// in a group without members, so that it can expire.
-    fn replay_group_end(&mut self, id: &str) {
-        let Some(group) = self.groups.remove(id) else { return };
-        if !group.offsets.is_empty() {
-            let rest = Group { offsets: group.offsets, ..Group::new(group.id, Timestamp::NONE) };
-            self.groups.insert(rest.id.clone(), rest);
+    fn replay_other(&mut self, id: &Text, key: &[u8], is_tombstone: bool) {
+        if !is_tombstone && !matches!(self.group(id).kind, Kind::Other(_)) {
+            self.group(id).kind = Kind::Other(OtherGroup::default());
+        }
+        if let Some(Group { kind: Kind::Other(group), .. }) = self.groups.get_mut(id) {
+            group.replay(key, is_tombstone);
+            if group.is_empty() {
+                self.replay_group_end(id);
+            }
         }
     }
 
-    fn group(&mut self, id: &str) -> &mut Group {
-        let id = Text::from(id);
+    /// Notes that the log has a tombstone that was missing so far. They are written together, so the last one counts
+    /// for all.
+    fn found_tombstone(&mut self, id: &str, key: &[u8], value: Option<&[u8]>) {
+        let last = self.leftovers.get(id).and_then(|missing| missing.last());
+        if value.is_none() && last.is_some_and(|last| *last.key == *key) {
+            self.leftovers.remove(id);
+        }
+    }
+
+    /// Applies a group's tombstone. If the group only changes its type, its offsets have no tombstones. They stay in a
+    /// group without members.
+    fn replay_group_end(&mut self, id: &Text) {
+        match self.groups.get_mut(id) {
+            Some(group) if !group.offsets.is_empty() => {
+                group.kind = Kind::simple(id, Timestamp::NONE);
+            }
+            Some(_) | None => _ = self.groups.remove(id),
+        }
+    }
+
+    fn group(&mut self, id: &Text) -> &mut Group {
         self.groups.entry(id.clone()).or_insert_with(|| Group::new(id, Timestamp::NONE))
     }
+}
+
+/// A classic group, as its record has it.
+fn classic_group(id: &Text, value: GroupMetadataValue) -> Result<ClassicGroup, ReplayError> {
+    let contradiction = || ReplayError::Contradiction { group: id.clone() };
+    let mut group = ClassicGroup::new(id.clone(), Timestamp::NONE);
+    group.generation = value.generation;
+    let protocol_type = Text::from(value.protocol_type);
+    group.protocol_type = Some(protocol_type).filter(|name| !name.is_empty());
+    group.protocol = value.protocol.map(Text::from);
+    group.leader = value.leader.map(Text::from);
+    group.state_since =
+        (value.current_state_timestamp != -1).then_some(Timestamp(value.current_state_timestamp));
+    for member in value.members {
+        let protocol = group.protocol.clone().ok_or_else(contradiction)?;
+        let taken = |instance: &str| group.roster.static_id(instance).is_some();
+        if group.roster.contains(&member.member_id)
+            || member.group_instance_id.as_deref().is_some_and(taken)
+        {
+            return Err(contradiction());
+        }
+        group.roster.add(Text::from(member.member_id.as_str()), loaded(member, protocol));
+    }
+    if !group.roster.is_empty() {
+        group.state = State::Stable { sync_by: Instant::NEVER };
+        if !group.leader.as_ref().is_some_and(|leader| group.roster.contains(leader)) {
+            group.leader = group.roster.iter().next().map(|(id, _)| id.clone());
+        }
+    }
+    group.subscribed = group.find_subscribed();
+    Ok(group)
 }
 
 /// A member, as the record of its generation has it.
@@ -307,7 +328,7 @@ fn numbered(bytes: &[u8]) -> Result<(i16, &[u8]), ReplayError> {
     Ok((i16::from_be_bytes(*number), rest))
 }
 
-fn read<M: Message>(value: &[u8]) -> Result<M, ReplayError> {
+pub(crate) fn read<M: Message>(value: &[u8]) -> Result<M, ReplayError> {
     let (version, body) = numbered(value)?;
     Ok(M::decode(version, body)?)
 }

@@ -112,11 +112,6 @@ impl Offsets {
         self.slot(topic, partition).begin(write, value);
     }
 
-    /// Notes that `write` has a durable offset again.
-    pub fn begin_again(&mut self, topic: &Text, partition: i32, write: WriteId, value: Committed) {
-        self.slot(topic, partition).begin_again(write, value);
-    }
-
     /// Notes that `write` sets an offset in a transaction.
     pub fn begin_pending(&mut self, key: &OffsetKey, entry: Entry) {
         self.slot(&key.topic, key.partition);

@@ -1,11 +1,10 @@
-//! The records of classic groups in `__consumer_offsets`. They are byte for byte Kafka's.
+//! The records of offsets and classic groups in `__consumer_offsets`. They are byte for byte Kafka's.
 //!
 //! Separate because this is a disk format. A key is its type (i16) and a body of version 0. A value is its
 //! version (i16) and a body. A record without a value is a tombstone. Records are written in the versions that
 //! Kafka 4.3 writes, and read from version 0 on.
 
-use crate::group::Group;
-use crate::member::Member;
+use crate::classic::{ClassicGroup, Member};
 use crate::offsets::{Committed, OffsetKey};
 use crate::request::Text;
 use alloc::string::{String, ToString};
@@ -24,20 +23,14 @@ pub struct Record {
 }
 
 impl Record {
-    /// Its approximate size in the log. Most records have a batch of their own.
-    pub(crate) fn log_bytes(&self) -> usize {
-        log_bytes(&self.key, self.value.as_deref())
+    pub(crate) fn tombstone(key: Bytes) -> Self {
+        Self { key, value: None }
     }
 
     /// The group of this record. Every key starts with its type and the group.
     pub fn group(&self) -> Option<&str> {
         group_of(&self.key)
     }
-}
-
-pub(crate) fn log_bytes(key: &[u8], value: Option<&[u8]>) -> usize {
-    const BATCH_AND_RECORD_HEADERS: usize = 70;
-    BATCH_AND_RECORD_HEADERS + key.len() + value.map_or(0, <[u8]>::len)
 }
 
 pub(crate) fn group_of(key: &[u8]) -> Option<&str> {
@@ -131,7 +124,10 @@ const GROUP_VERSION: i16 = 3;
 const OFFSET_VERSION_WITH_EXPIRY: i16 = 1;
 
 /// The record of a group's generation. `assignment` returns the assignment of each member.
-pub(crate) fn group(group: &Group, mut assignment: impl FnMut(&Text, &Member) -> Bytes) -> Record {
+pub(crate) fn group(
+    group: &ClassicGroup,
+    mut assignment: impl FnMut(&Text, &Member) -> Bytes,
+) -> Record {
     let protocol = group.protocol.as_deref();
     let member = |(id, member): (&Text, &Member)| MemberMetadata {
         member_id: id.to_string(),
@@ -163,14 +159,9 @@ pub(crate) fn beginning(id: &Text, now: Timestamp) -> Record {
     Record { key: group_key(id), value: Some(versioned(&value, GROUP_VERSION)) }
 }
 
-/// The same record again, with its existing `value`.
-pub(crate) fn group_again(id: &Text, value: Bytes) -> Record {
-    Record { key: group_key(id), value: Some(value) }
-}
-
 /// The tombstone of a group.
 pub(crate) fn group_tombstone(id: &Text) -> Record {
-    Record { key: group_key(id), value: None }
+    Record::tombstone(group_key(id))
 }
 
 /// The record of an offset.
@@ -190,29 +181,37 @@ pub(crate) fn offset(key: &OffsetKey, committed: &Committed) -> Record {
 
 /// The tombstone of an offset.
 pub(crate) fn offset_tombstone(key: &OffsetKey) -> Record {
-    Record { key: offset_key(key), value: None }
+    Record::tombstone(offset_key(key))
 }
 
 fn offset_key(key: &OffsetKey) -> Bytes {
-    typed(&OffsetCommitKey {
-        group: key.group.to_string(),
-        topic: key.topic.to_string(),
-        partition: key.partition,
-        ..OffsetCommitKey::default()
-    })
+    typed(
+        OffsetCommitKey::KEY,
+        &OffsetCommitKey {
+            group: key.group.to_string(),
+            topic: key.topic.to_string(),
+            partition: key.partition,
+            ..OffsetCommitKey::default()
+        },
+    )
 }
 
 fn group_key(id: &Text) -> Bytes {
-    typed(&GroupMetadataKey { group: id.to_string(), ..GroupMetadataKey::default() })
+    bare_key(GroupMetadataKey::KEY, id)
 }
 
-fn typed<M: Message>(key: &M) -> Bytes {
-    let mut out = M::KEY.to_be_bytes().to_vec();
+/// The key of a record of type `kind` that is about a whole group.
+pub(crate) fn bare_key(kind: i16, group: &str) -> Bytes {
+    typed(kind, &GroupMetadataKey { group: group.into(), ..GroupMetadataKey::default() })
+}
+
+pub(crate) fn typed(kind: i16, key: &impl Message) -> Bytes {
+    let mut out = kind.to_be_bytes().to_vec();
     key.encode(0, &mut out).expect("ids are bounded where they come in");
     out.into()
 }
 
-fn versioned<M: Message>(value: &M, version: i16) -> Bytes {
+pub(crate) fn versioned<M: Message>(value: &M, version: i16) -> Bytes {
     let mut out = version.to_be_bytes().to_vec();
     value.encode(version, &mut out).expect("texts are bounded where they come in");
     out.into()

@@ -3,7 +3,9 @@
 //! Separate so that an API file only maps fields. The API file also handles authorisation, throttling, missing
 //! fields of old versions, and the check that a topic exists.
 
-use crate::error::Error;
+use crate::consumer::{Beat, ConsumerHeartbeat, DescribedConsumerGroup, ResolvedRegex};
+use crate::error::{Error, Failure};
+use alloc::boxed::Box;
 use alloc::string::String;
 use alloc::sync::Arc;
 use alloc::vec::Vec;
@@ -38,6 +40,12 @@ pub enum Request {
     Describe(DescribeGroups),
     /// Key 16, this partition's part of the answer.
     List(ListGroups),
+    /// Key 68.
+    ConsumerHeartbeat(Box<ConsumerHeartbeat>),
+    /// Key 69, the groups of this partition.
+    DescribeConsumers(Vec<Text>),
+    /// The shell has done what [`Beat::resolve`] asked for.
+    ResolveRegex(ResolvedRegex),
 }
 
 /// The answer to the [`Request`] of the same name.
@@ -63,6 +71,12 @@ pub enum Answer {
     Describe(Vec<DescribedGroup>),
     /// To [`Request::List`].
     List(Result<Vec<ListedGroup>, Error>),
+    /// To [`Request::ConsumerHeartbeat`].
+    ConsumerHeartbeat(Result<Beat, Failure>),
+    /// To [`Request::DescribeConsumers`], in the same order.
+    DescribeConsumers(Vec<Result<DescribedConsumerGroup, Failure>>),
+    /// To [`Request::ResolveRegex`]. It tells no outcome: if nothing was stored, the next heartbeat asks again.
+    ResolveRegex,
 }
 
 /// JoinGroup, versions 0 to 9.
@@ -220,7 +234,7 @@ pub struct OffsetCommit {
     pub version: i16,
     /// The group.
     pub group: Text,
-    /// The member's generation. -1 from a consumer that assigns its own partitions.
+    /// The member's generation or epoch. -1 from a consumer that assigns its own partitions.
     pub generation: i32,
     /// The member's id, or empty.
     pub member: Text,
@@ -292,6 +306,10 @@ pub struct PartitionResult {
 pub struct OffsetFetch {
     /// The group.
     pub group: Text,
+    /// The id of a member of a consumer group, or empty (from version 9 on).
+    pub member: Text,
+    /// That member's epoch, or -1.
+    pub member_epoch: i32,
     /// The partitions to look up. `None` for all offsets of the group.
     pub topics: Option<Vec<FetchTopic>>,
     /// Whether to wait for commits in progress, and to refuse offsets that open transactions may change (KIP-447).
@@ -445,7 +463,18 @@ impl Request {
                 describe.groups.iter().map(|id| DescribedGroup::failed(id, error)).collect(),
             ),
             Self::List(_) => Answer::List(Err(error)),
+            Self::ConsumerHeartbeat(_) => Answer::ConsumerHeartbeat(Err(error.into())),
+            Self::DescribeConsumers(groups) => {
+                Answer::DescribeConsumers(groups.iter().map(|_| Err(error.into())).collect())
+            }
+            Self::ResolveRegex(_) => Answer::ResolveRegex,
         }
+    }
+}
+
+impl Leaving {
+    pub(crate) fn left(&self, error: Option<Error>) -> Left {
+        Left { member: self.member.clone(), instance: self.instance.clone(), error }
     }
 }
 
@@ -502,6 +531,11 @@ impl Answer {
                 groups.iter().map(|group| DescribedGroup::failed(&group.group, error)).collect(),
             ),
             Self::List(_) => Self::List(Err(error)),
+            Self::ConsumerHeartbeat(_) => Self::ConsumerHeartbeat(Err(error.into())),
+            Self::DescribeConsumers(groups) => {
+                Self::DescribeConsumers(groups.iter().map(|_| Err(error.into())).collect())
+            }
+            Self::ResolveRegex => Self::ResolveRegex,
         }
     }
 }

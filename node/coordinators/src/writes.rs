@@ -2,12 +2,13 @@
 //!
 //! Separate because this ensures that clients are not answered too early.
 
+use crate::changes::Change;
+use crate::classic::Member;
+use crate::group::Kind;
 use crate::groups::RequestId;
-use crate::member::Member;
 use crate::offsets::OffsetKey;
 use crate::pending::Marker;
 use crate::request::{Answer, Text};
-use crate::rewrite::Key;
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::vec::Vec;
 use bytes::Bytes;
@@ -34,24 +35,30 @@ impl WriteId {
 /// The purpose of a write: what to do once it is durable, and what to undo if it is refused.
 #[derive(Debug)]
 pub(crate) enum Then {
-    /// A group was created, without members.
+    /// A classic group was created, without members.
     Created { group: Text },
-    /// A group lost its last member.
-    Emptied { group: Text },
+    /// A classic group lost its last member.
+    Emptied,
     /// A leader has sent an assignment.
     Assigned { group: Text, generation: i32, assignments: BTreeMap<Text, Bytes> },
     /// Static members have returned with new ids, and replace their old ids.
     Replaced { group: Text, returned: Vec<Replacement> },
+    /// A consumer group has changed, or a group has another type.
+    Changed(Change),
     /// Offsets were committed or removed, or groups were deleted with their offsets.
-    Offsets { keys: Vec<OffsetKey>, deleted: Vec<Text>, answer: Option<(RequestId, Answer)> },
+    Offsets {
+        keys: Vec<OffsetKey>,
+        deleted: Vec<(Text, Kind)>,
+        answer: Option<(RequestId, Answer)>,
+    },
     /// Offsets were committed in a transaction.
     Pending { producer: ProducerId, keys: Vec<OffsetKey>, answer: (RequestId, Answer) },
     /// A marker ends a transaction with these offsets.
     Marker { marker: Marker, keys: BTreeSet<OffsetKey> },
     /// They are from an earlier coordinator, and were not committed yet when this one read them.
     Loaded(Vec<OffsetKey>),
-    /// Values were written again, so that the log before them can be deleted.
-    Rewritten(Vec<Key>),
+    /// The records of a group that had ended without tombstones have got them.
+    Leftovers { group: Text },
 }
 
 #[derive(Debug)]
@@ -73,14 +80,11 @@ pub(crate) struct Replacement {
 pub(crate) struct Writes {
     next: WriteId,
     in_flight: BTreeMap<WriteId, Then>,
-    /// The approximate size of the log.
-    pub log_bytes: u64,
 }
 
 impl Writes {
-    /// No writes, to a log of this size.
-    pub const fn new(log_bytes: u64) -> Self {
-        Self { next: WriteId::LOADED.next(), in_flight: BTreeMap::new(), log_bytes }
+    pub const fn new() -> Self {
+        Self { next: WriteId::LOADED.next(), in_flight: BTreeMap::new() }
     }
 
     pub fn begin(&mut self, then: Then) -> WriteId {
@@ -98,6 +102,10 @@ impl Writes {
     /// Whether records were loaded that are not committed yet.
     pub fn await_loaded(&self) -> bool {
         matches!(self.in_flight.get(&WriteId::UNCOMMITTED), Some(Then::Loaded(_)))
+    }
+
+    pub fn is_in_progress(&self, write: WriteId) -> bool {
+        self.in_flight.contains_key(&write)
     }
 
     /// The oldest write in progress.

@@ -572,6 +572,16 @@ apis! {
         needs { Describe TransactionalId; },
         "Transactional ids by state and producer id; by duration since 1, by pattern since 2",
         { 0.. "(S)(8)T", 1.. "(S)(8)8T", 2.. "(S)(8)8ST" };
+    68 ConsumerGroupHeartbeat(ConsumerGroupHeartbeatRequest => ConsumerGroupHeartbeatResponse) 0..=1, advertised from 0, Broker, Broker,
+        at most LISTS,
+        needs { Read Group; Describe Topic; },
+        "Join, stay in or leave a consumer group; regular expressions since 1",
+        { 0.. "SS4SS4(S)S(u(4)T)T", 1.. "SS4SS4(S)SS(u(4)T)T" };
+    69 ConsumerGroupDescribe(ConsumerGroupDescribeRequest => ConsumerGroupDescribeResponse) 0..=1, advertised from 0, Broker, Broker,
+        at most LISTS,
+        needs { Describe Group; },
+        "State, members and assignments of consumer groups",
+        { 0.. "(S)1T" };
     74 ListConfigResources(ListConfigResourcesRequest => ListConfigResourcesResponse) 0..=1, advertised from 0, Broker, Broker,
         at most SMALL,
         needs { DescribeConfigs Cluster; },

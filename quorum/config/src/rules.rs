@@ -120,6 +120,7 @@ pub(crate) fn warnings(layers: &Layers) -> Vec<String> {
         ));
     }
     warn_of_access(layers, &mut warnings);
+    warn_of_consumer_groups(layers, &mut warnings);
     let filter = "flowstone.log.filter";
     let (_, wrong) = LogFilter::read(layers.effective(filter).unwrap_or_default());
     warnings.extend(wrong.iter().map(|part| {
@@ -146,6 +147,31 @@ pub(crate) fn warnings(layers: &Layers) -> Vec<String> {
         }
     }
     warnings
+}
+
+fn warn_of_consumer_groups(layers: &Layers, warnings: &mut Vec<String>) {
+    let number = |name| layers.effective(name).and_then(i64::parse).unwrap_or_default();
+    let (beat, session) = (
+        number("group.consumer.heartbeat.interval.ms"),
+        number("group.consumer.session.timeout.ms"),
+    );
+    if beat >= session {
+        warnings.push(format!(
+            "group.consumer.heartbeat.interval.ms ({beat}) should be below \
+             group.consumer.session.timeout.ms ({session}): members of consumer groups will time out"
+        ));
+    }
+    for name in layers.effective("group.consumer.assignors").unwrap_or_default().split(',') {
+        let name = name.trim();
+        let class = name.strip_prefix("org.apache.kafka.coordinator.group.assignor.");
+        if !matches!(name, "" | "uniform" | "range")
+            && !matches!(class, Some("UniformAssignor" | "RangeAssignor"))
+        {
+            warnings.push(format!(
+                "group.consumer.assignors has {name}: Java classes cannot be loaded, so only uniform and range work"
+            ));
+        }
+    }
 }
 
 fn warn_of_access(layers: &Layers, warnings: &mut Vec<String>) {

@@ -133,15 +133,7 @@ impl Config {
     /// Does what GroupConfig.validate does: a group's value must be between the server's `min` and `max` keys.
     fn check_group_bounds(&self, name: &str, text: &str) -> Result<(), String> {
         let Some(value) = i64::parse(text.trim()) else { return Ok(()) };
-        let (protocol, rest) = name.split_once('.').unwrap_or((name, ""));
-        let bound = |which: &str| {
-            // Only group.streams.max.standby.replicas leaves out a part of the name.
-            let rest = rest.strip_prefix("num.").unwrap_or(rest);
-            let bound = format!("group.{protocol}.{which}.{rest}");
-            let value = self.layers.effective(&bound).and_then(i64::parse)?;
-            Some((bound, value))
-        };
-        match (bound("min"), bound("max")) {
+        match (self.group_bound(name, "min"), self.group_bound(name, "max")) {
             (Some((key, min)), _) if value < min => {
                 Err(format!("{name} must be greater than or equal to {key}"))
             }
@@ -150,6 +142,25 @@ impl Config {
             }
             _ => Ok(()),
         }
+    }
+
+    /// A number that a group sets. As in Kafka, it is kept between the server's `min` and `max` keys, which may
+    /// have changed since it was set.
+    pub fn group_number(&self, set: &Overrides, name: &str) -> Option<i32> {
+        let value = i64::parse(set.get(name)?.trim())?;
+        let bound = |which| self.group_bound(name, which).map(|(_, bound)| bound);
+        let value = value.min(bound("max").unwrap_or(i64::MAX)).max(bound("min").unwrap_or(0));
+        i32::try_from(value).ok()
+    }
+
+    /// The name and the value of the server's `min` or `max` key for a group key.
+    fn group_bound(&self, name: &str, which: &str) -> Option<(String, i64)> {
+        let (protocol, rest) = name.split_once('.')?;
+        // Only group.streams.max.standby.replicas leaves out a part of the name.
+        let rest = rest.strip_prefix("num.").unwrap_or(rest);
+        let bound = format!("group.{protocol}.{which}.{rest}");
+        let value = self.layers.effective(&bound).and_then(i64::parse)?;
+        Some((bound, value))
     }
 }
 
@@ -249,6 +260,15 @@ mod tests {
         ] {
             assert_eq!(config(&[]).check_topic(&overrides(set)).err().unwrap_or_default(), want);
         }
+    }
+
+    #[test]
+    fn a_groups_number_is_kept_within_the_servers_bounds() {
+        let name = "consumer.session.timeout.ms";
+        for (text, want) in [("1", 45_000), ("50000", 50_000), ("99000", 60_000)] {
+            assert_eq!(config(&[]).group_number(&overrides(&[(name, text)]), name), Some(want));
+        }
+        assert_eq!(config(&[]).group_number(&overrides(&[]), name), None);
     }
 
     #[test]

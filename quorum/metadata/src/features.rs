@@ -13,6 +13,8 @@ pub const KRAFT_VERSION: &str = "kraft.version";
 pub const TRANSACTION_VERSION: &str = "transaction.version";
 /// The feature of eligible leader replicas (KIP-966).
 pub const ELR_VERSION: &str = "eligible.leader.replicas.version";
+/// The feature of consumer groups (KIP-848).
+pub const GROUP_VERSION: &str = "group.version";
 
 /// A level of `metadata.version`.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
@@ -189,7 +191,7 @@ const fn feature(name: &'static str, max: i16, since: MetadataVersion) -> Featur
 /// All features except `metadata.version` and `kraft.version`, sorted by name.
 pub const FEATURES: &[Feature] = &[
     feature(ELR_VERSION, 1, MetadataVersion::V4_1_IV0),
-    feature("group.version", 1, MetadataVersion::V4_0_IV0),
+    feature(GROUP_VERSION, 1, MetadataVersion::V4_0_IV0),
     feature("share.version", 1, MetadataVersion::V4_2_IV0),
     feature("streams.version", 1, MetadataVersion::V4_2_IV1),
     feature(TRANSACTION_VERSION, 2, MetadataVersion::V4_0_IV2),
@@ -219,9 +221,12 @@ const COMPACTION: &str = "flowstone.compaction";
 /// Flowstone's brokers list this if they take transactional writes and markers.
 pub const TRANSACTIONS: &str = "flowstone.transactions";
 
+/// Flowstone's brokers list this if they coordinate groups of the consumer protocol.
+pub const CONSUMER_GROUPS: &str = "flowstone.consumer.groups";
+
 /// What Flowstone's brokers list in their registration besides Kafka's features, each with its highest level. These
 /// names are never finalized, because brokers of Apache Kafka could then not register.
-const OWN_FEATURES: &[(&str, i16)] = &[(COMPACTION, 1), (TRANSACTIONS, 1)];
+const OWN_FEATURES: &[(&str, i16)] = &[(COMPACTION, 1), (CONSUMER_GROUPS, 1), (TRANSACTIONS, 1)];
 
 /// The features in the registration of this release's broker.
 pub fn supported_by_broker() -> Vec<BrokerFeature> {

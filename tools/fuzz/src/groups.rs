@@ -5,13 +5,13 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use flowstone_coordinators::{
-    Commit, CommitTopic, Config, DeleteGroups, DescribeGroups, Effect, FetchTopic,
-    GroupMetadataKey, GroupMetadataValue, Groups, Heartbeat, Input as Happened, JoinGroup,
-    LeaveGroup, Leaving, ListGroups, Loading, OffsetCommit, OffsetCommitKey, OffsetCommitValue,
-    OffsetDelete, OffsetFetch, Protocol, Record, Refusal, Request, RequestId, SyncGroup, Text,
-    WriteId,
+    Answer, Batching, Cluster, Commit, CommitTopic, Config, ConsumerHeartbeat, DeleteGroups,
+    DescribeGroups, Effect, FetchTopic, GroupConfig, GroupMetadataKey, GroupMetadataValue, Groups,
+    Heartbeat, Input as Happened, JoinGroup, LeaveGroup, Leaving, ListGroups, Loading,
+    OffsetCommit, OffsetCommitKey, OffsetCommitValue, OffsetDelete, OffsetFetch, Protocol, Record,
+    Refusal, Request, RequestId, SyncGroup, Text, Topic, WriteId,
 };
-use flowstone_types::{Instant, Now, Timestamp, Uuid};
+use flowstone_types::{Instant, NodeId, Now, PartitionId, Timestamp, Uuid};
 
 use crate::bytes_in::Input;
 use crate::quorum::there_and_back;
@@ -52,6 +52,10 @@ pub(crate) fn requests(data: &[u8]) {
             200.. => life.pass(Duration::from_millis(u64::from(input.byte()) * 100)),
             180..200 => life.settle(false),
             170..180 => life.settle(true),
+            160..170 => {
+                let request = life.consumer_heartbeat(&mut input);
+                life.ask(Request::ConsumerHeartbeat(request.into()));
+            }
             kind => {
                 let request = life.request(kind % 10, &mut input);
                 life.ask(request);
@@ -62,7 +66,7 @@ pub(crate) fn requests(data: &[u8]) {
     life.pass(Duration::from_hours(1));
     // What was appended makes groups again.
     let mut loading = Loading::new();
-    for (_, record) in &life.appended {
+    for record in &life.appended {
         let value = record.value.as_deref();
         loading.replay(&record.key, value).expect("records of ours are read");
     }
@@ -81,12 +85,9 @@ struct Life {
     clock: Instant,
     asked: u64,
     answered: u64,
-    waiting: Vec<(WriteId, Vec<Record>)>,
-    /// What the log holds, with the writes that it came with.
-    appended: Vec<(WriteId, Record)>,
-    last_write: Option<WriteId>,
-    /// The last write before the newest mark.
-    mark: Option<WriteId>,
+    waiting: Vec<(WriteId, Vec<Record>, Batching)>,
+    /// What the log holds.
+    appended: Vec<Record>,
     /// Ids that were handed out, for members who come back.
     members: Vec<Text>,
 }
@@ -105,8 +106,6 @@ impl Life {
             answered: 0,
             waiting: Vec::new(),
             appended: Vec::new(),
-            last_write: None,
-            mark: None,
             members: Vec::new(),
         };
         life.take(effects);
@@ -115,29 +114,25 @@ impl Life {
 
     fn happened(&mut self, input: Happened) {
         let mut effects = Vec::new();
-        self.groups.handle(now(self.clock), input, &mut effects);
+        self.groups.handle(now(self.clock), &Topics, input, &mut effects);
         self.take(effects);
     }
 
     fn take(&mut self, effects: Vec<Effect>) {
         for effect in effects {
             match effect {
-                Effect::Append { write, records, .. } => {
-                    assert!(self.waiting.last().is_none_or(|(last, _)| *last < write));
-                    self.waiting.push((write, records));
-                    self.last_write = Some(write);
-                }
-                Effect::MarkEnd => self.mark = self.last_write,
-                Effect::DropBeforeMark => {
-                    assert!(self.waiting.iter().all(|(write, _)| Some(*write) > self.mark));
-                    self.appended.retain(|(write, _)| Some(*write) > self.mark);
+                Effect::Append { write, records, batching } => {
+                    assert!(self.waiting.last().is_none_or(|(last, ..)| *last < write));
+                    self.waiting.push((write, records, batching));
                 }
                 Effect::Answer { answer, .. } => {
                     self.answered += 1;
                     assert!(self.answered <= self.asked, "an answer to nobody: {answer:?}");
-                    if let flowstone_coordinators::Answer::Join(joined) = answer {
+                    if let Answer::Join(joined) = answer {
                         let member = joined.map_or_else(|no| no.member, |yes| yes.member);
                         self.members.push(member);
+                    } else if let Answer::ConsumerHeartbeat(Ok(beat)) = answer {
+                        self.members.push(beat.member);
                     }
                 }
             }
@@ -157,7 +152,7 @@ impl Life {
         while self.groups.next_deadline() <= until && ticks < TICKS_MAX {
             self.clock = self.clock.max(self.groups.next_deadline());
             let mut effects = Vec::new();
-            self.groups.tick(now(self.clock), &|_, _| true, &mut effects);
+            self.groups.tick(now(self.clock), &Topics, &mut effects);
             self.take(effects);
             self.settle(false);
             ticks += 1;
@@ -167,12 +162,13 @@ impl Life {
 
     fn settle(&mut self, refused: bool) {
         while !self.waiting.is_empty() {
-            let (write, records) = self.waiting.remove(0);
-            if refused {
+            let (write, records, batching) = self.waiting.remove(0);
+            // The log refuses a single batch at once, or not at all.
+            if refused && batching != Batching::One {
                 let refusal = Refusal::TooLarge;
                 self.happened(Happened::Refused { write, refusal });
             } else {
-                self.appended.extend(records.into_iter().map(|record| (write, record)));
+                self.appended.extend(records);
                 self.happened(Happened::Durable { through: write });
             }
         }
@@ -184,6 +180,27 @@ impl Life {
                 self.members[usize::from(input.byte()) % count].clone()
             }
             _ => text(input),
+        }
+    }
+
+    fn consumer_heartbeat(&self, input: &mut Input<'_>) -> ConsumerHeartbeat {
+        let partitions =
+            |input: &mut Input<'_>| (Uuid(u128::from(input.byte() & 15)), list(input, number));
+        ConsumerHeartbeat {
+            version: i16::from(input.byte() & 1),
+            group: text(input),
+            member: self.member(input),
+            epoch: i32::from(input.byte() % 8) - 2,
+            instance: maybe(input),
+            rack: maybe(input),
+            rebalance_timeout_ms: Some(number(input)),
+            topics: Some(list(input, text).into_iter().collect()),
+            regex: maybe(input),
+            assignor: maybe(input),
+            owned: (input.byte() & 1 == 0).then(|| list(input, partitions)),
+            client_id: text(input),
+            client_host: Text::from("/192.0.2.7"),
+            fresh: u128::from(self.asked),
         }
     }
 
@@ -248,6 +265,8 @@ impl Life {
             }),
             5 => Request::Fetch(OffsetFetch {
                 group,
+                member: Text::default(),
+                member_epoch: -1,
                 topics: (input.byte() & 1 == 0).then(|| {
                     list(input, |input| FetchTopic {
                         name: text(input),
@@ -268,6 +287,39 @@ impl Life {
             }),
             _ => Request::List(ListGroups { states: list(input, text), types: list(input, text) }),
         }
+    }
+}
+
+/// A cluster in which each name is a topic of three partitions. Its id is the length of the name.
+struct Topics;
+
+impl Cluster for Topics {
+    fn topic(&self, name: &str) -> Option<Topic> {
+        Some(Topic { id: Uuid(name.len() as u128), partitions: 3 })
+    }
+
+    fn topic_name(&self, id: Uuid) -> Option<Text> {
+        (id.0 < 10).then(|| "x".repeat(id.0 as usize).into())
+    }
+
+    fn has_topic(&self, _: &str, _: Uuid) -> bool {
+        true
+    }
+
+    fn racks(&self, _: PartitionId) -> Vec<&str> {
+        Vec::new()
+    }
+
+    fn topics_version(&self) -> i64 {
+        0
+    }
+
+    fn group_config(&self, _: &str) -> GroupConfig {
+        GroupConfig::default()
+    }
+
+    fn outdated_broker(&self) -> Option<NodeId> {
+        None
     }
 }
 

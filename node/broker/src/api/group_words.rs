@@ -1,7 +1,10 @@
 //! Converts between Kafka's group messages and the types of node/coordinators.
 
 use crate::coordinator::group_calls::partition_of;
+use flowstone_base::cluster_view::ClusterView;
+use flowstone_base::refusal::Refusal;
 use flowstone_coordinators::{Error, PartitionResult, Text, wire_code};
+use flowstone_metadata::features::GROUP_VERSION;
 use flowstone_metadata::{Image, Topic};
 use flowstone_types::PartitionId;
 use flowstone_wire::messages::GroupId;
@@ -44,6 +47,18 @@ pub fn host(address: IpAddr) -> Text {
             Text::from(format!("/{}", parts.join(":")))
         }
     }
+}
+
+/// Refuses the APIs of consumer groups if the cluster or this broker has turned them off.
+pub fn check_consumer_protocol(view: &ClusterView) -> Result<(), Refusal> {
+    let message = if view.image().feature(GROUP_VERSION) < 1 {
+        "The consumer protocol needs the feature group.version=1. Set it with kafka-features upgrade."
+    } else if !view.config().settings.group_protocols.0.iter().any(|it| it == "consumer") {
+        "The consumer protocol is not in group.coordinator.rebalance.protocols of this broker."
+    } else {
+        return Ok(());
+    };
+    Err(Refusal::new(ErrorCode::UnsupportedVersion, message))
 }
 
 /// The groups of a request, by their partition of `__consumer_offsets`, without duplicates. Until that topic

@@ -27,6 +27,8 @@ mod alter_user_scram_credentials;
 mod api_versions;
 mod config_changes;
 mod config_resource;
+mod consumer_group_describe;
+mod consumer_group_heartbeat;
 mod create_partitions;
 mod create_topics;
 mod delegation_tokens;

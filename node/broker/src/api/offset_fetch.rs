@@ -194,7 +194,13 @@ fn fetch(image: &Image, group: &OffsetFetchRequestGroup, require_stable: bool) -
         });
         topics.collect()
     });
-    OffsetFetch { group: text(&group.group_id), topics, require_stable }
+    OffsetFetch {
+        group: text(&group.group_id),
+        member: group.member_id.as_ref().map(text).unwrap_or_default(),
+        member_epoch: group.member_epoch,
+        topics,
+        require_stable,
+    }
 }
 
 /// Fetches the offsets of all groups. Groups of one partition are asked for one after the other, the partitions

@@ -74,6 +74,13 @@ pub async fn take_over(shard: &Rc<Shard>, published: Published) {
 /// Notes a new image, and its configs. No replica follows it.
 pub fn watch(shard: &Shard, published: Published) {
     let Published { image, delta, offset } = published;
+    let before = shard.view.image();
+    let is_new =
+        |&(topic, index): &(_, _)| before.topics.partition(PartitionId { topic, index }).is_none();
+    let topics_changed = !delta.topics_created.is_empty() || !delta.topics_deleted.is_empty();
+    if topics_changed || delta.acls || delta.partitions.iter().any(is_new) {
+        shard.view.topics_changed_at.set(offset);
+    }
     shard.view.set_image(Arc::clone(&image), offset);
     shard.replicas.outdate();
     let own = ConfigResource::broker(shard.node.id);

@@ -54,13 +54,6 @@ impl GroupReplay {
                 "ignored records of group types that this release does not serve; the log keeps them"
             );
         }
-        if self.loading.must_keep_log() {
-            warn!(
-                topic,
-                partition = index,
-                "this log is never shortened and grows with each commit: it holds offsets of transactions that have not ended, or too many records of groups that are not served here. End those transactions, or delete those groups, with Apache Kafka on this directory"
-            );
-        }
         self.loading
     }
 }
@@ -68,8 +61,10 @@ impl GroupReplay {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::coordinator::group_cluster::GroupCluster;
     use crate::coordinator::log::{admit, replay_batches, split};
     use bytes::Bytes;
+    use flowstone_base::cluster_view::ClusterView;
     use flowstone_batch::{BatchBuilder, Codec, ControlType, EndTxnMarker, Rules, check};
     use flowstone_coordinators::{
         Answer, Batching, Config, Effect, Groups, Input, OffsetFetch, Record, Request, RequestId,
@@ -100,9 +95,21 @@ mod tests {
         let now = Now { clock: Instant::default(), wall: NOW };
         let mut effects = Vec::new();
         let mut groups: Groups = replay.loading.finish(Config::default(), now, &mut effects);
-        let request =
-            Request::Fetch(OffsetFetch { group: "g".into(), topics: None, require_stable: false });
-        groups.handle(now, Input::Request { id: RequestId(0), request }, &mut effects);
+        let request = Request::Fetch(OffsetFetch {
+            group: "g".into(),
+            member: "".into(),
+            member_epoch: -1,
+            topics: None,
+            require_stable: false,
+        });
+        let view =
+            ClusterView::new(&flowstone_config::Config::dev("data", 9092, &[]).unwrap().config);
+        groups.handle(
+            now,
+            &GroupCluster::of(&view),
+            Input::Request { id: RequestId(0), request },
+            &mut effects,
+        );
         let Some(Effect::Answer { answer: Answer::Fetch(Ok(topics)), .. }) = effects.pop() else {
             panic!("no answer in {effects:?}");
         };
@@ -184,7 +191,7 @@ mod tests {
             check(split(&records, Batching::Split, 10, NOW).next().unwrap(), &rules, NOW).is_err()
         );
         admit(&records, &mut rules);
-        for batch in split(&records, Batching::Again, rules.max_message_bytes, NOW) {
+        for batch in split(&records, Batching::Split, rules.max_message_bytes, NOW) {
             assert!(check(batch, &rules, NOW).is_ok(), "it is in the log already");
         }
     }

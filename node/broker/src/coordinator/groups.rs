@@ -3,38 +3,28 @@
 //! It gives requests, the time and the outcome of writes to the pure core. Then it does what the core says: append these
 //! records, answer that request.
 
+use super::group_cluster::{GroupCluster, group_config};
 use super::group_log::GroupReplay;
 use super::log::{NotAppended, bytes_of};
 use super::runtime::{Coordinator, Coordinators, Core, Unserved, time};
-use flowstone_config::Settings;
 use flowstone_coordinators::{
-    Answer, Config, Effect, Error, GroupFigures, Groups, Input, OffsetFetch, Record, Refusal,
-    Request, RequestId, WriteId,
+    Answer, Effect, Error, GroupFigures, Groups, Input, OffsetFetch, Record, Refusal, Request,
+    RequestId, WriteId,
 };
 use flowstone_log::{Marker, ProducerError};
 use flowstone_runtime::{deadline, local, spawn, yield_now};
 use flowstone_types::{CONSUMER_OFFSETS, Instant, Offset, PartitionId, Uuid};
 use flowstone_wire::ErrorCode;
-use std::cell::{Cell, RefCell};
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::VecDeque;
 use std::rc::Rc;
 use std::time::Duration;
-use tracing::{debug, warn};
+use tracing::warn;
 
 /// Committed offsets that a scrape looks at before other tasks get their turn: about 0.1 ms.
 const LOOKED_AT_ONCE: usize = 1000;
 
 /// The coordinator of one partition of `__consumer_offsets`.
 type Shell = Coordinator<Groups>;
-
-/// What the group coordinators of a shard share.
-#[derive(Default)]
-pub struct Shared {
-    /// See [`Config::log_bytes_min`].
-    pub log_bytes_min: Cell<u64>,
-    /// The log end of each partition at its last `MarkEnd`. `DropBeforeMark` deletes what is before it.
-    marks: RefCell<BTreeMap<PartitionId, Offset>>,
-}
 
 impl Coordinators<Groups> {
     /// Notes that a topic was deleted. Offsets committed for it are deleted. If it is `__consumer_offsets`
@@ -150,6 +140,10 @@ impl Shell {
         !self.partition.has_followers() || self.partition.confirm_leadership(until).await.is_ok()
     }
 
+    fn cluster(&self) -> GroupCluster {
+        GroupCluster::of(&self.context.view)
+    }
+
     /// Gives the core an input, and performs its effects.
     fn feed(self: &Rc<Self>, input: Input) {
         self.tell(|groups, shell| shell.handle(groups, input));
@@ -157,7 +151,7 @@ impl Shell {
 
     fn handle(self: &Rc<Self>, groups: &mut Groups, input: Input) {
         let mut effects = Vec::new();
-        groups.handle(time(), input, &mut effects);
+        groups.handle(time(), &self.cluster(), input, &mut effects);
         self.perform(groups, effects);
     }
 
@@ -169,7 +163,7 @@ impl Shell {
                 refusals.extend(self.perform_one(effect));
             }
             let Some(refused) = refusals.pop_front() else { return };
-            groups.handle(time(), refused, &mut effects);
+            groups.handle(time(), &self.cluster(), refused, &mut effects);
         }
     }
 
@@ -177,11 +171,6 @@ impl Shell {
     fn perform_one(self: &Rc<Self>, effect: Effect) -> Option<Input> {
         match effect {
             Effect::Answer { id, answer } => self.answer(id.0, answer),
-            Effect::MarkEnd => {
-                let end = self.partition.log.log_end();
-                self.context.shared.marks.borrow_mut().insert(self.partition.id, end);
-            }
-            Effect::DropBeforeMark => self.drop_before_mark(),
             Effect::Append { write, records, batching } => match self.append(&records, batching) {
                 Ok(end) => self.report_commit_later(write, end),
                 Err(why) => {
@@ -242,27 +231,6 @@ impl Shell {
             reported.await;
         });
     }
-
-    /// Everything that is still needed is behind the mark and durable. Retention removes the segments before
-    /// it.
-    fn drop_before_mark(&self) {
-        let partition = Rc::clone(&self.partition);
-        let Some(to) = self.context.shared.marks.borrow().get(&partition.id).copied() else {
-            return;
-        };
-        spawn(async move {
-            let index = partition.id.index;
-            match partition.log.advance_log_start(to).await {
-                Ok(start) => {
-                    debug!(partition = index, %start, "shortened a log of {CONSUMER_OFFSETS}");
-                }
-                Err(why) => warn!(
-                    partition = index,
-                    "cannot delete old records of this {CONSUMER_OFFSETS} partition; will try again when it has grown: {why}"
-                ),
-            }
-        });
-    }
 }
 
 impl Core for Groups {
@@ -271,16 +239,14 @@ impl Core for Groups {
     const HAS_SIZE_LIMIT: bool = true;
     type Loading = GroupReplay;
     type Answer = Answer;
-    type Shared = Shared;
+    type Shared = ();
 
     fn loaded(replay: GroupReplay, end: Offset, shell: &Rc<Shell>) -> Self {
         let loading = replay.finish(&shell.partition);
         if loading.has_uncommitted() {
             shell.report_commit_later(WriteId::UNCOMMITTED, end);
         }
-        let log_bytes_min = shell.context.shared.log_bytes_min.get();
-        let config =
-            Config { log_bytes_min, ..group_config(&shell.context.view.config().settings) };
+        let config = group_config(&shell.context.view.config().settings);
         let mut effects = Vec::new();
         let mut groups = loading.finish(config, time(), &mut effects);
         shell.perform(&mut groups, effects);
@@ -296,12 +262,8 @@ impl Core for Groups {
     }
 
     fn time_out(&mut self, shell: &Rc<Shell>) {
-        let image = shell.context.view.image();
-        let exists = |name: &str, id: Uuid| {
-            image.topics.named(name).is_some_and(|topic| id.is_zero() || topic.id == id)
-        };
         let mut effects = Vec::new();
-        self.tick(time(), &exists, &mut effects);
+        self.tick(time(), &shell.cluster(), &mut effects);
         shell.perform(self, effects);
     }
 
@@ -333,6 +295,7 @@ fn too_late(request: &Request) -> Option<Answer> {
     let error = match request {
         Request::Commit(_)
         | Request::TxnCommit(_)
+        | Request::ConsumerHeartbeat(_)
         | Request::DeleteOffsets(_)
         | Request::DeleteGroups(_) => Error::CoordinatorNotAvailable,
         Request::Fetch(_) => Error::NotCoordinator,
@@ -341,23 +304,11 @@ fn too_late(request: &Request) -> Option<Answer> {
         | Request::Heartbeat(_)
         | Request::Leave(_)
         | Request::Describe(_)
+        | Request::DescribeConsumers(_)
+        | Request::ResolveRegex(_)
         | Request::List(_) => return None,
     };
     Some(request.refused(error))
-}
-
-/// The settings of the group coordinators.
-fn group_config(settings: &Settings) -> Config {
-    Config {
-        session_timeout_ms_min: settings.group_session_timeout_ms_min,
-        session_timeout_ms_max: settings.group_session_timeout_ms_max,
-        initial_rebalance_delay_ms: settings.group_initial_rebalance_delay_ms,
-        group_size_max: settings.group_size_max,
-        offset_metadata_max: settings.offset_metadata_bytes_max,
-        offsets_retention_ms: i64::from(settings.offsets_retention_minutes) * 60_000,
-        cleanup_interval_ms: settings.offsets_retention_check_interval_ms,
-        ..Config::default()
-    }
 }
 
 #[cfg(test)]

@@ -102,7 +102,7 @@ pub(super) fn split(
     now: Timestamp,
 ) -> impl Iterator<Item = Bytes> {
     let bytes_max = match batching {
-        Batching::Split | Batching::Again => bytes_max,
+        Batching::Split => bytes_max,
         Batching::One | Batching::Transaction { .. } => usize::MAX,
     };
     let mut rest = records.iter().peekable();

@@ -2,6 +2,7 @@
 //! pure crate each.
 
 pub mod group_calls;
+mod group_cluster;
 mod group_log;
 pub mod groups;
 pub mod leaderships;

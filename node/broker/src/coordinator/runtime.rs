@@ -300,7 +300,7 @@ impl<C: Core> Coordinator<C> {
         let appended = match self.context.view.settings(self.partition.id.topic) {
             Ok(settings) if !self.has_failed.get() => {
                 let mut rules = settings.coordinator_rules();
-                if !C::HAS_SIZE_LIMIT || batching == Batching::Again {
+                if !C::HAS_SIZE_LIMIT {
                     log::admit(records, &mut rules);
                 }
                 log::append(&self.partition, records, batching, &rules)

@@ -60,7 +60,6 @@ pub struct Boot {
     config: Config,
     shards: usize,
     memory: MemoryPlan,
-    offsets_log_bytes_min: u64,
     served: Served,
     mailers: Vec<Mailer<Job<Shard>>>,
     room: StoreRoom,
@@ -82,13 +81,11 @@ struct Mailboxes {
 
 impl Boot {
     /// A node with this configuration on `shards` shards. Caches and requests may use `memory_bytes`. The log
-    /// directories in `unlocked` are offline. Logs of committed offsets are not shortened below
-    /// `offsets_log_bytes_min`.
+    /// directories in `unlocked` are offline.
     pub fn new(
         config: Config,
         shards: usize,
         memory_bytes: u64,
-        offsets_log_bytes_min: u64,
         served: Served,
         unlocked: BTreeMap<PathBuf, StorageError>,
     ) -> Arc<Self> {
@@ -108,7 +105,6 @@ impl Boot {
             config,
             shards,
             memory,
-            offsets_log_bytes_min,
             served,
             mailers,
             room: StoreRoom::new(shards),
@@ -169,7 +165,6 @@ impl Boot {
         let mail = ShardMail::new(self.mailers.clone());
         let audit = self.audit.of_shard();
         let shard = Shard::new(index, node, mail, self.room.clone(), store, audit);
-        shard.coordinators.context.shared.log_bytes_min.set(self.offsets_log_bytes_min);
         let Accounts { to_brokers, to_controllers } =
             self.accounts.get().expect("they were read").clone();
         if let Some(account) = to_brokers {

@@ -47,6 +47,22 @@ impl Scrape {
         self.all_groups().filter(|group| group.members == 0).count()
     }
 
+    /// The number of groups of each type.
+    pub fn groups_by_type(&self, out: &mut Series<'_>) {
+        for name in ["classic", "consumer"] {
+            out.put(&[name], self.all_groups().filter(|group| group.group_type == name).count());
+        }
+    }
+
+    /// The number of consumer groups in each state.
+    pub fn consumer_groups_by_state(&self, out: &mut Series<'_>) {
+        for state in ["Empty", "Assigning", "Reconciling", "Stable"] {
+            let is_in =
+                |group: &&GroupFigures| group.group_type == "consumer" && group.state == state;
+            out.put(&[state], self.all_groups().filter(is_in).count());
+        }
+    }
+
     /// Groups that have no series, since there are too many.
     pub fn groups_left_out(&self) -> usize {
         self.group_count() - self.groups().count()

@@ -387,6 +387,11 @@ metrics! {
     Gauge "kafka_coordinator_group_groupmetadatamanager_numgroupsempty" []
         "Groups without members that this broker coordinates." =
         |all, out| out.put(&[], all.empty_group_count());
+    Gauge "kafka_server_group_coordinator_metrics_group_count" [protocol]
+        "Groups that this broker coordinates, by their type." = |all, out| all.groups_by_type(out);
+    Gauge "kafka_server_group_coordinator_metrics_consumer_group_count" [state]
+        "Groups of the consumer protocol that this broker coordinates, by their state." =
+        |all, out| all.consumer_groups_by_state(out);
 
     // Transactions.
     Gauge "kafka_server_replicamanager_partitionswithlatetransactionscount" []

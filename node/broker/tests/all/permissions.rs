@@ -253,6 +253,14 @@ fn request(api: Api, when: &str, topic_of_round: &str) -> Body {
         Api::DescribeGroups => {
             Body::DescribeGroups(m::DescribeGroupsRequest::default().with_groups(vec![group]))
         }
+        Api::ConsumerGroupHeartbeat => {
+            let request = m::ConsumerGroupHeartbeatRequest::default().with_group_id(group);
+            Body::ConsumerGroupHeartbeat(request.with_subscribed_topic_names(Some(vec![name])))
+        }
+        Api::ConsumerGroupDescribe => {
+            let request = m::ConsumerGroupDescribeRequest::default();
+            Body::ConsumerGroupDescribe(request.with_group_ids(vec![group]))
+        }
         Api::ListGroups => Body::ListGroups(m::ListGroupsRequest::default()),
         Api::CreateTopics => create_topic(topic_of_round, true),
         Api::DeleteTopics => {

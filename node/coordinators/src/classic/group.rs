@@ -1,20 +1,15 @@
-//! A classic group: its state, its members and its offsets.
+//! A classic group: its state and its members.
 //!
-//! The files `join`, `rebalance`, `session` and `commit` have further `impl`s of [`Group`], by subject.
+//! The files of this folder have further `impl`s of [`ClassicGroup`], by subject.
 
+use super::roster::Roster;
+use super::subscription::subscribed_topics;
 use crate::config::{Config, GROUP_MEMBERS_MAX};
 use crate::error::Error;
-use crate::groups::Turn;
-use crate::offsets::Offsets;
-use crate::records::Record;
 use crate::request::{Joined, JoinedMember, Protocol, Text};
-use crate::roster::Roster;
-use crate::slot::Slot;
-use crate::subscription::subscribed_topics;
-use crate::writes::{Replacement, Then, WriteId};
+use crate::writes::{Replacement, WriteId};
 use alloc::collections::BTreeSet;
 use alloc::vec::Vec;
-use bytes::Bytes;
 use core::time::Duration;
 use flowstone_types::{Instant, Timestamp};
 
@@ -22,7 +17,7 @@ use flowstone_types::{Instant, Timestamp};
 pub(crate) const CONSUMER_PROTOCOL: &str = "consumer";
 
 #[derive(Debug)]
-pub(crate) struct Group {
+pub(crate) struct ClassicGroup {
     pub id: Text,
     pub generation: i32,
     pub state: State,
@@ -37,18 +32,13 @@ pub(crate) struct Group {
     pub roster: Roster,
     /// The topics that the members are subscribed to. `None` if their metadata does not tell.
     pub subscribed: Option<BTreeSet<Text>>,
-    pub offsets: Offsets,
     /// Static members that have returned, and wait until the log has their new ids.
     pub returned: Vec<Replacement>,
     /// Whether a record with new ids of other static members is being written.
     pub stores_returned: bool,
-    /// The value of the group's own record. During a rebalance, the log has the previous generation.
-    pub record: Slot<Bytes>,
     /// No timeout of this group is earlier than this. Others are checked only when this time has come. So a
     /// heartbeat, which only moves a deadline back, need not check the other members.
     pub wake: Instant,
-    /// The bytes of the members that the coordinator's total includes.
-    pub bytes_counted: usize,
 }
 
 #[derive(Clone, Debug)]
@@ -112,7 +102,7 @@ impl State {
     }
 }
 
-impl Group {
+impl ClassicGroup {
     pub fn new(id: Text, now: Timestamp) -> Self {
         Self {
             id,
@@ -123,22 +113,16 @@ impl Group {
             protocol: None,
             leader: None,
             roster: Roster::default(),
-            bytes_counted: 0,
             subscribed: None,
-            offsets: Offsets::default(),
             returned: Vec::new(),
             stores_returned: false,
-            record: Slot::default(),
             wake: Instant::NEVER,
         }
     }
 
-    /// Writes the group's own record.
-    pub fn write(&mut self, record: Record, then: Then, turn: &mut Turn<'_>) -> WriteId {
-        let value = record.value.clone();
-        let write = turn.append([record].into(), then);
-        self.record.begin(write, value);
-        write
+    /// Stands for a group of any type while its tombstones are being written.
+    pub fn dead(id: Text, now: Timestamp) -> Self {
+        Self { state: State::Dead, ..Self::new(id, now) }
     }
 
     pub fn enter(&mut self, state: State, now: Timestamp) {
@@ -147,9 +131,15 @@ impl Group {
         self.state_since = Some(now);
     }
 
-    /// Whether the group has no members, no ids given out, and no offsets. It then need not be kept.
+    /// Whether the group has no members, and no ids given out.
     pub fn is_vacant(&self) -> bool {
-        self.roster.is_empty() && self.roster.invited().is_empty() && self.offsets.is_empty()
+        self.roster.is_empty() && self.roster.invited().is_empty()
+    }
+
+    /// Whether the group is vacant, and never had a member.
+    pub fn is_unused(&self) -> bool {
+        let is_new = self.generation == 0 && self.protocol_type.is_none();
+        self.is_vacant() && is_new && matches!(self.state, State::Empty)
     }
 
     pub fn uses_consumer_protocol(&self) -> bool {
@@ -211,7 +201,7 @@ impl Group {
         let room = match self.state {
             State::Empty | State::Dead => true,
             State::Preparing(_) => {
-                known.is_some_and(|m| matches!(m.waiting, crate::member::Waiting::Join(_)))
+                known.is_some_and(|m| matches!(m.waiting, super::member::Waiting::Join(_)))
                     || self.roster.awaiting_join() < config.members_max()
             }
             State::Completing { .. } | State::Stable { .. } => {
@@ -252,7 +242,7 @@ impl Group {
 
     fn members_for_leader(&self) -> Vec<JoinedMember> {
         let protocol = self.protocol.as_deref().unwrap_or("");
-        let member = |(id, member): (&Text, &crate::member::Member)| JoinedMember {
+        let member = |(id, member): (&Text, &super::member::Member)| JoinedMember {
             member: id.clone(),
             instance: member.instance.clone(),
             metadata: member.metadata(protocol).cloned().unwrap_or_default(),

@@ -1,13 +1,13 @@
 //! JoinGroup: adds members to a group.
 
+use super::group::{ClassicGroup, Preparing, State};
+use super::member::{Member, Waiting};
 use crate::config::{
     Config, GROUP_BYTES_MAX, JOIN_BYTES_MAX, MEMBER_TEXT_BYTES_MAX, NEW_MEMBER_JOIN_TIMEOUT_MS,
     PROTOCOLS_MAX, millis,
 };
 use crate::error::Error;
-use crate::group::{Group, Preparing, State};
 use crate::groups::{RequestId, Turn};
-use crate::member::{Member, Waiting};
 use crate::records;
 use crate::request::{Answer, JoinGroup, JoinRefused, Protocol, Text};
 use crate::writes::{Replacement, Then};
@@ -17,7 +17,7 @@ use bytes::Bytes;
 use core::time::Duration;
 
 /// From this version on, a new member must join again with the id that it was given (KIP-394).
-const ID_REQUIRED_SINCE: i16 = 4;
+pub(crate) const ID_REQUIRED_SINCE: i16 = 4;
 /// From this version on, a leader can be told to skip the assignment (KIP-814).
 pub(crate) const SKIP_ASSIGNMENT_SINCE: i16 = 9;
 
@@ -36,7 +36,7 @@ pub(crate) fn problem_of(join: &JoinGroup, config: &Config) -> Option<Error> {
     }
 }
 
-impl Group {
+impl ClassicGroup {
     /// Handles a JoinGroup that [`problem_of`] has accepted.
     pub fn join(&mut self, id: RequestId, mut join: JoinGroup, turn: &mut Turn<'_>) {
         join.protocols = kept(&join.protocols);
@@ -212,7 +212,7 @@ impl Group {
     }
 }
 
-impl Group {
+impl ClassicGroup {
     /// A static member has returned with a new id. The log must have the id before the member is answered.
     fn returned(&mut self, back: Replacement, turn: &mut Turn<'_>) {
         match self.returned.iter_mut().find(|other| other.new_id == back.old_id) {
@@ -237,7 +237,7 @@ impl Group {
         self.stores_returned = !returned.is_empty();
         if self.stores_returned {
             let record = records::group(self, |_, member| member.assignment.clone());
-            self.write(record, Then::Replaced { group: self.id.clone(), returned }, turn);
+            turn.append([record].into(), Then::Replaced { group: self.id.clone(), returned });
         }
     }
 }
@@ -252,7 +252,7 @@ fn timeouts_of(join: &JoinGroup) -> (Duration, Duration) {
 
 /// Keeps the first protocol of each name, because duplicates would count as the support of several members. The
 /// metadata is copied, because a slice would keep the whole frame in memory.
-fn kept(protocols: &[Protocol]) -> Vec<Protocol> {
+pub(crate) fn kept(protocols: &[Protocol]) -> Vec<Protocol> {
     let mut kept: Vec<Protocol> = Vec::with_capacity(protocols.len());
     for Protocol { name, metadata } in protocols {
         if !kept.iter().any(|other| other.name == *name) {

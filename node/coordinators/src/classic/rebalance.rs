@@ -1,9 +1,9 @@
 //! Rebalances: moves a group from one generation to the next.
 
+use super::group::{ClassicGroup, Preparing, State};
+use super::member::Waiting;
 use crate::error::Error;
-use crate::group::{Group, Preparing, State};
 use crate::groups::{Effect, Turn};
-use crate::member::Waiting;
 use crate::records;
 use crate::request::{Answer, JoinRefused, Text};
 use crate::writes::Then;
@@ -11,7 +11,7 @@ use alloc::vec::Vec;
 use core::time::Duration;
 use flowstone_types::Instant;
 
-impl Group {
+impl ClassicGroup {
     /// Begins a rebalance. If one is in progress, completes it if no member is missing.
     pub fn rebalance_or_complete(&mut self, turn: &mut Turn<'_>) {
         match self.state {
@@ -78,7 +78,7 @@ impl Group {
     fn complete_join(&mut self, turn: &mut Turn<'_>) {
         let now = turn.now;
         let missing =
-            |m: &crate::member::Member| !matches!(m.waiting, Waiting::Join(_)) && !m.is_static();
+            |m: &super::member::Member| !matches!(m.waiting, Waiting::Join(_)) && !m.is_static();
         for id in self.roster.ids_where(missing) {
             self.remove(&id);
         }
@@ -95,7 +95,7 @@ impl Group {
             self.subscribed = self.find_subscribed();
             self.enter(State::Empty, now.wall);
             let record = records::group(self, |_, member| member.assignment.clone());
-            self.write(record, Then::Emptied { group: self.id.clone() }, turn);
+            turn.append([record].into(), Then::Emptied);
             return;
         }
         let protocol = self.roster.vote().expect("each member was checked when it joined");
@@ -240,7 +240,7 @@ impl Group {
         }
     }
 
-    /// Answers all waiting members with `error`, because the coordinator ends.
+    /// Answers all waiting members with `error`, because the coordinator or the group ends.
     pub fn answer_all_waiting(&mut self, error: Error, effects: &mut Vec<Effect>) {
         for (member, known) in self.roster.iter() {
             match known.waiting {
@@ -257,9 +257,9 @@ impl Group {
     }
 
     /// Writes a record for a new group, so that the group is known after a restart.
-    pub fn write_beginning(&mut self, turn: &mut Turn<'_>) {
+    pub fn write_beginning(&self, turn: &mut Turn<'_>) {
         let record = records::beginning(&self.id, turn.now.wall);
-        self.write(record, Then::Created { group: self.id.clone() }, turn);
+        turn.append([record].into(), Then::Created { group: self.id.clone() });
     }
 }
 

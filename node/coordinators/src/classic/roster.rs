@@ -5,8 +5,8 @@
 //!
 //! Invariant: the counts match the members.
 
+use super::member::{Member, Waiting};
 use crate::groups::RequestId;
-use crate::member::{Member, Waiting};
 use crate::request::{Protocol, Text};
 use alloc::collections::BTreeMap;
 use alloc::vec::Vec;

@@ -1,9 +1,9 @@
 //! SyncGroup, Heartbeat and LeaveGroup: the requests of members within a generation.
 
+use super::group::{ClassicGroup, State};
+use super::member::Waiting;
 use crate::error::Error;
-use crate::group::{Group, State};
 use crate::groups::{RequestId, Turn};
-use crate::member::Waiting;
 use crate::records;
 use crate::request::{Answer, Heartbeat, Leaving, Left, SyncGroup, Synced, Text};
 use crate::writes::Then;
@@ -12,7 +12,7 @@ use alloc::vec::Vec;
 use bytes::Bytes;
 use flowstone_types::Now;
 
-impl Group {
+impl ClassicGroup {
     pub fn sync(&mut self, id: RequestId, sync: SyncGroup, turn: &mut Turn<'_>) {
         if let Err(error) = self.may_sync(&sync) {
             turn.answer(id, Answer::Sync(Err(error)));
@@ -91,7 +91,7 @@ impl Group {
         let record = records::group(self, |id, _| assignments.get(id).cloned().unwrap_or_default());
         let then =
             Then::Assigned { group: self.id.clone(), generation: self.generation, assignments };
-        let write = self.write(record, then, turn);
+        let write = turn.append([record].into(), then);
         if let State::Completing { storing, .. } = &mut self.state {
             *storing = Some(write);
         }
@@ -120,7 +120,7 @@ impl Group {
         let mut left = Vec::with_capacity(leaving.len());
         for one in leaving {
             let error = self.leave_one(one, turn).err();
-            left.push(Left { member: one.member.clone(), instance: one.instance.clone(), error });
+            left.push(one.left(error));
         }
         if left.iter().any(|one| one.error.is_none()) {
             match self.state {

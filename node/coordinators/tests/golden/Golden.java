@@ -3,6 +3,10 @@ import org.apache.kafka.coordinator.group.*;
 import org.apache.kafka.coordinator.common.runtime.*;
 import org.apache.kafka.server.common.ApiMessageAndVersion;
 import org.apache.kafka.common.Uuid;
+import org.apache.kafka.coordinator.group.modern.MemberState;
+import org.apache.kafka.coordinator.group.modern.consumer.*;
+import org.apache.kafka.common.metadata.*;
+import org.apache.kafka.image.*;
 import java.util.*;
 /** Prints name, key and value of records as Kafka's own classes write them. kafka-4.3.1.txt is its output with
  *  org.apache.kafka:kafka-group-coordinator:4.3.1 and what it depends on in the class path. */
@@ -29,5 +33,43 @@ public class Golden {
       if(v>=1) m.setRebalanceTimeout(20000); if(v>=3) m.setGroupInstanceId("i");
       p("group-v"+v, CoordinatorRecord.record(new GroupMetadataKey().setGroup("g"), new ApiMessageAndVersion(new GroupMetadataValue().setProtocol("range").setProtocolType("consumer").setGeneration(1).setLeader("m").setCurrentStateTimestamp(v>=2?1234:-1).setMembers(List.of(m)),v)));
     }
+    consumerGroups(id);
+  }
+  /** Topic "t" has two partitions: one on racks "b" and "aa", one on rack "b". Topic "u" has one, without a rack. */
+  static long hash(Uuid id, String... names) {
+    var delta=new MetadataDelta.Builder().setImage(MetadataImage.EMPTY).build();
+    delta.replay(new RegisterBrokerRecord().setBrokerId(1).setRack("b"));
+    delta.replay(new RegisterBrokerRecord().setBrokerId(2).setRack("aa"));
+    delta.replay(new TopicRecord().setName("t").setTopicId(id));
+    delta.replay(new PartitionRecord().setTopicId(id).setPartitionId(0).setReplicas(List.of(1,2)));
+    delta.replay(new PartitionRecord().setTopicId(id).setPartitionId(1).setReplicas(List.of(1)));
+    delta.replay(new TopicRecord().setName("u").setTopicId(new Uuid(0,0x75)));
+    delta.replay(new PartitionRecord().setTopicId(new Uuid(0,0x75)).setPartitionId(0).setReplicas(List.of(3)));
+    var image=new KRaftCoordinatorMetadataImage(delta.apply(MetadataProvenance.EMPTY));
+    var hashes=new HashMap<String,Long>();
+    for (String name: names) hashes.put(name, Utils.computeTopicHash(name,image));
+    return Utils.computeGroupHash(hashes);
+  }
+  static void consumerGroups(Uuid id) {
+    var m=new ConsumerGroupMember.Builder("m").setInstanceId("i").setRackId("r").setClientId("c").setClientHost("/127.0.0.1").setRebalanceTimeoutMs(300000).setServerAssignorName("range").setSubscribedTopicNames(List.of("t")).setMemberEpoch(2).setPreviousMemberEpoch(0).setAssignedPartitions(Map.of(id,new TreeMap<>(Map.of(0,2,1,2)))).build();
+    p("member", GroupCoordinatorRecordHelpers.newConsumerGroupMemberSubscriptionRecord("g",m));
+    p("epoch", GroupCoordinatorRecordHelpers.newConsumerGroupEpochRecord("g",2,hash(id,"t")));
+    p("target", GroupCoordinatorRecordHelpers.newConsumerGroupTargetAssignmentRecord("g","m",Map.of(id,new TreeSet<>(Set.of(0,1)))));
+    p("target-epoch", GroupCoordinatorRecordHelpers.newConsumerGroupTargetAssignmentMetadataRecord("g",2,1700000000000L));
+    p("current", GroupCoordinatorRecordHelpers.newConsumerGroupCurrentAssignmentRecord("g",m));
+    p("member-regex", GroupCoordinatorRecordHelpers.newConsumerGroupMemberSubscriptionRecord("g",new ConsumerGroupMember.Builder(m).setSubscribedTopicRegex("u.*").build()));
+    p("regex", GroupCoordinatorRecordHelpers.newConsumerGroupRegularExpressionRecord("g","u.*",new ResolvedRegularExpression(Set.of("u"),2,1700000000000L)));
+    p("epoch-two-topics", GroupCoordinatorRecordHelpers.newConsumerGroupEpochRecord("g",3,hash(id,"t","u")));
+    p("current-tombstone", GroupCoordinatorRecordHelpers.newConsumerGroupCurrentAssignmentTombstoneRecord("g","m"));
+    p("target-tombstone", GroupCoordinatorRecordHelpers.newConsumerGroupTargetAssignmentTombstoneRecord("g","m"));
+    p("member-tombstone", GroupCoordinatorRecordHelpers.newConsumerGroupMemberSubscriptionTombstoneRecord("g","m"));
+    p("regex-tombstone", GroupCoordinatorRecordHelpers.newConsumerGroupRegularExpressionTombstone("g","u.*"));
+    p("epoch-no-topics", GroupCoordinatorRecordHelpers.newConsumerGroupEpochRecord("g",4,hash(id)));
+    p("target-epoch-tombstone", GroupCoordinatorRecordHelpers.newConsumerGroupTargetAssignmentMetadataTombstoneRecord("g"));
+    p("topics-tombstone", GroupCoordinatorRecordHelpers.newConsumerGroupSubscriptionMetadataTombstoneRecord("g"));
+    p("epoch-tombstone", GroupCoordinatorRecordHelpers.newConsumerGroupEpochTombstoneRecord("g"));
+    var range=new ConsumerGroupMemberMetadataValue.ClassicProtocol().setName("range").setMetadata(new byte[]{0,0,0,0,0,1,0,1,'t',-1,-1,-1,-1});
+    p("member-classic", GroupCoordinatorRecordHelpers.newConsumerGroupMemberSubscriptionRecord("g",new ConsumerGroupMember.Builder("k").setClientId("c").setClientHost("/127.0.0.1").setRebalanceTimeoutMs(300000).setSubscribedTopicNames(List.of("t")).setClassicMemberMetadata(new ConsumerGroupMemberMetadataValue.ClassicMemberMetadata().setSessionTimeoutMs(10000).setSupportedProtocols(List.of(range))).build()));
+    p("current-revoking", GroupCoordinatorRecordHelpers.newConsumerGroupCurrentAssignmentRecord("g",new ConsumerGroupMember.Builder(m).setPreviousMemberEpoch(2).setState(MemberState.UNREVOKED_PARTITIONS).setAssignedPartitions(Map.of(id,Map.of(0,2))).setPartitionsPendingRevocation(Map.of(id,Map.of(1,2))).build()));
   }
 }

@@ -196,7 +196,6 @@ fn a_deleted_topics_offsets_go_after_a_restart() {
     c.prompt = false;
     c.delete_topic("t", TOPIC_ID);
     let mut again = c.reloaded(Config::default());
-    again.deleted = c.deleted;
     again.pass(0);
     assert_eq!((again.offset(GROUP, "t"), again.offset(GROUP, "u")), (-1, 1));
 }
@@ -206,7 +205,7 @@ fn a_deleted_topics_offsets_go_after_a_restart() {
 fn an_offset_of_a_topic_not_heard_of_yet_stays() {
     let mut c = Coordinator::new();
     c.pass(0);
-    c.deleted.push(("t".into(), TOPIC_ID));
+    c.cluster.delete("t", TOPIC_ID);
     c.commit(commit(GROUP, "t", 1));
     c.pass(CHECK);
     assert_eq!(c.offset(GROUP, "t"), 1);

@@ -1,5 +1,6 @@
 //! A coordinator with a clock, a log and a list of answers; one place to change when the API does.
 
+use crate::cluster::Topics;
 use bytes::Bytes;
 use flowstone_coordinators::{
     Answer, Commit, CommitTopic, Config, Effect, Error, FetchTopic, Groups, Heartbeat, Input,
@@ -17,11 +18,6 @@ pub struct Coordinator {
     pub now_ms: u64,
     /// What the log has, durable, from its start on.
     pub log: Vec<Record>,
-    /// The write that brought each of them; 0 for what was there before.
-    written: Vec<u64>,
-    /// Writes from this one on are behind the newest mark, and all that were begun.
-    mark: u64,
-    next_write: u64,
     /// Whether each write is durable at once.
     pub prompt: bool,
     /// The newest write of a group's own record was refused.
@@ -31,8 +27,7 @@ pub struct Coordinator {
     requests: u64,
     /// How often it wanted to be woken.
     pub ticks: u64,
-    /// Topics that were deleted.
-    pub deleted: Vec<(Text, Uuid)>,
+    pub cluster: Topics,
     /// How far the wall clock is ahead.
     pub wall_ahead_ms: i64,
 }
@@ -64,16 +59,13 @@ impl Coordinator {
             groups,
             now_ms,
             log: log.to_vec(),
-            written: vec![0; log.len()],
-            mark: 0,
-            next_write: 1,
             prompt: true,
             group_refused: false,
             under_way: VecDeque::new(),
             answers: BTreeMap::new(),
             requests: 0,
             ticks: 0,
-            deleted: Vec::new(),
+            cluster: Topics::default(),
             wall_ahead_ms: 0,
         };
         this.perform(effects);
@@ -82,22 +74,18 @@ impl Coordinator {
 
     /// What a restart finds.
     pub fn reloaded(&self, config: Config) -> Self {
-        Self::load(config, &self.log, self.now_ms)
+        Self { cluster: self.cluster.clone(), ..Self::load(config, &self.log, self.now_ms) }
     }
 
     pub fn input(&mut self, input: Input) {
         let mut effects = Vec::new();
-        self.groups.handle(self.now(), input, &mut effects);
+        self.groups.handle(self.now(), &self.cluster, input, &mut effects);
         self.perform(effects);
     }
 
     pub fn tick(&mut self) {
         let mut effects = Vec::new();
-        let deleted = &self.deleted;
-        let exists = |name: &str, id: Uuid| {
-            !deleted.iter().any(|(gone, its)| **gone == *name && (id.is_zero() || id == *its))
-        };
-        self.groups.tick(self.now(), &exists, &mut effects);
+        self.groups.tick(self.now(), &self.cluster, &mut effects);
         self.ticks += 1;
         self.perform(effects);
     }
@@ -109,7 +97,7 @@ impl Coordinator {
 
     /// The topic goes, and everything that is due follows.
     pub fn delete_topic(&mut self, name: &str, id: Uuid) {
-        self.deleted.push((name.into(), id));
+        self.cluster.delete(name, id);
         self.input(Input::TopicDeleted);
         self.pass(0);
     }
@@ -120,14 +108,7 @@ impl Coordinator {
                 Effect::Append { write, records, .. } => {
                     assert!(!records.is_empty());
                     self.group_refused &= !is_of_group(&records);
-                    self.next_write = write.0 + 1;
                     self.under_way.push_back((write, records));
-                }
-                Effect::MarkEnd => self.mark = self.next_write,
-                Effect::DropBeforeMark => {
-                    let gone = self.written.iter().take_while(|write| **write < self.mark).count();
-                    self.written.drain(..gone);
-                    self.log.drain(..gone);
                 }
                 Effect::Answer { id, answer } => {
                     assert_eq!(self.answers.insert(id, answer), None, "one answer a request");
@@ -150,8 +131,7 @@ impl Coordinator {
     pub fn flush(&mut self) {
         if let Some((through, _)) = self.under_way.back() {
             let through = *through;
-            for (write, records) in self.under_way.drain(..) {
-                self.written.extend(records.iter().map(|_| write.0));
+            for (_, records) in self.under_way.drain(..) {
                 self.log.extend(records);
             }
             self.input(Input::Durable { through });
@@ -161,7 +141,6 @@ impl Coordinator {
     /// The oldest write under way becomes durable.
     pub fn flush_one(&mut self) {
         if let Some((through, records)) = self.under_way.pop_front() {
-            self.written.extend(records.iter().map(|_| through.0));
             self.log.extend(records);
             self.input(Input::Durable { through });
         }
@@ -453,5 +432,11 @@ pub fn commit_by(member: &str, generation: i32, topic: &str, offset: i64) -> Off
 
 pub fn fetch(group: &str, topic: &str, require_stable: bool) -> OffsetFetch {
     let topics = vec![FetchTopic { name: topic.into(), id: Uuid::ZERO, partitions: vec![0] }];
-    OffsetFetch { group: group.into(), topics: Some(topics), require_stable }
+    OffsetFetch {
+        group: group.into(),
+        member: "".into(),
+        member_epoch: -1,
+        topics: Some(topics),
+        require_stable,
+    }
 }

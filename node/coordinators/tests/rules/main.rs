@@ -1,16 +1,21 @@
-//! The rules of classic groups, each against the pure core, each with the KIP it comes from.
+//! The rules of groups, each against the pure core, each with the KIP it comes from.
 
 mod admin;
+mod assignors;
+mod cluster;
+mod consumer_groups;
+mod consumer_random;
+mod consumers;
 mod expiry;
 mod harness;
 mod joining;
 mod limits;
+mod migration;
 mod offsets;
-
+mod other_groups;
 mod random;
 mod records;
 mod refused_writes;
-mod rewrite;
 mod sessions;
 mod static_members;
 mod transactions;

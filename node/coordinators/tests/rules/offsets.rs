@@ -2,8 +2,8 @@
 
 use crate::harness::{Coordinator, GROUP, TOPIC_ID, commit, commit_by, fetch, join, now};
 use flowstone_coordinators::{
-    Answer, Commit, Config, DeleteGroups, Error, FetchedOffset, Input, Loading, OffsetCommit,
-    OffsetDelete, OffsetFetch, PartitionResult, Request, TopicResult, WriteId,
+    Answer, Commit, Config, Error, FetchedOffset, Input, Loading, OffsetCommit, OffsetDelete,
+    OffsetFetch, PartitionResult, Request, TopicResult, WriteId,
 };
 use flowstone_types::Uuid;
 
@@ -194,9 +194,7 @@ fn all_offsets_of_a_group() {
         metadata: Some("note".into()),
     });
     assert_eq!(c.commit(request), None);
-    let all = |group: &str| {
-        Request::Fetch(OffsetFetch { group: group.into(), topics: None, require_stable: false })
-    };
+    let all = |group: &str| Request::Fetch(OffsetFetch { topics: None, ..fetch(group, "", false) });
     let id = c.ask(all(GROUP));
     let Some(Answer::Fetch(Ok(topics))) = c.take(id) else { panic!() };
     assert_eq!(topics.len(), 1);
@@ -335,28 +333,12 @@ fn offsets_that_were_loaded_count_once_they_are_committed() {
     assert_eq!(c.offset(GROUP, "t"), 8);
 }
 
-/// A tombstone that is lost brings the group back, so the records before it must still be in the log.
-#[test]
-fn no_log_is_shortened_before_what_was_loaded_is_committed() {
-    let mut c = Coordinator::new();
-    let members = c.stable(&[&["range"]]);
-    c.leave(&[(&members[0], "")]);
-    c.ask(Request::DeleteGroups(DeleteGroups { groups: vec![GROUP.into()] }));
-    let records = c.log.len();
-    take_over(&mut c, Config { log_bytes_min: 0, ..Config::default() }, records - 1);
-    c.pass(1_000);
-    assert_eq!(c.log.len(), records);
-    c.input(Input::Durable { through: WriteId::UNCOMMITTED });
-    c.pass(1_000);
-    assert_eq!(c.log, []);
-}
-
 /// The topic was deleted while nobody coordinated the group.
 #[test]
 fn offsets_of_deleted_topics_go_even_if_they_were_loaded_uncommitted() {
     let mut c = Coordinator::new();
     c.commit(commit(GROUP, "t", 5));
-    c.deleted.push(("t".into(), TOPIC_ID));
+    c.cluster.delete("t", TOPIC_ID);
     take_over(&mut c, Config::default(), 0);
     c.input(Input::Durable { through: WriteId::UNCOMMITTED });
     c.pass(1_000);

@@ -374,8 +374,8 @@ impl World {
     }
 }
 
-/// Nothing expires within a run, and the log is shortened again and again.
+/// Nothing expires within a run.
 fn config() -> Config {
     let cleanup_interval_ms = i64::MAX / 2_000_000;
-    Config { cleanup_interval_ms, log_bytes_min: 2_000, ..Config::default() }
+    Config { cleanup_interval_ms, ..Config::default() }
 }

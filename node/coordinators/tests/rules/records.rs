@@ -1,13 +1,14 @@
 //! `__consumer_offsets`, byte for byte: `golden/kafka-4.3.1.txt` is what Kafka's own classes write
 //! (`golden/Golden.java`).
 
+use crate::consumers::{Consumer, Consumers, beat, joining};
 use crate::harness::{Coordinator, commit, join, now, sync};
 use bytes::Bytes;
 use flowstone_coordinators::{
-    Answer, Commit, DeleteGroups, Loading, OffsetCommit, OffsetDelete, Record, ReplayError,
-    Replayed, Request,
+    Answer, Commit, ConsumerHeartbeat, DeleteGroups, Loading, OffsetCommit, OffsetDelete, Record,
+    ReplayError, Replayed, Request,
 };
-use flowstone_types::Uuid;
+use flowstone_types::{PartitionId, Uuid};
 
 fn golden(name: &str) -> Record {
     let line = include_str!("../golden/kafka-4.3.1.txt")
@@ -82,6 +83,58 @@ fn groups_are_written_as_kafka_does() {
     assert_eq!(c.log, ["beginning", "group"].map(golden));
 }
 
+/// A coordinator with the topics of `Golden.java`.
+fn with_racks() -> Coordinator {
+    let mut c = Coordinator::new();
+    c.cluster.add("t", ID, 2);
+    c.cluster.add("u", Uuid(0x75), 1);
+    c.cluster.racks.insert(PartitionId { topic: ID, index: 0 }, vec!["b", "aa"]);
+    c.cluster.racks.insert(PartitionId { topic: ID, index: 1 }, vec!["b"]);
+    c
+}
+
+#[test]
+fn consumer_groups_are_written_as_kafka_does() {
+    let mut c = with_racks();
+    let (instance, rack, assignor) = (Some("i".into()), Some("r".into()), Some("range".into()));
+    c.beat(ConsumerHeartbeat { instance, rack, assignor, ..joining("m", &["t"]) }).unwrap();
+    c.beat(ConsumerHeartbeat { regex: Some("u.*".into()), ..beat("m", 2) }).unwrap();
+    c.resolve("u.*", &["u"]);
+    c.beat(beat("m", -1)).unwrap();
+    c.ask(Request::DeleteGroups(DeleteGroups { groups: vec!["g".into()] }));
+    let names: [&[&str]; 5] = [
+        &["member", "epoch", "target", "target-epoch", "current"],
+        &["member-regex", "regex", "epoch-two-topics"],
+        &["current-tombstone", "target-tombstone", "member-tombstone"],
+        &["regex-tombstone", "epoch-no-topics"],
+        &["target-epoch-tombstone", "topics-tombstone", "epoch-tombstone"],
+    ];
+    assert_eq!(c.log, names.concat().into_iter().map(golden).collect::<Vec<_>>());
+}
+
+#[test]
+fn a_classic_member_and_a_revocation_are_written_as_kafka_does() {
+    let mut c = with_racks();
+    let mut m = Consumer::join(&mut c, "m", &["t"]);
+    c.pass(1_000);
+    c.ask(join("k").request());
+    m.beat(&mut c).unwrap();
+    for name in ["member-classic", "current-revoking"] {
+        assert!(c.log.contains(&golden(name)), "{name}");
+    }
+}
+
+/// The hash of the topics is Kafka's, so a group that comes from Kafka does not rebalance.
+#[test]
+fn a_consumer_group_of_kafka_goes_on_in_its_epoch() {
+    let mut c = with_racks();
+    c.log = ["member", "epoch", "target", "target-epoch", "current"].map(golden).into();
+    let mut c = c.reloaded(flowstone_coordinators::Config::default());
+    let answer = c.beat(beat("m", 2)).unwrap();
+    assert_eq!((answer.epoch, answer.interval_ms, c.log.len()), (2, 5_000, 5));
+    assert_eq!(c.consumer_group().members[0].assignment[0].partitions, [0, 1]);
+}
+
 /// Every released version of the values is read.
 #[test]
 fn old_versions_are_read() {
@@ -117,11 +170,11 @@ fn legacy_keys_are_read() {
     assert_eq!(c.groups.len(), 1);
 }
 
-/// KIP-848's and later kinds are left out, and said to be.
+/// Share groups and later kinds are left out, and said to be.
 #[test]
 fn records_of_other_kinds_are_skipped() {
     let mut loading = Loading::new();
-    assert_eq!(loading.replay(&[0, 3, 0, 1, b'g'], None), Ok(Replayed::Skipped { kind: 3 }));
+    assert_eq!(loading.replay(&[0, 11, 0, 1, b'g'], None), Ok(Replayed::Skipped { kind: 11 }));
 }
 
 #[test]

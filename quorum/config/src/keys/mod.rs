@@ -219,7 +219,6 @@ const COMPACTION: &str = "compaction reads and writes 1 MiB at a time";
 const COORDINATOR: &str = "each group lives on one shard, which writes at once";
 const PLAIN_OFFSETS: &str = "offsets are kept uncompressed";
 const KIP_714: &str = "clients are not asked for metrics; kept for brokers that ask";
-const KIP_848: &str = "consumer groups of the new protocol are not served yet";
 const SHARE: &str = "share groups are not served yet";
 const STREAMS: &str = "streams groups are not served yet";
 const TRANSACTIONS: &str = "each transaction has its own deadline, writes are always verified, and buffers and pauses are fixed";

@@ -1,10 +1,10 @@
 //! Server keys of Kafka that are accepted and checked, but have no effect here.
 
 use super::{
-    ANY, AT_ONCE, CLASSES, COMPACTION, COORDINATOR, CORDONS, Fallback, KIP_848, Key, Kind, LINKS,
-    MEMORY, METADATA_FIXED, METRICS, NON_EMPTY, ONE_CHECKPOINT, ONE_DIR, OWN_SESSION,
-    PLAIN_OFFSETS, POOLS, REPLICATION_WINDOW, Range, SHARE, STREAMS, TIERED_OFF, TRANSACTIONS,
-    Treatment, Updates, at_least, between, fallback, other_keys, real,
+    ANY, AT_ONCE, CLASSES, COMPACTION, COORDINATOR, CORDONS, Fallback, Key, Kind, LINKS, MEMORY,
+    METADATA_FIXED, METRICS, NON_EMPTY, ONE_CHECKPOINT, ONE_DIR, OWN_SESSION, PLAIN_OFFSETS, POOLS,
+    REPLICATION_WINDOW, SHARE, STREAMS, TIERED_OFF, TRANSACTIONS, Treatment, Updates, at_least,
+    between, fallback, other_keys, real,
 };
 
 other_keys! {
@@ -117,38 +117,6 @@ other_keys! {
     Treatment::NotNeeded(COORDINATOR) => {
         "group.coordinator.append.linger.ms" Int = "-1", at_least(-1), ReadOnly,
             "How long the group coordinator gathers writes; -1 adapts.";
-        "group.coordinator.rebalance.protocols" List =
-            "classic,consumer,streams",
-            Range::EachOf(&["consumer", "classic", "share", "streams"]), ReadOnly,
-            "Group protocols that are on.";
-    }
-    Treatment::NotNeeded(KIP_848) => {
-        "group.consumer.session.timeout.ms" Int = "45000", at_least(1), ReadOnly,
-            "Session timeout of consumer groups.";
-        "group.consumer.min.session.timeout.ms" Int = "45000", at_least(1), ReadOnly,
-            "Shortest session timeout of a consumer group.";
-        "group.consumer.max.session.timeout.ms" Int = "60000", at_least(1), ReadOnly,
-            "Longest session timeout of a consumer group.";
-        "group.consumer.heartbeat.interval.ms" Int = "5000", at_least(1), ReadOnly,
-            "Heartbeat interval of consumer groups.";
-        "group.consumer.min.heartbeat.interval.ms" Int = "5000", at_least(1), ReadOnly,
-            "Shortest heartbeat interval of a consumer group.";
-        "group.consumer.max.heartbeat.interval.ms" Int = "15000", at_least(1), ReadOnly,
-            "Longest heartbeat interval of a consumer group.";
-        "group.consumer.max.size" Int = "2147483647", at_least(1), ReadOnly,
-            "Most members of one consumer group.";
-        "group.consumer.assignors" List = "uniform,range", ANY, ReadOnly,
-            "Assignors for consumer groups, the default first.";
-        "group.consumer.migration.policy" String =
-            "bidirectional",
-            Range::OneOfIgnoringCase(&["DISABLED", "DOWNGRADE", "UPGRADE", "BIDIRECTIONAL"]), ReadOnly,
-            "Whether groups may change between the classic and the consumer protocol.";
-        "group.consumer.assignment.interval.ms" Int = "1000", at_least(0), ClusterWide,
-            "Shortest time between two assignments of a consumer group.";
-        "group.consumer.min.assignment.interval.ms" Int = "0", at_least(0), ReadOnly,
-            "Shortest assignment interval that a consumer group may set.";
-        "group.consumer.max.assignment.interval.ms" Int = "15000", at_least(0), ReadOnly,
-            "Longest assignment interval that a consumer group may set.";
     }
     Treatment::NotNeeded(SHARE) => {
         "group.share.session.timeout.ms" Int = "45000", at_least(1), ReadOnly,
@@ -352,8 +320,6 @@ other_keys! {
             "How often expired producer ids are looked for.";
         "log.initial.task.delay.ms" Long = "30000", at_least(0), ReadOnly,
             "Delay before the first retention and flush checks.";
-        "group.consumer.regex.refresh.interval.ms" Int = "600000", at_least(10_000), ReadOnly,
-            "How often subscribed patterns are matched again.";
         "group.share.initialize.retry.interval.ms" Int = "30000", at_least(1), ReadOnly,
             "Pause before share state is initialised again.";
         "group.share.persister.class.name" String =

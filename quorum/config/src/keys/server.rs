@@ -262,6 +262,48 @@ typed_keys! {
         "Longest session timeout a member may ask for.";
     "group.max.size" group_size_max: i32 = "2147483647", at_least(1), ReadOnly,
         "Most members of one classic group.";
+    "group.coordinator.rebalance.protocols" group_protocols: List =
+        "classic,consumer,streams",
+        Range::EachOf(&["consumer", "classic", "share", "streams"]), ReadOnly,
+        "Group protocols that are on; classic is always on, and share and streams are not served.";
+    "group.consumer.session.timeout.ms" consumer_session_timeout_ms: i32 =
+        "45000", at_least(1), ReadOnly,
+        "Session timeout of consumer groups.";
+    "group.consumer.min.session.timeout.ms" consumer_session_timeout_ms_min: i32 =
+        "45000", at_least(1), ReadOnly,
+        "Shortest session timeout that a consumer group may set.";
+    "group.consumer.max.session.timeout.ms" consumer_session_timeout_ms_max: i32 =
+        "60000", at_least(1), ReadOnly,
+        "Longest session timeout that a consumer group may set.";
+    "group.consumer.heartbeat.interval.ms" consumer_heartbeat_interval_ms: i32 =
+        "5000", at_least(1), ReadOnly,
+        "Heartbeat interval of consumer groups, except during a rebalance.";
+    "group.consumer.min.heartbeat.interval.ms" consumer_heartbeat_interval_ms_min: i32 =
+        "5000", at_least(1), ReadOnly,
+        "Shortest heartbeat interval that a consumer group may set.";
+    "group.consumer.max.heartbeat.interval.ms" consumer_heartbeat_interval_ms_max: i32 =
+        "15000", at_least(1), ReadOnly,
+        "Longest heartbeat interval that a consumer group may set.";
+    "group.consumer.max.size" consumer_group_size_max: i32 = "2147483647", at_least(1), ReadOnly,
+        "Most members of one consumer group.";
+    "group.consumer.assignors" consumer_assignors: List = "uniform,range", ANY, ReadOnly,
+        "Assignors for consumer groups, the default first.";
+    "group.consumer.migration.policy" consumer_migration_policy: String =
+        "bidirectional",
+        Range::OneOfIgnoringCase(&["DISABLED", "DOWNGRADE", "UPGRADE", "BIDIRECTIONAL"]), ReadOnly,
+        "Whether groups with members may change between the classic and the consumer protocol.";
+    "group.consumer.assignment.interval.ms" consumer_assignment_interval_ms: i32 =
+        "1000", at_least(0), ClusterWide,
+        "Shortest time between two assignments of a consumer group.";
+    "group.consumer.min.assignment.interval.ms" consumer_assignment_interval_ms_min: i32 =
+        "0", at_least(0), ReadOnly,
+        "Shortest assignment interval that a consumer group may set.";
+    "group.consumer.max.assignment.interval.ms" consumer_assignment_interval_ms_max: i32 =
+        "15000", at_least(0), ReadOnly,
+        "Longest assignment interval that a consumer group may set.";
+    "group.consumer.regex.refresh.interval.ms" consumer_regex_refresh_interval_ms: i32 =
+        "600000", at_least(10_000), ReadOnly,
+        "How often subscribed regular expressions are matched again if no topic or ACL changes.";
     "quota.window.num" quota_samples: i32 = "11", at_least(1), ReadOnly,
         "Samples of a client quota, the current one included; what a client does not use adds up in the others.";
     "quota.window.size.seconds" quota_sample_seconds: i32 = "1", at_least(1), ReadOnly,

@@ -2,9 +2,9 @@
 
 use super::{
     ANY, CLIENT_MATCH, CleanupPolicy, CompressedCheck, CompressionType, Durability, Fallback,
-    GZIP_LEVEL, KIP_714, KIP_848, Key, Kind, List, OFFSET_RESET, PREALLOCATE, Range, SHARE,
-    STREAMS, THROTTLED, TIERED, TIERED_OFF, TimestampType, Treatment, Updates, Value, at_least,
-    between, fallback, other_keys, real, typed_keys,
+    GZIP_LEVEL, KIP_714, Key, Kind, List, OFFSET_RESET, PREALLOCATE, Range, SHARE, STREAMS,
+    THROTTLED, TIERED, TIERED_OFF, TimestampType, Treatment, Updates, Value, at_least, between,
+    fallback, other_keys, real, typed_keys,
 };
 
 typed_keys! {
@@ -147,7 +147,7 @@ other_keys! {
 other_keys! {
     /// A group's configs (KIP-848, KIP-932, KIP-1071).
     GROUP_KEYS;
-    Treatment::NotNeeded(KIP_848) => {
+    Treatment::Used => {
         "consumer.session.timeout.ms" Int =
             "45000", at_least(1), ClusterWide by ["group.consumer.session.timeout.ms"],
             "Session timeout of the consumer group.";

@@ -4,19 +4,19 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use anyhow::Context;
 use clap::{Args, Subcommand};
-use flowstone_wire::messages::describe_groups_response::DescribedGroup;
 use flowstone_wire::messages::offset_delete_request::{
     OffsetDeleteRequestPartition, OffsetDeleteRequestTopic,
 };
 use flowstone_wire::messages::{
-    DeleteGroupsRequest, DescribeGroupsRequest, GroupId, ListGroupsRequest, OffsetDeleteRequest,
+    DeleteGroupsRequest, GroupId, ListGroupsRequest, OffsetDeleteRequest,
 };
 use flowstone_wire::{ErrorCode, string, topic_name};
 use serde_json::json;
 
 use super::for_each;
+use super::group_members::{described, readers};
 use crate::Common;
-use crate::client::{Cluster, assigned, commit_without_member, committed, until};
+use crate::client::{Cluster, commit_without_member, committed, until};
 use crate::failure::{Failure, check};
 use crate::output::{Table, done, parse_time, print_json, say};
 
@@ -166,42 +166,6 @@ fn list(common: &Common, cluster: &mut Cluster) -> anyhow::Result<()> {
     Ok(table.print(common.json)?)
 }
 
-/// What the coordinator says of a group; `None` for one that has offsets only, or another protocol
-/// than the classic one.
-fn described(cluster: &mut Cluster, group: &str) -> Result<Option<DescribedGroup>, Failure> {
-    let node = cluster.coordinator(group)?;
-    let timeout = cluster.timeout;
-    until(timeout, || {
-        let wanted = vec![GroupId(string(group))];
-        let response =
-            cluster.call(node, |_| DescribeGroupsRequest::default().with_groups(wanted))?;
-        let Some(found) = response.groups.into_iter().next() else { return Ok(None) };
-        let what = || format!("group {group}");
-        match check(what, found.error_code, found.error_message.as_deref()) {
-            Err(failure) if failure.is(ErrorCode::GroupIdNotFound) => Ok(None),
-            Err(failure) => Err(failure),
-            Ok(()) if &*found.group_state == "Dead" => Ok(None),
-            Ok(()) => Ok(Some(found)),
-        }
-    })
-}
-
-/// Which member reads each partition.
-fn readers(group: Option<&DescribedGroup>) -> BTreeMap<(String, i32), (String, String, String)> {
-    let mut readers = BTreeMap::new();
-    for member in group.into_iter().flat_map(|group| &group.members) {
-        for (topic, partitions) in assigned(&member.member_assignment).unwrap_or_default() {
-            for partition in partitions {
-                let [id, client, host] =
-                    [&member.member_id, &member.client_id, &member.client_host]
-                        .map(ToString::to_string);
-                readers.insert((topic.clone(), partition), (id, client, host));
-            }
-        }
-    }
-    readers
-}
-
 fn describe(common: &Common, cluster: &mut Cluster, group: &str) -> anyhow::Result<()> {
     let known = described(cluster, group)?;
     let offsets = committed(cluster, group)?;
@@ -223,19 +187,19 @@ fn describe(common: &Common, cluster: &mut Cluster, group: &str) -> anyhow::Resu
         let end = ends.get(&place).copied();
         let lag = lag(committed, end);
         total += lag.unwrap_or(0);
-        let reader = readers.get(&place);
+        let reader = readers.get(&place).copied();
         table.push([
             json!(place.0),
             json!(place.1),
             json!(committed),
             json!(end),
             json!(lag),
-            json!(reader.map(|(id, _, _)| id)),
-            json!(reader.map(|(_, client, _)| client)),
-            json!(reader.map(|(_, _, host)| host)),
+            json!(reader.map(|member| &member.id)),
+            json!(reader.map(|member| &member.client)),
+            json!(reader.map(|member| &member.host)),
         ]);
     }
-    let state = known.as_ref().map_or("-", |group| &*group.group_state);
+    let state = known.as_ref().map_or("-", |group| &*group.state);
     let count = known.as_ref().map_or(0, |group| group.members.len());
     if common.json {
         let document = json!({ "group": group, "state": state, "members": count, "lag": total, "offsets": table.to_json() });
@@ -245,7 +209,7 @@ fn describe(common: &Common, cluster: &mut Cluster, group: &str) -> anyhow::Resu
     Ok(table.print(false)?)
 }
 
-/// How many consumers a group of the classic protocol has, and how many records it has not committed yet.
+/// How many consumers a group has, and how many records it has not committed yet.
 pub fn members_and_lag(cluster: &mut Cluster, group: &str) -> Result<(usize, i64), Failure> {
     let members = described(cluster, group)?.map_or(0, |group| group.members.len());
     let committed = committed(cluster, group)?;
@@ -286,30 +250,25 @@ fn ends(
     Ok(ends)
 }
 
-fn members(common: &Common, cluster: &mut Cluster, group: &str) -> anyhow::Result<()> {
-    let group = described(cluster, group)?.ok_or_else(|| Failure::Refused {
-        what: format!("group {group}"),
+fn members(common: &Common, cluster: &mut Cluster, id: &str) -> anyhow::Result<()> {
+    let group = described(cluster, id)?.ok_or_else(|| Failure::Refused {
+        what: format!("group {id}"),
         code: ErrorCode::GroupIdNotFound as i16,
         message: None,
     })?;
     let mut table = Table::new(&["member", "instance", "client", "host", "partitions"]);
     for member in &group.members {
-        let partitions = assigned(&member.member_assignment).unwrap_or_default();
-        let partitions: Vec<String> = partitions
-            .into_iter()
-            .flat_map(|(topic, list)| list.into_iter().map(move |index| format!("{topic}-{index}")))
-            .collect();
+        let partitions = member.partitions.iter().map(|(topic, index)| format!("{topic}-{index}"));
         table.push([
-            json!(&*member.member_id),
-            json!(member.group_instance_id.as_deref()),
-            json!(&*member.client_id),
-            json!(&*member.client_host),
-            json!(partitions),
+            json!(member.id),
+            json!(member.instance),
+            json!(member.client),
+            json!(member.host),
+            json!(partitions.collect::<Vec<_>>()),
         ]);
     }
     if !common.json {
-        let (id, state) = (group.group_id.as_str(), group.group_state.as_str());
-        say(format_args!("{id}  {state}, protocol {}", group.protocol_data.as_str()))?;
+        say(format_args!("{id}  {}, protocol {}", group.state, group.assignor))?;
     }
     Ok(table.print(common.json)?)
 }

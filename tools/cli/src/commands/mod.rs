@@ -12,6 +12,7 @@ pub mod doctor;
 pub mod drill;
 pub mod fips;
 pub mod format;
+mod group_members;
 pub mod groups;
 pub mod host;
 pub mod log;

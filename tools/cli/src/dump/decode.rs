@@ -6,7 +6,12 @@ use bytes::Bytes;
 use clap::ValueEnum;
 use flowstone_batch::{ControlType, EndTxnMarker, Record};
 use flowstone_coordinators::{
-    GroupMetadataKey, GroupMetadataValue, OffsetCommitKey, OffsetCommitValue,
+    ConsumerGroupCurrentMemberAssignmentValue as Current,
+    ConsumerGroupMemberMetadataValue as Member, ConsumerGroupMetadataValue as Epoch,
+    ConsumerGroupRegularExpressionValue as Regex,
+    ConsumerGroupTargetAssignmentMemberValue as Target,
+    ConsumerGroupTargetAssignmentMetadataValue as TargetEpoch, EntryKey, GroupMetadataKey,
+    GroupMetadataValue, OffsetCommitKey, OffsetCommitValue,
 };
 use flowstone_metadata::MetadataRecord;
 use flowstone_metadata::format::METADATA_LOG_DIR;
@@ -74,12 +79,27 @@ fn offsets(record: &Record) -> Result<Value, String> {
             let key = to_json(GroupMetadataKey::decode(0, key).map_err(read)?.view());
             ("GroupMetadata", key, group(record.value.as_ref())?)
         }
+        Epoch::KEY => of_consumers::<GroupMetadataKey, Epoch>(key, record)?,
+        Member::KEY => of_consumers::<EntryKey, Member>(key, record)?,
+        TargetEpoch::KEY => of_consumers::<GroupMetadataKey, TargetEpoch>(key, record)?,
+        Target::KEY => of_consumers::<EntryKey, Target>(key, record)?,
+        Current::KEY => of_consumers::<EntryKey, Current>(key, record)?,
+        Regex::KEY => of_consumers::<EntryKey, Regex>(key, record)?,
         other => {
             let (key, value) = (text(record.key.as_ref()), text(record.value.as_ref()));
             return Ok(json!({ "type": format!("type {other}"), "key": key, "value": value }));
         }
     };
     Ok(json!({ "type": name, "key": key, "value": value }))
+}
+
+/// The name, the key and the value of a consumer group's record.
+fn of_consumers<K: Message, V: Message>(
+    key: &[u8],
+    record: &Record,
+) -> Result<(&'static str, Value, Value), String> {
+    let key = to_json(K::decode(0, key).map_err(|error| error.to_string())?.view());
+    Ok((V::NAME.trim_end_matches("Value"), key, versioned::<V>(record.value.as_ref())?))
 }
 
 /// A group's generation, with what consumers tell each other in words.

@@ -27,8 +27,6 @@ const ROUNDS: u64 = 4;
 const PORT: u16 = 9092;
 /// Memory for caches and requests: little, so that reads go to the disk.
 const MEMORY_BYTES: u64 = 16 << 20;
-/// A log of committed offsets is shortened from here on: a run commits some hundred times.
-const OFFSETS_LOG_BYTES_MIN: u64 = 2_000;
 /// Of a record's value: five of them are a batch of almost `max.message.bytes`.
 const LARGE_BYTES: usize = 180_000;
 /// How long clients and daemon may take to finish once everything is mended.
@@ -145,8 +143,7 @@ pub fn run_probed(
     served: Served,
     started: Rc<dyn Fn(Probe)>,
 ) {
-    let (log_bytes_min, unlocked) = (OFFSETS_LOG_BYTES_MIN, BTreeMap::new());
-    let boot = Boot::new(config, shards, memory_bytes, log_bytes_min, served, unlocked);
+    let boot = Boot::new(config, shards, memory_bytes, served, BTreeMap::new());
     let (control, kept) = (control.clone(), Rc::new(boot));
     control.clone().boot(machine, shards, move |shard| {
         let (boot, control) = (Arc::clone(&kept), control.clone());

@@ -69,7 +69,6 @@ impl Broker {
             (Arc::new(image), ClusterView::new(&Config::dev("data", 9092, &[]).unwrap().config));
         view.set_image(Arc::clone(&image), Offset::ZERO);
         let coordinators = Coordinators::<Groups>::new(Rc::new(view));
-        coordinators.context.shared.log_bytes_min.set(1 << 20);
         Self {
             store: Store::new(StoreConfig { direct_io: false, ..StoreConfig::new(vec![dir]) }),
             work: Rc::default(),
@@ -186,7 +185,13 @@ fn one_confirmation_counts_for_all_groups_of_a_request() {
                 partition.follower_reads(&fetch, true).unwrap();
             }
         });
-        let of_group = |_| OffsetFetch { group: "g".into(), topics: None, require_stable: false };
+        let of_group = |_| OffsetFetch {
+            group: "g".into(),
+            member: "".into(),
+            member_epoch: -1,
+            topics: None,
+            require_stable: false,
+        };
         let fetches = (0..3).map(of_group).collect();
         let answers = broker.coordinators.fetch_offsets(PARTITION, fetches).await;
         let is_told = |answer: &&Answer| matches!(answer, Answer::Fetch(Ok(it)) if it.len() == 1);

@@ -1,0 +1,148 @@
+//! ConsumerGroupHeartbeat (key 68): a member of a consumer group joins, gets its partitions, or leaves (KIP-848).
+
+use super::group_words::{check_consumer_protocol, host, optional, text, wire};
+use super::handler::{Call, Changes, Handler, Questions, Refused, Respond};
+use crate::coordinator::group_calls::ask_group;
+use crate::network::client::Client;
+use crate::shard::Shard;
+use flowstone_access::Question;
+use flowstone_base::refusal::Refusal;
+use flowstone_coordinators::{
+    Answer, Beat, ConsumerHeartbeat, Error, Failure, Pattern, Request, ResolvedRegex, Text,
+    wire_code,
+};
+use flowstone_runtime::{random_bytes, yield_now};
+use flowstone_security::permissions::Permissions;
+use flowstone_types::{AclOperation, AclResource};
+use flowstone_wire::messages::consumer_group_heartbeat_response::{Assignment, TopicPartitions};
+use flowstone_wire::messages::{ConsumerGroupHeartbeatRequest, ConsumerGroupHeartbeatResponse};
+use flowstone_wire::{string, uuid_from_wire, uuid_to_wire};
+use std::collections::BTreeSet;
+use std::iter::once;
+use std::rc::Rc;
+use tracing::warn;
+
+/// Topic names that are matched before other tasks get their turn: about 0.1 ms.
+const MATCHED_AT_ONCE: usize = 1_000;
+
+impl Respond for ConsumerGroupHeartbeatRequest {
+    /// Answers once the log has the state of the group.
+    async fn respond(
+        request: Self,
+        Call { shard, client, permissions, .. }: Call<'_>,
+    ) -> ConsumerGroupHeartbeatResponse {
+        let response = ConsumerGroupHeartbeatResponse::default();
+        if let Err(refusal) = check(shard, permissions, &request) {
+            let message = refusal.message.map(string);
+            return response.with_error_code(refusal.code as i16).with_error_message(message);
+        }
+        let heartbeat = heartbeat(client, request);
+        let group = Text::clone(&heartbeat.group);
+        let answer =
+            ask_group(shard, &group, Request::ConsumerHeartbeat(Box::new(heartbeat))).await;
+        let Answer::ConsumerHeartbeat(result) = answer else {
+            unreachable!("a heartbeat's answer")
+        };
+        match result {
+            Ok(mut beat) => {
+                if let Some(regex) = beat.resolve.take() {
+                    Box::pin(resolve(shard, permissions, group, regex)).await;
+                }
+                respond(beat)
+            }
+            Err(Failure { error, message }) => {
+                // Java clients replace the message of this error by their own.
+                if let (Error::UnsupportedVersion, Some(message)) = (error, &message) {
+                    shard.peer_log.line(|left_out| {
+                        warn!(group = &*group, left_out, "refused a consumer group: {message}");
+                    });
+                }
+                response.with_error_code(wire_code(error)).with_error_message(message.map(string))
+            }
+        }
+    }
+}
+
+impl Handler for ConsumerGroupHeartbeatRequest {
+    const REFUSED: Option<Refused<Self>> = None;
+    const CHANGES: Option<Changes<Self>> = None;
+
+    fn questions<'a>(request: &'a Self, ask: &mut Questions<'a>) {
+        ask.group(AclOperation::Read, &request.group_id);
+        for name in request.subscribed_topic_names.iter().flatten() {
+            ask.topic(AclOperation::Describe, name);
+        }
+    }
+
+    fn errors(response: &ConsumerGroupHeartbeatResponse) -> impl Iterator<Item = i16> {
+        once(response.error_code)
+    }
+}
+
+fn check(
+    shard: &Shard,
+    permissions: &Permissions<'_>,
+    request: &ConsumerGroupHeartbeatRequest,
+) -> Result<(), Refusal> {
+    check_consumer_protocol(&shard.view)?;
+    permissions.check(AclOperation::Read, AclResource::Group, &request.group_id)?;
+    let mut topics = request.subscribed_topic_names.iter().flatten();
+    topics.try_for_each(|name| permissions.check(AclOperation::Describe, AclResource::Topic, name))
+}
+
+fn heartbeat(client: &Client, request: ConsumerGroupHeartbeatRequest) -> ConsumerHeartbeat {
+    let owned = request.topic_partitions.map(|topics| {
+        topics.into_iter().map(|topic| (uuid_from_wire(topic.topic_id), topic.partitions)).collect()
+    });
+    let topics = request.subscribed_topic_names.as_ref();
+    ConsumerHeartbeat {
+        version: client.version,
+        group: text(&request.group_id),
+        member: text(&request.member_id),
+        epoch: request.member_epoch,
+        instance: optional(request.instance_id.as_ref()),
+        rack: optional(request.rack_id.as_ref()),
+        rebalance_timeout_ms: Some(request.rebalance_timeout_ms).filter(|ms| *ms != -1),
+        topics: topics.map(|names| names.iter().map(|name| text(name)).collect()),
+        regex: optional(request.subscribed_topic_regex.as_ref()),
+        assignor: optional(request.server_assignor.as_ref()),
+        owned,
+        client_id: optional(client.id.as_ref()).unwrap_or_default(),
+        client_host: host(client.address.ip()),
+        fresh: if request.member_id.is_empty() { u128::from_le_bytes(random_bytes()) } else { 0 },
+    }
+}
+
+/// Tells the coordinator which topics match `regex`, of those that this client may describe.
+async fn resolve(shard: &Rc<Shard>, permissions: &Permissions<'_>, group: Text, regex: Text) {
+    let (image, offset) = shard.view.image_at();
+    let mut topics = BTreeSet::new();
+    // An expression that only Apache Kafka has accepted matches nothing here.
+    if let Ok(pattern) = Pattern::new(&regex) {
+        let names: Vec<Text> = image.topics.iter().map(|topic| Text::clone(&topic.name)).collect();
+        for some in names.chunks(MATCHED_AT_ONCE) {
+            let matching: Vec<&Text> = some.iter().filter(|name| pattern.matches(name)).collect();
+            let describe = |name| Question::new(AclOperation::Describe, AclResource::Topic, name);
+            permissions.foresee(matching.iter().map(|name| describe(name))).await;
+            let allowed = matching.iter().filter(|name| permissions.answer(describe(name)));
+            topics.extend(allowed.map(|name| Text::clone(name)));
+            yield_now().await;
+        }
+    }
+    let resolved = ResolvedRegex { group: Text::clone(&group), regex, topics, version: offset.0 };
+    ask_group(shard, &group, Request::ResolveRegex(resolved)).await;
+}
+
+fn respond(beat: Beat) -> ConsumerGroupHeartbeatResponse {
+    let topic = |(id, partitions)| {
+        TopicPartitions::default().with_topic_id(uuid_to_wire(id)).with_partitions(partitions)
+    };
+    let assignment = beat.assignment.map(|topics| {
+        Assignment::default().with_topic_partitions(topics.into_iter().map(topic).collect())
+    });
+    ConsumerGroupHeartbeatResponse::default()
+        .with_member_id(Some(wire(&beat.member)))
+        .with_member_epoch(beat.epoch)
+        .with_heartbeat_interval_ms(beat.interval_ms)
+        .with_assignment(assignment)
+}

@@ -1,0 +1,103 @@
+//! Tells the group coordinators their settings, and the cluster as one metadata image has it.
+
+use flowstone_base::cluster_view::ClusterView;
+use flowstone_config::{Config, Settings};
+use flowstone_coordinators::{
+    self as coordinators, Assignor, Cluster, GroupConfig, Migration, Text, Topic,
+};
+use flowstone_metadata::features::CONSUMER_GROUPS;
+use flowstone_metadata::{ConfigResource, Image, ResourceKind};
+use flowstone_types::{NodeId, Offset, PartitionId, Uuid};
+use std::rc::Rc;
+use std::sync::Arc;
+
+/// The cluster at one moment.
+pub struct GroupCluster {
+    image: Arc<Image>,
+    config: Rc<Config>,
+    topics_changed_at: Offset,
+}
+
+impl GroupCluster {
+    /// The cluster as the shard knows it now.
+    pub fn of(view: &ClusterView) -> Self {
+        Self {
+            image: view.image(),
+            config: view.config(),
+            topics_changed_at: view.topics_changed_at.get(),
+        }
+    }
+}
+
+impl Cluster for GroupCluster {
+    fn topic(&self, name: &str) -> Option<Topic> {
+        let topic = self.image.topics.named(name)?;
+        Some(Topic { id: topic.id, partitions: topic.partition_count() as i32 })
+    }
+
+    fn topic_name(&self, id: Uuid) -> Option<Text> {
+        self.image.topics.with_id(id).map(|topic| Arc::clone(&topic.name))
+    }
+
+    fn racks(&self, partition: PartitionId) -> Vec<&str> {
+        let replicas =
+            self.image.topics.partition(partition).into_iter().flat_map(|it| it.replicas.iter());
+        replicas.filter_map(|id| self.image.brokers.get(id)?.rack.as_deref()).collect()
+    }
+
+    fn topics_version(&self) -> i64 {
+        self.topics_changed_at.0
+    }
+
+    fn group_config(&self, group: &str) -> GroupConfig {
+        let resource = ConfigResource { kind: ResourceKind::Group, name: group.to_owned() };
+        let set = self.image.configs.get(&resource);
+        let own = |name| self.config.group_number(set?, name);
+        // The server's value is here too, because it can change while the coordinator runs.
+        let assignment_interval_ms = self.config.settings.consumer_assignment_interval_ms;
+        GroupConfig {
+            session_timeout_ms: own("consumer.session.timeout.ms"),
+            heartbeat_interval_ms: own("consumer.heartbeat.interval.ms"),
+            assignment_interval_ms: own("consumer.assignment.interval.ms")
+                .or(Some(assignment_interval_ms)),
+        }
+    }
+
+    fn outdated_broker(&self) -> Option<NodeId> {
+        self.image.broker_without(CONSUMER_GROUPS)
+    }
+}
+
+/// The settings of the group coordinators.
+pub fn group_config(settings: &Settings) -> coordinators::Config {
+    coordinators::Config {
+        session_timeout_ms_min: settings.group_session_timeout_ms_min,
+        session_timeout_ms_max: settings.group_session_timeout_ms_max,
+        initial_rebalance_delay_ms: settings.group_initial_rebalance_delay_ms,
+        group_size_max: settings.group_size_max,
+        offset_metadata_max: settings.offset_metadata_bytes_max,
+        offsets_retention_ms: i64::from(settings.offsets_retention_minutes) * 60_000,
+        cleanup_interval_ms: settings.offsets_retention_check_interval_ms,
+        consumer: consumer_config(settings),
+    }
+}
+
+fn consumer_config(settings: &Settings) -> coordinators::ConsumerConfig {
+    // The start has warned of Java classes.
+    let named = settings.consumer_assignors.0.iter().filter_map(|name| Assignor::named(name));
+    let assignors = Some(named.collect::<Vec<_>>()).filter(|known| !known.is_empty());
+    coordinators::ConsumerConfig {
+        session_timeout_ms: settings.consumer_session_timeout_ms,
+        heartbeat_interval_ms: settings.consumer_heartbeat_interval_ms,
+        assignment_interval_ms: settings.consumer_assignment_interval_ms,
+        regex_refresh_interval_ms: settings.consumer_regex_refresh_interval_ms,
+        group_size_max: settings.consumer_group_size_max,
+        assignors: assignors.unwrap_or_else(|| coordinators::ConsumerConfig::default().assignors),
+        migration: match &*settings.consumer_migration_policy.to_ascii_lowercase() {
+            "disabled" => Migration::Disabled,
+            "downgrade" => Migration::Downgrade,
+            "upgrade" => Migration::Upgrade,
+            _ => Migration::Bidirectional,
+        },
+    }
+}

@@ -1,0 +1,51 @@
+//! What the coordinator needs to know of the cluster. The shell answers from its metadata image.
+
+use crate::request::Text;
+use alloc::vec::Vec;
+use flowstone_types::{NodeId, PartitionId, Uuid};
+
+/// The topics, brokers and group configs of the cluster.
+pub trait Cluster {
+    /// The topic with this name.
+    fn topic(&self, name: &str) -> Option<Topic>;
+
+    /// The name of the topic with this id.
+    fn topic_name(&self, id: Uuid) -> Option<Text>;
+
+    /// Whether a topic with this name and id exists. A zero id matches any topic of that name.
+    fn has_topic(&self, name: &str, id: Uuid) -> bool {
+        self.topic(name).is_some_and(|topic| id.is_zero() || topic.id == id)
+    }
+
+    /// The racks of a partition's replicas, in any order.
+    fn racks(&self, partition: PartitionId) -> Vec<&str>;
+
+    /// A metadata offset since which no topic was created, deleted or given more partitions, and no ACL changed.
+    fn topics_version(&self) -> i64;
+
+    /// The configs that are set for this group.
+    fn group_config(&self, group: &str) -> GroupConfig;
+
+    /// A registered broker that cannot coordinate consumer groups. While there is one, no such group is created.
+    fn outdated_broker(&self) -> Option<NodeId>;
+}
+
+/// A topic that exists.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct Topic {
+    /// The topic's id.
+    pub id: Uuid,
+    /// The number of partitions.
+    pub partitions: i32,
+}
+
+/// The configs of one group. A value replaces that of [`ConsumerConfig`](crate::ConsumerConfig).
+#[derive(Clone, Copy, Default, PartialEq, Eq, Debug)]
+pub struct GroupConfig {
+    /// `consumer.session.timeout.ms`.
+    pub session_timeout_ms: Option<i32>,
+    /// `consumer.heartbeat.interval.ms`.
+    pub heartbeat_interval_ms: Option<i32>,
+    /// `consumer.assignment.interval.ms`.
+    pub assignment_interval_ms: Option<i32>,
+}

@@ -1,0 +1,38 @@
+//! Consumer groups (KIP-848): the coordinator assigns the partitions, and each member moves to its target alone.
+//!
+//! A change of members, subscriptions or topics raises the group epoch. The next heartbeat computes a target
+//! assignment for that epoch. A member first revokes what its target lacks. Then it takes the target's epoch, and
+//! gets each new partition once the previous owner has revoked it.
+//!
+//! Invariant: a partition has one owner, which is the member that has it assigned or has yet to revoke it.
+//!
+//! `group` holds the state. All decisions change it through a `draft`, which derives the records. `heartbeat` and
+//! `reconcile` are the protocol. `classic_members` and `migration` let classic members take part.
+
+mod classic_members;
+mod describe;
+mod draft;
+mod group;
+mod hash;
+mod heartbeat;
+mod member;
+mod migration;
+mod pattern;
+mod reconcile;
+mod records;
+mod request;
+mod target;
+
+pub(crate) use draft::{Draft, Previous};
+pub(crate) use group::ConsumerGroup;
+pub use pattern::{PATTERN_BYTES_MAX, Pattern};
+pub(crate) use records::Key;
+pub use records::{
+    ConsumerGroupCurrentMemberAssignmentValue, ConsumerGroupMemberMetadataValue,
+    ConsumerGroupMetadataValue, ConsumerGroupRegularExpressionValue,
+    ConsumerGroupTargetAssignmentMemberValue, ConsumerGroupTargetAssignmentMetadataValue, EntryKey,
+};
+pub use request::{
+    Beat, ConsumerHeartbeat, DescribedConsumer, DescribedConsumerGroup, DescribedTopic, JOIN_EPOCH,
+    LEAVE_EPOCH, ResolvedRegex, STATIC_LEAVE_EPOCH, TopicPartitions,
+};

@@ -1,0 +1,99 @@
+//! The regular expression of a subscription. Its syntax is that of RE2, and it matches whole names.
+
+use crate::error::{Error, Failure};
+use alloc::format;
+use alloc::string::{String, ToString};
+use regex::bytes::{Regex, RegexBuilder};
+
+/// Maximum memory for a compiled expression, and for its cache. A list of a thousand topics needs less.
+pub const PATTERN_BYTES_MAX: usize = 2 << 20;
+
+/// A compiled regular expression. Matching takes linear time.
+#[derive(Debug)]
+pub struct Pattern(Regex);
+
+impl Pattern {
+    /// Compiles `regex`.
+    pub fn new(regex: &str) -> Result<Self, Failure> {
+        let plain = without_quotes(regex);
+        // Alone first: `a)|(b` is valid only between parentheses.
+        let compiled = compile(&plain).and_then(|_| compile(&format!("^(?:{plain})$")));
+        compiled.map(Self).map_err(|error| {
+            let error = error.to_string();
+            let reason = error.rsplit("error: ").next().unwrap_or_default().trim_end_matches('.');
+            let message = format!(
+                "SubscribedTopicRegex `{regex}` is not a valid regular expression: {reason}."
+            );
+            Failure::new(Error::InvalidRegularExpression, message)
+        })
+    }
+
+    /// Whether the whole name of `topic` matches.
+    pub fn matches(&self, topic: &str) -> bool {
+        self.0.is_match(topic.as_bytes())
+    }
+}
+
+/// Topic names are ASCII, and `\w` is far smaller without Unicode. Only classes such as `\pL` need Unicode.
+fn compile(regex: &str) -> Result<Regex, regex::Error> {
+    let build = |unicode| {
+        let mut builder = RegexBuilder::new(regex);
+        builder
+            .unicode(unicode)
+            .size_limit(PATTERN_BYTES_MAX)
+            .dfa_size_limit(PATTERN_BYTES_MAX)
+            .build()
+    };
+    build(false).or_else(|_| build(true))
+}
+
+/// Replaces `\Q...\E`, which Java's `Pattern.quote` writes and the regex crate lacks.
+fn without_quotes(regex: &str) -> String {
+    let mut plain = String::new();
+    let mut rest = regex;
+    while let Some((before, after)) = rest.split_once('\\') {
+        plain.push_str(before);
+        if let Some(quoted) = after.strip_prefix('Q') {
+            let (text, after) = quoted.split_once("\\E").unwrap_or((quoted, ""));
+            plain.push_str(&regex::escape(text));
+            rest = after;
+        } else {
+            let mut escaped = after.chars();
+            plain.push('\\');
+            plain.extend(escaped.next());
+            rest = escaped.as_str();
+        }
+    }
+    plain + rest
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn whole_names_match() {
+        for (regex, yes, no) in [
+            ("a|b.*", "b1", "a1"),
+            ("(^orders-.*)|(^audit)", "orders-1", "audit-1"),
+            (r"\Qa.b\E-\d+", "a.b-12", "axb-12"),
+            (r"a\\Q|q", "q", "a"),
+            (r"(?i)a\pL", "AX", "a1"),
+        ] {
+            let pattern = Pattern::new(regex).unwrap();
+            assert!(pattern.matches(yes) && !pattern.matches(no), "{regex}");
+        }
+        assert!(Pattern::new(r"\w{200}").unwrap().matches(&"x".repeat(200)));
+    }
+
+    #[test]
+    fn invalid_and_huge_expressions_are_refused() {
+        for regex in ["[", "a)|(b", "(?=a)a", "a\\", "((a{100}){100}){100}"] {
+            assert_eq!(
+                Pattern::new(regex).unwrap_err().error,
+                Error::InvalidRegularExpression,
+                "{regex}"
+            );
+        }
+    }
+}

@@ -1,0 +1,164 @@
+//! A group of any type: its offsets, which outlive a change of type, and the state of its protocol.
+//!
+//! Each type has a module of its own. What all types must answer is matched here.
+
+use crate::classic::{ClassicGroup, State};
+use crate::consumer::ConsumerGroup;
+use crate::error::Error;
+use crate::offsets::Offsets;
+use crate::other::OtherGroup;
+use crate::records::{self, Record};
+use crate::request::{OffsetCommit, Text};
+use crate::writes::WriteId;
+use alloc::boxed::Box;
+use alloc::vec::Vec;
+use flowstone_types::{Instant, Timestamp};
+
+#[derive(Debug)]
+pub(crate) struct Group {
+    pub kind: Kind,
+    pub offsets: Offsets,
+    /// The last write that changed the group's type or a consumer group. Answers to members wait for it.
+    pub last_write: WriteId,
+    /// The bytes of the members that the coordinator's total includes.
+    pub bytes_counted: usize,
+}
+
+#[derive(Debug)]
+pub(crate) enum Kind {
+    /// A group that only has offsets is a classic group too.
+    Classic(Box<ClassicGroup>),
+    Consumer(Box<ConsumerGroup>),
+    Other(OtherGroup),
+}
+
+impl Group {
+    /// A group without members and offsets.
+    pub fn new(id: &Text, now: Timestamp) -> Self {
+        Self {
+            kind: Kind::simple(id, now),
+            offsets: Offsets::default(),
+            last_write: WriteId::LOADED,
+            bytes_counted: 0,
+        }
+    }
+
+    /// Whether the group has no offsets and never had a member. It then need not be kept.
+    pub fn is_unused(&self) -> bool {
+        self.offsets.is_empty() && matches!(&self.kind, Kind::Classic(group) if group.is_unused())
+    }
+
+    /// Whether clients are told of this group. An unsupported group with offsets is shown as an empty classic
+    /// group, so that tools can read and delete the offsets.
+    pub fn is_visible(&self) -> bool {
+        !matches!(self.kind, Kind::Other(_)) || !self.offsets.is_empty()
+    }
+}
+
+impl Kind {
+    /// A classic group without a record of its own.
+    pub fn simple(id: &Text, now: Timestamp) -> Self {
+        Self::Classic(Box::new(ClassicGroup::new(id.clone(), now)))
+    }
+
+    /// Kafka's name of the type.
+    pub fn name(&self) -> &'static str {
+        match self {
+            Self::Classic(_) | Self::Other(_) => "classic",
+            Self::Consumer(_) => "consumer",
+        }
+    }
+
+    /// Kafka's name of the state.
+    pub fn state(&self) -> &'static str {
+        match self {
+            Self::Classic(group) => group.state.name(),
+            Self::Consumer(group) => group.state(),
+            Self::Other(_) => State::Empty.name(),
+        }
+    }
+
+    pub fn member_count(&self) -> usize {
+        match self {
+            Self::Classic(group) => group.roster.len(),
+            Self::Consumer(group) => group.members().len(),
+            Self::Other(_) => 0,
+        }
+    }
+
+    /// Whether the group has no members, and no rebalance is in progress.
+    pub fn is_empty(&self) -> bool {
+        match self {
+            Self::Classic(group) => matches!(group.state, State::Empty),
+            Self::Consumer(_) | Self::Other(_) => self.member_count() == 0,
+        }
+    }
+
+    /// The memory for data of clients.
+    pub fn bytes(&self) -> usize {
+        match self {
+            Self::Classic(group) => group.roster.bytes(),
+            Self::Consumer(group) => group.bytes(),
+            Self::Other(_) => 0,
+        }
+    }
+
+    /// No timeout of the group is earlier than this.
+    pub fn wake(&self) -> Instant {
+        match self {
+            Self::Classic(group) => {
+                debug_assert!(
+                    group.wake <= group.earliest_deadline(),
+                    "a time-out would be missed"
+                );
+                group.wake
+            }
+            Self::Consumer(group) => group.wake,
+            Self::Other(_) => Instant::NEVER,
+        }
+    }
+
+    /// Whether the group's tombstones are being written.
+    pub fn is_dead(&self) -> bool {
+        matches!(self, Self::Classic(group) if matches!(group.state, State::Dead))
+    }
+
+    pub fn is_subscribed_to(&self, topic: &str) -> bool {
+        match self {
+            Self::Classic(group) => group.is_subscribed_to(topic),
+            Self::Consumer(group) => group.is_subscribed_to(topic),
+            Self::Other(_) => false,
+        }
+    }
+
+    pub fn may_commit(&self, commit: &OffsetCommit, in_transaction: bool) -> Result<(), Error> {
+        match self {
+            Self::Classic(group) => group.may_commit(commit, in_transaction),
+            Self::Consumer(group) => group.may_commit(commit, in_transaction),
+            Self::Other(_) if commit.generation < 0 => Ok(()),
+            Self::Other(_) => Err(Error::UnknownMemberId),
+        }
+    }
+
+    /// The retention time of offsets counts from here, or from the commit if that is later. `None` if no offset may
+    /// expire now. The members of an unsupported group are unknown, so its time counts from `loaded_at`.
+    ///
+    /// For a classic group, Kafka always counts from the time at which the group became empty. So in Kafka, an offset
+    /// that a tool sets days later is removed within minutes.
+    pub fn retained_since(&self, loaded_at: Timestamp) -> Option<Timestamp> {
+        match self {
+            Self::Classic(group) => group.retained_since(),
+            Self::Consumer(group) => Some(group.empty_since().unwrap_or(Timestamp::NONE)),
+            Self::Other(_) => Some(loaded_at),
+        }
+    }
+
+    /// The tombstones that end the group, without those of its offsets.
+    pub fn tombstones(&self, id: &Text) -> Vec<Record> {
+        match self {
+            Self::Classic(_) => [records::group_tombstone(id)].into(),
+            Self::Consumer(group) => group.tombstones(),
+            Self::Other(group) => group.tombstones(id),
+        }
+    }
+}

@@ -1,0 +1,73 @@
+//! The cluster as the tests' coordinator sees it.
+
+use flowstone_coordinators::{Cluster, GroupConfig, Text, Topic};
+use flowstone_types::{NodeId, PartitionId, Uuid};
+use std::collections::BTreeMap;
+
+#[derive(Clone, Default)]
+pub struct Topics {
+    by_name: BTreeMap<Text, Topic>,
+    deleted: Vec<(Text, Uuid)>,
+    pub racks: BTreeMap<PartitionId, Vec<&'static str>>,
+    pub version: i64,
+    pub group_config: GroupConfig,
+    pub outdated_broker: Option<NodeId>,
+}
+
+impl Topics {
+    /// Creates a topic, or changes its number of partitions.
+    pub fn add(&mut self, name: &str, id: Uuid, partitions: i32) {
+        self.by_name.insert(name.into(), Topic { id, partitions });
+        self.version += 1;
+    }
+
+    pub fn delete(&mut self, name: &str, id: Uuid) {
+        self.by_name.remove(name);
+        self.deleted.push((name.into(), id));
+        self.version += 1;
+    }
+}
+
+impl Cluster for Topics {
+    fn topic(&self, name: &str) -> Option<Topic> {
+        self.by_name.get(name).copied()
+    }
+
+    fn topic_name(&self, id: Uuid) -> Option<Text> {
+        self.by_name.iter().find(|(_, topic)| topic.id == id).map(|(name, _)| name.clone())
+    }
+
+    /// Tests of offsets need not create their topics.
+    fn has_topic(&self, name: &str, id: Uuid) -> bool {
+        !self.deleted.iter().any(|(gone, its)| **gone == *name && (id.is_zero() || id == *its))
+    }
+
+    fn racks(&self, partition: PartitionId) -> Vec<&str> {
+        self.racks.get(&partition).cloned().unwrap_or_default()
+    }
+
+    fn topics_version(&self) -> i64 {
+        self.version
+    }
+
+    fn group_config(&self, _: &str) -> GroupConfig {
+        self.group_config
+    }
+
+    fn outdated_broker(&self) -> Option<NodeId> {
+        self.outdated_broker
+    }
+}
+
+/// A random source with a seed (SplitMix64).
+pub struct Dice(pub u64);
+
+impl Dice {
+    pub fn below(&mut self, count: usize) -> usize {
+        self.0 = self.0.wrapping_add(0x9e37_79b9_7f4a_7c15);
+        let mut bits = self.0;
+        bits = (bits ^ (bits >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
+        bits = (bits ^ (bits >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
+        ((bits ^ (bits >> 31)) % count as u64) as usize
+    }
+}
