@@ -112,6 +112,9 @@ pub fn start(control: &Control, machine: MachineId, shards: usize, memory_bytes:
         ("offsets.topic.num.partitions", "3"),
         // As soon as the broker looks after its logs, once a second.
         ("log.retention.check.interval.ms", "500"),
+        // Committed offsets are compacted once a second.
+        ("log.cleaner.backoff.ms", "0"),
+        ("log.cleaner.max.compaction.lag.ms", "300"),
         // A run is over in the time that Kafka waits for a group's first members.
         ("group.initial.rebalance.delay.ms", "50"),
         ("group.min.session.timeout.ms", "100"),

@@ -7,6 +7,7 @@
 mod member;
 mod operator;
 mod settle;
+mod table;
 mod witness;
 
 use std::rc::Rc;
@@ -69,7 +70,9 @@ pub fn play(world: &World) -> Stats {
         has_spares: has_operator,
     };
     let many = (draw(8) == 0).then_some(MANY_PARTITIONS);
-    let options = OPTIONS.into_iter().filter(|_| draw(2) == 0).chain(many);
+    let writer = (draw(2) == 0).then(Rc::<table::Writer>::default);
+    let cleaner = writer.as_ref().map(|_| table::EAGER_CLEANER);
+    let options = OPTIONS.into_iter().filter(|_| draw(2) == 0).chain(many).chain(cleaner);
     let properties: String = options.chain([SHORT_SESSIONS, PATIENT_STARTS]).collect();
     let members: Rc<[Member]> = layout.members(world, &properties, || 1 + draw(2) as usize).into();
     let has_retention = draw(4) == 0;
@@ -106,6 +109,9 @@ pub fn play(world: &World) -> Stats {
         for (machine, client) in clients {
             control.spawn_on(machine, client);
         }
+        if let Some(writer) = &writer {
+            control.spawn_on(desk, Rc::clone(writer).run(brokers.into()));
+        }
         if has_operator {
             control.spawn_on(desk, Rc::clone(&operator).run());
         }
@@ -140,7 +146,11 @@ pub fn play(world: &World) -> Stats {
         operator.stop().await;
         workload.all_are_served().await;
         workload.stop().await;
-        settle::settles(&control, &operator, members[0].witness()).await;
+        let table = match writer {
+            Some(writer) => writer.stop().await,
+            None => table::Table::new(),
+        };
+        settle::settles(&control, &operator, members[0].witness(), &table).await;
         workload.final_check().await;
         (stats.sent, stats.acknowledged) = workload.counts();
         stats

@@ -7,13 +7,14 @@ use bytes::Bytes;
 use flowstone_metadata::Image;
 use flowstone_runtime::sim::Control;
 use flowstone_runtime::{now, sleep};
-use flowstone_types::{NodeId, Offset, PartitionId};
+use flowstone_types::{NodeId, Offset, PartitionId, is_compacted_internal_topic};
 use flowstone_wire::messages::FetchRequest;
 use flowstone_wire::messages::fetch_request::{FetchPartition, FetchTopic};
 use flowstone_wire::{ErrorCode, topic_name};
 
 use super::member::Member;
 use super::operator::Operator;
+use super::table::{TABLE, Table, table_of};
 use super::witness::Witness;
 use crate::link::Link;
 use crate::workload::code;
@@ -24,13 +25,13 @@ const SETTLES_WITHIN: Duration = Duration::from_mins(1);
 const LOOK: Duration = Duration::from_millis(100);
 
 /// Waits until every node follows the metadata, no reassignment is under way, and every replica is in sync and has the same
-/// bytes as its leader.
-pub async fn settles(control: &Control, operator: &Operator, witness: &Witness) {
+/// bytes as its leader. Replicas of a compacted topic have the same last values; those of [`TABLE`] have `table`.
+pub async fn settles(control: &Control, operator: &Operator, witness: &Witness, table: &Table) {
     let (until, (_, offset)) = (now().after(SETTLES_WITHIN), witness.image());
     loop {
         operator.tidy().await;
         let members = operator.in_service();
-        let Err(what) = is_settled(control, &members, witness, offset).await else { return };
+        let Err(what) = is_settled(control, &members, witness, offset, table).await else { return };
         assert!(now() < until, "not settled after {SETTLES_WITHIN:?}: {what}");
         sleep(LOOK).await;
     }
@@ -41,6 +42,7 @@ async fn is_settled(
     members: &[&Member],
     witness: &Witness,
     offset: Offset,
+    table: &Table,
 ) -> Result<(), String> {
     let (image, _) = witness.image();
     for member in members {
@@ -68,9 +70,22 @@ async fn is_settled(
                 return Err(format!("{}-{index} has the replicas {states:?}", topic.name));
             }
             let start = states.iter().map(|it| it.start).max().expect("it has replicas");
-            let mut first = None;
+            let is_compacted = *topic.name == *TABLE || is_compacted_internal_topic(&topic.name);
+            let (mut first, mut expected) = (None, (*topic.name == *TABLE).then(|| table.clone()));
             for member in members.iter().filter(|it| told.replicas.contains(&NodeId(it.id))) {
                 let log = read(control, member, &image, id, start, end).await?;
+                if is_compacted {
+                    // No assertion: a pass may have come between two fetches.
+                    let found = table_of(&log);
+                    let expected = expected.get_or_insert_with(|| found.clone());
+                    if found != *expected {
+                        let (name, node) = (&topic.name, member.id);
+                        return Err(format!(
+                            "{name}-{index} has {found:?} on node {node}, not {expected:?}"
+                        ));
+                    }
+                    continue;
+                }
                 let is_equal = *first.get_or_insert_with(|| log.clone()) == log;
                 assert!(is_equal, "{}-{index} has other bytes on node {}", topic.name, member.id);
             }
