@@ -18,7 +18,8 @@ mod wire;
 
 pub use bytes_in::pieces;
 pub use flowstone_held::{Counting, most_held};
-pub use mutate::{Random, mutate};
+pub use flowstone_random::Random;
+pub use mutate::mutate;
 
 /// Something that reads bytes from outside.
 #[derive(Debug)]

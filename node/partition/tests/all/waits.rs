@@ -2,6 +2,7 @@
 
 use crate::support::*;
 use flowstone_partition::*;
+use flowstone_random::Random;
 use flowstone_types::{Instant, LeaderEpoch, Offset};
 use std::time::Duration;
 
@@ -174,20 +175,20 @@ fn a_leader_that_becomes_a_follower_dismisses_its_producers() {
 #[test]
 fn random_waits_are_told_as_a_plain_list_tells_them() {
     for seed in 0..1_000 {
-        let mut random = Random(seed);
+        let mut random = Random::new(seed);
         let mut sut = alone();
         let mut end = 10;
         let mut waiting: Vec<(i64, Instant, u32)> = Vec::new();
         let mut listening: Vec<(WaitKey, Instant, char)> = Vec::new();
         for number in 0..60 {
-            let deadline = sut.now.after(Duration::from_secs(random.below(20)));
-            match random.below(8) {
+            let deadline = sut.now.after(Duration::from_secs(random.between(0, 20)));
+            match random.between(0, 8) {
                 0 | 1 => {
-                    end += 1 + random.below(3).cast_signed();
+                    end += 1 + random.between(0, 3).cast_signed();
                     assert_eq!(sut.append_undurably(end), []);
                 }
                 2 | 3 => {
-                    let wanted = end - random.below(5).cast_signed();
+                    let wanted = end - random.between(0, 5).cast_signed();
                     let told = sut.replica.await_acks(Acks::All, Offset(wanted), deadline, number);
                     if wanted <= sut.high_watermark() {
                         assert_eq!(told, Some((number, Ok(()))), "seed {seed}");
@@ -203,11 +204,11 @@ fn random_waits_are_told_as_a_plain_list_tells_them() {
                     listening.push((key, deadline, wake));
                 }
                 5 if !listening.is_empty() => {
-                    let place = random.below(listening.len() as u64) as usize;
+                    let place = random.below(listening.len());
                     sut.replica.forget(listening.remove(place).0);
                 }
                 5 | 6 => {
-                    let effects = sut.tick(Duration::from_secs(random.below(5)));
+                    let effects = sut.tick(Duration::from_secs(random.between(0, 5)));
                     let is_late = |deadline: &Instant| *deadline <= sut.now;
                     let late = waiting.extract_if(.., |(_, deadline, _)| is_late(deadline));
                     let late: Vec<_> =
@@ -222,7 +223,7 @@ fn random_waits_are_told_as_a_plain_list_tells_them() {
                 }
                 _ => {
                     let before = sut.high_watermark();
-                    let effects = sut.durable(end - random.below(3).cast_signed());
+                    let effects = sut.durable(end - random.between(0, 3).cast_signed());
                     let reached = sut.high_watermark();
                     let done = waiting.extract_if(.., |(wanted, ..)| *wanted <= reached);
                     let done: Vec<_> = done.map(|(.., number)| (number, Ok(()))).collect();
@@ -233,17 +234,5 @@ fn random_waits_are_told_as_a_plain_list_tells_them() {
                 }
             }
         }
-    }
-}
-
-/// splitmix64.
-struct Random(u64);
-
-impl Random {
-    fn below(&mut self, bound: u64) -> u64 {
-        self.0 = self.0.wrapping_add(0x9e37_79b9_7f4a_7c15);
-        let mut bits = (self.0 ^ (self.0 >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
-        bits = (bits ^ (bits >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
-        (bits ^ (bits >> 31)) % bound
     }
 }

@@ -7,7 +7,6 @@ mod disk;
 mod filesystem;
 mod network;
 mod ports;
-mod random;
 
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
@@ -18,9 +17,9 @@ pub use cluster::{CLUSTER_ID, Cluster, Layout, PATIENCE};
 pub use daemon::{Daemon, Launch};
 pub use disk::AfterFailure;
 pub use filesystem::{FileSystem, Kind, run};
+pub use flowstone_random::Random;
 pub use network::{CLIENTS, Network, Rule};
 pub use ports::free_listener;
-pub use random::Random;
 
 use crate::cgroup::Cgroup;
 use crate::report::Figures;

@@ -1,6 +1,7 @@
-//! A scenario's random source: SplitMix64, the same choices for the same seed on every machine.
+//! Random numbers for tests and test tools: SplitMix64. A seed gives the same numbers on every machine.
 
-/// See the file.
+/// A source of random numbers.
+#[derive(Clone, Debug)]
 pub struct Random(u64);
 
 impl Random {
@@ -23,6 +24,11 @@ impl Random {
         from + self.bits() % (to - from)
     }
 
+    /// A number below `end`, which is at least 1.
+    pub fn below(&mut self, end: usize) -> usize {
+        self.between(0, end as u64) as usize
+    }
+
     /// True once in `n` times.
     pub fn one_in(&mut self, n: u64) -> bool {
         self.between(0, n) == 0
@@ -30,10 +36,11 @@ impl Random {
 
     /// One of these, which are some.
     pub fn pick<'a, T>(&mut self, from: &'a [T]) -> &'a T {
-        &from[self.between(0, from.len() as u64) as usize]
+        &from[self.below(from.len())]
     }
 
     /// A source of its own for another thread.
+    #[must_use]
     pub fn fork(&mut self) -> Self {
         Self(self.bits())
     }
