@@ -105,6 +105,11 @@ impl Link {
         self.in_time(timeout, call).await
     }
 
+    /// Opens the connection, if it is not open.
+    pub async fn connect(&self, timeout: Duration) -> Result<(), CallError> {
+        self.in_time(timeout, async |_| Ok(())).await
+    }
+
     /// The lowest and the highest level of a feature that the peer supports.
     pub async fn supported_feature(
         &self,

@@ -6,90 +6,18 @@ use crate::shard::Shard;
 use bytes::Bytes;
 use flowstone_base::refusal::Refusal;
 use flowstone_links::{Address, Links};
-use flowstone_schema::{Request, schema};
 use flowstone_types::PartitionId;
-use flowstone_wire::ErrorCode;
+use flowstone_wire::messages::ProduceRequest;
+use flowstone_wire::messages::produce_request::{PartitionProduceData, TopicProduceData};
+use flowstone_wire::{ErrorCode, topic_name};
+use std::ops::RangeInclusive;
 use std::rc::Rc;
 use std::time::Duration;
 
 /// How long the leader waits for the in-sync replicas.
 const COMMIT_MAX: Duration = Duration::from_secs(10);
-
-schema! {
-    /// Produce, in the versions that have the names of topics.
-    message ProduceRequest = 0, versions 9..=12, flexible 9 {
-        /// None.
-        transactional_id: Option<String>,
-        /// All in-sync replicas.
-        acks: i16 = -1,
-        /// How long the leader waits for them.
-        timeout_ms: i32,
-        /// The topics.
-        topic_data: Vec<TopicData>,
-    }
-
-    /// A topic of [`ProduceRequest`].
-    struct TopicData {
-        /// Its name.
-        name: String,
-        /// Its partitions.
-        partition_data: Vec<PartitionData>,
-    }
-
-    /// A partition of [`ProduceRequest`].
-    struct PartitionData {
-        /// Its index.
-        index: i32,
-        /// The batch.
-        records: Option<Bytes>,
-    }
-
-    /// Answers [`ProduceRequest`].
-    message ProduceResponse = 0, versions 9..=12, flexible 9 {
-        /// The topics.
-        responses: Vec<TopicResponse>,
-        /// How long the request was throttled.
-        throttle_time_ms: i32,
-    }
-
-    /// A topic of [`ProduceResponse`].
-    struct TopicResponse {
-        /// Its name.
-        name: String,
-        /// Its partitions.
-        partition_responses: Vec<PartitionResponse>,
-    }
-
-    /// A partition of [`ProduceResponse`].
-    struct PartitionResponse {
-        /// Its index.
-        index: i32,
-        /// The error.
-        error_code: i16,
-        /// The offset of the batch.
-        base_offset: i64,
-        /// Its time, if the broker sets it.
-        log_append_time_ms: i64,
-        /// The start of the log.
-        log_start_offset: i64,
-        /// The records that were refused.
-        record_errors: Vec<RecordError>,
-        /// The text of the error.
-        error_message: Option<String>,
-    }
-
-    /// A record that was refused.
-    struct RecordError {
-        /// Its place in the batch.
-        batch_index: i32,
-        /// The reason.
-        batch_index_error_message: Option<String>,
-    }
-}
-
-impl Request for ProduceRequest {
-    type Response = ProduceResponse;
-}
+/// The versions of Produce that have the names of topics.
+const VERSIONS: RangeInclusive<i16> = 9..=12;
 
 /// Returns once all in-sync replicas have the batch. The error is for the log.
 pub async fn produce(
@@ -114,16 +42,14 @@ pub async fn produce(
     drop(image);
     let address = Address { host: broker.endpoint.host, port: broker.endpoint.port };
     links.retain(|known| *known == address);
-    let data = PartitionData { index: id.index, records: Some(batch), ..PartitionData::default() };
-    let topic =
-        TopicData { name: name.to_owned(), partition_data: vec![data], ..TopicData::default() };
-    let request = ProduceRequest {
-        transactional_id: None,
-        timeout_ms: COMMIT_MAX.as_millis() as i32,
-        topic_data: vec![topic],
-        ..ProduceRequest::default()
-    };
-    let response = links.to(&address).call(&request, 2 * COMMIT_MAX).await;
+    let data = PartitionProduceData::default().with_index(id.index).with_records(Some(batch));
+    let topic = TopicProduceData::default().with_name(topic_name(name));
+    let request = ProduceRequest::default()
+        .with_transactional_id(None)
+        .with_acks(-1)
+        .with_timeout_ms(COMMIT_MAX.as_millis() as i32)
+        .with_topic_data(vec![topic.with_partition_data(vec![data])]);
+    let response = links.to(&address).call_kafka(VERSIONS, &request, 2 * COMMIT_MAX).await;
     let response = response.map_err(|error| away(error.to_string()))?;
     let answer = response.responses.first().and_then(|topic| topic.partition_responses.first());
     let code = answer.and_then(|answer| ErrorCode::from_number(answer.error_code));

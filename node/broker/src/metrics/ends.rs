@@ -3,11 +3,14 @@
 use super::scrape::ReadableEnds;
 use crate::shard::Shard;
 use flowstone_replicas::replication::broker_address;
-use flowstone_replicas::replication::messages::{AskedPartition, AskedTopic, ListOffsetsRequest};
 use flowstone_runtime::local::oneshot;
 use flowstone_runtime::spawn;
 use flowstone_types::NodeId;
+use flowstone_wire::messages::list_offsets_request::{ListOffsetsPartition, ListOffsetsTopic};
+use flowstone_wire::messages::{BrokerId, ListOffsetsRequest};
+use flowstone_wire::topic_name;
 use std::collections::{BTreeMap, BTreeSet};
+use std::ops::RangeInclusive;
 use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
@@ -18,6 +21,8 @@ const WAIT_MAX: Duration = Duration::from_secs(2);
 
 /// The high watermark, if a consumer asks.
 const LATEST: i64 = -1;
+/// The versions of ListOffsets that are used.
+const VERSIONS: RangeInclusive<i16> = 8..=10;
 
 /// The partitions of one leader, by topic.
 type Partitions = BTreeMap<Arc<str>, BTreeSet<i32>>;
@@ -37,7 +42,7 @@ pub async fn ask(shard: &Rc<Shard>, wanted: Wanted) -> ReadableEnds {
         let (done, answer) = oneshot();
         spawn(async move {
             let request = request(&partitions);
-            let answer = link.call(&request, WAIT_MAX).await;
+            let answer = link.call_kafka(VERSIONS, &request, WAIT_MAX).await;
             let _ = done.send(answer.map(|answer| (shard, leader, answer)));
         });
         coming.push(answer);
@@ -52,7 +57,7 @@ pub async fn ask(shard: &Rc<Shard>, wanted: Wanted) -> ReadableEnds {
             }
         };
         for topic in answer.topics {
-            let of_topic = ends.entry(Arc::from(topic.name)).or_default();
+            let of_topic = ends.entry(Arc::from(topic.name.as_str())).or_default();
             for partition in topic.partitions {
                 let by = format_args!("broker {}", leader.0);
                 shard.own_rights.note(partition.error_code, by, "Describe on all topics");
@@ -66,16 +71,13 @@ pub async fn ask(shard: &Rc<Shard>, wanted: Wanted) -> ReadableEnds {
 }
 
 fn request(partitions: &Partitions) -> ListOffsetsRequest {
-    let partition = |index: &i32| AskedPartition {
-        partition_index: *index,
-        timestamp: LATEST,
-        ..AskedPartition::default()
+    let partition = |index: &i32| {
+        ListOffsetsPartition::default().with_partition_index(*index).with_timestamp(LATEST)
     };
-    let topic = |(name, partitions): (&Arc<str>, &BTreeSet<i32>)| AskedTopic {
-        name: name.to_string(),
-        partitions: partitions.iter().map(partition).collect(),
-        ..AskedTopic::default()
+    let topic = |(name, partitions): (&Arc<str>, &BTreeSet<i32>)| {
+        let partitions = partitions.iter().map(partition).collect();
+        ListOffsetsTopic::default().with_name(topic_name(name)).with_partitions(partitions)
     };
     let topics = partitions.iter().map(topic).collect();
-    ListOffsetsRequest { topics, ..ListOffsetsRequest::default() }
+    ListOffsetsRequest::default().with_replica_id(BrokerId(-1)).with_topics(topics)
 }

@@ -18,7 +18,6 @@ mod fetcher;
 mod follower_session;
 mod isr_changes;
 mod lanes;
-pub mod messages;
 mod ranges;
 #[cfg(test)]
 mod tests;

@@ -2,13 +2,16 @@
 
 use super::broker_address;
 use super::context::Context;
-use super::messages::{AskedPartition, AskedTopic, ListOffsetsRequest};
 use crate::partition::Partition;
 use flowstone_links::Links;
 use flowstone_partition::LeaderRange;
 use flowstone_runtime::spawn;
 use flowstone_types::{LeaderEpoch, NodeId, Offset, PartitionId};
+use flowstone_wire::messages::list_offsets_request::{ListOffsetsPartition, ListOffsetsTopic};
+use flowstone_wire::messages::{BrokerId, ListOffsetsRequest};
+use flowstone_wire::topic_name;
 use std::collections::BTreeMap;
+use std::ops::RangeInclusive;
 use std::rc::Rc;
 use std::time::Duration;
 use tracing::debug;
@@ -17,6 +20,8 @@ use tracing::debug;
 const LATEST: i64 = -1;
 /// The first offset on the leader's disks.
 const EARLIEST_LOCAL: i64 = -4;
+/// The versions of ListOffsets that have `EARLIEST_LOCAL`.
+const VERSIONS: RangeInclusive<i16> = 8..=10;
 
 /// A replica that asks, and the leader epoch in which it does.
 type Asking = (Rc<Partition>, LeaderEpoch);
@@ -74,26 +79,25 @@ async fn offsets(
     let link = links.to(&address.ok_or("the leader is not registered")?);
     let timeout = config.settings.replica_socket_timeout_ms;
     let timeout = Duration::from_millis(timeout.max(0).unsigned_abs().into());
-    let asked = |(partition, epoch): &Asking| AskedPartition {
-        partition_index: partition.id.index,
-        current_leader_epoch: epoch.0,
-        timestamp,
-        ..AskedPartition::default()
+    let asked = |(partition, epoch): &Asking| {
+        ListOffsetsPartition::default()
+            .with_partition_index(partition.id.index)
+            .with_current_leader_epoch(epoch.0)
+            .with_timestamp(timestamp)
     };
-    let topics = all.chunk_by(|a, b| a.0.id.topic == b.0.id.topic).map(|of_topic| AskedTopic {
-        name: of_topic[0].0.topic.to_string(),
-        partitions: of_topic.iter().map(asked).collect(),
-        ..AskedTopic::default()
+    let topics = all.chunk_by(|a, b| a.0.id.topic == b.0.id.topic).map(|of_topic| {
+        ListOffsetsTopic::default()
+            .with_name(topic_name(&of_topic[0].0.topic))
+            .with_partitions(of_topic.iter().map(asked).collect())
     });
-    let request = ListOffsetsRequest {
-        replica_id: context.base.node.id.0,
-        topics: topics.collect(),
-        ..ListOffsetsRequest::default()
-    };
-    let response = link.call(&request, timeout).await.map_err(|error| error.to_string())?;
+    let request = ListOffsetsRequest::default()
+        .with_replica_id(BrokerId(context.base.node.id.0))
+        .with_topics(topics.collect());
+    let response = link.call_kafka(VERSIONS, &request, timeout).await;
+    let response = response.map_err(|error| error.to_string())?;
     let mut found = Found::new();
     for topic in response.topics {
-        let of_topic = found.entry(topic.name).or_default();
+        let of_topic = found.entry(topic.name.to_string()).or_default();
         for answer in topic.partitions {
             let by = format_args!("broker {}", leader.0);
             context.base.own_rights.note(answer.error_code, by, "Describe on all topics");

@@ -1,15 +1,22 @@
 //! A client of the daemon that says exactly what a test wants: no sessions, no retries.
 
 use super::ask;
-use bytes::{Buf, Bytes};
+use bytes::Bytes;
 use flowstone_batch::BatchBuilder;
 use flowstone_types::{Offset, Timestamp};
+use flowstone_wire::client::{Request, decode, encode};
+use flowstone_wire::messages::create_topics_request::CreatableTopic;
+use flowstone_wire::messages::fetch_request::{FetchPartition, FetchTopic};
+use flowstone_wire::messages::produce_request::{PartitionProduceData, TopicProduceData};
+use flowstone_wire::messages::{CreateTopicsRequest, FetchRequest, ProduceRequest};
+use flowstone_wire::topic_name;
 use std::net::TcpStream;
 use std::time::{SystemTime, UNIX_EPOCH};
 
-const PRODUCE: i16 = 0;
-const FETCH: i16 = 1;
-const CREATE_TOPICS: i16 = 19;
+/// The length prefix, and a request header without a client id.
+const HEADER_BYTES: usize = 14;
+const PRODUCE_VERSION: i16 = 3;
+const FETCH_VERSION: i16 = 4;
 
 /// One batch with one record of `bytes`.
 pub fn batch(bytes: usize) -> Bytes {
@@ -19,56 +26,47 @@ pub fn batch(bytes: usize) -> Bytes {
     batch.build()
 }
 
-fn put_text(body: &mut Vec<u8>, text: &str) {
-    body.extend((text.len() as u16).to_be_bytes());
-    body.extend(text.as_bytes());
+fn body<R: Request>(version: i16, request: &R) -> Vec<u8> {
+    encode(request, version, 0, None).unwrap()[HEADER_BYTES..].to_vec()
 }
 
-fn put_count(body: &mut Vec<u8>, count: usize) {
-    body.extend((count as u32).to_be_bytes());
+/// `None` if the connection ends before the response.
+fn call<R: Request>(stream: &mut TcpStream, version: i16, request: &R) -> Option<R::Response> {
+    let answer = ask(stream, R::KEY, version, &body(version, request))?;
+    Some(decode::<R>(version, [vec![0; 4], answer].concat().into()).unwrap())
 }
 
 /// Creates a topic (version 2).
 pub fn create_topic(stream: &mut TcpStream, topic: &str, partitions: i32) {
-    let mut body = Vec::new();
-    put_count(&mut body, 1);
-    put_text(&mut body, topic);
-    body.extend(partitions.to_be_bytes());
-    body.extend(1_i16.to_be_bytes());
-    put_count(&mut body, 0); // No assignments,
-    put_count(&mut body, 0); // no configs.
-    body.extend(10_000_i32.to_be_bytes());
-    body.push(0);
-    let mut answer = Bytes::from(ask(stream, CREATE_TOPICS, 2, &body).unwrap());
-    answer.advance(4 + 4 + 2 + topic.len());
-    assert_eq!(answer.get_i16(), 0, "created");
+    let topic = CreatableTopic::default().with_name(topic_name(topic));
+    let topic = topic.with_num_partitions(partitions).with_replication_factor(1);
+    let request = CreateTopicsRequest::default().with_topics(vec![topic]).with_timeout_ms(10_000);
+    assert_eq!(call(stream, 2, &request).unwrap().topics[0].error_code, 0, "created");
+}
+
+fn produce_request(topic: &str, batches: &[(i32, Bytes)]) -> ProduceRequest {
+    let data = batches.iter().map(|(partition, batch)| {
+        PartitionProduceData::default().with_index(*partition).with_records(Some(batch.clone()))
+    });
+    let topic = TopicProduceData::default().with_name(topic_name(topic));
+    ProduceRequest::default()
+        .with_transactional_id(None)
+        .with_acks(-1)
+        .with_timeout_ms(30_000)
+        .with_topic_data(vec![topic.with_partition_data(data.collect())])
 }
 
 /// The body of a Produce request (version 3, acks=all) with one batch for each of these partitions.
 pub fn produce_body(topic: &str, batches: &[(i32, Bytes)]) -> Vec<u8> {
-    let mut body = (-1_i16).to_be_bytes().to_vec(); // No transaction.
-    body.extend((-1_i16).to_be_bytes());
-    body.extend(30_000_i32.to_be_bytes());
-    put_count(&mut body, 1);
-    put_text(&mut body, topic);
-    put_count(&mut body, batches.len());
-    for (partition, batch) in batches {
-        body.extend(partition.to_be_bytes());
-        put_count(&mut body, batch.len());
-        body.extend(batch);
-    }
-    body
+    body(PRODUCE_VERSION, &produce_request(topic, batches))
 }
 
 /// Appends one batch to each of these partitions; `None` where no answer came.
 pub fn produce(stream: &mut TcpStream, topic: &str, batches: &[(i32, Bytes)]) -> Option<()> {
-    let mut answer = Bytes::from(ask(stream, PRODUCE, 3, &produce_body(topic, batches))?);
-    answer.advance(4 + 2 + topic.len() + 4);
-    for _ in batches {
-        answer.advance(4);
-        assert_eq!(answer.get_i16(), 0, "appended");
-        answer.advance(8 + 8);
-    }
+    let response = call(stream, PRODUCE_VERSION, &produce_request(topic, batches))?;
+    let partitions = response.responses[0].partition_responses.iter();
+    let errors: Vec<i16> = partitions.map(|partition| partition.error_code).collect();
+    assert_eq!(errors, vec![0; batches.len()], "appended");
     Some(())
 }
 
@@ -106,46 +104,40 @@ pub struct Fetched {
 }
 
 impl Fetch<'_> {
+    fn request(&self) -> FetchRequest {
+        let topics = self.from.iter().map(|(topic, partition, offset)| {
+            let partition = FetchPartition::default()
+                .with_partition(*partition)
+                .with_fetch_offset(*offset)
+                .with_partition_max_bytes(self.partition_bytes);
+            FetchTopic::default().with_topic(topic_name(topic)).with_partitions(vec![partition])
+        });
+        FetchRequest::default()
+            .with_max_wait_ms(self.max_wait_ms)
+            .with_min_bytes(self.min_bytes)
+            .with_max_bytes(self.max_bytes)
+            .with_topics(topics.collect())
+    }
+
     /// The request's body (version 4).
     pub fn body(&self) -> Vec<u8> {
-        let mut body = (-1_i32).to_be_bytes().to_vec(); // A consumer.
-        for number in [self.max_wait_ms, self.min_bytes, self.max_bytes] {
-            body.extend(number.to_be_bytes());
-        }
-        body.push(0);
-        put_count(&mut body, self.from.len());
-        for (topic, partition, offset) in self.from {
-            put_text(&mut body, topic);
-            put_count(&mut body, 1);
-            body.extend(partition.to_be_bytes());
-            body.extend(offset.to_be_bytes());
-            body.extend(self.partition_bytes.to_be_bytes());
-        }
-        body
+        body(FETCH_VERSION, &self.request())
     }
 
     /// Asks, and waits for the response.
     pub fn ask(&self, stream: &mut TcpStream) -> Vec<Fetched> {
-        let mut answer = Bytes::from(ask(stream, FETCH, 4, &self.body()).expect("an answer"));
-        answer.advance(4);
-        let mut fetched = Vec::new();
-        for _ in 0..answer.get_i32() {
-            let name = usize::from(answer.get_u16());
-            answer.advance(name);
-            for _ in 0..answer.get_i32() {
-                let (partition, error) = (answer.get_i32(), answer.get_i16());
-                answer.advance(8 + 8);
-                assert!(answer.get_i32() <= 0, "nothing aborted");
-                let bytes = answer.get_i32().max(0) as usize;
-                answer.advance(bytes);
-                fetched.push(Fetched { partition, error, bytes });
-            }
-        }
-        fetched
+        let response = call(stream, FETCH_VERSION, &self.request()).expect("an answer");
+        let partitions = response.responses.into_iter().flat_map(|topic| topic.partitions);
+        let fetched = partitions.map(|it| {
+            assert!(it.aborted_transactions.is_none_or(|all| all.is_empty()), "nothing aborted");
+            let bytes = it.records.map_or(0, |records| records.len());
+            Fetched { partition: it.partition_index, error: it.error_code, bytes }
+        });
+        fetched.collect()
     }
 
     /// Sends the request, and reads nothing.
     pub fn send(&self, stream: &mut TcpStream) {
-        super::send(stream, FETCH, 4, &self.body()).expect("it is taken");
+        super::send(stream, FetchRequest::KEY, FETCH_VERSION, &self.body()).expect("it is taken");
     }
 }
