@@ -53,7 +53,7 @@ impl Mechanism {
     }
 
     /// The salted password. This is the slow step: about 1 ms for 4096 iterations.
-    pub(super) fn salted(self, password: &str, salt: &[u8], iterations: NonZeroU32) -> Vec<u8> {
+    pub fn salted(self, password: &str, salt: &[u8], iterations: NonZeroU32) -> Vec<u8> {
         crypto::pbkdf2(self.hash(), password.as_bytes(), salt, iterations, self.hash_bytes())
     }
 }

@@ -25,6 +25,15 @@ pub enum Failure {
         /// What happened.
         cause: String,
     },
+    /// The broker runs, but has not answered a request that it passes on to the active controller.
+    #[error(
+        "no answer from an active controller in time (--timeout), although {address} answers\n\
+         More than half of the voters must run. `flowstone cluster quorum` shows them."
+    )]
+    NoController {
+        /// The broker, as host:port.
+        address: String,
+    },
     /// The broker said no.
     #[error("{}", refusal(.what, *.code, .message.as_deref()))]
     Refused {
@@ -62,7 +71,7 @@ Exit status:
   0  done
   1  failed
   2  wrong usage
-  3  the broker cannot be reached
+  3  the broker or the active controller cannot be reached
   4  the broker refused: the message has Kafka's error code
   5  files are damaged (log dump, audit verify)
   78 the FIPS build has no usable module";
@@ -98,7 +107,7 @@ impl Failure {
     pub const fn status(&self) -> u8 {
         match self {
             Self::Usage(_) => 2,
-            Self::Unreachable { .. } => 3,
+            Self::Unreachable { .. } | Self::NoController { .. } => 3,
             Self::Refused { .. } | Self::Unsupported { .. } => 4,
             Self::Damaged(_) => 5,
             Self::Fips(_) => fips::EXIT_UNUSABLE,
@@ -109,7 +118,7 @@ impl Failure {
     pub fn may_pass(&self) -> bool {
         match self {
             Self::Refused { code, .. } => is_retriable(*code),
-            Self::Unreachable { .. } => true,
+            Self::Unreachable { .. } | Self::NoController { .. } => true,
             Self::Usage(_) | Self::Unsupported { .. } | Self::Damaged(_) | Self::Fips(_) => false,
         }
     }

@@ -99,12 +99,15 @@ enum Command {
     RandomUuid,
     /// Show whether a node's log directories are formatted, and for which cluster and node
     Info(commands::format::Info),
-    /// Create, list, describe, alter and delete topics
+    /// Create, list, describe, alter, trim and delete topics
     #[command(subcommand)]
     Topics(commands::topics::Topics),
     /// Describe, set and delete the configs of topics and brokers
     #[command(subcommand)]
     Configs(commands::configs::Configs),
+    /// Move replicas, change the replication factor, and elect leaders
+    #[command(subcommand)]
+    Partitions(commands::partitions::Partitions),
     /// Send lines of standard input as records
     Produce(commands::produce::Produce),
     /// Print records
@@ -112,9 +115,24 @@ enum Command {
     /// List, describe, reset and delete consumer groups
     #[command(subcommand)]
     Groups(commands::groups::Groups),
-    /// Show the cluster: id, brokers, quorum, API versions, log directories
+    /// Show the cluster: health, id, brokers, quorum, API versions, log directories
     #[command(subcommand)]
     Cluster(commands::cluster::ClusterCommand),
+    /// Add and remove voters of the metadata quorum
+    #[command(subcommand)]
+    Quorum(commands::quorum::QuorumCommand),
+    /// List, upgrade and downgrade feature levels
+    #[command(subcommand)]
+    Features(commands::features::Features),
+    /// List, add and remove ACLs
+    #[command(subcommand)]
+    Acls(commands::acls::Acls),
+    /// List, set and delete SCRAM users
+    #[command(subcommand)]
+    Users(commands::users::Users),
+    /// List, set and delete client quotas
+    #[command(subcommand)]
+    Quotas(commands::quotas::Quotas),
     /// Read a node's files (never changes them)
     #[command(subcommand)]
     Log(commands::log::Log),
@@ -182,6 +200,12 @@ fn main() -> ExitCode {
         Command::Consume(consume) => consume.run(&common),
         Command::Groups(groups) => groups.run(&common),
         Command::Cluster(cluster) => cluster.run(&common),
+        Command::Partitions(partitions) => partitions.run(&common),
+        Command::Quorum(quorum) => quorum.run(&common),
+        Command::Features(features) => features.run(&common),
+        Command::Acls(acls) => acls.run(&common),
+        Command::Users(users) => users.run(&common),
+        Command::Quotas(quotas) => quotas.run(&common),
         Command::Log(log) => log.run(&common),
         Command::Audit(audit) => audit.run(&common),
         Command::Fips(fips) => fips.run(&common),

@@ -67,7 +67,7 @@ class Host(brokers.Broker):
 class Site:
     """Nodes with these roles, numbered from 1. They are configured, and neither formatted nor started."""
 
-    def __init__(self, folder: Path, tools: Tools, roles: list[str], settings: dict[str, str] | None = None) -> None:
+    def __init__(self, folder: Path, tools: Tools | None, roles: list[str], settings: dict[str, str] | None = None) -> None:
         self.folder, self.tools = folder, tools
         self.hosts = {number: Host(folder / f"node-{number}", number, role) for number, role in enumerate(roles, 1)}
         self.controllers = [host for host in self.hosts.values() if "controller" in host.roles]
@@ -95,6 +95,7 @@ class Site:
 
     def tool(self, name: str, *words: str, stdin: str = "") -> str:
         """What a tool of Apache Kafka prints, asked through the brokers that run."""
+        assert self.tools is not None, "the site was made without tools"
         bootstrap = ",".join(host.bootstrap for host in self.brokers if host.alive())
         printed: str = self.tools.run(name, *words, bootstrap=bootstrap, stdin=stdin).out
         return printed

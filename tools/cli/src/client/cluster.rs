@@ -4,11 +4,12 @@ use std::collections::BTreeMap;
 use std::ops::{Deref, DerefMut};
 use std::time::Duration;
 
-use flowstone_client::{IsolationLevel, Topic, block_on};
+use flowstone_client::{Error, IsolationLevel, Topic, block_on};
 use flowstone_wire::client::Request;
+use flowstone_wire::{Api, RunsOn};
 
 use super::Security;
-use super::connection::{Connection, Tcp};
+use super::connection::{Connection, NO_ANSWER, Tcp};
 use crate::failure::Failure;
 
 /// The cluster behind some bootstrap addresses. [`flowstone_client::Cluster`] describes its calls.
@@ -37,7 +38,6 @@ impl Cluster {
     blocking! {
         fn any() -> &Connection;
         fn node(id: i32) -> &Connection;
-        fn call_any<R>(build: impl FnOnce(i16) -> R) -> R::Response;
         fn call<R>(node: i32, build: impl FnOnce(i16) -> R) -> R::Response;
         fn partition_counts(topics: &[String]) -> BTreeMap<String, i32>;
         fn refresh(topics: Option<&[String]>) -> ();
@@ -46,6 +46,23 @@ impl Cluster {
         fn coordinator(group: &str) -> i32;
         fn offsets(topic: &str, partitions: &[i32], at: i64) -> BTreeMap<i32, i64>;
         fn visible_offsets(topic: &str, partitions: &[i32], at: i64, isolation: IsolationLevel) -> BTreeMap<i32, i64>;
+    }
+
+    /// Asks any broker. If the request waits for a controller, the failure says so and does not blame the broker.
+    pub fn call_any<R: Request>(
+        &mut self,
+        build: impl FnOnce(i16) -> R,
+    ) -> Result<R::Response, Failure> {
+        let is_forwarded =
+            Api::from_key(R::KEY).is_some_and(|api| api.row().runs_on == RunsOn::Controller);
+        match block_on(self.0.call_any(build)) {
+            Err(Error::Unreachable { address, cause })
+                if is_forwarded && cause == NO_ANSWER && self.open(&address).is_ok() =>
+            {
+                Err(Failure::NoController { address })
+            }
+            other => Ok(other?),
+        }
     }
 
     /// A further connection to one of the brokers.

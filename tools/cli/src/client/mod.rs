@@ -11,7 +11,7 @@ mod socket;
 mod tokens;
 
 pub use cluster::Cluster;
-pub use connection::{Connection, NO_ANSWER, begin, connect, describe, secure};
+pub use connection::{Connection, NO_ANSWER, begin, connect, describe, secure, wait_up_to};
 pub use flowstone_client::{
     Acks, Fetcher, Header, IsolationLevel, Outgoing, Partition, Producer, Topic, addresses,
     block_on,

@@ -11,18 +11,17 @@ use std::num::NonZeroU32;
 const EXPECTED: &str =
     "expected SCRAM-SHA-256=[name=USER,password=PASSWORD], or the same with SCRAM-SHA-512";
 /// The number of iterations, unless it is given.
-const ITERATIONS: u32 = 4096;
+pub const ITERATIONS: u32 = 4096;
 /// More keep the brokers busy.
-const ITERATIONS_MAX: u32 = 16_384;
+pub const ITERATIONS_MAX: u32 = 16_384;
+/// The mechanisms, with Kafka's numbers.
+pub const MECHANISMS: [(Mechanism, i8); 2] = [(Mechanism::Sha256, 1), (Mechanism::Sha512, 2)];
 
 /// Reads one value of the option. Errors do not repeat it, since it has a password.
 pub fn credential(text: &str) -> Result<UserScramCredentialRecord, String> {
     let (mechanism, options) = text.trim().split_once('=').ok_or(EXPECTED)?;
-    let (mechanism, number) = match mechanism {
-        "SCRAM-SHA-256" => (Mechanism::Sha256, 1),
-        "SCRAM-SHA-512" => (Mechanism::Sha512, 2),
-        _ => return Err(EXPECTED.to_owned()),
-    };
+    let named = MECHANISMS.into_iter().find(|(known, _)| known.name() == mechanism);
+    let (mechanism, number) = named.ok_or(EXPECTED)?;
     let options = options.strip_prefix('[').and_then(|options| options.strip_suffix(']'));
     let mut known = BTreeMap::new();
     for option in options.ok_or(EXPECTED)?.split(',') {

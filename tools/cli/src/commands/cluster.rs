@@ -2,20 +2,23 @@
 //! kafka-log-dirs tell.
 
 use clap::Subcommand;
-use flowstone_wire::messages::describe_quorum_request::{PartitionData, TopicData};
+use flowstone_wire::Api;
 use flowstone_wire::messages::{
     DescribeClusterRequest, DescribeLogDirsRequest, DescribeQuorumRequest,
 };
-use flowstone_wire::{Api, topic_name, uuid_from_wire};
 use serde_json::{Value, json};
 
+use super::change::fail_with_last;
+use super::health::{CAN_STOP_EXAMPLES, HEALTH_EXAMPLES, Wait};
+use super::quorum;
 use crate::Common;
-use crate::client::Cluster;
-use crate::failure::check;
+use crate::client::{Cluster, wait_up_to};
+use crate::failure::{Failure, check, code_name};
 use crate::output::{Table, bytes_text, done, print_json, say};
 
 const EXAMPLES: &str = "\
 Examples:
+  flowstone cluster health
   flowstone cluster id
   flowstone cluster brokers
   flowstone cluster quorum
@@ -26,6 +29,17 @@ Examples:
 #[derive(Subcommand, Debug)]
 #[command(after_help = EXAMPLES)]
 pub enum ClusterCommand {
+    /// Check that all brokers, voters and replicas are there
+    #[command(after_help = HEALTH_EXAMPLES)]
+    Health(Wait),
+    /// Check that the cluster stays available while one node is stopped
+    #[command(after_help = CAN_STOP_EXAMPLES)]
+    CanStop {
+        /// The node id of a broker or a controller
+        id: i32,
+        #[command(flatten)]
+        wait: Wait,
+    },
     /// The cluster's id
     Id,
     /// The brokers
@@ -52,104 +66,84 @@ pub enum ClusterCommand {
 impl ClusterCommand {
     /// Does it.
     pub fn run(self, common: &Common) -> anyhow::Result<()> {
-        let mut cluster = common.connect()?;
         match self {
+            Self::Health(wait) => wait.health(common),
+            Self::CanStop { id, wait } => wait.can_stop(common, id),
             Self::Id => {
+                let mut cluster = common.connect()?;
                 cluster.refresh(Some(&[]))?;
                 let id = cluster.id.clone().unwrap_or_default();
                 Ok(done(common.json, &json!({ "cluster_id": id }), &id)?)
             }
-            Self::Brokers => brokers(common, &mut cluster),
-            Self::Quorum => quorum(common, &mut cluster),
-            Self::ApiVersions { broker } => api_versions(common, &mut cluster, broker),
+            Self::Brokers => brokers(common, &mut common.connect()?),
+            Self::Quorum => quorum::show(common, &mut common.connect()?),
+            Self::ApiVersions { broker } => api_versions(common, &mut common.connect()?, broker),
             Self::LogDirs { partitions, broker } => {
-                log_dirs(common, &mut cluster, partitions, broker)
+                log_dirs(common, &mut common.connect()?, partitions, broker)
             }
         }
     }
 }
 
-fn brokers(common: &Common, cluster: &mut Cluster) -> anyhow::Result<()> {
-    let mut table = Table::new(&["broker", "host", "port", "rack", "fenced", "controller"]);
-    if cluster.any()?.speaks::<DescribeClusterRequest>() {
-        let response = cluster.call_any(|version| {
-            let request = DescribeClusterRequest::default();
-            if version >= 2 { request.with_include_fenced_brokers(true) } else { request }
-        })?;
-        check(|| "cluster".to_owned(), response.error_code, response.error_message.as_deref())?;
-        for broker in &response.brokers {
-            table.push([
-                json!(broker.broker_id.0),
-                json!(&*broker.host),
-                json!(broker.port),
-                json!(broker.rack.as_deref()),
-                json!(broker.is_fenced),
-                json!(broker.broker_id == response.controller_id),
-            ]);
-        }
-    } else {
-        cluster.refresh(Some(&[]))?; // Kafka before 2.8.
-        for broker in cluster.brokers.values() {
-            let (host, port) = broker.address.rsplit_once(':').unwrap_or((&broker.address, ""));
-            table.push([
-                json!(broker.id),
-                json!(host),
-                json!(port.parse::<u16>().ok()),
-                json!(broker.rack),
-                json!(false),
-                json!(broker.id == cluster.controller),
-            ]);
-        }
-    }
-    Ok(table.print(common.json)?)
+/// A registered broker.
+struct Broker {
+    id: i32,
+    host: String,
+    port: Option<i32>,
+    rack: Option<String>,
+    is_fenced: bool,
 }
 
-fn quorum(common: &Common, cluster: &mut Cluster) -> anyhow::Result<()> {
-    let partition = PartitionData::default().with_partition_index(0);
-    let topic = TopicData::default()
-        .with_topic_name(topic_name("__cluster_metadata"))
-        .with_partitions(vec![partition]);
-    let response =
-        cluster.call_any(|_| DescribeQuorumRequest::default().with_topics(vec![topic]))?;
-    let what = || "metadata quorum".to_owned();
-    check(what, response.error_code, response.error_message.as_deref())?;
-    let mut documents = Vec::new();
-    for partition in response.topics.iter().flat_map(|topic| &topic.partitions) {
-        check(what, partition.error_code, partition.error_message.as_deref())?;
-        let voters = partition.current_voters.iter().map(|replica| ("voter", replica));
-        let observers = partition.observers.iter().map(|replica| ("observer", replica));
-        let end = |id| {
-            let leader = partition.current_voters.iter().find(|replica| replica.replica_id == id);
-            leader.map_or(-1, |leader| leader.log_end_offset)
-        };
-        let leader_end = end(partition.leader_id);
-        let mut table = Table::new(&["node", "role", "directory", "log_end", "lag"]);
-        for (role, replica) in voters.chain(observers) {
-            let leads = replica.replica_id == partition.leader_id;
-            table.push([
-                json!(replica.replica_id.0),
-                json!(if leads { "leader" } else { role }),
-                json!(uuid_from_wire(replica.replica_directory_id).to_string()),
-                json!(replica.log_end_offset),
-                json!((leader_end - replica.log_end_offset).max(0)),
-            ]);
-        }
-        if common.json {
-            documents.push(json!({
-                "leader": partition.leader_id.0,
-                "leader_epoch": partition.leader_epoch,
-                "high_watermark": partition.high_watermark,
-                "replicas": table.to_json(),
-            }));
-        } else {
-            let (leader, epoch) = (partition.leader_id.0, partition.leader_epoch);
-            let committed = partition.high_watermark;
-            say(format_args!("leader {leader}, epoch {epoch}, high watermark {committed}"))?;
-            table.print(false)?;
-        }
+/// All brokers. Apache Kafka lists the fenced ones from version 4.0 on.
+fn registered(cluster: &mut Cluster) -> Result<Vec<Broker>, Failure> {
+    if !cluster.any()?.speaks::<DescribeClusterRequest>() {
+        cluster.refresh(Some(&[]))?; // Kafka before 2.8.
+        let brokers = cluster.brokers.values().map(|broker| {
+            let (host, port) = broker.address.rsplit_once(':').unwrap_or((&broker.address, ""));
+            let (host, port, rack) = (host.to_owned(), port.parse().ok(), broker.rack.clone());
+            Broker { id: broker.id, host, port, rack, is_fenced: false }
+        });
+        return Ok(brokers.collect());
     }
-    let first = documents.into_iter().next().unwrap_or(Value::Null);
-    if common.json { Ok(print_json(&first)?) } else { Ok(()) }
+    let response = cluster.call_any(|version| {
+        DescribeClusterRequest::default().with_include_fenced_brokers(version >= 2)
+    })?;
+    check(|| "cluster".to_owned(), response.error_code, response.error_message.as_deref())?;
+    let brokers = response.brokers.iter().map(|broker| Broker {
+        id: broker.broker_id.0,
+        host: broker.host.to_string(),
+        port: Some(broker.port),
+        rack: broker.rack.as_deref().map(str::to_owned),
+        is_fenced: broker.is_fenced,
+    });
+    Ok(brokers.collect())
+}
+
+fn brokers(common: &Common, cluster: &mut Cluster) -> anyhow::Result<()> {
+    let brokers = registered(cluster)?;
+    let active = active_controller(cluster);
+    let mut table = Table::new(&["broker", "host", "port", "rack", "fenced", "controller"]);
+    for Broker { id, host, port, rack, is_fenced } in brokers {
+        let is_active = json!(active.as_ref().ok().map(|active| *active == id));
+        table.push([json!(id), json!(host), json!(port), json!(rack), json!(is_fenced), is_active]);
+    }
+    table.print(common.json)?;
+    if let Err(failure) = active {
+        eprintln!("flowstone: the active controller is not known: {failure}");
+    }
+    Ok(())
+}
+
+/// With KRaft, the controller id in Metadata and DescribeCluster is that of any broker. Only the quorum knows.
+fn active_controller(cluster: &mut Cluster) -> Result<i32, Failure> {
+    if cluster.any()?.speaks::<DescribeQuorumRequest>() {
+        // Without a quorum there is no answer, and the list of brokers waits for this.
+        let timeout = cluster.timeout / 3;
+        wait_up_to(cluster.any()?, timeout)?;
+        return Ok(quorum::describe(cluster)?.leader);
+    }
+    cluster.refresh(Some(&[]))?;
+    Ok(cluster.controller)
 }
 
 fn api_versions(common: &Common, cluster: &mut Cluster, broker: Option<i32>) -> anyhow::Result<()> {
@@ -250,25 +244,62 @@ fn log_dirs(
     partitions: bool,
     only: Option<i32>,
 ) -> anyhow::Result<()> {
-    cluster.refresh(Some(&[]))?;
-    let ids: Vec<i32> = cluster.brokers.keys().copied().collect();
-    let mut dirs = Table::new(&["broker", "directory", "partitions", "bytes", "total", "usable"]);
+    let mut brokers = registered(cluster)?;
+    brokers.retain(|broker| only.is_none_or(|only| only == broker.id));
+    brokers.sort_by_key(|broker| broker.id);
+    let mut dirs =
+        Table::new(&["broker", "directory", "partitions", "bytes", "total", "usable", "error"]);
     let mut sizes = Table::new(&["broker", "directory", "topic", "partition", "bytes", "lag"]);
     let bytes = |bytes: i64| match bytes {
         ..0 => Value::Null, // Before version 4 nobody says.
         bytes if common.json => json!(bytes),
         bytes => json!(bytes_text(bytes as f64)),
     };
-    for id in ids.into_iter().filter(|id| only.is_none_or(|only| only == *id)) {
-        let response = cluster.call(id, |_| DescribeLogDirsRequest::default().with_topics(None))?;
-        check(|| format!("log directories of broker {id}"), response.error_code, None)?;
-        for dir in response.results {
-            check(|| format!("{} on broker {id}", dir.log_dir), dir.error_code, None)?;
+    let without_sizes = |id: i32, directory: Option<&str>, error: String| {
+        let [count, size, total, usable] = [const { Value::Null }; 4];
+        [json!(id), json!(directory), count, size, total, usable, json!(error)]
+    };
+    let mut failures = Vec::new();
+    for Broker { id, is_fenced, .. } in brokers {
+        if is_fenced {
+            eprintln!("flowstone: broker {id} is fenced, so its log directories are not known");
+            dirs.push(without_sizes(id, None, "fenced".to_owned()));
+            continue;
+        }
+        let response = cluster.call(id, |_| DescribeLogDirsRequest::default().with_topics(None));
+        let results = response.and_then(|response| {
+            check(|| format!("log directories of broker {id}"), response.error_code, None)?;
+            Ok(response.results)
+        });
+        let results = results.unwrap_or_else(|failure| {
+            let error = match &failure {
+                Failure::Refused { code, .. } => code_name(*code),
+                _ => "no answer".to_owned(),
+            };
+            dirs.push(without_sizes(id, None, error));
+            failures.push(failure);
+            Vec::new()
+        });
+        for dir in results {
+            let what = || format!("{} on broker {id}", dir.log_dir);
+            if let Err(failure) = check(what, dir.error_code, None) {
+                dirs.push(without_sizes(id, Some(&dir.log_dir), code_name(dir.error_code)));
+                failures.push(failure);
+                continue;
+            }
             let all = dir.topics.iter().flat_map(|topic| &topic.partitions);
             let (count, size) =
                 all.fold((0, 0), |(count, size), p| (count + 1, size + p.partition_size));
             let (total, usable) = (bytes(dir.total_bytes), bytes(dir.usable_bytes));
-            dirs.push([json!(id), json!(&*dir.log_dir), json!(count), bytes(size), total, usable]);
+            dirs.push([
+                json!(id),
+                json!(&*dir.log_dir),
+                json!(count),
+                bytes(size),
+                total,
+                usable,
+                Value::Null,
+            ]);
             for topic in &dir.topics {
                 for partition in &topic.partitions {
                     sizes.push([
@@ -284,5 +315,6 @@ fn log_dirs(
         }
     }
     let table = if partitions { sizes } else { dirs };
-    Ok(table.print(common.json)?)
+    table.print(common.json)?;
+    fail_with_last(failures)
 }

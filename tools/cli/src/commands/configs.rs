@@ -216,13 +216,14 @@ pub fn set_values(
     name: &str,
 ) -> Result<Vec<(String, String)>, Failure> {
     let configs = describe(cluster, kind, name, None, false)?;
-    let own = configs.into_iter().filter(|config| config.config_source == SOURCE_TOPIC);
+    let own = configs.into_iter().filter(|config| config.config_source == own_source(kind, name));
     Ok(own
         .map(|config| (config.name.to_string(), config.value.as_deref().unwrap_or("").to_owned()))
         .collect())
 }
 
-fn describe(
+/// The configs of a resource: these keys, or all.
+pub fn describe(
     cluster: &mut Cluster,
     kind: ResourceKind,
     name: &str,
@@ -261,6 +262,21 @@ fn alter(
     let (kind, name) = resource.kind_and_name();
     let answer: serde_json::Map<String, Value> =
         configs.iter().map(|(key, value)| (key.clone(), json!(value))).collect();
+    change(cluster, kind, &name, configs, validate_only)?;
+    let verb = if validate_only { "could be changed" } else { "changed" };
+    let line = format!("{}: {} {verb}", describe_name(kind, &name), answer.len());
+    let answer = json!({ "resource": describe_name(kind, &name), "validate_only": validate_only, "configs": answer });
+    Ok(done(common.json, &answer, line)?)
+}
+
+/// Sets the keys that have a value, and deletes the others.
+pub fn change(
+    cluster: &mut Cluster,
+    kind: ResourceKind,
+    name: &str,
+    configs: Vec<(String, Option<String>)>,
+    validate_only: bool,
+) -> Result<(), Failure> {
     let configs = configs.into_iter().map(|(key, value)| {
         let operation = if value.is_some() { OPERATION_SET } else { OPERATION_DELETE };
         AlterableConfig::default()
@@ -270,25 +286,22 @@ fn alter(
     });
     let wanted = AlterConfigsResource::default()
         .with_resource_type(kind as i8)
-        .with_resource_name(string(&name))
+        .with_resource_name(string(name))
         .with_configs(configs.collect());
     let build = |_| {
         IncrementalAlterConfigsRequest::default()
             .with_resources(vec![wanted])
             .with_validate_only(validate_only)
     };
-    let response = match owner(kind, &name) {
+    let response = match owner(kind, name) {
         Some(broker) => cluster.call(broker, build)?,
         None => cluster.call_any(build)?,
     };
     for result in response.responses {
-        let what = || describe_name(kind, &name);
+        let what = || describe_name(kind, name);
         check(what, result.error_code, result.error_message.as_deref())?;
     }
-    let verb = if validate_only { "could be changed" } else { "changed" };
-    let line = format!("{}: {} {verb}", describe_name(kind, &name), answer.len());
-    let answer = json!({ "resource": describe_name(kind, &name), "validate_only": validate_only, "configs": answer });
-    Ok(done(common.json, &answer, line)?)
+    Ok(())
 }
 
 /// The broker that must be asked.

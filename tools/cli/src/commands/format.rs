@@ -401,13 +401,15 @@ fn cluster_id(text: &str) -> Result<String, String> {
     Ok(text.to_owned())
 }
 
-fn release(text: &str) -> Result<MetadataVersion, String> {
+/// Reads a release such as `4.3`, or a level such as `4.3-IV0`.
+pub fn release(text: &str) -> Result<MetadataVersion, String> {
     MetadataVersion::from_name(text).ok_or_else(|| {
         format!("expected a release from {} to {}", MetadataVersion::MIN, MetadataVersion::LATEST)
     })
 }
 
-fn feature(text: &str) -> Result<(String, i16), String> {
+/// Reads `NAME=LEVEL`.
+pub fn feature(text: &str) -> Result<(String, i16), String> {
     let wrong = || "expected NAME=LEVEL, such as group.version=1".to_owned();
     let (name, level) = text.split_once('=').ok_or_else(wrong)?;
     Ok((name.trim().to_owned(), level.trim().parse().map_err(|_| wrong())?))

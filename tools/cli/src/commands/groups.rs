@@ -13,8 +13,10 @@ use flowstone_wire::messages::{
 use flowstone_wire::{ErrorCode, string, topic_name};
 use serde_json::json;
 
+use super::change::fail_with_last;
 use super::for_each;
 use super::group_members::{described, readers};
+use super::offsets::KnownOffsets;
 use crate::Common;
 use crate::client::{Cluster, commit_without_member, committed, until};
 use crate::failure::{Failure, check};
@@ -150,12 +152,16 @@ impl Groups {
 fn list(common: &Common, cluster: &mut Cluster) -> anyhow::Result<()> {
     cluster.refresh(Some(&[]))?;
     let brokers: Vec<i32> = cluster.brokers.keys().copied().collect();
-    let mut groups = BTreeMap::new();
+    let (mut groups, mut failures) = (BTreeMap::new(), Vec::new());
     for broker in brokers {
-        let response = cluster.call(broker, |_| ListGroupsRequest::default())?;
-        check(|| format!("groups of broker {broker}"), response.error_code, None)?;
-        for group in response.groups {
-            groups.insert(group.group_id.to_string(), (group, broker));
+        let listed = cluster.call(broker, |_| ListGroupsRequest::default()).and_then(|response| {
+            let found = response.groups.into_iter();
+            groups.extend(found.map(|group| (group.group_id.to_string(), (group, broker))));
+            check(|| format!("groups of broker {broker}"), response.error_code, None)
+        });
+        if let Err(failure) = listed {
+            eprintln!("flowstone: the groups of broker {broker} are missing from the list");
+            failures.push(failure);
         }
     }
     let mut table = Table::new(&["group", "state", "type", "protocol_type", "coordinator"]);
@@ -163,7 +169,8 @@ fn list(common: &Common, cluster: &mut Cluster) -> anyhow::Result<()> {
         let (state, kind) = (json!(&*group.group_state), json!(&*group.group_type));
         table.push([json!(name), state, kind, json!(&*group.protocol_type), json!(broker)]);
     }
-    Ok(table.print(common.json)?)
+    table.print(common.json)?;
+    fail_with_last(failures)
 }
 
 fn describe(common: &Common, cluster: &mut Cluster, group: &str) -> anyhow::Result<()> {
@@ -178,7 +185,7 @@ fn describe(common: &Common, cluster: &mut Cluster, group: &str) -> anyhow::Resu
     for (topic, committed) in &offsets {
         partitions.extend(committed.keys().map(|index| (topic.clone(), *index)));
     }
-    let ends = ends(cluster, &partitions)?;
+    let (ends, failures) = ends(cluster, &partitions)?;
     let mut table =
         Table::new(&["topic", "partition", "committed", "end", "lag", "member", "client", "host"]);
     let mut total = 0;
@@ -203,10 +210,12 @@ fn describe(common: &Common, cluster: &mut Cluster, group: &str) -> anyhow::Resu
     let count = known.as_ref().map_or(0, |group| group.members.len());
     if common.json {
         let document = json!({ "group": group, "state": state, "members": count, "lag": total, "offsets": table.to_json() });
-        return Ok(print_json(&document)?);
+        print_json(&document)?;
+    } else {
+        say(format_args!("{group}  {state}, {count} members, lag {total}"))?;
+        table.print(false)?;
     }
-    say(format_args!("{group}  {state}, {count} members, lag {total}"))?;
-    Ok(table.print(false)?)
+    fail_with_last(failures)
 }
 
 /// How many consumers a group has, and how many records it has not committed yet.
@@ -217,7 +226,8 @@ pub fn members_and_lag(cluster: &mut Cluster, group: &str) -> Result<(usize, i64
         offsets.into_iter().map(move |(index, offset)| ((topic.clone(), index), offset))
     });
     let committed: BTreeMap<(String, i32), i64> = committed.collect();
-    let ends = ends(cluster, &committed.keys().cloned().collect())?;
+    let (ends, mut failures) = ends(cluster, &committed.keys().cloned().collect())?;
+    failures.pop().map_or(Ok(()), Err)?;
     let lags =
         committed.iter().filter_map(|(at, offset)| lag(Some(*offset), ends.get(at).copied()));
     Ok((members, lags.sum()))
@@ -228,18 +238,21 @@ fn lag(committed: Option<i64>, end: Option<i64>) -> Option<i64> {
     Some((end? - committed?).max(0))
 }
 
-/// Where partitions end. A topic that was deleted since has no end.
+/// The end offsets, by topic and partition.
+type Ends = BTreeMap<(String, i32), i64>;
+
+/// Where partitions end, and why some ends are missing. A topic that was deleted since has no end.
 fn ends(
     cluster: &mut Cluster,
     partitions: &BTreeSet<(String, i32)>,
-) -> Result<BTreeMap<(String, i32), i64>, Failure> {
+) -> Result<(Ends, Vec<Failure>), Failure> {
     let mut by_topic: BTreeMap<&str, Vec<i32>> = BTreeMap::new();
     for (topic, index) in partitions {
         by_topic.entry(topic).or_default().push(*index);
     }
-    let mut ends = BTreeMap::new();
+    let (mut ends, mut known) = (BTreeMap::new(), KnownOffsets::default());
     for (topic, indices) in by_topic {
-        match cluster.offsets(topic, &indices, -1) {
+        match known.ask(cluster, topic, &indices, -1) {
             Ok(found) => {
                 ends.extend(found.into_iter().map(|(index, end)| ((topic.to_owned(), index), end)));
             }
@@ -247,7 +260,14 @@ fn ends(
             Err(failure) => return Err(failure),
         }
     }
-    Ok(ends)
+    if !known.leaderless.is_empty() {
+        known.failures.push(Failure::Refused {
+            what: Vec::from_iter(known.leaderless).join(", "),
+            code: ErrorCode::LeaderNotAvailable as i16,
+            message: Some("the lag does not include partitions without a leader".to_owned()),
+        });
+    }
+    Ok((ends, known.failures))
 }
 
 fn members(common: &Common, cluster: &mut Cluster, id: &str) -> anyhow::Result<()> {

@@ -1,8 +1,10 @@
 //! One file a command.
 
+pub mod acls;
 mod add_scram;
 pub mod audit;
 pub mod bench;
+mod change;
 pub mod cluster;
 pub mod completions;
 pub mod configs;
@@ -10,15 +12,23 @@ pub mod consume;
 pub mod disk;
 pub mod doctor;
 pub mod drill;
+pub mod features;
 pub mod fips;
 pub mod format;
 mod group_members;
 pub mod groups;
+mod health;
 pub mod host;
 pub mod log;
+mod offsets;
+pub mod partitions;
 pub mod produce;
+pub mod quorum;
+pub mod quotas;
 pub mod size;
 pub mod topics;
+mod trim;
+pub mod users;
 
 use crate::failure::Failure;
 

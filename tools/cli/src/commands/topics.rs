@@ -1,7 +1,5 @@
 //! `flowstone topics`: what kafka-topics does.
 
-use std::collections::BTreeMap;
-
 use clap::{Args, Subcommand};
 use flowstone_wire::messages::create_partitions_request::CreatePartitionsTopic;
 use flowstone_wire::messages::create_topics_request::{
@@ -14,7 +12,10 @@ use flowstone_wire::messages::{
 use flowstone_wire::{ErrorCode, string, topic_name, uuid_from_wire};
 use serde_json::json;
 
+use super::change::fail_with_last;
 use super::configs::{self, ResourceKind};
+use super::offsets::KnownOffsets;
+use super::trim::Trim;
 use super::{for_each, key_value};
 use crate::Common;
 use crate::client::{Cluster, Topic};
@@ -34,7 +35,7 @@ Examples:
 const DESCRIBE_EXAMPLES: &str = "\
 Examples:
   flowstone topics describe orders
-  flowstone topics describe orders --json | jq '.[].partitions[] | select(.isr != .replicas)'";
+  flowstone topics describe orders --json | jq '.[].partitions[] | select(.replicas - .isr != [])'";
 const ALTER_EXAMPLES: &str = "\
 Examples:
   flowstone topics alter orders --partitions 12
@@ -77,6 +78,8 @@ pub enum Topics {
         #[arg(long)]
         validate_only: bool,
     },
+    /// Delete the oldest records of a topic
+    Trim(Trim),
     /// Delete topics with all their records
     #[command(after_help = DELETE_EXAMPLES)]
     Delete {
@@ -135,6 +138,7 @@ impl Topics {
                     format_args!("{topic} {verb} {partitions} partitions"),
                 )?)
             }
+            Self::Trim(trim) => trim.run(common, &mut cluster),
             Self::Delete { topics, if_exists } => for_each(&topics, |topic| {
                 let deleted = delete(&mut cluster, topic, if_exists)?;
                 let answer = json!({ "topic": topic, "deleted": deleted });
@@ -240,19 +244,11 @@ fn describe(common: &Common, cluster: &mut Cluster, names: &[String]) -> anyhow:
         if names.is_empty() { !topic.internal } else { names.contains(&topic.name) }
     };
     let topics: Vec<Topic> = cluster.topics().values().filter(wanted).cloned().collect();
-    let mut all = Vec::new();
+    let (mut all, mut offsets) = (Vec::new(), KnownOffsets::default());
     for (at, topic) in topics.iter().enumerate() {
         let indices = topic.indices();
-        // A partition without a leader has no offsets to tell; the rest of the table stands.
-        let led = topic.partitions.iter().all(|partition| partition.leader >= 0);
-        let (starts, ends) = if led {
-            (
-                cluster.offsets(&topic.name, &indices, -2)?,
-                cluster.offsets(&topic.name, &indices, -1)?,
-            )
-        } else {
-            (BTreeMap::new(), BTreeMap::new())
-        };
+        let starts = offsets.ask(cluster, &topic.name, &indices, -2)?;
+        let ends = offsets.ask(cluster, &topic.name, &indices, -1)?;
         let set = configs::set_values(cluster, ResourceKind::Topic, &topic.name)?;
         let mut table =
             Table::new(&["partition", "leader", "epoch", "replicas", "isr", "start", "end"]);
@@ -281,7 +277,10 @@ fn describe(common: &Common, cluster: &mut Cluster, names: &[String]) -> anyhow:
             table.print(false)?;
         }
     }
-    if common.json { Ok(print_json(&all.into())?) } else { Ok(()) }
+    if common.json {
+        print_json(&all.into())?;
+    }
+    fail_with_last(offsets.failures)
 }
 
 fn add_partitions(

@@ -12,17 +12,13 @@ const CONTROLLER_SILENCE_MS_MAX: i64 = 10_000;
 /// Records below which a consumer group keeps up.
 const GROUP_LAG_MAX: i64 = 10_000;
 
+/// What to do if the quorum has no leader.
+pub const NO_LEADER_ADVICE: &str = "Topics cannot be created or changed, and no leaders are elected. Start the controllers that are down: more than half must run.";
+
 /// Every check of a cluster.
 pub fn check(cluster: &ClusterFacts) -> Vec<Finding> {
-    let mut findings = vec![
-        fenced(cluster),
-        advertised(cluster),
-        leaderless(cluster),
-        refusing(cluster),
-        lagging_replicas(cluster),
-        offline(cluster),
-        groups(cluster),
-    ];
+    let mut findings = of_brokers(cluster);
+    findings.extend([offline(cluster), groups(cluster)]);
     findings.extend(controllers(cluster));
     for disk in &cluster.disks {
         if let Some((total, free)) = disk.total_and_free {
@@ -36,6 +32,15 @@ pub fn check(cluster: &ClusterFacts) -> Vec<Finding> {
     let unanswered = cluster.unanswered.iter();
     findings.extend(unanswered.map(|why| Finding::unknown("request", why.as_str())));
     findings
+}
+
+/// Whether all brokers, replicas and voters are there.
+pub fn availability(cluster: &ClusterFacts) -> Vec<Finding> {
+    of_brokers(cluster).into_iter().chain(controllers(cluster)).collect()
+}
+
+fn of_brokers(cluster: &ClusterFacts) -> Vec<Finding> {
+    [fenced, advertised, leaderless, refusing, lagging_replicas].map(|rule| rule(cluster)).into()
 }
 
 fn fenced(cluster: &ClusterFacts) -> Finding {
@@ -69,8 +74,7 @@ fn controllers(cluster: &ClusterFacts) -> Option<Finding> {
     const CHECK: &str = "controllers";
     let quorum = cluster.quorum.as_ref()?;
     if quorum.leader < 0 {
-        let advice = "Topics cannot be created or changed, and no leaders are elected. Start the controllers that are down: \
-             more than half must run.";
+        let advice = NO_LEADER_ADVICE;
         return Some(Finding::new(
             CHECK,
             State::Wrong,
@@ -96,7 +100,10 @@ fn controllers(cluster: &ClusterFacts) -> Option<Finding> {
 }
 
 /// The partitions for which `is_bad` holds.
-fn partitions(cluster: &ClusterFacts, is_bad: impl Fn(&Topic, &Partition) -> bool) -> Vec<String> {
+pub fn partitions(
+    cluster: &ClusterFacts,
+    is_bad: impl Fn(&Topic, &Partition) -> bool,
+) -> Vec<String> {
     let of_topic = |topic: &'_ Topic| {
         let bad = topic.partitions.iter().filter(|partition| is_bad(topic, partition));
         bad.map(|partition| format!("{}-{}", topic.name, partition.index)).collect::<Vec<_>>()
@@ -111,7 +118,7 @@ fn leaderless(cluster: &ClusterFacts) -> Finding {
 }
 
 /// As Kafka counts: a partition with fewer replicas needs only these.
-fn min_in_sync(topic: &Topic, replicas: usize) -> usize {
+pub fn min_in_sync(topic: &Topic, replicas: usize) -> usize {
     let set = topic.settings.get("min.insync.replicas").and_then(|text| text.parse().ok());
     set.unwrap_or(1).min(replicas)
 }

@@ -12,12 +12,10 @@ use flowstone_config::{Config, File, Source};
 use flowstone_types::AclPermission;
 use flowstone_wire::messages::describe_configs_request::DescribeConfigsResource;
 use flowstone_wire::messages::describe_configs_response::DescribeConfigsResult;
-use flowstone_wire::messages::describe_quorum_request::{PartitionData, TopicData};
 use flowstone_wire::messages::{
-    DescribeAclsRequest, DescribeClusterRequest, DescribeConfigsRequest, DescribeLogDirsRequest,
-    DescribeQuorumRequest, ListGroupsRequest,
+    DescribeClusterRequest, DescribeConfigsRequest, DescribeLogDirsRequest, ListGroupsRequest,
 };
-use flowstone_wire::{string, topic_name};
+use flowstone_wire::string;
 
 use super::{
     Broker, Certificate, ClusterFacts, Disk, Facts, FileProblem, Grant, Group, Instead, LogDir,
@@ -29,6 +27,7 @@ use crate::commands::configs::ResourceKind;
 use crate::commands::format::examine;
 use crate::commands::groups::members_and_lag;
 use crate::commands::produce::now_ms;
+use crate::commands::{self, acls};
 use crate::failure::{Failure, check, code_name};
 use crate::host::{self, Root};
 use crate::outside::OUTSIDE;
@@ -87,7 +86,8 @@ pub fn collect(sources: &Sources) -> Facts {
         }
         Target::Controller(address) => {
             let why = "a dedicated controller knows nothing of topics; give the address of a broker with -b";
-            let instead = Instead::Controller(target::is_ready(&address));
+            let node = file.as_ref().and_then(|file| file.as_ref().ok());
+            let instead = controller(&address, node.and_then(|it| it.metrics_login.as_deref()));
             (address, Err(why.to_owned()), Some(instead))
         }
         Target::Nobody(why) => {
@@ -105,6 +105,21 @@ pub fn collect(sources: &Sources) -> Facts {
         service: service(&sources.root),
         host: host::check(&sources.root, &dirs),
     }
+}
+
+/// A dedicated controller is ready without a quorum, too. Its metrics tell whether it has a leader.
+fn controller(address: &str, login: Option<&str>) -> Instead {
+    let ready = target::is_ready(address);
+    let metrics = ready.is_ok().then(|| target::get(address, "/metrics", login).ok()).flatten();
+    let state = metrics.and_then(|it| state_without_leader(&String::from_utf8_lossy(&it.body)));
+    state.map_or(Instead::Controller(ready), Instead::NoLeader)
+}
+
+/// The state of a node in the quorum, unless it is the leader or follows one.
+fn state_without_leader(metrics: &str) -> Option<String> {
+    const SERIES: &str = "kafka_server_raftmetrics_current_state{current_state=\"";
+    let (state, _) = metrics.lines().find_map(|line| line.strip_prefix(SERIES))?.split_once('"')?;
+    (!["leader", "follower", "observer"].contains(&state)).then(|| state.to_owned())
 }
 
 fn read_certificates(node: &NodeFile) -> Result<Vec<Certificate>, String> {
@@ -187,8 +202,8 @@ fn parse_service(text: &str) -> Option<Service> {
     })
 }
 
-/// Fails only if the brokers cannot be listed.
-fn ask(cluster: &mut Cluster) -> Result<ClusterFacts, Failure> {
+/// The brokers, the quorum and the topics. Fails only if the brokers cannot be listed.
+pub fn ask_availability(cluster: &mut Cluster) -> Result<ClusterFacts, Failure> {
     cluster.refresh(None)?;
     let id = cluster.id.clone();
     let mut facts = ClusterFacts { id, brokers: brokers(cluster)?, ..ClusterFacts::default() };
@@ -197,7 +212,7 @@ fn ask(cluster: &mut Cluster) -> Result<ClusterFacts, Failure> {
         unanswered.push(format!("{what}: {}", reason(failure)));
     };
     match quorum(cluster) {
-        Ok(quorum) => facts.quorum = quorum,
+        Ok(quorum) => facts.quorum = Some(quorum),
         Err(failure) => {
             // Only a leader answers this. Without one, the broker waits for it.
             facts.quorum = failure.may_pass().then(|| Quorum { leader: -1, voters: Vec::new() });
@@ -215,6 +230,17 @@ fn ask(cluster: &mut Cluster) -> Result<ClusterFacts, Failure> {
     if let Err(failure) = topic_settings(cluster, &mut facts.topics) {
         note("configs of topics", &failure);
     }
+    facts.unanswered = unanswered;
+    Ok(facts)
+}
+
+/// The same, and the brokers' configs, their log directories, the ACLs and the groups.
+fn ask(cluster: &mut Cluster) -> Result<ClusterFacts, Failure> {
+    let mut facts = ask_availability(cluster)?;
+    let mut unanswered = std::mem::take(&mut facts.unanswered);
+    let mut note = |what: &str, failure: &Failure| {
+        unanswered.push(format!("{what}: {}", reason(failure)));
+    };
     for broker in facts.brokers.iter_mut().filter(|broker| broker.reached.is_ok() && !broker.fenced)
     {
         match settings(cluster, broker.id) {
@@ -273,57 +299,23 @@ fn brokers(cluster: &mut Cluster) -> Result<Vec<Broker>, Failure> {
     Ok(brokers)
 }
 
-fn quorum(cluster: &mut Cluster) -> Result<Option<Quorum>, Failure> {
-    let partition = PartitionData::default().with_partition_index(0);
-    let topic = TopicData::default()
-        .with_topic_name(topic_name("__cluster_metadata"))
-        .with_partitions(vec![partition]);
-    let response =
-        cluster.call_any(|_| DescribeQuorumRequest::default().with_topics(vec![topic]))?;
-    let what = || "metadata quorum".to_owned();
-    check(what, response.error_code, response.error_message.as_deref())?;
-    let Some(partition) = response.topics.iter().flat_map(|topic| &topic.partitions).next() else {
-        return Ok(None);
-    };
-    check(what, partition.error_code, partition.error_message.as_deref())?;
-    let voters = &partition.current_voters;
-    let leader = voters.iter().find(|voter| voter.replica_id == partition.leader_id);
-    // All times are by the leader's clock.
-    let (end, now) = leader.map_or((0, 0), |it| (it.log_end_offset, it.last_fetch_timestamp));
-    let voters = voters.iter().map(|it| {
-        let node = response.nodes.iter().find(|node| node.node_id == it.replica_id);
-        Voter {
-            id: it.replica_id.0,
-            host: node.and_then(|node| Some(node.listeners.first()?.host.to_string())),
-            lag: (it.log_end_offset >= 0).then(|| (end - it.log_end_offset).max(0)),
-            silent_ms: now.saturating_sub(it.last_fetch_timestamp),
-        }
+fn quorum(cluster: &mut Cluster) -> Result<Quorum, Failure> {
+    let quorum = commands::quorum::describe(cluster)?;
+    let voters = quorum.voters().map(|it| Voter {
+        id: it.id,
+        host: it.listener.as_ref().map(|(host, _)| host.clone()),
+        lag: (it.log_end >= 0).then_some(it.lag),
+        silent_ms: it.silent_ms.unwrap_or_default(),
     });
-    Ok(Some(Quorum { leader: partition.leader_id.0, voters: voters.collect() }))
+    Ok(Quorum { leader: quorum.leader, voters: voters.collect() })
 }
 
 fn grants(cluster: &mut Cluster) -> Result<Vec<Grant>, Failure> {
-    /// In a filter of ACLs, this matches every code.
-    const ANY: i8 = 1;
-    let response = cluster.call_any(|_| {
-        DescribeAclsRequest::default()
-            .with_resource_type_filter(ANY)
-            .with_resource_name_filter(None)
-            .with_pattern_type_filter(ANY)
-            .with_principal_filter(None)
-            .with_host_filter(None)
-            .with_operation(ANY)
-            .with_permission_type(AclPermission::Allow.number())
-    })?;
-    check(|| "cluster".to_owned(), response.error_code, response.error_message.as_deref())?;
-    let grants = response.resources.iter().flat_map(|resource| {
-        resource.acls.iter().map(|acl| Grant {
-            principal: acl.principal.to_string(),
-            host: acl.host.to_string(),
-            resource: resource.resource_name.to_string(),
-        })
-    });
-    Ok(grants.collect())
+    let all = acls::all(cluster)?.into_iter();
+    let allowing = all.filter(|acl| acl.permission == AclPermission::Allow.number());
+    Ok(allowing
+        .map(|it| Grant { principal: it.principal, host: it.host, resource: it.name })
+        .collect())
 }
 
 fn configs(

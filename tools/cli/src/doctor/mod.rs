@@ -1,13 +1,15 @@
 //! `flowstone doctor`: what is wrong with a node, its cluster and its host, and what to do first.
 //!
 //! `collect` asks and reads. The rules in `node`, `cluster` and `readiness` judge what it brought; they are pure.
-//! `placement`, `room` and `security` are parts of `readiness`. `certificates` is a part of `node` and `readiness`. `bundle` makes the
+//! `placement`, `room` and `security` are parts of `readiness`. `certificates` is a part of `node` and `readiness`. `health` has the rules of
+//! `flowstone cluster health` and `can-stop`. `bundle` makes the
 //! file for support, and `secrets` keeps misplaced secrets out of it.
 
 mod bundle;
 mod certificates;
 mod cluster;
 mod collect;
+mod health;
 mod node;
 mod placement;
 mod readiness;
@@ -17,7 +19,8 @@ mod security;
 mod target;
 
 pub use bundle::write as write_bundle;
-pub use collect::{Sources, collect};
+pub use collect::{Sources, ask_availability, collect};
+pub use health::{can_stop, health};
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -55,6 +58,8 @@ pub struct Facts {
 pub enum Instead {
     /// Whether a dedicated controller is ready, or why not.
     Controller(Result<(), String>),
+    /// A dedicated controller is ready, but knows no active controller. This is its state in the quorum.
+    NoLeader(String),
     /// Why nobody was asked.
     NotAsked(String),
 }

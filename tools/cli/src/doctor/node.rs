@@ -40,6 +40,15 @@ fn answers(facts: &Facts) -> Finding {
         (Some(Instead::Controller(Ok(()))), _) => {
             return Finding::good("controller", "it is ready");
         }
+        (Some(Instead::NoLeader(state)), _) => {
+            let found = format!("there is no active controller; this controller is {state}");
+            return Finding::new(
+                "controllers",
+                State::Wrong,
+                found,
+                super::cluster::NO_LEADER_ADVICE,
+            );
+        }
         (Some(Instead::Controller(Err(why))), _) => ("controller", why),
         (None, Ok(_)) => return Finding::good("broker", format!("{} answers", facts.address)),
         (None, Err(why)) => ("broker", why),

@@ -571,3 +571,38 @@ fn directories_on_one_file_system_count_once() {
     // Of other hosts, only the sizes are known.
     assert_eq!(state(2, 1 << 39), Warning);
 }
+
+/// The checks of `cluster can-stop` that do not pass after this change.
+fn against_stop(node: i32, change: impl FnOnce(&mut Facts)) -> Option<Vec<&'static str>> {
+    let mut facts = healthy();
+    change(&mut facts);
+    let findings = can_stop(cluster(&mut facts), node)?.into_iter();
+    Some(findings.filter(|it| it.state != State::Good).map(|it| it.check).collect())
+}
+
+#[test]
+fn a_broker_can_stop_while_the_others_keep_each_partition_writable() {
+    let isr = |ids: &'static [i32]| {
+        move |facts: &mut Facts| cluster(facts).topics[0].partitions[1].isr = ids.to_vec()
+    };
+    assert_eq!(against_stop(1, |_| {}), Some(vec![]));
+    assert_eq!(against_stop(1, isr(&[1, 2])), Some(vec!["writable"]));
+    assert_eq!(against_stop(3, isr(&[1, 2])), Some(vec![]), "it is not in the ISR");
+    assert_eq!(against_stop(1, isr(&[1])), Some(vec!["leaders"]));
+    let just_killed = |facts: &mut Facts| cluster(facts).brokers[1].reached = Err(String::new());
+    assert_eq!(against_stop(1, just_killed), Some(vec!["writable"]));
+    let unknown = |facts: &mut Facts| cluster(facts).unanswered.push("configs".to_owned());
+    assert_eq!(against_stop(1, unknown), Some(vec!["request"]));
+    assert_eq!(against_stop(99, |_| {}), None);
+}
+
+#[test]
+fn a_voter_can_stop_while_the_others_are_a_majority() {
+    let one_away = |facts: &mut Facts| voters(facts)[2].silent_ms = 4000;
+    assert_eq!(against_stop(7, |_| {}), Some(vec![]));
+    assert_eq!(against_stop(7, one_away), Some(vec!["controllers"]));
+    assert_eq!(against_stop(9, one_away), Some(vec![]));
+    assert_eq!(against_stop(1, one_away), Some(vec![]));
+    let lost = |it: &mut Facts| cluster(it).quorum = Some(Quorum { leader: -1, voters: vec![] });
+    assert_eq!(against_stop(1, lost), Some(vec!["controllers"]));
+}

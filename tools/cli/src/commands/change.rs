@@ -1,0 +1,72 @@
+//! What the commands that change a cluster share: `--dry-run`, the question before a loss, and the report.
+
+use std::io;
+
+use anyhow::bail;
+use clap::Args;
+use serde_json::json;
+
+use crate::Common;
+use crate::client::Cluster;
+use crate::failure::Failure;
+use crate::output::{Table, print_json, say};
+
+/// The options of a change that cannot be undone.
+#[derive(Args, Clone, Copy, Debug)]
+pub struct Confirm {
+    /// Show what would change, and change nothing
+    #[arg(long)]
+    pub dry_run: bool,
+    /// Do not ask for confirmation
+    #[arg(short, long)]
+    yes: bool,
+}
+
+impl Confirm {
+    /// Whether the change is to be made. Without `--yes`, shows the rows and the consequence, and asks.
+    pub fn ask(self, rows: &Table, consequence: &str) -> anyhow::Result<bool> {
+        if self.dry_run || rows.len() == 0 {
+            return Ok(false);
+        }
+        if !self.yes {
+            eprint!("{}{consequence} Continue? [y/N] ", rows.to_text());
+            let mut answer = String::new();
+            io::stdin().read_line(&mut answer)?;
+            if !matches!(&*answer.trim().to_lowercase(), "y" | "yes") {
+                bail!("nothing was changed. In a script, add --yes");
+            }
+        }
+        Ok(true)
+    }
+}
+
+/// Prints the rows of a change, and a last line such as `ACLs created: 3`.
+pub fn report(
+    common: &Common,
+    dry_run: bool,
+    rows: &Table,
+    (noun, verb): (&str, &str),
+) -> anyhow::Result<()> {
+    if common.json {
+        return Ok(print_json(&json!({ "dry_run": dry_run, "changes": rows.to_json() }))?);
+    }
+    if rows.len() > 0 {
+        rows.print(false)?;
+    }
+    let would = if dry_run { "that would be " } else { "" };
+    Ok(say(format_args!("{noun} {would}{verb}: {}", rows.len()))?)
+}
+
+/// Prints all failures but the last, which decides the exit status.
+pub fn fail_with_last(mut failures: Vec<Failure>) -> anyhow::Result<()> {
+    let last = failures.pop();
+    for failure in failures {
+        eprintln!("flowstone: {failure}");
+    }
+    last.map_or(Ok(()), |failure| Err(failure.into()))
+}
+
+/// The `timeout_ms` of a request. It is below `--timeout`, so that the broker's error arrives in time.
+pub fn timeout_ms(cluster: &Cluster) -> i32 {
+    i32::try_from(cluster.timeout.as_millis() * 9 / 10).unwrap_or(i32::MAX)
+}

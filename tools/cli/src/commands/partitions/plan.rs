@@ -1,0 +1,144 @@
+//! The new replicas of partitions. Pure: it asks no broker.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use serde_json::Value;
+
+use super::Place;
+use crate::client::Partition;
+
+/// A broker that can take replicas.
+pub struct Candidate {
+    /// Its rack.
+    pub rack: Option<String>,
+    /// The number of replicas that it has.
+    pub replicas: usize,
+}
+
+/// The replicas with broker `to` in the place of `from`. An error if the partition has both.
+pub fn replace(replicas: &[i32], from: i32, to: i32) -> Result<Vec<i32>, String> {
+    if replicas.contains(&from) && replicas.contains(&to) {
+        return Err(format!(
+            "broker {to} has a replica already; use --replicas for this partition"
+        ));
+    }
+    Ok(replicas.iter().map(|id| if *id == from { to } else { *id }).collect())
+}
+
+/// The replicas for another replication factor. It counts each change in `brokers`, so that later partitions go elsewhere.
+///
+/// A new replica goes to the rack with the fewest replicas of the partition, and there to the broker with the fewest
+/// replicas. Replicas outside the ISR are removed first. The first replica is removed only if it is one of these.
+pub fn resize(
+    partition: &Partition,
+    factor: usize,
+    brokers: &mut BTreeMap<i32, Candidate>,
+) -> Result<Vec<i32>, String> {
+    let mut replicas = partition.replicas.clone();
+    while replicas.len() != factor {
+        let load = |id: &i32| {
+            let rack = |id: &i32| brokers.get(id).map(|broker| &broker.rack);
+            let in_rack = replicas.iter().filter(|other| rack(other) == rack(id)).count();
+            (in_rack, brokers.get(id).map_or(0, |broker| broker.replicas))
+        };
+        if replicas.len() < factor {
+            let free = brokers.keys().filter(|id| !replicas.contains(id)).copied();
+            let id = free.min_by_key(load);
+            let id = id.ok_or_else(|| format!("only {} brokers run", brokers.len()))?;
+            replicas.push(id);
+            brokers.entry(id).and_modify(|broker| broker.replicas += 1);
+        } else {
+            let order = |at: &usize| {
+                let id = &replicas[*at];
+                (!partition.isr.contains(id), *at > 0, load(id))
+            };
+            let at = (0..replicas.len()).max_by_key(order).expect("there are too many");
+            let id = replicas.remove(at);
+            brokers.entry(id).and_modify(|it| it.replicas = it.replicas.saturating_sub(1));
+        }
+    }
+    Ok(replicas)
+}
+
+/// Refuses replicas that are none, or name a broker twice.
+pub fn check(replicas: &[i32]) -> Result<(), String> {
+    if replicas.is_empty() || replicas.iter().collect::<BTreeSet<_>>().len() < replicas.len() {
+        return Err("the replicas must be one or more different brokers".to_owned());
+    }
+    Ok(())
+}
+
+/// Reads a plan in the format of kafka-reassign-partitions.
+pub fn parse(text: &str) -> Result<BTreeMap<Place, Vec<i32>>, String> {
+    const EXPECTED: &str =
+        r#"expected {"partitions": [{"topic": "orders", "partition": 0, "replicas": [4, 5, 6]}]}"#;
+    let document: Value = serde_json::from_str(text).map_err(|error| error.to_string())?;
+    let number = |value: &Value| i32::try_from(value.as_i64()?).ok();
+    let read = |entry: &Value| {
+        let place = (entry["topic"].as_str()?.to_owned(), number(&entry["partition"])?);
+        Some((place, entry["replicas"].as_array()?.iter().map(number).collect::<Option<_>>()?))
+    };
+    let mut plan = BTreeMap::new();
+    for entry in document["partitions"].as_array().ok_or(EXPECTED)? {
+        let ((topic, index), replicas) = read(entry).ok_or(EXPECTED)?;
+        if entry["log_dirs"].as_array().is_some_and(|dirs| dirs.iter().any(|dir| dir != "any")) {
+            return Err(format!("{topic}-{index}: this command does not choose log directories"));
+        }
+        if plan.insert((topic.clone(), index), replicas).is_some() {
+            return Err(format!("{topic}-{index} is listed twice"));
+        }
+    }
+    Ok(plan)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Brokers 1, 2, 3 and so on, with these racks and without replicas.
+    fn brokers(racks: &str) -> BTreeMap<i32, Candidate> {
+        let broker = |rack: char| Candidate { rack: Some(rack.into()), replicas: 0 };
+        (1..).zip(racks.chars().map(broker)).collect()
+    }
+
+    fn partition(replicas: &[i32], isr: &[i32]) -> Partition {
+        Partition { index: 0, leader: isr[0], epoch: 0, replicas: replicas.into(), isr: isr.into() }
+    }
+
+    #[test]
+    fn new_replicas_go_to_other_racks_and_to_emptier_brokers() {
+        let mut brokers = brokers("aabbcc");
+        let mut grown = || resize(&partition(&[1], &[1]), 3, &mut brokers).unwrap();
+        assert_eq!([grown(), grown(), grown()], [[1, 3, 5], [1, 4, 6], [1, 3, 5]]);
+        assert!(resize(&partition(&[1], &[1]), 7, &mut brokers).unwrap_err().contains("6 brokers"));
+    }
+
+    #[test]
+    fn replicas_outside_the_isr_are_removed_first() {
+        let shrunk = |isr: &[i32], factor| {
+            resize(&partition(&[1, 2, 3], isr), factor, &mut brokers("aab")).unwrap()
+        };
+        assert_eq!(shrunk(&[1, 2, 3], 2), [1, 3], "the racks stay apart");
+        assert_eq!(shrunk(&[1, 2, 3], 1), [1]);
+        assert_eq!(shrunk(&[1, 2], 2), [1, 2]);
+        assert_eq!(shrunk(&[3], 1), [3]);
+    }
+
+    #[test]
+    fn a_replaced_broker_keeps_its_position() {
+        assert_eq!(replace(&[6, 4, 5], 6, 8), Ok(vec![8, 4, 5]));
+        assert_eq!(replace(&[8, 4], 6, 8), Ok(vec![8, 4]));
+        assert!(replace(&[6, 8], 6, 8).is_err());
+        assert!(check(&[]).is_err() && check(&[1, 2, 1]).is_err() && check(&[2, 1]).is_ok());
+    }
+
+    #[test]
+    fn plans_of_kafkas_tool_are_read() {
+        let entry = r#"{"topic":"t","partition":2,"replicas":[4,5],"log_dirs":["any","any"]}"#;
+        let plan = |entries: &str| parse(&format!(r#"{{"version":1,"partitions":[{entries}]}}"#));
+        assert_eq!(plan(entry), Ok([(("t".to_owned(), 2), vec![4, 5])].into()));
+        assert!(plan(&format!("{entry},{entry}")).unwrap_err().contains("twice"));
+        assert!(plan(&entry.replace("\"any\"]", "\"/d\"]")).unwrap_err().contains("directories"));
+        assert!(plan(&entry.replace("[4,", "[4.5,")).is_err() && parse("[]").is_err());
+    }
+}

@@ -1,0 +1,329 @@
+//! `flowstone quorum` changes the voters of the metadata quorum (KIP-853), and `flowstone cluster quorum` shows them.
+
+use std::collections::BTreeMap;
+
+use anyhow::bail;
+use clap::Subcommand;
+use flowstone_types::{CLUSTER_METADATA, Uuid};
+use flowstone_wire::messages::add_raft_voter_request::Listener;
+use flowstone_wire::messages::describe_quorum_request::{PartitionData, TopicData};
+use flowstone_wire::messages::describe_quorum_response::ReplicaState;
+use flowstone_wire::messages::{
+    AddRaftVoterRequest, DescribeClusterRequest, DescribeQuorumRequest, DescribeQuorumResponse,
+    RemoveRaftVoterRequest,
+};
+use flowstone_wire::{ErrorCode, string, topic_name, uuid_from_wire, uuid_to_wire};
+use serde_json::json;
+
+use super::change::{Confirm, report, timeout_ms};
+use super::configs::{self, ResourceKind};
+use crate::Common;
+use crate::client::{Cluster, connect, describe as describe_error};
+use crate::failure::{Failure, check};
+use crate::output::{Table, print_json, say};
+
+const ADD_EXAMPLES: &str = "\
+Examples:
+  flowstone quorum add 4 CONTROLLER://c4:9093
+
+Format the controller with --no-initial-controllers and start it first. `flowstone cluster quorum` then shows it as an
+observer.";
+const REMOVE_EXAMPLES: &str = "\
+Examples:
+  flowstone quorum remove 1
+
+The command refuses if the other voters have no majority that runs.";
+
+/// A voter that runs fetches twice a second. After this silence, it does not count for a majority.
+pub const SILENCE_MS_MAX: i64 = 3_000;
+/// `endpoint_type` of controllers in DescribeCluster (KIP-919).
+const CONTROLLERS: i8 = 2;
+
+/// `flowstone quorum`.
+#[derive(Subcommand, Debug)]
+pub enum QuorumCommand {
+    /// Make a running controller a voter
+    #[command(after_help = ADD_EXAMPLES)]
+    Add {
+        /// The node id of the controller
+        id: i32,
+        /// Its controller listeners, with the host names by which other nodes reach it
+        #[arg(required = true, value_name = "NAME://HOST:PORT", value_parser = listener)]
+        listeners: Vec<Listener>,
+        /// Show what would change, and change nothing
+        #[arg(long)]
+        dry_run: bool,
+    },
+    /// Remove a voter
+    #[command(after_help = REMOVE_EXAMPLES)]
+    Remove {
+        /// The node id of the controller
+        id: i32,
+        #[command(flatten)]
+        confirm: Confirm,
+    },
+}
+
+/// The quorum, as its leader describes it.
+pub struct Quorum {
+    /// The node id of the active controller.
+    pub leader: i32,
+    epoch: i32,
+    high_watermark: i64,
+    /// The voters, and then the observers.
+    pub replicas: Vec<Replica>,
+}
+
+/// A voter or an observer.
+pub struct Replica {
+    /// Its node id.
+    pub id: i32,
+    /// Whether it is a voter.
+    pub is_voter: bool,
+    directory: Uuid,
+    /// The end of its metadata log; -1 if it has not fetched from this leader.
+    pub log_end: i64,
+    /// The number of records that it lacks.
+    pub lag: i64,
+    /// Milliseconds since its last fetch, if the leader knows of one.
+    pub silent_ms: Option<i64>,
+    /// The host and port of a voter's first listener.
+    pub listener: Option<(String, u16)>,
+}
+
+impl Replica {
+    fn runs(&self) -> bool {
+        self.silent_ms.is_some_and(|ms| ms <= SILENCE_MS_MAX)
+    }
+
+    fn address(&self) -> Option<String> {
+        self.listener.as_ref().map(|(host, port)| address(host, *port))
+    }
+}
+
+impl QuorumCommand {
+    /// Does it.
+    pub fn run(self, common: &Common) -> anyhow::Result<()> {
+        let mut cluster = common.connect()?;
+        let quorum = describe(&mut cluster)?;
+        let mut table = Table::new(&["node", "directory", "address"]);
+        match self {
+            Self::Add { id, listeners, dry_run } => {
+                let directory = quorum.observer(id).map_err(Failure::Usage)?.directory;
+                let first = address(&listeners[0].host, listeners[0].port);
+                table.push([json!(id), json!(directory.to_string()), json!(first)]);
+                if !dry_run {
+                    let request = AddRaftVoterRequest::default()
+                        .with_cluster_id(None)
+                        .with_timeout_ms(timeout_ms(&cluster))
+                        .with_voter_id(id)
+                        .with_voter_directory_id(uuid_to_wire(directory))
+                        .with_listeners(listeners);
+                    let it = cluster.call_any(|_| request)?;
+                    check(
+                        || format!("controller {id}"),
+                        it.error_code,
+                        it.error_message.as_deref(),
+                    )?;
+                }
+                report(common, dry_run, &table, ("Voters", "added"))
+            }
+            Self::Remove { id, confirm } => {
+                let voter = quorum.voters().find(|voter| voter.id == id);
+                let voter =
+                    voter.ok_or_else(|| Failure::Usage(format!("node {id} is not a voter")))?;
+                let others = quorum.voters().count() - 1;
+                let running = quorum.voters().filter(|it| it.id != id && it.runs()).count();
+                if 2 * running <= others {
+                    bail!(
+                        "the quorum would have no majority without controller {id}: {running} of the {others} other voters run"
+                    );
+                }
+                table.push([json!(id), json!(voter.directory.to_string()), json!(voter.address())]);
+                if confirm.ask(&table, &format!("The number of voters will be {others}."))? {
+                    let request = RemoveRaftVoterRequest::default()
+                        .with_cluster_id(None)
+                        .with_voter_id(id)
+                        .with_voter_directory_id(uuid_to_wire(voter.directory));
+                    let it = cluster.call_any(|_| request)?;
+                    check(
+                        || format!("controller {id}"),
+                        it.error_code,
+                        it.error_message.as_deref(),
+                    )?;
+                }
+                report(common, confirm.dry_run, &table, ("Voters", "removed"))
+            }
+        }
+    }
+}
+
+impl Quorum {
+    fn request() -> DescribeQuorumRequest {
+        let topic = TopicData::default()
+            .with_topic_name(topic_name(CLUSTER_METADATA))
+            .with_partitions(vec![PartitionData::default()]);
+        DescribeQuorumRequest::default().with_topics(vec![topic])
+    }
+
+    fn of(response: &DescribeQuorumResponse) -> Result<Self, Failure> {
+        let what = || "metadata quorum".to_owned();
+        check(what, response.error_code, response.error_message.as_deref())?;
+        let Some(partition) = response.topics.iter().flat_map(|it| &it.partitions).next() else {
+            let code = ErrorCode::UnknownServerError as i16;
+            return Err(Failure::Refused { what: what(), code, message: None });
+        };
+        check(what, partition.error_code, partition.error_message.as_deref())?;
+        let leader =
+            partition.current_voters.iter().find(|it| it.replica_id == partition.leader_id);
+        // All times are by the leader's clock.
+        let (end, now) = leader.map_or((-1, 0), |it| (it.log_end_offset, it.last_fetch_timestamp));
+        let replica = |it: &ReplicaState, is_voter: bool| {
+            let node = response.nodes.iter().find(|node| is_voter && node.node_id == it.replica_id);
+            let listener = node.and_then(|node| node.listeners.first());
+            Replica {
+                id: it.replica_id.0,
+                is_voter,
+                directory: uuid_from_wire(it.replica_directory_id),
+                log_end: it.log_end_offset,
+                lag: end.saturating_sub(it.log_end_offset).max(0),
+                silent_ms: (it.last_fetch_timestamp >= 0)
+                    .then(|| now.saturating_sub(it.last_fetch_timestamp).max(0)),
+                listener: listener.map(|it| (it.host.to_string(), it.port)),
+            }
+        };
+        let voters = partition.current_voters.iter().map(|it| replica(it, true));
+        let observers = partition.observers.iter().map(|it| replica(it, false));
+        Ok(Self {
+            leader: partition.leader_id.0,
+            epoch: partition.leader_epoch,
+            high_watermark: partition.high_watermark,
+            replicas: voters.chain(observers).collect(),
+        })
+    }
+
+    /// Its voters.
+    pub fn voters(&self) -> impl Iterator<Item = &Replica> {
+        self.replicas.iter().filter(|replica| replica.is_voter)
+    }
+
+    /// The observer with this node id. After a new disk, the leader still lists the old directory for some minutes.
+    fn observer(&self, id: i32) -> Result<&Replica, String> {
+        if self.voters().any(|voter| voter.id == id) {
+            return Err(format!(
+                "node {id} is a voter already. If its disk was replaced, run `flowstone quorum remove {id}` first"
+            ));
+        }
+        let running = self.replicas.iter().filter(|it| it.id == id && it.runs());
+        running.min_by_key(|it| it.silent_ms).ok_or_else(|| {
+            format!("node {id} does not fetch the metadata log. Start it, and check its controller.quorum.bootstrap.servers")
+        })
+    }
+}
+
+/// Asks the active controller.
+pub fn describe(cluster: &mut Cluster) -> Result<Quorum, Failure> {
+    Quorum::of(&cluster.call_any(|_| Quorum::request())?)
+}
+
+/// `flowstone cluster quorum`.
+pub fn show(common: &Common, cluster: &mut Cluster) -> anyhow::Result<()> {
+    let quorum = match describe(cluster) {
+        Err(failure) if failure.may_pass() && !matches!(failure, Failure::Unreachable { .. }) => {
+            show_without_leader(common, cluster)?;
+            return Err(failure.into());
+        }
+        other => other?,
+    };
+    let Quorum { leader, epoch, high_watermark, replicas } = quorum;
+    let mut table =
+        Table::new(&["node", "role", "directory", "log_end", "lag", "last_heard_ms", "address"]);
+    for replica in replicas {
+        let role = if replica.is_voter { "voter" } else { "observer" };
+        table.push([
+            json!(replica.id),
+            json!(if replica.id == leader && replica.is_voter { "leader" } else { role }),
+            json!(replica.directory.to_string()),
+            json!(replica.log_end),
+            json!(replica.lag),
+            json!(replica.silent_ms),
+            json!(replica.address()),
+        ]);
+    }
+    if common.json {
+        let replicas = table.to_json();
+        let document = json!({ "leader": leader, "leader_epoch": epoch, "high_watermark": high_watermark, "replicas": replicas });
+        return Ok(print_json(&document)?);
+    }
+    say(format_args!("leader {leader}, epoch {epoch}, high watermark {high_watermark}"))?;
+    Ok(table.print(false)?)
+}
+
+/// Only a leader describes the quorum. Without one, this shows which controllers accept a connection from this host.
+fn show_without_leader(common: &Common, cluster: &mut Cluster) -> anyhow::Result<()> {
+    let controllers = controllers(cluster).unwrap_or_else(|failure| {
+        eprintln!("flowstone: the addresses of the controllers are not known: {failure}");
+        BTreeMap::new()
+    });
+    let mut table = Table::new(&["node", "address", "connection"]);
+    for (address, id) in controllers {
+        let connected = connect(&address, cluster.timeout);
+        let state =
+            connected.map_or_else(|error| describe_error(&error), |_| "accepted".to_owned());
+        table.push([json!(id), json!(address), json!(state)]);
+    }
+    if common.json {
+        return Ok(print_json(&json!({ "leader": -1, "controllers": table.to_json() }))?);
+    }
+    say("no leader")?;
+    Ok(table.print(false)?)
+}
+
+/// The addresses of the controllers, with their node ids where those are known. A controller lists the registered
+/// ones. A broker has them in its configuration.
+fn controllers(cluster: &mut Cluster) -> Result<BTreeMap<String, Option<i32>>, Failure> {
+    if !cluster.any()?.speaks::<flowstone_wire::messages::MetadataRequest>() {
+        let request = DescribeClusterRequest::default().with_endpoint_type(CONTROLLERS);
+        let response = cluster.call_any(|_| request)?;
+        check(|| "controllers".to_owned(), response.error_code, response.error_message.as_deref())?;
+        let all = response.brokers.iter();
+        return Ok(all
+            .map(|it| (address(&it.host, it.port as u16), Some(it.broker_id.0)))
+            .collect());
+    }
+    cluster.refresh(Some(&[]))?;
+    let keys =
+        ["controller.quorum.voters", "controller.quorum.bootstrap.servers"].map(String::from);
+    let mut found = Ok(Vec::new());
+    for id in cluster.brokers.keys().copied().collect::<Vec<_>>() {
+        found =
+            configs::describe(cluster, ResourceKind::Broker, &id.to_string(), Some(&keys), false);
+        if found.is_ok() {
+            break;
+        }
+    }
+    let found = found?;
+    let entries = found.iter().filter_map(|it| it.value.as_deref()).flat_map(|it| it.split(','));
+    let entries = entries.map(str::trim).filter(|entry| !entry.is_empty());
+    let entry = |entry: &str| match entry.split_once('@') {
+        Some((id, address)) => (address.to_owned(), id.parse().ok()),
+        None => (entry.to_owned(), None),
+    };
+    Ok(entries.map(entry).collect())
+}
+
+fn address(host: &str, port: u16) -> String {
+    if host.contains(':') { format!("[{host}]:{port}") } else { format!("{host}:{port}") }
+}
+
+fn listener(text: &str) -> Result<Listener, String> {
+    let parse = || {
+        let (name, address) = text.split_once("://")?;
+        let (host, port) = address.rsplit_once(':')?;
+        let host = host.trim_matches(['[', ']']);
+        let listener = Listener::default().with_name(string(name.to_uppercase()));
+        let listener = listener.with_host(string(host)).with_port(port.parse().ok()?);
+        (!name.is_empty() && !host.is_empty()).then_some(listener)
+    };
+    parse().ok_or("expected NAME://HOST:PORT, such as CONTROLLER://c4:9093".to_owned())
+}

@@ -1,0 +1,133 @@
+//! `flowstone topics trim`: deletes the oldest records of partitions, as kafka-delete-records does.
+
+use std::collections::BTreeMap;
+
+use clap::{ArgGroup, Args};
+use flowstone_wire::messages::DeleteRecordsRequest;
+use flowstone_wire::messages::delete_records_request::{
+    DeleteRecordsPartition, DeleteRecordsTopic,
+};
+use flowstone_wire::topic_name;
+use serde_json::json;
+
+use super::change::{Confirm, fail_with_last, report, timeout_ms};
+use crate::Common;
+use crate::client::{Cluster, until};
+use crate::failure::{Failure, check};
+use crate::output::{Table, parse_time};
+
+const EXAMPLES: &str = "\
+Examples:
+  flowstone topics trim orders --before-time 2026-03-01 --dry-run
+  flowstone topics trim orders --partition 3 --before 120000
+  flowstone topics trim scratch --all --yes
+
+Consumers cannot read the records any more. A broker frees the space of a segment when all its records are deleted.";
+
+/// `flowstone topics trim`.
+#[derive(Args, Debug)]
+#[command(after_help = EXAMPLES, group = ArgGroup::new("end").required(true))]
+pub struct Trim {
+    /// The topic
+    topic: String,
+    /// Only these partitions
+    #[arg(short, long, value_delimiter = ',')]
+    partition: Vec<i32>,
+    /// Delete the records below this offset. It needs --partition if the topic has several partitions
+    #[arg(long, value_name = "OFFSET", group = "end", value_parser = clap::value_parser!(i64).range(0..))]
+    before: Option<i64>,
+    /// Delete the records before the first record of this time or later, such as 2026-03-01T12:00Z
+    #[arg(long, value_name = "TIME", group = "end", value_parser = time)]
+    before_time: Option<i64>,
+    /// Delete all records
+    #[arg(long, group = "end")]
+    all: bool,
+    #[command(flatten)]
+    confirm: Confirm,
+}
+
+impl Trim {
+    /// Does it.
+    pub fn run(&self, common: &Common, cluster: &mut Cluster) -> anyhow::Result<()> {
+        let mut indices = cluster.topic(&self.topic)?.indices();
+        if !self.partition.is_empty() {
+            indices.clone_from(&self.partition);
+            indices.sort_unstable();
+            indices.dedup();
+        } else if self.before.is_some() && indices.len() > 1 {
+            let text = "--before needs --partition, because each partition has its own offsets";
+            return Err(Failure::Usage(text.to_owned()).into());
+        }
+        let starts = cluster.offsets(&self.topic, &indices, -2)?;
+        // The ends come before the times: a record that arrives between the two requests is not deleted.
+        let ends = cluster.offsets(&self.topic, &indices, -1)?;
+        let at_time = self.before_time.map(|time| cluster.offsets(&self.topic, &indices, time));
+        let at_time = at_time.transpose()?.unwrap_or_default();
+        let mut new_starts = BTreeMap::new();
+        for (index, end) in &ends {
+            if self.before.is_some_and(|offset| offset > *end) {
+                let text = format!("{}-{index} ends at offset {end}", self.topic);
+                return Err(Failure::Usage(text).into());
+            }
+            let later = at_time.get(index).copied().filter(|offset| *offset >= 0);
+            let new_start = self.before.or(later).unwrap_or(*end).min(*end);
+            if starts.get(index).is_some_and(|start| *start < new_start) {
+                new_starts.insert(*index, new_start);
+            }
+        }
+        let table = |new_starts: &BTreeMap<i32, i64>| {
+            let mut table = Table::new(&["topic", "partition", "start", "new_start", "end"]);
+            for (index, new_start) in new_starts {
+                let [start, end] = [&starts, &ends].map(|offsets| json!(offsets[index]));
+                table.push([json!(self.topic), json!(index), start, json!(new_start), end]);
+            }
+            table
+        };
+        let offsets: i64 = new_starts.iter().map(|(index, new)| new - starts[index]).sum();
+        let consequence = format!("Up to {offsets} records will be deleted for ever.");
+        let mut failures = Vec::new();
+        if self.confirm.ask(&table(&new_starts), &consequence)? {
+            let mut left = new_starts.clone();
+            let done = until(cluster.timeout, || delete(cluster, &self.topic, &mut left));
+            failures.extend(done.err());
+            new_starts.retain(|index, _| !left.contains_key(index));
+        }
+        report(common, self.confirm.dry_run, &table(&new_starts), ("Partitions", "trimmed"))?;
+        fail_with_last(failures)
+    }
+}
+
+/// Asks each leader once. The partitions that are trimmed are taken out of `left`.
+fn delete(
+    cluster: &mut Cluster,
+    topic: &str,
+    left: &mut BTreeMap<i32, i64>,
+) -> Result<(), Failure> {
+    cluster.forget(topic);
+    let indices: Vec<i32> = left.keys().copied().collect();
+    let mut result = Ok(());
+    for (leader, indices) in cluster.topic(topic)?.by_leader(&indices)? {
+        let partitions = indices.iter().map(|index| {
+            DeleteRecordsPartition::default().with_partition_index(*index).with_offset(left[index])
+        });
+        let wanted = DeleteRecordsTopic::default().with_name(topic_name(topic));
+        let request = DeleteRecordsRequest::default()
+            .with_topics(vec![wanted.with_partitions(partitions.collect())])
+            .with_timeout_ms(timeout_ms(cluster));
+        for it in cluster.call(leader, |_| request)?.topics.into_iter().flat_map(|it| it.partitions)
+        {
+            match check(|| format!("partition {topic}-{}", it.partition_index), it.error_code, None)
+            {
+                Ok(()) => drop(left.remove(&it.partition_index)),
+                Err(failure) => result = Err(failure),
+            }
+        }
+    }
+    result
+}
+
+/// Negative times have other meanings in ListOffsets.
+fn time(text: &str) -> Result<i64, String> {
+    let time = parse_time(text).filter(|time| *time >= 0);
+    time.ok_or("expected a time such as 2026-03-01 or 2026-03-01T12:00Z".to_owned())
+}

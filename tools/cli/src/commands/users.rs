@@ -1,0 +1,219 @@
+//! `flowstone users`: the SCRAM credentials of a cluster (KIP-554). The password never leaves this process.
+
+use std::fs;
+use std::io::{self, IsTerminal};
+use std::num::NonZeroU32;
+use std::path::{Path, PathBuf};
+
+use anyhow::Context;
+use clap::{Args, Subcommand};
+use flowstone_tls::scram::{Mechanism, nonce};
+use flowstone_wire::messages::alter_user_scram_credentials_request::{
+    ScramCredentialDeletion, ScramCredentialUpsertion,
+};
+use flowstone_wire::messages::describe_user_scram_credentials_request::UserName;
+use flowstone_wire::messages::{
+    AlterUserScramCredentialsRequest, DescribeUserScramCredentialsRequest,
+};
+use flowstone_wire::{ErrorCode, string};
+use serde_json::json;
+
+use super::add_scram::{ITERATIONS, ITERATIONS_MAX, MECHANISMS};
+use super::change::{Confirm, report};
+use crate::Common;
+use crate::client::Cluster;
+use crate::failure::{Failure, check};
+use crate::output::Table;
+
+const SET_EXAMPLES: &str = "\
+Examples:
+  flowstone users set billing --password-file billing.secret
+  printf %s \"$PASSWORD\" | flowstone users set billing --mechanism SCRAM-SHA-256
+
+The password is read from standard input unless --password-file is given. A line end after it is ignored.
+Open connections stay authenticated. `flowstone acls add` gives the user permissions.";
+const DELETE_EXAMPLES: &str = "\
+Examples:
+  flowstone users delete billing
+  flowstone users delete billing --mechanism SCRAM-SHA-256 --yes
+
+The user's ACLs and quotas stay. Open connections stay authenticated.";
+
+/// `flowstone users`.
+#[derive(Subcommand, Debug)]
+pub enum Users {
+    /// List the users that have SCRAM credentials
+    List,
+    /// Create a user, or change the password of a user
+    #[command(after_help = SET_EXAMPLES)]
+    Set(Set),
+    /// Delete the SCRAM credentials of a user
+    #[command(after_help = DELETE_EXAMPLES)]
+    Delete {
+        /// The user's name, without User:
+        user: String,
+        /// SCRAM-SHA-256 or SCRAM-SHA-512. Default: both
+        #[arg(short, long, value_parser = mechanism)]
+        mechanism: Option<i8>,
+        #[command(flatten)]
+        confirm: Confirm,
+    },
+}
+
+/// `flowstone users set`.
+#[derive(Args, Debug)]
+pub struct Set {
+    /// The user's name, without User:
+    user: String,
+    /// SCRAM-SHA-256 or SCRAM-SHA-512. Default: those that the user has, or SCRAM-SHA-512 for a new user
+    #[arg(short, long, value_parser = mechanism)]
+    mechanism: Option<i8>,
+    /// The file with the password
+    #[arg(long, value_name = "FILE")]
+    password_file: Option<PathBuf>,
+    /// How often the password is hashed, from 4096 to 16384. Default: as before, or 4096
+    #[arg(long, value_parser = clap::value_parser!(u32).range(i64::from(ITERATIONS)..=i64::from(ITERATIONS_MAX)))]
+    iterations: Option<u32>,
+    /// Show what would change, and change nothing
+    #[arg(long)]
+    dry_run: bool,
+}
+
+/// A credential, as far as a cluster tells it.
+struct Credential {
+    user: String,
+    /// Kafka's number of the mechanism.
+    mechanism: i8,
+    iterations: u32,
+}
+
+impl Users {
+    /// Does it.
+    pub fn run(self, common: &Common) -> anyhow::Result<()> {
+        match self {
+            Self::List => Ok(table(&describe(&mut common.connect()?, None)?).print(common.json)?),
+            Self::Set(set) => set.run(common),
+            Self::Delete { user, mechanism, confirm } => delete(common, &user, mechanism, confirm),
+        }
+    }
+}
+
+impl Set {
+    fn run(&self, common: &Common) -> anyhow::Result<()> {
+        let password = password(self.password_file.as_deref())?;
+        let mut cluster = common.connect()?;
+        let existing = describe(&mut cluster, Some(&self.user))?;
+        // The old password must not stay valid with another mechanism.
+        let numbers = match self.mechanism {
+            Some(number) => vec![number],
+            None if existing.is_empty() => vec![MECHANISMS[1].1],
+            None => existing.iter().map(|credential| credential.mechanism).collect(),
+        };
+        let mut set = Vec::new();
+        for number in numbers {
+            let before = existing.iter().find(|it| it.mechanism == number).map(|it| it.iterations);
+            let iterations = self.iterations.or(before).unwrap_or(ITERATIONS);
+            let iterations = iterations.clamp(ITERATIONS, ITERATIONS_MAX);
+            let mechanism = numbered(number).context("the user has an unknown SCRAM mechanism")?;
+            if !self.dry_run {
+                let (salt, rounds) = (nonce(), NonZeroU32::new(iterations).expect("it is clamped"));
+                let upsertion = ScramCredentialUpsertion::default()
+                    .with_name(string(&self.user))
+                    .with_mechanism(number)
+                    .with_iterations(iterations as i32)
+                    .with_salted_password(
+                        mechanism.salted(&password, salt.as_bytes(), rounds).into(),
+                    )
+                    .with_salt(salt.into());
+                let request = AlterUserScramCredentialsRequest::default();
+                alter(&mut cluster, request.with_upsertions(vec![upsertion]))?;
+            }
+            set.push(Credential { user: self.user.clone(), mechanism: number, iterations });
+        }
+        report(common, self.dry_run, &table(&set), ("Credentials", "set"))
+    }
+}
+
+fn delete(common: &Common, user: &str, only: Option<i8>, confirm: Confirm) -> anyhow::Result<()> {
+    let mut cluster = common.connect()?;
+    let mut found = describe(&mut cluster, Some(user))?;
+    found.retain(|credential| only.is_none_or(|only| credential.mechanism == only));
+    if found.is_empty() {
+        let message = "the user has no such credential; `flowstone users list` shows all";
+        check(|| format!("user {user}"), ErrorCode::ResourceNotFound as i16, Some(message))?;
+    }
+    let rows = table(&found);
+    if confirm.ask(&rows, "Clients cannot authenticate with these credentials any more.")? {
+        for credential in &found {
+            let deletion = ScramCredentialDeletion::default()
+                .with_name(string(user))
+                .with_mechanism(credential.mechanism);
+            let request = AlterUserScramCredentialsRequest::default();
+            alter(&mut cluster, request.with_deletions(vec![deletion]))?;
+        }
+    }
+    report(common, confirm.dry_run, &rows, ("Credentials", "deleted"))
+}
+
+/// The credentials of one user, or of all users.
+fn describe(cluster: &mut Cluster, user: Option<&str>) -> Result<Vec<Credential>, Failure> {
+    let users = user.map(|name| vec![UserName::default().with_name(string(name))]);
+    let response =
+        cluster.call_any(|_| DescribeUserScramCredentialsRequest::default().with_users(users))?;
+    check(|| "users".to_owned(), response.error_code, response.error_message.as_deref())?;
+    let mut all = Vec::new();
+    for result in response.results {
+        if result.error_code != ErrorCode::ResourceNotFound as i16 {
+            let what = || format!("user {}", &*result.user);
+            check(what, result.error_code, result.error_message.as_deref())?;
+        }
+        all.extend(result.credential_infos.iter().map(|info| Credential {
+            user: result.user.to_string(),
+            mechanism: info.mechanism,
+            iterations: info.iterations as u32,
+        }));
+    }
+    all.sort_by(|a, b| (&a.user, a.mechanism).cmp(&(&b.user, b.mechanism)));
+    Ok(all)
+}
+
+/// A request may name a user only once, so each credential has its own request.
+fn alter(cluster: &mut Cluster, request: AlterUserScramCredentialsRequest) -> Result<(), Failure> {
+    cluster.call_any(|_| request)?.results.iter().try_for_each(|result| {
+        let what = || format!("user {}", &*result.user);
+        check(what, result.error_code, result.error_message.as_deref())
+    })
+}
+
+fn table(credentials: &[Credential]) -> Table {
+    let mut table = Table::new(&["user", "mechanism", "iterations"]);
+    for Credential { user, mechanism, iterations } in credentials {
+        let name = numbered(*mechanism).map_or("unknown", Mechanism::name);
+        table.push([json!(user), json!(name), json!(iterations)]);
+    }
+    table
+}
+
+/// No option takes the password itself: other users of the host can read a command line.
+fn password(file: Option<&Path>) -> Result<String, Failure> {
+    let text = match file {
+        Some(path) => fs::read_to_string(path).map_err(|why| format!("{}: {why}", path.display())),
+        None if io::stdin().is_terminal() => {
+            Err("give the password with --password-file, or through a pipe".to_owned())
+        }
+        None => io::read_to_string(io::stdin()).map_err(|why| format!("standard input: {why}")),
+    };
+    match text.map_err(Failure::Usage)?.lines().collect::<Vec<_>>()[..] {
+        [password] if !password.is_empty() => Ok(password.to_owned()),
+        _ => Err(Failure::Usage("the password must be one line, and not empty".to_owned())),
+    }
+}
+
+fn mechanism(name: &str) -> Result<i8, String> {
+    let found = MECHANISMS.iter().find(|(known, _)| known.name().eq_ignore_ascii_case(name));
+    found.map(|(_, number)| *number).ok_or("expected SCRAM-SHA-256 or SCRAM-SHA-512".to_owned())
+}
+
+fn numbered(number: i8) -> Option<Mechanism> {
+    MECHANISMS.iter().find(|(_, known)| *known == number).map(|(mechanism, _)| *mechanism)
+}

@@ -1,0 +1,175 @@
+"""A cluster is run with `flowstone` alone: replicas move, voters change, and the commands show each fault."""
+
+import json
+
+import pytest
+from harness.broker import Kafka, chosen
+from harness.command import Command
+from harness.site import Site
+from harness.until import until
+
+pytestmark = pytest.mark.skipif(chosen() is Kafka, reason="the nodes of a site are Flowstone's")
+
+SECONDS_MAX = 120
+SETTINGS = {"offsets.topic.num.partitions": "1", "auto.leader.rebalance.enable": "false"}
+
+
+@pytest.fixture
+def start(run_folder, name):
+    """Starts nodes with these roles. Returns them by id, and the command against the last one."""
+    sites = []
+
+    def make(roles, settings=None):
+        site = Site(run_folder / name, None, roles, SETTINGS | (settings or {}))
+        sites.append(site)
+        site.set_up(list(site.hosts.values()))
+        flowstone = Command(site.brokers[-1].bootstrap, "--timeout", "60s")
+        until(lambda: sum(not row["fenced"] for row in flowstone("cluster brokers")) == len(site.brokers), SECONDS_MAX)
+        flowstone("cluster health --wait")
+        return site.hosts, flowstone
+
+    yield make
+    for site in sites:
+        site.close()
+
+
+def column(flowstone, topic, name):
+    done = flowstone.run(f"topics describe {topic} --json")
+    return [partition[name] for partition in json.loads(done.stdout)[0]["partitions"]]
+
+
+def failed(findings):
+    return {finding["check"] for finding in findings if finding["state"] != "ok"}
+
+
+def test_replicas_move_and_leaders_return_after_a_restart(start, tmp_path):
+    hosts, flowstone = start(["controller", "broker", "broker", "broker"])
+    assert [row["controller"] for row in flowstone("cluster brokers")] == [False] * 3
+    flowstone("topics create orders --replica-assignment 2,3 --config min.insync.replicas=2")
+    assert flowstone.run("produce orders -p 0", "a\nb\n").returncode == 0
+    assert failed(flowstone("cluster can-stop 2", status=1)) == {"leaders"}
+    assert failed(flowstone("cluster can-stop 1", status=1)) == {"controllers"}
+    assert "neither a broker nor a voter" in flowstone.fails("cluster can-stop 9", 2)
+
+    assert "broker 9 does not run" in flowstone.fails("partitions move --from 2 --to 9", 2)
+    moved = {"topic": "orders", "partition": 0, "replicas": [2], "new_replicas": [4]}
+    assert flowstone.changes("partitions move --from 2 --to 4 --dry-run") == [moved]
+    assert column(flowstone, "orders", "replicas") == [[2], [3]]
+    assert flowstone.changes("partitions move --from 2 --to 4 --throttle 10MB --wait") == [moved]
+    until(lambda: flowstone("topics describe orders")[0]["configs"] == {"min.insync.replicas": "2"}, SECONDS_MAX)
+    until(lambda: flowstone("configs describe --broker 4") == [], SECONDS_MAX)
+    flowstone("partitions move orders --replication-factor 3 --wait")
+    plan = tmp_path / "plan.json"
+    plan.write_text(json.dumps({"version": 1, "partitions": [{"topic": "orders", "partition": 0, "replicas": [2, 3, 4]}]}))
+    flowstone(f"partitions move --plan {plan} --wait")
+    assert column(flowstone, "orders", "replicas") == [[2, 3, 4], [3, 2, 4]]
+
+    flowstone("cluster can-stop 3 --wait")
+    hosts[3].stop()
+    until(lambda: failed(flowstone("cluster health", status=1)) == {"brokers", "replicas"}, SECONDS_MAX)
+    assert failed(flowstone("cluster can-stop 2", status=1)) == {"writable"}
+    assert "PREFERRED_LEADER_NOT_AVAILABLE" in flowstone.fails("partitions elect orders -p 1", 4)
+    hosts[3].start()
+    flowstone("cluster health --wait")
+    assert 1 in [row["partition"] for row in flowstone.changes("partitions elect --dry-run")]
+    flowstone("partitions elect")
+    until(lambda: column(flowstone, "orders", "leader") == [2, 3], SECONDS_MAX)
+    assert flowstone.run("consume orders --from beginning --exit").stdout == "a\nb\n"
+
+
+def test_a_move_is_listed_and_cancelled_and_its_throttle_is_removed(start):
+    # The paused broker cannot copy anything, and is not fenced during the test.
+    hosts, flowstone = start(["controller", "broker", "broker"], {"broker.session.timeout.ms": "600000"})
+    flowstone("topics create orders --replica-assignment 3")
+    flowstone("partitions move orders --replicas 3,2 --throttle 1MB --dry-run")
+    assert flowstone("partitions moves") == []
+    hosts[2].pause()
+    move = {"topic": "orders", "partition": 0, "replicas": [3], "new_replicas": [2]}
+    assert flowstone.changes("partitions move orders --replicas 2") == [move]
+    assert flowstone("partitions moves") == [move]
+    assert flowstone.changes("partitions move --from 3 --to 2") == [move], "the command can be repeated"
+    assert "another move is in progress" in flowstone.fails("partitions move orders --replicas 3,2", 2)
+    assert flowstone.changes("partitions cancel --dry-run") == flowstone("partitions moves") == [move]
+    assert flowstone.changes("partitions cancel orders") == [move]
+    assert flowstone("partitions moves") == []
+    hosts[2].go_on()
+
+    until(lambda: column(flowstone, "orders", "replicas") == [[3]], SECONDS_MAX)
+    flowstone("partitions move orders --replicas 3,2 --throttle 1MB")
+    flowstone("partitions moves --wait")
+    want = {("orders", "0:3"), ("orders", "0:2"), ("2", "1000000"), ("3", "1000000")}
+    until(lambda: {(row["name"], row["value"]) for row in flowstone.changes("partitions unthrottle orders --dry-run")} == want, SECONDS_MAX)
+    flowstone("partitions unthrottle orders")
+    until(lambda: flowstone.changes("partitions unthrottle orders --dry-run") == [], SECONDS_MAX)
+
+
+def test_one_fault_does_not_hide_the_rest(start):
+    hosts, flowstone = start(["controller", "broker", "broker"], {"offsets.topic.replication.factor": "2", "broker.session.timeout.ms": "600000"})
+    flowstone("topics create orders --replica-assignment 2,3")
+    flowstone("topics create copied --replica-assignment 2:3")
+    for partition in (0, 1):
+        assert flowstone.run(f"produce orders -p {partition}", "a\n").returncode == 0
+    assert flowstone.run("consume orders --group etl --from beginning --count 2").returncode == 0
+    flowstone("cluster health --wait")
+
+    hosts[2].pause()
+    impatient = Command(hosts[3].bootstrap, "--timeout", "1s")
+    until(lambda: "groups of broker 2 are missing" in (done := impatient.run("groups list")).stderr and "GROUP" in done.stdout and done.returncode == 3, SECONDS_MAX)
+    hosts[2].go_on()
+
+    hosts[2].stop()
+    until(lambda: column(flowstone, "orders", "leader") == [-1, 3], SECONDS_MAX)
+    assert column(flowstone, "orders", "end") == [None, 1]
+    assert [row["lag"] for row in flowstone("groups describe etl", status=4)["offsets"]] == [None, 0]
+    assert [(row["broker"], row["error"]) for row in flowstone("cluster log-dirs")] == [(2, "fenced"), (3, None)]
+
+    # Broker 2 lacks the record, and is the only replica that runs.
+    assert flowstone.run("produce copied", "lost\n").returncode == 0
+    hosts[3].stop()
+    hosts[2].start()
+    flowstone = Command(hosts[2].bootstrap, "--timeout", "60s")
+    until(lambda: column(flowstone, "orders", "leader") == [2, -1], SECONDS_MAX)
+    assert "will be lost" in flowstone.fails("partitions elect copied --unclean", 1)
+    assert column(flowstone, "copied", "leader") == [-1]
+    flowstone("partitions elect copied --unclean --yes")
+    until(lambda: column(flowstone, "copied", "end") == [0], SECONDS_MAX)
+
+
+def test_a_controller_is_replaced_and_a_lost_quorum_is_named(start):
+    hosts, flowstone = start(["controller"] * 3 + ["broker"])
+
+    def replicas():
+        return flowstone("cluster quorum")["replicas"]
+
+    leader = hosts[flowstone("cluster quorum")["leader"]]
+    lost, other = (hosts[number] for number in (1, 2, 3) if number != leader.number)
+    assert [row["address"] for row in replicas()] == [hosts[1].controller, hosts[2].controller, hosts[3].controller, None]
+    lost.lose_disk()
+    until(lambda: any(row["node"] == lost.number and (row["last_heard_ms"] or 0) > 3000 for row in replicas()), SECONDS_MAX)
+    assert "no majority" in flowstone.fails(f"quorum remove {other.number} --yes", 1)
+    assert failed(flowstone(f"cluster can-stop {other.number}", status=1)) == {"controllers"}
+    add = f"quorum add {lost.number} CONTROLLER://{lost.controller}"
+    assert "is a voter already" in flowstone.fails(add, 2)
+    flowstone(f"quorum remove {lost.number} --dry-run")
+    flowstone(f"quorum remove {lost.number} --yes")
+    lost.format("--no-initial-controllers")
+    lost.start()
+    until(lambda: flowstone.run(f"{add} --dry-run").returncode == 0, SECONDS_MAX)
+    flowstone(add)
+    assert sorted(row["node"] for row in replicas() if row["role"] != "observer") == [1, 2, 3]
+
+    leader.kill()
+    lost.kill()
+    want = {host.controller: "accepted" if host is other else "connection refused" for host in (leader, lost, other)}
+
+    def connections(asked):
+        printed = Command(asked.bootstrap, "--timeout", "1s").run("cluster quorum --json").stdout
+        return {row["address"]: row["connection"] for row in json.loads(printed or "{}").get("controllers", [])}
+
+    until(lambda: connections(hosts[4]) == want, SECONDS_MAX)
+    until(lambda: connections(other) == want, SECONDS_MAX)
+    impatient = Command(hosts[4].bootstrap, "--timeout", "1s")
+    until(lambda: "no answer from an active controller" in impatient.fails("topics create y", 3), SECONDS_MAX)
+    assert json.loads(until(lambda: impatient.run("cluster brokers --json").stdout, SECONDS_MAX))[0]["controller"] is None
+    doctor = Command(None)
+    until(lambda: "there is no active controller" in doctor.run(f"doctor -c {other.properties}").stdout, SECONDS_MAX)

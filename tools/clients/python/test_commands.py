@@ -1,0 +1,157 @@
+"""`flowstone acls`, `users`, `quotas`, `topics trim` and `features` against one node: Flowstone, or Apache Kafka."""
+
+import pytest
+from harness import broker as brokers
+from harness.command import Command
+from harness.places import free_port
+from harness.until import until
+
+SCRAM = "org.apache.kafka.common.security.scram.ScramLoginModule required"
+
+
+@pytest.fixture(scope="module")
+def node(run_folder):
+    """Clients of the plaintext listener are super users. The listener LOGIN has SCRAM."""
+    ports = {name: free_port() for name in ("PLAINTEXT", "LOGIN", "CONTROLLER")}
+    listeners = ",".join(f"{name}://127.0.0.1:{port}" for name, port in ports.items())
+    settings = {
+        "listeners": listeners,
+        "advertised.listeners": listeners,
+        "controller.quorum.bootstrap.servers": f"127.0.0.1:{ports['CONTROLLER']}",
+        "listener.security.protocol.map": "PLAINTEXT:PLAINTEXT,LOGIN:SASL_PLAINTEXT,CONTROLLER:PLAINTEXT",
+        "inter.broker.listener.name": "PLAINTEXT",
+        "listener.name.login.sasl.enabled.mechanisms": "SCRAM-SHA-256,SCRAM-SHA-512",
+        "listener.name.login.scram-sha-256.sasl.jaas.config": f"{SCRAM};",
+        "listener.name.login.scram-sha-512.sasl.jaas.config": f"{SCRAM};",
+        "authorizer.class.name": "org.apache.kafka.metadata.authorizer.StandardAuthorizer",
+        "super.users": "User:ANONYMOUS",
+    }
+    broker = brokers.chosen()(run_folder / "commands", settings=settings)
+    broker.port, broker.login_port = ports["PLAINTEXT"], ports["LOGIN"]
+    yield broker.start()
+    broker.close()
+
+
+@pytest.fixture
+def admin(node):
+    return Command(node.bootstrap, "--timeout", "60s")
+
+
+def client(node, user, password, mechanism="SCRAM-SHA-512"):
+    file = node.folder / f"{user}-{password}-{mechanism}.properties"
+    file.write_text(f'security.protocol=SASL_PLAINTEXT\nsasl.mechanism={mechanism}\nsasl.jaas.config={SCRAM} username="{user}" password="{password}";\n')
+    return Command(f"127.0.0.1:{node.login_port}", "--command-config", str(file), "--timeout", "60s")
+
+
+def authenticates(command):
+    return command.run("cluster id").returncode == 0
+
+
+def test_a_password_is_set_changed_and_deleted(node, admin):
+    def mechanisms():
+        return [row["mechanism"] for row in admin("users list") if row["user"] == "anna"]
+
+    first = {"user": "anna", "mechanism": "SCRAM-SHA-512", "iterations": 4096}
+    assert admin("users set anna --dry-run", "first-password\n") == {"dry_run": True, "changes": [first]}
+    assert mechanisms() == []
+    assert "not empty" in admin.fails("users set anna", 2)
+    assert admin.changes("users set anna", "first-password\n") == [first]
+    admin("users set anna -m SCRAM-SHA-256 --iterations 5000", "first-password")
+    until(lambda: len(mechanisms()) == 2)
+    until(lambda: authenticates(client(node, "anna", "first-password")))
+
+    file = node.folder / "anna.secret"
+    file.write_text("second-password\r\n")
+    assert [row["iterations"] for row in admin.changes(f"users set anna --password-file {file}")] == [5000, 4096]
+    for mechanism in ("SCRAM-SHA-256", "SCRAM-SHA-512"):
+        until(lambda mechanism=mechanism: authenticates(client(node, "anna", "second-password", mechanism)))
+        assert "SASL_AUTHENTICATION_FAILED" in client(node, "anna", "first-password", mechanism).fails("cluster id", 4)
+
+    assert "nothing was changed" in admin.fails("users delete anna", 1, stdin="no\n")
+    assert len(admin.changes("users delete anna --dry-run")) == len(mechanisms()) == 2
+    assert len(admin.changes("users delete anna", "y\n")) == 2
+    until(lambda: mechanisms() == [])
+    assert "RESOURCE_NOT_FOUND" in admin.fails("users delete anna --yes", 4)
+
+
+def test_roles_let_clients_produce_and_consume_until_they_are_removed(node, admin):
+    admin("topics create orders")
+    admin("users set shop", "shop-password")
+    shop = client(node, "shop", "shop-password")
+    until(lambda: authenticates(shop))
+    assert "TOPIC_AUTHORIZATION_FAILED" in shop.fails("consume orders --exit", 4)
+    assert "CLUSTER_AUTHORIZATION_FAILED" in shop.fails("acls list", 4)
+
+    producer = "--principal User:shop --role producer --topic ord --prefixed"
+    assert len(admin.changes(f"acls add {producer} --dry-run")) == 3
+    assert admin("acls list") == []
+    admin(f"acls add {producer}")
+    admin("acls add --principal User:shop --role consumer --topic orders --group billing")
+    admin("acls add --principal User:shop --deny --operation Delete --topic * --host 127.0.0.1")
+    until(lambda: len(admin("acls list")) == 7)
+    assert admin.changes(f"acls add {producer}") == []
+    denial = {"principal": "User:shop", "permission": "Deny", "operation": "Delete", "resource": "Topic", "name": "*", "pattern": "Literal", "host": "127.0.0.1"}
+    assert admin("acls list --topic other") == [denial]
+    assert shop.run("produce orders", "hello\n").returncode == 0
+    assert shop.run("consume orders --group billing --from beginning --count 1").stdout == "hello\n"
+
+    assert "nothing was changed" in admin.fails(f"acls remove {producer}", 1)
+    assert len(admin.changes("acls remove --principal User:shop --dry-run")) == 6
+    assert len(admin.changes(f"acls remove {producer} --yes")) == 3
+    until(lambda: len(admin("acls list")) == 4)
+    assert "AUTHORIZATION_FAILED" in shop.fails("produce orders", 4, stdin="again\n")
+    admin("acls remove --principal User:shop --yes")
+    until(lambda: admin("acls list") == [denial])
+
+
+def test_quotas_are_set_listed_and_deleted(admin):
+    admin("quotas set --user billing producer_byte_rate=1 --dry-run")
+    assert admin("quotas list") == []
+    admin("quotas set --user billing producer_byte_rate=10MiB request_percentage=12.5")
+    admin("quotas set --user billing --default-client-id consumer_byte_rate=1MB")
+    admin("quotas set --ip 127.0.0.9 connection_creation_rate=20")
+    until(lambda: len(admin("quotas list")) == 4)
+    rows = [(row["client_id"], row["key"], row["value"]) for row in admin("quotas list --user billing")]
+    assert rows == [("<default>", "consumer_byte_rate", 10**6), (None, "producer_byte_rate", 10 << 20), (None, "request_percentage", 12.5)]
+    assert "INVALID_REQUEST" in admin.fails("quotas set --user billing no_such_rate=1 --dry-run", 4)
+    assert "--user" in admin.fails("quotas set request_percentage=1", 2)
+
+    assert len(admin.changes("quotas delete --user billing --dry-run")) == 2
+    assert len(admin.changes("quotas delete --user billing request_percentage")) == 1
+    admin("quotas delete --ip 127.0.0.9")
+    until(lambda: [row["key"] for row in admin("quotas list")] == ["consumer_byte_rate", "producer_byte_rate"])
+
+
+def test_a_topic_is_trimmed_by_offset_by_time_and_whole(admin):
+    def starts():
+        return [partition["start"] for partition in admin("topics describe old")[0]["partitions"]]
+
+    admin("topics create old --partitions 2 --config retention.ms=-1")
+    lines = "".join(f'{{"partition": {partition}, "timestamp": {1000 * at}, "value": "{at}"}}\n' for partition in (0, 1) for at in range(10))
+    assert admin.run("produce old --format json", lines).returncode == 0
+    assert "needs --partition" in admin.fails("topics trim old --before 3 --yes", 2)
+    assert "ends at offset 10" in admin.fails("topics trim old -p 0 --before 11 --yes", 2)
+    assert "Up to 20 records" in admin.fails("topics trim old --all", 1)
+    assert admin.changes("topics trim old -p 1 --before 6 --dry-run") == [{"topic": "old", "partition": 1, "start": 0, "new_start": 6, "end": 10}]
+    assert starts() == [0, 0]
+    admin("topics trim old -p 1 --before 6", "yes\n")
+    assert starts() == [0, 6]
+    admin("topics trim old --before-time 1970-01-01T00:00:03.5Z --yes")
+    assert starts() == [4, 6]
+    admin("topics trim old --all --yes")
+    assert starts() == [10, 10]
+
+
+def test_a_feature_is_downgraded_and_upgraded_by_a_release(admin):
+    feature = "eligible.leader.replicas.version"
+
+    def level():
+        return next(row["level"] for row in admin("features list") if row["feature"] == feature)
+
+    admin(f"features downgrade {feature}=0 --dry-run")
+    assert level() == 1
+    assert "INVALID_UPDATE_VERSION" in admin.fails(f"features upgrade {feature}=9 --dry-run", 4)
+    admin(f"features downgrade {feature}=0 --yes")
+    until(lambda: level() == 0)
+    assert admin.changes("features upgrade --release-version 4.3 --yes") == [{"feature": feature, "level": 0, "new_level": 1, "release": None}]
+    until(lambda: level() == 1)
