@@ -145,9 +145,11 @@ def test_a_controller_is_replaced_and_a_lost_quorum_is_named(start):
     lost, other = (hosts[number] for number in (1, 2, 3) if number != leader.number)
     assert [row["address"] for row in replicas()] == [hosts[1].controller, hosts[2].controller, hosts[3].controller, None]
     lost.lose_disk()
-    until(lambda: any(row["node"] == lost.number and (row["last_heard_ms"] or 0) > 3000 for row in replicas()), SECONDS_MAX)
-    assert "no majority" in flowstone.fails(f"quorum remove {other.number} --yes", 1)
+    # The active controller has heard the lost one a moment ago.
     assert failed(flowstone(f"cluster can-stop {other.number}", status=1)) == {"controllers"}
+    assert failed(flowstone("cluster health", status=1)) == {"controllers"}
+    assert "no majority" in flowstone.fails(f"quorum remove {other.number} --yes", 1)
+    assert next(row["last_heard_ms"] for row in replicas() if row["node"] == lost.number) > 3000
     add = f"quorum add {lost.number} CONTROLLER://{lost.controller}"
     assert "is a voter already" in flowstone.fails(add, 2)
     flowstone(f"quorum remove {lost.number} --dry-run")

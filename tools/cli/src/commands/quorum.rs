@@ -1,6 +1,8 @@
 //! `flowstone quorum` changes the voters of the metadata quorum (KIP-853), and `flowstone cluster quorum` shows them.
 
 use std::collections::BTreeMap;
+use std::thread;
+use std::time::{Duration, Instant};
 
 use anyhow::bail;
 use clap::Subcommand;
@@ -36,6 +38,8 @@ The command refuses if the other voters have no majority that runs.";
 
 /// A voter that runs fetches twice a second. After this silence, it does not count for a majority.
 pub const SILENCE_MS_MAX: i64 = 3_000;
+/// The pause between two looks at the voters.
+const LOOK_EVERY: Duration = Duration::from_millis(100);
 /// `endpoint_type` of controllers in DescribeCluster (KIP-919).
 const CONTROLLERS: i8 = 2;
 
@@ -105,7 +109,7 @@ impl QuorumCommand {
     /// Does it.
     pub fn run(self, common: &Common) -> anyhow::Result<()> {
         let mut cluster = common.connect()?;
-        let quorum = describe(&mut cluster)?;
+        let quorum = describe_settled(&mut cluster)?;
         let mut table = Table::new(&["node", "directory", "address"]);
         match self {
             Self::Add { id, listeners, dry_run } => {
@@ -224,6 +228,20 @@ impl Quorum {
 /// Asks the active controller.
 pub fn describe(cluster: &mut Cluster) -> Result<Quorum, Failure> {
     Quorum::of(&cluster.call_any(|_| Quorum::request())?)
+}
+
+/// The same, once each voter has either fetched since this call or been silent for more than [`SILENCE_MS_MAX`]. A voter
+/// that has just failed then does not count as running.
+pub fn describe_settled(cluster: &mut Cluster) -> Result<Quorum, Failure> {
+    let began = Instant::now();
+    loop {
+        let waited_ms = began.elapsed().as_millis() as i64;
+        let quorum = describe(cluster)?;
+        if !quorum.voters().any(|voter| voter.runs() && voter.silent_ms > Some(waited_ms)) {
+            return Ok(quorum);
+        }
+        thread::sleep(LOOK_EVERY);
+    }
 }
 
 /// `flowstone cluster quorum`.

@@ -2,6 +2,7 @@
 
 use super::{ClusterFacts, Topic, Voter, judge};
 use crate::client::Partition;
+use crate::commands::quorum::SILENCE_MS_MAX;
 use crate::finding::{Finding, State};
 use crate::host::judge_space;
 
@@ -19,7 +20,7 @@ pub const NO_LEADER_ADVICE: &str = "Topics cannot be created or changed, and no 
 pub fn check(cluster: &ClusterFacts) -> Vec<Finding> {
     let mut findings = of_brokers(cluster);
     findings.extend([offline(cluster), groups(cluster)]);
-    findings.extend(controllers(cluster));
+    findings.extend(controllers(cluster, CONTROLLER_SILENCE_MS_MAX));
     for disk in &cluster.disks {
         if let Some((total, free)) = disk.total_and_free {
             findings.push(judge_space(
@@ -36,7 +37,7 @@ pub fn check(cluster: &ClusterFacts) -> Vec<Finding> {
 
 /// Whether all brokers, replicas and voters are there.
 pub fn availability(cluster: &ClusterFacts) -> Vec<Finding> {
-    of_brokers(cluster).into_iter().chain(controllers(cluster)).collect()
+    of_brokers(cluster).into_iter().chain(controllers(cluster, SILENCE_MS_MAX)).collect()
 }
 
 fn of_brokers(cluster: &ClusterFacts) -> Vec<Finding> {
@@ -70,7 +71,7 @@ fn advertised(cluster: &ClusterFacts) -> Finding {
     )
 }
 
-fn controllers(cluster: &ClusterFacts) -> Option<Finding> {
+fn controllers(cluster: &ClusterFacts, silence_ms_max: i64) -> Option<Finding> {
     const CHECK: &str = "controllers";
     let quorum = cluster.quorum.as_ref()?;
     if quorum.leader < 0 {
@@ -85,7 +86,7 @@ fn controllers(cluster: &ClusterFacts) -> Option<Finding> {
     // A quiet cluster writes few records, so a controller that is away lacks few.
     let trouble = |&Voter { id, lag, silent_ms, .. }: &Voter| match lag {
         None => Some(format!("controller {id} has not fetched since the election")),
-        Some(_) if silent_ms > CONTROLLER_SILENCE_MS_MAX => {
+        Some(_) if silent_ms > silence_ms_max => {
             Some(format!("controller {id} has not fetched for {} s", silent_ms / 1000))
         }
         Some(lag) => {

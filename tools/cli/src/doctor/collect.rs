@@ -300,7 +300,7 @@ fn brokers(cluster: &mut Cluster) -> Result<Vec<Broker>, Failure> {
 }
 
 fn quorum(cluster: &mut Cluster) -> Result<Quorum, Failure> {
-    let quorum = commands::quorum::describe(cluster)?;
+    let quorum = commands::quorum::describe_settled(cluster)?;
     let voters = quorum.voters().map(|it| Voter {
         id: it.id,
         host: it.listener.as_ref().map(|(host, _)| host.clone()),
