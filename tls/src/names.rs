@@ -1,6 +1,8 @@
 //! Whether a new certificate of a listener is for the same server as the old one.
 
-use crate::certificates::{der, name};
+use crate::certificates::name;
+use crate::certificates::x509::Extensions;
+use openssl::x509::X509Ref;
 use thiserror::Error;
 
 /// The names in the certificate of a server.
@@ -33,12 +35,11 @@ pub enum OtherNames {
 }
 
 impl Names {
-    pub(crate) fn of(certificate: &der::Certificate<'_>) -> Result<Self, der::NotDer> {
-        let (mut names, mut others) = (certificate.other_names, Vec::new());
-        while let Some(name) = names.next()? {
-            others.push(name.encoded.to_vec());
-        }
-        Ok(Self { subject: name::text(certificate.subject)?, others })
+    /// `None` if the certificate is malformed.
+    pub(crate) fn of(certificate: &X509Ref) -> Option<Self> {
+        let subject = name::text(&certificate.subject_name().to_der().ok()?).ok()?;
+        let others = Extensions::of_certificate(certificate).ok()?.alternative_names().ok()?;
+        Some(Self { subject, others })
     }
 
     /// Checks the names of a new certificate, as Kafka does. It may have more alternative names.

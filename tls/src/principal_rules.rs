@@ -3,7 +3,8 @@
 //! Rules are tried in order: `RULE:pattern/replacement/`, with `L` or `U` behind it for lower or upper case, or
 //! `DEFAULT`, which takes the subject as it is.
 
-use regex::Regex;
+use crate::certificates::name::printable;
+use crate::java_regex::{Pattern, Piece, TooManySteps};
 use thiserror::Error;
 
 /// The rules of a listener.
@@ -13,7 +14,7 @@ pub struct PrincipalRules(Vec<Rule>);
 #[derive(Clone, Debug)]
 enum Rule {
     Default,
-    Replace { whole: Regex, pattern: Regex, replacement: Vec<Piece>, case: Case },
+    Replace { pattern: Box<Pattern>, replacement: Vec<Piece>, case: Case },
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -21,14 +22,6 @@ pub(crate) enum Case {
     Keep,
     Lower,
     Upper,
-}
-
-/// A part of a replacement.
-#[derive(Clone, PartialEq, Eq, Debug)]
-pub(crate) enum Piece {
-    Text(String),
-    /// What this group of the pattern matched.
-    Group(usize),
 }
 
 /// Why rules cannot be used.
@@ -51,7 +44,7 @@ pub enum InvalidRules {
     /// The replacement is not valid.
     #[error(
         "ssl.principal.mapping.rules: in the replacement `{0}`, a group is missing: behind $ comes the number of a \
-         group of the pattern; write \\$ for a dollar sign"
+         group of the pattern, or its name in braces; write \\$ for a dollar sign"
     )]
     Replacement(String),
 }
@@ -59,7 +52,7 @@ pub enum InvalidRules {
 /// No rule applies to the subject, so the client has no principal.
 #[derive(Clone, PartialEq, Eq, Debug, Error)]
 #[error(
-    "no rule of ssl.principal.mapping.rules applies to {0}; add a rule, or DEFAULT as the last one"
+    "no rule of ssl.principal.mapping.rules applies to {}; add a rule, or DEFAULT as the last one", printable(.0)
 )]
 pub struct NoRuleApplies(pub String);
 
@@ -104,8 +97,9 @@ impl PrincipalRules {
 
     /// The name of the principal for a certificate with this subject.
     pub fn apply(&self, subject: &str) -> Result<String, NoRuleApplies> {
-        let principal = self.0.iter().find_map(|rule| rule.apply(subject));
-        principal.ok_or_else(|| NoRuleApplies(subject.to_owned()))
+        // A rule that cannot be evaluated must not leave the subject to the next one.
+        let principal = self.0.iter().find_map(|rule| rule.apply(subject).transpose());
+        principal.and_then(Result::ok).ok_or_else(|| NoRuleApplies(subject.to_owned()))
     }
 }
 
@@ -131,29 +125,21 @@ fn field(text: &str) -> Option<(&str, &str)> {
 
 impl Rule {
     fn replace(pattern: &str, replacement: &str, case: Case) -> Result<Self, InvalidRules> {
-        let compile = |text: &str| {
-            Regex::new(text).map_err(|error| {
-                let why = error.to_string();
-                let why = why.lines().last().unwrap_or_default().trim_start_matches("error: ");
-                InvalidRules::Pattern { pattern: pattern.to_owned(), why: why.to_owned() }
-            })
-        };
-        let here = translated(pattern);
-        let found = compile(&here)?;
-        let whole = compile(&format!("^(?:{here})$"))?;
+        let pattern = Pattern::new(pattern)
+            .map_err(|why| InvalidRules::Pattern { pattern: pattern.to_owned(), why })?;
         let invalid = || InvalidRules::Replacement(replacement.to_owned());
-        let replacement = pieces(replacement, found.captures_len() - 1).ok_or_else(invalid)?;
-        Ok(Self::Replace { whole, pattern: found, replacement, case })
+        let replacement = pattern.pieces(replacement).ok_or_else(invalid)?;
+        Ok(Self::Replace { pattern: Box::new(pattern), replacement, case })
     }
 
-    fn apply(&self, subject: &str) -> Option<String> {
-        let Self::Replace { whole, pattern, replacement, case } = self else {
-            return Some(subject.to_owned());
+    fn apply(&self, subject: &str) -> Result<Option<String>, TooManySteps> {
+        let Self::Replace { pattern, replacement, case } = self else {
+            return Ok(Some(subject.to_owned()));
         };
-        if !whole.is_match(subject) {
-            return None;
+        if !pattern.matches(subject)? {
+            return Ok(None);
         }
-        Some(case.apply(replace(subject, pattern, replacement, true)))
+        Ok(Some(case.apply(pattern.replace(subject, replacement, true)?)))
     }
 }
 
@@ -165,110 +151,6 @@ impl Case {
             Self::Upper => name.to_uppercase(),
         }
     }
-}
-
-/// A pattern of Java in the syntax of `regex`. Java's classes have ASCII characters only, a dot matches no end of a
-/// line, and a slash is escaped in a rule.
-pub(crate) fn translated(pattern: &str) -> String {
-    let mut translated = String::with_capacity(pattern.len());
-    let mut rest = pattern.chars();
-    let mut brackets = 0;
-    while let Some(c) = rest.next() {
-        match c {
-            '[' => brackets += 1,
-            ']' => brackets -= 1,
-            _ => {}
-        }
-        if c == '.' && brackets == 0 {
-            translated.push_str(r"[^\n\r\x{85}\x{2028}\x{2029}]");
-            continue;
-        }
-        if c != '\\' {
-            translated.push(c);
-            continue;
-        }
-        match rest.next() {
-            Some('d') => translated.push_str("[0-9]"),
-            Some('D') => translated.push_str("[^0-9]"),
-            Some('w') => translated.push_str("[0-9A-Za-z_]"),
-            Some('W') => translated.push_str("[^0-9A-Za-z_]"),
-            Some('s') => translated.push_str(r"[ \t\n\x0B\f\r]"),
-            Some('S') => translated.push_str(r"[^ \t\n\x0B\f\r]"),
-            Some('b') => translated.push_str(r"(?-u:\b)"),
-            Some(c) if !c.is_ascii_alphanumeric() => {
-                translated.push_str(&regex::escape(&c.to_string()));
-            }
-            other => translated.extend(std::iter::once('\\').chain(other)),
-        }
-    }
-    translated
-}
-
-/// Replaces the first match, or `all` as Java's `String.replaceAll` does. Unlike `Regex::replace_all`, it also replaces an
-/// empty match right behind another match.
-pub(crate) fn replace(text: &str, pattern: &Regex, replacement: &[Piece], all: bool) -> String {
-    let (mut result, mut copied, mut from) = (String::new(), 0, 0);
-    while let Some(found) = pattern.captures_at(text, from) {
-        let whole = found.get_match();
-        result.push_str(&text[copied..whole.start()]);
-        for piece in replacement {
-            match piece {
-                Piece::Text(text) => result.push_str(text),
-                Piece::Group(group) => {
-                    result.push_str(found.get(*group).map_or("", |group| group.as_str()));
-                }
-            }
-        }
-        copied = whole.end();
-        if !all {
-            break;
-        }
-        from = if whole.is_empty() {
-            match text[copied..].chars().next() {
-                Some(next) => copied + next.len_utf8(),
-                None => break,
-            }
-        } else {
-            copied
-        };
-    }
-    result + &text[copied..]
-}
-
-/// The parts of a replacement for a pattern with this many groups. `$12` is group 1 and the digit 2 if there is no
-/// group 12. A group that does not exist is text, as in Kafka, unless the pattern has no groups at all. `None` if
-/// Java would fail when the rule applies.
-pub(crate) fn pieces(replacement: &str, groups: usize) -> Option<Vec<Piece>> {
-    let mut pieces = Vec::new();
-    let mut text = String::new();
-    let mut rest = replacement.chars();
-    while let Some(c) = rest.next() {
-        match c {
-            '\\' => text.push(rest.next()?),
-            '$' => {
-                let first = rest.next().and_then(|digit| digit.to_digit(10))? as usize;
-                if first > groups {
-                    if groups == 0 {
-                        return None;
-                    }
-                    text.extend(['$', char::from(b'0' + first as u8)]);
-                    continue;
-                }
-                let mut group = first;
-                while let Some(digit) = rest.clone().next().and_then(|digit| digit.to_digit(10))
-                    && group * 10 + digit as usize <= groups
-                {
-                    group = group * 10 + digit as usize;
-                    rest.next();
-                }
-                pieces.push(Piece::Text(std::mem::take(&mut text)));
-                pieces.push(Piece::Group(group));
-            }
-            c => text.push(c),
-        }
-    }
-    pieces.push(Piece::Text(text));
-    Some(pieces)
 }
 
 #[cfg(test)]
@@ -320,6 +202,36 @@ mod tests {
     }
 
     #[test]
+    fn patterns_have_the_syntax_of_java() {
+        for rule in [
+            r"RULE:^CN=(.*?)(?=,|$).*/$1/",
+            r"RULE:^CN=(\p{L}+),.*$/$1/",
+            r"RULE:^CN=(\p{IsLl}+),.*$/$1/",
+            r"RULE:^CN=(\p{Lower}+),\P{Digit}*$/$1/",
+            r"RULE:^CN=(?<name>[^,]+),.*$/${name}/",
+            r"RULE:^.*?(?<=CN=)([a-z&&[^x]]++).*/$1/",
+            r"RULE:^CN=(a(p)\2),\QOU=Data\E.*/$1/",
+            r"RULE:(?i)^cn=([^],]+),\h*ou.*/$1/",
+        ] {
+            assert_eq!(apply(rule, "CN=app,OU=Data,O=Field").as_deref(), Some("app"), "{rule}");
+        }
+        assert_eq!(apply(r"RULE:CN=(\p{Alpha}+)/$1/", "CN=\u{e9}"), None);
+        assert_eq!(apply(r"RULE:(?s)CN=(.*)/$1/", "CN=a\rb").as_deref(), Some("a\rb"));
+    }
+
+    #[test]
+    fn a_rule_with_too_many_steps_refuses_the_client() {
+        let subject = format!("CN={}", "a".repeat(40));
+        assert_eq!(apply(r"RULE:CN=(?:(a)|\1|a)*\1b/x/,DEFAULT", &subject), None);
+    }
+
+    #[test]
+    fn a_subject_cannot_start_a_line_of_the_log() {
+        let why = PrincipalRules::parse("").unwrap().apply("CN=a\nERROR b").unwrap_err();
+        assert!(why.to_string().contains(r"applies to CN=a\nERROR b;"), "{why}");
+    }
+
+    #[test]
     fn what_is_no_rule_is_refused() {
         for rules in [
             "default",
@@ -337,8 +249,8 @@ mod tests {
             );
         }
         let refused = |rules| PrincipalRules::parse(rules).unwrap_err().to_string();
-        assert!(refused("RULE:a(/b/").contains("unclosed group"), "{}", refused("RULE:a(/b/"));
-        assert!(refused("RULE:a(?=b)/b/").contains("look-around"), "{}", refused("RULE:a(?=b)/b/"));
+        assert!(refused("RULE:a(/b/").contains("parenthesis"), "{}", refused("RULE:a(/b/"));
+        assert!(refused("RULE:(?<a>b)/${c}/").contains("a group is missing"));
         assert!(matches!(PrincipalRules::parse("RULE:a/$1/"), Err(InvalidRules::Replacement(_))));
     }
 }

@@ -1,6 +1,7 @@
 //! Why a TLS connection was refused, in words that say what to do.
 
-use rustls::{AlertDescription, CertificateError, Error, InvalidMessage};
+use rustls::{AlertDescription, CertificateError, Error, InvalidMessage, OtherError};
+use std::sync::Arc;
 use thiserror::Error;
 
 /// The reason why a connection ended during or after its handshake.
@@ -39,18 +40,23 @@ pub enum Refusal {
         "the revocation list for the peer's certificate has expired; get the new one from the CA"
     )]
     RevocationListExpired,
-    /// The certificate is that of a CA.
+    /// A CA of the path is on a revocation list. The text is its subject.
+    #[error("the certificate of the peer's CA {0} was revoked")]
+    CaRevoked(String),
+    /// The peer sent more certificates than Java accepts.
     #[error(
-        "the peer's certificate is that of a CA (CA:TRUE); issue one with CA:FALSE, or import this one into the \
-         truststore"
+        "the peer sent more than 10 certificates, or more than 32 KiB of them; keep only its own certificate and its \
+         intermediate CAs in its keystore"
     )]
-    CaCertificate,
-    /// The certificate has the old version 1.
-    #[error(
-        "the peer's certificate is of X.509 version 1, which cannot be used with revocation lists; issue it again with \
-         extensions, for example with openssl x509 -req -extfile"
-    )]
-    OldCertificate,
+    ChainTooLong,
+    /// A certificate of the path breaks a rule of RFC 5280, or uses a weak algorithm.
+    #[error("the peer's certificate is refused: {subject} {problem}")]
+    Certificate {
+        /// The subject of that certificate.
+        subject: String,
+        /// What is wrong with it, and what to do.
+        problem: String,
+    },
     /// The certificate is for other hosts.
     #[error(
         "the peer's certificate is not for the name {0}; add the name to the certificate, or set \
@@ -113,25 +119,31 @@ impl From<Error> for Refusal {
     }
 }
 
+/// rustls chooses the alert for the peer by the variant. The other refusals travel inside the error.
+impl From<Refusal> for Error {
+    fn from(refusal: Refusal) -> Self {
+        Self::InvalidCertificate(match refusal {
+            Refusal::Expired => CertificateError::Expired,
+            Refusal::NotValidYet => CertificateError::NotValidYet,
+            Refusal::Revoked => CertificateError::Revoked,
+            Refusal::UnknownIssuer => CertificateError::UnknownIssuer,
+            Refusal::WrongPurpose => CertificateError::InvalidPurpose,
+            other => CertificateError::Other(OtherError(Arc::new(other))),
+        })
+    }
+}
+
 fn certificate(error: CertificateError) -> Refusal {
     use CertificateError as E;
     match error {
-        E::Expired | E::ExpiredContext { .. } => Refusal::Expired,
-        E::NotValidYet | E::NotValidYetContext { .. } => Refusal::NotValidYet,
+        E::Expired => Refusal::Expired,
+        E::NotValidYet => Refusal::NotValidYet,
         E::Revoked => Refusal::Revoked,
         E::UnknownIssuer => Refusal::UnknownIssuer,
-        E::UnknownRevocationStatus => Refusal::NoRevocationList,
-        E::ExpiredRevocationList | E::ExpiredRevocationListContext { .. } => {
-            Refusal::RevocationListExpired
+        E::InvalidPurpose => Refusal::WrongPurpose,
+        E::Other(OtherError(ref inner)) if let Some(ours) = inner.downcast_ref::<Refusal>() => {
+            ours.clone()
         }
-        E::NotValidForNameContext { expected, .. } => {
-            Refusal::WrongName(expected.to_str().into_owned())
-        }
-        E::InvalidPurpose | E::InvalidPurposeContext { .. } => Refusal::WrongPurpose,
-        // Our own verifiers say this of version 1.
-        E::ApplicationVerificationFailure => Refusal::OldCertificate,
-        // webpki's error, which rustls wraps.
-        E::Other(error) if error.to_string() == "CaUsedAsEndEntity" => Refusal::CaCertificate,
         other => Refusal::Failed(Error::InvalidCertificate(other).to_string()),
     }
 }

@@ -4,7 +4,7 @@
 //! [`Session::send`]. After either, it sends what [`Session::take_outgoing`] returns, even after an error: that
 //! tells the peer why. A session holds at most one record of the peer (during the handshake, one message), and what is not taken yet.
 
-use crate::certificates::{der, name};
+use crate::certificates::{name, x509};
 use crate::hello::{Choice, Hello};
 use crate::refusal::Refusal;
 use rustls::{Connection, ProtocolVersion, ServerConfig, ServerConnection};
@@ -154,8 +154,8 @@ impl Session {
     /// principal of it.
     pub fn peer_subject(&self) -> Option<String> {
         let certificate = self.connection.peer_certificates()?.first()?;
-        let subject = der::Certificate::parse(certificate).and_then(|one| name::text(one.subject));
-        Some(subject.expect("`verify.rs` has read it"))
+        let subject = x509::subject(certificate).and_then(|subject| name::text(&subject));
+        Some(subject.expect("the verifier has read the subject"))
     }
 
     /// What the peers agreed on. `None` until they have.

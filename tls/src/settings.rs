@@ -4,24 +4,21 @@
 //! Sessions that exist keep their settings.
 
 use crate::certificates::store::{self, StoreError};
-use crate::certificates::{der, elliptic};
 use crate::hello::{self, Hello};
+use crate::identity::{Identities, Identity};
 use crate::names::Names;
 use crate::refusal::Refusal;
 use crate::session::Session;
-use crate::verify::{Clients, Servers, Trusted};
+use crate::trust::{Clients, Lists, Role, Servers, Trusted};
 use crate::{crypto, fips};
 use flowstone_types::Timestamp;
 use rustls::client::Resumption;
 use rustls::crypto::CryptoProvider;
-use rustls::pki_types::{
-    CertificateDer, CertificateRevocationListDer, PrivateKeyDer, ServerName, UnixTime,
-};
+use rustls::pki_types::{ServerName, UnixTime};
 use rustls::server::danger::ClientCertVerifier;
 use rustls::server::{
     NoServerSessionStorage, ServerSessionMemoryCache, StoresServerSessions, WebPkiClientVerifier,
 };
-use rustls::sign::{CertifiedKey, SingleCertAndKey};
 use rustls::time_provider::TimeProvider;
 use rustls::{
     ClientConfig, ClientConnection, ServerConfig, SupportedCipherSuite, SupportedProtocolVersion,
@@ -36,13 +33,19 @@ use thiserror::Error;
 const RESUMABLE_SESSIONS_MAX: usize = 256;
 
 /// A client without a truststore trusts the CAs in the first of these files that is there: those of Debian, of Red Hat,
-/// and of others.
-const CAS_OF_HOST: [&str; 3] =
-    ["/etc/ssl/certs/ca-certificates.crt", "/etc/pki/tls/certs/ca-bundle.crt", "/etc/ssl/cert.pem"];
+/// of SUSE, and of others.
+const CAS_OF_HOST: [&str; 4] = [
+    "/etc/ssl/certs/ca-certificates.crt",
+    "/etc/pki/tls/certs/ca-bundle.crt",
+    "/etc/ssl/ca-bundle.pem",
+    "/etc/ssl/cert.pem",
+];
 
-/// The CA certificates of this host, in PEM. `None` if it has none. `read` gives the content of a file.
+/// The CA certificates of this host, in PEM. `None` if it has none. `read` gives the content of a file. As in OpenSSL, the
+/// environment variable `SSL_CERT_FILE` names another file.
 pub fn cas_of_host(read: impl Fn(&str) -> io::Result<Vec<u8>>) -> Option<String> {
-    let found = CAS_OF_HOST.iter().find_map(|path| read(path).ok())?;
+    let named = std::env::var("SSL_CERT_FILE").ok();
+    let found = named.as_deref().into_iter().chain(CAS_OF_HOST).find_map(|path| read(path).ok())?;
     // Comments between the certificates may be in another encoding.
     Some(String::from_utf8_lossy(&found).into_owned())
 }
@@ -54,8 +57,8 @@ pub struct Settings<'a> {
     pub value: &'a dyn Fn(&str) -> Option<String>,
     /// The content of a file.
     pub read: &'a dyn Fn(&str) -> io::Result<Vec<u8>>,
-    /// Revocation lists, in PEM or DER. If there are any, the certificate of each peer needs one from its issuer. Those
-    /// of intermediate CAs are not checked. A new list is for new [`ServerTls`] and [`ClientTls`].
+    /// Revocation lists, in PEM or DER. If there are any, the certificate of each peer needs one from its issuer. An
+    /// intermediate CA is checked if its issuer has one. A new list is for new [`ServerTls`] and [`ClientTls`].
     pub revocation_lists: &'a [Vec<u8>],
     /// The wall clock. Certificates are compared with it at each handshake.
     pub clock: fn() -> Timestamp,
@@ -140,8 +143,8 @@ impl ServerTls {
     pub fn new(settings: &Settings<'_>, default_roots: &str) -> Result<Self, SettingsError> {
         let mut warnings = Vec::new();
         let (provider, versions) = settings.algorithms(&mut warnings)?;
-        let identity =
-            settings.identity(&provider, &mut warnings)?.ok_or(SettingsError::Missing {
+        let identities =
+            settings.identities(Role::Server, &mut warnings)?.ok_or(SettingsError::Missing {
                 key: "ssl.keystore.location",
                 why: "a TLS listener needs a private key and a certificate",
             })?;
@@ -171,15 +174,14 @@ impl ServerTls {
                 trusted_in(key, store::pem_certificates(default_roots), &mut warnings)?
             };
             let lists = settings.revocation_lists()?;
-            let ends = lists.iter().filter_map(|list| der::end_of_list(list).ok().flatten());
-            list_ends = ends.min().map(|seconds| Timestamp(seconds * 1000));
-            let clients = Clients::new(trusted, lists, mandatory, Arc::clone(&provider));
-            Arc::new(clients.map_err(revocation_list)?)
+            list_ends = lists.first_end();
+            Arc::new(Clients::new(trusted, lists, mandatory))
         } else {
             WebPkiClientVerifier::no_client_auth()
         };
-        let (certificate_ends, names) = (identity.ends, identity.names);
-        let key = Arc::new(SingleCertAndKey::from(identity.key));
+        let (certificate_ends, names) =
+            (identities.preferred().ends, identities.preferred().names.clone());
+        let key = Arc::new(identities);
         // A resumed session has no certificates: the client's may have ended or have been revoked meanwhile.
         let sessions: Arc<dyn StoresServerSessions> = match mandatory {
             Some(_) => Arc::new(NoServerSessionStorage {}),
@@ -216,7 +218,7 @@ impl ClientTls {
     pub fn new(settings: &Settings<'_>, default_roots: &str) -> Result<Self, SettingsError> {
         let mut warnings = Vec::new();
         let (provider, versions) = settings.algorithms(&mut warnings)?;
-        let identity = settings.identity(&provider, &mut warnings)?;
+        let identities = settings.identities(Role::Client, &mut warnings)?;
         let trusted = if let Some(trusted) = settings.trusted(&mut warnings)? {
             trusted
         } else {
@@ -236,18 +238,15 @@ impl ClientTls {
                 return Err(SettingsError::Value { key, value, choices });
             }
         };
-        let lists = settings.revocation_lists()?;
-        let servers = Servers::new(trusted, lists, names, Arc::clone(&provider));
+        let servers = Servers::new(trusted, settings.revocation_lists()?, names);
         let builder = ClientConfig::builder_with_details(provider, settings.time())
             .with_protocol_versions(&versions)
             .map_err(|_| settings.no_suites())?
-            .dangerous() // It is our own verifier, on top of webpki's.
-            .with_custom_certificate_verifier(Arc::new(servers.map_err(revocation_list)?));
-        let certificate_ends = identity.as_ref().map(|identity| identity.ends);
-        let mut config = match identity {
-            Some(identity) => {
-                builder.with_client_cert_resolver(Arc::new(SingleCertAndKey::from(identity.key)))
-            }
+            .dangerous() // rustls calls every verifier but its own so.
+            .with_custom_certificate_verifier(Arc::new(servers));
+        let certificate_ends = identities.as_ref().map(|all| all.preferred().ends);
+        let mut config = match identities {
+            Some(identities) => builder.with_client_cert_resolver(Arc::new(identities)),
             None => builder.with_no_client_auth(),
         };
         config.resumption = Resumption::disabled(); // So that the server's certificate is checked each time.
@@ -262,13 +261,6 @@ impl ClientTls {
         let name = ServerName::try_from(host.to_owned()).map_err(|_| invalid())?;
         Ok(Session::new(ClientConnection::new(Arc::clone(&self.config), name)?.into()))
     }
-}
-
-/// A private key with its certificates.
-struct Identity {
-    key: CertifiedKey,
-    ends: Timestamp,
-    names: Names,
 }
 
 impl Settings<'_> {
@@ -324,12 +316,12 @@ impl Settings<'_> {
         SettingsError::Value { key: "ssl.cipher.suites", value, choices }
     }
 
-    /// The private key and its certificates, from a file or from the values of keys.
-    fn identity(
+    /// The private keys and their certificates, from a file or from the values of keys.
+    fn identities(
         &self,
-        provider: &CryptoProvider,
+        role: Role,
         warnings: &mut Vec<String>,
-    ) -> Result<Option<Identity>, SettingsError> {
+    ) -> Result<Option<Identities>, SettingsError> {
         let (location, inline) = ("ssl.keystore.location", "ssl.keystore.key");
         let key_password = self.get("ssl.key.password");
         let chain = self.get("ssl.keystore.certificate.chain");
@@ -354,29 +346,17 @@ impl Settings<'_> {
             (None, None) => return Ok(None),
         };
         let failed = |error| SettingsError::Store { key, error };
-        let found = found.map_err(failed)?;
-        let several = found.len() > 1;
-        let found = found.into_iter().next().ok_or_else(|| failed(StoreError::NoKey))?;
-        if several {
-            warnings
-                .push(format!("{key}: the store has several private keys; the first one is used"));
+        let (mut usable, mut unusable) = (Vec::new(), Vec::new());
+        for found in found.map_err(failed)? {
+            match Identity::new(found) {
+                Ok(identity) => usable.push(identity),
+                Err(error) => unusable.push(error),
+            }
         }
-        let secret = found.key.ok_or_else(|| failed(StoreError::PasswordMissing))?;
-        let own = found.chain.first().ok_or_else(|| failed(StoreError::NoCertificate))?;
-        let damaged = |_| failed(StoreError::Damaged);
-        let fields = der::Certificate::parse(own).map_err(damaged)?;
-        let ends = Timestamp(der::seconds(&fields.not_after).map_err(damaged)? * 1000);
-        let names = Names::of(&fields).map_err(damaged)?;
-        let secret = elliptic::complete(&secret, own).unwrap_or(secret);
-        let secret = PrivateKeyDer::try_from(secret)
-            .ok()
-            .and_then(|secret| provider.key_provider.load_private_key(secret).ok())
-            .ok_or_else(|| failed(StoreError::UnsupportedKey))?;
-        if secret.public_key().is_some_and(|public| !public.ends_with(fields.public_key)) {
-            return Err(failed(StoreError::OtherKey));
-        }
-        let chain = found.chain.into_iter().map(CertificateDer::from).collect();
-        Ok(Some(Identity { key: CertifiedKey::new(chain, secret), ends, names }))
+        let identities = Identities::new(usable, role, (self.clock)())
+            .ok_or_else(|| failed(unusable.first().copied().unwrap_or(StoreError::NoKey)))?;
+        warnings.extend(unusable.iter().map(|why| format!("{key}: one key is not used: {why}")));
+        Ok(Some(identities))
     }
 
     /// The truststore. `None` if none is set.
@@ -394,19 +374,8 @@ impl Settings<'_> {
         trusted_in(key, content, warnings).map(Some)
     }
 
-    fn revocation_lists(
-        &self,
-    ) -> Result<Vec<CertificateRevocationListDer<'static>>, SettingsError> {
-        let mut lists = Vec::new();
-        for list in self.revocation_lists {
-            if list.first() == Some(&der::SEQUENCE) {
-                lists.push(list.clone().into());
-                continue;
-            }
-            let entries = store::revocation_lists(list).map_err(revocation_list)?;
-            lists.extend(entries.into_iter().map(CertificateRevocationListDer::from));
-        }
-        Ok(lists)
+    fn revocation_lists(&self) -> Result<Lists, SettingsError> {
+        Lists::read(self.revocation_lists).map_err(SettingsError::RevocationList)
     }
 }
 
@@ -418,7 +387,7 @@ fn trusted_in(
     let failed = |error| SettingsError::Store { key, error };
     let certificates = certificates.map_err(failed)?;
     let count = certificates.len();
-    let trusted = Trusted::new(certificates);
+    let trusted = Trusted::new(&certificates);
     let unreadable = count - trusted.count();
     if unreadable == count {
         return Err(failed(StoreError::Damaged));
@@ -429,10 +398,6 @@ fn trusted_in(
         ));
     }
     Ok(trusted)
-}
-
-fn revocation_list(error: impl std::fmt::Display) -> SettingsError {
-    SettingsError::RevocationList(error.to_string())
 }
 
 /// The wanted ones, in their order. Those that are not supported are warnings, unless nothing is left.
@@ -481,6 +446,8 @@ impl TimeProvider for Clock {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use rustls::pki_types::{CertificateDer, PrivateKeyDer};
+    use rustls::sign::{CertifiedKey, SingleCertAndKey};
 
     fn read(name: &str) -> io::Result<Vec<u8>> {
         let stores = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/golden/stores/");

@@ -1,13 +1,14 @@
 //! Decrypts what keystores and key files encrypt with a password: PBES2 (RFC 8018) and the older algorithms of
 //! PKCS #12 (RFC 7292), which Java 8 and 11 and many tools still write.
 
-use super::der::{INTEGER, NotDer, OBJECT_ID, OCTET_STRING, SEQUENCE, Value, Values};
+use super::asn1::{self, Fields};
 use super::store::StoreError;
 use crate::crypto::{self, Cipher, Hash, NotDecrypted};
+use openssl::hash::{MessageDigest, hash};
 use std::num::NonZeroU32;
 
 /// The most iterations of a key derivation: about two seconds. Java has the same limit for PKCS #12.
-pub const ITERATIONS_MAX: u32 = 5_000_000;
+const ITERATIONS_MAX: u32 = 5_000_000;
 
 const PBES2: &[u8] = &[0x2a, 0x86, 0x48, 0x86, 0xf7, 0x0d, 1, 5, 13];
 const PBKDF2: &[u8] = &[0x2a, 0x86, 0x48, 0x86, 0xf7, 0x0d, 1, 5, 12];
@@ -15,28 +16,31 @@ const PBKDF2: &[u8] = &[0x2a, 0x86, 0x48, 0x86, 0xf7, 0x0d, 1, 5, 12];
 const PKCS12_PBE: &[u8] = &[0x2a, 0x86, 0x48, 0x86, 0xf7, 0x0d, 1, 12, 1];
 /// HMAC algorithms have this and a number.
 const HMACS: &[u8] = &[0x2a, 0x86, 0x48, 0x86, 0xf7, 0x0d, 2];
+const TRIPLE_DES: &[u8] = &[0x2a, 0x86, 0x48, 0x86, 0xf7, 0x0d, 3, 7];
+const JCEKS_PBE: &[u8] = &[0x2b, 6, 1, 4, 1, 0x2a, 2, 19, 1];
 /// AES has this and a number.
 const AES: &[u8] = &[0x60, 0x86, 0x48, 1, 0x65, 3, 4, 1];
 
 /// Decrypts an `EncryptedPrivateKeyInfo` (PKCS #8).
 pub fn private_key(encrypted: &[u8], password: &str) -> Result<Vec<u8>, StoreError> {
-    let mut fields = Values(encrypted).inside(SEQUENCE)?;
-    let algorithm = fields.expect(SEQUENCE)?;
-    decrypt(&algorithm, fields.expect(OCTET_STRING)?.content, password)
+    let (algorithm, data) =
+        asn1::sequence(encrypted, |fields| Ok((asn1::encoded(fields)?, asn1::octets(fields)?)))?;
+    decrypt(&algorithm, &data, password)
 }
 
-/// Decrypts `data`. `algorithm` is an `AlgorithmIdentifier`.
-pub fn decrypt(algorithm: &Value<'_>, data: &[u8], password: &str) -> Result<Vec<u8>, StoreError> {
-    let mut algorithm = Values(algorithm.content);
-    let id = algorithm.expect(OBJECT_ID)?.content;
-    let mut parameters = algorithm.inside(SEQUENCE)?;
+/// Decrypts `data`. `algorithm` is an encoded `AlgorithmIdentifier`.
+pub fn decrypt(algorithm: &[u8], data: &[u8], password: &str) -> Result<Vec<u8>, StoreError> {
+    let (id, parameters) = with_parameters(algorithm)?;
     if id == PBES2 {
-        return pbes2(&mut parameters, data, password);
+        return pbes2(&parameters, data, password);
     }
-    let salt = parameters.expect(OCTET_STRING)?.content;
-    let iterations = iterations(&mut parameters)?;
+    let (salt, iterations) = asn1::sequence(&parameters, salt_and_count)?;
+    let iterations = iterations_of(iterations)?;
+    if id == JCEKS_PBE {
+        return jceks(&salt, iterations, data, password);
+    }
     let derive =
-        |purpose, bytes| pkcs12_key(Hash::Sha1, purpose, password, salt, iterations, bytes);
+        |purpose, bytes| pkcs12_key(Hash::Sha1, purpose, password, &salt, iterations, bytes);
     let iv = || derive(Purpose::Iv, 8);
     match id.strip_prefix(PKCS12_PBE) {
         Some([3]) => cbc(Cipher::TripleDes, &derive(Purpose::Key, 24), &iv(), data),
@@ -46,49 +50,74 @@ pub fn decrypt(algorithm: &Value<'_>, data: &[u8], password: &str) -> Result<Vec
     }
 }
 
-fn pbes2(parameters: &mut Values<'_>, data: &[u8], password: &str) -> Result<Vec<u8>, StoreError> {
-    let mut derivation = parameters.inside(SEQUENCE)?;
-    if derivation.expect(OBJECT_ID)?.content != PBKDF2 {
-        return Err(StoreError::Unsupported("its key derivation"));
-    }
-    let mut derivation = derivation.inside(SEQUENCE)?;
-    let salt = derivation.expect(OCTET_STRING)?.content;
-    let iterations = iterations(&mut derivation)?;
-    derivation.optional(INTEGER)?; // The key length, which the cipher tells too.
-    let hash = match derivation.optional(SEQUENCE)? {
-        None => Hash::Sha1,
-        Some(algorithm) => {
-            let id = Values(algorithm.content).expect(OBJECT_ID)?.content;
-            match id.strip_prefix(HMACS) {
-                Some([7]) => Hash::Sha1,
-                Some([9]) => Hash::Sha256,
-                Some([10]) => Hash::Sha384,
-                Some([11]) => Hash::Sha512,
-                _ => return Err(StoreError::Unsupported("its key derivation")),
-            }
-        }
-    };
-    let mut scheme = parameters.inside(SEQUENCE)?;
-    let cipher = scheme.expect(OBJECT_ID)?.content;
-    let iv = scheme.expect(OCTET_STRING)?.content;
-    let derive = |bytes| crypto::pbkdf2(hash, password.as_bytes(), salt, iterations, bytes);
-    match cipher.strip_prefix(AES) {
-        Some([2]) => cbc(Cipher::Aes128, &derive(16), iv, data),
-        Some([22]) => cbc(Cipher::Aes192, &derive(24), iv, data),
-        Some([42]) => cbc(Cipher::Aes256, &derive(32), iv, data),
-        _ if cipher == [0x2a, 0x86, 0x48, 0x86, 0xf7, 0x0d, 3, 7] => {
-            cbc(Cipher::TripleDes, &derive(24), iv, data)
-        }
-        _ => Err(StoreError::Unsupported("its encryption")),
-    }
+/// The identifier of an algorithm, and its encoded parameters.
+fn with_parameters(algorithm: &[u8]) -> asn1::Decoded<(Vec<u8>, Vec<u8>)> {
+    asn1::sequence(algorithm, |fields| Ok((asn1::id(fields)?, asn1::encoded(fields)?)))
 }
 
-fn iterations(parameters: &mut Values<'_>) -> Result<NonZeroU32, StoreError> {
-    let iterations = NonZeroU32::new(parameters.number()?).ok_or(NotDer)?;
-    if iterations.get() > ITERATIONS_MAX {
+fn salt_and_count(parameters: &mut Fields<'_, '_>) -> asn1::Decoded<(Vec<u8>, u32)> {
+    Ok((asn1::octets(parameters)?, parameters.take_u32()?))
+}
+
+fn pbes2(parameters: &[u8], data: &[u8], password: &str) -> Result<Vec<u8>, StoreError> {
+    let (derivation, scheme) =
+        asn1::sequence(parameters, |fields| Ok((asn1::encoded(fields)?, asn1::encoded(fields)?)))?;
+    let (id, derivation) = with_parameters(&derivation)?;
+    if id != PBKDF2 {
+        return Err(StoreError::Unsupported("its key derivation"));
+    }
+    let ((salt, iterations), hmac) = asn1::sequence(&derivation, |fields| {
+        let start = salt_and_count(fields)?;
+        fields.take_opt_u32()?; // The key length, which the cipher tells too.
+        Ok((start, asn1::each(fields, asn1::id)?.pop()))
+    })?;
+    let iterations = iterations_of(iterations)?;
+    let hash = match hmac.as_ref().map(|id| id.strip_prefix(HMACS)) {
+        None | Some(Some([7])) => Hash::Sha1,
+        Some(Some([9])) => Hash::Sha256,
+        Some(Some([10])) => Hash::Sha384,
+        Some(Some([11])) => Hash::Sha512,
+        Some(_) => return Err(StoreError::Unsupported("its key derivation")),
+    };
+    let id = asn1::sequence(&scheme, asn1::id)?;
+    let (cipher, key_bytes) = match id.strip_prefix(AES) {
+        Some([2]) => (Cipher::Aes128, 16),
+        Some([22]) => (Cipher::Aes192, 24),
+        Some([42]) => (Cipher::Aes256, 32),
+        _ if id == TRIPLE_DES => (Cipher::TripleDes, 24),
+        _ => return Err(StoreError::Unsupported("its encryption")),
+    };
+    let iv = asn1::sequence(&scheme, |fields| asn1::id(fields).and_then(|_| asn1::octets(fields)))?;
+    cbc(cipher, &crypto::pbkdf2(hash, password.as_bytes(), &salt, iterations, key_bytes), &iv, data)
+}
+
+/// Java's `PBEWithMD5AndTripleDES`. Each half of the salt gives half of the key and the initialization vector.
+fn jceks(
+    salt: &[u8],
+    iterations: NonZeroU32,
+    data: &[u8],
+    password: &str,
+) -> Result<Vec<u8>, StoreError> {
+    let mut derived = Vec::new();
+    for half in salt.chunks(4).take(2) {
+        let mut digest = half.to_vec();
+        for _ in 0..iterations.get() {
+            digest.extend_from_slice(password.as_bytes());
+            let next = hash(MessageDigest::md5(), &digest);
+            digest = next.map_err(|_| StoreError::Unsupported("MD5 on this host"))?.to_vec();
+        }
+        derived.extend(digest);
+    }
+    let (key, iv) = derived.split_at_checked(24).ok_or(StoreError::Damaged)?;
+    cbc(Cipher::TripleDes, key, iv, data)
+}
+
+/// Checks a number of iterations.
+pub fn iterations_of(count: u32) -> Result<NonZeroU32, StoreError> {
+    if count > ITERATIONS_MAX {
         return Err(StoreError::Unsupported("its number of iterations"));
     }
-    Ok(iterations)
+    NonZeroU32::new(count).ok_or(StoreError::Damaged)
 }
 
 fn cbc(cipher: Cipher, key: &[u8], iv: &[u8], data: &[u8]) -> Result<Vec<u8>, StoreError> {

@@ -1,12 +1,16 @@
-//! Java keystores of type JKS.
+//! Java keystores of the types JKS and JCEKS. They differ in the encryption of keys.
 
 use super::store::{Content, Keys, PrivateKey, StoreError};
+use super::{asn1, encryption};
 use crate::crypto::{self, Hash};
 
-/// `0xfeedfeed`.
+/// `0xfeedfeed` or `0xcececece`.
 const MAGIC_BYTES: usize = 4;
 const KEY: u32 = 1;
 const CERTIFICATE: u32 = 2;
+const SECRET_KEY: u32 = 3;
+/// The algorithm with which JKS encrypts keys.
+const JKS_PROTECTION: &[u8] = &[0x2b, 6, 1, 4, 1, 0x2a, 2, 17, 1, 1];
 const DIGEST_BYTES: usize = 20;
 
 /// Reads a keystore. Without a password, only the trusted certificates are of use, and their integrity is not
@@ -50,6 +54,7 @@ pub fn read(
                 content.keys.push(PrivateKey { key, chain });
             }
             CERTIFICATE => content.trusted.push(certificate(&mut rest, version)?),
+            SECRET_KEY => return Err(StoreError::Unsupported("a secret key in a JCEKS store")),
             _ => return Err(StoreError::Damaged),
         }
     }
@@ -65,10 +70,12 @@ fn certificate(rest: &mut Fields<'_>, version: u32) -> Result<Vec<u8>, StoreErro
 
 /// Java's own encryption: a stream of SHA-1 digests, with a digest of the key behind it.
 fn private_key(encrypted: &[u8], password: &str) -> Result<Vec<u8>, StoreError> {
-    use super::der::{OCTET_STRING, SEQUENCE, Values};
-    let mut fields = Values(encrypted).inside(SEQUENCE)?;
-    fields.expect(SEQUENCE)?;
-    let data = fields.expect(OCTET_STRING)?.content;
+    let (id, data) = asn1::sequence(encrypted, |fields| {
+        Ok((asn1::leading(fields, asn1::id)?, asn1::octets(fields)?))
+    })?;
+    if id != JKS_PROTECTION {
+        return encryption::private_key(encrypted, password).map_err(StoreError::of_key);
+    }
     let (salt, data) = data.split_at_checked(DIGEST_BYTES).ok_or(StoreError::Damaged)?;
     let length = data.len().checked_sub(DIGEST_BYTES).ok_or(StoreError::Damaged)?;
     let (data, check) = data.split_at(length);

@@ -3,7 +3,8 @@
 //! The text is that of Java's `X500Principal.getName()`, which follows RFC 2253: `CN=app,OU=Data,O=Acme\, Inc`.
 //! ACLs and mapping rules of users contain it, so it is the same byte for byte.
 
-use super::der::{NotDer, OBJECT_ID, SEQUENCE, SET, Value, Values};
+use super::asn1::{self, Decoded, Fields};
+use bcder::Mode;
 use std::fmt::Write;
 
 /// Types that have a name. All others are written as numbers, with their values in hexadecimal.
@@ -22,56 +23,65 @@ const TYPES: [(&[u8], &str); 9] = [
 /// The types of strings: UTF8, Printable, Teletex, IA5, General and BMP.
 const STRINGS: [u8; 6] = [0x0c, 0x13, 0x14, 0x16, 0x1b, 0x1e];
 
+/// One type and value in a name.
+struct Attribute {
+    kind: Vec<u8>,
+    /// The type as numbers with dots.
+    dotted: String,
+    /// The value, with its tag and length.
+    encoded: Vec<u8>,
+}
+
 /// The text of an encoded name. The most specific part comes first.
-pub fn text(name: &[u8]) -> Result<String, NotDer> {
-    let mut parts = Vec::new();
-    let mut sequence = Values(name).inside(SEQUENCE)?;
-    while let Some(set) = sequence.next()? {
-        if set.tag != SET {
-            return Err(NotDer);
-        }
-        let mut attributes = Vec::new();
-        let mut set = Values(set.content);
-        while !set.0.is_empty() {
-            let mut attribute = set.inside(SEQUENCE)?;
-            let kind = attribute.expect(OBJECT_ID)?;
-            let value = attribute.next()?.ok_or(NotDer)?;
-            attributes.push(attribute_text(kind.content, &value)?);
-        }
-        parts.push(attributes.join("+"));
-    }
-    parts.reverse();
-    Ok(parts.join(","))
+pub fn text(name: &[u8]) -> Decoded<String> {
+    let part = |set: &Vec<Attribute>| set.iter().map(Attribute::text).collect::<Vec<_>>().join("+");
+    Ok(parts(name)?.iter().rev().map(part).collect::<Vec<_>>().join(","))
 }
 
 /// The most specific common name.
-pub fn common_name(name: &[u8]) -> Result<Option<String>, NotDer> {
-    let mut found = None;
-    let mut sequence = Values(name).inside(SEQUENCE)?;
-    while let Some(set) = sequence.next()? {
-        let mut set = Values(set.content);
-        while !set.0.is_empty() {
-            let mut attribute = set.inside(SEQUENCE)?;
-            if attribute.expect(OBJECT_ID)?.content == TYPES[0].0 {
-                let value = attribute.next()?.ok_or(NotDer)?;
-                found = String::from_utf8(value.content.to_vec()).ok();
-            }
-        }
-    }
-    Ok(found)
+pub fn common_name(name: &[u8]) -> Decoded<Option<String>> {
+    let found = parts(name)?.into_iter().flatten().rfind(|attribute| attribute.kind == TYPES[0].0);
+    Ok(found.and_then(|attribute| attribute.string()))
 }
 
-fn attribute_text(kind: &[u8], value: &Value<'_>) -> Result<String, NotDer> {
-    let named = TYPES.iter().find(|(id, _)| *id == kind).map(|(_, name)| *name);
-    let kind = named.map_or_else(|| dotted(kind), |name| Ok(name.to_owned()))?;
-    if named.is_none() || !STRINGS.contains(&value.tag) {
-        let hex = value.encoded.iter().fold(String::new(), |mut hex, byte| {
-            write!(hex, "{byte:02x}").expect("writing to a String cannot fail");
-            hex
-        });
-        return Ok(format!("{kind}=#{hex}"));
+/// Escapes control characters, so that the name of a peer cannot start a line in the log.
+pub fn printable(name: &str) -> String {
+    let shown = |c: char| if c.is_control() { c.escape_default().collect() } else { c.to_string() };
+    name.chars().map(shown).collect()
+}
+
+fn parts(name: &[u8]) -> Decoded<Vec<Vec<Attribute>>> {
+    let attribute = |fields: &mut Fields<'_, '_>| {
+        let kind = asn1::id(fields)?;
+        let dotted = dotted(&kind).ok_or_else(|| fields.content_err("a number is too large"))?;
+        Ok(Attribute { kind, dotted, encoded: asn1::encoded(fields)? })
+    };
+    asn1::sequence(name, |sets| {
+        let next = || sets.take_opt_set(|set| asn1::each(set, attribute)).transpose();
+        std::iter::from_fn(next).collect()
+    })
+}
+
+impl Attribute {
+    /// The value, if it is a string.
+    fn string(&self) -> Option<String> {
+        self.encoded.first().filter(|tag| STRINGS.contains(tag))?;
+        let content = Mode::Ber
+            .decode(self.encoded.as_slice(), |value| value.take_primitive(|_, it| it.take_all()));
+        Some(String::from_utf8_lossy(&content.ok()?).into_owned())
     }
-    Ok(format!("{kind}={}", escaped(&String::from_utf8_lossy(value.content))))
+
+    fn text(&self) -> String {
+        let named = TYPES.iter().find(|(id, _)| *id == self.kind).map(|(_, name)| *name);
+        if let Some((kind, value)) = named.zip(self.string()) {
+            return format!("{kind}={}", escaped(&value));
+        }
+        let start = format!("{}=#", named.unwrap_or(&self.dotted));
+        self.encoded.iter().fold(start, |mut text, byte| {
+            write!(text, "{byte:02x}").expect("writing to a String cannot fail");
+            text
+        })
+    }
 }
 
 fn escaped(value: &str) -> String {
@@ -91,12 +101,12 @@ fn escaped(value: &str) -> String {
 }
 
 /// An object id, such as `1.2.840.113549.1.9.1`.
-fn dotted(id: &[u8]) -> Result<String, NotDer> {
+fn dotted(id: &[u8]) -> Option<String> {
     let mut numbers = Vec::new();
     let mut number = 0_u128;
     for byte in id {
         if number > u128::MAX >> 7 {
-            return Err(NotDer);
+            return None;
         }
         number = number << 7 | u128::from(byte & 0x7f);
         if byte & 0x80 == 0 {
@@ -109,13 +119,13 @@ fn dotted(id: &[u8]) -> Result<String, NotDer> {
             number = 0;
         }
     }
-    Ok(numbers.join("."))
+    Some(numbers.join("."))
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::certificates::der::Certificate;
+    use crate::certificates::x509;
 
     /// `java-17-names.txt` is what Java makes of each name; see `Names.java` beside it.
     #[test]
@@ -138,10 +148,10 @@ mod tests {
     fn damaged_certificates_are_refused() {
         let pem = include_str!("../../tests/golden/stores/client.pem");
         let whole = &crate::certificates::pem::entries(pem).unwrap_or_default()[0].content;
-        let subject = |certificate: &[u8]| text(Certificate::parse(certificate)?.subject);
+        let subject = |certificate: &[u8]| text(&x509::subject(certificate)?);
         assert_eq!(subject(whole).unwrap(), r"CN=reader,OU=Data,O=Acme\, Inc");
         for at in 0..whole.len() {
-            assert_eq!(subject(&whole[..at]), Err(NotDer), "{at} bytes");
+            assert!(subject(&whole[..at]).is_err(), "{at} bytes");
             for value in [0, 1, 0x30, 0x7f, 0x80, 0x84, 0xff] {
                 let mut changed = whole.clone();
                 changed[at] = value;

@@ -1,12 +1,11 @@
 //! Keystores of type PKCS #12 (RFC 7292), as `keytool` and `openssl` write them.
 
-use super::der::{
-    self, INTEGER, NotDer, OBJECT_ID, OCTET_STRING, SEQUENCE, SET, Value, Values, context,
-};
-use super::encryption::{ITERATIONS_MAX, Purpose, decrypt, pkcs12_key, private_key};
+use super::asn1::{self, Decoded, Fields};
+use super::encryption::{Purpose, decrypt, iterations_of, pkcs12_key, private_key};
 use super::store::{Content, Keys, PrivateKey, StoreError};
+use super::x509;
 use crate::crypto::{self, Hash};
-use std::num::NonZeroU32;
+use bcder::{OctetString, Tag};
 
 const DATA: &[u8] = &[0x2a, 0x86, 0x48, 0x86, 0xf7, 0x0d, 1, 7, 1];
 const ENCRYPTED_DATA: &[u8] = &[0x2a, 0x86, 0x48, 0x86, 0xf7, 0x0d, 1, 7, 6];
@@ -28,73 +27,95 @@ pub fn read(
     key_password: Option<&str>,
     keys: Keys,
 ) -> Result<Content, StoreError> {
-    let store = der::from_ber(store)?;
-    let mut fields = Values(&store).inside(SEQUENCE)?;
-    if fields.0.first() != Some(&INTEGER) {
-        return Err(StoreError::UnknownType); // Such as a certificate that is not in a store.
+    // Whether it has the version 3.
+    match asn1::sequence(store, |fields| Ok(fields.take_opt_u64()?.map(|it| it == 3)))? {
+        Some(true) => {}
+        Some(false) => return Err(StoreError::Damaged),
+        None => return Err(StoreError::UnknownType), // Such as a certificate that is not in a store.
     }
-    if fields.number()? != 3 {
-        return Err(StoreError::Damaged);
-    }
-    let mut content = fields.inside(SEQUENCE)?;
-    if content.expect(OBJECT_ID)?.content != DATA {
-        return Err(StoreError::Unsupported("its signature"));
-    }
-    let safe = content.inside(context(0))?.expect(OCTET_STRING)?.content;
+    let (safe, mac) = asn1::sequence(store, |fields| {
+        fields.take_u32()?;
+        Ok((asn1::leading(fields, Part::read)?, asn1::each(fields, Mac::read)?.pop()))
+    })?;
+    let Part::Plain(safe) = safe else { return Err(StoreError::Unsupported("its signature")) };
     let given = password.is_some();
     let password = password.unwrap_or_default();
-    if let Some(mac) = fields.optional(SEQUENCE)?
-        && !has_mac(&mac, safe, password)?
+    if let Some(mac) = mac
+        && !mac.is_of(&safe, password)?
     {
         return Err(if given { StoreError::WrongPassword } else { StoreError::PasswordMissing });
     }
 
     let key_password = (keys == Keys::Decrypt).then(|| key_password.unwrap_or(password));
     let mut bags = Bags { key_password, ..Bags::default() };
-    let safe = der::from_ber(safe)?;
-    let mut parts = Values(&safe).inside(SEQUENCE)?;
-    while let Some(part) = parts.next()? {
-        let mut part = Values(part.content);
-        match part.expect(OBJECT_ID)?.content {
-            DATA => bags.read(part.inside(context(0))?.expect(OCTET_STRING)?.content)?,
-            ENCRYPTED_DATA => {
-                let mut encrypted = part.inside(context(0))?.inside(SEQUENCE)?;
-                encrypted.expect(INTEGER)?;
-                let mut encrypted = encrypted.inside(SEQUENCE)?;
-                encrypted.expect(OBJECT_ID)?;
-                let algorithm = encrypted.expect(SEQUENCE)?;
-                let data = encrypted.next()?.ok_or(NotDer)?;
-                let parts = (data.tag == context(0)).then(|| der::joined(data.content));
-                let data = parts.unwrap_or_else(|| Ok(data.content.to_vec()))?;
-                bags.read(&decrypt(&algorithm, &data, password)?)?;
-            }
-            _ => return Err(StoreError::Unsupported("its encryption with a public key")),
-        }
+    for part in asn1::sequence(&safe, |parts| asn1::each(parts, Part::read))? {
+        bags.read(&match part {
+            Part::Plain(content) => content,
+            Part::Encrypted { algorithm, data } => decrypt(&algorithm, &data, password)?,
+            Part::Other => return Err(StoreError::Unsupported("its encryption with a public key")),
+        })?;
     }
     Ok(bags.sort())
 }
 
-/// Whether the store was written with this password and is intact.
-fn has_mac(mac: &Value<'_>, safe: &[u8], password: &str) -> Result<bool, StoreError> {
-    let mut fields = Values(mac.content);
-    let mut wanted = fields.inside(SEQUENCE)?;
-    let algorithm = wanted.inside(SEQUENCE)?.expect(OBJECT_ID)?.content;
-    let (hash, bytes) = match algorithm {
-        [0x2b, 14, 3, 2, 26] => (Hash::Sha1, 20),
-        [0x60, 0x86, 0x48, 1, 0x65, 3, 4, 2, 1] => (Hash::Sha256, 32),
-        [0x60, 0x86, 0x48, 1, 0x65, 3, 4, 2, 2] => (Hash::Sha384, 48),
-        [0x60, 0x86, 0x48, 1, 0x65, 3, 4, 2, 3] => (Hash::Sha512, 64),
-        _ => return Err(StoreError::Unsupported("its integrity check")),
-    };
-    let wanted = wanted.expect(OCTET_STRING)?.content;
-    let salt = fields.expect(OCTET_STRING)?.content;
-    let iterations = if fields.0.is_empty() { 1 } else { fields.number()? };
-    if iterations > ITERATIONS_MAX {
-        return Err(StoreError::Unsupported("its number of iterations"));
+/// A `ContentInfo`.
+enum Part {
+    Plain(Vec<u8>),
+    Encrypted { algorithm: Vec<u8>, data: Vec<u8> },
+    Other,
+}
+
+impl Part {
+    fn read(fields: &mut Fields<'_, '_>) -> Decoded<Self> {
+        let encrypted = |fields: &mut Fields<'_, '_>| {
+            fields.take_u32()?; // version
+            asn1::leading(fields, |fields| {
+                asn1::id(fields)?;
+                let algorithm = asn1::encoded(fields)?;
+                let data = fields.take_value_if(Tag::CTX_0, OctetString::from_content)?;
+                Ok(Self::Encrypted { algorithm, data: data.to_bytes().to_vec() })
+            })
+        };
+        match asn1::id(fields)?.as_slice() {
+            DATA => fields.take_constructed_if(Tag::CTX_0, asn1::octets).map(Self::Plain),
+            ENCRYPTED_DATA => {
+                fields.take_constructed_if(Tag::CTX_0, |value| asn1::leading(value, encrypted))
+            }
+            _ => Ok(Self::Other),
+        }
     }
-    let iterations = NonZeroU32::new(iterations).ok_or(NotDer)?;
-    let key = pkcs12_key(hash, Purpose::Mac, password, salt, iterations, bytes);
-    Ok(crypto::equal(&crypto::hmac(hash, &key, safe), wanted))
+}
+
+/// The integrity check of a store.
+struct Mac {
+    algorithm: Vec<u8>,
+    digest: Vec<u8>,
+    salt: Vec<u8>,
+    iterations: u32,
+}
+
+impl Mac {
+    fn read(fields: &mut Fields<'_, '_>) -> Decoded<Self> {
+        let (algorithm, digest) = asn1::leading(fields, |fields| {
+            Ok((asn1::leading(fields, asn1::id)?, asn1::octets(fields)?))
+        })?;
+        let salt = asn1::octets(fields)?;
+        Ok(Self { algorithm, digest, salt, iterations: fields.take_opt_u32()?.unwrap_or(1) })
+    }
+
+    /// Whether the store was written with this password and is intact.
+    fn is_of(&self, safe: &[u8], password: &str) -> Result<bool, StoreError> {
+        let (hash, bytes) = match self.algorithm[..] {
+            [0x2b, 14, 3, 2, 26] => (Hash::Sha1, 20),
+            [0x60, 0x86, 0x48, 1, 0x65, 3, 4, 2, 1] => (Hash::Sha256, 32),
+            [0x60, 0x86, 0x48, 1, 0x65, 3, 4, 2, 2] => (Hash::Sha384, 48),
+            [0x60, 0x86, 0x48, 1, 0x65, 3, 4, 2, 3] => (Hash::Sha512, 64),
+            _ => return Err(StoreError::Unsupported("its integrity check")),
+        };
+        let iterations = iterations_of(self.iterations)?;
+        let key = pkcs12_key(hash, Purpose::Mac, password, &self.salt, iterations, bytes);
+        Ok(crypto::equal(&crypto::hmac(hash, &key, safe), &self.digest))
+    }
 }
 
 /// The entries of a store, in order.
@@ -120,30 +141,26 @@ struct Certificate {
 
 impl Bags<'_> {
     fn read(&mut self, bags: &[u8]) -> Result<(), StoreError> {
-        let bags = der::from_ber(bags)?;
-        let mut bags = Values(&bags).inside(SEQUENCE)?;
-        while let Some(bag) = bags.next()? {
-            let mut bag = Values(bag.content);
-            let kind = bag.expect(OBJECT_ID)?.content;
-            let value = bag.expect(context(0))?.content;
-            let (local_key_id, is_trusted) = attributes(bag)?;
+        let bag = |fields: &mut Fields<'_, '_>| {
+            let kind = asn1::id(fields)?;
+            let value = fields.take_constructed_if(Tag::CTX_0, asn1::encoded)?;
+            Ok((kind, value, attributes(fields)?))
+        };
+        for (kind, value, (local_key_id, is_trusted)) in
+            asn1::sequence(bags, |bags| asn1::each(bags, bag))?
+        {
             match kind.strip_prefix(BAGS) {
-                Some([KEY_BAG]) => {
-                    self.keys.push(Key { decrypted: Some(value.to_vec()), local_key_id });
-                }
+                Some([KEY_BAG]) => self.keys.push(Key { decrypted: Some(value), local_key_id }),
                 Some([ENCRYPTED_KEY_BAG]) => {
-                    let decrypted = self.key_password.map(|password| private_key(value, password));
-                    let decrypted = decrypted.transpose().map_err(|error| match error {
-                        StoreError::WrongPassword => StoreError::WrongKeyPassword,
-                        other => other,
-                    })?;
+                    let decrypted = self.key_password.map(|password| private_key(&value, password));
+                    let decrypted = decrypted.transpose().map_err(StoreError::of_key)?;
                     self.keys.push(Key { decrypted, local_key_id });
                 }
                 Some([CERTIFICATE_BAG]) => {
-                    let mut certificate = Values(value).inside(SEQUENCE)?;
-                    certificate.expect(OBJECT_ID)?;
-                    let encoded = certificate.inside(context(0))?.expect(OCTET_STRING)?.content;
-                    let encoded = encoded.to_vec();
+                    let encoded = asn1::sequence(&value, |fields| {
+                        asn1::id(fields)?;
+                        fields.take_constructed_if(Tag::CTX_0, asn1::octets)
+                    })?;
                     self.certificates.push(Certificate { encoded, local_key_id, is_trusted });
                 }
                 _ => {} // Revocation lists and secrets are of no use here.
@@ -174,11 +191,9 @@ impl Bags<'_> {
 /// The certificate, its issuer, and so on, as far as they are there.
 fn chain(leaf: &[u8], all: &[&[u8]]) -> Vec<Vec<u8>> {
     let mut chain = vec![leaf.to_vec()];
-    while let Ok(last) = der::Certificate::parse(&chain[chain.len() - 1])
-        && last.issuer != last.subject
-        && let Some(issuer) = all
-            .iter()
-            .find(|one| der::Certificate::parse(one).is_ok_and(|one| one.subject == last.issuer))
+    while let Ok((wanted, subject)) = x509::names(&chain[chain.len() - 1])
+        && wanted != subject
+        && let Some(issuer) = all.iter().find(|one| x509::subject(one).is_ok_and(|it| it == wanted))
         && !chain.iter().any(|known| known == issuer)
     {
         let issuer = issuer.to_vec();
@@ -188,19 +203,16 @@ fn chain(leaf: &[u8], all: &[&[u8]]) -> Vec<Vec<u8>> {
 }
 
 /// The local key id of an entry, and whether it is marked as trusted.
-fn attributes(mut bag: Values<'_>) -> Result<(Option<Vec<u8>>, bool), NotDer> {
+fn attributes(bag: &mut Fields<'_, '_>) -> Decoded<(Option<Vec<u8>>, bool)> {
     let (mut local_key_id, mut is_trusted) = (None, false);
-    let mut attributes = Values(bag.optional(SET)?.map_or(&[], |attributes| attributes.content));
-    while let Some(attribute) = attributes.next()? {
-        let mut attribute = Values(attribute.content);
-        match attribute.expect(OBJECT_ID)?.content {
-            LOCAL_KEY_ID => {
-                let id = attribute.inside(SET)?.expect(OCTET_STRING)?;
-                local_key_id = Some(id.content.to_vec());
-            }
+    let attribute = |fields: &mut Fields<'_, '_>| {
+        match asn1::id(fields)?.as_slice() {
+            LOCAL_KEY_ID => local_key_id = Some(fields.take_set(asn1::octets)?),
             TRUSTED => is_trusted = true,
             _ => {}
         }
-    }
+        Ok(())
+    };
+    bag.take_opt_set(|all| asn1::each(all, attribute))?;
     Ok((local_key_id, is_trusted))
 }

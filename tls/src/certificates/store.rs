@@ -1,11 +1,12 @@
-//! Keystores and truststores of every type that Kafka reads: JKS, PKCS12 and PEM.
+//! Keystores and truststores of every type that Kafka reads: JKS, JCEKS, PKCS12 and PEM.
 //!
 //! The type is taken from the content, as Java does for JKS and PKCS12: many files called `keystore.jks` are
 //! PKCS12.
 
-use super::der::{self, NotDer, Values};
+use super::asn1::{self, Malformed, SEQUENCE};
 use super::{encryption, jks, pem, pkcs12};
 use crate::{crypto, fips};
+use bcder::Mode;
 use thiserror::Error;
 
 /// Why a store cannot be used.
@@ -69,8 +70,15 @@ pub enum StoreError {
     NoRevocationList,
 }
 
-impl From<NotDer> for StoreError {
-    fn from(_: NotDer) -> Self {
+impl StoreError {
+    /// The same error for a key inside a store that has opened.
+    pub(super) fn of_key(self) -> Self {
+        if self == Self::WrongPassword { Self::WrongKeyPassword } else { self }
+    }
+}
+
+impl From<Malformed> for StoreError {
+    fn from(_: Malformed) -> Self {
         Self::Damaged
     }
 }
@@ -106,14 +114,15 @@ fn read(
     keys: Keys,
 ) -> Result<Option<Content>, StoreError> {
     match store {
-        [0xfe, 0xed, 0xfe, 0xed, ..] | [0xce, 0xce, 0xce, 0xce, ..] | [der::SEQUENCE, ..]
+        [0xfe, 0xed, 0xfe, 0xed, ..] | [0xce, 0xce, 0xce, 0xce, ..] | [SEQUENCE, ..]
             if fips::IS_BUILD =>
         {
             Err(StoreError::TypeNotApproved)
         }
-        [0xfe, 0xed, 0xfe, 0xed, ..] => jks::read(store, password, key_password, keys).map(Some),
-        [0xce, 0xce, 0xce, 0xce, ..] => Err(StoreError::Unsupported("the type JCEKS")),
-        [der::SEQUENCE, ..] => pkcs12::read(store, password, key_password, keys).map(Some),
+        [0xfe, 0xed, 0xfe, 0xed, ..] | [0xce, 0xce, 0xce, 0xce, ..] => {
+            jks::read(store, password, key_password, keys).map(Some)
+        }
+        [SEQUENCE, ..] => pkcs12::read(store, password, key_password, keys).map(Some),
         _ => Ok(None),
     }
 }
@@ -146,7 +155,7 @@ pub fn pem_certificates(text: &str) -> Result<Vec<Vec<u8>>, StoreError> {
     let entries = pem_entries(text)?;
     let found = entries.iter().filter(|entry| entry.label.ends_with("CERTIFICATE"));
     // `TRUSTED CERTIFICATE` has more behind the certificate.
-    let first = |entry: &pem::Entry| Some(Values(&entry.content).next().ok()??.encoded.to_vec());
+    let first = |entry: &pem::Entry| Mode::Ber.decode(entry.content.as_slice(), asn1::encoded).ok();
     let found: Option<Vec<_>> = found.map(first).collect();
     let found = found.ok_or(StoreError::DamagedPem)?;
     if found.is_empty() { Err(StoreError::NoCertificate) } else { Ok(found) }

@@ -1,4 +1,5 @@
-//! All cryptography, by one of two back ends. A cargo feature chooses it: `ring` or `fips`.
+//! All cryptography, by one of two back ends. A cargo feature chooses it: `ring` or `fips`. Both leave signatures of peers
+//! to libcrypto (`signatures`), which has the FIPS module behind it in the FIPS build.
 
 #[cfg(all(feature = "ring", feature = "fips"))]
 compile_error!("the FIPS build must not have ring: add --no-default-features");
@@ -12,8 +13,7 @@ mod loading;
 mod openssl;
 #[cfg(feature = "ring")]
 mod ring;
-#[cfg(feature = "fips")]
-mod signatures;
+pub(crate) mod signatures;
 
 #[cfg(feature = "fips")]
 use self::openssl as back_end;
@@ -21,7 +21,9 @@ use self::openssl as back_end;
 use self::ring as back_end;
 use crate::fips::{Status, Unusable};
 pub(crate) use algorithms::{Cipher, Hash, NotDecrypted};
-pub(crate) use back_end::{KEYS, decrypt, digest, hmac, pbkdf2};
+pub(crate) use back_end::{
+    KEYS, decrypt, digest, hmac, own_signing_key, pbkdf2, prepare_libcrypto,
+};
 use rustls::crypto::{CipherSuiteCommon, CryptoProvider};
 use rustls::{SupportedCipherSuite, Tls12CipherSuite};
 use std::num::NonZeroU32;

@@ -1,16 +1,18 @@
 //! The back end of the FIPS build: the FIPS module of OpenSSL. Each function first makes sure that it is loaded.
 
 use super::algorithms::{Cipher, Hash, NotDecrypted};
-use super::{loading, signatures};
+use super::loading;
+use super::signatures::named;
 use crate::fips::{Module, Unusable};
-use openssl::hash::{Hasher, MessageDigest};
+use openssl::hash::Hasher;
 use openssl::pkey::PKey;
 use openssl::sign::Signer;
 use openssl::{pkcs5, rand, symm};
 use rustls::crypto::CryptoProvider;
+use rustls::sign::SigningKey;
 use rustls_openssl::kx_group;
 use std::num::NonZeroU32;
-use std::sync::LazyLock;
+use std::sync::{Arc, LazyLock};
 
 /// The private keys that it takes.
 pub const KEYS: &str = "RSA with at least 2048 bits, or EC with the curve P-256, P-384 or P-521";
@@ -48,20 +50,17 @@ fn approved() -> CryptoProvider {
     let mut suites = rustls_openssl::available_cipher_suites();
     suites.retain(rustls::SupportedCipherSuite::fips);
     let groups = vec![kx_group::SECP256R1, kx_group::SECP384R1];
-    CryptoProvider {
-        signature_verification_algorithms: *signatures::ALGORITHMS,
-        key_provider: &signatures::Keys,
-        ..rustls_openssl::custom_provider(suites, groups)
-    }
+    rustls_openssl::custom_provider(suites, groups)
 }
 
-fn named(hash: Hash) -> MessageDigest {
-    match hash {
-        Hash::Sha1 => MessageDigest::sha1(),
-        Hash::Sha256 => MessageDigest::sha256(),
-        Hash::Sha384 => MessageDigest::sha384(),
-        Hash::Sha512 => MessageDigest::sha512(),
-    }
+/// The module must be loaded before any other use of libcrypto.
+pub fn prepare_libcrypto() {
+    ensure_loaded();
+}
+
+/// All keys sign through libcrypto.
+pub fn own_signing_key(_secret: &[u8]) -> Option<Arc<dyn SigningKey>> {
+    None
 }
 
 pub fn digest(hash: Hash, parts: &[&[u8]]) -> Vec<u8> {

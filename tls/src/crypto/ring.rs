@@ -8,10 +8,13 @@ use ring::rand::SecureRandom;
 use ring::{digest, hmac, pbkdf2, rand};
 use rustls::crypto::CryptoProvider;
 use rustls::crypto::ring::kx_group;
+use rustls::pki_types::PrivateKeyDer;
+use rustls::sign::SigningKey;
 use std::num::NonZeroU32;
+use std::sync::Arc;
 
 /// The private keys that it takes.
-pub const KEYS: &str = "RSA with 2048 to 4096 bits, EC with the curve P-256 or P-384, or Ed25519";
+pub const KEYS: &str = "RSA or RSASSA-PSS with 2048 to 16384 bits, EC with the curve P-256, P-384 or P-521, Ed25519 or Ed448";
 
 #[expect(clippy::unnecessary_wraps, reason = "the other back end can fail")]
 pub fn module() -> Result<Option<&'static Module>, &'static Unusable> {
@@ -27,6 +30,14 @@ pub fn provider() -> CryptoProvider {
     // A client offers the first one. rustls has P-384 there, which costs both sides a millisecond.
     provider.kx_groups = vec![kx_group::X25519, kx_group::SECP256R1, kx_group::SECP384R1];
     provider
+}
+
+/// libcrypto initializes itself at its first use.
+pub fn prepare_libcrypto() {}
+
+/// A key that `ring` signs with, which is faster than libcrypto. `None` if `ring` lacks its type or its encoding.
+pub fn own_signing_key(secret: &[u8]) -> Option<Arc<dyn SigningKey>> {
+    provider().key_provider.load_private_key(PrivateKeyDer::try_from(secret.to_vec()).ok()?).ok()
 }
 
 pub fn digest(hash: Hash, parts: &[&[u8]]) -> Vec<u8> {

@@ -1,8 +1,8 @@
 //! Kerberos, as far as it needs no library: the JAAS line, and `sasl.kerberos.principal.to.local.rules`.
 
 use super::jaas::LoginModule;
-use crate::principal_rules::{Case, Piece, pieces, replace, translated};
-use regex::Regex;
+use crate::java_regex::{Pattern, Piece, TooManySteps};
+use crate::principal_rules::Case;
 use thiserror::Error;
 
 /// The name of the mechanism.
@@ -87,9 +87,9 @@ struct Format {
     parts: usize,
     /// Group 0 is the realm.
     template: Vec<Piece>,
-    whole: Option<Regex>,
+    whole: Option<Pattern>,
     /// The last one says whether all matches are replaced.
-    substitution: Option<(Regex, Vec<Piece>, bool)>,
+    substitution: Option<(Pattern, Vec<Piece>, bool)>,
     case: Case,
 }
 
@@ -125,9 +125,10 @@ impl Rules {
         let parts: Vec<&str> = [realm].into_iter().chain(before.split('/')).collect();
         let is_simple = |text: &str| !text.contains(['/', '@']);
         let local = self.rules.iter().find_map(|rule| match rule {
-            Rule::Default => (realm == self.default_realm).then(|| parts[1].to_owned()),
-            Rule::Format(format) => format.apply(&parts),
+            Rule::Default => (realm == self.default_realm).then(|| Ok(parts[1].to_owned())),
+            Rule::Format(format) => format.apply(&parts).transpose(),
         });
+        let local = local.and_then(Result::ok);
         let local = local.filter(|local| parts.len() <= 3 && is_simple(realm) && is_simple(local));
         local.ok_or_else(|| NoLocalName(name.to_owned()))
     }
@@ -141,14 +142,14 @@ impl Format {
         let (mut whole, mut substitution) = (None, None);
         if let Some(inside) = rest.strip_prefix('(') {
             let (pattern, behind) = inside.split_once(')')?;
-            whole = Some(Regex::new(&format!("^(?:{})$", translated(pattern))).ok()?);
+            whole = Some(Pattern::new(pattern).ok()?);
             rest = behind;
         }
         if let Some(inside) = rest.strip_prefix("s/") {
             let (pattern, inside) = inside.split_once('/')?;
             let (replacement, behind) = inside.split_once('/')?;
-            let pattern = Regex::new(&translated(pattern)).ok()?;
-            let replacement = pieces(replacement, pattern.captures_len() - 1)?;
+            let pattern = Pattern::new(pattern).ok()?;
+            let replacement = pattern.pieces(replacement)?;
             substitution = Some((pattern, replacement, behind.starts_with('g')));
             rest = behind.strip_prefix('g').unwrap_or(behind);
         }
@@ -162,22 +163,24 @@ impl Format {
     }
 
     /// `parts` begin with the realm.
-    fn apply(&self, parts: &[&str]) -> Option<String> {
+    fn apply(&self, parts: &[&str]) -> Result<Option<String>, TooManySteps> {
         if parts.len() - 1 != self.parts {
-            return None;
+            return Ok(None);
         }
         let texts = self.template.iter().map(|piece| match piece {
             Piece::Text(text) => text.as_str(),
             Piece::Group(part) => parts[*part],
         });
         let name: String = texts.collect();
-        if self.whole.as_ref().is_some_and(|whole| !whole.is_match(&name)) {
-            return None;
+        if let Some(whole) = &self.whole
+            && !whole.matches(&name)?
+        {
+            return Ok(None);
         }
-        Some(self.case.apply(match &self.substitution {
-            Some((pattern, replacement, all)) => replace(&name, pattern, replacement, *all),
+        Ok(Some(self.case.apply(match &self.substitution {
+            Some((pattern, replacement, all)) => pattern.replace(&name, replacement, *all)?,
             None => name,
-        }))
+        })))
     }
 }
 

@@ -11,8 +11,11 @@ const MODULE: &str = "org.apache.kafka.common.security.plain.PlainLoginModule";
 const USER: &str = "user_";
 
 /// The users of a listener. Only digests of the passwords stay in memory.
+///
+/// Java reads a properties file as ISO 8859-1. So a Java client whose file is in UTF-8 sends another text for a password beyond
+/// ASCII. Kafka reads its own file in the same way and accepts that text, so the second digest is of that reading.
 #[derive(Clone, Default)]
-pub struct PlainUsers(HashMap<String, Vec<u8>>);
+pub struct PlainUsers(HashMap<String, [Vec<u8>; 2]>);
 
 impl fmt::Debug for PlainUsers {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -61,7 +64,8 @@ impl PlainUsers {
             return Err(OtherModule(module.name.clone()));
         }
         let users = module.options.iter().filter_map(|(option, password)| {
-            Some((option.strip_prefix(USER)?.to_owned(), digest(password)))
+            let as_in_java: String = password.bytes().map(char::from).collect();
+            Some((option.strip_prefix(USER)?.to_owned(), [digest(password), digest(&as_in_java)]))
         });
         Ok(Self(users.collect()))
     }
@@ -87,8 +91,9 @@ impl PlainUsers {
             return Err(PlainError::NoPassword);
         }
         // An unknown user is compared too, with what no digest of a password equals.
-        let known = self.0.get(user).map_or(&[0; 32][..], Vec::as_slice);
-        if !crypto::equal(known, &digest(password)) {
+        let (unknown, given) = ([vec![0; 32], vec![0; 32]], digest(password));
+        let known = self.0.get(user).unwrap_or(&unknown);
+        if known.each_ref().map(|known| crypto::equal(known, &given)) == [false, false] {
             return Err(PlainError::InvalidCredentials);
         }
         if !authorization.is_empty() && authorization != user {
@@ -101,4 +106,21 @@ impl PlainUsers {
 /// The message of a client.
 pub fn message(user: &str, password: &str) -> Vec<u8> {
     format!("\0{user}\0{password}").into_bytes()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::sasl::jaas;
+
+    #[test]
+    fn a_password_beyond_ascii_is_accepted_as_java_reads_it() {
+        let module = jaas::parse(&format!("{MODULE} required user_app=\"p\u{e4}ss\";")).unwrap();
+        let users = PlainUsers::new(&module).unwrap();
+        let passwords = ["p\u{e4}ss", "p\u{c3}\u{a4}ss", "pass"];
+        assert_eq!(
+            passwords.map(|it| users.log_in(&message("app", it)).is_ok()),
+            [true, true, false]
+        );
+    }
 }

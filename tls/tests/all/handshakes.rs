@@ -127,8 +127,7 @@ fn clients_are_refused_with_a_reason() {
     assert_eq!(refused(&[]), Refusal::NoCertificate);
     assert_eq!(refused(&[("keystore.location", "expired.pem")]), Refusal::Expired);
     assert_eq!(refused(&[("keystore.location", "revoked.pem")]), Refusal::Revoked);
-    assert_eq!(refused(&[("keystore.location", "self-signed.pem")]), Refusal::CaCertificate);
-    assert_eq!(refused(&[("keystore.location", "version-1.pem")]), Refusal::OldCertificate);
+    assert_eq!(refused(&[("keystore.location", "self-signed.pem")]), Refusal::UnknownIssuer);
     let (_, accepted, errors) =
         handshake(&tls, &client(&[("keystore.location", "client.pem")]).unwrap(), "localhost");
     assert_eq!(errors, [None, None]);
@@ -318,13 +317,14 @@ fn stores_that_do_not_open_say_why() {
         assert_eq!(error(&[("keystore.location", "ec-pkcs12")]), StoreError::PasswordMissing);
         assert_eq!(error(&[("keystore.location", "ec-jks")]), StoreError::PasswordMissing);
         assert_eq!(with("trust-jks", "trust-secret"), StoreError::NoKey);
-        assert_eq!(with("p521-pkcs12", "store-secret"), StoreError::UnsupportedKey);
+        assert!(server(&store("p521-pkcs12")).is_ok());
     }
     assert_eq!(
         error(&[("keystore.location", "client-encrypted.pem")]),
         StoreError::PasswordMissing
     );
     assert_eq!(with("client-encrypted.pem", "wrong"), StoreError::WrongPassword);
+    assert_eq!(with("../paths/short-key.pem", ""), StoreError::UnsupportedKey);
     assert_eq!(with("make.sh", ""), StoreError::UnknownType);
 
     let text = |properties: &[(&str, &str)]| server(properties).unwrap_err().to_string();

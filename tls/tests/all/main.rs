@@ -2,5 +2,6 @@
 
 mod common;
 mod handshakes;
+mod paths;
 mod sasl;
 mod tokens_and_tickets;

@@ -72,6 +72,12 @@ fn keys_for_other_purposes_are_left_out() {
     assert!(!KeySet::parse(format!("\u{feff}{keys}\r\n").as_bytes()).unwrap().is_empty());
     assert!(KeySet::parse(keys.replace("\"sig\"", "\"enc\"").as_bytes()).unwrap().is_empty());
     assert!(KeySet::parse(br#"{"keys":[{"kty":"oct","k":"AAAA"},7]}"#).unwrap().is_empty());
+    let standard = keys.replace('_', "/").replace('-', "+").replace("P+", "P-");
+    let dropped = |keys: &str| KeySet::parse(keys.as_bytes()).unwrap().dropped;
+    assert_ne!(standard, keys);
+    assert_eq!(dropped(&standard).len(), dropped(keys).len(), "base64 has two alphabets");
+    let short = dropped(r#"{"keys":[{"kty":"RSA","kid":"old","n":"AQAB","e":"AQAB"}]}"#);
+    assert!(short[0].starts_with("key \"old\" of type \"RSA\" is not used"), "{short:?}");
     assert!(KeySet::parse(b"[]").unwrap_err().contains("jwks_uri"));
     let pinned =
         KeySet::parse(keys.replace("\"use\"", "\"alg\": \"RS256\", \"use\"").as_bytes()).unwrap();

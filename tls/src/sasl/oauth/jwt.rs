@@ -2,7 +2,9 @@
 
 use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
+use regex::{Captures, Regex};
 use serde_json::{Map, Value};
+use std::sync::LazyLock;
 use thiserror::Error;
 
 /// The longest token. Those with hundreds of groups have about 16 KiB.
@@ -126,8 +128,31 @@ pub(super) fn encode(text: &str) -> String {
 }
 
 fn object(part: &str) -> Option<Object> {
-    match serde_json::from_slice(&decode(part)?) {
+    let json = String::from_utf8(decode(part)?).ok()?;
+    match serde_json::from_str(&json).or_else(|_| serde_json::from_str(&well_formed(&json))) {
         Ok(Value::Object(object)) => Some(object),
         _ => None,
+    }
+}
+
+/// Replaces the escape of half a surrogate pair with U+FFFD. A provider leaves one when it cuts a name. Java accepts it.
+fn well_formed(json: &str) -> String {
+    static ESCAPE: LazyLock<Regex> = LazyLock::new(|| {
+        let pair = r"\\u[dD][89abAB]..\\u[dD][c-fC-F]..";
+        Regex::new(&format!(r"{pair}|(\\u[dD][89a-fA-F][0-9a-fA-F]{{2}})|\\."))
+            .expect("it is valid")
+    });
+    let replaced = |found: &Captures<'_>| found.get(1).map_or(&found[0], |_| r"\ufffd").to_owned();
+    ESCAPE.replace_all(json, replaced).into_owned()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_claim_may_have_half_a_surrogate_pair() {
+        let claims = object(&encode(r#"{"name": "\ud83d\ude00 \\ud83d \ud83d"}"#)).unwrap();
+        assert_eq!(claims["name"], "\u{1f600} \\ud83d \u{fffd}");
     }
 }

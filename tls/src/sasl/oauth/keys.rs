@@ -4,19 +4,27 @@
 
 use super::jwt::{InvalidToken, Jwt, decode, shown};
 use super::without_mark;
-use crate::certificates::der::{self, INTEGER, SEQUENCE};
 use crate::crypto;
-use rustls::pki_types::{AlgorithmIdentifier, SignatureVerificationAlgorithm, alg_id};
+use crate::crypto::signatures::{KeyType, Scheme};
+use openssl::bn::BigNum;
+use openssl::ec::{EcGroup, EcKey};
+use openssl::ecdsa::EcdsaSig;
+use openssl::nid::Nid;
+use openssl::pkey::{Id, PKey, Public};
+use openssl::rsa::Rsa;
 use serde_json::Value;
-use std::sync::LazyLock;
 
 /// Most keys that are tried for a token, if several fit.
 const TRIED_MAX: usize = 8;
-const TAKEN: &str = "RS256, RS384, RS512, PS256, PS384, PS512, ES256, ES384 and EdDSA";
+const TAKEN: &str = "RS256, RS384, RS512, PS256, PS384, PS512, ES256, ES384, ES512 and EdDSA";
 
 /// The keys of an identity provider.
 #[derive(Default, Debug)]
-pub struct KeySet(Vec<Key>);
+pub struct KeySet {
+    keys: Vec<Key>,
+    /// One sentence for each signing key that cannot be used, for the log.
+    pub dropped: Vec<String>,
+}
 
 #[derive(Debug)]
 struct Key {
@@ -25,9 +33,8 @@ struct Key {
     algorithm: Option<String>,
     /// Whether it says that it is for signatures.
     has_use: bool,
-    kind: AlgorithmIdentifier,
-    /// As in a certificate.
-    bytes: Vec<u8>,
+    kind: KeyType,
+    public: PKey<Public>,
 }
 
 impl KeySet {
@@ -38,123 +45,137 @@ impl KeySet {
         let keys = document["keys"].as_array();
         let keys =
             keys.ok_or("it has no list \"keys\"; the URL must be the provider's jwks_uri")?;
-        Ok(Self(keys.iter().filter_map(Key::parse).collect()))
+        crypto::prepare_libcrypto();
+        let mut set = Self::default();
+        for key in keys.iter().filter(|key| is_for_signatures(key)) {
+            match Key::parse(key) {
+                Some(key) => set.keys.push(key),
+                None => set.dropped.push(format!(
+                    "key {:?} of type {:?} is not used: it is malformed, or is none of {}",
+                    shown(key["kid"].as_str().unwrap_or_default()),
+                    shown(key["kty"].as_str().unwrap_or_default()),
+                    crypto::KEYS
+                )),
+            }
+        }
+        Ok(set)
     }
 
     /// Whether it has no key that can verify a signature.
     pub fn is_empty(&self) -> bool {
-        self.0.is_empty()
+        self.keys.is_empty()
     }
 
     /// Whether newer keys could verify a token for which these have no key.
     pub fn lacks_key_of(&self, token: &Jwt) -> bool {
-        verifier(&token.algorithm)
-            .is_some_and(|verifier| self.fitting(token, verifier).next().is_none())
+        Scheme::of_token(&token.algorithm)
+            .is_some_and(|it| self.fitting(token, it).next().is_none())
     }
 
     /// With `needs_use`, only keys with `"use": "sig"` count.
     pub(super) fn verify(&self, token: &Jwt, needs_use: bool) -> Result<(), InvalidToken> {
         let name = &token.algorithm;
-        let verifier = verifier(name).ok_or_else(|| InvalidToken::Algorithm(shown(name), TAKEN))?;
-        let keys = self.fitting(token, verifier).filter(|key| key.has_use || !needs_use);
+        let scheme =
+            Scheme::of_token(name).ok_or_else(|| InvalidToken::Algorithm(shown(name), TAKEN))?;
+        let keys = self.fitting(token, scheme).filter(|key| key.has_use || !needs_use);
         let mut keys = keys.take(TRIED_MAX).peekable();
         if keys.peek().is_none() {
             let id = shown(token.key_id.as_deref().unwrap_or_default());
             return Err(InvalidToken::UnknownKey(id, name.clone()));
         }
         let signature = match (name.as_str(), token.signature.len()) {
-            ("ES256", 64) | ("ES384", 96) => {
-                let (r, s) = token.signature.split_at(token.signature.len() / 2);
-                two_numbers(r, s)
+            ("ES256", 64) | ("ES384", 96) | ("ES512", 132) => {
+                encoded_ecdsa(&token.signature).ok_or(InvalidToken::Signature)?
             }
-            ("ES256" | "ES384", _) => return Err(InvalidToken::Signature),
+            ("ES256" | "ES384" | "ES512", _) => return Err(InvalidToken::Signature),
             _ => token.signature.clone(),
         };
         let signed = token.signed.as_bytes();
-        let is_right =
-            keys.any(|key| verifier.verify_signature(&key.bytes, signed, &signature).is_ok());
+        let is_right = keys.any(|key| scheme.verifies(&key.public, signed, &signature));
         if is_right { Ok(()) } else { Err(InvalidToken::Signature) }
     }
 
-    fn fitting(&self, token: &Jwt, verifier: Verifier) -> impl Iterator<Item = &Key> {
-        self.0.iter().filter(move |key| {
-            key.kind == verifier.public_key_alg_id()
+    fn fitting(&self, token: &Jwt, scheme: Scheme) -> impl Iterator<Item = &Key> {
+        self.keys.iter().filter(move |key| {
+            key.kind == scheme.key
                 && (token.key_id.is_none() || key.id == token.key_id)
                 && key.algorithm.as_ref().is_none_or(|only| *only == token.algorithm)
         })
     }
 }
 
+fn is_for_signatures(key: &Value) -> bool {
+    let verifies = |operations: &Vec<Value>| operations.iter().any(|one| one == "verify");
+    key["use"].as_str().is_none_or(|it| it == "sig")
+        && key["key_ops"].as_array().is_none_or(verifies)
+}
+
 impl Key {
     fn parse(key: &Value) -> Option<Self> {
         let text = |name: &str| key[name].as_str();
-        let bytes = |name| decode(text(name)?);
-        let verifies = |operations: &Vec<Value>| operations.iter().any(|one| one == "verify");
-        if text("use").is_some_and(|it| it != "sig")
-            || !key["key_ops"].as_array().is_none_or(verifies)
-        {
-            return None;
-        }
-        // Some providers leave out leading zeros, and some add one.
-        let point = |length: usize| {
-            let coordinate = |name| {
-                let digits = bytes(name)?;
-                let digits = significant(&digits);
-                Some([&vec![0; length.checked_sub(digits.len())?], digits].concat())
-            };
-            Some([vec![4], coordinate("x")?, coordinate("y")?].concat())
+        // Some providers use the standard alphabet of base64, which Kafka accepts.
+        let bytes = |name| decode(&text(name)?.replace('+', "-").replace('/', "_"));
+        let number = |name| BigNum::from_slice(&bytes(name)?).ok();
+        let point = |curve| {
+            let (group, x, y) = (EcGroup::from_curve_name(curve).ok()?, number("x")?, number("y")?);
+            PKey::from_ec_key(EcKey::from_public_key_affine_coordinates(&group, &x, &y).ok()?).ok()
         };
-        let (kind, bytes) = match (text("kty")?, text("crv")) {
-            ("RSA", _) => (alg_id::RSA_ENCRYPTION, two_numbers(&bytes("n")?, &bytes("e")?)),
-            ("EC", Some("P-256")) => (alg_id::ECDSA_P256, point(32)?),
-            ("EC", Some("P-384")) => (alg_id::ECDSA_P384, point(48)?),
-            ("OKP", Some("Ed25519")) => (alg_id::ED25519, bytes("x")?),
-            _ => return None,
-        };
+        let public = match (text("kty")?, text("crv")) {
+            ("RSA", _) => {
+                PKey::from_rsa(Rsa::from_public_components(number("n")?, number("e")?).ok()?).ok()
+            }
+            ("EC", Some("P-256")) => point(Nid::X9_62_PRIME256V1),
+            ("EC", Some("P-384")) => point(Nid::SECP384R1),
+            ("EC", Some("P-521")) => point(Nid::SECP521R1),
+            ("OKP", Some("Ed25519")) => {
+                PKey::public_key_from_raw_bytes(&bytes("x")?, Id::ED25519).ok()
+            }
+            _ => None,
+        }?;
         let owned = |name| text(name).map(str::to_owned);
         Some(Self {
             id: owned("kid"),
             algorithm: owned("alg"),
             has_use: text("use").is_some(),
-            kind,
-            bytes,
+            kind: KeyType::of(&public)?,
+            public,
         })
     }
 }
 
-type Verifier = &'static dyn SignatureVerificationAlgorithm;
-
-/// The back end's algorithm with this name in a token. There is none for `none` and for HMAC.
-fn verifier(name: &str) -> Option<Verifier> {
-    static ALL: LazyLock<&[Verifier]> =
-        LazyLock::new(|| crypto::provider().signature_verification_algorithms.all);
-    let rsa = alg_id::RSA_ENCRYPTION;
-    let wanted = match name {
-        "RS256" => (rsa, alg_id::RSA_PKCS1_SHA256),
-        "RS384" => (rsa, alg_id::RSA_PKCS1_SHA384),
-        "RS512" => (rsa, alg_id::RSA_PKCS1_SHA512),
-        "PS256" => (rsa, alg_id::RSA_PSS_SHA256),
-        "PS384" => (rsa, alg_id::RSA_PSS_SHA384),
-        "PS512" => (rsa, alg_id::RSA_PSS_SHA512),
-        "ES256" => (alg_id::ECDSA_P256, alg_id::ECDSA_SHA256),
-        "ES384" => (alg_id::ECDSA_P384, alg_id::ECDSA_SHA384),
-        "EdDSA" => (alg_id::ED25519, alg_id::ED25519),
-        _ => return None,
-    };
-    ALL.iter().copied().find(|one| (one.public_key_alg_id(), one.signature_alg_id()) == wanted)
+/// A token has the two numbers of an ECDSA signature side by side. libcrypto needs them in DER.
+fn encoded_ecdsa(signature: &[u8]) -> Option<Vec<u8>> {
+    let (r, s) = signature.split_at(signature.len() / 2);
+    let (r, s) = (BigNum::from_slice(r).ok()?, BigNum::from_slice(s).ok()?);
+    EcdsaSig::from_private_components(r, s).ok()?.to_der().ok()
 }
 
-/// Two unsigned numbers in DER: an RSA key, or a signature of ECDSA.
-fn two_numbers(first: &[u8], second: &[u8]) -> Vec<u8> {
-    let number = |digits| {
-        let digits = significant(digits);
-        let sign: &[u8] =
-            if digits.first().is_none_or(|first| *first >= 0x80) { &[0] } else { &[] };
-        der::encode(INTEGER, &[sign, digits])
-    };
-    der::encode(SEQUENCE, &[&number(first), &number(second)])
-}
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use base64::Engine;
+    use base64::engine::general_purpose::URL_SAFE_NO_PAD as BASE64;
+    use openssl::bn::BigNumContext;
+    use openssl::ec::PointConversionForm;
 
-fn significant(digits: &[u8]) -> &[u8] {
-    &digits[digits.iter().take_while(|digit| **digit == 0).count()..]
+    #[test]
+    fn es512_is_verified() {
+        crypto::prepare_libcrypto();
+        let group = EcGroup::from_curve_name(Nid::SECP521R1).unwrap();
+        let key = EcKey::generate(&group).unwrap();
+        let (form, mut context) =
+            (PointConversionForm::UNCOMPRESSED, BigNumContext::new().unwrap());
+        let point = key.public_key().to_bytes(&group, form, &mut context).unwrap();
+        let (x, y) = (BASE64.encode(&point[1..67]), BASE64.encode(&point[67..]));
+        let keys = format!(r#"{{"keys":[{{"kty":"EC","crv":"P-521","x":"{x}","y":"{y}"}}]}}"#);
+        let keys = KeySet::parse(keys.as_bytes()).unwrap();
+        let header = BASE64.encode(r#"{"alg":"ES512"}"#);
+        let digest = crypto::digest(crypto::Hash::Sha512, &[header.as_bytes(), b".e30"]);
+        let signed = EcdsaSig::sign(&digest, &key).unwrap();
+        let signature = [signed.r(), signed.s()].map(|it| it.to_vec_padded(66).unwrap()).concat();
+        let signature = BASE64.encode(signature);
+        let check =
+            |claims| keys.verify(&Jwt::read(&format!("{header}.{claims}.{signature}"))?, false);
+        assert_eq!([check("e30"), check("e31")], [Ok(()), Err(InvalidToken::Signature)]);
+    }
 }
