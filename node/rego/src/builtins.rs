@@ -1,53 +1,77 @@
-//! Functions of OPA that usual policies need. Those of regorus would make the daemon too large: they need its feature `std`,
-//! and a larger build of the crate `regex`.
+//! Functions of OPA that regorus lacks without its feature `std`, or evaluates differently. A function that is false or undefined
+//! here and true in OPA would switch a denial off.
 
+use crate::patterns::{self, Function};
 use anyhow::bail;
-use regex::{Regex, escape};
+use regex::{Captures, Regex, escape};
 use regorus::{Engine, Value};
+use std::collections::BTreeMap;
 use std::net::IpAddr;
+
+const FUNCTIONS: [Function; 6] = [
+    ("glob.match", 3, glob_match),
+    ("net.cidr_contains", 2, |it| Ok(cidr_contains(it).map_or(Value::Undefined, Value::from))),
+    ("to_number", 1, to_number),
+    ("strings.replace_n", 2, |it| Ok(replace_n(it).map_or(Value::Undefined, Value::from))),
+    ("upper", 1, |it| Ok(each_character(it, |c| only(c.to_uppercase()).unwrap_or(c)))),
+    ("lower", 1, |it| Ok(each_character(it, |c| c.to_lowercase().next().unwrap_or(c)))),
+];
 
 /// Gives the functions to an engine.
 pub fn add(engine: &mut Engine) -> anyhow::Result<()> {
-    let glob = |arguments: Vec<Value>| glob_match(&arguments);
-    let cidr =
-        |arguments: Vec<Value>| Ok(cidr_contains(&arguments).map_or(Value::Undefined, Value::from));
-    let regex = |arguments: Vec<Value>| regex_match(&arguments);
-    engine.add_extension("regex.match".to_owned(), 2, Box::new(regex))?;
-    engine.add_extension("glob.match".to_owned(), 3, Box::new(glob))?;
-    engine.add_extension("net.cidr_contains".to_owned(), 2, Box::new(cidr))
-}
-
-/// `regex.match(pattern, text)`. That of regorus fails on a few `\w`, and is undefined for a pattern that only OPA can read. A denial
-/// with such a pattern would not count.
-fn regex_match(arguments: &[Value]) -> anyhow::Result<Value> {
-    let [Value::String(pattern), Value::String(text)] = arguments else {
-        return Ok(Value::Undefined);
-    };
-    Ok(Regex::new(&with_ascii_classes(pattern))?.is_match(text).into())
-}
-
-/// In OPA, `\d`, `\s`, `\w` and `\b` know ASCII only.
-fn with_ascii_classes(pattern: &str) -> String {
-    let (mut out, mut rest) = (String::new(), pattern.chars());
-    while let Some(c) = rest.next() {
-        match (c == '\\').then(|| rest.next()).flatten() {
-            None => out.push(c),
-            Some('d') => out += "[0-9]",
-            Some('D') => out += "[^0-9]",
-            Some('s') => out += r"[\t\n\f\r ]",
-            Some('S') => out += r"[^\t\n\f\r ]",
-            Some('w') => out += "[0-9A-Za-z_]",
-            Some('W') => out += "[^0-9A-Za-z_]",
-            Some('b') => out += r"(?-u:\b)",
-            Some(escaped) => out.extend([c, escaped]),
-        }
+    for (name, count, function) in FUNCTIONS.into_iter().chain(patterns::FUNCTIONS) {
+        let call = move |arguments: Vec<Value>| function(&arguments);
+        engine.add_extension(name.to_owned(), count, Box::new(call))?;
     }
-    out
+    Ok(())
+}
+
+/// OPA takes every number that Go can parse, such as `007`, `+1` and `.5`. regorus takes those of JSON only.
+fn to_number(arguments: &[Value]) -> anyhow::Result<Value> {
+    Ok(match arguments {
+        [Value::Null] => 0_i64.into(),
+        [Value::Bool(value)] => i64::from(*value).into(),
+        [number @ Value::Number(_)] => number.clone(),
+        [Value::String(text)] => {
+            if text.trim_start_matches(['+', '-']).to_ascii_lowercase().starts_with("0x") {
+                bail!("to_number: a hexadecimal number needs an OPA server");
+            }
+            let real = || text.parse::<f64>().ok().filter(|it| it.is_finite()).map(Value::from);
+            text.parse::<i128>().ok().map(Value::from).or_else(real).unwrap_or(Value::Undefined)
+        }
+        _ => Value::Undefined,
+    })
+}
+
+/// OPA replaces in one pass, so a replacement is not replaced again. Of two matches at one place, the first key in order counts.
+fn replace_n(arguments: &[Value]) -> Option<String> {
+    let [pairs, Value::String(text)] = arguments else { return None };
+    let pairs: BTreeMap<&str, &str> = pairs
+        .as_object()
+        .ok()?
+        .iter()
+        .map(|(old, new)| Some((&**old.as_string().ok()?, &**new.as_string().ok()?)))
+        .collect::<Option<_>>()?;
+    let any =
+        Regex::new(&pairs.keys().map(|old| escape(old)).collect::<Vec<_>>().join("|")).ok()?;
+    let new = |found: &Captures<'_>| pairs.get(&found[0]).copied().unwrap_or_default();
+    Some(any.replace_all(text, new).into_owned())
+}
+
+/// Go changes the case of each character by itself, and never into two characters.
+fn each_character(arguments: &[Value], change: fn(char) -> char) -> Value {
+    let [Value::String(text)] = arguments else { return Value::Undefined };
+    text.chars().map(change).collect::<String>().into()
+}
+
+fn only(mut characters: impl Iterator<Item = char>) -> Option<char> {
+    characters.next().filter(|_| characters.next().is_none())
 }
 
 /// `net.cidr_contains(network, address or network)`.
 fn cidr_contains(arguments: &[Value]) -> Option<bool> {
     let [Value::String(outer), Value::String(inner)] = arguments else { return None };
+    outer.find('/')?;
     let ((outer, length, width), (inner, inner_length, inner_width)) =
         (network(outer)?, network(inner)?);
     let differs = (outer ^ inner).checked_shr(width - length).unwrap_or(0);
@@ -62,6 +86,10 @@ fn network(text: &str) -> Option<(u128, u32, u32)> {
         IpAddr::V6(address) => (address.to_bits(), 128),
     };
     let length = length.map_or(Some(width), |length| length.parse().ok())?;
+    // Go takes an IPv4 address in the form ::ffff:a.b.c.d for that address.
+    if bits >> 32 == 0xffff && (96..=128).contains(&length) {
+        return Some((bits & 0xffff_ffff, length - 96, 32));
+    }
     (length <= width).then_some((bits, length, width))
 }
 

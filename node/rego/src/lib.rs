@@ -6,6 +6,7 @@
 mod builtins;
 mod evaluator;
 mod files;
+mod patterns;
 mod policy;
 
 pub use evaluator::Evaluator;

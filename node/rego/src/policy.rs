@@ -142,6 +142,51 @@ mod tests {
         }
     }
 
+    /// Each expression is true in OPA.
+    #[test]
+    fn denials_have_their_effect() {
+        let expressions = [
+            r#"regex.template_match(`pii.<[a-z.]+>.raw`, "pii.eu.raw", "<", ">")"#,
+            r#"regex.template_match(`<.*>-prod`, "orders-prod", "<", ">")"#,
+            r#"regex.template_match(`a.{[0-9]{2}}`, "a.12", "{", "}")"#,
+            r#"regex.template_match(`a.<b>`, "axb", "<", ">") == false"#,
+            r#"regex.replace("replace-7", `-\pN+$`, "") == "replace""#,
+            r#"regex.replace("a-b", `(?P<x>\w)-(\w)`, "$2${x}") == "ba""#,
+            r#"regex.split(`\Q.\E`, "split.7") == ["split", "7"]"#,
+            r#"regex.split(``, "ab") == ["a", "b"]"#,
+            r#"regex.split(`,`, ",a,") == ["", "a", ""]"#,
+            r#"regex.find_n(`^\p{Ll}+`, "find-7", 1) == ["find"]"#,
+            r#"regex.find_n(`\w+`, "aäb", -1) == ["a", "b"]"#,
+            r#"regex.find_all_string_submatch_n(`(a)(x)?`, "a", -1) == [["a", "a", ""]]"#,
+            r#"regex.match(`^[a&&b][a-z~~][+--][]][[]$`, "&~,][")"#,
+            r#"regex.match(`^\<{a}\101\x42[[:digit:]\p{^L}]{2}$`, "<{a}AB1-")"#,
+            "regex.is_valid(`\\Qa\\E{`)",
+            "regex.is_valid(`a**`) == false",
+            "regex.is_valid(`(?x)a`) == false",
+            "regex.is_valid(`(`) == false",
+            r#"to_number("007") < 10"#,
+            r#"to_number("+.5") == 0.5"#,
+            r#"net.cidr_contains("10.0.0.0/8", "::ffff:10.0.0.1")"#,
+            r#"net.cidr_contains("::ffff:10.0.0.0/104", "10.0.0.1")"#,
+            r#"strings.replace_n({"a": "b", "b": "c"}, "ab") == "bc""#,
+            r#"upper("aß") == "Aß""#,
+            r#"lower("ΑΣ") == "ασ""#,
+            r#"indexof("äb", "b") == 1"#,
+            r#"substring("äbc", 1, -1) == "bc""#,
+            r#"count("äb") == 2"#,
+            r#"split("ab", "") == ["a", "b"]"#,
+            r#"trim_space("\u00a0a\n") == "a""#,
+            r#"sprintf("%s-%d-%v", ["a", 1, "b"]) == "a-1-b""#,
+            r#"strings.any_prefix_match("ab", {"a"})"#,
+        ];
+        let is_denied = |expression: &&str| {
+            let rules = format!("allow if not deny\ndeny if {{ {expression} }}");
+            policy(&rules, Duration::from_mins(1)).and_then(|mut it| it.allows("{}")) == Ok(false)
+        };
+        let others: Vec<_> = expressions.into_iter().filter(|it| !is_denied(it)).collect();
+        assert!(others.is_empty(), "{others:#?}");
+    }
+
     #[test]
     fn a_wrong_policy_is_refused_with_its_place() {
         let why = |rules| policy(rules, Duration::MAX).err().expect(rules).to_string();
@@ -159,7 +204,7 @@ mod tests {
 
     #[test]
     fn a_pattern_that_cannot_be_read_allows_nothing() {
-        let rules = "allow if not deny\ndeny if regex.match(`^\\Qa.b\\E`, \"a.b\")";
+        let rules = "allow if not deny\ndeny if regex.match(`^\\p{Unknown_Class}`, \"a.b\")";
         let outcome = policy(rules, Duration::from_mins(1)).unwrap().allows("{}");
         assert!(matches!(outcome, Err(PolicyError::Failed(_))), "{outcome:?}");
     }
