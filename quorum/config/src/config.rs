@@ -6,6 +6,7 @@ use alloc::format;
 use alloc::string::String;
 use alloc::vec::Vec;
 
+use crate::jaas_file::{JAAS_FILE, JaasFile};
 use crate::keys::{
     Fallback, LISTENER_PREFIX, Settings, TopicConfig, Updates, group_key, listener_key, server_key,
     server_keys, topic_key, topic_keys,
@@ -16,6 +17,7 @@ use crate::problem::{Place, Problem, Problems};
 use crate::properties::Property;
 use crate::providers::{Outside, Providers};
 use crate::rules::Found;
+use crate::secrets::{hide, not_valid};
 use crate::{joined, known, properties, rules};
 
 /// The complete and checked configuration of one node.
@@ -171,9 +173,11 @@ impl Config {
                 match assemble(layers, self.is_dev) {
                     Ok(more) => config = more,
                     Err(problems) => {
-                        let secret = config.layers.hidden.contains(name).then_some(value);
-                        let texts = problems.into_iter().map(|(_, text)| text);
-                        refused.extend(texts.map(|text| hide(text, secret.into_iter())));
+                        if config.layers.hidden.contains(name) {
+                            refused.push(not_valid(name));
+                        } else {
+                            refused.extend(problems.into_iter().map(|(_, text)| text));
+                        }
                         return true;
                     }
                 }
@@ -195,7 +199,7 @@ impl Config {
 
     /// Removes values of `config.providers` from a message.
     pub fn without_secrets(&self, message: String) -> String {
-        let Layers { fixed, hidden, dynamic_default, dynamic_broker } = &self.layers;
+        let Layers { fixed, hidden, dynamic_default, dynamic_broker, .. } = &self.layers;
         let layers = [fixed, dynamic_default, dynamic_broker].into_iter();
         let secrets = layers.flat_map(|layer| hidden.iter().filter_map(|key| layer.get(key)));
         hide(message, secrets)
@@ -221,6 +225,19 @@ impl Config {
     /// Whether this node connects to brokers. A controller does that only for `flowstone.audit.topic`.
     pub fn calls_brokers(&self) -> bool {
         self.roles.broker || self.settings.audit_topic.is_some()
+    }
+
+    /// Whether this node can be the whole cluster: it has both roles, and names no other controller.
+    pub fn may_be_alone(&self) -> bool {
+        self.roles.broker
+            && self.roles.controller
+            && self.static_voters.len() <= 1
+            && self.bootstrap_servers.len() <= 1
+    }
+
+    /// Whether this is a broker that must be able to replicate with other brokers.
+    pub fn has_peer_brokers(&self) -> bool {
+        self.roles.broker && !self.may_be_alone()
     }
 
     /// What `/metrics` asks for, as `user:password`. `None` if it has no password.
@@ -269,6 +286,12 @@ impl Config {
         text.and_then(|text| text.trim().parse().ok()).expect("it is a number with a default")
     }
 
+    /// The `max.connections` of a listener itself. That of the broker counts all its listeners together.
+    pub fn own_connections_max(&self, listener: &str) -> Option<usize> {
+        let key = format!("{LISTENER_PREFIX}{}.max.connections", listener.to_lowercase());
+        self.layers.effective(&key)?.trim().parse().ok()
+    }
+
     /// The name by which a server key is set for one listener: `listener.name.<listener>.<key>`, or its own.
     pub fn listener_key(&self, listener: &str, key: &str) -> String {
         let own = format!("{LISTENER_PREFIX}{}.{key}", listener.to_lowercase());
@@ -285,22 +308,19 @@ impl Config {
         self.layers.inherited(group_key(name)?)
     }
 
-    /// Whether the configuration is valid with `set` as the configs of all brokers, or of this broker. The
-    /// error lists the problems.
+    /// Whether the configuration is valid with `set` as the configs of all brokers, or of this broker.
     pub(crate) fn check_dynamic(
         &self,
         set: &Overrides,
         for_all_brokers: bool,
-    ) -> Result<(), String> {
+    ) -> Result<(), Found> {
         let mut layers = self.layers.clone();
         layers.dynamic(for_all_brokers).clone_from(set);
         if for_all_brokers {
             // Those of this broker would hide wrong ones. Other brokers may have none.
             layers.dynamic_broker.clear();
         }
-        let texts =
-            |problems: Found| problems.into_iter().map(|(_, text)| text).collect::<Vec<_>>();
-        assemble(layers, self.is_dev).map(drop).map_err(|problems| texts(problems).join("; "))
+        assemble(layers, self.is_dev).map(drop)
     }
 
     /// The value of a topic key.
@@ -309,15 +329,6 @@ impl Config {
         let set = overrides.and_then(|set| set.get(name)).filter(|text| key.check(text).is_ok());
         set.cloned().or_else(|| self.layers.inherited(key))
     }
-}
-
-/// Shorter values of `config.providers` are no secrets. Hiding them would garble messages.
-const SECRET_MIN: usize = 4;
-
-/// Removes secrets from a message.
-pub fn hide<'a>(message: String, secrets: impl Iterator<Item = &'a String>) -> String {
-    let secrets = secrets.filter(|secret| secret.len() >= SECRET_MIN);
-    secrets.fold(message, |message, secret| message.replace(secret.as_str(), "[hidden]"))
 }
 
 /// Whether a key, or that of a listener, cannot be changed while the broker runs.
@@ -337,7 +348,7 @@ pub(crate) fn admit(
     let resolved = providers.resolve(text).map_err(|why| format!("{name}: {why}"))?;
     let value = resolved.as_deref().unwrap_or(text);
     if let Some(key) = server_key(name).or_else(|| listener_key(name)) {
-        key.check(value).map_err(|why| hide(why, resolved.iter()))?;
+        key.check(value).map_err(|why| if resolved.is_some() { not_valid(name) } else { why })?;
     }
     Ok((value.to_owned(), resolved.is_some()))
 }
@@ -402,6 +413,7 @@ impl Loading {
             Err((_, text)) => self.problems.push(Problem::new(Place::Nowhere, text)),
         }
         if let Some(file) = file {
+            self.warn_of_encoding(file, &properties);
             self.take_file(file.name, properties);
         }
         for (name, text) in set {
@@ -412,7 +424,9 @@ impl Loading {
         if !self.problems.is_empty() {
             return Err(Problems(self.problems));
         }
-        let layers = Layers { fixed: self.fixed, hidden: self.hidden, ..Layers::default() };
+        let jaas_file = self.jaas_file(outside)?;
+        let layers =
+            Layers { fixed: self.fixed, hidden: self.hidden, jaas_file, ..Layers::default() };
         self.warnings.extend(rules::warnings(&layers));
         if !self.not_needed.is_empty() {
             let groups: Vec<String> = self
@@ -434,6 +448,41 @@ impl Loading {
         self.warnings.extend(rules::warn_of_own_links(&config));
         self.warnings.extend(config.login_warnings());
         Ok(Loaded { config: Config { outside, ..config }, warnings: self.warnings })
+    }
+
+    /// Reads the JAAS file. A shell may have `KAFKA_OPTS` for another program, so an error in that file is only a warning.
+    fn jaas_file(&mut self, outside: Option<Outside>) -> Result<JaasFile, Problems> {
+        let Some(outside) = outside else { return Ok(JaasFile::default()) };
+        if let Some(path) = self.fixed.get(JAAS_FILE) {
+            return JaasFile::read(path, outside).map_err(|why| {
+                let (place, text) = (self.places[JAAS_FILE].clone(), format!("{JAAS_FILE}: {why}"));
+                Problems(alloc::vec![Problem { place, text, may_pass: true }])
+            });
+        }
+        let read =
+            JaasFile::path_in_environment(outside).map(|path| JaasFile::read(&path, outside));
+        Ok(read
+            .transpose()
+            .unwrap_or_else(|why| {
+                self.warnings.push(format!("the JAAS file in KAFKA_OPTS is not used: {why}"));
+                None
+            })
+            .unwrap_or_default())
+    }
+
+    /// Names the lines that Kafka reads differently, because it reads ISO 8859-1.
+    fn warn_of_encoding(&mut self, file: File<'_>, properties: &[Property]) {
+        let as_in_kafka: String = file.bytes.iter().copied().map(char::from).collect();
+        let as_in_kafka = properties::parse(&as_in_kafka).unwrap_or_default();
+        let differing =
+            properties.iter().filter(|it| !it.value.is_ascii() && !as_in_kafka.contains(it));
+        for Property { key, line, .. } in differing {
+            self.warnings.push(format!(
+                "{}:{line}: {key} has characters beyond ASCII. Kafka and its tools read this file as ISO 8859-1 and get \
+                 another value; write them as \\uXXXX, here and in the files of Java clients",
+                file.name
+            ));
+        }
     }
 
     /// As Kafka's `KafkaConfig.populateSynonyms`: of node.id and broker.id, one is enough, and clients see both.
@@ -499,10 +548,11 @@ impl Loading {
         let judge = if self.has_plugins { known::judge_beside_plugins } else { known::judge };
         if let Some(text) = &resolved {
             self.hidden.insert(name.to_owned());
-            if let Err(why) = judge(name, text) {
-                // The error may have the value, or a part of it.
-                let why = if why.contains(text.trim()) { "the value is not valid" } else { &why };
-                let text = format!("{name}: {why}; it comes from config.providers");
+            if judge(name, text).is_err() {
+                // An error that is the same for another value is about the key, and has nothing of the value.
+                let of_key =
+                    judge(name, "").err().filter(|why| judge(name, text).as_ref() == Err(why));
+                let text = of_key.unwrap_or_else(|| not_valid(name));
                 return self.problems.push(Problem { place, text, may_pass: true });
             }
         }
@@ -615,6 +665,76 @@ ssl.keystore.password=${env:PASSWORD}
         assert_eq!((refused.to_string().as_str(), refused.may_pass()), (text, true));
         let refused = load("log.dir=${env:DIR}\nlog.retention.hour=1").unwrap_err();
         assert!(!refused.may_pass(), "{refused}");
+    }
+
+    #[test]
+    fn a_refused_change_tells_no_value_of_a_provider() {
+        let config = load("").unwrap().config;
+        for (name, text) in [
+            ("log.retention.ms", "${env:ID}known${env:PASSWORD}"),
+            ("log.cleanup.policy", "delete,${env:PASSWORD}"),
+            ("max.connections.per.ip.overrides", "a:1,${env:PASSWORD}"),
+        ] {
+            let set = [("a.key", "${env:ID}known"), (name, text)];
+            let set = set.map(|(name, text)| (name.to_owned(), text.to_owned())).into();
+            assert_eq!(config.check_broker(&set, |_| true, false), Err(not_valid(name)));
+            assert_eq!(config.with_dynamic(None, Some(&set)).1, [not_valid(name)]);
+        }
+    }
+
+    #[test]
+    fn a_value_that_kafka_reads_differently_is_named() {
+        let warnings = |line| load(line).unwrap().warnings.join("\n");
+        let warned = warnings("ssl.key.password=p\u{e4}ss");
+        assert!(
+            warned.contains("server.properties:9: ssl.key.password has characters"),
+            "{warned}"
+        );
+        assert!(!warnings("# \u{e4}\nssl.key.password=p\\u00e4ss").contains("ASCII"));
+    }
+
+    #[test]
+    fn keys_of_installers_are_accepted() {
+        let lines = "security.protocol=PLAINTEXT\nkafka.rest.enable=false\nlogs.dir=/l\nssl.keystore.filename=a\n\
+                     ssl.keystore.credentials=a\nssl.key.credentials=a\nssl.truststore.filename=a\n\
+                     ssl.truststore.credentials=a\nheap.opts=-Xmx1g";
+        let warnings = load(lines).unwrap().warnings.join("\n");
+        for (key, _) in lines.lines().filter_map(|line| line.split_once('=')) {
+            assert!(warnings.contains(key), "{key}: {warnings}");
+        }
+    }
+
+    #[test]
+    fn a_key_of_clients_must_not_suggest_protection_that_no_listener_has() {
+        let tls = "listener.security.protocol.map=PLAINTEXT:SSL,CONTROLLER:PLAINTEXT";
+        assert!(load(&format!("{tls}\nsecurity.protocol=ssl")).is_ok());
+        for lines in [
+            "security.protocol=SSL".to_owned(),
+            format!("{tls}\nsecurity.protocol=SASL_SSL"),
+            format!("{tls}\nsasl.mechanism=PLAIN"),
+        ] {
+            let refused = load(&lines).expect_err(&lines).to_string();
+            assert!(refused.contains("listener.security.protocol.map"), "{refused}");
+        }
+    }
+
+    #[test]
+    fn a_listener_of_the_other_role_may_be_advertised() {
+        let both = "advertised.listeners=PLAINTEXT://a:9092,CONTROLLER://a:9093";
+        let names = |lines: &str| -> Vec<String> {
+            let config = load(&format!("{both}\n{lines}")).unwrap().config;
+            config.advertised.into_iter().map(|it| it.listener).collect()
+        };
+        assert_eq!(names("process.roles=broker\nlisteners=PLAINTEXT://:9092"), ["PLAINTEXT"]);
+        assert_eq!(names("process.roles=controller\nlisteners=CONTROLLER://:9093"), ["CONTROLLER"]);
+    }
+
+    #[test]
+    fn verbose_is_refused_as_a_log_level() {
+        for filter in ["verbose", "info,flowstone_store=VERBOSE"] {
+            let refused = load(&format!("flowstone.log.filter={filter}")).unwrap_err().to_string();
+            assert!(refused.contains("verbose is not a level"), "{refused}");
+        }
     }
 
     #[test]

@@ -7,6 +7,7 @@
 const CLIENTS: &str = "read by clients only";
 const VENDORS: &str = "read by another vendor's add-on only";
 const TOOLS: &str = "read by installers only; the cluster's id is in meta.properties";
+const INSTALLERS: &str = "read by a container image or an installer only";
 const REMOVED: &str = "gone since Kafka 4.0";
 const ZOOKEEPER: &str = "there is no ZooKeeper";
 const QUOTA_DEFAULTS: &str = "default quotas are set with kafka-configs.sh";
@@ -29,10 +30,30 @@ const PREFIXES: &[(&str, &str)] = &[
     ("confluent.", VENDORS),
     ("cruise.control.", VENDORS),
     ("strimzi.", VENDORS),
+    ("kafka.rest.", VENDORS),
+    ("jmx.", INSTALLERS),
+    ("log4j.", INSTALLERS),
+    ("tools.log4j.", INSTALLERS),
 ];
 
 const NAMES: &[(&str, &[&str])] = &[
     (TOOLS, &["cluster.id"]),
+    (
+        INSTALLERS,
+        &[
+            "gc.log.opts",
+            "heap.opts",
+            "jvm.performance.opts",
+            "kraft.cluster.id",
+            "logs.dir",
+            "opts",
+            "ssl.key.credentials",
+            "ssl.keystore.credentials",
+            "ssl.keystore.filename",
+            "ssl.truststore.credentials",
+            "ssl.truststore.filename",
+        ],
+    ),
     (FEATURES, &["inter.broker.protocol.version"]),
     (TIMESTAMPS, &["log.message.timestamp.difference.max.ms"]),
     (QUOTA_DEFAULTS, &["quota.producer.default", "quota.consumer.default"]),
@@ -108,6 +129,8 @@ const NAMES: &[(&str, &[&str])] = &[
             "retries",
             "retry.backoff.max.ms",
             "retry.backoff.ms",
+            "sasl.mechanism", // `rules.rs` compares this key and the next with the listeners.
+            "security.protocol",
             "send.buffer.bytes",
             "session.timeout.ms",
             "share.acknowledgement.mode",

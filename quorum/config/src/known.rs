@@ -112,19 +112,8 @@ fn unknown(name: &str) -> String {
     if let Some(synonym) = topic_key(name).and_then(|key| key.synonyms.first()) {
         return format!("{name} is a topic's config; its default for all topics is {synonym}");
     }
-    match name {
-        "delegation.token.master.key" => {
-            return format!(
-                "{name} is gone since Kafka 4.0: it is called delegation.token.secret.key"
-            );
-        }
-        "security.protocol" | "sasl.mechanism" => {
-            return format!(
-                "{name} is for clients; a server's listeners have their protocol in \
-                 listener.security.protocol.map"
-            );
-        }
-        _ => {}
+    if name == "delegation.token.master.key" {
+        return format!("{name} is gone since Kafka 4.0: it is called delegation.token.secret.key");
     }
     if let Some(key) = of_variable(name) {
         return format!("{shown} is how a container's variable is called; here it is {}", key.name);
@@ -233,8 +222,32 @@ mod tests {
         check("listener.name.external.ssl.client.auth", "yes", "must be one of: required");
         check("listener.name.EXTERNAL.ssl.client.auth", "none", "listener.name.external.ssl");
         check("listener.name.sasl_ssl.gssapi.sasl.login.class", "x", "Java classes");
-        check("listener.name.external.max.connections", "5", "set max.connections for all");
+        check(
+            "listener.name.external.max.connections.per.ip",
+            "5",
+            "set max.connections.per.ip for all",
+        );
         check("listener.name.external.nonsense", "5", "per listener");
+    }
+
+    #[test]
+    fn kafkas_default_classes_may_be_named() {
+        for (key, class) in [
+            (
+                "plain.sasl.server.callback.handler.class",
+                "plain.internals.PlainServerCallbackHandler",
+            ),
+            (
+                "scram-sha-512.sasl.server.callback.handler.class",
+                "scram.internals.ScramServerCallbackHandler",
+            ),
+            ("plain.sasl.client.callback.handler.class", "authenticator.SaslClientCallbackHandler"),
+            ("gssapi.sasl.login.class", "kerberos.KerberosLogin"),
+            ("ssl.engine.factory.class", "ssl.DefaultSslEngineFactory"),
+        ] {
+            let class = format!("org.apache.kafka.common.security.{class}");
+            assert_eq!(judge(&format!("listener.name.apps.{key}"), &class).err(), None);
+        }
     }
 
     #[test]
@@ -276,13 +289,12 @@ mod tests {
         check("NUM.PARTITIONS", "3", "did you mean num.partitions?");
         check("KAFKA_CFG_NUM_PARTITIONS", "3", "variable is called; here it is num.partitions");
         check("KAFKA_LOG_DIRS", "/d", "here it is log.dirs");
-        check("security.protocol", "SASL_SSL", "listener.security.protocol.map");
     }
 
     #[test]
     fn keys_of_security_and_of_flowstone_are_never_a_plugins() {
         for name in [
-            "security.protocol",
+            "security.protocols.required",
             "ssl.client.authentication",
             "SSL.client.authentication",
             "sasl.required",

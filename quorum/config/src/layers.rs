@@ -7,6 +7,7 @@ use alloc::string::ToString;
 use alloc::vec::Vec;
 use core::fmt;
 
+use crate::jaas_file::JaasFile;
 use crate::keys::{Key, server_key};
 
 /// The configs that are set for a topic, broker or group.
@@ -40,6 +41,8 @@ pub(crate) struct Layers {
     pub hidden: BTreeSet<String>,
     pub dynamic_default: Overrides,
     pub dynamic_broker: Overrides,
+    /// It counts where no key has a JAAS line.
+    pub jaas_file: JaasFile,
 }
 
 impl fmt::Debug for Layers {

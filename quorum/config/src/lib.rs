@@ -17,6 +17,7 @@ extern crate alloc;
 mod config;
 mod describe;
 mod foreign;
+mod jaas_file;
 pub mod joined;
 mod keys;
 mod known;
@@ -29,11 +30,13 @@ mod providers;
 pub mod reference;
 mod rules;
 mod sasl;
+mod secrets;
 mod topic;
 mod value;
 
-pub use config::{Config, File, Loaded, Roles, hide};
+pub use config::{Config, File, Loaded, Roles};
 pub use describe::{Described, Synonym, is_list};
+pub use jaas_file::JaasFile;
 pub use keys::{
     Fallback, Key, Settings, TopicConfig, Treatment, Updates, client_metrics_key,
     client_metrics_keys, group_key, group_keys, server_key, server_keys, topic_key, topic_keys,
@@ -44,6 +47,7 @@ pub use log_filter::{LogFilter, LogLevel};
 pub use problem::{Place, Problem, Problems};
 pub use providers::{Outside, resolve_references};
 pub use sasl::{JAAS, SaslMechanism, mechanism_key};
+pub use secrets::hide;
 pub use value::{
     CleanupPolicy, CompressedCheck, CompressionType, DataEncryption, Durability, Kind, List,
     LogFormat, Range, TimestampType, Value,

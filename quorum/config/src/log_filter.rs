@@ -35,7 +35,7 @@ const LEVELS: &[(LogLevel, &[&str])] = &[
     (LogLevel::Warn, &["warn", "warning", "2"]),
     (LogLevel::Info, &["info", "information", "notice", "3"]),
     (LogLevel::Debug, &["debug", "fine", "4"]),
-    (LogLevel::Trace, &["trace", "all", "verbose", "finest", "5"]),
+    (LogLevel::Trace, &["trace", "all", "finest", "5"]),
 ];
 
 impl LogLevel {

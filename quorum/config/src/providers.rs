@@ -11,7 +11,13 @@ use alloc::collections::BTreeMap;
 use alloc::format;
 use alloc::string::String;
 use alloc::vec::Vec;
+use core::cell::Cell;
 use regex::Regex;
+
+/// What the references of one configuration, or of one request, may read in all. A request can repeat a reference.
+const READ_BYTES_MAX: usize = 16 << 20;
+/// Each reference counts as at least this much, so there are at most 4,096.
+const READ_BYTES_MIN: usize = 4096;
 
 /// Reads what is outside the configuration.
 #[derive(Clone, Copy, Debug)]
@@ -60,6 +66,7 @@ pub fn resolve_references(
 pub(crate) struct Providers {
     outside: Option<Outside>,
     by_name: BTreeMap<String, Provider>,
+    read_bytes: Cell<usize>,
 }
 
 struct Provider {
@@ -134,7 +141,7 @@ impl Providers {
             let allowed_paths = paths.and_then(List::parse);
             by_name.insert(name, Provider { kind, allowed_paths, allowed_names });
         }
-        Ok(Self { outside, by_name })
+        Ok(Self { outside, by_name, read_bytes: Cell::new(0) })
     }
 
     /// Replaces each `${provider:path:key}` in a value. `None` if there is none. An error says what is missing.
@@ -159,8 +166,15 @@ impl Providers {
         Ok(found.then_some(resolved))
     }
 
+    fn count(&self, bytes: usize) -> Result<(), String> {
+        self.read_bytes.update(|before| before.saturating_add(bytes));
+        let is_within = self.read_bytes.get() <= READ_BYTES_MAX;
+        is_within.then_some(()).ok_or_else(|| "the references read more than 16 MiB".to_owned())
+    }
+
     fn look_up(&self, provider: &Provider, place: &str) -> Result<String, String> {
         let outside = self.outside.ok_or("values outside the configuration cannot be read here")?;
+        self.count(READ_BYTES_MIN)?;
         let (path, key) = place.split_once(':').unwrap_or(("", place));
         if provider.kind == Kind::Variable {
             let is_allowed =
@@ -169,6 +183,7 @@ impl Providers {
                 return Err(format!("the variable {place} is not allowed by allowlist.pattern"));
             }
             let value = (outside.variable)(key);
+            self.count(value.as_ref().map_or(0, String::len))?;
             return value.ok_or_else(|| format!("there is no environment variable {key}"));
         }
         let path = match provider.kind {
@@ -186,6 +201,7 @@ impl Providers {
             return Err(format!("{path} is not below a path in allowed.paths"));
         }
         let content = (outside.read)(&path).map_err(|why| format!("cannot read {path}: {why}"))?;
+        self.count(content.len())?;
         let content = properties::decode(&content);
         if provider.kind == Kind::Directory {
             return Ok(content.into_owned());
@@ -241,6 +257,13 @@ mod tests {
             let refused = all.resolve(text).unwrap_err();
             assert!(refused.contains(why), "{refused}");
         }
+    }
+
+    #[test]
+    fn references_read_a_limited_amount() {
+        let all = providers(&[("config.providers", "dir")]).unwrap_or_else(|_| panic!());
+        let refused = all.resolve(&"${dir:/s/dir:password}".repeat(5000)).unwrap_err();
+        assert!(refused.contains("more than 16 MiB"), "{refused}");
     }
 
     #[test]

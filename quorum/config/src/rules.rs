@@ -49,6 +49,8 @@ pub(crate) fn check(settings: &Settings, layers: &Layers, is_dev: bool) -> Resul
     replication(layers, &mut found);
     access(settings, &protocols, &mut found);
     audit_topic(settings, &mut found);
+    keys_of_clients(layers, &protocols, &mut found);
+    log_filter(layers, &mut found);
     if settings.metrics_tls && protocols.iter().any(|(name, _)| name == METRICS_LISTENER) {
         let text = format!(
             "flowstone.metrics.tls uses the name {METRICS_LISTENER}: give that listener another one"
@@ -209,13 +211,9 @@ const ANONYMOUS: &str = "User:ANONYMOUS";
 
 /// Warns if other nodes will refuse the requests of this one.
 pub(crate) fn warn_of_own_links(config: &Config) -> Option<String> {
-    let is_alone = config.roles.broker
-        && config.roles.controller
-        && config.static_voters.len() <= 1
-        && config.bootstrap_servers.len() <= 1;
     if !config.settings.has_authorizer()
         || config.settings.has_policy()
-        || is_alone
+        || config.may_be_alone()
         || config.settings.super_users().contains(&ANONYMOUS)
     {
         return None;
@@ -282,6 +280,41 @@ fn access(settings: &Settings, protocols: &[(String, SecurityProtocol)], found: 
                 format!("early.start.listeners has {name}, which is not one of the listeners");
             found.push(("early.start.listeners", text));
         }
+    }
+}
+
+/// A server's file may have these keys for tools. They must not suggest a protection that no listener has.
+fn keys_of_clients(layers: &Layers, protocols: &[(String, SecurityProtocol)], found: &mut Found) {
+    let protocol = layers.effective("security.protocol").filter(|name| !name.is_empty());
+    let protocol = protocol.map(|name| SecurityProtocol::named(&name.to_uppercase()));
+    let sasl = layers.effective("sasl.mechanism").filter(|name| !name.is_empty());
+    let sasl = sasl.map(|_| Some(SecurityProtocol::SaslPlaintext));
+    for (key, wanted) in [("security.protocol", protocol), ("sasl.mechanism", sasl)] {
+        let is_there = |wanted: SecurityProtocol| {
+            protocols.iter().any(|(_, it)| {
+                (it.has_tls() || !wanted.has_tls()) && (it.has_sasl() || !wanted.has_sasl())
+            })
+        };
+        if wanted.is_some_and(|wanted| !wanted.is_some_and(is_there)) {
+            let text = format!(
+                "{key} is for clients, and no listener of this node has that protection; a listener gets its protocol from \
+                 listener.security.protocol.map"
+            );
+            found.push((key, text));
+        }
+    }
+}
+
+/// Other loggers mean either debug or trace by `verbose`. Other unknown levels only cause a warning.
+fn log_filter(layers: &Layers, found: &mut Found) {
+    let key = "flowstone.log.filter";
+    let (_, wrong) = LogFilter::read(layers.effective(key).unwrap_or_default());
+    let mut levels = wrong.iter().filter_map(|part| part.rsplit('=').next());
+    if levels.any(|level| level.trim().eq_ignore_ascii_case("verbose")) {
+        found.push((
+            key,
+            format!("{key}: verbose is not a level; use off, error, warn, info, debug or trace"),
+        ));
     }
 }
 
@@ -484,7 +517,13 @@ fn advertised(
     let mut problems = Vec::new();
     let (mut advertised, of_controllers) = match &settings.advertised_listeners {
         Some(list) if !list.0.is_empty() => {
-            let advertised = parse_all(&list.0, &mut problems);
+            let mut advertised = parse_all(&list.0, &mut problems);
+            // One template may serve all roles. As in Kafka, the listeners of a role that this node lacks are ignored.
+            advertised.retain(|endpoint| {
+                let mut names = settings.controller_listener_names.0.iter();
+                let of_controllers = names.any(|it| it.trim().to_uppercase() == endpoint.listener);
+                if of_controllers { roles.controller } else { roles.broker }
+            });
             // KIP-291: advertised ports may be equal, because they may belong to a load balancer.
             check_distinct(&advertised, false, &mut problems);
             for endpoint in &advertised {

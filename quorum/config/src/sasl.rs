@@ -1,6 +1,7 @@
 //! SASL logins on listeners: mechanisms, and the keys that a listener or a mechanism can have for itself.
 
 use crate::config::Config;
+use crate::jaas_file::JAAS_FILE;
 use crate::keys::server_key;
 use crate::layers::Layers;
 use crate::listeners::{Endpoint, SecurityProtocol};
@@ -13,6 +14,8 @@ use alloc::vec::Vec;
 /// The key with the users and passwords of a mechanism. It is read as [`Config::mechanism_text`] only.
 pub const JAAS: &str = "sasl.jaas.config";
 const ENABLED: &str = "sasl.enabled.mechanisms";
+const CLIENT_AUTH: &str = "ssl.client.auth";
+const HANDLER: &str = "sasl.server.callback.handler.class";
 const OF_BROKERS: &str = "sasl.mechanism.inter.broker.protocol";
 
 /// A SASL mechanism that is served.
@@ -46,20 +49,29 @@ impl SaslMechanism {
         }
     }
 
-    /// What its JAAS line looks like, if a listener needs one.
-    const fn needed_line(self) -> Option<&'static str> {
+    /// The Java class of its login module.
+    pub const fn module(self) -> &'static str {
         match self {
-            Self::Plain => Some(
-                "org.apache.kafka.common.security.plain.PlainLoginModule required user_NAME=\"PASSWORD\";",
-            ),
+            Self::Plain => "org.apache.kafka.common.security.plain.PlainLoginModule",
+            Self::ScramSha256 | Self::ScramSha512 => {
+                "org.apache.kafka.common.security.scram.ScramLoginModule"
+            }
+            Self::OAuthBearer => {
+                "org.apache.kafka.common.security.oauthbearer.OAuthBearerLoginModule"
+            }
+            Self::Gssapi => "com.sun.security.auth.module.Krb5LoginModule",
+        }
+    }
+
+    /// The options in an example of its JAAS line, if a listener needs one.
+    const fn needed_options(self) -> Option<&'static str> {
+        match self {
+            Self::Plain => Some(" user_NAME=\"PASSWORD\""),
             Self::ScramSha256 | Self::ScramSha512 => None,
-            Self::OAuthBearer => Some(
-                "org.apache.kafka.common.security.oauthbearer.OAuthBearerLoginModule required;",
-            ),
-            Self::Gssapi => Some(
-                "com.sun.security.auth.module.Krb5LoginModule required useKeyTab=true storeKey=true keyTab=\"FILE\" \
-                 principal=\"kafka/HOST@REALM\";",
-            ),
+            Self::OAuthBearer => Some(""),
+            Self::Gssapi => {
+                Some(" useKeyTab=true storeKey=true keyTab=\"FILE\" principal=\"kafka/HOST@REALM\"")
+            }
         }
     }
 
@@ -75,6 +87,13 @@ impl Layers {
         let own = format!("listener.name.{}.{key}", listener.to_lowercase());
         self.effective(&own).or_else(|| self.effective(key))
     }
+
+    fn of_mechanism(&self, listener: &str, mechanism: SaslMechanism, key: &str) -> Option<&str> {
+        self.effective(&mechanism_key(listener, mechanism, key)).or_else(|| match key {
+            JAAS => self.jaas_file.of_listener(listener, mechanism),
+            _ => self.of_listener(listener, key),
+        })
+    }
 }
 
 impl Config {
@@ -86,15 +105,14 @@ impl Config {
     }
 
     /// The value of a server key for one mechanism of a listener: `listener.name.<listener>.<mechanism>.<key>`, else that
-    /// of the listener, else the key's own. `sasl.jaas.config` is read from the first only, as in Kafka.
+    /// of the listener, else the key's own. `sasl.jaas.config` is read from the first, else from the JAAS file, as in Kafka.
     pub fn mechanism_text(
         &self,
         listener: &str,
         mechanism: SaslMechanism,
         key: &str,
     ) -> Option<&str> {
-        let own = self.layers.effective(&mechanism_key(listener, mechanism, key));
-        own.or_else(|| self.listener_text(listener, key).filter(|_| key != JAAS))
+        self.layers.of_mechanism(listener, mechanism, key)
     }
 
     /// The same, for a key with a number.
@@ -117,7 +135,7 @@ impl Config {
         });
         let listeners = self.listeners.iter().chain(&self.controller_listeners);
         let names = listeners.map(|endpoint| &endpoint.listener);
-        let in_clear = names.filter(|name| {
+        let in_clear = names.clone().filter(|name| {
             self.protocol_of(name) == SecurityProtocol::SaslPlaintext
                 && self.sasl_mechanisms(name).contains(&SaslMechanism::Plain)
         });
@@ -127,7 +145,19 @@ impl Config {
                  SCRAM"
             )
         });
-        unused.chain(in_clear).collect()
+        let asks = self.server_text(CLIENT_AUTH).is_some_and(|it| !it.eq_ignore_ascii_case("none"));
+        let not_asking = names.filter(|name| {
+            asks && self.protocol_of(name) == SecurityProtocol::SaslSsl
+                && self.listener_key(name, CLIENT_AUTH) == CLIENT_AUTH
+        });
+        let not_asking = not_asking.map(|name| {
+            format!(
+                "{CLIENT_AUTH} does not apply to the SASL_SSL listener {name}, as in Kafka: its clients need no certificate. \
+                 To change that, set listener.name.{}.{CLIENT_AUTH}",
+                name.to_lowercase()
+            )
+        });
+        unused.chain(in_clear).chain(not_asking).collect()
     }
 }
 
@@ -174,16 +204,25 @@ pub(crate) fn check(
             }
         }
         for mechanism in enabled.iter().filter_map(|name| SaslMechanism::named(name)) {
-            let Some(line) = mechanism.needed_line() else { continue };
+            // OAUTHBEARER would take unsigned tokens with the handler of another mechanism.
+            let handler = layers.of_mechanism(name, mechanism, HANDLER).unwrap_or_default();
+            if mechanism == SaslMechanism::OAuthBearer && handler.ends_with("ServerCallbackHandler")
+            {
+                let key = mechanism_key(name, mechanism, HANDLER);
+                found.push((HANDLER, format!("{handler} does not check OAuth tokens: set {key}")));
+            }
+            let Some(options) = mechanism.needed_options() else { continue };
             let key = mechanism_key(name, mechanism, JAAS);
-            if layers.effective(&key).is_none_or(|line| line.trim().is_empty()) {
+            if layers.of_mechanism(name, mechanism, JAAS).is_none_or(|line| line.trim().is_empty())
+            {
                 let is_default =
                     server_key(ENABLED).and_then(|key| key.default.text()) == Some(text);
                 let hint =
                     if is_default { format!(" (the default of {ENABLED})") } else { String::new() };
-                let mechanism = mechanism.name();
+                let (module, mechanism) = (mechanism.module(), mechanism.name());
                 let text = format!(
-                    "listener {name} has {mechanism}{hint}, but no JAAS line: set {key} to {line}"
+                    "listener {name} has {mechanism}{hint}, but no JAAS line: set {key} to {module} required{options}; \
+                     or set {JAAS_FILE} to a JAAS file with that module in its section KafkaServer"
                 );
                 found.push((JAAS, text));
             }
@@ -197,13 +236,13 @@ mod tests {
     use crate::config::{File, Loaded};
     use crate::problem::Problems;
 
+    const FILE: &str = "process.roles=broker,controller\nnode.id=1\ncontroller.quorum.bootstrap.servers=h:9093\n\
+        listeners=IN://:9091,OUT://:9092,CONTROLLER://:9093\ncontroller.listener.names=CONTROLLER\n\
+        inter.broker.listener.name=IN\n\
+        listener.security.protocol.map=CONTROLLER:PLAINTEXT,IN:PLAINTEXT,OUT:SASL_PLAINTEXT\n";
+
     fn load(lines: &str) -> Result<Loaded, Problems> {
-        let text = format!(
-            "process.roles=broker,controller\nnode.id=1\ncontroller.quorum.bootstrap.servers=h:9093\n\
-             listeners=IN://:9091,OUT://:9092,CONTROLLER://:9093\ncontroller.listener.names=CONTROLLER\n\
-             inter.broker.listener.name=IN\n\
-             listener.security.protocol.map=CONTROLLER:PLAINTEXT,IN:PLAINTEXT,OUT:SASL_PLAINTEXT\n{lines}"
-        );
+        let text = format!("{FILE}{lines}");
         Config::load(Some(File { name: "f", bytes: text.as_bytes() }), &[])
     }
 
@@ -230,6 +269,47 @@ mod tests {
         assert!(warnings.iter().any(|text| text.contains("OUT has PLAIN without TLS")));
         assert!(!warnings.iter().any(|text| text.contains("no effect")), "{warnings:?}");
         assert!(!format!("{config:?}").contains("secret"));
+    }
+
+    #[test]
+    fn a_jaas_file_counts_where_no_key_has_a_line() {
+        fn read(path: &str) -> Result<Vec<u8>, String> {
+            let text = format!(
+                "KafkaServer {{ {} required user_b=\"secret\"; }};",
+                SaslMechanism::Plain.module()
+            );
+            (path == "/jaas.conf").then(|| text.into_bytes()).ok_or_else(|| "no file".to_owned())
+        }
+        let line = |lines: &str, variable| {
+            let text = format!("{FILE}sasl.enabled.mechanisms=PLAIN\n{lines}");
+            let file = File { name: "f", bytes: text.as_bytes() };
+            let loaded = Config::load_with(Some(file), &[], crate::Outside { read, variable });
+            let config = loaded.map_err(|problems| problems.to_string())?.config;
+            assert!(!format!("{config:?}{:?}", config.describe_broker()).contains("\\\"secret"));
+            Ok::<_, String>(
+                config.mechanism_text("OUT", SaslMechanism::Plain, JAAS).unwrap().to_owned(),
+            )
+        };
+        let unset: fn(&str) -> Option<String> = |_| None;
+        let set = |_: &str| Some("-Xmx1g -Djava.security.auth.login.config=/jaas.conf".to_owned());
+        assert!(line("", set).unwrap().contains("user_b"));
+        assert!(line("flowstone.jaas.file=/jaas.conf", unset).unwrap().contains("user_b"));
+        assert!(line(JAAS_LINE, set).unwrap().contains("user_a"));
+        assert!(line("", unset).unwrap_err().contains("flowstone.jaas.file to a JAAS file"));
+        assert!(line("flowstone.jaas.file=/none", set).unwrap_err().contains("cannot read /none"));
+    }
+
+    #[test]
+    fn client_authentication_without_the_prefix_is_warned_about() {
+        let warnings = |key| {
+            let lines = format!(
+                "listener.security.protocol.map=CONTROLLER:SSL,IN:SSL,OUT:SASL_SSL\n\
+                 sasl.enabled.mechanisms=SCRAM-SHA-256\n{key}=required"
+            );
+            load(&lines).unwrap().warnings.join("\n")
+        };
+        assert!(warnings("ssl.client.auth").contains("set listener.name.out.ssl.client.auth"));
+        assert!(!warnings("listener.name.out.ssl.client.auth").contains("does not apply"));
     }
 
     #[test]
@@ -268,6 +348,11 @@ mod tests {
             (
                 "listener.name.out.plain.sasl.server.callback.handler.class=com.acme.Ldap",
                 "must be one of",
+            ),
+            (
+                "sasl.enabled.mechanisms=OAUTHBEARER\n\
+                 sasl.server.callback.handler.class=org.apache.kafka.common.security.plain.internals.PlainServerCallbackHandler",
+                "does not check OAuth tokens",
             ),
             ("sasl.enabled.mechanisms=", "no mechanism is named"),
             ("sasl.enabled.mechanisms=scram-sha-256", "there are PLAIN, SCRAM-SHA-256"),

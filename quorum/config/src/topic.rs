@@ -2,11 +2,12 @@
 //!
 //! Clients show these messages to their users, so they are the same as in Kafka.
 
-use crate::config::{Config, admit, hide, is_fixed};
+use crate::config::{Config, admit, is_fixed};
 use crate::keys::{
     Key, LISTENER_PREFIX, Treatment, Updates, group_key, listener_key, server_key, topic_key,
 };
 use crate::layers::Overrides;
+use crate::secrets::not_valid;
 use crate::value::Value;
 use alloc::format;
 use alloc::string::String;
@@ -65,7 +66,7 @@ impl Config {
         is_changed: impl Fn(&str) -> bool,
         for_all_brokers: bool,
     ) -> Result<(), String> {
-        let (providers, mut values, mut secrets) = (self.providers(), Overrides::new(), Vec::new());
+        let (providers, mut values, mut secret) = (self.providers(), Overrides::new(), Vec::new());
         let has_effect =
             |name: &str, text: &str| !is_fixed(name) && admit(&providers, name, text).is_ok();
         for (name, text) in set {
@@ -73,18 +74,26 @@ impl Config {
                 continue;
             }
             let resolved = providers.resolve(text).map_err(|why| format!("{name}: {why}"))?;
-            secrets.extend(resolved.clone());
+            secret.extend(resolved.is_some().then_some(name.as_str()));
             values.insert(name.clone(), resolved.unwrap_or_else(|| text.clone()));
         }
         let changed = values.iter().filter(|(name, _)| is_changed(name));
-        let checked = self.check_values(changed, for_all_brokers);
-        let checked = checked.and_then(|()| self.check_dynamic(&values, for_all_brokers));
-        checked.map_err(|why| hide(why, secrets.iter()))
+        self.check_values(changed, &secret, for_all_brokers)?;
+        // The message of a rule has the values of its key, and of the keys that it names.
+        let told = |(key, text): (&str, String)| {
+            let mut secret =
+                secret.iter().copied().chain(self.layers.hidden.iter().map(String::as_str));
+            secret.find(|name| *name == key || text.contains(name)).map_or(text.clone(), not_valid)
+        };
+        let checked = self.check_dynamic(&values, for_all_brokers);
+        checked.map_err(|found| found.into_iter().map(told).collect::<Vec<_>>().join("; "))
     }
 
+    /// `secret` has the keys whose values come from providers.
     fn check_values<'a>(
         &self,
         changed: impl Iterator<Item = (&'a String, &'a String)>,
+        secret: &[&str],
         for_all_brokers: bool,
     ) -> Result<(), String> {
         // As in Kafka, stores are changed for one listener.
@@ -105,8 +114,12 @@ impl Config {
         const FOR_ONE: &str =
             "Cannot update these configs at default cluster level, broker id must be specified";
         naming(&|key| for_all_brokers && key.updates == Updates::PerBroker, FOR_ONE)?;
+        let check = |name: &str, key, text| {
+            let checked = check_allowed(key, text);
+            checked.map_err(|why| if secret.contains(&name) { not_valid(name) } else { why })
+        };
         for (key, text) in known() {
-            check_allowed(key, text)?;
+            check(key.name, key, text)?;
         }
         for (name, text) in of_listeners {
             let key = listener_key(name)
@@ -125,7 +138,7 @@ impl Config {
             if for_all_brokers && key.updates != Updates::ClusterWide {
                 return Err(format!("{FOR_ONE}: {name}"));
             }
-            check_allowed(key, text)?;
+            check(name, key, text)?;
         }
         Ok(())
     }
@@ -319,10 +332,10 @@ mod tests {
                  listener for update: listener.name.plaintext.ssl.client.auth",
             ),
             (
-                "listener.name.plaintext.max.connections",
+                "listener.name.plaintext.max.connections.per.ip",
                 "5",
                 false,
-                "listener.name.plaintext.max.connections cannot be set for one listener",
+                "listener.name.plaintext.max.connections.per.ip cannot be set for one listener",
             ),
             (
                 "log.retention.ms",

@@ -12,10 +12,14 @@ const SERVER_HANDLERS: Range = Range::OneOf(&[
     "org.apache.kafka.common.security.oauthbearer.OAuthBearerValidatorCallbackHandler",
     "org.apache.kafka.common.security.oauthbearer.internals.unsecured.OAuthBearerUnsecuredValidatorCallbackHandler",
     "io.strimzi.kafka.oauth.server.JaasServerOauthValidatorCallbackHandler",
+    "org.apache.kafka.common.security.plain.internals.PlainServerCallbackHandler",
+    "org.apache.kafka.common.security.scram.internals.ScramServerCallbackHandler",
+    "org.apache.kafka.common.security.authenticator.SaslServerCallbackHandler",
 ]);
 const LOGIN_HANDLERS: Range = Range::OneOf(&[
     "org.apache.kafka.common.security.oauthbearer.OAuthBearerLoginCallbackHandler",
     "org.apache.kafka.common.security.oauthbearer.internals.unsecured.OAuthBearerUnsecuredLoginCallbackHandler",
+    "org.apache.kafka.common.security.authenticator.AbstractLogin$DefaultLoginCallbackHandler",
 ]);
 const VALIDATORS: Range = Range::OneOf(&[
     "org.apache.kafka.common.security.oauthbearer.DefaultJwtValidator",
@@ -41,6 +45,8 @@ other_keys! {
             "Delay of the answer to a failed login. The connection is closed after it.";
         "sasl.jaas.config" Password = none, ANY, ReadOnly,
             "Users and passwords in JAAS form. It has an effect for a listener and a mechanism only: listener.name.LISTENER.MECHANISM.sasl.jaas.config.";
+        "flowstone.jaas.file" String = none, ANY, ReadOnly,
+            "Path of a JAAS file, for the mechanisms without sasl.jaas.config. The default is java.security.auth.login.config in KAFKA_OPTS.";
         "sasl.mechanism.inter.broker.protocol" String = "GSSAPI", ANY, ReadOnly,
             "SASL mechanism by which this broker logs in to other brokers.";
         "sasl.mechanism.controller.protocol" String = "GSSAPI", ANY, ReadOnly,

@@ -180,7 +180,10 @@ impl Key {
     pub(crate) fn is_per_listener(&self) -> bool {
         let name = self.name;
         ["ssl.", "sasl.", "flowstone.ssl."].iter().any(|start| name.starts_with(start))
-            || matches!(name, "connections.max.reauth.ms" | "max.connection.creation.rate")
+            || matches!(
+                name,
+                "connections.max.reauth.ms" | "max.connection.creation.rate" | "max.connections"
+            )
     }
 
     /// Whether the value of a listener can change while the listener is open. As in Kafka, this is so for its stores, and for
@@ -199,7 +202,9 @@ impl Key {
         let ignores_case = matches!(self.range, Range::OneOfIgnoringCase(_));
         let is_same =
             |default: &str| default == text || ignores_case && default.eq_ignore_ascii_case(text);
-        text.is_empty() || self.default.text().is_some_and(is_same)
+        text.is_empty()
+            || self.default.text().is_some_and(is_same)
+            || refused::is_built_in(self.name, text)
     }
 }
 

@@ -6,6 +6,26 @@ use super::{
     Treatment, Updates, between, fallback, other_keys,
 };
 
+/// The classes in `org.apache.kafka.common.security` that Kafka uses when a key is not set.
+const DEFAULT_CLASSES: [(&str, &str); 7] = [
+    ("ssl.engine.factory.class", "ssl.DefaultSslEngineFactory"),
+    ("sasl.client.callback.handler.class", "authenticator.SaslClientCallbackHandler"),
+    ("sasl.client.callback.handler.class", "kerberos.KerberosClientCallbackHandler"),
+    (
+        "sasl.client.callback.handler.class",
+        "oauthbearer.internals.OAuthBearerSaslClientCallbackHandler",
+    ),
+    ("sasl.login.class", "authenticator.DefaultLogin"),
+    ("sasl.login.class", "kerberos.KerberosLogin"),
+    ("sasl.login.class", "oauthbearer.internals.OAuthBearerRefreshingLogin"),
+];
+
+/// Whether a key names a class whose work is built in.
+pub(super) fn is_built_in(key: &str, class: &str) -> bool {
+    let class = class.strip_prefix("org.apache.kafka.common.security.");
+    class.is_some_and(|class| DEFAULT_CLASSES.contains(&(key, class)))
+}
+
 other_keys! {
     /// Refused keys. The default or an empty value is accepted.
     REFUSED;
