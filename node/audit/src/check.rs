@@ -174,7 +174,7 @@ mod tests {
     fn log(count: u64) -> (Vec<u8>, Vec<Mark>) {
         let (mut recorder, mut lines) = (Recorder::new(1, Mark::default(), 1), Vec::new());
         let marks = (1..=count).map(|at| {
-            recorder.lost(Timestamp(0), at, Timestamp(0), &mut lines);
+            recorder.lost(Timestamp(0), at, Timestamp(0), "", &mut lines);
             recorder.last()
         });
         let marks = marks.collect();

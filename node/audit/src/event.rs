@@ -30,7 +30,7 @@ pub struct Action {
 }
 
 /// A change of the cluster.
-#[derive(Clone, PartialEq, Eq, Debug, Default)]
+#[derive(Clone, PartialEq, Eq, Hash, Debug, Default)]
 pub struct Change {
     /// The type of the resource, such as `TOPIC`.
     pub resource: &'static str,
@@ -58,6 +58,17 @@ pub enum Event {
 }
 
 impl Event {
+    /// Who did it.
+    pub const fn who(&self) -> &Who {
+        match self {
+            Self::Login(who, _)
+            | Self::LoginFailed(who, _)
+            | Self::Denied(who, _)
+            | Self::Access(who, _)
+            | Self::Change(who, ..) => who,
+        }
+    }
+
     /// Its fields. They have neither the time nor the port of the client, so the same event has the same ones.
     pub fn fields(&self) -> String {
         match self {
@@ -78,8 +89,15 @@ impl Event {
     }
 }
 
+impl Change {
+    /// Whether the change was made, or may have been.
+    pub fn may_be_made(&self) -> bool {
+        self.error.is_empty() || self.error == "REQUEST_TIMED_OUT"
+    }
+}
+
 impl Who {
-    fn put(&self, event: &str) -> Fields {
+    pub(crate) fn put(&self, event: &str) -> Fields {
         Fields::new(event)
             .text("principal", &self.principal)
             .text("address", &self.address.to_string())

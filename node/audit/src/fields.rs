@@ -7,10 +7,33 @@ const TEXT_GROWS: &str = "a String takes any text";
 /// A longer text is cut.
 const TEXT_CHARACTERS_MAX: usize = 500;
 
+/// The most lines for one change. A topic has fewer keys than that.
+const PARTS_MAX: usize = 64;
+
 /// As much of a text as a line may show. An event holds no more, however long the text is.
 pub fn kept(text: &str) -> String {
     // One more, so that the line can say that it was cut.
     text.chars().take(TEXT_CHARACTERS_MAX + 1).collect()
+}
+
+/// Joins items with commas, into as many texts as are needed so that no item is cut because of another one. Items that
+/// do not fit into [`PARTS_MAX`] texts are only counted, so the important ones must come first.
+pub fn packed(mut items: impl Iterator<Item = String>) -> Vec<String> {
+    let mut texts = vec![String::new()];
+    while let Some(item) = items.next().map(|item| kept(&item)) {
+        let last = texts.last_mut().expect("there is one");
+        if last.is_empty() {
+            *last = item;
+        } else if last.chars().count() + 2 + item.chars().count() <= TEXT_CHARACTERS_MAX {
+            last.extend([", ", &item]);
+        } else if texts.len() + 1 == PARTS_MAX {
+            texts.push(format!("and {} more", 1 + items.count()));
+            break;
+        } else {
+            texts.push(item);
+        }
+    }
+    texts
 }
 
 /// The name of a Java constant: `IDEMPOTENT_WRITE` for `IdempotentWrite`.
@@ -103,6 +126,18 @@ mod tests {
         let fields = Fields::new("x").text("a", &kept).text("b", &"b".repeat(500)).done();
         assert!(fields.ends_with(",\"cut\":true") && fields.len() < 1600, "{fields}");
         assert!(!Fields::new("x").text("b", &"b".repeat(500)).done().contains("cut"));
+    }
+
+    #[test]
+    fn a_long_item_does_not_hide_the_next() {
+        let packed = packed(["a".into(), "b".repeat(900), "c".into(), "d".into()].into_iter());
+        assert_eq!(packed, ["a", &"b".repeat(501), "c, d"]);
+    }
+
+    #[test]
+    fn a_change_has_a_limited_number_of_parts() {
+        let packed = packed(std::iter::repeat_n("k".repeat(300), 1000));
+        assert_eq!((packed.len(), packed[63].as_str()), (64, "and 937 more"));
     }
 
     #[test]

@@ -3,6 +3,7 @@
 use crate::event::Event;
 use crate::fields::Fields;
 use crate::files::Torn;
+use crate::gate::Summary;
 use crate::line::{self, Mark};
 use crate::repeats::{Again, Repeats};
 use crate::time::utc;
@@ -10,7 +11,7 @@ use flowstone_types::Timestamp;
 use std::collections::VecDeque;
 
 /// The same login or denial has one line in this time.
-const REPEAT_MS: i64 = 60_000;
+pub(crate) const REPEAT_MS: i64 = 60_000;
 
 /// Makes the lines, each with the hash of the one before.
 pub struct Recorder {
@@ -55,6 +56,19 @@ impl Recorder {
         }
     }
 
+    /// Takes what the gate has counted instead of passing it on.
+    pub fn summary(&mut self, time: Timestamp, summary: &Summary, lines: &mut Vec<u8>) {
+        match summary {
+            Summary::Repeated { fields, count } => {
+                self.again.extend(self.repeats.turn(time.0));
+                if self.repeats.is_new_among(*count, fields, self.last.number + 1) {
+                    self.line(time, fields, lines);
+                }
+            }
+            Summary::Suppressed { fields } => self.line(time, fields, lines),
+        }
+    }
+
     /// Adds lines that say how often events came again: at most `count`. Returns whether there are more.
     pub fn repeated(&mut self, time: Timestamp, count: usize, lines: &mut Vec<u8>) -> bool {
         self.again.extend(self.repeats.turn(time.0));
@@ -85,9 +99,17 @@ impl Recorder {
         self.line(time, &Fields::new("stop").done(), lines);
     }
 
-    /// So many events had no room since this time, and have no line.
-    pub fn lost(&mut self, time: Timestamp, count: u64, since: Timestamp, lines: &mut Vec<u8>) {
+    /// So many events had no room since this time, and have no line. `principals` has some of their principals.
+    pub fn lost(
+        &mut self,
+        time: Timestamp,
+        count: u64,
+        since: Timestamp,
+        principals: &str,
+        lines: &mut Vec<u8>,
+    ) {
         let fields = Fields::new("lost").number("count", count).text("since", &utc(since));
+        let fields = fields.text("principals", principals);
         self.line(time, &fields.done(), lines);
     }
 

@@ -33,13 +33,18 @@ impl Repeats {
 
     /// Whether the event is new in this interval. `line` is the number that its line gets then.
     pub fn is_new(&mut self, fields: &str, line: u64) -> bool {
+        self.is_new_among(1, fields, line)
+    }
+
+    /// The same for an event that came `count` times.
+    pub fn is_new_among(&mut self, count: u64, fields: &str, line: u64) -> bool {
         match self.seen.entry(sha256(fields.as_bytes())) {
             Entry::Occupied(mut seen) => {
-                seen.get_mut().count += 1;
+                seen.get_mut().count += count;
                 false
             }
             Entry::Vacant(new) => {
-                new.insert(Again { line, count: 0 });
+                new.insert(Again { line, count: count - 1 });
                 true
             }
         }

@@ -172,10 +172,8 @@ fn load(path: Option<&Path>, set: &[(String, String)]) -> anyhow::Result<Result<
     let bytes = std::fs::read(path)
         .with_context(|| format!("cannot read the configuration {}", path.display()))?;
     let name = path.display().to_string();
-    let outside = Outside {
-        read: |path| std::fs::read(path).map_err(|error| error.to_string()),
-        variable: |name| std::env::var(name).ok(),
-    };
+    let outside =
+        Outside { read: flowstone_host::read_secrets, variable: |name| std::env::var(name).ok() };
     Ok(Config::load_with(Some(File { name: &name, bytes: &bytes }), set, outside))
 }
 
@@ -262,7 +260,7 @@ const DEV_MEMORY_BYTES: u64 = 512 * 1024 * 1024;
 fn cpus(config: &Config, allowed: &[usize]) -> anyhow::Result<Vec<usize>> {
     let chosen = match &config.settings.cpus {
         None => allowed.to_vec(),
-        Some(list) => parse_cpus(list)?,
+        Some(list) => flowstone_host::parse_cpus(list).map_err(anyhow::Error::msg)?,
     };
     if let Some(missing) = chosen.iter().find(|cpu| !allowed.contains(cpu)) {
         bail!(
@@ -274,25 +272,6 @@ fn cpus(config: &Config, allowed: &[usize]) -> anyhow::Result<Vec<usize>> {
         warn!(shards, cpus = chosen.len(), "more shards than CPUs: some shards share a CPU");
     }
     Ok(chosen.iter().copied().cycle().take(shards).collect())
-}
-
-/// Parses a CPU list such as `0-3,8`.
-fn parse_cpus(list: &str) -> anyhow::Result<Vec<usize>> {
-    let mut cpus = Vec::new();
-    for part in list.split(',').map(str::trim) {
-        let (first, last) = part.split_once('-').unwrap_or((part, part));
-        let parse = |text: &str| text.trim().parse::<u16>();
-        let (Ok(first), Ok(last)) = (parse(first), parse(last)) else {
-            bail!("flowstone.cpus: {part:?} is not a CPU number or a range such as 0-3");
-        };
-        cpus.extend((first..=last).map(usize::from));
-    }
-    if cpus.is_empty() {
-        bail!(
-            "flowstone.cpus: {list:?} is not a CPU range: a range begins with its lowest CPU, such as 0-3"
-        );
-    }
-    Ok(cpus)
 }
 
 /// Says whether the log directories are on encrypted disks. Fails where they must be and are not.

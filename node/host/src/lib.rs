@@ -1,8 +1,11 @@
-//! What the kernel's files say of a host: its mounts, and whether the disks below a directory are encrypted.
+//! What the kernel's files say of a host: its mounts, and whether the disks below a directory are encrypted. It also
+//! reads the files that a configuration names ([`read_regular_file`]).
 //!
-//! All of it is read below a [`Root`], so that tests can hand in hosts that are made of files.
+//! The kernel's files are read below a [`Root`], so that tests can hand in hosts that are made of files.
 
 use std::fs;
+use std::io::{self, Read};
+use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 
 /// The folder that stands for `/`.
@@ -58,6 +61,49 @@ impl Root {
         let inside = resolved.as_deref().and_then(|path| path.strip_prefix(root).ok());
         Path::new("/").join(inside.unwrap_or(Path::new(path)))
     }
+}
+
+/// Reads a file whose path may come from a request. Anything else, such as a device or a pipe, may have no end.
+pub fn read_regular_file(path: &str, bytes_max: u64) -> io::Result<Vec<u8>> {
+    if !fs::metadata(path)?.is_file() {
+        return Err(io::Error::other("it is not a regular file"));
+    }
+    // Some files in /proc wait for data, and a pipe may have taken the place of the file meanwhile.
+    let file = fs::File::options().read(true).custom_flags(libc::O_NONBLOCK).open(path)?;
+    let mut content = Vec::new();
+    file.take(bytes_max + 1).read_to_end(&mut content)?;
+    if content.len() as u64 > bytes_max {
+        let why = format!("it has more than {} MiB", bytes_max >> 20);
+        return Err(io::Error::new(io::ErrorKind::FileTooLarge, why));
+    }
+    Ok(content)
+}
+
+/// Reads a file of `config.providers`, or a JAAS file.
+pub fn read_secrets(path: &str) -> Result<Vec<u8>, String> {
+    const SECRETS_BYTES_MAX: u64 = 4 << 20;
+    read_regular_file(path, SECRETS_BYTES_MAX).map_err(|why| why.to_string())
+}
+
+/// Parses the value of `flowstone.cpus`, such as `0-3,8`.
+pub fn parse_cpus(list: &str) -> Result<Vec<usize>, String> {
+    let mut cpus = Vec::new();
+    for part in list.split(',').map(str::trim) {
+        let (first, last) = part.split_once('-').unwrap_or((part, part));
+        let parse = |text: &str| text.trim().parse::<u16>();
+        let (Ok(first), Ok(last)) = (parse(first), parse(last)) else {
+            return Err(format!(
+                "flowstone.cpus: {part:?} is not a CPU number or a range such as 0-3"
+            ));
+        };
+        cpus.extend((first..=last).map(usize::from));
+    }
+    if cpus.is_empty() {
+        return Err(format!(
+            "flowstone.cpus: {list:?} is not a CPU range: a range begins with its lowest CPU, such as 0-3"
+        ));
+    }
+    Ok(cpus)
 }
 
 /// The mount that a path is on: its device as major:minor, and its file system.
@@ -138,6 +184,18 @@ fn is_encrypted(root: &Root, device: &str) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn secrets_come_from_regular_files_of_a_limited_size() {
+        let path = std::env::temp_dir().join(format!("flowstone-secrets-{}", std::process::id()));
+        let read = || read_secrets(path.to_str().unwrap()).unwrap_err();
+        assert!(std::process::Command::new("mkfifo").arg(&path).status().unwrap().success());
+        assert_eq!(read(), "it is not a regular file");
+        fs::remove_file(&path).unwrap();
+        fs::File::create(&path).unwrap().set_len(5 << 20).unwrap();
+        assert_eq!(read(), "it has more than 4 MiB");
+        fs::remove_file(&path).unwrap();
+    }
 
     /// A disk with one encrypted and one plain partition.
     #[test]

@@ -15,4 +15,4 @@ mod paces;
 
 pub use addresses::AddressRates;
 pub use pace::{Pace, Totals};
-pub use paces::{CLIENTS_MAX, Figures, Kind, Paces, Quota, Window, quotas_of};
+pub use paces::{CLIENTS_MAX, Creator, Figures, Kind, Paces, Quota, Window, quotas_of};

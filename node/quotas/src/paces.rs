@@ -1,13 +1,14 @@
 //! Who shares which quota.
 //!
-//! Invariant: clients cannot make this grow without limit, whatever client ids they invent. Clients for whom there is no
-//! room share one measure with all others of the same rate.
+//! Invariant: clients cannot make this grow without limit, whatever client ids they invent. Each user and address may use a part
+//! of the room, and its further client ids share one measure. If there is no room at all, all further clients of a rate do.
 
 use crate::pace::{Pace, Totals};
 use alloc::collections::BTreeMap;
 use alloc::string::String;
 use alloc::sync::Arc;
 use alloc::vec::Vec;
+use core::net::IpAddr;
 use core::time::Duration;
 use flowstone_controller::client_quota;
 use flowstone_metadata::{Image, QuotaEntity};
@@ -15,6 +16,8 @@ use flowstone_types::Instant;
 
 /// Maximum number of quotas that are measured one by one: one for each user, client id, or both, as the quota says.
 pub const CLIENTS_MAX: usize = 10_000;
+/// The client ids of one user and address may take one part in this many of the free room: 1,112 in an empty table.
+const FREE_ROOM_SHARE: usize = 8;
 /// Clients with longer names are not measured one by one. A client id may have 32 KiB.
 const NAMES_BYTES_MAX: usize = 1024;
 /// The maximum of ThrottleTimeMs.
@@ -123,12 +126,18 @@ pub fn quotas_of(image: &Image, user: &str, client_id: &str) -> Vec<Quota> {
 enum Sharers {
     /// These clients.
     Clients(QuotaEntity),
+    /// The further client ids of this creator with this rate.
+    OthersOf(Creator, u64),
     /// All those with this rate for whom there is no room.
     Others(u64),
 }
 
+/// The user and the address of the connection that has first used a client id.
+pub type Creator = (Arc<str>, IpAddr);
+
 #[derive(Debug)]
 struct Known {
+    creator: Option<Creator>,
     pace: Arc<Pace>,
     /// The state of the cluster's quotas that has its rate.
     state: u64,
@@ -168,13 +177,15 @@ impl Figures {
 pub struct Paces {
     window: Window,
     all: BTreeMap<(Kind, Sharers), Known>,
+    /// How many measures of `all` each creator has.
+    created: BTreeMap<Creator, usize>,
     turned: Instant,
 }
 
 impl Paces {
     /// None yet.
     pub const fn new(window: Window) -> Self {
-        Self { window, all: BTreeMap::new(), turned: Instant(0) }
+        Self { window, all: BTreeMap::new(), created: BTreeMap::new(), turned: Instant(0) }
     }
 
     /// A measure of new connections that no quota of the cluster is for. Its rate has to be set.
@@ -189,11 +200,28 @@ impl Paces {
     /// The measure of a quota. `state` grows with each change of the cluster's quotas: shards may ask while some of them
     /// do not know the last change yet.
     pub fn share(&mut self, quota: Quota, state: u64, now: Instant) -> Arc<Pace> {
+        self.share_as(None, quota, state, now)
+    }
+
+    /// The same for a connection, whose client chooses its client id.
+    pub fn share_as(
+        &mut self,
+        creator: Option<Creator>,
+        quota: Quota,
+        state: u64,
+        now: Instant,
+    ) -> Arc<Pace> {
         let Quota { kind, sharers, rate } = quota;
-        let key = (kind, self.place(kind, sharers, rate));
+        let creator = creator.filter(|_| sharers.iter().any(|(of, _)| of == "client-id"));
+        let key = (kind, self.place(kind, sharers, rate, creator.as_ref()));
         let pace = self.new_pace(kind, rate);
         let marks = [(now, Totals::default()); 2];
-        let new = || Known { pace: Arc::new(pace), state, marks };
+        let new = || {
+            if let Some(creator) = &creator {
+                *self.created.entry(creator.clone()).or_default() += 1;
+            }
+            Known { creator, pace: Arc::new(pace), state, marks }
+        };
         let known = self.all.entry(key).or_insert_with(new);
         if known.state <= state {
             known.state = state;
@@ -229,6 +257,10 @@ impl Paces {
             it.marks = [it.marks[1], (now, totals)];
             is_kept
         });
+        self.created.clear();
+        for creator in self.all.values().filter_map(|it| it.creator.clone()) {
+            *self.created.entry(creator).or_default() += 1;
+        }
     }
 
     /// What clients use now: the average of the last one to two windows. Addresses are left out.
@@ -254,14 +286,26 @@ impl Paces {
         self.all.iter().filter_map(figures).collect()
     }
 
-    fn place(&self, kind: Kind, sharers: QuotaEntity, rate: f64) -> Sharers {
+    fn place(
+        &self,
+        kind: Kind,
+        sharers: QuotaEntity,
+        rate: f64,
+        creator: Option<&Creator>,
+    ) -> Sharers {
         let names = sharers.iter().filter_map(|(_, name)| name.as_ref().map(String::len));
         let is_long = names.sum::<usize>() > NAMES_BYTES_MAX;
         let own = (kind, Sharers::Clients(sharers));
         if self.all.contains_key(&own) {
             return own.1;
         }
-        let has_room = self.all.len() < CLIENTS_MAX && !is_long;
-        if has_room { own.1 } else { Sharers::Others(rate.to_bits()) }
+        let free = CLIENTS_MAX.saturating_sub(self.all.len());
+        let created = creator.and_then(|creator| self.created.get(creator)).copied().unwrap_or(0);
+        if created * FREE_ROOM_SHARE < free && !is_long {
+            return own.1;
+        }
+        let of_creator = creator.map(|it| (kind, Sharers::OthersOf(it.clone(), rate.to_bits())));
+        let of_creator = of_creator.filter(|key| free > 0 || self.all.contains_key(key));
+        of_creator.map_or(Sharers::Others(rate.to_bits()), |(_, sharers)| sharers)
     }
 }

@@ -98,6 +98,20 @@ fn sharers_have_one_measure_and_the_newest_rate() {
     assert!(!Arc::ptr_eq(&first, &other));
 }
 
+#[test]
+fn a_client_that_invents_ids_throttles_nobody_else() {
+    let mut paces = Paces::new(WINDOW);
+    let mut share = |host: u8, id: &str| {
+        let creator = ("User:ANONYMOUS".into(), [10, 0, 0, host].into());
+        paces.share_as(Some(creator), quota(Kind::Produce, id, 1000.0), 1, at(0))
+    };
+    (0..CLIENTS_MAX).for_each(|id| drop(share(1, &id.to_string())));
+    assert_eq!(share(1, "last").take(50_000, at(0)), SECOND * 40);
+    assert_eq!(share(1, "another").take(0, at(0)), SECOND * 40);
+    assert_eq!(share(2, "stranger").take(100, at(0)), ms(0));
+    assert_eq!(paces.len(), 1112 + 2);
+}
+
 /// Clients choose their ids.
 #[test]
 fn invented_names_take_a_bounded_room() {

@@ -11,6 +11,7 @@
 
 pub mod acls;
 pub mod audit;
+mod check;
 pub mod delegation;
 pub mod identity;
 pub mod login;
@@ -20,4 +21,5 @@ pub mod principal;
 mod state;
 pub mod tls;
 
+pub use check::check;
 pub use state::{Denials, Security};

@@ -175,6 +175,17 @@ impl<'a> Permissions<'a> {
                 self.check(operation, AclResource::Topic, &name)?;
             }
         }
+        self.accessed(operation, name, id, index)
+    }
+
+    /// Finds a partition for a client that may access it, such as a follower, and notes the access in the audit log.
+    pub fn accessed(
+        &self,
+        operation: AclOperation,
+        name: &str,
+        id: Uuid,
+        index: i32,
+    ) -> Result<PartitionId, Refusal> {
         let found = self.view.resolve(name, id, index)?;
         let audit = &self.security.audit;
         if audit.round().is_some()

@@ -3,7 +3,5 @@
 use flowstone_config::Outside;
 
 /// Files and environment variables.
-pub const OUTSIDE: Outside = Outside {
-    read: |path| std::fs::read(path).map_err(|error| error.to_string()),
-    variable: |name| std::env::var(name).ok(),
-};
+pub const OUTSIDE: Outside =
+    Outside { read: flowstone_host::read_secrets, variable: |name| std::env::var(name).ok() };

@@ -2,11 +2,10 @@
 
 use super::config_changes::{self, Outcome, Resource, Rule, shown};
 use super::handler::{Call, Changes, Handler, Questions, Refused, Respond};
-use flowstone_audit::Change;
+use flowstone_audit::{Change, packed};
 use flowstone_base::refusal::Refusal;
 use flowstone_config::Overrides;
 use flowstone_controller::{NewConfigs, replace_configs};
-use flowstone_security::audit::changes::listed;
 use flowstone_wire::messages::alter_configs_request::{AlterConfigsResource, AlterableConfig};
 use flowstone_wire::messages::alter_configs_response::AlterConfigsResourceResponse;
 use flowstone_wire::messages::{AlterConfigsRequest, AlterConfigsResponse};
@@ -60,10 +59,12 @@ impl Resource for AlterConfigsResource {
         (set, keys)
     }
 
-    fn details(&self) -> String {
+    fn details(&self) -> Vec<String> {
         let config =
             |it: &AlterableConfig| shown(self.resource_type, &it.name, "=", it.value.as_ref());
-        format!("only {}", listed(self.configs.iter().map(config)))
+        let mut configs = self.configs.iter().map(config);
+        let first = format!("only {}", configs.next().unwrap_or_default());
+        packed([first].into_iter().chain(configs))
     }
 }
 

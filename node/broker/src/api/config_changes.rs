@@ -9,7 +9,7 @@ use flowstone_base::refusal::Refusal;
 use flowstone_config::{Config, Overrides, server_key};
 use flowstone_controller::{ApiError, Decision, Sender};
 use flowstone_metadata::{ConfigResource, Image, ResourceKind};
-use flowstone_security::audit::changes::change;
+use flowstone_security::audit::changes::in_parts;
 use flowstone_types::AclOperation;
 use flowstone_wire::{StrBytes, string};
 use std::collections::{BTreeMap, BTreeSet, HashMap};
@@ -37,7 +37,7 @@ pub trait Resource: 'static {
     /// The configs after the changes, and the keys that the changes touch.
     fn after(before: Overrides, changes: &Self::Changes) -> (Overrides, BTreeSet<String>);
     /// The changes, for the audit log.
-    fn details(&self) -> String;
+    fn details(&self) -> Vec<String>;
 }
 
 /// What a request wants for one resource.
@@ -136,12 +136,12 @@ pub fn questions<'a>(resources: &'a [impl Resource], ask: &mut Questions<'a>) {
 
 /// The lines for the audit log. `answers` has the type, the name and the error code of each resource in the response.
 pub fn changes<'a>(
-    resources: &[impl Resource],
+    resources: &'a [impl Resource],
     answers: impl Iterator<Item = (i8, &'a str, i16)>,
 ) -> Vec<Change> {
     let details = resources.iter().map(|resource| (resource.named(), resource.details()));
-    let details: BTreeMap<(i8, &str), String> = details.collect();
-    let changes = answers.map(|(kind, name, code)| {
+    let mut details: BTreeMap<(i8, &str), Vec<String>> = details.collect();
+    let changes = answers.flat_map(|(kind, name, code)| {
         let resource = match ResourceKind::from_number(kind) {
             Some(ResourceKind::Topic) => "TOPIC",
             Some(ResourceKind::Broker) => "BROKER",
@@ -149,7 +149,7 @@ pub fn changes<'a>(
             Some(ResourceKind::Group) => "GROUP",
             None => "BROKER_LOGGER",
         };
-        change(resource, name, details.get(&(kind, name)), code)
+        in_parts(resource, name, details.remove(&(kind, name)), code)
     });
     changes.collect()
 }

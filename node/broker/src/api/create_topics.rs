@@ -4,13 +4,13 @@ use super::config_changes;
 use super::handler::{Call, Changes, Handler, Questions, Refused, Respond};
 use crate::cluster::auto_create::topic_defaults;
 use crate::quotas::mutations::decide_within;
-use flowstone_audit::Change;
+use flowstone_audit::{Change, packed};
 use flowstone_base::refusal::Refusal;
 use flowstone_config::Config;
 use flowstone_controller::{CreatedTopic, NewTopic, Random, create_topics_within, repeated};
 use flowstone_metadata::ResourceKind;
 use flowstone_runtime::random_u64;
-use flowstone_security::audit::changes::{change, listed};
+use flowstone_security::audit::changes::in_parts;
 use flowstone_types::{AclOperation, AclResource, NodeId};
 use flowstone_wire::messages::create_topics_request::CreatableTopic;
 use flowstone_wire::messages::create_topics_response::{
@@ -173,17 +173,17 @@ fn changes(request: &CreateTopicsRequest, response: &CreateTopicsResponse) -> Ve
         return Vec::new();
     }
     let details = request.topics.iter().map(|topic| (&**topic.name, details(topic)));
-    let details: BTreeMap<&str, String> = details.collect();
+    let mut details: BTreeMap<&str, Vec<String>> = details.collect();
     let topics = response.topics.iter().map(|topic| (&**topic.name, topic.error_code));
-    topics.map(|(name, code)| change("TOPIC", name, details.get(name), code)).collect()
+    topics.flat_map(|(name, code)| in_parts("TOPIC", name, details.remove(name), code)).collect()
 }
 
-fn details(topic: &CreatableTopic) -> String {
+fn details(topic: &CreatableTopic) -> Vec<String> {
     let (kind, configs) = (ResourceKind::Topic.number(), topic.configs.iter());
     let configs = configs.map(|it| config_changes::shown(kind, &it.name, "=", it.value.as_ref()));
     let counts = [
         format!("partitions={}", topic.num_partitions),
         format!("replication factor={}", topic.replication_factor),
     ];
-    listed(counts.into_iter().chain(configs))
+    packed(counts.into_iter().chain(configs))
 }

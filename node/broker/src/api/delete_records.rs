@@ -84,17 +84,16 @@ async fn delete(
 }
 
 fn changes(request: &DeleteRecordsRequest, response: &DeleteRecordsResponse) -> Vec<Change> {
-    let offsets = request.topics.iter().flat_map(|topic| {
-        let partitions = topic.partitions.iter();
-        partitions.map(|it| ((&**topic.name, it.partition_index), it.offset))
-    });
-    let offsets: BTreeMap<(&str, i32), i64> = offsets.collect();
-    let partitions = response.topics.iter().flat_map(|topic| {
-        let name = &**topic.name;
-        topic.partitions.iter().map(move |it| (name, it.partition_index, it.error_code))
-    });
-    let partitions = partitions.map(|(name, index, code)| {
-        let offset = offsets.get(&(name, index)).copied().unwrap_or(-1);
+    // A request may name a partition many times. Each outcome has one line, with the highest offset.
+    let mut offsets = BTreeMap::new();
+    for (asked, topic) in request.topics.iter().zip(&response.topics) {
+        for (asked, done) in asked.partitions.iter().zip(&topic.partitions) {
+            let offset = if done.error_code == 0 { done.low_watermark } else { asked.offset };
+            let highest = offsets.entry((&**topic.name, done.partition_index, done.error_code));
+            highest.and_modify(|it: &mut i64| *it = offset.max(*it)).or_insert(offset);
+        }
+    }
+    let partitions = offsets.into_iter().map(|((name, index, code), offset)| {
         let details = format!("partition {index} before offset {offset}");
         change("TOPIC", name, Some(&details), code)
     });

@@ -2,11 +2,10 @@
 
 use super::config_changes::{self, Outcome, Resource, Rule, shown};
 use super::handler::{Call, Changes, Handler, Questions, Refused, Respond};
-use flowstone_audit::Change;
+use flowstone_audit::{Change, packed};
 use flowstone_base::refusal::Refusal;
-use flowstone_config::Overrides;
+use flowstone_config::{Overrides, client_metrics_key, group_key, server_key, topic_key};
 use flowstone_controller::{ConfigChange, ConfigOp, alter_configs};
-use flowstone_security::audit::changes::listed;
 use flowstone_wire::ErrorCode;
 use flowstone_wire::messages::incremental_alter_configs_request::AlterConfigsResource;
 use flowstone_wire::messages::incremental_alter_configs_response::AlterConfigsResourceResponse;
@@ -79,9 +78,14 @@ impl Resource for AlterConfigsResource {
         (configs, changes.iter().map(|change| change.key.clone()).collect())
     }
 
-    fn details(&self) -> String {
+    fn details(&self) -> Vec<String> {
         let kind = self.resource_type;
-        listed(self.configs.iter().map(|it| match it.config_operation {
+        // Deleting an unknown key succeeds and changes nothing. Such entries must not displace real changes.
+        let tables = [topic_key, server_key, group_key, client_metrics_key];
+        let is_known = |name: &str| tables.iter().any(|key| key(name).is_some());
+        let (real, idle): (Vec<_>, Vec<_>) =
+            self.configs.iter().partition(|it| it.config_operation != 1 || is_known(&it.name));
+        packed(real.into_iter().chain(idle).map(|it| match it.config_operation {
             0 => shown(kind, &it.name, "=", it.value.as_ref()),
             1 => format!("delete {}", it.name.escape_debug()),
             2 => shown(kind, &it.name, "+=", it.value.as_ref()),

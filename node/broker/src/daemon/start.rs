@@ -183,7 +183,7 @@ impl Boot {
         // order, once the logs are open, instead of killing it.
         let mut told = Box::pin(termination());
         let told_early = poll_once(&mut told).await.is_some();
-        let tls = stored::load_for_start(&self.config).await?;
+        let tls = stored::load_for_start(&self.config, stored::Caller::Shard).await?;
         let accounts = Accounts::new(&self.config)?;
         if let Some(Err(why)) = &self.accounts.get_or_init(|| accounts).to_brokers {
             warn!("cannot connect to other brokers: {why}");

@@ -52,10 +52,10 @@ pub async fn read(
     wanted: &[Wanted<PartitionKey>],
     mut limits: FetchLimits,
 ) -> (Vec<ReadResult>, ResponseMemory) {
-    let (node, view, replicas) = (&shard.node, &shard.view, &shard.replicas);
+    let (node, replicas) = (&shard.node, &shard.replicas);
     let is_follower = limits.reader.is_follower();
     if permissions.needs_foresight() {
-        Box::pin(foresee(&view.image(), permissions, wanted, is_follower)).await;
+        Box::pin(foresee(&shard.view.image(), permissions, wanted, is_follower)).await;
     }
     let follower_may =
         !is_follower || permissions.check_cluster(AclOperation::ClusterAction).is_ok();
@@ -64,7 +64,9 @@ pub async fn read(
             (false, _) => {
                 permissions.partition(AclOperation::Read, &key.topic, key.topic_id, key.index)
             }
-            (true, true) => view.resolve(&key.topic, key.topic_id, key.index),
+            (true, true) => {
+                permissions.accessed(AclOperation::Read, &key.topic, key.topic_id, key.index)
+            }
             // As in Kafka.
             (true, false) => Err(ErrorCode::TopicAuthorizationFailed.into()),
         }

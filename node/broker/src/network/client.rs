@@ -1,14 +1,18 @@
 //! The client of a connection, and the shard whose partitions it uses most.
 
 use crate::quotas::limits::Limits;
+use flowstone_base::peer_log::PeerLog;
 use flowstone_controller::Sender;
 use flowstone_replicas::fetch::session::{PartitionKey, Sessions};
 use flowstone_security::identity::Identity;
 use flowstone_security::login::state::Login;
+use flowstone_tls::printable;
 use flowstone_wire::{RequestHeader, string};
 use std::cell::Cell;
+use std::fmt::Display;
 use std::net::SocketAddr;
 use std::ops::{Deref, DerefMut};
+use tracing::warn;
 
 /// `client.id` of Kafka's own admin clients inside brokers, which may write to internal topics.
 const ADMIN_CLIENT_ID: &str = "__admin_client";
@@ -64,6 +68,16 @@ struct Habit {
 }
 
 impl Client {
+    /// Logs why its connection is closed. The reason may have a text of the client, which must not start a line of the log.
+    pub fn warn_of_close(&self, log: &PeerLog, why: &dyn Display) {
+        log.line(|left_out| {
+            let (peer, principal) = (self.address, &*self.principal);
+            let client_id = self.id.as_deref().unwrap_or("");
+            let why = printable(&why.to_string());
+            warn!(%peer, principal, client_id, left_out, "closed a connection: {why}");
+        });
+    }
+
     /// A client that has sent no request yet.
     pub fn new(address: SocketAddr, listener: &'static str, on_controller_listener: bool) -> Self {
         Self {

@@ -11,7 +11,7 @@
 use super::client::{Client, ConnectionState};
 use super::frames::{Frame, FrameError, Frames};
 use super::open_connections::Handle;
-use super::replies::{Broken, Share};
+use super::replies::{Broken, Reply, Share};
 use super::sasl::{self, LoginError};
 use crate::api;
 use crate::cluster::{forward, node_apis, node_requests, quorum_task};
@@ -37,7 +37,7 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 use thiserror::Error;
-use tracing::{debug, warn};
+use tracing::debug;
 
 /// Limit on the bytes of one connection's unanswered requests. At the limit, the connection is not read. There
 /// is room for five batches (`max.in.flight.requests.per.connection`) of Kafka's default maximum size.
@@ -152,10 +152,10 @@ pub async fn serve(shard: Rc<Shard>, arrived: Moving) {
         Err(end) => {
             socket.close().await;
             report(&shard, &state.client, &end);
-            let Identity { address, connection, on_controller_listener, .. } =
+            let Identity { address, connection, listener, on_controller_listener, .. } =
                 state.client.identity;
             let left = move |shard: &Rc<Shard>| {
-                shard.connections.counts.left(address.ip(), here, on_controller_listener);
+                shard.connections.counts.left(address.ip(), here, listener, on_controller_listener);
             };
             shard.mail.send(LISTENER_SHARD, Box::new(left)).await;
             if on_controller_listener {
@@ -282,11 +282,14 @@ async fn requests(
         } else {
             replies.drained().await?;
         }
+        if !state.client.limits.are_of(shard.quotas.state()) {
+            Box::pin(enforce::look_up(shard, &mut state.client)).await;
+        }
+        let has_quota = state.client.limits.pace(Kind::Request).is_some();
         if forward::is_needed(shard, &request) {
-            let reply = match Box::pin(api::refuse(shard, &state.client, &request)).await {
-                Some(refused) => refused,
-                None => Box::pin(forward::pass_on(shard, &state.client, &request)).await,
-            };
+            let passed_on =
+                enforce::measured(shard, has_quota, pass_on(shard, &state.client, &request));
+            let reply = Box::pin(passed_on).await;
             replies.push(Box::pin(ready(reply)), Share { of_connection, of_shard });
             handle.rests();
             continue;
@@ -294,10 +297,6 @@ async fn requests(
         if row.runs_on == wire::RunsOn::Controller {
             Box::pin(quorum_task::acls_in_force(shard)).await;
         }
-        if !state.client.limits.are_of(shard.quotas.state()) {
-            Box::pin(enforce::look_up(shard, &mut state.client)).await;
-        }
-        let has_quota = state.client.limits.pace(Kind::Request).is_some();
         let answer = api::answer(shard, state, &mut fetched, request);
         let answer = enforce::measured(shard, has_quota, answer);
         let reply = match row.wait {
@@ -328,6 +327,16 @@ async fn requests(
             return Ok(to);
         }
     }
+}
+
+/// Has the active controller answer a request. The time of this shard counts for `request_percentage`.
+async fn pass_on(shard: &Rc<Shard>, client: &Client, request: &wire::Request) -> Reply {
+    let reply = match api::refuse(shard, client, request).await {
+        Some(refused) => refused,
+        None => forward::pass_on(shard, client, request).await,
+    };
+    enforce::charge(shard, client, &[Kind::Request], || 0);
+    reply
 }
 
 /// Answers a request of another node to the metadata quorum or to the active controller.
@@ -378,11 +387,7 @@ fn report(shard: &Shard, client: &Client, end: &End) {
         debug!(%peer, "{end}");
         return;
     }
-    let id = client.id.as_deref().unwrap_or("");
-    shard.peer_log.line(|left_out| {
-        let principal = &*client.principal;
-        warn!(%peer, principal, client_id = id, left_out, "closed a connection: {end}");
-    });
+    client.warn_of_close(&shard.peer_log, end);
 }
 
 impl End {
@@ -394,13 +399,15 @@ impl End {
         )
     }
 
-    /// Whether the end is normal. A consumer may leave while its fetch waits; the reply then cannot be sent.
+    /// Whether the end is normal, or is in the log already, as a refused login is. A consumer may leave while its fetch waits; the reply then cannot be sent.
     fn is_expected(&self) -> bool {
         match self {
             Self::Handshake(HandshakeError::Lost(_))
             | Self::Frame(FrameError::Closed | FrameError::Lost(_))
             | Self::Login(
-                LoginError::Frame(FrameError::Closed | FrameError::Lost(_)) | LoginError::Lost(_),
+                LoginError::Frame(FrameError::Closed | FrameError::Lost(_))
+                | LoginError::Lost(_)
+                | LoginError::Refused(_),
             )
             | Self::Expired
             | Self::Replies(Broken::Lost(_))

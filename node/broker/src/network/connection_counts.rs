@@ -16,6 +16,7 @@ use std::ops::Range;
 /// The numbers of open connections, by shard and by address.
 pub struct ConnectionCounts {
     per_shard: RefCell<Vec<usize>>,
+    per_listener: RefCell<HashMap<&'static str, usize>>,
     of_clients: Side,
     of_controllers: Side,
     accepted: Cell<u64>,
@@ -35,6 +36,7 @@ impl ConnectionCounts {
     pub fn new(shards: usize) -> Self {
         Self {
             per_shard: RefCell::new(vec![0; shards]),
+            per_listener: RefCell::default(),
             of_clients: Side::default(),
             of_controllers: Side::default(),
             accepted: Cell::new(0),
@@ -48,7 +50,14 @@ impl ConnectionCounts {
     }
 
     /// Notes that a connection of `address` ended on shard `index`.
-    pub fn left(&self, address: IpAddr, index: usize, for_controllers: bool) {
+    pub fn left(
+        &self,
+        address: IpAddr,
+        index: usize,
+        listener: &'static str,
+        for_controllers: bool,
+    ) {
+        *self.per_listener.borrow_mut().entry(listener).or_default() -= 1;
         self.per_shard.borrow_mut()[index] -= 1;
         let side = self.side(for_controllers);
         let mut per_address = side.per_address.borrow_mut();
@@ -84,6 +93,11 @@ impl ConnectionCounts {
         self.side(for_controllers).total.get()
     }
 
+    /// How many of them are to this listener.
+    pub fn of_listener(&self, listener: &str) -> usize {
+        self.per_listener.borrow().get(listener).copied().unwrap_or(0)
+    }
+
     /// How many connections `address` has to this kind of listeners.
     pub fn of_address(&self, address: IpAddr, for_controllers: bool) -> usize {
         self.side(for_controllers).per_address.borrow().get(&address).copied().unwrap_or(0)
@@ -108,9 +122,11 @@ impl ConnectionCounts {
     pub fn enter(
         &self,
         address: IpAddr,
+        listener: &'static str,
         for_controllers: bool,
         shards: Range<usize>,
     ) -> (ConnectionId, usize) {
+        *self.per_listener.borrow_mut().entry(listener).or_default() += 1;
         let mut per_shard = self.per_shard.borrow_mut();
         let least = shards.min_by_key(|shard| per_shard[*shard]);
         let shard = least.expect("a node has a shard");

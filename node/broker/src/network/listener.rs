@@ -159,11 +159,20 @@ pub async fn accept(shard: Rc<Shard>, listener: Bound, plan: ListenerPlan) {
                     _ if is_protected => usize::MAX,
                     limit => limit,
                 };
-                let is_full = || counts.total() >= room || counts.of(for_controllers) >= limit();
+                let own =
+                    || shard.view.config().own_connections_max(plan.name).unwrap_or(usize::MAX);
+                let is_full = || {
+                    counts.total() >= room
+                        || counts.of(for_controllers) >= limit()
+                        || counts.of_listener(plan.name) >= own()
+                };
                 while is_full() && !counts.is_closed() {
                     shard.peer_log.line(|left_out| {
-                        let limit = limit().min(room);
-                        warn!(limit, left_out, "connection limit reached: new clients wait");
+                        let limit = limit().min(room).min(own());
+                        warn!(
+                            listener = plan.name,
+                            limit, left_out, "connection limit reached: new clients wait"
+                        );
                     });
                     counts.change().await;
                 }
@@ -249,7 +258,7 @@ async fn admit(
     };
     let to;
     let shards = shard.node.shards_for(plan.for_controllers);
-    (client.connection, to) = counts.enter(address, plan.for_controllers, shards);
+    (client.connection, to) = counts.enter(address, plan.name, plan.for_controllers, shards);
     let room = shard.node.session_room.clone();
     let login = logins.map(|logins| Box::new(Login::new(Arc::clone(logins))));
     let moving = Moving::accepted(socket.detach(), rules, client, room, login);

@@ -66,6 +66,12 @@ pub enum LoginError {
     KeysAreLate,
 }
 
+/// A refusal whose answer is not sent yet.
+struct Refusal {
+    why: Refused,
+    answer: Vec<Bytes>,
+}
+
 /// Lets the client of a connection log in. `first` is its first request, if that was read already.
 pub async fn log_in(
     shard: &Rc<Shard>,
@@ -82,23 +88,29 @@ pub async fn log_in(
     let messages = messages(shard, socket, &mut own, &arrival, state, first);
     // Not a deadline: a send must not be dropped half-way.
     let (outcome, is_late) = socket.within(LOGIN_MAX, messages).await;
-    let outcome = outcome.map_err(|error| login(state).refusal().map_or(error, LoginError::from));
-    match &outcome {
-        Ok(()) | Err(LoginError::Refused(_)) if is_renewal => {
-            shard.metrics.reauthenticated(state.client.listener, outcome.is_ok());
+    let refusal = match outcome {
+        Ok(refusal) => refusal,
+        Err(error) => {
+            let error = if is_late { LoginError::TooSlow } else { error };
+            Some(Refusal { why: login(state).refusal().ok_or(error)?, answer: Vec::new() })
         }
-        Ok(()) => shard.metrics.authenticated(state.client.listener, true),
-        Err(LoginError::Refused(_)) => {
-            shard.metrics.authenticated(state.client.listener, false);
-        }
-        Err(_) if is_late => return Err(LoginError::TooSlow),
-        Err(_) => {}
+    };
+    if is_renewal {
+        shard.metrics.reauthenticated(state.client.listener, refusal.is_none());
+    } else {
+        shard.metrics.authenticated(state.client.listener, refusal.is_none());
     }
-    if let Err(LoginError::Refused(why)) = &outcome {
+    if let Some(Refusal { why, answer }) = refusal {
+        // The client can tell a refusal by the delay, and can make the answer fail. So the refusal is recorded first.
         let claimed = login(state).claimed();
         shard.security.audit.login_failed(&state.client, claimed, &why.to_string());
+        state.client.warn_of_close(&shard.peer_log, &why);
+        sleep(login(state).logins().failure_delay).await;
+        if !answer.is_empty() {
+            let _ = socket.within(LOGIN_MAX, socket.send(answer)).await; // The connection is closed anyway.
+        }
+        return Err(why.into());
     }
-    outcome?;
     let who = login(state).who().expect("the client has logged in").clone();
     (state.client.principal, state.client.is_delegated) = (who.principal, who.is_delegated);
     state.client.set_claims(who.claims);
@@ -124,7 +136,7 @@ async fn messages(
     arrival: &Arrival,
     state: &mut ConnectionState,
     mut first: Option<Bytes>,
-) -> Result<(), LoginError> {
+) -> Result<Option<Refusal>, LoginError> {
     while !login(state).is_done() {
         let is_bare = login(state).is_bare();
         let Frame { bytes: frame, arrived } = match first.take() {
@@ -142,15 +154,14 @@ async fn messages(
             answer(shard, state, frame, holds_memory).await?
         };
         drop(arrived);
-        if refused.is_some() {
-            sleep(login(state).logins().failure_delay).await;
+        if let Some(why) = refused {
+            return Ok(Some(Refusal { why, answer }));
         }
         if !answer.is_empty() {
             socket.send(answer).await?;
         }
-        refused.map_or(Ok(()), Err)?;
     }
-    Ok(())
+    Ok(None)
 }
 
 /// Waits for a frame. While other logins wait for memory, each piece of it must come within a second.

@@ -48,7 +48,8 @@ pub async fn keep(shard: Rc<Shard>, asked: Arc<AtomicBool>) {
         }
         sleep(TURN).await;
         let by_signal = asked.swap(false, Ordering::Relaxed);
-        let by_config = shard.security.tls.is_outdated.take();
+        // Until then, `catch_up` is responsible.
+        let by_config = shard.life.stage() >= Stage::Ready && shard.security.tls.is_outdated.take();
         let is_time = now().since(looked) >= LOOK;
         if !by_signal && !by_config && !is_time {
             continue;
@@ -68,7 +69,7 @@ pub async fn keep(shard: Rc<Shard>, asked: Arc<AtomicBool>) {
 /// Uses the stores that this broker's dynamic configs name. It comes before the first client: they may have changed while the
 /// node was away.
 pub async fn catch_up(shard: &Rc<Shard>) {
-    if shard.security.tls.was_outdated.get() && !shard.security.tls.loaded.borrow().is_empty() {
+    if shard.security.tls.is_outdated.take() && !shard.security.tls.loaded.borrow().is_empty() {
         renew(shard, &mut Files::new(), false).await;
     }
 }

@@ -11,6 +11,7 @@ use futures_lite::future::or;
 use std::future::{poll_fn, ready};
 use std::pin::pin;
 use std::rc::Rc;
+use std::sync::Arc;
 use std::time::Duration;
 
 /// The shard that keeps what the clients of this node have used.
@@ -25,9 +26,12 @@ pub async fn look_up(shard: &Rc<Shard>, client: &mut Client) {
     let quotas = quotas_of(&shard.view.image(), user, client.id.as_deref().unwrap_or_default());
     let mut paces = Vec::new();
     if !quotas.is_empty() {
+        let creator = Some((Arc::clone(&client.principal), client.address.ip()));
         let share = move |keeper: &Rc<Shard>| {
             let mut all = keeper.quotas.paces.borrow_mut();
-            let shared = quotas.into_iter().map(|it| (it.kind, all.share(it, state, now())));
+            let shared = quotas
+                .into_iter()
+                .map(|it| (it.kind, all.share_as(creator.clone(), it, state, now())));
             ready(shared.collect())
         };
         paces = shard.call(KEEPER_SHARD, share).await;
@@ -76,14 +80,16 @@ pub fn charge(
 /// Whether a consumer gets these bytes. As in Kafka, it does not if they or the time of its request are above a quota. Then the bytes
 /// do not count, and it is throttled. The time counts in any case, in [`charge`].
 ///
-/// Its next fetch gets its records in any case: other clients with the same quota may take the room again and again.
+/// Other clients with the same quota may take the room again and again. So the next fetch may exceed the quota, if the connection has
+/// waited for its throttle time, and if no other fetch has exceeded the quota.
 pub fn admit_fetch(shard: &Shard, client: &Client, bytes: impl FnOnce() -> usize) -> bool {
     let limits = &client.limits;
     if limits.paces.is_empty() {
         return true;
     }
     let (now, bytes, of_bytes) = (now(), bytes() as u64, limits.pace(Kind::Fetch));
-    if limits.was_refused.take() || bytes == 0 {
+    let has_waited = limits.was_refused.take() && !limits.is_throttled();
+    if bytes == 0 || has_waited && of_bytes.is_none_or(|pace| pace.foresee(0, now) < THROTTLE_MIN) {
         limits.throttle(now, of_bytes.map(|pace| pace.take(bytes, now)).unwrap_or_default());
         return true;
     }

@@ -131,6 +131,78 @@ fn each_event_of_a_burst_is_counted() {
 }
 
 #[test]
+fn a_flood_of_denials_is_counted_and_hides_no_change() {
+    let log = Log(fresh_dir("audit-flood"));
+    let files = ["flowstone.audit.file.bytes=131072", "flowstone.audit.files=2"];
+    let daemon = log.start(&[AUTHORIZER, files[0], files[1]]);
+    let names: Vec<_> = (0..200).map(|number| format!("{number}{}", "\u{1}".repeat(500))).collect();
+    let from: Vec<_> = names.iter().map(|name| (name.as_str(), 0, 0)).collect();
+    Fetch { from: &from, max_wait_ms: 0, ..Fetch::default() }.ask(&mut daemon.connect());
+    assert!(daemon.end_by(Signal::TERM).success());
+    let (found, lines) = log.read();
+    assert_eq!(found.first, 1, "no file was removed");
+    let denied = lines.iter().filter(|line| line["event"] == "denied").count() as u64;
+    let suppressed = lines.iter().filter(|line| line["event"] == "suppressed");
+    assert_eq!(denied + suppressed.map(|it| it["count"].as_u64().unwrap()).sum::<u64>(), 200);
+}
+
+#[test]
+fn the_log_has_what_was_done() {
+    const DELETE_RECORDS: i16 = 21;
+    const INCREMENTAL_ALTER_CONFIGS: i16 = 44;
+    let log = Log(fresh_dir("audit-done"));
+    let daemon = log.start(&["flowstone.audit.events=changes,access"]);
+    let mut client = daemon.connect();
+    create_topic(&mut client, "t", 1);
+    produce(&mut client, "t", &[(0, batch(10))]).unwrap();
+    let mut as_follower = Fetch { from: &[("t", 0, 0)], max_wait_ms: 0, ..Fetch::default() }.body();
+    as_follower[..4].copy_from_slice(&7_i32.to_be_bytes());
+    ask(&mut client, 1, 4, &as_follower).unwrap();
+
+    // Partition 0 before offset 1, and again before offset 0.
+    let entries = [1_i64, 0].map(|offset| [&[0; 4][..], &offset.to_be_bytes()].concat()).concat();
+    let body = [b"\0\0\0\x01\0\x01t\0\0\0\x02", &entries[..], &30_000_i32.to_be_bytes()];
+    ask(&mut client, DELETE_RECORDS, 0, &body.concat()).unwrap();
+
+    let text = |text: &str| [&(text.len() as u16).to_be_bytes(), text.as_bytes()].concat();
+    let set = |key, value| [text(key), vec![0], text(value)].concat();
+    let long = (0..200).map(|replica| format!("0:{replica}")).collect::<Vec<_>>().join(",");
+    let keys = [set("leader.replication.throttled.replicas", &long), set("retention.ms", "1")];
+    let body = [b"\0\0\0\x01\x02\0\x01t\0\0\0\x02", &keys.concat()[..], &[0]];
+    ask(&mut client, INCREMENTAL_ALTER_CONFIGS, 0, &body.concat()).unwrap();
+
+    assert!(daemon.end_by(Signal::TERM).success());
+    let (_, lines) = log.read();
+    assert_eq!(of(&lines[2..4], "operation"), ["WRITE", "READ"], "{lines:#?}");
+    let details = of(&lines[4..], "details");
+    assert_eq!((details[0], details[2]), ("partition 0 before offset 1", "retention.ms=\"1\""));
+}
+
+#[test]
+fn one_request_causes_a_limited_number_of_lines() {
+    const INCREMENTAL_ALTER_CONFIGS: i16 = 44;
+    let log = Log(fresh_dir("audit-parts"));
+    let daemon = log.start(&["flowstone.audit.events=changes"]);
+    let mut client = daemon.connect();
+    create_topic(&mut client, "t", 1);
+    let text = |text: &str| [&(text.len() as u16).to_be_bytes(), text.as_bytes()].concat();
+    let deletes =
+        (0..200).flat_map(|key| [text(&format!("{key:0300}")), vec![1, 255, 255]].concat());
+    let keys = [deletes.collect(), text("retention.ms"), vec![0], text("1")].concat();
+    let resource = [b"\x02\0\x01t\0\0\0\xc9", &keys[..]].concat();
+    // The second request names the topic a hundred times more, without keys, and is refused.
+    for more in [0, 100] {
+        let others = b"\x02\0\x01t\0\0\0\0".repeat(more);
+        let body = [&(more as u32 + 1).to_be_bytes()[..], &others, &resource, &[0]].concat();
+        ask(&mut client, INCREMENTAL_ALTER_CONFIGS, 0, &body).unwrap();
+    }
+    assert!(daemon.end_by(Signal::TERM).success());
+    let (_, lines) = log.read();
+    assert!(of(&lines, "details")[2].starts_with("retention.ms=\"1\""), "{}", lines[2]);
+    assert!(lines.len() <= 3 + 2 * 65, "{} lines", lines.len());
+}
+
+#[test]
 fn a_changed_quota_is_named() {
     let log = Log(fresh_dir("audit-quota"));
     let daemon = log.start(&["flowstone.audit.events=changes"]);

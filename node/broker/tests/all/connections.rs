@@ -112,6 +112,46 @@ fn connections_to_controllers_have_a_limit_of_their_own() {
     std::io::Read::read_exact(&mut second, &mut prefix).expect("answered once there is room");
 }
 
+/// KIP-402.
+#[test]
+fn a_listener_at_its_own_limit_leaves_room_for_the_others() {
+    let set = [
+        "listener.name.apps.max.connections=1",
+        "listeners=PLAINTEXT://127.0.0.1:0,APPS://127.0.0.1:0,CONTROLLER://127.0.0.1:0",
+        "listener.security.protocol.map=PLAINTEXT:PLAINTEXT,APPS:PLAINTEXT,CONTROLLER:PLAINTEXT",
+    ];
+    let mut daemon = Daemon::dev(&fresh_dir("max-connections-listener"), &set);
+    let (mut other, mut first) = (daemon.connect(), connect(daemon.listener("APPS")));
+    assert!(is_served(&mut other) && is_served(&mut first));
+    let mut second = connect(daemon.listener("APPS"));
+    assert_eq!(daemon.line("connection limit reached: new clients wait")["listener"], "APPS");
+    assert!(is_served(&mut daemon.connect()));
+    drop(first);
+    assert!(is_served(&mut second));
+}
+
+/// The client knows the outcome from the delay, and leaves before the answer.
+#[test]
+fn a_wrong_password_is_recorded_before_the_answer() {
+    const SASL_HANDSHAKE: i16 = 17;
+    const SASL_AUTHENTICATE: i16 = 36;
+    let set = [
+        "listeners=PLAINTEXT://127.0.0.1:0,APPS://127.0.0.1:0,CONTROLLER://127.0.0.1:0",
+        "listener.security.protocol.map=PLAINTEXT:PLAINTEXT,APPS:SASL_PLAINTEXT,CONTROLLER:PLAINTEXT",
+        "sasl.enabled.mechanisms=PLAIN",
+        "listener.name.apps.plain.sasl.jaas.config=org.apache.kafka.common.security.plain.PlainLoginModule required user_a=b;",
+    ];
+    let mut daemon = Daemon::dev(&fresh_dir("wrong-password"), &set);
+    let mut client = connect(daemon.listener("APPS"));
+    ask(&mut client, SASL_HANDSHAKE, 1, b"\0\x05PLAIN").unwrap();
+    crate::daemon::send(&mut client, SASL_AUTHENTICATE, 0, b"\0\0\0\x04\0a\0c").unwrap();
+    rustix::net::sockopt::set_socket_linger(&client, Some(Duration::ZERO)).unwrap();
+    drop(client); // The kernel keeps what has arrived before the reset.
+    assert!(daemon.line(CLOSED)["message"].as_str().unwrap().contains("password"));
+    let failed = r#"kafka_server_socket_server_metrics_failed_authentication_total{listener="APPS",networkProcessor="0"}"#;
+    assert_eq!(daemon.count(failed), 1);
+}
+
 /// Kafka's `ConnectionQuotas.protectedListener`: otherwise followers would wait behind clients after a reconnection.
 #[test]
 fn clients_at_the_limit_do_not_lock_out_brokers() {

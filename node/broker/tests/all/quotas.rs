@@ -190,6 +190,33 @@ fn a_fetch_above_the_quota_has_no_records_and_does_not_count() {
     assert_eq!(counted as usize, sent + bytes);
 }
 
+/// The connection cannot wait while it holds so many requests, so each of them must be refused.
+#[test]
+fn pipelined_fetches_do_not_exceed_the_quota() {
+    const FETCHES: usize = 1000;
+    let keys = [AT_ONCE, "quota.window.size.seconds=3600"];
+    let daemon = Daemon::dev(&fresh_dir("pipelined-fetches"), &keys);
+    let mut client = daemon.connect();
+    create_topic(&mut client, "t", 1);
+    produce(&mut client, 5000);
+    set_quota(&daemon, USER, "consumer_byte_rate", 1.0);
+    let fetch = crate::daemon::client::Fetch { from: &[("t", 0, 0)], ..Default::default() };
+    // A large first request makes the connection receive many of the following ones at once.
+    let large = crate::daemon::frame(PRODUCE, 3, &produce_body("t", &[(0, batch(100_000))]));
+    let fetches = crate::daemon::frame(1, 4, &fetch.body()).repeat(FETCHES);
+    client.write_all(&[large, fetches].concat()).unwrap();
+    let mut next_bytes = || {
+        let mut length = [0; 4];
+        client.read_exact(&mut length).ok()?;
+        // The throttle is more than an hour, so the responses end.
+        client.set_read_timeout(Some(Duration::from_secs(2))).unwrap();
+        client.read_exact(&mut vec![0; number(&length) as usize]).ok()?;
+        Some(number(&length))
+    };
+    let with_records = std::iter::from_fn(&mut next_bytes).filter(|bytes| *bytes > 5000).count();
+    assert!(with_records <= 1, "{with_records} fetches got records");
+}
+
 #[test]
 fn a_fetch_above_the_quota_of_time_has_no_records() {
     let daemon = Daemon::dev(&fresh_dir("fetch-time"), &[AT_ONCE]);

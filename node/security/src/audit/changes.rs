@@ -18,3 +18,17 @@ pub fn change(resource: &'static str, name: &str, details: Option<&String>, code
 pub fn listed(items: impl Iterator<Item = String>) -> String {
     items.collect::<Vec<_>>().join(", ")
 }
+
+/// A change whose details are the texts of `flowstone_audit::packed`: one line for each, so that a long value hides no other key.
+/// It takes the texts, because a response may name a resource many times.
+pub fn in_parts(
+    resource: &'static str,
+    name: &str,
+    parts: Option<Vec<String>>,
+    code: i16,
+) -> Vec<Change> {
+    match parts {
+        Some(parts) => parts.iter().map(|part| change(resource, name, Some(part), code)).collect(),
+        None => vec![change(resource, name, None, code)],
+    }
+}

@@ -7,23 +7,24 @@ pub mod changes;
 pub mod writer;
 
 use crate::identity::Identity;
-use flowstone_audit::{Action, Event, Who, kept};
+use flowstone_audit::{Action, Change, Event, Gate, Who, kept};
 use flowstone_config::Config;
 use flowstone_runtime::{Mailbox, Mailer, mailbox, wall_clock};
 use flowstone_types::{AclOperation, AclResource, Timestamp, Uuid};
 use flowstone_wire::{Api, ErrorCode};
 use std::cell::{Cell, RefCell};
-use std::collections::HashSet;
+use std::collections::{BTreeSet, HashSet};
 use std::net::IpAddr;
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::atomic::{AtomicI64, AtomicU64};
-use std::sync::{Arc, Mutex};
+use std::sync::{Arc, Mutex, MutexGuard};
 
 /// Events that wait for the writer, of all shards together. One that finds no room is lost, and counted.
 const WAITING_MAX: usize = 32_768;
-/// So many of these places are for changes that were made. Any client can cause denials, failed logins and failed changes
-/// faster than they are written.
+/// So many of these places are for changes that were made, and for access to data. Any client can cause the other events.
 const KEPT_FOR_CHANGES: usize = 8192;
+/// Principals that a line `lost` names.
+const LOST_PRINCIPALS_MAX: usize = 10;
 
 /// Accesses to data that a shard remembers. With more, it hands them over again; the writer leaves them out.
 const ACCESSES_MAX: usize = 10_000;
@@ -45,6 +46,8 @@ pub struct Counts {
     pub lost: AtomicU64,
     /// When the first of those was lost that no line tells of yet; 0 if there is none.
     lost_since: AtomicI64,
+    /// Some principals of those events.
+    lost_principals: Mutex<BTreeSet<Arc<str>>>,
     /// Writes that failed.
     pub failures: AtomicU64,
     /// The number of the last line that the topic has.
@@ -54,7 +57,11 @@ pub struct Counts {
 }
 
 impl Counts {
-    fn lose(&self, time: Timestamp) {
+    fn lose(&self, time: Timestamp, principal: Arc<str>) {
+        let mut principals = locked(&self.lost_principals);
+        if principals.len() < LOST_PRINCIPALS_MAX && !principal.is_empty() {
+            principals.insert(principal);
+        }
         let _ = self.lost_since.compare_exchange(0, time.0, Relaxed, Relaxed);
         self.lost.fetch_add(1, Relaxed);
     }
@@ -65,6 +72,8 @@ impl Counts {
 struct Post {
     mailer: Mailer<Mail>,
     counts: Arc<Counts>,
+    /// All shards share it, so that a client has one budget. Produce and fetch reach it only when they are denied.
+    gate: Arc<Mutex<Gate>>,
     logins: bool,
     changes: bool,
     denials: bool,
@@ -91,6 +100,7 @@ impl Way {
         let post = Post {
             mailer,
             counts: Arc::default(),
+            gate: Arc::default(),
             logins: settings.audits("logins"),
             changes: settings.audits("changes"),
             denials: settings.audits("denials"),
@@ -117,6 +127,8 @@ pub struct Audit {
     rounds: Cell<u64>,
     /// The accesses in this interval.
     accesses: RefCell<HashSet<Access>>,
+    /// Whether an access found no room in the queue. Connections must report theirs again.
+    has_lost_access: Cell<bool>,
 }
 
 impl Audit {
@@ -159,14 +171,17 @@ impl Audit {
         self.post.as_ref()?.access_ms.map(|_| self.rounds.get())
     }
 
-    /// Whether a new interval has begun. The shard calls this once a second.
+    /// Whether connections must report their accesses again: a new interval has begun, or one was lost. The shard calls this once
+    /// a second.
     pub fn turns(&self) -> bool {
         let Some(every) = self.post.as_ref().and_then(|post| post.access_ms) else { return false };
         let interval = wall_clock().0.div_euclid(every);
-        if self.interval.replace(interval) == interval {
+        let has_lost = self.has_lost_access.take();
+        if self.interval.replace(interval) != interval {
+            self.accesses.borrow_mut().clear();
+        } else if !has_lost {
             return false;
         }
-        self.accesses.borrow_mut().clear();
         self.rounds.set(self.rounds.get() + 1);
         true
     }
@@ -185,9 +200,15 @@ impl Audit {
             accesses.clear();
         }
         let who = who(client);
-        if accesses.insert((Arc::clone(&who.principal), who.address, operation, id)) {
-            let action = Action { api, operation, resource: AclResource::Topic, name: kept(name) };
-            post.send(Event::Access(who, action));
+        let access = (Arc::clone(&who.principal), who.address, operation, id);
+        if accesses.contains(&access) {
+            return;
+        }
+        let action = Action { api, operation, resource: AclResource::Topic, name: kept(name) };
+        if post.queue(Event::Access(who, action), true) {
+            accesses.insert(access);
+        } else {
+            self.has_lost_access.set(true);
         }
     }
 
@@ -197,9 +218,11 @@ impl Audit {
     }
 
     /// A request that changes the cluster was answered.
-    pub fn changed(&self, client: &Identity, api: Api, changes: Vec<flowstone_audit::Change>) {
+    pub fn changed(&self, client: &Identity, api: Api, changes: Vec<Change>) {
         let Some(post) = &self.post else { return };
-        for change in changes {
+        // A request may name a resource any number of times, and must not push its last change out of the queue.
+        let mut seen = HashSet::new();
+        for change in changes.into_iter().filter(|change| seen.insert(change.clone())) {
             let id = kept(client.id.as_deref().unwrap_or_default());
             post.send(Event::Change(who(client), api.row().name, id, change));
         }
@@ -237,18 +260,26 @@ impl Audit {
 
 impl Post {
     fn send(&self, event: Event) {
-        let time = wall_clock();
-        let may_wait = matches!(&event, Event::Change(.., change) if may_be_made(change))
-            || self.mailer.len() < WAITING_MAX - KEPT_FOR_CHANGES;
-        if !may_wait || self.mailer.send(Mail::Event(time, event)).is_err() {
-            self.counts.lose(time);
+        let is_made = matches!(&event, Event::Change(.., change) if change.may_be_made());
+        if is_made || locked(&self.gate).admits(&event) {
+            self.queue(event, is_made);
         }
+    }
+
+    /// Returns whether there was room.
+    fn queue(&self, event: Event, may_use_reserve: bool) -> bool {
+        let (time, principal) = (wall_clock(), Arc::clone(&event.who().principal));
+        let is_queued = (may_use_reserve || self.mailer.len() < WAITING_MAX - KEPT_FOR_CHANGES)
+            && self.mailer.send(Mail::Event(time, event)).is_ok();
+        if !is_queued {
+            self.counts.lose(time, principal);
+        }
+        is_queued
     }
 }
 
-/// Whether a change was made, or may have been.
-fn may_be_made(change: &flowstone_audit::Change) -> bool {
-    change.error.is_empty() || change.error == ErrorCode::RequestTimedOut.name()
+fn locked<T>(shared: &Mutex<T>) -> MutexGuard<'_, T> {
+    shared.lock().expect("no shard panics and lives")
 }
 
 fn who(client: &Identity) -> Who {
@@ -262,22 +293,50 @@ fn who(client: &Identity) -> Who {
 mod tests {
     use super::*;
 
+    fn way() -> Way {
+        let set = [("flowstone.audit.dir".to_owned(), "/audit".to_owned())];
+        Way::new(&Config::dev("/data", 9092, &set).unwrap().config)
+    }
+
+    fn client() -> Identity {
+        Identity::new(([127, 0, 0, 1], 1).into(), "PLAINTEXT", false)
+    }
+
     #[test]
     fn refused_clients_leave_room_for_changes() {
-        let set = [("flowstone.audit.dir".to_owned(), "/audit".to_owned())];
-        let way = Way::new(&Config::dev("/data", 9092, &set).unwrap().config);
-        let audit = way.of_shard();
-        let lost = || audit.counts().unwrap().lost.load(Relaxed);
-        let client = Identity::new(([127, 0, 0, 1], 1).into(), "PLAINTEXT", false);
+        let way = way();
+        let (audit, client) = (way.of_shard(), client());
+        let post = audit.post.as_ref().unwrap();
         for _ in 0..=WAITING_MAX {
             audit.denied(&client, "Fetch", (AclOperation::Read, AclResource::Topic, "t"));
         }
-        let denials = lost();
-        assert!(denials > 0);
-        let mut topics =
-            vec![("?".to_owned(), Some(ErrorCode::InvalidTopicException)); WAITING_MAX];
-        topics.push(("t".to_owned(), None));
+        assert_eq!(post.mailer.len(), 1, "repeats are counted");
+        for _ in 0..WAITING_MAX - KEPT_FOR_CHANGES {
+            post.queue(Event::Login(who(&client), "PLAIN"), false);
+        }
+        let topics =
+            [("?".to_owned(), Some(ErrorCode::InvalidTopicException)), ("t".to_owned(), None)];
         audit.created(&who(&client), &topics);
-        assert_eq!(lost(), denials + WAITING_MAX as u64, "only the failed ones");
+        assert_eq!(post.counts.lost.load(Relaxed), 2, "one login, and the failed change");
+        assert_eq!(*locked(&post.counts.lost_principals), ["User:ANONYMOUS".into()].into());
+    }
+
+    #[test]
+    fn an_access_that_was_lost_is_reported_again() {
+        let way = way();
+        let (audit, client) = (way.of_shard(), client());
+        let post = audit.post.as_ref().unwrap();
+        let read = || audit.access(&client, "Fetch", AclOperation::Read, (Uuid::ZERO, "t"));
+        while post.queue(Event::Login(who(&client), "PLAIN"), true) {}
+        audit.turns();
+        read();
+        assert!(audit.turns(), "connections forget what they have reported");
+        let lost = post.counts.lost.load(Relaxed);
+        read();
+        assert_eq!(
+            post.counts.lost.load(Relaxed),
+            lost + 1,
+            "it was offered to the full queue again"
+        );
     }
 }

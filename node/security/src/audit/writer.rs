@@ -3,7 +3,7 @@
 //! What it has written is on stable storage before it goes on. While it cannot write, events wait, and those that find no room
 //! are lost. The log says then how many, and since when.
 
-use super::{Mail, Post, Way};
+use super::{Mail, Post, Way, locked};
 use anyhow::{Context, bail};
 use bytes::Bytes;
 use flowstone_audit::{End, FileName, Recorder, TAIL_BYTES, Torn};
@@ -178,6 +178,7 @@ impl Writer {
 
     /// Waits for events, and makes lines of them. Returns whether these are the last lines.
     async fn gather(&mut self, lines: &mut Vec<u8>) -> bool {
+        self.summarize(false, lines);
         let is_more = self.recorder.repeated(wall_clock(), EVENTS_IN_A_ROW, lines);
         let mut first = if is_more || self.stops || !lines.is_empty() {
             self.mail.try_recv()
@@ -189,6 +190,7 @@ impl Writer {
                 Some(Mail::Event(time, event)) => self.recorder.event(time, &event, lines),
                 Some(Mail::Stop) => {
                     self.stops = true;
+                    self.summarize(true, lines);
                     self.recorder.end();
                     return false;
                 }
@@ -201,7 +203,9 @@ impl Writer {
         let lost = self.post.counts.lost.load(Relaxed);
         if lost > self.lost_told {
             let since = Timestamp(self.post.counts.lost_since.swap(0, Relaxed));
-            self.recorder.lost(wall_clock(), lost - self.lost_told, since, lines);
+            let principals = std::mem::take(&mut *locked(&self.post.counts.lost_principals));
+            let principals = Vec::from_iter(principals).join("; ");
+            self.recorder.lost(wall_clock(), lost - self.lost_told, since, &principals, lines);
             self.lost_told = lost;
         }
         let is_last = self.stops && !is_more;
@@ -209,6 +213,15 @@ impl Writer {
             self.recorder.stopped(wall_clock(), lines);
         }
         is_last
+    }
+
+    /// Takes what the gate has counted.
+    fn summarize(&mut self, is_end: bool, lines: &mut Vec<u8>) {
+        let time = wall_clock();
+        let summaries = locked(&self.post.gate).summaries(time, is_end);
+        for summary in &summaries {
+            self.recorder.summary(time, summary, lines);
+        }
     }
 
     /// Puts lines on stable storage. After an error, all of them are written again to the same place.

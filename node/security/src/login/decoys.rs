@@ -3,18 +3,26 @@
 use flowstone_metadata::Image;
 use flowstone_tls::delegation::SecretKey;
 use flowstone_tls::scram::Decoys;
+use flowstone_types::Uuid;
 use std::fmt;
 use std::sync::{Arc, Mutex};
 
-/// The decoys of one mechanism, and an image with only the credentials that they were made for.
+/// The decoys of one mechanism, with the credentials and the directory id that they were made for.
 #[derive(Default)]
-pub struct LastDecoys(Mutex<Option<(Image, Arc<Decoys>)>>);
+pub struct LastDecoys(Mutex<Option<Made>>);
+
+struct Made {
+    /// An image with only the credentials.
+    credentials: Image,
+    directory: Option<Uuid>,
+    decoys: Arc<Decoys>,
+}
 
 impl LastDecoys {
     /// The decoys for the mechanism with this number. They are made again when credentials have changed.
     ///
-    /// Their secret is the same on all nodes, and stays when users change: the cluster id, which a client is told only after its
-    /// login, and the key of delegation tokens if there is one.
+    /// Their secret is the same on all nodes, and stays when users change. It is the key of delegation tokens if there is one.
+    /// Otherwise it is a directory id of the first broker: that is random, and clients are not told it, as they are the cluster id.
     pub fn of(
         &self,
         image: &Image,
@@ -23,16 +31,23 @@ impl LastDecoys {
         key: Option<&SecretKey>,
     ) -> Arc<Decoys> {
         let mut last = self.0.lock().expect("no shard panics and lives");
-        if let Some((_, decoys)) = last.as_ref().filter(|(of, _)| of.scram.ptr_eq(&image.scram)) {
-            return Arc::clone(decoys);
+        let directory = image.brokers.values().find_map(|broker| broker.log_dirs.first().copied());
+        if let Some(made) = &*last
+            && made.credentials.scram.ptr_eq(&image.scram)
+            && made.directory == directory
+        {
+            return Arc::clone(&made.decoys);
         }
-        let secret = format!("unknown users of {cluster_id}");
+        let secret = match directory.filter(|_| key.is_none()) {
+            Some(directory) => format!("unknown users of {cluster_id} {directory}"),
+            None => format!("unknown users of {cluster_id}"),
+        };
         let secret = key.map_or_else(|| secret.as_bytes().to_vec(), |key| key.hmac(&secret));
         let known = image.scram.values().filter(|known| known.mechanism == mechanism);
         let known = known.map(|known| (&known.salt[..], known.iterations.unsigned_abs()));
         let decoys = Arc::new(Decoys::new(secret, known));
         let credentials = Image { scram: image.scram.clone(), ..Image::default() };
-        *last = Some((credentials, Arc::clone(&decoys)));
+        *last = Some(Made { credentials, directory, decoys: Arc::clone(&decoys) });
         decoys
     }
 }

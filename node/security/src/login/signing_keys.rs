@@ -145,11 +145,14 @@ impl SigningKeys {
         };
         let keys = KeySet::parse(&bytes).map_err(anyhow::Error::msg)?;
         let is_empty = keys.is_empty();
+        for why in keys.dropped.iter().filter(|why| !self.state().keys.dropped.contains(why)) {
+            warn!("OAuth: {why}");
+        }
         // Also if there are none: the provider has withdrawn the old ones.
         let end = |expiry: Duration| Timestamp(wall_clock().0 + expiry.as_millis() as i64);
         let mut state = self.state();
         (state.keys, state.end) = (Arc::new(keys), self.times.expiry.map(end));
-        ensure!(!is_empty, "it has no key for signatures by RSA, P-256, P-384 or Ed25519");
+        ensure!(!is_empty, "it has no key for signatures by RSA, P-256, P-384, P-521 or Ed25519");
         Ok(())
     }
 

@@ -33,13 +33,16 @@ impl Source {
             return Ok(None);
         }
         let config = config.clone();
-        let read = move || {
-            Self::read(&config).map_err(|why| anyhow!(config.without_secrets(format!("{why:#}"))))
-        };
-        offload(read).await.map(Some)
+        offload(move || Self::read(&config)).await
     }
 
-    fn read(config: &Config) -> anyhow::Result<Self> {
+    /// The same outside a shard.
+    pub(crate) fn read(config: &Config) -> anyhow::Result<Option<Self>> {
+        let read = config.settings.has_policy().then(|| Self::of(config)).transpose();
+        read.map_err(|why| anyhow!(config.without_secrets(format!("{why:#}"))))
+    }
+
+    fn of(config: &Config) -> anyhow::Result<Self> {
         let settings = &config.settings;
         let Some(url) = &settings.opa_url else {
             let path = settings.opa_policy_path.as_deref().unwrap_or_default().into();

@@ -3,14 +3,16 @@
 use anyhow::{Context, anyhow};
 use flowstone_base::node::ListenerPlan;
 use flowstone_config::{Config, Endpoint, List, METRICS_LISTENER, SecurityProtocol, Value};
+use flowstone_host::read_regular_file;
 use flowstone_runtime::{offload, wall_clock};
-use flowstone_tls::{ClientTls, PrincipalRules, ServerTls, Settings, SettingsError, cas_of_host};
+use flowstone_tls::{
+    ClientTls, PrincipalRules, Refusal, ServerTls, Settings, SettingsError, cas_of_host,
+};
 use flowstone_types::Timestamp;
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
-use std::fs::File;
 use std::hash::{DefaultHasher, Hash, Hasher};
-use std::io::{self, Read};
+use std::io;
 use std::sync::Arc;
 
 /// An empty value of this key has a meaning: host names are not checked.
@@ -76,8 +78,8 @@ impl Loaded {
         (self.values, &self.files) == (other.values, &other.files)
     }
 
-    /// Returns an error if the node cannot start with this: if a listener has failed, or if the certificate of a listener for
-    /// nodes has expired. It names the key and says what to do. As in Kafka, an expired certificate for clients is no reason
+    /// Returns an error if the node cannot start with this: if a listener has failed, if the certificate of a listener for
+    /// nodes has expired, or if the broker could not replicate. It names the key and says what to do. As in Kafka, an expired certificate for clients is no reason
     /// to stop the others.
     pub fn whole(self, config: &Config) -> anyhow::Result<Self> {
         let is_for_nodes = |entrance: &&Entrance| {
@@ -88,7 +90,23 @@ impl Loaded {
         let of_nodes = self.entrances.iter().filter(is_for_nodes);
         let expired = of_nodes.filter_map(|entrance| entrance.expired.as_ref());
         let why = self.failures.values().chain(expired).next().cloned();
-        why.map_or(Ok(self), |why| Err(anyhow!(why)))
+        why.or_else(|| self.why_no_replication(config)).map_or(Ok(self), |why| Err(anyhow!(why)))
+    }
+
+    /// Tries a handshake of this broker with itself, as Kafka does at its start. As there, the host name does not count.
+    fn why_no_replication(&self, config: &Config) -> Option<String> {
+        let listener = &config.inter_broker_listener;
+        let entrance = self.of(listener).filter(|_| config.has_peer_brokers())?;
+        let advertised = config.advertised.iter().find(|it| it.listener == *listener);
+        let host = advertised.and_then(|it| it.host.as_deref()).unwrap_or("localhost");
+        let why = match self.to_brokers.as_ref()?.as_ref().map(|it| it.check(&entrance.tls, host)) {
+            Ok(Ok(()) | Err(Refusal::WrongName(_))) => return None,
+            Ok(Err(why)) => why.to_string(),
+            Err(why) => why.clone(),
+        };
+        Some(format!(
+            "this broker cannot connect to other brokers with the TLS settings of listener {listener}: {why}"
+        ))
     }
 
     /// Whether the certificate of a listener has expired.
@@ -137,7 +155,12 @@ impl Loaded {
 /// Reads all stores.
 pub async fn load(config: &Config) -> Loaded {
     let config = config.clone();
-    offload(move || Loading::new(&config).run()).await
+    offload(move || load_blocking(&config)).await
+}
+
+/// The same outside a shard.
+pub(super) fn load_blocking(config: &Config) -> Loaded {
+    Loading::new(config).run()
 }
 
 /// Reads the same files again, without using them.
@@ -150,18 +173,9 @@ pub async fn look(files: &Files) -> Files {
     offload(move || paths.into_iter().map(look).collect()).await
 }
 
-/// Reads a file. Anything else, such as a device or a pipe, may have no end.
+/// Reads a store.
 pub fn read_file(path: &str) -> io::Result<Vec<u8>> {
-    if !std::fs::metadata(path)?.is_file() {
-        return Err(io::Error::other("it is not a regular file"));
-    }
-    let mut content = Vec::new();
-    File::open(path)?.take(FILE_BYTES_MAX + 1).read_to_end(&mut content)?;
-    if content.len() as u64 > FILE_BYTES_MAX {
-        let why = format!("it has more than {} MiB", FILE_BYTES_MAX >> 20);
-        return Err(io::Error::new(io::ErrorKind::FileTooLarge, why));
-    }
-    Ok(content)
+    read_regular_file(path, FILE_BYTES_MAX)
 }
 
 fn hash(value: &impl Hash) -> u64 {

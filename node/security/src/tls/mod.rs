@@ -33,8 +33,6 @@ pub struct Tls {
     pub loaded: RefCell<Loaded>,
     /// Whether the stores must be read again. The shard that accepts connections does that.
     pub is_outdated: Cell<bool>,
-    /// That was so at any time since the start.
-    pub was_outdated: Cell<bool>,
 }
 
 impl Tls {
@@ -72,7 +70,6 @@ impl Tls {
     /// A config of this broker was set: it may name other stores, or the same ones with other content.
     pub fn outdate(&self) {
         self.is_outdated.set(true);
-        self.was_outdated.set(true);
     }
 
     /// When the certificate of each listener ends.

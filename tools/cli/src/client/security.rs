@@ -8,7 +8,9 @@ use std::path::Path;
 use std::rc::Rc;
 use std::time::{SystemTime, UNIX_EPOCH};
 
-use flowstone_config::{SecurityProtocol, hide, properties, resolve_references};
+use flowstone_config::{
+    JaasFile, SaslMechanism, SecurityProtocol, hide, properties, resolve_references,
+};
 use flowstone_tls::credentials::{self, Conversation, Credentials};
 use flowstone_tls::oauth::Token;
 use flowstone_tls::{ClientTls, Settings, cas_of_host, jaas};
@@ -106,10 +108,24 @@ impl Security {
 /// Reads `sasl.mechanism` and `sasl.jaas.config`.
 fn account(settings: &Settings<'_>, cas: &str) -> Result<Credentials, String> {
     let value = settings.value;
-    let name = value("sasl.mechanism").unwrap_or_else(|| "GSSAPI".to_owned());
-    let line = value("sasl.jaas.config").ok_or("sasl.jaas.config is missing")?;
-    let module = jaas::parse(&line).map_err(|error| error.to_string())?;
-    Credentials::new(&name, &module, settings, cas)
+    let named = value("sasl.mechanism");
+    let name = named.as_deref().unwrap_or("GSSAPI");
+    let line = match (value("sasl.jaas.config"), JaasFile::path_in_environment(OUTSIDE)) {
+        (None, Some(path)) => {
+            let file = JaasFile::read(&path, OUTSIDE)?;
+            SaslMechanism::named(name).and_then(|it| file.of_client(it)).map(str::to_owned)
+        }
+        (line, _) => line,
+    };
+    let module = jaas::parse(&line.ok_or("sasl.jaas.config is missing")?)
+        .map_err(|error| error.to_string())?;
+    if named.is_none() && module.name != SaslMechanism::Gssapi.module() {
+        return Err(format!(
+            "sasl.mechanism is missing; its default GSSAPI does not fit {}",
+            module.name
+        ));
+    }
+    Credentials::new(name, &module, settings, cas)
 }
 
 fn clock() -> Timestamp {
@@ -127,6 +143,16 @@ mod tests {
         let security = Security::read(&path);
         fs::remove_file(path).unwrap();
         security
+    }
+
+    #[test]
+    fn a_missing_mechanism_is_named() {
+        let text = format!(
+            "security.protocol=SASL_PLAINTEXT\nsasl.jaas.config={} required username=a password=b;",
+            SaslMechanism::Plain.module()
+        );
+        let why = read("no-mechanism", &text).err().unwrap().to_string();
+        assert!(why.contains("sasl.mechanism is missing"), "{why}");
     }
 
     #[test]

@@ -72,7 +72,7 @@ pub struct Format {
     add_scram: Vec<String>,
 }
 
-/// Say what a node's log directories hold.
+/// Say what a node's log directories hold, and check its configuration as a start does.
 #[derive(Args, Debug)]
 #[command(after_help = INFO_EXAMPLES)]
 pub struct Info {
@@ -278,11 +278,17 @@ impl Info {
             "encrypted",
         ]);
         let mut problems = 0;
-        for Directory { path, meta, problem } in examine(&config) {
-            problems += usize::from(problem.is_some());
+        let needs_encryption =
+            config.settings.data_encryption == flowstone_config::DataEncryption::Required;
+        for Directory { path, meta, mut problem } in examine(&config) {
             let absolute = std::path::absolute(&path)?.display().to_string();
             // Nothing where the kernel does not tell.
             let encrypted = is_dir_encrypted(&Root(PathBuf::from("/")), &absolute).ok();
+            if needs_encryption && encrypted != Some(true) {
+                let why = "is not known to be on an encrypted disk, and flowstone.data.encryption=required";
+                problem.get_or_insert_with(|| why.to_owned());
+            }
+            problems += usize::from(problem.is_some());
             table.push([
                 json!(path.display().to_string()),
                 json!(meta.as_ref().map(|meta| &meta.cluster_id)),
@@ -293,6 +299,11 @@ impl Info {
             ]);
         }
         table.print(common.json)?;
+        let cpus = config.settings.cpus.as_deref();
+        cpus.map(flowstone_host::parse_cpus).transpose().map_err(anyhow::Error::msg)?;
+        for warning in flowstone_security::check(&config)? {
+            eprintln!("flowstone: TLS: {warning}");
+        }
         match problems {
             0 => Ok(()),
             count => bail!(
@@ -388,7 +399,8 @@ fn own_host_name() -> String {
 }
 
 fn cluster_id(text: &str) -> Result<String, String> {
-    let valid = |c: char| c.is_ascii_alphanumeric() || matches!(c, '-' | '_');
+    let valid =
+        |c: char| c.is_ascii_alphanumeric() || matches!(c, '-' | '_' | '=' | '+' | '/' | '.');
     if text.is_empty() || !text.chars().all(valid) {
         return Err(
             "expected an id such as MkU3OEVBNTcwNTJENDM2Qg: `flowstone random-uuid` makes one"
@@ -471,6 +483,7 @@ mod tests {
             assert!(check(bad, DYNAMIC).is_err(), "{bad}");
         }
         assert!(cluster_id("a b").is_err() && cluster_id("").is_err());
+        assert!(cluster_id("MkU3OEVBNTcwNTJENDM2Qg==").is_ok());
         assert!(cluster_id("AAAAAAAAAAAAAAAAAAAAAA").is_err());
     }
 }

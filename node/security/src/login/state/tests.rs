@@ -152,6 +152,16 @@ fn the_salt_of_an_unknown_user_depends_on_the_cluster_and_on_no_password() {
     anna.server_key = vec![7; 64].into();
     image.apply(anna.clone().into(), &mut Delta::default()).unwrap();
     assert_eq!(salt(&method, &image, "a"), before);
+    let (mechanism, decoys) = (scram::Mechanism::Sha512, LastDecoys::default());
+    let keyless =
+        Method::Scram(Box::new(Scram { mechanism, nodes: None, secret_key: None, decoys }));
+    let of_cluster_id = salt(&keyless, &image, "a");
+    let log_dirs = vec![flowstone_types::Uuid(1 << 100)];
+    let broker =
+        flowstone_metadata::records::RegisterBrokerRecord { log_dirs, ..Default::default() };
+    image.apply(broker.into(), &mut Delta::default()).unwrap();
+    assert_ne!(salt(&keyless, &image, "a"), of_cluster_id, "the cluster id is not enough");
+    assert_eq!(salt(&method, &image, "a"), before, "a key is enough");
     anna.iterations = 8192;
     image.apply(anna.into(), &mut Delta::default()).unwrap();
     assert!(salt(&method, &image, "a").ends_with(",i=8192"));

@@ -1,0 +1,98 @@
+//! The checks of the security settings that a start makes, for `flowstone info`.
+
+use crate::login::accounts::Accounts;
+use crate::login::settings::Logins;
+use crate::policy::source::Source;
+use crate::tls::stored::{self, Caller};
+use flowstone_config::Config;
+use futures_lite::future::block_on;
+
+/// Reads all stores, JAAS lines and policies, and fails where a start would. Returns the warnings about TLS. It blocks, and
+/// contacts no other server.
+pub fn check(config: &Config) -> anyhow::Result<Vec<String>> {
+    let tls = block_on(stored::load_for_start(config, Caller::Tool))?;
+    Accounts::new(config)?;
+    Source::read(config)?;
+    for endpoint in config.listeners.iter().chain(&config.controller_listeners) {
+        Logins::of_listener(config, &endpoint.listener)?;
+    }
+    Ok(tls.warnings)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use flowstone_config::File;
+
+    const PATHS: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../../tls/tests/golden/paths");
+    const WITH_CONTROLLER: &str = "process.roles=broker,controller\nnode.id=9\nlisteners=A://localhost:9092,CONTROLLER://:9093";
+
+    /// Why a broker with these lines does not start. Empty if it starts.
+    fn refusal(protocol: &str, lines: &str) -> String {
+        let text = format!(
+            "process.roles=broker\nnode.id=1\ncontroller.quorum.voters=9@h:9093\nlisteners=A://localhost:9092\n\
+             controller.listener.names=CONTROLLER\ninter.broker.listener.name=A\nlog.dirs={PATHS}/none\n\
+             listener.security.protocol.map=A:{protocol},CONTROLLER:PLAINTEXT\n{lines}"
+        );
+        let config = Config::load(Some(File { name: "f", bytes: text.as_bytes() }), &[]).unwrap();
+        check(&config.config).err().map(|why| format!("{why:#}")).unwrap_or_default()
+    }
+
+    fn tls(identity: &str, more: &str) -> String {
+        let pem = std::fs::read_to_string(format!("{PATHS}/{identity}.pem")).unwrap();
+        let pem = pem.replace("TEST KEY", "PRIVATE KEY").replace('\n', " ");
+        let keys = format!("ssl.keystore.key={pem}\nssl.keystore.certificate.chain={pem}");
+        refusal("SSL", &format!("{keys}\nssl.truststore.location={PATHS}/root.crt\n{more}"))
+    }
+
+    #[test]
+    fn a_broker_without_credentials_for_other_brokers_is_refused() {
+        let scram = "sasl.enabled.mechanisms=SCRAM-SHA-512\nsasl.mechanism.inter.broker.protocol=SCRAM-SHA-512";
+        let why = refusal("SASL_PLAINTEXT", scram);
+        assert!(why.contains("listener.name.a.scram-sha-512.sasl.jaas.config is missing"), "{why}");
+        assert_eq!(refusal("SASL_PLAINTEXT", &format!("{scram}\n{WITH_CONTROLLER}")), "");
+    }
+
+    #[test]
+    fn the_only_broker_may_have_a_jaas_line_without_credentials() {
+        let plain = "sasl.enabled.mechanisms=PLAIN\nsasl.mechanism.inter.broker.protocol=PLAIN\n\
+                     listener.name.a.plain.sasl.jaas.config=org.apache.kafka.common.security.plain.PlainLoginModule required user_a=b;";
+        let why = |replicas| {
+            refusal(
+                "SASL_PLAINTEXT",
+                &format!("{plain}\noffsets.topic.replication.factor={replicas}"),
+            )
+        };
+        assert_eq!(why(1), "");
+        assert!(why(3).contains("cannot authenticate to other brokers"), "{}", why(3));
+    }
+
+    #[test]
+    fn tls_settings_are_checked() {
+        assert_eq!(tls("plain", ""), "");
+        for (identity, more, cause) in [
+            (
+                "plain",
+                "ssl.cipher.suites=TLS_ECDHE_RSA_WITH_AES_256_CBC_SHA384",
+                "ssl.cipher.suites: ",
+            ),
+            ("plain", "ssl.principal.mapping.rules=RULE:(/a/", "ssl.principal.mapping.rules: "),
+            ("short-key", "", "the private key is not supported"),
+        ] {
+            assert!(tls(identity, more).contains(cause), "{}", tls(identity, more));
+        }
+    }
+
+    /// Kafka's `SslFactory` tries the same handshake.
+    #[test]
+    fn a_broker_that_other_brokers_would_refuse_is_refused() {
+        let mutual = "ssl.client.auth=required";
+        let why = tls("server-only", mutual);
+        assert!(
+            why.contains("cannot connect to other brokers") && why.contains("clientAuth"),
+            "{why}"
+        );
+        assert_eq!(tls("server-only", &format!("{mutual}\n{WITH_CONTROLLER}")), "");
+        assert_eq!(tls("plain", "advertised.listeners=A://other:9092"), "", "only a warning");
+    }
+}
