@@ -1,6 +1,9 @@
 //! The effect of each record on the image.
 //!
-//! Invariant: a refused record does not change the image.
+//! Invariants:
+//!
+//! - A refused record does not change the image.
+//! - No record is refused that Apache Kafka can write and apply. A refusal ends all nodes, and again at each start.
 
 use crate::delta::Delta;
 use crate::features::{KRAFT_VERSION, METADATA_VERSION, MetadataVersion};
@@ -32,9 +35,7 @@ impl Image {
             }
             R::UnregisterBrokerRecord(record) => {
                 let id = NodeId(record.broker_id);
-                self.broker_mut(id, record.broker_epoch)?;
-                self.brokers.remove(&id);
-                delta.brokers.insert(id);
+                delta.brokers.extend(self.brokers.remove(&id).map(|_| id));
                 Ok(())
             }
             R::FenceBrokerRecord(record) => self.fence(record.id, record.epoch, true, delta),
@@ -51,21 +52,19 @@ impl Image {
             R::PartitionChangeRecord(record) => self.partition_change(*record, delta),
             R::RemoveTopicRecord(record) => self.remove_topic(record.topic_id, delta),
             R::ClearElrRecord(record) => self.clear_elr(&record.topic_name, delta),
-            R::ConfigRecord(record) => self.config_record(*record, delta),
+            R::ConfigRecord(record) => {
+                self.config_record(*record, delta);
+                Ok(())
+            }
             R::ClientQuotaRecord(record) => {
                 self.client_quota(*record);
                 delta.client_quotas = true;
                 Ok(())
             }
             R::ProducerIdsRecord(record) => {
-                if record.next_producer_id <= self.next_producer_id {
-                    return Err(ReplayError::ProducerIdsGoBack {
-                        next: record.next_producer_id,
-                        before: self.next_producer_id,
-                    });
-                }
-                self.next_producer_id = record.next_producer_id;
-                delta.producer_ids = true;
+                // The next id never goes back, or an id would be handed out twice.
+                delta.producer_ids |= record.next_producer_id > self.next_producer_id;
+                self.next_producer_id = self.next_producer_id.max(record.next_producer_id);
                 Ok(())
             }
             R::AccessControlEntryRecord(record) => {
@@ -74,8 +73,7 @@ impl Image {
                 Ok(())
             }
             R::RemoveAccessControlEntryRecord(record) => {
-                self.acls.remove(&record.id).ok_or(ReplayError::UnknownAcl(record.id))?;
-                delta.acls = true;
+                delta.acls |= self.acls.remove(&record.id).is_some();
                 Ok(())
             }
             R::UserScramCredentialRecord(record) => {
@@ -84,9 +82,7 @@ impl Image {
                 Ok(())
             }
             R::RemoveUserScramCredentialRecord(record) => {
-                let key = (record.mechanism, record.name);
-                self.scram.remove(&key).ok_or(ReplayError::UnknownScramCredential(key.1))?;
-                delta.scram = true;
+                delta.scram |= self.scram.remove(&(record.mechanism, record.name)).is_some();
                 Ok(())
             }
             R::DelegationTokenRecord(record) => {
@@ -95,9 +91,8 @@ impl Image {
                 Ok(())
             }
             R::RemoveDelegationTokenRecord(record) => {
-                let removed = self.delegation_tokens.remove(&record.token_id);
-                removed.ok_or(ReplayError::UnknownDelegationToken(record.token_id))?;
-                delta.delegation_tokens = true;
+                delta.delegation_tokens |=
+                    self.delegation_tokens.remove(&record.token_id).is_some();
                 Ok(())
             }
             R::NoOpRecord(_)
@@ -190,6 +185,7 @@ impl Image {
 
     fn topic(&mut self, record: &TopicRecord, delta: &mut Delta) -> Result<(), ReplayError> {
         let id = record.topic_id;
+        // Kafka's controller refuses such a record too.
         if self.topics.with_id(id).is_some() || self.topics.named(&record.name).is_some() {
             return Err(ReplayError::TopicExists { id, name: record.name.clone() });
         }
@@ -203,12 +199,13 @@ impl Image {
         let id = PartitionId { topic: record.topic_id, index: record.partition_id };
         let partition = partition_from(record)?;
         let topic = self.topics.topic_mut(id.topic).ok_or(ReplayError::UnknownTopic(id.topic))?;
-        // Controllers and snapshots write the partitions of a topic in order, from 0 on.
+        // A topic has no gaps. Snapshots and transactions hold back partitions that come early.
         let count = topic.partitions.len();
-        if id.index as usize != count {
-            return Err(ReplayError::PartitionOutOfOrder { id, count });
+        match usize::try_from(id.index) {
+            Ok(index) if index == count => topic.partitions.push_back(Arc::new(partition)),
+            Ok(index) if index < count => drop(topic.partitions.set(index, Arc::new(partition))),
+            _ => return Err(ReplayError::PartitionOutOfOrder { id, count }),
         }
-        topic.partitions.push_back(Arc::new(partition));
         delta.partitions.insert((id.topic, id.index));
         Ok(())
     }
@@ -262,16 +259,9 @@ impl Image {
         Ok(())
     }
 
-    fn config_record(
-        &mut self,
-        record: ConfigRecord,
-        delta: &mut Delta,
-    ) -> Result<(), ReplayError> {
-        let kind =
-            ResourceKind::from_number(record.resource_type).ok_or(ReplayError::BadValue {
-                field: "ConfigRecord.resource_type",
-                value: record.resource_type.into(),
-            })?;
+    fn config_record(&mut self, record: ConfigRecord, delta: &mut Delta) {
+        // Resources of other types have no configs that a broker uses.
+        let Some(kind) = ResourceKind::from_number(record.resource_type) else { return };
         let resource = ConfigResource { kind, name: record.resource_name };
         let mut configs = self.configs.get(&resource).cloned().unwrap_or_default();
         match record.value {
@@ -288,7 +278,6 @@ impl Image {
             self.configs.insert(resource.clone(), configs);
         }
         delta.configs.insert(resource);
-        Ok(())
     }
 
     fn client_quota(&mut self, record: ClientQuotaRecord) {
@@ -356,15 +345,22 @@ impl Partition {
     /// also increases the leader epoch.
     pub fn changed(&self, change: PartitionChangeRecord) -> Result<Self, ReplayError> {
         let mut after = self.clone();
+        let has_replicas = change.replicas.is_some();
         if let Some(replicas) = change.replicas {
             after.replicas = nodes(replicas);
         }
-        if let Some(told) = change.directories {
-            after.directories = directories(told, after.replicas.len())?;
-        } else if after.directories.len() != after.replicas.len() {
-            let known = after.directories.iter().copied().filter(|id| !id.is_zero()).collect();
-            // Before 3.7-IV2, all are zero.
-            after.directories = directories(known, after.replicas.len())?;
+        match change.directories.map(|told| directories(told, after.replicas.len())) {
+            Some(Ok(told)) => after.directories = told,
+            // Kafka compares the two counts only within one record.
+            Some(Err(error)) if has_replicas => return Err(error),
+            _ if after.directories.len() == after.replicas.len() => {}
+            _ => {
+                let known = |node: &NodeId| {
+                    let place = self.replicas.iter().position(|replica| replica == node);
+                    place.map_or(Uuid::ZERO, |place| self.directories[place])
+                };
+                after.directories = after.replicas.iter().map(known).collect();
+            }
         }
         let lists = [
             (change.isr, &mut after.isr),

@@ -7,6 +7,8 @@
 use crate::delta::Delta;
 use crate::image::Image;
 use crate::record::MetadataRecord;
+use crate::records::PartitionRecord;
+use alloc::collections::BTreeMap;
 use alloc::string::String;
 use flowstone_types::{NodeId, PartitionId, Uuid};
 
@@ -18,6 +20,8 @@ pub struct Replay {
     delta: Delta,
     /// The image and delta from before the open transaction.
     before: Option<(Image, Delta)>,
+    /// Partitions of the open transaction that have come before one with a lower index. They are applied at its end.
+    early: BTreeMap<(Uuid, i32), PartitionRecord>,
 }
 
 impl Replay {
@@ -37,14 +41,27 @@ impl Replay {
                 Ok(())
             }
             MetadataRecord::EndTransactionRecord(_) => {
+                for record in core::mem::take(&mut self.early).into_values() {
+                    self.image.apply(record.into(), &mut self.delta)?;
+                }
                 self.before.take().map(drop).ok_or(ReplayError::NoTransaction)
             }
             MetadataRecord::AbortTransactionRecord(_) => {
                 (self.image, self.delta) = self.before.take().ok_or(ReplayError::NoTransaction)?;
+                self.early.clear();
+                Ok(())
+            }
+            MetadataRecord::PartitionRecord(record) if self.is_early(&record) => {
+                self.early.insert((record.topic_id, record.partition_id), *record);
                 Ok(())
             }
             other => self.image.apply(other, &mut self.delta),
         }
+    }
+
+    fn is_early(&self, record: &PartitionRecord) -> bool {
+        let count = || self.image.topics.with_id(record.topic_id).map(|it| it.partition_count());
+        self.in_transaction() && count().is_some_and(|count| record.partition_id > count as i32)
     }
 
     /// Whether a transaction is open. A new controller aborts it.
@@ -111,23 +128,6 @@ pub enum ReplayError {
         /// The number of replicas.
         replicas: usize,
     },
-    /// The producer ids were already allocated.
-    #[error("next producer id {next} is not beyond {before}")]
-    ProducerIdsGoBack {
-        /// The next id in the record.
-        next: i64,
-        /// The next id in the image.
-        before: i64,
-    },
-    /// There is no such ACL.
-    #[error("no ACL has the id {0:?}")]
-    UnknownAcl(Uuid),
-    /// There is no such credential.
-    #[error("user {0} has no such SCRAM credential")]
-    UnknownScramCredential(String),
-    /// There is no such token.
-    #[error("no delegation token has the id {0}")]
-    UnknownDelegationToken(String),
     /// The value is not valid for this field.
     #[error("{field} is {value}")]
     BadValue {

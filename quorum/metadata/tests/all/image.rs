@@ -170,23 +170,23 @@ fn clear_elr_clears_one_topic_or_all() {
 #[test]
 fn what_does_not_fit_is_refused() {
     let broker = RegisterBrokerRecord { broker_id: 1, broker_epoch: 5, ..Default::default() };
-    let ids = ProducerIdsRecord { next_producer_id: 1000, ..Default::default() };
-    let (image, _) = image([topic("t", T), partition(0), broker.into(), ids.clone().into()]);
+    let (image, _) = image([topic("t", T), partition(0), broker.into()]);
     assert!(matches!(refused(&image, topic("t", Uuid(9))), ReplayError::TopicExists { .. }));
     assert!(matches!(refused(&image, topic("u", T)), ReplayError::TopicExists { .. }));
     let out_of_order =
         ReplayError::PartitionOutOfOrder { id: PartitionId { topic: T, index: 2 }, count: 1 };
     assert_eq!(refused(&image, partition(2)), out_of_order);
-    assert!(matches!(refused(&image, partition(0)), ReplayError::PartitionOutOfOrder { .. }));
     let unknown = PartitionChangeRecord { partition_id: 7, ..change() };
     assert!(matches!(refused(&image, unknown), ReplayError::UnknownPartition(_)));
-    let narrow = PartitionChangeRecord { directories: Some(vec![T]), ..change() };
+    let narrow = PartitionChangeRecord {
+        replicas: Some(vec![1, 3]),
+        directories: Some(vec![T]),
+        ..change()
+    };
     assert_eq!(
         refused(&image, narrow),
         ReplayError::DirectoryCount { directories: 1, replicas: 2 }
     );
-    let next = ReplayError::ProducerIdsGoBack { next: 1000, before: 1000 };
-    assert_eq!(refused(&image, ids), next, "section 2.2: strictly increasing");
     let stale = BrokerRegistrationChangeRecord {
         broker_id: 1,
         broker_epoch: 4,
@@ -199,7 +199,7 @@ fn what_does_not_fit_is_refused() {
     ));
     let odd = BrokerRegistrationChangeRecord { broker_epoch: 5, fenced: 2, ..stale };
     assert!(matches!(refused(&image, odd), ReplayError::BadValue { value: 2, .. }));
-    let gone = UnregisterBrokerRecord { broker_id: 3, ..Default::default() };
+    let gone = FenceBrokerRecord { id: 3, ..Default::default() };
     assert_eq!(refused(&image, gone), ReplayError::UnknownBroker(NodeId(3)));
     let newer = FeatureLevelRecord {
         name: METADATA_VERSION.into(),
@@ -207,8 +207,61 @@ fn what_does_not_fit_is_refused() {
         ..Default::default()
     };
     assert_eq!(refused(&image, newer), ReplayError::UnknownMetadataVersion(31));
-    let kind = ConfigRecord { resource_type: 8, ..Default::default() };
-    assert!(matches!(refused(&image, kind), ReplayError::BadValue { value: 8, .. }));
+}
+
+/// Kafka's `*Delta` classes take these records. Its controller writes the first one if two clients expire a token at once.
+#[test]
+fn records_that_kafka_ignores_change_nothing() {
+    let ids = |next_producer_id| ProducerIdsRecord { next_producer_id, ..Default::default() };
+    let (before, _) = image([ids(2000).into()]);
+    let ignored: [MetadataRecord; 7] = [
+        RemoveDelegationTokenRecord { token_id: "gone".into(), ..Default::default() }.into(),
+        RemoveUserScramCredentialRecord { name: "gone".into(), ..Default::default() }.into(),
+        RemoveAccessControlEntryRecord { id: T, ..Default::default() }.into(),
+        UnregisterBrokerRecord { broker_id: 3, ..Default::default() }.into(),
+        ConfigRecord { resource_type: 8, value: Some("DEBUG".into()), ..Default::default() }.into(),
+        ids(2000).into(),
+        ids(1000).into(),
+    ];
+    for record in ignored {
+        let (mut after, mut delta) = (before.clone(), Delta::default());
+        assert_eq!(after.apply(record.clone(), &mut delta), Ok(()), "{record:?}");
+        assert_eq!((&after, delta), (&before, Delta::default()), "{record:?}");
+    }
+}
+
+/// `ClusterDelta` ignores the epoch of an unregistration. `TopicDelta` replaces a partition, and counts directories only against
+/// the replicas of the same record.
+#[test]
+fn records_that_kafka_applies_are_applied() {
+    let broker = RegisterBrokerRecord { broker_id: 1, broker_epoch: 5, ..Default::default() };
+    let gone = UnregisterBrokerRecord { broker_id: 1, broker_epoch: 4, ..Default::default() };
+    assert!(image([broker.into(), gone.into()]).0.brokers.is_empty());
+    let led = PartitionChangeRecord { leader: 2, ..change() };
+    let replaced = image([topic("t", T), partition(0), led.into(), partition(0)]);
+    assert_eq!(replaced, image([topic("t", T), partition(0)]));
+    let moved = PartitionChangeRecord { replicas: Some(vec![3, 2, 4]), ..change() };
+    let (moved, _) = image([topic("t", T), partition(0), moved.into()]);
+    assert_eq!(
+        *moved.topics.partition(P0).unwrap().directories,
+        [Uuid::ZERO, Uuid(101), Uuid::ZERO]
+    );
+}
+
+/// Kafka's migration from ZooKeeper writes the partitions of a topic in the order of a hash map.
+#[test]
+fn a_transaction_has_the_partitions_in_any_order() {
+    let replay = |indexes: &[i32]| {
+        let mut replay = Replay::default();
+        replay.apply(BeginTransactionRecord::default().into())?;
+        replay.apply(topic("t", T))?;
+        indexes.iter().try_for_each(|index| replay.apply(partition(*index)))?;
+        replay.apply(EndTransactionRecord::default().into())?;
+        Ok(replay.publish().unwrap())
+    };
+    let sorted = image([topic("t", T), partition(0), partition(1), partition(2)]);
+    assert_eq!(replay(&[2, 0, 1]), Ok(sorted));
+    assert!(matches!(replay(&[2, 0]), Err(ReplayError::PartitionOutOfOrder { .. })));
 }
 
 /// KIP-868: readers see a transaction whole, or not at all.
