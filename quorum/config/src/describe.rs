@@ -12,6 +12,13 @@ use alloc::collections::BTreeSet;
 use alloc::string::String;
 use alloc::vec::Vec;
 
+/// Kafka has these keys only as dynamic configs, and lists them only while they are set.
+const ONLY_DYNAMIC: [&str; 3] = [
+    "leader.replication.throttled.rate",
+    "follower.replication.throttled.rate",
+    "replica.alter.log.dirs.io.max.bytes.per.second",
+];
+
 /// A config in the form of `DescribeConfigs`.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Described {
@@ -66,6 +73,8 @@ impl Config {
     pub fn describe_broker(&self) -> Vec<Described> {
         let keys = server_keys().filter(|key| key.treatment != Treatment::Internal);
         let known = keys.map(|key| self.describe_server(key, |_| true));
+        let known =
+            known.filter(|it| it.source != Source::Default || !ONLY_DYNAMIC.contains(&&*it.name));
         let dynamic = self.layers.dynamic_broker.keys().chain(self.layers.dynamic_default.keys());
         let of_listeners = self.layers.fixed.keys().filter(|name| listener_key(name).is_some());
         let others: BTreeSet<&String> =

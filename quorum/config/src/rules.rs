@@ -42,8 +42,14 @@ pub(crate) fn check(settings: &Settings, layers: &Layers, is_dev: bool) -> Resul
         controller: settings.process_roles.0.iter().any(|role| role == "controller"),
     };
     let (static_voters, bootstrap_servers) = quorum(settings, roles, &mut found);
-    let Network { listeners, controller_listeners, advertised, inter_broker_listener, protocols } =
-        network(settings, roles, layers, &mut found);
+    let Network {
+        listeners,
+        controller_listeners,
+        mut advertised,
+        inter_broker_listener,
+        protocols,
+    } = network(settings, roles, layers, &mut found);
+    advertise_wildcards(settings, &controller_listeners, &static_voters, &mut advertised);
     let connections_per_ip = connections(settings, layers, &mut found);
     logs(settings, layers, &mut found);
     replication(layers, &mut found);
@@ -555,6 +561,33 @@ fn advertised(
     advertised
 }
 
+/// Adds an address for each controller listener that binds all interfaces and is not in `advertised.listeners`. As in Kafka, the
+/// first listener has this node's address in `controller.quorum.voters`. Otherwise it is the name of the host.
+fn advertise_wildcards(
+    settings: &Settings,
+    controller_listeners: &[Endpoint],
+    voters: &[(i32, String, u16)],
+    advertised: &mut Vec<Endpoint>,
+) {
+    let is_wildcard =
+        |host: &str| host.parse().is_ok_and(|ip: core::net::IpAddr| ip.is_unspecified());
+    let first = settings.controller_listener_names.0.first();
+    let as_voter =
+        voters.iter().find(|(id, host, _)| *id == settings.node_id && !is_wildcard(host));
+    for own in controller_listeners {
+        let is_advertised = advertised.iter().any(|told| told.listener == own.listener);
+        if is_advertised || !own.host.as_deref().is_none_or(is_wildcard) {
+            continue;
+        }
+        let is_first = first.is_some_and(|first| first.trim().eq_ignore_ascii_case(&own.listener));
+        let (host, port) = match as_voter.filter(|_| is_first) {
+            Some((_, host, port)) => (Some(host.clone()), *port),
+            None => (None, own.port),
+        };
+        advertised.push(Endpoint { listener: own.listener.clone(), host, port });
+    }
+}
+
 fn connections(settings: &Settings, layers: &Layers, found: &mut Found) -> Vec<(String, i32)> {
     let all = "max.connections";
     let in_file = layers.fixed.get(all).and_then(|text| i32::parse(text.trim()));
@@ -681,6 +714,37 @@ log.retention.check.interval.ms=300000
         assert_eq!(config.metadata_dir, config.data_dirs[0]);
         assert_eq!(warnings.len(), 1, "{warnings:?}");
         assert!(warnings[0].contains("num.io.threads"), "{warnings:?}");
+    }
+
+    /// `KafkaConfig.effectiveAdvertisedControllerListeners`.
+    #[test]
+    fn a_controller_on_all_interfaces_advertises_its_address_as_a_voter() {
+        let advertised = |listener: &str, voters: &str| {
+            let listeners = format!("listeners=PLAINTEXT://:9092,CONTROLLER://{listener}");
+            let voters = format!("controller.quorum.voters={voters}");
+            let set = [&*listeners, &*voters, "advertised.listeners=PLAINTEXT://b1:9092"];
+            let config = load(&set).unwrap().config;
+            let told = config.advertised.iter().find(|told| told.listener == "CONTROLLER");
+            let told = told.unwrap_or(&config.controller_listeners[0]);
+            (told.host.clone().unwrap_or_default(), told.port)
+        };
+        for wildcard in ["0.0.0.0:9093", ":9093", "[::]:9093"] {
+            assert_eq!(advertised(wildcard, "2@c2:1,1@c1:19093"), ("c1".to_owned(), 19093));
+            assert_eq!(advertised(wildcard, ""), (String::new(), 9093), "the name of the host");
+        }
+        assert_eq!(advertised("h:9093", "1@c1:19093"), ("h".to_owned(), 9093));
+    }
+
+    /// Cruise Control deletes the throttles after a reassignment, and waits until they have no value.
+    #[test]
+    fn replication_throttles_are_described_only_while_they_are_set() {
+        let key = "leader.replication.throttled.rate";
+        let is_listed = |config: &Config| config.describe_broker().iter().any(|it| it.name == key);
+        let config = load(&[]).unwrap().config;
+        assert!(!is_listed(&config));
+        let set = crate::Overrides::from([(key.to_owned(), "7".to_owned())]);
+        assert!(is_listed(&config.with_dynamic(None, Some(&set)).0));
+        assert!(is_listed(&config.with_dynamic(Some(&set), None).0));
     }
 
     #[test]

@@ -91,9 +91,7 @@ async fn read<R: Resource>(
     for resource in resources {
         let (kind, name) = resource.named();
         let mut asked = config_resource::check(permissions, AclOperation::AlterConfigs, kind, name)
-            .and_then(|()| {
-                Ok((changed_resource(&image, me, sender, kind, name)?, resource.changes()?))
-            });
+            .and_then(|()| Ok((changed_resource(me, sender, kind, name)?, resource.changes()?)));
         if let Ok((resource, changes)) = &asked
             && sender == Sender::OwnClient
             && *resource == ConfigResource::broker(me)

@@ -3,7 +3,7 @@
 use flowstone_access::Question;
 use flowstone_base::refusal::Refusal;
 use flowstone_controller::Sender;
-use flowstone_metadata::{ConfigResource, Image, ResourceKind};
+use flowstone_metadata::{ConfigResource, ResourceKind};
 use flowstone_security::permissions::Permissions;
 use flowstone_types::{AclOperation, AclResource, NodeId};
 use flowstone_wire::ErrorCode;
@@ -17,9 +17,8 @@ pub fn own_resource(me: NodeId, kind: i8, name: &str) -> Result<ConfigResource, 
 }
 
 /// The resource that a request for a change names. Clients must send the changes of a broker to that broker: only it can
-/// judge them. Those that come from elsewhere are for any registered broker.
+/// judge them. Those that come from elsewhere are for any node. The controller checks that it is registered.
 pub fn changed_resource(
-    image: &Image,
     me: NodeId,
     sender: Sender,
     kind: i8,
@@ -27,9 +26,7 @@ pub fn changed_resource(
 ) -> Result<ConfigResource, Refusal> {
     match sender {
         Sender::OwnClient => own_resource(me, kind, name),
-        Sender::Broker | Sender::Client => {
-            resource(kind, name, me, |id| image.brokers.contains_key(&id))
-        }
+        Sender::Broker | Sender::Client => resource(kind, name, me, |_| true),
     }
 }
 

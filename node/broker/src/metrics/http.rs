@@ -16,7 +16,7 @@ use bytes::Bytes;
 use flowstone_base::life::Stage;
 use flowstone_base::node::Served;
 use flowstone_base::peer_log::PeerLog;
-use flowstone_config::{Config, METRICS_LISTENER, server_key};
+use flowstone_config::{Config, Described, METRICS_LISTENER, Source, server_key};
 use flowstone_runtime::local::Semaphore;
 use flowstone_runtime::{Buffer, Connection, Listener, SocketOptions, deadline, now, sleep, spawn};
 use flowstone_security::tls::load::Loaded;
@@ -24,6 +24,7 @@ use flowstone_tls::ServerTls;
 use flowstone_transport::{HandshakeError, Stream, Turns};
 use std::cell::{OnceCell, RefCell};
 use std::collections::BTreeMap;
+use std::io::ErrorKind;
 use std::net::{Ipv4Addr, SocketAddr, ToSocketAddrs};
 use std::rc::Rc;
 use std::time::Duration;
@@ -62,6 +63,20 @@ pub fn url(config: &Config, address: SocketAddr) -> String {
     format!("{}://{address}/metrics", if config.settings.metrics_tls { "https" } else { "http" })
 }
 
+/// Listens on one of the ports after the default one. Another node on this host has that port.
+async fn next_free_port(taken: SocketAddr) -> Option<Listener> {
+    const PORTS_MAX: u16 = 32;
+    for port in taken.port() + 1..=taken.port() + PORTS_MAX {
+        if let Ok(listener) = Listener::bind(SocketAddr::new(taken.ip(), port)).await {
+            warn!(
+                "{taken} is in use, so metrics are on port {port}: set flowstone.metrics.listener to choose the port"
+            );
+            return Some(listener);
+        }
+    }
+    None
+}
+
 /// Opens `flowstone.metrics.listener`, if it is set, and answers requests there.
 pub async fn open(
     config: &Config,
@@ -86,7 +101,17 @@ pub async fn open(
         }
     } else {
         let bound = bind_one(address, SocketOptions::default()).await;
-        bound.and_then(|listener| listener.listen().map(|()| listener))
+        let bound = bound.and_then(|listener| listener.listen().map(|()| listener));
+        let is_unset = |it: &Described| it.name == KEY && it.source == Source::Default;
+        match bound {
+            Err(why)
+                if why.kind() == ErrorKind::AddrInUse
+                    && config.describe_broker().iter().any(is_unset) =>
+            {
+                next_free_port(address).await.ok_or(why)
+            }
+            bound => bound,
+        }
     };
     let listener = bound.with_context(|| {
         format!(

@@ -133,10 +133,15 @@ fn resolve(endpoint: &config::Endpoint) -> anyhow::Result<SocketAddr> {
     let Some(host) = &endpoint.host else {
         return Ok((Ipv6Addr::UNSPECIFIED, endpoint.port).into());
     };
-    let mut found = (host.as_str(), endpoint.port)
+    let found = (host.as_str(), endpoint.port)
         .to_socket_addrs()
         .with_context(|| format!("{}: cannot resolve {host}", endpoint.listener))?;
-    found.next().with_context(|| format!("{}: {host} has no address", endpoint.listener))
+    preferred(found).with_context(|| format!("{}: {host} has no address", endpoint.listener))
+}
+
+/// Of the addresses of a name, the first IPv4 address, as in Java. Java clients never try the other family.
+fn preferred(addresses: impl Iterator<Item = SocketAddr>) -> Option<SocketAddr> {
+    addresses.min_by_key(SocketAddr::is_ipv6)
 }
 
 /// Accepts connections on `listener` until the node stops.
@@ -219,7 +224,8 @@ fn for_followers(
             .filter_map(|id| Some((*id, broker_address::address(&image, *id, plan.name)?.host)))
             .collect()
     });
-    brokers.count(address) * shard.node.shards_for(false).len() * CONNECTIONS_OF_A_SHARD
+    // One more is for a neighbour's watch.
+    brokers.count(address) * (shard.node.shards_for(false).len() * CONNECTIONS_OF_A_SHARD + 1)
 }
 
 async fn admit(
@@ -267,5 +273,18 @@ async fn admit(
         arrive(shard);
     } else {
         shard.mail.send(to, Box::new(arrive)).await;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_name_with_both_families_is_bound_on_ipv4() {
+        let chosen =
+            |all: &[&str]| preferred(all.iter().map(|it| it.parse().unwrap())).unwrap().to_string();
+        assert_eq!(chosen(&["[::1]:9092", "127.0.0.1:9092", "127.0.0.2:9092"]), "127.0.0.1:9092");
+        assert_eq!(chosen(&["[::1]:9092"]), "[::1]:9092");
     }
 }

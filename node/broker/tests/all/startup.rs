@@ -286,6 +286,22 @@ fn assert_same(before: &BTreeMap<PathBuf, Vec<u8>>, after: &BTreeMap<PathBuf, Ve
 }
 
 #[test]
+fn nodes_on_one_host_share_the_default_of_the_metrics_port() {
+    let start = |name: &str| {
+        let (dir, data) = (fresh_dir(name), fresh_dir(&format!("{name}-data")));
+        format_for_static_voters(&data);
+        let common = COMMON.replace("flowstone.metrics.listener=127.0.0.1:0\n", "");
+        let rest =
+            format!("log.dirs={}\ncontroller.quorum.voters=1@127.0.0.1:9093\n", data.display());
+        Daemon::start(with_file(&dir, format!("{common}{rest}").as_bytes()))
+    };
+    let (first, second) = (start("host-first"), start("host-second"));
+    assert_ne!(first.http, second.http);
+    assert_eq!(second.lines_with("127.0.0.1:9644 is in use").len(), 1);
+    assert_eq!(second.http("GET", "/readyz").0, "HTTP/1.1 200 OK");
+}
+
+#[test]
 fn static_voters_are_those_of_the_configuration() {
     let (dir, data) = (fresh_dir("static"), fresh_dir("static-data"));
     format_for_static_voters(&data);

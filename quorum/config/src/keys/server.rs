@@ -350,7 +350,7 @@ typed_keys! {
     "flowstone.journal.bytes" journal_bytes: i64 = "536870912", at_least(0), ReadOnly,
         "Most disk for the journals of a log directory, in which small commits of many partitions share one write; 0 for none.";
     "flowstone.broker.disconnect.grace.ms" broker_disconnect_grace_ms: i32 = "500", at_least(1), ReadOnly,
-        "Time after which the controller fences a broker that alone has lost all its connections, if none comes back; broker.session.timeout.ms is the limit all the same.";
+        "Time after which the controller fences a broker that alone has lost all its connections, to the controller and to other brokers, if none comes back; broker.session.timeout.ms is the limit all the same.";
     "flowstone.metrics.listener" metrics_listener: String = "127.0.0.1:9644", ANY, ReadOnly,
         "Address of /metrics, /healthz and /readyz, as host:port; empty is off.";
     "flowstone.metrics.tls" metrics_tls: bool = "false", ANY, ReadOnly,
