@@ -229,6 +229,7 @@ impl Inner {
         let is_refused = |error: &io::Error| error.kind() == io::ErrorKind::ConnectionRefused;
         self.is_refused.set(socket.as_ref().is_err_and(is_refused));
         let socket = socket.map_err(|error| error.to_string())?;
+        self.lookup.worked(address);
         let open = Open::new(self.security.secure(socket, &self.to.host).await?);
         let open = Connection::new(open, &self.to.to_string(), &self.client_id, SOFTWARE).await;
         let open = open.map_err(|error| CallError::new(&self.to, error).to_string())?;

@@ -25,6 +25,8 @@ struct Inner {
     done: Cell<u64>,
     /// The result of the last one.
     found: RefCell<Result<Vec<SocketAddr>, String>>,
+    /// The address of the last connection, until the next attempt.
+    worked: Cell<Option<SocketAddr>>,
     changed: Notify,
 }
 
@@ -34,12 +36,18 @@ impl Default for Inner {
             is_running: Cell::new(false),
             done: Cell::new(0),
             found: RefCell::new(Ok(Vec::new())),
+            worked: Cell::new(None),
             changed: Notify::new(),
         }
     }
 }
 
 impl Lookup {
+    /// Notes that a connection to this address was opened. The next attempt begins with it.
+    pub fn worked(&self, address: SocketAddr) {
+        self.0.worked.set(Some(address));
+    }
+
     /// The address for this attempt to connect. Of several addresses, the attempts take turns. An attempt that finds another
     /// one's lookup under way takes its result.
     pub async fn address(
@@ -69,6 +77,9 @@ impl Lookup {
         let _ = deadline(until, finished).await;
         let found = inner.found.borrow();
         let found = found.as_ref().map_err(Clone::clone)?;
+        if let Some(worked) = inner.worked.take().filter(|worked| found.contains(worked)) {
+            return Ok(worked);
+        }
         let turn = (attempt as usize).checked_rem(found.len());
         turn.map(|turn| found[turn]).ok_or_else(|| "it has no address".to_owned())
     }
@@ -112,6 +123,21 @@ mod tests {
         let (early, again) = world.run(outcome).unwrap();
         assert_eq!(early, ["192.0.2.1:9093"; 5], "one lookup for all that waited");
         assert!(again, "a later attempt looks again");
+    }
+
+    /// Another address of the name may be silent.
+    #[test]
+    fn the_address_that_worked_is_tried_first() {
+        let world = World::new(7);
+        let (done, outcome) = local::oneshot();
+        let both: [SocketAddr; 2] = [1, 2].map(|last| ([192, 0, 2, last], 9093).into());
+        world.spawn_on(world.machine("client"), async move {
+            let (lookup, found) = (Lookup::default(), || std::future::ready(Ok(both.to_vec())));
+            lookup.worked(both[1]);
+            let first = lookup.address(2, found()).await;
+            drop(done.send([first, lookup.address(4, found()).await]));
+        });
+        assert_eq!(world.run(outcome).unwrap(), [Ok(both[1]), Ok(both[0])]);
     }
 
     #[test]
