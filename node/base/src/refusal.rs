@@ -221,6 +221,7 @@ impl From<ApiError> for Refusal {
             ErrorKind::FencedLeaderEpoch => ErrorCode::FencedLeaderEpoch,
             ErrorKind::PreferredLeaderNotAvailable => ErrorCode::PreferredLeaderNotAvailable,
             ErrorKind::EligibleLeadersNotAvailable => ErrorCode::EligibleLeadersNotAvailable,
+            ErrorKind::OperationNotAttempted => ErrorCode::OperationNotAttempted,
             ErrorKind::ElectionNotNeeded => ErrorCode::ElectionNotNeeded,
             ErrorKind::NoReassignmentInProgress => ErrorCode::NoReassignmentInProgress,
             ErrorKind::IneligibleReplica => ErrorCode::IneligibleReplica,

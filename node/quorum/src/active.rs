@@ -7,7 +7,7 @@ use crate::changes::{Cause, Storm};
 use crate::quorum::MetadataQuorum;
 use flowstone_controller::{
     Active, Append, ConnectedBroker, ConnectionId, Controller, Decision, Effect, Heartbeat,
-    activate,
+    Silence, activate,
 };
 use flowstone_metadata::log as records;
 use flowstone_metadata::{Image, MetadataRecord};
@@ -115,6 +115,15 @@ impl MetadataQuorum {
         }
     }
 
+    /// Notes to which of its neighbours a broker has no connection.
+    pub fn cannot_reach(&self, id: NodeId, epoch: i64, brokers: Vec<NodeId>) {
+        if let Some(active) = &mut *self.0.active.borrow_mut()
+            && active.controller.cannot_reach(id, epoch, brokers)
+        {
+            self.0.wake.notify_all(); // One of them may have to be fenced.
+        }
+    }
+
     /// Notes that another controller refuses connections.
     pub(crate) fn refused(&self, id: NodeId) {
         if let Some(active) = &mut *self.0.active.borrow_mut() {
@@ -157,7 +166,7 @@ impl MetadataQuorum {
                 return;
             }
             let (image, in_transaction) = (applied.image.clone(), applied.in_transaction());
-            let settings = self.0.controller_settings(&self.0.raft.borrow(), &image);
+            let settings = self.0.controller.clone();
             let min_isr = settings.min_insync_replicas;
             let mut controller = Controller::new(now(), image, in_transaction, end, settings);
             let (ack, _) = local::oneshot();
@@ -210,13 +219,35 @@ impl MetadataQuorum {
                 };
                 active.controller.heard(now(), &heartbeat);
             }
-            active.controller.tick(now(), end, &mut effects);
+            for (broker, why) in active.controller.tick(now(), end, &mut effects) {
+                let why = match why {
+                    Silence::TimedOut => "it has sent no heartbeat for broker.session.timeout.ms",
+                    Silence::Disconnected => {
+                        "its connections to the controller and to other brokers have ended (flowstone.broker.disconnect.grace.ms)"
+                    }
+                };
+                warn!("fencing broker {broker}: {why}");
+            }
         }
         let counts = &self.0.counts;
         let fenced = || counts.changes.get().of(Cause::BrokerFenced);
         let before = fenced();
         self.perform_decided(effects);
         counts.timed_out_brokers.set(counts.timed_out_brokers.get() + fenced() - before);
+    }
+
+    /// Whether this node is the only voter, and no other broker is registered.
+    pub(crate) fn is_alone(&self, image: &Image) -> bool {
+        self.is_only_voter() && image.brokers.keys().all(|id| *id == self.0.controller.node_id)
+    }
+
+    /// A single node writes no idle records, because nobody would notice an idle log. Others may join at any time.
+    pub(crate) fn update_idle_interval(&self) {
+        if let Some(active) = &mut *self.0.active.borrow_mut() {
+            let interval =
+                self.0.controller.idle_interval.filter(|_| !self.is_alone(active.image()));
+            active.controller.set_idle_interval(interval);
+        }
     }
 
     /// When [`Self::tick_controller`] is due.
@@ -254,9 +285,9 @@ impl MetadataQuorum {
     /// already gone on from the decision.
     fn append(&self, append: &Append) {
         let Append { base, records: all, atomic: _, version } = append;
+        // An earlier append of the same turn may have ended the leadership.
+        let Some(epoch) = self.leading_epoch() else { return };
         self.count(all);
-        let leading = self.0.raft.borrow().leading();
-        let (epoch, _) = leading.expect("only a leader decides");
         let batches = match records::batches(all, *version, *base, epoch, wall_clock()) {
             Ok(batches) => batches,
             Err(why) => {

@@ -129,7 +129,7 @@ impl Files {
     }
 
     /// Deletes what has come of snapshots whose transfer was given up.
-    pub async fn remove_parts(&self) -> anyhow::Result<()> {
+    pub async fn remove_parts(&self) -> std::io::Result<()> {
         for entry in fs::read_dir(&self.dir).await? {
             if entry.name.strip_suffix(PART).and_then(SnapshotId::from_file_name).is_some() {
                 fs::remove_file(&self.dir.join(&entry.name)).await?;
@@ -146,10 +146,10 @@ impl Files {
         bytes: &Bytes,
     ) -> anyhow::Result<()> {
         let path = self.part(id);
-        if position == 0 {
-            self.remove_parts().await?;
-        }
         let write = async || {
+            if position == 0 {
+                self.remove_parts().await?;
+            }
             let options = OpenOptions { create: true, write: true, ..OpenOptions::default() };
             let file = File::open(&path, options).await?;
             file.write_at(vec![bytes.clone()], position).await

@@ -2,6 +2,7 @@
 //!
 //! Invariant: an image holds the log up to the end of a batch, and never a part of a transaction.
 
+use crate::events::{self, Event};
 use crate::load::READ_BYTES;
 use crate::quorum::MetadataQuorum;
 use anyhow::{Context, ensure};
@@ -11,7 +12,7 @@ use flowstone_raft::{Input, SnapshotId};
 use flowstone_types::{Offset, Timestamp};
 use std::pin::Pin;
 use std::sync::Arc;
-use tracing::error;
+use tracing::{error, info, warn};
 
 /// A new image, for every shard to take over.
 #[derive(Clone)]
@@ -131,8 +132,23 @@ impl MetadataQuorum {
         }
         let end = applied.end;
         let Some((image, delta)) = applied.replay.publish() else { return Ok(None) };
-        applied.image = image.clone();
+        let before = std::mem::replace(&mut applied.image, image.clone());
+        self.log_events(&before, &image, &delta);
         Ok(Some((image, delta, end)))
+    }
+
+    /// The active controller logs the changes of brokers and partitions, unless it is the only node.
+    fn log_events(&self, before: &Image, after: &Image, delta: &Delta) {
+        if !self.is_active() || self.is_alone(after) {
+            return;
+        }
+        for Event { is_warning, text } in events::between(before, after, delta) {
+            if is_warning {
+                warn!("{text}");
+            } else {
+                info!("{text}");
+            }
+        }
     }
 
     async fn publish(&self, follower: &Follower, image: Image, delta: Delta, offset: Offset) {

@@ -7,11 +7,13 @@
 //! |---|---|
 //! | `quorum.rs` | [`MetadataQuorum`], and the task that performs Raft's effects in order |
 //! | `peers.rs` | sends Raft's requests to the other nodes |
+//! | `troubles.rs` | decides which failures of those requests are logged |
 //! | `active.rs` | the active controller: decisions, and their answers after the commit |
 //! | `features.rs` | changes of feature levels |
 //! | `figures.rs` | figures for metrics |
 //! | `changes.rs` | counts decisions by their cause |
 //! | `follow.rs` | applies what is committed, and publishes the images |
+//! | `events.rs` | describes changes of brokers and partitions for the log |
 //! | `deleted.rs` | looks for deleted topics in the log |
 //! | `files.rs` | the log, the snapshots and `quorum-state` |
 //! | `load.rs` | reads them at the start |
@@ -22,6 +24,7 @@
 mod active;
 mod changes;
 mod deleted;
+mod events;
 mod features;
 mod figures;
 mod files;
@@ -30,6 +33,7 @@ mod load;
 mod peers;
 mod quorum;
 mod settings;
+mod troubles;
 
 pub use active::{Decided, Undecided};
 pub use changes::{Cause, Changes};

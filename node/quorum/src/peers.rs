@@ -1,17 +1,18 @@
 //! Sends Raft's requests to the other nodes.
 
 use crate::quorum::MetadataQuorum;
+use crate::troubles::{Line, Trouble};
 use flowstone_links::{Address, CallError, Link};
-use flowstone_raft::{Code, Destination, Failure, Input, Request, RequestId, Response};
+use flowstone_raft::{Code, Destination, Failure, Input, Request, RequestId, Response, Role};
 use flowstone_runtime::{now, spawn};
-use flowstone_types::Instant;
+use flowstone_types::{LeaderEpoch, NodeId};
 use std::time::Duration;
-use tracing::warn;
+use tracing::{debug, info, warn};
 
 /// CLUSTER_AUTHORIZATION_FAILED.
 const NOT_ALLOWED: i16 = 31;
-/// The pause between two warnings about that.
-const TOLD_EVERY: Duration = Duration::from_secs(30);
+/// INCONSISTENT_CLUSTER_ID.
+const OTHER_CLUSTER: i16 = 104;
 
 /// The feature whose levels a new voter must support.
 const KRAFT_VERSION: &str = "kraft.version";
@@ -32,12 +33,11 @@ impl MetadataQuorum {
             _ => None,
         };
         let (quorum, link) = (self.clone(), self.0.links.to(&address));
+        let epoch = self.0.raft.borrow().epoch();
         self.0.asking.set(self.0.asking.get() + 1);
         spawn(async move {
             let response = ask(&link, request, quorum.0.request_timeout).await;
-            if let Some(what) = response.as_ref().ok().and_then(refusal) {
-                quorum.tell_of_refusal(&address, &what);
-            }
+            quorum.note(&address, epoch, &response);
             if let Some(id) = told
                 && response.is_err()
                 && link.is_refused()
@@ -48,25 +48,72 @@ impl MetadataQuorum {
                 CallError::Unsupported { .. } => Failure::UnsupportedVersion,
                 CallError::Disconnected { .. }
                 | CallError::TimedOut { .. }
-                | CallError::Malformed { .. } => {
-                    tracing::debug!("a request of the metadata quorum failed: {error}");
-                    Failure::Disconnected
-                }
+                | CallError::Malformed { .. } => Failure::Disconnected,
             });
             quorum.0.asking.set(quorum.0.asking.get() - 1);
             quorum.tell(Input::Response { id, response });
         });
     }
 
-    /// Warns that another node refuses this one.
-    fn tell_of_refusal(&self, by: &Address, what: &str) {
-        let told = self.0.refusal_told.get();
-        if told != Instant::default() && now().since(told) < TOLD_EVERY {
-            return;
+    /// Notes how a request of this epoch has ended, and logs what an operator must know.
+    fn note(&self, address: &Address, epoch: LeaderEpoch, response: &Result<Response, CallError>) {
+        let trouble = match response {
+            Ok(response) => {
+                if has_metadata(response) {
+                    self.0.fetched.set(now());
+                }
+                let broker = (self.0.role == Role::Broker).then_some(self.0.me.id);
+                let refused = refusal(response)
+                    .map(|what| Trouble::Refusal(format!("{address} refuses {what}")));
+                refused.or_else(|| {
+                    let what = wrong_leader(response, epoch, broker)?;
+                    Some(Trouble::Failure(format!("{address} says that {what}")))
+                })
+            }
+            Err(error) => {
+                debug!("a request of the metadata quorum failed: {error}");
+                Some(Trouble::Failure(error.to_string()))
+            }
+        };
+        match self.0.troubles.borrow_mut().note(now(), address, trouble) {
+            Some(Line::Warning(text)) => warn!("metadata quorum: {text}"),
+            Some(Line::Over) => info!("metadata quorum: requests to {address} succeed again"),
+            None => {}
         }
-        self.0.refusal_told.set(now());
-        warn!("{by} refuses {what}");
     }
+}
+
+/// Whether the leader has answered with a part of its log or of a snapshot.
+fn has_metadata(response: &Response) -> bool {
+    error_code(response) == 0
+        && match response {
+            Response::Fetch(it) => {
+                it.responses.iter().flat_map(|it| &it.partitions).any(|it| it.error_code == 0)
+            }
+            Response::FetchSnapshot(it) => {
+                it.topics.iter().flat_map(|it| &it.partitions).any(|it| it.error_code == 0)
+            }
+            _ => false,
+        }
+}
+
+/// Why this node cannot follow the leader that a Fetch response names. `broker` is its id if it is no controller.
+fn wrong_leader(response: &Response, epoch: LeaderEpoch, broker: Option<NodeId>) -> Option<String> {
+    let Response::Fetch(response) = response else { return None };
+    let told = &response.responses.first()?.partitions.first()?.current_leader;
+    let (leader, led) = (told.leader_id, told.leader_epoch);
+    if broker == Some(NodeId(leader)) {
+        return Some(format!(
+            "controller {leader} leads, but {leader} is the node.id of this broker. Each node needs its own node.id"
+        ));
+    }
+    (leader >= 0 && led < epoch.0).then(|| {
+        format!(
+            "node {leader} leads epoch {led}, but this node has seen epoch {}. If the controllers' metadata was restored, \
+             this node has newer metadata than they have: see repair.md",
+            epoch.0
+        )
+    })
 }
 
 /// What a response refuses and why, if an operator has to know that.
@@ -82,6 +129,9 @@ fn refusal(response: &Response) -> Option<String> {
             "the requests of this node: its principal must be in super.users of that node, or have an ACL for \
              {operation} on the cluster"
         )),
+        OTHER_CLUSTER => Some(
+            "the requests of this node with INCONSISTENT_CLUSTER_ID: compare cluster.id in meta.properties of both nodes".to_owned(),
+        ),
         code => {
             let message = message?.as_deref().unwrap_or_default();
             Some(format!("this node as a voter; it will ask again: error {code} {message:?}"))
@@ -140,7 +190,9 @@ async fn ask(link: &Link, request: Request, timeout: Duration) -> Result<Respons
 #[cfg(test)]
 mod tests {
     use super::*;
-    use flowstone_raft::messages::{AddRaftVoterResponse, FetchResponse};
+    use flowstone_raft::messages::{
+        AddRaftVoterResponse, FetchResponse, FetchedPartition, FetchedTopic,
+    };
 
     #[test]
     fn a_refused_join_is_told_with_its_reason() {
@@ -156,5 +208,21 @@ mod tests {
         assert!(join(7).unwrap().ends_with("error 7 \"not caught up\""));
         assert!(join(NOT_ALLOWED).unwrap().ends_with("Alter on the cluster"));
         assert!(fetch(NOT_ALLOWED).unwrap().ends_with("ClusterAction on the cluster"));
+        assert!(fetch(OTHER_CLUSTER).unwrap().contains("cluster.id"));
+    }
+
+    #[test]
+    fn a_leader_that_cannot_be_followed_is_named() {
+        let named = |leader_id, leader_epoch| {
+            let mut response = FetchResponse::default();
+            response.responses.push(FetchedTopic::default());
+            response.responses[0].partitions.push(FetchedPartition::default());
+            let told = &mut response.responses[0].partitions[0].current_leader;
+            (told.leader_id, told.leader_epoch) = (leader_id, leader_epoch);
+            wrong_leader(&Response::Fetch(response), LeaderEpoch(5), Some(NodeId(4)))
+        };
+        assert_eq!([named(1, 5), named(1, 6), named(-1, 4)], [None, None, None]);
+        assert!(named(1, 4).unwrap().contains("newer metadata"));
+        assert!(named(4, 5).unwrap().contains("node.id"));
     }
 }

@@ -6,12 +6,14 @@ use crate::files::Files;
 use crate::follow::{Applied, Follower, Wanted};
 use crate::load::{Loaded, load};
 use crate::settings::Settings;
+use crate::troubles::Troubles;
 use anyhow::bail;
 use flowstone_controller as controller;
 use flowstone_links::{Address, Links};
 use flowstone_metadata::{Image, MetadataRecord};
 use flowstone_raft::{
-    Effect, Input, QuorumDescription, QuorumState, Raft, Request, Response, Role, SnapshotId, Token,
+    Effect, Input, QuorumDescription, QuorumState, Raft, ReplicaKey, Request, Response, Role,
+    SnapshotId, Token,
 };
 use flowstone_runtime::local::{self, Notify};
 use flowstone_runtime::{deadline, now, random_u64, sleep, spawn, wall_clock, yield_now};
@@ -36,6 +38,9 @@ const FULL_RETRY: Duration = Duration::from_millis(500);
 /// After a pause, what has arrived meanwhile is heard first, before anything is done by the clock. Otherwise the controller
 /// would fence brokers because of its own pause.
 const HEAR_FIRST: Duration = Duration::from_millis(100);
+
+/// Kafka's error code.
+const UNKNOWN_SERVER_ERROR: i16 = -1;
 
 /// This node's replica of the metadata log. Clones are the same replica.
 #[derive(Clone)]
@@ -87,8 +92,12 @@ pub(crate) struct Inner {
     pub own_broker: Cell<Option<i64>>,
     /// The broker epoch of this node; -1 before its broker is registered.
     pub broker_epoch: Cell<i64>,
-    /// When this node last warned that others refuse its requests.
-    pub refusal_told: Cell<Instant>,
+    /// The other nodes whose requests fail.
+    pub troubles: RefCell<Troubles>,
+    /// When the leader last sent a part of the log or of a snapshot.
+    pub fetched: Cell<Instant>,
+    pub me: ReplicaKey,
+    pub role: Role,
     pub counts: Counts,
     failure: RefCell<Option<anyhow::Error>>,
     failed: Notify,
@@ -168,7 +177,10 @@ impl MetadataQuorum {
             leader_changed: Notify::new(),
             own_broker: Cell::new(None),
             broker_epoch: Cell::new(-1),
-            refusal_told: Cell::default(),
+            troubles: RefCell::default(),
+            fetched: Cell::new(now()),
+            me: settings.me,
+            role: settings.role,
             counts: Counts::default(),
             failure: RefCell::default(),
             failed: Notify::new(),
@@ -255,6 +267,28 @@ impl MetadataQuorum {
     /// The epoch in which this node leads the quorum, if it does.
     pub fn leading_epoch(&self) -> Option<LeaderEpoch> {
         self.0.raft.borrow().leading().map(|(epoch, _)| epoch)
+    }
+
+    /// Whether another node with the same `node.id` is a voter.
+    pub fn shares_id_with_voter(&self) -> bool {
+        let me = self.0.me;
+        self.0.raft.borrow().quorum().keys().any(|voter| voter.id == me.id && !voter.may_be(me))
+    }
+
+    /// When this node last got metadata from the leader. The leader itself always has it.
+    pub fn last_fetched(&self) -> Instant {
+        if self.leading_epoch().is_some() { now() } else { self.0.fetched.get() }
+    }
+
+    /// Whether this node has got metadata from the leader after `time`, and follows all that it knows to be committed.
+    pub fn has_caught_up_since(&self, time: Instant) -> bool {
+        let committed = self.0.raft.borrow().high_watermark();
+        self.last_fetched() > time && committed.is_some_and(|end| self.0.followed.get() >= end)
+    }
+
+    /// Why requests to other nodes of the quorum fail, if they do.
+    pub fn troubles(&self) -> Option<String> {
+        self.0.troubles.borrow().recent(now())
     }
 
     /// Whether this node is the only voter.
@@ -363,10 +397,12 @@ impl MetadataQuorum {
                     self.tell(Input::SnapshotNotTaken(id));
                 }
                 self.tell(Input::Tick);
+                self.update_idle_interval();
                 self.tick_controller();
                 yield_now().await;
             }
             self.hand_over_if_full();
+            self.update_idle_interval();
             due = self.next_deadline();
             if self.0.effects.borrow().is_empty() {
                 deadline(due, woken).await;
@@ -430,8 +466,16 @@ impl MetadataQuorum {
                 self.answer(token, Response::Fetch(response));
             }
             Effect::ReadPieceAndRespond { token, id, position, bytes_max, mut response } => {
-                let piece = files.read_piece(id, position, bytes_max as usize).await?;
-                response.topics[0].partitions[0].unaligned_records = piece;
+                match files.read_piece(id, position, bytes_max as usize).await {
+                    Ok(piece) => response.topics[0].partitions[0].unaligned_records = piece,
+                    // File descriptors may be short for a while. The other node asks again.
+                    Err(why) => {
+                        if self.0.troubles.borrow_mut().may_warn_of_snapshot(now()) {
+                            error!("cannot send a snapshot of the metadata log: {why:#}");
+                        }
+                        response.error_code = UNKNOWN_SERVER_ERROR;
+                    }
+                }
                 self.answer(token, Response::FetchSnapshot(response));
             }
             Effect::WritePiece { id, position, bytes } => {
@@ -490,16 +534,6 @@ impl MetadataQuorum {
         let waiting = self.0.answers.borrow_mut().remove(&token);
         // The connection may be gone.
         drop(waiting.expect("a request is answered once").send(response));
-    }
-}
-
-impl Inner {
-    /// The controller's settings for this quorum. A single node has nobody who would notice an idle log.
-    pub fn controller_settings(&self, raft: &Raft, image: &Image) -> controller::Settings {
-        let me = self.controller.node_id;
-        let alone = raft.quorum().len() == 1 && image.brokers.keys().all(|id| *id == me);
-        let idle_interval = self.controller.idle_interval.filter(|_| !alone);
-        controller::Settings { idle_interval, ..self.controller.clone() }
     }
 }
 

@@ -17,7 +17,7 @@ use crate::Decision;
 use crate::heartbeats::Heartbeat;
 use crate::memberships::Memberships;
 use crate::mutations::{Allowance, Enforcement, MutationQuotas};
-use crate::sessions::{ConnectedBroker, ConnectionId, Sessions};
+use crate::sessions::{ConnectedBroker, ConnectionId, Sessions, Silence};
 use alloc::collections::VecDeque;
 use alloc::vec;
 use alloc::vec::Vec;
@@ -38,8 +38,8 @@ pub struct Settings {
     pub node_id: NodeId,
     /// `broker.session.timeout.ms`: a broker without heartbeats for this long is fenced.
     pub session_timeout: Duration,
-    /// `flowstone.broker.disconnect.grace.ms`: a broker that alone has lost all its connections is fenced after this time,
-    /// unless it connects again. Apache Kafka's controller always waits for the session timeout.
+    /// `flowstone.broker.disconnect.grace.ms`: a broker that alone has lost all its connections, to this controller and to its
+    /// neighbours, is fenced after this time, unless it connects again. Apache Kafka's controller always waits for the session timeout.
     pub disconnect_grace: Duration,
     /// `min.insync.replicas`, if neither the topic nor the cluster has its own value.
     pub min_insync_replicas: i32,
@@ -276,6 +276,17 @@ impl<A> Controller<A> {
             && sessions.connected(connection, broker, settings.disconnect_grace)
     }
 
+    /// Notes to which of its [`neighbours`](crate::neighbours) a broker has no connection, as its heartbeat says. Returns whether
+    /// [`next_deadline`](Self::next_deadline) may be sooner now.
+    pub fn cannot_reach(&mut self, id: NodeId, epoch: i64, brokers: Vec<NodeId>) -> bool {
+        self.active.sessions.cannot_reach(id, epoch, brokers)
+    }
+
+    /// Changes [`Settings::idle_interval`].
+    pub const fn set_idle_interval(&mut self, interval: Option<Duration>) {
+        self.active.settings.idle_interval = interval;
+    }
+
     /// Notes that this node has closed a connection.
     pub fn closed(&mut self, connection: ConnectionId) {
         self.active.sessions.closed(connection);
@@ -316,27 +327,34 @@ impl<A> Controller<A> {
 
     /// When [`tick`](Self::tick) must be called at the latest.
     pub fn next_deadline(&self) -> Instant {
-        let fence = self.active.next_to_fence().map_or(Instant::NEVER, |(when, _)| when);
+        let fence = self.active.next_to_fence().map_or(Instant::NEVER, |(when, ..)| when);
         let idle = self.active.settings.idle_interval;
         let idle = idle.map_or(Instant::NEVER, |longest| self.appended.after(longest));
         fence.min(idle).min(self.next_balance).min(self.next_unclean)
     }
 
     /// Does everything that is due: fences brokers, moves leaders back to the preferred replicas, holds unclean
-    /// elections where they are allowed, and writes a record to an idle log.
+    /// elections where they are allowed, and writes a record to an idle log. Returns the brokers that it has fenced.
     ///
     /// After a delay, the shell must first pass the heartbeats that wait in its queue to [`Active::heard`]. Otherwise
     /// brokers are fenced because of the delay. Delegation tokens expire by the wall clock: the shell removes them with
     /// [`sweep_delegation_tokens`](crate::sweep_delegation_tokens).
-    pub fn tick(&mut self, now: Instant, next_offset: Offset, effects: &mut Vec<Effect<A>>) {
+    pub fn tick(
+        &mut self,
+        now: Instant,
+        next_offset: Offset,
+        effects: &mut Vec<Effect<A>>,
+    ) -> Vec<(NodeId, Silence)> {
         self.at(now, next_offset);
+        let mut fenced = Vec::new();
         // Fence one broker at a time, because the choice of a leader depends on the brokers that were fenced
         // before.
-        while let Some((when, broker)) = self.active.next_to_fence()
+        while let Some((when, broker, why)) = self.active.next_to_fence()
             && when <= now
         {
             let mut records = Vec::new();
             self.active.fence(broker, &mut records);
+            fenced.push((broker, why));
             self.append(records, false, None, effects);
         }
         if self.next_balance <= now {
@@ -356,6 +374,7 @@ impl<A> Controller<A> {
         if idle.is_some_and(|longest| self.appended.after(longest) <= now) {
             self.append(vec![NoOpRecord::default().into()], true, None, effects);
         }
+        fenced
     }
 
     fn at(&mut self, now: Instant, next_offset: Offset) {

@@ -7,7 +7,7 @@
 
 use crate::Decision;
 use crate::active::Active;
-use crate::change::{Change, Mover, is_known, is_online};
+use crate::change::{Change, LOST_DIRECTORY, Mover, is_known, is_online};
 use crate::error::{ApiError, ErrorKind};
 use crate::ids::check_epoch;
 use alloc::vec::Vec;
@@ -89,7 +89,15 @@ impl Active {
             return Err(ErrorKind::NotLeaderOrFollower);
         }
         let online = is_online(&self.image, broker, directory);
-        let mover = if online { Mover::Nobody } else { Mover::Leaves(broker) };
+        // A broker may copy a damaged replica from the ISR only once that replica is no longer eligible.
+        let is_replaceable = directory == LOST_DIRECTORY
+            && !before.isr.is_empty()
+            && before.eligible.contains(&broker);
+        let mover = match (online, is_replaceable) {
+            (true, _) => Mover::Nobody,
+            (false, true) => Mover::Lost(broker),
+            (false, false) => Mover::Leaves(broker),
+        };
         let mut change = Change::new(&self.image, id, before, self.rules(id.topic), mover);
         change.directory = Some((broker, directory));
         Ok(change.build())

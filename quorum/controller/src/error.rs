@@ -36,6 +36,9 @@ pub enum ErrorKind {
     /// INVALID_REQUEST (42).
     #[error("The request is malformed.")]
     InvalidRequest,
+    /// OPERATION_NOT_ATTEMPTED (55).
+    #[error("The controller did not attempt this operation.")]
+    OperationNotAttempted,
     /// INVALID_TOPIC_EXCEPTION (17).
     #[error("The topic name is invalid.")]
     InvalidTopic,

@@ -16,9 +16,11 @@ use crate::change::{Change, Mover, TopicRules, topic_config};
 use crate::directories::told_directory;
 use crate::error::{ApiError, ErrorKind};
 use crate::ids::check_epoch;
-use alloc::collections::BTreeMap;
+use crate::sessions::Silence;
+use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::format;
 use alloc::vec::Vec;
+use flowstone_metadata::features::ELR_VERSION;
 use flowstone_metadata::records::{
     BrokerRegistrationChangeRecord, RegisterBrokerRecord, UnregisterBrokerRecord,
 };
@@ -57,6 +59,33 @@ pub struct HeartbeatAnswer {
     pub should_shut_down: bool,
 }
 
+/// How the last process of a broker has left its logs.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub enum LastRun {
+    /// Records may be missing.
+    Unknown,
+    /// It has shut down cleanly, with this broker epoch.
+    Clean(i64),
+    /// It has crashed, but has flushed every record before it counted as replicated (`flowstone.durability=flushed`).
+    Flushed {
+        /// Its broker epoch.
+        epoch: i64,
+        /// The topics that had a weaker durability at some time.
+        except: BTreeSet<Uuid>,
+    },
+}
+
+impl LastRun {
+    /// Whether the logs of a topic have all that the process with this broker epoch has reported.
+    fn has_kept(&self, epoch: i64, topic: Uuid) -> bool {
+        match self {
+            Self::Unknown => false,
+            Self::Clean(last) => *last == epoch,
+            Self::Flushed { epoch: last, except } => *last == epoch && !except.contains(&topic),
+        }
+    }
+}
+
 /// The state of a broker.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum State {
@@ -67,26 +96,26 @@ enum State {
 }
 
 impl Active {
-    /// Registers a broker. Its epoch is the offset of the decision's first record. `previous_epoch` is the
-    /// epoch that it stored at a clean shutdown (in requests from version 3 on). `kraft_version` is the quorum's level.
+    /// Registers a broker. Its epoch is the offset of the decision's first record. `kraft_version` is the quorum's level.
     ///
     /// Another incarnation is refused while the registered one may be running, even if that one is fenced: it may
     /// be recovering its logs. It is not running if it is absent, and the new one has its log directories, which one
     /// process at a time can lock. A new incarnation first leaves all ISRs. After an unclean shutdown, it is also no longer
     /// an eligible leader replica, because a power cut may have removed the end of its logs (KIP-966). The same holds for
-    /// its replicas in log directories that it does not have any more. So it may copy them from others.
+    /// its replicas in log directories that it does not have any more. So it may copy them from others. Replicas that were
+    /// flushed stay eligible.
     pub fn register(
         &mut self,
         registration: BrokerRegistration,
         kraft_version: i16,
-        previous_epoch: Option<i64>,
+        last_run: &LastRun,
     ) -> Result<Decision<i64>, ApiError> {
         let (id, incarnation) = (registration.id, registration.incarnation);
         let known = self.image.brokers.get(&id);
         let another = known.filter(|known| known.incarnation_id != incarnation);
         let alive = self.sessions.is_alive(id, &self.settings, self.now);
         // Who read the epoch of the one before from its clean-shutdown file proves that it has ended.
-        let in_order = another.is_some_and(|known| previous_epoch == Some(known.broker_epoch));
+        let in_order = another.is_some_and(|known| *last_run == LastRun::Clean(known.broker_epoch));
         let has_its_disks = another.is_some_and(|known| {
             known.log_dirs.iter().any(|directory| registration.log_dirs.contains(directory))
         });
@@ -105,13 +134,34 @@ impl Active {
                 let told = self.image.topics.partition(*partition).expect("its broker is a member");
                 told_directory(told, id).is_none_or(|directory| log_dirs.contains(&directory))
             };
-            let (kept, lost): (Vec<_>, Vec<_>) =
-                self.members.in_sync(id).partition(|partition| in_order && is_here(partition));
+            let is_kept = |partition: &PartitionId| {
+                another.is_some_and(|known| last_run.has_kept(known.broker_epoch, partition.topic))
+                    && is_here(partition)
+            };
+            let (kept, lost): (Vec<_>, Vec<_>) = self.members.in_sync(id).partition(is_kept);
+            let is_needed = |partition: &PartitionId| self.would_leave_only_silent(id, *partition);
+            if !in_order && kept.iter().any(is_needed) {
+                self.sessions.successor_waits(id, self.now);
+                let message = "It waits until the other in-sync replicas of its partitions have started or are fenced.";
+                return Err(ApiError::new(ErrorKind::OperationNotAttempted, message));
+            }
             self.move_partitions(Mover::Leaves(id), kept, &mut records);
             self.move_partitions(Mover::Lost(id), lost, &mut records);
         }
         records.extend(decision.records);
         Ok(Decision::each(records, decision.response))
+    }
+
+    /// Whether only silent brokers could lead a partition once `id` has left its ISR. After a power failure of all nodes, they may
+    /// never come back. If they are fenced first, `id` is the last member of the ISR, and stays eligible.
+    fn would_leave_only_silent(&self, id: NodeId, partition: PartitionId) -> bool {
+        let isr = &self.image.topics.partition(partition).expect("its broker is a member").isr;
+        let is_silent = |other: &NodeId| *other == id || self.sessions.is_silent(*other, self.now);
+        let has_elr = self.image.feature(ELR_VERSION) > 0;
+        isr.len() > 1
+            && isr.contains(&id)
+            && isr.iter().all(is_silent)
+            && !(has_elr && isr.len() <= self.rules(partition.topic).min_isr)
     }
 
     /// Unregisters a broker. Its replicas stay assigned to it. If it is running, it will register again.
@@ -332,7 +382,7 @@ impl Active {
     }
 
     /// The unfenced broker whose session ends first, and when.
-    pub(crate) fn next_to_fence(&self) -> Option<(Instant, NodeId)> {
+    pub(crate) fn next_to_fence(&self) -> Option<(Instant, NodeId, Silence)> {
         self.sessions.next_to_end(&self.image, &self.settings)
     }
 }

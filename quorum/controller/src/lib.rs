@@ -57,7 +57,7 @@ pub use directories::{Assigned, note_directories, told_directory};
 pub use elections::{Elected, ElectionType};
 pub use error::{ApiError, ErrorKind};
 pub use features::{FeatureUpdate, Quorum, UpgradeType, update_features};
-pub use heartbeats::{Heartbeat, HeartbeatAnswer};
+pub use heartbeats::{Heartbeat, HeartbeatAnswer, LastRun};
 pub use ids::{PRODUCER_ID_BLOCK_LEN, allocate_producer_ids};
 pub use isr::{AlteredIsr, IsrAlteration};
 pub use min_isr::clear_elr_for_config_change;
@@ -69,7 +69,7 @@ pub use scram::{
     DescribedScram, SCRAM_ITERATIONS, ScramDeletion, ScramMechanism, ScramUpsertion,
     alter_user_scram_credentials, describe_user_scram_credentials,
 };
-pub use sessions::{ConnectedBroker, ConnectionId};
+pub use sessions::{ConnectedBroker, ConnectionId, Silence, neighbours};
 pub use topics::{
     CreatedTopic, DeletedTopic, NewTopic, TopicChoice, TopicDefaults, create_topics,
     create_topics_within, delete_topics, delete_topics_within,

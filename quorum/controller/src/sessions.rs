@@ -9,11 +9,14 @@
 //! - A broker is given up before its session times out only if all its connections have ended, and neither by this node nor
 //!   together with those of other brokers; or if it was a controller, too, and refuses connections. Another broker must have
 //!   been heard of since: otherwise the network may be at fault, or this node.
+//! - A broker is fenced before its session times out only if its [`neighbours`] have lost their connections to it too. A broker
+//!   that only this node cannot reach goes on leading, and would lose what it acknowledges.
 //! - So a paused process and a machine without power have their whole session. A machine that does not hear this one has a
 //!   part of it: it closes its connections when answers do not come.
 
 use crate::active::Settings;
 use alloc::collections::BTreeMap;
+use alloc::vec::Vec;
 use core::time::Duration;
 use flowstone_metadata::Image;
 use flowstone_metadata::records::RegisterBrokerRecord;
@@ -26,6 +29,10 @@ const FIRST_HEARTBEAT: Duration = Duration::from_secs(4);
 /// How long a new controller waits for a broker before refused connections count. Living brokers look for the new controller
 /// at once. This is less than the pause before it tells a voter again that it leads.
 const FINDS_CONTROLLER: Duration = Duration::from_millis(800);
+
+/// How long a new controller lets registrations wait for silent brokers. It is half of
+/// `initial.broker.registration.timeout.ms`.
+const SILENT_MAX: Duration = Duration::from_secs(30);
 
 /// An open connection to this controller. The shell chooses the number.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
@@ -43,6 +50,27 @@ pub struct ConnectedBroker {
     pub fetches: bool,
 }
 
+/// The brokers that watch `id`, and that `id` watches: the active brokers with the next lower and the next higher id, in a ring.
+/// Each keeps a connection to the other, and its heartbeats say if that connection is lost.
+pub fn neighbours(image: &Image, id: NodeId) -> Vec<NodeId> {
+    let ring = || {
+        let ids = image.brokers.range(id..).chain(image.brokers.range(..id)).map(|(id, _)| *id);
+        ids.filter(|other| *other != id && image.is_active(*other))
+    };
+    let mut both: Vec<NodeId> = ring().next().into_iter().chain(ring().next_back()).collect();
+    both.dedup();
+    both
+}
+
+/// Why the controller fences a broker that has not asked for it.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Silence {
+    /// No heartbeat has come for `broker.session.timeout.ms`.
+    TimedOut,
+    /// Its connections to this controller and to its [`neighbours`] have ended.
+    Disconnected,
+}
+
 #[derive(Clone, Debug)]
 pub(crate) struct Session {
     epoch: i64,
@@ -57,6 +85,10 @@ pub(crate) struct Session {
     is_missed: bool,
     /// Whether the broker connects again at once after it has lost a connection.
     returns: bool,
+    /// The neighbours to which it has no connection, by its last heartbeat.
+    unreachable: Vec<NodeId>,
+    /// When its next process last asked to register, and was told to wait. That extends the session.
+    successor_asked: Option<Instant>,
     /// Whether it was told to shut down now.
     stops: bool,
     /// The last offset of the metadata log that the broker has applied. -1 if it has not reported one.
@@ -92,6 +124,8 @@ impl Sessions {
             lost: None,
             is_missed: false,
             returns: false,
+            unreachable: Vec::new(),
+            successor_asked: None,
             stops: false,
             metadata_offset: Offset(-1),
             registered_at: Offset(end.0 - 1),
@@ -111,6 +145,8 @@ impl Sessions {
             lost: None,
             is_missed: false,
             returns: false,
+            unreachable: Vec::new(),
+            successor_asked: None,
             stops: false,
             metadata_offset: Offset(-1),
             registered_at: offset,
@@ -185,6 +221,21 @@ impl Sessions {
         any
     }
 
+    /// Notes to which neighbours a broker has no connection. Returns whether that has changed.
+    pub fn cannot_reach(&mut self, id: NodeId, epoch: i64, brokers: Vec<NodeId>) -> bool {
+        let Some(session) = self.of(id, epoch) else { return false };
+        core::mem::replace(&mut session.unreachable, brokers) != session.unreachable
+    }
+
+    /// Whether all neighbours have lost the broker. A connection that the broker itself has reported as lost does not count: the
+    /// network has ended it, and not the end of the process.
+    fn is_lost_to_neighbours(&self, image: &Image, id: NodeId) -> bool {
+        let has_lost = |one: NodeId, other: NodeId| {
+            self.brokers.get(&one).is_some_and(|session| session.unreachable.contains(&other))
+        };
+        neighbours(image, id).into_iter().all(|other| has_lost(other, id) && !has_lost(id, other))
+    }
+
     /// Notes that this node has closed a connection.
     pub fn closed(&mut self, connection: ConnectionId) {
         self.connections.remove(&connection);
@@ -254,11 +305,40 @@ impl Sessions {
         }) && !self.connections.values().any(|(other, _)| *other == id)
     }
 
-    /// The unfenced broker whose session ends first, and when.
-    pub fn next_to_end(&self, image: &Image, settings: &Settings) -> Option<(Instant, NodeId)> {
+    /// Whether neither the broker nor its next process has been heard of since this controller leads.
+    pub fn is_silent(&self, id: NodeId, now: Instant) -> bool {
+        self.brokers.get(&id).is_some_and(|session| {
+            session.metadata_offset < Offset::ZERO
+                && session.successor_asked.is_none()
+                && now.since(session.heard) < SILENT_MAX
+        })
+    }
+
+    /// Notes that the broker's next process must wait with its registration.
+    pub fn successor_waits(&mut self, id: NodeId, now: Instant) {
+        let session = self.brokers.get_mut(&id).expect("a registered broker has a session");
+        session.successor_asked = Some(now);
+    }
+
+    /// The unfenced broker whose session ends first, with the time and the reason.
+    pub fn next_to_end(
+        &self,
+        image: &Image,
+        settings: &Settings,
+    ) -> Option<(Instant, NodeId, Silence)> {
         let unfenced =
             self.brokers.iter().filter(|(id, _)| image.brokers.get(*id).is_some_and(|b| !b.fenced));
-        unfenced.map(|(id, session)| (ends(session, settings), *id)).min()
+        let end = |(id, session): (&NodeId, &Session)| {
+            let heard = session.successor_asked.map_or(session.heard, |at| at.max(session.heard));
+            let timed_out = heard.after(settings.session_timeout);
+            match session.given_up {
+                Some(at) if at < timed_out && self.is_lost_to_neighbours(image, *id) => {
+                    (at, *id, Silence::Disconnected)
+                }
+                _ => (timed_out, *id, Silence::TimedOut),
+            }
+        };
+        unfenced.map(end).min_by_key(|(at, id, _)| (*at, *id))
     }
 
     /// The last offset that all active brokers have read. `None` if no broker is active.

@@ -10,6 +10,7 @@ use flowstone_base::refusal::Refusal;
 use flowstone_controller::messages::AllocateProducerIdsRequest;
 use flowstone_controller::{Active, Decision};
 use flowstone_metadata::Image;
+use flowstone_runtime::spawn;
 use flowstone_types::{Offset, ProducerId};
 use flowstone_wire::ErrorCode;
 use std::rc::Rc;
@@ -41,30 +42,58 @@ where
     shard.call(CONTROLLER_SHARD, ask).await
 }
 
-/// Returns a producer id that was never handed out before.
+/// Returns a producer id that was never handed out before. Any shard may call this.
 pub async fn new_producer_id(shard: &Rc<Shard>) -> Result<ProducerId, Refusal> {
+    shard.call(CONTROLLER_SHARD, |shard| take_producer_id(Rc::clone(shard))).await
+}
+
+async fn take_producer_id(shard: Rc<Shard>) -> Result<ProducerId, Refusal> {
+    let ids = &shard.cluster.producer_ids;
     loop {
-        if let Some(id) = shard.cluster.producer_ids.next() {
-            return Ok(id);
+        let id = ids.next();
+        let turn = if ids.is_low() { ids.fetching.try_acquire() } else { None };
+        match (id, turn) {
+            (Some(id), None) => return Ok(id),
+            (Some(id), Some(turn)) => {
+                let shard = Rc::clone(&shard);
+                spawn(async move {
+                    // After a failure, the next producer asks again.
+                    let _ = fetch_producer_ids(&shard).await;
+                    drop(turn);
+                });
+                return Ok(id);
+            }
+            (None, Some(_turn)) => fetch_producer_ids(&shard).await?,
+            (None, None) => {
+                drop(ids.fetching.acquire().await);
+                let failed = || {
+                    Refusal::new(
+                        ErrorCode::CoordinatorLoadInProgress,
+                        "the controller has not allocated producer ids",
+                    )
+                };
+                return ids.next().ok_or_else(failed);
+            }
         }
-        let request = AllocateProducerIdsRequest {
-            broker_id: shard.node.id.0,
-            broker_epoch: shard.node.broker_epoch(),
-            ..AllocateProducerIdsRequest::default()
-        };
-        let block = controller_link::ask(shard, request)
-            .await
-            .map_err(|error| unreachable_controller(&error))?;
-        if let Some(code) =
-            ErrorCode::from_number(block.error_code).filter(|c| *c != ErrorCode::None)
-        {
-            // Clients try again after this one.
-            return Err(Refusal::new(ErrorCode::CoordinatorLoadInProgress, code.message()));
-        }
-        // If two callers ask at once, both get a block. The ids left over in one block are lost.
-        let start = block.producer_id_start;
-        shard.cluster.producer_ids.refill(start..start + i64::from(block.producer_id_len));
     }
+}
+
+async fn fetch_producer_ids(shard: &Rc<Shard>) -> Result<(), Refusal> {
+    let request = AllocateProducerIdsRequest {
+        broker_id: shard.node.id.0,
+        broker_epoch: shard.node.broker_epoch(),
+        ..AllocateProducerIdsRequest::default()
+    };
+    let block = controller_link::ask(shard, request)
+        .await
+        .map_err(|error| unreachable_controller(&error))?;
+    if let Some(code) = ErrorCode::from_number(block.error_code).filter(|c| *c != ErrorCode::None) {
+        // Clients try again after this one.
+        return Err(Refusal::new(ErrorCode::CoordinatorLoadInProgress, code.message()));
+    }
+    let start = block.producer_id_start;
+    shard.cluster.producer_ids.refill(start..start + i64::from(block.producer_id_len));
+    Ok(())
 }
 
 fn unreachable_controller(error: &NoAnswer) -> Refusal {

@@ -3,7 +3,9 @@
 use super::controller_rpcs::ToController;
 use crate::shard::Shard;
 use flowstone_base::node::CONTROLLER_SHARD;
-use flowstone_controller::messages::{CreateTopicsRequest, EnvelopeRequest};
+use flowstone_controller::messages::{
+    BrokerHeartbeatRequest, BrokerRegistrationRequest, CreateTopicsRequest, EnvelopeRequest,
+};
 use flowstone_links::CallError;
 use flowstone_quorum::MetadataQuorum;
 use flowstone_runtime::{deadline, now, sleep};
@@ -34,13 +36,13 @@ pub enum NoAnswer {
     Call(#[from] CallError),
 }
 
-/// Waits until the connection to the active controller has ended, or another controller is active.
+/// Waits until the connection for heartbeats has ended, or another controller is active.
 pub async fn controller_changed(shard: &Shard) {
     let Some(quorum) = shard.cluster.quorum.replica() else { return pending().await };
     let changed = quorum.leader_changed();
     match quorum.leader().address.filter(|_| !quorum.is_active()) {
         Some(address) => {
-            let link = shard.cluster.quorum.links.to(&address);
+            let link = shard.cluster.quorum.heartbeats.to(&address);
             or(changed, link.lost()).await;
         }
         None => changed.await,
@@ -69,6 +71,9 @@ async fn ask_here<R: ToController>(shard: &Rc<Shard>, request: R) -> Result<R::R
             let (links, timeout) = match R::KEY {
                 EnvelopeRequest::KEY | CreateTopicsRequest::KEY => {
                     (&shard.cluster.quorum.forwards, FORWARD_TIMEOUT)
+                }
+                BrokerHeartbeatRequest::KEY | BrokerRegistrationRequest::KEY => {
+                    (&shard.cluster.quorum.heartbeats, TIMEOUT)
                 }
                 _ => (&shard.cluster.quorum.links, TIMEOUT),
             };

@@ -14,15 +14,18 @@ use flowstone_controller::messages::{
 };
 use flowstone_controller::{
     Active, ApiError, BrokerRegistration, ControllerRegistration, Decision, Heartbeat,
-    IsrAlteration, allocate_producer_ids, register_controller,
+    IsrAlteration, LastRun, allocate_producer_ids, register_controller,
 };
 use flowstone_metadata::records::{BrokerEndpoint, BrokerFeature};
 use flowstone_quorum::MetadataQuorum;
+use flowstone_runtime::now;
 use flowstone_schema::Request;
 use flowstone_types::{LeaderEpoch, NodeId, Offset, PartitionId, Uuid};
 use flowstone_wire::ErrorCode;
 use std::collections::BTreeMap;
 use std::rc::Rc;
+use std::time::Duration;
+use tracing::info;
 
 /// A request of a broker or controller to the active controller. The response has an error code, if this node is not
 /// the active controller, too.
@@ -66,7 +69,13 @@ impl ToController for BrokerRegistrationRequest {
     async fn answer(self, shard: &Rc<Shard>) -> Self::Response {
         let quorum = shard.cluster.quorum.replica();
         let kraft_version = quorum.map_or(0, MetadataQuorum::kraft_version);
-        let previous = (self.previous_broker_epoch >= 0).then_some(self.previous_broker_epoch);
+        let last_run = match (self.previous_broker_epoch, self.flushed_broker_epoch) {
+            (epoch @ 0.., _) => LastRun::Clean(epoch),
+            (_, epoch @ 0..) => {
+                LastRun::Flushed { epoch, except: self.unflushed_topics.into_iter().collect() }
+            }
+            _ => LastRun::Unknown,
+        };
         let registration = BrokerRegistration {
             id: NodeId(self.broker_id),
             incarnation: self.incarnation_id,
@@ -76,7 +85,7 @@ impl ToController for BrokerRegistrationRequest {
             log_dirs: self.log_dirs,
         };
         let registered = if self.cluster_id == shard.node.cluster_id {
-            decide(quorum, |active| active.register(registration, kraft_version, previous)).await
+            decide(quorum, |active| active.register(registration, kraft_version, &last_run)).await
         } else {
             Err(ErrorCode::InconsistentClusterId.into())
         };
@@ -85,7 +94,7 @@ impl ToController for BrokerRegistrationRequest {
                 BrokerRegistrationResponse { broker_epoch, ..BrokerRegistrationResponse::default() }
             }
             Err(refusal) => {
-                tracing::info!(broker = self.broker_id, "refused to register a broker: {refusal}");
+                log_refusal(shard, self.broker_id, &refusal);
                 BrokerRegistrationResponse {
                     error_code: refusal.code as i16,
                     ..BrokerRegistrationResponse::default()
@@ -93,6 +102,16 @@ impl ToController for BrokerRegistrationRequest {
             }
         }
     }
+}
+
+fn log_refusal(shard: &Shard, broker: i32, refusal: &Refusal) {
+    const EVERY: Duration = Duration::from_secs(30);
+    let mut logged = shard.cluster.quorum.refusals_logged.borrow_mut();
+    logged.retain(|_, at| now().since(*at) < EVERY);
+    logged.entry(broker).or_insert_with(|| {
+        info!(broker, "refused to register a broker: {refusal}");
+        now()
+    });
 }
 
 impl ToController for BrokerHeartbeatRequest {
@@ -106,7 +125,25 @@ impl ToController for BrokerHeartbeatRequest {
             offline_log_dirs: self.offline_log_dirs,
             cordoned_log_dirs: self.cordoned_log_dirs,
         };
-        match decide(shard.cluster.quorum.replica(), |active| active.heartbeat(&heartbeat)).await {
+        let (id, quorum) = (heartbeat.id, shard.cluster.quorum.replica());
+        if let Some(quorum) = quorum {
+            let unreachable = self.unreachable_brokers.into_iter().map(NodeId).collect();
+            quorum.cannot_reach(id, heartbeat.epoch, unreachable);
+        }
+        let beat = |active: &mut Active| {
+            let decision = active.heartbeat(&heartbeat)?;
+            let was_fenced = active.image().brokers.get(&id).is_none_or(|broker| broker.fenced);
+            if decision.response.is_fenced && !was_fenced {
+                let why = if heartbeat.want_shut_down {
+                    "it shuts down"
+                } else {
+                    "it has asked for that; see its log"
+                };
+                info!("fencing broker {id}: {why}");
+            }
+            Ok(decision)
+        };
+        match decide(quorum, beat).await {
             Ok(answer) => BrokerHeartbeatResponse {
                 is_caught_up: answer.is_caught_up,
                 is_fenced: answer.is_fenced,
@@ -114,7 +151,7 @@ impl ToController for BrokerHeartbeatRequest {
                 ..BrokerHeartbeatResponse::default()
             },
             Err(refusal) => {
-                if let Some(quorum) = shard.cluster.quorum.replica() {
+                if let Some(quorum) = quorum {
                     quorum.heard(&heartbeat);
                 }
                 BrokerHeartbeatResponse {

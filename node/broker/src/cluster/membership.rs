@@ -1,8 +1,9 @@
 //! The state of this broker's membership in the cluster.
 
 use flowstone_runtime::local::Notify;
-use flowstone_types::Instant;
-use std::cell::Cell;
+use flowstone_types::{Instant, NodeId, Uuid};
+use std::cell::{Cell, RefCell};
+use std::collections::{BTreeMap, BTreeSet};
 
 /// What this broker wants from the controller, and what it was told.
 #[derive(Default)]
@@ -21,4 +22,50 @@ pub struct Membership {
     pub answered: Cell<Instant>,
     /// One of these has changed.
     pub changed: Notify,
+    /// The brokers that it watches, and whether the connection to each is lost.
+    pub neighbours: RefCell<BTreeMap<NodeId, bool>>,
+    /// The connection for heartbeats has ended, or the answer to a heartbeat is late.
+    pub lost_controller: Cell<bool>,
+    /// One of these two has changed.
+    pub connections_changed: Notify,
+    /// A new image has changed brokers.
+    pub brokers_changed: Notify,
+    /// What the last process has left in `flowstone-flushed`.
+    pub last_run: RefCell<Option<FlushedRun>>,
+    /// What this process has written there.
+    pub this_run: RefCell<Option<FlushedRun>>,
+}
+
+/// A run of this broker in which every record was flushed before it counted as replicated.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct FlushedRun {
+    /// The broker epoch of the run.
+    pub epoch: i64,
+    /// The topics that had a weaker `flowstone.durability` at some time.
+    pub except: BTreeSet<Uuid>,
+}
+
+impl Membership {
+    /// The neighbours to which this broker has no connection.
+    pub fn unreachable(&self) -> Vec<i32> {
+        self.neighbours
+            .borrow()
+            .iter()
+            .filter(|(_, is_lost)| **is_lost)
+            .map(|(id, _)| id.0)
+            .collect()
+    }
+
+    /// Whether it has neighbours, and a connection to none of them.
+    pub fn has_lost_all_neighbours(&self) -> bool {
+        let neighbours = self.neighbours.borrow();
+        !neighbours.is_empty() && neighbours.values().all(|is_lost| *is_lost)
+    }
+
+    /// Sets [`Self::lost_controller`].
+    pub fn note_controller(&self, is_lost: bool) {
+        if self.lost_controller.replace(is_lost) != is_lost {
+            self.connections_changed.notify_all();
+        }
+    }
 }

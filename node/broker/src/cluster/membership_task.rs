@@ -3,7 +3,7 @@
 //! A broker that is the only one, beside the only controller, needs no heartbeats: its own process decides.
 
 use super::controller_rpcs::ToController;
-use super::{controller_link, quorum_task};
+use super::{controller_link, flushed_run, neighbours, quorum_task};
 use crate::shard::Shard;
 use anyhow::bail;
 use flowstone_base::node::{ListenerPlan, Node};
@@ -14,7 +14,7 @@ use flowstone_controller::messages::{
 use flowstone_controller::{Decision, register_broker, unfence_broker};
 use flowstone_metadata::Image;
 use flowstone_metadata::features;
-use flowstone_metadata::records::BrokerFeature;
+use flowstone_metadata::records::{BrokerFeature, RegisterBrokerRecord};
 use flowstone_quorum::MetadataQuorum;
 use flowstone_replicas::strays;
 use flowstone_runtime::{deadline, now, sleep, spawn};
@@ -22,7 +22,9 @@ use flowstone_store::LogDir;
 use flowstone_types::Uuid;
 use flowstone_wire::ErrorCode;
 use futures_lite::future::or;
+use std::future::pending;
 use std::rc::Rc;
+use std::sync::Arc;
 use std::time::Duration;
 use tracing::{info, warn};
 
@@ -42,6 +44,8 @@ const HANDOVER_MAX: Duration = Duration::from_mins(1);
 const HANDOVER_UNANSWERED_MAX: Duration = Duration::from_secs(10);
 /// How long after `replica.fetch.wait.max.ms` the next fetch of a follower may come.
 const FOLLOWER_LATE_MAX: Duration = Duration::from_secs(1);
+/// A heartbeat without an answer for this time counts as a lost connection. It is well within the controller's grace.
+const ANSWER_LATE: Duration = Duration::from_millis(100);
 /// How often a change of the own state is looked for in new images.
 const LOOK: Duration = Duration::from_millis(5);
 /// How often the state of the metadata log is looked at.
@@ -70,7 +74,14 @@ pub async fn join(shard: &Rc<Shard>, quorum: &MetadataQuorum) -> anyhow::Result<
     if is_alone(shard, quorum) {
         return join_alone(shard, quorum).await;
     }
+    flushed_run::read(shard).await;
     register(shard).await?;
+    if !node.config.roles.controller && quorum.shares_id_with_voter() {
+        bail!(
+            "a controller of the metadata quorum has node.id {} too: give this broker another node.id",
+            node.id
+        );
+    }
     start_beating(shard);
     strays::clear(node, &shard.view.image(), quorum).await;
     quorum_task::open_logs(shard).await;
@@ -146,7 +157,8 @@ async fn register(shard: &Rc<Shard>) -> anyhow::Result<()> {
         };
         if now() >= until {
             bail!(
-                "this broker could not register within initial.broker.registration.timeout.ms ({patience}): {why}"
+                "this broker could not register within initial.broker.registration.timeout.ms ({patience}): {why}{}",
+                troubles(shard)
             );
         }
         if told != why {
@@ -159,23 +171,57 @@ async fn register(shard: &Rc<Shard>) -> anyhow::Result<()> {
     if let Some(quorum) = shard.cluster.quorum.replica() {
         quorum.set_broker_epoch(epoch);
     }
-    let is_mine = |image: &Image| {
-        image.brokers.get(&node.id).is_some_and(|broker| broker.broker_epoch >= epoch)
-    };
-    while !is_mine(&shard.view.image()) {
+    let registered_at = now();
+    loop {
+        let (image, applied) = shard.view.image_at();
+        let own = |broker: &Arc<RegisterBrokerRecord>| {
+            broker.incarnation_id == node.incarnation && broker.broker_epoch >= epoch
+        };
+        if image.brokers.get(&node.id).is_some_and(own) {
+            return Ok(());
+        }
+        if let Some(other) = image.brokers.get(&node.id).filter(|other| other.broker_epoch >= epoch)
+        {
+            bail!(
+                "this broker has registered with epoch {epoch}, but its metadata has another registration with epoch {}. \
+                 Either another process has this node.id, or the controllers have older metadata than this broker: see repair.md",
+                other.broker_epoch
+            );
+        }
+        // A long metadata log may take any time, as long as it keeps coming.
+        let fetched =
+            shard.cluster.quorum.replica().map_or(registered_at, MetadataQuorum::last_fetched);
+        if now().since(fetched.max(registered_at)) >= Duration::from_millis(patience) {
+            bail!(
+                "this broker has registered, but has got no metadata after offset {applied} for \
+                 initial.broker.registration.timeout.ms ({patience}){}",
+                troubles(shard)
+            );
+        }
         sleep(LOOK).await;
     }
-    Ok(())
+}
+
+/// Why requests to the metadata quorum fail, for the end of a message.
+fn troubles(shard: &Shard) -> String {
+    let troubles = shard.cluster.quorum.replica().and_then(MetadataQuorum::troubles);
+    troubles.map(|text| format!("; {text}")).unwrap_or_default()
 }
 
 /// Sends a registration. Returns the broker epoch, or why there is none.
 async fn ask_to_register(shard: &Rc<Shard>) -> Result<i64, String> {
-    let response = controller_link::ask(shard, registration(&shard.node)).await;
+    let response = controller_link::ask(shard, registration(shard)).await;
     let response = response.map_err(|error| error.to_string())?;
     if response.error_code == 0 {
         return Ok(response.broker_epoch);
     }
     let code = ErrorCode::from_number(response.error_code);
+    if code == Some(ErrorCode::OperationNotAttempted) {
+        return Err(
+            "other in-sync replicas of its partitions have not started, and are not fenced yet"
+                .to_owned(),
+        );
+    }
     Err(code.map_or("unknown error", |code| code.message()).to_owned())
 }
 
@@ -219,7 +265,8 @@ fn supported(features: Vec<BrokerFeature>) -> Vec<RegisteredFeature> {
     features.into_iter().map(feature).collect()
 }
 
-fn registration(node: &Node) -> BrokerRegistrationRequest {
+fn registration(shard: &Shard) -> BrokerRegistrationRequest {
+    let (node, flushed) = (&shard.node, shard.cluster.membership.last_run.borrow());
     let online = node.dirs.iter().filter(|dir| dir.failure().is_none());
     BrokerRegistrationRequest {
         broker_id: node.id.0,
@@ -230,6 +277,8 @@ fn registration(node: &Node) -> BrokerRegistrationRequest {
         rack: node.config.settings.broker_rack.clone(),
         log_dirs: online.map(LogDir::directory_id).collect(),
         previous_broker_epoch: previous_epoch(&node.dirs),
+        flushed_broker_epoch: flushed.as_ref().map_or(-1, |run| run.epoch),
+        unflushed_topics: flushed.iter().flat_map(|run| &run.except).copied().collect(),
         ..BrokerRegistrationRequest::default()
     }
 }
@@ -274,6 +323,7 @@ fn start_beating(shard: &Rc<Shard>) {
         shard.cluster.membership.answered.set(now());
         spawn(beat(Rc::clone(shard)));
         spawn(watch_answers(Rc::clone(shard)));
+        spawn(neighbours::watch(Rc::clone(shard)));
     }
 }
 
@@ -282,26 +332,52 @@ fn is_metadata_stuck(shard: &Shard) -> bool {
     shard.cluster.quorum.replica().is_some_and(MetadataQuorum::waits_for_space)
 }
 
-/// Tells all shards while others may lead in this broker's place without its knowledge: the controller has answered no
-/// heartbeat for a session, or the metadata cannot be stored.
+/// Whether the other nodes may take this broker's process for ended, and fence it within `flowstone.broker.disconnect.grace.ms`.
+/// If this node is the active controller, it cannot tell whether the other voters elect another one.
+fn is_cut_off(shard: &Shard) -> bool {
+    let (membership, quorum) = (&shard.cluster.membership, shard.cluster.quorum.replica());
+    let may_be_replaced = |quorum: &MetadataQuorum| quorum.is_active() && !quorum.is_only_voter();
+    membership.has_lost_all_neighbours()
+        && (membership.lost_controller.get() || quorum.is_some_and(may_be_replaced))
+}
+
+/// Tells all shards while others may lead in this broker's place without its knowledge: it is cut off from the other nodes, the
+/// controller has answered no heartbeat for a session, or the metadata cannot be stored.
 async fn watch_answers(shard: Rc<Shard>) {
     let (settings, membership) = (&shard.node.config.settings, &shard.cluster.membership);
     let millis = |setting: i32| Duration::from_millis(setting.max(0) as u64);
     // A broker's file may have a long interval, and lack the controller's long session.
     let session = millis(settings.broker_session_timeout_ms).max(2 * interval(&shard.node));
     let patience = millis(settings.replica_fetch_wait_ms_max) + FOLLOWER_LATE_MAX;
-    let mut told = None;
+    let (mut told, mut cut_off_at) = (None, None);
     while !membership.leaves.get() && !membership.is_replaced.get() {
         let left = session.saturating_sub(now().since(membership.answered.get()));
-        let unconfirmed = (left.is_zero() || is_metadata_stuck(&shard)).then_some(patience);
+        let changed = membership.connections_changed.notified();
+        // The broker may have been fenced meanwhile. Only new metadata shows that.
+        let has_caught_up =
+            |since| shard.cluster.quorum.replica().is_some_and(|it| it.has_caught_up_since(since));
+        cut_off_at = if is_cut_off(&shard) {
+            Some(now())
+        } else {
+            cut_off_at.filter(|at| !has_caught_up(*at))
+        };
+        let doubt = if left.is_zero() {
+            Some((patience, "no controller has answered for broker.session.timeout.ms"))
+        } else if cut_off_at.is_some() {
+            Some((
+                Duration::ZERO,
+                "this broker has lost its connections to the controller and to other brokers",
+            ))
+        } else if is_metadata_stuck(&shard) {
+            let why = "the disk of the metadata log is full, so this broker asks to be fenced until there is space";
+            Some((patience, why))
+        } else {
+            None
+        };
+        let unconfirmed = doubt.map(|(patience, _)| patience);
         if unconfirmed != told {
             told = unconfirmed;
-            if unconfirmed.is_some() {
-                let why = if left.is_zero() {
-                    "no controller has answered for broker.session.timeout.ms"
-                } else {
-                    "the disk of the metadata log is full, so this broker asks to be fenced until there is space"
-                };
+            if let Some((_, why)) = doubt {
                 warn!(
                     "{why}: partitions whose followers have stopped fetching refuse acks=0 and acks=1"
                 );
@@ -311,7 +387,8 @@ async fn watch_answers(shard: Rc<Shard>) {
             };
             shard.on_all(tell).await;
         }
-        sleep(if told.is_some() { RETRY } else { left.min(LOOK_AT_DISK) }).await;
+        let pause = if told.is_some() { RETRY } else { left.min(LOOK_AT_DISK) };
+        deadline(now().after(pause), changed).await;
     }
 }
 
@@ -321,7 +398,16 @@ async fn beat(shard: Rc<Shard>) {
     let (mut told, mut failing) = (String::new(), None);
     while !membership.may_stop.get() && !membership.is_replaced.get() {
         register_directories(&shard, &mut told).await;
-        let pause = match controller_link::ask(&shard, heartbeat(&shard)).await {
+        let request = heartbeat(&shard);
+        let reported = request.unreachable_brokers.clone();
+        let late = async {
+            sleep(ANSWER_LATE).await;
+            membership.note_controller(true);
+            pending().await
+        };
+        let answer = or(controller_link::ask(&shard, request), late).await;
+        membership.note_controller(answer.is_err());
+        let pause = match answer {
             Ok(BrokerHeartbeatResponse { error_code: 0, should_shut_down, is_fenced, .. }) => {
                 membership.answered.set(now());
                 failing = None;
@@ -331,7 +417,13 @@ async fn beat(shard: Rc<Shard>) {
                 }
                 // A broker that has just caught up is unfenced by its next heartbeat.
                 let waits = membership.leaves.get() || (is_fenced && membership.is_ready.get());
-                if waits { RETRY } else { interval(node) }
+                if membership.unreachable() != reported {
+                    Duration::ZERO
+                } else if waits {
+                    RETRY
+                } else {
+                    interval(node)
+                }
             }
             Ok(response) => {
                 let (by, permission) = ("the active controller", "ClusterAction on the cluster");
@@ -357,6 +449,7 @@ async fn beat(shard: Rc<Shard>) {
         };
         let controller_changed = async {
             controller_link::controller_changed(&shard).await;
+            membership.note_controller(true);
             sleep(RECONNECT).await;
         };
         let changed = or(membership.changed.notified(), controller_changed);
@@ -379,6 +472,7 @@ fn heartbeat(shard: &Shard) -> BrokerHeartbeatRequest {
             .filter(|id| *id != Uuid::ZERO)
             .collect(),
         cordoned_log_dirs: Some(Vec::new()),
+        unreachable_brokers: membership.unreachable(),
         ..BrokerHeartbeatRequest::default()
     }
 }

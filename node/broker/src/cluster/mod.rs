@@ -5,6 +5,7 @@
 //! | metadata comes in | `quorum_task` receives each image, and `image_changes` applies the image to the replicas |
 //! | to the active controller | `controller_link` sends requests of this broker, and `forward` those of clients |
 //! | from other nodes | `node_apis` lists the requests, `node_requests` dispatches them to the quorum, `controller_rpcs` or `envelope` |
+//! | evidence for the controller | `neighbours` finds brokers whose process has ended, and `flushed_run` shows that a crash has lost nothing |
 //! | within this node | `controller_calls` reaches the controller from any shard |
 //!
 //! `quorum`, `membership` and `pending_topics` hold state. `quorum_task`, `membership_task` and `auto_create` change that state.
@@ -15,11 +16,13 @@ pub mod controller_calls;
 pub mod controller_link;
 pub mod controller_rpcs;
 pub mod envelope;
+pub mod flushed_run;
 pub mod forward;
 pub mod image_changes;
 pub mod leader_hints;
 pub mod membership;
 pub mod membership_task;
+pub mod neighbours;
 pub mod node_apis;
 pub mod node_requests;
 pub mod pending_topics;

@@ -7,7 +7,9 @@ use flowstone_metadata::MetadataRecord;
 use flowstone_quorum::{MetadataQuorum, Settings};
 use flowstone_raft::{ReplicaKey, Role, Timers};
 use flowstone_runtime::local::{Notify, Semaphore};
-use std::cell::{Cell, OnceCell};
+use flowstone_types::Instant;
+use std::cell::{Cell, OnceCell, RefCell};
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 /// The part of a shard that takes part in the metadata quorum.
@@ -16,7 +18,9 @@ pub struct Quorum {
     pub replica: OnceCell<MetadataQuorum>,
     /// For requests of this broker to the active controller.
     pub links: Links,
-    /// For requests of clients that are passed on to it. They may take long, and heartbeats do not wait behind them.
+    /// For its registration and heartbeats, which must not wait behind other requests.
+    pub heartbeats: Links,
+    /// For requests of clients that are forwarded to it. They may take long.
     pub forwards: Links,
     /// Held while the shards take over an image.
     pub turn: Semaphore,
@@ -26,6 +30,8 @@ pub struct Quorum {
     pub knows_acls: Cell<bool>,
     /// Tells when they are.
     pub acls_known: Notify,
+    /// When the refused registration of each broker was last logged. A refused broker asks five times a second.
+    pub refusals_logged: RefCell<BTreeMap<i32, Instant>>,
 }
 
 impl Quorum {
@@ -34,11 +40,13 @@ impl Quorum {
         Self {
             replica: OnceCell::new(),
             links: Links::new(format!("broker-{}-to-controller", node.id), security),
+            heartbeats: Links::new(format!("broker-{}-heartbeats", node.id), security),
             forwards: Links::new(format!("broker-{}-forwarding", node.id), security),
             turn: Semaphore::new(1),
             opens_logs: Cell::new(false),
             knows_acls: Cell::new(false),
             acls_known: Notify::new(),
+            refusals_logged: RefCell::default(),
         }
     }
 

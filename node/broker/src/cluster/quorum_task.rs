@@ -1,6 +1,6 @@
 //! Takes part in the metadata quorum, and has every shard follow its images, one after the other.
 
-use super::{image_changes, quorum};
+use super::{flushed_run, image_changes, quorum};
 use crate::shard::Shard;
 use flowstone_base::node::CONTROLLER_SHARD;
 use flowstone_metadata::{Delta, Image, MetadataRecord};
@@ -100,7 +100,12 @@ async fn follow(shard: Rc<Shard>, published: Published) {
         enforce_acls(&shard, &published.image).await;
     }
     if shard.cluster.quorum.opens_logs.get() {
+        flushed_run::follow(&shard, &published.image, &published.delta).await;
+        let changes_brokers = !published.delta.brokers.is_empty();
         take_over(&shard, published).await;
+        if changes_brokers {
+            shard.cluster.membership.brokers_changed.notify_all();
+        }
         return;
     }
     let watch = move |shard: Rc<Shard>| {
@@ -115,6 +120,10 @@ pub async fn open_logs(shard: &Rc<Shard>) {
     let turn = shard.cluster.quorum.turn.acquire().await;
     shard.cluster.quorum.opens_logs.set(true);
     let (image, offset) = shard.view.image_at();
+    // The only node of a cluster leads its partitions after a crash anyway.
+    if shard.cluster.membership.beats.get() {
+        flushed_run::begin(shard, &image).await;
+    }
     let delta = Arc::new(Delta::between(&Image::default(), &image));
     take_over(shard, Published { image, delta, offset }).await;
     drop(turn);

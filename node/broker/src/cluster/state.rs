@@ -17,7 +17,7 @@ pub struct Cluster {
     pub quorum: Quorum,
     /// This broker's membership in the cluster. The same shard keeps it.
     pub membership: Membership,
-    /// Producer ids that this shard may hand out.
+    /// Producer ids that this broker may hand out. The same shard keeps them.
     pub producer_ids: ProducerIds,
     /// Topics that this shard is creating because clients asked for them (`auto.create.topics.enable`).
     pub pending_topics: PendingTopics,

@@ -26,6 +26,10 @@ schema! {
         log_dirs: Vec<Uuid> [since(2).ignorable()],
         /// The broker epoch that it stored at a clean shutdown. -1 if there is none.
         previous_broker_epoch: i64 [since(3).ignorable()] = -1,
+        /// The broker epoch of its last run, if that run had `flowstone.durability=flushed`. Apache Kafka skips this field.
+        flushed_broker_epoch: i64 [tag(10_000)] = -1,
+        /// The topics that had a weaker durability in that run. Apache Kafka skips this field.
+        unflushed_topics: Vec<Uuid> [tag(10_001)],
     }
 
     /// A listener of a broker or controller.
@@ -76,6 +80,8 @@ schema! {
         offline_log_dirs: Vec<Uuid> [since(1).tag(0).ignorable()],
         /// Its log directories that take no new replicas (KIP-1066). Null while it does not know them.
         cordoned_log_dirs: Option<Vec<Uuid>> [since(2).tag(1).ignorable()],
+        /// The neighbours to which it has no connection. Apache Kafka skips this field.
+        unreachable_brokers: Vec<i32> [tag(10_000)],
     }
 
     /// Answers [`BrokerHeartbeatRequest`].

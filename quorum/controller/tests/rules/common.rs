@@ -3,8 +3,8 @@
 use flowstone_config::Config;
 use flowstone_controller::{
     Active, AlteredIsr, ApiError, BrokerRegistration, ConnectedBroker, ConnectionId, Controller,
-    Decision, Effect, Heartbeat, HeartbeatAnswer, IsrAlteration, NewTopic, Random, Settings,
-    TopicDefaults, create_topics,
+    Decision, Effect, Heartbeat, HeartbeatAnswer, IsrAlteration, LastRun, NewTopic, Random,
+    Settings, TopicDefaults, create_topics,
 };
 use flowstone_metadata::records::{ConfigRecord, FeatureLevelRecord, RegisterBrokerRecord};
 use flowstone_metadata::{Delta, Image, MetadataRecord, Partition, features};
@@ -264,6 +264,17 @@ impl Cluster {
         previous_epoch: Option<i64>,
         directory: Uuid,
     ) -> Result<i64, ApiError> {
+        let last_run = previous_epoch.map_or(LastRun::Unknown, LastRun::Clean);
+        self.register_after(id, incarnation, &last_run, directory)
+    }
+
+    pub fn register_after(
+        &mut self,
+        id: i32,
+        incarnation: u128,
+        last_run: &LastRun,
+        directory: Uuid,
+    ) -> Result<i64, ApiError> {
         let registration = BrokerRegistration {
             id: NodeId(id),
             incarnation: Uuid(incarnation),
@@ -272,7 +283,13 @@ impl Cluster {
             rack: None,
             log_dirs: vec![directory],
         };
-        self.try_decide(|active| active.register(registration, 1, previous_epoch))
+        self.try_decide(|active| active.register(registration, 1, last_run))
+    }
+
+    /// A heartbeat of the broker says that it has no connection to these neighbours.
+    pub fn cannot_reach(&mut self, id: i32, brokers: &[i32]) {
+        let brokers = brokers.iter().copied().map(NodeId).collect();
+        self.controller.cannot_reach(NodeId(id), self.epoch(id), brokers);
     }
 
     /// The leader, the ISR and the eligible replicas of a partition.

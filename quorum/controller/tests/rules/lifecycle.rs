@@ -3,11 +3,13 @@
 use crate::common::{self, Cluster, topic};
 use flowstone_controller::ErrorKind::*;
 use flowstone_controller::{
-    ConnectionId, Heartbeat, HeartbeatAnswer, NewTopic, TopicDefaults, create_topics,
+    ConnectionId, Heartbeat, HeartbeatAnswer, LOST_DIRECTORY, LastRun, NewTopic, TopicDefaults,
+    create_topics, neighbours,
 };
 use flowstone_metadata::MetadataRecord;
 use flowstone_metadata::records::{BrokerRegistrationChangeRecord, RegisterBrokerRecord};
 use flowstone_types::{NodeId, Offset, PartitionId, Uuid};
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 fn names(records: &[MetadataRecord]) -> Vec<&str> {
@@ -220,7 +222,7 @@ const GRACE: Duration = Duration::from_millis(500);
 const MOMENT: Duration = Duration::from_millis(1);
 
 /// A cluster of three brokers. All have sent a heartbeat. Broker N fetches the metadata log on connection N, and broker 1 sends
-/// heartbeats on connection 10. Nothing more comes from broker 1.
+/// heartbeats on connection 10. Nothing more comes from broker 1, and its neighbours have lost it.
 fn connected() -> Cluster {
     let mut cluster = Cluster::new(&[1, 2, 3]);
     for id in 1..=3 {
@@ -229,6 +231,8 @@ fn connected() -> Cluster {
     }
     cluster.connect(1, 10, false);
     cluster.fall_silent(1);
+    cluster.cannot_reach(2, &[1]);
+    cluster.cannot_reach(3, &[1]);
     cluster
 }
 
@@ -255,6 +259,110 @@ fn a_broker_without_connections_is_fenced_after_the_grace() {
     cluster.pass(MOMENT);
     assert!(!is_active(&cluster, 1));
     cluster.register(1, 901, None).unwrap(); // Another process may take its place at once.
+}
+
+/// It goes on leading, so the records that it acknowledges with `acks=1` would be lost.
+#[test]
+fn a_broker_that_a_neighbour_still_reaches_keeps_its_session() {
+    let mut cluster = connected();
+    cluster.cannot_reach(3, &[]);
+    cluster.disconnect(1);
+    cluster.disconnect(10);
+    pass(&mut cluster, Duration::from_secs(8));
+    assert!(is_active(&cluster, 1));
+    cluster.cannot_reach(3, &[1]);
+    cluster.pass(MOMENT);
+    assert!(!is_active(&cluster, 1));
+}
+
+/// It has acknowledged records since then that no follower has.
+#[test]
+fn a_broker_that_has_outlived_the_connections_to_its_neighbours_keeps_its_session() {
+    let mut cluster = connected();
+    cluster.cannot_reach(1, &[2, 3]);
+    cluster.disconnect(1);
+    cluster.disconnect(10);
+    pass(&mut cluster, Duration::from_secs(8));
+    assert!(is_active(&cluster, 1));
+}
+
+#[test]
+fn neighbours_are_the_next_active_brokers_in_a_ring() {
+    let of = |cluster: &Cluster, id| {
+        flowstone_metadata::raw(&neighbours(cluster.controller.image(), NodeId(id)))
+    };
+    let mut cluster = Cluster::new(&[1, 2, 3, 4]);
+    assert_eq!([of(&cluster, 1), of(&cluster, 3), of(&cluster, 4)], [[2, 4], [4, 2], [1, 3]]);
+    cluster.fence(2);
+    assert_eq!(of(&cluster, 1), [3, 4]);
+    cluster.fence(3);
+    assert_eq!(of(&cluster, 1), [4]);
+    cluster.fence(4);
+    assert!(of(&cluster, 1).is_empty());
+}
+
+/// KIP-966 distrusts a crashed broker because Kafka does not flush.
+#[test]
+fn a_replica_that_was_flushed_stays_eligible_after_a_crash() {
+    let eligible = |epochs_ago: i64, directory: u128| {
+        let mut cluster = Cluster::new(&[1]);
+        let topics = ["t", "weak"].map(|name| cluster.create(topic(name, &[&[1]])));
+        cluster.kill(1);
+        let last_run =
+            LastRun::Flushed { epoch: cluster.epoch(1) - epochs_ago, except: [topics[1]].into() };
+        cluster.register_after(1, 901, &last_run, Uuid(directory)).unwrap();
+        topics.map(|topic| cluster.led(topic, 0).2 == [1])
+    };
+    assert_eq!(eligible(0, 1001), [true, false]);
+    assert_eq!(eligible(1, 1001), [false, false], "the disk is an older copy");
+    assert_eq!(eligible(0, 1002), [false, false], "the disk was replaced");
+}
+
+/// All nodes have lost power. With `min.insync.replicas=1`, only the last member of an ISR stays eligible.
+#[test]
+fn flushed_brokers_register_once_the_silent_ones_are_fenced() {
+    let after_power_failure = |started: &[i32]| {
+        let mut before = Cluster::new(&[1, 2, 3]);
+        let t = before.create(topic("t", &[&[1, 2, 3]]));
+        let mut cluster = Cluster::of(before.controller.image().clone());
+        (1..=3).for_each(|id| cluster.fall_silent(id));
+        let (mut waiting, mut seconds) = (started.to_vec(), 0);
+        while !waiting.is_empty() && seconds < 20 {
+            cluster.pass(Duration::from_secs(1));
+            seconds += 1;
+            waiting.retain(|&id| {
+                let last_run =
+                    LastRun::Flushed { epoch: cluster.epoch(id), except: BTreeSet::new() };
+                cluster
+                    .register_after(id, 900 + id as u128, &last_run, Uuid(1000 + id as u128))
+                    .is_err()
+            });
+        }
+        for id in started {
+            cluster.start(*id);
+        }
+        let partition = cluster.partition(t, 0);
+        assert!(started.contains(&partition.leader.0) && !partition.recovering, "{partition:?}");
+        seconds
+    };
+    assert_eq!(after_power_failure(&[1, 2, 3]), 2);
+    for started in [&[1, 2][..], &[3, 2], &[1]] {
+        assert_eq!(after_power_failure(started), 9, "{started:?}");
+    }
+}
+
+/// Its broker has found damage after it had registered.
+#[test]
+fn a_damaged_replica_is_not_eligible_while_the_isr_has_members() {
+    let mut cluster = Cluster::new(&[1, 2]);
+    let t = cluster.create(topic("t", &[&[1, 2]]));
+    cluster.configure("t", "min.insync.replicas", "2");
+    cluster.kill(1);
+    assert_eq!(cluster.led(t, 0), (2, vec![2], vec![1]));
+    let lost = [(LOST_DIRECTORY, vec![PartitionId { topic: t, index: 0 }])];
+    let epoch = cluster.epoch(1);
+    cluster.try_decide(|active| active.assign_to_directories(NodeId(1), epoch, &lost)).unwrap();
+    assert_eq!(cluster.led(t, 0), (2, vec![2], vec![]));
 }
 
 /// A proxy, a firewall or this machine has ended them. All come back soon, and Kafka's brokers would lead on.
@@ -302,6 +410,8 @@ fn the_controllers_own_broker_needs_no_connection() {
     let mut cluster = Cluster::new(&[1, 2, OWN]);
     cluster.heartbeat(&cluster.beat(OWN));
     cluster.fall_silent(OWN);
+    cluster.cannot_reach(1, &[OWN]);
+    cluster.cannot_reach(2, &[OWN]);
     cluster.connect(OWN, 1, true);
     cluster.disconnect(1);
     pass(&mut cluster, Duration::from_secs(8));
@@ -330,6 +440,7 @@ fn a_broker_that_does_not_connect_again_at_once_has_its_session() {
     let mut cluster = Cluster::new(&[1, 2]);
     cluster.heartbeat(&cluster.beat(1));
     cluster.fall_silent(1);
+    cluster.cannot_reach(2, &[1]);
     cluster.connect(1, 1, false);
     cluster.disconnect(1);
     pass(&mut cluster, Duration::from_secs(8));
@@ -343,6 +454,7 @@ fn a_broker_that_does_not_connect_again_at_once_has_its_session() {
 fn a_new_controller_waits_for_a_heartbeat_before_it_counts_connections() {
     let mut cluster = Cluster::new(&[1, 2]);
     cluster.fall_silent(1);
+    cluster.cannot_reach(2, &[1]);
     cluster.connect(1, 1, true);
     cluster.disconnect(1);
     pass(&mut cluster, Duration::from_secs(8));
@@ -355,6 +467,8 @@ fn a_broker_whose_controller_refuses_connections_is_fenced() {
     let begins = || {
         let mut cluster = Cluster::new(&[1, 2, 3]);
         cluster.fall_silent(1);
+        cluster.cannot_reach(2, &[1]);
+        cluster.cannot_reach(3, &[1]);
         cluster
     };
     let refuse = |cluster: &mut Cluster| cluster.controller.refused(cluster.now, NodeId(1));

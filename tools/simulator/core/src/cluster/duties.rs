@@ -9,8 +9,9 @@ use std::time::Duration;
 use flowstone_config::Config;
 use flowstone_controller::{
     BrokerRegistration, ConfigChange, ConfigOp, ConnectedBroker, ConnectionId, Controller,
-    Decision, ElectionType, ErrorKind, Heartbeat, IsrAlteration, NewTopic, Random as Draw, Sender,
-    Settings, TopicChoice, TopicDefaults, activate, alter_configs, create_topics, delete_topics,
+    Decision, ElectionType, ErrorKind, Heartbeat, IsrAlteration, LastRun, NewTopic, Random as Draw,
+    Sender, Settings, TopicChoice, TopicDefaults, activate, alter_configs, create_topics,
+    delete_topics, neighbours,
 };
 use flowstone_metadata::{ConfigResource, Image, features};
 use flowstone_partition::{AlterPartitionError, Altered};
@@ -131,7 +132,11 @@ impl Shipped {
                         log_dirs: vec![Uuid(1000 + node.0 as u128)],
                     };
                     let previous = (previous_epoch >= 0).then_some(previous_epoch);
-                    let decided = active.register(registration, 1, previous);
+                    let decided = active.register(
+                        registration,
+                        1,
+                        &previous.map_or(LastRun::Unknown, LastRun::Clean),
+                    );
                     may_come = decided.is_ok();
                     Decision::of(decided).map(|result| Answer::Registered {
                         to: from,
@@ -346,6 +351,11 @@ impl Shipped {
         let other = others.next().map(|(id, other)| (*id, other.broker_epoch));
         controller.connected(ConnectionId(0), broker);
         controller.disconnected(now, ConnectionId(0));
+        for id in neighbours(controller.image(), node) {
+            let epoch = controller.image().brokers[&id].broker_epoch;
+            controller.cannot_reach(id, epoch, vec![node]);
+        }
+        controller.cannot_reach(node, broker.epoch, Vec::new());
         if let Some((id, epoch)) = other {
             // The controller gives up a broker only if it hears of another one.
             controller.connected(ConnectionId(1), ConnectedBroker { id, epoch, fetches: true });

@@ -1,6 +1,7 @@
 //! Replicas of a cluster whose broker has a full disk, an empty one, or a double.
 
 mod cluster;
+mod control_plane;
 mod membership;
 
 use std::rc::Rc;

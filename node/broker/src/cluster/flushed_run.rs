@@ -1,0 +1,127 @@
+//! The file `flowstone-flushed`, which shows after a crash that this broker has lost no replicated record.
+//!
+//! Kafka's controller distrusts every replica of a crashed broker (KIP-966), because Kafka does not flush. With this file, the next
+//! process tells the controller which replicas were flushed. They stay eligible to lead.
+//!
+//! Invariant: a topic is listed in the file, or the file is gone, before a log of that topic has a weaker durability.
+
+use super::membership::FlushedRun;
+use crate::shard::Shard;
+use flowstone_config::Durability;
+use flowstone_metadata::{ConfigResource, Delta, Image, Topic};
+use flowstone_runtime::fs;
+use flowstone_types::Uuid;
+use std::collections::BTreeSet;
+use std::io;
+use std::path::PathBuf;
+use std::sync::Arc;
+use tracing::{error, warn};
+
+/// The file is in `metadata.log.dir`.
+const NAME: &str = "flowstone-flushed";
+/// Its first line. The broker epoch follows, and then the id of each topic with a weaker durability.
+const VERSION: &str = "0";
+const KEY: &str = "flowstone.durability";
+
+fn path(shard: &Shard) -> PathBuf {
+    shard.node.metadata_dir.path().join(NAME)
+}
+
+/// Reads what the last process has left. A file that cannot be read shows nothing.
+pub async fn read(shard: &Shard) {
+    let bytes = fs::read(&path(shard)).await.ok();
+    shard.cluster.membership.last_run.replace(bytes.and_then(|bytes| decode(&bytes)));
+}
+
+/// Writes the file for this run. The broker is registered, and opens its logs by this image next.
+pub async fn begin(shard: &Shard, image: &Image) {
+    let run = FlushedRun {
+        epoch: shard.node.broker_epoch(),
+        except: weak_topics(image, image.topics.iter()),
+    };
+    store(shard, is_default_flushed(shard, image).then_some(run)).await;
+}
+
+/// Updates the file, before the logs follow a new image.
+pub async fn follow(shard: &Shard, image: &Image, delta: &Delta) {
+    if delta.configs.is_empty() && delta.topics_created.is_empty() {
+        return;
+    }
+    let Some(mut run) = shard.cluster.membership.this_run.borrow().clone() else { return };
+    if !is_default_flushed(shard, image) {
+        return store(shard, None).await;
+    }
+    let changed = delta.configs.iter().filter_map(|resource| image.topics.named(&resource.name));
+    let created = delta.topics_created.iter().filter_map(|id| image.topics.with_id(*id));
+    let weak = weak_topics(image, changed.chain(created));
+    if !weak.is_subset(&run.except) {
+        run.except.retain(|id| image.topics.with_id(*id).is_some());
+        run.except.extend(weak);
+        store(shard, Some(run)).await;
+    }
+}
+
+fn is_weak(image: &Image, resource: &ConfigResource) -> bool {
+    image.config(resource, KEY).is_some_and(|value| !value.trim().eq_ignore_ascii_case("flushed"))
+}
+
+/// Whether no layer of the broker's configuration has a weaker durability.
+fn is_default_flushed(shard: &Shard, image: &Image) -> bool {
+    shard.node.config.topic(None).durability == Durability::Flushed
+        && !is_weak(image, &ConfigResource::all_brokers())
+        && !is_weak(image, &ConfigResource::broker(shard.node.id))
+}
+
+fn weak_topics<'a>(image: &Image, topics: impl Iterator<Item = &'a Arc<Topic>>) -> BTreeSet<Uuid> {
+    let weak = topics.filter(|topic| is_weak(image, &ConfigResource::topic(&topic.name)));
+    weak.map(|topic| topic.id).collect()
+}
+
+/// Writes the file. Removes it for `None`, and if it cannot be written.
+async fn store(shard: &Shard, mut run: Option<FlushedRun>) {
+    let path = path(shard);
+    if let Some(text) = run.as_ref().map(encode)
+        && let Err(error) = fs::write_atomic(&path, text.into_bytes()).await
+    {
+        warn!(%error, "cannot write {}: after a crash, the replicas of this broker are not eligible to lead", path.display());
+        run = None;
+    }
+    if run.is_none() {
+        let removed = match fs::remove_file(&path).await {
+            Ok(()) => fs::sync_dir(shard.node.metadata_dir.path()).await,
+            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
+            Err(error) => Err(error),
+        };
+        if let Err(error) = removed {
+            error!(%error, "cannot remove {}: remove it before the next start", path.display());
+        }
+    }
+    shard.cluster.membership.this_run.replace(run);
+}
+
+fn encode(run: &FlushedRun) -> String {
+    let lines = [VERSION.to_owned(), run.epoch.to_string()].into_iter();
+    lines.chain(run.except.iter().map(Uuid::to_string)).map(|line| line + "\n").collect()
+}
+
+fn decode(bytes: &[u8]) -> Option<FlushedRun> {
+    let mut lines = str::from_utf8(bytes).ok()?.strip_suffix('\n')?.lines();
+    lines.next().filter(|version| *version == VERSION)?;
+    let epoch = lines.next()?.parse().ok()?;
+    Some(FlushedRun { epoch, except: lines.map(|id| id.parse().ok()).collect::<Option<_>>()? })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_whole_file_of_this_version_is_believed() {
+        let run = FlushedRun { epoch: 42, except: [Uuid(7)].into() };
+        let text = "0\n42\nAAAAAAAAAAAAAAAAAAAABw\n";
+        assert_eq!((&*encode(&run), decode(text.as_bytes())), (text, Some(run)));
+        for wrong in ["", "0\n4", "1\n42\n", "0\n42\nAAAA\n"] {
+            assert_eq!(decode(wrong.as_bytes()), None, "{wrong:?}");
+        }
+    }
+}

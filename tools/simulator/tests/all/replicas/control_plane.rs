@@ -1,0 +1,142 @@
+//! Brokers that lose their connections or their power, and requests to controllers.
+
+use std::net::SocketAddr;
+use std::rc::Rc;
+use std::time::Duration;
+
+use super::cluster::{Cluster, PATIENCE};
+use flowstone_batch::BatchBuilder;
+use flowstone_runtime::sim::NetFaults;
+use flowstone_runtime::{now, sleep, spawn, wall_clock};
+use flowstone_simulator::client::Client;
+use flowstone_simulator::scenarios::cluster::Member;
+use flowstone_types::Offset;
+use flowstone_wire::messages::incremental_alter_configs_request::{
+    AlterConfigsResource, AlterableConfig,
+};
+use flowstone_wire::messages::produce_request::{PartitionProduceData, TopicProduceData};
+use flowstone_wire::messages::{IncrementalAlterConfigsRequest, ProduceRequest};
+use flowstone_wire::{string, topic_name};
+
+/// Kafka's defaults.
+const SESSIONS: &str = "broker.heartbeat.interval.ms=2000\nbroker.session.timeout.ms=9000\n";
+const MILLI: Duration = Duration::from_millis(1);
+
+/// Writes a record with `acks=1`. Returns its offset if it is acknowledged.
+async fn produce(address: SocketAddr) -> Option<i64> {
+    let mut builder = BatchBuilder::new(Offset::ZERO);
+    builder.push(wall_clock(), None, Some(b"value"), &[]);
+    let data = PartitionProduceData::default().with_records(Some(builder.build()));
+    let topic = TopicProduceData::default().with_name(topic_name("t"));
+    let topics = vec![topic.with_partition_data(vec![data])];
+    let request = ProduceRequest::default().with_acks(1).with_topic_data(topics);
+    let response = Client::connect(address, PATIENCE).await.ok()?.ask(8, &request).await.ok()?;
+    let partition = &response.responses[0].partition_responses[0];
+    (partition.error_code == 0).then_some(partition.base_offset)
+}
+
+/// For 4 s, every connection between the leader and these nodes is reset, while a client writes to the leader with `acks=1`.
+/// Returns the leader, and how many records it has acknowledged meanwhile. None of them is lost.
+async fn reset_leader(cluster: &Rc<Cluster>, from: fn(&Member) -> bool) -> (i32, i64) {
+    let control = cluster.control.clone();
+    control.set_net_faults(NetFaults { latency: (MILLI, MILLI), ..NetFaults::default() });
+    sleep(Duration::from_secs(3)).await;
+    let (id, _) = cluster.led().await;
+    let (leader, address) = cluster.broker(id).unwrap();
+    let first = produce(address).await.unwrap();
+    sleep(100 * MILLI).await;
+    let others = cluster.members.iter().filter(|member| member.id != id && from(member));
+    let others: Vec<_> = others.map(|member| member.machine).collect();
+    let (machine, until) = (leader.machine, now().after(Duration::from_secs(4)));
+    spawn(async move {
+        while now() < until {
+            for other in &others {
+                control.reset_connections(machine, *other);
+            }
+            sleep(MILLI).await;
+        }
+    });
+    let mut acknowledged = 0;
+    while now() < until {
+        sleep(50 * MILLI).await;
+        acknowledged += i64::from(produce(address).await.is_some());
+    }
+    sleep(Duration::from_secs(3)).await;
+    cluster.until("all are in sync", async |it| it.led().await.1.len() == 3).await;
+    let (_, address) = cluster.broker(cluster.led().await.0).unwrap();
+    let kept = produce(address).await.unwrap() - first - 1;
+    assert_eq!(kept, acknowledged, "acknowledged records are lost");
+    (id, acknowledged)
+}
+
+/// A proxy restarts, or a firewall rejects. Apache Kafka changes no leader and loses nothing.
+#[test]
+fn a_leader_that_is_cut_off_from_the_controllers_for_a_moment_keeps_its_records() {
+    Cluster::with_properties(SESSIONS, |cluster, _| async move {
+        let (leader, acknowledged) = reset_leader(&cluster, Member::is_controller).await;
+        assert!(acknowledged > 50, "it serves meanwhile: {acknowledged}");
+        assert_eq!(cluster.led().await.0, leader);
+    });
+}
+
+/// For the other nodes, its process has ended. So it must know that it may be replaced.
+#[test]
+fn a_leader_that_is_cut_off_from_all_nodes_acknowledges_nothing_that_is_lost() {
+    Cluster::with_properties(SESSIONS, |cluster, _| async move {
+        reset_leader(&cluster, |_| true).await;
+    });
+}
+
+/// All nodes lose power, and broker 4 stays away.
+async fn lose_power(cluster: &Cluster) {
+    sleep(Duration::from_secs(1)).await;
+    for member in &cluster.members {
+        cluster.control.power_loss(member.machine);
+    }
+    for member in cluster.members.iter().filter(|member| member.id != 4) {
+        member.boot(&cluster.control);
+    }
+}
+
+#[test]
+fn flushed_replicas_lead_after_a_power_failure_without_the_last_broker() {
+    Cluster::with_properties(SESSIONS, |cluster, _| async move {
+        lose_power(&cluster).await;
+        cluster.until("it takes a record", async |it| it.produce(10).await).await;
+        let (_, leader) = cluster.broker(cluster.led().await.0).unwrap();
+        assert!(produce(leader).await.unwrap() >= 2, "the first record is there");
+    });
+}
+
+/// It does not help that the topic is `flushed` again: the disks may not have caught up.
+#[test]
+fn replicas_that_were_not_flushed_wait_for_the_last_broker() {
+    Cluster::with_properties(SESSIONS, |cluster, _| async move {
+        assert!(cluster.configure(2, "flowstone.durability", "written").await);
+        assert!(cluster.configure(2, "flowstone.durability", "flushed").await);
+        lose_power(&cluster).await;
+        sleep(Duration::from_secs(20)).await;
+        assert_eq!(cluster.brokers().await, [5, 6]);
+        assert_eq!(cluster.led().await.0, -1);
+    });
+}
+
+/// KIP-919: `kafka-configs.sh --bootstrap-controller`.
+#[test]
+fn the_configs_of_a_controller_can_be_changed() {
+    Cluster::with(|cluster, _| async move {
+        let config = AlterableConfig::default().with_name(string("max.connections"));
+        let resource = AlterConfigsResource::default()
+            .with_resource_type(4)
+            .with_configs(vec![config.with_value(Some(string("1000")))]);
+        sleep(Duration::from_secs(1)).await;
+        let resources =
+            ["1", "2", "3", "9"].map(|id| resource.clone().with_resource_name(string(id)));
+        let request = IncrementalAlterConfigsRequest::default().with_resources(resources.into());
+        let address = SocketAddr::new(cluster.addresses[0].ip(), 9093);
+        let mut client = Client::connect(address, PATIENCE).await.unwrap();
+        let response = client.ask(1, &request).await.unwrap();
+        let changed: Vec<bool> = response.responses.iter().map(|it| it.error_code == 0).collect();
+        assert_eq!(changed, [true, true, true, false], "{response:?}");
+    });
+}
