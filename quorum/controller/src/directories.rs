@@ -11,8 +11,8 @@ use crate::change::{Change, LOST_DIRECTORY, Mover, is_known, is_online};
 use crate::error::{ApiError, ErrorKind};
 use crate::ids::check_epoch;
 use alloc::vec::Vec;
+use flowstone_metadata::Partition;
 use flowstone_metadata::records::PartitionChangeRecord;
-use flowstone_metadata::{Image, Partition};
 use flowstone_types::{NodeId, PartitionId, Uuid};
 
 /// The answers in the order of the request: the result for each partition, by directory.
@@ -22,32 +22,6 @@ pub type Assigned = Vec<(Uuid, Vec<(PartitionId, Result<(), ErrorKind>)>)>;
 pub fn told_directory(partition: &Partition, broker: NodeId) -> Option<Uuid> {
     let place = partition.replicas.iter().position(|replica| *replica == broker)?;
     Some(partition.directories[place]).filter(|directory| is_known(*directory))
-}
-
-/// Stores the directories of replicas, for a broker that decides alone. Its leader epochs do not change. Each
-/// change can take effect alone. Deleted partitions and unchanged directories are skipped.
-pub fn note_directories(
-    image: &Image,
-    broker: NodeId,
-    found: &[(PartitionId, Uuid)],
-) -> Decision<()> {
-    if !image.metadata_version().has_directories() {
-        return Decision::each(Vec::new(), ());
-    }
-    let change = |(id, directory): &(PartitionId, Uuid)| {
-        let before = image.topics.partition(*id)?;
-        let place = before.replicas.iter().position(|replica| *replica == broker)?;
-        let mut directories = before.directories.to_vec();
-        let told = core::mem::replace(&mut directories[place], *directory);
-        let record = PartitionChangeRecord {
-            partition_id: id.index,
-            topic_id: id.topic,
-            directories: Some(directories),
-            ..PartitionChangeRecord::default()
-        };
-        (told != *directory).then(|| record.into())
-    };
-    Decision::each(found.iter().filter_map(change).collect(), ())
 }
 
 impl Active {

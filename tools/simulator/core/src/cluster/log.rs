@@ -129,11 +129,6 @@ impl PartitionLog {
         self.durable = self.durable.max(end.min(stable)).min(self.end);
     }
 
-    /// Every written byte counts as durable: `memory` and `written`.
-    pub const fn count_all(&mut self) {
-        self.durable = self.end;
-    }
-
     /// Power is lost: some of what was not flushed is gone. The file of epochs was flushed at each
     /// change; what it says of offsets that are gone goes at the next start.
     pub fn lose_power(&mut self, random: &mut Random) {
