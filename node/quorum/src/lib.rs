@@ -14,7 +14,7 @@
 //! | `changes.rs` | counts decisions by their cause |
 //! | `follow.rs` | applies what is committed, and publishes the images |
 //! | `events.rs` | describes changes of brokers and partitions for the log |
-//! | `deleted.rs` | looks for deleted topics in the log |
+//! | `deleted.rs` | looks for deleted topics and removed replicas in the log |
 //! | `files.rs` | the log, the snapshots and `quorum-state` |
 //! | `load.rs` | reads them at the start |
 //!
@@ -37,6 +37,7 @@ mod troubles;
 
 pub use active::{Decided, Undecided};
 pub use changes::{Cause, Changes};
+pub use deleted::Deletions;
 pub use figures::{Figures, Sum};
 pub use follow::{Follower, Published};
 pub use quorum::{Leader, MetadataQuorum};

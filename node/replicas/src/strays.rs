@@ -1,16 +1,15 @@
-//! Handles partition directories that belong to no topic, or to a replica that moved to other brokers.
+//! Handles partition directories that belong to no topic, or to a replica that is not assigned to this broker.
 //!
-//! Kafka treats every partition that is not in the image as a stray (`LogManager.isStrayKraftReplica`, KIP-858)
-//! and keeps its directory. Flowstone looks in the metadata log first. If the topic was deleted there, a crash
-//! interrupted the deletion, and the directory is removed. So is one that never held a record. Other directories are
-//! kept. The metadata log goes back 7 days or 100 MiB.
+//! Invariant: a directory is never removed because the image lacks it. After a restore of older metadata, the directory may
+//! hold the only copy of its records. A directory is removed only if the metadata log has the record that deleted its topic or
+//! its replica, or if it never held a record. The metadata log goes back 7 days or 100 MiB.
 //!
-//! A replica may move while this broker does not run, or a stop may interrupt the deletion of its log. The directory is
-//! removed if other replicas are in sync.
+//! Other directories are kept. Those of a known partition are renamed to `*-stray`, as in Kafka (KIP-858): if the replica were
+//! assigned to this broker again, the log would be truncated to that of the leader.
 
 use flowstone_base::node::Node;
 use flowstone_metadata::Image;
-use flowstone_quorum::MetadataQuorum;
+use flowstone_quorum::{Deletions, MetadataQuorum};
 use flowstone_store::{FoundPartition, LogDir};
 use flowstone_types::{CLUSTER_METADATA, NodeId, PartitionId, Uuid};
 use std::collections::{BTreeMap, BTreeSet};
@@ -21,35 +20,62 @@ use tracing::{info, warn};
 pub async fn clear(node: &Node, image: &Image, quorum: &MetadataQuorum) {
     let mut strays = Vec::new();
     for dir in node.dirs.iter().filter(|dir| dir.failure().is_none()) {
-        let Ok(found) = dir.partitions().await else { continue };
-        let (moved, mut found): (Vec<_>, Vec<_>) =
-            found.into_iter().partition(|partition| has_moved(partition, image, node.id));
-        remove(dir, &moved).await;
-        found.retain(|partition| !is_known(partition, image));
+        let Ok(mut found) = dir.partitions().await else { continue };
+        found.retain(|found| !is_known(found, image) || elsewhere(found, image, node.id).is_some());
         strays.push((dir, found));
     }
     let ids: BTreeSet<Uuid> =
         strays.iter().flat_map(|(_, found)| found).filter_map(|found| found.topic_id).collect();
-    let deleted = if ids.is_empty() { Ok(ids) } else { quorum.deleted_among(&ids).await };
-    let deleted = deleted.unwrap_or_else(|why| {
-        warn!("cannot look for deleted topics in the metadata log: {why:#}");
-        BTreeSet::new()
+    let deletions = quorum.deletions(&ids, node.id).await.unwrap_or_else(|why| {
+        warn!("cannot look for deleted topics and replicas in the metadata log: {why:#}");
+        Deletions::default()
     });
-    for (dir, found) in strays {
-        let is_deleted = |found: &FoundPartition| {
-            found.is_unused || found.topic_id.is_some_and(|id| deleted.contains(&id))
-        };
-        let (gone, strangers): (Vec<_>, Vec<_>) = found.into_iter().partition(is_deleted);
+    for (dir, all) in strays {
+        let (mut gone, mut strangers) = (Vec::new(), Vec::new());
+        for found in all {
+            let is_deleted = found.topic_id.is_some_and(|id| deletions.topics.contains(&id));
+            match elsewhere(&found, image, node.id) {
+                Some(id) if has_moved(dir, &found, id, image, &deletions).await => gone.push(found),
+                Some(_) => keep(dir, &found).await,
+                None if found.is_unused || is_deleted => gone.push(found),
+                None => strangers.push(found),
+            }
+        }
         remove(dir, &gone).await;
         report(dir, &strangers);
     }
 }
 
-/// Whether the replicas of this partition are on other brokers, and have its records.
-fn has_moved(found: &FoundPartition, image: &Image, me: NodeId) -> bool {
-    let id = found.topic_id.map(|topic| PartitionId { topic, index: found.index });
-    let told = id.and_then(|id| image.topics.partition(id));
-    told.is_some_and(|told| !told.replicas.contains(&me) && !told.isr.is_empty())
+/// The partition of this directory, if all its replicas are on other brokers.
+fn elsewhere(found: &FoundPartition, image: &Image, me: NodeId) -> Option<PartitionId> {
+    let id = PartitionId { topic: found.topic_id?, index: found.index };
+    (!image.topics.partition(id)?.replicas.contains(&me)).then_some(id)
+}
+
+/// Whether a reassignment removed this replica, and other replicas have its records. An earlier reassignment does not count:
+/// restored metadata may lack the one that brought the replica back.
+async fn has_moved(
+    dir: &LogDir,
+    found: &FoundPartition,
+    id: PartitionId,
+    image: &Image,
+    deletions: &Deletions,
+) -> bool {
+    let Some(removed_at) = deletions.replicas.get(&id) else { return false };
+    image.topics.partition(id).is_some_and(|told| !told.isr.is_empty())
+        && dir.assigned_at(found).await.is_some_and(|assigned_at| assigned_at < *removed_at)
+}
+
+async fn keep(dir: &LogDir, found: &FoundPartition) {
+    let (topic, partition) = (&*found.topic, found.index);
+    match dir.keep_as_stray(found).await {
+        Ok(path) => {
+            warn!(topic, partition, renamed_to = %path.display(), "this replica is not assigned to this broker, and the metadata log does not show its removal: its directory is kept. Delete the directory if the assigned replicas have all records");
+        }
+        Err(error) => {
+            warn!(topic, partition, %error, "cannot rename the directory of a replica that is not assigned to this broker; the next start tries again");
+        }
+    }
 }
 
 fn is_known(found: &FoundPartition, image: &Image) -> bool {

@@ -7,9 +7,10 @@ use std::path::PathBuf;
 
 use flowstone_log::names;
 use flowstone_runtime::{fs, random_bytes, spawn};
+use flowstone_types::Timestamp;
 use tracing::warn;
 
-use crate::dir::LogDir;
+use crate::dir::{FoundPartition, LogDir};
 use crate::error::{Action, StorageError};
 
 impl LogDir {
@@ -17,6 +18,29 @@ impl LogDir {
     pub(crate) fn retired_path(&self, topic: &str, index: i32) -> PathBuf {
         let unique = u128::from_be_bytes(random_bytes());
         self.path().join(names::retired_dir(topic, index, unique, names::DELETE_DIR))
+    }
+
+    /// When `partition.metadata` in this directory was last written. A broker writes the file only for a replica that is
+    /// assigned to the broker.
+    pub async fn assigned_at(&self, found: &FoundPartition) -> Option<Timestamp> {
+        let entries = fs::read_dir(&self.path().join(&found.name)).await.ok()?;
+        let file = entries.iter().find(|entry| entry.name == names::PARTITION_METADATA)?;
+        Some(file.modified)
+    }
+
+    /// Renames a partition directory that no store has opened to `*-stray`. Nothing uses or deletes such a directory. Returns
+    /// its new path.
+    pub async fn keep_as_stray(&self, found: &FoundPartition) -> Result<PathBuf, StorageError> {
+        let unique = u128::from_be_bytes(random_bytes());
+        let name = names::retired_dir(&found.topic, found.index, unique, names::STRAY_DIR);
+        let (path, to) = (self.path().join(&found.name), self.path().join(name));
+        fs::rename(&path, &to).await.map_err(StorageError::io(Action::Rename, &path))?;
+        match names::parse_future_dir(&found.name) {
+            Some(_) => self.forget_future(&found.name),
+            None => self.forget(&found.topic, found.index),
+        }
+        self.sync().await?;
+        Ok(to)
     }
 
     /// Gives up the partition directories with these names, which no store has opened: renamed when it returns, on
