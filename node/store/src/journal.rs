@@ -97,6 +97,9 @@ struct Books {
     deleted: BTreeMap<PartitionId, u64>,
     /// Frames are being written.
     appending: bool,
+    /// The current file is emptied when that write ends. On a busy shard the next write begins at once, so no other task ever
+    /// sees the journal idle.
+    empties_after_append: bool,
     /// A write failed, or the store closes: nothing more goes in.
     closed: bool,
 }
@@ -182,7 +185,8 @@ impl Journal {
         let written = file.write_at(parts, at).await;
         let mut books = self.books.borrow_mut();
         books.appending = false;
-        let current = books.current;
+        let (current, is_to_empty) =
+            (books.current, std::mem::take(&mut books.empties_after_append));
         books.files[current].used = books.files[current].used.max(at + bytes as u64);
         if let Err(error) = &written {
             // The other batches of this file are still in memory: write them to their segments.
@@ -197,6 +201,9 @@ impl Journal {
             file.logs.insert(log.id, (log.clone(), run.next));
         }
         drop(books);
+        if is_to_empty {
+            self.empty(current, Duration::ZERO);
+        }
         self.changed.notify_all();
         written
     }
@@ -251,11 +258,9 @@ impl Journal {
     ) -> Result<(), StorageError> {
         loop {
             let changed = self.changed.notified();
-            let (naming, may_empty) = {
+            let naming: Vec<usize> = {
                 let books = self.books.borrow();
-                let naming: Vec<usize> =
-                    (0..books.files.len()).filter(|at| names(&books.files[*at])).collect();
-                (naming, !books.appending)
+                (0..books.files.len()).filter(|at| names(&books.files[*at])).collect()
             };
             if naming.is_empty() {
                 return Ok(());
@@ -266,10 +271,8 @@ impl Journal {
             if !is_wanted() || self.books.borrow().closed {
                 return Err(StorageError::Closed);
             }
-            if may_empty {
-                for at in naming {
-                    self.empty(at, Duration::ZERO);
-                }
+            for at in naming {
+                self.empty_soon(at);
             }
             deadline(now().after(EMPTY_RETRY), changed).await;
         }
@@ -393,6 +396,17 @@ impl Journal {
         books.prepare_at = now().after(PREPARE_RETRY);
         if let Some(smallest) = books.files.iter().map(|file| file.prepared).min() {
             self.file_bytes.set(smallest);
+        }
+    }
+
+    /// Empties a file now, or when the write to that file ends.
+    fn empty_soon(self: &Rc<Self>, at: usize) {
+        let mut books = self.books.borrow_mut();
+        if books.appending && at == books.current {
+            books.empties_after_append = true;
+        } else {
+            drop(books);
+            self.empty(at, Duration::ZERO);
         }
     }
 

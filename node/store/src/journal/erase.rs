@@ -47,12 +47,11 @@ impl Journal {
                 file.is_to_erase = file.used > PAGE_BYTES as u64;
             }
         }
-        let is_free = |at| !(books.closed || books.appending && at == books.current);
-        let mut files = books.files.iter().enumerate();
-        let next = files.position(|(at, file)| file.is_to_erase && !file.emptying && is_free(at));
+        let next = books.files.iter().position(|file| file.is_to_erase && !file.emptying);
+        let next = next.filter(|_| !books.closed);
         drop(books);
         if let Some(at) = next {
-            self.empty(at, Duration::ZERO);
+            self.empty_soon(at);
         }
     }
 }
