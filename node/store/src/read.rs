@@ -140,7 +140,29 @@ impl Log {
             }
         };
         let _reading = self.0.begin_to_read();
-        self.read_stored(wanted).await
+        let mut out = self.read_stored(wanted).await?;
+        if bytes_max > READ_BYTES_MAX {
+            self.read_more(&mut out, below, bytes_max).await;
+        }
+        Ok(out)
+    }
+
+    /// Extends a read from disk up to `bytes_max`, by further reads from disk. An error ends it: the next read reports the error.
+    async fn read_more(&self, out: &mut ReadOut, below: Offset, bytes_max: usize) {
+        while out.bytes > 0
+            && out.bytes + READ_BYTES_MIN <= bytes_max
+            && self.0.may_read()
+            && !self.is_at_hand(out.next)
+            && let Ok(Glance::Wanted(wanted)) =
+                self.glance(out.next, below, bytes_max - out.bytes, false)
+            && let Ok(more) = self.read_stored(wanted).await
+            && more.bytes > 0
+        {
+            out.parts.extend(more.parts);
+            out.bytes += more.bytes;
+            out.held_bytes += more.held_bytes;
+            out.next = more.next;
+        }
     }
 
     /// The same for whoever reads the log's files already: a truncation waits for it.
