@@ -30,6 +30,8 @@ pub struct StoreConfig {
     pub retention_check_ms: i64,
     /// How often checkpoints are written.
     pub checkpoint_ms: i64,
+    /// How often they are written while high watermarks of replicated partitions move.
+    pub high_watermark_checkpoint_ms: i64,
     /// `producer.id.expiration.ms`.
     pub producer_expiration_ms: i64,
     /// Limits moves between the directories.
@@ -53,6 +55,7 @@ impl StoreConfig {
             open_files_max: SEGMENT_FILES_MAX,
             retention_check_ms: 300_000,
             checkpoint_ms: 60_000,
+            high_watermark_checkpoint_ms: 5_000,
             producer_expiration_ms: 86_400_000,
             move_throttle: None,
             cleaner: Cleaner::default(),

@@ -40,6 +40,10 @@ pub struct Disk {
     pub is_kept: Cell<bool>,
     pub next_retention: Cell<Instant>,
     pub next_checkpoint: Cell<Instant>,
+    /// When the next checkpoint is due if `has_new_high_watermarks` is set.
+    pub next_high_watermarks: Cell<Instant>,
+    /// The high watermark of a replicated partition has moved since the last checkpoint.
+    pub has_new_high_watermarks: Cell<bool>,
     /// A checkpoint is due with the next tick.
     pub checkpoint_due: Cell<bool>,
 }
@@ -61,6 +65,8 @@ impl Disk {
             is_kept: Cell::default(),
             next_retention: Cell::default(),
             next_checkpoint: Cell::default(),
+            next_high_watermarks: Cell::default(),
+            has_new_high_watermarks: Cell::default(),
             checkpoint_due: Cell::default(),
         }
     }

@@ -9,6 +9,7 @@ use std::io::ErrorKind;
 use std::rc::Rc;
 use std::time::Duration;
 
+use flowstone_batch::BatchHeader;
 use flowstone_log::{Durability, Expired, FileKind, names};
 use flowstone_runtime::local::oneshot;
 use flowstone_runtime::{deadline, fs, now, spawn};
@@ -18,7 +19,7 @@ use tracing::{info, warn};
 use crate::disk::Disk;
 use crate::error::{Action, ReadError, StorageError};
 use crate::home::flush_names;
-use crate::log::{Health, Inner, Log};
+use crate::log::{Health, Inner, Log, Pending};
 use crate::store::Store;
 
 /// How long a tick waits for the disks. Later ticks leave out a disk that has not answered by then.
@@ -122,7 +123,15 @@ impl Store {
             shard.unstored.borrow_mut().extract_if(.., |log| log.dir() == at).collect();
         unstored.iter().for_each(Inner::store_sealed);
         self.begin_cleaning(at, time);
-        if began >= disk.next_checkpoint.get() || disk.checkpoint_due.take() {
+        let stores_high_watermarks =
+            disk.has_new_high_watermarks.get() && began >= disk.next_high_watermarks.get();
+        if began >= disk.next_checkpoint.get()
+            || disk.checkpoint_due.take()
+            || stores_high_watermarks
+        {
+            disk.has_new_high_watermarks.set(false);
+            let pause = millis(shard.config.high_watermark_checkpoint_ms);
+            disk.next_high_watermarks.set(began.after(pause));
             disk.next_checkpoint.set(began.after(millis(shard.config.checkpoint_ms)));
             for log in self.logs_in(at) {
                 log.0.note();
@@ -240,6 +249,15 @@ impl Inner {
                 }
                 state.core.expired(now, state.committed(), may_roll)
             };
+            if may_roll && self.is_stuck() {
+                if self.roll_before_waiting(expired == Expired::Active, now) {
+                    // The committer leaves the segment at its next attempt. The segment goes at the check after that.
+                    self.disk().next_retention.set(flowstone_runtime::now());
+                }
+                // An ordinary roll would end the segment behind the waiting batches.
+                may_roll = false;
+                continue;
+            }
             match expired {
                 Expired::Nothing => return Ok(Vec::new()),
                 Expired::Undated(base) => {
@@ -259,6 +277,40 @@ impl Inner {
                 Expired::Oldest(count) => return self.forget(count).await,
             }
         }
+    }
+
+    /// Whether batches of the active segment wait for space, and no earlier segment does.
+    fn is_stuck(&self) -> bool {
+        let state = self.state.borrow();
+        matches!(state.health, Health::Full)
+            && state.writer.base == state.core.active().base
+            && !state.pending.is_empty()
+    }
+
+    /// Ends the active segment before the batches that wait for space, if all its earlier records can be deleted. `has_expired`
+    /// says whether retention wants all of the segment. Returns whether the segment has ended.
+    fn roll_before_waiting(&self, has_expired: bool, now: Timestamp) -> bool {
+        let mut state = self.state.borrow_mut();
+        let header = |pending: &Pending| match pending {
+            Pending::Batch(batch) => {
+                let header = BatchHeader::parse(&batch.bytes).ok()?;
+                Some(BatchHeader { base_offset: batch.base, leader_epoch: batch.epoch, ..header })
+            }
+            Pending::Seal(_) | Pending::Move(_) => None,
+        };
+        let waiting: Vec<_> =
+            state.pending.iter().map(header).collect::<Option<_>>().unwrap_or_default();
+        let may_go = waiting.first().is_some_and(|first| {
+            first.base_offset <= state.committed()
+                && (has_expired || first.base_offset <= state.core.start())
+        });
+        let Some(sealed) = may_go.then(|| state.core.roll_before(&waiting, now)).flatten() else {
+            return false;
+        };
+        state.seal(sealed);
+        state.pending.rotate_right(1); // The seal comes before the waiting batches.
+        self.count_indexes(&mut state);
+        true
     }
 
     /// Ends the active segment, as an append does, and waits until it is stored.
@@ -323,8 +375,10 @@ impl Inner {
             state.storing = true;
             sealed
         };
-        let stored =
-            self.write_file(FileKind::Snapshot, sealed.next, sealed.snapshot.clone()).await;
+        let store = async || {
+            self.write_file(FileKind::Snapshot, sealed.next, sealed.snapshot.clone()).await
+        };
+        let stored = self.shard.config.dirs[self.dir()].with_reserve(store).await;
         self.state.borrow_mut().storing = false;
         self.idle.notify_all();
         match stored {

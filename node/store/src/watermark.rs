@@ -15,6 +15,12 @@ impl Log {
         state.core.committed(to);
     }
 
+    /// Has the high watermark stored within `replica.high.watermark.checkpoint.interval.ms`. A partition without other replicas
+    /// does not need this: its high watermark is the end of its log after each start.
+    pub fn store_high_watermark_soon(&self) {
+        self.0.disk().has_new_high_watermarks.set(true);
+    }
+
     /// What `replication-offset-checkpoint` said when the log was opened, within the log's bounds of that time.
     pub fn stored_high_watermark(&self) -> Offset {
         self.0.stored_high_watermark

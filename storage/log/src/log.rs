@@ -7,6 +7,7 @@
 mod compacted;
 mod copied;
 mod markers;
+mod split;
 mod truncated;
 
 use alloc::collections::VecDeque;

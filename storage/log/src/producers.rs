@@ -305,6 +305,21 @@ impl ProducerState {
         }
     }
 
+    /// The state without the batches from `end` on, of which none is a marker. A producer is left out if none of its remembered
+    /// batches is earlier and it had no open transaction.
+    #[must_use]
+    pub fn before(&self, end: Offset) -> Self {
+        let mut state = self.clone();
+        state.open.retain(|(first, _)| *first < end);
+        state.producers.retain(|_, producer| {
+            let had_batches = !producer.batches.is_empty();
+            producer.batches.retain(|batch| batch.last_offset < end);
+            producer.transaction = producer.transaction.filter(|first| *first < end);
+            !had_batches || !producer.batches.is_empty() || producer.transaction.is_some()
+        });
+        state
+    }
+
     /// Notes a whole batch that was found in a log; returns the transaction that it aborts. Control records of other
     /// kinds than transaction markers say nothing of producers.
     pub fn replay(

@@ -156,6 +156,10 @@ impl Boot {
             journal_bytes: self.config.settings.journal_bytes as u64 / shard_count() as u64,
             retention_check_ms: self.config.settings.log_retention_check_interval_ms,
             checkpoint_ms: i64::from(self.config.settings.recovery_checkpoint_interval_ms),
+            high_watermark_checkpoint_ms: self
+                .config
+                .settings
+                .high_watermark_checkpoint_interval_ms,
             producer_expiration_ms: i64::from(self.config.settings.producer_id_expiration_ms),
             move_throttle: Some(Arc::clone(&node.status.throttles) as _),
             cleaner: node.status.cleaner.clone(),

@@ -14,6 +14,7 @@ mod indexes;
 mod journal;
 mod moves;
 mod open_files;
+mod progress;
 mod reserve;
 mod retention;
 mod sim;

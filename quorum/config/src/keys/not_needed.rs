@@ -99,8 +99,6 @@ other_keys! {
     Treatment::NotNeeded(ONE_CHECKPOINT) => {
         "log.flush.start.offset.checkpoint.interval.ms" Int = "60000", at_least(0), ReadOnly,
             "How often the log start offset checkpoint is written.";
-        "replica.high.watermark.checkpoint.interval.ms" Long = "5000", ANY, ReadOnly,
-            "How often the high watermark checkpoint is written.";
     }
     Treatment::NotNeeded(OWN_SESSION) => {
         "max.incremental.fetch.session.cache.slots" Int = "1000", at_least(0), ReadOnly,

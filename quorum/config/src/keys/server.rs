@@ -189,6 +189,9 @@ typed_keys! {
     "log.flush.offset.checkpoint.interval.ms" recovery_checkpoint_interval_ms: i32 =
         "60000", at_least(0), ReadOnly,
         "How often the checkpoints are written: recovery points, log starts, high watermarks.";
+    "replica.high.watermark.checkpoint.interval.ms" high_watermark_checkpoint_interval_ms: i64 =
+        "5000", ANY, ReadOnly,
+        "How often the checkpoints are written while high watermarks of replicated partitions move.";
     "broker.rack" broker_rack: Option<String> = none, ANY, ReadOnly,
         "The rack of this broker, for replica placement and for clients that read from a near replica.";
     "replica.selector.class" replica_selector_class: Option<String> = none, ANY, ReadOnly,
