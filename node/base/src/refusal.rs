@@ -159,6 +159,7 @@ impl From<partition::NotCommitted> for Refusal {
         match why {
             partition::NotCommitted::TimedOut => ErrorCode::RequestTimedOut,
             partition::NotCommitted::NotLeader => ErrorCode::NotLeaderOrFollower,
+            partition::NotCommitted::Deleted => ErrorCode::UnknownTopicOrPartition,
             partition::NotCommitted::Stalled | partition::NotCommitted::Offline => {
                 ErrorCode::KafkaStorageError
             }

@@ -58,8 +58,10 @@ pub enum NotCommitted {
     NotLeader,
     /// The disk is full. They are committed once there is space.
     Stalled,
-    /// The log failed or was deleted: KAFKA_STORAGE_ERROR.
+    /// The log failed: KAFKA_STORAGE_ERROR.
     Offline,
+    /// The topic was deleted: UNKNOWN_TOPIC_OR_PARTITION.
+    Deleted,
 }
 
 /// Why a request is refused.

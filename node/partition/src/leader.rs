@@ -139,6 +139,17 @@ impl Leader {
         };
     }
 
+    /// Applies the controller's ISR. A follower that leaves the ISR holds back the high watermark only after it has caught up
+    /// again: it may never fetch again, as after the failure of its disk.
+    fn commit_isr(&mut self, isr: &[NodeId]) {
+        for follower in &mut self.followers {
+            if self.isr.committed().contains(&follower.node) && !isr.contains(&follower.node) {
+                follower.caught_up = None;
+            }
+        }
+        self.isr.commit(isr);
+    }
+
     /// The log end offset when this leadership began.
     pub const fn epoch_start(&self) -> Offset {
         self.epoch_start
@@ -283,12 +294,14 @@ impl<A, W> Replica<A, W> {
         if fetch.offset < log.start || fetch.offset > log.end {
             return Err(Refused::OffsetOutOfRange);
         }
+        // A follower's high watermark cannot pass the end of its log.
+        let reachable = self.high_watermark.min(fetch.offset);
         Ok(FollowerAnswer::Next(NextData {
             from: fetch.offset,
             below: log.end,
             high_watermark: self.high_watermark,
             log_start: log.start,
-            has_news: fetch.high_watermark.is_some_and(|known| known < self.high_watermark)
+            has_news: fetch.high_watermark.is_some_and(|known| known < reachable)
                 || follower.rounds.owes(leader.round),
         }))
     }
@@ -409,7 +422,7 @@ impl<A, W> Replica<A, W> {
                 {
                     self.partition_epoch = altered.partition_epoch;
                     leader.must_report_recovery = false;
-                    leader.isr.commit(&altered.isr);
+                    leader.commit_isr(&altered.isr);
                     self.raise_high_watermark(effects);
                 }
             }
@@ -436,7 +449,7 @@ impl<A, W> Replica<A, W> {
         if told.partition_epoch > self.partition_epoch {
             self.partition_epoch = told.partition_epoch;
             leader.must_report_recovery = told.recovering;
-            leader.isr.commit(told.isr);
+            leader.commit_isr(told.isr);
             self.waits.ring(On::Confirmation, effects);
         }
         self.raise_high_watermark(effects);

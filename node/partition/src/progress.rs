@@ -55,6 +55,10 @@ impl Progress {
     /// existed at its previous fetch, it was caught up at that time. Without the second rule, a follower of a
     /// busy leader would never count as caught up.
     pub(crate) fn fetched(&mut self, fetch: LastFetch) {
+        if self.last.is_some_and(|last| last.broker_epoch != fetch.broker_epoch) {
+            // The broker has restarted. Its earlier fetches say nothing about this process.
+            (self.last, self.caught_up) = (None, None);
+        }
         let caught_up = if fetch.end >= fetch.leader_end {
             Some(fetch.at)
         } else {

@@ -51,8 +51,21 @@ pub enum WhyOffline {
     NotOpen,
     /// Its log failed permanently.
     Failed,
-    /// The partition was deleted, or removed from this broker.
+    /// The replica was removed from this broker.
     Closed,
+    /// The topic was deleted.
+    Deleted,
+}
+
+impl WhyOffline {
+    /// What a producer that waits for the replica is told.
+    const fn for_producers(self) -> NotCommitted {
+        match self {
+            Self::NotOpen | Self::Failed => NotCommitted::Offline,
+            Self::Closed => NotCommitted::NotLeader,
+            Self::Deleted => NotCommitted::Deleted,
+        }
+    }
 }
 
 impl<A, W> Replica<A, W> {
@@ -218,7 +231,7 @@ impl<A, W> Replica<A, W> {
         match &self.role {
             Role::Leader(_) => {}
             Role::Follower(_) => return Some((ack, Err(NotCommitted::NotLeader))),
-            Role::Offline(_) => return Some((ack, Err(NotCommitted::Offline))),
+            Role::Offline(why) => return Some((ack, Err(why.for_producers()))),
         }
         let (reached, queue) = match acks {
             Acks::All => (self.high_watermark, &mut self.waits.committed),
@@ -287,14 +300,19 @@ impl<A, W> Replica<A, W> {
         self.go_offline(WhyOffline::Failed, effects);
     }
 
-    /// The partition was deleted, or removed from this broker.
+    /// The topic was deleted.
+    pub fn delete(&mut self, effects: &mut Vec<Effect<A, W>>) {
+        self.go_offline(WhyOffline::Deleted, effects);
+    }
+
+    /// The replica was removed from this broker.
     pub fn close(&mut self, effects: &mut Vec<Effect<A, W>>) {
         self.go_offline(WhyOffline::Closed, effects);
     }
 
     fn go_offline(&mut self, why: WhyOffline, effects: &mut Vec<Effect<A, W>>) {
         self.role = Role::Offline(why);
-        self.waits.dismiss(NotCommitted::Offline, effects);
+        self.waits.dismiss(why.for_producers(), effects);
     }
 
     pub(crate) const fn not_leader(&self) -> Refused {

@@ -210,13 +210,17 @@ impl Replicas {
 
     /// Closes partitions of deleted topics, and those that moved to other brokers. Requests that wait for them fail.
     /// Their logs still exist.
-    pub fn close(&self, ids: impl Iterator<Item = PartitionId>) -> Vec<Rc<Partition>> {
+    pub fn close(
+        &self,
+        ids: impl Iterator<Item = PartitionId>,
+        image: &Image,
+    ) -> Vec<Rc<Partition>> {
         let closed: Vec<_> = ids.filter_map(|id| self.open.borrow_mut().remove(&id)).collect();
         if !closed.is_empty() {
             self.outdate();
         }
         for partition in &closed {
-            partition.close();
+            partition.close(image);
         }
         closed
     }

@@ -235,7 +235,7 @@ fn remove(shard: &Rc<Shard>, id: PartitionId) {
 
 /// Closes replicas. Their counters stay in the totals.
 fn close(shard: &Shard, ids: impl Iterator<Item = PartitionId>) -> Vec<Rc<Partition>> {
-    let closed = shard.replicas.close(ids);
+    let closed = shard.replicas.close(ids, &shard.view.image());
     // Before the first wait: a scrape must find each partition's totals here or there.
     for partition in &closed {
         shard.metrics.departed(partition.traffic.totals());

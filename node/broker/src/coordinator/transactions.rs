@@ -90,9 +90,12 @@ impl Coordinators<Transactions> {
                 Some(Some(Err(NotCommitted::TimedOut | NotCommitted::Stalled))) | None => {
                     Err(Error::CoordinatorNotAvailable)
                 }
-                Some(Some(Err(NotCommitted::NotLeader | NotCommitted::Offline)) | None) => {
-                    Err(Error::NotCoordinator)
-                }
+                Some(
+                    Some(Err(
+                        NotCommitted::NotLeader | NotCommitted::Offline | NotCommitted::Deleted,
+                    ))
+                    | None,
+                ) => Err(Error::NotCoordinator),
             }
         }
     }

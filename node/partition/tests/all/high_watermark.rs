@@ -249,3 +249,33 @@ fn older_metadata_is_ignored() {
     assert_eq!(sut.apply(&told(2, 5, 19, &[1, 2, 3], &[2])), []);
     assert_eq!(sut.leader().isr().committed(), nodes(&[1, 2]));
 }
+
+/// The controller removes a follower whose disk has failed. Its broker is not fenced, and never fetches this partition again.
+#[test]
+fn a_follower_that_has_left_the_isr_holds_nothing_back() {
+    let mut sut = Sut::leading(&[1, 2, 3]);
+    sut.fetch(2, 10);
+    sut.fetch(3, 10);
+    sut.append(20);
+    sut.fetch(2, 20);
+    assert_eq!(sut.high_watermark(), 10);
+    sut.apply(&told(1, 5, 21, &[1, 2, 3], &[1, 2]));
+    assert_eq!(sut.high_watermark(), 20);
+}
+
+/// The earlier process of the follower was caught up. The new process is far behind.
+#[test]
+fn a_restarted_follower_holds_nothing_back_until_it_has_caught_up() {
+    let mut sut = Sut::leading(&[1, 2, 3]);
+    sut.fetch(3, 10);
+    sut.brokers.get_mut(&3).unwrap().fenced = true;
+    sut.apply(&told(1, 5, 21, &[1, 2, 3], &[1, 2]));
+    sut.append(20);
+    sut.fetch(2, 20);
+    sut.brokers.insert(3, Broker { epoch: 200, fenced: false, shutting_down: false });
+    sut.brokers_changed();
+    sut.fetch(3, 10);
+    sut.append(30);
+    sut.fetch(2, 30);
+    assert_eq!(sut.high_watermark(), 30);
+}

@@ -275,3 +275,17 @@ fn records_are_deleted_on_all_live_replicas() {
     assert_eq!(sut.replica.low_watermark(), Ok(Some(Offset(15))), "3 is gone");
     assert_eq!(delete(&mut sut, None).0, Ok(Offset(20)), "all that is committed");
 }
+
+/// A throttled follower gets no records. If it were answered at once, it would fetch again at once, without end.
+#[test]
+fn a_high_watermark_above_the_followers_log_is_no_news() {
+    let mut sut = leading();
+    let cache = Cache(&sut.epochs, Offset(30));
+    for (known, news) in [(14, true), (15, false)] {
+        let fetch = FollowerFetch { high_watermark: Some(Offset(known)), ..fetch(15, None) };
+        let answer =
+            sut.replica.follower_fetched(&fetch, &cache, sut.now, &mut Vec::new()).unwrap();
+        let FollowerAnswer::Next(next) = answer else { panic!("{answer:?}") };
+        assert_eq!((next.high_watermark, next.has_news), (Offset(20), news), "{known}");
+    }
+}

@@ -236,3 +236,25 @@ fn random_waits_are_told_as_a_plain_list_tells_them() {
         }
     }
 }
+
+/// A reassignment is no disk error: the producer must look for the new leader.
+#[test]
+fn producers_of_a_replica_that_moves_away_are_sent_to_the_leader() {
+    let mut sut = alone();
+    sut.append_undurably(12);
+    sut.wait(Acks::All, 12, 1);
+    let mut effects = Vec::new();
+    sut.replica.close(&mut effects);
+    assert_eq!(acks(&effects), [(1, Err(NotCommitted::NotLeader))]);
+    assert_eq!(sut.wait(Acks::All, 12, 2), Some(Err(NotCommitted::NotLeader)));
+}
+
+#[test]
+fn producers_of_a_deleted_topic_are_told_so() {
+    let mut sut = alone();
+    sut.append_undurably(12);
+    sut.wait(Acks::All, 12, 1);
+    let mut effects = Vec::new();
+    sut.replica.delete(&mut effects);
+    assert_eq!(acks(&effects), [(1, Err(NotCommitted::Deleted))]);
+}

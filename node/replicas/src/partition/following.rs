@@ -1,12 +1,13 @@
 //! What a partition does while another broker leads it: it fetches, and copies what it gets.
 
 use super::Partition;
-use super::shell::EpochsOf;
+use super::shell::{Core, EpochsOf};
 use bytes::Bytes;
-use flowstone_partition::{FetchError, FetchPosition, Fetched, LeaderRange, Role};
+use flowstone_partition::{FetchError, FetchPosition, Fetched, Fetching, LeaderRange, Role};
 use flowstone_runtime::{now, sleep, spawn};
 use flowstone_store::LogState;
 use flowstone_types::{LeaderEpoch, NodeId};
+use std::fmt::Display;
 use std::rc::Rc;
 use std::time::Duration;
 
@@ -28,10 +29,16 @@ impl Partition {
         if self.shell.is_cutting() {
             return; // The answer is outdated.
         }
-        self.shell.run_with(records, |replica, effects| {
+        let is_refused = self.shell.run_with(records, |replica, effects| {
+            let was_ready = fetching(replica) == Some(Fetching::Ready);
             replica.log_compacted(self.log.compacted_below());
             replica.fetched(asked, answer, &EpochsOf(&self.log), now(), effects);
+            was_ready && matches!(fetching(replica), Some(Fetching::BackingOff { .. }))
         });
+        if is_refused {
+            self.shell
+                .cannot_copy(format_args!("the response does not continue this log: {answer:?}"));
+        }
         self.shell.set_alarm();
     }
 
@@ -42,6 +49,17 @@ impl Partition {
         }
         self.shell.run(|replica, effects| replica.fetch_failed(asked, error, now(), effects));
         self.shell.set_alarm();
+    }
+
+    /// The fetch at `asked` failed for a reason that an operator must know.
+    pub fn cannot_copy(&self, asked: &FetchPosition, why: impl Display) {
+        self.shell.cannot_copy(why);
+        self.fetch_failed(asked, FetchError::Other);
+    }
+
+    /// Whether this follower waits until the records of its last fetch are durable.
+    pub fn is_storing(&self) -> bool {
+        fetching(&self.shell.replica()) == Some(Fetching::Flushing)
     }
 
     /// The leader does not know yet that it leads. It is asked again soon, for as long as `replica.fetch.backoff.ms`.
@@ -114,5 +132,13 @@ impl Partition {
             Role::Follower(follower) => follower.lag(),
             Role::Leader(_) | Role::Offline(_) => None,
         }
+    }
+}
+
+/// The state of a follower towards its leader. `None` for other roles.
+fn fetching(replica: &Core) -> Option<Fetching> {
+    match replica.role() {
+        Role::Follower(follower) => Some(follower.fetching()),
+        Role::Leader(_) | Role::Offline(_) => None,
     }
 }

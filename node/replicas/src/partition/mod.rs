@@ -15,11 +15,11 @@ use crate::wakes::Wake;
 use flowstone_base::refusal::Refusal;
 use flowstone_base::throttles::Throttled;
 use flowstone_batch::{Checked, Origin};
-use flowstone_controller::LOST_DIRECTORY;
+use flowstone_controller::is_online;
 use flowstone_metadata::{Image, Partition as Told};
 use flowstone_partition::{
     Acks, Broker, ConsumerAnswer, ConsumerRead, EpochEnd, Isolation, Metadata, NotCommitted, On,
-    Refused, Role, Rules, WaitKey, WhyOffline,
+    Refused, Replica, Role, Rules, WaitKey, WhyOffline,
 };
 use flowstone_runtime::{local, now, wall_clock};
 use flowstone_store::{AppendError, Appended, Log, LogState};
@@ -215,9 +215,12 @@ impl Partition {
             let outcome = match acknowledged.await? {
                 Ok(()) => Ok(()),
                 Err(NotCommitted::Stalled) => Err(Uncommitted::Stalled),
-                Err(NotCommitted::TimedOut | NotCommitted::NotLeader | NotCommitted::Offline) => {
-                    Err(Uncommitted::Lost)
-                }
+                Err(
+                    NotCommitted::TimedOut
+                    | NotCommitted::NotLeader
+                    | NotCommitted::Offline
+                    | NotCommitted::Deleted,
+                ) => Err(Uncommitted::Lost),
             };
             Some(outcome)
         }
@@ -301,7 +304,10 @@ impl Partition {
 
     /// Whether it was deleted, or removed from this broker.
     fn is_closed(&self) -> bool {
-        matches!(self.shell.replica().role(), Role::Offline(WhyOffline::Closed))
+        matches!(
+            self.shell.replica().role(),
+            Role::Offline(WhyOffline::Closed | WhyOffline::Deleted)
+        )
     }
 
     /// Calls `wake` at the next change of `on`, or when the partition fails or is deleted. Returns `None` if the
@@ -316,8 +322,13 @@ impl Partition {
     }
 
     /// Closes the partition, because its topic was deleted or it moved to other brokers. Requests that wait for it fail.
-    pub fn close(&self) {
-        self.shell.close();
+    pub fn close(&self, image: &Image) {
+        let is_deleted = image.topics.with_id(self.id.topic).is_none();
+        if is_deleted {
+            self.shell.end(Replica::delete);
+        } else {
+            self.shell.end(Replica::close);
+        }
     }
 }
 
@@ -336,14 +347,15 @@ fn metadata<'a>(me: NodeId, told: &'a Told, image: &Image) -> Metadata<'a> {
     }
 }
 
-/// The brokers of an image, as the replicas of a partition know them. One whose replica is in a lost directory takes no
+/// The brokers of an image, as the replicas of a partition know them. One whose replica is in a lost or offline directory takes no
 /// records, and counts as fenced: nobody waits for it, and it does not join the ISR.
 fn brokers(image: &Image, id: PartitionId) -> impl Fn(NodeId) -> Option<Broker> {
     let told = image.topics.partition(id);
     let is_lost = move |node: NodeId| {
         told.is_some_and(|told| {
             let mut places = told.replicas.iter().zip(&*told.directories);
-            places.any(|place| place == (&node, &LOST_DIRECTORY))
+            places
+                .any(|(replica, directory)| *replica == node && !is_online(image, node, *directory))
         })
     };
     move |node| {

@@ -17,6 +17,7 @@ use flowstone_runtime::{local, now, spawn, wall_clock};
 use flowstone_store::{AppendError, CopyError, Log, StorageError, Watcher};
 use flowstone_types::{Instant, LeaderEpoch, NodeId, Offset, PartitionId};
 use std::cell::{Cell, OnceCell, Ref, RefCell};
+use std::fmt::Display;
 use std::rc::{Rc, Weak};
 use tracing::warn;
 
@@ -147,7 +148,7 @@ impl Shell {
                 // The receiver may be gone. The append is done all the same.
                 Effect::Acknowledge { ack, outcome } => drop(ack.send(outcome)),
                 Effect::Wake(wake) => wake.wake(),
-                Effect::HighWatermark(to) => self.with_log(|log| log.set_high_watermark(to)),
+                Effect::HighWatermark(to) => self.set_high_watermark(to),
                 Effect::AlterPartition(change) => self.work.change_isr(self.id, change),
                 Effect::BeginEpoch(epoch) => self.with_log(|log| log.begin_epoch(epoch)),
                 Effect::RaiseLogStart(to) => self.raise_log_start(to),
@@ -184,6 +185,17 @@ impl Shell {
         }
     }
 
+    fn set_high_watermark(&self, to: Offset) {
+        let is_only_replica =
+            matches!(self.replica().role(), Role::Leader(leader) if leader.followers().is_empty());
+        self.with_log(|log| {
+            log.set_high_watermark(to);
+            if !is_only_replica {
+                log.store_high_watermark_soon();
+            }
+        });
+    }
+
     /// A follower deletes what its leader has deleted. On the leader, the request that deletes records does it.
     pub fn raise_log_start(&self, to: Offset) {
         if matches!(self.replica().role(), Role::Leader(_)) {
@@ -206,19 +218,37 @@ impl Shell {
     fn copy(&self, leader_epoch: LeaderEpoch, records: Bytes) {
         let Some(log) = self.log.get().and_then(Weak::upgrade) else { return };
         match log.append_as_follower(records, leader_epoch, wall_clock()) {
-            Ok(copied) => self.run(|replica, effects| {
-                replica.batches_appended(copied.end, copied.last_epoch, effects);
-            }),
+            Ok(copied) => {
+                if copied.end == self.replica().log().end {
+                    self.cannot_copy(format_args!(
+                        "the batches have a later leader epoch than {leader_epoch}"
+                    ));
+                }
+                self.run(|replica, effects| {
+                    replica.batches_appended(copied.end, copied.last_epoch, effects);
+                });
+            }
             Err(CopyError::Log(AppendError::Closed)) => {
                 self.run(|replica, _| replica.append_failed(now())); // The node stops.
             }
             Err(why) => {
-                self.work.lines.line(|left_out| {
-                    warn!(log = %log.path().display(), left_out, "cannot append records from the leader; will try again: {why}");
-                });
+                self.cannot_copy(why);
                 self.run(|replica, _| replica.append_failed(now()));
             }
         }
+    }
+
+    /// Logs why this follower cannot copy the leader's records.
+    pub fn cannot_copy(&self, why: impl Display) {
+        let (offset, leader) = {
+            let replica = self.replica();
+            (replica.log().end.0, replica.current_leader().leader.unwrap_or(NodeId::NONE).0)
+        };
+        self.with_log(|log| {
+            self.work.lines.line(|left_out| {
+                warn!(log = %log.path().display(), offset, leader, left_out, "cannot replicate records from the leader; will try again: {why}");
+            });
+        });
     }
 
     /// Removes a part of the log. Other inputs wait. `copying` has the batches to append afterwards.
@@ -300,13 +330,8 @@ impl Shell {
         self.work.leadership_changed(self.id);
     }
 
-    /// The partition was deleted, or removed from this broker. Requests that wait for it fail.
-    pub fn close(&self) {
-        self.end(Replica::close);
-    }
-
-    /// Takes the replica offline, also during a truncation.
-    fn end(&self, end: impl FnOnce(&mut Core, &mut Effects)) {
+    /// Takes the replica offline, also during a truncation. Requests that wait for it fail.
+    pub fn end(&self, end: impl FnOnce(&mut Core, &mut Effects)) {
         if let Some(held) = &mut *self.held.borrow_mut() {
             held.clear(); // They have no effect on an offline replica.
         }

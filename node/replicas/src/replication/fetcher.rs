@@ -22,7 +22,7 @@ use flowstone_raft::messages::{
     FetchPartition, FetchRequest, FetchTopic, FetchedPartition, FetchedTopic, ForgottenTopic,
     ReplicaEpoch,
 };
-use flowstone_runtime::{spawn, yield_now};
+use flowstone_runtime::{deadline, now, spawn, yield_now};
 use flowstone_types::{LeaderEpoch, Offset, PartitionId};
 use flowstone_wire::ErrorCode;
 use foldhash::fast::FixedState;
@@ -30,7 +30,7 @@ use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, HashMap, HashSet};
 use std::rc::Rc;
 use std::time::Duration;
-use tracing::{debug, info, warn};
+use tracing::{info, warn};
 
 /// Other tasks get their turn after this many copied bytes.
 const COPIED_AT_ONCE: usize = 1 << 20;
@@ -101,6 +101,9 @@ impl Fetcher {
         let (fetcher, context) = (Rc::clone(self), Rc::clone(context));
         spawn(async move {
             let had_records = fetcher.fetch(&context, &link, lane, &asked).await;
+            if had_records {
+                until_stored(&context, &asked).await;
+            }
             fetcher.lanes.borrow_mut().ended(lane, had_records);
             context.replicas.work.fetches_wait.notify_all();
         });
@@ -221,6 +224,19 @@ impl Fetcher {
     }
 }
 
+/// Keeps a lane until these replicas have stored their records, for at most [`SHORT_POLL`]. Their next fetch tells the leader
+/// that they have the records, and producers wait for that fetch. If other replicas took the lane, the fetch might find none.
+async fn until_stored(context: &Context, asked: &[Asked]) {
+    let until = now().after(SHORT_POLL);
+    for Asked { partition, .. } in asked {
+        while partition.is_storing() {
+            if deadline(until, context.replicas.work.fetches_wait.notified()).await.is_none() {
+                return;
+            }
+        }
+    }
+}
+
 /// A setting that is never negative in practice.
 fn millis(setting: i32) -> u64 {
     setting.max(0).unsigned_abs().into()
@@ -324,19 +340,21 @@ pub(super) async fn take(
         }
         other => {
             let error = other.map_or("an unknown error", ErrorCode::name);
-            let (topic, index) = (&*partition.topic, partition.id.index);
-            debug!(
-                topic,
-                partition = index,
-                "cannot fetch this partition; will try again: {error}"
-            );
-            return fail(FetchError::Other);
+            partition.cannot_copy(asked, format_args!("the leader answers {error}"));
+            return 0;
         }
     }
     let records = answer.records.unwrap_or_default();
-    let Ok(batches) = range(&records) else { return fail(FetchError::Other) };
+    let batches = match range(&records) {
+        Ok(batches) => batches,
+        Err(why) => {
+            partition.cannot_copy(asked, why);
+            return 0;
+        }
+    };
     if batches.is_some() && !partition.log.has_room() && !partition.log.room().await {
-        return fail(FetchError::Other); // The disk hangs.
+        partition.cannot_copy(asked, "its disk does not finish earlier writes");
+        return 0;
     }
     let diverging = &answer.diverging_epoch;
     let diverging = (diverging.epoch >= 0).then_some(EpochEnd {

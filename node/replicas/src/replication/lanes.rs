@@ -3,7 +3,8 @@
 //! A fetch without new records waits at the leader (a long poll). A replica that has just stored records must not wait
 //! behind it, so there are several connections. One of them is for short polls only: it is free again soon, whatever the
 //! others do. When a long poll ends without records, it waits for the short one, and both go on as one request. So
-//! replicas without traffic gather in few requests.
+//! replicas without traffic gather in few requests. A request that brings records keeps its connection until they are stored, so
+//! the fetch that reports them never waits for a connection.
 //!
 //! Pure: it knows neither requests nor time.
 
@@ -58,11 +59,7 @@ impl Lanes {
     /// A request has ended, with new records or without.
     pub fn ended(&mut self, lane: usize, had_records: bool) {
         self.busy[lane] = false;
-        if Self::is_short(lane) {
-            self.is_gathering = false;
-        } else if !had_records {
-            self.is_gathering = self.busy[LONG];
-        }
+        self.is_gathering = !had_records && self.busy[LONG];
     }
 }
 
@@ -95,6 +92,14 @@ mod tests {
         let mut lanes = all_sent();
         lanes.ended(1, true);
         assert_eq!(lanes.free(), Some(1));
+    }
+
+    #[test]
+    fn replicas_with_records_do_not_wait_for_a_gathering() {
+        let mut lanes = all_sent();
+        lanes.ended(0, false);
+        lanes.ended(1, true);
+        assert_eq!(lanes.free(), Some(0));
     }
 
     #[test]

@@ -315,3 +315,33 @@ fn timing_a_leader_that_learns_of_it_later_is_asked_again_soon() {
         assert!(now().since(asked) < Rules::default().fetch_backoff);
     });
 }
+
+#[test]
+fn a_follower_that_cannot_copy_logs_why() {
+    live("cannot-copy", |folder| async move {
+        let mut image = image(&[1, 2]);
+        let [one, two] = two(&folder, &image.clone().into()).await;
+        one.append("a");
+        let copied = one.answer(two.id, &two.partition.fetch_position().unwrap()).await;
+        two.follow(&one, |it| it.high_watermark() == Offset(1)).await;
+        let of_later_epoch = {
+            let mut batch = batch("b").bytes.to_vec();
+            flowstone_batch::stamp(&mut batch, Offset(1), LeaderEpoch(99));
+            Bytes::from(batch)
+        };
+        let with = |records| FetchedPartition { records: Some(records), ..copied.clone() };
+        let error_code = ErrorCode::CorruptMessage as i16;
+        for (case, answer) in [
+            ("an error", FetchedPartition { error_code, ..FetchedPartition::default() }),
+            ("no batch", with(vec![7; 100].into())),
+            ("a batch below the log end", copied.clone()),
+            ("a later epoch", with(of_later_epoch)),
+        ] {
+            image = led_by(&image, 1); // A new epoch ends the pause after an error.
+            two.apply(&image.clone().into());
+            let before = two.work.lines.count();
+            take(&two.partition, &two.partition.fetch_position().unwrap(), answer).await;
+            assert_eq!(two.work.lines.count(), before + 1, "{case}");
+        }
+    });
+}

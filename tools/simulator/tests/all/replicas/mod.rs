@@ -2,6 +2,7 @@
 
 mod cluster;
 mod control_plane;
+mod data_path;
 mod membership;
 
 use std::rc::Rc;

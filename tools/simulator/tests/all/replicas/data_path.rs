@@ -1,0 +1,152 @@
+//! The replicated data path: which logs a start removes, how long `acks=all` waits, and what a full disk needs.
+
+use std::net::SocketAddr;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use super::cluster::{Cluster, PATIENCE};
+use flowstone_batch::BatchBuilder;
+use flowstone_runtime::{fs, now, sleep, wall_clock};
+use flowstone_simulator::client::Client;
+use flowstone_simulator::scenarios::cluster::{Member, SHORT_SESSIONS};
+use flowstone_types::Offset;
+use flowstone_wire::messages::create_topics_request::{CreatableReplicaAssignment, CreatableTopic};
+use flowstone_wire::messages::produce_request::{PartitionProduceData, TopicProduceData};
+use flowstone_wire::messages::{BrokerId, CreateTopicsRequest, ProduceRequest};
+use flowstone_wire::{ErrorCode, topic_name};
+
+/// Creates a topic whose partitions all have these replicas, and writes a record to each. Returns a client of their leader.
+async fn create(cluster: &Cluster, name: &str, partitions: i32, replicas: &[i32]) -> Client {
+    let assigned = |index| {
+        let brokers = replicas.iter().copied().map(BrokerId).collect();
+        CreatableReplicaAssignment::default().with_partition_index(index).with_broker_ids(brokers)
+    };
+    let mut topic = CreatableTopic::default().with_name(topic_name(name));
+    (topic.num_partitions, topic.replication_factor) = (-1, -1);
+    topic.assignments = (0..partitions).map(assigned).collect();
+    let request = CreateTopicsRequest::default().with_topics(vec![topic]).with_timeout_ms(1_000);
+    let leader: SocketAddr = cluster.broker(replicas[0]).unwrap().1;
+    let mut client = Client::connect(leader, PATIENCE).await.unwrap();
+    assert_eq!(client.ask(5, &request).await.unwrap().topics[0].error_code, 0);
+    sleep(Duration::from_secs(1)).await;
+    for index in 0..partitions {
+        produce(&mut client, name, index).await;
+    }
+    client
+}
+
+/// Writes a record with `acks=all`. Returns how long that took.
+async fn produce(client: &mut Client, topic: &str, index: i32) -> Duration {
+    let mut builder = BatchBuilder::new(Offset::ZERO);
+    builder.push(wall_clock(), None, Some(b"value"), &[]);
+    let data =
+        PartitionProduceData::default().with_index(index).with_records(Some(builder.build()));
+    let topic = TopicProduceData::default().with_name(topic_name(topic));
+    let request = ProduceRequest::default().with_acks(-1).with_timeout_ms(1_000);
+    let request = request.with_topic_data(vec![topic.with_partition_data(vec![data])]);
+    let began = now();
+    let response = client.ask(8, &request).await.unwrap();
+    assert_eq!(response.responses[0].partition_responses[0].error_code, 0);
+    now().since(began)
+}
+
+/// The contents of the first segment in each directory of `member` whose name fits.
+fn segments(cluster: &Cluster, member: &Member, fits: impl Fn(&str) -> bool) -> Vec<Vec<u8>> {
+    let is_wanted = |path: &PathBuf| {
+        path.ends_with("00000000000000000000.log")
+            && fits(&path.parent().unwrap().to_string_lossy())
+    };
+    let files = cluster.control.files(member.machine);
+    files.into_iter().filter(|(path, _)| is_wanted(path)).map(|(_, bytes)| bytes).collect()
+}
+
+/// After a restore of older metadata, a broker has replicas that the metadata does not assign to it. Here they are copied there:
+/// the metadata never assigned `u-0` to the broker, and removed `t-0` from it before this replica existed.
+#[test]
+fn a_replica_that_the_metadata_does_not_know_is_kept() {
+    Cluster::with(|cluster, _| async move {
+        let (control, member, other) = (&cluster.control, &cluster.members[3], &cluster.members[4]);
+        create(&cluster, "u", 1, &[other.id]).await;
+        cluster.until("it moves", async |it| it.assign(&[5, 6]).await).await;
+        sleep(Duration::from_secs(2)).await;
+        control.crash(member.machine);
+        control.power_on(member.machine);
+        let mut files = control.files(other.machine);
+        files.retain(|path, _| path.starts_with("/data/t-0") || path.starts_with("/data/u-0"));
+        control.spawn_on(member.machine, async move {
+            for (path, bytes) in files {
+                fs::create_dir_all(path.parent().unwrap()).await.unwrap();
+                fs::write_atomic(&path, bytes).await.unwrap();
+            }
+            fs::sync_dir(Path::new("/data")).await.unwrap();
+        });
+        sleep(Duration::from_secs(5)).await;
+        let is_live = |dir: &str| dir == "/data/t-0" || dir == "/data/u-0";
+        let copied = segments(&cluster, member, is_live);
+        assert_eq!(copied.len(), 2);
+        member.boot(control);
+        cluster.until("it has looked", async |it| segments(it, member, is_live).is_empty()).await;
+        assert!(segments(&cluster, member, |dir| dir.ends_with("-stray")) == copied);
+    });
+}
+
+/// The followers have fewer connections to the leader than the topic has partitions.
+#[test]
+fn a_synchronous_producer_waits_no_longer_with_many_partitions() {
+    Cluster::with(|cluster, _| async move {
+        let slow_one = async |name: &str, partitions: i32, in_a_row: i32| {
+            let mut client = create(&cluster, name, partitions, &[4, 5, 6]).await;
+            let mut took = Vec::new();
+            for at in 0..100 {
+                took.push(produce(&mut client, name, at / in_a_row % partitions).await);
+            }
+            took.sort();
+            took[89]
+        };
+        let bound = slow_one("one", 1, 1).await + Duration::from_millis(3);
+        for (name, in_a_row) in [("round-robin", 1), ("sticky", 10)] {
+            let took = slow_one(name, 24, in_a_row).await;
+            assert!(took < bound, "{name}: {took:?}, and not below {bound:?}");
+        }
+    });
+}
+
+/// A leader that returns alone below `min.insync.replicas` serves the records below this offset.
+#[test]
+fn the_high_watermark_is_stored_every_five_seconds() {
+    Cluster::with(|cluster, _| async move {
+        let mut client = create(&cluster, "u", 1, &[4, 5]).await;
+        for end in [2, 3] {
+            produce(&mut client, "u", 0).await;
+            sleep(Duration::from_secs(7)).await;
+            for member in &cluster.members[3..5] {
+                let files = cluster.control.files(member.machine);
+                let stored = &files[Path::new("/data/replication-offset-checkpoint")];
+                let stored = String::from_utf8_lossy(stored);
+                assert!(stored.contains(&format!("u 0 {end}\n")), "{stored}");
+            }
+        }
+    });
+}
+
+/// With the default `segment.bytes`, all records are in active segments.
+#[test]
+fn retention_frees_the_full_disks_of_all_replicas() {
+    let properties = format!("{SHORT_SESSIONS}\nlog.retention.check.interval.ms=1000\n");
+    Cluster::with_properties(&properties, |cluster, _| async move {
+        assert!(cluster.configure(2, "file.delete.delay.ms", "0").await);
+        assert!(cluster.configure(2, "min.insync.replicas", "2").await);
+        sleep(Duration::from_secs(2)).await;
+        let control = &cluster.control;
+        for Member { machine, .. } in &cluster.members[3..] {
+            control.set_capacity(*machine, Some(control.disk_used(*machine) + (2 << 20)));
+        }
+        let leader = cluster.broker(cluster.led().await.0).unwrap().1;
+        while cluster.produce_to(leader, 100_000).await == Some(ErrorCode::None) {}
+        sleep(Duration::from_secs(10)).await;
+        assert!(!cluster.produce(100_000).await);
+        assert!(cluster.configure(2, "retention.ms", "1000").await);
+        cluster.until("there is space", async |it| it.produce(100_000).await).await;
+        cluster.until("all are in sync", async |it| it.led().await.1.len() == 3).await;
+    });
+}
