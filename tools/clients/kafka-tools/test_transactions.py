@@ -149,3 +149,7 @@ def test_transactions_of_kafka_are_served(bind_tools, new_broker, taken, tmp_pat
     write(Producer({"bootstrap.servers": broker.bootstrap, "enable.idempotence": True}), OPEN, "new")
     assert read(broker, OPEN, "read_uncommitted")[0][-1][1] == b"new 0"
     assert read(broker, OPEN, "read_committed") == told[OPEN]["read_committed"]
+    # The next producer of its transactional id does.
+    begin(broker, "undecided")
+    until(lambda: read(broker, OPEN, "read_committed")[0][-1][1] == b"new 0", what="the abort")
+    assert [key for _, key in read(broker, OPEN, "read_committed")[0][-2:]] == [b"after it 0", b"new 0"]
