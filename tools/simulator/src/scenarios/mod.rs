@@ -5,12 +5,13 @@ pub mod cluster;
 pub mod follower;
 pub mod loss;
 pub mod storage;
+pub mod transactions;
 
 use crate::crash_points;
 use crate::seeds::{Crashing, Scenario};
 
 /// All of them, the cheapest first.
-pub const SCENARIOS: [Scenario; 5] = [
+pub const SCENARIOS: [Scenario; 6] = [
     Scenario {
         name: "storage",
         about: "the logs of one node, below its connections: recovery after every kind of end",
@@ -31,6 +32,11 @@ pub const SCENARIOS: [Scenario; 5] = [
         name: "loss",
         about: "brokers and controllers that lose each other: who has ended is replaced, and nobody else",
         play: loss::play,
+    },
+    Scenario {
+        name: "transactions",
+        about: "transactional producers on three brokers: each transaction is whole or absent, and ends",
+        play: transactions::play,
     },
 ];
 

@@ -1,0 +1,123 @@
+//! Sends a request to one broker after the other, until one gives an answer that no client would retry.
+
+use std::collections::BTreeMap;
+use std::net::SocketAddr;
+use std::rc::Rc;
+use std::time::Duration;
+
+use flowstone_runtime::sleep;
+use flowstone_wire::client::Request;
+use flowstone_wire::messages::create_topics_request::CreatableTopic;
+use flowstone_wire::messages::offset_fetch_request::OffsetFetchRequestTopic;
+use flowstone_wire::messages::{
+    CreateTopicsRequest, FindCoordinatorRequest, GroupId, OffsetFetchRequest,
+};
+use flowstone_wire::{ErrorCode, string, topic_name};
+
+use crate::client::Client;
+
+pub const TOPIC: &str = "t";
+pub const PARTITIONS: i32 = 3;
+/// A request that takes longer is sent again. The first one may still arrive.
+const TIME_LIMIT: Duration = Duration::from_secs(2);
+
+const RETRIED: [ErrorCode; 13] = [
+    ErrorCode::OffsetOutOfRange, // From a former leader that has not heard of its successor.
+    ErrorCode::UnknownTopicOrPartition,
+    ErrorCode::NotLeaderOrFollower,
+    ErrorCode::RequestTimedOut,
+    ErrorCode::CoordinatorLoadInProgress,
+    ErrorCode::CoordinatorNotAvailable,
+    ErrorCode::NotCoordinator,
+    ErrorCode::NotEnoughReplicas,
+    ErrorCode::NotController,
+    ErrorCode::InvalidReplicationFactor,
+    ErrorCode::ConcurrentTransactions,
+    ErrorCode::KafkaStorageError,
+    ErrorCode::UnstableOffsetCommit,
+];
+
+/// The connections of one client.
+pub struct Brokers {
+    addresses: Rc<[SocketAddr]>,
+    connections: BTreeMap<SocketAddr, Client>,
+    /// The broker that last answered, by API key and partition.
+    answered: BTreeMap<(i16, i32), usize>,
+    /// Whether a request without an answer may still be on its way.
+    pub has_lost_request: bool,
+}
+
+impl Brokers {
+    pub fn new(addresses: Rc<[SocketAddr]>) -> Self {
+        let (connections, answered) = (BTreeMap::new(), BTreeMap::new());
+        Self { addresses, connections, answered, has_lost_request: false }
+    }
+
+    /// Returns the response, or its error. `partition` only tells which broker is tried first.
+    pub async fn ask<R: Request>(
+        &mut self,
+        (version, partition): (i16, i32),
+        request: &R,
+        code_of: impl Fn(&R::Response) -> i16,
+    ) -> Result<R::Response, ErrorCode> {
+        let mut at = self.answered.get(&(R::KEY, partition)).copied().unwrap_or(0);
+        loop {
+            if let Some(response) = self.ask_once(self.addresses[at], version, request).await {
+                let code = ErrorCode::from_number(code_of(&response)).expect("a known error");
+                if !RETRIED.contains(&code) {
+                    self.answered.insert((R::KEY, partition), at);
+                    return if code == ErrorCode::None { Ok(response) } else { Err(code) };
+                }
+            }
+            at = (at + 1) % self.addresses.len();
+            sleep(Duration::from_millis(if at == 0 { 100 } else { 1 })).await;
+        }
+    }
+
+    async fn ask_once<R: Request>(
+        &mut self,
+        address: SocketAddr,
+        version: i16,
+        request: &R,
+    ) -> Option<R::Response> {
+        let mut client = match self.connections.remove(&address) {
+            Some(client) => client,
+            None => Client::connect(address, TIME_LIMIT).await.ok()?,
+        };
+        let response = client.ask(version, request).await.ok();
+        match response {
+            Some(_) => drop(self.connections.insert(address, client)),
+            None => self.has_lost_request = true,
+        }
+        response
+    }
+
+    /// Creates the topic, and the two internal ones.
+    pub async fn create_topics(mut self) {
+        let topic = CreatableTopic::default().with_name(topic_name(TOPIC));
+        let topic = topic.with_num_partitions(PARTITIONS).with_replication_factor(3);
+        let request = CreateTopicsRequest::default().with_topics(vec![topic]);
+        let request = request.with_timeout_ms(1_000);
+        let created = self.ask((5, 0), &request, |it| it.topics[0].error_code).await;
+        assert!(matches!(created, Ok(_) | Err(ErrorCode::TopicAlreadyExists)), "{created:?}");
+        for key_type in [0, 1] {
+            let request = FindCoordinatorRequest::default().with_key(string("a"));
+            let request = request.with_key_type(key_type);
+            self.ask((3, 0), &request, |it| it.error_code).await.expect("it has a coordinator");
+        }
+    }
+
+    /// A group's offset for partition 0, once no transaction is open for it.
+    pub async fn committed_offset(mut self, group: &str) -> i64 {
+        let topic = OffsetFetchRequestTopic::default().with_name(topic_name(TOPIC));
+        let request = OffsetFetchRequest::default()
+            .with_group_id(GroupId(string(group)))
+            .with_topics(Some(vec![topic.with_partition_indexes(vec![0])]))
+            .with_require_stable(true);
+        let response = self.ask((7, 0), &request, |it| match it.error_code {
+            0 => it.topics[0].partitions[0].error_code,
+            code => code,
+        });
+        response.await.expect("offsets are served").topics[0].partitions[0].committed_offset
+    }
+}

@@ -1,0 +1,158 @@
+//! Transactional producers of both protocol versions on three brokers under faults. Two of them share a transactional id.
+//!
+//! A transaction writes its number to some partitions, and commits it as an offset of its producer's group. At the end:
+//! no transaction is open; each is in all of its partitions once, or in none; that agrees with what its producer was told
+//! and with the group's offset; and consumers that read meanwhile have seen the same.
+
+mod brokers;
+mod consumer;
+mod producer;
+
+use std::cell::{Cell, RefCell};
+use std::rc::Rc;
+use std::time::Duration;
+
+use flowstone_runtime::sim::World;
+use flowstone_runtime::{local, sleep};
+
+use super::cluster::{SHORT_SESSIONS, members_with};
+use crate::nemesis::{Kinds, Victim};
+use crate::seeds::Stats;
+use brokers::{Brokers, PARTITIONS};
+use consumer::Consumer;
+use producer::{Outcome, Producer, Transaction};
+
+/// How many nodes get faults, one after the other.
+const VICTIMS: usize = 4;
+/// How long clients and nodes may take to finish once everything is mended.
+const FINISHES_WITHIN: Duration = Duration::from_mins(4);
+/// The transactional id of each producer.
+const IDS: [&str; 4] = ["a", "b", "c", "c"];
+const PROPERTIES: &str =
+    "transaction.state.log.num.partitions=3\ninitial.broker.registration.timeout.ms=600000\n";
+/// The internal topics are then compacted while transactions are open.
+const EAGER_CLEANER: &str = "log.cleaner.backoff.ms=0\nlog.cleaner.max.compaction.lag.ms=300\n";
+
+/// What the clients share.
+#[derive(Default)]
+struct Run {
+    /// All transactions so far. The number of each is its index.
+    transactions: RefCell<Vec<Transaction>>,
+    /// Producers begin no further transaction.
+    is_over: Cell<bool>,
+    have_producers_ended: Cell<bool>,
+}
+
+/// Plays it.
+pub fn play(world: &World) -> Stats {
+    let control = world.control();
+    let coin = || control.random().is_multiple_of(2);
+    let properties = [PROPERTIES, SHORT_SESSIONS, if coin() { EAGER_CLEANER } else { "" }].concat();
+    let members = members_with(world, 3, coin(), &properties, || 1 + usize::from(coin()));
+    let addresses = members.iter().filter(|it| it.is_broker()).map(|it| it.address(&control));
+    let addresses: Rc<[_]> = addresses.collect();
+    let (kinds, clients) = (Kinds::draw(&control), world.machine("clients"));
+    control.note(format_args!("{properties:?}, {kinds:?}"));
+    world.run(async move {
+        for member in &members {
+            member.format(&control).await;
+            member.boot(&control);
+        }
+        let brokers = || Brokers::new(Rc::clone(&addresses));
+        brokers().create_topics().await;
+        let run = Rc::<Run>::default();
+        let producers = IDS.into_iter().enumerate().map(|(number, id)| {
+            let producer = Producer::new(brokers(), control.clone(), Rc::clone(&run), number, id);
+            let (done, ended) = local::oneshot();
+            control.spawn_on(clients, async move {
+                producer.run().await;
+                let _ = done.send(());
+            });
+            ended
+        });
+        let producers: Vec<_> = producers.collect();
+        let consumers = (0..PARTITIONS).map(|partition| {
+            let (mut consumer, run) = (Consumer::new(brokers(), partition), Rc::clone(&run));
+            let (done, ended) = local::oneshot();
+            control.spawn_on(clients, async move {
+                while !run.have_producers_ended.get() {
+                    consumer.fetch().await;
+                    sleep(Duration::from_millis(100)).await;
+                }
+                drop(done.send(consumer.read_to_end().await));
+            });
+            ended
+        });
+        let consumers: Vec<_> = consumers.collect();
+
+        let mut stats = Stats::default();
+        for _ in 0..VICTIMS {
+            run.until_next_commit().await;
+            let any = || &members[control.random() as usize % members.len()];
+            let (member, paused) = (any(), any());
+            if control.is_running(paused.machine) && control.random().is_multiple_of(3) {
+                control.pause(paused.machine, Duration::from_millis(control.random() % 4_000));
+            }
+            let others = members.iter().map(|it| it.machine).filter(|it| *it != member.machine);
+            let others: Vec<_> = others.chain([clients]).collect();
+            let (machine, boot) = (member.machine, || member.boot(&control));
+            let victim =
+                Victim { control: &control, machine, others: &others, boot: &boot, stops: true };
+            stats += victim.torment(2, kinds).await;
+        }
+        control.set_time_limit(control.now().after(FINISHES_WITHIN));
+        run.until_next_commit().await;
+        run.is_over.set(true);
+        for ended in producers {
+            ended.await.expect("a producer runs to its end");
+        }
+        run.have_producers_ended.set(true);
+        let mut partitions = Vec::new();
+        for (partition, ended) in (0..).zip(consumers) {
+            let live = ended.await.expect("a consumer runs to its end");
+            let again = Consumer::new(brokers(), partition).read_to_end().await;
+            assert_eq!(live, again, "partition {partition} has changed since it was read");
+            partitions.push(again);
+        }
+        let transactions = run.transactions.take();
+        for (number, offset) in judge(&transactions, &partitions).into_iter().enumerate() {
+            let committed = brokers().committed_offset(&producer::group(number)).await;
+            assert_eq!(committed, offset, "the offset of producer {number}");
+        }
+        stats.sent = transactions.len() as u64;
+        let committed = transactions.iter().filter(|it| it.outcome == Outcome::Committed);
+        stats.acknowledged = committed.count() as u64;
+        stats
+    })
+}
+
+impl Run {
+    async fn until_next_commit(&self) {
+        let before = self.transactions.borrow().len();
+        let is_committed = |it: &Transaction| it.outcome == Outcome::Committed;
+        while !self.transactions.borrow()[before..].iter().any(is_committed) {
+            sleep(Duration::from_millis(100)).await;
+        }
+    }
+}
+
+/// Checks the committed records of each partition. Returns the offset that each producer's group must have.
+fn judge(transactions: &[Transaction], partitions: &[Vec<usize>]) -> [i64; IDS.len()] {
+    let mut offsets = [-1; IDS.len()];
+    for (number, transaction) in transactions.iter().enumerate() {
+        let found = (0..).zip(partitions).flat_map(|(partition, numbers): (i32, _)| {
+            numbers.iter().filter(move |it| **it == number).map(move |_| partition)
+        });
+        let found: Vec<i32> = found.collect();
+        let is_right = match transaction.outcome {
+            Outcome::Committed => found == transaction.partitions,
+            Outcome::Unknown => found == transaction.partitions || found.is_empty(),
+            Outcome::Aborted => found.is_empty(),
+        };
+        assert!(is_right, "transaction {number} is in partitions {found:?}: {transaction:?}");
+        if !found.is_empty() {
+            offsets[transaction.producer] = number as i64;
+        }
+    }
+    offsets
+}

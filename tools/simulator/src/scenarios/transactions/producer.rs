@@ -1,0 +1,218 @@
+//! A transactional producer. It commits, aborts, or leaves a transaction to its timeout.
+
+use std::rc::Rc;
+use std::time::Duration;
+
+use flowstone_batch::BatchBuilder;
+use flowstone_runtime::sim::Control;
+use flowstone_runtime::{sleep, wall_clock};
+use flowstone_types::Offset;
+use flowstone_wire::messages::add_partitions_to_txn_request::AddPartitionsToTxnTopic;
+use flowstone_wire::messages::produce_request::{PartitionProduceData, TopicProduceData};
+use flowstone_wire::messages::txn_offset_commit_request::{
+    TxnOffsetCommitRequestPartition, TxnOffsetCommitRequestTopic,
+};
+use flowstone_wire::messages::{
+    AddOffsetsToTxnRequest, AddPartitionsToTxnRequest, EndTxnRequest, GroupId,
+    InitProducerIdRequest, ProduceRequest, ProducerId, TransactionalId, TxnOffsetCommitRequest,
+};
+use flowstone_wire::{ErrorCode, string, topic_name};
+
+use super::Run;
+use super::brokers::{Brokers, PARTITIONS, TOPIC};
+
+const TIMEOUT_MS: u16 = 3_000;
+
+/// What a producer knows of its transaction.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Outcome {
+    /// It has not asked for a commit.
+    Aborted,
+    /// It has asked for a commit, and was not told that it succeeded.
+    Unknown,
+    Committed,
+}
+
+#[derive(Debug)]
+pub struct Transaction {
+    /// The number of its producer.
+    pub producer: usize,
+    /// Each gets one record. They are sorted.
+    pub partitions: Vec<i32>,
+    pub outcome: Outcome,
+}
+
+/// The group whose offset a producer commits.
+pub fn group(producer: usize) -> String {
+    format!("group-{producer}")
+}
+
+pub struct Producer {
+    brokers: Brokers,
+    control: Control,
+    run: Rc<Run>,
+    number: usize,
+    transactional_id: TransactionalId,
+    is_version_2: bool,
+    id: ProducerId,
+    epoch: i16,
+    sequences: [i32; PARTITIONS as usize],
+}
+
+impl Producer {
+    pub fn new(brokers: Brokers, control: Control, run: Rc<Run>, number: usize, id: &str) -> Self {
+        Self {
+            brokers,
+            control,
+            run,
+            number,
+            transactional_id: TransactionalId(string(id)),
+            is_version_2: number % 2 == 1,
+            id: ProducerId(-1),
+            epoch: -1,
+            sequences: Default::default(),
+        }
+    }
+
+    pub async fn run(mut self) {
+        while !self.run.is_over.get() {
+            self.init().await;
+            // With version 1, a request that arrives late looks like one of the next transaction. A new epoch fences it.
+            while !self.run.is_over.get() && (self.is_version_2 || !self.brokers.has_lost_request) {
+                match self.transaction().await {
+                    Ok(()) => sleep(Duration::from_millis(self.draw(2) * self.draw(200))).await,
+                    Err(
+                        ErrorCode::ProducerFenced
+                        | ErrorCode::InvalidProducerEpoch
+                        | ErrorCode::InvalidTxnState
+                        | ErrorCode::TransactionAbortable,
+                    ) => break,
+                    Err(other) => panic!("producer {} got {other:?}", self.number),
+                }
+            }
+            sleep(Duration::from_millis(self.draw(1_000))).await;
+        }
+    }
+
+    fn draw(&self, bound: u64) -> u64 {
+        self.control.random() % bound
+    }
+
+    async fn init(&mut self) {
+        let request = InitProducerIdRequest::default()
+            .with_transactional_id(Some(self.transactional_id.clone()))
+            .with_transaction_timeout_ms(TIMEOUT_MS.into())
+            .with_producer_id(ProducerId(-1))
+            .with_producer_epoch(-1);
+        let response = self.brokers.ask((4, 0), &request, |it| it.error_code).await;
+        let response = response.expect("a new producer gets an epoch");
+        (self.id, self.epoch) = (response.producer_id, response.producer_epoch);
+        (self.sequences, self.brokers.has_lost_request) = Default::default();
+    }
+
+    async fn transaction(&mut self) -> Result<(), ErrorCode> {
+        let chosen = 1 + self.draw((1 << PARTITIONS) - 1);
+        let partitions: Vec<i32> = (0..PARTITIONS).filter(|at| (chosen >> at) & 1 == 1).collect();
+        let number = self.run.transactions.borrow().len();
+        self.run.transactions.borrow_mut().push(Transaction {
+            producer: self.number,
+            partitions: partitions.clone(),
+            outcome: Outcome::Aborted,
+        });
+        for partition in partitions {
+            self.write(partition, number).await?;
+        }
+        self.send_offset(number).await?;
+        if self.draw(30) == 0 {
+            sleep(Duration::from_millis(u64::from(TIMEOUT_MS) - 100 + self.draw(200))).await;
+        }
+        let is_commit = self.draw(3) > 0;
+        let run = Rc::clone(&self.run);
+        let note = |outcome| {
+            if is_commit {
+                run.transactions.borrow_mut()[number].outcome = outcome;
+            }
+        };
+        note(Outcome::Unknown);
+        self.end(is_commit).await?;
+        note(Outcome::Committed);
+        Ok(())
+    }
+
+    async fn write(&mut self, partition: i32, number: usize) -> Result<(), ErrorCode> {
+        if !self.is_version_2 {
+            let topic = AddPartitionsToTxnTopic::default().with_name(topic_name(TOPIC));
+            let request = AddPartitionsToTxnRequest::default()
+                .with_v3_and_below_transactional_id(self.transactional_id.clone())
+                .with_v3_and_below_producer_id(self.id)
+                .with_v3_and_below_producer_epoch(self.epoch)
+                .with_v3_and_below_topics(vec![topic.with_partitions(vec![partition])]);
+            let added = self.brokers.ask((3, 0), &request, |it| {
+                it.results_by_topic_v3_and_below[0].results_by_partition[0].partition_error_code
+            });
+            added.await?;
+        }
+        let (id, sequence) =
+            (flowstone_types::ProducerId(self.id.0), self.sequences[partition as usize]);
+        let mut batch =
+            BatchBuilder::new(Offset::ZERO).producer(id, self.epoch, sequence).transactional();
+        batch.push(wall_clock(), None, Some(&(number as u64).to_be_bytes()), &[]);
+        let data = PartitionProduceData::default().with_index(partition);
+        let topic = TopicProduceData::default()
+            .with_name(topic_name(TOPIC))
+            .with_partition_data(vec![data.with_records(Some(batch.build()))]);
+        let request = ProduceRequest::default()
+            .with_transactional_id(Some(self.transactional_id.clone()))
+            .with_acks(-1)
+            .with_timeout_ms(1_500)
+            .with_topic_data(vec![topic]);
+        let version = if self.is_version_2 { 12 } else { 11 };
+        let written = self.brokers.ask((version, partition), &request, |it| {
+            it.responses[0].partition_responses[0].error_code
+        });
+        written.await?;
+        self.sequences[partition as usize] += 1;
+        Ok(())
+    }
+
+    async fn send_offset(&mut self, number: usize) -> Result<(), ErrorCode> {
+        let group = GroupId(string(group(self.number)));
+        if !self.is_version_2 {
+            let request = AddOffsetsToTxnRequest::default()
+                .with_transactional_id(self.transactional_id.clone())
+                .with_producer_id(self.id)
+                .with_producer_epoch(self.epoch)
+                .with_group_id(group.clone());
+            self.brokers.ask((3, 0), &request, |it| it.error_code).await?;
+        }
+        let offset =
+            TxnOffsetCommitRequestPartition::default().with_committed_offset(number as i64);
+        let topic = TxnOffsetCommitRequestTopic::default().with_name(topic_name(TOPIC));
+        let request = TxnOffsetCommitRequest::default()
+            .with_transactional_id(self.transactional_id.clone())
+            .with_producer_id(self.id)
+            .with_producer_epoch(self.epoch)
+            .with_group_id(group)
+            .with_generation_id(-1)
+            .with_topics(vec![topic.with_partitions(vec![offset])]);
+        let version = if self.is_version_2 { 5 } else { 4 };
+        let sent =
+            self.brokers.ask((version, 0), &request, |it| it.topics[0].partitions[0].error_code);
+        sent.await.map(drop)
+    }
+
+    async fn end(&mut self, is_commit: bool) -> Result<(), ErrorCode> {
+        let request = EndTxnRequest::default()
+            .with_transactional_id(self.transactional_id.clone())
+            .with_producer_id(self.id)
+            .with_producer_epoch(self.epoch)
+            .with_committed(is_commit);
+        let version = if self.is_version_2 { 5 } else { 4 };
+        let response = self.brokers.ask((version, 0), &request, |it| it.error_code).await?;
+        if self.is_version_2 {
+            (self.id, self.epoch) = (response.producer_id, response.producer_epoch);
+            self.sequences = Default::default();
+        }
+        Ok(())
+    }
+}
