@@ -47,7 +47,7 @@ def read(bootstrap: str, topic: str, partition: int = 0, level: str = "read_comm
                 raise AssertionError(f"{topic}-{partition}: nothing after {values[-1:]}")
             if message.error() is None:
                 values.append(message.value().decode())
-            elif message.error().code() == KafkaError._PARTITION_EOF:  # noqa: SLF001
+            elif message.error().code() == KafkaError._PARTITION_EOF:
                 return values
             else:
                 raise KafkaException(message.error())
