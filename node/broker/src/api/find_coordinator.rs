@@ -127,19 +127,24 @@ async fn prepare(shard: &Rc<Shard>, key_type: i8) -> Result<(), Refusal> {
     match key_type {
         GROUP => auto_create::ensure_internal(shard, CONSUMER_OFFSETS).await,
         TRANSACTION if shard.view.image().topics.named(TRANSACTION_STATE).is_some() => Ok(()),
-        TRANSACTION => {
-            calls::check_enabled(&shard.view.image())?;
-            // Clients retry without showing this error.
-            auto_create::ensure_internal(shard, TRANSACTION_STATE).await.inspect_err(|why| {
-                shard.peer_log.line(|left_out| {
-                    warn!(left_out, "transactional producers wait: {}. transaction.state.log.replication.factor must not be above the number of brokers", why.text());
-                });
-            })
-        }
+        // Clients retry without showing the error.
+        TRANSACTION => create_transaction_state(shard).await.inspect_err(|why| {
+            shard.peer_log.line(|left_out| {
+                warn!(left_out, "transactional producers wait: {}", why.text());
+            });
+        }),
         SHARE => Err(Refusal::new(
             ErrorCode::InvalidRequest,
             "share groups are not supported by this broker yet",
         )),
         _ => Err(ErrorCode::InvalidRequest.into()),
     }
+}
+
+async fn create_transaction_state(shard: &Rc<Shard>) -> Result<(), Refusal> {
+    const HINT: &str =
+        "transaction.state.log.replication.factor must not be above the number of brokers";
+    calls::check_enabled(&shard.view.image())?;
+    let created = auto_create::ensure_internal(shard, TRANSACTION_STATE).await;
+    created.map_err(|why| Refusal::new(why.code, format!("{} ({HINT})", why.text())))
 }
