@@ -10,6 +10,7 @@ import subprocess
 
 import pytest
 
+from harness.cluster import Cluster
 from harness.places import CLIENTS, HERE, KAFKA_LIBS
 from harness.tools import MAINS
 
@@ -54,7 +55,9 @@ def cases():
     for number in sorted({number for number, _, needs_broker in declared() if needs_broker} - set(reasons)):
         marks = [] if number in QUICK else [pytest.mark.whole]
         if number == "0081":
-            yield from (pytest.param(number, "acls" if part.endswith("Acls") else "default", f"do_test_{part}", marks=marks, id=f"{number}-{part}") for part in ADMIN)
+            yield from (
+                pytest.param(number, "acls" if part.endswith("Acls") else "default", f"do_test_{part}", marks=marks, id=f"{number}-{part}") for part in ADMIN
+            )
             continue
         scenario = "waiting" if number in WAIT_FOR_MEMBERS else "acls" if number in ACLS else "default"
         yield pytest.param(number, scenario, None, marks=marks, id=number)
@@ -100,26 +103,50 @@ def scripts(folder):
 @pytest.mark.parametrize(("number", "scenario", "part"), list(cases()))
 def test_librdkafka(own, tmp_path, number, scenario, part):
     broker = own(scenario)
-    (tmp_path / "test.conf").write_text(f"bootstrap.servers={broker.bootstrap}\ntest.topic.random=true\n")
+    run(broker.bootstrap, tmp_path, number, scenario, part)
+    assert broker.alive(), broker.log_tail()
+
+
+@pytest.mark.whole
+@pytest.mark.timeout(SECONDS_MAX + 30)
+def test_transactions_on_three_brokers(run_folder, tmp_path):
+    cluster = Cluster(run_folder / "librdkafka-cluster", settings={"num.partitions": "4"})
+    try:
+        cluster.start()
+        run(cluster.bootstrap, tmp_path, "0103")
+    finally:
+        cluster.close()
+
+
+def run(bootstrap, tmp_path, number, scenario="default", part=None):
+    (tmp_path / "test.conf").write_text(f"bootstrap.servers={bootstrap}\ntest.topic.random=true\n")
     environment = os.environ | {
         "TESTS": number,
         "RDKAFKA_TEST_CONF": str(tmp_path / "test.conf"),
         "LD_LIBRARY_PATH": f"{TESTS.parent}/src:{TESTS.parent}/src-cpp",
         "KAFKA_PATH": str(scripts(tmp_path)),
-        "BROKERS": broker.bootstrap,
+        "BROKERS": bootstrap,
         "CI": "true",  # longer request time-outs
     }
     if part:
         environment["SUBTESTS"] = part
     # -L: not those that need no broker; -Q: fewer messages; -p1: one test at a time.
-    command = [str(TESTS / "test-runner"), "-L", *([] if number in NEVER_QUICK else ["-Q"]), "-p1", "-V", "4.3.1", "-s", "noautocreate" if scenario == "noautocreate" else "default"]
+    command = [
+        str(TESTS / "test-runner"),
+        "-L",
+        *([] if number in NEVER_QUICK else ["-Q"]),
+        "-p1",
+        "-V",
+        "4.3.1",
+        "-s",
+        "noautocreate" if scenario == "noautocreate" else "default",
+    ]
     log = tmp_path / "output"
     with log.open("wb") as output:
         done = subprocess.run(command, cwd=TESTS, env=environment, stdout=output, stderr=output, timeout=SECONDS_MAX, check=False)
     text = log.read_text(errors="replace")
     assert done.returncode == 0, "\n".join(text.splitlines()[-60:])
     assert re.search(rf"\|\s*{number}_\w+\s*\|\s*PASSED", re.sub(r"\x1b\[[0-9;]*m", "", text)), "it ran\n" + text[-3000:]
-    assert broker.alive(), broker.log_tail()
 
 
 def test_nothing_is_left_out_silently():

@@ -2,14 +2,15 @@
 
 import pytest
 from confluent_kafka import Consumer, KafkaError, Producer, TopicPartition
-from confluent_kafka.admin import AdminClient, NewTopic
+from confluent_kafka.admin import AclBinding, AclOperation, AclPermissionType, AdminClient, NewTopic, ResourcePatternType, ResourceType
 from harness import wire
 from harness.batch import batch
+from harness.broker import Kafka, chosen
 from harness.transactions import SECONDS, begin, error_of, read, write
 from harness.until import until
 from harness.wire import array, data, int8, int16, int32, int64, string
 
-ADD_PARTITIONS_TO_TXN, END_TXN = 24, 26
+ADD_PARTITIONS_TO_TXN, END_TXN, WRITE_TXN_MARKERS = 24, 26, 27
 TRANSACTIONAL = 0x10
 
 
@@ -164,3 +165,24 @@ def test_a_transaction_is_aborted_after_its_timeout(broker, topic):
         write(Producer({"bootstrap.servers": broker.bootstrap}), topic, "plain")
         until(lambda: producer.add(0) == {0: KafkaError.INVALID_PRODUCER_EPOCH}, SECONDS, "the abort")
         until_read(broker, topic, ["plain"])
+
+
+@pytest.mark.skipif(chosen() is Kafka, reason="Kafka has no audit log")
+def test_the_abort_of_an_operator_is_audited(new_broker, name, tmp_path):
+    acls = {"authorizer.class.name": "org.apache.kafka.metadata.authorizer.StandardAuthorizer", "allow.everyone.if.no.acl.found": "true"}
+    broker = new_broker(settings={"flowstone.audit.dir": str(tmp_path), **acls}).start()
+    topic = create(broker, name)
+    with wire.Connection(broker.port, SECONDS) as connection:
+        producer = ByHand(connection, topic)
+        assert (producer.add(0), producer.produce(0)) == ({0: 0}, 0)
+        admin = AdminClient({"bootstrap.servers": broker.bootstrap})
+        alter = AclBinding(ResourceType.BROKER, "kafka-cluster", ResourcePatternType.LITERAL, "User:*", "*", AclOperation.ALTER, AclPermissionType.ALLOW)
+        admin.create_acls([alter])[alter].result(SECONDS)
+        # Version 1 is flexible: lengths are one more than the count, and each structure ends with its tagged fields.
+        topics = int8(2) + int8(len(topic) + 1) + topic.encode() + int8(2) + int32(0) + int8(0)
+        marker = int64(producer.id) + int16(producer.epoch) + int8(0) + topics + int32(0) + int8(0)
+        connection.ask(WRITE_TXN_MARKERS, 1, int8(0) + int8(2) + marker + int8(0))
+    line = f"abort the transaction of producer {producer.id} with epoch {producer.epoch} in partition 0"
+    until(lambda: any(line in file.read_text() for file in tmp_path.rglob("*") if file.is_file()), SECONDS, "the audit line")
+    write(Producer({"bootstrap.servers": broker.bootstrap}), topic, "plain")
+    assert read(broker.bootstrap, topic) == ["plain"]
