@@ -53,11 +53,13 @@ impl Budget {
     }
 
     /// Bytes that are neither in use nor waited for.
+    #[inline]
     pub fn free(&self) -> u64 {
         if self.is_awaited() { 0 } else { self.limit.saturating_sub(self.used.get()) }
     }
 
     /// Whether a caller waits for bytes to be returned.
+    #[inline]
     pub fn is_awaited(&self) -> bool {
         let mut waiting = self.waiting.borrow_mut();
         while waiting.pop_front_if(|first| first.turn.is_closed()).is_some() {}

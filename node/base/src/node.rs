@@ -201,6 +201,7 @@ fn owner_of(id: PartitionId, count: usize) -> usize {
 
 impl Node {
     /// The shard that owns a partition.
+    #[inline]
     pub fn owner_of(&self, id: PartitionId) -> usize {
         self.data_shards.start + owner_of(id, self.data_shards.len())
     }

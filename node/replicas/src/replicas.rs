@@ -73,6 +73,7 @@ impl Replicas {
     }
 
     /// An open partition.
+    #[inline]
     pub fn get(&self, id: PartitionId) -> Result<Rc<Partition>, Refusal> {
         let partition = self.open.borrow().get(&id).cloned();
         if partition.is_none() && self.offline.borrow().contains_key(&id) {
@@ -95,6 +96,7 @@ impl Replicas {
     }
 
     /// Grows whenever earlier lookups may have become invalid.
+    #[inline]
     pub fn generation(&self) -> u64 {
         self.generation.get()
     }

@@ -14,6 +14,7 @@ impl StoreRoom {
     }
 
     /// Notes whether a shard's store has room. That shard calls it after each append.
+    #[inline]
     pub fn tell(&self, shard: usize, has_room: bool) {
         let full = &self.0[shard];
         // Written only when it changes, because all shards read it.
@@ -23,6 +24,7 @@ impl StoreRoom {
     }
 
     /// Whether a shard's store had room when it last reported.
+    #[inline]
     pub fn is_at(&self, shard: usize) -> bool {
         !self.0[shard].load(Relaxed)
     }

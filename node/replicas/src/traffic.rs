@@ -93,6 +93,7 @@ impl Totals {
 }
 
 /// Adds `count` to a counter.
+#[inline]
 pub fn add(counter: &Cell<u64>, count: u64) {
     counter.set(counter.get() + count);
 }

@@ -32,6 +32,7 @@ pub struct Permissions<'a> {
 
 impl<'a> Permissions<'a> {
     /// For a request of this client to `api`.
+    #[inline]
     pub fn new(
         view: &'a ClusterView,
         client: &'a Identity,
@@ -45,6 +46,7 @@ impl<'a> Permissions<'a> {
     }
 
     /// Whether the policy decides for this client, so that questions must be foreseen.
+    #[inline]
     pub fn needs_foresight(&self) -> bool {
         self.policy().is_some()
     }
@@ -61,6 +63,7 @@ impl<'a> Permissions<'a> {
     }
 
     /// Grows when what the client was allowed must be asked again, although the ACLs are the same.
+    #[inline]
     pub fn generation(&self) -> u64 {
         self.client.remembered.borrow().generation
     }

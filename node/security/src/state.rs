@@ -66,6 +66,7 @@ impl Security {
     }
 
     /// Identifies the state of the ACLs. `None` without an authorizer.
+    #[inline]
     pub fn acls_state(&self) -> Option<u64> {
         self.acls.borrow().as_ref().map(|acls| acls.state)
     }

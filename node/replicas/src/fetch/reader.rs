@@ -64,6 +64,7 @@ impl Reader {
     }
 
     /// Whether it gets no records of this partition now, because replication is throttled.
+    #[inline]
     pub fn is_held_back(&self, partition: &Partition) -> bool {
         match self {
             Self::Consumer { .. } => false,
@@ -92,6 +93,7 @@ impl Reader {
     }
 
     /// The end of what it may read.
+    #[inline]
     pub fn end_of(&self, partition: &Partition) -> Offset {
         match self {
             Self::Consumer { isolation, .. } => partition.readable_end(*isolation),

@@ -141,6 +141,7 @@ impl Partition {
     }
 
     /// Consumers may read below this offset.
+    #[inline]
     pub fn high_watermark(&self) -> Offset {
         self.shell.replica().high_watermark()
     }
@@ -227,6 +228,7 @@ impl Partition {
     }
 
     /// Whether this broker leads it, and it has other replicas.
+    #[inline]
     pub fn has_followers(&self) -> bool {
         match self.shell.replica().role() {
             Role::Leader(leader) => !leader.followers().is_empty(),
@@ -298,6 +300,7 @@ impl Partition {
     }
 
     /// The same, whoever leads: the high watermark or the last stable offset.
+    #[inline]
     pub fn readable_end(&self, isolation: Isolation) -> Offset {
         self.shell.replica().readable_end(isolation, self.log.first_undecided())
     }

@@ -97,6 +97,7 @@ impl Shell {
     }
 
     /// The replica, for questions.
+    #[inline]
     pub fn replica(&self) -> Ref<'_, Core> {
         self.replica.borrow()
     }
