@@ -156,7 +156,9 @@ impl Store {
         for log in self.logs_in(at) {
             let expiration = self.shard().producer_expiration_ms.get();
             log.0.state.borrow_mut().core.producers.expire(time, expiration);
-            log.0.quiet(|state| !state.cleaning.is_swapping()).await;
+            if log.0.state.borrow().cleaning.is_swapping() {
+                continue; // Until the next check. A swap may wait for the space that other logs free here.
+            }
             let retained = log.0.with_names(log.0.retain(time)).await;
             let with_earlier = |bases| [log.0.take_unretired(), bases].concat();
             match retained.unwrap_or(Ok(Vec::new())).map(with_earlier) {

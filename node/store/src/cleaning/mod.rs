@@ -49,7 +49,7 @@ pub(crate) struct Cleaning {
     swapped_below: Offset,
     /// While a pass may go on: it relies on all records below this offset.
     pass_below: Option<Offset>,
-    /// Cleaned files take the place of the old ones: readers of files, retention and moves wait.
+    /// Cleaned files take the place of the old ones: readers of files and moves wait, and retention leaves the log out.
     is_swapping: bool,
     pauses: u32,
     is_fully_replicated: bool,

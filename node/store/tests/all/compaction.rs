@@ -14,7 +14,7 @@ use flowstone_batch::{
 use flowstone_log::names;
 use flowstone_runtime::local::oneshot;
 use flowstone_runtime::sim::{DiskOperation, Image, Moment, Rng, World};
-use flowstone_runtime::{fs, now, sleep, spawn, wall_clock};
+use flowstone_runtime::{deadline, fs, now, sleep, spawn, wall_clock};
 use flowstone_store::{
     Cleaner, CleanerSettings, Compaction, Log, LogConfig, LogDir, LogState, ReadError, Store,
     StoreConfig,
@@ -417,6 +417,26 @@ fn a_full_disk_ends_the_pass_and_not_the_log() {
         }
         node.clean(0).await;
         assert!(assert_whole(&node.log).await < 12);
+    });
+}
+
+#[test]
+fn a_swap_that_waits_does_not_stop_retention() {
+    live_in(1, |control, machine| async move {
+        let node = Node::start(config(2_000)).await;
+        node.fill_and_rest(40).await;
+        node.stop().await;
+        let node = Node::start(config(2_000)).await;
+        // The swap waits for a reader of the active segment, whose file does not answer.
+        let files = fs::read_dir(&node.log.path()).await.unwrap();
+        let logs = files.iter().map(|file| &file.name).filter(|name| name.contains(".log"));
+        control.hang(machine, logs.max().unwrap());
+        let log = node.log.clone();
+        spawn(async move { drop(log.read(Offset(39), Offset(40), 500, true).await) });
+        let minute = || now().after(Duration::from_mins(1));
+        assert!(deadline(minute(), node.begin_clean(0)).await.is_none());
+        assert!(node.cleaner.stats().written_bytes > 0);
+        assert!(deadline(minute(), node.store.retain(wall_clock())).await.is_some());
     });
 }
 
