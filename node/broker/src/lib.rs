@@ -22,3 +22,4 @@ pub use daemon::log_filter::resolve as resolve_log_filter;
 pub use daemon::probe::{Probe, ProbedReplica, ReplicaState};
 pub use daemon::start::Boot;
 pub use flowstone_base::node::Served;
+pub use metrics::metrics_table;

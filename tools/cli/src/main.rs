@@ -7,6 +7,8 @@ mod bench;
 mod client;
 mod commands;
 mod disk;
+#[cfg(test)]
+mod docs;
 mod doctor;
 mod drill;
 mod dump;

@@ -59,6 +59,17 @@ fn render(scrape: &Scrape) -> String {
     text
 }
 
+/// The table in docs/reference-metrics.md: every metric, sorted by name.
+pub fn metrics_table() -> String {
+    let row = |Metric { family, .. }: &Metric| {
+        let Family { name, kind, labels, help } = family;
+        format!("| `{name}` | {} | {} | {help} |\n", kind.name(), labels.join(", "))
+    };
+    let mut rows: Vec<_> = METRICS.iter().map(row).collect();
+    rows.sort();
+    format!("| metric | type | labels | meaning |\n|---|---|---|---|\n{}", rows.concat())
+}
+
 macro_rules! metrics {
     ($( $kind:ident $name:literal [$($label:ident),*] $help:literal = $read:expr; )+) => {
         /// Every metric.

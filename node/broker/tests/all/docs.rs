@@ -1,11 +1,16 @@
-//! The manual says what the daemon does: its table of APIs is the one that is served, and its example file is taken.
+//! The manual says what the daemon does: its references are generated from the code, and its examples are accepted.
 
-use flowstone_config::{Config, File, Outside, server_key};
+use flowstone_broker::metrics_table;
+use flowstone_config::{Config, File, Outside, reference, server_key};
 use flowstone_wire::{compatibility_table, permissions_table};
 use std::path::{Path, PathBuf};
+use std::process::Command;
 
 const APIS: (&str, &str) = ("<!-- apis -->\n", "<!-- /apis -->");
 const PERMISSIONS: (&str, &str) = ("<!-- permissions -->\n", "<!-- /permissions -->");
+const KEYS: (&str, &str) = ("<!-- keys -->\n", "<!-- /keys -->");
+const METRICS: (&str, &str) = ("<!-- metrics -->\n", "<!-- /metrics -->");
+const DAEMON: (&str, &str) = ("<!-- flowstoned -->\n", "<!-- /flowstoned -->");
 const EXAMPLE: (&str, &str) = ("<!-- example -->\n```properties\n", "```\n<!-- /example -->");
 
 fn page(name: &str) -> PathBuf {
@@ -32,7 +37,7 @@ fn check_table(name: &str, marks: (&str, &str), table: &str) {
         return;
     }
     panic!(
-        "the table in docs/{name} is not that of node/wire/src/table.rs; to update it:\n\
+        "the table in docs/{name} is out of date; to update it:\n\
          UPDATE_DOCS=1 cargo test -p flowstone-broker --test all docs"
     );
 }
@@ -45,6 +50,27 @@ fn the_table_of_apis_is_the_one_that_is_served() {
 #[test]
 fn the_table_of_permissions_is_the_one_that_is_enforced() {
     check_table("acls.md", PERMISSIONS, &permissions_table());
+}
+
+#[test]
+fn the_reference_has_every_configuration_key() {
+    check_table("reference-keys.md", KEYS, &reference::markdown());
+}
+
+#[test]
+fn the_reference_has_every_metric() {
+    check_table("reference-metrics.md", METRICS, &metrics_table());
+}
+
+#[test]
+fn the_reference_has_the_options_of_the_daemon() {
+    let help = |subcommand: &[&str]| {
+        let mut daemon = Command::new(env!("CARGO_BIN_EXE_flowstoned"));
+        let output = daemon.args(subcommand).arg("-h").env_clear().output().unwrap();
+        assert!(output.status.success(), "{output:?}");
+        format!("```text\n{}```\n", String::from_utf8(output.stdout).unwrap())
+    };
+    check_table("commands.md", DAEMON, &[help(&[]), help(&["dev"]), help(&["config"])].join("\n"));
 }
 
 #[test]
