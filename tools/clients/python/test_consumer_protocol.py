@@ -6,6 +6,7 @@ import pytest
 from confluent_kafka import Consumer, ConsumerGroupState, ConsumerGroupTopicPartitions, ConsumerGroupType, KafkaError, KafkaException, Producer, TopicPartition
 from confluent_kafka.admin import AclBinding, AclOperation, AclPermissionType, AdminClient, NewPartitions, NewTopic, ResourcePatternType, ResourceType
 from harness.broker import Flowstone, Kafka, chosen
+from harness.cluster import Cluster
 from harness.places import FLOWSTONE
 from harness.until import until
 
@@ -151,6 +152,30 @@ def test_members_keep_their_partitions_when_the_broker_is_killed(start, name):
     group.settle(2, 2, 2)
 
 
+@pytest.mark.whole
+def test_members_keep_their_partitions_when_the_coordinator_moves(run_folder, name):
+    cluster = Cluster(run_folder / name, settings=BRISK | {"offsets.topic.replication.factor": "3"})
+    group = Group(cluster, name)
+    try:
+        cluster.start()
+        cluster.create_topic(name, 6)
+        group.join(name)
+        group.join(name)
+        group.settle(3, 3)
+        owners, lost = dict(group.owners), cluster.nodes[group.describe().coordinator.id]
+        lost.kill()
+        group.produce(name, 6, b"1")
+        group.poll_until(lambda: len(group.read) == 6, "the records")
+        assert group.owners == owners
+        group.join(name)
+        group.settle(2, 2, 2)
+        assert group.describe().coordinator.id != lost.number
+    finally:
+        group.close()
+        cluster.close()
+    assert group.wrongs == []
+
+
 def test_a_static_member_gets_its_partitions_back(start, name):
     group = start()
     static = group.join(name, {"group.instance.id": "one"})
@@ -233,6 +258,12 @@ def test_flowstone_groups_shows_the_members(start, name):
     assert f"{name}-5" in members
     assert run("describe", name).count("reader") == 6
     assert run("list").splitlines()[-1].split()[:3] == [name, "Stable", "consumer"]
+    group.close()
+    group.broker.stop()
+    (log,) = {file.parent for file in group.broker.data.glob("__consumer_offsets-*/*.log") if name.encode() in file.read_bytes()}
+    dump = subprocess.run([FLOWSTONE, "log", "dump", "--records", log], capture_output=True, text=True, timeout=SECONDS, check=True).stdout
+    assert f'"subscribed_topic_names":["{name}"]' in dump
+    assert "ConsumerGroupCurrentMemberAssignment" in dump
 
 
 @pytest.mark.whole
