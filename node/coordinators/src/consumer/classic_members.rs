@@ -69,7 +69,10 @@ impl Draft<'_> {
             self.set_metadata(&id, metadata).map_err(|it| refused(it.error))?;
         self.update_group_epoch(self.needs_new_epoch(&before, &id));
         self.update_target();
-        self.reconcile(&id, Report { epoch: None, owned: Some(&owned), subscription_changed });
+        self.reconcile(
+            &id,
+            Report { epoch: None, owned: Some(&owned), may_lag: false, subscription_changed },
+        );
         self.hear_from(&id);
         self.await_request(&id);
         Ok(Joined {

@@ -49,7 +49,9 @@ impl Draft<'_> {
         self.update_group_epoch(self.needs_new_epoch(&before.metadata, &id));
         self.update_target();
         let epoch = (!joins).then_some(request.epoch);
-        self.reconcile(&id, Report { epoch, owned: request.owned.as_ref(), subscription_changed });
+        let may_lag = !joins && !subscription_changed && request.is_full();
+        let owned = request.owned.as_ref();
+        self.reconcile(&id, Report { epoch, owned, may_lag, subscription_changed });
         self.hear_from(&id);
         let member = self.member(&id);
         let current = &member.current;

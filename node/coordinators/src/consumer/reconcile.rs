@@ -16,6 +16,9 @@ pub(super) struct Report<'a> {
     pub epoch: Option<i32>,
     /// The partitions that the member has. `None` if it does not tell.
     pub owned: Option<&'a TopicPartitions>,
+    /// Whether the member may be about to take partitions that `owned` lacks. librdkafka repeats its full request,
+    /// with no partitions, until it has the metadata for its first assignment.
+    pub may_lag: bool,
     pub subscription_changed: bool,
 }
 
@@ -65,10 +68,11 @@ impl Draft<'_> {
             (current.assigned.iter())
                 .map(|(partition, epoch)| (*partition, *epoch))
                 .partition(|(partition, _)| is_subscribed(partition) && is_target(partition));
+        let must_be_told = report.may_lag && !revoking.is_empty();
         if is_revoking {
             revoking.extend(&current.revoking);
         }
-        if report.may_own_one_of(&revoking) {
+        if must_be_told || report.may_own_one_of(&revoking) {
             return Some(Current { progress: Progress::Unrevoked, assigned, revoking, ..*current });
         }
         let mut progress = Progress::Stable;

@@ -47,6 +47,22 @@ fn a_partition_moves_only_after_its_owner_has_revoked_it() {
     assert_eq!((a.epoch, b.indexes(), c.consumer_group().state), (3, vec![1], "Stable"));
 }
 
+/// librdkafka may take its first assignment while such a heartbeat is on its way.
+#[test]
+fn a_member_that_has_not_taken_its_partitions_yet_is_told_before_they_move() {
+    let mut c = with_topic(2);
+    let a = Consumer::join(&mut c, "a", &["t"]);
+    let mut b = Consumer::join(&mut c, "b", &["t"]);
+    let without_partitions = ConsumerHeartbeat { owned: Some(Vec::new()), ..a.request() };
+    let told = c.beat(without_partitions.clone()).unwrap();
+    assert_eq!((told.epoch, told.assignment), (2, Some(vec![(TOPIC_ID, vec![0])])));
+    b.beat(&mut c).unwrap();
+    assert_eq!(b.indexes(), []);
+    assert_eq!(c.beat(without_partitions).unwrap().epoch, 3);
+    b.beat(&mut c).unwrap();
+    assert_eq!(b.indexes(), [1]);
+}
+
 #[test]
 fn a_heartbeat_of_a_stable_group_writes_nothing() {
     let (mut c, mut a, _) = pair();
