@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
 # Brings what the demo and the tests need, each thing once: `setup.sh THING...`, each of
-#   base kcat kerberos jars python lint librdkafka rdkafka-perf node go deny valgrind perf inferno charts xfs faketime network packages package-tests machine promtool fips
+#   base kcat kerberos jars python lint librdkafka rdkafka-perf node go deny valgrind perf inferno charts xfs faketime network packages package-tests machine promtool fips released
 # Debian's packages are installed only where a command is missing, and named first. All the rest goes into the build folder
 # ($FLOWSTONE_BUILD, or target/ in the clone), so deleting that folder undoes it.
 set -euo pipefail
@@ -90,7 +90,7 @@ declare_packages() {
         want unifdef "checks the source of the FIPS module" command -v unifdef ;;
       lint) want python3-venv "ruff and mypy, in a virtual environment" python3 -c 'import venv, ensurepip' ;;
       charts) want python3-venv "draws charts, in a virtual environment" python3 -c 'import venv, ensurepip' ;;
-      node | go | deny | inferno | promtool) ;;
+      node | go | deny | inferno | promtool | released) ;;
       *) echo "setup.sh: unknown thing '$thing'" >&2; exit 2 ;;
     esac
   done
@@ -224,6 +224,20 @@ bring_fips() {
     mark_done "$stamp"
   fi
   "$repo/packaging/fips/install-module" "$folder/fips.so" "$folder/openssl.cnf"
+}
+
+# The latest released commit, unoptimised, for the test of a rolling upgrade.
+bring_released() {
+  local commit=6ee4abb folder=$build/released
+  done_before "released-$commit" && [ -x "$folder/flowstoned" ] && return
+  say "the programs of commit $commit into $folder (5 minutes, once)"
+  rm -rf "$folder"
+  mkdir -p "$folder/source"
+  git -C "$repo" archive "$commit" | tar -x -C "$folder/source"
+  (cd "$folder/source" && CARGO_PROFILE_DEV_DEBUG=false cargo build -q --locked --target-dir target -p flowstone-broker -p flowstone-cli)
+  cp "$folder"/source/target/debug/flowstone{,d} "$folder/"
+  rm -rf "$folder/source"
+  mark_done "released-$commit"
 }
 
 bring_inferno() {

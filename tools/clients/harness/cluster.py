@@ -14,7 +14,7 @@ from confluent_kafka import KafkaError, KafkaException  # type: ignore[import-no
 from confluent_kafka.admin import AdminClient, ClusterMetadata, NewTopic  # type: ignore[import-not-found]
 
 from harness import broker as brokers
-from harness.places import FLOWSTONE, free_port
+from harness.places import FLOWSTONED, free_port
 from harness.tools import Tools
 from harness.until import until
 
@@ -37,16 +37,17 @@ LAG_MAX = 3  # Records of the metadata log: the active controller writes one twi
 class Node(brokers.Broker):
     """One process of the cluster: a controller or a broker."""
 
-    def __init__(self, folder: Path, number: int, role: str, port: int, voters: str, settings: dict[str, str], *, kafka: bool) -> None:
+    def __init__(self, folder: Path, number: int, role: str, port: int, voters: str, settings: dict[str, str], *, kafka: bool, daemon: Path) -> None:
         super().__init__(folder, SETTINGS | settings)
         self.number, self.role, self.port, self.voters = number, role, port, voters
         self.properties = folder / "server.properties"
+        self.daemon = daemon
         self.configure(kafka=kafka)
         words = ["format", "-t", CLUSTER_ID, "-c", str(self.properties)]
         if kafka:
             brokers.java("kafka.tools.StorageTool", *words)
         else:
-            subprocess.run([str(FLOWSTONE), *words], check=True, capture_output=True, timeout=60)
+            subprocess.run([daemon.with_name("flowstone"), *words], check=True, capture_output=True, timeout=60)
 
     def configure(self, *, kafka: bool) -> None:
         """Writes its server.properties, for Apache Kafka or for Flowstone."""
@@ -78,20 +79,20 @@ class Node(brokers.Broker):
         return f"{self.role} {self.number}"
 
     def command(self) -> list[str]:
-        command: list[str] = brokers.kafka_command(self.properties) if self.kafka else brokers.flowstone_command(self.properties)
+        command: list[str] = brokers.kafka_command(self.properties) if self.kafka else [str(self.daemon), "--config", str(self.properties)]
         return command
 
 
 class Cluster:
     """Controllers 1 to 3 and brokers 4 to 6. `tools` are Apache Kafka's, which tell who leads the metadata quorum."""
 
-    def __init__(self, folder: Path, tools: Tools | None = None, settings: dict[str, str] | None = None, *, kafka: bool | None = None) -> None:
+    def __init__(self, folder: Path, tools: Tools | None = None, settings: dict[str, str] | None = None, *, kafka: bool | None = None, daemon: Path = FLOWSTONED) -> None:
         kafka = brokers.chosen() is brokers.Kafka if kafka is None else kafka
         roles = ["controller"] * 3 + ["broker"] * 3
         ports = [free_port() for _ in roles]
         voters = ",".join(f"{number}@127.0.0.1:{port}" for number, port in enumerate(ports[:3], 1))
         self.nodes = {
-            number: Node(folder / f"node-{number}", number, role, port, voters, settings or {}, kafka=kafka)
+            number: Node(folder / f"node-{number}", number, role, port, voters, settings or {}, kafka=kafka, daemon=daemon)
             for number, (role, port) in enumerate(zip(roles, ports, strict=True), 1)
         }
         self.controllers = [node for node in self.nodes.values() if node.role == "controller"]
