@@ -86,7 +86,9 @@ class Node(brokers.Broker):
 class Cluster:
     """Controllers 1 to 3 and brokers 4 to 6. `tools` are Apache Kafka's, which tell who leads the metadata quorum."""
 
-    def __init__(self, folder: Path, tools: Tools | None = None, settings: dict[str, str] | None = None, *, kafka: bool | None = None, daemon: Path = FLOWSTONED) -> None:
+    def __init__(
+        self, folder: Path, tools: Tools | None = None, settings: dict[str, str] | None = None, *, kafka: bool | None = None, daemon: Path = FLOWSTONED
+    ) -> None:
         kafka = brokers.chosen() is brokers.Kafka if kafka is None else kafka
         roles = ["controller"] * 3 + ["broker"] * 3
         ports = [free_port() for _ in roles]

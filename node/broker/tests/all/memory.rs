@@ -23,6 +23,14 @@ fn assert_within(limit: Duration, work: impl FnOnce()) {
     assert!(began.elapsed() < limit, "{:?}", began.elapsed());
 }
 
+/// One of the sizes that the kernel reports for the daemon's process.
+fn bytes_of_status(daemon: &Daemon, name: &str) -> usize {
+    let status = format!("/proc/{}/status", daemon.pid().as_raw_nonzero());
+    let status = std::fs::read_to_string(status).expect("it runs");
+    let size = status.lines().find_map(|line| line.strip_prefix(name)).expect("a known name");
+    size.trim().trim_end_matches(" kB").parse::<usize>().expect("a number") * KIB
+}
+
 /// A hung host, or a cable that was cut, in the middle of a request.
 #[test]
 fn producers_that_stand_still_hold_up_nobody() {
@@ -182,11 +190,8 @@ fn large_windows_of_decompressors_are_bounded() {
             });
         }
     });
-    let status = format!("/proc/{}/status", daemon.pid().as_raw_nonzero());
-    let status = std::fs::read_to_string(status).expect("it runs");
-    let peak = status.lines().find_map(|line| line.strip_prefix("VmHWM:")).expect("a peak");
-    let peak_kib: usize = peak.trim().trim_end_matches(" kB").parse().expect("a number");
-    assert!(peak_kib < 300 * KIB, "{peak_kib} KiB");
+    let peak = bytes_of_status(&daemon, "VmHWM:");
+    assert!(peak < 300 * MIB, "{} MiB", peak / MIB);
 }
 
 /// Many consumers catch up after an outage, and do not read what they asked for.
@@ -203,8 +208,8 @@ fn timing_responses_that_nobody_reads_are_bounded() {
 fn serve_beside_unread_responses(limit: Duration) {
     const CONSUMERS: usize = 20;
     const PARTITIONS: i32 = 50;
-    /// Beside the limit: the program itself, stacks, and what lies between buffers.
-    const OVERHEAD: f64 = 48.0 * MIB as f64;
+    /// Beside the limit: stacks, tables, and the gaps between buffers.
+    const OVERHEAD: usize = 16 * MIB;
     let dir = fresh_dir("memory-unread");
     // Or the kernel holds a megabyte of each response.
     let daemon = Daemon::dev(&dir, &[LEAST_MEMORY, "socket.send.buffer.bytes=16384"]);
@@ -230,8 +235,9 @@ fn serve_beside_unread_responses(limit: Duration) {
         let fetched = Fetch { from, ..Fetch::default() }.ask(&mut client);
         assert!(fetched[0].bytes > 1000 * KIB, "{fetched:?}");
     }
-    let resident = daemon.metric("process_resident_memory_bytes");
-    assert!(resident <= 64.0 * MIB as f64 + OVERHEAD, "{} MiB", resident / MIB as f64);
+    // The pages of the program's own file do not count: they are 50 MiB in an unoptimised build.
+    let resident = bytes_of_status(&daemon, "RssAnon:") + bytes_of_status(&daemon, "RssShmem:");
+    assert!(resident <= 64 * MIB + OVERHEAD, "{} MiB", resident / MIB);
     let responses = daemon.metric(RESPONSE_MEMORY);
     assert!(responses > MIB as f64, "{responses}: they count");
 }
