@@ -8,6 +8,7 @@ mod dirs;
 mod docs;
 mod fetching;
 mod groups;
+mod joining;
 mod memory;
 mod permissions;
 mod policies;

@@ -88,8 +88,8 @@ impl Daemon {
         Self::start(command)
     }
 
-    /// `flowstoned` as `command` says; returns once it is ready.
-    pub fn start(mut command: Command) -> Self {
+    /// `flowstoned` as `command` says; returns at once, so it has no addresses.
+    pub fn spawn(mut command: Command) -> Self {
         let mut child = command.stderr(Stdio::piped()).stdout(Stdio::null()).spawn().unwrap();
         let lines: Arc<Mutex<Vec<Value>>> = Arc::default();
         let (stderr, kept) = (child.stderr.take().unwrap(), Arc::clone(&lines));
@@ -100,14 +100,18 @@ impl Daemon {
             }
         });
         let nowhere = ([127, 0, 0, 1], 0).into();
-        let mut daemon =
-            Self { child, lines, clients: nowhere, controllers: nowhere, http: nowhere };
+        Self { child, lines, clients: nowhere, controllers: nowhere, http: nowhere }
+    }
+
+    /// `flowstoned` as `command` says; returns once it is ready.
+    pub fn start(command: Command) -> Self {
+        let mut daemon = Self::spawn(command);
         let ready = daemon.line("ready");
         let http = ready["metrics"].as_str().unwrap();
         let http = http.split_once("://").unwrap().1.strip_suffix("/metrics").unwrap();
         daemon.http = http.parse().unwrap();
         daemon.clients = daemon.listener("PLAINTEXT");
-        daemon.controllers = daemon.address_of("CONTROLLER").unwrap_or(nowhere);
+        daemon.controllers = daemon.address_of("CONTROLLER").unwrap_or(daemon.controllers);
         daemon
     }
 
