@@ -17,7 +17,7 @@ class Command:
         """Its exit status and output."""
         return subprocess.run([*self.words, *line.split()], input=stdin, capture_output=True, text=True, check=False)
 
-    def __call__(self, line: str, stdin: str = "", status: int = 0) -> Any:
+    def __call__(self, line: str, stdin: str = "", status: int = 0) -> Any:  # noqa: ANN401 (JSON)
         """What it prints with --json. It must end with this exit status."""
         done = self.run(f"{line} --json", stdin)
         assert done.returncode == status, f"{line}: {done.returncode}: {done.stdout}{done.stderr}"

@@ -1,6 +1,7 @@
 """A cluster is run with `flowstone` alone: replicas move, voters change, and the commands show each fault."""
 
 import json
+import shutil
 
 import pytest
 from harness.broker import Kafka, chosen
@@ -114,7 +115,10 @@ def test_one_fault_does_not_hide_the_rest(start):
 
     hosts[2].pause()
     impatient = Command(hosts[3].bootstrap, "--timeout", "1s")
-    until(lambda: "groups of broker 2 are missing" in (done := impatient.run("groups list")).stderr and "GROUP" in done.stdout and done.returncode == 3, SECONDS_MAX)
+    until(
+        lambda: "groups of broker 2 are missing" in (done := impatient.run("groups list")).stderr and "GROUP" in done.stdout and done.returncode == 3,
+        SECONDS_MAX,
+    )
     hosts[2].go_on()
 
     hosts[2].stop()
@@ -175,3 +179,15 @@ def test_a_controller_is_replaced_and_a_lost_quorum_is_named(start):
     assert json.loads(until(lambda: impatient.run("cluster brokers --json").stdout, SECONDS_MAX))[0]["controller"] is None
     doctor = Command(None)
     until(lambda: "there is no active controller" in doctor.run(f"doctor -c {other.properties}").stdout, SECONDS_MAX)
+
+
+def test_an_offline_log_directory_has_a_row(start, tmp_path):
+    disks = [tmp_path / "good", tmp_path / "bad"]
+    hosts, flowstone = start(["broker,controller"], {"log.dirs": ",".join(map(str, disks))})
+    hosts[1].stop()
+    shutil.rmtree(disks[1])
+    disks[1].write_text("")
+    hosts[1].start()
+    flowstone("cluster health --wait")
+    errors = {row["directory"]: row["error"] for row in flowstone("cluster log-dirs", status=4)}
+    assert errors == {str(disks[0]): None, str(disks[1]): "KAFKA_STORAGE_ERROR"}

@@ -90,7 +90,15 @@ def test_roles_let_clients_produce_and_consume_until_they_are_removed(node, admi
     admin("acls add --principal User:shop --deny --operation Delete --topic * --host 127.0.0.1")
     until(lambda: len(admin("acls list")) == 7)
     assert admin.changes(f"acls add {producer}") == []
-    denial = {"principal": "User:shop", "permission": "Deny", "operation": "Delete", "resource": "Topic", "name": "*", "pattern": "Literal", "host": "127.0.0.1"}
+    denial = {
+        "principal": "User:shop",
+        "permission": "Deny",
+        "operation": "Delete",
+        "resource": "Topic",
+        "name": "*",
+        "pattern": "Literal",
+        "host": "127.0.0.1",
+    }
     assert admin("acls list --topic other") == [denial]
     assert shop.run("produce orders", "hello\n").returncode == 0
     assert shop.run("consume orders --group billing --from beginning --count 1").stdout == "hello\n"

@@ -32,7 +32,8 @@ Examples:
   flowstone partitions move --plan plan.json
 
 Producers and consumers continue during a move. An old replica is deleted when the new replicas are in the ISR.
-A throttle stays until --wait has ended, or until `flowstone partitions unthrottle`.";
+A throttle stays until --wait has ended, or until `flowstone partitions unthrottle`. Both also remove a throttle that
+was set before on these topics or on any broker.";
 
 /// How often `--wait` asks the controller.
 const POLL_EVERY: Duration = Duration::from_millis(500);
@@ -91,6 +92,11 @@ impl Move {
         if is_started {
             if let Some(rate) = self.throttle {
                 throttle::set(cluster, &changes, rate)?;
+                // The command may fail or be interrupted from here on.
+                let topics = topics.join(" ");
+                eprintln!(
+                    "The throttle stays until --wait has ended, or until `flowstone partitions unthrottle {topics}`."
+                );
             }
             failures = alter(cluster, &mut changes, |change| Some(&change.new))?;
         }
@@ -101,9 +107,6 @@ impl Move {
                 throttle::remove(cluster, &topics, false)?;
             }
             verify(cluster, &topics, &changes)?;
-        } else if is_started && self.throttle.is_some() {
-            let topics = topics.join(" ");
-            eprintln!("After the moves, run `flowstone partitions unthrottle {topics}`.");
         }
         fail_with_last(failures)
     }
