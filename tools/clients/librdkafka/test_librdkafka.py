@@ -24,6 +24,8 @@ NO_AUTO_CREATE = {"0045"}
 NEVER_QUICK = {"0082"}
 # Tests that want a group's first members to come into one generation, as with Kafka's own wait for them; the harness has none.
 WAIT_FOR_MEMBERS = {"0118"}
+# Tests that run with group.protocol=consumer too. 0153 does nothing with the classic protocol.
+CONSUMER_PROTOCOL = ("0030", "0033", "0083", "0153")
 # Tests that deny something by ACL. Without any ACL, everybody may do everything.
 ACLS = {"0109", "0115", "0119"}
 AUTHORIZER = {"authorizer.class.name": "org.apache.kafka.metadata.authorizer.StandardAuthorizer", "allow.everyone.if.no.acl.found": "true"}
@@ -63,6 +65,8 @@ def cases():
         yield pytest.param(number, scenario, None, marks=marks, id=number)
         if number in NO_AUTO_CREATE:
             yield pytest.param(number, "noautocreate", None, marks=pytest.mark.whole, id=f"{number}-noautocreate")
+    for number in sorted({number for number, _, _ in declared()}.intersection(CONSUMER_PROTOCOL)):
+        yield pytest.param(number, "consumer", None, marks=pytest.mark.whole, id=f"{number}-consumer")
 
 
 @pytest.fixture(scope="module")
@@ -128,6 +132,8 @@ def run(bootstrap, tmp_path, number, scenario="default", part=None):
         "BROKERS": bootstrap,
         "CI": "true",  # longer request time-outs
     }
+    if scenario == "consumer":
+        environment["TEST_CONSUMER_GROUP_PROTOCOL"] = "consumer"
     if part:
         environment["SUBTESTS"] = part
     # -L: not those that need no broker; -Q: fewer messages; -p1: one test at a time.

@@ -44,6 +44,11 @@ impl<'a> Draft<'a> {
         Self { group, previous, config, group_config, cluster, now }
     }
 
+    /// The configured heartbeat interval of this group.
+    pub(super) fn heartbeat_interval_ms(&self) -> i32 {
+        self.group_config.heartbeat_interval_ms.unwrap_or(self.config.heartbeat_interval_ms)
+    }
+
     /// A member that the caller has found or added.
     pub(super) fn member(&self, id: &str) -> &Member {
         self.group.members().get(id).expect("the caller found or added this member")

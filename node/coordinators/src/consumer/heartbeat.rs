@@ -222,8 +222,7 @@ impl Draft<'_> {
     /// A member learns of a change only from the answer to a heartbeat. So the interval is short while the member
     /// `is_behind`, and after each change of the group, since one change often follows another.
     fn interval_ms(&self, is_behind: bool) -> i32 {
-        let usual =
-            self.group_config.heartbeat_interval_ms.unwrap_or(self.config.heartbeat_interval_ms);
+        let usual = self.heartbeat_interval_ms();
         let changed = self.group.epochs.changed;
         if is_behind || changed.is_some_and(|at| self.now.clock.since(at.clock) < REBALANCE_QUIET) {
             // A millisecond for each member limits a group to 1 000 heartbeats a second.

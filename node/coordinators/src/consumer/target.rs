@@ -83,13 +83,18 @@ impl Draft<'_> {
         members.into_iter().map(|(id, _)| id.clone()).zip(targets).collect()
     }
 
-    /// Whether the topics of `regex` are unknown, or may have changed. A policy's decisions can change at any
-    /// time, so an old result is checked too.
+    /// Whether the topics of `regex` are unknown, or may have changed. A result is kept for one heartbeat interval, so
+    /// that topics which are created together cause one rebalance. A policy's decisions can change at any time, so an
+    /// old result is checked too.
     pub(super) fn must_resolve(&self, regex: &str) -> bool {
         self.group.regexes().get(regex).is_none_or(|resolved| {
-            let age_ms = self.now.wall.0.saturating_sub(resolved.at.0);
-            resolved.version < self.cluster.topics_version()
-                || !(0..i64::from(self.config.regex_refresh_interval_ms)).contains(&age_ms)
+            let is_outdated = resolved.version < self.cluster.topics_version();
+            let kept_ms = if is_outdated {
+                self.heartbeat_interval_ms()
+            } else {
+                self.config.regex_refresh_interval_ms
+            };
+            !(0..i64::from(kept_ms)).contains(&self.now.wall.0.saturating_sub(resolved.at.0))
         })
     }
 

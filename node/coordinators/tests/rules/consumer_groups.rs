@@ -273,6 +273,9 @@ fn a_regular_expression_is_resolved_again_when_topics_or_acls_change() {
     c.resolve("t.*", &["t"]);
     assert_eq!((a.beat(&mut c).unwrap().resolve, c.log.len()), (None, before));
     c.cluster.version += 1;
+    c.pass(4_999);
+    assert_eq!(a.beat(&mut c).unwrap().resolve, None, "more topics may follow");
+    c.pass(1);
     assert!(a.beat(&mut c).unwrap().resolve.is_some());
     c.resolve("t.*", &[]);
     settle(&mut c, &mut [&mut a]);
