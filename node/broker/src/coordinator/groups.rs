@@ -18,7 +18,7 @@ use flowstone_wire::ErrorCode;
 use std::collections::VecDeque;
 use std::rc::Rc;
 use std::time::Duration;
-use tracing::warn;
+use tracing::{info, warn};
 
 /// Committed offsets that a scrape looks at before other tasks get their turn: about 0.1 ms.
 const LOOKED_AT_ONCE: usize = 1000;
@@ -188,10 +188,13 @@ impl Shell {
         Some(match why {
             NotAppended::Rejected(rejected) => {
                 let largest = records.iter().max_by_key(|record| bytes_of(record));
+                let settings = self.context.view.settings(self.partition.id.topic).ok();
+                let limit = settings.map(|topic| topic.coordinator_rules().max_message_bytes);
                 self.context.peer_log.line(|left_out| {
                     warn!(
                         group = largest.and_then(Record::group),
                         bytes = largest.map(bytes_of),
+                        limit,
                         left_out,
                         "a record of this group does not fit {CONSUMER_OFFSETS}, and its members have to join again and again: {rejected}. Raise max.message.bytes of that topic"
                     );
@@ -253,8 +256,10 @@ impl Core for Groups {
         groups
     }
 
-    fn count(&self) -> usize {
-        self.len()
+    fn log_loaded(&self, partition: i32, took: Duration) {
+        if !self.is_empty() {
+            info!(partition, groups = self.len(), ?took, "loaded groups");
+        }
     }
 
     fn due(&self) -> Instant {

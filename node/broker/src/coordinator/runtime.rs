@@ -50,8 +50,8 @@ pub trait Core: Sized + 'static {
 
     /// The log was read up to its `end`.
     fn loaded(loading: Self::Loading, end: Offset, shell: &Rc<Coordinator<Self>>) -> Self;
-    /// How many subjects it has.
-    fn count(&self) -> usize;
+    /// Logs what was loaded.
+    fn log_loaded(&self, partition: i32, took: Duration);
     /// When [`Core::time_out`] is due.
     fn due(&self) -> Instant;
     /// Handles its deadlines.
@@ -392,10 +392,7 @@ impl<C: Core> Coordinator<C> {
         let began = now();
         let Some((loading, end)) = self.replay().await else { return };
         let core = C::loaded(loading, end, &self);
-        if core.count() > 0 {
-            let (partition, took) = (self.partition.id.index, now().since(began));
-            info!(partition, count = core.count(), ?took, "loaded {}", C::SUBJECT);
-        }
+        core.log_loaded(self.partition.id.index, now().since(began));
         *self.state.borrow_mut() = State::Serving(Box::new(core));
         self.end_turn();
     }

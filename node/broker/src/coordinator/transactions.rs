@@ -18,6 +18,7 @@ use flowstone_types::{Instant, Offset, PartitionId, ProducerId, TRANSACTION_STAT
 use std::cell::{Cell, RefCell};
 use std::collections::VecDeque;
 use std::rc::Rc;
+use std::time::Duration;
 use tracing::{error, info, warn};
 
 /// Transactional ids that a listing looks at before other tasks get their turn.
@@ -240,8 +241,10 @@ impl Core for Transactions {
         shell.with_turn(|turn| loading.finish(end, turn))
     }
 
-    fn count(&self) -> usize {
-        self.len()
+    fn log_loaded(&self, partition: i32, took: Duration) {
+        if !self.is_empty() {
+            info!(partition, transactional_ids = self.len(), ?took, "loaded transactions");
+        }
     }
 
     fn due(&self) -> Instant {

@@ -23,6 +23,7 @@ const ALIASES: &[(&str, &str)] = &[
     ("forward", "flowstone_broker::cluster::forward"),
     ("group_log", "flowstone_broker::coordinator::group_log"),
     ("groups", "flowstone_broker::coordinator::groups"),
+    ("groups", "flowstone_broker::coordinator::runtime"),
     ("http", "flowstone_broker::metrics::http"),
     ("image_changes", "flowstone_broker::cluster::image_changes"),
     ("joining", "flowstone_broker::cluster::membership_task"),
