@@ -593,6 +593,14 @@ mod tests {
 
     #[test]
     fn every_metric_is_named_as_prometheus_wants_and_explained() {
+        /// Gauges whose names in Kafka end like those of counters.
+        const KAFKAS_GAUGES: [&str; 5] = [
+            "kafka_server_socket_server_metrics_connection_count",
+            "kafka_server_plugins_acls_total_count",
+            "kafka_log_logcleanermanager_uncleanable_partitions_count",
+            "kafka_server_group_coordinator_metrics_group_count",
+            "kafka_server_group_coordinator_metrics_consumer_group_count",
+        ];
         let mut seen = BTreeSet::new();
         for Metric { family: metric, .. } in METRICS {
             let name = metric.name;
@@ -602,12 +610,7 @@ mod tests {
             assert!(metric.help.ends_with('.') && !metric.help.contains(['\n', '\\']), "{name}");
             let counts = name.ends_with("_total") || name.ends_with("_count");
             let is_counter = metric.kind == Kind::Counter;
-            assert!(
-                counts == is_counter
-                    || name.ends_with("connection_count")
-                    || name.ends_with("acls_total_count"),
-                "{name}"
-            );
+            assert!(counts == is_counter || KAFKAS_GAUGES.contains(&name), "{name}");
         }
     }
     /// The alert rules and the boards that packages bring ask for nothing that is not served.
