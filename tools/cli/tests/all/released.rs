@@ -7,6 +7,7 @@ use std::io::{Read, Write};
 use std::net::TcpStream;
 use std::path::{Path, PathBuf};
 use std::process::Command;
+use std::time::{Duration, Instant};
 
 use crate::daemon::{Flowstone, built_daemon, skipped};
 use serde_json::Value;
@@ -85,6 +86,35 @@ fn data_of_a_clean_stop_opens_whole() {
 #[test]
 fn data_of_a_kill_opens_whole() {
     opens_whole("killed", 11);
+}
+
+#[test]
+fn offsets_of_a_rewritten_log_survive_its_compaction() {
+    let Some(daemon) = built_daemon() else { return skipped("rewritten") };
+    let dir = fresh("released-rewritten");
+    copy(&released("rewritten/data"), &dir);
+    let keys = [
+        "flowstone.metrics.listener=127.0.0.1:0",
+        "offsets.retention.minutes=2147483647",
+        "log.cleaner.backoff.ms=10",
+        "log.cleaner.max.compaction.lag.ms=1",
+        "log.retention.check.interval.ms=100",
+    ];
+    for round in 0..2 {
+        let flowstone = Flowstone::start(&daemon, &dir, &keys);
+        for (group, committed) in [("quiet", 5), ("busy", 9_000)] {
+            let group = flowstone.json(&format!("groups describe {group}"));
+            assert_eq!(group["offsets"][0]["committed"], committed);
+        }
+        assert!(!flowstone.run("groups list").contains("deleted"));
+        let http = flowstone.http.as_deref().expect("it has a listener for metrics");
+        let until = Instant::now() + Duration::from_mins(2);
+        while round == 0 && metrics(http).contains("flowstone_cleaner_passes_total 0\n") {
+            assert!(Instant::now() < until, "the log is not compacted");
+            std::thread::sleep(Duration::from_millis(20));
+        }
+        assert!(flowstone.stop(), "a clean stop");
+    }
 }
 
 #[test]
