@@ -63,6 +63,15 @@ fn prove(files: &BTreeMap<PathBuf, Vec<u8>>) -> (Found, BTreeSet<String>) {
     (found.expect("it has lines"), names)
 }
 
+/// The size and the last lines of each file of the log.
+fn ends(files: &BTreeMap<PathBuf, Vec<u8>>) -> String {
+    let end = |(path, bytes): (&PathBuf, &Vec<u8>)| {
+        let text = String::from_utf8_lossy(&bytes[bytes.len().saturating_sub(1000)..]);
+        format!("{}: {} bytes, ending with {text:?}", path.display(), bytes.len())
+    };
+    files.iter().filter(|(path, _)| path.starts_with(DIR)).map(end).collect::<Vec<_>>().join("\n")
+}
+
 #[test]
 fn the_log_is_whole_after_each_power_cut() {
     let mut torn = 0;
@@ -95,7 +104,12 @@ fn the_log_is_whole_after_each_power_cut() {
             start(&control, machine);
             sleep(WRITTEN_AFTER).await;
             let (found, names) = prove(&control.files(machine));
-            assert!(names.is_superset(&kept), "{:?} are missing", kept.difference(&names));
+            let missing: Vec<_> = kept.difference(&names).collect();
+            assert!(
+                missing.is_empty(),
+                "{missing:?} are missing: {found:?}\n{}",
+                ends(&control.files(machine))
+            );
             assert_eq!((found.first, found.behind, found.lost), (1, 0, 0));
             found.torn
         });
