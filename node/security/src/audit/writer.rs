@@ -13,6 +13,7 @@ use flowstone_runtime::{
     Buffer, File, Mailbox, OpenOptions, deadline, fs, now, sleep, spawn, wall_clock, yield_now,
 };
 use flowstone_types::Timestamp;
+use std::cell::Cell;
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::Ordering::Relaxed;
@@ -227,7 +228,12 @@ impl Writer {
     /// Puts lines on stable storage. After an error, all of them are written again to the same place.
     async fn write(&mut self, lines: Vec<u8>) {
         let lines = Bytes::from(lines);
+        let is_retry = Cell::new(false);
         self.insist(async || {
+            // A failed flush may have lost the new size of the file. Writing the same bytes again would not change the size.
+            if is_retry.replace(true) {
+                self.file.set_len(self.len).await?;
+            }
             self.file.write_at(vec![lines.clone()], self.len).await?;
             self.file.datasync().await
         })
