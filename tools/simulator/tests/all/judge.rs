@@ -28,7 +28,9 @@ use flowstone_wire::messages::{
     offset_fetch_response::OffsetFetchResponseTopic, produce_response::PartitionProduceResponse,
     produce_response::TopicProduceResponse,
 };
-use flowstone_wire::{RequestBody, ResponseBody, decode};
+use flowstone_wire::{
+    RequestBody, RequestHeader, ResponseBody, VersionsAnswer, api_versions_response, decode,
+};
 
 /// What the toy does wrong.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -84,8 +86,19 @@ impl Kept {
     }
 }
 
-fn answer(kept: &mut Kept, body: RequestBody, lie: Lie) -> ResponseBody {
+fn answer(kept: &mut Kept, header: &RequestHeader, body: RequestBody, lie: Lie) -> ResponseBody {
     match body {
+        RequestBody::ApiVersions(request) => {
+            let versions = VersionsAnswer {
+                on_controller_listener: false,
+                of_peers: &[],
+                supported: &[],
+                finalized: &[],
+                finalized_epoch: -1,
+                throttle_time_ms: 0,
+            };
+            api_versions_response(header, &request, &versions).into()
+        }
         RequestBody::CreateTopics(_) => {
             let mut response = CreateTopicsResponse::default();
             response.topics = vec![CreatableTopicResult::default()];
@@ -182,7 +195,7 @@ async fn serve(connection: Connection, kept: Rc<RefCell<Kept>>, lie: Lie) {
         }
         let request = decode(frame.freeze()).unwrap();
         let reply = request.header.reply_to();
-        let body = answer(&mut kept.borrow_mut(), request.body, lie);
+        let body = answer(&mut kept.borrow_mut(), &request.header, request.body, lie);
         let mut parts = Vec::new();
         reply.encode(&body, &mut parts).unwrap();
         if connection.send(parts).await.is_err() {
