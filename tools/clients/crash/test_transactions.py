@@ -26,8 +26,11 @@ def until_read(cluster, topic, values):
         until(lambda: read(cluster.bootstrap, topic, partition) == values, SECONDS, f"{values} in partition {partition}")  # noqa: B023
 
 
-def commit_and_abort(cluster, topic, producers, groups, step, between=lambda: None):
+def commit_and_abort(cluster, topic, producers, step, between=lambda: None):
     """Each producer aborts one transaction and commits one, with an offset of each group. Returns the committed values."""
+    # Each step has new groups. librdkafka waits for ever for a cached group coordinator that has left the metadata meanwhile.
+    settings = {"bootstrap.servers": cluster.bootstrap, "enable.auto.commit": False, "log_level": 0}
+    groups = [Consumer({"group.id": f"{step}{name}", **settings}) for name in IDS]
     for producer in producers:
         write(producer, topic, "aborted", PARTITIONS)
         producer.abort_transaction(SECONDS)
@@ -43,20 +46,16 @@ def commit_and_abort(cluster, topic, producers, groups, step, between=lambda: No
         producer.begin_transaction()
     for group in groups:
         assert group.committed([TopicPartition(topic, 0)], SECONDS)[0].offset == step
+        group.close()
     return values
-
-
-def clients(cluster):
-    groups = [Consumer({"bootstrap.servers": cluster.bootstrap, "group.id": group, "enable.auto.commit": False, "log_level": 0}) for group in IDS]
-    return [begin(cluster.bootstrap, name) for name in IDS], groups
 
 
 @pytest.mark.timeout(600)
 def test_open_transactions_commit_after_a_broker_is_killed(cluster):
     cluster.create_topic("orders", PARTITIONS)
-    (producers, groups), values = clients(cluster), []
+    producers, values = [begin(cluster.bootstrap, name) for name in IDS], []
     for step, broker in enumerate(cluster.brokers, 1):
-        values += commit_and_abort(cluster, "orders", producers, groups, step, broker.kill)
+        values += commit_and_abort(cluster, "orders", producers, step, broker.kill)
         broker.start()
         cluster.wait_until_whole()
     until_read(cluster, "orders", values)
@@ -75,8 +74,8 @@ def test_transactions_span_apache_kafka_and_flowstone(cluster):
     cluster.wait_until_whole()
     for topic in "orders", "source", "copy":
         cluster.create_topic(topic, PARTITIONS)
-    producers, groups = clients(cluster)
-    values = commit_and_abort(cluster, "orders", producers, groups, 1)
+    producers = [begin(cluster.bootstrap, name) for name in IDS]
+    values = commit_and_abort(cluster, "orders", producers, 1)
     for topic in "orders", "copy", "__transaction_state", "__consumer_offsets":
         assert kafka.number in cluster.leaders(topic)
 
@@ -95,5 +94,5 @@ def test_transactions_span_apache_kafka_and_flowstone(cluster):
         until(lambda: len(read(cluster.bootstrap, "copy", partition)) >= done, SECONDS, "the copy")  # noqa: B023
     assert read(cluster.bootstrap, "copy", partition) == copied
 
-    values += commit_and_abort(cluster, "orders", producers, groups, 2, lambda: kafka.change_to(kafka=False))
+    values += commit_and_abort(cluster, "orders", producers, 2, lambda: kafka.change_to(kafka=False))
     until_read(cluster, "orders", values)
