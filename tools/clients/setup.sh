@@ -97,7 +97,7 @@ declare_packages() {
 }
 
 bring_jars() {
-  local stamp=jars-$(sum_of "$here"/kafka/*)
+  local stamp=jars-$(sum_of "$here"/kafka/*.* "$here"/kafka/*/*)
   done_before "$stamp" && return
   say "Apache Kafka's jars from Maven Central into $clients/kafka"
   rm -rf "$clients/kafka"

@@ -14,6 +14,7 @@ from totals import of_faults, of_pytest, of_rust, of_simulator
 
 CLIENTS = REPO / "tools" / "clients"
 DEBUG, RELEASE = BUILD / "debug", BUILD / "release"
+PYTEST = [str(BUILD / "clients" / "venv" / "bin" / "pytest"), "-c", str(CLIENTS / "pytest.ini"), "--rootdir", str(CLIENTS), "-p", "no:cacheprovider"]
 IS_QUICK = bool(os.environ.get("QUICK"))
 # Most tests wait for a socket or a disk for a part of their time.
 TESTS_AT_ONCE = 2 * len(os.sched_getaffinity(0))
@@ -53,8 +54,16 @@ TOOLS = release_build("simulator", "core-simulator", "faults")
 
 
 def pytest(name: str, path: Path, marks: str, **env: str) -> Job:
-    command: list[str | Path] = [BUILD / "clients" / "venv" / "bin" / "pytest", "-c", CLIENTS / "pytest.ini", "--rootdir", CLIENTS]
-    return Job(name, [*command, "-p", "no:cacheprovider", "-m", marks, path], of_pytest, env)
+    return Job(name, [*PYTEST, "-m", marks, path], of_pytest, env)
+
+
+def files_with_tests(marks: str, *directories: Path) -> list[Path]:
+    """The files that have a test with these marks. All files if one cannot be imported, so that its job shows the error."""
+    listed = subprocess.run([*PYTEST, "-m", marks, "--collect-only", *directories], stdout=subprocess.PIPE, text=True, check=False)
+    files = sorted(file for directory in directories for file in directory.glob("test_*.py"))
+    chosen = [file for file in files if listed.returncode != 0 or f"{file.relative_to(CLIENTS)}::" in listed.stdout]
+    assert chosen, f"pytest lists its tests in an unknown form: {listed.stdout}"
+    return chosen
 
 
 def slow_pytest(name: str, path: Path, marks: str = "not timing", **env: str) -> Job:
@@ -87,7 +96,7 @@ def gate(run: Run) -> None:
     simulators = [simulator(DEBUG, scenario, 0, count) for scenario, count in GATE_SEEDS.items()]
     run.steps("Both simulators, with fixed seeds", [*simulators, core_simulator(DEBUG, 0, GATE_CORE_SEEDS)], TESTS_AT_ONCE)
     marks, daemon = "not (jvm or timing or whole)", str(DEBUG / "flowstoned")
-    files = sorted(file for suite in ("python", "kcat") for file in (CLIENTS / suite).glob("test_*.py"))
+    files = files_with_tests(marks, CLIENTS / "python", CLIENTS / "kcat")
     clients = [pytest(f"Clients: {file.name}", file, marks, FLOWSTONED=daemon, FLOWSTONE_RUN=file.stem) for file in files]
     tools = [pytest(f"Tests of {name}", REPO / name, marks, PYTHONPATH=str(REPO / name)) for name in ("benches/compare", "tools/gate")]
     run.steps("Real clients without a JVM, and the demo", [demo(DEBUG), *clients, *tools], TESTS_AT_ONCE)
