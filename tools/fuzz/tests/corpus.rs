@@ -4,7 +4,6 @@
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::{Path, PathBuf};
-use std::time::{Duration, Instant};
 
 use flowstone_fuzz::{Counting, Random, TARGETS, Target, most_held, mutate};
 
@@ -12,10 +11,15 @@ use flowstone_fuzz::{Counting, Random, TARGETS, Target, most_held, mutate};
 static COUNTING: Counting = Counting;
 
 const SEED: u64 = 1;
-/// Bent copies of each file of a corpus...
-const BENT: u64 = 200;
-/// ...or as many as this much time is enough for, where `BENT` does not say.
-const TIME_MAX: Duration = Duration::from_secs(3);
+
+/// Bent copies of each file of a target's corpus, unless `BENT` is set. Slow targets get fewer.
+fn copies(target: &str) -> u64 {
+    match target {
+        "config" => 10,
+        "store" => 60,
+        _ => 200,
+    }
+}
 
 fn number(name: &str) -> Option<u64> {
     std::env::var(name).ok().map(|text| text.parse().expect("it is a number"))
@@ -56,17 +60,13 @@ fn run(name: &str) {
         assert!(data.len() <= target.bytes_max, "{} is larger than what is tried", path.display());
         check(target, data, &path.display().to_string());
     }
-    let (began, told) = (Instant::now(), number("BENT"));
     let mut tried = 0;
-    for _ in 0..told.unwrap_or(BENT) {
+    for _ in 0..number("BENT").unwrap_or(copies(name)) {
         for (path, data) in &files {
             let (_, other) = &files[random.below(files.len())];
             let bent = mutate(&mut random, data, other);
             check(target, &bent, &format!("a bent copy of {}", path.display()));
             tried += 1;
-        }
-        if told.is_none() && began.elapsed() > TIME_MAX {
-            break;
         }
     }
     println!("{name}: {tried} bent copies of {} files", files.len());
