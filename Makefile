@@ -21,7 +21,7 @@ cargo:
 
 build: cargo ## Builds flowstoned and flowstone, optimised, into the build folder.
 	@$(SETUP) base
-	@echo "Compiling flowstoned and flowstone, optimised. The first build takes about 7 minutes on two cores."
+	@echo "Compiling flowstoned and flowstone, optimised. The first build takes about 10 minutes on two cores."
 	cargo build --release --locked -p flowstone-broker -p flowstone-cli
 
 packages: cargo ## Builds the deb and the rpm, with their debug symbols, into the build folder.
