@@ -25,6 +25,10 @@ impl Draft<'_> {
         let id =
             if is_new { Text::from(Uuid(join.fresh).to_string()) } else { join.member.clone() };
         let refused = |error| JoinRefused { error, member: join.member.clone() };
+        // The client chooses this id, and the key of a record stores it with a 16-bit length.
+        if i16::try_from(id.len()).is_err() {
+            return Err(refused(Error::UnknownMemberId));
+        }
         let protocols = kept(&join.protocols);
         let is_shared =
             |it: &Protocol| self.group.protocols.of(&it.name) == self.group.classic_members;

@@ -97,6 +97,14 @@ fn a_classic_member_joins_a_consumer_group_and_waits_for_its_partition() {
 }
 
 #[test]
+fn a_classic_member_whose_id_fits_no_record_is_refused() {
+    let mut c = with_topic(1);
+    Consumer::join(&mut c, "a", &["t"]);
+    let id = c.ask(join_owning(&"m".repeat(1 << 15), &[]).request());
+    assert_eq!(c.join_error(id), Error::UnknownMemberId);
+}
+
+#[test]
 fn a_classic_member_that_does_not_join_again_is_removed() {
     let mut c = with_topic(2);
     let k = classic_group(&mut c, assignment(&[0, 1]));
