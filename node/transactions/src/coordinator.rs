@@ -164,7 +164,7 @@ impl Transactions {
         turn: &mut Turn<'_>,
     ) -> Result<Option<Reply>, Error> {
         let key = &request.transactional_id;
-        if key.is_empty() || key.len() > ID_BYTES_MAX {
+        if !is_valid_id(key) {
             return Err(Error::InvalidRequest);
         }
         let rules = self.rules(turn);
@@ -342,6 +342,11 @@ impl Transactions {
         };
         self.table.set_deadline(id, deadline);
     }
+}
+
+/// Whether a coordinator accepts this transactional id. Any other id gets [`Error::InvalidRequest`].
+pub const fn is_valid_id(id: &str) -> bool {
+    !id.is_empty() && id.len() <= ID_BYTES_MAX
 }
 
 /// When `limit_ms` have passed since `since`. A time in the future, from another broker's clock, counts as now.

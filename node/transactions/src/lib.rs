@@ -20,7 +20,9 @@ mod rules;
 mod table;
 mod transaction;
 
-pub use coordinator::{Config, Effect, HOLD_MAX, Log, Markers, RETRY, Transactions, Turn};
+pub use coordinator::{
+    Config, Effect, HOLD_MAX, Log, Markers, RETRY, Transactions, Turn, is_valid_id,
+};
 pub use load::{Loading, ReplayError};
 pub use records::Record;
 pub use request::{Answer, Error, Operation, Reply, Request, RequestId, Version};

@@ -11,7 +11,7 @@ use flowstone_log::TransactionalWrite;
 use flowstone_replicas::replication::broker_address::address;
 use flowstone_replicas::traffic::add;
 use flowstone_runtime::sleep;
-use flowstone_transactions::{Operation, Partitions, Producer, Text, Version};
+use flowstone_transactions::{Operation, Partitions, Producer, Text, Version, is_valid_id};
 use flowstone_types::PartitionId;
 use flowstone_wire::ErrorCode;
 use flowstone_wire::transactions::{AddTransaction, topics_of};
@@ -129,6 +129,10 @@ async fn ask(
         named.iter().map(one).collect()
     };
     let Writer { transactional_id, producer, version, .. } = *writer;
+    if !is_valid_id(transactional_id) {
+        // Another broker may refuse the whole request for it, with the transactions of other producers.
+        return each(&|_, _| Err(ErrorCode::InvalidRequest));
+    }
     let image = shard.view.image();
     let told =
         calls::partition_of(&image, transactional_id).and_then(|id| image.topics.partition(id));

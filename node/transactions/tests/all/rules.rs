@@ -3,7 +3,7 @@
 use crate::harness::*;
 use flowstone_transactions::Version::{V1, V2};
 use flowstone_transactions::{
-    Error, HOLD_MAX, IDS_BYTES_MAX, Operation, RETRY, State, TRANSACTION_BYTES_MAX,
+    Error, HOLD_MAX, IDS_BYTES_MAX, Operation, RETRY, State, TRANSACTION_BYTES_MAX, is_valid_id,
 };
 use flowstone_types::Offset;
 use std::time::Duration;
@@ -178,6 +178,12 @@ fn invalid_requests_write_nothing() {
     sut.next_id = None;
     assert_eq!(sut.init(None), Err(Error::CoordinatorLoadInProgress));
     assert_eq!(sut.end(), Offset::ZERO);
+}
+
+#[test]
+fn a_valid_id_has_from_1_to_32767_bytes() {
+    let valid = [0, 1, 32_767, 32_768].map(|bytes| is_valid_id(&"x".repeat(bytes)));
+    assert_eq!(valid, [false, true, true, false]);
 }
 
 #[test]
