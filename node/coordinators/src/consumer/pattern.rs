@@ -8,6 +8,10 @@ use regex::bytes::{Regex, RegexBuilder};
 /// Maximum memory for a compiled expression, and for its cache. A list of a thousand topics needs less.
 pub const PATTERN_BYTES_MAX: usize = 2 << 20;
 
+/// Maximum length of an expression that both ignores case and needs Unicode. Folding the case of one class such as
+/// `\p{Any}` takes milliseconds, and blocks the shard.
+const FOLDED_BYTES_MAX: usize = 64;
+
 /// A compiled regular expression. Matching takes linear time.
 #[derive(Debug)]
 pub struct Pattern(Regex);
@@ -36,6 +40,11 @@ impl Pattern {
 
 /// Topic names are ASCII, and `\w` is far smaller without Unicode. Only classes such as `\pL` need Unicode.
 fn compile(regex: &str) -> Result<Regex, regex::Error> {
+    // RE2 has neither flag. The first turns Unicode on, and the second allows spaces that hide other flags.
+    if has_flag(regex, 'u') || has_flag(regex, 'x') {
+        return Err(regex::Error::Syntax(String::from("the flags u and x are not supported")));
+    }
+    let may_use_unicode = regex.len() <= FOLDED_BYTES_MAX || !has_flag(regex, 'i');
     let build = |unicode| {
         let mut builder = RegexBuilder::new(regex);
         builder
@@ -44,7 +53,14 @@ fn compile(regex: &str) -> Result<Regex, regex::Error> {
             .dfa_size_limit(PATTERN_BYTES_MAX)
             .build()
     };
-    build(false).or_else(|_| build(true))
+    build(false).or_else(|error| if may_use_unicode { build(true) } else { Err(error) })
+}
+
+/// Whether a group such as `(?i)` or `(?s-i:a)` names `flag`.
+fn has_flag(regex: &str, flag: char) -> bool {
+    regex.split("(?").skip(1).any(|rest| {
+        rest.chars().take_while(|it| it.is_ascii_alphabetic() || *it == '-').any(|it| it == flag)
+    })
 }
 
 /// Replaces `\Q...\E`, which Java's `Pattern.quote` writes and the regex crate lacks.
@@ -84,6 +100,17 @@ mod tests {
             assert!(pattern.matches(yes) && !pattern.matches(no), "{regex}");
         }
         assert!(Pattern::new(r"\w{200}").unwrap().matches(&"x".repeat(200)));
+    }
+
+    #[test]
+    fn expressions_that_may_fold_many_unicode_classes_are_refused() {
+        let classes = r"\p{Lu}".repeat(11);
+        assert!(Pattern::new(&classes).unwrap().matches("ABCDEFGHIJK"));
+        for flags in ["(?i)", "(?iu)", "(?x)( ?i)"] {
+            let failure = Pattern::new(&format!("{flags}{classes}")).unwrap_err();
+            assert_eq!(failure.error, Error::InvalidRegularExpression, "{flags}");
+        }
+        assert!(Pattern::new(&format!("(?i){}", "a".repeat(99))).unwrap().matches(&"A".repeat(99)));
     }
 
     #[test]
