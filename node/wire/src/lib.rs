@@ -13,15 +13,19 @@ mod api;
 mod api_versions;
 pub mod client;
 mod convert;
+mod declared;
 mod error_code;
 mod fetch;
 pub mod frame;
 #[cfg(test)]
 mod hostile;
+pub mod messages;
 mod newest;
 mod request;
 mod response;
 mod shape;
+pub mod share;
+pub mod share_state;
 mod table;
 pub mod transactions;
 
@@ -36,7 +40,6 @@ pub use api_versions::{
 };
 pub use convert::{string, topic_name, uuid_from_wire, uuid_to_wire};
 pub use error_code::ErrorCode;
-pub use kafka_protocol::messages;
 pub use kafka_protocol::messages::TopicName;
 pub use kafka_protocol::protocol::StrBytes;
 pub use request::{DecodeError, Malformed, Request, RequestHeader, decode};

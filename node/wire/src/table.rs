@@ -19,13 +19,12 @@
 
 use bytes::{Bytes, BytesMut};
 use flowstone_types::AclOperation;
-use kafka_protocol::messages as m;
 use kafka_protocol::protocol::{Decodable, Encodable, HeaderVersion};
 
 use crate::api::{
     ApiRequest, LISTS, LOGIN, Listener, Need, On, RECORDS, Row, RunsOn, SMALL, ShardMemory, Wait,
 };
-use crate::{add_voter, newest, transactions};
+use crate::{add_voter, messages as m, newest, transactions};
 
 /// Sets the throttle time of a response. The third argument is there if the response has none.
 macro_rules! set_throttle_time {

@@ -134,7 +134,7 @@ responses! {
     ShareGroupHeartbeatRequest { 1.. "42SS44?{(u(4)T)T}T" }
     ShareGroupDescribeRequest { 1.. "4(2SSS44S(SS4SS(S)(uS(4)T)TT)4T)T" }
     ShareFetchRequest { 1.. "42S4(u(42S2S44TS(882T)T)T)(4S4ST)T" }
-    ShareAcknowledgeRequest { 1.. "42S(u(42S44TT)T)(4S4ST)T" }
+    ShareAcknowledgeRequest { 1.. "42S(u(42S44TT)T)(4S4ST)T", 2.. "42S4(u(42S44TT)T)(4S4ST)T" }
     AddRaftVoterRequest { 0.. "42ST" }
     RemoveRaftVoterRequest { 0.. "42ST" }
     UpdateRaftVoterRequest { 0.. "42<044S4T>" }
@@ -142,8 +142,8 @@ responses! {
     ReadShareGroupStateRequest { 0.. "(u(42S48(8812T)T)T)T" }
     WriteShareGroupStateRequest { 0.. "(u(42ST)T)T" }
     DeleteShareGroupStateRequest { 0.. "(u(42ST)T)T" }
-    ReadShareGroupStateSummaryRequest { 0.. "(u(42S448T)T)T" }
-    DescribeShareGroupOffsetsRequest { 0.. "4(S(Su(4842ST)T)2ST)T" }
+    ReadShareGroupStateSummaryRequest { 0.. "(u(42S448T)T)T", 1.. "(u(42S4484T)T)T" }
+    DescribeShareGroupOffsetsRequest { 0.. "4(S(Su(4842ST)T)2ST)T", 1.. "4(S(Su(48482ST)T)2ST)T" }
     AlterShareGroupOffsetsRequest { 0.. "42S(Su(42ST)T)T" }
     DeleteShareGroupOffsetsRequest { 0.. "42S(Su2ST)T" }
 }
