@@ -1,0 +1,368 @@
+//! The share coordinator: the state of the share partitions whose keys belong to one partition of `__share_group_state`.
+//!
+//! The state changes only after the log has taken the record. The shell answers once the log is committed up to its end.
+//!
+//! The topic is not compacted, because updates are differences. A pass writes a snapshot of every key instead, and then the log
+//! is deleted below the first of them.
+
+use crate::records::{
+    self, ReplayError, ShareSnapshotValue, ShareUpdateValue, read_key, read_value, write_key,
+};
+use crate::state::{Key, NO_OFFSET, Stored, Update, combine};
+use alloc::collections::BTreeMap;
+use alloc::vec::Vec;
+use bytes::Bytes;
+use core::ops::Bound;
+use core::time::Duration;
+use flowstone_schema::Message;
+use flowstone_types::{Instant, Now, Offset, PartitionId};
+
+/// Share partitions of one coordinator: about 30 MB. With 50 coordinators, a cluster has room for 5 million.
+pub const KEYS_MAX: usize = 100_000;
+/// Batches in the state of one share partition. That is three times what a leader has in flight at most.
+pub const BATCHES_MAX: usize = 100_000;
+/// Snapshots that one step of a pass writes. That takes about a millisecond.
+const SNAPSHOTS_AT_ONCE: usize = 200;
+/// A key stores the group id with a 16-bit length.
+const GROUP_ID_BYTES_MAX: usize = i16::MAX as usize;
+/// An epoch in a request that is not checked.
+const ANY_EPOCH: i32 = -1;
+
+/// The configuration keys of the share coordinator.
+#[derive(Clone, Copy, Debug)]
+pub struct Config {
+    /// `share.coordinator.snapshot.update.records.per.snapshot`.
+    pub updates_per_snapshot: i32,
+    /// `share.coordinator.state.topic.prune.interval.ms`.
+    pub prune_interval: Duration,
+}
+
+/// The coordinator's partition.
+pub trait Log {
+    /// Appends a record. After an error, the log does not have it.
+    fn append(&mut self, key: Bytes, value: Option<Bytes>) -> Result<(), Error>;
+    /// The log end offset.
+    fn end(&self) -> Offset;
+}
+
+/// What a decision needs.
+pub struct Turn<'a> {
+    /// The time.
+    pub now: Now,
+    /// The configuration.
+    pub config: Config,
+    /// The log.
+    pub log: &'a mut dyn Log,
+    /// Whether the cluster has a partition.
+    pub exists: &'a dyn Fn(PartitionId) -> bool,
+}
+
+/// A request about one share partition.
+#[derive(Clone, PartialEq, Debug)]
+pub enum Operation {
+    /// The group coordinator creates or resets the state.
+    Initialize {
+        /// The group epoch.
+        state_epoch: i32,
+        /// Where delivery begins, or [`NO_OFFSET`].
+        start_offset: i64,
+    },
+    /// A leader loads the state, and fences earlier leaders.
+    Read {
+        /// Its epoch.
+        leader_epoch: i32,
+    },
+    /// A leader stores changes.
+    Write {
+        /// The state epoch that it has read.
+        state_epoch: i32,
+        /// Its epoch.
+        leader_epoch: i32,
+        /// The changes.
+        update: Update,
+    },
+    /// The group coordinator deletes the state.
+    Delete,
+    /// The group coordinator reads the state without its batches.
+    Summary,
+}
+
+/// Why an operation is refused.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
+pub enum Error {
+    /// INVALID_REQUEST.
+    #[error("The group id is empty or too long, or the state has too many batches.")]
+    Invalid,
+    /// INVALID_REQUEST.
+    #[error(
+        "The share partition is not initialized. A member of the group must subscribe to its topic."
+    )]
+    Uninitialized,
+    /// UNKNOWN_TOPIC_OR_PARTITION.
+    #[error("The partition does not exist.")]
+    UnknownPartition,
+    /// FENCED_LEADER_EPOCH.
+    #[error("A later leader has read the share partition.")]
+    FencedLeaderEpoch,
+    /// FENCED_STATE_EPOCH.
+    #[error("The share partition was initialized with another epoch.")]
+    FencedStateEpoch,
+    /// COORDINATOR_NOT_AVAILABLE.
+    #[error(
+        "The share coordinator has reached its limit of share partitions. Delete unused share groups."
+    )]
+    Full,
+    /// COORDINATOR_NOT_AVAILABLE.
+    #[error(
+        "__share_group_state takes no writes: a disk is full, or too few replicas are in sync."
+    )]
+    Unavailable,
+    /// NOT_COORDINATOR.
+    #[error("This broker is not the share coordinator.")]
+    NotCoordinator,
+}
+
+/// The log may be deleted below `before`, once it is committed up to its present end.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct Prune {
+    /// The new log start offset.
+    pub before: Offset,
+}
+
+#[derive(Clone, Default, Debug)]
+struct Entry {
+    stored: Stored,
+    snapshot_epoch: i32,
+    /// Updates since the last snapshot.
+    updates: i32,
+}
+
+/// The coordinator of one partition of `__share_group_state`.
+#[derive(Default, Debug)]
+pub struct ShareStates {
+    entries: BTreeMap<Key, Entry>,
+    /// The records in the log from the last pass on.
+    records: usize,
+    /// When the next pass, or its next step, is due. `None` until the first tick.
+    due: Option<Instant>,
+    /// The offset at which the pass in progress began, and its last key.
+    pass: Option<(Offset, Option<Key>)>,
+}
+
+impl ShareStates {
+    /// The number of share partitions.
+    pub fn len(&self) -> usize {
+        self.entries.len()
+    }
+
+    /// Whether there are none.
+    pub fn is_empty(&self) -> bool {
+        self.entries.is_empty()
+    }
+
+    /// Applies the next record of the log. As in Kafka, records of unknown types are skipped.
+    pub fn replay(&mut self, key: &[u8], value: Option<&[u8]>) -> Result<(), ReplayError> {
+        self.records += 1;
+        match (records::split(key)?, value) {
+            ((ShareSnapshotValue::KEY, key), None) => _ = self.entries.remove(&read_key(key)?),
+            ((ShareSnapshotValue::KEY, key), Some(value)) => {
+                let value: ShareSnapshotValue = read_value(value)?;
+                let stored = Stored {
+                    state_epoch: value.state_epoch,
+                    leader_epoch: value.leader_epoch,
+                    start_offset: value.start_offset,
+                    complete_count: value.delivery_complete_count,
+                    batches: value.state_batches,
+                };
+                let entry = Entry { stored, snapshot_epoch: value.snapshot_epoch, updates: 0 };
+                self.entries.insert(read_key(key)?, entry);
+            }
+            // The snapshot before an update may be pruned. A later snapshot or a tombstone then follows.
+            ((ShareUpdateValue::KEY, key), Some(value)) => {
+                let value: ShareUpdateValue = read_value(value)?;
+                let entry = self.entries.entry(read_key(key)?).or_default();
+                entry.updates = entry.updates.saturating_add(1);
+                entry.stored.leader_epoch = entry.stored.leader_epoch.max(value.leader_epoch);
+                entry.stored.apply(&Update {
+                    start_offset: value.start_offset,
+                    complete_count: value.delivery_complete_count,
+                    batches: value.state_batches,
+                });
+            }
+            _ => {}
+        }
+        Ok(())
+    }
+
+    /// Performs an operation. Returns the state after it; only [`Operation::Read`] gets the batches.
+    pub fn request(
+        &mut self,
+        key: &Key,
+        operation: Operation,
+        turn: &mut Turn<'_>,
+    ) -> Result<Stored, Error> {
+        if key.group.is_empty() || key.group.len() > GROUP_ID_BYTES_MAX {
+            return Err(Error::Invalid);
+        }
+        if !(turn.exists)(key.partition) {
+            return Err(Error::UnknownPartition);
+        }
+        match operation {
+            Operation::Initialize { state_epoch, start_offset } => {
+                self.initialize(key, state_epoch, start_offset, turn)?;
+            }
+            Operation::Read { leader_epoch } => {
+                let stored = self.of_leader(key, leader_epoch)?.clone();
+                // Also written if the epoch is the same. A coordinator that was replaced cannot commit the record, so it
+                // cannot answer with an old state.
+                if leader_epoch != ANY_EPOCH {
+                    let Stored { start_offset, complete_count, .. } = stored;
+                    let update = Update { start_offset, complete_count, batches: Vec::new() };
+                    self.update(key, leader_epoch, &update, turn)?;
+                }
+                return Ok(stored);
+            }
+            Operation::Write { state_epoch, leader_epoch, mut update } => {
+                let stored = self.of_leader(key, leader_epoch)?;
+                // A lower epoch is that of a deleted group's successor.
+                if ![ANY_EPOCH, stored.state_epoch].contains(&state_epoch) {
+                    return Err(Error::FencedStateEpoch);
+                }
+                if update.start_offset != NO_OFFSET && update.start_offset < stored.start_offset {
+                    // This write was overtaken. The batches below the stored start offset are gone, so it must not go back.
+                    update.start_offset = stored.start_offset;
+                    update.complete_count = stored.complete_count;
+                }
+                update.batches = combine(&update.batches, update.start_offset);
+                self.update(key, stored.leader_epoch, &update, turn)?;
+            }
+            Operation::Delete if self.entries.contains_key(key) => self.delete(key, turn)?,
+            Operation::Delete | Operation::Summary => {}
+        }
+        let summary = |entry: &Entry| Stored { batches: Vec::new(), ..entry.stored };
+        Ok(self.entries.get(key).map(summary).unwrap_or_default())
+    }
+
+    fn of_leader(&self, key: &Key, leader_epoch: i32) -> Result<&Stored, Error> {
+        let stored = &self.entries.get(key).ok_or(Error::Uninitialized)?.stored;
+        let is_fenced = leader_epoch != ANY_EPOCH && leader_epoch < stored.leader_epoch;
+        if is_fenced { Err(Error::FencedLeaderEpoch) } else { Ok(stored) }
+    }
+
+    fn initialize(
+        &mut self,
+        key: &Key,
+        state_epoch: i32,
+        start_offset: i64,
+        turn: &mut Turn<'_>,
+    ) -> Result<(), Error> {
+        match self.entries.get(key).map(|entry| entry.stored.state_epoch) {
+            None if self.entries.len() >= KEYS_MAX => return Err(Error::Full),
+            Some(known) if state_epoch != ANY_EPOCH && state_epoch < known => {
+                return Err(Error::FencedStateEpoch);
+            }
+            // A repeated request must not undo what consumers have done since.
+            Some(known) if state_epoch == known && start_offset == NO_OFFSET => return Ok(()),
+            Some(_) | None => {}
+        }
+        let complete_count = if start_offset == NO_OFFSET { -1 } else { 0 };
+        let stored = Stored { state_epoch, start_offset, complete_count, ..Stored::default() };
+        self.snapshot(key, stored, turn)
+    }
+
+    fn update(
+        &mut self,
+        key: &Key,
+        leader_epoch: i32,
+        update: &Update,
+        turn: &mut Turn<'_>,
+    ) -> Result<(), Error> {
+        let entry = self.entries.get_mut(key).expect("the caller found it");
+        let mut stored = Stored { leader_epoch, ..entry.stored.clone() };
+        stored.apply(update);
+        if stored.batches.len() > BATCHES_MAX {
+            return Err(Error::Invalid);
+        }
+        if entry.updates >= turn.config.updates_per_snapshot {
+            return self.snapshot(key, stored, turn);
+        }
+        let value = ShareUpdateValue {
+            snapshot_epoch: entry.snapshot_epoch,
+            leader_epoch,
+            start_offset: update.start_offset,
+            delivery_complete_count: update.complete_count,
+            state_batches: update.batches.clone(),
+            ..ShareUpdateValue::default()
+        };
+        let value = records::numbered(0, &value);
+        turn.log.append(write_key(ShareUpdateValue::KEY, key), Some(value))?;
+        (entry.stored, entry.updates) = (stored, entry.updates + 1);
+        self.records += 1;
+        Ok(())
+    }
+
+    fn snapshot(&mut self, key: &Key, stored: Stored, turn: &mut Turn<'_>) -> Result<(), Error> {
+        let known = self.entries.get(key);
+        let snapshot_epoch = known.map_or(0, |entry| entry.snapshot_epoch.wrapping_add(1));
+        let value = ShareSnapshotValue {
+            snapshot_epoch,
+            state_epoch: stored.state_epoch,
+            leader_epoch: stored.leader_epoch,
+            start_offset: stored.start_offset,
+            delivery_complete_count: stored.complete_count,
+            create_timestamp: turn.now.wall.0,
+            write_timestamp: turn.now.wall.0,
+            state_batches: stored.batches.clone(),
+            ..ShareSnapshotValue::default()
+        };
+        let value = records::numbered(0, &value);
+        turn.log.append(write_key(ShareSnapshotValue::KEY, key), Some(value))?;
+        self.entries.insert(key.clone(), Entry { stored, snapshot_epoch, updates: 0 });
+        self.records += 1;
+        Ok(())
+    }
+
+    fn delete(&mut self, key: &Key, turn: &mut Turn<'_>) -> Result<(), Error> {
+        turn.log.append(write_key(ShareSnapshotValue::KEY, key), None)?;
+        self.entries.remove(key);
+        self.records += 1;
+        Ok(())
+    }
+
+    /// When [`ShareStates::tick`] is due.
+    pub fn next_deadline(&self) -> Instant {
+        self.due.unwrap_or_default()
+    }
+
+    /// Runs a step of a pass. A pass begins if it at least halves the log, or if a topic is gone: its state is then deleted.
+    pub fn tick(&mut self, turn: &mut Turn<'_>) -> Option<Prune> {
+        let is_first = self.due.replace(turn.now.clock.after(turn.config.prune_interval)).is_none();
+        let (before, mut last) = match self.pass.take() {
+            Some(pass) => pass,
+            None if is_first || !self.needs_pass(turn) => return None,
+            None => (turn.log.end(), None),
+        };
+        for _ in 0..SNAPSHOTS_AT_ONCE {
+            let after = last.as_ref().map_or(Bound::Unbounded, Bound::Excluded);
+            let Some((key, entry)) = self.entries.range((after, Bound::Unbounded)).next() else {
+                self.records = usize::try_from(turn.log.end().0 - before.0).unwrap_or(0);
+                return Some(Prune { before });
+            };
+            let (key, stored) = (key.clone(), entry.stored.clone());
+            let written = if (turn.exists)(key.partition) {
+                self.snapshot(&key, stored, turn)
+            } else {
+                self.delete(&key, turn)
+            };
+            written.ok()?; // The next pass begins anew.
+            last = Some(key);
+        }
+        (self.pass, self.due) = (Some((before, last)), Some(turn.now.clock));
+        None
+    }
+
+    fn needs_pass(&self, turn: &Turn<'_>) -> bool {
+        self.records > 2 * self.entries.len()
+            || self.entries.keys().any(|key| !(turn.exists)(key.partition))
+    }
+}

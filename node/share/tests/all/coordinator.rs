@@ -1,0 +1,97 @@
+//! The share coordinator: records, epochs and pruning.
+
+use crate::harness::*;
+use flowstone_share::{Error, NO_OFFSET, Operation};
+use std::fmt::Write;
+
+/// `tests/golden/Golden.java` made the file with Kafka's classes.
+#[test]
+fn the_records_are_kafkas() {
+    let mut sut = Coordinator::default();
+    sut.initialize(3, 2, NO_OFFSET);
+    sut.ask(3, Operation::Read { leader_epoch: 4 }).unwrap();
+    sut.ask(3, write(2, 4, 5, &[batch(7, 9, 2, 1)])).unwrap();
+    sut.ask(3, write(2, 4, 5, &[batch(5, 6, 0, 1)])).unwrap();
+    sut.ask(3, Operation::Delete).unwrap();
+    let hex = |bytes: &[u8]| {
+        bytes.iter().fold(String::new(), |mut text, byte| {
+            write!(text, "{byte:02x}").unwrap();
+            text
+        })
+    };
+    let line = |(key, value): &(bytes::Bytes, Option<bytes::Bytes>)| {
+        format!("{} {}", hex(key), value.as_deref().map_or("-".to_owned(), hex))
+    };
+    let lines: Vec<_> = sut.log.records.iter().map(line).collect();
+    assert_eq!(lines, include_str!("../golden/kafka-4.3.1.txt").lines().collect::<Vec<_>>());
+    assert_eq!(key(3).coordinator_key(), "g:AAAAAAAAAAAAAAAAAAAABw:3");
+}
+
+/// KAFKA-19456: only Initialize sets the state epoch, and only Read the leader epoch.
+#[test]
+fn old_leaders_and_old_states_are_fenced() {
+    let mut sut = Coordinator::default();
+    assert_eq!(sut.ask(0, Operation::Read { leader_epoch: 1 }), Err(Error::Uninitialized));
+    sut.initialize(0, 2, 0);
+    sut.ask(0, Operation::Read { leader_epoch: 5 }).unwrap();
+    sut.ask(0, write(2, 9, 1, &[])).unwrap();
+    sut.reload();
+    assert_eq!(sut.ask(0, write(2, 4, 2, &[])), Err(Error::FencedLeaderEpoch));
+    assert_eq!(sut.ask(0, Operation::Read { leader_epoch: 4 }), Err(Error::FencedLeaderEpoch));
+    assert_eq!(sut.ask(0, write(2, 5, 2, &[])).unwrap().start_offset, 2);
+    sut.initialize(0, 3, 0);
+    assert_eq!(sut.ask(0, write(2, 5, 9, &[])), Err(Error::FencedStateEpoch));
+    let late = Operation::Initialize { state_epoch: 2, start_offset: 7 };
+    assert_eq!(sut.ask(0, late), Err(Error::FencedStateEpoch));
+}
+
+#[test]
+fn a_late_request_undoes_nothing() {
+    let mut sut = Coordinator::default();
+    sut.initialize(0, 2, NO_OFFSET);
+    sut.ask(0, write(2, 0, 10, &[batch(12, 13, 2, 2)])).unwrap();
+    sut.ask(0, write(2, 0, 5, &[batch(5, 14, 0, 1)])).unwrap();
+    sut.initialize(0, 2, NO_OFFSET);
+    let stored = sut.peek(0).unwrap();
+    assert_eq!(stored.start_offset, 10);
+    assert_eq!(stored.batches, [batch(10, 11, 0, 1), batch(12, 13, 2, 2), batch(14, 14, 0, 1)]);
+}
+
+#[test]
+fn a_refused_write_changes_nothing() {
+    let mut sut = Coordinator::default();
+    sut.initialize(0, 2, 0);
+    let before = sut.peek(0);
+    sut.log.refuses = true;
+    for operation in [write(2, 0, 9, &[]), Operation::Read { leader_epoch: 3 }, Operation::Delete] {
+        assert_eq!(sut.ask(0, operation), Err(Error::Unavailable));
+    }
+    assert_eq!(sut.peek(0), before);
+}
+
+/// KAFKA-18058: idle keys are written again, so that they do not keep the log from shrinking.
+#[test]
+fn the_pruned_log_loads_the_same() {
+    let mut sut = Coordinator::default();
+    (0..300).for_each(|index| sut.initialize(index, 2, 0));
+    (0..400).for_each(|start| _ = sut.ask(299, write(2, 0, start, &[])).unwrap());
+    sut.tick(); // The first tick only starts the timer.
+    sut.tick();
+    assert_eq!(sut.log.start, 0, "the pass has not reached all keys");
+    sut.ask(299, write(2, 0, 400, &[batch(402, 403, 2, 1)])).unwrap();
+    sut.ask(298, Operation::Delete).unwrap();
+    sut.tick();
+    assert_eq!(sut.log.start, 700);
+    let all = |sut: &mut Coordinator| (0..300).map(|index| sut.peek(index)).collect::<Vec<_>>();
+    let before = all(&mut sut);
+    sut.reload();
+    assert_eq!(all(&mut sut), before);
+
+    let end = sut.log.records.len();
+    (0..3).for_each(|_| sut.tick());
+    assert_eq!(sut.log.records.len(), end, "an idle log is not written again");
+    sut.is_topic_deleted = true;
+    (0..2).for_each(|_| sut.tick());
+    sut.reload();
+    assert!(sut.core.is_empty());
+}

@@ -1,0 +1,7 @@
+//! The rules of share partitions, share sessions and the share coordinator.
+
+mod coordinator;
+mod harness;
+mod partition;
+mod random;
+mod sessions;
