@@ -1,4 +1,4 @@
-//! Java's regular expressions and replacements, as the rules for certificate subjects and Kerberos names use them.
+//! Java's regular expressions and replacements, for certificate subjects, Kerberos names, and the filters of a mirror.
 
 use fancy_regex::{Regex, RegexBuilder};
 
@@ -22,12 +22,13 @@ pub struct Pattern {
 /// A part of a replacement.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Piece {
+    /// Text that is copied.
     Text(String),
     /// What this group of the pattern matched.
     Group(usize),
 }
 
-/// A search has reached [`STEPS_MAX`].
+/// A search has reached its limit of backtracking steps.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct TooManySteps;
 

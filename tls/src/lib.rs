@@ -13,7 +13,7 @@ mod crypto;
 pub mod fips;
 mod hello;
 mod identity;
-mod java_regex;
+pub mod java_regex;
 mod names;
 mod principal_rules;
 mod refusal;

@@ -5,7 +5,7 @@
 
 use flowstone_batch::{BatchError, Rejected};
 use flowstone_controller::{ApiError, ErrorKind};
-use flowstone_log::{ProducerError, Refused};
+use flowstone_log::{NotMirrored, ProducerError, Refused};
 use flowstone_partition as partition;
 use flowstone_quorum::Undecided;
 use flowstone_store::{AppendError, MoveError, ReadError, StorageError};
@@ -100,6 +100,17 @@ fn framing(error: &BatchError) -> ErrorCode {
         | BatchError::Malformed(_)
         | BatchError::Compression(..)
         | BatchError::Bomb { .. } => ErrorCode::InvalidRecord,
+    }
+}
+
+impl From<NotMirrored> for Refusal {
+    fn from(error: NotMirrored) -> Self {
+        let code = match error {
+            NotMirrored::Missing { .. } => ErrorCode::OutOfOrderSequenceNumber,
+            NotMirrored::Diverged { .. } => ErrorCode::InvalidRecord,
+            NotMirrored::TooManyTransactions => ErrorCode::NotEnoughReplicas,
+        };
+        Self::new(code, error.to_string())
     }
 }
 

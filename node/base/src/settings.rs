@@ -1,12 +1,14 @@
 //! Translates the configuration into the settings of the crates that use it.
 
+use crate::refusal::Refusal;
 use flowstone_batch::{Codec, Compression, Origin, Rules, TimestampType};
-use flowstone_config::{self as config, Config, Settings, TopicConfig};
+use flowstone_config::{self as config, Config, MirrorState, Settings, TopicConfig};
 use flowstone_log::{Compaction, Durability, LogConfig};
 use flowstone_metadata::{ConfigResource, Image};
 use flowstone_partition::ThrottledReplicas;
 use flowstone_store::CleanerSettings;
 use flowstone_types::{NodeId, is_compacted_internal_topic, is_internal_topic};
+use flowstone_wire::ErrorCode;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -28,6 +30,10 @@ pub struct TopicSettings {
     pub leader_throttled: ThrottledReplicas,
     /// `follower.replication.throttled.replicas`.
     pub follower_throttled: ThrottledReplicas,
+    /// `flowstone.mirror.state`.
+    pub mirror_state: MirrorState,
+    /// `flowstone.mirror.source`.
+    pub mirror_source: String,
     rules: Rules,
 }
 
@@ -75,8 +81,22 @@ impl TopicSettings {
             min_insync_replicas: config.min_insync_replicas,
             leader_throttled: throttled(&config.leader_throttled),
             follower_throttled: throttled(&config.follower_throttled),
+            mirror_state: config.mirror_state,
+            mirror_source: config.mirror_source,
             rules,
         }
+    }
+
+    /// Refuses a producer of a mirror topic, with an error that no client retries.
+    pub fn check_writable(&self) -> Result<(), Refusal> {
+        if self.mirror_state.is_writable() {
+            return Ok(());
+        }
+        let topic = &self.topic;
+        let text = format!(
+            "{topic} is a read-only mirror topic. `flowstone mirror promote` makes it writable"
+        );
+        Err(Refusal::new(ErrorCode::InvalidRequest, text))
     }
 
     /// The rules for batches from producers.

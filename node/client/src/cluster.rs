@@ -51,9 +51,15 @@ pub struct Cluster<N: Network> {
 impl<N: Network> Cluster<N> {
     /// Connects to the first of the addresses (separated by commas) that answers.
     pub async fn connect(network: N, bootstrap: &str, timeout: Duration) -> Result<Self, Error> {
-        let bootstrap = addresses(bootstrap)?;
-        let mut cluster = Self {
-            bootstrap,
+        let mut cluster = Self::new(network, bootstrap, timeout)?;
+        cluster.any().await?;
+        Ok(cluster)
+    }
+
+    /// The same, but the first call connects.
+    pub fn new(network: N, bootstrap: &str, timeout: Duration) -> Result<Self, Error> {
+        Ok(Self {
+            bootstrap: addresses(bootstrap)?,
             timeout,
             network,
             first: None,
@@ -64,9 +70,12 @@ impl<N: Network> Cluster<N> {
             controller: -1,
             topics: BTreeMap::new(),
             learned: BTreeMap::new(),
-        };
-        cluster.any().await?;
-        Ok(cluster)
+        })
+    }
+
+    /// Its connections and its clock.
+    pub const fn network(&self) -> &N {
+        &self.network
     }
 
     /// A connection to some broker: at a bootstrap address, or where the brokers said that one is.
@@ -132,7 +141,18 @@ impl<N: Network> Cluster<N> {
         node: i32,
         build: impl FnOnce(i16) -> R,
     ) -> Result<R::Response, Error> {
-        let result = self.node(node).await?.call(build).await;
+        let version = self.node(node).await?.version::<R>()?;
+        self.call_in(node, version, &build(version)).await
+    }
+
+    /// The same in a version that the caller has chosen.
+    pub async fn call_in<R: Request>(
+        &mut self,
+        node: i32,
+        version: i16,
+        request: &R,
+    ) -> Result<R::Response, Error> {
+        let result = self.node(node).await?.call_in(version, request).await;
         if result.as_ref().is_err_and(Error::ends_connection) {
             self.nodes.remove(&node);
         }
@@ -140,7 +160,7 @@ impl<N: Network> Cluster<N> {
     }
 
     /// Repeats `attempt` until it succeeds, fails with an error that stays, or `timeout` has passed.
-    pub(crate) async fn retry<T>(
+    pub async fn retry<T>(
         &mut self,
         timeout: Duration,
         mut attempt: impl AsyncFnMut(&mut Self) -> Result<T, Error>,
@@ -275,14 +295,28 @@ impl<N: Network> Cluster<N> {
 
     /// The broker that coordinates a group.
     pub async fn coordinator(&mut self, group: &str) -> Result<i32, Error> {
+        self.find_coordinator(0, "group", group).await
+    }
+
+    /// The broker that coordinates a transactional id.
+    pub async fn transaction_coordinator(&mut self, id: &str) -> Result<i32, Error> {
+        self.find_coordinator(1, "transactional id", id).await
+    }
+
+    async fn find_coordinator(
+        &mut self,
+        key_type: i8,
+        kind: &str,
+        key: &str,
+    ) -> Result<i32, Error> {
         self.retry(self.timeout, async |cluster| {
             let response = cluster
                 .call_any(|version| {
-                    let request = FindCoordinatorRequest::default();
+                    let request = FindCoordinatorRequest::default().with_key_type(key_type);
                     if version >= 4 {
-                        request.with_coordinator_keys(vec![string(group)])
+                        request.with_coordinator_keys(vec![string(key)])
                     } else {
-                        request.with_key(string(group))
+                        request.with_key(string(key))
                     }
                 })
                 .await?;
@@ -292,7 +326,7 @@ impl<N: Network> Cluster<N> {
                     .with_error_message(response.error_message)
                     .with_node_id(response.node_id)
             });
-            let what = || format!("coordinator of group {group}");
+            let what = || format!("coordinator of {kind} {key}");
             check(what, found.error_code, found.error_message.as_deref())?;
             Ok(found.node_id.0)
         })

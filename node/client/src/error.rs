@@ -78,7 +78,7 @@ impl Error {
     }
 
     /// Whether the connection of the call cannot be used any more.
-    pub(crate) const fn ends_connection(&self) -> bool {
+    pub const fn ends_connection(&self) -> bool {
         matches!(self, Self::Unreachable { .. } | Self::Malformed { .. })
     }
 }

@@ -234,8 +234,11 @@ fn decode(
         }
         let read = batch.and_then(|(_, header, batch)| {
             let whole = bytes.slice_ref(batch);
-            let records =
-                aborted.visible(&header, || records(&whole, &Limits::default())?.collect())?;
+            let records = if aborted.is_visible(&header, &whole)? {
+                records(&whole, &Limits::default())?.collect::<Result<_, _>>()?
+            } else {
+                Vec::new()
+            };
             Ok((header.last_offset().0 + 1, records))
         });
         match read {

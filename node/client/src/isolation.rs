@@ -6,7 +6,8 @@
 use std::cmp::Reverse;
 use std::collections::BTreeSet;
 
-use flowstone_batch::{BatchError, BatchHeader, ControlType, Record};
+use bytes::Bytes;
+use flowstone_batch::{BatchError, BatchHeader, ControlType, Limits, records};
 use flowstone_wire::messages::fetch_response::AbortedTransaction;
 
 /// Kafka's `isolation.level`, with its number on the wire.
@@ -20,7 +21,7 @@ pub enum IsolationLevel {
 
 /// The aborted transactions in one partition of a fetch response. It must see the batches in order.
 #[derive(Default)]
-pub(super) struct AbortedTransactions {
+pub struct AbortedTransactions {
     /// First offset and producer of those that have not begun. The next one is last.
     ahead: Vec<(i64, i64)>,
     /// Producers that are within one.
@@ -28,20 +29,16 @@ pub(super) struct AbortedTransactions {
 }
 
 impl AbortedTransactions {
-    pub(super) fn new(listed: &[AbortedTransaction]) -> Self {
+    /// `listed` is the list of the response.
+    pub fn new(listed: &[AbortedTransaction]) -> Self {
         let mut ahead: Vec<_> =
             listed.iter().map(|aborted| (aborted.first_offset, aborted.producer_id.0)).collect();
         ahead.sort_unstable_by_key(|begin| Reverse(*begin));
         Self { ahead, producers: BTreeSet::new() }
     }
 
-    /// The records of the next batch that a reader gets: none of an aborted batch or a control batch. `read` decodes
-    /// the batch.
-    pub(super) fn visible(
-        &mut self,
-        header: &BatchHeader,
-        read: impl FnOnce() -> Result<Vec<Record>, BatchError>,
-    ) -> Result<Vec<Record>, BatchError> {
+    /// Whether a reader gets the records of the next batch: not those of an aborted batch or a control batch.
+    pub fn is_visible(&mut self, header: &BatchHeader, batch: &Bytes) -> Result<bool, BatchError> {
         let last = header.last_offset().0;
         while let Some((_, producer)) = self.ahead.pop_if(|(first, _)| *first <= last) {
             self.producers.insert(producer);
@@ -49,17 +46,17 @@ impl AbortedTransactions {
         let producer = header.producer_id.0;
         let is_aborted = header.attributes.is_transactional() && self.producers.contains(&producer);
         match (header.attributes.is_control(), is_aborted) {
-            (false, false) => return read(),
+            (false, false) => return Ok(true),
             (true, true) => {
                 // Compaction may leave a marker's batch without its record.
-                if let Some(marker) = read()?.first()
-                    && ControlType::of(marker)? == Some(ControlType::Abort)
+                if let Some(marker) = records(batch, &Limits::default())?.next()
+                    && ControlType::of(&marker?)? == Some(ControlType::Abort)
                 {
                     self.producers.remove(&producer);
                 }
             }
             (false, true) | (true, false) => {}
         }
-        Ok(Vec::new())
+        Ok(false)
     }
 }

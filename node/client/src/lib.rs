@@ -4,6 +4,7 @@
 //! blocking one, and `flowstone-links` provides one on the daemon's runtime. A [`Cluster`] opens its own connections
 //! and waits between attempts, so it needs a [`Network`] too.
 
+mod admin;
 mod cluster;
 mod connection;
 mod error;
@@ -11,17 +12,21 @@ mod fetch;
 pub mod http;
 mod isolation;
 mod layout;
+pub mod mirror;
+mod partitioner;
 mod produce;
 mod sasl;
 #[cfg(test)]
 mod tests;
 
+pub use admin::{Acl, Committed, Configs, GroupOffsets, NewTopic, TopicConfigs};
 pub use cluster::{Cluster, LAYOUT_AGE_MAX, RETRY_EVERY};
 pub use connection::Connection;
 pub use error::{Error, check, code_name, is_retriable, refusal};
 pub use fetch::{Fetched, Fetcher, OffsetReset};
-pub use isolation::IsolationLevel;
+pub use isolation::{AbortedTransactions, IsolationLevel};
 pub use layout::{Broker, Partition, Topic, addresses};
+pub use partitioner::partition_of;
 pub use produce::{Acks, Header, Outgoing, Producer};
 pub use sasl::SaslError;
 

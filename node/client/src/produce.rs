@@ -14,9 +14,9 @@ use crate::{Cluster, Error, Network, Topic, check};
 
 /// How many times longer than a request a batch may take: the cluster needs some seconds to replace a leader whose host has
 /// lost power, and the first request waits for its answer meanwhile.
-const ATTEMPTS_MAX: u32 = 4;
+pub(crate) const ATTEMPTS_MAX: u32 = 4;
 /// First version that names topics by their id.
-const TOPIC_IDS_SINCE: i16 = 13;
+pub(crate) const TOPIC_IDS_SINCE: i16 = 13;
 
 /// Who must have a batch before it counts as sent.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]

@@ -15,6 +15,7 @@ mod security;
 mod tokens;
 
 pub use address::Address;
+pub use connection::Open;
 pub use error::CallError;
 pub use link::Link;
 pub use links::Links;

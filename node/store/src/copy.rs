@@ -96,16 +96,25 @@ impl State {
             return Ok(None);
         }
         let bytes = batches.split_to(header.total_len());
-        let (base, last) = (header.base_offset, header.last_offset());
         if !crc_ok(&bytes) {
-            return Err(CopyError::Checksum(base));
+            return Err(CopyError::Checksum(header.base_offset));
         }
-        let begins = self.core.end();
-        match self.core.copy(&header, &bytes, now)? {
+        Ok(Some(self.place_copy(&header, bytes, now)?))
+    }
+
+    /// Gives a batch the offsets and the leader epoch that `header` has.
+    pub(crate) fn place_copy(
+        &mut self,
+        header: &BatchHeader,
+        bytes: Bytes,
+        now: Timestamp,
+    ) -> Result<Waiting, NotCopied> {
+        let (begins, base, last) = (self.core.end(), header.base_offset, header.last_offset());
+        match self.core.copy(header, &bytes, now)? {
             Segments::Same => {}
             Segments::Ended(sealed) => self.seal(sealed),
             Segments::Moved(base) => self.pending.push_back(Pending::Move(base)),
         }
-        Ok(Some(Waiting { bytes, begins, base, last, epoch: header.leader_epoch }))
+        Ok(Waiting { bytes, begins, base, last, epoch: header.leader_epoch })
     }
 }

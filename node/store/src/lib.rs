@@ -26,6 +26,7 @@ mod keep;
 mod load;
 mod log;
 mod lru;
+mod mirrored;
 mod moving;
 mod opening;
 mod producers;

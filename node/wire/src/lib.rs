@@ -20,6 +20,7 @@ pub mod frame;
 #[cfg(test)]
 mod hostile;
 pub mod messages;
+pub mod mirror;
 mod newest;
 mod request;
 mod response;

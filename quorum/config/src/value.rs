@@ -429,6 +429,17 @@ choices! {
         /// When it is in memory, as by default in Kafka.
         Memory = "memory",
     }
+    /// `flowstone.mirror.state`: who may write to a topic that is a copy of another topic.
+    MirrorState {
+        /// The topic is not a mirror topic.
+        None = "none",
+        /// Only the mirror writes, and its batches keep their offsets.
+        Following = "following",
+        /// Nobody writes. The partitions abort their open transactions.
+        Promoting = "promoting",
+        /// Producers write, and the mirror does not.
+        Promoted = "promoted",
+    }
     /// `flowstone.data.encryption`: which disks data may be on.
     DataEncryption {
         /// All.
@@ -454,6 +465,18 @@ pub struct CleanupPolicy {
     pub delete: bool,
     /// Whether only the last record of each key is kept.
     pub compact: bool,
+}
+
+impl MirrorState {
+    /// The topic config with this value.
+    pub const KEY: &str = "flowstone.mirror.state";
+    /// The topic config that identifies the source.
+    pub const SOURCE_KEY: &str = "flowstone.mirror.source";
+
+    /// Whether producers and transaction coordinators may write.
+    pub const fn is_writable(self) -> bool {
+        matches!(self, Self::None | Self::Promoted)
+    }
 }
 
 impl Value for CleanupPolicy {

@@ -4,6 +4,7 @@
 
 use crate::error::{ApiError, ErrorKind};
 use crate::min_isr::{check_min_isr, clear_elr_for_config_change};
+use crate::mirror::check_mirror;
 use crate::partitions::check_batch;
 use crate::{Decision, repeated};
 use alloc::collections::{BTreeMap, BTreeSet};
@@ -202,6 +203,7 @@ fn alter_one(
         check_min_isr(image, resource, &key, value.as_deref())?;
         if !same && resource.kind == ResourceKind::Topic {
             check_internal_policy(&resource.name, &key, value.as_deref())?;
+            check_mirror(image, resource, &key, value.as_deref())?;
         }
         check_cordoned(image, resource, &key, value.as_deref(), sender)?;
         if !same {

@@ -27,6 +27,7 @@ mod isr;
 mod memberships;
 pub mod messages;
 mod min_isr;
+mod mirror;
 mod mutations;
 mod partitions;
 mod placement;

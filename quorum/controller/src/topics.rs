@@ -4,6 +4,7 @@
 
 use crate::configs::{check_compaction, check_internal_policy, check_topic_configs};
 use crate::error::{ApiError, ErrorKind};
+use crate::mirror::check_mirror;
 use crate::mutations::Allowance;
 use crate::partitions::{
     Placed, check_assignment, check_batch, check_fits, check_room, new_partition, place_partitions,
@@ -129,6 +130,7 @@ fn create_topic(
     for (key, value) in &configs {
         check_compaction(image, &resource, key, Some(value))?;
         check_internal_policy(&topic.name, key, Some(value))?;
+        check_mirror(image, &resource, key, Some(value))?;
     }
     let placed = if topic.assignments.is_empty() {
         placed_by_us(image, topic, defaults, random, records.len() + configs.len())?

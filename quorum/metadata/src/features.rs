@@ -224,9 +224,13 @@ pub const TRANSACTIONS: &str = "flowstone.transactions";
 /// Flowstone's brokers list this if they coordinate groups of the consumer protocol.
 pub const CONSUMER_GROUPS: &str = "flowstone.consumer.groups";
 
+/// Flowstone's brokers list this if they have mirror topics. Brokers of Apache Kafka have none.
+pub const MIRROR: &str = "flowstone.mirror";
+
 /// What Flowstone's brokers list in their registration besides Kafka's features, each with its highest level. These
 /// names are never finalized, because brokers of Apache Kafka could then not register.
-const OWN_FEATURES: &[(&str, i16)] = &[(COMPACTION, 1), (CONSUMER_GROUPS, 1), (TRANSACTIONS, 1)];
+const OWN_FEATURES: &[(&str, i16)] =
+    &[(COMPACTION, 1), (CONSUMER_GROUPS, 1), (MIRROR, 1), (TRANSACTIONS, 1)];
 
 /// The features in the registration of this release's broker.
 pub fn supported_by_broker() -> Vec<BrokerFeature> {

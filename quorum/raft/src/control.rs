@@ -140,7 +140,9 @@ impl ControlRecord {
             }
             Some(ControlType::KraftVersion) => Self::KraftVersion(Message::decode(version, value)?),
             Some(ControlType::KraftVoters) => Self::KraftVoters(Message::decode(version, value)?),
-            Some(ControlType::Abort | ControlType::Commit) | None => Self::Other,
+            Some(ControlType::Abort | ControlType::Commit | ControlType::Promotion) | None => {
+                Self::Other
+            }
         })
     }
 }

@@ -467,14 +467,14 @@ fn not_one_batch(len: usize, header: &BatchHeader) -> Rejected {
     })
 }
 
-fn fits_message(bytes: usize, rules: &Rules) -> Result<(), Rejected> {
+pub(crate) fn fits_message(bytes: usize, rules: &Rules) -> Result<(), Rejected> {
     if bytes > rules.max_message_bytes {
         return Err(Rejected::TooLarge { bytes, limit: rules.max_message_bytes });
     }
     Ok(())
 }
 
-fn fits_segment(bytes: usize, rules: &Rules) -> Result<(), Rejected> {
+pub(crate) fn fits_segment(bytes: usize, rules: &Rules) -> Result<(), Rejected> {
     if bytes > rules.segment_bytes {
         return Err(Rejected::LargerThanSegment { bytes, limit: rules.segment_bytes });
     }

@@ -20,13 +20,16 @@ pub enum ControlType {
     KraftVersion = 5,
     /// The voters changed.
     KraftVoters = 6,
+    /// A mirror topic was promoted: earlier producer ids are those of another cluster. Apache Kafka's clients skip this
+    /// type, whose number is far from Kafka's own.
+    Promotion = 0x4653,
 }
 
 /// Version of the key that is written; later ones may only append.
 const KEY_VERSION: i16 = 0;
 
 impl ControlType {
-    const ALL: [Self; 7] = [
+    const ALL: [Self; 8] = [
         Self::Abort,
         Self::Commit,
         Self::LeaderChange,
@@ -34,6 +37,7 @@ impl ControlType {
         Self::SnapshotFooter,
         Self::KraftVersion,
         Self::KraftVoters,
+        Self::Promotion,
     ];
 
     /// The type of a control batch's record; `None` for types of a later Kafka, which are to be

@@ -16,6 +16,7 @@ mod inflate;
 mod inspect;
 mod long;
 mod lz4;
+mod mirrored;
 mod pieces;
 mod record;
 mod varint;
@@ -33,4 +34,5 @@ pub use header::{
     Attributes, BatchHeader, Batches, Codec, HEADER_LEN, LOG_OVERHEAD, MAGIC, NO_PRODUCER_EPOCH,
     NO_SEQUENCE, TimestampType, batches, crc_ok, sequence_plus, stamp,
 };
+pub use mirrored::{check_mirrored, gap_batch, with_producer};
 pub use record::{Headers, Record, Records, records};

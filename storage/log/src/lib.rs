@@ -31,8 +31,8 @@ pub use config::{Compaction, Durability, LogConfig};
 pub use epochs::Epochs;
 pub use index::{CorruptIndex, OffsetIndex, TimeIndex, TimestampOffset};
 pub use log::{
-    Appended, Duplicate, Expired, Located, Log, NotCopied, Opened, Placed, Refused, Sealed,
-    Segments,
+    Appended, Duplicate, Expired, Located, Log, NotCopied, NotMirrored, Opened, Placed, Refused,
+    Sealed, Segments,
 };
 pub use producers::*;
 pub use scan::{Cut, CutEnd, End, Scanner, Step, Wanted, cut, old_format};

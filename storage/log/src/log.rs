@@ -7,6 +7,7 @@
 mod compacted;
 mod copied;
 mod markers;
+mod mirrored;
 mod split;
 mod truncated;
 
@@ -26,6 +27,7 @@ use crate::segment::{Active, Segment};
 use crate::transactions::TransactionIndex;
 
 pub use copied::{NotCopied, Segments};
+pub use mirrored::NotMirrored;
 
 /// One partition's log.
 pub struct Log {

@@ -320,8 +320,8 @@ impl ProducerState {
         state
     }
 
-    /// Notes a whole batch that was found in a log; returns the transaction that it aborts. Control records of other
-    /// kinds than transaction markers say nothing of producers.
+    /// Notes a whole batch that was found in a log; returns the transaction that it aborts. The promotion of a mirror
+    /// topic forgets all producers, because this cluster gives the same ids to others.
     pub fn replay(
         &mut self,
         header: &BatchHeader,
@@ -337,6 +337,11 @@ impl ProducerState {
         let is_commit = match ControlType::of(&record).ok()?? {
             ControlType::Abort => false,
             ControlType::Commit => true,
+            ControlType::Promotion => {
+                // A truncation of this batch must load the state again.
+                *self = Self { loaded_at: header.last_offset().plus(1), ..Self::new() };
+                return None;
+            }
             _ => return None,
         };
         let EndTxnMarker { coordinator_epoch } =
@@ -384,6 +389,15 @@ impl ProducerState {
     /// When the producer of the oldest open transaction last wrote, or when the log was opened.
     pub fn first_open_seen(&self) -> Option<Timestamp> {
         self.open.first().and_then(|(_, id)| self.producers.get(id)).map(|known| known.last_seen)
+    }
+
+    /// Whether [`OPEN_TRANSACTIONS_MAX`] refuses this batch.
+    pub(crate) fn opens_one_too_many(&self, header: &BatchHeader) -> bool {
+        let known = self.producers.get(&header.producer_id.0);
+        self.open.len() >= OPEN_TRANSACTIONS_MAX
+            && header.attributes.is_transactional()
+            && !header.attributes.is_control()
+            && known.is_none_or(|producer| producer.transaction.is_none())
     }
 
     /// Looks for the open transactions, where more changed than one.

@@ -71,6 +71,7 @@ mod offset_delete;
 mod offset_fetch;
 mod offset_for_leader_epoch;
 pub mod produce;
+mod produce_mirror;
 mod produce_room;
 mod raft_voters;
 mod sasl;

@@ -4,7 +4,7 @@
 //! checks and appends, in the order of the requests. `Begun::answer` waits for the commits.
 
 use super::handler::{Call, Changes, Fetching, Handler, Questions, Refused, Response, Serve};
-use super::produce_room;
+use super::{produce_mirror, produce_room};
 use crate::cluster::leader_hints::LeaderHints;
 use crate::network::client::Client;
 use crate::network::replies::{Pending, Reply};
@@ -103,6 +103,9 @@ impl Entry {
 
 impl Serve for ProduceRequest {
     async fn serve(request: Self, call: Call<'_>, _: Fetching<'_>) -> Pending {
+        if produce_mirror::is_of_mirror(&request) {
+            return Box::pin(produce_mirror::serve(request, call)).await;
+        }
         let Call { shard, client, permissions, reply_to, began } = call;
         let acks = request.acks;
         let begun = begin(shard, client, permissions, request, began).await;
@@ -384,6 +387,7 @@ async fn check(
         let text = format!("clients may not write to the internal topic {}", settings.topic);
         return Err(Refusal::new(ErrorCode::InvalidTopicException, &text));
     }
+    settings.check_writable()?;
     let rules = settings.rules(client.version >= ZSTD_SINCE_VERSION);
     let now = wall_clock();
     let converted = batch::conversion_bytes(&records, &rules);
@@ -411,6 +415,8 @@ async fn check(
 /// Appends on the shard that owns the partition.
 fn append(shard: &Shard, id: PartitionId, batch: Checked, wish: Wish) -> Appending {
     let partition = shard.replicas.get(id)?;
+    // The topic may have become a mirror topic since the batch was checked.
+    shard.view.settings(id.topic)?.check_writable()?;
     let appended = partition.append(batch, Origin::Client, wish.acks)?;
     shard.replicas.room.tell(shard.index, shard.store.has_room());
     // With acks=0, an error of the own disk still closes the connection.

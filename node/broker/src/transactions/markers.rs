@@ -170,6 +170,10 @@ fn append(
     if &*partition.topic == CONSUMER_OFFSETS {
         return Ok(Box::pin(shard.coordinators.append_marker(id, marker)?));
     }
+    if !shard.view.settings(id.topic)?.mirror_state.is_writable() {
+        // A producer can add a mirror topic to its transaction, but has no records there. The offset is the source's.
+        return Ok(Box::pin(std::future::ready(Ok(()))));
+    }
     let acknowledged = partition.acknowledged(Acks::All, partition.append_marker(marker)?, until);
     Ok(Box::pin(async {
         let committed = acknowledged.await.ok_or(ErrorCode::KafkaStorageError)?;

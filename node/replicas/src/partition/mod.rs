@@ -6,6 +6,7 @@
 
 mod following;
 mod leading;
+mod mirrored;
 pub mod shell;
 mod throttled;
 pub mod transactions;

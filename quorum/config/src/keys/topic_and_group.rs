@@ -1,10 +1,12 @@
 //! The keys of topics, of groups, and of subscriptions to client metrics.
 
+use alloc::string::String;
+
 use super::{
     ANY, CLIENT_MATCH, CleanupPolicy, CompressedCheck, CompressionType, Durability, Fallback,
-    GZIP_LEVEL, KIP_714, Key, Kind, List, OFFSET_RESET, PREALLOCATE, Range, SHARE, STREAMS,
-    THROTTLED, TIERED, TIERED_OFF, TimestampType, Treatment, Updates, Value, at_least, between,
-    fallback, other_keys, real, typed_keys,
+    GZIP_LEVEL, KIP_714, Key, Kind, List, MirrorState, OFFSET_RESET, PREALLOCATE, Range, SHARE,
+    STREAMS, THROTTLED, TIERED, TIERED_OFF, TimestampType, Treatment, Updates, Value, at_least,
+    between, fallback, other_keys, real, typed_keys,
 };
 
 typed_keys! {
@@ -101,6 +103,12 @@ typed_keys! {
         "full",
         Range::OneOf(CompressedCheck::NAMES), ClusterWide by ["flowstone.compressed.check"],
         "What is checked of a compressed batch: full opens it as Kafka does, header trusts its producer.";
+    "flowstone.mirror.state" mirror_state: MirrorState =
+        "none", Range::OneOf(MirrorState::NAMES), ClusterWide by [],
+        "Set by flowstone mirror. A topic that is following or promoting refuses producers.";
+    "flowstone.mirror.source" mirror_source: String =
+        "", ANY, ClusterWide by [],
+        "Set by flowstone mirror: the cluster id and the topic id of a mirror topic's source.";
 }
 
 other_keys! {

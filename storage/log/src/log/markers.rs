@@ -27,13 +27,7 @@ impl Log {
     ) -> Result<(Bytes, Placed), Refused> {
         self.check_leader_epoch(epoch)?;
         self.producers.check_marker(marker)?;
-        let builder = BatchBuilder::new(self.end).leader_epoch(epoch);
-        let mut builder =
-            builder.producer(marker.producer, marker.epoch, NO_SEQUENCE).transactional();
-        let kind = if marker.is_commit { ControlType::Commit } else { ControlType::Abort };
-        let coordinator_epoch = marker.coordinator_epoch;
-        builder.push_control(now, kind, &EndTxnMarker { coordinator_epoch }.value());
-        let batch = builder.build();
+        let batch = marker_batch(marker, self.end, epoch, now);
         let header = BatchHeader::parse(&batch).expect("the batch was just built");
         let placed = self.place(&header, now);
         let oldest = self.producers.first_open();
@@ -65,6 +59,21 @@ impl Log {
         let ended = self.ended.get(decided).map(|ended| ended.first);
         ended.or(self.producers.first_open()).map(|first| first.max(self.start))
     }
+}
+
+/// The batch of a marker at `offset`.
+pub(super) fn marker_batch(
+    marker: &Marker,
+    offset: Offset,
+    epoch: LeaderEpoch,
+    now: Timestamp,
+) -> Bytes {
+    let builder = BatchBuilder::new(offset).leader_epoch(epoch);
+    let mut builder = builder.producer(marker.producer, marker.epoch, NO_SEQUENCE).transactional();
+    let kind = if marker.is_commit { ControlType::Commit } else { ControlType::Abort };
+    let coordinator_epoch = marker.coordinator_epoch;
+    builder.push_control(now, kind, &EndTxnMarker { coordinator_epoch }.value());
+    builder.build()
 }
 
 #[cfg(test)]

@@ -1,0 +1,323 @@
+//! What a copy of a cluster needs besides records: topics, their configs, ACLs, and the offsets of groups.
+//!
+//! Each call is one attempt. [`Cluster::retry`] repeats it.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use flowstone_wire::messages::create_acls_request::AclCreation;
+use flowstone_wire::messages::create_partitions_request::CreatePartitionsTopic;
+use flowstone_wire::messages::create_topics_request::{CreatableTopic, CreatableTopicConfig};
+use flowstone_wire::messages::describe_configs_request::DescribeConfigsResource;
+use flowstone_wire::messages::incremental_alter_configs_request::{
+    AlterConfigsResource, AlterableConfig,
+};
+use flowstone_wire::messages::offset_commit_request::{
+    OffsetCommitRequestPartition, OffsetCommitRequestTopic,
+};
+use flowstone_wire::messages::offset_fetch_request::OffsetFetchRequestGroup;
+use flowstone_wire::messages::{
+    CreateAclsRequest, CreatePartitionsRequest, CreateTopicsRequest, DescribeAclsRequest,
+    DescribeConfigsRequest, GroupId, IncrementalAlterConfigsRequest, ListGroupsRequest,
+    OffsetCommitRequest, OffsetFetchRequest,
+};
+use flowstone_wire::{ErrorCode, string, topic_name};
+
+use crate::{Cluster, Error, Network, check};
+
+/// Kafka's resource type of a topic, for configs and for ACLs.
+const TOPIC: i8 = 2;
+/// The source of a config that is set on the topic itself.
+const DYNAMIC_TOPIC_CONFIG: i8 = 1;
+/// The value of an ACL filter's field that matches everything.
+const ANY: i8 = 1;
+/// First version of OffsetFetch that asks for several groups.
+const GROUPS_SINCE: i16 = 8;
+
+/// Configs by their keys.
+pub type Configs = BTreeMap<String, String>;
+
+/// The committed offsets of a group, by topic and partition.
+pub type GroupOffsets = BTreeMap<(String, i32), Committed>;
+
+/// A topic to create.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct NewTopic {
+    /// Its name.
+    pub name: String,
+    /// The number of its partitions.
+    pub partitions: i32,
+    /// The number of its replicas, or -1 for the cluster's default.
+    pub replication_factor: i16,
+    /// Its configs.
+    pub configs: Configs,
+}
+
+/// The configs of a topic, without the sensitive and the read-only ones.
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+pub struct TopicConfigs {
+    /// Those that are set on the topic.
+    pub own: Configs,
+    /// All values in force, with the broker's defaults.
+    pub effective: Configs,
+}
+
+/// A committed offset.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct Committed {
+    /// The next offset to read.
+    pub offset: i64,
+    /// The consumer's text.
+    pub metadata: String,
+}
+
+/// An ACL, with Kafka's numbers.
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub struct Acl {
+    /// The type of the resource: 2 is a topic.
+    pub resource_type: i8,
+    /// The name of the resource, or its prefix.
+    pub resource_name: String,
+    /// 3 is literal, and 4 is prefixed.
+    pub pattern_type: i8,
+    /// The principal, such as `User:anna`.
+    pub principal: String,
+    /// The client's address, or `*`.
+    pub host: String,
+    /// The operation.
+    pub operation: i8,
+    /// 2 denies, and 3 allows.
+    pub permission: i8,
+}
+
+impl<N: Network> Cluster<N> {
+    /// Creates a topic.
+    pub async fn create_topic(&mut self, topic: &NewTopic) -> Result<(), Error> {
+        let configs = topic.configs.iter().map(|(key, value)| {
+            CreatableTopicConfig::default().with_name(string(key)).with_value(Some(string(value)))
+        });
+        let new = CreatableTopic::default()
+            .with_name(topic_name(&topic.name))
+            .with_num_partitions(topic.partitions)
+            .with_replication_factor(topic.replication_factor)
+            .with_configs(configs.collect());
+        let request = CreateTopicsRequest::default()
+            .with_topics(vec![new])
+            .with_timeout_ms(self.timeout_ms());
+        self.call_any(|_| request).await?.topics.iter().try_for_each(|it| {
+            check(
+                || format!("creation of topic {}", topic.name),
+                it.error_code,
+                it.error_message.as_deref(),
+            )
+        })
+    }
+
+    /// Raises the number of a topic's partitions to `count`.
+    pub async fn create_partitions(&mut self, topic: &str, count: i32) -> Result<(), Error> {
+        let more = CreatePartitionsTopic::default()
+            .with_name(topic_name(topic))
+            .with_count(count)
+            .with_assignments(None);
+        let request = CreatePartitionsRequest::default()
+            .with_topics(vec![more])
+            .with_timeout_ms(self.timeout_ms());
+        self.call_any(|_| request).await?.results.iter().try_for_each(|it| {
+            check(
+                || format!("new partitions of topic {topic}"),
+                it.error_code,
+                it.error_message.as_deref(),
+            )
+        })
+    }
+
+    /// The configs of one topic.
+    pub async fn topic_config(&mut self, topic: &str) -> Result<TopicConfigs, Error> {
+        let found = self.topic_configs(&[topic.to_owned()]).await?.remove(topic);
+        found.ok_or_else(|| {
+            Error::Invalid(format!("the configs of topic {topic} are missing in the response"))
+        })?
+    }
+
+    /// The configs of several topics, with one request.
+    pub async fn topic_configs(
+        &mut self,
+        topics: &[String],
+    ) -> Result<BTreeMap<String, Result<TopicConfigs, Error>>, Error> {
+        let resources = topics.iter().map(|topic| {
+            let resource = DescribeConfigsResource::default().with_resource_type(TOPIC);
+            resource.with_resource_name(string(topic)).with_configuration_keys(None)
+        });
+        let request = DescribeConfigsRequest::default().with_resources(resources.collect());
+        let results = self.call_any(|_| request).await?.results.into_iter().map(|result| {
+            let topic = result.resource_name.to_string();
+            let mut configs = TopicConfigs::default();
+            for config in result.configs.iter().filter(|it| !it.read_only && !it.is_sensitive) {
+                let Some(value) = &config.value else { continue };
+                if config.config_source == DYNAMIC_TOPIC_CONFIG {
+                    configs.own.insert(config.name.to_string(), value.to_string());
+                }
+                configs.effective.insert(config.name.to_string(), value.to_string());
+            }
+            let what = || format!("configs of topic {topic}");
+            let found = check(what, result.error_code, result.error_message.as_deref());
+            (topic, found.map(|()| configs))
+        });
+        Ok(results.collect())
+    }
+
+    /// Sets and deletes configs of a topic, all or none.
+    pub async fn alter_topic_configs(
+        &mut self,
+        topic: &str,
+        set: &Configs,
+        delete: &[String],
+    ) -> Result<(), Error> {
+        let config = |key: &String| AlterableConfig::default().with_name(string(key));
+        let set = set.iter().map(|(key, value)| config(key).with_value(Some(string(value))));
+        let delete = delete.iter().map(|key| config(key).with_config_operation(1).with_value(None));
+        let resource = AlterConfigsResource::default()
+            .with_resource_type(TOPIC)
+            .with_resource_name(string(topic))
+            .with_configs(set.chain(delete).collect());
+        let request = IncrementalAlterConfigsRequest::default().with_resources(vec![resource]);
+        self.call_any(|_| request).await?.responses.iter().try_for_each(|it| {
+            check(
+                || format!("change of the configs of topic {topic}"),
+                it.error_code,
+                it.error_message.as_deref(),
+            )
+        })
+    }
+
+    /// All ACLs. A cluster without an authorizer has none.
+    pub async fn acls(&mut self) -> Result<BTreeSet<Acl>, Error> {
+        let request = DescribeAclsRequest::default()
+            .with_resource_type_filter(ANY)
+            .with_resource_name_filter(None)
+            .with_pattern_type_filter(ANY)
+            .with_principal_filter(None)
+            .with_host_filter(None)
+            .with_operation(ANY)
+            .with_permission_type(ANY);
+        let response = self.call_any(|_| request).await?;
+        if response.error_code != ErrorCode::SecurityDisabled as i16 {
+            check(|| "ACLs".to_owned(), response.error_code, response.error_message.as_deref())?;
+        }
+        let acls = response.resources.iter().flat_map(|resource| {
+            resource.acls.iter().map(|acl| Acl {
+                resource_type: resource.resource_type,
+                resource_name: resource.resource_name.to_string(),
+                pattern_type: resource.pattern_type,
+                principal: acl.principal.to_string(),
+                host: acl.host.to_string(),
+                operation: acl.operation,
+                permission: acl.permission_type,
+            })
+        });
+        Ok(acls.collect())
+    }
+
+    /// Creates ACLs. Those that exist already are no error.
+    pub async fn create_acls(&mut self, acls: &[Acl]) -> Result<(), Error> {
+        let creations = acls.iter().map(|acl| {
+            AclCreation::default()
+                .with_resource_type(acl.resource_type)
+                .with_resource_name(string(&acl.resource_name))
+                .with_resource_pattern_type(acl.pattern_type)
+                .with_principal(string(&acl.principal))
+                .with_host(string(&acl.host))
+                .with_operation(acl.operation)
+                .with_permission_type(acl.permission)
+        });
+        let request = CreateAclsRequest::default().with_creations(creations.collect());
+        let response = self.call_any(|_| request).await?;
+        response.results.iter().zip(acls).try_for_each(|(it, acl)| {
+            check(
+                || format!("ACL for {}", acl.resource_name),
+                it.error_code,
+                it.error_message.as_deref(),
+            )
+        })
+    }
+
+    /// The groups that one broker coordinates.
+    pub async fn groups_of(&mut self, broker: i32) -> Result<Vec<String>, Error> {
+        let response = self.call(broker, |_| ListGroupsRequest::default()).await?;
+        check(|| format!("groups of broker {broker}"), response.error_code, None)?;
+        Ok(response.groups.iter().map(|group| group.group_id.to_string()).collect())
+    }
+
+    /// All committed offsets of a group.
+    pub async fn group_offsets(
+        &mut self,
+        coordinator: i32,
+        group: &str,
+    ) -> Result<GroupOffsets, Error> {
+        let id = GroupId(string(group));
+        let response = self.call(coordinator, |version| {
+            if version < GROUPS_SINCE {
+                return OffsetFetchRequest::default().with_group_id(id).with_topics(None);
+            }
+            let group = OffsetFetchRequestGroup::default().with_group_id(id).with_topics(None);
+            OffsetFetchRequest::default().with_groups(vec![group])
+        });
+        let (response, what) = (response.await?, || format!("offsets of group {group}"));
+        check(what, response.groups.first().map_or(response.error_code, |it| it.error_code), None)?;
+        let mut offsets = GroupOffsets::new();
+        // The old and the new form of the response have the same fields in different types.
+        macro_rules! take {
+            ($topics:expr) => {
+                for topic in $topics {
+                    for it in topic
+                        .partitions
+                        .iter()
+                        .filter(|it| it.error_code == 0 && it.committed_offset >= 0)
+                    {
+                        let metadata = it.metadata.as_deref().unwrap_or_default().to_owned();
+                        let committed = Committed { offset: it.committed_offset, metadata };
+                        offsets.insert((topic.name.to_string(), it.partition_index), committed);
+                    }
+                }
+            };
+        }
+        take!(&response.topics);
+        take!(response.groups.iter().flat_map(|group| &group.topics));
+        Ok(offsets)
+    }
+
+    /// Commits offsets of a group without members, and without leader epochs. A group with members refuses that with
+    /// UNKNOWN_MEMBER_ID.
+    pub async fn commit_offsets(
+        &mut self,
+        coordinator: i32,
+        group: &str,
+        offsets: &GroupOffsets,
+    ) -> Result<(), Error> {
+        let mut topics: BTreeMap<&str, Vec<_>> = BTreeMap::new();
+        for ((topic, index), committed) in offsets {
+            let partition = OffsetCommitRequestPartition::default()
+                .with_partition_index(*index)
+                .with_committed_offset(committed.offset)
+                .with_committed_metadata(Some(string(&committed.metadata)));
+            topics.entry(topic).or_default().push(partition);
+        }
+        let topics = topics.into_iter().map(|(topic, partitions)| {
+            OffsetCommitRequestTopic::default()
+                .with_name(topic_name(topic))
+                .with_partitions(partitions)
+        });
+        let request = OffsetCommitRequest::default()
+            .with_group_id(GroupId(string(group)))
+            .with_generation_id_or_member_epoch(-1)
+            .with_topics(topics.collect());
+        let response = self.call(coordinator, |_| request).await?;
+        let mut answers = response.topics.iter().flat_map(|topic| &topic.partitions);
+        answers
+            .try_for_each(|it| check(|| format!("commit for group {group}"), it.error_code, None))
+    }
+
+    /// How long the controller may take, so that its answer arrives in time.
+    fn timeout_ms(&self) -> i32 {
+        i32::try_from(self.timeout.as_millis() / 2).unwrap_or(i32::MAX)
+    }
+}
