@@ -31,6 +31,9 @@ use flowstone_types::{Instant, NodeId, Offset};
 /// While [`Controller::is_full`], the shell must not accept requests.
 pub const PENDING_MAX: usize = 10_000;
 
+/// How long after a preferred replica has joined an ISR the leaders are balanced. Its other replicas join meanwhile.
+const BALANCE_DELAY: Duration = Duration::from_secs(5);
+
 /// The configuration of a controller.
 #[derive(Clone, Debug)]
 pub struct Settings {
@@ -406,6 +409,11 @@ impl<A> Controller<A> {
         self.appended = self.active.now;
         let (base, version) = (self.active.end, self.active.image.metadata_version());
         self.active.apply(&records);
+        if self.active.settings.balance_interval.is_some()
+            && records.iter().any(|record| self.active.invites_preferred_leader(record))
+        {
+            self.next_balance = self.next_balance.min(self.active.now.after(BALANCE_DELAY));
+        }
         let (end, image) = (self.active.end, self.active.image.clone());
         self.pending.push_back(Pending { end, image, answer });
         effects.push(Effect::Append(Append { base, records, atomic, version }));

@@ -107,6 +107,16 @@ impl Active {
         one_round(self.members.imbalanced.iter().filter_map(elect))
     }
 
+    /// Whether this record, which is applied, has changed an ISR that has a preferred replica that does not lead.
+    pub(crate) fn invites_preferred_leader(&self, record: &MetadataRecord) -> bool {
+        let MetadataRecord::PartitionChangeRecord(change) = record else { return false };
+        let id = PartitionId { topic: change.topic_id, index: change.partition_id };
+        let partition = self.image.topics.partition(id).filter(|_| change.isr.is_some());
+        partition.is_some_and(|it| {
+            it.replicas.first().is_some_and(|first| *first != it.leader && it.isr.contains(first))
+        })
+    }
+
     /// Holds unclean elections for partitions without a leader, if the topic allows that.
     pub(crate) fn elect_uncleanly(&self) -> (Vec<MetadataRecord>, bool) {
         let allowed = self.members.leaderless.iter().filter(|id| self.rules(id.topic).unclean);
