@@ -18,7 +18,7 @@ mod shard_calls;
 mod shard_mail;
 mod transactions;
 
-pub use daemon::log_filter::resolve as resolve_log_filter;
+pub use daemon::log_filter;
 pub use daemon::probe::{Probe, ProbedReplica, ReplicaState};
 pub use daemon::start::Boot;
 pub use flowstone_base::node::Served;

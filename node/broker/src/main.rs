@@ -2,7 +2,7 @@
 
 use anyhow::{Context, anyhow, bail};
 use clap::{Args, CommandFactory, Parser, Subcommand};
-use flowstone_broker::{Boot, Served, resolve_log_filter};
+use flowstone_broker::{Boot, Served, log_filter};
 use flowstone_config::{
     Config, DataEncryption, File, Loaded, LogFormat, Outside, Problems, reference,
 };
@@ -18,7 +18,6 @@ use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 use std::sync::Arc;
 use tracing::{info, warn};
-use tracing_subscriber::filter::Targets;
 use tracing_subscriber::layer::SubscriberExt;
 use tracing_subscriber::util::SubscriberInitExt;
 
@@ -130,9 +129,7 @@ fn main() -> ExitCode {
         Ok(module) => module,
         Err(why) => return fail(fips::EXIT_UNUSABLE, &anyhow!("{why}")),
     };
-    if let Err(why) = log_to_stderr(&config) {
-        return fail(EXIT_USAGE, &why);
-    }
+    log_to_stderr(&config);
     if module.is_approved() {
         info!("{module}");
     } else if fips::IS_BUILD {
@@ -177,30 +174,21 @@ fn load(path: Option<&Path>, set: &[(String, String)]) -> anyhow::Result<Result<
     Ok(Config::load_with(Some(File { name: &name, bytes: &bytes }), set, outside))
 }
 
-fn log_to_stderr(config: &Config) -> anyhow::Result<()> {
+fn log_to_stderr(config: &Config) {
     let settings = &config.settings;
-    // Modules come and go with releases: a configuration that names an old one still starts.
-    let (filter, unknown) = resolve_log_filter(&settings.log_filter);
-    let filter: Targets = filter.to_string().parse()?;
     let human = match settings.log_format {
         LogFormat::Human => true,
         LogFormat::Json => false,
         LogFormat::Auto => io::stderr().is_terminal(),
     };
-    let filtered = tracing_subscriber::registry().with(filter);
+    let filtered = tracing_subscriber::registry().with(log_filter::layer());
     let lines = tracing_subscriber::fmt::layer().with_writer(io::stderr);
     if human {
         filtered.with(lines.with_target(false).with_ansi(io::stderr().is_terminal())).init();
     } else {
         filtered.with(lines.json().flatten_event(true)).init();
     }
-    for name in unknown {
-        warn!(
-            "flowstone.log.filter: there is no module {name}, so its level has no effect; there are flowstone_broker, \
-             flowstone_store, flowstone_runtime, and those within them, such as flowstone_store::journal"
-        );
-    }
-    Ok(())
+    log_filter::change(&settings.log_filter);
 }
 
 fn run(config: Config, dev: bool) -> anyhow::Result<()> {

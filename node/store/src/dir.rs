@@ -44,6 +44,7 @@ struct Shared {
     distrusted: bool,
     /// Whether [`Table::failure`] is there, for those who ask often.
     failed: AtomicBool,
+    cordoned: AtomicBool,
     reserve: Reserve,
     table: Mutex<Table>,
 }
@@ -198,6 +199,7 @@ impl LogDir {
             marker,
             distrusted: has(names::DISTRUSTED),
             failed: AtomicBool::new(false),
+            cordoned: AtomicBool::new(false),
             reserve: Reserve::default(),
             table: Mutex::new(table),
         })))
@@ -214,6 +216,7 @@ impl LogDir {
             marker: None,
             distrusted: false,
             failed: AtomicBool::new(true),
+            cordoned: AtomicBool::new(false),
             reserve: Reserve::default(),
             table: Mutex::new(Table { failure: Some(error), ..Table::default() }),
         }))
@@ -237,6 +240,16 @@ impl LogDir {
     /// Whether it was shut down cleanly before it was opened.
     pub fn was_clean(&self) -> bool {
         self.0.marker.is_some()
+    }
+
+    /// Whether new logs go to other directories (KIP-1066).
+    pub fn is_cordoned(&self) -> bool {
+        self.0.cordoned.load(Ordering::Relaxed)
+    }
+
+    /// Sets that.
+    pub fn cordon(&self, is_cordoned: bool) {
+        self.0.cordoned.store(is_cordoned, Ordering::Relaxed);
     }
 
     /// Whether nothing that is not sealed is believed here: see [`LogDir::fail`].

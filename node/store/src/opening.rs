@@ -308,7 +308,8 @@ impl Shard {
             return Err(StorageError::Missing { directory });
         }
         // Not where nothing can be written, unless it is so everywhere.
-        let burden = |dir: &LogDir| (dir.failure().is_some(), dir.partition_count());
+        let burden =
+            |dir: &LogDir| (dir.failure().is_some(), dir.is_cordoned(), dir.partition_count());
         let burdens = dirs.iter().map(burden).enumerate();
         Ok(burdens.min_by_key(|(_, burden)| *burden).map_or(0, |(at, _)| at))
     }

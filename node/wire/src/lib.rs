@@ -43,6 +43,7 @@ pub use convert::{string, topic_name, uuid_from_wire, uuid_to_wire};
 pub use error_code::ErrorCode;
 pub use kafka_protocol::messages::TopicName;
 pub use kafka_protocol::protocol::StrBytes;
+pub use newest::mark_cordoned;
 pub use request::{DecodeError, Malformed, Request, RequestHeader, decode};
 pub use response::{EncodeError, ReplyTo};
 pub use shape::ELEMENTS_MAX;

@@ -8,7 +8,9 @@
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use flowstone_schema::{Message, schema};
 use flowstone_types::Uuid;
-use kafka_protocol::messages::describe_log_dirs_response::DescribeLogDirsResponse;
+use kafka_protocol::messages::describe_log_dirs_response::{
+    DescribeLogDirsResponse, DescribeLogDirsResult,
+};
 use kafka_protocol::messages::offset_commit_request::{
     OffsetCommitRequestPartition, OffsetCommitRequestTopic,
 };
@@ -199,8 +201,18 @@ pub(crate) fn read<M: Message>(api: Api, version: i16, body: &mut Bytes) -> Resu
     message
 }
 
+/// The tag that carries `IsCordoned` until the response is encoded. kafka-protocol's type has no such field.
+const CORDONED: i32 = -1;
+
+/// Sets `IsCordoned` of a directory, if this version of the response has the field.
+pub fn mark_cordoned(result: &mut DescribeLogDirsResult, version: i16) {
+    if version >= 5 {
+        result.unknown_tagged_fields.insert(CORDONED, Bytes::new());
+    }
+}
+
 /// Encodes a DescribeLogDirs response of version 5. It is like version 4, but each directory also has a flag
-/// for cordoned directories. Ours are never cordoned.
+/// for cordoned directories.
 pub(crate) fn describe_log_dirs(
     response: &DescribeLogDirsResponse,
     buffer: &mut BytesMut,
@@ -213,6 +225,8 @@ pub(crate) fn describe_log_dirs(
     flowstone_schema::varint::write(count, &mut length);
     buffer.put_slice(&length);
     for result in &response.results {
+        let mut result = result.clone();
+        let is_cordoned = result.unknown_tagged_fields.remove(&CORDONED).is_some();
         assert!(result.unknown_tagged_fields.is_empty(), "ours has none");
         let before = buffer.len();
         result.encode(buffer, BEFORE).map_err(|error| format!("{error:#}"))?;
@@ -221,7 +235,7 @@ pub(crate) fn describe_log_dirs(
             "it ends with no tagged fields"
         );
         buffer.truncate(buffer.len() - 1);
-        buffer.put_slice(&[0, 0]); // Not cordoned; no tagged fields.
+        buffer.put_slice(&[u8::from(is_cordoned), 0]); // No tagged fields.
     }
     buffer.put_u8(0);
     Ok(())

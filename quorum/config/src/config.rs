@@ -212,6 +212,13 @@ impl Config {
         core::iter::once(&self.metadata_dir).chain(others)
     }
 
+    /// Whether `cordoned.log.dirs` includes this directory (KIP-1066).
+    pub fn is_cordoned(&self, dir: &str) -> bool {
+        let cordoned = &self.settings.cordoned_log_dirs.0;
+        self.data_dirs.iter().any(|it| it == dir)
+            && cordoned.iter().any(|it| it == "*" || it == dir)
+    }
+
     /// The listener that the nodes of the metadata quorum use, in upper case: the first of `controller.listener.names`. A
     /// controller that does not have it uses the first one that it has.
     pub fn controller_listener_name(&self) -> String {

@@ -205,7 +205,7 @@ fn alter_one(
             check_internal_policy(&resource.name, &key, value.as_deref())?;
             check_mirror(image, resource, &key, value.as_deref())?;
         }
-        check_cordoned(image, resource, &key, value.as_deref(), sender)?;
+        check_cordoned(image, resource, &key, value.as_deref(), (config, sender))?;
         if !same {
             check_compaction(image, resource, &key, value.as_deref())?;
         }
@@ -348,14 +348,13 @@ pub(crate) fn check_internal_policy(
 }
 
 /// KIP-1066: with an older metadata version, brokers cannot report cordoned directories, so the config would
-/// have no effect. Only a broker knows its directories, so a client of the controller can only shorten the list. So can the
-/// clients of this node's broker, because it does not cordon directories yet.
+/// have no effect. Only a broker knows its directories, so a client of the controller can only shorten the list.
 fn check_cordoned(
     image: &Image,
     resource: &ConfigResource,
     key: &str,
     value: Option<&str>,
-    sender: Sender,
+    (config, sender): (&Config, Sender),
 ) -> Result<(), ApiError> {
     if resource.kind != ResourceKind::Broker || key != "cordoned.log.dirs" {
         return Ok(());
@@ -376,9 +375,15 @@ fn check_cordoned(
         Sender::Client => refuse(format!(
             "When updating {key} via controllers, the new value must be a subset of the current configuration value."
         )),
-        Sender::OwnClient => refuse(format!(
-            "{key} cannot be set: this broker cannot cordon log directories yet, and would go on placing new partitions there."
-        )),
+        Sender::OwnClient if directories(value).eq(["*"]) => Ok(()),
+        Sender::OwnClient => {
+            let is_own = |directory: &&str| config.data_dirs.iter().any(|own| own == directory);
+            let Some(other) = directories(value).find(|it| !is_own(it)) else { return Ok(()) };
+            let own = config.data_dirs.join(",");
+            refuse(format!(
+                "Invalid entry in {key}: {other}. Use entries of log.dirs ({own}), or * alone."
+            ))
+        }
     }
 }
 

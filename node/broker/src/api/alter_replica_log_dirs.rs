@@ -9,7 +9,7 @@ use flowstone_base::refusal::Refusal;
 use flowstone_log::names;
 use flowstone_replicas::replicas::is_assigned;
 use flowstone_security::audit::changes::change;
-use flowstone_store::MoveError;
+use flowstone_store::{LogDir, MoveError};
 use flowstone_types::{PartitionId, Uuid, valid_topic_name};
 use flowstone_wire::messages::alter_replica_log_dirs_response::{
     AlterReplicaLogDirPartitionResult, AlterReplicaLogDirTopicResult,
@@ -90,6 +90,9 @@ fn directory(shard: &Shard, topic: &str, index: i32, path: &str) -> Result<Uuid,
         return Err(MoveError::NameTooLong.into());
     }
     let dir = shard.node.dirs.iter().find(|dir| dir.path() == Path::new(path));
+    if dir.is_some_and(LogDir::is_cordoned) {
+        return Err(ErrorCode::InvalidReplicaAssignment.into());
+    }
     match dir.map(|dir| (dir.directory_id(), dir.failure())) {
         None => Err(ErrorCode::LogDirNotFound.into()),
         Some((_, Some(error))) => Err(MoveError::Offline(error).into()),

@@ -8,7 +8,7 @@ use flowstone_wire::messages::describe_log_dirs_response::{
     DescribeLogDirsPartition, DescribeLogDirsResult, DescribeLogDirsTopic,
 };
 use flowstone_wire::messages::{DescribeLogDirsRequest, DescribeLogDirsResponse};
-use flowstone_wire::{ErrorCode, string, topic_name};
+use flowstone_wire::{ErrorCode, mark_cordoned, string, topic_name};
 use std::collections::{BTreeMap, BTreeSet};
 use std::iter::once;
 use std::rc::Rc;
@@ -74,6 +74,9 @@ impl Respond for DescribeLogDirsRequest {
             }
             if dir.failure().is_some() {
                 result.error_code = ErrorCode::KafkaStorageError as i16;
+            }
+            if dir.is_cordoned() {
+                mark_cordoned(&mut result, client.version);
             }
             results.push(result);
         }

@@ -6,6 +6,7 @@
 
 use super::controller_link;
 use crate::coordinator::leaderships;
+use crate::daemon::{log_dirs, log_filter};
 use crate::shard::Shard;
 use flowstone_base::node::{CONTROLLER_SHARD, Node};
 use flowstone_base::settings;
@@ -311,6 +312,9 @@ fn reconfigure(shard: &Shard, image: &Image) {
     if shard.index == CONTROLLER_SHARD {
         shard.node.status.throttles.configure(&shard.view.config().settings);
         shard.node.status.cleaner.reconfigure(settings::cleaner(&shard.view.config().settings));
+        log_filter::change(&shard.view.config().settings.log_filter);
+        log_dirs::cordon(&shard.node.dirs, &shard.view.config());
+        shard.cluster.membership.changed.notify_all(); // The next heartbeat names the cordoned directories.
         for text in problems {
             warn!("a dynamic broker config is ignored: {text}");
         }

@@ -460,6 +460,8 @@ async fn beat(shard: Rc<Shard>) {
 fn heartbeat(shard: &Shard) -> BrokerHeartbeatRequest {
     let (node, membership) = (&shard.node, &shard.cluster.membership);
     let offline = node.dirs.iter().filter(|dir| dir.failure().is_some());
+    let cordoned =
+        node.dirs.iter().filter(|dir| dir.is_cordoned() && !dir.directory_id().is_zero());
     let (_, applied) = shard.view.image_at();
     BrokerHeartbeatRequest {
         broker_id: node.id.0,
@@ -471,7 +473,11 @@ fn heartbeat(shard: &Shard) -> BrokerHeartbeatRequest {
             .map(LogDir::directory_id)
             .filter(|id| *id != Uuid::ZERO)
             .collect(),
-        cordoned_log_dirs: Some(Vec::new()),
+        // Until the broker has caught up, it does not know its dynamic configs.
+        cordoned_log_dirs: membership
+            .is_ready
+            .get()
+            .then(|| cordoned.map(LogDir::directory_id).collect()),
         unreachable_brokers: membership.unreachable(),
         ..BrokerHeartbeatRequest::default()
     }

@@ -108,6 +108,7 @@ async fn open_each(
     // The metadata log is created in this directory and nowhere else, however full the others are.
     metadata_dir.adopt(CLUSTER_METADATA, 0);
     report_old_images(&dirs);
+    cordon(&dirs, config);
     let online = dirs.iter().chain([&metadata_dir]).filter(|dir| dir.failure().is_none());
     let online: BTreeSet<&Path> = online.map(LogDir::path).collect();
     let direct_io = direct_io(config, served, &online).await?;
@@ -130,6 +131,18 @@ async fn open_each(
         status,
         config: config.clone(),
     })
+}
+
+/// Applies `cordoned.log.dirs`.
+pub fn cordon(dirs: &[LogDir], config: &Config) {
+    for dir in dirs {
+        let is_cordoned = config.is_cordoned(&dir.path().to_string_lossy());
+        if is_cordoned != dir.is_cordoned() {
+            let how = if is_cordoned { "is cordoned" } else { "is no longer cordoned" };
+            info!(dir = %dir.path().display(), "a log directory {how}");
+            dir.cordon(is_cordoned);
+        }
+    }
 }
 
 /// Reads whose a directory is. The inner error means that the system does not let us read it.

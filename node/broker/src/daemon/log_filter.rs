@@ -1,7 +1,11 @@
-//! Resolves the module names in `flowstone.log.filter`.
+//! `flowstone.log.filter`: resolves its module names, and changes the filter while the node runs.
 
 use flowstone_config::{LogFilter, LogLevel};
 use std::collections::BTreeMap;
+use std::sync::OnceLock;
+use tracing::warn;
+use tracing_subscriber::filter::{LevelFilter, Targets};
+use tracing_subscriber::{Registry, reload};
 
 /// The crates that the filter can name. build.rs lists them.
 const CRATES: &[&str] = include!(concat!(env!("OUT_DIR"), "/crates.rs"));
@@ -34,8 +38,44 @@ const ALIASES: &[(&str, &str)] = &[
     ("tls::renewal", "flowstone_broker::network::tls_renewal"),
 ];
 
+/// Changes the filter of this process. The simulator has none.
+static FILTER: OnceLock<reload::Handle<Targets, Registry>> = OnceLock::new();
+
+/// The layer that [`change`] controls. It lets nothing pass until then.
+pub fn layer() -> reload::Layer<Targets, Registry> {
+    let (layer, handle) = reload::Layer::new(Targets::new());
+    assert!(FILTER.set(handle).is_ok(), "a process has one log");
+    layer
+}
+
+/// Logs by this filter from now on. Modules come and go with releases, so an unknown name causes only a warning.
+pub fn change(filter: &LogFilter) {
+    let Some(handle) = FILTER.get() else { return };
+    let (filter, unknown) = resolve(filter);
+    handle.reload(targets(filter)).expect("the log lasts as long as the process");
+    for name in unknown {
+        warn!(
+            "flowstone.log.filter: there is no module {name}, so its level has no effect; there are flowstone_broker, \
+             flowstone_store, flowstone_runtime, and those within them, such as flowstone_store::journal"
+        );
+    }
+}
+
+fn targets(filter: LogFilter) -> Targets {
+    let level = |level| match level {
+        LogLevel::Off => LevelFilter::OFF,
+        LogLevel::Error => LevelFilter::ERROR,
+        LogLevel::Warn => LevelFilter::WARN,
+        LogLevel::Info => LevelFilter::INFO,
+        LogLevel::Debug => LevelFilter::DEBUG,
+        LogLevel::Trace => LevelFilter::TRACE,
+    };
+    let modules = filter.modules.into_iter().map(|(module, own)| (module, level(own)));
+    Targets::new().with_default(level(filter.level)).with_targets(modules)
+}
+
 /// Returns the filter with the modules that its names stand for, and the names that stand for no module.
-pub fn resolve(filter: &LogFilter) -> (LogFilter, Vec<String>) {
+fn resolve(filter: &LogFilter) -> (LogFilter, Vec<String>) {
     let mut named: Vec<_> = filter.modules.iter().collect();
     // The longest name decides, as it does in tracing.
     named.sort_by_key(|(name, _)| name.len());
@@ -73,7 +113,6 @@ mod tests {
     use super::*;
     use flowstone_config::Config;
     use tracing::Level;
-    use tracing_subscriber::filter::Targets;
 
     /// Whether `module` writes debug lines with this filter.
     fn debugs(filter: &str, module: &str) -> bool {
@@ -82,7 +121,7 @@ mod tests {
         let (filter, unknown) = resolve(&config.settings.log_filter);
         assert!(unknown.is_empty(), "{unknown:?}");
         assert!(MODULES.contains(&module), "there is no module {module}");
-        filter.to_string().parse::<Targets>().unwrap().would_enable(module, &Level::DEBUG)
+        targets(filter).would_enable(module, &Level::DEBUG)
     }
 
     #[test]

@@ -219,7 +219,6 @@ const ONE_CHECKPOINT: &str =
     "all checkpoints are written together, see log.flush.offset.checkpoint.interval.ms";
 const OWN_SESSION: &str = "each connection has one fetch session, which ends with it";
 const ONE_DIR: &str = "a failed or full directory takes only its own partitions offline";
-const CORDONS: &str = "log directories cannot be cordoned yet";
 const COMPACTION: &str = "compaction reads and writes 1 MiB at a time";
 const COORDINATOR: &str = "each group lives on one shard, which writes at once";
 const PLAIN_OFFSETS: &str = "offsets are kept uncompressed";

@@ -1,7 +1,7 @@
 //! Server keys of Kafka that are accepted and checked, but have no effect here.
 
 use super::{
-    ANY, AT_ONCE, CLASSES, COMPACTION, COORDINATOR, CORDONS, Fallback, Key, Kind, LINKS, MEMORY,
+    ANY, AT_ONCE, CLASSES, COMPACTION, COORDINATOR, Fallback, Key, Kind, LINKS, MEMORY,
     METADATA_FIXED, METRICS, NON_EMPTY, ONE_CHECKPOINT, ONE_DIR, OWN_SESSION, PLAIN_OFFSETS, POOLS,
     REPLICATION_WINDOW, SHARE, STREAMS, TIERED_OFF, TRANSACTIONS, Treatment, Updates, at_least,
     between, fallback, other_keys, real,
@@ -87,10 +87,6 @@ other_keys! {
             "Bytes read at a time when offsets are loaded.";
         "group.coordinator.cached.buffer.max.bytes" Int = "1048588", at_least(524_288), ClusterWide,
             "Largest buffer that the group coordinator keeps for its next write.";
-    }
-    Treatment::NotNeeded(CORDONS) => {
-        "cordoned.log.dirs" List = "", ANY, PerBroker,
-            "Data directories that get no new partitions.";
     }
     Treatment::NotNeeded(ONE_DIR) => {
         "log.dir.failure.timeout.ms" Long = "30000", at_least(1), ReadOnly,

@@ -103,7 +103,7 @@ typed_keys! {
     "auto.leader.rebalance.enable" leader_rebalance: bool = "true", ANY, ReadOnly,
         "Whether leadership goes back to preferred replicas by itself.";
     "leader.imbalance.check.interval.seconds" leader_imbalance_check_seconds: i64 = "300", at_least(1), ReadOnly,
-        "How often it is looked whether leadership should go back to preferred replicas.";
+        "Time between two elections of preferred leaders. A replica that joins the ISR is elected within 5 seconds.";
     "controlled.shutdown.enable" controlled_shutdown: bool = "true", ANY, ReadOnly,
         "Whether a stopping broker hands over its partitions first.";
     "metadata.log.dir" metadata_log_dir: Option<String> = none, ANY, ReadOnly,
@@ -173,6 +173,8 @@ typed_keys! {
         "Time without a request after which a connection is closed.";
     "log.dirs" log_dirs: Option<List> = none, ANY, ReadOnly,
         "Folders for the data, separated by commas; log.dir where not set.";
+    "cordoned.log.dirs" cordoned_log_dirs: List = "", ANY, PerBroker,
+        "Log directories that get no new partitions, or * for all.";
     "log.dir" log_dir: List = "/var/lib/flowstone", ANY, ReadOnly,
         "A folder for the data, where log.dirs is not set.";
     "num.partitions" num_partitions: i32 = "1", at_least(1), ReadOnly,
@@ -364,7 +366,7 @@ typed_keys! {
         "Whether a crash may write a core dump. A dump has passwords, private keys and records.";
     "flowstone.log.format" log_format: LogFormat = "auto", Range::OneOf(LogFormat::NAMES), ReadOnly,
         "How the daemon logs: human, json, or auto, which is human on a terminal.";
-    "flowstone.log.filter" log_filter: LogFilter = "info", LOG_FILTER, ReadOnly,
+    "flowstone.log.filter" log_filter: LogFilter = "info", LOG_FILTER, ClusterWide,
         "What the daemon logs: a level, or levels by module, such as info,flowstone_store=debug.";
     "flowstone.audit.dir" audit_dir: String = "", ANY, ReadOnly,
         "Directory of the audit log; empty is off.";

@@ -185,20 +185,25 @@ fn a_groups_session_outlives_its_heartbeats() {
 /// KIP-1066: log directories are cordoned since metadata.version 4.3-IV0.
 #[test]
 fn directories_are_cordoned_only_where_registrations_tell() {
-    let cordon = |metadata_version, sender| {
+    let cordon = |metadata_version, sender, directories: &str| {
         let mut image = image();
         let name = flowstone_metadata::features::METADATA_VERSION.into();
         let level =
             FeatureLevelRecord { name, feature_level: metadata_version, ..Default::default() };
         apply(&mut image, [level.into()]);
-        let change = vec![set("cordoned.log.dirs", "/data/1")];
+        let change = vec![set("cordoned.log.dirs", directories)];
         let requests = [(ConfigResource::broker(NodeId(1)), change)];
         alter_configs(&image, &requests, false, &config(), sender).response.remove(0).1
     };
-    assert_eq!(cordon(29, Sender::Broker).unwrap_err().kind, InvalidConfig);
-    assert_eq!(cordon(30, Sender::Broker), Ok(()));
-    let refused = cordon(30, Sender::OwnClient).unwrap_err();
-    assert!(refused.message.contains("cannot cordon log directories yet"), "{refused}");
+    assert_eq!(cordon(29, Sender::Broker, "/data/1").unwrap_err().kind, InvalidConfig);
+    assert_eq!(cordon(30, Sender::Broker, "/data/1"), Ok(()));
+    for good in ["*", &config().data_dirs[0]] {
+        assert_eq!(cordon(30, Sender::OwnClient, good), Ok(()));
+    }
+    for bad in ["/elsewhere", &format!("*,{}", config().data_dirs[0])] {
+        let refused = cordon(30, Sender::OwnClient, bad).unwrap_err();
+        assert!(refused.message.contains("entries of log.dirs"), "{refused}");
+    }
 }
 
 /// KIP-919: a controller that is no broker has configs too.
