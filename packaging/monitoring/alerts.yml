@@ -10,6 +10,13 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} is unreachable"
           action: "See `systemctl status flowstone` and `journalctl -u flowstone` on the node."
+      - alert: FlowstoneNodeRestarts
+        # systemd starts a node again before FlowstoneNodeDown fires.
+        expr: changes(process_start_time_seconds{job="flowstone"}[15m]) > 2
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $labels.instance }} has restarted {{ $value }} times in 15 minutes"
+          action: "`journalctl -u flowstone` on the node says why it ends. `journalctl -k` shows whether the kernel has killed it."
       - alert: FlowstoneNoActiveController
         # Only voters know: they lead, or hear from who does. The active controller itself may be in another job.
         expr: >-
@@ -40,7 +47,7 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: "{{ $value }} partitions of the cluster {{ $labels.cluster_id }} have no leader: they can neither be written nor read"
-          action: "Bring back the brokers or disks that hold them. `flowstone topics describe` names the partitions."
+          action: "Bring back the brokers or disks that hold them. `flowstone topics describe --under-replicated` names the partitions."
       - alert: FlowstoneOfflineLogDirectory
         expr: kafka_log_logmanager_logdirectoryoffline{job="flowstone"} > 0
         labels: {severity: critical}
@@ -70,7 +77,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $value }} partitions of {{ $labels.instance }} have replicas that are not in sync"
-          action: "A broker is down or slow. `flowstone topics describe` shows which replicas are missing."
+          action: "A broker is down or slow. `flowstone topics describe --under-replicated` shows which replicas are missing."
       - alert: FlowstoneUnderMinIsr
         expr: kafka_server_replicamanager_underminisrpartitioncount{job="flowstone"} > 0
         for: 1m
@@ -111,6 +118,17 @@ groups:
         annotations:
           summary: "{{ $labels.consumergroup }} is {{ $value }} records behind in {{ $labels.topic }}, and falls further behind"
           action: "See `flowstone groups describe`. Add consumers, or find out why they are slow."
+      - alert: FlowstoneConsumersStopped
+        # A group that commits without joining has no members either.
+        expr: >-
+          kafka_consumergroup_lag_sum{job="flowstone", consumergroup!~"console-consumer-.*"} > 0
+          and changes(kafka_consumergroup_current_offset_sum{job="flowstone"}[5m]) == 0
+          and on (instance, consumergroup) kafka_consumergroup_members{job="flowstone"} == 0
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.consumergroup }} has no consumers, and {{ $value }} records wait in {{ $labels.topic }}"
+          action: "Start its consumers. If nobody needs the group, `flowstone groups delete` removes it."
       - alert: FlowstoneProduceFails
         expr: rate(kafka_server_brokertopicmetrics_failedproducerequests_total{job="flowstone", topic!=""}[5m]) > 0
         for: 5m

@@ -44,6 +44,7 @@ DIR = 'dir="/data"'
 # Each metric with the labels that tell its series of one node apart.
 REASONS = {
     "FlowstoneNodeDown": {("up", ""): gauge(1, 0)},
+    "FlowstoneNodeRestarts": {("process_start_time_seconds", ""): counter(0, 60)},
     "FlowstoneNoActiveController": {
         ("kafka_server_raftmetrics_current_state", 'current_state="follower"'): VOTER,
         ("kafka_server_raftmetrics_current_state", 'current_state="prospective"'): NO_VOTER,
@@ -60,6 +61,11 @@ REASONS = {
     "FlowstoneDiskAlmostFull": {("flowstone_dir_usable_bytes", DIR): gauge(40, 5), ("flowstone_dir_size_bytes", DIR): gauge(100, 100)},
     # The lag grows while the group is behind, then goes away.
     "FlowstoneConsumerLag": {("kafka_consumergroup_lag_sum", GROUP): LAG},
+    "FlowstoneConsumersStopped": {
+        ("kafka_consumergroup_lag_sum", GROUP): gauge(3, 959),
+        ("kafka_consumergroup_current_offset_sum", GROUP): gauge(5, 5),
+        ("kafka_consumergroup_members", 'consumergroup="billing"'): gauge(1, 0),
+    },
     "FlowstoneProduceFails": {("kafka_server_brokertopicmetrics_failedproducerequests_total", 'topic="orders"'): counter(0, 60)},
     "FlowstoneLoginsFail": {("kafka_server_socket_server_metrics_failed_authentication_total", 'listener="APPS", networkProcessor="0"'): counter(1, 60)},
     "FlowstoneDenials": {("flowstone_authorization_denials_total", ""): counter(1, 60)},

@@ -6,6 +6,7 @@ import resource
 import socket
 import subprocess
 import threading
+import time
 import urllib.parse
 import urllib.request
 from contextlib import contextmanager
@@ -126,6 +127,44 @@ def node_is_down(scene):
 
 
 @contextmanager
+def node_restarts(scene):
+    def restart():
+        scene.node.kill()
+        scene.node.serve()
+        began = time.time()
+        until(lambda: scene.prometheus.shown(f"timestamp(process_start_time_seconds) > {began}"))
+
+    with repeated(restart):
+        yield
+
+
+@contextmanager
+def segment_is_damaged(scene):
+    scene.node.run("topics", "create", "keyed", "--config", "segment.bytes=1048576")
+    for _ in range(30):
+        scene.node.run("produce", "keyed", "-K", ":", "--compression", "none", sent="k:" + "x" * 100_000 + "\n")
+    first = min(file for disk in scene.disks for file in disk.folder.glob("data/keyed-0/*.log"))
+    scene.node.process.terminate()
+    scene.node.process.wait()
+    with first.open("r+b") as file:
+        file.seek(1000)
+        file.write(b"damage")
+    scene.node.serve()
+    scene.node.run("configs", "set", "--topic", "keyed", "cleanup.policy=compact")
+    yield
+    scene.node.run("topics", "delete", "keyed")
+
+
+@contextmanager
+def group_has_stopped(scene):
+    scene.node.run("produce", "orders", sent="x\n" * 10)
+    scene.node.run("groups", "reset-offsets", "payments", "--topic", "orders", "--to-latest", "--execute")
+    scene.node.run("produce", "orders", sent="x\n")
+    yield
+    scene.node.run("groups", "delete", "payments")
+
+
+@contextmanager
 def disk_is_broken(scene):
     scene.disk.break_down()
     scene.node.tries("produce", "orders", sent="".join(f"{number}\n" for number in range(1000)))
@@ -212,7 +251,9 @@ def certificate_ends(scene):
 REASONS = {
     "FlowstoneDiskFilling": (lambda scene: scene.disk.filled(0.8), set()),
     "FlowstoneDiskAlmostFull": (lambda scene: scene.disk.filled(0.95), {"FlowstoneDiskFilling"}),
-    "FlowstoneConsumerLag": (group_is_behind, set()),
+    "FlowstoneConsumerLag": (group_is_behind, {"FlowstoneConsumersStopped"}),
+    "FlowstoneConsumersStopped": (group_has_stopped, set()),
+    "FlowstoneUncleanablePartitions": (segment_is_damaged, set()),
     "FlowstoneProduceFails": (disk_is_full, {"FlowstoneDiskFilling", "FlowstoneDiskAlmostFull", "FlowstoneOfflineReplicas"}),
     "FlowstoneOpenFiles": (clients_take_all_files, set()),
     "FlowstoneSlowDisk": (disk_is_slow, set()),
@@ -224,6 +265,7 @@ REASONS = {
     "FlowstoneCertificateEnds": (certificate_ends, set()),
     "FlowstoneAuditIncomplete": (audit_log_is_not_written, set()),
     "FlowstoneNodeDown": (node_is_down, set()),
+    "FlowstoneNodeRestarts": (node_restarts, {"FlowstoneNodeDown"}),
 }
 # What fires when one node of three goes. Its partitions have no leader, and lack a replica elsewhere.
 WHEN_A_NODE_GOES = {"FlowstoneNodeDown", "FlowstoneBrokerFenced", "FlowstoneOfflinePartitions", "FlowstoneUnderReplicated", "FlowstoneUnderMinIsr"}
