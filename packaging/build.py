@@ -204,7 +204,7 @@ def add_shared_files(tree: Tree, product: Product, work: Path) -> None:
     for board in (tree.root / monitoring).iterdir():
         board.chmod(PLAIN)
     docs = f"usr/share/doc/{product.name}"
-    for page in sorted((REPO / "docs").glob("*.md")):
+    for page in sorted((REPO / "docs").iterdir()):
         tree.add(f"{docs}/{page.name}", page)
     tree.add_compressed(f"{docs}/changelog", (REPO / "CHANGELOG.md").read_bytes())
     tree.add_compressed(f"{docs}/third-party-licences", notices.text(REPO, product.module is not None).encode())
@@ -265,7 +265,8 @@ def debs(product: Product, out: Path, work: Path, env: Mapping[str, str]) -> lis
     tree.add(f"usr/share/doc/{package}/copyright", (HERE / "deb/copyright").read_text().replace("/doc/flowstone/", f"/doc/{package}/"))
     overrides = (HERE / "deb/lintian-overrides").read_text().replace("\nflowstone:", f"\n{package}:")
     tree.add(f"usr/share/lintian/overrides/{package}", overrides + ((HERE / "fips/lintian-overrides").read_text() if product.module else ""))
-    tree.add("DEBIAN/conffiles", "/etc/flowstone/server.properties\n")
+    tree.add("etc/needrestart/conf.d/flowstone.conf", HERE / "deb/needrestart.conf")
+    tree.add("DEBIAN/conffiles", "/etc/flowstone/server.properties\n/etc/needrestart/conf.d/flowstone.conf\n")
     for name in ("postinst", "prerm", "postrm"):
         tree.add(f"DEBIAN/{name}", script(HERE / "deb" / name, **product.steps), EXECUTABLE)
     control = {
@@ -302,7 +303,8 @@ def rpms(product: Product, out: Path, work: Path, env: Mapping[str, str]) -> lis
     tree.add("usr/lib/systemd/system-preset/50-flowstone.preset", HERE / "service/flowstone.preset")
     tree.add(f"usr/share/licenses/{package}/LICENSE", REPO / "LICENSE")
     marks = {"etc/flowstone/server.properties": "%config(noreplace) ", "usr/share/doc/": "%doc ", "usr/share/licenses/": "%license "}
-    listed = ["%dir /etc/flowstone", *([f"%dir /{PRIVATE}"] if product.module else [])]
+    own = ["etc/flowstone", "usr/share/flowstone", "usr/share/flowstone/monitoring", f"usr/share/doc/{package}", f"usr/share/licenses/{package}"]
+    listed = [f"%dir /{directory}" for directory in [*own, *([PRIVATE] if product.module else [])]]
     for path in tree.files():
         name = str(path.relative_to(tree.root))
         listed.append(next((mark for start, mark in marks.items() if name.startswith(start)), "") + f"/{name}")

@@ -16,7 +16,8 @@ def linked(repo: Path, is_fips: bool) -> list[dict[str, Any]]:
     """The packages from elsewhere that the programs are built of; without those for tests and build scripts."""
 
     def cargo(*words: str) -> str:
-        return subprocess.run(["cargo", *words, "--locked", "--offline"], cwd=repo, capture_output=True, text=True, check=True).stdout
+        # Not offline: `cargo metadata` also needs the packages of tests and benchmarks, which a build has not fetched.
+        return subprocess.run(["cargo", *words, "--locked"], cwd=repo, stdout=subprocess.PIPE, text=True, check=True).stdout
 
     tree = cargo("tree", *selection(is_fips), "--edges", "normal", "--prefix", "none")
     used = {tuple(line.split()[:2]) for line in tree.splitlines()}
