@@ -6,6 +6,7 @@
 mod bench;
 mod client;
 mod commands;
+mod console;
 mod disk;
 #[cfg(test)]
 mod docs;
@@ -20,6 +21,7 @@ mod outside;
 mod random;
 mod record_json;
 mod size;
+mod survey;
 mod units;
 
 use std::io;
@@ -27,7 +29,7 @@ use std::path::PathBuf;
 use std::process::ExitCode;
 use std::time::Duration;
 
-use clap::{Args, Parser, Subcommand};
+use clap::{Args, CommandFactory, FromArgMatches, Parser, Subcommand};
 
 use client::{Cluster, Security};
 use failure::{EXIT_CODES, FAILED, Failure};
@@ -37,6 +39,7 @@ const BOOTSTRAP: &str = "127.0.0.1:9092";
 
 /// What every command takes.
 #[derive(Args, Clone, Debug)]
+#[command(next_help_heading = "Global options")]
 pub struct Common {
     /// Bootstrap brokers, host:port, separated by commas [default: 127.0.0.1:9092]
     #[arg(short = 'b', long, value_name = "HOST:PORT", env = "FLOWSTONE_BOOTSTRAP", global = true)]
@@ -44,6 +47,9 @@ pub struct Common {
     /// File with Kafka's client properties: security.protocol, ssl.* and sasl.*
     #[arg(long, value_name = "FILE", env = "FLOWSTONE_COMMAND_CONFIG", global = true)]
     command_config: Option<PathBuf>,
+    /// Take the brokers and the client properties from this profile (see `flowstone profiles`)
+    #[arg(long, value_name = "NAME", env = "FLOWSTONE_PROFILE", global = true)]
+    profile: Option<String>,
     /// Print JSON instead of tables
     #[arg(long, global = true)]
     json: bool,
@@ -117,7 +123,7 @@ enum Command {
     /// List, describe, reset and delete consumer groups
     #[command(subcommand)]
     Groups(commands::groups::Groups),
-    /// Show the cluster: health, id, brokers, quorum, API versions, log directories
+    /// Check, balance and show the cluster; drain and decommission brokers
     #[command(subcommand)]
     Cluster(commands::cluster::ClusterCommand),
     /// Add and remove voters of the metadata quorum
@@ -135,6 +141,14 @@ enum Command {
     /// List, set and delete client quotas
     #[command(subcommand)]
     Quotas(commands::quotas::Quotas),
+    /// Create, list, renew and expire delegation tokens
+    #[command(subcommand)]
+    Tokens(commands::tokens::Tokens),
+    /// Keep the addresses and client properties of clusters under names
+    #[command(subcommand)]
+    Profiles(commands::profiles::Profiles),
+    /// Serve a web page that shows the cluster (never changes it)
+    Console(console::Console),
     /// Read a node's files (never changes them)
     #[command(subcommand)]
     Log(commands::log::Log),
@@ -184,7 +198,15 @@ enum UuidCommand {
 }
 
 fn main() -> ExitCode {
-    let Cli { common, command } = Cli::parse();
+    let matches = Cli::command().get_matches();
+    let Cli { mut common, command } =
+        Cli::from_arg_matches(&matches).unwrap_or_else(|it| it.exit());
+    if !matches!(command, Command::Profiles(_))
+        && let Err(failure) = commands::profiles::apply(&mut common, &matches)
+    {
+        eprintln!("flowstone: {failure}");
+        return ExitCode::from(failure.status());
+    }
     let prints_text_only = matches!(command, Command::Completions(_) | Command::ManPages(_));
     if !prints_text_only && let Err(why) = flowstone_tls::fips_status() {
         eprintln!("flowstone: {why}");
@@ -208,6 +230,9 @@ fn main() -> ExitCode {
         Command::Acls(acls) => acls.run(&common),
         Command::Users(users) => users.run(&common),
         Command::Quotas(quotas) => quotas.run(&common),
+        Command::Tokens(tokens) => tokens.run(&common),
+        Command::Profiles(profiles) => profiles.run(&common),
+        Command::Console(console) => console.run(&common),
         Command::Log(log) => log.run(&common),
         Command::Audit(audit) => audit.run(&common),
         Command::Fips(fips) => fips.run(&common),
@@ -238,7 +263,6 @@ fn is_broken_pipe(error: &anyhow::Error) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use clap::CommandFactory;
 
     #[test]
     fn the_command_line_is_sound() {

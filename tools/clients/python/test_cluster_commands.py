@@ -69,6 +69,7 @@ def test_replicas_move_and_leaders_return_after_a_restart(start, tmp_path):
     hosts[3].stop()
     until(lambda: failed(flowstone("cluster health", status=1)) == {"brokers", "replicas"}, SECONDS_MAX)
     assert failed(flowstone("cluster can-stop 2", status=1)) == {"writable"}
+    assert [(row["partition"], sorted(row["isr"])) for row in flowstone("topics describe --under-replicated")] == [(0, [2, 4]), (1, [2, 4])]
     assert "PREFERRED_LEADER_NOT_AVAILABLE" in flowstone.fails("partitions elect orders -p 1", 4)
     hosts[3].start()
     flowstone("cluster health --wait")

@@ -1,8 +1,12 @@
-"""`flowstone acls`, `users`, `quotas`, `topics trim` and `features` against one node: Flowstone, or Apache Kafka."""
+"""The commands for administration against one node: Flowstone, or Apache Kafka."""
+
+import ssl
 
 import pytest
 from harness import broker as brokers
+from harness.certificates import Authority
 from harness.command import Command
+from harness.console import console, get
 from harness.places import free_port
 from harness.until import until
 
@@ -25,6 +29,7 @@ def node(run_folder):
         "listener.name.login.scram-sha-512.sasl.jaas.config": f"{SCRAM};",
         "authorizer.class.name": "org.apache.kafka.metadata.authorizer.StandardAuthorizer",
         "super.users": "User:ANONYMOUS",
+        "delegation.token.secret.key": "the key of all nodes",
     }
     broker = brokers.chosen()(run_folder / "commands", settings=settings)
     broker.port, broker.login_port = ports["PLAINTEXT"], ports["LOGIN"]
@@ -163,3 +168,65 @@ def test_a_feature_is_downgraded_and_upgraded_by_a_release(admin):
     until(lambda: level() == 0)
     assert admin.changes("features upgrade --release-version 4.3 --yes") == [{"feature": feature, "level": 0, "new_level": 1, "release": None}]
     until(lambda: level() == 1)
+
+
+def test_a_delegation_token_is_created_renewed_and_expired(node, admin):
+    admin("users set tessa", "secret\n")
+    tessa = client(node, "tessa", "secret")
+    until(lambda: authenticates(tessa))
+    token = tessa("tokens create --max-lifetime 2d --renewer ben")
+    until(lambda: [(row["id"], row["owner"], row["renewers"]) for row in tessa("tokens list")] == [(token["id"], "User:tessa", ["User:ben"])])
+    assert tessa(f"tokens renew {token['id']} --for 30h")["expires"] > token["expires"]
+    assert "nothing was changed" in tessa.fails(f"tokens expire {token['id']}", 1)
+    tessa(f"tokens expire {token['id']} --yes")
+    until(lambda: tessa("tokens list") == [])
+
+
+def test_a_profile_overrides_the_environment_but_not_the_command_line(node, tmp_path, monkeypatch):
+    monkeypatch.setenv("XDG_CONFIG_HOME", str(tmp_path))
+    Command(node.bootstrap)("profiles set plant")
+    monkeypatch.setenv("FLOWSTONE_BOOTSTRAP", f"127.0.0.1:{free_port()}")
+    flowstone = Command(None)
+    assert flowstone("profiles list") == [{"profile": "plant", "bootstrap_servers": node.bootstrap, "command_config": None}]
+    assert flowstone("cluster id --profile plant --timeout 60s")["cluster_id"]
+    flowstone.fails(f"--profile plant cluster id -b 127.0.0.1:{free_port()}", 3)
+    assert "is not a profile name" in flowstone.fails("--profile ../plant cluster id", 2)
+    flowstone("profiles delete plant")
+    assert "there is no profile plant" in flowstone.fails("--profile plant cluster id", 2)
+
+
+def test_the_console_shows_each_user_what_the_acls_allow(node, admin, name, tmp_path):
+    admin("users set carla", "secret\n")
+    for topic in (f"{name}-own", f"{name}-other"):
+        admin(f"topics create {topic}")
+    admin(f"acls add --principal User:carla --operation Describe --topic {name}-own")
+    authority = Authority(tmp_path)
+    keys = tmp_path / "console.properties"
+    keys.write_text("".join(f"{key}={value}\n" for key, value in authority.sign("console", "/CN=console", "IP:127.0.0.1").keys().items()))
+    tls = ssl.create_default_context(cafile=authority.certificate)
+    tls.verify_flags &= ~ssl.VERIFY_X509_STRICT
+    with console(client(node, "carla", "secret"), "--tls-config", str(keys)) as url:
+        assert get(f"{url}topics", None, tls)[0] == 401, "the login of --command-config is not used"
+        until(lambda: get(f"{url}topics", "carla:wrong", tls)[0] == 401)
+        page = until(lambda: (page := get(f"{url}topics", "carla:secret", tls)[1]) and f"{name}-own" in page and page)
+        assert f"{name}-other" not in page
+        assert admin.run(f"produce {name}-own -p 0", "private\n").returncode == 0
+        until(lambda: "TOPIC_AUTHORIZATION_FAILED" in get(f"{url}records?topic={name}-own", "carla:secret", tls)[1])
+
+
+@pytest.mark.skipif(brokers.chosen() is brokers.Kafka, reason="the log filter is Flowstone's")
+def test_a_cordoned_directory_gets_no_replica_and_the_log_filter_changes(new_broker, tmp_path):
+    one, two = tmp_path / "one", tmp_path / "two"
+    broker = new_broker(properties=True, settings={"log.dirs": f"{one},{two}", "flowstone.log.filter": "warn"})
+    Command(None)(f"format -t MkU3OEVBNTcwNTJENDM2Qg -c {broker.properties} --standalone")
+    flowstone = Command(broker.start().bootstrap, "--timeout", "60s")
+    assert "entries of log.dirs" in flowstone.fails("configs set --broker 1 cordoned.log.dirs=/elsewhere", 4)
+    flowstone(f"configs set --broker 1 flowstone.log.filter=info cordoned.log.dirs={one}")
+    until(lambda: "a log directory is cordoned" in broker.log.read_text())
+    flowstone("topics create orders -p 3")
+    until(lambda: len(list(two.glob("orders-*"))) == 3)
+    assert "INVALID_REPLICA_ASSIGNMENT" in flowstone.fails(f"partitions move-disk orders --broker 1 --to {one}", 4)
+    flowstone("configs delete --broker 1 cordoned.log.dirs")
+    until(lambda: "is no longer cordoned" in broker.log.read_text())
+    assert len(flowstone.changes(f"partitions move-disk orders -p 0,2 --broker 1 --to {one} --wait")) == 2
+    assert sorted(path.name for path in one.glob("orders-*")) == ["orders-0", "orders-2"]

@@ -17,8 +17,8 @@ pub use flowstone_client::{
     block_on,
 };
 pub use group::{Member, assigned, commit_without_member, committed, subscribed};
-pub use security::Security;
-pub use socket::read_http;
+pub use security::{Security, server_tls};
+pub use socket::{Socket, read_http};
 
 use std::time::{Duration, Instant};
 

@@ -11,9 +11,10 @@ use std::time::{SystemTime, UNIX_EPOCH};
 use flowstone_config::{
     JaasFile, SaslMechanism, SecurityProtocol, hide, properties, resolve_references,
 };
+use flowstone_tls::account::{Account, Mechanism};
 use flowstone_tls::credentials::{self, Conversation, Credentials};
 use flowstone_tls::oauth::Token;
-use flowstone_tls::{ClientTls, Settings, cas_of_host, jaas};
+use flowstone_tls::{ClientTls, ServerTls, Settings, cas_of_host, jaas};
 use flowstone_types::Timestamp;
 
 use super::socket::Socket;
@@ -33,39 +34,53 @@ pub struct Security {
 impl Security {
     /// Reads a properties file. It may be one that Apache Kafka's tools take: keys for other things are left out.
     pub fn read(path: &Path) -> Result<Self, Failure> {
-        let shown = path.display();
-        let wrong = |why: String| Failure::Usage(format!("{shown}: {why}"));
-        let bytes = fs::read(path).map_err(|error| wrong(error.to_string()))?;
-        let text = properties::decode(&bytes);
-        let mut properties = properties::parse(&text).map_err(|error| wrong(error.to_string()))?;
-        let secrets = resolve_references(&mut properties, OUTSIDE).map_err(wrong)?;
-        let wrong = |why: String| wrong(hide(why, secrets.iter()));
-        let value = |key: &str| {
-            let property = properties.iter().rfind(|property| property.key == key);
-            let value = property.map(|property| property.value.trim().to_owned());
-            // An empty value turns the check of host names off. Otherwise it is no value.
-            value
-                .filter(|value| !value.is_empty() || key == "ssl.endpoint.identification.algorithm")
+        with_settings(path, |settings, cas| Self::new(settings, cas, path, account))
+    }
+
+    /// Reads a file for many users: its own login is left out, and [`Self::as_user`] adds one.
+    pub fn read_for_users(path: &Path) -> Result<Self, Failure> {
+        const NEEDED: &str = "the users log in with their passwords, so security.protocol must be SASL_SSL or SASL_PLAINTEXT, \
+            and sasl.mechanism must be SCRAM-SHA-512, SCRAM-SHA-256 or PLAIN";
+        with_settings(path, |settings, cas| {
+            let security = Self::new(settings, cas, path, |settings, _| {
+                let mechanism =
+                    (settings.value)("sasl.mechanism").and_then(|it| Mechanism::named(&it));
+                let (mechanism, user, password) =
+                    (mechanism.ok_or(NEEDED)?, String::new(), String::new());
+                Ok(Credentials::Password(Account { mechanism, user, password, is_token: false }))
+            })?;
+            if security.account.is_some() { Ok(security) } else { Err(NEEDED.to_owned()) }
+        })
+    }
+
+    /// What [`Self::read_for_users`] has read, with this login.
+    pub fn as_user(&self, user: &str, password: &str) -> Self {
+        let Some(Credentials::Password(nobody)) = self.account() else {
+            panic!("it is not for users")
         };
-        let name = value("security.protocol").unwrap_or_else(|| "PLAINTEXT".to_owned());
+        let account = Account { user: user.to_owned(), password: password.to_owned(), ..*nobody };
+        Self { account: Some(Rc::new(Credentials::Password(account))), ..self.clone() }
+    }
+
+    fn new(
+        settings: &Settings<'_>,
+        cas: &str,
+        path: &Path,
+        account: impl FnOnce(&Settings<'_>, &str) -> Result<Credentials, String>,
+    ) -> Result<Self, String> {
+        let name = (settings.value)("security.protocol").unwrap_or_else(|| "PLAINTEXT".to_owned());
         let protocol = SecurityProtocol::named(&name.to_uppercase());
         let protocol = protocol.ok_or_else(|| {
             let known = "PLAINTEXT, SSL, SASL_PLAINTEXT or SASL_SSL";
-            wrong(format!("security.protocol={name} is unknown; use {known}"))
+            format!("security.protocol={name} is unknown; use {known}")
         })?;
-        let read = |path: &str| fs::read(path);
-        let settings = Settings { value: &value, read: &read, revocation_lists: &[], clock };
-        let cas = cas_of_host(read).unwrap_or_default();
-        let account = protocol.has_sasl().then(|| account(&settings, &cas).map(Rc::new));
-        let plain = Self { account: account.transpose().map_err(wrong)?, ..Self::default() };
+        let account = protocol.has_sasl().then(|| account(settings, cas).map(Rc::new));
+        let plain = Self { account: account.transpose()?, ..Self::default() };
         if !protocol.has_tls() {
             return Ok(plain);
         }
-        let tls = ClientTls::new(&settings, &cas);
-        let tls = tls.map_err(|error| wrong(error.to_string()))?;
-        for warning in &tls.warnings {
-            eprintln!("flowstone: {shown}: {warning}");
-        }
+        let tls = ClientTls::new(settings, cas).map_err(|error| error.to_string())?;
+        warn(path, &tls.warnings);
         Ok(Self { tls: Some(Rc::new(tls)), ..plain })
     }
 
@@ -103,6 +118,43 @@ impl Security {
         let Some(tls) = &self.tls else { return Ok(Socket::Plain(stream)) };
         Socket::secured(stream, tls.connect(host).map_err(io::Error::other)?)
     }
+}
+
+/// Reads the `ssl.*` keys of a server.
+pub fn server_tls(path: &Path) -> Result<ServerTls, Failure> {
+    with_settings(path, |settings, cas| {
+        let tls = ServerTls::new(settings, cas).map_err(|error| error.to_string())?;
+        warn(path, &tls.warnings);
+        Ok(tls)
+    })
+}
+
+fn warn(path: &Path, warnings: &[String]) {
+    for warning in warnings {
+        eprintln!("flowstone: {}: {warning}", path.display());
+    }
+}
+
+/// Calls `make` with the keys of a properties file and the host's CAs. Its error gets the file's name, and loses secrets.
+fn with_settings<T>(
+    path: &Path,
+    make: impl FnOnce(&Settings<'_>, &str) -> Result<T, String>,
+) -> Result<T, Failure> {
+    let wrong = |why: String| Failure::Usage(format!("{}: {why}", path.display()));
+    let bytes = fs::read(path).map_err(|error| wrong(error.to_string()))?;
+    let text = properties::decode(&bytes);
+    let mut properties = properties::parse(&text).map_err(|error| wrong(error.to_string()))?;
+    let secrets = resolve_references(&mut properties, OUTSIDE).map_err(wrong)?;
+    let value = |key: &str| {
+        let property = properties.iter().rfind(|property| property.key == key);
+        let value = property.map(|property| property.value.trim().to_owned());
+        // An empty value turns the check of host names off. Otherwise it is no value.
+        value.filter(|value| !value.is_empty() || key == "ssl.endpoint.identification.algorithm")
+    };
+    let read = |path: &str| fs::read(path);
+    let settings = Settings { value: &value, read: &read, revocation_lists: &[], clock };
+    let made = make(&settings, &cas_of_host(read).unwrap_or_default());
+    made.map_err(|why| wrong(hide(why, secrets.iter())))
 }
 
 /// Reads `sasl.mechanism` and `sasl.jaas.config`.

@@ -11,6 +11,7 @@ use serde_json::{Value, json};
 use super::change::fail_with_last;
 use super::health::{CAN_STOP_EXAMPLES, HEALTH_EXAMPLES, Wait};
 use super::quorum;
+use super::rebalance::{Balance, Decommission, Drain};
 use crate::Common;
 use crate::client::{Cluster, wait_up_to};
 use crate::failure::{Failure, check, code_name};
@@ -19,6 +20,7 @@ use crate::output::{Table, bytes_text, done, print_json, say};
 const EXAMPLES: &str = "\
 Examples:
   flowstone cluster health
+  flowstone cluster balance --dry-run
   flowstone cluster id
   flowstone cluster brokers
   flowstone cluster quorum
@@ -40,6 +42,12 @@ pub enum ClusterCommand {
         #[command(flatten)]
         wait: Wait,
     },
+    /// Move replicas and leaders until the brokers carry the same load
+    Balance(Balance),
+    /// Move the leaderships or the replicas off a broker, for maintenance
+    Drain(Drain),
+    /// Move all replicas off a broker, and remove it from the cluster
+    Decommission(Decommission),
     /// The cluster's id
     Id,
     /// The brokers
@@ -69,6 +77,9 @@ impl ClusterCommand {
         match self {
             Self::Health(wait) => wait.health(common),
             Self::CanStop { id, wait } => wait.can_stop(common, id),
+            Self::Balance(balance) => balance.run(common),
+            Self::Drain(drain) => drain.run(common),
+            Self::Decommission(decommission) => decommission.run(common),
             Self::Id => {
                 let mut cluster = common.connect()?;
                 cluster.refresh(Some(&[]))?;

@@ -1,5 +1,7 @@
 //! `flowstone configs`: what kafka-configs does for topics, brokers and groups.
 
+use std::collections::BTreeMap;
+
 use clap::{Args, Subcommand};
 use flowstone_wire::messages::describe_configs_request::DescribeConfigsResource;
 use flowstone_wire::messages::describe_configs_response::DescribeConfigsResourceResult;
@@ -7,7 +9,7 @@ use flowstone_wire::messages::incremental_alter_configs_request::{
     AlterConfigsResource, AlterableConfig,
 };
 use flowstone_wire::messages::{DescribeConfigsRequest, IncrementalAlterConfigsRequest};
-use flowstone_wire::string;
+use flowstone_wire::{ErrorCode, string};
 use serde_json::{Value, json};
 
 use super::key_value;
@@ -147,7 +149,8 @@ impl Configs {
                 let (kind, name) = resource.kind_and_name();
                 let keys = (!keys.is_empty()).then_some(&*keys);
                 let configs = describe(&mut cluster, kind, &name, keys, documentation)?;
-                let source = if all { None } else { Some(own_source(kind, &name)) };
+                let source =
+                    if all || keys.is_some() { None } else { Some(own_source(kind, &name)) };
                 let is_shown = |config: &DescribeConfigsResourceResult| {
                     source.is_none_or(|source| config.config_source == source)
                 };
@@ -220,6 +223,42 @@ pub fn set_values(
     Ok(own
         .map(|config| (config.name.to_string(), config.value.as_deref().unwrap_or("").to_owned()))
         .collect())
+}
+
+/// Some keys of many topics, with defaults. A topic that was deleted meanwhile is left out.
+pub fn of_topics(
+    cluster: &mut Cluster,
+    topics: &[String],
+    keys: &[&str],
+) -> Result<BTreeMap<String, BTreeMap<String, String>>, Failure> {
+    const TOPICS_AT_ONCE: usize = 1_000;
+    let resource = DescribeConfigsResource::default()
+        .with_resource_type(ResourceKind::Topic as i8)
+        .with_configuration_keys(Some(keys.iter().copied().map(string).collect()));
+    let mut all = BTreeMap::new();
+    for some in topics.chunks(TOPICS_AT_ONCE) {
+        let wanted = some.iter().map(|name| resource.clone().with_resource_name(string(name)));
+        let request = DescribeConfigsRequest::default().with_resources(wanted.collect());
+        for result in cluster.call_any(|_| request)?.results {
+            if result.error_code == ErrorCode::UnknownTopicOrPartition as i16 {
+                continue;
+            }
+            let name = result.resource_name.to_string();
+            check(
+                || format!("configs of {name}"),
+                result.error_code,
+                result.error_message.as_deref(),
+            )?;
+            let values = result.configs.into_iter();
+            all.insert(
+                name,
+                values
+                    .filter_map(|it| Some((it.name.to_string(), it.value?.to_string())))
+                    .collect(),
+            );
+        }
+    }
+    Ok(all)
 }
 
 /// The configs of a resource: these keys, or all.

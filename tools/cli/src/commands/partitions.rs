@@ -1,9 +1,10 @@
 //! `flowstone partitions`: moves replicas and elects leaders, as kafka-reassign-partitions and kafka-leader-election do.
 
-mod elect;
-mod moves;
+mod disk;
+pub mod elect;
+pub mod moves;
 mod plan;
-mod throttle;
+pub mod throttle;
 
 use std::collections::BTreeMap;
 
@@ -36,13 +37,15 @@ Examples:
 The preferred leader is the first replica. It can be elected while it is in the ISR.";
 
 /// A topic and the index of a partition.
-type Place = (String, i32);
+pub type Place = (String, i32);
 
 /// `flowstone partitions`.
 #[derive(Subcommand, Debug)]
 pub enum Partitions {
     /// Move replicas to other brokers, or change the replication factor
     Move(moves::Move),
+    /// Move replicas to another log directory of their broker
+    MoveDisk(disk::MoveDisk),
     /// List the moves that are in progress
     #[command(after_help = MOVES_EXAMPLES)]
     Moves {
@@ -98,6 +101,7 @@ impl Partitions {
         let cluster = &mut common.connect()?;
         match self {
             Self::Move(wanted) => wanted.run(common, cluster),
+            Self::MoveDisk(wanted) => wanted.run(common, cluster),
             Self::Moves { wait } => moves::list(common, cluster, wait),
             Self::Cancel { scope, dry_run } => moves::cancel(common, cluster, &scope, dry_run),
             Self::Unthrottle { topics, dry_run } => {
@@ -127,7 +131,9 @@ impl Scope {
 }
 
 /// Groups items of partitions by their topic, as requests need them.
-fn by_topic<'a, T>(items: impl IntoIterator<Item = (&'a Place, T)>) -> BTreeMap<&'a str, Vec<T>> {
+pub fn by_topic<'a, T>(
+    items: impl IntoIterator<Item = (&'a Place, T)>,
+) -> BTreeMap<&'a str, Vec<T>> {
     let mut topics: BTreeMap<&str, Vec<T>> = BTreeMap::new();
     for ((topic, _), item) in items {
         topics.entry(topic).or_default().push(item);

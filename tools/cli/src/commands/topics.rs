@@ -35,7 +35,7 @@ Examples:
 const DESCRIBE_EXAMPLES: &str = "\
 Examples:
   flowstone topics describe orders
-  flowstone topics describe orders --json | jq '.[].partitions[] | select(.replicas - .isr != [])'";
+  flowstone topics describe --under-replicated";
 const ALTER_EXAMPLES: &str = "\
 Examples:
   flowstone topics alter orders --partitions 12
@@ -65,6 +65,9 @@ pub enum Topics {
     Describe {
         /// The topics. Default: all
         topics: Vec<String>,
+        /// List only the partitions that lack a leader or an in-sync replica, of internal topics too, with their eligible leader replicas
+        #[arg(long)]
+        under_replicated: bool,
     },
     /// Add partitions to a topic
     #[command(after_help = ALTER_EXAMPLES)]
@@ -127,7 +130,10 @@ impl Topics {
         match self {
             Self::Create(create) => create.run(common, &mut cluster),
             Self::List { internal } => list(common, &mut cluster, internal),
-            Self::Describe { topics } => describe(common, &mut cluster, &topics),
+            Self::Describe { topics, under_replicated: true } => {
+                super::under_replicated::list(common, &mut cluster, &topics)
+            }
+            Self::Describe { topics, .. } => describe(common, &mut cluster, &topics),
             Self::Alter { topic, partitions, validate_only } => {
                 add_partitions(&mut cluster, &topic, partitions, validate_only)?;
                 let answer = json!({ "topic": topic, "partitions": partitions, "validate_only": validate_only });

@@ -10,7 +10,7 @@ use crate::host::judge_space;
 const CONTROLLER_LAG_MAX: i64 = 1_000;
 /// A controller that runs is heard twice a second.
 const CONTROLLER_SILENCE_MS_MAX: i64 = 10_000;
-/// Records below which a consumer group keeps up.
+/// Records below which a group that has consumers keeps up.
 const GROUP_LAG_MAX: i64 = 10_000;
 
 /// What to do if the quorum has no leader.
@@ -114,7 +114,7 @@ pub fn partitions(
 
 fn leaderless(cluster: &ClusterFacts) -> Finding {
     let evidence = partitions(cluster, |_, partition| partition.leader < 0);
-    let advice = "They can neither be written nor read. Bring back the brokers or disks that hold them; `flowstone topics describe` names the brokers.";
+    let advice = "They can neither be written nor read. Bring back the brokers or disks that hold them; `flowstone topics describe --under-replicated` names the brokers.";
     judge("leaders", State::Wrong, &evidence, "each partition has one", advice)
 }
 
@@ -136,7 +136,7 @@ fn refusing(cluster: &ClusterFacts) -> Finding {
 fn lagging_replicas(cluster: &ClusterFacts) -> Finding {
     let evidence =
         partitions(cluster, |_, partition| partition.isr.len() < partition.replicas.len());
-    let advice = "Some of their replicas are not in sync: a broker is down or slow. `flowstone topics describe` shows which.";
+    let advice = "Some of their replicas are not in sync: a broker is down or slow. `flowstone topics describe --under-replicated` shows which.";
     judge("replicas", State::Warning, &evidence, "all are in sync", advice)
 }
 
@@ -150,8 +150,10 @@ fn offline(cluster: &ClusterFacts) -> Finding {
 }
 
 fn groups(cluster: &ClusterFacts) -> Finding {
-    let mut behind: Vec<_> =
-        cluster.groups.iter().filter(|group| group.lag > GROUP_LAG_MAX).collect();
+    let is_behind = |group: &&super::Group| {
+        group.lag > if group.members == Some(0) { 0 } else { GROUP_LAG_MAX }
+    };
+    let mut behind: Vec<_> = cluster.groups.iter().filter(is_behind).collect();
     behind.sort_by_key(|group| std::cmp::Reverse(group.lag));
     let text = |group: &&super::Group| match group.members {
         None => format!("{}: {} records behind", group.name, group.lag),

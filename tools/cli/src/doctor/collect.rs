@@ -10,12 +10,7 @@ use std::time::{Duration, Instant};
 
 use flowstone_config::{Config, File, Source};
 use flowstone_types::AclPermission;
-use flowstone_wire::messages::describe_configs_request::DescribeConfigsResource;
-use flowstone_wire::messages::describe_configs_response::DescribeConfigsResult;
-use flowstone_wire::messages::{
-    DescribeClusterRequest, DescribeConfigsRequest, DescribeLogDirsRequest, ListGroupsRequest,
-};
-use flowstone_wire::string;
+use flowstone_wire::messages::{DescribeClusterRequest, DescribeLogDirsRequest, ListGroupsRequest};
 
 use super::{
     Broker, Certificate, ClusterFacts, Disk, Facts, FileProblem, Grant, Group, Instead, LogDir,
@@ -23,7 +18,7 @@ use super::{
 };
 use crate::BOOTSTRAP;
 use crate::client::{Cluster, Security};
-use crate::commands::configs::ResourceKind;
+use crate::commands::configs::{self, ResourceKind};
 use crate::commands::format::examine;
 use crate::commands::groups::members_and_lag;
 use crate::commands::produce::now_ms;
@@ -36,8 +31,6 @@ use crate::outside::OUTSIDE;
 const ANSWER_TIME_MAX: Duration = Duration::from_secs(3);
 /// How long to look at consumer groups, of which there may be thousands.
 const GROUPS_TIME_MAX: Duration = Duration::from_secs(15);
-/// Topics whose configs are asked for at once.
-const TOPICS_AT_ONCE: usize = 1_000;
 /// The keys of topics that the rules look at.
 const TOPIC_KEYS: [&str; 7] = [
     "cleanup.policy",
@@ -81,7 +74,7 @@ pub fn collect(sources: &Sources) -> Facts {
     let (address, cluster, instead) = match target {
         Target::Broker(address) => {
             let cluster = Cluster::connect(&address, timeout, sources.security.clone());
-            let cluster = cluster.and_then(|mut cluster| ask(&mut cluster));
+            let cluster = cluster.and_then(|mut cluster| ask(&mut cluster, GROUPS_TIME_MAX));
             (address, cluster.map_err(|failure| reason(&failure)), None)
         }
         Target::Controller(address) => {
@@ -234,15 +227,14 @@ pub fn ask_availability(cluster: &mut Cluster) -> Result<ClusterFacts, Failure> 
     Ok(facts)
 }
 
-/// The same, and the brokers' configs, their log directories, the ACLs and the groups.
-fn ask(cluster: &mut Cluster) -> Result<ClusterFacts, Failure> {
+/// The same, and the brokers' configs, their log directories, the ACLs, and as many groups as `groups_time` allows.
+pub fn ask(cluster: &mut Cluster, groups_time: Duration) -> Result<ClusterFacts, Failure> {
     let mut facts = ask_availability(cluster)?;
     let mut unanswered = std::mem::take(&mut facts.unanswered);
     let mut note = |what: &str, failure: &Failure| {
         unanswered.push(format!("{what}: {}", reason(failure)));
     };
-    for broker in facts.brokers.iter_mut().filter(|broker| broker.reached.is_ok() && !broker.fenced)
-    {
+    for broker in facts.brokers.iter_mut().filter(|broker| broker.serves()) {
         match settings(cluster, broker.id) {
             Ok(settings) => broker.settings = settings,
             Err(failure) => note(&format!("configs of broker {}", broker.id), &failure),
@@ -258,12 +250,13 @@ fn ask(cluster: &mut Cluster) -> Result<ClusterFacts, Failure> {
             Err(failure) => note("ACLs", &failure),
         }
     }
-    facts.groups = groups(cluster, &mut note);
+    facts.groups = groups(cluster, &facts.serving(), groups_time, &mut note);
     facts.unanswered = unanswered;
     Ok(facts)
 }
 
-fn brokers(cluster: &mut Cluster) -> Result<Vec<Broker>, Failure> {
+/// All brokers, and whether each answers. The cluster's metadata must be fresh.
+pub fn brokers(cluster: &mut Cluster) -> Result<Vec<Broker>, Failure> {
     let mut brokers: Vec<Broker> = cluster
         .brokers
         .values()
@@ -318,34 +311,9 @@ fn grants(cluster: &mut Cluster) -> Result<Vec<Grant>, Failure> {
         .collect())
 }
 
-fn configs(
-    cluster: &mut Cluster,
-    broker: Option<i32>,
-    resources: Vec<DescribeConfigsResource>,
-) -> Result<Vec<DescribeConfigsResult>, Failure> {
-    let build = |_| DescribeConfigsRequest::default().with_resources(resources);
-    let response = match broker {
-        Some(broker) => cluster.call(broker, build)?,
-        None => cluster.call_any(build)?,
-    };
-    for result in &response.results {
-        let what = || format!("configs of {}", &*result.resource_name);
-        check(what, result.error_code, result.error_message.as_deref())?;
-    }
-    Ok(response.results)
-}
-
-fn resource(kind: ResourceKind, name: &str) -> DescribeConfigsResource {
-    DescribeConfigsResource::default()
-        .with_resource_type(kind as i8)
-        .with_resource_name(string(name))
-        .with_configuration_keys(None)
-}
-
 fn settings(cluster: &mut Cluster, broker: i32) -> Result<BTreeMap<String, Setting>, Failure> {
-    let wanted = resource(ResourceKind::Broker, &broker.to_string());
-    let results = configs(cluster, Some(broker), vec![wanted])?;
-    let all = results.into_iter().flat_map(|result| result.configs).map(|config| {
+    let all = configs::describe(cluster, ResourceKind::Broker, &broker.to_string(), None, false)?;
+    let all = all.into_iter().map(|config| {
         let value = config.value.filter(|_| !config.is_sensitive).map(|value| value.to_string());
         (config.name.to_string(), Setting { value, source: config.config_source })
     });
@@ -353,22 +321,10 @@ fn settings(cluster: &mut Cluster, broker: i32) -> Result<BTreeMap<String, Setti
 }
 
 fn topic_settings(cluster: &mut Cluster, topics: &mut [Topic]) -> Result<(), Failure> {
-    for some in topics.chunks_mut(TOPICS_AT_ONCE) {
-        let wanted = some.iter().map(|topic| {
-            let keys = TOPIC_KEYS.map(string).to_vec();
-            resource(ResourceKind::Topic, &topic.name).with_configuration_keys(Some(keys))
-        });
-        let results = configs(cluster, None, wanted.collect())?;
-        for result in results {
-            let Some(topic) = some.iter_mut().find(|topic| topic.name == *result.resource_name)
-            else {
-                continue;
-            };
-            let values = result.configs.into_iter();
-            topic.settings = values
-                .filter_map(|config| Some((config.name.to_string(), config.value?.to_string())))
-                .collect();
-        }
+    let names: Vec<String> = topics.iter().map(|topic| topic.name.clone()).collect();
+    let mut all = configs::of_topics(cluster, &names, &TOPIC_KEYS)?;
+    for topic in topics {
+        topic.settings = all.remove(&topic.name).unwrap_or_default();
     }
     Ok(())
 }
@@ -391,11 +347,15 @@ fn disks(cluster: &mut Cluster, broker: i32) -> Result<Vec<Disk>, Failure> {
 }
 
 /// Looks at as many groups as there is time for; notes what was left out.
-fn groups(cluster: &mut Cluster, note: &mut impl FnMut(&str, &Failure)) -> Vec<Group> {
-    let until = Instant::now() + GROUPS_TIME_MAX;
-    let brokers: Vec<i32> = cluster.brokers.keys().copied().collect();
+fn groups(
+    cluster: &mut Cluster,
+    brokers: &[i32],
+    time: Duration,
+    note: &mut impl FnMut(&str, &Failure),
+) -> Vec<Group> {
+    let until = Instant::now() + time;
     let mut groups = Vec::new();
-    for broker in brokers {
+    for &broker in brokers {
         let listed = cluster.call(broker, |_| ListGroupsRequest::default()).and_then(|response| {
             check(|| format!("broker {broker}"), response.error_code, None)?;
             Ok(response.groups)
@@ -415,9 +375,10 @@ fn groups(cluster: &mut Cluster, note: &mut impl FnMut(&str, &Failure)) -> Vec<G
             let name = group.group_id.to_string();
             match members_and_lag(cluster, &name) {
                 Ok((members, lag)) => {
-                    // Only members of the classic protocol are described.
-                    let members =
-                        (!group.group_type.eq_ignore_ascii_case("consumer")).then_some(members);
+                    let is_described = !["share", "streams"]
+                        .iter()
+                        .any(|it| group.group_type.eq_ignore_ascii_case(it));
+                    let members = is_described.then_some(members);
                     groups.push(Group { name, members, lag });
                 }
                 Err(failure) => note(&format!("consumer group {name}"), &failure),

@@ -21,7 +21,7 @@ pub fn can_stop(cluster: &ClusterFacts, node: i32) -> Option<Vec<Finding>> {
         return None;
     }
     // The ISR keeps a broker that has just failed until its session expires.
-    let running = cluster.brokers.iter().filter(|it| !it.fenced && it.reached.is_ok());
+    let running = cluster.brokers.iter().filter(|it| it.serves());
     let others: BTreeSet<i32> = running.map(|it| it.id).filter(|id| *id != node).collect();
     let left = |partition: &Partition| {
         let left = partition.isr.iter().filter(|id| others.contains(*id)).count();

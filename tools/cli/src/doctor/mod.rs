@@ -19,7 +19,7 @@ mod security;
 mod target;
 
 pub use bundle::write as write_bundle;
-pub use collect::{Sources, ask_availability, collect};
+pub use collect::{Sources, ask, ask_availability, brokers, collect};
 pub use health::{can_stop, health};
 
 use std::collections::BTreeMap;
@@ -143,6 +143,13 @@ pub struct ClusterFacts {
     pub unanswered: Vec<String>,
 }
 
+impl ClusterFacts {
+    /// The node ids of the brokers that serve.
+    pub fn serving(&self) -> Vec<i32> {
+        self.brokers.iter().filter(|it| it.serves()).map(|it| it.id).collect()
+    }
+}
+
 /// One broker.
 #[derive(Clone, Debug)]
 pub struct Broker {
@@ -161,8 +168,13 @@ pub struct Broker {
 }
 
 impl Broker {
+    /// Whether it is unfenced and answers.
+    pub const fn serves(&self) -> bool {
+        !self.fenced && self.reached.is_ok()
+    }
+
     /// The value of a key; empty where it is not known.
-    fn setting(&self, key: &str) -> &str {
+    pub fn setting(&self, key: &str) -> &str {
         self.settings.get(key).and_then(|setting| setting.value.as_deref()).unwrap_or_default()
     }
 }
@@ -273,6 +285,11 @@ pub fn diagnose(facts: &Facts) -> Vec<Finding> {
     by_urgency(findings)
 }
 
+/// The same for a cluster alone.
+pub fn diagnose_cluster(cluster: &ClusterFacts) -> Vec<Finding> {
+    by_urgency(cluster::check(cluster))
+}
+
 /// What to change before production. Points that are well are in it, too.
 pub fn review(facts: &Facts) -> Vec<Finding> {
     by_urgency(readiness::check(facts))
@@ -312,7 +329,7 @@ fn is_loopback(host: &str) -> bool {
 }
 
 /// `a, b, c and 7 more`: evidence that stays readable.
-fn some_of(all: &[String]) -> String {
+pub fn some_of(all: &[String]) -> String {
     const SHOWN: usize = 5;
     let shown = all.iter().take(SHOWN).map(String::as_str).collect::<Vec<_>>().join(", ");
     match all.len().saturating_sub(SHOWN) {

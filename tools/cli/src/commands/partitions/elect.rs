@@ -39,9 +39,9 @@ pub fn run(
 }
 
 /// The partitions without an election are taken out of `partitions`.
-fn elect(
+pub fn elect<T>(
     cluster: &mut Cluster,
-    partitions: &mut BTreeMap<Place, Partition>,
+    partitions: &mut BTreeMap<Place, T>,
     unclean: bool,
 ) -> Result<Vec<Failure>, Failure> {
     let topics = by_topic(partitions.keys().map(|place| (place, place.1))).into_iter();

@@ -36,7 +36,7 @@ A throttle stays until --wait has ended, or until `flowstone partitions unthrott
 was set before on these topics or on any broker.";
 
 /// How often `--wait` asks the controller.
-const POLL_EVERY: Duration = Duration::from_millis(500);
+const POLL_EVERY: Duration = Duration::from_millis(200);
 
 /// `flowstone partitions move`.
 #[derive(Args, Debug)]
@@ -71,11 +71,19 @@ pub struct Move {
 }
 
 /// The replicas of a partition before and after a move.
+#[derive(Clone)]
 pub struct Change {
     /// Before.
     pub old: Vec<i32>,
     /// After.
     pub new: Vec<i32>,
+}
+
+impl Change {
+    /// The brokers that get a replica.
+    pub fn added(&self) -> impl Iterator<Item = i32> {
+        self.new.iter().copied().filter(|id| !self.old.contains(id))
+    }
 }
 
 /// Moves, by partition.
@@ -85,8 +93,7 @@ impl Move {
     /// Does it.
     pub fn run(&self, common: &Common, cluster: &mut Cluster) -> anyhow::Result<()> {
         let mut changes = self.changes(cluster)?;
-        let topics: BTreeSet<String> = changes.keys().map(|(topic, _)| topic.clone()).collect();
-        let topics: Vec<String> = topics.into_iter().collect();
+        let topics = topics(&changes);
         let is_started = !self.dry_run && !changes.is_empty();
         let mut failures = Vec::new();
         if is_started {
@@ -102,11 +109,11 @@ impl Move {
         }
         report(common, self.dry_run, &table(&changes), ("Moves", "started"))?;
         if is_started && self.wait {
-            wait(cluster, |place| changes.contains_key(place))?;
+            wait(cluster, |place| changes.contains_key(place), tell)?;
             if self.throttle.is_some() {
                 throttle::remove(cluster, &topics, false)?;
             }
-            verify(cluster, &topics, &changes)?;
+            verify(cluster, &changes)?;
         }
         fail_with_last(failures)
     }
@@ -176,7 +183,7 @@ impl Move {
 /// `flowstone partitions moves`.
 pub fn list(common: &Common, cluster: &mut Cluster, waits: bool) -> anyhow::Result<()> {
     table(&in_progress(cluster)?).print(common.json)?;
-    if waits { Ok(wait(cluster, |_| true)?) } else { Ok(()) }
+    if waits { Ok(wait(cluster, |_| true, tell)?) } else { Ok(()) }
 }
 
 /// `flowstone partitions cancel`.
@@ -228,7 +235,7 @@ fn candidates(cluster: &mut Cluster) -> Result<BTreeMap<i32, Candidate>, Failure
 }
 
 /// Gives each partition its `target`; `None` cancels its move. Refused partitions are taken out of `changes`.
-fn alter(
+pub fn alter(
     cluster: &mut Cluster,
     changes: &mut Changes,
     target: fn(&Change) -> Option<&Vec<i32>>,
@@ -258,8 +265,22 @@ fn alter(
     Ok(failures)
 }
 
-/// Waits until none of the wanted partitions moves, and prints the progress.
-fn wait(cluster: &mut Cluster, is_wanted: impl Fn(&Place) -> bool) -> Result<(), Failure> {
+/// The topics of these moves.
+pub fn topics(changes: &Changes) -> Vec<String> {
+    let topics: BTreeSet<&String> = changes.keys().map(|(topic, _)| topic).collect();
+    topics.into_iter().cloned().collect()
+}
+
+fn tell(left: usize) {
+    eprintln!("Moves in progress: {left}");
+}
+
+/// Waits until none of the wanted partitions moves. Calls `progress` whenever their number changes.
+pub fn wait(
+    cluster: &mut Cluster,
+    is_wanted: impl Fn(&Place) -> bool,
+    progress: fn(usize),
+) -> Result<(), Failure> {
     let mut told = 0;
     loop {
         let moving = until(cluster.timeout, || in_progress(cluster))?;
@@ -268,21 +289,22 @@ fn wait(cluster: &mut Cluster, is_wanted: impl Fn(&Place) -> bool) -> Result<(),
             return Ok(());
         }
         if std::mem::replace(&mut told, left) != left {
-            eprintln!("Moves in progress: {left}");
+            progress(left);
         }
         thread::sleep(POLL_EVERY);
     }
 }
 
 /// A move also ends when it is cancelled. The broker's metadata may be a moment behind that of the controller.
-fn verify(cluster: &mut Cluster, topics: &[String], changes: &Changes) -> anyhow::Result<()> {
+/// A partition whose topic was deleted meanwhile needs no move.
+pub fn verify(cluster: &mut Cluster, changes: &Changes) -> anyhow::Result<()> {
     let mut other = None;
     let seen = until(cluster.timeout, || {
         other = None;
-        cluster.refresh(Some(topics))?;
+        cluster.refresh(None)?;
         other = changes.iter().find(|((topic, index), change)| {
             let partition = cluster.topics().get(topic).and_then(|it| it.partition(*index).ok());
-            partition.is_none_or(|partition| partition.replicas != change.new)
+            partition.is_some_and(|partition| partition.replicas != change.new)
         });
         // `until` repeats after this code.
         check(
@@ -297,7 +319,8 @@ fn verify(cluster: &mut Cluster, topics: &[String], changes: &Changes) -> anyhow
     Ok(seen?)
 }
 
-fn table(changes: &Changes) -> Table {
+/// The moves as rows.
+pub fn table(changes: &Changes) -> Table {
     let mut table = Table::new(&["topic", "partition", "replicas", "new_replicas"]);
     for ((topic, index), Change { old, new }) in changes {
         table.push([json!(topic), json!(index), json!(old), json!(new)]);

@@ -25,9 +25,8 @@ pub fn set(cluster: &mut Cluster, changes: &Changes, rate: u64) -> Result<(), Fa
     for (topic, moves) in by_topic(changes.iter().map(|(place, it)| (place, (place.1, it)))) {
         let (mut sending, mut receiving) = (BTreeSet::new(), BTreeSet::new());
         for (index, change) in moves {
-            let added = change.new.iter().filter(|id| !change.old.contains(id));
             sending.extend(change.old.iter().map(|id| format!("{index}:{id}")));
-            receiving.extend(added.map(|id| format!("{index}:{id}")));
+            receiving.extend(change.added().map(|id| format!("{index}:{id}")));
         }
         let before: BTreeMap<_, _> =
             configs::set_values(cluster, ResourceKind::Topic, topic)?.into_iter().collect();
@@ -56,6 +55,18 @@ pub fn run(
     dry_run: bool,
 ) -> anyhow::Result<()> {
     report(common, dry_run, &remove(cluster, topics, dry_run)?, ("Keys", "deleted"))
+}
+
+/// Removes the throttles that moves have left. A topic whose replicas are all throttled (`*`) stays so.
+pub fn remove_unused(cluster: &mut Cluster) -> Result<(), Failure> {
+    cluster.refresh(None)?;
+    let names: Vec<String> = cluster.topics().keys().cloned().collect();
+    let mut throttled = configs::of_topics(cluster, &names, &REPLICAS)?;
+    throttled.retain(|_, set| set.values().any(|list| !["", "*"].contains(&list.trim())));
+    if !throttled.is_empty() {
+        remove(cluster, &throttled.into_keys().collect::<Vec<_>>(), false)?;
+    }
+    Ok(())
 }
 
 /// Removes the throttle of these topics, as far as no move needs it. Returns the deleted keys.

@@ -1,0 +1,167 @@
+//! `flowstone cluster balance`.
+
+use std::collections::BTreeMap;
+use std::thread;
+use std::time::{Duration, Instant};
+
+use anyhow::bail;
+use clap::Args;
+use flowstone_balance::Tolerance;
+use serde_json::json;
+
+use super::mover::Mover;
+use super::state::{Plan, State};
+use crate::client::Cluster;
+use crate::commands::partitions::{Place, moves, throttle};
+use crate::failure::Failure;
+use crate::{Common, doctor, finding, survey, units};
+
+const EXAMPLES: &str = "\
+Examples:
+  flowstone cluster balance --dry-run
+  flowstone cluster balance --throttle 200MB
+  flowstone cluster balance --continuous
+
+Balances bytes on disk, then traffic, then the numbers of replicas and of leaders. Replicas of a partition go to
+different racks. Cordoned brokers are left out. After an interruption, repeat the command.";
+
+/// A difference in traffic below this rate is not worth a move.
+const TRAFFIC_SLACK: u64 = 1_000_000;
+/// With `--continuous`, neither is a difference of fewer bytes: the deletion of one segment makes as much.
+const CONTINUOUS_BYTES_SLACK: u64 = 1 << 30;
+
+/// `flowstone cluster balance`.
+#[derive(Args, Debug)]
+#[command(after_help = EXAMPLES)]
+pub struct Balance {
+    /// How far a broker may be from its even share
+    #[arg(long, value_name = "PERCENT", default_value = "10", value_parser = clap::value_parser!(u8).range(1..=100))]
+    tolerance: u8,
+    /// How long the traffic is measured before each plan [default: 5s, or 5m with --continuous]
+    #[arg(long, value_name = "TIME", value_parser = units::duration)]
+    measure: Option<Duration>,
+    /// Keep running, and balance whenever a broker is outside the tolerance in two measurements in a row
+    #[arg(long, conflicts_with = "dry_run")]
+    continuous: bool,
+    #[command(flatten)]
+    mover: Mover,
+    /// Show the plan, and change nothing
+    #[arg(long)]
+    dry_run: bool,
+}
+
+impl Balance {
+    /// Does it.
+    pub fn run(&self, common: &Common) -> anyhow::Result<()> {
+        let cluster = &mut common.connect()?;
+        if self.continuous {
+            return self.keep_balanced(common, cluster);
+        }
+        if !self.dry_run {
+            self.mover.resume(cluster)?;
+        }
+        let state = measured(cluster, self.measure.unwrap_or(Duration::from_secs(5)))?;
+        if let Some(trouble) = trouble(&state) {
+            bail!("the cluster is not healthy, so nothing is moved. {trouble}");
+        }
+        let plan = plan(&state, self.tolerance(0));
+        plan.print(common, self.dry_run, json!({}))?;
+        if self.dry_run { Ok(()) } else { self.mover.carry_out(cluster, &plan) }
+    }
+
+    fn tolerance(&self, bytes: u64) -> Tolerance {
+        Tolerance { share: f64::from(self.tolerance) / 100.0, bytes, traffic: TRAFFIC_SLACK }
+    }
+
+    /// Ends only with a failure that does not pass, such as a missing ACL.
+    fn keep_balanced(&self, common: &Common, cluster: &mut Cluster) -> anyhow::Result<()> {
+        let every = self.measure.unwrap_or(Duration::from_mins(5)).max(Duration::from_secs(1));
+        let (mut was_uneven, mut told) = (false, String::new());
+        loop {
+            let status = self.round(common, cluster, every, &mut was_uneven).or_else(|error| {
+                if error.downcast_ref::<Failure>().is_some_and(|failure| !failure.may_pass()) {
+                    return Err(error);
+                }
+                thread::sleep(every);
+                Ok(format!("Waiting: {error:#}"))
+            })?;
+            if status != told {
+                eprintln!("{status}");
+                told = status;
+            }
+        }
+    }
+
+    /// Measures, and balances if that is needed. Returns what it has found.
+    fn round(
+        &self,
+        common: &Common,
+        cluster: &mut Cluster,
+        every: Duration,
+        is_uneven: &mut bool,
+    ) -> anyhow::Result<String> {
+        let was_uneven = std::mem::take(is_uneven);
+        let state = measured(cluster, every)?;
+        if let Some(trouble) = trouble(&state) {
+            return Ok(format!("Waiting until the cluster is healthy. {trouble}"));
+        }
+        if !moves::in_progress(cluster)?.is_empty() {
+            return Ok("Waiting for the moves that are in progress.".to_owned());
+        }
+        throttle::remove_unused(cluster)?;
+        let tolerance = self.tolerance(CONTINUOUS_BYTES_SLACK);
+        if plan(&state, tolerance).changes.is_empty() {
+            return Ok("The cluster is balanced.".to_owned());
+        }
+        if !was_uneven {
+            *is_uneven = true;
+            return Ok("The cluster is uneven. Measuring again.".to_owned());
+        }
+        // With half of the tolerance, a small change afterwards starts no further moves.
+        let Tolerance { share, bytes, traffic } = tolerance;
+        let plan =
+            plan(&state, Tolerance { share: share / 2.0, bytes: bytes / 2, traffic: traffic / 2 });
+        plan.print(common, false, json!({}))?;
+        self.mover.carry_out(cluster, &plan)?;
+        Ok("The plan is complete.".to_owned())
+    }
+}
+
+fn plan(state: &State, tolerance: Tolerance) -> Plan {
+    let mut planner = state.planner();
+    planner.separate_racks();
+    planner.balance_replicas(tolerance);
+    planner.balance_leaders(tolerance.share);
+    state.plan(&planner)
+}
+
+/// The first check of `cluster health` that fails.
+fn trouble(state: &State) -> Option<String> {
+    let bad =
+        doctor::health(&state.facts).into_iter().find(|it| it.state != finding::State::Good)?;
+    Some(format!("{}: {}", bad.check, bad.found))
+}
+
+/// The state after `time`, with the traffic meanwhile: the new records of a partition times their average size.
+fn measured(cluster: &mut Cluster, time: Duration) -> Result<State, Failure> {
+    let offsets = |cluster: &mut Cluster, at| -> BTreeMap<Place, i64> {
+        let brokers: Vec<i32> = cluster.brokers.keys().copied().collect();
+        survey::offsets(cluster, &brokers, |_| true, at)
+    };
+    cluster.refresh(None)?;
+    let (began, before) = (Instant::now(), offsets(cluster, survey::END));
+    thread::sleep(time);
+    // A broker closes connections that are idle for long. The next call then opens another.
+    let mut state = crate::client::until(cluster.timeout, || State::read(cluster))?;
+    let (seconds, ends) = (began.elapsed().as_secs_f64(), offsets(cluster, survey::END));
+    let starts = offsets(cluster, survey::START);
+    for (place, partition) in state.places.iter().zip(&mut state.partitions) {
+        if let [Some(start), Some(before), Some(end)] =
+            [&starts, &before, &ends].map(|it| it.get(place))
+        {
+            let record_bytes = partition.bytes as f64 / (end - start).max(1) as f64;
+            partition.traffic = ((end - before) as f64 * record_bytes / seconds) as u64;
+        }
+    }
+    Ok(state)
+}

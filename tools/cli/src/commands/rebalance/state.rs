@@ -1,0 +1,155 @@
+//! The cluster as the planner needs it, and a plan as the operator sees it.
+
+use std::collections::BTreeMap;
+
+use flowstone_balance::{Broker, Load, Partition, Planner};
+use serde_json::{Value, json};
+
+use crate::Common;
+use crate::client::Cluster;
+use crate::commands::configs::{self, ResourceKind};
+use crate::commands::partitions::Place;
+use crate::commands::partitions::moves::{self, Change, Changes};
+use crate::doctor::{self, ClusterFacts};
+use crate::failure::Failure;
+use crate::output::{Table, bytes_text, print_json, say};
+use crate::survey;
+
+/// The key that keeps new replicas off a broker (KIP-1066).
+pub const CORDONED: &str = "cordoned.log.dirs";
+
+/// Brokers and partitions, with their sizes.
+pub struct State {
+    /// What the brokers said of themselves, the quorum and the topics.
+    pub facts: ClusterFacts,
+    brokers: Vec<Broker>,
+    /// The name of each of `partitions`.
+    pub places: Vec<Place>,
+    /// All partitions that the principal may describe.
+    pub partitions: Vec<Partition>,
+}
+
+/// What is to change.
+pub struct Plan {
+    /// The new replicas.
+    pub changes: Changes,
+    /// The bytes that each change copies.
+    pub bytes: BTreeMap<Place, u64>,
+    /// The load of each broker, before and after.
+    loads: BTreeMap<i32, [Load; 2]>,
+}
+
+impl State {
+    /// Asks the brokers. The traffic is left at 0.
+    pub fn read(cluster: &mut Cluster) -> Result<Self, Failure> {
+        let facts = doctor::ask_availability(cluster)?;
+        let (mut brokers, mut all_stored) = (Vec::new(), Vec::new());
+        for it in &facts.brokers {
+            let mut broker =
+                Broker { id: it.id, rack: it.rack.clone(), disk_bytes: 0, is_active: false };
+            if it.serves() {
+                let stored = survey::stored(cluster, it.id)?;
+                broker.disk_bytes = stored.disk_bytes;
+                broker.is_active = !is_cordoned(cluster, it.id, &stored.dirs)?;
+                all_stored.push(stored);
+            }
+            brokers.push(broker);
+        }
+        let (sizes, mut moving) = (survey::sizes(&all_stored), moves::in_progress(cluster)?);
+        let (mut places, mut partitions) = (Vec::new(), Vec::new());
+        for topic in &facts.topics {
+            for it in &topic.partitions {
+                let place = (topic.name.clone(), it.index);
+                let replicas =
+                    moving.remove(&place).map_or_else(|| it.replicas.clone(), |it| it.new);
+                let bytes = sizes.get(&place).copied().unwrap_or(0);
+                partitions.push(Partition { replicas, bytes, traffic: 0 });
+                places.push(place);
+            }
+        }
+        Ok(Self { facts, brokers, places, partitions })
+    }
+
+    /// Plans as if the broker had no cordon.
+    pub fn activate(&mut self, id: i32, serves: bool) {
+        self.brokers.iter_mut().filter(|it| it.id == id).for_each(|it| it.is_active = serves);
+    }
+
+    /// A planner that starts here. A move in progress counts as done.
+    pub fn planner(&self) -> Planner<'_> {
+        Planner::new(&self.brokers, &self.partitions)
+    }
+
+    /// What the planner has changed.
+    pub fn plan(&self, planner: &Planner<'_>) -> Plan {
+        let (mut changes, mut bytes) = (Changes::new(), BTreeMap::new());
+        for (at, new) in planner.changes() {
+            let (place, partition) = (&self.places[at], &self.partitions[at]);
+            let change = Change { old: partition.replicas.clone(), new };
+            bytes.insert(place.clone(), change.added().count() as u64 * partition.bytes);
+            changes.insert(place.clone(), change);
+        }
+        let loads = self.planner().loads().into_iter().zip(planner.loads().into_values());
+        let loads = loads.map(|((id, before), after)| (id, [before, after])).collect();
+        Plan { changes, bytes, loads }
+    }
+}
+
+/// Whether all of these directories of the broker are cordoned.
+fn is_cordoned(cluster: &mut Cluster, broker: i32, dirs: &[String]) -> Result<bool, Failure> {
+    let (name, keys) = (broker.to_string(), [CORDONED.to_owned()]);
+    let set = configs::describe(cluster, ResourceKind::Broker, &name, Some(&keys), false)?;
+    let lists = set.iter().filter_map(|config| config.value.as_deref());
+    let cordoned: Vec<&str> = lists.flat_map(|list| list.split(',')).map(str::trim).collect();
+    Ok(cordoned.contains(&"*") || dirs.iter().all(|dir| cordoned.contains(&&**dir)))
+}
+
+impl Plan {
+    /// Each broker before and after. For people, one column has both.
+    pub fn brokers(&self, json: bool) -> Table {
+        let mut table = Table::new(&["broker", "bytes", "traffic", "replicas", "leaders"]);
+        for (id, [before, after]) in &self.loads {
+            let both = |of: fn(&Load) -> u64, text: fn(u64) -> String| match [before, after].map(of)
+            {
+                [before, after] if json => json!({ "before": before, "after": after }),
+                [before, after] if before == after => json!(text(before)),
+                [before, after] => json!(format!("{} -> {}", text(before), text(after))),
+            };
+            table.push([
+                json!(id),
+                both(|it| it.bytes, |bytes| bytes_text(bytes as f64)),
+                both(|it| it.traffic, |bytes| bytes_text(bytes as f64) + "/s"),
+                both(|it| it.replicas, |count| count.to_string()),
+                both(|it| it.leaders, |count| count.to_string()),
+            ]);
+        }
+        table
+    }
+
+    /// One sentence with its totals.
+    pub fn summary(&self) -> String {
+        let copies: usize = self.changes.values().map(|change| change.added().count()).sum();
+        let bytes = bytes_text(self.bytes.values().sum::<u64>() as f64);
+        format!(
+            "Partitions that change: {}. Replicas that move: {copies}, with {bytes}.",
+            self.changes.len()
+        )
+    }
+
+    /// Prints it. `more` has further fields for `--json`. People get each change only in a dry run.
+    pub fn print(&self, common: &Common, dry_run: bool, mut more: Value) -> anyhow::Result<()> {
+        let changes = moves::table(&self.changes);
+        if common.json {
+            more["dry_run"] = json!(dry_run);
+            more["changes"] = changes.to_json();
+            more["bytes"] = json!(self.bytes.values().sum::<u64>());
+            more["brokers"] = self.brokers(true).to_json();
+            return Ok(print_json(&more)?);
+        }
+        if dry_run && changes.len() > 0 {
+            say(changes.to_text())?;
+        }
+        self.brokers(false).print(false)?;
+        Ok(say(self.summary())?)
+    }
+}

@@ -1,0 +1,143 @@
+//! The traffic of topics and partitions over time, from samples of their end offsets.
+
+use std::collections::{BTreeMap, HashMap, VecDeque};
+use std::sync::Mutex;
+use std::time::Duration;
+
+use flowstone_wire::Uuid;
+
+use crate::client::{Cluster, Topic};
+use crate::commands::partitions::Place;
+use crate::commands::produce::now_ms;
+use crate::survey;
+
+/// The time between two samples while nobody looks.
+pub const SAMPLE_EVERY: Duration = Duration::from_secs(10);
+/// Samples that are closer together would show single batches.
+pub const GAP_MIN: Duration = Duration::from_secs(2);
+/// The rates that are kept of a topic, and of a partition.
+const TOPIC_POINTS_MAX: usize = 360;
+const PARTITION_POINTS_MAX: usize = 30;
+/// A topic without a sample for this time is forgotten.
+const KEPT_MS: i64 = 3_600_000;
+
+/// Records a second, by the time in milliseconds since 1970.
+pub type Rates = Vec<(i64, f32)>;
+
+/// All users share it. A page takes from it only the topics that its user may describe.
+#[derive(Default)]
+pub struct History(Mutex<HashMap<(String, Uuid), Track>>);
+
+#[derive(Default)]
+struct Track {
+    sampled_ms: i64,
+    rates: VecDeque<(i64, f32)>,
+    partitions: BTreeMap<i32, PartitionTrack>,
+}
+
+struct PartitionTrack {
+    sampled_ms: i64,
+    end: i64,
+    rates: VecDeque<(i64, f32)>,
+}
+
+impl History {
+    /// Notes and returns the end offsets of the wanted topics.
+    pub fn sample(
+        &self,
+        cluster: &mut Cluster,
+        serving: &[i32],
+        is_wanted: impl Fn(&str) -> bool,
+    ) -> BTreeMap<Place, i64> {
+        let ends = survey::offsets(cluster, serving, &is_wanted, survey::END);
+        let (now, mut tracks) = (now_ms(), self.0.lock().expect("no panic"));
+        for topic in cluster.topics().values().filter(|topic| is_wanted(&topic.name)) {
+            let own = ends.range((topic.name.clone(), 0)..=(topic.name.clone(), i32::MAX));
+            tracks
+                .entry(key(topic))
+                .or_default()
+                .note(now, own.map(|(place, end)| (place.1, *end)));
+        }
+        tracks.retain(|_, track| now - track.sampled_ms < KEPT_MS);
+        ends
+    }
+
+    /// The sum of these topics.
+    pub fn of_topics<'a>(&self, topics: impl IntoIterator<Item = &'a Topic>) -> Rates {
+        let tracks = self.0.lock().expect("no panic");
+        let tracks: Vec<&Track> =
+            topics.into_iter().filter_map(|it| tracks.get(&key(it))).collect();
+        // The page of one topic adds samples that the other topics lack, so a rate holds until the next one.
+        let mut steps: BTreeMap<i64, f64> = BTreeMap::new();
+        for track in tracks {
+            let mut before = 0.0;
+            for (at, rate) in &track.rates {
+                *steps.entry(*at).or_default() += f64::from(*rate) - before;
+                before = f64::from(*rate);
+            }
+        }
+        let sums = steps.into_iter().scan(0.0, |sum, (at, step)| {
+            *sum += step;
+            Some((at, sum.max(0.0) as f32))
+        });
+        sums.collect()
+    }
+
+    /// One partition.
+    pub fn of_partition(&self, topic: &Topic, index: i32) -> Rates {
+        let tracks = self.0.lock().expect("no panic");
+        let track = tracks.get(&key(topic)).and_then(|track| track.partitions.get(&index));
+        track.map(|track| track.rates.iter().copied().collect()).unwrap_or_default()
+    }
+}
+
+/// A topic that is created again has another id.
+fn key(topic: &Topic) -> (String, Uuid) {
+    (topic.name.clone(), topic.id)
+}
+
+impl Track {
+    fn note(&mut self, now: i64, ends: impl Iterator<Item = (i32, i64)>) {
+        if now - self.sampled_ms < GAP_MIN.as_millis() as i64 {
+            return;
+        }
+        let mut sum = 0.0;
+        for (index, end) in ends {
+            let first = PartitionTrack { sampled_ms: now, end, rates: VecDeque::new() };
+            let track = self.partitions.entry(index).or_insert(first);
+            if track.sampled_ms < now {
+                let rate =
+                    (end - track.end).max(0) as f32 * 1000.0 / (now - track.sampled_ms) as f32;
+                push(&mut track.rates, (now, rate), PARTITION_POINTS_MAX);
+                (track.sampled_ms, track.end, sum) = (now, end, sum + rate);
+            }
+        }
+        if std::mem::replace(&mut self.sampled_ms, now) > 0 {
+            push(&mut self.rates, (now, sum), TOPIC_POINTS_MAX);
+        }
+    }
+}
+
+fn push(rates: &mut VecDeque<(i64, f32)>, point: (i64, f32), points_max: usize) {
+    if rates.len() == points_max {
+        rates.pop_front();
+    }
+    rates.push_back(point);
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_partition_without_a_leader_makes_no_peak_when_it_returns() {
+        let mut track = Track::default();
+        track.note(10_000, [(0, 500), (1, 700)].into_iter());
+        track.note(10_500, [(0, 900), (1, 900)].into_iter());
+        track.note(20_000, [(0, 600)].into_iter());
+        track.note(30_000, [(0, 600), (1, 900)].into_iter());
+        assert_eq!(track.rates, [(20_000, 10.0), (30_000, 10.0)]);
+        (4..500).for_each(|at| track.note(at * 10_000, [(0, 600)].into_iter()));
+        assert_eq!((track.rates.len(), track.partitions[&0].rates.len()), (360, 30));
+    }
+}

@@ -1,0 +1,157 @@
+//! `flowstone console`: a web page for the first look at an incident.
+//!
+//! Each page is made by an ordinary Kafka client, which only reads. `access` decides who that client is. The pages have
+//! no script, and load nothing from other hosts.
+
+mod access;
+mod history;
+mod http;
+mod pages;
+
+use std::net::{SocketAddr, TcpListener, ToSocketAddrs};
+use std::path::PathBuf;
+use std::sync::Mutex;
+use std::thread;
+use std::time::Duration;
+
+use anyhow::Context;
+use clap::Args;
+use flowstone_wire::ErrorCode;
+use serde_json::json;
+
+use crate::client::{Cluster, Security};
+use crate::failure::Failure;
+use crate::output::done;
+use crate::{Common, doctor};
+use access::Access;
+use history::History;
+use http::{Request, Response};
+
+const EXAMPLES: &str = "\
+Examples:
+  flowstone -b b4:9092 console
+  flowstone -b b4:9093 --command-config scram.properties console --listen 0.0.0.0:8443 --tls-config console.properties
+
+On a loopback address, the console prints its URL with a token, and uses the login of --command-config.
+Any other address needs --tls-config. Each user then gives their own SCRAM or PLAIN password to the browser.";
+
+/// Requests that are served at a time. Further connections wait.
+const CONNECTIONS_MAX: usize = 32;
+/// How long a broker may take to answer. A page must appear while brokers are paused, too.
+const ANSWER_TIME_MAX: Duration = Duration::from_secs(2);
+/// The pause after a failed accept, such as one at the limit of open files.
+const ACCEPT_RETRY: Duration = Duration::from_millis(100);
+
+/// `flowstone console`.
+#[derive(Args, Debug)]
+#[command(after_help = EXAMPLES)]
+pub struct Console {
+    /// The address of the web server. Port 0 takes a free port
+    #[arg(long, value_name = "HOST:PORT", default_value = "127.0.0.1:9645", value_parser = address)]
+    listen: SocketAddr,
+    /// File with the ssl.keystore.* keys of the web server. Users then log in with their own Kafka password
+    #[arg(long, value_name = "FILE")]
+    tls_config: Option<PathBuf>,
+}
+
+/// What all requests share.
+struct Site<'a> {
+    common: &'a Common,
+    access: Access,
+    history: History,
+    /// The brokers that served at the last look. The console goes on when its bootstrap broker is lost.
+    serving: Mutex<Vec<String>>,
+}
+
+impl Console {
+    /// Serves until the process is ended.
+    pub fn run(&self, common: &Common) -> anyhow::Result<()> {
+        let access = Access::new(self.listen, self.tls_config.as_deref(), common)?;
+        let listener = TcpListener::bind(self.listen).with_context(|| {
+            format!("cannot listen on {}; choose another address with --listen", self.listen)
+        })?;
+        let url = access.url(listener.local_addr()?);
+        done(common.json, &json!({ "url": url }), format_args!("The console is at {url}"))?;
+        let site = Site { common, access, history: History::default(), serving: Mutex::default() };
+        thread::scope(|scope| {
+            for _ in 0..CONNECTIONS_MAX {
+                scope.spawn(|| site.serve(&listener));
+            }
+            if site.access.has_own_login() {
+                site.sample();
+            }
+        });
+        Ok(())
+    }
+}
+
+impl Site<'_> {
+    fn serve(&self, listener: &TcpListener) {
+        // `Security` belongs to one thread. It is read at the thread's first page.
+        let mut security = None;
+        loop {
+            match listener.accept() {
+                Ok((stream, _)) => {
+                    http::exchange(&stream, self.access.tls(), |request| {
+                        self.respond(request, &mut security)
+                    });
+                }
+                Err(_) => thread::sleep(ACCEPT_RETRY),
+            }
+        }
+    }
+
+    fn respond(&self, request: &Request, kept: &mut Option<Security>) -> Response {
+        let page = match self.access.admit(request) {
+            Ok(page) => page,
+            Err(refusal) => return refusal,
+        };
+        if page == "style.css" {
+            return pages::style();
+        }
+        let security = self.access.security(self.common, request, kept);
+        match security.and_then(|security| self.connect(security)) {
+            Err(failure)
+                if failure.is(ErrorCode::SaslAuthenticationFailed)
+                    && !self.access.has_own_login() =>
+            {
+                Response::unauthorized()
+            }
+            connected => pages::respond(page, request, connected, &self.history),
+        }
+    }
+
+    /// A new client, and the node ids of the brokers that serve.
+    fn connect(&self, security: Security) -> Result<(Cluster, Vec<i32>), Failure> {
+        let mut addresses = self.serving.lock().expect("no panic").clone();
+        addresses.push(self.common.bootstrap().to_owned());
+        let timeout = self.common.timeout.min(ANSWER_TIME_MAX);
+        let mut cluster = Cluster::connect(&addresses.join(","), timeout, security)?;
+        cluster.refresh(None)?;
+        let brokers = doctor::brokers(&mut cluster)?;
+        let serving = brokers.into_iter().filter(doctor::Broker::serves);
+        let (ids, addresses) = serving.map(|it| (it.id, it.address)).unzip();
+        *self.serving.lock().expect("no panic") = addresses;
+        Ok((cluster, ids))
+    }
+
+    /// Keeps the history of the traffic, also while nobody looks. A failure leaves a gap, and the next page shows it.
+    fn sample(&self) {
+        let Ok(security) = self.common.security() else { return };
+        for pause in
+            std::iter::once(history::GAP_MIN).chain(std::iter::repeat(history::SAMPLE_EVERY))
+        {
+            if let Ok((mut cluster, serving)) = self.connect(security.clone()) {
+                self.history.sample(&mut cluster, &serving, |_| true);
+            }
+            thread::sleep(pause);
+        }
+    }
+}
+
+fn address(text: &str) -> Result<SocketAddr, String> {
+    let first = text.to_socket_addrs().ok().and_then(|mut all| all.next());
+    first.ok_or_else(|| {
+        "expected an address of this host with a port, such as 127.0.0.1:9645".to_owned()
+    })
+}

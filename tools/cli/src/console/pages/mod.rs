@@ -1,0 +1,108 @@
+//! The pages. maud escapes every value, so names and records stay text.
+
+mod chart;
+mod groups;
+mod overview;
+mod parts;
+mod records;
+mod topics;
+
+use maud::{DOCTYPE, Markup, html};
+
+use super::history::History;
+use super::http::{Request, Response};
+use crate::client::{Cluster, Topic};
+use crate::commands::produce::now_ms;
+use crate::failure::{Failure, check};
+use crate::output::time_text;
+
+/// The overview loads itself again after so many seconds.
+const REFRESH_SECONDS: u32 = 15;
+
+/// What a page is made from.
+struct View<'a> {
+    /// The user's client. It has the metadata of all topics that the user may describe.
+    cluster: Cluster,
+    /// The brokers that answer. The others are not asked again.
+    serving: Vec<i32>,
+    history: &'a History,
+    request: &'a Request,
+}
+
+impl<'a> View<'a> {
+    /// A value of the query, or the empty text.
+    fn asked(&self, key: &str) -> &'a str {
+        self.request.query.get(key).map_or("", String::as_str)
+    }
+
+    fn topic(&self, name: &str) -> Result<Topic, Failure> {
+        let found = self.cluster.topics().get(name).cloned();
+        let code = flowstone_wire::ErrorCode::UnknownTopicOrPartition as i16;
+        found.ok_or_else(|| {
+            check(|| format!("topic {name}"), code, None).expect_err("an error code")
+        })
+    }
+}
+
+/// The style sheet.
+pub fn style() -> Response {
+    Response { status: "200 OK", kind: "text/css", body: include_str!("style.css").to_owned() }
+}
+
+/// The page with this name. A failure is a page too.
+pub fn respond(
+    name: &str,
+    request: &Request,
+    connected: Result<(Cluster, Vec<i32>), Failure>,
+    history: &History,
+) -> Response {
+    type Page = fn(&mut View<'_>) -> Result<Markup, Failure>;
+    let (section, page): (&str, Page) = match name {
+        "" => ("Overview", overview::page),
+        "topics" => ("Topics", topics::list),
+        "topic" => ("Topics", topics::one),
+        "records" => ("Topics", records::page),
+        "groups" => ("Groups", groups::list),
+        "group" => ("Groups", groups::one),
+        _ => return Response::text("404 Not Found", "There is no such page."),
+    };
+    let id = connected.as_ref().ok().and_then(|(cluster, _)| cluster.id.clone());
+    let made = connected
+        .and_then(|(cluster, serving)| page(&mut View { cluster, serving, history, request }));
+    let status = match &made {
+        Ok(_) => "200 OK",
+        Err(Failure::Refused { .. } | Failure::Usage(_)) => "400 Bad Request",
+        Err(_) => "502 Bad Gateway",
+    };
+    let content = made.unwrap_or_else(|failure| parts::failure(&failure));
+    let time = time_text(now_ms()).unwrap_or_default();
+    let page = html! {
+        (DOCTYPE)
+        html lang="en" {
+            head {
+                meta charset="utf-8";
+                meta name="viewport" content="width=device-width, initial-scale=1";
+                @if name.is_empty() { meta http-equiv="refresh" content=(REFRESH_SECONDS); }
+                title { (section) " - Flowstone" }
+                link rel="icon" href="data:,";
+                link rel="stylesheet" href="style.css";
+            }
+            body {
+                header {
+                    b { "Flowstone" }
+                    nav {
+                        @for (title, link) in [("Overview", "./"), ("Topics", "topics"), ("Groups", "groups")] {
+                            a href=(link) aria-current=[(title == section).then_some("page")] { (title) }
+                        }
+                    }
+                    span {
+                        @if let Some(id) = id { "Cluster " code { (id) } " at " }
+                        (time.get(11..19).unwrap_or_default()) " UTC"
+                    }
+                }
+                main { (content) }
+            }
+        }
+    };
+    Response { status, kind: "text/html", body: page.into_string() }
+}

@@ -1,0 +1,181 @@
+//! The first page: what is broken, then the nodes and the quorum.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use maud::{Markup, html};
+
+use super::parts::{UNKNOWN, advice, badge, bytes, count, known, span, tile};
+use super::{View, chart};
+use crate::client::Partition;
+use crate::commands::quorum::SILENCE_MS_MAX;
+use crate::doctor::{self, Broker, ClusterFacts, Disk, Quorum};
+use crate::failure::Failure;
+use crate::finding::{Finding, State};
+
+/// How long the page looks at consumer groups.
+const GROUPS_TIME_MAX: Duration = Duration::from_secs(1);
+
+/// The page.
+pub fn page(view: &mut View<'_>) -> Result<Markup, Failure> {
+    let facts = doctor::ask(&mut view.cluster, GROUPS_TIME_MAX)?;
+    view.history.sample(&mut view.cluster, &view.serving, |_| true);
+    let rates = view.history.of_topics(view.cluster.topics().values().filter(|it| !it.internal));
+    let findings = doctor::diagnose_cluster(&facts);
+    let (good, bad): (Vec<&Finding>, Vec<_>) =
+        findings.iter().partition(|it| it.state == State::Good);
+    Ok(html! {
+        @if bad.is_empty() {
+            div.finding.ok { p { b { "The cluster is healthy." } " All " (good.len()) " checks pass." } }
+        }
+        @for Finding { check, state, found, advice: to_do } in &bad {
+            div class={ "finding " (state.name()) } {
+                p { (badge(state.name(), fault(check))) " " b { (found) } }
+                @if !to_do.is_empty() { p { (advice(to_do)) } }
+            }
+        }
+        (tiles(&facts))
+        h2 { "Brokers" }
+        (brokers(&facts))
+        @if let Some(quorum) = facts.quorum.as_ref().filter(|it| it.leader >= 0) {
+            h2 { "Metadata quorum" }
+            (voters(quorum))
+        }
+        h2 { "Traffic" }
+        (chart::large(&rates))
+        details {
+            summary { "Checks that pass: " (good.len()) }
+            ul { @for it in good { li { (it.check) ": " (it.found) } } }
+        }
+    })
+}
+
+/// What it means that this check fails.
+fn fault(check: &str) -> &str {
+    match check {
+        "leaders" => "no leader",
+        "writable" => "below min.insync.replicas",
+        "replicas" => "under-replicated",
+        "addresses" => "no answer",
+        "disks" => "offline",
+        other => other,
+    }
+}
+
+fn partitions(facts: &ClusterFacts) -> impl Iterator<Item = &Partition> {
+    facts.topics.iter().flat_map(|topic| &topic.partitions)
+}
+
+fn used(disk: &Disk) -> Option<f64> {
+    let (total, free) = disk.total_and_free.filter(|(total, _)| *total > 0)?;
+    Some(1.0 - free as f64 / total as f64)
+}
+
+fn percent(share: f64) -> String {
+    format!("{:.0} %", share * 100.0)
+}
+
+fn tiles(facts: &ClusterFacts) -> Markup {
+    let class = |is_bad: bool, state: State| if is_bad { state.name() } else { "" };
+    let (serving, all) = (facts.serving().len(), facts.brokers.len());
+    let leader = facts.quorum.as_ref().map(|quorum| quorum.leader);
+    let offline = partitions(facts).filter(|it| it.leader < 0).count();
+    let lagging = partitions(facts).filter(|it| it.isr.len() < it.replicas.len()).count();
+    let controller =
+        known(leader, |id| if id < 0 { "none".to_owned() } else { format!("node {id}") });
+    html! {
+        div.tiles {
+            (tile("Brokers that serve", &format!("{serving} of {all}"), class(serving < all, State::Wrong)))
+            (tile("Active controller", &controller, class(leader.is_some_and(|id| id < 0), State::Wrong)))
+            (tile("Partitions", &count(partitions(facts).count()), ""))
+            (tile("Without a leader", &count(offline), class(offline > 0, State::Wrong)))
+            (tile("Under-replicated", &count(lagging), class(lagging > 0, State::Warning)))
+            (tile("Fullest disk", &known(facts.disks.iter().filter_map(used).reduce(f64::max), percent), ""))
+        }
+    }
+}
+
+/// The partitions of one broker.
+#[derive(Clone, Copy, Default)]
+struct Held {
+    leaders: usize,
+    replicas: usize,
+    out_of_sync: usize,
+}
+
+fn brokers(facts: &ClusterFacts) -> Markup {
+    let mut held: BTreeMap<i32, Held> = BTreeMap::new();
+    for partition in partitions(facts) {
+        for id in &partition.replicas {
+            let held = held.entry(*id).or_default();
+            held.leaders += usize::from(partition.leader == *id);
+            held.replicas += 1;
+            held.out_of_sync += usize::from(!partition.isr.contains(id));
+        }
+    }
+    let mut brokers: Vec<&Broker> = facts.brokers.iter().collect();
+    brokers.sort_by_key(|it| (it.serves(), it.id));
+    html! {
+        table {
+            tr { th { "Node" } th { "State" } th { "Address" } th { "Rack" } th.n { "Leaders" } th.n { "Replicas" } th.n { "Not in sync" } th { "Log directories" } }
+            @for broker in brokers {
+                @let Held { leaders, replicas, out_of_sync } = held.get(&broker.id).copied().unwrap_or_default();
+                tr {
+                    td { (broker.id) }
+                    td { (state(broker)) }
+                    td { (broker.address) }
+                    td { (broker.rack.as_deref().unwrap_or(UNKNOWN)) }
+                    td.n { (count(leaders)) }
+                    td.n { (count(replicas)) }
+                    td.n { (count(out_of_sync)) }
+                    td { @for it in facts.disks.iter().filter(|it| it.broker == broker.id) { (disk(it)) } }
+                }
+            }
+        }
+    }
+}
+
+fn state(broker: &Broker) -> Markup {
+    match broker {
+        Broker { fenced: true, .. } => badge("wrong", "fenced"),
+        Broker { reached: Err(_), .. } => badge("wrong", "no answer"),
+        _ if !broker.setting("cordoned.log.dirs").is_empty() => badge("unknown", "cordoned"),
+        _ => badge("ok", "serving"),
+    }
+}
+
+fn disk(disk: &Disk) -> Markup {
+    html! {
+        div.disk title=(disk.path) {
+            @if disk.problem.is_some() {
+                (badge("wrong", "offline")) " " (disk.path)
+            } @else if let (Some(used), Some((_, free))) = (used(disk), disk.total_and_free) {
+                meter value=(used) low="0.75" high="0.92" optimum="0" {} " " (percent(used)) " used, " (bytes(free)) " free"
+            } @else {
+                (disk.path)
+            }
+        }
+    }
+}
+
+fn voters(quorum: &Quorum) -> Markup {
+    html! {
+        table {
+            tr { th { "Node" } th { "State" } th { "Host" } th.n { "Lag in records" } th.n { "Last fetch" } }
+            @for voter in &quorum.voters {
+                @let is_leader = voter.id == quorum.leader;
+                tr {
+                    td { (voter.id) }
+                    td {
+                        @if is_leader { (badge("ok", "leader")) }
+                        @else if voter.lag.is_none() || voter.silent_ms > SILENCE_MS_MAX { (badge("wrong", "not fetching")) }
+                        @else { (badge("ok", "follower")) }
+                    }
+                    td { (voter.host.as_deref().unwrap_or(UNKNOWN)) }
+                    td.n { (known(voter.lag, count)) }
+                    td.n { (known(voter.lag.filter(|_| !is_leader), |_| span(voter.silent_ms / 1000) + " ago")) }
+                }
+            }
+        }
+    }
+}

@@ -1,0 +1,137 @@
+//! What several pages show: numbers, links, tiles, long lists, failures.
+
+use maud::{Markup, html};
+
+use super::View;
+use crate::failure::Failure;
+use crate::output::bytes_text;
+
+/// The rows of one page.
+const ROWS_MAX: usize = 100;
+/// What stands for a value that is not known.
+pub const UNKNOWN: &str = "\u{2013}";
+
+/// A relative link.
+pub fn link(page: &str, query: &[(&str, &str)]) -> String {
+    let query = form_urlencoded::Serializer::new(String::new()).extend_pairs(query).finish();
+    format!("{page}?{query}")
+}
+
+/// A number with commas between thousands.
+pub fn count(number: impl TryInto<u64>) -> String {
+    let digits = number.try_into().map_or_else(|_| UNKNOWN.into(), |it| it.to_string());
+    let mut text = String::new();
+    for (at, digit) in digits.chars().enumerate() {
+        if at > 0 && (digits.len() - at) % 3 == 0 {
+            text.push(',');
+        }
+        text.push(digit);
+    }
+    text
+}
+
+/// The text of a value that may be unknown.
+pub fn known<T>(value: Option<T>, text: impl FnOnce(T) -> String) -> String {
+    value.map_or_else(|| UNKNOWN.to_owned(), text)
+}
+
+/// Bytes with a unit.
+pub fn bytes(bytes: u64) -> String {
+    bytes_text(bytes as f64)
+}
+
+/// Records a second.
+pub fn rate(rate: f32) -> String {
+    if (0.05..9.95).contains(&rate) { format!("{rate:.1}") } else { count(rate.round() as u64) }
+}
+
+/// A time span in its two largest units.
+pub fn span(seconds: i64) -> String {
+    match seconds {
+        ..60 => format!("{seconds} s"),
+        60..3_600 => format!("{} min {} s", seconds / 60, seconds % 60),
+        3_600..86_400 => format!("{} h {} min", seconds / 3_600, seconds % 3_600 / 60),
+        _ => format!("{} d {} h", seconds / 86_400, seconds % 86_400 / 3_600),
+    }
+}
+
+/// A figure with its name. `class` is the name of a state, or empty.
+pub fn tile(title: &str, value: &str, class: &str) -> Markup {
+    html! { div class={ "tile " (class) } { span { (title) } b { (value) } } }
+}
+
+/// A short text in the colour of a state.
+pub fn badge(class: &str, text: &str) -> Markup {
+    html! { span class={ "badge " (class) } { (text) } }
+}
+
+/// Advice, with what stands between backticks as code.
+pub fn advice(text: &str) -> Markup {
+    html! {
+        @for (at, part) in text.split('`').enumerate() {
+            @if at % 2 == 1 { code { (part) } } @else { (part) }
+        }
+    }
+}
+
+/// What could not be read, and what to do.
+pub fn failure(failure: &Failure) -> Markup {
+    let text = failure.to_string();
+    let (what, to_do) = text.split_once('\n').unwrap_or((&text, ""));
+    html! { div.finding.wrong { p { b { (what) } } p { (advice(to_do)) } } }
+}
+
+/// A field that filters a list by name.
+pub fn filter(view: &View<'_>) -> Markup {
+    html! {
+        form {
+            input type="search" name="filter" value=(view.asked("filter")) placeholder="Filter by name" aria-label="Filter by name";
+            button { "Filter" }
+        }
+    }
+}
+
+/// The rows of the page that the query names, and the links to its neighbours.
+pub fn paged<'a, T>(view: &View<'_>, rows: &'a [T]) -> (&'a [T], Markup) {
+    let pages = rows.len().div_ceil(ROWS_MAX).max(1);
+    let page = view.asked("page").parse().unwrap_or(1_usize).clamp(1, pages);
+    let (first, end) = ((page - 1) * ROWS_MAX, rows.len().min(page * ROWS_MAX));
+    let to = |page: usize| {
+        let others = view.request.query.iter().filter(|(key, _)| *key != "page");
+        let (mut query, page): (Vec<_>, _) =
+            (others.map(|(key, value)| (&**key, &**value)).collect(), page.to_string());
+        query.push(("page", &page));
+        link("", &query)
+    };
+    let links = html! {
+        @if pages > 1 {
+            p.pages {
+                @if page > 1 { a href=(to(page - 1)) { "Previous" } }
+                span { (count(first + 1)) " to " (count(end)) " of " (count(rows.len())) }
+                @if page < pages { a href=(to(page + 1)) { "Next" } }
+            }
+        }
+    };
+    (&rows[first..end], links)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn numbers_are_easy_to_read() {
+        assert_eq!(
+            [0, 999, 1000, 12_345_678, -1].map(count),
+            ["0", "999", "1,000", "12,345,678", UNKNOWN]
+        );
+        assert_eq!([0.0, 0.25, 1234.4].map(rate), ["0", "0.2", "1,234"]);
+        assert_eq!([59, 61, 7260, 90_000].map(span), ["59 s", "1 min 1 s", "2 h 1 min", "1 d 1 h"]);
+    }
+
+    #[test]
+    fn markup_stays_text() {
+        assert_eq!(advice("`<b>` & <i>").into_string(), "<code>&lt;b&gt;</code> &amp; &lt;i&gt;");
+        assert_eq!(link("group", &[("name", "a&b=\"#")]), "group?name=a%26b%3D%22%23");
+    }
+}

@@ -1,0 +1,135 @@
+//! The list of topics, and one topic with its partitions.
+
+use std::cmp::Reverse;
+use std::collections::BTreeMap;
+
+use maud::{Markup, html};
+
+use super::parts::{badge, bytes, count, failure, filter, known, link, paged, tile};
+use super::{View, chart};
+use crate::client::{Partition, Topic};
+use crate::commands::configs::{self, ResourceKind};
+use crate::commands::partitions::Place;
+use crate::failure::Failure;
+use crate::survey;
+
+/// How a partition or a topic stands, the worst last.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum Health {
+    InSync,
+    UnderReplicated,
+    Offline,
+}
+
+impl Health {
+    fn of(partition: &Partition) -> Self {
+        match partition {
+            Partition { leader: ..0, .. } => Self::Offline,
+            Partition { isr, replicas, .. } if isr.len() < replicas.len() => Self::UnderReplicated,
+            _ => Self::InSync,
+        }
+    }
+
+    fn of_topic(topic: &Topic) -> Self {
+        topic.partitions.iter().map(Self::of).max().unwrap_or(Self::InSync)
+    }
+
+    fn badge(self) -> Markup {
+        match self {
+            Self::InSync => badge("ok", "in sync"),
+            Self::UnderReplicated => badge("warning", "under-replicated"),
+            Self::Offline => badge("wrong", "no leader"),
+        }
+    }
+}
+
+/// Empty if the user may not describe the cluster.
+fn sizes(view: &mut View<'_>) -> BTreeMap<Place, u64> {
+    let stored = view.serving.iter().filter_map(|id| survey::stored(&mut view.cluster, *id).ok());
+    survey::sizes(&stored.collect::<Vec<_>>())
+}
+
+fn size_of(sizes: &BTreeMap<Place, u64>, topic: &Topic) -> String {
+    let own = sizes.range((topic.name.clone(), 0)..=(topic.name.clone(), i32::MAX));
+    known(own.map(|(_, bytes)| *bytes).reduce(|sum, more| sum + more), bytes)
+}
+
+/// All topics, the broken ones first.
+#[expect(clippy::unnecessary_wraps, reason = "all pages have one type")]
+pub fn list(view: &mut View<'_>) -> Result<Markup, Failure> {
+    view.history.sample(&mut view.cluster, &view.serving, |_| true);
+    let (sizes, wanted) = (sizes(view), view.asked("filter").trim());
+    let mut topics: Vec<&Topic> =
+        view.cluster.topics().values().filter(|it| it.name.contains(wanted)).collect();
+    topics.sort_by_cached_key(|topic| (Reverse(Health::of_topic(topic)), topic.internal));
+    let (shown, pages) = paged(view, &topics);
+    Ok(html! {
+        div.title { h1 { "Topics" } (filter(view)) }
+        table {
+            tr { th { "Topic" } th { "State" } th.n { "Partitions" } th.n { "Replicas" } th.n { "Size" } th.n { "Records a second" } th {} }
+            @for topic in shown {
+                @let rates = view.history.of_topics([*topic]);
+                tr {
+                    td { a href=(link("topic", &[("name", &topic.name)])) { (topic.name) } }
+                    td { (Health::of_topic(topic).badge()) }
+                    td.n { (count(topic.partitions.len())) }
+                    td.n { (known(topic.partitions.first(), |it| count(it.replicas.len()))) }
+                    td.n { (size_of(&sizes, topic)) }
+                    td.n { (chart::latest(&rates)) }
+                    td { (chart::line(&rates)) }
+                }
+            }
+        }
+        @if topics.is_empty() { p.note { "There is no such topic that you may describe." } }
+        (pages)
+    })
+}
+
+/// One topic, with its broken partitions first.
+pub fn one(view: &mut View<'_>) -> Result<Markup, Failure> {
+    let topic = view.topic(view.asked("name"))?;
+    let is_it = |name: &str| name == topic.name;
+    let ends = view.history.sample(&mut view.cluster, &view.serving, is_it);
+    let starts = survey::offsets(&mut view.cluster, &view.serving, is_it, survey::START);
+    let configs = configs::set_values(&mut view.cluster, ResourceKind::Topic, &topic.name);
+    let (sizes, rates) = (sizes(view), view.history.of_topics([&topic]));
+    let mut partitions: Vec<&Partition> = topic.partitions.iter().collect();
+    partitions.sort_by_key(|it| Reverse(Health::of(it)));
+    let (shown, pages) = paged(view, &partitions);
+    Ok(html! {
+        div.title { h1 { (topic.name) } (Health::of_topic(&topic).badge()) }
+        div.tiles {
+            (tile("Partitions", &count(partitions.len()), ""))
+            (tile("Size of one replica", &size_of(&sizes, &topic), ""))
+            (tile("Records a second", &chart::latest(&rates), ""))
+        }
+        (chart::large(&rates))
+        h2 { "Partitions" }
+        table {
+            tr { th { "Partition" } th { "State" } th { "Leader" } th { "Replicas" } th.n { "Start" } th.n { "End" } th.n { "Size" } th.n { "Records a second" } th {} th {} }
+            @for it in shown {
+                @let place = (topic.name.clone(), it.index);
+                @let rates = view.history.of_partition(&topic, it.index);
+                tr {
+                    td { (it.index) }
+                    td { (Health::of(it).badge()) }
+                    td { (count(it.leader)) }
+                    td { @for id in &it.replicas { @if it.isr.contains(id) { (id) } @else { del title="not in sync" { (id) } } " " } }
+                    td.n { (known(starts.get(&place).copied(), count)) }
+                    td.n { (known(ends.get(&place).copied(), count)) }
+                    td.n { (known(sizes.get(&place).copied(), bytes)) }
+                    td.n { (chart::latest(&rates)) }
+                    td { (chart::line(&rates)) }
+                    td { a href=(link("records", &[("topic", &topic.name), ("partition", &it.index.to_string())])) { "Records" } }
+                }
+            }
+        }
+        (pages)
+        h2 { "Configs" }
+        @match configs {
+            Ok(set) if set.is_empty() => p.note { "The topic has the defaults of the brokers." },
+            Ok(set) => table { @for (key, value) in set { tr { td { code { (key) } } td { (value) } } } },
+            Err(why) => (failure(&why)),
+        }
+    })
+}

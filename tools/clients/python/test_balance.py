@@ -1,0 +1,145 @@
+"""Brokers are balanced, drained and decommissioned with `flowstone`."""
+
+import subprocess
+from collections import Counter
+
+import pytest
+from confluent_kafka import Producer
+from harness.broker import Kafka, chosen
+from harness.command import Command
+from harness.load import Load
+from harness.site import Site
+from harness.until import until
+
+pytestmark = pytest.mark.skipif(chosen() is Kafka, reason="the nodes of a site are Flowstone's")
+
+SETTINGS = {"offsets.topic.num.partitions": "1", "offsets.topic.replication.factor": "2", "group.initial.rebalance.delay.ms": "0"}
+
+
+@pytest.fixture
+def start(run_folder, name):
+    """Starts controller 1 and brokers from 2 on, but not the last broker. Returns the nodes by id, and the command."""
+    sites = []
+
+    def make(brokers):
+        sites.append(Site(run_folder / name, None, ["controller"] + ["broker"] * brokers, SETTINGS))
+        hosts = sites[0].hosts
+        sites[0].set_up(list(hosts.values())[:-1])
+        flowstone = Command(",".join(host.bootstrap for host in sites[0].brokers), "--timeout", "60s")
+        wait_for_brokers(flowstone, brokers - 1)
+        return hosts, flowstone
+
+    yield make
+    for site in sites:
+        site.close()
+
+
+def wait_for_brokers(flowstone, count):
+    until(lambda: sum(not row["fenced"] for row in flowstone("cluster brokers")) == count)
+
+
+def join(flowstone, host):
+    host.format()
+    host.start()
+    wait_for_brokers(flowstone, host.number - 1)
+    flowstone("cluster health --wait")
+
+
+def partitions(flowstone, topic):
+    return flowstone(f"topics describe {topic}")[0]["partitions"]
+
+
+def stored(flowstone):
+    return {row["broker"]: row["bytes"] for row in flowstone("cluster log-dirs")}
+
+
+def fill(bootstrap, topic, sizes):
+    producer = Producer({"bootstrap.servers": bootstrap, "log_level": 0})
+    for partition, size in enumerate(sizes):
+        producer.produce(topic, b"x" * size, partition=partition)
+    assert producer.flush(120) == 0
+
+
+def has_no_throttle(flowstone, topic):
+    return flowstone.changes(f"partitions unthrottle {topic} --dry-run") == []
+
+
+def test_a_broker_joins_and_another_one_leaves(start):
+    hosts, flowstone = start(3)
+    flowstone("topics create orders -p 6 -r 2")
+    fill(hosts[2].bootstrap, "orders", [10_000] * 6)
+    assert "no other broker can take the replicas of orders-" in flowstone.fails("cluster decommission 2 --yes", 1)
+    assert "broker 9 is not registered" in flowstone.fails("cluster drain 9", 2)
+    join(flowstone, hosts[4])
+
+    plan = flowstone("cluster balance --measure 0 --dry-run")
+    assert [row["replicas"]["after"] for row in plan["brokers"]] == [4, 4, 4]
+    assert stored(flowstone)[4] == 0
+    assert flowstone("cluster balance --measure 0")["changes"] == plan["changes"]
+    until(lambda: Counter(it["leader"] for it in partitions(flowstone, "orders")) == {2: 2, 3: 2, 4: 2})
+    until(lambda: has_no_throttle(flowstone, "orders"))
+    assert flowstone.changes("cluster balance --measure 0") == []
+
+    flowstone("cluster drain 2")
+    until(lambda: all(2 not in (it["leader"], it["replicas"][0]) for it in partitions(flowstone, "orders")))
+    until(lambda: "INVALID_REPLICATION_FACTOR" in flowstone.run("topics create wide -r 3 --validate-only").stderr, what="the cordon")
+    flowstone("cluster drain 2 --undo")
+    until(lambda: Counter(it["leader"] for it in partitions(flowstone, "orders"))[2] > 0)
+
+    assert "nothing was changed" in flowstone.fails("cluster decommission 3", 1)
+    assert flowstone("cluster decommission 3 --yes")["unregistered"] is False
+    assert stored(flowstone)[3] == 0
+    hosts[3].stop()
+    wait_for_brokers(flowstone, 2)
+    assert flowstone("cluster decommission 3 --yes")["unregistered"] is True
+    until(lambda: [row["broker"] for row in flowstone("cluster brokers")] == [2, 4])
+    assert flowstone.run("consume orders --from beginning --exit").stdout == ("x" * 10_000 + "\n") * 6
+
+
+@pytest.mark.whole
+@pytest.mark.timeout(900)
+def test_skewed_partitions_are_balanced_under_load_after_an_interruption(start):
+    hosts, flowstone = start(4)
+    flowstone("topics create skewed -p 1000 -r 2")
+    flowstone("topics create busy -p 4 -r 2")
+    fill(hosts[2].bootstrap, "skewed", [int(900_000 / (1 + index) ** 0.5) for index in range(1000)])
+    load = Load(hosts[2].bootstrap, "busy", 4)
+    load.start()
+    join(flowstone, hosts[5])
+    least = 0.9 * sum(stored(flowstone).values()) / 4
+    assert flowstone("cluster balance --measure 1s --dry-run")["bytes"] <= 1.2 * least
+
+    with subprocess.Popen([*flowstone.words, "cluster", "balance", "--measure", "0", "--throttle", "50kB"], stdout=subprocess.DEVNULL) as slow:
+        until(lambda: not has_no_throttle(flowstone, "skewed"))
+        slow.kill()
+    flowstone("cluster balance --measure 1s")
+    load.wait_for_acks()
+    load.stop()
+    flowstone("cluster balance --measure 0")
+    until(lambda: all(abs(size * 4 / sum(sizes) - 1) <= 0.1 for sizes in [stored(flowstone).values()] for size in sizes))
+    until(lambda: has_no_throttle(flowstone, "skewed busy"))
+
+    hosts[3].kill()
+    wait_for_brokers(flowstone, 3)
+    assert "not healthy" in flowstone.fails("cluster balance --measure 0", 1)
+    assert flowstone("cluster decommission 3 --yes")["unregistered"] is True
+    flowstone("cluster health --wait")
+    load.audit()
+    assert load.wrongs == []
+
+
+@pytest.mark.whole
+def test_continuous_balancing_fills_a_new_broker_and_then_rests(start):
+    hosts, flowstone = start(3)
+    flowstone("topics create orders -p 12 -r 1")
+    words = [*flowstone.words, "cluster", "balance", "--continuous", "--measure", "1s"]
+    with subprocess.Popen(words, stdout=subprocess.DEVNULL, stderr=subprocess.PIPE, text=True) as balancer:
+        try:
+            assert balancer.stderr.readline() == "The cluster is balanced.\n"
+            join(flowstone, hosts[4])
+            lines = iter(balancer.stderr.readline, "")
+            assert "The plan is complete.\n" in lines
+            assert next(lines) == "The cluster is balanced.\n"
+        finally:
+            balancer.kill()
+    assert Counter(it["leader"] for it in partitions(flowstone, "orders")) == {2: 4, 3: 4, 4: 4}
