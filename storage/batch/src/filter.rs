@@ -203,7 +203,7 @@ fn walk(
 }
 
 /// A record array that is compressed while it grows.
-struct Array {
+pub(crate) struct Array {
     codec: Codec,
     /// Records that are not compressed yet.
     waiting: Vec<u8>,
@@ -212,11 +212,11 @@ struct Array {
 }
 
 impl Array {
-    const fn new(codec: Codec) -> Self {
+    pub(crate) const fn new(codec: Codec) -> Self {
         Self { codec, waiting: Vec::new(), deflater: None }
     }
 
-    fn push(&mut self, record: &RawRecord<'_>, timestamp_delta: i64) {
+    pub(crate) fn push(&mut self, record: &RawRecord<'_>, timestamp_delta: i64) {
         let body_len = 1
             + varlong_len(timestamp_delta)
             + varint_len(record.offset_delta)
@@ -241,8 +241,13 @@ impl Array {
         }
     }
 
+    /// Bytes that it holds, about.
+    pub(crate) fn len(&self) -> usize {
+        self.waiting.len() + self.deflater.as_ref().map_or(0, Deflater::len)
+    }
+
     /// Room for the header, then the array.
-    fn finish(self) -> Vec<u8> {
+    pub(crate) fn finish(self) -> Vec<u8> {
         let bytes = Some(self.waiting.len());
         let begin = || Deflater::new(self.codec, None, bytes, vec![0; HEADER_LEN]);
         let mut deflater = self.deflater.unwrap_or_else(begin);

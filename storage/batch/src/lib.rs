@@ -19,6 +19,7 @@ mod lz4;
 mod mirrored;
 mod pieces;
 mod record;
+mod rewrite;
 mod varint;
 
 pub use builder::BatchBuilder;
@@ -36,3 +37,4 @@ pub use header::{
 };
 pub use mirrored::{check_mirrored, gap_batch, with_producer};
 pub use record::{Headers, Record, Records, records};
+pub use rewrite::Rewriter;

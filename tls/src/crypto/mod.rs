@@ -6,6 +6,7 @@ compile_error!("the FIPS build must not have ring: add --no-default-features");
 #[cfg(not(any(feature = "ring", feature = "fips")))]
 compile_error!("flowstone-tls needs one of the features ring and fips");
 
+mod aes_gcm;
 mod algorithms;
 #[cfg(feature = "fips")]
 mod loading;
@@ -20,6 +21,7 @@ use self::openssl as back_end;
 #[cfg(not(feature = "fips"))]
 use self::ring as back_end;
 use crate::fips::{Status, Unusable};
+pub use aes_gcm::AesGcm;
 pub(crate) use algorithms::{Cipher, Hash, NotDecrypted};
 pub(crate) use back_end::{
     KEYS, decrypt, digest, hmac, own_signing_key, pbkdf2, prepare_libcrypto,

@@ -1,5 +1,6 @@
 //! The back end of the FIPS build: the FIPS module of OpenSSL. Each function first makes sure that it is loaded.
 
+use super::aes_gcm::{NONCE_LEN, TAG_LEN};
 use super::algorithms::{Cipher, Hash, NotDecrypted};
 use super::loading;
 use super::signatures::named;
@@ -125,6 +126,31 @@ pub fn decrypt(
         return Err(NotDecrypted::Parameters);
     }
     symm::decrypt(cipher, key, Some(iv), data).map_err(|_| NotDecrypted::Padding)
+}
+
+/// A key of AES-256-GCM.
+pub struct GcmKey([u8; 32]);
+
+impl GcmKey {
+    pub fn new(key: &[u8; 32]) -> Self {
+        ensure_loaded();
+        Self(*key)
+    }
+
+    /// Encrypts `data` in place. Returns the tag.
+    pub fn seal(&self, nonce: [u8; NONCE_LEN], context: &[u8], data: &mut [u8]) -> [u8; TAG_LEN] {
+        let (cipher, mut tag) = (symm::Cipher::aes_256_gcm(), [0; TAG_LEN]);
+        let sealed = symm::encrypt_aead(cipher, &self.0, Some(&nonce), context, data, &mut tag);
+        data.copy_from_slice(&sealed.expect(WORKS));
+        tag
+    }
+
+    /// Decrypts data that ends with its tag.
+    pub fn open(&self, nonce: [u8; NONCE_LEN], context: &[u8], tagged: &[u8]) -> Option<Vec<u8>> {
+        let (data, tag) = tagged.split_last_chunk::<TAG_LEN>()?;
+        symm::decrypt_aead(symm::Cipher::aes_256_gcm(), &self.0, Some(&nonce), context, data, tag)
+            .ok()
+    }
 }
 
 pub fn fill_random(bytes: &mut [u8]) {

@@ -1,11 +1,12 @@
 //! The default back end: `ring`, and the ciphers of keystores that it lacks.
 
+use super::aes_gcm::{NONCE_LEN, TAG_LEN};
 use super::algorithms::{Cipher, Hash, NotDecrypted};
 use crate::fips::{Module, Unusable};
 use cbc::cipher::block_padding::Pkcs7;
 use cbc::cipher::{BlockCipherDecrypt, BlockModeDecrypt, KeyInit, KeyIvInit};
 use ring::rand::SecureRandom;
-use ring::{digest, hmac, pbkdf2, rand};
+use ring::{aead, digest, hmac, pbkdf2, rand};
 use rustls::crypto::CryptoProvider;
 use rustls::crypto::ring::kx_group;
 use rustls::pki_types::PrivateKeyDer;
@@ -108,6 +109,34 @@ where
     let bytes = cipher.decrypt_padded::<Pkcs7>(&mut data).map_err(|_| NotDecrypted::Padding)?.len();
     data.truncate(bytes);
     Ok(data)
+}
+
+/// A key of AES-256-GCM.
+pub struct GcmKey(aead::LessSafeKey);
+
+impl GcmKey {
+    pub fn new(key: &[u8; 32]) -> Self {
+        let key = aead::UnboundKey::new(&aead::AES_256_GCM, key).expect("it has 32 bytes");
+        Self(aead::LessSafeKey::new(key))
+    }
+
+    /// Encrypts `data` in place. Returns the tag.
+    pub fn seal(&self, nonce: [u8; NONCE_LEN], context: &[u8], data: &mut [u8]) -> [u8; TAG_LEN] {
+        let (nonce, context) =
+            (aead::Nonce::assume_unique_for_key(nonce), aead::Aad::from(context));
+        let tag = self.0.seal_in_place_separate_tag(nonce, context, data);
+        tag.expect("the data is below 64 GiB").as_ref().try_into().expect("a tag has 16 bytes")
+    }
+
+    /// Decrypts data that ends with its tag.
+    pub fn open(&self, nonce: [u8; NONCE_LEN], context: &[u8], tagged: &[u8]) -> Option<Vec<u8>> {
+        let (nonce, context) =
+            (aead::Nonce::assume_unique_for_key(nonce), aead::Aad::from(context));
+        let mut data = tagged.to_vec();
+        let bytes = self.0.open_in_place(nonce, context, &mut data).ok()?.len();
+        data.truncate(bytes);
+        Some(data)
+    }
 }
 
 pub fn fill_random(bytes: &mut [u8]) {

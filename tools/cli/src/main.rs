@@ -18,6 +18,7 @@ mod finding;
 mod host;
 mod output;
 mod outside;
+mod protection;
 mod random;
 mod record_json;
 mod size;

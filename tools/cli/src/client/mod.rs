@@ -6,6 +6,8 @@
 mod cluster;
 mod connection;
 mod group;
+pub mod http;
+mod registry;
 mod security;
 mod socket;
 mod tokens;
@@ -17,6 +19,7 @@ pub use flowstone_client::{
     block_on,
 };
 pub use group::{Member, assigned, commit_without_member, committed, subscribed};
+pub use registry::Registry;
 pub use security::{Security, server_tls};
 pub use socket::{Socket, read_http};
 

@@ -180,7 +180,8 @@ fn account(settings: &Settings<'_>, cas: &str) -> Result<Credentials, String> {
     Credentials::new(name, &module, settings, cas)
 }
 
-fn clock() -> Timestamp {
+/// The time of this host.
+pub fn clock() -> Timestamp {
     let since = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
     Timestamp(since.as_millis() as i64)
 }

@@ -1,15 +1,14 @@
 //! The OAuth token with which the tool logs in.
 
 use std::fs;
-use std::io::{self, Write};
+use std::io;
 use std::time::Duration;
 
 use flowstone_client::http::Response;
 use flowstone_tls::oauth::{DOCUMENT_BYTES_MAX, Source, Token, TokenRequest};
 use flowstone_types::Timestamp;
 
-use super::connect;
-use super::socket::{Socket, read_http};
+use super::http::{Call, Endpoint};
 
 /// For the connection, and for each part of the answer.
 const PATIENCE: Duration = Duration::from_secs(10);
@@ -33,27 +32,14 @@ pub fn fetch(source: &Source, now: Timestamp) -> Result<Token, String> {
 }
 
 fn post(request: &TokenRequest) -> io::Result<Response> {
-    let (_, rest) = request.url.split_once("://").expect("it is a URL of HTTP");
-    let (authority, path) = rest.split_once('/').unwrap_or((rest, ""));
-    if authority.contains('@') {
-        return Err(io::Error::other("a URL with a user name is not taken"));
-    }
-    let usual = if request.tls.is_some() { "443" } else { "80" };
-    let with_port = authority.rsplit_once(':').filter(|(_, port)| !port.ends_with(']'));
-    let (host, port) = with_port.unwrap_or((authority, usual));
-    let stream = connect(&format!("{host}:{port}"), PATIENCE)?;
-    let mut socket = match &request.tls {
-        Some(tls) => {
-            let session = tls.connect(host.trim_matches(['[', ']'])).map_err(io::Error::other)?;
-            Socket::secured(stream, session)?
-        }
-        None => Socket::Plain(stream),
+    let endpoint = Endpoint::parse(&request.url).map_err(io::Error::other)?;
+    let call = Call {
+        method: "POST",
+        target: &endpoint.path,
+        headers: &request.headers(),
+        body: request.body.as_bytes(),
+        response_bytes_max: DOCUMENT_BYTES_MAX,
+        timeout: PATIENCE,
     };
-    let headers = request.headers().map(|(name, value)| format!("{name}: {value}\r\n")).concat();
-    let (body, length) = (&request.body, request.body.len());
-    let text = format!(
-        "POST /{path} HTTP/1.0\r\nHost: {authority}\r\n{headers}Content-Length: {length}\r\n\r\n{body}"
-    );
-    socket.write_all(text.as_bytes())?;
-    read_http(socket, DOCUMENT_BYTES_MAX)
+    endpoint.call(request.tls.as_ref(), &call)
 }

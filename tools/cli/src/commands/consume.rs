@@ -11,6 +11,7 @@ use clap::{Args, ValueEnum};
 use flowstone_batch::Record;
 use flowstone_client::OffsetReset;
 
+use super::decrypt::Decryption;
 use crate::Common;
 use crate::client::{Cluster, Fetcher, IsolationLevel, Member, block_on, committed};
 use crate::failure::Failure;
@@ -26,7 +27,8 @@ Examples:
   flowstone consume orders --from 2026-03-01T12:00Z
   flowstone consume orders --group billing          shares the topic with the group's members
   flowstone consume orders -f json | jq .value
-  flowstone consume orders -K ' = '                 key = value";
+  flowstone consume orders -K ' = '                 key = value
+  flowstone consume orders --decrypt mirror.keys    with the fields that a mirror has encrypted";
 
 /// Print records.
 #[derive(Args, Debug)]
@@ -59,6 +61,10 @@ pub struct Consume {
     /// Print each key before its value, with this text between them
     #[arg(short = 'K', long, value_name = "SEPARATOR")]
     key_separator: Option<String>,
+    /// Decrypt the fields that a mirror's rules have encrypted, with this key file. Avro and Protobuf need
+    /// schema.registry.url in --command-config
+    #[arg(long, value_name = "FILE")]
+    decrypt: Option<String>,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug, ValueEnum)]
@@ -124,6 +130,8 @@ impl Consume {
         mut member: Option<&mut Member>,
         stop: &AtomicBool,
     ) -> anyhow::Result<()> {
+        let decryption = |file| Decryption::new(file, common.command_config.as_deref());
+        let mut decryption = self.decrypt.as_deref().map(decryption).transpose()?;
         let mut out = BufWriter::new(io::stdout().lock());
         let mut left = self.count.unwrap_or(u64::MAX);
         let (mut committed_at, mut looked_at) = (Instant::now(), Instant::now());
@@ -169,12 +177,15 @@ impl Consume {
             };
             told.clear();
             let mut printed = BTreeMap::new();
-            for part in fetched {
-                for record in &part.records {
+            for mut part in fetched {
+                for record in &mut part.records {
                     if left == 0 {
                         break;
                     }
                     left -= 1;
+                    if let Some(decryption) = &mut decryption {
+                        decryption.apply(&self.topic, part.partition, record)?;
+                    }
                     self.print(&mut out, common.json, part.partition, record)
                         .context("standard output")?;
                     printed.insert(part.partition, record.offset.0 + 1);
@@ -187,7 +198,7 @@ impl Consume {
             out.flush().context("standard output")?;
             reading.printed.append(&mut printed); // Only now: a full disk has not got them.
         }
-        Ok(())
+        decryption.as_ref().map_or(Ok(()), Decryption::finish)
     }
 
     /// Begins with the partitions that have a leader. With --exit, all must have one: otherwise records would be missing.

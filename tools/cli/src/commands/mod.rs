@@ -9,6 +9,7 @@ pub mod cluster;
 pub mod completions;
 pub mod configs;
 pub mod consume;
+mod decrypt;
 pub mod disk;
 pub mod doctor;
 pub mod drill;
@@ -19,6 +20,8 @@ pub mod group_members;
 pub mod groups;
 mod health;
 pub mod host;
+#[allow(dead_code, reason = "`flowstone mirror` calls it")]
+pub mod keygen;
 pub mod log;
 mod offsets;
 pub mod partitions;

@@ -1,0 +1,190 @@
+//! Avro values in the binary encoding. The result has the same schema as the value.
+//!
+//! Every byte is read by the schema, also in a field that is kept whole. The size that a block declares is not trusted.
+
+mod schema;
+
+pub(crate) use schema::Schema;
+use schema::{Type, TypeId, put_bytes};
+
+use crate::fields::Fields;
+use crate::paths::{Action, Node};
+use crate::varint::{put_signed, signed};
+use crate::{Cause, DEPTH_MAX, OUTPUT_BYTES_MAX};
+
+const MALFORMED: Cause = Cause::Malformed("Avro");
+/// A null takes no bytes, so a few bytes can declare an endless array. These two limit the fields of a value.
+const STEPS_PER_BYTE: usize = 64;
+const STEPS_ALWAYS: usize = 10_000;
+
+/// Appends what passes of `value` to `out`.
+pub(crate) fn rewrite(
+    value: &[u8],
+    schema: &Schema,
+    root: &Node,
+    fields: &mut Fields<'_>,
+    out: &mut Vec<u8>,
+) -> Result<(), Cause> {
+    let steps = STEPS_ALWAYS + STEPS_PER_BYTE * value.len();
+    let mut reader = Reader { rest: value, schema, steps, fields, out };
+    match (reader.value(schema.root, root, 0)?, reader.rest) {
+        (true, []) => Ok(()),
+        (false, []) => Err(Cause::Malformed("Avro with fields")),
+        _ => Err(MALFORMED),
+    }
+}
+
+struct Reader<'a, 'b> {
+    rest: &'a [u8],
+    schema: &'a Schema,
+    steps: usize,
+    fields: &'a mut Fields<'b>,
+    out: &'a mut Vec<u8>,
+}
+
+impl<'a> Reader<'a, '_> {
+    /// Reads one value. If it is omitted, nothing is written and the result is false.
+    fn value(&mut self, id: TypeId, node: &Node, depth: usize) -> Result<bool, Cause> {
+        self.steps = self.steps.checked_sub(1).ok_or(MALFORMED)?;
+        if depth > DEPTH_MAX {
+            return Err(Cause::TooDeep);
+        }
+        if self.out.len() > OUTPUT_BYTES_MAX {
+            return Err(Cause::TooLarge);
+        }
+        let (start, whole, schema) = (self.out.len(), node.on_object(), self.schema);
+        let is_omitted = whole == Some(Action::Omit);
+        let is_written = match &schema.types[id] {
+            Type::Null => true,
+            Type::Union(branches) => {
+                let index = self.index(branches.len())?;
+                put_signed(self.out, index as i64);
+                self.value(branches[index], node, depth + 1)?
+            }
+            Type::Array(of) => {
+                self.blocks(|reader| reader.value(*of, node, depth + 1))?;
+                true
+            }
+            Type::Record(_) | Type::Map(_)
+                if matches!(whole, Some(Action::Token | Action::Encrypt)) =>
+            {
+                return Err(node.not_text());
+            }
+            Type::Map(of) => {
+                // The names in a map are data, so a mask leaves no entry.
+                let is_masked = matches!(whole, Some(Action::Mask | Action::MaskButLastFour));
+                self.blocks(|reader| {
+                    let name = str::from_utf8(reader.bytes()?).map_err(|_| MALFORMED)?;
+                    put_bytes(reader.out, name.as_bytes());
+                    Ok(reader.member(name, *of, node, depth)? && !is_masked)
+                })?;
+                true
+            }
+            Type::Record(fields) => {
+                for field in fields {
+                    if !self.member(&field.name, field.of, node, depth)? && !is_omitted {
+                        let omitted = schema.put_omitted(field, self.out);
+                        omitted.ok_or_else(|| Cause::Required(field.name.clone()))?;
+                    }
+                }
+                true
+            }
+            scalar => self.scalar(scalar, node)?,
+        };
+        if is_omitted || !is_written {
+            self.out.truncate(start);
+            return Ok(false);
+        }
+        Ok(true)
+    }
+
+    fn member(&mut self, name: &str, id: TypeId, node: &Node, depth: usize) -> Result<bool, Cause> {
+        let outer = self.fields.enter(name);
+        let is_written = self.value(id, node.member(name), depth + 1)?;
+        self.fields.leave(outer);
+        Ok(is_written)
+    }
+
+    /// Reads the blocks of an array or a map, and writes one block with the items that `item` has written.
+    fn blocks(&mut self, item: impl Fn(&mut Self) -> Result<bool, Cause>) -> Result<(), Cause> {
+        let (first, mut written) = (self.out.len(), 0);
+        loop {
+            let count = self.long()?;
+            if count == 0 {
+                break;
+            }
+            if count < 0 {
+                self.long()?; // The size of the block.
+            }
+            for _ in 0..count.unsigned_abs() {
+                let start = self.out.len();
+                if item(self)? {
+                    written += 1;
+                } else {
+                    self.out.truncate(start);
+                }
+            }
+        }
+        if written > 0 {
+            let mut count = Vec::new();
+            put_signed(&mut count, written);
+            self.out.splice(first..first, count);
+        }
+        put_signed(self.out, 0);
+        Ok(())
+    }
+
+    fn scalar(&mut self, of: &Type, node: &Node) -> Result<bool, Cause> {
+        let (action, before) = (node.on_scalar()?, self.rest);
+        // All scalars but logical types are masked by so many zeros.
+        let zeros = match of {
+            Type::String | Type::Bytes => {
+                let text = self.bytes()?;
+                let Some(changed) = self.fields.change(action, text)? else { return Ok(false) };
+                put_bytes(self.out, &changed);
+                return Ok(true);
+            }
+            Type::Logical(_) => self.bytes().map(|_| 0)?,
+            Type::Integer => self.long().map(|_| 1)?,
+            Type::Enum(symbols) => self.index(symbols.len()).map(|_| 1)?,
+            Type::Boolean => self.take(1)?.len(),
+            Type::Float => self.take(4)?.len(),
+            Type::Double => self.take(8)?.len(),
+            Type::Fixed(size) => self.take(*size)?.len(),
+            Type::Null | Type::Array(_) | Type::Map(_) | Type::Union(_) | Type::Record(_) => {
+                unreachable!("`value` reads these")
+            }
+        };
+        match (action, of) {
+            (Action::Omit, _) => return Ok(false),
+            (Action::Token | Action::Encrypt, _) => return Err(node.not_text()),
+            (Action::Keep | Action::Decrypt, _) => {
+                self.out.extend_from_slice(&before[..before.len() - self.rest.len()]);
+            }
+            (Action::Mask | Action::MaskButLastFour, Type::Logical(mask)) => {
+                put_bytes(self.out, mask);
+            }
+            (Action::Mask | Action::MaskButLastFour, _) => {
+                self.out.resize(self.out.len() + zeros, 0);
+            }
+        }
+        Ok(true)
+    }
+
+    fn long(&mut self) -> Result<i64, Cause> {
+        signed(&mut self.rest).ok_or(MALFORMED)
+    }
+
+    fn index(&mut self, count: usize) -> Result<usize, Cause> {
+        usize::try_from(self.long()?).ok().filter(|index| *index < count).ok_or(MALFORMED)
+    }
+
+    fn bytes(&mut self) -> Result<&'a [u8], Cause> {
+        let len = self.index(usize::MAX)?;
+        self.take(len)
+    }
+
+    fn take(&mut self, len: usize) -> Result<&'a [u8], Cause> {
+        self.rest.split_off(..len).ok_or(MALFORMED)
+    }
+}

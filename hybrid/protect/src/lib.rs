@@ -1,0 +1,34 @@
+//! Field rules: which fields of a record leave a site, and in which form (docs/field-rules.md).
+//!
+//! Bytes in, bytes out: no file, socket or clock. flowstone-tls draws the random numbers of the encryption.
+//!
+//! [`Rules`] has one [`Rule`] for some topics. [`Rule::apply`] writes a batch again. For each value, the reader of the
+//! format (`json`, `avro`, `protobuf`) walks the fields beside a tree of the rule's paths (`paths`), and `fields` changes
+//! single fields. [`decrypt`] is the same walk with a tree that matches every field.
+//!
+//! Invariants: a byte of a record is written only if a rule names its field. No error has a byte of a record.
+
+mod avro;
+mod batch;
+mod fields;
+mod json;
+mod keys;
+mod paths;
+mod protobuf;
+mod refusal;
+mod rules;
+mod schemas;
+mod value;
+mod varint;
+
+pub use batch::Protected;
+pub use keys::{InvalidKeys, KeyId, Keys, NotOpened, Sealer};
+pub use refusal::{Cause, Refusal};
+pub use rules::{InvalidRules, Rule, Rules};
+pub use schemas::{SchemaId, SchemaText, Schemas};
+pub use value::decrypt;
+
+/// The most levels of objects, arrays and messages in a value. The readers recurse, so this bounds their stack.
+const DEPTH_MAX: usize = 128;
+/// The most bytes of a value or a batch that the rules make. Encryption and the defaults of Avro make a record grow.
+const OUTPUT_BYTES_MAX: usize = 64 << 20;

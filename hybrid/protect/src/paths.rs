@@ -1,0 +1,185 @@
+//! The paths of a rule as a tree, which a reader walks beside the value.
+//!
+//! An array is no level of the tree: its elements have the array's node. So `customer.id` still applies when a producer
+//! begins to send a list of customers, and `[*]` in a path only documents the array.
+
+use std::collections::BTreeMap;
+
+use crate::Cause;
+
+/// The most names in a path.
+const NAMES_MAX: usize = 32;
+/// The most nodes of a tree. Each `*` is copied below its named siblings.
+const NODES_MAX: usize = 100_000;
+
+/// What happens to a field.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum Action {
+    Omit,
+    Keep,
+    Mask,
+    MaskButLastFour,
+    Token,
+    Encrypt,
+    Decrypt,
+}
+
+/// One entry of `keep`, `mask`, `token` or `encrypt`.
+#[derive(Debug)]
+pub(crate) struct Path {
+    pub text: String,
+    /// `None` is `*`.
+    pub names: Vec<Option<String>>,
+    pub action: Action,
+}
+
+impl Path {
+    /// Parses a list with commas. A backslash makes the next character part of a name.
+    pub(crate) fn parse_list(list: &str, action: Action) -> Result<Vec<Self>, String> {
+        let entries = split(list, ',').into_iter().map(str::trim).filter(|text| !text.is_empty());
+        entries.map(|text| Self::parse(text, action)).collect()
+    }
+
+    fn parse(text: &str, action: Action) -> Result<Self, String> {
+        let (path, action) = match (&split(text, ':')[..], action) {
+            ([path], _) => (*path, action),
+            ([path, "last4"], Action::Mask) => (*path, Action::MaskButLastFour),
+            _ => return Err(format!("`{text}`: only mask takes a suffix, and only :last4")),
+        };
+        let mut names = Vec::new();
+        for (index, mut name) in split(path, '.').into_iter().enumerate() {
+            let is_array = name.ends_with("[*]");
+            name = name.trim_end_matches("[*]");
+            let is_plain = ['*', '[', ']', ' ', '$'].iter().all(|it| split(name, *it).len() == 1);
+            match name {
+                "*" => names.push(None),
+                "" if index == 0 && is_array => {}
+                _ if is_plain && !name.is_empty() => names.push(Some(unescape(name))),
+                _ => {
+                    return Err(format!(
+                        "`{text}` is not a path such as customer.id, items[*].sku or prices.*; \
+                         separate paths with commas, and put a backslash before a special character of a name"
+                    ));
+                }
+            }
+        }
+        if names.len() > NAMES_MAX {
+            return Err(format!("`{text}` has more than {NAMES_MAX} names"));
+        }
+        if action == Action::Keep && names == [None] {
+            names.clear(); // Also a value that has no fields.
+        }
+        Ok(Self { text: text.to_owned(), names, action })
+    }
+
+    /// Of two paths to one field, a path without `*` wins. Between paths with `*`, `keep` loses.
+    fn rank(&self) -> (bool, bool, usize) {
+        let named = self.names.iter().flatten().count();
+        (named == self.names.len(), self.action != Action::Keep, named)
+    }
+}
+
+/// Splits at each `separator` that has no backslash before it.
+fn split(text: &str, separator: char) -> Vec<&str> {
+    let mut is_escaped = false;
+    let at_separator = |character| {
+        let splits = !is_escaped && character == separator;
+        is_escaped = !is_escaped && character == '\\';
+        splits
+    };
+    text.split(at_separator).collect()
+}
+
+fn unescape(name: &str) -> String {
+    let (mut characters, mut plain) = (name.chars(), String::new());
+    while let Some(character) = characters.next() {
+        plain.extend(if character == '\\' { characters.next() } else { Some(character) });
+    }
+    plain
+}
+
+/// A place in a value. A leaf stands for everything below it too.
+#[derive(Clone, Debug)]
+pub(crate) struct Node {
+    /// The action of the nearest path at or above this place.
+    pub action: Action,
+    /// That path, for errors.
+    pub path: String,
+    /// A path that protects a named field below this place.
+    protects: Option<String>,
+    named: BTreeMap<String, Node>,
+    /// The fields without a node of their own. `None` in a leaf.
+    other: Option<Box<Node>>,
+}
+
+impl Node {
+    pub(crate) const fn leaf(action: Action) -> Self {
+        Self { action, path: String::new(), protects: None, named: BTreeMap::new(), other: None }
+    }
+
+    /// The tree of a rule. `None` if it is too large.
+    pub(crate) fn tree(paths: &[Path]) -> Option<Self> {
+        let (paths, mut nodes_left): (Vec<&Path>, _) = (paths.iter().collect(), NODES_MAX);
+        Self::below(&paths, 0, None, &mut nodes_left)
+    }
+
+    /// `paths` match this place with their first `depth` names.
+    fn below(
+        paths: &[&Path],
+        depth: usize,
+        inherited: Option<&Path>,
+        nodes_left: &mut usize,
+    ) -> Option<Self> {
+        *nodes_left = nodes_left.checked_sub(1)?;
+        let (ending, longer): (Vec<&Path>, Vec<&Path>) =
+            paths.iter().partition(|path| path.names.len() == depth);
+        let own = ending.into_iter().max_by_key(|path| path.rank()).or(inherited);
+        let mut node = Self::leaf(own.map_or(Action::Omit, |path| path.action));
+        node.path = own.map(|path| path.text.clone()).unwrap_or_default();
+        if longer.iter().all(|path| path.action == Action::Keep && node.action == Action::Keep) {
+            return Some(node);
+        }
+        // Below a `*`, a field without members is usual: `*.email` does not say that every field has an address.
+        let is_named = |path: &Path| depth == 0 || path.names[depth - 1].is_some();
+        let protecting = longer.iter().find(|path| path.action != Action::Keep && is_named(path));
+        node.protects = protecting.map(|path| path.text.clone());
+        let mut child = |name: Option<&String>| {
+            let matches =
+                |path: &&Path| path.names[depth].as_ref().is_none_or(|it| Some(it) == name);
+            let matching: Vec<&Path> = longer.iter().copied().filter(matches).collect();
+            Self::below(&matching, depth + 1, own, nodes_left)
+        };
+        for name in longer.iter().filter_map(|path| path.names[depth].as_ref()) {
+            if !node.named.contains_key(name) {
+                node.named.insert(name.clone(), child(Some(name))?);
+            }
+        }
+        node.other = Some(Box::new(child(None)?));
+        Some(node)
+    }
+
+    /// The node of a field of this object, record, map or message.
+    pub(crate) fn member(&self, name: &str) -> &Self {
+        self.named.get(name).or(self.other.as_deref()).unwrap_or(self)
+    }
+
+    /// The action for an object as a whole. `None` if each field has its own.
+    pub(crate) fn on_object(&self) -> Option<Action> {
+        (self.other.is_none() && self.action != Action::Decrypt).then_some(self.action)
+    }
+
+    /// The action for a field without members, which is not null.
+    ///
+    /// Such a field is never kept in the place of an object with protected fields: it may be that object as JSON text.
+    pub(crate) fn on_scalar(&self) -> Result<Action, Cause> {
+        match (&self.protects, self.action) {
+            (Some(path), Action::Keep) => Err(Cause::Structure(path.clone())),
+            (_, action) => Ok(action),
+        }
+    }
+
+    /// `token` or `encrypt` has met a field that cannot hold text.
+    pub(crate) fn not_text(&self) -> Cause {
+        Cause::NotText(self.path.clone())
+    }
+}

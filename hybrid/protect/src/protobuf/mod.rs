@@ -1,0 +1,163 @@
+//! Protobuf values. An omitted field is not written. Nor is a field that the schema does not have, also in a message
+//! that is kept whole: nobody has approved it.
+
+mod schema;
+mod wire;
+
+pub(crate) use schema::Schema;
+use schema::{Field, MessageId, Type};
+use wire::{Item, LENGTH, VARINT};
+
+use crate::fields::Fields;
+use crate::paths::{Action, Node};
+use crate::varint::{signed, unzigzag};
+use crate::{Cause, DEPTH_MAX, OUTPUT_BYTES_MAX};
+
+const MALFORMED: Cause = Cause::Malformed("Protobuf");
+/// The fields of a map's entry.
+const KEY: u64 = 1;
+const VALUE: u64 = 2;
+
+/// Takes the message indexes of the registry's framing. An empty list stands for the first message.
+pub(crate) fn indexes(bytes: &mut &[u8]) -> Result<Vec<usize>, Cause> {
+    let mut next = || signed(bytes).and_then(|it| usize::try_from(it).ok()).ok_or(MALFORMED);
+    match next()? {
+        0 => Ok(vec![0]),
+        count @ 1..=DEPTH_MAX => (0..count).map(|_| next()).collect(),
+        _ => Err(MALFORMED),
+    }
+}
+
+/// Appends what passes of `value` to `out`.
+pub(crate) fn rewrite(
+    value: &[u8],
+    schema: &Schema,
+    indexes: &[usize],
+    root: &Node,
+    fields: &mut Fields<'_>,
+    out: &mut Vec<u8>,
+) -> Result<(), Cause> {
+    let id = schema.message(indexes).ok_or(MALFORMED)?;
+    out.extend(Reader { schema, fields }.message(value, id, root, 0)?);
+    Ok(())
+}
+
+struct Reader<'a, 'b> {
+    schema: &'a Schema,
+    fields: &'a mut Fields<'b>,
+}
+
+impl Reader<'_, '_> {
+    fn message(
+        &mut self,
+        mut bytes: &[u8],
+        id: MessageId,
+        node: &Node,
+        depth: usize,
+    ) -> Result<Vec<u8>, Cause> {
+        let (schema, mut out) = (self.schema, Vec::new());
+        while !bytes.is_empty() {
+            let item = Item::read(&mut bytes).ok_or(MALFORMED)?;
+            let Some(field) = known(schema, id, item) else { continue };
+            match self.member(&field.name, item, field, node, depth)? {
+                Some(value) => item.put(&value, &mut out),
+                None if field.is_required => return Err(Cause::Required(field.name.clone())),
+                None => {}
+            }
+            if out.len() > OUTPUT_BYTES_MAX {
+                return Err(Cause::TooLarge);
+            }
+        }
+        Ok(out)
+    }
+
+    /// The new value of a field, or of an entry of a map. `None` if it is omitted.
+    fn member(
+        &mut self,
+        name: &str,
+        item: Item<'_>,
+        field: &Field,
+        parent: &Node,
+        depth: usize,
+    ) -> Result<Option<Vec<u8>>, Cause> {
+        let (node, outer) = (parent.member(name), self.fields.enter(name));
+        let value = match (field.of, node.on_object()) {
+            (_, Some(Action::Omit)) => None,
+            (Type::Message(_), _) if depth == DEPTH_MAX => return Err(Cause::TooDeep),
+            (Type::Message(_), Some(Action::Token | Action::Encrypt)) => {
+                return Err(node.not_text());
+            }
+            (Type::Message(id), _) if self.schema.messages[id].is_map_entry => {
+                self.entry(item.bytes, id, node, depth + 1)?
+            }
+            (Type::Message(id), _) => Some(self.message(item.bytes, id, node, depth + 1)?),
+            (Type::Text, _) => self.fields.change(node.on_scalar()?, item.bytes)?,
+            (Type::Number(_) | Type::Zigzag | Type::Unknown, _) => match node.on_scalar()? {
+                Action::Omit => None,
+                Action::Keep | Action::Decrypt => Some(item.bytes.to_vec()),
+                Action::Token | Action::Encrypt => return Err(node.not_text()),
+                Action::Mask | Action::MaskButLastFour => Some(match item.wire_type {
+                    VARINT => vec![0],
+                    LENGTH => Vec::new(),
+                    _ => vec![0; item.bytes.len()],
+                }),
+            },
+        };
+        self.fields.leave(outer);
+        Ok(value)
+    }
+
+    /// One entry of a map. Its key is its name in a path.
+    fn entry(
+        &mut self,
+        mut bytes: &[u8],
+        id: MessageId,
+        node: &Node,
+        depth: usize,
+    ) -> Result<Option<Vec<u8>>, Cause> {
+        // The keys of a map are data, so a mask leaves no entry.
+        if matches!(node.on_object(), Some(Action::Mask | Action::MaskButLastFour)) {
+            return Ok(None);
+        }
+        let (schema, mut key, mut value) = (self.schema, None, None);
+        while !bytes.is_empty() {
+            let item = Item::read(&mut bytes).ok_or(MALFORMED)?;
+            match (item.number, known(schema, id, item)) {
+                (KEY, Some(field)) => key = Some((item, field)),
+                (VALUE, Some(field)) => value = Some((item, field)),
+                _ => {}
+            }
+        }
+        // A key that is absent has the default of its type.
+        let has_text = schema.messages[id].fields.get(&KEY).is_some_and(|key| key.of == Type::Text);
+        let name = match key.map(|(item, field)| (item, field.of)) {
+            Some((item, Type::Text)) => String::from_utf8_lossy(item.bytes).into_owned(),
+            Some((item, Type::Zigzag)) => unzigzag(item.integer()).to_string(),
+            Some((item, _)) => (item.integer() as i64).to_string(),
+            None => if has_text { "" } else { "0" }.to_owned(),
+        };
+        let mut out = Vec::new();
+        if let Some((item, _)) = key {
+            item.put(item.bytes, &mut out);
+        }
+        let Some((item, field)) = value else {
+            return Ok((node.member(&name).action != Action::Omit).then_some(out));
+        };
+        let Some(value) = self.member(&name, item, field, node, depth)? else { return Ok(None) };
+        item.put(&value, &mut out);
+        Ok(Some(out))
+    }
+}
+
+/// The field of an item. To every parser, an item with another wire type is an unknown field.
+fn known<'a>(schema: &'a Schema, id: MessageId, item: Item<'_>) -> Option<&'a Field> {
+    let field = schema.messages[id].fields.get(&item.number)?;
+    let wire_type = match field.of {
+        Type::Text | Type::Message(_) => LENGTH,
+        Type::Number(wire_type) => wire_type,
+        Type::Zigzag => VARINT,
+        Type::Unknown => item.wire_type,
+    };
+    let is_packed = field.is_repeated && item.wire_type == LENGTH;
+    (item.wire_type == wire_type || is_packed).then_some(field)
+}

@@ -1,0 +1,79 @@
+//! The schemas that the shell has fetched from a registry.
+
+use std::collections::BTreeMap;
+
+use crate::{Cause, avro, protobuf};
+
+/// How a value names its schema.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub enum SchemaId {
+    /// The id in one registry.
+    Number(u32),
+    /// The GUID.
+    Guid(u128),
+}
+
+impl SchemaId {
+    pub(crate) fn read(bytes: &mut &[u8]) -> Option<Self> {
+        match bytes.split_off_first()? {
+            0 => Some(Self::Number(u32::from_be_bytes(bytes.split_off(..4)?.try_into().ok()?))),
+            1 => Some(Self::Guid(u128::from_be_bytes(bytes.split_off(..16)?.try_into().ok()?))),
+            _ => None,
+        }
+    }
+}
+
+/// A schema as the registry gives it.
+#[derive(Clone, Debug)]
+pub struct SchemaText {
+    /// `AVRO`, `PROTOBUF` or `JSON`.
+    pub schema_type: String,
+    /// Each schema comes after the schemas that it refers to, so the schema itself is last. Avro is JSON. Protobuf is a
+    /// `FileDescriptorProto` in base64, which is the registry's `format=serialized`.
+    pub texts: Vec<String>,
+}
+
+#[derive(Debug)]
+pub(crate) enum Schema {
+    Avro(avro::Schema),
+    Protobuf(protobuf::Schema),
+    Json,
+    Missing,
+    Invalid(String),
+}
+
+/// Schemas by their ids.
+#[derive(Debug, Default)]
+pub struct Schemas(BTreeMap<SchemaId, Schema>);
+
+impl Schemas {
+    /// The most schemas that stay after [`Self::trim`].
+    const KEPT_MAX: usize = 1000;
+
+    /// Notes the registry's answer. `None` means that the registry does not have the schema.
+    pub fn insert(&mut self, id: SchemaId, text: Option<&SchemaText>) {
+        let schema = match text.map(|text| (&*text.schema_type, &text.texts)) {
+            Some(("AVRO", texts)) => avro::Schema::parse(texts).map(Schema::Avro),
+            Some(("PROTOBUF", texts)) => protobuf::Schema::parse(texts).map(Schema::Protobuf),
+            Some(_) => Ok(Schema::Json),
+            None => Ok(Schema::Missing),
+        };
+        self.0.insert(id, schema.unwrap_or_else(Schema::Invalid));
+    }
+
+    /// Forgets the missing schemas, since the registry may get them. Forgets all if there are too many.
+    pub fn trim(&mut self) {
+        self.0.retain(|_, schema| !matches!(schema, Schema::Missing));
+        if self.0.len() > Self::KEPT_MAX {
+            self.0.clear();
+        }
+    }
+
+    pub(crate) fn find(&self, id: SchemaId) -> Result<&Schema, Cause> {
+        match self.0.get(&id) {
+            None => Err(Cause::SchemasNeeded([id].into())),
+            Some(Schema::Invalid(why)) => Err(Cause::Schema(why.clone())),
+            Some(schema) => Ok(schema),
+        }
+    }
+}

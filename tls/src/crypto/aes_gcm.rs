@@ -1,0 +1,63 @@
+//! Authenticated encryption of fields and of backups.
+
+use super::{back_end, random};
+
+pub(super) const NONCE_LEN: usize = 12;
+pub(super) const TAG_LEN: usize = 16;
+
+/// AES-256-GCM with random nonces. One key may seal at most 2^32 messages (NIST SP 800-38D, section 8.3).
+pub struct AesGcm(back_end::GcmKey);
+
+impl AesGcm {
+    /// A cipher with this key.
+    pub fn new(key: &[u8; 32]) -> Self {
+        Self(back_end::GcmKey::new(key))
+    }
+
+    /// Appends a nonce, the encrypted `data` and the tag to `out`. `context` is authenticated, but not stored.
+    pub fn seal(&self, context: &[u8], data: &[u8], out: &mut Vec<u8>) {
+        let nonce = random();
+        out.reserve(NONCE_LEN + data.len() + TAG_LEN);
+        out.extend_from_slice(&nonce);
+        let start = out.len();
+        out.extend_from_slice(data);
+        let tag = self.0.seal(nonce, context, &mut out[start..]);
+        out.extend_from_slice(&tag);
+    }
+
+    /// The data that was sealed. `None` if the key or the context is another, or if a byte has changed.
+    pub fn open(&self, context: &[u8], sealed: &[u8]) -> Option<Vec<u8>> {
+        let (nonce, tagged) = sealed.split_first_chunk()?;
+        self.0.open(*nonce, context, tagged)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Test case 14 of the GCM specification: key, nonce and data are zeros.
+    #[test]
+    fn a_known_message_opens() {
+        let data = 0xcea7_403d_4d60_6b6e_074e_c5d3_baf3_9d18_u128.to_be_bytes();
+        let tag = 0xd0d1_c8a7_9999_6bf0_265b_98b5_d48a_b919_u128.to_be_bytes();
+        let sealed = [&[0; NONCE_LEN][..], &data, &tag].concat();
+        assert_eq!(AesGcm::new(&[0; 32]).open(b"", &sealed), Some(vec![0; 16]));
+    }
+
+    #[test]
+    fn a_message_opens_only_unchanged_and_in_its_context() {
+        let (cipher, mut sealed) = (AesGcm::new(&[7; 32]), Vec::new());
+        cipher.seal(b"here", b"text", &mut sealed);
+        assert_eq!(cipher.open(b"here", &sealed).as_deref(), Some(&b"text"[..]));
+        assert_eq!(cipher.open(b"there", &sealed), None);
+        for at in 0..sealed.len() {
+            let mut changed = sealed.clone();
+            changed[at] ^= 1;
+            assert_eq!(
+                (cipher.open(b"here", &changed), cipher.open(b"here", &sealed[..at])),
+                (None, None)
+            );
+        }
+    }
+}
