@@ -11,6 +11,7 @@
 //!
 //! - A shard is one thread. What belongs to it leaves it only by [`mailbox`] or [`Connection::detach`].
 //! - An operation owns its buffer until the kernel is done with it, even if the future is dropped.
+//! - Bytes that were sent never change, however long the kernel refers to their pages.
 //! - A write that was begun is completed.
 //! - A spawned task is never cancelled.
 //!
@@ -54,8 +55,10 @@ pub mod sim;
 pub use file::{DirEntry, File, OpenOptions, Space, fs};
 pub use launch::{Host, Limits, Plan, ProbeError, Topology, launch, probe};
 pub use mail::{Mailbox, Mailer, mailbox};
-pub use memory::{Buffer, Memory, PAGE_BYTES, memory, set_memory_limit};
-pub use net::{Connection, Detached, Listener, SocketOptions, Traffic, connect, host_name};
+pub use memory::{
+    Buffer, Memory, PAGE_BYTES, memory, pinned_bytes, set_memory_limit, set_zero_copy, touch_memory,
+};
+pub use net::{Connection, Detached, Listener, Sent, SocketOptions, Traffic, connect, host_name};
 pub use task::{
     busy_nanos, deadline, hangups, now, offload, open_files_max, random_bytes, random_u64,
     shard_count, shard_index, sleep, sleep_until, spawn, termination, wall_clock, yield_now,

@@ -2,6 +2,7 @@
 
 use std::io;
 use std::net::SocketAddr;
+use std::ops::Add;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -43,6 +44,36 @@ pub struct Traffic {
     pub sent: Duration,
     /// Whether the peer closed its end, or the connection broke.
     pub peer_closed: bool,
+}
+
+/// Bytes of records by the way in which they were sent.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+pub struct Sent {
+    /// Copied into the kernel.
+    pub copy: u64,
+    /// Spliced to a peer on this host.
+    pub splice: u64,
+    /// Read from our memory by the network card.
+    pub send_zc: u64,
+}
+
+impl Sent {
+    /// All of `bytes` were copied.
+    pub fn copy(bytes: usize) -> Self {
+        Self { copy: bytes as u64, ..Self::default() }
+    }
+}
+
+impl Add for Sent {
+    type Output = Self;
+
+    fn add(self, other: Self) -> Self {
+        Self {
+            copy: self.copy + other.copy,
+            splice: self.splice + other.splice,
+            send_zc: self.send_zc + other.send_zc,
+        }
+    }
 }
 
 impl Listener {
@@ -164,6 +195,11 @@ impl Connection {
     /// Sends all parts in order. Only one task may send at a time.
     pub async fn send(&self, parts: Vec<Bytes>) -> io::Result<()> {
         each!(&self.0, connection => connection.send(parts).await)
+    }
+
+    /// The same, but without a copy where that is cheaper.
+    pub async fn send_records(&self, parts: Vec<Bytes>) -> io::Result<Sent> {
+        each!(&self.0, connection => connection.send_records(parts).await)
     }
 
     /// The peer's address.

@@ -8,12 +8,11 @@ use std::fmt;
 use std::ops::{Deref, DerefMut};
 use std::ptr::NonNull;
 use std::slice;
-use std::sync::Arc;
 
 use bytes::Bytes;
 
-use super::region::Region;
-use super::{PAGE_BYTES, POOL, class_of};
+use super::chunks::Kind;
+use super::{Home, PAGE_BYTES, POOL, class_of};
 
 /// A page-aligned, owned region of memory with a length. Dereferences to its first `len` bytes.
 pub struct Buffer {
@@ -21,8 +20,8 @@ pub struct Buffer {
     capacity: usize,
     len: usize,
     lasting: bool,
-    /// The region that its memory belongs to. `None` if it came from the allocator.
-    home: Option<Arc<Region>>,
+    /// Where its memory belongs. `None` if it came from the allocator.
+    home: Option<Home>,
 }
 
 // SAFETY: a buffer owns its memory alone and has no interior mutability, as `Vec<u8>` does.
@@ -36,23 +35,29 @@ impl Buffer {
     pub fn with_capacity(bytes: usize) -> Self {
         let pages = pages_of(bytes);
         let rounded = pages.next_power_of_two();
-        Self::new(if class_of(rounded).is_some() { rounded } else { pages }, false)
+        Self::new(if class_of(rounded).is_some() { rounded } else { pages }, None)
     }
 
-    /// An empty buffer for long use, with room for at least `bytes`, rounded up to 4 KiB.
+    /// An empty buffer for the tail of a log, with room for at least `bytes`, rounded up to 4 KiB. Such buffers should be
+    /// freed about in the order in which they were made.
     pub fn lasting(bytes: usize) -> Self {
-        Self::new(pages_of(bytes), true)
+        Self::new(pages_of(bytes), Some(Kind::Tail))
     }
 
-    fn new(pages: usize, lasting: bool) -> Self {
+    /// The same, for records that are read from disk and are sent soon.
+    pub fn for_read(bytes: usize) -> Self {
+        Self::new(pages_of(bytes), Some(Kind::Read))
+    }
+
+    fn new(pages: usize, kind: Option<Kind>) -> Self {
         let capacity = pages * PAGE_BYTES;
         // A thread that is ending has no pool any more, and nobody reads its counters.
-        let place = POOL.try_with(|pool| pool.borrow_mut().take(capacity, lasting));
+        let place = POOL.try_with(|pool| pool.borrow_mut().take(capacity, kind));
         let (start, home) = match place.ok().flatten() {
             Some((start, home)) => (start, Some(home)),
             None => (allocate(capacity), None),
         };
-        Self { start, capacity, len: 0, lasting, home }
+        Self { start, capacity, len: 0, lasting: kind.is_some(), home }
     }
 
     /// The number of bytes that fit.
@@ -117,10 +122,11 @@ impl Drop for Buffer {
         });
         match &self.home {
             None => release(start, capacity),
-            Some(home) if given.is_err() => {
-                home.give_from_afar(home.page_at(start), capacity / PAGE_BYTES);
+            Some(Home::Cache(cache)) => cache.chunks().give(cache.region.page_at(start)),
+            Some(Home::Arena(region)) if given.is_err() => {
+                region.give_from_afar(region.page_at(start), capacity / PAGE_BYTES);
             }
-            Some(_) => {}
+            Some(Home::Arena(_)) => {}
         }
     }
 }

@@ -9,21 +9,30 @@
 //!
 //! Buffers for short use ([`Buffer::with_capacity`]) are kept apart from those for long use
 //! ([`Buffer::lasting`]). They are reused while they are still in the processor's cache.
+//!
+//! Records have a region of their own ([`Cache`]), whose pages may be lent to the kernel, if the shard has enough memory in
+//! huge pages. With small pages, replacing a lent page costs more than the copy that it saves.
 
 mod buffer;
+mod cache;
+mod chunks;
+mod numa;
 mod pages;
 mod region;
 
 use std::cell::RefCell;
 use std::io;
 use std::ptr::NonNull;
-use std::sync::atomic::{AtomicI64, AtomicUsize, Ordering::Relaxed};
+use std::sync::atomic::{AtomicBool, AtomicI64, AtomicUsize, Ordering::Relaxed};
 use std::sync::{Arc, Mutex, PoisonError};
 
+use self::cache::Cache;
+use self::chunks::Kind;
 use self::pages::{PAGES_MAX, Pages};
-use self::region::Region;
+use self::region::{HUGE_BYTES, Region};
 
 pub use self::buffer::Buffer;
+pub(crate) use self::cache::{Lent, Loan};
 
 /// Alignment and granularity of all buffers: a page, which is also the largest block size that O_DIRECT
 /// requires.
@@ -49,6 +58,9 @@ const MEMORY_BYTES_DEFAULT: usize = 64 << 20;
 /// itself.
 const LARGE_PAGES_FROM_BYTES: usize = 128 << 20;
 
+/// A shard with a smaller share has no [`Cache`]. Huge pages that are filled or emptied in part would take too much of it.
+const CACHE_FROM_BYTES: usize = 64 << 20;
+
 /// Memory of all buffers of the process, in bytes.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct Memory {
@@ -60,13 +72,14 @@ pub struct Memory {
 
 /// The memory of the process's buffers now.
 pub fn memory() -> Memory {
+    let unused = Cache::all_unused_bytes() as u64;
     let all = lock_all();
     let sum = |of: fn(&Counters) -> &AtomicI64| {
         // A buffer may be freed on another thread than the one that allocated it. So the counter of one thread
         // can be negative, and the sum can be for a moment.
         all.iter().map(|counters| of(counters).load(Relaxed)).sum::<i64>().max(0) as u64
     };
-    Memory { used: sum(|c| &c.used), pooled: sum(|c| &c.pooled) }
+    Memory { used: sum(|c| &c.used), pooled: sum(|c| &c.pooled) + unused }
 }
 
 /// Sets how many bytes the buffers of all shards together may use. Each shard reserves an equal share when it
@@ -79,6 +92,57 @@ pub fn set_memory_limit(bytes: usize) {
     }
 }
 
+/// Sets whether records may be sent without a copy. Call it before the shards start.
+pub fn set_zero_copy(is_on: bool) {
+    IS_ZERO_COPY.store(is_on, Relaxed);
+}
+
+pub(crate) fn is_zero_copy() -> bool {
+    IS_ZERO_COPY.load(Relaxed)
+}
+
+/// Bytes of this shard that are neither cached nor free: pages that were sent without a copy and are not read yet, and free
+/// pages that share a huge page with others.
+pub fn pinned_bytes() -> usize {
+    let pages =
+        POOL.with_borrow(|pool| pool.cache.as_ref().map(|cache| cache.chunks().pinned_pages()));
+    pages.unwrap_or(0) * PAGE_BYTES + crate::ring::send_zc_bytes()
+}
+
+/// Has the kernel provide `bytes` of this shard's memory for records, on a thread beside the shard. The first records then
+/// do not wait for new pages. Does nothing in a simulation.
+pub async fn touch_memory(bytes: usize) {
+    let touched = POOL.with_borrow(|Pool { arena, cache, share, .. }| {
+        let (arena, pages) = (arena.as_ref()?, bytes.min(*share) / PAGE_BYTES);
+        let cache = cache.as_ref().inspect(|cache| cache.chunks().touch(pages));
+        Some((Arc::clone(cache.map_or(&arena.region, |cache| &cache.region)), pages))
+    });
+    if let Some((region, pages)) = touched {
+        crate::offload(move || region.touch(pages)).await;
+    }
+}
+
+/// This shard's share of the limit.
+pub(crate) fn shard_share() -> usize {
+    POOL.with_borrow(|pool| pool.share)
+}
+
+/// Whether this shard's records can be lent.
+pub(crate) fn has_cache() -> bool {
+    POOL.with_borrow(|pool| pool.cache.is_some())
+}
+
+fn own_cache() -> Option<Arc<Cache>> {
+    POOL.with_borrow(|pool| pool.cache.clone())
+}
+
+/// Gives this thread a cache with this share and size of chunks, or none.
+#[cfg(feature = "sim")]
+pub(crate) fn simulate_cache(sizes: Option<(usize, usize)>) {
+    let cache = sizes.map(|(share, chunk)| Cache::reserve(share, chunk).expect("address space"));
+    POOL.with_borrow_mut(|pool| pool.cache = cache);
+}
+
 /// Reserves this thread's share of the limit, for one of `shard_count` shards. Other threads have no memory of
 /// their own.
 ///
@@ -87,10 +151,22 @@ pub fn set_memory_limit(bytes: usize) {
 pub(crate) fn reserve_for_shard(shard_count: usize) -> io::Result<()> {
     let share = MEMORY_BYTES_MAX.load(Relaxed) / shard_count;
     let arena = Arena::reserve(share + share / GAPS_PART)?;
-    POOL.with_borrow_mut(|pool| pool.arena = Some(arena));
+    let lends = is_zero_copy() && share >= CACHE_FROM_BYTES && has_huge_pages();
+    let cache = lends.then(|| Cache::reserve(share, HUGE_BYTES)).transpose()?;
+    POOL.with_borrow_mut(|pool| (pool.arena, pool.cache, pool.share) = (Some(arena), cache, share));
     Ok(())
 }
 
+fn has_huge_pages() -> bool {
+    let setting =
+        |name| std::fs::read_to_string(format!("/sys/kernel/mm/transparent_hugepage/{name}"));
+    MEMORY_BYTES_MAX.load(Relaxed) >= LARGE_PAGES_FROM_BYTES
+        && rustix::thread::transparent_huge_pages_are_disabled() == Ok(false)
+        && setting("enabled").is_ok_and(|mode| !mode.contains("[never]"))
+        && setting("hpage_pmd_size").is_ok_and(|size| size.trim().parse() == Ok(HUGE_BYTES))
+}
+
+static IS_ZERO_COPY: AtomicBool = AtomicBool::new(true);
 static MEMORY_BYTES_MAX: AtomicUsize = AtomicUsize::new(MEMORY_BYTES_DEFAULT);
 static ALL: Mutex<Vec<Arc<Counters>>> = Mutex::new(Vec::new());
 
@@ -116,9 +192,17 @@ impl Counters {
     }
 }
 
+/// Where the memory of a buffer belongs.
+enum Home {
+    Arena(Arc<Region>),
+    Cache(Arc<Cache>),
+}
+
 /// The memory and the counters of one thread.
 struct Pool {
     arena: Option<Arena>,
+    cache: Option<Arc<Cache>>,
+    share: usize,
     counters: Arc<Counters>,
 }
 
@@ -126,28 +210,29 @@ impl Pool {
     fn new() -> Self {
         let counters = Arc::new(Counters::default());
         lock_all().push(Arc::clone(&counters));
-        Self { arena: None, counters }
+        Self { arena: None, cache: None, share: 0, counters }
     }
 
     /// Finds a place for `bytes`, which are whole pages. Returns `None` if the allocator must provide it.
-    fn take(&mut self, bytes: usize, lasting: bool) -> Option<(NonNull<u8>, Arc<Region>)> {
+    fn take(&mut self, bytes: usize, kind: Option<Kind>) -> Option<(NonNull<u8>, Home)> {
         self.counters.used(bytes as i64);
+        let len = bytes / PAGE_BYTES;
+        // A tail of one page is replaced by the next write, and would leave a gap in its chunk.
+        if let (Some(cache), Some(kind), 2..) = (&self.cache, kind, len)
+            && let Some(start) = cache.take(kind, len)
+        {
+            return Some((start, Home::Cache(Arc::clone(cache))));
+        }
         let arena = self.arena.as_mut()?;
-        let first = arena.take(bytes / PAGE_BYTES, lasting)?;
+        let first = arena.take(len, kind.is_some())?;
         self.counters.pooled.store(arena.pooled(), Relaxed);
-        Some((arena.region.address_of(first), Arc::clone(&arena.region)))
+        Some((arena.region.address_of(first), Home::Arena(Arc::clone(&arena.region))))
     }
 
-    /// Releases the place of a buffer.
-    fn give(
-        &mut self,
-        start: NonNull<u8>,
-        bytes: usize,
-        lasting: bool,
-        home: Option<&Arc<Region>>,
-    ) {
+    /// Notes the end of a buffer, and releases its place in an arena.
+    fn give(&mut self, start: NonNull<u8>, bytes: usize, lasting: bool, home: Option<&Home>) {
         self.counters.used(-(bytes as i64));
-        let Some(home) = home else { return };
+        let Some(Home::Arena(home)) = home else { return };
         let (first, len) = (home.page_at(start), bytes / PAGE_BYTES);
         match &mut self.arena {
             Some(arena) if Arc::ptr_eq(&arena.region, home) => {
@@ -185,6 +270,7 @@ impl Arena {
     fn reserve(bytes: usize) -> io::Result<Self> {
         let pages = Pages::new((bytes / PAGE_BYTES).min(PAGES_MAX));
         let region = Arc::new(Region::reserve(pages.count() * PAGE_BYTES)?);
+        region.prefer_huge_pages();
         Ok(Self { region, pages, at_hand: Default::default(), at_hand_bytes: 0 })
     }
 

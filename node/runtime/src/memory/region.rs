@@ -1,16 +1,17 @@
 //! The address space of one shard's buffers. Other threads can return buffers to it.
 
 use std::io;
+use std::ops::Range;
 use std::ptr::{self, NonNull};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Mutex, PoisonError};
 
 use rustix::mm::{Advice, MapFlags, ProtFlags, madvise, mmap_anonymous, munmap};
 
-use super::PAGE_BYTES;
+use super::{PAGE_BYTES, numa};
 
 /// The size of a large page of the kernel.
-const HUGE_BYTES: usize = 2 << 20;
+pub const HUGE_BYTES: usize = 2 << 20;
 
 /// Reserved address space. A page takes memory from its first use on. The last buffer in it releases the
 /// region.
@@ -18,6 +19,7 @@ pub struct Region {
     mapped: NonNull<u8>,
     mapped_bytes: usize,
     start: NonNull<u8>,
+    bytes: usize,
     returned: Mutex<Vec<(usize, usize)>>,
     any_returned: AtomicBool,
 }
@@ -43,11 +45,63 @@ impl Region {
         let skip = mapped.align_offset(HUGE_BYTES);
         // SAFETY: `skip` is less than a large page, and the mapping is one large page longer.
         let start = unsafe { mapped.add(skip) };
-        // SAFETY: the range is within the mapping. A kernel without large pages returns an error, which is
-        // harmless.
-        let _ = unsafe { madvise(start.as_ptr().cast(), bytes, Advice::LinuxHugepage) };
+        numa::prefer_this_node(start, bytes);
         let (returned, any_returned) = (Mutex::default(), AtomicBool::new(false));
-        Ok(Self { mapped, mapped_bytes, start, returned, any_returned })
+        Ok(Self { mapped, mapped_bytes, start, bytes, returned, any_returned })
+    }
+
+    /// Asks for huge pages. A kernel without them returns an error, which is harmless.
+    pub fn prefer_huge_pages(&self) {
+        // SAFETY: the advice changes no byte.
+        let _ = unsafe { self.advise(&(0..self.bytes / PAGE_BYTES), Advice::LinuxHugepage) };
+    }
+
+    /// Has the kernel provide the first `pages` now, so that their first use does not wait.
+    pub fn touch(&self, pages: usize) {
+        // In steps, because the call keeps other threads from changing their mappings.
+        let step = HUGE_BYTES / PAGE_BYTES;
+        for first in (0..pages / step).map(|count| count * step) {
+            // SAFETY: the advice changes no byte, even of pages that are in use.
+            if unsafe { self.advise(&(first..first + step), Advice::LinuxPopulateWrite) }.is_err() {
+                return;
+            }
+        }
+    }
+
+    /// Gives pages back to the kernel. Whoever still refers to them keeps them as they are. The next use of their addresses
+    /// gets new pages.
+    ///
+    /// # Safety
+    /// No buffer may have any of the pages.
+    pub unsafe fn discard(&self, pages: &Range<usize>) {
+        if pages.len() * PAGE_BYTES < HUGE_BYTES {
+            // This splits a huge page. Otherwise the kernel frees a part of one only when memory is short.
+            // SAFETY: the advice changes no byte.
+            let _ = unsafe { self.advise(pages, Advice::LinuxCold) };
+        }
+        // SAFETY: the caller guarantees that nothing reads or writes the pages.
+        let discarded = unsafe { self.advise(pages, Advice::LinuxDontNeed) };
+        discarded.expect("pages of our own mapping, which is not locked");
+        #[cfg(feature = "sim")]
+        crate::sim::pages::discarded(
+            self.address_of(pages.start).addr().get(),
+            pages.len() * PAGE_BYTES,
+        );
+    }
+
+    /// # Safety
+    /// The advice must not change the bytes of a buffer.
+    unsafe fn advise(&self, pages: &Range<usize>, advice: Advice) -> rustix::io::Result<()> {
+        assert!(pages.end * PAGE_BYTES <= self.bytes, "pages of another region");
+        // SAFETY: the range is within the mapping. The caller guarantees the rest.
+        unsafe {
+            madvise(self.address_of(pages.start).as_ptr().cast(), pages.len() * PAGE_BYTES, advice)
+        }
+    }
+
+    /// The addresses of its pages.
+    pub fn addresses(&self) -> Range<usize> {
+        self.start.addr().get()..self.start.addr().get() + self.bytes
     }
 
     /// The address of page `first`.

@@ -24,7 +24,7 @@ mod uring;
 pub(crate) use file::File;
 pub(crate) use host_name::host_name;
 pub(crate) use mail::{Mailbox, Mailer, mailbox};
-pub(crate) use net::{Connection, Detached, Listener, connect};
+pub(crate) use net::{Connection, Detached, Listener, connect, send_zc_bytes};
 pub(crate) use offload::offload;
 pub(crate) use panic::EndOnPanic;
 pub(crate) use shard::{

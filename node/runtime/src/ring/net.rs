@@ -1,5 +1,11 @@
 //! Sockets on the io_uring.
 
+mod loans;
+mod records;
+mod send_zc;
+mod socket_table;
+mod splice;
+
 use std::cell::Cell;
 use std::io;
 use std::net::SocketAddr;
@@ -14,7 +20,9 @@ use rustix::net::{
     listen, recv, shutdown, socket_with, sockopt,
 };
 
-use super::op::{Operation, Orphan, Step, at_once, submit};
+use self::send_zc::InKernel;
+pub(crate) use self::send_zc::held_bytes as send_zc_bytes;
+use super::op::{Notified, Operation, Orphan, Step, at_once, submit};
 use super::parts::Parts;
 use crate::memory::Buffer;
 use crate::net::{SocketOptions, Traffic};
@@ -24,6 +32,9 @@ const BACKLOG: u32 = 4096;
 
 /// Maximum size of one send. The kernel copies the bytes during the shard's turn, while other tasks wait.
 const SEND_BYTES_MAX: usize = 256 << 10;
+
+/// Has the notification of a `SEND_ZC` tell whether the kernel copied. Linux 6.2 has this flag.
+const SEND_ZC_REPORT_USAGE: u16 = 1 << 3;
 
 /// Maximum size of one receive.
 const RECEIVE_BYTES_MAX: usize = 1 << 30;
@@ -184,6 +195,10 @@ struct Socket {
     is_sending: Cell<bool>,
     /// Whether the last receive left bytes with the kernel.
     has_more: Cell<bool>,
+    /// Bytes that were sent since the connection began.
+    sent: Cell<u64>,
+    splice: splice::State,
+    reports: Rc<send_zc::Reports>,
 }
 
 impl Connection {
@@ -193,7 +208,7 @@ impl Connection {
         // This fails if the peer has already disconnected.
         let peer = getpeername(&fd)?.ok_or(io::ErrorKind::NotConnected)?;
         let (peer, local) = (address_of(peer)?, address_of(getsockname(&fd)?)?);
-        Ok(Detached { fd, peer, local }.attach())
+        Ok(Detached { fd, peer, local, sent: 0 }.attach())
     }
 
     pub(crate) async fn recv_upto(
@@ -220,6 +235,9 @@ impl Connection {
     }
 
     pub(crate) async fn send(&self, parts: Vec<Bytes>) -> io::Result<()> {
+        self.0
+            .sent
+            .set(self.0.sent.get() + parts.iter().map(|part| part.len() as u64).sum::<u64>());
         let parts = Parts::new(parts, SEND_BYTES_MAX);
         if self.0.is_shut.get() {
             return Err(shut_down());
@@ -227,10 +245,7 @@ impl Connection {
         if parts.is_empty() {
             return Ok(());
         }
-        let sending = Sending::begin(&self.0);
-        // SAFETY: zeros are a valid message header without address, data or control.
-        let message = unsafe { std::mem::zeroed() };
-        submit(Send { sending, parts, message, result: Ok(()) }).await.result
+        submit(Send::new(Sending::begin(&self.0), parts, None)).await.result
     }
 
     pub(crate) fn has_more(&self) -> bool {
@@ -276,7 +291,7 @@ impl Connection {
 
     pub(crate) fn detach(self) -> Detached {
         let socket = Rc::into_inner(self.0).expect("detached with a clone or an operation alive");
-        Detached { fd: socket.fd, peer: socket.peer, local: socket.local }
+        Detached { fd: socket.fd, peer: socket.peer, local: socket.local, sent: socket.sent.get() }
     }
 }
 
@@ -387,8 +402,18 @@ impl Drop for Sending {
 struct Send {
     sending: Sending,
     parts: Parts,
+    /// The same bytes, if the kernel is to send them without a copy.
+    in_kernel: Option<Rc<InKernel>>,
     message: libc::msghdr,
     result: io::Result<()>,
+}
+
+impl Send {
+    fn new(sending: Sending, parts: Parts, in_kernel: Option<Rc<InKernel>>) -> Self {
+        // SAFETY: zeros are a valid message header without address, data or control.
+        let message = unsafe { std::mem::zeroed() };
+        Self { sending, parts, in_kernel, message, result: Ok(()) }
+    }
 }
 
 impl Operation for Send {
@@ -400,9 +425,19 @@ impl Operation for Send {
         self.message.msg_iov = start;
         self.message.msg_iovlen = count;
         // With MSG_WAITALL, the kernel continues after a short send.
-        opcode::SendMsg::new(types::Fd(self.sending.0.fd.as_raw_fd()), &raw const self.message)
-            .flags((libc::MSG_NOSIGNAL | libc::MSG_WAITALL) as u32)
-            .build()
+        let flags = (libc::MSG_NOSIGNAL | libc::MSG_WAITALL) as u32;
+        let (fd, message) = (types::Fd(self.sending.0.fd.as_raw_fd()), &raw const self.message);
+        if self.in_kernel.is_some() {
+            return opcode::SendMsgZc::new(fd, message)
+                .flags(flags)
+                .ioprio(SEND_ZC_REPORT_USAGE)
+                .build();
+        }
+        opcode::SendMsg::new(fd, message).flags(flags).build()
+    }
+
+    fn kept(&self) -> Option<Rc<dyn Notified>> {
+        Some(self.in_kernel.clone()?)
     }
 
     fn advance(&mut self, result: io::Result<u32>) -> Step {
@@ -424,13 +459,25 @@ pub(crate) struct Detached {
     fd: OwnedFd,
     peer: SocketAddr,
     local: SocketAddr,
+    sent: u64,
 }
 
 impl Detached {
     pub(crate) fn attach(self) -> Connection {
-        let Self { fd, peer, local } = self;
+        let Self { fd, peer, local, sent } = self;
+        let (sent, splice, reports) = (Cell::new(sent), splice::State::default(), Rc::default());
         let [is_shut, is_sending, has_more] = [(); 3].map(|()| Cell::new(false));
-        Connection(Rc::new(Socket { fd, peer, local, is_shut, is_sending, has_more }))
+        Connection(Rc::new(Socket {
+            fd,
+            peer,
+            local,
+            is_shut,
+            is_sending,
+            has_more,
+            sent,
+            splice,
+            reports,
+        }))
     }
 }
 

@@ -9,10 +9,12 @@
 //! A slot is freed in one place only: [`Ops::completed`] and the function that takes the result.
 
 use std::any::Any;
+use std::collections::HashMap;
 use std::future::Future;
 use std::io;
 use std::marker::PhantomData;
 use std::pin::Pin;
+use std::rc::Rc;
 use std::task::{Context, Poll, Waker};
 
 use io_uring::types::Timespec;
@@ -37,12 +39,23 @@ pub(super) trait Operation: Any {
     /// received.
     fn leaves_more(&mut self) {}
 
+    /// What must live until the kernel's notification, if a completion announces one. It may come long after the operation.
+    fn kept(&self) -> Option<Rc<dyn Notified>> {
+        None
+    }
+
     /// Whether it may be submitted again unchanged after `error`, which is EINTR or EAGAIN. This must be false if the
     /// kernel may have done part of the work. After an error of close, the descriptor is closed all the same, and its
     /// number may already belong to another file. A failed flush must not be repeated and trusted (fsyncgate).
     fn may_repeat(&self, _error: i32) -> bool {
         true
     }
+}
+
+/// Memory that the kernel reads after the completion of a send.
+pub(super) trait Notified {
+    /// The kernel is done with it.
+    fn notified(&self, was_copied: bool);
 }
 
 /// How many of `bytes` one submission asks for: all of them, unless a test simulates a short result.
@@ -174,6 +187,7 @@ trait ErasedOperation: Any {
     fn entry(&mut self) -> squeue::Entry;
     fn advance(&mut self, result: io::Result<u32>) -> Step;
     fn leaves_more(&mut self);
+    fn kept(&self) -> Option<Rc<dyn Notified>>;
     fn may_repeat(&self, error: i32) -> bool;
     #[cfg(test)]
     fn name(&self) -> &'static str {
@@ -194,6 +208,10 @@ impl<T: Operation> ErasedOperation for T {
         Operation::leaves_more(self);
     }
 
+    fn kept(&self) -> Option<Rc<dyn Notified>> {
+        Operation::kept(self)
+    }
+
     fn may_repeat(&self, error: i32) -> bool {
         Operation::may_repeat(self, error)
     }
@@ -203,6 +221,8 @@ impl<T: Operation> ErasedOperation for T {
 #[derive(Default)]
 pub(super) struct Ops {
     slots: Slab<Slot>,
+    /// One for each notification that is to come, by the key of its operation.
+    kept: HashMap<u64, Vec<Rc<dyn Notified>>>,
     generation: u32,
 }
 
@@ -303,6 +323,25 @@ impl Ops {
         }
     }
 
+    /// Notes that a notification will follow the next completion.
+    pub(super) fn expect_notification(&mut self, user_data: u64) {
+        let kept = self.slot(Key::from_user_data(user_data)).and_then(|slot| slot.operation.kept());
+        self.kept
+            .entry(user_data)
+            .or_default()
+            .push(kept.expect("only a send without a copy has one"));
+    }
+
+    /// Takes what was kept for a notification.
+    pub(super) fn notification(&mut self, user_data: u64) -> Option<Rc<dyn Notified>> {
+        let all = self.kept.get_mut(&user_data)?;
+        let kept = all.pop();
+        if all.is_empty() {
+            self.kept.remove(&user_data);
+        }
+        kept
+    }
+
     /// Handles a completion.
     pub(super) fn completed(&mut self, user_data: u64, result: i32) -> After {
         if user_data == CANCELLATION {
@@ -371,8 +410,6 @@ pub(super) fn cancellation(key: Key) -> squeue::Entry {
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    use std::rc::Rc;
 
     use io_uring::types;
 

@@ -261,10 +261,7 @@ impl Shard {
         }
         self.uring.borrow_mut().reap(completions);
         for completion in &*completions {
-            if cqueue::sock_nonempty(completion.flags()) {
-                self.ops.borrow_mut().leaves_more(completion.user_data());
-            }
-            self.completed(completion.user_data(), completion.result());
+            self.completed(completion);
         }
         if due.is_some() {
             self.timers.fire(now());
@@ -283,7 +280,21 @@ impl Shard {
         entered.unwrap_or_else(|error| panic!("io_uring_enter: {error}"));
     }
 
-    fn completed(&self, user_data: u64, result: i32) {
+    fn completed(&self, completion: &cqueue::Entry) {
+        let (user_data, result, flags) =
+            (completion.user_data(), completion.result(), completion.flags());
+        if cqueue::notif(flags) {
+            let kept = self.ops.borrow_mut().notification(user_data);
+            // The highest bit is IORING_NOTIF_USAGE_ZC_COPIED.
+            kept.inspect(|kept| kept.notified(result < 0));
+            return;
+        }
+        if cqueue::more(flags) {
+            self.ops.borrow_mut().expect_notification(user_data);
+        }
+        if cqueue::sock_nonempty(flags) {
+            self.ops.borrow_mut().leaves_more(user_data);
+        }
         let after = self.ops.borrow_mut().completed(user_data, result);
         match after {
             After::Nothing => {}
@@ -334,7 +345,7 @@ impl Shard {
             self.enter(Some(Duration::from_millis(10)));
             self.uring.borrow_mut().reap(&mut completions);
             for completion in &completions {
-                self.completed(completion.user_data(), completion.result());
+                self.completed(completion);
             }
         }
         // Wakers must not be dropped after the executor is gone. Tasks that are pending now stay pending.

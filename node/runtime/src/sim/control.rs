@@ -57,6 +57,7 @@ impl Drop for World {
             drop_tasks(machine);
         });
         leave();
+        super::pages::end();
     }
 }
 
@@ -68,6 +69,12 @@ impl Control {
     /// Adds a machine with a new address and an empty disk. Nothing runs on it yet.
     pub fn machine(&self, name: &str) -> MachineId {
         MachineId(with(|state| state.add_machine(name)))
+    }
+
+    /// From now on, records are spliced into connections as on one host, and a run fails if it writes a page again that the
+    /// kernel may refer to. Call it once, before any program starts.
+    pub fn lend_pages(&self) {
+        super::pages::begin();
     }
 
     /// The machine's address.

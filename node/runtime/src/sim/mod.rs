@@ -8,8 +8,8 @@
 //! [`Control::trace_hash`]es.
 //!
 //! The effects of a crash are described where they are implemented: bytes in `content`, names in `disk`,
-//! operations in progress in `file`, connections in `net`. Nothing here uses real time, threads or the kernel,
-//! and there is no unsafe code.
+//! operations in progress in `file`, connections in `net`, lent memory in `pages`. Nothing here uses real
+//! time, threads or the kernel, and there is no unsafe code.
 #![forbid(unsafe_code)]
 
 mod content;
@@ -21,6 +21,7 @@ mod file;
 mod mail;
 mod moment;
 mod net;
+pub(crate) mod pages;
 mod rng;
 mod trace;
 mod world;

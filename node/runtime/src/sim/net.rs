@@ -9,7 +9,7 @@ use super::executor::{Event, sleep_nanos};
 use super::trace::Kind;
 use super::world::{State, here, is_alive, with};
 use crate::Buffer;
-use crate::net::Traffic;
+use crate::net::{Sent, Traffic};
 use bytes::Bytes;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::future::poll_fn;
@@ -559,6 +559,20 @@ impl Connection {
         let result = poll_fn(|context| self.poll_send(&mut parts, context)).await;
         mem::forget(guard);
         result
+    }
+
+    /// As `crate::Connection::send_records`.
+    pub async fn send_records(&self, mut parts: Vec<Bytes>) -> io::Result<Sent> {
+        let mut sent = Sent::default();
+        for part in &mut parts {
+            if let Some(spliced) = super::pages::splice(part) {
+                sent.splice += part.len() as u64;
+                *part = spliced;
+            } else {
+                sent.copy += part.len() as u64;
+            }
+        }
+        self.send(parts).await.map(|()| sent)
     }
 
     fn poll_send(

@@ -7,3 +7,4 @@ mod shards;
 mod sim_disk;
 mod sim_net;
 mod sim_world;
+mod zero_copy;

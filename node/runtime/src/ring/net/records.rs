@@ -1,0 +1,68 @@
+//! Chooses how records are sent: spliced to a peer on this host, by `SEND_ZC` to any other, or copied where that is cheaper.
+
+use std::cell::Cell;
+use std::fmt::Display;
+use std::io;
+use std::sync::Once;
+use std::time::Duration;
+
+use bytes::Bytes;
+use flowstone_types::Instant;
+use tracing::warn;
+
+use super::{Connection, send_zc, splice};
+use crate::memory::is_zero_copy;
+use crate::net::Sent;
+use crate::ring::now;
+
+/// Fewer bytes in a row are copied. They would not pay for the system calls.
+const STRETCH_BYTES_MIN: usize = 32 << 10;
+/// So are parts that are smaller on average. The kernel works on each part, and on each of its pages.
+const PART_BYTES_MIN: usize = 8 << 10;
+
+/// How long records are copied after the kernel has refused another way.
+const PAUSE: Duration = Duration::from_mins(1);
+
+impl Connection {
+    pub(crate) async fn send_records(&self, parts: Vec<Bytes>) -> io::Result<Sent> {
+        let bytes = parts.iter().map(Bytes::len).sum();
+        if bytes >= STRETCH_BYTES_MIN && is_zero_copy() && !self.0.is_shut.get() {
+            let peer = self.0.peer.ip().to_canonical();
+            if peer.is_loopback() || peer == self.0.local.ip().to_canonical() {
+                if let Some(splicing) = splice::Splicing::begin(&self.0, &parts) {
+                    return Box::pin(splicing.send(parts)).await;
+                }
+            } else if send_zc::is_worthwhile(&self.0, &parts) {
+                return Box::pin(send_zc::send(&self.0, parts)).await;
+            }
+        }
+        self.send(parts).await.map(|()| Sent::copy(bytes))
+    }
+}
+
+/// Whether it is cheaper to send these parts at once without a copy.
+pub(super) fn are_large(parts: &[Bytes]) -> bool {
+    let bytes: usize = parts.iter().map(Bytes::len).sum();
+    bytes >= STRETCH_BYTES_MIN && bytes / parts.len() >= PART_BYTES_MIN
+}
+
+/// Until when a way to send is not tried.
+#[derive(Default)]
+pub(super) struct Pause(Cell<Option<Instant>>);
+
+impl Pause {
+    pub(super) fn begin(&self) {
+        self.0.set(Some(now().after(PAUSE)));
+    }
+
+    pub(super) fn is_over(&self) -> bool {
+        self.0.get().is_none_or(|until| until <= now())
+    }
+}
+
+/// Logs that the kernel refuses `what`, once for the process.
+pub(super) fn tell_refusal(once: &Once, what: &str, error: impl Display, remedy: &str) {
+    once.call_once(|| {
+        warn!(%error, "fetch responses are copied, because the kernel refuses {what}. {remedy}");
+    });
+}
