@@ -1,4 +1,5 @@
-//! What a shard keeps in memory of its logs: open files, indexes, read-ahead, tails. Each has a limit.
+//! What a shard keeps in memory of its logs: open files and indexes. Each has a limit, as read-ahead (`ahead.rs`) and
+//! tails (`tails.rs`) have.
 
 use std::mem::size_of;
 use std::ops::Range;
@@ -6,13 +7,12 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use flowstone_log::{OffsetIndex, TimeIndex};
-use flowstone_runtime::local::Notify;
 use flowstone_runtime::{File, OpenOptions, now, sleep};
 use flowstone_types::Offset;
 
 use crate::error::{Action, StorageError, is_exhausted};
-use crate::log::{Inner, Log, State};
-use crate::read::{Ahead, Indexes};
+use crate::log::{Inner, State};
+use crate::read::Indexes;
 use crate::store::Shard;
 
 /// How long a segment's file waits for a file descriptor, and how often it is tried. Past that its log waits, as for
@@ -22,15 +22,6 @@ const FILES_RETRY: Duration = Duration::from_millis(10);
 
 /// One in so many bytes of the memory is for indexes of sealed segments, and one for those of active ones.
 pub(crate) const INDEXES_SHARE: usize = 16;
-
-/// What one window that was read ahead holds: the largest pooled buffer.
-const READ_AHEAD_WEIGHT: usize = 1 << 20;
-
-/// Bytes read ahead for a reader that continues.
-pub(crate) enum Slot {
-    Ready(Ahead),
-    Loading(Rc<Notify>),
-}
 
 impl Shard {
     /// A segment's file, open for reading and writing; made if `create`.
@@ -108,83 +99,6 @@ impl Shard {
         kept.put((log, base), indexes.clone(), weight);
         while kept.excess().is_some() {}
         indexes
-    }
-
-    /// Keeps the bytes after a read, for the reader that continues at `next`.
-    pub fn keep_ahead(&self, log: u64, next: Offset, ahead: Ahead) {
-        if ahead.window.is_empty() {
-            return;
-        }
-        let weight = READ_AHEAD_WEIGHT;
-        let mut kept = self.ahead.borrow_mut();
-        kept.put((log, next), Slot::Ready(ahead), weight);
-        while kept.excess().is_some() {}
-    }
-
-    /// Takes the bytes that were kept for a reader at `from`. Waits for them where they are being read.
-    pub async fn take_ahead(&self, log: u64, from: Offset) -> Option<Ahead> {
-        loop {
-            let slot = self.ahead.borrow_mut().remove((log, from))?;
-            match slot {
-                Slot::Ready(ahead) => return Some(ahead),
-                Slot::Loading(done) => {
-                    let loaded = done.notified();
-                    self.ahead.borrow_mut().put(
-                        (log, from),
-                        Slot::Loading(done.clone()),
-                        READ_AHEAD_WEIGHT,
-                    );
-                    loaded.await;
-                }
-            }
-        }
-    }
-
-    /// Announces that what follows `next` is being read.
-    pub fn begin_ahead(&self, log: u64, next: Offset) -> Rc<Notify> {
-        let done = Rc::new(Notify::new());
-        let mut kept = self.ahead.borrow_mut();
-        kept.put((log, next), Slot::Loading(done.clone()), READ_AHEAD_WEIGHT);
-        while kept.excess().is_some() {}
-        done
-    }
-
-    /// Puts in place what was announced, unless it was let go meanwhile.
-    pub fn end_ahead(&self, log: u64, next: Offset, ahead: Option<Ahead>, done: &Notify) {
-        let announced = self.ahead.borrow_mut().remove((log, next)).is_some();
-        if announced && let Some(ahead) = ahead {
-            self.keep_ahead(log, next, ahead);
-        }
-        done.notify_all();
-    }
-
-    /// Notes that a log's tail was used, and lets tails go that were used longest ago while all
-    /// together hold too much. Of the last one, only its oldest runs.
-    pub fn tail_used(&self, log: u64, memory: usize) {
-        let mut tails = self.tails.borrow_mut();
-        tails.put(log, (), memory);
-        while let Some(oldest) = tails.oldest_in_excess() {
-            let Some(Log(inner)) = self.logs.borrow().get(&oldest).cloned() else {
-                tails.remove(oldest);
-                continue;
-            };
-            let mut state = inner.state.borrow_mut();
-            let written = state.ends.written();
-            let dropped = state.tail.drop_oldest(written);
-            let (left, writing) = (state.tail.memory(), state.writing);
-            drop(state);
-            let is_dropped = dropped.is_some();
-            self.let_go.set(self.let_go.get() + dropped.unwrap_or(0) as u64);
-            if is_dropped && left > 0 {
-                tails.reweigh(oldest, left);
-                continue;
-            }
-            // Empty, or not in its segment yet: it counts again once it is.
-            tails.remove(oldest);
-            if !is_dropped && left > 0 && !writing {
-                inner.write_back();
-            }
-        }
     }
 }
 

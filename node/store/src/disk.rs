@@ -8,14 +8,12 @@ use std::rc::Rc;
 use flowstone_runtime::local::Semaphore;
 use flowstone_types::Instant;
 
+use crate::ahead::ReadTurns;
 use crate::log::Inner;
 use crate::room::Room;
 
 /// Logs opened at once, and logs closed or deleted at once: enough to keep a disk busy, few enough files and buffers.
 pub const AT_ONCE: usize = 32;
-
-/// Reads of segments at once. Two keep a disk busy; more would delay the writes of commits.
-const READS_AT_ONCE: usize = 2;
 
 /// One shard's part of a log directory.
 pub struct Disk {
@@ -23,7 +21,8 @@ pub struct Disk {
     pub room: Room,
     pub opening: Semaphore,
     pub deleting: Semaphore,
-    pub reading: Semaphore,
+    pub reading: ReadTurns,
+    pub reading_ahead: ReadTurns,
     /// Held by the log that is copied here from another log directory.
     pub receiving: Semaphore,
     /// Held by the task that compacts its logs.
@@ -55,7 +54,8 @@ impl Disk {
             room: Room::new(waiting_bytes_max),
             opening: Semaphore::new(AT_ONCE),
             deleting: Semaphore::new(AT_ONCE),
-            reading: Semaphore::new(READS_AT_ONCE),
+            reading: ReadTurns::new(),
+            reading_ahead: ReadTurns::new(),
             receiving: Semaphore::new(1),
             cleaning: Semaphore::new(1),
             cleaned_at: Cell::default(),

@@ -7,6 +7,7 @@
 //! through `journal.rs`. The [`Watcher`] is told. `write.rs` writes it to its segment. [`Log::read`] serves it from
 //! memory, later from disk. `cleaning/` compacts the sealed segments.
 
+mod ahead;
 mod caches;
 mod cleaning;
 mod closing;
@@ -38,6 +39,7 @@ mod scan;
 mod seal;
 mod store;
 mod tail;
+mod tails;
 mod tick;
 mod transactions;
 mod truncation;

@@ -1,4 +1,4 @@
-//! Things kept while they are used: open files, indexes, read-ahead, and the order of the tails.
+//! Things kept while they are used: open files, indexes, and read-ahead.
 
 use std::collections::{BTreeMap, HashMap};
 use std::hash::Hash;
@@ -29,6 +29,16 @@ impl<K: Hash + Eq + Copy, V> Lru<K, V> {
         self.weight
     }
 
+    /// The most that the weights may sum up to.
+    pub fn limit(&self) -> usize {
+        self.limit
+    }
+
+    /// The number of entries.
+    pub fn len(&self) -> usize {
+        self.entries.len()
+    }
+
     /// The value at `key`, now the one used last.
     pub fn get(&mut self, key: K) -> Option<&mut V> {
         let entry = self.entries.get_mut(&key)?;
@@ -46,14 +56,6 @@ impl<K: Hash + Eq + Copy, V> Lru<K, V> {
         self.order.insert(self.clock, key);
         self.entries.insert(key, Entry { value, weight, used: self.clock });
         self.weight += weight;
-    }
-
-    /// Gives an entry another weight, without counting it as used.
-    pub fn reweigh(&mut self, key: K, weight: usize) {
-        if let Some(entry) = self.entries.get_mut(&key) {
-            self.weight = self.weight - entry.weight + weight;
-            entry.weight = weight;
-        }
     }
 
     /// Takes the value out.
@@ -74,12 +76,13 @@ impl<K: Hash + Eq + Copy, V> Lru<K, V> {
         self.remove(key).map(|value| (key, value))
     }
 
-    /// The key used longest ago, if the weights are above the limit.
-    pub fn oldest_in_excess(&self) -> Option<K> {
-        if self.weight <= self.limit {
-            return None;
-        }
-        self.order.first_key_value().map(|(_, key)| *key)
+    /// Forgets the value that was used longest ago if `goes` says so. Returns whether it did.
+    pub fn remove_oldest_if(&mut self, goes: impl FnOnce(&V) -> bool) -> bool {
+        let oldest = self.order.first_key_value().map(|(_, key)| *key);
+        oldest
+            .filter(|key| goes(&self.entries[key].value))
+            .and_then(|key| self.remove(key))
+            .is_some()
     }
 
     /// Forgets every key that `gone` names.

@@ -10,16 +10,17 @@ use flowstone_log::{
     Active, CorruptIndex, CutEnd, End, FileKind, Located, OffsetIndex, Scanner, TimeIndex, Wanted,
     cut, old_format,
 };
-use flowstone_runtime::{Buffer, PAGE_BYTES, fs, now, offload, spawn};
+use flowstone_runtime::{Buffer, PAGE_BYTES, fs, now, offload};
 use flowstone_types::{Instant, LeaderEpoch, Offset, Timestamp};
 
+use crate::ahead::{Ahead, Need, Window};
 use crate::error::{Action, ReadError, StorageError};
 use crate::log::{Health, Inner, Log, Pending};
 use crate::scan::{SegmentScan, are_of_whole};
 
-/// Smallest and largest read from disk: less costs as much, and more does not fit a pooled buffer. A single batch may
-/// need more.
-const READ_BYTES_MIN: usize = 64 << 10;
+/// Smallest and largest first read from disk: less costs as much, and more is read in pieces (`ahead.rs`). A single batch
+/// may need more.
+pub(crate) const READ_BYTES_MIN: usize = 64 << 10;
 const READ_BYTES_MAX: usize = 1 << 20;
 
 /// One line about damage per log in this time: a consumer asks for a corrupt batch again and again.
@@ -64,7 +65,7 @@ impl ReadOut {
         Self { parts, bytes, next, held_bytes }
     }
 
-    fn nothing(from: Offset) -> Self {
+    pub(crate) fn nothing(from: Offset) -> Self {
         Self::of(Vec::new(), from, 0)
     }
 
@@ -97,14 +98,6 @@ impl Place {
     fn segment(&self) -> Range<Offset> {
         self.base..self.next.unwrap_or(Offset(i64::MAX))
     }
-}
-
-/// Bytes of a segment that follow what a reader was given.
-pub(crate) struct Ahead {
-    /// The segment, from its base up to the next one's.
-    pub segment: Range<Offset>,
-    pub position: u64,
-    pub window: Bytes,
 }
 
 /// Whether a window at a position from the index starts as it must: with a batch at or before what
@@ -197,9 +190,6 @@ impl Log {
         }
         let active = state.core.active();
         if let Some((parts, next)) = state.tail.read(wanted, active.base, &active.index) {
-            let memory = state.tail.memory();
-            drop(state);
-            self.0.shard.tail_used(self.0.id, memory);
             return Ok(Glance::Read(ReadOut::of(parts, next, 0)));
         }
         if from >= state.ends.written() {
@@ -421,22 +411,23 @@ impl Inner {
         self.begin_to_read()
     }
 
-    fn may_read(&self) -> bool {
+    pub fn may_read(&self) -> bool {
         !self.state.borrow().are_files_changing()
     }
 
-    fn begin_to_read(&self) -> Reading<'_> {
+    pub fn begin_to_read(&self) -> Reading<'_> {
         self.state.borrow_mut().readers += 1;
         Reading(self)
     }
 
     /// `None` where the disk has no batch from there on, below `wanted.below`.
     async fn read_disk(self: &Rc<Self>, wanted: Wanted) -> Result<Option<ReadOut>, ReadError> {
-        if let Some(out) = self.read_ahead(wanted).await? {
+        if let Some(out) = self.read_ahead(wanted).await {
             return Ok(Some(out));
         }
         let mut place = self.place(wanted.from).await?;
-        let mut read_bytes = (wanted.bytes_max + PAGE_BYTES).clamp(READ_BYTES_MIN, READ_BYTES_MAX);
+        let mut read_bytes =
+            wanted.bytes_max.saturating_add(PAGE_BYTES).clamp(READ_BYTES_MIN, READ_BYTES_MAX);
         let mut is_index_believed = true;
         loop {
             if place.position >= place.limit {
@@ -446,7 +437,10 @@ impl Inner {
                 place = self.place(next).await?;
                 continue;
             }
-            let window = self.window(&place, read_bytes).await?;
+            let end = (place.position + read_bytes as u64).next_multiple_of(PAGE_BYTES as u64);
+            let read =
+                self.window(place.base, place.position..end.min(place.limit), Need::Now).await?;
+            let window = read.bytes.clone();
             if place.is_indexed && !is_indexed_at(&window, wanted.from) {
                 // The index leads into the middle of a batch, or past what is wanted.
                 if !std::mem::take(&mut is_index_believed) {
@@ -458,32 +452,26 @@ impl Inner {
             }
             let found = cut(&window, wanted, Some(&place.segment()));
             let at = place.position + found.range.end as u64;
-            if !found.range.is_empty() {
-                let rest = Ahead {
-                    segment: place.segment(),
-                    position: at,
-                    window: window.slice(found.range.end..),
+            if !found.range.is_empty() || found.end == CutEnd::Enough {
+                let out = if found.range.is_empty() {
+                    // Its batch does not fit now. The next read has it without the disk.
+                    ReadOut::nothing(wanted.from)
+                } else {
+                    ReadOut::of(vec![window.slice(found.range.clone())], found.next, read.memory)
                 };
-                self.shard.keep_ahead(self.id, found.next, rest);
-                let part = window.slice(found.range);
-                return Ok(Some(ReadOut::of(vec![part], found.next, window.len())));
+                if at < place.limit {
+                    let rest =
+                        Ahead::behind(place.segment(), place.position, read, found.range.end);
+                    self.shard.keep_ahead(self.id, out.next, rest);
+                }
+                return Ok(Some(out));
             }
             match found.end {
-                CutEnd::Enough => {
-                    // Its batch does not fit now. The next read has it without the disk.
-                    let (segment, window) = (place.segment(), window.slice(found.range.end..));
-                    self.shard.keep_ahead(
-                        self.id,
-                        wanted.from,
-                        Ahead { segment, position: at, window },
-                    );
-                    return Ok(Some(ReadOut::nothing(wanted.from)));
-                }
                 CutEnd::Window(bytes) if at == place.limit || at + bytes as u64 <= place.limit => {
                     (place.position, place.is_indexed) = (at, false);
                     read_bytes = read_bytes.max(bytes + PAGE_BYTES);
                 }
-                CutEnd::Window(_) | CutEnd::NoBatch => {
+                CutEnd::Enough | CutEnd::Window(_) | CutEnd::NoBatch => {
                     return Err(match old_format(&window[found.range.end..]) {
                         Some(version) => self.old_format(place.base, version),
                         None => self.corrupt(place.base, at, wanted.from),
@@ -491,52 +479,6 @@ impl Inner {
                 }
             }
         }
-    }
-
-    /// What was read ahead for whoever read up to `wanted.from`, if it is enough for an answer. The
-    /// next piece is then read while this one is consumed.
-    async fn read_ahead(self: &Rc<Self>, wanted: Wanted) -> Result<Option<ReadOut>, ReadError> {
-        let Some(ahead) = self.shard.take_ahead(self.id, wanted.from).await else {
-            return Ok(None);
-        };
-        let found = cut(&ahead.window, wanted, Some(&ahead.segment));
-        if found.range.is_empty() && found.end == CutEnd::Enough {
-            self.shard.keep_ahead(self.id, wanted.from, ahead);
-            return Ok(Some(ReadOut::nothing(wanted.from)));
-        }
-        if found.range.is_empty() {
-            return Ok(None); // A piece of a batch, or damage: looked at again with what follows.
-        }
-        let part = ahead.window.slice(found.range.clone());
-        let held_bytes = ahead.window.len();
-        let rest = Ahead {
-            segment: ahead.segment,
-            position: ahead.position + found.range.end as u64,
-            window: ahead.window.slice(found.range.end..),
-        };
-        let limit = self.limit(rest.segment.start);
-        if rest.window.len() >= wanted.bytes_max
-            || rest.position + rest.window.len() as u64 >= limit
-        {
-            self.shard.keep_ahead(self.id, found.next, rest);
-        } else {
-            let loading = self.shard.begin_ahead(self.id, found.next);
-            let (log, next) = (self.clone(), found.next);
-            spawn(async move {
-                let _reading = log.begin_to_read();
-                let place = Place {
-                    base: rest.segment.start,
-                    limit,
-                    next: None,
-                    position: rest.position,
-                    is_indexed: false,
-                };
-                let window = log.window(&place, READ_BYTES_MAX - PAGE_BYTES).await;
-                let ahead = window.ok().map(|window| Ahead { window, ..rest });
-                log.shard.end_ahead(log.id, next, ahead, &loading);
-            });
-        }
-        Ok(Some(ReadOut::of(vec![part], found.next, held_bytes)))
     }
 
     fn is_closed(&self) -> bool {
@@ -548,14 +490,14 @@ impl Inner {
         self.state.borrow().core.locate(base).base == base
     }
 
-    /// Bytes of a segment that are written.
-    fn limit(&self, base: Offset) -> u64 {
+    /// Bytes of a segment that are written. 0 if the segment is gone.
+    pub fn limit(&self, base: Offset) -> u64 {
         let state = self.state.borrow();
         if base == state.writer.base {
-            state.writer.position
-        } else {
-            state.core.locate(base).bytes
+            return state.writer.position;
         }
+        let located = state.core.locate(base);
+        if located.base == base { located.bytes } else { 0 }
     }
 
     /// Where on disk to start looking for `offset`.
@@ -583,33 +525,41 @@ impl Inner {
         Ok(Place { base, limit: bytes, next, position: u64::from(position), is_indexed })
     }
 
-    /// Up to `bytes` of a segment from a position on.
-    async fn window(self: &Rc<Self>, place: &Place, bytes: usize) -> Result<Bytes, ReadError> {
-        let file = self.shard.file(self, place.base, false).await?;
-        let page = place.position - place.position % PAGE_BYTES as u64;
-        let skip = (place.position - page) as usize;
-        let wanted = (skip + bytes).min((place.limit - page) as usize);
-        let turn = self.disk().reading.acquire().await;
-        let (result, buffer) = file.read_at(Buffer::lasting(wanted), page).await;
+    /// The bytes of the segment at `base` at `positions`; fewer if its file ends before.
+    pub async fn window(
+        self: &Rc<Self>,
+        base: Offset,
+        positions: Range<u64>,
+        need: Need,
+    ) -> Result<Window, ReadError> {
+        let file = self.shard.file(self, base, false).await?;
+        let position = positions.start;
+        let page = position - position % PAGE_BYTES as u64;
+        let (skip, wanted) = ((position - page) as usize, (positions.end - page) as usize);
+        let turn = match need {
+            Need::Now => self.disk().reading.acquire(self).await,
+            Need::Later => self.disk().reading_ahead.acquire(self).await,
+        };
+        let (result, buffer) = file.read_at(Buffer::for_read(wanted), page).await;
         drop(turn);
         if self.is_closed() {
             return Err(ReadError::Closed); // Its path may be another log's by now.
         }
-        let read = result.map_err(StorageError::io(Action::Read, &self.log_path(place.base)));
+        let read = result.map_err(StorageError::io(Action::Read, &self.log_path(base)));
         if let Err(error) = &read
             && !error.may_pass()
-            && self.has_segment(place.base)
+            && self.has_segment(base)
         {
             self.damage.tell(|left_out| {
-                tracing::error!(%error, position = place.position, left_out, "records cannot be read, and consumers stop there. Check the disk. Another in-sync replica leads, and serves them, once this broker is stopped");
+                tracing::error!(%error, position, left_out, "records cannot be read, and consumers stop there. Check the disk. Another in-sync replica leads, and serves them, once this broker is stopped");
             });
         }
         read?;
-        let end = buffer.len().min((place.limit - page) as usize);
+        let (end, memory) = (buffer.len().min(wanted), buffer.capacity());
         if end <= skip {
-            return Err(self.corrupt(place.base, place.position, Offset(-1)));
+            return Err(self.corrupt(base, position, Offset(-1)));
         }
-        Ok(buffer.freeze().slice(skip..end))
+        Ok(Window { bytes: buffer.freeze().slice(skip..end), memory })
     }
 
     /// The indexes of a sealed segment: kept, loaded, or (where the files are damaged) built again.

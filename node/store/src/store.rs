@@ -7,7 +7,8 @@ use std::rc::Rc;
 use flowstone_runtime::{File, now, spawn};
 use flowstone_types::{Instant, Offset, Uuid};
 
-use crate::caches::{INDEXES_SHARE, Slot};
+use crate::ahead::Ahead;
+use crate::caches::INDEXES_SHARE;
 use crate::commit::{CommitStats, Committer};
 use crate::config::StoreConfig;
 use crate::dir::LogDir;
@@ -17,6 +18,7 @@ use crate::journal::Journal;
 use crate::log::{Inner, Log};
 use crate::lru::Lru;
 use crate::read::Indexes;
+use crate::tails::Tails;
 use crate::tick::Ages;
 
 /// The storage of one shard. Clones are the same store.
@@ -33,12 +35,12 @@ pub(crate) struct Shard {
     /// Indexes of sealed segments; and the memory of those of active ones, which each log has itself.
     pub indexes: RefCell<Lru<(u64, Offset), Rc<Indexes>>>,
     pub active_indexes: Cell<usize>,
-    pub ahead: RefCell<Lru<(u64, Offset), Slot>>,
+    pub ahead: RefCell<Lru<(u64, Offset), Ahead>>,
     /// Logs that could not store a sealed segment.
     pub unstored: RefCell<Vec<Rc<Inner>>>,
     pub logs: RefCell<BTreeMap<u64, Log>>,
     pub files: RefCell<Lru<(u64, Offset), File>>,
-    pub tails: RefCell<Lru<u64, ()>>,
+    pub tails: RefCell<Tails>,
     /// Bytes that tails let go so far.
     pub let_go: Cell<u64>,
     pub next_id: Cell<u64>,
@@ -88,7 +90,7 @@ impl Store {
             unstored: RefCell::default(),
             logs: RefCell::default(),
             files: RefCell::new(Lru::new(config.open_files_max)),
-            tails: RefCell::new(Lru::new(config.memory_bytes / 4 * 3)),
+            tails: RefCell::new(Tails::new(config.memory_bytes / 4 * 3)),
             let_go: Cell::new(0),
             next_id: Cell::new(0),
             ages: Ages::default(),
@@ -96,6 +98,12 @@ impl Store {
             closed: Cell::new(false),
             config,
         }))
+    }
+
+    /// Has the kernel provide the memory of tails and read-ahead, so that the first records do not wait for it.
+    pub async fn touch_memory(&self) {
+        let bytes = self.0.config.memory_bytes;
+        flowstone_runtime::touch_memory(bytes - 2 * (bytes / INDEXES_SHARE)).await;
     }
 
     /// Changes `producer.id.expiration.ms`, from the next retention on.
@@ -134,7 +142,7 @@ impl Store {
         }
         Usage {
             logs: logs.len(),
-            tail_bytes: shard.tails.borrow().weight(),
+            tail_bytes: shard.tails.borrow().memory(),
             index_bytes: shard.indexes.borrow().weight() + shard.active_indexes.get(),
             waiting_bytes: shard.disks.iter().map(|disk| disk.room.used()).sum(),
             files: shard.files.borrow().weight(),

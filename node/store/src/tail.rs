@@ -8,8 +8,8 @@ use std::collections::VecDeque;
 
 use bytes::Bytes;
 use flowstone_log::{CutEnd, OffsetIndex, Wanted, cut};
-use flowstone_runtime::{Buffer, PAGE_BYTES};
-use flowstone_types::{LeaderEpoch, Offset};
+use flowstone_runtime::{Buffer, PAGE_BYTES, now};
+use flowstone_types::{Instant, LeaderEpoch, Offset};
 
 /// A batch that has its place and waits for its write.
 pub struct Waiting {
@@ -38,6 +38,8 @@ pub struct Run {
     pub pages_at: u64,
     /// Whole pages: what was there before `start`, the batches, zeros.
     pub pages: Bytes,
+    /// When it was built.
+    pub built: Instant,
 }
 
 impl Run {
@@ -61,7 +63,7 @@ impl Run {
         assert!(pages_at.is_multiple_of(PAGE_BYTES as u64));
         let (first, next) = (first.begins, last.last.plus(1));
         let end = pages_at + bytes as u64;
-        Self { segment, first, next, start, end, pages_at, pages: pages.freeze() }
+        Self { segment, first, next, start, end, pages_at, pages: pages.freeze(), built: now() }
     }
 
     /// The run's batches.
@@ -113,6 +115,11 @@ impl Tail {
     /// Memory all runs hold, in bytes.
     pub fn memory(&self) -> usize {
         self.memory
+    }
+
+    /// When the oldest run was built.
+    pub fn oldest(&self) -> Option<Instant> {
+        self.runs.front().map(|run| run.built)
     }
 
     /// Adds what is being written now. Runs whose bytes it repeats whole are let go.

@@ -294,6 +294,17 @@ pub fn crc_ok(batch: &[u8]) -> bool {
     }
 }
 
+/// [`crc_ok`] for a batch in parts. `rest` is all that follows its header.
+pub fn crc_ok_in_parts<'a>(
+    header: &[u8; HEADER_LEN],
+    rest: impl Iterator<Item = &'a [u8]>,
+) -> bool {
+    let mut crc = crc_fast::Digest::new(crc_fast::CrcAlgorithm::Crc32Iscsi);
+    crc.update(&header[at::ATTRIBUTES..]);
+    rest.for_each(|part| crc.update(part));
+    u64::from(u32::from_be_bytes(field(header, at::CRC))) == crc.finalize()
+}
+
 /// What the CRC field of this batch should hold.
 pub(crate) fn crc_of(batch: &[u8]) -> u32 {
     crc_fast::crc32_iscsi(&batch[at::ATTRIBUTES..])

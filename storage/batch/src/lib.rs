@@ -33,7 +33,7 @@ pub use error::{BatchError, Malformed};
 pub use filter::{Keyed, Selection, each_key, emptied};
 pub use header::{
     Attributes, BatchHeader, Batches, Codec, HEADER_LEN, LOG_OVERHEAD, MAGIC, NO_PRODUCER_EPOCH,
-    NO_SEQUENCE, TimestampType, batches, crc_ok, sequence_plus, stamp,
+    NO_SEQUENCE, TimestampType, batches, crc_ok, crc_ok_in_parts, sequence_plus, stamp,
 };
 pub use mirrored::{check_mirrored, gap_batch, with_producer};
 pub use record::{Headers, Record, Records, records};

@@ -35,6 +35,6 @@ pub use log::{
     Sealed, Segments,
 };
 pub use producers::*;
-pub use scan::{Cut, CutEnd, End, Scanner, Step, Wanted, cut, old_format};
+pub use scan::{Cut, CutEnd, End, Scanner, Step, Wanted, cut, cut_first, old_format};
 pub use segment::{Active, Segment};
 pub use transactions::{AbortedTransaction, CorruptTransactionIndex, TransactionIndex};

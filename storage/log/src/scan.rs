@@ -5,7 +5,7 @@
 
 use core::ops::Range;
 
-use flowstone_batch::{BatchHeader, HEADER_LEN, LOG_OVERHEAD, crc_ok};
+use flowstone_batch::{BatchHeader, HEADER_LEN, LOG_OVERHEAD, crc_ok, crc_ok_in_parts};
 use flowstone_types::Offset;
 
 /// Why a segment's batches end.
@@ -271,6 +271,54 @@ pub fn cut(window: &[u8], wanted: Wanted, segment: Option<&Range<Offset>>) -> Cu
     Cut { range: start..at, next, end }
 }
 
+/// [`cut`] for the first batch of `windows`, which follow each other. The batch may span any number of them. A batch below
+/// `wanted.from` is no batch here.
+pub fn cut_first(windows: &[impl AsRef<[u8]>], wanted: Wanted, segment: &Range<Offset>) -> Cut {
+    let none = |end| Cut { range: 0..0, next: wanted.from, end };
+    let Some(raw) = header_at(windows, 0) else { return none(CutEnd::Window(HEADER_LEN)) };
+    let Ok(header) = BatchHeader::parse(&raw) else { return none(CutEnd::NoBatch) };
+    let (bytes, last) = (header.total_len(), header.last_offset());
+    if header.base_offset < segment.start || !(wanted.from..segment.end).contains(&last) {
+        return none(CutEnd::NoBatch);
+    }
+    if last >= wanted.below || (bytes > wanted.bytes_max && !wanted.at_least_one) {
+        return none(CutEnd::Enough);
+    }
+    if bytes > windows.iter().map(|window| window.as_ref().len()).sum() {
+        return none(CutEnd::Window(bytes));
+    }
+    let after = header_at(windows, bytes).and_then(|raw| BatchHeader::parse(&raw).ok());
+    let is_misplaced =
+        header.base_offset > wanted.from && after.is_some_and(|after| after.base_offset <= last);
+    if header.last_offset_delta < 0
+        || is_misplaced
+        || !crc_ok_in_parts(&raw, within(windows, HEADER_LEN..bytes))
+    {
+        return none(CutEnd::NoBatch);
+    }
+    Cut { range: 0..bytes, next: last.plus(1), end: CutEnd::Window(HEADER_LEN) }
+}
+
+/// The bytes of a batch header at `position` of `windows`, if they are all there.
+fn header_at(windows: &[impl AsRef<[u8]>], position: usize) -> Option<[u8; HEADER_LEN]> {
+    let (mut raw, mut len) = ([0; HEADER_LEN], 0);
+    for part in within(windows, position..position + HEADER_LEN) {
+        raw[len..][..part.len()].copy_from_slice(part);
+        len += part.len();
+    }
+    (len == HEADER_LEN).then_some(raw)
+}
+
+/// The parts of `windows` that lie at `positions`.
+fn within(windows: &[impl AsRef<[u8]>], positions: Range<usize>) -> impl Iterator<Item = &[u8]> {
+    windows.iter().map(AsRef::as_ref).scan(0, move |start, window| {
+        let at = |position: usize| position.saturating_sub(*start).min(window.len());
+        let part = &window[at(positions.start)..at(positions.end)];
+        *start += window.len();
+        Some(part)
+    })
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -479,4 +527,29 @@ mod tests {
 
     const OF: Range<Offset> = Offset(10)..Offset(20);
     const ALL: Range<Offset> = Offset(0)..Offset(i64::MAX);
+
+    #[test]
+    fn a_batch_is_checked_wherever_windows_divide_it() {
+        let mut builder = BatchBuilder::new(Offset(7));
+        builder.push(Timestamp(1), None, Some(&[5; 40]), &[]);
+        let whole = builder.build().to_vec();
+        let wanted =
+            Wanted { from: Offset(7), below: Offset(9), bytes_max: 1000, at_least_one: false };
+        let first = |bytes: &[u8], at: usize, wanted| {
+            let windows = [&bytes[..at / 2], &bytes[at / 2..at], &bytes[at..]];
+            cut_first(&windows, wanted, &(Offset(0)..Offset(100)))
+        };
+        for at in HEADER_LEN / 2..whole.len() {
+            let found = first(&whole, at, wanted);
+            assert_eq!((found.range, found.next), (0..whole.len(), Offset(8)));
+            let mut damaged = whole.clone();
+            damaged[at] ^= 1;
+            assert_eq!(first(&damaged, at, wanted).end, CutEnd::NoBatch, "{at}");
+            let needed = if at < HEADER_LEN { HEADER_LEN } else { whole.len() };
+            assert_eq!(first(&whole[..at], at, wanted).end, CutEnd::Window(needed));
+        }
+        assert_eq!(first(&whole, 9, Wanted { bytes_max: 70, ..wanted }).end, CutEnd::Enough);
+        assert_eq!(first(&whole, 9, Wanted { below: Offset(7), ..wanted }).end, CutEnd::Enough);
+        assert_eq!(first(&whole, 9, Wanted { from: Offset(8), ..wanted }).end, CutEnd::NoBatch);
+    }
 }

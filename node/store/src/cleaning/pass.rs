@@ -182,7 +182,7 @@ impl Pass<'_> {
         let page = position - position % PAGE_BYTES as u64;
         let (skip, left) = ((position - page) as usize, (span.segment.bytes - page) as usize);
         let buffer = Buffer::with_capacity((skip + bytes).max(left.min(WINDOW_BYTES)));
-        let turn = self.log.disk().reading.acquire().await;
+        let turn = self.log.disk().reading.acquire(self.log).await;
         let (result, buffer) = file.read_at(buffer, page).await;
         drop(turn);
         let path = self.log.log_path(span.segment.base);

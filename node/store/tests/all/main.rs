@@ -15,6 +15,7 @@ mod journal;
 mod moves;
 mod open_files;
 mod progress;
+mod replay;
 mod reserve;
 mod retention;
 mod sim;
