@@ -1,7 +1,7 @@
 //! `flowstone host check`: every check, in the order in which they are printed.
 
 use super::settings::{SETTINGS, check_io_uring};
-use super::{Finding, State};
+use super::{Finding, State, numa};
 use flowstone_host::{Root, drives, is_dir_encrypted, mount};
 use std::collections::BTreeSet;
 use std::path::Path;
@@ -24,7 +24,11 @@ pub fn check(root: &Root, log_dirs: &[String]) -> Vec<Finding> {
     findings.extend([open_files(root), memory(root), clock_source(root)]);
     findings.push(time_service(root));
     findings.extend(SETTINGS.iter().map(|setting| setting.check(root)));
-    findings.extend([write_cache(root, log_dirs), network_queues(root)]);
+    findings.extend([
+        write_cache(root, log_dirs),
+        network_queues(root),
+        numa::check(root, log_dirs),
+    ]);
     for dir in log_dirs {
         findings.extend([file_system(root, dir), encryption(root, dir), free_space(root, dir)]);
     }
@@ -368,7 +372,7 @@ pub fn daemon_runs(root: &Root) -> bool {
 }
 
 /// Processes with their names.
-fn processes(root: &Root) -> impl Iterator<Item = (String, String)> {
+pub(super) fn processes(root: &Root) -> impl Iterator<Item = (String, String)> {
     let numbers = root.names("/proc").into_iter().filter(|name| name.parse::<u32>().is_ok());
     numbers.filter_map(|number| {
         let name = root.text(&format!("/proc/{number}/comm")).ok()?;

@@ -101,6 +101,36 @@ fn a_healthy_host_has_no_problems() {
 }
 
 #[test]
+fn drives_and_cards_on_the_far_node_are_named() {
+    let host = Host::new(
+        "numa",
+        &[
+            ("/sys/devices/system/node/node0/cpulist", "0-3\n"),
+            ("/sys/devices/system/node/node1/cpulist", "8-11\n"),
+            ("/sys/devices/pci0/numa_node", "0\n"),
+            ("/sys/devices/pci0/nvme/nvme0/model", "a drive\n"),
+            ("/sys/block/nvme1n1/device/numa_node", "-1\n"),
+            ("/sys/class/net/eth0/device/numa_node", "0\n"),
+        ],
+    );
+    symlink(host.0.at("/sys/devices/pci0/nvme/nvme0"), host.0.at("/sys/block/nvme0n1/device"))
+        .unwrap();
+    let found = || {
+        let finding = numa::check(&host.0, &["/data/disk1".to_owned()]);
+        (finding.state, finding.found)
+    };
+    let far = "eth0 on node 0, nvme0n1 on node 0; the shards on node 1 are far from all of them";
+    assert_eq!(found(), (State::Warning, far.to_owned()));
+    host.write("/proc/9/comm", "flowstoned\n");
+    host.write("/proc/9/task/9/status", "Name:\tflowstoned\nCpus_allowed_list:\t0-3,8-11\n");
+    host.write("/proc/9/task/10/status", "Name:\tshard-0\nCpus_allowed_list:\t2\n");
+    assert_eq!(found().0, State::Good);
+    host.write("/sys/class/net/eth0/device/numa_node", "1\n");
+    let far = "eth0 on node 1, nvme0n1 on node 0; no shard runs on node 1";
+    assert_eq!(found(), (State::Warning, far.to_owned()));
+}
+
+#[test]
 fn each_wrong_host_is_found_and_named() {
     use State::{Unknown, Warning, Wrong};
     let queue = "/sys/class/net/eth0/queues/rx-1";
