@@ -13,12 +13,13 @@ import subprocess
 import sys
 import tempfile
 import time
+import urllib.request
 from pathlib import Path
 
 sys.path.insert(0, str(Path(__file__).resolve().parent.parent / "clients"))
 
-from harness.broker import BrokerDied, chosen  # noqa: E402
-from harness.places import BUILD  # noqa: E402
+from harness.broker import BrokerDied, Flowstone, chosen  # noqa: E402
+from harness.places import BUILD, free_port  # noqa: E402
 from harness.show import Wrong, end_cleanly_on_signals, say, step, timed  # noqa: E402
 
 STATUS = Path("/var/lib/dpkg/status")
@@ -26,6 +27,7 @@ PARTITIONS = 4
 COPIES_BYTES = 96 * 1000 * 1000  # The second publication: long enough to die in its middle, short enough for a demo.
 LOAD_BYTES = 400 * 1000 * 1000
 KILL_AT = 0.4  # Of the second publication's records, acknowledged.
+METRICS = "flowstone.metrics.listener"
 SECONDS_MAX = 120  # A step that takes longer hangs.
 
 
@@ -33,7 +35,9 @@ def main():
     end_cleanly_on_signals("demo")
     (BUILD / "demo").mkdir(parents=True, exist_ok=True)
     folder = Path(tempfile.mkdtemp(prefix="run-", dir=BUILD / "demo"))
-    broker = chosen()(folder / "broker", settings={"num.partitions": str(PARTITIONS)})
+    # Two shards, so that each has enough memory for zero-copy fetch, whatever the number of cores.
+    own = {"flowstone.shards": "2", METRICS: f"127.0.0.1:{free_port()}"} if chosen() is Flowstone else {}
+    broker = chosen()(folder / "broker", settings={"num.partitions": str(PARTITIONS)} | own)
     began = time.monotonic()
     try:
         show(broker, folder)
@@ -63,6 +67,7 @@ def show(broker, folder):
     read = kcat(broker, *group, "-c", len(packages), "-f", "%p\t%o\t%k\t%s\n")
     check_partitions(packages, read)
     say(f"{len(packages):,} records: each there once, in the order of publication within its partition, byte for byte")
+    say_zero_copy(broker.settings.get(METRICS))
 
     step("Publish a larger load, and kill the broker with SIGKILL in its middle")
     many = list(copies(packages))
@@ -78,6 +83,7 @@ def show(broker, folder):
     if got != second.read_bytes():
         raise Wrong(f"what was read differs from what was acknowledged: {difference(second.read_bytes(), got)}")
     say(f"{len(many):,} records, {len(got):,} bytes: every acknowledged record is there, in order, once, byte for byte")
+    say_zero_copy(broker.settings.get(METRICS))
     again = kcat(broker, "-C", "-t", "packages", "-o", "beginning", "-e", "-f", "%p\t%o\t%k\t%s\n")
     check_partitions(packages, again)
     (line,) = [line for line in packages if line.startswith(packages[0].split("\t")[0] + "\t")][:1]
@@ -89,6 +95,19 @@ def show(broker, folder):
 
     step("A short load")
     throughput(broker, folder)
+
+
+def say_zero_copy(listener: str | None) -> None:
+    """Says which share of the fetched bytes the broker has sent without a copy since its start. Kafka has no such `listener`."""
+    if listener is None:
+        return
+    with urllib.request.urlopen(f"http://{listener}/metrics", timeout=SECONDS_MAX) as page:
+        found = re.findall(r'^flowstone_fetch_sent_bytes_total\{way="(\w+)"\} (\S+)$', page.read().decode(), re.MULTILINE)
+    sent = {way: float(count) for way, count in found}
+    total = sum(sent.values())
+    if total == 0:
+        raise Wrong("flowstone_fetch_sent_bytes_total has counted none of the fetched bytes")
+    say(f"{100 * (1 - sent['copy'] / total):.1f} % of the {total:,.0f} fetched bytes took the zero-copy path")
 
 
 def package_records():

@@ -7,7 +7,7 @@ use flowstone_config::{
     Config, DataEncryption, File, Loaded, LogFormat, Outside, Problems, reference,
 };
 use flowstone_host::{Root, is_dir_encrypted};
-use flowstone_runtime::{Plan, launch, probe, set_memory_limit};
+use flowstone_runtime::{Plan, launch, probe, set_memory_limit, set_zero_copy};
 use flowstone_store::{Action, StorageError};
 use flowstone_tls::{fips, fips_status};
 use rustix::fs::{FlockOperation, fcntl_lock};
@@ -199,10 +199,11 @@ fn run(config: Config, dev: bool) -> anyhow::Result<()> {
     let cpus = cpus(&config, &host.topology.cpus)?;
     let (_locks, unlocked) = lock_data(&config, dev)?;
     check_encryption(&config, &unlocked)?;
-    let share = host.memory_bytes / MEMORY_SHARE;
+    let share = host.memory_bytes * u64::from(config.settings.memory_percent.unsigned_abs()) / 100;
     let share = if dev { share.min(DEV_MEMORY_BYTES) } else { share };
     let memory = config.settings.memory_bytes.map_or(share, i64::unsigned_abs);
     set_memory_limit(usize::try_from(memory).unwrap_or(usize::MAX));
+    set_zero_copy(config.settings.zero_copy);
     info!(
         version = env!("CARGO_PKG_VERSION"),
         node = config.settings.node_id,
@@ -238,10 +239,7 @@ fn forbid_core_dumps() {
     }
 }
 
-/// Without `flowstone.memory.bytes`, Flowstone uses one part in this many of the memory that the process may
-/// use. The rest is for the page cache, the kernel's sockets and metadata.
-const MEMORY_SHARE: u64 = 4;
-/// The default for `dev`, which runs beside a developer's other programs.
+/// The most memory that `dev` takes without `flowstone.memory.bytes`. It runs beside a developer's other programs.
 const DEV_MEMORY_BYTES: u64 = 512 * 1024 * 1024;
 
 /// One CPU for each shard.

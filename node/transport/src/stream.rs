@@ -4,7 +4,7 @@ use crate::handshake::{self, HandshakeError, Turns};
 use crate::patience::within;
 use crate::secured::Secured;
 use bytes::Bytes;
-use flowstone_runtime::{self as runtime, Buffer, Connection, Traffic};
+use flowstone_runtime::{self as runtime, Buffer, Connection, Sent, Traffic};
 use flowstone_tls::Session;
 use std::io;
 use std::net::SocketAddr;
@@ -99,6 +99,15 @@ impl Stream {
             None => self.socket.send(parts).await,
             Some(tls) => Box::pin(tls.send(&self.socket, parts)).await,
         }
+    }
+
+    /// The same for parts that are mostly records. Without TLS, large ones are sent without a copy.
+    pub async fn send_records(&self, parts: Vec<Bytes>) -> io::Result<Sent> {
+        if self.tls.is_none() {
+            return self.socket.send_records(parts).await;
+        }
+        let sent = Sent::copy(parts.iter().map(Bytes::len).sum());
+        self.send(parts).await.map(|()| sent)
     }
 
     /// The peer's address.

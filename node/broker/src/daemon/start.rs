@@ -166,6 +166,10 @@ impl Boot {
             dirs_for_new: node.dirs.len(),
             ..StoreConfig::new(node.all_dirs())
         });
+        if self.config.settings.memory_pretouch && node.data_shards.contains(&index) {
+            let store = store.clone();
+            spawn(async move { store.touch_memory().await });
+        }
         let mail = ShardMail::new(self.mailers.clone());
         let audit = self.audit.of_shard();
         let shard = Shard::new(index, node, mail, self.room.clone(), store, audit);

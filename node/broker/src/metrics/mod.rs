@@ -519,15 +519,22 @@ metrics! {
         "Connections that could not be accepted: too many open files, most likely." =
         |all, out| out.put(&[], all.accepts_failed);
     Gauge "flowstone_memory_bytes" [shard, kind]
-        "Memory by use: log tails, indexes, unwritten batches, large requests being received, requests being handled, unsent fetch responses." =
+        "Memory by use: log tails, indexes, unwritten batches, large requests being received, requests being handled, unsent fetch responses, and pinned pages: sent without a copy and not read yet, or free within a huge page that is in use." =
         |all, out| all.memory_by_kind(out);
     Gauge "flowstone_memory_limit_bytes" [kind]
-        "Each shard's share of flowstone.memory.bytes: for tails and indexes together (store), requests being received, requests being handled, and fetch responses." =
+        "Each shard's share of flowstone.memory.bytes: for tails, indexes and pinned pages together (store), requests being received, requests being handled, and fetch responses." =
         |all, out| {
             out.put(&["store"], all.node.memory.store_bytes);
             out.put(&["arriving"], all.node.memory.arriving_bytes);
             out.put(&["requests"], all.node.memory.request_bytes);
             out.put(&["responses"], all.node.memory.response_bytes);
+        };
+    Counter "flowstone_fetch_sent_bytes_total" [way]
+        "Bytes of fetch responses to consumers and followers: copied (copy), or sent without a copy to this host (splice) or to another (send_zc)." =
+        |all, out| {
+            out.put(&["copy"], all.shards.iter().map(|shard| shard.fetched.copy).sum::<u64>());
+            out.put(&["splice"], all.shards.iter().map(|shard| shard.fetched.splice).sum::<u64>());
+            out.put(&["send_zc"], all.shards.iter().map(|shard| shard.fetched.send_zc).sum::<u64>());
         };
     Gauge "flowstone_buffer_bytes" [state]
         "Buffers of the process: in use, or kept for reuse." = |all, out| {

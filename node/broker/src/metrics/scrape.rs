@@ -17,7 +17,9 @@ use flowstone_quotas::Figures as QuotaFigures;
 use flowstone_raft::QuorumDescription;
 use flowstone_replicas::replication::broker_address;
 use flowstone_replicas::traffic::Totals;
-use flowstone_runtime::{Memory, Space, busy_nanos, memory, now, offload, wall_clock};
+use flowstone_runtime::{
+    Memory, Sent, Space, busy_nanos, memory, now, offload, pinned_bytes, wall_clock,
+};
 use flowstone_security::policy::decisions;
 use flowstone_store::{CleaningUsage, LogState, Usage};
 use flowstone_types::{NodeId, Offset, Timestamp};
@@ -108,6 +110,9 @@ pub struct OfShard {
     arriving_bytes: u64,
     request_bytes: u64,
     response_bytes: u64,
+    pinned_bytes: usize,
+    /// Bytes of the fetch responses that it has sent.
+    pub fetched: Sent,
     idle_share: f64,
     /// The groups that it coordinates.
     pub groups: Vec<GroupFigures>,
@@ -244,6 +249,8 @@ impl OfShard {
             arriving_bytes: shard.connections.memory.arriving.used(),
             request_bytes: shard.connections.memory.requests.used(),
             response_bytes: shard.connections.memory.responses.used(),
+            pinned_bytes: pinned_bytes(),
+            fetched: shard.connections.fetched.get(),
             idle_share: shard.metrics.idle_share(),
             groups,
             transactions,
@@ -400,6 +407,7 @@ impl Scrape {
             out.put(&[&index, "arriving"], shard.arriving_bytes);
             out.put(&[&index, "requests"], shard.request_bytes);
             out.put(&[&index, "responses"], shard.response_bytes);
+            out.put(&[&index, "pinned"], shard.pinned_bytes);
         }
     }
 

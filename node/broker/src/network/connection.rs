@@ -136,7 +136,8 @@ pub async fn serve(shard: Rc<Shard>, arrived: Moving) {
         handle.replies.complete();
         ended
     };
-    let (ended, ()) = zip(reading, handle.replies.send_all(&socket)).await;
+    let (ended, ()) =
+        zip(reading, handle.replies.send_all(&socket, &shard.connections.fetched)).await;
     // If a reply failed, that is the reason. The read error only followed from it.
     let ended = handle.replies.check().map_err(End::Replies).and(ended);
     shard.connections.leave(entry);

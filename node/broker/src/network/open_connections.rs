@@ -7,7 +7,7 @@ use super::partial_frames::Arrival;
 use super::replies::Replies;
 use flowstone_base::node::Node;
 use flowstone_replicas::wakes::FetchWait;
-use flowstone_runtime::now;
+use flowstone_runtime::{Sent, now};
 use flowstone_transport::Stream;
 use flowstone_types::Instant;
 use std::cell::{Cell, RefCell};
@@ -144,6 +144,8 @@ pub struct Connections {
     pub counts: ConnectionCounts,
     /// Memory for their requests and responses.
     pub memory: ClientMemory,
+    /// Bytes of the fetch responses that they have sent.
+    pub fetched: Cell<Sent>,
     /// Sorted by key, so that a simulated run is repeatable.
     open: RefCell<BTreeMap<u64, Rc<Handle>>>,
     next: Cell<u64>,
@@ -155,6 +157,7 @@ impl Connections {
         Self {
             counts: ConnectionCounts::new(node.shards),
             memory: ClientMemory::new(&node.memory),
+            fetched: Cell::default(),
             open: RefCell::default(),
             next: Cell::new(0),
         }

@@ -6,7 +6,7 @@
 use bytes::Bytes;
 use flowstone_base::budget::Held;
 use flowstone_replicas::fetch::memory::ResponseMemory;
-use flowstone_runtime::{local::Notify, now};
+use flowstone_runtime::{Sent, local::Notify, now};
 use flowstone_transport::Stream;
 use flowstone_types::Instant;
 use std::cell::{Cell, RefCell};
@@ -131,8 +131,8 @@ impl Replies {
     }
 
     /// Sends replies until no more follow. If one cannot be sent, the socket is shut down, which also ends the
-    /// reading. Queued requests are still completed.
-    pub async fn send_all(&self, socket: &Stream) {
+    /// reading. Queued requests are still completed. `fetched` counts the bytes of fetch responses.
+    pub async fn send_all(&self, socket: &Stream, fetched: &Cell<Sent>) {
         loop {
             let Some(first) = self.queue.borrow_mut().pop_front() else {
                 if self.complete.get() {
@@ -151,9 +151,10 @@ impl Replies {
             let sent = batch.held.len();
             self.sending.set(Some(now()));
             self.uncounted.set(if batch.memory.is_none() { batch.bytes } else { 0 });
+            let fetched = batch.memory.is_some().then_some(fetched);
             *self.memory.borrow_mut() = batch.memory.take();
             if self.broken.borrow().is_none()
-                && let Err(why) = batch.send(socket).await
+                && let Err(why) = batch.send(socket, fetched).await
             {
                 socket.shutdown();
                 *self.broken.borrow_mut() = Some(why);
@@ -215,10 +216,16 @@ impl Batch {
         self.bytes < SEND_BYTES_MAX && self.hang_up.is_none()
     }
 
-    async fn send(self, socket: &Stream) -> Result<(), Broken> {
-        if !self.parts.is_empty() {
-            socket.send(self.parts).await.map_err(|error| Broken::Lost(error.to_string()))?;
-        }
+    /// `fetched` is there if the batch has a fetch response.
+    async fn send(self, socket: &Stream, fetched: Option<&Cell<Sent>>) -> Result<(), Broken> {
+        let result = match fetched {
+            Some(all) => {
+                socket.send_records(self.parts).await.map(|sent| all.set(all.get() + sent))
+            }
+            None if self.parts.is_empty() => Ok(()),
+            None => socket.send(self.parts).await,
+        };
+        result.map_err(|error| Broken::Lost(error.to_string()))?;
         self.hang_up.map_or(Ok(()), |why| Err(Broken::HungUp(why)))
     }
 }

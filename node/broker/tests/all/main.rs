@@ -16,3 +16,4 @@ mod quotas;
 mod startup;
 mod structure;
 mod tls;
+mod zero_copy;

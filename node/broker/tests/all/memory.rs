@@ -24,7 +24,7 @@ fn assert_within(limit: Duration, work: impl FnOnce()) {
 }
 
 /// One of the sizes that the kernel reports for the daemon's process.
-fn bytes_of_status(daemon: &Daemon, name: &str) -> usize {
+pub fn bytes_of_status(daemon: &Daemon, name: &str) -> usize {
     let status = format!("/proc/{}/status", daemon.pid().as_raw_nonzero());
     let status = std::fs::read_to_string(status).expect("it runs");
     let size = status.lines().find_map(|line| line.strip_prefix(name)).expect("a known name");

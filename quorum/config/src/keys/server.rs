@@ -351,7 +351,13 @@ typed_keys! {
     "flowstone.controller.shard.dedicated" controller_shard_dedicated: Option<bool> = none, ANY, ReadOnly,
         "Whether the controller of a combined node has a shard without partitions and clients; where not set, from 8 shards on if there are other controllers.";
     "flowstone.memory.bytes" memory_bytes: Option<i64> = none, at_least(67_108_864), ReadOnly,
-        "Most memory for caches and requests together; a share of the host or cgroup where not set.";
+        "Most memory for caches and requests together; flowstone.memory.percent of the host or cgroup where not set.";
+    "flowstone.memory.percent" memory_percent: i32 = "25", between(1, 80), ReadOnly,
+        "Share of the host's or cgroup's memory for caches and requests, where flowstone.memory.bytes is not set.";
+    "flowstone.memory.pretouch" memory_pretouch: bool = "false", ANY, ReadOnly,
+        "Whether the memory of the cache is taken from the kernel at the start, and not when records first need it.";
+    "flowstone.zero.copy" zero_copy: bool = "true", ANY, ReadOnly,
+        "Whether large fetch responses on plaintext listeners are sent without a copy.";
     "flowstone.journal.bytes" journal_bytes: i64 = "536870912", at_least(0), ReadOnly,
         "Most disk for the journals of a log directory, in which small commits of many partitions share one write; 0 for none.";
     "flowstone.broker.disconnect.grace.ms" broker_disconnect_grace_ms: i32 = "500", at_least(1), ReadOnly,

@@ -35,6 +35,7 @@ const FINISHES_WITHIN: Duration = Duration::from_mins(10);
 /// Plays it.
 pub fn play(world: &World) -> Stats {
     let (control, machine) = (world.control(), world.machine("broker"));
+    control.lend_pages();
     let address = SocketAddr::new(world.address(machine), PORT);
     let draw = |bound: u64| control.random() % bound;
     let shards = 1 + draw(3) as usize;
