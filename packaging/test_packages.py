@@ -55,7 +55,8 @@ def check_service(root):
     root.run(f"{FORMAT} {CONFIG}; systemctl start flowstone")
     root.run("flowstone topics create orders --partitions 1; echo hello | flowstone produce orders")
     ports = "s/9092/9192/; s/9093/9193/; s#/data#/b/data#; s/^#\\(flowstone.metrics.listener=.*\\)9644/\\19744/"
-    root.run(f"sed '{ports}; s/^#flowstone.memory.bytes=.*/flowstone.memory.bytes=268435456/' {CONFIG} >/etc/flowstone/b.properties; {FORMAT} /etc/flowstone/b.properties; systemctl start flowstone@b")
+    memory = "s/^#flowstone.memory.bytes=.*/flowstone.memory.bytes=268435456/"
+    root.run(f"sed '{ports}; {memory}' {CONFIG} >/etc/flowstone/b.properties; {FORMAT} /etc/flowstone/b.properties; systemctl start flowstone@b")
 
 
 def check_upgrade(root, before):
