@@ -3,6 +3,7 @@
 use crate::error::{ApiError, ErrorKind};
 use alloc::format;
 use flowstone_config::{MirrorState, Value};
+use flowstone_metadata::records::BrokerFeature;
 use flowstone_metadata::{ConfigResource, Image, features};
 use flowstone_types::is_internal_topic;
 
@@ -32,8 +33,9 @@ pub(crate) fn check_mirror(
     if is_internal_topic(name) {
         return refuse(format!("The internal topic {name} cannot be a mirror topic."));
     }
-    let mut brokers = image.brokers.iter();
-    match brokers.find(|(_, broker)| broker.features.iter().all(|it| it.name != features::MIRROR)) {
+    let is_mirror =
+        |it: &BrokerFeature| it.name == features::MIRROR && it.max_supported_version > 0;
+    match image.brokers.iter().find(|(_, broker)| !broker.features.iter().any(is_mirror)) {
         Some((id, _)) => refuse(format!(
             "{name} cannot be a mirror topic while broker {id} does not support mirror topics. Upgrade that broker, or unregister it if it is gone."
         )),

@@ -51,6 +51,27 @@ fn refused(resource: ConfigResource, changes: &[ConfigChange], kind: ErrorKind, 
 }
 
 #[test]
+fn a_mirror_topic_needs_new_brokers_and_ends_only_by_a_promotion() {
+    let state = |name| [set("flowstone.mirror.state", name)];
+    let error = |decision: Answer| decision.response[0].1.clone().unwrap_err().message;
+    let of_kafka = RegisterBrokerRecord { broker_id: 9, ..Default::default() };
+    for older in [broker_without_compaction(9), of_kafka.into()] {
+        let mut mixed = image();
+        apply(&mut mixed, [older]);
+        assert!(
+            error(alter(&mixed, t(), &state("following"))).contains("broker 9 does not support")
+        );
+    }
+    let following = after(&image(), &alter(&image(), t(), &state("following")));
+    assert!(error(alter(&following, t(), &state("promoted"))).contains("mirror promote"));
+    let replaced =
+        replace_configs(&following, &[(t(), Vec::new())], false, &config(), Sender::OwnClient);
+    assert!(error(replaced).contains("mirror promote"));
+    let promoting = after(&following, &alter(&following, t(), &state("promoting")));
+    assert_eq!(alter(&promoting, t(), &state("promoted")).records.len(), 1);
+}
+
+#[test]
 fn set_delete_append_subtract() {
     let value = |changes: &[ConfigChange], key| {
         let mut now = image();
