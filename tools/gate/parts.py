@@ -20,8 +20,8 @@ IS_QUICK = bool(os.environ.get("QUICK"))
 TESTS_AT_ONCE = 2 * len(os.sched_getaffinity(0))
 
 FIXED_INPUTS = {"FLOWSTONE_SEED": "1", "PROPTEST_RNG_SEED": "1"}
-# The scenarios of flowstone-simulator, each with the number of seeds that the gate plays unoptimised.
-GATE_SEEDS = {"storage": 6, "follower": 6, "broker": 4, "cluster": 2, "loss": 2, "transactions": 1, "crash-points": 1}
+# The scenarios of flowstone-simulator, each with the number of seeds that the gate plays unoptimised. One seed of mirror takes 15 s there.
+GATE_SEEDS = {"storage": 6, "follower": 6, "broker": 4, "cluster": 2, "loss": 2, "transactions": 1, "mirror": 0, "crash-points": 1}
 GATE_CORE_SEEDS = 50
 FIXED_SEEDS = os.environ.get("SEEDS", "500")
 FRESH_SEEDS = int(os.environ.get("FRESH_SEEDS", "50"))
@@ -93,7 +93,7 @@ def gate(run: Run) -> None:
     shutil.rmtree(BUILD / "tmp", ignore_errors=True)
     (BUILD / "tmp").mkdir()
     run.steps("Rust tests", [test.job(FIXED_INPUTS) for test in rust.tests() if not test.is_timing], TESTS_AT_ONCE)
-    simulators = [simulator(DEBUG, scenario, 0, count) for scenario, count in GATE_SEEDS.items()]
+    simulators = [simulator(DEBUG, scenario, 0, count) for scenario, count in GATE_SEEDS.items() if count]
     run.steps("Both simulators, with fixed seeds", [*simulators, core_simulator(DEBUG, 0, GATE_CORE_SEEDS)], TESTS_AT_ONCE)
     marks, daemon = "not (jvm or timing or whole)", str(DEBUG / "flowstoned")
     files = files_with_tests(marks, CLIENTS / "python", CLIENTS / "kcat")

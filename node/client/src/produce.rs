@@ -94,6 +94,11 @@ impl Producer {
         Ok(Self { topic: topic.to_owned(), acks, codec, identity, sequences: BTreeMap::new() })
     }
 
+    /// Its producer id and epoch, if it is idempotent.
+    pub const fn identity(&self) -> Option<(ProducerId, i16)> {
+        self.identity
+    }
+
     /// Sends a batch to each partition and waits until they count as sent. Returns where each began
     /// (-1 with acks=0).
     pub async fn send(

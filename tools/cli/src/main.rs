@@ -150,6 +150,9 @@ enum Command {
     Profiles(commands::profiles::Profiles),
     /// Serve a web page that shows the cluster (never changes it)
     Console(console::Console),
+    /// Copy topics to another cluster, and fail over to it
+    #[command(subcommand)]
+    Mirror(commands::mirror::Mirror),
     /// Read a node's files (never changes them)
     #[command(subcommand)]
     Log(commands::log::Log),
@@ -234,6 +237,7 @@ fn main() -> ExitCode {
         Command::Tokens(tokens) => tokens.run(&common),
         Command::Profiles(profiles) => profiles.run(&common),
         Command::Console(console) => console.run(&common),
+        Command::Mirror(mirror) => mirror.run(&common),
         Command::Log(log) => log.run(&common),
         Command::Audit(audit) => audit.run(&common),
         Command::Fips(fips) => fips.run(&common),

@@ -26,7 +26,6 @@ impl Protection {
     }
 
     /// Applies the rule of a source's topic to one batch. Without a rule, the batch stays as it is.
-    #[allow(dead_code, reason = "`flowstone mirror` calls it")]
     pub fn apply(&mut self, topic: &str, batch: &Bytes) -> Result<Protected, Refusal> {
         let Some(rule) = self.rules.for_topic(topic) else {
             return Ok(Protected { batch: batch.clone(), dropped: 0 });

@@ -11,6 +11,7 @@ mod daemon_log;
 mod link;
 pub mod members;
 pub mod nemesis;
+mod network;
 pub mod parts;
 pub mod passing;
 pub mod records;

@@ -8,7 +8,6 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use flowstone_client::{Error, Network, SaslError, block_on};
-use flowstone_tls::credentials::Credentials;
 use flowstone_types::Instant;
 
 use super::socket::Socket;
@@ -16,7 +15,9 @@ use super::{CLIENT_ID, Security};
 use crate::failure::Failure;
 
 /// Maximum size of a response; whatever says more is no Kafka broker.
-const RESPONSE_BYTES_MAX: usize = 1 << 30;
+pub const RESPONSE_BYTES_MAX: usize = 1 << 30;
+/// Why such a response is refused.
+pub const NOT_KAFKA: &str = "its answer is not Kafka's protocol (a TLS or HTTP port?)";
 
 /// A connection to a broker. Its calls run in [`block_on`].
 pub type Connection = flowstone_client::Connection<Frames>;
@@ -96,17 +97,16 @@ pub fn wait_up_to(connection: &Connection, timeout: Duration) -> Result<(), Erro
 pub fn begin(socket: Socket, address: &str, security: &Security) -> Result<Connection, Error> {
     let frames = Frames(RefCell::new(socket));
     let connection = block_on(Connection::new(frames, address, CLIENT_ID, CLIENT_ID))?;
-    if let Some(account) = security.account() {
-        log_in(&connection, security, account)?;
-    }
+    block_on(log_in(&connection, security))?;
     Ok(connection)
 }
 
-fn log_in(
-    connection: &Connection,
+/// Authenticates, if the client has an account.
+pub async fn log_in(
+    connection: &flowstone_client::Connection<impl flowstone_client::Socket>,
     security: &Security,
-    account: &Credentials,
 ) -> Result<(), Error> {
+    let Some(account) = security.account() else { return Ok(()) };
     let address = connection.address();
     let what = || format!("authentication of {account} at {address}");
     let impossible = |why: String| Error::Invalid(format!("{} cannot begin: {why}", what()));
@@ -114,7 +114,7 @@ fn log_in(
     let mut conversation = security.converse(account, host).map_err(impossible)?;
     let first = conversation.answer(&[]).map_err(impossible)?.expect("the client begins");
     let answer = async |message: Bytes| conversation.answer(&message);
-    let session = block_on(connection.authenticate(account.mechanism(), first, answer));
+    let session = connection.authenticate(account.mechanism(), first, answer).await;
     session.map(drop).map_err(|error| match error {
         SaslError::Call(error) => error,
         SaslError::Handshake { code, .. } => Error::Refused { what: what(), code, message: None },
@@ -123,7 +123,8 @@ fn log_in(
     })
 }
 
-fn lost(address: &str, cause: String) -> Error {
+/// The error of a connection that cannot be used.
+pub fn lost(address: &str, cause: String) -> Error {
     Error::Unreachable { address: address.to_owned(), cause }
 }
 
@@ -133,7 +134,7 @@ fn read_frame(stream: &mut Socket) -> io::Result<Bytes> {
     stream.read_exact(&mut prefix)?;
     let length = usize::try_from(i32::from_be_bytes(prefix)).unwrap_or(usize::MAX);
     if length > RESPONSE_BYTES_MAX {
-        return Err(io::Error::other("its answer is not Kafka's protocol (a TLS or HTTP port?)"));
+        return Err(io::Error::other(NOT_KAFKA));
     }
     let mut frame = Vec::new();
     stream.take(length as u64).read_to_end(&mut frame)?;
@@ -145,8 +146,13 @@ fn read_frame(stream: &mut Socket) -> io::Result<Bytes> {
 
 /// Secures a connection to `address`, as far as its client has TLS.
 pub fn secure(stream: TcpStream, address: &str, security: &Security) -> io::Result<Socket> {
+    security.secure(stream, host_of(address))
+}
+
+/// The host of host:port, as certificates name it.
+pub fn host_of(address: &str) -> &str {
     let host = address.rsplit_once(':').map_or(address, |(host, _)| host);
-    security.secure(stream, host.trim_start_matches('[').trim_end_matches(']'))
+    host.trim_start_matches('[').trim_end_matches(']')
 }
 
 /// Connects to host:port.

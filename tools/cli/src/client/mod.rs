@@ -1,10 +1,11 @@
 //! `flowstone_client` for the commands: blocking sockets, client properties, and group membership.
 //!
-//! Blocking and single-threaded: a tool asks one thing at a time. Only `bench` has a path of its own
-//! to the sockets.
+//! Blocking and single-threaded: a tool asks one thing at a time. Only `bench` and `mirror` (`events.rs`) have paths of
+//! their own to the sockets.
 
 mod cluster;
 mod connection;
+mod events;
 mod group;
 pub mod http;
 mod registry;
@@ -14,13 +15,14 @@ mod tokens;
 
 pub use cluster::Cluster;
 pub use connection::{Connection, NO_ANSWER, begin, connect, describe, secure, wait_up_to};
+pub use events::{Events, Polled};
 pub use flowstone_client::{
     Acks, Fetcher, Header, IsolationLevel, Outgoing, Partition, Producer, Topic, addresses,
     block_on,
 };
 pub use group::{Member, assigned, commit_without_member, committed, subscribed};
 pub use registry::Registry;
-pub use security::{Security, server_tls};
+pub use security::{Security, clock, read_properties, server_tls};
 pub use socket::{Socket, read_http};
 
 use std::time::{Duration, Instant};

@@ -1,6 +1,7 @@
 //! Kafka's client properties, as far as they say how connections are secured (`--command-config`).
 
 use std::cell::RefCell;
+use std::collections::BTreeMap;
 use std::fs;
 use std::io;
 use std::net::TcpStream;
@@ -8,13 +9,14 @@ use std::path::Path;
 use std::rc::Rc;
 use std::time::{SystemTime, UNIX_EPOCH};
 
+use flowstone_config::properties::Property;
 use flowstone_config::{
     JaasFile, SaslMechanism, SecurityProtocol, hide, properties, resolve_references,
 };
 use flowstone_tls::account::{Account, Mechanism};
 use flowstone_tls::credentials::{self, Conversation, Credentials};
 use flowstone_tls::oauth::Token;
-use flowstone_tls::{ClientTls, ServerTls, Settings, cas_of_host, jaas};
+use flowstone_tls::{ClientTls, ServerTls, Session, Settings, cas_of_host, jaas};
 use flowstone_types::Timestamp;
 
 use super::socket::Socket;
@@ -35,6 +37,11 @@ impl Security {
     /// Reads a properties file. It may be one that Apache Kafka's tools take: keys for other things are left out.
     pub fn read(path: &Path) -> Result<Self, Failure> {
         with_settings(path, |settings, cas| Self::new(settings, cas, path, account))
+    }
+
+    /// Reads the keys of one cluster in a file.
+    pub fn of(keys: &BTreeMap<String, String>, path: &Path) -> Result<Self, String> {
+        with_keys(keys, |settings, cas| Self::new(settings, cas, path, account))
     }
 
     /// Reads a file for many users: its own login is left out, and [`Self::as_user`] adds one.
@@ -115,8 +122,13 @@ impl Security {
 
     /// Secures a connection to `host`.
     pub fn secure(&self, stream: TcpStream, host: &str) -> io::Result<Socket> {
-        let Some(tls) = &self.tls else { return Ok(Socket::Plain(stream)) };
-        Socket::secured(stream, tls.connect(host).map_err(io::Error::other)?)
+        let Some(session) = self.session(host)? else { return Ok(Socket::Plain(stream)) };
+        Socket::secured(stream, session)
+    }
+
+    /// A new TLS session with `host`, if connections have TLS.
+    pub fn session(&self, host: &str) -> io::Result<Option<Session>> {
+        self.tls.as_ref().map(|tls| tls.connect(host).map_err(io::Error::other)).transpose()
     }
 }
 
@@ -140,21 +152,34 @@ fn with_settings<T>(
     path: &Path,
     make: impl FnOnce(&Settings<'_>, &str) -> Result<T, String>,
 ) -> Result<T, Failure> {
+    let (properties, secrets) = read_properties(path)?;
+    let keys = properties.into_iter().map(|property| (property.key, property.value)).collect();
+    let wrong = |why| Failure::Usage(format!("{}: {}", path.display(), hide(why, secrets.iter())));
+    with_keys(&keys, make).map_err(wrong)
+}
+
+/// The keys of a properties file, and the values that came from config providers. No message may show these values.
+pub fn read_properties(path: &Path) -> Result<(Vec<Property>, Vec<String>), Failure> {
     let wrong = |why: String| Failure::Usage(format!("{}: {why}", path.display()));
     let bytes = fs::read(path).map_err(|error| wrong(error.to_string()))?;
     let text = properties::decode(&bytes);
     let mut properties = properties::parse(&text).map_err(|error| wrong(error.to_string()))?;
     let secrets = resolve_references(&mut properties, OUTSIDE).map_err(wrong)?;
+    Ok((properties, secrets))
+}
+
+fn with_keys<T>(
+    keys: &BTreeMap<String, String>,
+    make: impl FnOnce(&Settings<'_>, &str) -> Result<T, String>,
+) -> Result<T, String> {
     let value = |key: &str| {
-        let property = properties.iter().rfind(|property| property.key == key);
-        let value = property.map(|property| property.value.trim().to_owned());
+        let value = keys.get(key).map(|value| value.trim().to_owned());
         // An empty value turns the check of host names off. Otherwise it is no value.
         value.filter(|value| !value.is_empty() || key == "ssl.endpoint.identification.algorithm")
     };
     let read = |path: &str| fs::read(path);
     let settings = Settings { value: &value, read: &read, revocation_lists: &[], clock };
-    let made = make(&settings, &cas_of_host(read).unwrap_or_default());
-    made.map_err(|why| wrong(hide(why, secrets.iter())))
+    make(&settings, &cas_of_host(read).unwrap_or_default())
 }
 
 /// Reads `sasl.mechanism` and `sasl.jaas.config`.

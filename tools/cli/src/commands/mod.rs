@@ -20,9 +20,9 @@ pub mod group_members;
 pub mod groups;
 mod health;
 pub mod host;
-#[allow(dead_code, reason = "`flowstone mirror` calls it")]
 pub mod keygen;
 pub mod log;
+pub mod mirror;
 mod offsets;
 pub mod partitions;
 pub mod produce;

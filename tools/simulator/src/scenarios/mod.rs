@@ -11,7 +11,7 @@ use crate::crash_points;
 use crate::seeds::{Crashing, Scenario};
 
 /// All of them, the cheapest first.
-pub const SCENARIOS: [Scenario; 6] = [
+pub const SCENARIOS: [Scenario; 7] = [
     Scenario {
         name: "storage",
         about: "the logs of one node, below its connections: recovery after every kind of end",
@@ -37,6 +37,11 @@ pub const SCENARIOS: [Scenario; 6] = [
         name: "transactions",
         about: "transactional producers on three brokers: each transaction is whole or absent, and ends",
         play: transactions::play,
+    },
+    Scenario {
+        name: "mirror",
+        about: "two mirror processes between two clusters: a read_committed consumer gets the same records in both",
+        play: transactions::mirrored::play,
     },
 ];
 

@@ -43,6 +43,7 @@ pub struct Member {
     pub directory: Uuid,
     /// Whether the cluster starts without it.
     pub is_spare: bool,
+    cluster_id: Uuid,
     shards: usize,
     properties: Rc<str>,
     /// The voters that it is formatted with, if they are not in its properties.
@@ -93,6 +94,12 @@ impl Member {
         Self { machine, directory, properties: properties.into(), ..self.clone() }
     }
 
+    /// The same node of a cluster with this id.
+    #[must_use]
+    pub fn in_cluster(self, cluster_id: Uuid) -> Self {
+        Self { cluster_id, ..self }
+    }
+
     /// Starts it.
     pub fn boot(&self, control: &Control) {
         let file = File { name: "server.properties", bytes: self.properties.as_bytes() };
@@ -116,7 +123,7 @@ impl Member {
     /// Writes what `flowstone format` writes.
     pub async fn format(&self, control: &Control) {
         let format = Format {
-            cluster_id: Uuid(7).to_string(),
+            cluster_id: self.cluster_id.to_string(),
             node_id: NodeId(self.id),
             version: MetadataVersion::LATEST,
             features: Vec::new(),
@@ -238,6 +245,7 @@ impl Layout {
                 machine,
                 directory: directory(id),
                 is_spare,
+                cluster_id: Uuid(7),
                 shards: shards(),
                 properties: properties.into(),
                 initial_voters: is_initial.then(|| initial.parse().expect("a valid list")),

@@ -6,6 +6,7 @@
 
 mod brokers;
 mod consumer;
+pub mod mirrored;
 mod producer;
 
 use std::cell::{Cell, RefCell};

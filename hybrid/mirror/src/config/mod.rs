@@ -1,0 +1,444 @@
+//! MirrorMaker 2's properties file, with the further keys `mode` and `protect.*`.
+
+mod keys;
+#[cfg(test)]
+mod tests;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::ops::RangeInclusive;
+use std::rc::Rc;
+use std::time::Duration;
+
+use flowstone_client::{Cluster, IsolationLevel, Network, addresses};
+
+use crate::names::{Filter, Patterns, Policy};
+use keys::{Scope, Treatment};
+
+const TOPICS_EXCLUDED: &str = r"mm2.*\.internal, .*\.replica, __.*";
+const GROUPS_EXCLUDED: &str = "console-consumer-.*, connect-.*, __.*";
+const CONFIGS_EXCLUDED: &str = "follower.replication.throttled.replicas, leader.replication.throttled.replicas, \
+    message.timestamp.difference.max.ms, message.timestamp.type, unclean.leader.election.enable, min.insync.replicas";
+
+/// A whole file.
+#[derive(Debug)]
+pub struct Config {
+    /// The flows that are enabled.
+    pub flows: Vec<FlowConfig>,
+    /// The keys that have no effect here.
+    pub without_effect: Vec<String>,
+}
+
+/// How records are written to the target.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Mode {
+    /// With new offsets, to any Kafka cluster, as MirrorMaker 2 does.
+    Copy,
+    /// With the source's offsets, to a mirror topic of Flowstone.
+    Exact,
+}
+
+/// How one cluster is reached.
+#[derive(Clone)]
+pub struct ClusterConfig {
+    /// Its name in the file.
+    pub alias: String,
+    /// `security.protocol`, `ssl.*` and `sasl.*`.
+    pub security: BTreeMap<String, String>,
+    bootstrap: String,
+    pub(crate) timeout: Duration,
+}
+
+/// One direction between two clusters.
+#[derive(Clone, Debug)]
+pub struct FlowConfig {
+    /// The cluster that is read.
+    pub source: ClusterConfig,
+    /// The cluster that is written.
+    pub target: ClusterConfig,
+    /// `mode`.
+    pub mode: Mode,
+    /// The field rules: the keys below `protect.`.
+    pub protect: Vec<(String, String)>,
+    pub(crate) policy: Policy,
+    pub(crate) topics: Filter,
+    pub(crate) groups: Filter,
+    pub(crate) configs: Filter,
+    pub(crate) copies_default_configs: bool,
+    pub(crate) copies_heartbeats: bool,
+    pub(crate) syncs_configs: bool,
+    pub(crate) finds_new_topics: bool,
+    pub(crate) starts_at_end: bool,
+    pub(crate) isolation: IsolationLevel,
+    pub(crate) replication: Replication,
+    pub(crate) every: Intervals,
+    /// The group in which the processes of this flow find the active one.
+    pub(crate) group: String,
+    pub(crate) offsets_topic: String,
+    pub(crate) offsets_partitions: i32,
+    /// All flows of the file that copy topics under their own names with new offsets.
+    pub(crate) identity_flows: Rc<[IdentityFlow]>,
+    /// How many flows share the memory of the process.
+    pub(crate) flows: usize,
+}
+
+/// The replication factors that the file sets.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Replication {
+    pub topics: Option<i16>,
+    pub checkpoints: Option<i16>,
+    pub heartbeats: Option<i16>,
+    pub offsets: Option<i16>,
+}
+
+/// How often periodic work is done. `None` if it is disabled.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Intervals {
+    pub topics: Duration,
+    pub acls: Option<Duration>,
+    pub checkpoints: Option<Duration>,
+    pub group_offsets: Option<Duration>,
+    pub heartbeats: Option<Duration>,
+    /// Heartbeats into the source. MirrorMaker 2 writes them for the opposite flow, even if that flow is disabled.
+    pub source_heartbeats: Option<Duration>,
+}
+
+#[derive(Debug)]
+pub(crate) struct IdentityFlow {
+    source: String,
+    target: String,
+    topics: Filter,
+}
+
+impl Config {
+    /// Reads the keys of a file. The error has one line for each key that cannot be honoured.
+    pub fn parse(properties: impl IntoIterator<Item = (String, String)>) -> Result<Self, String> {
+        let file = File(
+            properties.into_iter().map(|(key, value)| (key, value.trim().to_owned())).collect(),
+        );
+        let listed = file
+            .0
+            .get("clusters")
+            .ok_or("clusters is missing: list the aliases of the clusters")?;
+        let aliases: BTreeSet<&str> =
+            listed.split(',').map(str::trim).filter(|it| !it.is_empty()).collect();
+        let pairs =
+            aliases.iter().flat_map(|source| aliases.iter().map(move |target| (*source, *target)));
+        let pairs: Vec<_> = pairs.filter(|(source, target)| source != target).collect();
+        let scopes =
+            pairs.iter().map(|(source, target)| (Scope::Flow, format!("{source}->{target}.")));
+        let clusters = aliases.iter().rev().map(|alias| (Scope::Cluster, format!("{alias}.")));
+        let scopes: Vec<_> = scopes.chain(clusters).collect();
+        let (mut refused, mut without_effect) = (Vec::new(), Vec::new());
+        for (key, value) in &file.0 {
+            let scoped =
+                scopes.iter().find_map(|(scope, prefix)| Some((*scope, key.strip_prefix(prefix)?)));
+            let (scope, rest) = scoped.unwrap_or((Scope::File, key));
+            match keys::treatment(scope, rest, value) {
+                Treatment::Read => {}
+                Treatment::WithoutEffect => without_effect.push(key.clone()),
+                Treatment::Refused(why) => refused.push(format!("{key}: {why}")),
+            }
+        }
+        if !refused.is_empty() {
+            return Err(refused.join("\n"));
+        }
+        let mut flows = Vec::new();
+        for (source, target) in pairs {
+            let keys = FlowKeys { file: &file, source, target };
+            if keys.is_enabled()? {
+                flows.push(keys.flow()?);
+            }
+        }
+        if flows.is_empty() {
+            return Err("no flow is enabled: set a key such as A->B.enabled = true".to_owned());
+        }
+        let identity =
+            flows.iter().filter(|flow| flow.policy.is_identity && flow.mode == Mode::Copy);
+        let identity = identity.map(|flow| IdentityFlow {
+            source: flow.source.alias.clone(),
+            target: flow.target.alias.clone(),
+            topics: flow.topics.clone(),
+        });
+        let (identity, count): (Rc<[_]>, _) = (identity.collect(), flows.len());
+        for flow in &mut flows {
+            (flow.identity_flows, flow.flows) = (Rc::clone(&identity), count);
+        }
+        Ok(Self { flows, without_effect })
+    }
+}
+
+impl ClusterConfig {
+    /// A client of this cluster. Its first call connects.
+    pub fn client<N: Network>(&self, network: N) -> Cluster<N> {
+        Cluster::new(network, &self.bootstrap, self.timeout).expect("the addresses were checked")
+    }
+}
+
+/// Without the passwords.
+impl std::fmt::Debug for ClusterConfig {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        write!(f, "{} at {}", self.alias, self.bootstrap)
+    }
+}
+
+impl FlowConfig {
+    /// Its name, such as `plant->cloud`.
+    pub fn name(&self) -> String {
+        format!("{}->{}", self.source.alias, self.target.alias)
+    }
+
+    /// Whether other flows of the file would copy this topic back into the source, without end.
+    pub(crate) fn is_in_ring(&self, topic: &str) -> bool {
+        if self.mode == Mode::Exact || self.policy.remote(&self.source.alias, topic) != topic {
+            return false;
+        }
+        let mut reached = vec![&self.target.alias];
+        while let Some(next) = self.identity_flows.iter().find(|flow| {
+            reached.contains(&&flow.source)
+                && !reached.contains(&&flow.target)
+                && flow.topics.selects(topic)
+        }) {
+            reached.push(&next.target);
+        }
+        reached.contains(&&self.source.alias)
+    }
+}
+
+struct File(BTreeMap<String, String>);
+
+/// A key as the file has it, and its value.
+type Found<'a> = (&'a String, &'a String);
+
+impl File {
+    fn below<'a>(&'a self, prefix: &'a str) -> impl Iterator<Item = (&'a str, Found<'a>)> {
+        self.0.iter().filter_map(move |found| Some((found.0.strip_prefix(prefix)?, found)))
+    }
+
+    fn cluster(&self, alias: &str) -> Result<ClusterConfig, String> {
+        let mut all = BTreeMap::new();
+        for prefix in [String::new(), format!("{alias}.")] {
+            let mut own: BTreeMap<&str, Found<'_>> = BTreeMap::new();
+            for (key, found) in self.below(&prefix) {
+                let key = keys::of_client(key);
+                let is_wanted = keys::is_security(key) || key == "bootstrap.servers";
+                if is_wanted
+                    && let Some(other) = own.insert(key, found)
+                    && other.1 != found.1
+                {
+                    return Err(format!(
+                        "{}: differs from {}; the mirror has one client for each cluster",
+                        found.0, other.0
+                    ));
+                }
+            }
+            all.extend(own.into_iter().map(|(key, (_, value))| (key.to_owned(), value.clone())));
+        }
+        let bootstrap = all
+            .remove("bootstrap.servers")
+            .ok_or(format!("{alias}.bootstrap.servers is missing"))?;
+        let bootstrap = bootstrap.split(',').map(|it| it.rsplit("://").next().unwrap_or(it).trim());
+        let bootstrap = bootstrap.filter(|it| !it.is_empty()).collect::<Vec<_>>().join(",");
+        addresses(&bootstrap).map_err(|why| format!("{alias}.bootstrap.servers: {why}"))?;
+        let timeout = number(
+            self.0.get_key_value(&format!("{alias}.request.timeout.ms")),
+            1_000..=3_600_000,
+        )?;
+        let timeout = Duration::from_millis(timeout.unwrap_or(30_000) as u64);
+        Ok(ClusterConfig { alias: alias.to_owned(), security: all, bootstrap, timeout })
+    }
+}
+
+/// The keys as one flow sees them.
+struct FlowKeys<'a> {
+    file: &'a File,
+    source: &'a str,
+    target: &'a str,
+}
+
+impl FlowKeys<'_> {
+    fn is_enabled(&self) -> Result<bool, String> {
+        let key = format!("{}->{}.enabled", self.source, self.target);
+        choice(self.file.0.get_key_value(&key), &[("false", false), ("true", true)])
+    }
+
+    fn flow(&self) -> Result<FlowConfig, String> {
+        let Self { file, source, target } = *self;
+        let mode = choice(self.find("mode"), &[("copy", Mode::Copy), ("exact", Mode::Exact)])?;
+        let is_copy = mode == Mode::Copy;
+        let separator = self.text("replication.policy.separator", ".");
+        if separator.is_empty() {
+            return Err("replication.policy.separator: must not be empty; IdentityReplicationPolicy keeps the names".to_owned());
+        }
+        let policies = [
+            ("org.apache.kafka.connect.mirror.DefaultReplicationPolicy", false),
+            ("org.apache.kafka.connect.mirror.IdentityReplicationPolicy", true),
+        ];
+        let has_own = self.flag("replication.policy.internal.topic.separator.enabled", true)?;
+        let policy = Policy {
+            is_identity: choice(self.find("replication.policy.class"), &policies)?,
+            internal_separator: if has_own { separator.clone() } else { ".".to_owned() },
+            separator,
+        };
+        let opposite = Self { file, source: target, target: source };
+        let source_heartbeats = opposite.interval("emit.heartbeats", is_copy, 1)?;
+        let every = Intervals {
+            topics: self.seconds("refresh.topics", 30)?.unwrap_or(Duration::from_secs(30)),
+            acls: self.interval("sync.topic.acls", true, 600)?,
+            checkpoints: self.interval("emit.checkpoints", is_copy, 60)?,
+            group_offsets: self.interval(
+                "sync.group.offsets",
+                !is_copy,
+                if is_copy { 60 } else { 5 },
+            )?,
+            heartbeats: self.interval("emit.heartbeats", is_copy, 1)?,
+            source_heartbeats: if opposite.is_enabled()? { None } else { source_heartbeats },
+        };
+        let factor = |key: &str| {
+            let factor =
+                number(self.find(&format!("{key}replication.factor")), -1..=i16::MAX.into())?;
+            Ok::<_, String>(factor.map(|it| it as i16))
+        };
+        let isolations = [
+            ("read_committed", IsolationLevel::ReadCommitted),
+            ("read_uncommitted", IsolationLevel::ReadUncommitted),
+        ];
+        let isolation = choice(self.of_consumer("isolation.level"), &isolations)?;
+        let starts_at_end = choice(
+            self.of_consumer("auto.offset.reset"),
+            &[("earliest", false), ("latest", true)],
+        )?;
+        if starts_at_end && !is_copy {
+            return Err(
+                "auto.offset.reset: mode = exact begins at the start of each partition".to_owned()
+            );
+        }
+        let rules = format!("{source}->{target}.protect.");
+        let partitions = number(self.find("offset.storage.partitions"), -1..=i32::MAX.into())?;
+        Ok(FlowConfig {
+            source: file.cluster(source)?,
+            target: file.cluster(target)?,
+            mode,
+            protect: file
+                .below(&rules)
+                .map(|(key, (_, value))| (key.to_owned(), value.clone()))
+                .collect(),
+            policy,
+            topics: self.filter(self.find("topics"), "topics", TOPICS_EXCLUDED)?,
+            groups: self.filter(self.find("groups"), "groups", GROUPS_EXCLUDED)?,
+            configs: self.filter(None, "config.properties", CONFIGS_EXCLUDED)?,
+            copies_default_configs: choice(
+                self.find("use.defaults.from"),
+                &[("target", false), ("source", true)],
+            )?,
+            copies_heartbeats: self.flag("heartbeats.replication.enabled", is_copy)?,
+            syncs_configs: self.flag("sync.topic.configs.enabled", true)?,
+            finds_new_topics: self.flag("refresh.topics.enabled", true)?
+                && self.seconds("refresh.topics", 30)?.is_some(),
+            starts_at_end,
+            // A mirror topic gets aborted records too, with their markers.
+            isolation: if is_copy { isolation } else { IsolationLevel::ReadUncommitted },
+            replication: Replication {
+                topics: factor("")?,
+                checkpoints: factor("checkpoints.topic.")?,
+                heartbeats: factor("heartbeats.topic.")?,
+                offsets: factor("offset.storage.")?,
+            },
+            every,
+            group: self.text("group.id", &format!("{source}-mm2")),
+            offsets_topic: self
+                .text("offset.storage.topic", &format!("mm2-offsets.{source}.internal")),
+            offsets_partitions: partitions.unwrap_or(25) as i32,
+            identity_flows: Rc::from([]),
+            flows: 1,
+        })
+    }
+
+    fn find(&self, key: &str) -> Option<Found<'_>> {
+        let Self { file, source, target } = self;
+        let is_of_worker = keys::OF_WORKER.contains(&key);
+        assert!(is_of_worker || keys::OF_FLOW.contains(&key), "{key} is in the table");
+        let of_target = is_of_worker.then(|| format!("{target}.{key}"));
+        let mut names =
+            [Some(format!("{source}->{target}.{key}")), of_target, Some(key.to_owned())]
+                .into_iter()
+                .flatten();
+        names.find_map(|name| file.0.get_key_value(&name))
+    }
+
+    /// A key of the consumer that reads the source.
+    fn of_consumer(&self, key: &str) -> Option<Found<'_>> {
+        let Self { file, source, target } = self;
+        let middles = [
+            "source.consumer.",
+            "source.cluster.consumer.",
+            "source.cluster.",
+            "consumer.override.",
+            "consumer.",
+            "",
+        ];
+        let scopes = [format!("{source}->{target}."), format!("{source}."), String::new()];
+        let mut names =
+            scopes.iter().flat_map(|scope| middles.map(|middle| format!("{scope}{middle}{key}")));
+        names.find_map(|name| file.0.get_key_value(&name))
+    }
+
+    fn text(&self, key: &str, default: &str) -> String {
+        self.find(key).map_or(default, |(_, value)| value).to_owned()
+    }
+
+    fn flag(&self, key: &str, default: bool) -> Result<bool, String> {
+        self.find(key)
+            .map_or(Ok(default), |found| choice(Some(found), &[("true", true), ("false", false)]))
+    }
+
+    /// A negative interval disables the work.
+    fn seconds(&self, work: &str, default: i64) -> Result<Option<Duration>, String> {
+        let seconds = number(self.find(&format!("{work}.interval.seconds")), -1..=i32::MAX.into())?;
+        Ok(u64::try_from(seconds.unwrap_or(default)).ok().map(|it| Duration::from_secs(it.max(1))))
+    }
+
+    fn interval(
+        &self,
+        work: &str,
+        is_enabled: bool,
+        seconds: i64,
+    ) -> Result<Option<Duration>, String> {
+        let is_enabled = self.flag(&format!("{work}.enabled"), is_enabled)?;
+        Ok(self.seconds(work, seconds)?.filter(|_| is_enabled))
+    }
+
+    fn filter(
+        &self,
+        include: Option<Found<'_>>,
+        what: &str,
+        excluded: &str,
+    ) -> Result<Filter, String> {
+        let patterns = |found: Option<Found<'_>>, default| match found {
+            Some((key, list)) => Patterns::parse(list)
+                .map_err(|why| format!("{key}: not a valid regular expression: {why}")),
+            None => Patterns::parse(default),
+        };
+        let exclude = self
+            .find(&format!("{what}.exclude"))
+            .or_else(|| self.find(&format!("{what}.blacklist")));
+        Ok(Filter { include: patterns(include, ".*")?, exclude: patterns(exclude, excluded)? })
+    }
+}
+
+/// The first choice is the default.
+fn choice<T: Copy>(found: Option<Found<'_>>, choices: &[(&str, T)]) -> Result<T, String> {
+    let Some((key, value)) = found else { return Ok(choices[0].1) };
+    let chosen = choices.iter().find(|(name, _)| name.eq_ignore_ascii_case(value));
+    chosen.map(|(_, chosen)| *chosen).ok_or_else(|| {
+        let names: Vec<&str> = choices.iter().map(|(name, _)| *name).collect();
+        format!("{key}: {value} is not supported; use {}", names.join(" or "))
+    })
+}
+
+fn number(found: Option<Found<'_>>, range: RangeInclusive<i64>) -> Result<Option<i64>, String> {
+    let Some((key, value)) = found else { return Ok(None) };
+    let number = value.parse().ok().filter(|number| range.contains(number));
+    number.map(Some).ok_or_else(|| {
+        format!("{key}: {value} is not a number from {} to {}", range.start(), range.end())
+    })
+}

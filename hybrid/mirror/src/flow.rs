@@ -1,0 +1,243 @@
+//! One flow as a whole: its start, its tasks, its log lines, and its end.
+
+use std::cell::{Cell, RefCell};
+use std::collections::BTreeMap;
+use std::convert::Infallible;
+use std::fmt::Display;
+use std::rc::Rc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use flowstone_client::{Cluster, Error, Network};
+use flowstone_types::{Instant, Timestamp};
+
+use crate::config::{FlowConfig, Mode};
+use crate::state::{Partition, State};
+use crate::tasks::{Signal, Tasks, beside, race};
+
+/// The pause after a failure that may pass.
+pub(crate) const RETRY_AFTER: Duration = Duration::from_millis(500);
+/// The pause of a stopped partition. An operator may have removed the cause meanwhile.
+pub(crate) const STOPPED_FOR: Duration = Duration::from_secs(10);
+/// How long the last writes and their commit may take at the end.
+const ENDS_WITHIN: Duration = Duration::from_secs(5);
+/// The same warning is logged once in this time.
+const REPEATED_AFTER: Duration = Duration::from_mins(1);
+/// Different warnings in that time. Further warnings are left out.
+const WARNINGS_MAX: usize = 100;
+
+/// What a flow needs of its process, besides the network.
+pub trait Host {
+    /// The time of day.
+    fn wall_clock(&self) -> Timestamp;
+
+    /// Writes a line of the log.
+    fn log(&self, line: &str);
+
+    /// The name of the field rule for a topic of the source, if it has a rule. An error if the rule does not fit the topic.
+    fn rule_for(&self, topic: &str, is_compacted: bool) -> Result<Option<String>, String>;
+
+    /// The field rules that name a topic which is not among these.
+    fn unused_rules(&self, topics: &[&str]) -> Vec<String>;
+
+    /// Applies the topic's field rule to one whole batch. The batch keeps its offsets.
+    fn protect(&self, topic: &str, batch: &Bytes) -> Result<Bytes, String>;
+}
+
+/// Copies from one cluster to another.
+pub struct Flow<N> {
+    /// Its part of the file.
+    pub config: FlowConfig,
+    /// Whether a partition continues when the source has deleted records that are not copied.
+    pub accepts_gaps: bool,
+    pub(crate) source: N,
+    pub(crate) target: N,
+    pub(crate) host: Rc<dyn Host>,
+    pub(crate) state: RefCell<State>,
+    /// This process copies, and the others are standbys.
+    pub(crate) is_active: Cell<bool>,
+    pub(crate) is_stopping: Cell<bool>,
+    /// When the offsets of all groups were last copied.
+    pub(crate) groups_synced: Cell<Option<Timestamp>>,
+    pub(crate) changed: Signal,
+    warned: RefCell<BTreeMap<String, Instant>>,
+}
+
+impl<N: Network + Clone> Flow<N> {
+    /// `source` and `target` open connections to the two clusters.
+    pub fn new(config: FlowConfig, source: N, target: N, host: Rc<dyn Host>) -> Self {
+        Self {
+            config,
+            accepts_gaps: false,
+            source,
+            target,
+            host,
+            state: RefCell::default(),
+            is_active: Cell::new(false),
+            is_stopping: Cell::new(false),
+            groups_synced: Cell::new(None),
+            changed: Signal::default(),
+            warned: RefCell::default(),
+        }
+    }
+
+    /// Copies until [`Flow::stop`] is called. Clusters that cannot be reached are waited for. An error is a mistake in
+    /// the configuration that is found at the start.
+    pub async fn run(&self) -> Result<(), Error> {
+        let stopped = async {
+            self.until(|_| self.is_stopping.get()).await;
+            Ok(())
+        };
+        race(self.check_clusters(), stopped).await?;
+        let member = RefCell::default();
+        let copying = async {
+            while !self.is_stopping.get() {
+                self.until(|_| self.is_active.get() || self.is_stopping.get()).await;
+                race(self.until_over(), Box::pin(self.work())).await;
+                self.state.take();
+            }
+        };
+        beside(copying, Box::pin(self.elect(&member))).await;
+        race(self.leave(member.take()), self.sleep(ENDS_WITHIN)).await;
+        Ok(())
+    }
+
+    /// Lets [`Flow::run`] commit what it has sent, and return.
+    pub fn stop(&self) {
+        self.is_stopping.set(true);
+        self.changed.notify();
+    }
+
+    async fn check_clusters(&self) -> Result<(), Error> {
+        let (mut source, mut target) = self.clients();
+        loop {
+            // An identity provider or a KDC that is down is no mistake either.
+            let connected = target.any().await.map(drop).and(source.any().await.map(drop));
+            if let Err(Error::Invalid(why)) = connected {
+                self.warn(why);
+                self.sleep(STOPPED_FOR).await;
+                continue;
+            }
+            match self.survey(&mut source, &mut target).await {
+                Ok(topics) => {
+                    self.unused_rules(&topics).for_each(|why| self.warn(why));
+                    let Some(ring) =
+                        topics.iter().find(|it| self.config.is_in_ring(&it.source.name))
+                    else {
+                        return Ok(());
+                    };
+                    return Err(Error::Invalid(format!(
+                        "topic {}: {}",
+                        ring.source.name,
+                        crate::survey::RING
+                    )));
+                }
+                Err(error) if error.may_pass() => self.warn(error),
+                Err(error) => return Err(error),
+            }
+            self.sleep(RETRY_AFTER).await;
+        }
+    }
+
+    /// Returns when another process is active, or when this process has committed its last writes.
+    async fn until_over(&self) {
+        self.until(|_| !self.is_active.get() || self.is_stopping.get()).await;
+        let is_done = |state: &State| {
+            !self.is_active.get() || (state.writes == 0 && !state.transaction.has_work)
+        };
+        race(self.until(is_done), self.sleep(ENDS_WITHIN)).await;
+    }
+
+    async fn work(&self) {
+        let (tasks, every) = (Tasks::new(usize::MAX), self.config.every);
+        let (source, target) = (&self.config.source.alias, &self.config.target.alias);
+        tasks.push(self.watch_lag());
+        if self.config.mode == Mode::Copy {
+            tasks.push(self.commit_transactions());
+        }
+        if let Some(every) = every.checkpoints.into_iter().chain(every.group_offsets).min() {
+            tasks.push(self.copy_groups(every));
+        }
+        if let Some(every) = every.acls {
+            tasks.push(self.copy_acls(every));
+        }
+        if let Some(every) = every.heartbeats {
+            tasks.push(self.emit_heartbeats(self.clients().1, (source, target), every));
+        }
+        if let Some(every) = every.source_heartbeats {
+            tasks.push(self.emit_heartbeats(self.clients().0, (target, source), every));
+        }
+        let never: Infallible = race(self.follow_topics(&tasks), tasks.run()).await;
+        match never {}
+    }
+
+    /// New clients of the source and of the target.
+    pub fn clients(&self) -> (Cluster<N>, Cluster<N>) {
+        (
+            self.config.source.client(self.source.clone()),
+            self.config.target.client(self.target.clone()),
+        )
+    }
+
+    pub(crate) fn now(&self) -> Instant {
+        self.source.now()
+    }
+
+    pub(crate) async fn sleep(&self, duration: Duration) {
+        self.source.sleep(duration).await;
+    }
+
+    /// Changes the state, and lets waiting tasks look at it.
+    pub(crate) fn change<T>(&self, change: impl FnOnce(&mut State) -> T) -> T {
+        self.changed.notify();
+        change(&mut self.state.borrow_mut())
+    }
+
+    pub(crate) async fn until(&self, condition: impl Fn(&State) -> bool) {
+        self.changed.until(|| condition(&self.state.borrow())).await;
+    }
+
+    pub(crate) fn log(&self, text: impl Display) {
+        self.host.log(&format!("{}: {text}", self.config.name()));
+    }
+
+    /// Logs a failure, unless the same text was logged a moment ago.
+    pub(crate) fn warn(&self, text: impl Display) {
+        let (mut warned, text, now) = (self.warned.borrow_mut(), text.to_string(), self.now());
+        warned.retain(|_, at| now.since(*at) < REPEATED_AFTER);
+        if warned.len() < WARNINGS_MAX && !warned.contains_key(&text) {
+            self.log(format_args!("warning: {text}"));
+            warned.insert(text, now);
+        }
+    }
+
+    /// Pauses a partition after an error. An error that does not pass by itself stops the partition.
+    pub(crate) fn fail(&self, partition: &mut Partition, error: &Error) {
+        if error.may_pass() {
+            self.warn(error);
+            partition.pause(self.now(), RETRY_AFTER);
+        } else {
+            self.stop_partition(partition, error.to_string());
+        }
+        self.change(|state| state.is_stale = true);
+    }
+
+    /// The other partitions continue.
+    pub(crate) fn stop_partition(&self, partition: &mut Partition, why: String) {
+        if partition.problem.as_ref() != Some(&why) {
+            self.log(format_args!(
+                "error: {}-{} is stopped: {why}",
+                partition.route.source, partition.index
+            ));
+        }
+        partition.problem = Some(why);
+        partition.pause(self.now(), STOPPED_FOR);
+    }
+
+    /// The partition has made progress, or has nothing to copy.
+    pub(crate) fn recovered(&self, partition: &mut Partition) {
+        if partition.resume_at.is_none() && partition.problem.take().is_some() {
+            self.log(format_args!("{}-{} continues", partition.route.source, partition.index));
+        }
+    }
+}

@@ -1,0 +1,330 @@
+//! Turns the fetched batches of one partition into what is sent to the target.
+//!
+//! Invariant: every batch passes [`Fetched::protected`], so no byte of a protected topic is sent as it was read. After a
+//! batch that cannot be copied, nothing is sent: the batches before it are, and the next fetch reports the error.
+
+use bytes::Bytes;
+use flowstone_batch::{
+    BatchBuilder, BatchError, BatchHeader, Codec, Limits, Record, Selection, TimestampType,
+    batches, crc_ok, gap_batch, records,
+};
+use flowstone_client::AbortedTransactions;
+use flowstone_types::{Offset, Timestamp};
+
+use crate::state::Position;
+use crate::translation::Run;
+
+/// In `mode = copy`, a request has one batch for each partition. If a fetch has more than this many batches, those below
+/// this size are merged. All other batches stay unopened.
+const UNMERGED_BATCHES_MAX: usize = 4;
+const UNMERGED_BYTES_MIN: usize = 64 << 10;
+/// The most that a record takes besides its key, value and headers, and that a header takes besides its name and value.
+const RECORD_OVERHEAD: usize = 36;
+const HEADER_OVERHEAD: usize = 10;
+
+/// The records of one partition in one request: many batches in `mode = exact`, and one in `mode = copy`.
+#[derive(Debug)]
+pub(super) struct Chunk {
+    pub bytes: Bytes,
+    pub records: i64,
+    /// Its end in the source.
+    pub end: Position,
+    /// The greatest timestamp of its last batch.
+    pub timestamp: Timestamp,
+    /// `mode = copy`: its records, with the target's offsets counted from 0.
+    pub runs: Vec<Run>,
+}
+
+/// The chunks, and the position of the next fetch.
+pub(super) type Chunks = (Vec<Chunk>, Position);
+type Protect<'a> = &'a dyn Fn(&Bytes) -> Result<Bytes, String>;
+
+/// The records of one partition in a response.
+pub(super) struct Fetched<'a> {
+    pub records: &'a Bytes,
+    /// The position of the fetch.
+    pub from: Position,
+    /// The topic's field rule.
+    pub protect: Option<Protect<'a>>,
+}
+
+impl Chunk {
+    /// Moves the end of a mirror topic's partition to that of a source without records.
+    pub fn gap(end: Position, now: Timestamp) -> Self {
+        Self {
+            bytes: gap_batch(Offset(end.offset), now),
+            records: 0,
+            end,
+            timestamp: now,
+            runs: Vec::new(),
+        }
+    }
+}
+
+impl Fetched<'_> {
+    /// All batches, with their offsets.
+    pub fn exact(&self) -> Result<Chunks, String> {
+        let (mut parts, mut count, mut timestamp) = (Vec::new(), 0, Timestamp::NONE);
+        let end = self.each(|header, mut batch| {
+            if header.base_offset.0 < self.from.offset {
+                // The source's log starts within this batch.
+                let kept = Selection::new(&batch, &Limits::default(), |record| {
+                    record.offset.0 >= self.from.offset
+                });
+                let kept = kept.and_then(|kept| kept.rewrite(None, &Limits::default()));
+                batch = kept.map_err(unreadable(header))?.unwrap_or(batch);
+            }
+            let (header, batch) = self.protected(header, batch)?;
+            count += if header.attributes.is_control() { 0 } else { i64::from(header.count) };
+            timestamp = header.max_timestamp;
+            parts.push(batch);
+            Ok(())
+        })?;
+        if parts.is_empty() {
+            return Ok((Vec::new(), end));
+        }
+        let length: usize = parts.iter().map(Bytes::len).sum();
+        let starts_at = |at: usize, part: &Bytes| {
+            (part.as_ptr() == self.records.as_ptr().wrapping_add(at)).then(|| at + part.len())
+        };
+        let is_unchanged = parts.iter().try_fold(0, starts_at).is_some();
+        let bytes = if is_unchanged { self.records.slice(..length) } else { parts.concat().into() };
+        Ok((vec![Chunk { bytes, records: count, end, timestamp, runs: Vec::new() }], end))
+    }
+
+    /// The records that a consumer gets, in batches that a producer may send.
+    pub fn copy(
+        &self,
+        mut aborted: AbortedTransactions,
+        merged_bytes_max: usize,
+    ) -> Result<Chunks, String> {
+        let has_many = batches(self.records).nth(UNMERGED_BATCHES_MAX).is_some();
+        let mut merger = Merger { bytes_max: merged_bytes_max, open: None, chunks: Vec::new() };
+        let end = self.each(|header, batch| {
+            if !aborted.is_visible(header, &batch).map_err(unreadable(header))? {
+                return Ok(());
+            }
+            let (header, batch) = self.protected(header, batch)?;
+            let is_as_produced = header.count > 0
+                && header.count - 1 == header.last_offset_delta
+                && header.base_offset.0 >= self.from.offset
+                && header.delete_horizon().is_none()
+                && header.attributes.timestamp_type() == TimestampType::CreateTime;
+            if is_as_produced && (!has_many || batch.len() >= UNMERGED_BYTES_MIN) {
+                let (records, timestamp) = (header.count.into(), header.max_timestamp);
+                let runs = vec![Run { source: header.base_offset.0, target: 0, count: records }];
+                merger.close();
+                merger.chunks.push(Chunk {
+                    bytes: batch,
+                    records,
+                    end: end_of(&header),
+                    timestamp,
+                    runs,
+                });
+                return Ok(());
+            }
+            // All are decoded first, so that a batch is copied whole or not at all.
+            let all = records(&batch, &Limits::default())
+                .and_then(Iterator::collect::<Result<Vec<_>, _>>);
+            for record in all
+                .map_err(unreadable(&header))?
+                .iter()
+                .filter(|it| it.offset.0 >= self.from.offset)
+            {
+                merger.push(&header, record);
+            }
+            Ok(())
+        })?;
+        merger.close();
+        Ok((merger.chunks, end))
+    }
+
+    /// Visits the whole batches from the position on, until one fails. Returns the position after the last one.
+    fn each(
+        &self,
+        mut visit: impl FnMut(&BatchHeader, Bytes) -> Result<(), String>,
+    ) -> Result<Position, String> {
+        let mut end = self.from;
+        for batch in batches(self.records) {
+            let visited = match batch {
+                Err(BatchError::Truncated { .. }) => break,
+                Err(error) => {
+                    Err(format!("the batch at offset {} cannot be read: {error}", end.offset))
+                }
+                Ok((_, header, _)) if header.last_offset().0 < end.offset => continue,
+                Ok((_, header, batch)) if !crc_ok(batch) => {
+                    Err(format!("the batch at offset {} has a wrong CRC", header.base_offset))
+                }
+                Ok((_, header, batch)) => {
+                    visit(&header, self.records.slice_ref(batch)).map(|()| end_of(&header))
+                }
+            };
+            match visited {
+                Ok(next) => end = next,
+                Err(why) if end == self.from => return Err(why),
+                Err(_) => break,
+            }
+        }
+        Ok(end)
+    }
+
+    fn protected(
+        &self,
+        header: &BatchHeader,
+        batch: Bytes,
+    ) -> Result<(BatchHeader, Bytes), String> {
+        let Some(protect) = self.protect else { return Ok((*header, batch)) };
+        let batch = protect(&batch)?;
+        Ok((BatchHeader::parse(&batch).map_err(unreadable(header))?, batch))
+    }
+}
+
+fn end_of(header: &BatchHeader) -> Position {
+    Position { offset: header.last_offset().0.saturating_add(1), epoch: header.leader_epoch.0 }
+}
+
+fn unreadable(header: &BatchHeader) -> impl Fn(BatchError) -> String {
+    move |error| format!("the batch at offset {} cannot be read: {error}", header.base_offset)
+}
+
+/// Builds new batches of single records.
+struct Merger {
+    bytes_max: usize,
+    open: Option<(BatchBuilder, Codec, Chunk)>,
+    chunks: Vec<Chunk>,
+}
+
+impl Merger {
+    fn push(&mut self, header: &BatchHeader, record: &Record) {
+        let codec = header.attributes.codec().expect("its records were read");
+        let (key, value, headers) = (
+            record.key.as_deref(),
+            record.value.as_deref(),
+            record.headers.iter().collect::<Vec<_>>(),
+        );
+        let length = |field: Option<&[u8]>| field.map_or(0, <[u8]>::len);
+        let of_headers: usize =
+            headers.iter().map(|(name, value)| HEADER_OVERHEAD + name.len() + length(*value)).sum();
+        let bytes = RECORD_OVERHEAD + length(key) + length(value) + of_headers;
+        if self
+            .open
+            .as_ref()
+            .is_some_and(|(batch, open, _)| *open != codec || batch.len() + bytes > self.bytes_max)
+        {
+            self.close();
+        }
+        let end =
+            Position { offset: record.offset.0.saturating_add(1), epoch: header.leader_epoch.0 };
+        // A batch stores differences of timestamps, which must not overflow.
+        let timestamp = record.timestamp.clamp(Timestamp::NONE, Timestamp(i64::MAX - 1));
+        let (batch, _, chunk) = self.open.get_or_insert_with(|| {
+            let chunk = Chunk { bytes: Bytes::new(), records: 0, end, timestamp, runs: Vec::new() };
+            (BatchBuilder::new(Offset::ZERO).compressed(codec, None), codec, chunk)
+        });
+        batch.push_bytes(timestamp, key, value, &headers);
+        match chunk.runs.last_mut() {
+            Some(run) if run.source + run.count == record.offset.0 => run.count += 1,
+            _ => chunk.runs.push(Run { source: record.offset.0, target: chunk.records, count: 1 }),
+        }
+        (chunk.records, chunk.end, chunk.timestamp) = (chunk.records + 1, end, timestamp);
+    }
+
+    fn close(&mut self) {
+        if let Some((batch, _, chunk)) = self.open.take() {
+            self.chunks.push(Chunk { bytes: batch.build(), ..chunk });
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use flowstone_batch::ControlType;
+    use flowstone_types::ProducerId;
+    use flowstone_wire::messages::{self, fetch_response::AbortedTransaction};
+
+    fn of(mut batch: BatchBuilder, values: &[&str]) -> Bytes {
+        for value in values {
+            batch.push(Timestamp(1), None, Some(value.as_bytes()), &[]);
+        }
+        batch.build()
+    }
+
+    fn batch(base: i64, values: &[&str]) -> Bytes {
+        of(BatchBuilder::new(Offset(base)), values)
+    }
+
+    fn fetched<'a>(records: &'a Bytes, offset: i64, protect: Option<Protect<'a>>) -> Fetched<'a> {
+        Fetched { records, from: Position { offset, epoch: -1 }, protect }
+    }
+
+    fn values(chunk: &Chunk) -> String {
+        let all = batches(&chunk.bytes).flat_map(|batch| {
+            records(&chunk.bytes.slice_ref(batch.unwrap().2), &Limits::default()).unwrap()
+        });
+        all.map(|record| String::from_utf8(record.unwrap().value.unwrap().to_vec()).unwrap())
+            .collect()
+    }
+
+    #[test]
+    fn exact_sends_the_fetched_bytes_without_a_cut_batch_or_deleted_records() {
+        let whole = [batch(4, &["a", "b"]), batch(9, &["c"])].concat();
+        let bytes = Bytes::from([&whole, &batch(10, &["d"])[..62]].concat());
+        let (chunks, end) = fetched(&bytes, 0, None).exact().unwrap();
+        assert_eq!(
+            (&chunks[0].bytes[..], chunks[0].bytes.as_ptr(), end.offset),
+            (&whole[..], bytes.as_ptr(), 10)
+        );
+        assert_eq!(values(&fetched(&bytes, 5, None).exact().unwrap().0[0]), "bc");
+    }
+
+    #[test]
+    fn nothing_passes_a_batch_that_its_rule_refuses() {
+        let bytes = Bytes::from([0, 1, 2].map(|base| batch(base, &["secret"])).concat());
+        let protect = |clear: &Bytes| match BatchHeader::parse(clear).unwrap().base_offset.0 {
+            1 => Err("not JSON".to_owned()),
+            base => Ok(batch(base, &["x"])),
+        };
+        let both = |records, offset| {
+            let fetched = fetched(records, offset, Some(&protect));
+            [fetched.exact(), fetched.copy(AbortedTransactions::default(), 1000)]
+        };
+        for read in both(&bytes, 0) {
+            let (chunks, end) = read.unwrap();
+            assert_eq!(
+                (chunks.iter().map(values).collect::<String>(), end.offset),
+                ("x".to_owned(), 1)
+            );
+        }
+        assert!(both(&bytes, 1).into_iter().all(|read| read.unwrap_err() == "not JSON"));
+    }
+
+    #[test]
+    fn copy_merges_small_batches_without_aborted_records_and_markers() {
+        let transactional =
+            |base| BatchBuilder::new(Offset(base)).producer(ProducerId(7), 0, 0).transactional();
+        let mut marker = transactional(3);
+        marker.push_control(Timestamp(1), ControlType::Abort, &[0; 6]);
+        let all = [
+            batch(0, &["a", "b"]),
+            of(transactional(2), &["no"]),
+            marker.build(),
+            batch(4, &["c"]),
+            batch(5, &["d"]),
+        ];
+        let bytes = Bytes::from(all.concat());
+        let aborted = [AbortedTransaction::default()
+            .with_producer_id(messages::ProducerId(7))
+            .with_first_offset(2)];
+        let copy = |bytes_max| {
+            fetched(&bytes, 1, None).copy(AbortedTransactions::new(&aborted), bytes_max).unwrap()
+        };
+        let (chunks, end) = copy(1000);
+        assert_eq!((chunks.len(), values(&chunks[0]), end.offset), (1, "bcd".to_owned(), 6));
+        assert_eq!(
+            chunks[0].runs,
+            [Run { source: 1, target: 0, count: 1 }, Run { source: 4, target: 1, count: 2 }]
+        );
+        assert_eq!(copy(10).0.iter().map(values).collect::<Vec<_>>(), ["b", "c", "d"]);
+    }
+}

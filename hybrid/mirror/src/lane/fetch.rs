@@ -1,0 +1,167 @@
+//! A lane's fetch from the source.
+
+use std::cell::Cell;
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
+use flowstone_batch::BatchHeader;
+use flowstone_client::{AbortedTransactions, Connection, Error, Network, check};
+use flowstone_wire::ErrorCode;
+use flowstone_wire::messages::FetchRequest;
+use flowstone_wire::messages::fetch_request::{FetchPartition, FetchTopic};
+use flowstone_wire::messages::fetch_response::PartitionData;
+
+use super::batches::{Chunk, Chunks, Fetched};
+use super::{Key, by_topic};
+use crate::config::Mode;
+use crate::flow::{Flow, RETRY_AFTER};
+use crate::state::{Partition, Position, Shared};
+
+/// How long the source may wait for records. A partition that resumes meanwhile waits as long.
+const WAIT_MS: i32 = 500;
+/// A partition may always fill so much of a response.
+const PARTITION_BYTES_MIN: usize = 1 << 20;
+/// First version in which the source compares the epoch of the last batch that was read (KIP-595).
+const LAST_EPOCH_SINCE: i16 = 12;
+
+/// What a fetch has brought for one partition, after the field rules.
+pub(super) struct Read {
+    pub partition: Shared,
+    pub generation: u64,
+    pub chunks: Vec<Chunk>,
+    /// The next fetch.
+    pub end: Position,
+}
+
+impl<N: Network + Clone> Flow<N> {
+    /// An error of one partition pauses or stops that partition only.
+    pub(super) async fn fetch(
+        &self,
+        source: &Connection<N::Socket>,
+        partitions: &[Shared],
+        bytes: usize,
+    ) -> Result<Vec<Read>, Error> {
+        let version = source.version::<FetchRequest>()?;
+        let mut asked = BTreeMap::new();
+        let wanted = partitions.iter().map(|shared| {
+            let partition = shared.borrow();
+            let key = Key::new(
+                version,
+                &partition.route.source,
+                partition.route.source_id,
+                partition.index,
+            );
+            asked.insert(key.clone(), (shared, partition.generation));
+            let wanted = FetchPartition::default()
+                .with_partition(partition.index)
+                .with_current_leader_epoch(partition.leader_epoch)
+                .with_fetch_offset(partition.read.offset)
+                .with_last_fetched_epoch(if version >= LAST_EPOCH_SINCE {
+                    partition.read.epoch
+                } else {
+                    -1
+                })
+                .with_partition_max_bytes(PARTITION_BYTES_MIN.max(bytes / partitions.len()) as i32);
+            (key, wanted)
+        });
+        let request = fetch_request(wanted)
+            .with_max_wait_ms(WAIT_MS)
+            .with_min_bytes(1)
+            .with_max_bytes(bytes as i32)
+            .with_isolation_level(self.config.isolation as i8);
+        let response = source.call_in(version, &request).await?;
+        check(|| format!("fetch from {}", source.address()), response.error_code, None)?;
+        let mut reads = Vec::new();
+        for topic in response.responses {
+            for data in topic.partitions {
+                let key = Key(topic.topic.clone(), topic.topic_id, data.partition_index);
+                let Some((shared, generation)) = asked.remove(&key) else { continue };
+                let mut partition = shared.borrow_mut();
+                if partition.generation != generation {
+                    continue;
+                }
+                match self.take(&mut partition, data) {
+                    Ok(Some((chunks, end))) => {
+                        reads.push(Read { partition: shared.clone(), generation, chunks, end });
+                    }
+                    Ok(None) => {}
+                    Err(error) if error.is(ErrorCode::OffsetOutOfRange) => {
+                        self.warn(error);
+                        partition.pause(self.now(), RETRY_AFTER); // Its resumption finds the cause.
+                    }
+                    Err(error) => self.fail(&mut partition, &error),
+                }
+            }
+        }
+        Ok(reads)
+    }
+
+    /// `None` if the source has nothing new.
+    fn take(
+        &self,
+        partition: &mut Partition,
+        data: PartitionData,
+    ) -> Result<Option<Chunks>, Error> {
+        let (route, from) = (partition.route.clone(), partition.read);
+        check(|| format!("fetch of {}-{}", route.source, partition.index), data.error_code, None)?;
+        if data.diverging_epoch.end_offset >= 0 {
+            return Err(Error::Invalid(super::resume::lost(
+                data.diverging_epoch.end_offset,
+                from.offset,
+            )));
+        }
+        let now = self.host.wall_clock();
+        partition.source_ends_at(data.high_watermark, now.0);
+        let records = data.records.unwrap_or_default();
+        if records.is_empty() {
+            if data.high_watermark != from.offset {
+                return Ok(None);
+            }
+            if self.config.mode == Mode::Exact && partition.sent_end < from.offset {
+                return Ok(Some((vec![Chunk::gap(from, now)], from)));
+            }
+            if partition.writes == 0 {
+                self.recovered(partition);
+            }
+            return Ok(None);
+        }
+        let dropped = Cell::new(0);
+        let protect = |clear: &Bytes| {
+            let count = |batch: &Bytes| {
+                BatchHeader::parse(batch).map_or(0, |header| header.count.max(0) as u64)
+            };
+            let note = |batch: &Bytes| {
+                dropped.update(|all| all + count(clear).saturating_sub(count(batch)));
+            };
+            self.host.protect(&route.source, clear).inspect(note)
+        };
+        let fetched = Fetched {
+            records: &records,
+            from,
+            protect: if route.is_protected { Some(&protect) } else { None },
+        };
+        let read = match self.config.mode {
+            Mode::Exact => fetched.exact(),
+            Mode::Copy => {
+                let aborted = AbortedTransactions::new(
+                    data.aborted_transactions.as_deref().unwrap_or_default(),
+                );
+                fetched.copy(aborted, partition.merged_bytes_max)
+            }
+        };
+        let (chunks, end) = read.map_err(Error::Invalid)?;
+        partition.lag.dropped += dropped.get();
+        partition.lag.read.0 += (end.offset - from.offset) as u64;
+        partition.lag.read.1 += records.len() as u64;
+        Ok((end != from).then_some((chunks, end)))
+    }
+}
+
+pub(super) fn fetch_request(
+    partitions: impl IntoIterator<Item = (Key, FetchPartition)>,
+) -> FetchRequest {
+    let topics = by_topic(partitions).into_iter().map(|(name, id, partitions)| {
+        FetchTopic::default().with_topic(name).with_topic_id(id).with_partitions(partitions)
+    });
+    FetchRequest::default().with_topics(topics.collect())
+}

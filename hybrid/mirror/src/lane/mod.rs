@@ -1,0 +1,151 @@
+//! Copies the partitions that one source broker and one target broker lead, on one connection to each.
+//!
+//! A lane fetches again while its writes are on their way, until they fill its window. So the round trip to the target
+//! does not limit it, and a broker that hangs holds up only its own lanes.
+
+mod batches;
+mod fetch;
+pub(crate) mod resume;
+mod write;
+
+use std::cell::Cell;
+use std::rc::Rc;
+use std::time::Duration;
+
+use flowstone_client::{Connection, Error, Network};
+use flowstone_wire::{TopicName, Uuid};
+
+use crate::flow::{Flow, RETRY_AFTER};
+use crate::state::{Leaders, Shared};
+use crate::tasks::{Tasks, beside};
+
+/// Bytes of unanswered writes in all lanes of a process. Each is in memory twice until it is sent, and each lane has a
+/// fetch of a quarter of its window: 144 MiB in all.
+const WINDOWS_BYTES: usize = 64 << 20;
+/// One lane's part of that. The upper limit fills a link of 2.5 Gbit/s with a round trip of 100 ms.
+const WINDOW_BYTES_MIN: usize = 512 << 10;
+const WINDOW_BYTES_MAX: usize = 32 << 20;
+/// Unanswered Produce requests of a lane.
+const REQUESTS_MAX: usize = 32;
+/// The pause of a lane whose partitions are all paused.
+const IDLE_FOR: Duration = Duration::from_millis(100);
+/// First version of Fetch and Produce that names topics by their id.
+const TOPIC_IDS_SINCE: i16 = 13;
+
+/// A lane's connection to the target, which its writes share.
+struct Outlet<S> {
+    connection: Connection<S>,
+    /// Why the connection has ended.
+    failure: Cell<Option<Error>>,
+}
+
+impl<N: Network + Clone> Flow<N> {
+    /// Returns when no partition has these leaders any more.
+    pub(crate) async fn run_lane(&self, leaders: Leaders) {
+        let unanswered = Cell::new(0);
+        let writes = Tasks::new(REQUESTS_MAX);
+        let reading = async {
+            loop {
+                let result = self.read_and_write(leaders, &writes, &unanswered).await;
+                if let Err(error) = &result {
+                    self.warn(error);
+                    self.change(|state| state.is_stale = true);
+                    self.sleep(RETRY_AFTER).await;
+                }
+                // The writes of a new connection must not overtake those of this one.
+                self.until(|_| unanswered.get() == 0).await;
+                if self.partitions_of_lane(leaders).is_empty() {
+                    return;
+                }
+            }
+        };
+        beside(reading, writes.run()).await;
+    }
+
+    async fn read_and_write<'a>(
+        &'a self,
+        leaders: Leaders,
+        writes: &Tasks<'a>,
+        unanswered: &'a Cell<usize>,
+    ) -> Result<(), Error> {
+        let address = |side: usize, id| {
+            self.state.borrow().addresses[side].get(&id).cloned().ok_or(Error::UnknownBroker(id))
+        };
+        let connection =
+            self.target.connect(&address(1, leaders.1)?, self.config.target.timeout).await?;
+        let outlet = Rc::new(Outlet { connection, failure: Cell::new(None) });
+        let source =
+            self.source.connect(&address(0, leaders.0)?, self.config.source.timeout).await?;
+        let mut turn = 0;
+        loop {
+            let lanes = self.config.flows * self.state.borrow().lanes.len().max(1);
+            let window = (WINDOWS_BYTES / lanes).clamp(WINDOW_BYTES_MIN, WINDOW_BYTES_MAX);
+            self.until(|_| unanswered.get() < window && !self.is_stopping.get()).await;
+            if let Some(error) = outlet.failure.take() {
+                return Err(error);
+            }
+            let mut partitions = self.partitions_of_lane(leaders);
+            if partitions.is_empty() {
+                return Ok(());
+            }
+            self.resume(&partitions, &source, &outlet.connection).await?;
+            partitions.retain(|partition| partition.borrow().is_copied_by(leaders));
+            if partitions.is_empty() {
+                self.sleep(IDLE_FOR).await;
+                continue;
+            }
+            // A full response leaves out the last partitions, so each must be the first in turn.
+            turn = (turn + 1) % partitions.len();
+            partitions.rotate_left(turn);
+            let reads = self.fetch(&source, &partitions, window / 4).await?;
+            for write in self.admit(reads).await {
+                let (outlet, bytes) = (Rc::clone(&outlet), write.bytes());
+                unanswered.update(|all| all + bytes);
+                writes.push(async move {
+                    if let Err(error) = self.write(&outlet.connection, write).await {
+                        outlet.failure.set(Some(error));
+                    }
+                    self.change(|_| unanswered.update(|all| all - bytes));
+                });
+            }
+        }
+    }
+
+    fn partitions_of_lane(&self, leaders: Leaders) -> Vec<Shared> {
+        self.state.borrow().lanes.get(&leaders).cloned().unwrap_or_default()
+    }
+}
+
+/// A partition as a response names it: by its topic's name, or by its topic's id.
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]
+struct Key(TopicName, Uuid, i32);
+
+impl Key {
+    fn new(version: i16, name: &str, id: Uuid, index: i32) -> Self {
+        if version >= TOPIC_IDS_SINCE {
+            Self(TopicName::default(), id, index)
+        } else {
+            Self(flowstone_wire::topic_name(name), Uuid::nil(), index)
+        }
+    }
+}
+
+/// Groups neighbours of the same topic, as requests list them.
+fn by_topic<T>(partitions: impl IntoIterator<Item = (Key, T)>) -> Vec<(TopicName, Uuid, Vec<T>)> {
+    let mut topics: Vec<(TopicName, Uuid, Vec<T>)> = Vec::new();
+    for (Key(name, id, _), partition) in partitions {
+        match topics.last_mut() {
+            Some(last) if last.0 == name && last.1 == id => last.2.push(partition),
+            _ => topics.push((name, id, vec![partition])),
+        }
+    }
+    topics
+}
+
+/// The error for a partition that a response leaves out.
+fn unanswered<S: flowstone_client::Socket>(connection: &Connection<S>) -> Error {
+    Error::Malformed {
+        address: connection.address().to_owned(),
+        cause: "a partition is missing".to_owned(),
+    }
+}

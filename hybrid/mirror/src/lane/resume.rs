@@ -1,0 +1,303 @@
+//! Where a partition continues: at the target's end offset in `mode = exact`, and at its progress in `mode = copy`.
+//!
+//! The source must still have that offset, and the same records before it. Otherwise the partition stops.
+
+use std::collections::BTreeMap;
+
+use flowstone_batch::BatchHeader;
+use flowstone_client::{Connection, Error, IsolationLevel, Network, Socket, check};
+use flowstone_wire::messages::fetch_request::FetchPartition;
+use flowstone_wire::messages::list_offsets_request::{ListOffsetsPartition, ListOffsetsTopic};
+use flowstone_wire::messages::{BrokerId, FetchRequest, ListOffsetsRequest};
+use flowstone_wire::{ErrorCode, Uuid, uuid_from_wire};
+
+use super::fetch::fetch_request;
+use super::{Key, by_topic, unanswered};
+use crate::config::Mode;
+use crate::flow::Flow;
+use crate::state::{Name, Partition, Position, Producing, Shared};
+use crate::tasks::join_all;
+use crate::translation::{Run, Translation};
+
+pub const LATEST: i64 = -1;
+pub const EARLIEST: i64 = -2;
+/// Partitions whose last batches are compared at once. Each response has one batch.
+const COMPARED_AT_ONCE: usize = 16;
+
+/// The start offset and the end offset of a source's partition.
+type Range = (i64, i64);
+
+impl<N: Network + Clone> Flow<N> {
+    /// Resumes those of a lane's partitions whose pause is over. The error is that of a connection.
+    pub(super) async fn resume(
+        &self,
+        partitions: &[Shared],
+        source: &Connection<N::Socket>,
+        target: &Connection<N::Socket>,
+    ) -> Result<(), Error> {
+        let (now, is_exact) = (self.now(), self.config.mode == Mode::Exact);
+        let is_open = || self.state.borrow().transaction.is_open();
+        let due = partitions.iter().filter_map(|shared| {
+            let partition = shared.borrow();
+            let is_due =
+                partition.resume_at? <= now && (is_exact || (partition.writes == 0 && is_open()));
+            is_due.then(|| (shared, partition.generation))
+        });
+        let due: Vec<_> = due.collect();
+        if due.is_empty() {
+            return Ok(());
+        }
+        let names = |name: fn(&Partition) -> Name| {
+            due.iter().map(|(it, _)| name(&it.borrow())).collect::<Vec<_>>()
+        };
+        let all = IsolationLevel::ReadUncommitted;
+        // The target comes first: its end must not be newer than the source's.
+        let copied = if is_exact {
+            list_offsets(target, &names(Partition::target_name), LATEST, all).await?
+        } else {
+            Vec::new()
+        };
+        let starts = list_offsets(source, &names(Partition::name), EARLIEST, all).await?;
+        let ends = list_offsets(source, &names(Partition::name), LATEST, all).await?;
+        let (copied, starts, ends) = (&copied, &starts, &ends);
+        let found = due.iter().enumerate().map(|(at, (shared, _))| async move {
+            let range = (starts[at].clone()?, ends[at].clone()?);
+            match copied.get(at) {
+                Some(end) => Ok((
+                    range,
+                    Some(target_position(shared, end.clone()?, range, source, target).await?),
+                )),
+                None => Ok::<_, Error>((range, None)),
+            }
+        });
+        for ((shared, generation), found) in due.iter().zip(join_all(found, COMPARED_AT_ONCE).await)
+        {
+            let partition = &mut *shared.borrow_mut();
+            if partition.generation != *generation || !(is_exact || is_open()) {
+                continue;
+            }
+            let resumed = found.and_then(|(range, position)| {
+                partition.source_ends_at(range.1, self.host.wall_clock().0);
+                match position {
+                    Some(position) => self.resume_exact(partition, position, range),
+                    None => self.resume_copy(partition, range),
+                }
+            });
+            match resumed {
+                Ok(()) => partition.resume_at = None,
+                Err(error) if error.ends_connection() => return Err(error),
+                Err(error) => self.fail(partition, &error),
+            }
+        }
+        Ok(())
+    }
+
+    fn resume_exact(
+        &self,
+        partition: &mut Partition,
+        position: Position,
+        range: Range,
+    ) -> Result<(), Error> {
+        (partition.copied, partition.sent_end) = (Some(position), position.offset);
+        partition.read =
+            self.first_read(partition, Some(position).filter(|it| it.offset > 0), range)?;
+        Ok(())
+    }
+
+    fn resume_copy(&self, partition: &mut Partition, range: Range) -> Result<(), Error> {
+        if partition.producing.is_none() {
+            let id = |id| uuid_from_wire(id).to_string();
+            let (source_id, target_id) =
+                (id(partition.route.source_id), id(partition.route.target_id));
+            let progress = self.state.borrow().transaction.progress.get(&partition.name()).cloned();
+            // A new topic in the target is filled from the start.
+            let progress =
+                progress.filter(|it| it.topic_ids.as_ref().is_none_or(|(_, id)| *id == target_id));
+            if progress
+                .as_ref()
+                .and_then(|it| it.topic_ids.as_ref())
+                .is_some_and(|(id, _)| *id != source_id)
+            {
+                let target = &partition.route.target;
+                return Err(Error::Invalid(format!(
+                    "the source's topic was deleted and created again. Delete {target} in the target to copy the new topic"
+                )));
+            }
+            let start = Position { offset: range.0, epoch: -1 };
+            let copied =
+                progress.as_ref().map_or(start, |it| Position { offset: it.next, epoch: it.epoch });
+            let target_end = progress.as_ref().map_or(-1, |it| it.target_end);
+            if target_end >= 0 {
+                partition.translation.push(Run {
+                    source: copied.offset,
+                    target: target_end,
+                    count: 0,
+                });
+            }
+            let acked = if progress.is_none() && self.config.starts_at_end {
+                Position { offset: range.1, epoch: -1 }
+            } else {
+                copied
+            };
+            let runs = Translation::default();
+            partition.copied = Some(copied);
+            partition.producing = Some(Producing {
+                sequence: 0,
+                acked,
+                acked_sequence: 0,
+                target_end,
+                is_refused: false,
+                runs,
+            });
+        }
+        partition.read =
+            self.first_read(partition, partition.producing.as_ref().map(|it| it.acked), range)?;
+        let producing = partition.producing.as_mut().expect("it was just made");
+        (producing.sequence, producing.is_refused) = (producing.acked_sequence, false);
+        self.change(|state| state.transaction.has_work |= partition.settle());
+        Ok(())
+    }
+
+    /// The position of the next fetch. `copied` is `None` if the target has nothing of this partition.
+    fn first_read(
+        &self,
+        partition: &Partition,
+        copied: Option<Position>,
+        (start, end): Range,
+    ) -> Result<Position, Error> {
+        match copied {
+            Some(Position { offset, .. }) if offset > end => {
+                return Err(Error::Invalid(lost(end, offset)));
+            }
+            Some(copied) if copied.offset >= start => return Ok(copied),
+            Some(Position { offset, .. }) => {
+                let gap = format!(
+                    "the source has deleted offsets {offset} to {} before they were copied",
+                    start - 1
+                );
+                if !self.accepts_gaps {
+                    return Err(Error::Invalid(format!(
+                        "{gap}. `flowstone mirror run --accept-gap` continues without them"
+                    )));
+                }
+                self.log(format_args!(
+                    "warning: {}-{} continues with a gap: {gap}",
+                    partition.route.source, partition.index
+                ));
+            }
+            None => {}
+        }
+        Ok(Position { offset: start, epoch: -1 })
+    }
+}
+
+/// Why a partition stops whose source has other records than the target from `from` on.
+pub(super) fn lost(from: i64, copied: i64) -> String {
+    format!(
+        "the source has lost records that are copied, from offset {from} to {}. Promote or delete the target's topic",
+        copied - 1
+    )
+}
+
+/// The position of a mirror topic's partition that ends at `end`, after a comparison of its last batch with the source's.
+async fn target_position<S: Socket>(
+    shared: &Shared,
+    end: i64,
+    range: Range,
+    source: &Connection<S>,
+    target: &Connection<S>,
+) -> Result<Position, Error> {
+    let (route, index, copied) = {
+        let partition = shared.borrow();
+        (partition.route.clone(), partition.index, partition.copied)
+    };
+    if let Some(known) = copied.filter(|it| it.offset == end && it.epoch >= 0) {
+        return Ok(known); // The source compares the epoch.
+    }
+    let mut position = Position { offset: end, epoch: -1 };
+    if range.0 < end && end <= range.1 {
+        let original = batch_at(source, (&route.source, route.source_id, index), end - 1).await?;
+        let copy = batch_at(target, (&route.target, route.target_id, index), end - 1).await?;
+        if let (Some(original), Some(copy)) = (original, copy) {
+            if !is_same_batch(&original, &copy) {
+                return Err(Error::Invalid(lost(copy.base_offset.0, end)));
+            }
+            position.epoch = original.leader_epoch.0;
+        }
+    }
+    Ok(position)
+}
+
+/// Compares what neither compaction nor a field rule changes. Both can change the first timestamp by removing records.
+pub(crate) fn is_same_batch(a: &BatchHeader, b: &BatchHeader) -> bool {
+    let identity = |it: &BatchHeader| {
+        (it.base_offset, it.last_offset_delta, it.producer_id, it.producer_epoch, it.base_sequence)
+    };
+    let is_whole =
+        |it: &BatchHeader| it.count - 1 == it.last_offset_delta && it.delete_horizon().is_none();
+    identity(a) == identity(b)
+        && (!is_whole(a) || !is_whole(b) || a.base_timestamp == b.base_timestamp)
+}
+
+/// The header of the batch that has this offset. `None` if retention or compaction has removed it.
+pub(crate) async fn batch_at<S: Socket>(
+    leader: &Connection<S>,
+    (topic, id, index): (&str, Uuid, i32),
+    offset: i64,
+) -> Result<Option<BatchHeader>, Error> {
+    let version = leader.version::<FetchRequest>()?;
+    let wanted = FetchPartition::default()
+        .with_partition(index)
+        .with_fetch_offset(offset)
+        .with_partition_max_bytes(1);
+    let request = fetch_request([(Key::new(version, topic, id, index), wanted)]).with_max_bytes(1);
+    let response = leader.call_in(version, &request).await?;
+    let what = || format!("fetch of {topic}-{index}");
+    check(what, response.error_code, None)?;
+    let data = response
+        .responses
+        .iter()
+        .flat_map(|it| &it.partitions)
+        .next()
+        .ok_or_else(|| unanswered(leader))?;
+    if data.error_code == ErrorCode::OffsetOutOfRange as i16 {
+        return Ok(None);
+    }
+    check(what, data.error_code, None)?;
+    let header = BatchHeader::parse(data.records.as_deref().unwrap_or_default()).ok();
+    Ok(header.filter(|header| header.base_offset.0 <= offset))
+}
+
+/// The offsets of partitions that one broker leads, in the same order.
+pub(crate) async fn list_offsets<S: Socket>(
+    leader: &Connection<S>,
+    names: &[Name],
+    at: i64,
+    isolation: IsolationLevel,
+) -> Result<Vec<Result<i64, Error>>, Error> {
+    let key = |(topic, index): &Name| Key::new(0, topic, Uuid::nil(), *index);
+    let wanted = |name: &Name| {
+        (key(name), ListOffsetsPartition::default().with_partition_index(name.1).with_timestamp(at))
+    };
+    let topics = by_topic(names.iter().map(wanted)).into_iter();
+    let topics = topics.map(|(name, _, partitions)| {
+        ListOffsetsTopic::default().with_name(name).with_partitions(partitions)
+    });
+    let request = ListOffsetsRequest::default()
+        .with_replica_id(BrokerId(-1))
+        .with_isolation_level(isolation as i8);
+    let response = leader.call(|_| request.with_topics(topics.collect())).await?;
+    let answers = response.topics.iter().flat_map(|topic| {
+        topic
+            .partitions
+            .iter()
+            .map(|it| (Key(topic.name.clone(), Uuid::nil(), it.partition_index), it))
+    });
+    let answers: BTreeMap<Key, _> = answers.collect();
+    let answer = |name: &Name| {
+        let answer = answers.get(&key(name)).ok_or_else(|| unanswered(leader))?;
+        check(|| format!("offsets of {}-{}", name.0, name.1), answer.error_code, None)
+            .map(|()| answer.offset)
+    };
+    Ok(names.iter().map(answer).collect())
+}

@@ -1,0 +1,251 @@
+//! A lane's writes to the target, and what their answers mean.
+
+use std::collections::BTreeMap;
+
+use flowstone_batch::{BatchHeader, sequence_plus, with_producer};
+use flowstone_client::{Connection, Error, Network, check};
+use flowstone_types::Offset;
+use flowstone_wire::ErrorCode;
+use flowstone_wire::messages::ProduceRequest;
+use flowstone_wire::messages::produce_request::{PartitionProduceData, TopicProduceData};
+use flowstone_wire::mirror::{MirrorWrite, SINCE_VERSION};
+
+use super::batches::Chunk;
+use super::fetch::Read;
+use super::{Key, by_topic, unanswered};
+use crate::config::Mode;
+use crate::flow::{Flow, RETRY_AFTER};
+use crate::state::{Partition, Shared, State};
+use crate::transaction::PRODUCE_VERSION_MAX;
+use crate::translation::Run;
+
+/// After these errors, the batch is certainly not in the target's log.
+const NOT_APPENDED: [ErrorCode; 7] = [
+    ErrorCode::MessageTooLarge,
+    ErrorCode::RecordListTooLarge,
+    ErrorCode::InvalidRecord,
+    ErrorCode::InvalidTimestamp,
+    ErrorCode::UnsupportedCompressionType,
+    ErrorCode::TopicAuthorizationFailed,
+    ErrorCode::NotEnoughReplicas,
+];
+
+/// One Produce request.
+#[derive(Default)]
+pub(super) struct Write(Vec<Part>);
+
+/// One partition of it.
+struct Part {
+    partition: Shared,
+    generation: u64,
+    chunk: Chunk,
+    data: PartitionProduceData,
+}
+
+impl Write {
+    pub fn bytes(&self) -> usize {
+        self.0.iter().map(|part| part.chunk.bytes.len()).sum()
+    }
+}
+
+impl<N: Network + Clone> Flow<N> {
+    /// Moves the partitions past what was read, and returns the requests that must be sent for that, in their order.
+    pub(super) async fn admit(&self, mut reads: Vec<Read>) -> Vec<Write> {
+        loop {
+            reads.retain(|read| {
+                read.partition.borrow().generation == read.generation && !self.is_stopping.get()
+            });
+            if reads.is_empty()
+                || self.config.mode == Mode::Exact
+                || self.change(|state| join_transaction(state, &reads))
+            {
+                break;
+            }
+            let version = self.state.borrow().transaction.version;
+            self.until(|state| state.transaction.version != version).await;
+        }
+        let (mut writes, producer) =
+            (Vec::<Write>::new(), self.state.borrow().transaction.producer);
+        for Read { partition: shared, generation, chunks, end } in reads {
+            let (partition, count) = (&mut *shared.borrow_mut(), chunks.len());
+            writes.resize_with(count.max(writes.len()), Write::default);
+            for (write, mut chunk) in writes.iter_mut().zip(chunks) {
+                let data = if let Some(producing) = &mut partition.producing {
+                    let header =
+                        BatchHeader::parse(&chunk.bytes).expect("a chunk is a whole batch");
+                    let producer = producer.expect("the transaction is open");
+                    chunk.bytes =
+                        with_producer(&header, &chunk.bytes, producer, producing.sequence);
+                    producing.sequence = sequence_plus(producing.sequence, header.count);
+                    PartitionProduceData::default().with_index(partition.index)
+                } else {
+                    let (source, from) =
+                        (partition.route.identity.clone(), Offset(partition.sent_end));
+                    MirrorWrite::Batches { source, from }.to_partition(partition.index)
+                };
+                let data = data.with_records(Some(chunk.bytes.clone()));
+                write.0.push(Part { partition: shared.clone(), generation, chunk, data });
+            }
+            (partition.read, partition.sent_end) = (end, end.offset);
+            partition.writes += count;
+            self.change(|state| {
+                state.writes += count;
+                state.transaction.has_work |= partition.settle();
+            });
+        }
+        writes
+    }
+
+    /// Sends a request, and notes each partition's answer. The error is that of the connection.
+    pub(super) async fn write(
+        &self,
+        target: &Connection<N::Socket>,
+        Write(mut parts): Write,
+    ) -> Result<(), Error> {
+        let answers = self.exchange(target, &mut parts).await;
+        for (at, part) in parts.into_iter().enumerate() {
+            let answer =
+                answers.as_ref().map_or_else(|error| Err(error.clone()), |all| all[at].clone());
+            let partition = &mut *part.partition.borrow_mut();
+            let is_current = partition.generation == part.generation;
+            partition.writes -= 1;
+            match answer {
+                Ok(base_offset) => {
+                    self.acknowledged(partition, &part.chunk, base_offset);
+                    if is_current {
+                        self.recovered(partition);
+                    }
+                }
+                Err(error) if self.config.mode == Mode::Copy => self.copy_failed(partition, &error),
+                Err(error) if is_current => self.exact_failed(partition, &error),
+                Err(_) => {}
+            }
+            self.change(|state| {
+                state.writes -= 1;
+                state.transaction.has_work |= partition.settle();
+            });
+        }
+        answers.map(drop)
+    }
+
+    /// The base offset or the error of each part.
+    async fn exchange(
+        &self,
+        target: &Connection<N::Socket>,
+        parts: &mut [Part],
+    ) -> Result<Vec<Result<i64, Error>>, Error> {
+        let version = target.version_in::<ProduceRequest>(match self.config.mode {
+            Mode::Copy => 3..=PRODUCE_VERSION_MAX,
+            Mode::Exact => SINCE_VERSION..=super::TOPIC_IDS_SINCE,
+        })?;
+        let key = |part: &Part| {
+            let partition = part.partition.borrow();
+            Key::new(version, &partition.route.target, partition.route.target_id, partition.index)
+        };
+        let topics =
+            by_topic(parts.iter_mut().map(|part| (key(part), std::mem::take(&mut part.data))));
+        let topics = topics.into_iter().map(|(name, id, data)| {
+            TopicProduceData::default().with_name(name).with_topic_id(id).with_partition_data(data)
+        });
+        let response = target.call_in(version, &self.produce_request(topics.collect())).await?;
+        let answers = response.responses.iter().flat_map(|topic| {
+            topic
+                .partition_responses
+                .iter()
+                .map(|it| (Key(topic.name.clone(), topic.topic_id, it.index), it))
+        });
+        let answers: BTreeMap<Key, _> = answers.collect();
+        let answer = |part: &Part| {
+            let answer = answers.get(&key(part)).ok_or_else(|| unanswered(target))?;
+            let what =
+                || format!("write to {}-{}", part.partition.borrow().route.target, answer.index);
+            check(what, answer.error_code, answer.error_message.as_deref())
+                .map(|()| answer.base_offset)
+        };
+        Ok(parts.iter().map(answer).collect())
+    }
+
+    pub(crate) fn produce_request(&self, topics: Vec<TopicProduceData>) -> ProduceRequest {
+        ProduceRequest::default()
+            .with_transactional_id(
+                (self.config.mode == Mode::Copy).then(|| self.transactional_id()),
+            )
+            .with_acks(-1)
+            .with_timeout_ms((self.config.target.timeout.as_millis() / 2) as i32)
+            .with_topic_data(topics)
+    }
+
+    fn acknowledged(&self, partition: &mut Partition, chunk: &Chunk, base_offset: i64) {
+        let lag = &mut partition.lag;
+        lag.written =
+            (lag.written.0 + chunk.records as u64, lag.written.1 + chunk.bytes.len() as u64);
+        lag.complete_ms = lag.complete_ms.max(chunk.timestamp.0).min(self.host.wall_clock().0);
+        match &mut partition.producing {
+            // The batch before it is missing.
+            Some(producing) if producing.is_refused => {
+                self.change(|state| state.transaction.must_abort = true);
+            }
+            Some(producing) => {
+                producing.acked = chunk.end;
+                producing.acked_sequence =
+                    sequence_plus(producing.acked_sequence, chunk.records as i32);
+                producing.target_end = base_offset + chunk.records;
+                for run in &chunk.runs {
+                    producing.runs.push(Run { target: base_offset + run.target, ..*run });
+                }
+            }
+            None if partition.copied.is_none_or(|copied| copied.offset < chunk.end.offset) => {
+                partition.copied = Some(chunk.end);
+            }
+            None => {}
+        }
+    }
+
+    fn exact_failed(&self, partition: &mut Partition, error: &Error) {
+        // An earlier write is lost, or the topic's state has changed.
+        if error.is(ErrorCode::OutOfOrderSequenceNumber) || error.is(ErrorCode::PolicyViolation) {
+            self.warn(error);
+            partition.pause(self.now(), RETRY_AFTER);
+            self.change(|state| state.is_stale = true);
+        } else {
+            self.fail(partition, error);
+        }
+    }
+
+    /// If the target has certainly refused the batch, the transaction can still commit all records before it.
+    fn copy_failed(&self, partition: &mut Partition, error: &Error) {
+        let producing = partition.producing.as_mut().expect("a session ends after its writes");
+        let follows_refused = std::mem::replace(&mut producing.is_refused, true);
+        let is_refused = NOT_APPENDED.iter().any(|code| error.is(*code));
+        if follows_refused && (is_refused || error.is(ErrorCode::OutOfOrderSequenceNumber)) {
+            return;
+        }
+        if is_refused || error.is(ErrorCode::InvalidRequest) {
+            self.fail(partition, error);
+        } else {
+            self.warn(error);
+            // Longer than the next session needs to begin, so that the other partitions commit without this one.
+            partition.pause(self.now(), RETRY_AFTER * 4);
+        }
+        self.change(|state| {
+            state.is_stale = true;
+            state.transaction.must_abort |= !is_refused;
+        });
+    }
+}
+
+/// Whether the open transaction has the partitions of these reads. Otherwise it is asked for them.
+fn join_transaction(state: &mut State, reads: &[Read]) -> bool {
+    let transaction = &mut state.transaction;
+    if !transaction.is_open() {
+        return false;
+    }
+    let written = reads
+        .iter()
+        .filter(|read| !read.chunks.is_empty())
+        .map(|read| read.partition.borrow().target_name());
+    let missing: Vec<_> = written.filter(|name| !transaction.added.contains(name)).collect();
+    let has_all = missing.is_empty();
+    transaction.wanted.extend(missing);
+    has_all
+}

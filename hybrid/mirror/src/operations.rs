@@ -1,0 +1,199 @@
+//! What an operator asks of a flow: its status, the promotion of its topics, and their return. A running mirror is not
+//! needed for them, because all state is in the clusters.
+
+use std::collections::BTreeMap;
+
+use flowstone_client::mirror::{MirrorState, state_of};
+use flowstone_client::{Cluster, Error, Network, Topic};
+use flowstone_wire::ErrorCode;
+
+use crate::config::Mode;
+use crate::flow::Flow;
+use crate::groups::commit_forward;
+use crate::lane::resume::{EARLIEST, LATEST, batch_at, is_same_batch};
+use crate::progress::{Changes, ProgressReader};
+use crate::survey::{Step, Surveyed};
+
+/// How far one partition is copied.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct PartitionStatus {
+    /// Its index.
+    pub index: i32,
+    /// The source's start offset.
+    pub start: i64,
+    /// The source's end offset.
+    pub end: i64,
+    /// The source's offset up to which the target has the records. `None` if it has none.
+    pub copied: Option<i64>,
+}
+
+impl PartitionStatus {
+    /// The offsets that the target lacks.
+    pub fn lag(&self) -> i64 {
+        (self.end - self.copied.unwrap_or(self.start)).max(0)
+    }
+}
+
+impl<N: Network + Clone> Flow<N> {
+    /// The partitions of each of these topics.
+    pub async fn status(
+        &self,
+        source: &mut Cluster<N>,
+        target: &mut Cluster<N>,
+        topics: &[Surveyed],
+    ) -> Result<Vec<Vec<PartitionStatus>>, Error> {
+        let progress = match self.config.mode {
+            Mode::Exact => Changes::new(),
+            Mode::Copy => match ProgressReader::default().read_to_end(target, &self.config).await {
+                Err(error) if error.is(ErrorCode::UnknownTopicOrPartition) => Changes::new(),
+                read => read?,
+            },
+        };
+        let mut all = Vec::new();
+        for topic in topics {
+            let (name, indices) = (&topic.source.name, topic.source.indices());
+            let target_ends = match (&topic.target, self.config.mode) {
+                (Some(copy), Mode::Exact) => {
+                    target.offsets(&copy.name, &copy.indices(), LATEST).await?
+                }
+                _ => BTreeMap::new(),
+            };
+            let starts = source.offsets(name, &indices, EARLIEST).await?;
+            let ends = source.offsets(name, &indices, LATEST).await?;
+            let partitions =
+                starts.into_iter().zip(ends.into_values()).map(|((index, start), end)| {
+                    let stored =
+                        || progress.get(&(name.clone(), index))?.as_ref().map(|it| it.next);
+                    let copied =
+                        target_ends.get(&index).copied().filter(|end| *end > 0).or_else(stored);
+                    PartitionStatus {
+                        index,
+                        start,
+                        end,
+                        copied: copied.filter(|_| topic.target.is_some()),
+                    }
+                });
+            all.push(partitions.collect());
+        }
+        Ok(all)
+    }
+
+    /// The target's mirror topics that this flow selects and that are still read-only. The source is not asked.
+    pub async fn mirror_topics(&self, target: &mut Cluster<N>) -> Result<Vec<String>, Error> {
+        let (config, alias) = (&self.config, &self.config.source.alias);
+        target.refresh(None).await?;
+        let is_selected = |name: &&String| {
+            let original = config
+                .policy
+                .origin(name)
+                .filter(|(from, _)| from == alias)
+                .map(|(_, original)| original);
+            // Otherwise the name was kept, or the topic is an original that has returned.
+            let returned = config.policy.remote(&config.target.alias, name);
+            config.topics.selects(original.unwrap_or(&returned))
+        };
+        let names: Vec<String> = target
+            .topics()
+            .keys()
+            .filter(|it| !config.policy.is_internal(it))
+            .filter(is_selected)
+            .cloned()
+            .collect();
+        let mut topics = Vec::new();
+        for (name, configs) in target.topic_configs(&names).await? {
+            if matches!(state_of(&configs?.own).0, MirrorState::Following | MirrorState::Promoting)
+            {
+                topics.push(name);
+            }
+        }
+        Ok(topics)
+    }
+
+    /// Copies the offsets of all groups in these mirror topics once. Returns the groups that have members in the target,
+    /// whose offsets stay as they are.
+    pub async fn copy_group_offsets(
+        &self,
+        source: &mut Cluster<N>,
+        target: &mut Cluster<N>,
+        topics: &[Surveyed],
+    ) -> Result<Vec<String>, Error> {
+        if self.config.every.group_offsets.is_none() {
+            return Ok(Vec::new());
+        }
+        let mut ends = BTreeMap::new();
+        for (topic, copy) in topics.iter().filter_map(|topic| Some((topic, topic.target.as_ref()?)))
+        {
+            for (index, end) in target.offsets(&copy.name, &copy.indices(), LATEST).await? {
+                ends.insert((topic.source.name.clone(), index), (&copy.name, end));
+            }
+        }
+        let translate = |name: &_, offset: i64| {
+            ends.get(name).map(|(copy, end)| (((*copy).clone(), name.1), offset.min(*end)))
+        };
+        let (groups, failure) = self.read_groups(source, translate).await;
+        failure.map_or(Ok(()), Err)?;
+        let mut active = Vec::new();
+        for (group, offsets) in groups {
+            if !target
+                .retry(target.timeout, async |target| {
+                    commit_forward(target, &group, &offsets).await
+                })
+                .await?
+            {
+                active.push(group);
+            }
+        }
+        Ok(active)
+    }
+
+    /// For a topic with [`Step::Return`]: the offsets of each partition that the target's original has and the promoted
+    /// topic has not. A return is possible if there are none.
+    pub async fn forks(
+        &self,
+        source: &mut Cluster<N>,
+        target: &mut Cluster<N>,
+        topic: &Surveyed,
+    ) -> Result<BTreeMap<i32, (i64, i64)>, Error> {
+        let (Step::Return, Some(original)) = (&topic.step, &topic.target) else {
+            return Ok(BTreeMap::new());
+        };
+        let starts = target.offsets(&original.name, &original.indices(), EARLIEST).await?;
+        let ends = target.offsets(&original.name, &original.indices(), LATEST).await?;
+        let mut forks = BTreeMap::new();
+        for ((index, start), end) in starts.into_iter().zip(ends.into_values()) {
+            let mut is_shared = async |offset| {
+                let ours = batch_of(target, original, index, offset).await?;
+                let theirs = batch_of(source, &topic.source, index, offset).await?;
+                Ok::<_, Error>(
+                    ours.zip(theirs).is_some_and(|(ours, theirs)| is_same_batch(&ours, &theirs)),
+                )
+            };
+            if start == end || is_shared(end - 1).await? {
+                continue;
+            }
+            // A removed batch counts as different, so the fork may be too early, and never too late.
+            let (mut shared, mut differs) = (start, end - 1);
+            while shared < differs {
+                let middle = shared + (differs - shared) / 2;
+                if is_shared(middle).await? {
+                    shared = middle + 1;
+                } else {
+                    differs = middle;
+                }
+            }
+            forks.insert(index, (differs, end));
+        }
+        Ok(forks)
+    }
+}
+
+async fn batch_of(
+    cluster: &mut Cluster<impl Network>,
+    topic: &Topic,
+    index: i32,
+    offset: i64,
+) -> Result<Option<flowstone_batch::BatchHeader>, Error> {
+    let leader =
+        topic.by_leader(&[index])?.into_keys().next().expect("one partition has one leader");
+    batch_at(cluster.node(leader).await?, (&topic.name, topic.id, index), offset).await
+}

@@ -1,0 +1,78 @@
+//! Reads the progress of `mode = copy` from MirrorMaker 2's offsets topic.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use flowstone_client::{Cluster, Error, Fetcher, IsolationLevel, Network};
+
+use crate::config::FlowConfig;
+use crate::lane::resume::{EARLIEST, LATEST};
+use crate::records::Progress;
+use crate::state::Name;
+
+/// The latest record of each partition. `None` is a tombstone: the partition is copied from its start.
+pub(crate) type Changes = BTreeMap<Name, Option<Progress>>;
+
+/// The next offset to read in each partition of the offsets topic.
+#[derive(Default)]
+pub(crate) struct ProgressReader(BTreeMap<i32, i64>);
+
+impl ProgressReader {
+    /// Reads the committed records that were written since the last call. It waits for open transactions.
+    pub async fn read_to_end(
+        &mut self,
+        target: &mut Cluster<impl Network>,
+        config: &FlowConfig,
+    ) -> Result<Changes, Error> {
+        let topic = &config.offsets_topic;
+        let indices = target.topic(topic).await?.indices();
+        if self.0.len() != indices.len() {
+            self.0 = target.offsets(topic, &indices, EARLIEST).await?;
+        }
+        let ends = target.offsets(topic, &indices, LATEST).await?;
+        self.read_to(target, config, &ends).await
+    }
+
+    /// The same, up to these offsets. After an error, the next call reads the same records again.
+    pub async fn read_to(
+        &mut self,
+        target: &mut Cluster<impl Network>,
+        config: &FlowConfig,
+        ends: &BTreeMap<i32, i64>,
+    ) -> Result<Changes, Error> {
+        let topic = &config.offsets_topic;
+        let mut fetcher =
+            Fetcher::new(topic.clone(), self.0.clone(), IsolationLevel::ReadCommitted);
+        let (mut changes, mut reached) = (Changes::new(), self.0.clone());
+        let mut moved = target.network().now();
+        loop {
+            fetcher.positions.retain(|index, next| ends.get(index).is_some_and(|end| *next < *end));
+            if fetcher.positions.is_empty() {
+                self.0 = reached;
+                return Ok(changes);
+            }
+            let before = fetcher.positions.clone();
+            for record in fetcher
+                .poll(target, Duration::from_millis(100), drop)
+                .await?
+                .into_iter()
+                .flat_map(|it| it.records)
+            {
+                if let Some(name) =
+                    record.key.and_then(|key| Progress::partition_of(&config.source.alias, &key))
+                {
+                    changes.insert(name, record.value.and_then(|value| Progress::parse(&value)));
+                }
+            }
+            reached.extend(&fetcher.positions);
+            let now = target.network().now();
+            if fetcher.positions != before {
+                moved = now;
+            } else if now.since(moved) > target.timeout {
+                return Err(Error::Invalid(format!(
+                    "{topic} cannot be read to its end: another producer has a transaction open there"
+                )));
+            }
+        }
+    }
+}

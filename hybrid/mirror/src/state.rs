@@ -1,0 +1,214 @@
+//! What the tasks of a flow share: each partition's position, and the open transaction.
+
+use std::cell::RefCell;
+use std::collections::{BTreeMap, BTreeSet};
+use std::rc::Rc;
+use std::time::Duration;
+
+use flowstone_types::{Instant, ProducerId};
+use flowstone_wire::Uuid;
+
+use crate::progress::Changes;
+use crate::records::Progress;
+use crate::translation::Translation;
+
+/// A topic's name, and the index of a partition.
+pub type Name = (String, i32);
+/// The leaders of a partition in the source and in the target.
+pub type Leaders = (i32, i32);
+pub type Shared = Rc<RefCell<Partition>>;
+
+#[derive(Default)]
+pub struct State {
+    /// By their names in the source.
+    pub partitions: BTreeMap<Name, Shared>,
+    /// The partitions that have both leaders.
+    pub lanes: BTreeMap<Leaders, Vec<Shared>>,
+    /// The addresses of the source's brokers and of the target's.
+    pub addresses: [BTreeMap<i32, String>; 2],
+    /// Why selected topics are not copied.
+    pub refused_topics: BTreeMap<String, String>,
+    /// A request has failed, so the metadata must be read again.
+    pub is_stale: bool,
+    /// Batches that are queued or sent, and not answered.
+    pub writes: usize,
+    pub transaction: Transaction,
+}
+
+/// The transactional producer of `mode = copy`.
+#[derive(Default)]
+pub struct Transaction {
+    /// `None` until older producers are fenced and their progress is read.
+    pub producer: Option<(ProducerId, i16)>,
+    /// The committed progress, by names in the source.
+    pub progress: BTreeMap<Name, Progress>,
+    /// Partitions of the target that the coordinator has added.
+    pub added: BTreeSet<Name>,
+    /// Partitions of the target for which lanes wait.
+    pub wanted: BTreeSet<Name>,
+    /// There is something to commit.
+    pub has_work: bool,
+    /// No further write may begin.
+    pub is_ending: bool,
+    /// It is unknown which records the target has, so the transaction must be aborted.
+    pub must_abort: bool,
+    /// Counts the changes for which lanes wait.
+    pub version: u64,
+}
+
+impl Transaction {
+    /// Whether lanes may write.
+    pub const fn is_open(&self) -> bool {
+        self.producer.is_some() && !self.is_ending && !self.must_abort
+    }
+
+    /// Notes records of the offsets topic.
+    pub fn update(&mut self, changes: Changes) {
+        for (name, progress) in changes {
+            match progress {
+                Some(progress) => self.progress.insert(name, progress),
+                None => self.progress.remove(&name),
+            };
+        }
+    }
+}
+
+/// A topic of the source, and its copy.
+#[derive(PartialEq, Eq, Debug)]
+pub struct Route {
+    pub source: String,
+    pub target: String,
+    pub source_id: Uuid,
+    pub target_id: Uuid,
+    /// `flowstone.mirror.source` of the target.
+    pub identity: String,
+    pub is_protected: bool,
+}
+
+/// A place in the source's log.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct Position {
+    /// The next offset.
+    pub offset: i64,
+    /// The leader epoch of the batch before it, or -1. The source uses it to report a truncation.
+    pub epoch: i32,
+}
+
+pub struct Partition {
+    pub route: Rc<Route>,
+    pub index: i32,
+    pub leaders: Leaders,
+    /// The leader epoch in the source.
+    pub leader_epoch: i32,
+    /// When its lane asks the target where to continue. `None` while the partition is copied.
+    pub resume_at: Option<Instant>,
+    /// Grows whenever the partition pauses. A fetch of an older generation is discarded.
+    pub generation: u64,
+    /// Why it is stopped.
+    pub problem: Option<String>,
+    /// The next fetch.
+    pub read: Position,
+    /// The end of the last write. It is below `read` if the source has deleted the offsets between.
+    pub sent_end: i64,
+    /// The target has everything before it. `None` until the target has told.
+    pub copied: Option<Position>,
+    /// Batches that are queued or sent, and not answered.
+    pub writes: usize,
+    /// `None` until the partition is written in the producer's current epoch.
+    pub producing: Option<Producing>,
+    pub translation: Translation,
+    /// The largest batch that is built from smaller ones.
+    pub merged_bytes_max: usize,
+    pub lag: Lag,
+}
+
+/// A partition within the open transaction.
+pub struct Producing {
+    /// The next sequence number.
+    pub sequence: i32,
+    /// The end of the acknowledged records in the source.
+    pub acked: Position,
+    pub acked_sequence: i32,
+    /// Their end in the target, or -1.
+    pub target_end: i64,
+    /// The target has refused a batch. It must refuse the later batches too.
+    pub is_refused: bool,
+    /// The acknowledged records that are not committed.
+    pub runs: Translation,
+}
+
+#[derive(Default)]
+pub struct Lag {
+    /// The source's end offset, and when it was seen, in ms since 1970.
+    pub source_end: Option<(i64, i64)>,
+    /// The target has all records that were written before this time.
+    pub complete_ms: i64,
+    /// `retention.ms` of the source, if records expire.
+    pub retention_ms: Option<i64>,
+    /// The offsets and bytes that were read. Their ratio estimates the lag in bytes.
+    pub read: (u64, u64),
+    /// The records and bytes that the target has acknowledged.
+    pub written: (u64, u64),
+    /// The records that a field rule has dropped.
+    pub dropped: u64,
+}
+
+impl Partition {
+    pub fn new(route: Rc<Route>, index: i32, now_ms: i64) -> Self {
+        Self {
+            route,
+            index,
+            leaders: (-1, -1),
+            leader_epoch: -1,
+            resume_at: Some(Instant(0)),
+            generation: 0,
+            problem: None,
+            read: Position { offset: 0, epoch: -1 },
+            sent_end: 0,
+            copied: None,
+            writes: 0,
+            producing: None,
+            translation: Translation::default(),
+            merged_bytes_max: 0,
+            lag: Lag { complete_ms: now_ms, ..Lag::default() },
+        }
+    }
+
+    /// Discards what was read and not sent. After `pause`, the partition continues where the target is.
+    pub fn pause(&mut self, now: Instant, pause: Duration) {
+        self.generation += 1;
+        self.resume_at = Some(now.after(pause).max(self.resume_at.unwrap_or(now)));
+    }
+
+    /// Whether the lane of these leaders may fetch it.
+    pub fn is_copied_by(&self, leaders: Leaders) -> bool {
+        self.resume_at.is_none() && self.leaders == leaders
+    }
+
+    /// Its name in the source.
+    pub fn name(&self) -> Name {
+        (self.route.source.clone(), self.index)
+    }
+
+    pub fn target_name(&self) -> Name {
+        (self.route.target.clone(), self.index)
+    }
+
+    /// Notes the source's end offset.
+    pub fn source_ends_at(&mut self, end: i64, now_ms: i64) {
+        self.lag.source_end = Some((end, now_ms));
+        if self.copied.is_some_and(|copied| copied.offset >= end) {
+            self.lag.complete_ms = now_ms;
+        }
+    }
+
+    /// Counts the offsets without records for the target as acknowledged, once all writes before them are.
+    /// Returns whether there is progress to commit.
+    pub fn settle(&mut self) -> bool {
+        let Some(producing) = &mut self.producing else { return false };
+        if self.writes == 0 && !producing.is_refused {
+            producing.acked = self.read;
+        }
+        self.copied != Some(producing.acked)
+    }
+}

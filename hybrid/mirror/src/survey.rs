@@ -1,0 +1,200 @@
+//! The selected topics in both clusters, and what each needs before it is copied. Nothing is changed here.
+
+use flowstone_client::mirror::{MirrorState, state_of};
+use flowstone_client::{Cluster, Configs, Error, Network, Topic, TopicConfigs};
+use flowstone_wire::uuid_from_wire;
+
+use crate::config::Mode;
+use crate::flow::Flow;
+
+pub const RING: &str = "the flows of this file would copy it back under the same name, without end. \
+    Exclude it from one flow, or use DefaultReplicationPolicy";
+/// Topics in one DescribeConfigs request. Each has about 3 KB in the response.
+const TOPICS_AT_ONCE: usize = 1000;
+
+/// A selected topic.
+#[derive(Debug)]
+pub struct Surveyed {
+    /// The topic in the source.
+    pub source: Topic,
+    /// Its configs.
+    pub source_configs: TopicConfigs,
+    /// Its name in the target.
+    pub name: String,
+    /// The topic in the target, if it exists.
+    pub target: Option<Topic>,
+    /// Its configs.
+    pub target_configs: TopicConfigs,
+    /// The ids of the source's cluster and topic.
+    pub identity: String,
+    /// The name of its field rule.
+    pub rule: Option<String>,
+    /// What the mirror does with it.
+    pub step: Step,
+}
+
+/// What the mirror does with a topic.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub enum Step {
+    /// It creates the topic in the target.
+    Create,
+    /// It copies.
+    Copy,
+    /// Nothing: the target's topic is promoted, or is being promoted.
+    Promoted,
+    /// Nothing until `mirror return`: the source's topic was promoted, and the target's topic is its original.
+    Return,
+    /// Nothing, for a reason that needs an operator.
+    Refused(String),
+    /// Nothing, because the configs cannot be read.
+    Unknown(Error),
+}
+
+impl Surveyed {
+    /// `retention.ms` of the source. `None` if its records do not expire.
+    pub fn retention_ms(&self) -> Option<i64> {
+        let ms = self.source_configs.effective.get("retention.ms")?.parse().ok();
+        ms.filter(|ms| *ms >= 0 && self.has_policy("delete"))
+    }
+
+    pub(crate) fn has_policy(&self, name: &str) -> bool {
+        self.source_configs
+            .effective
+            .get("cleanup.policy")
+            .is_some_and(|policy| policy.contains(name))
+    }
+}
+
+impl<N: Network + Clone> Flow<N> {
+    /// Reads the metadata of both clusters, and the configs of the selected topics.
+    pub async fn survey(
+        &self,
+        source: &mut Cluster<N>,
+        target: &mut Cluster<N>,
+    ) -> Result<Vec<Surveyed>, Error> {
+        let config = &self.config;
+        target.refresh(None).await?;
+        source.refresh(None).await?;
+        let (source_id, target_id) =
+            (source.id.clone().unwrap_or_default(), target.id.clone().unwrap_or_default());
+        if source_id == target_id && !source_id.is_empty() {
+            let (source, target) = (&config.source.alias, &config.target.alias);
+            return Err(Error::Invalid(format!(
+                "{source} and {target} have the same cluster id, {source_id}. Check their bootstrap.servers"
+            )));
+        }
+        let selected =
+            source.topics().values().filter(|topic| self.name_in_target(&topic.name).is_some());
+        let selected: Vec<Topic> =
+            selected.filter(|topic| !topic.partitions.is_empty()).cloned().collect();
+        let mut all = Vec::new();
+        for topics in selected.chunks(TOPICS_AT_ONCE) {
+            let names: Vec<String> = topics.iter().map(|topic| topic.name.clone()).collect();
+            let remote = names.iter().filter_map(|name| Some(self.name_in_target(name)?.0));
+            let remote: Vec<String> =
+                remote.filter(|name| target.topics().contains_key(name)).collect();
+            let source_configs = source.topic_configs(&names).await?;
+            let target_configs = target.topic_configs(&remote).await?;
+            for topic in topics {
+                let (name, only_returns) =
+                    self.name_in_target(&topic.name).expect("it is selected");
+                let found = [source_configs.get(&topic.name), target_configs.get(&name)];
+                let failure =
+                    found.iter().flatten().find_map(|configs| configs.as_ref().err()).cloned();
+                let [source_configs, target_configs] =
+                    found.map(|it| it.and_then(|it| it.clone().ok()).unwrap_or_default());
+                let (state, origin) = state_of(&source_configs.own);
+                let is_of_target =
+                    origin.split_once('/').is_some_and(|(cluster, _)| cluster == target_id);
+                let returns = is_of_target && state == MirrorState::Promoted;
+                if (is_of_target && !state.is_writable())
+                    || (only_returns && !returns && failure.is_none())
+                {
+                    continue; // Its records come from the target.
+                }
+                let mut surveyed = Surveyed {
+                    identity: format!("{source_id}/{}", uuid_from_wire(topic.id)),
+                    source: topic.clone(),
+                    source_configs,
+                    target: target.topics().get(&name).cloned(),
+                    target_configs,
+                    name,
+                    rule: None,
+                    step: Step::Create,
+                };
+                match (failure, self.host.rule_for(&topic.name, surveyed.has_policy("compact"))) {
+                    (Some(error), _) => surveyed.step = Step::Unknown(error),
+                    (None, Err(why)) => surveyed.step = Step::Refused(why),
+                    (None, Ok(rule)) => {
+                        (surveyed.step, surveyed.rule) = (self.step(&surveyed, returns), rule);
+                    }
+                }
+                all.push(surveyed);
+            }
+        }
+        Ok(all)
+    }
+
+    /// A message for each field rule that names no selected topic. A misspelt name leaves a topic without its rule.
+    pub fn unused_rules(&self, topics: &[Surveyed]) -> impl Iterator<Item = String> {
+        let names: Vec<&str> = topics.iter().map(|topic| &*topic.source.name).collect();
+        let rules = self.host.unused_rules(&names).into_iter();
+        rules.map(|rule| format!("an entry of protect.{rule}.topics matches no selected topic"))
+    }
+
+    /// The name of a selected topic in the target, and whether it is selected only if it was promoted from there.
+    fn name_in_target(&self, topic: &str) -> Option<(String, bool)> {
+        let (config, policy) = (&self.config, &self.config.policy);
+        if policy.is_internal(topic) {
+            return None;
+        }
+        if !policy.has_passed(&config.target.alias, topic) {
+            let is_selected = config.topics.selects(topic)
+                || (config.copies_heartbeats && policy.is_heartbeats(topic));
+            return is_selected.then(|| (policy.remote(&config.source.alias, topic), false));
+        }
+        let (_, original) =
+            policy.origin(topic).filter(|(alias, _)| *alias == config.target.alias)?;
+        (config.mode == Mode::Exact && config.topics.selects(topic))
+            .then(|| (original.to_owned(), true))
+    }
+
+    fn step(&self, topic: &Surveyed, returns: bool) -> Step {
+        if self.config.is_in_ring(&topic.source.name) {
+            return Step::Refused(RING.to_owned());
+        }
+        if topic.target.is_none() {
+            return Step::Create;
+        }
+        let (name, (state, origin)) = (&topic.name, state_of(&topic.target_configs.own));
+        let refused =
+            |why: &str| Step::Refused(format!("{name} in {} {why}", self.config.target.alias));
+        match (self.config.mode, state) {
+            (Mode::Copy, MirrorState::None | MirrorState::Promoted) => Step::Copy,
+            (Mode::Copy, _) => refused("is a mirror topic. Set mode = exact"),
+            (Mode::Exact, MirrorState::Following) if origin == topic.identity => Step::Copy,
+            (Mode::Exact, MirrorState::Following) => refused(
+                "is a mirror of another topic. Perhaps the source's topic was deleted and created again. Delete the copy to mirror the new topic",
+            ),
+            (Mode::Exact, MirrorState::None | MirrorState::Promoted) if returns => Step::Return,
+            (Mode::Exact, MirrorState::Promoting | MirrorState::Promoted) => Step::Promoted,
+            (Mode::Exact, MirrorState::None) => {
+                refused("exists and is not a mirror topic. Delete it, or exclude the topic")
+            }
+        }
+    }
+
+    /// The configs that the target's topic should have.
+    pub(crate) fn wanted_configs(&self, topic: &Surveyed) -> Configs {
+        let TopicConfigs { own, effective } = &topic.source_configs;
+        let mut wanted =
+            if self.config.copies_default_configs { effective.clone() } else { own.clone() };
+        wanted.retain(|key, _| self.copies_config(key));
+        wanted
+    }
+
+    /// Flowstone's own configs stay in their cluster: Apache Kafka refuses them, and some mark a mirror topic.
+    pub(crate) fn copies_config(&self, key: &str) -> bool {
+        !key.starts_with("flowstone.") && self.config.configs.selects(key)
+    }
+}

@@ -1,0 +1,116 @@
+//! Several futures in one task, without a runtime. Each poll of the task polls all of them.
+
+use std::cell::{Cell, RefCell};
+use std::collections::VecDeque;
+use std::convert::Infallible;
+use std::future::poll_fn;
+use std::pin::{Pin, pin};
+use std::task::{Poll, Waker};
+
+/// The result of the future that ends first. The other future is dropped.
+pub async fn race<T>(first: impl Future<Output = T>, second: impl Future<Output = T>) -> T {
+    let (mut first, mut second) = (pin!(first), pin!(second));
+    poll_fn(|context| match first.as_mut().poll(context) {
+        Poll::Pending => second.as_mut().poll(context),
+        ready @ Poll::Ready(_) => ready,
+    })
+    .await
+}
+
+/// Runs `main` to its end, and `background` meanwhile.
+pub(crate) async fn beside<T>(
+    main: impl Future<Output = T>,
+    background: impl Future<Output = Infallible>,
+) -> T {
+    race(main, async { match background.await {} }).await
+}
+
+/// Runs the futures, at most `at_once` at a time. The results have the same order.
+pub async fn join_all<T>(
+    futures: impl IntoIterator<Item = impl Future<Output = T>>,
+    at_once: usize,
+) -> Vec<T> {
+    let mut waiting = futures.into_iter().enumerate();
+    let (mut running, mut results) = (VecDeque::new(), Vec::new());
+    poll_fn(|context| {
+        let mut at = 0;
+        loop {
+            if at == running.len() {
+                let next = if at < at_once { waiting.next() } else { None };
+                let Some((index, future)) = next else { break };
+                running.push_back((index, Box::pin(future)));
+            }
+            let (index, future) = &mut running[at];
+            if let Poll::Ready(result) = future.as_mut().poll(context) {
+                results.push((*index, result));
+                running.remove(at);
+            } else {
+                at += 1;
+            }
+        }
+        if running.is_empty() { Poll::Ready(()) } else { Poll::Pending }
+    })
+    .await;
+    results.sort_by_key(|(index, _)| *index);
+    results.into_iter().map(|(_, result)| result).collect()
+}
+
+/// Wakes the one task whose futures wait for a condition.
+#[derive(Default)]
+pub(crate) struct Signal(Cell<Option<Waker>>);
+
+impl Signal {
+    pub fn notify(&self) {
+        if let Some(waker) = self.0.take() {
+            waker.wake();
+        }
+    }
+
+    /// Waits until the condition holds. Whoever changes its result must call [`Signal::notify`].
+    pub async fn until(&self, condition: impl Fn() -> bool) {
+        poll_fn(|context| {
+            if condition() {
+                return Poll::Ready(());
+            }
+            self.0.set(Some(context.waker().clone()));
+            Poll::Pending
+        })
+        .await;
+    }
+}
+
+/// Futures that begin in the order in which they were added.
+pub(crate) struct Tasks<'a> {
+    futures: RefCell<VecDeque<Pin<Box<dyn Future<Output = ()> + 'a>>>>,
+    at_once: usize,
+    added: Signal,
+}
+
+impl<'a> Tasks<'a> {
+    pub fn new(at_once: usize) -> Self {
+        Self { futures: RefCell::default(), at_once, added: Signal::default() }
+    }
+
+    /// Adds a future. The futures of this set must not call it.
+    pub fn push(&self, future: impl Future<Output = ()> + 'a) {
+        self.futures.borrow_mut().push_back(Box::pin(future));
+        self.added.notify();
+    }
+
+    /// Runs all futures, also those that are added later.
+    pub async fn run(&self) -> Infallible {
+        poll_fn(|context| {
+            self.added.0.set(Some(context.waker().clone()));
+            let (mut futures, mut at) = (self.futures.borrow_mut(), 0);
+            while at < futures.len().min(self.at_once) {
+                if futures[at].as_mut().poll(context).is_ready() {
+                    futures.remove(at);
+                } else {
+                    at += 1;
+                }
+            }
+            Poll::Pending
+        })
+        .await
+    }
+}

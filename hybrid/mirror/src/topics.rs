@@ -1,0 +1,302 @@
+//! Follows the topics of both clusters: prepares the target's topics, gives each partition to a lane, and copies ACLs.
+
+use std::cell::RefCell;
+use std::collections::{BTreeMap, BTreeSet};
+use std::convert::Infallible;
+use std::rc::Rc;
+use std::time::Duration;
+
+use flowstone_client::{Acl, Cluster, Configs, Error, Network, NewTopic, Topic};
+use flowstone_types::AclOperation;
+use flowstone_wire::ErrorCode;
+
+use crate::config::Mode;
+use crate::flow::{Flow, RETRY_AFTER, STOPPED_FOR};
+use crate::state::{Leaders, Name, Partition, Route, Shared};
+use crate::survey::{Step, Surveyed};
+use crate::tasks::{Tasks, race};
+
+/// Small batches are merged up to this size, before compression.
+const MERGED_BYTES_MAX: usize = 256 << 10;
+/// Kafka's numbers in an ACL.
+const TOPIC: i8 = 2;
+const LITERAL: i8 = 3;
+const ALLOW: i8 = 3;
+
+impl<N: Network + Clone> Flow<N> {
+    /// Starts a task in `lanes` for each pair of leaders.
+    pub(crate) async fn follow_topics<'a>(&'a self, lanes: &Tasks<'a>) -> Infallible {
+        let (mut source, mut target) = self.clients();
+        let running: Rc<RefCell<BTreeSet<Leaders>>> = Rc::default();
+        let mut first_topics: Option<BTreeSet<String>> = None;
+        loop {
+            self.change(|state| state.is_stale = false);
+            match self.survey(&mut source, &mut target).await {
+                Ok(mut topics) => {
+                    if !self.config.finds_new_topics {
+                        let first = first_topics.get_or_insert_with(|| {
+                            topics.iter().map(|it| it.source.name.clone()).collect()
+                        });
+                        topics.retain(|topic| first.contains(&topic.source.name));
+                    }
+                    self.assign(&topics, [&source, &target]);
+                    let wanted: Vec<Leaders> = self.state.borrow().lanes.keys().copied().collect();
+                    for leaders in wanted.into_iter().filter(|it| running.borrow_mut().insert(*it))
+                    {
+                        let running = Rc::clone(&running);
+                        lanes.push(async move {
+                            self.run_lane(leaders).await;
+                            running.borrow_mut().remove(&leaders);
+                        });
+                    }
+                    self.prepare_all(&mut target, &topics).await;
+                }
+                Err(error) => {
+                    self.warn(error);
+                    self.change(|state| state.is_stale = true);
+                }
+            }
+            self.sleep(RETRY_AFTER).await;
+            let has_refused = !self.state.borrow().refused_topics.is_empty();
+            let every =
+                self.config.every.topics.min(if has_refused { STOPPED_FOR } else { Duration::MAX });
+            race(self.until(|state| state.is_stale), self.sleep(every)).await;
+        }
+    }
+
+    async fn prepare_all(&self, target: &mut Cluster<N>, topics: &[Surveyed]) {
+        let mut refused = BTreeMap::new();
+        for topic in topics {
+            let name = &topic.source.name;
+            let why = match self.prepare(target, topic).await {
+                Ok(()) => continue,
+                Err(error) if error.may_pass() || error.is(ErrorCode::TopicAlreadyExists) => {
+                    self.warn(&error);
+                    self.change(|state| state.is_stale = true);
+                    if error.ends_connection() {
+                        return;
+                    }
+                    continue;
+                }
+                Err(error) => error.to_string(),
+            };
+            if self.state.borrow().refused_topics.get(name) != Some(&why) {
+                self.log(format_args!("error: topic {name}: {why}"));
+            }
+            refused.insert(name.clone(), why);
+        }
+        self.change(|state| state.refused_topics = refused);
+    }
+
+    /// Creates the target's topic, or gives it the source's partitions and configs.
+    async fn prepare(&self, target: &mut Cluster<N>, topic: &Surveyed) -> Result<(), Error> {
+        let (name, partitions) = (&topic.name, topic.source.partitions.len());
+        match &topic.step {
+            Step::Promoted | Step::Return => Ok(()),
+            Step::Refused(why) => Err(Error::Invalid(why.clone())),
+            Step::Unknown(error) => Err(error.clone()),
+            Step::Create => {
+                let replicas = topic.source.partitions[0].replicas.len();
+                let default = if self.config.mode == Mode::Exact { replicas.max(2) } else { 2 };
+                let new = NewTopic {
+                    name: name.clone(),
+                    partitions: partitions as i32,
+                    replication_factor: replication_factor(
+                        target,
+                        self.config.replication.topics,
+                        default,
+                    ),
+                    configs: self.wanted_configs(topic),
+                };
+                match self.config.mode {
+                    Mode::Copy => target.create_topic(&new).await?,
+                    Mode::Exact => target.create_mirror(new, &topic.identity).await?,
+                }
+                self.log(format_args!("created topic {name} with {partitions} partitions"));
+                self.change(|state| state.is_stale = true);
+                Ok(())
+            }
+            Step::Copy => {
+                if topic.target.as_ref().is_some_and(|it| it.partitions.len() < partitions) {
+                    target.create_partitions(name, partitions as i32).await?;
+                    self.change(|state| state.is_stale = true);
+                }
+                let (mut set, own) = (self.wanted_configs(topic), &topic.target_configs.own);
+                let delete =
+                    own.keys().filter(|key| self.copies_config(key) && !set.contains_key(*key));
+                let delete: Vec<String> = delete.cloned().collect();
+                set.retain(|key, value| own.get(key) != Some(value));
+                if self.config.syncs_configs && !(set.is_empty() && delete.is_empty()) {
+                    target.alter_topic_configs(name, &set, &delete).await?;
+                }
+                Ok(())
+            }
+        }
+    }
+
+    /// Replaces the partitions of the state. One that stays keeps its position.
+    fn assign(&self, topics: &[Surveyed], clusters: [&Cluster<N>; 2]) {
+        let mut old = self.change(|state| std::mem::take(&mut state.partitions));
+        let (mut partitions, mut lanes) =
+            (BTreeMap::new(), BTreeMap::<Leaders, Vec<Shared>>::new());
+        let mut lacks_leader = false;
+        for topic in topics {
+            let (Step::Copy, Some(target)) = (&topic.step, &topic.target) else { continue };
+            let route = Rc::new(Route {
+                source: topic.source.name.clone(),
+                target: topic.name.clone(),
+                source_id: topic.source.id,
+                target_id: target.id,
+                identity: topic.identity.clone(),
+                is_protected: topic.rule.is_some(),
+            });
+            if !old.contains_key(&(route.source.clone(), 0)) {
+                let rule = topic.rule.as_ref().map(|rule| format!(", with the field rule {rule}"));
+                self.log(format_args!(
+                    "copying {} to {}{}",
+                    route.source,
+                    route.target,
+                    rule.unwrap_or_default()
+                ));
+            }
+            for (shared, name) in self.partitions_of(topic, target, &route, &mut old) {
+                let leaders = shared.borrow().leaders;
+                if leaders.0 >= 0 && leaders.1 >= 0 {
+                    lanes.entry(leaders).or_default().push(Rc::clone(&shared));
+                } else {
+                    lacks_leader = true;
+                }
+                partitions.insert(name, shared);
+            }
+        }
+        for ((topic, index), removed) in old {
+            let mut removed = removed.borrow_mut();
+            removed.pause(self.now(), Duration::ZERO);
+            // Its records in the open transaction would be committed without their progress.
+            self.change(|state| state.transaction.must_abort |= removed.producing.is_some());
+            if index == 0 {
+                self.log(format_args!("{topic} is no longer copied"));
+            }
+        }
+        self.change(|state| {
+            (state.partitions, state.lanes) = (partitions, lanes);
+            state.is_stale |= lacks_leader;
+            state.addresses = clusters
+                .map(|it| it.brokers.values().map(|it| (it.id, it.address.clone())).collect());
+        });
+    }
+
+    /// The partitions that both topics have. Those that exist already are taken out of `old`.
+    fn partitions_of(
+        &self,
+        topic: &Surveyed,
+        target: &Topic,
+        route: &Rc<Route>,
+        old: &mut BTreeMap<Name, Shared>,
+    ) -> Vec<(Shared, Name)> {
+        let limit = topic
+            .target_configs
+            .effective
+            .get("max.message.bytes")
+            .and_then(|it| it.parse::<usize>().ok());
+        let pairs =
+            topic.source.partitions.iter().zip(&target.partitions).map(|(source, target)| {
+                let name = (route.source.clone(), source.index);
+                let is_same = old.get(&name).is_some_and(|it| it.borrow().route == *route);
+                let new = || {
+                    Rc::new(RefCell::new(Partition::new(
+                        Rc::clone(route),
+                        source.index,
+                        self.host.wall_clock().0,
+                    )))
+                };
+                let shared = is_same.then(|| old.remove(&name)).flatten().unwrap_or_else(new);
+                let mut partition = shared.borrow_mut();
+                if partition.leaders != (source.leader, target.leader) {
+                    partition.leaders = (source.leader, target.leader);
+                    partition.pause(self.now(), Duration::ZERO);
+                }
+                partition.leader_epoch = source.epoch;
+                partition.lag.retention_ms = topic.retention_ms();
+                partition.merged_bytes_max =
+                    limit.map_or(MERGED_BYTES_MAX, |limit| MERGED_BYTES_MAX.min(limit / 2));
+                drop(partition);
+                (shared, name)
+            });
+        pairs.collect()
+    }
+
+    /// Copies the literal ACLs of the topics as MirrorMaker 2 does: nobody gets the right to write, and none is removed.
+    pub(crate) async fn copy_acls(&self, every: Duration) {
+        let (mut source, mut target) = self.clients();
+        let mut seen = 0;
+        loop {
+            race(self.until(|state| state.partitions.len() > seen), self.sleep(every)).await;
+            seen = self.state.borrow().partitions.len();
+            let copied = async {
+                let acls = source.acls().await?;
+                let mut wanted: BTreeSet<Acl> =
+                    acls.into_iter().filter_map(|acl| self.acl_in_target(acl)).collect();
+                if !wanted.is_empty() {
+                    wanted = &wanted - &target.acls().await?;
+                }
+                if !wanted.is_empty() {
+                    target.create_acls(&Vec::from_iter(wanted)).await?;
+                }
+                Ok::<(), Error>(())
+            };
+            if let Err(error) = copied.await {
+                self.warn(format_args!("ACLs are not copied: {error}"));
+                if error.may_pass() {
+                    seen = 0;
+                    self.sleep(STOPPED_FOR).await;
+                }
+            }
+        }
+    }
+
+    fn acl_in_target(&self, mut acl: Acl) -> Option<Acl> {
+        let allows =
+            |operation: AclOperation| acl.permission == ALLOW && acl.operation == operation as i8;
+        if (acl.resource_type, acl.pattern_type) != (TOPIC, LITERAL) || allows(AclOperation::Write)
+        {
+            return None;
+        }
+        if allows(AclOperation::All) {
+            acl.operation = AclOperation::Read as i8;
+        }
+        let state = self.state.borrow();
+        let route = Rc::clone(&state.partitions.get(&(acl.resource_name, 0))?.borrow().route);
+        Some(Acl { resource_name: route.target.clone(), ..acl })
+    }
+}
+
+/// The factor of the file. Otherwise the default, if the cluster has so many brokers.
+fn replication_factor(cluster: &Cluster<impl Network>, set: Option<i16>, default: usize) -> i16 {
+    set.unwrap_or(default.min(cluster.brokers.len()).max(1) as i16)
+}
+
+/// Creates one of MirrorMaker 2's compacted topics, unless it exists. Returns its layout.
+pub(crate) async fn internal_topic(
+    cluster: &mut Cluster<impl Network>,
+    name: &str,
+    partitions: i32,
+    factor: Option<i16>,
+) -> Result<Topic, Error> {
+    cluster.forget(name);
+    match cluster.topic(name).await {
+        Err(error) if error.is(ErrorCode::UnknownTopicOrPartition) => {}
+        found => return found,
+    }
+    // The last segment is never compacted, and each start reads it.
+    let configs = [("cleanup.policy", "compact"), ("segment.bytes", "16777216")];
+    let configs = Configs::from(configs.map(|(key, value)| (key.to_owned(), value.to_owned())));
+    let replication_factor = replication_factor(cluster, factor, 3);
+    match cluster
+        .create_topic(&NewTopic { name: name.to_owned(), partitions, replication_factor, configs })
+        .await
+    {
+        Err(error) if !error.is(ErrorCode::TopicAlreadyExists) => Err(error),
+        _ => cluster.topic_soon(name).await,
+    }
+}

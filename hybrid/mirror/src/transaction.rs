@@ -1,0 +1,361 @@
+//! The transactions of `mode = copy`. Each has the records that the lanes have written, and their progress.
+//!
+//! No batch is sent twice. If the outcome of a request is unknown, a new producer epoch aborts the transaction, and all
+//! partitions continue at the committed progress. The requests are those of transaction version 1, which every broker has.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::convert::Infallible;
+use std::time::Duration;
+
+use flowstone_batch::{BatchBuilder, sequence_plus};
+use flowstone_client::{Cluster, Error, Network, check, partition_of};
+use flowstone_types::{Offset, ProducerId};
+use flowstone_wire::messages::add_partitions_to_txn_request::AddPartitionsToTxnTopic;
+use flowstone_wire::messages::produce_request::{PartitionProduceData, TopicProduceData};
+use flowstone_wire::messages::{
+    self, AddPartitionsToTxnRequest, EndTxnRequest, InitProducerIdRequest, ProduceRequest,
+    TransactionalId,
+};
+use flowstone_wire::{ErrorCode, string, topic_name, uuid_from_wire};
+
+use crate::flow::{Flow, RETRY_AFTER};
+use crate::progress::ProgressReader;
+use crate::records::Progress;
+use crate::state::{Name, Shared, State};
+use crate::tasks::race;
+use crate::topics::internal_topic;
+
+/// The last version of Produce whose partitions the producer adds to its transaction.
+pub(crate) const PRODUCE_VERSION_MAX: i16 = 11;
+/// After a kill without a successor, `read_committed` consumers of the target wait so long.
+const TIMEOUT_MS: i32 = 60_000;
+/// No lane writes during a commit. So a transaction stays open for some times as long as the last commit took.
+const OPEN_PER_COMMIT: u32 = 8;
+const OPEN_MIN: Duration = Duration::from_millis(500);
+const OPEN_MAX: Duration = Duration::from_secs(5);
+/// The pause while the coordinator completes the previous transaction.
+const CONCURRENT_PAUSE: Duration = Duration::from_millis(20);
+/// Progress records in one batch: at most 500 KB.
+const RECORDS_AT_ONCE: usize = 1000;
+
+/// One epoch of the producer.
+struct Session<'a, N: Network> {
+    flow: &'a Flow<N>,
+    target: &'a mut Cluster<N>,
+    reader: &'a mut ProgressReader,
+    coordinator: i32,
+    producer: (ProducerId, i16),
+    offsets_partitions: usize,
+    /// The next sequence number in each partition of the offsets topic that was written.
+    sequences: BTreeMap<i32, i32>,
+}
+
+impl<N: Network + Clone> Flow<N> {
+    /// That of MirrorMaker 2's first task, so that the same ACLs apply.
+    pub(crate) fn transactional_id(&self) -> TransactionalId {
+        TransactionalId(string(format!("{}-MirrorSourceConnector-0", self.config.group)))
+    }
+
+    pub(crate) async fn commit_transactions(&self) {
+        let (mut target, mut reader) = (self.clients().1, ProgressReader::default());
+        loop {
+            let Err(error) = self.run_session(&mut target, &mut reader).await;
+            self.warn(error);
+            self.change(|state| {
+                (state.transaction.producer, state.transaction.must_abort) = (None, true);
+                state.transaction.version += 1;
+            });
+            self.until(|state| state.writes == 0).await;
+            self.sleep(RETRY_AFTER).await;
+        }
+    }
+
+    async fn run_session(
+        &self,
+        target: &mut Cluster<N>,
+        reader: &mut ProgressReader,
+    ) -> Result<Infallible, Error> {
+        let (config, id) = (&self.config, self.transactional_id());
+        let offsets = internal_topic(
+            target,
+            &config.offsets_topic,
+            config.offsets_partitions,
+            config.replication.offsets,
+        )
+        .await?;
+        let coordinator = target.transaction_coordinator(&id).await?;
+        let request = InitProducerIdRequest::default()
+            .with_transactional_id(Some(id.clone()))
+            .with_transaction_timeout_ms(TIMEOUT_MS);
+        let producer = while_concurrent(target, async |target| {
+            let response = target.call(coordinator, |_| request.clone()).await?;
+            check(|| format!("transactional id {}", id.0), response.error_code, None)?;
+            Ok((ProducerId(response.producer_id.0), response.producer_epoch))
+        });
+        let producer = producer.await?;
+        let changes = reader.read_to_end(target, config).await?;
+        self.change(|state| {
+            for partition in state.partitions.values() {
+                let mut partition = partition.borrow_mut();
+                partition.pause(self.now(), Duration::ZERO);
+                partition.producing = None;
+            }
+            let transaction = &mut state.transaction;
+            transaction.update(changes);
+            (transaction.producer, transaction.must_abort) = (Some(producer), false);
+            transaction.wanted.clear();
+            reopen(state);
+        });
+        let offsets_partitions = offsets.partitions.len();
+        let mut session = Session {
+            flow: self,
+            target,
+            reader,
+            coordinator,
+            producer,
+            offsets_partitions,
+            sequences: BTreeMap::new(),
+        };
+        let mut open_for = OPEN_MIN;
+        loop {
+            session.add_for(open_for).await?;
+            let began = self.now();
+            session.commit().await?;
+            open_for = (self.now().since(began) * OPEN_PER_COMMIT).clamp(OPEN_MIN, OPEN_MAX);
+        }
+    }
+}
+
+/// Lets the lanes write in a new transaction.
+fn reopen(state: &mut State) {
+    let transaction = &mut state.transaction;
+    transaction.added.clear();
+    (transaction.has_work, transaction.is_ending) = (false, false);
+    transaction.version += 1;
+}
+
+impl<N: Network + Clone> Session<'_, N> {
+    /// Waits for work. Then adds the partitions that the lanes want, for the given time.
+    async fn add_for(&mut self, time: Duration) -> Result<(), Error> {
+        let flow = self.flow;
+        let is_asked =
+            |state: &State| state.transaction.must_abort || !state.transaction.wanted.is_empty();
+        flow.until(|state| is_asked(state) || state.transaction.has_work).await;
+        let end = flow.now().after(time);
+        loop {
+            self.check_not_aborted()?;
+            let wanted = flow.change(|state| std::mem::take(&mut state.transaction.wanted));
+            self.add(wanted).await?;
+            if flow.now() >= end || flow.is_stopping.get() {
+                return Ok(());
+            }
+            race(
+                flow.until(|state| is_asked(state) || flow.is_stopping.get()),
+                flow.sleep(end.since(flow.now())),
+            )
+            .await;
+        }
+    }
+
+    fn check_not_aborted(&self) -> Result<(), Error> {
+        if self.flow.state.borrow().transaction.must_abort {
+            return Err(Error::Invalid(
+                "the transaction is aborted, and its records are copied again".to_owned(),
+            ));
+        }
+        Ok(())
+    }
+
+    async fn add(&mut self, mut partitions: BTreeSet<Name>) -> Result<(), Error> {
+        partitions.retain(|name| !self.flow.state.borrow().transaction.added.contains(name));
+        if partitions.is_empty() {
+            return Ok(());
+        }
+        let mut topics: BTreeMap<&str, Vec<i32>> = BTreeMap::new();
+        for (topic, index) in &partitions {
+            topics.entry(topic).or_default().push(*index);
+        }
+        let topics = topics.into_iter().map(|(topic, indices)| {
+            AddPartitionsToTxnTopic::default().with_name(topic_name(topic)).with_partitions(indices)
+        });
+        let request = AddPartitionsToTxnRequest::default()
+            .with_v3_and_below_transactional_id(self.flow.transactional_id())
+            .with_v3_and_below_producer_id(messages::ProducerId(self.producer.0.0))
+            .with_v3_and_below_producer_epoch(self.producer.1)
+            .with_v3_and_below_topics(topics.collect());
+        let (flow, coordinator) = (self.flow, self.coordinator);
+        let added = while_concurrent(self.target, async |target| {
+            let connection = target.node(coordinator).await?;
+            let version = connection.version_in::<AddPartitionsToTxnRequest>(0..=3)?;
+            let response = target.call_in(coordinator, version, &request).await?;
+            let mut result = Ok(());
+            for topic in &response.results_by_topic_v3_and_below {
+                for it in &topic.results_by_partition {
+                    let what = || format!("transaction in {}", topic.name.0);
+                    match check(what, it.partition_error_code, None) {
+                        Err(error) if error.is(ErrorCode::TopicAuthorizationFailed) => {
+                            flow.stop_topic(&topic.name, &error);
+                            result = Err(error);
+                        }
+                        Err(error) if !error.is(ErrorCode::OperationNotAttempted) => {
+                            result = Err(error);
+                        }
+                        _ => {}
+                    }
+                }
+            }
+            result
+        });
+        added.await.inspect_err(|_| flow.change(|state| state.is_stale = true))?;
+        flow.change(|state| {
+            state.transaction.added.extend(partitions);
+            state.transaction.has_work = true;
+            state.transaction.version += 1;
+        });
+        Ok(())
+    }
+
+    async fn commit(&mut self) -> Result<(), Error> {
+        let flow = self.flow;
+        flow.change(|state| state.transaction.is_ending = true);
+        flow.until(|state| state.writes == 0).await;
+        self.check_not_aborted()?;
+        let progress: Vec<(Shared, Progress)> =
+            flow.state.borrow().partitions.values().filter_map(progress_of).collect();
+        self.write_progress(&progress).await?;
+        if !flow.state.borrow().transaction.added.is_empty() {
+            let request = EndTxnRequest::default()
+                .with_transactional_id(flow.transactional_id())
+                .with_producer_id(messages::ProducerId(self.producer.0.0))
+                .with_producer_epoch(self.producer.1)
+                .with_committed(true);
+            let version =
+                self.target.node(self.coordinator).await?.version_in::<EndTxnRequest>(0..=4)?;
+            let response = self.target.call_in(self.coordinator, version, &request).await?;
+            check(|| "commit of the transaction".to_owned(), response.error_code, None)?;
+        }
+        flow.change(|state| {
+            for (partition, progress) in progress {
+                let partition = &mut *partition.borrow_mut();
+                let producing =
+                    partition.producing.as_mut().expect("only a new session removes it");
+                partition.copied = Some(producing.acked);
+                partition.translation.append(&mut producing.runs);
+                state.transaction.progress.insert(partition.name(), progress);
+            }
+            reopen(state);
+        });
+        Ok(())
+    }
+
+    async fn write_progress(&mut self, all: &[(Shared, Progress)]) -> Result<(), Error> {
+        let (config, now) = (&self.flow.config, self.flow.host.wall_clock());
+        let topic = &config.offsets_topic;
+        let mut first_offsets = BTreeMap::new();
+        for some in all.chunks(RECORDS_AT_ONCE) {
+            let mut batches: BTreeMap<i32, BatchBuilder> = BTreeMap::new();
+            for (partition, progress) in some {
+                let (name, index) = partition.borrow().name();
+                let key = Progress::key(&config.source.alias, &name, index);
+                let batch = batches.entry(partition_of(&key, self.offsets_partitions));
+                batch.or_insert_with(|| BatchBuilder::new(Offset::ZERO)).push(
+                    now,
+                    Some(&key),
+                    Some(&progress.value()),
+                    &[],
+                );
+            }
+            let indices: Vec<i32> = batches.keys().copied().collect();
+            self.add(indices.iter().map(|index| (topic.clone(), *index)).collect()).await?;
+            let unwritten: BTreeSet<i32> =
+                indices.iter().copied().filter(|it| !self.sequences.contains_key(it)).collect();
+            for (leader, indices) in self.target.topic(topic).await?.by_leader(&indices)? {
+                let data = indices.into_iter().map(|index| {
+                    let batch = batches.remove(&index).expect("each partition has one leader");
+                    let sequence = self.sequences.entry(index).or_default();
+                    let first =
+                        std::mem::replace(sequence, sequence_plus(*sequence, batch.count()));
+                    let batch =
+                        batch.producer(self.producer.0, self.producer.1, first).transactional();
+                    PartitionProduceData::default()
+                        .with_index(index)
+                        .with_records(Some(batch.build()))
+                });
+                let data = TopicProduceData::default()
+                    .with_name(topic_name(topic))
+                    .with_partition_data(data.collect());
+                let request = self.flow.produce_request(vec![data]);
+                let version = self
+                    .target
+                    .node(leader)
+                    .await?
+                    .version_in::<ProduceRequest>(3..=PRODUCE_VERSION_MAX)?;
+                let response = self.target.call_in(leader, version, &request).await?;
+                for answer in response.responses.iter().flat_map(|it| &it.partition_responses) {
+                    check(
+                        || format!("produce to {topic}"),
+                        answer.error_code,
+                        answer.error_message.as_deref(),
+                    )?;
+                    first_offsets.extend(
+                        unwritten.get(&answer.index).map(|index| (*index, answer.base_offset)),
+                    );
+                }
+            }
+        }
+        // A former leader may have answered at the session's start, without the last progress of the previous session.
+        let missed = self.reader.read_to(self.target, config, &first_offsets).await?;
+        self.flow.change(|state| {
+            state.transaction.must_abort |=
+                missed.keys().any(|name| state.partitions.contains_key(name));
+            state.transaction.update(missed);
+        });
+        self.check_not_aborted()
+    }
+}
+
+impl<N: Network + Clone> Flow<N> {
+    /// Stops the partitions of a topic of the target, so that the next transaction does not need them.
+    fn stop_topic(&self, target: &str, error: &Error) {
+        for partition in self.state.borrow().partitions.values() {
+            let mut partition = partition.borrow_mut();
+            if partition.route.target == target {
+                self.stop_partition(&mut partition, error.to_string());
+            }
+        }
+    }
+}
+
+/// The progress of a partition that has some in this transaction.
+fn progress_of(shared: &Shared) -> Option<(Shared, Progress)> {
+    let partition = shared.borrow();
+    let producing = partition.producing.as_ref().filter(|it| Some(it.acked) != partition.copied)?;
+    let id = |id| uuid_from_wire(id).to_string();
+    let progress = Progress {
+        next: producing.acked.offset,
+        epoch: producing.acked.epoch,
+        target_end: producing.target_end,
+        topic_ids: Some((id(partition.route.source_id), id(partition.route.target_id))),
+    };
+    Some((shared.clone(), progress))
+}
+
+/// Repeats a request that the coordinator has refused without any effect.
+async fn while_concurrent<N: Network, T>(
+    target: &mut Cluster<N>,
+    mut attempt: impl AsyncFnMut(&mut Cluster<N>) -> Result<T, Error>,
+) -> Result<T, Error> {
+    let deadline = target.network().now().after(target.timeout);
+    loop {
+        match attempt(target).await {
+            Err(error)
+                if (error.is(ErrorCode::ConcurrentTransactions)
+                    || error.is(ErrorCode::CoordinatorLoadInProgress))
+                    && target.network().now() < deadline =>
+            {
+                target.network().sleep(CONCURRENT_PAUSE).await;
+            }
+            done => return done,
+        }
+    }
+}

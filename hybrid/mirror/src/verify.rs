@@ -1,0 +1,114 @@
+//! Compares a mirror topic's partition with its source, record by record.
+
+use std::collections::{BTreeMap, VecDeque};
+use std::time::Duration;
+
+use flowstone_batch::Record;
+use flowstone_client::{Cluster, Error, Fetcher, IsolationLevel, Network};
+
+use crate::lane::resume::{EARLIEST, LATEST};
+use crate::survey::Surveyed;
+
+/// The result for one partition.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct Verified {
+    /// The records that both clusters have and that are equal.
+    pub records: u64,
+    /// The first difference.
+    pub difference: Option<String>,
+}
+
+/// Compares what `read_committed` consumers get at the offsets that both partitions have. Of a protected topic, only
+/// offsets and timestamps are compared. `progress` is told the offsets that are done, and their total.
+pub async fn verify<N: Network>(
+    source: &mut Cluster<N>,
+    target: &mut Cluster<N>,
+    (topic, index): (&Surveyed, i32),
+    mut progress: impl FnMut(u64, u64),
+) -> Result<Verified, Error> {
+    let (ours, theirs) =
+        (range(source, &topic.source.name, index).await?, range(target, &topic.name, index).await?);
+    let (start, end) = (ours.0.max(theirs.0), ours.1.min(theirs.1));
+    let mut sides = [&topic.source.name, &topic.name].map(|name| Side {
+        fetcher: Fetcher::new(
+            name.clone(),
+            BTreeMap::from([(index, start)]),
+            IsolationLevel::ReadCommitted,
+        ),
+        records: VecDeque::new(),
+        end,
+    });
+    // Each cluster compacts at its own time, and a field rule may drop records.
+    let (is_compacted, is_protected) = (topic.has_policy("compact"), topic.rule.is_some());
+    let mut records = 0;
+    let difference = loop {
+        let [original, copy] = &mut sides;
+        let offsets = (original.next(source).await?, copy.next(target).await?);
+        let offset = offsets.0.min(offsets.1);
+        if offset >= end {
+            break None;
+        }
+        progress((offset - start) as u64, (end - start) as u64);
+        let [original, copy] =
+            sides.each_mut().map(|side| side.records.pop_front_if(|it| it.offset.0 == offset));
+        match (original, copy) {
+            (Some(a), Some(b)) if a == b || (is_protected && a.timestamp == b.timestamp) => {
+                records += 1;
+            }
+            (Some(_), Some(_)) => break Some(format!("the records at offset {offset} differ")),
+            (Some(_), None) if !is_compacted && !is_protected => {
+                break Some(format!("the target lacks offset {offset}"));
+            }
+            (None, Some(_)) if !is_compacted => {
+                break Some(format!("the source lacks offset {offset}"));
+            }
+            _ => {}
+        }
+    };
+    Ok(Verified { records, difference })
+}
+
+async fn range(
+    cluster: &mut Cluster<impl Network>,
+    topic: &str,
+    index: i32,
+) -> Result<(i64, i64), Error> {
+    let start = cluster.offsets(topic, &[index], EARLIEST).await?;
+    let end =
+        cluster.visible_offsets(topic, &[index], LATEST, IsolationLevel::ReadCommitted).await?;
+    let range = start.get(&index).zip(end.get(&index)).map(|(start, end)| (*start, *end));
+    range.ok_or_else(|| {
+        Error::Invalid(format!("the offsets of {topic}-{index} are missing in the response"))
+    })
+}
+
+struct Side {
+    fetcher: Fetcher,
+    records: VecDeque<Record>,
+    end: i64,
+}
+
+impl Side {
+    /// The offset of the next record, or `end`.
+    async fn next(&mut self, cluster: &mut Cluster<impl Network>) -> Result<i64, Error> {
+        while self.records.is_empty()
+            && self.fetcher.positions.values().any(|next| *next < self.end)
+        {
+            let mut reset = None;
+            let wait = Duration::from_millis(500);
+            let poll = async |cluster: &mut _| {
+                self.fetcher.poll(cluster, wait, |it| reset = Some(it)).await
+            };
+            let fetched = cluster.retry(cluster.timeout, poll).await?;
+            if let Some(reset) = reset {
+                let (topic, offset) = (&self.fetcher.topic, reset.from);
+                return Err(Error::Invalid(format!(
+                    "offset {offset} of {topic} {} during the comparison. Try again",
+                    reset.why
+                )));
+            }
+            self.records.extend(fetched.into_iter().flat_map(|it| it.records));
+        }
+        Ok(self.records.front().map_or(self.end, |record| record.offset.0))
+    }
+}

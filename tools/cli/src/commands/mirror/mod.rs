@@ -1,0 +1,149 @@
+//! `flowstone mirror`: the commands around `flowstone_mirror`, and the file that they all read.
+
+mod failover;
+mod report;
+mod run;
+
+use std::cell::RefCell;
+use std::io::Write;
+use std::path::PathBuf;
+use std::rc::Rc;
+
+use bytes::Bytes;
+use clap::{Args, Subcommand};
+use flowstone_audit::utc;
+use flowstone_config::hide;
+use flowstone_mirror::{ClusterConfig, Config, Host};
+use flowstone_protect::Rules;
+use flowstone_types::Timestamp;
+
+use super::keygen::Keygen;
+use crate::Common;
+use crate::client::{Events, Polled, Security, clock, read_properties};
+use crate::failure::Failure;
+use crate::protection::Protection;
+
+type Flow = flowstone_mirror::Flow<Polled>;
+
+/// `flowstone mirror`.
+#[derive(Subcommand, Debug)]
+pub enum Mirror {
+    /// Show which topics would be copied, and how; changes nothing
+    Plan(report::Plan),
+    /// Copy topics, configs, ACLs and group offsets until SIGTERM
+    Run(run::Run),
+    /// Show how far each partition is copied
+    Status(report::Status),
+    /// Compare mirror topics with their source, record by record
+    Verify(report::Verify),
+    /// Make mirror topics writable
+    Promote(failover::Promote),
+    /// Make the originals of promoted topics their mirror topics, for a failback
+    Return(failover::Return),
+    /// Create or rotate the keys of field rules and backups
+    Keygen(Keygen),
+}
+
+impl Mirror {
+    /// Runs it.
+    pub fn run(&self, common: &Common) -> anyhow::Result<()> {
+        match self {
+            Self::Plan(plan) => plan.run(common),
+            Self::Run(run) => run.run(),
+            Self::Status(status) => status.run(common),
+            Self::Verify(verify) => verify.run(common),
+            Self::Promote(promote) => promote.run(common),
+            Self::Return(back) => back.run(common),
+            Self::Keygen(keygen) => keygen.run(common),
+        }
+    }
+}
+
+/// The file, and which of its flows a command is for.
+#[derive(Args, Debug)]
+struct File {
+    /// MirrorMaker 2's properties file
+    #[arg(short, long, value_name = "FILE")]
+    config: PathBuf,
+    /// Only the flows into this cluster
+    #[arg(long, value_name = "ALIAS")]
+    to: Option<String>,
+}
+
+/// What a file describes.
+struct Loaded {
+    events: Rc<Events>,
+    flows: Vec<Flow>,
+    without_effect: Vec<String>,
+}
+
+impl File {
+    fn load(&self) -> anyhow::Result<Loaded> {
+        let (properties, secrets) = read_properties(&self.config)?;
+        let wrong = |why: String| {
+            let lines = why.lines().map(|line| format!("{}: {line}", self.config.display()));
+            Failure::Usage(hide(lines.collect::<Vec<_>>().join("\n"), secrets.iter()))
+        };
+        let Config { flows, without_effect } =
+            Config::parse(properties.into_iter().map(|it| (it.key, it.value))).map_err(wrong)?;
+        let mut loaded = Loaded { events: Events::new()?, flows: Vec::new(), without_effect };
+        for config in flows
+            .into_iter()
+            .filter(|flow| self.to.as_ref().is_none_or(|to| *to == flow.target.alias))
+        {
+            let network = |cluster: &ClusterConfig| {
+                let security = Security::of(&cluster.security, &self.config);
+                let security =
+                    security.map_err(|why| wrong(format!("cluster {}: {why}", cluster.alias)))?;
+                Ok::<_, Failure>(Polled { events: Rc::clone(&loaded.events), security })
+            };
+            let (source, target) = (network(&config.source)?, network(&config.target)?);
+            let rules = Rules::parse(config.protect.iter().map(|(key, value)| (&**key, &**value)));
+            let rules = rules.map_err(|why| wrong(format!("{}.{why}", config.name())))?;
+            let host = Process {
+                rules: rules.clone(),
+                protection: RefCell::new(Protection::load(rules)?),
+            };
+            loaded.flows.push(Flow::new(config, source, target, Rc::new(host)));
+        }
+        if let (Some(to), []) = (&self.to, &*loaded.flows) {
+            return Err(wrong(format!("no flow into {to} is enabled")).into());
+        }
+        Ok(loaded)
+    }
+}
+
+/// This process, as one flow sees it.
+struct Process {
+    rules: Rules,
+    protection: RefCell<Protection>,
+}
+
+impl Host for Process {
+    fn wall_clock(&self) -> Timestamp {
+        clock()
+    }
+
+    fn log(&self, line: &str) {
+        log(line);
+    }
+
+    fn rule_for(&self, topic: &str, is_compacted: bool) -> Result<Option<String>, String> {
+        let Some(rule) = self.rules.for_topic(topic) else { return Ok(None) };
+        rule.check_topic(is_compacted).map(|()| Some(rule.name().to_owned()))
+    }
+
+    fn unused_rules(&self, topics: &[&str]) -> Vec<String> {
+        self.rules.unused(topics).into_iter().map(str::to_owned).collect()
+    }
+
+    fn protect(&self, topic: &str, batch: &Bytes) -> Result<Bytes, String> {
+        let protected = self.protection.borrow_mut().apply(topic, batch);
+        protected.map(|protected| protected.batch).map_err(|refusal| refusal.to_string())
+    }
+}
+
+/// Names of groups and the messages of brokers may have any character. A closed log does not end the mirror.
+fn log(line: &str) {
+    drop(writeln!(std::io::stderr(), "{} {}", utc(clock()), line.replace(char::is_control, " ")));
+}

@@ -1,0 +1,215 @@
+//! `flowstone mirror plan`, `status` and `verify`. They change nothing.
+
+use anyhow::{bail, ensure};
+use clap::Args;
+use flowstone_mirror::verify::verify;
+use flowstone_mirror::{Mode, Step};
+use indicatif::{ProgressBar, ProgressStyle};
+use serde_json::json;
+
+use super::File;
+use crate::Common;
+use crate::failure::Failure;
+use crate::output::Table;
+
+/// `flowstone mirror plan`.
+#[derive(Args, Debug)]
+#[command(after_help = "\
+The exit status is 1 if a selected topic cannot be copied, or if a field rule matches no selected topic.
+
+Examples:
+  flowstone mirror plan -c mm2.properties")]
+pub struct Plan {
+    #[command(flatten)]
+    file: File,
+}
+
+/// `flowstone mirror status`.
+#[derive(Args, Debug)]
+#[command(after_help = "Examples:\n  flowstone mirror status -c mm2.properties --json")]
+pub struct Status {
+    #[command(flatten)]
+    file: File,
+}
+
+/// `flowstone mirror verify`.
+#[derive(Args, Debug)]
+#[command(after_help = "\
+It needs mode = exact, and reads the topics in both clusters. The exit status is 1 if they differ.
+
+Examples:
+  flowstone mirror verify -c mm2.properties
+  flowstone mirror verify -c mm2.properties plant.orders")]
+pub struct Verify {
+    #[command(flatten)]
+    file: File,
+    /// Topics, as the target names them [default: all]
+    topics: Vec<String>,
+}
+
+impl Plan {
+    /// Prints a row for each selected topic.
+    pub fn run(&self, common: &Common) -> anyhow::Result<()> {
+        let loaded = self.file.load()?;
+        let mut table = Table::new(&[
+            "flow",
+            "topic",
+            "target_topic",
+            "partitions",
+            "state",
+            "field_rule",
+            "longest_cut_hours",
+        ]);
+        let mut problems = Vec::new();
+        for flow in &loaded.flows {
+            let ((mut source, mut target), name) = (flow.clients(), flow.config.name());
+            let topics = loaded.events.run(flow.survey(&mut source, &mut target))?;
+            problems.extend(flow.unused_rules(&topics).map(|why| format!("{name}: {why}")));
+            for topic in &topics {
+                problems.extend(
+                    problem(&topic.step)
+                        .map(|why| format!("{name}: topic {}: {why}", topic.source.name)),
+                );
+                table.push([
+                    json!(name),
+                    json!(topic.source.name),
+                    json!(topic.name),
+                    json!(topic.source.partitions.len()),
+                    json!(state(&topic.step)),
+                    json!(topic.rule),
+                    json!(topic.retention_ms().map(|ms| (ms / 360_000) as f64 / 10.0)),
+                ]);
+            }
+        }
+        table.print(common.json)?;
+        if !loaded.without_effect.is_empty() {
+            eprintln!("flowstone: these keys have no effect: {}", loaded.without_effect.join(", "));
+        }
+        ensure!(problems.is_empty(), "{}", problems.join("\n"));
+        Ok(())
+    }
+}
+
+impl Status {
+    /// Prints a row for each partition.
+    pub fn run(&self, common: &Common) -> anyhow::Result<()> {
+        let loaded = self.file.load()?;
+        let mut table =
+            Table::new(&["flow", "topic", "partition", "state", "source_end", "copied", "lag"]);
+        for flow in &loaded.flows {
+            let ((mut source, mut target), name) = (flow.clients(), flow.config.name());
+            let mut topics = loaded.events.run(flow.survey(&mut source, &mut target))?;
+            for topic in topics.extract_if(.., |topic| problem(&topic.step).is_some()) {
+                eprintln!(
+                    "flowstone: {name}: topic {}: {}",
+                    topic.source.name,
+                    problem(&topic.step).unwrap_or_default()
+                );
+            }
+            for (topic, partitions) in topics.iter().zip(loaded.events.run(flow.status(
+                &mut source,
+                &mut target,
+                &topics,
+            ))?) {
+                for it in partitions {
+                    let is_copied = matches!(topic.step, Step::Create | Step::Copy);
+                    let state = match it.copied {
+                        Some(copied) if is_copied && copied < it.start => "gap",
+                        Some(copied) if is_copied && copied > it.end => "ahead",
+                        _ => state(&topic.step),
+                    };
+                    let [copied, lag] =
+                        [it.copied, Some(it.lag())].map(|it| json!(it.filter(|_| is_copied)));
+                    table.push([
+                        json!(name),
+                        json!(topic.source.name),
+                        json!(it.index),
+                        json!(state),
+                        json!(it.end),
+                        copied,
+                        lag,
+                    ]);
+                }
+            }
+        }
+        Ok(table.print(common.json)?)
+    }
+}
+
+impl Verify {
+    /// Prints a row for each partition.
+    pub fn run(&self, common: &Common) -> anyhow::Result<()> {
+        let loaded = self.file.load()?;
+        let mut table =
+            Table::new(&["flow", "topic", "partition", "equal_records", "compared", "difference"]);
+        let (mut missing, mut differences) = (self.topics.clone(), 0);
+        let style = ProgressStyle::with_template("{bar:30} {percent}%  {msg}")
+            .expect("the template is right");
+        for flow in loaded.flows.iter().filter(|flow| flow.config.mode == Mode::Exact) {
+            let (mut source, mut target) = flow.clients();
+            for topic in loaded.events.run(flow.survey(&mut source, &mut target))? {
+                let is_wanted = self.topics.is_empty() || self.topics.contains(&topic.name);
+                let Some(copy) =
+                    topic.target.as_ref().filter(|_| is_wanted && topic.step == Step::Copy)
+                else {
+                    continue;
+                };
+                missing.retain(|name| *name != topic.name);
+                for index in copy.indices().into_iter().take(topic.source.partitions.len()) {
+                    let bar = ProgressBar::new(1)
+                        .with_style(style.clone())
+                        .with_message(format!("{}-{index}", topic.name));
+                    let progress = |done, total| {
+                        if done % 1024 == 0 {
+                            bar.set_length(total);
+                            bar.set_position(done);
+                        }
+                    };
+                    let found = loaded.events.run(verify(
+                        &mut source,
+                        &mut target,
+                        (&topic, index),
+                        progress,
+                    ))?;
+                    bar.finish_and_clear();
+                    differences += usize::from(found.difference.is_some());
+                    let compared = if topic.rule.is_some() { "offsets" } else { "records" };
+                    let flow = flow.config.name();
+                    table.push([
+                        json!(flow),
+                        json!(topic.name),
+                        json!(index),
+                        json!(found.records),
+                        json!(compared),
+                        json!(found.difference),
+                    ]);
+                }
+            }
+        }
+        if table.len() == 0 || !missing.is_empty() {
+            let names = missing.first().map(|name| format!(" named {name}")).unwrap_or_default();
+            bail!(Failure::Usage(format!("no flow with mode = exact has a mirror topic{names}")));
+        }
+        table.print(common.json)?;
+        ensure!(differences == 0, "{differences} partitions differ from their source");
+        Ok(())
+    }
+}
+
+const fn state(step: &Step) -> &'static str {
+    match step {
+        Step::Create => "new",
+        Step::Copy => "mirrored",
+        Step::Promoted => "promoted",
+        Step::Return => "can return",
+        Step::Refused(_) | Step::Unknown(_) => "refused",
+    }
+}
+
+fn problem(step: &Step) -> Option<String> {
+    match step {
+        Step::Refused(why) => Some(why.clone()),
+        Step::Unknown(error) => Some(error.to_string()),
+        Step::Create | Step::Copy | Step::Promoted | Step::Return => None,
+    }
+}
