@@ -141,9 +141,9 @@ class Tree:
             os.utime(path, (seconds, seconds), follow_symlinks=False)
 
 
-def unit(product: Product) -> str:
-    """`flowstone.service`."""
-    text = (HERE / "service/flowstone.service").read_text().replace("/doc/flowstone/", f"/doc/{product.name}/")
+def unit(product: Product, name: str = "flowstone.service") -> str:
+    """A service of the package."""
+    text = (HERE / "service" / name).read_text().replace("/doc/flowstone/", f"/doc/{product.name}/")
     return text.replace("\nExecStart=", f"\nEnvironment=OPENSSL_CONF={OPENSSL_CONF}\nExecStart=") if product.module else text
 
 
@@ -184,6 +184,7 @@ def add_shared_files(tree: Tree, product: Product, work: Path) -> None:
     tree.add("usr/lib/systemd/system/flowstone.slice", HERE / "service/flowstone.slice")
     tree.add("usr/lib/systemd/system/flowstone.service", unit(product))
     tree.add("usr/lib/systemd/system/flowstone@.service", instance_unit(unit(product)))
+    tree.add("usr/lib/systemd/system/flowstone-mirror.service", unit(product, "flowstone-mirror.service"))
     tree.add("usr/lib/sysusers.d/flowstone.conf", HERE / "service/flowstone.sysusers")
     tree.add("etc/flowstone/server.properties", HERE / "service/server.properties", SECRET)
 
@@ -198,7 +199,7 @@ def add_shared_files(tree: Tree, product: Product, work: Path) -> None:
         tree.add(f"usr/share/{path}", output(binaries / "flowstone", "completions", shell))
 
     monitoring = "usr/share/flowstone/monitoring"
-    for rules in ("alerts.yml", "kafka-names.yml", "confluent-names.yml"):
+    for rules in ("alerts.yml", "mirror-alerts.yml", "kafka-names.yml", "confluent-names.yml"):
         tree.add(f"{monitoring}/{rules}", HERE / "monitoring" / rules)
     output(sys.executable, HERE / "monitoring/boards.py", tree.root / monitoring)
     for board in (tree.root / monitoring).iterdir():

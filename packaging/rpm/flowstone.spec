@@ -42,8 +42,9 @@ if [ "$1" -eq 0 ]; then
 		for node in $(nodes active,activating,reloading); do
 			systemctl stop "$node" || :
 		done
+		systemctl stop flowstone-mirror.service || :
 	fi
-	systemctl --no-reload disable flowstone.service >/dev/null 2>&1 || :
+	systemctl --no-reload disable flowstone.service flowstone-mirror.service >/dev/null 2>&1 || :
 	@REMOVE_MODULE@
 	say_where_data_is
 fi

@@ -1,0 +1,38 @@
+"""Each alert of the mirror fires while its reason lasts, and clears afterwards."""
+
+import json
+import re
+from pathlib import Path
+
+from test_alerts import AFTER, BEFORE, DURING, HERE, gauge, needs_promtool, promtool, series
+
+RULES = HERE / "mirror-alerts.yml"
+LABELS = 'source="a", target="b", topic="t"'
+# The metrics of each alert, with a good and a bad value.
+REASONS = {
+    "FlowstoneMirrorDown": {"up": (1, 0)},
+    "FlowstoneMirrorInactive": {"flowstone_mirror_active": (1, 0)},
+    "FlowstoneMirrorLag": {"flowstone_mirror_lag_seconds": (1, 600)},
+    "FlowstoneMirrorRetentionNear": {"flowstone_mirror_lag_seconds": (0, 200), "flowstone_mirror_retention_left_seconds": (300, 100)},
+    "FlowstoneMirrorPartitionStopped": {"flowstone_mirror_stopped": (0, 1)},
+    "FlowstoneMirrorTopicRefused": {"flowstone_mirror_refused_topics": (0, 1)},
+    "FlowstoneMirrorGroupOffsetsOld": {"flowstone_mirror_group_offsets_age_seconds": (60, 1000)},
+}
+
+
+def case(alert: str) -> dict[str, object]:
+    def firing(minute: int, alerts: list[str]) -> dict[str, object]:
+        samples = [{"labels": f'{{alertname="{name}"}}', "value": 1} for name in alerts]
+        return {"expr": 'count by (alertname) (ALERTS{alertstate="firing"})', "eval_time": f"{minute}m", "exp_samples": samples}
+
+    inputs = [series("flowstone-mirror", "host", metric, gauge(*values).ill, LABELS) for metric, values in REASONS[alert].items()]
+    checks = [firing(BEFORE - 1, []), firing(BEFORE + DURING - 1, [alert]), firing(BEFORE + DURING + AFTER - 1, [])]
+    return {"interval": "1m", "input_series": inputs, "promql_expr_test": checks}
+
+
+@needs_promtool
+def test_alerts_fire_and_clear(tmp_path: Path) -> None:
+    assert re.findall(r"- alert: (\w+)", RULES.read_text()) == list(REASONS)
+    file = tmp_path / "tests.yml"
+    file.write_text(json.dumps({"rule_files": [str(RULES)], "evaluation_interval": "1m", "tests": [case(alert) for alert in REASONS]}))
+    promtool("test", "rules", file)
