@@ -10,7 +10,7 @@ PYTEST := $(BUILD)/clients/venv/bin/pytest -c tools/clients/pytest.ini
 COMPARE := FLOWSTONED=$(or $(FLOWSTONED),$(BUILD)/dist/flowstoned) $(BUILD)/clients/venv/bin/python benches/compare
 DIST_TIME := with link-time optimisation. The first build takes about 15 minutes on two cores.
 
-.PHONY: dist help build packages packages-fips packages-test demo cluster test test-all fuzz mutants clients kill faults soak idle bench bench-quick micro flame audit cargo
+.PHONY: dist help build packages packages-fips packages-test demo cluster hybrid test test-all fuzz mutants clients kill faults soak idle bench bench-quick micro flame audit cargo
 .DEFAULT_GOAL := help
 
 help: ## Says what there is to make.
@@ -45,6 +45,10 @@ demo: build ## The main job on real input: the machine's packages, kcat, a consu
 cluster: build ## 3 controllers and 3 brokers lose one node after the other under load: what happens, how long it takes. A minute and a half.
 	@$(SETUP) jars python
 	@$(BUILD)/clients/venv/bin/python tools/cluster/cluster.py
+
+hybrid: build ## Two secured clusters and a mirror with field rules: a cut link, a failover and a return. Half a minute.
+	@$(SETUP) python
+	@$(BUILD)/clients/venv/bin/python tools/hybrid/hybrid.py
 
 test: cargo ## What every change must pass: format, lints, Rust tests, simulators, real clients without a JVM. Stops at the first failure.
 	@$(SETUP) base
