@@ -30,10 +30,6 @@ const EXIT_USAGE: u8 = 2;
 /// Exit status after a start or stop that failed for another reason.
 const EXIT_FAILED: u8 = 1;
 
-/// Lock file in each log directory, held while the process lives, as in Kafka. Two brokers on one directory
-/// would destroy its data.
-const LOCK_FILE: &str = ".lock";
-
 /// A Kafka-compatible event broker.
 #[derive(Parser)]
 #[command(name = "flowstoned", version, max_term_width = 100, after_help = EXAMPLES)]
@@ -295,7 +291,11 @@ fn lock_data(config: &Config, dev: bool) -> anyhow::Result<(Vec<std::fs::File>, 
         let opened = if dev { std::fs::create_dir_all(dir) } else { Ok(()) };
         let opened = opened.and_then(|()| {
             let mut options = std::fs::File::options();
-            options.create(true).truncate(false).write(true).open(dir.join(LOCK_FILE))
+            options
+                .create(true)
+                .truncate(false)
+                .write(true)
+                .open(dir.join(flowstone_log::names::LOCK))
         });
         let shown = dir.display();
         let file = match opened {
@@ -319,7 +319,8 @@ fn lock_data(config: &Config, dev: bool) -> anyhow::Result<(Vec<std::fs::File>, 
             }
             Err(why) => {
                 let (action, source) = (Action::Open, Arc::new(why));
-                let why = StorageError::Io { action, path: dir.join(LOCK_FILE), source };
+                let why =
+                    StorageError::Io { action, path: dir.join(flowstone_log::names::LOCK), source };
                 unlocked.insert(dir.to_owned(), why);
                 continue;
             }

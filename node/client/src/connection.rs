@@ -14,7 +14,7 @@ use crate::{Error, Socket, check};
 pub struct Connection<S> {
     socket: S,
     address: String,
-    client_id: String,
+    pub(crate) client_id: String,
     correlation_id: Cell<i32>,
     versions: ApiVersionsResponse,
 }

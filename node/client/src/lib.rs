@@ -7,6 +7,7 @@
 mod admin;
 mod cluster;
 mod connection;
+mod declared;
 mod error;
 mod fetch;
 pub mod http;

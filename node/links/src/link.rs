@@ -3,11 +3,10 @@
 use crate::connection::Open;
 use crate::lookup::Lookup;
 use crate::{Address, CallError, Security};
-use bytes::{Buf, Bytes};
 use flowstone_client::Error;
 use flowstone_runtime::local::Notify;
 use flowstone_runtime::{connect, deadline, now, spawn};
-use flowstone_schema::{DecodeError, EncodeError, Message, Reader, Request, read_tags};
+use flowstone_schema::Request;
 use flowstone_types::Instant;
 use flowstone_wire::client;
 use std::cell::{Cell, RefCell};
@@ -20,8 +19,6 @@ mod login;
 
 /// The client software name in ApiVersions.
 const SOFTWARE: &str = "flowstone";
-/// The fixed part of a request header with its length prefix.
-const HEADER_BYTES: usize = 14;
 
 type Connection = flowstone_client::Connection<Open>;
 
@@ -77,18 +74,7 @@ impl Link {
         request: &R,
         timeout: Duration,
     ) -> Result<R::Response, CallError> {
-        let call = async |open: &Connection| {
-            let address = || open.address().to_owned();
-            let version = open.highest(R::KEY, R::VERSION_MIN..=R::VERSION_MAX);
-            let version =
-                version.ok_or_else(|| Error::Unsupported { address: address(), api: R::NAME })?;
-            let frame = open.exchange(|correlation| {
-                encode(request, version, correlation, &self.0.client_id)
-                    .map_err(|why| Error::Invalid(why.to_string()))
-            });
-            decode::<R>(frame.await?, version)
-                .map_err(|why| Error::Malformed { address: address(), cause: why.to_string() })
-        };
+        let call = async |open: &Connection| open.call_declared(request).await;
         self.in_time(timeout, call).await
     }
 
@@ -247,42 +233,6 @@ impl Inner {
         }
         self.changed.notify_all();
     }
-}
-
-/// A request as a frame with its length prefix.
-fn encode<R: Request>(
-    request: &R,
-    version: i16,
-    correlation: i32,
-    client_id: &str,
-) -> Result<Bytes, EncodeError> {
-    let mut frame = Vec::with_capacity(HEADER_BYTES + client_id.len() + 256);
-    frame.extend([0; 4]); // The length comes last.
-    frame.extend(R::KEY.to_be_bytes());
-    frame.extend(version.to_be_bytes());
-    frame.extend(correlation.to_be_bytes());
-    frame.extend((client_id.len() as i16).to_be_bytes());
-    frame.extend(client_id.as_bytes());
-    if version >= R::FLEXIBLE_SINCE {
-        frame.push(0); // No tagged fields.
-    }
-    request.encode(version, &mut frame)?;
-    let length = i32::try_from(frame.len() - 4);
-    let length = length.map_err(|_| EncodeError::TooLong { len: frame.len() })?;
-    frame[..4].copy_from_slice(&length.to_be_bytes());
-    Ok(frame.into())
-}
-
-/// Reads the response to a request of this version. The connection has checked its correlation id.
-fn decode<R: Request>(mut frame: Bytes, version: i16) -> Result<R::Response, DecodeError> {
-    let mut header = Reader::new(&frame);
-    header.array::<4>()?;
-    if version >= R::FLEXIBLE_SINCE {
-        read_tags(&mut header, |_, _| Ok(false))?;
-    }
-    let body = frame.len() - header.remaining();
-    frame.advance(body);
-    R::Response::decode_sharing(version, &frame)
 }
 
 #[cfg(test)]

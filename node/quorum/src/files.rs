@@ -25,8 +25,6 @@ use tracing::{info, warn};
 
 /// The only partition of the metadata log.
 const PARTITION: PartitionId = PartitionId { topic: Uuid::METADATA_TOPIC, index: 0 };
-/// The file with the vote and the leader of the latest epoch.
-pub const QUORUM_STATE: &str = "quorum-state";
 /// A snapshot from the leader has this suffix until it is whole.
 const PART: &str = ".part";
 /// The pause before a write is tried again for which there was no space.
@@ -75,7 +73,7 @@ impl Files {
         kraft_version: i16,
         voters: &[NodeId],
     ) -> anyhow::Result<()> {
-        let path = self.dir.join(QUORUM_STATE);
+        let path = self.dir.join(QuorumState::FILE);
         let text = state.to_text(kraft_version, voters);
         self.patiently(&path, async || fs::write_atomic(&path, text.clone().into_bytes()).await)
             .await

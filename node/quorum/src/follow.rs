@@ -23,6 +23,8 @@ pub struct Published {
     pub delta: Arc<Delta>,
     /// The image holds the metadata log below this offset.
     pub offset: Offset,
+    /// Whether the image is from a snapshot of the leader. The records that led to it are unknown.
+    pub is_snapshot: bool,
 }
 
 /// Takes over new images, one after the other. Returns once the node follows the image.
@@ -61,7 +63,7 @@ impl MetadataQuorum {
             (applied.image.clone(), applied.end)
         };
         let mut delta = Delta::between(&Image::default(), &image);
-        self.publish(&follower, image, delta, end).await;
+        self.publish(&follower, image, delta, end, false).await;
         loop {
             let changed = self.0.committed_changed.notified();
             if self.is_stopping() {
@@ -74,7 +76,7 @@ impl MetadataQuorum {
                     Applied::new(image.clone(), end),
                 );
                 delta = Delta::between(&before.image, &image);
-                self.publish(&follower, image, delta, end).await;
+                self.publish(&follower, image, delta, end, true).await;
                 continue;
             }
             let (from, to) = (self.0.applied.borrow().end, self.applies_to());
@@ -87,7 +89,7 @@ impl MetadataQuorum {
                 Ok(Some((image, delta, end))) => {
                     // Before the shards follow: requests may be decided meanwhile.
                     self.activate_if_ready();
-                    self.publish(&follower, image, delta, end).await;
+                    self.publish(&follower, image, delta, end, false).await;
                 }
                 Ok(None) => {}
                 // A snapshot has replaced the log meanwhile.
@@ -151,9 +153,16 @@ impl MetadataQuorum {
         }
     }
 
-    async fn publish(&self, follower: &Follower, image: Image, delta: Delta, offset: Offset) {
+    async fn publish(
+        &self,
+        follower: &Follower,
+        image: Image,
+        delta: Delta,
+        offset: Offset,
+        is_snapshot: bool,
+    ) {
         let (image, delta) = (Arc::new(image), Arc::new(delta));
-        follower(Published { image, delta, offset }).await;
+        follower(Published { image, delta, offset, is_snapshot }).await;
         self.0.followed.set(offset);
         self.0.followed_changed.notify_all();
     }

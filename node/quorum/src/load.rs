@@ -3,7 +3,7 @@
 //! What the log holds behind the snapshot is not applied here: a voter of several does not know yet how much of it is
 //! committed.
 
-use crate::files::{Files, QUORUM_STATE};
+use crate::files::Files;
 use anyhow::{Context, ensure};
 use bytes::Bytes;
 use flowstone_metadata::{Image, Loader};
@@ -82,7 +82,11 @@ pub async fn load(
     stored.log_bytes = log.size();
     if let Err(error) = state {
         // No other node votes, so none can have been promised this vote.
-        ensure!(stored.quorum.last().is_only(me), "{}: {error}", dir.join(QUORUM_STATE).display());
+        ensure!(
+            stored.quorum.last().is_only(me),
+            "{}: {error}",
+            dir.join(QuorumState::FILE).display()
+        );
         warn!(dir = %dir.display(), "quorum-state is empty: this node is the only voter, and continues without the file");
     }
     // A controller that has taken part before knows the voters: by its log, or by its configuration.
@@ -111,7 +115,7 @@ async fn complete_installation(log: &Log, newest: SnapshotId) -> anyhow::Result<
 async fn read_quorum_state(
     dir: &Path,
 ) -> anyhow::Result<Result<Option<QuorumState>, QuorumStateError>> {
-    let path = dir.join(QUORUM_STATE);
+    let path = dir.join(QuorumState::FILE);
     if !fs::exists(&path).await? {
         return Ok(Ok(None));
     }

@@ -120,7 +120,9 @@ pub(crate) async fn load(found: &Found<'_>) -> Result<Loaded, StorageError> {
         began: now(),
         told: now(),
     };
-    if files.iter().any(|file| file.name == names::EPOCHS) {
+    // Apache Kafka creates an empty file for a log that has no epoch yet.
+    let has_records = plan.segments.iter().any(|segment| segment.file_bytes > 0);
+    if files.iter().any(|file| file.name == names::EPOCHS && (file.bytes > 0 || has_records)) {
         match loader.read_epochs().await? {
             Ok(epochs) => loader.epochs = epochs,
             Err(error) => {

@@ -27,6 +27,10 @@ use flowstone_metadata::records::{
 use flowstone_metadata::{ConfigResource, Image, MetadataRecord};
 use flowstone_types::{Instant, NodeId, Offset, PartitionId, Uuid};
 
+/// The incarnation id that a repair of the metadata gives to a broker whose disks it has inspected. That broker was stopped,
+/// and its replicas are eligible by what their logs have, so it does not matter how its last process has ended.
+pub const INSPECTED_INCARNATION: Uuid = Uuid(1);
+
 /// A broker's heartbeat.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Heartbeat {
@@ -113,6 +117,9 @@ impl Active {
         let (id, incarnation) = (registration.id, registration.incarnation);
         let known = self.image.brokers.get(&id);
         let another = known.filter(|known| known.incarnation_id != incarnation);
+        let inspected = another.filter(|known| known.incarnation_id == INSPECTED_INCARNATION);
+        let inspected = inspected.map(|known| LastRun::Clean(known.broker_epoch));
+        let last_run = inspected.as_ref().unwrap_or(last_run);
         let alive = self.sessions.is_alive(id, &self.settings, self.now);
         // Who read the epoch of the one before from its clean-shutdown file proves that it has ended.
         let in_order = another.is_some_and(|known| *last_run == LastRun::Clean(known.broker_epoch));

@@ -23,6 +23,9 @@ pub struct QuorumState {
 }
 
 impl QuorumState {
+    /// The name of the file, in the directory of the metadata log.
+    pub const FILE: &str = "quorum-state";
+
     /// Parses the file, which has a state. Only a missing file means that this node has never voted.
     pub fn parse(text: &str) -> Result<Self, QuorumStateError> {
         if text.trim().is_empty() {

@@ -117,7 +117,8 @@ impl Epochs {
         self.dirty = true;
     }
 
-    fn encode(&self) -> String {
+    /// The file's text.
+    pub fn encode(&self) -> String {
         let mut text = String::new();
         let _ = write!(text, "0\n{}\n", self.entries.len());
         for (epoch, start) in &self.entries {

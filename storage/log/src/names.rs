@@ -79,6 +79,10 @@ pub const DISTRUSTED: &str = "flowstone-distrusted";
 /// An operator creates it to accept a loss: in a partition's directory, to truncate a damaged log; in a log directory, to
 /// start with a damaged journal. Kafka has no such file.
 pub const CUT_ALLOWED: &str = "flowstone-cut-allowed";
+/// Shows after a crash which replicas of the broker were flushed. Kafka has no such file.
+pub const FLUSHED: &str = "flowstone-flushed";
+/// Locked in each log directory while a node runs, as in Kafka. Two processes on one directory would destroy its data.
+pub const LOCK: &str = ".lock";
 /// Holds disk space in a log directory for a truncation on a full disk. Kafka has no such file.
 pub const RESERVE: &str = "flowstone-reserve";
 /// Begins the name of a journal's file (our own: see [`crate::journal`]); a number follows.

@@ -130,6 +130,9 @@ enum Command {
     /// Add and remove voters of the metadata quorum
     #[command(subcommand)]
     Quorum(commands::quorum::QuorumCommand),
+    /// Back up the metadata, and repair a cluster that has lost its quorum
+    #[command(subcommand)]
+    Metadata(commands::metadata::Metadata),
     /// List, upgrade and downgrade feature levels
     #[command(subcommand)]
     Features(commands::features::Features),
@@ -230,6 +233,7 @@ fn main() -> ExitCode {
         Command::Cluster(cluster) => cluster.run(&common),
         Command::Partitions(partitions) => partitions.run(&common),
         Command::Quorum(quorum) => quorum.run(&common),
+        Command::Metadata(metadata) => metadata.run(&common),
         Command::Features(features) => features.run(&common),
         Command::Acls(acls) => acls.run(&common),
         Command::Users(users) => users.run(&common),

@@ -1,4 +1,4 @@
-"""The procedures of docs/cluster.md and docs/repair.md, step by step: grow a cluster, and repair it."""
+"""A cluster grows and is repaired with Kafka's tools. python/test_repair.py runs the commands of docs/repair.md."""
 
 import json
 import shutil
@@ -6,7 +6,7 @@ import shutil
 import pytest
 from harness.broker import Kafka, chosen
 from harness.places import REPO
-from harness.site import METADATA, Site, flowstone
+from harness.site import Site, flowstone
 from harness.until import until
 
 pytestmark = pytest.mark.skipif(chosen() is Kafka, reason="the procedures are Flowstone's")
@@ -92,45 +92,6 @@ def test_one_controller_is_lost(site):
     assert voters[lost.number] != directory
     next(host for host in site.controllers if host is not lost).kill()
     works(site, "later")
-
-
-@pytest.mark.whole
-@pytest.mark.parametrize("source", ["controller", "broker"])
-def test_the_quorum_is_lost(site, source):
-    left = site.active_controller() if source == "controller" else site.brokers[0]
-    lost = [host for host in site.controllers if host is not left]
-    for host in lost:
-        host.lose_disk()
-    stopped = [left] if source == "controller" else site.brokers
-    for host in stopped:
-        host.process.terminate()
-    for host in stopped:
-        host.process.wait(60)
-    for host in lost:
-        host.format("--initial-controllers", site.initial)
-        shutil.copytree(left.data / METADATA, host.data / METADATA, dirs_exist_ok=True)
-    site.start([host for host in site.hosts.values() if not host.alive()])
-    works(site, "later")
-
-
-@pytest.mark.whole
-def test_the_metadata_is_backed_up_and_restored(site, tmp_path):
-    copied = site.active_controller()
-    copied.stop()
-    shutil.copytree(copied.data / METADATA, tmp_path / METADATA)
-    copied.start()
-    site.tool("kafka-topics", "--create", "--topic", "after-the-backup", "--replication-factor", "3")
-    for host in (*site.brokers, *site.controllers):
-        host.stop()
-    for host in site.hosts.values():
-        shutil.rmtree(host.data / METADATA)
-    for host in site.controllers:
-        shutil.copytree(tmp_path / METADATA, host.data / METADATA)
-        (host.data / METADATA / "flowstone-cut-allowed").touch()
-    site.start(list(site.hosts.values()))
-    assert site.tool("kafka-topics", "--list").split() == ["orders"]
-    works(site, "later")
-    assert all(list(host.data.glob("after-the-backup-0*")) and "after-the-backup" in host.log.read_text() for host in site.brokers)
 
 
 def test_a_broker_is_lost_for_good_and_the_metrics_tell(new_site):

@@ -8,6 +8,7 @@
 use super::membership::FlushedRun;
 use crate::shard::Shard;
 use flowstone_config::Durability;
+use flowstone_log::names;
 use flowstone_metadata::{ConfigResource, Delta, Image, Topic};
 use flowstone_runtime::fs;
 use flowstone_types::Uuid;
@@ -17,14 +18,12 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use tracing::{error, warn};
 
-/// The file is in `metadata.log.dir`.
-const NAME: &str = "flowstone-flushed";
-/// Its first line. The broker epoch follows, and then the id of each topic with a weaker durability.
+/// The file's first line. The broker epoch follows, and then the id of each topic with a weaker durability.
 const VERSION: &str = "0";
 const KEY: &str = "flowstone.durability";
 
 fn path(shard: &Shard) -> PathBuf {
-    shard.node.metadata_dir.path().join(NAME)
+    shard.node.metadata_dir.path().join(names::FLUSHED)
 }
 
 /// Reads what the last process has left. A file that cannot be read shows nothing.

@@ -46,6 +46,10 @@ pub async fn take_over(shard: &Rc<Shard>, published: Published) {
     let (image, delta) = (Arc::clone(&published.image), Arc::clone(&published.delta));
     let starts = !shard.replicas.follow_images.get();
     let before = shard.view.image();
+    // Such a snapshot may be from a repair of the metadata. What it lacks was not deleted, so no log must follow it.
+    if published.is_snapshot && !starts && whose(&image, &shard.node) == Registration::None {
+        cease(shard);
+    }
     watch(shard, published);
     let to_open = follow(shard, &before, &image, &delta);
     let deleted = delta.topics_deleted.values().map(|topic| &topic.name);
@@ -74,7 +78,7 @@ pub async fn take_over(shard: &Rc<Shard>, published: Published) {
 
 /// Notes a new image, and its configs. No replica follows it.
 pub fn watch(shard: &Shard, published: Published) {
-    let Published { image, delta, offset } = published;
+    let Published { image, delta, offset, .. } = published;
     let before = shard.view.image();
     let is_new =
         |&(topic, index): &(_, _)| before.topics.partition(PartitionId { topic, index }).is_none();
@@ -206,7 +210,7 @@ fn whose(image: &Image, node: &Node) -> Registration {
     }
 }
 
-/// Closes all replicas of the shard, because another process has taken over this node id. Nothing is acknowledged any more.
+/// Closes all replicas of the shard, because this process has lost its registration. Nothing is acknowledged any more.
 fn cease(shard: &Shard) {
     leaderships::resign(shard);
     let all = shard.replicas.all();

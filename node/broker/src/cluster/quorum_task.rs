@@ -125,7 +125,7 @@ pub async fn open_logs(shard: &Rc<Shard>) {
         flushed_run::begin(shard, &image).await;
     }
     let delta = Arc::new(Delta::between(&Image::default(), &image));
-    take_over(shard, Published { image, delta, offset }).await;
+    take_over(shard, Published { image, delta, offset, is_snapshot: false }).await;
     drop(turn);
     let opened = |shard: Rc<Shard>| async move {
         if let Some(opened) = shard.replicas.first_opening.take() {

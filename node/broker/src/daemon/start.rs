@@ -377,8 +377,8 @@ async fn is_replaced(shard: &Shard) -> anyhow::Result<()> {
         membership.changed.notified().await;
     }
     bail!(
-        "another process has registered with node.id={}: this broker has stopped serving its partitions. Give each \
-         broker its own node.id",
+        "another process has registered with node.id={}, or the metadata was repaired: this broker has stopped serving \
+         its partitions. Give each broker its own node.id. After a repair, start this broker again",
         shard.node.id
     )
 }

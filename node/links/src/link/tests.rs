@@ -3,7 +3,7 @@
 use super::*;
 use flowstone_runtime::sim::World;
 use flowstone_runtime::{Buffer, Connection, Listener, local, sleep};
-use flowstone_schema::schema;
+use flowstone_schema::{Message, Reader, schema};
 use flowstone_wire::messages::ApiVersionsResponse;
 use flowstone_wire::messages::api_versions_response::ApiVersion;
 use flowstone_wire::{Api, ErrorCode, ReplyTo};

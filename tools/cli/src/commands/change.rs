@@ -25,11 +25,16 @@ pub struct Confirm {
 impl Confirm {
     /// Whether the change is to be made. Without `--yes`, shows the rows and the consequence, and asks.
     pub fn ask(self, rows: &Table, consequence: &str) -> anyhow::Result<bool> {
-        if self.dry_run || rows.len() == 0 {
+        Ok(rows.len() > 0 && self.ask_after(&rows.to_text(), consequence)?)
+    }
+
+    /// The same with a text in place of the rows.
+    pub fn ask_after(self, plan: &str, consequence: &str) -> anyhow::Result<bool> {
+        if self.dry_run {
             return Ok(false);
         }
         if !self.yes {
-            eprint!("{}{consequence} Continue? [y/N] ", rows.to_text());
+            eprint!("{plan}{consequence} Continue? [y/N] ");
             let mut answer = String::new();
             io::stdin().read_line(&mut answer)?;
             if !matches!(&*answer.trim().to_lowercase(), "y" | "yes") {

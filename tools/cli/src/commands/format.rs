@@ -394,7 +394,8 @@ fn write_durably(path: &Path, bytes: &[u8]) -> io::Result<()> {
         .map_or(Ok(()), |parent| File::open(parent)?.sync_all())
 }
 
-fn own_host_name() -> String {
+/// The name that a listener without a host advertises.
+pub fn own_host_name() -> String {
     rustix::system::uname().nodename().to_string_lossy().into_owned()
 }
 

@@ -22,6 +22,7 @@ mod health;
 pub mod host;
 pub mod keygen;
 pub mod log;
+pub mod metadata;
 pub mod mirror;
 mod offsets;
 pub mod partitions;

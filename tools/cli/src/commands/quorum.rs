@@ -41,7 +41,7 @@ pub const SILENCE_MS_MAX: i64 = 3_000;
 /// The pause between two looks at the voters.
 const LOOK_EVERY: Duration = Duration::from_millis(100);
 /// `endpoint_type` of controllers in DescribeCluster (KIP-919).
-const CONTROLLERS: i8 = 2;
+pub const CONTROLLERS: i8 = 2;
 
 /// `flowstone quorum`.
 #[derive(Subcommand, Debug)]
@@ -330,7 +330,8 @@ fn controllers(cluster: &mut Cluster) -> Result<BTreeMap<String, Option<i32>>, F
     Ok(entries.map(entry).collect())
 }
 
-fn address(host: &str, port: u16) -> String {
+/// `host:port`, with brackets around an IPv6 address.
+pub fn address(host: &str, port: u16) -> String {
     if host.contains(':') { format!("[{host}]:{port}") } else { format!("{host}:{port}") }
 }
 

@@ -11,7 +11,7 @@ use crate::crash_points;
 use crate::seeds::{Crashing, Scenario};
 
 /// All of them, the cheapest first.
-pub const SCENARIOS: [Scenario; 7] = [
+pub const SCENARIOS: [Scenario; 9] = [
     Scenario {
         name: "storage",
         about: "the logs of one node, below its connections: recovery after every kind of end",
@@ -32,6 +32,16 @@ pub const SCENARIOS: [Scenario; 7] = [
         name: "loss",
         about: "brokers and controllers that lose each other: who has ended is replaced, and nobody else",
         play: loss::play,
+    },
+    Scenario {
+        name: "recover",
+        about: "a cluster loses its quorum, which is rebuilt from the metadata that is left on some node",
+        play: cluster::repair::recover,
+    },
+    Scenario {
+        name: "restore",
+        about: "a cluster's metadata is restored from a backup, after reassignments, elections and new producers",
+        play: cluster::repair::restore,
     },
     Scenario {
         name: "transactions",

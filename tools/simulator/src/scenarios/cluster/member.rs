@@ -1,6 +1,7 @@
 //! The nodes of a simulated cluster: their configurations, their disks and their starts.
 
 use std::cell::Cell;
+use std::io;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::rc::Rc;
@@ -30,7 +31,9 @@ pub const SHORT_SESSIONS: &str =
 /// Memory for caches and requests.
 const MEMORY_BYTES: u64 = 16 << 20;
 /// Where a node's data is.
-const DATA: &str = "/data";
+pub const DATA: &str = "/data";
+/// The id of a cluster, unless it gets another one.
+pub const CLUSTER_ID: Uuid = Uuid(7);
 
 /// One machine of the cluster.
 #[derive(Clone)]
@@ -100,11 +103,14 @@ impl Member {
         Self { cluster_id, ..self }
     }
 
+    /// Its `server.properties`.
+    pub fn config(&self) -> Config {
+        let file = File { name: "server.properties", bytes: self.properties.as_bytes() };
+        Config::load(Some(file), &[]).unwrap_or_else(|problems| panic!("{problems:?}")).config
+    }
+
     /// Starts it.
     pub fn boot(&self, control: &Control) {
-        let file = File { name: "server.properties", bytes: self.properties.as_bytes() };
-        let loaded =
-            Config::load(Some(file), &[]).unwrap_or_else(|problems| panic!("{problems:?}"));
         let (witness, node, watching) =
             (Rc::clone(&self.witness), NodeId(self.id), control.clone());
         let started = Rc::new(move |probe| witness.watch(&watching, node, probe));
@@ -114,7 +120,7 @@ impl Member {
             machine,
             shards,
             MEMORY_BYTES,
-            loaded.config,
+            self.config(),
             Served::Formatted,
             started,
         );
@@ -135,16 +141,34 @@ impl Member {
             Some(voters) => format.files_of_quorum(voters, CONTROLLER_LISTENER, wall_clock()),
             None => format.files(wall_clock()),
         };
+        let write = async move {
+            for file in files.expect("a valid format") {
+                let path = PathBuf::from(DATA).join(&file.path);
+                fs::create_dir_all(path.parent().expect("it is in the log directory")).await?;
+                fs::write_atomic(&path, file.bytes.to_vec()).await?;
+            }
+            fs::sync_dir(Path::new("/")).await
+        };
+        self.on_disk(control, write).await;
+    }
+
+    /// Gives the stopped node an empty disk, which is formatted with another directory id and without voters.
+    pub async fn replace_disk(&self, control: &Control) {
+        self.on_disk(control, fs::remove_dir_all(Path::new(DATA))).await;
+        let directory = Uuid(self.directory.0 + 1_000);
+        Self { directory, initial_voters: None, ..self.clone() }.format(control).await;
+    }
+
+    /// Runs a task on its machine, whose disk is healthy.
+    pub async fn on_disk(
+        &self,
+        control: &Control,
+        task: impl Future<Output = io::Result<()>> + 'static,
+    ) {
         let done = Rc::new(Cell::new(false));
         let told = Rc::clone(&done);
         control.spawn_on(self.machine, async move {
-            for file in files.expect("a valid format") {
-                let path = PathBuf::from(DATA).join(&file.path);
-                let folder = path.parent().expect("it is in the log directory");
-                fs::create_dir_all(folder).await.expect("a healthy disk");
-                fs::write_atomic(&path, file.bytes.to_vec()).await.expect("a healthy disk");
-            }
-            fs::sync_dir(Path::new("/")).await.expect("a healthy disk");
+            task.await.expect("a healthy disk");
             told.set(true);
         });
         while !done.get() {
@@ -245,7 +269,7 @@ impl Layout {
                 machine,
                 directory: directory(id),
                 is_spare,
-                cluster_id: Uuid(7),
+                cluster_id: CLUSTER_ID,
                 shards: shards(),
                 properties: properties.into(),
                 initial_voters: is_initial.then(|| initial.parse().expect("a valid list")),

@@ -6,6 +6,7 @@
 
 mod member;
 mod operator;
+pub mod repair;
 mod settle;
 mod table;
 mod witness;
@@ -23,7 +24,7 @@ pub use member::{Member, SHORT_SESSIONS, members, members_with};
 use crate::nemesis::{Kinds, Victim};
 use crate::records::{Style, Times};
 use crate::seeds::Stats;
-use crate::workload::{Plan, TOPIC, Workload};
+use crate::workload::{Plan, Workload};
 use member::Layout;
 use operator::Operator;
 
@@ -88,12 +89,7 @@ pub fn play(world: &World) -> Stats {
     let brokers = members.iter().filter(|member| member.is_broker());
     let brokers: Vec<_> = brokers.map(|member| member.address(&control)).collect();
     let workload = Workload::new(world.control(), plan, &brokers);
-    let witness = Rc::clone(members[0].witness());
-    workload.know_epochs(move |partition| {
-        let (image, _) = witness.image();
-        let told = image.topics.named(TOPIC).and_then(|topic| topic.partition(partition));
-        told.map_or(-1, |told| told.leader_epoch.0)
-    });
+    members[0].witness().tell_epochs(&workload);
     let clients: Vec<_> =
         workload.clients().into_iter().map(|it| (world.machine("client"), it)).collect();
     let operator = Operator::new(world.control(), Rc::clone(&members), layout.dynamic);

@@ -130,7 +130,7 @@ impl Operator {
     }
 
     /// Moves a partition to two, three or four brokers.
-    async fn reassign(&self, link: &mut Link) {
+    pub(crate) async fn reassign(&self, link: &mut Link) {
         let Some((topic, index, _)) = any(self.partitions()) else { return };
         let count = any(vec![2, 3, 3, 3, 4]).expect("there are some");
         self.assign(link, &topic, index, Some(some(self.brokers(), count))).await;
@@ -161,7 +161,7 @@ impl Operator {
     }
 
     /// Takes the spare of a kind into service, unless it was retired.
-    fn start_spare(&self, is_of_kind: fn(&Member) -> bool) -> Option<&Member> {
+    pub fn start_spare(&self, is_of_kind: fn(&Member) -> bool) -> Option<&Member> {
         let spare = self.members.iter().find(|member| member.is_spare && is_of_kind(member))?;
         if self.retired.borrow().contains(&spare.id) {
             return None;

@@ -17,6 +17,8 @@ use flowstone_metadata::Image;
 use flowstone_runtime::sim::Control;
 use flowstone_types::{LeaderEpoch, NodeId, Offset, PartitionId};
 
+use crate::workload::{TOPIC, Workload};
+
 /// What was seen of a cluster.
 #[derive(Default)]
 pub struct Witness(RefCell<Seen>);
@@ -55,6 +57,16 @@ impl Witness {
         let (witness, before) = (Rc::clone(self), RefCell::default());
         control.after_each_step(move || {
             witness.0.borrow_mut().step(node, &probe, &mut before.borrow_mut());
+        });
+    }
+
+    /// Lets the consumers of a workload know the newest leader epochs.
+    pub fn tell_epochs(self: &Rc<Self>, workload: &Workload) {
+        let witness = Rc::clone(self);
+        workload.know_epochs(move |partition| {
+            let (image, _) = witness.image();
+            let told = image.topics.named(TOPIC).and_then(|topic| topic.partition(partition));
+            told.map_or(-1, |told| told.leader_epoch.0)
         });
     }
 

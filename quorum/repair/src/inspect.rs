@@ -1,0 +1,280 @@
+//! Reads the state of a stopped node: its metadata, and where each of its logs ends.
+//!
+//! Invariant: a log ends where the node's next start will find its end. So records count that are only in the journal.
+
+use alloc::collections::BTreeMap;
+use alloc::string::String;
+use alloc::vec::Vec;
+use flowstone_config::Config;
+use flowstone_log::journal::{FRAME_HEAD_BYTES, Frame, Next, Walk, frame_len};
+use flowstone_log::{
+    End, Epochs, MetaProperties, Offsets, decode_clean_shutdown, decode_offsets,
+    decode_partition_metadata, names,
+};
+use flowstone_metadata::LoadError;
+use flowstone_metadata::format::METADATA_LOG_DIR;
+use flowstone_raft::QuorumState;
+use flowstone_raft::control::VoterEndpoint;
+use flowstone_types::{
+    CLUSTER_METADATA, CONSUMER_OFFSETS, LeaderEpoch, Offset, SHARE_GROUP_STATE, TRANSACTION_STATE,
+    Timestamp, Uuid,
+};
+
+use crate::disk::{Directory, Disk, DiskError, segments_from};
+use crate::metadata_log;
+use crate::saved::{InternalTopic, NodeConfig, NodeState, Replica};
+
+/// Why a node cannot be inspected.
+#[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
+pub enum InspectError {
+    /// A file cannot be read.
+    #[error(transparent)]
+    Disk(#[from] DiskError),
+    /// `meta.properties` is missing or damaged.
+    #[error(
+        "{0} is not formatted. On a new disk, run `flowstone format` with the cluster's id and --no-initial-controllers"
+    )]
+    NotFormatted(String),
+    /// `meta.properties` names another node or cluster.
+    #[error("{path} belongs to node {} of cluster {}: check node.id and log.dirs", .owner.node_id, .owner.cluster_id)]
+    Foreign {
+        /// The log directory.
+        path: String,
+        /// Its `meta.properties`.
+        owner: MetaProperties,
+    },
+    /// The metadata has records that this release cannot apply.
+    #[error("cannot apply the metadata in {path}: {error}. Use the release that the node has run")]
+    Metadata {
+        /// The directory of the metadata log.
+        path: String,
+        /// The reason.
+        error: LoadError,
+    },
+}
+
+/// Reads the log directories of a stopped node. `host_name` is for listeners without a host.
+pub fn inspect(
+    disk: &dyn Disk,
+    config: &Config,
+    host_name: &str,
+    now: Timestamp,
+) -> Result<NodeState, InspectError> {
+    let Config { metadata_dir, data_dirs, .. } = config;
+    let mut state = NodeState { saved_at_ms: now.0, ..NodeState::default() };
+    state.config = node_config(config, host_name);
+    for path in config.all_dirs() {
+        let log_dir = LogDir::open(disk, path)?;
+        let (dir, owner) = (&log_dir.dir, &log_dir.owner);
+        if path == metadata_dir {
+            state.cluster_id.clone_from(&owner.cluster_id);
+        }
+        if (owner.node_id.0, &owner.cluster_id) != (state.config.node_id, &state.cluster_id) {
+            return Err(InspectError::Foreign { path: path.into(), owner: log_dir.owner });
+        }
+        let clean = decode_clean_shutdown(&dir.text(names::CLEAN_SHUTDOWN)?);
+        let flushed = dir.text(names::FLUSHED)?.lines().nth(1).and_then(|line| line.parse().ok());
+        state.broker_epoch = state.broker_epoch.max(clean.max(flushed).unwrap_or(-1));
+        if path == metadata_dir {
+            state.metadata_directory = log_dir.id();
+            log_dir.read_metadata(&mut state)?;
+        }
+        if state.config.is_broker && data_dirs.contains(path) {
+            state.directories.push(log_dir.id());
+            for entry in dir.entries.iter().filter(|entry| entry.is_dir) {
+                state.replicas.extend(log_dir.replica(&entry.name)?);
+            }
+        }
+    }
+    Ok(state)
+}
+
+fn node_config(config: &Config, host_name: &str) -> NodeConfig {
+    let settings = &config.settings;
+    let listeners = config.controller_listeners.iter().map(|own| {
+        let advertised = config.advertised.iter().find(|told| told.listener == own.listener);
+        let told = advertised.unwrap_or(own);
+        let host = told.host.clone().unwrap_or_else(|| host_name.into());
+        VoterEndpoint { name: own.listener.clone(), host, port: told.port, ..Default::default() }
+    });
+    let internal = [
+        (CONSUMER_OFFSETS, settings.offsets_topic_partitions),
+        (TRANSACTION_STATE, settings.transaction_log_partitions),
+        (SHARE_GROUP_STATE, settings.share_topic_partitions),
+    ];
+    let internal =
+        internal.into_iter().filter(|_| config.roles.broker).map(|(name, partitions)| {
+            InternalTopic { name: name.into(), partitions, ..InternalTopic::default() }
+        });
+    NodeConfig {
+        node_id: settings.node_id,
+        is_broker: config.roles.broker,
+        controller_listeners: listeners.filter(|_| config.roles.controller).collect(),
+        static_voters: config.static_voters.iter().map(|(id, ..)| *id).collect(),
+        internal_topics: internal.collect(),
+        ..NodeConfig::default()
+    }
+}
+
+/// Batches of one epoch that follow each other in the journal.
+#[derive(Clone, Copy)]
+struct Journaled {
+    segment: Offset,
+    epoch: LeaderEpoch,
+    start: Offset,
+    end: Offset,
+}
+
+/// The batches in the journal, by topic id and partition.
+type Journal = BTreeMap<(Uuid, i32), Vec<Journaled>>;
+
+struct LogDir<'a> {
+    dir: Directory<'a>,
+    owner: MetaProperties,
+    recovery_points: Offsets,
+    starts: Offsets,
+    journal: Journal,
+}
+
+impl<'a> LogDir<'a> {
+    fn open(disk: &'a dyn Disk, path: &str) -> Result<Self, InspectError> {
+        let dir = Directory::open(disk, path)?;
+        let owner = MetaProperties::decode(&dir.text(names::META_PROPERTIES)?);
+        let owner = owner.map_err(|_| InspectError::NotFormatted(path.into()))?;
+        // A start ignores a damaged checkpoint too.
+        let offsets = |name| dir.text(name).map(|text| decode_offsets(&text).unwrap_or_default());
+        let (recovery_points, starts) =
+            (offsets(names::RECOVERY_POINTS)?, offsets(names::LOG_STARTS)?);
+        let mut journal = Journal::new();
+        for entry in dir.entries.iter().filter(|entry| entry.name.starts_with(names::JOURNAL)) {
+            read_journal(disk, &dir.path_of(&entry.name), &mut journal)?;
+        }
+        Ok(Self { dir, owner, recovery_points, starts, journal })
+    }
+
+    fn id(&self) -> Uuid {
+        self.owner.directory_id.unwrap_or(Uuid::ZERO)
+    }
+
+    fn journaled(&self, topic: Uuid, index: i32) -> &[Journaled] {
+        self.journal.get(&(topic, index)).map_or(&[], Vec::as_slice)
+    }
+
+    fn read_metadata(&self, state: &mut NodeState) -> Result<(), InspectError> {
+        if self.dir.find(METADATA_LOG_DIR).is_none() {
+            return Ok(());
+        }
+        let dir = self.dir.child(METADATA_LOG_DIR)?;
+        let journaled = self.journaled(Uuid::METADATA_TOPIC, 0).iter().map(|run| run.end).max();
+        let flushed = self.recovery_points.get(&(CLUSTER_METADATA.into(), 0)).copied();
+        state.metadata = metadata_log::read(&dir, flushed.max(journaled).unwrap_or_default())?;
+        let election = QuorumState::parse(&dir.text(QuorumState::FILE)?);
+        state.quorum_epoch = election.map_or(0, |election| election.epoch.0);
+        Ok(())
+    }
+
+    /// The replica in a directory. `None` if the name is not that of a partition.
+    fn replica(&self, name: &str) -> Result<Option<Replica>, DiskError> {
+        let future = names::parse_future_dir(name);
+        let parsed = names::parse_partition_dir(name).or(future);
+        let Some((topic, index)) = parsed.filter(|(topic, _)| *topic != CLUSTER_METADATA) else {
+            return Ok(None);
+        };
+        let dir = self.dir.child(name)?;
+        let topic_id = decode_partition_metadata(&dir.text(names::PARTITION_METADATA)?);
+        let topic_id = topic_id.unwrap_or(Uuid::ZERO);
+        let (key, segments) = ((topic.into(), index), dir.segments());
+        let stored = |offsets: &Offsets| offsets.get(&key).copied().filter(|_| future.is_none());
+        let first = segments.first().map(|segment| segment.base);
+        let start = stored(&self.starts).max(first).unwrap_or_default();
+        let mut epochs = Epochs::decode(&dir.text(names::EPOCHS)?).unwrap_or_default();
+        let is_clean = self.dir.find(names::CLEAN_SHUTDOWN).is_some()
+            && [&self.dir, &dir].iter().all(|dir| dir.find(names::DISTRUSTED).is_none());
+        let end = match stored(&self.recovery_points) {
+            Some(end) if is_clean && first.is_some() && !epochs.is_empty() => end,
+            flushed => {
+                let from = flushed.unwrap_or_default();
+                scan(&dir, from, self.journaled(topic_id, index), &mut epochs)?
+            }
+        }
+        .max(start);
+        epochs.truncate_from_end(end);
+        let last_epoch = epochs.latest().filter(|_| start < end).unwrap_or(LeaderEpoch::NONE);
+        Ok(Some(Replica {
+            topic: topic.into(),
+            topic_id,
+            index,
+            directory: self.id(),
+            is_future: future.is_some(),
+            start: start.0,
+            end: end.0,
+            last_epoch: last_epoch.0,
+            epochs: epochs.encode(),
+            ..Replica::default()
+        }))
+    }
+}
+
+/// Finds the end of a log that was not closed, and corrects its epochs. The log was flushed below `flushed`.
+fn scan(
+    dir: &Directory<'_>,
+    flushed: Offset,
+    journaled: &[Journaled],
+    epochs: &mut Epochs,
+) -> Result<Offset, DiskError> {
+    let segments = dir.segments();
+    let (mut end, mut is_whole) = (Offset::ZERO, true);
+    for segment in segments_from(&segments, flushed) {
+        if !is_whole && end < segment.base {
+            break; // Recovery drops the segments after a torn one.
+        }
+        end = segment.base;
+        let mut found = |epoch, start: Offset, after: Offset| {
+            if after > end {
+                epochs.found(epoch, start);
+                end = after;
+            }
+        };
+        let ended = dir.each_batch(*segment, |header, _| {
+            found(header.leader_epoch, header.base_offset, header.last_offset().plus(1));
+            Ok::<_, DiskError>(())
+        })?;
+        let mut runs: Vec<_> = journaled.iter().filter(|run| run.segment == segment.base).collect();
+        runs.sort_by_key(|run| run.start);
+        for run in runs {
+            found(run.epoch, run.start, run.end);
+        }
+        is_whole = ended == End::Clean;
+    }
+    Ok(end)
+}
+
+/// Adds the batches of one journal file, up to the first frame that is torn or damaged.
+fn read_journal(disk: &dyn Disk, path: &str, journal: &mut Journal) -> Result<(), DiskError> {
+    let frame_at = |at| match frame_len(&disk.read(path, at, FRAME_HEAD_BYTES)?) {
+        Some(len) => disk.read(path, at, len).map(|bytes| Frame::parse(&bytes)),
+        None => Ok(None),
+    };
+    let mut walk = Walk::default();
+    while walk.found(frame_at(walk.at())?) == Next::Read {}
+    for (at, frame) in walk.end().frames {
+        let bytes = disk.read(path, at, frame.len)?;
+        for entry in frame.entries.into_iter().filter(|entry| entry.is_whole) {
+            let runs = journal.entry((entry.topic_id, entry.index)).or_default();
+            let piece = bytes.get(entry.bytes).unwrap_or_default();
+            for (_, header, _) in flowstone_batch::batches(piece).map_while(Result::ok) {
+                let (segment, epoch) = (entry.segment, header.leader_epoch);
+                let (start, end) = (header.base_offset, header.last_offset().plus(1));
+                match runs.last_mut() {
+                    Some(last)
+                        if (last.segment, last.epoch, last.end) == (segment, epoch, start) =>
+                    {
+                        last.end = end;
+                    }
+                    _ => runs.push(Journaled { segment, epoch, start, end }),
+                }
+            }
+        }
+    }
+    Ok(())
+}

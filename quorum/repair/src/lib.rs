@@ -1,0 +1,31 @@
+//! Backups of the metadata, and the repair of a cluster that has lost its metadata quorum.
+//!
+//! [`download`] makes a [`Backup`] of a running cluster. [`inspect`] reads the [`NodeState`] of a stopped node. [`plan`]
+//! makes one snapshot of the metadata from those, and [`install`] lists the steps that put the snapshot on a node.
+//!
+//! Pure: the caller provides the files and the connection. The command and the simulator run the same code.
+
+#![no_std]
+
+extern crate alloc;
+
+mod backup;
+mod disk;
+mod inspect;
+mod install;
+mod metadata_log;
+mod placement;
+mod plan;
+mod saved;
+mod topics;
+
+pub use backup::{Controller, DownloadError, download};
+pub use disk::{Disk, DiskError, Entry};
+pub use inspect::{InspectError, inspect};
+pub use install::{InstallError, Step, install};
+pub use placement::Outcome;
+pub use plan::{PartitionChange, Plan, PlanError, plan};
+pub use saved::{
+    Backup, InternalTopic, Metadata, NodeConfig, NodeState, Replica, Saved, SavedError,
+};
+pub use topics::TopicChange;

@@ -1,0 +1,138 @@
+//! Decides the replicas of one partition, and which of them may lead, from the logs that were found.
+//!
+//! Invariants:
+//!
+//! - Only a replica with the most complete log may lead. The others truncate their logs to the leader's.
+//! - No broker with the most complete log is left out, unless another replica has the same log.
+//! - If only an absent broker is known to have all records, the partition waits for that broker.
+
+use alloc::vec::Vec;
+use flowstone_log::Epochs;
+use flowstone_metadata::Partition;
+use flowstone_types::{NodeId, Offset};
+
+use crate::saved::Replica;
+
+/// The log of a partition on one broker.
+#[derive(Clone, Copy)]
+pub struct Found<'a> {
+    pub broker: NodeId,
+    pub log: &'a Replica,
+}
+
+impl Found<'_> {
+    /// The more complete log has the higher rank.
+    pub const fn rank(&self) -> (i32, i64) {
+        (self.log.last_epoch, self.log.end)
+    }
+
+    /// Whether this log has all records of `other`, or has deleted them.
+    fn contains(&self, other: &Self) -> bool {
+        let epochs = Epochs::decode(&self.log.epochs).unwrap_or_default();
+        let epoch_there = epochs.of(Offset(other.log.end - 1)).0;
+        other.log.end <= self.log.start
+            || (other.log.end <= self.log.end
+                && (other.log.last_epoch < 0 || other.log.last_epoch == epoch_there))
+    }
+}
+
+/// What a repair means for a partition.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Outcome {
+    /// The replicas stay, and one of them has all records.
+    Unchanged,
+    /// The logs are on other brokers than the metadata says.
+    Moved,
+    /// No in-sync replica has a log. The most complete log may lack the latest records.
+    Incomplete,
+    /// No broker has a log.
+    Empty,
+    /// Only absent brokers are known to have all records. The partition is offline until they start.
+    Waits,
+}
+
+/// The decision for one partition.
+pub struct Placement {
+    pub replicas: Vec<NodeId>,
+    /// The replicas that may lead. The first one is the last known leader.
+    pub eligible: Vec<NodeId>,
+    /// The end of the most complete log.
+    pub end: Option<Offset>,
+    pub outcome: Outcome,
+}
+
+/// Places a partition. `told` is its latest known metadata, which may be old. `found` has one log for each broker.
+pub fn place(
+    told: &Partition,
+    found: &[Found<'_>],
+    is_absent: impl Fn(NodeId) -> bool,
+) -> Placement {
+    let mut in_sync: Vec<NodeId> = told.isr.iter().chain(&told.eligible).copied().collect();
+    if in_sync.is_empty() {
+        in_sync.extend(&told.last_known);
+    }
+    in_sync.sort_by_key(|broker| *broker != told.leader);
+    let absent = |brokers: &[NodeId]| brokers.iter().copied().filter(|it| is_absent(*it)).collect();
+    // Records below a log start offset were committed. A log that ends before it is behind, whatever its epoch.
+    let start = found.iter().map(|it| it.log.start).max().unwrap_or(0);
+    let mut ranked = found.to_vec();
+    ranked.sort_by_key(|it| core::cmp::Reverse((it.log.end >= start, it.rank())));
+    let Some(longest) = ranked.first() else {
+        let replicas = told.replicas.to_vec();
+        let awaited: [Vec<NodeId>; 2] = [absent(&in_sync), absent(&replicas)];
+        let (eligible, outcome) = match awaited.into_iter().find(|brokers| !brokers.is_empty()) {
+            Some(brokers) => (brokers, Outcome::Waits),
+            None => (replicas.clone(), Outcome::Empty),
+        };
+        return Placement { replicas, eligible, end: None, outcome };
+    };
+    // The ISR says nothing about records of a later epoch.
+    let is_current = longest.log.last_epoch <= told.leader_epoch.0;
+    let trusted = ranked.iter().find(|it| in_sync.contains(&it.broker)).filter(|_| is_current);
+    // A former leader may have records of a higher epoch that were never committed, while a later leader has committed
+    // records of a lower epoch without writing any of its own.
+    let best = trusted.filter(|it| it.log.end >= start && !longest.contains(it)).unwrap_or(longest);
+    let replicas = replicas(told, &ranked, best, &is_absent);
+    let is_complete = |it: &&Found<'_>| it.rank() == best.rank() && replicas.contains(&it.broker);
+    let mut eligible: Vec<NodeId> = ranked.iter().filter(is_complete).map(|it| it.broker).collect();
+    let awaited: Vec<NodeId> = absent(&in_sync);
+    let may_lack = is_current && trusted.is_none();
+    let outcome = if may_lack && !awaited.is_empty() {
+        eligible = awaited;
+        Outcome::Waits
+    } else if *replicas != *told.replicas {
+        Outcome::Moved
+    } else if may_lack {
+        Outcome::Incomplete
+    } else {
+        Outcome::Unchanged
+    };
+    Placement { replicas, eligible, end: Some(Offset(best.log.end)), outcome }
+}
+
+/// The assigned replicas, corrected for reassignments that the metadata lacks.
+fn replicas(
+    told: &Partition,
+    ranked: &[Found<'_>],
+    best: &Found<'_>,
+    is_absent: impl Fn(NodeId) -> bool,
+) -> Vec<NodeId> {
+    let mut replicas = told.replicas.to_vec();
+    let has_no_log = |broker: &NodeId| !ranked.iter().any(|it| it.broker == *broker);
+    let unassigned = ranked.iter().filter(|it| !told.replicas.contains(&it.broker));
+    let complete = ranked.iter().filter(|it| it.rank() == best.rank());
+    let complete: Vec<NodeId> = complete.map(|it| it.broker).collect();
+    for other in unassigned {
+        // The removal of a replica starts a new epoch, so a removed replica has no record of the latest one.
+        let is_newer = other.log.last_epoch >= told.leader_epoch.0;
+        let is_complete = complete.contains(&other.broker);
+        let is_needed = is_complete && !complete.iter().any(|broker| replicas.contains(broker));
+        let vacancy = replicas.iter().position(|it| has_no_log(it) && !is_absent(*it));
+        match vacancy {
+            Some(at) if is_newer || is_complete => replicas[at] = other.broker,
+            None if is_newer || is_needed => replicas.push(other.broker),
+            _ => {}
+        }
+    }
+    replicas
+}

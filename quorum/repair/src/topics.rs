@@ -1,0 +1,137 @@
+//! Decides which topics the repaired cluster has, and finds their logs.
+//!
+//! Invariant: a topic with records is left out only if a node's metadata shows that it was deleted, or if another topic
+//! has its name. Its directories stay on the disks.
+
+use alloc::collections::{BTreeMap, BTreeSet};
+use alloc::string::{String, ToString};
+use alloc::sync::Arc;
+use alloc::vec::Vec;
+use flowstone_metadata::{ConfigResource, Image, Topic};
+use flowstone_types::{NodeId, Uuid, is_compacted_internal_topic};
+
+use crate::placement::Found;
+use crate::saved::NodeState;
+
+/// The configs that decide which records are deleted.
+const RETENTION_KEYS: [&str; 3] = ["cleanup.policy", "retention.bytes", "retention.ms"];
+
+/// What the operator must know about a topic.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum TopicChange {
+    /// The topic was created after the backup. It keeps its configs.
+    Newer,
+    /// No metadata has the topic, only the disks. Its configs are lost, and its retention is unlimited.
+    OnlyOnDisks,
+    /// The backup has another `cleanup.policy`, `retention.ms` or `retention.bytes` than the latest metadata. The topic keeps
+    /// the latest values, because those of the backup could delete records.
+    OtherRetention,
+    /// Partition directories with this name belong to a deleted topic, and are not used.
+    Unused,
+}
+
+/// A topic of the repaired cluster.
+pub struct Kept<'a> {
+    pub id: Uuid,
+    /// Its latest metadata.
+    pub told: Option<&'a Arc<Topic>>,
+    pub configs: Option<Arc<BTreeMap<String, String>>>,
+    pub partitions: i32,
+    /// The logs of each partition, one for each broker.
+    pub logs: BTreeMap<i32, Vec<Found<'a>>>,
+}
+
+/// The topics by name, and the notes about them. `base` has the configs, and `latest` is at least as recent.
+pub fn choose<'a>(
+    base: &'a Image,
+    latest: &'a Image,
+    nodes: &[&'a NodeState],
+) -> (BTreeMap<&'a str, Kept<'a>>, Vec<(String, TopicChange)>) {
+    let mut on_disks: BTreeMap<&str, Vec<(&NodeState, Found<'_>)>> = BTreeMap::new();
+    for node in nodes {
+        for log in &node.replicas {
+            let found = Found { broker: NodeId(node.config.node_id), log };
+            on_disks.entry(&log.topic).or_default().push((node, found));
+        }
+    }
+    for topic in base.topics.iter().chain(latest.topics.iter()) {
+        on_disks.entry(&topic.name).or_default();
+    }
+    let (mut kept, mut changes) = (BTreeMap::new(), Vec::new());
+    let mut ids = BTreeSet::new();
+    for (name, logs) in on_disks {
+        let mut note = |change| changes.push((name.to_string(), change));
+        let told = latest.topics.named(name).or_else(|| base.topics.named(name));
+        let id = told.map(|topic| topic.id);
+        // A log without a topic id belongs to the topic of its name, as at a start.
+        let is_of = |found: &Found<'_>, id| [id, Uuid::ZERO].contains(&found.log.topic_id);
+        let has_logs = |id: &Uuid| logs.iter().any(|(_, found)| found.log.topic_id == *id);
+        let is_new = |id: &Uuid| [base, latest].iter().all(|it| it.topics.with_id(*id).is_none());
+        let id = id.filter(has_logs).or_else(|| unknown_id(&logs).filter(is_new)).or(id);
+        // A copied directory may have the id of a topic with another name.
+        let id = id.filter(|id| ids.insert(*id));
+        let is_unused = |found: &Found<'_>| id.is_none_or(|id| !is_of(found, id));
+        if logs.iter().any(|(_, found)| found.log.end > 0 && is_unused(found)) {
+            note(TopicChange::Unused);
+        }
+        let Some(id) = id else { continue };
+        let told = told.filter(|topic| topic.id == id);
+        let resource = ConfigResource::topic(name);
+        let configs = if told.is_none() {
+            note(TopicChange::OnlyOnDisks);
+            Some(Arc::new(keep_everything(name)))
+        } else if base.topics.with_id(id).is_none() {
+            note(TopicChange::Newer);
+            latest.configs.get(&resource).cloned()
+        } else {
+            let mut configs = base.configs.get(&resource).cloned().unwrap_or_default();
+            let differs = |key: &&str| base.config(&resource, key) != latest.config(&resource, key);
+            if latest.topics.with_id(id).is_some() && RETENTION_KEYS.iter().any(differs) {
+                note(TopicChange::OtherRetention);
+                let value = |key: &str| Some((key.into(), latest.config(&resource, key)?.into()));
+                let configs = Arc::make_mut(&mut configs);
+                configs.retain(|key, _| !RETENTION_KEYS.contains(&key.as_str()));
+                configs.extend(RETENTION_KEYS.into_iter().filter_map(value));
+            }
+            Some(configs).filter(|configs| !configs.is_empty())
+        };
+        let logs = by_partition(logs.iter().map(|(_, found)| *found).filter(|it| is_of(it, id)));
+        // A power failure can remove the directory of an empty partition. Group ids and transactional ids are hashed to
+        // the partitions of an internal topic, so their number must not change.
+        let internal = nodes.iter().flat_map(|node| &node.config.internal_topics);
+        let configured = internal.filter(|topic| topic.name == name).map(|it| it.partitions).max();
+        let known = told.map(|topic| topic.partition_count() as i32).or(configured);
+        let found = logs.last_key_value().map(|(index, _)| index.saturating_add(1));
+        let partitions = known.max(found).unwrap_or(0);
+        kept.insert(name, Kept { id, told, configs, partitions, logs });
+    }
+    (kept, changes)
+}
+
+/// The topic id with the longest log, among those on brokers that have lost metadata. On other brokers, a directory
+/// that the latest metadata does not know was left by a deleted topic.
+fn unknown_id(logs: &[(&NodeState, Found<'_>)]) -> Option<Uuid> {
+    let has_lost = |node: &NodeState| !node.metadata.exists() || node.metadata.is_damaged;
+    let logs = logs.iter().filter(|(node, found)| has_lost(node) && !found.log.topic_id.is_zero());
+    logs.map(|(_, found)| (found.log.end, found.log.topic_id)).max().map(|(_, id)| id)
+}
+
+fn by_partition<'a>(logs: impl Iterator<Item = Found<'a>>) -> BTreeMap<i32, Vec<Found<'a>>> {
+    let mut partitions: BTreeMap<i32, Vec<Found<'a>>> = BTreeMap::new();
+    for found in logs {
+        partitions.entry(found.log.index).or_default().push(found);
+    }
+    for logs in partitions.values_mut() {
+        logs.sort_by_key(|it| (it.broker, it.log.is_future, core::cmp::Reverse(it.rank())));
+        logs.dedup_by_key(|it| it.broker);
+    }
+    partitions
+}
+
+/// The configs of a topic whose own are lost. The default retention could delete its records.
+fn keep_everything(name: &str) -> BTreeMap<String, String> {
+    let values =
+        if is_compacted_internal_topic(name) { &["compact"][..] } else { &["delete", "-1", "-1"] };
+    let configs = RETENTION_KEYS.iter().zip(values);
+    configs.map(|(key, value)| ((*key).to_string(), (*value).to_string())).collect()
+}

@@ -1,0 +1,276 @@
+//! The plan of a repair, from state files that the tests make up. The simulator tests the reading of real disks.
+
+use std::fmt::Write;
+
+use bytes::{Bytes, BytesMut};
+use flowstone_metadata::features::bootstrap_records;
+use flowstone_metadata::records::{
+    AccessControlEntryRecord, ConfigRecord, ProducerIdsRecord, RegisterBrokerRecord, TopicRecord,
+};
+use flowstone_metadata::{
+    ConfigResource, Delta, Image, MetadataRecord, MetadataVersion, Partition, raw, snapshot_file,
+};
+use flowstone_raft::SnapshotId;
+use flowstone_raft::control::{KraftVoters, VoterEndpoint};
+use flowstone_repair::{
+    Backup, InternalTopic, Metadata, NodeState, Outcome, Plan, PlanError, Replica, Saved,
+    SavedError, TopicChange, plan,
+};
+use flowstone_types::{
+    CONSUMER_OFFSETS, LeaderEpoch, NodeId, Offset, PartitionId, Timestamp, Uuid,
+};
+
+const T: Uuid = Uuid(500);
+
+fn ids(ids: &[i32]) -> Vec<NodeId> {
+    ids.iter().copied().map(NodeId).collect()
+}
+
+fn with(mut image: Image, records: impl IntoIterator<Item = MetadataRecord>) -> Image {
+    for record in records {
+        image.apply(record, &mut Delta::default()).unwrap();
+    }
+    image
+}
+
+fn topic(name: &str, id: Uuid, replicas: &[i32], isr: &[i32], epoch: i32) -> [MetadataRecord; 2] {
+    let partition = Partition::new(ids(replicas), vec![Uuid::ZERO; replicas.len()], ids(isr));
+    let partition = Partition { leader_epoch: LeaderEpoch(epoch), ..partition };
+    let partition =
+        partition.to_record(PartitionId { topic: id, index: 0 }, MetadataVersion::LATEST);
+    [TopicRecord { name: name.into(), topic_id: id, ..Default::default() }.into(), partition.into()]
+}
+
+fn config(topic: &str, key: &str, value: &str) -> MetadataRecord {
+    let (resource_name, name, value) = (topic.into(), key.into(), Some(value.into()));
+    ConfigRecord { resource_type: 2, resource_name, name, value, ..Default::default() }.into()
+}
+
+/// Brokers 4 to 7, and the topic `t`.
+fn cluster(replicas: &[i32], isr: &[i32], epoch: i32) -> Image {
+    let features = bootstrap_records(MetadataVersion::LATEST, &[]).unwrap();
+    let broker = |broker_id| RegisterBrokerRecord { broker_id, ..Default::default() }.into();
+    let records = features.into_iter().map(Into::into).chain((4..=7).map(broker));
+    with(Image::default(), records.chain(topic("t", T, replicas, isr, epoch)))
+}
+
+fn metadata(image: &Image, epoch: i32, end: i64) -> Metadata {
+    let id = SnapshotId { end: Offset(end), epoch: LeaderEpoch(epoch) };
+    let (mut file, time, voters) = (BytesMut::new(), Timestamp(0), KraftVoters::default());
+    snapshot_file::write(image, id, time, (0, &voters), time, |it| file.extend(it)).unwrap();
+    Metadata { epoch, end, snapshot: file.freeze(), ..Metadata::default() }
+}
+
+fn backup(image: &Image) -> Backup {
+    Backup { metadata: metadata(image, 1, 10), ..Backup::default() }
+}
+
+/// Controller 1 and brokers 4 to 7, without metadata and logs.
+fn nodes() -> Vec<NodeState> {
+    let node = |id: i32| {
+        let mut node = NodeState::default();
+        (node.config.node_id, node.config.is_broker) = (id, id > 1);
+        node.config.controller_listeners.extend((id == 1).then(VoterEndpoint::default));
+        node.metadata_directory = Uuid(1_000 + id as u128);
+        node.directories.extend((id > 1).then_some(node.metadata_directory));
+        node
+    };
+    [1, 4, 5, 6, 7].map(node).into()
+}
+
+/// A broker, the start offset of each epoch in its log, and the log's end.
+type Log<'a> = (i32, &'a [(i32, i64)], i64);
+
+fn add_log(nodes: &mut [NodeState], name: &str, topic_id: Uuid, (broker, epochs, end): Log<'_>) {
+    let node = nodes.iter_mut().find(|node| node.config.node_id == broker).unwrap();
+    let mut text = format!("0\n{}\n", epochs.len());
+    for (epoch, start) in epochs {
+        writeln!(text, "{epoch} {start}").unwrap();
+    }
+    node.replicas.push(Replica {
+        topic: name.into(),
+        topic_id,
+        directory: node.metadata_directory,
+        start: epochs.first().map_or(end, |(_, start)| *start),
+        end,
+        last_epoch: epochs.last().map_or(-1, |(epoch, _)| *epoch),
+        epochs: text,
+        ..Replica::default()
+    });
+}
+
+fn image_of(plan: &Plan) -> Image {
+    snapshot_file::read(&plan.snapshot).unwrap().1
+}
+
+/// The replicas of `t-0`, those that may lead, and the outcome.
+fn placed(told: &Image, logs: &[Log<'_>], absent: &[i32]) -> (Vec<i32>, Vec<i32>, Outcome) {
+    let mut nodes = nodes();
+    for log in logs {
+        add_log(&mut nodes, "t", T, *log);
+    }
+    nodes.retain(|node| !absent.contains(&node.config.node_id));
+    let plan = plan(Some(&backup(told)), &nodes, &ids(absent)).unwrap();
+    let image = image_of(&plan);
+    let partition = image.topics.partition(PartitionId { topic: T, index: 0 }).unwrap();
+    assert_eq!((partition.leader, partition.isr.len()), (NodeId::NONE, 0));
+    let outcome = plan.partitions.first().map_or(Outcome::Unchanged, |it| it.outcome);
+    (raw(&partition.replicas), raw(&partition.eligible), outcome)
+}
+
+#[test]
+fn replicas_are_where_their_logs_are() {
+    let told = cluster(&[4, 5], &[4, 5], 3);
+    let (old, new): (&[_], &[_]) = (&[(2, 0)], &[(2, 0), (8, 50)]);
+    let check = |logs: &[Log<'_>], replicas: &[i32], eligible: &[i32], outcome| {
+        assert_eq!(
+            placed(&told, logs, &[]),
+            (replicas.into(), eligible.into(), outcome),
+            "{logs:?}"
+        );
+    };
+    check(&[(4, old, 50), (5, old, 50)], &[4, 5], &[4, 5], Outcome::Unchanged);
+    check(&[(4, old, 50), (5, new, 60)], &[4, 5], &[5], Outcome::Unchanged);
+    check(&[(6, new, 100), (7, new, 90)], &[6, 7], &[6], Outcome::Moved);
+    // It has moved, and no record was written since.
+    check(&[(5, old, 50), (6, old, 50)], &[6, 5], &[5, 6], Outcome::Moved);
+    // A replica was added.
+    check(&[(4, new, 60), (5, new, 60), (6, new, 60)], &[4, 5, 6], &[4, 5, 6], Outcome::Moved);
+    // Broker 6 was down when its replica was removed, before the backup.
+    check(&[(4, old, 50), (5, old, 50), (6, old, 50)], &[4, 5], &[4, 5], Outcome::Unchanged);
+    check(&[], &[4, 5], &[4, 5], Outcome::Empty);
+}
+
+#[test]
+fn only_the_most_complete_log_may_lead() {
+    let eligible = |isr: &[i32], epoch, logs: &[Log<'_>]| {
+        placed(&cluster(&[4, 5, 6], isr, epoch), logs, &[]).1
+    };
+    // A former leader has more records, which were never committed.
+    assert_eq!(eligible(&[4], 1, &[(4, &[(1, 0)], 90), (5, &[(1, 0), (2, 50)], 60)]), [5]);
+    // Figure 8 of the Raft paper: broker 4 has committed a record of epoch 1 in epoch 3.
+    assert_eq!(eligible(&[4, 6], 3, &[(4, &[(1, 0)], 11), (5, &[(1, 0), (2, 10)], 12)]), [4]);
+    // The in-sync replica has lost records that were not flushed.
+    assert_eq!(eligible(&[4], 3, &[(4, &[(1, 0)], 8), (5, &[(1, 0), (2, 10)], 12)]), [5]);
+    // Retention has deleted all records. Offsets must not go back.
+    assert_eq!(eligible(&[4], 1, &[(4, &[(1, 0)], 50), (5, &[], 1_000)]), [5]);
+}
+
+#[test]
+fn a_partition_waits_for_an_absent_broker_that_alone_has_all_records() {
+    let (told, behind): (_, Log<'_>) = (cluster(&[4, 5], &[4], 3), (5, &[(2, 0)], 50));
+    assert_eq!(placed(&told, &[behind], &[4]), (vec![4, 5], vec![4], Outcome::Waits));
+    assert_eq!(placed(&told, &[], &[4]), (vec![4, 5], vec![4], Outcome::Waits));
+    assert_eq!(placed(&told, &[behind], &[]), (vec![4, 5], vec![5], Outcome::Incomplete));
+    assert_eq!(
+        placed(&told, &[(5, &[(4, 0)], 50)], &[4]),
+        (vec![4, 5], vec![5], Outcome::Unchanged)
+    );
+}
+
+#[test]
+fn no_epoch_offset_or_producer_id_is_used_again() {
+    let ids = ProducerIdsRecord { next_producer_id: 7_000, ..Default::default() };
+    let (told, mut nodes) = (with(cluster(&[4], &[4], 3), [ids.into()]), nodes());
+    add_log(&mut nodes, "t", T, (4, &[(200_000, 0)], 5));
+    (nodes[1].quorum_epoch, nodes[2].broker_epoch) = (300_000, 5_000_000_000);
+    let first = plan(Some(&backup(&told)), &nodes, &[]).unwrap();
+    let image = image_of(&first);
+    let partition = image.topics.partition(PartitionId { topic: T, index: 0 }).unwrap();
+    assert_eq!((partition.leader_epoch.0, partition.partition_epoch), (300_000, 300_000));
+    assert_eq!((first.id.epoch.0, image.next_producer_id), (400_000, 1_000_007_000));
+    let is_new =
+        |it: &RegisterBrokerRecord| (5_000_000_001..first.id.end.0).contains(&it.broker_epoch);
+    assert!(image.brokers.values().all(|broker| broker.fenced && is_new(broker)));
+    // The same backup is restored a second time.
+    nodes[0].saved_at_ms = 1_800_000_000_000;
+    let second = plan(Some(&backup(&told)), &nodes, &[]).unwrap();
+    assert_eq!(second.next_producer_id, 1_800_000_000_000_000);
+    nodes[1].quorum_epoch = i32::MAX - 5;
+    assert_eq!(plan(Some(&backup(&told)), &nodes, &[]), Err(PlanError::Exhausted));
+}
+
+#[test]
+fn the_most_complete_metadata_log_is_taken_from_any_node() {
+    let (old, mut nodes) = (cluster(&[4], &[4], 0), nodes());
+    let new = with(old.clone(), topic("new", Uuid(501), &[5], &[5], 0));
+    nodes[0].metadata = metadata(&old, 4, 90); // Its last records were never committed.
+    nodes[2].metadata = metadata(&new, 5, 80);
+    nodes[3].metadata = metadata(&old, 5, 70);
+    let first = plan(None, &nodes, &[]).unwrap();
+    assert_eq!((first.latest_node, image_of(&first).topics.len()), (Some(NodeId(5)), 2));
+    nodes.reverse();
+    assert_eq!(plan(None, &nodes, &[]).unwrap(), first, "the order of the files does not matter");
+    add_log(&mut nodes, "t", T, (5, &[(0, 0)], 1));
+    assert_ne!(plan(None, &nodes, &[]).unwrap().id, first.id, "another snapshot has another id");
+}
+
+#[test]
+fn a_restore_keeps_topics_and_retention_and_returns_the_rest() {
+    let acl = AccessControlEntryRecord { id: Uuid(9), ..Default::default() };
+    let told = cluster(&[4], &[4], 0);
+    let then = [acl.into(), config("t", "retention.ms", "1"), config("t", "segment.ms", "9")];
+    let now = [config("t", "retention.bytes", "7"), config("new", "segment.ms", "8")];
+    let now = with(told.clone(), topic("new", Uuid(501), &[5], &[5], 0).into_iter().chain(now));
+    let mut nodes = nodes();
+    nodes[1].metadata = metadata(&now, 2, 20);
+    add_log(&mut nodes, "deleted", Uuid(502), (4, &[(0, 0)], 5));
+    let plan = plan(Some(&backup(&with(told, then))), &nodes, &[]).unwrap();
+    let changes = [
+        ("deleted".to_owned(), TopicChange::Unused),
+        ("new".to_owned(), TopicChange::Newer),
+        ("t".to_owned(), TopicChange::OtherRetention),
+    ];
+    assert_eq!(plan.topics, changes);
+    let image = image_of(&plan);
+    let configs = |name| format!("{:?}", image.configs[&ConfigResource::topic(name)]);
+    assert_eq!(configs("t"), r#"{"retention.bytes": "7", "segment.ms": "9"}"#);
+    assert_eq!((&*configs("new"), image.acls.len()), (r#"{"segment.ms": "8"}"#, 1));
+}
+
+#[test]
+fn topics_that_only_the_disks_have_are_kept() {
+    let mut nodes = nodes();
+    add_log(&mut nodes, "t", Uuid(501), (5, &[(0, 0)], 5)); // It was deleted and created again.
+    add_log(&mut nodes, CONSUMER_OFFSETS, Uuid(502), (6, &[(0, 0)], 5));
+    let internal =
+        InternalTopic { name: CONSUMER_OFFSETS.into(), partitions: 3, ..Default::default() };
+    nodes[3].config.internal_topics.push(internal);
+    let image = image_of(&plan(Some(&backup(&cluster(&[4], &[4], 0))), &nodes, &[]).unwrap());
+    assert_eq!(image.topics.named("t").unwrap().id, Uuid(501));
+    assert_eq!(image.config(&ConfigResource::topic("t"), "retention.ms"), Some("-1"));
+    let offsets = image.topics.named(CONSUMER_OFFSETS).unwrap();
+    let replicas: Vec<_> = offsets.partitions().map(|(_, it)| raw(&it.replicas)).collect();
+    assert_eq!(replicas, [[6], [6], [6]]);
+    let policy = image.config(&ConfigResource::topic(CONSUMER_OFFSETS), "cleanup.policy");
+    assert_eq!(policy, Some("compact"));
+}
+
+#[test]
+fn files_that_do_not_make_a_cluster_are_refused() {
+    let (backup, all) = (backup(&cluster(&[4], &[4], 0)), nodes());
+    let refusal = |nodes: &[NodeState]| plan(Some(&backup), nodes, &[]).unwrap_err().to_string();
+    assert_eq!(plan(None, &all, &[]), Err(PlanError::NoMetadata));
+    assert!(refusal(&all[..3]).contains("add --without 6,7 if"));
+    assert!(refusal(&all[1..]).contains("none of these nodes is a controller"));
+    assert!(refusal(&[&all[..], &all[4..]].concat()).contains("two state files of node 7"));
+    let mut changed = all.clone();
+    changed[0].config.static_voters = vec![1, 2, 3];
+    assert!(refusal(&changed).contains("a majority of controller.quorum.voters (1,2,3)"));
+    changed[2].cluster_id = "other".into();
+    assert!(refusal(&changed).contains("node 5 is from cluster other"));
+}
+
+#[test]
+fn a_backup_of_format_0_is_read_and_a_damaged_one_is_refused() {
+    let metadata = Metadata { epoch: 2, end: 3, snapshot: "s".into(), ..Metadata::default() };
+    let backup = Backup { cluster_id: "c".into(), saved_at_ms: 1, metadata, ..Backup::default() };
+    let file = Bytes::from(backup.to_file().unwrap());
+    let body = b"flowstone metadata backup\n\0\0\x02c\0\0\0\0\0\0\0\x01\0\0\0\x02\0\0\0\0\0\0\0\x03\x02s\0\0\0";
+    assert_eq!(file[..file.len() - 4], body[..]);
+    assert_eq!(Backup::from_file(&file), Ok(backup));
+    assert!(matches!(NodeState::from_file(&file), Err(SavedError::OtherKind(_))));
+    for len in Backup::FIRST_LINE.len()..file.len() {
+        assert_eq!(Backup::from_file(&file.slice(..len)), Err(SavedError::Checksum), "{len}");
+    }
+}

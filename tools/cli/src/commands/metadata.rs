@@ -1,0 +1,174 @@
+//! `flowstone metadata`: backups of the metadata, and the repair of a cluster that has lost its quorum.
+//!
+//! `flowstone_repair` decides. Here are the options, the connection, the files and the output.
+
+mod backup;
+mod node;
+mod show;
+
+use std::path::{Path, PathBuf};
+
+use anyhow::Context;
+use clap::{Args, Subcommand};
+use flowstone_repair::{Backup, NodeState, Saved, SavedError, Step};
+use flowstone_types::NodeId;
+use serde_json::json;
+
+use super::change::Confirm;
+use crate::Common;
+use crate::failure::Failure;
+use crate::output::done;
+use node::StoppedNode;
+
+const BACKUP_EXAMPLES: &str = "\
+Examples:
+  flowstone -b b4:9092 metadata backup metadata.backup
+  flowstone -b c1:9093 --command-config controller.properties metadata backup metadata.backup
+
+The metadata comes from the active controller, so --command-config must fit the controller listener. The command needs
+ClusterAction and Describe on the cluster. The file has SCRAM credentials and the values of sensitive configs.";
+const INSPECT_EXAMPLES: &str = "\
+Examples:
+  flowstone metadata inspect -c server.properties
+
+The node must be stopped. The file has the node's metadata, with SCRAM credentials and the values of sensitive configs.";
+const RECOVER_EXAMPLES: &str = "\
+Examples:
+  flowstone metadata recover --dry-run node-*.state
+  flowstone metadata recover -c server.properties node-*.state
+
+Stop all nodes, and run `flowstone metadata inspect` on each. Then run this command on each controller, with the same
+files. See docs/repair.md.";
+const RESTORE_EXAMPLES: &str = "\
+Examples:
+  flowstone metadata restore --dry-run metadata.backup node-*.state
+  flowstone metadata restore -c server.properties metadata.backup node-*.state
+
+Stop all nodes, and run `flowstone metadata inspect` on each. Then run this command on each controller, with the same
+files. Configs, ACLs, credentials and quotas return to the backup. Topics and their records stay. See docs/repair.md.";
+
+/// `flowstone metadata`.
+#[derive(Subcommand, Debug)]
+pub enum Metadata {
+    /// Save the metadata of a running cluster to a file
+    #[command(after_help = BACKUP_EXAMPLES)]
+    Backup {
+        /// The file to write
+        file: PathBuf,
+    },
+    /// Save the state of a stopped node to a file, for recover and restore
+    #[command(after_help = INSPECT_EXAMPLES)]
+    Inspect {
+        /// The node's server.properties
+        #[arg(short, long, value_name = "FILE")]
+        config: PathBuf,
+        /// The state file to write [default: node-ID.state]
+        file: Option<PathBuf>,
+    },
+    /// Rebuild the metadata quorum from the most complete metadata log of all nodes
+    #[command(after_help = RECOVER_EXAMPLES)]
+    Recover(Repair),
+    /// Rebuild the metadata quorum from a backup
+    #[command(after_help = RESTORE_EXAMPLES)]
+    Restore {
+        /// The file that `flowstone metadata backup` wrote
+        backup: PathBuf,
+        #[command(flatten)]
+        repair: Repair,
+    },
+}
+
+/// The options of both repairs.
+#[derive(Args, Debug)]
+pub struct Repair {
+    /// The state files of all nodes
+    #[arg(required = true, value_name = "STATE")]
+    states: Vec<PathBuf>,
+    /// The server.properties of the node to repair
+    #[arg(short, long, value_name = "FILE", required_unless_present = "dry_run")]
+    config: Option<PathBuf>,
+    /// Brokers without a state file, because their disks are lost. Separated by commas
+    #[arg(long, value_name = "IDS", value_delimiter = ',')]
+    without: Vec<i32>,
+    #[command(flatten)]
+    confirm: Confirm,
+}
+
+impl Metadata {
+    /// Does it.
+    pub fn run(self, common: &Common) -> anyhow::Result<()> {
+        match self {
+            Self::Backup { file } => {
+                let backup = backup::download(common)?;
+                write(&file, &backup)?;
+                let (id, path) = (backup.metadata.id(), file.display().to_string());
+                let line = format!(
+                    "Saved the metadata of cluster {} up to offset {} to {path}.",
+                    backup.cluster_id, id.end
+                );
+                let value = json!({ "file": path, "cluster_id": backup.cluster_id, "epoch": id.epoch.0, "end_offset": id.end.0 });
+                Ok(done(common.json, &value, line)?)
+            }
+            Self::Inspect { config, file } => {
+                let state = StoppedNode::lock(&config)?.inspect()?;
+                let file = file.unwrap_or(format!("node-{}.state", state.config.node_id).into());
+                write(&file, &state)?;
+                show::nodes(&[state]).print(common.json)?;
+                eprintln!("Saved to {}.", file.display());
+                Ok(())
+            }
+            Self::Recover(repair) => repair.run(common, None),
+            Self::Restore { backup, repair } => repair.run(common, Some(&read(&backup)?)),
+        }
+    }
+}
+
+impl Repair {
+    fn run(&self, common: &Common, backup: Option<&Backup>) -> anyhow::Result<()> {
+        let states = self.states.iter().map(|path| read(path));
+        let mut states: Vec<NodeState> = states.collect::<Result<_, _>>()?;
+        states.sort_by_key(|state| state.config.node_id);
+        let without: Vec<NodeId> = self.without.iter().copied().map(NodeId).collect();
+        let plan = flowstone_repair::plan(backup, &states, &without)?;
+        let node = self.config.as_deref().map(StoppedNode::lock).transpose()?;
+        let steps = node.as_ref().map(|node| node.steps(&states, &plan)).transpose()?;
+        let steps = steps.unwrap_or_default();
+        let mut report = show::Report { backup, states: &states, plan: &plan, old_log: None };
+        let Some(node) = node.filter(|_| !self.confirm.dry_run) else {
+            return Ok(report.print(common, None)?);
+        };
+        let consequence = "The metadata log of this node will be replaced by the snapshot.";
+        if !steps.is_empty() && self.confirm.ask_after(&report.to_text(), consequence)? {
+            node.perform(&steps)?;
+            report.old_log = steps.iter().rev().skip(1).find_map(|step| match step {
+                Step::Rename { to, .. } => Some(to),
+                Step::Write { .. } => None,
+            });
+        }
+        Ok(report.print(common, Some(node.id()))?)
+    }
+}
+
+fn read<T: Saved>(path: &Path) -> anyhow::Result<T> {
+    let name = path.display();
+    let file = std::fs::read(path).with_context(|| name.to_string())?;
+    T::from_file(&file.into()).map_err(|error| match error {
+        SavedError::Checksum => Failure::Damaged(format!("{name}: {error}")).into(),
+        SavedError::OtherKind(_) | SavedError::Newer(_) => {
+            Failure::Usage(format!("{name}: {error}")).into()
+        }
+    })
+}
+
+/// Writes a file that only its owner can read. Replaces only a file of the same kind.
+fn write<T: Saved>(path: &Path, saved: &T) -> anyhow::Result<()> {
+    let name = path.display();
+    if let Ok(old) = std::fs::symlink_metadata(path) {
+        let is_ours = |file: Vec<u8>| file.is_empty() || file.starts_with(T::FIRST_LINE.as_bytes());
+        if !old.is_file() || !std::fs::read(path).is_ok_and(is_ours) {
+            let text = format!("{name} exists, and `{}` did not write it", T::COMMAND);
+            return Err(Failure::Usage(text).into());
+        }
+    }
+    node::write_private(path, &saved.to_file()?, None).with_context(|| name.to_string())
+}

@@ -1,0 +1,158 @@
+//! The files of a stopped node.
+
+use std::fs::{self, File, OpenOptions};
+use std::io::{self, Read, Seek, SeekFrom, Write};
+use std::os::unix::fs::{MetadataExt, OpenOptionsExt, fchown};
+use std::path::{Path, PathBuf};
+
+use anyhow::{Context, bail};
+use bytes::Bytes;
+use flowstone_config::Config;
+use flowstone_log::names;
+use flowstone_repair::{Disk, DiskError, Entry, InspectError, NodeState, Plan, Step};
+use flowstone_types::{NodeId, Timestamp};
+use rustix::fs::{FlockOperation, fcntl_lock};
+use rustix::io::Errno;
+
+use crate::commands::format::{load, own_host_name};
+use crate::commands::produce::now_ms;
+
+/// A user id and a group id.
+type Owner = (u32, u32);
+
+/// A node that cannot start while this exists.
+pub struct StoppedNode {
+    config: Config,
+    _locks: Vec<File>,
+}
+
+impl StoppedNode {
+    /// Locks the log directories of the node with this `server.properties`.
+    pub fn lock(properties: &Path) -> anyhow::Result<Self> {
+        let config = load(properties)?;
+        let mut locks = Vec::new();
+        for dir in config.all_dirs() {
+            let path = Path::new(dir).join(names::LOCK);
+            if !path.with_file_name(names::META_PROPERTIES).try_exists().context(dir.clone())? {
+                bail!(InspectError::NotFormatted(dir.clone()));
+            }
+            let open = || {
+                let file =
+                    OpenOptions::new().create(true).truncate(false).write(true).open(&path)?;
+                give(&file, owner_of(dir)?).map(|()| file)
+            };
+            let file = open().with_context(|| path.display().to_string())?;
+            match fcntl_lock(&file, FlockOperation::NonBlockingLockExclusive) {
+                Ok(()) => locks.push(file),
+                Err(Errno::AGAIN | Errno::ACCESS) => bail!("{dir} is in use: stop the node first"),
+                Err(error) => return Err(error).with_context(|| format!("cannot lock {dir}")),
+            }
+        }
+        Ok(Self { config, _locks: locks })
+    }
+
+    /// Its `node.id`.
+    pub const fn id(&self) -> NodeId {
+        NodeId(self.config.settings.node_id)
+    }
+
+    /// Reads its log directories.
+    pub fn inspect(&self) -> Result<NodeState, InspectError> {
+        flowstone_repair::inspect(&Files, &self.config, &own_host_name(), Timestamp(now_ms()))
+    }
+
+    /// The steps that apply a plan to this node.
+    pub fn steps(&self, states: &[NodeState], plan: &Plan) -> anyhow::Result<Vec<Step>> {
+        let (dir, now) = (&self.config.metadata_dir, self.inspect()?);
+        Ok(flowstone_repair::install(&Files, dir, &now, states, plan)?)
+    }
+
+    /// Performs the steps. New files get the owner of the log directory, so that the node can use them if root runs this.
+    pub fn perform(&self, steps: &[Step]) -> anyhow::Result<()> {
+        let log_dir = &self.config.metadata_dir;
+        let owner = owner_of(log_dir).context(log_dir.clone())?;
+        for step in steps {
+            match step {
+                Step::Write { path, bytes } => {
+                    let write = |path: &Path| {
+                        let dir = path.parent().expect("it is in the log directory");
+                        fs::create_dir_all(dir)?;
+                        give(&File::open(dir)?, owner)?;
+                        write_private(path, bytes, Some(owner))
+                    };
+                    write(Path::new(path)).with_context(|| format!("cannot write {path}"))?;
+                }
+                Step::Rename { from, to } => {
+                    fs::rename(from, to).with_context(|| format!("cannot rename {from}"))?;
+                }
+            }
+            File::open(log_dir).and_then(|dir| dir.sync_all()).context(log_dir.clone())?;
+        }
+        Ok(())
+    }
+}
+
+/// Writes a file that only its owner can read. After a crash, the file is the old one or the new one.
+pub fn write_private(path: &Path, bytes: &[u8], owner: Option<Owner>) -> io::Result<()> {
+    let mut temporary = path.as_os_str().to_owned();
+    temporary.push(".tmp");
+    let temporary = PathBuf::from(temporary);
+    if fs::symlink_metadata(&temporary).is_ok() {
+        fs::remove_file(&temporary)?;
+    }
+    let mut file = OpenOptions::new().create_new(true).write(true).mode(0o600).open(&temporary)?;
+    owner.map_or(Ok(()), |owner| give(&file, owner))?;
+    file.write_all(bytes)?;
+    file.sync_all()?;
+    fs::rename(&temporary, path)?;
+    let dir = path.parent().filter(|dir| !dir.as_os_str().is_empty());
+    File::open(dir.unwrap_or(Path::new(".")))?.sync_all()
+}
+
+fn owner_of(dir: &str) -> io::Result<Owner> {
+    fs::metadata(dir).map(|dir| (dir.uid(), dir.gid()))
+}
+
+/// Changes the owner of a file that root has created.
+fn give(file: &File, (user, group): Owner) -> io::Result<()> {
+    if !rustix::process::geteuid().is_root() || user == 0 {
+        return Ok(());
+    }
+    fchown(file, Some(user), Some(group))
+}
+
+/// This host's file system.
+struct Files;
+
+impl Disk for Files {
+    fn list(&self, dir: &str) -> Result<Vec<Entry>, DiskError> {
+        let list = || {
+            let mut entries = Vec::new();
+            for entry in fs::read_dir(dir)? {
+                let entry = entry?;
+                // A partition directory may be a link to another disk.
+                let found = fs::metadata(entry.path()).or_else(|_| entry.metadata())?;
+                let name = entry.file_name().to_string_lossy().into_owned();
+                entries.push(Entry { name, is_dir: found.is_dir(), bytes: found.len() });
+            }
+            Ok(entries)
+        };
+        list().map_err(unreadable(dir))
+    }
+
+    fn read(&self, path: &str, at: u64, len: usize) -> Result<Bytes, DiskError> {
+        let read = || {
+            let mut file = File::open(path)?;
+            let left = file.metadata()?.len().saturating_sub(at).min(len as u64);
+            let mut bytes = Vec::with_capacity(left as usize);
+            file.seek(SeekFrom::Start(at))?;
+            file.take(left).read_to_end(&mut bytes)?;
+            Ok(bytes.into())
+        };
+        read().map_err(unreadable(path))
+    }
+}
+
+fn unreadable(path: &str) -> impl FnOnce(io::Error) -> DiskError {
+    move |error| DiskError { path: path.to_owned(), why: error.to_string() }
+}

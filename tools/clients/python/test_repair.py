@@ -1,0 +1,245 @@
+"""Each procedure of docs/repair.md, as it is printed."""
+
+import json
+import shutil
+import stat
+from collections.abc import Callable, Iterator
+from pathlib import Path
+
+import pytest
+from harness.broker import Kafka, chosen
+from harness.command import Command
+from harness.page import Operator, procedures
+from harness.site import METADATA, Site
+from harness.tools import Tools
+from harness.until import until
+
+pytestmark = pytest.mark.skipif(chosen() is Kafka, reason="the procedures are Flowstone's")
+
+PAGE = procedures("repair.md")
+THREE_AND_THREE = ["controller"] * 3 + ["broker"] * 3
+SETTINGS = {"offsets.topic.num.partitions": "2", "offsets.topic.replication.factor": "2", "broker.session.timeout.ms": "3000"}
+
+
+class Cluster:
+    """A running site with records in `orders`, and a group that has read them."""
+
+    def __init__(self, site: Site) -> None:
+        self.site, self.hosts = site, site.hosts
+        self.flowstone = Command(site.brokers[0].bootstrap, "--timeout", "60s")
+        self.records: dict[str, list[str]] = {}
+
+    def set_up(self, *, static: bool) -> None:
+        hosts = [host for host in self.hosts.values() if host.number <= len(THREE_AND_THREE)]
+        if static:
+            voters = ",".join(f"{host.number}@{host.controller}" for host in self.site.controllers)
+            for host in hosts:
+                host.configure("", SETTINGS | {"controller.quorum.voters": voters})
+                host.format()
+            self.site.start(hosts)
+        else:
+            self.site.set_up(hosts)
+        brokers = [host for host in hosts if host in self.site.brokers]
+        until(lambda: sum(not row["fenced"] for row in self.flowstone("cluster brokers")) == len(brokers))
+        self.create("orders", len(brokers))
+        assert self.flowstone.run("consume orders --group readers --from beginning -n 3").returncode == 0
+
+    def create(self, topic: str, replicas: int, options: str = "") -> None:
+        self.flowstone(f"topics create {topic} -p 1 -r {replicas} {options}")
+        self.produce(topic)
+
+    def produce(self, topic: str) -> None:
+        """Three more records."""
+        records = self.records.setdefault(topic, [])
+        new = [f"{topic} {len(records) + number}" for number in range(3)]
+        done = self.flowstone.run(f"produce {topic}", "".join(f"{record}\n" for record in new))
+        assert done.returncode == 0, done.stderr
+        records += new
+
+    def replicas(self, topic: str) -> list[int]:
+        replicas: list[int] = self.flowstone(f"topics describe {topic}")[0]["partitions"][0]["replicas"]
+        return replicas
+
+    def assert_whole(self) -> None:
+        """All records and offsets are there, each topic takes more, and the metadata can be changed."""
+        self.flowstone("cluster health --wait")
+        self.create("after-the-repair", 2)
+        for topic, records in self.records.items():
+            self.produce(topic)
+            assert self.flowstone.run(f"consume {topic} --from beginning --exit").stdout.splitlines() == records
+        assert self.flowstone("groups describe readers")["offsets"][0]["committed"] == 3
+
+
+Start = Callable[..., Cluster]
+
+
+@pytest.fixture
+def start(run_folder: Path, name: str) -> Iterator[Start]:
+    sites = []
+
+    def make(roles: list[str], *, static: bool = False, tools: Tools | None = None) -> Cluster:
+        sites.append(Site(run_folder / name, tools, roles, SETTINGS))
+        cluster = Cluster(sites[-1])
+        cluster.set_up(static=static)
+        return cluster
+
+    yield make
+    for site in sites:
+        site.close()
+
+
+def test_each_procedure_of_the_page_has_a_test() -> None:
+    source = Path(__file__).read_text()
+    assert [heading for heading in PAGE if f'PAGE["{heading}"]' not in source] == []
+
+
+def test_a_backup_is_restored_after_all_metadata_is_lost(start: Start) -> None:
+    cluster = start(["broker,controller", "broker", "broker"])
+    site, flowstone = cluster.site, cluster.flowstone
+    site.hosts[4] = site.brokers[0]  # `b4` on the page
+    operator = Operator(site, each_node=site.brokers, each_new_disk=[])
+    cluster.create("moves", 1)
+    (back_up,) = PAGE["Back up"]
+    operator.run(back_up)
+    backup = site.folder / "metadata.backup"
+    assert stat.S_IMODE(backup.stat().st_mode) == 0o600
+    (old,) = cluster.replicas("moves")
+    new = old % 3 + 1
+    flowstone(f"partitions move moves --from {old} --to {new} --wait")
+    cluster.produce("moves")
+    cluster.create("late", 2, "--config retention.ms=86400000")
+    first = site.brokers[0]
+    assert "stop the node first" in flowstone.fails(f"metadata inspect -c {first.properties}", 1)
+    assert "did not write it" in flowstone.fails(f"metadata backup {first.properties}", 2)
+    for host in site.brokers:
+        host.kill()
+        shutil.rmtree(host.data / METADATA)
+
+    inspect, restore = PAGE["Restore"]
+    operator.run(inspect)
+    operator.copy_to_controllers(backup)
+    states = [str(first.folder / f"node-{number}.state") for number in (1, 2, 3)]
+    assert "with a backup" in flowstone.fails(f"metadata recover --dry-run {' '.join(states)}", 1)
+    assert "--without 3" in flowstone.fails(f"metadata restore --dry-run {backup} {states[0]} {states[1]}", 1)
+    assert "not written by `flowstone metadata backup`" in flowstone.fails(f"metadata restore --dry-run {' '.join(states)}", 2)
+    line = f"metadata restore -c {first.properties} {backup} {' '.join(states)}"
+    plan = flowstone(f"{line} --dry-run")
+    assert [(row["topic"], row["change"]) for row in plan["topics"]] == [("late", "only-on-disks")]
+    assert [(row["topic"], row["change"], row["before"], row["replicas"], row["end_offset"]) for row in plan["partitions"]] == [
+        ("moves", "moved", [old], [new], 6)
+    ]
+    assert "nothing was changed" in flowstone.fails(line, 1, stdin="n\n")
+    assert not (first.data / METADATA).exists()
+    assert plan["snapshot"] in operator.run(restore)
+    cluster.assert_whole()
+    assert cluster.replicas("moves") == [new]
+
+
+@pytest.mark.whole
+def test_a_restore_undoes_a_mistake_and_keeps_newer_topics(start: Start) -> None:
+    cluster = start(THREE_AND_THREE)
+    flowstone, operator = cluster.flowstone, Operator(cluster.site, each_new_disk=[])
+    flowstone("quotas set --user alice producer_byte_rate=1000000")
+    for host in cluster.site.controllers:
+        Command(host.bootstrap)(f"metadata backup {host.folder}/own.backup")
+    operator.run(PAGE["Back up"][0])
+    flowstone("quotas delete --user alice producer_byte_rate")
+    cluster.create("late", 3, "--config retention.ms=86400000")
+    inspect, restore = PAGE["Restore"]
+    operator.run(inspect)
+    operator.copy_to_controllers(cluster.site.folder / "metadata.backup")
+    assert "created after the backup" in operator.run(restore)
+    cluster.assert_whole()
+    assert "alice" in json.dumps(flowstone("quotas list"))
+    assert "86400000" in json.dumps(flowstone("configs describe --topic late"))
+    host = cluster.site.controllers[0]
+    assert host.stop() == 0
+    assert "has changed since" in operator.start(restore[0], host.folder).stderr
+
+
+@pytest.mark.whole
+@pytest.mark.parametrize(("lost", "static"), [(2, False), (3, False), (2, True)])
+def test_the_quorum_is_lost(start: Start, lost: int, *, static: bool) -> None:
+    cluster = start(THREE_AND_THREE, static=static)
+    controllers = cluster.site.controllers
+    controllers[2].kill()
+    cluster.create("missed", 2)  # Controller 3 is behind the brokers.
+    for host in controllers[:lost]:
+        host.lose_disk()
+    operator = Operator(cluster.site, each_new_disk=controllers[:lost])
+    inspect, recover = PAGE["The quorum is lost"]
+    operator.run(inspect)
+    operator.copy_to_controllers()
+    operator.run(recover)
+    cluster.assert_whole()
+
+
+@pytest.mark.whole
+@pytest.mark.parametrize("static", [False, True])
+def test_one_controller_is_lost(start: Start, *, static: bool) -> None:
+    cluster = start(THREE_AND_THREE, static=static)
+    cluster.hosts[1].lose_disk()
+    cluster.create("meanwhile", 2)
+    (lines,) = PAGE["With static voters"] if static else PAGE["One controller is lost"]
+    Operator(cluster.site, each_new_disk=[cluster.hosts[1]]).run(lines)
+    cluster.assert_whole()
+    cluster.hosts[2].kill()
+    cluster.create("needs-controller-1", 2)
+
+
+@pytest.mark.whole
+def test_the_disk_of_a_broker_is_lost(start: Start) -> None:
+    cluster = start(THREE_AND_THREE)
+    cluster.hosts[6].lose_disk()
+    cluster.produce("orders")
+    Operator(cluster.site, each_new_disk=[cluster.hosts[6]]).run(PAGE["A broker's disk is lost"][0])
+    cluster.assert_whole()
+
+
+@pytest.mark.whole
+def test_the_only_in_sync_replica_is_lost(start: Start) -> None:
+    cluster = start(THREE_AND_THREE)
+    cluster.flowstone("partitions move orders --partition 0 --replicas 6,5 --wait")
+    assert cluster.hosts[5].stop() == 0
+    assert cluster.flowstone.run("produce orders", "only on broker 6\n").returncode == 0
+    cluster.hosts[6].lose_disk()
+    cluster.hosts[5].start()
+    until(lambda: json.loads(cluster.flowstone.run("topics describe orders --json").stdout)[0]["partitions"][0]["leader"] in (None, -1))
+    Operator(cluster.site).run(PAGE["A partition stays offline"][0])
+    cluster.produce("orders")
+    assert cluster.flowstone.run("consume orders --from beginning --exit").stdout.splitlines() == cluster.records["orders"]
+
+
+@pytest.mark.whole
+def test_a_broker_is_lost_permanently(start: Start, all_tools: Tools) -> None:
+    cluster = start([*THREE_AND_THREE, "broker", "broker"], tools=all_tools)
+    cluster.hosts[6].lose_disk()
+    Operator(cluster.site, each_new_disk=[cluster.hosts[8]]).run(PAGE["A broker is lost permanently"][0])
+    cluster.assert_whole()
+    assert sorted(cluster.replicas("orders")) == [4, 5, 8]
+
+
+@pytest.mark.whole
+def test_all_nodes_are_killed(start: Start) -> None:
+    cluster = start(THREE_AND_THREE)
+    for host in cluster.hosts.values():
+        host.pause()
+    cluster.site.close()
+    Operator(cluster.site).run(PAGE["The whole cluster lost power"][0])
+    cluster.assert_whole()
+
+
+@pytest.mark.whole
+def test_a_damaged_replica_is_copied_again(start: Start) -> None:
+    cluster = start(THREE_AND_THREE)
+    host = cluster.hosts[6]
+    assert host.stop() == 0
+    (segment,) = (host.data / "orders-0").glob("*.log")
+    whole = segment.read_bytes()
+    segment.write_bytes(whole[:-1] + bytes([whole[-1] ^ 1]))
+    host.start()
+    assert "partition is offline" in host.log.read_text()
+    Operator(cluster.site, the_damaged_node=[host]).run(PAGE["Damaged files"][0])
+    cluster.assert_whole()
+    assert host.stop() == 0
+    assert segment.read_bytes().startswith(whole)

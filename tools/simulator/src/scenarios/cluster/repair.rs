@@ -1,0 +1,332 @@
+//! A cluster loses its metadata quorum, and is repaired with the code of `flowstone metadata`.
+//!
+//! Between the backup and the loss, replicas move, leaders change, a topic is created, and new producers start. Clients
+//! continue through the loss and the repair. No acknowledged record and no committed offset may be lost, and no producer id
+//! may be assigned twice. `witness.rs` checks that no epoch is used twice.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::SocketAddr;
+use std::path::{Path, PathBuf};
+use std::rc::Rc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use flowstone_batch::BatchBuilder;
+use flowstone_links::{Address, CallError, Security};
+use flowstone_metadata::format::METADATA_LOG_DIR;
+use flowstone_repair::{Backup, Controller, Disk, DiskError, Entry, NodeState, Saved, Step};
+use flowstone_runtime::sim::{Control, World};
+use flowstone_runtime::{fs, random_u64, wall_clock};
+use flowstone_schema::Request;
+use flowstone_types::{NodeId, Offset, ProducerId};
+use flowstone_wire::messages::create_topics_request::CreatableTopic;
+use flowstone_wire::messages::produce_request::{PartitionProduceData, TopicProduceData};
+use flowstone_wire::messages::{CreateTopicsRequest, InitProducerIdRequest, ProduceRequest};
+use flowstone_wire::{ErrorCode, topic_name};
+
+use super::member::{CLUSTER_ID, CONTROLLER_PORT, DATA, Layout, Member, SHORT_SESSIONS};
+use super::operator::Operator;
+use super::{FINISHES_WITHIN, OPTIONS, PATIENT_STARTS, plan, settle, table};
+use crate::link::Link;
+use crate::seeds::Stats;
+use crate::workload::{Plan, Workload, code, pause};
+
+/// The topic that is created after the backup.
+const LATE: &str = "late";
+
+/// What happens to one broker besides the loss of the quorum.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+enum Mishap {
+    None,
+    /// It gets an empty disk.
+    LosesDisk,
+    /// It is not inspected, and starts later with its old metadata.
+    IsAbsent,
+    /// It is not even stopped.
+    KeepsRunning,
+}
+
+/// Plays `flowstone metadata recover`: the metadata survives on some node.
+pub fn recover(world: &World) -> Stats {
+    play(world, false)
+}
+
+/// Plays `flowstone metadata restore`: the metadata is lost on all nodes, or on none.
+pub fn restore(world: &World) -> Stats {
+    play(world, true)
+}
+
+fn play(world: &World, restores: bool) -> Stats {
+    let control = world.control();
+    let draw = |bound: u64| control.random() % bound;
+    let layout =
+        Layout { controllers: 3, combined: draw(3) == 0, dynamic: draw(2) == 0, has_spares: true };
+    let options = OPTIONS.into_iter().filter(|_| draw(2) == 0);
+    let properties: String = options.chain([SHORT_SESSIONS, PATIENT_STARTS]).collect();
+    let members: Rc<[Member]> = layout.members(world, &properties, || 1 + draw(2) as usize).into();
+    let mishaps = [Mishap::None, Mishap::LosesDisk, Mishap::IsAbsent, Mishap::KeepsRunning];
+    let mishap = mishaps[draw(4) as usize];
+    control.note(format_args!("{layout:?}, {properties:?}, {mishap:?}"));
+    let brokers = members.iter().filter(|member| member.is_broker());
+    let brokers: Rc<[_]> = brokers.map(|member| member.address(&control)).collect();
+    // With long pauses, some leader epochs have no record.
+    let pause_max = Duration::from_millis(200 << draw(3));
+    let workload =
+        Workload::new(world.control(), Plan { pause_max, ..plan(&control, false) }, &brokers);
+    members[0].witness().tell_epochs(&workload);
+    let clients: Vec<_> =
+        workload.clients().into_iter().map(|it| (world.machine("client"), it)).collect();
+    let operator = Operator::new(world.control(), Rc::clone(&members), layout.dynamic);
+    let desk = world.machine("operator");
+    world.run(async move {
+        control.set_time_limit(control.now().after(FINISHES_WITHIN));
+        for member in members.iter() {
+            member.format(&control).await;
+        }
+        members.iter().for_each(|member| operator.boot(member));
+        workload.create_topic().await;
+        for (machine, client) in clients {
+            control.spawn_on(machine, client);
+        }
+        pause(500).await;
+        let backup = back_up(&control, &members[..3]).await;
+
+        let mut producers = Producers::create_topic(brokers.clone()).await;
+        operator.start_spare(Member::is_broker);
+        control.spawn_on(desk, Rc::clone(&operator).run());
+        for _ in 0..2 {
+            producers.run_one().await;
+            let member = *any(&operator.in_service());
+            end(&control, member).await;
+            operator.boot(member);
+            pause(700).await;
+            operator.reassign(&mut Link::new(&brokers)).await;
+        }
+        operator.stop().await;
+        producers.run_one().await;
+
+        let nodes = operator.in_service();
+        let may_be_hit = |it: &&Member| {
+            it.is_broker() && !(mishap == Mishap::KeepsRunning && it.is_controller())
+        };
+        let candidates: Vec<&Member> = nodes.iter().copied().filter(may_be_hit).collect();
+        let hit = (mishap != Mishap::None && !candidates.is_empty()).then(|| *any(&candidates));
+        let is_hit = |member: &Member| hit.is_some_and(|hit| hit.id == member.id);
+        // One after the other, so the first nodes have older metadata than the last.
+        let first = random_u64() as usize % nodes.len();
+        for member in nodes[first..].iter().chain(&nodes[..first]) {
+            if !is_hit(member) || mishap != Mishap::KeepsRunning {
+                end(&control, member).await;
+                pause(600).await;
+            }
+        }
+        let absent = hit.filter(|_| mishap != Mishap::LosesDisk);
+        let present: Vec<&Member> =
+            nodes.iter().copied().filter(|it| absent.is_none() || !is_hit(it)).collect();
+        let others: Vec<&Member> = present.iter().copied().filter(|it| !is_hit(it)).collect();
+        let (survivor, loses_all) = (any(&others).id, !random_u64().is_multiple_of(3));
+        for member in &present {
+            let loses_metadata = if restores {
+                loses_all
+            } else {
+                member.id != survivor && (member.is_controller() || coin())
+            };
+            if is_hit(member) || (loses_metadata && !member.is_broker() && coin()) {
+                member.replace_disk(&control).await;
+            } else if loses_metadata {
+                let path = Path::new(DATA).join(METADATA_LOG_DIR);
+                member.on_disk(&control, async move { fs::remove_dir_all(&path).await }).await;
+            }
+        }
+        // Retired brokers are registered in older metadata.
+        let without = members.iter().filter(|member| !present.iter().any(|it| it.id == member.id));
+        let without: Vec<NodeId> = without.map(|member| NodeId(member.id)).collect();
+        let has_metadata = |member: &&Member| inspect(&control, member).metadata.exists();
+        let needs_backup = restores || !present.iter().any(has_metadata);
+        repair(&control, needs_backup.then_some(&backup), &present, &without).await;
+
+        for member in &present {
+            operator.boot(member);
+        }
+        if let Some(absent) = absent {
+            control.ended(absent.machine).await;
+            pause(2_000).await;
+            operator.boot(absent);
+        }
+        producers.run_one().await;
+        producers.run_one().await;
+        workload.all_are_served().await;
+        workload.stop().await;
+        settle::settles(&control, &operator, members[0].witness(), &table::Table::new()).await;
+        workload.final_check().await;
+        let (sent, acknowledged) = workload.counts();
+        Stats { sent, acknowledged, ..Stats::default() }
+    })
+}
+
+fn coin() -> bool {
+    random_u64().is_multiple_of(2)
+}
+
+fn any<T>(all: &[T]) -> &T {
+    &all[random_u64() as usize % all.len()]
+}
+
+/// Stops a node, kills it, or cuts its power.
+async fn end(control: &Control, member: &Member) {
+    match random_u64() % 4 {
+        0 => control.terminate(member.machine),
+        1 => control.crash(member.machine),
+        _ => control.power_loss(member.machine),
+    }
+    control.ended(member.machine).await;
+    control.power_on(member.machine);
+}
+
+struct Listener(flowstone_links::Link);
+
+impl Controller for Listener {
+    type Error = CallError;
+
+    async fn call<R: Request>(&self, request: &R) -> Result<R::Response, CallError> {
+        self.0.call(request, Duration::from_secs(1)).await
+    }
+}
+
+/// `flowstone metadata backup`.
+async fn back_up(control: &Control, voters: &[Member]) -> Backup {
+    loop {
+        let host = control.address(any(voters).machine).to_string();
+        let to = Address { host, port: CONTROLLER_PORT };
+        let listener = Listener(flowstone_links::Link::new(to, "backup", &Security::default()));
+        let cluster_id = CLUSTER_ID.to_string();
+        let backup = flowstone_repair::download(&listener, &cluster_id, wall_clock()).await;
+        listener.0.close("the backup has ended");
+        match backup {
+            Ok(backup) => return through_file(&backup),
+            Err(error) => control.note(format_args!("backup: {error:?}")),
+        }
+        pause(20).await;
+    }
+}
+
+/// `flowstone metadata inspect`.
+fn inspect(control: &Control, member: &Member) -> NodeState {
+    let disk = Files(control.files(member.machine));
+    let state = flowstone_repair::inspect(&disk, &member.config(), "", wall_clock());
+    through_file(&state.expect("the node can be inspected"))
+}
+
+/// `flowstone metadata recover` or `restore`, on each controller and on some brokers.
+async fn repair(control: &Control, backup: Option<&Backup>, nodes: &[&Member], without: &[NodeId]) {
+    let mut states: Vec<NodeState> = nodes.iter().map(|node| inspect(control, node)).collect();
+    for node in nodes.iter().filter(|node| node.is_controller() || coin()) {
+        states.rotate_left(1);
+        let plan = flowstone_repair::plan(backup, &states, without).expect("there is a plan");
+        control.note(format_args!(
+            "node {} gets {}: {:?}, {:?}",
+            node.id, plan.id, plan.topics, plan.partitions
+        ));
+        // The first attempt may be interrupted.
+        for steps_max in [random_u64() as usize % 10, usize::MAX] {
+            let (disk, now) = (Files(control.files(node.machine)), inspect(control, node));
+            let steps = flowstone_repair::install(&disk, DATA, &now, &states, &plan);
+            let steps = steps.expect("the node has not changed").into_iter().take(steps_max);
+            node.on_disk(control, perform(steps.collect())).await;
+        }
+    }
+}
+
+async fn perform(steps: Vec<Step>) -> std::io::Result<()> {
+    for step in steps {
+        match step {
+            Step::Write { path, bytes } => {
+                let path = Path::new(&path);
+                fs::create_dir_all(path.parent().expect("it is in the log directory")).await?;
+                fs::write_atomic(path, bytes.into()).await?;
+            }
+            Step::Rename { from, to } => fs::rename(Path::new(&from), Path::new(&to)).await?,
+        }
+        fs::sync_dir(Path::new(DATA)).await?;
+    }
+    Ok(())
+}
+
+fn through_file<T: Saved>(saved: &T) -> T {
+    T::from_file(&saved.to_file().expect("it is small").into()).expect("it was just written")
+}
+
+/// The files of a machine.
+struct Files(BTreeMap<PathBuf, Vec<u8>>);
+
+impl Disk for Files {
+    fn list(&self, dir: &str) -> Result<Vec<Entry>, DiskError> {
+        let entry = |(path, bytes): (&PathBuf, &Vec<u8>)| {
+            let mut parts = path.strip_prefix(dir).ok()?.iter();
+            let name = parts.next()?.to_string_lossy().into_owned();
+            Some(Entry { name, is_dir: parts.next().is_some(), bytes: bytes.len() as u64 })
+        };
+        let mut entries: Vec<Entry> = self.0.iter().filter_map(entry).collect();
+        entries.dedup_by(|a, b| a.name == b.name);
+        Ok(entries)
+    }
+
+    fn read(&self, path: &str, at: u64, len: usize) -> Result<Bytes, DiskError> {
+        let rest = self.0[Path::new(path)].get(at as usize..).unwrap_or_default();
+        Ok(Bytes::copy_from_slice(&rest[..len.min(rest.len())]))
+    }
+}
+
+/// Idempotent producers that write one record each to [`LATE`]. With the id of an earlier one, a producer's record would be
+/// taken for a duplicate.
+struct Producers {
+    brokers: Rc<[SocketAddr]>,
+    ids: BTreeSet<i64>,
+}
+
+impl Producers {
+    async fn create_topic(brokers: Rc<[SocketAddr]>) -> Self {
+        let topic = CreatableTopic::default().with_name(topic_name(LATE));
+        let topics = vec![topic.with_num_partitions(1).with_replication_factor(3)];
+        let request = CreateTopicsRequest::default().with_topics(topics).with_timeout_ms(3_000);
+        let producers = Self { brokers, ids: BTreeSet::new() };
+        let exists = [ErrorCode::None, ErrorCode::TopicAlreadyExists];
+        producers.ask(5, &request, |it| exists.contains(&code(it.topics[0].error_code))).await;
+        producers
+    }
+
+    async fn run_one(&mut self) {
+        let request = InitProducerIdRequest::default().with_transactional_id(None);
+        let id = self.ask(1, &request, |it| it.error_code == 0).await.producer_id.0;
+        let offset = self.ids.len() as i64;
+        assert!(self.ids.insert(id), "producer id {id} was assigned twice");
+        let mut batch = BatchBuilder::new(Offset::ZERO).producer(ProducerId(id), 0, 0);
+        batch.push(wall_clock(), None, Some(b"value"), &[]);
+        let partition = PartitionProduceData::default().with_records(Some(batch.build()));
+        let topic = TopicProduceData::default().with_name(topic_name(LATE));
+        let request = ProduceRequest::default().with_acks(-1).with_timeout_ms(3_000);
+        let request = request.with_topic_data(vec![topic.with_partition_data(vec![partition])]);
+        let is_stored = |it: &flowstone_wire::messages::ProduceResponse| {
+            it.responses[0].partition_responses[0].error_code == 0
+        };
+        let response = self.ask(8, &request, is_stored).await;
+        let stored_at = response.responses[0].partition_responses[0].base_offset;
+        assert_eq!(stored_at, offset, "{LATE} has one record of each producer");
+    }
+
+    /// Asks one broker after the other, until one gives the wanted response.
+    async fn ask<R: flowstone_wire::client::Request>(
+        &self,
+        version: i16,
+        request: &R,
+        is_wanted: impl Fn(&R::Response) -> bool,
+    ) -> R::Response {
+        loop {
+            let response = Link::new(&self.brokers).ask(version, request).await;
+            if let Some(response) = response.filter(&is_wanted) {
+                return response;
+            }
+            pause(50).await;
+        }
+    }
+}
