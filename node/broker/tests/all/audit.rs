@@ -134,7 +134,7 @@ fn each_event_of_a_burst_is_counted() {
 fn a_flood_of_denials_is_counted_and_hides_no_change() {
     let log = Log(fresh_dir("audit-flood"));
     let files = ["flowstone.audit.file.bytes=131072", "flowstone.audit.files=2"];
-    let daemon = log.start(&[AUTHORIZER, files[0], files[1]]);
+    let daemon = log.start(&[AUTHORIZER, files[0], files[1], "flowstone.audit.min.retention.ms=0"]);
     let names: Vec<_> = (0..200).map(|number| format!("{number}{}", "\u{1}".repeat(500))).collect();
     let from: Vec<_> = names.iter().map(|name| (name.as_str(), 0, 0)).collect();
     Fetch { from: &from, max_wait_ms: 0, ..Fetch::default() }.ask(&mut daemon.connect());
@@ -264,7 +264,8 @@ fn the_log_goes_on_after_a_kill() {
 #[test]
 fn old_files_are_removed_and_the_log_says_so() {
     let log = Log(fresh_dir("audit-files"));
-    let daemon = log.start(&["flowstone.audit.file.bytes=65536", "flowstone.audit.files=2"]);
+    let files = ["flowstone.audit.file.bytes=65536", "flowstone.audit.files=2"];
+    let daemon = log.start(&[files[0], files[1], "flowstone.audit.min.retention.ms=0"]);
     let names = 0..2000;
     let mut body = (names.len() as u32).to_be_bytes().to_vec();
     for name in names.clone().map(|name| name.to_string()) {

@@ -12,13 +12,14 @@ use flowstone_runtime::local::{Receiver, Sender, oneshot};
 use flowstone_runtime::{
     Buffer, File, Mailbox, OpenOptions, deadline, fs, now, sleep, spawn, wall_clock, yield_now,
 };
-use flowstone_types::Timestamp;
+use flowstone_types::{Instant, Timestamp};
 use std::cell::Cell;
+use std::collections::BTreeMap;
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
-use tracing::{error, info};
+use tracing::{error, info, warn};
 
 /// A write ends after the line that reaches this size.
 const WRITE_BYTES: usize = 64 << 10;
@@ -32,6 +33,10 @@ const PAUSE: Duration = Duration::from_millis(100);
 const RETRY: Duration = Duration::from_secs(1);
 /// How long a node that stops waits for the last lines.
 const STOP_MAX: Duration = Duration::from_secs(5);
+/// How often files are looked at that are kept only for `flowstone.audit.min.retention.ms`.
+const LOOK_AT_KEPT: Duration = Duration::from_mins(1);
+/// Such files are kept while one in so many bytes of the disk is free.
+const FREE_SHARE: u64 = 5;
 
 /// The log, as it was found.
 pub struct Writer {
@@ -40,6 +45,9 @@ pub struct Writer {
     files: Vec<FileName>,
     files_max: usize,
     file_bytes: u64,
+    min_retention_ms: i64,
+    /// When old files are next looked at, unless a new file begins before.
+    next_look: Instant,
     file: File,
     len: u64,
     recorder: Recorder,
@@ -129,6 +137,8 @@ impl Writer {
             files,
             files_max: settings.audit_files.unsigned_abs() as usize,
             file_bytes: settings.audit_file_bytes.unsigned_abs(),
+            min_retention_ms: settings.audit_min_retention_ms,
+            next_look: now(),
             file,
             len,
             recorder: Recorder::new(node, last, settings.audit_access_interval_ms),
@@ -251,12 +261,38 @@ impl Writer {
             self.len = 0;
             self.files.push(name);
             info!(audit_last = %last, file = %name, "rolled the audit log to a new file");
+        } else if now() < self.next_look {
+            return 0;
         }
+        self.next_look = now().after(LOOK_AT_KEPT);
         let surplus = self.files.len().saturating_sub(self.files_max);
+        // While the directory cannot be read, no file is removed.
+        let surplus = if surplus == 0 { 0 } else { self.removable(surplus).await.unwrap_or(0) };
         if surplus > 0 {
             self.recorder.removed(wall_clock(), self.files[surplus].first - 1, lines);
         }
         surplus
+    }
+
+    /// How many of the `surplus` oldest files are removed. Recent ones stay while the disk has room: otherwise a client
+    /// could erase the log by making changes.
+    async fn removable(&self, surplus: usize) -> io::Result<usize> {
+        let (entries, space) = (fs::read_dir(&self.dir).await?, fs::space(&self.dir).await?);
+        let found = entries.iter().filter_map(|entry| Some((entry.name.parse().ok()?, entry)));
+        let found: BTreeMap<FileName, _> = found.collect();
+        let recent_since = wall_clock().0.saturating_sub(self.min_retention_ms);
+        let mut free = space.usable;
+        for (count, name) in self.files[..surplus].iter().enumerate() {
+            let Some(entry) = found.get(name) else { continue };
+            if self.min_retention_ms > 0 && entry.modified.0 > recent_since {
+                if free >= space.total / FREE_SHARE {
+                    return Ok(count);
+                }
+                warn!(file = %name, "removing a file of the audit log before flowstone.audit.min.retention.ms: less than a fifth of the disk is free");
+            }
+            free += entry.len;
+        }
+        Ok(surplus)
     }
 
     async fn remove(&mut self, count: usize) {

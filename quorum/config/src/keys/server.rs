@@ -389,6 +389,9 @@ typed_keys! {
         "Size from which the audit log goes on in another file.";
     "flowstone.audit.files" audit_files: i32 = "10", at_least(2), ReadOnly,
         "Most files of the audit log. The oldest ones are removed.";
+    "flowstone.audit.min.retention.ms" audit_min_retention_ms: i64 =
+        "604800000", at_least(0), ReadOnly,
+        "Files of the audit log with newer lines are kept beyond flowstone.audit.files, while a fifth of the disk is free.";
     "flowstone.data.encryption" data_encryption: DataEncryption =
         "any", Range::OneOf(DataEncryption::NAMES), ReadOnly,
         "With required, the daemon refuses to start if a log directory is not on an encrypted disk (LUKS) with ext4 or XFS.";

@@ -20,11 +20,11 @@ const PATIENCE: Duration = Duration::from_secs(3);
 /// The log is written again each second while its disk fails.
 const WRITTEN_AFTER: Duration = Duration::from_secs(5);
 
-fn start(control: &Control, machine: MachineId) {
+fn start(control: &Control, machine: MachineId, files: &str) {
     let set = [
         ("flowstone.audit.dir", DIR),
         ("flowstone.audit.file.bytes", "65536"),
-        ("flowstone.audit.files", "100"),
+        ("flowstone.audit.files", files),
     ];
     let set = set.map(|(key, value)| (key.to_owned(), value.to_owned()));
     let loaded = Config::dev("/data", 9092, &set).unwrap_or_else(|problems| panic!("{problems:?}"));
@@ -87,7 +87,7 @@ fn the_log_is_whole_after_each_power_cut() {
         torn += world.run(async move {
             let mut kept = BTreeSet::new();
             for round in 0..8 {
-                start(&control, machine);
+                start(&control, machine, "100");
                 while !delete(address, std::iter::once(format!("first-{round}"))).await {
                     sleep(Duration::from_millis(20)).await;
                 }
@@ -101,7 +101,7 @@ fn the_log_is_whole_after_each_power_cut() {
                 sleep(Duration::from_micros(control.random() % 110_000)).await;
                 control.power_loss(machine);
             }
-            start(&control, machine);
+            start(&control, machine, "100");
             sleep(WRITTEN_AFTER).await;
             let (found, names) = prove(&control.files(machine));
             let missing: Vec<_> = kept.difference(&names).collect();
@@ -114,4 +114,24 @@ fn the_log_is_whole_after_each_power_cut() {
             found.torn
         });
     }
+}
+
+#[test]
+fn changes_of_one_client_erase_no_recent_line_while_the_disk_has_room() {
+    let world = World::new(1);
+    let (control, machine) = (world.control(), world.machine("broker"));
+    let address = SocketAddr::new(world.address(machine), 9092);
+    world.run(async move {
+        start(&control, machine, "2");
+        while !delete(address, std::iter::once("first".to_owned())).await {
+            sleep(Duration::from_millis(20)).await;
+        }
+        assert!(delete(address, (0..1_000).map(|number| number.to_string())).await);
+        sleep(WRITTEN_AFTER).await;
+        let files = || control.files(machine).keys().filter(|path| path.starts_with(DIR)).count();
+        assert!(files() > 3 && prove(&control.files(machine)).1.contains("first"));
+        control.set_capacity(machine, Some(control.disk_used(machine) * 11 / 10));
+        sleep(Duration::from_mins(1)).await;
+        assert_eq!(files(), 2);
+    });
 }
