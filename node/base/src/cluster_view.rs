@@ -61,7 +61,9 @@ impl ClusterView {
 
     /// Applies the dynamic broker configs of an image. Returns a message for each config that is not valid.
     pub fn reconfigure(&self, node: &Node, image: &Image) -> Vec<String> {
-        let (config, problems) = settings::dynamic(&node.config, image, node.id);
+        let references = node.status.references.lock().expect("no shard panics and lives").clone();
+        let fixed = node.config.with_references(references);
+        let (config, problems) = settings::dynamic(&fixed, image, node.id);
         *self.config.borrow_mut() = Rc::new(config);
         self.settings.borrow_mut().clear();
         problems

@@ -9,6 +9,7 @@ pub mod node;
 pub mod own_rights;
 pub mod peer_log;
 pub mod per_minute;
+pub mod references;
 pub mod refusal;
 pub mod session_room;
 pub mod settings;

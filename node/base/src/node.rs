@@ -93,6 +93,8 @@ pub struct Status {
     pub throttles: Arc<Throttles>,
     /// The limits of log compaction.
     pub cleaner: Cleaner,
+    /// What the dynamic configs of this broker refer to. It is set before the shards get an image.
+    pub references: std::sync::Mutex<flowstone_config::References>,
 }
 
 impl Default for Status {
@@ -104,6 +106,7 @@ impl Default for Status {
             is_only_controller: AtomicBool::new(false),
             throttles: Arc::default(),
             cleaner: Cleaner::default(),
+            references: std::sync::Mutex::default(),
         }
     }
 }
@@ -159,6 +162,8 @@ pub struct MemoryPlan {
     pub replication_bytes: u64,
     /// Partitions in the fetch sessions of connections.
     pub session_partitions: usize,
+    /// In place of `store_bytes` on the controller's own shard. 0 if there is no such shard.
+    pub controller_bytes: usize,
 }
 
 /// The share of the memory, on top of it, for fetch sessions.
@@ -173,7 +178,22 @@ const RESPONSE_BYTES_BESIDE: u64 = 24 * 1024 * 1024;
 /// cannot take it, so they do not stop replication.
 const REPLICATION_BYTES_BESIDE: u64 = 2 * 1024 * 1024;
 
+/// Memory for the tail of the metadata log, on a shard that has no other log.
+const CONTROLLER_BYTES_MAX: u64 = 32 * 1024 * 1024;
+
 impl MemoryPlan {
+    /// Divides `total` bytes over the shards with partitions, and the controller's own shard if that is one of `shards`.
+    pub fn of_node(total: u64, data_shards: usize, shards: usize) -> Self {
+        let share = (total / shards as u64).min(CONTROLLER_BYTES_MAX);
+        let controller = if data_shards < shards { share } else { 0 };
+        Self { controller_bytes: controller as usize, ..Self::new(total - controller, data_shards) }
+    }
+
+    /// The memory for the store of a shard.
+    pub fn store_bytes_of(&self, has_partitions: bool) -> usize {
+        if has_partitions { self.store_bytes } else { self.controller_bytes }
+    }
+
     /// Divides `total` bytes over `shards`: five eighths for the store, one eighth for each of the other uses.
     pub fn new(total: u64, shards: usize) -> Self {
         let each = total / shards as u64;
@@ -188,6 +208,7 @@ impl MemoryPlan {
             response_bytes,
             replication_bytes: REPLICATION_BYTES_BESIDE,
             session_partitions,
+            controller_bytes: 0,
         }
     }
 }
@@ -331,6 +352,17 @@ impl Node {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn the_controllers_own_shard_is_within_the_memory_limit() {
+        for (total, shards) in [(64 << 20, 2), (8 << 30, 8)] {
+            let plan = MemoryPlan::of_node(total, shards - 1, shards);
+            let each =
+                plan.store_bytes_of(true) as u64 + plan.arriving_bytes + 2 * plan.request_bytes;
+            let all = each * (shards as u64 - 1) + plan.store_bytes_of(false) as u64;
+            assert!((total * 99 / 100..=total).contains(&all), "{all} of {total}");
+        }
+    }
 
     #[test]
     fn a_controller_among_others_gets_a_shard_if_one_is_to_spare() {

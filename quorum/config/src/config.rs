@@ -15,7 +15,7 @@ use crate::layers::{Layers, Overrides};
 use crate::listeners::{Endpoint, SecurityProtocol};
 use crate::problem::{Place, Problem, Problems};
 use crate::properties::Property;
-use crate::providers::{Outside, Providers};
+use crate::providers::{Outside, PROVIDERS, Providers, References};
 use crate::rules::Found;
 use crate::secrets::{hide, not_valid};
 use crate::{joined, known, properties, rules};
@@ -53,6 +53,8 @@ pub struct Config {
     is_dev: bool,
     /// Where values of `config.providers` are read.
     outside: Option<Outside>,
+    /// Values of dynamic configs whose references were read before.
+    references: References,
 }
 
 /// `process.roles`.
@@ -151,7 +153,7 @@ impl Config {
         let layers = Layers { hidden, dynamic_default, dynamic_broker, ..self.layers.clone() };
         let config = assemble(layers.clone(), self.is_dev)
             .unwrap_or_else(|_| self.with_what_fits(layers, &mut complaints));
-        (Self { outside: self.outside, ..config }, complaints)
+        (Self { outside: self.outside, references: self.references.clone(), ..config }, complaints)
     }
 
     /// Takes the dynamic configs of `wanted` one after the other, and leaves out those that do not go with the others.
@@ -194,7 +196,27 @@ impl Config {
     /// The providers of the file. Values in the metadata log may refer to them.
     pub(crate) fn providers(&self) -> Providers {
         let set = self.layers.fixed.iter().map(|(name, text)| (name.as_str(), text.as_str()));
-        Providers::new(&set.collect(), self.outside).unwrap_or_default()
+        let mut providers = Providers::new(&set.collect(), self.outside).unwrap_or_default();
+        providers.known = self.references.clone();
+        providers
+    }
+
+    /// Whether the file has `config.providers`.
+    pub fn has_providers(&self) -> bool {
+        self.layers.fixed.get(PROVIDERS).is_some_and(|names| !names.trim().is_empty())
+    }
+
+    /// Reads what these values of dynamic configs refer to. This blocks as long as the files do.
+    pub fn read_references(&self, texts: &[String]) -> References {
+        let providers = self.providers();
+        let resolved = texts.iter().map(|text| (text.clone(), providers.resolve(text)));
+        References(alloc::sync::Arc::new(resolved.collect()))
+    }
+
+    /// This configuration, which reads no file for dynamic configs. It knows only these references.
+    #[must_use]
+    pub fn with_references(&self, references: References) -> Self {
+        Self { outside: None, references, ..self.clone() }
     }
 
     /// Removes values of `config.providers` from a message.
@@ -612,6 +634,7 @@ fn assemble(layers: Layers, is_dev: bool) -> Result<Config, Found> {
         layers,
         is_dev,
         outside: None,
+        references: References::default(),
     })
 }
 
@@ -773,6 +796,19 @@ ssl.keystore.password=${env:PASSWORD}
         assert!(refused.contains("no environment variable NONE"), "{refused}");
         let (_, complaints) = config.with_dynamic(None, Some(&set("${env:NONE}")));
         assert_eq!(complaints, [refused]);
+    }
+
+    #[test]
+    fn a_shard_uses_only_the_references_that_were_read_for_it() {
+        let (config, key) =
+            (load("").unwrap().config, "listener.name.plaintext.ssl.keystore.location");
+        let texts = ["/${env:PASSWORD}".to_owned()];
+        let set = Overrides::from([(key.to_owned(), texts[0].clone())]);
+        let with = |references| config.with_references(references).with_dynamic(None, Some(&set));
+        assert!(config.has_providers());
+        assert_eq!(with(config.read_references(&texts)).0.server_text(key), Some("/hunter2"));
+        assert!(with(References::default()).1[0].contains("cannot be read here"));
+        assert_eq!(with(References::failed(&texts, "late")).1, [format!("{key}: late")]);
     }
 
     /// Retention that is left out would delete records. Kafka honours the policy, and leaves the others in force.

@@ -45,7 +45,7 @@ pub use layers::{Overrides, Source};
 pub use listeners::{Endpoint, METRICS_LISTENER, SecurityProtocol};
 pub use log_filter::{LogFilter, LogLevel};
 pub use problem::{Place, Problem, Problems};
-pub use providers::{Outside, resolve_references};
+pub use providers::{Outside, References, resolve_references};
 pub use sasl::{JAAS, SaslMechanism, mechanism_key};
 pub use secrets::hide;
 pub use value::{

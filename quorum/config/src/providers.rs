@@ -10,6 +10,7 @@ use alloc::borrow::ToOwned;
 use alloc::collections::BTreeMap;
 use alloc::format;
 use alloc::string::String;
+use alloc::sync::Arc;
 use alloc::vec::Vec;
 use core::cell::Cell;
 use regex::Regex;
@@ -35,6 +36,22 @@ impl PartialEq for Outside {
     }
 }
 
+/// Values with references that were resolved in advance, or why they cannot be. A shard must not wait for a file.
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+pub struct References(pub(crate) Arc<BTreeMap<String, Result<Option<String>, String>>>);
+
+impl References {
+    /// Whether a value may have references.
+    pub fn are_in(text: &str) -> bool {
+        text.contains("${")
+    }
+
+    /// None of these values could be resolved.
+    pub fn failed(texts: &[String], why: &str) -> Self {
+        Self(Arc::new(texts.iter().map(|text| (text.clone(), Err(why.to_owned()))).collect()))
+    }
+}
+
 pub(crate) const PROVIDERS: &str = "config.providers";
 /// Settings of providers begin with this, and with the provider's name.
 pub(crate) const PROVIDER_PREFIX: &str = "config.providers.";
@@ -45,7 +62,7 @@ pub fn resolve_references(
     properties: &mut [Property],
     outside: Outside,
 ) -> Result<Vec<String>, String> {
-    if !properties.iter().any(|property| property.value.contains("${")) {
+    if !properties.iter().any(|property| References::are_in(&property.value)) {
         return Ok(Vec::new()); // Providers that nothing needs may be unknown here.
     }
     let settings = properties.iter().map(|it| (it.key.as_str(), it.value.as_str()));
@@ -67,6 +84,7 @@ pub(crate) struct Providers {
     outside: Option<Outside>,
     by_name: BTreeMap<String, Provider>,
     read_bytes: Cell<usize>,
+    pub known: References,
 }
 
 struct Provider {
@@ -141,11 +159,14 @@ impl Providers {
             let allowed_paths = paths.and_then(List::parse);
             by_name.insert(name, Provider { kind, allowed_paths, allowed_names });
         }
-        Ok(Self { outside, by_name, read_bytes: Cell::new(0) })
+        Ok(Self { outside, by_name, ..Self::default() })
     }
 
     /// Replaces each `${provider:path:key}` in a value. `None` if there is none. An error says what is missing.
     pub fn resolve(&self, text: &str) -> Result<Option<String>, String> {
+        if let Some(known) = self.known.0.get(text) {
+            return known.clone();
+        }
         let (mut resolved, mut rest, mut found) = (String::new(), text, false);
         while let Some((before, behind)) = rest.split_once("${") {
             resolved.push_str(before);

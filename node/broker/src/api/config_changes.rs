@@ -4,7 +4,9 @@ use super::config_resource::{self, changed_resource, is_broker};
 use super::handler::{Asks, Call, Questions};
 use crate::cluster::controller_calls::decide;
 use crate::network::tls_renewal;
+use crate::shard::Shard;
 use flowstone_audit::Change;
+use flowstone_base::references;
 use flowstone_base::refusal::Refusal;
 use flowstone_config::{Config, Overrides, server_key};
 use flowstone_controller::{ApiError, Decision, Sender};
@@ -52,7 +54,7 @@ pub async fn alter<R: Resource>(
     let (shard, sender) = (call.shard, call.client.sender());
     let asked = read(resources.iter(), call).await;
     let valid: Vec<_> = asked.iter().flatten().cloned().collect();
-    let config = (*shard.view.config()).clone();
+    let config = config_for::<R>(shard, &valid).await;
     let alter = move |image: &_, _| R::RULE(image, &valid, validate_only, &config, sender);
     outcomes::<R>(asked, decide(shard, alter).await)
 }
@@ -73,11 +75,28 @@ pub async fn refuse<R: Resource>(
     }
     let asked = read(resources.iter().filter(|resource| is_broker(resource.named().0)), call).await;
     let valid: Vec<_> = asked.iter().flatten().cloned().collect();
-    let (image, config) = (shard.view.image(), shard.view.config());
+    let config = config_for::<R>(shard, &valid).await;
+    let image = shard.view.image();
     let of_brokers =
         outcomes::<R>(asked, Ok(R::RULE(&image, &valid, true, &config, sender).response));
     let kinds = resources.iter().map(|resource| resource.named().0);
     Some(config_resource::refused(kinds, of_brokers)?.into_iter().map(Err).collect())
+}
+
+/// The configuration that judges these changes. It knows what the configs of brokers will refer to.
+async fn config_for<R: Resource>(
+    shard: &Shard,
+    changes: &[(ConfigResource, R::Changes)],
+) -> Config {
+    let image = shard.view.image();
+    let of_brokers = changes.iter().filter(|(resource, _)| resource.kind == ResourceKind::Broker);
+    let after = of_brokers.map(|(resource, changes)| {
+        let before = image.configs.get(resource).map(|set| (**set).clone());
+        R::after(before.unwrap_or_default(), changes).0
+    });
+    let after: Vec<Overrides> = after.collect();
+    let read = references::read(&shard.node.config, after.iter().flat_map(Overrides::values)).await;
+    shard.view.config().with_references(read)
 }
 
 /// Reads what a request wants, and checks the stores of this broker if one of its clients has sent the request.

@@ -2,8 +2,9 @@
 
 use super::{flushed_run, image_changes, quorum};
 use crate::shard::Shard;
-use flowstone_base::node::CONTROLLER_SHARD;
-use flowstone_metadata::{Delta, Image, MetadataRecord};
+use flowstone_base::node::{CONTROLLER_SHARD, Node};
+use flowstone_base::references;
+use flowstone_metadata::{ConfigResource, Delta, Image, MetadataRecord};
 use flowstone_quorum::{Follower, MetadataQuorum, Published};
 use flowstone_runtime::{deadline, now, spawn};
 use flowstone_security::acls::Acls;
@@ -99,6 +100,7 @@ async fn follow(shard: Rc<Shard>, published: Published) {
     if published.delta.acls && shard.cluster.quorum.knows_acls.get() {
         enforce_acls(&shard, &published.image).await;
     }
+    read_references(&shard.node, &published).await;
     if shard.cluster.quorum.opens_logs.get() {
         flushed_run::follow(&shard, &published.image, &published.delta).await;
         let changes_brokers = !published.delta.brokers.is_empty();
@@ -113,6 +115,16 @@ async fn follow(shard: Rc<Shard>, published: Published) {
         async move { image_changes::watch(&shard, published) }
     };
     shard.on_all(watch).await;
+}
+
+/// Reads what the dynamic configs of this broker refer to, if they have changed.
+async fn read_references(node: &Node, Published { image, delta, .. }: &Published) {
+    let own = [ConfigResource::all_brokers(), ConfigResource::broker(node.id)];
+    if own.iter().any(|resource| delta.configs.contains(resource)) {
+        let values = own.iter().filter_map(|it| image.configs.get(it)).flat_map(|it| it.values());
+        let read = references::read(&node.config, values).await;
+        *node.status.references.lock().expect("no shard panics and lives") = read;
+    }
 }
 
 /// Opens the logs of this broker, as the latest image has them. From now on, each new image changes them.

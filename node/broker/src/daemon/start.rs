@@ -89,7 +89,7 @@ impl Boot {
         served: Served,
         unlocked: BTreeMap<PathBuf, StorageError>,
     ) -> Arc<Self> {
-        let memory = MemoryPlan::new(memory_bytes, data_shards(&config, shards).len());
+        let memory = MemoryPlan::of_node(memory_bytes, data_shards(&config, shards).len(), shards);
         let (mut mailers, mut starts, mut mailboxes) = (Vec::new(), Vec::new(), Vec::new());
         for _ in 0..shards {
             let (mailer, jobs) = mailbox(MAILBOX_JOBS_MAX);
@@ -151,7 +151,7 @@ impl Boot {
     fn shard(&self, index: usize, node: &Arc<Node>) -> Rc<Shard> {
         let store = Store::new(StoreConfig {
             direct_io: node.direct_io,
-            memory_bytes: node.memory.store_bytes,
+            memory_bytes: node.memory.store_bytes_of(node.data_shards.contains(&index)),
             open_files_max: segment_files(open_files_max(), self.shards),
             journal_bytes: self.config.settings.journal_bytes as u64 / shard_count() as u64,
             retention_check_ms: self.config.settings.log_retention_check_interval_ms,

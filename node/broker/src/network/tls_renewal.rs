@@ -109,7 +109,8 @@ pub async fn check_change(
     if !changed.iter().any(|key| key.starts_with(LISTENER_PREFIX)) {
         return Ok(());
     }
-    let (config, _) = shard.node.config.with_dynamic(None, Some(after));
+    let references = flowstone_base::references::read(&shard.node.config, after.values()).await;
+    let (config, _) = shard.node.config.with_references(references).with_dynamic(None, Some(after));
     let old = shard.security.tls.loaded.borrow().clone();
     let mut new = load(&config).await;
     check(&config, &shard.node.listeners, &old, &mut new);
