@@ -52,6 +52,8 @@ impl Files {
             whereabouts: Whereabouts::Untold,
         };
         let log = store.open_apart(spec, watcher).await?; // Elections do not wait behind produces.
+        // Otherwise a checkpoint before the first election would store all records as committed.
+        log.set_high_watermark(log.stored_high_watermark());
         let dir = dir.join(format!("{CLUSTER_METADATA}-0"));
         Ok(Self { dir, log, snapshots: RefCell::default(), is_waiting: Cell::new(false) })
     }

@@ -65,6 +65,7 @@ pub async fn load(
         "the metadata log holds offsets {start} to {end}, its newest snapshot ends at {applied}: files are missing from {}",
         dir.display()
     );
+    log.set_high_watermark(applied.max(log.stored_high_watermark()));
     if start < applied {
         loader.skip(start, applied, &epochs(log, start, applied), 0);
     }

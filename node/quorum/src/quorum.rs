@@ -12,8 +12,8 @@ use flowstone_controller as controller;
 use flowstone_links::{Address, Links};
 use flowstone_metadata::{Image, MetadataRecord};
 use flowstone_raft::{
-    Effect, Input, QuorumDescription, QuorumState, Raft, ReplicaKey, Request, Response, Role,
-    SnapshotId, Token,
+    Effect, Fault, Input, QuorumDescription, QuorumState, Raft, ReplicaKey, Request, Response,
+    Role, SnapshotId, Token,
 };
 use flowstone_runtime::local::{self, Notify};
 use flowstone_runtime::{deadline, now, random_u64, sleep, spawn, wall_clock, yield_now};
@@ -451,6 +451,7 @@ impl MetadataQuorum {
                 files.append(batches, end).await?;
             }
             Effect::Truncate { end } => {
+                self.keeps_committed(end)?;
                 info!(%end, "truncating the metadata log where it diverges from the leader's log");
                 files.log.truncate(end).await?;
                 self.tell(Input::Truncated);
@@ -484,6 +485,7 @@ impl MetadataQuorum {
             }
             Effect::InstallSnapshot { id } => match files.check(id).await? {
                 Some(taken) => {
+                    self.keeps_committed(id.end)?;
                     files.install(id).await?;
                     *self.0.installed.borrow_mut() = Some((taken.image, id.end));
                     self.tell(Input::SnapshotInstalled { file: taken.file, quorum: taken.quorum });
@@ -518,6 +520,17 @@ impl MetadataQuorum {
             Effect::Fault(fault) => bail!(fault),
         }
         Ok(())
+    }
+
+    /// Checks that a log that ends at `end` has what was committed before this start. Raft knows that only of snapshots.
+    /// The log may be the last copy of the metadata, if the controllers were formatted again.
+    fn keeps_committed(&self, end: Offset) -> Result<(), Fault> {
+        let high_watermark = self.0.files.log.stored_high_watermark();
+        if end >= high_watermark {
+            return Ok(());
+        }
+        let epoch = self.0.raft.borrow().epoch();
+        Err(Fault::TruncationOfCommitted { epoch, to: end, high_watermark })
     }
 
     async fn save_state(&self, state: &QuorumState) -> anyhow::Result<()> {
