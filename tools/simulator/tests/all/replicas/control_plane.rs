@@ -14,8 +14,9 @@ use flowstone_types::Offset;
 use flowstone_wire::messages::incremental_alter_configs_request::{
     AlterConfigsResource, AlterableConfig,
 };
+use flowstone_wire::messages::metadata_request::MetadataRequestTopic;
 use flowstone_wire::messages::produce_request::{PartitionProduceData, TopicProduceData};
-use flowstone_wire::messages::{IncrementalAlterConfigsRequest, ProduceRequest};
+use flowstone_wire::messages::{IncrementalAlterConfigsRequest, MetadataRequest, ProduceRequest};
 use flowstone_wire::{string, topic_name};
 
 /// Kafka's defaults.
@@ -138,5 +139,49 @@ fn the_configs_of_a_controller_can_be_changed() {
         let response = client.ask(1, &request).await.unwrap();
         let changed: Vec<bool> = response.responses.iter().map(|it| it.error_code == 0).collect();
         assert_eq!(changed, [true, true, true, false], "{response:?}");
+    });
+}
+
+/// The group leader of kafka-go assigns what its first Metadata response has, and then watches for changes only.
+#[test]
+fn the_metadata_request_that_creates_a_topic_gets_its_partitions() {
+    Cluster::with(|cluster, _| async move {
+        let topic = MetadataRequestTopic::default().with_name(Some(topic_name("new")));
+        let request = MetadataRequest::default().with_topics(Some(vec![topic]));
+        let mut client = Client::connect(cluster.addresses[3], PATIENCE).await.unwrap();
+        let response = client.ask(8, &request).await.unwrap();
+        assert_eq!((response.topics[0].error_code, response.topics[0].partitions.len()), (0, 1));
+    });
+}
+
+/// The controllers are formatted again by mistake. The brokers have the last copies of the metadata.
+#[test]
+fn a_broker_keeps_its_committed_metadata_from_controllers_that_lack_it() {
+    Cluster::with(|cluster, _| async move {
+        let (control, (controllers, brokers)) = (&cluster.control, cluster.members.split_at(3));
+        for member in brokers.iter().chain(controllers) {
+            control.terminate(member.machine);
+            control.ended(member.machine).await;
+        }
+        let log = |member: &Member| {
+            let path = "/data/__cluster_metadata-0/00000000000000000000.log";
+            control.files(member.machine).remove(std::path::Path::new(path)).unwrap()
+        };
+        let before = log(&brokers[0]);
+        for member in controllers {
+            member.replace_disk(control).await;
+            member.boot(control);
+        }
+        // The new quorum gets beyond the broker's epoch.
+        for member in controllers.iter().cycle().take(6) {
+            sleep(Duration::from_secs(4)).await;
+            control.terminate(member.machine);
+            control.ended(member.machine).await;
+            member.boot(control);
+        }
+        sleep(Duration::from_secs(4)).await;
+        brokers[0].boot(control);
+        cluster.until("the broker exits", async |_| !control.is_running(brokers[0].machine)).await;
+        assert!(log(&brokers[0]) == before);
     });
 }
