@@ -243,7 +243,10 @@ impl Layout {
                 listeners.push(format!("PLAINTEXT://{}:{PORT}", ip(machine)));
             }
             if is_controller {
-                listeners.push(format!("CONTROLLER://{}:{CONTROLLER_PORT}", ip(machine)));
+                // As in containers. A static voter then advertises its address in `controller.quorum.voters`.
+                let host =
+                    if self.dynamic { ip(machine).to_string() } else { "0.0.0.0".to_owned() };
+                listeners.push(format!("CONTROLLER://{host}:{CONTROLLER_PORT}"));
             }
             let listeners = listeners.join(",");
             let properties = format!(
