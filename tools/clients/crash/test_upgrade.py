@@ -1,10 +1,11 @@
 """A cluster of the latest release is upgraded node by node while clients produce, consume and commit. `setup.sh released` builds that release."""
 
 import pytest
-from confluent_kafka import KafkaException, Producer
-from confluent_kafka.admin import NewTopic
+from confluent_kafka import KafkaError, KafkaException, Producer
+from confluent_kafka.admin import AdminClient, NewTopic
 from harness.broker import Kafka, chosen
-from harness.cluster import Cluster
+from harness.cluster import SCRAM, Cluster, Security
+from harness.command import Command
 from harness.load import Load
 from harness.places import BUILD, FLOWSTONED
 from harness.until import until
@@ -14,8 +15,13 @@ RELEASED = BUILD / "released" / "flowstoned"
 
 
 @pytest.fixture
-def cluster(run_folder, first):
-    cluster = Cluster(run_folder / f"upgrade-{first}", daemon=RELEASED)
+def security(run_folder, first, secured):
+    return Security(run_folder / f"upgrade-{first}-ca") if secured else None
+
+
+@pytest.fixture
+def cluster(run_folder, first, secured, security):
+    cluster = Cluster(run_folder / f"upgrade-{first}-{secured}", daemon=RELEASED, security=security)
     yield cluster
     cluster.close()
 
@@ -29,7 +35,7 @@ def creates_a_compacted_topic(cluster):
 
 
 def commits_a_transaction(cluster, seconds):
-    producer = Producer({"bootstrap.servers": cluster.bootstrap, "transactional.id": "upgrade", "log_level": 0})
+    producer = Producer(cluster.client | {"transactional.id": "upgrade"})
     try:
         producer.init_transactions(seconds)
     except KafkaException:
@@ -40,14 +46,33 @@ def commits_a_transaction(cluster, seconds):
     return True
 
 
+def add_users(cluster, security):
+    """`shop` may use the topic and its groups. `guest` may only log in."""
+    flowstone = Command(cluster.brokers[0].bootstrap, "--command-config", str(security.command_config), "--timeout", "60s")
+    for user in ("shop", "guest"):
+        flowstone(f"users set {user} --mechanism {SCRAM}", security.password(user))
+    flowstone(f"acls add --principal User:shop --role producer --topic {TOPIC}")
+    flowstone(f"acls add --principal User:shop --role consumer --topic {TOPIC} --group {TOPIC}- --prefixed")
+
+
+def is_denied(node, security):
+    """Whether `guest` can log in at this broker, and is denied the topic."""
+    guest = AdminClient({"bootstrap.servers": node.bootstrap, "log_level": 0} | security.login("guest"))
+    error = guest.list_topics(TOPIC, timeout=60).topics[TOPIC].error
+    return error is not None and error.code() == KafkaError.TOPIC_AUTHORIZATION_FAILED
+
+
 @pytest.mark.whole
 @pytest.mark.timeout(900)
 @pytest.mark.skipif(chosen() is Kafka, reason="upgrades Flowstone")
 @pytest.mark.parametrize("first", ["controllers", "brokers"])
-def test_each_node_is_upgraded_while_clients_continue(cluster, first):
+@pytest.mark.parametrize("secured", [False, True], ids=["plaintext", "tls-scram-acls"])
+def test_each_node_is_upgraded_while_clients_continue(cluster, first, security):
     cluster.start()
     cluster.create_topic(TOPIC, PARTITIONS)
-    load = Load(cluster.bootstrap, TOPIC, PARTITIONS)
+    if security:
+        add_users(cluster, security)
+    load = Load(cluster.bootstrap, TOPIC, PARTITIONS, security.login("shop") if security else None)
     load.start()
     nodes = [*cluster.controllers, *cluster.brokers] if first == "controllers" else [*cluster.brokers, *cluster.controllers]
     for node in nodes:
@@ -60,6 +85,7 @@ def test_each_node_is_upgraded_while_clients_continue(cluster, first):
         node.start()
         cluster.wait_until_whole()
         cluster.change_metadata()
+        assert not security or all(is_denied(broker, security) for broker in cluster.brokers)
     until(lambda: creates_a_compacted_topic(cluster), what="a compacted topic")
     assert commits_a_transaction(cluster, 120)
     load.wait_for_acks()

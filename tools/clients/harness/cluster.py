@@ -14,6 +14,7 @@ from confluent_kafka import KafkaError, KafkaException  # type: ignore[import-no
 from confluent_kafka.admin import AdminClient, ClusterMetadata, NewTopic  # type: ignore[import-not-found]
 
 from harness import broker as brokers
+from harness.certificates import Authority
 from harness.places import FLOWSTONED, free_port
 from harness.tools import Tools
 from harness.until import until
@@ -30,20 +31,61 @@ SETTINGS = {
 # Six nodes share this machine.
 FLOWSTONE_ALONE = {"flowstone.metrics.listener": "", "flowstone.memory.bytes": str(128 << 20)}
 SHARDS = {"controller": "1", "broker": "2"}
+SCRAM = "SCRAM-SHA-512"
 WHOLE_SECONDS_MAX = 40
 LAG_MAX = 3  # Records of the metadata log: the active controller writes one twice a second.
+
+
+class Security:
+    """TLS and SCRAM on all listeners, and ACLs. The user `nodes` is a super user, and exists from the start."""
+
+    def __init__(self, folder: Path) -> None:
+        self.authority = Authority(folder)
+        self.format_words = ["--add-scram", f"{SCRAM}=[name=nodes,password={self.password('nodes')}]"]
+        jaas = f'org.apache.kafka.common.security.scram.ScramLoginModule required username="nodes" password="{self.password("nodes")}";'
+        trust = {"ssl.truststore.type": "PEM", "ssl.truststore.location": str(self.authority.certificate)}
+        self.server = trust | self.authority.sign("node", "/CN=node", "IP:127.0.0.1").keys()
+        self.server |= {
+            "listener.security.protocol.map": "CONTROLLER:SASL_SSL,SASL_SSL:SASL_SSL",
+            "security.inter.broker.protocol": "SASL_SSL",
+            "sasl.enabled.mechanisms": SCRAM,
+            "sasl.mechanism.inter.broker.protocol": SCRAM,
+            "sasl.mechanism.controller.protocol": SCRAM,
+            "listener.name.sasl_ssl.scram-sha-512.sasl.jaas.config": jaas,
+            "listener.name.controller.scram-sha-512.sasl.jaas.config": jaas,
+            "authorizer.class.name": "org.apache.kafka.metadata.authorizer.StandardAuthorizer",
+            "super.users": "User:nodes",
+        }
+        self.command_config = folder / "nodes.properties"
+        client = trust | {"security.protocol": "SASL_SSL", "sasl.mechanism": SCRAM, "sasl.jaas.config": jaas}
+        self.command_config.write_text("".join(f"{key}={value}\n" for key, value in client.items()))
+
+    def password(self, user: str) -> str:
+        return f"secret-of-{user}"
+
+    def login(self, user: str) -> dict[str, str]:
+        """The settings of a librdkafka client."""
+        return {
+            "security.protocol": "SASL_SSL",
+            "ssl.ca.location": str(self.authority.certificate),
+            "sasl.mechanism": SCRAM,
+            "sasl.username": user,
+            "sasl.password": self.password(user),
+        }
 
 
 class Node(brokers.Broker):
     """One process of the cluster: a controller or a broker."""
 
-    def __init__(self, folder: Path, number: int, role: str, port: int, voters: str, settings: dict[str, str], *, kafka: bool, daemon: Path) -> None:
+    def __init__(
+        self, folder: Path, number: int, role: str, port: int, voters: str, settings: dict[str, str], *, kafka: bool, daemon: Path, security: Security | None
+    ) -> None:
         super().__init__(folder, SETTINGS | settings)
         self.number, self.role, self.port, self.voters = number, role, port, voters
         self.properties = folder / "server.properties"
-        self.daemon = daemon
+        self.daemon, self.security, self.starts = daemon, security, 0
         self.configure(kafka=kafka)
-        words = ["format", "-t", CLUSTER_ID, "-c", str(self.properties)]
+        words = ["format", "-t", CLUSTER_ID, "-c", str(self.properties), *(security.format_words if security else [])]
         if kafka:
             brokers.java("kafka.tools.StorageTool", *words)
         else:
@@ -52,7 +94,7 @@ class Node(brokers.Broker):
     def configure(self, *, kafka: bool) -> None:
         """Writes its server.properties, for Apache Kafka or for Flowstone."""
         self.kafka, self.clean_exit = kafka, 143 if kafka else 0
-        listener = "CONTROLLER" if self.role == "controller" else "PLAINTEXT"
+        listener = "CONTROLLER" if self.role == "controller" else "SASL_SSL" if self.security else "PLAINTEXT"
         own = {} if kafka else FLOWSTONE_ALONE | {"flowstone.shards": SHARDS[self.role]}
         keys = (
             own
@@ -66,8 +108,19 @@ class Node(brokers.Broker):
                 "listener.security.protocol.map": "CONTROLLER:PLAINTEXT,PLAINTEXT:PLAINTEXT",
                 "log.dirs": str(self.data),
             }
+            | (self.security.server if self.security else {})
         )
         self.properties.write_text("".join(f"{key}={value}\n" for key, value in keys.items()))
+
+    def wait_for_answer(self) -> "Node":
+        """A listener with TLS does not answer the plaintext request of the base class, so the log tells."""
+        if self.security is None:
+            super().wait_for_answer()
+        else:
+            self.starts += 1
+            until(lambda: not self.alive() or self.log.read_text().count('"message":"ready"') == self.starts, what=f"the start of {self}")
+            assert self.alive(), self.log_tail()
+        return self
 
     def change_to(self, *, kafka: bool) -> None:
         """The other program takes over its directory."""
@@ -87,14 +140,21 @@ class Cluster:
     """Controllers 1 to 3 and brokers 4 to 6. `tools` are Apache Kafka's, which tell who leads the metadata quorum."""
 
     def __init__(
-        self, folder: Path, tools: Tools | None = None, settings: dict[str, str] | None = None, *, kafka: bool | None = None, daemon: Path = FLOWSTONED
+        self,
+        folder: Path,
+        tools: Tools | None = None,
+        settings: dict[str, str] | None = None,
+        *,
+        kafka: bool | None = None,
+        daemon: Path = FLOWSTONED,
+        security: Security | None = None,
     ) -> None:
         kafka = brokers.chosen() is brokers.Kafka if kafka is None else kafka
         roles = ["controller"] * 3 + ["broker"] * 3
         ports = [free_port() for _ in roles]
         voters = ",".join(f"{number}@127.0.0.1:{port}" for number, port in enumerate(ports[:3], 1))
         self.nodes = {
-            number: Node(folder / f"node-{number}", number, role, port, voters, settings or {}, kafka=kafka, daemon=daemon)
+            number: Node(folder / f"node-{number}", number, role, port, voters, settings or {}, kafka=kafka, daemon=daemon, security=security)
             for number, (role, port) in enumerate(zip(roles, ports, strict=True), 1)
         }
         self.controllers = [node for node in self.nodes.values() if node.role == "controller"]
@@ -102,7 +162,8 @@ class Cluster:
         self.bootstrap = ",".join(node.bootstrap for node in self.brokers)
         self.tools = tools
         self.changes = itertools.count(1)
-        self.admin = AdminClient({"bootstrap.servers": self.bootstrap, "log_level": 0, "socket.timeout.ms": 3000, "reconnect.backoff.max.ms": 500})
+        self.client = {"bootstrap.servers": self.bootstrap, "log_level": 0} | (security.login("nodes") if security else {})
+        self.admin = AdminClient(self.client | {"socket.timeout.ms": 3000, "reconnect.backoff.max.ms": 500})
 
     @property
     def pids(self) -> list[int]:

@@ -48,8 +48,9 @@ class Gaps:
 class Load:
     """Idempotent producers with acks=all, and a consumer group of one member, from `start` to `stop`."""
 
-    def __init__(self, bootstrap: str, topic: str, partitions: int) -> None:
-        self.bootstrap, self.topic, self.partitions = bootstrap, topic, partitions
+    def __init__(self, bootstrap: str, topic: str, partitions: int, login: dict[str, str] | None = None) -> None:
+        self.topic, self.partitions = topic, partitions
+        self.client = CLIENT | {"bootstrap.servers": bootstrap} | (login or {})
         self.sent = [0] * partitions
         self.acked = [0] * partitions
         self.read = [0] * partitions
@@ -88,7 +89,7 @@ class Load:
             self.wrongs.append(text)
 
     def produce(self, mine: range) -> None:
-        producer = Producer(CLIENT | {"bootstrap.servers": self.bootstrap, "acks": "all", "enable.idempotence": True, "linger.ms": 0})
+        producer = Producer(self.client | {"acks": "all", "enable.idempotence": True, "linger.ms": 0})
         due = time.monotonic()
         while self.producing.is_set():
             for partition in mine:
@@ -117,7 +118,7 @@ class Load:
             self.wrong(f"partition {partition}: record {number} is acknowledged at offset {message.offset()}")
 
     def consume(self) -> None:
-        consumer = Consumer(CLIENT | {"bootstrap.servers": self.bootstrap, "group.id": f"{self.topic}-readers", "auto.offset.reset": "earliest"})
+        consumer = Consumer(self.client | {"group.id": f"{self.topic}-readers", "auto.offset.reset": "earliest"})
         consumer.subscribe([self.topic])
         while self.consuming.is_set():
             for message in consumer.consume(1000, timeout=0.05):
@@ -137,9 +138,7 @@ class Load:
 
     def audit(self) -> None:
         """Reads every partition from its start. Each acknowledged record is there, once and in order."""
-        consumer = Consumer(
-            CLIENT | {"bootstrap.servers": self.bootstrap, "group.id": f"{self.topic}-audit", "enable.auto.commit": False, "auto.offset.reset": "error"}
-        )
+        consumer = Consumer(self.client | {"group.id": f"{self.topic}-audit", "enable.auto.commit": False, "auto.offset.reset": "error"})
         consumer.assign([TopicPartition(self.topic, partition, 0) for partition in range(self.partitions)])
         found = [0] * self.partitions
         deadline = time.monotonic() + FLUSH_SECONDS_MAX

@@ -1,0 +1,67 @@
+"""A cluster of 6ee4abb was killed. Its data and its audit logs open whole. tools/cli/tests/released/README.md describes them."""
+
+import json
+import subprocess
+from collections.abc import Iterator
+from pathlib import Path
+
+import pytest
+from harness.broker import Kafka, chosen
+from harness.command import Command
+from harness.places import REPO
+from harness.site import Site
+from harness.until import until
+
+pytestmark = pytest.mark.skipif(chosen() is Kafka, reason="the data is Flowstone's")
+
+ARCHIVE = REPO / "tools" / "cli" / "tests" / "released" / "killed-cluster.tar.xz"
+# The last line of each node's audit log, as `flowstone audit verify` of 6ee4abb printed it.
+AUDIT_MARKS = {
+    1: "4:3d5ac8665a0a48bbf364cda05a52c1aa65fd9d9a9844d9ebc876d53e0c3c8c66",
+    2: "2:0d015364111fc4229f3a16f2ba5e9c099ed84c8d03240535b39b8482fd3456a0",
+    3: "7:187217cd503a5ab72dab9ada9450e25d798dd72be65fa9e038f5f6c0abbd5133",
+}
+SETTINGS = {
+    "authorizer.class.name": "org.apache.kafka.metadata.authorizer.StandardAuthorizer",
+    "super.users": "User:ANONYMOUS",
+    # The group committed when the data was written.
+    "offsets.retention.minutes": "2147483647",
+}
+
+
+@pytest.fixture
+def site(run_folder: Path, name: str) -> Iterator[Site]:
+    site = Site(run_folder / name, None, ["broker,controller"] * 3)
+    subprocess.run(["tar", "-xf", ARCHIVE, "-C", site.folder], check=True)
+    voters = ",".join(f"{host.number}@{host.controller}" for host in site.controllers)
+    for host in site.controllers:
+        host.configure("", SETTINGS | {"controller.quorum.voters": voters, "flowstone.audit.dir": str(host.folder / "audit")})
+    yield site
+    site.close()
+
+
+def test_a_killed_cluster_and_its_audit_logs_open_whole(site: Site) -> None:
+    hosts = site.controllers
+    flowstone = Command(hosts[0].bootstrap, "--timeout", "120s")
+    for host in hosts:
+        flowstone(f"metadata inspect -c {host.properties} {host.folder}/state")
+    plan = flowstone(f"metadata recover --dry-run {' '.join(f'{host.folder}/state' for host in hosts)}")
+    assert (plan["partition_count"], plan["partitions"], plan["topics"]) == (5, [], [])
+
+    site.start(hosts)
+    flowstone("cluster health --wait")
+    assert flowstone.run("produce orders -p 0", "0/40\n").returncode == 0
+    read = flowstone.run("consume orders --from beginning --exit").stdout.splitlines()
+    for partition, count in enumerate((41, 40, 40)):
+        assert [value for value in read if value.startswith(f"{partition}/")] == [f"{partition}/{number}" for number in range(count)]
+    assert [row["committed"] for row in flowstone("groups describe readers")["offsets"]] == [25, 25, 25]
+    assert "deleted" not in json.dumps(flowstone("topics list"))
+    assert [row["principal"] for row in flowstone("acls list")] == ["User:shop"]
+    assert [row["user"] for row in flowstone("users list")] == ["shop"]
+    for host in hosts:
+        mark = AUDIT_MARKS[host.number]
+        until(lambda host=host, mark=mark: host.metrics()["flowstone_audit_last_line"] > int(mark.partition(":")[0]), what="a new audit line")
+    site.close()
+    for host in hosts:
+        (found,) = flowstone(f"audit verify {host.folder}/audit --expect {AUDIT_MARKS[host.number]}")
+        assert (found["first"], found["events_lost"]) == (1, 0)
