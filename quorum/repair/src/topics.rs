@@ -16,6 +16,10 @@ use crate::saved::NodeState;
 /// The configs that decide which records are deleted.
 const RETENTION_KEYS: [&str; 3] = ["cleanup.policy", "retention.bytes", "retention.ms"];
 
+/// A directory counts as a further partition if at most so many before it have no directory. One with a higher index is
+/// somebody's copy, such as `orders-20260301`.
+const MISSING_PARTITIONS_MAX: i32 = 1_000;
+
 /// What the operator must know about a topic.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum TopicChange {
@@ -26,7 +30,7 @@ pub enum TopicChange {
     /// The backup has another `cleanup.policy`, `retention.ms` or `retention.bytes` than the latest metadata. The topic keeps
     /// the latest values, because those of the backup could delete records.
     OtherRetention,
-    /// Partition directories with this name belong to a deleted topic, and are not used.
+    /// Partition directories with this name belong to no partition of the cluster, and are not used.
     Unused,
 }
 
@@ -70,12 +74,15 @@ pub fn choose<'a>(
         let id = id.filter(has_logs).or_else(|| unknown_id(&logs).filter(is_new)).or(id);
         // A copied directory may have the id of a topic with another name.
         let id = id.filter(|id| ids.insert(*id));
-        let is_unused = |found: &Found<'_>| id.is_none_or(|id| !is_of(found, id));
-        if logs.iter().any(|(_, found)| found.log.end > 0 && is_unused(found)) {
+        let told = told.filter(|topic| Some(topic.id) == id);
+        let known = told.map_or(0, |topic| topic.partition_count() as i32);
+        let of_topic = logs.iter().filter(|(_, found)| id.is_some_and(|id| is_of(found, id)));
+        let found = partition_count(known, of_topic);
+        let is_used = |it: &Found<'_>| id.is_some_and(|id| is_of(it, id)) && it.log.index < found;
+        if logs.iter().any(|(_, found)| found.log.end > 0 && !is_used(found)) {
             note(TopicChange::Unused);
         }
-        let Some(id) = id else { continue };
-        let told = told.filter(|topic| topic.id == id);
+        let Some(id) = id.filter(|_| found > 0) else { continue };
         let resource = ConfigResource::topic(name);
         let configs = if told.is_none() {
             note(TopicChange::OnlyOnDisks);
@@ -95,25 +102,41 @@ pub fn choose<'a>(
             }
             Some(configs).filter(|configs| !configs.is_empty())
         };
-        let logs = by_partition(logs.iter().map(|(_, found)| *found).filter(|it| is_of(it, id)));
+        let logs = by_partition(logs.iter().map(|(_, found)| *found).filter(is_used));
         // A power failure can remove the directory of an empty partition. Group ids and transactional ids are hashed to
         // the partitions of an internal topic, so their number must not change.
         let internal = nodes.iter().flat_map(|node| &node.config.internal_topics);
         let configured = internal.filter(|topic| topic.name == name).map(|it| it.partitions).max();
-        let known = told.map(|topic| topic.partition_count() as i32).or(configured);
-        let found = logs.last_key_value().map(|(index, _)| index.saturating_add(1));
-        let partitions = known.max(found).unwrap_or(0);
+        let partitions = configured.filter(|_| told.is_none()).unwrap_or(0).max(found);
         kept.insert(name, Kept { id, told, configs, partitions, logs });
     }
     (kept, changes)
 }
 
-/// The topic id with the longest log, among those on brokers that have lost metadata. On other brokers, a directory
-/// that the latest metadata does not know was left by a deleted topic.
+/// Whether a log may be newer than all metadata. On a broker with its whole metadata log, a directory that the latest metadata
+/// does not know was left by a deleted topic.
+fn may_be_newer(node: &NodeState, found: &Found<'_>) -> bool {
+    (!node.metadata.exists() || node.metadata.is_damaged) && !found.log.topic_id.is_zero()
+}
+
+/// The topic id of the longest log that may be newer than all metadata.
 fn unknown_id(logs: &[(&NodeState, Found<'_>)]) -> Option<Uuid> {
-    let has_lost = |node: &NodeState| !node.metadata.exists() || node.metadata.is_damaged;
-    let logs = logs.iter().filter(|(node, found)| has_lost(node) && !found.log.topic_id.is_zero());
+    let logs = logs.iter().filter(|(node, found)| may_be_newer(node, found));
     logs.map(|(_, found)| (found.log.end, found.log.topic_id)).max().map(|(_, id)| id)
+}
+
+/// The number of partitions of a topic with these logs. The metadata has `known`.
+fn partition_count<'a>(
+    known: i32,
+    logs: impl Iterator<Item = &'a (&'a NodeState, Found<'a>)>,
+) -> i32 {
+    let indexes: BTreeSet<i32> = logs
+        .filter(|(node, found)| may_be_newer(node, found))
+        .map(|(_, it)| it.log.index)
+        .collect();
+    indexes.into_iter().fold(known, |count, index| {
+        if (0..=MISSING_PARTITIONS_MAX).contains(&(index - count)) { index + 1 } else { count }
+    })
 }
 
 fn by_partition<'a>(logs: impl Iterator<Item = Found<'a>>) -> BTreeMap<i32, Vec<Found<'a>>> {

@@ -247,6 +247,17 @@ fn topics_that_only_the_disks_have_are_kept() {
 }
 
 #[test]
+fn further_partitions_are_found_but_no_copy_with_a_date() {
+    let mut nodes = nodes();
+    for index in [0, 2, 20_260_301] {
+        add_log(&mut nodes, "t", T, (4, &[(0, 0)], 5));
+        nodes[1].replicas.last_mut().unwrap().index = index;
+    }
+    let plan = plan(Some(&backup(&cluster(&[4], &[4], 0))), &nodes, &[]).unwrap();
+    assert_eq!((plan.partition_count, plan.topics), (3, vec![("t".into(), TopicChange::Unused)]));
+}
+
+#[test]
 fn files_that_do_not_make_a_cluster_are_refused() {
     let (backup, all) = (backup(&cluster(&[4], &[4], 0)), nodes());
     let refusal = |nodes: &[NodeState]| plan(Some(&backup), nodes, &[]).unwrap_err().to_string();

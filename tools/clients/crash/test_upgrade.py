@@ -46,9 +46,13 @@ def commits_a_transaction(cluster, seconds):
     return True
 
 
+def as_nodes(cluster, security):
+    return Command(cluster.brokers[0].bootstrap, "--command-config", str(security.command_config), "--timeout", "60s")
+
+
 def add_users(cluster, security):
     """`shop` may use the topic and its groups. `guest` may only log in."""
-    flowstone = Command(cluster.brokers[0].bootstrap, "--command-config", str(security.command_config), "--timeout", "60s")
+    flowstone = as_nodes(cluster, security)
     for user in ("shop", "guest"):
         flowstone(f"users set {user} --mechanism {SCRAM}", security.password(user))
     flowstone(f"acls add --principal User:shop --role producer --topic {TOPIC}")
@@ -88,6 +92,8 @@ def test_each_node_is_upgraded_while_clients_continue(cluster, first, security):
         assert not security or all(is_denied(broker, security) for broker in cluster.brokers)
     until(lambda: creates_a_compacted_topic(cluster), what="a compacted topic")
     assert commits_a_transaction(cluster, 120)
+    if security:
+        assert as_nodes(cluster, security)(f"metadata backup {cluster.brokers[0].folder}/metadata.backup")["end_offset"] > 0
     load.wait_for_acks()
     load.stop()
     load.audit()

@@ -204,7 +204,7 @@ def test_the_only_in_sync_replica_is_lost(start: Start) -> None:
     assert cluster.flowstone.run("produce orders", "only on broker 6\n").returncode == 0
     cluster.hosts[6].lose_disk()
     cluster.hosts[5].start()
-    until(lambda: json.loads(cluster.flowstone.run("topics describe orders --json").stdout)[0]["partitions"][0]["leader"] in (None, -1))
+    until(lambda: json.loads(cluster.flowstone.run("partitions elect --unclean --dry-run --json").stdout or "{}").get("changes"))
     Operator(cluster.site).run(PAGE["A partition stays offline"][0])
     cluster.produce("orders")
     assert cluster.flowstone.run("consume orders --from beginning --exit").stdout.splitlines() == cluster.records["orders"]

@@ -170,5 +170,5 @@ fn write<T: Saved>(path: &Path, saved: &T) -> anyhow::Result<()> {
             return Err(Failure::Usage(text).into());
         }
     }
-    node::write_private(path, &saved.to_file()?, None).with_context(|| name.to_string())
+    node::write_private(path, &saved.to_file()?).with_context(|| name.to_string())
 }

@@ -2,7 +2,7 @@
 
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, Read, Seek, SeekFrom, Write};
-use std::os::unix::fs::{MetadataExt, OpenOptionsExt, fchown};
+use std::os::unix::fs::{MetadataExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, bail};
@@ -13,12 +13,11 @@ use flowstone_repair::{Disk, DiskError, Entry, InspectError, NodeState, Plan, St
 use flowstone_types::{NodeId, Timestamp};
 use rustix::fs::{FlockOperation, fcntl_lock};
 use rustix::io::Errno;
+use rustix::process::{Gid, Uid, getegid, geteuid};
+use rustix::thread::{set_thread_res_gid, set_thread_res_uid};
 
 use crate::commands::format::{load, own_host_name};
 use crate::commands::produce::now_ms;
-
-/// A user id and a group id.
-type Owner = (u32, u32);
 
 /// A node that cannot start while this exists.
 pub struct StoppedNode {
@@ -36,12 +35,8 @@ impl StoppedNode {
             if !path.with_file_name(names::META_PROPERTIES).try_exists().context(dir.clone())? {
                 bail!(InspectError::NotFormatted(dir.clone()));
             }
-            let open = || {
-                let file =
-                    OpenOptions::new().create(true).truncate(false).write(true).open(&path)?;
-                give(&file, owner_of(dir)?).map(|()| file)
-            };
-            let file = open().with_context(|| path.display().to_string())?;
+            let open = || OpenOptions::new().create(true).truncate(false).write(true).open(&path);
+            let file = as_owner_of(dir, open).with_context(|| path.display().to_string())?;
             match fcntl_lock(&file, FlockOperation::NonBlockingLockExclusive) {
                 Ok(()) => locks.push(file),
                 Err(Errno::AGAIN | Errno::ACCESS) => bail!("{dir} is in use: stop the node first"),
@@ -67,33 +62,29 @@ impl StoppedNode {
         Ok(flowstone_repair::install(&Files, dir, &now, states, plan)?)
     }
 
-    /// Performs the steps. New files get the owner of the log directory, so that the node can use them if root runs this.
+    /// Performs the steps.
     pub fn perform(&self, steps: &[Step]) -> anyhow::Result<()> {
         let log_dir = &self.config.metadata_dir;
-        let owner = owner_of(log_dir).context(log_dir.clone())?;
         for step in steps {
-            match step {
-                Step::Write { path, bytes } => {
-                    let write = |path: &Path| {
-                        let dir = path.parent().expect("it is in the log directory");
-                        fs::create_dir_all(dir)?;
-                        give(&File::open(dir)?, owner)?;
-                        write_private(path, bytes, Some(owner))
-                    };
-                    write(Path::new(path)).with_context(|| format!("cannot write {path}"))?;
+            let (Step::Write { path, .. } | Step::Rename { from: path, .. }) = step;
+            let perform = || {
+                match step {
+                    Step::Write { bytes, .. } => {
+                        fs::create_dir_all(Path::new(path).with_file_name(""))?;
+                        write_private(Path::new(path), bytes)?;
+                    }
+                    Step::Rename { to, .. } => fs::rename(path, to)?,
                 }
-                Step::Rename { from, to } => {
-                    fs::rename(from, to).with_context(|| format!("cannot rename {from}"))?;
-                }
-            }
-            File::open(log_dir).and_then(|dir| dir.sync_all()).context(log_dir.clone())?;
+                File::open(log_dir)?.sync_all()
+            };
+            as_owner_of(log_dir, perform).with_context(|| format!("cannot change {path}"))?;
         }
         Ok(())
     }
 }
 
 /// Writes a file that only its owner can read. After a crash, the file is the old one or the new one.
-pub fn write_private(path: &Path, bytes: &[u8], owner: Option<Owner>) -> io::Result<()> {
+pub fn write_private(path: &Path, bytes: &[u8]) -> io::Result<()> {
     let mut temporary = path.as_os_str().to_owned();
     temporary.push(".tmp");
     let temporary = PathBuf::from(temporary);
@@ -101,7 +92,6 @@ pub fn write_private(path: &Path, bytes: &[u8], owner: Option<Owner>) -> io::Res
         fs::remove_file(&temporary)?;
     }
     let mut file = OpenOptions::new().create_new(true).write(true).mode(0o600).open(&temporary)?;
-    owner.map_or(Ok(()), |owner| give(&file, owner))?;
     file.write_all(bytes)?;
     file.sync_all()?;
     fs::rename(&temporary, path)?;
@@ -109,16 +99,19 @@ pub fn write_private(path: &Path, bytes: &[u8], owner: Option<Owner>) -> io::Res
     File::open(dir.unwrap_or(Path::new(".")))?.sync_all()
 }
 
-fn owner_of(dir: &str) -> io::Result<Owner> {
-    fs::metadata(dir).map(|dir| (dir.uid(), dir.gid()))
-}
-
-/// Changes the owner of a file that root has created.
-fn give(file: &File, (user, group): Owner) -> io::Result<()> {
-    if !rustix::process::geteuid().is_root() || user == 0 {
-        return Ok(());
+/// If root runs the command, `work` runs as the owner of a log directory. So the node can use the new files, and a link in the
+/// directory cannot make root write elsewhere.
+fn as_owner_of<T>(dir: &str, work: impl FnOnce() -> io::Result<T>) -> io::Result<T> {
+    if !geteuid().is_root() {
+        return work();
     }
-    fchown(file, Some(user), Some(group))
+    let (dir, group) = (fs::metadata(dir)?, getegid());
+    set_thread_res_gid(None, Gid::from_raw(dir.gid()), None)?;
+    set_thread_res_uid(None, Uid::from_raw(dir.uid()), None)?;
+    let done = work();
+    set_thread_res_uid(None, Uid::ROOT, None)?;
+    set_thread_res_gid(None, group, None)?;
+    done
 }
 
 /// This host's file system.

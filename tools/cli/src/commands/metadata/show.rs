@@ -134,7 +134,7 @@ impl Report<'_> {
                     ("other-retention", "keeps its latest retention, not that of the backup")
                 }
                 TopicChange::Unused => {
-                    ("unused", "directories of a deleted topic stay on the disks")
+                    ("unused", "some directories belong to no partition; they stay on the disks")
                 }
             };
             table.push([json!(name), json!(change), json!(meaning)]);

@@ -103,6 +103,12 @@ impl Member {
         Self { cluster_id, ..self }
     }
 
+    /// The same node in a new cluster, whose epochs and offsets begin again.
+    #[must_use]
+    pub fn without_history(&self) -> Self {
+        Self { witness: Rc::default(), ..self.clone() }
+    }
+
     /// Its `server.properties`.
     pub fn config(&self) -> Config {
         let file = File { name: "server.properties", bytes: self.properties.as_bytes() };

@@ -168,7 +168,8 @@ fn a_broker_keeps_its_committed_metadata_from_controllers_that_lack_it() {
             control.files(member.machine).remove(std::path::Path::new(path)).unwrap()
         };
         let before = log(&brokers[0]);
-        for member in controllers {
+        let controllers: Vec<Member> = controllers.iter().map(Member::without_history).collect();
+        for member in &controllers {
             member.replace_disk(control).await;
             member.boot(control);
         }
@@ -180,8 +181,10 @@ fn a_broker_keeps_its_committed_metadata_from_controllers_that_lack_it() {
             member.boot(control);
         }
         sleep(Duration::from_secs(4)).await;
+        control.keep_trace(10_000);
         brokers[0].boot(control);
         cluster.until("the broker exits", async |_| !control.is_running(brokers[0].machine)).await;
+        assert!(control.trace().contains("the controllers have older metadata than this node"));
         assert!(log(&brokers[0]) == before);
     });
 }
