@@ -48,10 +48,6 @@ class Operator:
             elif command == "systemctl stop flowstone":
                 with ThreadPoolExecutor() as pool:
                     assert set(pool.map(Host.stop, [host for host in hosts if host.alive()])) <= {0}
-            elif command.startswith("kafka-"):
-                assert self.site.tools is not None, "the site was made without tools"
-                name, *words = self.addressed(command).split()
-                self.site.tools.run(name.removesuffix(".sh"), *words)
             elif place:
                 printed += "".join(self.shell(command.replace(LOG_DIR, str(host.data)), host.folder) for host in hosts)
             else:

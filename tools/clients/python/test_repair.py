@@ -11,7 +11,6 @@ from harness.broker import Kafka, chosen
 from harness.command import Command
 from harness.page import Operator, procedures
 from harness.site import METADATA, Site
-from harness.tools import Tools
 from harness.until import until
 
 pytestmark = pytest.mark.skipif(chosen() is Kafka, reason="the procedures are Flowstone's")
@@ -77,8 +76,8 @@ Start = Callable[..., Cluster]
 def start(run_folder: Path, name: str) -> Iterator[Start]:
     sites = []
 
-    def make(roles: list[str], *, static: bool = False, tools: Tools | None = None) -> Cluster:
-        sites.append(Site(run_folder / name, tools, roles, SETTINGS))
+    def make(roles: list[str], *, static: bool = False) -> Cluster:
+        sites.append(Site(run_folder / name, None, roles, SETTINGS))
         cluster = Cluster(sites[-1])
         cluster.set_up(static=static)
         return cluster
@@ -211,12 +210,13 @@ def test_the_only_in_sync_replica_is_lost(start: Start) -> None:
 
 
 @pytest.mark.whole
-def test_a_broker_is_lost_permanently(start: Start, all_tools: Tools) -> None:
-    cluster = start([*THREE_AND_THREE, "broker", "broker"], tools=all_tools)
+def test_a_broker_is_lost_permanently(start: Start) -> None:
+    cluster = start([*THREE_AND_THREE, "broker", "broker"])
     cluster.hosts[6].lose_disk()
     Operator(cluster.site, each_new_disk=[cluster.hosts[8]]).run(PAGE["A broker is lost permanently"][0])
     cluster.assert_whole()
     assert sorted(cluster.replicas("orders")) == [4, 5, 8]
+    assert len(cluster.flowstone("cluster brokers")) == 3
 
 
 @pytest.mark.whole
