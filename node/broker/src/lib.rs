@@ -19,7 +19,7 @@ mod shard_mail;
 mod transactions;
 
 pub use daemon::log_filter;
-pub use daemon::probe::{Probe, ProbedReplica, ReplicaState};
+pub use daemon::probe::{Probe, ProbedReplica, ReplicaState, ShardWork};
 pub use daemon::start::Boot;
 pub use flowstone_base::node::Served;
 pub use metrics::metrics_table;

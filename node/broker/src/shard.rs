@@ -64,7 +64,7 @@ impl Shard {
         let mut security = Security::new(&node.config);
         security.audit = audit;
         let base = Rc::new(Base::new(index, Arc::clone(node)));
-        Rc::new(Self {
+        let shard = Rc::new(Self {
             mail,
             store,
             replicas: Rc::new(Replicas::new(index, node, room)),
@@ -76,7 +76,21 @@ impl Shard {
             quotas: Quotas::new(&node.config.settings),
             metrics: ShardMetrics::default(),
             base,
-        })
+        });
+        let this = Rc::downgrade(&shard);
+        shard.replicas.work.waiting.connect(move |fetch| {
+            let wake = move |home: &Rc<Self>| home.replicas.work.waiting.wake(fetch);
+            if let Some(shard) = this.upgrade() {
+                shard.dispatch(fetch.shard, Box::new(wake));
+            }
+        });
+        shard
+    }
+}
+
+impl AsRef<ShardMail<Self>> for Shard {
+    fn as_ref(&self) -> &ShardMail<Self> {
+        &self.mail
     }
 }
 

@@ -7,8 +7,12 @@ use flowstone_replicas::partition::Partition;
 use flowstone_runtime::local::oneshot;
 use flowstone_runtime::spawn;
 use flowstone_types::PartitionId;
+use futures_lite::future::zip;
 use std::any::Any;
 use std::collections::BTreeMap;
+use std::iter::once;
+use std::ops::Range;
+use std::pin::Pin;
 use std::rc::Rc;
 
 /// The result of a partition, once it has answered.
@@ -18,6 +22,45 @@ type Sent<T> = ((usize, usize), PartitionId, T);
 
 /// Partitions of one request that a shard works on at once. Each has a task.
 const TASKS_AT_ONCE: usize = 1000;
+
+/// A shard passes work for all shards on to at most this many.
+const FAN_OUT: usize = 4;
+
+/// Runs `work` on these shards. Each part of them gets it through its first shard, so no shard sends or receives more messages
+/// on a larger host.
+fn spread<T, F, W>(
+    shard: Rc<Shard>,
+    shards: Range<usize>,
+    work: W,
+) -> Pin<Box<dyn Future<Output = Vec<T>>>>
+where
+    T: Send + 'static,
+    F: Future<Output = T> + 'static,
+    W: Fn(Rc<Shard>) -> F + Clone + Send + 'static,
+{
+    Box::pin(async move {
+        let size = shards.len().div_ceil(FAN_OUT).max(1);
+        let mut answers = Vec::with_capacity(FAN_OUT);
+        for first in shards.clone().step_by(size) {
+            let (rest, work) = (first + 1..shards.end.min(first + size), work.clone());
+            let of_part = move |shard: &Rc<Shard>| {
+                let (others, shard) =
+                    (spread(Rc::clone(shard), rest, work.clone()), Rc::clone(shard));
+                let both = zip(others, work(shard));
+                async move {
+                    let (others, own) = both.await;
+                    once(own).chain(others).collect::<Vec<T>>()
+                }
+            };
+            answers.push(shard.post(first, of_part).await);
+        }
+        let mut results = Vec::with_capacity(shards.len());
+        for answer in answers {
+            results.extend(answer.get().await);
+        }
+        results
+    })
+}
 
 /// Runs `work` for partitions of this shard.
 async fn work_all<T, R, F>(
@@ -34,7 +77,7 @@ where
     while items.peek().is_some() {
         let start = |(place, id, item): Sent<T>| {
             let (sender, result) = oneshot();
-            match shard.replicas.get(id) {
+            match shard.replicas.for_reading(id) {
                 Ok(partition) => {
                     let working = work(partition, item);
                     spawn(async move { drop(sender.send(working.await)) });
@@ -102,16 +145,7 @@ impl Shard {
         F: Future<Output = T> + 'static,
         W: Fn(Rc<Self>) -> F + Clone + Send + 'static,
     {
-        let mut answers = Vec::with_capacity(self.mail.count());
-        for to in 0..self.mail.count() {
-            let work = work.clone();
-            answers.push(self.post(to, move |shard: &Rc<Self>| work(Rc::clone(shard))).await);
-        }
-        let mut results = Vec::with_capacity(answers.len());
-        for answer in answers {
-            results.push(answer.get().await);
-        }
-        results
+        spread(Rc::clone(self), 0..self.mail.count(), work).await
     }
 
     /// Runs `work` for each item on the shard that owns its partition, with one hop to each owner. On an owner, all of

@@ -26,17 +26,33 @@ pub struct ShardMail<S> {
     mailers: Vec<Mailer<Job<S>>>,
     answers: RefCell<HashMap<u64, local::Sender<Box<dyn Any + Send>>>>,
     next_answer: Cell<u64>,
+    messages: Cell<u64>,
 }
 
 impl<S: 'static> ShardMail<S> {
     /// `mailers[i]` sends to shard `i`.
     pub fn new(mailers: Vec<Mailer<Job<S>>>) -> Self {
-        Self { mailers, answers: RefCell::default(), next_answer: Cell::new(0) }
+        Self {
+            mailers,
+            answers: RefCell::default(),
+            next_answer: Cell::new(0),
+            messages: Cell::new(0),
+        }
     }
 
     /// How many shards there are.
     pub fn count(&self) -> usize {
         self.mailers.len()
+    }
+
+    /// How many jobs this shard has sent and received.
+    pub fn messages(&self) -> u64 {
+        self.messages.get()
+    }
+
+    /// Counts one of them.
+    pub fn count_message(&self) {
+        self.messages.set(self.messages.get() + 1);
     }
 
     /// The number of jobs that wait for each shard.
@@ -46,7 +62,7 @@ impl<S: 'static> ShardMail<S> {
 
     /// Puts `job` into the mailbox of shard `to`. Gives it back if the mailbox is full.
     pub fn try_send(&self, to: usize, job: Job<S>) -> Result<(), Job<S>> {
-        self.mailers[to].send(job)
+        self.mailers[to].send(job).inspect(|()| self.count_message())
     }
 
     /// Puts `job` into the mailbox of shard `to`. Waits for room.
@@ -90,9 +106,10 @@ impl<T: 'static> Answer<T> {
 }
 
 /// Runs the jobs of a shard's mailbox forever.
-pub async fn serve<S: 'static>(shard: Rc<S>, mut mailbox: Mailbox<Job<S>>) {
+pub async fn serve<S: AsRef<ShardMail<S>> + 'static>(shard: Rc<S>, mut mailbox: Mailbox<Job<S>>) {
     loop {
         let job = mailbox.recv().await;
+        S::as_ref(&shard).count_message();
         job(&shard);
     }
 }

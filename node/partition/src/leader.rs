@@ -38,7 +38,7 @@ pub struct Leader {
     /// The registration of this broker in the latest image.
     me: Option<Broker>,
     /// Whether this leader came from an unclean election and must still report that it has recovered.
-    must_report_recovery: bool,
+    pub(crate) must_report_recovery: bool,
     /// When to check next which followers must leave the ISR.
     pub(crate) next_shrink_check: Instant,
     /// How often the followers were asked to confirm this leadership.
@@ -148,6 +148,22 @@ impl Leader {
             }
         }
         self.isr.commit(isr);
+    }
+
+    /// The log has never had a record. A follower lacks nothing then, however long it takes to open its log.
+    fn await_first_fetches(&mut self, now: Instant) {
+        for follower in &mut self.followers {
+            let is_awaited = follower.last.is_none() && !follower.rounds.owes(self.round);
+            if is_awaited && self.isr.committed().contains(&follower.node) {
+                follower.caught_up = Some(now);
+            }
+        }
+    }
+
+    /// The in-sync followers that have not fetched in this epoch.
+    pub fn unheard(&self) -> impl Iterator<Item = NodeId> {
+        let unheard = self.followers.iter().filter(|follower| follower.last.is_none());
+        unheard.map(|follower| follower.node).filter(|node| self.isr.committed().contains(node))
     }
 
     /// The log end offset when this leadership began.
@@ -423,6 +439,7 @@ impl<A, W> Replica<A, W> {
                     self.partition_epoch = altered.partition_epoch;
                     leader.must_report_recovery = false;
                     leader.commit_isr(&altered.isr);
+                    self.waits.ring(On::LogEnd, effects);
                     self.raise_high_watermark(effects);
                 }
             }
@@ -450,6 +467,7 @@ impl<A, W> Replica<A, W> {
             self.partition_epoch = told.partition_epoch;
             leader.must_report_recovery = told.recovering;
             leader.commit_isr(told.isr);
+            self.waits.ring(On::LogEnd, effects);
             self.waits.ring(On::Confirmation, effects);
         }
         self.raise_high_watermark(effects);
@@ -489,6 +507,9 @@ impl<A, W> Replica<A, W> {
         }
         if now >= leader.next_shrink_check {
             leader.next_shrink_check = now.after(half_lag);
+            if self.log.end == Offset::ZERO {
+                leader.await_first_fetches(now);
+            }
             self.report_recovery(effects);
             self.shrink_isr(effects);
             // A follower that was about to join may have held back the high watermark for too long.

@@ -19,6 +19,7 @@
 //! | `progress.rs` | what the leader knows about one follower |
 //! | `follower.rs` | fetching, truncation, the follower's high watermark |
 //! | `reads.rs` | what a consumer may read, epochs, the preferred read replica |
+//! | `rest.rs` | when a partition without traffic needs no look |
 //! | `waits.rs` | waiting requests and their deadlines |
 //! | `throttle.rs` | replication throttles |
 
@@ -34,6 +35,7 @@ mod metadata;
 mod progress;
 mod reads;
 mod replica;
+mod rest;
 mod throttle;
 mod waits;
 
@@ -50,5 +52,6 @@ pub use metadata::{
 pub use progress::Progress;
 pub use reads::{ConsumerAnswer, ConsumerRead, Isolation};
 pub use replica::{Replica, Role, WhyOffline};
+pub use rest::Changes;
 pub use throttle::{ReplicationQuota, ThrottledReplicas, ThrottledReplicasError};
 pub use waits::{On, WaitKey};

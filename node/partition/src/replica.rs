@@ -266,10 +266,15 @@ impl<A, W> Replica<A, W> {
         self.tick_follower(effects);
     }
 
-    /// When `tick` must be called at the latest.
+    /// When `tick` must be called at the latest. Any input may make that earlier.
     pub fn next_deadline(&self) -> Instant {
         let own = match &self.role {
             Role::Offline(_) => Instant::NEVER,
+            Role::Leader(leader)
+                if self.high_watermark == self.log.end && leader.is_at_rest(self.log.end) =>
+            {
+                Instant::NEVER
+            }
             Role::Leader(leader) => {
                 leader.isr.retry_at().unwrap_or(Instant::NEVER).min(leader.next_shrink_check)
             }

@@ -8,6 +8,7 @@
 //! `earliest` has passed.
 
 use crate::effect::{Effect, NotCommitted};
+use crate::rest::Changes;
 use alloc::collections::VecDeque;
 use alloc::vec::Vec;
 use flowstone_types::{Instant, Offset};
@@ -15,9 +16,9 @@ use flowstone_types::{Instant, Offset};
 /// What a wake-up waits for.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub enum On {
-    /// A change of the high watermark. Consumers wait for it.
+    /// A change of the high watermark or of the log start offset. Consumers wait for it.
     HighWatermark,
-    /// An append. Followers wait for it.
+    /// An append, a change of the ISR or of the log start offset. Followers wait for it.
     LogEnd,
     /// A change of a replica's log start offset. DeleteRecords waits for it.
     LowWatermark,
@@ -38,6 +39,8 @@ pub(crate) struct Waits<A, W> {
     /// Produce requests with acks=1. They wait for this replica's own disk.
     pub durable: Acknowledgements<A>,
     bells: [Bell<W>; 4],
+    /// What was rung since the shell last asked.
+    pub changes: Changes,
     next_number: u64,
 }
 
@@ -47,6 +50,7 @@ impl<A, W> Waits<A, W> {
             committed: Acknowledgements::new(),
             durable: Acknowledgements::new(),
             bells: [const { Bell::new() }; 4],
+            changes: Changes::NONE,
             next_number: 0,
         }
     }
@@ -64,6 +68,7 @@ impl<A, W> Waits<A, W> {
     }
 
     pub fn ring(&mut self, on: On, effects: &mut Vec<Effect<A, W>>) {
+        self.changes.add(on);
         self.bells[on as usize].ring(effects);
     }
 
@@ -76,8 +81,8 @@ impl<A, W> Waits<A, W> {
 
     /// Wakes all waiting requests.
     pub fn ring_all(&mut self, effects: &mut Vec<Effect<A, W>>) {
-        for bell in &mut self.bells {
-            bell.ring(effects);
+        for on in [On::HighWatermark, On::LogEnd, On::LowWatermark, On::Confirmation] {
+            self.ring(on, effects);
         }
     }
 

@@ -11,6 +11,7 @@
 
 pub mod deleted_topics;
 pub mod fetch;
+pub mod open_queue;
 pub mod partition;
 pub mod replicas;
 pub mod replication;

@@ -4,11 +4,12 @@
 
 use crate::deleted_topics::DeletedTopics;
 use crate::fetch::session::SessionIds;
+use crate::open_queue::OpenQueue;
 use crate::partition::Partition;
 use crate::partition::shell::Shell;
 use crate::replication::work::Work;
 use crate::store_room::StoreRoom;
-use crate::wakes::WaitingFetches;
+use crate::traffic::add;
 use flowstone_base::cluster_view::ClusterView;
 use flowstone_base::node::Node;
 use flowstone_base::refusal::Refusal;
@@ -39,6 +40,7 @@ pub struct Replicas {
     /// The names of deleted topics.
     pub deleted_topics: DeletedTopics,
     generation: Cell<u64>,
+    visits: Cell<u64>,
     /// Whether the images have this process's registration. Until then, no replica is opened.
     pub follow_images: Cell<bool>,
     /// Resolves once the logs are open that this process found when it started.
@@ -47,8 +49,8 @@ pub struct Replicas {
     pub work: Rc<Work>,
     /// Which shards' stores have room for more batches.
     pub room: StoreRoom,
-    /// Fetches of this shard's clients that wait for partitions of other shards.
-    pub fetches: WaitingFetches,
+    /// Partitions whose logs wait for their turn to be opened.
+    pub to_open: OpenQueue,
     /// Ids for the fetch sessions of this shard's clients.
     pub session_ids: SessionIds,
 }
@@ -63,19 +65,33 @@ impl Replicas {
             opening: RefCell::default(),
             deleted_topics: DeletedTopics::default(),
             generation: Cell::new(0),
+            visits: Cell::new(0),
             follow_images: Cell::new(false),
             first_opening: Cell::new(None),
-            work: Rc::new(Work::new(throttles)),
+            work: Rc::new(Work::new(index, throttles)),
             room,
-            fetches: WaitingFetches::default(),
+            to_open: OpenQueue::default(),
             session_ids: SessionIds::new(index, node.shards),
+        }
+    }
+
+    /// An open partition, for a write. If its log is not open yet, that log is opened before others.
+    #[inline]
+    pub fn get(&self, id: PartitionId) -> Result<Rc<Partition>, Refusal> {
+        self.for_reading(id).inspect_err(|_| self.hurry(id))
+    }
+
+    /// Has a log that is not open yet opened before others.
+    pub fn hurry(&self, id: PartitionId) {
+        if self.to_open.has(id) || self.opening.borrow().contains(&id) {
+            self.to_open.hurry(id);
         }
     }
 
     /// An open partition.
     #[inline]
-    pub fn get(&self, id: PartitionId) -> Result<Rc<Partition>, Refusal> {
-        let partition = self.open.borrow().get(&id).cloned();
+    pub fn for_reading(&self, id: PartitionId) -> Result<Rc<Partition>, Refusal> {
+        let partition = self.find(id);
         if partition.is_none() && self.offline.borrow().contains_key(&id) {
             return Err(ErrorCode::KafkaStorageError.into());
         }
@@ -86,6 +102,7 @@ impl Replicas {
     /// All open partitions, sorted by id.
     pub fn all(&self) -> Vec<Rc<Partition>> {
         let mut all: Vec<_> = self.open.borrow().values().cloned().collect();
+        add(&self.visits, all.len() as u64);
         all.sort_unstable_by_key(|partition| partition.id);
         all
     }
@@ -93,6 +110,11 @@ impl Replicas {
     /// Calls `look` with each open partition, in no particular order.
     pub fn for_each(&self, mut look: impl FnMut(&Partition)) {
         self.open.borrow().values().for_each(|partition| look(partition));
+    }
+
+    /// How often a partition was looked up. Partitions without traffic must not add to it.
+    pub fn visits(&self) -> u64 {
+        self.visits.get()
     }
 
     /// Grows whenever earlier lookups may have become invalid.
@@ -168,7 +190,6 @@ impl Replicas {
             partition.throttle(me, &settings);
         }
         self.open.borrow_mut().insert(id, Rc::clone(&partition));
-        self.outdate();
         Some(partition)
     }
 
@@ -194,7 +215,9 @@ impl Replicas {
     }
 
     /// An open partition, if it is open.
+    #[inline]
     pub fn find(&self, id: PartitionId) -> Option<Rc<Partition>> {
+        add(&self.visits, 1);
         self.open.borrow().get(&id).cloned()
     }
 
@@ -218,9 +241,6 @@ impl Replicas {
         image: &Image,
     ) -> Vec<Rc<Partition>> {
         let closed: Vec<_> = ids.filter_map(|id| self.open.borrow_mut().remove(&id)).collect();
-        if !closed.is_empty() {
-            self.outdate();
-        }
         for partition in &closed {
             partition.close(image);
         }

@@ -1,20 +1,22 @@
-//! Wakes fetches that wait for a change of a partition.
+//! Wakes requests that wait for a change of a partition.
 //!
-//! A fetch leaves a wake-up at each partition that it waits for. The partition knows neither the fetch nor the
-//! shard on which it waits.
+//! The partition knows neither the request nor its connection. A fetch is found by a key, on any shard (`fetch/watch.rs`).
 
+use crate::fetch::watch::{ChangeList, FetchKey};
+use flowstone_runtime::deadline;
 use flowstone_runtime::local::Notify;
-use std::cell::{Cell, RefCell};
+use flowstone_types::Instant;
+use std::cell::{Cell, OnceCell, RefCell};
 use std::collections::HashMap;
 use std::rc::Rc;
 
-/// A fetch leaves this at a partition to be woken.
+/// A request leaves this at a partition to be woken.
 pub trait WakeUp {
-    /// The partition has changed, failed or been deleted: the fetch should read again.
+    /// The partition has changed, failed or been deleted: the request should look again.
     fn wake(self: Rc<Self>);
 }
 
-/// Wakes a waiting fetch.
+/// Wakes a waiting request.
 pub type Wake = Rc<dyn WakeUp>;
 
 impl WakeUp for Notify {
@@ -64,32 +66,44 @@ impl FetchWait {
     }
 }
 
-/// The fetches of this shard that wait for partitions of other shards. The wake-up at such a partition is a key
-/// to one of these.
+/// The fetches that wait on this shard.
 #[derive(Default)]
 pub struct WaitingFetches {
-    waiting: RefCell<HashMap<u64, Rc<FetchWait>>>,
+    shard: usize,
+    waiting: RefCell<HashMap<u64, Rc<FetchWait>, foldhash::fast::FixedState>>,
     next: Cell<u64>,
+    /// Has another shard wake one of its fetches.
+    elsewhere: OnceCell<Box<dyn Fn(FetchKey)>>,
 }
 
 impl WaitingFetches {
-    /// Adds a fetch. Returns the key that removes it.
-    pub fn enter(&self, waiting: &Rc<FetchWait>) -> u64 {
-        let key = self.next.get();
-        self.next.set(key + 1);
-        self.waiting.borrow_mut().insert(key, Rc::clone(waiting));
-        key
+    /// None yet, on this shard.
+    pub fn new(shard: usize) -> Self {
+        Self { shard, ..Self::default() }
     }
 
-    /// Notes that a partition has changed that this fetch waits for.
-    pub fn wake(&self, key: u64) {
-        if let Some(waiting) = self.waiting.borrow().get(&key) {
+    /// From now on, `send` passes the keys of other shards to their [`WaitingFetches::wake`].
+    pub fn connect(&self, send: impl Fn(FetchKey) + 'static) {
+        assert!(self.elsewhere.set(Box::new(send)).is_ok(), "a shard starts once");
+    }
+
+    /// Waits until `until` for a change in `changes`, or for the end of the connection.
+    pub async fn wait(&self, waiting: &Rc<FetchWait>, changes: &ChangeList, until: Instant) {
+        let number = self.next.replace(self.next.get() + 1);
+        if waiting.is_over() || !changes.wake_at_next(FetchKey { shard: self.shard, number }) {
+            return;
+        }
+        self.waiting.borrow_mut().insert(number, Rc::clone(waiting));
+        deadline(until, waiting.next_move()).await;
+        self.waiting.borrow_mut().remove(&number);
+    }
+
+    /// Wakes a fetch of any shard, if it still waits.
+    pub fn wake(&self, key: FetchKey) {
+        if key.shard != self.shard {
+            self.elsewhere.get().expect("shards are connected before they serve")(key);
+        } else if let Some(waiting) = self.waiting.borrow().get(&key.number) {
             waiting.wake();
         }
-    }
-
-    /// Removes a fetch.
-    pub fn leave(&self, key: u64) {
-        self.waiting.borrow_mut().remove(&key);
     }
 }

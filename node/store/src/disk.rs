@@ -20,6 +20,8 @@ pub struct Disk {
     /// Bytes of batches that are not durable yet.
     pub room: Room,
     pub opening: Semaphore,
+    /// The same for logs that a write waits for.
+    pub opening_first: Semaphore,
     pub deleting: Semaphore,
     pub reading: ReadTurns,
     pub reading_ahead: ReadTurns,
@@ -53,6 +55,7 @@ impl Disk {
         Self {
             room: Room::new(waiting_bytes_max),
             opening: Semaphore::new(AT_ONCE),
+            opening_first: Semaphore::new(AT_ONCE),
             deleting: Semaphore::new(AT_ONCE),
             reading: ReadTurns::new(),
             reading_ahead: ReadTurns::new(),

@@ -9,6 +9,7 @@
 
 mod ahead;
 mod caches;
+mod changed;
 mod cleaning;
 mod closing;
 mod commit;

@@ -36,6 +36,8 @@ pub trait Watcher {
     fn stalled(&self, _error: &StorageError) {}
     /// The log is in another log directory now: see [`Log::move_to`].
     fn moved(&self) {}
+    /// Retention or [`Log::advance_log_start`] has raised the log start offset.
+    fn start_raised(&self) {}
 }
 
 /// Where an appended batch is.
@@ -90,6 +92,8 @@ pub(crate) struct Inner {
     pub damage: DamageLines,
     /// As [`Log::stored_high_watermark`] tells it.
     pub stored_high_watermark: Offset,
+    /// Whether it is among the changed logs of its shard.
+    pub is_changed: Cell<bool>,
 }
 
 pub(crate) enum Pending {
@@ -383,6 +387,7 @@ impl Log {
     /// Puts other configs in force.
     pub fn reconfigure(&self, config: Arc<LogConfig>) {
         self.0.state.borrow_mut().core.reconfigure(config);
+        self.0.follow_cleanup_policy();
         self.0.queue(); // A stronger mode may ask for a flush.
     }
 
@@ -434,6 +439,7 @@ impl Log {
             state.core.advance_start(to, committed)
         };
         self.0.note();
+        self.0.watcher.start_raised();
         let dir = &self.0.shard.config.dirs[self.0.dir()];
         dir.with_reserve(async || dir.checkpoint().await).await?;
         Ok(start)
@@ -538,6 +544,7 @@ impl Inner {
 
     /// Puts the log in its committer's queue, if it has something to do there.
     pub fn queue(self: &Rc<Self>) {
+        self.mark_changed();
         let mut state = self.state.borrow_mut();
         let takes = matches!(state.health, Health::Online) && state.truncations.are_over();
         if state.queued || state.busy || !takes {
@@ -621,5 +628,6 @@ impl Inner {
     pub fn note_offsets(&self, recovery_point: Offset, start: Offset, high_watermark: Offset) {
         let dir = &self.shard.config.dirs[self.dir()];
         dir.note(&self.topic, self.partition.index, recovery_point, start, high_watermark);
+        self.mark_changed(); // A truncation notes other offsets than the log has in the end.
     }
 }

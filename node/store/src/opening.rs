@@ -1,14 +1,17 @@
 //! Opening a log: which directory it is in, whose that is, and what it holds.
 
 use std::cell::{Cell, RefCell};
+use std::future::poll_fn;
 use std::path::PathBuf;
+use std::pin::pin;
 use std::rc::Rc;
 use std::sync::Arc;
+use std::task::Poll;
 use std::time::Duration;
 
 use flowstone_log::compaction::Checkpoint;
 use flowstone_log::{Log as Core, Opened, names};
-use flowstone_runtime::local::{Notify, Semaphore};
+use flowstone_runtime::local::{Notify, Permit, Semaphore, oneshot};
 use flowstone_runtime::{fs, random_bytes, random_u64, sleep, wall_clock};
 use flowstone_types::{Offset, PartitionId};
 
@@ -41,6 +44,13 @@ impl Store {
         watcher: Rc<dyn Watcher>,
     ) -> Result<Log, StorageError> {
         self.open_for(spec, watcher, true).await
+    }
+
+    /// Lets a log that waits for its turn to be opened go before the others.
+    pub fn hurry(&self, id: PartitionId) {
+        if let Some(waiting) = self.0.to_open.borrow_mut().remove(&id) {
+            let _ = waiting.send(()); // Its turn may have come.
+        }
     }
 
     async fn open_for(
@@ -84,7 +94,7 @@ impl Store {
         let (shard, dir) = (&self.0, &self.0.config.dirs[at]);
         let LogSpec { topic, id, config, leader_epoch, whereabouts: _ } = spec;
         shard.committers[at].journal.release_deleted(id, || !shard.closed.get()).await?;
-        let _permit = shard.disks[at].opening.acquire().await;
+        let _permit = shard.turn_to_open(at, id).await;
         if shard.closed.get() {
             return Err(StorageError::Closed);
         }
@@ -165,6 +175,7 @@ impl Store {
             indexing: Semaphore::new(1),
             damage: DamageLines::default(),
             stored_high_watermark,
+            is_changed: Cell::new(false),
         }));
         log.0.count_indexes(&mut log.0.state.borrow_mut());
         // The high watermark as it was stored: whoever knows more tells it from now on.
@@ -176,12 +187,32 @@ impl Store {
             load::remove(&log.path(), &[names::CUT_ALLOWED.to_owned()]).await?;
         }
         shard.logs.borrow_mut().insert(number, log.clone());
+        log.0.begin_housekeeping();
         log.0.resume_move();
         Ok(log)
     }
 }
 
 impl Shard {
+    /// Waits until a log may be opened in this log directory.
+    async fn turn_to_open(&self, at: usize, id: PartitionId) -> Permit {
+        let disk = &self.disks[at];
+        let (hurry, hurried) = oneshot();
+        self.to_open.borrow_mut().insert(id, hurry);
+        let mut in_turn = pin!(disk.opening.acquire());
+        let mut first = pin!(async {
+            hurried.await;
+            disk.opening_first.acquire().await
+        });
+        let permit = poll_fn(|context| match in_turn.as_mut().poll(context) {
+            Poll::Pending => first.as_mut().poll(context),
+            ready @ Poll::Ready(_) => ready,
+        });
+        let permit = permit.await;
+        self.to_open.borrow_mut().remove(&id);
+        permit
+    }
+
     /// The directory of a partition in one of the log directories.
     pub fn home(&self, at: usize, topic: &str, id: PartitionId) -> PathBuf {
         self.config.dirs[at].path().join(names::partition_dir(topic, id.index))

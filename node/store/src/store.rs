@@ -4,11 +4,12 @@ use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
 use std::rc::Rc;
 
-use flowstone_runtime::{File, now, spawn};
-use flowstone_types::{Instant, Offset, Uuid};
+use flowstone_runtime::{File, local, now, spawn};
+use flowstone_types::{Instant, Offset, PartitionId, Uuid};
 
 use crate::ahead::Ahead;
 use crate::caches::INDEXES_SHARE;
+use crate::changed::LogSet;
 use crate::commit::{CommitStats, Committer};
 use crate::config::StoreConfig;
 use crate::dir::LogDir;
@@ -39,6 +40,14 @@ pub(crate) struct Shard {
     /// Logs that could not store a sealed segment.
     pub unstored: RefCell<Vec<Rc<Inner>>>,
     pub logs: RefCell<BTreeMap<u64, Log>>,
+    /// Logs that may have changed since the last checkpoint.
+    pub changed: LogSet,
+    /// How often a log was listed.
+    pub visits: Cell<u64>,
+    /// Logs that are compacted.
+    pub compacted: LogSet,
+    /// Logs that wait for their turn to be opened. Sending lets one go first.
+    pub to_open: RefCell<BTreeMap<PartitionId, local::Sender<()>>>,
     pub files: RefCell<Lru<(u64, Offset), File>>,
     pub tails: RefCell<Tails>,
     /// Bytes that tails let go so far.
@@ -89,6 +98,10 @@ impl Store {
             ahead: RefCell::new(Lru::new(config.memory_bytes / 8)),
             unstored: RefCell::default(),
             logs: RefCell::default(),
+            changed: LogSet::default(),
+            visits: Cell::new(0),
+            compacted: LogSet::default(),
+            to_open: RefCell::default(),
             files: RefCell::new(Lru::new(config.open_files_max)),
             tails: RefCell::new(Tails::new(config.memory_bytes / 4 * 3)),
             let_go: Cell::new(0),
@@ -153,7 +166,7 @@ impl Store {
 
     /// The open logs.
     pub fn logs(&self) -> Vec<Log> {
-        self.0.logs.borrow().values().cloned().collect()
+        self.visit(self.0.logs.borrow().values().cloned().collect())
     }
 
     pub(crate) fn shard(&self) -> &Rc<Shard> {

@@ -12,7 +12,7 @@ use std::time::Duration;
 use flowstone_batch::BatchHeader;
 use flowstone_log::{Durability, Expired, FileKind, names};
 use flowstone_runtime::local::oneshot;
-use flowstone_runtime::{deadline, fs, now, spawn};
+use flowstone_runtime::{deadline, fs, now, spawn, yield_now};
 use flowstone_types::{Instant, Offset, Timestamp};
 use tracing::{info, warn};
 
@@ -24,6 +24,8 @@ use crate::store::Store;
 
 /// How long a tick waits for the disks. Later ticks leave out a disk that has not answered by then.
 const DISK_PATIENCE: Duration = Duration::from_secs(10);
+/// Retention looks at this many logs before other tasks have a turn.
+const LOGS_IN_A_ROW: usize = 1000;
 /// How long until what could not be removed is tried again.
 const REMOVE_RETRY: Duration = Duration::from_mins(1);
 /// How far the wall clock may run ahead of the monotonic one from tick to tick, and be believed at once.
@@ -82,7 +84,7 @@ impl Store {
         for at in 0..shard.config.dirs.len() {
             shard.follow_dir(at);
         }
-        for log in self.logs() {
+        for log in self.changed_logs() {
             log.0.flush_if_late(began);
         }
         let mut begun = Vec::new();
@@ -133,14 +135,12 @@ impl Store {
             let pause = millis(shard.config.high_watermark_checkpoint_ms);
             disk.next_high_watermarks.set(began.after(pause));
             disk.next_checkpoint.set(began.after(millis(shard.config.checkpoint_ms)));
-            for log in self.logs_in(at) {
-                log.0.note();
-            }
+            self.note_changed(at);
             self.checkpoint(at).await;
         }
     }
 
-    pub(crate) fn logs_in(&self, at: usize) -> impl Iterator<Item = Log> {
+    fn logs_in(&self, at: usize) -> impl Iterator<Item = Log> {
         self.logs().into_iter().filter(move |log| log.0.dir() == at)
     }
 
@@ -153,7 +153,10 @@ impl Store {
 
     async fn retain_in(&self, at: usize, time: Timestamp) {
         let mut gone = Vec::new();
-        for log in self.logs_in(at) {
+        for (count, log) in (1..).zip(self.logs_in(at)) {
+            if count % LOGS_IN_A_ROW == 0 {
+                yield_now().await;
+            }
             let expiration = self.shard().producer_expiration_ms.get();
             log.0.state.borrow_mut().core.producers.expire(time, expiration);
             if log.0.state.borrow().cleaning.is_swapping() {
@@ -356,6 +359,7 @@ impl Inner {
         self.store_sealed(); // Others wanted to, perhaps, while the producers were stored.
         self.note();
         if !gone.is_empty() {
+            self.watcher.start_raised();
             info!(log = %self.path().display(), segments = gone.len(), %start, "retention deleted segments");
         }
         Ok(gone)

@@ -11,6 +11,9 @@ impl Log {
     /// [`Log::advance_log_start`] moves the log's start beyond it.
     pub fn set_high_watermark(&self, to: Offset) {
         let mut state = self.0.state.borrow_mut();
+        if state.high_watermark() != to || self.0.stored_high_watermark != to {
+            self.0.mark_changed();
+        }
         state.high_watermark = Some(to);
         state.core.committed(to);
     }

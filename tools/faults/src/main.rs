@@ -55,7 +55,7 @@ enum What {
         /// Rounds, where a scenario has rounds; without it, as many as its criterion asks for.
         #[arg(long, value_name = "N")]
         rounds: Option<u32>,
-        /// Partitions of S36-cluster, S36-failover and S36-takeover.
+        /// Partitions of the S36 scenarios of a cluster.
         #[arg(long, value_name = "N", default_value_t = 10_000)]
         #[arg(value_parser = clap::value_parser!(u32).range(3..=1_000_000))]
         partitions: u32,

@@ -207,9 +207,14 @@ impl Workload {
 
     /// Makes the topic; it is there afterwards.
     pub async fn create_topic(&self) {
+        self.create_like_it(TOPIC, self.numbers().end).await;
+    }
+
+    /// Creates a topic with the same configs and as many replicas.
+    pub async fn create_like_it(&self, name: &str, partitions: i32) {
         let mut topic = CreatableTopic::default();
-        topic.name = topic_name(TOPIC);
-        topic.num_partitions = self.numbers().end;
+        topic.name = topic_name(name);
+        topic.num_partitions = partitions;
         topic.replication_factor = self.plan.replicas;
         let config = |(name, value): &(&'static str, String)| {
             let mut config = CreatableTopicConfig::default();

@@ -5,7 +5,6 @@
 
 use super::handler::{Call, Changes, Fetching, Handler, Questions, Refused, Response, Serve};
 use crate::cluster::leader_hints::LeaderHints;
-use crate::fetch::partitions::FetchedPartitions;
 use crate::fetch::{self, FetchLimits};
 use crate::network::client::Client;
 use crate::network::replies::{Pending, Reply};
@@ -15,12 +14,14 @@ use bytes::Bytes;
 use flowstone_partition::Isolation;
 use flowstone_quotas::Kind;
 use flowstone_replicas::fetch::memory::ResponseMemory;
-use flowstone_replicas::fetch::partition_read::{PartitionRead, ReadResult};
+use flowstone_replicas::fetch::partition_read::ReadResult;
+use flowstone_replicas::fetch::places::{Found, Outcome, Places};
 use flowstone_replicas::fetch::reader::{Reader, isolation};
 use flowstone_replicas::fetch::session::{
     Asked, PartitionKey, Plan, Said, SessionError, Sessions, Wanted,
 };
 use flowstone_replicas::traffic::add;
+use flowstone_replicas::wakes::FetchWait;
 use flowstone_runtime::now;
 use flowstone_security::permissions::Permissions;
 use flowstone_types::{NodeId, PartitionId, Uuid};
@@ -53,10 +54,10 @@ struct Fetched {
 impl Serve for FetchRequest {
     async fn serve(request: Self, call: Call<'_>, fetching: Fetching<'_>) -> Pending {
         let Call { shard, client, permissions, reply_to, began } = call;
-        let Fetching { sessions, partitions } = fetching;
+        let Fetching { sessions, waiting } = fetching;
         let is_from_follower = follower(&request).is_some();
         let (Fetched { mut response, records }, memory) =
-            handle(shard, client, permissions, sessions, partitions, request).await;
+            handle(shard, client, permissions, sessions, waiting, request).await;
         if !is_from_follower {
             response.throttle_time_ms = enforce::charge(shard, client, &[Kind::Request], || 0);
         }
@@ -89,7 +90,7 @@ async fn handle(
     client: &Client,
     permissions: &Permissions<'_>,
     sessions: &mut Sessions<PartitionKey>,
-    partitions: &mut FetchedPartitions,
+    waiting: &Rc<FetchWait>,
     request: FetchRequest,
 ) -> (Fetched, Option<ResponseMemory>) {
     let sessionless = client.version < SESSIONS_SINCE_VERSION;
@@ -99,7 +100,7 @@ async fn handle(
     };
     let new_id = shard.replicas.session_ids.next();
     let plan = sessions.plan(asked, wanted(&request), &forgotten(&request), new_id);
-    let plan = match plan {
+    let mut plan = match plan {
         Ok(plan) => plan,
         Err(SessionError::IdNotFound) => return refuse(ErrorCode::FetchSessionIdNotFound),
         Err(SessionError::InvalidEpoch) => return refuse(ErrorCode::InvalidFetchSessionEpoch),
@@ -113,21 +114,23 @@ async fn handle(
             .min(shard.node.config.settings.fetch_bytes_max as usize)
             .min(quota),
         reader,
+        is_session: plan.session_id != 0,
     };
     let (isolation, is_follower) = (limits.reader.isolation(), limits.reader.is_follower());
     // The request holds its frame, and a fetch at the tail waits.
     drop(request);
     let (reads, memory) =
-        fetch::read(shard, client, permissions, partitions, &plan.wanted, limits).await;
+        fetch::read(shard, client, permissions, waiting, plan.places, limits).await;
     let bytes = || reads.iter().flatten().map(|read| read.bytes).sum();
     if !is_follower && !enforce::admit_fetch(shard, client, bytes) {
-        Box::pin(take_back(shard, &plan.wanted, &reads)).await;
+        Box::pin(take_back(shard, plan.places, &reads)).await;
+        plan.places.unanswered(plan.session_id != 0);
         // As in Kafka: no partitions, and no new session.
         let session_id = if plan.incremental { plan.session_id } else { 0 };
         let response = FetchResponse::default().with_session_id(session_id);
         return (Fetched { response, records: Vec::new() }, None);
     }
-    let mut fetched = respond(sessions, plan, reads, isolation);
+    let mut fetched = respond(&mut plan, reads, isolation);
     if client.version >= LEADER_HINTS_SINCE_VERSION {
         tell_leaders(shard, client, &mut fetched.response);
     }
@@ -135,18 +138,18 @@ async fn handle(
 }
 
 /// Tells the partitions that these records were not sent, for their metrics.
-async fn take_back(shard: &Shard, wanted: &[Wanted<PartitionKey>], reads: &[ReadResult]) {
-    for (Wanted { key, .. }, read) in wanted.iter().zip(reads) {
+async fn take_back(shard: &Shard, places: &Places<PartitionKey>, reads: &[ReadResult]) {
+    for (place, read) in places.due().zip(reads) {
         let bytes = read.as_ref().map_or(0, |read| read.bytes as u64);
         if bytes > 0
-            && let Ok(id) = shard.view.resolve(&key.topic, key.topic_id, key.index)
+            && let Ok(Found { id, owner }) = place.found()
         {
             let note = move |owner: &Rc<Shard>| {
                 if let Some(partition) = owner.replicas.find(id) {
                     add(&partition.traffic.unsent, bytes);
                 }
             };
-            shard.mail.send(shard.node.owner_of(id), Box::new(note)).await;
+            shard.mail.send(owner, Box::new(note)).await;
         }
     }
 }
@@ -247,47 +250,52 @@ fn refuse(code: ErrorCode) -> (Fetched, Option<ResponseMemory>) {
 }
 
 fn respond(
-    sessions: &mut Sessions<PartitionKey>,
-    plan: Plan<PartitionKey>,
+    plan: &mut Plan<'_, PartitionKey>,
     reads: Vec<ReadResult>,
     isolation: Isolation,
 ) -> Fetched {
     let mut response = FetchResponse::default().with_session_id(plan.session_id);
-    let mut records = Vec::with_capacity(plan.wanted.len());
+    let mut records = Vec::with_capacity(reads.len());
     let mut last: Option<PartitionKey> = None;
-    if plan.session_id != 0
-        && let Some(place) =
-            reads.iter().position(|read| read.as_ref().is_ok_and(PartitionRead::is_left_out))
-    {
-        sessions.go_on_with(place);
-    }
-    for (wanted, mut read) in plan.wanted.into_iter().zip(reads) {
-        let key = wanted.key;
+    let outcomes: Vec<Outcome> = reads.iter().map(outcome).collect();
+    for (at, mut read) in reads.into_iter().enumerate() {
+        let place = plan.places.at_mut(at);
         let slices = read.as_mut().map(|read| std::mem::take(&mut read.parts)).unwrap_or_default();
-        let data = partition_data(key.index, read, isolation);
+        let data = partition_data(place.wanted.key.index, read, isolation);
         let said = Said { high_watermark: data.high_watermark, log_start: data.log_start_offset };
         let always = data.error_code != 0
             || !slices.is_empty()
             || data.diverging_epoch.end_offset >= 0
             || data.preferred_read_replica.0 >= 0;
-        if !sessions.is_news(&key, said, always) && plan.incremental {
+        if !place.says(said) && !always && plan.incremental {
             continue;
         }
+        let key = &place.wanted.key;
         records.push(slices);
         match response.responses.last_mut() {
-            Some(topic) if last.as_ref().is_some_and(|last| last.is_beside(&key)) => {
+            Some(topic) if last.as_ref().is_some_and(|last| last.is_beside(key)) => {
                 topic.partitions.push(data);
             }
-            _ => response.responses.push(
-                FetchableTopicResponse::default()
+            _ => {
+                let topic = FetchableTopicResponse::default()
                     .with_topic(key.topic.clone())
-                    .with_topic_id(uuid_to_wire(key.topic_id))
-                    .with_partitions(vec![data]),
-            ),
+                    .with_topic_id(uuid_to_wire(key.topic_id));
+                response.responses.push(topic.with_partitions(vec![data]));
+                last = Some(key.clone());
+            }
         }
-        last = Some(key);
     }
+    plan.places.answered(&outcomes, plan.session_id != 0);
     Fetched { response, records }
+}
+
+fn outcome(read: &ReadResult) -> Outcome {
+    match read {
+        Ok(read) if read.is_at_rest => Outcome::Rests,
+        Ok(read) if read.is_left_out() => Outcome::LeftOut,
+        Ok(_) => Outcome::GoesOn,
+        Err(_) => Outcome::Refused,
+    }
 }
 
 fn partition_data(index: i32, read: ReadResult, isolation: Isolation) -> PartitionData {

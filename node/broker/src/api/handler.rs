@@ -1,6 +1,5 @@
 //! What the file of each API implements for its request: [`Handler`] and [`Respond`].
 
-use crate::fetch::partitions::FetchedPartitions;
 use crate::network::client::Client;
 use crate::network::replies::{Pending, Reply};
 use crate::quotas::enforce;
@@ -12,6 +11,7 @@ use flowstone_base::refusal::Refusal;
 use flowstone_metadata::Image;
 use flowstone_quotas::Kind;
 use flowstone_replicas::fetch::session::{PartitionKey, Sessions};
+use flowstone_replicas::wakes::FetchWait;
 use flowstone_security::permissions::Permissions;
 use flowstone_types::{AclOperation, AclResource, Instant};
 use flowstone_wire::{Api, ApiRequest, ErrorCode, ReplyTo, ResponseBody, uuid_from_wire};
@@ -102,8 +102,8 @@ pub struct Call<'a> {
 pub struct Fetching<'a> {
     /// Its fetch sessions.
     pub sessions: &'a mut Sessions<PartitionKey>,
-    /// The partitions that it reads.
-    pub partitions: &'a mut FetchedPartitions,
+    /// What its fetch waits for.
+    pub waiting: &'a Rc<FetchWait>,
 }
 
 impl Call<'_> {

@@ -3,12 +3,12 @@
 //! The dispatch comes from the API table in node/wire. So an advertised API does not compile until its request implements the
 //! traits of `handler.rs`.
 
-use crate::fetch::partitions::FetchedPartitions;
 use crate::network::client::{Client, ConnectionState};
 use crate::network::replies::{Pending, Reply};
 use crate::shard::Shard;
 use flowstone_base::refusal::Refusal;
 use flowstone_controller::Sender;
+use flowstone_replicas::wakes::FetchWait;
 use flowstone_runtime::now;
 use flowstone_security::permissions::Permissions;
 use flowstone_wire::{ReplyTo, Request, RequestBody, ResponseBody, with_request};
@@ -88,13 +88,13 @@ type Answering<'a> = Pin<Box<dyn Future<Output = Pending> + 'a>>;
 pub fn answer<'a>(
     shard: &'a Rc<Shard>,
     connection: &'a mut ConnectionState,
-    partitions: &'a mut FetchedPartitions,
+    waiting: &'a Rc<FetchWait>,
     request: Request,
 ) -> Answering<'a> {
     // The header is dropped here. It holds the frame, and a request may wait long.
     let reply_to = request.header.reply_to();
     let (client, sessions) = (&connection.client, &mut connection.sessions);
-    let fetching = Fetching { sessions, partitions };
+    let fetching = Fetching { sessions, waiting };
     with_request!(request.body, body => answer_as(shard, client, fetching, reply_to, body))
 }
 

@@ -19,6 +19,7 @@ impl Respond for OffsetForLeaderEpochRequest {
         Call { shard, permissions, .. }: Call<'_>,
     ) -> OffsetForLeaderEpochResponse {
         let is_broker = permissions.allows_cluster(AclOperation::ClusterAction);
+        let is_from_replica = is_broker && request.replica_id.0 >= 0;
         let topics = request.topics.into_iter().map(|topic| {
             let allowed = if is_broker {
                 Ok(())
@@ -28,6 +29,11 @@ impl Respond for OffsetForLeaderEpochRequest {
             let items = topic.partitions.iter().map(|asked| {
                 let find = |()| shard.view.resolve(&topic.topic, Uuid::ZERO, asked.partition);
                 let id = allowed.clone().and_then(find);
+                if let (true, Ok(id)) = (is_from_replica, &id) {
+                    // A leader asks this of a follower that lacks the first records of a new partition.
+                    let (id, owner) = (*id, shard.node.owner_of(*id));
+                    shard.dispatch(owner, Box::new(move |owner| owner.replicas.hurry(id)));
+                }
                 (id, (asked.current_leader_epoch, asked.leader_epoch))
             });
             let items = items.collect();

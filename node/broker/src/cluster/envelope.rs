@@ -3,7 +3,6 @@
 use super::controller_rpcs::ToController;
 use super::quorum_task;
 use crate::api;
-use crate::fetch::partitions::FetchedPartitions;
 use crate::network::client::{Client, ConnectionState};
 use crate::network::replies::Reply;
 use crate::shard::Shard;
@@ -65,8 +64,7 @@ pub async fn open(
     client.asks(&request.header);
     let sessions = Sessions::new(shard.node.session_room.clone());
     let mut connection = ConnectionState { client, sessions, login: None };
-    let mut partitions = FetchedPartitions::new(Rc::default());
-    let answer = api::answer(shard, &mut connection, &mut partitions, request).await;
+    let answer = api::answer(shard, &mut connection, &Rc::default(), request).await;
     match answer.await {
         // The broker asks the next controller, as with Apache Kafka's. Its client does not know controllers.
         _ if connection.client.met_no_controller.get() => refuse(ErrorCode::NotController),

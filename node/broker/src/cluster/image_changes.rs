@@ -19,7 +19,7 @@ use flowstone_replicas::replication;
 use flowstone_replicas::replication::context::Context;
 use flowstone_replicas::traffic::add;
 use flowstone_runtime::local::{Semaphore, oneshot};
-use flowstone_runtime::{deadline, now, spawn};
+use flowstone_runtime::{deadline, now, spawn, yield_now};
 use flowstone_types::PartitionId;
 use std::rc::Rc;
 use std::sync::Arc;
@@ -131,6 +131,7 @@ fn follow(shard: &Rc<Shard>, before: &Image, image: &Arc<Image>, delta: &Delta) 
     }
     if is_first {
         start_replication(shard);
+        spawn(open_hurried(Rc::clone(shard)));
     }
     let is_changed = |id: &PartitionId| delta.partitions.contains(&(id.topic, id.index));
     let ids: Vec<PartitionId> = if is_first || delta.brokers.contains(&node.id) {
@@ -251,8 +252,12 @@ fn close(shard: &Shard, ids: impl Iterator<Item = PartitionId>) -> Vec<Rc<Partit
 async fn open_logs(shard: &Rc<Shard>, logs: Vec<ToOpen>) {
     let places = Semaphore::new(LOGS_AT_ONCE);
     let (began, mut told, count) = (now(), now(), logs.len());
-    for (done, (id, is_new)) in logs.into_iter().enumerate() {
+    for (id, is_new) in &logs {
+        shard.replicas.to_open.add(*id, *is_new);
+    }
+    for (done, (id, _)) in logs.into_iter().enumerate() {
         let place = places.acquire().await;
+        let Some(is_new) = shard.replicas.to_open.take(id) else { continue };
         let opening = Rc::clone(shard);
         spawn(async move {
             open_log(&opening, id, is_new).await;
@@ -269,6 +274,25 @@ async fn open_logs(shard: &Rc<Shard>, logs: Vec<ToOpen>) {
     }
     if now().since(began) > TELL_AFTER {
         info!(shard = shard.index, opened = count, took = ?now().since(began), "opened logs");
+    }
+}
+
+/// Opens the logs that writes wait for, before their turn.
+async fn open_hurried(shard: Rc<Shard>) {
+    let places = Semaphore::new(LOGS_AT_ONCE);
+    loop {
+        let id = shard.replicas.to_open.next_hurried().await;
+        if shard.replicas.to_open.has(id) {
+            let (place, opening) = (places.acquire().await, Rc::clone(&shard));
+            spawn(async move {
+                if let Some(is_new) = opening.replicas.to_open.take(id) {
+                    open_log(&opening, id, is_new).await;
+                }
+                drop(place);
+            });
+            yield_now().await; // The log waits for its disk now.
+        }
+        shard.store.hurry(id);
     }
 }
 

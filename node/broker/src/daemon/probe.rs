@@ -33,6 +33,15 @@ pub struct ReplicaState {
     pub end: Offset,
 }
 
+/// What a shard has done since it started.
+#[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
+pub struct ShardWork {
+    /// How often it has looked up a partition, or housekeeping has looked at a log.
+    pub visits: u64,
+    /// The messages that it has sent to shards, and received.
+    pub messages: u64,
+}
+
 impl Probe {
     pub(crate) fn of(shard: &Rc<Shard>) -> Self {
         Self(Rc::downgrade(shard))
@@ -46,6 +55,14 @@ impl Probe {
     /// The epoch in which this shard leads the metadata quorum, if it does.
     pub fn leads_quorum_in(&self) -> Option<LeaderEpoch> {
         self.0.upgrade()?.cluster.quorum.replica()?.leading_epoch()
+    }
+
+    /// What the shard has done so far.
+    pub fn work(&self) -> ShardWork {
+        self.0.upgrade().map_or_else(ShardWork::default, |shard| ShardWork {
+            visits: shard.replicas.visits() + shard.store.visits(),
+            messages: shard.mail.messages(),
+        })
     }
 
     /// Shows each open replica.

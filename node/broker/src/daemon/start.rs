@@ -395,9 +395,7 @@ fn run_tasks(shard: &Rc<Shard>) {
             sleep(TICK).await;
             shard.metrics.tick();
             shard.quotas.paces.borrow_mut().tick(now());
-            if shard.security.audit.turns() {
-                shard.replicas.outdate(); // Each fetch looks its partitions up again, and so is in the log.
-            }
+            shard.security.audit.turns(); // Each fetch then looks its partitions up again, and so is in the log.
             // Each has a task of its own, so that a hanging disk does not delay the others.
             let keeping = Rc::clone(&shard);
             spawn(async move { keeping.store.tick(wall_clock()).await });

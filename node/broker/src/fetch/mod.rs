@@ -1,15 +1,14 @@
 //! Reads the partitions of a fetch, on any shard, until there are enough bytes.
 //!
-//! Each round reads every partition once. If that is not enough, the fetch leaves a wake-up at each partition
-//! without records. The next round starts when one of them changes, until the time is over. Nothing polls.
+//! Each round reads the partitions that are due: all of a request without a session, and of a session those that were named
+//! or have changed. It leaves a watch at each partition without records. If there are too few bytes, the next round starts
+//! when a partition changes, until the time is over. Nothing polls.
 //!
-//! Partitions of this shard are read directly. Every other shard is asked once a round, for all of its
-//! partitions.
+//! Partitions of this shard are read directly. The other shards that own a partition that is due are asked at the same time.
 //!
 //! Invariant: a response is filled in the order of its request, whichever shard owns a partition. If its memory ends
 //! before its limits do, the first partition is served in any case, and the others shard by shard.
 
-pub mod partitions;
 mod remote;
 
 use crate::network::client::Client;
@@ -17,17 +16,17 @@ use crate::shard::Shard;
 use flowstone_access::Question;
 use flowstone_base::refusal::Refusal;
 use flowstone_metadata::Image;
-use flowstone_replicas::fetch::memory::{DISK_READ_BYTES_MIN, ResponseMemory};
+use flowstone_replicas::fetch::memory::ResponseMemory;
 use flowstone_replicas::fetch::partition_read::{Again, Attempt, ReadResult, Room, read_partition};
+use flowstone_replicas::fetch::places::{Found, Place, Places, Standpoint};
 use flowstone_replicas::fetch::reader::Reader;
-use flowstone_replicas::fetch::session::{PartitionKey, Wanted};
+use flowstone_replicas::fetch::session::PartitionKey;
+use flowstone_replicas::wakes::FetchWait;
 use flowstone_runtime::{deadline, now};
 use flowstone_security::permissions::Permissions;
 use flowstone_types::{AclOperation, AclResource, Instant, PartitionId};
 use flowstone_wire::ErrorCode;
-use partitions::{FetchedPartition, FetchedPartitions};
 use remote::{RemoteRead, RemoteReads};
-use std::collections::BTreeMap;
 use std::rc::Rc;
 
 /// How many bytes a fetch wants, and how long it waits for them.
@@ -40,25 +39,29 @@ pub struct FetchLimits {
     pub max_bytes: usize,
     /// Who fetches.
     pub reader: Reader,
+    /// Whether it has a session. Its partitions then need their watches after the response, too.
+    pub is_session: bool,
 }
 
-/// Reads the partitions of `wanted` until the limits are met. Errors and diverging logs end the wait at once.
-/// The returned memory must live as long as the records.
+/// Reads partitions until the limits are met. Errors and diverging logs end the wait at once. There is a result for each
+/// partition that is due in the end. The returned memory must live as long as the records.
 pub async fn read(
     shard: &Rc<Shard>,
     client: &Client,
     permissions: &Permissions<'_>,
-    partitions: &mut FetchedPartitions,
-    wanted: &[Wanted<PartitionKey>],
+    waiting: &Rc<FetchWait>,
+    places: &mut Places<PartitionKey>,
     mut limits: FetchLimits,
 ) -> (Vec<ReadResult>, ResponseMemory) {
-    let (node, replicas) = (&shard.node, &shard.replicas);
     let is_follower = limits.reader.is_follower();
-    if permissions.needs_foresight() {
-        Box::pin(foresee(&shard.view.image(), permissions, wanted, is_follower)).await;
+    if is_follower && permissions.needs_foresight() {
+        Box::pin(permissions.foresee([Question::cluster(AclOperation::ClusterAction)])).await;
     }
     let follower_may =
         !is_follower || permissions.check_cluster(AclOperation::ClusterAction).is_ok();
+    if is_follower && follower_may && limits.is_session {
+        places.changes().heard(now());
+    }
     let named = |key: &PartitionKey| -> Result<PartitionId, Refusal> {
         match (is_follower, follower_may) {
             (false, _) => {
@@ -71,30 +74,28 @@ pub async fn read(
             (true, false) => Err(ErrorCode::TopicAuthorizationFailed.into()),
         }
     };
-    let find = |key: &PartitionKey, waiting: &Rc<_>| {
-        FetchedPartition::find(shard.index, node, replicas, named(key)?, waiting)
-    };
-    // What a follower may read tells nothing of what a consumer may.
-    let generation = || (replicas.generation() + permissions.generation(), is_follower);
-    let keys = || wanted.iter().map(|wanted| &wanted.key);
-    partitions.look_up(generation(), client, keys(), find);
-    let unknown = partitions.unknown();
-    let waiting = Rc::clone(&partitions.waiting);
-    let mut remote = RemoteReads::new(shard);
-    let mut counted = Vec::new();
+    let find =
+        |key: &PartitionKey| named(key).map(|id| Found { id, owner: shard.node.owner_of(id) });
+    let (mut counted, mut unknown_at_first) = (Vec::new(), None);
     loop {
-        if !partitions.is_current(generation()) {
-            partitions.look_up(generation(), client, keys(), find);
+        places.refresh(standpoint(shard, permissions, &limits.reader, follower_may));
+        if !is_follower && permissions.needs_foresight() {
+            Box::pin(foresee(&shard.view.image(), permissions, places)).await;
         }
-        // Created before the first read, so that no change between read and wait is missed.
-        let next_move = waiting.next_move();
+        places.look_up(find);
+        let is_unknown =
+            |place: &&Place<_>| place.found().is_err_and(Refusal::is_unknown_partition);
+        let unknown = places.due().filter(is_unknown).count();
         // As in Kafka, a fetch waits even if some of its partitions are unknown: a consumer that still asks for a
         // deleted topic would otherwise retry without a pause. A partition that disappears now ends the wait.
         let nothing_to_wait_for =
-            partitions.unknown() == wanted.len() || partitions.unknown() > unknown;
-        let budget = shard.connections.memory.for_responses(limits.reader.is_follower());
+            unknown == places.count() || unknown > *unknown_at_first.get_or_insert(unknown);
+        let budget = shard.connections.memory.for_responses(is_follower);
         let mut round = Round {
-            results: Vec::with_capacity(wanted.len()),
+            shard,
+            places,
+            is_session: limits.is_session,
+            results: Vec::with_capacity(places.due().len()),
             bytes_left: limits.max_bytes,
             found: 0,
             counted,
@@ -102,33 +103,45 @@ pub async fn read(
             settled: nothing_to_wait_for || waiting.is_over() || now() >= limits.until,
             memory: ResponseMemory::new(budget, shard.store.let_go_bytes()),
         };
-        round.read(partitions, wanted, &limits.reader, &mut remote, limits.until).await;
+        round.read(&limits.reader, limits.until).await;
         if round.is_settled() {
-            remote.forget_waits().await;
-            partitions.keep();
+            let found = places.due().filter_map(|place| place.found().ok());
+            found.for_each(|found| client.touches(found.owner));
             return (round.results, round.memory);
         }
         // A waiting fetch holds no memory.
         counted = round.discard();
         limits.reader = limits.reader.seen();
-        deadline(limits.until, next_move).await;
-        remote.forget_waits().await;
+        shard.replicas.work.waiting.wait(waiting, places.changes(), limits.until).await;
     }
 }
 
-/// Has the policy answer what a fetch of these partitions needs.
-async fn foresee(
-    image: &Image,
+/// What the answers for a reader depend on now. A follower's permission is checked in each request.
+fn standpoint(
+    shard: &Shard,
     permissions: &Permissions<'_>,
-    wanted: &[Wanted<PartitionKey>],
-    is_follower: bool,
-) {
-    if is_follower {
-        permissions.foresee([Question::cluster(AclOperation::ClusterAction)]).await;
-        return;
-    }
-    let topics = wanted.chunk_by(|a, b| a.key.is_beside(&b.key)).map(|topic| &topic[0].key);
-    let names = topics.filter_map(|key| match key.topic_id {
+    reader: &Reader,
+    follower_may: bool,
+) -> Standpoint {
+    // Each interval of the audit log has a line for each topic that is read.
+    let audited = shard.security.audit.round();
+    let (follower, access) = match reader {
+        Reader::Consumer { .. } => {
+            (None, [audited, shard.security.acls_state(), Some(permissions.generation())])
+        }
+        Reader::Follower { node, broker_epoch, .. } => {
+            (Some((*node, *broker_epoch)), [audited, Some(follower_may.into()), None])
+        }
+    };
+    let metadata = (shard.index, shard.replicas.generation());
+    Standpoint { follower, isolation: reader.isolation(), access, metadata }
+}
+
+/// Has the policy answer what a consumer needs for the partitions that are due.
+async fn foresee(image: &Image, permissions: &Permissions<'_>, places: &Places<PartitionKey>) {
+    let mut topics: Vec<_> = places.due().map(|place| &place.wanted.key).collect();
+    topics.dedup_by(|a, b| a.is_beside(b));
+    let names = topics.into_iter().filter_map(|key| match key.topic_id {
         id if id.is_zero() => Some(&**key.topic),
         id => image.topics.with_id(id).map(|topic| &*topic.name),
     });
@@ -137,9 +150,12 @@ async fn foresee(
         .await;
 }
 
-/// One round over all partitions of a fetch.
-struct Round {
-    /// In the order of the request.
+/// One round over the partitions that are due.
+struct Round<'a> {
+    shard: &'a Shard,
+    places: &'a Places<PartitionKey>,
+    is_session: bool,
+    /// In the order of the partitions.
     results: Vec<ReadResult>,
     /// Bytes that the response has room for.
     bytes_left: usize,
@@ -152,7 +168,7 @@ struct Round {
     memory: ResponseMemory,
 }
 
-impl Round {
+impl Round<'_> {
     fn is_settled(&self) -> bool {
         self.settled || self.found >= self.min_bytes
     }
@@ -168,16 +184,9 @@ impl Round {
         self.counted
     }
 
-    async fn read(
-        &mut self,
-        partitions: &FetchedPartitions,
-        wanted: &[Wanted<PartitionKey>],
-        reader: &Reader,
-        remote: &mut RemoteReads<'_>,
-        until: Instant,
-    ) {
-        let all = (0..wanted.len()).map(|place| (place, usize::MAX));
-        let mut again = self.pass(partitions, wanted, reader, remote, all).await;
+    async fn read(&mut self, reader: &Reader, until: Instant) {
+        let all = (0..self.places.due().len()).map(|place| (place, None));
+        let mut again = self.pass(reader, all).await;
         if again.is_none() {
             return;
         }
@@ -186,7 +195,7 @@ impl Round {
         while !again.in_turn.is_empty() && (self.bytes_left > 0 || self.found == 0) {
             let places = std::mem::take(&mut again.in_turn).into_iter();
             let before = self.found;
-            let next = self.pass(partitions, wanted, reader, remote, places).await;
+            let next = self.pass(reader, places.map(|(place, has)| (place, Some(has)))).await;
             again = PlacesAgain { with_memory: again.with_memory.or(next.with_memory), ..next };
             if self.found > 0 && self.found == before {
                 // No batch fits the rest of the limits.
@@ -198,29 +207,25 @@ impl Round {
             && self.found == 0
             && deadline(until, self.memory.turn()).await.is_some()
         {
-            let place = std::iter::once((place, usize::MAX));
-            self.pass(partitions, wanted, reader, remote, place).await;
+            self.pass(reader, std::iter::once((place, None))).await;
         }
         self.settled |= again.with_memory.is_some() || !again.in_turn.is_empty();
     }
 
     /// Reads the partitions at `places`, in order. The second value of each is the number of bytes that the
-    /// partition has, as far as it is known.
+    /// partition has, if it is known.
     async fn pass(
         &mut self,
-        partitions: &FetchedPartitions,
-        wanted: &[Wanted<PartitionKey>],
         reader: &Reader,
-        remote: &mut RemoteReads<'_>,
-        places: impl Iterator<Item = (usize, usize)>,
+        places: impl Iterator<Item = (usize, Option<usize>)>,
     ) -> PlacesAgain {
-        let mut again = PlacesAgain::default();
-        let mut elsewhere: BTreeMap<usize, Vec<RemoteRead>> = BTreeMap::new();
-        let mut first_owner = None;
+        let (shard, due, wants_all) = (self.shard, self.places, self.min_bytes > 1);
+        let (mut again, mut elsewhere) = (PlacesAgain::default(), RemoteReads::default());
         // Bytes that earlier partitions may still take. Those have not been served yet.
         let mut claimed = 0_usize;
         for (place, has) in places {
-            let wanted = &wanted[place];
+            let (wanted, watch) = (&due.at(place).wanted, due.at(place).watch());
+            let needs_watch = self.is_session || !self.is_settled();
             let mut room = Room {
                 bytes: self.bytes_left.saturating_sub(claimed),
                 is_empty: self.found == 0 && claimed == 0,
@@ -228,57 +233,46 @@ impl Round {
                 counted: self.counted.get(place).copied().unwrap_or(0),
             };
             let claim = |has: usize| has.min(usize::try_from(wanted.max_bytes).unwrap_or(0)).max(1);
-            let attempt = match partitions.at(place) {
-                Err(refusal) => Attempt::last(Err(refusal.clone())),
-                Ok(FetchedPartition { id, owner, local: None }) => {
-                    let (id, wanted_there) = (*id, wanted.without_key());
-                    let read = RemoteRead { place, id, wanted: wanted_there, room };
-                    elsewhere.entry(*owner).or_default().push(read);
-                    first_owner.get_or_insert(*owner);
-                    claimed = claimed.saturating_add(claim(has));
+            let partition = match due.at(place).found() {
+                Err(refusal) => Err(refusal.clone()),
+                Ok(Found { id, owner }) if owner == shard.index => shard.replicas.for_reading(id),
+                Ok(Found { id, owner }) => {
+                    let (wanted, watch) =
+                        (wanted.without_key(), needs_watch.then(|| watch.clone()));
+                    elsewhere.add(owner, RemoteRead { place, id, wanted, room, has, watch });
+                    claimed = claimed.saturating_add(claim(has.unwrap_or(usize::MAX)));
                     if self.results.len() == place {
                         // A placeholder until the result comes.
                         self.results.push(Err(ErrorCode::UnknownServerError.into()));
                     }
                     continue;
                 }
-                Ok(FetchedPartition { local: Some(local), .. }) => match local.partition() {
-                    Some(partition) => {
-                        // The wake-up is left before the read, so that no change during the read is missed.
-                        // None is needed if this partition has enough by itself.
-                        let has_more = wanted.offset < reader.end_of(&partition).0;
-                        if !(self.is_settled() || has_more && self.min_bytes <= 1) {
-                            reader.waits_for(wanted).for_each(|on| local.wait(&partition, on));
-                        }
-                        if has_more && !room.is_its_turn {
-                            room.bytes = room.bytes.min(self.memory.spare(claimed));
-                        }
-                        read_partition(&partition, wanted, reader, room, &mut self.memory).await
+            };
+            let attempt = match partition {
+                Err(refusal) => Attempt::last(Err(refusal)),
+                Ok(partition) => {
+                    let has_more = reader.has_more(&partition, wanted);
+                    if needs_watch && (wants_all || !has_more) {
+                        reader.watch(&partition, wanted, watch);
                     }
-                    None => Attempt::last(Err(ErrorCode::NotLeaderOrFollower.into())), // Deleted just now.
-                },
+                    if has_more && !room.is_its_turn {
+                        room.bytes = room.bytes.min(self.memory.spare(claimed));
+                    }
+                    read_partition(&partition, wanted, reader, room, &mut self.memory).await
+                }
             };
             if let Again::InTurn(has) = attempt.again {
                 claimed = claimed.saturating_add(claim(has));
             }
             self.take(place, attempt, &mut again);
         }
-        // The shard that is asked first may take all of the memory. So it is that of the first partition.
-        let first = first_owner.map(|owner| elsewhere.split_off(&owner)).unwrap_or_default();
-        for (owner, reads) in first.into_iter().chain(elsewhere) {
-            let most_of = |read: &RemoteRead| read.wanted.max_bytes.max(0) as usize;
-            // A read from disk may hold more memory than a small limit says.
-            let most = reads.iter().map(|read| most_of(read).max(DISK_READ_BYTES_MIN)).sum();
-            let allowed = self.memory.allow(most);
-            let may_wait = !self.is_settled();
-            let results =
-                remote.read(&partitions.waiting, owner, reader, reads, allowed, may_wait).await;
-            self.memory.settle_there(allowed, results.held_bytes);
-            for (place, attempt) in results.attempts {
+        if !elsewhere.is_empty() {
+            let reads = Box::pin(elsewhere.read(shard, reader, wants_all, &mut self.memory));
+            for (place, attempt) in reads.await {
                 self.take(place, attempt, &mut again);
             }
+            again.in_turn.sort_unstable();
         }
-        again.in_turn.sort_unstable();
         again
     }
 

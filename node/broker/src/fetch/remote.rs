@@ -1,18 +1,19 @@
-//! Reads partitions of other shards. Each shard is asked once a round, for all of its partitions.
+//! Reads partitions of other shards. All of them are asked at the same time, each for all of its partitions.
 
 use crate::shard::Shard;
-use flowstone_partition::WaitKey;
-use flowstone_replicas::fetch::memory::Allowance;
-use flowstone_replicas::fetch::partition_read::{Attempt, Room, read_partition};
+use crate::shard_mail::Answer;
+use flowstone_replicas::fetch::memory::{Allowance, DISK_READ_BYTES_MIN, ResponseMemory};
+use flowstone_replicas::fetch::partition_read::{Again, Attempt, Room, read_partition};
 use flowstone_replicas::fetch::reader::Reader;
 use flowstone_replicas::fetch::session::Wanted;
-use flowstone_replicas::wakes::{FetchWait, Wake, WakeUp};
+use flowstone_replicas::fetch::watch::WatchRef;
 use flowstone_types::PartitionId;
+use std::collections::BTreeMap;
 use std::rc::Rc;
 
 /// One partition to read.
 pub struct RemoteRead {
-    /// Its place in the request.
+    /// Its place in the response.
     pub place: usize,
     /// The partition.
     pub id: PartitionId,
@@ -20,121 +21,108 @@ pub struct RemoteRead {
     pub wanted: Wanted<()>,
     /// The room that the response has for it.
     pub room: Room,
+    /// The bytes that it has within its limit, if an earlier pass has told.
+    pub has: Option<usize>,
+    /// What to leave at the partition if it has too few records.
+    pub watch: Option<WatchRef>,
 }
 
-/// The results from one other shard.
-pub struct RemoteResults {
-    /// Each attempt, with the place of its partition in the request.
-    pub attempts: Vec<(usize, Attempt)>,
-    /// Memory that the records hold.
-    pub held_bytes: usize,
-    /// The wake-ups that were left there.
-    waits: Vec<(PartitionId, WaitKey)>,
+/// The reads of one pass on other shards.
+#[derive(Default)]
+pub struct RemoteReads {
+    /// In the order of each shard's first partition.
+    by_owner: Vec<(usize, Vec<RemoteRead>)>,
+    /// Where each shard is in `by_owner`.
+    places: BTreeMap<usize, usize>,
 }
 
-/// The reads of one fetch on other shards.
-pub struct RemoteReads<'a> {
-    shard: &'a Rc<Shard>,
-    /// The key of this fetch among the waiting fetches of its shard. It is set when it is first needed.
-    key: Option<u64>,
-    /// The wake-ups that were left on other shards, by owner.
-    waits: Vec<(usize, Vec<(PartitionId, WaitKey)>)>,
-}
+/// Each attempt of a shard with the place of its partition, and the memory that the records hold.
+type Results = (Vec<(usize, Attempt)>, usize);
 
-impl Drop for RemoteReads<'_> {
-    fn drop(&mut self) {
-        if let Some(key) = self.key {
-            self.shard.replicas.fetches.leave(key);
-        }
+impl RemoteRead {
+    /// The memory that it may need. A read from disk may hold more than a small limit says.
+    fn need(&self) -> usize {
+        self.has.unwrap_or(self.wanted.max_bytes.max(0) as usize).max(DISK_READ_BYTES_MIN)
     }
 }
 
-impl<'a> RemoteReads<'a> {
-    /// No reads yet, for a fetch on `shard`.
-    pub fn new(shard: &'a Rc<Shard>) -> Self {
-        Self { shard, key: None, waits: Vec::new() }
+impl RemoteReads {
+    /// Adds a partition of shard `owner`.
+    pub fn add(&mut self, owner: usize, read: RemoteRead) {
+        let at = *self.places.entry(owner).or_insert_with(|| {
+            self.by_owner.push((owner, Vec::new()));
+            self.by_owner.len() - 1
+        });
+        self.by_owner[at].1.push(read);
     }
 
-    /// Reads partitions of shard `owner`. Leaves wake-ups there if the fetch may wait.
+    /// Whether no other shard must be asked.
+    pub const fn is_empty(&self) -> bool {
+        self.by_owner.is_empty()
+    }
+
+    /// Reads all partitions. `wants_all` says that the fetch waits even for partitions that have some records.
+    ///
+    /// The memory is divided before any shard is asked: evenly while nobody knows which partitions have records, and in the order
+    /// of the response after that. A partition that needs more than its shard has got waits for its turn.
     pub async fn read(
-        &mut self,
-        waiting: &Rc<FetchWait>,
-        owner: usize,
+        self,
+        shard: &Shard,
         reader: &Reader,
-        reads: Vec<RemoteRead>,
-        memory: Allowance,
-        may_wait: bool,
-    ) -> RemoteResults {
-        let reader = reader.clone();
-        let (home, shard) = (self.shard.index, self.shard);
-        let key = may_wait
-            .then(|| *self.key.get_or_insert_with(|| shard.replicas.fetches.enter(waiting)));
-        let work = move |owner: &Rc<Shard>| {
-            let owner = Rc::clone(owner);
-            let wake =
-                key.map(|key| Rc::new(WakeUpAt { shard: Rc::clone(&owner), home, key }) as Wake);
-            async move { read_here(&owner, &reader, reads, memory, wake).await }
-        };
-        let mut results = self.shard.call(owner, work).await;
-        if !results.waits.is_empty() {
-            self.waits.push((owner, std::mem::take(&mut results.waits)));
-        }
-        results
-    }
-
-    /// Removes the wake-ups from the other shards.
-    pub async fn forget_waits(&mut self) {
-        for (owner, waits) in self.waits.drain(..) {
-            let forget = move |owner: &Rc<Shard>| {
-                for (id, key) in waits {
-                    if let Ok(partition) = owner.replicas.get(id) {
-                        partition.forget(key);
-                    }
-                }
+        wants_all: bool,
+        memory: &mut ResponseMemory,
+    ) -> Vec<(usize, Attempt)> {
+        let count = self.by_owner.len();
+        let mut coming: Vec<(Allowance, Answer<Results>)> = Vec::with_capacity(count);
+        for (owner, reads) in self.by_owner {
+            let (first, mut need) = (&reads[0], reads.iter().map(RemoteRead::need).sum::<usize>());
+            if first.has.is_none() {
+                let of_first = if first.room.is_its_turn { first.need() } else { 0 };
+                need = need.min(of_first.max(memory.left() / (count - coming.len())));
+            }
+            let (allowed, reader) = (memory.allow(need), reader.clone());
+            let work = move |owner: &Rc<Shard>| {
+                read_here(Rc::clone(owner), reader, reads, allowed, wants_all)
             };
-            self.shard.mail.send(owner, Box::new(forget)).await;
+            coming.push((allowed, shard.post(owner, work).await));
         }
-    }
-}
-
-/// Wakes a fetch that waits on shard `home`.
-struct WakeUpAt {
-    shard: Rc<Shard>,
-    home: usize,
-    key: u64,
-}
-
-impl WakeUp for WakeUpAt {
-    fn wake(self: Rc<Self>) {
-        let key = self.key;
-        self.shard
-            .dispatch(self.home, Box::new(move |home: &Rc<Shard>| home.replicas.fetches.wake(key)));
+        let mut all = Vec::new();
+        for (allowed, answer) in coming {
+            let (attempts, held_bytes) = answer.get().await;
+            memory.settle_there(allowed, held_bytes);
+            all.extend(attempts);
+        }
+        all
     }
 }
 
 async fn read_here(
-    shard: &Shard,
-    reader: &Reader,
+    shard: Rc<Shard>,
+    reader: Reader,
     reads: Vec<RemoteRead>,
     mut memory: Allowance,
-    wake: Option<Wake>,
-) -> RemoteResults {
-    let (mut attempts, mut waits) = (Vec::with_capacity(reads.len()), Vec::new());
-    for RemoteRead { place, id, wanted, room } in reads {
-        let attempt = match shard.replicas.get(id) {
+    wants_all: bool,
+) -> Results {
+    let mut attempts = Vec::with_capacity(reads.len());
+    for RemoteRead { place, id, wanted, mut room, watch, .. } in reads {
+        let mut attempt = match shard.replicas.for_reading(id) {
             Ok(partition) => {
-                if let Some(wake) = &wake {
-                    // The wake-up is left before the read, so that no change during the read is missed.
-                    let keys = reader
-                        .waits_for(&wanted)
-                        .filter_map(|on| partition.await_change(on, Rc::clone(wake)));
-                    waits.extend(keys.map(|key| (id, key)));
+                if let Some(watch) = &watch
+                    && (wants_all || !reader.has_more(&partition, &wanted))
+                {
+                    reader.watch(&partition, &wanted, watch);
                 }
-                read_partition(&partition, &wanted, reader, room, &mut memory).await
+                if !room.is_its_turn {
+                    room.bytes = room.bytes.min(memory.spare());
+                }
+                read_partition(&partition, &wanted, &reader, room, &mut memory).await
             }
             Err(refusal) => Attempt::last(Err(refusal)),
         };
+        if matches!(attempt.again, Again::WithMemory) && !room.is_its_turn {
+            attempt.again = Again::InTurn(wanted.max_bytes.max(0) as usize); // Other shards may leave some.
+        }
         attempts.push((place, attempt));
     }
-    RemoteResults { attempts, waits, held_bytes: memory.held }
+    (attempts, memory.held)
 }

@@ -15,7 +15,6 @@ use super::replies::{Broken, Reply, Share};
 use super::sasl::{self, LoginError};
 use crate::api;
 use crate::cluster::{forward, node_apis, node_requests, quorum_task};
-use crate::fetch::partitions::FetchedPartitions;
 use crate::quotas::enforce;
 use crate::shard::Shard;
 use bytes::Bytes;
@@ -224,7 +223,6 @@ async fn requests(
 ) -> Result<usize, End> {
     let replies = &handle.replies;
     let budget = Budget::new(CONNECTION_BYTES_MAX);
-    let mut fetched = FetchedPartitions::new(Rc::clone(&handle.waiting));
     let mut overlapping = 0;
     if state.login.as_ref().is_some_and(|login| !login.is_done()) {
         Box::pin(sasl::log_in(shard, &handle.socket, frames, state, None)).await?;
@@ -240,7 +238,7 @@ async fn requests(
                 replies.drained().await?;
                 Box::pin(sasl::log_in(shard, &handle.socket, frames, state, Some(frame))).await?;
                 // Another token may allow other topics.
-                fetched = FetchedPartitions::new(Rc::clone(&handle.waiting));
+                state.sessions.outdate();
                 handle.rests();
                 continue;
             }
@@ -298,7 +296,7 @@ async fn requests(
         if row.runs_on == wire::RunsOn::Controller {
             Box::pin(quorum_task::acls_in_force(shard)).await;
         }
-        let answer = api::answer(shard, state, &mut fetched, request);
+        let answer = api::answer(shard, state, &handle.waiting, request);
         let answer = enforce::measured(shard, has_quota, answer);
         let reply = match row.wait {
             Wait::Short | Wait::ForRecords => answer.await,

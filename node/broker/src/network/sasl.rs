@@ -8,7 +8,6 @@ use super::frames::{Frame, FrameError, Frames};
 use super::partial_frames::Arrival;
 use super::replies::Reply;
 use crate::api;
-use crate::fetch::partitions::FetchedPartitions;
 use crate::shard::Shard;
 use bytes::Bytes;
 use flowstone_runtime::{now, offload, sleep, wall_clock};
@@ -285,8 +284,7 @@ async fn answer(
                 _ => unreachable!("only ApiVersions is expected besides"),
             };
             let request = Request { header: request.header, body };
-            let mut partitions = FetchedPartitions::new(Rc::default());
-            let reply = api::answer(shard, state, &mut partitions, request).await.await;
+            let reply = api::answer(shard, state, &Rc::default(), request).await.await;
             login(state).told_versions(refused.is_none());
             match reply {
                 Reply::Parts(parts) => Ok((parts, None)),

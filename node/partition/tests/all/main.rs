@@ -4,6 +4,7 @@ mod follower;
 mod high_watermark;
 mod isr;
 mod reads;
+mod rest;
 mod support;
 mod throttle;
 mod waits;

@@ -11,6 +11,11 @@ pub const DISK_READ_BYTES_MIN: usize = 64 * 1024;
 
 /// One response takes at most one in this many of the free bytes, so that some remain for the next.
 const SHARE: u64 = 16;
+/// While memory is plentiful, a response may read more from disk: one in this many of the bytes by which the free ones exceed those
+/// of other responses. So a replay gets responses as large as it asks for.
+const PLENTY_SHARE: u64 = 4;
+/// So many free bytes do not count for that. They are enough for 20 consumers that read nothing.
+const PLENTY_ABOVE_BYTES: u64 = 32 << 20;
 /// Partitions that are read before their turn may always take one in this many bytes of that share. It is enough for a
 /// consumer at the tail, which so needs one pass only.
 const OUT_OF_TURN_SHARE: usize = 4;
@@ -71,7 +76,7 @@ impl ResponseMemory {
     /// Reserves up to `bytes` for reads on another shard. Give the rest back with
     /// [`ResponseMemory::settle_there`].
     pub fn allow(&mut self, bytes: usize) -> Allowance {
-        let tail = bytes.min(self.allowed());
+        let tail = bytes.min(self.left());
         Allowance { tail, disk: self.reserve(Source::Disk, bytes), held: 0 }
     }
 
@@ -92,6 +97,15 @@ impl ResponseMemory {
         (self.held.budget().free() / SHARE) as usize
     }
 
+    /// How many bytes it may still take that count in the budget at once.
+    pub fn left(&self) -> usize {
+        let (budget, own) = (self.held.budget(), self.held.bytes());
+        let of_others = budget.used() - own + PLENTY_ABOVE_BYTES;
+        let plenty = (budget.free() + own).saturating_sub(of_others) / PLENTY_SHARE;
+        let plenty = if budget.is_awaited() { 0 } else { plenty.saturating_sub(own) as usize };
+        self.allowed().max(plenty.saturating_sub(self.shared))
+    }
+
     fn allowed(&self) -> usize {
         self.share().saturating_sub(self.held.bytes() as usize + self.shared)
     }
@@ -103,7 +117,7 @@ impl Memory for ResponseMemory {
         if granted > 0 {
             return granted;
         }
-        let reserved = bytes.min(self.allowed());
+        let reserved = bytes.min(if source == Source::Disk { self.left() } else { self.allowed() });
         match source {
             Source::Tail => self.shared += reserved,
             Source::Disk => self.held.set(self.held.bytes() + reserved as u64),
@@ -132,6 +146,11 @@ pub struct Allowance {
 }
 
 impl Allowance {
+    /// How many bytes a partition may take before its turn.
+    pub fn spare(&self) -> usize {
+        self.tail.min(self.disk)
+    }
+
     fn left(&mut self, source: Source) -> &mut usize {
         match source {
             Source::Tail => &mut self.tail,
@@ -177,6 +196,17 @@ mod tests {
         assert!(next >= DISK_READ_BYTES_MIN, "{next}");
         drop(all);
         assert_eq!(budget.used(), 0);
+    }
+
+    /// `fetch.max.bytes` is 50 MiB by default.
+    #[test]
+    fn a_replay_gets_what_it_asks_for_while_memory_is_plentiful() {
+        const ASKED: usize = 50 << 20;
+        let budget = Budget::new(256 << 20);
+        let mut all: Vec<_> = (0..8).map(|_| ResponseMemory::new(&budget, 0)).collect();
+        let got: Vec<_> = all.iter_mut().map(|it| it.reserve(Source::Disk, ASKED)).collect();
+        assert_eq!(got[0], ASKED);
+        assert!(got[7] >= 4 << 20 && budget.used() < 160 << 20, "{got:?}");
     }
 
     #[test]

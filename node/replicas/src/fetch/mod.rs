@@ -4,5 +4,8 @@
 
 pub mod memory;
 pub mod partition_read;
+pub mod places;
 pub mod reader;
 pub mod session;
+mod wanted;
+pub mod watch;

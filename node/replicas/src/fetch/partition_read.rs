@@ -33,6 +33,8 @@ pub struct PartitionRead {
     pub elsewhere: Option<NodeId>,
     /// Whether the follower is answered without records, too.
     pub has_news: bool,
+    /// Whether the same read finds nothing to tell until the partition changes.
+    pub is_at_rest: bool,
 }
 
 impl PartitionRead {
@@ -145,6 +147,7 @@ fn check<K>(
         diverging: None,
         elsewhere: None,
         has_news: false,
+        is_at_rest: false,
     };
     let mut end = None;
     match may_read {
@@ -152,6 +155,8 @@ fn check<K>(
         MayRead::Elsewhere(replica) => read.elsewhere = Some(replica),
         MayRead::Next(next) => {
             read.has_news = next.has_news;
+            read.is_at_rest =
+                next.from >= next.below && !next.has_news && reader.may_rest(partition);
             let may_read = next.from < next.below && !reader.is_held_back(partition);
             end = may_read.then_some(next.below);
         }

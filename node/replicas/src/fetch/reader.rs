@@ -1,11 +1,12 @@
 //! Who fetches, and how far it may read: a consumer, or a follower.
 
 use super::session::Wanted;
+use super::watch::WatchRef;
 use crate::partition::Partition;
 use flowstone_base::refusal::Refusal;
 use flowstone_metadata::Image;
 use flowstone_partition::{
-    ConsumerAnswer, ConsumerRead, EpochEnd, FollowerAnswer, FollowerFetch, Isolation, NextData, On,
+    ConsumerAnswer, ConsumerRead, EpochEnd, FollowerAnswer, FollowerFetch, Isolation, NextData,
 };
 use flowstone_types::{LeaderEpoch, NodeId, Offset};
 use flowstone_wire::StrBytes;
@@ -83,13 +84,29 @@ impl Reader {
         }
     }
 
-    /// What it waits for if there is nothing to read.
-    pub fn waits_for<K>(&self, wanted: &Wanted<K>) -> impl Iterator<Item = On> + use<K> {
-        let (first, also) = match self {
-            Self::Consumer { .. } => (On::HighWatermark, false),
-            Self::Follower { .. } => (On::LogEnd, wanted.high_watermark != i64::MAX),
-        };
-        [Some(first), also.then_some(On::HighWatermark)].into_iter().flatten()
+    /// Leaves a watch at the partition, for the changes that concern this reader. It must be left before the read, so that no
+    /// change during the read is missed.
+    pub fn watch<K>(&self, partition: &Partition, wanted: &Wanted<K>, watch: &WatchRef) {
+        if let Self::Follower { node, .. } = self {
+            partition.watch_log_end(*node, watch);
+        }
+        if !self.is_follower() || wanted.high_watermark != i64::MAX {
+            partition.watch_high_watermark(watch);
+        }
+    }
+
+    /// Whether the partition has records that it may read.
+    #[inline]
+    pub fn has_more<K>(&self, partition: &Partition, wanted: &Wanted<K>) -> bool {
+        wanted.offset < self.end_of(partition).0
+    }
+
+    /// Whether its session may leave out a partition that has no more records, until its watch reports a change.
+    pub fn may_rest(&self, partition: &Partition) -> bool {
+        match self {
+            Self::Consumer { .. } => true,
+            Self::Follower { node, .. } => partition.replica().follower_may_rest(*node),
+        }
     }
 
     /// The end of what it may read.

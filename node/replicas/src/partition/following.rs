@@ -11,7 +11,7 @@ use std::fmt::Display;
 use std::rc::Rc;
 use std::time::Duration;
 
-/// The pause before a new leader is asked again that does not know of its leadership yet.
+/// The shortest pause before a new leader is asked again that does not know of its leadership yet.
 const NEW_LEADER_PAUSE: Duration = Duration::from_millis(20);
 
 impl Partition {
@@ -74,8 +74,10 @@ impl Partition {
             return self.fetch_failed(asked, FetchError::Other);
         }
         let (shell, epoch) = (Rc::clone(&self.shell), asked.leader_epoch);
+        // A leader that has many logs to open is not kept busy by these questions.
+        let pause = NEW_LEADER_PAUSE.max(now.since(since) / 2);
         spawn(async move {
-            sleep(NEW_LEADER_PAUSE).await;
+            sleep(pause).await;
             shell.fetch_again(epoch);
         });
     }

@@ -9,7 +9,7 @@ use flowstone_partition::{
 };
 use flowstone_runtime::local::Notify;
 use flowstone_runtime::{deadline, now};
-use flowstone_types::{Instant, Offset};
+use flowstone_types::{Instant, NodeId, Offset};
 use flowstone_wire::ErrorCode;
 use std::cmp::Ordering;
 use std::rc::Rc;
@@ -23,13 +23,21 @@ impl Partition {
         is_new: bool,
     ) -> Result<FollowerAnswer, Refusal> {
         let epochs = EpochsOf(&self.log);
-        self.ask(|replica, effects| {
-            if is_new {
-                replica.follower_fetched(fetch, &epochs, now(), effects)
-            } else {
-                replica.follower_reads(fetch, &epochs)
-            }
-        })
+        if !is_new {
+            return self.ask(|replica, _| replica.follower_reads(fetch, &epochs));
+        }
+        let answer =
+            self.ask(|replica, effects| replica.follower_fetched(fetch, &epochs, now(), effects));
+        self.shell.set_alarm(); // The follower may have fewer records than before.
+        answer
+    }
+
+    /// The in-sync followers that have not fetched from this leader yet.
+    pub fn unheard(&self) -> Vec<NodeId> {
+        match self.shell.replica().role() {
+            Role::Leader(leader) => leader.unheard().collect(),
+            Role::Follower(_) | Role::Offline(_) => Vec::new(),
+        }
     }
 
     /// The controller has answered a change of the ISR. Returns whether the ISR has more or fewer members now.

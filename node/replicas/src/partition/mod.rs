@@ -11,6 +11,7 @@ pub mod shell;
 mod throttled;
 pub mod transactions;
 
+use crate::fetch::watch::WatchRef;
 use crate::traffic::{Traffic, add};
 use crate::wakes::Wake;
 use flowstone_base::refusal::Refusal;
@@ -95,9 +96,15 @@ impl Partition {
         let (told, image) = (Arc::clone(told), Arc::clone(image));
         self.shell.tell(move |replica, effects| {
             let led = matches!(replica.role(), Role::Leader(_));
+            let fetched = replica.fetch_position();
             let metadata = metadata(me, &told, &image);
             debug!(partition = ?id, ?metadata, "applying new partition metadata");
             replica.apply(&metadata, &brokers(&image, id), &EpochsOf(&log), now(), effects);
+            if let Some(before) = fetched
+                && replica.fetch_position() != fetched
+            {
+                shell.tell_fetcher(before.leader, replica.rules());
+            }
             if led != matches!(replica.role(), Role::Leader(_)) {
                 shell.leadership_changed();
             }
@@ -107,6 +114,10 @@ impl Partition {
 
     /// Applies changed brokers. They decide which replicas may join the ISR.
     pub fn brokers_changed(&self, image: &Arc<Image>) {
+        // During a truncation, the metadata that makes it the leader may wait.
+        if !self.is_led() && !self.is_truncating() {
+            return;
+        }
         let (id, image) = (self.id, Arc::clone(image));
         self.shell.tell(move |replica, effects| {
             replica.brokers_changed(&brokers(&image, id), effects);
@@ -178,6 +189,9 @@ impl Partition {
                     self.shell.run(|replica, effects| {
                         replica.appended(replica.leader_epoch(), end, effects);
                     });
+                    if appended.base_offset == Offset::ZERO && !self.unheard().is_empty() {
+                        self.shell.work.first_write(self.id);
+                    }
                     add(&traffic.bytes_in, bytes);
                     add(&traffic.messages_in, u64::try_from(count).unwrap_or(0));
                 }
@@ -277,6 +291,7 @@ impl Partition {
         offset: Offset,
         image: &Image,
     ) -> Option<NodeId> {
+        self.shell.hear_sessions();
         let rack_of = |node: NodeId| image.brokers.get(&node)?.rack.as_deref();
         self.shell.replica().preferred_read_replica(rack, offset, rack_of, now())
     }
@@ -318,6 +333,17 @@ impl Partition {
     /// partition has failed or was deleted already.
     pub fn await_change(&self, on: On, wake: Wake) -> Option<WaitKey> {
         self.shell.waits(|replica| replica.await_move(on, Instant::NEVER, wake)).ok()
+    }
+
+    /// Leaves a watch until the high watermark or the log start offset changes, or the replica's role.
+    pub fn watch_high_watermark(&self, watch: &WatchRef) {
+        self.shell.watches.borrow_mut().add_for_high_watermark(watch);
+    }
+
+    /// Leaves a follower's watch until the next append, or until the ISR, the log start offset or the replica's role changes.
+    pub fn watch_log_end(&self, follower: NodeId, watch: &WatchRef) {
+        let heard = |node, at| self.shell.waits(|replica| replica.follower_repeated(node, at));
+        self.shell.watches.borrow_mut().add_for_log_end(follower, watch, heard);
     }
 
     /// Removes the wake-up with this key.

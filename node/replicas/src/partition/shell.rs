@@ -6,12 +6,14 @@
 //! Invariant: the replica gets no input before the effects of the last one are done. A truncation takes time. Until it is
 //! done, all inputs that change the replica wait.
 
+use crate::fetch::watch::Watches;
 use crate::replication::work::{Source, Work};
 use crate::wakes::Wake;
 use bytes::Bytes;
 use flowstone_base::throttles::Throttles;
 use flowstone_partition::{
-    Acks, Effect, EpochCache, EpochEnd, LogEnds, NotCommitted, Refused, Replica, Role, Rules,
+    Acks, Changes, Effect, EpochCache, EpochEnd, LogEnds, NotCommitted, On, Refused, Replica, Role,
+    Rules,
 };
 use flowstone_runtime::{local, now, spawn, wall_clock};
 use flowstone_store::{AppendError, CopyError, Log, StorageError, Watcher};
@@ -42,7 +44,9 @@ pub struct Shell {
     held: RefCell<Option<Vec<Input>>>,
     /// When the shard's clock calls [`Shell::tick`].
     alarm: Cell<Instant>,
-    work: Rc<Work>,
+    /// The fetches that want to know of the next change.
+    pub(super) watches: RefCell<Watches>,
+    pub(super) work: Rc<Work>,
 }
 
 /// Batches to append, and the leader epoch that they may have.
@@ -82,6 +86,7 @@ impl Shell {
             log: OnceCell::new(),
             held: RefCell::default(),
             alarm: Cell::new(Instant::NEVER),
+            watches: RefCell::default(),
             work,
         })
     }
@@ -106,7 +111,29 @@ impl Shell {
     pub fn may_append(&self, acks: Option<Acks>) -> Result<LeaderEpoch, Refused> {
         match self.work.unconfirmed.get() {
             None => self.replica().may_append(acks),
-            Some(patience) => self.replica().may_append_unconfirmed(acks, now(), patience),
+            Some(patience) => {
+                self.hear_sessions();
+                self.replica().may_append_unconfirmed(acks, now(), patience)
+            }
+        }
+    }
+
+    /// Tells the replica when the sessions of its followers last asked for it.
+    pub fn hear_sessions(&self) {
+        let mut replica = self.replica.borrow_mut();
+        self.watches.borrow().hear(|node, at| replica.follower_repeated(node, at));
+    }
+
+    /// Tells the fetches that watch this partition.
+    fn changed(&self, changes: Changes) {
+        let wake = |fetch| self.work.waiting.wake(fetch);
+        if changes.has(On::LogEnd) {
+            self.hear_sessions(); // Their later requests say nothing about the new records.
+            self.watches.borrow_mut().log_end_changed(wake);
+            self.set_alarm(); // At rest, the ISR was not checked.
+        }
+        if changes.has(On::HighWatermark) {
+            self.watches.borrow_mut().high_watermark_changed(wake);
         }
     }
 
@@ -142,7 +169,10 @@ impl Shell {
         input: impl FnOnce(&mut Core, &mut Effects) -> T,
     ) -> T {
         let mut effects = self.effects.take();
-        let answer = input(&mut self.replica.borrow_mut(), &mut effects);
+        let (answer, changes) = {
+            let mut replica = self.replica.borrow_mut();
+            (input(&mut replica, &mut effects), replica.take_changes())
+        };
         let (mut cut, mut copying) = (None, None);
         for effect in effects.drain(..) {
             match effect {
@@ -165,6 +195,7 @@ impl Shell {
             }
         }
         self.effects.replace(effects);
+        self.changed(changes);
         let copying = copying.map(|epoch| (epoch, records));
         match (cut, copying) {
             (None, None) => {}
@@ -322,8 +353,12 @@ impl Shell {
     }
 
     fn fetch_from(&self, leader: NodeId) {
-        let of_groups = self.replica().rules().is_rewritten;
-        self.work.fetch(Source { leader, of_groups }, self.id);
+        self.tell_fetcher(leader, self.replica().rules());
+    }
+
+    /// Has the fetcher of `leader` look at this replica before its next request. A session keeps fetching a replica until then.
+    pub fn tell_fetcher(&self, leader: NodeId, rules: &Rules) {
+        self.work.fetch(Source { leader, of_groups: rules.is_rewritten }, self.id);
     }
 
     /// This broker has begun or ceased to lead the partition.
@@ -336,7 +371,11 @@ impl Shell {
         if let Some(held) = &mut *self.held.borrow_mut() {
             held.clear(); // They have no effect on an offline replica.
         }
+        let fetched = self.replica().fetch_position();
         self.run(end);
+        if let Some(position) = fetched {
+            self.fetch_from(position.leader);
+        }
         self.work.set_deadline(self.id, self.alarm.replace(Instant::NEVER), Instant::NEVER);
     }
 }
@@ -351,6 +390,17 @@ impl Watcher for Shell {
         // of an idempotent producer is recognised.
         self.work.place(self.id);
         self.tell(Replica::stalled);
+    }
+
+    fn start_raised(&self) {
+        if self.is_cutting() {
+            return; // The next fetch tells the log start offset, and finds it.
+        }
+        self.with_log(|log| {
+            self.run(|replica, effects| {
+                replica.records_deleted(log.log_start().min(replica.high_watermark()), effects);
+            });
+        });
     }
 
     fn moved(&self) {

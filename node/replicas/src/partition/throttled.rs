@@ -46,13 +46,16 @@ impl Partition {
         }
     }
 
+    /// Whether the throttle must be asked before each fetch of this follower.
+    pub fn may_be_put_off(&self) -> bool {
+        self.throttled.get().as_follower && self.lag() != Some(0)
+    }
+
     /// Whether this follower must not fetch now. Then it does so after `replica.fetch.backoff.ms`. `is_in_isr` says whether
     /// the metadata has it among the in-sync replicas.
     pub fn puts_fetch_off(&self, is_in_isr: impl FnOnce() -> bool) -> bool {
-        let must_wait = self.throttled.get().as_follower
-            && self.lag() != Some(0)
-            && !is_in_isr()
-            && self.shell.throttles().follower.is_exceeded();
+        let must_wait =
+            self.may_be_put_off() && !is_in_isr() && self.shell.throttles().follower.is_exceeded();
         if must_wait {
             let (shell, epoch) = (Rc::clone(&self.shell), self.leader_epoch());
             let pause = shell.replica().rules().fetch_backoff;

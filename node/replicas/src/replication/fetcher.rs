@@ -1,23 +1,25 @@
 //! Copies the logs of other leaders.
 //!
-//! A request is for all replicas that are ready to fetch from one leader and are in no other request. A replica is ready
-//! again once it has stored the records of its last answer durably.
+//! A replica that is ready joins a connection to its leader, and stays there while the leader has nothing for it. It leaves with
+//! records or an error, and is ready again once it has stored the records durably. So a round costs what has changed.
+//!
+//! Invariant: before a request is sent, the replicas that no longer follow this leader in this epoch have left. The leader takes
+//! each request as a fetch of all replicas in the session.
 
+use super::answers::take;
 use super::broker_address;
 use super::context::Context;
-use super::follower_session::{Asking, Session};
-use super::lanes::{LANES, Lanes, SHORT_POLL, long_poll};
+use super::follower_session::{Answer, Asking, Session};
+use super::lanes::{FEW_REPLICAS, LANES, Lanes, SHORT, SHORT_POLL, long_poll};
 use super::ranges;
 use super::work::Source;
 use crate::partition::Partition;
-use crate::traffic::add;
 use bytes::Bytes;
 use flowstone_base::life::Stage;
 use flowstone_base::node::Node;
-use flowstone_batch::{BatchError, BatchHeader};
 use flowstone_config::Settings;
 use flowstone_links::{Address, CallError, Link, Links};
-use flowstone_partition::{EpochEnd, FetchError, FetchPosition, Fetched, FetchedBatches};
+use flowstone_partition::{FetchError, FetchPosition};
 use flowstone_raft::messages::{
     FetchPartition, FetchRequest, FetchTopic, FetchedPartition, FetchedTopic, ForgottenTopic,
     ReplicaEpoch,
@@ -27,23 +29,20 @@ use flowstone_types::{LeaderEpoch, Offset, PartitionId};
 use flowstone_wire::ErrorCode;
 use foldhash::fast::FixedState;
 use std::cell::{Cell, RefCell};
-use std::collections::{BTreeMap, HashMap, HashSet};
+use std::collections::{BTreeMap, HashSet};
 use std::rc::Rc;
 use std::time::Duration;
 use tracing::{info, warn};
 
 /// Other tasks get their turn after this many copied bytes.
 const COPIED_AT_ONCE: usize = 1 << 20;
+/// The high watermark of a follower that does not tell it.
+const UNTOLD: Offset = Offset(i64::MAX);
 
-/// The answers that a response has.
-type Answers = HashMap<PartitionId, FetchedPartition, FixedState>;
-
-/// Fetches from all leaders until the node stops.
-pub async fn run(context: Rc<Context>) {
+/// Fetches from all leaders until the node stops. `links` are for requests that do not wait.
+pub async fn run(context: Rc<Context>, links: Rc<Links>) {
     let work = &context.replicas.work;
     let mut fetchers: BTreeMap<Source, Rc<Fetcher>> = BTreeMap::new();
-    let links = Links::new(format!("broker-{}", context.base.node.id), &context.to_brokers);
-    let links = Rc::new(links);
     while context.base.life.stage() < Stage::Stopping {
         let more = work.fetches_wait.notified();
         ranges::ask(&context, &links);
@@ -61,14 +60,10 @@ struct Fetcher {
     lanes: RefCell<Lanes>,
     links: RefCell<[Option<Link>; LANES]>,
     sessions: [RefCell<Session>; LANES],
+    /// The replicas of each lane whose throttle must be asked again after the response.
+    throttled: [RefCell<Vec<PartitionId>>; LANES],
     /// Whether the last request failed.
     is_failing: Cell<bool>,
-}
-
-/// A replica in a request.
-struct Asked {
-    partition: Rc<Partition>,
-    position: FetchPosition,
 }
 
 impl Fetcher {
@@ -78,58 +73,128 @@ impl Fetcher {
             lanes: RefCell::default(),
             links: RefCell::default(),
             sessions: Default::default(),
+            throttled: Default::default(),
             is_failing: Cell::new(false),
         }
     }
 
-    /// Sends a request with all replicas that are ready, if there is a connection for it.
+    fn has_replicas(&self, lane: usize) -> bool {
+        self.sessions[lane].borrow().count() > 0
+    }
+
+    /// Adds the replicas that are ready to a lane, if one is free, and sends the requests of all free lanes that have replicas.
     fn send(self: &Rc<Self>, context: &Rc<Context>) {
-        let Some(lane) = self.lanes.borrow().free() else { return };
-        let asked = self.ready(context);
-        if asked.is_empty() {
+        let Some(lane) = self.lanes.borrow().for_ready(|lane| self.has_replicas(lane)) else {
+            return;
+        };
+        if lane != SHORT && self.lanes.borrow().is_free(SHORT) {
+            self.release(context, SHORT);
+        }
+        self.admit(context, lane);
+        for lane in 0..LANES {
+            if self.lanes.borrow().is_free(lane) && self.has_replicas(lane) {
+                self.begin(context, lane);
+            }
+        }
+    }
+
+    /// Lets the replicas of a lane that has no request go on in any lane.
+    fn release(&self, context: &Context, lane: usize) {
+        if !self.has_replicas(lane) {
             return;
         }
+        let all = self.sessions[lane].borrow_mut().remove_all();
+        if all.len() > FEW_REPLICAS {
+            // The leader frees the memory of the session when the connection ends.
+            (self.links.borrow_mut()[lane], *self.sessions[lane].borrow_mut()) = Default::default();
+        }
+        for (id, _) in all {
+            context.replicas.work.fetch(self.source, id);
+        }
+    }
+
+    /// Looks at the replicas that have changed. Those that are ready and in no lane join `free`.
+    fn admit(&self, context: &Context, free: usize) {
+        let ids = context.replicas.work.take_fetches(self.source).into_iter();
+        let mut seen = HashSet::with_capacity_and_hasher(ids.len(), FixedState::default());
+        // If consumers read here, the leader tells a new high watermark at once.
+        let tells_high_watermark = context.base.view.config().settings.reads_from_near_replicas();
+        let asks = |it: FetchPosition| (it.leader_epoch, it.offset, it.last_fetched_epoch);
+        for id in ids.filter(|id| seen.insert(*id)) {
+            let partition = context.replicas.find(id);
+            let position = partition.as_ref().and_then(|it| self.position(context, it));
+            let mut lane = free;
+            for (at, session) in self.sessions.iter().enumerate() {
+                let known = session.borrow().position(id);
+                match known {
+                    Some(known) if position.map(asks) == Some(asks(known)) => lane = at,
+                    Some(_) => session.borrow_mut().remove(id),
+                    None => {}
+                }
+            }
+            let Some((partition, mut position)) = partition.zip(position) else { continue };
+            if !tells_high_watermark {
+                position.high_watermark = UNTOLD;
+            }
+            self.sessions[lane].borrow_mut().put(id, position);
+            if partition.may_be_put_off() {
+                self.throttled[lane].borrow_mut().push(id);
+            }
+        }
+    }
+
+    /// What a replica asks this leader for. `None` if it does not fetch from this leader now.
+    fn position(&self, context: &Context, partition: &Partition) -> Option<FetchPosition> {
+        let is_in_isr = || {
+            let image = context.base.view.image();
+            let told = image.topics.partition(partition.id);
+            told.is_some_and(|told| told.isr.contains(&context.base.node.id))
+        };
+        let position = partition.fetch_position()?;
+        (position.leader == self.source.leader && !partition.puts_fetch_off(is_in_isr))
+            .then_some(position)
+    }
+
+    /// Sends the request of a lane.
+    fn begin(self: &Rc<Self>, context: &Rc<Context>, lane: usize) {
         let listener = &context.base.view.config().inter_broker_listener;
         let Some(address) =
             broker_address::address(&context.base.view.image(), self.source.leader, listener)
         else {
-            self.failed(&asked, format_args!("it has no listener {listener}"));
+            self.failed(context, lane, format_args!("it has no listener {listener}"));
             return;
         };
         let link = self.link(context, lane, address);
-        self.lanes.borrow_mut().sent(lane);
+        self.lanes.borrow_mut().take(lane);
         let (fetcher, context) = (Rc::clone(self), Rc::clone(context));
         spawn(async move {
-            let had_records = fetcher.fetch(&context, &link, lane, &asked).await;
-            if had_records {
-                until_stored(&context, &asked).await;
+            let (storing, work) =
+                (fetcher.fetch(&context, &link, lane).await, &context.replicas.work);
+            for id in fetcher.throttled[lane].take() {
+                work.fetch(fetcher.source, id);
             }
-            fetcher.lanes.borrow_mut().ended(lane, had_records);
-            context.replicas.work.fetches_wait.notify_all();
+            let mut kept = lane;
+            if !storing.is_empty() {
+                kept = fetcher.keep_lane(&context, lane);
+                until_stored(&context, &storing).await;
+            }
+            fetcher.lanes.borrow_mut().ended(kept, !storing.is_empty());
+            work.fetch_on(fetcher.source);
         });
     }
 
-    /// Takes the replicas that are ready.
-    fn ready(&self, context: &Context) -> Vec<Asked> {
-        let ids = context.replicas.work.take_fetches(self.source).into_iter();
-        let mut seen = HashSet::with_capacity_and_hasher(ids.len(), FixedState::default());
-        ids.filter(|id| seen.insert(*id))
-            .filter_map(|id| {
-                let partition = context.replicas.find(id)?;
-                let is_in_isr = || {
-                    let image = context.base.view.image();
-                    image
-                        .topics
-                        .partition(id)
-                        .is_some_and(|told| told.isr.contains(&context.base.node.id))
-                };
-                if partition.puts_fetch_off(is_in_isr) {
-                    return None;
-                }
-                let position = partition.fetch_position()?;
-                (position.leader == self.source.leader).then_some(Asked { partition, position })
-            })
-            .collect()
+    /// The response of a lane had records. Returns the lane that is kept for the fetch that reports them. The other replicas go on
+    /// meanwhile, if there is a lane for them.
+    fn keep_lane(&self, context: &Context, lane: usize) -> usize {
+        if self.sessions[lane].borrow().count() <= FEW_REPLICAS {
+            self.release(context, lane);
+            return lane;
+        }
+        let kept = self.lanes.borrow_mut().swap(lane, |lane| self.has_replicas(lane));
+        if kept != lane {
+            context.replicas.work.fetch_on(self.source);
+        }
+        kept
     }
 
     /// The link of a lane. There is a new one if the leader has moved.
@@ -150,22 +215,19 @@ impl Fetcher {
         context: &Context,
         link: &Link,
         lane: usize,
-        asked: &[Asked],
-    ) -> Result<Answers, CallError> {
+    ) -> Result<Vec<Answer>, CallError> {
         let (config, session) = (context.base.view.config(), &self.sessions[lane]);
         let settings = &config.settings;
         let patience = Duration::from_millis(millis(settings.replica_socket_timeout_ms));
-        let wait = wait(settings, Lanes::is_short(lane), asked.len());
+        let wait = wait(settings, lane == SHORT, session.borrow().count());
         loop {
-            let all = asked.iter().map(|asked| (asked.partition.id, wanted(settings, asked)));
-            let asking = session.borrow_mut().ask(all);
+            let asking = session.borrow_mut().ask();
             let response =
                 link.call(&request(&context.base.node, settings, wait, &asking), patience).await;
             let response = response.inspect_err(|_| session.borrow_mut().failed())?;
             if response.error_code == 0 {
                 let answers = by_partition(response.responses);
-                session.borrow_mut().answered(response.session_id, answers.iter());
-                return Ok(answers);
+                return Ok(session.borrow_mut().answered(&asking, response.session_id, answers));
             }
             session.borrow_mut().failed();
             if !asking.is_incremental() {
@@ -176,59 +238,74 @@ impl Fetcher {
         }
     }
 
-    /// Sends one request, and gives its answers to the replicas. Returns whether there were records.
-    async fn fetch(&self, context: &Context, link: &Link, lane: usize, asked: &[Asked]) -> bool {
-        let mut answers = match self.ask(context, link, lane, asked).await {
+    /// Sends one request, and gives its answers to the replicas. Returns those that got records.
+    async fn fetch(&self, context: &Context, link: &Link, lane: usize) -> Vec<Rc<Partition>> {
+        let answers = match self.ask(context, link, lane).await {
             Ok(answers) => answers,
             Err(why) => {
-                self.failed(asked, format_args!("{why}"));
-                return false;
+                self.failed(context, lane, format_args!("{why}"));
+                return Vec::new();
             }
         };
         if self.is_failing.replace(false) {
             info!(leader = self.source.leader.0, "fetching from this broker has resumed");
         }
-        let (mut bytes, mut since) = (0, 0);
-        for Asked { partition, position } in asked {
-            let unchanged = || self.sessions[lane].borrow().unchanged(partition.id);
-            let copied = if let Some(answer) = answers.remove(&partition.id).or_else(unchanged) {
-                let by = format_args!("broker {}", self.source.leader.0);
-                context.base.own_rights.note(answer.error_code, by, "ClusterAction on the cluster");
-                take(partition, position, answer).await
-            } else {
-                partition.fetch_failed(position, FetchError::Other);
-                0
+        let (session, mut storing, mut since) = (&self.sessions[lane], Vec::new(), 0);
+        for (id, answer) in answers {
+            let Some(position) = session.borrow().position(id) else { continue };
+            let stays = answer.as_ref().is_some_and(|answer| {
+                answer.error_code == 0 && answer.records.as_ref().is_none_or(Bytes::is_empty)
+            });
+            let partition = context.replicas.find(id);
+            if !stays || partition.is_none() {
+                session.borrow_mut().remove(id);
+            }
+            let Some(partition) = partition else { continue };
+            let Some(answer) = answer else {
+                partition.fetch_failed(&position, FetchError::Other);
+                continue;
             };
-            bytes += copied;
+            let by = format_args!("broker {}", self.source.leader.0);
+            context.base.own_rights.note(answer.error_code, by, "ClusterAction on the cluster");
+            let copied = take(&partition, &position, answer).await;
+            if stays && partition.replica().fetch_position().is_none() {
+                session.borrow_mut().remove(id); // It truncates its log.
+            }
+            if copied > 0 {
+                storing.push(partition);
+            }
             since += copied;
             if since >= COPIED_AT_ONCE {
                 since = 0;
                 yield_now().await;
             }
         }
-        bytes > 0
+        storing
     }
 
-    /// The whole request failed. The replicas try again after `replica.fetch.backoff.ms`.
-    fn failed(&self, asked: &[Asked], why: std::fmt::Arguments<'_>) {
+    /// The whole request of a lane failed. Its replicas try again after `replica.fetch.backoff.ms`.
+    fn failed(&self, context: &Context, lane: usize, why: std::fmt::Arguments<'_>) {
+        let all = self.sessions[lane].borrow_mut().remove_all();
         if !self.is_failing.replace(true) {
             warn!(
                 leader = self.source.leader.0,
-                partitions = asked.len(),
+                partitions = all.len(),
                 "cannot fetch from this broker; will try again: {why}"
             );
         }
-        for Asked { partition, position } in asked {
-            partition.fetch_failed(position, FetchError::Other);
+        for (id, position) in all {
+            if let Some(partition) = context.replicas.find(id) {
+                partition.fetch_failed(&position, FetchError::Other);
+            }
         }
     }
 }
 
 /// Keeps a lane until these replicas have stored their records, for at most [`SHORT_POLL`]. Their next fetch tells the leader
 /// that they have the records, and producers wait for that fetch. If other replicas took the lane, the fetch might find none.
-async fn until_stored(context: &Context, asked: &[Asked]) {
+async fn until_stored(context: &Context, storing: &[Rc<Partition>]) {
     let until = now().after(SHORT_POLL);
-    for Asked { partition, .. } in asked {
+    for partition in storing {
         while partition.is_storing() {
             if deadline(until, context.replicas.work.fetches_wait.notified()).await.is_none() {
                 return;
@@ -256,27 +333,23 @@ fn wait(settings: &Settings, is_short: bool, replicas: usize) -> Duration {
     long_poll(usual, replicas, limit)
 }
 
-fn wanted(settings: &Settings, Asked { partition, position }: &Asked) -> FetchPartition {
-    let mut wanted = FetchPartition {
-        partition: partition.id.index,
+fn wanted(settings: &Settings, id: PartitionId, position: &FetchPosition) -> FetchPartition {
+    FetchPartition {
+        partition: id.index,
         current_leader_epoch: position.leader_epoch.0,
         fetch_offset: position.offset.0,
         last_fetched_epoch: position.last_fetched_epoch.unwrap_or(LeaderEpoch::NONE).0,
         log_start_offset: position.log_start.0,
         partition_max_bytes: settings.replica_fetch_bytes_max,
+        high_watermark: position.high_watermark.0,
         ..FetchPartition::default()
-    };
-    if settings.reads_from_near_replicas() {
-        // Consumers read here. The leader then tells a new high watermark at once.
-        wanted.high_watermark = position.high_watermark.0;
     }
-    wanted
 }
 
 fn request(node: &Node, settings: &Settings, wait: Duration, asking: &Asking) -> FetchRequest {
     let topics = asking.named.chunk_by(|a, b| a.0.topic == b.0.topic).map(|named| FetchTopic {
         topic_id: named[0].0.topic,
-        partitions: named.iter().map(|(_, wanted)| wanted.clone()).collect(),
+        partitions: named.iter().map(|(id, position)| wanted(settings, *id, position)).collect(),
         ..FetchTopic::default()
     });
     let forgotten =
@@ -303,118 +376,13 @@ fn request(node: &Node, settings: &Settings, wait: Duration, asking: &Asking) ->
     }
 }
 
-fn by_partition(topics: Vec<FetchedTopic>) -> Answers {
-    topics
-        .into_iter()
-        .flat_map(|topic| {
-            let of_topic = move |partition: FetchedPartition| {
-                (PartitionId { topic: topic.topic_id, index: partition.partition_index }, partition)
-            };
-            topic.partitions.into_iter().map(of_topic)
-        })
-        .collect()
-}
-
-/// Gives an answer to its replica. Returns the number of bytes of records.
-pub(super) async fn take(
-    partition: &Partition,
-    asked: &FetchPosition,
-    answer: FetchedPartition,
-) -> usize {
-    let fail = |error| {
-        partition.fetch_failed(asked, error);
-        0
-    };
-    match ErrorCode::from_number(answer.error_code) {
-        Some(ErrorCode::None) => {}
-        Some(ErrorCode::OffsetOutOfRange) => return fail(FetchError::OffsetOutOfRange),
-        Some(ErrorCode::FencedLeaderEpoch) => return fail(FetchError::FencedLeaderEpoch),
-        Some(
-            ErrorCode::NotLeaderOrFollower
-            | ErrorCode::UnknownLeaderEpoch
-            | ErrorCode::UnknownTopicId
-            | ErrorCode::UnknownTopicOrPartition,
-        ) => {
-            partition.not_led_yet(asked);
-            return 0;
-        }
-        other => {
-            let error = other.map_or("an unknown error", ErrorCode::name);
-            partition.cannot_copy(asked, format_args!("the leader answers {error}"));
-            return 0;
-        }
-    }
-    let records = answer.records.unwrap_or_default();
-    let batches = match range(&records) {
-        Ok(batches) => batches,
-        Err(why) => {
-            partition.cannot_copy(asked, why);
-            return 0;
-        }
-    };
-    if batches.is_some() && !partition.log.has_room() && !partition.log.room().await {
-        partition.cannot_copy(asked, "its disk does not finish earlier writes");
-        return 0;
-    }
-    let diverging = &answer.diverging_epoch;
-    let diverging = (diverging.epoch >= 0).then_some(EpochEnd {
-        epoch: LeaderEpoch(diverging.epoch),
-        end: Offset(diverging.end_offset),
-    });
-    let fetched = Fetched {
-        diverging,
-        high_watermark: Offset(answer.high_watermark),
-        log_start: Offset(answer.log_start_offset),
-        batches,
-    };
-    let bytes = records.len();
-    partition.fetched(asked, &fetched, records);
-    add(&partition.traffic.replicated_in, bytes as u64);
-    partition.has_received(bytes);
-    bytes
-}
-
-/// The offsets of the whole batches. `None` if there are none.
-fn range(records: &Bytes) -> Result<Option<FetchedBatches>, BatchError> {
-    let mut range: Option<FetchedBatches> = None;
-    let mut rest = &records[..];
-    while !rest.is_empty() {
-        let header = match BatchHeader::parse(rest) {
-            Err(BatchError::Truncated { .. }) => break,
-            parsed => parsed?,
+fn by_partition(
+    topics: Vec<FetchedTopic>,
+) -> impl Iterator<Item = (PartitionId, FetchedPartition)> {
+    topics.into_iter().flat_map(|topic| {
+        let of_topic = move |partition: FetchedPartition| {
+            (PartitionId { topic: topic.topic_id, index: partition.partition_index }, partition)
         };
-        let Some(behind) = rest.get(header.total_len()..) else { break };
-        let base = range.map_or(header.base_offset, |range| range.base);
-        range = Some(FetchedBatches { base, end: header.last_offset().plus(1) });
-        rest = behind;
-    }
-    Ok(range)
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use flowstone_batch::BatchBuilder;
-    use flowstone_types::Timestamp;
-
-    fn batch(base: i64, records: usize) -> Bytes {
-        let mut builder = BatchBuilder::new(Offset(base));
-        for _ in 0..records {
-            builder.push(Timestamp(1), None, Some(b"value"), &[]);
-        }
-        builder.build()
-    }
-
-    #[test]
-    fn only_whole_batches_count() {
-        let (first, second) = (batch(5, 2), batch(7, 3));
-        let both = Bytes::from([first.clone(), second].concat());
-        let ends =
-            |records: &Bytes| range(records).unwrap().map(|range| (range.base.0, range.end.0));
-        assert_eq!(ends(&both), Some((5, 10)));
-        assert_eq!(ends(&both.slice(..both.len() - 1)), Some((5, 7)));
-        assert_eq!(ends(&first.slice(..20)), None);
-        assert_eq!(ends(&Bytes::new()), None);
-        assert!(range(&Bytes::from(vec![7; 100])).is_err());
-    }
+        topic.partitions.into_iter().map(of_topic)
+    })
 }

@@ -8,13 +8,17 @@
 //! | `work.rs` | what the replicas want, and when they must be looked at |
 //! | `fetcher.rs` | copies the logs of the leaders that this shard's replicas follow |
 //! | `lanes.rs` | which connection to a leader gets the next request |
-//! | `follower_session.rs` | what a request and its response leave out |
+//! | `follower_session.rs` | the replicas of one connection, and what a request and its response leave out |
+//! | `answers.rs` | gives a leader's answer to its replica |
+//! | `first_writes.rs` | tells followers which new logs to open first |
 //! | `ranges.rs` | asks a leader where its log starts and ends |
 //! | `isr_changes.rs` | asks the controller for other ISRs |
 
+mod answers;
 pub mod broker_address;
 pub mod context;
 mod fetcher;
+mod first_writes;
 mod follower_session;
 mod isr_changes;
 mod lanes;
@@ -27,6 +31,7 @@ use context::Context;
 use flowstone_base::life::Stage;
 use flowstone_base::node::CONTROLLER_SHARD;
 use flowstone_controller::messages::{AlterPartitionRequest, AlterPartitionResponse};
+use flowstone_links::Links;
 use flowstone_runtime::{deadline, now, spawn};
 use std::fmt::Display;
 use std::rc::Rc;
@@ -49,7 +54,10 @@ pub fn start<E: Display + 'static>(
     }
     let context = Rc::new(context);
     spawn(keep_time(Rc::clone(&context), follow_leaderships));
-    spawn(fetcher::run(Rc::clone(&context)));
+    let links = Links::new(format!("broker-{}", context.base.node.id), &context.to_brokers);
+    let links = Rc::new(links);
+    spawn(first_writes::run(Rc::clone(&context), Rc::clone(&links)));
+    spawn(fetcher::run(Rc::clone(&context), links));
     spawn(isr_changes::run(context, alter_partition));
 }
 

@@ -1,6 +1,6 @@
 //! Two replicas of a partition, on real files and without a network.
 
-use super::fetcher::take;
+use super::answers::take;
 use super::work::Work;
 use crate::fetch::memory::{Memory, Source};
 use crate::fetch::partition_read::{Room, read_partition};

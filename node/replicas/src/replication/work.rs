@@ -3,6 +3,7 @@
 //! Separate because a partition knows neither its shard nor the network. It notes here what its replica decided. The
 //! tasks of this folder do it.
 
+use crate::wakes::WaitingFetches;
 use flowstone_base::peer_log::PeerLog;
 use flowstone_base::throttles::Throttles;
 use flowstone_partition::AlterPartition;
@@ -28,7 +29,7 @@ pub struct Source {
 /// leader epochs add.
 #[derive(Default)]
 pub struct Work {
-    /// Replicas whose next fetch may be sent, in the order in which they became ready.
+    /// Replicas whose next fetch may be sent, or that no longer fetch from this source, in the order in which that happened.
     fetches: RefCell<BTreeMap<Source, Vec<PartitionId>>>,
     /// Replicas that must know where the leader's log starts and ends.
     ranges: RefCell<Vec<(PartitionId, LeaderEpoch)>>,
@@ -50,6 +51,12 @@ pub struct Work {
     /// While the controller has answered no heartbeat for a session: how long followers may be silent before a leader
     /// takes itself for replaced.
     pub unconfirmed: Cell<Option<Duration>>,
+    /// The fetches that wait for partitions.
+    pub waiting: WaitingFetches,
+    /// Partitions that have got their first batch before a follower has fetched.
+    first_writes: RefCell<Vec<PartitionId>>,
+    /// There is such a partition.
+    pub first_writes_wait: Notify,
     /// Changes of ISRs, for metrics.
     pub isrs: IsrCounts,
     /// The throttles of this broker.
@@ -70,15 +77,32 @@ pub struct IsrCounts {
 }
 
 impl Work {
-    /// No work yet, on a broker with these throttles.
-    pub fn new(throttles: Arc<Throttles>) -> Self {
-        Self { throttles, ..Self::default() }
+    /// No work yet, on this shard of a broker with these throttles.
+    pub fn new(shard: usize, throttles: Arc<Throttles>) -> Self {
+        Self { throttles, waiting: WaitingFetches::new(shard), ..Self::default() }
     }
 
-    /// The next fetch from `source` may include this replica.
+    /// The next fetch from `source` may include this replica, or must no longer include it.
     pub fn fetch(&self, source: Source, id: PartitionId) {
         self.fetches.borrow_mut().entry(source).or_default().push(id);
         self.fetches_wait.notify_all();
+    }
+
+    /// A connection to `source` is free for the next fetch.
+    pub fn fetch_on(&self, source: Source) {
+        self.fetches.borrow_mut().entry(source).or_default();
+        self.fetches_wait.notify_all();
+    }
+
+    /// This partition has got its first batch before a follower has fetched.
+    pub fn first_write(&self, id: PartitionId) {
+        self.first_writes.borrow_mut().push(id);
+        self.first_writes_wait.notify_all();
+    }
+
+    /// Takes those partitions.
+    pub fn take_first_writes(&self) -> Vec<PartitionId> {
+        self.first_writes.take()
     }
 
     /// Where something can be fetched.

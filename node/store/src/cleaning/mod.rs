@@ -210,7 +210,7 @@ impl Store {
         }
         let Some(turn) = disk.cleaning.try_acquire() else { return };
         disk.cleaned_at.set(Some(now()));
-        if !self.logs_in(at).any(|log| log.config().compaction.is_some()) {
+        if self.compacted_in(at).is_empty() {
             return;
         }
         let (store, clock) = (self.clone(), Clock { time, at: now() });
@@ -227,7 +227,7 @@ impl Store {
             return false;
         }
         let mut due = Vec::new();
-        for Log(log) in self.logs_in(at) {
+        for Log(log) in self.compacted_in(at) {
             if let Err(stop) = log.prepare_cleaning(clock.now()).await {
                 log.cleaning_stopped(&stop);
             }

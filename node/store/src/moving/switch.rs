@@ -167,6 +167,7 @@ impl Inner {
         };
         let before = self.disk();
         self.dir.set(to);
+        self.mark_changed();
         self.path.replace(path.into());
         self.disk().room.take(waiting);
         before.room.give(waiting);

@@ -11,7 +11,7 @@ use crate::crash_points;
 use crate::seeds::{Crashing, Scenario};
 
 /// All of them, the cheapest first.
-pub const SCENARIOS: [Scenario; 9] = [
+pub const SCENARIOS: [Scenario; 10] = [
     Scenario {
         name: "storage",
         about: "the logs of one node, below its connections: recovery after every kind of end",
@@ -27,6 +27,11 @@ pub const SCENARIOS: [Scenario; 9] = [
         name: "cluster",
         about: "several nodes: replicas, elections, and a metadata quorum",
         play: cluster::play,
+    },
+    Scenario {
+        name: "sessions",
+        about: "the same beside partitions without traffic, so that followers rest in their fetch sessions",
+        play: cluster::play_with_sessions,
     },
     Scenario {
         name: "loss",

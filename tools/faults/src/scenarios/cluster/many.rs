@@ -1,6 +1,7 @@
 //! S36: three brokers have a replica each of many partitions. All time-outs are the defaults.
 
 use std::collections::BTreeMap;
+use std::ops::Range;
 use std::thread::sleep;
 use std::time::{Duration, Instant};
 
@@ -9,7 +10,7 @@ use flowstone_wire::ErrorCode;
 
 use super::{LEDGER, LEDGER_PARTITIONS, admin, ending, goes_on, load, plan, start, without};
 use crate::client::cluster::{live_brokers, not_served, partitions};
-use crate::client::{Client, Placement, create_topic};
+use crate::client::{Client, Placement, create_topic, plain_batch, produce};
 use crate::load::Load;
 use crate::probe::{MIB, cpu, held, mappings};
 use crate::scenarios::many::{FILES_PER_PARTITION, IDLE_FOR, IDLE_SHARE_MAX, READY_WITHIN};
@@ -28,23 +29,38 @@ const FETCH_TIMEOUT: Duration = Duration::from_secs(2);
 /// From the end of that time until another controller has committed a change.
 const SERVES_WITHIN: Duration = Duration::from_secs(1);
 
+/// Writes that are timed, and the pause between two.
+const QUIET_WRITES: usize = 50;
+const QUIET_PAUSE: Duration = Duration::from_millis(100);
+/// Such a write among all partitions, as a multiple of one among those of a single topic.
+const QUIET_TIMES_MAX: f64 = 3.0;
+
 /// With the usual load on a few of them.
 fn start_many(stage: &mut Stage) -> anyhow::Result<(Cluster, Load)> {
-    let memory = (128 * MIB).max(u64::from(stage.partitions()) * 16_000);
-    let mut cluster =
-        start(stage, Layout::separate().set("flowstone.memory.bytes", &memory.to_string()))?;
+    let mut cluster = start(stage, with_memory(stage, Layout::separate()))?;
     let began = Instant::now();
-    for first in (0..stage.partitions()).step_by(OF_TOPIC as usize) {
-        let partitions = OF_TOPIC.min(stage.partitions() - first) as i32;
-        let placement = Placement::Spread { partitions, replicas: 3 };
-        let topic = format!("many-{first}");
-        admin::create(&mut cluster, &topic, &placement, &[])?;
-        are_served(&mut cluster, Some(&[&topic]), &[])?;
-    }
+    create(&mut cluster, 0..stage.partitions())?;
     stage.count("partitions", stage.partitions().into());
     stage.at_most("seconds to create", began.elapsed().as_secs_f64());
     let load = load(&mut cluster, plan(LEDGER, LEDGER_PARTITIONS))?;
     Ok((cluster, load))
+}
+
+fn with_memory(stage: &Stage, layout: Layout) -> Layout {
+    let memory = (128 * MIB).max(u64::from(stage.partitions()) * 16_000);
+    layout.set("flowstone.memory.bytes", &memory.to_string())
+}
+
+/// Makes the topics that have these partitions of all, and waits until each is served.
+fn create(cluster: &mut Cluster, all: Range<u32>) -> anyhow::Result<()> {
+    for first in all.clone().step_by(OF_TOPIC as usize) {
+        let partitions = OF_TOPIC.min(all.end - first) as i32;
+        let placement = Placement::Spread { partitions, replicas: 3 };
+        let topic = format!("many-{first}");
+        admin::create(cluster, &topic, &placement, &[])?;
+        are_served(cluster, Some(&[&topic]), &[])?;
+    }
+    Ok(())
 }
 
 /// Waits until each partition of these topics, or of all, has a leader that is not `dead` and tells the partition's end.
@@ -182,4 +198,67 @@ pub fn takeover(stage: &mut Stage) -> anyhow::Result<()> {
         stage.at_most("longest gap, s", load.take_longest_gap().as_secs_f64());
     }
     ending::judge(stage, cluster, [load])
+}
+
+/// Measures an idle cluster and single writes, first with one topic and then with all. Brokers have one shard each.
+pub fn quiet(stage: &mut Stage) -> anyhow::Result<()> {
+    let layout = Layout { voters: vec![1], ..Layout::separate() }.set("flowstone.shards", "1");
+    let mut cluster = start(stage, with_memory(stage, layout))?;
+    let (few, all) = (OF_TOPIC.min(stage.partitions()), stage.partitions());
+    create(&mut cluster, 0..few)?;
+    let (_, among_few) = idle_and_write(stage, &mut cluster, few)?;
+    create(&mut cluster, few..all)?;
+    let (share, among_all) = idle_and_write(stage, &mut cluster, all)?;
+    let times = among_all.as_secs_f64() / among_few.as_secs_f64();
+    stage.count("partitions", all.into());
+    stage.at_most("% of a core, idle", share * 100.0);
+    stage.at_most("a write, as a multiple of one among 1,000", times);
+    if share > IDLE_SHARE_MAX || times > QUIET_TIMES_MAX {
+        stage.too_slow(format!(
+            "an idle broker takes {:.1} % of a core, and a write {times:.1} times as long",
+            share * 100.0
+        ));
+    }
+    cluster.must_run()
+}
+
+/// The share of a core that the busiest idle broker takes, and the median time of a write to a partition without traffic.
+fn idle_and_write(
+    stage: &mut Stage,
+    cluster: &mut Cluster,
+    count: u32,
+) -> anyhow::Result<(f64, Duration)> {
+    let topic = admin::whole(cluster)?.remove("many-0").context("the first topic is gone")?;
+    let ids = cluster.broker_ids();
+    let clients = ids.iter().map(|id| Ok((*id, admin::connect(cluster, *id)?)));
+    let mut clients = clients.collect::<anyhow::Result<BTreeMap<_, _>>>()?;
+    let mut write_to_each = |pause| -> anyhow::Result<Vec<Duration>> {
+        let mut took = Vec::new();
+        for (index, state) in (0..).zip(&topic).take(QUIET_WRITES) {
+            let leader = state.leader.and_then(|id| clients.get_mut(&id)).context("no leader")?;
+            let began = Instant::now();
+            let code = produce(leader, "many-0", index, plain_batch(&[b"quiet"]))?.code;
+            ensure!(code == ErrorCode::None, "many-0-{index}: {code}");
+            took.push(began.elapsed());
+            sleep(pause);
+        }
+        Ok(took)
+    };
+    write_to_each(Duration::ZERO)?; // A first record also makes the files of its log.
+    sleep(Duration::from_secs(10)); // The followers open their last logs.
+    let used =
+        || ids.iter().map(|id| cpu(cluster.daemon(*id).pid())).collect::<anyhow::Result<Vec<_>>>();
+    let before = used()?;
+    sleep(IDLE_FOR);
+    let busiest =
+        used()?.into_iter().zip(before).map(|(now, before)| now.saturating_sub(before)).max();
+    let share = busiest.unwrap_or_default().as_secs_f64() / IDLE_FOR.as_secs_f64();
+    let mut took = write_to_each(QUIET_PAUSE)?;
+    took.sort_unstable();
+    let median = took[took.len() / 2];
+    stage.say(&format!(
+        "{count} partitions: an idle broker takes {:.1} % of a core, a write {median:.1?}",
+        share * 100.0
+    ));
+    Ok((share, median))
 }

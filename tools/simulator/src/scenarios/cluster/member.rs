@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 use std::rc::Rc;
 use std::time::Duration;
 
-use flowstone_broker::Served;
+use flowstone_broker::{Probe, Served};
 use flowstone_config::{Config, File};
 use flowstone_metadata::MetadataVersion;
 use flowstone_metadata::format::{Format, InitialControllers};
@@ -120,12 +120,17 @@ impl Member {
         let (witness, node, watching) =
             (Rc::clone(&self.witness), NodeId(self.id), control.clone());
         let started = Rc::new(move |probe| witness.watch(&watching, node, probe));
+        self.boot_probed(control, MEMORY_BYTES, started);
+    }
+
+    /// Starts it with so much memory, and without the checks after each step. `started` gets a probe of each shard.
+    pub fn boot_probed(&self, control: &Control, memory_bytes: u64, started: Rc<dyn Fn(Probe)>) {
         let Self { machine, shards, .. } = *self;
         run_probed(
             control,
             machine,
             shards,
-            MEMORY_BYTES,
+            memory_bytes,
             self.config(),
             Served::Formatted,
             started,

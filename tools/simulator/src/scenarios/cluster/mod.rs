@@ -48,6 +48,9 @@ const OPTIONS: [&str; 4] = [
 /// With so many, followers use fetch sessions. Few runs have them, because they take longer.
 const MANY_PARTITIONS: &str = "offsets.topic.num.partitions=50\n";
 
+/// A follower with one shard keeps its share of these in one session. With two shards, they move between its connections.
+const QUIET_PARTITIONS: i32 = 60;
+
 /// The quorum may be lost for longer than the minute after which a broker that starts gives up.
 const PATIENT_STARTS: &str = "initial.broker.registration.timeout.ms=600000\n";
 
@@ -61,6 +64,15 @@ struct Estrangement {
 
 /// Plays it.
 pub fn play(world: &World) -> Stats {
+    play_beside(world, 0)
+}
+
+/// Plays it beside partitions without traffic. The followers of the others then rest in their fetch sessions.
+pub fn play_with_sessions(world: &World) -> Stats {
+    play_beside(world, QUIET_PARTITIONS)
+}
+
+fn play_beside(world: &World, quiet_partitions: i32) -> Stats {
     let control = world.control();
     let draw = |bound: u64| control.random() % bound;
     let has_operator = draw(2) == 0;
@@ -102,6 +114,9 @@ pub fn play(world: &World) -> Stats {
         }
         members.iter().for_each(|member| operator.boot(member));
         workload.create_topic().await;
+        if quiet_partitions > 0 {
+            workload.create_like_it("quiet", quiet_partitions).await;
+        }
         for (machine, client) in clients {
             control.spawn_on(machine, client);
         }

@@ -106,7 +106,9 @@ impl Seen {
         let Before { replicas, spare, .. } = before;
         probe.replicas(|replica| {
             let Some(state) = replica.state() else { return };
-            let last = replicas.iter().find(|last| last.id == state.id);
+            // The order seldom changes.
+            let mut earlier = replicas.get(spare.len()).into_iter().chain(&*replicas);
+            let last = earlier.find(|last| last.id == state.id);
             if last != Some(&state) {
                 let partition = self.partitions.entry(state.id).or_default();
                 partition.changed(node, last, state, &replica);

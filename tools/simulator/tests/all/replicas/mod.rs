@@ -4,6 +4,7 @@ mod cluster;
 mod control_plane;
 mod data_path;
 mod membership;
+mod quiet;
 
 use std::rc::Rc;
 use std::time::Duration;

@@ -1,0 +1,367 @@
+//! The partitions that a connection fetches, and which of them the next response must look at.
+//!
+//! A partition of a session rests once the client has all that there is to tell. Only its watch, or a request that names it,
+//! makes it due again. Without a session, all partitions are due in each request.
+//!
+//! Invariant: a partition that rests has a watch at its replica, or that watch has reported a change.
+
+use super::wanted::{Said, Wanted};
+use super::watch::{ChangeList, Watch, WatchRef};
+use flowstone_base::refusal::Refusal;
+use flowstone_partition::Isolation;
+use flowstone_types::{NodeId, PartitionId};
+use std::sync::Arc;
+
+/// Maximum number of partitions that a connection without a session keeps between two fetches: some 150 KiB of memory. With
+/// more, all are looked up each time.
+const KEPT_MAX: usize = 512;
+
+/// The partitions of a session, or of the last fetch without one.
+pub struct Places<K> {
+    slots: Vec<Option<Place<K>>>,
+    free: Vec<u32>,
+    /// The slots that are due, in the order in which they are served.
+    due: Vec<u32>,
+    changes: Arc<ChangeList>,
+    standpoint: Option<Standpoint>,
+    /// Grows whenever earlier lookups become invalid.
+    lookups: u64,
+}
+
+/// One partition that a connection fetches.
+pub struct Place<K> {
+    /// What the client wants from it.
+    pub wanted: Wanted<K>,
+    found: Option<(u64, Result<Found, Box<Refusal>>)>,
+    watch: Watch,
+    said: Option<Said>,
+    is_due: bool,
+}
+
+/// A partition that exists, and that the client may read.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct Found {
+    /// Its identity.
+    pub id: PartitionId,
+    /// The shard that owns it.
+    pub owner: usize,
+}
+
+/// What answers depend on, besides the partitions themselves.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct Standpoint {
+    /// The follower and its broker epoch. `None` for a consumer.
+    pub follower: Option<(NodeId, i64)>,
+    /// Which records the client gets.
+    pub isolation: Isolation,
+    /// Changes when the client's permissions must be checked again, also for partitions without traffic.
+    pub access: [Option<u64>; 3],
+    /// The shard, and the generation of its metadata.
+    pub metadata: (usize, u64),
+}
+
+/// What a response has for a partition.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Outcome {
+    /// Nothing until the partition changes.
+    Rests,
+    /// Records, or something else that may not be the last.
+    GoesOn,
+    /// No room for its records.
+    LeftOut,
+    /// An error.
+    Refused,
+}
+
+impl<K> Default for Places<K> {
+    fn default() -> Self {
+        let (slots, free, due) = Default::default();
+        Self { slots, free, due, changes: Arc::default(), standpoint: None, lookups: 0 }
+    }
+}
+
+impl<K> Place<K> {
+    /// The result of its latest lookup.
+    pub fn found(&self) -> Result<Found, &Refusal> {
+        let (_, found) = self.found.as_ref().expect("what is due is looked up first");
+        found.as_ref().copied().map_err(|refusal| &**refusal)
+    }
+
+    /// What a read leaves at the partition.
+    pub const fn watch(&self) -> &WatchRef {
+        self.watch.as_ref()
+    }
+
+    /// Notes what the response says of it. Returns whether the last response said something else.
+    pub fn says(&mut self, now: Said) -> bool {
+        self.said.replace(now) != Some(now)
+    }
+}
+
+impl<K> Places<K> {
+    /// How many partitions there are, due or not.
+    pub const fn count(&self) -> usize {
+        self.slots.len() - self.free.len()
+    }
+
+    /// The partitions that are due, in the order in which they are served.
+    pub fn due(&self) -> impl ExactSizeIterator<Item = &Place<K>> {
+        (0..self.due.len()).map(|at| self.at(at))
+    }
+
+    /// One of them.
+    pub fn at(&self, at: usize) -> &Place<K> {
+        self.slots[self.due[at] as usize].as_ref().expect("what is due exists")
+    }
+
+    /// The same, to note what the response says.
+    pub fn at_mut(&mut self, at: usize) -> &mut Place<K> {
+        self.slots[self.due[at] as usize].as_mut().expect("what is due exists")
+    }
+
+    /// Where the partitions report their changes.
+    pub fn changes(&self) -> &ChangeList {
+        &self.changes
+    }
+
+    /// Makes the partitions due that have changed, or all if the client's permissions may have.
+    pub fn refresh(&mut self, standpoint: Standpoint) {
+        let Self { slots, due, changes, .. } = self;
+        changes.take(|slot| make_due(slots, due, slot));
+        let Some(before) = self.standpoint.replace(standpoint) else { return };
+        if before == standpoint {
+            return;
+        }
+        self.lookups += 1;
+        if before != (Standpoint { metadata: before.metadata, ..standpoint }) {
+            self.outdate(before.follower != standpoint.follower);
+        }
+    }
+
+    /// Has all partitions looked up and read again. With `is_other_reader`, earlier watches do not count.
+    pub fn outdate(&mut self, is_other_reader: bool) {
+        self.lookups += 1;
+        for slot in (0..).take(self.slots.len()) {
+            make_due(&mut self.slots, &mut self.due, slot);
+            if is_other_reader && let Some(place) = &mut self.slots[slot as usize] {
+                place.watch = Watch::new(&self.changes, slot);
+            }
+        }
+    }
+
+    /// Looks up the partitions that are due, unless an earlier result is valid. A refusal lasts for one request.
+    pub fn look_up(&mut self, find: impl Fn(&K) -> Result<Found, Refusal>) {
+        let lookups = self.lookups;
+        for at in 0..self.due.len() {
+            let place = self.at_mut(at);
+            if place.found.as_ref().is_none_or(|(made_in, _)| *made_in != lookups) {
+                place.found = Some((lookups, find(&place.wanted.key).map_err(Box::new)));
+            }
+        }
+    }
+
+    /// The response is not sent. Its partitions stay due.
+    pub fn unanswered(&mut self, is_session: bool) {
+        let outcome =
+            |place: &Place<K>| place.found().map_or(Outcome::Refused, |_| Outcome::GoesOn);
+        self.answered(&self.due().map(outcome).collect::<Vec<_>>(), is_session);
+    }
+
+    /// A response was made, with these outcomes for the partitions that are due. In a session, the next response begins with the
+    /// first partition that had no room.
+    pub fn answered(&mut self, outcomes: &[Outcome], is_session: bool) {
+        let (mut outcomes, mut kept, mut first) = (outcomes.iter(), 0, None);
+        self.due.retain(|slot| {
+            let place = self.slots[*slot as usize].as_mut().expect("what is due exists");
+            match outcomes.next().expect("each has an outcome") {
+                Outcome::Rests => place.is_due = !is_session,
+                Outcome::GoesOn => {}
+                Outcome::LeftOut => first = first.or(Some(kept)),
+                // A follower that is refused does not count as fetching.
+                Outcome::Refused => {
+                    (place.found, place.watch) = (None, Watch::new(&self.changes, *slot));
+                }
+            }
+            kept += usize::from(place.is_due);
+            place.is_due
+        });
+        if is_session {
+            self.due.rotate_left(first.unwrap_or(0));
+        } else if self.slots.len() > KEPT_MAX {
+            *self = Self::default();
+        }
+    }
+
+    /// Adds a partition, which is due. Returns its slot.
+    pub(super) fn add(&mut self, wanted: Wanted<K>) -> u32 {
+        let slot = self.free.pop().unwrap_or_else(|| {
+            self.slots.push(None);
+            u32::try_from(self.slots.len() - 1).expect("a request has fewer partitions")
+        });
+        self.slots[slot as usize] = Some(self.place(wanted, slot));
+        self.due.push(slot);
+        slot
+    }
+
+    /// A request names the partition of this slot.
+    pub(super) fn update(&mut self, slot: u32, wanted: Wanted<K>) {
+        self.slots[slot as usize].as_mut().expect("the session has it").wanted = wanted;
+        make_due(&mut self.slots, &mut self.due, slot);
+    }
+
+    /// Removes the partitions of these slots.
+    pub(super) fn remove(&mut self, slots: impl Iterator<Item = u32>) {
+        for slot in slots {
+            self.slots[slot as usize] = None;
+            self.free.push(slot);
+        }
+        self.due.retain(|slot| self.slots[*slot as usize].is_some());
+    }
+
+    fn place(&self, wanted: Wanted<K>, slot: u32) -> Place<K> {
+        let watch = Watch::new(&self.changes, slot);
+        Place { wanted, found: None, watch, said: None, is_due: true }
+    }
+}
+
+impl<K: PartialEq> Places<K> {
+    /// Takes the partitions of a request without a session. Lookups and watches are kept where the last request had the same
+    /// partition in the same place. Clients begin with another partition each time, so the old order is rotated first.
+    pub(super) fn replace(&mut self, all: Vec<Wanted<K>>) {
+        let count = all.len();
+        let first =
+            all.first().and_then(|first| self.due().position(|it| it.wanted.key == first.key));
+        self.due.rotate_left(first.unwrap_or(0));
+        for (at, wanted) in all.into_iter().enumerate() {
+            match self.due.get(at).copied() {
+                Some(_) if self.at(at).wanted.key == wanted.key => self.at_mut(at).wanted = wanted,
+                Some(slot) => *self.at_mut(at) = self.place(wanted, slot),
+                None => drop(self.add(wanted)),
+            }
+        }
+        if self.due.len() > count {
+            let rest = self.due.split_off(count);
+            self.remove(rest.into_iter());
+        }
+    }
+}
+
+/// A slot may be empty, or have another partition by now. Then one read is made in vain.
+fn make_due<K>(slots: &mut [Option<Place<K>>], due: &mut Vec<u32>, slot: u32) {
+    if let Some(place) = &mut slots[slot as usize]
+        && !std::mem::replace(&mut place.is_due, true)
+    {
+        due.push(slot);
+    }
+}
+
+#[cfg(test)]
+pub(super) mod tests {
+    use super::*;
+    use crate::fetch::watch::Watches;
+    use flowstone_types::Uuid;
+    use flowstone_wire::ErrorCode;
+    use std::cell::RefCell;
+
+    const CONSUMER: Standpoint = Standpoint {
+        follower: None,
+        isolation: Isolation::ReadUncommitted,
+        access: [None; 3],
+        metadata: (0, 0),
+    };
+
+    pub fn want(key: char, offset: i64) -> Wanted<char> {
+        Wanted {
+            key,
+            offset,
+            max_bytes: 1,
+            current_leader_epoch: -1,
+            last_fetched_epoch: -1,
+            log_start: -1,
+            high_watermark: i64::MAX,
+        }
+    }
+
+    pub fn due(places: &Places<char>) -> String {
+        places.due().map(|place| place.wanted.key).collect()
+    }
+
+    /// Answers a request without a session. Returns the keys that were looked up. `?` is refused.
+    fn looked_up(places: &mut Places<char>, keys: &str) -> String {
+        let looked_up = RefCell::new(String::new());
+        places.replace(keys.chars().map(|key| want(key, 0)).collect());
+        places.look_up(|key| {
+            looked_up.borrow_mut().push(*key);
+            let found = Found { id: PartitionId { topic: Uuid(7), index: 0 }, owner: 0 };
+            if *key == '?' { Err(ErrorCode::UnknownTopicId.into()) } else { Ok(found) }
+        });
+        assert_eq!((due(places), places.count()), (keys.to_owned(), keys.len()));
+        let outcome = |key| if key == '?' { Outcome::Refused } else { Outcome::Rests };
+        places.answered(&keys.chars().map(outcome).collect::<Vec<_>>(), false);
+        looked_up.take()
+    }
+
+    fn session(keys: &str) -> Places<char> {
+        let mut places = Places::default();
+        places.replace(keys.chars().map(|key| want(key, 0)).collect());
+        places.refresh(CONSUMER);
+        places
+    }
+
+    #[test]
+    fn what_is_asked_for_again_is_not_looked_up_again() {
+        let mut places = Places::default();
+        for (keys, new) in [
+            ("abcd", "abcd"),
+            ("abcd", ""),
+            ("bcda", ""),
+            ("bcxa", "x"),
+            ("bc", ""),
+            ("bcde", "de"),
+            ("", ""),
+            ("aa", "aa"),
+            ("aa?", "?"),
+            ("aa?", "?"),
+        ] {
+            assert_eq!(looked_up(&mut places, keys), new, "{keys}");
+        }
+    }
+
+    #[test]
+    fn a_partition_rests_until_it_changes() {
+        let (mut places, mut partition) = (session("abc"), Watches::default());
+        partition.add_for_high_watermark(places.at(1).watch());
+        places.answered(&[Outcome::Rests, Outcome::Rests, Outcome::GoesOn], true);
+        places.refresh(Standpoint { metadata: (1, 5), ..CONSUMER });
+        assert_eq!(due(&places), "c", "new metadata tells the partitions that it concerns");
+        partition.high_watermark_changed(|_| {});
+        places.refresh(CONSUMER);
+        assert_eq!(due(&places), "cb");
+    }
+
+    #[test]
+    fn other_permissions_concern_all_partitions() {
+        let mut places = session("abc");
+        places.answered(&[Outcome::Rests; 3], true);
+        places.refresh(Standpoint { access: [Some(1), None, None], ..CONSUMER });
+        assert_eq!(due(&places), "abc");
+    }
+
+    #[test]
+    fn who_found_no_room_comes_first() {
+        use Outcome::{GoesOn, LeftOut, Rests};
+        let mut places = session("abcde");
+        places.answered(&[Rests, GoesOn, LeftOut, Rests, LeftOut], true);
+        assert_eq!(due(&places), "ceb");
+        places.answered(&[GoesOn; 3], true);
+        assert_eq!(due(&places), "ceb", "there was room for all");
+    }
+
+    #[test]
+    fn only_news_is_said() {
+        let (mut places, said) = (session("a"), Said { high_watermark: 3, log_start: 0 });
+        assert!(places.at_mut(0).says(said), "the first answer always");
+        assert!(!places.at_mut(0).says(said));
+        assert!(places.at_mut(0).says(Said { high_watermark: 4, ..said }));
+    }
+}

@@ -1,0 +1,246 @@
+//! Tells a fetch which of its partitions have changed, whichever shards own them.
+//!
+//! A fetch that finds no records leaves a watch at the partition. The watch stays there, from request to request, until the
+//! partition changes. So neither side looks at a partition without traffic, and no message has to remove a watch.
+//!
+//! A follower's session notes when its latest request arrived. That one time counts for all partitions that it watches.
+
+use flowstone_types::{Instant, NodeId};
+use std::sync::atomic::Ordering::{AcqRel, Acquire, Release};
+use std::sync::atomic::{AtomicBool, AtomicU64};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+/// Finds a waiting fetch from any shard.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct FetchKey {
+    /// The shard on which it waits.
+    pub shard: usize,
+    /// Its number there.
+    pub number: u64,
+}
+
+/// What the fetches of one connection share with their partitions.
+#[derive(Default)]
+pub struct ChangeList {
+    changed: Mutex<Changed>,
+    /// When the latest request of a follower's session arrived.
+    heard: AtomicU64,
+}
+
+#[derive(Default)]
+struct Changed {
+    /// The slots whose partitions have changed. A watch adds its slot once for each time that it was left.
+    slots: Vec<u32>,
+    /// The fetch to wake at the next change.
+    waiting: Option<FetchKey>,
+}
+
+impl ChangeList {
+    /// Calls `changed` with each slot whose partition has changed since the last call. No fetch waits any more.
+    pub fn take(&self, changed: impl FnMut(u32)) {
+        let mut list = self.lock();
+        list.waiting = None;
+        list.slots.drain(..).for_each(changed);
+    }
+
+    /// Has the next change wake this fetch. Returns `false` if there is a change already.
+    pub fn wake_at_next(&self, fetch: FetchKey) -> bool {
+        let mut list = self.lock();
+        let is_empty = list.slots.is_empty();
+        list.waiting = is_empty.then_some(fetch);
+        is_empty
+    }
+
+    /// A follower has repeated its fetch of all partitions that it watches.
+    pub fn heard(&self, at: Instant) {
+        self.heard.store(at.0, Release);
+    }
+
+    fn lock(&self) -> MutexGuard<'_, Changed> {
+        // A panic ends the process.
+        self.changed.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+/// The interest of a connection in one partition. It ends when this is dropped.
+pub struct Watch(WatchRef);
+
+/// What the partition's shard gets of a [`Watch`].
+#[derive(Clone)]
+pub struct WatchRef(Arc<Shared>);
+
+struct Shared {
+    list: Arc<ChangeList>,
+    slot: u32,
+    at_high_watermark: AtomicBool,
+    at_log_end: AtomicBool,
+    /// When the last request arrived that had this partition. [`Instant::NEVER`] until the watch ends.
+    ended: AtomicU64,
+}
+
+impl Watch {
+    /// A watch that adds `slot` to `list`.
+    pub fn new(list: &Arc<ChangeList>, slot: u32) -> Self {
+        Self(WatchRef(Arc::new(Shared {
+            list: Arc::clone(list),
+            slot,
+            at_high_watermark: AtomicBool::new(false),
+            at_log_end: AtomicBool::new(false),
+            ended: AtomicU64::new(Instant::NEVER.0),
+        })))
+    }
+
+    /// What is left at the partition.
+    pub const fn as_ref(&self) -> &WatchRef {
+        &self.0
+    }
+}
+
+impl Drop for Watch {
+    fn drop(&mut self) {
+        let shared = &self.0.0;
+        shared.ended.store(shared.list.heard.load(Acquire), Release);
+    }
+}
+
+impl WatchRef {
+    fn has_ended(&self) -> bool {
+        self.0.ended.load(Acquire) != Instant::NEVER.0
+    }
+
+    /// When the latest request arrived that had this partition.
+    fn heard(&self) -> Instant {
+        let latest = self.0.list.heard.load(Acquire);
+        Instant(latest.min(self.0.ended.load(Acquire)))
+    }
+
+    /// Notes a change. Returns the fetch that must be woken.
+    fn changed(&self) -> Option<FetchKey> {
+        if self.has_ended() {
+            return None;
+        }
+        let mut list = self.0.list.lock();
+        list.slots.push(self.0.slot);
+        list.waiting.take()
+    }
+}
+
+/// The watches at one partition.
+#[derive(Default)]
+pub struct Watches {
+    /// Of consumers, and of followers that tell their high watermark.
+    high_watermark: Vec<WatchRef>,
+    /// Of followers.
+    log_end: Vec<(NodeId, WatchRef)>,
+}
+
+impl Watches {
+    /// Leaves a watch until the next change of the high watermark, unless it is here already.
+    pub fn add_for_high_watermark(&mut self, watch: &WatchRef) {
+        if !watch.0.at_high_watermark.swap(true, AcqRel) {
+            make_room(&mut self.high_watermark, WatchRef::has_ended);
+            self.high_watermark.push(watch.clone());
+        }
+    }
+
+    /// The same for a follower, until the next append. `heard` is called for watches that have ended, as by [`Self::hear`].
+    pub fn add_for_log_end(
+        &mut self,
+        follower: NodeId,
+        watch: &WatchRef,
+        mut heard: impl FnMut(NodeId, Instant),
+    ) {
+        if !watch.0.at_log_end.swap(true, AcqRel) {
+            make_room(&mut self.log_end, |(node, watch)| {
+                heard(*node, watch.heard());
+                watch.has_ended()
+            });
+            self.log_end.push((follower, watch.clone()));
+        }
+    }
+
+    /// Calls `heard` with each follower, and the last time that its session asked for this partition.
+    pub fn hear(&self, mut heard: impl FnMut(NodeId, Instant)) {
+        self.log_end.iter().for_each(|(node, watch)| heard(*node, watch.heard()));
+    }
+
+    /// Tells the watches of the high watermark of a change, and removes them.
+    pub fn high_watermark_changed(&mut self, mut wake: impl FnMut(FetchKey)) {
+        for watch in self.high_watermark.drain(..) {
+            watch.0.at_high_watermark.store(false, Release);
+            watch.changed().map(&mut wake);
+        }
+    }
+
+    /// The same for the log end.
+    pub fn log_end_changed(&mut self, mut wake: impl FnMut(FetchKey)) {
+        for (_, watch) in self.log_end.drain(..) {
+            watch.0.at_log_end.store(false, Release);
+            watch.changed().map(&mut wake);
+        }
+    }
+}
+
+/// Removes the watches that have ended before the list grows. So clients that come and go leave nothing behind at a partition
+/// without traffic.
+fn make_room<T>(list: &mut Vec<T>, mut has_ended: impl FnMut(&T) -> bool) {
+    if list.len() == list.capacity() {
+        list.retain(|watch| !has_ended(watch));
+        list.reserve(list.len()); // The next look comes after as many watches as this one saw.
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const FETCH: FetchKey = FetchKey { shard: 3, number: 9 };
+
+    fn taken(list: &ChangeList) -> Vec<u32> {
+        let mut slots = Vec::new();
+        list.take(|slot| slots.push(slot));
+        slots
+    }
+
+    #[test]
+    fn many_changes_wake_a_fetch_once() {
+        let list = Arc::default();
+        let watches = [Watch::new(&list, 0), Watch::new(&list, 1)];
+        let (mut partitions, mut woken) = ([Watches::default(), Watches::default()], Vec::new());
+        for (partition, watch) in partitions.iter_mut().zip(&watches) {
+            partition.add_for_high_watermark(watch.as_ref());
+            partition.add_for_high_watermark(watch.as_ref());
+        }
+        assert!(list.wake_at_next(FETCH));
+        for at in [1, 0, 1] {
+            partitions[at].high_watermark_changed(|fetch| woken.push(fetch));
+        }
+        assert!(!list.wake_at_next(FETCH), "it must read first");
+        assert_eq!((woken, taken(&list)), (vec![FETCH], vec![1, 0]));
+    }
+
+    #[test]
+    fn clients_that_come_and_go_leave_nothing_behind() {
+        let (list, mut partition) = (Arc::default(), Watches::default());
+        for slot in 0..1000 {
+            partition.add_for_high_watermark(Watch::new(&list, slot).as_ref());
+        }
+        assert!(partition.high_watermark.len() <= 8);
+        partition.high_watermark_changed(|_| panic!("nobody waits"));
+        assert!(taken(&list).is_empty());
+    }
+
+    #[test]
+    fn a_session_counts_for_a_partition_until_it_forgets_it() {
+        let (list, mut partition) = (Arc::<ChangeList>::default(), Watches::default());
+        let (kept, forgotten) = (Watch::new(&list, 0), Watch::new(&list, 1));
+        partition.add_for_log_end(NodeId(1), kept.as_ref(), |_, _| {});
+        partition.add_for_log_end(NodeId(2), forgotten.as_ref(), |_, _| {});
+        list.heard(Instant(5));
+        drop(forgotten);
+        list.heard(Instant(9));
+        let mut heard = Vec::new();
+        partition.hear(|node, at| heard.push((node.0, at.0)));
+        assert_eq!(heard, [(1, 9), (2, 5)]);
+    }
+}

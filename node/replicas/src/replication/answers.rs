@@ -1,0 +1,110 @@
+//! Gives the answer of a leader to its replica.
+
+use crate::partition::Partition;
+use crate::traffic::add;
+use bytes::Bytes;
+use flowstone_batch::{BatchError, BatchHeader};
+use flowstone_partition::{EpochEnd, FetchError, FetchPosition, Fetched, FetchedBatches};
+use flowstone_raft::messages::FetchedPartition;
+use flowstone_types::{LeaderEpoch, Offset};
+use flowstone_wire::ErrorCode;
+
+/// Gives an answer to its replica. Returns the number of bytes of records.
+pub async fn take(partition: &Partition, asked: &FetchPosition, answer: FetchedPartition) -> usize {
+    let fail = |error| {
+        partition.fetch_failed(asked, error);
+        0
+    };
+    match ErrorCode::from_number(answer.error_code) {
+        Some(ErrorCode::None) => {}
+        Some(ErrorCode::OffsetOutOfRange) => return fail(FetchError::OffsetOutOfRange),
+        Some(ErrorCode::FencedLeaderEpoch) => return fail(FetchError::FencedLeaderEpoch),
+        Some(
+            ErrorCode::NotLeaderOrFollower
+            | ErrorCode::UnknownLeaderEpoch
+            | ErrorCode::UnknownTopicId
+            | ErrorCode::UnknownTopicOrPartition,
+        ) => {
+            partition.not_led_yet(asked);
+            return 0;
+        }
+        other => {
+            let error = other.map_or("an unknown error", ErrorCode::name);
+            partition.cannot_copy(asked, format_args!("the leader answers {error}"));
+            return 0;
+        }
+    }
+    let records = answer.records.unwrap_or_default();
+    let batches = match range(&records) {
+        Ok(batches) => batches,
+        Err(why) => {
+            partition.cannot_copy(asked, why);
+            return 0;
+        }
+    };
+    if batches.is_some() && !partition.log.has_room() && !partition.log.room().await {
+        partition.cannot_copy(asked, "its disk does not finish earlier writes");
+        return 0;
+    }
+    let diverging = &answer.diverging_epoch;
+    let diverging = (diverging.epoch >= 0).then_some(EpochEnd {
+        epoch: LeaderEpoch(diverging.epoch),
+        end: Offset(diverging.end_offset),
+    });
+    let fetched = Fetched {
+        diverging,
+        high_watermark: Offset(answer.high_watermark),
+        log_start: Offset(answer.log_start_offset),
+        batches,
+    };
+    let bytes = records.len();
+    partition.fetched(asked, &fetched, records);
+    add(&partition.traffic.replicated_in, bytes as u64);
+    partition.has_received(bytes);
+    bytes
+}
+
+/// The offsets of the whole batches. `None` if there are none.
+fn range(records: &Bytes) -> Result<Option<FetchedBatches>, BatchError> {
+    let mut range: Option<FetchedBatches> = None;
+    let mut rest = &records[..];
+    while !rest.is_empty() {
+        let header = match BatchHeader::parse(rest) {
+            Err(BatchError::Truncated { .. }) => break,
+            parsed => parsed?,
+        };
+        let Some(behind) = rest.get(header.total_len()..) else { break };
+        let base = range.map_or(header.base_offset, |range| range.base);
+        range = Some(FetchedBatches { base, end: header.last_offset().plus(1) });
+        rest = behind;
+    }
+    Ok(range)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use flowstone_batch::BatchBuilder;
+    use flowstone_types::Timestamp;
+
+    fn batch(base: i64, records: usize) -> Bytes {
+        let mut builder = BatchBuilder::new(Offset(base));
+        for _ in 0..records {
+            builder.push(Timestamp(1), None, Some(b"value"), &[]);
+        }
+        builder.build()
+    }
+
+    #[test]
+    fn only_whole_batches_count() {
+        let (first, second) = (batch(5, 2), batch(7, 3));
+        let both = Bytes::from([first.clone(), second].concat());
+        let ends =
+            |records: &Bytes| range(records).unwrap().map(|range| (range.base.0, range.end.0));
+        assert_eq!(ends(&both), Some((5, 10)));
+        assert_eq!(ends(&both.slice(..both.len() - 1)), Some((5, 7)));
+        assert_eq!(ends(&first.slice(..20)), None);
+        assert_eq!(ends(&Bytes::new()), None);
+        assert!(range(&Bytes::from(vec![7; 100])).is_err());
+    }
+}

@@ -1,0 +1,98 @@
+//! The logs that housekeeping looks at. A log without writes costs nothing each second, and nothing at a checkpoint.
+//!
+//! Invariant: a log that is not among the changed ones has no unflushed records, and its directory has noted its offsets.
+
+use std::cell::RefCell;
+use std::collections::BTreeSet;
+
+use crate::log::{Inner, Log};
+use crate::store::Store;
+
+/// The numbers of some logs of a shard.
+#[derive(Default)]
+pub(crate) struct LogSet(RefCell<BTreeSet<u64>>);
+
+impl Store {
+    /// The logs that may have changed since the last checkpoint.
+    pub(crate) fn changed_logs(&self) -> Vec<Log> {
+        self.open_of(&self.shard().changed)
+    }
+
+    /// The logs of a log directory that are compacted.
+    pub(crate) fn compacted_in(&self, at: usize) -> Vec<Log> {
+        let mut logs = self.open_of(&self.shard().compacted);
+        logs.retain(|log| log.0.dir() == at);
+        logs
+    }
+
+    /// Notes the offsets of the changed logs of a log directory for its checkpoint.
+    pub(crate) fn note_changed(&self, at: usize) {
+        for Log(log) in self.changed_logs().into_iter().filter(|log| log.0.dir() == at) {
+            log.note();
+            log.rest_if_flushed();
+        }
+    }
+
+    /// How often a log was listed, as for housekeeping. Logs without writes must not add to it, except for retention.
+    pub fn visits(&self) -> u64 {
+        self.shard().visits.get()
+    }
+
+    /// Counts logs that are listed.
+    pub(crate) fn visit(&self, logs: Vec<Log>) -> Vec<Log> {
+        self.shard().visits.set(self.visits() + logs.len() as u64);
+        logs
+    }
+
+    /// The logs of a set. Those that were closed leave it.
+    fn open_of(&self, set: &LogSet) -> Vec<Log> {
+        let (logs, mut open) = (self.shard().logs.borrow(), Vec::new());
+        set.0.borrow_mut().retain(|id| {
+            open.extend(logs.get(id).cloned());
+            logs.contains_key(id)
+        });
+        self.visit(open)
+    }
+}
+
+impl Inner {
+    /// Has housekeeping look at this log.
+    #[inline]
+    pub fn mark_changed(&self) {
+        if !self.is_changed.replace(true) {
+            self.shard.changed.0.borrow_mut().insert(self.id);
+        }
+    }
+
+    /// Has housekeeping look at this log, which has just been opened.
+    pub fn begin_housekeeping(&self) {
+        self.follow_cleanup_policy();
+        self.is_changed.set(false);
+        self.shard.changed.0.borrow_mut().remove(&self.id);
+        if self.stored_high_watermark != self.state.borrow().high_watermark() {
+            self.mark_changed();
+        }
+    }
+
+    /// Has the cleaner look at this log if, and only if, it is compacted.
+    pub fn follow_cleanup_policy(&self) {
+        let mut compacted = self.shard.compacted.0.borrow_mut();
+        if self.state.borrow().core.config().compaction.is_some() {
+            compacted.insert(self.id);
+        } else {
+            compacted.remove(&self.id);
+        }
+    }
+
+    /// Its offsets have just been noted. They stay as they are until the next write, if all is flushed.
+    fn rest_if_flushed(&self) {
+        let state = self.state.borrow();
+        let is_flushed = state.ends.flushed() >= state.core.end()
+            && state.ends.durable() >= state.core.end()
+            && state.unflushed_since.is_none();
+        if is_flushed && !state.queued && !state.busy && state.truncations.are_over() {
+            self.is_changed.set(false);
+            self.shard.changed.0.borrow_mut().remove(&self.id);
+        }
+    }
+}

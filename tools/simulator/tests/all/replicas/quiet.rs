@@ -1,0 +1,280 @@
+//! Partitions without traffic, and shards without work: what they cost, and that they still take part.
+
+use std::cell::RefCell;
+use std::rc::Rc;
+use std::time::Duration;
+
+use flowstone_batch::BatchBuilder;
+use flowstone_broker::{Probe, ShardWork};
+use flowstone_runtime::sim::{Control, DiskFaults, World};
+use flowstone_runtime::{now, sleep, spawn, wall_clock};
+use flowstone_simulator::client::Client;
+use flowstone_simulator::scenarios::cluster::{Member, members_with};
+use flowstone_types::Offset;
+use flowstone_wire::messages::create_topics_request::{CreatableReplicaAssignment, CreatableTopic};
+use flowstone_wire::messages::delete_records_request::{
+    DeleteRecordsPartition, DeleteRecordsTopic,
+};
+use flowstone_wire::messages::fetch_request::{FetchPartition, FetchTopic};
+use flowstone_wire::messages::fetch_response::PartitionData;
+use flowstone_wire::messages::produce_request::{PartitionProduceData, TopicProduceData};
+use flowstone_wire::messages::{
+    BrokerId, CreateTopicsRequest, DeleteRecordsRequest, DeleteTopicsRequest, FetchRequest,
+    ProduceRequest,
+};
+use flowstone_wire::{ErrorCode, topic_name};
+
+const TOPIC: &str = "t";
+const PATIENCE: Duration = Duration::from_secs(20);
+/// Several times the `replica.lag.time.max.ms` of these clusters.
+const LONG: Duration = Duration::from_secs(5);
+/// Retention as by default, and checkpoints more often.
+const PROPERTIES: &str =
+    "log.retention.check.interval.ms=300000\nlog.flush.offset.checkpoint.interval.ms=2000\n";
+
+/// A controller and brokers 2 to 4. Broker 2 leads all partitions. Only it may have several shards.
+struct Cluster {
+    control: Control,
+    members: Vec<Member>,
+    /// Of the brokers' shards.
+    probes: Rc<RefCell<Vec<Probe>>>,
+}
+
+/// A consumer of all partitions, with a session.
+struct Consumer {
+    client: Client,
+    session: (i32, i32),
+    /// The partitions that the next request names, with their offsets.
+    named: Vec<(i32, i64)>,
+}
+
+impl Cluster {
+    fn with<T: 'static>(shards: usize, story: impl AsyncFnOnce(Self) -> T + 'static) -> T {
+        let world = World::new(1);
+        let of_nodes = RefCell::new([1, shards, 1, 1].into_iter());
+        let of_next = || of_nodes.borrow_mut().next().unwrap();
+        let members = members_with(&world, 1, false, PROPERTIES, of_next);
+        let cluster = Self { control: world.control(), members, probes: Rc::default() };
+        world.run(async move {
+            for member in &cluster.members {
+                member.format(&cluster.control).await;
+                let (probes, is_broker) = (Rc::clone(&cluster.probes), member.is_broker());
+                let started = move |probe| probes.borrow_mut().extend(is_broker.then_some(probe));
+                member.boot_probed(&cluster.control, 256 << 20, Rc::new(started));
+            }
+            sleep(Duration::from_secs(4)).await;
+            story(cluster).await
+        })
+    }
+
+    async fn connect(&self) -> Client {
+        Client::connect(self.members[1].address(&self.control), PATIENCE).await.unwrap()
+    }
+
+    async fn create(&self, partitions: i32) -> Client {
+        let assigned = |index| {
+            let assignment = CreatableReplicaAssignment::default().with_partition_index(index);
+            assignment.with_broker_ids([2, 3, 4].map(BrokerId).into())
+        };
+        let mut topic = CreatableTopic::default().with_name(topic_name(TOPIC));
+        (topic.num_partitions, topic.replication_factor) = (-1, -1);
+        topic.assignments = (0..partitions).map(assigned).collect();
+        let request = CreateTopicsRequest::default().with_topics(vec![topic]);
+        let mut client = self.connect().await;
+        assert_eq!(client.ask(5, &request).await.unwrap().topics[0].error_code, 0);
+        client
+    }
+
+    async fn consumer(&self, partitions: i32) -> Consumer {
+        let named = (0..partitions).map(|index| (index, 0)).collect();
+        let mut consumer = Consumer { client: self.connect().await, session: (0, 0), named };
+        assert_eq!(consumer.fetch(0).await.len(), partitions as usize);
+        consumer
+    }
+
+    /// What each shard of the brokers does during `time`.
+    async fn work(&self, time: impl Future<Output = ()>) -> Vec<ShardWork> {
+        let so_far = || self.probes.borrow().iter().map(Probe::work).collect::<Vec<_>>();
+        let before = so_far();
+        time.await;
+        let since = |(now, before): (ShardWork, ShardWork)| ShardWork {
+            visits: now.visits - before.visits,
+            messages: now.messages - before.messages,
+        };
+        so_far().into_iter().zip(before).map(since).collect()
+    }
+
+    /// The size of each partition's ISR, and whether that has ever changed.
+    fn isrs(&self) -> Vec<(usize, bool)> {
+        let (image, _) = self.probes.borrow()[0].image().unwrap();
+        let partitions = image.topics.named(TOPIC).unwrap().partitions();
+        partitions.map(|(_, it)| (it.isr.len(), it.partition_epoch > 0)).collect()
+    }
+}
+
+impl Consumer {
+    /// The partitions of the next response. The position follows their records.
+    async fn fetch(&mut self, max_wait_ms: i32) -> Vec<PartitionData> {
+        let named = self.named.drain(..).map(|(index, offset)| {
+            let partition = FetchPartition::default().with_partition(index);
+            partition.with_fetch_offset(offset).with_partition_max_bytes(1 << 20)
+        });
+        let topic = FetchTopic::default().with_topic(topic_name(TOPIC));
+        let mut request = FetchRequest::default().with_max_wait_ms(max_wait_ms).with_min_bytes(1);
+        (request.session_id, request.session_epoch) = self.session;
+        request.topics = vec![topic.with_partitions(named.collect())];
+        let response = self.client.ask(11, &request).await.unwrap();
+        assert!(response.error_code == 0 && response.session_id != 0, "{response:?}");
+        self.session = (response.session_id, self.session.1 + 1);
+        let all: Vec<_> = response.responses.into_iter().flat_map(|it| it.partitions).collect();
+        let read = all.iter().filter(|it| it.records.as_ref().is_some_and(|it| !it.is_empty()));
+        self.named.extend(read.map(|it| (it.partition_index, it.high_watermark)));
+        all
+    }
+}
+
+/// Writes a record with `acks=all`.
+async fn produce(client: &mut Client, index: i32) -> Option<ErrorCode> {
+    let mut builder = BatchBuilder::new(Offset::ZERO);
+    builder.push(wall_clock(), None, Some(b"value"), &[]);
+    let data =
+        PartitionProduceData::default().with_index(index).with_records(Some(builder.build()));
+    let topic = TopicProduceData::default().with_name(topic_name(TOPIC));
+    let request = ProduceRequest::default().with_acks(-1).with_timeout_ms(10_000);
+    let request = request.with_topic_data(vec![topic.with_partition_data(vec![data])]);
+    let response = client.ask(8, &request).await.unwrap();
+    ErrorCode::from_number(response.responses[0].partition_responses[0].error_code)
+}
+
+/// What each shard does at rest, and for 20 writes to as many partitions. A consumer reads all partitions.
+fn rest_and_writes(shards: usize, partitions: i32) -> [Vec<ShardWork>; 2] {
+    Cluster::with(shards, async move |cluster| {
+        let mut client = cluster.create(partitions).await;
+        sleep(LONG).await;
+        let (mut consumer, read) = (cluster.consumer(partitions).await, Rc::new(RefCell::new(0)));
+        let counted = Rc::clone(&read);
+        spawn(async move {
+            loop {
+                consumer.fetch(500).await;
+                *counted.borrow_mut() += consumer.named.len();
+            }
+        });
+        let at_rest = cluster.work(sleep(LONG)).await;
+        let writes = async {
+            for index in 0..20 {
+                assert_eq!(produce(&mut client, index).await, Some(ErrorCode::None));
+                sleep(Duration::from_millis(100)).await;
+            }
+            sleep(Duration::from_secs(2)).await;
+        };
+        let for_writes = cluster.work(writes).await;
+        assert_eq!(*read.borrow(), 20);
+        assert!(cluster.isrs().iter().all(|isr| *isr == (3, false)), "rest is no lag");
+        [at_rest, for_writes]
+    })
+}
+
+#[test]
+fn work_follows_the_writes_and_not_the_partitions() {
+    let visits = |partitions| {
+        rest_and_writes(2, partitions).map(|all| all.iter().map(|it| it.visits).sum::<u64>())
+    };
+    let (few, many) = (visits(40), visits(400));
+    println!("visits at rest and for the writes: {few:?} and {many:?}");
+    assert!(many[0] <= few[0] + 10, "at rest: {few:?} and {many:?}");
+    assert!(many[1] <= few[1] + few[1] / 4, "for the writes: {few:?} and {many:?}");
+}
+
+#[test]
+fn no_shard_has_more_messages_on_a_larger_host() {
+    let busiest = |shards| {
+        rest_and_writes(shards, 64).map(|all| all.iter().map(|it| it.messages).max().unwrap())
+    };
+    let (few, many) = (busiest(16), busiest(64));
+    println!("messages at rest and for the writes: {few:?} and {many:?}");
+    for (few, many) in few.into_iter().zip(many) {
+        assert!(many <= few + few / 4, "{few} with 16 shards, {many} with 64");
+    }
+}
+
+/// Its session stands for a follower only as long as its requests come.
+#[test]
+fn a_follower_that_has_stopped_leaves_the_isr_at_the_next_write() {
+    Cluster::with(1, async |cluster| {
+        let mut client = cluster.create(40).await;
+        sleep(LONG).await;
+        let (leader, follower) = (cluster.members[1].machine, cluster.members[3].machine);
+        cluster.control.cut(follower, leader);
+        sleep(Duration::from_secs(2)).await;
+        let began = now();
+        assert_eq!(produce(&mut client, 7).await, Some(ErrorCode::None));
+        assert!(now().since(began) < Duration::from_millis(500), "it has been silent for long");
+        sleep(Duration::from_secs(1)).await;
+        let shrunk: Vec<_> = (0..).zip(cluster.isrs()).filter(|(_, isr)| isr.0 < 3).collect();
+        assert_eq!(shrunk, [(7, (2, true))]);
+        cluster.control.heal(follower, leader);
+        sleep(LONG).await;
+        assert_eq!(cluster.isrs()[7], (3, true));
+    });
+}
+
+#[test]
+fn a_session_hears_of_each_change_of_a_partition_that_rests() {
+    Cluster::with(3, async |cluster| {
+        let mut client = cluster.create(60).await;
+        sleep(Duration::from_secs(2)).await;
+        let mut consumer = cluster.consumer(60).await;
+        let told = |all: Vec<PartitionData>| -> Vec<_> {
+            let told =
+                |it: &PartitionData| (it.partition_index, it.high_watermark, it.log_start_offset);
+            all.iter().map(told).collect()
+        };
+        for index in 0..3 {
+            assert_eq!(produce(&mut client, index).await, Some(ErrorCode::None));
+            assert_eq!(told(consumer.fetch(0).await), [(index, 1, 0)]);
+            assert_eq!(told(consumer.fetch(2_000).await), []);
+            // It is answered once the followers have told their new log start offset.
+            let partition = DeleteRecordsPartition::default().with_partition_index(index);
+            let topic = DeleteRecordsTopic::default().with_name(topic_name(TOPIC));
+            let topics = vec![topic.with_partitions(vec![partition.with_offset(1)])];
+            let request = DeleteRecordsRequest::default().with_topics(topics);
+            let response = client.ask(1, &request.with_timeout_ms(5_000)).await.unwrap();
+            assert_eq!(response.topics[0].partitions[0].low_watermark, 1);
+            assert_eq!(told(consumer.fetch(0).await), [(index, 1, 1)]);
+        }
+        let request = DeleteTopicsRequest::default().with_topic_names(vec![topic_name(TOPIC)]);
+        client.ask(4, &request.with_timeout_ms(5_000)).await.unwrap();
+        sleep(Duration::from_secs(1)).await;
+        let gone = consumer.fetch(600_000).await;
+        assert_eq!(gone.iter().filter(|it| it.error_code != 0).count(), 60);
+    });
+}
+
+/// The disks are so slow that the last logs wait many times `replica.lag.time.max.ms` for their turn.
+#[test]
+fn a_new_partition_with_a_write_is_opened_first_and_no_isr_shrinks() {
+    const PARTITIONS: i32 = 400;
+    Cluster::with(1, async |cluster| {
+        for (member, ms) in cluster.members[1..].iter().zip([40, 80, 80]) {
+            let latency = (Duration::from_millis(ms), Duration::from_millis(ms));
+            let faults = DiskFaults { latency, ..DiskFaults::default() };
+            cluster.control.set_disk_faults(member.machine, faults);
+        }
+        let open = || {
+            let mut count = 0;
+            cluster.probes.borrow().iter().for_each(|probe| probe.replicas(|_| count += 1));
+            count
+        };
+        let mut client = cluster.create(PARTITIONS).await;
+        while produce(&mut client, PARTITIONS - 1).await != Some(ErrorCode::None) {
+            sleep(Duration::from_millis(100)).await;
+        }
+        let opened = open();
+        assert!(opened < 2 * PARTITIONS, "{opened} replicas were opened before");
+        while open() < 3 * PARTITIONS {
+            sleep(Duration::from_secs(1)).await;
+        }
+        sleep(Duration::from_secs(2)).await;
+        assert!(cluster.isrs().iter().all(|isr| *isr == (3, false)), "{:?}", cluster.isrs());
+    });
+}
