@@ -55,7 +55,13 @@ impl File {
     /// the future is dropped. After an error, it is unknown how much was written. With O_DIRECT, the offset and
     /// each part's address and length must be multiples of 4096.
     pub async fn write_at(&self, parts: Vec<Bytes>, offset: u64) -> io::Result<()> {
-        each!(&self.0, file => file.write_at(parts, offset).await)
+        each!(&self.0, file => file.write_at(parts, offset, false).await)
+    }
+
+    /// The same with RWF_DSYNC: these bytes, and what is needed to read them again, are on stable storage when it
+    /// returns. Earlier writes may not be.
+    pub async fn write_durably_at(&self, parts: Vec<Bytes>, offset: u64) -> io::Result<()> {
+        each!(&self.0, file => file.write_at(parts, offset, true).await)
     }
 
     /// fdatasync: puts the data, and what is needed to read it again, on stable storage.

@@ -48,9 +48,10 @@ impl Waiters {
     }
 
     fn wake_all(&self) {
-        let all = std::mem::take(&mut *self.waiting.borrow_mut());
-        for (_, waker) in all {
-            waker.wake();
+        // One at a time, so that the list keeps its memory for the next wait.
+        let count = self.waiting.borrow().len();
+        for _ in 0..count {
+            self.wake_one();
         }
     }
 }

@@ -48,6 +48,12 @@ pub fn now() -> Instant {
     world!(ring::now(), crate::sim::now())
 }
 
+/// The monotonic clock when the shard last read it between its tasks. It costs no read of the clock, and is behind [`now`]
+/// by as long as the tasks of this turn have run.
+pub fn turn_began() -> Instant {
+    world!(ring::turn_began(), crate::sim::now())
+}
+
 /// The wall clock, in milliseconds. It may jump, so deadlines use [`now`].
 pub fn wall_clock() -> Timestamp {
     world!(ring::wall_clock(), crate::sim::wall_clock())

@@ -93,7 +93,7 @@ impl Inner {
         .await;
         let unwritten = self.state.borrow_mut().give_up_built();
         self.shard.unwritten.set(self.shard.unwritten.get().saturating_sub(unwritten));
-        self.disk().journaled.borrow_mut().retain(|log| log.id != self.id);
+        self.disk().write_back.forget(self);
         self.shard.forget_log(self.id);
         let indexes = std::mem::take(&mut self.state.borrow_mut().index_bytes);
         self.shard.active_indexes.set(self.shard.active_indexes.get() - indexes);

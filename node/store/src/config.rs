@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use flowstone_log::LogConfig;
+use flowstone_log::routing::RouteLimits;
 use flowstone_types::{LeaderEpoch, PartitionId, Uuid};
 
 use crate::cleaning::Cleaner;
@@ -24,7 +25,9 @@ pub struct StoreConfig {
     pub waiting_bytes_max: usize,
     /// Bytes of disk for the journal of each log directory, of this shard; 0 for none.
     pub journal_bytes: u64,
-    /// Segment files that this shard keeps open, and that one group commit opens at once: see [`segment_files`].
+    /// Which writes go to the journal.
+    pub routing: RouteLimits,
+    /// Segment files that this shard keeps open, and that its group commits open at once: see [`segment_files`].
     pub open_files_max: usize,
     /// `log.retention.check.interval.ms`.
     pub retention_check_ms: i64,
@@ -52,6 +55,7 @@ impl StoreConfig {
             // virtio NVMe); twice the former keeps the disk busy while acks leave.
             waiting_bytes_max: 8 << 20,
             journal_bytes: 512 << 20,
+            routing: RouteLimits::default(),
             open_files_max: SEGMENT_FILES_MAX,
             retention_check_ms: 300_000,
             checkpoint_ms: 60_000,

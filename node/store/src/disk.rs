@@ -1,9 +1,7 @@
 //! What a shard keeps for each log directory. It is separate for each, so that a disk that hangs blocks its own logs only.
 
 use std::cell::{Cell, RefCell};
-use std::collections::VecDeque;
 use std::path::PathBuf;
-use std::rc::Rc;
 
 use flowstone_runtime::local::Semaphore;
 use flowstone_types::Instant;
@@ -11,6 +9,7 @@ use flowstone_types::Instant;
 use crate::ahead::ReadTurns;
 use crate::log::Inner;
 use crate::room::Room;
+use crate::write_back::WriteBack;
 
 /// Logs opened at once, and logs closed or deleted at once: enough to keep a disk busy, few enough files and buffers.
 pub const AT_ONCE: usize = 32;
@@ -31,10 +30,9 @@ pub struct Disk {
     pub cleaning: Semaphore,
     /// When that task last found no more to do.
     pub cleaned_at: Cell<Option<Instant>>,
-    /// Logs with bytes in the journal that are not in their segments, by when that began.
-    pub journaled: RefCell<VecDeque<Rc<Inner>>>,
-    /// How many of them are being written.
-    pub writing_back: Cell<usize>,
+    pub write_back: WriteBack,
+    /// Bytes of batches that reached their segments so far.
+    pub written_bytes: Cell<u64>,
     /// Files and directories to be removed, and when.
     pub retired: RefCell<Vec<(Instant, PathBuf)>>,
     /// A task does its housekeeping now.
@@ -62,8 +60,8 @@ impl Disk {
             receiving: Semaphore::new(1),
             cleaning: Semaphore::new(1),
             cleaned_at: Cell::default(),
-            journaled: RefCell::default(),
-            writing_back: Cell::default(),
+            write_back: WriteBack::default(),
+            written_bytes: Cell::default(),
             retired: RefCell::default(),
             is_kept: Cell::default(),
             next_retention: Cell::default(),

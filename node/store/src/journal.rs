@@ -35,10 +35,10 @@ use flowstone_types::{Instant, Offset, PartitionId};
 
 use crate::dir::LogDir;
 use crate::error::{Action, StorageError, is_exhausted, out_of_space};
-use crate::gather::gather_bounded;
 use crate::keep::keep_of;
 use crate::log::{Health, Inner};
 use crate::tail::Run;
+use crate::write_back::settle_all;
 use erase::Erasure;
 
 const _: () = assert!(FRAME_ALIGN_BYTES == PAGE_BYTES, "a frame is whole pages");
@@ -55,8 +55,6 @@ const FRAME_BYTES: usize = 1 << 20;
 /// A run of that many bytes goes into a frame with its own pages, uncopied; copying a shorter one costs
 /// less than writing the rest of its pages.
 const PAGED_BYTES_MIN: usize = 8 << 10;
-/// Logs that are flushed at once when a file is emptied.
-const FLUSH_AT_ONCE: usize = 16;
 /// How long until logs that could not be flushed are tried again.
 const EMPTY_RETRY: Duration = Duration::from_secs(1);
 /// How long a shutdown waits for a file to be emptied for a log that is truncated.
@@ -80,6 +78,7 @@ pub(crate) struct Journal {
     file_bytes_max: u64,
     /// The same, as far as there was space.
     file_bytes: Cell<u64>,
+    prepared_bytes: Cell<u64>,
     books: RefCell<Books>,
     changed: Notify,
 }
@@ -134,6 +133,7 @@ impl Journal {
             direct_io,
             file_bytes_max: file_bytes,
             file_bytes: Cell::new(file_bytes),
+            prepared_bytes: Cell::new(0),
             books: RefCell::default(),
             changed: Notify::new(),
         })
@@ -142,6 +142,16 @@ impl Journal {
     /// The directory that it is in.
     pub fn dir(&self) -> &Path {
         self.dir.path()
+    }
+
+    /// Whether it may have files.
+    pub const fn is_enabled(&self) -> bool {
+        self.file_bytes_max > 0
+    }
+
+    /// The size of its files, which were filled with zeros.
+    pub fn prepared_bytes(&self) -> u64 {
+        self.prepared_bytes.get()
     }
 
     /// Whether these fit now. Starts to make room for later ones where it is short.
@@ -380,6 +390,7 @@ impl Journal {
         })?;
         write_zeros(&zeros, from, to).await?;
         zeros.sync().await?;
+        self.prepared_bytes.set(self.prepared_bytes.get() + to - from);
         Ok(to)
     }
 
@@ -422,8 +433,7 @@ impl Journal {
                     Some(file) => file.logs.values().cloned().collect(),
                     None => return, // Closed.
                 };
-                let settle = |(log, end): (Rc<Inner>, Offset)| log.settle(end);
-                let settled = gather_bounded(logs.clone(), FLUSH_AT_ONCE, settle).await;
+                let settled = settle_all(&logs).await;
                 if journal.books.borrow().closed {
                     return;
                 }

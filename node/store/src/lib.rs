@@ -46,6 +46,7 @@ mod transactions;
 mod truncation;
 mod watermark;
 mod write;
+mod write_back;
 
 pub use cleaning::{Cleaner, CleanerSettings, CleanerStats, CleaningUsage, CompactionPause};
 pub use commit::CommitStats;
@@ -53,6 +54,7 @@ pub use config::{LogSpec, StoreConfig, Whereabouts, segment_files};
 pub use copy::{Copied, CopyError};
 pub use dir::{FoundPartition, LogDir};
 pub use error::{Action, AppendError, ReadError, StorageError};
+pub use flowstone_log::routing::RouteLimits;
 pub use flowstone_log::{Compaction, Durability, LogConfig};
 pub use log::{Appended, Log, LogState, Watcher};
 pub use moving::{FutureLog, MoveError, MoveThrottle};

@@ -23,6 +23,7 @@ use crate::read::DamageLines;
 use crate::store::Shard;
 use crate::tail::{Tail, Waiting};
 use crate::truncation::Truncations;
+use crate::write_back::WriteBackQueues;
 
 /// Is told when batches of a log are durable, and when the log fails. Called without any borrow of the log: a watcher
 /// may append and read.
@@ -162,7 +163,7 @@ pub(crate) struct State {
     pub unflushed_records: i64,
     /// When the oldest write that is not flushed was made.
     pub unflushed_since: Option<Instant>,
-    /// Flush in the next cycle.
+    /// Flush with the next group.
     pub flush_now: bool,
     /// The log is in the committer's queue.
     pub queued: bool,
@@ -176,8 +177,7 @@ pub(crate) struct State {
     pub renaming: u32,
     /// Tasks that read its files.
     pub readers: u32,
-    /// In the queue of those that are written to their segments where memory runs short.
-    pub awaits_write_back: bool,
+    pub write_back: WriteBackQueues,
     /// The active segment is not stored as a clean shutdown stores it.
     pub touched: bool,
     /// Bytes that count in the disk's room and wait for a write.
@@ -186,7 +186,7 @@ pub(crate) struct State {
     pub room_in_flight: usize,
     /// Memory of the active segment's indexes, as counted in the shard's.
     pub index_bytes: usize,
-    /// Bytes written in this cycle.
+    /// Bytes of its part of the running group.
     pub in_flight_bytes: usize,
 }
 
@@ -220,7 +220,7 @@ impl State {
             flushing: false,
             renaming: 0,
             readers: 0,
-            awaits_write_back: false,
+            write_back: WriteBackQueues::default(),
             touched: !is_stored,
             room_waiting: 0,
             room_in_flight: 0,

@@ -4,7 +4,7 @@ use std::cell::Cell;
 use std::time::Duration;
 
 use flowstone_runtime::local::Notify;
-use flowstone_runtime::{deadline, now};
+use flowstone_runtime::{deadline, now, turn_began};
 use flowstone_types::Instant;
 
 /// A disk that took nothing for this long, while there is no room, counts as hanging. Requests stop waiting for it, so
@@ -17,16 +17,31 @@ pub struct Room {
     used: Cell<usize>,
     /// When bytes were last given back, or the first ones taken.
     moved: Cell<Instant>,
+    /// `used`, integrated over time up to `changed`.
+    byte_nanos: Cell<u128>,
+    changed: Cell<Instant>,
     freed: Notify,
 }
 
 impl Room {
     pub fn new(limit: usize) -> Self {
-        Self { limit, used: Cell::new(0), moved: Cell::default(), freed: Notify::new() }
+        Self {
+            limit,
+            used: Cell::new(0),
+            moved: Cell::default(),
+            byte_nanos: Cell::new(0),
+            changed: Cell::default(),
+            freed: Notify::new(),
+        }
     }
 
     pub fn used(&self) -> usize {
         self.used.get()
+    }
+
+    /// The used bytes, integrated over time.
+    pub fn byte_nanos(&self) -> u128 {
+        self.byte_nanos.get()
     }
 
     pub fn has_room(&self) -> bool {
@@ -51,20 +66,27 @@ impl Room {
 
     pub fn take(&self, bytes: usize) {
         if self.used.get() == 0 {
-            self.moved.set(now());
+            self.moved.set(turn_began());
         }
-        self.used.set(self.used.get() + bytes);
+        self.set_used(self.used.get() + bytes);
     }
 
     pub fn give(&self, bytes: usize) {
         if bytes == 0 {
             return;
         }
-        self.moved.set(now());
+        self.moved.set(turn_began());
         let had_room = self.has_room();
-        self.used.set(self.used.get() - bytes);
+        self.set_used(self.used.get() - bytes);
         if !had_room && self.has_room() {
             self.freed.notify_all();
         }
+    }
+
+    fn set_used(&self, bytes: usize) {
+        let now = turn_began();
+        let nanos = now.0 - self.changed.replace(now).0;
+        let used = self.used.replace(bytes);
+        self.byte_nanos.set(self.byte_nanos.get() + used as u128 * u128::from(nanos));
     }
 }

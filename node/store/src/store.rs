@@ -4,7 +4,7 @@ use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
 use std::rc::Rc;
 
-use flowstone_runtime::{File, local, now, spawn};
+use flowstone_runtime::{File, local, now};
 use flowstone_types::{Instant, Offset, PartitionId, Uuid};
 
 use crate::ahead::Ahead;
@@ -84,11 +84,8 @@ impl Store {
     pub fn new(config: StoreConfig) -> Self {
         let journal =
             |dir: &LogDir| Journal::new(dir.clone(), config.direct_io, config.journal_bytes);
-        let committers: Vec<_> =
-            config.dirs.iter().map(|dir| Rc::new(Committer::new(journal(dir)))).collect();
-        for committer in &committers {
-            spawn(committer.clone().run());
-        }
+        let start = |dir| Committer::start(journal(dir), config.routing);
+        let committers = config.dirs.iter().map(start).collect();
         Self(Rc::new(Shard {
             committers,
             disks: config.dirs.iter().map(|_| Disk::new(config.waiting_bytes_max)).collect(),
@@ -143,15 +140,8 @@ impl Store {
         let logs = shard.logs.borrow();
         let apart = logs.values().filter_map(|log| log.0.own_committer.as_ref());
         for committer in shard.committers.iter().chain(apart) {
-            let one = committer.stats.get();
-            commits.groups += one.groups;
-            commits.logs += one.logs;
-            commits.bytes += one.bytes;
-            commits.journaled += one.journaled;
-            commits.flushes += one.flushes;
-            commits.nanos += one.nanos;
-            commits.nanos_max = commits.nanos_max.max(one.nanos_max);
-            oldest = oldest.min(committer.running_since.get().unwrap_or(Instant::NEVER));
+            commits += committer.stats();
+            oldest = oldest.min(committer.running_since().unwrap_or(Instant::NEVER));
         }
         Usage {
             logs: logs.len(),
@@ -184,9 +174,7 @@ impl Shard {
     /// A committer for one log of a directory.
     pub fn new_committer(&self, at: usize) -> Rc<Committer> {
         let (dir, direct_io) = (self.config.dirs[at].clone(), self.config.direct_io);
-        let committer = Rc::new(Committer::new(Journal::new(dir, direct_io, 0)));
-        spawn(committer.clone().run());
-        committer
+        Committer::start(Journal::new(dir, direct_io, 0), self.config.routing)
     }
 
     /// A write or flush in a log directory failed, unless it was for want of space: all its logs go offline, those of

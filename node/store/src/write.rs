@@ -7,9 +7,8 @@
 use std::rc::Rc;
 
 use bytes::Bytes;
-use flowstone_log::journal::checksum;
 use flowstone_log::{Durability, FileKind, Sealed, names};
-use flowstone_runtime::{Buffer, File, PAGE_BYTES, now};
+use flowstone_runtime::{Buffer, File, PAGE_BYTES, turn_began};
 use flowstone_types::Offset;
 
 use crate::error::{Action, StorageError};
@@ -18,11 +17,8 @@ use crate::load::remove;
 use crate::log::{Health, Inner, Pending, State, Writer};
 use crate::tail::{Run, Waiting};
 
-/// Bytes of one log that one group takes, unless a single batch is larger: the largest pooled buffer.
+/// Bytes of one run, unless a single batch is larger: the largest pooled buffer.
 pub const WRITE_BYTES_MAX: usize = 1 << 20;
-/// Bytes of one log from which on a group of it goes to its segment at once: a write of its own costs
-/// little then, and the journal would only double it.
-const DIRECT_BYTES_MIN: usize = 256 << 10;
 /// First piece of disk a segment takes, and the largest step in which it grows by doubling: little
 /// for a log that trickles, few extents for one that streams.
 const GROW_BYTES_MIN: u64 = 16 << 10;
@@ -31,11 +27,13 @@ const GROW_BYTES_MAX: u64 = 32 << 20;
 /// the node still learns who leads its partitions.
 const GROW_APART_BYTES_MIN: u64 = 4 << 20;
 
-/// The pages of one log in a group.
-pub struct Built {
-    pub run: Run,
-    /// Where it may go to the journal, the checksum that its batches have there.
-    pub journaled: Option<u32>,
+/// How far a write goes before it returns.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Reach {
+    /// The disk has accepted it.
+    Disk,
+    /// Its own bytes are on stable storage. That says nothing of earlier writes.
+    StableStorage,
 }
 
 /// What a log's next write is.
@@ -86,12 +84,26 @@ impl State {
         self.built - self.writer.position
     }
 
+    /// Whether the first thing that waits is a batch, and not the end of a segment.
+    pub fn begins_with_batch(&self) -> bool {
+        matches!(self.pending.front(), Some(Pending::Batch(_)))
+    }
+
+    /// Whether the log's small writes go to the journal.
+    pub fn uses_journal(&self) -> bool {
+        self.core.config().durability == Durability::Flushed && !self.avoids_journal()
+    }
+
     /// Whether a run may go to the journal. Once it is there, all below its end counts as durable. So all below its
     /// start must be: neither written in a weaker mode and not flushed, nor refused by a full disk.
-    fn may_journal(&self, run: &Run) -> bool {
-        let mode = self.core.config().durability;
-        let is_wanted = run.len() < DIRECT_BYTES_MIN && mode == Durability::Flushed;
-        is_wanted && run.first <= self.stable() && !self.avoids_journal()
+    pub fn may_journal(&self, run: &Run) -> bool {
+        run.len() <= WRITE_BYTES_MAX && run.first <= self.stable() && self.uses_journal()
+    }
+
+    /// Whether a synchronous write of what is built does the work of a write and a flush.
+    fn may_write_synchronously(&self) -> bool {
+        let is_wanted = self.core.config().durability == Durability::Flushed;
+        is_wanted && self.unwritten_bytes() > 0 && !self.flushing && !self.ends.is_flush_needed()
     }
 
     /// Nothing to build was found: if nothing else waits either, the log takes writes again.
@@ -111,7 +123,7 @@ impl State {
 
 impl Inner {
     /// Builds the pages of what waits, where that needs no disk.
-    pub fn build_now(&self) -> Option<Built> {
+    pub fn build_now(&self) -> Option<Run> {
         let mut state = self.state.borrow_mut();
         let Next::Batches(count, bytes) = state.next() else { return None };
         if !state.writer.created || state.built + bytes as u64 > state.writer.allocated {
@@ -123,7 +135,7 @@ impl Inner {
     }
 
     /// Builds the pages of what waits, at most one write's worth; ends segments that come before it.
-    pub async fn build(self: Rc<Self>) -> Result<Option<Built>, StorageError> {
+    pub async fn build(self: &Rc<Self>) -> Result<Option<Run>, StorageError> {
         loop {
             let next = self.state.borrow().next();
             let (count, bytes) = match next {
@@ -152,10 +164,8 @@ impl Inner {
         }
     }
 
-    fn built(&self, state: &mut State, before: &[u8], batches: &[Waiting]) -> Built {
+    fn built(&self, state: &mut State, before: &[u8], batches: &[Waiting]) -> Run {
         let run = Run::build(state.writer.base, state.built, before, batches);
-        // Now, while the processor's cache still has them.
-        let journaled = state.may_journal(&run).then(|| checksum(run.batches()));
         // What was appended before the disk was full is in no room any more.
         let bytes = run.len().min(state.room_waiting);
         state.room_waiting -= bytes;
@@ -164,7 +174,7 @@ impl Inner {
         state.built = run.end;
         state.tail.push(run.clone());
         self.shard.unwritten.set(self.shard.unwritten.get() + run.len() as u64);
-        Built { run, journaled }
+        run
     }
 
     /// The start of the page in which the next run begins, of a log whose tail was let go.
@@ -241,9 +251,31 @@ impl Inner {
     /// Writes all that is built to its segment.
     pub async fn write(self: &Rc<Self>) -> Result<(), StorageError> {
         self.quiet(|state| !state.writing).await;
-        self.state.borrow_mut().writing = true;
-        let result = self.write_built().await;
-        self.state.borrow_mut().writing = false;
+        self.write_alone(Reach::Disk).await
+    }
+
+    /// Returns once everything below `end`, which is built, is in its segment. It needs no turn of its own for that: the writes
+    /// of a busy log follow each other without a pause.
+    pub async fn write_up_to(self: &Rc<Self>, end: Offset) -> Result<(), StorageError> {
+        self.quiet(|state| !state.writing || state.ends.written() >= end).await;
+        if self.state.borrow().ends.written() >= end {
+            return Ok(());
+        }
+        self.write_alone(Reach::Disk).await
+    }
+
+    /// Writes all that is built, when no other write is under way. A synchronous write also counts as the log's one flush.
+    async fn write_alone(&self, reach: Reach) -> Result<(), StorageError> {
+        let set_under_way = |is_under_way| {
+            let mut state = self.state.borrow_mut();
+            state.writing = is_under_way;
+            if reach == Reach::StableStorage {
+                state.flushing = is_under_way;
+            }
+        };
+        set_under_way(true);
+        let result = self.write_built(reach).await;
+        set_under_way(false);
         self.idle.notify_all();
         if result.is_ok() {
             let memory = self.state.borrow().tail.memory();
@@ -252,20 +284,30 @@ impl Inner {
         result
     }
 
-    async fn write_built(&self) -> Result<(), StorageError> {
+    async fn write_built(&self, reach: Reach) -> Result<(), StorageError> {
+        // Runs that are journaled meanwhile wait for a large write of their own.
+        let end = self.state.borrow().built;
         loop {
             let unwritten = {
                 let state = self.state.borrow();
-                if !matches!(state.health, Health::Online | Health::Full) {
+                if !state.goes_on() || state.writer.position >= end {
                     return Ok(());
                 }
                 state.tail.unwritten(state.ends.written())
             };
             let Some(unwritten) = unwritten else { return Ok(()) };
-            let path = self.log_path(unwritten.segment);
             let file = self.shard.file(self, unwritten.segment, false).await?;
-            let written = file.write_at(unwritten.parts, unwritten.at).await;
-            written.map_err(StorageError::io(Action::Write, &path))?;
+            let written = match reach {
+                Reach::Disk => file.write_at(unwritten.parts, unwritten.at).await,
+                Reach::StableStorage => file.write_durably_at(unwritten.parts, unwritten.at).await,
+            };
+            written.map_err(|error| {
+                StorageError::io(Action::Write, &self.log_path(unwritten.segment))(error)
+            })?;
+            if reach == Reach::StableStorage {
+                // A flush that succeeded after another of its directory failed says nothing.
+                self.dir_failure().map_or(Ok(()), Err)?;
+            }
             let mut state = self.state.borrow_mut();
             match &state.health {
                 Health::Online | Health::Full => {}
@@ -275,10 +317,15 @@ impl Inner {
             }
             let bytes = unwritten.end - state.writer.position;
             self.shard.unwritten.set(self.shard.unwritten.get().saturating_sub(bytes));
+            self.disk().written_bytes.update(|written| written + bytes);
             state.health.has_space();
             state.ends.set_written(unwritten.next);
             state.writer.position = unwritten.end;
-            state.unflushed_since.get_or_insert(now());
+            state.unflushed_since.get_or_insert(turn_began());
+            drop(state);
+            if reach == Reach::StableStorage {
+                self.flushed(unwritten.next);
+            }
         }
     }
 
@@ -318,9 +365,14 @@ impl Inner {
         result
     }
 
-    /// Writes and, where the mode wants it, flushes.
-    pub async fn write_through(self: Rc<Self>) -> Result<bool, StorageError> {
-        self.write().await?;
+    /// Writes and, where the mode wants it, flushes. Returns whether it flushed.
+    pub async fn write_through(self: &Rc<Self>) -> Result<bool, StorageError> {
+        self.quiet(|state| !state.writing).await;
+        // It saves a round trip through the shard, and the kernel needs none of its few workers for fdatasync.
+        if self.state.borrow().may_write_synchronously() {
+            return self.write_alone(Reach::StableStorage).await.map(|()| true);
+        }
+        self.write_alone(Reach::Disk).await?;
         let wants_flush = self.state.borrow().wants_flush();
         if wants_flush {
             self.flush().await?;
@@ -332,6 +384,8 @@ impl Inner {
     /// fails is the log's trouble, too.
     pub async fn settle(self: Rc<Self>, end: Offset) -> Result<(), StorageError> {
         loop {
+            // The synchronous writes of a busy log follow each other without a pause, and do this work.
+            self.quiet(|state| !state.flushing || state.ends.flushed() >= end).await;
             {
                 let state = self.state.borrow();
                 match &state.health {
@@ -343,11 +397,11 @@ impl Inner {
                     Health::Online | Health::Full => {}
                 }
             }
-            let written = match self.write().await {
-                Ok(()) => self.flush().await,
-                Err(error) => Err(error),
+            let settled = async {
+                self.write_up_to(end).await?;
+                self.flush().await
             };
-            if let Err(error) = written {
+            if let Err(error) = settled.await {
                 self.trouble(&error);
                 return Err(error);
             }

@@ -19,6 +19,7 @@ pub mod names;
 pub use names::FileKind;
 mod producers;
 pub mod recovery;
+pub mod routing;
 mod scan;
 mod segment;
 mod transactions;

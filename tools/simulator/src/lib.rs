@@ -15,6 +15,7 @@ mod network;
 pub mod parts;
 pub mod passing;
 pub mod records;
+pub mod routes;
 pub mod scenarios;
 pub mod seeds;
 pub mod workload;

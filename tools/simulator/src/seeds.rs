@@ -8,6 +8,7 @@ use std::panic::{AssertUnwindSafe, catch_unwind, set_hook, take_hook};
 use std::time::Instant;
 
 use flowstone_runtime::sim::World;
+use flowstone_store::CommitStats;
 
 use crate::daemon_log::traced;
 
@@ -60,6 +61,8 @@ pub struct Stats {
     pub points: u64,
     /// Events of the simulation.
     pub events: u64,
+    /// Group commits, in the scenarios that count them.
+    pub commits: CommitStats,
 }
 
 impl std::ops::AddAssign for Stats {
@@ -72,6 +75,7 @@ impl std::ops::AddAssign for Stats {
         self.topics += other.topics;
         self.points += other.points;
         self.events += other.events;
+        self.commits += other.commits;
     }
 }
 

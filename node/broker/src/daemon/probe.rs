@@ -4,6 +4,7 @@ use crate::shard::Shard;
 use flowstone_metadata::Image;
 use flowstone_partition::Role;
 use flowstone_replicas::partition::Partition;
+use flowstone_store::CommitStats;
 use flowstone_types::{LeaderEpoch, NodeId, Offset, PartitionId};
 use std::rc::{Rc, Weak};
 use std::sync::Arc;
@@ -63,6 +64,11 @@ impl Probe {
             visits: shard.replicas.visits() + shard.store.visits(),
             messages: shard.mail.messages(),
         })
+    }
+
+    /// The shard's group commits so far.
+    pub fn commits(&self) -> Option<CommitStats> {
+        Some(self.0.upgrade()?.store.usage().commits)
     }
 
     /// Shows each open replica.

@@ -35,7 +35,7 @@ use flowstone_security::policy::decisions::Decisions;
 use flowstone_security::policy::source::Source;
 use flowstone_security::tls::load::Loaded;
 use flowstone_security::tls::stored;
-use flowstone_store::{LogDir, StorageError, Store, StoreConfig, segment_files};
+use flowstone_store::{LogDir, RouteLimits, StorageError, Store, StoreConfig, segment_files};
 use futures_lite::future::{or, poll_once};
 use std::collections::BTreeMap;
 use std::io::{self, IsTerminal};
@@ -63,6 +63,8 @@ pub struct Boot {
     served: Served,
     mailers: Vec<Mailer<Job<Shard>>>,
     room: StoreRoom,
+    /// Set by the simulator only.
+    routing: OnceLock<RouteLimits>,
     audit: Way,
     /// Shard 0 reads them before it starts the others.
     accounts: OnceLock<Accounts>,
@@ -108,11 +110,17 @@ impl Boot {
             served,
             mailers,
             room: StoreRoom::new(shards),
+            routing: OnceLock::new(),
             mailboxes,
             starts,
             failure: Mutex::new(None),
             unlocked,
         })
+    }
+
+    /// For the simulator: the stores choose between journal and segments by these limits. The first call counts.
+    pub fn route_by(&self, limits: RouteLimits) {
+        self.routing.get_or_init(|| limits);
     }
 
     /// How the run ended. An error says why the node could not start, or did not stop cleanly.
@@ -163,6 +171,7 @@ impl Boot {
             producer_expiration_ms: i64::from(self.config.settings.producer_id_expiration_ms),
             move_throttle: Some(Arc::clone(&node.status.throttles) as _),
             cleaner: node.status.cleaner.clone(),
+            routing: self.routing.get().copied().unwrap_or_default(),
             dirs_for_new: node.dirs.len(),
             ..StoreConfig::new(node.all_dirs())
         });

@@ -556,6 +556,12 @@ metrics! {
     Counter "flowstone_commit_bytes_total" [shard]
         "Bytes of group commits." =
         |all, out| all.by_shard(out, |shard| shard.store.commits.bytes as f64);
+    Counter "flowstone_commit_journaled_bytes_total" [shard]
+        "Bytes of group commits that went to the journal. They are written a second time, to their segments." =
+        |all, out| all.by_shard(out, |shard| shard.store.commits.journaled_bytes as f64);
+    Counter "flowstone_commit_route_switches_total" [shard]
+        "How often writes of 8 to 256 KiB changed from the journal to the segments, or back." =
+        |all, out| all.by_shard(out, |shard| shard.store.commits.switches as f64);
     Counter "flowstone_commit_seconds_total" [shard]
         "Time spent in group commits. Divide by the number of commits for the average latency." =
         |all, out| all.by_shard(out, |shard| seconds(shard.store.commits.nanos));

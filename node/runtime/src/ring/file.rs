@@ -75,12 +75,20 @@ impl File {
         (read.result, read.buffer)
     }
 
-    pub(crate) async fn write_at(&self, parts: Vec<Bytes>, offset: u64) -> io::Result<()> {
+    pub(crate) async fn write_at(
+        &self,
+        parts: Vec<Bytes>,
+        offset: u64,
+        dsync: bool,
+    ) -> io::Result<()> {
         let parts = Parts::new(parts, usize::MAX);
         if parts.is_empty() {
             return Ok(());
         }
-        submit(Write { file: Rc::clone(&self.0), parts, offset, result: Ok(()) }).await.result
+        let flags = if dsync { libc::RWF_DSYNC } else { 0 };
+        submit(Write { file: Rc::clone(&self.0), parts, offset, flags, result: Ok(()) })
+            .await
+            .result
     }
 
     pub(crate) async fn datasync(&self) -> io::Result<()> {
@@ -192,6 +200,7 @@ struct Write {
     file: Rc<Descriptor>,
     parts: Parts,
     offset: u64,
+    flags: i32,
     result: io::Result<()>,
 }
 
@@ -200,7 +209,10 @@ impl Operation for Write {
 
     fn entry(&mut self) -> squeue::Entry {
         let (start, count) = self.parts.vectors();
-        opcode::Writev::new(self.file.fd(), start, count as u32).offset(self.offset).build()
+        opcode::Writev::new(self.file.fd(), start, count as u32)
+            .offset(self.offset)
+            .rw_flags(self.flags)
+            .build()
     }
 
     fn advance(&mut self, result: io::Result<u32>) -> Step {

@@ -28,7 +28,7 @@ pub(crate) use net::{Connection, Detached, Listener, connect, send_zc_bytes};
 pub(crate) use offload::offload;
 pub(crate) use panic::EndOnPanic;
 pub(crate) use shard::{
-    Opened, busy_nanos, fill_random, now, shard_count, shard_index, spawn, wall_clock,
+    Opened, busy_nanos, fill_random, now, shard_count, shard_index, spawn, turn_began, wall_clock,
 };
 pub(crate) use signal::termination;
 pub(crate) use timer::sleep_until;

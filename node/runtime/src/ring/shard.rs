@@ -77,6 +77,8 @@ pub(super) struct Shard {
     pub(super) hears_signals: Cell<bool>,
     /// The number of task polls so far, without the pump.
     polls: Cell<u64>,
+    /// When the pump last read the clock.
+    turn_began: Cell<Instant>,
     /// Set when `main` has returned. No task is polled after that.
     has_ended: Cell<bool>,
     /// When the last warning about missing kernel workers was logged.
@@ -120,6 +122,10 @@ pub(crate) fn now() -> Instant {
     static START: OnceLock<std::time::Instant> = OnceLock::new();
     // The clock starts at 1, so that 0 can mean "never".
     Instant(START.get_or_init(std::time::Instant::now).elapsed().as_nanos() as u64 + 1)
+}
+
+pub(crate) fn turn_began() -> Instant {
+    shard().turn_began.get()
 }
 
 pub(crate) fn wall_clock() -> Timestamp {
@@ -191,6 +197,7 @@ impl Opened {
             terminated: Notify::new(),
             hears_signals: Cell::new(false),
             polls: Cell::new(0),
+            turn_began: Cell::new(now()),
             has_ended: Cell::new(false),
             no_worker_said: Cell::new(None),
         }));
@@ -235,25 +242,28 @@ async fn pump(shard: &'static Shard) {
         }
         let ran = shard.polls.get() != polls;
         polls = shard.polls.get();
-        if !ran {
-            shard.turn(true, &mut completions);
-            entered = now();
-        } else if shard.uring.borrow_mut().is_crowded() || now().since(entered) >= SUBMIT_DELAY_MAX
-        {
-            shard.turn(false, &mut completions);
-            entered = now();
+        let is_late = || shard.read_clock().since(entered) >= SUBMIT_DELAY_MAX;
+        if !ran || is_late() || shard.uring.borrow_mut().is_crowded() {
+            shard.turn(!ran, &mut completions);
+            entered = shard.turn_began.get();
         }
         // Otherwise, the tasks that just ran may have woken others. Their entries are submitted together.
     }
 }
 
 impl Shard {
+    fn read_clock(&self) -> Instant {
+        self.turn_began.set(now());
+        self.turn_began.get()
+    }
+
     /// Submits queued entries, takes completions, and wakes the tasks concerned. If `idle`, sleeps until there
     /// is something to do.
     fn turn(&self, idle: bool, completions: &mut Vec<cqueue::Entry>) {
         let due = self.timers.next_at();
         if idle && self.bell.fall_asleep() {
-            let sleep = due.map_or(SLEEP_MAX, |at| at.since(now()).min(SLEEP_MAX));
+            // No task has run since the clock was read.
+            let sleep = due.map_or(SLEEP_MAX, |at| at.since(self.turn_began.get()).min(SLEEP_MAX));
             self.enter(Some(sleep));
             self.bell.wake_up();
         } else if self.uring.borrow_mut().wants_enter() {
@@ -263,9 +273,7 @@ impl Shard {
         for completion in &*completions {
             self.completed(completion);
         }
-        if due.is_some() {
-            self.timers.fire(now());
-        }
+        self.timers.fire(self.read_clock());
         if self.bell.take() {
             self.letterboxes.wake_receivers();
             if signal::has_come() {

@@ -5,10 +5,14 @@ use std::collections::BTreeMap;
 use std::future::Future;
 use std::pin::Pin;
 use std::task::{Context, Poll, Waker};
+use std::time::Duration;
 
 use flowstone_types::Instant;
 
-use super::shard::{Shard, now, shard};
+use super::shard::{Shard, now, shard, turn_began};
+
+/// Only a timer that is due within this time can have expired in the current turn. Others need no read of the clock.
+const NEAR: Duration = Duration::from_millis(100);
 
 /// The timers of a shard, soonest first. The number distinguishes timers for the same time.
 #[derive(Default)]
@@ -57,7 +61,7 @@ impl Future for Sleep {
 
     fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<()> {
         let Some((shard, number)) = self.armed else {
-            if self.at <= now() {
+            if self.at <= turn_began().after(NEAR) && self.at <= now() {
                 return Poll::Ready(());
             }
             let timers = &shard().timers;

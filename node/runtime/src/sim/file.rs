@@ -73,17 +73,22 @@ impl File {
         carry(read).await
     }
 
-    /// As `crate::File::write_at`.
-    pub async fn write_at(&self, parts: Vec<Bytes>, offset: u64) -> io::Result<()> {
+    /// As `crate::File::write_at`, or with `dsync` as `crate::File::write_durably_at`.
+    pub async fn write_at(&self, parts: Vec<Bytes>, offset: u64, dsync: bool) -> io::Result<()> {
         let open = Rc::clone(&self.0);
-        carry(async move { open.write(parts, offset).await }).await
+        let len = parts.iter().map(|part| part.len() as u64).sum();
+        carry(async move {
+            open.write(parts, offset).await?;
+            if dsync { open.sync(Some((offset, len))).await } else { Ok(()) }
+        })
+        .await
     }
 
     /// As `crate::File::datasync`. It does the same as `sync`, because only the metadata that is needed to read
     /// the data is simulated.
     pub async fn datasync(&self) -> io::Result<()> {
         let open = Rc::clone(&self.0);
-        carry(async move { open.sync().await }).await
+        carry(async move { open.sync(None).await }).await
     }
 
     /// As `crate::File::sync`.
@@ -291,7 +296,8 @@ impl Open {
         operation
     }
 
-    async fn sync(&self) -> io::Result<()> {
+    /// Flushes the file, or only the range with this offset and length.
+    async fn sync(&self, range: Option<(u64, u64)>) -> io::Result<()> {
         let until = with(|state| state.machines[self.machine].disk.last_operation());
         let (before, after) = self.delays(true);
         sleep_nanos(before).await;
@@ -304,7 +310,10 @@ impl Open {
             state.moment(self.machine);
             let content = &mut state.machines[self.machine].disk.file(self.inode).content;
             let kind = if verdict.is_ok() {
-                content.flushed(until);
+                match range {
+                    Some((offset, len)) => content.flushed_range(until, offset, len),
+                    None => content.flushed(until),
+                }
                 Kind::Sync
             } else {
                 content.flush_failed(until);

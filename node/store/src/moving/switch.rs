@@ -156,12 +156,11 @@ impl Inner {
     /// Has the log use its files at `path`. They are flushed, and end with their batches.
     fn go_on_in(self: &Rc<Self>, to: usize, path: &Path) {
         self.committer().forget(self);
-        self.disk().journaled.borrow_mut().retain(|log| log.id != self.id);
+        self.disk().write_back.forget(self);
         self.shard.files.borrow_mut().forget(|(log, _)| *log == self.id);
         let (waiting, written) = {
             let mut state = self.state.borrow_mut();
             state.writer.allocated = state.writer.position;
-            state.awaits_write_back = false;
             state.touched = true; // The copy lacks the indexes of the active segment.
             (state.room_waiting, state.ends.written())
         };

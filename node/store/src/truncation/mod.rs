@@ -213,7 +213,7 @@ impl Inner {
         self.quiet(|state| !state.busy).await;
         self.drop_waiting(to);
         self.insist(async || {
-            while self.clone().build().await?.is_some() {}
+            while self.build().await?.is_some() {}
             self.write().await?;
             let needs_flush = self.state.borrow().ends.is_flush_needed();
             if needs_flush { self.flush().await } else { Ok(()) }

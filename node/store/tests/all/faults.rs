@@ -59,7 +59,7 @@ fn s14_after_a_flush_that_failed_once_its_directory_says_yes_to_nothing() {
         let (elsewhere, elsewhere_ear) = fill(&second, 0).await;
         control.fail_next(machine, DiskOperation::Sync, "/data/topic-0/", 1);
         append(&log, batch(30, 300_000)); // Too large for the journal: its segment is flushed.
-        append(&other, batch(30, 10));
+        append(&other, batch(30, 300_000)); // In the same group.
         ear.until(|ear| ear.failed.borrow().is_some()).await;
         other_ear.until(|ear| ear.failed.borrow().is_some()).await;
         sleep(Duration::from_mins(2)).await;

@@ -18,6 +18,7 @@ use flowstone_types::{LeaderEpoch, Offset, PartitionId, Timestamp, Uuid};
 
 use super::judge::{self, Record};
 use super::{Recorded, Seeds, Way};
+use crate::routes::{Commits, drawn_limits};
 use crate::seeds::Stats;
 
 /// The one log directory.
@@ -135,6 +136,7 @@ struct Books {
     now: RefCell<Vec<Known>>,
     marks: RefCell<Vec<Vec<Known>>>,
     acknowledged: Cell<u64>,
+    commits: Commits,
 }
 
 impl Plan {
@@ -251,6 +253,7 @@ impl Story {
             now: RefCell::new(known.clone()),
             marks: RefCell::new(vec![known]),
             acknowledged: Cell::new(0),
+            commits: Commits::default(),
         });
         if plan.slow {
             let slow_max = Duration::from_millis(20);
@@ -295,6 +298,7 @@ impl Story {
         let moments = world.recorded(machine);
         stats.acknowledged += books.acknowledged.get();
         stats.events += world.events();
+        stats.commits += books.commits.total();
         let marks = books.marks.borrow().clone();
         (Self { plan, seeds: Seeds::after(seed), marks }, moments)
     }
@@ -359,6 +363,7 @@ pub async fn open_store(plan: &Plan) -> Result<(LogDir, Store), StorageError> {
     config.checkpoint_ms = 40;
     config.retention_check_ms = 30;
     config.journal_bytes = plan.journal_bytes;
+    config.routing = drawn_limits();
     Ok((dir, Store::new(config)))
 }
 
@@ -384,6 +389,8 @@ pub async fn open_log(
 async fn run(books: &Rc<Books>) -> Result<(), StorageError> {
     let plan = &books.plan;
     let (dir, store) = open_store(plan).await?;
+    let watched = store.clone();
+    books.commits.watch(move || Some(watched.usage().commits));
     for partition in 0..plan.partitions {
         let log = open(books, &store, partition).await?;
         let (books, store) = (books.clone(), store.clone());

@@ -18,6 +18,7 @@ use crate::members::Members;
 use crate::nemesis::{Kinds, Victim};
 use crate::passing::Passing;
 use crate::records::{Style, Times};
+use crate::routes::{Commits, drawn_limits};
 use crate::seeds::Stats;
 use crate::workload::{Plan, Workload};
 
@@ -72,8 +73,8 @@ pub fn play(world: &World) -> Stats {
     let others: Vec<MachineId> =
         clients.iter().map(|(machine, _)| *machine).chain([other]).chain(members.clone()).collect();
     world.run(async move {
-        let all = control.clone();
-        let boot = move || start(&all, machine, shards, MEMORY_BYTES);
+        let commits = Commits::default();
+        let boot = || start_watched(&control, machine, shards, &commits);
         boot();
         workload.create_topic().await;
         for (machine, client) in clients {
@@ -102,13 +103,27 @@ pub fn play(world: &World) -> Stats {
             group.final_check().await;
         }
         (stats.sent, stats.acknowledged) = workload.counts();
+        stats.commits = commits.total();
         stats
     })
+}
+
+/// Starts the daemon so that its writes take both routes, and counts them.
+fn start_watched(control: &Control, machine: MachineId, shards: usize, commits: &Commits) {
+    let boot = Boot::new(dev_config(), shards, MEMORY_BYTES, Served::Dev, BTreeMap::new());
+    boot.route_by(drawn_limits());
+    let commits = commits.clone();
+    let watch = move |probe: Probe| commits.watch(move || probe.commits());
+    run_boot(control, machine, shards, boot, Rc::new(watch));
 }
 
 /// Starts the daemon, with so much memory for caches and requests; where it cannot start, its
 /// process ends.
 pub fn start(control: &Control, machine: MachineId, shards: usize, memory_bytes: u64) {
+    run(control, machine, shards, memory_bytes, dev_config(), Served::Dev);
+}
+
+fn dev_config() -> Config {
     let set = [
         ("offsets.topic.num.partitions", "3"),
         // As soon as the broker looks after its logs, once a second.
@@ -122,7 +137,7 @@ pub fn start(control: &Control, machine: MachineId, shards: usize, memory_bytes:
     ]
     .map(|(key, value)| (key.to_owned(), value.to_owned()));
     let loaded = Config::dev("/data", PORT, &set).unwrap_or_else(|problems| panic!("{problems:?}"));
-    run(control, machine, shards, memory_bytes, loaded.config, Served::Dev);
+    loaded.config
 }
 
 /// Starts the daemon with this configuration.
@@ -148,6 +163,16 @@ pub fn run_probed(
     started: Rc<dyn Fn(Probe)>,
 ) {
     let boot = Boot::new(config, shards, memory_bytes, served, BTreeMap::new());
+    run_boot(control, machine, shards, boot, started);
+}
+
+fn run_boot(
+    control: &Control,
+    machine: MachineId,
+    shards: usize,
+    boot: Arc<Boot>,
+    started: Rc<dyn Fn(Probe)>,
+) {
     let (control, kept) = (control.clone(), Rc::new(boot));
     control.clone().boot(machine, shards, move |shard| {
         let (boot, control) = (Arc::clone(&kept), control.clone());

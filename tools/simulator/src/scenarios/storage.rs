@@ -21,6 +21,7 @@ use flowstone_types::{LeaderEpoch, Offset, PartitionId, Timestamp, Uuid};
 
 use crate::nemesis::{Kinds, Victim};
 use crate::records::{Batch, Style, Times, read_all};
+use crate::routes::{Commits, drawn_limits};
 use crate::seeds::Stats;
 use flowstone_history::{PartitionHistory, RecordId, Retention, Violation};
 
@@ -50,6 +51,7 @@ struct Outside {
     partitions: Vec<Partition>,
     boots: Cell<i32>,
     phase: Cell<Phase>,
+    commits: Commits,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -155,6 +157,7 @@ fn play_with(world: &World, kinds: Kinds) -> Stats {
         partitions: (0..partitions).map(partition).collect(),
         boots: Cell::new(0),
         phase: Cell::new(Phase::Writing),
+        commits: Commits::default(),
     });
     control.note(format_args!(
         "{kinds:?}, {} shards, {:?}, {:?}, direct {}",
@@ -181,6 +184,7 @@ fn play_with(world: &World, kinds: Kinds) -> Stats {
             stats.sent += sent as u64;
             stats.acknowledged += acknowledged as u64;
         }
+        stats.commits = outside.commits.total();
         stats
     })
 }
@@ -231,7 +235,10 @@ async fn run(outside: &Rc<Outside>, shard: usize) -> Result<(), StorageError> {
     // Small; where all batches are small, sometimes none.
     let journal = if outside.has_large { 1 + random_u64() % 2 } else { random_u64() % 3 };
     config.journal_bytes = journal << 19;
+    config.routing = drawn_limits();
     let store = Store::new(config);
+    let watched = store.clone();
+    outside.commits.watch(move || Some(watched.usage().commits));
     for (index, partition) in outside.partitions.iter().enumerate() {
         if index % shard_count() != shard {
             continue;

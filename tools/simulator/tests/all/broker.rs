@@ -1,5 +1,6 @@
 //! A few seeds of the broker scenario: the whole daemon, in `cargo test`.
 
+use flowstone_simulator::routes::assert_all_taken;
 use flowstone_simulator::scenarios::broker::play;
 use flowstone_simulator::seeds::{Scenario, run};
 
@@ -10,6 +11,8 @@ fn the_first_seeds_pass() {
         panic!("{}seed {}: {}", failure.trace, failure.seed, failure.message)
     });
     assert!(stats.acknowledged > 2_000, "{stats:?}");
+    assert_all_taken(stats.commits, 10);
+    assert!(stats.power_losses > 0, "{stats:?}");
     assert!(stats.generations > 0 && stats.topics > 0, "{stats:?}");
 }
 

@@ -1,5 +1,6 @@
 //! A few seeds of the follower scenario.
 
+use flowstone_simulator::routes::assert_all_taken;
 use flowstone_simulator::scenarios::follower::play;
 use flowstone_simulator::seeds::{Scenario, run};
 
@@ -12,6 +13,8 @@ fn the_first_seeds_pass() {
         panic!("{}seed {}: {}", failure.trace, failure.seed, failure.message)
     });
     assert!(stats.sent > 2_000, "{stats:?}");
+    assert_all_taken(stats.commits, 10);
+    assert!(stats.power_losses > 0, "{stats:?}");
 }
 
 /// Seeds that found something: 10, a log that begins anew below its recovery point; 13, a truncation during a shutdown; 14, a

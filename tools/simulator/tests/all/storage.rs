@@ -1,5 +1,6 @@
 //! A few seeds of the storage scenario, and the proof that it would find lost data.
 
+use flowstone_simulator::routes::assert_all_taken;
 use flowstone_simulator::scenarios::storage::{play, play_on_a_lying_disk};
 use flowstone_simulator::seeds::{Scenario, run};
 
@@ -10,6 +11,8 @@ fn the_first_seeds_pass() {
         panic!("{}seed {}: {}", failure.trace, failure.seed, failure.message)
     });
     assert!(stats.acknowledged > 2_000, "{stats:?}");
+    assert_all_taken(stats.commits, 10);
+    assert!(stats.power_losses > 0, "{stats:?}");
 }
 
 /// Seeds that found something: 18, two flushes of a log at once, of which one failed and the other said

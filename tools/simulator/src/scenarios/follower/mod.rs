@@ -21,6 +21,7 @@ use flowstone_types::{LeaderEpoch, Offset, PartitionId, ProducerId, Uuid};
 
 use self::model::{Model, Order, Seen};
 use crate::nemesis::{Kinds, Victim};
+use crate::routes::{Commits, drawn_limits};
 use crate::seeds::Stats;
 
 /// Rounds of faults.
@@ -39,6 +40,7 @@ struct Outside {
     /// Everything is compared once more.
     is_over: Cell<bool>,
     copied: Cell<u64>,
+    commits: Commits,
 }
 
 struct Followed {
@@ -86,6 +88,7 @@ pub fn play(world: &World) -> Stats {
         logs: (0..=draw(5)).map(followed).collect(),
         is_over: Cell::new(false),
         copied: Cell::new(0),
+        commits: Commits::default(),
     });
     control.note(format_args!("{kinds:?}, {} logs, {:?}", outside.logs.len(), outside.config));
     world.run(async move {
@@ -99,6 +102,7 @@ pub fn play(world: &World) -> Stats {
         stats += victim.torment(0, kinds).await;
         outside.until_judged().await;
         stats.sent = outside.copied.get();
+        stats.commits = outside.commits.total();
         stats
     })
 }
@@ -133,7 +137,10 @@ async fn run(outside: &Rc<Outside>) -> Result<(), StorageError> {
     config.checkpoint_ms = 150;
     config.retention_check_ms = 150;
     config.journal_bytes = (random_u64() % 3) << 19;
+    config.routing = drawn_limits();
     let store = Store::new(config);
+    let watched = store.clone();
+    outside.commits.watch(move || Some(watched.usage().commits));
     for (index, followed) in outside.logs.iter().enumerate() {
         let told = Rc::new(Told { model: followed.model.clone(), changed: Notify::new() });
         let spec = LogSpec {

@@ -1,0 +1,176 @@
+//! Makes one group of logs durable, through the journal or in their segments, and tells their watchers.
+
+use std::rc::Rc;
+
+use flowstone_log::journal::checksum;
+use flowstone_log::routing::Route;
+
+use super::{CommitStats, Committer};
+use crate::error::{Action, StorageError};
+use crate::gather::gather_bounded;
+use crate::journal::Piece;
+use crate::log::{Health, Inner};
+use crate::tail::Run;
+
+/// A log's part of a group for the segments takes no further run from this size on.
+const LOG_BYTES_MAX: usize = 4 << 20;
+
+impl Committer {
+    /// Commits a group with one write. What the journal does not take goes to the segments.
+    pub(super) async fn through_journal(&self, logs: &[Rc<Inner>], files_at_once: usize) {
+        let (mut pieces, mut direct) = (Vec::with_capacity(logs.len()), Vec::new());
+        let mut sort = |log: &Rc<Inner>, run: Option<Run>| match run {
+            Some(run) if log.state.borrow().may_journal(&run) => {
+                // Now, while the processor's cache still has the batches.
+                let checksum = checksum(run.batches());
+                pieces.push(Piece { log: log.clone(), run, checksum });
+            }
+            None if !log.is_due() => self.end(log, Route::Journal),
+            Some(_) | None => direct.push(log.clone()),
+        };
+        let mut need_disk = Vec::new();
+        for log in logs {
+            match log.build_now() {
+                Some(run) => sort(log, Some(run)),
+                None => need_disk.push(log.clone()),
+            }
+        }
+        if !need_disk.is_empty() {
+            let built = gather_bounded(need_disk.clone(), files_at_once, Inner::build_or_wait);
+            for (log, run) in need_disk.iter().zip(built.await) {
+                sort(log, run);
+            }
+        }
+        if !pieces.is_empty() && !self.journaled(&pieces).await {
+            direct.extend(pieces.into_iter().map(|piece| piece.log));
+        }
+        if !direct.is_empty() {
+            let write = |log: Rc<Inner>| async move { log.write_or_wait().await };
+            let written = gather_bounded(direct.clone(), files_at_once, write).await;
+            self.end_in_segments(&direct, written);
+        }
+    }
+
+    /// Commits a group in its segments. No log's write waits for the build or the flush of another.
+    pub(super) async fn in_segments(&self, logs: &[Rc<Inner>], files_at_once: usize) {
+        let commit = |log: Rc<Inner>| async move {
+            let is_built = log.build_now().is_some() || log.clone().build_or_wait().await.is_some();
+            if !is_built && !log.is_due() {
+                return None;
+            }
+            let has_room = || log.state.borrow().in_flight_bytes < LOG_BYTES_MAX;
+            while is_built && has_room() && log.build_now().is_some() {}
+            log.write_or_wait().await
+        };
+        let written = gather_bounded(logs.to_vec(), files_at_once, commit).await;
+        self.end_in_segments(logs, written);
+    }
+
+    /// Makes these pieces durable by the journal, if it takes them.
+    async fn journaled(&self, pieces: &[Piece]) -> bool {
+        if !self.journal.has_room(pieces) {
+            return false;
+        }
+        let first = &pieces[0].log;
+        let (shard, dir, write_back) = (&first.shard, first.dir(), &first.disk().write_back);
+        if let Err(error) = self.journal.append(pieces).await {
+            tracing::error!(%error, "cannot write to the journal");
+            shard.fail_dir(dir, &StorageError::io(Action::Write, self.journal.dir())(error));
+            return false; // Where it was for want of space, segments are written directly for a while.
+        }
+        let mut bytes = 0;
+        for Piece { log, run, .. } in pieces {
+            let mut state = log.state.borrow_mut();
+            state.ends.set_journaled(run.first, run.next);
+            state.health.has_space();
+            let unwritten_bytes = state.unwritten_bytes();
+            drop(state);
+            let is_due = self.router.borrow().wants_write_back(run.len() as u64, unwritten_bytes);
+            write_back.add(log, is_due);
+            bytes += run.len() as u64;
+            log.report();
+            self.end(log, Route::Journal);
+        }
+        let mut stats = self.stats.borrow_mut();
+        stats.journaled += 1;
+        stats.journaled_bytes += bytes;
+        drop(stats);
+        write_back.keep_pace(shard, bytes);
+        true
+    }
+
+    /// Tells the watchers once all flushes of the group have ended. A disk that fails one may have dropped the writes of the others.
+    fn end_in_segments(&self, logs: &[Rc<Inner>], written: Vec<Option<bool>>) {
+        for (log, written) in logs.iter().zip(written) {
+            if let Some(is_flushed) = written {
+                self.stats.borrow_mut().flushes += u64::from(is_flushed);
+                log.report();
+            }
+            self.end(log, Route::Segments);
+        }
+    }
+
+    /// Ends a log's part in its group.
+    fn end(&self, log: &Rc<Inner>, route: Route) {
+        let mut state = log.state.borrow_mut();
+        state.busy = false;
+        let bytes = std::mem::take(&mut state.in_flight_bytes) as u64;
+        log.disk().room.give(std::mem::take(&mut state.room_in_flight));
+        let memory = state.tail.memory();
+        let has_more =
+            !state.pending.is_empty() || (state.flush_now && state.ends.is_flush_needed());
+        drop(state);
+        let is_chosen = self.router.borrow_mut().took(route, bytes);
+        let diverted = u64::from(is_chosen && route == Route::Segments);
+        *self.stats.borrow_mut() += CommitStats { bytes, diverted, ..CommitStats::default() };
+        log.shard.tail_used(log.id, memory);
+        log.idle.notify_all();
+        if has_more {
+            log.queue();
+        }
+    }
+}
+
+impl Inner {
+    /// Whether the committer may work on it: not while it is truncated, which queues it again.
+    pub(super) fn may_commit(&self) -> bool {
+        let mut state = self.state.borrow_mut();
+        state.queued &= state.truncations.are_over();
+        state.queued
+    }
+
+    pub(super) fn begin_commit(&self) {
+        let mut state = self.state.borrow_mut();
+        assert!(!state.busy, "a log is in one group at a time");
+        state.queued = false;
+        state.busy = true;
+        drop(state);
+        self.report(); // In memory mode, what was appended since the last group.
+    }
+
+    /// Builds the pages of what waits. If that fails, the log waits for space or goes offline.
+    async fn build_or_wait(self: Rc<Self>) -> Option<Run> {
+        let built = self.build().await;
+        match &built {
+            Ok(Some(_)) => {}
+            Ok(None) => self.state.borrow_mut().has_all(),
+            Err(error) => self.trouble(error),
+        }
+        built.ok().flatten()
+    }
+
+    /// Writes what is built, and returns whether it was flushed, too. If that fails, the log waits for space or goes offline.
+    async fn write_or_wait(self: &Rc<Self>) -> Option<bool> {
+        self.write_through().await.inspect_err(|error| self.trouble(error)).ok()
+    }
+
+    /// Whether earlier batches must be written again, or flushed.
+    fn is_due(&self) -> bool {
+        let state = self.state.borrow();
+        match state.health {
+            Health::Online => state.wants_flush() && state.ends.journaled() < state.ends.written(),
+            Health::Full => state.unwritten_bytes() > 0 || state.wants_flush(),
+            Health::Failed(_) | Health::Closed => false,
+        }
+    }
+}

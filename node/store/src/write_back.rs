@@ -1,0 +1,131 @@
+//! Decides when journaled batches are written to their segments.
+//!
+//! Producers that spread their batches evenly fill all logs at the same time. Writing all those logs at once would block the
+//! journal's next writes for hundreds of milliseconds. So write-back keeps pace with the journal: each write to the journal
+//! starts a little more write-back than its own size.
+
+use std::cell::{Cell, RefCell};
+use std::collections::VecDeque;
+use std::rc::Rc;
+
+use flowstone_runtime::spawn;
+use flowstone_types::Offset;
+
+use crate::error::StorageError;
+use crate::gather::gather;
+use crate::log::Inner;
+use crate::store::Shard;
+
+/// Logs of one log directory that are written back at once.
+const LOGS_AT_ONCE: usize = 16;
+/// Bytes from which on no further log is added to those that are written at once to empty a journal file.
+const SETTLE_BYTES_AT_ONCE: u64 = 1 << 20;
+/// Write-back begins when unwritten batches take one in so many bytes of the store's memory.
+const UNWRITTEN_SHARE: usize = 4;
+
+/// The logs of one log directory with batches that are only in the journal.
+#[derive(Default)]
+pub struct WriteBack {
+    /// All of them, by when that began. They are written in this order while memory is short.
+    journaled: RefCell<VecDeque<Rc<Inner>>>,
+    /// Those that are written whatever memory there is.
+    due: RefCell<VecDeque<Rc<Inner>>>,
+    running: Cell<usize>,
+    /// Bytes that were started ahead of the journal's pace.
+    ahead_bytes: Cell<u64>,
+}
+
+/// In which queues of [`WriteBack`] a log is.
+#[derive(Default)]
+pub struct WriteBackQueues {
+    journaled: bool,
+    due: bool,
+}
+
+impl WriteBack {
+    /// Notes that `log` has new batches in the journal.
+    pub fn add(&self, log: &Rc<Inner>, is_due: bool) {
+        let queues = &mut log.state.borrow_mut().write_back;
+        if !std::mem::replace(&mut queues.journaled, true) {
+            self.journaled.borrow_mut().push_back(log.clone());
+        }
+        if is_due && !std::mem::replace(&mut queues.due, true) {
+            self.due.borrow_mut().push_back(log.clone());
+        }
+    }
+
+    /// Takes `log` out of the queues.
+    pub fn forget(&self, log: &Inner) {
+        let queues = std::mem::take(&mut log.state.borrow_mut().write_back);
+        for (is_in, queue) in [(queues.journaled, &self.journaled), (queues.due, &self.due)] {
+            if is_in {
+                queue.borrow_mut().retain(|queued| queued.id != log.id);
+            }
+        }
+    }
+
+    /// Starts the write-back for `journaled_bytes` that the journal just took: half as much again, so that it catches up.
+    pub fn keep_pace(&self, shard: &Shard, journaled_bytes: u64) {
+        let (allowed, mut started) = (journaled_bytes * 3 / 2, self.ahead_bytes.get());
+        while started < allowed
+            && self.running.get() < LOGS_AT_ONCE
+            && let Some(log) = self.next(shard)
+        {
+            let state = log.state.borrow();
+            let bytes = if state.writing { 0 } else { state.unwritten_bytes() };
+            drop(state);
+            if bytes > 0 {
+                started += bytes;
+                log.write_back();
+            }
+        }
+        self.ahead_bytes.set(started.saturating_sub(allowed));
+    }
+
+    fn next(&self, shard: &Shard) -> Option<Rc<Inner>> {
+        if let Some(log) = self.due.borrow_mut().pop_front() {
+            log.state.borrow_mut().write_back.due = false;
+            return Some(log);
+        }
+        if shard.unwritten.get() <= (shard.config.memory_bytes / UNWRITTEN_SHARE) as u64 {
+            return None;
+        }
+        let log = self.journaled.borrow_mut().pop_front()?;
+        log.state.borrow_mut().write_back.journaled = false;
+        Some(log)
+    }
+}
+
+/// Has each log flushed in its segment up to its offset, a few at a time. Returns the outcomes in the same order.
+pub async fn settle_all(logs: &[(Rc<Inner>, Offset)]) -> Vec<Result<(), StorageError>> {
+    let mut outcomes = Vec::with_capacity(logs.len());
+    while outcomes.len() < logs.len() {
+        let mut bytes = 0;
+        let fits = |(log, _): &&(Rc<Inner>, Offset)| {
+            let fits = bytes < SETTLE_BYTES_AT_ONCE;
+            bytes += log.state.borrow().unwritten_bytes();
+            fits
+        };
+        let next = logs[outcomes.len()..].iter().take(LOGS_AT_ONCE).take_while(fits);
+        let next: Vec<_> = next.cloned().collect();
+        outcomes.extend(gather(next, |(log, end)| log.settle(end)).await);
+    }
+    outcomes
+}
+
+impl Inner {
+    /// Starts to write what is journaled to its segment.
+    pub fn write_back(self: &Rc<Self>) {
+        let (log, dir) = (self.clone(), self.dir());
+        let running = &self.shard.disks[dir].write_back.running;
+        running.set(running.get() + 1);
+        spawn(async move {
+            let end = log.state.borrow().ends.journaled();
+            if let Err(error) = log.write_up_to(end).await {
+                log.trouble(&error);
+            }
+            let running = &log.shard.disks[dir].write_back.running;
+            running.set(running.get() - 1);
+        });
+    }
+}

@@ -1,0 +1,145 @@
+use super::Route::{Journal, Segments};
+use super::*;
+
+const MEDIUM: u64 = 16 << 10;
+const MB: u64 = 1_000_000;
+
+/// What a load does on one route: the bytes that wait on average, and the MB/s that are acknowledged and in their segments.
+#[derive(Clone, Copy)]
+struct Load {
+    backlog_bytes: u64,
+    durable_mb_s: u64,
+    written_mb_s: u64,
+}
+
+const fn saturating(mb_s: u64) -> Load {
+    Load { backlog_bytes: MB, durable_mb_s: mb_s, written_mb_s: mb_s }
+}
+
+const LIGHT: Load = Load { backlog_bytes: 20_000, durable_mb_s: 16, written_mb_s: 16 };
+
+struct Disk {
+    router: Router,
+    totals: DiskTotals,
+    now: Instant,
+    has_journal: bool,
+    switches: u32,
+}
+
+impl Disk {
+    fn new() -> Self {
+        let (now, totals) = (Instant(1), DiskTotals::default());
+        let router = Router::new(RouteLimits::default(), now);
+        Self { router, totals, now, has_journal: true, switches: 0 }
+    }
+
+    /// Runs a group commit every 10 ms. Returns the percentage of them that went to the segments.
+    fn run(&mut self, seconds: u64, by_journal: Load, by_segments: Load) -> u64 {
+        let (step, mut direct) = (Duration::from_millis(10), 0);
+        for _ in 0..seconds * 100 {
+            let route = if self.has_journal { self.router.route(MEDIUM, 0) } else { Segments };
+            let load = if route == Journal { by_journal } else { by_segments };
+            direct += u64::from(route == Segments);
+            self.router.took(route, MEDIUM);
+            self.now = self.now.after(step);
+            self.totals.groups += 1;
+            self.totals.backlog_byte_nanos += u128::from(load.backlog_bytes) * step.as_nanos();
+            self.totals.durable_bytes += load.durable_mb_s * MB / 100;
+            self.totals.written_bytes += load.written_mb_s * MB / 100;
+            self.switches += u32::from(self.router.measure(self.totals, self.now));
+        }
+        direct / seconds
+    }
+}
+
+#[test]
+fn a_light_load_stays_in_the_journal() {
+    let mut disk = Disk::new();
+    assert_eq!(disk.run(600, LIGHT, LIGHT), 0);
+    assert_eq!(disk.switches, 0);
+}
+
+#[test]
+fn a_saturating_load_goes_to_the_segments_at_once_and_back_when_it_ends() {
+    let mut disk = Disk::new();
+    assert_eq!(disk.run(1, saturating(150), saturating(250)), 90);
+    assert_eq!(disk.run(600, saturating(150), saturating(250)), 99);
+    assert!(disk.run(1, LIGHT, LIGHT) <= 10);
+    assert_eq!(disk.router.current(), Journal);
+}
+
+#[test]
+fn the_journal_must_be_clearly_faster_to_win() {
+    assert!(Disk::new().run(600, saturating(120), saturating(100)) >= 99);
+    assert!(Disk::new().run(600, saturating(130), saturating(100)) <= 1);
+}
+
+#[test]
+fn the_journal_does_not_win_by_leaving_the_segments_for_later() {
+    let without_write_back = Load { written_mb_s: 0, ..saturating(300) };
+    assert!(Disk::new().run(600, without_write_back, saturating(200)) >= 99);
+}
+
+#[test]
+fn zeros_of_the_journal_count_only_in_place_of_its_write_back() {
+    let progress = |written_bytes, zero_bytes| {
+        let totals =
+            DiskTotals { durable_bytes: 10, written_bytes, zero_bytes, ..DiskTotals::default() };
+        totals.progress_since(&DiskTotals::default())
+    };
+    assert_eq!(
+        [progress(0, 0), progress(0, 4), progress(3, 99), progress(30, 99)],
+        [10, 14, 20, 40]
+    );
+}
+
+#[test]
+fn a_change_of_the_load_is_noticed_within_half_a_minute() {
+    let mut disk = Disk::new();
+    disk.run(600, saturating(160), saturating(80));
+    disk.run(30, saturating(160), saturating(300));
+    assert!(disk.run(60, saturating(160), saturating(300)) >= 98);
+}
+
+#[test]
+fn a_backlog_that_only_the_segments_cause_does_not_keep_the_load_there() {
+    let mut disk = Disk::new();
+    let slow = Load { backlog_bytes: 300_000, ..LIGHT };
+    disk.run(1, saturating(150), saturating(250));
+    disk.run(2, LIGHT, slow);
+    assert_eq!(disk.run(60, LIGHT, slow), 0);
+}
+
+#[test]
+fn a_journal_that_takes_nothing_wins_no_trial() {
+    let mut disk = Disk::new();
+    disk.has_journal = false;
+    disk.run(1, LIGHT, saturating(100));
+    for mb_s in [200, 400, 800] {
+        disk.run(1, LIGHT, saturating(mb_s));
+        assert_eq!(disk.router.preferred, Segments);
+    }
+    assert_eq!((disk.router.current(), disk.switches), (Segments, 3));
+}
+
+#[test]
+fn small_and_large_writes_have_their_routes_under_any_load() {
+    let mut disk = Disk::new();
+    for load in [LIGHT, saturating(100)] {
+        disk.run(1, load, load);
+        assert_eq!(disk.router.route((8 << 10) - 1, 0), Journal);
+        assert_eq!(disk.router.route(256 << 10, MB), Segments);
+    }
+}
+
+#[test]
+fn a_log_leaves_the_journal_after_its_write_back() {
+    let mut disk = Disk::new();
+    assert!(!disk.router.wants_write_back(MEDIUM, MB));
+    assert!(disk.router.wants_write_back(100, 1 << 20));
+    disk.run(1, saturating(100), saturating(100));
+    assert_eq!(disk.router.route(MEDIUM, MB), Journal);
+    assert!(disk.router.wants_write_back(MEDIUM, MB));
+    assert!(!disk.router.wants_write_back(100, MB));
+    assert_eq!(disk.router.route(MEDIUM, MEDIUM), Segments);
+}
