@@ -336,8 +336,9 @@ fn put<const N: usize>(batch: &mut [u8], at: usize, value: [u8; N]) {
     batch[at..at + N].copy_from_slice(&value);
 }
 
+#[inline]
 fn field<const N: usize>(raw: &[u8; HEADER_LEN], at: usize) -> [u8; N] {
-    core::array::from_fn(|i| raw[at + i])
+    *raw[at..].first_chunk().expect("a field lies within the header")
 }
 
 /// The batches of `bytes`, one after the other: position, header, and the whole batch's bytes.

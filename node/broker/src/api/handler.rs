@@ -94,7 +94,7 @@ pub struct Call<'a> {
     pub permissions: &'a Permissions<'a>,
     /// What the response's header needs.
     pub reply_to: ReplyTo,
-    /// When the request was decoded.
+    /// The beginning of the shard's turn in which the request was decoded.
     pub began: Instant,
 }
 
@@ -163,7 +163,7 @@ impl Response {
         records: Vec<Vec<Bytes>>,
         began: Instant,
     ) -> Reply {
-        let mut parts = Vec::new();
+        let mut parts = Vec::with_capacity(1);
         let encoded = reply_to.encode_fetch(&self.body, records, &mut parts);
         shard.metrics.answered(reply_to, is_from_follower, &self.errors, began);
         match encoded {

@@ -9,7 +9,7 @@ use crate::shard::Shard;
 use flowstone_base::refusal::Refusal;
 use flowstone_controller::Sender;
 use flowstone_replicas::wakes::FetchWait;
-use flowstone_runtime::now;
+use flowstone_runtime::{now, turn_began};
 use flowstone_security::permissions::Permissions;
 use flowstone_wire::{ReplyTo, Request, RequestBody, ResponseBody, with_request};
 use handler::{Asks, Call, Fetching, Handler, Response, Serve};
@@ -114,7 +114,7 @@ fn answer_as<'a, R: Serve + 'a>(
         assert!(R::CHANGES.is_some() || !row.changes_cluster(), "this API needs CHANGES");
     }
     Box::pin(async move {
-        let began = now();
+        let began = turn_began();
         let permissions =
             &Permissions::new(&shard.view, client, R::API.row().name, &shard.security);
         let call = Call { shard, client, permissions, reply_to, began };

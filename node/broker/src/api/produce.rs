@@ -2,6 +2,8 @@
 //!
 //! There are two steps, so that the next request of a connection does not wait for this one's flush. `begin`
 //! checks and appends, in the order of the requests. `Begun::answer` waits for the commits.
+//!
+//! The futures of rare waits are boxed. Otherwise every request would allocate and copy their memory.
 
 use super::handler::{Call, Changes, Fetching, Handler, Questions, Refused, Response, Serve};
 use super::{produce_mirror, produce_room};
@@ -13,7 +15,7 @@ use crate::shard::Shard;
 use crate::transactions::verification::{Unverified, Writer, verify};
 use bytes::Bytes;
 use flowstone_base::refusal::Refusal;
-use flowstone_batch::{self as batch, Checked, Origin};
+use flowstone_batch::{self as batch, Checked, Origin, Rules};
 use flowstone_partition::Acks;
 use flowstone_quotas::Kind;
 use flowstone_replicas::partition::Acknowledged;
@@ -21,7 +23,7 @@ use flowstone_runtime::{deadline, now, offload, wall_clock, yield_now};
 use flowstone_security::permissions::Permissions;
 use flowstone_store::Appended;
 use flowstone_transactions::{Producer, Version};
-use flowstone_types::{AclOperation, AclResource, Instant, PartitionId};
+use flowstone_types::{AclOperation, AclResource, Instant, PartitionId, Timestamp};
 use flowstone_wire::messages::produce_response::{
     BatchIndexAndErrorMessage, LeaderIdAndEpoch, NodeEndpoint, PartitionProduceResponse,
     TopicProduceResponse,
@@ -64,8 +66,9 @@ struct Begun {
     /// The outcomes from other shards.
     remote: Vec<crate::shard_mail::Answer<Vec<(Place, Outcome)>>>,
     until: Instant,
-    /// For the leaders of partitions that this broker does not lead. `None` if the client does not know such hints.
-    hints: Option<(Rc<Shard>, &'static str)>,
+    /// The client's listener, for the leaders of partitions that this broker does not lead. `None` if the client does not know
+    /// such hints.
+    hints: Option<&'static str>,
 }
 
 /// What the producer waits for.
@@ -88,6 +91,7 @@ type Place = (usize, usize);
 struct Entry {
     place: Place,
     id: PartitionId,
+    owner: usize,
     batch: Checked,
 }
 
@@ -108,13 +112,14 @@ impl Serve for ProduceRequest {
         }
         let Call { shard, client, permissions, reply_to, began } = call;
         let acks = request.acks;
-        let begun = begin(shard, client, permissions, request, began).await;
+        let mut begun = begin(shard, client, permissions, request, began).await;
         // As in Kafka, a client that gets no response is not held to its time.
         let kinds = if acks == 0 { &[Kind::Produce][..] } else { &[Kind::Produce, Kind::Request] };
         let throttle_ms = enforce::charge(shard, client, kinds, || client.limits.request_bytes);
         let shard = Rc::clone(shard);
         Box::pin(async move {
-            let response = begun.answer().await.with_throttle_time_ms(throttle_ms);
+            begun.answer(&shard).await;
+            let response = begun.response.with_throttle_time_ms(throttle_ms);
             if acks == 0 {
                 let failed = failure(&response);
                 Response::of::<Self>(response).count(&shard, reply_to, began);
@@ -159,7 +164,7 @@ async fn begin(
         local: Vec::new(),
         remote: Vec::new(),
         until: began.after(timeout.max(PATIENCE_MIN)),
-        hints: may_hint.then(|| (Rc::clone(shard), client.listener)),
+        hints: may_hint.then_some(client.listener),
     };
     let acks = match request.acks {
         0 => None,
@@ -168,12 +173,17 @@ async fn begin(
     };
     let wish = Wish { acks, until: began.after(timeout) };
     let refused = refuse_whole(permissions, &request);
-    let mut away: BTreeMap<usize, Vec<Entry>> = BTreeMap::new();
+    let count = request.topic_data.iter().map(|topic| topic.partition_data.len()).sum();
+    let mut entries = Vec::with_capacity(count);
+    begun.response.responses.reserve_exact(request.topic_data.len());
     let mut turn = Turn::default();
     for (topic_at, topic) in request.topic_data.into_iter().enumerate() {
         let mut answer = TopicProduceResponse::default();
         // A copy: `topic.name` is a slice of the frame and would keep all records in memory until followers have them.
-        answer.name = topic_name(&topic.name);
+        if !topic.name.is_empty() {
+            answer.name = topic_name(&topic.name);
+        }
+        answer.partition_responses.reserve_exact(topic.partition_data.len());
         answer.topic_id = topic.topic_id;
         for (at, data) in topic.partition_data.into_iter().enumerate() {
             answer.partition_responses.push(unanswered(data.index));
@@ -193,44 +203,56 @@ async fn begin(
                 Err(refusal) => fill(&mut answer.partition_responses[at], &Err(refusal)),
                 Ok((id, batch)) => {
                     let owner = shard.node.owner_of(id);
-                    away.entry(owner).or_default().push(Entry { place, id, batch });
+                    entries.push(Entry { place, id, owner, batch });
                 }
             }
         }
         begun.response.responses.push(answer);
     }
-    if away.values().flatten().any(Entry::is_transactional) {
+    if entries.iter().any(Entry::is_transactional) {
         // The next request of this connection waits meanwhile, so batches keep their order.
         let id = request.transactional_id.as_ref().map_or("", |id| id);
-        let refused = Box::pin(unverified(shard, client, id, &away)).await;
-        for entries in away.values_mut() {
-            entries.retain(|entry| !refused.contains_key(&entry.place));
-        }
+        let refused = Box::pin(unverified(shard, client, id, &entries)).await;
+        entries.retain(|entry| !refused.contains_key(&entry.place));
         for (place, refusal) in refused {
             begun.fill(place, &Err(refusal));
         }
     }
-    for (owner, mut entries) in away {
+    // Stable, so that the batches of a partition keep their order.
+    entries.sort_by_key(|entry| entry.owner);
+    let mut entries = entries.into_iter();
+    while let Some(&Entry { owner, .. }) = entries.as_slice().first() {
         client.touches(owner);
-        let hanging = produce_room::wait(shard, owner, entries.iter().map(|entry| entry.id)).await;
-        for Entry { place, .. } in entries.extract_if(.., |entry| hanging.contains(&entry.id)) {
-            begun.fill(place, &Err(Refusal::new(ErrorCode::RequestTimedOut, DISK_HANGS)));
+        let count = entries.as_slice().partition_point(|entry| entry.owner == owner);
+        let mut hanging = Vec::new();
+        if !produce_room::is_at(shard, owner) {
+            let ids = entries.as_slice()[..count].iter().map(|entry| entry.id);
+            hanging = Box::pin(produce_room::wait(shard, owner, ids)).await;
         }
+        let mut away = Vec::new();
         if owner == shard.index {
-            for Entry { place, id, batch } in entries {
-                match append(shard, id, batch, wish) {
-                    Ok((appended, waits)) => begun.local.push((place, appended, waits)),
-                    Err(refusal) => begun.fill(place, &Err(refusal)),
+            begun.local.reserve_exact(count);
+        }
+        for entry in entries.by_ref().take(count) {
+            if hanging.contains(&entry.id) {
+                begun.fill(entry.place, &Err(Refusal::new(ErrorCode::RequestTimedOut, DISK_HANGS)));
+            } else if owner == shard.index {
+                match append(shard, entry.id, entry.batch, wish) {
+                    Ok((appended, waits)) => begun.local.push((entry.place, appended, waits)),
+                    Err(refusal) => begun.fill(entry.place, &Err(refusal)),
                 }
+            } else {
+                away.push(entry);
             }
-        } else {
+        }
+        if !away.is_empty() {
             let until = begun.until;
             let work = move |owner: &Rc<Shard>| {
                 let append = |e: Entry| (e.place, append(owner, e.id, e.batch, wish));
-                let appended: Vec<_> = entries.into_iter().map(append).collect();
+                let appended: Vec<_> = away.into_iter().map(append).collect();
                 commit_all(appended, until)
             };
-            begun.remote.push(shard.post(owner, work).await);
+            begun.remote.push(Box::pin(shard.post(owner, work)).await);
         }
     }
     begun
@@ -241,10 +263,9 @@ async fn unverified(
     shard: &Rc<Shard>,
     client: &Client,
     transactional_id: &str,
-    entries: &BTreeMap<usize, Vec<Entry>>,
+    entries: &[Entry],
 ) -> BTreeMap<Place, Refusal> {
-    let entries: Vec<&Entry> =
-        entries.values().flatten().filter(|it| it.is_transactional()).collect();
+    let entries: Vec<&Entry> = entries.iter().filter(|it| it.is_transactional()).collect();
     let all = |code: ErrorCode| entries.iter().map(|entry| (entry.place, code.into())).collect();
     let producer = entries[0].producer();
     if transactional_id.is_empty() {
@@ -291,7 +312,7 @@ pub async fn append_own(
 
 impl Begun {
     /// Waits until all appended batches are committed, or the request's time is over.
-    async fn answer(mut self) -> ProduceResponse {
+    async fn answer(&mut self, shard: &Shard) {
         for (place, appended, waits) in std::mem::take(&mut self.local) {
             let outcome = commit(appended, waits, self.until).await;
             self.fill(place, &outcome);
@@ -301,10 +322,9 @@ impl Begun {
                 self.fill(place, &outcome);
             }
         }
-        if let Some((shard, listener)) = self.hints.take() {
-            tell_leaders(&shard, listener, &mut self.response);
+        if let Some(listener) = self.hints {
+            tell_leaders(shard, listener, &mut self.response);
         }
-        self.response
     }
 
     fn fill(&mut self, (topic, partition): Place, outcome: &Outcome) {
@@ -390,26 +410,40 @@ async fn check(
     settings.check_writable()?;
     let rules = settings.rules(client.version >= ZSTD_SINCE_VERSION);
     let now = wall_clock();
-    let converted = batch::conversion_bytes(&records, &rules);
-    let inflated = batch::inflated_bytes(&records, &rules, now);
-    let checked = if converted == 0 && inflated == 0 {
+    let checked = if is_plain(&records, &rules, now) {
         batch::check(records, &rules, now)
     } else {
-        let bytes_max =
-            if converted > 0 { CONVERTED_HERE_BYTES_MAX } else { INFLATED_HERE_BYTES_MAX };
-        turn.share().await;
-        let is_small = converted.max(inflated) <= bytes_max;
-        let here = is_small.then(|| batch::check_within(&records, &rules, now, bytes_max));
-        if let Some(checked) = here.flatten() {
-            checked
-        } else {
-            let window = batch::window_bytes(&records) as u64;
-            let _window = shard.connections.memory.windows.take(window).await;
-            offload(move || batch::check(records, &rules, now)).await
-        }
+        Box::pin(check_with_codec(shard, records, rules, now, turn)).await
     };
     let checked = checked.inspect_err(|_| shard.metrics.batch_refused());
     checked.map(|batch| (id, batch)).map_err(Refusal::from)
+}
+
+/// Whether the check of a batch neither decompresses nor compresses.
+fn is_plain(records: &[u8], rules: &Rules, now: Timestamp) -> bool {
+    batch::conversion_bytes(records, rules) == 0 && batch::inflated_bytes(records, rules, now) == 0
+}
+
+/// Checks a batch that is not plain: a small one here, a large one on another thread.
+async fn check_with_codec(
+    shard: &Shard,
+    records: Bytes,
+    rules: Rules,
+    now: Timestamp,
+    turn: &mut Turn,
+) -> Result<Checked, batch::Rejected> {
+    let converted = batch::conversion_bytes(&records, &rules);
+    let inflated = batch::inflated_bytes(&records, &rules, now);
+    let bytes_max = if converted > 0 { CONVERTED_HERE_BYTES_MAX } else { INFLATED_HERE_BYTES_MAX };
+    turn.share().await;
+    if converted.max(inflated) <= bytes_max
+        && let Some(checked) = batch::check_within(&records, &rules, now, bytes_max)
+    {
+        return checked;
+    }
+    let window = batch::window_bytes(&records) as u64;
+    let _window = shard.connections.memory.windows.take(window).await;
+    offload(move || batch::check(records, &rules, now)).await
 }
 
 /// Appends on the shard that owns the partition.

@@ -6,15 +6,19 @@ use crate::shard::Shard;
 use flowstone_types::PartitionId;
 use std::rc::Rc;
 
+/// Whether all disks of shard `owner` have room for more batches. It costs no hop.
+pub fn is_at(shard: &Shard, owner: usize) -> bool {
+    if owner == shard.index { shard.store.has_room() } else { shard.replicas.room.is_at(owner) }
+}
+
 /// Waits until shard `owner` has room for more batches for these partitions. Returns the partitions whose disk
-/// hangs. It costs a hop only if one of the shard's disks had no room.
+/// hangs.
 pub async fn wait(
     shard: &Rc<Shard>,
     owner: usize,
     ids: impl Iterator<Item = PartitionId>,
 ) -> Vec<PartitionId> {
-    let is_here = owner == shard.index;
-    if if is_here { shard.store.has_room() } else { shard.replicas.room.is_at(owner) } {
+    if is_at(shard, owner) {
         return Vec::new();
     }
     let ids: Vec<PartitionId> = ids.collect();

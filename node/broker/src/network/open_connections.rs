@@ -7,7 +7,7 @@ use super::partial_frames::Arrival;
 use super::replies::Replies;
 use flowstone_base::node::Node;
 use flowstone_replicas::wakes::FetchWait;
-use flowstone_runtime::{Sent, now};
+use flowstone_runtime::{Sent, now, turn_began};
 use flowstone_transport::Stream;
 use flowstone_types::Instant;
 use std::cell::{Cell, RefCell};
@@ -65,7 +65,7 @@ impl Handle {
     pub fn rests(&self) {
         self.working.set(false);
         self.awaits_others.set(false);
-        self.last_used.set(now());
+        self.last_used.set(turn_began());
     }
 
     /// Whether nothing happened on it since `since`: no whole request came and no response was made, or the

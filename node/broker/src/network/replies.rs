@@ -6,7 +6,7 @@
 use bytes::Bytes;
 use flowstone_base::budget::Held;
 use flowstone_replicas::fetch::memory::ResponseMemory;
-use flowstone_runtime::{Sent, local::Notify, now};
+use flowstone_runtime::{Sent, local::Notify, turn_began};
 use flowstone_transport::Stream;
 use flowstone_types::Instant;
 use std::cell::{Cell, RefCell};
@@ -149,7 +149,7 @@ impl Replies {
                 batch.add(reply, share);
             }
             let sent = batch.held.len();
-            self.sending.set(Some(now()));
+            self.sending.set(Some(turn_began()));
             self.uncounted.set(if batch.memory.is_none() { batch.bytes } else { 0 });
             let fetched = batch.memory.is_some().then_some(fetched);
             *self.memory.borrow_mut() = batch.memory.take();
