@@ -18,6 +18,7 @@ mod progress;
 mod replay;
 mod reserve;
 mod retention;
+mod routes;
 mod sim;
 mod stale;
 mod store;

@@ -147,6 +147,8 @@ fn play_with(world: &World, kinds: Kinds) -> Stats {
     let shards = 1 + draw(3) as usize;
     // One a shard where batches are large: others would fill the journal while it waits for space.
     let partitions = if has_large { shards as i32 } else { 1 + draw(4) as i32 };
+    // Otherwise several a shard, so that their group commits overlap.
+    let shards = if has_large { shards } else { shards.min((partitions as usize / 2).max(1)) };
     let outside = Rc::new(Outside {
         control: control.clone(),
         machine,

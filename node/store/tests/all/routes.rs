@@ -1,0 +1,104 @@
+//! The routes of a group commit with the daemon's own limits: the journal at low rates, the segments under load.
+
+use std::path::Path;
+use std::rc::Rc;
+use std::time::Duration;
+
+use crate::common::*;
+use flowstone_runtime::sim::DiskFaults;
+use flowstone_runtime::{Buffer, File, OpenOptions, PAGE_BYTES, now, sleep};
+use flowstone_store::{Log, LogConfig, Store};
+
+const DATA: &str = "/data";
+const LOGS: i32 = 8;
+const MEDIUM_BYTES: usize = 32 << 10;
+const PAUSE: Duration = Duration::from_millis(100);
+
+/// A store whose journal is in use, and its logs.
+async fn warm_store() -> (Store, Vec<(Log, Rc<Ear>)>) {
+    let (_dir, store) = store_with(Path::new(DATA), |it| it.memory_bytes = 64 << 20).await;
+    let mut logs = Vec::new();
+    for index in 0..LOGS {
+        logs.push(open_at(&store, "topic", index, LogConfig::default()).await);
+    }
+    while store.usage().commits.journaled == 0 {
+        round(&logs, 10).await;
+    }
+    (store, logs)
+}
+
+/// Appends a batch to each log, and waits until all are durable.
+async fn round(logs: &[(Log, Rc<Ear>)], bytes: usize) {
+    for (log, _) in logs {
+        append(log, batch(log.log_end().0 as u64, bytes));
+    }
+    for (log, ear) in logs {
+        ear.until_durable(log.log_end().0).await;
+    }
+}
+
+/// How many logs have bytes in their segment at `position`.
+async fn written_at(logs: &[(Log, Rc<Ear>)], position: u64) -> usize {
+    let mut count = 0;
+    for (log, _) in logs {
+        let path = log.path().join("00000000000000000000.log");
+        let file = File::open(&path, OpenOptions::default()).await.unwrap();
+        let (_, page) = file.read_at(Buffer::with_capacity(PAGE_BYTES), position).await;
+        count += usize::from(page.iter().any(|byte| *byte != 0));
+    }
+    count
+}
+
+#[test]
+fn medium_batches_are_written_once_under_load_and_journaled_without() {
+    live_in(1, |control, machine| async move {
+        let (store, logs) = warm_store().await;
+        let latency = (Duration::from_millis(10), Duration::from_millis(12));
+        control.set_disk_faults(machine, DiskFaults { latency, ..DiskFaults::default() });
+        // The share of the bytes that the journal takes in half a second.
+        let journaled_percent = async |pause| {
+            let (before, until) = (store.usage().commits, now().after(5 * PAUSE));
+            while now() < until {
+                round(&logs, MEDIUM_BYTES).await;
+                sleep(pause).await;
+            }
+            let after = store.usage().commits;
+            100 * (after.journaled_bytes - before.journaled_bytes) / (after.bytes - before.bytes)
+        };
+        journaled_percent(Duration::ZERO).await;
+        assert_eq!(journaled_percent(Duration::ZERO).await, 0);
+        journaled_percent(PAUSE).await;
+        assert_eq!(journaled_percent(PAUSE).await, 100);
+        assert_eq!(store.usage().commits.switches, 2);
+    });
+}
+
+#[test]
+fn a_segment_that_takes_no_write_holds_up_no_other_log() {
+    live_in(1, |control, machine| async move {
+        let (store, logs) = warm_store().await;
+        let (stuck, others) = logs.split_first().unwrap();
+        control.hang(machine, "topic-0/");
+        let end = append(&stuck.0, batch(0, 300_000)).base_offset;
+        sleep(PAUSE).await;
+        round(others, 10).await;
+        round(others, 300_000).await;
+        assert_eq!(stuck.0.durable_end(), end);
+        assert!(store.usage().commit_running_nanos >= PAUSE.as_nanos() as u64);
+    });
+}
+
+#[test]
+fn logs_that_fill_at_the_same_time_are_written_back_one_after_the_other() {
+    live_in(1, |_, _| async {
+        let (_store, logs) = warm_store().await;
+        let mut written = 0;
+        for _ in 0..(2 << 20) / MEDIUM_BYTES {
+            round(&logs, MEDIUM_BYTES).await;
+            sleep(PAUSE).await;
+            let before = std::mem::replace(&mut written, written_at(&logs, 900 << 10).await);
+            assert!(written <= before + 1, "from {before} logs to {written} with one group");
+        }
+        assert_eq!(written, logs.len());
+    });
+}
