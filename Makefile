@@ -98,7 +98,7 @@ bench: dist ## Flowstone beside Apache Kafka: CPU per GB and request, throughput
 bench-quick: BENCH := --quick ## The same as a tour of five minutes: one short round of the rows that say most.
 bench-quick: bench
 
-micro: cargo ## The pure hot parts by criterion, and the produce path's instructions against their budget.
+micro: cargo ## The pure hot parts by criterion, and the instructions of a produce and a fetch against their budget.
 	@$(SETUP) base
 	@$(TESTS) instructions
 	cargo bench --profile dist --locked -p flowstone-micro

@@ -127,8 +127,9 @@ def seeds(run: Run) -> None:
 
 def instructions(run: Run) -> None:
     run.step(setup("valgrind"))
-    run.step(Job("Build the instruction counter", ["cargo", "build", "--profile", "dist", "--locked", "-p", "flowstone-micro"]))
-    run.step(Job("Instructions of the produce path", [BUILD / "dist" / "flowstone-instructions"]))
+    packages = ["-p", "flowstone-micro", "-p", "flowstone-broker", "-p", "flowstone-cli"]
+    run.step(Job("Build the instruction counter and the daemon", ["cargo", "build", "--release", "--locked", *packages]))
+    run.step(Job("Instructions of a produce and a fetch", [RELEASE / "flowstone-instructions"]))
 
 
 def clients(run: Run) -> None:

@@ -27,18 +27,23 @@ pub fn batch(count: i32, value_bytes: usize) -> Bytes {
     builder.build()
 }
 
-/// A produce of one batch, as it comes off the socket, without its length prefix.
-pub fn produce_frame(batch: &Bytes) -> Bytes {
+/// A produce of one batch to partition 0 of a topic, with `acks=all`.
+pub fn produce_request(topic_id: Uuid, batch: &Bytes) -> ProduceRequest {
     let mut data = PartitionProduceData::default();
-    data.index = 3;
     data.records = Some(batch.clone());
     let mut topic = TopicProduceData::default();
-    topic.topic_id = Uuid::from_u128(7);
+    topic.topic_id = topic_id;
     topic.partition_data = vec![data];
     let mut request = ProduceRequest::default();
     request.acks = -1;
     request.timeout_ms = 30_000;
     request.topic_data = vec![topic];
+    request
+}
+
+/// The same as it comes off the socket, without its length prefix.
+pub fn produce_frame(batch: &Bytes) -> Bytes {
+    let request = produce_request(Uuid::from_u128(7), batch);
     let frame = client::encode(&request, VERSION, 1, Some("micro")).expect("a request of ours");
     frame.slice(4..)
 }

@@ -1,23 +1,30 @@
-//! `flowstone-instructions`: how many instructions the pure part of a produce request takes, held against a budget.
+//! `flowstone-instructions`: how many instructions a request takes, held against a budget. It counts the pure part of a produce,
+//! and a whole produce and a whole fetch through `flowstoned` (`daemon.rs`). The kernel's instructions are not counted.
 //!
-//! A count is repeatable where a time is not. Each shape runs twice under callgrind, with few and with many requests, and the
+//! A count is repeatable where a time is not. The pure part runs twice under callgrind, with few and with many requests, and the
 //! difference divided by the requests between is what one of them takes: start and inputs cancel out. More than the budget and
 //! its margin fails; far less asks for a new budget, so that the guard stays close. To renew it, put the lines that this prints into
 //! `benches/micro/budget.txt`, in the commit that changed the count, with the reason.
 
+mod daemon;
+
+use std::path::Path;
 use std::process::{Command, ExitCode};
 
 use anyhow::{Context, Result, bail};
 use flowstone_batch::Rules;
 use flowstone_micro::{batch, log, produce_frame, produce_path};
 
-/// Lines of `records value_bytes instructions`.
+use daemon::{Api, Daemon};
+
+/// Lines of `path records value_bytes instructions`.
 const BUDGET: &str = include_str!("../budget.txt");
 /// What compilers of other days and processors with other instructions may differ by.
 const MARGIN_PERCENT: u64 = 8;
 /// Requests of the two runs.
 const FEW: u64 = 100;
-const MANY: u64 = 600;
+const MANY: u64 = 1_100;
+const NO_VALGRIND: &str = "valgrind is needed: tools/clients/setup.sh valgrind";
 
 fn main() -> ExitCode {
     let words: Vec<String> = std::env::args().skip(1).collect();
@@ -39,26 +46,32 @@ fn main() -> ExitCode {
 
 /// Counts every shape of the budget.
 fn guard() -> Result<()> {
-    let mut misses = Vec::new();
+    let (mut daemon, mut misses) = (Daemon::start()?, Vec::new());
     for line in BUDGET.lines().filter(|line| !line.starts_with('#')) {
         let words: Vec<&str> = line.split_whitespace().collect();
-        let [records, value_bytes, budget] = words.as_slice() else {
+        let [path, records, value_bytes, budget] = words.as_slice() else {
             bail!("budget.txt: {line:?}")
         };
         let budget: u64 = budget.parse().context("budget.txt")?;
-        let few = count(records, value_bytes, FEW)?;
-        let many = count(records, value_bytes, MANY)?;
-        let each = (many - few) / (MANY - FEW);
-        println!("{records} {value_bytes} {each}");
+        let batch = batch(records.parse()?, value_bytes.parse()?);
+        let pure = |requests| count_pure(records, value_bytes, requests);
+        let all = match *path {
+            "pure-produce" => pure(MANY)? - pure(FEW)?,
+            "produce" => daemon.count(Api::Produce, &batch, MANY - FEW)?,
+            "fetch" => daemon.count(Api::Fetch, &batch, MANY - FEW)?,
+            _ => bail!("budget.txt: no path is named {path:?}"),
+        };
+        let each = all / (MANY - FEW);
+        println!("{path} {records} {value_bytes} {each}");
         if each.abs_diff(budget) * 100 > budget * MARGIN_PERCENT {
             misses.push(format!(
-                "{records} records of {value_bytes} bytes: {each}, the budget is {budget}"
+                "{path}, {records} records of {value_bytes} bytes: {each}, the budget is {budget}"
             ));
         }
     }
     if !misses.is_empty() {
         bail!(
-            "instructions of a produce request left their budget by more than {MARGIN_PERCENT} %:\n  {}",
+            "instructions of a request left their budget by more than {MARGIN_PERCENT} %:\n  {}",
             misses.join("\n  ")
         );
     }
@@ -66,17 +79,24 @@ fn guard() -> Result<()> {
 }
 
 /// Instructions of one run of ourselves under callgrind.
-fn count(records: &str, value_bytes: &str, requests: u64) -> Result<u64> {
-    let done = Command::new("valgrind")
-        .args(["--tool=callgrind", "--callgrind-out-file=/dev/null"])
-        .arg(std::env::current_exe()?)
+fn count_pure(records: &str, value_bytes: &str, requests: u64) -> Result<u64> {
+    let done = callgrind(&std::env::current_exe()?, "/dev/null")
         .args(["run", records, value_bytes, &requests.to_string()])
         .output()
-        .context("valgrind is needed: tools/clients/setup.sh valgrind")?;
+        .context(NO_VALGRIND)?;
     let told = String::from_utf8_lossy(&done.stderr);
     let line = told.lines().find_map(|line| line.split_once("Collected :"));
     let (_, count) = line.with_context(|| format!("callgrind counted nothing:\n{told}"))?;
     Ok(count.trim().parse()?)
+}
+
+/// A command that runs `program` under callgrind, which writes its counts to the file `counts`.
+fn callgrind(program: &Path, counts: &str) -> Command {
+    let mut command = Command::new("valgrind");
+    // A shard keeps valgrind's lock while it sleeps. Without fair scheduling, the other threads would hardly run.
+    command.args(["--tool=callgrind", "--fair-sched=yes"]);
+    command.arg(format!("--callgrind-out-file={counts}")).arg(program);
+    command
 }
 
 /// What is counted.
