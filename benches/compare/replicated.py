@@ -1,18 +1,24 @@
-"""The row of a whole cluster: what three controllers and three brokers spend on records that every broker keeps."""
+"""The rows of a whole cluster: what three controllers and three brokers spend on records that every broker keeps."""
 
 import contextlib
 import os
 import shutil
 from collections.abc import Iterator
+from typing import Any
 
+import printed
 import steady
 from brokers import Side
-from clients import rdkafka_produce
+from clients import kafka_consume, kafka_produce, rdkafka_produce, whole_run
+from confluent_kafka.admin import NewTopic  # type: ignore[import-not-found]
 from harness.cluster import Cluster
 from places import BROKER_CPU, DATA
 
 TOPIC = "replicated"
+SINGLE_TOPIC = "single"
 LOAD = steady.Tool("rf3", lambda broker, topic, records: rdkafka_produce(broker, topic, records, 16 << 10), 1_000_000)
+KAFKA_PRODUCER = steady.Tool("kafka-produce", kafka_produce, 1_000_000, printed=printed.of_producer)
+KAFKA_CONSUMER = steady.Tool("kafka-consume", kafka_consume, 2_000_000, reads=True, printed=printed.of_consumer)
 
 
 @contextlib.contextmanager
@@ -26,8 +32,9 @@ def on_broker_cpu() -> Iterator[None]:
         os.sched_setaffinity(0, usual)
 
 
-def produce(bench: object, row: object, side: Side) -> dict[str, object]:
-    """Produces with acks=all to a topic with three replicas, of which two must be in sync."""
+@contextlib.contextmanager
+def cluster_of(side: Side) -> Iterator[Cluster]:
+    """A running cluster with a topic of three replicas, of which two must be in sync."""
     shutil.rmtree(DATA, ignore_errors=True)
     is_kafka = side.kind.name == "kafka"
     with on_broker_cpu():
@@ -37,8 +44,32 @@ def produce(bench: object, row: object, side: Side) -> dict[str, object]:
             cluster.start()
         cluster.create_topic(TOPIC, LOAD.partitions)
         cluster.wait_until_whole()
-        sample: dict[str, object] = steady.whole_runs(bench, LOAD, cluster, TOPIC)
-        return sample
+        yield cluster
     finally:
         cluster.close()
         shutil.rmtree(DATA, ignore_errors=True)
+
+
+def produce(bench: object, row: object, side: Side) -> dict[str, Any]:
+    """Produces with acks=all to three replicas, then to one replica of the same cluster."""
+    with cluster_of(side) as cluster:
+        three: dict[str, Any] = steady.whole_runs(bench, LOAD, cluster, TOPIC)
+        single = NewTopic(SINGLE_TOPIC, LOAD.partitions, 1, config={"min.insync.replicas": "1"})
+        cluster.admin.create_topics([single])[SINGLE_TOPIC].result()
+        one = steady.whole_runs(bench, LOAD, cluster, SINGLE_TOPIC)
+        return three | {"replication_cost": three["cpu_per_gb"] / one["cpu_per_gb"], "is_spoiled": three["is_spoiled"] or one["is_spoiled"]}
+
+
+def kafka_producer(bench: object, row: object, side: Side) -> dict[str, Any]:
+    """Runs kafka-producer-perf-test with its defaults."""
+    with cluster_of(side) as cluster:
+        sample: dict[str, Any] = steady.whole_runs(bench, KAFKA_PRODUCER, cluster, TOPIC)
+        return sample
+
+
+def kafka_consumer(bench: object, row: object, side: Side) -> dict[str, Any]:
+    """Runs kafka-consumer-perf-test with its defaults, on records that were written just before."""
+    with cluster_of(side) as cluster:
+        whole_run(LOAD.command(cluster, TOPIC, KAFKA_CONSUMER.count(bench)), "rf3-fill.log")
+        sample: dict[str, Any] = steady.whole_runs(bench, KAFKA_CONSUMER, cluster, TOPIC)
+        return sample

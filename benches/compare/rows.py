@@ -5,6 +5,7 @@ from dataclasses import dataclass
 import brokers
 import clients
 import replicated
+import saturated
 import secured
 import starts
 import steady
@@ -44,6 +45,9 @@ CPU_GB = Metric("cpu_per_gb", "broker CPU-s/GB")
 US_REQUEST = Metric("us_per_request", "broker us/request", 1)
 MIB = Metric("resident_mib", "MiB resident", 0)
 MB_S = Metric("mb_s", "MB/s", 0, more_is_better=True)
+P99 = Metric("p99_ms", "p99 ms", 1)
+WRITTEN = Metric("disk_written_per_byte", "bytes written for a byte")
+DISK_SHARE = Metric("disk_share", "% of a bare synchronous writer", 0, more_is_better=True)
 
 
 @dataclass(frozen=True)
@@ -61,7 +65,7 @@ class Row:
     new: object = brokers.new  # Makes the broker of a row with a load. Rows with the same one share its start.
     seconds: float | None = None
     is_latency: bool = False
-    rounds_max: int = 9  # Fewer where a round takes minutes, so that all rows fit into an hour.
+    rounds_max: int = 9  # Fewer where a round takes minutes.
     agree: float = 0.05  # How far apart the windows of a warm broker may be.
     extra: tuple = ()  # Further metrics that a summary shows.
 
@@ -92,7 +96,7 @@ ROWS = [
         ("flowstone", "kafka"),
         CPU_GB,
         Produce(16, 2, batch_bytes=64 << 10),
-        (Goal("kafka", 2.5, 4.5),),
+        (Goal("kafka", 2.5, 4),),
     ),
     Row(
         "produce-1m",
@@ -102,13 +106,27 @@ ROWS = [
         Produce(4, 2, batch_bytes=1_000_000),
         (Goal("kafka", 2.5, 5),),
     ),
+    *(
+        Row(
+            f"saturate-{kib}k-{partitions}",
+            f"produce as fast as the disk takes it, {kib} KiB batches, {partitions} partitions, 16 connections x {in_flight} in flight",
+            ("flowstone", "kafka"),
+            WRITTEN,
+            saturated.Produce(kib << 10, in_flight, partitions),
+            limits=(Limit(WRITTEN.key, 1.3, 1.1), Limit(DISK_SHARE.key, 85, 95)),
+            run=saturated.run,
+            extra=(DISK_SHARE, MB_S, P99),
+        )
+        for kib, in_flight in ((16, 5), (64, 2))
+        for partitions in (16, 100)
+    ),
     Row(
         "one-record",
         "produce, one 100-byte record a request, 16 partitions, 16 connections x 5 in flight",
         ("flowstone", "kafka", "kafka-tuned", "kafka-flush", "flowstone-memory"),
         US_REQUEST,
         Produce(*RECORD, value_bytes=100),
-        (Goal("kafka", 3, 6), Goal("kafka-flush", 8, 20)),
+        (Goal("kafka", 5, 7), Goal("kafka-flush", 8, 20)),
     ),
     Row(
         "connections-200",
@@ -132,7 +150,16 @@ ROWS = [
         ("flowstone", "kafka"),
         CPU_GB,
         Fetch(2),
-        (Goal("kafka", 1 / 1.1, 1.2),),
+        (Goal("kafka", 1, 1.4),),
+    ),
+    Row(
+        "fetch-disk",
+        "fetch of 1.5 times Flowstone's memory, which Flowstone reads from disk and Kafka from its page cache, 1 MiB a partition, 4 connections",
+        ("flowstone", "kafka"),
+        CPU_GB,
+        Fetch(1.5 * brokers.memory_share() / 1e9),
+        (Goal("kafka", 0.7, 1),),
+        extra=(MB_S,),
     ),
     Row(
         "fan-out",
@@ -185,16 +212,18 @@ ROWS = [
         "kafka-producer-perf-test with its defaults: 1000-byte records, acks=all, idempotent",
         ("flowstone", "kafka"),
         CPU_GB,
-        Tool("kafka-produce", clients.kafka_produce, 1_000_000),
+        replicated.KAFKA_PRODUCER,
         run=steady.run_tool,
+        extra=(MB_S, P99),
     ),
     Row(
         "kafka-consumer-perf",
         "kafka-consumer-perf-test with its defaults",
         ("flowstone", "kafka"),
         CPU_GB,
-        Tool("kafka-consume", clients.kafka_consume, 2_000_000, reads=True),
+        replicated.KAFKA_CONSUMER,
         run=steady.run_tool,
+        extra=(MB_S,),
     ),
     Row(
         "tls-produce-16k",
@@ -261,6 +290,26 @@ ROWS = [
         CPU_GB,
         run=replicated.produce,
         goals=(Goal("kafka", 2.5, 4),),
+        extra=(Metric("replication_cost", "x the CPU of one replica"),),
+        limits=(Limit("replication_cost", 3.6, 3),),
+        rounds_max=2,
+    ),
+    Row(
+        "rf3-kafka-producer-perf",
+        "kafka-producer-perf-test with its defaults to 3 brokers, 3 replicas, min.insync.replicas=2; CPU of all nodes",
+        ("flowstone", "kafka"),
+        CPU_GB,
+        run=replicated.kafka_producer,
+        extra=(MB_S, P99),
+        rounds_max=2,
+    ),
+    Row(
+        "rf3-kafka-consumer-perf",
+        "kafka-consumer-perf-test with its defaults from 3 brokers, 3 replicas; CPU of all nodes",
+        ("flowstone", "kafka"),
+        CPU_GB,
+        run=replicated.kafka_consumer,
+        extra=(MB_S,),
         rounds_max=2,
     ),
     Row(

@@ -163,8 +163,9 @@ def figures(spent):
 class Tool(Load):
     """A client of somebody else's, which cannot be asked while it runs: run to its end until two runs agree, then measured as a whole."""
 
-    def __init__(self, name, command, records, reads=False):
+    def __init__(self, name, command, records, reads=False, printed=lambda _text: {}):
         self.name, self.command, self.records, self.reads = name, command, records, reads
+        self.printed = printed  # Reads the figures that the client measures itself.
 
     def count(self, bench):
         """How many records it sends or reads."""
@@ -201,4 +202,4 @@ def whole_runs(bench, tool, broker, topic):
     rss, peak = measure.resident(broker.pids)
     spent |= {"counts": {"seconds": wall, "requests": 0, "records": records, "bytes": records * VALUE_BYTES}, "latency_us": {}}
     sample = figures(spent) | {"us_per_request": None, "requests_s": None, "resident": rss, "resident_peak": peak, "is_warm": is_warm}
-    return sample | {"raw": spent, "warm_up": warm, "printed": text[-4000:]}
+    return sample | tool.printed(text) | {"raw": spent, "warm_up": warm, "printed": text[-4000:]}

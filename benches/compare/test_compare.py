@@ -5,8 +5,11 @@ import types
 
 import places  # noqa: F401 (makes tools/clients/harness importable)
 import measure
+import printed
+import pytest
 import report
 import rows
+from clients import ClientFailed
 
 CPUS = os.cpu_count()
 
@@ -118,3 +121,21 @@ def test_a_row_that_failed_stands_in_the_table():
     nothing = results()
     nothing.failed(ROW, types.SimpleNamespace(name="flowstone"), OSError("no answer"))
     assert "FAILED in a round: Flowstone" in report.table(nothing, [ROW])
+
+
+def test_the_producers_total_is_read_and_not_its_progress():
+    text = (
+        "61 records sent, 12.0 records/sec (0.01 MB/sec), 9.0 ms avg latency, 700.0 ms max latency.\n"
+        "500000 records sent, 80000.5 records/sec (76.29 MB/sec), 30.12 ms avg latency, 700.00 ms max latency, 4 ms 50th, 90 ms 95th, 120 ms 99th, 310 ms 99.9th.\n"
+    )
+    assert printed.of_producer(text) == {"mb_s": 80.0005, "p50_ms": 4, "p99_ms": 120, "p99.9_ms": 310}
+    with pytest.raises(ClientFailed):
+        printed.of_producer(text.splitlines()[0])
+
+
+def test_the_consumers_rate_leaves_out_the_rebalance():
+    names = "start.time, end.time, data.consumed.in.MB, MB.sec, data.consumed.in.nMsg, nMsg.sec, rebalance.time.ms, fetch.time.ms, fetch.MB.sec, fetch.nMsg.sec\n"
+    values = "2026-12-26 16:00:00:000, 2026-12-26 16:00:05:000, 476.8372, 95.3674, 500000, 100000.0000, 3000, 2000, 238.4186, 250000.0000\n"
+    assert printed.of_consumer(names + values) == {"mb_s": 250}
+    with pytest.raises(ClientFailed):
+        printed.of_consumer(names)
