@@ -2,22 +2,46 @@
 
 import json
 import sys
+from collections.abc import Iterator
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 
-# Grafana's grid is 24 units wide; two panels stand in a row.
-WIDTH, HEIGHT = 12, 8
+# Grafana's grid is 24 units wide. The width and the height of each type of panel:
+GRID = 24
+SIZES = {"stat": (4, 4), "timeseries": (12, 8), "table": (12, 8)}
 NODES = 'job="flowstone", instance=~"$instance"'
+# The lines of a panel that could have one for each topic or shard.
+LINES_MAX = 10
 
 
 @dataclass(frozen=True)
 class Panel:
-    """Lines over time: the queries, each with what its lines are called."""
+    """The queries, each with what its lines are called, and how Grafana shows them."""
 
     title: str
     unit: str
     queries: dict[str, str]
+    kind: str = "timeseries"
+    steps: tuple[tuple[float | None, str], ...] = ()
+    """The colour of a tile from each value on."""
+    may_be_empty: bool = False
+    """Whether a healthy cluster has no series for it."""
+
+
+def tile(title: str, query: str, *steps: tuple[float | None, str], unit: str = "short") -> Panel:
+    """The latest value, in a colour."""
+    return Panel(title, unit, {query: ""}, "stat", steps or ((None, "green"), (1, "red")))
+
+
+def table(title: str, unit: str, query: str, *, may_be_empty: bool = True) -> Panel:
+    """The latest series, one in each row."""
+    return Panel(title, unit, {query: ""}, "table", may_be_empty=may_be_empty)
+
+
+def top(query: str) -> str:
+    """The largest series."""
+    return f"topk({LINES_MAX}, {query})"
 
 
 def rate(metric: str, by: str, labels: str = NODES) -> str:
@@ -26,28 +50,49 @@ def rate(metric: str, by: str, labels: str = NODES) -> str:
 
 
 TOPIC = f'{NODES}, topic!=""'
+USED = f"1 - flowstone_dir_usable_bytes{{{NODES}}} / flowstone_dir_size_bytes{{{NODES}}}"
+# A node that is down has no flowstone_cluster_info any more, so it cannot be among the chosen nodes.
+UP = 'up{job="flowstone"}'
 CLUSTER = [
-    Panel("Bytes in", "Bps", {rate("kafka_server_brokertopicmetrics_bytesin_total", "topic", TOPIC): "{{topic}}"}),
-    Panel("Bytes out", "Bps", {rate("kafka_server_brokertopicmetrics_bytesout_total", "topic", TOPIC): "{{topic}}"}),
-    Panel("Records in", "cps", {rate("kafka_server_brokertopicmetrics_messagesin_total", "topic", TOPIC): "{{topic}}"}),
+    tile("Nodes that are down", f"sum(1 - {UP})"),
+    tile("Active controllers", f"sum(kafka_controller_kafkacontroller_activecontrollercount{{{NODES}}})", (None, "red"), (1, "green"), (2, "red")),
+    tile("Partitions without a leader", f"max(flowstone_cluster_offline_partitions{{{NODES}}})"),
+    tile("Under min.insync.replicas", f"sum(kafka_server_replicamanager_underminisrpartitioncount{{{NODES}}})"),
+    tile("Offline log directories", f"sum(kafka_log_logmanager_offlinelogdirectorycount{{{NODES}}})"),
+    tile("Fullest disk", f"max({USED})", (None, "green"), (0.75, "orange"), (0.92, "red"), unit="percentunit"),
+    table("Alerts that fire", "short", 'count by (alertname, instance, severity) (ALERTS{alertname=~"Flowstone.*", alertstate="firing"})'),
+    table("Partitions under min.insync.replicas", "short", f"max by (topic, partition) (kafka_cluster_partition_underminisr{{{NODES}}}) > 0"),
+    Panel("Nodes that answer", "short", {UP: "{{instance}}"}),
+    Panel("Time since each node started", "s", {f"time() - process_start_time_seconds{{{NODES}}}": "{{instance}}"}),
+    Panel("Bytes in, largest topics", "Bps", {top(rate("kafka_server_brokertopicmetrics_bytesin_total", "topic", TOPIC)): "{{topic}}"}),
+    Panel("Bytes out, largest topics", "Bps", {top(rate("kafka_server_brokertopicmetrics_bytesout_total", "topic", TOPIC)): "{{topic}}"}),
+    Panel(
+        "Bytes in and out by broker",
+        "Bps",
+        {
+            rate("kafka_server_brokertopicmetrics_bytesin_total", "instance", TOPIC): "in {{instance}}",
+            rate("kafka_server_brokertopicmetrics_bytesout_total", "instance", TOPIC): "out {{instance}}",
+        },
+    ),
+    Panel("Records in, largest topics", "suffix:/s", {top(rate("kafka_server_brokertopicmetrics_messagesin_total", "topic", TOPIC)): "{{topic}}"}),
     Panel(
         "Produces and fetches that failed",
-        "cps",
+        "suffix:/s",
         {
             rate("kafka_server_brokertopicmetrics_failedproducerequests_total", "topic", TOPIC): "produce {{topic}}",
             rate("kafka_server_brokertopicmetrics_failedfetchrequests_total", "topic", TOPIC): "fetch {{topic}}",
         },
     ),
     Panel(
-        "Partitions that need attention",
+        "Replicas that need attention",
         "short",
         {
-            f"max(flowstone_cluster_offline_partitions{{{NODES}}})": "without a leader",
-            f"sum(kafka_server_replicamanager_underreplicatedpartitions{{{NODES}}})": "under-replicated",
-            f"sum(kafka_server_replicamanager_underminisrpartitioncount{{{NODES}}})": "under min.insync.replicas",
+            f"sum(kafka_server_replicamanager_underreplicatedpartitions{{{NODES}}})": "under-replicated partitions",
             f"sum(kafka_server_replicamanager_offlinereplicacount{{{NODES}}})": "replicas that cannot be written",
         },
     ),
+    Panel("ISR shrinks", "suffix:/s", {rate("kafka_server_replicamanager_isrshrinks_total", "instance"): "{{instance}}"}),
+    Panel("Lag of voters and observers of the metadata log", "short", {f"flowstone_quorum_replica_lag_records{{{NODES}}}": "{{replica}}"}, may_be_empty=True),
     Panel(
         "Brokers and controllers",
         "short",
@@ -59,24 +104,18 @@ CLUSTER = [
     ),
     Panel("Partitions that each broker leads", "short", {f"kafka_server_replicamanager_leadercount{{{NODES}}}": "{{instance}}"}),
     Panel("Bytes copied from leaders", "Bps", {rate("kafka_server_brokertopicmetrics_replicationbytesin_total", "instance"): "{{instance}}"}),
-    Panel("Size of topics, with all copies", "bytes", {f"sum by (topic) (kafka_log_log_size{{{NODES}}})": "{{topic}}"}),
-    Panel(
-        "Fullness of disks",
-        "percentunit",
-        {f"1 - flowstone_dir_usable_bytes{{{NODES}}} / flowstone_dir_size_bytes{{{NODES}}}": "{{instance}} {{dir}}"},
-    ),
+    Panel("Size of the largest topics, with all replicas", "bytes", {top(f"sum by (topic) (kafka_log_log_size{{{NODES}}})"): "{{topic}}"}),
+    Panel("Fullness of disks", "percentunit", {USED: "{{instance}} {{dir}}"}),
 ]
 # When a group moves to another coordinator, two nodes have series of it for a while. They are not added up.
 GROUPS = [
     Panel("Lag", "short", {f"max by (consumergroup, topic) (kafka_consumergroup_lag_sum{{{NODES}}})": "{{consumergroup}} {{topic}}"}),
-    Panel(
-        "Lag of the furthest partitions",
-        "short",
-        {f"topk(10, max without (instance) (kafka_consumergroup_lag{{{NODES}}}))": "{{consumergroup}} {{topic}}-{{partition}}"},
+    table(
+        "Partitions with the largest lag", "short", top(f"max by (consumergroup, topic, partition) (kafka_consumergroup_lag{{{NODES}}})"), may_be_empty=False
     ),
     Panel(
         "Records committed",
-        "cps",
+        "suffix:/s",
         {f"max by (consumergroup, topic) (deriv(kafka_consumergroup_current_offset_sum{{{NODES}}}[5m]))": "{{consumergroup}} {{topic}}"},
     ),
     Panel("Members", "short", {f"max by (consumergroup) (kafka_consumergroup_members{{{NODES}}})": "{{consumergroup}}"}),
@@ -85,19 +124,19 @@ SLOWEST = f'{NODES}, quantile="0.99"'
 NODE = [
     # Fetches are counted twice: as Fetch, and by who sent them.
     Panel("Requests", "reqps", {rate("kafka_network_requestmetrics_requests_total", "request", f'{NODES}, request!~"Fetch.+"'): "{{request}}"}),
-    Panel("Errors in responses", "cps", {rate("kafka_network_requestmetrics_errors_total", "error", f'{NODES}, error!="NONE"'): "{{error}}"}),
+    Panel("Errors in responses", "suffix:/s", {rate("kafka_network_requestmetrics_errors_total", "error", f'{NODES}, error!="NONE"'): "{{error}}"}),
     Panel("Time of a produce, 99th percentile", "ms", {f'kafka_network_requestmetrics_totaltimems{{{SLOWEST}, request="Produce"}}': "{{instance}}"}),
     Panel(
-        "Time of a fetch with its wait for records, 99th percentile",
+        "Time of a consumer's fetch with its wait for records, 99th percentile",
         "ms",
-        {f'kafka_network_requestmetrics_totaltimems{{{SLOWEST}, request="Fetch"}}': "{{instance}}"},
+        {f'kafka_network_requestmetrics_totaltimems{{{SLOWEST}, request="FetchConsumer"}}': "{{instance}}"},
     ),
     Panel(
         "Connections", "short", {f"sum by (instance, listener) (kafka_server_socket_server_metrics_connection_count{{{NODES}}})": "{{instance}} {{listener}}"}
     ),
-    Panel("Shards at work", "percentunit", {rate("flowstone_shard_busy_seconds_total", "instance, shard"): "{{instance}} shard {{shard}}"}),
+    Panel("Busiest shards", "percentunit", {top(rate("flowstone_shard_busy_seconds_total", "instance, shard")): "{{instance}} shard {{shard}}"}),
     Panel(
-        "Time of a commit",
+        "Time of a disk flush",
         "s",
         {
             f"{rate('flowstone_commit_seconds_total', 'instance')} / {rate('flowstone_commit_groups_total', 'instance')}": "{{instance}}",
@@ -106,10 +145,17 @@ NODE = [
     ),
     Panel("CPUs in use", "short", {f"rate(process_cpu_seconds_total{{{NODES}}}[$__rate_interval])": "{{instance}}"}),
     Panel("Memory", "bytes", {f"process_resident_memory_bytes{{{NODES}}}": "{{instance}}"}),
-    Panel("Memory by what it is for", "bytes", {f"sum by (kind) (flowstone_memory_bytes{{{NODES}}})": "{{kind}}"}),
+    Panel(
+        "Memory by what it is for, on the node that uses most",
+        "bytes",
+        {
+            f"max by (kind) (sum by (instance, kind) (flowstone_memory_bytes{{{NODES}}}))": "{{kind}}",
+            f"max by (kind) (sum by (instance, kind) (flowstone_memory_limit_bytes{{{NODES}}}))": "limit of {{kind}}",
+        },
+    ),
     Panel("Open files", "short", {f"process_open_fds{{{NODES}}}": "{{instance}}"}),
-    Panel("Logins that failed", "cps", {rate("kafka_server_socket_server_metrics_failed_authentication_total", "listener"): "{{listener}}"}),
-    Panel("Operations that were denied", "cps", {rate("flowstone_authorization_denials_total", "instance"): "{{instance}}"}),
+    Panel("Logins that failed", "suffix:/s", {rate("kafka_server_socket_server_metrics_failed_authentication_total", "listener"): "{{listener}}"}),
+    Panel("Operations that were denied", "suffix:/s", {rate("flowstone_authorization_denials_total", "instance"): "{{instance}}"}),
     Panel("Time until certificates end", "s", {f"flowstone_certificate_ends_timestamp_seconds{{{NODES}}} - time()": "{{instance}} {{listener}}"}),
 ]
 BOARDS = {
@@ -119,26 +165,44 @@ BOARDS = {
 }
 
 
-def panel_json(number: int, panel: Panel) -> dict[str, Any]:
+def panel_json(number: int, panel: Panel, place: dict[str, int]) -> dict[str, Any]:
     """One panel as Grafana stores it."""
     source = {"type": "prometheus", "uid": "${datasource}"}
+    latest: dict[str, Any] = {} if panel.kind == "timeseries" else {"instant": True, "format": "table" if panel.kind == "table" else "time_series"}
     targets = [
-        {"refId": chr(ord("A") + index), "datasource": source, "expr": query, "legendFormat": legend}
+        {"refId": chr(ord("A") + index), "datasource": source, "expr": query, "legendFormat": legend, **latest}
         for index, (query, legend) in enumerate(panel.queries.items())
     ]
-    defaults = {"unit": panel.unit, "min": 0, "custom": {"fillOpacity": 10, "showPoints": "never"}}
+    defaults: dict[str, Any] = {"unit": panel.unit, "min": 0}
     if panel.unit == "percentunit":
         defaults["max"] = 1
+    options: dict[str, Any] = {}
+    if panel.kind == "timeseries":
+        defaults["custom"] = {"fillOpacity": 10, "showPoints": "never"}
+        options = {"legend": {"displayMode": "list", "placement": "bottom"}, "tooltip": {"mode": "multi", "sort": "desc"}}
+    if panel.kind == "stat":
+        defaults["thresholds"] = {"mode": "absolute", "steps": [{"value": value, "color": colour} for value, colour in panel.steps]}
+        options = {"colorMode": "background", "graphMode": "none", "reduceOptions": {"calcs": ["lastNotNull"]}}
     return {
         "id": number + 1,
-        "type": "timeseries",
+        "type": panel.kind,
         "title": panel.title,
         "datasource": source,
-        "gridPos": {"x": number % 2 * WIDTH, "y": number // 2 * HEIGHT, "w": WIDTH, "h": HEIGHT},
+        "gridPos": place,
         "fieldConfig": {"defaults": defaults, "overrides": []},
-        "options": {"legend": {"displayMode": "list", "placement": "bottom"}, "tooltip": {"mode": "multi", "sort": "desc"}},
+        "options": options,
         "targets": targets,
+        "transformations": [{"id": "organize", "options": {"excludeByName": {"Time": True}}}] if panel.kind == "table" else [],
     }
+
+
+def places(panels: list[Panel]) -> Iterator[dict[str, int]]:
+    """Fills the grid row by row."""
+    x = y = 0
+    for panel in panels:
+        width, height = SIZES[panel.kind]
+        yield {"x": x, "y": y, "w": width, "h": height}
+        x, y = (0, y + height) if x + width >= GRID else (x + width, y)
 
 
 def choice(name: str, label: str, query: str, *, many: bool) -> dict[str, Any]:
@@ -168,9 +232,11 @@ def board_json(uid: str, title: str, panels: list[Panel]) -> dict[str, Any]:
         "tags": ["flowstone"],
         "schemaVersion": 39,
         "refresh": "30s",
+        "graphTooltip": 1,
+        "links": [{"type": "dashboards", "tags": ["flowstone"], "includeVars": True, "keepTime": True}],
         "time": {"from": "now-3h", "to": "now"},
         "templating": {"list": choices},
-        "panels": [panel_json(number, panel) for number, panel in enumerate(panels)],
+        "panels": [panel_json(number, *placed) for number, placed in enumerate(zip(panels, places(panels), strict=True))],
     }
 
 

@@ -300,7 +300,7 @@ def test_each_panel_shows_something_under_load(scene):
     shown = scene.prometheus.shown
     # Grafana asks for this to offer the choices.
     assert re.fullmatch(r"[\w-]{22}", until(lambda: shown('flowstone_cluster_info{job="flowstone"}'))[0]["metric"]["cluster_id"])
-    queries = [query for _, panels in boards.BOARDS.values() for panel in panels for query in panel.queries]
+    queries = [query for _, panels in boards.BOARDS.values() for panel in panels if not panel.may_be_empty for query in panel.queries]
 
     def empty():
         return [query for query in queries if not shown(query)]
