@@ -14,6 +14,7 @@ pub mod refusal;
 pub mod session_room;
 pub mod settings;
 pub mod throttles;
+pub mod usage;
 pub mod volumes;
 
 use cluster_view::ClusterView;

@@ -2,6 +2,7 @@
 
 use crate::session_room::{SESSION_PARTITION_BYTES, SessionRoom};
 use crate::throttles::Throttles;
+use crate::usage::Users;
 use crate::volumes::Volume;
 use flowstone_config::{Config, SecurityProtocol};
 use flowstone_controller::BrokerRegistration;
@@ -95,6 +96,8 @@ pub struct Status {
     pub cleaner: Cleaner,
     /// What the dynamic configs of this broker refer to. It is set before the shards get an image.
     pub references: std::sync::Mutex<flowstone_config::References>,
+    /// Who uses which topic.
+    pub users: Users,
 }
 
 impl Default for Status {
@@ -107,6 +110,7 @@ impl Default for Status {
             throttles: Arc::default(),
             cleaner: Cleaner::default(),
             references: std::sync::Mutex::default(),
+            users: Users::default(),
         }
     }
 }

@@ -36,6 +36,8 @@ pub struct Totals {
     pub bytes_in: u64,
     /// Bytes of batches sent to consumers.
     pub bytes_out: u64,
+    /// Bytes of batches that were refused before they reached their partition.
+    pub bytes_rejected: u64,
     /// Produce requests, and those of them that failed.
     pub produce_requests: u64,
     /// See `produce_requests`.
@@ -64,6 +66,7 @@ impl Traffic {
             messages_in: self.messages_in.get(),
             bytes_in: self.bytes_in.get(),
             bytes_out: self.bytes_out.get(),
+            bytes_rejected: 0,
             produce_requests: self.produce_requests.get(),
             produce_failed: self.produce_failed.get(),
             fetch_requests: self.fetch_requests.get(),
@@ -82,6 +85,7 @@ impl Totals {
             messages_in: self.messages_in + other.messages_in,
             bytes_in: self.bytes_in + other.bytes_in,
             bytes_out: self.bytes_out + other.bytes_out,
+            bytes_rejected: self.bytes_rejected + other.bytes_rejected,
             produce_requests: self.produce_requests + other.produce_requests,
             produce_failed: self.produce_failed + other.produce_failed,
             fetch_requests: self.fetch_requests + other.fetch_requests,

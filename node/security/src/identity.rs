@@ -37,7 +37,7 @@ pub struct Identity {
     pub principals: OnceCell<Vec<String>>,
     /// What the policy has answered about it.
     pub remembered: RefCell<Remembered>,
-    /// The name and version of its software (KIP-511). They are kept only for a policy.
+    /// The name and version of its software (KIP-511).
     pub software: RefCell<Option<Box<(String, String)>>>,
     /// API key and correlation id of its last request.
     pub asked: Cell<(i16, i32)>,

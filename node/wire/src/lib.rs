@@ -29,6 +29,7 @@ pub mod share;
 pub mod share_state;
 mod table;
 pub mod transactions;
+pub mod usage;
 
 pub use add_voter::acks_when_committed;
 pub use api::{

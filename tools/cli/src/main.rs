@@ -111,6 +111,8 @@ enum Command {
     /// Create, list, describe, alter, trim and delete topics
     #[command(subcommand)]
     Topics(commands::topics::Topics),
+    /// Show the producers and consumers of a topic
+    Who(commands::who::Who),
     /// Describe, set and delete the configs of topics and brokers
     #[command(subcommand)]
     Configs(commands::configs::Configs),
@@ -226,6 +228,7 @@ fn main() -> ExitCode {
         }
         Command::Info(info) => info.run(&common),
         Command::Topics(topics) => topics.run(&common),
+        Command::Who(who) => who.run(&common),
         Command::Configs(configs) => configs.run(&common),
         Command::Produce(produce) => produce.run(&common),
         Command::Consume(consume) => consume.run(&common),

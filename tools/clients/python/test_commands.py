@@ -230,3 +230,23 @@ def test_a_cordoned_directory_gets_no_replica_and_the_log_filter_changes(new_bro
     until(lambda: "is no longer cordoned" in broker.log.read_text())
     assert len(flowstone.changes(f"partitions move-disk orders -p 0,2 --broker 1 --to {one} --wait")) == 2
     assert sorted(path.name for path in one.glob("orders-*")) == ["orders-0", "orders-2"]
+
+
+@pytest.mark.skipif(brokers.chosen() is brokers.Kafka, reason="Apache Kafka does not record the users of topics")
+def test_the_users_of_a_topic_are_known_after_a_restart(new_broker):
+    broker = new_broker().start()
+    flowstone = Command(broker.bootstrap, "--timeout", "60s")
+    for topic in ("orders", "old"):
+        flowstone(f"topics create {topic}")
+    assert flowstone.run("produce orders", "x" * 1000 + "\n").returncode == 0
+    assert flowstone.run("consume orders --from beginning --exit").returncode == 0
+    broker.stop()
+    broker.start()
+    users = flowstone("who orders")
+    assert sorted((row["role"], row["principal"], row["client_id"], row["host"]) for row in users) == [
+        (role, "User:ANONYMOUS", "flowstone-cli", "127.0.0.1") for role in ("consumer", "producer")
+    ]
+    assert all(1000 < row["bytes"] < 1100 and row["software"].startswith("flowstone-cli ") and not row["connected"] for row in users)
+    assert flowstone("topics list --unused 30d") == [], "the broker has not recorded users for so long"
+    until(lambda: [row["topic"] for row in flowstone("topics list --unused 0")] == ["old", "orders"])
+    assert "flowstone-cli" in flowstone.run("topics delete orders").stderr

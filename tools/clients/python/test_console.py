@@ -85,7 +85,7 @@ def test_the_first_page_names_a_lost_broker_and_a_lost_quorum(run_folder, name):
     try:
         site.set_up(list(site.hosts.values()))
         flowstone = Command(site.hosts[3].bootstrap)
-        until(lambda: flowstone.run("topics create orders --replica-assignment 2:3,3 --if-not-exists").returncode == 0)
+        until(lambda: flowstone.run("topics create orders --replica-assignment 2,3 --if-not-exists").returncode == 0)
         with console(flowstone) as url:
             shows(url, "2 of 2")
             site.hosts[3].kill()

@@ -23,7 +23,7 @@ impl Respond for ApiVersionsRequest {
         let ReplyTo { api, correlation_id, .. } = reply_to;
         let header =
             &RequestHeader { api, version: client.version, correlation_id, client_id: None };
-        if shard.security.policy.get().is_some() && !request.client_software_name.is_empty() {
+        if !request.client_software_name.is_empty() {
             let (name, version) = (&request.client_software_name, &request.client_software_version);
             client.software.replace(Some(Box::new((kept(name), kept(version)))));
         }

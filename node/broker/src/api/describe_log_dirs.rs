@@ -8,6 +8,7 @@ use flowstone_wire::messages::describe_log_dirs_response::{
     DescribeLogDirsPartition, DescribeLogDirsResult, DescribeLogDirsTopic,
 };
 use flowstone_wire::messages::{DescribeLogDirsRequest, DescribeLogDirsResponse};
+use flowstone_wire::usage::Usage;
 use flowstone_wire::{ErrorCode, mark_cordoned, string, topic_name};
 use std::collections::{BTreeMap, BTreeSet};
 use std::iter::once;
@@ -33,6 +34,7 @@ impl Respond for DescribeLogDirsRequest {
         request: Self,
         Call { shard, client, .. }: Call<'_>,
     ) -> DescribeLogDirsResponse {
+        let response = Usage::answer(&request, |topic| shard.node.status.users.usage(topic));
         let wanted: Option<BTreeSet<(String, i32)>> = request.topics.map(|topics| {
             let named = topics.iter().flat_map(|topic| {
                 topic.partitions.iter().map(|index| (topic.topic.to_string(), *index))
@@ -80,7 +82,7 @@ impl Respond for DescribeLogDirsRequest {
             }
             results.push(result);
         }
-        DescribeLogDirsResponse::default().with_results(results)
+        response.with_results(results)
     }
 }
 

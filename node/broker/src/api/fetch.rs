@@ -22,7 +22,7 @@ use flowstone_replicas::fetch::session::{
 };
 use flowstone_replicas::traffic::add;
 use flowstone_replicas::wakes::FetchWait;
-use flowstone_runtime::now;
+use flowstone_runtime::{now, wall_clock};
 use flowstone_security::permissions::Permissions;
 use flowstone_types::{NodeId, PartitionId, Uuid};
 use flowstone_wire::messages::fetch_response::{
@@ -60,6 +60,7 @@ impl Serve for FetchRequest {
             handle(shard, client, permissions, sessions, waiting, request).await;
         if !is_from_follower {
             response.throttle_time_ms = enforce::charge(shard, client, &[Kind::Request], || 0);
+            count_use(shard, client, &response, &records);
         }
         let response = Response::of::<Self>(response);
         let reply = response.encode_fetch(shard, reply_to, is_from_follower, records, began);
@@ -81,6 +82,24 @@ impl Handler for FetchRequest {
     fn errors(response: &FetchResponse) -> impl Iterator<Item = i16> {
         let partitions = response.responses.iter().flat_map(|topic| &topic.partitions);
         once(response.error_code).chain(partitions.map(|partition| partition.error_code))
+    }
+}
+
+/// Notes the consumer as a user of each topic that it could read.
+fn count_use(shard: &Shard, client: &Client, response: &FetchResponse, records: &[Vec<Bytes>]) {
+    let mut records = records.iter();
+    for topic in &response.responses {
+        let slices = records.by_ref().take(topic.partitions.len()).flatten();
+        let bytes = slices.map(Bytes::len).sum();
+        if let Some(read) = topic.partitions.iter().find(|partition| partition.error_code == 0)
+            && let Ok(id) = shard.view.resolve(
+                &topic.topic,
+                uuid_from_wire(topic.topic_id),
+                read.partition_index,
+            )
+        {
+            client.count_use(&shard.node.status.users, id.topic, false, bytes, wall_clock());
+        }
     }
 }
 

@@ -402,7 +402,7 @@ async fn check(
     records: Bytes,
     turn: &mut Turn,
 ) -> Result<(PartitionId, Checked), Refusal> {
-    let settings = shard.view.settings(id.topic)?;
+    let (settings, bytes) = (shard.view.settings(id.topic)?, records.len());
     if settings.is_internal && !client.is_admin() {
         let text = format!("clients may not write to the internal topic {}", settings.topic);
         return Err(Refusal::new(ErrorCode::InvalidTopicException, &text));
@@ -415,8 +415,9 @@ async fn check(
     } else {
         Box::pin(check_with_codec(shard, records, rules, now, turn)).await
     };
-    let checked = checked.inspect_err(|_| shard.metrics.batch_refused());
-    checked.map(|batch| (id, batch)).map_err(Refusal::from)
+    let batch = checked.inspect_err(|_| shard.metrics.batch_refused(id.topic, bytes))?;
+    client.count_use(&shard.node.status.users, id.topic, true, bytes, now);
+    Ok((id, batch))
 }
 
 /// Whether the check of a batch neither decompresses nor compresses.

@@ -5,6 +5,7 @@
 
 use super::handler::{Call, Response};
 use super::produce_room;
+use crate::network::client::Client;
 use crate::network::replies::Pending;
 use crate::quotas::enforce;
 use crate::shard::Shard;
@@ -14,7 +15,7 @@ use flowstone_config::MirrorState;
 use flowstone_partition::Acks;
 use flowstone_quotas::Kind;
 use flowstone_replicas::partition::Acknowledged;
-use flowstone_runtime::deadline;
+use flowstone_runtime::{deadline, wall_clock};
 use flowstone_types::{Instant, Offset, PartitionId};
 use flowstone_wire::messages::produce_request::PartitionProduceData;
 use flowstone_wire::messages::produce_response::{PartitionProduceResponse, TopicProduceResponse};
@@ -59,7 +60,7 @@ pub async fn serve(request: ProduceRequest, call: Call<'_>) -> Pending {
                 uuid_from_wire(topic.topic_id),
                 data.index,
             );
-            match id.and_then(|id| check(shard, id, data)) {
+            match id.and_then(|id| check(shard, client, id, data)) {
                 Ok(write) => {
                     by_owner
                         .entry(shard.node.owner_of(write.id))
@@ -96,13 +97,21 @@ pub async fn serve(request: ProduceRequest, call: Call<'_>) -> Pending {
     })
 }
 
-fn check(shard: &Shard, id: PartitionId, data: PartitionProduceData) -> Result<Write, Refusal> {
+fn check(
+    shard: &Shard,
+    client: &Client,
+    id: PartitionId,
+    data: PartitionProduceData,
+) -> Result<Write, Refusal> {
     let invalid =
         || Refusal::new(ErrorCode::InvalidRequest, "this is not a valid write of a mirror");
     let kind = MirrorWrite::of(&data).ok_or_else(invalid)?;
     let rules = shard.view.settings(id.topic)?.rules(true);
-    let batches = check_mirrored(&data.records.unwrap_or_default(), &rules);
-    Ok(Write { id, kind, batches: batches.inspect_err(|_| shard.metrics.batch_refused())? })
+    let records = data.records.unwrap_or_default();
+    let batches = check_mirrored(&records, &rules);
+    let batches = batches.inspect_err(|_| shard.metrics.batch_refused(id.topic, records.len()))?;
+    client.count_use(&shard.node.status.users, id.topic, true, records.len(), wall_clock());
+    Ok(Write { id, kind, batches })
 }
 
 /// The offset for the response, and the commit to wait for.

@@ -19,7 +19,7 @@ use flowstone_replicas::replication;
 use flowstone_replicas::replication::context::Context;
 use flowstone_replicas::traffic::add;
 use flowstone_runtime::local::{Semaphore, oneshot};
-use flowstone_runtime::{deadline, now, spawn, yield_now};
+use flowstone_runtime::{deadline, now, spawn, wall_clock, yield_now};
 use flowstone_types::PartitionId;
 use std::rc::Rc;
 use std::sync::Arc;
@@ -105,6 +105,7 @@ pub fn watch(shard: &Shard, published: Published) {
     }
     for topic in delta.topics_deleted.values() {
         shard.view.forget_topic(topic.id);
+        shard.metrics.topic_deleted(topic.id);
     }
 }
 
@@ -300,6 +301,7 @@ async fn open_log(shard: &Shard, id: PartitionId, is_new: bool) {
     let (node, store, view, replicas) = (&shard.node, &shard.store, &shard.view, &shard.replicas);
     let before = view.settings(id.topic).ok();
     let Some(partition) = replicas.open(node.id, store, view, id, is_new).await else { return };
+    node.status.users.begin(id.topic, wall_clock());
     let is_same = |now| before.is_some_and(|before| Rc::ptr_eq(&before, &now));
     if !view.settings(id.topic).is_ok_and(is_same) {
         reconfigure_partition(shard, &partition);

@@ -10,3 +10,4 @@ pub mod log_filter;
 pub mod probe;
 pub mod start;
 pub mod systemd;
+pub mod usage_file;

@@ -7,7 +7,7 @@
 use super::audit_topic;
 use super::probe::Probe;
 use super::systemd::{self, Event};
-use super::{full_disks, log_dirs};
+use super::{full_disks, log_dirs, usage_file};
 use crate::cluster::{image_changes, membership_task, quorum_task, replica_dirs, token_sweep};
 use crate::coordinator::leaderships;
 use crate::coordinator::runtime::keep_time;
@@ -326,6 +326,7 @@ impl Boot {
         if !or(or(failed, joined), stopped).await? {
             return Ok(None);
         }
+        usage_file::start(shard).await;
         for (listener, plan) in for_clients {
             let shown = shown(plan);
             listener.socket.listen().with_context(|| format!("cannot listen on {shown}"))?;
@@ -482,7 +483,11 @@ async fn stop(shard: &Rc<Shard>, served: bool) -> anyhow::Result<()> {
         quorum.resign().await; // While the others can still reach it.
     }
     shard.connections.counts.close();
+    let was_ready = shard.life.stage() == Stage::Ready;
     shard.on_all(drain).await;
+    if served && was_ready {
+        usage_file::stop(shard).await;
+    }
     if let Some(quorum) = shard.cluster.quorum.replica() {
         quorum.stop().await;
     }

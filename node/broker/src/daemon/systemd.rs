@@ -101,12 +101,7 @@ pub fn tell_of_serving(shard: &Rc<Shard>) {
         return;
     }
     let shard = Rc::clone(shard);
-    let is_behind = move || {
-        let image = shard.view.image();
-        let mut partitions = image.topics.iter().flat_map(|topic| topic.partitions());
-        let is_behind = partitions.any(|(_, partition)| catches_up(partition, shard.node.id));
-        is_behind && shard.life.stage() < Stage::Stopping
-    };
+    let is_behind = move || is_catching_up(&shard) && shard.life.stage() < Stage::Stopping;
     if !is_behind() {
         return send(Event::Ready);
     }
@@ -120,6 +115,12 @@ pub fn tell_of_serving(shard: &Rc<Shard>) {
 }
 
 /// Whether this broker has a replica that is on its way back into the ISR.
+pub fn is_catching_up(shard: &Shard) -> bool {
+    let image = shard.view.image();
+    let mut partitions = image.topics.iter().flat_map(|topic| topic.partitions());
+    partitions.any(|(_, partition)| catches_up(partition, shard.node.id))
+}
+
 fn catches_up(partition: &Partition, me: NodeId) -> bool {
     let is_mine = partition.replicas.contains(&me) && !partition.adding.contains(&me);
     is_mine && partition.leader != NodeId::NONE && !partition.isr.contains(&me)

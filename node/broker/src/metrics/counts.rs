@@ -2,7 +2,7 @@
 
 use flowstone_replicas::traffic::Totals;
 use flowstone_runtime::{busy_nanos, now};
-use flowstone_types::Instant;
+use flowstone_types::{Instant, Uuid};
 use flowstone_wire::{Api, ReplyTo};
 use hdrhistogram::Histogram;
 use std::cell::{Cell, RefCell};
@@ -22,9 +22,10 @@ pub struct ShardMetrics {
     /// An entry is created by the first request of its kind, so that unused ones cost nothing.
     requests: RefCell<BTreeMap<Counted, OfApi>>,
     idle: Cell<Idle>,
-    /// Traffic of deleted partitions, and of batches that never reached a partition. Without it, totals would
-    /// go back.
+    /// Traffic of deleted partitions. Without it, totals would go back.
     apart: Cell<Totals>,
+    /// The batches that never reached a partition, by topic.
+    refused: RefCell<BTreeMap<Uuid, Totals>>,
     /// Failed accepts. Only shard 0 counts them.
     pub accepts_failed: Cell<u64>,
     /// Partitions of transactional writes that the coordinator has not verified.
@@ -89,6 +90,7 @@ impl Default for ShardMetrics {
             requests: RefCell::default(),
             idle: Cell::new(idle),
             apart: Cell::default(),
+            refused: RefCell::default(),
             accepts_failed: Cell::new(0),
             logins: RefCell::default(),
             verifications_failed: Cell::new(0),
@@ -141,10 +143,27 @@ impl ShardMetrics {
         self.apart.set(self.apart.get().plus(totals));
     }
 
-    /// Counts a batch that was refused before it reached its partition.
-    pub fn batch_refused(&self) {
-        let one = Totals { produce_requests: 1, produce_failed: 1, ..Totals::default() };
-        self.apart.set(self.apart.get().plus(one));
+    /// Counts a batch of this topic that was refused before it reached its partition.
+    pub fn batch_refused(&self, topic: Uuid, bytes: usize) {
+        let one = Totals {
+            produce_requests: 1,
+            produce_failed: 1,
+            bytes_rejected: bytes as u64,
+            ..Totals::default()
+        };
+        let mut refused = self.refused.borrow_mut();
+        let totals = refused.entry(topic).or_default();
+        *totals = totals.plus(one);
+    }
+
+    /// Keeps the refused batches of a deleted topic in the totals.
+    pub fn topic_deleted(&self, topic: Uuid) {
+        self.departed(self.refused.borrow_mut().remove(&topic).unwrap_or_default());
+    }
+
+    /// The refused batches of each topic.
+    pub fn refused(&self) -> BTreeMap<Uuid, Totals> {
+        self.refused.borrow().clone()
     }
 
     /// Totals that belong to no open partition.

@@ -7,6 +7,7 @@
 //! With `flowstone.metrics.tls`, the port speaks HTTPS and HTTP: probes and the tools on this host need no truststore. Other
 //! hosts get `/metrics` by HTTPS only. `flowstone.metrics.password` is for `/metrics`, from every host.
 
+use crate::daemon::systemd::is_catching_up;
 use crate::metrics;
 use crate::network::listener::bind_one;
 use crate::shard::Shard;
@@ -244,6 +245,7 @@ async fn respond(connection: &Connection, number: u64, port: &Port) {
 struct Asked {
     method: String,
     path: String,
+    query: String,
     /// `user:password` of basic authentication (RFC 7617). Empty if there is none.
     login: Vec<u8>,
 }
@@ -289,10 +291,16 @@ fn parse(bytes: &[u8]) -> Result<Option<Asked>, &'static str> {
     match request.parse(bytes) {
         Ok(httparse::Status::Partial) => Ok(None),
         Ok(httparse::Status::Complete(_)) => {
-            let path = request.path.unwrap_or_default().split('?').next().unwrap_or_default();
+            let target = request.path.unwrap_or_default();
+            let (path, query) = target.split_once('?').unwrap_or((target, ""));
             let method = request.method.unwrap_or_default();
             let login = request.headers.iter().find_map(basic_login).unwrap_or_default();
-            Ok(Some(Asked { method: method.to_owned(), path: path.to_owned(), login }))
+            Ok(Some(Asked {
+                method: method.to_owned(),
+                path: path.to_owned(),
+                query: query.to_owned(),
+                login,
+            }))
         }
         Err(httparse::Error::TooManyHeaders) => Err("431 Request Header Fields Too Large"),
         Err(_) => Err("400 Bad Request"),
@@ -316,6 +324,11 @@ async fn answer(asked: &Asked, status: &Status) -> Answer {
     match asked.path.as_str() {
         "/healthz" => Answer::text(OK, "ok\n"),
         "/readyz" => match stage {
+            Stage::Ready
+                if asked.query == "insync" && shard.is_some_and(|it| is_catching_up(it)) =>
+            {
+                Answer::text(UNAVAILABLE, "replicas are not in sync\n")
+            }
             Stage::Ready => Answer::text(OK, "ready\n"),
             Stage::Starting => Answer::text(UNAVAILABLE, "starting\n"),
             Stage::Stopping | Stage::Ended => Answer::text(UNAVAILABLE, "stopping\n"),

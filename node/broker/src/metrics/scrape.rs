@@ -22,7 +22,7 @@ use flowstone_runtime::{
 };
 use flowstone_security::policy::decisions;
 use flowstone_store::{CleaningUsage, LogState, Usage};
-use flowstone_types::{NodeId, Offset, Timestamp};
+use flowstone_types::{NodeId, Offset, Timestamp, Uuid};
 use flowstone_wire::{Api, ErrorCode};
 use std::cell::OnceCell;
 use std::collections::BTreeMap;
@@ -126,6 +126,8 @@ pub struct OfShard {
     pub isr_refused: u64,
     partitions: Vec<OfPartition>,
     apart: Totals,
+    /// The batches that never reached a partition, by topic.
+    refused: BTreeMap<Uuid, Totals>,
     requests: BTreeMap<Counted, OfApi>,
 }
 
@@ -259,6 +261,7 @@ impl OfShard {
             isr_refused: changes.refused.get(),
             partitions: partitions.collect(),
             apart: shard.metrics.apart(),
+            refused: shard.metrics.refused(),
             requests: shard.metrics.requests(),
         }
     }
@@ -339,10 +342,15 @@ impl Scrape {
                 let totals = by_topic.entry(Arc::clone(&partition.topic)).or_default();
                 *totals = totals.plus(partition.traffic);
             }
+            for (id, refused) in self.shards.iter().flat_map(|shard| &shard.refused) {
+                if let Some(topic) = self.image.topics.with_id(*id) {
+                    let totals = by_topic.entry(Arc::clone(&topic.name)).or_default();
+                    *totals = totals.plus(*refused);
+                }
+            }
             by_topic
         });
-        let apart = self.shards.iter().map(|shard| of(&shard.apart)).sum::<u64>();
-        out.put(&[""], apart + by_topic.values().map(of).sum::<u64>());
+        out.put(&[""], self.traffic_total(of));
         for (topic, totals) in by_topic {
             out.put(&[topic], of(totals));
         }
@@ -350,8 +358,10 @@ impl Scrape {
 
     /// One traffic counter of all partitions together.
     pub fn traffic_total(&self, of: fn(&Totals) -> u64) -> u64 {
-        let apart = self.shards.iter().map(|shard| of(&shard.apart)).sum::<u64>();
-        apart + self.partitions().map(|partition| of(&partition.traffic)).sum::<u64>()
+        let apart =
+            self.shards.iter().flat_map(|shard| shard.refused.values().chain([&shard.apart]));
+        apart.map(of).sum::<u64>()
+            + self.partitions().map(|partition| of(&partition.traffic)).sum::<u64>()
     }
 
     /// One counter of all shards together.

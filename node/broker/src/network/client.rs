@@ -2,11 +2,14 @@
 
 use crate::quotas::limits::Limits;
 use flowstone_base::peer_log::PeerLog;
+use flowstone_base::usage::{Users, Uses};
 use flowstone_controller::Sender;
 use flowstone_replicas::fetch::session::{PartitionKey, Sessions};
 use flowstone_security::identity::Identity;
 use flowstone_security::login::state::Login;
 use flowstone_tls::printable;
+use flowstone_types::{Timestamp, Uuid};
+use flowstone_wire::usage::User;
 use flowstone_wire::{RequestHeader, string};
 use std::cell::Cell;
 use std::fmt::Display;
@@ -30,6 +33,7 @@ pub struct Client {
     pub met_no_controller: Cell<bool>,
     /// Its quotas.
     pub limits: Limits,
+    uses: Uses,
     habit: Cell<Habit>,
 }
 
@@ -84,6 +88,7 @@ impl Client {
             identity: Identity::new(address, listener, on_controller_listener),
             met_no_controller: Cell::new(false),
             limits: Limits::default(),
+            uses: Uses::default(),
             habit: Cell::default(),
         }
     }
@@ -94,6 +99,7 @@ impl Client {
         if self.id != header.client_id {
             self.id = header.client_id.as_deref().map(string);
             self.limits.outdate();
+            self.uses = Uses::default();
         }
         self.version = header.version;
         self.asked.set((header.api as i16, header.correlation_id));
@@ -108,6 +114,31 @@ impl Client {
         } else {
             Sender::OwnClient
         }
+    }
+
+    /// Counts the bytes that it has produced to a topic, or consumed from it.
+    pub fn count_use(
+        &self,
+        users: &Users,
+        topic: Uuid,
+        is_producer: bool,
+        bytes: usize,
+        now: Timestamp,
+    ) {
+        self.uses.count(users, (topic, is_producer), bytes, now, || {
+            let software = self.software.borrow();
+            User {
+                is_producer,
+                principal: self.principal.to_string(),
+                client_id: self.id.as_deref().unwrap_or_default().to_owned(),
+                software: software
+                    .as_ref()
+                    .map(|it| format!("{} {}", it.0, it.1))
+                    .unwrap_or_default(),
+                host: self.address.ip().to_string(),
+                ..User::default()
+            }
+        });
     }
 
     /// Whether it calls itself the admin client of a broker.

@@ -198,7 +198,9 @@ impl Partition {
                 Ok(appended)
             }
             Err(error) => {
-                add(&traffic.produce_failed, 1);
+                // As in Kafka, a leader change is not a failure: the producer retries at the new leader.
+                let has_moved = matches!(error, NotAppended::Refused(Refused::NotLeader(_)));
+                add(&traffic.produce_failed, u64::from(!has_moved));
                 Err(error)
             }
         }

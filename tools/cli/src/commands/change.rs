@@ -19,7 +19,7 @@ pub struct Confirm {
     pub dry_run: bool,
     /// Do not ask for confirmation
     #[arg(short, long)]
-    yes: bool,
+    pub yes: bool,
 }
 
 impl Confirm {

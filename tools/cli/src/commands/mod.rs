@@ -37,6 +37,7 @@ pub mod topics;
 mod trim;
 mod under_replicated;
 pub mod users;
+pub mod who;
 
 use crate::failure::Failure;
 

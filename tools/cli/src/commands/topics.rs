@@ -1,5 +1,8 @@
 //! `flowstone topics`: what kafka-topics does.
 
+use std::io::{self, IsTerminal};
+use std::time::Duration;
+
 use clap::{Args, Subcommand};
 use flowstone_wire::messages::create_partitions_request::CreatePartitionsTopic;
 use flowstone_wire::messages::create_topics_request::{
@@ -12,15 +15,15 @@ use flowstone_wire::messages::{
 use flowstone_wire::{ErrorCode, string, topic_name, uuid_from_wire};
 use serde_json::json;
 
-use super::change::fail_with_last;
+use super::change::{Confirm, fail_with_last};
 use super::configs::{self, ResourceKind};
 use super::offsets::KnownOffsets;
 use super::trim::Trim;
-use super::{for_each, key_value};
-use crate::Common;
+use super::{for_each, key_value, who};
 use crate::client::{Cluster, Topic};
 use crate::failure::{Failure, check};
 use crate::output::{Table, done, print_json, say};
+use crate::{Common, units};
 
 const CREATE_EXAMPLES: &str = "\
 Examples:
@@ -31,7 +34,8 @@ Examples:
 const LIST_EXAMPLES: &str = "\
 Examples:
   flowstone topics list
-  flowstone topics list --internal --json";
+  flowstone topics list --internal --json
+  flowstone topics list --unused 30d";
 const DESCRIBE_EXAMPLES: &str = "\
 Examples:
   flowstone topics describe orders
@@ -59,6 +63,9 @@ pub enum Topics {
         /// Also list internal topics
         #[arg(long)]
         internal: bool,
+        /// Only topics that no client has used for this time, such as 30d
+        #[arg(long, value_name = "TIME", value_parser = units::duration)]
+        unused: Option<Duration>,
     },
     /// Show topics with their partitions and configs
     #[command(after_help = DESCRIBE_EXAMPLES)]
@@ -92,6 +99,9 @@ pub enum Topics {
         /// Skip topics that do not exist
         #[arg(long)]
         if_exists: bool,
+        /// Do not ask for confirmation. Only a terminal is asked, and only for a topic that has users
+        #[arg(short, long)]
+        yes: bool,
     },
 }
 
@@ -129,7 +139,7 @@ impl Topics {
         let mut cluster = common.connect()?;
         match self {
             Self::Create(create) => create.run(common, &mut cluster),
-            Self::List { internal } => list(common, &mut cluster, internal),
+            Self::List { internal, unused } => list(common, &mut cluster, internal, unused),
             Self::Describe { topics, under_replicated: true } => {
                 super::under_replicated::list(common, &mut cluster, &topics)
             }
@@ -145,7 +155,8 @@ impl Topics {
                 )?)
             }
             Self::Trim(trim) => trim.run(common, &mut cluster),
-            Self::Delete { topics, if_exists } => for_each(&topics, |topic| {
+            Self::Delete { topics, if_exists, yes } => for_each(&topics, |topic| {
+                show_users(&mut cluster, topic, yes)?;
                 let deleted = delete(&mut cluster, topic, if_exists)?;
                 let answer = json!({ "topic": topic, "deleted": deleted });
                 let words = if deleted { "deleted" } else { "was not there" };
@@ -227,10 +238,19 @@ pub fn create_plain(cluster: &mut Cluster, topic: &str, partitions: i32) -> Resu
     create.create(cluster).map(|_| ())
 }
 
-fn list(common: &Common, cluster: &mut Cluster, internal: bool) -> anyhow::Result<()> {
+fn list(
+    common: &Common,
+    cluster: &mut Cluster,
+    internal: bool,
+    unused: Option<Duration>,
+) -> anyhow::Result<()> {
     cluster.refresh(None)?;
+    let unused = unused.map(|time| who::unused(cluster, time)).transpose()?;
+    let is_listed = |topic: &&Topic| {
+        (internal || !topic.internal) && unused.as_ref().is_none_or(|it| it.contains(&topic.name))
+    };
     let mut table = Table::new(&["topic", "partitions", "replication_factor", "internal", "id"]);
-    for topic in cluster.topics().values().filter(|topic| internal || !topic.internal) {
+    for topic in cluster.topics().values().filter(is_listed) {
         let replicas = topic.partitions.first().map_or(0, |partition| partition.replicas.len());
         let id = uuid_from_wire(topic.id).to_string();
         table.push([
@@ -309,6 +329,19 @@ fn add_partitions(
     response.results.iter().try_for_each(|result| {
         check(|| format!("topic {topic}"), result.error_code, result.error_message.as_deref())
     })
+}
+
+/// Shows who uses a topic that is to be deleted, as far as the brokers tell. Scripts are not asked.
+fn show_users(cluster: &mut Cluster, name: &str, is_confirmed: bool) -> anyhow::Result<()> {
+    let Ok(topic) = cluster.topic(name) else { return Ok(()) };
+    let (users, _) = who::users(cluster, &topic, false);
+    if users.len() > 0 {
+        eprint!("The users of {name}:\n{}", users.to_text());
+        let yes = is_confirmed || !io::stdin().is_terminal() || !io::stderr().is_terminal();
+        Confirm { dry_run: false, yes }
+            .ask_after("", "The topic will be deleted with all its records.")?;
+    }
+    Ok(())
 }
 
 /// Deletes a topic; returns whether it was there.
