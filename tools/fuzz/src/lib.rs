@@ -9,6 +9,7 @@
 mod batches;
 mod bytes_in;
 mod config;
+mod field_rules;
 mod files;
 mod groups;
 mod mutate;
@@ -162,6 +163,21 @@ pub const TARGETS: &[Target] = &[
         (KIB, INFLATED),
         64 * KIB,
         quorum::snapshot,
+    ),
+    target_of("json", "a JSON value under field rules", (512, MIB), 64 * KIB, field_rules::json),
+    target_of(
+        "avro",
+        "an Avro schema and a value",
+        (4 * KIB, 512 * MIB),
+        16 * KIB,
+        field_rules::avro,
+    ),
+    target_of(
+        "protobuf",
+        "a Protobuf schema and a value",
+        (512, MIB),
+        64 * KIB,
+        field_rules::protobuf,
     ),
     target_of("config", "server.properties", (KIB, MIB), 64 * KIB, config::properties),
     target_of(

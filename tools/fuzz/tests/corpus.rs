@@ -16,7 +16,7 @@ const SEED: u64 = 1;
 fn copies(target: &str) -> u64 {
     match target {
         "config" => 10,
-        "store" => 60,
+        "store" | "json" | "avro" | "protobuf" => 60,
         _ => 200,
     }
 }
@@ -88,6 +88,7 @@ macro_rules! targets {
 
 targets! {
     frame, request, response, batch, inflate, segment, journal, index, producers, checkpoint, store, raft, control, metadata, snapshot,
+    json, avro, protobuf,
     config, group_records, group_requests,
 }
 
