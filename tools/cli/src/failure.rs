@@ -73,7 +73,7 @@ Exit status:
   2  wrong usage
   3  the broker or the active controller cannot be reached
   4  the broker refused: the message has Kafka's error code
-  5  files are damaged (log dump, audit verify)
+  5  files are damaged (log dump, audit verify, backup)
   78 the FIPS build has no usable module";
 
 impl From<Error> for Failure {

@@ -3,6 +3,7 @@
 //! A command is one file in `commands`; what talks to brokers is in `client`; what reads a node's files
 //! is in `dump`; the load generator is in `bench`. Exit statuses are in `failure`.
 
+mod backup;
 mod bench;
 mod client;
 mod commands;
@@ -158,6 +159,9 @@ enum Command {
     /// Copy topics to another cluster, and fail over to it
     #[command(subcommand)]
     Mirror(commands::mirror::Mirror),
+    /// Back up topics to a directory or to S3, and restore them
+    #[command(subcommand)]
+    Backup(backup::Backup),
     /// Read a node's files (never changes them)
     #[command(subcommand)]
     Log(commands::log::Log),
@@ -245,6 +249,7 @@ fn main() -> ExitCode {
         Command::Profiles(profiles) => profiles.run(&common),
         Command::Console(console) => console.run(&common),
         Command::Mirror(mirror) => mirror.run(&common),
+        Command::Backup(backup) => backup.run(&common),
         Command::Log(log) => log.run(&common),
         Command::Audit(audit) => audit.run(&common),
         Command::Fips(fips) => fips.run(&common),

@@ -149,6 +149,12 @@ pub fn parse_time(text: &str) -> Option<i64> {
     Some((since.as_mins() - zone_minutes) * 60_000 + (seconds * 1000.0).round() as i64)
 }
 
+/// The value of an option that is a time. Negative times have other meanings in ListOffsets.
+pub fn time_option(text: &str) -> Result<i64, String> {
+    let time = parse_time(text).filter(|time| *time >= 0);
+    time.ok_or("expected a time such as 2026-03-01 or 2026-03-01T12:00Z".to_owned())
+}
+
 /// A time of day and the minutes that its zone is ahead of UTC.
 fn split_zone(time: &str) -> Option<(&str, i64)> {
     if let Some(time) = time.strip_suffix(['Z', 'z']) {

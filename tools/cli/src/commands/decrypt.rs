@@ -1,15 +1,12 @@
 //! `flowstone consume --decrypt`: shows the fields that a mirror's rules have encrypted.
 
-use std::fs;
 use std::path::Path;
 
 use anyhow::{Context, bail};
 use flowstone_batch::Record;
-use flowstone_config::{properties, resolve_references};
 use flowstone_protect::{Cause, Rules};
 
-use crate::failure::Failure;
-use crate::outside::OUTSIDE;
+use crate::client::read_properties;
 use crate::protection::Protection;
 
 /// The most records whose failure is told.
@@ -24,14 +21,7 @@ pub struct Decryption {
 impl Decryption {
     /// The keys `schema.registry.*` come from the client properties, where Kafka's consumers have them too.
     pub fn new(key_file: &str, client_properties: Option<&Path>) -> anyhow::Result<Self> {
-        let mut settings = Vec::new();
-        if let Some(path) = client_properties {
-            let wrong = |why: String| Failure::Usage(format!("{}: {why}", path.display()));
-            let bytes = fs::read(path).map_err(|why| wrong(why.to_string()))?;
-            settings = properties::parse(&properties::decode(&bytes))
-                .map_err(|why| wrong(why.to_string()))?;
-            resolve_references(&mut settings, OUTSIDE).map_err(wrong)?;
-        }
+        let (settings, _) = client_properties.map(read_properties).transpose()?.unwrap_or_default();
         let registry = settings.iter().filter(|it| it.key.starts_with("schema.registry."));
         let pairs = registry.map(|it| (&*it.key, &*it.value)).chain([("key.file", key_file)]);
         Ok(Self { protection: Protection::load(Rules::parse(pairs)?)?, failures: 0 })

@@ -14,7 +14,7 @@ use super::change::{Confirm, fail_with_last, report, timeout_ms};
 use crate::Common;
 use crate::client::{Cluster, until};
 use crate::failure::{Failure, check};
-use crate::output::{Table, parse_time};
+use crate::output::{Table, time_option};
 
 const EXAMPLES: &str = "\
 Examples:
@@ -37,7 +37,7 @@ pub struct Trim {
     #[arg(long, value_name = "OFFSET", group = "end", value_parser = clap::value_parser!(i64).range(0..))]
     before: Option<i64>,
     /// Delete the records before the first record of this time or later, such as 2026-03-01T12:00Z
-    #[arg(long, value_name = "TIME", group = "end", value_parser = time)]
+    #[arg(long, value_name = "TIME", group = "end", value_parser = time_option)]
     before_time: Option<i64>,
     /// Delete all records
     #[arg(long, group = "end")]
@@ -124,10 +124,4 @@ fn delete(
         }
     }
     result
-}
-
-/// Negative times have other meanings in ListOffsets.
-fn time(text: &str) -> Result<i64, String> {
-    let time = parse_time(text).filter(|time| *time >= 0);
-    time.ok_or("expected a time such as 2026-03-01 or 2026-03-01T12:00Z".to_owned())
 }

@@ -1,0 +1,53 @@
+//! Why a backup cannot be read or written.
+
+use flowstone_protect::KeyId;
+
+use crate::StoreError;
+
+/// Why a backup cannot be read or written.
+#[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
+pub enum Error {
+    /// The directory or the bucket has failed. Another attempt may succeed.
+    #[error(transparent)]
+    Store(#[from] StoreError),
+    /// An object of the backup does not exist.
+    #[error("{0} is missing")]
+    Missing(String),
+    /// An object has other bytes than those that were written.
+    #[error("{0} is damaged")]
+    Damaged(String),
+    /// A later release has written the backup.
+    #[error("the backup has format version {0}, which this release cannot read. Upgrade flowstone")]
+    Version(u32),
+    /// No key file was given.
+    #[error("the backup is encrypted. Give its key file with --key-file")]
+    KeysNeeded,
+    /// A key file was given, so an object in clear may be forged.
+    #[error(
+        "the backup is not encrypted. Omit --key-file, or begin an encrypted backup in another location"
+    )]
+    NotEncrypted,
+    /// The key file lacks a key.
+    #[error("the key file does not have the key {0} of this backup")]
+    UnknownKey(KeyId),
+    /// Another process has written the next manifest.
+    #[error(
+        "another process writes to this backup. Run only one `flowstone backup run` for a location"
+    )]
+    OtherWriter,
+    /// The backup belongs to another cluster.
+    #[error("the backup is of the cluster {backup}, not of {found}. Use another location")]
+    OtherCluster {
+        /// The cluster id in the manifest.
+        backup: String,
+        /// The id of the cluster that was reached.
+        found: String,
+    },
+}
+
+impl Error {
+    /// Whether the fault is in one object, so that the other objects may be whole.
+    pub const fn is_damage(&self) -> bool {
+        matches!(self, Self::Missing(_) | Self::Damaged(_))
+    }
+}

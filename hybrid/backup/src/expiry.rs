@@ -1,0 +1,71 @@
+//! Deletes what the source has deleted long enough ago.
+//!
+//! The age of a record does not count: the newest value of a compacted key may be years old.
+
+use crate::{Error, Place, Writer};
+
+/// So many log start offsets are noted within the time to keep. Expiry is late by at most one of these parts.
+const LOG_STARTS_MAX: i64 = 16;
+
+impl Writer {
+    /// Notes the source's log start offset, for [`Self::expire`].
+    pub fn see_log_start(&mut self, place: Place, start: i64, keep_ms: i64, now: i64) {
+        let starts = &mut self.manifest.partition_mut(place).log_starts;
+        let is_due =
+            |(time, last): &(i64, i64)| start > *last && now - time >= keep_ms / LOG_STARTS_MAX;
+        if start > 0 && starts.last().is_none_or(is_due) {
+            starts.push((now, start));
+        }
+    }
+
+    /// Deletes the segments and the topics that the source has not had for `keep_ms`. It writes manifests if there are any.
+    /// Returns the bytes of the batches that were deleted.
+    pub fn expire(&mut self, keep_ms: i64, now: i64) -> Result<u64, Error> {
+        let is_old = |time: i64| now - time >= keep_ms;
+        let (mut bytes, mut expired) = (0, Vec::new());
+        for place in self.manifest.places() {
+            let has_ended = self.manifest.topics[&place.generation].ended.is_some_and(is_old);
+            let starts = &self.manifest.partition(place).log_starts;
+            let start = starts.iter().rfind(|(time, _)| is_old(*time)).map(|(_, start)| *start);
+            if let Some(start) = if has_ended { Some(i64::MAX) } else { start } {
+                // The batches that wait are not expired by this call, so they are stored first.
+                if expired.is_empty() {
+                    self.commit(now)?;
+                }
+                bytes += self.drop_entries(place, start)?;
+                expired.push(place);
+            }
+        }
+        if expired.is_empty() {
+            return Ok(0);
+        }
+        self.commit(now)?;
+        for place in expired {
+            let first = self.manifest.partition(place).entries.first();
+            let first = first.map_or(u64::MAX, |entry| entry.from as u64);
+            self.archive.delete_below(&self.manifest.directory(place), first)?;
+            // Only now, so that the deletion is repeated after a kill.
+            self.manifest.partition_mut(place).log_starts.retain(|(time, _)| !is_old(*time));
+        }
+        self.manifest.topics.retain(|_, topic| !topic.ended.is_some_and(is_old));
+        self.commit(now)?;
+        Ok(bytes)
+    }
+
+    /// Removes the entries that end at or below `start` from the manifest. Returns their bytes.
+    fn drop_entries(&mut self, place: Place, start: i64) -> Result<u64, Error> {
+        let (directory, mut bytes) = (self.manifest.directory(place), 0);
+        let entries = &mut self.manifest.partition_mut(place).entries;
+        while let Some(first) = entries.first() {
+            if first.end <= start {
+                bytes += entries.remove(0).bytes;
+            } else if first.level > 0 && first.from < start {
+                let listed = self.archive.index(&directory, first)?;
+                entries.splice(..1, listed);
+            } else {
+                break;
+            }
+        }
+        Ok(bytes)
+    }
+}

@@ -1,0 +1,310 @@
+//! Takes what was read from the source, and writes segments, indexes and manifests.
+//!
+//! Invariant: a call that fails in the store loses nothing, and can be repeated. The manifest in memory names only objects
+//! that are stored; batches that are not stored yet are in `buffers`.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use flowstone_batch::{BatchError, batches, crc_ok};
+
+use crate::archive::json_line;
+use crate::{Acl, Archive, Entry, Error, GroupOffset, Manifest, Partition, Place, Topic, hex};
+
+/// An offset that the source no longer has stays so long. A broker deletes the offsets of a topic when the topic is deleted,
+/// which may be just before the backup learns of that. It is the default of `offsets.retention.minutes`.
+const GROUP_OFFSET_KEPT_MS: i64 = 7 * 24 * 3_600_000;
+
+/// The sizes of a backup's parts.
+#[derive(Clone, Copy, Debug)]
+pub struct Sizes {
+    /// A partition with so many bytes is written without waiting for the next manifest.
+    pub segment_bytes: usize,
+    /// The most bytes that wait in all partitions. Above it, the largest are written.
+    pub buffered_bytes_max: usize,
+    /// So many entries of one level become an index. The manifest then grows with the logarithm of the segments.
+    pub index_entries: usize,
+}
+
+impl Default for Sizes {
+    fn default() -> Self {
+        Self { segment_bytes: 8 << 20, buffered_bytes_max: 48 << 20, index_entries: 16 }
+    }
+}
+
+/// Why batches of the source are not taken.
+#[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
+pub enum NotAppended {
+    /// The source has sent a damaged batch.
+    #[error("the batch at offset {0} has a wrong checksum")]
+    Checksum(i64),
+    /// The source has sent bytes that are no batch.
+    #[error(transparent)]
+    Batch(#[from] BatchError),
+    /// A batch begins before the backup's end, so the source has other records than the backup.
+    #[error("its log differs from the backup")]
+    Diverged,
+}
+
+/// Batches that are not stored yet.
+struct Buffer {
+    entry: Entry,
+    leader_epoch: i32,
+    bytes: Vec<u8>,
+}
+
+/// Writes one backup.
+pub struct Writer {
+    pub(crate) archive: Archive,
+    pub(crate) manifest: Manifest,
+    /// The number of the newest manifest in the store.
+    number: u64,
+    sizes: Sizes,
+    buffers: BTreeMap<Place, Buffer>,
+}
+
+impl Writer {
+    /// Continues a backup, or begins one. `from` is an older manifest that stands in for a damaged newest one.
+    pub fn open(archive: Archive, from: Option<u64>, sizes: Sizes) -> Result<Self, Error> {
+        let random_id = || hex(&flowstone_tls::random::<8>());
+        let number = archive.newest()?;
+        let manifest = if number == 0 && from.is_none() {
+            archive.set_latest(0)?;
+            Manifest { id: random_id(), ..Manifest::default() }
+        } else {
+            archive.manifest(from.unwrap_or(number))?
+        };
+        let manifest = Manifest { writer: random_id(), ..manifest };
+        Ok(Self { archive, manifest, number, sizes, buffers: BTreeMap::new() })
+    }
+
+    /// The next manifest, without the batches that wait.
+    pub const fn manifest(&self) -> &Manifest {
+        &self.manifest
+    }
+
+    /// Notes the source's cluster id, and ends the topics that the source does not have any more.
+    pub fn see_cluster(
+        &mut self,
+        id: &str,
+        has_topic: impl Fn(&str) -> bool,
+        now: i64,
+    ) -> Result<(), Error> {
+        let backup = &mut self.manifest.cluster_id;
+        if !backup.is_empty() && backup != id {
+            return Err(Error::OtherCluster { backup: backup.clone(), found: id.to_owned() });
+        }
+        id.clone_into(backup);
+        for topic in self.manifest.topics.values_mut().filter(|topic| !has_topic(&topic.name)) {
+            topic.ended.get_or_insert(now);
+        }
+        Ok(())
+    }
+
+    /// Notes the topics that are backed up, and returns the generation of each. Of a topic, it reads the name, the id, the
+    /// replication factor and the number of partitions.
+    pub fn see_topics(&mut self, seen: Vec<Topic>, now: i64) -> Vec<u32> {
+        let mut by_name: BTreeMap<String, Vec<u32>> = BTreeMap::new();
+        for (generation, topic) in &self.manifest.topics {
+            by_name.entry(topic.name.clone()).or_default().push(*generation);
+        }
+        let see = |seen: Topic| {
+            let mut found = None;
+            for generation in by_name.get(&seen.name).into_iter().flatten() {
+                let topic = self.manifest.topic_mut(*generation);
+                if topic.id == seen.id {
+                    (topic.ended, topic.replication_factor) = (None, seen.replication_factor);
+                    let count = topic.partitions.len().max(seen.partitions.len());
+                    topic.partitions.resize(count, Partition::default());
+                    found = Some(*generation);
+                } else {
+                    topic.ended.get_or_insert(now);
+                }
+            }
+            found.unwrap_or_else(|| {
+                self.manifest.last_generation += 1;
+                self.manifest.topics.insert(self.manifest.last_generation, seen);
+                self.manifest.last_generation
+            })
+        };
+        seen.into_iter().map(see).collect()
+    }
+
+    /// Notes the configs that are set on a topic.
+    pub fn see_configs(&mut self, generation: u32, configs: BTreeMap<String, String>) {
+        self.manifest.topic_mut(generation).configs = configs;
+    }
+
+    /// Notes all ACLs of the source.
+    pub fn see_acls(&mut self, acls: BTreeSet<Acl>) {
+        let mut by_name: BTreeMap<&str, Vec<&Acl>> = BTreeMap::new();
+        for acl in &acls {
+            by_name.entry(&acl.resource_name).or_default().push(acl);
+        }
+        for topic in self.manifest.topics.values_mut().filter(|topic| topic.ended.is_none()) {
+            let named = by_name.get(&*topic.name).into_iter().flatten().copied();
+            topic.acls = named.filter(|acl| acl.is_of_topic(&topic.name)).cloned().collect();
+        }
+        self.manifest.acls = acls;
+    }
+
+    /// Notes a committed offset.
+    pub fn see_group_offset(&mut self, place: Place, group: &str, offset: GroupOffset) {
+        let groups = &mut self.manifest.topic_mut(place.generation).groups;
+        groups.entry(group.to_owned()).or_default().insert(place.index, offset);
+    }
+
+    /// Forgets old offsets of a topic. The caller has just seen the offsets of all groups.
+    pub fn forget_group_offsets(&mut self, generation: u32, now: i64) {
+        self.manifest.topic_mut(generation).groups.retain(|_, offsets| {
+            offsets.retain(|_, offset| now - offset.seen < GROUP_OFFSET_KEPT_MS);
+            !offsets.is_empty()
+        });
+    }
+
+    /// Ends a generation whose records the source has lost. The topic is then copied again as a new generation.
+    pub fn diverge(&mut self, generation: u32, now: i64) {
+        let topic = self.manifest.topic_mut(generation);
+        (topic.id, topic.ended) = (String::new(), Some(now));
+    }
+
+    /// The next offset to fetch, and the leader epoch of the batch before it.
+    pub fn position(&self, place: Place) -> (i64, Option<i32>) {
+        let partition = self.manifest.partition(place);
+        match self.buffers.get(&place) {
+            Some(buffer) if Some(buffer.entry.end) >= partition.end => {
+                (buffer.entry.end, Some(buffer.leader_epoch).filter(|epoch| *epoch >= 0))
+            }
+            _ => (partition.end.unwrap_or_default(), partition.leader_epoch),
+        }
+    }
+
+    /// Continues at the source's log start offset, which is above the position. Returns how many offsets were missed.
+    pub fn skip_to(&mut self, place: Place, start: i64) -> i64 {
+        let (position, _) = self.position(place);
+        assert!(start > position, "only offsets that were not read are skipped");
+        let partition = self.manifest.partition_mut(place);
+        let missed = if partition.end.is_some() { start - position } else { 0 };
+        (partition.end, partition.leader_epoch) = (Some(start), None);
+        partition.missed += missed;
+        missed
+    }
+
+    /// Takes the response to a fetch at the position. Its last batch may be cut.
+    pub fn append(&mut self, place: Place, fetched: &[u8]) -> Result<(), NotAppended> {
+        self.manifest.partition_mut(place).end.get_or_insert(0);
+        for batch in batches(fetched) {
+            let (_, header, batch) = match batch {
+                Err(BatchError::Truncated { .. }) => break,
+                batch => batch?,
+            };
+            let (from, end) = (header.base_offset.0, header.last_offset().0.saturating_add(1));
+            if !crc_ok(batch) {
+                return Err(NotAppended::Checksum(from));
+            }
+            if end <= self.position(place).0 {
+                continue;
+            }
+            let stored = self.manifest.partition(place).entries.last();
+            let last = self.buffers.get(&place).map(|buffer| &buffer.entry).or(stored);
+            if from < last.map_or(0, |entry| entry.end) {
+                return Err(NotAppended::Diverged);
+            }
+            let time = Some(header.max_timestamp.0).filter(|time| *time >= 0);
+            let records =
+                if header.attributes.is_control() { 0 } else { header.count.max(0) as u64 };
+            let bytes = batch.len() as u64;
+            let entry =
+                Entry { from, end, records, bytes, oldest: time, newest: time, ..Entry::default() };
+            let buffer = self.buffers.entry(place).and_modify(|buffer| buffer.entry.extend(&entry));
+            let buffer = buffer.or_insert(Buffer { entry, leader_epoch: 0, bytes: Vec::new() });
+            buffer.bytes.extend_from_slice(batch);
+            buffer.leader_epoch = header.leader_epoch.0;
+            let largest = &mut self.manifest.topic_mut(place.generation).batch_bytes_max;
+            *largest = batch.len().max(*largest);
+        }
+        Ok(())
+    }
+
+    /// Writes segments until the memory is below its limits. The caller fetches no more until this succeeds.
+    pub fn make_room(&mut self) -> Result<(), Error> {
+        let mut by_size: Vec<_> =
+            self.buffers.iter().map(|(place, it)| (it.bytes.len(), *place)).collect();
+        by_size.sort_unstable();
+        let mut buffered: usize = by_size.iter().map(|(bytes, _)| bytes).sum();
+        let mut places = Vec::new();
+        while let Some((bytes, place)) = by_size.pop()
+            && (bytes >= self.sizes.segment_bytes || buffered > self.sizes.buffered_bytes_max)
+        {
+            buffered -= bytes;
+            places.push(place);
+        }
+        self.write_segments(&places)
+    }
+
+    /// Writes everything that waits, and then a manifest. Returns its number.
+    pub fn commit(&mut self, now: i64) -> Result<u64, Error> {
+        self.write_segments(&self.buffers.keys().copied().collect::<Vec<_>>())?;
+        self.manifest.time = now;
+        while !self.archive.create_manifest(self.number + 1, &self.manifest)? {
+            // An earlier attempt of this writer may have succeeded without a response.
+            let existing = self.archive.manifest(self.number + 1)?;
+            if existing.writer != self.manifest.writer {
+                return Err(Error::OtherWriter);
+            }
+            if existing == self.manifest {
+                break;
+            }
+            self.number += 1;
+        }
+        self.number += 1;
+        self.archive.set_latest(self.number)?;
+        Ok(self.number)
+    }
+
+    fn write_segments(&mut self, mut places: &[Place]) -> Result<(), Error> {
+        while !places.is_empty() {
+            // An object is a copy of its buffer, so only some are made at a time.
+            let (mut objects, mut entries, mut bytes) = (Vec::new(), Vec::new(), 0);
+            while bytes < 2 * self.sizes.segment_bytes
+                && let Some(place) = places.split_off_first()
+            {
+                let buffer = &self.buffers[place];
+                let (directory, mut entry) =
+                    (self.manifest.directory(*place), buffer.entry.clone());
+                objects.push(self.archive.object(&directory, &mut entry, &buffer.bytes)?);
+                entries.push((*place, entry));
+                bytes += buffer.bytes.len();
+            }
+            self.archive.store().put_all(&objects)?;
+            let written: Vec<Place> = entries.iter().map(|(place, _)| *place).collect();
+            for (place, entry) in entries {
+                let (end, leader_epoch) = self.position(place);
+                self.buffers.remove(&place);
+                let partition = self.manifest.partition_mut(place);
+                (partition.end, partition.leader_epoch) = (Some(end), leader_epoch);
+                partition.entries.push(entry);
+            }
+            written.into_iter().try_for_each(|place| self.write_indexes(place))?;
+        }
+        Ok(())
+    }
+
+    /// Replaces the last entries by an index, while enough of them have one level.
+    fn write_indexes(&mut self, place: Place) -> Result<(), Error> {
+        loop {
+            let entries = &self.manifest.partition(place).entries;
+            let level = entries.last().expect("a segment was just added").level;
+            let count = entries.iter().rev().take_while(|entry| entry.level == level).count();
+            if count < self.sizes.index_entries {
+                return Ok(());
+            }
+            let (kept, listed) = entries.split_at(entries.len() - count);
+            let mut index =
+                Entry { level: level + 1, ..Entry::sum(listed).expect("there are some") };
+            let directory = self.manifest.directory(place);
+            let (name, bytes) = self.archive.object(&directory, &mut index, &json_line(&listed))?;
+            self.archive.store().put(&name, &bytes)?;
+            self.manifest.partition_mut(place).entries = [kept, &[index]].concat();
+        }
+    }
+}

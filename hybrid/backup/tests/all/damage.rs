@@ -1,0 +1,97 @@
+use flowstone_backup::{Error, Writer};
+use flowstone_protect::Keys;
+
+use crate::common::{FIRST, Memory, TINY, copy, log, see};
+
+fn backup(keys: Option<Keys>) -> Memory {
+    let store = Memory { keys, ..Memory::default() };
+    let mut writer = store.writer().unwrap();
+    see(&mut writer, "a", 0);
+    copy(&mut writer, FIRST, 10, 0).unwrap();
+    store
+}
+
+fn verify(store: &Memory) -> Result<(), Error> {
+    let archive = store.archive();
+    archive.latest()?;
+    (1..=archive.newest()?).try_for_each(|number| archive.manifest(number).map(drop))?;
+    store.read(FIRST).map(drop)
+}
+
+#[test]
+fn every_damaged_or_missing_object_is_named() {
+    for store in [backup(None), backup(Some(Keys::generate()))] {
+        let whole = store.objects.borrow().clone();
+        assert_eq!((verify(&store), whole.len()), (Ok(()), 11));
+        for (name, bytes) in whole {
+            let flipped = (0..bytes.len()).step_by(23).map(|at| {
+                let mut flipped = bytes.clone();
+                flipped[at] ^= 1;
+                flipped
+            });
+            for damaged in
+                flipped.chain([bytes[..bytes.len() - 1].to_vec(), bytes.repeat(2), Vec::new()])
+            {
+                store.objects.borrow_mut().insert(name.clone(), damaged);
+                assert_eq!(verify(&store), Err(Error::Damaged(name.clone())));
+            }
+            store.objects.borrow_mut().remove(&name);
+            assert_eq!(verify(&store), Err(Error::Missing(name.clone())));
+            store.objects.borrow_mut().insert(name, bytes);
+        }
+    }
+}
+
+#[test]
+fn a_backup_continues_from_an_older_manifest_only_on_request() {
+    let store = backup(None);
+    let newest = store.names("manifests/").pop().unwrap();
+    store.objects.borrow_mut().remove(&newest);
+    assert_eq!(store.writer().err(), Some(Error::Missing(newest)));
+    copy(&mut Writer::open(store.archive(), Some(1), TINY).unwrap(), FIRST, 12, 0).unwrap();
+    assert_eq!(store.read(FIRST), Ok(log(0..12)));
+}
+
+#[test]
+fn an_encrypted_backup_shows_no_record_and_needs_its_keys() {
+    let mut keys = Keys::generate();
+    let store = backup(Some(keys.clone()));
+    let shows = |bytes: &Vec<u8>| {
+        ["SECRET", "plant"].iter().any(|it| String::from_utf8_lossy(bytes).contains(it))
+    };
+    assert!(!store.objects.borrow().values().any(shows));
+    let with = |keys| Memory { keys, ..store.clone() };
+    assert_eq!(with(None).writer().err(), Some(Error::KeysNeeded));
+    assert_eq!(
+        with(Some(Keys::generate())).read(FIRST),
+        Err(Error::UnknownKey(keys.ids().next().unwrap()))
+    );
+    assert_eq!(
+        Memory { keys: Some(keys.clone()), ..backup(None) }.read(FIRST),
+        Err(Error::NotEncrypted)
+    );
+
+    keys.rotate();
+    let rotated = with(Some(keys));
+    copy(&mut rotated.writer().unwrap(), FIRST, 14, 0).unwrap();
+    assert_eq!(rotated.read(FIRST), Ok(log(0..14)));
+}
+
+/// Every later release must read these objects. `UPDATE_GOLDEN=1` writes them for a new version.
+#[test]
+fn a_backup_of_version_1_is_read() {
+    let keys = Keys::parse(b"key.0000002a = AgICAgICAgICAgICAgICAgICAgICAgICAgICAgICAgI=").unwrap();
+    for (name, keys) in [("plain", None), ("encrypted", Some(keys))] {
+        let path = format!("{}/tests/golden/version-1-{name}.json", env!("CARGO_MANIFEST_DIR"));
+        if std::env::var_os("UPDATE_GOLDEN").is_some() && !std::fs::exists(&path).unwrap() {
+            std::fs::write(
+                &path,
+                serde_json::to_vec(&*backup(keys.clone()).objects.borrow()).unwrap(),
+            )
+            .unwrap();
+        }
+        let store = Memory { keys, ..Memory::default() };
+        store.objects.replace(serde_json::from_slice(&std::fs::read(path).unwrap()).unwrap());
+        assert_eq!((verify(&store), store.read(FIRST)), (Ok(()), Ok(log(0..10))));
+    }
+}

@@ -1,0 +1,132 @@
+use std::collections::BTreeSet;
+
+use flowstone_backup::{Acl, Error, GroupOffset, NotAppended, Place, Sizes, Writer};
+use flowstone_protect::Keys;
+
+use crate::common::{FIRST, Memory, TINY, batch, copy, log, see};
+
+/// Copies 22 offsets, of which the source has deleted 9, and expires those.
+fn job(writer: &mut Writer) -> Result<(), Error> {
+    see(writer, "a", 0);
+    copy(writer, FIRST, 22, 0)?;
+    writer.see_log_start(FIRST, 9, 100, 0);
+    writer.expire(100, 100).map(drop)
+}
+
+/// After a fault the writer either tries again, or is killed and another one begins.
+#[test]
+fn a_fault_at_any_step_loses_nothing() {
+    for (takes_effect, is_killed) in [(false, false), (true, false), (false, true), (true, true)] {
+        for step in 0.. {
+            let store = Memory { keys: (step % 2 == 0).then(Keys::generate), ..Memory::default() };
+            store.fault.set(Some((step, takes_effect)));
+            let mut writer = store.writer().ok();
+            if writer.as_mut().is_some_and(|writer| job(writer).is_ok()) {
+                assert!(step > 30, "the job has {step} steps");
+                break;
+            }
+            if store.archive().newest() != Ok(0) {
+                let end = store.manifest().unwrap().partition(FIRST).end.unwrap();
+                assert!(
+                    [log(0..end), log(8..end)].contains(&store.read(FIRST).unwrap()),
+                    "step {step}"
+                );
+            }
+            job(&mut writer.filter(|_| !is_killed).unwrap_or_else(|| store.writer().unwrap()))
+                .unwrap();
+            assert_eq!(store.read(FIRST), Ok(log(8..22)), "step {step}");
+            assert_eq!(store.names("/0/")[0][..39], *"topics/orders/1/0/00000000000000000008.");
+            assert_eq!(store.names("manifests/").len(), 3);
+        }
+    }
+}
+
+#[test]
+fn the_manifest_stays_small() {
+    let store = Memory::default();
+    let mut writer =
+        Writer::open(store.archive(), None, Sizes { index_entries: 4, ..TINY }).unwrap();
+    see(&mut writer, "a", 0);
+    copy(&mut writer, FIRST, 510, 0).unwrap();
+    assert_eq!(writer.manifest().partition(FIRST).entries.len(), 12);
+    assert_eq!(store.read(FIRST), Ok(log(0..510)));
+}
+
+#[test]
+fn the_largest_buffers_are_written_above_the_limit() {
+    let (store, second) = (Memory::default(), Place { index: 1, ..FIRST });
+    let sizes = Sizes { segment_bytes: 1 << 20, buffered_bytes_max: log(0..6).len(), ..TINY };
+    let mut writer = Writer::open(store.archive(), None, sizes).unwrap();
+    see(&mut writer, "a", 0);
+    writer.append(FIRST, &log(0..2)).unwrap();
+    writer.append(second, &log(0..6)).unwrap();
+    writer.make_room().unwrap();
+    assert_eq!((store.names("/1/0/").len(), store.names("/1/1/").len()), (0, 1));
+}
+
+#[test]
+fn a_second_writer_and_another_cluster_are_refused() {
+    let store = Memory::default();
+    let (mut one, mut other) = (store.writer().unwrap(), store.writer().unwrap());
+    see(&mut one, "a", 0);
+    see(&mut other, "a", 0);
+    copy(&mut one, FIRST, 4, 0).unwrap();
+    assert_eq!(copy(&mut other, FIRST, 2, 0), Err(Error::OtherWriter));
+    assert_eq!(store.read(FIRST), Ok(log(0..4)));
+    let refused = store.writer().unwrap().see_cluster("cloud", |_| true, 0);
+    assert!(matches!(refused, Err(Error::OtherCluster { .. })));
+}
+
+#[test]
+fn a_deleted_topic_keeps_its_groups_and_acls_until_it_expires() {
+    let store = Memory::default();
+    let mut writer = store.writer().unwrap();
+    see(&mut writer, "a", 0);
+    let acl = |name: &str| Acl {
+        resource_type: 2,
+        resource_name: name.to_owned(),
+        pattern_type: 3,
+        principal: "User:anna".to_owned(),
+        host: "*".to_owned(),
+        operation: 3,
+        permission: 3,
+    };
+    writer.see_acls([acl("orders"), acl("other")].into());
+    writer.see_group_offset(
+        FIRST,
+        "billing",
+        GroupOffset { offset: 3, metadata: String::new(), seen: 0 },
+    );
+    writer.forget_group_offsets(1, 10);
+    copy(&mut writer, FIRST, 4, 0).unwrap();
+    assert_eq!(writer.expire(100, 1000), Ok(0), "old records stay while the source has them");
+
+    assert_eq!(see(&mut writer, "b", 1000), 2);
+    writer.see_acls(BTreeSet::new());
+    copy(&mut writer, Place { generation: 2, index: 0 }, 2, 1000).unwrap();
+    assert_eq!(writer.expire(100, 1099), Ok(0));
+    let old = store.manifest().unwrap().topics.remove(&1).unwrap();
+    assert_eq!((old.ended, old.groups["billing"][&0].offset), (Some(1000), 3));
+    assert_eq!(old.acls, [acl("orders")].into());
+
+    assert_eq!(writer.expire(100, 1100), Ok(log(0..4).len() as u64));
+    assert_eq!(store.manifest().unwrap().topics.into_keys().collect::<Vec<_>>(), [2]);
+    assert_eq!(store.names("topics/"), store.names("topics/orders/2/"));
+}
+
+#[test]
+fn gaps_are_counted_and_other_batches_are_refused() {
+    let store = Memory::default();
+    let mut writer = store.writer().unwrap();
+    see(&mut writer, "a", 0);
+    assert_eq!(writer.skip_to(FIRST, 11), 0, "the backup begins here");
+    writer.append(FIRST, &[&log(10..14), &batch(14)[..70]].concat()).unwrap();
+    assert_eq!(writer.append(FIRST, &batch(13)), Err(NotAppended::Diverged));
+    let mut damaged = batch(14).to_vec();
+    damaged[70] ^= 1;
+    assert_eq!(writer.append(FIRST, &damaged), Err(NotAppended::Checksum(14)));
+    assert_eq!(writer.skip_to(FIRST, 20), 6);
+    copy(&mut writer, FIRST, 22, 0).unwrap();
+    assert_eq!(store.read(FIRST), Ok([log(10..14), log(20..22)].concat()));
+    assert_eq!(store.manifest().unwrap().partition(FIRST).missed, 6);
+}

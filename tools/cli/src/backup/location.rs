@@ -1,0 +1,60 @@
+//! The options that say where a backup is.
+
+use std::path::PathBuf;
+
+use clap::Args;
+use flowstone_backup::{Archive, Manifest, Store};
+
+use super::directory::Directory;
+use super::failure;
+use super::s3::{Bucket, S3Options};
+use crate::Common;
+use crate::failure::Failure;
+use crate::protection::read_keys;
+
+#[derive(Args, Debug)]
+pub struct Location {
+    /// A directory, or s3://BUCKET/PREFIX
+    #[arg(value_name = "LOCATION")]
+    pub url: String,
+    /// Encrypt or decrypt the backup with this file of `flowstone mirror keygen`
+    #[arg(long, value_name = "FILE")]
+    key_file: Option<String>,
+    /// Use this manifest instead of the newest one, which may be damaged
+    #[arg(long, value_name = "NUMBER")]
+    pub manifest: Option<u64>,
+    #[command(flatten)]
+    s3: S3Options,
+}
+
+impl Location {
+    /// It does not contact the store.
+    pub fn archive(&self, common: &Common) -> Result<Archive, Failure> {
+        let store: Box<dyn Store> = match self.url.split_once("://") {
+            None => Box::new(Directory(PathBuf::from(&self.url))),
+            Some(("s3", rest)) => {
+                Box::new(Bucket::new(rest, &self.s3, common.timeout).map_err(Failure::Usage)?)
+            }
+            Some(_) => {
+                let why = "the location must be a directory or s3://BUCKET/PREFIX. The URL of a server belongs to --s3-endpoint";
+                return Err(Failure::Usage(why.to_owned()));
+            }
+        };
+        Ok(Archive::new(store, self.key_file.as_deref().map(read_keys).transpose()?))
+    }
+
+    /// The number of the manifest to read.
+    pub fn number(&self, archive: &Archive) -> anyhow::Result<u64> {
+        match self.manifest.map_or_else(|| archive.newest(), Ok).map_err(failure)? {
+            0 => Err(Failure::Usage(format!("{} has no backup", self.url)).into()),
+            number => Ok(number),
+        }
+    }
+
+    /// The backup and its manifest.
+    pub fn read(&self, common: &Common) -> anyhow::Result<(Archive, Manifest)> {
+        let archive = self.archive(common)?;
+        let manifest = archive.manifest(self.number(&archive)?).map_err(failure)?;
+        Ok((archive, manifest))
+    }
+}

@@ -1,0 +1,106 @@
+"""An S3 server on the loopback address (SeaweedFS), and a proxy with TLS before it that fails on command."""
+
+import http.client
+import json
+import ssl
+import subprocess
+import threading
+from collections.abc import Iterator
+from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
+from pathlib import Path
+
+from harness.certificates import Identity
+from harness.places import free_port
+from harness.until import until
+
+ACCESS_KEY, SECRET_KEY, BUCKET = "backup", "secret/of+the-test", "backups"
+
+
+class Seaweed:
+    """`weed server` with one bucket. The test reads and changes objects through its filer, which needs no signature."""
+
+    def __init__(self, weed: str, folder: Path) -> None:
+        folder.mkdir(parents=True)
+        identity = {"name": "backup", "credentials": [{"accessKey": ACCESS_KEY, "secretKey": SECRET_KEY}], "actions": ["Read", "Write", "List"]}
+        (folder / "s3.json").write_text(json.dumps({"identities": [identity]}))
+        ports = {f"{part}.{kind}": free_port() for part in ("master", "volume", "filer", "s3") for kind in ("port", "port.grpc")}
+        self.port, self.filer_port = ports["s3.port"], ports["filer.port"]
+        options = ["-ip=127.0.0.1", "-ip.bind=127.0.0.1", "-master.telemetry=false", "-dir=.", "-master.volumeSizeLimitMB=64", "-volume.max=32"]
+        options += ["-volume.minFreeSpace=0", "-s3", "-s3.config=s3.json", "-s3.port.iceberg=0", "-s3.localSocket=s3.sock", "-filer.localSocket=filer.sock"]
+        with (folder / "weed.log").open("wb") as log:
+            self.process = subprocess.Popen([weed, "server", *options, *(f"-{k}={v}" for k, v in ports.items())], cwd=folder, stdout=log, stderr=log)
+
+    def wait(self) -> None:
+        """Waits until the bucket exists and takes objects."""
+
+        def is_ready() -> bool:
+            assert self.process.poll() is None, "weed has ended; see weed.log"
+            try:
+                return self.filer("PUT", "ready", b"x" * 4096)[0] < 300 and call(self.port, "GET", f"/{BUCKET}", b"", {})[0] == 403
+            except OSError:
+                return False
+
+        until(is_ready, what="SeaweedFS")
+
+    def filer(self, method: str, name: str, body: bytes = b"") -> tuple[int, bytes]:
+        """A request for one object or directory of the bucket."""
+        return call(self.filer_port, method, f"/buckets/{BUCKET}/{name}", body, {"Accept": "application/json"})
+
+    def names(self, directory: str) -> list[str]:
+        """The objects in a directory."""
+        entries = json.loads(self.filer("GET", f"{directory}/?limit=100000")[1])["Entries"] or []
+        return [entry["FullPath"].rsplit("/", 1)[1] for entry in entries]
+
+    def close(self) -> None:
+        """Ends the server."""
+        self.process.kill()
+        self.process.wait()
+
+
+def call(port: int, method: str, target: str, body: bytes, headers: dict[str, str]) -> tuple[int, bytes]:
+    """The status and the body of a response."""
+    connection = http.client.HTTPConnection("127.0.0.1", port, timeout=120)
+    try:
+        connection.request(method, target, body, headers)
+        response = connection.getresponse()
+        return response.status, response.read()
+    finally:
+        connection.close()
+
+
+class Proxy(ThreadingHTTPServer):
+    """Each request gets the next of `faults`: `slow down`, `no request`, `no response`, `half`, or an empty text for none."""
+
+    def __init__(self, upstream: int, identity: Identity) -> None:
+        super().__init__(("127.0.0.1", 0), Forward)
+        self.upstream = upstream
+        self.faults: Iterator[str] = iter(())
+        self.targets: list[str] = []
+        context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+        context.load_cert_chain(identity.certificate, identity.key)
+        self.socket = context.wrap_socket(self.socket, server_side=True)
+        threading.Thread(target=self.serve_forever, daemon=True).start()
+
+
+class Forward(BaseHTTPRequestHandler):
+    """One request through the proxy."""
+
+    server: Proxy
+
+    def forward(self) -> None:
+        """Passes the request on, unless its fault prevents that."""
+        fault = next(self.server.faults, "")
+        self.server.targets.append(self.path)
+        body = self.rfile.read(int(self.headers.get("Content-Length", 0)))
+        if fault == "no request":
+            return
+        status, answer = 503, b"<Error><Code>SlowDown</Code></Error>"
+        if fault != "slow down":
+            status, answer = call(self.server.upstream, self.command, self.path, body, dict(self.headers))
+        if fault != "no response":
+            self.send_response_only(status)
+            self.send_header("Content-Length", str(len(answer)))
+            self.end_headers()
+            self.wfile.write(answer[: len(answer) // 2] if fault == "half" else answer)
+
+    do_GET = do_PUT = do_DELETE = forward

@@ -1,0 +1,331 @@
+"""`flowstone backup` with real clients. A restore needs Flowstone, so these tests do not run on Apache Kafka alone."""
+
+import itertools
+import json
+import os
+import shutil
+import struct
+import subprocess
+
+import pytest
+from harness import broker as brokers
+from harness import s3, transactions
+from harness.certificates import Authority
+from harness.command import Command
+from harness.requests import fetch
+from harness.site import Site
+from harness.until import until
+from harness.wire import Connection
+
+pytestmark = pytest.mark.skipif(brokers.chosen() is not brokers.Flowstone, reason="a restore needs Flowstone")
+
+
+@pytest.fixture(scope="module")
+def node(run_folder):
+    settings = {"authorizer.class.name": "org.apache.kafka.metadata.authorizer.StandardAuthorizer", "super.users": "User:ANONYMOUS"}
+    settings |= {"group.initial.rebalance.delay.ms": "0", "log.retention.check.interval.ms": "86400000"}
+    broker = brokers.Flowstone(run_folder / "backup", settings=settings)
+    yield broker.start()
+    broker.close()
+
+
+@pytest.fixture
+def admin(node):
+    return Command(node.bootstrap, "--timeout", "60s")
+
+
+@pytest.fixture
+def place(node, name):
+    return node.folder / name
+
+
+def do(command, line, stdin=""):
+    done = command.run(line, stdin)
+    assert done.returncode == 0, f"{line}: {done.stderr}"
+    return done.stdout
+
+
+def produce(command, topic, values, options=""):
+    do(command, f"produce {topic} -p 0 {options}", "".join(f"{value}\n" for value in values))
+
+
+def values(command, topic, options="--from beginning"):
+    return do(command, f"consume {topic} --exit {options}").split()
+
+
+def batches(broker, topic, partition=0):
+    """The batches of a partition, each without its leader epoch."""
+    with Connection(broker.port, timeout=120) as connection:
+        error, _, raw = fetch(connection, topic, 0, partition=partition)
+    assert error == 0
+    found = []
+    while raw:
+        end = 12 + struct.unpack_from(">i", raw, 8)[0]
+        found.append(raw[:12] + raw[16:end])
+        raw = raw[end:]
+    return found
+
+
+def delete(command, topic):
+    do(command, f"topics delete {topic}")
+    until(lambda: topic not in do(command, "topics list").split())
+
+
+def fill(broker, command, topic):
+    """Compressed batches, and a committed, an aborted and an open transaction. Returns the producer of the open one."""
+    do(command, f"topics create {topic} -p 2 --config max.message.bytes=2000000")
+    produce(command, topic, ["a", "b", "c"], "--compression zstd")
+    producer = transactions.begin(broker.bootstrap, topic)
+    for value, end in (("committed", producer.commit_transaction), ("aborted", producer.abort_transaction)):
+        transactions.write(producer, topic, value)
+        end(120)
+        producer.begin_transaction()
+    transactions.write(producer, topic, "open")
+    return producer
+
+
+def test_a_deleted_topic_is_restored_and_its_group_continues(node, admin, name, place):
+    _open = fill(node, admin, name)
+    do(admin, f"acls add --principal User:billing --operation Read --topic {name}")
+    assert values(admin, name, f"--from beginning --group {name} -n 2") == ["a", "b"]
+    before, acls = batches(node, name), admin(f"acls list --topic {name}")
+    do(admin, f"backup run {place} --once --topics {name}")
+    assert admin(f"backup verify {place}")["damage"] == []
+    assert "exists" in admin.fails(f"backup restore {place} {name}", 2)
+    delete(admin, name)
+    do(admin, f"acls remove --topic {name} --yes")
+    do(admin, f"backup run {place} --once --topics {name}")
+    assert admin(f"backup list {place}")["topics"][0]["ended"]
+
+    assert [row["end"] for row in admin(f"backup restore {place} {name}")] == [8, 0]
+    assert batches(node, name)[: len(before)] == before
+    assert admin(f"topics describe {name}")[0]["configs"]["max.message.bytes"] == "2000000"
+    until(lambda: admin(f"acls list --topic {name}") == acls)
+    produce(admin, name, ["new"])
+    assert values(admin, name, f"--group {name} --isolation-level read_committed") == ["c", "committed", "new"]
+
+    do(admin, f"backup run {place} --once --topics {name}")
+    assert "--generation" in admin.fails(f"backup restore {place} {name} --as {name}-copy", 2)
+
+
+def test_damage_is_named_and_stops_a_restore_that_then_continues(admin, name, place):
+    do(admin, f"topics create {name} -p 1")
+    for value in "abc":
+        produce(admin, name, [value])
+        do(admin, f"backup run {place} --once --topics {name}")
+    _, second, third = sorted(place.glob("topics/**/*.log"))
+    do(admin, f"log dump {second}")
+    whole = second.read_bytes()
+    second.write_bytes(whole[:7] + b"\x09" + whole[8:])  # The base offset, which the batch's CRC does not cover.
+    aside = third.rename(place / "aside")
+    damage = admin(f"backup verify {place}", status=5)["damage"]
+    assert [place / row["object"] for row in damage] == [second, third]
+
+    assert second.name in admin.fails(f"backup restore {place} {name} --as {name}-copy", 5)
+    assert admin.run(f"produce {name}-copy", "early\n").returncode == 4
+    aside.rename(third)
+    assert second.name in admin.fails(f"backup restore {place} {name} --as {name}-part --skip-damaged", 5)
+    assert values(admin, f"{name}-part") == ["a", "c"]
+    second.write_bytes(whole)
+    admin(f"backup restore {place} {name} --as {name}-copy")
+    assert values(admin, f"{name}-copy") == ["a", "b", "c"]
+
+
+def test_a_restore_ends_at_a_time_and_keeps_old_records(admin, name, place):
+    do(admin, f"topics create {name} -p 1")
+    produce(admin, name, [json.dumps({"value": str(time), "timestamp": time}) for time in (1000, 2000, 3000)], "-f json")
+    assert len(values(admin, name, f"--from beginning --group {name}")) == 3
+    do(admin, f"backup run {place} --once --topics {name}")
+    admin(f"backup restore {place} {name} --as {name}-old --until 2500")
+    assert values(admin, f"{name}-old") == ["1000", "2000"]
+    assert admin(f"topics describe {name}-old")[0]["configs"]["retention.ms"] == "-1"
+    offsets = admin(f"groups describe {name}")["offsets"]
+    assert [row["committed"] for row in offsets if row["topic"] == f"{name}-old"] == [2]
+
+
+def test_a_running_backup_is_killed_and_continued(admin, name, place):
+    def start():
+        line = f"backup run {place} --topics {name} --interval 10ms --expire-after 0s"
+        return subprocess.Popen([*admin.words, *line.split()], stdout=subprocess.DEVNULL)
+
+    def row():
+        done = admin.run(f"backup list {place} --topic {name} --json")
+        return json.loads(done.stdout)["partitions"][0] if done.returncode == 0 else {}
+
+    do(admin, f"topics create {name} -p 1")
+    for end, stop in ((2, subprocess.Popen.kill), (4, subprocess.Popen.terminate)):
+        running = start()
+        try:
+            produce(admin, name, [end - 2, end - 1])
+            until(lambda end=end: row().get("end") == end)
+        finally:
+            stop(running)
+            status = running.wait()
+    assert status == 0
+
+    produce(admin, name, [4, 5])
+    do(admin, f"topics trim {name} --all --yes")
+    assert "offsets 4 to 5" in admin.fails(f"backup run {place} --once --topics {name}", 1)
+    assert "lacks 2 offsets" in admin.run(f"backup restore {place} {name} --as {name}-copy").stderr
+    produce(admin, f"{name}-copy", ["new"])
+    records = [json.loads(line) for line in do(admin, f"consume {name}-copy --from beginning --exit -f json").splitlines()]
+    assert [(record["offset"], record["value"]) for record in records] == [(0, "0"), (1, "1"), (2, "2"), (3, "3"), (7, "new")]
+    do(admin, f"backup run {place} --once --topics {name} --expire-after 0s")
+    assert (row()["records"], list(place.glob("topics/**/*.log"))) == (0, [])
+
+
+def test_records_that_the_cluster_has_lost_stay_in_their_generation(name, place, new_broker):
+    broker = new_broker().start()
+    command = Command(broker.bootstrap, "--timeout", "60s")
+    do(command, f"topics create {name} -p 1")
+    produce(command, name, ["a"])
+    broker.stop()
+    old = brokers.copy_of(broker.data, broker.folder / "old")
+    broker.start()
+    produce(command, name, ["b", "c"])
+    do(command, f"backup run {place} --once")
+    broker.stop()
+    shutil.rmtree(broker.data)
+    old.rename(broker.data)
+    broker.start()
+    produce(command, name, ["x"])
+    done = command.run(f"backup run {place} --once")
+    assert (done.returncode, "has lost records" in done.stderr) == (0, True), done.stderr
+    for generation, expected in ((1, ["a", "b", "c"]), (2, ["a", "x"])):
+        command(f"backup restore {place} {name} --generation {generation} --as copy-{generation}")
+        assert values(command, f"copy-{generation}") == expected
+
+
+@pytest.mark.whole
+def test_a_backup_follows_leaders_and_a_killed_restore_continues(run_folder, name, place):
+    site = Site(run_folder / name, None, ["controller", "broker", "broker", "broker"], {"offsets.topic.num.partitions": "1"})
+    site.set_up(list(site.hosts.values()))
+    command = Command(site.brokers[-1].bootstrap, "--timeout", "60s")
+    started = []
+
+    def start(line):
+        started.append(subprocess.Popen([*command.words, *line.split()], stdout=subprocess.DEVNULL))
+        return started[-1]
+
+    def records():
+        done = command.run(f"backup list {place} --json")
+        return json.loads(done.stdout)["topics"][0]["records"] if done.returncode == 0 else 0
+
+    def write(start):
+        do(command, f"produce {name} -K :", "".join(f"{number}:{number}\n" for number in range(start, start + 500)))
+        until(lambda: records() == start + 500)
+
+    try:
+        until(lambda: command.run(f"topics create {name} -p 12 -r 3").returncode == 0)
+        running = start(f"backup run {place} --interval 200ms")
+        write(0)
+        site.brokers[0].kill()
+        write(500)
+        site.brokers[0].start()
+        command("cluster health --wait")
+        write(1000)
+        running.terminate()
+        assert running.wait() == 0
+
+        restore = f"backup restore {place} {name} --as copy"
+        running = start(restore)
+        until(lambda: command.run("consume copy --from beginning --exit").stdout)
+        running.kill()
+        do(command, restore)
+        for partition in range(12):
+            options = f"--from beginning -p {partition} -f full"
+            assert values(command, "copy", options) == values(command, name, options)
+    finally:
+        for process in started:
+            process.kill()
+            process.wait()
+        site.close()
+
+
+@pytest.mark.jvm
+def test_a_backup_of_apache_kafka_is_restored(node, admin, name, place, new_broker):
+    kafka = new_broker(kind=brokers.Kafka).start()
+    source = Command(kafka.bootstrap, "--timeout", "60s")
+    _open = fill(kafka, source, name)
+    assert values(source, name, f"--from beginning --group {name} -n 2") == ["a", "b"]
+    do(source, f"backup run {place} --once")
+    produce(source, name, ["later"])
+    do(source, f"backup run {place} --once")
+    admin(f"backup restore {place} --all")
+    assert batches(node, name)[:-2] == batches(kafka, name)
+    assert values(admin, name, f"--group {name} --isolation-level read_committed") == ["c", "committed", "later"]
+    assert "another location" in admin.fails(f"backup run {place} --once", 2)
+
+
+@pytest.fixture
+def seaweed(run_folder):
+    weed = shutil.which("weed")
+    if not weed:
+        pytest.skip("`weed` of SeaweedFS is not on the PATH")
+    server = s3.Seaweed(weed, run_folder / "seaweed")
+    try:
+        server.wait()
+        yield server
+    finally:
+        server.close()
+
+
+@pytest.mark.whole
+@pytest.mark.timeout(600)
+def test_s3_with_faults_encryption_and_paged_listings(node, admin, name, seaweed, monkeypatch):
+    authority = Authority(node.folder / "s3")
+    proxy = s3.Proxy(seaweed.port, authority.sign("proxy", "/CN=proxy", "IP:127.0.0.1"))
+    for variable in [variable for variable in os.environ if variable.startswith("AWS_")]:
+        monkeypatch.delenv(variable)
+    monkeypatch.setenv("SSL_CERT_FILE", str(authority.certificate))
+    keys, credentials = node.folder / "backup.keys", node.folder / "credentials"
+    keys.write_text("key.0000002a = AgICAgICAgICAgICAgICAgICAgICAgICAgICAgICAgI=\n")
+    credentials.write_text(f"[default]\r\naws_access_key_id = {s3.ACCESS_KEY}\r\naws_secret_access_key = {s3.SECRET_KEY}\r\n")
+    server = f"--s3-endpoint https://127.0.0.1:{proxy.server_port} --key-file {keys}"
+    place = f"s3://{s3.BUCKET}/site=a/b {server} --s3-credentials {credentials}"
+    directory = f"site=a/b/topics/{name}/1/0"
+
+    assert "needs credentials" in admin.fails(f"backup list s3://{s3.BUCKET} {server}", 2)
+    monkeypatch.setenv("AWS_ACCESS_KEY_ID", s3.ACCESS_KEY)
+    monkeypatch.setenv("AWS_SECRET_ACCESS_KEY", "wrong")
+    assert "SignatureDoesNotMatch" in admin.fails(f"backup list s3://{s3.BUCKET} {server}", 1)
+    monkeypatch.setenv("AWS_SECRET_ACCESS_KEY", s3.SECRET_KEY)
+    assert "has no backup" in admin.fails(f"backup list s3://{s3.BUCKET} {server}", 2)
+    assert "NoSuchBucket" in admin.fails(f"backup list s3://other {server}", 1)
+    proxy.faults = itertools.repeat("slow down")
+    assert "SlowDown" in admin.fails(f"backup list {place}", 1)
+
+    do(admin, f"topics create {name} -p 1")
+    written = []
+    for fault in ("slow down", "no request", "no response", "half"):
+        proxy.faults = itertools.cycle([fault, ""])
+        written += [f"SECRET-{len(written) + index}-{'x' * 1000}" for index in range(2500)]
+        produce(admin, name, written[-2500:])
+        do(admin, f"backup run {place} --once --topics {name}")
+    assert admin(f"backup verify {place}")["segments"] == 4
+    admin(f"backup restore {place} {name} --as {name}-copy")
+    assert values(admin, f"{name}-copy") == written
+    segments = seaweed.names(directory)
+    assert b"SECRET" not in seaweed.filer("GET", f"{directory}/{segments[0]}")[1]
+
+    # More objects than one page of a listing has, as killed writers leave them.
+    proxy.faults = iter(())
+    for offset in range(1, 1100):
+        seaweed.filer("PUT", f"{directory}/{offset:020}.0.log", b"left")
+    do(admin, f"topics trim {name} --before 2500 --yes")
+    do(admin, f"backup run {place} --once --topics {name} --expire-after 0s")
+    assert any("continuation-token" in target for target in proxy.targets)
+    assert seaweed.names(directory) == segments[1:]
+
+    seaweed.filer("DELETE", f"{directory}/{segments[2]}")
+    assert [row["object"] for row in admin(f"backup verify {place}", status=5)["damage"]] == [f"topics/{name}/1/0/{segments[2]}"]
+
+    # The server refuses the second manifest with one number.
+    first = subprocess.Popen([*admin.words, *f"backup run {place} --topics {name} --interval 1h".split()], stdout=subprocess.PIPE, stderr=subprocess.PIPE)
+    try:
+        assert b"Wrote manifest" in first.stdout.readline()
+        do(admin, f"backup run {place} --once --topics {name}")
+    finally:
+        first.terminate()
+    assert b"another process" in first.communicate()[1]
+    proxy.shutdown()
