@@ -31,6 +31,11 @@ impl Log {
         self.0.state.borrow_mut().core.producers.confirm(ticket)
     }
 
+    /// Forgets a verification that the coordinator has refused.
+    pub fn abandon_verification(&self, ticket: Ticket) {
+        self.0.state.borrow_mut().core.producers.abandon(ticket);
+    }
+
     /// Appends a marker, as [`Log::append`] appends a batch. Returns its offset.
     pub fn append_marker(
         &self,

@@ -24,7 +24,9 @@ pub use coordinator::{
     Config, Effect, HOLD_MAX, Log, Markers, RETRY, Transactions, Turn, is_valid_id,
 };
 pub use load::{Loading, ReplayError};
-pub use records::Record;
+pub use records::{Record, TransactionLogKey, TransactionLogValue};
 pub use request::{Answer, Error, Operation, Reply, Request, RequestId, Version};
-pub use table::{IDS_BYTES_MAX, OPEN_BYTES_MAX, TRANSACTION_BYTES_MAX};
+pub use table::{
+    IDS_BYTES_MAX, LONG_IDS_BYTES_MAX, OPEN_BYTES_MAX, SHORT_ID_BYTES_MAX, TRANSACTION_BYTES_MAX,
+};
 pub use transaction::{Partitions, Producer, State, Text, Transaction};

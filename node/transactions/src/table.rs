@@ -8,6 +8,10 @@ use crate::transaction::{Partitions, Producer, Text, Transaction};
 
 /// Memory for the transactional ids of one partition: about 200,000 ids of 64 bytes. Above it, new ids are refused.
 pub const IDS_BYTES_MAX: usize = 64 << 20;
+/// A longer transactional id counts as long. Those of Kafka Streams and Kafka Connect have about 100 bytes.
+pub const SHORT_ID_BYTES_MAX: usize = 512;
+/// The part of that memory that long ids may take. So a few thousand of them do not keep all other producers out.
+pub const LONG_IDS_BYTES_MAX: usize = IDS_BYTES_MAX / 8;
 /// Memory of a transactional id beside its name.
 const ENTRY_BYTES: usize = 256;
 /// Size of the partition list of one transaction: about 65,000 partitions. Its record stays below 1 MiB.
@@ -34,6 +38,7 @@ pub(crate) struct Table {
     pub by_id: BTreeMap<Text, Entry>,
     deadlines: BTreeSet<(Instant, Text)>,
     ids_bytes: usize,
+    long_ids_bytes: usize,
     open_bytes: usize,
 }
 
@@ -42,11 +47,13 @@ impl Table {
     pub fn apply(&mut self, id: &Text, transaction: Option<Transaction>) {
         if let Some((id, before)) = self.by_id.remove_entry(id) {
             self.ids_bytes -= id.len() + ENTRY_BYTES;
+            self.long_ids_bytes -= long_bytes(&id);
             self.open_bytes -= bytes_of(&before.transaction.partitions);
             self.deadlines.remove(&(before.deadline, id));
         }
         let Some(transaction) = transaction else { return };
         self.ids_bytes += id.len() + ENTRY_BYTES;
+        self.long_ids_bytes += long_bytes(id);
         self.open_bytes += bytes_of(&transaction.partitions);
         let entry = Entry {
             retry_of: transaction.ended_producer(),
@@ -62,7 +69,8 @@ impl Table {
     /// Whether a new record is within the limits. A record that adds nothing always is, so every transaction can end.
     pub fn admit(&self, id: &str, next: &Transaction) -> Result<(), Error> {
         let Some(entry) = self.by_id.get(id) else {
-            let fits = self.ids_bytes + id.len() + ENTRY_BYTES <= IDS_BYTES_MAX;
+            let fits = self.ids_bytes + id.len() + ENTRY_BYTES <= IDS_BYTES_MAX
+                && (long_bytes(id) == 0 || self.long_ids_bytes + id.len() <= LONG_IDS_BYTES_MAX);
             return if fits { Ok(()) } else { Err(Error::Full) };
         };
         let bytes = bytes_of(&next.partitions);
@@ -94,6 +102,10 @@ impl Table {
     pub fn due(&self, now: Instant) -> impl Iterator<Item = &Text> {
         self.deadlines.iter().take_while(move |(at, _)| *at <= now).map(|(_, id)| id)
     }
+}
+
+fn long_bytes(id: &str) -> usize {
+    if id.len() > SHORT_ID_BYTES_MAX { id.len() } else { 0 }
 }
 
 /// About the memory of a partition list, which is more than its size in a record.

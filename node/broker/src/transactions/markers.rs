@@ -4,8 +4,10 @@ use super::peers::Codes;
 use crate::cluster::controller_calls::new_producer_id;
 use crate::coordinator::transactions::{Shell, Task};
 use crate::shard::Shard;
+use flowstone_base::node::CONTROLLER_SHARD;
 use flowstone_base::refusal::Refusal;
 use flowstone_log::Marker;
+use flowstone_metadata::Image;
 use flowstone_partition::Acks;
 use flowstone_replicas::replication::broker_address::address;
 use flowstone_runtime::{deadline, now, sleep, spawn};
@@ -14,6 +16,7 @@ use flowstone_types::{CONSUMER_OFFSETS, Instant, NodeId, PartitionId};
 use flowstone_wire::ErrorCode;
 use flowstone_wire::transactions::{MarkerEntry, topics_of};
 use std::collections::BTreeMap;
+use std::future::ready;
 use std::rc::Rc;
 use std::time::Duration;
 use tracing::warn;
@@ -49,7 +52,8 @@ pub async fn serve_coordinators(shard: Rc<Shard>) {
 /// Writes markers until each partition has one, or until this coordinator has ended. Its successor writes them again.
 async fn end_transaction(shard: &Rc<Shard>, coordinator: &Rc<Shell>, markers: Markers) {
     let Markers { transactional_id: id, producer, is_commit, version, mut partitions } = markers;
-    let (mut pause, mut warned) = (RETRY_MIN, now());
+    let (began, mut pause, mut warned) = (now(), RETRY_MIN, now());
+    let mut is_current = false;
     while coordinator.read(|_| ()).is_ok() && coordinator.partition.is_led() {
         let marker = Marker {
             producer: producer.id,
@@ -58,7 +62,7 @@ async fn end_transaction(shard: &Rc<Shard>, coordinator: &Rc<Shell>, markers: Ma
             is_commit,
             bumps_epoch: version == Version::V2,
         };
-        let mut failed = send(shard, marker, std::mem::take(&mut partitions)).await;
+        let mut failed = send(shard, marker, std::mem::take(&mut partitions), is_current).await;
         // Such a partition has seen a later epoch of this producer, so this transaction has ended there.
         failed.retain(|(.., code)| *code != ErrorCode::InvalidProducerEpoch);
         let Some((topic, partition, code)) = failed.first() else {
@@ -74,29 +78,67 @@ async fn end_transaction(shard: &Rc<Shard>, coordinator: &Rc<Shell>, markers: Ma
                 );
             });
         }
+        let is_unknown =
+            failed.iter().any(|(.., code)| *code == ErrorCode::UnknownTopicOrPartition);
         for (topic, index, _) in failed {
             partitions.entry(topic).or_default().insert(index);
         }
         sleep(pause).await;
         pause = (pause * 2).min(RETRY_MAX);
+        is_current = is_current || (is_unknown && has_metadata_since(shard, began).await);
     }
 }
 
-/// Sends a marker to the leaders of these partitions once. Deleted partitions need none.
-async fn send(shard: &Rc<Shard>, marker: Marker, partitions: Partitions) -> Vec<Failed> {
-    let image = shard.view.image();
-    let (mut here, mut names, mut failed) = (Vec::new(), Vec::new(), Vec::new());
-    let mut elsewhere: BTreeMap<NodeId, Partitions> = BTreeMap::new();
+/// Whether all shards have the metadata that was committed before `time`.
+async fn has_metadata_since(shard: &Rc<Shard>, time: Instant) -> bool {
+    let ask = move |owner: &Rc<Shard>| {
+        ready(owner.cluster.quorum.replica().is_some_and(|it| it.has_caught_up_since(time)))
+    };
+    shard.call(CONTROLLER_SHARD, ask).await
+}
+
+/// The partitions by their leaders, and those that must wait because `image` lacks them. If the image `is_current`, such
+/// partitions were deleted, and need no marker. Otherwise they may be newer than the image.
+fn by_leader(
+    image: &Image,
+    partitions: Partitions,
+    is_current: bool,
+) -> (BTreeMap<NodeId, Partitions>, Vec<Failed>) {
+    let (mut led, mut unknown) = (BTreeMap::<NodeId, Partitions>::new(), Vec::new());
     for (name, indexes) in partitions {
-        let Some(topic) = image.topics.named(&name) else { continue };
+        let topic = image.topics.named(&name);
         for index in indexes {
-            let Some(leader) = topic.partition(index).map(|told| told.leader) else { continue };
-            if leader == shard.node.id {
-                here.push((PartitionId { topic: topic.id, index }, marker));
-                names.push((name.clone(), index));
-            } else {
-                elsewhere.entry(leader).or_default().entry(name.clone()).or_default().insert(index);
+            match topic.and_then(|topic| topic.partition(index)) {
+                Some(told) => {
+                    led.entry(told.leader)
+                        .or_default()
+                        .entry(name.clone())
+                        .or_default()
+                        .insert(index);
+                }
+                None if is_current => {}
+                None => unknown.push((name.clone(), index, ErrorCode::UnknownTopicOrPartition)),
             }
+        }
+    }
+    (led, unknown)
+}
+
+/// Sends a marker to the leaders of these partitions once.
+async fn send(
+    shard: &Rc<Shard>,
+    marker: Marker,
+    partitions: Partitions,
+    is_current: bool,
+) -> Vec<Failed> {
+    let image = shard.view.image();
+    let (mut elsewhere, mut failed) = by_leader(&image, partitions, is_current);
+    let (mut here, mut names) = (Vec::new(), Vec::new());
+    for (name, indexes) in elsewhere.remove(&shard.node.id).unwrap_or_default() {
+        let topic = image.topics.named(&name).expect("the image has its leader").id;
+        for index in indexes {
+            here.push((PartitionId { topic, index }, marker));
+            names.push((name.clone(), index));
         }
     }
     let listener = &shard.node.config.inter_broker_listener;
@@ -179,4 +221,17 @@ fn append(
         let committed = acknowledged.await.ok_or(ErrorCode::KafkaStorageError)?;
         committed.map_err(|why| Refusal::from(why).code)
     }))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_unknown_partition_counts_as_deleted_only_in_a_current_image() {
+        let partitions = || Partitions::from([("new".into(), [3].into())]);
+        let waiting = ("new".into(), 3, ErrorCode::UnknownTopicOrPartition);
+        assert_eq!(by_leader(&Image::default(), partitions(), false).1, [waiting]);
+        assert_eq!(by_leader(&Image::default(), partitions(), true), Default::default());
+    }
 }

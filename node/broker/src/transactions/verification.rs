@@ -73,7 +73,7 @@ pub async fn verify(
             break;
         }
         let answers = ask(shard, writer, tickets.iter().map(|(at, _)| writes[*at].0)).await;
-        let (mut places, mut verified) = (Vec::new(), Vec::new());
+        let (mut places, mut verified, mut refused) = (Vec::new(), Vec::new(), Vec::new());
         for ((at, ticket), answer) in tickets.into_iter().zip(answers) {
             match answer {
                 Ok(()) => {
@@ -84,8 +84,21 @@ pub async fn verify(
                 Err(code) => {
                     add(&shard.metrics.verifications_failed, 1);
                     results[at] = Err(unverified(writer, code));
+                    // After another error the producer repeats this batch, and no later one may overtake it.
+                    if matches!(results[at], Err(Unverified::Refused(_))) {
+                        refused.push((writes[at].0, ticket));
+                    }
                 }
             }
+        }
+        let abandon = |owner: &Rc<Shard>, id, ticket| {
+            if let Some(partition) = owner.replicas.find(id) {
+                partition.abandon_verification(ticket);
+            }
+            ready(())
+        };
+        if !refused.is_empty() {
+            shard.on_owners(refused, abandon).await;
         }
         let must_pause = !open.is_empty();
         let confirm = |owner: &Rc<Shard>, id, ticket| {

@@ -27,6 +27,11 @@ impl Partition {
         self.check_epoch(Some(epoch), true).is_ok() && self.log.confirm_verification(ticket)
     }
 
+    /// Forgets a verification that the coordinator has refused.
+    pub fn abandon_verification(&self, Verification(ticket, _): Verification) {
+        self.log.abandon_verification(ticket);
+    }
+
     /// Appends a marker. Returns the offset after it.
     pub fn append_marker(&self, marker: &Marker) -> Result<Offset, Refusal> {
         let epoch = self.shell.may_append(Some(Acks::All))?;

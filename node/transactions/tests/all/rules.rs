@@ -195,6 +195,14 @@ fn known_ids_go_on_when_new_ones_are_refused() {
         sut.answer(id).unwrap().err()
     });
     assert_eq!(refused, Some(Error::Full));
+    let short = sut.send_for(&"y".repeat(flowstone_transactions::SHORT_ID_BYTES_MAX), init(None));
+    assert!(sut.answer(short).unwrap().is_ok(), "long ids have only a part of the limit");
+    let filler = "z".repeat(500);
+    let refused = (0..IDS_BYTES_MAX / filler.len()).find_map(|number| {
+        let id = sut.send_for(&format!("{number}{filler}"), init(None));
+        sut.answer(id).unwrap().err()
+    });
+    assert_eq!(refused, Some(Error::Full));
     assert_eq!(sut.commit(first, V1), first);
 }
 

@@ -83,6 +83,19 @@ impl ProducerState {
         }
     }
 
+    /// Forgets a verification that the coordinator has refused. Otherwise a client could leave one in each partition for
+    /// each producer id that it makes up.
+    pub fn abandon(&mut self, ticket: Ticket) {
+        let key = (ticket.producer, ticket.epoch);
+        if self
+            .verifications
+            .get(&key)
+            .is_some_and(|it| it.began == ticket.began && !it.is_confirmed)
+        {
+            self.verifications.remove(&key);
+        }
+    }
+
     /// Checks a data batch against its producer's transaction. Returns the sequence at which a new transaction must begin
     /// if its producer is unknown.
     pub(super) fn check_transaction(

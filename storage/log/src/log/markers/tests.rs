@@ -103,6 +103,18 @@ fn a_marker_of_version_2_spares_the_verification_of_the_next_transaction() {
     assert_eq!(append(&mut log, v2(1, 1, 0)), Ok(()));
 }
 
+#[test]
+fn a_refused_verification_is_forgotten_unless_another_answer_has_confirmed_it() {
+    let mut log = log();
+    let (refused, confirmed) = (begin(&mut log, v1(1, 0, 0)), begin(&mut log, v1(2, 0, 0)));
+    let (refused, confirmed) = (refused.unwrap(), confirmed.unwrap());
+    assert!(log.producers.confirm(confirmed));
+    log.producers.abandon(refused);
+    log.producers.abandon(confirmed);
+    assert!(!log.producers.confirm(refused), "nothing is left of it");
+    assert_eq!(append(&mut log, v1(2, 0, 0)), Ok(()));
+}
+
 /// KAFKA-14920.
 #[test]
 fn the_second_batch_does_not_overtake_one_whose_verification_failed() {
