@@ -96,14 +96,19 @@ declare_packages() {
   done
 }
 
+copy_jars() {
+  mvn -q -B -f "$here/kafka/pom.xml" org.apache.maven.plugins:maven-dependency-plugin:3.8.1:copy-dependencies "${@:2}" \
+    -DincludeScope=runtime -DoutputDirectory="$clients/kafka/$1" >"$clients/maven.log" 2>&1 || { tail -n 20 "$clients/maven.log" >&2; exit 1; }
+}
+
 bring_jars() {
   local stamp=jars-$(sum_of "$here"/kafka/*.* "$here"/kafka/*/*)
   done_before "$stamp" && return
   say "Apache Kafka's jars from Maven Central into $clients/kafka"
   rm -rf "$clients/kafka"
   mkdir -p "$clients/kafka/runner"
-  mvn -q -B -f "$here/kafka/pom.xml" org.apache.maven.plugins:maven-dependency-plugin:3.8.1:copy-dependencies \
-    -DincludeScope=runtime -DoutputDirectory="$clients/kafka/libs" >"$clients/maven.log" 2>&1 || { tail -n 20 "$clients/maven.log" >&2; exit 1; }
+  copy_jars libs
+  copy_jars libs-4.4 -Dkafka.version=4.4.0
   javac -nowarn -proc:none -d "$clients/kafka/runner" -cp "$clients/kafka/libs/*" "$here"/kafka/*.java
   mark_done "$stamp"
 }

@@ -4,7 +4,7 @@ use crate::client::Client;
 use crate::names::{EVERY_NAME, Names};
 use crate::super_users::SuperUsers;
 use flowstone_metadata::records::AccessControlEntryRecord;
-use flowstone_metadata::{Image, changed_acls};
+use flowstone_metadata::{AddressRange, Image, changed_acls};
 use flowstone_types::{AclOperation, AclPattern, AclPermission, AclResource};
 use std::collections::{BTreeMap, HashMap, HashSet};
 use std::net::IpAddr;
@@ -42,6 +42,7 @@ pub struct Grant {
 enum Host {
     Every,
     One(IpAddr),
+    Range(AddressRange),
     /// Kafka compares with addresses only, so an ACL for a host name applies to no client. It does protect the
     /// resource from `allow.everyone.if.no.acl.found`.
     None,
@@ -51,6 +52,7 @@ impl Host {
     fn of(acl: &AccessControlEntryRecord) -> Self {
         match acl.host.as_str() {
             EVERY_HOST => Self::Every,
+            host if host.contains('/') => AddressRange::parse(host).map_or(Self::None, Self::Range),
             host => {
                 host.parse().map_or(Self::None, |address: IpAddr| Self::One(address.to_canonical()))
             }
@@ -60,7 +62,12 @@ impl Host {
 
 impl Host {
     fn has(self, address: IpAddr) -> bool {
-        self == Self::Every || self == Self::One(address)
+        match self {
+            Self::Every => true,
+            Self::One(one) => one == address,
+            Self::Range(range) => range.contains(address),
+            Self::None => false,
+        }
     }
 }
 

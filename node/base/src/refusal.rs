@@ -225,6 +225,7 @@ impl From<ApiError> for Refusal {
             ErrorKind::InvalidUpdateVersion => ErrorCode::InvalidUpdateVersion,
             ErrorKind::StaleBrokerEpoch => ErrorCode::StaleBrokerEpoch,
             ErrorKind::BrokerIdNotRegistered => ErrorCode::BrokerIdNotRegistered,
+            ErrorKind::ControllerIdNotRegistered => ErrorCode::ControllerIdNotRegistered,
             ErrorKind::UnsupportedVersion => ErrorCode::UnsupportedVersion,
             ErrorKind::InvalidRegistration => ErrorCode::InvalidRegistration,
             ErrorKind::DuplicateBrokerRegistration => ErrorCode::DuplicateBrokerRegistration,

@@ -26,7 +26,9 @@ impl Groups {
                 Some(Kind::Other(_)) => {
                     return ClassicGroup::new(id.clone(), Timestamp::NONE).describe();
                 }
-                Some(Kind::Consumer(_)) => format!("Group {id} is not a classic group."),
+                Some(Kind::Consumer(_) | Kind::Streams(_)) => {
+                    format!("Group {id} is not a classic group.")
+                }
                 None => format!("Group {id} not found."),
             };
             let is_error = describe.version >= NOT_FOUND_SINCE;
@@ -53,7 +55,7 @@ impl Groups {
         ids.iter().map(one).collect()
     }
 
-    fn visible(&self, id: &str) -> Option<&Kind> {
+    pub(crate) fn visible(&self, id: &str) -> Option<&Kind> {
         self.by_id.get(id).filter(|group| group.is_visible()).map(|group| &group.kind)
     }
 
@@ -71,6 +73,7 @@ impl Groups {
             protocol_type: match kind {
                 Kind::Classic(group) => group.protocol_type.clone().unwrap_or_default(),
                 Kind::Consumer(_) => Text::from(CONSUMER_PROTOCOL),
+                Kind::Streams(_) => Text::from(kind.name()),
                 Kind::Other(_) => Text::default(),
             },
             state: kind.state(),

@@ -1,4 +1,4 @@
-//! Writes that change a consumer group or the type of a group, and the answers that wait for them.
+//! Writes that change a consumer group, a streams group or the type of a group, and the answers that wait for them.
 //!
 //! A change counts in memory at once, and is one batch in the log. The shell reports a refusal before its next
 //! input, and one input writes at most one change of a group. So a refused change is always the group's last, and
@@ -12,8 +12,10 @@ use crate::consumer::{ConsumerGroup, Draft, Previous};
 use crate::error::{Error, Failure};
 use crate::group::{Group, Kind};
 use crate::groups::{Batching, Effect, Groups, RequestId, turn};
+use crate::members::postpone;
 use crate::records::{self, Record};
 use crate::request::{Answer, Text};
+use crate::streams;
 use crate::writes::{Then, WriteId};
 use alloc::boxed::Box;
 use alloc::vec::Vec;
@@ -29,9 +31,11 @@ pub(crate) struct Change {
 }
 
 #[derive(Debug)]
-enum Undo {
+pub(crate) enum Undo {
     /// The previous values within a consumer group.
     Values(Previous),
+    /// The previous values within a streams group.
+    Streams(streams::Previous),
     /// The group of the previous type.
     Kind(Kind),
 }
@@ -110,7 +114,13 @@ impl Groups {
         self.reschedule(id);
     }
 
-    fn write_change(&mut self, id: &Text, records: Vec<Record>, undo: Undo, step: &mut Step<'_>) {
+    pub(crate) fn write_change(
+        &mut self,
+        id: &Text,
+        records: Vec<Record>,
+        undo: Undo,
+        step: &mut Step<'_>,
+    ) {
         let group = self.by_id.get_mut(id).expect("the caller changed it");
         let change = Change { group: id.clone(), after: group.last_write, undo };
         let turn = &mut turn(&self.config, &mut self.writes, step.now, step.effects);
@@ -173,7 +183,8 @@ impl Groups {
         group.last_write = change.after;
         match (change.undo, &mut group.kind) {
             (Undo::Values(previous), Kind::Consumer(consumer)) => consumer.restore(previous),
-            (Undo::Values(_), Kind::Classic(_) | Kind::Other(_)) => {
+            (Undo::Streams(previous), Kind::Streams(streams)) => streams.restore(previous),
+            (Undo::Values(_) | Undo::Streams(_), _) => {
                 unreachable!("a refusal comes before the next change")
             }
             (Undo::Kind(previous), kind) => {
@@ -182,8 +193,10 @@ impl Groups {
                 }
             }
         }
-        if let Kind::Consumer(consumer) = &mut group.kind {
-            consumer.postpone_timeouts(now.clock);
+        match &mut group.kind {
+            Kind::Consumer(group) => postpone(&mut group.wake, now.clock),
+            Kind::Streams(group) => postpone(&mut group.wake, now.clock),
+            Kind::Classic(_) | Kind::Other(_) => {}
         }
         self.reschedule(&change.group);
         self.forget_if_unused(&change.group);

@@ -188,6 +188,7 @@ impl Groups {
             let is_empty = match &group.kind {
                 Kind::Classic(group) => matches!(group.state, State::Empty) && group.is_vacant(),
                 Kind::Consumer(group) => group.members().is_empty(),
+                Kind::Streams(group) => group.members().is_empty(),
                 Kind::Other(_) => false,
             };
             if pass.ages_at.is_some()
@@ -220,7 +221,7 @@ impl Groups {
                 }
                 Some(Kind::Classic(_)) => return true,
                 // The tombstones would hit the group that has the name now.
-                Some(Kind::Consumer(_) | Kind::Other(_)) => return false,
+                Some(Kind::Consumer(_) | Kind::Streams(_) | Kind::Other(_)) => return false,
             }
             turn.append_as(Batching::One, records, Then::Leftovers { group: id.clone() });
             true

@@ -1,6 +1,7 @@
 //! What the coordinator needs to know of the cluster. The shell answers from its metadata image.
 
 use crate::request::Text;
+use crate::streams::StreamsConfig;
 use alloc::vec::Vec;
 use flowstone_types::{NodeId, PartitionId, Uuid};
 
@@ -28,6 +29,12 @@ pub trait Cluster {
 
     /// A registered broker that cannot coordinate consumer groups. While there is one, no such group is created.
     fn outdated_broker(&self) -> Option<NodeId>;
+
+    /// The configs of a streams group: its own, or else the server's.
+    fn streams_config(&self, group: &str) -> StreamsConfig;
+
+    /// A registered broker that cannot coordinate streams groups. While there is one, no such group is created.
+    fn broker_without_streams(&self) -> Option<NodeId>;
 }
 
 /// A topic that exists.

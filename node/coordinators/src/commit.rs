@@ -7,6 +7,7 @@ use crate::config::{
 use crate::error::Error;
 use crate::group::{Group, Kind};
 use crate::groups::{Batching, Effect, Groups, RequestId, turn};
+use crate::members::may_fetch;
 use crate::offsets::{Committed, OffsetKey, Offsets};
 use crate::pending::{Entry, Marker};
 use crate::records;
@@ -18,9 +19,6 @@ use crate::writes::{Then, WriteId};
 use alloc::string::{String, ToString};
 use alloc::vec::Vec;
 use flowstone_types::{Now, ProducerId, Timestamp, Uuid, valid_topic_name};
-
-/// From this version of OffsetCommit on, the error for an unknown group is GROUP_ID_NOT_FOUND (KIP-848).
-const GROUP_ID_NOT_FOUND_SINCE: i16 = 9;
 
 impl Groups {
     /// `transaction` is the producer and its epoch, if the request is a TxnOffsetCommit.
@@ -40,9 +38,7 @@ impl Groups {
             // A group without members is created by its first offset.
             None if commit.generation < 0 && room => Ok(()),
             None if commit.generation < 0 => Err(Error::CoordinatorNotAvailable),
-            None if transaction.is_none() && commit.version >= GROUP_ID_NOT_FOUND_SINCE => {
-                Err(Error::GroupIdNotFound)
-            }
+            None if commit.knows_epochs(transaction.is_some()) => Err(Error::GroupIdNotFound),
             None => Err(Error::IllegalGeneration),
         };
         if let Err(error) = allowed {
@@ -120,9 +116,12 @@ impl Groups {
     }
 
     pub(crate) fn fetch(&mut self, id: RequestId, fetch: OffsetFetch, effects: &mut Vec<Effect>) {
-        if let Some(Kind::Consumer(group)) = self.kind(&fetch.group)
-            && let Err(error) = group.may_fetch(&fetch)
-        {
+        let allowed = match self.kind(&fetch.group) {
+            Some(Kind::Consumer(group)) => may_fetch(group.members(), &fetch),
+            Some(Kind::Streams(group)) => may_fetch(group.members(), &fetch),
+            Some(_) | None => Ok(()),
+        };
+        if let Err(error) = allowed {
             effects.push(Effect::Answer { id, answer: Answer::Fetch(Err(error)) });
             return;
         }
@@ -240,7 +239,7 @@ impl Groups {
         let group = self.by_id.get_mut(&delete.group).filter(|group| group.is_visible());
         let group = group.ok_or(Error::GroupIdNotFound).and_then(|group| match &group.kind {
             Kind::Classic(classic) => classic.may_delete_offsets().map(|()| group),
-            Kind::Consumer(_) | Kind::Other(_) => Ok(group),
+            Kind::Consumer(_) | Kind::Streams(_) | Kind::Other(_) => Ok(group),
         });
         let group = match group {
             Ok(group) => group,

@@ -83,7 +83,7 @@ impl ConsumerConfig {
     }
 }
 
-fn members_max(configured: i32) -> usize {
+pub(crate) fn members_max(configured: i32) -> usize {
     usize::try_from(configured).unwrap_or(0).min(GROUP_MEMBERS_MAX)
 }
 
@@ -137,7 +137,7 @@ pub const GROUPS_MAX: usize = 100_000;
 pub const GROUP_MEMBERS_MAX: usize = 10_000;
 /// Maximum number of protocols in one JoinGroup. The Java client sends one for each assignor, and has five.
 pub const PROTOCOLS_MAX: usize = 100;
-/// Maximum size of the texts and metadata in one JoinGroup or ConsumerGroupHeartbeat. The record of one such member just fits into a
+/// Maximum size of the texts and metadata in one JoinGroup or heartbeat. The record of one such member just fits into a
 /// batch (1 MiB).
 pub const JOIN_BYTES_MAX: usize = 1_000_000;
 /// Maximum memory for the members of one group. The leader gets all of it in one response, and the part for the

@@ -1,5 +1,7 @@
 //! Why a request is refused, and why a write is refused.
 
+use crate::config::GROUP_BYTES_MAX;
+use alloc::format;
 use alloc::string::String;
 
 /// The errors of Kafka that a group coordinator returns.
@@ -59,6 +61,8 @@ pub enum Error {
     StaleMemberEpoch,
     /// The subscribed regular expression cannot be compiled.
     InvalidRegularExpression,
+    /// The topology of a streams group contradicts itself, or exceeds one of our limits.
+    StreamsInvalidTopology,
 }
 
 /// An error with a message, for responses that have room for one.
@@ -74,6 +78,25 @@ impl Failure {
     pub(crate) fn new(error: Error, message: impl Into<String>) -> Self {
         Self { error, message: Some(message.into()) }
     }
+}
+
+/// The error for a new member of a group of this `kind` that has `members_max` members.
+pub(crate) fn group_full(kind: &str, members_max: usize) -> Failure {
+    let message =
+        format!("The {kind} group has reached its maximum capacity of {members_max} members.");
+    Failure::new(Error::GroupMaxSizeReached, message)
+}
+
+pub(crate) fn group_too_large() -> Failure {
+    let message = format!(
+        "The subscriptions and assignments of the group have reached their limit of {GROUP_BYTES_MAX} bytes."
+    );
+    Failure::new(Error::GroupMaxSizeReached, message)
+}
+
+pub(crate) fn coordinator_full() -> Failure {
+    let message = "The coordinator of this group has reached its limit of groups or of memory.";
+    Failure::new(Error::CoordinatorNotAvailable, message)
 }
 
 impl From<Error> for Failure {
@@ -112,6 +135,7 @@ pub fn wire_code(error: Error) -> i16 {
         Error::UnsupportedAssignor => 112,
         Error::StaleMemberEpoch => 113,
         Error::InvalidRegularExpression => 128,
+        Error::StreamsInvalidTopology => 130,
     }
 }
 

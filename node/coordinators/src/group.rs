@@ -9,6 +9,7 @@ use crate::offsets::Offsets;
 use crate::other::OtherGroup;
 use crate::records::{self, Record};
 use crate::request::{OffsetCommit, Text};
+use crate::streams::StreamsGroup;
 use crate::writes::WriteId;
 use alloc::boxed::Box;
 use alloc::vec::Vec;
@@ -18,7 +19,7 @@ use flowstone_types::{Instant, Timestamp};
 pub(crate) struct Group {
     pub kind: Kind,
     pub offsets: Offsets,
-    /// The last write that changed the group's type or a consumer group. Answers to members wait for it.
+    /// The last write that changed the group's type, a consumer group or a streams group. Answers to members wait for it.
     pub last_write: WriteId,
     /// The bytes of the members that the coordinator's total includes.
     pub bytes_counted: usize,
@@ -29,6 +30,7 @@ pub(crate) enum Kind {
     /// A group that only has offsets is a classic group too.
     Classic(Box<ClassicGroup>),
     Consumer(Box<ConsumerGroup>),
+    Streams(Box<StreamsGroup>),
     Other(OtherGroup),
 }
 
@@ -66,6 +68,7 @@ impl Kind {
         match self {
             Self::Classic(_) | Self::Other(_) => "classic",
             Self::Consumer(_) => "consumer",
+            Self::Streams(_) => "streams",
         }
     }
 
@@ -74,6 +77,7 @@ impl Kind {
         match self {
             Self::Classic(group) => group.state.name(),
             Self::Consumer(group) => group.state(),
+            Self::Streams(group) => group.state(),
             Self::Other(_) => State::Empty.name(),
         }
     }
@@ -82,6 +86,7 @@ impl Kind {
         match self {
             Self::Classic(group) => group.roster.len(),
             Self::Consumer(group) => group.members().len(),
+            Self::Streams(group) => group.members().len(),
             Self::Other(_) => 0,
         }
     }
@@ -90,7 +95,7 @@ impl Kind {
     pub fn is_empty(&self) -> bool {
         match self {
             Self::Classic(group) => matches!(group.state, State::Empty),
-            Self::Consumer(_) | Self::Other(_) => self.member_count() == 0,
+            Self::Consumer(_) | Self::Streams(_) | Self::Other(_) => self.member_count() == 0,
         }
     }
 
@@ -99,6 +104,7 @@ impl Kind {
         match self {
             Self::Classic(group) => group.roster.bytes(),
             Self::Consumer(group) => group.bytes(),
+            Self::Streams(group) => group.bytes(),
             Self::Other(_) => 0,
         }
     }
@@ -114,6 +120,7 @@ impl Kind {
                 group.wake
             }
             Self::Consumer(group) => group.wake,
+            Self::Streams(group) => group.wake,
             Self::Other(_) => Instant::NEVER,
         }
     }
@@ -127,6 +134,7 @@ impl Kind {
         match self {
             Self::Classic(group) => group.is_subscribed_to(topic),
             Self::Consumer(group) => group.is_subscribed_to(topic),
+            Self::Streams(group) => group.is_subscribed_to(topic),
             Self::Other(_) => false,
         }
     }
@@ -135,6 +143,7 @@ impl Kind {
         match self {
             Self::Classic(group) => group.may_commit(commit, in_transaction),
             Self::Consumer(group) => group.may_commit(commit, in_transaction),
+            Self::Streams(group) => group.may_commit(commit, in_transaction),
             Self::Other(_) if commit.generation < 0 => Ok(()),
             Self::Other(_) => Err(Error::UnknownMemberId),
         }
@@ -149,6 +158,7 @@ impl Kind {
         match self {
             Self::Classic(group) => group.retained_since(),
             Self::Consumer(group) => Some(group.empty_since().unwrap_or(Timestamp::NONE)),
+            Self::Streams(group) => Some(group.empty_since().unwrap_or(Timestamp::NONE)),
             Self::Other(_) => Some(loaded_at),
         }
     }
@@ -158,6 +168,7 @@ impl Kind {
         match self {
             Self::Classic(_) => [records::group_tombstone(id)].into(),
             Self::Consumer(group) => group.tombstones(),
+            Self::Streams(group) => group.tombstones(),
             Self::Other(group) => group.tombstones(id),
         }
     }

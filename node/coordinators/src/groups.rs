@@ -11,6 +11,7 @@ use crate::offsets::OffsetKey;
 use crate::records::Record;
 use crate::request::{Answer, OffsetFetch, Request, Text, TxnOffsetCommit};
 use crate::writes::{Then, WriteId, Writes};
+use alloc::boxed::Box;
 use alloc::collections::{BTreeMap, BTreeSet, VecDeque};
 use alloc::vec::Vec;
 use core::time::Duration;
@@ -305,8 +306,16 @@ impl Groups {
             }
             Request::Heartbeat(heartbeat) => Answer::Heartbeat(self.heartbeat(&heartbeat, step)),
             Request::ResolveRegex(resolved) => {
-                self.resolve_regex(resolved, step);
-                Answer::ResolveRegex
+                Answer::ResolveRegex(self.resolve_regex(resolved, step))
+            }
+            Request::StreamsHeartbeat(heartbeat) => {
+                let group = Text::from(&*heartbeat.request.group_id);
+                let beat = self.streams_heartbeat(&group, *heartbeat, step).map(Box::new);
+                let answer = Answer::StreamsHeartbeat(beat);
+                return self.answer_when_durable(&group, id, answer, step.effects);
+            }
+            Request::DescribeStreams(groups) => {
+                Answer::DescribeStreams(self.describe_streams(&groups, step.cluster))
             }
             Request::Describe(describe) => Answer::Describe(self.describe(&describe)),
             Request::DescribeConsumers(groups) => {
@@ -397,6 +406,8 @@ fn id_problem(request: &Request) -> Option<Error> {
         Request::Fetch(fetch) => (&fetch.group, true),
         Request::ConsumerHeartbeat(_)
         | Request::ResolveRegex(_)
+        | Request::StreamsHeartbeat(_)
+        | Request::DescribeStreams(_)
         | Request::DeleteGroups(_)
         | Request::Describe(_)
         | Request::DescribeConsumers(_)

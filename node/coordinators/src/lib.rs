@@ -1,4 +1,4 @@
-//! The group coordinator: classic groups, consumer groups, their offsets, and their records in the log.
+//! The group coordinator: classic, consumer and streams groups, their offsets, and their records in the log.
 //!
 //! One [`Groups`] coordinates all groups of one `__consumer_offsets` partition. The shell gives it requests,
 //! the time, the [`Cluster`], and the outcome of its writes. It returns records to append and answers to send.
@@ -12,7 +12,8 @@
 //! |---|---|
 //! | `groups`, `membership` | pass an input to its group |
 //! | `group` | a group of any type: its offsets, and a variant for each protocol |
-//! | `classic`, `consumer`, `other` | one type of group each |
+//! | `classic`, `consumer`, `streams`, `other` | one type of group each |
+//! | `members`, `tallies` | what consumer groups and streams groups share |
 //! | `assignors` | which member of a consumer group is to get which partitions |
 //! | `commit`, `offsets`, `pending`, `cleanup` | offsets: commits, transactions, expiry |
 //! | `changes`, `settle` | the outcome of a write |
@@ -36,6 +37,7 @@ mod figures;
 mod group;
 mod groups;
 mod load;
+mod members;
 mod membership;
 mod offsets;
 mod other;
@@ -45,6 +47,8 @@ mod records;
 mod request;
 mod settle;
 mod slot;
+mod streams;
+mod tallies;
 mod writes;
 
 pub use assignors::{Assigned, Assignor, Subscriber};
@@ -79,5 +83,10 @@ pub use request::{
     JoinedMember, LeaveGroup, Leaving, Left, ListGroups, ListedGroup, OffsetCommit, OffsetDelete,
     OffsetFetch, PartitionResult, Protocol, Request, SyncGroup, Synced, Text, TopicResult,
     TxnOffsetCommit,
+};
+pub use streams::{
+    StreamsBeat, StreamsConfig, StreamsGroupCurrentMemberAssignmentValue,
+    StreamsGroupMemberMetadataValue, StreamsGroupMetadataValue, StreamsHeartbeat, TASKS_MAX,
+    TaskHolder, TaskSet, assign_tasks,
 };
 pub use writes::WriteId;

@@ -16,6 +16,7 @@ use crate::records::{
     OffsetCommitKey, OffsetCommitValue, Record, group_of,
 };
 use crate::request::{Protocol, Text};
+use crate::streams::{self, StreamsGroup};
 use crate::writes::{Then, WriteId, Writes};
 use alloc::boxed::Box;
 use alloc::collections::{BTreeMap, BTreeSet};
@@ -86,8 +87,10 @@ impl Loading {
                 let id = Text::from(GroupMetadataKey::decode(0, body)?.group);
                 let group = value.map(|value| classic_group(&id, read(value)?)).transpose()?;
                 // As in Kafka, this ends a group of another type with the same name.
-                if let Some(Group { kind: ended @ (Kind::Consumer(_) | Kind::Other(_)), .. }) =
-                    self.groups.get(&id)
+                if let Some(Group {
+                    kind: ended @ (Kind::Consumer(_) | Kind::Streams(_) | Kind::Other(_)),
+                    ..
+                }) = self.groups.get(&id)
                 {
                     self.leftovers.insert(id.clone(), ended.tombstones(&id));
                 }
@@ -100,6 +103,12 @@ impl Loading {
                 if let Some(read) = Key::read(kind, body) {
                     let (id, entry) = read?;
                     self.replay_consumer(&id, &entry, value)?;
+                    self.found_tombstone(&id, key, value);
+                    return Ok(Replayed::Applied);
+                }
+                if let Some(read) = streams::Key::read(kind, body) {
+                    let (id, entry) = read?;
+                    self.replay_streams(&id, &entry, value)?;
                     self.found_tombstone(&id, key, value);
                     return Ok(Replayed::Applied);
                 }
@@ -218,15 +227,44 @@ impl Loading {
             }
             _ => {}
         }
-        let last_write =
-            if self.has_uncommitted() { WriteId::UNCOMMITTED } else { WriteId::LOADED };
-        let group = self.group(id);
-        group.last_write = last_write;
+        let group = self.changed_group(id);
         if !is_consumer {
             group.kind = Kind::Consumer(Box::new(ConsumerGroup::new(id.clone())));
         }
         let Kind::Consumer(group) = &mut group.kind else { unreachable!("just set") };
         group.replay(key, value)
+    }
+
+    fn replay_streams(
+        &mut self,
+        id: &Text,
+        key: &streams::Key,
+        value: Option<&[u8]>,
+    ) -> Result<(), ReplayError> {
+        let is_streams = matches!(self.groups.get(id), Some(Group { kind: Kind::Streams(_), .. }));
+        match (key, value) {
+            (_, None) if !is_streams => return Ok(()),
+            (streams::Key::Group, None) => {
+                self.replay_group_end(id);
+                return Ok(());
+            }
+            _ => {}
+        }
+        let group = self.changed_group(id);
+        if !is_streams {
+            group.kind = Kind::Streams(Box::new(StreamsGroup::new(id.clone())));
+        }
+        let Kind::Streams(group) = &mut group.kind else { unreachable!("just set") };
+        group.replay(key, value)
+    }
+
+    /// The group that the next record changes. Answers to its members wait until that record is committed.
+    fn changed_group(&mut self, id: &Text) -> &mut Group {
+        let last_write =
+            if self.has_uncommitted() { WriteId::UNCOMMITTED } else { WriteId::LOADED };
+        let group = self.group(id);
+        group.last_write = last_write;
+        group
     }
 
     fn replay_other(&mut self, id: &Text, key: &[u8], is_tombstone: bool) {

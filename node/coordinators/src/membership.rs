@@ -4,7 +4,7 @@ use crate::changes::Step;
 use crate::classic::{ClassicGroup, bytes_of, problem_of};
 use crate::config::{GROUPS_MAX, MEMBER_BYTES_MAX};
 use crate::consumer::{Beat, ConsumerHeartbeat, JOIN_EPOCH, ResolvedRegex};
-use crate::error::{Error, Failure};
+use crate::error::{Error, Failure, coordinator_full};
 use crate::group::{Group, Kind};
 use crate::groups::{Effect, Groups, RequestId, turn};
 use crate::records;
@@ -22,9 +22,12 @@ impl Groups {
         let is_in_use = match kind {
             Some(Kind::Classic(_)) => true,
             Some(Kind::Consumer(group)) => !group.members().is_empty(),
+            Some(Kind::Streams(group)) => !group.members().is_empty(),
             Some(Kind::Other(_)) | None => false,
         };
+        let is_foreign = is_in_use && matches!(kind, Some(Kind::Streams(_)));
         let problem = problem_of(&join, &self.config)
+            .or(is_foreign.then_some(Error::InconsistentGroupProtocol))
             .or((!is_in_use && !join.member.is_empty()).then_some(Error::UnknownMemberId))
             .or((!self.has_room(&key, bytes_of(&join))).then_some(Error::CoordinatorNotAvailable));
         if let Some(error) = problem {
@@ -74,7 +77,7 @@ impl Groups {
             Some(Kind::Consumer(_)) => {
                 self.change_consumer_group(&key, step, |draft| draft.classic_sync(&sync))
             }
-            Some(Kind::Other(_)) | None => Err(Error::UnknownMemberId),
+            Some(Kind::Streams(_) | Kind::Other(_)) | None => Err(Error::UnknownMemberId),
         };
         self.answer_when_durable(&key, id, Answer::Sync(synced), step.effects);
     }
@@ -121,15 +124,14 @@ impl Groups {
         let joins = request.epoch == JOIN_EPOCH;
         let may_grow = joins || request.topics.is_some() || request.regex.is_some();
         if may_grow && !self.has_room(key, request.bytes()) {
-            let message =
-                "The coordinator of this group has reached its limit of groups or of memory.";
-            return Err(Failure::new(Error::CoordinatorNotAvailable, message));
+            return Err(coordinator_full());
         }
         match self.kind(key) {
             Some(Kind::Consumer(_)) => {
                 self.change_consumer_group(key, step, |draft| draft.heartbeat(request))
             }
             kind if !joins => Err(no_consumer_group(key, kind)),
+            kind @ Some(Kind::Streams(_)) => Err(no_consumer_group(key, kind)),
             Some(kind) if kind.is_dead() => Err(Error::CoordinatorNotAvailable.into()),
             Some(Kind::Classic(_) | Kind::Other(_)) | None => {
                 if let Some(broker) = step.cluster.outdated_broker() {
@@ -143,14 +145,15 @@ impl Groups {
         }
     }
 
-    pub(crate) fn resolve_regex(&mut self, resolved: ResolvedRegex, step: &mut Step<'_>) {
+    pub(crate) fn resolve_regex(
+        &mut self,
+        resolved: ResolvedRegex,
+        step: &mut Step<'_>,
+    ) -> Result<(), Failure> {
         let key = resolved.group.clone();
-        if let Some(Kind::Consumer(_)) = self.kind(&key) {
-            let Ok(()) = self.change_consumer_group(&key, step, |draft| {
-                draft.resolve(resolved);
-                Ok::<_, Infallible>(())
-            });
-        }
+        let Some(Kind::Consumer(_)) = self.kind(&key) else { return Ok(()) };
+        let room = MEMBER_BYTES_MAX.saturating_sub(self.member_bytes);
+        self.change_consumer_group(&key, step, |draft| draft.resolve(resolved, room))
     }
 
     /// Handles the timeouts of a group that have come.
@@ -160,13 +163,15 @@ impl Groups {
                 draft.time_out();
                 Ok::<_, Infallible>(())
             });
+        } else if let Some(Kind::Streams(_)) = self.kind(key) {
+            self.time_out_streams(key, step);
         } else {
             self.with_classic(step.now, key, step.effects, ClassicGroup::time_out);
         }
     }
 
     /// Whether the coordinator's limits allow the group `key`, and so many more bytes.
-    fn has_room(&self, key: &str, bytes: usize) -> bool {
+    pub(crate) fn has_room(&self, key: &str, bytes: usize) -> bool {
         (self.by_id.len() < GROUPS_MAX || self.by_id.contains_key(key))
             && self.member_bytes + bytes <= MEMBER_BYTES_MAX
     }

@@ -1,4 +1,4 @@
-//! Share groups and streams groups, which this release does not serve.
+//! Share groups, which this release does not serve.
 //!
 //! Their records come with a log that Apache Kafka wrote, and stay in the log for a return to Kafka. Only their
 //! keys are kept here. If such a group is deleted, or another group takes its name, each key needs a tombstone.
@@ -8,9 +8,9 @@ use alloc::collections::BTreeSet;
 use alloc::vec::Vec;
 use bytes::Bytes;
 
-/// The record types of share groups and of streams groups. Each list is in the order in which Kafka's loader
-/// demands tombstones: current assignments, targets, the target epoch, members, other data, the group.
-const TYPES: [[i16; 6]; 2] = [[14, 13, 12, 10, 15, 11], [22, 21, 20, 19, 23, 17]];
+/// The record types of share groups, in the order in which Kafka's loader demands tombstones: current assignments,
+/// targets, the target epoch, members, other data, the group.
+const TYPES: [[i16; 6]; 1] = [[14, 13, 12, 10, 15, 11]];
 /// The positions of the target epoch and the group in those lists. Kafka's loader creates a group for any
 /// tombstone, and only these two remove the group again.
 const ALWAYS_ENDED: [usize; 2] = [2, 5];
@@ -21,7 +21,7 @@ pub(crate) struct OtherGroup {
 }
 
 impl OtherGroup {
-    /// Whether records of this type belong to a share group or a streams group.
+    /// Whether records of this type belong to a share group.
     pub fn has_type(kind: i16) -> bool {
         TYPES.as_flattened().contains(&kind)
     }

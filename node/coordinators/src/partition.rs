@@ -5,10 +5,14 @@
 /// has no absolute value, counts as 0.
 pub fn partition_for(id: &str, partition_count: u32) -> u32 {
     assert!(partition_count > 0, "an internal topic has partitions");
-    let hash =
-        id.encode_utf16().fold(0_i32, |hash, unit| hash.wrapping_mul(31).wrapping_add(unit.into()));
+    let hash = java_hash(id);
     let absolute = if hash == i32::MIN { 0 } else { hash.unsigned_abs() };
     absolute % partition_count
+}
+
+/// Java's `String.hashCode`.
+pub(crate) fn java_hash(text: &str) -> i32 {
+    text.encode_utf16().fold(0_i32, |hash, unit| hash.wrapping_mul(31).wrapping_add(unit.into()))
 }
 
 #[cfg(test)]

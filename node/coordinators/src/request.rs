@@ -5,11 +5,13 @@
 
 use crate::consumer::{Beat, ConsumerHeartbeat, DescribedConsumerGroup, ResolvedRegex};
 use crate::error::{Error, Failure};
+use crate::streams::{StreamsBeat, StreamsHeartbeat, undescribed};
 use alloc::boxed::Box;
 use alloc::string::String;
 use alloc::sync::Arc;
 use alloc::vec::Vec;
 use bytes::Bytes;
+use flowstone_streams_messages::DescribedStreamsGroup;
 use flowstone_types::{ProducerId, Uuid};
 
 /// An id or name. It is stored once and shared.
@@ -46,6 +48,10 @@ pub enum Request {
     DescribeConsumers(Vec<Text>),
     /// The shell has done what [`Beat::resolve`] asked for.
     ResolveRegex(ResolvedRegex),
+    /// Key 88.
+    StreamsHeartbeat(Box<StreamsHeartbeat>),
+    /// Key 89, the groups of this partition.
+    DescribeStreams(Vec<Text>),
 }
 
 /// The answer to the [`Request`] of the same name.
@@ -75,8 +81,13 @@ pub enum Answer {
     ConsumerHeartbeat(Result<Beat, Failure>),
     /// To [`Request::DescribeConsumers`], in the same order.
     DescribeConsumers(Vec<Result<DescribedConsumerGroup, Failure>>),
-    /// To [`Request::ResolveRegex`]. It tells no outcome: if nothing was stored, the next heartbeat asks again.
-    ResolveRegex,
+    /// To [`Request::ResolveRegex`]. It tells only a limit that the topics exceed. If nothing was stored for another
+    /// reason, the next heartbeat asks again.
+    ResolveRegex(Result<(), Failure>),
+    /// To [`Request::StreamsHeartbeat`].
+    StreamsHeartbeat(Result<Box<StreamsBeat>, Failure>),
+    /// To [`Request::DescribeStreams`], in the same order.
+    DescribeStreams(Vec<DescribedStreamsGroup>),
 }
 
 /// JoinGroup, versions 0 to 9.
@@ -362,7 +373,7 @@ pub struct OffsetDelete {
     pub topics: Vec<(Text, Vec<i32>)>,
 }
 
-/// DeleteGroups, versions 0 to 2.
+/// DeleteGroups, versions 0 to 3.
 #[derive(Clone, Debug)]
 pub struct DeleteGroups {
     /// The groups of this partition.
@@ -467,7 +478,11 @@ impl Request {
             Self::DescribeConsumers(groups) => {
                 Answer::DescribeConsumers(groups.iter().map(|_| Err(error.into())).collect())
             }
-            Self::ResolveRegex(_) => Answer::ResolveRegex,
+            Self::ResolveRegex(_) => Answer::ResolveRegex(Ok(())),
+            Self::StreamsHeartbeat(_) => Answer::StreamsHeartbeat(Err(error.into())),
+            Self::DescribeStreams(groups) => Answer::DescribeStreams(
+                groups.iter().map(|id| undescribed(id, error.into())).collect(),
+            ),
         }
     }
 }
@@ -479,6 +494,11 @@ impl Leaving {
 }
 
 impl OffsetCommit {
+    /// Whether the request's version can return STALE_MEMBER_EPOCH and GROUP_ID_NOT_FOUND (KIP-848, KIP-1319).
+    pub(crate) fn knows_epochs(&self, in_transaction: bool) -> bool {
+        self.version >= if in_transaction { 6 } else { 9 }
+    }
+
     pub(crate) fn all_failed(&self, error: Error) -> Vec<TopicResult> {
         let topic = |topic: &CommitTopic| TopicResult {
             name: topic.name.clone(),
@@ -535,7 +555,11 @@ impl Answer {
             Self::DescribeConsumers(groups) => {
                 Self::DescribeConsumers(groups.iter().map(|_| Err(error.into())).collect())
             }
-            Self::ResolveRegex => Self::ResolveRegex,
+            Self::ResolveRegex(_) => Self::ResolveRegex(Ok(())),
+            Self::StreamsHeartbeat(_) => Self::StreamsHeartbeat(Err(error.into())),
+            Self::DescribeStreams(groups) => Self::DescribeStreams(
+                groups.iter().map(|group| undescribed(&group.group_id, error.into())).collect(),
+            ),
         }
     }
 }

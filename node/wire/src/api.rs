@@ -165,8 +165,8 @@ impl Row {
     /// Whether a request changes the cluster, judged by the permissions that it needs.
     pub const fn changes_cluster(&self) -> bool {
         use AclOperation::{Alter, AlterConfigs, Create, Delete};
-        // Metadata lets the broker create topics with a request of its own. DescribeCluster needs Alter to list controllers.
-        if matches!(self.api, Api::Metadata | Api::DescribeCluster) {
+        // The first two let the broker create topics with a request of its own. DescribeCluster needs Alter to list controllers.
+        if matches!(self.api, Api::Metadata | Api::StreamsGroupHeartbeat | Api::DescribeCluster) {
             return false;
         }
         let mut needs = self.needs;

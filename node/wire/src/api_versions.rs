@@ -114,7 +114,8 @@ pub fn api_versions_error(
     }
     let (name, version) = (&request.client_software_name, &request.client_software_version);
     let is_valid = header.version < 3 || (valid_software(name) && valid_software(version));
-    (!is_valid).then_some(ErrorCode::InvalidRequest)
+    let (cluster_id, node_id) = crate::release_4_4::expected_node(request);
+    (!is_valid || cluster_id.is_some() != node_id.is_some()).then_some(ErrorCode::InvalidRequest)
 }
 
 fn advertised(api: Api) -> ApiVersion {

@@ -186,6 +186,9 @@ codes! {
     131 StreamsInvalidTopologyEpoch "STREAMS_INVALID_TOPOLOGY_EPOCH" "The topology's epoch is invalid.";
     132 StreamsTopologyFenced "STREAMS_TOPOLOGY_FENCED" "The topology's epoch is outdated.";
     133 ShareSessionLimitReached "SHARE_SESSION_LIMIT_REACHED" retriable "The limit of share sessions has been reached.";
+    134 GroupDeletionFailed "GROUP_DELETION_FAILED" "The group could not be deleted.";
+    135 StreamsTopologyDescriptionUpdateFailed "STREAMS_TOPOLOGY_DESCRIPTION_UPDATE_FAILED" "The description of the topology could not be stored.";
+    136 ControllerIdNotRegistered "CONTROLLER_ID_NOT_REGISTERED" "The controller is not registered.";
 }
 
 impl ErrorCode {
@@ -215,7 +218,7 @@ mod tests {
     #[test]
     fn codes_are_kafkas() {
         let numbers: Vec<i16> = ErrorCode::ALL.iter().map(|code| code.number()).collect();
-        assert_eq!(numbers, (-1..=133).collect::<Vec<_>>());
+        assert_eq!(numbers, (-1..=136).collect::<Vec<_>>());
         for code in ErrorCode::ALL {
             assert_eq!(ErrorCode::from_number(code.number()), Some(*code));
             assert!(code.message().ends_with('.'), "{code}");
@@ -228,7 +231,7 @@ mod tests {
                 assert_eq!(agree, *code != ErrorCode::ConcurrentTransactions, "{code}");
             }
         }
-        assert_eq!(ErrorCode::from_number(134), None);
+        assert_eq!(ErrorCode::from_number(137), None);
         assert_eq!(ErrorCode::from_number(-2), None);
     }
 

@@ -2,6 +2,7 @@
 
 pub use kafka_protocol::messages::*;
 
+pub use crate::release_4_4::{UnregisterControllerRequest, UnregisterControllerResponse};
 pub use crate::share::{
     DescribeShareGroupOffsetsRequest, DescribeShareGroupOffsetsResponse, ShareAcknowledgeRequest,
     ShareAcknowledgeResponse, ShareFetchRequest, ShareFetchResponse,
@@ -11,4 +12,8 @@ pub use crate::share_state::{
     InitializeShareGroupStateResponse, ReadShareGroupStateRequest, ReadShareGroupStateResponse,
     ReadShareGroupStateSummaryRequest, ReadShareGroupStateSummaryResponse,
     WriteShareGroupStateRequest, WriteShareGroupStateResponse,
+};
+pub use crate::streams::{
+    StreamsGroupDescribeRequest, StreamsGroupDescribeResponse, StreamsGroupHeartbeatRequest,
+    StreamsGroupHeartbeatResponse,
 };

@@ -222,7 +222,7 @@ mod tests {
     /// KIP-511: "if the broker does not support the version, it answers with version 0".
     #[test]
     fn api_versions_is_understood_in_any_version() {
-        for version in [5, 77, -3] {
+        for version in [6, 77, -3] {
             let request = decode(frame(18, version, b"", b"")).unwrap();
             assert_eq!(request.header.version, version);
             assert_eq!(request.header.reply_to().version, 0);

@@ -24,7 +24,7 @@ use kafka_protocol::protocol::{Decodable, Encodable, HeaderVersion};
 use crate::api::{
     ApiRequest, LISTS, LOGIN, Listener, Need, On, RECORDS, Row, RunsOn, SMALL, ShardMemory, Wait,
 };
-use crate::{add_voter, messages as m, newest, transactions};
+use crate::{add_voter, messages as m, newest, release_4_4, transactions};
 
 /// Sets the throttle time of a response. The third argument is there if the response has none.
 macro_rules! set_throttle_time {
@@ -93,13 +93,16 @@ macro_rules! apis {
 
             /// The version that kafka-protocol must use for `version`. It differs if Kafka gave a new number to
             /// an unchanged format and kafka-protocol does not know it yet. Versions with a new format are in
-            /// `newest.rs`.
+            /// `newest.rs` and `release_4_4.rs`.
             fn codec_version(self, version: i16) -> i16 {
                 match self {
                     Self::ListOffsets => version.min(10), // 11 adds a special time (KIP-1023).
                     Self::DescribeLogDirs => version.min(4), // 5 changes the response's body.
                     Self::WriteTxnMarkers => 1,              // 2 changes the request's body.
                     Self::AddRaftVoter => 0,                 // 1 changes the request's body.
+                    Self::ApiVersions => version.min(4),     // 5 changes the request's body.
+                    Self::DeleteGroups => version.min(2),    // 3 changes the response's body.
+                    Self::TxnOffsetCommit => version.min(5), // 6 changes both bodies.
                     _ => version,
                 }
             }
@@ -140,6 +143,12 @@ macro_rules! apis {
                     (Api::WriteTxnMarkers, 2..) => {
                         return transactions::markers(version, body).map(Self::WriteTxnMarkers);
                     }
+                    (Api::ApiVersions, 5..) => {
+                        return release_4_4::api_versions(version, body).map(Self::ApiVersions);
+                    }
+                    (Api::TxnOffsetCommit, 6..) => {
+                        return release_4_4::txn_commit(version, body).map(Self::TxnOffsetCommit);
+                    }
                     (Api::AddRaftVoter, 1..) => return add_voter::read(body).map(Self::AddRaftVoter),
                     _ => {}
                 }
@@ -161,6 +170,12 @@ macro_rules! apis {
                     }
                     (Self::WriteTxnMarkers(request), 2..) => {
                         return transactions::put_markers(request, version, buffer);
+                    }
+                    (Self::ApiVersions(request), 5..) => {
+                        return release_4_4::put_api_versions(request, version, buffer);
+                    }
+                    (Self::TxnOffsetCommit(request), 6..) => {
+                        return release_4_4::put_txn_commit(request, version, buffer);
                     }
                     (Self::AddRaftVoter(request), _) => return add_voter::put(request, version, buffer),
                     _ => {}
@@ -191,6 +206,15 @@ macro_rules! apis {
             /// only below version 5, because the fields of version 5 are only written. The peer is trusted, as
             /// in [`crate::client`].
             pub fn decode(api: Api, version: i16, body: &mut Bytes) -> Result<Self, String> {
+                match (api, version) {
+                    (Api::DeleteGroups, 3..) => {
+                        return release_4_4::deleted_groups(version, body).map(Self::DeleteGroups);
+                    }
+                    (Api::TxnOffsetCommit, 6..) => {
+                        return release_4_4::txn_committed(version, body).map(Self::TxnOffsetCommit);
+                    }
+                    _ => {}
+                }
                 let version = api.codec_version(version);
                 match api {
                     $( Api::$name => m::$response::decode(body, version).map(Self::$name), )+
@@ -216,8 +240,17 @@ macro_rules! apis {
 
             /// Appends the body to `buffer`, records included.
             pub(crate) fn encode(&self, version: i16, buffer: &mut BytesMut) -> Result<(), String> {
-                if let (Self::DescribeLogDirs(response), 5..) = (self, version) {
-                    return newest::describe_log_dirs(response, buffer);
+                match (self, version) {
+                    (Self::DescribeLogDirs(response), 5..) => {
+                        return newest::describe_log_dirs(response, buffer);
+                    }
+                    (Self::DeleteGroups(response), 3..) => {
+                        return release_4_4::put_deleted_groups(response, version, buffer);
+                    }
+                    (Self::TxnOffsetCommit(response), 6..) => {
+                        return release_4_4::put_txn_committed(response, version, buffer);
+                    }
+                    _ => {}
                 }
                 let version = self.api().codec_version(version);
                 match self {
@@ -347,11 +380,11 @@ apis! {
         needs {},
         "Choose the SASL mechanism",
         { 0.. "s" };
-    18 ApiVersions(ApiVersionsRequest => ApiVersionsResponse) 0..=4, advertised from 0, BrokerAndController, Broker,
+    18 ApiVersions(ApiVersionsRequest => ApiVersionsResponse) 0..=5, advertised from 0, BrokerAndController, Broker,
         before authentication, at most SMALL,
         needs {},
         "This table, and the features; any version is answered",
-        { 0.. "", 3.. "SST" };
+        { 0.. "", 3.. "SST", 5.. "SSS4T" };
     19 CreateTopics(CreateTopicsRequest => CreateTopicsResponse) 2..=7, advertised from 2, BrokerAndController, Controller,
         at most LISTS,
         needs { Create Cluster | Create Topic; "the configs in the response": DescribeConfigs Topic; },
@@ -404,11 +437,11 @@ apis! {
         needs { Alter Cluster | ClusterAction Cluster; },
         "End a transaction in partitions",
         { 1.. "(821(S(4)T)4T)T", 2.. "(821(S(4)T)41T)T" };
-    28 TxnOffsetCommit(TxnOffsetCommitRequest => TxnOffsetCommitResponse) 0..=5, advertised from 0, Broker, Broker,
+    28 TxnOffsetCommit(TxnOffsetCommitRequest => TxnOffsetCommitResponse) 0..=6, advertised from 0, Broker, Broker,
         at most LISTS,
         needs { Write TransactionalId; Read Group; Read Topic; },
-        "Commit a group's offsets in a transaction",
-        { 0.. "ss82[s[48s]]", 2.. "ss82[s[484s]]", 3.. "SS824SS(S(484ST)T)T" };
+        "Commit a group's offsets in a transaction; topic ids since 6",
+        { 0.. "ss82[s[48s]]", 2.. "ss82[s[484s]]", 3.. "SS824SS(S(484ST)T)T", 6.. "SS824SS(u(484ST)T)T" };
     29 DescribeAcls(DescribeAclsRequest => DescribeAclsResponse) 1..=3, advertised from 1, BrokerAndController, Broker,
         at most SMALL,
         needs { Describe Cluster; },
@@ -482,7 +515,7 @@ apis! {
         needs { "tokens of others": Describe DelegationToken | DescribeTokens User; },
         "Delegation tokens, with their secrets",
         { 1.. "[ss]", 2.. "(SST)T" };
-    42 DeleteGroups(DeleteGroupsRequest => DeleteGroupsResponse) 0..=2, advertised from 0, Broker, Broker,
+    42 DeleteGroups(DeleteGroupsRequest => DeleteGroupsResponse) 0..=3, advertised from 0, Broker, Broker,
         at most LISTS,
         needs { Delete Group; },
         "Delete empty groups",
@@ -601,4 +634,19 @@ apis! {
         needs { Alter Cluster; },
         "Make a voter of the metadata quorum an observer",
         { 0.. "S4uT" };
+    88 StreamsGroupHeartbeat(StreamsGroupHeartbeatRequest => StreamsGroupHeartbeatResponse) 0..=1, advertised from 0, Broker, Broker,
+        at most LISTS,
+        needs { Read Group; Describe Topic; "a missing internal topic": Create Cluster | Create Topic; },
+        "Join, stay in or leave a streams group; creates its internal topics",
+        { 0.. "SS44SS4?{4(S(S)(S)(S42(SST)T)(S)(S42(SST)T)((2)(2)(2)T)T)T}(S(4)T)(S(4)T)(S(4)T)S?{S2T}(SST)(S48T)(S48T)1T" };
+    89 StreamsGroupDescribe(StreamsGroupDescribeRequest => StreamsGroupDescribeResponse) 0..=1, advertised from 0, Broker, Broker,
+        at most LISTS,
+        needs { Describe Group; },
+        "State, topology, members and tasks of streams groups",
+        { 0.. "(S)1T", 1.. "(S)11T" };
+    94 UnregisterController(UnregisterControllerRequest => UnregisterControllerResponse) 0..=0, advertised from 0, BrokerAndController, Controller,
+        at most SMALL,
+        needs { Alter Cluster; },
+        "Forget a controller that is gone for good",
+        { 0.. "4T" };
 }

@@ -12,7 +12,7 @@ use alloc::format;
 use alloc::string::String;
 use alloc::vec::Vec;
 use flowstone_metadata::records::{AccessControlEntryRecord, RemoveAccessControlEntryRecord};
-use flowstone_metadata::{Image, MetadataRecord};
+use flowstone_metadata::{AddressRange, Image, MetadataRecord};
 use flowstone_types::{AclOperation, AclPattern, AclPermission, AclResource, Uuid};
 
 /// A literal name that matches every name.
@@ -30,7 +30,8 @@ pub fn create_acls(
     acls: &[AccessControlEntryRecord],
     random: &mut Random<'_>,
 ) -> Decision<Vec<Result<(), ApiError>>> {
-    let mut answers: Vec<_> = acls.iter().map(check_new).collect();
+    let mut answers: Vec<_> =
+        acls.iter().map(|acl| check_new(acl).and_then(|()| check_host(image, &acl.host))).collect();
     // Sorted by content, so that the image is scanned only once for all new ACLs.
     let mut wanted: BTreeMap<_, &AccessControlEntryRecord> = BTreeMap::new();
     for (acl, _) in acls.iter().zip(&answers).filter(|(_, answer)| answer.is_ok()) {
@@ -105,6 +106,22 @@ fn check_new(acl: &AccessControlEntryRecord) -> Result<(), ApiError> {
         )));
     }
     Ok(())
+}
+
+/// A host with a slash is a range of addresses (KIP-1276). Older brokers would take it for a name that no client has.
+fn check_host(image: &Image, host: &str) -> Result<(), ApiError> {
+    if !host.contains('/') {
+        Ok(())
+    } else if !image.metadata_version().has_address_ranges() {
+        let message = "A host in CIDR notation needs metadata.version 4.4-IV1 or higher.";
+        Err(ApiError::new(ErrorKind::UnsupportedVersion, message))
+    } else if AddressRange::parse(host).is_none() {
+        Err(invalid(format!(
+            "Invalid CIDR notation '{host:.100}': expected for example 192.0.2.0/24"
+        )))
+    } else {
+        Ok(())
+    }
 }
 
 /// Selects ACLs. Numbers are as in the protocol: a record's number, or 1 for any.

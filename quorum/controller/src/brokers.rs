@@ -13,6 +13,7 @@ use flowstone_metadata::features::{
 use flowstone_metadata::records::{
     AbortTransactionRecord, BrokerEndpoint, BrokerFeature, BrokerRegistrationChangeRecord,
     ConfigRecord, PartitionChangeRecord, RegisterBrokerRecord, RegisterControllerRecord,
+    UnregisterControllerRecord,
 };
 use flowstone_metadata::{ConfigResource, Image, MetadataRecord, Partition, ResourceKind, raw};
 use flowstone_types::{NodeId, PartitionId, Uuid};
@@ -103,6 +104,26 @@ pub fn register_controller(
         features,
         ..RegisterControllerRecord::default()
     };
+    Ok(Decision::atomic(vec![record.into()], ()))
+}
+
+/// Removes the registration of a controller (KIP-1312). `active` is the controller that decides.
+pub fn unregister_controller(
+    image: &Image,
+    id: NodeId,
+    active: NodeId,
+) -> Result<Decision<()>, ApiError> {
+    if id == active {
+        let message = "Controller cannot unregister itself while it is active.";
+        return Err(ApiError::new(ErrorKind::InvalidRequest, message));
+    } else if !image.metadata_version().has_controller_unregistration() {
+        let message = "Unregistering a controller needs metadata.version 4.4-IV2 or higher.";
+        return Err(ApiError::new(ErrorKind::UnsupportedVersion, message));
+    } else if !image.controllers.contains_key(&id) {
+        let message = format!("Controller ID {id} is not currently registered.");
+        return Err(ApiError::new(ErrorKind::ControllerIdNotRegistered, message));
+    }
+    let record = UnregisterControllerRecord { controller_id: id.0, ..Default::default() };
     Ok(Decision::atomic(vec![record.into()], ()))
 }
 

@@ -105,6 +105,9 @@ pub enum ErrorKind {
     /// BROKER_ID_NOT_REGISTERED (102).
     #[error("The broker is not registered.")]
     BrokerIdNotRegistered,
+    /// CONTROLLER_ID_NOT_REGISTERED (136).
+    #[error("The controller is not registered.")]
+    ControllerIdNotRegistered,
     /// INVALID_REGISTRATION (119).
     #[error("The registration is invalid.")]
     InvalidRegistration,

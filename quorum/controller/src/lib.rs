@@ -41,7 +41,7 @@ pub use acls::{AclFilter, DeletedAcls, create_acls, delete_acls, describe_acls};
 pub use active::{Active, Append, Controller, Effect, PENDING_MAX, Settings};
 pub use brokers::{
     BrokerRegistration, ControllerRegistration, activate, register_broker, register_controller,
-    unfence_broker,
+    unfence_broker, unregister_controller,
 };
 pub use change::{LOST_DIRECTORY, is_online};
 pub use client_quotas::{

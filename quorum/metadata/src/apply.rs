@@ -47,6 +47,11 @@ impl Image {
                 delta.controllers = true;
                 Ok(())
             }
+            R::UnregisterControllerRecord(record) => {
+                delta.controllers |=
+                    self.controllers.remove(&NodeId(record.controller_id)).is_some();
+                Ok(())
+            }
             R::TopicRecord(record) => self.topic(&record, delta),
             R::PartitionRecord(record) => self.partition(*record, delta),
             R::PartitionChangeRecord(record) => self.partition_change(*record, delta),

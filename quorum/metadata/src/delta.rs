@@ -25,7 +25,7 @@ pub struct Delta {
     pub configs: BTreeSet<ConfigResource>,
     /// Brokers that were registered, unregistered or changed.
     pub brokers: BTreeSet<NodeId>,
-    /// Whether a controller registered.
+    /// Whether the registration of a controller has changed.
     pub controllers: bool,
     /// Whether a feature's level changed.
     pub features: bool,

@@ -15,6 +15,8 @@ pub const TRANSACTION_VERSION: &str = "transaction.version";
 pub const ELR_VERSION: &str = "eligible.leader.replicas.version";
 /// The feature of consumer groups (KIP-848).
 pub const GROUP_VERSION: &str = "group.version";
+/// The feature of streams groups (KIP-1071).
+pub const STREAMS_VERSION: &str = "streams.version";
 
 /// A level of `metadata.version`.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
@@ -47,13 +49,18 @@ const VERSIONS: &[(i16, &str, bool)] = &[
     (28, "4.2-IV0", false),
     (29, "4.2-IV1", false),
     (30, "4.3-IV0", true),
+    (31, "4.4-IV0", false),
+    (32, "4.4-IV1", true),
+    (33, "4.4-IV2", true),
 ];
 
 impl MetadataVersion {
     /// The lowest level that Kafka 4.x supports.
     pub const MIN: Self = Self(7);
-    /// The level of a newly formatted cluster.
+    /// The level of a newly formatted cluster. Kafka 4.3 and all releases of Flowstone can join such a cluster.
     pub const LATEST: Self = Self(30);
+    /// The highest level that this release supports.
+    pub const MAX: Self = Self(33);
     const V3_4_IV0: Self = Self(8);
     const V3_5_IV2: Self = Self(11);
     const V3_6_IV1: Self = Self(13);
@@ -67,6 +74,9 @@ impl MetadataVersion {
     const V4_2_IV0: Self = Self(28);
     const V4_2_IV1: Self = Self(29);
     const V4_3_IV0: Self = Self(30);
+    const V4_4_IV0: Self = Self(31);
+    const V4_4_IV1: Self = Self(32);
+    const V4_4_IV2: Self = Self(33);
 
     /// The level with a name such as `4.3-IV0`. For a release such as `4.3`, its newest level.
     pub fn from_name(name: &str) -> Option<Self> {
@@ -77,7 +87,7 @@ impl MetadataVersion {
 
     /// Whether this release supports the level.
     pub fn is_known(self) -> bool {
-        (Self::MIN..=Self::LATEST).contains(&self)
+        (Self::MIN..=Self::MAX).contains(&self)
     }
 
     /// Whether this level changed the record formats.
@@ -131,6 +141,16 @@ impl MetadataVersion {
         self >= Self::V4_3_IV0
     }
 
+    /// Whether the host of an ACL can be a range of addresses (KIP-1276).
+    pub fn has_address_ranges(self) -> bool {
+        self >= Self::V4_4_IV1
+    }
+
+    /// Whether the registration of a controller can be removed (KIP-1312).
+    pub fn has_controller_unregistration(self) -> bool {
+        self >= Self::V4_4_IV2
+    }
+
     pub(crate) fn register_broker_version(self) -> i16 {
         match self {
             _ if self.has_cordoned_directories() => 4,
@@ -167,14 +187,14 @@ pub struct Feature {
     pub min: i16,
     /// The highest level that this release supports.
     pub max: i16,
-    /// The level in a new cluster, and the first `metadata.version` with this default.
-    default: (i16, MetadataVersion),
+    /// For each level from 1 on, the first `metadata.version` with which a new cluster has it.
+    defaults: &'static [MetadataVersion],
 }
 
 impl Feature {
     /// The level in a new cluster that is formatted with `version`.
     pub fn default_at(&self, version: MetadataVersion) -> i16 {
-        if version >= self.default.1 { self.default.0 } else { 0 }
+        self.defaults.iter().filter(|since| version >= **since).count() as i16
     }
 
     /// The `metadata.version` that this level requires. Only [`ELR_VERSION`] has records of its own.
@@ -184,17 +204,18 @@ impl Feature {
     }
 }
 
-const fn feature(name: &'static str, max: i16, since: MetadataVersion) -> Feature {
-    Feature { name, min: 0, max, default: (max, since) }
+const fn feature(name: &'static str, defaults: &'static [MetadataVersion]) -> Feature {
+    Feature { name, min: 0, max: defaults.len() as i16, defaults }
 }
 
 /// All features except `metadata.version` and `kraft.version`, sorted by name.
 pub const FEATURES: &[Feature] = &[
-    feature(ELR_VERSION, 1, MetadataVersion::V4_1_IV0),
-    feature(GROUP_VERSION, 1, MetadataVersion::V4_0_IV0),
-    feature("share.version", 1, MetadataVersion::V4_2_IV0),
-    feature("streams.version", 1, MetadataVersion::V4_2_IV1),
-    feature(TRANSACTION_VERSION, 2, MetadataVersion::V4_0_IV2),
+    feature(ELR_VERSION, &[MetadataVersion::V4_1_IV0]),
+    feature(GROUP_VERSION, &[MetadataVersion::V4_0_IV0]),
+    // Level 2 only lets a group ask for a dead-letter topic (KIP-1191), with a config that Flowstone refuses.
+    feature("share.version", &[MetadataVersion::V4_2_IV0, MetadataVersion::V4_4_IV0]),
+    feature(STREAMS_VERSION, &[MetadataVersion::V4_2_IV1]),
+    feature(TRANSACTION_VERSION, &[MetadataVersion::V4_0_IV2; 2]),
 ];
 
 /// The supported ranges of all features, sorted by name. Nodes send them in their registration and in
@@ -209,7 +230,7 @@ pub fn supported() -> Vec<BrokerFeature> {
     };
     let mut all: Vec<_> = FEATURES.iter().map(|f| range(f.name, f.min, f.max)).collect();
     all.push(range(KRAFT_VERSION, 0, 1));
-    all.push(range(METADATA_VERSION, MetadataVersion::MIN.0, MetadataVersion::LATEST.0));
+    all.push(range(METADATA_VERSION, MetadataVersion::MIN.0, MetadataVersion::MAX.0));
     all.sort_by(|a, b| a.name.cmp(&b.name));
     all
 }
@@ -227,10 +248,13 @@ pub const CONSUMER_GROUPS: &str = "flowstone.consumer.groups";
 /// Flowstone's brokers list this if they have mirror topics. Brokers of Apache Kafka have none.
 pub const MIRROR: &str = "flowstone.mirror";
 
+/// Flowstone's brokers list this if they coordinate streams groups.
+pub const STREAMS_GROUPS: &str = "flowstone.streams.groups";
+
 /// What Flowstone's brokers list in their registration besides Kafka's features, each with its highest level. These
 /// names are never finalized, because brokers of Apache Kafka could then not register.
 const OWN_FEATURES: &[(&str, i16)] =
-    &[(COMPACTION, 1), (CONSUMER_GROUPS, 1), (MIRROR, 1), (TRANSACTIONS, 1)];
+    &[(COMPACTION, 1), (CONSUMER_GROUPS, 1), (MIRROR, 1), (STREAMS_GROUPS, 1), (TRANSACTIONS, 1)];
 
 /// The features in the registration of this release's broker.
 pub fn supported_by_broker() -> Vec<BrokerFeature> {

@@ -20,6 +20,11 @@ use flowstone_types::{NodeId, Timestamp, Uuid};
 
 /// This file tells the first controller which features the cluster starts with.
 pub const BOOTSTRAP_CHECKPOINT: &str = "bootstrap.checkpoint";
+
+/// The path of the 0-0 snapshot in the metadata directory.
+pub fn first_snapshot() -> String {
+    alloc::format!("{METADATA_LOG_DIR}/{}", SnapshotId::BOOTSTRAP)
+}
 /// The directory of the metadata log, in its log directory.
 pub const METADATA_LOG_DIR: &str = "__cluster_metadata-0";
 
@@ -119,7 +124,7 @@ impl Format {
         let bootstrap = snapshot_file::bootstrap(records, now)?;
         let mut files = Vec::new();
         if let Some(voters) = voters {
-            let path = alloc::format!("{METADATA_LOG_DIR}/{}", SnapshotId::BOOTSTRAP);
+            let path = first_snapshot();
             let bytes = snapshot_file::first_voters(1, voters, now);
             files.push(FormatFile { dir: 0, path, bytes });
         }

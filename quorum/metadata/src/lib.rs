@@ -10,6 +10,7 @@
 
 extern crate alloc;
 
+mod address_range;
 mod apply;
 mod delta;
 pub mod features;
@@ -26,6 +27,7 @@ mod snapshot;
 pub mod snapshot_file;
 mod topics;
 
+pub use address_range::AddressRange;
 pub use delta::{Delta, changed_acls};
 pub use features::MetadataVersion;
 pub use image::{ConfigResource, Image, QuotaEntity, ResourceKind};

@@ -56,10 +56,10 @@ impl Loader {
         Self { replay: Replay::default(), stored, covered: None, has_log: false }
     }
 
-    /// Loads a snapshot file.
+    /// Loads a snapshot file. The metadata records that Kafka 4.4 puts into the 0-0 one are not part of the image: the
+    /// first controller writes them to the log (KIP-1170).
     pub fn snapshot(&mut self, id: SnapshotId, file: &Bytes) -> Result<(), LoadError> {
         let (head, image) = snapshot_file::read(file)?;
-        self.replay = Replay::from_image(image);
         let told = head.voters.map(|voters| Quorum { kraft_version: head.kraft_version, voters });
         if let Some(told) = told {
             self.stored.quorum = if id == SnapshotId::BOOTSTRAP {
@@ -69,6 +69,7 @@ impl Loader {
             };
         }
         if id != SnapshotId::BOOTSTRAP {
+            self.replay = Replay::from_image(image);
             self.covered = Some(id);
             self.stored.log_start = id.end;
             self.stored.log_end = id.end;

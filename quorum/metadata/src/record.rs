@@ -113,6 +113,7 @@ records! {
     RemoveDelegationTokenRecord,
     RegisterControllerRecord,
     ClearElrRecord,
+    UnregisterControllerRecord,
 }
 
 impl MetadataRecord {

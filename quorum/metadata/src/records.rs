@@ -338,4 +338,10 @@ schema! {
         /// The topic. Empty for all topics.
         topic_name: String,
     }
+
+    /// The registration of a controller was removed (KIP-1312).
+    message UnregisterControllerRecord = 29, versions 0..=0, flexible 0 {
+        /// Its node id.
+        controller_id: i32,
+    }
 }

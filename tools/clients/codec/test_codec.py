@@ -15,6 +15,8 @@ pytestmark = pytest.mark.timeout(300)
 COUNT = 12
 # The one version that we write and never read: kafka-protocol's message lacks its field.
 WRITTEN_ONLY = ("response", 35, 5)
+# The first version of each API that only Kafka 4.4 has. kafka-tools/test_kafka_4_4.py uses those versions.
+SINCE_4_4 = {18: 5, 28: 6, 42: 3, 88: 1, 89: 1, 94: 0}
 
 
 @pytest.fixture(scope="module")
@@ -27,9 +29,10 @@ def round_trip():
 
 @pytest.fixture(scope="module")
 def served(round_trip):
-    """Key -> the versions that we serve."""
+    """Key -> the versions of Kafka 4.3 that we serve."""
     rows = subprocess.run([round_trip, "apis"], capture_output=True, text=True, check=True).stdout.splitlines()
-    return {key: range(lowest, highest + 1) for key, lowest, highest in (map(int, row.split()) for row in rows)}
+    served = {key: range(lowest, SINCE_4_4.get(key, highest + 1)) for key, lowest, highest in (map(int, row.split()) for row in rows)}
+    return {key: versions for key, versions in served.items() if versions}
 
 
 def test_kafkas_instances_keep_every_byte(round_trip, served):

@@ -3,7 +3,7 @@
 import time
 
 
-def until(true, seconds=120, what="it"):
+def until(true, seconds=120, what="it", pause=0.05):
     """Calls `true` until it returns something true, and returns that; fails after `seconds`."""
     deadline = time.monotonic() + seconds
     while True:
@@ -12,4 +12,4 @@ def until(true, seconds=120, what="it"):
             return result
         if time.monotonic() > deadline:
             raise AssertionError(f"{what} did not come true within {seconds} s; last: {result!r}")
-        time.sleep(0.05)
+        time.sleep(pause)

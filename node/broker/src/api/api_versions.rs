@@ -6,8 +6,9 @@ use flowstone_audit::kept;
 use flowstone_metadata::MetadataVersion;
 use flowstone_metadata::features::{FEATURES, Feature, KRAFT_VERSION, METADATA_VERSION};
 use flowstone_wire::messages::{ApiVersionsRequest, ApiVersionsResponse};
+use flowstone_wire::release_4_4::expected_node;
 use flowstone_wire::{
-    FinalizedFeature, ReplyTo, RequestHeader, SupportedFeature, VersionsAnswer,
+    ErrorCode, FinalizedFeature, ReplyTo, RequestHeader, SupportedFeature, VersionsAnswer,
     api_versions_response,
 };
 use std::iter::once;
@@ -26,6 +27,14 @@ impl Respond for ApiVersionsRequest {
         if !request.client_software_name.is_empty() {
             let (name, version) = (&request.client_software_name, &request.client_software_version);
             client.software.replace(Some(Box::new((kept(name), kept(version)))));
+        }
+        // The address of a broker may belong to another node now (KIP-1242). As in Kafka, controllers do not check that.
+        if let (Some(cluster_id), Some(node_id)) = expected_node(&request)
+            && (cluster_id, node_id) != (node.cluster_id.as_bytes(), node.id.0)
+            && !client.on_controller_listener
+        {
+            let code = ErrorCode::RebootstrapRequired as i16;
+            return ApiVersionsResponse::default().with_error_code(code);
         }
         let (image, offset) = view.image_at();
         let mut finalized: Vec<FinalizedFeature> = image
@@ -64,7 +73,7 @@ impl Handler for ApiVersionsRequest {
 /// The features that this release supports.
 fn supported() -> Vec<SupportedFeature> {
     let own = |f: &Feature| SupportedFeature { name: f.name, min: f.min, max: f.max };
-    let (lowest, latest) = (MetadataVersion::MIN.0, MetadataVersion::LATEST.0);
+    let (lowest, latest) = (MetadataVersion::MIN.0, MetadataVersion::MAX.0);
     let mut all: Vec<_> = FEATURES.iter().map(own).collect();
     all.push(SupportedFeature { name: KRAFT_VERSION, min: 0, max: 1 });
     all.push(SupportedFeature { name: METADATA_VERSION, min: lowest, max: latest });

@@ -1,6 +1,6 @@
 //! ConsumerGroupDescribe (key 69): the state, the members and the assignments of consumer groups (KIP-848).
 
-use super::group_words::{by_partition, check_consumer_protocol, group_id, wire};
+use super::group_words::{by_partition, check_protocol, group_id, wire};
 use super::handler::{Call, Changes, Handler, Questions, Refused, Respond};
 use crate::coordinator::group_calls::ask_partitions;
 use crate::shard::Shard;
@@ -10,6 +10,7 @@ use flowstone_coordinators::{
     Answer, DescribedConsumer, DescribedConsumerGroup, DescribedTopic, Error, Failure, Request,
     Text, wire_code,
 };
+use flowstone_metadata::features::GROUP_VERSION;
 use flowstone_security::permissions::Permissions;
 use flowstone_types::{AclOperation, AclResource};
 use flowstone_wire::messages::consumer_group_describe_response::{
@@ -31,7 +32,7 @@ impl Respond for ConsumerGroupDescribeRequest {
         request: Self,
         Call { shard, client, permissions, .. }: Call<'_>,
     ) -> ConsumerGroupDescribeResponse {
-        let enabled = check_consumer_protocol(&shard.view);
+        let enabled = check_protocol(&shard.view, "consumer", GROUP_VERSION);
         let (mut allowed, mut groups) = (Vec::new(), Vec::new());
         for id in request.group_ids {
             let may = || permissions.check(AclOperation::Describe, AclResource::Group, &id);

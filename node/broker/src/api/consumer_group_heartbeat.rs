@@ -1,6 +1,6 @@
 //! ConsumerGroupHeartbeat (key 68): a member of a consumer group joins, gets its partitions, or leaves (KIP-848).
 
-use super::group_words::{check_consumer_protocol, host, optional, text, wire};
+use super::group_words::{check_protocol, host, optional, text, wire};
 use super::handler::{Call, Changes, Handler, Questions, Refused, Respond};
 use crate::coordinator::group_calls::ask_group;
 use crate::network::client::Client;
@@ -8,10 +8,11 @@ use crate::shard::Shard;
 use flowstone_access::Question;
 use flowstone_base::refusal::Refusal;
 use flowstone_coordinators::{
-    Answer, Beat, ConsumerHeartbeat, Error, Failure, Pattern, Request, ResolvedRegex, Text,
-    wire_code,
+    Answer, Beat, ConsumerHeartbeat, Error, Failure, MEMBER_TEXT_BYTES_MAX, Pattern, Request,
+    ResolvedRegex, Text, wire_code,
 };
-use flowstone_runtime::{random_bytes, yield_now};
+use flowstone_metadata::features::GROUP_VERSION;
+use flowstone_runtime::{offload, random_bytes, yield_now};
 use flowstone_security::permissions::Permissions;
 use flowstone_types::{AclOperation, AclResource};
 use flowstone_wire::messages::consumer_group_heartbeat_response::{Assignment, TopicPartitions};
@@ -38,18 +39,8 @@ impl Respond for ConsumerGroupHeartbeatRequest {
         }
         let heartbeat = heartbeat(client, request);
         let group = Text::clone(&heartbeat.group);
-        let answer =
-            ask_group(shard, &group, Request::ConsumerHeartbeat(Box::new(heartbeat))).await;
-        let Answer::ConsumerHeartbeat(result) = answer else {
-            unreachable!("a heartbeat's answer")
-        };
-        match result {
-            Ok(mut beat) => {
-                if let Some(regex) = beat.resolve.take() {
-                    Box::pin(resolve(shard, permissions, group, regex)).await;
-                }
-                respond(beat)
-            }
+        match beat(shard, permissions, heartbeat).await {
+            Ok(beat) => respond(beat),
             Err(Failure { error, message }) => {
                 // Java clients replace the message of this error by their own.
                 if let (Error::UnsupportedVersion, Some(message)) = (error, &message) {
@@ -84,7 +75,7 @@ fn check(
     permissions: &Permissions<'_>,
     request: &ConsumerGroupHeartbeatRequest,
 ) -> Result<(), Refusal> {
-    check_consumer_protocol(&shard.view)?;
+    check_protocol(&shard.view, "consumer", GROUP_VERSION)?;
     permissions.check(AclOperation::Read, AclResource::Group, &request.group_id)?;
     let mut topics = request.subscribed_topic_names.iter().flatten();
     topics.try_for_each(|name| permissions.check(AclOperation::Describe, AclResource::Topic, name))
@@ -113,12 +104,42 @@ fn heartbeat(client: &Client, request: ConsumerGroupHeartbeatRequest) -> Consume
     }
 }
 
+async fn beat(
+    shard: &Rc<Shard>,
+    permissions: &Permissions<'_>,
+    heartbeat: ConsumerHeartbeat,
+) -> Result<Beat, Failure> {
+    let group = Text::clone(&heartbeat.group);
+    // The coordinator refuses a longer expression.
+    let regex =
+        heartbeat.regex.clone().filter(|it| (1..=MEMBER_TEXT_BYTES_MAX).contains(&it.len()));
+    if let Some(regex) = regex {
+        compile(regex).await?;
+    }
+    let answer = ask_group(shard, &group, Request::ConsumerHeartbeat(Box::new(heartbeat))).await;
+    let Answer::ConsumerHeartbeat(result) = answer else { unreachable!("a heartbeat's answer") };
+    let mut beat = result?;
+    if let Some(regex) = beat.resolve.take() {
+        Box::pin(resolve(shard, permissions, group, regex)).await?;
+    }
+    Ok(beat)
+}
+
+async fn compile(regex: Text) -> Result<Pattern, Failure> {
+    offload(move || Pattern::new(&regex)).await
+}
+
 /// Tells the coordinator which topics match `regex`, of those that this client may describe.
-async fn resolve(shard: &Rc<Shard>, permissions: &Permissions<'_>, group: Text, regex: Text) {
+async fn resolve(
+    shard: &Rc<Shard>,
+    permissions: &Permissions<'_>,
+    group: Text,
+    regex: Text,
+) -> Result<(), Failure> {
     let (image, offset) = shard.view.image_at();
     let mut topics = BTreeSet::new();
     // An expression that only Apache Kafka has accepted matches nothing here.
-    if let Ok(pattern) = Pattern::new(&regex) {
+    if let Ok(pattern) = compile(Text::clone(&regex)).await {
         let names: Vec<Text> = image.topics.iter().map(|topic| Text::clone(&topic.name)).collect();
         for some in names.chunks(MATCHED_AT_ONCE) {
             let matching: Vec<&Text> = some.iter().filter(|name| pattern.matches(name)).collect();
@@ -130,7 +151,9 @@ async fn resolve(shard: &Rc<Shard>, permissions: &Permissions<'_>, group: Text, 
         }
     }
     let resolved = ResolvedRegex { group: Text::clone(&group), regex, topics, version: offset.0 };
-    ask_group(shard, &group, Request::ResolveRegex(resolved)).await;
+    let answer = ask_group(shard, &group, Request::ResolveRegex(resolved)).await;
+    let Answer::ResolveRegex(result) = answer else { unreachable!("an expression's answer") };
+    result
 }
 
 fn respond(beat: Beat) -> ConsumerGroupHeartbeatResponse {

@@ -3,10 +3,9 @@
 use crate::coordinator::group_calls::partition_of;
 use flowstone_base::cluster_view::ClusterView;
 use flowstone_base::refusal::Refusal;
-use flowstone_coordinators::{Error, PartitionResult, Text, wire_code};
-use flowstone_metadata::features::GROUP_VERSION;
+use flowstone_coordinators::{Commit, CommitTopic, Error, PartitionResult, Text, wire_code};
 use flowstone_metadata::{Image, Topic};
-use flowstone_types::PartitionId;
+use flowstone_types::{PartitionId, Uuid};
 use flowstone_wire::messages::GroupId;
 use flowstone_wire::{ErrorCode, StrBytes, string};
 use std::collections::{BTreeMap, HashSet};
@@ -49,12 +48,16 @@ pub fn host(address: IpAddr) -> Text {
     }
 }
 
-/// Refuses the APIs of consumer groups if the cluster or this broker has turned them off.
-pub fn check_consumer_protocol(view: &ClusterView) -> Result<(), Refusal> {
-    let message = if view.image().feature(GROUP_VERSION) < 1 {
-        "The consumer protocol needs the feature group.version=1. Set it with kafka-features upgrade."
-    } else if !view.config().settings.group_protocols.0.iter().any(|it| it == "consumer") {
-        "The consumer protocol is not in group.coordinator.rebalance.protocols of this broker."
+/// Refuses the APIs of a group protocol if the cluster or this broker has turned it off.
+pub fn check_protocol(view: &ClusterView, protocol: &str, feature: &str) -> Result<(), Refusal> {
+    let message = if view.image().feature(feature) < 1 {
+        format!(
+            "The {protocol} protocol needs the feature {feature}=1. Set it with kafka-features upgrade."
+        )
+    } else if !view.config().settings.group_protocols.0.iter().any(|it| it == protocol) {
+        format!(
+            "The {protocol} protocol is not in group.coordinator.rebalance.protocols of this broker."
+        )
     } else {
         return Ok(());
     };
@@ -76,6 +79,40 @@ pub fn by_partition(
         by_partition.entry(id).or_default().push(Text::clone(group));
     }
     Ok(by_partition)
+}
+
+/// The topic that a commit names by its `id`, or else by its `name`. `may` checks the client's permission.
+pub fn committed_topic<'a>(
+    image: &'a Image,
+    may: &impl Fn(&str) -> Result<(), Refusal>,
+    name: &str,
+    id: Option<Uuid>,
+) -> Result<&'a Topic, ErrorCode> {
+    if let Some(id) = id {
+        let topic = image.topics.with_id(id).ok_or(ErrorCode::UnknownTopicId)?;
+        may(&topic.name).map_err(|refusal| refusal.code)?;
+        return Ok(topic);
+    }
+    may(name).map_err(|refusal| refusal.code)?;
+    image.topics.named(name).map(|topic| &**topic).ok_or(ErrorCode::UnknownTopicOrPartition)
+}
+
+/// The offsets for those partitions of `topic` that exist. `None` if none exist. An offset is a partition's index, the
+/// offset, the leader epoch and the metadata.
+pub fn existing_offsets<'a>(
+    topic: &Topic,
+    offsets: impl Iterator<Item = (i32, i64, i32, Option<&'a str>)>,
+) -> Option<CommitTopic> {
+    let existing = offsets.filter(|(index, ..)| topic.partition(*index).is_some());
+    let commits = existing.map(|(partition, offset, leader_epoch, metadata)| Commit {
+        partition,
+        offset,
+        leader_epoch,
+        metadata: metadata.map(str::to_owned),
+    });
+    let partitions: Vec<Commit> = commits.collect();
+    let name = topic.name.clone();
+    (!partitions.is_empty()).then_some(CommitTopic { name, id: topic.id, partitions })
 }
 
 /// The error code of each partition that a request names, in the order of the request. `results` has one result
@@ -101,7 +138,7 @@ pub fn partition_codes(
 pub fn image_with(name: &str, partitions: i32) -> Image {
     use flowstone_metadata::records::TopicRecord;
     use flowstone_metadata::{Delta, MetadataRecord, MetadataVersion, Partition};
-    use flowstone_types::{NodeId, Uuid};
+    use flowstone_types::NodeId;
     let topic = Uuid(7);
     let record = TopicRecord { name: name.to_owned(), topic_id: topic, ..TopicRecord::default() };
     let mut records: Vec<MetadataRecord> = vec![record.into()];

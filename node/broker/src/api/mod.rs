@@ -75,8 +75,11 @@ mod produce_mirror;
 mod produce_room;
 mod raft_voters;
 mod sasl;
+mod streams_group_describe;
+mod streams_group_heartbeat;
 mod sync_group;
 mod unregister_broker;
+mod unregister_controller;
 mod update_features;
 
 type Answering<'a> = Pin<Box<dyn Future<Output = Pending> + 'a>>;
@@ -219,6 +222,7 @@ mod tests {
             RequestBody::UnregisterBroker(m::UnregisterBrokerRequest::default()),
             RequestBody::AddRaftVoter(m::AddRaftVoterRequest::default()),
             RequestBody::RemoveRaftVoter(m::RemoveRaftVoterRequest::default()),
+            RequestBody::UnregisterController(m::UnregisterControllerRequest::default()),
         ];
         let forwarded = Api::ALL.iter().filter(|api| api.row().runs_on == RunsOn::Controller);
         assert!(forwarded.eq(&requests.iter().map(RequestBody::api).collect::<Vec<_>>()));

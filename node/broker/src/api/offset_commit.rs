@@ -1,10 +1,10 @@
 //! OffsetCommit (key 8): stores a group's offsets. The answer comes once they are on stable storage.
 
-use super::group_words::{optional, partition_codes, text};
+use super::group_words::{committed_topic, existing_offsets, optional, partition_codes, text};
 use super::handler::{Call, Changes, Handler, Questions, Refused, Respond};
 use crate::coordinator::group_calls::ask_group;
 use flowstone_base::refusal::Refusal;
-use flowstone_coordinators::{Answer, Commit, CommitTopic, OffsetCommit, Request, TopicResult};
+use flowstone_coordinators::{Answer, CommitTopic, OffsetCommit, Request, TopicResult};
 use flowstone_metadata::{Image, Topic};
 use flowstone_types::{AclOperation, AclResource};
 use flowstone_wire::messages::offset_commit_request::OffsetCommitRequestTopic;
@@ -81,30 +81,17 @@ fn meant<'a>(
     may: &impl Fn(&str) -> Result<(), Refusal>,
     asked: &OffsetCommitRequestTopic,
 ) -> Result<&'a Topic, ErrorCode> {
-    if version >= IDS_SINCE {
-        let topic = image.topics.with_id(uuid_from_wire(asked.topic_id));
-        let topic = topic.ok_or(ErrorCode::UnknownTopicId)?;
-        may(&topic.name).map_err(|refusal| refusal.code)?;
-        return Ok(topic);
-    }
-    may(&asked.name).map_err(|refusal| refusal.code)?;
-    let topic = image.topics.named(&asked.name);
-    topic.map(|topic| &**topic).ok_or(ErrorCode::UnknownTopicOrPartition)
+    let id = (version >= IDS_SINCE).then(|| uuid_from_wire(asked.topic_id));
+    committed_topic(image, may, &asked.name, id)
 }
 
 /// The existing partitions of a topic, with the topic's id. `None` if none exist.
 fn existing(topic: &Topic, asked: &OffsetCommitRequestTopic) -> Option<CommitTopic> {
-    let partitions = asked.partitions.iter();
-    let partitions = partitions.filter(|one| topic.partition(one.partition_index).is_some());
-    let partitions = partitions.map(|one| Commit {
-        partition: one.partition_index,
-        offset: one.committed_offset,
-        leader_epoch: one.committed_leader_epoch,
-        metadata: one.committed_metadata.as_ref().map(ToString::to_string),
+    let offsets = asked.partitions.iter().map(|it| {
+        let metadata = it.committed_metadata.as_deref();
+        (it.partition_index, it.committed_offset, it.committed_leader_epoch, metadata)
     });
-    let partitions: Vec<Commit> = partitions.collect();
-    let name = topic.name.clone();
-    (!partitions.is_empty()).then_some(CommitTopic { name, id: topic.id, partitions })
+    existing_offsets(topic, offsets)
 }
 
 /// Merges the coordinator's results with the errors of partitions that do not exist. The coordinator was not

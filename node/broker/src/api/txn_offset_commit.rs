@@ -1,24 +1,22 @@
 //! TxnOffsetCommit (key 28): stores a group's offsets in a transaction. They take effect when it commits.
 
-use super::group_words::{optional, partition_codes, text};
+use super::group_words::{committed_topic, existing_offsets, optional, partition_codes, text};
 use super::handler::{Call, Changes, Handler, Questions, Refused, Respond};
 use crate::coordinator::group_calls::{ask_group, partition_of};
 use crate::shard::Shard;
 use crate::transactions::calls;
 use crate::transactions::verification::{Unverified, Writer, verify};
-use flowstone_base::refusal::Refusal;
 use flowstone_coordinators::{
-    Answer, Commit, CommitTopic, OffsetCommit, Request, TopicResult, TxnOffsetCommit,
+    Answer, CommitTopic, OffsetCommit, Request, TopicResult, TxnOffsetCommit,
 };
 use flowstone_metadata::Topic;
 use flowstone_transactions::Version;
 use flowstone_types::{AclOperation, AclResource};
-use flowstone_wire::ErrorCode;
 use flowstone_wire::messages::txn_offset_commit_request::TxnOffsetCommitRequestTopic;
-use flowstone_wire::messages::txn_offset_commit_response::{
-    TxnOffsetCommitResponsePartition, TxnOffsetCommitResponseTopic,
-};
+use flowstone_wire::messages::txn_offset_commit_response::TxnOffsetCommitResponsePartition;
 use flowstone_wire::messages::{TxnOffsetCommitRequest, TxnOffsetCommitResponse};
+use flowstone_wire::release_4_4::{response_topic, topic_id};
+use flowstone_wire::{ErrorCode, uuid_to_wire};
 use std::rc::Rc;
 
 /// From this version on, a client retries after COORDINATOR_LOAD_IN_PROGRESS.
@@ -27,6 +25,8 @@ const LOADING_SINCE: i16 = 2;
 const ABORTABLE_SINCE: i16 = 4;
 /// From this version on, a client uses transaction version 2.
 const VERSION_2_SINCE: i16 = 5;
+/// From this version on, topics have ids and no names (KIP-1319).
+const IDS_SINCE: i16 = 6;
 
 impl Respond for TxnOffsetCommitRequest {
     async fn respond(
@@ -39,15 +39,13 @@ impl Respond for TxnOffsetCommitRequest {
             .and_then(|()| {
                 permissions.check(AclOperation::Read, AclResource::Group, &request.group_id)
             });
-        let find = |asked: &TxnOffsetCommitRequestTopic| -> Result<&Topic, Refusal> {
-            allowed.clone()?;
-            permissions.check(AclOperation::Read, AclResource::Topic, &asked.name)?;
-            let topic =
-                image.topics.named(&asked.name).ok_or(ErrorCode::UnknownTopicOrPartition)?;
-            Ok(&**topic)
+        let may = |topic: &str| permissions.check(AclOperation::Read, AclResource::Topic, topic);
+        let find = |asked: &TxnOffsetCommitRequestTopic| {
+            allowed.as_ref().map_err(|refusal| refusal.code)?;
+            let id = (client.version >= IDS_SINCE).then(|| topic_id(asked));
+            committed_topic(&image, &may, &asked.name, id)
         };
-        let found = request.topics.iter().map(|asked| find(asked).map_err(|refusal| refusal.code));
-        let mut found: Vec<_> = found.collect();
+        let mut found: Vec<_> = request.topics.iter().map(find).collect();
         let topics = found.iter().zip(&request.topics);
         let topics = topics.filter_map(|(topic, asked)| existing((*topic).ok()?, asked)).collect();
         let results =
@@ -70,10 +68,7 @@ impl Respond for TxnOffsetCommitRequest {
                     .with_partition_index(index)
                     .with_error_code(code)
             });
-            let partitions = partitions.collect();
-            TxnOffsetCommitResponseTopic::default()
-                .with_name(asked.name)
-                .with_partitions(partitions)
+            response_topic(&asked).with_partitions(partitions.collect())
         });
         TxnOffsetCommitResponse::default().with_topics(topics.collect())
     }
@@ -87,7 +82,7 @@ impl Handler for TxnOffsetCommitRequest {
         ask.transactional_id(AclOperation::Write, &request.transactional_id);
         ask.group(AclOperation::Read, &request.group_id);
         for topic in &request.topics {
-            ask.topic(AclOperation::Read, &topic.name);
+            ask.topic_or_id(AclOperation::Read, &topic.name, uuid_to_wire(topic_id(topic)));
         }
     }
 
@@ -99,17 +94,11 @@ impl Handler for TxnOffsetCommitRequest {
 
 /// The existing partitions of a topic. `None` if none exist.
 fn existing(topic: &Topic, asked: &TxnOffsetCommitRequestTopic) -> Option<CommitTopic> {
-    let partitions = asked.partitions.iter();
-    let partitions = partitions.filter(|one| topic.partition(one.partition_index).is_some());
-    let partitions = partitions.map(|one| Commit {
-        partition: one.partition_index,
-        offset: one.committed_offset,
-        leader_epoch: one.committed_leader_epoch,
-        metadata: one.committed_metadata.as_ref().map(ToString::to_string),
+    let offsets = asked.partitions.iter().map(|it| {
+        let metadata = it.committed_metadata.as_deref();
+        (it.partition_index, it.committed_offset, it.committed_leader_epoch, metadata)
     });
-    let partitions: Vec<Commit> = partitions.collect();
-    let name = topic.name.clone();
-    (!partitions.is_empty()).then_some(CommitTopic { name, id: topic.id, partitions })
+    existing_offsets(topic, offsets)
 }
 
 /// Verifies the transaction first, so that the group's coordinator checks the member in the same turn in which it writes.

@@ -37,20 +37,37 @@ const LOOK: Duration = Duration::from_millis(1);
 /// Waits a moment for the topics. Otherwise they would appear right after a response that lacks them, and kafka-go's group
 /// leader would assign no partitions and never notice a change.
 pub async fn for_client(shard: &Rc<Shard>, client: Requester, names: impl Iterator<Item = String>) {
-    let begun = shard.cluster.pending_topics.begin(names);
-    if begun.is_empty() {
+    let topics = names.map(|name| describe(&shard.node.config.settings, &name));
+    as_described(shard, client, topics).await;
+}
+
+/// The same for topics with their own counts and configs.
+pub async fn as_described(
+    shard: &Rc<Shard>,
+    client: Requester,
+    topics: impl IntoIterator<Item = NewTopic>,
+) {
+    let pending = &shard.cluster.pending_topics;
+    let topics: Vec<_> = topics.into_iter().filter(|topic| pending.begin(&topic.name)).collect();
+    if topics.is_empty() {
         return;
     }
     let (creating, (done, created)) = (Rc::clone(shard), oneshot());
     spawn(async move {
         let shard = creating;
-        let topics = begun.iter().map(|name| describe(&shard.node.config.settings, name)).collect();
+        let names: Vec<String> = topics.iter().map(|topic| topic.name.clone()).collect();
         // The error needs no answer: a client that asks again finds the topic, or starts its creation again.
         let answers = create(&shard, &client, topics).await.unwrap_or_else(|why| {
             debug!("cannot auto-create topics: {why}");
             Vec::new()
         });
-        shard.cluster.pending_topics.end(&begun);
+        let pending = &shard.cluster.pending_topics;
+        pending.end(&names);
+        for (name, code) in &answers {
+            if let Some(code) = code.filter(|code| *code != ErrorCode::TopicAlreadyExists) {
+                pending.failed(name.clone(), code, now());
+            }
+        }
         let _ = done.send(answers); // The request may have gone on.
     });
     let until = now().after(WAIT_MAX);

@@ -1,31 +1,53 @@
 //! Topics that a shard is creating because clients asked for them.
 
+use flowstone_types::Instant;
+use flowstone_wire::ErrorCode;
 use std::cell::RefCell;
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
 
 /// Maximum number of topics that a shard creates at one time because clients asked for them. Further topics are
 /// left out; their clients ask again.
 const AT_ONCE_MAX: usize = 1000;
+/// How long a failed creation is remembered: two heartbeat intervals of a streams group.
+const FAILURE_KEPT: Duration = Duration::from_secs(10);
 
 /// The names of these topics.
 #[derive(Default)]
-pub struct PendingTopics(RefCell<BTreeSet<String>>);
+pub struct PendingTopics {
+    under_way: RefCell<BTreeSet<String>>,
+    /// The errors of recent creations, each with its time. At most [`AT_ONCE_MAX`].
+    failures: RefCell<BTreeMap<String, (ErrorCode, Instant)>>,
+}
 
 impl PendingTopics {
-    /// Adds those of `names` that are not being created yet. Returns them.
-    pub fn begin(&self, names: impl Iterator<Item = String>) -> Vec<String> {
-        let mut under_way = self.0.borrow_mut();
-        let begins =
-            |name: &String| under_way.len() < AT_ONCE_MAX && under_way.insert(name.clone());
-        names.filter(begins).collect()
+    /// Adds a topic. Returns false if it is being created already, or if too many are.
+    pub fn begin(&self, name: &str) -> bool {
+        let mut under_way = self.under_way.borrow_mut();
+        under_way.len() < AT_ONCE_MAX && under_way.insert(name.to_owned())
     }
 
     /// Removes topics that were created, or could not be.
     pub fn end(&self, names: &[String]) {
-        let mut under_way = self.0.borrow_mut();
+        let mut under_way = self.under_way.borrow_mut();
         for name in names {
             under_way.remove(name);
         }
+    }
+
+    /// Notes that the controller has refused a topic.
+    pub fn failed(&self, name: String, code: ErrorCode, now: Instant) {
+        let mut failures = self.failures.borrow_mut();
+        if failures.len() >= AT_ONCE_MAX {
+            failures.clear();
+        }
+        failures.insert(name, (code, now));
+    }
+
+    /// Why the controller has refused this topic, if it did so recently.
+    pub fn failure(&self, name: &str, now: Instant) -> Option<ErrorCode> {
+        let (code, at) = *self.failures.borrow().get(name)?;
+        (now.since(at) < FAILURE_KEPT).then_some(code)
     }
 }
 
@@ -36,12 +58,19 @@ mod tests {
     #[test]
     fn a_topic_is_created_once_however_many_ask() {
         let creations = PendingTopics::default();
-        let names = |names: &[&str]| names.iter().map(ToString::to_string).collect::<Vec<_>>();
-        assert_eq!(creations.begin(names(&["a", "b", "a"]).into_iter()), ["a", "b"]);
-        assert_eq!(creations.begin(names(&["b", "c"]).into_iter()), ["c"]);
-        creations.end(&names(&["b"]));
-        assert_eq!(creations.begin(names(&["b"]).into_iter()), ["b"]);
-        let many = (0..AT_ONCE_MAX * 2).map(|n| n.to_string());
-        assert_eq!(creations.begin(many).len(), AT_ONCE_MAX - 3);
+        let begun = ["a", "b", "a", "b", "c"].map(|name| creations.begin(name));
+        assert_eq!(begun, [true, true, false, false, true]);
+        creations.end(&["b".to_owned()]);
+        assert!(creations.begin("b"));
+        let many = (0..AT_ONCE_MAX * 2).filter(|n| creations.begin(&n.to_string()));
+        assert_eq!(many.count(), AT_ONCE_MAX - 3);
+    }
+
+    #[test]
+    fn a_failure_is_forgotten_so_that_the_creation_is_tried_again() {
+        let (creations, at) = (PendingTopics::default(), Instant::default());
+        creations.failed("a".to_owned(), ErrorCode::InvalidReplicationFactor, at);
+        assert_eq!(creations.failure("a", at), Some(ErrorCode::InvalidReplicationFactor));
+        assert_eq!(creations.failure("a", at.after(FAILURE_KEPT)), None);
     }
 }

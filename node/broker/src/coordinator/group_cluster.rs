@@ -3,9 +3,9 @@
 use flowstone_base::cluster_view::ClusterView;
 use flowstone_config::{Config, Settings};
 use flowstone_coordinators::{
-    self as coordinators, Assignor, Cluster, GroupConfig, Migration, Text, Topic,
+    self as coordinators, Assignor, Cluster, GroupConfig, Migration, StreamsConfig, Text, Topic,
 };
-use flowstone_metadata::features::CONSUMER_GROUPS;
+use flowstone_metadata::features::{CONSUMER_GROUPS, STREAMS_GROUPS};
 use flowstone_metadata::{ConfigResource, Image, ResourceKind};
 use flowstone_types::{NodeId, Offset, PartitionId, Uuid};
 use std::rc::Rc;
@@ -65,6 +65,38 @@ impl Cluster for GroupCluster {
 
     fn outdated_broker(&self) -> Option<NodeId> {
         self.image.broker_without(CONSUMER_GROUPS)
+    }
+
+    fn streams_config(&self, group: &str) -> StreamsConfig {
+        let resource = ConfigResource { kind: ResourceKind::Group, name: group.to_owned() };
+        let (set, server) = (self.image.configs.get(&resource), &self.config.settings);
+        let own = |name, server| {
+            set.and_then(|set| self.config.group_number(set, name)).unwrap_or(server)
+        };
+        StreamsConfig {
+            session_timeout_ms: own(
+                "streams.session.timeout.ms",
+                server.streams_session_timeout_ms,
+            ),
+            heartbeat_interval_ms: own(
+                "streams.heartbeat.interval.ms",
+                server.streams_heartbeat_interval_ms,
+            ),
+            assignment_interval_ms: own(
+                "streams.assignment.interval.ms",
+                server.streams_assignment_interval_ms,
+            ),
+            initial_rebalance_delay_ms: own(
+                "streams.initial.rebalance.delay.ms",
+                server.streams_initial_rebalance_delay_ms,
+            ),
+            standby_replicas: own("streams.num.standby.replicas", server.streams_standby_replicas),
+            group_size_max: server.streams_size_max,
+        }
+    }
+
+    fn broker_without_streams(&self) -> Option<NodeId> {
+        self.image.broker_without(STREAMS_GROUPS)
     }
 }
 

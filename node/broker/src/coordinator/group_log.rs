@@ -62,7 +62,7 @@ impl GroupReplay {
 mod tests {
     use super::*;
     use crate::coordinator::group_cluster::GroupCluster;
-    use crate::coordinator::log::{admit, replay_batches, split};
+    use crate::coordinator::log::{admit, admit_together, replay_batches, split};
     use bytes::Bytes;
     use flowstone_base::cluster_view::ClusterView;
     use flowstone_batch::{BatchBuilder, Codec, ControlType, EndTxnMarker, Rules, check};
@@ -172,6 +172,17 @@ mod tests {
                 builder.push(NOW, Some(&record.key), record.value.as_deref(), &[]);
             }
             assert_eq!(loaded([builder.build()]), [(0, 3), (1, 2)], "{codec:?}");
+        }
+    }
+
+    #[test]
+    fn a_change_of_a_group_may_exceed_the_size_limit_but_a_single_record_may_not() {
+        let records: Vec<Record> = (0..100).map(|index| offset(index, 1)).collect();
+        for (limit, is_taken) in [(1_000, true), (70, false)] {
+            let mut rules = Rules { max_message_bytes: limit, ..Rules::default() };
+            admit_together(&records, &mut rules);
+            let batch = split(&records, Batching::One, limit, NOW).next().unwrap();
+            assert_eq!(check(batch, &rules, NOW).is_ok(), is_taken, "{limit}");
         }
     }
 

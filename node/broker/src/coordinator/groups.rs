@@ -301,6 +301,7 @@ fn too_late(request: &Request) -> Option<Answer> {
         Request::Commit(_)
         | Request::TxnCommit(_)
         | Request::ConsumerHeartbeat(_)
+        | Request::StreamsHeartbeat(_)
         | Request::DeleteOffsets(_)
         | Request::DeleteGroups(_) => Error::CoordinatorNotAvailable,
         Request::Fetch(_) => Error::NotCoordinator,
@@ -310,6 +311,7 @@ fn too_late(request: &Request) -> Option<Answer> {
         | Request::Leave(_)
         | Request::Describe(_)
         | Request::DescribeConsumers(_)
+        | Request::DescribeStreams(_)
         | Request::ResolveRegex(_)
         | Request::List(_) => return None,
     };

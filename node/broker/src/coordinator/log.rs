@@ -89,6 +89,15 @@ pub fn admit(records: &[Record], rules: &mut Rules) {
     rules.max_message_bytes = rules.max_message_bytes.max(largest);
 }
 
+/// Raises the limit of size so that these records fit one batch, if each fits alone. A change of a large group has a record
+/// for each member and cannot be split. If it were refused, the group would keep its old assignment for ever.
+pub fn admit_together(records: &[Record], rules: &mut Rules) {
+    if records.iter().all(|record| bytes_of(record) + HEADER_LEN <= rules.max_message_bytes) {
+        let total = records.iter().map(bytes_of).sum::<usize>() + HEADER_LEN;
+        rules.max_message_bytes = rules.max_message_bytes.max(total);
+    }
+}
+
 /// Maximum size of the record in a batch.
 pub fn bytes_of(record: &Record) -> usize {
     record.key.len() + record.value.as_ref().map_or(0, Bytes::len) + RECORD_OVERHEAD_MAX

@@ -303,6 +303,9 @@ impl<C: Core> Coordinator<C> {
                 if !C::HAS_SIZE_LIMIT {
                     log::admit(records, &mut rules);
                 }
+                if batching == Batching::One {
+                    log::admit_together(records, &mut rules);
+                }
                 log::append(&self.partition, records, batching, &rules)
             }
             Ok(_) | Err(_) => Err(NotAppended::LogFailed),

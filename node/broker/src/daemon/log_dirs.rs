@@ -11,7 +11,7 @@ use flowstone_base::session_room::SessionRoom;
 use flowstone_base::volumes::Volume;
 use flowstone_config::Config;
 use flowstone_log::{MetaProperties, names};
-use flowstone_metadata::format::{BOOTSTRAP_CHECKPOINT, Endpoint, Format};
+use flowstone_metadata::format::{BOOTSTRAP_CHECKPOINT, Endpoint, Format, first_snapshot};
 use flowstone_metadata::{MetadataRecord, MetadataVersion, snapshot_file};
 use flowstone_runtime::{fs, random_bytes, wall_clock};
 use flowstone_store::{Action, LogDir, StorageError};
@@ -312,9 +312,14 @@ fn report_old_images(dirs: &[LogDir]) {
     }
 }
 
-/// The records that formatting left for the first controller. None if `bootstrap.checkpoint` is missing.
+/// The records that formatting left for the first controller. Kafka 4.4 writes no `bootstrap.checkpoint`, and puts them into
+/// the 0-0 snapshot (KIP-1170).
 pub async fn bootstrap_records(node: &Node) -> anyhow::Result<Vec<MetadataRecord>> {
-    let path = node.metadata_dir.path().join(BOOTSTRAP_CHECKPOINT);
+    let dir = node.metadata_dir.path();
+    let mut path = dir.join(BOOTSTRAP_CHECKPOINT);
+    if !fs::exists(&path).await? {
+        path = dir.join(first_snapshot());
+    }
     if !fs::exists(&path).await? {
         return Ok(Vec::new());
     }

@@ -49,16 +49,16 @@ impl Scrape {
 
     /// The number of groups of each type.
     pub fn groups_by_type(&self, out: &mut Series<'_>) {
-        for name in ["classic", "consumer"] {
+        for name in ["classic", "consumer", "streams"] {
             out.put(&[name], self.all_groups().filter(|group| group.group_type == name).count());
         }
     }
 
-    /// The number of consumer groups in each state.
-    pub fn consumer_groups_by_state(&self, out: &mut Series<'_>) {
-        for state in ["Empty", "Assigning", "Reconciling", "Stable"] {
-            let is_in =
-                |group: &&GroupFigures| group.group_type == "consumer" && group.state == state;
+    /// The number of groups of one type in each state.
+    pub fn groups_by_state(&self, group_type: &str, out: &mut Series<'_>) {
+        let not_ready = (group_type == "streams").then_some("NotReady");
+        for state in ["Empty", "Assigning", "Reconciling", "Stable"].into_iter().chain(not_ready) {
+            let is_in = |it: &&GroupFigures| it.group_type == group_type && it.state == state;
             out.put(&[state], self.all_groups().filter(is_in).count());
         }
     }

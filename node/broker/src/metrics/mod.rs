@@ -404,7 +404,10 @@ metrics! {
         "Groups that this broker coordinates, by their type." = |all, out| all.groups_by_type(out);
     Gauge "kafka_server_group_coordinator_metrics_consumer_group_count" [state]
         "Groups of the consumer protocol that this broker coordinates, by their state." =
-        |all, out| all.consumer_groups_by_state(out);
+        |all, out| all.groups_by_state("consumer", out);
+    Gauge "kafka_server_group_coordinator_metrics_streams_group_count" [state]
+        "Streams groups that this broker coordinates, by their state." =
+        |all, out| all.groups_by_state("streams", out);
 
     // Transactions.
     Gauge "kafka_server_replicamanager_partitionswithlatetransactionscount" []
@@ -615,6 +618,7 @@ mod tests {
             "kafka_log_logcleanermanager_uncleanable_partitions_count",
             "kafka_server_group_coordinator_metrics_group_count",
             "kafka_server_group_coordinator_metrics_consumer_group_count",
+            "kafka_server_group_coordinator_metrics_streams_group_count",
         ];
         let mut seen = BTreeSet::new();
         for Metric { family: metric, .. } in METRICS {

@@ -107,6 +107,7 @@ fn version(body: &Body) -> i16 {
         Api::Produce | Api::Fetch => 12,
         Api::OffsetCommit | Api::OffsetFetch => 9,
         Api::DescribeLogDirs => 4,
+        Api::TxnOffsetCommit => 5,
         _ => api.row().highest,
     }
 }
@@ -168,6 +169,22 @@ fn open_transaction(admin: &mut Connection) {
     }
     let response = admin.ask(add_partition(m::ProducerId(0)));
     assert!(response.contains("partition_error_code: 0"), "{response}");
+}
+
+/// A join with one internal topic. Only a valid join creates a group, which has the name of the topic.
+fn join_streams_group(topic: &str, is_valid: bool) -> Body {
+    use flowstone_wire::streams::bodies::{Subtopology, TopicInfo, Topology};
+    let input = TopicInfo { name: topic.into(), partitions: 1, ..TopicInfo::default() };
+    let only = Subtopology { repartition_source_topics: vec![input], ..Subtopology::default() };
+    let mut request = m::StreamsGroupHeartbeatRequest::default();
+    request.group_id = if is_valid { topic } else { "g" }.into();
+    request.member_id = if is_valid { "m" } else { "" }.into();
+    request.rebalance_timeout_ms = 60_000;
+    request.topology = Some(Topology { subtopologies: vec![only], ..Topology::default() });
+    request.active_tasks = Some(Vec::new());
+    request.standby_tasks = Some(Vec::new());
+    request.warmup_tasks = Some(Vec::new());
+    Body::StreamsGroupHeartbeat(request)
 }
 
 /// A request that needs the permission with this `when`. `topic_of_round` is a new name in each round.
@@ -260,6 +277,15 @@ fn request(api: Api, when: &str, topic_of_round: &str) -> Body {
         Api::ConsumerGroupDescribe => {
             let request = m::ConsumerGroupDescribeRequest::default();
             Body::ConsumerGroupDescribe(request.with_group_ids(vec![group]))
+        }
+        Api::StreamsGroupHeartbeat => join_streams_group(topic_of_round, !when.is_empty()),
+        Api::StreamsGroupDescribe => {
+            let mut request = m::StreamsGroupDescribeRequest::default();
+            request.group_ids.push("g".into());
+            Body::StreamsGroupDescribe(request)
+        }
+        Api::UnregisterController => {
+            Body::UnregisterController(m::UnregisterControllerRequest::default())
         }
         Api::ListGroups => Body::ListGroups(m::ListGroupsRequest::default()),
         Api::CreateTopics => create_topic(topic_of_round, true),
@@ -491,6 +517,7 @@ fn is_denied(api: Api, when: &str, response: &str) -> bool {
         (Api::ListGroups, _) => !response.contains("\"g\""),
         (Api::ListTransactions, _) => !response.contains("\"x\""),
         (Api::DescribeTransactions, "its topics") => !response.contains("\"t\""),
+        (_, "a missing internal topic") => response.contains("Unauthorized to CREATE"),
         (Api::DescribeDelegationToken, _) => !response.contains("token_id"),
         (Api::DescribeCluster, "authorized operations") => {
             response.contains("cluster_authorized_operations: 0,")
@@ -506,6 +533,7 @@ fn named(on: On, topic: &str) -> (Resource, &str) {
     match on {
         On::Cluster => (Resource::Cluster, CLUSTER),
         On::Topic | On::AnyTopic => (Resource::Topic, topic),
+        On::Group if topic != "t" => (Resource::Group, topic),
         On::Group => (Resource::Group, "g"),
         On::TransactionalId => (Resource::TransactionalId, "x"),
         On::DelegationToken => (Resource::DelegationToken, "*"),
@@ -605,7 +633,7 @@ fn try_each_api(daemon: &Daemon, mut admin: Connection, rights: &Rights) {
                 // Kafka creates a topic only if the client may describe it, too.
                 let topic = &format!("new-{round}");
                 let creates = matches!(api, Api::CreateTopics | Api::DeleteTopics)
-                    || need.when == "a missing topic that is created";
+                    || need.when.starts_with("a missing");
                 let topic = if creates { topic.as_str() } else { "t" };
                 if *api == Api::DeleteTopics {
                     assert!(admin.ask(create_topic(topic, false)).contains("error_code: 0"));

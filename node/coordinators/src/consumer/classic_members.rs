@@ -4,13 +4,13 @@
 //! step of its reconciliation. REBALANCE_IN_PROGRESS tells the member to take the next step.
 
 use super::draft::Draft;
-use super::member::{Classic, Member, Metadata, Progress, by_topic};
-use super::reconcile::Report;
+use super::member::{Classic, Member, Metadata, by_topic, each_of};
 use super::request::TopicPartitions;
 use crate::classic::subscription::{self, Subscription};
 use crate::classic::{CONSUMER_PROTOCOL, ID_REQUIRED_SINCE, kept};
 use crate::config::{Migration, millis};
 use crate::error::Error;
+use crate::members::{Progress, Report};
 use crate::request::{
     Heartbeat, JoinGroup, JoinRefused, Joined, Leaving, Left, Protocol, SyncGroup, Synced, Text,
 };
@@ -73,10 +73,9 @@ impl Draft<'_> {
             self.set_metadata(&id, metadata).map_err(|it| refused(it.error))?;
         self.update_group_epoch(self.needs_new_epoch(&before, &id));
         self.update_target();
-        self.reconcile(
-            &id,
-            Report { epoch: None, owned: Some(&owned), may_lag: false, subscription_changed },
-        );
+        let owned: Vec<PartitionId> = each_of(&owned).collect();
+        let report = Report { epoch: None, owned: Some(&owned), may_lag: false };
+        self.reconcile(&id, report, subscription_changed);
         self.hear_from(&id);
         self.await_request(&id);
         Ok(Joined {

@@ -3,13 +3,15 @@
 //! The records are the difference between the two, so the log and the memory cannot disagree. The previous values
 //! also undo a change that fails halfway, or that the log refuses.
 
-use super::group::{ConsumerGroup, Epochs, Resolved};
+use super::group::{ConsumerGroup, Resolved};
 use super::member::Member;
 use super::records::{self, Key};
 use crate::cluster::{Cluster, GroupConfig};
 use crate::config::ConsumerConfig;
+use crate::members::Epochs;
 use crate::records::Record;
 use crate::request::Text;
+use crate::tallies::Difference;
 use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
 use flowstone_types::Now;
@@ -74,22 +76,12 @@ impl<'a> Draft<'a> {
         let (group, previous) = (&*self.group, self.previous);
         let id = &*group.id;
         let mut records = Vec::new();
-        let mut changed = Vec::new();
-        for (member, old) in &previous.members {
-            match group.members().get(member) {
-                Some(new) => changed.push((member, old.as_ref(), new)),
-                None if old.is_some() => {
-                    let keys = [Key::Current, Key::Target, Key::Member];
-                    records.extend(keys.map(|key| key(member.clone()).tombstone(id)));
-                }
-                None => {}
-            }
+        let changed = Difference::of(&previous.members, group.members());
+        for member in changed.removed {
+            let keys = [Key::Current, Key::Target, Key::Member];
+            records.extend(keys.map(|key| key(member.clone()).tombstone(id)));
         }
-        for (member, old, new) in &changed {
-            if old.is_none_or(|old| old.metadata != new.metadata) {
-                records.push(records::member(id, member, &new.metadata));
-            }
-        }
+        records.extend(changed.metadata.iter().map(|(member, it)| records::member(id, member, it)));
         for (regex, old) in &previous.regexes {
             match (old, group.regexes().get(regex)) {
                 (Some(old), Some(new)) if old.topics == new.topics => {}
@@ -105,21 +97,12 @@ impl<'a> Draft<'a> {
         if old.has_partition_metadata && !new.has_partition_metadata {
             records.push(Key::PartitionMetadata.tombstone(id));
         }
-        for (member, old, new) in &changed {
-            if let Some(target) = &new.target
-                && old.is_none_or(|old| old.target != new.target)
-            {
-                records.push(records::target(id, member, target));
-            }
-        }
+        records.extend(changed.targets.iter().map(|(member, it)| records::target(id, member, it)));
         if (old.assignment, old.assigned_at) != (new.assignment, new.assigned_at) {
             records.push(records::target_epoch(id, new));
         }
-        for (member, old, new) in &changed {
-            if old.is_none_or(|old| old.current != new.current) {
-                records.push(records::current(id, member, &new.current));
-            }
-        }
+        records
+            .extend(changed.currents.iter().map(|(member, it)| records::current(id, member, it)));
         (records, previous)
     }
 }

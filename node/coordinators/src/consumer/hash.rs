@@ -13,7 +13,7 @@ use twox_hash::XxHash3_64;
 const LAYOUT: u8 = 0;
 
 /// The hash of those topics that exist. `names` is in ascending order.
-pub(super) fn metadata_hash<'a>(
+pub(crate) fn metadata_hash<'a>(
     names: impl Iterator<Item = &'a Text>,
     cluster: &dyn Cluster,
 ) -> i64 {

@@ -1,11 +1,12 @@
 //! Turns a classic group with members into a consumer group, and back (`group.consumer.migration.policy`).
 
 use super::draft::Draft;
-use super::member::{Classic, Current, Member, Metadata, PartitionEpochs, Partitions, Progress};
+use super::member::{Classic, Current, Member, Metadata, PartitionEpochs, Partitions};
 use crate::classic::subscription::{self, Subscription};
 use crate::classic::{self, CONSUMER_PROTOCOL, ClassicGroup, State, Waiting};
 use crate::config::{Config, Migration, millis};
 use crate::error::{Error, Failure};
+use crate::members::Progress;
 use crate::request::Text;
 use alloc::format;
 use alloc::sync::Arc;

@@ -25,13 +25,14 @@ mod target;
 
 pub(crate) use draft::{Draft, Previous};
 pub(crate) use group::ConsumerGroup;
+pub(crate) use hash::metadata_hash;
 pub use pattern::{PATTERN_BYTES_MAX, Pattern};
-pub(crate) use records::Key;
 pub use records::{
     ConsumerGroupCurrentMemberAssignmentValue, ConsumerGroupMemberMetadataValue,
     ConsumerGroupMetadataValue, ConsumerGroupRegularExpressionValue,
     ConsumerGroupTargetAssignmentMemberValue, ConsumerGroupTargetAssignmentMetadataValue, EntryKey,
 };
+pub(crate) use records::{Key, entry_key, target_epoch_value};
 pub use request::{
     Beat, ConsumerHeartbeat, DescribedConsumer, DescribedConsumerGroup, DescribedTopic, JOIN_EPOCH,
     LEAVE_EPOCH, ResolvedRegex, STATIC_LEAVE_EPOCH, TopicPartitions,

@@ -9,7 +9,7 @@ use regex::bytes::{Regex, RegexBuilder};
 pub const PATTERN_BYTES_MAX: usize = 2 << 20;
 
 /// Maximum length of an expression that both ignores case and needs Unicode. Folding the case of one class such as
-/// `\p{Any}` takes milliseconds, and blocks the shard.
+/// `\p{Any}` takes milliseconds.
 const FOLDED_BYTES_MAX: usize = 64;
 
 /// A compiled regular expression. Matching takes linear time.
@@ -17,7 +17,7 @@ const FOLDED_BYTES_MAX: usize = 64;
 pub struct Pattern(Regex);
 
 impl Pattern {
-    /// Compiles `regex`.
+    /// Compiles `regex`. That may take a tenth of a second, so no shard may do it.
     pub fn new(regex: &str) -> Result<Self, Failure> {
         let plain = without_quotes(regex);
         // Alone first: `a)|(b` is valid only between parentheses.

@@ -1,10 +1,9 @@
 //! The records of consumer groups in `__consumer_offsets`, byte for byte Kafka's, and their replay.
 
-use super::group::{ConsumerGroup, Epochs, Resolved};
-use super::member::{
-    Classic, Current, Member, Metadata, PartitionEpochs, Partitions, Progress, by_topic,
-};
+use super::group::{ConsumerGroup, Resolved};
+use super::member::{Classic, Current, Member, Metadata, PartitionEpochs, Partitions, by_topic};
 use crate::load::{ReplayError, read};
+use crate::members::{Epochs, Progress};
 use crate::records::{GroupMetadataKey, Record, bare_key, typed, versioned};
 use crate::request::{Protocol, Text};
 use alloc::string::{String, ToString};
@@ -224,8 +223,7 @@ impl Key {
             Self::Current(member) => (CURRENT, member),
             Self::Regex(regex) => (REGEX, regex),
         };
-        let key = EntryKey { group: group.into(), entry: entry.to_string(), ..EntryKey::default() };
-        typed(kind, &key)
+        entry_key(kind, group, entry)
     }
 
     pub fn tombstone(&self, group: &str) -> Record {
@@ -247,12 +245,21 @@ pub(super) fn group_epoch(group: &str, epochs: &Epochs) -> Record {
 }
 
 pub(super) fn target_epoch(group: &str, epochs: &Epochs) -> Record {
-    let value = ConsumerGroupTargetAssignmentMetadataValue {
+    Key::TargetEpoch.with(group, &target_epoch_value(epochs))
+}
+
+/// Streams groups have the same value, under another type.
+pub(crate) fn target_epoch_value(epochs: &Epochs) -> ConsumerGroupTargetAssignmentMetadataValue {
+    ConsumerGroupTargetAssignmentMetadataValue {
         assignment_epoch: epochs.assignment,
         assignment_timestamp: epochs.assigned_at.0.max(0),
         ..ConsumerGroupTargetAssignmentMetadataValue::default()
-    };
-    Key::TargetEpoch.with(group, &value)
+    }
+}
+
+/// The key of a record of type `kind` that is about a member or a regular expression.
+pub(crate) fn entry_key(kind: i16, group: &str, entry: &str) -> Bytes {
+    typed(kind, &EntryKey { group: group.into(), entry: entry.into(), ..EntryKey::default() })
 }
 
 pub(super) fn member(group: &str, id: &Text, member: &Metadata) -> Record {
@@ -439,12 +446,7 @@ fn read_current(value: ConsumerGroupCurrentMemberAssignmentValue) -> Current {
     Current {
         epoch: value.member_epoch,
         previous_epoch: value.previous_member_epoch,
-        progress: match value.state {
-            0 => Progress::Stable,
-            1 => Progress::Unrevoked,
-            // A state of a later release is reconciled like this one: from the partitions alone.
-            _ => Progress::Unreleased,
-        },
+        progress: Progress::from_number(value.state),
         assigned: owned(value.assigned_partitions),
         revoking: owned(value.partitions_pending_revocation),
     }

@@ -40,7 +40,7 @@ pub struct ConsumerHeartbeat {
     pub rebalance_timeout_ms: Option<i32>,
     /// The topics that the member subscribes to by name.
     pub topics: Option<BTreeSet<Text>>,
-    /// The regular expression that the member subscribes to, or empty.
+    /// The regular expression that the member subscribes to, or empty. The shell has compiled it.
     pub regex: Option<Text>,
     /// `group.remote.assignor`.
     pub assignor: Option<Text>,

@@ -6,6 +6,8 @@ use super::hash::metadata_hash;
 use super::member::{Member, Partitions};
 use super::request::ResolvedRegex;
 use crate::assignors::Subscriber;
+use crate::config::GROUP_BYTES_MAX;
+use crate::error::{Failure, coordinator_full, group_too_large};
 use crate::request::Text;
 use alloc::collections::BTreeMap;
 use alloc::sync::Arc;
@@ -23,10 +25,7 @@ impl Draft<'_> {
         let epochs = &mut self.group.epochs;
         epochs.topics_version = version;
         if changed || hash != epochs.metadata_hash {
-            epochs.group = epochs.group.checked_add(1).unwrap_or(1);
-            epochs.metadata_hash = hash;
-            epochs.has_partition_metadata = false;
-            epochs.changed = Some(self.now);
+            epochs.raise(hash, self.now);
         }
     }
 
@@ -36,9 +35,7 @@ impl Draft<'_> {
         let epochs = self.group.epochs;
         let interval_ms =
             self.group_config.assignment_interval_ms.unwrap_or(self.config.assignment_interval_ms);
-        // A time in the future is from another clock, and delays nothing.
-        let age_ms = self.now.wall.0.saturating_sub(epochs.assigned_at.0);
-        if epochs.assignment == epochs.group || (0..i64::from(interval_ms)).contains(&age_ms) {
+        if epochs.assignment == epochs.group || epochs.was_assigned_within(interval_ms, self.now) {
             return;
         }
         for (id, target) in self.assign() {
@@ -98,17 +95,27 @@ impl Draft<'_> {
         })
     }
 
-    pub fn resolve(&mut self, ResolvedRegex { regex, topics, version, .. }: ResolvedRegex) {
+    /// Stores the topics of a regular expression. The coordinator has `room` for so many more bytes.
+    pub fn resolve(&mut self, resolved: ResolvedRegex, room: usize) -> Result<(), Failure> {
+        let ResolvedRegex { regex, topics, version, .. } = resolved;
         if self.group.regex_subscribers.of(&regex) == 0 {
-            return;
+            return Ok(());
         }
         let known = self.group.regexes().get(&regex);
         let changed = known.map_or(!topics.is_empty(), |known| *known.topics != topics);
+        let before = self.group.bytes();
         self.put_regex(
             &regex,
             Some(Resolved { topics: Arc::new(topics), version, at: self.now.wall }),
         );
+        match self.group.bytes().saturating_sub(before) {
+            0 => {}
+            _ if self.group.bytes() > GROUP_BYTES_MAX => return Err(group_too_large()),
+            more if more > room => return Err(coordinator_full()),
+            _ => {}
+        }
         self.update_group_epoch(changed);
+        Ok(())
     }
 
     /// Removes the topics of `regex` if no member subscribes to it any more.

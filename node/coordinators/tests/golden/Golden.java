@@ -5,6 +5,7 @@ import org.apache.kafka.server.common.ApiMessageAndVersion;
 import org.apache.kafka.common.Uuid;
 import org.apache.kafka.coordinator.group.modern.MemberState;
 import org.apache.kafka.coordinator.group.modern.consumer.*;
+import org.apache.kafka.coordinator.group.streams.*;
 import org.apache.kafka.common.metadata.*;
 import org.apache.kafka.image.*;
 import java.util.*;
@@ -34,6 +35,7 @@ public class Golden {
       p("group-v"+v, CoordinatorRecord.record(new GroupMetadataKey().setGroup("g"), new ApiMessageAndVersion(new GroupMetadataValue().setProtocol("range").setProtocolType("consumer").setGeneration(1).setLeader("m").setCurrentStateTimestamp(v>=2?1234:-1).setMembers(List.of(m)),v)));
     }
     consumerGroups(id);
+    streamsGroups(id);
   }
   /** Topic "t" has two partitions: one on racks "b" and "aa", one on rack "b". Topic "u" has one, without a rack. */
   static long hash(Uuid id, String... names) {
@@ -71,5 +73,18 @@ public class Golden {
     var range=new ConsumerGroupMemberMetadataValue.ClassicProtocol().setName("range").setMetadata(new byte[]{0,0,0,0,0,1,0,1,'t',-1,-1,-1,-1});
     p("member-classic", GroupCoordinatorRecordHelpers.newConsumerGroupMemberSubscriptionRecord("g",new ConsumerGroupMember.Builder("k").setClientId("c").setClientHost("/127.0.0.1").setRebalanceTimeoutMs(300000).setSubscribedTopicNames(List.of("t")).setClassicMemberMetadata(new ConsumerGroupMemberMetadataValue.ClassicMemberMetadata().setSessionTimeoutMs(10000).setSupportedProtocols(List.of(range))).build()));
     p("current-revoking", GroupCoordinatorRecordHelpers.newConsumerGroupCurrentAssignmentRecord("g",new ConsumerGroupMember.Builder(m).setPreviousMemberEpoch(2).setState(MemberState.UNREVOKED_PARTITIONS).setAssignedPartitions(Map.of(id,Map.of(0,2))).setPartitionsPendingRevocation(Map.of(id,Map.of(1,2))).build()));
+  }
+  static void streamsGroups(Uuid id) {
+    var tasks=Map.of("0",Set.of(0,1),"1",Set.of(0));
+    var m=StreamsGroupMember.Builder.withDefaults("m").setRackId("r").setClientId("c").setClientHost("/127.0.0.1").setRebalanceTimeoutMs(30000).setTopologyEpoch(0).setProcessId("m").setUserEndpoint(new StreamsGroupMemberMetadataValue.Endpoint().setHost("h").setPort(80)).setClientTags(Map.of("k","v")).setMemberEpoch(2).setAssignedTasks(new TasksTupleWithEpochs(Map.of("0",Map.of(0,2,1,2),"1",Map.of(0,2)),Map.of(),Map.of())).build();
+    var u=new StreamsGroupTopologyValue.TopicInfo().setName("u").setPartitions(1).setReplicationFactor((short)3).setTopicConfigs(List.of(new StreamsGroupTopologyValue.TopicConfig().setKey("k").setValue("v")));
+    var reader=new StreamsGroupTopologyValue.Subtopology().setSubtopologyId("1").setRepartitionSourceTopics(List.of(u)).setCopartitionGroups(List.of(new StreamsGroupTopologyValue.CopartitionGroup().setRepartitionSourceTopics(List.of((short)0))));
+    p("streams-member", StreamsCoordinatorRecordHelpers.newStreamsGroupMemberRecord("g",m));
+    p("streams-topology", StreamsCoordinatorRecordHelpers.newStreamsGroupTopologyRecord("g",new StreamsGroupTopologyValue().setSubtopologies(List.of(new StreamsGroupTopologyValue.Subtopology().setSubtopologyId("0").setSourceTopics(List.of("t")).setRepartitionSinkTopics(List.of("u")),reader))));
+    p("streams-epoch", StreamsCoordinatorRecordHelpers.newStreamsGroupMetadataRecord("g",2,hash(id,"t","u"),0,Map.of("num.standby.replicas","0")));
+    p("streams-target", StreamsCoordinatorRecordHelpers.newStreamsGroupTargetAssignmentRecord("g","m",new TasksTuple(tasks,Map.of(),Map.of())));
+    p("streams-target-epoch", StreamsCoordinatorRecordHelpers.newStreamsGroupTargetAssignmentMetadataRecord("g",2,1700000000000L));
+    p("streams-current", StreamsCoordinatorRecordHelpers.newStreamsGroupCurrentAssignmentRecord("g",m));
+    p("streams-current-revoking", StreamsCoordinatorRecordHelpers.newStreamsGroupCurrentAssignmentRecord("g",new StreamsGroupMember.Builder(m).setPreviousMemberEpoch(2).setState(org.apache.kafka.coordinator.group.streams.MemberState.UNREVOKED_TASKS).setAssignedTasks(new TasksTupleWithEpochs(Map.of("0",Map.of(0,2),"1",Map.of(0,2)),Map.of(),Map.of())).setTasksPendingRevocation(new TasksTupleWithEpochs(Map.of("0",Map.of(1,2)),Map.of(),Map.of())).build()));
   }
 }

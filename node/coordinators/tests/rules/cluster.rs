@@ -1,6 +1,6 @@
 //! The cluster as the tests' coordinator sees it.
 
-use flowstone_coordinators::{Cluster, GroupConfig, Text, Topic};
+use flowstone_coordinators::{Cluster, GroupConfig, StreamsConfig, Text, Topic};
 use flowstone_types::{NodeId, PartitionId, Uuid};
 use std::collections::BTreeMap;
 
@@ -11,6 +11,7 @@ pub struct Topics {
     pub racks: BTreeMap<PartitionId, Vec<&'static str>>,
     pub version: i64,
     pub group_config: GroupConfig,
+    pub streams: StreamsConfig,
     pub outdated_broker: Option<NodeId>,
 }
 
@@ -55,6 +56,14 @@ impl Cluster for Topics {
     }
 
     fn outdated_broker(&self) -> Option<NodeId> {
+        self.outdated_broker
+    }
+
+    fn streams_config(&self, _: &str) -> StreamsConfig {
+        self.streams
+    }
+
+    fn broker_without_streams(&self) -> Option<NodeId> {
         self.outdated_broker
     }
 }

@@ -95,8 +95,6 @@ fn invalid_requests_are_refused_and_create_no_group() {
     }
     let sticky = ConsumerHeartbeat { assignor: Some("sticky".into()), ..join() };
     assert_eq!(c.beat_error(sticky), Error::UnsupportedAssignor);
-    let unclosed = ConsumerHeartbeat { regex: Some("(t".into()), ..join() };
-    assert_eq!(c.beat_error(unclosed), Error::InvalidRegularExpression);
     assert_eq!(c.beat_error(beat("a", 1)), Error::GroupIdNotFound);
     assert_eq!((c.groups.len(), c.log.len()), (0, 0));
     let old = c.beat(ConsumerHeartbeat { version: 0, ..joining("", &["t"]) }).unwrap();
@@ -301,15 +299,13 @@ fn a_member_commits_with_any_epoch_in_which_it_owned_the_partition() {
         (of("x", 3, 0), Some(Error::UnknownMemberId)),
     ] {
         assert_eq!(c.commit(commit.clone()), want, "{commit:?}");
-        let id = c.ask(Request::TxnCommit(TxnOffsetCommit {
-            commit,
-            producer: ProducerId(1),
-            epoch: 0,
-        }));
-        assert_eq!(
-            c.committed(id),
-            if want == stale { Some(Error::IllegalGeneration) } else { want }
-        );
+        // KIP-1319: version 6 knows the error for member epochs.
+        let old = if want == stale { Some(Error::IllegalGeneration) } else { want };
+        for (version, want) in [(5, old), (6, want)] {
+            let (commit, producer) = (OffsetCommit { version, ..commit.clone() }, ProducerId(1));
+            let id = c.ask(Request::TxnCommit(TxnOffsetCommit { commit, producer, epoch: 0 }));
+            assert_eq!(c.committed(id), want);
+        }
     }
     assert_eq!(
         c.commit(OffsetCommit { version: 8, ..of("a", 3, 0) }),
@@ -431,4 +427,16 @@ fn the_memory_of_a_group_is_limited_and_its_members_time_out_in_batches() {
     c.pass(45_000);
     assert!(c.writes_under_way() > members / 4);
     assert_eq!(c.consumer_group().state, "Empty");
+}
+
+#[test]
+fn the_topics_of_regular_expressions_count_against_the_limit_of_the_group() {
+    use flowstone_coordinators::{Answer, GROUP_BYTES_MAX, Request, ResolvedRegex};
+    let mut c = with_topic(1);
+    c.beat(ConsumerHeartbeat { regex: Some(".*".into()), ..joining("a", &[]) }).unwrap();
+    let (records, topics) = (c.log.len(), ["x".repeat(GROUP_BYTES_MAX).into()].into());
+    let resolved = ResolvedRegex { group: GROUP.into(), regex: ".*".into(), topics, version: 1 };
+    let id = c.ask(Request::ResolveRegex(resolved));
+    let Some(Answer::ResolveRegex(Err(failure))) = c.take(id) else { panic!("it was stored") };
+    assert_eq!((failure.error, c.log.len()), (Error::GroupMaxSizeReached, records));
 }

@@ -18,4 +18,8 @@ mod records;
 mod refused_writes;
 mod sessions;
 mod static_members;
+mod sticky;
+mod streams;
+mod streams_groups;
+mod topologies;
 mod transactions;

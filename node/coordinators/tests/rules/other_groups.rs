@@ -1,4 +1,4 @@
-//! Records of share groups and streams groups that Kafka wrote, and groups that ended without tombstones.
+//! Records of share groups that Kafka wrote, and groups that ended without tombstones.
 
 use crate::consumers::{Consumer, Consumers, config, with_topic};
 use crate::harness::{Coordinator, GROUP, commit};
@@ -7,14 +7,14 @@ use flowstone_coordinators::{Config, DeleteGroups, Record, Refusal, Request};
 
 const DAY: u64 = 24 * 60 * 60 * 1_000;
 
-/// The records of a streams group with one member. Their values are never read.
-fn streams_group(group: &str) -> Vec<Record> {
+/// The records of a share group with one member. Their values are never read.
+fn share_group(group: &str) -> Vec<Record> {
     let record = |kind: u8| {
-        let member: &[u8] = if [19, 21, 22].contains(&kind) { &[0, 1, b'm'] } else { &[] };
+        let member: &[u8] = if [10, 13, 14].contains(&kind) { &[0, 1, b'm'] } else { &[] };
         let key = [&[0, kind, 0, group.len() as u8], group.as_bytes(), member].concat();
         Record { key: key.into(), value: Some(Bytes::from_static(&[0, 0, 0, 0, 0, 5])) }
     };
-    [17, 19, 20, 21, 22, 23].map(record).into()
+    [11, 10, 12, 13, 14, 15].map(record).into()
 }
 
 /// The types of these records. Those of tombstones are negative.
@@ -25,11 +25,11 @@ fn types(records: &[Record]) -> Vec<i16> {
         .collect()
 }
 
-const STREAMS_END: [i16; 6] = [-22, -21, -20, -19, -23, -17];
+const SHARE_END: [i16; 6] = [-14, -13, -12, -10, -15, -11];
 
 #[test]
 fn records_of_groups_that_are_not_served_are_kept() {
-    let log = streams_group(GROUP);
+    let log = share_group(GROUP);
     let mut c = Coordinator::load(Config::default(), &log, 0);
     c.pass(10 * DAY);
     c.ask(Request::DeleteGroups(DeleteGroups { groups: vec![GROUP.into()] }));
@@ -38,10 +38,10 @@ fn records_of_groups_that_are_not_served_are_kept() {
 
 #[test]
 fn a_classic_group_ends_the_one_whose_offsets_it_takes_over() {
-    let mut c = Coordinator::load(Config::default(), &streams_group(GROUP), 0);
+    let mut c = Coordinator::load(Config::default(), &share_group(GROUP), 0);
     c.commit(commit(GROUP, "t", 1));
     c.stable(&[&["range"]]);
-    assert_eq!(types(&c.log[7..]), [&STREAMS_END[..], &[2, 2]].concat());
+    assert_eq!(types(&c.log[7..]), [&SHARE_END[..], &[2, 2]].concat());
     let mut again = c.reloaded(Config::default());
     again.pass(0);
     assert_eq!((again.offset(GROUP, "t"), again.state(), again.log), (1, "Stable", c.log));
@@ -53,7 +53,7 @@ fn offsets_of_groups_that_are_not_served_count_from_the_start() {
     let mut c = Coordinator::new();
     c.commit(commit("new", "t", 1));
     c.commit(commit("simple", "t", 1));
-    let log = [c.log, streams_group("new")].concat();
+    let log = [c.log, share_group("new")].concat();
     let mut c = Coordinator::load(Config::default(), &log, 8 * DAY);
     c.pass(6 * DAY);
     assert_eq!((c.offset("new", "t"), c.offset("simple", "t")), (1, -1));
@@ -69,9 +69,7 @@ fn missing_tombstones_are_written_once_in_an_order_that_kafka_reads() {
     let mut classic = Coordinator::new();
     classic.stable(&[&["range"]]);
     let tombstone = Record { value: None, ..classic.log[0].clone() };
-    for (old, end) in
-        [(consumer.log, [-8, -7, -6, -5, -4, -3]), (streams_group(GROUP), STREAMS_END)]
-    {
+    for (old, end) in [(consumer.log, [-8, -7, -6, -5, -4, -3]), (share_group(GROUP), SHARE_END)] {
         let log = [&old[..], &classic.log].concat();
         let mut c = Coordinator::load(config(), &log, 0);
         c.pass(0);

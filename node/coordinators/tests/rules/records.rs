@@ -135,6 +135,39 @@ fn a_consumer_group_of_kafka_goes_on_in_its_epoch() {
     assert_eq!(c.consumer_group().members[0].assignment[0].partitions, [0, 1]);
 }
 
+#[test]
+fn streams_groups_are_written_as_kafka_does_and_go_on_in_their_epoch() {
+    use crate::streams::{self, Thread, subtopology};
+    use flowstone_streams_messages::{CopartitionGroup, Endpoint, KeyValue, TopicInfo};
+    let tags = vec![KeyValue { key: "k".into(), value: "v".into(), ..KeyValue::default() }];
+    let mut topology = [subtopology("0", &["t"], &[]), subtopology("1", &[], &[])];
+    topology[0].repartition_sink_topics.push("u".into());
+    let u = TopicInfo {
+        name: "u".into(),
+        partitions: 1,
+        replication_factor: 3,
+        topic_configs: tags.clone(),
+        ..TopicInfo::default()
+    };
+    topology[1].repartition_source_topics.push(u);
+    let group = CopartitionGroup { repartition_source_topics: vec![0], ..Default::default() };
+    topology[1].copartition_groups.push(group);
+    let mut join = streams::joining("m", &topology);
+    (join.rack_id, join.client_tags) = (Some("r".into()), Some(tags));
+    join.user_endpoint = Some(Endpoint { host: "h".into(), port: 80, ..Endpoint::default() });
+    let mut c = with_racks();
+    c.cluster.streams.initial_rebalance_delay_ms = 0;
+    let mut m = Thread::join(&mut c, join);
+    let names = ["member", "topology", "epoch", "target", "target-epoch", "current"];
+    assert_eq!(c.log, names.map(|name| golden(&format!("streams-{name}"))));
+    let mut c = c.reloaded(flowstone_coordinators::Config::default());
+    assert_eq!((m.beat(&mut c).response.member_epoch, c.log.len()), (2, 6));
+    c.pass(1_000);
+    Thread::join(&mut c, streams::joining("n", &topology));
+    m.beat(&mut c);
+    assert_eq!(c.log.last(), Some(&golden("streams-current-revoking")));
+}
+
 /// Every released version of the values is read.
 #[test]
 fn old_versions_are_read() {

@@ -12,7 +12,11 @@ const Q: ProducerId = ProducerId(8);
 const DAY: u64 = 24 * 60 * 60 * 1_000;
 
 fn request(producer: ProducerId, commit: OffsetCommit) -> Request {
-    Request::TxnCommit(TxnOffsetCommit { commit, producer, epoch: 0 })
+    Request::TxnCommit(TxnOffsetCommit {
+        commit: OffsetCommit { version: 5, ..commit },
+        producer,
+        epoch: 0,
+    })
 }
 
 fn send(c: &mut Coordinator, producer: ProducerId, commit: OffsetCommit) -> Option<Error> {

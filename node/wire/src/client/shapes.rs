@@ -143,7 +143,17 @@ responses! {
     WriteShareGroupStateRequest { 0.. "(u(42ST)T)T" }
     DeleteShareGroupStateRequest { 0.. "(u(42ST)T)T" }
     ReadShareGroupStateSummaryRequest { 0.. "(u(42S448T)T)T", 1.. "(u(42S4484T)T)T" }
+    StreamsGroupHeartbeatRequest {
+        0.. "42SS4444(1ST)(S(4)T)(S(4)T)(S(4)T)4(S2T(S(4)T)(S(4)T)T)T",
+        1.. "42SS4448(1ST)(S(4)T)(S(4)T)(S(4)T)14(S2T(S(4)T)(S(4)T)T)T",
+    }
+    StreamsGroupDescribeRequest {
+        0.. "4(2SSS44?{4(S(S)(S)(S42(SST)T)(S42(SST)T)T)T}(S4SSSS4S?{S2T}(SST)(S48T)(S48T)(S(4)T)(S(4)T)(S(4)T)T(S(4)T)(S(4)T)(S(4)T)T1T)4T)T",
+        1.. "4(2SSS44?{4(S(S)(S)(S42(SST)T)(S42(SST)T)T)T}(S4SSSS4S?{S2T}(SST)(S48T)(S48T)(S(4)T)(S(4)T)(S(4)T)T(S(4)T)(S(4)T)(S(4)T)T1T)4\
+             ?{(S(S1(S)S(S)(S)T)T)(S1(S)S(S)(S)TS1(S)S(S)(S)TT)T}1ST)T",
+    }
     DescribeShareGroupOffsetsRequest { 0.. "4(S(Su(4842ST)T)2ST)T", 1.. "4(S(Su(48482ST)T)2ST)T" }
     AlterShareGroupOffsetsRequest { 0.. "42S(Su(42ST)T)T" }
     DeleteShareGroupOffsetsRequest { 0.. "42S(Su2ST)T" }
+    UnregisterControllerRequest { 0.. "42ST" }
 }

@@ -1,5 +1,7 @@
 //! The same for responses, which may come from another cluster.
 
+use std::collections::BTreeSet;
+
 use bytes::Bytes;
 use flowstone_held::most_held;
 use kafka_protocol::protocol::{Decodable, HeaderVersion};
@@ -65,7 +67,9 @@ impl Response {
 fn every_api_has_response_shapes() {
     let mut keys: Vec<i16> = Response::all().iter().map(|response| response.key).collect();
     keys.dedup();
-    assert_eq!(keys, ApiKey::iter().map(|key| key as i16).collect::<Vec<_>>());
+    let served = crate::Api::ALL.iter().map(|api| *api as i16);
+    let all: BTreeSet<i16> = ApiKey::iter().map(|key| key as i16).chain(served).collect();
+    assert_eq!(keys, Vec::from_iter(all));
 }
 
 #[test]

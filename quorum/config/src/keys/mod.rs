@@ -224,7 +224,6 @@ const COORDINATOR: &str = "each group lives on one shard, which writes at once";
 const PLAIN_OFFSETS: &str = "offsets are kept uncompressed";
 const KIP_714: &str = "clients are not asked for metrics; kept for brokers that ask";
 const SHARE: &str = "share groups are not served yet";
-const STREAMS: &str = "streams groups are not served yet";
 const TRANSACTIONS: &str = "each transaction has its own deadline, writes are always verified, and buffers and pauses are fixed";
 const METRICS: &str = "metrics are served as Prometheus text, see flowstone.metrics.listener";
 const TIERED_OFF: &str = "remote storage is off";

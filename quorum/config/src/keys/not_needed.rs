@@ -3,8 +3,8 @@
 use super::{
     ANY, AT_ONCE, CLASSES, COMPACTION, COORDINATOR, Fallback, Key, Kind, LINKS, MEMORY,
     METADATA_FIXED, METRICS, NON_EMPTY, ONE_CHECKPOINT, ONE_DIR, OWN_SESSION, PLAIN_OFFSETS, POOLS,
-    REPLICATION_WINDOW, SHARE, STREAMS, TIERED_OFF, TRANSACTIONS, Treatment, Updates, at_least,
-    between, fallback, other_keys, real,
+    REPLICATION_WINDOW, SHARE, TIERED_OFF, TRANSACTIONS, Treatment, Updates, at_least, between,
+    fallback, other_keys, real,
 };
 
 other_keys! {
@@ -169,34 +169,6 @@ other_keys! {
             "How long a write of share state may take.";
         "share.coordinator.cached.buffer.max.bytes" Int = "1048588", at_least(524_288), ClusterWide,
             "Largest buffer that the share coordinator keeps for its next write.";
-    }
-    Treatment::NotNeeded(STREAMS) => {
-        "group.streams.session.timeout.ms" Int = "45000", at_least(1), ReadOnly,
-            "Session timeout of streams groups.";
-        "group.streams.min.session.timeout.ms" Int = "45000", at_least(1), ReadOnly,
-            "Shortest session timeout of a streams group.";
-        "group.streams.max.session.timeout.ms" Int = "60000", at_least(1), ReadOnly,
-            "Longest session timeout of a streams group.";
-        "group.streams.heartbeat.interval.ms" Int = "5000", at_least(1), ReadOnly,
-            "Heartbeat interval of streams groups.";
-        "group.streams.min.heartbeat.interval.ms" Int = "5000", at_least(1), ReadOnly,
-            "Shortest heartbeat interval of a streams group.";
-        "group.streams.max.heartbeat.interval.ms" Int = "15000", at_least(1), ReadOnly,
-            "Longest heartbeat interval of a streams group.";
-        "group.streams.max.size" Int = "2147483647", at_least(1), ReadOnly,
-            "Most members of one streams group.";
-        "group.streams.num.standby.replicas" Int = "0", at_least(0), ReadOnly,
-            "Standby replicas of each task of a streams group.";
-        "group.streams.max.standby.replicas" Int = "2", at_least(0), ReadOnly,
-            "Most standby replicas that a streams group may set.";
-        "group.streams.initial.rebalance.delay.ms" Int = "3000", at_least(0), ReadOnly,
-            "How long an empty streams group waits for more members.";
-        "group.streams.assignment.interval.ms" Int = "1000", at_least(0), ClusterWide,
-            "Shortest time between two assignments of a streams group.";
-        "group.streams.min.assignment.interval.ms" Int = "0", at_least(0), ReadOnly,
-            "Shortest assignment interval that a streams group may set.";
-        "group.streams.max.assignment.interval.ms" Int = "15000", at_least(0), ReadOnly,
-            "Longest assignment interval that a streams group may set.";
     }
     Treatment::NotNeeded(TRANSACTIONS) => {
         "transaction.state.log.load.buffer.size" Int = "5242880", at_least(1), ReadOnly,

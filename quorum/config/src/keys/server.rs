@@ -270,7 +270,7 @@ typed_keys! {
     "group.coordinator.rebalance.protocols" group_protocols: List =
         "classic,consumer,streams",
         Range::EachOf(&["consumer", "classic", "share", "streams"]), ReadOnly,
-        "Group protocols that are on; classic is always on, and share and streams are not served.";
+        "Group protocols that are on; classic is always on, and share is not served.";
     "group.consumer.session.timeout.ms" consumer_session_timeout_ms: i32 =
         "45000", at_least(1), ReadOnly,
         "Session timeout of consumer groups.";
@@ -309,6 +309,45 @@ typed_keys! {
     "group.consumer.regex.refresh.interval.ms" consumer_regex_refresh_interval_ms: i32 =
         "600000", at_least(10_000), ReadOnly,
         "How often subscribed regular expressions are matched again if no topic or ACL changes.";
+    "group.streams.session.timeout.ms" streams_session_timeout_ms: i32 =
+        "45000", at_least(1), ReadOnly,
+        "Session timeout of streams groups.";
+    "group.streams.min.session.timeout.ms" streams_session_timeout_ms_min: i32 =
+        "45000", at_least(1), ReadOnly,
+        "Shortest session timeout of a streams group.";
+    "group.streams.max.session.timeout.ms" streams_session_timeout_ms_max: i32 =
+        "60000", at_least(1), ReadOnly,
+        "Longest session timeout of a streams group.";
+    "group.streams.heartbeat.interval.ms" streams_heartbeat_interval_ms: i32 =
+        "5000", at_least(1), ReadOnly,
+        "Heartbeat interval of streams groups, except during a rebalance.";
+    "group.streams.min.heartbeat.interval.ms" streams_heartbeat_interval_ms_min: i32 =
+        "5000", at_least(1), ReadOnly,
+        "Shortest heartbeat interval of a streams group.";
+    "group.streams.max.heartbeat.interval.ms" streams_heartbeat_interval_ms_max: i32 =
+        "15000", at_least(1), ReadOnly,
+        "Longest heartbeat interval of a streams group.";
+    "group.streams.max.size" streams_size_max: i32 =
+        "2147483647", at_least(1), ReadOnly,
+        "Most members of one streams group.";
+    "group.streams.num.standby.replicas" streams_standby_replicas: i32 =
+        "0", at_least(0), ReadOnly,
+        "Standby replicas of each task of a streams group.";
+    "group.streams.max.standby.replicas" streams_standby_replicas_max: i32 =
+        "2", at_least(0), ReadOnly,
+        "Most standby replicas that a streams group may set.";
+    "group.streams.initial.rebalance.delay.ms" streams_initial_rebalance_delay_ms: i32 =
+        "3000", at_least(0), ReadOnly,
+        "How long an empty streams group waits for more members.";
+    "group.streams.assignment.interval.ms" streams_assignment_interval_ms: i32 =
+        "1000", at_least(0), ClusterWide,
+        "Shortest time between two assignments of a streams group.";
+    "group.streams.min.assignment.interval.ms" streams_assignment_interval_ms_min: i32 =
+        "0", at_least(0), ReadOnly,
+        "Shortest assignment interval that a streams group may set.";
+    "group.streams.max.assignment.interval.ms" streams_assignment_interval_ms_max: i32 =
+        "15000", at_least(0), ReadOnly,
+        "Longest assignment interval that a streams group may set.";
     "quota.window.num" quota_samples: i32 = "11", at_least(1), ReadOnly,
         "Samples of a client quota, the current one included; what a client does not use adds up in the others.";
     "quota.window.size.seconds" quota_sample_seconds: i32 = "1", at_least(1), ReadOnly,

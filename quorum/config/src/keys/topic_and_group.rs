@@ -5,8 +5,8 @@ use alloc::string::String;
 use super::{
     ANY, CLIENT_MATCH, CleanupPolicy, CompressedCheck, CompressionType, Durability, Fallback,
     GZIP_LEVEL, KIP_714, Key, Kind, List, MirrorState, OFFSET_RESET, PREALLOCATE, Range, SHARE,
-    STREAMS, THROTTLED, TIERED, TIERED_OFF, TimestampType, Treatment, Updates, Value, at_least,
-    between, fallback, other_keys, real, typed_keys,
+    THROTTLED, TIERED, TIERED_OFF, TimestampType, Treatment, Updates, Value, at_least, between,
+    fallback, other_keys, real, typed_keys,
 };
 
 typed_keys! {
@@ -194,7 +194,7 @@ other_keys! {
         "share.renew.acknowledge.enable" Boolean = "true", ANY, ClusterWide by [],
             "Whether consumers may renew the lock of a record.";
     }
-    Treatment::NotNeeded(STREAMS) => {
+    Treatment::Used => {
         "streams.session.timeout.ms" Int =
             "45000", at_least(1), ClusterWide by ["group.streams.session.timeout.ms"],
             "Session timeout of the streams group.";

@@ -155,8 +155,8 @@ fn metadata_version_goes_down_only_where_nothing_is_lost() {
     refused(to(29, 22, SAFE), "Unsupported metadata.version downgrade from 29 to 22.");
     refused(to(30, 29, UNSAFE), "Unsafe metadata downgrade is not supported in this version.");
     refused(to(29, 28, UP), "Can't downgrade the version of this feature");
-    refused(to(30, 31, UP), "Local controller 1 only supports versions 7-30");
-    refused(to(30, 6, UNSAFE), "Local controller 1 only supports versions 7-30");
+    refused(to(30, 34, UP), "Local controller 1 only supports versions 7-33");
+    refused(to(30, 6, UNSAFE), "Local controller 1 only supports versions 7-33");
 }
 
 /// Eligible leader replicas are records of metadata.version 4.0-IV1 (level 23).

@@ -8,6 +8,7 @@ mod common;
 mod configs;
 mod delegation_tokens;
 mod features;
+mod kafka_4_4;
 mod lifecycle;
 mod mutations;
 mod node;

@@ -117,6 +117,23 @@ fn a_node_is_loaded_from_its_disk() {
     assert_eq!(from_snapshot.publish().unwrap().0, from_log.publish().unwrap().0);
 }
 
+/// KIP-1170. If these records counted as applied, no controller would write them, and other nodes would never get them.
+#[test]
+fn the_first_snapshot_of_kafka_4_4_has_records_for_the_log() {
+    let file = Bytes::from_static(include_bytes!("../golden/apache-4.4.0/format-0-0.checkpoint"));
+    let (_, image) = snapshot_file::read(&file).unwrap();
+    assert_eq!(image.metadata_version().to_string(), "4.4-IV2");
+    for (name, level) in &image.features {
+        let serves = |it: &flowstone_metadata::records::BrokerFeature| {
+            it.name == *name && it.max_supported_version >= *level
+        };
+        assert!(features::supported().iter().any(serves), "{name}");
+    }
+    let mut loader = Loader::new(None, KraftVoters::default(), Vec::new());
+    loader.snapshot(SnapshotId::BOOTSTRAP, &file).unwrap();
+    assert!(loader.finish().0.publish().unwrap().0.features.is_empty());
+}
+
 #[test]
 fn a_log_with_a_gap_is_refused() {
     let mut loader = Loader::new(None, KraftVoters::default(), vec![]);

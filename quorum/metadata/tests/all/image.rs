@@ -203,10 +203,10 @@ fn what_does_not_fit_is_refused() {
     assert_eq!(refused(&image, gone), ReplayError::UnknownBroker(NodeId(3)));
     let newer = FeatureLevelRecord {
         name: METADATA_VERSION.into(),
-        feature_level: 31,
+        feature_level: 34,
         ..Default::default()
     };
-    assert_eq!(refused(&image, newer), ReplayError::UnknownMetadataVersion(31));
+    assert_eq!(refused(&image, newer), ReplayError::UnknownMetadataVersion(34));
 }
 
 /// Kafka's `*Delta` classes take these records. Its controller writes the first one if two clients expire a token at once.

@@ -11,14 +11,14 @@ use flowstone_types::{LeaderEpoch, Offset, Timestamp, Uuid};
 use proptest::prelude::*;
 
 /// Written by `golden/Levels.java`.
-const APACHE: &str = include_str!("../golden/apache-4.3.1/levels.txt");
+const APACHE: &str = include_str!("../golden/apache-4.4.0/levels.txt");
 
 /// Reference section 2.4, as Kafka's own classes have it.
 #[test]
 fn every_level_is_kafkas() {
     use std::fmt::Write;
     let (mut ours, mut before) = (String::new(), MetadataVersion(MetadataVersion::MIN.0 - 1));
-    for level in MetadataVersion::MIN.0..=MetadataVersion::LATEST.0 {
+    for level in MetadataVersion::MIN.0..=MetadataVersion::MAX.0 {
         let v = MetadataVersion(level);
         let at = |record: MetadataRecord| record.version_at(v);
         let partition = at(PartitionRecord::default().into());
@@ -153,7 +153,7 @@ fn each_loss_has_its_version() {
 }
 
 fn any_version() -> impl Strategy<Value = MetadataVersion> {
-    (MetadataVersion::MIN.0..=MetadataVersion::LATEST.0).prop_map(MetadataVersion)
+    (MetadataVersion::MIN.0..=MetadataVersion::MAX.0).prop_map(MetadataVersion)
 }
 
 /// The image with another metadata.version, as it stands.

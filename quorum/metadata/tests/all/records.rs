@@ -5,7 +5,7 @@ use flowstone_schema::Problem;
 use proptest::prelude::*;
 
 /// Written by `golden/Records.java`: each field holds what its name says.
-const APACHE: &str = include_str!("../golden/apache-4.3.1/records.txt");
+const APACHE: &str = include_str!("../golden/apache-4.4.0/records.txt");
 
 fn golden() -> impl Iterator<Item = (i16, i16, Vec<u8>)> {
     APACHE.lines().map(|line| {
@@ -26,7 +26,7 @@ fn every_record_and_version_of_kafka_is_declared() {
         .collect();
     let theirs: Vec<(i16, i16)> = golden().map(|(key, version, _)| (key, version)).collect();
     assert_eq!(ours, theirs);
-    assert_eq!(MetadataRecord::TYPES.len(), 26);
+    assert_eq!(MetadataRecord::TYPES.len(), 27);
 }
 
 #[test]

@@ -1,7 +1,7 @@
 // Writes what each metadata.version of Kafka has, and each feature's levels: a line each. With the jars of
-// org.apache.kafka:kafka-server-common:4.3.1 and what it depends on in libs/:
+// org.apache.kafka:kafka-server-common:4.4.0 and what it depends on in libs/:
 //
-//   java -cp 'libs/*' Levels.java > apache-4.3.1/levels.txt
+//   java -cp 'libs/*' Levels.java > apache-4.4.0/levels.txt
 
 import org.apache.kafka.server.common.*;
 

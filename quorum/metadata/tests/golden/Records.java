@@ -1,8 +1,8 @@
 // Writes every metadata record of Kafka, in every version, with values that tell their field's name:
-// a line each, "type version hex". With the jars of org.apache.kafka:kafka-metadata:4.3.1 and what it
+// a line each, "type version hex". With the jars of org.apache.kafka:kafka-metadata:4.4.0 and what it
 // depends on in libs/:
 //
-//   java -cp 'libs/*' Records.java > apache-4.3.1/records.txt
+//   java -cp 'libs/*' Records.java > apache-4.4.0/records.txt
 //
 // A string holds its field's name; a number 10 + the sum of the name's characters modulo 90, an element of
 // a list that plus its index; an id that number; a flag is true.

@@ -417,7 +417,7 @@ fn cluster_id(text: &str) -> Result<String, String> {
 /// Reads a release such as `4.3`, or a level such as `4.3-IV0`.
 pub fn release(text: &str) -> Result<MetadataVersion, String> {
     MetadataVersion::from_name(text).ok_or_else(|| {
-        format!("expected a release from {} to {}", MetadataVersion::MIN, MetadataVersion::LATEST)
+        format!("expected a release from {} to {}", MetadataVersion::MIN, MetadataVersion::MAX)
     })
 }
 

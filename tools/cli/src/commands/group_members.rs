@@ -2,7 +2,10 @@
 
 use std::collections::BTreeMap;
 
-use flowstone_wire::messages::{ConsumerGroupDescribeRequest, DescribeGroupsRequest, GroupId};
+use flowstone_wire::messages::{
+    ConsumerGroupDescribeRequest, DescribeGroupsRequest, GroupId, StreamsGroupDescribeRequest,
+};
+use flowstone_wire::streams::bodies::DescribedStreamsMember;
 use flowstone_wire::{ErrorCode, string};
 
 use crate::client::{Cluster, assigned, until};
@@ -32,20 +35,20 @@ pub struct Member {
     pub partitions: Vec<(String, i32)>,
 }
 
-/// `None` if there is no classic group and no consumer group with this id.
+/// `None` if there is no classic, consumer or streams group with this id.
 pub fn described(cluster: &mut Cluster, group: &str) -> Result<Option<Group>, Failure> {
     let node = cluster.coordinator(group)?;
     let timeout = cluster.timeout;
     until(timeout, || {
-        if let Some(found) = classic_group(cluster, node, group)? {
-            return Ok(Some(found));
+        for describe in [classic_group, consumer_group, streams_group] {
+            match describe(cluster, node, group) {
+                // The broker may have no groups of this type.
+                Ok(None) | Err(Failure::Unsupported { .. }) => {}
+                Err(failure) if failure.is(ErrorCode::UnsupportedVersion) => {}
+                found => return found,
+            }
         }
-        match consumer_group(cluster, node, group) {
-            // The broker has no consumer groups.
-            Err(Failure::Unsupported { .. }) => Ok(None),
-            Err(failure) if failure.is(ErrorCode::UnsupportedVersion) => Ok(None),
-            other => other,
-        }
+        Ok(None)
     })
 }
 
@@ -97,6 +100,41 @@ fn consumer_group(cluster: &mut Cluster, node: i32, group: &str) -> Result<Optio
     });
     let (state, assignor) = (found.group_state.to_string(), found.assignor_name.to_string());
     Ok(Some(Group { state, assignor, members: members.collect() }))
+}
+
+/// A member reads the input of its active tasks.
+fn streams_group(cluster: &mut Cluster, node: i32, group: &str) -> Result<Option<Group>, Failure> {
+    let mut request = StreamsGroupDescribeRequest::default();
+    request.group_ids.push(group.to_owned());
+    let response = cluster.call(node, |_| request)?;
+    let Some(found) = response.0.groups.into_iter().next() else { return Ok(None) };
+    if !exists(group, found.error_code, found.error_message.as_deref())? {
+        return Ok(None);
+    }
+    let mut inputs = BTreeMap::new();
+    for it in found.topology.and_then(|topology| topology.subtopologies).unwrap_or_default() {
+        let internal = it.repartition_source_topics.into_iter().map(|topic| topic.name);
+        inputs.insert(
+            it.subtopology_id,
+            it.source_topics.into_iter().chain(internal).collect::<Vec<_>>(),
+        );
+    }
+    // A topic may have fewer partitions than its subtopology has tasks.
+    let counts =
+        cluster.partition_counts(&inputs.values().flatten().cloned().collect::<Vec<_>>())?;
+    let member = |member: DescribedStreamsMember| {
+        let topics = member.assignment.active_tasks.iter().flat_map(|tasks| {
+            let names = inputs.get(&tasks.subtopology_id).into_iter().flatten();
+            names.map(|name| (name.clone(), tasks.partitions.clone()))
+        });
+        let mut partitions = each_partition(topics);
+        partitions.retain(|(topic, index)| counts.get(topic).is_some_and(|count| index < count));
+        let (id, instance) = (member.member_id, member.instance_id);
+        Member { id, instance, client: member.client_id, host: member.client_host, partitions }
+    };
+    let members = found.members.into_iter().map(member).collect();
+    let assignor = found.assignor_name.unwrap_or_else(|| "sticky".to_owned());
+    Ok(Some(Group { state: found.group_state, assignor, members }))
 }
 
 fn exists(group: &str, code: i16, message: Option<&str>) -> Result<bool, Failure> {

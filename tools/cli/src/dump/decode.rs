@@ -1,4 +1,4 @@
-//! Records of the cluster's own topics in words: the metadata log's, and `__consumer_offsets`'.
+//! Records of the cluster's own topics in words: the metadata log, `__consumer_offsets` and `__transaction_state`.
 
 use std::collections::BTreeMap;
 
@@ -12,15 +12,22 @@ use flowstone_coordinators::{
     ConsumerGroupTargetAssignmentMemberValue as Target,
     ConsumerGroupTargetAssignmentMetadataValue as TargetEpoch, EntryKey, GroupMetadataKey,
     GroupMetadataValue, OffsetCommitKey, OffsetCommitValue,
+    StreamsGroupCurrentMemberAssignmentValue as StreamsCurrent,
+    StreamsGroupMemberMetadataValue as StreamsMember, StreamsGroupMetadataValue as StreamsEpoch,
 };
 use flowstone_metadata::MetadataRecord;
 use flowstone_metadata::format::METADATA_LOG_DIR;
 use flowstone_raft::control::ControlRecord;
 use flowstone_schema::{Field, Message};
+use flowstone_transactions::{TransactionLogKey, TransactionLogValue};
+use flowstone_wire::streams::bodies::{TaskAssignment, Topology};
 use serde_json::{Value, json};
 
 use super::json::to_json;
 use crate::client::{assigned, subscribed};
+
+/// The record type of a streams group's target epoch. Its value is that of a consumer group.
+const STREAMS_TARGET_EPOCH: i16 = 20;
 
 /// How records are told.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, ValueEnum)]
@@ -31,6 +38,8 @@ pub enum Decoder {
     Metadata,
     /// Committed offsets and groups
     Offsets,
+    /// States of transactional ids
+    Transactions,
 }
 
 impl Decoder {
@@ -39,6 +48,7 @@ impl Decoder {
         match flowstone_log::names::parse_partition_dir(name) {
             _ if name == METADATA_LOG_DIR => Self::Metadata,
             Some(("__consumer_offsets", _)) => Self::Offsets,
+            Some(("__transaction_state", _)) => Self::Transactions,
             _ => Self::Text,
         }
     }
@@ -51,6 +61,7 @@ impl Decoder {
             }
             Self::Metadata => metadata(record.value.as_deref().unwrap_or_default())?,
             Self::Offsets => offsets(record)?,
+            Self::Transactions => transaction(record)?,
         };
         if !record.headers.is_empty() {
             let header = |(name, value): (&[u8], Option<&[u8]>)| json!({ "name": escaped(name), "value": value.map(escaped) });
@@ -85,6 +96,18 @@ fn offsets(record: &Record) -> Result<Value, String> {
         Target::KEY => of_consumers::<EntryKey, Target>(key, record)?,
         Current::KEY => of_consumers::<EntryKey, Current>(key, record)?,
         Regex::KEY => of_consumers::<EntryKey, Regex>(key, record)?,
+        StreamsEpoch::KEY => of_consumers::<GroupMetadataKey, StreamsEpoch>(key, record)?,
+        StreamsMember::KEY => of_consumers::<EntryKey, StreamsMember>(key, record)?,
+        StreamsCurrent::KEY => of_consumers::<EntryKey, StreamsCurrent>(key, record)?,
+        STREAMS_TARGET_EPOCH => named::<GroupMetadataKey, TargetEpoch>(
+            "StreamsGroupTargetAssignmentMetadata",
+            key,
+            record,
+        )?,
+        TaskAssignment::KEY => {
+            named::<EntryKey, TaskAssignment>("StreamsGroupTargetAssignmentMember", key, record)?
+        }
+        Topology::KEY => named::<GroupMetadataKey, Topology>("StreamsGroupTopology", key, record)?,
         other => {
             let (key, value) = (text(record.key.as_ref()), text(record.value.as_ref()));
             return Ok(json!({ "type": format!("type {other}"), "key": key, "value": value }));
@@ -93,13 +116,30 @@ fn offsets(record: &Record) -> Result<Value, String> {
     Ok(json!({ "type": name, "key": key, "value": value }))
 }
 
-/// The name, the key and the value of a consumer group's record.
+/// The name, the key and the value of a group's record.
 fn of_consumers<K: Message, V: Message>(
     key: &[u8],
     record: &Record,
 ) -> Result<(&'static str, Value, Value), String> {
+    named::<K, V>(V::NAME.trim_end_matches("Value"), key, record)
+}
+
+/// The same for a record whose value has another name here than in Kafka.
+fn named<K: Message, V: Message>(
+    name: &'static str,
+    key: &[u8],
+    record: &Record,
+) -> Result<(&'static str, Value, Value), String> {
     let key = to_json(K::decode(0, key).map_err(|error| error.to_string())?.view());
-    Ok((V::NAME.trim_end_matches("Value"), key, versioned::<V>(record.value.as_ref())?))
+    Ok((name, key, versioned::<V>(record.value.as_ref())?))
+}
+
+fn transaction(record: &Record) -> Result<Value, String> {
+    let key = record.key.as_deref().and_then(numbered).ok_or("a key without a type")?;
+    let (TransactionLogKey::KEY, key) = key else { return Decoder::Text.data(record) };
+    let (name, key, value) =
+        named::<TransactionLogKey, TransactionLogValue>("TransactionLog", key, record)?;
+    Ok(json!({ "type": name, "key": key, "value": value }))
 }
 
 /// A group's generation, with what consumers tell each other in words.

@@ -102,6 +102,7 @@ fn narrowed(mut record: MetadataRecord, image: &Image, draw: &mut Draw) -> Metad
             r.in_controlled_shutdown &= 1;
         }
         R::RegisterControllerRecord(r) => r.controller_id = broker,
+        R::UnregisterControllerRecord(r) => r.controller_id = broker,
         R::TopicRecord(r) => (r.topic_id, r.name) = (topic, draw.name()),
         R::RemoveTopicRecord(r) => r.topic_id = topic,
         R::ClearElrRecord(r) => r.topic_name = draw.name(),
