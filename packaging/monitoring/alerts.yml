@@ -71,6 +71,13 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} cannot compact {{ $value }} partitions in {{ $labels.logDirectory }}"
           action: "They grow until their damaged files are replaced. The node's log names the partition and the offset."
+      - alert: FlowstoneHangingTransaction
+        expr: kafka_server_replicamanager_partitionswithlatetransactionscount{job="flowstone"} > 0
+        for: 5m
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $value }} partitions of {{ $labels.instance }} have a transaction that is open for too long"
+          action: "Their read_committed consumers wait, and compaction stops. `flowstone transactions list --hanging` finds the transaction, and `flowstone transactions abort` ends it."
       - alert: FlowstoneUnderReplicated
         expr: kafka_server_replicamanager_underreplicatedpartitions{job="flowstone"} > 0
         for: 5m

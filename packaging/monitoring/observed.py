@@ -96,6 +96,10 @@ class Node(Program):
             "broker.heartbeat.interval.ms": 500,
             "offsets.topic.num.partitions": 2,
             "offsets.topic.replication.factor": 1,
+            "transaction.state.log.num.partitions": 1,
+            "transaction.state.log.replication.factor": 1,
+            "transaction.state.log.min.isr": 1,
+            "transaction.max.timeout.ms": 30_000,
             "flowstone.metrics.listener": self.metrics,
             "flowstone.shards": 1,
         }

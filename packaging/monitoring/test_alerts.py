@@ -54,6 +54,7 @@ REASONS = {
     "FlowstoneOfflineLogDirectory": {("kafka_log_logmanager_logdirectoryoffline", 'logDirectory="/data"'): gauge(0, 1)},
     "FlowstoneOfflineReplicas": {("kafka_server_replicamanager_offlinereplicacount", ""): gauge(0, 7)},
     "FlowstoneUncleanablePartitions": {("kafka_log_logcleanermanager_uncleanable_partitions_count", 'logDirectory="/data"'): gauge(0, 1)},
+    "FlowstoneHangingTransaction": {("kafka_server_replicamanager_partitionswithlatetransactionscount", ""): gauge(0, 1)},
     "FlowstoneUnderReplicated": {("kafka_server_replicamanager_underreplicatedpartitions", ""): gauge(0, 7)},
     "FlowstoneUnderMinIsr": {("kafka_server_replicamanager_underminisrpartitioncount", ""): gauge(0, 7)},
     "FlowstoneUncleanLeaderElection": {("kafka_controller_controllerstats_uncleanleaderelections_total", ""): counter(0, 1)},

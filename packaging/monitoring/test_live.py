@@ -14,6 +14,7 @@ from pathlib import Path
 
 import boards
 import pytest
+from confluent_kafka import Producer
 from observed import PROMETHEUS, Node, Prometheus, free_port, hastened, until
 
 HERE = Path(__file__).resolve().parent
@@ -247,6 +248,21 @@ def certificate_ends(scene):
     scene.node.certify(days=15)
 
 
+@contextmanager
+def transaction_hangs(scene):
+    """The coordinator loses its topic."""
+    scene.node.run("topics", "create", "payments", "--partitions", "1")
+    producer = Producer({"bootstrap.servers": scene.node.broker, "transactional.id": "lost", "transaction.timeout.ms": 30_000, "log_level": 0})
+    producer.init_transactions()
+    producer.begin_transaction()
+    producer.produce("payments", "open")
+    producer.flush()
+    scene.node.run("topics", "delete", "__transaction_state")
+    time.sleep(330)  # The metric counts a transaction 5 minutes after transaction.max.timeout.ms.
+    yield
+    scene.node.run("transactions", "abort", "--topic", "payments", "--partition", "0", "--start-offset", "0", "--yes")
+
+
 # Each with what else fires for the same reason.
 REASONS = {
     "FlowstoneDiskFilling": (lambda scene: scene.disk.filled(0.8), set()),
@@ -254,6 +270,7 @@ REASONS = {
     "FlowstoneConsumerLag": (group_is_behind, {"FlowstoneConsumersStopped"}),
     "FlowstoneConsumersStopped": (group_has_stopped, set()),
     "FlowstoneUncleanablePartitions": (segment_is_damaged, set()),
+    "FlowstoneHangingTransaction": (transaction_hangs, set()),
     "FlowstoneProduceFails": (disk_is_full, {"FlowstoneDiskFilling", "FlowstoneDiskAlmostFull", "FlowstoneOfflineReplicas"}),
     "FlowstoneOpenFiles": (clients_take_all_files, set()),
     "FlowstoneSlowDisk": (disk_is_slow, set()),

@@ -127,6 +127,9 @@ enum Command {
     /// List, describe, reset and delete consumer groups
     #[command(subcommand)]
     Groups(commands::groups::Groups),
+    /// List, describe and abort transactions
+    #[command(subcommand)]
+    Transactions(commands::transactions::Transactions),
     /// Check, balance and show the cluster; drain and decommission brokers
     #[command(subcommand)]
     Cluster(commands::cluster::ClusterCommand),
@@ -237,6 +240,7 @@ fn main() -> ExitCode {
         Command::Produce(produce) => produce.run(&common),
         Command::Consume(consume) => consume.run(&common),
         Command::Groups(groups) => groups.run(&common),
+        Command::Transactions(transactions) => transactions.run(&common),
         Command::Cluster(cluster) => cluster.run(&common),
         Command::Partitions(partitions) => partitions.run(&common),
         Command::Quorum(quorum) => quorum.run(&common),

@@ -34,6 +34,7 @@ mod rebalance;
 pub mod size;
 pub mod tokens;
 pub mod topics;
+pub mod transactions;
 mod trim;
 mod under_replicated;
 pub mod users;
