@@ -68,7 +68,8 @@ pub(super) fn check(topology: &Topology) -> Result<usize, Failure> {
     } else if let Some(name) = topology.topics().find(|name| !valid_topic_name(name)) {
         return invalid(format!("Topic names {name:.300} are not valid topic names."));
     }
-    let mut ids = BTreeSet::new();
+    // Kafka Streams never reads a topic twice. Each reader would add all its partitions to the endpoints.
+    let (mut ids, mut inputs) = (BTreeSet::new(), BTreeSet::new());
     for subtopology in &topology.subtopologies {
         let id = &subtopology.subtopology_id;
         let is_within = |places: &[i16], len: usize| {
@@ -86,6 +87,8 @@ pub(super) fn check(topology: &Topology) -> Result<usize, Failure> {
             return invalid(format!("The subtopology id {id:.300} is too long, or occurs twice."));
         } else if subtopology.inputs().next().is_none() {
             return invalid(format!("No source topics found for subtopology {id}"));
+        } else if let Some(name) = subtopology.inputs().find(|name| !inputs.insert(*name)) {
+            return invalid(format!("Topic {name} is a source topic more than once."));
         } else if !has_valid_groups {
             return invalid(format!("A copartition group of subtopology {id} has no such topic."));
         } else if let Some(topic) = changelogs.find(|topic| topic.partitions != 0) {

@@ -62,8 +62,8 @@ fn a_repartition_topic_follows_its_writer_in_any_order() {
 
 #[test]
 fn joined_topics_get_the_same_number_of_partitions() {
-    let topics = [("t", 3), ("u", 5)];
-    let writers = [subtopology("0", &["t"], &["r1"]), subtopology("1", &["u"], &["r2"])];
+    let topics = [("t", 3), ("u", 5), ("v", 3), ("w", 5)];
+    let writers = [subtopology("0", &["v"], &["r1"]), subtopology("1", &["w"], &["r2"])];
     let with_join = |reads: &[&str], fixed: i32| {
         let mut join = copartitioned(subtopology("2", reads, &[]));
         if let Some(first) = join.repartition_source_topics.first_mut() {
@@ -88,16 +88,17 @@ fn an_invalid_topology_leaves_no_group() {
     for topology in [
         vec![counted],
         vec![beyond],
-        vec![plain(), plain()],
+        vec![plain(), subtopology("0", &["wide"], &[])],
+        vec![plain(), subtopology("1", &["t"], &[])],
         vec![subtopology("0", &[], &[])],
         vec![subtopology("0", &["__consumer_offsets"], &[])],
         vec![subtopology("0", &["a b"], &[])],
         vec![subtopology("0", &[&"t".repeat(40_000)], &[])],
         vec![subtopology("0", &["r"], &[])],
         vec![subtopology("0", &["r1"], &["r2"]), subtopology("1", &["r2"], &["r1"])],
-        (0..=TASKS_MAX / 1_000).map(|id| subtopology(&id.to_string(), &["t"], &[])).collect(),
+        vec![subtopology("0", &["wide"], &[])],
     ] {
-        let mut c = with_topics(&[("t", 1_000)]);
+        let mut c = with_topics(&[("t", 1), ("wide", TASKS_MAX as i32 + 1)]);
         let failure = ask(&mut c, joining("a", &topology)).unwrap_err();
         assert_eq!(failure.error, Error::StreamsInvalidTopology, "{failure:?}");
         assert_eq!((c.groups.len(), c.log.len()), (0, 0));
