@@ -214,7 +214,7 @@ fn append(
     }
     if !shard.view.settings(id.topic)?.mirror_state.is_writable() {
         // A producer can add a mirror topic to its transaction, but has no records there. The offset is the source's.
-        return Ok(Box::pin(std::future::ready(Ok(()))));
+        return Ok(Box::pin(ready(Ok(()))));
     }
     let acknowledged = partition.acknowledged(Acks::All, partition.append_marker(marker)?, until);
     Ok(Box::pin(async {

@@ -209,3 +209,33 @@ fn text(bytes: Option<&Bytes>) -> Option<String> {
 fn escaped(bytes: &[u8]) -> String {
     std::str::from_utf8(bytes).map_or_else(|_| bytes.escape_ascii().to_string(), str::to_owned)
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use flowstone_batch::Headers;
+    use flowstone_types::{Offset, Timestamp};
+
+    /// `line` ends with the key and the value in hexadecimal.
+    fn decoded(directory: &str, line: &str) -> Value {
+        let mut words = line.rsplit(' ').map(|hex| {
+            let byte = |at| u8::from_str_radix(&hex[at..at + 2], 16).unwrap();
+            (0..hex.len()).step_by(2).map(byte).collect::<Bytes>()
+        });
+        let (value, key, headers) = (words.next(), words.next(), Headers::default());
+        let record = Record { offset: Offset::ZERO, timestamp: Timestamp(0), key, value, headers };
+        Decoder::of_directory(directory).data(&record).unwrap()
+    }
+
+    #[test]
+    fn kafkas_records_of_streams_groups_and_transactions_are_decoded() {
+        let groups = include_str!("../../../../node/coordinators/tests/golden/kafka-4.3.1.txt");
+        let lines = groups.lines().filter(|line| line.starts_with("streams-"));
+        let all: Vec<_> = lines.map(|line| decoded("__consumer_offsets-0", line)).collect();
+        assert!(all.iter().all(|it| it["type"].as_str().unwrap().starts_with("StreamsGroup")));
+        assert_eq!(all[1]["value"]["subtopologies"][0]["source_topics"], json!(["t"]));
+        let states = include_str!("../../../../node/transactions/tests/golden/kafka-4.3.1.txt");
+        let first = decoded("__transaction_state-0", states.lines().next().unwrap());
+        assert_eq!(first["key"]["transactional_id"], "tx");
+    }
+}
