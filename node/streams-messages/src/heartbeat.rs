@@ -59,7 +59,7 @@ schema! {
         /// When the member is to send its next heartbeat.
         heartbeat_interval_ms: i32,
         /// Not used.
-        acceptable_recovery_lag_legacy: i32 [until(0)],
+        acceptable_recovery_lag_legacy: i32 [until(0).ignorable()],
         /// How often the member is to report its task offsets.
         task_offset_interval_ms: i32,
         /// The lag up to which a member counts as caught up. -1 if the assignor does not use lags.

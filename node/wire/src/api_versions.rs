@@ -215,7 +215,7 @@ mod tests {
         let response = ask(77, "", "", &ANSWER);
         assert_eq!(response.error_code, 35);
         assert_eq!(response.api_keys.len(), 1);
-        assert_eq!((response.api_keys[0].api_key, response.api_keys[0].max_version), (18, 4));
+        assert_eq!((response.api_keys[0].api_key, response.api_keys[0].max_version), (18, 5));
     }
 
     #[test]

@@ -224,7 +224,10 @@ mod tests {
             assert!(code.message().ends_with('.'), "{code}");
             let camel: String = code.name().split('_').map(capitalized).collect();
             assert_eq!(format!("{code:?}"), camel);
-            if let Some(theirs) = ResponseError::try_from_code(code.number()) {
+            // kafka-protocol lacks the codes of Kafka 4.4.
+            if let Some(theirs) = ResponseError::try_from_code(code.number())
+                && !matches!(theirs, ResponseError::Unknown(_))
+            {
                 assert_eq!(theirs.to_string(), camel);
                 // Kafka's ConcurrentTransactionsException is retriable; kafka-protocol says it is not.
                 let agree = theirs.is_retriable() == code.is_retriable();

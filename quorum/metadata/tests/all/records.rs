@@ -115,7 +115,7 @@ fn the_metadata_version_chooses_the_record_version() {
 fn what_is_no_record_is_refused() {
     let refused = |bytes: &[u8]| MetadataRecord::decode(bytes).unwrap_err();
     assert_eq!(refused(&[2, 20, 0, 0]), RecordError::UnknownFrame(2));
-    assert_eq!(refused(&[1, 29, 0, 0]), RecordError::UnknownType(29));
+    assert_eq!(refused(&[1, 30, 0, 0]), RecordError::UnknownType(30));
     assert_eq!(refused(&[1, 0xff, 0xff, 0xff, 0x7f, 0]), RecordError::BadNumber(0x0fff_ffff));
     let problem = |bytes| match refused(bytes) {
         RecordError::Decode(error) => error.problem,
