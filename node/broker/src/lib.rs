@@ -16,6 +16,7 @@ mod quotas;
 mod shard;
 mod shard_calls;
 mod shard_mail;
+mod share;
 mod transactions;
 
 pub use daemon::log_filter;

@@ -12,6 +12,7 @@ use crate::metrics::counts::ShardMetrics;
 use crate::network::open_connections::Connections;
 use crate::quotas::limits::Quotas;
 use crate::shard_mail::ShardMail;
+use crate::share::partitions::Shares;
 use flowstone_base::Base;
 use flowstone_base::node::Node;
 use flowstone_coordinators::Groups;
@@ -19,6 +20,7 @@ use flowstone_replicas::replicas::Replicas;
 use flowstone_replicas::store_room::StoreRoom;
 use flowstone_security::Security;
 use flowstone_security::audit::Audit;
+use flowstone_share::ShareStates;
 use flowstone_store::Store;
 use flowstone_transactions::Transactions;
 use std::ops::Deref;
@@ -43,6 +45,10 @@ pub struct Shard {
     pub coordinators: Rc<Coordinators<Groups>>,
     /// The transactional ids whose partition belongs to this shard.
     pub transactions: Rc<Coordinators<Transactions>>,
+    /// The share partitions whose state belongs to this shard.
+    pub share_states: Rc<Coordinators<ShareStates>>,
+    /// The share partitions of the partitions that it leads.
+    pub shares: Shares,
     /// Its work with the controller and with other brokers.
     pub cluster: Cluster,
     /// The quotas of clients.
@@ -71,6 +77,8 @@ impl Shard {
             connections: Connections::new(node),
             coordinators: Rc::new(Coordinators::new(Rc::clone(&base.view))),
             transactions: Rc::new(Coordinators::new(Rc::clone(&base.view))),
+            share_states: Rc::new(Coordinators::new(Rc::clone(&base.view))),
+            shares: Shares::default(),
             cluster: Cluster::new(node, &security.tls),
             security,
             quotas: Quotas::new(&node.config.settings),

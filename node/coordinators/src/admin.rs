@@ -13,7 +13,6 @@ use crate::request::{
 use alloc::format;
 use alloc::vec::Vec;
 use bytes::Bytes;
-use flowstone_types::Timestamp;
 
 /// From this version of DescribeGroups on, an unknown group is an error (KIP-1043).
 const NOT_FOUND_SINCE: i16 = 6;
@@ -21,12 +20,9 @@ const NOT_FOUND_SINCE: i16 = 6;
 impl Groups {
     pub(crate) fn describe(&self, describe: &DescribeGroups) -> Vec<DescribedGroup> {
         let one = |id: &Text| {
-            let message = match self.visible(id) {
+            let message = match self.kind(id) {
                 Some(Kind::Classic(group)) => return group.describe(),
-                Some(Kind::Other(_)) => {
-                    return ClassicGroup::new(id.clone(), Timestamp::NONE).describe();
-                }
-                Some(Kind::Consumer(_) | Kind::Streams(_)) => {
+                Some(Kind::Consumer(_) | Kind::Streams(_) | Kind::Share(_)) => {
                     format!("Group {id} is not a classic group.")
                 }
                 None => format!("Group {id} not found."),
@@ -47,16 +43,12 @@ impl Groups {
         ids: &[Text],
         cluster: &dyn Cluster,
     ) -> Vec<Result<DescribedConsumerGroup, Failure>> {
-        let one = |id: &Text| match self.visible(id) {
+        let one = |id: &Text| match self.kind(id) {
             _ if id.is_empty() => Err(Error::InvalidGroupId.into()),
             Some(Kind::Consumer(group)) => Ok(group.describe(&self.config.consumer, cluster)),
             kind => Err(no_consumer_group(id, kind)),
         };
         ids.iter().map(one).collect()
-    }
-
-    pub(crate) fn visible(&self, id: &str) -> Option<&Kind> {
-        self.by_id.get(id).filter(|group| group.is_visible()).map(|group| &group.kind)
     }
 
     pub(crate) fn list(&self, list: &ListGroups) -> Vec<ListedGroup> {
@@ -73,13 +65,12 @@ impl Groups {
             protocol_type: match kind {
                 Kind::Classic(group) => group.protocol_type.clone().unwrap_or_default(),
                 Kind::Consumer(_) => Text::from(CONSUMER_PROTOCOL),
-                Kind::Streams(_) => Text::from(kind.name()),
-                Kind::Other(_) => Text::default(),
+                Kind::Streams(_) | Kind::Share(_) => Text::from(kind.name()),
             },
             state: kind.state(),
             group_type: kind.name(),
         };
-        let all = self.by_id.iter().filter(|(_, group)| group.is_visible()).map(one);
+        let all = self.by_id.iter().map(one);
         all.filter(|group| of_type(group.group_type) && of_state(group.state)).collect()
     }
 }

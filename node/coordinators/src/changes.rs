@@ -15,8 +15,8 @@ use crate::groups::{Batching, Effect, Groups, RequestId, turn};
 use crate::members::postpone;
 use crate::records::{self, Record};
 use crate::request::{Answer, Text};
-use crate::streams;
 use crate::writes::{Then, WriteId};
+use crate::{share, streams};
 use alloc::boxed::Box;
 use alloc::vec::Vec;
 use flowstone_types::Now;
@@ -36,6 +36,8 @@ pub(crate) enum Undo {
     Values(Previous),
     /// The previous values within a streams group.
     Streams(streams::Previous),
+    /// The previous values within a share group.
+    Share(share::Previous),
     /// The group of the previous type.
     Kind(Kind),
 }
@@ -184,7 +186,8 @@ impl Groups {
         match (change.undo, &mut group.kind) {
             (Undo::Values(previous), Kind::Consumer(consumer)) => consumer.restore(previous),
             (Undo::Streams(previous), Kind::Streams(streams)) => streams.restore(previous),
-            (Undo::Values(_) | Undo::Streams(_), _) => {
+            (Undo::Share(previous), Kind::Share(share)) => share.restore(previous),
+            (Undo::Values(_) | Undo::Streams(_) | Undo::Share(_), _) => {
                 unreachable!("a refusal comes before the next change")
             }
             (Undo::Kind(previous), kind) => {
@@ -196,7 +199,8 @@ impl Groups {
         match &mut group.kind {
             Kind::Consumer(group) => postpone(&mut group.wake, now.clock),
             Kind::Streams(group) => postpone(&mut group.wake, now.clock),
-            Kind::Classic(_) | Kind::Other(_) => {}
+            Kind::Share(group) => postpone(&mut group.wake, now.clock),
+            Kind::Classic(_) => {}
         }
         self.reschedule(&change.group);
         self.forget_if_unused(&change.group);

@@ -35,8 +35,6 @@ pub(crate) struct Cleanup {
     /// The time of the last check of ages.
     clocks: Now,
     pass: Option<Pass>,
-    /// When this coordinator began.
-    loaded_at: Timestamp,
     /// The missing tombstones of groups that a classic record has ended. Without them,
     /// such a group returns once compaction has removed the classic record.
     pub leftovers: BTreeMap<Text, Vec<Record>>,
@@ -69,7 +67,6 @@ impl Cleanup {
             topics_known: next,
             clocks: now,
             pass: None,
-            loaded_at: now.wall,
             leftovers: BTreeMap::new(),
         }
     }
@@ -155,7 +152,6 @@ impl Groups {
             retention_ms: self.config.offsets_retention_ms,
             now: pass.ages_at,
             topics_known: self.cleanup.topics_known,
-            loaded_at: self.cleanup.loaded_at,
             cluster,
         };
         let write = self.writes.next();
@@ -189,7 +185,7 @@ impl Groups {
                 Kind::Classic(group) => matches!(group.state, State::Empty) && group.is_vacant(),
                 Kind::Consumer(group) => group.members().is_empty(),
                 Kind::Streams(group) => group.members().is_empty(),
-                Kind::Other(_) => false,
+                Kind::Share(_) => false,
             };
             if pass.ages_at.is_some()
                 && is_empty
@@ -221,7 +217,7 @@ impl Groups {
                 }
                 Some(Kind::Classic(_)) => return true,
                 // The tombstones would hit the group that has the name now.
-                Some(Kind::Consumer(_) | Kind::Streams(_) | Kind::Other(_)) => return false,
+                Some(Kind::Consumer(_) | Kind::Streams(_) | Kind::Share(_)) => return false,
             }
             turn.append_as(Batching::One, records, Then::Leftovers { group: id.clone() });
             true
@@ -252,9 +248,12 @@ impl Groups {
         let mut results = Vec::with_capacity(delete.groups.len());
         for group_id in &delete.groups {
             let group = self.by_id.get_mut(group_id);
-            let error = match group.filter(|group| group.is_visible() && !group.kind.is_dead()) {
+            let error = match group.filter(|group| !group.kind.is_dead()) {
                 None => Some(Error::GroupIdNotFound),
                 Some(group) if !group.kind.is_empty() => Some(Error::NonEmptyGroup),
+                Some(Group { kind: Kind::Share(group), .. }) if group.has_partition_state() => {
+                    Some(Error::HasShareState)
+                }
                 Some(group) => {
                     let all = group.offsets.partitions();
                     let all: Vec<_> =
@@ -297,7 +296,6 @@ struct Rules<'a> {
     /// `None` if ages are not checked.
     now: Option<Timestamp>,
     topics_known: WriteId,
-    loaded_at: Timestamp,
     cluster: &'a dyn Cluster,
 }
 
@@ -312,8 +310,7 @@ impl Group {
         room: usize,
         looks: &mut usize,
     ) -> (Vec<(Text, i32)>, Option<Place>) {
-        let since =
-            rules.now.and_then(|now| Some((now, self.kind.retained_since(rules.loaded_at)?)));
+        let since = rules.now.and_then(|now| Some((now, self.kind.retained_since()?)));
         let expired = |value: &Committed| {
             since.is_some_and(|(now, since)| match value.expires_at {
                 Some(at) => at <= now,

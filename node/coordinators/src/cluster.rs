@@ -1,6 +1,7 @@
 //! What the coordinator needs to know of the cluster. The shell answers from its metadata image.
 
 use crate::request::Text;
+use crate::share::ShareConfig;
 use crate::streams::StreamsConfig;
 use alloc::vec::Vec;
 use flowstone_types::{NodeId, PartitionId, Uuid};
@@ -29,6 +30,9 @@ pub trait Cluster {
 
     /// A registered broker that cannot coordinate consumer groups. While there is one, no such group is created.
     fn outdated_broker(&self) -> Option<NodeId>;
+
+    /// The configs of a share group: its own, or else the server's.
+    fn share_config(&self, group: &str) -> ShareConfig;
 
     /// The configs of a streams group: its own, or else the server's.
     fn streams_config(&self, group: &str) -> StreamsConfig;

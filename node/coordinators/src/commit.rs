@@ -236,10 +236,11 @@ impl Groups {
         delete: &OffsetDelete,
         effects: &mut Vec<Effect>,
     ) {
-        let group = self.by_id.get_mut(&delete.group).filter(|group| group.is_visible());
+        let group = self.by_id.get_mut(&delete.group);
         let group = group.ok_or(Error::GroupIdNotFound).and_then(|group| match &group.kind {
             Kind::Classic(classic) => classic.may_delete_offsets().map(|()| group),
-            Kind::Consumer(_) | Kind::Streams(_) | Kind::Other(_) => Ok(group),
+            Kind::Consumer(_) | Kind::Streams(_) => Ok(group),
+            Kind::Share(_) => Err(Error::GroupIdNotFound),
         });
         let group = match group {
             Ok(group) => group,

@@ -39,6 +39,8 @@ pub enum Error {
     InvalidTxnState,
     /// The group has members.
     NonEmptyGroup,
+    /// The shell must delete the state of the share group's partitions before the group.
+    HasShareState,
     /// There is no such group.
     GroupIdNotFound,
     /// The member must join again with the id in this answer (KIP-394).
@@ -111,7 +113,7 @@ pub fn wire_code(error: Error) -> i16 {
         Error::UnknownServerError => -1,
         Error::OffsetMetadataTooLarge => 12,
         Error::CoordinatorLoadInProgress => 14,
-        Error::CoordinatorNotAvailable => 15,
+        Error::CoordinatorNotAvailable | Error::HasShareState => 15,
         Error::NotCoordinator => 16,
         Error::IllegalGeneration => 22,
         Error::InconsistentGroupProtocol => 23,

@@ -27,7 +27,6 @@ impl Groups {
         let first = after.map_or(Bound::Unbounded, Bound::Excluded);
         let mut seen = 0;
         let groups = self.by_id.range::<Text, _>((first, Bound::Unbounded));
-        let groups = groups.filter(|(_, group)| group.is_visible());
         let groups = groups.take_while(|(_, group)| {
             let more = seen < enough;
             seen += 1 + group.offsets.len();

@@ -6,9 +6,9 @@ use crate::classic::{ClassicGroup, State};
 use crate::consumer::ConsumerGroup;
 use crate::error::Error;
 use crate::offsets::Offsets;
-use crate::other::OtherGroup;
 use crate::records::{self, Record};
 use crate::request::{OffsetCommit, Text};
+use crate::share::ShareGroup;
 use crate::streams::StreamsGroup;
 use crate::writes::WriteId;
 use alloc::boxed::Box;
@@ -31,7 +31,7 @@ pub(crate) enum Kind {
     Classic(Box<ClassicGroup>),
     Consumer(Box<ConsumerGroup>),
     Streams(Box<StreamsGroup>),
-    Other(OtherGroup),
+    Share(Box<ShareGroup>),
 }
 
 impl Group {
@@ -49,12 +49,6 @@ impl Group {
     pub fn is_unused(&self) -> bool {
         self.offsets.is_empty() && matches!(&self.kind, Kind::Classic(group) if group.is_unused())
     }
-
-    /// Whether clients are told of this group. An unsupported group with offsets is shown as an empty classic
-    /// group, so that tools can read and delete the offsets.
-    pub fn is_visible(&self) -> bool {
-        !matches!(self.kind, Kind::Other(_)) || !self.offsets.is_empty()
-    }
 }
 
 impl Kind {
@@ -66,7 +60,8 @@ impl Kind {
     /// Kafka's name of the type.
     pub fn name(&self) -> &'static str {
         match self {
-            Self::Classic(_) | Self::Other(_) => "classic",
+            Self::Classic(_) => "classic",
+            Self::Share(_) => "share",
             Self::Consumer(_) => "consumer",
             Self::Streams(_) => "streams",
         }
@@ -78,7 +73,7 @@ impl Kind {
             Self::Classic(group) => group.state.name(),
             Self::Consumer(group) => group.state(),
             Self::Streams(group) => group.state(),
-            Self::Other(_) => State::Empty.name(),
+            Self::Share(group) => group.state(),
         }
     }
 
@@ -87,7 +82,7 @@ impl Kind {
             Self::Classic(group) => group.roster.len(),
             Self::Consumer(group) => group.members().len(),
             Self::Streams(group) => group.members().len(),
-            Self::Other(_) => 0,
+            Self::Share(group) => group.member_count(),
         }
     }
 
@@ -95,7 +90,7 @@ impl Kind {
     pub fn is_empty(&self) -> bool {
         match self {
             Self::Classic(group) => matches!(group.state, State::Empty),
-            Self::Consumer(_) | Self::Streams(_) | Self::Other(_) => self.member_count() == 0,
+            Self::Consumer(_) | Self::Streams(_) | Self::Share(_) => self.member_count() == 0,
         }
     }
 
@@ -105,7 +100,7 @@ impl Kind {
             Self::Classic(group) => group.roster.bytes(),
             Self::Consumer(group) => group.bytes(),
             Self::Streams(group) => group.bytes(),
-            Self::Other(_) => 0,
+            Self::Share(group) => group.bytes(),
         }
     }
 
@@ -121,7 +116,7 @@ impl Kind {
             }
             Self::Consumer(group) => group.wake,
             Self::Streams(group) => group.wake,
-            Self::Other(_) => Instant::NEVER,
+            Self::Share(group) => group.wake,
         }
     }
 
@@ -135,7 +130,7 @@ impl Kind {
             Self::Classic(group) => group.is_subscribed_to(topic),
             Self::Consumer(group) => group.is_subscribed_to(topic),
             Self::Streams(group) => group.is_subscribed_to(topic),
-            Self::Other(_) => false,
+            Self::Share(_) => false,
         }
     }
 
@@ -144,22 +139,21 @@ impl Kind {
             Self::Classic(group) => group.may_commit(commit, in_transaction),
             Self::Consumer(group) => group.may_commit(commit, in_transaction),
             Self::Streams(group) => group.may_commit(commit, in_transaction),
-            Self::Other(_) if commit.generation < 0 => Ok(()),
-            Self::Other(_) => Err(Error::UnknownMemberId),
+            Self::Share(_) => Err(Error::GroupIdNotFound),
         }
     }
 
     /// The retention time of offsets counts from here, or from the commit if that is later. `None` if no offset may
-    /// expire now. The members of an unsupported group are unknown, so its time counts from `loaded_at`.
+    /// expire now.
     ///
     /// For a classic group, Kafka always counts from the time at which the group became empty. So in Kafka, an offset
     /// that a tool sets days later is removed within minutes.
-    pub fn retained_since(&self, loaded_at: Timestamp) -> Option<Timestamp> {
+    pub fn retained_since(&self) -> Option<Timestamp> {
         match self {
             Self::Classic(group) => group.retained_since(),
             Self::Consumer(group) => Some(group.empty_since().unwrap_or(Timestamp::NONE)),
             Self::Streams(group) => Some(group.empty_since().unwrap_or(Timestamp::NONE)),
-            Self::Other(_) => Some(loaded_at),
+            Self::Share(_) => Some(Timestamp::NONE),
         }
     }
 
@@ -169,7 +163,7 @@ impl Kind {
             Self::Classic(_) => [records::group_tombstone(id)].into(),
             Self::Consumer(group) => group.tombstones(),
             Self::Streams(group) => group.tombstones(),
-            Self::Other(group) => group.tombstones(id),
+            Self::Share(group) => group.tombstones(),
         }
     }
 }

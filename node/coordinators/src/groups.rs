@@ -314,6 +314,7 @@ impl Groups {
                 let answer = Answer::StreamsHeartbeat(beat);
                 return self.answer_when_durable(&group, id, answer, step.effects);
             }
+            Request::Share(request) => return self.share_request(id, *request, step),
             Request::DescribeStreams(groups) => {
                 Answer::DescribeStreams(self.describe_streams(&groups, step.cluster))
             }
@@ -408,6 +409,7 @@ fn id_problem(request: &Request) -> Option<Error> {
         | Request::ResolveRegex(_)
         | Request::StreamsHeartbeat(_)
         | Request::DescribeStreams(_)
+        | Request::Share(_)
         | Request::DeleteGroups(_)
         | Request::Describe(_)
         | Request::DescribeConsumers(_)

@@ -12,7 +12,7 @@
 //! |---|---|
 //! | `groups`, `membership` | pass an input to its group |
 //! | `group` | a group of any type: its offsets, and a variant for each protocol |
-//! | `classic`, `consumer`, `streams`, `other` | one type of group each |
+//! | `classic`, `consumer`, `streams`, `share` | one type of group each |
 //! | `members`, `tallies` | what consumer groups and streams groups share |
 //! | `assignors` | which member of a consumer group is to get which partitions |
 //! | `commit`, `offsets`, `pending`, `cleanup` | offsets: commits, transactions, expiry |
@@ -40,12 +40,12 @@ mod load;
 mod members;
 mod membership;
 mod offsets;
-mod other;
 mod partition;
 mod pending;
 mod records;
 mod request;
 mod settle;
+mod share;
 mod slot;
 mod streams;
 mod tallies;
@@ -83,6 +83,12 @@ pub use request::{
     JoinedMember, LeaveGroup, Leaving, Left, ListGroups, ListedGroup, OffsetCommit, OffsetDelete,
     OffsetFetch, PartitionResult, Protocol, Request, SyncGroup, Synced, Text, TopicResult,
     TxnOffsetCommit,
+};
+pub use share::{
+    Initialize, ShareAnswer, ShareConfig, ShareGroupCurrentMemberAssignmentValue,
+    ShareGroupMemberMetadataValue, ShareGroupMetadataValue, ShareGroupStatePartitionMetadataValue,
+    ShareGroupTargetAssignmentMemberValue, ShareGroupTargetAssignmentMetadataValue, ShareHeartbeat,
+    ShareOperation, ShareRequest,
 };
 pub use streams::{
     StreamsBeat, StreamsConfig, StreamsGroupCurrentMemberAssignmentValue,

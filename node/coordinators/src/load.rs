@@ -9,13 +9,13 @@ use crate::consumer::{ConsumerGroup, Key};
 use crate::group::{Group, Kind};
 use crate::groups::{Effect, Groups};
 use crate::offsets::{Committed, OffsetKey};
-use crate::other::OtherGroup;
 use crate::pending::{Entry, Marker};
 use crate::records::{
     GroupMetadataKey, GroupMetadataValue, LEGACY_OFFSET_COMMIT_KEY, MemberMetadata,
-    OffsetCommitKey, OffsetCommitValue, Record, group_of,
+    OffsetCommitKey, OffsetCommitValue, Record,
 };
 use crate::request::{Protocol, Text};
+use crate::share::{self, ShareGroup};
 use crate::streams::{self, StreamsGroup};
 use crate::writes::{Then, WriteId, Writes};
 use alloc::boxed::Box;
@@ -41,7 +41,7 @@ pub struct Loading {
 pub enum Replayed {
     /// It was applied to the groups.
     Applied,
-    /// Its type belongs to a feature that this release does not support, such as share groups. It stays in the log.
+    /// Its type belongs to a feature that this release does not support. It stays in the log.
     Skipped {
         /// The record's type.
         kind: i16,
@@ -88,7 +88,7 @@ impl Loading {
                 let group = value.map(|value| classic_group(&id, read(value)?)).transpose()?;
                 // As in Kafka, this ends a group of another type with the same name.
                 if let Some(Group {
-                    kind: ended @ (Kind::Consumer(_) | Kind::Streams(_) | Kind::Other(_)),
+                    kind: ended @ (Kind::Consumer(_) | Kind::Streams(_) | Kind::Share(_)),
                     ..
                 }) = self.groups.get(&id)
                 {
@@ -112,9 +112,11 @@ impl Loading {
                     self.found_tombstone(&id, key, value);
                     return Ok(Replayed::Applied);
                 }
-                if let Some(id) = group_of(key).filter(|_| OtherGroup::has_type(kind)) {
-                    self.replay_other(&Text::from(id), key, value.is_none());
-                    self.found_tombstone(id, key, value);
+                if let Some(read) = share::Key::read(kind, body) {
+                    let (id, entry) = read?;
+                    self.replay_share(&id, &entry, value)?;
+                    self.found_tombstone(&id, key, value);
+                    return Ok(Replayed::Applied);
                 }
                 return Ok(Replayed::Skipped { kind });
             }
@@ -267,16 +269,27 @@ impl Loading {
         group
     }
 
-    fn replay_other(&mut self, id: &Text, key: &[u8], is_tombstone: bool) {
-        if !is_tombstone && !matches!(self.group(id).kind, Kind::Other(_)) {
-            self.group(id).kind = Kind::Other(OtherGroup::default());
-        }
-        if let Some(Group { kind: Kind::Other(group), .. }) = self.groups.get_mut(id) {
-            group.replay(key, is_tombstone);
-            if group.is_empty() {
+    fn replay_share(
+        &mut self,
+        id: &Text,
+        key: &share::Key,
+        value: Option<&[u8]>,
+    ) -> Result<(), ReplayError> {
+        let is_share = matches!(self.groups.get(id), Some(Group { kind: Kind::Share(_), .. }));
+        match (key, value) {
+            (_, None) if !is_share => return Ok(()),
+            (share::Key::Group, None) => {
                 self.replay_group_end(id);
+                return Ok(());
             }
+            _ => {}
         }
+        let group = self.changed_group(id);
+        if !is_share {
+            group.kind = Kind::Share(Box::new(ShareGroup::new(id.clone())));
+        }
+        let Kind::Share(group) = &mut group.kind else { unreachable!("just set") };
+        group.replay(key, value)
     }
 
     /// Notes that the log has a tombstone that was missing so far. They are written together, so the last one counts

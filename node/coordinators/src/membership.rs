@@ -20,12 +20,12 @@ impl Groups {
         let key = join.group.clone();
         let kind = self.kind(&key);
         let is_in_use = match kind {
-            Some(Kind::Classic(_)) => true,
+            Some(Kind::Classic(_) | Kind::Share(_)) => true,
             Some(Kind::Consumer(group)) => !group.members().is_empty(),
             Some(Kind::Streams(group)) => !group.members().is_empty(),
-            Some(Kind::Other(_)) | None => false,
+            None => false,
         };
-        let is_foreign = is_in_use && matches!(kind, Some(Kind::Streams(_)));
+        let is_foreign = is_in_use && matches!(kind, Some(Kind::Streams(_) | Kind::Share(_)));
         let problem = problem_of(&join, &self.config)
             .or(is_foreign.then_some(Error::InconsistentGroupProtocol))
             .or((!is_in_use && !join.member.is_empty()).then_some(Error::UnknownMemberId))
@@ -77,7 +77,7 @@ impl Groups {
             Some(Kind::Consumer(_)) => {
                 self.change_consumer_group(&key, step, |draft| draft.classic_sync(&sync))
             }
-            Some(Kind::Streams(_) | Kind::Other(_)) | None => Err(Error::UnknownMemberId),
+            Some(Kind::Streams(_) | Kind::Share(_)) | None => Err(Error::UnknownMemberId),
         };
         self.answer_when_durable(&key, id, Answer::Sync(synced), step.effects);
     }
@@ -131,9 +131,9 @@ impl Groups {
                 self.change_consumer_group(key, step, |draft| draft.heartbeat(request))
             }
             kind if !joins => Err(no_consumer_group(key, kind)),
-            kind @ Some(Kind::Streams(_)) => Err(no_consumer_group(key, kind)),
+            kind @ Some(Kind::Streams(_) | Kind::Share(_)) => Err(no_consumer_group(key, kind)),
             Some(kind) if kind.is_dead() => Err(Error::CoordinatorNotAvailable.into()),
-            Some(Kind::Classic(_) | Kind::Other(_)) | None => {
+            Some(Kind::Classic(_)) | None => {
                 if let Some(broker) = step.cluster.outdated_broker() {
                     let message = format!(
                         "Broker {broker} does not support group.protocol=consumer. Upgrade or unregister that broker, or use group.protocol=classic."
@@ -163,6 +163,8 @@ impl Groups {
                 draft.time_out();
                 Ok::<_, Infallible>(())
             });
+        } else if let Some(Kind::Share(_)) = self.kind(key) {
+            self.time_out_share_group(key, step);
         } else if let Some(Kind::Streams(_)) = self.kind(key) {
             self.time_out_streams(key, step);
         } else {

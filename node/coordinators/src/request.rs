@@ -5,6 +5,7 @@
 
 use crate::consumer::{Beat, ConsumerHeartbeat, DescribedConsumerGroup, ResolvedRegex};
 use crate::error::{Error, Failure};
+use crate::share::{ShareAnswer, ShareRequest};
 use crate::streams::{StreamsBeat, StreamsHeartbeat, undescribed};
 use alloc::boxed::Box;
 use alloc::string::String;
@@ -52,6 +53,8 @@ pub enum Request {
     StreamsHeartbeat(Box<StreamsHeartbeat>),
     /// Key 89, the groups of this partition.
     DescribeStreams(Vec<Text>),
+    /// Keys 76, 77 and 90 to 92, and the work of the shell for one share group.
+    Share(Box<ShareRequest>),
 }
 
 /// The answer to the [`Request`] of the same name.
@@ -88,6 +91,8 @@ pub enum Answer {
     StreamsHeartbeat(Result<Box<StreamsBeat>, Failure>),
     /// To [`Request::DescribeStreams`], in the same order.
     DescribeStreams(Vec<DescribedStreamsGroup>),
+    /// To [`Request::Share`].
+    Share(Result<ShareAnswer, Failure>),
 }
 
 /// JoinGroup, versions 0 to 9.
@@ -480,6 +485,7 @@ impl Request {
             }
             Self::ResolveRegex(_) => Answer::ResolveRegex(Ok(())),
             Self::StreamsHeartbeat(_) => Answer::StreamsHeartbeat(Err(error.into())),
+            Self::Share(_) => Answer::Share(Err(error.into())),
             Self::DescribeStreams(groups) => Answer::DescribeStreams(
                 groups.iter().map(|id| undescribed(id, error.into())).collect(),
             ),
@@ -557,6 +563,7 @@ impl Answer {
             }
             Self::ResolveRegex(_) => Self::ResolveRegex(Ok(())),
             Self::StreamsHeartbeat(_) => Self::StreamsHeartbeat(Err(error.into())),
+            Self::Share(_) => Self::Share(Err(error.into())),
             Self::DescribeStreams(groups) => Self::DescribeStreams(
                 groups.iter().map(|group| undescribed(&group.group_id, error.into())).collect(),
             ),

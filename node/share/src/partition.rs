@@ -137,6 +137,12 @@ impl SharePartition {
         }
     }
 
+    /// Asks for an update although nothing has changed. Returns its version.
+    pub fn store_again(&mut self) -> Version {
+        self.changed();
+        self.version
+    }
+
     pub(crate) fn changed(&mut self) {
         self.spans.tidy();
         self.version.0 += 1;

@@ -4,6 +4,8 @@
 //! rest as possible; other fields are written here. A test compares the result with its encoder for every
 //! version.
 
+pub(crate) mod share;
+
 use bytes::{BufMut, Bytes, BytesMut};
 use kafka_protocol::messages::FetchResponse;
 use kafka_protocol::messages::fetch_response::{
@@ -29,26 +31,9 @@ pub(crate) fn encode(
     head: BytesMut,
     parts: &mut Vec<Bytes>,
 ) -> Result<usize, String> {
-    let records = records.into_iter();
-    let mut frame = Frame { version, first: None, buffer: head, done: Vec::new(), records };
+    let mut frame = Frame::new(version, head, records);
     frame.response(response)?;
-    let Frame { first, mut buffer, mut done, .. } = frame;
-    let rest = done.iter().map(Bytes::len).sum::<usize>();
-    let bytes = match first {
-        None => {
-            patch_length(&mut buffer, 0)?;
-            buffer.len()
-        }
-        Some(mut first) => {
-            patch_length(&mut first, rest + buffer.len())?;
-            let bytes = first.len() + rest + buffer.len();
-            parts.push(first.freeze());
-            bytes
-        }
-    };
-    done.push(buffer.freeze());
-    parts.append(&mut done);
-    Ok(bytes)
+    frame.finish(parts)
 }
 
 struct Frame {
@@ -65,6 +50,30 @@ struct Frame {
 }
 
 impl Frame {
+    fn new(version: i16, head: BytesMut, records: Vec<Vec<Bytes>>) -> Self {
+        Self { version, first: None, buffer: head, done: Vec::new(), records: records.into_iter() }
+    }
+
+    fn finish(self, parts: &mut Vec<Bytes>) -> Result<usize, String> {
+        let Self { first, mut buffer, mut done, .. } = self;
+        let rest = done.iter().map(Bytes::len).sum::<usize>();
+        let bytes = match first {
+            None => {
+                patch_length(&mut buffer, 0)?;
+                buffer.len()
+            }
+            Some(mut first) => {
+                patch_length(&mut first, rest + buffer.len())?;
+                let bytes = first.len() + rest + buffer.len();
+                parts.push(first.freeze());
+                bytes
+            }
+        };
+        done.push(buffer.freeze());
+        parts.append(&mut done);
+        Ok(bytes)
+    }
+
     fn response(&mut self, response: &FetchResponse) -> Result<(), String> {
         self.buffer.put_i32(response.throttle_time_ms);
         if self.version >= 7 {

@@ -38,7 +38,7 @@ impl ReplyTo {
         self.encode_fetch(body, Vec::new(), parts)
     }
 
-    /// The same. `records` has the record slices of a Fetch response, in the order of its partitions.
+    /// The same. `records` has the record slices of a Fetch or ShareFetch response, in the order of its partitions.
     pub fn encode_fetch(
         self,
         body: &ResponseBody,
@@ -56,6 +56,10 @@ impl ReplyTo {
             |reason| EncodeError { what: self.api.row().name, version: self.version, reason };
         if let ResponseBody::Fetch(fetched) = body {
             return fetch::encode(fetched, records, self.version, buffer, parts).map_err(failed);
+        }
+        if let ResponseBody::ShareFetch(fetched) = body {
+            return fetch::share::encode(fetched, records, self.version, buffer, parts)
+                .map_err(failed);
         }
         body.encode(self.version, &mut buffer).map_err(failed)?;
         client::patch_length(&mut buffer, 0).map_err(failed)?;

@@ -26,7 +26,7 @@ schema! {
         /// The preferred number of records in a range.
         batch_size: i32,
         /// 1 if `max_records` also holds within a batch.
-        acquire_mode: i8 [since(2)],
+        acquire_mode: i8 [since(2).ignorable()],
         /// Whether the request renews locks.
         is_renew_ack: bool [since(2)],
         /// The partitions that join the session, or have acknowledgements.

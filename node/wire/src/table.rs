@@ -340,7 +340,7 @@ apis! {
             "a transactional id": Describe TransactionalId;
             "a share group's state": ClusterAction Cluster;
         },
-        "Which broker coordinates a group or a transactional id",
+        "Which broker coordinates a group, a transactional id or a share partition",
         { 0.. "s", 1.. "s1", 3.. "S1T", 4.. "1(S)T" };
     11 JoinGroup(JoinGroupRequest => JoinGroupResponse) 0..=9, advertised from 0, Broker, Broker,
         waits ForMembers, at most LISTS,
@@ -624,6 +624,26 @@ apis! {
         needs { Describe Topic; },
         "Topics and their partitions, page by page",
         { 0.. "(ST)4?{S4T}T" };
+    76 ShareGroupHeartbeat(ShareGroupHeartbeatRequest => ShareGroupHeartbeatResponse) 1..=1, advertised from 1, Broker, Broker,
+        at most LISTS,
+        needs { Read Group; Describe Topic; },
+        "Join, stay in or leave a share group",
+        { 1.. "SS4S(S)T" };
+    77 ShareGroupDescribe(ShareGroupDescribeRequest => ShareGroupDescribeResponse) 1..=1, advertised from 1, Broker, Broker,
+        at most LISTS,
+        needs { Describe Group; },
+        "State, members and assignments of share groups",
+        { 1.. "(S)1T" };
+    78 ShareFetch(ShareFetchRequest => ShareFetchResponse) 1..=2, advertised from 1, Broker, Broker,
+        waits ForRecords, shard memory Never, at most LISTS,
+        needs { Read Group; Read Topic; },
+        "Acquire records for a share consumer, and acknowledge others; record limits and renewals since 2",
+        { 1.. "SS444444(u(4(88(1)T)T)T)(u(4)T)T", 2.. "SS44444411(u(4(88(1)T)T)T)(u(4)T)T" };
+    79 ShareAcknowledge(ShareAcknowledgeRequest => ShareAcknowledgeResponse) 1..=2, advertised from 1, Broker, Broker,
+        at most LISTS,
+        needs { Read Group; Read Topic; },
+        "Accept, release or reject acquired records; renew their locks since 2",
+        { 1.. "SS4(u(4(88(1)T)T)T)T", 2.. "SS41(u(4(88(1)T)T)T)T" };
     80 AddRaftVoter(AddRaftVoterRequest => AddRaftVoterResponse) 0..=1, advertised from 0, Broker, Controller,
         at most SMALL,
         needs { Alter Cluster; },
@@ -634,6 +654,31 @@ apis! {
         needs { Alter Cluster; },
         "Make a voter of the metadata quorum an observer",
         { 0.. "S4uT" };
+    83 InitializeShareGroupState(InitializeShareGroupStateRequest => InitializeShareGroupStateResponse) 0..=0, advertised from 0, Broker, Broker,
+        without throttle_time, at most LISTS,
+        needs { ClusterAction Cluster; },
+        "Create or reset the state of share partitions; from brokers",
+        { 0.. "S(u(448T)T)T" };
+    84 ReadShareGroupState(ReadShareGroupStateRequest => ReadShareGroupStateResponse) 0..=0, advertised from 0, Broker, Broker,
+        without throttle_time, at most LISTS,
+        needs { ClusterAction Cluster; },
+        "Load the state of share partitions, and fence earlier leaders; from brokers",
+        { 0.. "S(u(44T)T)T" };
+    85 WriteShareGroupState(WriteShareGroupStateRequest => WriteShareGroupStateResponse) 0..=1, advertised from 0, Broker, Broker,
+        without throttle_time, at most LISTS,
+        needs { ClusterAction Cluster; },
+        "Store acknowledgements and delivery counts; from brokers",
+        { 0.. "S(u(4448(8812T)T)T)T", 1.. "S(u(44484(8812T)T)T)T" };
+    86 DeleteShareGroupState(DeleteShareGroupStateRequest => DeleteShareGroupStateResponse) 0..=0, advertised from 0, Broker, Broker,
+        without throttle_time, at most LISTS,
+        needs { ClusterAction Cluster; },
+        "Delete the state of share partitions; from brokers",
+        { 0.. "S(u(4T)T)T" };
+    87 ReadShareGroupStateSummary(ReadShareGroupStateSummaryRequest => ReadShareGroupStateSummaryResponse) 0..=1, advertised from 0, Broker, Broker,
+        without throttle_time, at most LISTS,
+        needs { ClusterAction Cluster; },
+        "The start offsets of share partitions; from brokers",
+        { 0.. "S(u(44T)T)T" };
     88 StreamsGroupHeartbeat(StreamsGroupHeartbeatRequest => StreamsGroupHeartbeatResponse) 0..=1, advertised from 0, Broker, Broker,
         at most LISTS,
         needs { Read Group; Describe Topic; "a missing internal topic": Create Cluster | Create Topic; },
@@ -644,6 +689,21 @@ apis! {
         needs { Describe Group; },
         "State, topology, members and tasks of streams groups",
         { 0.. "(S)1T", 1.. "(S)11T" };
+    90 DescribeShareGroupOffsets(DescribeShareGroupOffsetsRequest => DescribeShareGroupOffsetsResponse) 0..=1, advertised from 0, Broker, Broker,
+        at most LISTS,
+        needs { Describe Group; Describe Topic; },
+        "The start offsets of share groups; their lag since 1",
+        { 0.. "(S(S(4)T)T)T" };
+    91 AlterShareGroupOffsets(AlterShareGroupOffsetsRequest => AlterShareGroupOffsetsResponse) 0..=0, advertised from 0, Broker, Broker,
+        at most LISTS,
+        needs { Read Group; Read Topic; },
+        "Set the start offsets of an empty share group",
+        { 0.. "S(S(48T)T)T" };
+    92 DeleteShareGroupOffsets(DeleteShareGroupOffsetsRequest => DeleteShareGroupOffsetsResponse) 0..=0, advertised from 0, Broker, Broker,
+        at most LISTS,
+        needs { Delete Group; Read Topic; },
+        "Delete the state that an empty share group has in some topics",
+        { 0.. "S(ST)T" };
     94 UnregisterController(UnregisterControllerRequest => UnregisterControllerResponse) 0..=0, advertised from 0, BrokerAndController, Controller,
         at most SMALL,
         needs { Alter Cluster; },

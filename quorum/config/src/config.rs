@@ -109,6 +109,8 @@ impl Config {
              controller.listener.names=CONTROLLER\n\
              controller.quorum.bootstrap.servers=127.0.0.1:{port}\n\
              offsets.topic.replication.factor=1\n\
+             share.coordinator.state.topic.replication.factor=1\n\
+             share.coordinator.state.topic.min.isr=1\n\
              transaction.state.log.replication.factor=1\n\
              transaction.state.log.min.isr=1\n"
         );

@@ -50,5 +50,5 @@ pub use sasl::{JAAS, SaslMechanism, mechanism_key};
 pub use secrets::hide;
 pub use value::{
     CleanupPolicy, CompressedCheck, CompressionType, DataEncryption, Durability, Kind, List,
-    LogFormat, MirrorState, Range, TimestampType, Value,
+    LogFormat, MirrorState, Range, TimestampType, Value, duration_ms,
 };

@@ -166,6 +166,14 @@ impl Config {
         i32::try_from(value).ok()
     }
 
+    /// The value of one of Kafka's internal server keys. The key must be a number and have a default.
+    pub fn internal_number(&self, name: &str) -> i64 {
+        self.layers
+            .effective(name)
+            .and_then(i64::parse)
+            .expect("the key has a checked value or a default")
+    }
+
     /// The name and the value of the server's `min` or `max` key for a group key.
     fn group_bound(&self, name: &str, which: &str) -> Option<(String, i64)> {
         let (protocol, rest) = name.split_once('.')?;

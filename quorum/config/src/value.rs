@@ -249,6 +249,16 @@ fn is_duration(text: &str) -> bool {
     days_right && time_right && (!days.is_empty() || time.is_some())
 }
 
+/// The milliseconds of such a duration.
+pub fn duration_ms(text: &str) -> Option<i64> {
+    let parts = text.split_inclusive(['P', 'T', 'D', 'H', 'M', 'S']).filter(|part| part.len() > 1);
+    let ms = parts.map(|part| {
+        let unit = [('D', 86_400_000.0), ('H', 3_600_000.0), ('M', 60_000.0), ('S', 1_000.0)];
+        unit.iter().find_map(|(unit, ms)| Some(f64::parse(part.strip_suffix(*unit)?)? * ms))
+    });
+    ms.sum::<Option<f64>>().filter(|_| is_duration(text)).map(|ms| ms as i64)
+}
+
 /// Whether `text` has only numbers with one of `units` each. Each unit may occur once, in this order.
 fn parts_in_order(mut text: &str, mut units: &str) -> bool {
     if text.is_empty() {

@@ -17,6 +17,8 @@ pub const ELR_VERSION: &str = "eligible.leader.replicas.version";
 pub const GROUP_VERSION: &str = "group.version";
 /// The feature of streams groups (KIP-1071).
 pub const STREAMS_VERSION: &str = "streams.version";
+/// The feature of share groups (KIP-932).
+pub const SHARE_VERSION: &str = "share.version";
 
 /// A level of `metadata.version`.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
@@ -213,7 +215,7 @@ pub const FEATURES: &[Feature] = &[
     feature(ELR_VERSION, &[MetadataVersion::V4_1_IV0]),
     feature(GROUP_VERSION, &[MetadataVersion::V4_0_IV0]),
     // Level 2 only lets a group ask for a dead-letter topic (KIP-1191), with a config that Flowstone refuses.
-    feature("share.version", &[MetadataVersion::V4_2_IV0, MetadataVersion::V4_4_IV0]),
+    feature(SHARE_VERSION, &[MetadataVersion::V4_2_IV0, MetadataVersion::V4_4_IV0]),
     feature(STREAMS_VERSION, &[MetadataVersion::V4_2_IV1]),
     feature(TRANSACTION_VERSION, &[MetadataVersion::V4_0_IV2; 2]),
 ];
@@ -248,13 +250,22 @@ pub const CONSUMER_GROUPS: &str = "flowstone.consumer.groups";
 /// Flowstone's brokers list this if they have mirror topics. Brokers of Apache Kafka have none.
 pub const MIRROR: &str = "flowstone.mirror";
 
+/// Flowstone's brokers list this if they serve share groups.
+pub const SHARE_GROUPS: &str = "flowstone.share.groups";
+
 /// Flowstone's brokers list this if they coordinate streams groups.
 pub const STREAMS_GROUPS: &str = "flowstone.streams.groups";
 
 /// What Flowstone's brokers list in their registration besides Kafka's features, each with its highest level. These
 /// names are never finalized, because brokers of Apache Kafka could then not register.
-const OWN_FEATURES: &[(&str, i16)] =
-    &[(COMPACTION, 1), (CONSUMER_GROUPS, 1), (MIRROR, 1), (STREAMS_GROUPS, 1), (TRANSACTIONS, 1)];
+const OWN_FEATURES: &[(&str, i16)] = &[
+    (COMPACTION, 1),
+    (CONSUMER_GROUPS, 1),
+    (MIRROR, 1),
+    (SHARE_GROUPS, 1),
+    (STREAMS_GROUPS, 1),
+    (TRANSACTIONS, 1),
+];
 
 /// The features in the registration of this release's broker.
 pub fn supported_by_broker() -> Vec<BrokerFeature> {

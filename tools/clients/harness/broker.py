@@ -20,6 +20,9 @@ SETTINGS = {
     "transaction.state.log.replication.factor": "1",
     "transaction.state.log.min.isr": "1",
     "transaction.state.log.num.partitions": "4",
+    "share.coordinator.state.topic.replication.factor": "1",
+    "share.coordinator.state.topic.min.isr": "1",
+    "share.coordinator.state.topic.num.partitions": "4",
     "group.initial.rebalance.delay.ms": "0",
     "group.min.session.timeout.ms": "1000",
     "log.segment.delete.delay.ms": "1000",
@@ -27,8 +30,6 @@ SETTINGS = {
 
 # What only Apache Kafka has to be told before it runs alone.
 KAFKA_ALONE = {
-    "share.coordinator.state.topic.replication.factor": "1",
-    "share.coordinator.state.topic.min.isr": "1",
     # After a SIGKILL it waits for its former self's session to end; nine seconds by default.
     "broker.session.timeout.ms": "2000",
     "broker.heartbeat.interval.ms": "500",

@@ -318,6 +318,10 @@ impl Cluster for Topics {
         GroupConfig::default()
     }
 
+    fn share_config(&self, _: &str) -> flowstone_coordinators::ShareConfig {
+        flowstone_coordinators::ShareConfig::default()
+    }
+
     fn outdated_broker(&self) -> Option<NodeId> {
         None
     }

@@ -99,11 +99,10 @@ async fn describe(
 
 /// As in Kafka, the client must be allowed to describe all assigned topics. Other subscribed topics are left out if
 /// it may not describe them.
-async fn respond(
-    version: i16,
+pub async fn hide_topics(
     permissions: &Permissions<'_>,
-    mut group: DescribedConsumerGroup,
-) -> DescribedGroup {
+    group: &mut DescribedConsumerGroup,
+) -> Result<(), Refusal> {
     let assigned =
         group.members.iter().flat_map(|member| member.assignment.iter().chain(&member.target));
     let assigned: BTreeSet<&Text> = assigned.map(|topic| &topic.name).collect();
@@ -119,12 +118,23 @@ async fn respond(
     {
         let message =
             "The group has partitions of a topic that the client is not authorized to describe.";
-        return failed(ErrorCode::TopicAuthorizationFailed as i16, Some(message.to_owned()));
+        return Err(Refusal::new(ErrorCode::TopicAuthorizationFailed, message));
     }
     for member in &mut group.members {
         member
             .topics
             .retain(|name| permissions.allows(AclOperation::Describe, AclResource::Topic, name));
+    }
+    Ok(())
+}
+
+async fn respond(
+    version: i16,
+    permissions: &Permissions<'_>,
+    mut group: DescribedConsumerGroup,
+) -> DescribedGroup {
+    if let Err(Refusal { code, message, .. }) = hide_topics(permissions, &mut group).await {
+        return failed(code as i16, message);
     }
     DescribedGroup::default()
         .with_group_state(string(group.state))

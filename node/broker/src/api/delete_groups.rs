@@ -2,15 +2,18 @@
 
 use super::group_words::{by_partition, code, group_id};
 use super::handler::{Call, Changes, Handler, Questions, Refused, Respond};
-use crate::coordinator::group_calls::ask_partitions;
+use crate::coordinator::group_calls::{ask_group, ask_partitions};
+use crate::shard::Shard;
+use crate::share::groups;
 use flowstone_audit::Change;
-use flowstone_coordinators::{Answer, DeleteGroups, Error, Request};
+use flowstone_coordinators::{Answer, DeleteGroups, Error, Request, Text};
 use flowstone_security::audit::changes::change;
 use flowstone_types::{AclOperation, AclResource};
 use flowstone_wire::ErrorCode;
 use flowstone_wire::messages::delete_groups_response::DeletableGroupResult;
 use flowstone_wire::messages::{DeleteGroupsRequest, DeleteGroupsResponse, GroupId};
 use std::collections::BTreeSet;
+use std::rc::Rc;
 
 impl Respond for DeleteGroupsRequest {
     /// Answers for every group. A group that is named twice gets one answer.
@@ -36,7 +39,13 @@ impl Respond for DeleteGroupsRequest {
             let Answer::DeleteGroups(results) = answer else { unreachable!("a deletion's answer") };
             results
         });
-        let results = results.map(|(group, error)| {
+        let mut results: Vec<_> = results.collect();
+        for (group, error) in &mut results {
+            if *error == Some(Error::HasShareState) {
+                *error = Box::pin(delete_share_group(shard, group)).await;
+            }
+        }
+        let results = results.into_iter().map(|(group, error)| {
             DeletableGroupResult::default()
                 .with_group_id(group_id(&group))
                 .with_error_code(code(error))
@@ -63,6 +72,17 @@ impl Handler for DeleteGroupsRequest {
     fn errors(response: &DeleteGroupsResponse) -> impl Iterator<Item = i16> {
         response.results.iter().map(|group| group.error_code)
     }
+}
+
+/// Deletes the state of a share group's partitions, and then the group.
+async fn delete_share_group(shard: &Rc<Shard>, group: &Text) -> Option<Error> {
+    // If that fails, the group still has state or has got a member, and the second request tells which.
+    drop(groups::delete(shard, group, None).await);
+    let request = Request::DeleteGroups(DeleteGroups { groups: vec![Text::clone(group)] });
+    let Answer::DeleteGroups(results) = ask_group(shard, group, request).await else {
+        unreachable!("a deletion's answer")
+    };
+    results[0].1
 }
 
 fn changes(_: &DeleteGroupsRequest, response: &DeleteGroupsResponse) -> Vec<Change> {

@@ -54,7 +54,7 @@ struct Fetched {
 impl Serve for FetchRequest {
     async fn serve(request: Self, call: Call<'_>, fetching: Fetching<'_>) -> Pending {
         let Call { shard, client, permissions, reply_to, began } = call;
-        let Fetching { sessions, waiting } = fetching;
+        let Fetching { sessions, waiting, .. } = fetching;
         let is_from_follower = follower(&request).is_some();
         let (Fetched { mut response, records }, memory) =
             handle(shard, client, permissions, sessions, waiting, request).await;

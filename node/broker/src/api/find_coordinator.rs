@@ -1,14 +1,17 @@
-//! FindCoordinator (key 10): which broker coordinates a group or a transactional id.
+//! FindCoordinator (key 10): which broker coordinates a group, a transactional id or a share partition.
 
 use super::handler::{Call, Changes, Handler, Questions, Refused, Respond};
 use super::metadata::broker_id;
 use crate::cluster::{auto_create, brokers};
 use crate::coordinator::group_calls::partition_of;
 use crate::shard::Shard;
+use crate::share::state_calls;
 use crate::transactions::calls;
 use flowstone_access::Question;
 use flowstone_base::refusal::Refusal;
-use flowstone_types::{AclOperation, AclResource, CONSUMER_OFFSETS, NodeId, TRANSACTION_STATE};
+use flowstone_types::{
+    AclOperation, AclResource, CONSUMER_OFFSETS, NodeId, TRANSACTION_STATE, Uuid,
+};
 use flowstone_wire::messages::find_coordinator_response::Coordinator;
 use flowstone_wire::messages::{FindCoordinatorRequest, FindCoordinatorResponse};
 use flowstone_wire::{ErrorCode, StrBytes, string};
@@ -20,6 +23,8 @@ use tracing::warn;
 const MESSAGES_SINCE: i16 = 1;
 /// From this version on, a request has several keys.
 const BATCHES_SINCE: i16 = 4;
+/// From this version on, a key may be that of a share partition.
+const SHARE_SINCE: i16 = 6;
 /// `key_type` of a group.
 const GROUP: i8 = 0;
 /// `key_type` of a transactional id.
@@ -48,6 +53,7 @@ impl Respond for FindCoordinatorRequest {
             ready.clone()?;
             let id = match request.key_type {
                 TRANSACTION => calls::partition_of(&image, key),
+                SHARE => state_calls::partition_of(&image, check_share_key(client.version, key)?),
                 _ => partition_of(&image, key),
             };
             let leader = id.and_then(|id| image.topics.partition(id));
@@ -122,6 +128,14 @@ fn question(key_type: i8, key: &str) -> Option<Question<'_>> {
     }
 }
 
+/// Accepts the key of a share partition: the group, the topic id and the partition, separated by colons.
+fn check_share_key(version: i16, key: &str) -> Result<&str, Refusal> {
+    let parts: Vec<_> = key.rsplitn(3, ':').collect();
+    let is_valid = matches!(parts[..], [index, topic, group]
+        if index.parse::<i32>().is_ok() && topic.parse::<Uuid>().is_ok() && !group.trim().is_empty());
+    if is_valid && version >= SHARE_SINCE { Ok(key) } else { Err(ErrorCode::InvalidRequest.into()) }
+}
+
 /// Creates the topic that the coordinators need, if it does not exist.
 async fn prepare(shard: &Rc<Shard>, key_type: i8) -> Result<(), Refusal> {
     match key_type {
@@ -133,10 +147,7 @@ async fn prepare(shard: &Rc<Shard>, key_type: i8) -> Result<(), Refusal> {
                 warn!(left_out, "transactional producers wait: {}", why.text());
             });
         }),
-        SHARE => Err(Refusal::new(
-            ErrorCode::InvalidRequest,
-            "share groups are not supported by this broker yet",
-        )),
+        SHARE => state_calls::prepare(shard).await,
         _ => Err(ErrorCode::InvalidRequest.into()),
     }
 }

@@ -62,8 +62,8 @@ pub trait Respond: Handler {
     async fn respond(request: Self, call: Call<'_>) -> Self::Response;
 }
 
-/// The whole way from a permitted request to its reply. Every [`Respond`] has it. Produce and Fetch implement it themselves:
-/// one replies later, and the other sends records without a copy.
+/// The whole way from a permitted request to its reply. Every [`Respond`] has it. Others implement it themselves if they
+/// reply later, send records without a copy, or use the sessions of their connection.
 pub trait Serve: Handler {
     /// Handles a request. The returned future gives the reply.
     async fn serve(request: Self, call: Call<'_>, fetching: Fetching<'_>) -> Pending;
@@ -102,6 +102,8 @@ pub struct Call<'a> {
 pub struct Fetching<'a> {
     /// Its fetch sessions.
     pub sessions: &'a mut Sessions<PartitionKey>,
+    /// Its share sessions.
+    pub share_sessions: &'a mut flowstone_share::Sessions,
     /// What its fetch waits for.
     pub waiting: &'a Rc<FetchWait>,
 }

@@ -23,6 +23,7 @@ mod alter_client_quotas;
 mod alter_configs;
 mod alter_partition_reassignments;
 mod alter_replica_log_dirs;
+mod alter_share_group_offsets;
 mod alter_user_scram_credentials;
 mod api_versions;
 mod config_changes;
@@ -34,6 +35,7 @@ mod create_topics;
 mod delegation_tokens;
 mod delete_groups;
 mod delete_records;
+mod delete_share_group_offsets;
 mod delete_topics;
 mod describe_client_quotas;
 mod describe_cluster;
@@ -42,6 +44,7 @@ mod describe_groups;
 mod describe_log_dirs;
 mod describe_producers;
 mod describe_quorum;
+mod describe_share_group_offsets;
 mod describe_topic_partitions;
 mod describe_transactions;
 mod describe_user_scram_credentials;
@@ -75,6 +78,12 @@ mod produce_mirror;
 mod produce_room;
 mod raft_voters;
 mod sasl;
+mod share_acknowledge;
+mod share_fetch;
+mod share_group_describe;
+mod share_group_heartbeat;
+mod share_group_state;
+mod share_words;
 mod streams_group_describe;
 mod streams_group_heartbeat;
 mod sync_group;
@@ -97,7 +106,7 @@ pub fn answer<'a>(
     // The header is dropped here. It holds the frame, and a request may wait long.
     let reply_to = request.header.reply_to();
     let (client, sessions) = (&connection.client, &mut connection.sessions);
-    let fetching = Fetching { sessions, waiting };
+    let fetching = Fetching { sessions, share_sessions: &mut connection.share_sessions, waiting };
     with_request!(request.body, body => answer_as(shard, client, fetching, reply_to, body))
 }
 

@@ -10,7 +10,6 @@ use bytes::Bytes;
 use flowstone_access::Claims;
 use flowstone_controller::messages::{EnvelopeRequest, EnvelopeResponse};
 use flowstone_quorum::MetadataQuorum;
-use flowstone_replicas::fetch::session::Sessions;
 use flowstone_security::principal;
 use flowstone_wire::{self as wire, ErrorCode, RunsOn};
 use std::net::{IpAddr, SocketAddr};
@@ -62,8 +61,7 @@ pub async fn open(
     client.is_delegated = is_delegated;
     client.is_forwarded = true;
     client.asks(&request.header);
-    let sessions = Sessions::new(shard.node.session_room.clone());
-    let mut connection = ConnectionState { client, sessions, login: None };
+    let mut connection = ConnectionState::new(client, shard.node.session_room.clone(), None);
     let answer = api::answer(shard, &mut connection, &Rc::default(), request).await;
     match answer.await {
         // The broker asks the next controller, as with Apache Kafka's. Its client does not know controllers.

@@ -333,6 +333,7 @@ fn delete_logs(shard: &Rc<Shard>, topic: &Topic) {
     }
     shard.coordinators.topic_deleted(topic.id);
     shard.transactions.forget_topic(topic.id);
+    shard.share_states.forget_topic(topic.id);
 }
 
 /// Applies the dynamic broker configs of an image to the logs.

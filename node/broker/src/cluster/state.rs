@@ -4,6 +4,7 @@ use super::membership::Membership;
 use super::pending_topics::PendingTopics;
 use super::producer_ids::ProducerIds;
 use super::quorum::Quorum;
+use crate::share::peers::StatePeers;
 use crate::transactions::peers::Peers;
 use flowstone_base::node::Node;
 use flowstone_links::Links;
@@ -27,6 +28,8 @@ pub struct Cluster {
     pub verifications: Rc<Peers<AddTransaction>>,
     /// To partition leaders, which take markers.
     pub markers: Rc<Peers<MarkerEntry>>,
+    /// To share coordinators, which store the state of share partitions.
+    pub share_coordinators: Rc<StatePeers>,
 }
 
 impl Cluster {
@@ -39,6 +42,10 @@ impl Cluster {
             pending_topics: PendingTopics::default(),
             to_leaders: Links::new(format!("broker-{}-metrics", node.id), &tls.to_brokers),
             verifications: Peers::new(&format!("broker-{}-verify", node.id), &tls.to_brokers),
+            share_coordinators: StatePeers::new(
+                &format!("broker-{}-share", node.id),
+                &tls.to_brokers,
+            ),
             markers: Peers::new(&format!("broker-{}-markers", node.id), &tls.to_brokers),
         }
     }

@@ -1,9 +1,11 @@
 //! Tells the group coordinators their settings, and the cluster as one metadata image has it.
 
+use crate::share::settings::GroupSettings;
 use flowstone_base::cluster_view::ClusterView;
 use flowstone_config::{Config, Settings};
 use flowstone_coordinators::{
-    self as coordinators, Assignor, Cluster, GroupConfig, Migration, StreamsConfig, Text, Topic,
+    self as coordinators, Assignor, Cluster, GroupConfig, Migration, ShareConfig, StreamsConfig,
+    Text, Topic,
 };
 use flowstone_metadata::features::{CONSUMER_GROUPS, STREAMS_GROUPS};
 use flowstone_metadata::{ConfigResource, Image, ResourceKind};
@@ -65,6 +67,10 @@ impl Cluster for GroupCluster {
 
     fn outdated_broker(&self) -> Option<NodeId> {
         self.image.broker_without(CONSUMER_GROUPS)
+    }
+
+    fn share_config(&self, group: &str) -> ShareConfig {
+        GroupSettings::of(&self.config, &self.image, group).membership()
     }
 
     fn streams_config(&self, group: &str) -> StreamsConfig {

@@ -302,6 +302,7 @@ fn too_late(request: &Request) -> Option<Answer> {
         | Request::TxnCommit(_)
         | Request::ConsumerHeartbeat(_)
         | Request::StreamsHeartbeat(_)
+        | Request::Share(_)
         | Request::DeleteOffsets(_)
         | Request::DeleteGroups(_) => Error::CoordinatorNotAvailable,
         Request::Fetch(_) => Error::NotCoordinator,

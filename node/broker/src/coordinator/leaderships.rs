@@ -8,6 +8,7 @@ pub fn follow(shard: &Shard) {
         let Some(partition) = shard.replicas.find(id) else { continue };
         shard.coordinators.follow(&partition);
         shard.transactions.follow(&partition);
+        shard.share_states.follow(&partition);
     }
 }
 
@@ -15,4 +16,5 @@ pub fn follow(shard: &Shard) {
 pub fn resign(shard: &Shard) {
     shard.coordinators.resign();
     shard.transactions.resign();
+    shard.share_states.resign();
 }

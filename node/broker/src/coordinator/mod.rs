@@ -1,5 +1,5 @@
-//! The coordinators of a shard. `runtime.rs` and `log.rs` serve every kind; `groups.rs` and `transactions.rs` connect one
-//! pure crate each.
+//! The coordinators of a shard. `runtime.rs` and `log.rs` serve every kind; `groups.rs`, `transactions.rs` and
+//! `share_states.rs` connect one pure core each.
 
 pub mod group_calls;
 mod group_cluster;
@@ -8,4 +8,5 @@ pub mod groups;
 pub mod leaderships;
 mod log;
 pub mod runtime;
+mod share_states;
 pub mod transactions;

@@ -397,6 +397,7 @@ async fn is_replaced(shard: &Shard) -> anyhow::Result<()> {
 fn run_tasks(shard: &Rc<Shard>) {
     spawn(keep_time(Rc::clone(&shard.coordinators), Rc::clone(&shard.life)));
     spawn(keep_time(Rc::clone(&shard.transactions), Rc::clone(&shard.life)));
+    spawn(keep_time(Rc::clone(&shard.share_states), Rc::clone(&shard.life)));
     spawn(markers::serve_coordinators(Rc::clone(shard)));
     spawn(connection_watch::watch(Rc::clone(shard)));
     let shard = Rc::clone(shard);

@@ -49,7 +49,7 @@ impl Scrape {
 
     /// The number of groups of each type.
     pub fn groups_by_type(&self, out: &mut Series<'_>) {
-        for name in ["classic", "consumer", "streams"] {
+        for name in ["classic", "consumer", "streams", "share"] {
             out.put(&[name], self.all_groups().filter(|group| group.group_type == name).count());
         }
     }
@@ -58,6 +58,9 @@ impl Scrape {
     pub fn groups_by_state(&self, group_type: &str, out: &mut Series<'_>) {
         let not_ready = (group_type == "streams").then_some("NotReady");
         for state in ["Empty", "Assigning", "Reconciling", "Stable"].into_iter().chain(not_ready) {
+            if group_type == "share" && !["Empty", "Stable"].contains(&state) {
+                continue;
+            }
             let is_in = |it: &&GroupFigures| it.group_type == group_type && it.state == state;
             out.put(&[state], self.all_groups().filter(is_in).count());
         }

@@ -8,13 +8,14 @@
 
 mod cleaner;
 pub mod counts;
-mod ends;
+pub mod ends;
 mod groups;
 pub mod http;
 mod partitions;
 mod process;
 mod quorum;
 mod scrape;
+mod shares;
 mod text;
 mod transactions;
 
@@ -22,6 +23,7 @@ use crate::shard::Shard;
 use flowstone_quorum::Cause;
 use flowstone_quotas::Figures;
 use flowstone_runtime::offload;
+use flowstone_share::AckType;
 use flowstone_transactions::State;
 use flowstone_types::{NodeId, Offset};
 use scrape::{Scrape, metadata_lag_ms};
@@ -408,6 +410,23 @@ metrics! {
     Gauge "kafka_server_group_coordinator_metrics_streams_group_count" [state]
         "Streams groups that this broker coordinates, by their state." =
         |all, out| all.groups_by_state("streams", out);
+
+    // Share groups.
+    Gauge "kafka_server_group_coordinator_metrics_share_group_count" [state]
+        "Share groups that this broker coordinates, by their state." = |all, out| all.groups_by_state("share", out);
+    Gauge "kafka_server_sharesessioncache_sharesessionscount" []
+        "Open share sessions." = |all, out| out.put(&[], all.shares(|of| of.sessions));
+    Gauge "kafka_server_sharesessioncache_sharepartitionscount" []
+        "Share partitions that this broker leads and that are in use." =
+        |all, out| out.put(&[], all.shares(|of| of.partitions));
+    Gauge "kafka_server_sharepartitionmetrics_inflightmessagecount" []
+        "Offsets of those share partitions between the start offset and the last record that was handed out." =
+        |all, out| out.put(&[], all.shares(|of| of.in_flight));
+    Counter "kafka_server_sharepartitionmetrics_acquisitionlocktimeout_total" []
+        "Records of share groups whose lock has expired." = |all, out| out.put(&[], all.shares(|of| of.expired));
+    Counter "kafka_server_sharegroupmetrics_recordacknowledgements_total" [acktype]
+        "Records that share consumers have acknowledged." =
+        |all, out| AckType::ALL[1..].iter().for_each(|kind| out.put(&[&format!("{kind:?}")], all.shares(|of| of.acknowledged[*kind as usize])));
 
     // Transactions.
     Gauge "kafka_server_replicamanager_partitionswithlatetransactionscount" []

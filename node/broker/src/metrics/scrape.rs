@@ -2,6 +2,7 @@
 
 use super::counts::{Counted, Logins, OfApi};
 use super::process::{self, Process};
+use super::shares::OfShares;
 use super::text::Series;
 use super::transactions::OfTransactions;
 use crate::shard::Shard;
@@ -118,6 +119,8 @@ pub struct OfShard {
     pub groups: Vec<GroupFigures>,
     /// Its transactions.
     pub transactions: OfTransactions,
+    /// Its share partitions.
+    pub shares: OfShares,
     /// ISRs of its partitions that have lost replicas.
     pub isr_shrinks: u64,
     /// ISRs that have got replicas back.
@@ -256,6 +259,7 @@ impl OfShard {
             idle_share: shard.metrics.idle_share(),
             groups,
             transactions,
+            shares: OfShares::look(&shard.shares),
             isr_shrinks: changes.shrinks.get(),
             isr_expands: changes.expands.get(),
             isr_refused: changes.refused.get(),
@@ -268,6 +272,11 @@ impl OfShard {
 }
 
 impl Scrape {
+    /// One figure of share groups, added up over the shards.
+    pub fn shares(&self, of: impl Fn(&OfShares) -> u64) -> u64 {
+        self.shards.iter().map(|shard| of(&shard.shares)).sum()
+    }
+
     /// One figure of transactions, added up over the shards.
     pub fn transactions(&self, of: impl Fn(&OfTransactions) -> u64) -> u64 {
         self.shards.iter().map(|shard| of(&shard.transactions)).sum()

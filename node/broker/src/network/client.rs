@@ -2,6 +2,7 @@
 
 use crate::quotas::limits::Limits;
 use flowstone_base::peer_log::PeerLog;
+use flowstone_base::session_room::SessionRoom;
 use flowstone_base::usage::{Users, Uses};
 use flowstone_controller::Sender;
 use flowstone_replicas::fetch::session::{PartitionKey, Sessions};
@@ -57,8 +58,18 @@ pub struct ConnectionState {
     pub client: Client,
     /// Its fetch sessions.
     pub sessions: Sessions<PartitionKey>,
+    /// Its share sessions.
+    pub share_sessions: flowstone_share::Sessions,
     /// Its login, if the listener has SASL.
     pub login: Option<Box<Login>>,
+}
+
+impl ConnectionState {
+    /// A connection without sessions.
+    pub fn new(client: Client, room: SessionRoom, login: Option<Box<Login>>) -> Self {
+        let share_sessions = flowstone_share::Sessions::default();
+        Self { client, sessions: Sessions::new(room), share_sessions, login }
+    }
 }
 
 /// Finds the shard that was used most, with the Boyer-Moore majority vote: a shard with a majority always ends

@@ -17,13 +17,13 @@ use crate::api;
 use crate::cluster::{forward, node_apis, node_requests, quorum_task};
 use crate::quotas::enforce;
 use crate::shard::Shard;
+use crate::share;
 use bytes::Bytes;
 use flowstone_base::budget::Budget;
 use flowstone_base::life::Stage;
 use flowstone_base::node::{CONTROLLER_SHARD, LISTENER_SHARD};
 use flowstone_base::session_room::SessionRoom;
 use flowstone_quotas::Kind;
-use flowstone_replicas::fetch::session::Sessions;
 use flowstone_runtime::{now, sleep, spawn, yield_now};
 use flowstone_security::identity::Identity;
 use flowstone_security::login::state::Login;
@@ -76,7 +76,7 @@ impl Moving {
         room: SessionRoom,
         login: Option<Box<Login>>,
     ) -> Self {
-        let state = ConnectionState { client, sessions: Sessions::new(room), login };
+        let state = ConnectionState::new(client, room, login);
         Self { socket, rules, staged: Bytes::new(), state, from: None }
     }
 }
@@ -152,6 +152,7 @@ pub async fn serve(shard: Rc<Shard>, arrived: Moving) {
         Err(end) => {
             socket.close().await;
             report(&shard, &state.client, &end);
+            Box::pin(share::sessions::close_all(&shard, &mut state.share_sessions)).await;
             let Identity { address, connection, listener, on_controller_listener, .. } =
                 state.client.identity;
             let left = move |shard: &Rc<Shard>| {

@@ -13,6 +13,7 @@ mod memory;
 mod permissions;
 mod policies;
 mod quotas;
+mod share_groups;
 mod startup;
 mod structure;
 mod tls;

@@ -6,14 +6,18 @@ use crate::daemon::opa::{self, OPA, decision};
 use crate::daemon::{Daemon, PATIENCE, ask, fresh_dir};
 use bytes::{Buf, Bytes};
 use flowstone_audit::constant;
-use flowstone_types::{AclOperation as Op, AclPattern, AclPermission, AclResource as Resource};
+use flowstone_types::{
+    AclOperation as Op, AclPattern, AclPermission, AclResource as Resource, Uuid,
+};
 use flowstone_wire::messages::{self as m, GroupId};
+use flowstone_wire::share::{AcknowledgedPartition, AcknowledgedTopic, AskedGroup, AskedTopic};
 use flowstone_wire::{
     Api, Need, On, Request, RequestBody as Body, RequestHeader, ResponseBody, StrBytes, string,
     topic_name,
 };
 use rustix::net::{AddressFamily, SocketType, bind, connect, socket};
 use rustix::process::Signal;
+use std::cell::Cell;
 use std::io::{Read, Write};
 use std::net::{Ipv4Addr, SocketAddr, SocketAddrV4, TcpStream};
 use std::sync::{Arc, Mutex};
@@ -25,6 +29,7 @@ const AUTHORIZER: &str =
 /// For the first ACLs. After them, each resource has one.
 const OPEN: &str = "allow.everyone.if.no.acl.found=true";
 const ONE_COORDINATOR: &str = "transaction.state.log.num.partitions=1";
+const ONE_SHARE_COORDINATOR: &str = "share.coordinator.state.topic.num.partitions=1";
 
 /// A connection from one host.
 struct Connection(TcpStream);
@@ -115,8 +120,16 @@ fn version(body: &Body) -> i16 {
 /// A daemon with an authorizer, and its administrator.
 fn start(test: &str) -> (std::path::PathBuf, Daemon, Connection) {
     let dir = fresh_dir(test);
-    let daemon =
-        Daemon::dev(&dir, &[AUTHORIZER, OPEN, "offsets.topic.num.partitions=1", ONE_COORDINATOR]);
+    let daemon = Daemon::dev(
+        &dir,
+        &[
+            AUTHORIZER,
+            OPEN,
+            "offsets.topic.num.partitions=1",
+            ONE_COORDINATOR,
+            ONE_SHARE_COORDINATOR,
+        ],
+    );
     let mut admin = Connection::new(ADMIN, daemon.clients);
     let everything = [
         (Resource::Topic, "*"),
@@ -185,6 +198,34 @@ fn join_streams_group(topic: &str, is_valid: bool) -> Body {
     request.standby_tasks = Some(Vec::new());
     request.warmup_tasks = Some(Vec::new());
     Body::StreamsGroupHeartbeat(request)
+}
+
+/// Group "g" has committed offsets, so it cannot be a share group.
+const SHARE_GROUP: &str = "share";
+
+thread_local! {
+    /// The id of topic "t".
+    static TOPIC_ID: Cell<Uuid> = const { Cell::new(Uuid::ZERO) };
+}
+
+fn shared_topics() -> Vec<AcknowledgedTopic> {
+    let partitions = vec![AcknowledgedPartition { index: 7, ..Default::default() }];
+    vec![AcknowledgedTopic { topic_id: TOPIC_ID.get(), partitions, ..Default::default() }]
+}
+
+/// A request to a share coordinator for one partition, with zeros in all fields.
+fn share_state_request(api: Api) -> Body {
+    let partition_bytes = match api {
+        Api::InitializeShareGroupState => 16,
+        Api::WriteShareGroupState => 24,
+        Api::DeleteShareGroupState => 4,
+        _ => 8,
+    };
+    let batches = &[1][..usize::from(api == Api::WriteShareGroupState)];
+    let header = [0, api as u8, 0, api.row().highest as u8, 0, 0, 0, 0, 0, 0, 0];
+    let frame =
+        [&header[..], b"\x02g\x02", &[0; 16], &[2], &vec![0; partition_bytes], batches, &[0; 3]];
+    flowstone_wire::decode(frame.concat().into()).unwrap().body
 }
 
 /// A request that needs the permission with this `when`. `topic_of_round` is a new name in each round.
@@ -286,6 +327,63 @@ fn request(api: Api, when: &str, topic_of_round: &str) -> Body {
         }
         Api::UnregisterController => {
             Body::UnregisterController(m::UnregisterControllerRequest::default())
+        }
+        Api::ShareGroupHeartbeat => {
+            let request =
+                m::ShareGroupHeartbeatRequest::default().with_group_id(group).with_member_epoch(1);
+            let request = request.with_member_id(string("m"));
+            Body::ShareGroupHeartbeat(request.with_subscribed_topic_names(Some(vec![name])))
+        }
+        Api::ShareGroupDescribe => Body::ShareGroupDescribe(
+            m::ShareGroupDescribeRequest::default().with_group_ids(vec![group]),
+        ),
+        Api::ShareFetch => Body::ShareFetch(m::ShareFetchRequest {
+            group_id: Some("g".into()),
+            member_id: Some("m".into()),
+            topics: shared_topics(),
+            ..Default::default()
+        }),
+        Api::ShareAcknowledge => Body::ShareAcknowledge(m::ShareAcknowledgeRequest {
+            group_id: Some("g".into()),
+            member_id: Some("m".into()),
+            session_epoch: 1,
+            topics: shared_topics(),
+            ..Default::default()
+        }),
+        Api::InitializeShareGroupState
+        | Api::ReadShareGroupState
+        | Api::WriteShareGroupState
+        | Api::DeleteShareGroupState
+        | Api::ReadShareGroupStateSummary => share_state_request(api),
+        Api::DescribeShareGroupOffsets => {
+            let topics = Some(vec![AskedTopic {
+                name: "t".into(),
+                partitions: vec![7],
+                ..Default::default()
+            }]);
+            let groups = vec![AskedGroup { group_id: "g".into(), topics, ..Default::default() }];
+            Body::DescribeShareGroupOffsets(m::DescribeShareGroupOffsetsRequest {
+                groups,
+                ..Default::default()
+            })
+        }
+        Api::AlterShareGroupOffsets => {
+            let partition = m::alter_share_group_offsets_request::AlterShareGroupOffsetsRequestPartition::default();
+            let topic =
+                m::alter_share_group_offsets_request::AlterShareGroupOffsetsRequestTopic::default()
+                    .with_topic_name(name)
+                    .with_partitions(vec![partition.with_partition_index(7)]);
+            let request = m::AlterShareGroupOffsetsRequest::default()
+                .with_group_id(GroupId(string(SHARE_GROUP)));
+            Body::AlterShareGroupOffsets(request.with_topics(vec![topic]))
+        }
+        Api::DeleteShareGroupOffsets => {
+            let topic =
+                m::delete_share_group_offsets_request::DeleteShareGroupOffsetsRequestTopic::default(
+                );
+            let request = m::DeleteShareGroupOffsetsRequest::default()
+                .with_group_id(GroupId(string(SHARE_GROUP)));
+            Body::DeleteShareGroupOffsets(request.with_topics(vec![topic.with_topic_name(name)]))
         }
         Api::ListGroups => Body::ListGroups(m::ListGroupsRequest::default()),
         Api::CreateTopics => create_topic(topic_of_round, true),
@@ -529,11 +627,14 @@ fn is_denied(api: Api, when: &str, response: &str) -> bool {
 }
 
 /// What an ACL for this permission names.
-fn named(on: On, topic: &str) -> (Resource, &str) {
+fn named(api: Api, on: On, topic: &str) -> (Resource, &str) {
     match on {
         On::Cluster => (Resource::Cluster, CLUSTER),
         On::Topic | On::AnyTopic => (Resource::Topic, topic),
         On::Group if topic != "t" => (Resource::Group, topic),
+        On::Group if matches!(api, Api::AlterShareGroupOffsets | Api::DeleteShareGroupOffsets) => {
+            (Resource::Group, SHARE_GROUP)
+        }
         On::Group => (Resource::Group, "g"),
         On::TransactionalId => (Resource::TransactionalId, "x"),
         On::DelegationToken => (Resource::DelegationToken, "*"),
@@ -586,6 +687,7 @@ fn each_api_asks_a_policy_for_the_permissions_of_its_row() {
         "opa.authorizer.cache.maximum.size=0",
         "offsets.topic.num.partitions=1",
         ONE_COORDINATOR,
+        ONE_SHARE_COORDINATOR,
     ];
     let daemon = Daemon::dev(&fresh_dir("permissions-by-policy"), &keys);
     try_each_api(&daemon, Connection::new(ADMIN, daemon.clients), &Rights::Policy(granted));
@@ -616,7 +718,10 @@ impl Rights {
 }
 
 fn try_each_api(daemon: &Daemon, mut admin: Connection, rights: &Rights) {
-    assert!(admin.ask(create_topic("t", false)).contains("error_code: 0"));
+    let created = admin.ask(create_topic("t", false));
+    assert!(created.contains("error_code: 0"));
+    let id = &created.split_once("topic_id: ").unwrap().1[..36];
+    TOPIC_ID.set(Uuid(u128::from_str_radix(&id.replace('-', ""), 16).unwrap()));
     // Creates the group, and __consumer_offsets before it.
     while !admin.ask(request(Api::OffsetCommit, "", "")).contains("error_code: 0") {
         admin.ask(request(Api::FindCoordinator, "a group", ""));
@@ -648,6 +753,9 @@ fn try_each_api(daemon: &Daemon, mut admin: Connection, rights: &Rights) {
                         // A connection remembers the answers of a policy for a second.
                         *connection = Connection::new(USER, connection.0.peer_addr().unwrap());
                     }
+                    if *api == Api::ShareAcknowledge {
+                        connection.ask(request(Api::ShareFetch, "", topic)); // Opens the session.
+                    }
                     let response = connection.ask(asks);
                     (is_denied(*api, need.when, &response), response)
                 };
@@ -663,12 +771,12 @@ fn try_each_api(daemon: &Daemon, mut admin: Connection, rights: &Rights) {
                 };
                 for other in needs.iter().filter(is_other) {
                     let (operation, on) = other.any_of[0];
-                    let (resource, name) = named(on, topic);
+                    let (resource, name) = named(*api, on, topic);
                     rights.add(&mut admin, operation, resource, name);
                 }
                 let (is_denied, response) = ask();
                 assert!(is_denied, "{what}, without: {response}");
-                let (resource, name) = named(right.1, topic);
+                let (resource, name) = named(*api, right.1, topic);
                 rights.add(&mut admin, another(resource, need.any_of), resource, name);
                 let (is_denied, response) = ask();
                 assert!(is_denied, "{what}, with less: {response}");
@@ -723,7 +831,7 @@ fn the_apis_of_delegation_tokens_ask_for_the_permissions_of_their_rows() {
                 USER,
             );
             assert!(is_refused(), "{api:?} {on:?}, with less");
-            let (resource, name) = named(*on, "");
+            let (resource, name) = named(api, *on, "");
             admin.add_acl(*operation, resource, name, USER);
             assert!(!is_refused(), "{api:?} {on:?}, with it");
         }

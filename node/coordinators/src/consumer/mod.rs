@@ -26,6 +26,7 @@ mod target;
 pub(crate) use draft::{Draft, Previous};
 pub(crate) use group::ConsumerGroup;
 pub(crate) use hash::metadata_hash;
+pub(crate) use member::by_topic;
 pub use pattern::{PATTERN_BYTES_MAX, Pattern};
 pub use records::{
     ConsumerGroupCurrentMemberAssignmentValue, ConsumerGroupMemberMetadataValue,

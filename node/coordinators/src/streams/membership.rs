@@ -67,7 +67,7 @@ impl Groups {
         ids: &[Text],
         cluster: &dyn Cluster,
     ) -> Vec<DescribedStreamsGroup> {
-        let one = |id: &Text| match self.visible(id) {
+        let one = |id: &Text| match self.kind(id) {
             _ if id.is_empty() => undescribed(id, Error::InvalidGroupId.into()),
             Some(Kind::Streams(group)) => group.describe(cluster),
             kind => undescribed(id, no_streams_group(id, kind)),

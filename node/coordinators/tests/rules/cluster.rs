@@ -1,6 +1,6 @@
 //! The cluster as the tests' coordinator sees it.
 
-use flowstone_coordinators::{Cluster, GroupConfig, StreamsConfig, Text, Topic};
+use flowstone_coordinators::{Cluster, GroupConfig, ShareConfig, StreamsConfig, Text, Topic};
 use flowstone_types::{NodeId, PartitionId, Uuid};
 use std::collections::BTreeMap;
 
@@ -53,6 +53,10 @@ impl Cluster for Topics {
 
     fn group_config(&self, _: &str) -> GroupConfig {
         self.group_config
+    }
+
+    fn share_config(&self, _: &str) -> ShareConfig {
+        ShareConfig::default()
     }
 
     fn outdated_broker(&self) -> Option<NodeId> {

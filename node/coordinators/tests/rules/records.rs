@@ -203,11 +203,11 @@ fn legacy_keys_are_read() {
     assert_eq!(c.groups.len(), 1);
 }
 
-/// Share groups and later kinds are left out, and said to be.
+/// Kinds of later releases are left out, and said to be.
 #[test]
 fn records_of_other_kinds_are_skipped() {
     let mut loading = Loading::new();
-    assert_eq!(loading.replay(&[0, 11, 0, 1, b'g'], None), Ok(Replayed::Skipped { kind: 11 }));
+    assert_eq!(loading.replay(&[0, 99, 0, 1, b'g'], None), Ok(Replayed::Skipped { kind: 99 }));
 }
 
 #[test]

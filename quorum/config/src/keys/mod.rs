@@ -223,7 +223,8 @@ const COMPACTION: &str = "compaction reads and writes 1 MiB at a time";
 const COORDINATOR: &str = "each group lives on one shard, which writes at once";
 const PLAIN_OFFSETS: &str = "offsets are kept uncompressed";
 const KIP_714: &str = "clients are not asked for metrics; kept for brokers that ask";
-const SHARE: &str = "share groups are not served yet";
+const SHARE: &str =
+    "share groups use the simple assignor, and their state is written at once and uncompressed";
 const TRANSACTIONS: &str = "each transaction has its own deadline, writes are always verified, and buffers and pauses are fixed";
 const METRICS: &str = "metrics are served as Prometheus text, see flowstone.metrics.listener";
 const TIERED_OFF: &str = "remote storage is off";

@@ -3,8 +3,8 @@
 use super::{
     ANY, AT_ONCE, CLASSES, COMPACTION, COORDINATOR, Fallback, Key, Kind, LINKS, MEMORY,
     METADATA_FIXED, METRICS, NON_EMPTY, ONE_CHECKPOINT, ONE_DIR, OWN_SESSION, PLAIN_OFFSETS, POOLS,
-    REPLICATION_WINDOW, SHARE, TIERED_OFF, TRANSACTIONS, Treatment, Updates, at_least, between,
-    fallback, other_keys, real,
+    REPLICATION_WINDOW, SHARE, TIERED_OFF, TRANSACTIONS, Treatment, Updates, at_least, fallback,
+    other_keys, real,
 };
 
 other_keys! {
@@ -113,60 +113,14 @@ other_keys! {
             "How long the group coordinator gathers writes; -1 adapts.";
     }
     Treatment::NotNeeded(SHARE) => {
-        "group.share.session.timeout.ms" Int = "45000", at_least(1), ReadOnly,
-            "Session timeout of share groups.";
-        "group.share.min.session.timeout.ms" Int = "45000", at_least(1), ReadOnly,
-            "Shortest session timeout of a share group.";
-        "group.share.max.session.timeout.ms" Int = "60000", at_least(1), ReadOnly,
-            "Longest session timeout of a share group.";
-        "group.share.heartbeat.interval.ms" Int = "5000", at_least(1), ReadOnly,
-            "Heartbeat interval of share groups.";
-        "group.share.min.heartbeat.interval.ms" Int = "5000", at_least(1), ReadOnly,
-            "Shortest heartbeat interval of a share group.";
-        "group.share.max.heartbeat.interval.ms" Int = "15000", at_least(1), ReadOnly,
-            "Longest heartbeat interval of a share group.";
-        "group.share.max.size" Int = "200", between(1, 1000), ReadOnly,
-            "Most members of one share group.";
         "group.share.assignors" List = "simple", ANY, ReadOnly,
             "Assignors for share groups.";
-        "group.share.assignment.interval.ms" Int = "1000", at_least(0), ClusterWide,
-            "Shortest time between two assignments of a share group.";
-        "group.share.min.assignment.interval.ms" Int = "0", at_least(0), ReadOnly,
-            "Shortest assignment interval that a share group may set.";
-        "group.share.max.assignment.interval.ms" Int = "15000", at_least(0), ReadOnly,
-            "Longest assignment interval that a share group may set.";
-        "group.share.delivery.count.limit" Int = "5", between(2, 10), ReadOnly,
-            "How often a record is delivered at most.";
-        "group.share.min.delivery.count.limit" Int = "2", between(2, 5), ReadOnly,
-            "Lowest delivery count limit that a share group may set.";
-        "group.share.max.delivery.count.limit" Int = "10", between(5, 25), ReadOnly,
-            "Highest delivery count limit that a share group may set.";
-        "group.share.record.lock.duration.ms" Int = "30000", between(1000, 3_600_000), ReadOnly,
-            "How long a record is locked for the consumer that got it.";
-        "group.share.min.record.lock.duration.ms" Int = "15000", between(1000, 30_000), ReadOnly,
-            "Shortest lock duration that a share group may set.";
-        "group.share.max.record.lock.duration.ms" Int =
-            "60000", between(30_000, 3_600_000), ReadOnly,
-            "Longest lock duration that a share group may set.";
-        "group.share.partition.max.record.locks" Int = "2000", between(100, 10_000), ReadOnly,
-            "Most records locked in one partition.";
-        "group.share.min.partition.max.record.locks" Int = "100", between(100, 2000), ReadOnly,
-            "Lowest number of record locks that a share group may set.";
-        "group.share.max.partition.max.record.locks" Int = "4000", between(2000, 10_000), ReadOnly,
-            "Highest number of record locks that a share group may set.";
-        "group.share.max.share.sessions" Int = "2000", at_least(1), ReadOnly,
-            "Most share sessions on one broker.";
         "share.coordinator.state.topic.compression.codec" Int = "0", ANY, ReadOnly,
             "Compression of the topic that keeps share state.";
         "share.coordinator.append.linger.ms" Int = "-1", at_least(-1), ReadOnly,
             "How long the share coordinator gathers writes.";
         "share.coordinator.load.buffer.size" Int = "5242880", at_least(1), ReadOnly,
             "Bytes read at a time when share state is loaded.";
-        "share.coordinator.snapshot.update.records.per.snapshot" Int =
-            "500", between(0, 500), ReadOnly,
-            "Updates between two snapshots of a share partition's state.";
-        "share.coordinator.write.timeout.ms" Int = "5000", at_least(1), ReadOnly,
-            "How long a write of share state may take.";
         "share.coordinator.cached.buffer.max.bytes" Int = "1048588", at_least(524_288), ClusterWide,
             "Largest buffer that the share coordinator keeps for its next write.";
     }

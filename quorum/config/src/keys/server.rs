@@ -369,6 +369,72 @@ typed_keys! {
         "Most bytes a second that compaction reads and writes on this broker.";
     "log.cleaner.backoff.ms" cleaner_backoff_ms: i64 = "15000", at_least(0), ClusterWide,
         "Time between two checks for logs to compact.";
+    "group.share.session.timeout.ms" share_session_timeout_ms: i32 =
+        "45000", at_least(1), ReadOnly,
+        "Session timeout of share groups.";
+    "group.share.min.session.timeout.ms" share_session_timeout_ms_min: i32 =
+        "45000", at_least(1), ReadOnly,
+        "Shortest session timeout of a share group.";
+    "group.share.max.session.timeout.ms" share_session_timeout_ms_max: i32 =
+        "60000", at_least(1), ReadOnly,
+        "Longest session timeout of a share group.";
+    "group.share.heartbeat.interval.ms" share_heartbeat_interval_ms: i32 =
+        "5000", at_least(1), ReadOnly,
+        "Heartbeat interval of share groups.";
+    "group.share.min.heartbeat.interval.ms" share_heartbeat_interval_ms_min: i32 =
+        "5000", at_least(1), ReadOnly,
+        "Shortest heartbeat interval of a share group.";
+    "group.share.max.heartbeat.interval.ms" share_heartbeat_interval_ms_max: i32 =
+        "15000", at_least(1), ReadOnly,
+        "Longest heartbeat interval of a share group.";
+    "group.share.max.size" share_group_size_max: i32 =
+        "200", between(1, 1000), ReadOnly,
+        "Most members of one share group.";
+    "group.share.assignment.interval.ms" share_assignment_interval_ms: i32 =
+        "1000", at_least(0), ClusterWide,
+        "Shortest time between two assignments of a share group.";
+    "group.share.min.assignment.interval.ms" share_assignment_interval_ms_min: i32 =
+        "0", at_least(0), ReadOnly,
+        "Shortest assignment interval that a share group may set.";
+    "group.share.max.assignment.interval.ms" share_assignment_interval_ms_max: i32 =
+        "15000", at_least(0), ReadOnly,
+        "Longest assignment interval that a share group may set.";
+    "group.share.delivery.count.limit" share_deliveries: i32 =
+        "5", between(2, 10), ReadOnly,
+        "How often a record is delivered at most.";
+    "group.share.min.delivery.count.limit" share_deliveries_min: i32 =
+        "2", between(2, 5), ReadOnly,
+        "Lowest delivery count limit that a share group may set.";
+    "group.share.max.delivery.count.limit" share_deliveries_max: i32 =
+        "10", between(5, 25), ReadOnly,
+        "Highest delivery count limit that a share group may set.";
+    "group.share.record.lock.duration.ms" share_lock_ms: i32 =
+        "30000", between(1000, 3_600_000), ReadOnly,
+        "How long a record is locked for the consumer that got it.";
+    "group.share.min.record.lock.duration.ms" share_lock_ms_min: i32 =
+        "15000", between(1000, 30_000), ReadOnly,
+        "Shortest lock duration that a share group may set.";
+    "group.share.max.record.lock.duration.ms" share_lock_ms_max: i32 =
+        "60000", between(30_000, 3_600_000), ReadOnly,
+        "Longest lock duration that a share group may set.";
+    "group.share.partition.max.record.locks" share_locks: i32 =
+        "2000", between(100, 10_000), ReadOnly,
+        "Most records locked in one partition.";
+    "group.share.min.partition.max.record.locks" share_locks_min: i32 =
+        "100", between(100, 2000), ReadOnly,
+        "Lowest number of record locks that a share group may set.";
+    "group.share.max.partition.max.record.locks" share_locks_max: i32 =
+        "4000", between(2000, 10_000), ReadOnly,
+        "Highest number of record locks that a share group may set.";
+    "group.share.max.share.sessions" share_sessions_max: i32 =
+        "2000", at_least(1), ReadOnly,
+        "Most share sessions on one broker.";
+    "share.coordinator.snapshot.update.records.per.snapshot" share_updates_per_snapshot: i32 =
+        "500", between(0, 500), ReadOnly,
+        "Updates between two snapshots of a share partition's state.";
+    "share.coordinator.write.timeout.ms" share_write_timeout_ms: i32 =
+        "5000", at_least(1), ReadOnly,
+        "How long a write of share state may take.";
     "share.coordinator.state.topic.num.partitions" share_topic_partitions: i32 =
         "50", at_least(1), ReadOnly,
         "Partitions of the topic that keeps share state.";

@@ -4,9 +4,9 @@ use alloc::string::String;
 
 use super::{
     ANY, CLIENT_MATCH, CleanupPolicy, CompressedCheck, CompressionType, Durability, Fallback,
-    GZIP_LEVEL, KIP_714, Key, Kind, List, MirrorState, OFFSET_RESET, PREALLOCATE, Range, SHARE,
-    THROTTLED, TIERED, TIERED_OFF, TimestampType, Treatment, Updates, Value, at_least, between,
-    fallback, other_keys, real, typed_keys,
+    GZIP_LEVEL, KIP_714, Key, Kind, List, MirrorState, OFFSET_RESET, PREALLOCATE, Range, THROTTLED,
+    TIERED, TIERED_OFF, TimestampType, Treatment, Updates, Value, at_least, between, fallback,
+    other_keys, real, typed_keys,
 };
 
 typed_keys! {
@@ -165,8 +165,6 @@ other_keys! {
         "consumer.assignment.interval.ms" Int =
             "1000", at_least(0), ClusterWide by ["group.consumer.assignment.interval.ms"],
             "Shortest time between two assignments of the consumer group.";
-    }
-    Treatment::NotNeeded(SHARE) => {
         "share.session.timeout.ms" Int =
             "45000", at_least(1), ClusterWide by ["group.share.session.timeout.ms"],
             "Session timeout of the share group.";

@@ -3,7 +3,8 @@
 use std::collections::BTreeMap;
 
 use flowstone_wire::messages::{
-    ConsumerGroupDescribeRequest, DescribeGroupsRequest, GroupId, StreamsGroupDescribeRequest,
+    ConsumerGroupDescribeRequest, DescribeGroupsRequest, GroupId, ShareGroupDescribeRequest,
+    StreamsGroupDescribeRequest,
 };
 use flowstone_wire::streams::bodies::DescribedStreamsMember;
 use flowstone_wire::{ErrorCode, string};
@@ -19,6 +20,8 @@ pub struct Group {
     pub assignor: String,
     /// The members.
     pub members: Vec<Member>,
+    /// Whether it is a share group, which has start offsets in place of committed ones.
+    pub is_share: bool,
 }
 
 /// A member of a group.
@@ -35,12 +38,12 @@ pub struct Member {
     pub partitions: Vec<(String, i32)>,
 }
 
-/// `None` if there is no classic, consumer or streams group with this id.
+/// `None` if there is no group with this id.
 pub fn described(cluster: &mut Cluster, group: &str) -> Result<Option<Group>, Failure> {
     let node = cluster.coordinator(group)?;
     let timeout = cluster.timeout;
     until(timeout, || {
-        for describe in [classic_group, consumer_group, streams_group] {
+        for describe in [classic_group, consumer_group, streams_group, share_group] {
             match describe(cluster, node, group) {
                 // The broker may have no groups of this type.
                 Ok(None) | Err(Failure::Unsupported { .. }) => {}
@@ -77,7 +80,7 @@ fn classic_group(cluster: &mut Cluster, node: i32, group: &str) -> Result<Option
         partitions: each_partition(assigned(&member.member_assignment).unwrap_or_default()),
     });
     let (state, assignor) = (found.group_state.to_string(), found.protocol_data.to_string());
-    Ok(Some(Group { state, assignor, members: members.collect() }))
+    Ok(Some(Group { state, assignor, members: members.collect(), is_share: false }))
 }
 
 fn consumer_group(cluster: &mut Cluster, node: i32, group: &str) -> Result<Option<Group>, Failure> {
@@ -99,7 +102,7 @@ fn consumer_group(cluster: &mut Cluster, node: i32, group: &str) -> Result<Optio
         }
     });
     let (state, assignor) = (found.group_state.to_string(), found.assignor_name.to_string());
-    Ok(Some(Group { state, assignor, members: members.collect() }))
+    Ok(Some(Group { state, assignor, members: members.collect(), is_share: false }))
 }
 
 /// A member reads the input of its active tasks.
@@ -134,7 +137,29 @@ fn streams_group(cluster: &mut Cluster, node: i32, group: &str) -> Result<Option
     };
     let members = found.members.into_iter().map(member).collect();
     let assignor = found.assignor_name.unwrap_or_else(|| "sticky".to_owned());
-    Ok(Some(Group { state: found.group_state, assignor, members }))
+    Ok(Some(Group { state: found.group_state, assignor, members, is_share: false }))
+}
+
+fn share_group(cluster: &mut Cluster, node: i32, group: &str) -> Result<Option<Group>, Failure> {
+    let wanted = vec![GroupId(string(group))];
+    let response =
+        cluster.call(node, |_| ShareGroupDescribeRequest::default().with_group_ids(wanted))?;
+    let Some(found) = response.groups.into_iter().next() else { return Ok(None) };
+    if !exists(group, found.error_code, found.error_message.as_deref())? {
+        return Ok(None);
+    }
+    let members = found.members.into_iter().map(|member| {
+        let topics = member.assignment.topic_partitions.into_iter();
+        Member {
+            id: member.member_id.to_string(),
+            instance: None,
+            client: member.client_id.to_string(),
+            host: member.client_host.to_string(),
+            partitions: each_partition(topics.map(|it| (it.topic_name.to_string(), it.partitions))),
+        }
+    });
+    let (state, assignor) = (found.group_state.to_string(), found.assignor_name.to_string());
+    Ok(Some(Group { state, assignor, members: members.collect(), is_share: true }))
 }
 
 fn exists(group: &str, code: i16, message: Option<&str>) -> Result<bool, Failure> {

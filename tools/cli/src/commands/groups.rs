@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use anyhow::Context;
+use anyhow::{Context, ensure};
 use clap::{Args, Subcommand};
 use flowstone_wire::messages::offset_delete_request::{
     OffsetDeleteRequestPartition, OffsetDeleteRequestTopic,
@@ -15,8 +15,9 @@ use serde_json::json;
 
 use super::change::fail_with_last;
 use super::for_each;
-use super::group_members::{described, readers};
+use super::group_members::{Group, described, readers};
 use super::offsets::KnownOffsets;
+use super::share_offsets::{self, Offsets};
 use crate::Common;
 use crate::client::{Cluster, commit_without_member, committed, until};
 use crate::failure::{Failure, check};
@@ -122,8 +123,6 @@ pub struct Scope {
     partitions: Vec<i32>,
 }
 
-type Offsets = BTreeMap<String, BTreeMap<i32, i64>>;
-
 impl Groups {
     /// Does it.
     pub fn run(self, common: &Common) -> anyhow::Result<()> {
@@ -139,8 +138,17 @@ impl Groups {
                 Ok(done(common.json, &answer, format_args!("{group} deleted"))?)
             }),
             Self::DeleteOffsets { group, topic } => {
-                delete_offsets(&mut cluster, &group, &topic)?;
                 let names: Vec<_> = topic.iter().map(|scope| &*scope.topic).collect();
+                if described(&mut cluster, &group).is_ok_and(|it| it.is_some_and(|it| it.is_share))
+                {
+                    ensure!(
+                        topic.iter().all(|scope| scope.partitions.is_empty()),
+                        "the offsets of a share group can only be deleted for whole topics"
+                    );
+                    share_offsets::delete(&mut cluster, &group, &names)?;
+                } else {
+                    delete_offsets(&mut cluster, &group, &topic)?;
+                }
                 let answer = json!({ "group": group, "deleted_offsets_of": names });
                 let line = format!("{group}: offsets of {} deleted", names.join(", "));
                 Ok(done(common.json, &answer, line)?)
@@ -175,7 +183,7 @@ fn list(common: &Common, cluster: &mut Cluster) -> anyhow::Result<()> {
 
 fn describe(common: &Common, cluster: &mut Cluster, group: &str) -> anyhow::Result<()> {
     let known = described(cluster, group)?;
-    let offsets = committed(cluster, group)?;
+    let (offsets, lags) = offsets_of(cluster, group, known.as_ref())?;
     if known.is_none() && offsets.is_empty() {
         let code = ErrorCode::GroupIdNotFound as i16;
         return Err(Failure::Refused { what: format!("group {group}"), code, message: None }.into());
@@ -192,7 +200,8 @@ fn describe(common: &Common, cluster: &mut Cluster, group: &str) -> anyhow::Resu
     for place in partitions {
         let committed = offsets.get(&place.0).and_then(|offsets| offsets.get(&place.1)).copied();
         let end = ends.get(&place).copied();
-        let lag = lag(committed, end);
+        let told = lags.get(&place.0).and_then(|lags| lags.get(&place.1)).copied();
+        let lag = told.or_else(|| lag(committed, end));
         total += lag.unwrap_or(0);
         let reader = readers.get(&place).copied();
         table.push([
@@ -216,6 +225,19 @@ fn describe(common: &Common, cluster: &mut Cluster, group: &str) -> anyhow::Resu
         table.print(false)?;
     }
     fail_with_last(failures)
+}
+
+/// The offsets of a group. A share group also has its lags, because records after its start offsets may be done.
+fn offsets_of(
+    cluster: &mut Cluster,
+    id: &str,
+    group: Option<&Group>,
+) -> Result<(Offsets, Offsets), Failure> {
+    if group.is_some_and(|group| group.is_share) {
+        share_offsets::offsets_and_lags(cluster, id)
+    } else {
+        Ok((committed(cluster, id)?, Offsets::new()))
+    }
 }
 
 /// How many consumers a group has, and how many records it has not committed yet.
@@ -295,14 +317,15 @@ fn members(common: &Common, cluster: &mut Cluster, id: &str) -> anyhow::Result<(
 
 impl Reset {
     fn run(&self, common: &Common, cluster: &mut Cluster) -> anyhow::Result<()> {
-        if let Some(group) = described(cluster, &self.group)?
+        let known = described(cluster, &self.group)?;
+        if let Some(group) = &known
             && !group.members.is_empty()
         {
             let what = format!("group {} has {} members", self.group, group.members.len());
             let code = ErrorCode::NonEmptyGroup as i16;
             return Err(Failure::Refused { what, code, message: None }.into());
         }
-        let current = committed(cluster, &self.group)?;
+        let (current, _) = offsets_of(cluster, &self.group, known.as_ref())?;
         let scopes = if self.all_topics {
             let scope = |(topic, offsets): (&String, &BTreeMap<i32, i64>)| Scope {
                 topic: topic.clone(),
@@ -336,7 +359,12 @@ impl Reset {
             wanted.entry(scope.topic).or_default().extend(new);
         }
         if self.execute {
-            commit_without_member(cluster, &self.group, &wanted).with_context(|| {
+            let changed = if known.is_some_and(|group| group.is_share) {
+                share_offsets::reset(cluster, &self.group, &wanted)
+            } else {
+                commit_without_member(cluster, &self.group, &wanted)
+            };
+            changed.with_context(|| {
                 format!("group {}: not all offsets were changed; `flowstone groups describe` shows them", self.group)
             })?;
         }

@@ -31,6 +31,7 @@ pub mod profiles;
 pub mod quorum;
 pub mod quotas;
 mod rebalance;
+mod share_offsets;
 pub mod size;
 pub mod tokens;
 pub mod topics;

@@ -12,6 +12,11 @@ use flowstone_coordinators::{
     ConsumerGroupTargetAssignmentMemberValue as Target,
     ConsumerGroupTargetAssignmentMetadataValue as TargetEpoch, EntryKey, GroupMetadataKey,
     GroupMetadataValue, OffsetCommitKey, OffsetCommitValue,
+    ShareGroupCurrentMemberAssignmentValue as ShareCurrent,
+    ShareGroupMemberMetadataValue as ShareMember, ShareGroupMetadataValue as ShareEpoch,
+    ShareGroupStatePartitionMetadataValue as ShareTopics,
+    ShareGroupTargetAssignmentMemberValue as ShareTarget,
+    ShareGroupTargetAssignmentMetadataValue as ShareTargetEpoch,
     StreamsGroupCurrentMemberAssignmentValue as StreamsCurrent,
     StreamsGroupMemberMetadataValue as StreamsMember, StreamsGroupMetadataValue as StreamsEpoch,
 };
@@ -19,6 +24,7 @@ use flowstone_metadata::MetadataRecord;
 use flowstone_metadata::format::METADATA_LOG_DIR;
 use flowstone_raft::control::ControlRecord;
 use flowstone_schema::{Field, Message};
+use flowstone_share::{ShareKey, ShareSnapshotValue, ShareUpdateValue};
 use flowstone_transactions::{TransactionLogKey, TransactionLogValue};
 use flowstone_wire::streams::bodies::{TaskAssignment, Topology};
 use serde_json::{Value, json};
@@ -38,6 +44,8 @@ pub enum Decoder {
     Metadata,
     /// Committed offsets and groups
     Offsets,
+    /// The state of share partitions
+    ShareState,
     /// States of transactional ids
     Transactions,
 }
@@ -49,6 +57,7 @@ impl Decoder {
             _ if name == METADATA_LOG_DIR => Self::Metadata,
             Some(("__consumer_offsets", _)) => Self::Offsets,
             Some(("__transaction_state", _)) => Self::Transactions,
+            Some((flowstone_types::SHARE_GROUP_STATE, _)) => Self::ShareState,
             _ => Self::Text,
         }
     }
@@ -61,6 +70,7 @@ impl Decoder {
             }
             Self::Metadata => metadata(record.value.as_deref().unwrap_or_default())?,
             Self::Offsets => offsets(record)?,
+            Self::ShareState => share_state(record)?,
             Self::Transactions => transaction(record)?,
         };
         if !record.headers.is_empty() {
@@ -108,10 +118,29 @@ fn offsets(record: &Record) -> Result<Value, String> {
             named::<EntryKey, TaskAssignment>("StreamsGroupTargetAssignmentMember", key, record)?
         }
         Topology::KEY => named::<GroupMetadataKey, Topology>("StreamsGroupTopology", key, record)?,
+        ShareEpoch::KEY => of_consumers::<GroupMetadataKey, ShareEpoch>(key, record)?,
+        ShareMember::KEY => of_consumers::<EntryKey, ShareMember>(key, record)?,
+        ShareTargetEpoch::KEY => of_consumers::<GroupMetadataKey, ShareTargetEpoch>(key, record)?,
+        ShareTarget::KEY => of_consumers::<EntryKey, ShareTarget>(key, record)?,
+        ShareCurrent::KEY => of_consumers::<EntryKey, ShareCurrent>(key, record)?,
+        ShareTopics::KEY => of_consumers::<GroupMetadataKey, ShareTopics>(key, record)?,
         other => {
             let (key, value) = (text(record.key.as_ref()), text(record.value.as_ref()));
             return Ok(json!({ "type": format!("type {other}"), "key": key, "value": value }));
         }
+    };
+    Ok(json!({ "type": name, "key": key, "value": value }))
+}
+
+fn share_state(record: &Record) -> Result<Value, String> {
+    let (name, key, value) = match numbered(record.key.as_deref().unwrap_or_default()) {
+        Some((ShareSnapshotValue::KEY, key)) => {
+            of_consumers::<ShareKey, ShareSnapshotValue>(key, record)?
+        }
+        Some((ShareUpdateValue::KEY, key)) => {
+            of_consumers::<ShareKey, ShareUpdateValue>(key, record)?
+        }
+        _ => return Err("a key of an unknown type".to_owned()),
     };
     Ok(json!({ "type": name, "key": key, "value": value }))
 }

@@ -31,7 +31,7 @@ fn body<R: Request>(version: i16, request: &R) -> Vec<u8> {
 }
 
 /// `None` if the connection ends before the response.
-fn call<R: Request>(stream: &mut TcpStream, version: i16, request: &R) -> Option<R::Response> {
+pub fn call<R: Request>(stream: &mut TcpStream, version: i16, request: &R) -> Option<R::Response> {
     let answer = ask(stream, R::KEY, version, &body(version, request))?;
     Some(decode::<R>(version, [vec![0; 4], answer].concat().into()).unwrap())
 }

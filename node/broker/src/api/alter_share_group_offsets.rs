@@ -1,0 +1,123 @@
+//! AlterShareGroupOffsets (key 91): sets the start offsets of an empty share group, and forgets its deliveries (KIP-932).
+
+use super::group_words::text;
+use super::handler::{Call, Changes, Handler, Questions, Refused, Respond};
+use crate::share::state_messages::error_of;
+use crate::share::{groups, state_calls};
+use flowstone_audit::Change;
+use flowstone_base::refusal::Refusal;
+use flowstone_coordinators::{ShareAnswer, ShareOperation};
+use flowstone_security::audit::changes::change;
+use flowstone_share::NO_OFFSET;
+use flowstone_types::{AclOperation, AclResource, Uuid};
+use flowstone_wire::messages::alter_share_group_offsets_response::{
+    AlterShareGroupOffsetsResponsePartition as PartitionResult,
+    AlterShareGroupOffsetsResponseTopic as TopicResult,
+};
+use flowstone_wire::messages::{AlterShareGroupOffsetsRequest, AlterShareGroupOffsetsResponse};
+use flowstone_wire::{ErrorCode, string, uuid_to_wire};
+use std::collections::BTreeMap;
+use std::iter::once;
+
+impl Respond for AlterShareGroupOffsetsRequest {
+    /// Answers for every partition, in the order of the request.
+    async fn respond(request: Self, call: Call<'_>) -> AlterShareGroupOffsetsResponse {
+        let response = AlterShareGroupOffsetsResponse::default();
+        match alter(&request, call).await {
+            Ok(topics) => response.with_responses(topics),
+            Err(why) => response
+                .with_error_code(why.code as i16)
+                .with_error_message(Some(string(why.text()))),
+        }
+    }
+}
+
+impl Handler for AlterShareGroupOffsetsRequest {
+    const REFUSED: Option<Refused<Self>> = None;
+    const CHANGES: Option<Changes<Self>> = Some(changes);
+
+    fn questions<'a>(request: &'a Self, ask: &mut Questions<'a>) {
+        ask.group(AclOperation::Read, &request.group_id);
+        for topic in &request.topics {
+            ask.topic(AclOperation::Read, &topic.topic_name);
+        }
+    }
+
+    fn errors(response: &AlterShareGroupOffsetsResponse) -> impl Iterator<Item = i16> {
+        let partitions = response.responses.iter().flat_map(|topic| &topic.partitions);
+        once(response.error_code).chain(partitions.map(|partition| partition.error_code))
+    }
+}
+
+async fn alter(
+    request: &AlterShareGroupOffsetsRequest,
+    Call { shard, permissions, .. }: Call<'_>,
+) -> Result<Vec<TopicResult>, Refusal> {
+    groups::check_enabled(&shard.view)?;
+    permissions.check(AclOperation::Read, AclResource::Group, &request.group_id)?;
+    state_calls::prepare(shard).await?;
+    let (mut offsets, mut found) = (BTreeMap::new(), Vec::new());
+    for topic in &request.topics {
+        let allowed = permissions.check(AclOperation::Read, AclResource::Topic, &topic.topic_name);
+        for partition in &topic.partitions {
+            let id = allowed.clone().and_then(|()| {
+                if partition.start_offset < NO_OFFSET {
+                    return Err(Refusal::new(
+                        ErrorCode::InvalidRequest,
+                        "The start offset is negative.",
+                    ));
+                }
+                shard.view.resolve(&topic.topic_name, Uuid::ZERO, partition.partition_index)
+            });
+            offsets.extend(id.iter().map(|id| (*id, partition.start_offset)));
+            found.push(id);
+        }
+    }
+    let (group, reset) =
+        (text(&request.group_id), ShareOperation::BeginReset(offsets.into_iter().collect()));
+    let ShareAnswer::Initialize(initialize) = groups::ask(shard, &group, reset).await? else {
+        unreachable!("a reset's answer")
+    };
+    let outcomes: BTreeMap<_, _> =
+        groups::initialize(shard, &group, initialize).await?.into_iter().collect();
+
+    let (mut found, mut topics) = (found.into_iter(), Vec::new());
+    for topic in &request.topics {
+        let mut result = TopicResult::default().with_topic_name(topic.topic_name.clone());
+        for (partition, id) in topic.partitions.iter().zip(found.by_ref()) {
+            let (code, message) = error_of(&id.and_then(|id| {
+                result.topic_id = uuid_to_wire(id.topic);
+                outcomes[&id].clone()
+            }));
+            result.partitions.push(
+                PartitionResult::default()
+                    .with_partition_index(partition.partition_index)
+                    .with_error_code(code)
+                    .with_error_message(message.map(string)),
+            );
+        }
+        topics.push(result);
+    }
+    Ok(topics)
+}
+
+fn changes(
+    request: &AlterShareGroupOffsetsRequest,
+    response: &AlterShareGroupOffsetsResponse,
+) -> Vec<Change> {
+    if response.error_code != 0 {
+        return vec![change("GROUP", &request.group_id, None, response.error_code)];
+    }
+    let topics = request.topics.iter().zip(&response.responses).map(|(topic, result)| {
+        let offsets =
+            topic.partitions.iter().map(|it| format!("{}:{}", it.partition_index, it.start_offset));
+        let details = format!(
+            "start offsets of {}: {}",
+            &*topic.topic_name.0,
+            offsets.collect::<Vec<_>>().join(", ")
+        );
+        let code = result.partitions.iter().map(|it| it.error_code).find(|code| *code != 0);
+        change("GROUP", &request.group_id, Some(&details), code.unwrap_or(0))
+    });
+    topics.collect()
+}

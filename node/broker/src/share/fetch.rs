@@ -1,0 +1,169 @@
+//! Visits the partitions of a ShareFetch, on any shard, until the fetch has acquired records or its time is over.
+//!
+//! A round asks one shard after the other, because they share the limits of the response. A partition without records notes
+//! the fetch, and its task wakes the fetch when that changes.
+
+use super::leader::enter;
+use super::read::{self, Budget, READ_BYTES_MAX, Records};
+use super::settings::Delivery;
+use crate::shard::Shard;
+use flowstone_base::refusal::Refusal;
+use flowstone_replicas::fetch::memory::{Allowance, DISK_READ_BYTES_MIN, ResponseMemory};
+use flowstone_replicas::wakes::FetchWait;
+use flowstone_runtime::local::Notify;
+use flowstone_runtime::{deadline, now, yield_now};
+use flowstone_share::{Key, Text};
+use flowstone_types::{Instant, Offset, PartitionId};
+use flowstone_wire::ErrorCode;
+use futures_lite::future::or;
+use std::rc::Rc;
+use std::time::Duration;
+
+/// How often a fetch looks again that has found some records, but fewer than `fetch.min.bytes`.
+const MIN_BYTES_LOOK: Duration = Duration::from_millis(20);
+
+/// One ShareFetch.
+#[derive(Clone)]
+pub struct Fetch {
+    /// The group.
+    pub group: Text,
+    /// The group's configs.
+    pub delivery: Delivery,
+    /// The limits of the response.
+    pub budget: Budget,
+    /// No records are acquired until the partitions have this many bytes, or the time is over.
+    pub min_bytes: usize,
+    /// When the time is over.
+    pub until: Instant,
+}
+
+/// The partitions that have records or an error.
+pub type Found = Vec<(PartitionId, Result<Records, Refusal>)>;
+
+/// What a round has found so far.
+struct Round {
+    budget: Budget,
+    found: Found,
+    /// The bytes that the partitions have. It is `Some` if the round only counts them.
+    surveyed: Option<usize>,
+}
+
+/// Acquires records of `partitions`, in their order as far as the shards allow. The returned memory must live as long as the
+/// records.
+pub async fn acquire(
+    shard: &Rc<Shard>,
+    fetch: &Fetch,
+    partitions: &[PartitionId],
+    connection: &FetchWait,
+) -> (Found, ResponseMemory) {
+    let mut by_owner: Vec<(usize, Vec<PartitionId>)> = Vec::new();
+    for id in partitions {
+        let owner = shard.node.owner_of(*id);
+        match by_owner.iter_mut().find(|(other, _)| *other == owner) {
+            Some((_, ids)) => ids.push(*id),
+            None => by_owner.push((owner, vec![*id])),
+        }
+    }
+    let (holder, woken) = (fetch.budget.ask.holder, Rc::new(Notify::new()));
+    shard.shares.waiting.borrow_mut().insert(holder, Rc::clone(&woken));
+    let new_memory = || {
+        ResponseMemory::new(
+            shard.connections.memory.for_responses(false),
+            shard.store.let_go_bytes(),
+        )
+    };
+    let (mut memory, mut has_enough) = (new_memory(), fetch.min_bytes <= 1);
+    let found = loop {
+        let next_wake = woken.notified();
+        if connection.is_over() {
+            break Vec::new();
+        }
+        let is_last = now() >= fetch.until;
+        let surveyed = (!has_enough && !is_last).then_some(0);
+        let mut round = Round { budget: fetch.budget, found: Vec::new(), surveyed };
+        // The shards before the first one that lacks memory.
+        let mut served = 0;
+        for (owner, ids) in &by_owner {
+            if round.is_full() {
+                break;
+            }
+            let most = round.budget.bytes.min(READ_BYTES_MAX * ids.len()).max(DISK_READ_BYTES_MIN);
+            let (allowed, home) = (memory.allow(most), shard.index);
+            let (fetch, ids) = (fetch.clone(), ids.clone());
+            let visit =
+                move |owner: &Rc<Shard>| visit(Rc::clone(owner), fetch, ids, home, round, allowed);
+            let held;
+            (round, held) = shard.call(*owner, visit).await;
+            memory.settle_there(allowed, held);
+            served += usize::from(!round.budget.lacks_memory);
+        }
+        // A consumer would repeat other errors without a pause.
+        let has_moved = |(_, result): &(_, Result<_, Refusal>)| {
+            result.as_ref().is_err_and(|why| why.code == ErrorCode::NotLeaderOrFollower)
+        };
+        if is_last || !round.budget.is_empty || round.found.iter().any(has_moved) {
+            break round.found;
+        }
+        // A waiting fetch holds no memory.
+        memory = new_memory();
+        yield_now().await;
+        match round.surveyed {
+            Some(bytes) if bytes >= fetch.min_bytes => has_enough = true,
+            Some(1..) => {
+                _ = deadline(fetch.until.min(now().after(MIN_BYTES_LOOK)), connection.over()).await;
+            }
+            _ if round.budget.lacks_memory => {
+                by_owner.rotate_left(served); // The first shard gets the memory.
+                deadline(fetch.until, memory.turn()).await;
+            }
+            _ => _ = deadline(fetch.until, or(next_wake, connection.over())).await,
+        }
+    };
+    shard.shares.waiting.borrow_mut().remove(&holder);
+    (found, memory)
+}
+
+impl Round {
+    fn is_full(&self) -> bool {
+        self.budget.ask.records_max <= 0 || (self.budget.bytes == 0 && !self.budget.is_empty)
+    }
+}
+
+/// Goes on with a round, on the shard that owns `ids`. Also returns the memory that the records hold.
+async fn visit(
+    shard: Rc<Shard>,
+    fetch: Fetch,
+    ids: Vec<PartitionId>,
+    home: usize,
+    mut round: Round,
+    mut memory: Allowance,
+) -> (Round, usize) {
+    let holder = fetch.budget.ask.holder;
+    let mut key = Key { group: fetch.group, partition: ids[0] };
+    for id in ids {
+        if round.is_full() {
+            break;
+        }
+        key.partition = id;
+        let result = async {
+            let led = enter(&shard, &key, holder, fetch.delivery)?;
+            let records = if let Some(bytes) = &mut round.surveyed {
+                let next = led.next_offset()?;
+                *bytes += next.map_or(0, |next| led.partition.log.bytes_from(Offset(next)).max(1));
+                Records::default()
+            } else {
+                read::acquire(&led, &mut round.budget, &mut memory).await?
+            };
+            if round.budget.is_empty {
+                led.users.borrow_mut().insert(holder, Some(home));
+                led.changed.notify_all();
+            }
+            Ok(records)
+        };
+        match result.await {
+            Ok(Records { acquired, .. }) if acquired.is_empty() => {}
+            result => round.found.push((id, result)),
+        }
+    }
+    (round, memory.held)
+}

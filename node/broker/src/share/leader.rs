@@ -1,0 +1,223 @@
+//! The task of a share partition: loads its state, stores its changes, expires its locks, and wakes its fetches.
+
+use super::partitions::{Led, SHARE_PARTITIONS_MAX};
+use super::settings::{Delivery, Reset};
+use super::state_calls::{self, may_pass};
+use crate::shard::Shard;
+use flowstone_base::life::Stage;
+use flowstone_base::refusal::Refusal;
+use flowstone_partition::{Isolation, On, WaitKey};
+use flowstone_replicas::traffic::add;
+use flowstone_replicas::wakes::Wake;
+use flowstone_runtime::{deadline, now, sleep, spawn, wall_clock};
+use flowstone_share::{Holder, Key, NO_OFFSET, Operation, SharePartition, Stored};
+use flowstone_types::{Instant, Offset, Timestamp};
+use flowstone_wire::ErrorCode;
+use futures_lite::future::or;
+use std::convert::Infallible;
+use std::rc::Rc;
+use std::time::Duration;
+use tracing::warn;
+
+/// How long a share partition that could not be loaded keeps its error, before a fetch loads it again.
+const FAILURE_PAUSE: Duration = Duration::from_secs(1);
+/// The pause while a new leader does not know its high watermark.
+const RESET_PAUSE: Duration = Duration::from_millis(50);
+
+/// The share partition with this key, if this shard leads the partition and has it.
+pub fn find(shard: &Shard, key: &Key) -> Result<Option<Rc<Led>>, Refusal> {
+    let partition = shard.replicas.get(key.partition)?;
+    partition.check_epoch(None, true)?;
+    let led = shard.shares.led.borrow().get(key).cloned();
+    Ok(led.filter(|led| Rc::ptr_eq(&led.partition, &partition) && led.check_leader().is_ok()))
+}
+
+/// The same, for a session that fetches it. A missing one begins to load.
+pub fn enter(
+    shard: &Rc<Shard>,
+    key: &Key,
+    holder: Holder,
+    delivery: Delivery,
+) -> Result<Rc<Led>, Refusal> {
+    if let Some(led) = find(shard, key)? {
+        led.delivery.set(delivery);
+        led.enter(holder);
+        return Ok(led);
+    }
+    if shard.shares.led.borrow().len() >= SHARE_PARTITIONS_MAX {
+        let message =
+            format!("This shard has reached its limit of {SHARE_PARTITIONS_MAX} share partitions.");
+        return Err(Refusal::new(ErrorCode::UnknownServerError, message));
+    }
+    let led = Rc::new(Led::new(key.clone(), shard.replicas.get(key.partition)?, delivery));
+    if let Some(outdated) = shard.shares.led.borrow_mut().insert(key.clone(), Rc::clone(&led)) {
+        outdated.changed.notify_all();
+    }
+    led.enter(holder);
+    spawn(run(Rc::clone(shard), Rc::clone(&led)));
+    Ok(led)
+}
+
+async fn run(shard: Rc<Shard>, led: Rc<Led>) {
+    match load(&shard, &led).await {
+        Ok(state_epoch) => {
+            let Err(why) = or(watch(&shard, &led), store(&shard, &led, state_epoch)).await;
+            led.end(why);
+        }
+        Err(why) => {
+            let is_lasting = why.code != ErrorCode::NotLeaderOrFollower;
+            led.end(why);
+            if is_lasting {
+                sleep(FAILURE_PAUSE).await;
+            }
+        }
+    }
+    wake_fetches(&shard, &led);
+    let mut all = shard.shares.led.borrow_mut();
+    if all.get(&led.key).is_some_and(|current| Rc::ptr_eq(current, &led)) {
+        all.remove(&led.key);
+    }
+}
+
+/// Reads the state. Returns its epoch.
+async fn load(shard: &Rc<Shard>, led: &Led) -> Result<i32, Refusal> {
+    let read = Operation::Read { leader_epoch: led.leader_epoch.0 };
+    let stored = loop {
+        if led.users.borrow().is_empty() {
+            return Err(ErrorCode::NotLeaderOrFollower.into());
+        }
+        if let Some(stored) = ask(shard, led, &read).await? {
+            break stored;
+        }
+    };
+    led.serve(match stored.start_offset {
+        NO_OFFSET => SharePartition::begin(first_offset(led).await?.0),
+        start => SharePartition::load(start, &stored.batches),
+    });
+    Ok(stored.state_epoch)
+}
+
+/// The offset that `share.auto.offset.reset` stands for.
+async fn first_offset(led: &Led) -> Result<Offset, Refusal> {
+    let log = &led.partition.log;
+    let end = loop {
+        led.check_leader()?;
+        match led.partition.latest_offset(None, Isolation::ReadUncommitted) {
+            Err(why) if why.code == ErrorCode::OffsetNotAvailable => sleep(RESET_PAUSE).await,
+            end => break end?,
+        }
+    };
+    Ok(match led.delivery.get().reset {
+        Reset::Earliest => log.log_start(),
+        Reset::Latest => end,
+        Reset::ByDuration(ms) => {
+            let since = Timestamp(wall_clock().0.saturating_sub(ms).max(0));
+            log.offset_for_timestamp(since, end).await?.map_or(end, |(offset, ..)| offset)
+        }
+    })
+}
+
+/// Asks the share coordinator. `None` if it is not available now. An error is one for consumers.
+async fn ask(
+    shard: &Rc<Shard>,
+    led: &Led,
+    operation: &Operation,
+) -> Result<Option<Stored>, Refusal> {
+    led.check_leader()?;
+    let why = match state_calls::ask(shard, &led.key, operation).await {
+        Ok(stored) => return Ok(Some(stored)),
+        Err(why) => why,
+    };
+    let is_fenced = matches!(why.code, ErrorCode::FencedLeaderEpoch | ErrorCode::FencedStateEpoch);
+    if is_fenced || shard.life.stage() >= Stage::Stopping {
+        return Err(ErrorCode::NotLeaderOrFollower.into());
+    }
+    shard.peer_log.line(|left_out| {
+        warn!(
+            group = ?flowstone_audit::kept(&led.key.group),
+            topic = &*led.partition.topic,
+            partition = led.key.partition.index,
+            left_out,
+            "a share group gets no records of this partition, because its share coordinator fails: {why}"
+        );
+    });
+    // Java clients end with an exception after the coordinator's own errors.
+    if may_pass(&why) {
+        Ok(None)
+    } else {
+        Err(Refusal::new(ErrorCode::UnknownServerError, why.text()))
+    }
+}
+
+/// Sends all changes to the share coordinator, one update at a time.
+async fn store(shard: &Rc<Shard>, led: &Led, state_epoch: i32) -> Result<Infallible, Refusal> {
+    loop {
+        let changed = led.changed.notified();
+        let Some((version, update)) = led.with(SharePartition::take_update)?.flatten() else {
+            changed.await;
+            continue;
+        };
+        let write = Operation::Write { state_epoch, leader_epoch: led.leader_epoch.0, update };
+        while ask(shard, led, &write).await?.is_none() {
+            // Consumers would process records whose acknowledgements cannot be confirmed.
+            led.blocked_until.set(led.blocked_until.get().max(version));
+        }
+        led.stored.set(version);
+        led.settled.notify_all();
+        led.changed.notify_all();
+    }
+}
+
+/// Expires locks and wakes fetches, until the share partition is unused or has another leader.
+async fn watch(shard: &Rc<Shard>, led: &Led) -> Result<Infallible, Refusal> {
+    loop {
+        led.check_leader()?;
+        let limits = led.delivery.get().limits;
+        let expired = led.with(|core| core.expire(now(), &limits))?.unwrap_or(0);
+        if expired > 0 {
+            add(&shard.shares.expired, expired as u64);
+            led.changed.notify_all();
+        }
+        if led.next_offset()?.is_some() {
+            wake_fetches(shard, led);
+        }
+        let state = led.with(|core| (core.next_expiry(), core.version()))?;
+        let (expiry, version) = state.expect("it was loaded");
+        if led.users.borrow().is_empty() && expiry == Instant::NEVER && version == led.stored.get()
+        {
+            return Err(ErrorCode::NotLeaderOrFollower.into());
+        }
+        let changed = led.changed.notified();
+        let is_awaited = led.users.borrow().values().any(Option::is_some);
+        let wake =
+            || led.partition.await_change(On::HighWatermark, Rc::clone(&led.changed) as Wake);
+        let key = is_awaited.then(wake).flatten();
+        let _forget = key.map(|key| Forget(led, key));
+        deadline(expiry, changed).await;
+    }
+}
+
+/// Removes a wake-up from the partition, also if the task ends while it waits.
+struct Forget<'a>(&'a Led, WaitKey);
+
+impl Drop for Forget<'_> {
+    fn drop(&mut self) {
+        self.0.partition.forget(self.1);
+    }
+}
+
+fn wake_fetches(shard: &Rc<Shard>, led: &Led) {
+    for (holder, home) in led.users.borrow_mut().iter_mut() {
+        let (holder, Some(home)) = (*holder, home.take()) else { continue };
+        let wake = move |home: &Rc<Shard>| {
+            if let Some(waiting) = home.shares.waiting.borrow().get(&holder) {
+                waiting.notify_all();
+            }
+        };
+        if home == shard.index {
+            wake(shard);
+        } else {
+            shard.dispatch(home, Box::new(wake));
+        }
+    }
+}

@@ -1,0 +1,146 @@
+//! The share partitions of a shard, and its fetches that wait for records.
+//!
+//! A share partition exists while a share session uses it, or until its last change is stored. So the number of sessions
+//! limits them, and an empty group has none that a reset of its offsets could outdate.
+
+use super::settings::Delivery;
+use flowstone_base::refusal::Refusal;
+use flowstone_replicas::partition::Partition;
+use flowstone_runtime::local::{Notify, Semaphore};
+use flowstone_share::{AckType, Holder, Key, SharePartition, Version};
+use flowstone_types::LeaderEpoch;
+use flowstone_wire::ErrorCode;
+use std::cell::{Cell, RefCell};
+use std::collections::BTreeMap;
+use std::rc::Rc;
+
+/// Share partitions of one shard. Each has a task, and takes about 2 kB.
+pub const SHARE_PARTITIONS_MAX: usize = 100_000;
+
+/// A shard's part of share groups.
+#[derive(Default)]
+pub struct Shares {
+    /// The share partitions of the partitions that it leads.
+    pub led: RefCell<BTreeMap<Key, Rc<Led>>>,
+    /// The fetches of its connections that wait.
+    pub waiting: RefCell<BTreeMap<Holder, Rc<Notify>>>,
+    /// The open sessions of the whole broker. One shard counts them.
+    pub sessions: Cell<usize>,
+    /// The sessions that were ever opened. The same shard counts them.
+    pub opened: Cell<u64>,
+    /// Acknowledged records, by the number of the type.
+    pub acknowledged: [Cell<u64>; AckType::ALL.len()],
+    /// Records whose lock has expired.
+    pub expired: Cell<u64>,
+}
+
+/// One share partition, for one leader epoch.
+pub struct Led {
+    /// Its group and partition.
+    pub key: Key,
+    /// The partition.
+    pub partition: Rc<Partition>,
+    /// The epoch in which it is led.
+    pub leader_epoch: LeaderEpoch,
+    /// The group's configs at the last request.
+    pub delivery: Cell<Delivery>,
+    state: RefCell<State>,
+    /// The sessions that use it. One whose fetch waits for records has the shard of that fetch.
+    pub users: RefCell<BTreeMap<Holder, Option<usize>>>,
+    /// The last version that the share coordinator has.
+    pub stored: Cell<Version>,
+    /// No records are handed out until this version is stored.
+    pub blocked_until: Cell<Version>,
+    /// Tells its task that the state, the users or the partition have changed.
+    pub changed: Rc<Notify>,
+    /// Tells acknowledgements that a version is stored, or never will be.
+    pub settled: Notify,
+    /// Held during a read. Two reads at once would find the same records.
+    pub reading: Semaphore,
+    /// The average size of a record in the last read.
+    pub record_bytes: Cell<usize>,
+}
+
+enum State {
+    Loading,
+    Serving(SharePartition),
+    Ended(Refusal),
+}
+
+impl Led {
+    /// A share partition that is not loaded yet.
+    pub fn new(key: Key, partition: Rc<Partition>, delivery: Delivery) -> Self {
+        Self {
+            key,
+            leader_epoch: partition.leader_epoch(),
+            partition,
+            delivery: Cell::new(delivery),
+            state: RefCell::new(State::Loading),
+            users: RefCell::default(),
+            stored: Cell::default(),
+            blocked_until: Cell::default(),
+            changed: Rc::default(),
+            settled: Notify::new(),
+            reading: Semaphore::new(1),
+            record_bytes: Cell::new(0),
+        }
+    }
+
+    /// Whether this broker still leads the partition in the same epoch.
+    pub fn check_leader(&self) -> Result<(), Refusal> {
+        let is_same = self.partition.is_led() && self.partition.leader_epoch() == self.leader_epoch;
+        if is_same { Ok(()) } else { Err(ErrorCode::NotLeaderOrFollower.into()) }
+    }
+
+    /// Lets `act` use the share partition. `None` while it is being loaded.
+    pub fn with<T>(
+        &self,
+        act: impl FnOnce(&mut SharePartition) -> T,
+    ) -> Result<Option<T>, Refusal> {
+        match &mut *self.state.borrow_mut() {
+            State::Loading => Ok(None),
+            State::Serving(core) => Ok(Some(act(core))),
+            State::Ended(why) => Err(why.clone()),
+        }
+    }
+
+    /// The state is loaded.
+    pub fn serve(&self, core: SharePartition) {
+        self.blocked_until.set(core.version());
+        self.state.replace(State::Serving(core));
+    }
+
+    /// It serves no more. Requests get this error.
+    pub fn end(&self, why: Refusal) {
+        self.state.replace(State::Ended(why));
+        self.settled.notify_all();
+    }
+
+    /// Notes that a session uses it. The group may have been reset before a new member joined, while a lost member kept its
+    /// session open. A write tells that, because the share coordinator then refuses it.
+    pub fn enter(&self, holder: Holder) {
+        if self.users.borrow_mut().insert(holder, None).is_none()
+            && let Ok(Some(version)) = self.with(SharePartition::store_again)
+        {
+            self.blocked_until.set(version);
+            self.changed.notify_all();
+        }
+    }
+
+    /// Where the next read begins. `None` if no record can be acquired now.
+    pub fn next_offset(&self) -> Result<Option<i64>, Refusal> {
+        let Delivery { limits, isolation, .. } = self.delivery.get();
+        let next = self.with(|core| {
+            let before = core.version();
+            core.follow_log_start(self.partition.log.log_start().0);
+            if core.version() != before {
+                self.changed.notify_all();
+            }
+            core.next_offset(&limits)
+        })?;
+        let is_open = self.blocked_until.get() <= self.stored.get();
+        Ok(next
+            .flatten()
+            .filter(|next| is_open && *next < self.partition.readable_end(isolation).0))
+    }
+}

@@ -1,0 +1,191 @@
+//! Reads one share partition, on the shard that leads it, and acquires records of the read.
+
+use super::partitions::Led;
+use bytes::{Buf, Bytes};
+use flowstone_base::refusal::Refusal;
+use flowstone_batch::{BatchHeader, HEADER_LEN};
+use flowstone_log::AbortedTransaction;
+use flowstone_partition::Isolation;
+use flowstone_replicas::fetch::memory::{Allowance, DISK_READ_BYTES_MIN};
+use flowstone_replicas::fetch::partition_read::{Again, Room, read_partition};
+use flowstone_replicas::fetch::reader::Reader;
+use flowstone_replicas::fetch::session::Wanted;
+use flowstone_replicas::traffic::add;
+use flowstone_runtime::now;
+use flowstone_share::{Acquired, Ask, LogBatch};
+use flowstone_wire::ErrorCode;
+use std::ops::Range;
+
+/// The most that is read of one partition for one response, unless its first batch is larger.
+pub const READ_BYTES_MAX: usize = 8 << 20;
+
+/// What is left of a response's limits.
+#[derive(Clone, Copy)]
+pub struct Budget {
+    /// The session, and the records that it may still acquire.
+    pub ask: Ask,
+    /// The bytes that the response has room for.
+    pub bytes: usize,
+    /// Whether the response has no records yet. Its first batch may be of any size.
+    pub is_empty: bool,
+    /// Whether records on disk were left for lack of memory.
+    pub lacks_memory: bool,
+}
+
+/// The records of one partition for a response.
+#[derive(Default)]
+pub struct Records {
+    /// Whole batches.
+    pub parts: Vec<Bytes>,
+    /// The records in them that are locked now.
+    pub acquired: Vec<Acquired>,
+}
+
+/// Acquires records as far as `budget` allows, and takes them from it.
+pub async fn acquire(
+    led: &Led,
+    budget: &mut Budget,
+    memory: &mut Allowance,
+) -> Result<Records, Refusal> {
+    if led.next_offset()?.is_none() {
+        return Ok(Records::default());
+    }
+    let _turn = led.reading.acquire().await;
+    let Some(from) = led.next_offset()? else { return Ok(Records::default()) };
+    let delivery = led.delivery.get();
+    // The limit is in records, and what is read beyond it is read again for the next consumer.
+    let records = budget.ask.records_max.min(delivery.limits.in_flight_max) as usize;
+    let expected =
+        records.saturating_mul(led.record_bytes.get()).saturating_add(DISK_READ_BYTES_MIN);
+    let wanted = Wanted {
+        key: (),
+        offset: from,
+        max_bytes: expected.min(READ_BYTES_MAX) as i32,
+        current_leader_epoch: led.leader_epoch.0,
+        last_fetched_epoch: -1,
+        log_start: -1,
+        high_watermark: i64::MAX,
+    };
+    let reader = Reader::Consumer { isolation: delivery.isolation, rack: None, racks: None };
+    let room =
+        Room { bytes: budget.bytes, is_empty: budget.is_empty, is_its_turn: true, counted: 0 };
+    let attempt = read_partition(&led.partition, &wanted, &reader, room, memory).await;
+    budget.lacks_memory |= matches!(attempt.again, Again::WithMemory);
+    let read = match attempt.result {
+        // Retention has just deleted the offset. The next read begins at the new log start offset.
+        Err(why) if why.code == ErrorCode::OffsetOutOfRange => return Ok(Records::default()),
+        read => read?,
+    };
+
+    let (mut batches, positions) = list_batches(&read.parts, &read.aborted)?;
+    if let Some(last) = batches.last() {
+        let offsets = last.offsets.end - batches[0].offsets.start;
+        led.record_bytes.set(read.bytes.div_ceil(offsets.max(1) as usize));
+    } else if !read.has_more {
+        // The log ends in a gap.
+        let end = match delivery.isolation {
+            Isolation::ReadCommitted => read.last_stable_offset,
+            Isolation::ReadUncommitted => read.high_watermark,
+        };
+        batches.push(LogBatch { offsets: from..end.0, is_deliverable: false });
+    }
+    led.check_leader()?;
+    let acquired =
+        led.with(|core| core.acquire(from, &batches, budget.ask, &delivery.limits, now()));
+    let acquired = acquired?.unwrap_or_default();
+    led.changed.notify_all();
+
+    let batch_of = |offset| batches.partition_point(|batch| batch.offsets.end <= offset);
+    let sent = acquired.first().zip(acquired.last()).map_or(0..0, |(first, last)| {
+        positions[batch_of(first.offsets.start)]..positions[batch_of(last.offsets.end - 1) + 1]
+    });
+    add(&led.partition.traffic.unsent, (read.bytes - sent.len()) as u64);
+    budget.ask.records_max -=
+        acquired.iter().map(|it| it.offsets.end - it.offsets.start).sum::<i64>();
+    budget.bytes = budget.bytes.saturating_sub(sent.len());
+    budget.is_empty &= sent.is_empty();
+    Ok(Records { parts: slice(read.parts, sent), acquired })
+}
+
+/// The batches in `parts`, and the byte positions of their beginnings and of their end. A header may be in several parts.
+fn list_batches(
+    parts: &[Bytes],
+    aborted: &[AbortedTransaction],
+) -> Result<(Vec<LogBatch>, Vec<usize>), Refusal> {
+    let (mut batches, mut positions) = (Vec::new(), vec![0]);
+    let mut head = Vec::with_capacity(HEADER_LEN);
+    // The end of the last batch whose header was read, and the bytes of it that are yet to be passed.
+    let (mut position, mut skipped) = (0, 0);
+    for part in parts {
+        let mut rest = &part[..];
+        while !rest.is_empty() {
+            let passed = rest.len().min(skipped);
+            rest.advance(passed);
+            skipped -= passed;
+            let copied = rest.len().min(HEADER_LEN - head.len());
+            head.extend_from_slice(&rest[..copied]);
+            rest.advance(copied);
+            if head.len() < HEADER_LEN {
+                continue;
+            }
+            let header = BatchHeader::parse(&head)
+                .map_err(|why| Refusal::new(ErrorCode::CorruptMessage, why.to_string()))?;
+            let is_aborted = header.attributes.is_transactional()
+                && aborted.iter().any(|it| {
+                    it.producer == header.producer_id
+                        && (it.first..=it.last).contains(&header.base_offset)
+                });
+            batches.push(LogBatch {
+                offsets: header.base_offset.0..header.last_offset().0 + 1,
+                is_deliverable: header.count > 0 && !header.attributes.is_control() && !is_aborted,
+            });
+            (position, skipped) = (position + header.total_len(), header.total_len() - HEADER_LEN);
+            positions.push(position);
+            head.clear();
+        }
+    }
+    Ok((batches, positions))
+}
+
+/// The bytes of `range`, as if the parts were one.
+fn slice(parts: Vec<Bytes>, range: Range<usize>) -> Vec<Bytes> {
+    let mut end = 0;
+    let cut = parts.into_iter().map(|part| {
+        let start = end;
+        end += part.len();
+        part.slice(range.start.clamp(start, end) - start..range.end.clamp(start, end) - start)
+    });
+    cut.filter(|part| !part.is_empty()).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use flowstone_batch::BatchBuilder;
+    use flowstone_types::{Offset, ProducerId, Timestamp};
+
+    #[test]
+    fn batches_are_found_wherever_the_parts_end() {
+        let batch = |at: i64, producer: i64| {
+            let mut builder =
+                BatchBuilder::new(Offset(at)).producer(ProducerId(producer), 0, 0).transactional();
+            builder.push(Timestamp(0), None, Some(b"value"), &[]);
+            builder.build()
+        };
+        let log = Bytes::from([batch(0, 7), batch(1, 8), batch(5, 7)].concat());
+        let (first, last, size) = (Offset(0), Offset(4), log.len() / 3);
+        let aborted =
+            [AbortedTransaction { producer: ProducerId(7), first, last, last_stable: last }];
+        let want = [(0..1, false), (1..2, true), (5..6, true)];
+        let want = want.map(|(offsets, is_deliverable)| LogBatch { offsets, is_deliverable });
+        for part_len in 1..=log.len() {
+            let parts: Vec<_> = log.chunks(part_len).map(Bytes::copy_from_slice).collect();
+            let (batches, positions) = list_batches(&parts, &aborted).unwrap();
+            assert_eq!(
+                (&batches[..], &positions[..]),
+                (&want[..], &[0, size, 2 * size, 3 * size][..])
+            );
+            assert_eq!(slice(parts, size..2 * size).concat(), batch(1, 8));
+        }
+    }
+}

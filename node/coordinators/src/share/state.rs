@@ -1,0 +1,128 @@
+//! Which partitions have state in the share coordinators, and the initializations and deletions that change that.
+
+use super::draft::Draft;
+use super::group::{ShareGroup, TopicState};
+use super::request::Initialize;
+use crate::error::{Error, Failure};
+use crate::request::Text;
+use alloc::collections::{BTreeMap, BTreeSet};
+use alloc::sync::Arc;
+use alloc::vec::Vec;
+use core::time::Duration;
+use flowstone_types::{PartitionId, Timestamp, Uuid};
+
+/// If the shell has not reported the end of its work after this time, heartbeats initialize partitions again.
+const WORK_TIME_MAX: Duration = Duration::from_secs(30);
+/// The pause after an initialization that has failed.
+const RETRY_PAUSE: Duration = Duration::from_secs(5);
+/// The start offset with which `share.auto.offset.reset` decides.
+const NO_OFFSET: i64 = -1;
+
+impl ShareGroup {
+    /// The partitions that have state.
+    pub(super) fn initialized(&self) -> Vec<PartitionId> {
+        let topics = self.whole.topics.iter();
+        let partitions = topics.flat_map(|(topic, state)| {
+            state.initialized.iter().map(|index| PartitionId { topic: *topic, index: *index })
+        });
+        partitions.collect()
+    }
+}
+
+impl Draft<'_> {
+    /// The topics for a change. Deleted ones are dropped: the share coordinators delete their state themselves.
+    fn topics(&mut self) -> &mut BTreeMap<Uuid, TopicState> {
+        let topics = Arc::make_mut(&mut self.group.whole.topics);
+        topics.retain(|id, _| self.cluster.topic_name(*id).is_some());
+        topics
+    }
+
+    /// Begins the initialization of the subscribed partitions that have no state.
+    pub fn initialize_missing(&mut self, subscribed: &BTreeSet<Text>) -> Option<Initialize> {
+        let (mut missing, none) = (Vec::new(), BTreeSet::new());
+        for topic in subscribed.iter().filter_map(|name| self.cluster.topic(name)) {
+            let state = self.group.whole.topics.get(&topic.id);
+            let known = state.map_or(&none, |state| &state.initialized);
+            // The group gets all records of partitions that were added to its topic.
+            let are_added = known.last().is_some_and(|last| *last as usize + 1 == known.len());
+            let start = if are_added { 0 } else { NO_OFFSET };
+            let indexes = (0..topic.partitions).filter(|index| !known.contains(index));
+            missing.extend(indexes.map(|index| (PartitionId { topic: topic.id, index }, start)));
+        }
+        if missing.is_empty() {
+            return None;
+        }
+        self.group.whole.epochs.topics_version = None;
+        (self.group.whole.busy_until <= self.now.clock).then(|| self.begin_initialize(missing))
+    }
+
+    pub fn begin_reset(&mut self, offsets: Vec<(PartitionId, i64)>) -> Result<Initialize, Failure> {
+        self.check_empty()?;
+        Ok(self.begin_initialize(offsets))
+    }
+
+    fn begin_initialize(&mut self, start_offsets: Vec<(PartitionId, i64)>) -> Initialize {
+        let cluster = self.cluster;
+        let topics = self.topics();
+        for (PartitionId { topic, index }, _) in &start_offsets {
+            let Some(name) = cluster.topic_name(*topic) else { continue };
+            let state = topics.entry(*topic).or_default();
+            (state.name, state.is_deleting) = (name, false);
+            state.initializing.insert(*index);
+        }
+        self.raise_epoch();
+        self.group.whole.busy_until = self.now.clock.after(WORK_TIME_MAX);
+        Initialize { state_epoch: self.group.whole.epochs.group, start_offsets }
+    }
+
+    pub fn end_initialize(&mut self, done: &[PartitionId]) {
+        let (topics, mut has_new) = (self.topics(), false);
+        for PartitionId { topic, index } in done {
+            // A partition that is no longer listed was deleted meanwhile.
+            if let Some(state) = topics.get_mut(topic)
+                && state.initializing.remove(index)
+            {
+                has_new |= state.initialized.insert(*index);
+            }
+        }
+        let pause = if done.is_empty() { RETRY_PAUSE } else { Duration::ZERO };
+        self.group.whole.busy_until = self.now.clock.after(pause);
+        if has_new {
+            self.raise_epoch();
+            self.group.whole.epochs.assigned_at = Timestamp(0); // The next heartbeat assigns them.
+        }
+    }
+
+    /// Begins the deletion of these topics' state, or of all. Returns all their partitions.
+    pub fn begin_delete(
+        &mut self,
+        only: Option<&BTreeSet<Uuid>>,
+    ) -> Result<Vec<PartitionId>, Failure> {
+        self.check_empty()?;
+        let (cluster, mut partitions) = (self.cluster, Vec::new());
+        for (id, state) in self.topics() {
+            if only.is_none_or(|only| only.contains(id)) {
+                let name = cluster.topic_name(*id).unwrap_or_default();
+                let count = cluster.topic(&name).map_or(0, |topic| topic.partitions);
+                partitions.extend((0..count).map(|index| PartitionId { topic: *id, index }));
+                *state = TopicState { name, is_deleting: true, ..TopicState::default() };
+            }
+        }
+        if !partitions.is_empty() {
+            self.group.whole.busy_until = self.now.clock.after(WORK_TIME_MAX);
+        }
+        Ok(partitions)
+    }
+
+    pub fn end_delete(&mut self, deleted: &BTreeSet<Uuid>) {
+        self.topics().retain(|id, state| !(state.is_deleting && deleted.contains(id)));
+        self.group.whole.busy_until = self.now.clock;
+    }
+
+    fn check_empty(&self) -> Result<(), Failure> {
+        if self.group.member_count() > 0 {
+            return Err(Failure::new(Error::NonEmptyGroup, "The group is not empty."));
+        }
+        Ok(())
+    }
+}

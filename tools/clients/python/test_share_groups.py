@@ -1,0 +1,84 @@
+"""librdkafka's share consumer (KIP-932)."""
+
+from collections.abc import Callable, Iterator
+
+import pytest
+from confluent_kafka import AcknowledgeType, Producer, ShareConsumer
+from confluent_kafka.admin import AdminClient, AlterConfigOpType, ConfigEntry, ConfigResource, NewTopic
+from harness.broker import Broker
+from harness.command import Command
+from harness.transactions import SECONDS, begin, write
+from harness.until import until
+
+Join = Callable[[], ShareConsumer]
+
+
+@pytest.fixture
+def join(broker: Broker, name: str) -> Iterator[Join]:
+    """Makes members of a group that reads committed records of the topic `name` from its start."""
+    admin = AdminClient({"bootstrap.servers": broker.bootstrap})
+    admin.create_topics([NewTopic(name, 1)])[name].result()
+    settings = {"share.auto.offset.reset": "earliest", "share.isolation.level": "read_committed"}
+    entries = [ConfigEntry(key, value, incremental_operation=AlterConfigOpType.SET) for key, value in settings.items()]
+    for future in admin.incremental_alter_configs([ConfigResource("group", name, incremental_configs=entries)]).values():
+        future.result()
+    members: list[ShareConsumer] = []
+
+    def make() -> ShareConsumer:
+        member = ShareConsumer({"bootstrap.servers": broker.bootstrap, "group.id": name, "share.acknowledgement.mode": "explicit"})
+        member.subscribe([name])
+        members.append(member)
+        return member
+
+    yield make
+    for member in members:
+        member.close()
+
+
+def test_released_records_return_and_aborted_ones_never_come(broker: Broker, name: str, join: Join) -> None:
+    producer = begin(broker.bootstrap, name)
+    write(producer, name, "aborted")
+    producer.abort_transaction(SECONDS)
+    producer.begin_transaction()
+    for value in "accept", "release", "reject":
+        write(producer, name, value)
+    producer.commit_transaction(SECONDS)
+    member, got = join(), []
+    kinds = {("release", 1): AcknowledgeType.RELEASE, ("reject", 1): AcknowledgeType.REJECT}
+
+    def has(last: tuple[str, int]) -> bool:
+        for message in member.poll(0.1):
+            got.append((bytes(message.value() or b"").decode(), message.delivery_count() or 0))
+            member.acknowledge(message, kinds.get(got[-1], AcknowledgeType.ACCEPT))
+        assert not any(member.commit_sync().values())
+        return last in got
+
+    until(lambda: has(("release", 2)), SECONDS, "the second delivery")
+    write(Producer({"bootstrap.servers": broker.bootstrap}), name, "last")
+    until(lambda: has(("last", 1)), SECONDS, "the last record")
+    assert sorted(got) == [("accept", 1), ("last", 1), ("reject", 1), ("release", 1), ("release", 2)]
+
+
+def test_the_command_shows_resets_and_deletes_a_share_group(broker: Broker, name: str, join: Join) -> None:
+    flowstone, member = Command(broker.bootstrap), join()
+    for value in "first", "second":
+        write(Producer({"bootstrap.servers": broker.bootstrap}), name, value)
+    for message in until(lambda: list(member.poll(0.1)), SECONDS, "records"):
+        member.acknowledge(message, AcknowledgeType.ACCEPT if message.offset() else AcknowledgeType.REJECT)
+    member.commit_sync()
+    assert [row["type"] for row in flowstone("groups list") if row["group"] == name] == ["share"]
+    assert [row["partitions"] for row in flowstone(f"groups describe {name} --members")] == [[f"{name}-0"]]
+    member.close()
+
+    def progress() -> list[tuple[int, int]]:
+        return [(row["committed"], row["lag"]) for row in flowstone(f"groups describe {name}")["offsets"]]
+
+    until(lambda: flowstone(f"groups describe {name}")["state"] == "Empty", SECONDS, "an empty group")
+    flowstone(f"groups reset-offsets {name} --all-topics --to-offset 1 --execute")
+    assert progress() == [(1, 1)]
+    flowstone(f"groups delete-offsets {name} --topic {name}")
+    assert progress() == []
+    flowstone(f"groups delete {name}")
+    partitions = " ".join(str(path) for topic in ("__consumer_offsets", "__share_group_state") for path in broker.data.glob(f"{topic}-*"))
+    dumped = Command(None).run(f"log dump {partitions} --records").stdout
+    assert all(kind in dumped for kind in ("ShareSnapshot", "ShareUpdate", "ShareGroupStatePartitionMetadata"))
