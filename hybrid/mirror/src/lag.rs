@@ -86,8 +86,11 @@ fn values(partition: &Partition, now_ms: i64) -> [Option<f64>; METRICS.len() - O
     let records =
         lag.source_end.zip(partition.copied).map(|((end, _), copied)| (end - copied.offset).max(0));
     let is_fresh = lag.source_end.is_some_and(|(_, at)| now_ms - at < FRESH_MS);
-    let behind_ms =
-        if records == Some(0) && is_fresh { 0 } else { (now_ms - lag.complete_ms).max(0) };
+    let behind_ms = if records == Some(0) && is_fresh {
+        0
+    } else {
+        (now_ms - lag.complete_ms.unwrap_or(lag.since_ms)).max(0)
+    };
     [
         records.map(|records| records as f64),
         records

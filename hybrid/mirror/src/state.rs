@@ -141,8 +141,10 @@ pub struct Producing {
 pub struct Lag {
     /// The source's end offset, and when it was seen, in ms since 1970.
     pub source_end: Option<(i64, i64)>,
-    /// The target has all records that were written before this time.
-    pub complete_ms: i64,
+    /// The target has all records that were written before this time. `None` until a write or the source has told.
+    pub complete_ms: Option<i64>,
+    /// When this process began to copy the partition.
+    pub since_ms: i64,
     /// `retention.ms` of the source, if records expire.
     pub retention_ms: Option<i64>,
     /// The offsets and bytes that were read. Their ratio estimates the lag in bytes.
@@ -170,7 +172,7 @@ impl Partition {
             producing: None,
             translation: Translation::default(),
             merged_bytes_max: 0,
-            lag: Lag { complete_ms: now_ms, ..Lag::default() },
+            lag: Lag { since_ms: now_ms, ..Lag::default() },
         }
     }
 
@@ -198,7 +200,7 @@ impl Partition {
     pub fn source_ends_at(&mut self, end: i64, now_ms: i64) {
         self.lag.source_end = Some((end, now_ms));
         if self.copied.is_some_and(|copied| copied.offset >= end) {
-            self.lag.complete_ms = now_ms;
+            self.lag.complete_ms = Some(now_ms);
         }
     }
 

@@ -179,7 +179,8 @@ impl<N: Network + Clone> Flow<N> {
         let lag = &mut partition.lag;
         lag.written =
             (lag.written.0 + chunk.records as u64, lag.written.1 + chunk.bytes.len() as u64);
-        lag.complete_ms = lag.complete_ms.max(chunk.timestamp.0).min(self.host.wall_clock().0);
+        let written_ms = chunk.timestamp.0.min(self.host.wall_clock().0);
+        lag.complete_ms = lag.complete_ms.max((written_ms >= 0).then_some(written_ms));
         match &mut partition.producing {
             // The batch before it is missing.
             Some(producing) if producing.is_refused => {
