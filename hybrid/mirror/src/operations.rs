@@ -3,6 +3,7 @@
 
 use std::collections::BTreeMap;
 
+use flowstone_batch::{BatchHeader, Limits, Record, records};
 use flowstone_client::mirror::{MirrorState, state_of};
 use flowstone_client::{Cluster, Error, Network, Topic};
 use flowstone_wire::ErrorCode;
@@ -10,7 +11,7 @@ use flowstone_wire::ErrorCode;
 use crate::config::Mode;
 use crate::flow::Flow;
 use crate::groups::commit_forward;
-use crate::lane::resume::{EARLIEST, LATEST, batch_at, is_same_batch};
+use crate::lane::resume::{EARLIEST, LATEST, batch_at, first_batch, is_same_batch};
 use crate::progress::{Changes, ProgressReader};
 use crate::survey::{Step, Surveyed};
 
@@ -35,6 +36,37 @@ impl PartitionStatus {
 }
 
 impl<N: Network + Clone> Flow<N> {
+    /// Tries what the mirror would do with a topic, without a change: the creation of its copy, a fetch, and its field rule.
+    /// Returns the first record of a protected topic as the target would get it.
+    pub async fn rehearse(
+        &self,
+        source: &mut Cluster<N>,
+        target: &mut Cluster<N>,
+        topic: &Surveyed,
+    ) -> Result<Option<Record>, Error> {
+        if topic.step == Step::Create {
+            target.validate_topic(&self.new_topic(target, topic)).await?;
+        }
+        let Topic { name, id, .. } = &topic.source;
+        let starts = source.offsets(name, &topic.source.indices(), EARLIEST).await?;
+        for (index, start) in starts {
+            let leader = topic.source.partition(index)?.leader;
+            let batch = first_batch(source.node(leader).await?, (name, *id, index), start).await?;
+            if topic.rule.is_none() {
+                break;
+            }
+            if BatchHeader::parse(&batch).is_ok_and(|header| !header.attributes.is_control()) {
+                let batch = self.host.protect(name, &batch).map_err(Error::Invalid)?;
+                if let Some(Ok(record)) =
+                    records(&batch, &Limits::default()).ok().and_then(|mut all| all.next())
+                {
+                    return Ok(Some(record));
+                }
+            }
+        }
+        Ok(None)
+    }
+
     /// The partitions of each of these topics.
     pub async fn status(
         &self,
@@ -192,7 +224,7 @@ async fn batch_of(
     topic: &Topic,
     index: i32,
     offset: i64,
-) -> Result<Option<flowstone_batch::BatchHeader>, Error> {
+) -> Result<Option<BatchHeader>, Error> {
     let leader =
         topic.by_leader(&[index])?.into_keys().next().expect("one partition has one leader");
     batch_at(cluster.node(leader).await?, (&topic.name, topic.id, index), offset).await

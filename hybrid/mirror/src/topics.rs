@@ -6,6 +6,7 @@ use std::convert::Infallible;
 use std::rc::Rc;
 use std::time::Duration;
 
+use flowstone_client::mirror::marking;
 use flowstone_client::{Acl, Cluster, Configs, Error, Network, NewTopic, Topic};
 use flowstone_types::AclOperation;
 use flowstone_wire::ErrorCode;
@@ -96,22 +97,7 @@ impl<N: Network + Clone> Flow<N> {
             Step::Refused(why) => Err(Error::Invalid(why.clone())),
             Step::Unknown(error) => Err(error.clone()),
             Step::Create => {
-                let replicas = topic.source.partitions[0].replicas.len();
-                let default = if self.config.mode == Mode::Exact { replicas.max(2) } else { 2 };
-                let new = NewTopic {
-                    name: name.clone(),
-                    partitions: partitions as i32,
-                    replication_factor: replication_factor(
-                        target,
-                        self.config.replication.topics,
-                        default,
-                    ),
-                    configs: self.wanted_configs(topic),
-                };
-                match self.config.mode {
-                    Mode::Copy => target.create_topic(&new).await?,
-                    Mode::Exact => target.create_mirror(new, &topic.identity).await?,
-                }
+                target.create_topic(&self.new_topic(target, topic)).await?;
                 self.log(format_args!("created topic {name} with {partitions} partitions"));
                 self.change(|state| state.is_stale = true);
                 Ok(())
@@ -131,6 +117,25 @@ impl<N: Network + Clone> Flow<N> {
                 }
                 Ok(())
             }
+        }
+    }
+
+    /// The topic that the target lacks.
+    pub(crate) fn new_topic(&self, target: &Cluster<N>, topic: &Surveyed) -> NewTopic {
+        let (mut configs, mut replicas) = (self.wanted_configs(topic), 2);
+        if self.config.mode == Mode::Exact {
+            configs.extend(marking(&topic.identity));
+            replicas = topic.source.partitions[0].replicas.len().max(replicas);
+        }
+        NewTopic {
+            name: topic.name.clone(),
+            partitions: topic.source.partitions.len() as i32,
+            replication_factor: replication_factor(
+                target,
+                self.config.replication.topics,
+                replicas,
+            ),
+            configs,
         }
     }
 

@@ -92,6 +92,15 @@ pub struct Acl {
 impl<N: Network> Cluster<N> {
     /// Creates a topic.
     pub async fn create_topic(&mut self, topic: &NewTopic) -> Result<(), Error> {
+        self.ask_for_topic(topic, false).await
+    }
+
+    /// Asks whether the topic could be created.
+    pub async fn validate_topic(&mut self, topic: &NewTopic) -> Result<(), Error> {
+        self.ask_for_topic(topic, true).await
+    }
+
+    async fn ask_for_topic(&mut self, topic: &NewTopic, validate_only: bool) -> Result<(), Error> {
         let configs = topic.configs.iter().map(|(key, value)| {
             CreatableTopicConfig::default().with_name(string(key)).with_value(Some(string(value)))
         });
@@ -102,6 +111,7 @@ impl<N: Network> Cluster<N> {
             .with_configs(configs.collect());
         let request = CreateTopicsRequest::default()
             .with_topics(vec![new])
+            .with_validate_only(validate_only)
             .with_timeout_ms(self.timeout_ms());
         self.call_any(|_| request).await?.topics.iter().try_for_each(|it| {
             check(

@@ -107,6 +107,7 @@ def test_no_secret_reaches_the_link(sites: Sites, new_mirror: NewMirror, name: s
     produce(a, name, [json.dumps({"id": 1, "card": "SECRET"})])
     produce(a, name, ['{"id": 2, "card": "SECRET"'])
     produce(a, f"{name}-other", ["plain"])
+    assert [row["sample"] for row in mirror.rows("plan")] == ['{"id":1}', None]
     mirror.start()
     until(lambda: mirror.has_logged(f"{name}-0 is stopped") and mirror.metric("stopped") == 1)
     until(lambda: transactions.read(b.bootstrap, f"a.{name}-other") == ["plain"] and transactions.read(b.bootstrap, f"a.{name}"))

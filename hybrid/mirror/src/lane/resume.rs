@@ -4,7 +4,8 @@
 
 use std::collections::BTreeMap;
 
-use flowstone_batch::BatchHeader;
+use bytes::Bytes;
+use flowstone_batch::{BatchHeader, batches};
 use flowstone_client::{Connection, Error, IsolationLevel, Network, Socket, check};
 use flowstone_wire::messages::fetch_request::FetchPartition;
 use flowstone_wire::messages::list_offsets_request::{ListOffsetsPartition, ListOffsetsTopic};
@@ -242,9 +243,19 @@ pub(crate) fn is_same_batch(a: &BatchHeader, b: &BatchHeader) -> bool {
 /// The header of the batch that has this offset. `None` if retention or compaction has removed it.
 pub(crate) async fn batch_at<S: Socket>(
     leader: &Connection<S>,
-    (topic, id, index): (&str, Uuid, i32),
+    partition: (&str, Uuid, i32),
     offset: i64,
 ) -> Result<Option<BatchHeader>, Error> {
+    let header = BatchHeader::parse(&first_batch(leader, partition, offset).await?).ok();
+    Ok(header.filter(|header| header.base_offset.0 <= offset))
+}
+
+/// The first batch from this offset on. It is empty if there is none.
+pub(crate) async fn first_batch<S: Socket>(
+    leader: &Connection<S>,
+    (topic, id, index): (&str, Uuid, i32),
+    offset: i64,
+) -> Result<Bytes, Error> {
     let version = leader.version::<FetchRequest>()?;
     let wanted = FetchPartition::default()
         .with_partition(index)
@@ -261,11 +272,13 @@ pub(crate) async fn batch_at<S: Socket>(
         .next()
         .ok_or_else(|| unanswered(leader))?;
     if data.error_code == ErrorCode::OffsetOutOfRange as i16 {
-        return Ok(None);
+        return Ok(Bytes::new());
     }
     check(what, data.error_code, None)?;
-    let header = BatchHeader::parse(data.records.as_deref().unwrap_or_default()).ok();
-    Ok(header.filter(|header| header.base_offset.0 <= offset))
+    let records = data.records.clone().unwrap_or_default();
+    let length =
+        batches(&records).next().and_then(Result::ok).map_or(0, |(_, _, batch)| batch.len());
+    Ok(records.slice(..length))
 }
 
 /// The offsets of partitions that one broker leads, in the same order.

@@ -12,9 +12,12 @@ use crate::Common;
 use crate::failure::Failure;
 use crate::output::Table;
 
+const SAMPLE_CHARS_MAX: usize = 300;
+
 /// `flowstone mirror plan`.
 #[derive(Args, Debug)]
 #[command(after_help = "\
+The sample is the first value of a topic after its field rule.
 The exit status is 1 if a selected topic cannot be copied, or if a field rule matches no selected topic.
 
 Examples:
@@ -59,17 +62,24 @@ impl Plan {
             "state",
             "field_rule",
             "longest_cut_hours",
+            "sample",
         ]);
         let mut problems = Vec::new();
         for flow in &loaded.flows {
             let ((mut source, mut target), name) = (flow.clients(), flow.config.name());
             let topics = loaded.events.run(flow.survey(&mut source, &mut target))?;
             problems.extend(flow.unused_rules(&topics).map(|why| format!("{name}: {why}")));
-            for topic in &topics {
-                problems.extend(
-                    problem(&topic.step)
-                        .map(|why| format!("{name}: topic {}: {why}", topic.source.name)),
-                );
+            for mut topic in topics {
+                let mut sample = None;
+                if matches!(topic.step, Step::Create | Step::Copy) {
+                    match loaded.events.run(flow.rehearse(&mut source, &mut target, &topic)) {
+                        Ok(record) => sample = record.and_then(|record| record.value),
+                        Err(error) => topic.step = Step::Refused(error.to_string()),
+                    }
+                }
+                let why = problem(&topic.step);
+                problems
+                    .extend(why.map(|why| format!("{name}: topic {}: {why}", topic.source.name)));
                 table.push([
                     json!(name),
                     json!(topic.source.name),
@@ -78,6 +88,7 @@ impl Plan {
                     json!(state(&topic.step)),
                     json!(topic.rule),
                     json!(topic.retention_ms().map(|ms| (ms / 360_000) as f64 / 10.0)),
+                    json!(sample.as_deref().map(shown)),
                 ]);
             }
         }
@@ -194,6 +205,12 @@ impl Verify {
         ensure!(differences == 0, "{differences} partitions differ from their source");
         Ok(())
     }
+}
+
+/// The beginning of a value, on one line.
+fn shown(value: &[u8]) -> String {
+    let text = String::from_utf8_lossy(value);
+    text.chars().take(SAMPLE_CHARS_MAX).map(|it| if it.is_control() { '.' } else { it }).collect()
 }
 
 const fn state(step: &Step) -> &'static str {
