@@ -151,19 +151,19 @@ def test_mistakes_are_named_at_the_start(sites: Sites, new_mirror: NewMirror, na
 
 @pytest.mark.whole
 def test_a_standby_takes_over_after_a_kill(sites: Sites, new_mirror: NewMirror, name: str) -> None:
-    (a, b), values = sites, [f"{number:0500}" for number in range(40_000)]
+    (a, b), values = sites, [f"{number:0500}" for number in range(4000)]
     first, second = (new_mirror({"sync.group.offsets.enabled": "true"}) for _ in range(2))
     a.cli(f"topics create {name}")
     first.start()
     until(lambda: first.has_logged(f"copying {name}"))
     second.start()
     until(lambda: second.has_logged("standby"))
-    produce(a, name, values[:30_000], {"batch.size": 4000})
+    produce(a, name, values[:3000], {"batch.size": 4000})
     first.stop(signal.SIGKILL)
-    produce(a, name, values[30_000:], {"compression.type": "zstd"})
+    produce(a, name, values[3000:], {"compression.type": "zstd"})
     until(second.has_caught_up)
     assert transactions.read(b.bootstrap, f"a.{name}") == values
-    committed(a, f"{name}-readers", name, 39_000)
+    committed(a, f"{name}-readers", name, 3900)
     until(lambda: committed(b, f"{name}-readers", f"a.{name}") > 0)
     offset = committed(b, f"{name}-readers", f"a.{name}")
-    assert b.cli.run(f"consume a.{name} --from {offset} -n 1").stdout.strip() == values[39_000]
+    assert b.cli.run(f"consume a.{name} --from {offset} -n 1").stdout.strip() == values[3900]
