@@ -1,7 +1,10 @@
 """A cluster of the latest release is upgraded node by node while clients produce, consume and commit. `setup.sh released` builds that release."""
 
+import contextlib
+import time
+
 import pytest
-from confluent_kafka import KafkaError, KafkaException, Producer
+from confluent_kafka import KafkaError, KafkaException, Producer, ShareConsumer
 from confluent_kafka.admin import AdminClient, NewTopic
 from harness.broker import Kafka, chosen
 from harness.cluster import SCRAM, Cluster, Security
@@ -46,6 +49,17 @@ def commits_a_transaction(cluster, seconds):
     return True
 
 
+def joins_a_share_group(cluster, seconds):
+    with ShareConsumer(cluster.client | {"group.id": "shared"}) as consumer:
+        consumer.subscribe([TOPIC])
+        deadline = time.monotonic() + seconds
+        with contextlib.suppress(KafkaException):
+            while time.monotonic() < deadline:
+                if list(consumer.poll(0.2)):
+                    return True
+    return False
+
+
 def as_nodes(cluster, security):
     return Command(cluster.brokers[0].bootstrap, "--command-config", str(security.command_config), "--timeout", "60s")
 
@@ -84,6 +98,7 @@ def test_each_node_is_upgraded_while_clients_continue(cluster, first, security):
         if node is cluster.brokers[-1]:
             assert not creates_a_compacted_topic(cluster), "one broker cannot compact yet"
             assert not commits_a_transaction(cluster, 5), "one broker takes no markers yet"
+            assert not joins_a_share_group(cluster, 5), "one broker has no share groups yet"
         assert node.stop() == 0
         node.daemon = FLOWSTONED
         node.start()
@@ -92,6 +107,7 @@ def test_each_node_is_upgraded_while_clients_continue(cluster, first, security):
         assert not security or all(is_denied(broker, security) for broker in cluster.brokers)
     until(lambda: creates_a_compacted_topic(cluster), what="a compacted topic")
     assert commits_a_transaction(cluster, 120)
+    assert joins_a_share_group(cluster, 120)
     if security:
         assert as_nodes(cluster, security)(f"metadata backup {cluster.brokers[0].folder}/metadata.backup")["end_offset"] > 0
     load.wait_for_acks()

@@ -12,7 +12,7 @@ use flowstone_types::{Instant, Offset, PartitionId, ProducerId, SHARE_GROUP_STAT
 use flowstone_wire::ErrorCode;
 use std::rc::Rc;
 use std::time::Duration;
-use tracing::{debug, error, info};
+use tracing::{error, info, warn};
 
 /// The coordinator of one partition of `__share_group_state`.
 type Shell = Coordinator<ShareStates>;
@@ -67,13 +67,15 @@ impl Shell {
     }
 
     async fn prune(self: Rc<Self>, Prune { before }: Prune) {
+        // After a timeout, only some followers have not pruned their log yet.
         if self.committed(self.partition.log.log_end(), |_, _| ()).await
             && let Err(why) =
                 self.partition.delete_records(Some(before), self.write_deadline()).await
+            && why.code != ErrorCode::RequestTimedOut
         {
-            debug!(
+            warn!(
                 partition = self.partition.id.index,
-                "{SHARE_GROUP_STATE} is not pruned on all replicas: {why}"
+                "cannot delete old records of {SHARE_GROUP_STATE}: {why}"
             );
         }
     }

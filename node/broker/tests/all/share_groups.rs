@@ -19,7 +19,7 @@ use std::time::{Duration, Instant};
 
 const KEYS: [&str; 4] = [
     "offsets.topic.num.partitions=1",
-    "share.coordinator.state.topic.num.partitions=2",
+    "share.coordinator.state.topic.num.partitions=1",
     "share.coordinator.state.topic.prune.interval.ms=50",
     "group.share.max.share.sessions=2",
 ];
@@ -173,6 +173,8 @@ fn acknowledgements_and_delivery_counts_survive_a_kill() {
         assert_eq!(waiting.join().unwrap(), [(8..=8, 1)]);
     });
 
+    let log_start = "kafka_log_log_logstartoffset{topic=\"__share_group_state\",partition=\"0\"}";
+    daemon.wait_for_metric(log_start, |offset| offset > 0.0);
     daemon.end_by(Signal::KILL);
     let daemon = Daemon::dev(&dir, &KEYS);
     let (mut admin, mut anna) = (daemon.connect(), Consumer::new(&daemon, "anna", topic));

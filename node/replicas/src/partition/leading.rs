@@ -72,7 +72,7 @@ impl Partition {
         until: Instant,
     ) -> Result<Offset, Refusal> {
         self.check_epoch(None, true)?;
-        if !self.log.config().delete {
+        if !self.log.config().delete && self.log.config().compaction.is_some() {
             let text = "records of a topic with cleanup.policy=compact cannot be deleted";
             return Err(Refusal::new(ErrorCode::PolicyViolation, text));
         }
