@@ -322,6 +322,14 @@ impl Cluster for Topics {
         flowstone_coordinators::ShareConfig::default()
     }
 
+    fn streams_config(&self, _: &str) -> flowstone_coordinators::StreamsConfig {
+        flowstone_coordinators::StreamsConfig::default()
+    }
+
+    fn broker_without_streams(&self) -> Option<NodeId> {
+        None
+    }
+
     fn outdated_broker(&self) -> Option<NodeId> {
         None
     }
