@@ -7,7 +7,7 @@ from collections.abc import Callable, Iterator
 from pathlib import Path
 
 import pytest
-from harness.broker import Kafka, chosen
+from harness.broker import BrokerDied, Kafka, chosen
 from harness.command import Command
 from harness.page import Operator, procedures
 from harness.site import METADATA, Site
@@ -243,3 +243,16 @@ def test_a_damaged_replica_is_copied_again(start: Start) -> None:
     cluster.assert_whole()
     assert host.stop() == 0
     assert segment.read_bytes().startswith(whole)
+
+
+@pytest.mark.whole
+def test_a_broker_fetches_its_damaged_metadata_log_again(start: Start) -> None:
+    cluster = start(THREE_AND_THREE)
+    host = cluster.hosts[6]
+    assert host.stop() == 0
+    (segment,) = (host.data / METADATA).glob("*.log")
+    segment.write_bytes(segment.read_bytes()[:100])
+    with pytest.raises(BrokerDied):
+        host.start()
+    Operator(cluster.site, the_damaged_node=[host]).run(PAGE["A damaged metadata log"][0])
+    cluster.assert_whole()

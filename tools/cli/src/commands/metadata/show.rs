@@ -84,10 +84,12 @@ impl Report<'_> {
         if let Some(path) = self.old_log {
             say(format_args!("Its former metadata log is in {path}."))?;
         }
-        say(format_args!(
-            "Run the same command on the other voters of {}. Then start all nodes.",
-            plain(&json!(raw(&plan.voters)))
-        ))
+        let others: Vec<i32> = raw(&plan.voters).into_iter().filter(|id| *id != node.0).collect();
+        if others.is_empty() {
+            return say("Start all nodes.");
+        }
+        let others = plain(&json!(others));
+        say(format_args!("Start all nodes when the controllers {others} have this snapshot too."))
     }
 
     /// The plan, for people.
