@@ -50,7 +50,7 @@ class Load:
 
     def __init__(self, bootstrap: str, topic: str, partitions: int, login: dict[str, str] | None = None) -> None:
         self.topic, self.partitions = topic, partitions
-        self.client = CLIENT | {"bootstrap.servers": bootstrap} | (login or {})
+        self.client: dict[str, int | str] = {**CLIENT, "bootstrap.servers": bootstrap, **(login or {})}
         self.sent = [0] * partitions
         self.acked = [0] * partitions
         self.read = [0] * partitions
