@@ -21,7 +21,19 @@ TESTS_AT_ONCE = 2 * len(os.sched_getaffinity(0))
 
 FIXED_INPUTS = {"FLOWSTONE_SEED": "1", "PROPTEST_RNG_SEED": "1"}
 # The scenarios of flowstone-simulator, each with the number of seeds that the gate plays unoptimised. One seed of mirror or sessions takes 15 s there.
-GATE_SEEDS = {"storage": 6, "follower": 6, "broker": 4, "cluster": 2, "sessions": 0, "loss": 2, "recover": 1, "restore": 1, "transactions": 1, "mirror": 0, "crash-points": 1}
+GATE_SEEDS = {
+    "storage": 6,
+    "follower": 6,
+    "broker": 4,
+    "cluster": 2,
+    "sessions": 0,
+    "loss": 2,
+    "recover": 1,
+    "restore": 1,
+    "transactions": 1,
+    "mirror": 0,
+    "crash-points": 1,
+}
 GATE_CORE_SEEDS = 50
 FIXED_SEEDS = os.environ.get("SEEDS", "500")
 FRESH_SEEDS = int(os.environ.get("FRESH_SEEDS", "50"))
