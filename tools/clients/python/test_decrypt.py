@@ -2,11 +2,10 @@
 
 import base64
 import json
-import threading
-from http.server import BaseHTTPRequestHandler, HTTPServer
 
 from harness.batch import varint
 from harness.command import Command
+from harness.registry import USER_INFO, Registry
 
 KEY = "key.0000002a = AgICAgICAgICAgICAgICAgICAgICAgICAgICAgICAgI=\n"
 # `"text"`, encrypted with KEY for the path a.b of the topic `orders`.
@@ -18,14 +17,6 @@ SCHEMAS = {
     },
     "/subjects/shop%2Finner/versions/2": {"schema": json.dumps({"type": "record", "name": "Inner", "fields": [{"name": "b", "type": "string"}]})},
 }
-
-
-class Registry(BaseHTTPRequestHandler):
-    def do_GET(self):
-        is_allowed = self.headers["Authorization"] == "Basic " + base64.b64encode(b"anna:password").decode()
-        self.send_response_only(200 if is_allowed else 401)
-        self.end_headers()
-        self.wfile.write(json.dumps(SCHEMAS[self.path.split("?")[0]]).encode())
 
 
 def test_keygen_never_loses_a_key(tmp_path):
@@ -50,13 +41,11 @@ def test_fields_are_decrypted_and_one_that_does_not_open_hides_no_other(broker, 
     command(f"topics create {topic} -p 1")
     command.run(f"produce {topic} -f json", "".join(json.dumps({"value_base64": base64.b64encode(value).decode()}) + "\n" for value in records))
     line = f"consume {topic} --from beginning --exit --decrypt {keys} --command-config {settings}"
-    with HTTPServer(("127.0.0.1", 0), Registry) as registry:
-        threading.Thread(target=registry.serve_forever, args=(0.01,), daemon=True).start()
-        url = f"schema.registry.url=http://127.0.0.1:{registry.server_port}/\n"
+    with Registry(SCHEMAS) as registry:
+        url = f"schema.registry.url={registry.url}\n"
         settings.write_text(url)
         assert "HTTP status 401" in command.fails(line, 1)
-        settings.write_text(f"{url}schema.registry.basic.auth.user.info=anna:password\n")
+        settings.write_text(f"{url}schema.registry.basic.auth.user.info={USER_INFO}\n")
         done = command.run(line)
-        registry.shutdown()
     assert done.stdout.split("\n") == [moved, '{"a":{"b":"text"}}', '\0\0\0\0\7\x0c"text"', ""]
     assert (done.returncode, "offset 0: a field cannot be decrypted" in done.stderr) == (1, True)

@@ -1,14 +1,19 @@
 """`flowstone mirror` between two Flowstone clusters. kafka-tools/test_mirror_maker.py has Apache Kafka on one side."""
 
+import base64
 import json
+import os
 import signal
 from collections.abc import Callable, Iterator
 from pathlib import Path
 
 import pytest
+from confluent_kafka import Producer
 from harness import transactions
 from harness.certificates import Authority
 from harness.mirror import Mirror, Node, committed, produce
+from harness.places import REPO
+from harness.registry import USER_INFO, Registry
 from harness.secured import is_kafka
 from harness.until import until
 
@@ -115,6 +120,53 @@ def test_no_secret_reaches_the_link(sites: Sites, new_mirror: NewMirror, name: s
     assert any(b'"id"' in stream for stream in b.link.recorded())
     assert not any(b"SECRET" in stream for stream in b.link.recorded())
     assert not mirror.has_logged("SECRET")
+
+
+@pytest.mark.whole
+@pytest.mark.timeout(1800)
+def test_no_secret_of_a_million_records_leaves(sites: Sites, new_mirror: NewMirror, name: str, tmp_path: Path) -> None:
+    (a, b), count, keys = sites, int(os.environ.get("RECORDS", "1000000")), tmp_path / "keys"
+    a.cli(f"mirror keygen {keys}")
+    rule = {"topics": name, "format": "json", "keep": "id, items[*].sku", "token": "customer.id", "encrypt": "notes", "on-error": "drop"}
+    settings = {f"a->b.protect.r.{key}": value for key, value in rule.items()}
+    mirror = new_mirror(settings | {"mode": "exact", "a->b.protect.key.file": str(keys), "emit.heartbeats.enabled": "false"})
+    a.cli(f"topics create {name}")
+    fields = ['"customer":{"id":"SECRET","email":"SECRET"}', '"items":[{"sku":"a","price":["SECRET"]},"SECRET"]', '"notes":{"SECRET":1}', '"SECRET":{"id":1}']
+    broken = ['{"id":"SECRET"', '{"id":' + "[" * 200 + '"SECRET"' + "]" * 200 + "}"]
+    # The batches are not compressed, so a secret would show in the bytes.
+    producer = Producer({"bootstrap.servers": a.bootstrap, "queue.buffering.max.messages": count, "batch.size": 200_000})
+    for number in range(count):
+        value = broken[number // 1000 % 2] if number % 1000 == 0 else f'{{"id":{number},{fields[number % 4]}}}'
+        producer.produce(name, value, key="SECRET", headers={"user": "SECRET"}, partition=0)
+    assert producer.flush(600) == 0
+    mirror.start()
+    until(lambda: mirror.has_logged(name))
+    until(lambda: mirror.metric("dropped_records_total") == count // 1000, 1200)
+    until(lambda: b.cli.run(f"consume a.{name} --from -1 --exit").stdout == f'{{"id":{count - 1}}}\n')
+    assert b.cli.run(f"consume a.{name} --from 2 -n 1 --decrypt {keys}").stdout == '{"id":2,"notes":{"SECRET":1}}\n'
+    b.stop()
+    stored = [file.read_bytes() for file in b.data.rglob("*") if file.is_file()]
+    b.start()
+    for places in (b.link.recorded(), stored):
+        assert sum(place.count(b'"sku":"a"') for place in places) >= count // 4
+        assert not any(b"SECRET" in place for place in places)
+    assert not mirror.has_logged("SECRET")
+
+
+def test_protobuf_is_protected_by_the_schemas_of_a_registry(sites: Sites, new_mirror: NewMirror, name: str) -> None:
+    a, b = sites
+    golden = json.loads((REPO / "hybrid/protect/tests/golden/protobuf.json").read_text())
+    imported, schema = ({"schemaType": "PROTOBUF", "schema": text} for text in golden["schemas"])
+    schemas = {"/schemas/ids/7": schema | {"references": [{"subject": "customer", "version": 1}]}, "/subjects/customer/versions/1": imported}
+    a.cli(f"topics create {name}")
+    unknown = base64.b64encode(b"\0\0\0\0\x08\0SECRET").decode()
+    a.cli.run(f"produce {name} -p 0 -f json", "".join(json.dumps({"value_base64": value}) + "\n" for value in (unknown, golden["value"])))
+    with Registry(schemas) as registry:
+        rule = {"r.topics": name, "r.format": "protobuf", "r.keep": "id", "r.mask": "customer.card:last4", "r.on-error": "drop"}
+        rule |= {"schema.registry.url": registry.url, "schema.registry.basic.auth.user.info": USER_INFO}
+        new_mirror({f"a->b.protect.{key}": value for key, value in rule.items()} | {"mode": "exact", "emit.heartbeats.enabled": "false"}).start()
+        record = json.loads(until(lambda: b.cli.run(f"consume a.{name} --from beginning --exit -f json").stdout))
+    assert (record["offset"], record["value"]) == (1, "\0\0\0\0\x07\x02\x02\x08*\x12\x0a\x1a\x08****1234")
 
 
 @pytest.mark.parametrize("mode", ["exact", "copy"])

@@ -1,0 +1,34 @@
+"""A stand-in for a schema registry, with fixed responses."""
+
+import base64
+import json
+import threading
+from http.server import BaseHTTPRequestHandler, HTTPServer
+
+USER_INFO = "anna:password"
+
+
+class Registry(HTTPServer):
+    """Answers the paths of `schemas`, to the user of USER_INFO."""
+
+    def __init__(self, schemas: dict[str, dict[str, object]]) -> None:
+        super().__init__(("127.0.0.1", 0), Answer)
+        self.schemas, self.url = schemas, f"http://127.0.0.1:{self.server_port}/"
+        threading.Thread(target=self.serve_forever, args=(0.01,), daemon=True).start()
+
+    def server_close(self) -> None:
+        self.shutdown()
+        super().server_close()
+
+
+class Answer(BaseHTTPRequestHandler):
+    """One request."""
+
+    server: Registry
+
+    def do_GET(self) -> None:
+        schema = self.server.schemas.get(self.path.split("?")[0])
+        is_allowed = self.headers["Authorization"] == f"Basic {base64.b64encode(USER_INFO.encode()).decode()}"
+        self.send_response_only(401 if not is_allowed else 200 if schema else 404)
+        self.end_headers()
+        self.wfile.write(json.dumps(schema or {"error_code": 40403}).encode())
