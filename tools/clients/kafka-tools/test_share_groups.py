@@ -108,6 +108,7 @@ def come_back(cluster: Cluster, broker: Node) -> None:
     cluster.tool("kafka-leader-election", "--election-type", "preferred", "--all-topic-partitions")
 
 
+@pytest.mark.timeout(400)
 def test_consumers_go_on_when_brokers_stop(cluster: Cluster, name: str, run_folder: Path) -> None:
     first, second, _ = cluster.brokers
     work_through(cluster, name, run_folder, [first.kill, lambda: come_back(cluster, first), second.stop, lambda: come_back(cluster, second)])
