@@ -14,6 +14,7 @@ use flowstone_replicas::traffic::add;
 use flowstone_runtime::now;
 use flowstone_share::{Acquired, Ask, LogBatch};
 use flowstone_wire::ErrorCode;
+use std::collections::BTreeMap;
 use std::ops::Range;
 
 /// The most that is read of one partition for one response, unless its first batch is larger.
@@ -112,6 +113,8 @@ fn list_batches(
     parts: &[Bytes],
     aborted: &[AbortedTransaction],
 ) -> Result<(Vec<LogBatch>, Vec<usize>), Refusal> {
+    let first_by_last: BTreeMap<_, _> =
+        aborted.iter().map(|it| ((it.producer.0, it.last.0), it.first.0)).collect();
     let (mut batches, mut positions) = (Vec::new(), vec![0]);
     let mut head = Vec::with_capacity(HEADER_LEN);
     // The end of the last batch whose header was read, and the bytes of it that are yet to be passed.
@@ -130,11 +133,10 @@ fn list_batches(
             }
             let header = BatchHeader::parse(&head)
                 .map_err(|why| Refusal::new(ErrorCode::CorruptMessage, why.to_string()))?;
+            let (producer, offset) = (header.producer_id.0, header.base_offset.0);
+            let next_abort = first_by_last.range((producer, offset)..=(producer, i64::MAX)).next();
             let is_aborted = header.attributes.is_transactional()
-                && aborted.iter().any(|it| {
-                    it.producer == header.producer_id
-                        && (it.first..=it.last).contains(&header.base_offset)
-                });
+                && next_abort.is_some_and(|(_, first)| *first <= offset);
             batches.push(LogBatch {
                 offsets: header.base_offset.0..header.last_offset().0 + 1,
                 is_deliverable: header.count > 0 && !header.attributes.is_control() && !is_aborted,
