@@ -46,6 +46,16 @@ def test_the_same_programs_give_the_same_packages(tmp_path):
     assert [name for name, path in once.items() if path.read_bytes() != again[name].read_bytes()] == []
 
 
+def check_zero_copy(root: ScratchRoot) -> None:
+    """The sandbox allows all that a splice needs."""
+    root.run("flowstone topics create large --partitions 1; printf '%0200000d\\n' 0 | flowstone produce large")
+    root.run("flowstone consume large --from beginning --exit >/dev/null")
+    metrics = root.run("""python3 -c 'import urllib.request as web; print(web.urlopen("http://127.0.0.1:9644/metrics").read().decode())'""")
+    (spliced,) = [line for line in metrics.splitlines() if line.startswith('flowstone_fetch_sent_bytes_total{way="splice"}')]
+    has_huge_pages = "[never]" not in Path("/sys/kernel/mm/transparent_hugepage/enabled").read_text()
+    assert (float(spliced.split()[1]) > 200_000) == has_huge_pages, root.run("journalctl -u flowstone")
+
+
 def check_service(root):
     """Formats, starts, writes a record, and adds a second node on other ports."""
     assert root.run("systemctl is-enabled flowstone") == "enabled\n"
@@ -54,6 +64,7 @@ def check_service(root):
     root.run("systemd-analyze verify flowstone.service flowstone@b.service")
     root.run(f"{FORMAT} {CONFIG}; systemctl start flowstone")
     root.run("flowstone topics create orders --partitions 1; echo hello | flowstone produce orders")
+    check_zero_copy(root)
     ports = "s/9092/9192/; s/9093/9193/; s#/data#/b/data#; s/^#\\(flowstone.metrics.listener=.*\\)9644/\\19744/"
     memory = "s/^#flowstone.memory.bytes=.*/flowstone.memory.bytes=268435456/"
     root.run(f"sed '{ports}; {memory}' {CONFIG} >/etc/flowstone/b.properties; {FORMAT} /etc/flowstone/b.properties; systemctl start flowstone@b")
