@@ -283,3 +283,33 @@ fn ports_are_taken_and_given_back() {
     });
     pair.world.run_for(Duration::from_secs(1));
 }
+
+/// The world fails the run if it finds a lent page in a new buffer.
+#[test]
+fn the_addresses_of_lent_pages_are_reused_with_new_pages() {
+    const BYTES: usize = 40_000;
+    const ROUNDS: u8 = 8;
+    let pair = pair(1, NetFaults::default());
+    pair.world.lend_pages();
+    let addresses = Rc::new(RefCell::new(std::collections::BTreeSet::new()));
+    let seen = Rc::clone(&addresses);
+    pair.run(
+        |server| async move {
+            for round in 0..ROUNDS {
+                let mut buffer = Buffer::lasting(64 << 10);
+                buffer.extend_from_slice(&vec![round; BYTES]);
+                seen.borrow_mut().insert(buffer.as_ptr().addr());
+                let sent = server.send_records(vec![buffer.freeze()]).await.unwrap();
+                assert_eq!(sent.splice, BYTES as u64);
+                sleep(Duration::from_secs(1)).await;
+            }
+        },
+        |client| async move {
+            for round in 0..ROUNDS {
+                let (result, buffer) = client.recv_exact(Buffer::with_capacity(BYTES), BYTES).await;
+                assert!(result.is_ok() && buffer.iter().all(|byte| *byte == round));
+            }
+        },
+    );
+    assert_eq!(addresses.borrow().len(), 2);
+}
