@@ -16,7 +16,7 @@ const USERS_OF_TOPIC_MAX: usize = 100;
 /// The users of all topics. An entry takes about 250 bytes, and less than 1 KiB.
 const USERS_MAX: usize = 20_000;
 /// The counters that a connection keeps. With more, it forgets them and begins again.
-const COUNTERS_MAX: usize = 1_024;
+const COUNTERS_MAX: usize = 16_384;
 /// The bytes that are kept of each text.
 const TEXT_BYTES_MAX: usize = 200;
 

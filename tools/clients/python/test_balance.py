@@ -119,8 +119,14 @@ def test_skewed_partitions_are_balanced_under_load_after_an_interruption(start):
     until(lambda: all(abs(size * 4 / sum(sizes) - 1) <= 0.1 for sizes in [stored(flowstone).values()] for size in sizes))
     until(lambda: has_no_throttle(flowstone, "skewed busy"))
 
+    flowstone("topics create late --replica-assignment 2")
+    hosts[3].pause()
+    flowstone("partitions move late --replicas 3")
     hosts[3].kill()
     wait_for_brokers(flowstone, 3)
+    assert "late-0 is to move to broker 3, which does not run" in flowstone.fails("cluster decommission 3 --yes", 1)
+    flowstone("partitions cancel")
+    until(lambda: partitions(flowstone, "late")[0]["replicas"] == [2])
     assert "not healthy" in flowstone.fails("cluster balance --measure 0", 1)
     assert flowstone("cluster decommission 3 --yes")["unregistered"] is True
     flowstone("cluster health --wait")

@@ -36,7 +36,7 @@ A throttle stays until --wait has ended, or until `flowstone partitions unthrott
 was set before on these topics or on any broker.";
 
 /// How often `--wait` asks the controller.
-const POLL_EVERY: Duration = Duration::from_millis(200);
+pub const POLL_EVERY: Duration = Duration::from_millis(200);
 
 /// `flowstone partitions move`.
 #[derive(Args, Debug)]
@@ -109,7 +109,7 @@ impl Move {
         }
         report(common, self.dry_run, &table(&changes), ("Moves", "started"))?;
         if is_started && self.wait {
-            wait(cluster, |place| changes.contains_key(place), tell)?;
+            wait(cluster, |place| changes.contains_key(place))?;
             if self.throttle.is_some() {
                 throttle::remove(cluster, &topics, false)?;
             }
@@ -183,7 +183,7 @@ impl Move {
 /// `flowstone partitions moves`.
 pub fn list(common: &Common, cluster: &mut Cluster, waits: bool) -> anyhow::Result<()> {
     table(&in_progress(cluster)?).print(common.json)?;
-    if waits { Ok(wait(cluster, |_| true, tell)?) } else { Ok(()) }
+    if waits { Ok(wait(cluster, |_| true)?) } else { Ok(()) }
 }
 
 /// `flowstone partitions cancel`.
@@ -271,16 +271,8 @@ pub fn topics(changes: &Changes) -> Vec<String> {
     topics.into_iter().cloned().collect()
 }
 
-fn tell(left: usize) {
-    eprintln!("Moves in progress: {left}");
-}
-
-/// Waits until none of the wanted partitions moves. Calls `progress` whenever their number changes.
-pub fn wait(
-    cluster: &mut Cluster,
-    is_wanted: impl Fn(&Place) -> bool,
-    progress: fn(usize),
-) -> Result<(), Failure> {
+/// Waits until none of the wanted partitions moves, and prints the progress.
+fn wait(cluster: &mut Cluster, is_wanted: impl Fn(&Place) -> bool) -> Result<(), Failure> {
     let mut told = 0;
     loop {
         let moving = until(cluster.timeout, || in_progress(cluster))?;
@@ -289,7 +281,7 @@ pub fn wait(
             return Ok(());
         }
         if std::mem::replace(&mut told, left) != left {
-            progress(left);
+            eprintln!("Moves in progress: {left}");
         }
         thread::sleep(POLL_EVERY);
     }

@@ -2,13 +2,14 @@
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
+use std::thread;
 
-use anyhow::Context;
+use anyhow::{Context, bail};
 use clap::Args;
 use flowstone_wire::ErrorCode;
 
 use super::state::Plan;
-use crate::client::Cluster;
+use crate::client::{Cluster, until};
 use crate::commands::change::fail_with_last;
 use crate::commands::partitions::moves::{self, Changes};
 use crate::commands::partitions::{Place, elect, throttle};
@@ -67,11 +68,7 @@ impl Mover {
             let is_same = now.is_some_and(|now| now.replicas == change.old);
             is_same && !moving.contains_key(place)
         });
-        let mut added = step.values().flat_map(moves::Change::added);
-        if let Some(id) = added.find(|id| !cluster.brokers.contains_key(id)) {
-            return Err(Failure::from(flowstone_client::Error::UnknownBroker(id)).into());
-        }
-        drop(added);
+        check_destinations(cluster, &step)?;
         if step.is_empty() {
             return Ok(());
         }
@@ -90,9 +87,30 @@ impl Mover {
     }
 }
 
+/// A move to a broker that is down would never end.
+fn check_destinations(cluster: &Cluster, changes: &Changes) -> anyhow::Result<()> {
+    for ((topic, index), change) in changes {
+        if let Some(id) = change.added().find(|id| !cluster.brokers.contains_key(id)) {
+            bail!(
+                "{topic}-{index} is to move to broker {id}, which does not run. Start the broker, or run `flowstone partitions cancel`"
+            );
+        }
+    }
+    Ok(())
+}
+
 /// Waits for these moves. A preferred leader that is not in the ISR is elected by the controller once it is.
 fn finish(cluster: &mut Cluster, changes: &Changes) -> anyhow::Result<()> {
-    moves::wait(cluster, |place| changes.contains_key(place), |_| ())?;
+    loop {
+        let mut moving = until(cluster.timeout, || moves::in_progress(cluster))?;
+        moving.retain(|place, _| changes.contains_key(place));
+        if moving.is_empty() {
+            break;
+        }
+        until(cluster.timeout, || cluster.refresh(Some(&[])))?;
+        check_destinations(cluster, &moving)?;
+        thread::sleep(moves::POLL_EVERY);
+    }
     let topics = moves::topics(changes);
     let verified = moves::verify(cluster, changes);
     throttle::remove(cluster, &topics, false)?;
