@@ -631,7 +631,7 @@ mod tests {
     #[test]
     fn every_metric_is_named_as_prometheus_wants_and_explained() {
         /// Gauges whose names in Kafka end like those of counters.
-        const KAFKAS_GAUGES: [&str; 5] = [
+        const KAFKAS_GAUGES: [&str; 6] = [
             "kafka_server_socket_server_metrics_connection_count",
             "kafka_server_plugins_acls_total_count",
             "kafka_log_logcleanermanager_uncleanable_partitions_count",

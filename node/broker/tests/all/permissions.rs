@@ -186,18 +186,22 @@ fn open_transaction(admin: &mut Connection) {
 
 /// A join with one internal topic. Only a valid join creates a group, which has the name of the topic.
 fn join_streams_group(topic: &str, is_valid: bool) -> Body {
-    use flowstone_wire::streams::bodies::{Subtopology, TopicInfo, Topology};
+    use flowstone_wire::streams::Imported;
+    use flowstone_wire::streams::bodies::{
+        StreamsGroupHeartbeatRequest, Subtopology, TopicInfo, Topology,
+    };
     let input = TopicInfo { name: topic.into(), partitions: 1, ..TopicInfo::default() };
     let only = Subtopology { repartition_source_topics: vec![input], ..Subtopology::default() };
-    let mut request = m::StreamsGroupHeartbeatRequest::default();
-    request.group_id = if is_valid { topic } else { "g" }.into();
-    request.member_id = if is_valid { "m" } else { "" }.into();
-    request.rebalance_timeout_ms = 60_000;
-    request.topology = Some(Topology { subtopologies: vec![only], ..Topology::default() });
-    request.active_tasks = Some(Vec::new());
-    request.standby_tasks = Some(Vec::new());
-    request.warmup_tasks = Some(Vec::new());
-    Body::StreamsGroupHeartbeat(request)
+    Body::StreamsGroupHeartbeat(Imported(StreamsGroupHeartbeatRequest {
+        group_id: if is_valid { topic } else { "g" }.into(),
+        member_id: if is_valid { "m" } else { "" }.into(),
+        rebalance_timeout_ms: 60_000,
+        topology: Some(Topology { subtopologies: vec![only], ..Topology::default() }),
+        active_tasks: Some(Vec::new()),
+        standby_tasks: Some(Vec::new()),
+        warmup_tasks: Some(Vec::new()),
+        ..StreamsGroupHeartbeatRequest::default()
+    }))
 }
 
 /// Group "g" has committed offsets, so it cannot be a share group.
