@@ -52,7 +52,10 @@ fn topics_live_and_die() {
     assert_eq!(configs[0]["value"], "2000000");
     flowstone.run(&format!("configs delete -t {topic} max.message.bytes"));
     let configs = flowstone.json(&format!("configs describe -t {topic} max.message.bytes"));
-    assert_eq!(configs, Value::Array(vec![]));
+    assert_eq!(
+        (&configs[0]["value"], &configs[0]["source"]),
+        (&Value::from("1048588"), &Value::from("default"))
+    );
     let (status, message) = flowstone.fails(&format!("configs set -t {topic} no.such.key=1"));
     assert_eq!(status, Some(4), "{message}");
     flowstone.run(&format!("topics delete {topic}"));

@@ -8,8 +8,8 @@ use flowstone_store::CommitStats;
 fn some_moments_of_a_store_lose_nothing() {
     let mut commits = CommitStats::default();
     for seed in 0..3 {
-        let stats = play(seed, 40);
-        // At most 40: they are spread over the story in whole steps.
+        let stats = play(seed, 80);
+        // A moment with few unflushed writes has few ways to end, so far fewer than 80 may be tried.
         assert!(stats.points >= 30, "{stats:?}");
         assert!(stats.acknowledged > 0, "{stats:?}");
         commits += stats.commits;
@@ -19,7 +19,7 @@ fn some_moments_of_a_store_lose_nothing() {
 
 #[test]
 fn some_moments_of_a_broker_lose_nothing() {
-    let stats = play(5, 40);
+    let stats = play(5, 80);
     assert!(stats.points >= 20, "{stats:?}");
 }
 

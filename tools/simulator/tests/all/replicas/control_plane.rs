@@ -159,6 +159,8 @@ fn the_metadata_request_that_creates_a_topic_gets_its_partitions() {
 fn a_broker_keeps_its_committed_metadata_from_controllers_that_lack_it() {
     Cluster::with(|cluster, _| async move {
         let (control, (controllers, brokers)) = (&cluster.control, cluster.members.split_at(3));
+        // The broker's epoch gets more records than the same epoch of the new quorum, so that the logs diverge.
+        sleep(Duration::from_secs(20)).await;
         for member in brokers.iter().chain(controllers) {
             control.terminate(member.machine);
             control.ended(member.machine).await;

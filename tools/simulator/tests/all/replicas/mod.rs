@@ -268,7 +268,8 @@ async fn copy_throttled(cluster: Rc<Cluster>, sides: &[&str]) {
         assert!(cluster.configure(2, &all(side), "*").await);
         assert!(cluster.configure(4, &rate(side), &RATE.to_string()).await);
     }
-    sleep(Duration::from_secs(1)).await;
+    // The preferred replica becomes the leader first. A new leader would begin with an unused quota.
+    sleep(Duration::from_secs(6)).await;
     let began = now();
     cluster.until("it comes back", async |it| it.assign(&[5, 6, 4]).await).await;
     cluster

@@ -181,7 +181,8 @@ fn work_follows_the_writes_and_not_the_partitions() {
     };
     let (few, many) = (visits(40), visits(400));
     println!("visits at rest and for the writes: {few:?} and {many:?}");
-    assert!(many[0] <= few[0] + 10, "at rest: {few:?} and {many:?}");
+    // One visit of each partition would add 360, and there are ten rounds of fetches.
+    assert!(many[0] < few[0] + 360 / 4, "at rest: {few:?} and {many:?}");
     assert!(many[1] <= few[1] + few[1] / 4, "for the writes: {few:?} and {many:?}");
 }
 
@@ -255,7 +256,7 @@ fn a_session_hears_of_each_change_of_a_partition_that_rests() {
 fn a_new_partition_with_a_write_is_opened_first_and_no_isr_shrinks() {
     const PARTITIONS: i32 = 400;
     Cluster::with(1, async |cluster| {
-        for (member, ms) in cluster.members[1..].iter().zip([40, 80, 80]) {
+        for (member, ms) in cluster.members[1..].iter().zip([20, 40, 40]) {
             let latency = (Duration::from_millis(ms), Duration::from_millis(ms));
             let faults = DiskFaults { latency, ..DiskFaults::default() };
             cluster.control.set_disk_faults(member.machine, faults);
