@@ -175,7 +175,8 @@ impl Boot {
             dirs_for_new: node.dirs.len(),
             ..StoreConfig::new(node.all_dirs())
         });
-        if self.config.settings.memory_pretouch && node.data_shards.contains(&index) {
+        let has_partitions = self.config.roles.broker && node.data_shards.contains(&index);
+        if self.config.settings.memory_pretouch && has_partitions {
             let store = store.clone();
             spawn(async move { store.touch_memory().await });
         }

@@ -117,8 +117,12 @@ pub async fn touch_memory(bytes: usize) {
         let cache = cache.as_ref().inspect(|cache| cache.chunks().touch(pages));
         Some((Arc::clone(cache.map_or(&arena.region, |cache| &cache.region)), pages))
     });
-    if let Some((region, pages)) = touched {
-        crate::offload(move || region.touch(pages)).await;
+    let Some((region, pages)) = touched else { return };
+    // In short jobs, because handshakes and checks of batches wait for the same threads.
+    let step = 8 * HUGE_BYTES / PAGE_BYTES;
+    for first in (0..pages).step_by(step) {
+        let region = Arc::clone(&region);
+        crate::offload(move || region.touch(first..pages.min(first + step))).await;
     }
 }
 
@@ -152,7 +156,8 @@ pub(crate) fn reserve_for_shard(shard_count: usize) -> io::Result<()> {
     let share = MEMORY_BYTES_MAX.load(Relaxed) / shard_count;
     let arena = Arena::reserve(share + share / GAPS_PART)?;
     let lends = is_zero_copy() && share >= CACHE_FROM_BYTES && has_huge_pages();
-    let cache = lends.then(|| Cache::reserve(share, HUGE_BYTES)).transpose()?;
+    // Without address space for it, responses to local peers are copied.
+    let cache = lends.then(|| Cache::reserve(share, HUGE_BYTES).ok()).flatten();
     POOL.with_borrow_mut(|pool| (pool.arena, pool.cache, pool.share) = (Some(arena), cache, share));
     Ok(())
 }

@@ -56,11 +56,11 @@ impl Region {
         let _ = unsafe { self.advise(&(0..self.bytes / PAGE_BYTES), Advice::LinuxHugepage) };
     }
 
-    /// Has the kernel provide the first `pages` now, so that their first use does not wait.
-    pub fn touch(&self, pages: usize) {
+    /// Has the kernel provide `pages` now, so that their first use does not wait.
+    pub fn touch(&self, pages: Range<usize>) {
         // In steps, because the call keeps other threads from changing their mappings.
         let step = HUGE_BYTES / PAGE_BYTES;
-        for first in (0..pages / step).map(|count| count * step) {
+        for first in (pages.start / step..pages.end / step).map(|count| count * step) {
             // SAFETY: the advice changes no byte, even of pages that are in use.
             if unsafe { self.advise(&(first..first + step), Advice::LinuxPopulateWrite) }.is_err() {
                 return;

@@ -30,6 +30,8 @@ use crate::yield_now;
 
 /// The size of the pipe, and so of one splice. An unprivileged user has room for 128 such pipes by default.
 const PIPE_BYTES: usize = 512 << 10;
+/// The pause after a send of which a full socket has taken nothing.
+const FULL_RETRY: std::time::Duration = std::time::Duration::from_millis(1);
 /// The least that is offered to a socket that was full.
 const OFFER_BYTES_MIN: usize = 64 << 10;
 /// The most parts of one system call.
@@ -121,6 +123,10 @@ impl Splicing {
             if is_full {
                 in_this_turn = 0;
                 submit(Writable { socket: Rc::clone(socket), result: Ok(()) }).await.result?;
+                // Many kernels end each poll at once after the peer has shut down its side.
+                if bytes == 0 {
+                    crate::sleep(FULL_RETRY).await;
+                }
             }
         }
         Ok(sent)
