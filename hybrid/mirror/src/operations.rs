@@ -133,12 +133,18 @@ impl<N: Network + Clone> Flow<N> {
             .collect();
         let mut topics = Vec::new();
         for (name, configs) in target.topic_configs(&names).await? {
-            if matches!(state_of(&configs?.own).0, MirrorState::Following | MirrorState::Promoting)
+            let configs = configs?;
+            if let (MirrorState::Following | MirrorState::Promoting, origin) =
+                state_of(&configs.own)
             {
-                topics.push(name);
+                topics.push((name, origin.split('/').next().unwrap_or_default().to_owned()));
             }
         }
-        Ok(topics)
+        // The target may also have mirror topics of other clusters.
+        let is_own = |name: &str| config.policy.origin(name).is_some_and(|(from, _)| from == alias);
+        let own = topics.iter().find(|(name, _)| is_own(name)).map(|(_, id)| id.clone());
+        topics.retain(|(name, id)| is_own(name) || own.as_ref().is_none_or(|own| own == id));
+        Ok(topics.into_iter().map(|(name, _)| name).collect())
     }
 
     /// Copies the offsets of all groups in these mirror topics once. Returns the groups that have members in the target,

@@ -149,8 +149,11 @@ impl<N: Network + Clone> Flow<N> {
             return None;
         }
         if !policy.has_passed(&config.target.alias, topic) {
-            let is_selected = config.topics.selects(topic)
-                || (config.copies_heartbeats && policy.is_heartbeats(topic));
+            // With field rules, an application's topic such as `devices.heartbeats` must be selected by name.
+            let is_heartbeats = policy.is_heartbeats(topic)
+                && (topic == crate::names::HEARTBEATS || config.protect.is_empty());
+            let is_selected =
+                config.topics.selects(topic) || (config.copies_heartbeats && is_heartbeats);
             return is_selected.then(|| (policy.remote(&config.source.alias, topic), false));
         }
         let (_, original) =

@@ -143,7 +143,11 @@ impl Rules {
 
 /// Regular expressions for whole names, as in MirrorMaker 2's `topics`.
 fn patterns(list: &str) -> Result<Vec<Regex>, String> {
-    let pattern = |text| {
+    let pattern = |text: &str| {
+        // The topics that it was meant for would leave in clear.
+        if text.contains(|it: char| it.is_whitespace() || !it.is_ascii() || "\"';#".contains(it)) {
+            return Err(format!("`{text}` cannot match a topic. Separate names with commas"));
+        }
         let whole = Regex::new(text).and_then(|_| Regex::new(&format!("^(?:{text})$")));
         whole.map_err(|_| format!("`{text}` is not a regular expression"))
     };

@@ -44,7 +44,7 @@ impl Protection {
                 .map_err(|cause| Refusal { offset: *offset, cause })?;
             applied = rule.apply(topic, batch, &self.keys, &self.schemas);
         }
-        if applied.is_err() {
+        if !applied.as_ref().is_ok_and(|it| it.dropped == 0) {
             self.schemas.trim(); // The next attempt asks for a missing schema again.
         }
         applied

@@ -112,9 +112,14 @@ pub(crate) struct IdentityFlow {
 impl Config {
     /// Reads the keys of a file. The error has one line for each key that cannot be honoured.
     pub fn parse(properties: impl IntoIterator<Item = (String, String)>) -> Result<Self, String> {
-        let file = File(
-            properties.into_iter().map(|(key, value)| (key, value.trim().to_owned())).collect(),
-        );
+        let mut file = File(BTreeMap::new());
+        for (key, value) in properties {
+            let earlier = file.0.insert(key.clone(), value.trim().to_owned());
+            // The topics of the first rule would leave in clear.
+            if key.contains(".protect.") && earlier.is_some_and(|it| it != value.trim()) {
+                return Err(format!("{key}: it is set twice. Give each rule its own name"));
+            }
+        }
         let listed = file
             .0
             .get("clusters")
@@ -142,11 +147,19 @@ impl Config {
         if !refused.is_empty() {
             return Err(refused.join("\n"));
         }
+        let has_rules = |source: &str, target: &str| {
+            let prefix = format!("{source}->{target}.protect.");
+            file.0.keys().any(|key| key.starts_with(&prefix))
+        };
         let mut flows = Vec::new();
         for (source, target) in pairs {
             let keys = FlowKeys { file: &file, source, target };
             if keys.is_enabled()? {
                 flows.push(keys.flow()?);
+            } else if has_rules(source, target) && !has_rules(target, source) {
+                return Err(format!(
+                    "{source}->{target}.protect.*: this flow is not enabled, so its rules protect nothing"
+                ));
             }
         }
         if flows.is_empty() {

@@ -92,3 +92,11 @@ fn topics_that_would_return_under_their_name_are_found() {
     );
     assert!(flow(&three).is_in_ring("orders") && !flow(&three).is_in_ring("heartbeats"));
 }
+
+#[test]
+fn rules_that_would_protect_nothing_stop_the_start() {
+    let twice = parse("a->b.protect.r.topics=orders\na->b.protect.r.topics=payments");
+    assert!(twice.err().unwrap().contains("a->b.protect.r.topics: it is set twice"));
+    let reversed = parse("b->a.protect.r.topics=orders");
+    assert!(reversed.err().unwrap().contains("this flow is not enabled"));
+}

@@ -125,14 +125,19 @@ impl<N: Network + Clone> Flow<N> {
             }
             return Ok(None);
         }
-        let dropped = Cell::new(0);
+        let (dropped, written) = (Cell::new(0), Cell::new(0));
         let protect = |clear: &Bytes| {
             let count = |batch: &Bytes| {
                 BatchHeader::parse(batch).map_or(0, |header| header.count.max(0) as u64)
             };
             let note = |batch: &Bytes| {
                 dropped.update(|all| all + count(clear).saturating_sub(count(batch)));
+                written.update(|all: usize| all + batch.len());
             };
+            // Encrypted fields do not compress. The batches before this one are written, and the rest is fetched again.
+            if written.get() > 4 * records.len() {
+                return Err("the protected batches are too large for one write".to_owned());
+            }
             self.host.protect(&route.source, clear).inspect(note)
         };
         let fetched = Fetched {

@@ -141,7 +141,8 @@ impl<N: Network + Clone> Flow<N> {
                 copied
             };
             let runs = Translation::default();
-            partition.copied = Some(copied);
+            // Without stored progress, the first commit stores the starting position.
+            partition.copied = progress.is_some().then_some(copied);
             partition.producing = Some(Producing {
                 sequence: 0,
                 acked,
