@@ -43,6 +43,8 @@ pub struct Leader {
     pub(crate) next_shrink_check: Instant,
     /// How often the followers were asked to confirm this leadership.
     pub(crate) round: u64,
+    /// When this leadership began.
+    began: Instant,
 }
 
 /// A follower's fetch of this partition.
@@ -105,6 +107,7 @@ impl Leader {
             must_report_recovery: told.recovering,
             next_shrink_check: Instant::NEVER,
             round: 0,
+            began: now,
         };
         leader.assign(told, me, brokers, rules, now);
         leader
@@ -266,7 +269,10 @@ impl<A, W> Replica<A, W> {
     ) -> Result<LeaderEpoch, Refused> {
         let leader = self.leader_or_refused()?;
         let is_in_sync = |follower: &&Progress| leader.isr.committed().contains(&follower.node);
-        let heard = |follower: &Progress| follower.last.map(|last| last.at).or(follower.caught_up);
+        let heard = |follower: &Progress| {
+            let awaited_since = follower.caught_up.map(|at| at.min(leader.began));
+            follower.last.map(|last| last.at).or(awaited_since)
+        };
         let last_heard = leader.followers.iter().filter(is_in_sync).map(heard).max();
         let is_left = last_heard.is_some_and(|at| at.is_none_or(|at| now.since(at) > patience));
         if is_left && acks != Some(Acks::All) {
@@ -353,6 +359,9 @@ impl<A, W> Replica<A, W> {
             self.waits.ring(On::LowWatermark, effects);
         }
         self.expand_isr(fetch.node, effects);
+        if before.is_some_and(|last| fetch.offset < last.end) {
+            self.waits.ring(On::LogEnd, effects); // After a late fetch, a session that rests must repeat its own.
+        }
         if before.map(|last| last.end) != Some(fetch.offset) {
             self.raise_high_watermark(effects);
         }

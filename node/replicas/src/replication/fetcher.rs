@@ -161,6 +161,7 @@ impl Fetcher {
         let Some(address) =
             broker_address::address(&context.base.view.image(), self.source.leader, listener)
         else {
+            self.throttled[lane].borrow_mut().clear();
             self.failed(context, lane, format_args!("it has no listener {listener}"));
             return;
         };
