@@ -116,7 +116,7 @@ fn produced(code: ErrorCode) -> ResponseBody {
 fn the_highest_version_of_both_is_used() {
     let connection = block_on(Script::default().connect("b:1", TIMEOUT)).unwrap();
     let common = |versions| connection.highest(Api::ApiVersions as i16, versions);
-    assert_eq!([common(0..=9), common(1..=2), common(5..=9)], [Some(4), Some(2), None]);
+    assert_eq!([common(0..=9), common(1..=2), common(6..=9)], [Some(5), Some(2), None]);
     assert_eq!(connection.highest(900, 0..=9), None);
 }
 

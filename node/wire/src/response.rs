@@ -117,6 +117,11 @@ mod tests {
                     Api::SaslAuthenticate,
                     Api::DescribeQuorum,
                     Api::WriteTxnMarkers,
+                    Api::InitializeShareGroupState,
+                    Api::ReadShareGroupState,
+                    Api::WriteShareGroupState,
+                    Api::DeleteShareGroupState,
+                    Api::ReadShareGroupStateSummary,
                 ];
                 assert!(tells || version < row.highest || without.contains(api), "{api:?}");
             }

@@ -355,7 +355,9 @@ mod tests {
         let topic: Vec<&str> = topic_keys().map(|key| key.name).collect();
         assert_eq!(topic.iter().filter(|name| !is_ours(name)).count(), 34);
         assert_eq!((group_keys().count(), client_metrics_keys().count()), (17, 3));
-        assert!(topic.iter().filter(|name| is_ours(name)).all(|name| unique.contains(name)));
+        // A mirror topic is marked one by one, so these keys have no default on the server.
+        let without_default = topic.iter().filter(|name| is_ours(name) && !unique.contains(*name));
+        assert!(without_default.eq(&["flowstone.mirror.state", "flowstone.mirror.source"]));
     }
 
     #[test]
