@@ -46,7 +46,8 @@ impl Named {
 }
 
 impl Respond for MetadataRequest {
-    /// Waits a moment for the topics that it creates. A topic that takes longer is unknown, and the client asks again.
+    /// Answers at once. Missing topics are created in the background. As in Kafka, this answer reports them as
+    /// unknown, and the client asks again.
     async fn respond(
         request: Self,
         Call { shard, client, permissions, .. }: Call<'_>,
@@ -65,6 +66,7 @@ impl Respond for MetadataRequest {
             || request.allow_auto_topic_creation)
             && shard.node.config.settings.auto_create_topics;
         let image = shard.view.image();
+        let replicas = Replicas::new(&image, client.listener);
         let mut topics: Vec<MetadataResponseTopic> = if let Some(named) = &named {
             let missing = |named: &Named| is_missing(&image, named);
             let may = |named: &Named| {
@@ -75,21 +77,15 @@ impl Respond for MetadataRequest {
             if creates {
                 let missing = allowed.iter().filter(|named| missing(named));
                 let names = missing.filter_map(|named| named.name().map(str::to_owned));
-                auto_create::for_client(shard, Requester::client(client), names).await;
+                auto_create::begin(shard, Requester::client(client), names);
             }
-            // A topic that was asked for by id may have appeared meanwhile, and its permissions were not checked.
-            let newer = shard.view.image();
-            let image_for = |named: &Named| if named.name().is_some() { &newer } else { &image };
-            let replicas = Replicas::new(&newer, client.listener);
-            let allowed = allowed
-                .into_iter()
-                .map(|named| find(image_for(named), &replicas, client.version, named));
+            let allowed =
+                allowed.into_iter().map(|named| find(&image, &replicas, client.version, named));
             allowed.chain(refused.into_iter().map(refuse)).collect()
         } else {
             let may = |topic: &&Arc<Topic>| {
                 permissions.allows(AclOperation::Describe, AclResource::Topic, &topic.name)
             };
-            let replicas = Replicas::new(&image, client.listener);
             let topics = image.topics.iter().filter(may);
             topics.map(|topic| describe(&replicas, client.version, topic)).collect()
         };

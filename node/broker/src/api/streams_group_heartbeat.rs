@@ -128,7 +128,7 @@ async fn create(
             None => new.push(new_topic(topic)),
         }
     }
-    auto_create::as_described(shard, Requester::client(client), new).await;
+    auto_create::begin_as_described(shard, Requester::client(client), new);
     failures.truncate(NAMED_MAX);
     if failures.is_empty() {
         Ok(())

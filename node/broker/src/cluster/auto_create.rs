@@ -12,8 +12,7 @@ use flowstone_controller::messages::{self, AskedConfig, AskedTopic, CreatedTopic
 use flowstone_controller::{
     Active, Allowance, Enforcement, NewTopic, Random, TopicDefaults, create_topics_within,
 };
-use flowstone_runtime::local::oneshot;
-use flowstone_runtime::{deadline, now, random_u64, sleep, spawn};
+use flowstone_runtime::{now, random_u64, spawn};
 use flowstone_types::{SHARE_GROUP_STATE, TRANSACTION_STATE, is_internal_topic};
 use flowstone_wire::frame::PREFIX_LEN;
 use flowstone_wire::messages::CreateTopicsRequest;
@@ -21,28 +20,19 @@ use flowstone_wire::messages::create_topics_request::{CreatableTopic, CreatableT
 use flowstone_wire::messages::create_topics_response::CreatableTopicResult;
 use flowstone_wire::{Api, ErrorCode, client, string, topic_name};
 use std::rc::Rc;
-use std::time::Duration;
 use tracing::debug;
 
 /// The time that the controller has to create a topic that a client asked for.
 const CREATION_MS_MAX: i32 = 30_000;
 
-/// How long a Metadata request waits for the topics that it creates.
-const WAIT_MAX: Duration = Duration::from_millis(500);
-/// How often it looks whether this shard has them.
-const LOOK: Duration = Duration::from_millis(1);
-
-/// Creates topics for a client, with the broker's defaults. A topic that is already being created is left out.
-///
-/// Waits a moment for the topics. Otherwise they would appear right after a response that lacks them, and kafka-go's group
-/// leader would assign no partitions and never notice a change.
-pub async fn for_client(shard: &Rc<Shard>, client: Requester, names: impl Iterator<Item = String>) {
+/// Starts to create topics for a client, with the broker's defaults. A topic that is already being created is left out.
+pub fn begin(shard: &Rc<Shard>, client: Requester, names: impl Iterator<Item = String>) {
     let topics = names.map(|name| describe(&shard.node.config.settings, &name));
-    as_described(shard, client, topics).await;
+    begin_as_described(shard, client, topics);
 }
 
 /// The same for topics with their own counts and configs.
-pub async fn as_described(
+pub fn begin_as_described(
     shard: &Rc<Shard>,
     client: Requester,
     topics: impl IntoIterator<Item = NewTopic>,
@@ -52,9 +42,8 @@ pub async fn as_described(
     if topics.is_empty() {
         return;
     }
-    let (creating, (done, created)) = (Rc::clone(shard), oneshot());
+    let shard = Rc::clone(shard);
     spawn(async move {
-        let shard = creating;
         let names: Vec<String> = topics.iter().map(|topic| topic.name.clone()).collect();
         // The error needs no answer: a client that asks again finds the topic, or starts its creation again.
         let answers = create(&shard, &client, topics).await.unwrap_or_else(|why| {
@@ -68,17 +57,7 @@ pub async fn as_described(
                 pending.failed(name.clone(), code, now());
             }
         }
-        let _ = done.send(answers); // The request may have gone on.
     });
-    let until = now().after(WAIT_MAX);
-    let answers = deadline(until, created).await.flatten().unwrap_or_default();
-    let exists =
-        |code: &Option<ErrorCode>| code.is_none_or(|it| it == ErrorCode::TopicAlreadyExists);
-    for (name, _) in answers.iter().filter(|(_, code)| exists(code)) {
-        while shard.view.image().topics.named(name).is_none() && now() < until {
-            sleep(LOOK).await;
-        }
-    }
 }
 
 /// Creates an internal topic, if it does not exist. The active controller asks its ACLs about this node's own principal.
