@@ -631,13 +631,14 @@ mod tests {
     #[test]
     fn every_metric_is_named_as_prometheus_wants_and_explained() {
         /// Gauges whose names in Kafka end like those of counters.
-        const KAFKAS_GAUGES: [&str; 6] = [
+        const KAFKAS_GAUGES: &[&str] = &[
             "kafka_server_socket_server_metrics_connection_count",
             "kafka_server_plugins_acls_total_count",
             "kafka_log_logcleanermanager_uncleanable_partitions_count",
             "kafka_server_group_coordinator_metrics_group_count",
             "kafka_server_group_coordinator_metrics_consumer_group_count",
             "kafka_server_group_coordinator_metrics_streams_group_count",
+            "kafka_server_group_coordinator_metrics_share_group_count",
         ];
         let mut seen = BTreeSet::new();
         for Metric { family: metric, .. } in METRICS {
