@@ -24,14 +24,7 @@ pub use segments::{Segment, Segments};
 pub use store::{OBJECT_BYTES_MAX, Page, Store, StoreError};
 pub use writer::{NotAppended, Sizes, Writer};
 
-use std::fmt::Write;
-
-fn hex(bytes: &[u8]) -> String {
-    bytes.iter().fold(String::new(), |mut text, byte| {
-        write!(text, "{byte:02x}").expect("a string takes everything");
-        text
-    })
-}
+use flowstone_tls::hex;
 
 fn sha256_hex(bytes: &[u8]) -> String {
     hex(&flowstone_tls::sha256(bytes))

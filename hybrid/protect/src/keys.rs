@@ -3,11 +3,11 @@
 //! A key of the file encrypts nothing itself. Each [`Sealer`] derives its own key from a random salt, so that no key
 //! comes near the limit of 2^32 random nonces, however long a mirror runs.
 
-use std::fmt::{self, Write};
+use std::fmt;
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
-use flowstone_tls::{AesGcm, hmac_sha256, random};
+use flowstone_tls::{AesGcm, hex, hmac_sha256, random};
 
 const SALT_LEN: usize = 16;
 /// Bytes of the HMAC that a token shows.
@@ -153,11 +153,7 @@ impl Keys {
 
     /// The token of a text, in hexadecimal digits. It does not depend on the topic or the field, so joins work.
     pub(crate) fn token(&self, text: &[u8]) -> Option<String> {
-        let mut token = String::with_capacity(2 * TOKEN_LEN);
-        for byte in &hmac_sha256(self.token.as_ref()?, text)[..TOKEN_LEN] {
-            write!(token, "{byte:02x}").expect("a string takes everything");
-        }
-        Some(token)
+        Some(hex(&hmac_sha256(self.token.as_ref()?, text)[..TOKEN_LEN]))
     }
 
     fn secret(&self, wanted: KeyId) -> Option<&Secret> {

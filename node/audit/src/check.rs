@@ -1,7 +1,8 @@
 //! The proof that no line is missing and none was changed.
 
 use crate::files::{TAIL_BYTES, Torn};
-use crate::line::{Line, Mark, Misfit, hex};
+use crate::line::{Line, Mark, Misfit};
+use flowstone_tls::hex;
 
 /// Whether a line says that a crash has left this.
 fn explains(line: &Line<'_>, torn: &Torn) -> bool {

@@ -1,7 +1,7 @@
 //! A line of the audit log: what stands around its fields, and its mark.
 
-use flowstone_tls::sha256;
-use std::fmt::{self, Display, Write};
+use flowstone_tls::{hex, sha256};
+use std::fmt::{self, Display};
 use std::str::FromStr;
 use thiserror::Error;
 
@@ -126,15 +126,6 @@ impl<'a> Line<'a> {
     pub fn number_of(&self, name: &str) -> Option<u64> {
         self.field(name)?.parse().ok()
     }
-}
-
-/// A hash in hexadecimal digits.
-pub fn hex(hash: &Hash) -> String {
-    let mut text = String::with_capacity(HASH_DIGITS);
-    for byte in hash {
-        write!(text, "{byte:02x}").expect("a string takes everything");
-    }
-    text
 }
 
 fn unhex(text: &str) -> Option<Hash> {

@@ -89,7 +89,7 @@ impl Recorder {
     pub fn started(&mut self, time: Timestamp, torn: Option<&Torn>, lines: &mut Vec<u8>) {
         if let Some(torn) = torn {
             let fields = Fields::new(Torn::EVENT).number("bytes", torn.bytes);
-            self.line(time, &fields.text("hash", &line::hex(&torn.hash)).done(), lines);
+            self.line(time, &fields.text("hash", &flowstone_tls::hex(&torn.hash)).done(), lines);
         }
         self.line(time, &Fields::new("start").done(), lines);
     }

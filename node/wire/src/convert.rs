@@ -25,6 +25,21 @@ pub fn topic_name(name: &str) -> TopicName {
     TopicName(string(name))
 }
 
+/// Makes a message's topics of adjacent items with the same topic. `K` is a topic's name or id.
+pub fn by_topic<K: PartialEq, P, T>(
+    items: impl IntoIterator<Item = (K, P)>,
+    topic: impl Fn(K, Vec<P>) -> T,
+) -> Vec<T> {
+    let mut topics: Vec<(K, Vec<P>)> = Vec::new();
+    for (key, item) in items {
+        match topics.last_mut() {
+            Some((last, items)) if *last == key => items.push(item),
+            Some(_) | None => topics.push((key, vec![item])),
+        }
+    }
+    topics.into_iter().map(|(key, items)| topic(key, items)).collect()
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

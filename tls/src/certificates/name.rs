@@ -5,7 +5,6 @@
 
 use super::asn1::{self, Decoded, Fields};
 use bcder::Mode;
-use std::fmt::Write;
 
 /// Types that have a name. All others are written as numbers, with their values in hexadecimal.
 const TYPES: [(&[u8], &str); 9] = [
@@ -76,11 +75,7 @@ impl Attribute {
         if let Some((kind, value)) = named.zip(self.string()) {
             return format!("{kind}={}", escaped(&value));
         }
-        let start = format!("{}=#", named.unwrap_or(&self.dotted));
-        self.encoded.iter().fold(start, |mut text, byte| {
-            write!(text, "{byte:02x}").expect("writing to a String cannot fail");
-            text
-        })
+        format!("{}=#{}", named.unwrap_or(&self.dotted), crate::hex(&self.encoded))
     }
 }
 

@@ -83,6 +83,12 @@ pub fn sha256(bytes: &[u8]) -> [u8; 32] {
     digest(Hash::Sha256, &[bytes]).try_into().expect("SHA-256 has 32 bytes")
 }
 
+/// A hash, a token or other bytes in hexadecimal digits.
+pub fn hex(bytes: &[u8]) -> String {
+    let digit = |half: u8| char::from(b"0123456789abcdef"[usize::from(half)]);
+    bytes.iter().flat_map(|byte| [digit(byte >> 4), digit(byte & 15)]).collect()
+}
+
 /// HMAC with SHA-256.
 pub fn hmac_sha256(key: &[u8], message: &[u8]) -> Vec<u8> {
     hmac(Hash::Sha256, key, message)

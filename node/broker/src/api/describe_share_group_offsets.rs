@@ -3,7 +3,7 @@
 use super::handler::{Call, Changes, Handler, Questions, Refused, Respond};
 use crate::metrics::ends;
 use crate::shard::Shard;
-use crate::share::state_messages::{by_topic, error_of};
+use crate::share::state_messages::error_of;
 use crate::share::{groups, state_calls};
 use flowstone_access::Question;
 use flowstone_base::refusal::Refusal;
@@ -11,11 +11,11 @@ use flowstone_coordinators::{ShareOperation, Text};
 use flowstone_partition::Isolation;
 use flowstone_share::{NO_OFFSET, Operation, Stored};
 use flowstone_types::{AclOperation, AclResource, PartitionId, Uuid};
-use flowstone_wire::ErrorCode;
 use flowstone_wire::share::{
     AskedGroup, AskedTopic, DescribeShareGroupOffsetsRequest, DescribeShareGroupOffsetsResponse,
     GroupOffsets, PartitionOffset, TopicOffsets,
 };
+use flowstone_wire::{ErrorCode, by_topic};
 use std::collections::{BTreeMap, BTreeSet};
 use std::future::ready;
 use std::iter::once;

@@ -3,10 +3,11 @@
 use super::handler::{Call, Changes, Fetching, Handler, Questions, Refused, Response, Serve};
 use super::share_words::{Consumer, Leaders, ask_for, refusal_of};
 use crate::network::replies::Pending;
-use crate::share::state_messages::{by_topic, error_of};
+use crate::share::state_messages::error_of;
 use flowstone_base::refusal::Refusal;
 use flowstone_share::{CLOSE_EPOCH, OPEN_EPOCH, SessionError, Sessions};
 use flowstone_types::PartitionId;
+use flowstone_wire::by_topic;
 use flowstone_wire::share::{
     AcknowledgeResult, AcknowledgeTopicResult, ShareAcknowledgeRequest, ShareAcknowledgeResponse,
 };

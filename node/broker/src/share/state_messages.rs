@@ -3,8 +3,7 @@
 use flowstone_base::refusal::Refusal;
 use flowstone_schema::Request;
 use flowstone_share::{Operation, StateBatch, Stored, Update};
-use flowstone_types::{PartitionId, Uuid};
-use flowstone_wire::ErrorCode;
+use flowstone_types::PartitionId;
 use flowstone_wire::share_state::{
     DeletePartition, DeleteShareGroupStateRequest, DeleteShareGroupStateResponse, DeleteTopic,
     DeliveryBatch, InitializePartition, InitializeShareGroupStateRequest,
@@ -14,6 +13,7 @@ use flowstone_wire::share_state::{
     TopicState, TopicSummary, WritePartition, WriteShareGroupStateRequest,
     WriteShareGroupStateResponse, WriteTopic,
 };
+use flowstone_wire::{ErrorCode, by_topic};
 
 /// The result of an operation.
 pub type Outcome = Result<Stored, Refusal>;
@@ -28,21 +28,6 @@ pub trait StateRequest: Request {
     fn response(outcomes: Vec<(PartitionId, Outcome)>) -> <Self as Request>::Response;
     /// The outcomes in a response.
     fn outcomes(response: <Self as Request>::Response) -> Vec<(PartitionId, Outcome)>;
-}
-
-/// Makes a message's topics of adjacent items with the same topic id.
-pub fn by_topic<P, T>(
-    items: impl IntoIterator<Item = (Uuid, P)>,
-    topic: impl Fn(Uuid, Vec<P>) -> T,
-) -> Vec<T> {
-    let mut topics: Vec<(Uuid, Vec<P>)> = Vec::new();
-    for (id, item) in items {
-        match topics.last_mut() {
-            Some((last, items)) if *last == id => items.push(item),
-            Some(_) | None => topics.push((id, vec![item])),
-        }
-    }
-    topics.into_iter().map(|(id, items)| topic(id, items)).collect()
 }
 
 /// The error code and the message of a result.
