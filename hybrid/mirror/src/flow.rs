@@ -12,6 +12,7 @@ use flowstone_client::{Cluster, Error, Network};
 use flowstone_types::{Instant, Timestamp};
 
 use crate::config::{FlowConfig, Mode};
+use crate::sharing::Share;
 use crate::state::{Partition, State};
 use crate::tasks::{Signal, Tasks, beside, race};
 
@@ -37,11 +38,12 @@ pub trait Host {
     /// The name of the field rule for a topic of the source, if it has a rule. An error if the rule does not fit the topic.
     fn rule_for(&self, topic: &str, is_compacted: bool) -> Result<Option<String>, String>;
 
-    /// The field rules that name a topic which is not among these.
+    /// The entries of the field rules' `topics` that match none of these topics.
     fn unused_rules(&self, topics: &[&str]) -> Vec<String>;
 
-    /// Applies the topic's field rule to one whole batch. The batch keeps its offsets.
-    fn protect(&self, topic: &str, batch: &Bytes) -> Result<Bytes, String>;
+    /// Applies the topic's field rule to one whole batch. The batch keeps its offsets. `None` while the rule waits for a
+    /// schema: all flows share one thread, which must not wait.
+    fn protect(&self, topic: &str, batch: &Bytes) -> Result<Option<Bytes>, String>;
 }
 
 /// Copies from one cluster to another.
@@ -54,8 +56,12 @@ pub struct Flow<N> {
     pub(crate) target: N,
     pub(crate) host: Rc<dyn Host>,
     pub(crate) state: RefCell<State>,
-    /// This process copies, and the others are standbys.
-    pub(crate) is_active: Cell<bool>,
+    /// The entries of the field rules' `topics` that have never matched a selected topic.
+    pub(crate) unused_entries: RefCell<Vec<String>>,
+    /// The partitions that this process copies. `None` until it has joined the group.
+    pub(crate) share: Cell<Option<Share>>,
+    /// The most processes that have shared the flow since this process last fenced those that are gone.
+    pub(crate) processes_before: Cell<u16>,
     pub(crate) is_stopping: Cell<bool>,
     /// When the offsets of all groups were last copied.
     pub(crate) groups_synced: Cell<Option<Timestamp>>,
@@ -71,9 +77,11 @@ impl<N: Network + Clone> Flow<N> {
             accepts_gaps: false,
             source,
             target,
+            unused_entries: RefCell::new(host.unused_rules(&[])),
             host,
             state: RefCell::default(),
-            is_active: Cell::new(false),
+            share: Cell::new(None),
+            processes_before: Cell::new(0),
             is_stopping: Cell::new(false),
             groups_synced: Cell::new(None),
             changed: Signal::default(),
@@ -92,12 +100,12 @@ impl<N: Network + Clone> Flow<N> {
         let member = RefCell::default();
         let copying = async {
             while !self.is_stopping.get() {
-                self.until(|_| self.is_active.get() || self.is_stopping.get()).await;
-                race(self.until_over(), Box::pin(self.work())).await;
+                self.until(|_| self.share.get().is_some() || self.is_stopping.get()).await;
+                race(self.until_over(self.share.get()), Box::pin(self.work())).await;
                 self.state.take();
             }
         };
-        beside(copying, Box::pin(self.elect(&member))).await;
+        beside(copying, Box::pin(self.follow_group(&member))).await;
         race(self.leave(member.take()), self.sleep(ENDS_WITHIN)).await;
         Ok(())
     }
@@ -120,7 +128,7 @@ impl<N: Network + Clone> Flow<N> {
             }
             match self.survey(&mut source, &mut target).await {
                 Ok(topics) => {
-                    self.unused_rules(&topics).for_each(|why| self.warn(why));
+                    self.unused_rules().into_iter().for_each(|why| self.warn(why));
                     let Some(ring) =
                         topics.iter().find(|it| self.config.is_in_ring(&it.source.name))
                     else {
@@ -139,18 +147,18 @@ impl<N: Network + Clone> Flow<N> {
         }
     }
 
-    /// Returns when another process is active, or when this process has committed its last writes.
-    async fn until_over(&self) {
-        self.until(|_| !self.is_active.get() || self.is_stopping.get()).await;
+    /// Returns when this process has another share, or has committed its last writes.
+    async fn until_over(&self, share: Option<Share>) {
+        self.until(|_| self.share.get() != share || self.is_stopping.get()).await;
         let is_done = |state: &State| {
-            !self.is_active.get() || (state.writes == 0 && !state.transaction.has_work)
+            self.share.get() != share || (state.writes == 0 && !state.transaction.has_work)
         };
         race(self.until(is_done), self.sleep(ENDS_WITHIN)).await;
     }
 
     async fn work(&self) {
         let (tasks, every) = (Tasks::new(usize::MAX), self.config.every);
-        let (source, target) = (&self.config.source.alias, &self.config.target.alias);
+        let (source, target) = (&self.config.source, &self.config.target);
         tasks.push(self.watch_lag());
         if self.config.mode == Mode::Copy {
             tasks.push(self.commit_transactions());
@@ -161,10 +169,11 @@ impl<N: Network + Clone> Flow<N> {
         if let Some(every) = every.acls {
             tasks.push(self.copy_acls(every));
         }
-        if let Some(every) = every.heartbeats {
+        let is_first = self.own_share().rank == 0;
+        if let Some(every) = every.heartbeats.filter(|_| is_first) {
             tasks.push(self.emit_heartbeats(self.clients().1, (source, target), every));
         }
-        if let Some(every) = every.source_heartbeats {
+        if let Some(every) = every.source_heartbeats.filter(|_| is_first) {
             tasks.push(self.emit_heartbeats(self.clients().0, (target, source), every));
         }
         let never: Infallible = race(self.follow_topics(&tasks), tasks.run()).await;

@@ -118,7 +118,7 @@ impl<N: Network + Clone> Flow<N> {
         let config = &self.config;
         if config.every.checkpoints.is_some() {
             if producer.is_none() {
-                let topic = config.policy.checkpoints(&config.source.alias);
+                let topic = config.policy.checkpoints(&config.source.label);
                 internal_topic(target, &topic, 1, config.replication.checkpoints).await?;
                 *producer = Some(Producer::new(target, &topic, Acks::All, Codec::None).await?);
             }

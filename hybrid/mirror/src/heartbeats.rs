@@ -7,6 +7,7 @@ use std::time::Duration;
 use flowstone_batch::Codec;
 use flowstone_client::{Acks, Cluster, Error, Network, Producer};
 
+use crate::config::ClusterConfig;
 use crate::flow::{Flow, STOPPED_FOR};
 use crate::names::HEARTBEATS;
 use crate::records::heartbeat;
@@ -17,7 +18,7 @@ impl<N: Network + Clone> Flow<N> {
     pub(crate) async fn emit_heartbeats(
         &self,
         mut cluster: Cluster<N>,
-        (from, to): (&String, &String),
+        (from, to): (&ClusterConfig, &ClusterConfig),
         every: Duration,
     ) {
         loop {
@@ -27,12 +28,13 @@ impl<N: Network + Clone> Flow<N> {
                 let mut producer =
                     Producer::new(&mut cluster, HEARTBEATS, Acks::All, Codec::None).await?;
                 loop {
-                    let record = heartbeat(from, to, self.host.wall_clock());
+                    let record = heartbeat(&from.label, &to.label, self.host.wall_clock());
                     producer.send(&mut cluster, &BTreeMap::from([(0, vec![record])])).await?;
                     self.sleep(every).await;
                 }
             };
             let Err(error): Result<Infallible, Error> = emitting.await;
+            let (from, to) = (&from.alias, &to.alias);
             self.warn(format_args!(
                 "no heartbeats in {to} ({from}->{to}.emit.heartbeats.enabled): {error}"
             ));

@@ -20,7 +20,7 @@ const FRESH_MS: i64 = 15_000;
 const METRICS: [(&str, &str); 11] = [
     (
         "active",
-        "1 if this process copies the flow, 0 if it is a standby or has not reached the target yet.",
+        "1 if this process has its share of the flow, 0 if it has not joined the group in the target yet.",
     ),
     (
         "refused_topics",
@@ -62,13 +62,16 @@ pub fn metrics<N: Network + Clone>(flows: &[Flow<N>]) -> String {
             quoted(&flow.config.source.alias),
             quoted(&flow.config.target.alias)
         );
-        let groups =
-            flow.groups_synced.get().filter(|_| flow.is_active.get()).map(|at| seconds(now - at.0));
+        let groups = flow
+            .groups_synced
+            .get()
+            .filter(|_| flow.share.get().is_some())
+            .map(|at| seconds(now - at.0));
         add(
             0,
             &labels,
             &[
-                Some(u8::from(flow.is_active.get()).into()),
+                Some(u8::from(flow.share.get().is_some()).into()),
                 Some(state.refused_topics.len() as f64),
                 groups,
             ],

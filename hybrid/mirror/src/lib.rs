@@ -5,7 +5,7 @@
 //!
 //! | file | task |
 //! |---|---|
-//! | `standby.rs` | decides which of several processes runs the other tasks |
+//! | `sharing.rs` | finds the share of this process among several; the other tasks begin again when it changes |
 //! | `topics.rs` | finds the source's topics, prepares the target's, and gives each partition to a lane |
 //! | `lane/` | one for each pair of a source broker and a target broker: fetches, applies the field rules, writes |
 //! | `transaction.rs` | `mode = copy`: commits the records together with their progress |
@@ -16,6 +16,7 @@
 
 mod config;
 mod flow;
+mod fork;
 mod groups;
 mod heartbeats;
 mod lag;
@@ -24,7 +25,7 @@ mod names;
 pub mod operations;
 mod progress;
 mod records;
-mod standby;
+mod sharing;
 mod state;
 mod survey;
 mod tasks;
@@ -35,6 +36,8 @@ pub mod verify;
 
 pub use config::{ClusterConfig, Config, FlowConfig, Mode};
 pub use flow::{Flow, Host};
+pub use fork::Forks;
 pub use lag::metrics;
+pub use names::fork_topic;
 pub use survey::{Step, Surveyed};
 pub use tasks::{join_all, race};

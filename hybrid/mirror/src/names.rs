@@ -5,6 +5,14 @@ use flowstone_tls::java_regex::Pattern;
 /// The topic of heartbeats.
 pub const HEARTBEATS: &str = "heartbeats";
 
+/// The beginning of a fork topic's name. MirrorMaker 2 takes the topic for one of its own, and does not copy it.
+const FORK: &str = "mm2-fork.";
+
+/// The topic that keeps the records which a returned original had beyond its fork.
+pub fn fork_topic(original: &str) -> String {
+    format!("{FORK}{original}.internal")
+}
+
 /// `replication.policy.*`.
 #[derive(Clone, Debug)]
 pub struct Policy {
@@ -45,6 +53,7 @@ impl Policy {
         let is_of_mirror = topic.starts_with("mm2")
             && topic.ends_with(&format!("{}internal", self.internal_separator));
         is_of_mirror
+            || topic.starts_with(FORK)
             || topic.starts_with("__")
             || topic.starts_with('.')
             || topic.ends_with(&self.checkpoints(""))
@@ -55,8 +64,13 @@ impl Policy {
         [alias, "checkpoints", "internal"].join(&self.internal_separator)
     }
 
+    /// Whether ordinary topics keep their names. With an empty separator, the source's alias is empty too.
+    pub const fn keeps_names(&self) -> bool {
+        self.is_identity || self.separator.is_empty()
+    }
+
     fn keeps_name(&self, topic: &str) -> bool {
-        self.is_identity && !topic.ends_with(HEARTBEATS)
+        self.separator.is_empty() || (self.is_identity && !topic.ends_with(HEARTBEATS))
     }
 }
 
@@ -117,6 +131,7 @@ mod tests {
             assert!(identity.is_internal(internal), "{internal}");
         }
         assert!(!identity.is_internal("orders.internal"));
+        assert!(default.is_internal(&fork_topic("orders")), "it has no field rule");
     }
 
     #[test]

@@ -9,9 +9,9 @@ use flowstone_client::{Cluster, Error, Network, Topic};
 use flowstone_wire::ErrorCode;
 
 use crate::config::Mode;
-use crate::flow::Flow;
+use crate::flow::{Flow, RETRY_AFTER};
 use crate::groups::commit_forward;
-use crate::lane::resume::{EARLIEST, LATEST, batch_at, first_batch, is_same_batch};
+use crate::lane::resume::{EARLIEST, LATEST, batches_from};
 use crate::progress::{Changes, ProgressReader};
 use crate::survey::{Step, Surveyed};
 
@@ -51,12 +51,18 @@ impl<N: Network + Clone> Flow<N> {
         let starts = source.offsets(name, &topic.source.indices(), EARLIEST).await?;
         for (index, start) in starts {
             let leader = topic.source.partition(index)?.leader;
-            let batch = first_batch(source.node(leader).await?, (name, *id, index), start).await?;
+            let batch =
+                batches_from(source.node(leader).await?, (name, *id, index), start, 1).await?;
             if topic.rule.is_none() {
                 break;
             }
             if BatchHeader::parse(&batch).is_ok_and(|header| !header.attributes.is_control()) {
-                let batch = self.host.protect(name, &batch).map_err(Error::Invalid)?;
+                let batch = loop {
+                    match self.host.protect(name, &batch).map_err(Error::Invalid)? {
+                        Some(protected) => break protected,
+                        None => self.sleep(RETRY_AFTER).await,
+                    }
+                };
                 if let Some(Ok(record)) =
                     records(&batch, &Limits::default()).ok().and_then(|mut all| all.next())
                 {
@@ -112,7 +118,7 @@ impl<N: Network + Clone> Flow<N> {
 
     /// The target's mirror topics that this flow selects and that are still read-only. The source is not asked.
     pub async fn mirror_topics(&self, target: &mut Cluster<N>) -> Result<Vec<String>, Error> {
-        let (config, alias) = (&self.config, &self.config.source.alias);
+        let (config, alias) = (&self.config, &self.config.source.label);
         target.refresh(None).await?;
         let is_selected = |name: &&String| {
             let original = config
@@ -121,7 +127,7 @@ impl<N: Network + Clone> Flow<N> {
                 .filter(|(from, _)| from == alias)
                 .map(|(_, original)| original);
             // Otherwise the name was kept, or the topic is an original that has returned.
-            let returned = config.policy.remote(&config.target.alias, name);
+            let returned = config.policy.remote(&config.target.label, name);
             config.topics.selects(original.unwrap_or(&returned))
         };
         let names: Vec<String> = target
@@ -183,55 +189,4 @@ impl<N: Network + Clone> Flow<N> {
         }
         Ok(active)
     }
-
-    /// For a topic with [`Step::Return`]: the offsets of each partition that the target's original has and the promoted
-    /// topic has not. A return is possible if there are none.
-    pub async fn forks(
-        &self,
-        source: &mut Cluster<N>,
-        target: &mut Cluster<N>,
-        topic: &Surveyed,
-    ) -> Result<BTreeMap<i32, (i64, i64)>, Error> {
-        let (Step::Return, Some(original)) = (&topic.step, &topic.target) else {
-            return Ok(BTreeMap::new());
-        };
-        let starts = target.offsets(&original.name, &original.indices(), EARLIEST).await?;
-        let ends = target.offsets(&original.name, &original.indices(), LATEST).await?;
-        let mut forks = BTreeMap::new();
-        for ((index, start), end) in starts.into_iter().zip(ends.into_values()) {
-            let mut is_shared = async |offset| {
-                let ours = batch_of(target, original, index, offset).await?;
-                let theirs = batch_of(source, &topic.source, index, offset).await?;
-                Ok::<_, Error>(
-                    ours.zip(theirs).is_some_and(|(ours, theirs)| is_same_batch(&ours, &theirs)),
-                )
-            };
-            if start == end || is_shared(end - 1).await? {
-                continue;
-            }
-            // A removed batch counts as different, so the fork may be too early, and never too late.
-            let (mut shared, mut differs) = (start, end - 1);
-            while shared < differs {
-                let middle = shared + (differs - shared) / 2;
-                if is_shared(middle).await? {
-                    shared = middle + 1;
-                } else {
-                    differs = middle;
-                }
-            }
-            forks.insert(index, (differs, end));
-        }
-        Ok(forks)
-    }
-}
-
-async fn batch_of(
-    cluster: &mut Cluster<impl Network>,
-    topic: &Topic,
-    index: i32,
-    offset: i64,
-) -> Result<Option<BatchHeader>, Error> {
-    let leader =
-        topic.by_leader(&[index])?.into_keys().next().expect("one partition has one leader");
-    batch_at(cluster.node(leader).await?, (&topic.name, topic.id, index), offset).await
 }

@@ -1,6 +1,7 @@
 //! Reads the progress of `mode = copy` from MirrorMaker 2's offsets topic.
 
 use std::collections::BTreeMap;
+use std::ops::Range;
 use std::time::Duration;
 
 use flowstone_client::{Cluster, Error, Fetcher, IsolationLevel, Network};
@@ -14,7 +15,7 @@ use crate::state::Name;
 pub(crate) type Changes = BTreeMap<Name, Option<Progress>>;
 
 /// The next offset to read in each partition of the offsets topic.
-#[derive(Default)]
+#[derive(Clone, Default)]
 pub(crate) struct ProgressReader(BTreeMap<i32, i64>);
 
 impl ProgressReader {
@@ -30,19 +31,33 @@ impl ProgressReader {
             self.0 = target.offsets(topic, &indices, EARLIEST).await?;
         }
         let ends = target.offsets(topic, &indices, LATEST).await?;
-        self.read_to(target, config, &ends).await
+        self.read_to(target, config, &ends, IsolationLevel::ReadCommitted).await
     }
 
-    /// The same, up to these offsets. After an error, the next call reads the same records again.
-    pub async fn read_to(
+    /// Reads the records before the caller's `own` records, and passes over these. It includes open and aborted
+    /// transactions: two processes that waited for each other's transactions would never commit.
+    pub async fn before(
+        &mut self,
+        target: &mut Cluster<impl Network>,
+        config: &FlowConfig,
+        own: &BTreeMap<i32, Range<i64>>,
+    ) -> Result<Changes, Error> {
+        let ends = own.iter().map(|(index, own)| (*index, own.start)).collect();
+        let changes = self.read_to(target, config, &ends, IsolationLevel::ReadUncommitted).await?;
+        self.0.extend(own.iter().map(|(index, own)| (*index, own.end)));
+        Ok(changes)
+    }
+
+    /// Reads up to these offsets. After an error, the next call reads the same records again.
+    async fn read_to(
         &mut self,
         target: &mut Cluster<impl Network>,
         config: &FlowConfig,
         ends: &BTreeMap<i32, i64>,
+        isolation: IsolationLevel,
     ) -> Result<Changes, Error> {
         let topic = &config.offsets_topic;
-        let mut fetcher =
-            Fetcher::new(topic.clone(), self.0.clone(), IsolationLevel::ReadCommitted);
+        let mut fetcher = Fetcher::new(topic.clone(), self.0.clone(), isolation);
         let (mut changes, mut reached) = (Changes::new(), self.0.clone());
         let mut moved = target.network().now();
         loop {
@@ -52,19 +67,20 @@ impl ProgressReader {
                 return Ok(changes);
             }
             let before = fetcher.positions.clone();
-            for record in fetcher
-                .poll(target, Duration::from_millis(100), drop)
-                .await?
-                .into_iter()
-                .flat_map(|it| it.records)
-            {
+            let fetched = fetcher.poll(target, Duration::from_millis(100), drop).await?;
+            for record in fetched.into_iter().flat_map(|it| {
+                let end = ends[&it.partition];
+                it.records.into_iter().filter(move |record| record.offset.0 < end)
+            }) {
                 if let Some(name) =
-                    record.key.and_then(|key| Progress::partition_of(&config.source.alias, &key))
+                    record.key.and_then(|key| Progress::partition_of(&config.source.label, &key))
                 {
                     changes.insert(name, record.value.and_then(|value| Progress::parse(&value)));
                 }
             }
-            reached.extend(&fetcher.positions);
+            reached.extend(
+                fetcher.positions.iter().map(|(index, next)| (*index, ends[index].min(*next))),
+            );
             let now = target.network().now();
             if fetcher.positions != before {
                 moved = now;

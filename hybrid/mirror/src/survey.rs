@@ -6,6 +6,7 @@ use flowstone_wire::uuid_from_wire;
 
 use crate::config::Mode;
 use crate::flow::Flow;
+use crate::names::{HEARTBEATS, fork_topic};
 
 pub const RING: &str = "the flows of this file would copy it back under the same name, without end. \
     Exclude it from one flow, or use DefaultReplicationPolicy";
@@ -87,6 +88,7 @@ impl<N: Network + Clone> Flow<N> {
             source.topics().values().filter(|topic| self.name_in_target(&topic.name).is_some());
         let selected: Vec<Topic> =
             selected.filter(|topic| !topic.partitions.is_empty()).cloned().collect();
+        self.note_used_rules(&selected);
         let mut all = Vec::new();
         for topics in selected.chunks(TOPICS_AT_ONCE) {
             let names: Vec<String> = topics.iter().map(|topic| topic.name.clone()).collect();
@@ -122,11 +124,13 @@ impl<N: Network + Clone> Flow<N> {
                     rule: None,
                     step: Step::Create,
                 };
-                match (failure, self.host.rule_for(&topic.name, surveyed.has_policy("compact"))) {
+                let has_fork_topic = target.topics().contains_key(&fork_topic(&surveyed.name));
+                match (failure, self.rule_for(&surveyed)) {
                     (Some(error), _) => surveyed.step = Step::Unknown(error),
                     (None, Err(why)) => surveyed.step = Step::Refused(why),
                     (None, Ok(rule)) => {
-                        (surveyed.step, surveyed.rule) = (self.step(&surveyed, returns), rule);
+                        surveyed.step = self.step(&surveyed, returns, has_fork_topic);
+                        surveyed.rule = rule;
                     }
                 }
                 all.push(surveyed);
@@ -135,11 +139,29 @@ impl<N: Network + Clone> Flow<N> {
         Ok(all)
     }
 
-    /// A message for each field rule that names no selected topic. A misspelt name leaves a topic without its rule.
-    pub fn unused_rules(&self, topics: &[Surveyed]) -> impl Iterator<Item = String> {
-        let names: Vec<&str> = topics.iter().map(|topic| &*topic.source.name).collect();
-        let rules = self.host.unused_rules(&names).into_iter();
-        rules.map(|rule| format!("an entry of protect.{rule}.topics matches no selected topic"))
+    /// A message for each entry of a field rule's `topics` that no survey has found among the selected topics.
+    pub fn unused_rules(&self) -> Vec<String> {
+        let entries = self.unused_entries.borrow();
+        entries.iter().map(|entry| format!("{entry} matches no selected topic")).collect()
+    }
+
+    /// An entry that has matched once is not misspelt, so the deletion of its topic stops no other topic.
+    fn note_used_rules(&self, selected: &[Topic]) {
+        let names: Vec<&str> = selected.iter().map(|topic| &*topic.name).collect();
+        let unused = self.host.unused_rules(&names);
+        self.unused_entries.borrow_mut().retain(|entry| unused.contains(entry));
+    }
+
+    /// An unused entry may be the misspelt name of any topic without a rule, so no such topic is copied.
+    fn rule_for(&self, topic: &Surveyed) -> Result<Option<String>, String> {
+        let name = &topic.source.name;
+        let rule = self.host.rule_for(name, topic.has_policy("compact"))?;
+        match self.unused_rules().first() {
+            Some(unused) if rule.is_none() && name != HEARTBEATS => Err(format!(
+                "it has no field rule, and {unused}. Correct that entry, or create its topic"
+            )),
+            _ => Ok(rule),
+        }
     }
 
     /// The name of a selected topic in the target, and whether it is selected only if it was promoted from there.
@@ -148,23 +170,27 @@ impl<N: Network + Clone> Flow<N> {
         if policy.is_internal(topic) {
             return None;
         }
-        if !policy.has_passed(&config.target.alias, topic) {
+        if !policy.has_passed(&config.target.label, topic) {
             // With field rules, an application's topic such as `devices.heartbeats` must be selected by name.
-            let is_heartbeats = policy.is_heartbeats(topic)
-                && (topic == crate::names::HEARTBEATS || config.protect.is_empty());
+            let is_heartbeats =
+                policy.is_heartbeats(topic) && (topic == HEARTBEATS || config.protect.is_empty());
             let is_selected =
                 config.topics.selects(topic) || (config.copies_heartbeats && is_heartbeats);
-            return is_selected.then(|| (policy.remote(&config.source.alias, topic), false));
+            return is_selected.then(|| (policy.remote(&config.source.label, topic), false));
         }
         let (_, original) =
-            policy.origin(topic).filter(|(alias, _)| *alias == config.target.alias)?;
+            policy.origin(topic).filter(|(alias, _)| *alias == config.target.label)?;
         (config.mode == Mode::Exact && config.topics.selects(topic))
             .then(|| (original.to_owned(), true))
     }
 
-    fn step(&self, topic: &Surveyed, returns: bool) -> Step {
+    fn step(&self, topic: &Surveyed, returns: bool, has_fork_topic: bool) -> Step {
         if self.config.is_in_ring(&topic.source.name) {
             return Step::Refused(RING.to_owned());
+        }
+        // The original is missing for a moment while its fork is saved. A whole copy would lack its protected fields.
+        if topic.is_half_returned() || (returns && has_fork_topic && topic.target.is_none()) {
+            return Step::Return;
         }
         if topic.target.is_none() {
             return Step::Create;

@@ -19,6 +19,9 @@ use crate::tasks::{Tasks, race};
 
 /// Small batches are merged up to this size, before compression.
 const MERGED_BYTES_MAX: usize = 256 << 10;
+/// Another process has created the topic, or its new partitions.
+const DONE_BY_ANOTHER: [ErrorCode; 2] =
+    [ErrorCode::TopicAlreadyExists, ErrorCode::InvalidPartitions];
 /// Kafka's numbers in an ACL.
 const TOPIC: i8 = 2;
 const LITERAL: i8 = 3;
@@ -71,7 +74,9 @@ impl<N: Network + Clone> Flow<N> {
             let name = &topic.source.name;
             let why = match self.prepare(target, topic).await {
                 Ok(()) => continue,
-                Err(error) if error.may_pass() || error.is(ErrorCode::TopicAlreadyExists) => {
+                Err(error)
+                    if error.may_pass() || DONE_BY_ANOTHER.iter().any(|it| error.is(*it)) =>
+                {
                     self.warn(&error);
                     self.change(|state| state.is_stale = true);
                     if error.ends_connection() {
@@ -155,7 +160,9 @@ impl<N: Network + Clone> Flow<N> {
                 identity: topic.identity.clone(),
                 is_protected: topic.rule.is_some(),
             });
-            if !old.contains_key(&(route.source.clone(), 0)) {
+            let is_new = any_of(&old, &route.source).is_none();
+            let own = self.partitions_of(topic, target, &route, &mut old);
+            if is_new && !own.is_empty() {
                 let rule = topic.rule.as_ref().map(|rule| format!(", with the field rule {rule}"));
                 self.log(format_args!(
                     "copying {} to {}{}",
@@ -164,7 +171,7 @@ impl<N: Network + Clone> Flow<N> {
                     rule.unwrap_or_default()
                 ));
             }
-            for (shared, name) in self.partitions_of(topic, target, &route, &mut old) {
+            for (shared, name) in own {
                 let leaders = shared.borrow().leaders;
                 if leaders.0 >= 0 && leaders.1 >= 0 {
                     lanes.entry(leaders).or_default().push(Rc::clone(&shared));
@@ -174,14 +181,15 @@ impl<N: Network + Clone> Flow<N> {
                 partitions.insert(name, shared);
             }
         }
-        for ((topic, index), removed) in old {
+        let ended: BTreeSet<&String> = old.keys().map(|(topic, _)| topic).collect();
+        for topic in ended {
+            self.log(format_args!("{topic} is no longer copied"));
+        }
+        for removed in old.values() {
             let mut removed = removed.borrow_mut();
             removed.pause(self.now(), Duration::ZERO);
             // Its records in the open transaction would be committed without their progress.
             self.change(|state| state.transaction.must_abort |= removed.producing.is_some());
-            if index == 0 {
-                self.log(format_args!("{topic} is no longer copied"));
-            }
         }
         self.change(|state| {
             (state.partitions, state.lanes) = (partitions, lanes);
@@ -191,7 +199,7 @@ impl<N: Network + Clone> Flow<N> {
         });
     }
 
-    /// The partitions that both topics have. Those that exist already are taken out of `old`.
+    /// The partitions of this process that both topics have. Those that exist already are taken out of `old`.
     fn partitions_of(
         &self,
         topic: &Surveyed,
@@ -204,30 +212,31 @@ impl<N: Network + Clone> Flow<N> {
             .effective
             .get("max.message.bytes")
             .and_then(|it| it.parse::<usize>().ok());
-        let pairs =
-            topic.source.partitions.iter().zip(&target.partitions).map(|(source, target)| {
-                let name = (route.source.clone(), source.index);
-                let is_same = old.get(&name).is_some_and(|it| it.borrow().route == *route);
-                let new = || {
-                    Rc::new(RefCell::new(Partition::new(
-                        Rc::clone(route),
-                        source.index,
-                        self.host.wall_clock().0,
-                    )))
-                };
-                let shared = is_same.then(|| old.remove(&name)).flatten().unwrap_or_else(new);
-                let mut partition = shared.borrow_mut();
-                if partition.leaders != (source.leader, target.leader) {
-                    partition.leaders = (source.leader, target.leader);
-                    partition.pause(self.now(), Duration::ZERO);
-                }
-                partition.leader_epoch = source.epoch;
-                partition.lag.retention_ms = topic.retention_ms();
-                partition.merged_bytes_max =
-                    limit.map_or(MERGED_BYTES_MAX, |limit| MERGED_BYTES_MAX.min(limit / 2));
-                drop(partition);
-                (shared, name)
-            });
+        let pairs = topic.source.partitions.iter().zip(&target.partitions);
+        let pairs = pairs.filter(|(it, _)| self.own_share().has(&route.source, it.index));
+        let pairs = pairs.map(|(source, target)| {
+            let name = (route.source.clone(), source.index);
+            let is_same = old.get(&name).is_some_and(|it| it.borrow().route == *route);
+            let new = || {
+                Rc::new(RefCell::new(Partition::new(
+                    Rc::clone(route),
+                    source.index,
+                    self.host.wall_clock().0,
+                )))
+            };
+            let shared = is_same.then(|| old.remove(&name)).flatten().unwrap_or_else(new);
+            let mut partition = shared.borrow_mut();
+            if partition.leaders != (source.leader, target.leader) {
+                partition.leaders = (source.leader, target.leader);
+                partition.pause(self.now(), Duration::ZERO);
+            }
+            partition.leader_epoch = source.epoch;
+            partition.lag.retention_ms = topic.retention_ms();
+            partition.merged_bytes_max =
+                limit.map_or(MERGED_BYTES_MAX, |limit| MERGED_BYTES_MAX.min(limit / 2));
+            drop(partition);
+            (shared, name)
+        });
         pairs.collect()
     }
 
@@ -271,9 +280,15 @@ impl<N: Network + Clone> Flow<N> {
             acl.operation = AclOperation::Read as i8;
         }
         let state = self.state.borrow();
-        let route = Rc::clone(&state.partitions.get(&(acl.resource_name, 0))?.borrow().route);
+        let route = Rc::clone(&any_of(&state.partitions, &acl.resource_name)?.borrow().route);
         Some(Acl { resource_name: route.target.clone(), ..acl })
     }
+}
+
+/// One of a topic's partitions.
+fn any_of<'a>(partitions: &'a BTreeMap<Name, Shared>, topic: &str) -> Option<&'a Shared> {
+    let (name, partition) = partitions.range((topic.to_owned(), 0)..).next()?;
+    (name.0 == topic).then_some(partition)
 }
 
 /// The factor of the file. Otherwise the default, if the cluster has so many brokers.

@@ -2,6 +2,10 @@
 //!
 //! No batch is sent twice. If the outcome of a request is unknown, a new producer epoch aborts the transaction, and all
 //! partitions continue at the committed progress. The requests are those of transaction version 1, which every broker has.
+//!
+//! Each process has its own transactional id, so fencing does not keep two processes from copying one partition. The
+//! offsets topic does. Invariant: a process commits only if no other process has written progress of its partitions
+//! between the start of its session and its own progress. A session starts with the outcome of all earlier progress.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::convert::Infallible;
@@ -42,7 +46,8 @@ const RECORDS_AT_ONCE: usize = 1000;
 struct Session<'a, N: Network> {
     flow: &'a Flow<N>,
     target: &'a mut Cluster<N>,
-    reader: &'a mut ProgressReader,
+    /// How far the offsets topic is known to have no progress of another process.
+    checked: ProgressReader,
     coordinator: i32,
     producer: (ProducerId, i16),
     offsets_partitions: usize,
@@ -51,9 +56,31 @@ struct Session<'a, N: Network> {
 }
 
 impl<N: Network + Clone> Flow<N> {
-    /// That of MirrorMaker 2's first task, so that the same ACLs apply.
     pub(crate) fn transactional_id(&self) -> TransactionalId {
-        TransactionalId(string(format!("{}-MirrorSourceConnector-0", self.config.group)))
+        self.transactional_id_of(self.own_share().rank)
+    }
+
+    /// That of a task of MirrorMaker 2, so that the same ACLs apply.
+    fn transactional_id_of(&self, rank: u16) -> TransactionalId {
+        TransactionalId(string(format!("{}-MirrorSourceConnector-{rank}", self.config.group)))
+    }
+
+    /// Aborts the open transaction of this id. Returns its coordinator, and the new producer.
+    async fn fence(
+        &self,
+        target: &mut Cluster<N>,
+        id: TransactionalId,
+    ) -> Result<(i32, (ProducerId, i16)), Error> {
+        let coordinator = target.transaction_coordinator(&id).await?;
+        let request = InitProducerIdRequest::default()
+            .with_transactional_id(Some(id.clone()))
+            .with_transaction_timeout_ms(TIMEOUT_MS);
+        while_concurrent(target, async |target| {
+            let response = target.call(coordinator, |_| request.clone()).await?;
+            check(|| format!("transactional id {}", id.0), response.error_code, None)?;
+            Ok((coordinator, (ProducerId(response.producer_id.0), response.producer_epoch)))
+        })
+        .await
     }
 
     pub(crate) async fn commit_transactions(&self) {
@@ -75,7 +102,7 @@ impl<N: Network + Clone> Flow<N> {
         target: &mut Cluster<N>,
         reader: &mut ProgressReader,
     ) -> Result<Infallible, Error> {
-        let (config, id) = (&self.config, self.transactional_id());
+        let (config, count) = (&self.config, self.own_share().count);
         let offsets = internal_topic(
             target,
             &config.offsets_topic,
@@ -83,16 +110,15 @@ impl<N: Network + Clone> Flow<N> {
             config.replication.offsets,
         )
         .await?;
-        let coordinator = target.transaction_coordinator(&id).await?;
-        let request = InitProducerIdRequest::default()
-            .with_transactional_id(Some(id.clone()))
-            .with_transaction_timeout_ms(TIMEOUT_MS);
-        let producer = while_concurrent(target, async |target| {
-            let response = target.call(coordinator, |_| request.clone()).await?;
-            check(|| format!("transactional id {}", id.0), response.error_code, None)?;
-            Ok((ProducerId(response.producer_id.0), response.producer_epoch))
-        });
-        let producer = producer.await?;
+        let (coordinator, producer) = self.fence(target, self.transactional_id()).await?;
+        // The transaction of a process that is gone would hold up `read_committed` consumers until its timeout.
+        for rank in count..self.processes_before.get() {
+            match self.fence(target, self.transactional_id_of(rank)).await {
+                Err(error) if !error.may_pass() => self.warn(error),
+                fenced => drop(fenced?),
+            }
+        }
+        self.processes_before.set(count);
         let changes = reader.read_to_end(target, config).await?;
         self.change(|state| {
             for partition in state.partitions.values() {
@@ -110,7 +136,7 @@ impl<N: Network + Clone> Flow<N> {
         let mut session = Session {
             flow: self,
             target,
-            reader,
+            checked: reader.clone(),
             coordinator,
             producer,
             offsets_partitions,
@@ -251,12 +277,11 @@ impl<N: Network + Clone> Session<'_, N> {
     async fn write_progress(&mut self, all: &[(Shared, Progress)]) -> Result<(), Error> {
         let (config, now) = (&self.flow.config, self.flow.host.wall_clock());
         let topic = &config.offsets_topic;
-        let mut first_offsets = BTreeMap::new();
         for some in all.chunks(RECORDS_AT_ONCE) {
             let mut batches: BTreeMap<i32, BatchBuilder> = BTreeMap::new();
             for (partition, progress) in some {
                 let (name, index) = partition.borrow().name();
-                let key = Progress::key(&config.source.alias, &name, index);
+                let key = Progress::key(&config.source.label, &name, index);
                 let batch = batches.entry(partition_of(&key, self.offsets_partitions));
                 batch.or_insert_with(|| BatchBuilder::new(Offset::ZERO)).push(
                     now,
@@ -267,8 +292,9 @@ impl<N: Network + Clone> Session<'_, N> {
             }
             let indices: Vec<i32> = batches.keys().copied().collect();
             self.add(indices.iter().map(|index| (topic.clone(), *index)).collect()).await?;
-            let unwritten: BTreeSet<i32> =
-                indices.iter().copied().filter(|it| !self.sequences.contains_key(it)).collect();
+            let counts: BTreeMap<i32, i32> =
+                batches.iter().map(|(index, batch)| (*index, batch.count())).collect();
+            let mut written = BTreeMap::new();
             for (leader, indices) in self.target.topic(topic).await?.by_leader(&indices)? {
                 let data = indices.into_iter().map(|index| {
                     let batch = batches.remove(&index).expect("each partition has one leader");
@@ -297,19 +323,19 @@ impl<N: Network + Clone> Session<'_, N> {
                         answer.error_code,
                         answer.error_message.as_deref(),
                     )?;
-                    first_offsets.extend(
-                        unwritten.get(&answer.index).map(|index| (*index, answer.base_offset)),
-                    );
+                    let (base, count) = (answer.base_offset, counts.get(&answer.index));
+                    written.extend(count.map(|it| (answer.index, base..base + i64::from(*it))));
                 }
             }
+            let (share, others) =
+                (self.flow.own_share(), self.checked.before(self.target, config, &written).await?);
+            if let Some((name, index)) = others.keys().find(|(name, index)| share.has(name, *index))
+            {
+                return Err(Error::Invalid(format!(
+                    "another process has copied {name}-{index} too. The transaction is aborted"
+                )));
+            }
         }
-        // A former leader may have answered at the session's start, without the last progress of the previous session.
-        let missed = self.reader.read_to(self.target, config, &first_offsets).await?;
-        self.flow.change(|state| {
-            state.transaction.must_abort |=
-                missed.keys().any(|name| state.partitions.contains_key(name));
-            state.transaction.update(missed);
-        });
         self.check_not_aborted()
     }
 }

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::fmt;
 
-use regex::Regex;
+use regex::{Regex, RegexBuilder};
 
 use crate::paths::{Action, Node, Path};
 use crate::value::Format;
@@ -27,9 +27,17 @@ pub struct InvalidRules {
 /// The field rules of one direction of a mirror.
 #[derive(Clone, Default)]
 pub struct Rules {
-    named: Vec<(Vec<Regex>, Rule)>,
+    named: Vec<(Vec<Entry>, Rule)>,
     key_file: Option<String>,
     registry: BTreeMap<String, String>,
+}
+
+/// One entry of a rule's `topics`.
+#[derive(Clone)]
+struct Entry {
+    text: String,
+    pattern: Regex,
+    in_any_case: Regex,
 }
 
 /// The keys of the registry may have a password.
@@ -127,29 +135,42 @@ impl Rules {
 
     /// The rule of a topic of the source. A topic that matches several rules has a rule that refuses every record.
     pub fn for_topic(&self, topic: &str) -> Option<&Rule> {
-        let matches = |patterns: &[Regex]| patterns.iter().any(|pattern| pattern.is_match(topic));
-        let mut matching = self.named.iter().filter(|(patterns, _)| matches(patterns));
+        let matches = |entries: &[Entry]| entries.iter().any(|it| it.pattern.is_match(topic));
+        let mut matching = self.named.iter().filter(|(entries, _)| matches(entries));
         let (_, rule) = matching.next()?;
         Some(if matching.next().is_some() { &SEVERAL_RULES } else { rule })
     }
 
-    /// The rules with an entry of `topics` that matches none of these topics. A misspelt name leaves a topic without its rule.
-    pub fn unused(&self, topics: &[&str]) -> Vec<&str> {
-        let is_used = |pattern: &Regex| topics.iter().any(|topic| pattern.is_match(topic));
-        let unused = self.named.iter().filter(|(patterns, _)| !patterns.iter().all(is_used));
-        unused.map(|(_, rule)| rule.name()).collect()
+    /// The entries of `topics` that match none of these topics. A misspelt name leaves a topic without its rule.
+    pub fn unused(&self, topics: &[&str]) -> Vec<String> {
+        self.described(|entry| !topics.iter().any(|topic| entry.pattern.is_match(topic))).collect()
+    }
+
+    /// An entry of `topics` that matches this topic if upper and lower case count as equal.
+    pub fn in_any_case(&self, topic: &str) -> Option<String> {
+        self.described(|entry| entry.in_any_case.is_match(topic)).next()
+    }
+
+    fn described(&self, is_wanted: impl Fn(&Entry) -> bool) -> impl Iterator<Item = String> {
+        let all = self.named.iter().flat_map(|(all, rule)| all.iter().map(move |it| (it, rule)));
+        all.filter(move |(entry, _)| is_wanted(entry))
+            .map(|(entry, rule)| format!("`{}` of protect.{}.topics", entry.text, rule.name))
     }
 }
 
 /// Regular expressions for whole names, as in MirrorMaker 2's `topics`.
-fn patterns(list: &str) -> Result<Vec<Regex>, String> {
+fn patterns(list: &str) -> Result<Vec<Entry>, String> {
     let pattern = |text: &str| {
         // The topics that it was meant for would leave in clear.
         if text.contains(|it: char| it.is_whitespace() || !it.is_ascii() || "\"';#".contains(it)) {
             return Err(format!("`{text}` cannot match a topic. Separate names with commas"));
         }
-        let whole = Regex::new(text).and_then(|_| Regex::new(&format!("^(?:{text})$")));
-        whole.map_err(|_| format!("`{text}` is not a regular expression"))
+        let whole = format!("^(?:{text})$");
+        let entry = Regex::new(text).and_then(|_| {
+            let in_any_case = RegexBuilder::new(&whole).case_insensitive(true).build()?;
+            Ok(Entry { text: text.to_owned(), pattern: Regex::new(&whole)?, in_any_case })
+        });
+        entry.map_err(|_| format!("`{text}` is not a regular expression"))
     };
     let patterns = entries(list).map(pattern).collect::<Result<Vec<_>, _>>()?;
     if patterns.is_empty() {

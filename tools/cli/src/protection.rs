@@ -1,53 +1,77 @@
 //! What the field rules of `flowstone_protect` need from outside: the key file, and schemas from a registry.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::{Arc, mpsc};
+use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use flowstone_batch::Record;
-use flowstone_protect::{Cause, Keys, Protected, Refusal, Rules, SchemaId, Schemas, decrypt};
+use flowstone_protect::{
+    Cause, Keys, Protected, Refusal, Rules, SchemaId, SchemaText, Schemas, decrypt,
+};
 
 use crate::client::Registry;
 use crate::failure::Failure;
+
+/// How long the caller waits for a new lookup. A healthy registry answers sooner.
+const LOOKUP_WAIT: Duration = Duration::from_millis(50);
+/// Lookups that are not answered, or whose answer nobody has taken yet. Each has a thread.
+const LOOKUPS_MAX: usize = 16;
+/// The partition that began a lookup may have stopped, or may have got its schemas from another lookup.
+const ABANDONED_AFTER: Duration = Duration::from_secs(15);
+
+type Answer = Result<Vec<(SchemaId, Option<SchemaText>)>, Cause>;
+
+/// Schemas that a thread fetches.
+struct Lookup {
+    answer: mpsc::Receiver<Answer>,
+    thread: std::thread::JoinHandle<()>,
+    /// When a batch last needed them.
+    wanted: Instant,
+}
 
 /// Field rules with their keys and schemas.
 pub struct Protection {
     rules: Rules,
     keys: Keys,
-    registry: Option<Registry>,
+    registry: Option<Arc<Registry>>,
     schemas: Schemas,
+    lookups: BTreeMap<BTreeSet<SchemaId>, Lookup>,
 }
 
 impl Protection {
     /// Reads the key file. It does not contact the registry.
     pub fn load(rules: Rules) -> Result<Self, Failure> {
         let keys = rules.key_file().map(read_keys).transpose()?.unwrap_or_default();
-        let registry = Registry::new(rules.registry()).map_err(Failure::Usage)?;
-        Ok(Self { rules, keys, registry, schemas: Schemas::default() })
+        let registry = Registry::new(rules.registry()).map_err(Failure::Usage)?.map(Arc::new);
+        Ok(Self { rules, keys, registry, schemas: Schemas::default(), lookups: BTreeMap::new() })
     }
 
-    /// Applies the rule of a source's topic to one batch. Without a rule, the batch stays as it is.
-    pub fn apply(&mut self, topic: &str, batch: &Bytes) -> Result<Protected, Refusal> {
+    /// Applies the rule of a source's topic to one batch. Without a rule, the batch stays as it is. `None` while the
+    /// registry has not answered: the caller tries again later.
+    pub fn apply(&mut self, topic: &str, batch: &Bytes) -> Result<Option<Protected>, Refusal> {
         let Some(rule) = self.rules.for_topic(topic) else {
-            return Ok(Protected { batch: batch.clone(), dropped: 0 });
+            return Ok(Some(Protected { batch: batch.clone(), dropped: 0 }));
         };
         let mut applied = rule.apply(topic, batch, &self.keys, &self.schemas);
         let mut rounds = 0;
         while let Err(Refusal { offset, cause: Cause::SchemasNeeded(ids) }) = &applied
             && let Some(registry) = &self.registry
         {
+            let Some(answer) = look_up(&mut self.lookups, registry, ids) else { return Ok(None) };
             // Only before the first round: the batch needs all its schemas at once.
             if rounds == 0 {
                 self.schemas.trim();
             }
             rounds += 1;
-            fetch(registry, ids, &mut self.schemas)
+            insert(answer, &mut self.schemas)
                 .map_err(|cause| Refusal { offset: *offset, cause })?;
             applied = rule.apply(topic, batch, &self.keys, &self.schemas);
         }
         if !applied.as_ref().is_ok_and(|it| it.dropped == 0) {
             self.schemas.trim(); // The next attempt asks for a missing schema again.
         }
-        applied
+        applied.map(Some)
     }
 
     /// The value of a record with its encrypted fields in clear. `None` if it has no such field.
@@ -55,7 +79,7 @@ impl Protection {
         match (decrypt(topic, record, &self.keys, &self.schemas), &self.registry) {
             (Err(Cause::SchemasNeeded(ids)), Some(registry)) => {
                 self.schemas.trim();
-                fetch(registry, &ids, &mut self.schemas)?;
+                insert(fetch(registry, &ids), &mut self.schemas)?;
                 decrypt(topic, record, &self.keys, &self.schemas)
             }
             (decrypted, _) => decrypted,
@@ -63,13 +87,42 @@ impl Protection {
     }
 }
 
-fn fetch(
-    registry: &Registry,
+/// Takes the answer for these schemas, or lets a thread fetch them.
+fn look_up(
+    lookups: &mut BTreeMap<BTreeSet<SchemaId>, Lookup>,
+    registry: &Arc<Registry>,
     ids: &BTreeSet<SchemaId>,
-    schemas: &mut Schemas,
-) -> Result<(), Cause> {
-    for id in ids {
-        schemas.insert(*id, registry.fetch(*id).map_err(Cause::Registry)?.as_ref());
+) -> Option<Answer> {
+    lookups.retain(|_, it| !it.thread.is_finished() || it.wanted.elapsed() < ABANDONED_AFTER);
+    let (mut lookup, wait) = match lookups.remove(ids) {
+        Some(lookup) => (lookup, Duration::ZERO),
+        None if lookups.len() >= LOOKUPS_MAX => return None,
+        None => {
+            let ((sender, answer), registry, ids) =
+                (mpsc::channel(), Arc::clone(registry), ids.clone());
+            let work = move || drop(sender.send(fetch(&registry, &ids)));
+            let thread = match std::thread::Builder::new().spawn(work) {
+                Ok(thread) => thread,
+                Err(error) => return Some(Err(Cause::Registry(format!("no thread: {error}")))),
+            };
+            (Lookup { answer, thread, wanted: Instant::now() }, LOOKUP_WAIT)
+        }
+    };
+    let answer = lookup.answer.recv_timeout(wait).ok();
+    if answer.is_none() {
+        lookup.wanted = Instant::now();
+        lookups.insert(ids.clone(), lookup);
+    }
+    answer
+}
+
+fn fetch(registry: &Registry, ids: &BTreeSet<SchemaId>) -> Answer {
+    ids.iter().map(|id| Ok((*id, registry.fetch(*id).map_err(Cause::Registry)?))).collect()
+}
+
+fn insert(answer: Answer, schemas: &mut Schemas) -> Result<(), Cause> {
+    for (id, text) in answer? {
+        schemas.insert(id, text.as_ref());
     }
     Ok(())
 }

@@ -45,22 +45,25 @@ class Link(Recorder):
 
 
 class Node(brokers.Broker):
-    """A Flowstone cluster of one node. The mirror reaches it through `link`, with TLS and SASL if there is an authority."""
+    """A Flowstone cluster of one node. The mirror reaches it at `host`, or else through `link`. An authority adds TLS and SASL."""
 
-    def __init__(self, folder: Path, authority: Authority | None = None) -> None:
+    def __init__(self, folder: Path, authority: Authority | None = None, host: str | None = None) -> None:
         super().__init__(folder)
         remote, controller = free_port(), free_port()
-        self.link = Link(remote)
+        own = f"{host or '127.0.0.1'}:{remote}"
+        if not host:
+            self.link = Link(remote)
+        advertised = own if host else f"127.0.0.1:{self.link.port}"
         self.cli = Command(self.bootstrap)
-        self.client_keys = {"bootstrap.servers": f"127.0.0.1:{self.link.port}"}
+        self.client_keys = {"bootstrap.servers": advertised}
         keys = {
-            "listeners": f"PLAINTEXT://{self.bootstrap},LINK://127.0.0.1:{remote},CONTROLLER://127.0.0.1:{controller}",
-            "advertised.listeners": f"PLAINTEXT://{self.bootstrap},LINK://127.0.0.1:{self.link.port},CONTROLLER://127.0.0.1:{controller}",
+            "listeners": f"PLAINTEXT://{self.bootstrap},LINK://{own},CONTROLLER://127.0.0.1:{controller}",
+            "advertised.listeners": f"PLAINTEXT://{self.bootstrap},LINK://{advertised},CONTROLLER://127.0.0.1:{controller}",
             "listener.security.protocol.map": f"PLAINTEXT:PLAINTEXT,CONTROLLER:PLAINTEXT,LINK:{'SASL_SSL' if authority else 'PLAINTEXT'}",
             "flowstone.shards": "1",
         }
         if authority:
-            keys |= authority.sign(folder.name, "/O=Acme/CN=broker", HOSTS).keys()
+            keys |= authority.sign(folder.name, "/O=Acme/CN=broker", f"IP:{host}" if host else HOSTS).keys()
             keys |= {"sasl.enabled.mechanisms": "PLAIN", "listener.name.link.plain.sasl.jaas.config": f'{PLAIN} user_mirror="secret";'}
             self.client_keys |= {
                 "security.protocol": "SASL_SSL",
@@ -80,7 +83,7 @@ class Node(brokers.Broker):
 
     def close(self) -> None:
         super().close()
-        with contextlib.suppress(OSError):
+        with contextlib.suppress(OSError, AttributeError):
             self.link.close()
 
 
@@ -122,11 +125,17 @@ class Mirror:
     def has_logged(self, text: str) -> bool:
         return text in self.log.read_text()
 
+    def lines(self, name: str) -> list[str]:
+        with urllib.request.urlopen(f"http://127.0.0.1:{self.port}/metrics", timeout=60) as page:
+            return [line for line in page.read().decode().splitlines() if line.startswith(f"flowstone_mirror_{name}{{")]
+
     def metric(self, name: str) -> float:
         """The sum of a metric over all its labels."""
-        with urllib.request.urlopen(f"http://127.0.0.1:{self.port}/metrics", timeout=60) as page:
-            lines = page.read().decode().splitlines()
-        return sum(float(line.rsplit(" ", 1)[1]) for line in lines if line.startswith(f"flowstone_mirror_{name}{{"))
+        return sum(float(line.rsplit(" ", 1)[1]) for line in self.lines(name))
+
+    def series(self, name: str, topic: str) -> int:
+        """How many partitions of a topic have a metric."""
+        return sum(f'topic="{topic}"' in line for line in self.lines(name))
 
 
 def produce(node: brokers.Broker, topic: str, values: list[str], settings: dict[str, str | int] | None = None) -> None:

@@ -4,6 +4,8 @@ import base64
 import json
 import os
 import signal
+import socket
+import threading
 from collections.abc import Callable, Iterator
 from pathlib import Path
 
@@ -99,8 +101,70 @@ def test_a_forced_promotion_forks(sites: Sites, new_mirror: NewMirror, name: str
     assert [(row["promoted_at"], row["missing"]) for row in mirror.rows("promote --to b --all --force")] == [(2, 1)]
     until(lambda: b.cli.run(f"produce {copy}", "new\n").returncode == 0)
     assert transactions.read(b.bootstrap, copy) == ["one", "new"]
-    assert [(row["state"], row["fork"], row["end"]) for row in mirror.rows("return --to a --all", 1)] == [("forked", 2, 3)]
-    producer.abort_transaction()
+    assert [(row["state"], row["fork"], row["end"]) for row in mirror.rows("return --to a --all --dry-run")] == [("forked", 2, 3)]
+    assert "nothing was changed" in mirror.fails("return --to a --all", 1)
+    producer.commit_transaction()
+    assert [(row["state"], row["fork"], row["end"]) for row in mirror.rows("return --to a --all --yes")] == [("mirrored", 2, 4)]
+    assert transactions.read(a.bootstrap, f"mm2-fork.{name}.internal") == ["not copied"]
+    mirror.start()
+    until(lambda: transactions.read(a.bootstrap, name) == ["one", "new"])
+
+
+def test_a_return_keeps_protected_fields_and_continues_after_a_failure(sites: Sites, new_mirror: NewMirror, name: str) -> None:
+    (a, b), saved, rule = sites, f"mm2-fork.{name}.internal", {"topics": name, "format": "json", "keep": "id"}
+    mirror = new_mirror({"mode": "exact", "b->a.enabled": "true"} | {f"a->b.protect.r.{key}": value for key, value in rule.items()})
+    values = [json.dumps({"id": number, "card": "4" * 500}) for number in range(3)]
+    a.cli(f"topics create {name} --partitions 2 --config min.insync.replicas=1 --config retention.ms=7200000")
+    produce(a, name, values[:2])
+    a.cli.run(f"produce {name} -p 1", values[0] + "\n")
+    mirror.start()
+    until(mirror.has_caught_up)
+    mirror.rows("promote --to b --all")
+    produce(a, name, values[2:])
+    until(lambda: b.cli.run(f"produce a.{name} -p 0", "new\n").returncode == 0)
+    # The new original gets the promoted topic's configs, and then refuses the old batches.
+    b.cli(f"configs set --topic a.{name} max.message.bytes=200")
+    assert "MESSAGE_TOO_LARGE" in mirror.fails("return --to a --all --yes", 4)
+    assert [row["state"] for row in mirror.rows("return --to a --all --dry-run")] == ["half returned"]
+    assert "Nothing is promoted" in mirror.fails("promote --to a --all", 1)
+    a.cli(f"configs set --topic {name} max.message.bytes=100000")
+    assert [(row["partition"], row["fork"], row["fork_topic"]) for row in mirror.rows("return --to a --all --yes")] == [(0, 2, saved)]
+    assert mirror.stop() == 0
+    mirror.start()
+    until(lambda: transactions.read(a.bootstrap, name) == [*values[:2], "new"])
+    assert transactions.read(a.bootstrap, name, 1) == values[:1]
+    assert [transactions.read(a.bootstrap, saved, partition) for partition in (0, 1)] == [values[2:], []]
+    assert "min.insync.replicas" in a.cli.run(f"configs describe --topic {name}").stdout
+
+
+def test_a_misspelt_rule_lets_no_topic_leave_in_clear(sites: Sites, new_mirror: NewMirror, name: str) -> None:
+    (a, b), rule = sites, {"mode": "exact", "a->b.protect.r.format": "json", "a->b.protect.r.keep": "id"}
+    for topic in ("orders", "Orders", "other"):
+        a.cli(f"topics create {name}-{topic}")
+    misspelt = new_mirror(rule | {"a->b.protect.r.topics": f"{name}-other, {name}-ordres"})
+    assert [row["state"] for row in misspelt.rows("plan", 1)] == ["refused", "refused", "new"]
+    misspelt.start()
+    until(lambda: misspelt.has_logged(f"copying {name}-other") and misspelt.metric("refused_topics") == 2)
+    assert misspelt.has_logged(f"`{name}-ordres` of protect.r.topics matches no selected topic")
+    assert f"{name}-orders" not in b.cli.run("topics list").stdout.lower()
+    one_case = new_mirror(rule | {"a->b.protect.r.topics": f"{name}-Orders"})
+    assert [row["state"] for row in one_case.rows("plan", 1)] == ["new", "refused", "mirrored"]
+
+
+def test_a_registry_that_hangs_holds_up_only_its_topics(sites: Sites, new_mirror: NewMirror, name: str) -> None:
+    a, b = sites
+    for topic in (name, f"{name}-other"):
+        a.cli(f"topics create {topic}")
+    produce(a, name, ["\0\0\0\0\x07\x02"])
+    with socket.create_server(("127.0.0.1", 0)) as registry:
+        rule = {"r.topics": name, "r.format": "avro", "r.keep": "id", "schema.registry.url": f"http://127.0.0.1:{registry.getsockname()[1]}"}
+        new_mirror({f"a->b.protect.{key}": value for key, value in rule.items()} | {"mode": "exact"}).start()
+        with registry.accept()[0] as lookup:
+            # A few bytes keep the lookup from reaching its timeout.
+            lookup.sendall(b"HTTP/1.1 200 OK\r\nContent-Length: 1000000\r\n\r\n")
+            produce(a, f"{name}-other", ["plain"])
+            until(lambda: lookup.send(b" ") and b.cli.run(f"consume a.{name}-other --from beginning --exit").stdout == "plain\n")
+        assert transactions.read(b.bootstrap, f"a.{name}") == []
 
 
 @pytest.mark.parametrize("mode", ["exact", "copy"])
@@ -202,20 +266,47 @@ def test_mistakes_are_named_at_the_start(sites: Sites, new_mirror: NewMirror, na
 
 
 @pytest.mark.whole
-def test_a_standby_takes_over_after_a_kill(sites: Sites, new_mirror: NewMirror, name: str) -> None:
-    (a, b), values = sites, [f"{number:0500}" for number in range(4000)]
-    first, second = (new_mirror({"sync.group.offsets.enabled": "true"}) for _ in range(2))
-    a.cli(f"topics create {name}")
-    first.start()
-    until(lambda: first.has_logged(f"copying {name}"))
-    second.start()
-    until(lambda: second.has_logged("standby"))
-    produce(a, name, values[:3000], {"batch.size": 4000})
-    first.stop(signal.SIGKILL)
-    produce(a, name, values[3000:], {"compression.type": "zstd"})
+@pytest.mark.parametrize("mode", ["exact", "copy"])
+def test_processes_share_partitions_and_take_over(sites: Sites, new_mirror: NewMirror, name: str, mode: str) -> None:
+    (a, b), partitions, written, is_over = sites, 6, [], threading.Event()
+    first, second, third = mirrors = [new_mirror({"mode": mode, "sync.group.offsets.enabled": "true"}) for _ in range(3)]
+    a.cli(f"topics create {name} --partitions {partitions}")
+
+    def write() -> None:
+        producer = Producer({"bootstrap.servers": a.bootstrap, "enable.idempotence": True})
+        while not is_over.wait(0.02):
+            written.append(str(len(written)))
+            for partition in range(partitions):
+                producer.produce(name, written[-1], partition=partition)
+        producer.flush(120)
+
+    def copy(*running: Mirror) -> None:
+        until(lambda: all(it.has_logged("copying") and it.series("records_total", name) == partitions // len(running) for it in running))
+        before = [it.metric("records_total") for it in running]
+        until(lambda: all(it.metric("records_total") > old + 300 for it, old in zip(running, before, strict=True)))
+
+    writer = threading.Thread(target=write)
+    writer.start()
+    try:
+        for mirror in mirrors:
+            mirror.start()
+        copy(first, second, third)
+        first.stop(signal.SIGKILL)
+        copy(second, third)
+        # It wakes with partitions that the other process has taken.
+        second.process.send_signal(signal.SIGSTOP)
+        copy(third)
+        second.process.send_signal(signal.SIGCONT)
+        copy(second, third)
+        assert third.stop() == 0
+        copy(second)
+    finally:
+        is_over.set()
+        writer.join()
     until(second.has_caught_up)
-    assert transactions.read(b.bootstrap, f"a.{name}") == values
-    committed(a, f"{name}-readers", name, 3900)
+    for partition in range(partitions):
+        assert transactions.read(b.bootstrap, f"a.{name}", partition) == written
+    committed(a, f"{name}-readers", name, len(written) - 10)
     until(lambda: committed(b, f"{name}-readers", f"a.{name}") > 0)
     offset = committed(b, f"{name}-readers", f"a.{name}")
-    assert b.cli.run(f"consume a.{name} --from {offset} -n 1").stdout.strip() == values[3900]
+    assert b.cli.run(f"consume a.{name} -p 0 --from {offset} -n 1").stdout.strip() == written[-10]

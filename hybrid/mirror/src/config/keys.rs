@@ -3,6 +3,8 @@
 /// The keys of a flow that are read. They stand alone, or behind `A->B.`.
 pub const OF_FLOW: &[&str] = &[
     "mode",
+    "source.cluster.alias",
+    "target.cluster.alias",
     "topics",
     "topics.exclude",
     "topics.blacklist",
@@ -96,8 +98,7 @@ const WITHOUT_EFFECT: &[&str] = &[
     "enable.idempotence",
     "enable.auto.commit",
     "request.timeout.ms",
-    "source.cluster.alias",
-    "target.cluster.alias",
+    "message.max.bytes",
 ];
 
 /// The beginnings of a key that say which of Java's clients gets it.
@@ -139,10 +140,8 @@ pub fn is_security(key: &str) -> bool {
 
 /// `key` is without the prefix of its scope. An unknown key is refused: a mistake in `protect` must not let a field leave.
 pub fn treatment(scope: Scope, key: &str, value: &str) -> Treatment {
-    let of_side = ["source.cluster.", "target.cluster.", "source.", "target."].iter();
-    let of_side = of_side
-        .filter(|_| !key.ends_with("cluster.alias"))
-        .find_map(|prefix| key.strip_prefix(prefix));
+    let of_side = ["source.cluster.", "target.cluster.", "source.", "target."];
+    let of_side = of_side.into_iter().find_map(|prefix| key.strip_prefix(prefix));
     let inner = of_side.unwrap_or(key);
     let client = of_client(inner);
     let is_for_cluster = scope != Scope::Flow && of_side.is_none();

@@ -2,6 +2,8 @@
 
 mod keys;
 #[cfg(test)]
+mod published;
+#[cfg(test)]
 mod tests;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -42,6 +44,8 @@ pub enum Mode {
 pub struct ClusterConfig {
     /// Its name in the file.
     pub alias: String,
+    /// Its name in the names of topics and in MirrorMaker 2's records: `source.cluster.alias` or `target.cluster.alias`.
+    pub(crate) label: String,
     /// `security.protocol`, `ssl.*` and `sasl.*`.
     pub security: BTreeMap<String, String>,
     bootstrap: String,
@@ -71,7 +75,7 @@ pub struct FlowConfig {
     pub(crate) isolation: IsolationLevel,
     pub(crate) replication: Replication,
     pub(crate) every: Intervals,
-    /// The group in which the processes of this flow find the active one.
+    /// The group in which the processes of this flow share its partitions.
     pub(crate) group: String,
     pub(crate) offsets_topic: String,
     pub(crate) offsets_partitions: i32,
@@ -137,6 +141,8 @@ impl Config {
         for (key, value) in &file.0 {
             let scoped =
                 scopes.iter().find_map(|(scope, prefix)| Some((*scope, key.strip_prefix(prefix)?)));
+            // `source.cluster.alias` is no key of a cluster with the alias `source`.
+            let scoped = scoped.filter(|_| !keys::OF_FLOW.contains(&&**key));
             let (scope, rest) = scoped.unwrap_or((Scope::File, key));
             match keys::treatment(scope, rest, value) {
                 Treatment::Read => {}
@@ -166,7 +172,7 @@ impl Config {
             return Err("no flow is enabled: set a key such as A->B.enabled = true".to_owned());
         }
         let identity =
-            flows.iter().filter(|flow| flow.policy.is_identity && flow.mode == Mode::Copy);
+            flows.iter().filter(|flow| flow.policy.keeps_names() && flow.mode == Mode::Copy);
         let identity = identity.map(|flow| IdentityFlow {
             source: flow.source.alias.clone(),
             target: flow.target.alias.clone(),
@@ -202,7 +208,7 @@ impl FlowConfig {
 
     /// Whether other flows of the file would copy this topic back into the source, without end.
     pub(crate) fn is_in_ring(&self, topic: &str) -> bool {
-        if self.mode == Mode::Exact || self.policy.remote(&self.source.alias, topic) != topic {
+        if self.mode == Mode::Exact || self.policy.remote(&self.source.label, topic) != topic {
             return false;
         }
         let mut reached = vec![&self.target.alias];
@@ -227,7 +233,7 @@ impl File {
         self.0.iter().filter_map(move |found| Some((found.0.strip_prefix(prefix)?, found)))
     }
 
-    fn cluster(&self, alias: &str) -> Result<ClusterConfig, String> {
+    fn cluster(&self, alias: &str, label: String) -> Result<ClusterConfig, String> {
         let mut all = BTreeMap::new();
         for prefix in [String::new(), format!("{alias}.")] {
             let mut own: BTreeMap<&str, Found<'_>> = BTreeMap::new();
@@ -257,7 +263,7 @@ impl File {
             1_000..=3_600_000,
         )?;
         let timeout = Duration::from_millis(timeout.unwrap_or(30_000) as u64);
-        Ok(ClusterConfig { alias: alias.to_owned(), security: all, bootstrap, timeout })
+        Ok(ClusterConfig { alias: alias.to_owned(), label, security: all, bootstrap, timeout })
     }
 }
 
@@ -279,8 +285,10 @@ impl FlowKeys<'_> {
         let mode = choice(self.find("mode"), &[("copy", Mode::Copy), ("exact", Mode::Exact)])?;
         let is_copy = mode == Mode::Copy;
         let separator = self.text("replication.policy.separator", ".");
-        if separator.is_empty() {
-            return Err("replication.policy.separator: must not be empty; IdentityReplicationPolicy keeps the names".to_owned());
+        let label = self.text("source.cluster.alias", source);
+        // Both are empty in files from the time before IdentityReplicationPolicy.
+        if separator.is_empty() != label.is_empty() {
+            return Err("replication.policy.separator and source.cluster.alias: only both may be empty. IdentityReplicationPolicy keeps the names".to_owned());
         }
         let policies = [
             ("org.apache.kafka.connect.mirror.DefaultReplicationPolicy", false),
@@ -328,8 +336,8 @@ impl FlowKeys<'_> {
         let rules = format!("{source}->{target}.protect.");
         let partitions = number(self.find("offset.storage.partitions"), -1..=i32::MAX.into())?;
         Ok(FlowConfig {
-            source: file.cluster(source)?,
-            target: file.cluster(target)?,
+            source: file.cluster(source, label)?,
+            target: file.cluster(target, self.text("target.cluster.alias", target))?,
             mode,
             protect: file
                 .below(&rules)

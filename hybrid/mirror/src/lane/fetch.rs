@@ -6,13 +6,13 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use flowstone_batch::BatchHeader;
 use flowstone_client::{AbortedTransactions, Connection, Error, Network, check};
-use flowstone_wire::ErrorCode;
 use flowstone_wire::messages::FetchRequest;
 use flowstone_wire::messages::fetch_request::{FetchPartition, FetchTopic};
 use flowstone_wire::messages::fetch_response::PartitionData;
+use flowstone_wire::{ErrorCode, by_topic};
 
+use super::Key;
 use super::batches::{Chunk, Chunks, Fetched};
-use super::{Key, by_topic};
 use crate::config::Mode;
 use crate::flow::{Flow, RETRY_AFTER};
 use crate::state::{Partition, Position, Shared};
@@ -74,7 +74,7 @@ impl<N: Network + Clone> Flow<N> {
         let mut reads = Vec::new();
         for topic in response.responses {
             for data in topic.partitions {
-                let key = Key(topic.topic.clone(), topic.topic_id, data.partition_index);
+                let key = Key((topic.topic.clone(), topic.topic_id), data.partition_index);
                 let Some((shared, generation)) = asked.remove(&key) else { continue };
                 let mut partition = shared.borrow_mut();
                 if partition.generation != generation {
@@ -125,7 +125,7 @@ impl<N: Network + Clone> Flow<N> {
             }
             return Ok(None);
         }
-        let (dropped, written) = (Cell::new(0), Cell::new(0));
+        let (dropped, written, waits) = (Cell::new(0), Cell::new(0), Cell::new(false));
         let protect = |clear: &Bytes| {
             let count = |batch: &Bytes| {
                 BatchHeader::parse(batch).map_or(0, |header| header.count.max(0) as u64)
@@ -138,7 +138,9 @@ impl<N: Network + Clone> Flow<N> {
             if written.get() > 4 * records.len() {
                 return Err("the protected batches are too large for one write".to_owned());
             }
-            self.host.protect(&route.source, clear).inspect(note)
+            let protected = self.host.protect(&route.source, clear)?;
+            waits.set(protected.is_none());
+            protected.inspect(note).ok_or_else(String::new)
         };
         let fetched = Fetched {
             records: &records,
@@ -154,6 +156,10 @@ impl<N: Network + Clone> Flow<N> {
                 fetched.copy(aborted, partition.merged_bytes_max)
             }
         };
+        if read.is_err() && waits.get() {
+            partition.pause(self.now(), RETRY_AFTER);
+            return Ok(None);
+        }
         let (chunks, end) = read.map_err(Error::Invalid)?;
         partition.lag.dropped += dropped.get();
         partition.lag.read.0 += (end.offset - from.offset) as u64;
@@ -165,8 +171,9 @@ impl<N: Network + Clone> Flow<N> {
 pub(super) fn fetch_request(
     partitions: impl IntoIterator<Item = (Key, FetchPartition)>,
 ) -> FetchRequest {
-    let topics = by_topic(partitions).into_iter().map(|(name, id, partitions)| {
+    let partitions = partitions.into_iter().map(|(key, partition)| (key.0, partition));
+    let topics = by_topic(partitions, |(name, id), partitions| {
         FetchTopic::default().with_topic(name).with_topic_id(id).with_partitions(partitions)
     });
-    FetchRequest::default().with_topics(topics.collect())
+    FetchRequest::default().with_topics(topics)
 }

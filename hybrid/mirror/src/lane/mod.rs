@@ -118,28 +118,16 @@ impl<N: Network + Clone> Flow<N> {
 
 /// A partition as a response names it: by its topic's name, or by its topic's id.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]
-struct Key(TopicName, Uuid, i32);
+struct Key((TopicName, Uuid), i32);
 
 impl Key {
     fn new(version: i16, name: &str, id: Uuid, index: i32) -> Self {
         if version >= TOPIC_IDS_SINCE {
-            Self(TopicName::default(), id, index)
+            Self((TopicName::default(), id), index)
         } else {
-            Self(flowstone_wire::topic_name(name), Uuid::nil(), index)
+            Self((flowstone_wire::topic_name(name), Uuid::nil()), index)
         }
     }
-}
-
-/// Groups neighbours of the same topic, as requests list them.
-fn by_topic<T>(partitions: impl IntoIterator<Item = (Key, T)>) -> Vec<(TopicName, Uuid, Vec<T>)> {
-    let mut topics: Vec<(TopicName, Uuid, Vec<T>)> = Vec::new();
-    for (Key(name, id, _), partition) in partitions {
-        match topics.last_mut() {
-            Some(last) if last.0 == name && last.1 == id => last.2.push(partition),
-            _ => topics.push((name, id, vec![partition])),
-        }
-    }
-    topics
 }
 
 /// The error for a partition that a response leaves out.

@@ -10,10 +10,10 @@ use flowstone_client::{Connection, Error, IsolationLevel, Network, Socket, check
 use flowstone_wire::messages::fetch_request::FetchPartition;
 use flowstone_wire::messages::list_offsets_request::{ListOffsetsPartition, ListOffsetsTopic};
 use flowstone_wire::messages::{BrokerId, FetchRequest, ListOffsetsRequest};
-use flowstone_wire::{ErrorCode, Uuid, uuid_from_wire};
+use flowstone_wire::{ErrorCode, Uuid, by_topic, uuid_from_wire};
 
 use super::fetch::fetch_request;
-use super::{Key, by_topic, unanswered};
+use super::{Key, unanswered};
 use crate::config::Mode;
 use crate::flow::Flow;
 use crate::state::{Name, Partition, Position, Producing, Shared};
@@ -242,27 +242,29 @@ pub(crate) fn is_same_batch(a: &BatchHeader, b: &BatchHeader) -> bool {
 }
 
 /// The header of the batch that has this offset. `None` if retention or compaction has removed it.
-pub(crate) async fn batch_at<S: Socket>(
+async fn batch_at<S: Socket>(
     leader: &Connection<S>,
     partition: (&str, Uuid, i32),
     offset: i64,
 ) -> Result<Option<BatchHeader>, Error> {
-    let header = BatchHeader::parse(&first_batch(leader, partition, offset).await?).ok();
+    let header = BatchHeader::parse(&batches_from(leader, partition, offset, 1).await?).ok();
     Ok(header.filter(|header| header.base_offset.0 <= offset))
 }
 
-/// The first batch from this offset on. It is empty if there is none.
-pub(crate) async fn first_batch<S: Socket>(
+/// The whole batches from this offset on: about `bytes`, and at least one. It is empty if there is none.
+pub(crate) async fn batches_from<S: Socket>(
     leader: &Connection<S>,
     (topic, id, index): (&str, Uuid, i32),
     offset: i64,
+    bytes: i32,
 ) -> Result<Bytes, Error> {
     let version = leader.version::<FetchRequest>()?;
     let wanted = FetchPartition::default()
         .with_partition(index)
         .with_fetch_offset(offset)
-        .with_partition_max_bytes(1);
-    let request = fetch_request([(Key::new(version, topic, id, index), wanted)]).with_max_bytes(1);
+        .with_partition_max_bytes(bytes);
+    let request =
+        fetch_request([(Key::new(version, topic, id, index), wanted)]).with_max_bytes(bytes);
     let response = leader.call_in(version, &request).await?;
     let what = || format!("fetch of {topic}-{index}");
     check(what, response.error_code, None)?;
@@ -277,8 +279,8 @@ pub(crate) async fn first_batch<S: Socket>(
     }
     check(what, data.error_code, None)?;
     let records = data.records.clone().unwrap_or_default();
-    let length =
-        batches(&records).next().and_then(Result::ok).map_or(0, |(_, _, batch)| batch.len());
+    let length: usize =
+        batches(&records).map_while(Result::ok).map(|(_, _, batch)| batch.len()).sum();
     Ok(records.slice(..length))
 }
 
@@ -291,21 +293,23 @@ pub(crate) async fn list_offsets<S: Socket>(
 ) -> Result<Vec<Result<i64, Error>>, Error> {
     let key = |(topic, index): &Name| Key::new(0, topic, Uuid::nil(), *index);
     let wanted = |name: &Name| {
-        (key(name), ListOffsetsPartition::default().with_partition_index(name.1).with_timestamp(at))
+        (
+            key(name).0,
+            ListOffsetsPartition::default().with_partition_index(name.1).with_timestamp(at),
+        )
     };
-    let topics = by_topic(names.iter().map(wanted)).into_iter();
-    let topics = topics.map(|(name, _, partitions)| {
+    let topics = by_topic(names.iter().map(wanted), |(name, _), partitions| {
         ListOffsetsTopic::default().with_name(name).with_partitions(partitions)
     });
     let request = ListOffsetsRequest::default()
         .with_replica_id(BrokerId(-1))
         .with_isolation_level(isolation as i8);
-    let response = leader.call(|_| request.with_topics(topics.collect())).await?;
+    let response = leader.call(|_| request.with_topics(topics)).await?;
     let answers = response.topics.iter().flat_map(|topic| {
         topic
             .partitions
             .iter()
-            .map(|it| (Key(topic.name.clone(), Uuid::nil(), it.partition_index), it))
+            .map(|it| (Key((topic.name.clone(), Uuid::nil()), it.partition_index), it))
     });
     let answers: BTreeMap<Key, _> = answers.collect();
     let answer = |name: &Name| {

@@ -5,14 +5,14 @@ use std::collections::BTreeMap;
 use flowstone_batch::{BatchHeader, sequence_plus, with_producer};
 use flowstone_client::{Connection, Error, Network, check};
 use flowstone_types::Offset;
-use flowstone_wire::ErrorCode;
 use flowstone_wire::messages::ProduceRequest;
 use flowstone_wire::messages::produce_request::{PartitionProduceData, TopicProduceData};
 use flowstone_wire::mirror::{MirrorWrite, SINCE_VERSION};
+use flowstone_wire::{ErrorCode, by_topic};
 
 use super::batches::Chunk;
 use super::fetch::Read;
-use super::{Key, by_topic, unanswered};
+use super::{Key, unanswered};
 use crate::config::Mode;
 use crate::flow::{Flow, RETRY_AFTER};
 use crate::state::{Partition, Shared, State};
@@ -142,17 +142,16 @@ impl<N: Network + Clone> Flow<N> {
             let partition = part.partition.borrow();
             Key::new(version, &partition.route.target, partition.route.target_id, partition.index)
         };
-        let topics =
-            by_topic(parts.iter_mut().map(|part| (key(part), std::mem::take(&mut part.data))));
-        let topics = topics.into_iter().map(|(name, id, data)| {
+        let data = parts.iter_mut().map(|part| (key(part).0, std::mem::take(&mut part.data)));
+        let topics = by_topic(data, |(name, id), data| {
             TopicProduceData::default().with_name(name).with_topic_id(id).with_partition_data(data)
         });
-        let response = target.call_in(version, &self.produce_request(topics.collect())).await?;
+        let response = target.call_in(version, &self.produce_request(topics)).await?;
         let answers = response.responses.iter().flat_map(|topic| {
             topic
                 .partition_responses
                 .iter()
-                .map(|it| (Key(topic.name.clone(), topic.topic_id, it.index), it))
+                .map(|it| (Key((topic.name.clone(), topic.topic_id), it.index), it))
         });
         let answers: BTreeMap<Key, _> = answers.collect();
         let answer = |part: &Part| {

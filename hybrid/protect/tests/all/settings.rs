@@ -34,7 +34,9 @@ fn a_topic_has_one_rule() {
     let names = ["orders", "orders2", "x.raw"]
         .map(|it| rules.for_topic(it).map(flowstone_protect::Rule::name));
     assert_eq!(names, [Some("a"), None, Some("b")]);
-    assert_eq!(rules.unused(&["orders", "x.raw"]), ["a"]);
+    assert_eq!(rules.unused(&["orders", "x.raw"]), [r"`sensors\..*` of protect.a.topics"]);
+    assert_eq!(rules.in_any_case("Orders").unwrap(), "`orders` of protect.a.topics");
+    assert_eq!(rules.in_any_case("Orders2"), None);
     let both = rules.for_topic("sensors.raw").unwrap();
     assert!(both.check_topic(false).is_err());
     assert_eq!(protect(both, b"{}", &Schemas::default()), Err(Cause::SeveralRules));

@@ -3,21 +3,24 @@
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
-use anyhow::{bail, ensure};
+use anyhow::{Context, bail, ensure};
 use clap::Args;
 use flowstone_client::{Cluster, Error};
 use flowstone_mirror::operations::PartitionStatus;
-use flowstone_mirror::{Mode, Step, Surveyed};
+use flowstone_mirror::{Forks, Mode, Step, Surveyed, fork_topic};
+use indicatif::{ProgressBar, ProgressStyle};
 use serde_json::json;
 
 use super::{File, Flow, Loaded};
 use crate::client::Polled;
+use crate::commands::change::Confirm;
 use crate::failure::Failure;
 use crate::output::Table;
 use crate::{Common, units};
 
 /// How often the lag is looked at before a promotion.
 const CHECK_EVERY: Duration = Duration::from_millis(500);
+const RETURN_COLUMNS: [&str; 6] = ["topic", "state", "partition", "fork", "end", "fork_topic"];
 
 /// `flowstone mirror promote`.
 #[derive(Args, Debug)]
@@ -43,13 +46,17 @@ pub struct Promote {
 #[derive(Args, Debug)]
 #[command(after_help = "\
 The file must enable the flow back to the original cluster, with mode = exact. That flow then copies the
-records that were written after the promotion. A topic with records that the promoted topic lacks is refused.
+records that were written after the promotion. After a forced promotion, an original may have records that
+the promoted topic lacks. They are moved into the topic mm2-fork.TOPIC.internal. For that, the original is copied,
+deleted and created again, so stop its clients first. After a failure, the same command continues.
 
 Examples:
   flowstone mirror return -c mm2.properties --to plant --all")]
 pub struct Return {
     #[command(flatten)]
     chosen: Chosen,
+    #[command(flatten)]
+    confirm: Confirm,
 }
 
 #[derive(Args, Debug)]
@@ -190,6 +197,7 @@ async fn compare(
     let mut topics = flow.survey(&mut source, target).await?;
     topics.retain(|topic| {
         names.contains(&topic.name)
+            && !topic.is_half_returned()
             && matches!(topic.step, Step::Copy | Step::Promoted | Step::Return)
     });
     let partitions = flow.status(&mut source, target, &topics).await?;
@@ -198,7 +206,7 @@ async fn compare(
 }
 
 impl Return {
-    /// Marks each topic that has not forked.
+    /// Changes nothing before the saving of all forks is confirmed.
     pub fn run(&self, common: &Common) -> anyhow::Result<()> {
         let Loaded { events, flows, .. } = self.chosen.load()?;
         events.run(async {
@@ -210,26 +218,66 @@ impl Return {
             }
             let found: Vec<_> = wanted.iter().map(|(_, topic)| &topic.name).collect();
             self.chosen.check_found(&found, "the original of a promoted topic of these flows")?;
-            let (mut table, mut forked) = (Table::new(&["topic", "state", "partition", "fork", "end"]), 0);
+            let (mut plan, mut is_forked) = (Table::new(&RETURN_COLUMNS), Vec::new());
             for (flow, topic) in &wanted {
                 let (mut source, mut target) = flow.clients();
-                let forks = flow.forks(&mut source, &mut target, topic).await?;
-                if forks.is_empty() {
-                    target.mark_mirror(&topic.name, &topic.identity).await?;
-                    table.push([json!(topic.name), json!("mirrored"), json!(null), json!(null), json!(null)]);
-                }
-                forked += usize::from(!forks.is_empty());
-                for (index, (fork, end)) in forks {
-                    table.push([json!(topic.name), json!("forked"), json!(index), json!(fork), json!(end)]);
+                let forks = match topic.target.as_ref().filter(|_| !topic.is_half_returned()) {
+                    Some(original) => Some(flow.forks(&mut source, &mut target, &topic.source, original).await?),
+                    None => None,
+                };
+                is_forked.push(forks.as_ref().is_none_or(|forks| !forks.is_empty()));
+                match forks {
+                    Some(forks) if forks.is_empty() => push_rows(&mut plan, topic, "can return", &forks),
+                    Some(forks) => push_rows(&mut plan, topic, "forked", &forks),
+                    None => push_rows(&mut plan, topic, "half returned", &Forks::new()),
                 }
             }
-            table.print(common.json)?;
-            ensure!(
-                forked == 0,
-                "{forked} topics have records that the promoted topics lack, and stay as they are. Save these records with \
-                 `flowstone consume TOPIC -p PARTITION --from FORK --exit --format json`. If you then delete a topic, the mirror copies the promoted topic whole."
-            );
-            Ok(())
+            let consequence = "Each forked topic is copied, deleted and created again without the records beyond its fork.";
+            if self.confirm.dry_run || (is_forked.contains(&true) && !self.confirm.ask(&plan, consequence)?) {
+                return Ok(plan.print(common.json)?);
+            }
+            let mut table = Table::new(&RETURN_COLUMNS);
+            for ((flow, topic), is_forked) in wanted.iter().zip(is_forked) {
+                let forks = give_back(flow, topic, is_forked).await.map_err(Failure::from);
+                let forks = forks.with_context(|| format!("{} has not returned. The same command continues", topic.name))?;
+                push_rows(&mut table, topic, "mirrored", &forks);
+            }
+            Ok(table.print(common.json)?)
         })
+    }
+}
+
+/// Makes an original a mirror topic. Returns the offsets that are saved in its fork topic.
+async fn give_back(flow: &Flow, topic: &Surveyed, is_forked: bool) -> Result<Forks, Error> {
+    let (mut source, mut target) = flow.clients();
+    if !is_forked {
+        return target.mark_mirror(&topic.name, &topic.identity).await.map(|()| Forks::new());
+    }
+    let style = ProgressStyle::with_template("{spinner} {msg}: {decimal_bytes} copied");
+    let bar = ProgressBar::new_spinner()
+        .with_style(style.expect("the template is right"))
+        .with_message(topic.name.clone());
+    let saved =
+        flow.save_fork(&mut source, &mut target, topic, &|bytes| bar.inc(bytes as u64)).await;
+    bar.finish_and_clear();
+    saved
+}
+
+/// A row for each fork, or one for the topic.
+fn push_rows(table: &mut Table, topic: &Surveyed, state: &str, forks: &Forks) {
+    let (name, state) = (json!(topic.name), json!(state));
+    if forks.is_empty() {
+        table.push([
+            name.clone(),
+            state.clone(),
+            json!(null),
+            json!(null),
+            json!(null),
+            json!(null),
+        ]);
+    }
+    for (index, (fork, end)) in forks {
+        let saved = json!(fork_topic(&topic.name));
+        table.push([name.clone(), state.clone(), json!(index), json!(fork), json!(end), saved]);
     }
 }

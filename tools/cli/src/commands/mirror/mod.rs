@@ -4,6 +4,8 @@ mod failover;
 mod report;
 mod run;
 
+pub use report::Status;
+
 use std::cell::RefCell;
 use std::io::Write;
 use std::path::PathBuf;
@@ -129,17 +131,23 @@ impl Host for Process {
     }
 
     fn rule_for(&self, topic: &str, is_compacted: bool) -> Result<Option<String>, String> {
-        let Some(rule) = self.rules.for_topic(topic) else { return Ok(None) };
-        rule.check_topic(is_compacted).map(|()| Some(rule.name().to_owned()))
+        if let Some(rule) = self.rules.for_topic(topic) {
+            return rule.check_topic(is_compacted).map(|()| Some(rule.name().to_owned()));
+        }
+        self.rules.in_any_case(topic).map_or(Ok(None), |entry| {
+            Err(format!(
+                "it has no field rule, because {entry} differs in upper and lower case. Give the topic a rule, or exclude it"
+            ))
+        })
     }
 
     fn unused_rules(&self, topics: &[&str]) -> Vec<String> {
-        self.rules.unused(topics).into_iter().map(str::to_owned).collect()
+        self.rules.unused(topics)
     }
 
-    fn protect(&self, topic: &str, batch: &Bytes) -> Result<Bytes, String> {
+    fn protect(&self, topic: &str, batch: &Bytes) -> Result<Option<Bytes>, String> {
         let protected = self.protection.borrow_mut().apply(topic, batch);
-        protected.map(|protected| protected.batch).map_err(|refusal| refusal.to_string())
+        protected.map(|it| Some(it?.batch)).map_err(|refusal| refusal.to_string())
     }
 }
 

@@ -68,7 +68,7 @@ impl Plan {
         for flow in &loaded.flows {
             let ((mut source, mut target), name) = (flow.clients(), flow.config.name());
             let topics = loaded.events.run(flow.survey(&mut source, &mut target))?;
-            problems.extend(flow.unused_rules(&topics).map(|why| format!("{name}: {why}")));
+            problems.extend(flow.unused_rules().iter().map(|why| format!("{name}: {why}")));
             for mut topic in topics {
                 let mut sample = None;
                 if matches!(topic.step, Step::Create | Step::Copy) {
@@ -102,8 +102,18 @@ impl Plan {
 }
 
 impl Status {
+    /// For all flows of a file.
+    pub const fn of(config: std::path::PathBuf) -> Self {
+        Self { file: File { config, to: None } }
+    }
+
     /// Prints a row for each partition.
     pub fn run(&self, common: &Common) -> anyhow::Result<()> {
+        Ok(self.rows(|why| eprintln!("flowstone: {why}"))?.print(common.json)?)
+    }
+
+    /// A row for each partition. `refused` gets each topic that cannot be copied, with the reason.
+    pub fn rows(&self, mut refused: impl FnMut(String)) -> anyhow::Result<Table> {
         let loaded = self.file.load()?;
         let mut table =
             Table::new(&["flow", "topic", "partition", "state", "source_end", "copied", "lag"]);
@@ -111,11 +121,8 @@ impl Status {
             let ((mut source, mut target), name) = (flow.clients(), flow.config.name());
             let mut topics = loaded.events.run(flow.survey(&mut source, &mut target))?;
             for topic in topics.extract_if(.., |topic| problem(&topic.step).is_some()) {
-                eprintln!(
-                    "flowstone: {name}: topic {}: {}",
-                    topic.source.name,
-                    problem(&topic.step).unwrap_or_default()
-                );
+                let why = problem(&topic.step).unwrap_or_default();
+                refused(format!("{name}: topic {}: {why}", topic.source.name));
             }
             for (topic, partitions) in topics.iter().zip(loaded.events.run(flow.status(
                 &mut source,
@@ -143,7 +150,7 @@ impl Status {
                 }
             }
         }
-        Ok(table.print(common.json)?)
+        Ok(table)
     }
 }
 

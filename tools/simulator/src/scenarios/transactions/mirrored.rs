@@ -1,4 +1,4 @@
-//! Two mirror processes copy a transactional and a compacted topic between two clusters of three brokers, in either mode.
+//! Two mirror processes share a transactional and a compacted topic between two clusters of three brokers, in either mode.
 //!
 //! Brokers of both clusters get faults, the link is cut, and the mirror processes are killed and paused. At the end, a
 //! `read_committed` consumer must get the same records in both clusters, and in `mode = exact` the same offsets. The
@@ -30,10 +30,14 @@ use crate::scenarios::cluster::{Member, SHORT_SESSIONS, members_with};
 use crate::seeds::Stats;
 
 const FAULTS: usize = 5;
+/// Faults of a short run.
+const SHORT_FAULTS: usize = 2;
+const ONE_REPLICA: &str = "offsets.topic.replication.factor=1\nmin.insync.replicas=1\n\
+    transaction.state.log.replication.factor=1\ntransaction.state.log.min.isr=1\n";
 const COMPACTED: &str = "c";
 const KEYS: u64 = 5;
 const TIMEOUT: Duration = Duration::from_secs(2);
-/// Longer than the session of a mirror process, so that its standby takes over.
+/// Longer than the session of a mirror process, so that the other process takes over.
 const OUTAGE_MS_MAX: u64 = 13_000;
 
 type Client = Cluster<Simulated>;
@@ -57,21 +61,36 @@ impl Host for Process {
         Vec::new()
     }
 
-    fn protect(&self, topic: &str, _: &Bytes) -> Result<Bytes, String> {
+    fn protect(&self, topic: &str, _: &Bytes) -> Result<Option<Bytes>, String> {
         panic!("{topic} has no field rule")
     }
 }
 
 /// Plays it.
 pub fn play(world: &World) -> Stats {
+    play_with(world, world.control().random().is_multiple_of(2), false)
+}
+
+/// A short run in `mode = exact`, with one broker as the target.
+pub fn play_short_exact(world: &World) -> Stats {
+    play_with(world, true, true)
+}
+
+/// The same in `mode = copy`.
+pub fn play_short_copy(world: &World) -> Stats {
+    play_with(world, false, true)
+}
+
+fn play_with(world: &World, is_exact: bool, is_short: bool) -> Stats {
     let control = world.control();
-    let is_exact = control.random().is_multiple_of(2);
+    let (target_brokers, faults) = if is_short { (1, SHORT_FAULTS) } else { (3, FAULTS) };
     let properties =
         [PROPERTIES, SHORT_SESSIONS, EAGER_CLEANER, "group.initial.rebalance.delay.ms=0\n"]
             .concat();
-    let [source, target] = [7, 8].map(|id| {
+    let [source, target] = [(7, 3), (8, target_brokers)].map(|(id, count)| {
+        let properties = [&properties, if count == 1 { ONE_REPLICA } else { "" }].concat();
         let members =
-            members_with(world, 3, true, &properties, || 1 + control.random() as usize % 2);
+            members_with(world, count, true, &properties, || 1 + control.random() as usize % 2);
         members.into_iter().map(|member| member.in_cluster(Uuid(id))).collect::<Vec<_>>()
     });
     let addresses =
@@ -110,16 +129,17 @@ pub fn play(world: &World) -> Stats {
         mirrors.into_iter().for_each(boot);
 
         let mut stats = Stats::default();
-        for _ in 0..FAULTS {
+        for _ in 0..faults {
             run.until_next_commit().await;
             sleep(Duration::from_millis(control.random() % 2_000)).await;
             let mirror = mirrors[control.random() as usize % 2];
             let outage = Duration::from_millis(control.random() % OUTAGE_MS_MAX);
             let members = if control.random().is_multiple_of(3) { &source } else { &target };
-            match control.random() % 6 {
+            match control.random() % 7 {
                 0 => {
                     control.crash(mirror);
                     stats.crashes += 1;
+                    sleep(outage * (control.random() % 2) as u32).await;
                     boot(mirror);
                 }
                 1 => control.pause(mirror, outage),
@@ -129,6 +149,13 @@ pub fn play(world: &World) -> Stats {
                     ways().for_each(|(broker, mirror)| control.cut(broker, mirror));
                     sleep(outage / 2).await;
                     ways().for_each(|(broker, mirror)| control.heal(broker, mirror));
+                }
+                3 => {
+                    // If this is the group's coordinator, both processes then copy the same partitions.
+                    let broker = target[control.random() as usize % target.len()].machine;
+                    control.cut(broker, mirror);
+                    sleep(outage + TIMEOUT).await;
+                    control.heal(broker, mirror);
                 }
                 _ => {
                     let member = &members[control.random() as usize % members.len()];
@@ -176,8 +203,8 @@ fn config(from: &[SocketAddr], to: &[SocketAddr], is_exact: bool) -> flowstone_m
         ("a->b.enabled", "true"),
         ("a->b.mode", if is_exact { "exact" } else { "copy" }),
         ("replication.policy.class", "org.apache.kafka.connect.mirror.IdentityReplicationPolicy"),
-        ("replication.factor", "3"),
-        ("offset.storage.replication.factor", "3"),
+        ("replication.factor", &to.len().to_string()),
+        ("offset.storage.replication.factor", &to.len().to_string()),
         ("offset.storage.partitions", "2"),
         ("refresh.topics.interval.seconds", "5"),
         ("emit.heartbeats.enabled", "false"),

@@ -1,14 +1,15 @@
-//! Chooses the active process of a flow, in a group on the target.
+//! Divides the partitions of a flow among its processes, in a group on the target.
 //!
-//! This only avoids double work. Two active processes are safe: a mirror topic skips duplicates, and in `mode = copy` the
-//! later producer fences the earlier one. So a process stays active while the coordinator cannot be reached.
+//! This only avoids double work. Two processes that copy one partition are safe: a mirror topic skips duplicates, and in
+//! `mode = copy` a process aborts when it finds the progress of another (`transaction.rs`). So a process keeps its share
+//! while the coordinator cannot be reached.
 
 use std::cell::RefCell;
 use std::convert::Infallible;
 use std::time::Duration;
 
-use bytes::Bytes;
-use flowstone_client::{Cluster, Error, Network, check};
+use bytes::{Buf, Bytes};
+use flowstone_client::{Cluster, Error, Network, check, partition_of};
 use flowstone_wire::messages::join_group_request::JoinGroupRequestProtocol;
 use flowstone_wire::messages::leave_group_request::MemberIdentity;
 use flowstone_wire::messages::sync_group_request::SyncGroupRequestAssignment;
@@ -21,12 +22,35 @@ use crate::flow::{Flow, RETRY_AFTER};
 
 /// It differs from Connect's type, so the coordinator refuses this process while MirrorMaker 2 runs.
 const PROTOCOL_TYPE: &str = "flowstone-mirror";
-const PROTOCOL: &str = "standby";
-/// A standby takes over after this time.
+const PROTOCOL: &str = "shares";
+/// The other processes take over after this time.
 const SESSION_MS: i32 = 10_000;
 const HEARTBEAT_EVERY: Duration = Duration::from_secs(1);
-/// The metadata and the assignment of the active member. Those of a standby are empty.
-const ACTIVE: &[u8] = b"active";
+
+/// The partitions of one of `count` processes.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) struct Share {
+    /// Below `count`.
+    pub rank: u16,
+    pub count: u16,
+}
+
+impl Share {
+    /// The partitions of a topic go to the processes in turn. The topic's name decides where they begin.
+    pub fn has(self, topic: &str, index: i32) -> bool {
+        let first = partition_of(topic.as_bytes(), self.count.into());
+        (i64::from(first) + i64::from(index)).rem_euclid(self.count.into()) == i64::from(self.rank)
+    }
+
+    fn to_assignment(self) -> Bytes {
+        [self.rank.to_be_bytes(), self.count.to_be_bytes()].concat().into()
+    }
+
+    fn of_assignment(mut bytes: &[u8]) -> Option<Self> {
+        let share = Self { rank: bytes.try_get_u16().ok()?, count: bytes.try_get_u16().ok()? };
+        (share.rank < share.count).then_some(share)
+    }
+}
 
 /// This process in the group.
 #[derive(Clone, Default)]
@@ -36,10 +60,15 @@ pub(crate) struct Member {
 }
 
 impl<N: Network + Clone> Flow<N> {
-    pub(crate) async fn elect(&self, member: &RefCell<Member>) -> Infallible {
-        let (mut target, mut role) = (self.clients().1, None);
+    /// A command that does not join the group has all partitions.
+    pub(crate) fn own_share(&self) -> Share {
+        self.share.get().unwrap_or(Share { rank: 0, count: 1 })
+    }
+
+    pub(crate) async fn follow_group(&self, member: &RefCell<Member>) -> Infallible {
+        let mut target = self.clients().1;
         loop {
-            let Err(error) = self.be_member(&mut target, member, &mut role).await;
+            let Err(error) = self.be_member(&mut target, member).await;
             if error.is(ErrorCode::MemberIdRequired) || error.is(ErrorCode::RebalanceInProgress) {
                 continue;
             }
@@ -62,11 +91,9 @@ impl<N: Network + Clone> Flow<N> {
         &self,
         target: &mut Cluster<N>,
         member: &RefCell<Member>,
-        role: &mut Option<bool>,
     ) -> Result<Infallible, Error> {
         let (name, what) = (&self.config.group, || format!("group {}", self.config.group));
         let (coordinator, group) = (target.coordinator(name).await?, GroupId(string(name)));
-        let bytes = |is_active| Bytes::from_static(if is_active { ACTIVE } else { b"" });
         let protocol = JoinGroupRequestProtocol::default().with_name(string(PROTOCOL));
         let request = JoinGroupRequest::default()
             .with_group_id(group.clone())
@@ -74,18 +101,20 @@ impl<N: Network + Clone> Flow<N> {
             .with_rebalance_timeout_ms(SESSION_MS)
             .with_member_id(member.borrow().id.clone())
             .with_protocol_type(string(PROTOCOL_TYPE))
-            .with_protocols(vec![protocol.with_metadata(bytes(self.is_active.get()))]);
+            .with_protocols(vec![protocol]);
         let joined = target.call(coordinator, |_| request).await?;
         if !joined.member_id.is_empty() {
             member.replace(Member { coordinator, id: joined.member_id.clone() });
         }
         check(what, joined.error_code, None)?;
         // Only the leader is told the members.
-        let active = joined.members.iter().position(|it| it.metadata == ACTIVE).unwrap_or(0);
-        let assignments = joined.members.iter().enumerate().map(|(at, it)| {
+        let mut ids: Vec<&StrBytes> = joined.members.iter().map(|it| &it.member_id).collect();
+        ids.sort();
+        let count = u16::try_from(ids.len()).unwrap_or(u16::MAX);
+        let assignments = ids.into_iter().zip(0..count).map(|(id, rank)| {
             SyncGroupRequestAssignment::default()
-                .with_member_id(it.member_id.clone())
-                .with_assignment(bytes(at == active))
+                .with_member_id(id.clone())
+                .with_assignment(Share { rank, count }.to_assignment())
         });
         let request = SyncGroupRequest::default()
             .with_group_id(group.clone())
@@ -100,15 +129,13 @@ impl<N: Network + Clone> Flow<N> {
         });
         let synced = synced.await?;
         check(what, synced.error_code, None)?;
-        let is_active = synced.assignment == ACTIVE;
-        if role.replace(is_active) != Some(is_active) {
-            self.log(if is_active {
-                "this process is active"
-            } else {
-                "this process is a standby: another process copies"
-            });
+        let share = Share::of_assignment(&synced.assignment)
+            .ok_or_else(|| Error::Invalid(format!("{}: the assignment is not valid", what())))?;
+        if self.share.replace(Some(share)) != Some(share) {
+            let Share { rank, count } = share;
+            self.log(format_args!("this process copies share {} of {count}", rank + 1));
         }
-        self.is_active.set(is_active);
+        self.processes_before.update(|before| before.max(share.count));
         self.changed.notify();
         loop {
             self.sleep(HEARTBEAT_EVERY).await;
@@ -120,7 +147,7 @@ impl<N: Network + Clone> Flow<N> {
         }
     }
 
-    /// Lets a standby take over at once. After a failure, the standby waits for the session's end.
+    /// Lets the other processes take over at once. After a failure, they wait for the session's end.
     pub(crate) async fn leave(&self, Member { coordinator, id }: Member) {
         if id.is_empty() {
             return;
@@ -132,5 +159,21 @@ impl<N: Network + Clone> Flow<N> {
             _ => request.with_member_id(id),
         };
         drop(self.clients().1.call(coordinator, build).await);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn each_partition_has_one_process_and_all_have_as_many() {
+        let shares = [0, 1, 2].map(|rank| Share { rank, count: 3 });
+        for index in [0, 1, 7, i32::MAX] {
+            assert_eq!(shares.iter().filter(|share| share.has("orders", index)).count(), 1);
+        }
+        assert_eq!(shares.map(|it| (0..6).filter(|index| it.has("t", *index)).count()), [2; 3]);
+        assert_eq!(Share::of_assignment(&shares[2].to_assignment()), Some(shares[2]));
+        assert_eq!(Share::of_assignment(&[0; 4]), None);
     }
 }
