@@ -164,7 +164,10 @@ impl Inner {
                     ahead.serve(found.range.end, &mut out, &mut is_counted);
                     out.next = found.next;
                 }
-                CutEnd::Enough => break true,
+                CutEnd::Enough => {
+                    out.left_out = if is_first { found.left_out } else { 0 };
+                    break true;
+                }
                 CutEnd::NoBatch => break false,
                 CutEnd::Window(needed) => {
                     let limit = self.limit(ahead.segment.start);

@@ -57,12 +57,14 @@ pub struct ReadOut {
     pub next: Offset,
     /// Memory that the parts hold beside the log's tail, which some share.
     pub held_bytes: usize,
+    /// If there is no batch because the first one on disk is larger than the limit: its size. Otherwise 0.
+    pub left_out: usize,
 }
 
 impl ReadOut {
     fn of(parts: Vec<Bytes>, next: Offset, held_bytes: usize) -> Self {
         let bytes = parts.iter().map(Bytes::len).sum();
-        Self { parts, bytes, next, held_bytes }
+        Self { parts, bytes, next, held_bytes, left_out: 0 }
     }
 
     pub(crate) fn nothing(from: Offset) -> Self {
@@ -455,7 +457,7 @@ impl Inner {
             if !found.range.is_empty() || found.end == CutEnd::Enough {
                 let out = if found.range.is_empty() {
                     // Its batch does not fit now. The next read has it without the disk.
-                    ReadOut::nothing(wanted.from)
+                    ReadOut { left_out: found.left_out, ..ReadOut::nothing(wanted.from) }
                 } else {
                     ReadOut::of(vec![window.slice(found.range.clone())], found.next, read.memory)
                 };

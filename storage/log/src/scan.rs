@@ -204,13 +204,15 @@ pub struct Cut {
     pub next: Offset,
     /// Why it ends there.
     pub end: CutEnd,
+    /// The size of the first batch, if it is left out for that size. Otherwise 0.
+    pub left_out: usize,
 }
 
 /// Finds the batches wanted in `window`, which starts with a batch. What comes from a disk is checked against its
 /// `segment`'s offsets, from its base up to the next one's: a batch whose CRC is wrong is no batch then, nor is one whose
 /// offsets (the first is outside of the CRC) are not the segment's or do not follow those before it.
 pub fn cut(window: &[u8], wanted: Wanted, segment: Option<&Range<Offset>>) -> Cut {
-    let (mut start, mut at, mut next) = (0, 0, wanted.from);
+    let (mut start, mut at, mut next, mut left_out) = (0, 0, wanted.from, 0);
     let mut follows = segment.map(|segment| segment.start);
     let end = loop {
         let rest = &window[at..];
@@ -250,6 +252,7 @@ pub fn cut(window: &[u8], wanted: Wanted, segment: Option<&Range<Offset>>) -> Cu
         let first = start == at;
         let fits = at + bytes - start <= wanted.bytes_max || (first && wanted.at_least_one);
         if last >= wanted.below || !fits {
+            left_out = if first && last < wanted.below { bytes } else { 0 };
             break CutEnd::Enough;
         }
         if bytes > rest.len() {
@@ -268,21 +271,24 @@ pub fn cut(window: &[u8], wanted: Wanted, segment: Option<&Range<Offset>>) -> Cu
         at += bytes;
         next = last.plus(1);
     };
-    Cut { range: start..at, next, end }
+    Cut { range: start..at, next, end, left_out }
 }
 
 /// [`cut`] for the first batch of `windows`, which follow each other. The batch may span any number of them. A batch below
 /// `wanted.from` is no batch here.
 pub fn cut_first(windows: &[impl AsRef<[u8]>], wanted: Wanted, segment: &Range<Offset>) -> Cut {
-    let none = |end| Cut { range: 0..0, next: wanted.from, end };
+    let none = |end| Cut { range: 0..0, next: wanted.from, end, left_out: 0 };
     let Some(raw) = header_at(windows, 0) else { return none(CutEnd::Window(HEADER_LEN)) };
     let Ok(header) = BatchHeader::parse(&raw) else { return none(CutEnd::NoBatch) };
     let (bytes, last) = (header.total_len(), header.last_offset());
     if header.base_offset < segment.start || !(wanted.from..segment.end).contains(&last) {
         return none(CutEnd::NoBatch);
     }
-    if last >= wanted.below || (bytes > wanted.bytes_max && !wanted.at_least_one) {
+    if last >= wanted.below {
         return none(CutEnd::Enough);
+    }
+    if bytes > wanted.bytes_max && !wanted.at_least_one {
+        return Cut { left_out: bytes, ..none(CutEnd::Enough) };
     }
     if bytes > windows.iter().map(|window| window.as_ref().len()).sum() {
         return none(CutEnd::Window(bytes));
@@ -296,7 +302,7 @@ pub fn cut_first(windows: &[impl AsRef<[u8]>], wanted: Wanted, segment: &Range<O
     {
         return none(CutEnd::NoBatch);
     }
-    Cut { range: 0..bytes, next: last.plus(1), end: CutEnd::Window(HEADER_LEN) }
+    Cut { range: 0..bytes, next: last.plus(1), end: CutEnd::Window(HEADER_LEN), left_out: 0 }
 }
 
 /// The bytes of a batch header at `position` of `windows`, if they are all there.

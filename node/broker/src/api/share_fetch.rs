@@ -7,7 +7,7 @@ use crate::quotas::enforce;
 use crate::share::fetch::{self, Fetch};
 use crate::share::read::{Budget, Records};
 use crate::share::sessions;
-use crate::share::state_messages::{by_topic, error_of};
+use crate::share::state_messages::error_of;
 use bytes::Bytes;
 use flowstone_base::refusal::Refusal;
 use flowstone_quotas::Kind;
@@ -16,10 +16,10 @@ use flowstone_replicas::wakes::FetchWait;
 use flowstone_runtime::{deadline, now, wall_clock};
 use flowstone_share::{Acquired, Ask, CLOSE_EPOCH, OPEN_EPOCH, Sessions};
 use flowstone_types::PartitionId;
-use flowstone_wire::ErrorCode;
 use flowstone_wire::share::{
     AcquiredRecords, FetchedPartition, FetchedTopic, ShareFetchRequest, ShareFetchResponse,
 };
+use flowstone_wire::{ErrorCode, by_topic};
 use futures_lite::future::zip;
 use std::collections::{BTreeMap, BTreeSet};
 use std::future::ready;
@@ -135,7 +135,7 @@ async fn handle(
     let fetch = Fetch {
         group: group.clone(),
         delivery: consumer.delivery,
-        budget: Budget { ask, bytes, is_empty: true, lacks_memory: false },
+        budget: Budget { ask, bytes, is_empty: true, lack: None },
         min_bytes: (request.min_bytes.max(0) as usize).min(bytes),
         // A client that has just left its last partition waits for the result of its acknowledgements.
         until: if is_awaited && (!wanted.is_empty() || !results.is_empty()) {

@@ -17,7 +17,9 @@ use flowstone_access::Question;
 use flowstone_base::refusal::Refusal;
 use flowstone_metadata::Image;
 use flowstone_replicas::fetch::memory::ResponseMemory;
-use flowstone_replicas::fetch::partition_read::{Again, Attempt, ReadResult, Room, read_partition};
+use flowstone_replicas::fetch::partition_read::{
+    Again, Attempt, Lack, ReadResult, Room, read_partition,
+};
 use flowstone_replicas::fetch::places::{Found, Place, Places, Standpoint};
 use flowstone_replicas::fetch::reader::Reader;
 use flowstone_replicas::fetch::session::PartitionKey;
@@ -202,14 +204,18 @@ impl Round<'_> {
                 break;
             }
         }
-        // A response gets at least one batch. It may have to wait for memory.
-        if let Some(place) = again.with_memory
-            && self.found == 0
-            && deadline(until, self.memory.turn()).await.is_some()
-        {
-            self.pass(reader, std::iter::once((place, None))).await;
-        }
         self.settled |= again.with_memory.is_some() || !again.in_turn.is_empty();
+        // A response gets at least one batch. It may have to wait for memory. A large first batch does not yield to the records of
+        // later partitions, since it might never be sent otherwise.
+        while let Some((place, lack)) = again.with_memory
+            && (self.found == 0 || lack != Lack::Read)
+            && deadline(until, self.memory.turn(lack.bytes())).await.is_some()
+        {
+            let later = std::mem::take(&mut self.found);
+            let next = self.pass(reader, std::iter::once((place, None))).await;
+            self.found += later;
+            again.with_memory = next.with_memory.filter(|(_, next)| next.bytes() > lack.bytes());
+        }
     }
 
     /// Reads the partitions at `places`, in order. The second value of each is the number of bytes that the
@@ -279,8 +285,10 @@ impl Round<'_> {
     fn take(&mut self, place: usize, attempt: Attempt, again: &mut PlacesAgain) {
         match (&attempt.again, &attempt.result) {
             (Again::InTurn(has), _) => again.in_turn.push((place, *has)),
-            (Again::WithMemory, _) => {
-                again.with_memory = Some(again.with_memory.map_or(place, |first| first.min(place)));
+            (Again::WithMemory(lack), _) => {
+                if again.with_memory.is_none_or(|(first, _)| place < first) {
+                    again.with_memory = Some((place, *lack));
+                }
             }
             (Again::No, Ok(read)) => {
                 self.found += read.bytes;
@@ -303,7 +311,7 @@ struct PlacesAgain {
     /// Partitions that wait for those before them, with the number of bytes that each has.
     in_turn: Vec<(usize, usize)>,
     /// The first partition that waits for memory.
-    with_memory: Option<usize>,
+    with_memory: Option<(usize, Lack)>,
 }
 
 impl PlacesAgain {

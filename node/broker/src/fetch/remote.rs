@@ -119,7 +119,7 @@ async fn read_here(
             }
             Err(refusal) => Attempt::last(Err(refusal)),
         };
-        if matches!(attempt.again, Again::WithMemory) && !room.is_its_turn {
+        if matches!(attempt.again, Again::WithMemory(_)) && !room.is_its_turn {
             attempt.again = Again::InTurn(wanted.max_bytes.max(0) as usize); // Other shards may leave some.
         }
         attempts.push((place, attempt));

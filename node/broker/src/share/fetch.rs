@@ -9,6 +9,7 @@ use super::settings::Delivery;
 use crate::shard::Shard;
 use flowstone_base::refusal::Refusal;
 use flowstone_replicas::fetch::memory::{Allowance, DISK_READ_BYTES_MIN, ResponseMemory};
+use flowstone_replicas::fetch::partition_read::Lack;
 use flowstone_replicas::wakes::FetchWait;
 use flowstone_runtime::local::Notify;
 use flowstone_runtime::{deadline, now, yield_now};
@@ -95,7 +96,7 @@ pub async fn acquire(
             let held;
             (round, held) = shard.call(*owner, visit).await;
             memory.settle_there(allowed, held);
-            served += usize::from(!round.budget.lacks_memory);
+            served += usize::from(round.budget.lack.is_none());
         }
         // A consumer would repeat other errors without a pause.
         let has_moved = |(_, result): &(_, Result<_, Refusal>)| {
@@ -112,9 +113,9 @@ pub async fn acquire(
             Some(1..) => {
                 _ = deadline(fetch.until.min(now().after(MIN_BYTES_LOOK)), connection.over()).await;
             }
-            _ if round.budget.lacks_memory => {
+            _ if let Some(lack) = round.budget.lack => {
                 by_owner.rotate_left(served); // The first shard gets the memory.
-                deadline(fetch.until, memory.turn()).await;
+                deadline(fetch.until, memory.turn(lack.bytes())).await;
             }
             _ => _ = deadline(fetch.until, or(next_wake, connection.over())).await,
         }
@@ -125,7 +126,11 @@ pub async fn acquire(
 
 impl Round {
     fn is_full(&self) -> bool {
-        self.budget.ask.records_max <= 0 || (self.budget.bytes == 0 && !self.budget.is_empty)
+        let Budget { ask, bytes, is_empty, lack } = self.budget;
+        // A large first batch might never be sent if later partitions could take its place.
+        ask.records_max <= 0
+            || (bytes == 0 && !is_empty)
+            || matches!(lack, Some(Lack::FirstBatch(_)))
     }
 }
 

@@ -7,7 +7,7 @@ use flowstone_batch::{BatchHeader, HEADER_LEN};
 use flowstone_log::AbortedTransaction;
 use flowstone_partition::Isolation;
 use flowstone_replicas::fetch::memory::{Allowance, DISK_READ_BYTES_MIN};
-use flowstone_replicas::fetch::partition_read::{Again, Room, read_partition};
+use flowstone_replicas::fetch::partition_read::{Again, Lack, Room, read_partition};
 use flowstone_replicas::fetch::reader::Reader;
 use flowstone_replicas::fetch::session::Wanted;
 use flowstone_replicas::traffic::add;
@@ -29,8 +29,8 @@ pub struct Budget {
     pub bytes: usize,
     /// Whether the response has no records yet. Its first batch may be of any size.
     pub is_empty: bool,
-    /// Whether records on disk were left for lack of memory.
-    pub lacks_memory: bool,
+    /// The memory for lack of which records on disk were left.
+    pub lack: Option<Lack>,
 }
 
 /// The records of one partition for a response.
@@ -71,7 +71,9 @@ pub async fn acquire(
     let room =
         Room { bytes: budget.bytes, is_empty: budget.is_empty, is_its_turn: true, counted: 0 };
     let attempt = read_partition(&led.partition, &wanted, &reader, room, memory).await;
-    budget.lacks_memory |= matches!(attempt.again, Again::WithMemory);
+    if let Again::WithMemory(lack) = attempt.again {
+        budget.lack = Some(lack);
+    }
     let read = match attempt.result {
         // Retention has just deleted the offset. The next read begins at the new log start offset.
         Err(why) if why.code == ErrorCode::OffsetOutOfRange => return Ok(Records::default()),

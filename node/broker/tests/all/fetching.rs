@@ -110,6 +110,24 @@ fn the_partition_that_was_named_first_gets_memory_on_any_shard() {
     }
 }
 
+/// KIP-74. The batch is larger than a response's share of the memory.
+#[test]
+fn a_large_first_batch_does_not_yield_to_later_partitions() {
+    let dir = fresh_dir("fetch-large-first");
+    let keys =
+        ["flowstone.shards=2", "flowstone.memory.bytes=67108864", "message.max.bytes=8000000"];
+    let daemon = Daemon::dev(&dir, &keys);
+    filled(&mut daemon.connect(), "large", 2, 1, 3000 * KIB);
+    filled(&mut daemon.connect(), "small", 2, 1, KIB);
+    assert!(daemon.end_by(Signal::TERM).success());
+    let daemon = Daemon::dev(&dir, &keys);
+    for first in 0..2 {
+        let from = &[("large", first, 0), ("small", 0, 0), ("small", 1, 0)];
+        let fetched = Fetch { from, ..Fetch::default() }.ask(&mut daemon.connect());
+        assert!(fetched[0].bytes > 3000 * KIB, "{fetched:?}");
+    }
+}
+
 /// A fetch that waits for `fetch.min.bytes` reads the same records in each round.
 #[test]
 fn records_count_once_as_sent() {

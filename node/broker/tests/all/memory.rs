@@ -2,6 +2,7 @@
 
 use crate::daemon::client::{Fetch, batch, create_topic, produce, produce_body};
 use crate::daemon::{API_VERSIONS, Daemon, METADATA, PATIENCE, ask, frame, fresh_dir};
+use rustix::process::{Signal, kill_process};
 use std::io::Write;
 use std::net::TcpStream;
 use std::thread;
@@ -240,6 +241,35 @@ fn serve_beside_unread_responses(limit: Duration) {
     assert!(resident <= 64 * MIB + OVERHEAD, "{} MiB", resident / MIB);
     let responses = daemon.metric(RESPONSE_MEMORY);
     assert!(responses > MIB as f64, "{responses}: they count");
+}
+
+/// All fetches arrive before the first read from disk has ended, and none reserves as much as its batch takes.
+#[test]
+fn first_batches_beyond_the_limits_of_their_fetches_are_bounded() {
+    const CONSUMERS: usize = 200;
+    let dir = fresh_dir("memory-first-batches");
+    let keys = [LEAST_MEMORY, "socket.send.buffer.bytes=16384"];
+    let daemon = Daemon::dev(&dir, &keys);
+    create_topic(&mut daemon.connect(), "t", 1);
+    produce(&mut daemon.connect(), "t", &[(0, batch(MIB - 100))]).unwrap();
+    assert!(daemon.end_by(Signal::TERM).success());
+    let daemon = Daemon::dev(&dir, &keys);
+    let fetch = Fetch { from: &[("t", 0, 0)], partition_bytes: 1, ..Fetch::default() };
+    let mut deaf: Vec<TcpStream> = (0..CONSUMERS).map(|_| daemon.connect()).collect();
+    for consumer in &mut deaf {
+        assert!(ask(consumer, API_VERSIONS, 0, &[]).is_some());
+    }
+    assert!(fetch.ask(&mut daemon.connect())[0].bytes > 1000 * KIB);
+    kill_process(daemon.pid(), Signal::STOP).unwrap();
+    for consumer in &mut deaf {
+        fetch.send(consumer);
+    }
+    kill_process(daemon.pid(), Signal::CONT).unwrap();
+    for consumer in &deaf {
+        _ = consumer.peek(&mut [0]); // The response has begun, or the connection was closed for its memory.
+    }
+    let resident = bytes_of_status(&daemon, "RssAnon:");
+    assert!(resident <= 80 * MIB, "{} MiB", resident / MIB);
 }
 
 /// A client that hangs after it asked for much, with a large request behind that.

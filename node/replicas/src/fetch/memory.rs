@@ -57,11 +57,11 @@ impl ResponseMemory {
         Self { held: Held::none(budget), shared: 0, let_go_before: let_go, granted: 0 }
     }
 
-    /// Waits until there is memory for the response's first read.
-    pub async fn turn(&mut self) {
-        let held = self.held.budget().take(DISK_READ_BYTES_MIN as u64).await;
+    /// Waits until there are `bytes` of memory for the response's next read.
+    pub async fn turn(&mut self, bytes: usize) {
+        let held = self.held.budget().take(bytes as u64).await;
         self.held.join(held);
-        self.granted = DISK_READ_BYTES_MIN;
+        self.granted += bytes;
     }
 
     /// Counts the bytes that the tails may have released since the last call. `let_go` is how many they have

@@ -9,6 +9,7 @@ use bytes::Bytes;
 use flowstone_base::refusal::Refusal;
 use flowstone_log::AbortedTransaction;
 use flowstone_partition::{EpochEnd, Isolation};
+use flowstone_store::ReadOut;
 use flowstone_types::{NodeId, Offset};
 
 /// What was read from one partition.
@@ -80,7 +81,26 @@ pub enum Again {
     /// After the partitions before it have been served. It has about this many bytes.
     InTurn(usize),
     /// Once there is memory to read its records from disk.
-    WithMemory,
+    WithMemory(Lack),
+}
+
+/// The memory that a read from disk waits for.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Lack {
+    /// That of the smallest read.
+    Read,
+    /// That of the response's first batch, which has this many bytes and is sent whatever the limits are.
+    FirstBatch(usize),
+}
+
+impl Lack {
+    /// The bytes to wait for.
+    pub fn bytes(self) -> usize {
+        match self {
+            Self::Read => DISK_READ_BYTES_MIN,
+            Self::FirstBatch(bytes) => bytes.max(DISK_READ_BYTES_MIN),
+        }
+    }
 }
 
 impl Attempt {
@@ -189,13 +209,26 @@ async fn read_records<K>(
     }
     let source = if log.is_at_hand(from) { Source::Tail } else { Source::Disk };
     let least = if source == Source::Disk { DISK_READ_BYTES_MIN } else { 0 };
-    let reserved = memory.reserve(source, most.max(least));
+    let mut reserved = memory.reserve(source, most.max(least));
     if reserved < least {
         memory.settle(source, reserved, 0);
-        return Attempt { result: Ok(read), again: Again::WithMemory };
+        return Attempt { result: Ok(read), again: Again::WithMemory(Lack::Read) };
     }
     let most = most.min(reserved);
-    let records = log.read(from, end, most, room.is_empty).await;
+    let mut records = log.read(from, end, most, room.is_empty && source == Source::Tail).await;
+    // A first batch beyond the limits gets its memory before it is read from disk. Many consumers may ask for one at once.
+    if let Ok(ReadOut { bytes: 0, left_out, .. }) = records
+        && room.is_empty
+        && source == Source::Disk
+    {
+        reserved += memory.reserve(source, left_out.saturating_sub(reserved));
+        if reserved < left_out {
+            memory.settle(source, reserved, 0);
+            let again = Again::WithMemory(Lack::FirstBatch(left_out));
+            return Attempt { result: Ok(read), again };
+        }
+        records = Box::pin(log.read(from, end, most, true)).await;
+    }
     let held = records.as_ref().map_or(0, |records| match source {
         Source::Tail => records.bytes,
         Source::Disk => records.held_bytes,
