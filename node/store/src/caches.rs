@@ -11,8 +11,8 @@ use flowstone_runtime::{File, OpenOptions, now, sleep};
 use flowstone_types::Offset;
 
 use crate::error::{Action, StorageError, is_exhausted};
+use crate::indexes::Indexes;
 use crate::log::{Inner, State};
-use crate::read::Indexes;
 use crate::store::Shard;
 
 /// How long a segment's file waits for a file descriptor, and how often it is tried. Past that its log waits, as for

@@ -8,6 +8,7 @@
 //! memory, later from disk. `cleaning/` compacts the sealed segments.
 
 mod ahead;
+mod by_time;
 mod caches;
 mod changed;
 mod cleaning;
@@ -23,6 +24,7 @@ mod epochs;
 mod error;
 mod gather;
 mod home;
+mod indexes;
 mod journal;
 mod keep;
 mod load;

@@ -6,17 +6,13 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use flowstone_log::{
-    Active, CorruptIndex, CutEnd, End, FileKind, Located, OffsetIndex, Scanner, TimeIndex, Wanted,
-    cut, old_format,
-};
-use flowstone_runtime::{Buffer, PAGE_BYTES, fs, now, offload};
-use flowstone_types::{Instant, LeaderEpoch, Offset, Timestamp};
+use flowstone_log::{CutEnd, Located, Wanted, cut, old_format};
+use flowstone_runtime::{Buffer, PAGE_BYTES, now};
+use flowstone_types::{Instant, Offset};
 
 use crate::ahead::{Ahead, Need, Window};
 use crate::error::{Action, ReadError, StorageError};
 use crate::log::{Health, Inner, Log, Pending};
-use crate::scan::{SegmentScan, are_of_whole};
 
 /// Smallest and largest first read from disk: less costs as much, and more is read in pieces (`ahead.rs`). A single batch
 /// may need more.
@@ -62,7 +58,7 @@ pub struct ReadOut {
 }
 
 impl ReadOut {
-    fn of(parts: Vec<Bytes>, next: Offset, held_bytes: usize) -> Self {
+    pub(crate) fn of(parts: Vec<Bytes>, next: Offset, held_bytes: usize) -> Self {
         let bytes = parts.iter().map(Bytes::len).sum();
         Self { parts, bytes, next, held_bytes, left_out: 0 }
     }
@@ -76,12 +72,6 @@ impl ReadOut {
     pub fn joined(mut self) -> Bytes {
         if self.parts.len() == 1 { self.parts.remove(0) } else { self.parts.concat().into() }
     }
-}
-
-/// The indexes of a sealed segment.
-pub(crate) struct Indexes {
-    pub index: OffsetIndex,
-    pub times: TimeIndex,
 }
 
 /// Where to look on disk.
@@ -161,7 +151,7 @@ impl Log {
     }
 
     /// The same for whoever reads the log's files already: a truncation waits for it.
-    async fn read_on(&self, from: Offset, below: Offset) -> Result<ReadOut, ReadError> {
+    pub(crate) async fn read_on(&self, from: Offset, below: Offset) -> Result<ReadOut, ReadError> {
         match self.glance(from, below, READ_BYTES_MAX, true)? {
             Glance::Read(out) => Ok(out),
             Glance::Wanted(wanted) => self.read_stored(wanted).await,
@@ -247,125 +237,6 @@ impl Log {
         }
         (active.bytes - u64::from(active.index.floor(from))) as usize
     }
-
-    /// The first record at or after `timestamp`: its offset, its timestamp, and the epoch of its
-    /// batch. Looks below `below` only.
-    pub async fn offset_for_timestamp(
-        &self,
-        timestamp: Timestamp,
-        below: Offset,
-    ) -> Result<Option<(Offset, Timestamp, LeaderEpoch)>, ReadError> {
-        let _reading = self.0.reading().await;
-        self.despite_retention(async || self.find_timestamp(timestamp, below).await).await
-    }
-
-    /// Looks again where that failed while retention removed segments.
-    async fn despite_retention<T>(
-        &self,
-        look: impl AsyncFn() -> Result<T, ReadError>,
-    ) -> Result<T, ReadError> {
-        loop {
-            let start = self.log_start();
-            let found = look().await;
-            if found.is_ok() || self.log_start() == start {
-                return found;
-            }
-        }
-    }
-
-    async fn find_timestamp(
-        &self,
-        timestamp: Timestamp,
-        below: Offset,
-    ) -> Result<Option<(Offset, Timestamp, LeaderEpoch)>, ReadError> {
-        let log = &self.0;
-        let mut from = log.state.borrow().core.start();
-        loop {
-            // The first segment that holds such a timestamp, and where in it to start.
-            let (located, start) = {
-                let state = log.state.borrow();
-                (state.core.locate(from), state.core.start())
-            };
-            let times = log.times_of(located).await?;
-            let largest = times.last();
-            if largest.is_none_or(|largest| largest.timestamp < timestamp) {
-                match located.next {
-                    Some(next) => from = next,
-                    None => return Ok(None),
-                }
-                continue;
-            }
-            let mut at = times.floor(timestamp).max(start);
-            while at < below {
-                let found = self.read_on(at, below).await?;
-                if found.bytes == 0 {
-                    return Ok(None);
-                }
-                // Beside the shard: a batch may inflate to gigabytes.
-                match offload(move || record_at(&found.joined(), timestamp, start)).await {
-                    Some(Ok(hit)) => return Ok(Some(hit)),
-                    Some(Err(next)) => at = next,
-                    None => return Err(log.corrupt(located.base, 0, at)),
-                }
-            }
-            return Ok(None);
-        }
-    }
-
-    /// The record with the largest timestamp (the first of them): its offset, timestamp and epoch.
-    pub async fn offset_of_max_timestamp(
-        &self,
-        below: Offset,
-    ) -> Result<Option<(Offset, Timestamp, LeaderEpoch)>, ReadError> {
-        let largest = {
-            let _reading = self.0.reading().await;
-            self.despite_retention(async || self.largest_timestamp().await).await?
-        };
-        match largest {
-            Some(largest) => self.offset_for_timestamp(largest, below).await,
-            None => Ok(None),
-        }
-    }
-
-    async fn largest_timestamp(&self) -> Result<Option<Timestamp>, ReadError> {
-        let mut from = self.log_start();
-        let mut largest = None;
-        loop {
-            let located = self.0.state.borrow().core.locate(from);
-            let last = self.0.times_of(located).await?.last().map(|last| last.timestamp);
-            largest = largest.max(last);
-            match located.next {
-                Some(next) => from = next,
-                None => return Ok(largest),
-            }
-        }
-    }
-}
-
-/// Looks through whole batches for the first record at or after `timestamp` and not before `start`:
-/// the record, or the offset after the last batch; `None` where records do not decode.
-fn record_at(
-    batches: &Bytes,
-    timestamp: Timestamp,
-    start: Offset,
-) -> Option<Result<(Offset, Timestamp, LeaderEpoch), Offset>> {
-    let mut next = start;
-    for batch in flowstone_batch::batches(batches) {
-        let (position, header, bytes) = batch.ok()?;
-        next = header.last_offset().plus(1);
-        // Control records have their time and offset as all others, for Kafka too.
-        if header.max_timestamp < timestamp || next <= start {
-            continue;
-        }
-        let whole = batches.slice(position..position + bytes.len());
-        for record in flowstone_batch::records(&whole, &flowstone_batch::Limits::default()).ok()? {
-            let record = record.ok()?;
-            if record.timestamp >= timestamp && record.offset >= start {
-                return Some(Ok((record.offset, record.timestamp, header.leader_epoch)));
-            }
-        }
-    }
-    Some(Err(next))
 }
 
 /// Batches that wait for their write: what `memory` mode may serve before it is on disk.
@@ -483,7 +354,7 @@ impl Inner {
         }
     }
 
-    fn is_closed(&self) -> bool {
+    pub fn is_closed(&self) -> bool {
         matches!(self.state.borrow().health, Health::Closed)
     }
 
@@ -542,6 +413,7 @@ impl Inner {
             Need::Now => self.disk().reading.acquire(self).await,
             Need::Later => self.disk().reading_ahead.acquire(self).await,
         };
+        self.shard.shrink_tails();
         let (result, buffer) = file.read_at(Buffer::for_read(wanted), page).await;
         drop(turn);
         if self.is_closed() {
@@ -564,118 +436,7 @@ impl Inner {
         Ok(Window { bytes: buffer.freeze().slice(skip..end), memory })
     }
 
-    /// The indexes of a sealed segment: kept, loaded, or (where the files are damaged) built again.
-    pub async fn indexes(
-        self: &Rc<Self>,
-        base: Offset,
-        bytes: u64,
-    ) -> Result<Rc<Indexes>, ReadError> {
-        if let Some(known) = self.shard.indexes.borrow_mut().get((self.id, base)) {
-            return Ok(known.clone());
-        }
-        match self.load_indexes(base, bytes).await {
-            Ok((index, times)) => Ok(self.shard.keep_indexes(self.id, base, index, times)),
-            Err(_) if self.is_closed() => Err(ReadError::Closed),
-            Err(error) if error.may_pass() || !self.has_segment(base) => Err(error.into()),
-            Err(error) => {
-                self.damage.tell(|left_out| {
-                    tracing::warn!(log = %self.path().display(), %base, %error, left_out, "index is damaged or missing: rebuilding it from the segment");
-                });
-                self.rebuild_indexes(base, bytes).await
-            }
-        }
-    }
-
-    /// Builds the indexes of a sealed segment from its batches. Of those who ask at once, one does.
-    async fn rebuild_indexes(
-        self: &Rc<Self>,
-        base: Offset,
-        bytes: u64,
-    ) -> Result<Rc<Indexes>, ReadError> {
-        let known = || self.shard.indexes.borrow_mut().get((self.id, base)).cloned();
-        let before = known();
-        let _turn = self.indexing.acquire().await;
-        if let Some(built) = known()
-            && before.is_none_or(|before| !Rc::ptr_eq(&before, &built))
-        {
-            return Ok(built);
-        }
-        let (_, index, times) = self.scan_sealed(base, bytes).await?.seal(Timestamp::NONE);
-        let store = async {
-            self.write_file(FileKind::OffsetIndex, base, index.encode()).await?;
-            self.write_file(FileKind::TimeIndex, base, times.encode()).await
-        };
-        match self.with_names(store).await {
-            None => return Err(ReadError::Closed),
-            // Readers go on, and retention, which makes room: they are built again when memory lets them go.
-            Some(Err(error)) if error.may_pass() => {}
-            Some(stored) => stored?,
-        }
-        Ok(self.shard.keep_indexes(self.id, base, index, times))
-    }
-
-    async fn load_indexes(
-        &self,
-        base: Offset,
-        bytes: u64,
-    ) -> Result<(OffsetIndex, TimeIndex), StorageError> {
-        let read = async |kind| {
-            let path = self.file_path(base, kind);
-            fs::read(&path).await.map_err(StorageError::io(Action::Read, &path))
-        };
-        let damaged = |kind| {
-            let path = self.file_path(base, kind);
-            |error: CorruptIndex| StorageError::Damaged { path, what: error.to_string() }
-        };
-        let (offsets, times) = (FileKind::OffsetIndex, FileKind::TimeIndex);
-        let index =
-            OffsetIndex::decode(base, &read(offsets).await?, bytes).map_err(damaged(offsets))?;
-        let times = TimeIndex::decode(base, &read(times).await?).map_err(damaged(times))?;
-        let interval = self.state.borrow().core.config().index_interval_bytes;
-        let log = (self.shard.file(self, base, false).await?, self.log_path(base));
-        if are_of_whole(log, bytes, (&index, &times), interval).await? {
-            return Ok((index, times));
-        }
-        let (path, what) = (self.file_path(base, offsets), "it ends before its segment".into());
-        Err(StorageError::Damaged { path, what })
-    }
-
-    /// Reads a sealed segment from front to back, for its indexes.
-    async fn scan_sealed(self: &Rc<Self>, base: Offset, bytes: u64) -> Result<Active, ReadError> {
-        let interval = self.state.borrow().core.config().index_interval_bytes;
-        let mut segment = Active::new(base, Timestamp::NONE);
-        let file = self.shard.file(self, base, false).await?;
-        let mut scan =
-            SegmentScan::open(file, self.log_path(base), Scanner::new(base, 0, base, bytes, true));
-        while let Some((header, _)) = scan.next().await? {
-            segment.push(&header, interval);
-        }
-        if let End::OldFormat(version) = scan.ended().0 {
-            return Err(self.old_format(base, version));
-        }
-        // Its file may be longer than its batches, if it was not stored when it ended.
-        let next = self.state.borrow().core.locate(base).next;
-        let is_whole = segment.bytes == bytes
-            || (scan.ended().0 == End::Clean && next == Some(scan.next_offset()));
-        if is_whole { Ok(segment) } else { Err(self.corrupt(base, segment.bytes, base)) }
-    }
-
-    /// The time index of a located segment, with its largest timestamp as the last entry.
-    async fn times_of(self: &Rc<Self>, located: Located) -> Result<TimeIndex, ReadError> {
-        {
-            let state = self.state.borrow();
-            let active = state.core.active();
-            if located.base == active.base {
-                return Ok(active.clone().seal(Timestamp::NONE).2);
-            }
-            if let Some(sealed) = state.sealing.get(&located.base) {
-                return Ok(sealed.times.clone());
-            }
-        }
-        Ok(self.indexes(located.base, located.bytes).await?.times.clone())
-    }
-
-    fn old_format(&self, base: Offset, version: u8) -> ReadError {
+    pub fn old_format(&self, base: Offset, version: u8) -> ReadError {
         let error = ReadError::OldFormat { path: self.log_path(base), version };
         self.damage.tell(|left_out| tracing::warn!(left_out, "{error}"));
         error
@@ -689,30 +450,5 @@ impl Inner {
             });
         }
         ReadError::Corrupt { path, position, offset }
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use flowstone_batch::BatchBuilder;
-
-    #[test]
-    fn a_record_is_found_by_its_time_in_a_batch_that_spans_parts() {
-        let batch = |base: i64| {
-            let mut batch = BatchBuilder::new(Offset(base));
-            batch.push(Timestamp(base * 10), None, Some(b"first"), &[]);
-            batch.push(Timestamp(base * 10 + 10), None, Some(b"second"), &[]);
-            batch.build()
-        };
-        let bytes: Bytes = [batch(0), batch(2), batch(4)].concat().into();
-        for at in [1, batch(0).len() + 61, bytes.len() - 1] {
-            let out = ReadOut::of(vec![bytes.slice(..at), bytes.slice(at..)], Offset(6), 0);
-            assert_eq!(out.bytes, bytes.len());
-            let joined = out.joined();
-            let found = record_at(&joined, Timestamp(35), Offset(0)).unwrap().unwrap();
-            assert_eq!((found.0, found.1), (Offset(4), Timestamp(40)));
-            assert_eq!(record_at(&joined, Timestamp(51), Offset(0)), Some(Err(Offset(6))));
-        }
     }
 }

@@ -15,10 +15,10 @@ use crate::config::StoreConfig;
 use crate::dir::LogDir;
 use crate::disk::Disk;
 use crate::error::StorageError;
+use crate::indexes::Indexes;
 use crate::journal::Journal;
 use crate::log::{Inner, Log};
 use crate::lru::Lru;
-use crate::read::Indexes;
 use crate::tails::Tails;
 use crate::tick::Ages;
 

@@ -63,12 +63,17 @@ impl Tails {
 }
 
 impl Shard {
-    /// Notes that a log's tail has changed and holds `memory` bytes. Evicts the oldest runs while all tails hold too much.
-    /// Pages that clients have not read yet take from the same limit.
+    /// Notes that a log's tail has changed and holds `memory` bytes.
     pub fn tail_used(&self, log: u64, memory: usize) {
+        let oldest = |Log(inner): &Log| inner.state.borrow().tail.oldest();
+        let oldest = self.logs.borrow().get(&log).and_then(oldest);
+        self.tails.borrow_mut().set(log, oldest, memory);
+        self.shrink_tails();
+    }
+
+    /// Evicts the oldest runs while all tails hold too much. Pages that clients have not read yet take from the same limit.
+    pub fn shrink_tails(&self) {
         let (mut tails, logs) = (self.tails.borrow_mut(), self.logs.borrow());
-        let oldest = logs.get(&log).and_then(|Log(inner)| inner.state.borrow().tail.oldest());
-        tails.set(log, oldest, memory);
         let pinned = pinned_bytes();
         while let Some(log) = tails.oldest_in_excess(pinned) {
             let Some(Log(inner)) = logs.get(&log) else {

@@ -45,14 +45,15 @@ pub(super) struct Reports {
 
 /// The bytes of one send.
 pub(super) struct InKernel {
-    parts: Vec<Bytes>,
+    _parts: Vec<Bytes>,
+    bytes: usize,
     reports: Rc<Reports>,
 }
 
 impl InKernel {
-    fn new(parts: Vec<Bytes>, reports: &Rc<Reports>) -> Rc<Self> {
-        HELD.set(HELD.get() + len(&parts));
-        Rc::new(Self { parts, reports: Rc::clone(reports) })
+    fn new(parts: Vec<Bytes>, bytes: usize, reports: &Rc<Reports>) -> Rc<Self> {
+        HELD.set(HELD.get() + bytes);
+        Rc::new(Self { _parts: parts, bytes, reports: Rc::clone(reports) })
     }
 }
 
@@ -67,7 +68,7 @@ impl Notified for InKernel {
 
 impl Drop for InKernel {
     fn drop(&mut self) {
-        HELD.set(HELD.get() - len(&self.parts));
+        HELD.set(HELD.get() - self.bytes);
     }
 }
 
@@ -98,9 +99,9 @@ pub(super) async fn send(socket: &Rc<Socket>, parts: Vec<Bytes>) -> io::Result<S
             return Err(shut_down());
         }
         let step = next_step(&mut left);
-        let bytes = len(&step) as u64;
-        let in_kernel =
-            is_worthwhile(socket, &step).then(|| InKernel::new(step.clone(), &socket.reports));
+        let bytes = len(&step);
+        let in_kernel = is_worthwhile(socket, &step)
+            .then(|| InKernel::new(step.clone(), bytes, &socket.reports));
         let mut is_zero_copy = in_kernel.is_some();
         let mut done = submit(Send::new(sending, Parts::new(step, STEP_BYTES), in_kernel)).await;
         if let Err(error) = &done.result
@@ -114,7 +115,7 @@ pub(super) async fn send(socket: &Rc<Socket>, parts: Vec<Bytes>) -> io::Result<S
         done.result?;
         sending = done.sending;
         let is_confirmed = is_zero_copy && socket.reports.is_confirmed.get();
-        *(if is_confirmed { &mut sent.send_zc } else { &mut sent.copy }) += bytes;
+        *(if is_confirmed { &mut sent.send_zc } else { &mut sent.copy }) += bytes as u64;
     }
     Ok(sent)
 }

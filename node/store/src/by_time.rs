@@ -1,0 +1,155 @@
+//! Finds records by their timestamps, for ListOffsets.
+
+use bytes::Bytes;
+use flowstone_runtime::offload;
+use flowstone_types::{LeaderEpoch, Offset, Timestamp};
+
+use crate::error::ReadError;
+use crate::log::Log;
+
+impl Log {
+    /// The first record at or after `timestamp`: its offset, its timestamp, and the epoch of its
+    /// batch. Looks below `below` only.
+    pub async fn offset_for_timestamp(
+        &self,
+        timestamp: Timestamp,
+        below: Offset,
+    ) -> Result<Option<(Offset, Timestamp, LeaderEpoch)>, ReadError> {
+        let _reading = self.0.reading().await;
+        self.despite_retention(async || self.find_timestamp(timestamp, below).await).await
+    }
+
+    /// Looks again where that failed while retention removed segments.
+    async fn despite_retention<T>(
+        &self,
+        look: impl AsyncFn() -> Result<T, ReadError>,
+    ) -> Result<T, ReadError> {
+        loop {
+            let start = self.log_start();
+            let found = look().await;
+            if found.is_ok() || self.log_start() == start {
+                return found;
+            }
+        }
+    }
+
+    async fn find_timestamp(
+        &self,
+        timestamp: Timestamp,
+        below: Offset,
+    ) -> Result<Option<(Offset, Timestamp, LeaderEpoch)>, ReadError> {
+        let log = &self.0;
+        let mut from = log.state.borrow().core.start();
+        loop {
+            // The first segment that holds such a timestamp, and where in it to start.
+            let (located, start) = {
+                let state = log.state.borrow();
+                (state.core.locate(from), state.core.start())
+            };
+            let times = log.times_of(located).await?;
+            let largest = times.last();
+            if largest.is_none_or(|largest| largest.timestamp < timestamp) {
+                match located.next {
+                    Some(next) => from = next,
+                    None => return Ok(None),
+                }
+                continue;
+            }
+            let mut at = times.floor(timestamp).max(start);
+            while at < below {
+                let found = self.read_on(at, below).await?;
+                if found.bytes == 0 {
+                    return Ok(None);
+                }
+                // Beside the shard: a batch may inflate to gigabytes.
+                match offload(move || record_at(&found.joined(), timestamp, start)).await {
+                    Some(Ok(hit)) => return Ok(Some(hit)),
+                    Some(Err(next)) => at = next,
+                    None => return Err(log.corrupt(located.base, 0, at)),
+                }
+            }
+            return Ok(None);
+        }
+    }
+
+    /// The record with the largest timestamp (the first of them): its offset, timestamp and epoch.
+    pub async fn offset_of_max_timestamp(
+        &self,
+        below: Offset,
+    ) -> Result<Option<(Offset, Timestamp, LeaderEpoch)>, ReadError> {
+        let largest = {
+            let _reading = self.0.reading().await;
+            self.despite_retention(async || self.largest_timestamp().await).await?
+        };
+        match largest {
+            Some(largest) => self.offset_for_timestamp(largest, below).await,
+            None => Ok(None),
+        }
+    }
+
+    async fn largest_timestamp(&self) -> Result<Option<Timestamp>, ReadError> {
+        let mut from = self.log_start();
+        let mut largest = None;
+        loop {
+            let located = self.0.state.borrow().core.locate(from);
+            let last = self.0.times_of(located).await?.last().map(|last| last.timestamp);
+            largest = largest.max(last);
+            match located.next {
+                Some(next) => from = next,
+                None => return Ok(largest),
+            }
+        }
+    }
+}
+
+/// Looks through whole batches for the first record at or after `timestamp` and not before `start`:
+/// the record, or the offset after the last batch; `None` where records do not decode.
+fn record_at(
+    batches: &Bytes,
+    timestamp: Timestamp,
+    start: Offset,
+) -> Option<Result<(Offset, Timestamp, LeaderEpoch), Offset>> {
+    let mut next = start;
+    for batch in flowstone_batch::batches(batches) {
+        let (position, header, bytes) = batch.ok()?;
+        next = header.last_offset().plus(1);
+        // Control records have their time and offset as all others, for Kafka too.
+        if header.max_timestamp < timestamp || next <= start {
+            continue;
+        }
+        let whole = batches.slice(position..position + bytes.len());
+        for record in flowstone_batch::records(&whole, &flowstone_batch::Limits::default()).ok()? {
+            let record = record.ok()?;
+            if record.timestamp >= timestamp && record.offset >= start {
+                return Some(Ok((record.offset, record.timestamp, header.leader_epoch)));
+            }
+        }
+    }
+    Some(Err(next))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::ReadOut;
+    use flowstone_batch::BatchBuilder;
+
+    #[test]
+    fn a_record_is_found_by_its_time_in_a_batch_that_spans_parts() {
+        let batch = |base: i64| {
+            let mut batch = BatchBuilder::new(Offset(base));
+            batch.push(Timestamp(base * 10), None, Some(b"first"), &[]);
+            batch.push(Timestamp(base * 10 + 10), None, Some(b"second"), &[]);
+            batch.build()
+        };
+        let bytes: Bytes = [batch(0), batch(2), batch(4)].concat().into();
+        for at in [1, batch(0).len() + 61, bytes.len() - 1] {
+            let out = ReadOut::of(vec![bytes.slice(..at), bytes.slice(at..)], Offset(6), 0);
+            assert_eq!(out.bytes, bytes.len());
+            let joined = out.joined();
+            let found = record_at(&joined, Timestamp(35), Offset(0)).unwrap().unwrap();
+            assert_eq!((found.0, found.1), (Offset(4), Timestamp(40)));
+            assert_eq!(record_at(&joined, Timestamp(51), Offset(0)), Some(Err(Offset(6))));
+        }
+    }
+}

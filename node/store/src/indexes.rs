@@ -1,0 +1,132 @@
+//! The indexes of sealed segments: loaded when a read needs them, and rebuilt if their files are damaged.
+
+use std::rc::Rc;
+
+use flowstone_log::{
+    Active, CorruptIndex, End, FileKind, Located, OffsetIndex, Scanner, TimeIndex,
+};
+use flowstone_runtime::fs;
+use flowstone_types::{Offset, Timestamp};
+
+use crate::error::{Action, ReadError, StorageError};
+use crate::log::Inner;
+use crate::scan::{SegmentScan, are_of_whole};
+
+/// The indexes of a sealed segment.
+pub(crate) struct Indexes {
+    pub index: OffsetIndex,
+    pub times: TimeIndex,
+}
+
+impl Inner {
+    /// The indexes of a sealed segment: kept, loaded, or (where the files are damaged) built again.
+    pub async fn indexes(
+        self: &Rc<Self>,
+        base: Offset,
+        bytes: u64,
+    ) -> Result<Rc<Indexes>, ReadError> {
+        if let Some(known) = self.shard.indexes.borrow_mut().get((self.id, base)) {
+            return Ok(known.clone());
+        }
+        match self.load_indexes(base, bytes).await {
+            Ok((index, times)) => Ok(self.shard.keep_indexes(self.id, base, index, times)),
+            Err(_) if self.is_closed() => Err(ReadError::Closed),
+            Err(error) if error.may_pass() || !self.has_segment(base) => Err(error.into()),
+            Err(error) => {
+                self.damage.tell(|left_out| {
+                    tracing::warn!(log = %self.path().display(), %base, %error, left_out, "index is damaged or missing: rebuilding it from the segment");
+                });
+                self.rebuild_indexes(base, bytes).await
+            }
+        }
+    }
+
+    /// Builds the indexes of a sealed segment from its batches. Of those who ask at once, one does.
+    pub async fn rebuild_indexes(
+        self: &Rc<Self>,
+        base: Offset,
+        bytes: u64,
+    ) -> Result<Rc<Indexes>, ReadError> {
+        let known = || self.shard.indexes.borrow_mut().get((self.id, base)).cloned();
+        let before = known();
+        let _turn = self.indexing.acquire().await;
+        if let Some(built) = known()
+            && before.is_none_or(|before| !Rc::ptr_eq(&before, &built))
+        {
+            return Ok(built);
+        }
+        let (_, index, times) = self.scan_sealed(base, bytes).await?.seal(Timestamp::NONE);
+        let store = async {
+            self.write_file(FileKind::OffsetIndex, base, index.encode()).await?;
+            self.write_file(FileKind::TimeIndex, base, times.encode()).await
+        };
+        match self.with_names(store).await {
+            None => return Err(ReadError::Closed),
+            // Readers go on, and retention, which makes room: they are built again when memory lets them go.
+            Some(Err(error)) if error.may_pass() => {}
+            Some(stored) => stored?,
+        }
+        Ok(self.shard.keep_indexes(self.id, base, index, times))
+    }
+
+    async fn load_indexes(
+        &self,
+        base: Offset,
+        bytes: u64,
+    ) -> Result<(OffsetIndex, TimeIndex), StorageError> {
+        let read = async |kind| {
+            let path = self.file_path(base, kind);
+            fs::read(&path).await.map_err(StorageError::io(Action::Read, &path))
+        };
+        let damaged = |kind| {
+            let path = self.file_path(base, kind);
+            |error: CorruptIndex| StorageError::Damaged { path, what: error.to_string() }
+        };
+        let (offsets, times) = (FileKind::OffsetIndex, FileKind::TimeIndex);
+        let index =
+            OffsetIndex::decode(base, &read(offsets).await?, bytes).map_err(damaged(offsets))?;
+        let times = TimeIndex::decode(base, &read(times).await?).map_err(damaged(times))?;
+        let interval = self.state.borrow().core.config().index_interval_bytes;
+        let log = (self.shard.file(self, base, false).await?, self.log_path(base));
+        if are_of_whole(log, bytes, (&index, &times), interval).await? {
+            return Ok((index, times));
+        }
+        let (path, what) = (self.file_path(base, offsets), "it ends before its segment".into());
+        Err(StorageError::Damaged { path, what })
+    }
+
+    /// Reads a sealed segment from front to back, for its indexes.
+    async fn scan_sealed(self: &Rc<Self>, base: Offset, bytes: u64) -> Result<Active, ReadError> {
+        let interval = self.state.borrow().core.config().index_interval_bytes;
+        let mut segment = Active::new(base, Timestamp::NONE);
+        let file = self.shard.file(self, base, false).await?;
+        let mut scan =
+            SegmentScan::open(file, self.log_path(base), Scanner::new(base, 0, base, bytes, true));
+        while let Some((header, _)) = scan.next().await? {
+            segment.push(&header, interval);
+        }
+        if let End::OldFormat(version) = scan.ended().0 {
+            return Err(self.old_format(base, version));
+        }
+        // Its file may be longer than its batches, if it was not stored when it ended.
+        let next = self.state.borrow().core.locate(base).next;
+        let is_whole = segment.bytes == bytes
+            || (scan.ended().0 == End::Clean && next == Some(scan.next_offset()));
+        if is_whole { Ok(segment) } else { Err(self.corrupt(base, segment.bytes, base)) }
+    }
+
+    /// The time index of a located segment, with its largest timestamp as the last entry.
+    pub async fn times_of(self: &Rc<Self>, located: Located) -> Result<TimeIndex, ReadError> {
+        {
+            let state = self.state.borrow();
+            let active = state.core.active();
+            if located.base == active.base {
+                return Ok(active.clone().seal(Timestamp::NONE).2);
+            }
+            if let Some(sealed) = state.sealing.get(&located.base) {
+                return Ok(sealed.times.clone());
+            }
+        }
+        Ok(self.indexes(located.base, located.bytes).await?.times.clone())
+    }
+}
