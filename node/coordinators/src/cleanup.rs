@@ -337,7 +337,11 @@ impl Group {
             let asked = (topic, value.topic_id);
             let exists = match known {
                 Some((same, exists)) if same == asked => exists,
-                _ => rules.cluster.has_topic(topic, value.topic_id),
+                _ => {
+                    let (cluster, id) = (rules.cluster, value.topic_id);
+                    cluster.has_topic(topic, id)
+                        || (cluster.is_kept(id) && cluster.topic(topic).is_none())
+                }
             };
             known = Some((asked, exists));
             let deleted = !exists && written.max(slot.written()) < rules.topics_known;

@@ -19,6 +19,11 @@ pub trait Cluster {
         self.topic(name).is_some_and(|topic| id.is_zero() || topic.id == id)
     }
 
+    /// Whether the topic with this id is deleted, and can be undeleted.
+    fn is_kept(&self, _id: Uuid) -> bool {
+        false
+    }
+
     /// The racks of a partition's replicas, in any order.
     fn racks(&self, partition: PartitionId) -> Vec<&str>;
 

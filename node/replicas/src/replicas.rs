@@ -19,14 +19,14 @@ use flowstone_metadata::{Image, Partition as Told};
 use flowstone_partition::Rules;
 use flowstone_runtime::local;
 use flowstone_store::{Log, LogSpec, StorageError, Store, Watcher, Whereabouts};
-use flowstone_types::{LeaderEpoch, NodeId, PartitionId};
+use flowstone_types::{LeaderEpoch, NodeId, PartitionId, Uuid};
 use flowstone_wire::ErrorCode;
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
-use tracing::error;
+use tracing::{error, warn};
 
 /// The partitions of one shard.
 pub struct Replicas {
@@ -198,7 +198,14 @@ impl Replicas {
         self.opening.borrow_mut().insert(id);
     }
 
-    /// Deletes the log of a replica that moved to another broker. It must be held.
+    /// Whether a log of this topic is being opened or deleted.
+    pub fn holds_any(&self, topic: Uuid) -> bool {
+        let of_topic = PartitionId { topic, index: 0 }..=PartitionId { topic, index: i32::MAX };
+        self.opening.borrow().range(of_topic).next().is_some()
+    }
+
+    /// Deletes the log of a deleted topic, or of a replica that moved to another broker. It must be held. If the topic can be
+    /// undeleted, the log is kept.
     pub async fn delete(
         &self,
         me: NodeId,
@@ -207,7 +214,16 @@ impl Replicas {
         id: PartitionId,
         log: Log,
     ) {
-        delete_log(store, log).await;
+        let keeps = view.image().kept.has_replica(id, me);
+        let free_percent = keeps.then(|| view.config().settings.undelete_free_percent);
+        let path = log.path();
+        match store.delete_or_keep(log, free_percent).await {
+            Ok(false) if keeps => {
+                warn!(log = %path.display(), "the log of a deleted topic is not kept for an undelete: it is offline, or its disk has less free space than flowstone.undelete.free.percent");
+            }
+            Ok(_) | Err(StorageError::Closed) => {} // The node stops. Its next start deletes the log.
+            Err(why) => error!(log = %path.display(), "could not delete a log directory: {why}"),
+        }
         self.opening.borrow_mut().remove(&id);
         if is_assigned(&view.image(), id, me) {
             self.offline.borrow_mut().insert(id, true); // It has come back meanwhile.
@@ -269,14 +285,5 @@ pub fn rules(view: &ClusterView, topic: &TopicSettings) -> Rules {
         lag_time_max: duration(config.settings.replica_lag_time_ms_max),
         fetch_backoff: duration(config.settings.replica_fetch_backoff_ms.into()),
         is_rewritten: topic.is_internal,
-    }
-}
-
-/// Deletes a log. Logs an error if that fails.
-pub async fn delete_log(store: &Store, log: Log) {
-    let path = log.path();
-    match store.delete(log).await {
-        Ok(()) | Err(StorageError::Closed) => {} // The node stops. Its next start deletes the log.
-        Err(why) => error!(log = %path.display(), "could not delete a log directory: {why}"),
     }
 }

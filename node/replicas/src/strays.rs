@@ -8,6 +8,7 @@
 //! assigned to this broker again, the log would be truncated to that of the leader.
 
 use flowstone_base::node::Node;
+use flowstone_log::names;
 use flowstone_metadata::Image;
 use flowstone_quorum::{Deletions, MetadataQuorum};
 use flowstone_store::{FoundPartition, LogDir};
@@ -16,8 +17,13 @@ use std::collections::{BTreeMap, BTreeSet};
 use tracing::{info, warn};
 
 /// Handles the strays in all log directories. This must happen before any log is opened: a topic of the same
-/// name may have been created since.
-pub async fn clear(node: &Node, image: &Image, quorum: &MetadataQuorum) {
+/// name may have been created since. `was_flushed` tells whether a crash has left all replicated records of a topic.
+pub async fn clear(
+    node: &Node,
+    image: &Image,
+    quorum: &MetadataQuorum,
+    was_flushed: impl Fn(Uuid) -> bool,
+) {
     let mut strays = Vec::new();
     for dir in node.dirs.iter().filter(|dir| dir.failure().is_none()) {
         let Ok(mut found) = dir.partitions().await else { continue };
@@ -33,7 +39,12 @@ pub async fn clear(node: &Node, image: &Image, quorum: &MetadataQuorum) {
     for (dir, all) in strays {
         let (mut gone, mut strangers) = (Vec::new(), Vec::new());
         for found in all {
-            let is_deleted = found.topic_id.is_some_and(|id| deletions.topics.contains(&id));
+            if keep_deleted(dir, &found, image, node.id, &was_flushed).await {
+                continue;
+            }
+            let is_deleted =
+                |id| deletions.topics.contains(&id) || image.kept.with_id(id).is_some();
+            let is_deleted = found.topic_id.is_some_and(is_deleted);
             match elsewhere(&found, image, node.id) {
                 Some(id) if has_moved(dir, &found, id, image, &deletions).await => gone.push(found),
                 Some(_) => keep(dir, &found).await,
@@ -44,6 +55,26 @@ pub async fn clear(node: &Node, image: &Image, quorum: &MetadataQuorum) {
         remove(dir, &gone).await;
         report(dir, &strangers);
     }
+}
+
+/// Keeps the log of a deleted topic that can be undeleted. Returns whether it is kept.
+async fn keep_deleted(
+    dir: &LogDir,
+    found: &FoundPartition,
+    image: &Image,
+    me: NodeId,
+    was_flushed: impl Fn(Uuid) -> bool,
+) -> bool {
+    let Some(topic) = found.topic_id else { return false };
+    let id = PartitionId { topic, index: found.index };
+    if !image.kept.has_replica(id, me) || names::parse_future_dir(&found.name).is_some() {
+        return false;
+    }
+    let kept = dir.keep_found(found, id, was_flushed(topic)).await;
+    kept.inspect_err(|error| {
+        warn!(topic = found.topic, partition = id.index, %error, "cannot keep the log of a deleted topic");
+    })
+    .is_ok()
 }
 
 /// The partition of this directory, if all its replicas are on other brokers.

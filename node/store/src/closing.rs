@@ -18,17 +18,39 @@ impl Store {
     /// deletions may be asked for at once; a few run. The next log of this name waits for it. What a shutdown finds
     /// undone is left to the next start.
     pub async fn delete(&self, log: Log) -> Result<(), StorageError> {
+        self.delete_or_keep(log, None).await.map(drop)
+    }
+
+    /// The same, but with `keep_free_percent` the directory is kept for an undelete, if the log is online and its volume has that
+    /// much free space. Returns whether it is kept.
+    pub async fn delete_or_keep(
+        &self,
+        log: Log,
+        keep_free_percent: Option<i32>,
+    ) -> Result<bool, StorageError> {
         let (shard, inner) = (&self.0, &log.0);
         let _permit = inner.disk().deleting.acquire().await;
+        let mut keeps = false;
+        if let Some(percent) = keep_free_percent {
+            keeps = !shard.closed.get() && inner.prepare_to_keep(percent).await;
+            if shard.closed.get() {
+                return Err(StorageError::Closed); // The shutdown flushes the log, and the next start keeps it.
+            }
+        }
         inner.close().await;
+        let dir = &shard.config.dirs[inner.dir()];
+        if keep_free_percent.is_some() {
+            dir.needs_recovery(&inner.topic, inner.partition.index);
+        }
         if shard.closed.get() {
             return Err(StorageError::Closed);
         }
         shard.logs.borrow_mut().remove(&inner.id);
         inner.committer().journal.deleted(inner);
-        let given_up = self.give_up(&log).await;
-        shard.config.dirs[inner.dir()].release(&inner.topic, inner.partition.index);
-        given_up
+        let is_kept = keeps && inner.keep().await;
+        let given_up = if is_kept { Ok(()) } else { self.give_up(&log).await };
+        dir.release(&inner.topic, inner.partition.index);
+        given_up.map(|()| is_kept)
     }
 
     /// Renames the directory of a closed log, which is to be removed.

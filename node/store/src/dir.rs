@@ -22,6 +22,7 @@ use crate::home;
 use crate::load::remove;
 use crate::redo::{NotRedone, Partition, drop_journal, redo};
 use crate::reserve::Reserve;
+use crate::undelete::KeptLogs;
 
 /// Who waits for another's checkpoint looks again after a hundredth of the time so far, within these limits. So those who
 /// wait for a disk that hangs keep no shard busy.
@@ -46,6 +47,7 @@ struct Shared {
     failed: AtomicBool,
     cordoned: AtomicBool,
     reserve: Reserve,
+    kept: KeptLogs,
     table: Mutex<Table>,
 }
 
@@ -177,10 +179,13 @@ impl LogDir {
             home::flush_names(&path).await?;
         }
         let entries = fs::read_dir(&path).await.map_err(StorageError::io(Action::List, &path))?;
+        let kept = KeptLogs::default();
         for entry in entries.iter().filter(|entry| entry.is_dir) {
             if names::is_retired_dir(&entry.name) {
                 let retired = path.join(&entry.name);
-                if let Err(error) = fs::remove_dir_all(&retired).await {
+                if !kept.find(&retired, &entry.name).await?
+                    && let Err(error) = fs::remove_dir_all(&retired).await
+                {
                     warn!(path = %retired.display(), %error, "deleted partition not removed: the next start removes it");
                 }
             } else if let Some((topic, index)) = names::parse_partition_dir(&entry.name) {
@@ -201,6 +206,7 @@ impl LogDir {
             failed: AtomicBool::new(false),
             cordoned: AtomicBool::new(false),
             reserve: Reserve::default(),
+            kept,
             table: Mutex::new(table),
         })))
     }
@@ -218,6 +224,7 @@ impl LogDir {
             failed: AtomicBool::new(true),
             cordoned: AtomicBool::new(false),
             reserve: Reserve::default(),
+            kept: KeptLogs::default(),
             table: Mutex::new(Table { failure: Some(error), ..Table::default() }),
         }))
     }
@@ -235,6 +242,11 @@ impl LogDir {
     /// The space that it holds back.
     pub(crate) fn reserve(&self) -> &Reserve {
         &self.0.reserve
+    }
+
+    /// The logs of deleted topics that it keeps.
+    pub(crate) fn kept(&self) -> &KeptLogs {
+        &self.0.kept
     }
 
     /// Whether it was shut down cleanly before it was opened.
@@ -572,6 +584,16 @@ impl LogDir {
     /// The log is closed, and nobody uses its directory any more.
     pub(crate) fn release(&self, topic: &str, index: i32) {
         self.table().open.remove(&(topic.to_owned(), index));
+    }
+
+    /// Notes that a partition's log is not stored as a clean shutdown stores it.
+    pub(crate) fn needs_recovery(&self, topic: &str, index: i32) {
+        self.table().unrecovered.insert((topic.to_owned(), index));
+    }
+
+    /// Whether a partition's log is as a clean shutdown has stored it.
+    pub(crate) fn is_clean(&self, topic: &str, index: i32) -> bool {
+        self.was_clean() && !self.table().unrecovered.contains(&(topic.to_owned(), index))
     }
 
     /// Notes that its log is whole and flushed, whatever happened before the start.

@@ -104,6 +104,7 @@ impl Store {
         if let Some(error) = dir.not_redone(&topic, id) {
             return Err(error);
         }
+        shard.bring_back(at, &topic, id).await?;
         // Even where none is known: a deletion may have failed, and left its directory.
         let mut exists = fs::exists(&path).await.map_err(StorageError::io(Action::Find, &path))?;
         if exists {
@@ -125,7 +126,7 @@ impl Store {
             let found = load::Found {
                 path: &path,
                 direct: shard.config.direct_io,
-                clean: dir.was_clean(),
+                clean: dir.is_clean(&topic, id.index),
                 distrusted: dir.is_distrusted(),
                 recovery_point,
                 start,
@@ -223,6 +224,9 @@ impl Shard {
         let (dirs, topic, id) = (&self.config.dirs, &*spec.topic, spec.id);
         // As in Kafka: while the directory is offline that the metadata names, another one may have an older log only.
         if let Some(at) = self.named_offline(spec.whereabouts)? {
+            return Ok(at);
+        }
+        if let Some(at) = self.choose_kept(spec).await? {
             return Ok(at);
         }
         let holding: Vec<usize> =

@@ -6,6 +6,7 @@ use crate::error::{ApiError, ErrorKind};
 use crate::min_isr::{check_min_isr, clear_elr_for_config_change};
 use crate::mirror::check_mirror;
 use crate::partitions::check_batch;
+use crate::undelete::check_undelete_time;
 use crate::{Decision, repeated};
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::format;
@@ -208,6 +209,7 @@ fn alter_one(
         check_cordoned(image, resource, &key, value.as_deref(), (config, sender))?;
         if !same {
             check_compaction(image, resource, &key, value.as_deref())?;
+            check_undelete_time(image, &key, value.as_deref())?;
         }
         match &value {
             Some(value) => after.insert(key.clone(), value.clone()),

@@ -36,6 +36,7 @@ mod scram;
 mod sessions;
 mod topics;
 mod transactions;
+mod undelete;
 
 pub use acls::{AclFilter, DeletedAcls, create_acls, delete_acls, describe_acls};
 pub use active::{Active, Append, Controller, Effect, PENDING_MAX, Settings};
@@ -76,6 +77,10 @@ pub use topics::{
     create_topics_within, delete_topics, delete_topics_within,
 };
 pub use transactions::in_transaction;
+pub use undelete::{
+    Confirmation, KEPT_TOPICS_MAX, Undelete, end_kept, keep_deleted, kept_until, to_release,
+    undelete_topic,
+};
 
 use alloc::collections::BTreeSet;
 use alloc::vec::Vec;

@@ -148,17 +148,7 @@ fn create_topic(
     };
     let name = topic.name.clone();
     records.push(TopicRecord { name, topic_id: id, ..TopicRecord::default() }.into());
-    // Configs come before partitions, because a broker needs them to open a partition.
-    records.extend(created.configs.iter().map(|(key, value)| {
-        let record = ConfigRecord {
-            resource_type: ResourceKind::Topic.number(),
-            resource_name: topic.name.clone(),
-            name: key.clone(),
-            value: Some(value.clone()),
-            ..ConfigRecord::default()
-        };
-        record.into()
-    }));
+    records.extend(config_records(&topic.name, &created.configs));
     let version = image.metadata_version();
     records.extend((0..).zip(placed).map(|(index, placed)| {
         let partition = new_partition(image, placed);
@@ -167,9 +157,26 @@ fn create_topic(
     Ok(created)
 }
 
+/// The configs of a new topic. They come before its partitions, because a broker needs them to open a partition.
+pub(crate) fn config_records(
+    topic: &str,
+    configs: &BTreeMap<String, String>,
+) -> impl Iterator<Item = MetadataRecord> {
+    configs.iter().map(move |(key, value)| {
+        let record = ConfigRecord {
+            resource_type: ResourceKind::Topic.number(),
+            resource_name: topic.to_string(),
+            name: key.clone(),
+            value: Some(value.clone()),
+            ..ConfigRecord::default()
+        };
+        record.into()
+    })
+}
+
 /// Checks the name: `[a-zA-Z0-9._-]{1,249}`. Names must also differ in more than `.` and `_`, which are the
 /// same in metric names.
-fn check_name(image: &Image, name: &str) -> Result<(), ApiError> {
+pub(crate) fn check_name(image: &Image, name: &str) -> Result<(), ApiError> {
     let invalid = |what: String| Err(ApiError::new(ErrorKind::InvalidTopic, what));
     if name == CLUSTER_METADATA {
         let message = format!("Creation of internal topic {CLUSTER_METADATA} is prohibited.");

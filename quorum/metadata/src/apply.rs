@@ -55,7 +55,7 @@ impl Image {
             R::TopicRecord(record) => self.topic(&record, delta),
             R::PartitionRecord(record) => self.partition(*record, delta),
             R::PartitionChangeRecord(record) => self.partition_change(*record, delta),
-            R::RemoveTopicRecord(record) => self.remove_topic(record.topic_id, delta),
+            R::RemoveTopicRecord(record) => self.remove_topic(&record, delta),
             R::ClearElrRecord(record) => self.clear_elr(&record.topic_name, delta),
             R::ConfigRecord(record) => {
                 self.config_record(*record, delta);
@@ -100,8 +100,11 @@ impl Image {
                     self.delegation_tokens.remove(&record.token_id).is_some();
                 Ok(())
             }
-            R::NoOpRecord(_)
-            | R::ZkMigrationStateRecord(_)
+            R::NoOpRecord(record) => {
+                self.kept.end(&record);
+                Ok(())
+            }
+            R::ZkMigrationStateRecord(_)
             | R::BeginTransactionRecord(_)
             | R::EndTransactionRecord(_)
             | R::AbortTransactionRecord(_) => Ok(()),
@@ -196,7 +199,8 @@ impl Image {
         }
         let name = Arc::from(record.name.as_str());
         self.topics.insert(Arc::new(Topic { id, name, partitions: imbl::Vector::new() }));
-        delta.topics_created.insert(id);
+        self.kept.remove(id);
+        delta.topic_created(id, &record.name);
         Ok(())
     }
 
@@ -229,12 +233,19 @@ impl Image {
         Ok(())
     }
 
-    fn remove_topic(&mut self, id: Uuid, delta: &mut Delta) -> Result<(), ReplayError> {
+    fn remove_topic(
+        &mut self,
+        record: &RemoveTopicRecord,
+        delta: &mut Delta,
+    ) -> Result<(), ReplayError> {
+        let id = record.topic_id;
         let topic = self.topics.remove(id).ok_or(ReplayError::UnknownTopic(id))?;
         let resource = ConfigResource::topic(&topic.name);
-        if self.configs.remove(&resource).is_some() {
+        let configs = self.configs.remove(&resource);
+        if configs.is_some() {
             delta.configs.insert(resource);
         }
+        self.kept.keep(record, &topic, configs);
         delta.topic_deleted(topic);
         Ok(())
     }

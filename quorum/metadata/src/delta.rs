@@ -11,7 +11,8 @@ use imbl::ordmap::DiffItem;
 
 /// The changes between two images. Its size depends on the changes, not on the image.
 ///
-/// Invariant: something that was created and deleted in between does not occur.
+/// Invariant: something that was created and deleted in between does not occur. A topic that was deleted and undeleted
+/// in between has only changed.
 #[derive(Clone, PartialEq, Debug, Default)]
 pub struct Delta {
     /// New topics.
@@ -82,6 +83,14 @@ impl Delta {
     /// Whether there are no changes.
     pub fn is_empty(&self) -> bool {
         *self == Self::default()
+    }
+
+    pub(crate) fn topic_created(&mut self, id: Uuid, name: &str) {
+        if self.topics_deleted.get(&id).is_some_and(|topic| *topic.name == *name) {
+            self.topics_deleted.remove(&id);
+        } else {
+            self.topics_created.insert(id);
+        }
     }
 
     pub(crate) fn topic_deleted(&mut self, topic: Arc<Topic>) {

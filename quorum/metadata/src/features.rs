@@ -256,6 +256,9 @@ pub const SHARE_GROUPS: &str = "flowstone.share.groups";
 /// Flowstone's brokers list this if they coordinate streams groups.
 pub const STREAMS_GROUPS: &str = "flowstone.streams.groups";
 
+/// Flowstone's brokers list this if they keep the logs of deleted topics for an undelete.
+pub const UNDELETE: &str = "flowstone.undelete";
+
 /// What Flowstone's brokers list in their registration besides Kafka's features, each with its highest level. These
 /// names are never finalized, because brokers of Apache Kafka could then not register.
 const OWN_FEATURES: &[(&str, i16)] = &[
@@ -265,6 +268,7 @@ const OWN_FEATURES: &[(&str, i16)] = &[
     (SHARE_GROUPS, 1),
     (STREAMS_GROUPS, 1),
     (TRANSACTIONS, 1),
+    (UNDELETE, 1),
 ];
 
 /// The features in the registration of this release's broker.

@@ -6,6 +6,7 @@
 //! Invariant: the same records in the same order give the same image on every node.
 
 use crate::features::{METADATA_VERSION, MetadataVersion, serves};
+use crate::kept::KeptTopics;
 use crate::records::{
     AccessControlEntryRecord, DelegationTokenRecord, RegisterBrokerRecord,
     RegisterControllerRecord, UserScramCredentialRecord,
@@ -31,6 +32,8 @@ pub struct Image {
     pub controllers: OrdMap<NodeId, Arc<RegisterControllerRecord>>,
     /// Topics and their partitions.
     pub topics: Topics,
+    /// Deleted topics that can be undeleted.
+    pub kept: KeptTopics,
     /// Configs that were set, by resource. No entry is empty.
     pub configs: OrdMap<ConfigResource, Arc<BTreeMap<String, String>>>,
     /// Client quotas, by entity. No entry is empty.

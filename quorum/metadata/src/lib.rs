@@ -17,6 +17,7 @@ pub mod features;
 pub mod format;
 mod image;
 mod initial_controllers;
+pub mod kept;
 mod load;
 pub mod log;
 mod losses;

@@ -5,15 +5,14 @@ use crate::image::Image;
 use crate::record::MetadataRecord;
 use crate::records::{
     ClientQuotaRecord, ConfigRecord, EntityData, FeatureLevelRecord, ProducerIdsRecord,
-    RegisterBrokerRecord, TopicRecord,
+    RegisterBrokerRecord,
 };
 use alloc::string::{String, ToString};
 use alloc::sync::Arc;
-use flowstone_types::PartitionId;
 
 impl Image {
     /// The records that build this image from an empty one: features (`metadata.version` first), cluster,
-    /// topics, configs, quotas, producer ids, ACLs, SCRAM, delegation tokens.
+    /// kept topics, topics, configs, quotas, producer ids, ACLs, SCRAM, delegation tokens.
     ///
     /// The iterator is lazy, so a large image is not copied in memory.
     pub fn to_records(&self) -> impl Iterator<Item = MetadataRecord> + '_ {
@@ -42,21 +41,11 @@ impl Image {
         let scram = self.scram.values().filter(move |_| version.has_scram());
         let tokens = self.delegation_tokens.values();
         let tokens = tokens.filter(move |_| version.has_delegation_tokens());
-        let topics = self.topics.iter().flat_map(move |topic| {
-            let created = TopicRecord {
-                name: topic.name.to_string(),
-                topic_id: topic.id,
-                ..TopicRecord::default()
-            };
-            let partitions = topic.partitions().map(move |(index, partition)| {
-                partition.to_record(PartitionId { topic: topic.id, index }, version).into()
-            });
-            core::iter::once(created.into()).chain(partitions)
-        });
         self.feature_records(version)
             .chain(self.brokers.values().map(broker))
             .chain(controllers.map(record))
-            .chain(topics)
+            .chain(self.kept.to_records(version))
+            .chain(self.topics.iter().flat_map(move |topic| topic.to_records(version)))
             .chain(self.config_records())
             .chain(self.quota_records())
             .chain(self.producer_ids_record())

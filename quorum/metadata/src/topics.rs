@@ -1,9 +1,10 @@
 //! Topics and their partitions in the image.
 
 use crate::features::MetadataVersion;
-use crate::records::PartitionRecord;
+use crate::record::MetadataRecord;
+use crate::records::{PartitionRecord, TopicRecord};
 use alloc::boxed::Box;
-use alloc::string::String;
+use alloc::string::{String, ToString};
 use alloc::sync::Arc;
 use alloc::vec::Vec;
 use flowstone_types::{LeaderEpoch, NodeId, PartitionId, Uuid};
@@ -160,6 +161,19 @@ impl Topic {
     /// All partitions, from index 0 on.
     pub fn partitions(&self) -> impl Iterator<Item = (i32, &Arc<Partition>)> {
         (0..).zip(&self.partitions)
+    }
+
+    /// The records that create it in a cluster with `version`, without its configs.
+    pub(crate) fn to_records(
+        &self,
+        version: MetadataVersion,
+    ) -> impl Iterator<Item = MetadataRecord> {
+        let (topic, name) = (self.id, self.name.to_string());
+        let created = TopicRecord { name, topic_id: topic, ..TopicRecord::default() };
+        let partitions = self.partitions().map(move |(index, partition)| {
+            partition.to_record(PartitionId { topic, index }, version).into()
+        });
+        core::iter::once(created.into()).chain(partitions)
     }
 }
 

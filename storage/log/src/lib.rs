@@ -14,6 +14,7 @@ mod config;
 mod epochs;
 mod index;
 pub mod journal;
+mod kept;
 mod log;
 pub mod names;
 pub use names::FileKind;
@@ -31,6 +32,7 @@ pub use checkpoint::{
 pub use config::{Compaction, Durability, LogConfig};
 pub use epochs::Epochs;
 pub use index::{CorruptIndex, OffsetIndex, TimeIndex, TimestampOffset};
+pub use kept::KeptLog;
 pub use log::{
     Appended, Duplicate, Expired, Located, Log, NotCopied, NotMirrored, Opened, Placed, Refused,
     Sealed, Segments,

@@ -81,6 +81,8 @@ pub const DISTRUSTED: &str = "flowstone-distrusted";
 pub const CUT_ALLOWED: &str = "flowstone-cut-allowed";
 /// Shows after a crash which replicas of the broker were flushed. Kafka has no such file.
 pub const FLUSHED: &str = "flowstone-flushed";
+/// Marks the directory of a deleted topic's log that is kept for an undelete: see [`crate::KeptLog`]. Kafka has no such file.
+pub const KEPT: &str = "flowstone-kept";
 /// Locked in each log directory while a node runs, as in Kafka. Two processes on one directory would destroy its data.
 pub const LOCK: &str = ".lock";
 /// Holds disk space in a log directory for a truncation on a full disk. Kafka has no such file.
@@ -164,6 +166,18 @@ pub fn is_retired_dir(name: &str) -> bool {
     name.ends_with(DELETE_DIR)
         && name.len() > 33 + DELETE_DIR.len()
         && name.as_bytes()[name.len() - 33 - DELETE_DIR.len()] == b'.'
+}
+
+/// Name of the directory of a log that is kept for an undelete. Without the file [`KEPT`], it only waits for its removal.
+pub fn kept_dir(topic: &str, id: flowstone_types::PartitionId) -> String {
+    retired_dir(topic, id.index, id.topic.0, DELETE_DIR)
+}
+
+/// The partition of such a directory; `None` for a name of another form.
+pub fn parse_kept_dir(name: &str) -> Option<flowstone_types::PartitionId> {
+    let (partition, id) = name.strip_suffix(DELETE_DIR)?.rsplit_once('.')?;
+    let topic = flowstone_types::Uuid(u128::from_str_radix(id, 16).ok()?);
+    Some(flowstone_types::PartitionId { topic, index: parse_partition_dir(partition)?.1 })
 }
 
 /// Name of the copy of a partition's directory that moves. `None` where it would be too long: Kafka does not cut it.

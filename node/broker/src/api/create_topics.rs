@@ -1,7 +1,7 @@
 //! CreateTopics (key 19): creates topics with configs and replica assignments, or only validates the request.
 
-use super::config_changes;
 use super::handler::{Call, Changes, Handler, Questions, Refused, Respond};
+use super::{config_changes, undelete_topic};
 use crate::cluster::auto_create::topic_defaults;
 use crate::quotas::mutations::decide_within;
 use flowstone_audit::{Change, packed};
@@ -17,6 +17,7 @@ use flowstone_wire::messages::create_topics_response::{
     CreatableTopicConfigs, CreatableTopicResult,
 };
 use flowstone_wire::messages::{CreateTopicsRequest, CreateTopicsResponse};
+use flowstone_wire::undelete::Undelete;
 use flowstone_wire::{ErrorCode, string, topic_name, uuid_to_wire};
 use std::collections::BTreeMap;
 
@@ -47,6 +48,15 @@ impl Respond for CreateTopicsRequest {
                     }
                 }
             });
+        }
+        if let Some((name, field)) = undelete_topic::asked(&request) {
+            let asked = (name, field);
+            let (who, validate_only) = ((client, permissions), request.validate_only);
+            refused.push(match undelete_topic::undelete(shard, who, asked, validate_only).await {
+                Ok(created) => succeeded(name, &created),
+                Err(refusal) => failed(name, &refusal),
+            });
+            return CreateTopicsResponse::default().with_topics(refused);
         }
         let topics: Vec<NewTopic> = request.topics.iter().map(new_topic).collect();
         let config = shard.view.config();
@@ -101,6 +111,10 @@ impl Handler for CreateTopicsRequest {
         for topic in &request.topics {
             ask.topic(AclOperation::Create, &topic.name);
             ask.topic(AclOperation::DescribeConfigs, &topic.name);
+            if Undelete::of(topic).is_some() {
+                ask.cluster(AclOperation::Delete);
+                ask.topic(AclOperation::Delete, &topic.name);
+            }
         }
     }
 
@@ -179,6 +193,9 @@ fn changes(request: &CreateTopicsRequest, response: &CreateTopicsResponse) -> Ve
 }
 
 fn details(topic: &CreatableTopic) -> Vec<String> {
+    if let Some(field) = Undelete::of(topic) {
+        return vec![format!("undelete={}", field.topic_id)];
+    }
     let (kind, configs) = (ResourceKind::Topic.number(), topic.configs.iter());
     let configs = configs.map(|it| config_changes::shown(kind, &it.name, "=", it.value.as_ref()));
     let counts = [

@@ -6,8 +6,9 @@ use crate::quotas::mutations::decide_within;
 use crate::shard::Shard;
 use flowstone_audit::Change;
 use flowstone_base::refusal::Refusal;
-use flowstone_controller::{DeletedTopic, TopicChoice, delete_topics_within};
+use flowstone_controller::{DeletedTopic, TopicChoice, delete_topics_within, keep_deleted};
 use flowstone_metadata::Image;
+use flowstone_runtime::wall_clock;
 use flowstone_security::audit::changes::change;
 use flowstone_security::permissions::Permissions;
 use flowstone_types::{AclOperation, AclResource, Uuid};
@@ -26,7 +27,7 @@ const MESSAGES_SINCE: i16 = 5;
 const DISABLED_SINCE: i16 = 3;
 
 impl Respond for DeleteTopicsRequest {
-    /// Answers once no shard has the topics any more. Their files are deleted a little later.
+    /// Answers once no shard has the topics any more. Their files are deleted a little later, or kept for `flowstone.undelete.ms`.
     async fn respond(
         request: Self,
         Call { shard, client, permissions, .. }: Call<'_>,
@@ -149,8 +150,9 @@ async fn delete(
     choices: &[TopicChoice],
 ) -> Result<Vec<DeletedTopic>, Refusal> {
     let choices = choices.to_vec();
+    let keep_ms = shard.view.config().settings.undelete_ms;
     decide_within(shard, client, QUOTA_IS_STRICT_SINCE, move |image, allowance| {
-        delete_topics_within(image, &choices, allowance)
+        keep_deleted(image, delete_topics_within(image, &choices, allowance), wall_clock(), keep_ms)
     })
     .await
 }

@@ -4,6 +4,7 @@ use super::handler::{Call, Changes, Handler, Questions, Refused, Respond};
 use crate::cluster::auto_create;
 use crate::cluster::brokers::{self, Reachable, Replicas};
 use crate::cluster::forward::Requester;
+use crate::cluster::kept_logs;
 use crate::network::client::Client;
 use flowstone_access::Question;
 use flowstone_base::node::Node;
@@ -77,6 +78,7 @@ impl Respond for MetadataRequest {
             if creates {
                 let missing = allowed.iter().filter(|named| missing(named));
                 let names = missing.filter_map(|named| named.name().map(str::to_owned));
+                let names = names.filter(|name| !kept_logs::reserves(&image, name));
                 auto_create::begin(shard, Requester::client(client), names);
             }
             let allowed =

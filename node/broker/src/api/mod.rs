@@ -87,6 +87,7 @@ mod share_words;
 mod streams_group_describe;
 mod streams_group_heartbeat;
 mod sync_group;
+mod undelete_topic;
 mod unregister_broker;
 mod unregister_controller;
 mod update_features;

@@ -5,6 +5,7 @@
 
 use super::group_words::{code, text, wire};
 use super::handler::{Call, Changes, Handler, Questions, Refused, Respond};
+use crate::cluster::kept_logs;
 use crate::coordinator::group_calls::partition_of;
 use crate::shard::Shard;
 use flowstone_access::Question;
@@ -67,6 +68,7 @@ impl Respond for OffsetFetchRequest {
                 if group.topics.is_none() {
                     topics.retain(|topic| {
                         permissions.allows(AclOperation::Describe, AclResource::Topic, &topic.name)
+                            && !kept_logs::reserves(&image, &topic.name)
                     });
                 }
                 tell(&image, version, found(group, topics), left_out)

@@ -14,11 +14,11 @@ use flowstone_controller::messages::{
 };
 use flowstone_controller::{
     Active, ApiError, BrokerRegistration, ControllerRegistration, Decision, Heartbeat,
-    IsrAlteration, LastRun, allocate_producer_ids, register_controller,
+    IsrAlteration, LastRun, allocate_producer_ids, end_kept, register_controller,
 };
 use flowstone_metadata::records::{BrokerEndpoint, BrokerFeature};
 use flowstone_quorum::MetadataQuorum;
-use flowstone_runtime::now;
+use flowstone_runtime::{now, wall_clock};
 use flowstone_schema::Request;
 use flowstone_types::{LeaderEpoch, NodeId, Offset, PartitionId, Uuid};
 use flowstone_wire::ErrorCode;
@@ -282,8 +282,14 @@ impl ToController for AssignReplicasToDirsRequest {
             })
             .collect();
         let (broker, epoch) = (NodeId(self.broker_id), self.broker_epoch);
-        let assign =
-            |active: &mut Active| active.assign_to_directories(broker, epoch, &assignments);
+        let (expired, released) = (&self.expired_topics, &self.released_topics);
+        let assign = |active: &mut Active| {
+            if !assignments.is_empty() {
+                return active.assign_to_directories(broker, epoch, &assignments);
+            }
+            let ended = end_kept(active.image(), (broker, epoch), expired, released, wall_clock());
+            Ok(ended?.map(|()| Vec::new()))
+        };
         match decide(shard.cluster.quorum.replica(), assign).await {
             Ok(assigned) => {
                 let directories = assigned.into_iter().map(|(id, partitions)| {

@@ -54,7 +54,8 @@ pub async fn follow(shard: &Shard, image: &Image, delta: &Delta) {
     let created = delta.topics_created.iter().filter_map(|id| image.topics.with_id(*id));
     let weak = weak_topics(image, changed.chain(created));
     if !weak.is_subset(&run.except) {
-        run.except.retain(|id| image.topics.with_id(*id).is_some());
+        run.except
+            .retain(|id| image.topics.with_id(*id).is_some() || image.kept.with_id(*id).is_some());
         run.except.extend(weak);
         store(shard, Some(run)).await;
     }

@@ -14,7 +14,7 @@ use flowstone_controller::told_directory;
 use flowstone_metadata::{ConfigResource, Delta, Image, Partition as Told, ResourceKind, Topic};
 use flowstone_quorum::Published;
 use flowstone_replicas::partition::Partition;
-use flowstone_replicas::replicas::{self, delete_log, is_assigned};
+use flowstone_replicas::replicas::{self, is_assigned};
 use flowstone_replicas::replication;
 use flowstone_replicas::replication::context::Context;
 use flowstone_replicas::traffic::add;
@@ -56,6 +56,13 @@ pub async fn take_over(shard: &Rc<Shard>, published: Published) {
     shard.replicas.deleted_topics.remember(deleted, now());
     for topic in delta.topics_deleted.values() {
         delete_logs(shard, topic);
+    }
+    // The offsets of a deleted topic stay while it can be undeleted, and no new topic has its name.
+    let created = delta.topics_created.iter().filter_map(|id| image.topics.with_id(*id));
+    let replaced = created.flat_map(|topic| image.kept.undeletable_named(&topic.name));
+    let mut ended = image.kept.ended_since(&before.kept).into_iter().chain(replaced);
+    if let Some(id) = ended.find(|id| image.topics.with_id(*id).is_none()) {
+        shard.coordinators.topic_deleted(id);
     }
     if to_open.is_empty() {
         return;
@@ -231,13 +238,18 @@ fn remove(shard: &Rc<Shard>, id: PartitionId) {
             partition = id.index,
             "deleting a replica that was reassigned to another broker"
         );
-        shard.replicas.hold(id);
-        let shard = Rc::clone(shard);
-        spawn(async move {
-            let log = (*partition.log).clone();
-            shard.replicas.delete(shard.node.id, &shard.store, &shard.view, id, log).await;
-        });
+        delete_log(shard, partition);
     }
+}
+
+/// Deletes the log of a closed replica in the background, since disks may be slow.
+fn delete_log(shard: &Rc<Shard>, partition: Rc<Partition>) {
+    shard.replicas.hold(partition.id);
+    let shard = Rc::clone(shard);
+    spawn(async move {
+        let log = (*partition.log).clone();
+        shard.replicas.delete(shard.node.id, &shard.store, &shard.view, partition.id, log).await;
+    });
 }
 
 /// Closes replicas. Their counters stay in the totals.
@@ -324,12 +336,11 @@ pub async fn retry_offline(shard: &Rc<Shard>) {
     }
 }
 
-/// Closes the replicas of a deleted topic. Their logs are deleted in the background, since disks may be slow.
+/// Closes the replicas of a deleted topic, and deletes their logs.
 fn delete_logs(shard: &Rc<Shard>, topic: &Topic) {
     let ids = topic.partitions().map(|(index, _)| PartitionId { topic: topic.id, index });
     for partition in close(shard, ids) {
-        let shard = Rc::clone(shard);
-        spawn(async move { delete_log(&shard.store, (*partition.log).clone()).await });
+        delete_log(shard, partition);
     }
     shard.coordinators.topic_deleted(topic.id);
     shard.transactions.forget_topic(topic.id);

@@ -3,7 +3,7 @@
 //! A broker that is the only one, beside the only controller, needs no heartbeats: its own process decides.
 
 use super::controller_rpcs::ToController;
-use super::{controller_link, flushed_run, neighbours, quorum_task};
+use super::{controller_link, flushed_run, kept_logs, neighbours, quorum_task};
 use crate::shard::Shard;
 use anyhow::bail;
 use flowstone_base::node::{ListenerPlan, Node};
@@ -83,14 +83,22 @@ pub async fn join(shard: &Rc<Shard>, quorum: &MetadataQuorum) -> anyhow::Result<
         );
     }
     start_beating(shard);
-    strays::clear(node, &shard.view.image(), quorum).await;
-    quorum_task::open_logs(shard).await;
+    open_logs(shard, quorum).await;
     shard.cluster.membership.is_ready.set(true);
     shard.cluster.membership.changed.notify_all();
     while !shard.view.image().is_active(node.id) {
         sleep(LOOK).await;
     }
     Ok(())
+}
+
+/// Opens the logs of this broker, which is registered, and handles the directories that are not those of its replicas.
+async fn open_logs(shard: &Rc<Shard>, quorum: &MetadataQuorum) {
+    let last_run = shard.cluster.membership.last_run.borrow().clone();
+    let was_flushed = |topic| last_run.as_ref().is_some_and(|run| !run.except.contains(&topic));
+    strays::clear(&shard.node, &shard.view.image(), quorum, was_flushed).await;
+    kept_logs::start(shard);
+    quorum_task::open_logs(shard).await;
 }
 
 /// Whether this node decides about no other: it is the only controller and the only broker.
@@ -120,8 +128,7 @@ async fn join_alone(shard: &Rc<Shard>, quorum: &MetadataQuorum) -> anyhow::Resul
         .await?;
     unfenced.response?;
     quorum.followed(unfenced.end).await;
-    strays::clear(node, &shard.view.image(), quorum).await;
-    quorum_task::open_logs(shard).await;
+    open_logs(shard, quorum).await;
     shard.cluster.membership.is_ready.set(true);
     spawn(watch_for_others(Rc::clone(shard), quorum.clone()));
     Ok(())

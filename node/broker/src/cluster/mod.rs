@@ -6,6 +6,7 @@
 //! | to the active controller | `controller_link` sends requests of this broker, and `forward` those of clients |
 //! | from other nodes | `node_apis` lists the requests, `node_requests` dispatches them to the quorum, `controller_rpcs` or `envelope` |
 //! | evidence for the controller | `neighbours` finds brokers whose process has ended, and `flushed_run` shows that a crash has lost nothing |
+//! | deleted topics | `kept_logs` reports the logs that are kept for an undelete, and removes them in the end |
 //! | within this node | `controller_calls` reaches the controller from any shard |
 //!
 //! `quorum`, `membership` and `pending_topics` hold state. `quorum_task`, `membership_task` and `auto_create` change that state.
@@ -19,6 +20,7 @@ pub mod envelope;
 pub mod flushed_run;
 pub mod forward;
 pub mod image_changes;
+pub mod kept_logs;
 pub mod leader_hints;
 pub mod membership;
 pub mod membership_task;

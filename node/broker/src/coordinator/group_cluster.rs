@@ -41,6 +41,10 @@ impl Cluster for GroupCluster {
         self.image.topics.with_id(id).map(|topic| Arc::clone(&topic.name))
     }
 
+    fn is_kept(&self, id: Uuid) -> bool {
+        self.image.kept.undeletable(id).is_some()
+    }
+
     fn racks(&self, partition: PartitionId) -> Vec<&str> {
         let replicas =
             self.image.topics.partition(partition).into_iter().flat_map(|it| it.replicas.iter());

@@ -62,7 +62,9 @@ impl Shell {
             updates_per_snapshot: node.settings.share_updates_per_snapshot,
             prune_interval: Duration::from_millis(prune_ms.unsigned_abs()),
         };
-        let exists = &|id| image.topics.partition(id).is_some();
+        let exists = &|id: PartitionId| {
+            image.topics.partition(id).is_some() || image.kept.undeletable(id.topic).is_some()
+        };
         decide(&mut Turn { now: time(), config, log: &mut Appender(self), exists })
     }
 

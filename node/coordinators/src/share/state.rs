@@ -33,7 +33,7 @@ impl Draft<'_> {
     /// The topics for a change. Deleted ones are dropped: the share coordinators delete their state themselves.
     fn topics(&mut self) -> &mut BTreeMap<Uuid, TopicState> {
         let topics = Arc::make_mut(&mut self.group.whole.topics);
-        topics.retain(|id, _| self.cluster.topic_name(*id).is_some());
+        topics.retain(|id, _| self.cluster.topic_name(*id).is_some() || self.cluster.is_kept(*id));
         topics
     }
 

@@ -467,6 +467,10 @@ typed_keys! {
         "Most disk for the journals of a log directory, in which small commits of many partitions share one write; 0 for none.";
     "flowstone.broker.disconnect.grace.ms" broker_disconnect_grace_ms: i32 = "500", at_least(1), ReadOnly,
         "Time after which the controller fences a broker that alone has lost all its connections, to the controller and to other brokers, if none comes back; broker.session.timeout.ms is the limit all the same.";
+    "flowstone.undelete.ms" undelete_ms: i64 = "0", at_least(0), ClusterWide,
+        "Time for which a deleted topic stays on the disks, and can be undeleted; 0 for none. The value of the active controller applies.";
+    "flowstone.undelete.free.percent" undelete_free_percent: i32 = "10", between(0, 100), ClusterWide,
+        "Least free space on the volume of a log directory; below it, deleted topics are removed before flowstone.undelete.ms is over.";
     "flowstone.metrics.listener" metrics_listener: String = "127.0.0.1:9644", ANY, ReadOnly,
         "Address of /metrics, /healthz and /readyz, as host:port; empty is off.";
     "flowstone.metrics.tls" metrics_tls: bool = "false", ANY, ReadOnly,

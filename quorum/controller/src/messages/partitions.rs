@@ -91,6 +91,10 @@ schema! {
         broker_epoch: i64 = -1,
         /// The directories.
         directories: Vec<Directory>,
+        /// Deleted topics whose `flowstone.undelete.ms` is over. Apache Kafka skips this field.
+        expired_topics: Vec<Uuid> [tag(10_000)],
+        /// Deleted topics whose disk space the broker needs. Apache Kafka skips this field.
+        released_topics: Vec<Uuid> [tag(10_001)],
     }
 
     /// A directory of [`AssignReplicasToDirsRequest`].

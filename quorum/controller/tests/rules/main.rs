@@ -17,3 +17,4 @@ mod replicas;
 mod scram;
 mod topics;
 mod transactions;
+mod undelete;

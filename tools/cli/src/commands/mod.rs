@@ -37,6 +37,7 @@ pub mod tokens;
 pub mod topics;
 pub mod transactions;
 mod trim;
+mod undelete;
 mod under_replicated;
 pub mod users;
 pub mod who;

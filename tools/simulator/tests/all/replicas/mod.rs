@@ -5,6 +5,7 @@ mod control_plane;
 mod data_path;
 mod membership;
 mod quiet;
+mod undelete;
 
 use std::rc::Rc;
 use std::time::Duration;
