@@ -143,6 +143,15 @@ impl Users {
         self.lock().topics.entry(topic).or_insert_with(|| Topic::new(now.0));
     }
 
+    /// Counts the connected consumers as users now. One that waits for records of a quiet topic reads no bytes.
+    pub fn note_waiting(&self, now: Timestamp) {
+        for topic in self.lock().topics.values() {
+            let named = topic.users.iter().filter(|(user, _)| !user.is_producer);
+            let consumers = named.map(|(_, counter)| counter).chain([&topic.others[0]]);
+            consumers.filter(|it| Arc::strong_count(it) > 1).for_each(|it| it.add(0, now.0));
+        }
+    }
+
     /// Forgets the topics that were deleted.
     pub fn retain(&self, exists: impl Fn(Uuid) -> bool) {
         let mut table = self.lock();
@@ -205,6 +214,17 @@ mod tests {
             ["1", "901", "902", ""].map(of),
             [Some((1, true)), None, Some((902, false)), Some((901, false))]
         );
+    }
+
+    #[test]
+    fn a_consumer_of_a_quiet_topic_has_used_it_until_it_left() {
+        let (users, uses) = (Users::default(), Uses::default());
+        let user = || User { host: "10.0.0.1".to_owned(), ..User::default() };
+        uses.count(&users, (Uuid(1), false), 0, Timestamp(1), user);
+        users.note_waiting(Timestamp(50));
+        drop(uses);
+        users.note_waiting(Timestamp(60));
+        assert_eq!(users.usage(None).topics[0].users[0].last_ms, 50);
     }
 
     #[test]

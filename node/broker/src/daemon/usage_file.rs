@@ -2,7 +2,7 @@
 
 use crate::shard::Shard;
 use flowstone_base::life::Stage;
-use flowstone_runtime::{fs, offload, sleep, spawn};
+use flowstone_runtime::{fs, offload, sleep, spawn, wall_clock};
 use flowstone_wire::usage::Usage;
 use std::path::PathBuf;
 use std::rc::Rc;
@@ -55,7 +55,10 @@ pub async fn stop(shard: &Shard) {
 /// Writes the file unless it has this content. Returns its content.
 async fn save(shard: &Shard, saved: &[u8]) -> Vec<u8> {
     let (node, image) = (Arc::clone(&shard.node), shard.view.image());
-    node.status.users.retain(|id| image.topics.with_id(id).is_some());
+    node.status.users.note_waiting(wall_clock());
+    node.status
+        .users
+        .retain(|id| image.topics.with_id(id).is_some() || image.kept.undeletable(id).is_some());
     let bytes = offload(move || node.status.users.usage(None).to_bytes()).await;
     if bytes != saved
         && let Err(error) = fs::write_atomic(&path(shard), bytes.clone()).await
