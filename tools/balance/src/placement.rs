@@ -1,5 +1,6 @@
 //! Moves that are needed whatever the balance is: off a broker, and out of a shared rack.
 
+use alloc::collections::BTreeSet;
 use alloc::vec::Vec;
 use core::cmp::Reverse;
 
@@ -37,6 +38,15 @@ impl Planner<'_> {
                 }
             }
         }
+    }
+
+    /// The partitions that this plan leaves in fewer racks than they have now.
+    pub fn in_fewer_racks(&self, before: &Self) -> Vec<usize> {
+        let racks = |planner: &Self, partition: usize| {
+            let racks = planner.planned[partition].iter().map(|node| planner.nodes[*node].rack);
+            racks.collect::<BTreeSet<_>>().len()
+        };
+        (0..self.planned.len()).filter(|at| racks(self, *at) < racks(before, *at)).collect()
     }
 
     /// Small replicas come last, and fill the gaps that the large ones leave.

@@ -23,6 +23,8 @@ pub const END: i64 = -1;
 pub struct Stored {
     /// The size of their file systems. 0 if the broker does not tell.
     pub disk_bytes: u64,
+    /// The free space of their file systems.
+    pub usable_bytes: u64,
     /// Their paths.
     pub dirs: Vec<String>,
     /// The size of each replica.
@@ -36,6 +38,7 @@ pub fn stored(cluster: &mut Cluster, broker: i32) -> Result<Stored, Failure> {
     let mut stored = Stored::default();
     for dir in response.results.iter().filter(|dir| dir.error_code == 0) {
         stored.disk_bytes += u64::try_from(dir.total_bytes).unwrap_or(0);
+        stored.usable_bytes += u64::try_from(dir.usable_bytes).unwrap_or(0);
         stored.dirs.push(dir.log_dir.to_string());
         for topic in &dir.topics {
             for it in topic.partitions.iter().filter(|it| !it.is_future_key) {

@@ -97,6 +97,24 @@ def test_a_broker_joins_and_another_one_leaves(start):
 
 
 @pytest.mark.whole
+def test_a_slow_move_holds_up_no_drain_and_can_be_unthrottled(start):
+    hosts, flowstone = start(3)
+    flowstone("topics create large --replica-assignment 2")
+    flowstone("topics create led --replica-assignment 2:3 -c follower.replication.throttled.replicas=*")
+    join(flowstone, hosts[4])
+    for _ in range(4):
+        fill(hosts[2].bootstrap, "large", [900_000])
+    flowstone("partitions move large --replicas 4 --throttle 1")
+    assert "still leads large-0" in flowstone.fails("cluster drain 2", 1)
+    until(lambda: partitions(flowstone, "led")[0]["leader"] == 3)
+    flowstone("cluster drain 2 --replicas --throttle 0")
+    assert stored(flowstone)[2] == 0
+    until(lambda: has_no_throttle(flowstone, "large"))
+    assert flowstone("topics describe led")[0]["configs"]["follower.replication.throttled.replicas"] == "*"
+    assert "Broker 2 is cordoned" in until(lambda: flowstone.run("cluster balance --measure 0 --dry-run").stderr)
+
+
+@pytest.mark.whole
 @pytest.mark.timeout(900)
 def test_skewed_partitions_are_balanced_under_load_after_an_interruption(start):
     hosts, flowstone = start(4)

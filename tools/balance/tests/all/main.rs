@@ -163,6 +163,16 @@ fn evacuation_prefers_other_racks_and_names_what_must_stay() {
 }
 
 #[test]
+fn evacuating_the_last_broker_of_a_rack_names_the_partitions_that_lose_a_rack() {
+    let on = |replicas: &[i32]| Partition { replicas: replicas.into(), bytes: 10, traffic: 0 };
+    let partitions = [on(&[0, 3]), on(&[0, 2, 3]), on(&[0, 1])];
+    let before = Planner::new(&brokers("aabc"), &partitions);
+    let mut planner = before.clone();
+    assert_eq!(planner.evacuate(3), []);
+    assert_eq!(planner.in_fewer_racks(&before), [1]);
+}
+
+#[test]
 fn timing_a_plan_for_100_000_partitions_takes_seconds() {
     let racks: String = "abcd".repeat(25);
     let mut partitions = skewed(&mut Random::new(1), 100_000, 80, 3);

@@ -14,7 +14,7 @@ use crate::failure::Failure;
 use crate::output::Table;
 
 /// The keys of a topic, for the replicas that send and for those that receive.
-const REPLICAS: [&str; 2] =
+pub const REPLICAS: [&str; 2] =
     ["leader.replication.throttled.replicas", "follower.replication.throttled.replicas"];
 /// The keys of a broker.
 const RATES: [&str; 2] =

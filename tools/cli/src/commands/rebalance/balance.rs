@@ -62,11 +62,22 @@ impl Balance {
         }
         let state = measured(cluster, self.measure.unwrap_or(Duration::from_secs(5)))?;
         if let Some(trouble) = trouble(&state) {
+            let moving = moves::in_progress(cluster).map_or(0, |moving| moving.len());
+            if moving > 0 {
+                bail!(
+                    "there is no plan while moves are in progress: {moving}. `flowstone partitions moves` lists them"
+                );
+            }
             bail!("the cluster is not healthy, so nothing is moved. {trouble}");
         }
         let plan = plan(&state, self.tolerance(0));
         plan.print(common, self.dry_run, json!({}))?;
-        if self.dry_run { Ok(()) } else { self.mover.carry_out(cluster, &plan) }
+        for id in state.inactive() {
+            eprintln!(
+                "Broker {id} is cordoned, and is left out. `flowstone cluster drain {id} --undo` removes its cordon."
+            );
+        }
+        if self.dry_run { plan.check_space() } else { self.mover.carry_out(cluster, &plan) }
     }
 
     fn tolerance(&self, bytes: u64) -> Tolerance {

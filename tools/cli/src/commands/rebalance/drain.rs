@@ -10,15 +10,14 @@ use flowstone_wire::messages::{BrokerId, UnregisterBrokerRequest};
 use serde_json::json;
 
 use super::mover::{self, Mover};
-use super::state::{CORDONED, Plan, State};
+use super::state::{CORDONED, Plan, State, names};
 use crate::client::Cluster;
 use crate::commands::change::Confirm;
 use crate::commands::configs::{self, ResourceKind};
 use crate::commands::partitions::Place;
-use crate::doctor::{self, some_of};
 use crate::failure::{Failure, check};
 use crate::output::say;
-use crate::{Common, survey};
+use crate::{Common, doctor, survey};
 
 const DRAIN_EXAMPLES: &str = "\
 Examples:
@@ -92,7 +91,10 @@ impl Drain {
         if serves || self.undo {
             cordon(cluster, id, !self.undo)?;
         }
-        self.mover.resume(cluster)?;
+        // Leaders move at once: the moves in progress may take hours.
+        if self.replicas {
+            self.mover.resume(cluster)?;
+        }
         self.mover.carry_out(cluster, &plan)?;
         match (self.undo, self.replicas) {
             (true, _) => Ok(()),
@@ -123,6 +125,12 @@ impl Decommission {
         let (plan, is_serving) = (evacuation(&state, id)?, serves(&state.facts, id));
         if is_serving.is_none() && plan.changes.is_empty() {
             return Err(unknown(id).into());
+        }
+        let mut voters = state.facts.quorum.iter().flat_map(|quorum| &quorum.voters);
+        if voters.any(|voter| voter.id == id) {
+            eprintln!(
+                "flowstone: node {id} is also a voter of the metadata quorum, and stays one. Run `flowstone quorum remove {id}` before you stop the node for good."
+            );
         }
         let consequence = format!(
             "{} Broker {id} will delete its replicas and leave the cluster.",
@@ -180,12 +188,6 @@ fn unknown(id: i32) -> Failure {
     ))
 }
 
-fn names<'a>(places: impl IntoIterator<Item = &'a Place>) -> String {
-    some_of(
-        &places.into_iter().map(|(topic, index)| format!("{topic}-{index}")).collect::<Vec<_>>(),
-    )
-}
-
 /// The plan that moves all replicas off a broker. An error if one of them cannot move.
 fn evacuation(state: &State, id: i32) -> anyhow::Result<Plan> {
     let mut planner = state.planner();
@@ -203,7 +205,9 @@ fn evacuation(state: &State, id: i32) -> anyhow::Result<Plan> {
             names(&offline)
         );
     }
-    Ok(state.plan(&planner))
+    let plan = state.plan(&planner);
+    plan.check_space()?;
+    Ok(plan)
 }
 
 fn matching(
@@ -241,7 +245,7 @@ fn hand_over(cluster: &mut Cluster, id: i32) -> anyhow::Result<()> {
         let can_move = matching(&facts, |it| it.leader == id && it.isr.len() > 1);
         if can_move.is_empty() || began.elapsed() > cluster.timeout {
             bail!(
-                "broker {id} still leads {}, because no other preferred replica is in sync. Repeat the command later, or add --replicas",
+                "broker {id} still leads {}, because no other preferred replica is in sync, or a move is in progress. Repeat the command later, or add --replicas",
                 names(&led)
             );
         }

@@ -10,3 +10,4 @@ mod state;
 
 pub use balance::Balance;
 pub use drain::{Decommission, Drain};
+pub use state::is_cordoned;

@@ -3,14 +3,16 @@
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 use std::thread;
+use std::time::{Duration, Instant};
 
 use anyhow::{Context, bail};
 use clap::Args;
 use flowstone_wire::ErrorCode;
 
-use super::state::Plan;
+use super::state::{Plan, names};
 use crate::client::{Cluster, until};
 use crate::commands::change::fail_with_last;
+use crate::commands::configs;
 use crate::commands::partitions::moves::{self, Changes};
 use crate::commands::partitions::{Place, elect, throttle};
 use crate::failure::Failure;
@@ -19,6 +21,10 @@ use crate::units;
 
 /// The partitions of one step. A controller takes at most 10,000 records for a request.
 const PARTITIONS_AT_ONCE: usize = 1_000;
+/// The rate of `--throttle 0` for moves that are throttled already.
+const UNLIMITED_RATE: u64 = 1 << 40;
+/// How often the moves are named that a step waits for.
+const TELL_EVERY: Duration = Duration::from_secs(15);
 
 /// How fast replicas move.
 #[derive(Args, Debug)]
@@ -38,14 +44,16 @@ impl Mover {
         if !moving.is_empty() {
             eprintln!("Waiting for the moves that are in progress: {}", moving.len());
             cluster.refresh(Some(&[]))?;
-            self.limit(cluster, &moving)?;
-            finish(cluster, &moving)?;
+            let rate = if self.throttle == 0 { UNLIMITED_RATE } else { self.throttle };
+            throttle::set(cluster, &copying(&moving), rate)?;
+            finish(cluster, &moving, true)?;
         }
         Ok(throttle::remove_unused(cluster)?)
     }
 
     /// Makes the changes, and elects the new preferred leaders.
     pub fn carry_out(&self, cluster: &mut Cluster, plan: &Plan) -> anyhow::Result<()> {
+        plan.check_space()?;
         let (count, bytes) = (plan.changes.len(), plan.bytes.values().sum::<u64>());
         let (mut done, mut copied) = (0, 0);
         for step in steps(plan, self.max_moves.into()) {
@@ -72,19 +80,26 @@ impl Mover {
         if step.is_empty() {
             return Ok(());
         }
-        self.limit(cluster, &step)?;
+        let copying = copying(&step);
+        let is_throttled = self.throttle > 0 && !copying.is_empty();
+        if is_throttled {
+            throttle::set(cluster, &copying, self.throttle)?;
+        }
         let mut failures = moves::alter(cluster, &mut step, |change| Some(&change.new))?;
         failures.retain(|failure| !failure.is(ErrorCode::UnknownTopicOrPartition));
-        finish(cluster, &step)?;
-        throttle::remove_unused(cluster)?;
+        finish(cluster, &step, is_throttled)?;
+        if is_throttled {
+            throttle::remove_unused(cluster)?;
+        }
         fail_with_last(failures)
     }
+}
 
-    fn limit(&self, cluster: &mut Cluster, changes: &Changes) -> Result<(), Failure> {
-        let mut copying = changes.clone();
-        copying.retain(|_, change| change.added().next().is_some());
-        if self.throttle == 0 { Ok(()) } else { throttle::set(cluster, &copying, self.throttle) }
-    }
+/// The changes that copy records.
+fn copying(changes: &Changes) -> Changes {
+    let mut copying = changes.clone();
+    copying.retain(|_, change| change.added().next().is_some());
+    copying
 }
 
 /// A move to a broker that is down would never end.
@@ -92,7 +107,7 @@ fn check_destinations(cluster: &Cluster, changes: &Changes) -> anyhow::Result<()
     for ((topic, index), change) in changes {
         if let Some(id) = change.added().find(|id| !cluster.brokers.contains_key(id)) {
             bail!(
-                "{topic}-{index} is to move to broker {id}, which does not run. Start the broker, or run `flowstone partitions cancel`"
+                "{topic}-{index} is to move to broker {id}, which does not run. Start the broker, or run `flowstone partitions cancel`. Then repeat this command, which also removes the throttles"
             );
         }
     }
@@ -100,7 +115,8 @@ fn check_destinations(cluster: &Cluster, changes: &Changes) -> anyhow::Result<()
 }
 
 /// Waits for these moves. A preferred leader that is not in the ISR is elected by the controller once it is.
-fn finish(cluster: &mut Cluster, changes: &Changes) -> anyhow::Result<()> {
+fn finish(cluster: &mut Cluster, changes: &Changes, is_throttled: bool) -> anyhow::Result<()> {
+    let mut told = Instant::now();
     loop {
         let mut moving = until(cluster.timeout, || moves::in_progress(cluster))?;
         moving.retain(|place, _| changes.contains_key(place));
@@ -109,13 +125,43 @@ fn finish(cluster: &mut Cluster, changes: &Changes) -> anyhow::Result<()> {
         }
         until(cluster.timeout, || cluster.refresh(Some(&[])))?;
         check_destinations(cluster, &moving)?;
+        if told.elapsed() >= TELL_EVERY {
+            told = Instant::now();
+            until(cluster.timeout, || tell_of_waiting(cluster, &moving))?;
+        }
         thread::sleep(moves::POLL_EVERY);
     }
-    let topics = moves::topics(changes);
     let verified = moves::verify(cluster, changes);
-    throttle::remove(cluster, &topics, false)?;
+    if is_throttled {
+        // An operator has throttled all replicas of a topic with `*`.
+        let mut topics = moves::topics(&copying(changes));
+        topics.retain(|name| cluster.topics().contains_key(name));
+        let set = configs::of_topics(cluster, &topics, &throttle::REPLICAS)?;
+        topics
+            .retain(|name| set.get(name).is_none_or(|set| set.values().all(|it| it.trim() != "*")));
+        throttle::remove(cluster, &topics, false)?;
+    }
     verified?;
     prefer(cluster, changes.keys())?;
+    Ok(())
+}
+
+/// Names the moves that have not ended, and those that cannot go on.
+fn tell_of_waiting(cluster: &mut Cluster, moving: &Changes) -> Result<(), Failure> {
+    cluster.refresh(None)?;
+    let is_offline = |(topic, index): &&Place| {
+        let partition = cluster.topics().get(topic).and_then(|it| it.partition(*index).ok());
+        partition.is_some_and(|partition| partition.leader < 0)
+    };
+    let offline: Vec<&Place> = moving.keys().filter(is_offline).collect();
+    if offline.is_empty() {
+        eprintln!("Still moving: {}", names(moving.keys()));
+    } else {
+        eprintln!(
+            "These moves wait until their partitions have a leader again: {}",
+            names(offline)
+        );
+    }
     Ok(())
 }
 

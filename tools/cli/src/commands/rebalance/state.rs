@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use anyhow::bail;
 use flowstone_balance::{Broker, Load, Partition, Planner};
 use serde_json::{Value, json};
 
@@ -23,6 +24,8 @@ pub struct State {
     /// What the brokers said of themselves, the quorum and the topics.
     pub facts: ClusterFacts,
     brokers: Vec<Broker>,
+    /// The free disk space of each broker that tells it.
+    free_bytes: BTreeMap<i32, u64>,
     /// The name of each of `partitions`.
     pub places: Vec<Place>,
     /// All partitions that the principal may describe.
@@ -37,13 +40,18 @@ pub struct Plan {
     pub bytes: BTreeMap<Place, u64>,
     /// The load of each broker, before and after.
     loads: BTreeMap<i32, [Load; 2]>,
+    /// As in [`State`].
+    free_bytes: BTreeMap<i32, u64>,
+    /// The partitions that are in fewer racks afterwards.
+    in_fewer_racks: Vec<Place>,
 }
 
 impl State {
     /// Asks the brokers. The traffic is left at 0.
     pub fn read(cluster: &mut Cluster) -> Result<Self, Failure> {
         let facts = doctor::ask_availability(cluster)?;
-        let (mut brokers, mut all_stored) = (Vec::new(), Vec::new());
+        let (mut brokers, mut all_stored, mut free_bytes) =
+            (Vec::new(), Vec::new(), BTreeMap::new());
         for it in &facts.brokers {
             let mut broker =
                 Broker { id: it.id, rack: it.rack.clone(), disk_bytes: 0, is_active: false };
@@ -51,6 +59,7 @@ impl State {
                 let stored = survey::stored(cluster, it.id)?;
                 broker.disk_bytes = stored.disk_bytes;
                 broker.is_active = !is_cordoned(cluster, it.id, &stored.dirs)?;
+                free_bytes.extend((stored.disk_bytes > 0).then_some((it.id, stored.usable_bytes)));
                 all_stored.push(stored);
             }
             brokers.push(broker);
@@ -67,12 +76,17 @@ impl State {
                 places.push(place);
             }
         }
-        Ok(Self { facts, brokers, places, partitions })
+        Ok(Self { facts, brokers, free_bytes, places, partitions })
     }
 
     /// Plans as if the broker had no cordon.
     pub fn activate(&mut self, id: i32, serves: bool) {
         self.brokers.iter_mut().filter(|it| it.id == id).for_each(|it| it.is_active = serves);
+    }
+
+    /// The brokers that get no replicas and no leaders.
+    pub fn inactive(&self) -> impl Iterator<Item = i32> {
+        self.brokers.iter().filter(|it| !it.is_active).map(|it| it.id)
     }
 
     /// A planner that starts here. A move in progress counts as done.
@@ -89,14 +103,23 @@ impl State {
             bytes.insert(place.clone(), change.added().count() as u64 * partition.bytes);
             changes.insert(place.clone(), change);
         }
-        let loads = self.planner().loads().into_iter().zip(planner.loads().into_values());
+        let before = self.planner();
+        let in_fewer_racks = planner.in_fewer_racks(&before).into_iter();
+        let in_fewer_racks = in_fewer_racks.map(|at| self.places[at].clone()).collect();
+        let loads = before.loads().into_iter().zip(planner.loads().into_values());
         let loads = loads.map(|((id, before), after)| (id, [before, after])).collect();
-        Plan { changes, bytes, loads }
+        Plan { changes, bytes, loads, free_bytes: self.free_bytes.clone(), in_fewer_racks }
     }
 }
 
+/// Some of these partitions, for a message.
+pub fn names<'a>(places: impl IntoIterator<Item = &'a Place>) -> String {
+    let names = places.into_iter().map(|(topic, index)| format!("{topic}-{index}"));
+    doctor::some_of(&names.collect::<Vec<_>>())
+}
+
 /// Whether all of these directories of the broker are cordoned.
-fn is_cordoned(cluster: &mut Cluster, broker: i32, dirs: &[String]) -> Result<bool, Failure> {
+pub fn is_cordoned(cluster: &mut Cluster, broker: i32, dirs: &[String]) -> Result<bool, Failure> {
     let (name, keys) = (broker.to_string(), [CORDONED.to_owned()]);
     let set = configs::describe(cluster, ResourceKind::Broker, &name, Some(&keys), false)?;
     let lists = set.iter().filter_map(|config| config.value.as_deref());
@@ -105,6 +128,21 @@ fn is_cordoned(cluster: &mut Cluster, broker: i32, dirs: &[String]) -> Result<bo
 }
 
 impl Plan {
+    /// Refuses a plan that would fill a broker's disks, and so stop its producers. A tenth of the free space stays.
+    pub fn check_space(&self) -> anyhow::Result<()> {
+        for (id, free) in &self.free_bytes {
+            let more =
+                self.loads.get(id).map_or(0, |[old, new]| new.bytes.saturating_sub(old.bytes));
+            if more > free / 10 * 9 {
+                let [more, free] = [more, *free].map(|bytes| bytes_text(bytes as f64));
+                bail!(
+                    "broker {id} would get {more} more, and has only {free} free. Add a disk or a broker, or delete records first"
+                );
+            }
+        }
+        Ok(())
+    }
+
     /// Each broker before and after. For people, one column has both.
     pub fn brokers(&self, json: bool) -> Table {
         let mut table = Table::new(&["broker", "bytes", "traffic", "replicas", "leaders"]);
@@ -126,13 +164,19 @@ impl Plan {
         table
     }
 
-    /// One sentence with its totals.
+    /// Its totals, and the racks that it gives up.
     pub fn summary(&self) -> String {
         let copies: usize = self.changes.values().map(|change| change.added().count()).sum();
         let bytes = bytes_text(self.bytes.values().sum::<u64>() as f64);
+        let count = self.changes.len();
+        let totals =
+            format!("Partitions that change: {count}. Replicas that move: {copies}, with {bytes}.");
+        if self.in_fewer_racks.is_empty() {
+            return totals;
+        }
         format!(
-            "Partitions that change: {}. Replicas that move: {copies}, with {bytes}.",
-            self.changes.len()
+            "{totals} These partitions will be in fewer racks: {}.",
+            names(&self.in_fewer_racks)
         )
     }
 
@@ -143,6 +187,7 @@ impl Plan {
             more["dry_run"] = json!(dry_run);
             more["changes"] = changes.to_json();
             more["bytes"] = json!(self.bytes.values().sum::<u64>());
+            more["in_fewer_racks"] = json!(self.in_fewer_racks.len());
             more["brokers"] = self.brokers(true).to_json();
             return Ok(print_json(&more)?);
         }
@@ -151,5 +196,27 @@ impl Plan {
         }
         self.brokers(false).print(false)?;
         Ok(say(self.summary())?)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_plan_that_fills_a_disk_is_refused() {
+        let check = |free: u64| {
+            let loads = [0, 900].map(|bytes| Load { bytes, ..Load::default() });
+            let plan = Plan {
+                changes: Changes::new(),
+                bytes: BTreeMap::new(),
+                loads: [(4, loads)].into(),
+                free_bytes: [(4, free)].into(),
+                in_fewer_racks: Vec::new(),
+            };
+            plan.check_space().map_err(|why| why.to_string())
+        };
+        assert_eq!(check(1000), Ok(()));
+        assert!(check(990).unwrap_err().starts_with("broker 4 would get 900 B more"));
     }
 }
