@@ -224,16 +224,29 @@ impl Groups {
         }
     }
 
-    /// Handles timeouts. Call it at [`Groups::next_deadline`] or later.
-    pub fn tick(&mut self, now: Now, cluster: &dyn Cluster, effects: &mut Vec<Effect>) {
+    /// Handles timeouts. Call it at [`Groups::next_deadline`] or later. Returns each group that has lost members, with
+    /// the number of its members before and after.
+    pub fn tick(
+        &mut self,
+        now: Now,
+        cluster: &dyn Cluster,
+        effects: &mut Vec<Effect>,
+    ) -> Vec<(Text, usize, usize)> {
+        let members =
+            |all: &Self, key: &Text| all.by_id.get(key).map_or(0, |it| it.kind.member_count());
+        let mut shrunk = Vec::new();
         let now = self.running(now);
         // Handles the groups that are due now. A group that is due again at once waits for the next tick.
         let later = self.wakes.split_off(&(Instant(now.clock.0.saturating_add(1)), Text::from("")));
         for (_, key) in core::mem::replace(&mut self.wakes, later) {
             self.woken_at.remove(&key);
+            let before = members(self, &key);
             self.time_out(&key, &mut Step { now, cluster, effects });
+            let after = members(self, &key);
+            shrunk.extend((after < before).then_some((key, before, after)));
         }
         self.cleanup(now, cluster, effects);
+        shrunk
     }
 
     /// The process runs again after a pause of `time`.

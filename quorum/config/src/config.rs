@@ -279,7 +279,11 @@ impl Config {
 
     /// The command that formats the directories of this node.
     pub fn format_command(&self) -> &'static str {
-        if self.static_voters.is_empty() {
+        // One of several controllers would begin a quorum of its own with --standalone.
+        if self.roles.controller
+            && self.static_voters.is_empty()
+            && self.bootstrap_servers.len() <= 1
+        {
             "flowstone format --standalone -t CLUSTER_ID -c FILE"
         } else {
             "flowstone format -t CLUSTER_ID -c FILE"

@@ -1,13 +1,17 @@
 //! DescribeLogDirs (key 35): the log directories, their free space, and the logs in them.
 
 use super::handler::{Call, Changes, Handler, Questions, Refused, Respond};
+use crate::cluster::kept_logs;
 use crate::shard::Shard;
 use flowstone_base::refusal::Refusal;
+use flowstone_runtime::now;
 use flowstone_types::{CLUSTER_METADATA, Uuid};
 use flowstone_wire::messages::describe_log_dirs_response::{
     DescribeLogDirsPartition, DescribeLogDirsResult, DescribeLogDirsTopic,
 };
 use flowstone_wire::messages::{DescribeLogDirsRequest, DescribeLogDirsResponse};
+use flowstone_wire::symptoms::Symptoms;
+use flowstone_wire::undelete::Deleted;
 use flowstone_wire::usage::Usage;
 use flowstone_wire::{ErrorCode, mark_cordoned, string, topic_name};
 use std::collections::{BTreeMap, BTreeSet};
@@ -34,7 +38,13 @@ impl Respond for DescribeLogDirsRequest {
         request: Self,
         Call { shard, client, .. }: Call<'_>,
     ) -> DescribeLogDirsResponse {
-        let response = Usage::answer(&request, |topic| shard.node.status.users.usage(topic));
+        let mut response = Usage::answer(&request, |topic| shard.node.status.users.usage(topic));
+        if Symptoms::are_asked(&request) {
+            response = symptoms(shard).await.answer(response);
+        }
+        if let Some(name) = Deleted::asked(&request) {
+            return kept_logs::report(shard, name).await.add_to(response);
+        }
         let wanted: Option<BTreeSet<(String, i32)>> = request.topics.map(|topics| {
             let named = topics.iter().flat_map(|topic| {
                 topic.partitions.iter().map(|index| (topic.topic.to_string(), *index))
@@ -95,6 +105,15 @@ impl Handler for DescribeLogDirsRequest {
     fn errors(response: &DescribeLogDirsResponse) -> impl Iterator<Item = i16> {
         once(response.error_code).chain(response.results.iter().map(|dir| dir.error_code))
     }
+}
+
+/// The latest symptom of each kind and subject, from all shards.
+async fn symptoms(shard: &Rc<Shard>) -> Symptoms {
+    let recent = |shard: Rc<Shard>| async move { shard.metrics.symptoms.borrow().recent(now()) };
+    let mut all: Vec<_> = shard.on_all(recent).await.into_iter().flatten().collect();
+    all.sort_by_key(|it| (it.kind, it.subject.clone(), it.age_seconds));
+    all.dedup_by(|a, b| (a.kind, &a.subject) == (b.kind, &b.subject));
+    Symptoms { all, ..Symptoms::default() }
 }
 
 /// The shard's logs without the metadata log. Kafka leaves that out too, because it belongs to the quorum.

@@ -14,6 +14,7 @@ use crate::quotas::enforce;
 use crate::shard::Shard;
 use crate::transactions::verification::{Unverified, Writer, verify};
 use bytes::Bytes;
+use flowstone_audit::kept;
 use flowstone_base::refusal::Refusal;
 use flowstone_batch::{self as batch, Checked, Origin, Rules};
 use flowstone_partition::Acks;
@@ -29,6 +30,7 @@ use flowstone_wire::messages::produce_response::{
     TopicProduceResponse,
 };
 use flowstone_wire::messages::{BrokerId, ProduceRequest, ProduceResponse};
+use flowstone_wire::symptoms::Kind::RefusedBatches;
 use flowstone_wire::{ErrorCode, string, topic_name, uuid_from_wire};
 use std::collections::BTreeMap;
 use std::rc::Rc;
@@ -415,9 +417,27 @@ async fn check(
     } else {
         Box::pin(check_with_codec(shard, records, rules, now, turn)).await
     };
-    let batch = checked.inspect_err(|_| shard.metrics.batch_refused(id.topic, bytes))?;
+    let batch = checked.map_err(|why| {
+        shard.metrics.batch_refused(id.topic, bytes);
+        note_refused(shard, client, &settings.topic, why.into())
+    })?;
     client.count_use(&shard.node.status.users, id.topic, true, bytes, now);
     Ok((id, batch))
+}
+
+/// Tells the operator of a batch that is invalid or too large, because its producer may drop the error.
+#[cold]
+fn note_refused(shard: &Shard, client: &Client, topic: &str, refusal: Refusal) -> Refusal {
+    shard.metrics.symptoms.borrow_mut().note(
+        now(),
+        RefusedBatches,
+        format!("topic {topic}"),
+        || {
+            let (id, host) = (kept(client.id.as_deref().unwrap_or("")), client.address.ip());
+            format!("refused a batch of client {id:?} at {host}: {}", kept(&refusal.to_string()))
+        },
+    );
+    refusal
 }
 
 /// Whether the check of a batch neither decompresses nor compresses.

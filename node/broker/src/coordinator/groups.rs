@@ -268,7 +268,12 @@ impl Core for Groups {
 
     fn time_out(&mut self, shell: &Rc<Shell>) {
         let mut effects = Vec::new();
-        self.tick(time(), &shell.cluster(), &mut effects);
+        for (group, before, remaining) in self.tick(time(), &shell.cluster(), &mut effects) {
+            shell.context.peer_log.line(|left_out| {
+                let (group, removed) = (flowstone_audit::kept(&group), before - remaining);
+                warn!(?group, removed, remaining, left_out, "members of a group have failed: they sent no heartbeat, or did not finish a rebalance in time");
+            });
+        }
         shell.perform(self, effects);
     }
 

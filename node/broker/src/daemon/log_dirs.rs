@@ -154,7 +154,8 @@ async fn identity(
     let bytes = match fs::read(&file).await {
         Ok(bytes) => bytes,
         Err(why) if why.kind() == io::ErrorKind::NotFound => bail!(
-            "{} is not formatted: run `{}` once, with --ignore-formatted where other log directories are",
+            "{} is not formatted. If its disk is not mounted, mount it. For a new node, run `{}`. For an added disk, \
+             run `flowstone format --ignore-formatted -c FILE`",
             path.display(),
             config.format_command()
         ),

@@ -1,5 +1,6 @@
 //! What a shard counts while it serves. Each shard has its own counters, so they need no lock.
 
+use super::symptoms::Watch;
 use flowstone_replicas::traffic::Totals;
 use flowstone_runtime::{busy_nanos, now};
 use flowstone_types::{Instant, Uuid};
@@ -32,6 +33,8 @@ pub struct ShardMetrics {
     pub verifications_failed: Cell<u64>,
     /// Dynamic broker configs that could not be applied.
     pub metadata_problems: Cell<u64>,
+    /// Recent trouble.
+    pub symptoms: RefCell<Watch>,
     /// By listener.
     logins: RefCell<BTreeMap<&'static str, Logins>>,
 }
@@ -95,6 +98,7 @@ impl Default for ShardMetrics {
             logins: RefCell::default(),
             verifications_failed: Cell::new(0),
             metadata_problems: Cell::new(0),
+            symptoms: RefCell::default(),
         }
     }
 }

@@ -16,6 +16,7 @@ mod process;
 mod quorum;
 mod scrape;
 mod shares;
+mod symptoms;
 mod text;
 mod transactions;
 
@@ -524,6 +525,8 @@ metrics! {
     Gauge "flowstone_cluster_info" [cluster_id]
         "The cluster that the node belongs to; always 1." =
         |all, out| out.put(&[&all.node.cluster_id], 1);
+    Gauge "flowstone_node_info" [node_id, roles]
+        "The node's node.id and process.roles; always 1." = |all, out| all.node_info(out);
     Gauge "flowstone_cluster_offline_partitions" []
         "Partitions of the cluster without a leader, as far as this node knows; every node reports it." =
         |all, out| out.put(&[], all.cluster().leaderless);

@@ -38,6 +38,19 @@ const QUANTILES: [f64; 6] = [0.5, 0.75, 0.95, 0.98, 0.99, 0.999];
 /// Written as Kafka's exporters do: the median is "0.50".
 const QUANTILE_LABELS: [&str; 6] = ["0.50", "0.75", "0.95", "0.98", "0.99", "0.999"];
 
+/// These have a series before they happen. A series that begins above 0 has no rate, so the first burst would not show.
+const COMMON_PRODUCE_ERRORS: [ErrorCode; 9] = [
+    ErrorCode::CorruptMessage,
+    ErrorCode::NotLeaderOrFollower,
+    ErrorCode::RequestTimedOut,
+    ErrorCode::MessageTooLarge,
+    ErrorCode::NotEnoughReplicas,
+    ErrorCode::TopicAuthorizationFailed,
+    ErrorCode::InvalidTimestamp,
+    ErrorCode::KafkaStorageError,
+    ErrorCode::InvalidRecord,
+];
+
 /// High watermarks, by topic and partition.
 pub type ReadableEnds = BTreeMap<Arc<str>, BTreeMap<i32, i64>>;
 
@@ -460,7 +473,19 @@ impl Scrape {
                 let error = ErrorCode::from_number(*code).map_or("UNKNOWN", ErrorCode::name);
                 out.put(&[name, error], count);
             }
+            let common = COMMON_PRODUCE_ERRORS.iter().filter(|_| *name == "Produce");
+            for error in common.filter(|it| !of_api.by_error.contains_key(&(**it as i16))) {
+                out.put(&[name, error.name()], 0);
+            }
         }
+    }
+
+    /// The node's id and roles.
+    pub fn node_info(&self, out: &mut Series<'_>) {
+        let roles = self.node.config.roles;
+        let names = [roles.broker.then_some("broker"), roles.controller.then_some("controller")];
+        let names: Vec<&str> = names.into_iter().flatten().collect();
+        out.put(&[&self.node.id.to_string(), &names.join(",")], 1);
     }
 
     /// Latencies of requests, by API.

@@ -79,8 +79,8 @@ pub enum ProbeError {
     IoUringMissing,
     /// `kernel.io_uring_disabled` is 1 (disabled for unprivileged processes) or 2 (for all).
     #[error(
-        "io_uring is switched off by kernel.io_uring_disabled = {setting}: set it to 0 \
-         (sysctl -w kernel.io_uring_disabled=0, and in /etc/sysctl.d to keep it)"
+        "io_uring is switched off by kernel.io_uring_disabled = {setting}: `sudo flowstone host tune` allows it for \
+         the group flowstone, and `sysctl -w kernel.io_uring_disabled=0` for all users"
     )]
     IoUringDisabled {
         /// The value of the setting.
@@ -92,6 +92,12 @@ pub enum ProbeError {
          (docker run --security-opt seccomp=PROFILE; systemd SystemCallFilter=@aio)"
     )]
     IoUringForbidden,
+    /// EACCES: a security module forbids it.
+    #[error(
+        "io_uring is denied by SELinux or AppArmor: `ausearch -m avc -c flowstoned` or `journalctl -k` shows the denial; \
+         allow it in the policy"
+    )]
+    IoUringDenied,
     /// EINVAL: the kernel does not know the flags, whatever its version.
     #[error(
         "this kernel's io_uring lacks SINGLE_ISSUER or DEFER_TASKRUN (Linux 6.1): use a kernel of at least 6.1"
@@ -189,10 +195,11 @@ fn explain_on(
         (Some(libc::ENOSYS), _) if is_before(IO_URING_SINCE) => ProbeError::Kernel { release },
         (Some(libc::EINVAL), _) if is_before(KERNEL_MIN) => ProbeError::Kernel { release },
         (Some(libc::ENOSYS), _) => ProbeError::IoUringMissing,
-        (Some(libc::EPERM | libc::EACCES), _) if io_uring_disabled > 0 => {
+        (Some(libc::EPERM), _) if io_uring_disabled > 0 => {
             ProbeError::IoUringDisabled { setting: io_uring_disabled }
         }
-        (Some(libc::EPERM | libc::EACCES), _) => ProbeError::IoUringForbidden,
+        (Some(libc::EPERM), _) => ProbeError::IoUringForbidden,
+        (Some(libc::EACCES), _) => ProbeError::IoUringDenied,
         (Some(libc::EINVAL), _) => ProbeError::IoUringTooOld,
         (Some(libc::ENOMEM), Some(limit)) => too_little_locked(limit, shards),
         (Some(libc::ENOMEM), None) => ProbeError::NoMemory,
@@ -319,14 +326,15 @@ mod tests {
         };
         let (new, rhel) = ("6.1.0-26-amd64", "5.14.0-570.el9.x86_64");
         check(&of(libc::ENOSYS, 0, None, new), "CONFIG_IO_URING");
-        check(&of(libc::EPERM, 2, None, new), "io_uring_disabled = 2: set it to 0");
+        check(&of(libc::EPERM, 2, None, new), "io_uring_disabled = 2: `sudo flowstone host tune`");
         check(&of(libc::EPERM, 0, None, new), "seccomp");
         check(&of(libc::EPERM, 0, None, new), "SystemCallFilter=@aio");
         check(&of(libc::EINVAL, 0, None, new), "at least 6.1");
         check(&of(libc::EINVAL, 0, None, "5.10.0"), "Linux 5.10.0 is too old");
         check(&of(libc::ENOSYS, 0, None, "4.18.0-553.el8_10.x86_64"), "Linux 4.18.0-553");
         check(&of(libc::ENOSYS, 0, None, rhel), "CONFIG_IO_URING");
-        check(&of(libc::EPERM, 1, None, rhel), "io_uring_disabled = 1: set it to 0");
+        check(&of(libc::EPERM, 1, None, rhel), "io_uring_disabled = 1: ");
+        check(&of(libc::EACCES, 1, None, rhel), "SELinux");
         check(&of(libc::ENOMEM, 0, None, new), "free some");
         check(&of(libc::ENOMEM, 0, Some(8 << 20), new), "8192 KiB for all processes of this user");
         check(&of(libc::ENOMEM, 0, Some(8 << 20), new), "LimitMEMLOCK=16M; ulimit -l 16384;");

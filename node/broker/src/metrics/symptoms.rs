@@ -1,0 +1,242 @@
+//! Trouble that Kafka's APIs do not show: brokers that keep restarting, slow disks and refused batches.
+//!
+//! A shard logs each symptom, and keeps it for some minutes. DescribeLogDirs tells them to `flowstone doctor` and the console.
+
+use flowstone_base::Base;
+use flowstone_base::life::Stage;
+use flowstone_base::node::CONTROLLER_SHARD;
+use flowstone_store::{CommitStats, Store};
+use flowstone_types::{Instant, NodeId, Uuid};
+use flowstone_wire::symptoms::{Kind, Symptom};
+use std::collections::{BTreeMap, VecDeque};
+use std::time::Duration;
+use tracing::warn;
+
+/// How long a symptom is told after it last happened.
+const KEPT: Duration = Duration::from_mins(5);
+/// A symptom that goes on is logged again after this time.
+const LOG_EVERY: Duration = Duration::from_mins(1);
+/// The subjects of one kind that a shard keeps. Others are neither logged nor told until one has expired.
+const SUBJECTS_MAX: usize = 32;
+
+/// So many restarts within [`RESTARTS_WINDOW`] are a symptom, as for the alert FlowstoneNodeRestarts.
+const RESTARTS: usize = 3;
+const RESTARTS_WINDOW: Duration = Duration::from_mins(15);
+
+/// The flushes of a directory are judged after each such time.
+const FLUSHES_WINDOW: Duration = Duration::from_secs(20);
+/// A disk is slow if its mean flush takes longer, as for the alert FlowstoneSlowDisk,
+const FLUSH_MEAN_MAX: Duration = Duration::from_millis(100);
+/// and if its flushes add up to this time. One late flush of an idle disk is no symptom.
+const FLUSHES_TIME_MIN: Duration = Duration::from_secs(5);
+/// A disk hangs if one flush runs for longer.
+const FLUSH_RUNNING_MAX: Duration = Duration::from_secs(10);
+
+/// An election takes less. A node that knows no active controller for longer logs that.
+const NO_LEADER_MAX: Duration = Duration::from_secs(10);
+
+/// The symptoms of one shard.
+#[derive(Default)]
+pub struct Watch {
+    noted: BTreeMap<Kind, BTreeMap<String, Noted>>,
+    brokers: BTreeMap<NodeId, Runs>,
+    /// The start of the current [`FLUSHES_WINDOW`], and the commits of each log directory until then.
+    flushes: (Instant, Vec<CommitStats>),
+    /// While there is no active controller: when that is logged next.
+    no_leader_due: Option<Instant>,
+}
+
+struct Noted {
+    text: String,
+    last: Instant,
+    logged: Instant,
+}
+
+/// The processes of one broker.
+struct Runs {
+    incarnation: Uuid,
+    /// The latest restarts, at most [`RESTARTS`].
+    restarts: VecDeque<Instant>,
+}
+
+impl Watch {
+    /// Notes that something has happened to a subject. `text` is called only if a line is logged.
+    pub fn note(
+        &mut self,
+        now: Instant,
+        kind: Kind,
+        subject: String,
+        text: impl FnOnce() -> String,
+    ) {
+        let subjects = self.noted.entry(kind).or_default();
+        let is_full = subjects.len() >= SUBJECTS_MAX;
+        match subjects.get_mut(&subject) {
+            Some(noted) if now.since(noted.logged) < LOG_EVERY => noted.last = now,
+            None if is_full => {}
+            _ => {
+                let text = text();
+                warn!("{subject}: {text}");
+                subjects.insert(subject, Noted { text, last: now, logged: now });
+            }
+        }
+    }
+
+    /// The symptoms of the last minutes.
+    pub fn recent(&self, now: Instant) -> Vec<Symptom> {
+        let all = self.noted.iter().flat_map(|(kind, subjects)| {
+            subjects.iter().map(move |(subject, noted)| Symptom {
+                kind: *kind as i8,
+                subject: subject.clone(),
+                text: noted.text.clone(),
+                age_seconds: now.since(noted.last).as_secs() as i32,
+                ..Symptom::default()
+            })
+        });
+        all.collect()
+    }
+
+    /// Called once a second.
+    pub fn look(&mut self, now: Instant, base: &Base, store: &Store) {
+        self.expire(now);
+        self.look_at_disks(now, base.node.id, store);
+        // A node that starts replays old registrations.
+        if base.index == CONTROLLER_SHARD && base.life.stage() == Stage::Ready {
+            let image = base.view.image();
+            self.look_at_brokers(
+                now,
+                image.brokers.iter().map(|(id, it)| (*id, it.incarnation_id)),
+            );
+            self.look_at_quorum(now, base.node.quorum_leader());
+        }
+    }
+
+    fn expire(&mut self, now: Instant) {
+        for subjects in self.noted.values_mut() {
+            subjects.retain(|_, noted| now.since(noted.last) < KEPT);
+        }
+    }
+
+    fn look_at_disks(&mut self, now: Instant, node: NodeId, store: &Store) {
+        if now.since(self.flushes.0) < FLUSHES_WINDOW {
+            return;
+        }
+        let next = (now, store.commits().map(|(_, commits, _)| commits).collect());
+        let (_, before) = std::mem::replace(&mut self.flushes, next);
+        for ((dir, commits, running_since), before) in store.commits().zip(before) {
+            let running = running_since.map_or(Duration::ZERO, |since| now.since(since));
+            if let Some(text) = slowness(before, commits, running) {
+                self.note(
+                    now,
+                    Kind::SlowDisk,
+                    format!("broker {node} {}", dir.path().display()),
+                    || text,
+                );
+            }
+        }
+    }
+
+    fn look_at_brokers(&mut self, now: Instant, brokers: impl Iterator<Item = (NodeId, Uuid)>) {
+        let mut known = std::mem::take(&mut self.brokers);
+        for (id, incarnation) in brokers {
+            let mut runs =
+                known.remove(&id).unwrap_or(Runs { incarnation, restarts: VecDeque::new() });
+            if std::mem::replace(&mut runs.incarnation, incarnation) != incarnation {
+                runs.restarts.push_back(now);
+                if runs.restarts.len() == RESTARTS
+                    && runs
+                        .restarts
+                        .pop_front()
+                        .is_some_and(|first| now.since(first) < RESTARTS_WINDOW)
+                {
+                    let minutes = RESTARTS_WINDOW.as_secs() / 60;
+                    let text =
+                        || format!("restarted at least {RESTARTS} times in {minutes} minutes");
+                    self.note(now, Kind::Restarts, format!("broker {id}"), text);
+                }
+            }
+            self.brokers.insert(id, runs);
+        }
+    }
+
+    fn look_at_quorum(&mut self, now: Instant, leader: NodeId) {
+        if leader != NodeId::NONE {
+            self.no_leader_due = None;
+        } else if now >= *self.no_leader_due.get_or_insert(now.after(NO_LEADER_MAX)) {
+            warn!(
+                "there is no active controller: topics cannot be changed, and no leaders are elected. More than half of the voters must run"
+            );
+            self.no_leader_due = Some(now.after(LOG_EVERY));
+        }
+    }
+}
+
+/// What is wrong with a disk, from its commits at both ends of a window and the age of its oldest running flush.
+fn slowness(before: CommitStats, after: CommitStats, running: Duration) -> Option<String> {
+    if running > FLUSH_RUNNING_MAX {
+        return Some(format!(
+            "the disk hangs: a flush has been running for {} s",
+            running.as_secs()
+        ));
+    }
+    let nanos = after.nanos - before.nanos;
+    let mean = Duration::from_nanos(nanos.checked_div(after.groups - before.groups)?);
+    (mean > FLUSH_MEAN_MAX && Duration::from_nanos(nanos) >= FLUSHES_TIME_MIN)
+        .then(|| format!("the disk is slow: a flush takes {} ms on average", mean.as_millis()))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn at(seconds: u64) -> Instant {
+        Instant::default().after(Duration::from_secs(seconds))
+    }
+
+    #[test]
+    fn three_restarts_within_a_quarter_of_an_hour_are_a_symptom() {
+        let is_symptom = |starts: &[u64]| {
+            let mut watch = Watch::default();
+            for (run, second) in starts.iter().enumerate() {
+                watch.look_at_brokers(at(*second), [(NodeId(6), Uuid(run as u128))].into_iter());
+            }
+            watch.recent(at(2000)).iter().any(|it| it.subject == "broker 6")
+        };
+        assert!(!is_symptom(&[0, 10, 20]));
+        assert!(is_symptom(&[0, 10, 20, 30]));
+        assert!(!is_symptom(&[0, 10, 20, 1000]));
+        assert!(is_symptom(&[0, 10, 990, 1000, 1010]));
+    }
+
+    #[test]
+    fn a_disk_is_slow_if_many_flushes_are_late_or_one_hangs() {
+        let judged = |groups, ms: u64, running| {
+            let after = CommitStats { groups, nanos: ms * 1_000_000, ..CommitStats::default() };
+            slowness(CommitStats::default(), after, Duration::from_secs(running))
+        };
+        assert_eq!(
+            [judged(0, 0, 0), judged(1, 900, 0), judged(1000, 19_000, 1)],
+            [None, None, None]
+        );
+        assert_eq!(
+            judged(20, 10_000, 0).unwrap(),
+            "the disk is slow: a flush takes 500 ms on average"
+        );
+        assert_eq!(judged(0, 0, 12).unwrap(), "the disk hangs: a flush has been running for 12 s");
+    }
+
+    #[test]
+    fn symptoms_are_limited_and_expire() {
+        let mut watch = Watch::default();
+        for topic in 0..100 {
+            watch.note(at(0), Kind::RefusedBatches, format!("topic {topic}"), String::new);
+        }
+        watch.note(at(0), Kind::SlowDisk, "disk".to_owned(), String::new);
+        assert_eq!(watch.recent(at(0)).len(), SUBJECTS_MAX + 1);
+        watch.note(at(50), Kind::SlowDisk, "disk".to_owned(), || unreachable!("logged 50 s ago"));
+        watch.expire(at(310));
+        assert_eq!(
+            watch.recent(at(310)).iter().map(|it| it.age_seconds).collect::<Vec<_>>(),
+            [260]
+        );
+    }
+}

@@ -1,0 +1,63 @@
+//! Recent trouble that Kafka's APIs do not show. DescribeLogDirs carries it in one more tagged field, in versions 2 to 4, so it
+//! needs Describe on the cluster. A broker that does not know the field answers without it.
+
+use flowstone_schema::{Message, schema};
+
+use crate::messages::{DescribeLogDirsRequest, DescribeLogDirsResponse};
+
+/// The tag after that of [`crate::usage`].
+const TAG: i32 = 0x4654;
+
+/// The values of [`Symptom::kind`].
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+#[repr(i8)]
+pub enum Kind {
+    /// Another broker restarts again and again.
+    Restarts = 0,
+    /// The flushes of a log directory are slow, or do not end.
+    SlowDisk = 1,
+    /// Batches for a topic were refused as invalid or too large.
+    RefusedBatches = 2,
+}
+
+schema! {
+    /// What one broker has noticed in the last minutes.
+    message Symptoms = 0, versions 0..=0, flexible 0 {
+        /// One for each kind and subject.
+        all: Vec<Symptom>,
+    }
+
+    /// The latest trouble of one kind with one subject.
+    struct Symptom {
+        /// The number of a [`Kind`].
+        kind: i8,
+        /// The broker, the log directory or the topic, such as `topic orders`.
+        subject: String,
+        /// What has happened to the subject.
+        text: String,
+        /// How long ago it last happened.
+        age_seconds: i32,
+    }
+}
+
+impl Symptoms {
+    /// Adds the field to a request.
+    pub fn ask(request: DescribeLogDirsRequest) -> DescribeLogDirsRequest {
+        request.with_unknown_tagged_field(TAG, bytes::Bytes::new())
+    }
+
+    /// Whether a request has the field.
+    pub fn are_asked(request: &DescribeLogDirsRequest) -> bool {
+        request.unknown_tagged_fields.contains_key(&TAG)
+    }
+
+    /// Adds the field to a response.
+    pub fn answer(&self, response: DescribeLogDirsResponse) -> DescribeLogDirsResponse {
+        response.with_unknown_tagged_field(TAG, self.to_vec(0).expect("its texts are short").into())
+    }
+
+    /// `None` if the broker does not tell them.
+    pub fn of(response: &DescribeLogDirsResponse) -> Option<Self> {
+        Self::decode(0, &response.unknown_tagged_fields.get(&TAG)?[..]).ok()
+    }
+}
