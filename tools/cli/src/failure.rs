@@ -8,6 +8,8 @@ use flowstone_client::{Error, is_retriable};
 use flowstone_tls::fips;
 use flowstone_wire::ErrorCode;
 
+use crate::client::{CLOSED, NOT_KAFKA};
+
 /// An error with an exit status of its own; any other error ends with [`FAILED`].
 #[derive(Debug, thiserror::Error)]
 pub enum Failure {
@@ -15,10 +17,7 @@ pub enum Failure {
     #[error("{0}")]
     Usage(String),
     /// No connection, a lost one, or no answer in time.
-    #[error(
-        "{address} cannot be reached: {cause}\n\
-         Check that a broker runs there, or set another address with -b HOST:PORT or FLOWSTONE_BOOTSTRAP."
-    )]
+    #[error("{address} cannot be reached: {cause}\n{}", connection_advice(.cause))]
     Unreachable {
         /// The broker, as host:port.
         address: String,
@@ -142,6 +141,15 @@ fn refusal(what: &str, code: i16, message: Option<&str>) -> String {
     let advice = ErrorCode::from_number(code).and_then(advice);
     let advice = advice.map(|advice| format!("\n{advice}")).unwrap_or_default();
     flowstone_client::refusal(what, code, message) + &advice
+}
+
+/// What to do about a connection that failed for this cause.
+fn connection_advice(cause: &str) -> &'static str {
+    if [CLOSED, NOT_KAFKA].contains(&cause) {
+        "The listener may need TLS or SASL: give the client's properties with --command-config FILE. The broker's log has the reason."
+    } else {
+        "Check that a broker runs there, or set another address with -b HOST:PORT or FLOWSTONE_BOOTSTRAP."
+    }
 }
 
 /// What to do about the errors that people meet.

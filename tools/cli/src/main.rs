@@ -14,6 +14,7 @@ mod docs;
 mod doctor;
 mod drill;
 mod dump;
+mod durable;
 mod failure;
 mod finding;
 mod host;
@@ -38,6 +39,9 @@ use failure::{EXIT_CODES, FAILED, Failure};
 
 /// Where a broker is if nobody says anything else.
 const BOOTSTRAP: &str = "127.0.0.1:9092";
+
+/// Help is wrapped at this width, whatever the terminal has. An example with a line break in it could not be pasted.
+const HELP_COLUMNS: usize = 132;
 
 /// What every command takes.
 #[derive(Args, Clone, Debug)]
@@ -78,7 +82,7 @@ impl Common {
 
 /// Work with Flowstone, or with any Kafka cluster.
 #[derive(Parser, Debug)]
-#[command(name = "flowstone", version, after_help = EXAMPLES, after_long_help = format!("{EXAMPLES}\n\n{EXIT_CODES}"))]
+#[command(name = "flowstone", version, term_width = HELP_COLUMNS, after_help = EXAMPLES, after_long_help = format!("{EXAMPLES}\n\n{EXIT_CODES}"))]
 struct Cli {
     #[command(flatten)]
     common: Common,
@@ -179,7 +183,7 @@ enum Command {
     Drill(commands::drill::Drill),
     /// Diagnose a node, its cluster and its host, and show what to do
     Doctor(commands::doctor::Doctor),
-    /// Prepare encrypted disks for a node
+    /// Prepare encrypted disks for a node, and check that the TPM unlocks them
     #[command(subcommand)]
     Disk(commands::disk::Disk),
     /// Check and tune this host for a node
@@ -298,9 +302,10 @@ mod tests {
             for inner in command.get_subcommands() {
                 walk(inner, &path);
             }
+            let help = command.get_after_help().map(ToString::to_string).unwrap_or_default();
+            assert!(help.lines().all(|line| line.len() <= HELP_COLUMNS), "{path} has a long line");
             let has_options = command.get_positionals().next().is_some() || path.contains("bench");
             if !command.has_subcommands() && has_options {
-                let help = command.get_after_help().map(ToString::to_string).unwrap_or_default();
                 assert!(help.contains("flowstone "), "{path} has no example");
             }
         }
@@ -317,6 +322,7 @@ mod tests {
         };
         assert_eq!(format("flowstone format random-uuid"), Some(false));
         assert_eq!(format("flowstone format -t MkU3OEVBNTcwNTJENDM2Qg -c f -s"), Some(true));
+        assert_eq!(format("flowstone format -c f --ignore-formatted"), Some(true));
         assert_eq!(format("flowstone format"), None);
         assert_eq!(format("flowstone format -c f"), None);
     }

@@ -50,6 +50,8 @@ def test_replicas_move_and_leaders_return_after_a_restart(start, tmp_path):
     assert flowstone.run("produce orders -p 0", "a\nb\n").returncode == 0
     assert failed(flowstone("cluster can-stop 2", status=1)) == {"leaders"}
     assert failed(flowstone("cluster can-stop 1", status=1)) == {"controllers"}
+    for node in (1, 2):
+        Command(None, "--timeout", "60s")(f"cluster can-stop -c {hosts[node].properties} --allow-unavoidable")
     assert "neither a broker nor a voter" in flowstone.fails("cluster can-stop 9", 2)
 
     assert "broker 9 does not run" in flowstone.fails("partitions move --from 2 --to 9", 2)
@@ -152,13 +154,17 @@ def test_a_controller_is_replaced_and_a_lost_quorum_is_named(start):
     lost.lose_disk()
     # The active controller has heard the lost one a moment ago.
     assert failed(flowstone(f"cluster can-stop {other.number}", status=1)) == {"controllers"}
+    assert failed(Command(None)(f"cluster can-stop -c {other.properties} --allow-unavoidable", status=1)) == {"controllers"}
     assert failed(flowstone("cluster health", status=1)) == {"controllers"}
     assert "no majority" in flowstone.fails(f"quorum remove {other.number} --yes", 1)
     assert next(row["last_heard_ms"] for row in replicas() if row["node"] == lost.number) > 3000
     add = f"quorum add {lost.number} CONTROLLER://{lost.controller}"
     assert "is a voter already" in flowstone.fails(add, 2)
     flowstone(f"quorum remove {lost.number} --dry-run")
+    assert "is a voter" in flowstone.fails(f"quorum unregister {lost.number}", 2)
     flowstone(f"quorum remove {lost.number} --yes")
+    flowstone("features upgrade --release-version 4.4 --yes")
+    assert flowstone.changes(f"quorum unregister {lost.number}") == [{"node": lost.number}]
     lost.format("--no-initial-controllers")
     lost.start()
     until(lambda: flowstone.run(f"{add} --dry-run").returncode == 0, SECONDS_MAX)
@@ -184,8 +190,11 @@ def test_a_controller_is_replaced_and_a_lost_quorum_is_named(start):
 
 def test_an_offline_log_directory_has_a_row(start, tmp_path):
     disks = [tmp_path / "good", tmp_path / "bad"]
-    hosts, flowstone = start(["broker,controller"], {"log.dirs": ",".join(map(str, disks))})
+    hosts, flowstone = start(["broker,controller"], {"log.dirs": str(disks[0])})
     hosts[1].stop()
+    hosts[1].configure(hosts[1].controller, SETTINGS | {"log.dirs": ",".join(map(str, disks))})
+    added = Command(None)(f"format --ignore-formatted -c {hosts[1].properties}")
+    assert [row["formatted"] for row in added["directories"]] == [False, True]
     shutil.rmtree(disks[1])
     disks[1].write_text("")
     hosts[1].start()

@@ -142,6 +142,8 @@ def test_a_topic_is_trimmed_by_offset_by_time_and_whole(admin):
     admin("topics create old --partitions 2 --config retention.ms=-1")
     lines = "".join(f'{{"partition": {partition}, "timestamp": {1000 * at}, "value": "{at}"}}\n' for partition in (0, 1) for at in range(10))
     assert admin.run("produce old --format json", lines).returncode == 0
+    assert sorted(admin.run("consume old --from 1970-01-01T00:00:02Z --until 1970-01-01T00:00:04Z").stdout.split()) == ["2", "2", "3", "3"]
+    assert [len(admin.run(f"consume old {times}").stdout.split()) for times in ("--until -1h", "--from -1h --exit")] == [20, 0]
     assert "needs --partition" in admin.fails("topics trim old --before 3 --yes", 2)
     assert "ends at offset 10" in admin.fails("topics trim old -p 0 --before 11 --yes", 2)
     assert "Up to 20 records" in admin.fails("topics trim old --all", 1)

@@ -1,5 +1,6 @@
 """`flowstone console` shows the cluster, and only to those who may see it."""
 
+import json
 import shutil
 import subprocess
 import time
@@ -10,12 +11,15 @@ from confluent_kafka import Consumer, Producer, TopicPartition
 from harness.broker import Kafka, chosen
 from harness.command import Command
 from harness.console import console, get
+from harness.mirror import Mirror
 from harness.site import Site
 from harness.until import until
 
 MARKUP = "<script>document.title='run'</script><img src=x onerror=\"document.title='run'\">"
 ESCAPED = "&lt;script&gt;document.title='run'&lt;/script&gt;&lt;img src=x"
 HOUR_MS = 3_600_000
+
+needs_chromium = pytest.mark.skipif(not shutil.which("chromium"), reason="needs Debian's package chromium")
 
 
 @pytest.fixture
@@ -65,14 +69,28 @@ def test_the_token_is_needed_and_other_addresses_need_tls(broker):
     assert "needs --command-config" in flowstone.fails("console --tls-config tls.properties", 2)
 
 
-@pytest.mark.whole
-@pytest.mark.skipif(not shutil.which("chromium"), reason="needs Debian's package chromium")
-def test_a_browser_runs_no_markup(marked, tmp_path):
+def in_browser(page, folder, *options):
+    """The document, once Chromium has loaded the page."""
     quiet = ["--no-first-run", "--disable-background-networking", "--disable-component-update", "--disable-sync", "--disable-quic", "--disable-gpu"]
-    as_root = ["--no-sandbox"] if tmp_path.stat().st_uid == 0 else []
-    for page in pages(*marked)[1:3]:
-        words = ["chromium", "--headless", *quiet, *as_root, f"--user-data-dir={tmp_path}", "--dump-dom", page]
-        document = subprocess.run(words, capture_output=True, text=True, check=True).stdout
+    as_root = ["--no-sandbox"] if folder.stat().st_uid == 0 else []
+    words = ["chromium", "--headless", *quiet, *as_root, f"--user-data-dir={folder}", *options, "--dump-dom", page]
+    return subprocess.run(words, capture_output=True, text=True, check=True).stdout
+
+
+def load_seconds(page, folder):
+    """The document, and the time from the start of the navigation to the end of the load event, by Chromium's trace."""
+    trace = folder / "trace.json"
+    document = in_browser(page, folder, "--trace-startup=blink.user_timing", "--trace-startup-format=json", f"--trace-startup-file={trace}")
+    events = json.loads(trace.read_text())["traceEvents"]
+    start = next(it["ts"] for it in events if it["name"] == "navigationStart" and it["args"].get("data", {}).get("documentLoaderURL") == page)
+    return document, (max(it["ts"] for it in events if it["name"] == "loadEventEnd") - start) / 1e6
+
+
+@pytest.mark.whole
+@needs_chromium
+def test_a_browser_runs_no_markup(marked, tmp_path):
+    for page in (marked[0], *pages(*marked)):
+        document = in_browser(page, tmp_path)
         assert " - Flowstone</title>" in document
         assert "&lt;script&gt;" in document
         assert "<img" not in document.replace('value="<', "")
@@ -96,17 +114,31 @@ def test_the_first_page_names_a_lost_broker_and_a_lost_quorum(run_folder, name):
         site.close()
 
 
+@pytest.mark.skipif(chosen() is Kafka, reason="the mirror's target is Flowstone")
+def test_the_page_of_mirrors_shows_what_is_not_copied_yet(broker, new_broker, name, tmp_path):
+    source, target = Command(broker.bootstrap), new_broker().start()
+    source(f"topics create {name} -p 2 --timeout 60s")
+    assert source.run(f"produce {name} --timeout 60s", "a\nb\nc\n").returncode == 0
+    clusters = {"a": {"bootstrap.servers": broker.bootstrap}, "b": {"bootstrap.servers": target.bootstrap}}
+    mirror = Mirror(tmp_path / "mm2.properties", clusters, {"a->b.enabled": "true", "a->b.topics": name})
+    with console(source, "--mirror-config", str(mirror.file)) as url:
+        shows(f"{url}mirrors?filter={name}", f"<td>a-&gt;b</td><td>{name}</td>", ">new<", "<b>3</b>")
+        mirror.file.unlink()
+        shows(f"{url}mirrors", "mm2.properties", "finding wrong")
+    assert "cannot be used with" in source.fails("console --mirror-config a --tls-config b", 2)
+
+
 @pytest.mark.timing
 @pytest.mark.timeout(600)
-def test_pages_of_10_000_partitions_take_under_two_seconds(new_broker):
+@needs_chromium
+def test_pages_of_10_000_partitions_take_under_two_seconds_in_a_browser(new_broker, tmp_path):
     flowstone = Command(new_broker().start().bootstrap, "--timeout", "300s")
     for number in range(10):
         flowstone(f"topics create wide-{number} -p 1000")
     until(lambda: sum(row["partitions"] for row in flowstone("cluster log-dirs")) == 10_000, 300)
     with console(flowstone) as url:
-        for page in ("", "topics", "topic?name=wide-9&page=10", "groups"):
-            began = time.monotonic()
-            assert get(url + page)[0] == 200
-            took = time.monotonic() - began
+        for page, text in {"": "10,000", "topics": "wide-9", "topic?name=wide-9&page=10": "901 to 1,000", "groups": "Lag in time"}.items():
+            document, took = load_seconds(url + page, tmp_path)
+            assert text in document
             print(f"/{page}: {took:.2f} s")
             assert took < 2, page

@@ -8,6 +8,8 @@ use std::path::{Component, Path, PathBuf};
 use flowstone_backup::{OBJECT_BYTES_MAX, Page, Store, StoreError};
 use rustix::fs::{CWD, RenameFlags, renameat_with};
 
+use crate::durable::sync_parent;
+
 pub struct Directory(pub PathBuf);
 
 impl Directory {
@@ -100,10 +102,6 @@ fn create_parents(path: &Path) -> io::Result<()> {
     create_parents(parent)?;
     DirBuilder::new().recursive(true).mode(0o750).create(parent).map_err(io::Error::other)?;
     sync_parent(parent)
-}
-
-fn sync_parent(path: &Path) -> io::Result<()> {
-    path.parent().map_or(Ok(()), |parent| File::open(parent)?.sync_all())
 }
 
 fn if_exists<T>(result: io::Result<T>) -> io::Result<Option<T>> {

@@ -175,13 +175,14 @@ pub fn connect(address: &str, timeout: Duration) -> io::Result<TcpStream> {
 /// Why there is no answer.
 pub const NO_ANSWER: &str = "no answer in time (--timeout)";
 
+/// A listener with TLS or SASL does this to a client without them.
+pub const CLOSED: &str = "it closed the connection";
+
 /// Why a connection failed.
 pub fn describe(error: &io::Error) -> String {
     match error.kind() {
         io::ErrorKind::ConnectionRefused => "connection refused".to_owned(),
-        io::ErrorKind::UnexpectedEof | io::ErrorKind::ConnectionReset => {
-            "it closed the connection".to_owned()
-        }
+        io::ErrorKind::UnexpectedEof | io::ErrorKind::ConnectionReset => CLOSED.to_owned(),
         io::ErrorKind::WouldBlock | io::ErrorKind::TimedOut => NO_ANSWER.to_owned(),
         _ => error.to_string(),
     }
@@ -214,6 +215,7 @@ mod tests {
     fn what_is_no_broker_is_said_so() {
         let closed = open_against(b"");
         assert!(closed.to_string().contains("closed the connection"), "{closed}");
+        assert!(closed.to_string().contains("may need TLS or SASL"), "{closed}");
         let http = open_against(b"HTTP/1.1 400 Bad Request\r\n\r\n");
         assert!(http.to_string().contains("not Kafka's protocol"), "{http}");
         assert_eq!(http.status(), 3);

@@ -14,7 +14,9 @@ mod socket;
 mod tokens;
 
 pub use cluster::Cluster;
-pub use connection::{Connection, NO_ANSWER, begin, connect, describe, secure, wait_up_to};
+pub use connection::{
+    CLOSED, Connection, NO_ANSWER, NOT_KAFKA, begin, connect, describe, secure, wait_up_to,
+};
 pub use events::{Events, Polled};
 pub use flowstone_client::{
     Acks, Fetcher, Header, IsolationLevel, Outgoing, Partition, Producer, Topic, addresses,

@@ -32,7 +32,7 @@ Examples:
   flowstone bench produce --topic bench --partitions 8             keeps the topic, for bench consume
 
 With --rate, latency counts from the time at which a request was due, so that stalls show. Without --rate it
-counts from the time at which it was sent. CPU time of the broker is shown if it runs on this machine.";
+counts from the time at which it was sent. CPU time of the broker is shown if there is one leader, on this machine.";
 const CONSUME_EXAMPLES: &str = "\
 Examples:
   flowstone bench consume --topic bench
@@ -53,9 +53,9 @@ pub enum Bench {
 
 #[derive(Args, Debug)]
 struct Shared {
-    /// Connections, spread over the partition leaders
-    #[arg(short, long, default_value_t = 1)]
-    connections: usize,
+    /// Connections, spread over the partition leaders. Default: one for each leader
+    #[arg(short, long)]
+    connections: Option<usize>,
     /// Maximum number of requests in flight on a connection
     #[arg(short, long, default_value_t = 5)]
     in_flight: usize,
@@ -81,6 +81,9 @@ pub struct BenchProduce {
     /// Number of partitions of a new topic
     #[arg(short, long, default_value_t = 1)]
     partitions: i32,
+    /// Replication factor of a new topic. Default: that of the cluster
+    #[arg(long, value_name = "N")]
+    replication_factor: Option<i16>,
     /// Records a second, or bytes a second with a unit (100MB). Default: no limit
     #[arg(short, long, value_name = "RATE", value_parser = rate)]
     rate: Option<Rate>,
@@ -144,7 +147,7 @@ impl BenchProduce {
             Some(topic) => topic.clone(),
             None => format!("bench-{}", random::uuid()?),
         };
-        match topics::create_plain(&mut cluster, &name, self.partitions) {
+        match topics::create_plain(&mut cluster, &name, self.partitions, self.replication_factor) {
             Err(failure) if !own && failure.is(ErrorCode::TopicAlreadyExists) => {}
             other => other?,
         }
@@ -199,9 +202,11 @@ impl Shared {
     fn check(&self) -> Result<(), Failure> {
         let usage = |text: &str| Err(Failure::Usage(text.to_owned()));
         match self {
-            Self { connections: 0, .. } => usage("--connections must be at least 1"),
+            Self { connections: Some(0), .. } => usage("--connections must be at least 1"),
             Self { in_flight: 0, .. } => usage("--in-flight must be at least 1"),
-            Self { threads, connections, .. } if *threads == 0 || threads > connections => {
+            Self { threads, connections, .. }
+                if *threads == 0 || *threads > connections.unwrap_or(1) =>
+            {
                 usage("--threads must be between 1 and the number of --connections")
             }
             Self { .. } => Ok(()),
@@ -218,7 +223,8 @@ impl Shared {
     ) -> anyhow::Result<Vec<Lane<L>>> {
         let leaders: Vec<(i32, Vec<i32>)> =
             topic.by_leader(&topic.indices())?.into_iter().collect();
-        if self.connections < leaders.len() {
+        let connections = self.connections.unwrap_or(leaders.len());
+        if connections < leaders.len() {
             let text = format!(
                 "{} brokers lead partitions: --connections must be at least that number",
                 leaders.len()
@@ -226,9 +232,9 @@ impl Shared {
             return Err(Failure::Usage(text).into());
         }
         let mut lanes = Vec::new();
-        for at in 0..self.connections {
+        for at in 0..connections {
             let (leader, partitions) = &leaders[at % leaders.len()];
-            let (nth, among) = share(at, self.connections, leaders.len());
+            let (nth, among) = share(at, connections, leaders.len());
             let mine = partitions_of(partitions, nth, among);
             cluster.node(*leader)?;
             let address = cluster.brokers[leader].address.clone();
@@ -249,7 +255,10 @@ impl Shared {
         if rate.is_some_and(|rate| !rate.is_finite() || rate <= 0.0) {
             return Err(Failure::Usage("--rate must be more than 0".to_owned()).into());
         }
-        let broker = lanes.first().and_then(Lane::addresses);
+        // The CPU time of one of several leaders would be set against the bytes of all.
+        let peer = |lane: &Lane<L>| lane.addresses().map(|(_, peer)| peer);
+        let has_one_leader = lanes.iter().all(|lane| peer(lane) == peer(&lanes[0]));
+        let broker = lanes.first().filter(|_| has_one_leader).and_then(Lane::addresses);
         let broker = broker.and_then(|(own, peer)| listening_on(own, peer));
         let run = Run {
             start: Instant::now(),

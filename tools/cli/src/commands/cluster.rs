@@ -9,7 +9,7 @@ use flowstone_wire::messages::{
 use serde_json::{Value, json};
 
 use super::change::fail_with_last;
-use super::health::{CAN_STOP_EXAMPLES, HEALTH_EXAMPLES, Wait};
+use super::health::{CAN_STOP_EXAMPLES, CanStop, HEALTH_EXAMPLES, Wait};
 use super::quorum;
 use super::rebalance::{Balance, Decommission, Drain};
 use crate::Common;
@@ -36,12 +36,7 @@ pub enum ClusterCommand {
     Health(Wait),
     /// Check that the cluster stays available while one node is stopped
     #[command(after_help = CAN_STOP_EXAMPLES)]
-    CanStop {
-        /// The node id of a broker or a controller
-        id: i32,
-        #[command(flatten)]
-        wait: Wait,
-    },
+    CanStop(CanStop),
     /// Move replicas and leaders until the brokers carry the same load
     Balance(Balance),
     /// Move the leaderships or the replicas off a broker, for maintenance
@@ -76,7 +71,7 @@ impl ClusterCommand {
     pub fn run(self, common: &Common) -> anyhow::Result<()> {
         match self {
             Self::Health(wait) => wait.health(common),
-            Self::CanStop { id, wait } => wait.can_stop(common, id),
+            Self::CanStop(can_stop) => can_stop.run(common),
             Self::Balance(balance) => balance.run(common),
             Self::Drain(drain) => drain.run(common),
             Self::Decommission(decommission) => decommission.run(common),

@@ -13,10 +13,10 @@ use flowstone_wire::{ErrorCode, string};
 use serde_json::{Value, json};
 
 use super::key_value;
-use crate::Common;
 use crate::client::Cluster;
 use crate::failure::{Failure, check};
 use crate::output::{Table, done};
+use crate::{Common, units};
 
 const DESCRIBE_EXAMPLES: &str = "\
 Examples:
@@ -28,9 +28,11 @@ Examples:
   flowstone configs describe --brokers               keys that are set for all brokers";
 const SET_EXAMPLES: &str = "\
 Examples:
-  flowstone configs set --topic orders retention.ms=86400000 compression.type=zstd
+  flowstone configs set --topic orders retention.ms=7d retention.bytes=50GiB compression.type=zstd
   flowstone configs set --brokers log.retention.ms=604800000
-  flowstone configs set --topic orders segment.bytes=1 --validate-only";
+  flowstone configs set --topic orders segment.bytes=1 --validate-only
+
+A key that ends in .ms takes ms, s, m, h and d. A key that ends in .bytes takes kB, MB, GB, TB, KiB, MiB, GiB and TiB.";
 const DELETE_EXAMPLES: &str = "\
 Examples:
   flowstone configs delete --topic orders retention.ms
@@ -163,7 +165,11 @@ impl Configs {
                 print(common, &shown, documentation)
             }
             Self::Set { resource, configs, validate_only } => {
-                let configs = configs.into_iter().map(|(key, value)| (key, Some(value))).collect();
+                let plain = |(key, value): (String, String)| {
+                    let value = without_unit(&key, &value).unwrap_or(value);
+                    (key, Some(value))
+                };
+                let configs = configs.into_iter().map(plain).collect();
                 alter(common, &mut cluster, &resource, configs, validate_only)
             }
             Self::Delete { resource, keys, validate_only } => {
@@ -301,11 +307,50 @@ fn alter(
     let (kind, name) = resource.kind_and_name();
     let answer: serde_json::Map<String, Value> =
         configs.iter().map(|(key, value)| (key.clone(), json!(value))).collect();
+    // The change is tried anyway, and its error says more.
+    let before = describe(cluster, kind, &name, None, false).ok();
+    let effects = configs.iter().map(|(key, value)| {
+        let Some(before) = &before else { return (true, String::new()) };
+        let old = before.iter().find(|config| &*config.name == key);
+        let (changes, text) = effect(old, own_source(kind, &name), value.as_deref());
+        (changes, format!("{key}: {text}\n"))
+    });
+    let (changes, lines): (Vec<bool>, String) = effects.unzip();
     change(cluster, kind, &name, configs, validate_only)?;
     let verb = if validate_only { "could be changed" } else { "changed" };
-    let line = format!("{}: {} {verb}", describe_name(kind, &name), answer.len());
+    let count = changes.into_iter().filter(|changes| *changes).count();
+    let line = format!("{lines}{}: {count} {verb}", describe_name(kind, &name));
     let answer = json!({ "resource": describe_name(kind, &name), "validate_only": validate_only, "configs": answer });
     Ok(done(common.json, &answer, line)?)
+}
+
+/// Whether it changes a key to set it to `new`, or to delete it, and the words for that. A secret is not shown.
+fn effect(
+    old: Option<&DescribeConfigsResourceResult>,
+    own_source: i8,
+    new: Option<&str>,
+) -> (bool, String) {
+    let is_set = old.is_some_and(|old| old.config_source == own_source);
+    // A key that the broker does not describe may be a secret too.
+    let old =
+        old.filter(|old| !old.is_sensitive).map(|old| old.value.as_deref().unwrap_or("(none)"));
+    match (old, new) {
+        (_, None) if !is_set => (false, "was not set".to_owned()),
+        (None, None) => (true, "deleted".to_owned()),
+        (Some(old), None) => (true, format!("deleted, was {old}")),
+        (None, Some(_)) => (true, "set".to_owned()),
+        (Some(old), Some(new)) if is_set && old == new => (false, format!("stays {old}")),
+        (Some(old), Some(new)) => (true, format!("{old} -> {new}")),
+    }
+}
+
+/// The number for a time or a size with a unit, such as `7d` for `retention.ms`.
+fn without_unit(key: &str, value: &str) -> Option<String> {
+    match key.rsplit('.').next().filter(|_| value.ends_with(char::is_alphabetic))? {
+        "ms" => Some(units::duration(value).ok()?.as_millis().to_string()),
+        "bytes" => Some(units::bytes(value).ok()?.to_string()),
+        _ => None,
+    }
 }
 
 /// Sets the keys that have a value, and deletes the others.
@@ -354,5 +399,41 @@ fn describe_name(kind: ResourceKind, name: &str) -> String {
         ResourceKind::Broker if name.is_empty() => "configs of all brokers".to_owned(),
         ResourceKind::Broker => format!("configs of broker {name}"),
         ResourceKind::Group => format!("configs of group {name}"),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn times_and_sizes_take_units() {
+        let plain = |key, value| without_unit(key, value).unwrap_or_else(|| value.to_owned());
+        assert_eq!(plain("retention.ms", "7d"), "604800000");
+        assert_eq!(plain("retention.bytes", "1GiB"), "1073741824");
+        for (key, value) in
+            [("retention.ms", "7"), ("retention.ms", "-1"), ("a.ms", "7GB"), ("a.type", "7d")]
+        {
+            assert_eq!(plain(key, value), value);
+        }
+    }
+
+    #[test]
+    fn a_change_shows_the_old_value_but_no_secret() {
+        let set = DescribeConfigsResourceResult::default().with_config_source(SOURCE_TOPIC);
+        let set = set.with_value(Some(string("5")));
+        let (default, secret) =
+            (set.clone().with_config_source(5), set.clone().with_is_sensitive(true));
+        for (old, new, changes, text) in [
+            (Some(&set), Some("7"), true, "5 -> 7"),
+            (Some(&set), Some("5"), false, "stays 5"),
+            (Some(&set), None, true, "deleted, was 5"),
+            (Some(&default), None, false, "was not set"),
+            (None, None, false, "was not set"),
+            (Some(&secret), Some("7"), true, "set"),
+            (None, Some("7"), true, "set"),
+        ] {
+            assert_eq!(effect(old, SOURCE_TOPIC, new), (changes, text.to_owned()));
+        }
     }
 }

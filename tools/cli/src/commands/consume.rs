@@ -7,15 +7,17 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use anyhow::Context;
+use clap::builder::ArgPredicate;
 use clap::{Args, ValueEnum};
 use flowstone_batch::Record;
 use flowstone_client::OffsetReset;
 
 use super::decrypt::Decryption;
+use super::produce::now_ms;
 use crate::Common;
 use crate::client::{Cluster, Fetcher, IsolationLevel, Member, block_on, committed};
 use crate::failure::Failure;
-use crate::output::{parse_time, time_text};
+use crate::output::{parse_time_or_ago, time_text};
 use crate::record_json;
 
 const EXAMPLES: &str = "\
@@ -25,6 +27,7 @@ Examples:
   flowstone consume orders --from -10 -e            the last ten of each partition
   flowstone consume orders -p 3 --from 1200 -n 1    the record at offset 1200
   flowstone consume orders --from 2026-03-01T12:00Z
+  flowstone consume orders --from -1h --until -30m  half an hour of records, then stop
   flowstone consume orders --group billing          shares the topic with the group's members
   flowstone consume orders -f json | jq .value
   flowstone consume orders -K ' = '                 key = value
@@ -39,9 +42,9 @@ pub struct Consume {
     /// Join this group, start at its committed offsets, and commit the records that were printed
     #[arg(short, long, conflicts_with = "partition")]
     group: Option<String>,
-    /// Where to start: beginning, end, an offset, -N (N records before the end), or a time. With --group only
-    /// for partitions without a committed offset
-    #[arg(long, value_name = "WHERE", default_value = "end", value_parser = start, allow_hyphen_values = true)]
+    /// Where to start: beginning, end, an offset, -N (N records before the end), a time, or a time span before now
+    /// such as -1h. With --group only for partitions without a committed offset
+    #[arg(long, value_name = "WHERE", default_value = "end", default_value_if("until", ArgPredicate::IsPresent, "beginning"), value_parser = start, allow_hyphen_values = true)]
     from: Start,
     /// Only this partition; may be given several times
     #[arg(short, long)]
@@ -52,6 +55,10 @@ pub struct Consume {
     /// Stop at the end that the topic had when the command started
     #[arg(short, long)]
     exit: bool,
+    /// Stop in each partition at its first record of this time or later, or at its end. A time, or a time span before now.
+    /// The default of --from is then beginning
+    #[arg(long, value_name = "TIME", value_parser = until, allow_hyphen_values = true, conflicts_with = "group")]
+    until: Option<i64>,
     /// Which records of transactions are printed. With read_committed a partition ends at its last stable offset
     #[arg(long, value_parser = crate::client::isolation_level(), value_name = "LEVEL", default_value = "read_uncommitted")]
     isolation_level: IsolationLevel,
@@ -92,6 +99,11 @@ const COMMIT_EVERY: Duration = Duration::from_secs(5); // Kafka's default.
 const LOOK_EVERY: Duration = Duration::from_secs(5);
 
 impl Consume {
+    /// Whether the command ends by itself.
+    const fn exits(&self) -> bool {
+        self.exit || self.until.is_some()
+    }
+
     /// Prints until it is stopped, or done.
     pub fn run(&self, common: &Common) -> anyhow::Result<()> {
         let stop = Arc::new(AtomicBool::new(false));
@@ -136,7 +148,7 @@ impl Consume {
         let mut left = self.count.unwrap_or(u64::MAX);
         let (mut committed_at, mut looked_at) = (Instant::now(), Instant::now());
         let mut told = String::new();
-        while left > 0 && !stop.load(Ordering::Relaxed) && !(self.exit && reading.is_done()) {
+        while left > 0 && !stop.load(Ordering::Relaxed) && !(self.exits() && reading.is_done()) {
             if let Some(member) = &mut member {
                 if committed_at.elapsed() >= COMMIT_EVERY {
                     // A rebalance may be under way: then the next generation commits.
@@ -149,7 +161,7 @@ impl Consume {
                     *reading = self.begin_with_led(cluster, &member.assigned)?;
                 }
             }
-            if !self.exit && looked_at.elapsed() >= LOOK_EVERY {
+            if !self.exits() && looked_at.elapsed() >= LOOK_EVERY {
                 match self.begin_with_others(cluster, reading) {
                     Err(failure) if !failure.may_pass() => return Err(failure.into()),
                     Ok(()) | Err(_) => looked_at = Instant::now(),
@@ -179,7 +191,9 @@ impl Consume {
             let mut printed = BTreeMap::new();
             for mut part in fetched {
                 for record in &mut part.records {
-                    if left == 0 {
+                    if left == 0
+                        || self.until.is_some() && record.offset.0 >= reading.ends[&part.partition]
+                    {
                         break;
                     }
                     left -= 1;
@@ -197,6 +211,9 @@ impl Consume {
             }
             out.flush().context("standard output")?;
             reading.printed.append(&mut printed); // Only now: a full disk has not got them.
+            if self.until.is_some() {
+                reading.fetcher.positions.retain(|index, at| *at < reading.ends[index]);
+            }
         }
         decryption.as_ref().map_or(Ok(()), Decryption::finish)
     }
@@ -208,7 +225,7 @@ impl Consume {
         partitions: &[i32],
     ) -> Result<Reading, Failure> {
         let led = cluster.topic(&self.topic)?.led(partitions);
-        if self.exit || led.is_empty() {
+        if self.exits() || led.is_empty() {
             return self.begin(cluster, partitions);
         }
         let mut reading = self.begin(cluster, &led)?;
@@ -252,7 +269,7 @@ impl Consume {
 
     /// Where to begin and to end in each partition.
     fn begin(&self, cluster: &mut Cluster, partitions: &[i32]) -> Result<Reading, Failure> {
-        let ends = self.ends(cluster, partitions)?;
+        let mut ends = self.ends(cluster, partitions)?;
         let mut positions = match self.from {
             Start::End => ends.clone(),
             Start::Beginning => cluster.offsets(&self.topic, partitions, -2)?,
@@ -272,6 +289,11 @@ impl Consume {
                 found
             }
         };
+        if let Some(ms) = self.until {
+            let found =
+                cluster.visible_offsets(&self.topic, partitions, ms, self.isolation_level)?;
+            ends.extend(found.into_iter().filter(|(_, offset)| *offset >= 0));
+        }
         if let Some(group) = &self.group {
             let all = committed(cluster, group)?;
             for (index, offset) in all.get(&self.topic).into_iter().flatten() {
@@ -297,7 +319,7 @@ impl Consume {
         }
         let stable = cluster.visible_offsets(&self.topic, partitions, -1, self.isolation_level)?;
         for (index, end) in &stable {
-            if self.exit && high_watermarks.get(index).is_some_and(|high| end < high) {
+            if self.exits() && high_watermarks.get(index).is_some_and(|high| end < high) {
                 eprintln!(
                     "{}-{index} has an open transaction at offset {end}. Records from there on are left out.",
                     self.topic
@@ -372,9 +394,15 @@ fn start(text: &str) -> Result<Start, String> {
     if let Ok(number) = text.parse::<i64>() {
         return Ok(if number < 0 { Start::BeforeEnd(-number) } else { Start::Offset(number) });
     }
-    parse_time(text).map(Start::Time).ok_or_else(|| {
-        "expected beginning, end, an offset, -N, or a time such as 2026-03-01T12:00Z".to_owned()
+    parse_time_or_ago(text, now_ms()).map(Start::Time).ok_or_else(|| {
+        "expected beginning, end, an offset, -N, or a time such as 2026-03-01T12:00Z or -1h"
+            .to_owned()
     })
+}
+
+fn until(text: &str) -> Result<i64, String> {
+    parse_time_or_ago(text, now_ms())
+        .ok_or("expected a time such as 2026-03-01T12:00Z or -1h".to_owned())
 }
 
 #[cfg(test)]

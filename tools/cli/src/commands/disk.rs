@@ -1,17 +1,20 @@
 //! `flowstone disk`: encrypted disks for a node.
 
-use std::fs::{self, File, OpenOptions};
+use std::fs::{self, OpenOptions};
 use std::io::{self, Write};
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 use std::thread::available_parallelism;
 
-use anyhow::{Context, bail};
+use anyhow::{Context, Error, bail, ensure};
 use clap::{Args, Subcommand};
 use serde_json::json;
 
 use crate::Common;
 use crate::disk::{self, Disk as Device, Run, Step, Wanted};
+use crate::durable::sync_parent;
+use crate::failure::Failure;
+use crate::finding::{self, State};
 use crate::host::Root;
 use crate::output::{Table, bytes_text, done, say};
 
@@ -23,6 +26,17 @@ Examples:
 
 The disk gets LUKS2, XFS and a mount point below /var/lib/flowstone. It is mounted now and at each boot.
 The TPM opens it as long as the state of Secure Boot (PCR 7) stays as it is, and the recovery key always.";
+const STATUS_EXAMPLES: &str = "\
+Examples:
+  sudo flowstone disk status
+
+The exit status is 1 if a prepared disk is not mounted, or if the TPM does not unlock it now.";
+const REENROLL_EXAMPLES: &str = "\
+Examples:
+  sudo flowstone disk reenroll disk1 --dry-run
+  ssh b4 sudo flowstone disk reenroll disk1 <disk1.key
+
+The recovery key is read from standard input. The data and the recovery key stay as they are.";
 
 /// `flowstone disk`.
 #[derive(Subcommand, Debug)]
@@ -30,6 +44,18 @@ pub enum Disk {
     /// Erase a disk, encrypt it and mount it for a node
     #[command(after_help = PREPARE_EXAMPLES)]
     Prepare(Prepare),
+    /// Show whether the prepared disks are mounted, and whether the TPM unlocks them
+    #[command(after_help = STATUS_EXAMPLES)]
+    Status,
+    /// Let the TPM unlock a disk again, after a firmware update or in another server
+    #[command(after_help = REENROLL_EXAMPLES)]
+    Reenroll {
+        /// The name of the disk, such as disk1
+        name: String,
+        /// Only show the steps
+        #[arg(long)]
+        dry_run: bool,
+    },
 }
 
 /// `flowstone disk prepare`.
@@ -59,8 +85,52 @@ impl Disk {
     pub fn run(&self, common: &Common) -> anyhow::Result<()> {
         match self {
             Self::Prepare(prepare) => prepare.run(common),
+            Self::Status => status(common),
+            Self::Reenroll { name, dry_run } => reenroll(common, name, *dry_run),
         }
     }
+}
+
+fn status(common: &Common) -> anyhow::Result<()> {
+    ensure!(rustix::process::geteuid().is_root(), "only root can test the disks: use sudo");
+    let root = Root(PathBuf::from("/"));
+    let disks = disk::prepared(&root).map_err(Error::msg)?;
+    if disks.is_empty() {
+        eprintln!("This host has no disk of `flowstone disk prepare`.");
+    }
+    let findings = disk::status(&root, &disks, &mut disk::run);
+    finding::print(&findings, common.json)?;
+    finding::outcome(&findings)
+}
+
+fn reenroll(common: &Common, name: &str, dry_run: bool) -> anyhow::Result<()> {
+    let disks = disk::prepared(&Root(PathBuf::from("/"))).map_err(Error::msg)?;
+    let disk = disks.iter().find(|it| it.name == name && it.by_tpm).ok_or_else(|| {
+        Failure::Usage(format!(
+            "no prepared disk {name} uses the TPM; `flowstone disk status` shows the disks"
+        ))
+    })?;
+    let steps = disk::reenrollment(disk);
+    if dry_run {
+        return Ok(show(
+            steps.iter().map(|(what, program)| (*what, program.to_string())),
+            common.json,
+        )?);
+    }
+    if let Some(obstacle) = disk::tpm_obstacle() {
+        bail!("{name} was not changed: {obstacle}");
+    }
+    eprint!("Recovery key of {name}: ");
+    let mut key = String::new();
+    io::stdin().read_line(&mut key)?;
+    for (what, program) in &steps {
+        disk::run(program, key.trim()).with_context(|| format!("{what}: failed"))?;
+    }
+    Ok(done(
+        common.json,
+        &json!({ "name": name }),
+        format_args!("The TPM unlocks {name}, and it is mounted."),
+    )?)
 }
 
 impl Prepare {
@@ -73,12 +143,17 @@ impl Prepare {
             name: self.name.clone().unwrap_or_else(|| disk::free_name(&root)),
             uuid: disk::new_uuid().context("/dev/urandom")?,
             by_tpm: !self.no_tpm,
+            has_selinux: root.at("/sys/fs/selinux/enforce").exists(),
             cpus: available_parallelism().map_or(1, |cpus| cpus.get() as u64),
         };
         let steps = disk::steps(&wanted);
         let obstacles = disk::obstacles(&root, &device, &wanted, !self.yes);
         if self.dry_run || !common.json {
-            show(&steps, common.json)?;
+            show(steps.iter().map(|it| (it.what, it.action.to_string())), common.json)?;
+        }
+        let secure_boot = disk::secure_boot(&root);
+        if wanted.by_tpm && secure_boot.state != State::Good {
+            eprintln!("flowstone: Secure Boot is off. {}", secure_boot.advice);
         }
         if !obstacles.is_empty() {
             bail!("{} was not changed:\n  {}", device.path, obstacles.join("\n  "));
@@ -136,15 +211,16 @@ fn perform_with_new_key(
     result.map(|()| key)
 }
 
-fn show(steps: &[Step], json: bool) -> io::Result<()> {
+/// Prints what each step is for, and its shell command.
+fn show(mut steps: impl Iterator<Item = (&'static str, String)>, json: bool) -> io::Result<()> {
     if json {
         let mut table = Table::new(&["step", "command"]);
-        for Step { what, action, .. } in steps {
-            table.push([json!(what), json!(action.to_string())]);
+        for (what, command) in steps {
+            table.push([json!(what), json!(command)]);
         }
         return table.print(true);
     }
-    steps.iter().try_for_each(|Step { what, action, .. }| say(format_args!("# {what}\n{action}")))
+    steps.try_for_each(|(what, command)| say(format_args!("# {what}\n{command}")))
 }
 
 /// Goes on only if a person types the name of the disk.
@@ -168,8 +244,7 @@ fn write_key(path: &Path, key: &str) -> io::Result<()> {
     let mut file = OpenOptions::new().write(true).create_new(true).mode(0o600).open(path)?;
     file.write_all(key.as_bytes())?;
     file.sync_all()?;
-    let path = fs::canonicalize(path)?;
-    File::open(path.parent().expect("a file is in a folder"))?.sync_all()
+    sync_parent(path)
 }
 
 #[cfg(test)]
@@ -185,6 +260,7 @@ mod tests {
             name: "disk1".to_owned(),
             uuid: "2".to_owned(),
             by_tpm: true,
+            has_selinux: false,
             cpus: 4,
         };
         let screen = RefCell::new(String::new());

@@ -2,6 +2,7 @@
 
 use std::path::PathBuf;
 
+use anyhow::ensure;
 use clap::Args;
 
 use super::produce::now_ms;
@@ -19,7 +20,7 @@ Examples:
   sudo flowstone doctor --readiness             what to change before production
 
 States: wrong, clients are refused or data is at risk; warning, it costs something; unknown, it could not be
-read. The exit status is 1 if something is wrong.
+read. The exit status is 1 if something is wrong, or if the principal may not describe the cluster.
 
 The bundle has configs without secret values, names of topics and groups, metrics, and the node's log. It has no
 records.";
@@ -37,6 +38,9 @@ pub struct Doctor {
     /// Review the cluster before production instead
     #[arg(long)]
     readiness: bool,
+    /// Let warnings make the exit status 1, too
+    #[arg(long)]
+    strict: bool,
     /// Also write a support bundle to this tar file
     #[arg(long, value_name = "FILE")]
     bundle: Option<PathBuf>,
@@ -55,8 +59,17 @@ impl Doctor {
         let sources = Sources { bootstrap, timeout, security, file, root: root.clone() };
         let facts = collect(&sources);
         let all = if self.readiness { review(&facts) } else { diagnose(&facts) };
-        if common.json || self.readiness {
-            finding::print(&all, common.json)?;
+        let count = |state| all.iter().filter(|finding| finding.state == state).count();
+        let (wrong, warnings) = (count(State::Wrong), count(State::Warning));
+        if common.json {
+            finding::print(&all, true)?;
+        } else if self.readiness {
+            finding::print(&all, false)?;
+            let verdict = if wrong + warnings == 0 { "Ready" } else { "Not ready" };
+            let unknown = count(State::Unknown);
+            say(format_args!(
+                "{verdict} for production. Wrong: {wrong}, warnings: {warnings}, to check by hand: {unknown}"
+            ))?;
         } else {
             let (good, bad): (Vec<_>, Vec<_>) =
                 all.iter().cloned().partition(|finding| finding.state == State::Good);
@@ -68,6 +81,13 @@ impl Doctor {
             let names = write_bundle(path, &facts, &root, now)?;
             eprintln!("{} has {}", path.display(), names.join(", "));
         }
-        finding::outcome(&all)
+        finding::outcome(&all)?;
+        let is_denied = facts.cluster.is_ok_and(|cluster| cluster.is_denied());
+        ensure!(
+            !is_denied,
+            "the checks are not complete: the principal may not describe the cluster"
+        );
+        ensure!(!self.strict || warnings == 0, "there are warnings, and --strict is set");
+        Ok(())
     }
 }

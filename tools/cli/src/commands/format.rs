@@ -18,6 +18,7 @@ use serde_json::json;
 
 use super::add_scram::credential;
 use super::produce::now_ms;
+use crate::durable::sync_parent;
 use crate::failure::Failure;
 use crate::host::{Root, is_dir_encrypted};
 use crate::output::{Table, print_json, say};
@@ -27,7 +28,7 @@ use crate::{Common, random};
 const FORMAT_EXAMPLES: &str = "\
 Examples:
   flowstone format -t $(flowstone random-uuid) -c server.properties --standalone
-  flowstone format -t MkU3OEVBNTcwNTJENDM2Qg -c server.properties -s --ignore-formatted
+  flowstone format -c server.properties --ignore-formatted       after a disk was added to log.dirs
   flowstone format -t MkU3OEVBNTcwNTJENDM2Qg -c server.properties -s -r 4.2 -f group.version=0
   flowstone format -t MkU3OEVBNTcwNTJENDM2Qg -c server.properties \\
     -I 1@a:9093:JEXY6aqzQY-32P5TStzaFg,2@b:9093:MvDxzVmcRsaTz33bUuRU6A,3@c:9093:07R5amHmR32VDA6jHkGbTA
@@ -40,9 +41,10 @@ const INFO_EXAMPLES: &str = "Examples:\n  flowstone info -c server.properties";
 #[derive(Args, Debug)]
 #[command(after_help = FORMAT_EXAMPLES)]
 pub struct Format {
-    /// The cluster's id: `flowstone random-uuid` makes one
-    #[arg(short = 't', long, value_name = "ID", value_parser = cluster_id)]
-    cluster_id: String,
+    /// The cluster's id: `flowstone random-uuid` makes one. With --ignore-formatted, the default is that of the formatted
+    /// directories
+    #[arg(short = 't', long, value_name = "ID", value_parser = cluster_id, required_unless_present = "ignore_formatted")]
+    cluster_id: Option<String>,
     /// The node's server.properties
     #[arg(short, long, value_name = "FILE")]
     config: PathBuf,
@@ -93,25 +95,32 @@ impl Format {
             self.add_scram.iter().map(|text| credential(text)).collect();
         let credentials = credentials.map_err(|why| anyhow!("--add-scram: {why}"))?;
         let config = load(&self.config)?;
-        let voter = self.voter(&config)?;
+        let dirs = directories(&config);
+        let metas = dirs.iter().map(|dir| read_meta(dir)).collect::<anyhow::Result<Vec<_>>>()?;
+        let known = metas.iter().flatten().next().map(|meta| meta.cluster_id.clone());
+        let cluster_id = self.cluster_id.clone().or(known).ok_or_else(|| {
+            Failure::Usage(
+                "no log directory is formatted: give the cluster's id with -t".to_owned(),
+            )
+        })?;
+        // The voters are stored in the first directory. They stay as they are if that is formatted.
+        let voter = if metas[0].is_some() { None } else { self.voter(&config)? };
         let (version, features) = self.levels(config.static_voters.is_empty())?;
         let node_id = NodeId(config.settings.node_id);
         let own_id = self.initial_controllers.as_ref().and_then(|list| list.directory_of(node_id));
-        let dirs = directories(&config);
         let mut ids = Vec::new();
         let mut fresh = Vec::new();
-        for dir in &dirs {
-            let meta = read_meta(dir)?;
+        for (dir, meta) in dirs.iter().zip(metas) {
             let known = meta.as_ref().and_then(|meta| meta.directory_id);
             if let Some(meta) = &meta {
-                self.check_formatted(dir, meta, &config)?;
+                self.check_formatted(dir, meta, &cluster_id, &config)?;
             }
             fresh.push(meta.is_none());
             let known = known.or_else(|| own_id.filter(|_| ids.is_empty()));
             ids.push(known.map_or_else(random::uuid, Ok).context("/dev/urandom")?);
         }
         let contents = Contents {
-            cluster_id: self.cluster_id.clone(),
+            cluster_id,
             node_id,
             version,
             features,
@@ -138,6 +147,7 @@ impl Format {
         &self,
         dir: &Path,
         meta: &MetaProperties,
+        cluster_id: &str,
         config: &Config,
     ) -> anyhow::Result<()> {
         let place = dir.display();
@@ -149,8 +159,8 @@ impl Format {
                 meta.node_id
             );
         }
-        if meta.cluster_id != self.cluster_id {
-            bail!("{place} belongs to cluster {}, not to {}", meta.cluster_id, self.cluster_id);
+        if meta.cluster_id != cluster_id {
+            bail!("{place} belongs to cluster {}, not to {cluster_id}", meta.cluster_id);
         }
         if meta.node_id.0 != config.settings.node_id {
             bail!("{place} belongs to node {}, not to {}", meta.node_id, config.settings.node_id);
@@ -387,11 +397,8 @@ fn write_durably(path: &Path, bytes: &[u8]) -> io::Result<()> {
     file.write_all(bytes)?;
     file.sync_all()?;
     fs::rename(&temporary, path)?;
-    File::open(dir)?.sync_all()?;
-    // The directory may be new, and so its name in its own parent.
-    dir.parent()
-        .filter(|parent| !parent.as_os_str().is_empty())
-        .map_or(Ok(()), |parent| File::open(parent)?.sync_all())
+    sync_parent(path)?;
+    sync_parent(dir) // The directory may be new too.
 }
 
 /// The name that a listener without a host advertises.

@@ -1,12 +1,16 @@
 //! `flowstone cluster health` and `flowstone cluster can-stop`: the gates of a rolling restart.
 
+use std::path::PathBuf;
 use std::thread;
 use std::time::{Duration, Instant};
 
 use anyhow::bail;
 use clap::Args;
 
-use crate::doctor::{self, ClusterFacts};
+use super::format::load;
+use super::quorum::address;
+use crate::client::Cluster;
+use crate::doctor::{self, ClusterFacts, Target};
 use crate::failure::Failure;
 use crate::finding::{self, Finding, State};
 use crate::{Common, units};
@@ -23,6 +27,7 @@ It is 1 otherwise. Only the topics that the principal may describe are checked."
 pub const CAN_STOP_EXAMPLES: &str = "\
 Examples:
   flowstone cluster can-stop 4 --wait 10m && ssh b4 sudo systemctl restart flowstone
+  sudo flowstone cluster can-stop -c /etc/flowstone/server.properties --allow-unavoidable
 
 The exit status is 0 if each partition keeps a leader and min.insync.replicas, and the quorum keeps its majority.
 It is 1 otherwise. Only the topics that the principal may describe are checked.";
@@ -38,17 +43,63 @@ pub struct Wait {
     wait: Option<Duration>,
 }
 
+/// `flowstone cluster can-stop`.
+#[derive(Args, Debug)]
+pub struct CanStop {
+    /// The node id of a broker or a controller
+    #[arg(required_unless_present = "config", conflicts_with = "config")]
+    id: Option<i32>,
+    /// The node's server.properties, in place of its id. Without -b, that node is asked
+    #[arg(short, long, value_name = "FILE")]
+    config: Option<PathBuf>,
+    /// Accept an outage that no waiting can avoid: of a partition with too few replicas, or of a quorum of one or two voters
+    #[arg(long)]
+    allow_unavoidable: bool,
+    #[command(flatten)]
+    wait: Wait,
+}
+
+/// How the facts for a gate are collected.
+type Ask = fn(&mut Cluster) -> Result<ClusterFacts, Failure>;
+
+impl CanStop {
+    /// Does it.
+    pub fn run(&self, common: &Common) -> anyhow::Result<()> {
+        let (mut common, mut node, mut ask) =
+            (common.clone(), self.id, doctor::ask_availability as Ask);
+        if let Some(file) = &self.config {
+            let (config, security) = (load(file)?, common.security()?);
+            node = Some(config.settings.node_id);
+            if common.bootstrap_server.is_none() {
+                let own = if config.roles.broker {
+                    match doctor::of_node(&config, |it| security.is_for(it)) {
+                        Target::Broker(address) => Some(address),
+                        Target::Controller(_) | Target::Nobody(_) => None,
+                    }
+                } else {
+                    ask = doctor::ask_quorum;
+                    let mut listeners = config.controller_listeners.iter();
+                    let usable =
+                        listeners.find(|it| security.is_for(config.protocol_of(&it.listener)));
+                    usable.map(|it| address(it.host.as_deref().unwrap_or("localhost"), it.port))
+                };
+                let why = "no listener of this node has the security.protocol of --command-config, or PLAINTEXT without that option";
+                common.bootstrap_server = Some(own.ok_or_else(|| Failure::Usage(why.to_owned()))?);
+            }
+        }
+        let node = node.expect("clap requires the id or the file");
+        self.wait.pass(&common, ask, &format!("node {node} cannot stop safely"), |facts| {
+            let unknown = || Failure::Usage(format!("node {node} is neither a broker nor a voter"));
+            doctor::can_stop(facts, node, self.allow_unavoidable).ok_or_else(unknown)
+        })
+    }
+}
+
 impl Wait {
     /// `flowstone cluster health`.
     pub fn health(&self, common: &Common) -> anyhow::Result<()> {
-        self.pass(common, "the cluster is not healthy", |facts| Ok(doctor::health(facts)))
-    }
-
-    /// `flowstone cluster can-stop`.
-    pub fn can_stop(&self, common: &Common, node: i32) -> anyhow::Result<()> {
-        self.pass(common, &format!("node {node} cannot stop safely"), |facts| {
-            let unknown = || Failure::Usage(format!("node {node} is neither a broker nor a voter"));
-            doctor::can_stop(facts, node).ok_or_else(unknown)
+        self.pass(common, doctor::ask_availability, "the cluster is not healthy", |facts| {
+            Ok(doctor::health(facts))
         })
     }
 
@@ -56,13 +107,14 @@ impl Wait {
     fn pass(
         &self,
         common: &Common,
+        ask: Ask,
         verdict: &str,
         judge: impl Fn(&ClusterFacts) -> Result<Vec<Finding>, Failure>,
     ) -> anyhow::Result<()> {
         let (began, mut told) = (Instant::now(), String::new());
         loop {
             // New connections show which brokers answer now.
-            let facts = common.connect().and_then(|mut it| doctor::ask_availability(&mut it));
+            let facts = common.connect().and_then(|mut it| ask(&mut it));
             let is_last = self.wait.is_none_or(|wait| began.elapsed() >= wait);
             let waits_for = match facts.and_then(|facts| judge(&facts)) {
                 Err(failure) if is_last || !failure.may_pass() => return Err(failure.into()),

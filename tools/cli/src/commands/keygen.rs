@@ -11,6 +11,7 @@ use flowstone_protect::Keys;
 use serde_json::json;
 
 use crate::Common;
+use crate::durable::sync_parent;
 use crate::failure::Failure;
 use crate::output::done;
 use crate::protection::read_keys;
@@ -78,8 +79,4 @@ fn replace(path: &Path, keys: &Keys) -> io::Result<()> {
         .and_then(|()| fs::rename(&new, &path));
     replaced.inspect_err(|_| drop(fs::remove_file(&new)))?;
     sync_parent(&path)
-}
-
-fn sync_parent(path: &Path) -> io::Result<()> {
-    File::open(fs::canonicalize(path)?.parent().expect("a file is in a directory"))?.sync_all()
 }

@@ -12,7 +12,7 @@ use flowstone_wire::messages::describe_quorum_request::{PartitionData, TopicData
 use flowstone_wire::messages::describe_quorum_response::ReplicaState;
 use flowstone_wire::messages::{
     AddRaftVoterRequest, DescribeClusterRequest, DescribeQuorumRequest, DescribeQuorumResponse,
-    RemoveRaftVoterRequest,
+    RemoveRaftVoterRequest, UnregisterControllerRequest,
 };
 use flowstone_wire::{ErrorCode, string, topic_name, uuid_from_wire, uuid_to_wire};
 use serde_json::json;
@@ -35,6 +35,12 @@ Examples:
   flowstone quorum remove 1
 
 The command refuses if the other voters have no majority that runs.";
+const UNREGISTER_EXAMPLES: &str = "\
+Examples:
+  flowstone quorum unregister 1
+
+The registration of a removed controller limits the feature levels to those that its version supports.
+The command needs metadata.version 4.4.";
 
 /// A voter that runs fetches twice a second. After this silence, it does not count for a majority.
 pub const SILENCE_MS_MAX: i64 = 3_000;
@@ -65,6 +71,15 @@ pub enum QuorumCommand {
         id: i32,
         #[command(flatten)]
         confirm: Confirm,
+    },
+    /// Delete the registration of a controller that was removed and stopped
+    #[command(after_help = UNREGISTER_EXAMPLES)]
+    Unregister {
+        /// The node id of the controller
+        id: i32,
+        /// Show what would change, and change nothing
+        #[arg(long)]
+        dry_run: bool,
     },
 }
 
@@ -157,6 +172,26 @@ impl QuorumCommand {
                     )?;
                 }
                 report(common, confirm.dry_run, &table, ("Voters", "removed"))
+            }
+            Self::Unregister { id, dry_run } => {
+                if quorum.voters().any(|voter| voter.id == id) {
+                    let why =
+                        format!("node {id} is a voter. Run `flowstone quorum remove {id}` first");
+                    return Err(Failure::Usage(why).into());
+                }
+                let mut table = Table::new(&["node"]);
+                table.push([json!(id)]);
+                if !dry_run {
+                    let request =
+                        UnregisterControllerRequest { controller_id: id, ..Default::default() };
+                    let it = cluster.call_any(|_| request)?;
+                    check(
+                        || format!("controller {id}"),
+                        it.error_code,
+                        it.error_message.as_deref(),
+                    )?;
+                }
+                report(common, dry_run, &table, ("Controllers", "unregistered"))
             }
         }
     }

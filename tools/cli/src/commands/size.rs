@@ -6,7 +6,7 @@ use clap::Args;
 use serde_json::json;
 
 use crate::Common;
-use crate::output::{Table, print_json, say};
+use crate::output::{Table, bytes_text, print_json, say};
 use crate::size::{Hardware, Workload, assumptions, size};
 use crate::units;
 
@@ -29,7 +29,7 @@ pub struct Size {
     #[arg(long, value_name = "N", default_value_t = 2)]
     readers: u32,
     /// The replication factor
-    #[arg(long, value_name = "N", default_value_t = 1, value_parser = clap::value_parser!(u32).range(1..=100))]
+    #[arg(long, value_name = "N", default_value_t = 3, value_parser = clap::value_parser!(u32).range(1..=100))]
     replicas: u32,
     /// Partitions of all topics
     #[arg(long, value_name = "N", default_value_t = 100)]
@@ -46,6 +46,9 @@ pub struct Size {
     /// Size of a data disk
     #[arg(long, value_name = "BYTES", default_value = "7.68TB", value_parser = positive_bytes)]
     disk_bytes: u64,
+    /// Gigabits a second of a node's network
+    #[arg(long, value_name = "N", default_value_t = 25, value_parser = clap::value_parser!(u32).range(1..))]
+    network_gbit: u32,
 }
 
 fn positive_bytes(text: &str) -> Result<u64, String> {
@@ -65,8 +68,18 @@ impl Size {
             partitions: self.partitions,
             batch_bytes: self.batch_bytes as f64,
         };
-        let node =
-            Hardware { cores: self.cores, disks: self.disks, disk_bytes: self.disk_bytes as f64 };
+        if self.retention < Duration::from_hours(1) {
+            let seconds = self.retention.as_secs();
+            eprintln!(
+                "flowstone: records are kept for {seconds} seconds only. For days, give a unit: --retention 7d"
+            );
+        }
+        let node = Hardware {
+            cores: self.cores,
+            disks: self.disks,
+            disk_bytes: self.disk_bytes as f64,
+            network_gbit: f64::from(self.network_gbit),
+        };
         let (nodes, needs) = size(&workload, &node);
         let mut table = Table::new(&["resource", "needed", "of_a_node", "unit"]);
         let rounded = |value: f64| json!((value * 100.0).round() / 100.0);
@@ -84,7 +97,14 @@ impl Size {
             return Ok(print_json(&all)?);
         }
         let s = if nodes == 1 { "" } else { "s" };
-        say(format!("{nodes} node{s} with {} cores and {} disks\n", self.cores, self.disks))?;
+        let Self { cores, disks, network_gbit, replicas, readers, partitions, .. } = self;
+        let (write, hours) = (bytes_text(workload.write_rate), workload.retention / 3600.0);
+        say(format!(
+            "{nodes} node{s} with {cores} cores and {disks} disks, and {network_gbit} Gbit/s"
+        ))?;
+        say(format!(
+            "for {write}/s, kept for {hours:.1} hours, replication factor {replicas}, {readers} readers and {partitions} partitions\n"
+        ))?;
         table.print(false)?;
         Ok(say(format!("\nAssumed:\n  {}", assumptions().join("\n  ")))?)
     }

@@ -19,6 +19,7 @@ use super::change::{Confirm, fail_with_last};
 use super::configs::{self, ResourceKind};
 use super::offsets::KnownOffsets;
 use super::trim::Trim;
+use super::undelete::{self, Undelete};
 use super::{for_each, key_value, who};
 use crate::client::{Cluster, Topic};
 use crate::failure::{Failure, check};
@@ -103,6 +104,8 @@ pub enum Topics {
         #[arg(short, long)]
         yes: bool,
     },
+    /// Bring a deleted topic back, with its records and configs
+    Undelete(Undelete),
 }
 
 /// `flowstone topics create`.
@@ -155,12 +158,18 @@ impl Topics {
                 )?)
             }
             Self::Trim(trim) => trim.run(common, &mut cluster),
+            Self::Undelete(undelete) => undelete.run(common, &mut cluster),
             Self::Delete { topics, if_exists, yes } => for_each(&topics, |topic| {
                 show_users(&mut cluster, topic, yes)?;
+                let known = cluster.topics().get(topic).map(|it| uuid_from_wire(it.id));
                 let deleted = delete(&mut cluster, topic, if_exists)?;
                 let answer = json!({ "topic": topic, "deleted": deleted });
                 let words = if deleted { "deleted" } else { "was not there" };
-                Ok(done(common.json, &answer, format_args!("{topic} {words}"))?)
+                done(common.json, &answer, format_args!("{topic} {words}"))?;
+                if let Some(id) = known {
+                    undelete::hint(&mut cluster, topic, id);
+                }
+                Ok(())
             }),
         }
     }
@@ -225,11 +234,16 @@ impl Create {
 }
 
 /// Creates a topic of so many partitions, for `bench`.
-pub fn create_plain(cluster: &mut Cluster, topic: &str, partitions: i32) -> Result<(), Failure> {
+pub fn create_plain(
+    cluster: &mut Cluster,
+    topic: &str,
+    partitions: i32,
+    replication_factor: Option<i16>,
+) -> Result<(), Failure> {
     let create = Create {
         topic: topic.to_owned(),
         partitions: Some(partitions),
-        replication_factor: None,
+        replication_factor,
         replica_assignment: None,
         config: Vec::new(),
         if_not_exists: false,

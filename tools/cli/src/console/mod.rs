@@ -20,6 +20,7 @@ use flowstone_wire::ErrorCode;
 use serde_json::json;
 
 use crate::client::{Cluster, Security};
+use crate::commands::mirror;
 use crate::failure::Failure;
 use crate::output::done;
 use crate::{Common, doctor};
@@ -30,6 +31,7 @@ use http::{Request, Response};
 const EXAMPLES: &str = "\
 Examples:
   flowstone -b b4:9092 console
+  flowstone -b cloud1:9092 console --mirror-config mm2.properties
   flowstone -b b4:9093 --command-config scram.properties console --listen 0.0.0.0:8443 --tls-config console.properties
 
 On a loopback address, the console prints its URL with a token, and uses the login of --command-config.
@@ -52,6 +54,9 @@ pub struct Console {
     /// File with the ssl.keystore.* keys of the web server. Users then log in with their own Kafka password
     #[arg(long, value_name = "FILE")]
     tls_config: Option<PathBuf>,
+    /// Show the flows of this mirror's properties file. Not with --tls-config: the file has logins of its own
+    #[arg(long, value_name = "FILE", conflicts_with = "tls_config")]
+    mirror_config: Option<PathBuf>,
 }
 
 /// What all requests share.
@@ -59,6 +64,7 @@ struct Site<'a> {
     common: &'a Common,
     access: Access,
     history: History,
+    mirrors: Option<mirror::Status>,
     /// The brokers that served at the last look. The console goes on when its bootstrap broker is lost.
     serving: Mutex<Vec<String>>,
 }
@@ -72,7 +78,14 @@ impl Console {
         })?;
         let url = access.url(listener.local_addr()?);
         done(common.json, &json!({ "url": url }), format_args!("The console is at {url}"))?;
-        let site = Site { common, access, history: History::default(), serving: Mutex::default() };
+        let mirrors = self.mirror_config.clone().map(mirror::Status::of);
+        let site = Site {
+            common,
+            access,
+            history: History::default(),
+            mirrors,
+            serving: Mutex::default(),
+        };
         thread::scope(|scope| {
             for _ in 0..CONNECTIONS_MAX {
                 scope.spawn(|| site.serve(&listener));
@@ -117,7 +130,9 @@ impl Site<'_> {
             {
                 Response::unauthorized()
             }
-            connected => pages::respond(page, request, connected, &self.history),
+            connected => {
+                pages::respond(page, request, connected, &self.history, self.mirrors.as_ref())
+            }
         }
     }
 

@@ -1,14 +1,16 @@
 //! `flowstone disk prepare`: an encrypted disk for a node, from LUKS2 to the mount.
 //!
 //! This file looks at the disk and the host, and `contents` at what is on the disk. `plan` decides the steps, and
-//! `perform` does them.
+//! `perform` does them. `unlock` checks and repairs the unlocking of prepared disks.
 
 mod contents;
 mod perform;
 mod plan;
+mod unlock;
 
 pub use perform::{Run, perform, run};
 pub use plan::{Step, Wanted, folder, parse_name, steps};
+pub use unlock::{prepared, reenrollment, secure_boot, status};
 
 use std::fs;
 use std::io;
@@ -99,9 +101,8 @@ const PROGRAMS: [(&str, &str); 3] = [
 pub fn obstacles(root: &Root, disk: &Disk, wanted: &Wanted, is_asked: bool) -> Vec<String> {
     let has_data = || contents::obstacle(root, &disk.path, &disk.partitions, is_asked);
     let mut obstacles: Vec<String> = disk.obstacle().or_else(has_data).into_iter().collect();
-    let programs =
-        PROGRAMS.iter().filter(|(name, _)| wanted.by_tpm || *name != "systemd-cryptenroll");
-    let missing: Vec<_> = programs.filter(|(name, _)| !is_installed(name)).collect();
+    // Without a TPM too: the package of systemd-cryptenroll also has what reads crypttab at boot.
+    let missing: Vec<_> = PROGRAMS.iter().filter(|(name, _)| !is_installed(name)).collect();
     for (name, package) in &missing {
         obstacles.push(format!("{name} is missing: install the package {package}"));
     }
@@ -128,7 +129,7 @@ fn is_installed(program: &str) -> bool {
 }
 
 /// Why systemd cannot use the TPM of this host, if so.
-fn tpm_obstacle() -> Option<String> {
+pub fn tpm_obstacle() -> Option<String> {
     let listed = Command::new("systemd-cryptenroll").arg("--tpm2-device=list").output();
     let why = match listed {
         Ok(output) if String::from_utf8_lossy(&output.stdout).contains("/dev/tpm") => return None,

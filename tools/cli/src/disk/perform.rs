@@ -9,6 +9,7 @@ use std::process::{Command, Stdio};
 use anyhow::{Context, bail};
 
 use super::plan::{Action, Key, Program, Step, reload};
+use crate::durable::sync_parent;
 use crate::host::Root;
 
 /// Runs a program with the recovery key; an error says what it complained about.
@@ -75,7 +76,8 @@ fn edit(path: &Path, change: impl FnOnce(&str) -> String) -> io::Result<()> {
     }
     file.write_all(change(&text).as_bytes())?;
     file.sync_all()?;
-    fs::rename(&new, &path)
+    fs::rename(&new, &path)?;
+    sync_parent(&path)
 }
 
 /// Runs a program of this host.
@@ -122,6 +124,7 @@ mod tests {
             name: "disk1".to_owned(),
             uuid: "2".to_owned(),
             by_tpm: true,
+            has_selinux: false,
             cpus: 4,
         };
         let mut ran = Vec::new();

@@ -36,6 +36,8 @@ pub struct Wanted {
     pub uuid: String,
     /// Whether the TPM opens the disk at boot. Otherwise a person types the recovery key.
     pub by_tpm: bool,
+    /// Whether the new file system needs SELinux labels.
+    pub has_selinux: bool,
     /// CPUs of this host: one shard runs on each.
     pub cpus: u64,
 }
@@ -85,7 +87,8 @@ pub enum Key {
 }
 
 impl Program {
-    fn new(name: &'static str, words: &[&str]) -> Self {
+    /// A program that does not get the key.
+    pub fn new(name: &'static str, words: &[&str]) -> Self {
         let words = words.iter().map(|word| (*word).to_owned()).collect();
         Self { name, words, key: Key::Unused }
     }
@@ -122,6 +125,12 @@ pub fn reload() -> Program {
     Program::new("systemctl", &["daemon-reload"])
 }
 
+/// Gives a disk a key that the TPM releases in the present state of Secure Boot.
+pub fn enroll(device: &str) -> Program {
+    let words = ["--tpm2-device=auto", "--tpm2-pcrs=7", device];
+    Program { key: Key::Environment, ..Program::new("systemd-cryptenroll", &words) }
+}
+
 /// The folder where a disk is mounted.
 pub fn folder(name: &str) -> String {
     format!("{DATA}/{name}")
@@ -143,7 +152,7 @@ pub fn parse_name(text: &str) -> Result<String, String> {
 
 /// The steps, in order.
 pub fn steps(wanted: &Wanted) -> Vec<Step> {
-    let Wanted { device, bytes, name, uuid, by_tpm, cpus } = wanted;
+    let Wanted { device, bytes, name, uuid, by_tpm, has_selinux, cpus } = wanted;
     let (opened, folder) = (opened(name), folder(name));
     // A partition may end between two blocks of 4096 bytes.
     let sector = if bytes % SECTOR_BYTES == 0 { "4096" } else { "512" };
@@ -161,11 +170,8 @@ pub fn steps(wanted: &Wanted) -> Vec<Step> {
     ];
     let mut options = "luks,discard,no-read-workqueue,no-write-workqueue,nofail".to_owned();
     if *by_tpm {
-        let words = ["--tpm2-device=auto", "--tpm2-pcrs=7", device];
-        steps.push(
-            Step::run("Let the TPM open the disk too", "systemd-cryptenroll", &words)
-                .with_key(Key::Environment),
-        );
+        let action = Action::Run(enroll(device));
+        steps.push(Step { what: "Let the TPM open the disk too", action, undo: None });
         options.push_str(",tpm2-device=auto");
     }
     let reload =
@@ -202,6 +208,9 @@ pub fn steps(wanted: &Wanted) -> Vec<Step> {
         Step::run("Mount the disk", "mount", &[&folder]).undone_by("umount", &[&folder]),
         Step::run("Give the disk to the service", "chown", &[&format!("{OWNER}:{OWNER}"), &folder]),
     ]);
+    steps.extend(
+        has_selinux.then(|| Step::run("Label the disk for SELinux", "restorecon", &[&folder])),
+    );
     steps
 }
 
@@ -255,6 +264,7 @@ mod tests {
             name: "disk1".to_owned(),
             uuid: "0b3c2f64-8a0e-4c39-9df4-2d1a0a1f6b55".to_owned(),
             by_tpm: true,
+            has_selinux: false,
             cpus: 32,
         }
     }
@@ -297,6 +307,12 @@ mod tests {
         let shown = shown(&Wanted { by_tpm: false, ..wanted() }).join("\n");
         assert!(!shown.contains("tpm2") && !shown.contains("systemd-cryptsetup"), "{shown}");
         assert!(shown.contains("| cryptsetup open --type luks2 --allow-discards"), "{shown}");
+    }
+
+    #[test]
+    fn with_selinux_the_disk_gets_its_label() {
+        let shown = shown(&Wanted { has_selinux: true, ..wanted() });
+        assert_eq!(shown.last().unwrap(), "restorecon /var/lib/flowstone/disk1");
     }
 
     #[test]

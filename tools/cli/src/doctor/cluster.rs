@@ -1,6 +1,8 @@
 //! The rules for a cluster, from what its brokers said.
 
-use super::{ClusterFacts, Topic, Voter, judge};
+use flowstone_wire::symptoms::Kind;
+
+use super::{ClusterFacts, Topic, Voter, is_denial, judge};
 use crate::client::Partition;
 use crate::commands::quorum::SILENCE_MS_MAX;
 use crate::finding::{Finding, State};
@@ -12,6 +14,8 @@ const CONTROLLER_LAG_MAX: i64 = 1_000;
 const CONTROLLER_SILENCE_MS_MAX: i64 = 10_000;
 /// Records below which a group that has consumers keeps up.
 const GROUP_LAG_MAX: i64 = 10_000;
+/// The share of partitions that another replica than the preferred one may lead.
+const DISPLACED_PERCENT_MAX: usize = 10;
 
 /// What to do if the quorum has no leader.
 pub const NO_LEADER_ADVICE: &str = "Topics cannot be created or changed, and no leaders are elected. Start the controllers that are down: more than half must run.";
@@ -19,7 +23,8 @@ pub const NO_LEADER_ADVICE: &str = "Topics cannot be created or changed, and no 
 /// Every check of a cluster.
 pub fn check(cluster: &ClusterFacts) -> Vec<Finding> {
     let mut findings = of_brokers(cluster);
-    findings.extend([offline(cluster), groups(cluster)]);
+    findings.extend([offline(cluster), groups(cluster), preferred_leaders(cluster)]);
+    findings.extend(SYMPTOMS.iter().filter_map(|rule| symptoms(cluster, rule)));
     findings.extend(controllers(cluster, CONTROLLER_SILENCE_MS_MAX));
     for disk in &cluster.disks {
         if let Some((total, free)) = disk.total_and_free {
@@ -30,9 +35,68 @@ pub fn check(cluster: &ClusterFacts) -> Vec<Finding> {
             ));
         }
     }
-    let unanswered = cluster.unanswered.iter();
+    if cluster.is_denied() {
+        let found = "the principal may not describe the cluster, so the quorum and the disks were not checked";
+        let advice = "Give the principal Describe and DescribeConfigs on the cluster and on all topics, and Describe on all groups.";
+        findings.push(Finding::new("permissions", State::Unknown, found, advice));
+    }
+    let unanswered = cluster.unanswered.iter().filter(|why| !is_denial(why));
     findings.extend(unanswered.map(|why| Finding::unknown("request", why.as_str())));
     findings
+}
+
+/// The check and the advice for each kind of symptom.
+const SYMPTOMS: [(Kind, &str, &str); 3] = [
+    (
+        Kind::Restarts,
+        "restarts",
+        "`journalctl -u flowstone` on the broker's host says why it ends. `journalctl -k` shows whether the kernel has killed it.",
+    ),
+    (
+        Kind::SlowDisk,
+        "slow disks",
+        "Producers wait for each flush. Look for errors with `journalctl -k` and `nvme smart-log`. `flowstone cluster drain` moves the leaders off the broker.",
+    ),
+    (
+        Kind::RefusedBatches,
+        "refused batches",
+        "These records were not written. Correct the producer, or change the topic's limits with `flowstone configs set`.",
+    ),
+];
+
+/// `None` without such a symptom: Apache Kafka reports none, so that does not show that all is well.
+fn symptoms(
+    cluster: &ClusterFacts,
+    &(kind, check, advice): &(Kind, &'static str, &str),
+) -> Option<Finding> {
+    let mut all: Vec<_> = cluster.symptoms.iter().filter(|it| it.kind == kind as i8).collect();
+    // Several brokers report the same broker or topic.
+    all.sort_by_key(|it| (&it.subject, it.age_seconds));
+    all.dedup_by_key(|it| it.subject.clone());
+    let lines =
+        all.iter().map(|it| format!("{}: {} ({} s ago)", it.subject, it.text, it.age_seconds));
+    let evidence: Vec<_> = lines.map(|line| line.replace(char::is_control, " ")).collect();
+    (!evidence.is_empty()).then(|| judge(check, State::Warning, &evidence, "", advice))
+}
+
+fn preferred_leaders(cluster: &ClusterFacts) -> Finding {
+    let mut evidence = partitions(cluster, |_, it| {
+        it.replicas
+            .first()
+            .is_some_and(|first| it.leader >= 0 && *first != it.leader && it.isr.contains(first))
+    });
+    let all: usize = cluster.topics.iter().map(|topic| topic.partitions.len()).sum();
+    if evidence.len() * 100 <= all * DISPLACED_PERCENT_MAX {
+        evidence.clear();
+    }
+    let advice = "Their preferred replicas are in sync but do not lead, so other brokers carry more load. `flowstone partitions elect` elects them.";
+    judge(
+        "preferred leaders",
+        State::Warning,
+        &evidence,
+        "nearly all that are in sync lead",
+        advice,
+    )
 }
 
 /// Whether all brokers, replicas and voters are there.

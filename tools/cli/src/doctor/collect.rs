@@ -11,6 +11,7 @@ use std::time::{Duration, Instant};
 use flowstone_config::{Config, File, Source};
 use flowstone_types::AclPermission;
 use flowstone_wire::messages::{DescribeClusterRequest, DescribeLogDirsRequest, ListGroupsRequest};
+use flowstone_wire::symptoms::Symptoms;
 
 use super::{
     Broker, Certificate, ClusterFacts, Disk, Facts, FileProblem, Grant, Group, Instead, LogDir,
@@ -227,7 +228,12 @@ pub fn ask_availability(cluster: &mut Cluster) -> Result<ClusterFacts, Failure> 
     Ok(facts)
 }
 
-/// The same, and the brokers' configs, their log directories, the ACLs, and as many groups as `groups_time` allows.
+/// Only the quorum, from a dedicated controller.
+pub fn ask_quorum(controller: &mut Cluster) -> Result<ClusterFacts, Failure> {
+    Ok(ClusterFacts { quorum: Some(quorum(controller)?), ..ClusterFacts::default() })
+}
+
+/// What [`ask_availability`] gives, and the brokers' configs, their log directories, the ACLs, and as many groups as `groups_time` allows.
 pub fn ask(cluster: &mut Cluster, groups_time: Duration) -> Result<ClusterFacts, Failure> {
     let mut facts = ask_availability(cluster)?;
     let mut unanswered = std::mem::take(&mut facts.unanswered);
@@ -240,7 +246,10 @@ pub fn ask(cluster: &mut Cluster, groups_time: Duration) -> Result<ClusterFacts,
             Err(failure) => note(&format!("configs of broker {}", broker.id), &failure),
         }
         match disks(cluster, broker.id) {
-            Ok(disks) => facts.disks.extend(disks),
+            Ok((disks, symptoms)) => {
+                facts.disks.extend(disks);
+                facts.symptoms.extend(symptoms.all);
+            }
             Err(failure) => note(&format!("log directories of broker {}", broker.id), &failure),
         }
     }
@@ -329,11 +338,12 @@ fn topic_settings(cluster: &mut Cluster, topics: &mut [Topic]) -> Result<(), Fai
     Ok(())
 }
 
-fn disks(cluster: &mut Cluster, broker: i32) -> Result<Vec<Disk>, Failure> {
+fn disks(cluster: &mut Cluster, broker: i32) -> Result<(Vec<Disk>, Symptoms), Failure> {
     // Without any topic: only the directories are needed.
-    let response = cluster
-        .call(broker, |_| DescribeLogDirsRequest::default().with_topics(Some(Vec::new())))?;
+    let request = DescribeLogDirsRequest::default().with_topics(Some(Vec::new()));
+    let response = cluster.call(broker, |_| Symptoms::ask(request))?;
     check(|| format!("broker {broker}"), response.error_code, None)?;
+    let symptoms = Symptoms::of(&response).unwrap_or_default();
     let disks = response.results.into_iter().map(|dir| {
         let size = |bytes: i64| u64::try_from(bytes).ok(); // -1 before version 4.
         Disk {
@@ -343,7 +353,7 @@ fn disks(cluster: &mut Cluster, broker: i32) -> Result<Vec<Disk>, Failure> {
             total_and_free: size(dir.total_bytes).zip(size(dir.usable_bytes)),
         }
     });
-    Ok(disks.collect())
+    Ok((disks.collect(), symptoms))
 }
 
 /// Looks at as many groups as there is time for; notes what was left out.

@@ -19,15 +19,17 @@ mod security;
 mod target;
 
 pub use bundle::write as write_bundle;
-pub use collect::{Sources, ask, ask_availability, brokers, collect};
+pub use collect::{Sources, ask, ask_availability, ask_quorum, brokers, collect};
 pub use health::{can_stop, health};
+pub use target::{Target, of_node};
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
 
 use certificates::Certificate;
 use flowstone_config::Source;
-use target::Target;
+use flowstone_wire::ErrorCode;
+use flowstone_wire::symptoms::Symptom;
 
 use crate::client::Partition;
 use crate::finding::{Finding, State};
@@ -135,6 +137,8 @@ pub struct ClusterFacts {
     pub topics: Vec<Topic>,
     /// All log directories.
     pub disks: Vec<Disk>,
+    /// The recent trouble that Flowstone brokers report.
+    pub symptoms: Vec<Symptom>,
     /// Consumer groups with committed offsets.
     pub groups: Vec<Group>,
     /// The ACLs that allow something. `None` without an authorizer, and if they cannot be read.
@@ -144,6 +148,11 @@ pub struct ClusterFacts {
 }
 
 impl ClusterFacts {
+    /// Whether the principal lacks a permission on the cluster, so that most checks were not made.
+    pub fn is_denied(&self) -> bool {
+        self.unanswered.iter().any(|why| is_denial(why))
+    }
+
     /// The node ids of the brokers that serve.
     pub fn serving(&self) -> Vec<i32> {
         self.brokers.iter().filter(|it| it.serves()).map(|it| it.id).collect()
@@ -317,6 +326,11 @@ fn judge(
         return Finding::good(check, good);
     }
     Finding::new(check, state, some_of(evidence), advice)
+}
+
+/// Whether a request has failed for lack of a permission on the cluster.
+fn is_denial(why: &str) -> bool {
+    why.contains(ErrorCode::ClusterAuthorizationFailed.name())
 }
 
 /// The host of host:port.

@@ -94,7 +94,7 @@ fn directories(file: &NodeFile) -> Finding {
     if problems.is_empty() {
         return Finding::good(CHECK, format!("{} can be used", file.dirs.len()));
     }
-    let advice = "Mount the disk, or correct log.dirs. A new disk needs `flowstone format --ignore-formatted`.";
+    let advice = "Mount the disk, or correct log.dirs. A new disk needs `flowstone format --ignore-formatted -c FILE`.";
     Finding::new(CHECK, State::Wrong, some_of(&problems), advice)
 }
 

@@ -155,7 +155,7 @@ fn spread(cluster: &ClusterFacts) -> Finding {
         })
     });
     let advice = "These topics have partitions whose replicas are all in one rack or on one host, and fail together. Move \
-         them with kafka-reassign-partitions.sh.";
+         them with `flowstone cluster balance` or `flowstone partitions move`.";
     judge(
         "places of copies",
         State::Warning,

@@ -93,6 +93,7 @@ fn healthy() -> Facts {
             disks: vec![disk(1), disk(2), disk(3)],
             groups: vec![Group { name: "billing".to_owned(), members: Some(2), lag: 7 }],
             grants: Some(vec![grant("User:shop", "*"), grant("User:*", "10.0.0.2")]),
+            symptoms: Vec::new(),
             unanswered: Vec::new(),
         }),
         file: Some(Ok(NodeFile {
@@ -262,7 +263,7 @@ fn each_wrong_node_and_cluster_is_found_and_named() {
             |it| cluster(it).disks[2].total_and_free = Some((1 << 40, 1 << 33)),
             "free space",
             Wrong,
-            "broker 3 /data: 8 of 1024 GiB",
+            "broker 3 /data: 100 % full, 8",
         ),
         (
             |it| {
@@ -576,7 +577,7 @@ fn directories_on_one_file_system_count_once() {
 fn against_stop(node: i32, change: impl FnOnce(&mut Facts)) -> Option<Vec<&'static str>> {
     let mut facts = healthy();
     change(&mut facts);
-    let findings = can_stop(cluster(&mut facts), node)?.into_iter();
+    let findings = can_stop(cluster(&mut facts), node, false)?.into_iter();
     Some(findings.filter(|it| it.state != State::Good).map(|it| it.check).collect())
 }
 
@@ -605,4 +606,57 @@ fn a_voter_can_stop_while_the_others_are_a_majority() {
     assert_eq!(against_stop(1, one_away), Some(vec![]));
     let lost = |it: &mut Facts| cluster(it).quorum = Some(Quorum { leader: -1, voters: vec![] });
     assert_eq!(against_stop(1, lost), Some(vec!["controllers"]));
+}
+
+#[test]
+fn symptoms_displaced_leaders_and_missing_permissions_are_named() {
+    fn restarts(age_seconds: i32) -> Symptom {
+        let (subject, text) = ("broker 3".to_owned(), "restarted\n".to_owned());
+        Symptom { kind: 0, subject, text, age_seconds, ..Symptom::default() }
+    }
+    let cases: &[Case] = &[
+        (
+            |it| cluster(it).symptoms = vec![restarts(9), restarts(8)],
+            "restarts",
+            Warning,
+            "broker 3: restarted  (8 s ago)",
+        ),
+        (
+            |it| cluster(it).topics[0].partitions[1].leader = 2,
+            "preferred leaders",
+            Warning,
+            "orders-1",
+        ),
+        (
+            |it| {
+                cluster(it).unanswered = vec!["quorum: CLUSTER_AUTHORIZATION_FAILED".to_owned(); 7]
+            },
+            "permissions",
+            Unknown,
+            "may not describe",
+        ),
+    ];
+    check_cases(diagnose, &[], cases);
+}
+
+#[test]
+fn an_outage_is_unavoidable_only_if_all_other_replicas_and_voters_are_there() {
+    let failed = |facts: &mut Facts, node, allows| {
+        let findings = problems(can_stop(cluster(facts), node, allows).unwrap());
+        findings.iter().map(|it| it.check).collect::<Vec<_>>()
+    };
+    let facts = &mut healthy();
+    let [alone, pair] = &mut cluster(facts).topics[0].partitions[..] else { panic!("two") };
+    (alone.replicas, alone.isr, pair.replicas, pair.isr) =
+        (vec![1], vec![1], vec![1, 2], vec![1, 2]);
+    assert_eq!(failed(facts, 1, false), ["leaders", "writable"]);
+    assert!(failed(facts, 1, true).is_empty());
+    cluster(facts).topics[0].partitions[1].isr = vec![1];
+    assert_eq!(failed(facts, 1, true), ["leaders"]);
+
+    voters(facts).pop();
+    assert_eq!(failed(facts, 7, false), ["controllers"]);
+    assert!(failed(facts, 7, true).is_empty());
+    voters(facts).push(Voter { silent_ms: 60_000, ..voter(9) });
+    assert_eq!(failed(facts, 7, true), ["controllers"]);
 }

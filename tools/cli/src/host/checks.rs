@@ -2,6 +2,7 @@
 
 use super::settings::{SETTINGS, check_io_uring};
 use super::{Finding, State, numa};
+use crate::output::bytes_text;
 use flowstone_host::{Root, drives, is_dir_encrypted, mount};
 use std::collections::BTreeSet;
 use std::path::Path;
@@ -29,10 +30,22 @@ pub fn check(root: &Root, log_dirs: &[String]) -> Vec<Finding> {
         network_queues(root),
         numa::check(root, log_dirs),
     ]);
+    findings.extend(selinux(root));
     for dir in log_dirs {
         findings.extend([file_system(root, dir), encryption(root, dir), free_space(root, dir)]);
     }
     findings
+}
+
+/// `None` on a host without SELinux. Whether its policy allows io_uring shows only when the daemon starts.
+fn selinux(root: &Root) -> Option<Finding> {
+    const CHECK: &str = "SELinux";
+    let advice = "If flowstoned cannot use io_uring or its files, `ausearch -m avc -c flowstoned` shows the denial.";
+    Some(match root.text("/sys/fs/selinux/enforce").ok()?.trim() {
+        "0" => Finding::good(CHECK, "permissive"),
+        _ if daemon_runs(root) => Finding::good(CHECK, "enforcing, and flowstoned runs"),
+        _ => Finding::new(CHECK, State::Unknown, "enforcing", advice),
+    })
 }
 
 fn kernel(root: &Root) -> Finding {
@@ -352,8 +365,9 @@ fn free_space(root: &Root, dir: &str) -> Finding {
 /// A full disk refuses writes; a quarter left is time to act.
 pub fn judge_space(dir: &str, total: u64, free: u64) -> Finding {
     const CHECK: &str = "free space";
-    let found = format!("{dir}: {} of {} GiB", free >> 30, total >> 30);
-    let (state, advice) = match free.saturating_mul(100) / total.max(1) {
+    let free_percent = (free.saturating_mul(100) / total.max(1)).min(100);
+    let found = format!("{dir}: {} % full, {} free", 100 - free_percent, bytes_text(free as f64));
+    let (state, advice) = match free_percent {
         0..5 => (
             State::Wrong,
             "Producers are refused once the disk is full. Shorten the retention, or add a disk.",

@@ -424,3 +424,10 @@ fn systemd_sets_it_again_at_boot() {
         }
     }
 }
+
+#[test]
+fn selinux_is_named_where_it_enforces() {
+    let host = Host::new("selinux", &[("/sys/fs/selinux/enforce", "1")]);
+    let found = check(&host.0, &[]).into_iter().find(|it| it.check == "SELinux").unwrap();
+    assert_eq!((found.state, &*found.found), (State::Unknown, "enforcing"));
+}

@@ -28,6 +28,8 @@ pub struct Hardware {
     pub disks: u32,
     /// Bytes of each disk.
     pub disk_bytes: f64,
+    /// Gigabits a second of its network, in each direction.
+    pub network_gbit: f64,
 }
 
 /// CPU seconds for a GB that is appended, beside those of its batches.
@@ -44,11 +46,13 @@ const DISK_USED: f64 = 0.65;
 const WRITES: f64 = 2.0;
 /// Bytes a second that an NVMe disk writes for hours.
 const DISK_WRITE_RATE: f64 = 5e8;
+/// Share of the network that is used at the given rate. The rest is for peaks, and for replicas that catch up.
+const NETWORK_USED: f64 = 0.5;
 /// Copies of partitions on one node.
 const PARTITIONS_MAX: f64 = 10_000.0;
 
 /// What the figures rest on, for people.
-pub fn assumptions() -> [String; 5] {
+pub fn assumptions() -> [String; 6] {
     [
         format!(
             "CPU: {APPEND_SECONDS} s a GB written and {:.0} us a batch, {READ_SECONDS} s a GB read; half of each core is free for peaks",
@@ -61,6 +65,10 @@ pub fn assumptions() -> [String; 5] {
         format!(
             "disk writes: each byte twice (journal and segment), {:.0} MB/s for each disk",
             DISK_WRITE_RATE / 1e6
+        ),
+        format!(
+            "network: the larger of received and sent bytes, with replication; used to {:.0} %",
+            NETWORK_USED * 100.0
         ),
         format!("partitions: {PARTITIONS_MAX:.0} a node, copies included"),
         "measured on a virtual machine: `flowstone bench` measures yours".to_owned(),
@@ -81,7 +89,7 @@ pub struct Need {
 }
 
 /// How many nodes, and what each thing asks for.
-pub fn size(workload: &Workload, node: &Hardware) -> (u32, [Need; 4]) {
+pub fn size(workload: &Workload, node: &Hardware) -> (u32, [Need; 5]) {
     const GB: f64 = 1e9;
     let copies = f64::from(workload.replicas);
     let appended = workload.write_rate * copies;
@@ -102,6 +110,7 @@ pub fn size(workload: &Workload, node: &Hardware) -> (u32, [Need; 4]) {
         ),
         need("disk writes", "MB/s", appended * WRITES / 1e6, disks * DISK_WRITE_RATE / 1e6),
         need("partitions", "", f64::from(workload.partitions) * copies, PARTITIONS_MAX),
+        need("network", "Gbit/s", appended.max(read) * 8.0 / GB, node.network_gbit * NETWORK_USED),
     ];
     let nodes = needs.iter().map(|need| (need.total / need.of_a_node).ceil() as u32);
     (nodes.max().unwrap_or(1).max(workload.replicas).max(1), needs)
@@ -119,7 +128,8 @@ mod tests {
         partitions: 100,
         batch_bytes: 16_384.0,
     };
-    const NODE: Hardware = Hardware { cores: 16, disks: 4, disk_bytes: 7.68e12 };
+    const NODE: Hardware =
+        Hardware { cores: 16, disks: 4, disk_bytes: 7.68e12, network_gbit: 25.0 };
 
     #[test]
     fn what_runs_out_first_decides() {
@@ -130,17 +140,20 @@ mod tests {
         assert_eq!(nodes(Workload { retention: 2.4 * 86_400.0, ..WORKLOAD }), 2);
         assert_eq!(nodes(Workload { partitions: 10_001, ..WORKLOAD }), 2);
         assert_eq!(nodes(Workload { replicas: 3, ..WORKLOAD }), 3);
+        // 40 readers take 32 Gbit/s; a node sends 12.5.
+        assert_eq!(nodes(Workload { readers: 40.0, ..WORKLOAD }), 3);
         // One record a batch: 100,000 batches of 1 kB a second cost 0.8 of a core.
         assert_eq!(nodes(Workload { batch_bytes: 100.0, ..WORKLOAD }), 2);
     }
 
     #[test]
     fn needs_add_up() {
-        let (_, [cores, space, writes, partitions]) = size(&WORKLOAD, &NODE);
+        let (_, [cores, space, writes, partitions, network]) = size(&WORKLOAD, &NODE);
         let appended = 0.1 * APPEND_SECONDS + 100e6 / 16_384.0 * BATCH_SECONDS;
         assert!((cores.total - appended - 0.2 * READ_SECONDS).abs() < 1e-9);
         assert!((space.total - 8.64).abs() < 1e-9);
         assert!((writes.total - 200.0).abs() < 1e-9);
+        assert!((network.total - 1.6).abs() < 1e-9);
         assert!((partitions.total - 100.0).abs() < 1e-9);
     }
 }

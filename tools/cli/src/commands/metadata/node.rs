@@ -18,6 +18,7 @@ use rustix::thread::{set_thread_res_gid, set_thread_res_uid};
 
 use crate::commands::format::{load, own_host_name};
 use crate::commands::produce::now_ms;
+use crate::durable::sync_parent;
 
 /// A node that cannot start while this exists.
 pub struct StoppedNode {
@@ -95,8 +96,7 @@ pub fn write_private(path: &Path, bytes: &[u8]) -> io::Result<()> {
     file.write_all(bytes)?;
     file.sync_all()?;
     fs::rename(&temporary, path)?;
-    let dir = path.parent().filter(|dir| !dir.as_os_str().is_empty());
-    File::open(dir.unwrap_or(Path::new(".")))?.sync_all()
+    sync_parent(path)
 }
 
 /// If root runs the command, `work` runs as the owner of a log directory. So the node can use the new files, and a link in the

@@ -35,7 +35,7 @@ pub enum Mirror {
     /// Copy topics, configs, ACLs and group offsets until SIGTERM
     Run(run::Run),
     /// Show how far each partition is copied
-    Status(report::Status),
+    Status(Status),
     /// Compare mirror topics with their source, record by record
     Verify(report::Verify),
     /// Make mirror topics writable

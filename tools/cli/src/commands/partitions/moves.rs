@@ -20,9 +20,10 @@ use super::plan::{self, Candidate};
 use super::{Place, Scope, by_topic, throttle};
 use crate::client::{Cluster, until};
 use crate::commands::change::{fail_with_last, report, timeout_ms};
+use crate::commands::rebalance::is_cordoned;
 use crate::failure::{Failure, check};
 use crate::output::Table;
-use crate::{Common, units};
+use crate::{Common, survey, units};
 
 const EXAMPLES: &str = "\
 Examples:
@@ -128,6 +129,12 @@ impl Move {
         });
         let planned = planned.transpose()?;
         let mut brokers = candidates(cluster)?;
+        for (id, broker) in brokers.iter_mut().filter(|_| self.replication_factor.is_some()) {
+            // A move does not need the permissions for these two requests.
+            let cordon =
+                survey::stored(cluster, *id).and_then(|it| is_cordoned(cluster, *id, &it.dirs));
+            broker.is_cordoned = cordon.unwrap_or(false);
+        }
         let (partitions, mut moving) = (self.scope.find(cluster)?, in_progress(cluster)?);
         let wrong = |(topic, index): &Place, why: &str| {
             Failure::Usage(format!("partition {topic}-{index}: {why}"))
@@ -225,8 +232,9 @@ pub fn in_progress(cluster: &mut Cluster) -> Result<Changes, Failure> {
 fn candidates(cluster: &mut Cluster) -> Result<BTreeMap<i32, Candidate>, Failure> {
     cluster.refresh(None)?;
     let empty = cluster.brokers.values();
-    let mut brokers: BTreeMap<_, _> =
-        empty.map(|it| (it.id, Candidate { rack: it.rack.clone(), replicas: 0 })).collect();
+    let mut brokers: BTreeMap<_, _> = empty
+        .map(|it| (it.id, Candidate { rack: it.rack.clone(), replicas: 0, is_cordoned: false }))
+        .collect();
     let partitions = cluster.topics().values().flat_map(|topic| &topic.partitions);
     for id in partitions.flat_map(|partition| &partition.replicas) {
         brokers.entry(*id).and_modify(|broker| broker.replicas += 1);

@@ -13,6 +13,8 @@ pub struct Candidate {
     pub rack: Option<String>,
     /// The number of replicas that it has.
     pub replicas: usize,
+    /// Whether all its log directories are cordoned.
+    pub is_cordoned: bool,
 }
 
 /// The replicas with broker `to` in the place of `from`. An error if the partition has both.
@@ -42,9 +44,14 @@ pub fn resize(
             (in_rack, brokers.get(id).map_or(0, |broker| broker.replicas))
         };
         if replicas.len() < factor {
-            let free = brokers.keys().filter(|id| !replicas.contains(id)).copied();
+            let free = brokers
+                .iter()
+                .filter(|(id, it)| !it.is_cordoned && !replicas.contains(id))
+                .map(|(id, _)| *id);
             let id = free.min_by_key(load);
-            let id = id.ok_or_else(|| format!("only {} brokers run", brokers.len()))?;
+            let id = id.ok_or_else(|| {
+                format!("only {} brokers run and are not cordoned", replicas.len())
+            })?;
             replicas.push(id);
             brokers.entry(id).and_modify(|broker| broker.replicas += 1);
         } else {
@@ -97,7 +104,8 @@ mod tests {
 
     /// Brokers 1, 2, 3 and so on, with these racks and without replicas.
     fn brokers(racks: &str) -> BTreeMap<i32, Candidate> {
-        let broker = |rack: char| Candidate { rack: Some(rack.into()), replicas: 0 };
+        let broker =
+            |rack: char| Candidate { rack: Some(rack.into()), replicas: 0, is_cordoned: false };
         (1..).zip(racks.chars().map(broker)).collect()
     }
 
@@ -111,6 +119,14 @@ mod tests {
         let mut grown = || resize(&partition(&[1], &[1]), 3, &mut brokers).unwrap();
         assert_eq!([grown(), grown(), grown()], [[1, 3, 5], [1, 4, 6], [1, 3, 5]]);
         assert!(resize(&partition(&[1], &[1]), 7, &mut brokers).unwrap_err().contains("6 brokers"));
+    }
+
+    #[test]
+    fn a_drained_broker_gets_no_replica_although_it_is_the_emptiest() {
+        let mut brokers = brokers("aaa");
+        brokers.entry(2).and_modify(|it| it.is_cordoned = true);
+        brokers.entry(3).and_modify(|it| it.replicas = 9);
+        assert_eq!(resize(&partition(&[1], &[1]), 2, &mut brokers), Ok(vec![1, 3]));
     }
 
     #[test]

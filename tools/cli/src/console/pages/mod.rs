@@ -2,6 +2,7 @@
 
 mod chart;
 mod groups;
+mod mirrors;
 mod overview;
 mod parts;
 mod records;
@@ -12,6 +13,7 @@ use maud::{DOCTYPE, Markup, html};
 use super::history::History;
 use super::http::{Request, Response};
 use crate::client::{Cluster, Topic};
+use crate::commands::mirror;
 use crate::commands::produce::now_ms;
 use crate::failure::{Failure, check};
 use crate::output::time_text;
@@ -26,6 +28,7 @@ struct View<'a> {
     /// The brokers that answer. The others are not asked again.
     serving: Vec<i32>,
     history: &'a History,
+    mirrors: Option<&'a mirror::Status>,
     request: &'a Request,
 }
 
@@ -55,6 +58,7 @@ pub fn respond(
     request: &Request,
     connected: Result<(Cluster, Vec<i32>), Failure>,
     history: &History,
+    mirrors: Option<&mirror::Status>,
 ) -> Response {
     type Page = fn(&mut View<'_>) -> Result<Markup, Failure>;
     let (section, page): (&str, Page) = match name {
@@ -64,11 +68,13 @@ pub fn respond(
         "records" => ("Topics", records::page),
         "groups" => ("Groups", groups::list),
         "group" => ("Groups", groups::one),
+        "mirrors" => ("Mirrors", mirrors::page),
         _ => return Response::text("404 Not Found", "There is no such page."),
     };
     let id = connected.as_ref().ok().and_then(|(cluster, _)| cluster.id.clone());
-    let made = connected
-        .and_then(|(cluster, serving)| page(&mut View { cluster, serving, history, request }));
+    let made = connected.and_then(|(cluster, serving)| {
+        page(&mut View { cluster, serving, history, mirrors, request })
+    });
     let status = match &made {
         Ok(_) => "200 OK",
         Err(Failure::Refused { .. } | Failure::Usage(_)) => "400 Bad Request",
@@ -91,7 +97,7 @@ pub fn respond(
                 header {
                     b { "Flowstone" }
                     nav {
-                        @for (title, link) in [("Overview", "./"), ("Topics", "topics"), ("Groups", "groups")] {
+                        @for (title, link) in [("Overview", "./"), ("Topics", "topics"), ("Groups", "groups"), ("Mirrors", "mirrors")] {
                             a href=(link) aria-current=[(title == section).then_some("page")] { (title) }
                         }
                     }

@@ -58,6 +58,7 @@ fn fault(check: &str) -> &str {
         "replicas" => "under-replicated",
         "addresses" => "no answer",
         "disks" => "offline",
+        "slow disks" => "slow disk",
         other => other,
     }
 }

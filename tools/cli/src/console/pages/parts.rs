@@ -3,7 +3,6 @@
 use maud::{Markup, html};
 
 use super::View;
-use crate::failure::Failure;
 use crate::output::bytes_text;
 
 /// The rows of one page.
@@ -75,7 +74,7 @@ pub fn advice(text: &str) -> Markup {
 }
 
 /// What could not be read, and what to do.
-pub fn failure(failure: &Failure) -> Markup {
+pub fn failure(failure: &impl std::fmt::Display) -> Markup {
     let text = failure.to_string();
     let (what, to_do) = text.split_once('\n').unwrap_or((&text, ""));
     html! { div.finding.wrong { p { b { (what) } } p { (advice(to_do)) } } }
