@@ -135,6 +135,8 @@ struct Entry {
     snapshot_epoch: i32,
     /// Updates since the last snapshot.
     updates: i32,
+    /// A leader has read or written the state in its epoch. No snapshot has this flag, so only updates restore it.
+    is_in_use: bool,
 }
 
 /// The coordinator of one partition of `__share_group_state`.
@@ -174,14 +176,13 @@ impl ShareStates {
                     complete_count: value.delivery_complete_count,
                     batches: value.state_batches,
                 };
-                let entry = Entry { stored, snapshot_epoch: value.snapshot_epoch, updates: 0 };
-                self.entries.insert(read_key(key)?, entry);
+                self.put(read_key(key)?, stored, value.snapshot_epoch);
             }
             // The snapshot before an update may be pruned. A later snapshot or a tombstone then follows.
             ((ShareUpdateValue::KEY, key), Some(value)) => {
                 let value: ShareUpdateValue = read_value(value)?;
                 let entry = self.entries.entry(read_key(key)?).or_default();
-                entry.updates = entry.updates.saturating_add(1);
+                (entry.updates, entry.is_in_use) = (entry.updates.saturating_add(1), true);
                 entry.stored.leader_epoch = entry.stored.leader_epoch.max(value.leader_epoch);
                 entry.stored.apply(&Update {
                     start_offset: value.start_offset,
@@ -256,13 +257,18 @@ impl ShareStates {
         start_offset: i64,
         turn: &mut Turn<'_>,
     ) -> Result<(), Error> {
-        match self.entries.get(key).map(|entry| entry.stored.state_epoch) {
+        match self.entries.get(key).map(|entry| (entry.stored.state_epoch, entry.is_in_use)) {
             None if self.entries.len() >= KEYS_MAX => return Err(Error::Full),
-            Some(known) if state_epoch != ANY_EPOCH && state_epoch < known => {
+            Some((known, _)) if state_epoch != ANY_EPOCH && state_epoch < known => {
                 return Err(Error::FencedStateEpoch);
             }
-            // A repeated request must not undo what consumers have done since.
-            Some(known) if state_epoch == known && start_offset == NO_OFFSET => return Ok(()),
+            // A repeated request must not undo what consumers have done since. Apache Kafka resets a group twice in one epoch,
+            // but only if no member has joined in between.
+            Some((known, is_in_use))
+                if state_epoch == known && (is_in_use || start_offset == NO_OFFSET) =>
+            {
+                return Ok(());
+            }
             Some(_) | None => {}
         }
         let complete_count = if start_offset == NO_OFFSET { -1 } else { 0 };
@@ -278,6 +284,7 @@ impl ShareStates {
         turn: &mut Turn<'_>,
     ) -> Result<(), Error> {
         let entry = self.entries.get_mut(key).expect("the caller found it");
+        entry.is_in_use = true;
         let mut stored = Stored { leader_epoch, ..entry.stored.clone() };
         stored.apply(update);
         if stored.batches.len() > BATCHES_MAX {
@@ -317,9 +324,16 @@ impl ShareStates {
         };
         let value = records::numbered(0, &value);
         turn.log.append(write_key(ShareSnapshotValue::KEY, key), Some(value))?;
-        self.entries.insert(key.clone(), Entry { stored, snapshot_epoch, updates: 0 });
+        self.put(key.clone(), stored, snapshot_epoch);
         self.records += 1;
         Ok(())
+    }
+
+    /// Applies a snapshot.
+    fn put(&mut self, key: Key, stored: Stored, snapshot_epoch: i32) {
+        let entry = self.entries.entry(key).or_default();
+        let is_in_use = entry.is_in_use && entry.stored.state_epoch == stored.state_epoch;
+        *entry = Entry { stored, snapshot_epoch, updates: 0, is_in_use };
     }
 
     fn delete(&mut self, key: &Key, turn: &mut Turn<'_>) -> Result<(), Error> {

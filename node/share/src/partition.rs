@@ -168,6 +168,13 @@ impl SharePartition {
     }
 }
 
+impl StateBatch {
+    /// Whether its records are not delivered any more.
+    pub(crate) const fn is_done(&self) -> bool {
+        matches!(self.delivery_state, ACKNOWLEDGED | ARCHIVING | ARCHIVED)
+    }
+}
+
 impl Span {
     pub(crate) fn set(&mut self, state: State) {
         (self.state, self.is_dirty) = (state, true);

@@ -76,8 +76,8 @@ impl Stored {
     }
 }
 
-/// Sorts and merges batches, and cuts them at `start`. As in Kafka, the higher delivery count wins an overlap, and then
-/// the higher state. So the order of two updates does not matter.
+/// Sorts and merges batches, and cuts them at `start`. A record that is done stays so. Otherwise, as in Kafka, the higher
+/// delivery count wins an overlap, and then the higher state. So the order of two updates does not matter.
 pub(crate) fn combine<'a>(
     batches: impl IntoIterator<Item = &'a StateBatch>,
     start: i64,
@@ -85,7 +85,7 @@ pub(crate) fn combine<'a>(
     let mut edges = Vec::new();
     for batch in batches {
         let (first, end) = (batch.first_offset.max(start), batch.last_offset.saturating_add(1));
-        let rank = (batch.delivery_count, batch.delivery_state);
+        let rank = (batch.is_done(), batch.delivery_count, batch.delivery_state);
         if first < end {
             edges.extend([(first, rank, 1), (end, rank, -1)]);
         }
@@ -93,9 +93,9 @@ pub(crate) fn combine<'a>(
     edges.sort_unstable();
     let mut combined: Vec<StateBatch> = Vec::new();
     // How many batches of each rank cover the offsets from `from` on.
-    let (mut open, mut from) = (BTreeMap::<(i16, i8), i32>::new(), start);
+    let (mut open, mut from) = (BTreeMap::<(bool, i16, i8), i32>::new(), start);
     for (offset, rank, change) in edges {
-        if let Some((&(count, state), _)) = open.last_key_value().filter(|_| from < offset) {
+        if let Some((&(_, count, state), _)) = open.last_key_value().filter(|_| from < offset) {
             match combined.last_mut() {
                 Some(last)
                     if (last.last_offset + 1, last.delivery_count, last.delivery_state)

@@ -57,6 +57,39 @@ fn a_late_request_undoes_nothing() {
     assert_eq!(stored.batches, [batch(10, 11, 0, 1), batch(12, 13, 2, 2), batch(14, 14, 0, 1)]);
 }
 
+/// A write of an earlier attempt may have a higher delivery count than the acknowledgement.
+#[test]
+fn a_late_write_makes_no_acknowledged_record_available() {
+    let mut sut = Coordinator::default();
+    sut.initialize(0, 2, 0);
+    sut.ask(0, write(2, 0, 0, &[batch(2, 3, 2, 1)])).unwrap();
+    sut.ask(0, write(2, 0, 0, &[batch(0, 3, 0, 2)])).unwrap();
+    for _ in 0..2 {
+        assert_eq!(sut.peek(0).unwrap().batches, [batch(0, 1, 0, 2), batch(2, 3, 2, 1)]);
+        sut.reload();
+    }
+}
+
+/// An added partition and a reset have a start offset, and their request is repeated after a timeout.
+#[test]
+fn a_late_reset_does_not_take_the_start_offset_back() {
+    let mut sut = Coordinator::default();
+    sut.initialize(0, 2, 9);
+    sut.initialize(0, 2, 5);
+    assert_eq!(sut.peek(0).unwrap().start_offset, 5, "Kafka resets twice in one epoch");
+    for start in 10..14 {
+        sut.ask(0, write(2, 0, start, &[])).unwrap();
+        for _ in 0..2 {
+            sut.initialize(0, 2, 5);
+            assert_eq!(sut.peek(0).unwrap().start_offset, start);
+            sut.reload();
+        }
+    }
+    sut.initialize(0, 3, 7);
+    sut.initialize(0, 3, 6);
+    assert_eq!(sut.peek(0).unwrap().start_offset, 6);
+}
+
 #[test]
 fn a_refused_write_changes_nothing() {
     let mut sut = Coordinator::default();
