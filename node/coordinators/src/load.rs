@@ -34,6 +34,8 @@ pub struct Loading {
     uncommitted: Option<Vec<OffsetKey>>,
     /// The offsets in the open transaction of each producer.
     transactions: BTreeMap<ProducerId, BTreeSet<OffsetKey>>,
+    /// The last key of an offset, and its bytes before the partition. The next key mostly has the same group and topic.
+    last_key: Option<(Vec<u8>, OffsetKey)>,
 }
 
 /// The outcome of a record.
@@ -76,9 +78,11 @@ impl Loading {
         let (kind, body) = numbered(key)?;
         match kind {
             LEGACY_OFFSET_COMMIT_KEY | OffsetCommitKey::KEY => {
-                let key = offset_key(body)?;
+                let key = self.offset_key(body)?;
                 let value = value.map(read::<OffsetCommitValue>).transpose()?;
-                if let Some(group) = self.groups.get_mut(&key.group) {
+                if !self.transactions.is_empty()
+                    && let Some(group) = self.groups.get_mut(&key.group)
+                {
                     group.offsets.overwrite_pending(&key.topic, key.partition, value.is_none());
                 }
                 self.replay_offset(key, value.as_ref().map(OffsetCommitValue::committed));
@@ -136,7 +140,7 @@ impl Loading {
         let (LEGACY_OFFSET_COMMIT_KEY | OffsetCommitKey::KEY, Some(value)) = (kind, value) else {
             return self.replay(key, value);
         };
-        let key = offset_key(body)?;
+        let key = self.offset_key(body)?;
         let value = Some(read::<OffsetCommitValue>(value)?.committed());
         let entry = Entry { producer, write: WriteId::LOADED, value };
         self.group(&key.group).offsets.begin_pending(&key, entry);
@@ -191,6 +195,19 @@ impl Loading {
             });
         }
         groups
+    }
+
+    fn offset_key(&mut self, body: &[u8]) -> Result<OffsetKey, ReplayError> {
+        if let Some((names, partition)) = body.split_last_chunk()
+            && let Some((_, last)) = self.last_key.as_ref().filter(|(known, _)| known == names)
+        {
+            return Ok(OffsetKey { partition: i32::from_be_bytes(*partition), ..last.clone() });
+        }
+        let OffsetCommitKey { group, topic, partition, .. } = OffsetCommitKey::decode(0, body)?;
+        let key = OffsetKey { group: group.into(), topic: topic.into(), partition };
+        let names = &body[..body.len() - size_of::<i32>()];
+        self.last_key = Some((names.to_vec(), key.clone()));
+        Ok(key)
     }
 
     fn replay_offset(&mut self, key: OffsetKey, value: Option<Committed>) {
@@ -367,11 +384,6 @@ fn loaded(member: MemberMetadata, protocol: Text) -> Member {
         synced: true,
         deadline: Instant::NEVER, // It is set once everything is loaded.
     }
-}
-
-fn offset_key(body: &[u8]) -> Result<OffsetKey, ReplayError> {
-    let OffsetCommitKey { group, topic, partition, .. } = OffsetCommitKey::decode(0, body)?;
-    Ok(OffsetKey { group: group.into(), topic: topic.into(), partition })
 }
 
 fn numbered(bytes: &[u8]) -> Result<(i16, &[u8]), ReplayError> {

@@ -36,7 +36,8 @@ pub(crate) struct OffsetKey {
 
 #[derive(Default, Debug)]
 pub(crate) struct Offsets {
-    topics: BTreeMap<Text, BTreeMap<i32, Slot<Committed>>>,
+    /// The slots are boxed, because the nodes of a map are half empty, and the smallest node has room for eleven.
+    topics: BTreeMap<Text, BTreeMap<i32, Box<Slot<Committed>>>>,
     len: usize,
     pending: Pending,
 }
@@ -97,7 +98,9 @@ impl Offsets {
         self.topics.range::<Text, _>((first, Bound::Unbounded)).flat_map(move |(topic, slots)| {
             let last = after.filter(|(last, _)| last == topic);
             let first = last.map_or(Bound::Unbounded, |(_, partition)| Bound::Excluded(*partition));
-            slots.range((first, Bound::Unbounded)).map(move |(index, slot)| (topic, *index, slot))
+            slots
+                .range((first, Bound::Unbounded))
+                .map(move |(index, slot)| (topic, *index, &**slot))
         })
     }
 
@@ -196,7 +199,7 @@ impl Offsets {
     /// Removes the slot of a partition that has no offset of any kind.
     fn release(&mut self, topic: &Text, partition: i32) {
         let Some(slots) = self.topics.get_mut(topic) else { return };
-        let is_free = slots.get(&partition).is_some_and(Slot::is_free);
+        let is_free = slots.get(&partition).is_some_and(|slot| slot.is_free());
         if is_free && self.pending.of(topic, partition).is_empty() {
             slots.remove(&partition);
             self.len -= 1;
@@ -210,7 +213,7 @@ impl Offsets {
         let slots = self.topics.entry(topic.clone()).or_default();
         slots.entry(partition).or_insert_with(|| {
             self.len += 1;
-            Slot::default()
+            Box::default()
         })
     }
 }

@@ -72,6 +72,10 @@ impl<T> Slot<T> {
     pub fn settle(&mut self, write: WriteId, refused: bool) {
         let Some(at) = self.under_way.iter().position(|(other, _)| *other == write) else { return };
         let (_, value) = self.under_way.remove(at);
+        if self.under_way.is_empty() {
+            // Its capacity would be three times the size of the slot, for each offset that was ever committed.
+            self.under_way = Vec::new();
+        }
         if !refused {
             self.durable = value;
         }
