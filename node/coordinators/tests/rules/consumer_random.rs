@@ -3,7 +3,7 @@
 use crate::cluster::Dice;
 use crate::consumers::{Consumer, Consumers, assert_kafka_loads, config, joining, names};
 use crate::harness::{Coordinator, commit_by};
-use flowstone_coordinators::{Answer, Config, ConsumerHeartbeat, Error, Record, Refusal, Request};
+use flowstone_coordinators::{Answer, Config, ConsumerHeartbeat, Error, Refusal, Request};
 use flowstone_types::Uuid;
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -129,16 +129,8 @@ impl History {
         }
     }
 
-    /// Loads the log after compaction has cleaned its first records, and has removed their tombstones too.
     fn assert_replay(&mut self, cleaned: usize) {
-        let (head, tail) = self.c.log.split_at(cleaned);
-        let is_kept = |(at, record): &(usize, &Record)| {
-            record.value.is_some() && head[at + 1..].iter().all(|later| later.key != record.key)
-        };
-        let head = head.iter().enumerate().filter(is_kept).map(|(_, record)| record);
-        let log: Vec<Record> = head.chain(tail).cloned().collect();
-        let mut loaded = Coordinator::load(self.config.clone(), &log, self.c.now_ms);
-        loaded.cluster = self.c.cluster.clone();
+        let mut loaded = self.c.compacted(self.config.clone(), cleaned);
         assert_eq!(loaded.describe_consumers(), self.c.describe_consumers());
     }
 

@@ -74,7 +74,18 @@ impl Coordinator {
 
     /// What a restart finds.
     pub fn reloaded(&self, config: Config) -> Self {
-        Self { cluster: self.cluster.clone(), ..Self::load(config, &self.log, self.now_ms) }
+        self.compacted(config, 0)
+    }
+
+    /// Loads the log after compaction has cleaned its first records, and has removed their tombstones too.
+    pub fn compacted(&self, config: Config, cleaned: usize) -> Self {
+        let (head, tail) = self.log.split_at(cleaned);
+        let is_kept = |(at, record): &(usize, &Record)| {
+            record.value.is_some() && head[at + 1..].iter().all(|later| later.key != record.key)
+        };
+        let head = head.iter().enumerate().filter(is_kept).map(|(_, record)| record);
+        let log: Vec<Record> = head.chain(tail).cloned().collect();
+        Self { cluster: self.cluster.clone(), ..Self::load(config, &log, self.now_ms) }
     }
 
     pub fn input(&mut self, input: Input) {

@@ -144,6 +144,23 @@ fn a_lost_answer_fences_nobody_and_silence_ends_a_session() {
     assert_eq!(assignments(&mut c), BTreeMap::new(), "a share group does not expire");
 }
 
+/// A partition that the group forgets is initialized again, and loses its start offset.
+#[test]
+fn every_compacted_log_has_the_members_and_the_initialized_partitions() {
+    let (mut c, epoch) = stable(2);
+    beat(&mut c, "gone", 0).unwrap();
+    beat(&mut c, "gone", -1).unwrap();
+    c.cluster.add("t", TOPIC_ID, 3);
+    let (answer, added) = beat(&mut c, "m", epoch).unwrap();
+    done(&mut c, &added.unwrap());
+    let epoch = beat(&mut c, "m", answer.epoch).unwrap().0.epoch;
+    for cleaned in 0..=c.log.len() {
+        let mut loaded = c.compacted(Config::default(), cleaned);
+        assert_eq!(assignments(&mut loaded), [("m".to_owned(), vec![0, 1, 2])].into());
+        assert_eq!(beat(&mut loaded, "m", epoch).unwrap().1, None, "{cleaned}");
+    }
+}
+
 #[test]
 fn a_refused_change_is_undone() {
     let (mut c, _) = stable(2);

@@ -226,7 +226,7 @@ fn random_members_never_share_a_task_and_the_log_equals_the_memory() {
                 }
                 4 => {
                     let before = describe(&mut c);
-                    c = c.reloaded(config());
+                    c = c.compacted(config(), dice.below(c.log.len() + 1));
                     assert_eq!(describe(&mut c), before, "seed {seed}");
                 }
                 5 => c.cluster.streams.standby_replicas = dice.below(3) as i32,
