@@ -48,6 +48,7 @@ mod memory;
 mod net;
 mod ring;
 mod task;
+mod yielder;
 
 #[cfg(feature = "sim")]
 pub mod sim;
@@ -64,3 +65,4 @@ pub use task::{
     shard_count, shard_index, sleep, sleep_until, spawn, termination, turn_began, wall_clock,
     yield_now,
 };
+pub use yielder::Yielder;

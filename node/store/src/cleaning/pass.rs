@@ -11,7 +11,7 @@ use flowstone_log::compaction::{
 };
 use flowstone_log::{Compaction, FileKind, ProducerState, names};
 use flowstone_runtime::{
-    Buffer, File, OpenOptions, PAGE_BYTES, fs, now, offload, random_bytes, sleep,
+    Buffer, File, OpenOptions, PAGE_BYTES, Yielder, fs, now, offload, random_bytes, sleep,
 };
 use flowstone_types::{Offset, ProducerId};
 use tracing::info;
@@ -154,10 +154,13 @@ impl Pass<'_> {
                 Ok(file.map_err(StorageError::io(Action::Open, &path))?)
             });
             let (file, mut reader) = (file.await?, SpanReader::new(*span));
-            let mut fed = reader.feed(&Bytes::new(), &mut *stage)?;
+            let mut fed = reader.feed(&Bytes::new(), &mut *stage, || ())?;
             while let Fed::More(bytes) = fed {
                 let window = self.window(&file, span, reader.position(), bytes).await?;
-                let step = offload(move || (reader.feed(&window, &mut *stage), reader, stage));
+                let step = offload(move || {
+                    let mut yielder = Yielder::default();
+                    (reader.feed(&window, &mut *stage, || yielder.give_way()), reader, stage)
+                });
                 let result;
                 (result, reader, stage) = step.await;
                 fed = result?;

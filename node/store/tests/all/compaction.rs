@@ -440,6 +440,24 @@ fn a_swap_that_waits_does_not_stop_retention() {
     });
 }
 
+/// Offset 15 has the key of offset 8. Its transaction is aborted at offset 16.
+#[test]
+fn a_record_of_an_open_transaction_replaces_no_other() {
+    live_in(1, |_, _| async {
+        let mut config = config(1 << 20);
+        config.compaction = config.compaction.map(|it| Compaction { max_lag_ms: 1, ..it });
+        let node = Node::start(config).await;
+        for (end, first_dirty) in [(16, 0), (17, 17)] {
+            node.fill_and_rest(end).await;
+            node.clean(1).await; // It rolls the active segment.
+            sleep(Duration::from_secs(1)).await;
+            node.clean(1).await;
+            assert_whole(&node.log).await;
+            assert_eq!(node.log.first_dirty(), Offset(first_dirty));
+        }
+    });
+}
+
 #[test]
 fn a_deleted_key_leaves_every_file_of_a_quiet_node() {
     const SECRET: &[u8] = b"the key of a customer";

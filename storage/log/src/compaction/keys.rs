@@ -5,11 +5,32 @@
 
 use alloc::vec;
 use alloc::vec::Vec;
+use bytes::Bytes;
+use core::hint::black_box;
+use flowstone_batch::{BatchError, Limits, each_key};
 use flowstone_types::Offset;
 use siphasher::sip128::SipHasher13;
 
 /// Three words of the hash, then the offset less [`KeyMap::before`]. The offset of a free slot is 0.
 type Slot = [u32; 4];
+
+/// Keys whose slots are fetched from memory together. One after the other, these fetches take two thirds of a pass.
+const KEYS_AT_ONCE: usize = 64;
+
+/// The hash of a key, and the first slot in which the key may be.
+#[derive(Clone, Copy)]
+pub(super) struct Key {
+    hash: [u32; 3],
+    first_slot: u32,
+}
+
+/// A record, with the hash of its key.
+#[derive(Clone, Copy)]
+pub(super) struct Hashed {
+    pub offset: Offset,
+    pub key: Option<Key>,
+    pub is_tombstone: bool,
+}
 
 /// A hash table of fixed size, with linear probing.
 pub struct KeyMap {
@@ -39,14 +60,37 @@ impl KeyMap {
         }
     }
 
+    /// Calls `visit` with each record of a whole batch, in order.
+    pub(super) fn each_record(
+        &mut self,
+        batch: &Bytes,
+        mut visit: impl FnMut(&mut Self, Hashed),
+    ) -> Result<(), BatchError> {
+        let mut visit_all = |map: &mut Self, waiting: &mut Vec<Hashed>| {
+            let keys = waiting.iter().filter_map(|record| record.key);
+            black_box(keys.fold(0, |any, key| any | map.slots[key.first_slot as usize][3]));
+            waiting.drain(..).for_each(|record| visit(map, record));
+        };
+        let mut waiting = Vec::with_capacity(KEYS_AT_ONCE);
+        each_key(batch, &Limits::default(), |record| {
+            let key = record.key.map(|key| self.key(key));
+            waiting.push(Hashed { offset: record.offset, key, is_tombstone: record.is_tombstone });
+            if waiting.len() == KEYS_AT_ONCE {
+                visit_all(self, &mut waiting);
+            }
+        })?;
+        visit_all(self, &mut waiting);
+        Ok(())
+    }
+
     /// Notes the last offset of a key. Offsets must grow from call to call. Returns `false` if the map has no room for it.
     #[must_use]
-    pub fn put(&mut self, key: &[u8], offset: Offset) -> bool {
+    pub(super) fn put(&mut self, key: Key, offset: Offset) -> bool {
         if self.len == 0 {
             self.before = offset.plus(-1);
         }
         let Ok(relative) = u32::try_from(offset.0 - self.before.0) else { return false };
-        let (at, [a, b, c]) = self.find(key);
+        let (at, [a, b, c]) = (self.find(key), key.hash);
         let known = self.slots[at][3];
         assert!(relative > known, "offsets grow");
         if known == 0 {
@@ -60,11 +104,11 @@ impl KeyMap {
     }
 
     /// The last offset of a key.
-    pub fn get(&self, key: &[u8]) -> Option<Offset> {
+    pub(super) fn get(&self, key: Key) -> Option<Offset> {
         if self.len == 0 {
             return None;
         }
-        let relative = self.slots[self.find(key).0][3];
+        let relative = self.slots[self.find(key)][3];
         (relative > 0).then(|| self.before.plus(i64::from(relative)))
     }
 
@@ -78,15 +122,21 @@ impl KeyMap {
         self.len == 0
     }
 
-    /// The key's slot, or the free one that it would get; and its hash. One slot is always free.
-    fn find(&self, key: &[u8]) -> (usize, [u32; 3]) {
+    fn key(&self, key: &[u8]) -> Key {
         let hash = self.hasher.hash(key);
-        let [a, b, c] = [hash.h1 as u32, (hash.h1 >> 32) as u32, hash.h2 as u32];
-        let mut at = (((hash.h2 >> 32) * self.slots.len() as u64) >> 32) as usize;
+        Key {
+            hash: [hash.h1 as u32, (hash.h1 >> 32) as u32, hash.h2 as u32],
+            first_slot: (((hash.h2 >> 32) * self.slots.len() as u64) >> 32) as u32,
+        }
+    }
+
+    /// The key's slot, or the free one that it would get. One slot is always free.
+    fn find(&self, key: Key) -> usize {
+        let (mut at, [a, b, c]) = (key.first_slot as usize, key.hash);
         loop {
             let slot = &self.slots[at];
             if slot[3] == 0 || (slot[0] == a && slot[1] == b && slot[2] == c) {
-                return (at, [a, b, c]);
+                return at;
             }
             at = if at + 1 == self.slots.len() { 0 } else { at + 1 };
         }
@@ -100,19 +150,20 @@ mod tests {
     #[test]
     fn a_full_map_takes_only_the_keys_that_it_has() {
         let mut map = KeyMap::new(u64::MAX, 1_600, 0.9, [7; 16]);
-        let taken = (0..100_u8).take_while(|key| map.put(&[*key], Offset(i64::from(*key))));
+        let taken =
+            (0..100_u8).take_while(|key| map.put(map.key(&[*key]), Offset(i64::from(*key))));
         assert_eq!(taken.count(), 90);
-        assert!(map.put(&[3], Offset(500)));
-        let found = [0, 3, 89, 90].map(|key| map.get(&[key]).map(|offset| offset.0));
+        assert!(map.put(map.key(&[3]), Offset(500)));
+        let found = [0, 3, 89, 90].map(|key| map.get(map.key(&[key])).map(|offset| offset.0));
         assert_eq!(found, [Some(0), Some(500), Some(89), None]);
     }
 
     #[test]
     fn the_smallest_map_takes_one_key_at_any_offset() {
         let (mut map, first) = (KeyMap::new(0, 0, 0.0, [7; 16]), Offset(1 << 40));
-        assert!(map.put(b"", first));
-        assert!(!map.put(b"other", first.plus(1)));
-        assert!(!map.put(b"", first.plus(1 << 32)), "too far from the first offset");
-        assert_eq!(map.get(b""), Some(first));
+        assert!(map.put(map.key(b""), first));
+        assert!(!map.put(map.key(b"other"), first.plus(1)));
+        assert!(!map.put(map.key(b""), first.plus(1 << 32)), "too far from the first offset");
+        assert_eq!(map.get(map.key(b"")), Some(first));
     }
 }

@@ -7,7 +7,7 @@ use alloc::vec::Vec;
 use core::ops::ControlFlow;
 
 use bytes::Bytes;
-use flowstone_batch::{BatchHeader, Limits, each_key};
+use flowstone_batch::BatchHeader;
 use flowstone_types::Offset;
 
 use super::transactions::Transactions;
@@ -62,11 +62,11 @@ impl Stage for Mapping {
             return Ok(ControlFlow::Continue(()));
         }
         let mut refused = None;
-        let read = each_key(batch, &Limits::default(), |record| {
+        let read = self.keys.each_record(batch, |keys, record| {
             if let Some(key) = record.key
                 && refused.is_none()
                 && record.offset >= self.first_dirty
-                && !self.keys.put(key, record.offset)
+                && !keys.put(key, record.offset)
             {
                 refused = Some(record.offset);
             }

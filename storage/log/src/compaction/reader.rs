@@ -53,8 +53,13 @@ impl SpanReader {
         self.scanner.position()
     }
 
-    /// Gives `stage` the whole batches of `window`.
-    pub fn feed(&mut self, window: &Bytes, stage: &mut impl Stage) -> Result<Fed, Uncleanable> {
+    /// Gives `stage` the whole batches of `window`, and calls `after_batch` after each.
+    pub fn feed(
+        &mut self,
+        window: &Bytes,
+        stage: &mut impl Stage,
+        mut after_batch: impl FnMut(),
+    ) -> Result<Fed, Uncleanable> {
         let mut at = 0;
         loop {
             let (base, position) = (self.span.segment.base, self.position());
@@ -66,6 +71,7 @@ impl SpanReader {
                     if stage.batch(&header, &batch, self.is_at_end())?.is_break() {
                         return Ok(Fed::Stopped);
                     }
+                    after_batch();
                     continue;
                 }
                 Step::End(End::Clean) if self.is_at_end() => return Ok(Fed::End),

@@ -8,7 +8,7 @@ use alloc::vec::Vec;
 use core::ops::ControlFlow;
 
 use bytes::Bytes;
-use flowstone_batch::{BatchHeader, Keyed, Limits, Selection, emptied};
+use flowstone_batch::{BatchError, BatchHeader, Limits, Selection, emptied};
 use flowstone_types::{Offset, ProducerId, Timestamp};
 
 use super::transactions::{Control, Transactions};
@@ -56,6 +56,15 @@ struct Progress {
     pinned: BTreeSet<i64>,
     /// The earliest delete horizon at which a later pass can remove something.
     horizon: Option<Timestamp>,
+}
+
+/// The records of a batch that stay.
+#[derive(Default)]
+struct Kept {
+    /// One bit for each record of the batch.
+    bits: Vec<u64>,
+    count: i32,
+    has_tombstones: bool,
 }
 
 /// What becomes of a batch.
@@ -125,17 +134,17 @@ impl Sweep {
             if header.base_offset >= self.end && header.count > 0 {
                 return Ok(Verdict::Keep);
             }
-            let keeps_tombstones = !self.has_expired(header);
-            let keep = |record: Keyed<'_>| match record.key {
-                Some(key) if record.offset < self.end => {
-                    let is_last = self.keys.get(key).is_none_or(|last| last <= record.offset);
-                    is_last && (keeps_tombstones || !record.is_tombstone)
+            let unreadable = Uncleanable::batch(header.base_offset);
+            let kept = self.choose(header, batch).map_err(&unreadable)?;
+            if kept.count > 0 {
+                if kept.count == header.count && !kept.has_tombstones {
+                    return Ok(Verdict::Keep);
                 }
-                Some(_) | None => true,
-            };
-            let selection = Selection::new(batch, &Limits::default(), keep);
-            let selection = selection.map_err(Uncleanable::batch(header.base_offset))?;
-            if !selection.is_empty() {
+                let mut bits =
+                    kept.bits.iter().flat_map(|word| (0..64).map(move |at| word >> at & 1));
+                let selection =
+                    Selection::new(batch, &Limits::default(), |_| bits.next() == Some(1));
+                let selection = selection.map_err(&unreadable)?;
                 // The time of a tombstone begins when the older records of its key are gone.
                 let expires = selection.has_tombstones() && header.last_offset() < self.end;
                 return self.rewrite(header, &selection, expires);
@@ -146,6 +155,26 @@ impl Sweep {
             (true, 0) => Verdict::Keep,
             (true, _) => Verdict::Replace(emptied(header)),
         })
+    }
+
+    /// Decides which records of a batch stay.
+    fn choose(&mut self, header: &BatchHeader, batch: &Bytes) -> Result<Kept, BatchError> {
+        let (keeps_tombstones, mut kept, mut at) = (!self.has_expired(header), Kept::default(), 0);
+        self.keys.each_record(batch, |keys, record| {
+            let stays = match record.key {
+                Some(key) if record.offset < self.end => {
+                    let is_last = keys.get(key).is_none_or(|last| last <= record.offset);
+                    is_last && (keeps_tombstones || !record.is_tombstone)
+                }
+                Some(_) | None => true,
+            };
+            kept.bits.resize(at / 64 + 1, 0);
+            kept.bits[at / 64] |= u64::from(stays) << (at % 64);
+            kept.count += i32::from(stays);
+            kept.has_tombstones |= stays && record.is_tombstone;
+            at += 1;
+        })?;
+        Ok(kept)
     }
 
     fn control(

@@ -120,7 +120,7 @@ impl Replica {
             let (mut reader, mut bytes) = (SpanReader::new(*span), 0);
             loop {
                 let at = reader.position() as usize;
-                match reader.feed(&file.slice(at..at + bytes), stage)? {
+                match reader.feed(&file.slice(at..at + bytes), stage, || ())? {
                     Fed::More(more) => bytes = more,
                     Fed::End => break,
                     Fed::Stopped => return Ok(false),
@@ -333,6 +333,21 @@ fn consumers_and_new_replicas_see_the_same_after_every_pass() {
         read.retain(|record| record.key.is_some() && record.offset >= cleaned.log.start());
         assert_eq!(read.len(), table(&read).len(), "seed {seed}: one record a key, no tombstone");
     }
+}
+
+#[test]
+fn a_batch_may_have_more_keys_than_are_looked_up_at_once() {
+    let mut replica = Replica::new(1 << 20);
+    let mut batch = replica.begin();
+    for at in 0..200_u8 {
+        batch.push(replica.now, Some(&[if at % 3 == 0 { at } else { 255 }]), Some(b"value"), &[]);
+    }
+    replica.append(&batch.build());
+    replica.roll();
+    while replica.is_due() {
+        replica.clean(50, usize::MAX).unwrap();
+    }
+    assert_eq!(replica.offsets(), (0..200).step_by(3).chain([199]).collect::<Vec<_>>());
 }
 
 #[test]
