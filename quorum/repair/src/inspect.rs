@@ -133,6 +133,7 @@ struct LogDir<'a> {
     owner: MetaProperties,
     recovery_points: Offsets,
     starts: Offsets,
+    high_watermarks: Offsets,
     journal: Journal,
 }
 
@@ -145,11 +146,12 @@ impl<'a> LogDir<'a> {
         let offsets = |name| dir.text(name).map(|text| decode_offsets(&text).unwrap_or_default());
         let (recovery_points, starts) =
             (offsets(names::RECOVERY_POINTS)?, offsets(names::LOG_STARTS)?);
+        let high_watermarks = offsets(names::HIGH_WATERMARKS)?;
         let mut journal = Journal::new();
         for entry in dir.entries.iter().filter(|entry| entry.name.starts_with(names::JOURNAL)) {
             read_journal(disk, &dir.path_of(&entry.name), &mut journal)?;
         }
-        Ok(Self { dir, owner, recovery_points, starts, journal })
+        Ok(Self { dir, owner, recovery_points, starts, high_watermarks, journal })
     }
 
     fn id(&self) -> Uuid {
@@ -210,6 +212,7 @@ impl<'a> LogDir<'a> {
             end: end.0,
             last_epoch: last_epoch.0,
             epochs: epochs.encode(),
+            high_watermark: stored(&self.high_watermarks).unwrap_or_default().min(end).0,
             ..Replica::default()
         }))
     }

@@ -4,6 +4,7 @@
 //!
 //! - Only a replica with the most complete log may lead. The others truncate their logs to the leader's.
 //! - No broker with the most complete log is left out, unless another replica has the same log.
+//! - A log that may lack committed records which another log has does not lead without a note in the plan.
 //! - If only an absent broker is known to have all records, the partition waits for that broker.
 
 use alloc::vec::Vec;
@@ -18,6 +19,8 @@ use crate::saved::Replica;
 pub struct Found<'a> {
     pub broker: NodeId,
     pub log: &'a Replica,
+    /// Whether the broker may have seen leader epochs that no metadata has.
+    pub may_be_newer: bool,
 }
 
 impl Found<'_> {
@@ -28,11 +31,15 @@ impl Found<'_> {
 
     /// Whether this log has all records of `other`, or has deleted them.
     fn contains(&self, other: &Self) -> bool {
-        let epochs = Epochs::decode(&self.log.epochs).unwrap_or_default();
-        let epoch_there = epochs.of(Offset(other.log.end - 1)).0;
-        other.log.end <= self.log.start
-            || (other.log.end <= self.log.end
-                && (other.log.last_epoch < 0 || other.log.last_epoch == epoch_there))
+        self.contains_below(other, other.log.end)
+    }
+
+    /// The same for the records of `other` below `end`.
+    fn contains_below(&self, other: &Self, end: i64) -> bool {
+        let epoch =
+            |it: &Self| Epochs::decode(&it.log.epochs).unwrap_or_default().of(Offset(end - 1));
+        end <= self.log.start
+            || (end <= self.log.end && (end <= other.log.start || epoch(other) == epoch(self)))
     }
 }
 
@@ -45,6 +52,8 @@ pub enum Outcome {
     Moved,
     /// No in-sync replica has a log. The most complete log may lack the latest records.
     Incomplete,
+    /// The logs have different records at the same offsets, and nothing proves which of them were committed.
+    Diverged,
     /// No broker has a log.
     Empty,
     /// Only absent brokers are known to have all records. The partition is offline until they start.
@@ -65,6 +74,7 @@ pub struct Placement {
 pub fn place(
     told: &Partition,
     found: &[Found<'_>],
+    min_isr: usize,
     is_absent: impl Fn(NodeId) -> bool,
 ) -> Placement {
     let mut in_sync: Vec<NodeId> = told.isr.iter().chain(&told.eligible).copied().collect();
@@ -92,6 +102,9 @@ pub fn place(
     // A former leader may have records of a higher epoch that were never committed, while a later leader has committed
     // records of a lower epoch without writing any of its own.
     let best = trusted.filter(|it| it.log.end >= start && !longest.contains(it)).unwrap_or(longest);
+    let lost = told.replicas.len().saturating_sub(found.len());
+    let holders_min = min_isr.min(told.replicas.len()).saturating_sub(lost);
+    let (best, is_in_doubt) = committed_branch(&ranked, best, start, holders_min);
     let replicas = replicas(told, &ranked, best, &is_absent);
     let is_complete = |it: &&Found<'_>| it.rank() == best.rank() && replicas.contains(&it.broker);
     let mut eligible: Vec<NodeId> = ranked.iter().filter(is_complete).map(|it| it.broker).collect();
@@ -100,6 +113,8 @@ pub fn place(
     let outcome = if may_lack && !awaited.is_empty() {
         eligible = awaited;
         Outcome::Waits
+    } else if is_in_doubt {
+        Outcome::Diverged
     } else if *replicas != *told.replicas {
         Outcome::Moved
     } else if may_lack {
@@ -108,6 +123,40 @@ pub fn place(
         Outcome::Unchanged
     };
     Placement { replicas, eligible, end: Some(Offset(best.log.end)), outcome }
+}
+
+/// Chooses between `best` and the logs of a lower rank that diverge from it. One of their brokers may have led later than any
+/// metadata knows, and committed its records without writing a new one. Returns the choice, and whether that is in doubt.
+///
+/// A stored high watermark proves which records are committed. Otherwise, a committed record is in at least `holders_min` logs.
+fn committed_branch<'a, 'b>(
+    ranked: &'a [Found<'b>],
+    mut best: &'a Found<'b>,
+    start: i64,
+    holders_min: usize,
+) -> (&'a Found<'b>, bool) {
+    let lacks_committed =
+        |log: &Found<'b>| ranked.iter().any(|it| !log.contains_below(it, it.log.high_watermark));
+    let may_lack_committed =
+        |log: &Found<'b>| ranked.iter().filter(|it| !log.contains(it)).count() >= holders_min;
+    let mut is_in_doubt = false;
+    for other in ranked.iter().filter(|it| it.may_be_newer && it.log.end >= start) {
+        if other.rank() >= best.rank() || best.contains(other) {
+            continue;
+        }
+        match (lacks_committed(best), lacks_committed(other)) {
+            (true, false) => best = other,
+            (true, true) => is_in_doubt = true, // There was an unclean election.
+            (false, false) if may_lack_committed(best) => {
+                is_in_doubt = true; // `min.insync.replicas` may have changed, too.
+                if !may_lack_committed(other) {
+                    best = other;
+                }
+            }
+            (false, _) => {}
+        }
+    }
+    (best, is_in_doubt)
 }
 
 /// The assigned replicas, corrected for reassignments that the metadata lacks.

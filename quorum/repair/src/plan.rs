@@ -174,6 +174,7 @@ pub fn plan(
     let mut image = Image {
         features: latest.features.clone(), // Data on the disks may need them.
         topics: Topics::default(),
+        kept: flowstone_metadata::kept::KeptTopics::default(), // Their ISRs may be outdated.
         next_producer_id: counters.producer_id,
         ..base.clone()
     };
@@ -324,6 +325,10 @@ fn add_topic(
         None => image.configs.remove(&ConfigResource::topic(name)),
     };
     let (version, has_elr) = (image.metadata_version(), image.feature(ELR_VERSION) > 0);
+    let min_isr = [ConfigResource::topic(name), ConfigResource::all_brokers()]
+        .iter()
+        .find_map(|resource| image.config(resource, "min.insync.replicas")?.parse().ok())
+        .unwrap_or(1);
     let any_logs = topic.logs.values().next();
     for index in 0..topic.partitions {
         let logs = topic.logs.get(&index);
@@ -335,7 +340,7 @@ fn add_topic(
             Arc::new(Partition::new(brokers.clone(), directories, brokers))
         });
         let logs: &[Found<'_>] = logs.map_or(&[], Vec::as_slice);
-        let placed = place(&told, logs, |broker| !inspected.contains_key(&broker));
+        let placed = place(&told, logs, min_isr, |broker| !inspected.contains_key(&broker));
         let directory = |broker: &NodeId| {
             let found = logs.iter().find(|found| found.broker == *broker);
             let at = told.replicas.iter().position(|replica| replica == broker);

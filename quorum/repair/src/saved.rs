@@ -98,6 +98,8 @@ schema! {
         last_epoch: i32 = -1,
         /// The start offset of each epoch, as in `leader-epoch-checkpoint`.
         epochs: String,
+        /// The stored high watermark. The records below it are committed.
+        high_watermark: i64,
     }
 }
 

@@ -11,7 +11,7 @@ use flowstone_metadata::{ConfigResource, Image, Topic};
 use flowstone_types::{NodeId, Uuid, is_compacted_internal_topic};
 
 use crate::placement::Found;
-use crate::saved::NodeState;
+use crate::saved::{NodeState, Replica};
 
 /// The configs that decide which records are deleted.
 const RETENTION_KEYS: [&str; 3] = ["cleanup.policy", "retention.bytes", "retention.ms"];
@@ -51,11 +51,12 @@ pub fn choose<'a>(
     latest: &'a Image,
     nodes: &[&'a NodeState],
 ) -> (BTreeMap<&'a str, Kept<'a>>, Vec<(String, TopicChange)>) {
-    let mut on_disks: BTreeMap<&str, Vec<(&NodeState, Found<'_>)>> = BTreeMap::new();
+    let mut on_disks: BTreeMap<&str, Vec<Found<'_>>> = BTreeMap::new();
     for node in nodes {
         for log in &node.replicas {
-            let found = Found { broker: NodeId(node.config.node_id), log };
-            on_disks.entry(&log.topic).or_default().push((node, found));
+            let broker = NodeId(node.config.node_id);
+            let found = Found { broker, log, may_be_newer: may_be_newer(node, log) };
+            on_disks.entry(&log.topic).or_default().push(found);
         }
     }
     for topic in base.topics.iter().chain(latest.topics.iter()) {
@@ -69,17 +70,17 @@ pub fn choose<'a>(
         let id = told.map(|topic| topic.id);
         // A log without a topic id belongs to the topic of its name, as at a start.
         let is_of = |found: &Found<'_>, id| [id, Uuid::ZERO].contains(&found.log.topic_id);
-        let has_logs = |id: &Uuid| logs.iter().any(|(_, found)| found.log.topic_id == *id);
+        let has_logs = |id: &Uuid| logs.iter().any(|found| found.log.topic_id == *id);
         let is_new = |id: &Uuid| [base, latest].iter().all(|it| it.topics.with_id(*id).is_none());
         let id = id.filter(has_logs).or_else(|| unknown_id(&logs).filter(is_new)).or(id);
         // A copied directory may have the id of a topic with another name.
         let id = id.filter(|id| ids.insert(*id));
         let told = told.filter(|topic| Some(topic.id) == id);
         let known = told.map_or(0, |topic| topic.partition_count() as i32);
-        let of_topic = logs.iter().filter(|(_, found)| id.is_some_and(|id| is_of(found, id)));
+        let of_topic = logs.iter().filter(|found| id.is_some_and(|id| is_of(found, id)));
         let found = partition_count(known, of_topic);
         let is_used = |it: &Found<'_>| id.is_some_and(|id| is_of(it, id)) && it.log.index < found;
-        if logs.iter().any(|(_, found)| found.log.end > 0 && !is_used(found)) {
+        if logs.iter().any(|found| found.log.end > 0 && !is_used(found)) {
             note(TopicChange::Unused);
         }
         let Some(id) = id.filter(|_| found > 0) else { continue };
@@ -102,7 +103,7 @@ pub fn choose<'a>(
             }
             Some(configs).filter(|configs| !configs.is_empty())
         };
-        let logs = by_partition(logs.iter().map(|(_, found)| *found).filter(is_used));
+        let logs = by_partition(logs.iter().copied().filter(is_used));
         // A power failure can remove the directory of an empty partition. Group ids and transactional ids are hashed to
         // the partitions of an internal topic, so their number must not change.
         let internal = nodes.iter().flat_map(|node| &node.config.internal_topics);
@@ -115,25 +116,20 @@ pub fn choose<'a>(
 
 /// Whether a log may be newer than all metadata. On a broker with its whole metadata log, a directory that the latest metadata
 /// does not know was left by a deleted topic.
-fn may_be_newer(node: &NodeState, found: &Found<'_>) -> bool {
-    (!node.metadata.exists() || node.metadata.is_damaged) && !found.log.topic_id.is_zero()
+fn may_be_newer(node: &NodeState, log: &Replica) -> bool {
+    (!node.metadata.exists() || node.metadata.is_damaged) && !log.topic_id.is_zero()
 }
 
 /// The topic id of the longest log that may be newer than all metadata.
-fn unknown_id(logs: &[(&NodeState, Found<'_>)]) -> Option<Uuid> {
-    let logs = logs.iter().filter(|(node, found)| may_be_newer(node, found));
-    logs.map(|(_, found)| (found.log.end, found.log.topic_id)).max().map(|(_, id)| id)
+fn unknown_id(logs: &[Found<'_>]) -> Option<Uuid> {
+    let logs = logs.iter().filter(|found| found.may_be_newer);
+    logs.map(|found| (found.log.end, found.log.topic_id)).max().map(|(_, id)| id)
 }
 
 /// The number of partitions of a topic with these logs. The metadata has `known`.
-fn partition_count<'a>(
-    known: i32,
-    logs: impl Iterator<Item = &'a (&'a NodeState, Found<'a>)>,
-) -> i32 {
-    let indexes: BTreeSet<i32> = logs
-        .filter(|(node, found)| may_be_newer(node, found))
-        .map(|(_, it)| it.log.index)
-        .collect();
+fn partition_count<'a>(known: i32, logs: impl Iterator<Item = &'a Found<'a>>) -> i32 {
+    let indexes: BTreeSet<i32> =
+        logs.filter(|found| found.may_be_newer).map(|found| found.log.index).collect();
     indexes.into_iter().fold(known, |count, index| {
         if (0..=MISSING_PARTITIONS_MAX).contains(&(index - count)) { index + 1 } else { count }
     })

@@ -156,6 +156,39 @@ fn only_the_most_complete_log_may_lead() {
     assert_eq!(eligible(&[4], 1, &[(4, &[(1, 0)], 50), (5, &[], 1_000)]), [5]);
 }
 
+/// Figure 8 of the Raft paper, and no metadata knows the last election. Broker 4 wrote a record in epoch 2. Broker 5 may have led
+/// after that, and committed its records of epoch 1.
+#[test]
+fn records_that_an_unknown_leader_has_committed_are_kept() {
+    let (later, earlier): (&[_], &[_]) = (&[(1, 0), (2, 10)], &[(1, 0)]);
+    let check = |min_isr: &str, logs: &[(Log<'_>, i64)], eligible: &[i32], outcome| {
+        let told = cluster(&[4, 5, 6], &[4, 5, 6], 0);
+        let (told, mut nodes) =
+            (with(told, [config("t", "min.insync.replicas", min_isr)]), nodes());
+        for (log, high_watermark) in logs {
+            add_log(&mut nodes, "t", T, *log);
+            nodes[log.0 as usize - 3].replicas[0].high_watermark = *high_watermark;
+        }
+        let plan = plan(Some(&backup(&told)), &nodes, &[]).unwrap();
+        let image = image_of(&plan);
+        let partition = image.topics.partition(PartitionId { topic: T, index: 0 }).unwrap();
+        let found = plan.partitions.first().map_or(Outcome::Unchanged, |it| it.outcome);
+        assert_eq!((raw(&partition.eligible), found), (eligible.into(), outcome), "{logs:?}");
+    };
+    let (a, b, c) = ((4, later, 11), (5, earlier, 12), (6, earlier, 12));
+    // A stored high watermark proves it.
+    check("1", &[(a, 10), (b, 12)], &[5], Outcome::Unchanged);
+    check("1", &[(a, 11), (b, 10)], &[4], Outcome::Unchanged);
+    check("1", &[(a, 10), (b, 10), ((6, earlier, 11), 11)], &[5], Outcome::Unchanged);
+    // A record on one of three replicas was not committed.
+    check("2", &[(a, 10), (b, 10), (c, 10)], &[5, 6], Outcome::Diverged);
+    check("2", &[(a, 10), (b, 10), ((6, later, 11), 10)], &[4, 6], Outcome::Unchanged);
+    // Nothing tells: the operator is warned.
+    check("2", &[(a, 10), (b, 10)], &[4], Outcome::Diverged);
+    check("1", &[(a, 10), (b, 10), (c, 10)], &[4], Outcome::Diverged);
+    check("1", &[(a, 11), (b, 12)], &[4], Outcome::Diverged);
+}
+
 #[test]
 fn a_partition_waits_for_an_absent_broker_that_alone_has_all_records() {
     let (told, behind): (_, Log<'_>) = (cluster(&[4, 5], &[4], 3), (5, &[(2, 0)], 50));

@@ -159,6 +159,7 @@ impl Report<'_> {
                 Outcome::Unchanged => "none",
                 Outcome::Moved => "moved",
                 Outcome::Incomplete => "may-lack-records",
+                Outcome::Diverged => "diverged",
                 Outcome::Empty => "empty",
                 Outcome::Waits => "offline",
             };
