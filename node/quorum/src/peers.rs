@@ -35,8 +35,20 @@ impl MetadataQuorum {
         let (quorum, link) = (self.clone(), self.0.links.to(&address));
         let epoch = self.0.raft.borrow().epoch();
         self.0.asking.set(self.0.asking.get() + 1);
+        let to_compare = match (to, &request) {
+            (Destination::Node { .. }, Request::Fetch(fetch)) if !self.0.is_compared.get() => {
+                Some(fetch.clone())
+            }
+            _ => None,
+        };
         spawn(async move {
             let response = ask(&link, request, quorum.0.request_timeout).await;
+            if let Some(fetch) = to_compare
+                && response.as_ref().is_ok_and(has_metadata)
+                && let Err(why) = quorum.compare_history(&link, fetch).await
+            {
+                return quorum.fail(why);
+            }
             quorum.note(&address, epoch, &response);
             if let Some(id) = told
                 && response.is_err()

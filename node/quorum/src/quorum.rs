@@ -96,6 +96,8 @@ pub(crate) struct Inner {
     pub troubles: RefCell<Troubles>,
     /// When the leader last sent a part of the log or of a snapshot.
     pub fetched: Cell<Instant>,
+    /// Whether this node's log was compared with a leader's log since the start.
+    pub is_compared: Cell<bool>,
     pub me: ReplicaKey,
     pub role: Role,
     pub counts: Counts,
@@ -179,6 +181,7 @@ impl MetadataQuorum {
             broker_epoch: Cell::new(-1),
             troubles: RefCell::default(),
             fetched: Cell::new(now()),
+            is_compared: Cell::new(false),
             me: settings.me,
             role: settings.role,
             counts: Counts::default(),

@@ -14,8 +14,9 @@ use flowstone_types::Offset;
 use flowstone_wire::messages::incremental_alter_configs_request::{
     AlterConfigsResource, AlterableConfig,
 };
+use flowstone_wire::messages::metadata_request::MetadataRequestTopic;
 use flowstone_wire::messages::produce_request::{PartitionProduceData, TopicProduceData};
-use flowstone_wire::messages::{IncrementalAlterConfigsRequest, ProduceRequest};
+use flowstone_wire::messages::{IncrementalAlterConfigsRequest, MetadataRequest, ProduceRequest};
 use flowstone_wire::{string, topic_name};
 
 /// Kafka's defaults.
@@ -141,39 +142,67 @@ fn the_configs_of_a_controller_can_be_changed() {
     });
 }
 
+/// The group leader of kafka-go assigns what its first Metadata response has. It asks again after SyncGroup and OffsetFetch, and
+/// from then on watches for changes only. So the topic must not appear between these two requests.
+#[test]
+fn a_topic_that_a_metadata_request_creates_does_not_appear_right_after_the_response() {
+    Cluster::with(|cluster, _| async move {
+        let topic = MetadataRequestTopic::default().with_name(Some(topic_name("new")));
+        let request = MetadataRequest::default().with_topics(Some(vec![topic]));
+        let mut client = Client::connect(cluster.addresses[3], PATIENCE).await.unwrap();
+        let began = now();
+        while client.ask(8, &request).await.unwrap().topics[0].error_code != 0 {
+            sleep(MILLI).await;
+        }
+        // A Java producer asks again after `retry.backoff.ms`.
+        let took = now().since(began);
+        assert!((50 * MILLI..100 * MILLI).contains(&took), "{took:?}");
+    });
+}
+
 /// The controllers are formatted again by mistake. The brokers have the last copies of the metadata.
+async fn format_controllers_again(cluster: &Cluster) {
+    let (control, (controllers, brokers)) = (&cluster.control, cluster.members.split_at(3));
+    for member in brokers.iter().chain(controllers) {
+        control.terminate(member.machine);
+        control.ended(member.machine).await;
+    }
+    let log = |member: &Member| {
+        let path = "/data/__cluster_metadata-0/00000000000000000000.log";
+        control.files(member.machine).remove(std::path::Path::new(path)).unwrap()
+    };
+    let before = log(&brokers[0]);
+    let controllers: Vec<Member> = controllers.iter().map(Member::without_history).collect();
+    for member in &controllers {
+        member.replace_disk(control).await;
+        member.boot(control);
+    }
+    // The new quorum gets beyond the broker's epoch.
+    sleep(Duration::from_secs(20)).await;
+    for member in controllers.iter().cycle().take(6) {
+        control.terminate(member.machine);
+        control.ended(member.machine).await;
+        member.boot(control);
+        sleep(Duration::from_secs(4)).await;
+    }
+    control.keep_trace(10_000);
+    brokers[0].boot(control);
+    cluster.until("the broker exits", async |_| !control.is_running(brokers[0].machine)).await;
+    assert!(control.trace().contains("the controllers lack the metadata that was committed"));
+    assert!(log(&brokers[0]) == before);
+}
+
+/// The broker's epoch has more records than the same epoch of the new quorum, so Raft would truncate the broker's log.
 #[test]
 fn a_broker_keeps_its_committed_metadata_from_controllers_that_lack_it() {
     Cluster::with(|cluster, _| async move {
-        let (control, (controllers, brokers)) = (&cluster.control, cluster.members.split_at(3));
-        // The broker's epoch gets more records than the same epoch of the new quorum, so that the logs diverge.
-        sleep(Duration::from_secs(20)).await;
-        for member in brokers.iter().chain(controllers) {
-            control.terminate(member.machine);
-            control.ended(member.machine).await;
-        }
-        let log = |member: &Member| {
-            let path = "/data/__cluster_metadata-0/00000000000000000000.log";
-            control.files(member.machine).remove(std::path::Path::new(path)).unwrap()
-        };
-        let before = log(&brokers[0]);
-        let controllers: Vec<Member> = controllers.iter().map(Member::without_history).collect();
-        for member in &controllers {
-            member.replace_disk(control).await;
-            member.boot(control);
-        }
-        // The new quorum gets beyond the broker's epoch.
-        for member in controllers.iter().cycle().take(6) {
-            sleep(Duration::from_secs(4)).await;
-            control.terminate(member.machine);
-            control.ended(member.machine).await;
-            member.boot(control);
-        }
-        sleep(Duration::from_secs(4)).await;
-        control.keep_trace(10_000);
-        brokers[0].boot(control);
-        cluster.until("the broker exits", async |_| !control.is_running(brokers[0].machine)).await;
-        assert!(control.trace().contains("the controllers have older metadata than this node"));
-        assert!(log(&brokers[0]) == before);
+        sleep(Duration::from_secs(30)).await;
+        format_controllers_again(&cluster).await;
     });
+}
+
+/// The broker's epoch has fewer records, so Raft would append the records of the new quorum.
+#[test]
+fn a_broker_does_not_continue_its_metadata_with_that_of_other_controllers() {
+    Cluster::with(|cluster, _| async move { format_controllers_again(&cluster).await });
 }
