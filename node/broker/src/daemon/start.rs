@@ -41,6 +41,7 @@ use std::collections::BTreeMap;
 use std::io::{self, IsTerminal};
 use std::net::SocketAddr;
 use std::path::PathBuf;
+use std::pin::Pin;
 use std::rc::Rc;
 use std::sync::{Arc, Mutex, OnceLock};
 use std::time::Duration;
@@ -135,7 +136,18 @@ impl Boot {
     }
 
     /// The same for the simulator. `started` gets a probe of the shard, once that exists.
-    pub async fn run_probed(self: Arc<Self>, index: usize, started: &dyn Fn(Probe)) {
+    ///
+    /// An `async fn` is compiled in each crate that awaits it. With the box, the daemon is compiled only here.
+    #[inline(never)]
+    pub fn run_probed(
+        self: Arc<Self>,
+        index: usize,
+        started: &dyn Fn(Probe),
+    ) -> Pin<Box<dyn Future<Output = ()> + '_>> {
+        Box::pin(self.run_shard(index, started))
+    }
+
+    async fn run_shard(self: Arc<Self>, index: usize, started: &dyn Fn(Probe)) {
         let mail = self.mailboxes.lock().expect("no shard panics and lives")[index].take();
         let Mailboxes { jobs, mut start } = mail.expect("each shard runs once");
         if index != LISTENER_SHARD {
