@@ -178,6 +178,11 @@ def add_programs(tree: Tree, debug: Tree, binaries: Path) -> list[str]:
     return ids
 
 
+def without_source_links(page: str) -> str:
+    """A page of the manual. Links to other files of the source tree would lead nowhere, so they become text."""
+    return re.sub(r"!?\[([^]]*)\]\(\.\./([^)]*)\)", r"\1 (`\2` in the source tree)", page)
+
+
 def add_shared_files(tree: Tree, product: Product, work: Path) -> None:
     """Adds what the deb and the rpm have beside the programs."""
     binaries = product.binaries
@@ -201,12 +206,13 @@ def add_shared_files(tree: Tree, product: Product, work: Path) -> None:
     monitoring = "usr/share/flowstone/monitoring"
     for rules in ("alerts.yml", "mirror-alerts.yml", "kafka-names.yml", "confluent-names.yml"):
         tree.add(f"{monitoring}/{rules}", HERE / "monitoring" / rules)
-    output(sys.executable, HERE / "monitoring/boards.py", tree.root / monitoring)
+    for boards in ("boards.py", "mirror_board.py"):
+        output(sys.executable, HERE / "monitoring" / boards, tree.root / monitoring)
     for board in (tree.root / monitoring).iterdir():
         board.chmod(PLAIN)
     docs = f"usr/share/doc/{product.name}"
     for page in sorted((REPO / "docs").iterdir()):
-        tree.add(f"{docs}/{page.name}", page)
+        tree.add(f"{docs}/{page.name}", without_source_links(page.read_text()) if page.suffix == ".md" else page)
     tree.add_compressed(f"{docs}/changelog", (REPO / "CHANGELOG.md").read_bytes())
     tree.add_compressed(f"{docs}/third-party-licences", notices.text(REPO, product.module is not None).encode())
     if product.module:
@@ -303,7 +309,11 @@ def rpms(product: Product, out: Path, work: Path, env: Mapping[str, str]) -> lis
     tree.add("usr/share/zsh/site-functions/_flowstone", output(binaries / "flowstone", "completions", "zsh"))
     tree.add("usr/lib/systemd/system-preset/50-flowstone.preset", HERE / "service/flowstone.preset")
     tree.add(f"usr/share/licenses/{package}/LICENSE", REPO / "LICENSE")
-    marks = {"etc/flowstone/server.properties": "%config(noreplace) ", "usr/share/doc/": "%doc ", "usr/share/licenses/": "%license "}
+    marks = {
+        "etc/flowstone/server.properties": "%config(noreplace) %attr(0640, root, flowstone) ",
+        "usr/share/doc/": "%doc ",
+        "usr/share/licenses/": "%license ",
+    }
     own = ["etc/flowstone", "usr/share/flowstone", "usr/share/flowstone/monitoring", f"usr/share/doc/{package}", f"usr/share/licenses/{package}"]
     listed = [f"%dir /{directory}" for directory in [*own, *([PRIVATE] if product.module else [])]]
     for path in tree.files():
@@ -320,6 +330,7 @@ def rpms(product: Product, out: Path, work: Path, env: Mapping[str, str]) -> lis
         "PACKAGER": maintainer(),
         "DATE": datetime.fromtimestamp(int(env["SOURCE_DATE_EPOCH"]), UTC).strftime("%a %b %d %Y"),
         "DESCRIPTION": product.description,
+        "SYSUSERS": (HERE / "service/flowstone.sysusers").read_text().strip(),
         "TREE": str(tree.root),
         "DEBUG_TREE": str(debug.root),
         "FILES": "\n".join(listed),

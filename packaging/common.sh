@@ -26,13 +26,27 @@ serves() {
 	return 1
 }
 
-# Restarts one node after another: each once the one before serves. What stops one would stop the others too,
-# so they go on as they are. A node that still starts is left alone: to restart it would begin its recovery anew.
+# Whether the cluster stays available without a node, now or within a minute. upgrade.env may set FLOWSTONE_BOOTSTRAP and
+# FLOWSTONE_COMMAND_CONFIG, for nodes that have no plaintext listener.
+can_stop() (
+	set -a
+	[ ! -r /etc/flowstone/upgrade.env ] || . /etc/flowstone/upgrade.env
+	config=$(systemctl show --value --property ExecStart "$1" | sed -n -E 's/.* (--config|-c)[ =]([^ ;]+).*/\2/p')
+	flowstone cluster can-stop --config "$config" --allow-unavoidable --wait 1m >/dev/null
+)
+
+# Restarts one node after another: each once the one before serves, and the cluster can do without it.
+# What stops one would stop the others too, so they go on as they are.
+# A node that still starts is left alone: to restart it would begin its recovery anew.
 restart_nodes() {
 	for node in $(nodes start); do
 		echo "flowstone: $node is still starting, with the older version; once it serves: systemctl restart $node" >&2
 	done
 	for node in $(nodes active); do
+		if ! can_stop "$node"; then
+			echo "flowstone: $node and nodes after it were not restarted, because 'flowstone cluster can-stop' did not pass; see upgrade.md in the manual, then: systemctl restart NODE" >&2
+			return
+		fi
 		if ! "$@" restart "$node"; then
 			echo "flowstone: $node did not start again, and nodes after it were not restarted; see: journalctl -u $node" >&2
 			return

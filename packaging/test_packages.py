@@ -104,6 +104,12 @@ def test_a_deb_is_installed_upgraded_and_purged(root):
     assert root.run("systemctl show --value -p MainPID flowstone@slow") == slow
     root.run(f"systemctl stop flowstone@slow; rm -r {never}; systemctl daemon-reload")
 
+    # A node is not restarted unless `cluster can-stop` passes.
+    first = root.run(f"{SINCE} flowstone")
+    said = root.run(f"echo FLOWSTONE_COMMAND_CONFIG=/nowhere >/etc/flowstone/upgrade.env; dpkg -i {new}; rm /etc/flowstone/upgrade.env")
+    assert "flowstone: flowstone.service and nodes after it were not restarted" in said
+    assert root.run(f"{SINCE} flowstone") == first
+
     # What stops one node does not stop the next. The first is tried again and again, until it is removed.
     second = root.run(f"{SINCE} flowstone@b")
     said = root.run(f"cp -p {CONFIG} /root/kept; echo 'log.dirs=/nowhere' >>{CONFIG}; dpkg -i {new}; cp -p /root/kept {CONFIG}")
@@ -139,7 +145,7 @@ def test_an_rpm_is_installed_upgraded_and_erased(root):
         "systemd",
     }
     rpm = "rpm --force-debian --nodeps"
-    root.run(f"{rpm} -i {old}")
+    root.run(f"{rpm} -i {old}; {rpm} -V flowstone")
     check_service(root)
 
     before = time.monotonic()

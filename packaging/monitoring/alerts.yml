@@ -10,6 +10,13 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} is unreachable"
           action: "See `systemctl status flowstone` and `journalctl -u flowstone` on the node."
+      - alert: FlowstoneNotScraped
+        expr: absent(up{job="flowstone"})
+        for: 10m
+        labels: {severity: critical}
+        annotations:
+          summary: "Prometheus has no job named flowstone, so no other Flowstone alert can fire"
+          action: "Name the job that scrapes the nodes flowstone."
       - alert: FlowstoneNodeRestarts
         # systemd starts a node again before FlowstoneNodeDown fires.
         expr: changes(process_start_time_seconds{job="flowstone"}[15m]) > 2
@@ -29,6 +36,21 @@ groups:
         annotations:
           summary: "The cluster {{ $labels.cluster_id }} has no active controller"
           action: "Topics cannot be created or changed. See `flowstone cluster quorum`, and the logs of the controllers."
+      - alert: FlowstoneVoterBehind
+        # An idle cluster writes two records a second.
+        expr: flowstone_quorum_replica_lag_records{job="flowstone", role="voter"} > 20
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "Controller {{ $labels.replica }} lacks {{ $value }} records of the metadata log"
+          action: "The controller is down or slow, and the next failure may stop the cluster. See `flowstone cluster quorum` and the controller's log."
+      - alert: FlowstoneMetadataErrors
+        expr: kafka_controller_kafkacontroller_metadataerrorcount{job="flowstone"} > 0
+        for: 1m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} could not read, apply or store metadata"
+          action: "The node's log names the record, the dynamic config or the snapshot. The alert ends when the node restarts without the error."
       - alert: FlowstoneBrokerFenced
         expr: >-
           max by (cluster_id) (kafka_controller_kafkacontroller_fencedbrokercount{job="flowstone"}
@@ -92,6 +114,18 @@ groups:
         annotations:
           summary: "{{ $value }} partitions of {{ $labels.instance }} refuse producers with acks=all"
           action: "Fewer replicas are in sync than min.insync.replicas. Start the brokers that are down."
+      - alert: FlowstoneLeaderImbalance
+        # While a broker is fenced, other replicas must lead.
+        expr: >-
+          max by (cluster_id) ((kafka_controller_kafkacontroller_preferredreplicaimbalancecount{job="flowstone"}
+          / kafka_controller_kafkacontroller_globalpartitioncount{job="flowstone"}
+          unless kafka_controller_kafkacontroller_fencedbrokercount{job="flowstone"} > 0)
+          * on (instance) group_left (cluster_id) flowstone_cluster_info{job="flowstone"}) > 0.1
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $value | humanizePercentage }} of the partitions of the cluster {{ $labels.cluster_id }} are not led by their preferred replica"
+          action: "Some brokers carry more load than the others. `flowstone partitions elect` elects the preferred leaders."
       - alert: FlowstoneUncleanLeaderElection
         # A controller that has just started may have elected one before it was first read.
         expr: >-
@@ -117,25 +151,28 @@ groups:
           summary: "{{ $labels.dir }} of {{ $labels.instance }} is {{ $value | humanizePercentage }} full: producers are refused soon"
           action: "Shorten the retention of large topics now."
       - alert: FlowstoneConsumerLag
+        # Without `instance`, so that the time goes on when the group gets another coordinator.
         expr: >-
-          kafka_consumergroup_lag_sum{job="flowstone"} > 10000
-          and delta(kafka_consumergroup_lag_sum{job="flowstone"}[15m]) > 0
+          max by (cluster_id, consumergroup, topic) ((kafka_consumergroup_lag_sum{job="flowstone"} > 10000
+          unless delta(kafka_consumergroup_lag_sum{job="flowstone"}[15m]) <= 0)
+          * on (instance) group_left (cluster_id) flowstone_cluster_info{job="flowstone"})
         for: 15m
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.consumergroup }} is {{ $value }} records behind in {{ $labels.topic }}, and falls further behind"
           action: "See `flowstone groups describe`. Add consumers, or find out why they are slow."
       - alert: FlowstoneConsumersStopped
-        # A group that commits without joining has no members either.
+        # A group that commits without joining has no members either. With members, a constant lag may be a transaction marker.
         expr: >-
           kafka_consumergroup_lag_sum{job="flowstone", consumergroup!~"console-consumer-.*"} > 0
           and changes(kafka_consumergroup_current_offset_sum{job="flowstone"}[5m]) == 0
-          and on (instance, consumergroup) kafka_consumergroup_members{job="flowstone"} == 0
+          and (delta(kafka_consumergroup_lag_sum{job="flowstone"}[10m]) > 0
+          or kafka_consumergroup_lag_sum{job="flowstone"} and on (instance, consumergroup) kafka_consumergroup_members{job="flowstone"} == 0)
         for: 10m
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.consumergroup }} has no consumers, and {{ $value }} records wait in {{ $labels.topic }}"
-          action: "Start its consumers. If nobody needs the group, `flowstone groups delete` removes it."
+          summary: "{{ $labels.consumergroup }} commits no offsets, and {{ $value }} records wait in {{ $labels.topic }}"
+          action: "`flowstone groups describe` shows whether it has consumers. Start or restart them. If nobody needs the group, `flowstone groups delete` removes it."
       - alert: FlowstoneProduceFails
         expr: rate(kafka_server_brokertopicmetrics_failedproducerequests_total{job="flowstone", topic!=""}[5m]) > 0
         for: 5m
@@ -143,6 +180,13 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} refuses batches for {{ $labels.topic }}"
           action: "kafka_network_requestmetrics_errors_total names the error codes."
+      - alert: FlowstoneBatchesRefused
+        # One burst is enough: a producer does not send such a batch again.
+        expr: increase(kafka_server_brokertopicmetrics_bytesrejected_total{job="flowstone", topic!=""}[10m]) > 0
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} has refused batches for {{ $labels.topic }} as invalid or too large"
+          action: "These records were not written. `flowstone doctor` and the node's log name the client and the error."
       - alert: FlowstoneLoginsFail
         expr: >-
           sum by (instance, listener)

@@ -49,6 +49,11 @@ def rate(metric: str, by: str, labels: str = NODES) -> str:
     return f"sum by ({by}) (rate({metric}{{{labels}}}[$__rate_interval]))"
 
 
+def with_id(query: str, roles: str = ".*") -> str:
+    """The series of the nodes with these roles, with the label node_id."""
+    return f'{query} * on (instance) group_left (node_id) flowstone_node_info{{{NODES}, roles=~"{roles}"}}'
+
+
 TOPIC = f'{NODES}, topic!=""'
 USED = f"1 - flowstone_dir_usable_bytes{{{NODES}}} / flowstone_dir_size_bytes{{{NODES}}}"
 # A node that is down has no flowstone_cluster_info any more, so it cannot be among the chosen nodes.
@@ -62,6 +67,13 @@ CLUSTER = [
     tile("Fullest disk", f"max({USED})", (None, "green"), (0.75, "orange"), (0.92, "red"), unit="percentunit"),
     table("Alerts that fire", "short", 'count by (alertname, instance, severity) (ALERTS{alertname=~"Flowstone.*", alertstate="firing"})'),
     table("Partitions under min.insync.replicas", "short", f"max by (topic, partition) (kafka_cluster_partition_underminisr{{{NODES}}}) > 0"),
+    table(
+        "Nodes, their roles and their versions",
+        "short",
+        f"max by (instance, node_id, roles, version) (flowstone_node_info{{{NODES}}} * on (instance) group_left (version) flowstone_build_info{{{NODES}}})",
+        may_be_empty=False,
+    ),
+    Panel("Active controller, as each node sees it", "short", {with_id(f"kafka_server_raftmetrics_current_leader{{{NODES}}}"): "node {{node_id}}"}),
     Panel("Nodes that answer", "short", {UP: "{{instance}}"}),
     Panel("Time since each node started", "s", {f"time() - process_start_time_seconds{{{NODES}}}": "{{instance}}"}),
     Panel("Bytes in, largest topics", "Bps", {top(rate("kafka_server_brokertopicmetrics_bytesin_total", "topic", TOPIC)): "{{topic}}"}),
@@ -102,14 +114,33 @@ CLUSTER = [
             f"max(kafka_controller_kafkacontroller_fencedbrokercount{{{NODES}}})": "fenced brokers",
         },
     ),
-    Panel("Partitions that each broker leads", "short", {f"kafka_server_replicamanager_leadercount{{{NODES}}}": "{{instance}}"}),
-    Panel("Bytes copied from leaders", "Bps", {rate("kafka_server_brokertopicmetrics_replicationbytesin_total", "instance"): "{{instance}}"}),
+    Panel("Partitions that each broker leads", "short", {with_id(f"kafka_server_replicamanager_leadercount{{{NODES}}}", "broker.*"): "broker {{node_id}}"}),
+    Panel(
+        "Bytes copied from leaders",
+        "Bps",
+        {with_id(rate("kafka_server_brokertopicmetrics_replicationbytesin_total", "instance"), "broker.*"): "broker {{node_id}}"},
+    ),
+    Panel("Largest lag of a follower", "short", {with_id(f"kafka_server_replicafetchermanager_maxlag{{{NODES}}}", "broker.*"): "broker {{node_id}}"}),
+    table("Clients that are throttled", "ms", top(f"max by (resource, user, clientId) (kafka_server_quota_throttle_time{{{NODES}}}) > 0")),
     Panel("Size of the largest topics, with all replicas", "bytes", {top(f"sum by (topic) (kafka_log_log_size{{{NODES}}})"): "{{topic}}"}),
     Panel("Fullness of disks", "percentunit", {USED: "{{instance}} {{dir}}"}),
+    table(
+        "Time until a disk is full, at the rate of the last hour",
+        "s",
+        f"flowstone_dir_usable_bytes{{{NODES}}} / (-deriv(flowstone_dir_usable_bytes{{{NODES}}}[1h]) > 0)",
+    ),
 ]
 # When a group moves to another coordinator, two nodes have series of it for a while. They are not added up.
 GROUPS = [
     Panel("Lag", "short", {f"max by (consumergroup, topic) (kafka_consumergroup_lag_sum{{{NODES}}})": "{{consumergroup}} {{topic}}"}),
+    Panel(
+        "Lag in time, estimated from the topic's rate",
+        "s",
+        {
+            f"max by (consumergroup, topic) (kafka_consumergroup_lag_sum{{{NODES}}}) / on (topic) group_left () "
+            f"(sum by (topic) (rate(kafka_server_brokertopicmetrics_messagesin_total{{{TOPIC}}}[15m])) > 0)": "{{consumergroup}} {{topic}}"
+        },
+    ),
     table(
         "Partitions with the largest lag", "short", top(f"max by (consumergroup, topic, partition) (kafka_consumergroup_lag{{{NODES}}})"), may_be_empty=False
     ),

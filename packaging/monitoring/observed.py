@@ -16,6 +16,8 @@ from typing import Any, TypeVar
 HERE = Path(__file__).resolve().parent
 BUILD = Path(os.environ.get("FLOWSTONE_BUILD") or HERE.parent.parent / "target").resolve()
 PROMETHEUS = BUILD / "tools" / "prometheus" / "usr" / "bin" / "prometheus"
+FLOWSTONED = Path(os.environ.get("FLOWSTONED") or BUILD / "release" / "flowstoned")
+FLOWSTONE = FLOWSTONED.with_name("flowstone")
 # More than a busy machine takes.
 PATIENCE = 120
 CLUSTER = "MkU3OEVBNTcwNTJENDM2Qg"
@@ -105,7 +107,7 @@ class Node(Program):
         }
         self.config.write_text("".join(f"{key}={value}\n" for key, value in keys.items()))
         limit = f"--nofile={self.OPEN_FILES}:{self.OPEN_FILES}"
-        super().__init__(folder / f"{number}.log", "prlimit", limit, BUILD / "release" / "flowstoned", "--config", self.config)
+        super().__init__(folder / f"{number}.log", "prlimit", limit, FLOWSTONED, "--config", self.config)
         self.certify(days=365)
         self.run("format", "-t", CLUSTER, "-c", str(self.config))
 
@@ -152,7 +154,7 @@ class Node(Program):
     def tries(self, *words: str, sent: str = "") -> subprocess.CompletedProcess[str]:
         """Runs the command `flowstone`, which may fail."""
         bootstrap = [] if "-b" in words else ["-b", self.broker]
-        command = [str(BUILD / "release" / "flowstone"), *bootstrap, *words]
+        command = [str(FLOWSTONE), *bootstrap, *words]
         return subprocess.run(command, input=sent, capture_output=True, text=True, check=False)
 
 
@@ -177,6 +179,10 @@ class Prometheus(Program):
     def shown(self, query: str) -> list[dict[str, Any]]:
         """What a panel with this query shows now."""
         return list(self.ask("query", query=query.replace("$__rate_interval", "1m").replace("$instance", ".*"))["result"])
+
+    def summaries(self) -> list[str]:
+        """The name and the summary of each alert that fires."""
+        return [f"{it['labels']['alertname']}: {it['annotations']['summary']}" for it in self.ask("alerts")["alerts"] if it["state"] == "firing"]
 
     def alerts(self, *states: str) -> set[str]:
         """The alerts in one of these states."""

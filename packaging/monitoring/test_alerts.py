@@ -44,11 +44,14 @@ DIR = 'dir="/data"'
 # Each metric with the labels that tell its series of one node apart.
 REASONS = {
     "FlowstoneNodeDown": {("up", ""): gauge(1, 0)},
+    "FlowstoneNotScraped": {("up", ""): VOTER},
     "FlowstoneNodeRestarts": {("process_start_time_seconds", ""): counter(0, 60)},
     "FlowstoneNoActiveController": {
         ("kafka_server_raftmetrics_current_state", 'current_state="follower"'): VOTER,
         ("kafka_server_raftmetrics_current_state", 'current_state="prospective"'): NO_VOTER,
     },
+    "FlowstoneVoterBehind": {("flowstone_quorum_replica_lag_records", 'replica="2", role="voter"'): gauge(1, 600)},
+    "FlowstoneMetadataErrors": {("kafka_controller_kafkacontroller_metadataerrorcount", ""): gauge(0, 1)},
     "FlowstoneBrokerFenced": {("kafka_controller_kafkacontroller_fencedbrokercount", ""): gauge(0, 1)},
     "FlowstoneOfflinePartitions": {("flowstone_cluster_offline_partitions", ""): gauge(0, 7)},
     "FlowstoneOfflineLogDirectory": {("kafka_log_logmanager_logdirectoryoffline", 'logDirectory="/data"'): gauge(0, 1)},
@@ -57,6 +60,10 @@ REASONS = {
     "FlowstoneHangingTransaction": {("kafka_server_replicamanager_partitionswithlatetransactionscount", ""): gauge(0, 1)},
     "FlowstoneUnderReplicated": {("kafka_server_replicamanager_underreplicatedpartitions", ""): gauge(0, 7)},
     "FlowstoneUnderMinIsr": {("kafka_server_replicamanager_underminisrpartitioncount", ""): gauge(0, 7)},
+    "FlowstoneLeaderImbalance": {
+        ("kafka_controller_kafkacontroller_preferredreplicaimbalancecount", ""): gauge(1, 7),
+        ("kafka_controller_kafkacontroller_globalpartitioncount", ""): gauge(24, 24),
+    },
     "FlowstoneUncleanLeaderElection": {("kafka_controller_controllerstats_uncleanleaderelections_total", ""): counter(0, 1)},
     "FlowstoneDiskFilling": {("flowstone_dir_usable_bytes", DIR): gauge(40, 20), ("flowstone_dir_size_bytes", DIR): gauge(100, 100)},
     "FlowstoneDiskAlmostFull": {("flowstone_dir_usable_bytes", DIR): gauge(40, 5), ("flowstone_dir_size_bytes", DIR): gauge(100, 100)},
@@ -68,6 +75,7 @@ REASONS = {
         ("kafka_consumergroup_members", 'consumergroup="billing"'): gauge(1, 0),
     },
     "FlowstoneProduceFails": {("kafka_server_brokertopicmetrics_failedproducerequests_total", 'topic="orders"'): counter(0, 60)},
+    "FlowstoneBatchesRefused": {("kafka_server_brokertopicmetrics_bytesrejected_total", 'topic="orders"'): counter(0, 60)},
     "FlowstoneLoginsFail": {("kafka_server_socket_server_metrics_failed_authentication_total", 'listener="APPS", networkProcessor="0"'): counter(1, 60)},
     "FlowstoneDenials": {("flowstone_authorization_denials_total", ""): counter(1, 60)},
     "FlowstoneAuditIncomplete": {("flowstone_audit_lost_total", ""): counter(0, 5), ("flowstone_audit_failures_total", ""): counter(0, 0)},
@@ -93,7 +101,7 @@ def test_every_alert_has_a_reason_here():
 
 def test_every_alert_is_tried_on_real_nodes():
     """It is here since `make test` leaves those tests out."""
-    assert REASONS.keys() == test_live.REASONS.keys() | test_live.WHEN_A_NODE_GOES | test_live.OF_CONTROLLERS
+    assert REASONS.keys() == test_live.REASONS.keys() | test_live.WHEN_A_NODE_GOES | test_live.OF_OTHER_TESTS
 
 
 def series(job, node, metric, values, labels=""):
@@ -101,7 +109,7 @@ def series(job, node, metric, values, labels=""):
     return {"series": f"{metric}{{{together}}}", "values": values}
 
 
-def case(alert, state, *, fires):
+def case(alert, state, *, fires, other=None):
     """Two clusters of one node, the first of them ill, beside Apache Kafka, which is ill too and has alerts of its own."""
 
     def firing(minute, alerts):
@@ -111,10 +119,12 @@ def case(alert, state, *, fires):
     always = f"1x{BEFORE + DURING + AFTER}"
     inputs = [series("flowstone", node, "flowstone_cluster_info", always, f'cluster_id="of {node}"') for node in "ab"]
     inputs += [series("flowstone", "a", "kafka_server_kafkaserver_brokerstate", state)]
-    for (metric, labels), course in REASONS[alert].items():
+    of_job = alert == "FlowstoneNotScraped"
+    inputs += [] if of_job else [series("flowstone", "other", "up", always)]
+    for (metric, labels), course in (REASONS[alert] | (other or {})).items():
         inputs += [
             series("flowstone", "a", metric, course.ill, labels),
-            series("flowstone", "b", metric, course.well, labels),
+            series("flowstone", "b", metric, course.ill if of_job else course.well, labels),
             series("kafka", "c", metric, course.ill, labels),
         ]
     during = [alert, *ALSO.get(alert, [])] if fires else []
@@ -127,6 +137,10 @@ def test_alerts_fire_and_clear(tmp_path):
     tests = [case(alert, gauge(3, 3).well, fires=True) for alert in REASONS]
     # A node that starts opens its logs one after another.
     tests.append(case("FlowstoneOfflineReplicas", gauge(3, 1).ill, fires=False))
+    # A group with members has stopped only if its lag grows.
+    members = {("kafka_consumergroup_members", 'consumergroup="billing"'): gauge(1, 1)}
+    for lag, fires in ((counter(0, 1), True), (gauge(1, 1), False)):
+        tests.append(case("FlowstoneConsumersStopped", gauge(3, 3).well, fires=fires, other=members | {("kafka_consumergroup_lag_sum", GROUP): lag}))
     file = tmp_path / "tests.yml"
     file.write_text(json.dumps({"rule_files": [str(HERE / "alerts.yml")], "evaluation_interval": "1m", "tests": tests}))
     promtool("test", "rules", file)

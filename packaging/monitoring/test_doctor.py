@@ -18,8 +18,8 @@ def problems(node, *words):
     """State and evidence of each check that has something to say. This machine and its disk are left out."""
     done = node.tries(*words, "--json", "-c", str(node.config), "--root", str(node.config.parent / "no-host"))
     found = json.loads(done.stdout)
-    assert done.returncode == any(row["state"] == "wrong" for row in found), done.stderr
-    rows = (row for row in found if row["state"] in {"wrong", "warning"} and row["check"] not in {"file system", "free space"})
+    assert done.returncode == ("may not describe" in done.stderr or any(row["state"] == "wrong" for row in found)), done.stderr
+    rows = (row for row in found if row["state"] in {"wrong", "warning"} and row["check"] not in {"file system", "free space", "slow disks"})
     return [f"{row['state']} {row['check']}: {row['found']}" for row in rows if row["found"] != KNOWN]
 
 
@@ -156,6 +156,9 @@ def test_the_review_reads_places_roles_and_acls(nodes):
     # Who may not ask for the quorum is not told that it is lost.
     finds(first, "warning not reviewed: ", words=(*first.as_guest(), *review))
     assert problems(first, *first.as_guest(), "doctor") == []
+    assert "the principal may not describe the cluster" in first.tries(*first.as_guest(), "doctor", "--root", "/no-host").stderr
+    strict = first.tries(*review, "--strict", "--root", "/no-host")
+    assert (strict.returncode, strict.stdout.splitlines()[-1].partition(".")[0]) == (1, "Not ready for production")
 
 
 def test_a_bundle_has_metrics_and_neither_secrets_nor_records(nodes):

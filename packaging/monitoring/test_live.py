@@ -263,6 +263,37 @@ def transaction_hangs(scene):
     scene.node.run("transactions", "abort", "--topic", "payments", "--partition", "0", "--start-offset", "0", "--yes")
 
 
+@contextmanager
+def batches_are_too_large(scene):
+    def send():
+        scene.node.tries("produce", "orders", "--compression", "none", sent="x" * 2000 + "\n")
+        time.sleep(0.5)
+
+    scene.node.run("configs", "set", "--topic", "orders", "max.message.bytes=1000")
+    with repeated(send):
+        yield
+    scene.node.run("configs", "delete", "--topic", "orders", "max.message.bytes")
+
+
+@contextmanager
+def dynamic_config_is_ignored(scene):
+    """It cordons a log directory that then gets another name in log.dirs."""
+
+    def restart(*dirs):
+        scene.node.kill()
+        scene.node.configure({"log.dirs": ",".join(map(str, dirs))})
+        scene.node.serve()
+
+    first, second = (disk.folder / "data" for disk in scene.disks[:2])
+    link = scene.node.config.with_name("link")
+    link.symlink_to(second)
+    scene.node.run("configs", "set", "--broker", "1", f"cordoned.log.dirs={second}")
+    restart(first, link)
+    yield
+    scene.node.run("configs", "delete", "--broker", "1", "cordoned.log.dirs")
+    restart(first, second)
+
+
 # Each with what else fires for the same reason.
 REASONS = {
     "FlowstoneDiskFilling": (lambda scene: scene.disk.filled(0.8), set()),
@@ -272,6 +303,8 @@ REASONS = {
     "FlowstoneUncleanablePartitions": (segment_is_damaged, set()),
     "FlowstoneHangingTransaction": (transaction_hangs, set()),
     "FlowstoneProduceFails": (disk_is_full, {"FlowstoneDiskFilling", "FlowstoneDiskAlmostFull", "FlowstoneOfflineReplicas"}),
+    "FlowstoneBatchesRefused": (batches_are_too_large, {"FlowstoneProduceFails"}),
+    "FlowstoneMetadataErrors": (dynamic_config_is_ignored, {"FlowstoneNodeDown"}),
     "FlowstoneOpenFiles": (clients_take_all_files, set()),
     "FlowstoneSlowDisk": (disk_is_slow, set()),
     "FlowstoneDiskHangs": (disk_hangs, set()),
@@ -285,8 +318,15 @@ REASONS = {
     "FlowstoneNodeRestarts": (node_restarts, {"FlowstoneNodeDown"}),
 }
 # What fires when one node of three goes. Its partitions have no leader, and lack a replica elsewhere.
-WHEN_A_NODE_GOES = {"FlowstoneNodeDown", "FlowstoneBrokerFenced", "FlowstoneOfflinePartitions", "FlowstoneUnderReplicated", "FlowstoneUnderMinIsr"}
-OF_CONTROLLERS = {"FlowstoneNoActiveController", "FlowstoneUncleanLeaderElection"}
+WHEN_A_NODE_GOES = {
+    "FlowstoneNodeDown",
+    "FlowstoneVoterBehind",
+    "FlowstoneBrokerFenced",
+    "FlowstoneOfflinePartitions",
+    "FlowstoneUnderReplicated",
+    "FlowstoneUnderMinIsr",
+}
+OF_OTHER_TESTS = {"FlowstoneNoActiveController", "FlowstoneUncleanLeaderElection", "FlowstoneLeaderImbalance", "FlowstoneNotScraped"}
 
 
 @pytest.mark.parametrize("alert", REASONS)
@@ -393,6 +433,7 @@ def cluster(tmp_path):
     prometheus = Prometheus(tmp_path, nodes, [hastened(HERE / "alerts.yml", tmp_path / "alerts.yml")])
     try:
         for node in nodes:
+            node.configure({"auto.leader.rebalance.enable": "false"})
             node.start()
         for node in nodes:
             node.wait()
@@ -429,6 +470,24 @@ def test_alerts_of_a_cluster_fire_and_clear(cluster):
     nodes[0].run("topics", "delete", "unclean")
     nodes[1].serve()
     until(lambda: not firing(), firing)
+
+
+def test_an_alert_fires_until_the_preferred_leaders_are_elected(cluster):
+    nodes, prometheus = cluster
+    nodes[0].run("topics", "create", "pair", "--replica-assignment", "1:2")
+    until(lambda: nodes[0].tries("partitions", "move", "pair", "--replicas", "2,1").returncode == 0)
+    until(lambda: "FlowstoneLeaderImbalance" in prometheus.alerts("firing"))
+    nodes[0].run("partitions", "elect")
+    until(lambda: "FlowstoneLeaderImbalance" not in prometheus.alerts("firing"))
+
+
+def test_an_alert_fires_if_no_node_is_scraped(tmp_path):
+    prometheus = Prometheus(tmp_path, [], [hastened(HERE / "alerts.yml", tmp_path / "alerts.yml")])
+    prometheus.start()
+    try:
+        until(lambda: prometheus.alerts("firing") == {"FlowstoneNotScraped"})
+    finally:
+        prometheus.kill()
 
 
 def test_sums_over_all_nodes_count_each_partition_once(cluster):

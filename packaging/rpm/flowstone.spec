@@ -5,6 +5,7 @@ Summary: Kafka-compatible event broker for bare-metal servers
 License: Apache-2.0
 Packager: @PACKAGER@
 Requires: systemd
+Requires(pre): systemd
 @RELATIONS@
 Recommends: krb5-libs
 
@@ -20,6 +21,10 @@ With these, a backtrace of flowstoned names functions and lines.
 %install
 cp -a @TREE@/. %{buildroot}
 cp -a @DEBUG_TREE@/. %{buildroot}
+
+%pre
+# The group of server.properties must exist before the file is unpacked.
+echo '@SYSUSERS@' | systemd-sysusers --replace=/usr/lib/sysusers.d/flowstone.conf -
 
 %post
 @COMMON@

@@ -151,6 +151,7 @@ class Load:
                 if message.offset() != number or message.value() != value_of(partition, number):
                     self.wrong(f"partition {partition}: {message.value()[:20]!r} at offset {message.offset()}, where record {number} comes next")
                 found[partition] += 1
+                deadline = time.monotonic() + FLUSH_SECONDS_MAX
         ends = [consumer.get_watermark_offsets(TopicPartition(self.topic, partition), timeout=10)[1] for partition in range(self.partitions)]
         consumer.close()
         if not found == ends == self.acked:

@@ -629,7 +629,7 @@ fn symptoms_displaced_leaders_and_missing_permissions_are_named() {
         ),
         (
             |it| {
-                cluster(it).unanswered = vec!["quorum: CLUSTER_AUTHORIZATION_FAILED".to_owned(); 7]
+                cluster(it).unanswered = vec!["quorum: CLUSTER_AUTHORIZATION_FAILED".to_owned(); 7];
             },
             "permissions",
             Unknown,
