@@ -7,7 +7,7 @@ from confluent_kafka import Consumer, Producer
 from confluent_kafka.admin import AdminClient
 from harness.broker import Kafka, chosen
 from harness.command import Command
-from harness.transactions import SECONDS, begin, write
+from harness.transactions import SECONDS, begin, read, write
 from harness.until import until
 
 pytestmark = pytest.mark.skipif(chosen() is Kafka, reason="Apache Kafka has no undelete")
@@ -83,11 +83,6 @@ def test_an_undelete_says_what_is_missing(new_broker):
     assert flowstone.run("consume twice --from beginning --exit").stdout == f"{first}\n"
     assert "A new topic has the name" in flowstone.fails(f"topics undelete twice --id {second}", 4)
 
-    flowstone("topics create open")
-    write(begin(broker.bootstrap, "writer"), "open", "record")
-    flowstone("topics delete open")
-    assert "open has open transactions: 1." in flowstone.run("topics undelete open").stderr
-
     create_and_delete("robbed")
     (segment,) = folders(broker, "robbed")[0].glob("*.log")
     segment.unlink()
@@ -103,6 +98,26 @@ def test_an_undelete_says_what_is_missing(new_broker):
     assert flowstone.run("topics delete gone").stderr == ""
     assert "no such deleted topic is kept" in flowstone.fails("topics undelete gone", 1)
     assert flowstone("topics undelete --list") == []
+
+
+def test_transactions_that_end_while_the_topic_is_deleted_keep_their_results(new_broker):
+    broker = new_broker(settings=KEEP).start()
+    flowstone = Command(broker.bootstrap, "--timeout", "60s")
+    flowstone("topics create orders")
+    producers = {name: begin(broker.bootstrap, name) for name in ("aborted", "committed", "open")}
+    for name, producer in producers.items():
+        write(producer, "orders", name)
+    flowstone("topics delete orders")
+    producers["aborted"].abort_transaction(SECONDS)
+    producers["committed"].commit_transaction(SECONDS)
+    assert [row["state"] for row in flowstone("transactions list")] == ["PrepareAbort", "PrepareCommit", "Ongoing"]
+    assert "orders has open transactions" in flowstone.run("topics undelete orders").stderr
+    producers["open"].commit_transaction(SECONDS)
+    until(lambda: len(producers["aborted"].list_topics("orders", SECONDS).topics["orders"].partitions) == 1)
+    producers["aborted"].begin_transaction()
+    write(producers["aborted"], "orders", "next")
+    producers["aborted"].commit_transaction(SECONDS)
+    until(lambda: read(broker.bootstrap, "orders") == ["committed", "open", "next"], SECONDS)
 
 
 def test_who_may_not_delete_a_topic_may_not_undelete_it(new_broker):

@@ -2,6 +2,7 @@
 
 use super::peers::Codes;
 use crate::cluster::controller_calls::new_producer_id;
+use crate::cluster::kept_logs;
 use crate::coordinator::transactions::{Shell, Task};
 use crate::shard::Shard;
 use flowstone_base::node::CONTROLLER_SHARD;
@@ -98,7 +99,8 @@ async fn has_metadata_since(shard: &Rc<Shard>, time: Instant) -> bool {
 }
 
 /// The partitions by their leaders, and those that must wait because `image` lacks them. If the image `is_current`, such
-/// partitions were deleted, and need no marker. Otherwise they may be newer than the image.
+/// partitions were deleted, and need no marker. Otherwise they may be newer than the image. A topic that can be undeleted
+/// waits too: without its marker, the producer's next transaction would decide whether its records are committed.
 fn by_leader(
     image: &Image,
     partitions: Partitions,
@@ -116,7 +118,7 @@ fn by_leader(
                         .or_default()
                         .insert(index);
                 }
-                None if is_current => {}
+                None if is_current && !kept_logs::reserves(image, &name) => {}
                 None => unknown.push((name.clone(), index, ErrorCode::UnknownTopicOrPartition)),
             }
         }

@@ -246,8 +246,8 @@ fn warn_of_the_rest(cluster: &mut Cluster, name: &str) -> Result<(), Failure> {
     }
     if open > 0 {
         eprintln!(
-            "flowstone: {name} has open transactions: {open}. One that ended while the topic was deleted has no marker here, and \
-             blocks read_committed consumers. Check `flowstone transactions list --hanging` before its producer starts again."
+            "flowstone: {name} has open transactions: {open}. They end by themselves, unless another topic had the name meanwhile. \
+             Then check `flowstone transactions list --hanging` before their producers start again."
         );
     }
     Ok(())
