@@ -29,8 +29,10 @@ mod shape;
 pub mod share;
 pub mod share_state;
 pub mod streams;
+pub mod symptoms;
 mod table;
 pub mod transactions;
+pub mod undelete;
 pub mod usage;
 
 pub use add_voter::acks_when_committed;
@@ -42,7 +44,7 @@ pub use api_versions::{
     FinalizedFeature, PeerApi, SupportedFeature, VersionsAnswer, api_versions_error,
     api_versions_response,
 };
-pub use convert::{string, topic_name, uuid_from_wire, uuid_to_wire};
+pub use convert::{by_topic, string, topic_name, uuid_from_wire, uuid_to_wire};
 pub use error_code::ErrorCode;
 pub use kafka_protocol::messages::TopicName;
 pub use kafka_protocol::protocol::StrBytes;
