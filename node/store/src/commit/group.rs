@@ -168,7 +168,12 @@ impl Inner {
     fn is_due(&self) -> bool {
         let state = self.state.borrow();
         match state.health {
-            Health::Online => state.wants_flush() && state.ends.journaled() < state.ends.written(),
+            Health::Online => {
+                // A flush for the journal can end `Health::Full` before the write that failed is repeated.
+                let journaled = state.ends.journaled();
+                (state.unwritten_bytes() > 0 && journaled < state.core.end())
+                    || (state.wants_flush() && journaled < state.ends.written())
+            }
             Health::Full => state.unwritten_bytes() > 0 || state.wants_flush(),
             Health::Failed(_) | Health::Closed => false,
         }

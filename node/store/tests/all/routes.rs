@@ -88,6 +88,35 @@ fn a_segment_that_takes_no_write_holds_up_no_other_log() {
     });
 }
 
+/// On a thin disk, a write fails although its space was allocated. A flush of earlier batches then succeeds before the retry.
+#[test]
+fn a_write_that_found_no_space_is_repeated_after_a_flush_for_the_journal() {
+    live_in(1, |control, machine| async move {
+        control.set_thin(machine, true);
+        let (store, logs) = warm_store().await;
+        let ((log, ear), (other, _)) = (&logs[0], &logs[1]);
+        // Until the last batch is journaled and written back, which does not flush it.
+        loop {
+            let journaled = store.usage().commits.journaled;
+            round(&logs[..1], 200_000).await;
+            sleep(PAUSE).await;
+            let last_page = (log.size() - 100) / PAGE_BYTES as u64 * PAGE_BYTES as u64;
+            let is_written = written_at(&logs[..1], last_page).await == 1;
+            if is_written && store.usage().commits.journaled > journaled {
+                break;
+            }
+        }
+        round(&logs[1..2], 10).await;
+        control.set_capacity(machine, Some(control.disk_used(machine)));
+        let end = append(log, batch(0, 300_000)).last_offset.plus(1);
+        ear.until(|ear| ear.stalled.get()).await;
+        control.set_capacity(machine, None);
+        other.truncate(other.log_end().plus(-1)).await.unwrap(); // It empties the journal.
+        sleep(20 * PAUSE).await;
+        assert_eq!(log.durable_end(), end);
+    });
+}
+
 #[test]
 fn logs_that_fill_at_the_same_time_are_written_back_one_after_the_other() {
     live_in(1, |_, _| async {
