@@ -104,6 +104,18 @@ fn time_has_a_quota_for_every_request() {
     assert_eq!(number(&answer[..4]), 1000, "one window at most");
 }
 
+#[test]
+fn a_request_that_goes_to_the_controller_counts_for_the_quota_of_time() {
+    const DELETE_TOPICS: i16 = 20;
+    let daemon = Daemon::dev(&fresh_dir("time-forwarded"), &[AT_ONCE]);
+    let mut client = daemon.connect();
+    set_quota(&daemon, USER, "request_percentage", 0.00001);
+    let began = Instant::now();
+    ask(&mut client, DELETE_TOPICS, 1, &[0; 8]).unwrap();
+    next_answer(&mut client);
+    assert!(began.elapsed() >= Duration::from_secs(1), "the next request waits");
+}
+
 /// As in Kafka: there is no response that could tell the client.
 #[test]
 fn time_is_free_for_a_produce_without_a_response() {
