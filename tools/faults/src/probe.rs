@@ -67,14 +67,15 @@ pub fn connections_begun(pid: Pid) -> anyhow::Result<u64> {
     Ok(found.context("no ActiveOpens")?.1.parse()?)
 }
 
-/// The sum of all series of a metric.
+/// The sum of all series of a metric. With its labels, `name` is one series.
 pub fn metric(address: SocketAddr, name: &str) -> anyhow::Result<f64> {
     let mut stream = TcpStream::connect_timeout(&address, MUCH_WITHIN)?;
     stream.set_read_timeout(Some(MUCH_WITHIN))?;
     stream.write_all(b"GET /metrics HTTP/1.1\r\nHost: localhost\r\n\r\n")?;
     let mut text = String::new();
     stream.read_to_string(&mut text)?;
-    let series = text.lines().filter(|line| line.split(['{', ' ']).next() == Some(name));
+    let series = text.lines().filter_map(|line| line.strip_prefix(name));
+    let series = series.filter(|rest| rest.starts_with(['{', ' ']));
     let values = series.filter_map(|line| line.rsplit(' ').next()?.parse::<f64>().ok());
     values.reduce(|sum, value| sum + value).with_context(|| format!("{address} has no {name}"))
 }

@@ -4,14 +4,16 @@ use std::thread::sleep;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, ensure};
+use flowstone_wire::ErrorCode;
 
 use super::single::{self, Acks};
 use super::{
     LEDGER, admin, brisk, ending, goes_on, load, load_placed, plan, start, start_loaded, without,
 };
-use crate::client::Placement;
 use crate::client::cluster::live_brokers;
+use crate::client::{Placement, delete_topic};
 use crate::load::Plan;
+use crate::probe::metric;
 use crate::stage::{FileSystem, Kind, Layout, Network, PATIENCE, Stage};
 
 const DISK_BYTES: u64 = 512 << 20;
@@ -92,6 +94,48 @@ pub fn of_all(stage: &mut Stage) -> anyhow::Result<()> {
         stage.count("power cuts", 1);
     }
     ending::judge(stage, cluster, [load])
+}
+
+/// S10 with the paths that a light load does not take: medium writes that change their route, zero-copy fetch, and followers
+/// with fetch sessions.
+pub fn at_full_load(stage: &mut Stage) -> anyhow::Result<()> {
+    const BUSY: &str = "busy";
+    let layout = brisk(Layout::combined())
+        .set("flowstone.memory.bytes", &(256 << 20).to_string())
+        .set("log.retention.check.interval.ms", "300")
+        .set("log.segment.delete.delay.ms", "0");
+    let (mut cluster, light) = start_loaded(stage, on_disks(stage, layout)?)?;
+    admin::create(&mut cluster, "quiet", &Placement::Spread { partitions: 90, replicas: 3 }, &[])?;
+    let configs =
+        vec![("segment.bytes", (2 << 20).to_string()), ("retention.bytes", (8 << 20).to_string())];
+    let medium = Plan { configs, value_bytes_max: 8_000, pause: Duration::ZERO, ..plan(BUSY, 9) };
+    let busy = load(&mut cluster, medium)?;
+    let all = cluster.ids();
+    for round in 0..stage.rounds(2, 10) {
+        sleep(Duration::from_millis(stage.random.between(200, 3_000)));
+        let lost = if round % 2 == 0 { vec![*stage.random.pick(&all)] } else { all.clone() };
+        for &id in &lost {
+            let count = |name| metric(cluster.metrics(id), name).map(|value| value as u64);
+            stage.count("changes of the route", count("flowstone_commit_route_switches_total")?);
+            stage.count(
+                "bytes spliced",
+                count(r#"flowstone_fetch_sent_bytes_total{way="splice"}"#)?,
+            );
+        }
+        cluster.cut_power(&lost)?;
+        cluster.start(&lost)?;
+        admin::whole(&mut cluster)?;
+        goes_on(&busy)?;
+        stage.count("power cuts", 1);
+    }
+    stage.count("records acknowledged", busy.verdict()?.acknowledged);
+    // Retention leaves its replicas with different starts, so their files cannot be compared.
+    admin::ask(&mut cluster, "the deletion of the busy topic", |client| {
+        let code = delete_topic(client, BUSY)?;
+        ensure!(code == ErrorCode::UnknownTopicOrPartition, "the last answer was {code}");
+        Ok(())
+    })?;
+    ending::judge(stage, cluster, [light])
 }
 
 /// S11: the story of KIP-966, in `memory` mode, so that the last replica does lose records.

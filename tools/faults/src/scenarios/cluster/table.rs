@@ -99,6 +99,17 @@ pub static SCENARIOS: &[Scenario] = &[
         play: power::of_all,
     },
     Scenario {
+        id: "S10-busy",
+        title: "nodes lose their power at full load",
+        fault: "a power cut of one or all of three combined nodes, 10 times, while medium batches keep the disks busy beside 90 partitions without traffic",
+        pass: safe_and!(
+            "the changes between journal and segments, and the bytes sent without a copy, are counted"
+        ),
+        quick: false,
+        needs: Needs::FileSystems(&[Kind::Ext4]),
+        play: power::at_full_load,
+    },
+    Scenario {
         id: "S11-cluster",
         title: "the last replica loses its power",
         fault: "in memory mode, both followers are cut off, one after the other; the leader loses its power and comes back, and so does the first follower",
