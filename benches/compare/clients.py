@@ -45,6 +45,9 @@ class Blast:
             self.process.stdin.flush()
         except BrokenPipeError:
             raise ClientFailed(self.process.stderr.read()) from None
+        return self.next_counts()
+
+    def next_counts(self):
         return self.told(self.process.stdout.readline())
 
     def stop(self):

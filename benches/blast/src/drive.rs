@@ -178,6 +178,11 @@ impl<W: Work> Drive<W> {
         Ok(self)
     }
 
+    /// Runs once more on the same connections, by another plan.
+    pub fn go_on(self, plan: Plan) -> Result<Self> {
+        Self { plan, start: Instant::now(), due: 0, ..self }.run()
+    }
+
     /// In a closed loop: as many requests as may be in flight.
     fn fill(&mut self, at: usize) -> Result<()> {
         if self.plan.rate.is_some() {

@@ -1,8 +1,10 @@
 //! `flowstone-blast`: the load of the comparisons in benches/compare, cheap enough that the broker is what is measured.
 
+mod coordinated;
 mod counts;
 mod drive;
 mod feed;
+mod keyed;
 mod link;
 mod login;
 mod requests;
@@ -18,7 +20,9 @@ use anyhow::{Context, Result, bail};
 use bytes::Bytes;
 use clap::{Args, Parser, Subcommand, ValueEnum};
 
+use coordinated::{Members, Transactions, await_coordinator};
 use drive::{Drive, Plan};
+use keyed::Keyed;
 use link::{Dialer, Link};
 use login::Login;
 use requests::{BatchShape, FetchShape};
@@ -70,6 +74,32 @@ enum What {
         max_wait_ms: i32,
         #[arg(long, value_enum, default_value = "again")]
         mode: Mode,
+    },
+    /// Commits one transaction of one record after the other, on each connection. Counts the commits as records.
+    Transact {
+        #[command(flatten)]
+        common: Common,
+    },
+    /// Each connection is a member of a consumer group, with one member for each partition. Counts the offset commits as records.
+    ///
+    /// The members first send as many requests as go, for --seconds. Then the counts are printed, and the members go on at --rate.
+    Members {
+        #[command(flatten)]
+        common: Common,
+        /// Requests a second in all. Every other one is a heartbeat, and the others commit offsets.
+        #[arg(long)]
+        rate: f64,
+    },
+    /// Writes records with keys to partition 0: each key once, then random ones.
+    Keyed {
+        #[command(flatten)]
+        common: Common,
+        #[arg(long)]
+        keys: u64,
+        #[arg(long)]
+        records: u64,
+        #[arg(long, default_value_t = 100)]
+        value_bytes: usize,
     },
     /// Makes new connections, each for one ApiVersions after its handshake and login.
     Connect {
@@ -208,6 +238,23 @@ fn run() -> Result<()> {
             let work = Fetch::new(&targets, common.connections, shape, mode);
             Drive::new(common.connect()?, work, common.plan(None))?.run()?.tell()?;
         }
+        What::Transact { common } => {
+            await_coordinator(&common.topics.broker.dialer()?, coordinated::TRANSACTION)?;
+            let work = Transactions::new(&common.topics.targets()?, common.connections, now_ms()?);
+            Drive::new(common.connect()?, work, common.plan(None))?.run()?.tell()?;
+        }
+        What::Members { common, rate } => {
+            await_coordinator(&common.topics.broker.dialer()?, coordinated::GROUP)?;
+            let work = Members::new(&common.topics.targets()?, common.connections);
+            let mut joined = Drive::new(common.connect()?, work, common.plan(None))?.run()?;
+            joined.tell()?;
+            joined.go_on(Plan { run_time: None, ..common.plan(Some(rate)) })?.tell()?;
+        }
+        What::Keyed { common, keys, records, value_bytes } => {
+            let topic = common.topics.targets()?[0].id;
+            let work = Keyed::new(topic, keys, records, value_bytes, now_ms()?);
+            Drive::new(common.topics.connect(1)?, work, common.plan(None))?.run()?.tell()?;
+        }
         What::Connect { broker, at_once, rate } => storm::run(&broker.dialer()?, at_once, rate)?,
         What::Ends { topics } => {
             let mut records = 0;
@@ -340,7 +387,10 @@ impl BatchArgs {
             0 => BatchShape { value_bytes: self.value_bytes, records: 1 },
             bytes => BatchShape::filling(bytes, self.value_bytes),
         };
-        let now = SystemTime::now().duration_since(UNIX_EPOCH)?;
-        Ok(Frames::new(targets, shape, self.acks as i16, now.as_millis() as i64))
+        Ok(Frames::new(targets, shape, self.acks as i16, now_ms()?))
     }
+}
+
+fn now_ms() -> Result<i64> {
+    Ok(SystemTime::now().duration_since(UNIX_EPOCH)?.as_millis() as i64)
 }

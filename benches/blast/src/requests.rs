@@ -17,7 +17,8 @@ const BATCH_HEADER_BYTES: usize = 61;
 /// Bytes of a batch that its checksum does not cover: base offset, length, leader epoch, magic, the checksum.
 const BATCH_UNSUMMED_BYTES: usize = 21;
 
-fn request(api: i16, version: i16, correlation: i32, body: impl FnOnce(&mut Writer)) -> Bytes {
+/// A frame with a flexible header.
+pub fn request(api: i16, version: i16, correlation: i32, body: impl FnOnce(&mut Writer)) -> Bytes {
     let mut out = Writer::default();
     out.i32(0).i16(api).i16(version).i32(correlation);
     out.i16(5).raw(b"blast").tags(); // A client id is no compact string, even in flexible versions.
@@ -50,21 +51,42 @@ pub fn batch(shape: BatchShape, stamp: &str, now_ms: i64) -> Vec<u8> {
     let mut records = Writer::default();
     let mut noise: u64 = 0x9e37_79b9_7f4a_7c15;
     for at in 0..shape.records {
-        let mut record = Writer::default();
-        record.i8(0).varint(0).varint(i64::from(at)).varint(-1).varint(shape.value_bytes as i64);
-        let end = record.0.len() + shape.value_bytes;
-        record.raw(&stamp.as_bytes()[..stamp.len().min(shape.value_bytes)]);
-        while record.0.len() < end {
-            noise = noise.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1);
-            record.0.push(b' ' + (noise >> 57) as u8 % 95);
-        }
-        record.varint(0);
-        records.varint(record.0.len() as i64).raw(&record.0);
+        let mut value = stamp.as_bytes()[..stamp.len().min(shape.value_bytes)].to_vec();
+        value.resize_with(shape.value_bytes, || b' ' + (next_noise(&mut noise) >> 57) as u8 % 95);
+        record(&mut records, at, None, &value);
     }
+    batch_of(&records, shape.records, None, now_ms)
+}
+
+/// The next number of a fixed sequence. Only its high bits look random.
+pub const fn next_noise(noise: &mut u64) -> u64 {
+    *noise = noise.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1);
+    *noise
+}
+
+/// Appends the record with this offset delta.
+pub fn record(records: &mut Writer, at: i32, key: Option<&[u8]>, value: &[u8]) {
+    let mut record = Writer(Vec::with_capacity(value.len() + 64));
+    record.i8(0).varint(0).varint(i64::from(at));
+    record.varint(key.map_or(-1, |key| key.len() as i64)).raw(key.unwrap_or_default());
+    record.varint(value.len() as i64).raw(value).varint(0);
+    records.varint(record.0.len() as i64).raw(&record.0);
+}
+
+/// An uncompressed batch of `count` records. With a producer id and epoch, it is the first batch of a transaction.
+pub fn batch_of(
+    records: &Writer,
+    count: i32,
+    producer: Option<(i64, i16)>,
+    now_ms: i64,
+) -> Vec<u8> {
+    const TRANSACTIONAL: i16 = 0x10;
+    let (attributes, sequence) = if producer.is_some() { (TRANSACTIONAL, 0) } else { (0, -1) };
+    let (id, epoch) = producer.unwrap_or((-1, -1));
     let mut out = Writer::default();
     out.i64(0).i32((BATCH_HEADER_BYTES - 12 + records.0.len()) as i32).i32(-1).i8(2).i32(0);
-    out.i16(0).i32(shape.records - 1).i64(now_ms).i64(now_ms);
-    out.i64(-1).i16(-1).i32(-1).i32(shape.records).raw(&records.0);
+    out.i16(attributes).i32(count - 1).i64(now_ms).i64(now_ms);
+    out.i64(id).i16(epoch).i32(sequence).i32(count).raw(&records.0);
     let crc =
         crc_fast::checksum(crc_fast::CrcAlgorithm::Crc32Iscsi, &out.0[BATCH_UNSUMMED_BYTES..]);
     out.0[17..21].copy_from_slice(&(crc as u32).to_be_bytes());
@@ -73,12 +95,36 @@ pub fn batch(shape: BatchShape, stamp: &str, now_ms: i64) -> Vec<u8> {
 
 /// A produce of one batch to one partition.
 pub fn produce(correlation: i32, acks: i16, topic: TopicId, partition: i32, batch: &[u8]) -> Bytes {
+    produce_as(None, correlation, acks, (topic, partition), batch)
+}
+
+/// The same, with or without a transactional id.
+pub fn produce_as(
+    transactional_id: Option<&str>,
+    correlation: i32,
+    acks: i16,
+    (topic, partition): (TopicId, i32),
+    batch: &[u8],
+) -> Bytes {
     const TIMEOUT_MS: i32 = 30_000;
     request(0, 13, correlation, |out| {
-        out.uvarint(0).i16(acks).i32(TIMEOUT_MS).uvarint(2).raw(&topic);
+        match transactional_id {
+            Some(id) => out.string(id),
+            None => out.uvarint(0),
+        };
+        out.i16(acks).i32(TIMEOUT_MS).uvarint(2).raw(&topic);
         out.uvarint(2).i32(partition).uvarint(batch.len() as u64 + 1).raw(batch);
         out.tags().tags().tags();
     })
+}
+
+/// A reply after its header and its throttle time.
+pub fn body(reply: &[u8]) -> Result<Reader<'_>> {
+    let mut reader = Reader(reply);
+    reader.i32()?;
+    reader.tags()?;
+    reader.i32()?;
+    Ok(reader)
 }
 
 /// The correlation id of a reply (without its length prefix), and its error code if it is to a produce of one batch.
@@ -144,10 +190,7 @@ pub struct Fetched<'a> {
 
 /// Reads a reply to [`fetch`] and tells each partition; an error of the whole request fails it.
 pub fn fetched(reply: &[u8], mut each: impl FnMut(Fetched<'_>) -> Result<()>) -> Result<()> {
-    let mut reader = Reader(reply);
-    reader.i32()?;
-    reader.tags()?;
-    reader.i32()?;
+    let mut reader = body(reply)?;
     let error = reader.i16()?;
     if error != 0 {
         bail!("fetch: error code {error}");
@@ -288,10 +331,7 @@ pub struct Topic {
 
 /// Reads a reply to [`metadata`].
 pub fn topic(reply: &[u8]) -> Result<Topic> {
-    let mut reader = Reader(reply);
-    reader.i32()?;
-    reader.tags()?;
-    reader.i32()?;
+    let mut reader = body(reply)?;
     for _ in 0..reader.length()?.unwrap_or(0) {
         reader.i32()?;
         reader.bytes()?;
@@ -334,10 +374,7 @@ pub fn list_ends(topic: &str, partitions: i32) -> Bytes {
 
 /// The sum of the end offsets in a reply to [`list_ends`].
 pub fn ends(reply: &[u8]) -> Result<i64> {
-    let mut reader = Reader(reply);
-    reader.i32()?;
-    reader.tags()?;
-    reader.i32()?;
+    let mut reader = body(reply)?;
     one(reader.length()?)?;
     reader.bytes()?;
     let mut sum = 0;
@@ -374,10 +411,7 @@ pub fn create_topics(topics: &[String], partitions: i32, configs: &[(String, Str
 
 /// Fails where a topic was not created.
 pub fn created(reply: &[u8]) -> Result<()> {
-    let mut reader = Reader(reply);
-    reader.i32()?;
-    reader.tags()?;
-    reader.i32()?;
+    let mut reader = body(reply)?;
     for _ in 0..reader.length()?.unwrap_or(0) {
         let name = String::from_utf8_lossy(reader.bytes()?).into_owned();
         reader.raw(16)?;
@@ -411,10 +445,7 @@ pub fn delete_topics(topics: &[String]) -> Bytes {
 
 /// Fails where a topic was not deleted.
 pub fn deleted(reply: &[u8]) -> Result<()> {
-    let mut reader = Reader(reply);
-    reader.i32()?;
-    reader.tags()?;
-    reader.i32()?;
+    let mut reader = body(reply)?;
     for _ in 0..reader.length()?.unwrap_or(0) {
         let name = String::from_utf8_lossy(reader.bytes()?).into_owned();
         reader.raw(16)?;
