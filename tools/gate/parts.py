@@ -31,6 +31,7 @@ GATE_SEEDS = {
     "recover": 1,
     "restore": 1,
     "transactions": 1,
+    "share-group": 0,
     "mirror": 0,
     "crash-points": 1,
 }

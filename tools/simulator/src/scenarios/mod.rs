@@ -4,6 +4,7 @@ pub mod broker;
 pub mod cluster;
 pub mod follower;
 pub mod loss;
+pub mod share_group;
 pub mod storage;
 pub mod transactions;
 
@@ -11,7 +12,7 @@ use crate::crash_points;
 use crate::seeds::{Crashing, Scenario};
 
 /// All of them, the cheapest first.
-pub const SCENARIOS: [Scenario; 10] = [
+pub const SCENARIOS: [Scenario; 11] = [
     Scenario {
         name: "storage",
         about: "the logs of one node, below its connections: recovery after every kind of end",
@@ -52,6 +53,11 @@ pub const SCENARIOS: [Scenario; 10] = [
         name: "transactions",
         about: "transactional producers on three brokers: each transaction is whole or absent, and ends",
         play: transactions::play,
+    },
+    Scenario {
+        name: "share-group",
+        about: "the same with a share group: no record is lost, and none is delivered after its acknowledgement",
+        play: share_group::play,
     },
     Scenario {
         name: "mirror",

@@ -88,7 +88,7 @@ fn play_with(world: &World, is_exact: bool, is_short: bool) -> Stats {
         [PROPERTIES, SHORT_SESSIONS, EAGER_CLEANER, "group.initial.rebalance.delay.ms=0\n"]
             .concat();
     let [source, target] = [(7, 3), (8, target_brokers)].map(|(id, count)| {
-        let properties = [&properties, if count == 1 { ONE_REPLICA } else { "" }].concat();
+        let properties = [properties.as_str(), if count == 1 { ONE_REPLICA } else { "" }].concat();
         let members =
             members_with(world, count, true, &properties, || 1 + control.random() as usize % 2);
         members.into_iter().map(|member| member.in_cluster(Uuid(id))).collect::<Vec<_>>()

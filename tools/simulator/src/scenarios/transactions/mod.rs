@@ -4,7 +4,7 @@
 //! no transaction is open; each is in all of its partitions once, or in none; that agrees with what its producer was told
 //! and with the group's offset; and consumers that read meanwhile have seen the same.
 
-mod brokers;
+pub(super) mod brokers;
 mod consumer;
 pub mod mirrored;
 mod producer;
@@ -17,6 +17,7 @@ use flowstone_runtime::sim::World;
 use flowstone_runtime::{local, sleep};
 
 use super::cluster::{SHORT_SESSIONS, members_with};
+use super::share_group::ShareGroup;
 use crate::nemesis::{Kinds, Victim};
 use crate::seeds::Stats;
 use brokers::{Brokers, PARTITIONS};
@@ -46,9 +47,16 @@ struct Run {
 
 /// Plays it.
 pub fn play(world: &World) -> Stats {
+    play_beside(world, None)
+}
+
+/// Plays it, with or without a share group that reads the topic.
+pub(super) fn play_beside(world: &World, group: Option<Rc<ShareGroup>>) -> Stats {
     let control = world.control();
     let coin = || control.random().is_multiple_of(2);
     let properties = [PROPERTIES, SHORT_SESSIONS, if coin() { EAGER_CLEANER } else { "" }].concat();
+    let properties =
+        properties + &group.as_ref().map_or_else(String::new, |_| ShareGroup::properties(&control));
     let members = members_with(world, 3, coin(), &properties, || 1 + usize::from(coin()));
     let addresses = members.iter().filter(|it| it.is_broker()).map(|it| it.address(&control));
     let addresses: Rc<[_]> = addresses.collect();
@@ -60,6 +68,9 @@ pub fn play(world: &World) -> Stats {
             member.boot(&control);
         }
         let brokers = || Brokers::new(Rc::clone(&addresses));
+        if let Some(group) = &group {
+            group.begin(&control, clients, &addresses).await;
+        }
         brokers().create_topics().await;
         let run = Rc::<Run>::default();
         let producers = IDS.into_iter().enumerate().map(|(number, id)| {
@@ -114,6 +125,9 @@ pub fn play(world: &World) -> Stats {
             let again = Consumer::new(brokers(), partition).read_to_end().await;
             assert_eq!(live, again, "partition {partition} has changed since it was read");
             partitions.push(again);
+        }
+        if let Some(group) = group {
+            group.judge(brokers(), &partitions).await;
         }
         let transactions = run.transactions.take();
         for (number, offset) in judge(&transactions, &partitions).into_iter().enumerate() {

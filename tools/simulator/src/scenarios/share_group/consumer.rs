@@ -1,0 +1,193 @@
+//! A share consumer. It has one share session at a time, for one of its partitions, with the broker that seems to lead it.
+
+use std::net::SocketAddr;
+use std::rc::Rc;
+use std::time::Duration;
+
+use flowstone_batch::{Limits, batches, records};
+use flowstone_runtime::{random_u64, sleep};
+use flowstone_types::PartitionId;
+use flowstone_wire::messages::{GroupId, ShareGroupHeartbeatRequest};
+use flowstone_wire::share::{
+    AcknowledgedPartition, AcknowledgedTopic, AcknowledgementBatch, FetchedPartition,
+    ShareAcknowledgeRequest, ShareFetchRequest,
+};
+use flowstone_wire::{ErrorCode, string, topic_name, uuid_from_wire};
+
+use super::ledger::{Delivery, Fetch};
+use super::{GROUP, LOCK, ShareGroup};
+use crate::client::Client;
+use crate::scenarios::transactions::brokers::{Brokers, TOPIC};
+use crate::workload::{code, pause};
+
+const ACCEPT: i8 = 1;
+const RELEASE: i8 = 2;
+const REJECT: i8 = 3;
+/// The consumer gives up a connection after this time. Its request may still be carried out.
+const TIME_LIMIT: Duration = Duration::from_secs(3);
+
+pub struct Consumer {
+    group: Rc<ShareGroup>,
+    addresses: Rc<[SocketAddr]>,
+    coordinator: Brokers,
+    member: String,
+    member_epoch: i32,
+    assigned: Vec<PartitionId>,
+}
+
+impl Consumer {
+    pub fn new(group: Rc<ShareGroup>, addresses: Rc<[SocketAddr]>, number: usize) -> Self {
+        let (coordinator, member) =
+            (Brokers::new(Rc::clone(&addresses)), format!("member-{number}"));
+        Self { group, addresses, coordinator, member, member_epoch: 0, assigned: Vec::new() }
+    }
+
+    pub async fn run(mut self) {
+        while !self.group.is_over.get() {
+            self.heartbeat().await;
+            let chosen = random_u64() as usize % self.assigned.len().max(1);
+            if let Some(partition) = self.assigned.get(chosen) {
+                for broker in self.addresses.iter() {
+                    self.session(*broker, *partition).await;
+                }
+            }
+            pause(400).await;
+        }
+    }
+
+    async fn heartbeat(&mut self) {
+        let request = ShareGroupHeartbeatRequest::default()
+            .with_group_id(GroupId(string(GROUP)))
+            .with_member_id(string(self.member.clone()))
+            .with_member_epoch(self.member_epoch)
+            .with_subscribed_topic_names(Some(vec![topic_name(TOPIC)]));
+        match self.coordinator.ask((1, 0), &request, |it| it.error_code).await {
+            Ok(beat) => {
+                let topics = beat.assignment.expect("a full request gets it").topic_partitions;
+                let assigned = topics.iter().flat_map(|it| {
+                    let topic = uuid_from_wire(it.topic_id);
+                    it.partitions.iter().map(move |index| PartitionId { topic, index: *index })
+                });
+                (self.member_epoch, self.assigned) = (beat.member_epoch, assigned.collect());
+            }
+            // Its session has ended while the coordinator was out of reach.
+            Err(ErrorCode::UnknownMemberId) => self.member_epoch = 0,
+            Err(other) => panic!("{} got {other:?} for a heartbeat", self.member),
+        }
+    }
+
+    /// Fetches and acknowledges, until an error or by chance. The session ends with its connection, and may still have records.
+    async fn session(&self, broker: SocketAddr, partition: PartitionId) -> Option<()> {
+        let ledger = &self.group.ledger;
+        let session_began = ledger.borrow_mut().tick();
+        let (mut client, mut epochs) = (Client::connect(broker, TIME_LIMIT).await.ok()?, 0..);
+        loop {
+            let fetch = Fetch { broker, session_began, sent: ledger.borrow_mut().tick() };
+            let request = ShareFetchRequest {
+                group_id: Some(GROUP.into()),
+                member_id: Some(self.member.clone()),
+                session_epoch: epochs.next()?,
+                max_wait_ms: 400,
+                max_records: 1 + (random_u64() % 8) as i32,
+                topics: topics(partition, Vec::new()),
+                ..Default::default()
+            };
+            let response = client.ask(2, &request).await.ok()?;
+            assert_eq!(code(response.error_code), ErrorCode::None, "{response:?}");
+            let mut got = Vec::new();
+            for found in response.responses.iter().flat_map(|topic| &topic.partitions) {
+                (found.error_code == 0).then_some(())?;
+                got.extend(deliveries(found));
+            }
+            for delivery in &got {
+                ledger.borrow_mut().delivered(*delivery, fetch);
+            }
+            match random_u64() % 16 {
+                0 => return None,
+                _ if got.is_empty() => continue,
+                1 => sleep(LOCK + Duration::from_millis(random_u64() % 200)).await,
+                _ => pause(50).await,
+            }
+            self.acknowledge((&mut client, broker), epochs.next()?, partition, &got).await?;
+        }
+    }
+
+    /// `None` if the session is over.
+    async fn acknowledge(
+        &self,
+        (client, broker): (&mut Client, SocketAddr),
+        session_epoch: i32,
+        partition: PartitionId,
+        got: &[Delivery],
+    ) -> Option<()> {
+        let ledger = &self.group.ledger;
+        let decided: Vec<_> = got.iter().map(|delivery| (*delivery, decide(delivery))).collect();
+        let ended = || decided.iter().filter(|(_, kind)| *kind != RELEASE).map(|(it, _)| it.place);
+        let batch = |&(Delivery { place: (_, offset), .. }, kind)| AcknowledgementBatch {
+            first_offset: offset,
+            last_offset: offset,
+            types: vec![kind],
+            ..Default::default()
+        };
+        let request = ShareAcknowledgeRequest {
+            group_id: Some(GROUP.into()),
+            member_id: Some(self.member.clone()),
+            session_epoch,
+            topics: topics(partition, decided.iter().map(batch).collect()),
+            ..Default::default()
+        };
+        ended().for_each(|place| ledger.borrow_mut().ending(place));
+        let response = client.ask(2, &request).await.ok()?;
+        assert_eq!(code(response.error_code), ErrorCode::None, "{response:?}");
+        match code(response.responses[0].partitions[0].error_code) {
+            ErrorCode::None => {
+                for (delivery, kind) in &decided {
+                    ledger.borrow_mut().confirmed(*delivery, *kind == RELEASE, broker);
+                }
+            }
+            ErrorCode::InvalidRecordState => {
+                ended().for_each(|place| ledger.borrow_mut().end_refused(place));
+            }
+            _ => return None,
+        }
+        Some(())
+    }
+}
+
+/// The records of every 16th transaction are released until they have used up their deliveries.
+fn decide(delivery: &Delivery) -> i8 {
+    match random_u64() % 8 {
+        _ if delivery.transaction % 16 == 15 => RELEASE,
+        0..3 if delivery.count < 3 => RELEASE,
+        3 => REJECT,
+        _ => ACCEPT,
+    }
+}
+
+fn topics(partition: PartitionId, batches: Vec<AcknowledgementBatch>) -> Vec<AcknowledgedTopic> {
+    let partitions =
+        vec![AcknowledgedPartition { index: partition.index, batches, ..Default::default() }];
+    vec![AcknowledgedTopic { topic_id: partition.topic, partitions, ..Default::default() }]
+}
+
+/// The acquired records. Each batch has one record, and each acquired offset must have a batch.
+fn deliveries(found: &FetchedPartition) -> Vec<Delivery> {
+    let transaction_at = |offset| {
+        let mut all = batches(&found.records).map(|it| it.expect("the batches are whole"));
+        let batch = all.find(|(_, header, _)| header.base_offset.0 == offset);
+        let (at, header, batch) = batch.expect("an acquired record is sent");
+        assert!(!header.attributes.is_control(), "the marker at {offset} was acquired");
+        let read = records(&found.records.slice(at..at + batch.len()), &Limits::default());
+        let record = read.expect("it is valid").next().expect("a record").expect("it is valid");
+        u64::from_be_bytes(*record.value.expect("a value").first_chunk().expect("a number"))
+            as usize
+    };
+    let acquired = found.acquired_records.iter().flat_map(|range| {
+        (range.first_offset..=range.last_offset).map(|offset| Delivery {
+            place: (found.index, offset),
+            transaction: transaction_at(offset),
+            count: range.delivery_count,
+        })
+    });
+    acquired.collect()
+}
