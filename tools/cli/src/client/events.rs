@@ -16,6 +16,7 @@ use std::time::Duration;
 
 use bytes::{Buf, Bytes};
 use flowstone_client::{Connection, Error, Network, Socket};
+use flowstone_mirror::race;
 use flowstone_tls::Session;
 use flowstone_types::Instant;
 use rustix::event::{EventfdFlags, PollFd, PollFlags, Timespec, eventfd, poll};
@@ -26,6 +27,8 @@ use super::connection::{NOT_KAFKA, RESPONSE_BYTES_MAX, connect, describe, host_o
 const CLIENT_ID: &str = "flowstone-mirror";
 /// TCP repeats its first packet ever more rarely. A new attempt finds a restored link sooner.
 const CONNECT_WITHIN: Duration = Duration::from_secs(3);
+/// After so long a silence, a further connection tests whether the link is cut or the broker is only slow.
+const PROBED_AFTER: Duration = Duration::from_secs(2);
 /// Bytes that are encrypted or decrypted at a time.
 const TLS_BYTES: usize = 64 << 10;
 /// Memory for a response is reserved up to this size. More is allocated as the bytes arrive.
@@ -216,12 +219,37 @@ impl Socket for Pipeline {
             self.events.next_timer.set(Instant(0)); // Earlier requests must learn of it too.
             return Err(failure);
         }
-        poll_fn(|_| {
+        let response = poll_fn(|_| {
             let mut wire = self.wire.borrow_mut();
             let response = wire.responses.remove(&number).map(Ok);
             response.or_else(|| wire.failure.clone().map(Err)).map_or(Poll::Pending, Poll::Ready)
-        })
-        .await
+        });
+        race(response, async { Err(self.until_cut(number).await) }).await
+    }
+}
+
+impl Pipeline {
+    /// Ends the connection if its link is cut while this request is the oldest. TCP doubles its pauses, and would find
+    /// the restored link up to half a timeout later than a new connection.
+    async fn until_cut(&self, request: u64) -> String {
+        use io::ErrorKind::{HostUnreachable, NetworkUnreachable, TimedOut};
+        loop {
+            self.events.sleep(PROBED_AFTER).await;
+            let (moved, peer, is_oldest) = {
+                let wire = self.wire.borrow();
+                (wire.moved, wire.stream.peer_addr(), request == wire.answered + 1)
+            };
+            if is_oldest
+                && self.events.now().since(moved) >= PROBED_AFTER / 2
+                && let Ok(peer) = peer
+                && let Err(error) = self.events.connect(&peer.to_string(), CONNECT_WITHIN).await
+                && matches!(error.kind(), TimedOut | HostUnreachable | NetworkUnreachable)
+                && self.wire.borrow().moved == moved
+            {
+                self.events.next_timer.set(Instant(0)); // Later requests must learn of it too.
+                return self.wire.borrow_mut().failure.insert("the link is cut".to_owned()).clone();
+            }
+        }
     }
 }
 
