@@ -131,6 +131,21 @@ def test_damage_is_named_and_stops_a_restore_that_then_continues(admin, name, pl
     assert values(admin, f"{name}-copy") == ["a", "b", "c"]
 
 
+def test_a_restore_continues_after_the_backup_has_copied_its_beginning(admin, name, place):
+    do(admin, f"topics create {name} -p 1")
+    for value in "ab":
+        produce(admin, name, [value])
+        do(admin, f"backup run {place} --once --topics {name}")
+    do(admin, f"topics delete {name} --yes")
+    second = sorted(place.glob("topics/**/*.log"))[1]
+    aside = second.rename(place / "aside")
+    admin.fails(f"backup restore {place} {name}", 5)
+    do(admin, f"backup run {place} --once --topics {name}")
+    aside.rename(second)
+    admin(f"backup restore {place} {name}")
+    assert values(admin, name) == ["a", "b"]
+
+
 def test_a_restore_ends_at_a_time_and_keeps_old_records(admin, name, place):
     do(admin, f"topics create {name} -p 1")
     produce(admin, name, [json.dumps({"value": str(time), "timestamp": time}) for time in (1000, 2000, 3000)], "-f json")

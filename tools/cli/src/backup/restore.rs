@@ -120,13 +120,20 @@ impl Restore {
             return Err(Failure::Usage("--as and --generation need exactly one topic".to_owned()));
         }
         // The newest generation is no default: a producer may have created an empty topic just after the deletion.
-        let generation = |name: &String| match (&generations(manifest, name)?[..], self.generation)
-        {
-            ([only], None) => Ok(*only),
-            (all, Some(wanted)) if all.contains(&wanted) => Ok(wanted),
-            (all, _) => Err(Failure::Usage(format!(
-                "the backup has the generations {all:?} of {name}. Choose one with --generation; `flowstone backup list` shows them"
-            ))),
+        let generation = |name: &String| {
+            let all = generations(manifest, name)?;
+            // A running backup also copies the topic of an unfinished restore.
+            let is_original = |generation: &&u32| {
+                let (state, source) = state_of(&manifest.topics[*generation].configs);
+                state.is_writable() || !source.starts_with(&format!("backup:{}:", manifest.id))
+            };
+            match (&all.iter().filter(is_original).collect::<Vec<_>>()[..], self.generation) {
+                ([only], None) => Ok(**only),
+                (_, Some(wanted)) if all.contains(&wanted) => Ok(wanted),
+                _ => Err(Failure::Usage(format!(
+                    "the backup has the generations {all:?} of {name}. Choose one with --generation; `flowstone backup list` shows them"
+                ))),
+            }
         };
         self.topics.iter().map(generation).collect()
     }
