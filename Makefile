@@ -46,7 +46,7 @@ cluster: build ## 3 controllers and 3 brokers lose one node after the other unde
 	@$(SETUP) jars python
 	@$(BUILD)/clients/venv/bin/python tools/cluster/cluster.py
 
-hybrid: build ## Two secured clusters and a mirror with field rules: a cut link, a failover and a return. Half a minute.
+hybrid: build ## Two secured clusters in network namespaces, and a mirror with field rules: a cut link, a failover and a return. Half a minute.
 	@$(SETUP) python
 	@$(BUILD)/clients/venv/bin/python tools/hybrid/hybrid.py
 

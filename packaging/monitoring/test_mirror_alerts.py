@@ -1,9 +1,10 @@
-"""Each alert of the mirror fires while its reason lasts, and clears afterwards."""
+"""Each alert of the mirror fires while its reason lasts, and clears afterwards. Each panel of its dashboard shows something."""
 
 import json
 import re
 from pathlib import Path
 
+import mirror_board
 from test_alerts import AFTER, BEFORE, DURING, HERE, gauge, needs_promtool, promtool, series
 
 RULES = HERE / "mirror-alerts.yml"
@@ -35,4 +36,19 @@ def test_alerts_fire_and_clear(tmp_path: Path) -> None:
     assert re.findall(r"- alert: (\w+)", RULES.read_text()) == list(REASONS)
     file = tmp_path / "tests.yml"
     file.write_text(json.dumps({"rule_files": [str(RULES)], "evaluation_interval": "1m", "tests": [case(alert) for alert in REASONS]}))
+    promtool("test", "rules", file)
+
+
+@needs_promtool
+def test_each_panel_shows_the_metrics_of_the_manual(tmp_path: Path) -> None:
+    manual = (HERE / "../../docs/hybrid.md").read_text().split("| metric, after")[1].split("\n\n")[0]
+    names = [name for row in manual.splitlines()[2:] for name in re.findall(r"`(\w+)`", row.split("|")[1])]
+    inputs = [series("flowstone-mirror", "host", metric, "1+1x9", LABELS) for metric in ("up", *(f"flowstone_mirror_{name}" for name in names))]
+    mirror_board.write(tmp_path)
+    queries = [target["expr"] for panel in json.loads((tmp_path / "flowstone-mirror.json").read_text())["panels"] for target in panel["targets"]]
+    assert all(any(f"_{name}{{" in query for query in queries) for name in names)
+    queries = [query.replace("$__rate_interval", "5m").replace("$source", "a").replace("$target", "b") for query in queries]
+    checks = [{"expr": f"count({query})", "eval_time": "8m", "exp_samples": [{"labels": "{}", "value": 1}]} for query in queries]
+    file = tmp_path / "tests.yml"
+    file.write_text(json.dumps({"tests": [{"interval": "1m", "input_series": inputs, "promql_expr_test": checks}]}))
     promtool("test", "rules", file)
