@@ -8,6 +8,7 @@ mod deletions;
 mod follower;
 mod judge;
 mod log_dirs;
+mod mirror;
 mod replicas;
 mod space;
 mod storage;
