@@ -1,6 +1,6 @@
 """The life of a secured cluster under load, with `flowstone` alone. With BROKER=kafka, the nodes are Apache Kafka's."""
 
-from collections import Counter
+import json
 
 import pytest
 from harness import broker as brokers
@@ -11,7 +11,8 @@ from harness.logins import ON_KAFKA, write
 from harness.site import Host, flowstone
 from harness.until import until
 
-PARTITIONS = 4
+PARTITIONS = 2
+ROLES = {1: "broker,controller", 2: "broker,controller", 3: "broker,controller", 4: "broker", 5: "controller"}
 SECONDS_MAX = 600
 
 
@@ -19,9 +20,9 @@ class Node(Host):
     """Clients and brokers have TLS and SCRAM. The controller listener wants certificates: Kafka's quorum cannot begin with SCRAM."""
 
     def set_up(self, security, controllers, *words):
-        own = "CONTROLLER" if self.roles == "controller" else "SASL_SSL"
+        listeners = {"broker": f"SASL_SSL://{self.bootstrap}", "controller": f"CONTROLLER://{self.controller}"}
         keys = {
-            "listeners": f"{own}://{self.bootstrap}",
+            "listeners": ",".join(listeners[role] for role in self.roles.split(",")),
             "listener.security.protocol.map": "CONTROLLER:SSL,SASL_SSL:SASL_SSL",
             "listener.name.controller.ssl.client.auth": "required",
             "offsets.topic.replication.factor": "3",
@@ -33,7 +34,6 @@ class Node(Host):
             brokers.java("kafka.tools.StorageTool", "format", "-t", CLUSTER_ID, "-c", str(self.properties), *security.format_words, *words)
         else:
             self.format(*security.format_words, *words)
-        self.launch()
 
     def command(self):
         return brokers.kafka_command(self.properties) if ON_KAFKA else super().command()
@@ -41,8 +41,7 @@ class Node(Host):
 
 @pytest.fixture
 def nodes(run_folder, name):
-    """Controllers 1 to 3 and 8, and brokers 4 to 7."""
-    nodes = {number: Node(run_folder / name / f"node-{number}", number, "broker" if 4 <= number <= 7 else "controller") for number in range(1, 9)}
+    nodes = {number: Node(run_folder / name / f"node-{number}", number, roles) for number, roles in ROLES.items()}
     yield nodes
     for node in nodes.values():
         if node.alive():
@@ -58,11 +57,13 @@ def with_login(security, bootstrap, user):
 @pytest.mark.whole
 @pytest.mark.timeout(3600)
 def test_a_secured_cluster_grows_restarts_and_shrinks_without_an_error_at_its_clients(nodes, tmp_path):
-    security, controllers = Security(tmp_path), [nodes[number] for number in (1, 2, 3, 8)]
+    security, controllers = Security(tmp_path), [nodes[number] for number in (1, 2, 3, 5)]
     initial = ",".join(f"{node.number}@{node.controller}:{flowstone('random-uuid').strip()}" for node in controllers[:3])
-    for number in range(1, 7):
-        nodes[number].set_up(security, controllers, *(["--initial-controllers", initial] if number <= 3 else []))
-    bootstrap = ",".join(nodes[number].bootstrap for number in (4, 5, 6))
+    for number, node in nodes.items():
+        node.set_up(security, controllers, *(["--initial-controllers", initial] if number <= 3 else ["--no-initial-controllers"]))
+    for node in controllers[:3]:
+        node.launch()
+    bootstrap = ",".join(node.bootstrap for node in controllers[:3])
     admin = with_login(security, bootstrap, "nodes")
 
     def soon(true, what):
@@ -70,15 +71,15 @@ def test_a_secured_cluster_grows_restarts_and_shrinks_without_an_error_at_its_cl
 
     def serve(*numbers):
         def listed():
-            done = admin.run("cluster brokers")
-            return done.returncode == 0 and tuple(row["broker"] for row in admin("cluster brokers") if not row["fenced"]) == numbers
+            rows = json.loads(admin.run("cluster brokers --json").stdout or "[]")
+            return {row["broker"] for row in rows if not row["fenced"]} == set(numbers)
 
         soon(listed, f"the brokers {numbers}")
 
-    def partitions(topic="orders"):
+    def partitions(topic):
         return admin(f"topics describe {topic}")[0]["partitions"]
 
-    serve(4, 5, 6)
+    serve(1, 2, 3)
     admin("cluster health --wait 10m")
 
     # A user with its ACLs and its quota.
@@ -89,7 +90,7 @@ def test_a_secured_cluster_grows_restarts_and_shrinks_without_an_error_at_its_cl
     admin("acls add --principal User:shop --role producer --topic orders")
     admin("acls add --principal User:shop --role consumer --topic orders --group orders-readers --group orders-audit")
     admin("quotas set --user shop producer_byte_rate=10MB consumer_byte_rate=100MB")
-    for number in (4, 5, 6):
+    for number in (1, 2, 3):
         asked = with_login(security, nodes[number].bootstrap, "nodes")
         soon(lambda asked=asked: len(asked("quotas list")) == 2, "the last change at each broker")
     assert sorted(row["user"] for row in admin("users list")) == ["nodes", "shop"]
@@ -102,49 +103,48 @@ def test_a_secured_cluster_grows_restarts_and_shrinks_without_an_error_at_its_cl
         load.wait_for_acks()
 
         # A broker is added, and gets its share.
-        nodes[7].set_up(security, controllers)
-        serve(4, 5, 6, 7)
+        nodes[4].launch()
+        serve(1, 2, 3, 4)
         admin("cluster health --wait 10m")
         assert admin.changes("cluster balance --measure 1s")
-        soon(lambda: Counter(broker for it in partitions() for broker in it["replicas"])[7] > 0, "replicas on broker 7")
+        soon(lambda: admin("cluster log-dirs --broker 4")[0]["partitions"] > 0, "replicas on broker 4")
         load.wait_for_acks()
 
         # Single changes.
-        admin("topics create old --replica-assignment 4 --config min.insync.replicas=1")
+        admin("topics create old --replica-assignment 1 --config min.insync.replicas=1")
         assert admin.run("produce old", "a\nb\nc\n").returncode == 0
         admin("partitions move old --replication-factor 3 --throttle 10MB --wait")
-        admin("partitions move old --replicas 7,5,4 --wait")
+        admin("partitions move old --replicas 4,2,1 --wait")
         admin("cluster health --wait 10m")
-        soon(lambda: admin.run("partitions elect old").returncode == 0 and partitions("old")[0]["leader"] == 7, "the preferred leader")
+        soon(lambda: admin.run("partitions elect old").returncode == 0 and partitions("old")[0]["leader"] == 4, "the preferred leader")
         admin("topics trim old -p 0 --before 2 --yes")
         assert admin.run("consume old --from beginning --exit").stdout == "c\n"
 
         # A rolling restart.
-        for node in (nodes[number] for number in range(1, 8)):
+        for node in (nodes[number] for number in (1, 2, 3, 4)):
             admin(f"cluster can-stop {node.number} --wait 10m")
             node.stop()
             node.launch()
             admin("cluster health --wait 10m")
             load.wait_for_acks()
 
-        # A broker leaves.
-        assert admin("cluster decommission 6 --yes")["unregistered"] is False
-        nodes[6].stop()
-        serve(4, 5, 7)
-        assert admin("cluster decommission 6 --yes")["unregistered"] is True
-        admin("cluster health --wait 10m")
-        load.wait_for_acks()
-
         # The active controller is replaced.
-        nodes[8].set_up(security, controllers, "--no-initial-controllers")
-        add = f"quorum add 8 CONTROLLER://{nodes[8].controller}"
+        nodes[5].launch()
+        add = f"quorum add 5 CONTROLLER://{nodes[5].controller}"
         soon(lambda: admin.run(f"{add} --dry-run").returncode == 0, "the new observer")
         admin(add)
-        old = admin("cluster quorum")["leader"]
+        old = min(admin("cluster quorum")["leader"], 3)
         admin(f"quorum remove {old} --yes")
-        nodes[old].stop()
         admin("cluster health --wait 10m")
-        assert {row["node"] for row in admin("cluster quorum")["replicas"] if row["role"] != "observer"} == {1, 2, 3, 8} - {old}
+        assert {row["node"] for row in admin("cluster quorum")["replicas"] if row["role"] != "observer"} == {1, 2, 3, 5} - {old}
+        load.wait_for_acks()
+
+        # Its broker leaves too.
+        assert admin(f"cluster decommission {old} --yes")["unregistered"] is False
+        nodes[old].stop()
+        serve(*{1, 2, 3, 4} - {old})
+        assert admin(f"cluster decommission {old} --yes")["unregistered"] is True
+        admin("cluster health --wait 10m")
         admin("topics delete old")
         load.wait_for_acks()
     finally:

@@ -418,7 +418,8 @@ fn run_tasks(shard: &Rc<Shard>) {
         while shard.life.stage() < Stage::Stopping {
             sleep(TICK).await;
             shard.metrics.tick();
-            shard.metrics.symptoms.borrow_mut().look(now(), &shard, &shard.store);
+            let quorum = shard.cluster.quorum.replica();
+            shard.metrics.symptoms.borrow_mut().look(now(), &shard, &shard.store, quorum);
             shard.quotas.paces.borrow_mut().tick(now());
             shard.security.audit.turns(); // Each fetch then looks its partitions up again, and so is in the log.
             // Each has a task of its own, so that a hanging disk does not delay the others.

@@ -4,7 +4,7 @@
 
 use flowstone_base::Base;
 use flowstone_base::life::Stage;
-use flowstone_base::node::CONTROLLER_SHARD;
+use flowstone_quorum::MetadataQuorum;
 use flowstone_store::{CommitStats, Store};
 use flowstone_types::{Instant, NodeId, Uuid};
 use flowstone_wire::symptoms::{Kind, Symptom};
@@ -95,18 +95,26 @@ impl Watch {
         all.collect()
     }
 
-    /// Called once a second.
-    pub fn look(&mut self, now: Instant, base: &Base, store: &Store) {
+    /// Called once a second. `quorum` is the replica of the metadata log, on the shard that has it.
+    pub fn look(
+        &mut self,
+        now: Instant,
+        base: &Base,
+        store: &Store,
+        quorum: Option<&MetadataQuorum>,
+    ) {
         self.expire(now);
         self.look_at_disks(now, base.node.id, store);
         // A node that starts replays old registrations.
-        if base.index == CONTROLLER_SHARD && base.life.stage() == Stage::Ready {
+        if let Some(quorum) = quorum
+            && base.life.stage() == Stage::Ready
+        {
             let image = base.view.image();
             self.look_at_brokers(
                 now,
                 image.brokers.iter().map(|(id, it)| (*id, it.incarnation_id)),
             );
-            self.look_at_quorum(now, base.node.quorum_leader());
+            self.look_at_quorum(now, quorum.figures().state);
         }
     }
 
@@ -158,8 +166,9 @@ impl Watch {
         }
     }
 
-    fn look_at_quorum(&mut self, now: Instant, leader: NodeId) {
-        if leader != NodeId::NONE {
+    /// The id of the leader shows nothing: a prospective voter keeps that of the last one.
+    fn look_at_quorum(&mut self, now: Instant, state: &str) {
+        if ["leader", "follower", "observer"].contains(&state) {
             self.no_leader_due = None;
         } else if now >= *self.no_leader_due.get_or_insert(now.after(NO_LEADER_MAX)) {
             warn!(
