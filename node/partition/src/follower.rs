@@ -341,6 +341,9 @@ impl<A, W> Replica<A, W> {
     /// - The leader's log starts behind our end: it has deleted records that we lack. Our log starts anew
     ///   there.
     /// - Otherwise the range has moved in the meantime.
+    ///
+    /// A follower that waits for disk space asks too. Its log starts anew once the leader has deleted all of its records.
+    /// Under a new leader it drops the batches that wait, so that it can fetch and find where the logs diverge.
     pub fn leader_range(
         &mut self,
         epoch: LeaderEpoch,
@@ -348,8 +351,17 @@ impl<A, W> Replica<A, W> {
         effects: &mut Vec<Effect<A, W>>,
     ) {
         let Role::Follower(follower) = &self.role else { return };
-        if follower.fetching != Fetching::AskingRange || epoch != self.leader_epoch {
-            return;
+        let is_deleted = range.start >= self.log.durable && range.start > self.high_watermark;
+        match follower.fetching {
+            _ if epoch != self.leader_epoch => return,
+            Fetching::Flushing if is_deleted && !self.rules.is_rewritten => {
+                return self.skip_to(range.start, effects);
+            }
+            Fetching::Flushing if follower.lag.is_none() => {
+                return self.truncate(self.log.durable, effects);
+            }
+            Fetching::AskingRange => {}
+            _ => return,
         }
         if range.end < self.log.end {
             self.truncate(range.end, effects);
@@ -357,6 +369,22 @@ impl<A, W> Replica<A, W> {
             self.skip_to(range.start, effects);
         } else {
             self.fetch_on(effects);
+        }
+    }
+
+    /// Tells the leader's high watermark to a follower that waits for disk space, and so does not fetch. Retention deletes only
+    /// committed records. It counts only after a response in this epoch has shown that the logs do not diverge.
+    pub fn leader_committed(
+        &mut self,
+        epoch: LeaderEpoch,
+        high_watermark: Offset,
+        effects: &mut Vec<Effect<A, W>>,
+    ) {
+        let Role::Follower(follower) = &mut self.role else { return };
+        let has_fetched = epoch == self.leader_epoch && follower.lag.is_some();
+        if has_fetched && follower.fetching == Fetching::Flushing {
+            follower.leader_high_watermark = follower.leader_high_watermark.max(high_watermark);
+            self.follow_watermarks(effects);
         }
     }
 

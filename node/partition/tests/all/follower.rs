@@ -61,6 +61,48 @@ fn the_next_fetch_waits_for_the_flush() {
     assert_eq!((asks.offset, asks.last_fetched_epoch), (Offset(15), Some(LeaderEpoch(5))));
 }
 
+/// Its disk is full, so it does not fetch, and its high watermark stays at 7.
+#[test]
+fn a_follower_that_waits_for_space_gives_up_what_the_leader_has_deleted() {
+    let mut sut = Sut::following();
+    sut.fetched(&sut.position(), &batches(10, 15, 7));
+    let mut effects = Vec::new();
+    sut.replica.batches_appended(Offset(15), LeaderEpoch(5), &mut effects);
+    effects.clear();
+    let range = |start| LeaderRange { start: Offset(start), end: Offset(30) };
+    sut.replica.leader_range(LeaderEpoch(5), range(9), &mut effects);
+    sut.replica.leader_range(LeaderEpoch(4), range(12), &mut effects);
+    assert_eq!(effects, []);
+    sut.replica.leader_range(LeaderEpoch(5), range(12), &mut effects);
+    let begin = Effect::StartAt { base: Offset(12), log_start: Offset(12) };
+    assert_eq!(effects, [begin, Effect::HighWatermark(Offset(12))]);
+}
+
+#[test]
+fn a_follower_that_waits_for_space_adopts_the_high_watermark_of_a_leader_that_it_has_fetched_from()
+{
+    let (mut sut, mut effects) = (Sut::following(), Vec::new());
+    sut.fetched(&sut.position(), &batches(10, 15, 7));
+    sut.replica.batches_appended(Offset(15), LeaderEpoch(5), &mut effects);
+    sut.replica.leader_committed(LeaderEpoch(5), Offset(9), &mut effects);
+    assert_eq!(sut.high_watermark(), 9);
+    sut.apply(&told(3, 6, 21, &[1, 2, 3], &[2, 3]));
+    for epoch in [5, 6] {
+        sut.replica.leader_committed(LeaderEpoch(epoch), Offset(30), &mut effects);
+    }
+    assert_eq!(sut.high_watermark(), 9, "the new leader may have other records");
+}
+
+#[test]
+fn a_former_leader_that_waits_for_space_drops_the_batches_that_wait() {
+    let (mut sut, mut effects) = (Sut::leading(&[1, 2, 3]), Vec::new());
+    sut.append_undurably(12);
+    sut.apply(&told(2, 6, 21, &[1, 2, 3], &[2, 3]));
+    let range = LeaderRange { start: Offset(0), end: Offset(30) };
+    sut.replica.leader_range(LeaderEpoch(6), range, &mut effects);
+    assert_eq!(effects, [Effect::Truncate(Offset(10))]);
+}
+
 #[test]
 fn a_follower_that_has_unflushed_records_flushes_them_first() {
     let mut sut = Sut::leading(&[1, 2, 3]);

@@ -6,7 +6,7 @@ use bytes::Bytes;
 use flowstone_partition::{FetchError, FetchPosition, Fetched, Fetching, LeaderRange, Role};
 use flowstone_runtime::{now, sleep, spawn};
 use flowstone_store::LogState;
-use flowstone_types::{LeaderEpoch, NodeId};
+use flowstone_types::{LeaderEpoch, NodeId, Offset};
 use std::fmt::Display;
 use std::rc::Rc;
 use std::time::Duration;
@@ -100,6 +100,12 @@ impl Partition {
             replica.leader_range(epoch, range, effects);
         });
         self.shell.set_alarm();
+    }
+
+    /// The leader of `epoch` has told its high watermark.
+    pub fn leader_committed(&self, epoch: LeaderEpoch, high_watermark: Offset) {
+        self.shell
+            .tell(move |replica, effects| replica.leader_committed(epoch, high_watermark, effects));
     }
 
     /// The question for the range of the leader's log failed.

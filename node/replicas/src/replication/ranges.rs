@@ -1,4 +1,5 @@
 //! Asks a leader where its logs start and end. A follower needs that if the leader does not have its fetch offset.
+//! A follower whose disk is full does not fetch, and asks for the high watermark too.
 
 use super::broker_address;
 use super::context::Context;
@@ -6,6 +7,7 @@ use crate::partition::Partition;
 use flowstone_links::Links;
 use flowstone_partition::LeaderRange;
 use flowstone_runtime::spawn;
+use flowstone_store::LogState;
 use flowstone_types::{LeaderEpoch, NodeId, Offset, PartitionId};
 use flowstone_wire::messages::list_offsets_request::{ListOffsetsPartition, ListOffsetsTopic};
 use flowstone_wire::messages::{BrokerId, ListOffsetsRequest};
@@ -16,7 +18,7 @@ use std::rc::Rc;
 use std::time::Duration;
 use tracing::debug;
 
-/// The log end offset, if a replica asks.
+/// The log end offset if a replica asks, and otherwise the high watermark.
 const LATEST: i64 = -1;
 /// The first offset on the leader's disks.
 const EARLIEST_LOCAL: i64 = -4;
@@ -28,7 +30,7 @@ type Asking = (Rc<Partition>, LeaderEpoch);
 /// The offsets that a leader has told, by topic and partition.
 type Found = BTreeMap<String, BTreeMap<i32, Offset>>;
 
-/// Asks for all replicas that need it, in two requests to each leader.
+/// Asks for all replicas that need it, in two or three requests to each leader.
 pub fn ask(context: &Rc<Context>, links: &Rc<Links>) {
     // A request must not name a partition twice. The latest question counts.
     let latest: BTreeMap<PartitionId, _> =
@@ -42,7 +44,9 @@ pub fn ask(context: &Rc<Context>, links: &Rc<Links>) {
     for (leader, all) in by_leader {
         let (context, links) = (Rc::clone(context), Rc::clone(links));
         spawn(async move {
-            let ask = async |timestamp| offsets(&context, &links, leader, &all, timestamp).await;
+            let me = context.base.node.id;
+            let ask =
+                async |timestamp| offsets(&context, &links, (me, leader), &all, timestamp).await;
             let both = async { Ok::<_, String>((ask(EARLIEST_LOCAL).await?, ask(LATEST).await?)) };
             let (starts, ends) = both.await.unwrap_or_else(|why| {
                 debug!(
@@ -51,24 +55,38 @@ pub fn ask(context: &Rc<Context>, links: &Rc<Links>) {
                 Default::default()
             });
             for (partition, epoch) in &all {
-                let of =
-                    |found: &Found| found.get(&*partition.topic)?.get(&partition.id.index).copied();
-                match of(&starts).zip(of(&ends)) {
+                match of(partition, &starts).zip(of(partition, &ends)) {
                     Some((start, end)) => {
                         partition.leader_range(*epoch, LeaderRange { start, end });
                     }
                     None => partition.leader_range_failed(*epoch),
                 }
             }
+            let is_full = |(partition, _): &Asking| matches!(partition.log.state(), LogState::Full);
+            let full: Vec<Asking> = all.into_iter().filter(is_full).collect();
+            if !full.is_empty()
+                && let Ok(found) =
+                    offsets(&context, &links, (NodeId::NONE, leader), &full, LATEST).await
+            {
+                for (partition, epoch) in &full {
+                    if let Some(high_watermark) = of(partition, &found) {
+                        partition.leader_committed(*epoch, high_watermark);
+                    }
+                }
+            }
         });
     }
 }
 
-/// The offsets at `timestamp`. Partitions for which the leader has an error are left out.
+fn of(partition: &Partition, found: &Found) -> Option<Offset> {
+    found.get(&*partition.topic)?.get(&partition.id.index).copied()
+}
+
+/// The offsets at `timestamp`, as `replica` gets them. Partitions for which the leader has an error are left out.
 async fn offsets(
     context: &Context,
     links: &Links,
-    leader: Option<NodeId>,
+    (replica, leader): (NodeId, Option<NodeId>),
     all: &[Asking],
     timestamp: i64,
 ) -> Result<Found, String> {
@@ -91,7 +109,7 @@ async fn offsets(
             .with_partitions(of_topic.iter().map(asked).collect())
     });
     let request = ListOffsetsRequest::default()
-        .with_replica_id(BrokerId(context.base.node.id.0))
+        .with_replica_id(BrokerId(replica.0))
         .with_topics(topics.collect());
     let response = link.call_kafka(VERSIONS, &request, timeout).await;
     let response = response.map_err(|error| error.to_string())?;

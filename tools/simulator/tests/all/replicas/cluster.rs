@@ -189,6 +189,15 @@ impl Cluster {
     }
 
     pub async fn produce_to(&self, address: SocketAddr, bytes: usize) -> Option<ErrorCode> {
+        self.produce_with(address, bytes, -1).await
+    }
+
+    pub async fn produce_with(
+        &self,
+        address: SocketAddr,
+        bytes: usize,
+        acks: i16,
+    ) -> Option<ErrorCode> {
         let mut builder = BatchBuilder::new(Offset::ZERO);
         builder.push(wall_clock(), None, Some(&vec![7; bytes]), &[]);
         let mut data = PartitionProduceData::default();
@@ -196,7 +205,7 @@ impl Cluster {
         let mut topic = TopicProduceData::default();
         (topic.name, topic.partition_data) = (topic_name("t"), vec![data]);
         let mut request = ProduceRequest::default();
-        (request.acks, request.timeout_ms, request.topic_data) = (-1, 1_000, vec![topic]);
+        (request.acks, request.timeout_ms, request.topic_data) = (acks, 1_000, vec![topic]);
         let mut client = Client::connect(address, PATIENCE).await.ok()?;
         let response = client.ask(8, &request).await.ok()?;
         ErrorCode::from_number(response.responses[0].partition_responses[0].error_code)

@@ -2,13 +2,14 @@
 
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
+use std::rc::Rc;
 use std::time::Duration;
 
 use super::cluster::{Cluster, PATIENCE};
 use flowstone_batch::BatchBuilder;
 use flowstone_runtime::{fs, now, sleep, wall_clock};
 use flowstone_simulator::client::Client;
-use flowstone_simulator::scenarios::cluster::{Member, SHORT_SESSIONS};
+use flowstone_simulator::scenarios::cluster::Member;
 use flowstone_types::Offset;
 use flowstone_wire::messages::create_topics_request::{CreatableReplicaAssignment, CreatableTopic};
 use flowstone_wire::messages::produce_request::{PartitionProduceData, TopicProduceData};
@@ -132,21 +133,37 @@ fn the_high_watermark_is_stored_every_five_seconds() {
 /// With the default `segment.bytes`, all records are in active segments.
 #[test]
 fn retention_frees_the_full_disks_of_all_replicas() {
-    let properties = format!("{SHORT_SESSIONS}\nlog.retention.check.interval.ms=1000\n");
-    Cluster::with_properties(&properties, |cluster, _| async move {
-        assert!(cluster.configure(2, "file.delete.delay.ms", "0").await);
-        assert!(cluster.configure(2, "min.insync.replicas", "2").await);
-        sleep(Duration::from_secs(2)).await;
-        let control = &cluster.control;
-        for Member { machine, .. } in &cluster.members[3..] {
-            control.set_capacity(*machine, Some(control.disk_used(*machine) + (2 << 20)));
-        }
-        let leader = cluster.broker(cluster.led().await.0).unwrap().1;
-        while cluster.produce_to(leader, 100_000).await == Some(ErrorCode::None) {}
-        sleep(Duration::from_secs(10)).await;
-        assert!(!cluster.produce(100_000).await);
-        assert!(cluster.configure(2, "retention.ms", "1000").await);
-        cluster.until("there is space", async |it| it.produce(100_000).await).await;
-        cluster.until("all are in sync", async |it| it.led().await.1.len() == 3).await;
-    });
+    Cluster::with(|cluster, _| fill_and_free(cluster, -1, [2, 2, 2]));
+}
+
+/// The replicas stop at different offsets. The one with the shortest log becomes the leader, so the others must truncate theirs.
+#[test]
+fn retention_frees_full_disks_with_records_that_are_not_committed() {
+    Cluster::with(|cluster, _| fill_and_free(cluster, 1, [10, 7, 8]));
+}
+
+/// A follower's high watermark is behind its log, and the leaders change.
+#[test]
+fn retention_frees_disks_that_acks_1_has_filled_at_the_same_time() {
+    Cluster::with(|cluster, _| fill_and_free(cluster, 1, [2, 2, 2]));
+}
+
+/// `free_mib` is the space of the leader, and of its followers.
+async fn fill_and_free(cluster: Rc<Cluster>, acks: i16, free_mib: [u64; 3]) {
+    assert!(cluster.configure(2, "file.delete.delay.ms", "0").await);
+    assert!(cluster.configure(2, "min.insync.replicas", "2").await);
+    sleep(Duration::from_secs(2)).await;
+    let (control, (leader, mut brokers)) = (&cluster.control, cluster.led().await);
+    brokers.sort_by_key(|id| *id != leader);
+    for (id, free) in brokers.into_iter().zip(free_mib) {
+        let machine = cluster.broker(id).unwrap().0.machine;
+        control.set_capacity(machine, Some(control.disk_used(machine) + (free << 20)));
+    }
+    let leader = cluster.broker(leader).unwrap().1;
+    while cluster.produce_with(leader, 100_000, acks).await == Some(ErrorCode::None) {}
+    sleep(Duration::from_secs(10)).await;
+    while cluster.produce(100_000).await {} // Truncations may have freed some space.
+    assert!(cluster.configure(2, "retention.ms", "1000").await);
+    cluster.until("there is space", async |it| it.produce(100_000).await).await;
+    cluster.until("all are in sync", async |it| it.led().await.1.len() == 3).await;
 }
