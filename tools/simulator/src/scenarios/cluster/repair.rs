@@ -14,14 +14,19 @@ use bytes::Bytes;
 use flowstone_batch::BatchBuilder;
 use flowstone_links::{Address, CallError, Security};
 use flowstone_metadata::format::METADATA_LOG_DIR;
-use flowstone_repair::{Backup, Controller, Disk, DiskError, Entry, NodeState, Saved, Step};
+use flowstone_repair::{
+    Backup, Controller, Disk, DiskError, Entry, NodeState, Outcome, PartitionChange, Saved, Step,
+};
 use flowstone_runtime::sim::{Control, World};
 use flowstone_runtime::{fs, random_u64, wall_clock};
 use flowstone_schema::Request;
 use flowstone_types::{NodeId, Offset, ProducerId};
 use flowstone_wire::messages::create_topics_request::CreatableTopic;
+use flowstone_wire::messages::elect_leaders_request::TopicPartitions;
 use flowstone_wire::messages::produce_request::{PartitionProduceData, TopicProduceData};
-use flowstone_wire::messages::{CreateTopicsRequest, InitProducerIdRequest, ProduceRequest};
+use flowstone_wire::messages::{
+    CreateTopicsRequest, ElectLeadersRequest, InitProducerIdRequest, ProduceRequest,
+};
 use flowstone_wire::{ErrorCode, topic_name};
 
 use super::member::{CLUSTER_ID, CONTROLLER_PORT, DATA, Layout, Member, SHORT_SESSIONS};
@@ -143,7 +148,7 @@ fn play(world: &World, restores: bool) -> Stats {
         let without: Vec<NodeId> = without.map(|member| NodeId(member.id)).collect();
         let has_metadata = |member: &&Member| inspect(&control, member).metadata.exists();
         let needs_backup = restores || !present.iter().any(has_metadata);
-        repair(&control, needs_backup.then_some(&backup), &present, &without).await;
+        let changes = repair(&control, needs_backup.then_some(&backup), &present, &without).await;
 
         for member in &present {
             operator.boot(member);
@@ -152,6 +157,12 @@ fn play(world: &World, restores: bool) -> Stats {
             control.ended(absent.machine).await;
             pause(2_000).await;
             operator.boot(absent);
+        }
+        let is_retired = |id: &NodeId| nodes.iter().all(|member| member.id != id.0);
+        for change in changes {
+            if change.outcome == Outcome::Waits && change.eligible.iter().all(is_retired) {
+                producers.elect_unclean(&change).await;
+            }
         }
         producers.run_one().await;
         producers.run_one().await;
@@ -217,8 +228,14 @@ fn inspect(control: &Control, member: &Member) -> NodeState {
     through_file(&state.expect("the node can be inspected"))
 }
 
-/// `flowstone metadata recover` or `restore`, on each controller and on some brokers.
-async fn repair(control: &Control, backup: Option<&Backup>, nodes: &[&Member], without: &[NodeId]) {
+/// `flowstone metadata recover` or `restore`, on each controller and on some brokers. Returns the partitions of the plan.
+async fn repair(
+    control: &Control,
+    backup: Option<&Backup>,
+    nodes: &[&Member],
+    without: &[NodeId],
+) -> Vec<PartitionChange> {
+    let mut changes = Vec::new();
     let mut states: Vec<NodeState> = nodes.iter().map(|node| inspect(control, node)).collect();
     for node in nodes.iter().filter(|node| node.is_controller() || coin()) {
         states.rotate_left(1);
@@ -234,7 +251,9 @@ async fn repair(control: &Control, backup: Option<&Backup>, nodes: &[&Member], w
             let steps = steps.expect("the node has not changed").into_iter().take(steps_max);
             node.on_disk(control, perform(steps.collect())).await;
         }
+        changes = plan.partitions;
     }
+    changes
 }
 
 async fn perform(steps: Vec<Step>) -> std::io::Result<()> {
@@ -312,6 +331,22 @@ impl Producers {
         let response = self.ask(8, &request, is_stored).await;
         let stored_at = response.responses[0].partition_responses[0].base_offset;
         assert_eq!(stored_at, offset, "{LATE} has one record of each producer");
+    }
+
+    /// What the manual says of a partition that the plan lists as offline, if the awaited broker does not come back.
+    async fn elect_unclean(&self, change: &PartitionChange) {
+        let topic = TopicPartitions::default().with_topic(topic_name(&change.topic));
+        let topics = vec![topic.with_partitions(vec![change.index])];
+        let request = ElectLeadersRequest::default().with_topic_partitions(Some(topics));
+        let request = request.with_election_type(1).with_timeout_ms(3_000);
+        let is_led = |it: &flowstone_wire::messages::ElectLeadersResponse| {
+            let mut results =
+                it.replica_election_results.iter().flat_map(|it| &it.partition_result);
+            results.any(|it| {
+                matches!(code(it.error_code), ErrorCode::None | ErrorCode::ElectionNotNeeded)
+            })
+        };
+        self.ask(1, &request, is_led).await;
     }
 
     /// Asks one broker after the other, until one gives the wanted response.
