@@ -128,7 +128,7 @@ def test_skewed_partitions_are_balanced_under_load_after_an_interruption(start):
     assert flowstone("cluster balance --measure 1s --dry-run")["bytes"] <= 1.2 * least
 
     with subprocess.Popen([*flowstone.words, "cluster", "balance", "--measure", "0", "--throttle", "50kB"], stdout=subprocess.DEVNULL) as slow:
-        until(lambda: not has_no_throttle(flowstone, "skewed"))
+        until(lambda: flowstone("partitions moves"), pause=0.5)
         slow.kill()
     flowstone("cluster balance --measure 1s")
     load.wait_for_acks()
