@@ -122,6 +122,13 @@ def share_consume(broker: Broker, topic: str, records: int) -> list[str]:
     return command
 
 
+def share_consumed(printed: str) -> dict[str, float]:
+    """Fails if kafka-share-consumer-perf-test has given up. Its exit status is 0 then."""
+    if "Exiting before consuming the expected number of records" in printed:
+        raise ClientFailed(printed[-2000:])
+    return {}
+
+
 def offsets_load(bench: Any, row: object, side: Side) -> dict[str, Any]:  # noqa: ANN401 (__main__.py imports this file)
     """Commits 10 million offsets, kills the broker, and measures the time until the broker serves all of them again."""
     groups, partitions = 10_000, 1000
