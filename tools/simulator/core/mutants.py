@@ -22,7 +22,7 @@ BUILD = Path(os.environ.get("FLOWSTONE_BUILD") or os.environ.get("CARGO_TARGET_D
 SCRATCH = BUILD / "repo"
 TARGET = BUILD / "target"
 CPU_SECONDS_MAX = 300  # A broken core may also run in circles: that is seen, too. A busy machine only takes longer.
-SCENARIOS = {"storage", "broker", "crash-points"}  # Of flowstone-simulator; all other layers are core-sim's.
+SCENARIOS = {"storage", "broker", "crash-points", "share-group"}  # Of flowstone-simulator; all other layers are core-sim's.
 
 # Builds are many and runs are short: what makes a build quick matters more than the last half of speed.
 QUICK_BUILD = {
