@@ -93,7 +93,7 @@ impl Consumer {
                 ..Default::default()
             };
             let response = client.ask(2, &request).await.ok()?;
-            assert_eq!(code(response.error_code), ErrorCode::None, "{response:?}");
+            has_session(response.error_code)?;
             let mut got = Vec::new();
             for found in response.responses.iter().flat_map(|topic| &topic.partitions) {
                 (found.error_code == 0).then_some(())?;
@@ -138,7 +138,7 @@ impl Consumer {
         };
         ended().for_each(|place| ledger.borrow_mut().ending(place));
         let response = client.ask(2, &request).await.ok()?;
-        assert_eq!(code(response.error_code), ErrorCode::None, "{response:?}");
+        has_session(response.error_code)?;
         match code(response.responses[0].partitions[0].error_code) {
             ErrorCode::None => {
                 for (delivery, kind) in &decided {
@@ -151,6 +151,15 @@ impl Consumer {
             _ => return None,
         }
         Some(())
+    }
+}
+
+/// `None` if the session has ended. The client makes a new connection after one that was reset between two requests.
+fn has_session(error_code: i16) -> Option<()> {
+    match code(error_code) {
+        ErrorCode::None => Some(()),
+        ErrorCode::ShareSessionNotFound => None,
+        other => panic!("a request of a share session got {other:?}"),
     }
 }
 
