@@ -29,8 +29,8 @@ TOPIC, PARTITIONS, VALUE_BYTES = "orders", 16, 1000
 MODES = ("exact", "copy")
 PATIENCE_SECONDS = 400
 ROUND_TRIP_SECONDS = 0.1
-# The window of a measurement on the link, after as long a start.
-LINK_SECONDS = 6
+# A measurement on the link begins after the first time, and lasts as long as a transaction and its commit.
+START_SECONDS, LINK_SECONDS = 4, 13
 # CUT_SECONDS=600 gives ten minutes.
 CUT_SECONDS = int(os.environ.get("CUT_SECONDS") or 45)
 CUT_RECORDS_A_SECOND = 10_000
@@ -170,7 +170,7 @@ def rules(_bench: Untyped, _row: Untyped, _side: brokers.Side) -> Sample:
 def rate(count: Callable[[], int]) -> float:
     """How much `count` grows in a second, once it has grown for a while."""
     until(count, PATIENCE_SECONDS)
-    time.sleep(LINK_SECONDS)
+    time.sleep(START_SECONDS)
     before, began = count(), time.monotonic()
     time.sleep(LINK_SECONDS)
     return (count() - before) / (time.monotonic() - began)
@@ -208,7 +208,7 @@ def distant(_bench: Untyped, _row: Untyped, _side: brokers.Side) -> Sample:
     wan = Wan(ROUND_TRIP_SECONDS)
     with clusters(wan) as (both, sample):
         bare = bare_stream(wan)
-        write(both.producer, int(bare * 3 * LINK_SECONDS / VALUE_BYTES))
+        write(both.producer, int(bare * 1.5 * (START_SECONDS + LINK_SECONDS) / VALUE_BYTES))
         for mode in MODES:
             mirror = both.mirror(mode, {"mode": mode})
             mirror.start()

@@ -36,7 +36,7 @@ const TIMEOUT_MS: i32 = 60_000;
 /// No lane writes during a commit. So a transaction stays open for some times as long as the last commit took.
 const OPEN_PER_COMMIT: u32 = 8;
 const OPEN_MIN: Duration = Duration::from_millis(500);
-const OPEN_MAX: Duration = Duration::from_secs(5);
+const OPEN_MAX: Duration = Duration::from_secs(10);
 /// The pause while the coordinator completes the previous transaction.
 const CONCURRENT_PAUSE: Duration = Duration::from_millis(20);
 /// Progress records in one batch: at most 500 KB.

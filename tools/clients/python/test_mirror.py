@@ -257,6 +257,22 @@ def test_a_gap_stops_the_partition(sites: Sites, new_mirror: NewMirror, name: st
     until(lambda: mirror.has_logged("deleted and created again"))
 
 
+def test_the_progress_of_another_process_aborts_the_transaction(sites: Sites, new_mirror: NewMirror, name: str) -> None:
+    (a, b), offsets = sites, f"offsets-{name}"
+    keys = {"offset.storage.topic": offsets, "offset.storage.partitions": "1"}
+    mirror = new_mirror(keys | {"emit.heartbeats.enabled": "false", "heartbeats.replication.enabled": "false"})
+    a.cli(f"topics create {name}")
+    produce(a, name, ["one"])
+    mirror.start()
+    until(mirror.has_caught_up)
+    key = json.dumps(["MirrorSourceConnector", {"cluster": "a", "partition": 0, "topic": name}])
+    b.cli.run(f"produce {offsets} -f json", json.dumps({"key": key, "value": '{"offset":1}'}) + "\n").check_returncode()
+    produce(a, name, ["copied by the other process", "three"])
+    until(lambda: mirror.has_logged(f"another process has copied {name}-0 too"))
+    until(mirror.has_caught_up)
+    assert transactions.read(b.bootstrap, f"a.{name}") == ["one", "three"]
+
+
 def test_mistakes_are_named_at_the_start(sites: Sites, new_mirror: NewMirror, name: str) -> None:
     sites[0].cli(f"topics create {name}")
     assert "a->b.protct.r.keep: this key is unknown" in new_mirror({"a->b.protct.r.keep": "id"}).fails("run", 2)

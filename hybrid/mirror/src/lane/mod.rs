@@ -25,6 +25,12 @@ const WINDOWS_BYTES: usize = 64 << 20;
 /// One lane's part of that. The upper limit fills a link of 2.5 Gbit/s with a round trip of 100 ms.
 const WINDOW_BYTES_MIN: usize = 512 << 10;
 const WINDOW_BYTES_MAX: usize = 32 << 20;
+/// A window grows while a fetch is written in this time, and begins again after the second time. On a slow link, the
+/// writes of a large window would outlast the timeout of their transaction, and nothing would ever be committed.
+const GROWS_WITHIN: Duration = Duration::from_secs(2);
+const SHRINKS_AFTER: Duration = Duration::from_secs(15);
+/// A fetch fills this part of the window.
+const FETCHES_PER_WINDOW: usize = 4;
 /// Unanswered Produce requests of a lane.
 const REQUESTS_MAX: usize = 32;
 /// The pause of a lane whose partitions are all paused.
@@ -37,6 +43,17 @@ struct Outlet<S> {
     connection: Connection<S>,
     /// Why the connection has ended.
     failure: Cell<Option<Error>>,
+    /// The window that the link has proved.
+    window: Cell<usize>,
+}
+
+/// The window after the `bytes` of one fetch were written in `time`. A full fetch doubles it.
+fn next_window(window: usize, bytes: usize, time: Duration) -> usize {
+    match time {
+        _ if time < GROWS_WITHIN => window.max(2 * FETCHES_PER_WINDOW * bytes),
+        _ if time < SHRINKS_AFTER => window,
+        _ => WINDOW_BYTES_MIN,
+    }
 }
 
 impl<N: Network + Clone> Flow<N> {
@@ -73,13 +90,15 @@ impl<N: Network + Clone> Flow<N> {
         };
         let connection =
             self.target.connect(&address(1, leaders.1)?, self.config.target.timeout).await?;
-        let outlet = Rc::new(Outlet { connection, failure: Cell::new(None) });
+        let window = Cell::new(WINDOW_BYTES_MIN);
+        let outlet = Rc::new(Outlet { connection, failure: Cell::new(None), window });
         let source =
             self.source.connect(&address(0, leaders.0)?, self.config.source.timeout).await?;
         let mut turn = 0;
         loop {
             let lanes = self.config.flows * self.state.borrow().lanes.len().max(1);
-            let window = (WINDOWS_BYTES / lanes).clamp(WINDOW_BYTES_MIN, WINDOW_BYTES_MAX);
+            let window = (WINDOWS_BYTES / lanes).min(outlet.window.get());
+            let window = window.clamp(WINDOW_BYTES_MIN, WINDOW_BYTES_MAX);
             self.until(|_| unanswered.get() < window && !self.is_stopping.get()).await;
             if let Some(error) = outlet.failure.take() {
                 return Err(error);
@@ -97,14 +116,18 @@ impl<N: Network + Clone> Flow<N> {
             // A full response leaves out the last partitions, so each must be the first in turn.
             turn = (turn + 1) % partitions.len();
             partitions.rotate_left(turn);
-            let reads = self.fetch(&source, &partitions, window / 4).await?;
-            for write in self.admit(reads).await {
+            let reads = self.fetch(&source, &partitions, window / FETCHES_PER_WINDOW).await?;
+            let admitted = self.admit(reads).await;
+            let (began, mut total) = (self.now(), 0);
+            for write in admitted {
                 let (outlet, bytes) = (Rc::clone(&outlet), write.bytes());
                 unanswered.update(|all| all + bytes);
+                total += bytes;
                 writes.push(async move {
                     if let Err(error) = self.write(&outlet.connection, write).await {
                         outlet.failure.set(Some(error));
                     }
+                    outlet.window.update(|it| next_window(it, total, self.now().since(began)));
                     self.change(|_| unanswered.update(|all| all - bytes));
                 });
             }
@@ -135,5 +158,27 @@ fn unanswered<S: flowstone_client::Socket>(connection: &Connection<S>) -> Error 
     Error::Malformed {
         address: connection.address().to_owned(),
         cause: "a partition is missing".to_owned(),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// The window after many fetches, each of which waits behind a full window.
+    fn settled(bytes_a_second: usize) -> usize {
+        (0..100).fold(WINDOW_BYTES_MIN, |window, _| {
+            let time = Duration::from_secs_f64(window as f64 / bytes_a_second as f64);
+            next_window(window, window / FETCHES_PER_WINDOW, time).min(WINDOW_BYTES_MAX)
+        })
+    }
+
+    #[test]
+    fn a_window_holds_seconds_of_a_slow_link_and_fills_a_fast_one() {
+        assert_eq!(
+            [100_000, 500_000, 20_000_000].map(settled),
+            [WINDOW_BYTES_MIN, 1 << 20, WINDOW_BYTES_MAX]
+        );
+        assert_eq!(next_window(WINDOW_BYTES_MAX, 1, SHRINKS_AFTER), WINDOW_BYTES_MIN);
     }
 }
