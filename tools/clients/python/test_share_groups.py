@@ -10,7 +10,7 @@ from harness.command import Command
 from harness.transactions import SECONDS, begin, write
 from harness.until import until
 
-Join = Callable[[], ShareConsumer]
+Join = Callable[..., ShareConsumer]
 
 
 @pytest.fixture
@@ -24,8 +24,8 @@ def join(broker: Broker, name: str) -> Iterator[Join]:
         future.result()
     members: list[ShareConsumer] = []
 
-    def make() -> ShareConsumer:
-        member = ShareConsumer({"bootstrap.servers": broker.bootstrap, "group.id": name, "share.acknowledgement.mode": "explicit"})
+    def make(more: dict[str, int] | None = None) -> ShareConsumer:
+        member = ShareConsumer({"bootstrap.servers": broker.bootstrap, "group.id": name, "share.acknowledgement.mode": "explicit", **(more or {})})
         member.subscribe([name])
         members.append(member)
         return member
@@ -82,3 +82,20 @@ def test_the_command_shows_resets_and_deletes_a_share_group(broker: Broker, name
     partitions = " ".join(str(path) for topic in ("__consumer_offsets", "__share_group_state") for path in broker.data.glob(f"{topic}-*"))
     dumped = Command(None).run(f"log dump {partitions} --records").stdout
     assert all(kind in dumped for kind in ("ShareSnapshot", "ShareUpdate", "ShareGroupStatePartitionMetadata"))
+
+
+def test_the_first_fetch_gets_as_many_records_as_it_asks_for(broker: Broker, name: str, join: Join) -> None:
+    producer = Producer({"bootstrap.servers": broker.bootstrap, "batch.num.messages": 100})
+    for _ in range(500):
+        producer.produce(name, bytes(1000))
+    assert producer.flush(SECONDS) == 0
+    member = join()
+    assert len(until(lambda: member.poll(0.1), SECONDS, "records")) == 500
+
+
+def test_a_fetch_for_no_bytes_gets_no_records(broker: Broker, name: str, join: Join) -> None:
+    write(Producer({"bootstrap.servers": broker.bootstrap}), name, "one")
+    idle = join({"fetch.max.bytes": 0, "fetch.min.bytes": 0, "fetch.wait.max.ms": 20})
+    assert sum(len(idle.poll(0.1)) for _ in range(20)) == 0
+    member = join()
+    assert [message.delivery_count() for message in until(lambda: member.poll(0.1), SECONDS, "the record")] == [1]

@@ -131,7 +131,9 @@ async fn handle(
         .min(shard.node.config.settings.fetch_bytes_max as usize)
         .min(client.limits.fetch_bytes_max());
     let is_strict = request.acquire_mode == RECORD_LIMIT;
-    let ask = Ask { holder, records_max: request.max_records.into(), is_strict };
+    // As in Kafka, a request for no bytes does not even get a first batch.
+    let records_max = if request.max_bytes == 0 { 0 } else { request.max_records.into() };
+    let ask = Ask { holder, records_max, is_strict };
     let fetch = Fetch {
         group: group.clone(),
         delivery: consumer.delivery,

@@ -14,6 +14,9 @@ use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
 use std::rc::Rc;
 
+/// The size of a record until the first read. The default of 500 records for a fetch then reads 1 MiB.
+const RECORD_BYTES_ASSUMED: usize = 2 << 10;
+
 /// Share partitions of one shard. Each has a task, and takes about 2 kB.
 pub const SHARE_PARTITIONS_MAX: usize = 100_000;
 
@@ -82,7 +85,7 @@ impl Led {
             changed: Rc::default(),
             settled: Notify::new(),
             reading: Semaphore::new(1),
-            record_bytes: Cell::new(0),
+            record_bytes: Cell::new(RECORD_BYTES_ASSUMED),
         }
     }
 
