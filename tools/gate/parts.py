@@ -21,6 +21,7 @@ TESTS_AT_ONCE = 2 * len(os.sched_getaffinity(0))
 
 FIXED_INPUTS = {"FLOWSTONE_SEED": "1", "PROPTEST_RNG_SEED": "1"}
 # The scenarios of flowstone-simulator, each with the number of seeds that the gate plays unoptimised. One seed of mirror or sessions takes 15 s there.
+# The Rust tests of the simulator play a short seed of mirror in each mode.
 GATE_SEEDS = {
     "storage": 6,
     "follower": 6,
