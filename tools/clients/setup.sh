@@ -64,6 +64,8 @@ declare_packages() {
       python) want python3-venv "Python clients, in a virtual environment" python3 -c 'import venv, ensurepip' ;;
       librdkafka | rdkafka-perf)
         want build-essential "builds librdkafka's test suite" c++ --version
+        want libssl-dev "TLS and SCRAM in librdkafka's test suite" test -e /usr/include/openssl/ssl.h
+        want libzstd-dev "zstd in librdkafka's test suite" test -e /usr/include/zstd.h
         want zlib1g-dev "gzip in librdkafka's test suite" test -e /usr/include/zlib.h
         want rapidjson-dev "librdkafka's tests of its statistics" test -e /usr/include/rapidjson/rapidjson.h ;;
       valgrind) want valgrind "counts instructions, which a loaded machine does not change" valgrind --version ;;
@@ -147,7 +149,7 @@ bring_librdkafka() {
   cp -r "$(dirname "$manifest")/librdkafka" "$clients/librdkafka"
   (
     cd "$clients/librdkafka"
-    ./configure --disable-ssl --disable-gssapi --disable-curl --disable-zstd --disable-lz4-ext
+    ./configure --disable-debug-symbols --disable-gssapi --disable-curl --disable-lz4-ext
     make -j"$(nproc)" libs
     make -C tests -j"$(nproc)" build
   ) >"$clients/librdkafka.log" 2>&1 || { tail -n 20 "$clients/librdkafka.log" >&2; exit 1; }

@@ -1,50 +1,76 @@
-"""librdkafka's own regression tests against the broker under test.
+"""librdkafka's own regression tests on three brokers, with both group protocols.
 
-Every test that librdkafka declares is either run, or needs no broker (it says so itself: TEST_F_LOCAL), or stands in left-out.md with the reason.
-A librdkafka that declares a test which is in neither place fails the run: nothing is left out silently.
+Every test that librdkafka declares is run, needs no broker (TEST_F_LOCAL), or is in left-out.md with the reason.
+The tests mostly wait, so several run at the same time, as they do in librdkafka's own runs.
 """
 
 import os
 import re
 import subprocess
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import ExitStack
+from typing import NamedTuple
 
 import pytest
+from confluent_kafka.admin import ScramCredentialInfo, ScramMechanism, UserScramCredentialUpsertion
 
-from harness.cluster import Cluster
+from harness.cluster import Cluster, Security
 from harness.places import CLIENTS, HERE, KAFKA_LIBS
-from harness.tools import MAINS
+from harness.tools import LOGGING, MAINS, QUICK_START
 
 TESTS = CLIENTS / "librdkafka" / "tests"
 
-# Enough of the suite to find a broken broker within a minute; the rest is for `make clients`.
+# Enough of the suite to find a broken broker within a minute. The others are marked `whole`.
 QUICK = {"0001", "0005", "0008", "0012", "0013", "0015", "0017", "0022", "0026", "0030", "0031", "0054", "0063", "0073", "0090", "0099", "0130"}
-# Tests that want a broker which does not create topics by itself.
-NO_AUTO_CREATE = {"0045"}
-# Tests that do nothing when they are told to be quick.
-NEVER_QUICK = {"0082"}
-# Tests that want a group's first members to come into one generation, as with Kafka's own wait for them; the harness has none.
-WAIT_FOR_MEMBERS = {"0118"}
-# Tests that run with group.protocol=consumer too. 0153 does nothing with the classic protocol.
-CONSUMER_PROTOCOL = ("0030", "0033", "0083", "0153")
-# Tests that deny something by ACL. Without any ACL, everybody may do everything.
-ACLS = {"0109", "0115", "0119"}
-AUTHORIZER = {"authorizer.class.name": "org.apache.kafka.metadata.authorizer.StandardAuthorizer", "allow.everyone.if.no.acl.found": "true"}
-# 0081 is all of administration in one; these are its parts but for SCRAM users, which a name's beginning selects.
-ADMIN = [
-    "CreateTopics", "DeleteTopics", "CreatePartitions", "AlterConfigs", "IncrementalAlterConfigs", "DescribeConfigs", "DeleteRecords", "ListConsumerGroups",
-    "DescribeConsumerGroups", "DescribeTopics", "DescribeCluster", "DeleteGroups", "DeleteConsumerGroupOffsets", "ListOffsets", "AlterConsumerGroupOffsets",
-    "ListConsumerGroupOffsets", "CreateAcls", "DescribeAcls", "DeleteAcls",
-]  # fmt: skip
-SECONDS_MAX = 300
+# These tests need SASL.
+SCENARIOS = dict.fromkeys(("0081", "0135", "0142"), "sasl")
+# These tests need ACLs without SASL.
+SCENARIOS |= dict.fromkeys(("0109", "0115", "0119"), "alone")
+# These tests delete topics. The producers of other tests would create the topics again, because they have listed all topics.
+SCENARIOS |= dict.fromkeys(("0033", "0181", "0184"), "alone")
+# These tests skip themselves with group.protocol=consumer.
+CLASSIC_ONLY = {"0084", "0132"}
+# The tests of `sasl` change the ACLs of the cluster.
+AT_ONCE = {"default": 5, "noautocreate": 1, "sasl": 1, "alone": 1}
+# The brokers of librdkafka's own runs have these settings.
+SETTINGS = {
+    "num.partitions": "4",
+    "min.insync.replicas": "1",
+    "group.initial.rebalance.delay.ms": "3000",
+    "group.share.min.record.lock.duration.ms": "1000",
+    "replica.selector.class": "org.apache.kafka.common.replica.RackAwareReplicaSelector",
+    "transaction.state.log.num.partitions": "4",
+    "share.coordinator.state.topic.num.partitions": "4",
+}
+SCENARIO_SETTINGS = {
+    "noautocreate": {"auto.create.topics.enable": "false"},
+    "alone": {"allow.everyone.if.no.acl.found": "true", "authorizer.class.name": "org.apache.kafka.metadata.authorizer.StandardAuthorizer"},
+    "sasl": {"allow.everyone.if.no.acl.found": "true", "connections.max.reauth.ms": "10000"},
+}
+SECONDS_MAX = 1500
+
+
+class Case(NamedTuple):
+    number: str
+    scenario: str
+    protocol: str
+
+
+class Target(NamedTuple):
+    """What a test must know of its brokers."""
+
+    nodes: list
+    client: dict
 
 
 def declared():
-    """[(number, name, needs a broker)] as the suite's own table has them; nothing where it was not built."""
+    """[(number, name, scenario)] of the tests that need a broker, from the suite's own table. It is empty if the suite was not built."""
     table = TESTS / "test.c"
     if not table.exists():
         return []
-    rows = re.findall(r"_TEST\((\d{4})(_\w+),\s*([A-Z_0-9| ]+)", table.read_text().split("struct test tests[] = {")[1].split("{NULL}};")[0])
-    return [(number, number + rest, "TEST_F_LOCAL" not in flags and "TEST_F_MANUAL" not in flags) for number, rest, flags in rows]
+    rows = table.read_text().split("struct test tests[] = {")[1].split("{NULL}};")[0].split("_TEST(")[1:]
+    names = [(row.split(",")[0], row) for row in rows if "TEST_F_LOCAL" not in row and "TEST_F_MANUAL" not in row]
+    return [(name[:4], name, "noautocreate" if '"noautocreate"' in row else "default") for name, row in names if not name.endswith("_mock")]
 
 
 def left_out():
@@ -53,111 +79,96 @@ def left_out():
 
 
 def cases():
-    reasons = left_out()
-    for number in sorted({number for number, _, needs_broker in declared() if needs_broker} - set(reasons)):
-        marks = [] if number in QUICK else [pytest.mark.whole]
-        if number == "0081":
-            yield from (
-                pytest.param(number, "acls" if part.endswith("Acls") else "default", f"do_test_{part}", marks=marks, id=f"{number}-{part}") for part in ADMIN
-            )
-            continue
-        scenario = "waiting" if number in WAIT_FOR_MEMBERS else "acls" if number in ACLS else "default"
-        yield pytest.param(number, scenario, None, marks=marks, id=number)
-        if number in NO_AUTO_CREATE:
-            yield pytest.param(number, "noautocreate", None, marks=pytest.mark.whole, id=f"{number}-noautocreate")
-    for number in sorted({number for number, _, _ in declared()}.intersection(CONSUMER_PROTOCOL)):
-        yield pytest.param(number, "consumer", None, marks=pytest.mark.whole, id=f"{number}-consumer")
+    # A share consumer has no group.protocol.
+    found = {
+        Case(number, SCENARIOS.get(number, scenario), protocol)
+        for number, name, scenario in declared()
+        for protocol in (["classic"] if "share_consumer" in name or number in CLASSIC_ONLY else ["classic", "consumer"])
+        if number not in left_out()
+    }
+    return [pytest.param(case, id="-".join(case), marks=[] if case.number in QUICK else [pytest.mark.whole]) for case in sorted(found)]
+
+
+def start_cluster(folder, scenario, stack):
+    security = Security(folder / "keys") if scenario == "sasl" else None
+    cluster = Cluster(folder, settings=SETTINGS | SCENARIO_SETTINGS.get(scenario, {}), security=security)
+    stack.callback(cluster.close)
+    for node in cluster.brokers:
+        node.settings["broker.rack"] = f"RACK{node.number}"
+        node.configure(kafka=node.kafka)
+    cluster.start()
+    client = {"bootstrap.servers": cluster.bootstrap}
+    if security is None:
+        return Target(list(cluster.nodes.values()), client)
+    user = UserScramCredentialUpsertion("tester", ScramCredentialInfo(ScramMechanism.SCRAM_SHA_512, 4096), security.password("tester").encode())
+    cluster.admin.alter_user_scram_credentials([user])["tester"].result()
+    cluster.change_metadata()
+    return Target(list(cluster.nodes.values()), client | security.login("tester"))
 
 
 @pytest.fixture(scope="module")
-def own(run_folder):
-    """Brokers for this suite by scenario, each started once, with the four partitions a topic that its tests count on."""
-    from harness.broker import chosen
-
-    started = {}
-
-    def get(scenario):
-        if scenario not in started:
-            settings = {"num.partitions": "4", "auto.create.topics.enable": "false" if scenario == "noautocreate" else "true"}
-            if scenario == "waiting":
-                settings["group.initial.rebalance.delay.ms"] = "3000"
-            if scenario == "acls":
-                settings |= AUTHORIZER
-            started[scenario] = chosen()(run_folder / f"librdkafka-{scenario}", settings=settings).start()
-        if not started[scenario].alive():
-            started[scenario].start()
-        return started[scenario]
-
-    yield get
-    for broker in started.values():
-        broker.close()
+def runs(request, run_folder):
+    """Starts the brokers and all selected tests. {case: the future of its exit status and output}"""
+    selected = [item.callspec.params["case"] for item in request.session.items if item.originalname == "test_librdkafka"]
+    # Otherwise each test that calls Java compiles the classes, within its own time limit.
+    subprocess.run(["make", "-s", "-C", TESTS / "java", f"KAFKA_JARS={KAFKA_LIBS}"], check=True)
+    with ExitStack() as stack:
+        futures = {}
+        for scenario in sorted({case.scenario for case in selected}):
+            folder = run_folder / f"librdkafka-{scenario}"
+            target = start_cluster(folder, scenario, stack)
+            pool = ThreadPoolExecutor(AT_ONCE[scenario])
+            stack.callback(pool.shutdown, cancel_futures=True)
+            futures |= {case: pool.submit(run, case, target, folder / "-".join(case)) for case in selected if case.scenario == scenario}
+        yield futures
 
 
-def scripts(folder):
-    """Those of Kafka's distribution that some tests call, in bin/."""
-    (folder / "bin").mkdir(parents=True, exist_ok=True)
-    for name in ("kafka-topics", "kafka-acls"):
+def write_distribution(folder):
+    """The parts of Kafka's distribution that some tests call."""
+    (folder / "bin").mkdir(parents=True)
+    (folder / "libs").symlink_to(KAFKA_LIBS)
+    java = f'exec java {" ".join(QUICK_START)} {LOGGING} -cp "{KAFKA_LIBS}/*:$CLASSPATH"'
+    scripts = {name: f'{java} {MAINS[name]} "$@"' for name in ("kafka-topics", "kafka-acls")} | {"kafka-run-class": f'{java} "$@"'}
+    for name, line in scripts.items():
         script = folder / "bin" / f"{name}.sh"
-        script.write_text(f'#!/bin/sh\nexec java -XX:TieredStopAtLevel=1 -cp "{KAFKA_LIBS}/*" {MAINS[name]} "$@"\n')
+        script.write_text(f"#!/bin/sh\n{line}\n")
         script.chmod(0o755)
-    return folder
 
 
-@pytest.mark.timeout(SECONDS_MAX + 30)
-@pytest.mark.parametrize(("number", "scenario", "part"), list(cases()))
-def test_librdkafka(own, tmp_path, number, scenario, part):
-    broker = own(scenario)
-    run(broker.bootstrap, tmp_path, number, scenario, part)
-    assert broker.alive(), broker.log_tail()
-
-
-@pytest.mark.whole
-@pytest.mark.timeout(SECONDS_MAX + 30)
-def test_transactions_on_three_brokers(run_folder, tmp_path):
-    cluster = Cluster(run_folder / "librdkafka-cluster", settings={"num.partitions": "4"})
-    try:
-        cluster.start()
-        run(cluster.bootstrap, tmp_path, "0103")
-    finally:
-        cluster.close()
-
-
-def run(bootstrap, tmp_path, number, scenario="default", part=None):
-    (tmp_path / "test.conf").write_text(f"bootstrap.servers={bootstrap}\ntest.topic.random=true\n")
-    environment = os.environ | {
-        "TESTS": number,
-        "RDKAFKA_TEST_CONF": str(tmp_path / "test.conf"),
+def run(case, target, folder):
+    write_distribution(folder)
+    settings = target.client | {"test.topic.random": "true", "test.timeout.multiplier": "2"}
+    (folder / "test.conf").write_text("".join(f"{key}={value}\n" for key, value in settings.items()))
+    environment = {
+        "TESTS": case.number,
+        "TEST_CONSUMER_GROUP_PROTOCOL": case.protocol,
+        "TEST_KAFKA_VERSION": "4.3.1",
+        "TEST_SCENARIO": "noautocreate" if case.scenario == "noautocreate" else "default",
+        "RDKAFKA_TEST_CONF": str(folder / "test.conf"),
         "LD_LIBRARY_PATH": f"{TESTS.parent}/src:{TESTS.parent}/src-cpp",
-        "KAFKA_PATH": str(scripts(tmp_path)),
-        "BROKERS": bootstrap,
-        "CI": "true",  # longer request time-outs
+        "KAFKA_PATH": str(folder),
+        "BROKERS": target.client["bootstrap.servers"],
+        "CI": "true",  # The tests then allow requests more time.
     }
-    if scenario == "consumer":
-        environment["TEST_CONSUMER_GROUP_PROTOCOL"] = "consumer"
-    if part:
-        environment["SUBTESTS"] = part
-    # -L: not those that need no broker; -Q: fewer messages; -p1: one test at a time.
-    command = [
-        str(TESTS / "test-runner"),
-        "-L",
-        *([] if number in NEVER_QUICK else ["-Q"]),
-        "-p1",
-        "-V",
-        "4.3.1",
-        "-s",
-        "noautocreate" if scenario == "noautocreate" else "default",
-    ]
-    log = tmp_path / "output"
-    with log.open("wb") as output:
-        done = subprocess.run(command, cwd=TESTS, env=environment, stdout=output, stderr=output, timeout=SECONDS_MAX, check=False)
-    text = log.read_text(errors="replace")
-    assert done.returncode == 0, "\n".join(text.splitlines()[-60:])
-    assert re.search(rf"\|\s*{number}_\w+\s*\|\s*PASSED", re.sub(r"\x1b\[[0-9;]*m", "", text)), "it ran\n" + text[-3000:]
+    # -L leaves out the tests that need no broker.
+    command = [str(TESTS / "test-runner"), "-L", "-p1"]
+    with (folder / "output").open("wb") as output:
+        done = subprocess.run(command, cwd=TESTS, env=os.environ | environment, stdout=output, stderr=output, timeout=SECONDS_MAX, check=False)
+    for node in target.nodes:
+        assert node.alive(), node.log_tail()
+    return done.returncode, re.sub(r"\x1b\[[0-9;]*m", "", (folder / "output").read_text(errors="replace"))
+
+
+@pytest.mark.timeout(2 * SECONDS_MAX)
+@pytest.mark.parametrize("case", cases())
+def test_librdkafka(runs, case):
+    status, text = runs[case].result()
+    assert status == 0, "\n".join(text.splitlines()[-60:])
+    assert re.search(rf"\|\s*{case.number}_\w+\s*\|\s*PASSED", text), "the test skipped itself\n" + text[-3000:]
 
 
 def test_nothing_is_left_out_silently():
     if not declared():
         pytest.skip("librdkafka's test suite is not built: tools/clients/setup.sh librdkafka")
-    known = {number for number, _, _ in declared()}
-    assert set(left_out()) <= known, "a reason for a test that librdkafka does not have"
-    assert len(list(cases())) > 60
+    assert set(left_out()) <= {number for number, _, _ in declared()}, "a reason for a test that librdkafka does not have"
+    assert len(cases()) > 150
