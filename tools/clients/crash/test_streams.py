@@ -1,5 +1,9 @@
 """Kafka Streams with exactly_once_v2 on three brokers, which are killed in turn."""
 
+import itertools
+import os
+import time
+
 import pytest
 from harness.cluster import Cluster
 from harness.transactions import SECONDS
@@ -12,6 +16,7 @@ SETTINGS = {
     "offsets.topic.replication.factor": "3",
     "group.streams.num.standby.replicas": "1",
 }
+KILL_SECONDS = int(os.environ.get("KILL_SECONDS", "600"))
 
 
 @pytest.fixture
@@ -44,3 +49,38 @@ def test_a_word_count_is_exact_while_brokers_are_killed(cluster, run_folder, nam
         app.stop()
     finally:
         app.kill()
+
+
+@pytest.mark.whole
+@pytest.mark.jvm
+@pytest.mark.timeout(KILL_SECONDS + 900)
+def test_word_counts_are_exact_with_a_kill_every_five_seconds(cluster, run_folder, name):
+    """One application for each group protocol. A kill does not wait until the previous broker is in sync again."""
+    apps = []
+    try:
+        for protocol in "classic", "streams":
+            for topic in "lines", "counts":
+                cluster.create_topic(f"{name}-{protocol}-{topic}", PARTITIONS)
+            apps.append(WordCount(run_folder, cluster.bootstrap, f"{name}-{protocol}", protocol))
+
+        def send_for(seconds):
+            for _ in range(seconds * 5):
+                for app in apps:
+                    app.send(5)
+                time.sleep(0.2)
+
+        send_for(1)
+        for app in apps:
+            app.check_output()
+        for broker in itertools.islice(itertools.cycle(cluster.brokers), KILL_SECONDS // 5):
+            broker.wait_for_answer()
+            broker.kill()
+            send_for(2)
+            broker.launch()
+            send_for(3)
+        for app in apps:
+            app.check_output()
+            app.stop()
+    finally:
+        for app in apps:
+            app.kill()
