@@ -91,6 +91,8 @@ impl<N: Network> Cluster<N> {
                         self.first = Some(connection);
                         break;
                     }
+                    // A refused login says more than a broker that is down.
+                    Err(error @ Error::Refused { .. }) => failure = Some(error),
                     Err(error) => {
                         failure.get_or_insert(error);
                     }

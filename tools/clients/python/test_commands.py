@@ -72,6 +72,10 @@ def test_a_password_is_set_changed_and_deleted(node, admin):
         until(lambda mechanism=mechanism: authenticates(client(node, "anna", "second-password", mechanism)))
         assert "SASL_AUTHENTICATION_FAILED" in client(node, "anna", "first-password", mechanism).fails("cluster id", 4)
 
+    behind_a_dead_broker = client(node, "anna", "first-password")
+    behind_a_dead_broker.words[2] = f"127.0.0.1:{free_port()},{behind_a_dead_broker.words[2]}"
+    assert "SASL_AUTHENTICATION_FAILED" in behind_a_dead_broker.fails("cluster id", 4)
+
     assert "nothing was changed" in admin.fails("users delete anna", 1, stdin="no\n")
     assert len(admin.changes("users delete anna --dry-run")) == len(mechanisms()) == 2
     assert len(admin.changes("users delete anna", "y\n")) == 2

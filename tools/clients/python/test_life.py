@@ -1,6 +1,7 @@
 """The life of a secured cluster under load, with `flowstone` alone. With BROKER=kafka, the nodes are Apache Kafka's."""
 
 import json
+import os
 
 import pytest
 from harness import broker as brokers
@@ -21,7 +22,9 @@ class Node(Host):
 
     def set_up(self, security, controllers, *words):
         listeners = {"broker": f"SASL_SSL://{self.bootstrap}", "controller": f"CONTROLLER://{self.controller}"}
+        cpus = sorted(os.sched_getaffinity(0))
         keys = {
+            "flowstone.cpus": str(cpus[self.number % len(cpus)]),
             "listeners": ",".join(listeners[role] for role in self.roles.split(",")),
             "listener.security.protocol.map": "CONTROLLER:SSL,SASL_SSL:SASL_SSL",
             "listener.name.controller.ssl.client.auth": "required",
