@@ -47,7 +47,10 @@ pub async fn take_over(shard: &Rc<Shard>, published: Published) {
     let starts = !shard.replicas.follow_images.get();
     let before = shard.view.image();
     // Such a snapshot may be from a repair of the metadata. What it lacks was not deleted, so no log must follow it.
-    if published.is_snapshot && !starts && whose(&image, &shard.node) == Registration::None {
+    // That holds too if this process has registered with the repaired controllers before it got their snapshot.
+    let epoch_in = |image: &Image| image.brokers.get(&shard.node.id).map(|it| it.broker_epoch);
+    let is_same_registration = epoch_in(&image).is_some_and(|it| Some(it) == epoch_in(&before));
+    if published.is_snapshot && !starts && !is_same_registration {
         cease(shard);
     }
     watch(shard, published);
