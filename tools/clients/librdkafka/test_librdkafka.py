@@ -14,6 +14,7 @@ from typing import NamedTuple
 import pytest
 from confluent_kafka.admin import ScramCredentialInfo, ScramMechanism, UserScramCredentialUpsertion
 
+from harness.broker import chosen
 from harness.cluster import Cluster, Security
 from harness.places import CLIENTS, HERE, KAFKA_LIBS
 from harness.tools import LOGGING, MAINS, QUICK_START
@@ -25,13 +26,13 @@ QUICK = {"0001", "0005", "0008", "0012", "0013", "0015", "0017", "0022", "0026",
 # These tests need SASL.
 SCENARIOS = dict.fromkeys(("0081", "0135", "0142"), "sasl")
 # These tests need ACLs without SASL.
-SCENARIOS |= dict.fromkeys(("0109", "0115", "0119"), "alone")
+SCENARIOS |= dict.fromkeys(("0109", "0115", "0119"), "acls")
 # These tests delete topics. The producers of other tests would create the topics again, because they have listed all topics.
 SCENARIOS |= dict.fromkeys(("0033", "0181", "0184"), "alone")
 # These tests skip themselves with group.protocol=consumer.
 CLASSIC_ONLY = {"0084", "0132"}
 # The tests of `sasl` change the ACLs of the cluster.
-AT_ONCE = {"default": 5, "noautocreate": 1, "sasl": 1, "alone": 1}
+AT_ONCE = {"default": 5, "noautocreate": 1, "sasl": 1, "alone": 1, "acls": 1}
 # The brokers of librdkafka's own runs have these settings.
 SETTINGS = {
     "num.partitions": "4",
@@ -44,7 +45,7 @@ SETTINGS = {
 }
 SCENARIO_SETTINGS = {
     "noautocreate": {"auto.create.topics.enable": "false"},
-    "alone": {"allow.everyone.if.no.acl.found": "true", "authorizer.class.name": "org.apache.kafka.metadata.authorizer.StandardAuthorizer"},
+    "acls": {"allow.everyone.if.no.acl.found": "true", "authorizer.class.name": "org.apache.kafka.metadata.authorizer.StandardAuthorizer"},
     "sasl": {"allow.everyone.if.no.acl.found": "true", "connections.max.reauth.ms": "10000"},
 }
 SECONDS_MAX = 1500
@@ -89,7 +90,12 @@ def cases():
     return [pytest.param(case, id="-".join(case), marks=[] if case.number in QUICK else [pytest.mark.whole]) for case in sorted(found)]
 
 
-def start_cluster(folder, scenario, stack):
+def start_brokers(folder, scenario, stack):
+    if scenario == "acls":
+        # One node. In a cluster without SASL the nodes need User:ANONYMOUS as a super user, and no ACL would apply to the tests.
+        broker = chosen()(folder, settings={"num.partitions": "4"} | SCENARIO_SETTINGS[scenario])
+        stack.callback(broker.close)
+        return Target([broker.start()], {"bootstrap.servers": broker.bootstrap})
     security = Security(folder / "keys") if scenario == "sasl" else None
     cluster = Cluster(folder, settings=SETTINGS | SCENARIO_SETTINGS.get(scenario, {}), security=security)
     stack.callback(cluster.close)
@@ -116,7 +122,7 @@ def runs(request, run_folder):
         futures = {}
         for scenario in sorted({case.scenario for case in selected}):
             folder = run_folder / f"librdkafka-{scenario}"
-            target = start_cluster(folder, scenario, stack)
+            target = start_brokers(folder, scenario, stack)
             pool = ThreadPoolExecutor(AT_ONCE[scenario])
             stack.callback(pool.shutdown, cancel_futures=True)
             futures |= {case: pool.submit(run, case, target, folder / "-".join(case)) for case in selected if case.scenario == scenario}
