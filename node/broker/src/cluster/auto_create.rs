@@ -12,7 +12,7 @@ use flowstone_controller::messages::{self, AskedConfig, AskedTopic, CreatedTopic
 use flowstone_controller::{
     Active, Allowance, Enforcement, NewTopic, Random, TopicDefaults, create_topics_within,
 };
-use flowstone_runtime::{now, random_u64, sleep, spawn};
+use flowstone_runtime::{now, random_u64, spawn};
 use flowstone_types::{SHARE_GROUP_STATE, TRANSACTION_STATE, is_internal_topic};
 use flowstone_wire::frame::PREFIX_LEN;
 use flowstone_wire::messages::CreateTopicsRequest;
@@ -20,14 +20,10 @@ use flowstone_wire::messages::create_topics_request::{CreatableTopic, CreatableT
 use flowstone_wire::messages::create_topics_response::CreatableTopicResult;
 use flowstone_wire::{Api, ErrorCode, client, string, topic_name};
 use std::rc::Rc;
-use std::time::Duration;
 use tracing::debug;
 
 /// The time that the controller has to create a topic that a client asked for.
 const CREATION_MS_MAX: i32 = 30_000;
-/// The pause before such a topic is created. kafka-go's group leader assigns no partitions of an unknown topic, asks again a few
-/// requests later, and from then on watches for changes only. Clients wait longer than this before they retry.
-const CREATION_PAUSE: Duration = Duration::from_millis(50);
 
 /// Starts to create topics for a client, with the broker's defaults. A topic that is already being created is left out.
 pub fn begin(shard: &Rc<Shard>, client: Requester, names: impl Iterator<Item = String>) {
@@ -48,7 +44,6 @@ pub fn begin_as_described(
     }
     let shard = Rc::clone(shard);
     spawn(async move {
-        sleep(CREATION_PAUSE).await;
         let names: Vec<String> = topics.iter().map(|topic| topic.name.clone()).collect();
         // The error needs no answer: a client that asks again finds the topic, or starts its creation again.
         let answers = create(&shard, &client, topics).await.unwrap_or_else(|why| {

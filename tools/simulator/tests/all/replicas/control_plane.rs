@@ -14,9 +14,8 @@ use flowstone_types::Offset;
 use flowstone_wire::messages::incremental_alter_configs_request::{
     AlterConfigsResource, AlterableConfig,
 };
-use flowstone_wire::messages::metadata_request::MetadataRequestTopic;
 use flowstone_wire::messages::produce_request::{PartitionProduceData, TopicProduceData};
-use flowstone_wire::messages::{IncrementalAlterConfigsRequest, MetadataRequest, ProduceRequest};
+use flowstone_wire::messages::{IncrementalAlterConfigsRequest, ProduceRequest};
 use flowstone_wire::{string, topic_name};
 
 /// Kafka's defaults.
@@ -139,24 +138,6 @@ fn the_configs_of_a_controller_can_be_changed() {
         let response = client.ask(1, &request).await.unwrap();
         let changed: Vec<bool> = response.responses.iter().map(|it| it.error_code == 0).collect();
         assert_eq!(changed, [true, true, true, false], "{response:?}");
-    });
-}
-
-/// The group leader of kafka-go assigns what its first Metadata response has. It asks again after SyncGroup and OffsetFetch, and
-/// from then on watches for changes only. So the topic must not appear between these two requests.
-#[test]
-fn a_topic_that_a_metadata_request_creates_does_not_appear_right_after_the_response() {
-    Cluster::with(|cluster, _| async move {
-        let topic = MetadataRequestTopic::default().with_name(Some(topic_name("new")));
-        let request = MetadataRequest::default().with_topics(Some(vec![topic]));
-        let mut client = Client::connect(cluster.addresses[3], PATIENCE).await.unwrap();
-        let began = now();
-        while client.ask(8, &request).await.unwrap().topics[0].error_code != 0 {
-            sleep(MILLI).await;
-        }
-        // A Java producer asks again after `retry.backoff.ms`.
-        let took = now().since(began);
-        assert!((50 * MILLI..100 * MILLI).contains(&took), "{took:?}");
     });
 }
 
