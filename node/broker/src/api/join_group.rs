@@ -22,6 +22,7 @@ impl Respond for JoinGroupRequest {
         request: Self,
         Call { shard, client, permissions, .. }: Call<'_>,
     ) -> JoinGroupResponse {
+        client.has_joined_group.set(true);
         let allowed = permissions.check(AclOperation::Read, AclResource::Group, &request.group_id);
         if let Err(refusal) = allowed {
             return failed(client.version, refusal.code as i16, &Text::from(""));

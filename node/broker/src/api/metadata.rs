@@ -49,6 +49,9 @@ impl Named {
 impl Respond for MetadataRequest {
     /// Answers at once. Missing topics are created in the background. As in Kafka, this answer reports them as
     /// unknown, and the client asks again.
+    ///
+    /// Only a connection that has joined a group waits for them. kafka-go's group leader assigns what this answer has, and
+    /// misses a topic that appears right after it.
     async fn respond(
         request: Self,
         Call { shard, client, permissions, .. }: Call<'_>,
@@ -67,7 +70,6 @@ impl Respond for MetadataRequest {
             || request.allow_auto_topic_creation)
             && shard.node.config.settings.auto_create_topics;
         let image = shard.view.image();
-        let replicas = Replicas::new(&image, client.listener);
         let mut topics: Vec<MetadataResponseTopic> = if let Some(named) = &named {
             let missing = |named: &Named| is_missing(&image, named);
             let may = |named: &Named| {
@@ -79,15 +81,24 @@ impl Respond for MetadataRequest {
                 let missing = allowed.iter().filter(|named| missing(named));
                 let names = missing.filter_map(|named| named.name().map(str::to_owned));
                 let names = names.filter(|name| !kept_logs::reserves(&image, name));
-                auto_create::begin(shard, Requester::client(client), names);
+                auto_create::begin(shard, Requester::client(client), names.clone());
+                if client.has_joined_group.get() {
+                    auto_create::wait_for(shard, names).await;
+                }
             }
-            let allowed =
-                allowed.into_iter().map(|named| find(&image, &replicas, client.version, named));
+            // A topic that was asked for by id may have appeared meanwhile, and its permissions were not checked.
+            let newer = shard.view.image();
+            let image_for = |named: &Named| if named.name().is_some() { &newer } else { &image };
+            let replicas = Replicas::new(&newer, client.listener);
+            let allowed = allowed
+                .into_iter()
+                .map(|named| find(image_for(named), &replicas, client.version, named));
             allowed.chain(refused.into_iter().map(refuse)).collect()
         } else {
             let may = |topic: &&Arc<Topic>| {
                 permissions.allows(AclOperation::Describe, AclResource::Topic, &topic.name)
             };
+            let replicas = Replicas::new(&image, client.listener);
             let topics = image.topics.iter().filter(may);
             topics.map(|topic| describe(&replicas, client.version, topic)).collect()
         };

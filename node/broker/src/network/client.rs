@@ -32,6 +32,8 @@ pub struct Client {
     pub identity: Identity,
     /// Whether a request has found that this node is not the active controller any more.
     pub met_no_controller: Cell<bool>,
+    /// Whether the connection has sent a JoinGroup.
+    pub has_joined_group: Cell<bool>,
     /// Its quotas.
     pub limits: Limits,
     uses: Uses,
@@ -98,6 +100,7 @@ impl Client {
         Self {
             identity: Identity::new(address, listener, on_controller_listener),
             met_no_controller: Cell::new(false),
+            has_joined_group: Cell::new(false),
             limits: Limits::default(),
             uses: Uses::default(),
             habit: Cell::default(),

@@ -14,8 +14,11 @@ use flowstone_types::Offset;
 use flowstone_wire::messages::incremental_alter_configs_request::{
     AlterConfigsResource, AlterableConfig,
 };
+use flowstone_wire::messages::metadata_request::MetadataRequestTopic;
 use flowstone_wire::messages::produce_request::{PartitionProduceData, TopicProduceData};
-use flowstone_wire::messages::{IncrementalAlterConfigsRequest, ProduceRequest};
+use flowstone_wire::messages::{
+    IncrementalAlterConfigsRequest, JoinGroupRequest, MetadataRequest, ProduceRequest,
+};
 use flowstone_wire::{string, topic_name};
 
 /// Kafka's defaults.
@@ -138,6 +141,21 @@ fn the_configs_of_a_controller_can_be_changed() {
         let response = client.ask(1, &request).await.unwrap();
         let changed: Vec<bool> = response.responses.iter().map(|it| it.error_code == 0).collect();
         assert_eq!(changed, [true, true, true, false], "{response:?}");
+    });
+}
+
+/// The group leader of kafka-go assigns what its Metadata response has, and then watches for changes only.
+#[test]
+fn only_a_member_of_a_group_gets_the_topic_that_its_metadata_request_creates() {
+    Cluster::with(|cluster, _| async move {
+        let mut client = Client::connect(cluster.addresses[3], PATIENCE).await.unwrap();
+        for (name, partitions) in [("before", 0), ("after", 1)] {
+            let topic = MetadataRequestTopic::default().with_name(Some(topic_name(name)));
+            let request = MetadataRequest::default().with_topics(Some(vec![topic]));
+            let response = client.ask(8, &request).await.unwrap();
+            assert_eq!(response.topics[0].partitions.len(), partitions, "{name} JoinGroup");
+            client.ask(2, &JoinGroupRequest::default()).await.unwrap();
+        }
     });
 }
 
