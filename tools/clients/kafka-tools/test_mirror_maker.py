@@ -1,4 +1,4 @@
-"""`flowstone mirror` with Apache Kafka as source and as target, and as the successor of a real MirrorMaker 2."""
+"""`flowstone mirror` with Apache Kafka as source and as target, and as the successor of a real MirrorMaker 2. MirrorMaker 2 itself in both directions."""
 
 import signal
 import subprocess
@@ -8,9 +8,10 @@ from pathlib import Path
 import pytest
 from harness import transactions
 from harness.broker import Broker, Kafka
+from harness.cluster import Cluster
 from harness.command import Command
 from harness.mirror import Mirror, Node, committed, produce
-from harness.places import HERE, KAFKA_LIBS
+from harness.places import HERE, KAFKA_LIBS, free_port
 from harness.secured import is_kafka
 from harness.until import until
 
@@ -130,3 +131,45 @@ def test_it_takes_over_from_mirror_maker_and_gives_back(kafka: Broker, flowstone
     produce(kafka, name, values[2:])
     run_mirror_maker(lambda: None)
     assert transactions.read(flowstone.bootstrap, copy) == values
+
+
+@pytest.fixture
+def cluster(run_folder: Path) -> Iterator[Cluster]:
+    cluster = Cluster(run_folder / "mirror-cluster", settings={"transaction.state.log.num.partitions": "3"})
+    try:
+        cluster.start()
+        yield cluster
+    finally:
+        cluster.close()
+
+
+def test_mirror_maker_copies_from_and_to_three_brokers_exactly_once(kafka: Broker, cluster: Cluster, run_folder: Path, name: str) -> None:
+    sites = {"kafka": kafka, "flowstone": cluster.brokers[0]}
+    keys = {"topics": name, "groups": name, "kafka->flowstone.enabled": "true", "flowstone->kafka.enabled": "true", "sync.group.offsets.enabled": "true"}
+    keys |= {"exactly.once.source.support": "enabled", "dedicated.mode.enable.internal.rest": "true", "listeners": f"http://127.0.0.1:{free_port()}"}
+    keys |= {f"{work}.interval.seconds": "1" for work in ("emit.checkpoints", "sync.group.offsets")} | {"offset.lag.max": "0"}
+    keys |= {f"{prefix}replication.factor": "1" for prefix in ONE_REPLICA} | {"kafka->flowstone.replication.factor": "3"}
+    for alias, site in sites.items():
+        keys |= {f"{alias}.consumer.isolation.level": "read_committed", f"{alias}.offset.flush.interval.ms": "500"}
+        keys |= {f"{alias}.{store}.storage.partitions": "1" for store in ("offset", "status")}
+        Command(site.bootstrap)(f"topics create {name}")
+        values = write_with_transactions(site, name)
+        committed(site, name, name, 2000)
+    file = Mirror(
+        run_folder / f"{name}.properties", {"kafka": {"bootstrap.servers": kafka.bootstrap}, "flowstone": {"bootstrap.servers": cluster.bootstrap}}, keys
+    ).file
+    with file.with_suffix(".log").open("ab") as log:
+        process = subprocess.Popen([*JAVA, "-cp", f"{KAFKA_LIBS}/*", "org.apache.kafka.connect.mirror.MirrorMaker", str(file)], stdout=log, stderr=log)
+
+    def check_copy(source: str, target: Broker) -> None:
+        copy = f"{source}.{name}"
+        until(lambda: Command(target.bootstrap).run(f"topics describe {copy}").returncode == 0, 300, f"the topic {copy}", pause=1)
+        until(lambda: transactions.read(target.bootstrap, copy) == values, 300, f"the records of {copy}", pause=1)
+        until(lambda: committed(target, name, copy) > 0, 300, f"the group's offset in {copy}", pause=1)
+
+    try:
+        check_copy("kafka", sites["flowstone"])
+        check_copy("flowstone", kafka)
+    finally:
+        process.kill()
+        process.wait()
