@@ -31,3 +31,12 @@ fn a_process_that_stopped_in_order_lives_no_more() {
         panic!("{}", failure.violation);
     }
 }
+
+/// A follower starts its log anew because of a response with batches, and appends none of them.
+#[test]
+fn a_follower_goes_on_after_it_has_dropped_the_batches_of_a_response() {
+    let layer = LAYERS.iter().find(|layer| layer.name == "cluster").unwrap();
+    if let Err(failure) = run(layer, 95_000_373..95_000_374, EVENTS, 1) {
+        panic!("{}", failure.violation);
+    }
+}

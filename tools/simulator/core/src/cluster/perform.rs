@@ -117,7 +117,7 @@ impl Broker {
                 }
                 Effect::StartAt { base, log_start } => {
                     stored.log.start_at(base, log_start);
-                    if batches.is_empty() {
+                    if !effects[at..].iter().any(|it| matches!(it, Effect::Append { .. })) {
                         stage.world.done_after(
                             self.machine,
                             MILLI,
