@@ -277,21 +277,20 @@ def batches_are_too_large(scene):
 
 @contextmanager
 def dynamic_config_is_ignored(scene):
-    """It cordons a log directory that then gets another name in log.dirs."""
+    """It is valid only together with a key of the file, which is then emptied."""
 
-    def restart(*dirs):
+    def restart(overrides):
         scene.node.kill()
-        scene.node.configure({"log.dirs": ",".join(map(str, dirs))})
+        scene.node.configure({"max.connections.per.ip.overrides": overrides})
         scene.node.serve()
 
-    first, second = (disk.folder / "data" for disk in scene.disks[:2])
-    link = scene.node.config.with_name("link")
-    link.symlink_to(second)
-    scene.node.run("configs", "set", "--broker", "1", f"cordoned.log.dirs={second}")
-    restart(first, link)
+    restart("127.0.0.1:1000")
+    scene.node.run("configs", "set", "--broker", "1", "max.connections.per.ip=0")
+    restart("")
     yield
-    scene.node.run("configs", "delete", "--broker", "1", "cordoned.log.dirs")
-    restart(first, second)
+    scene.node.run("configs", "delete", "--broker", "1", "max.connections.per.ip")
+    until(lambda: "per.ip" not in scene.node.run("configs", "describe", "--broker", "1"))
+    restart("")
 
 
 # Each with what else fires for the same reason.
@@ -304,7 +303,7 @@ REASONS = {
     "FlowstoneHangingTransaction": (transaction_hangs, set()),
     "FlowstoneProduceFails": (disk_is_full, {"FlowstoneDiskFilling", "FlowstoneDiskAlmostFull", "FlowstoneOfflineReplicas"}),
     "FlowstoneBatchesRefused": (batches_are_too_large, {"FlowstoneProduceFails"}),
-    "FlowstoneMetadataErrors": (dynamic_config_is_ignored, {"FlowstoneNodeDown"}),
+    "FlowstoneMetadataErrors": (dynamic_config_is_ignored, {"FlowstoneNodeDown", "FlowstoneNodeRestarts"}),
     "FlowstoneOpenFiles": (clients_take_all_files, set()),
     "FlowstoneSlowDisk": (disk_is_slow, set()),
     "FlowstoneDiskHangs": (disk_hangs, set()),
