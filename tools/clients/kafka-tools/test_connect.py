@@ -1,4 +1,4 @@
-"""Kafka Connect in distributed mode, with an exactly-once source. Its configs, offsets and status are in compacted topics."""
+"""Kafka Connect in distributed mode on three brokers, with an exactly-once source. Its configs, offsets and status are in compacted topics."""
 
 import json
 import subprocess
@@ -6,7 +6,7 @@ import urllib.request
 
 import pytest
 from confluent_kafka import OFFSET_BEGINNING, Consumer, TopicPartition
-from confluent_kafka.admin import AdminClient, NewTopic
+from harness.cluster import Cluster
 from harness.places import HERE, KAFKA_LIBS, free_port
 from harness.until import until
 
@@ -34,7 +34,7 @@ class Worker:
             "scheduled.rebalance.max.delay.ms": 0,
         }
         for store in ("config", "offset", "status"):
-            settings |= {f"{store}.storage.topic": f"connect-{store}", f"{store}.storage.replication.factor": 1}
+            settings |= {f"{store}.storage.topic": f"connect-{store}", f"{store}.storage.replication.factor": 3}
         (folder / "worker.properties").write_text("".join(f"{key}={value}\n" for key, value in settings.items()))
         subprocess.run(["javac", "-d", folder, "-cp", f"{KAFKA_LIBS}/*", HERE / "kafka" / "connect" / "Counter.java"], check=True)
         services = folder / "META-INF" / "services"
@@ -63,25 +63,34 @@ class Worker:
             return False
 
 
-def reader_of(broker, topic):
-    reader = Consumer({"bootstrap.servers": broker.bootstrap, "group.id": "unused", "enable.auto.commit": False, "log_level": 0})
+def reader_of(cluster, topic):
+    reader = Consumer({"bootstrap.servers": cluster.bootstrap, "group.id": "unused", "enable.auto.commit": False, "log_level": 0})
     reader.assign([TopicPartition(topic, 0, OFFSET_BEGINNING)])
     return reader
 
 
-def first_offset(broker, topic):
-    reader = reader_of(broker, topic)
+def first_offset(cluster, topic):
+    reader = reader_of(cluster, topic)
     offset = reader.poll(SECONDS_MAX).offset()
     reader.close()
     return offset
 
 
+@pytest.fixture
+def cluster(run_folder):
+    cluster = Cluster(run_folder / "connect", settings=EAGER | {"transaction.state.log.num.partitions": "3", "offsets.topic.replication.factor": "3"})
+    try:
+        cluster.start()
+        yield cluster
+    finally:
+        cluster.close()
+
+
 @pytest.mark.jvm
-def test_an_exactly_once_source_goes_on_after_worker_and_broker_are_killed(new_broker, tmp_path):
-    broker = new_broker(settings=EAGER).start()
-    admin = AdminClient({"bootstrap.servers": broker.bootstrap, "log_level": 0})
-    admin.create_topics([NewTopic("numbers", 1, 1)])["numbers"].result(SECONDS_MAX)
-    reader, numbers = reader_of(broker, "numbers"), []
+@pytest.mark.timeout(900)
+def test_an_exactly_once_source_goes_on_after_worker_and_brokers_are_killed(cluster, tmp_path):
+    cluster.create_topic("numbers", 1)
+    reader, numbers = reader_of(cluster, "numbers"), []
 
     def read(count):
         def has_all():
@@ -90,17 +99,20 @@ def test_an_exactly_once_source_goes_on_after_worker_and_broker_are_killed(new_b
 
         until(has_all, SECONDS_MAX, f"{count} numbers")
 
-    worker = Worker(tmp_path, broker.bootstrap)
+    worker = Worker(tmp_path, cluster.bootstrap)
     worker.start()
     try:
         config = {"connector.class": "Counter", "exactly.once.support": "required"}
         until(lambda: worker.put("/connectors/counter/config", config), SECONDS_MAX, "that the worker takes the connector")
         read(50)
-        until(lambda: first_offset(broker, "connect-offset") > 0, SECONDS_MAX, "that the source offsets are compacted")
+        until(lambda: first_offset(cluster, "connect-offset") > 0, SECONDS_MAX, "that the source offsets are compacted")
+        for broker in cluster.brokers:
+            broker.kill()
+            read(len(numbers) + 20)
+            broker.start()
+            cluster.wait_until_whole()
         worker.kill()
         end = reader.get_watermark_offsets(TopicPartition("numbers", 0), SECONDS_MAX)[1]
-        broker.kill()
-        broker.start()
         worker.start()
         read(end + 20)  # More than the first worker can have written.
     finally:
