@@ -154,6 +154,12 @@ impl Store {
         }
     }
 
+    /// Each log directory with its group commits, and the start of the oldest one that has not ended.
+    pub fn commits(&self) -> impl Iterator<Item = (&LogDir, CommitStats, Option<Instant>)> {
+        let all = self.0.config.dirs.iter().zip(&self.0.committers);
+        all.map(|(dir, committer)| (dir, committer.stats(), committer.running_since()))
+    }
+
     /// The open logs.
     pub fn logs(&self) -> Vec<Log> {
         self.visit(self.0.logs.borrow().values().cloned().collect())
