@@ -222,7 +222,7 @@ impl Fetcher {
         let patience = Duration::from_millis(millis(settings.replica_socket_timeout_ms));
         let wait = wait(settings, lane == SHORT, session.borrow().count());
         loop {
-            let asking = session.borrow_mut().ask();
+            let asking = session.borrow_mut().ask(lane == SHORT);
             let response =
                 link.call(&request(&context.base.node, settings, wait, &asking), patience).await;
             let response = response.inspect_err(|_| session.borrow_mut().failed())?;

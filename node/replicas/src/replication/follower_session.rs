@@ -11,7 +11,7 @@ use flowstone_types::PartitionId;
 use foldhash::fast::FixedState;
 use std::collections::HashMap;
 
-/// A request for fewer replicas opens no session. It would gain little, and Apache Kafka has room for 1,000 sessions.
+/// A long poll for fewer replicas opens no session. It would gain little, and Apache Kafka has room for 1,000 sessions.
 const REPLICAS_MIN: usize = 8;
 /// The id of no session.
 const NO_SESSION: i32 = 0;
@@ -116,8 +116,9 @@ impl Session {
         all
     }
 
-    /// The next request. [`Self::answered`] or [`Self::failed`] follows.
-    pub fn ask(&mut self) -> Asking {
+    /// The next request. [`Self::answered`] or [`Self::failed`] follows. A short poll always opens a session, because it may be
+    /// repeated a hundred times a second.
+    pub fn ask(&mut self, is_short: bool) -> Asking {
         let mut asking = Asking { id: self.id, epoch: self.epoch, ..Asking::default() };
         for id in self.changed.drain(..) {
             let member = self.replicas.get_mut(&id).expect("it stays until it is forgotten here");
@@ -136,7 +137,7 @@ impl Session {
         for member in self.replicas.values_mut() {
             (member.told, member.is_awaited) = (None, true);
         }
-        let epoch = if self.count < REPLICAS_MIN { CLOSES } else { OPENS };
+        let epoch = if self.count < REPLICAS_MIN && !is_short { CLOSES } else { OPENS };
         Asking { id: self.id, epoch, named: self.all(), forgotten: Vec::new() }
     }
 
@@ -215,7 +216,7 @@ mod tests {
     ) -> (Asking, Vec<Answer>) {
         let mut answer = FetchedPartition::default();
         (answer.high_watermark, answer.log_start_offset, answer.error_code) = (3, 1, error_code);
-        let asking = session.ask();
+        let asking = session.ask(false);
         let answers = replicas.map(|index| (id(index), answer.clone()));
         let answers = session.answered(&asking, session_id, answers);
         (asking, answers)
@@ -245,7 +246,7 @@ mod tests {
         assert_eq!(named(&asking), (77, 2, vec![4, 10]));
         assert_eq!((asking.forgotten, session.count()), (vec![id(0), id(1)], 9));
         put(&mut session, 1..2, 0);
-        assert_eq!(named(&session.ask()), (77, 3, vec![1]), "it comes back");
+        assert_eq!(named(&session.ask(false)), (77, 3, vec![1]), "it comes back");
     }
 
     #[test]
@@ -264,7 +265,7 @@ mod tests {
     #[test]
     fn after_a_failure_a_full_request_replaces_the_session() {
         let mut session = opened();
-        session.ask();
+        session.ask(false);
         session.failed();
         let (asking, answers) = exchange(&mut session, 78, 1..10, 0);
         assert_eq!(named(&asking), (77, 0, (0..10).collect()));
@@ -281,7 +282,7 @@ mod tests {
         );
         session.remove(id(0));
         put(&mut session, 0..1, 5);
-        assert_eq!(named(&session.ask()), (0, 0, (1..10).chain([0]).collect()));
+        assert_eq!(named(&session.ask(false)), (0, 0, (1..10).chain([0]).collect()));
     }
 
     #[test]
@@ -289,10 +290,10 @@ mod tests {
         let mut session = opened();
         assert_eq!(session.remove_all().len(), 10);
         put(&mut session, 0..2, 0);
-        assert_eq!(session.ask().forgotten.len(), 8);
+        assert_eq!(session.ask(false).forgotten.len(), 8);
         session.failed();
         assert_eq!(named(&exchange(&mut session, NO_SESSION, 0..2, 0).0), (77, -1, vec![0, 1]));
-        assert_eq!(named(&session.ask()), (0, -1, vec![0, 1]));
+        assert_eq!(named(&session.ask(false)), (0, -1, vec![0, 1]));
     }
 
     #[test]
@@ -300,6 +301,13 @@ mod tests {
         let mut session = opened();
         session.epoch = i32::MAX;
         exchange(&mut session, 77, 0..0, 0);
-        assert_eq!(named(&session.ask()), (77, 1, vec![]));
+        assert_eq!(named(&session.ask(false)), (77, 1, vec![]));
+    }
+
+    #[test]
+    fn a_short_poll_opens_a_session_for_one_replica() {
+        let mut session = Session::default();
+        put(&mut session, 0..1, 0);
+        assert_eq!((session.ask(false).epoch, session.ask(true).epoch), (CLOSES, OPENS));
     }
 }
