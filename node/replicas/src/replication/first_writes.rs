@@ -22,28 +22,31 @@ use tracing::debug;
 
 /// A follower with few new logs fetches within this time, and is not told.
 const PAUSE: Duration = Duration::from_millis(50);
-/// A follower that still has not fetched is told again. It may have lacked the topic.
-const AGAIN_AFTER: Duration = Duration::from_secs(1);
+/// A follower that still has not fetched is told again, because it may have lacked the topic. The pause doubles up to this time.
+const AGAIN_AFTER_MAX: Duration = Duration::from_secs(1);
 /// The versions that have a replica id.
 const VERSIONS: RangeInclusive<i16> = 3..=4;
 
 /// Tells followers until the node stops. A partition is dropped once all of its ISR has fetched.
 pub async fn run(context: Rc<Context>, links: Rc<Links>) {
     let work = &context.replicas.work;
-    let mut due_at: BTreeMap<PartitionId, Instant> = BTreeMap::new();
+    let mut due_at: BTreeMap<PartitionId, (Instant, Duration)> = BTreeMap::new();
     while context.base.life.stage() < Stage::Stopping {
-        due_at.extend(work.take_first_writes().into_iter().map(|id| (id, Instant::default())));
+        due_at.extend(
+            work.take_first_writes().into_iter().map(|id| (id, (Instant::default(), PAUSE))),
+        );
         if due_at.is_empty() {
             work.first_writes_wait.notified().await;
             continue;
         }
         sleep(PAUSE).await;
         let (mut by_follower, now) = (BTreeMap::<NodeId, Vec<PartitionId>>::new(), now());
-        due_at.retain(|id, at| {
+        due_at.retain(|id, (at, pause)| {
             if *at > now {
                 return true;
             }
-            *at = now.after(AGAIN_AFTER);
+            *pause = AGAIN_AFTER_MAX.min(*pause * 2);
+            *at = now.after(*pause);
             let unheard = context.replicas.find(*id).map(|it| it.unheard()).unwrap_or_default();
             for follower in &unheard {
                 by_follower.entry(*follower).or_default().push(*id);
