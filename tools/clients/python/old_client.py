@@ -11,7 +11,8 @@ bootstrap, topic, version, codec = sys.argv[1:]
 pin = {"bootstrap_servers": bootstrap, "api_version": tuple(map(int, version.split(".")))}
 
 admin = KafkaAdminClient(**pin)
-admin.create_topics([NewTopic(name=topic, num_partitions=2, replication_factor=1)])
+# The records are from 1970, so a retention check would delete them.
+admin.create_topics([NewTopic(name=topic, num_partitions=2, replication_factor=1, topic_configs={"retention.ms": "-1"})])
 producer = KafkaProducer(**pin, acks="all", retries=10, compression_type=None if codec == "none" else codec)
 sent = [
     producer.send(topic, key=b"k%d" % n, value=b"value %d" % n, partition=n % 2, headers=[("h", b"%d" % n)], timestamp_ms=1000 + n)
