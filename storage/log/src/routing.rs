@@ -54,8 +54,8 @@ impl Default for RouteLimits {
             // A write to a segment costs about two more pages: a partial one, and the file system's metadata.
             small_bytes: 8 << 10,
             large_bytes: 256 << 10,
-            // Most disks transfer about as much in the time of one small durable write.
-            backlog_bytes: 128 << 10,
+            // Below this, a disk's latency limits producers more than its bandwidth does, and the journal takes half the CPU time.
+            backlog_bytes: 512 << 10,
             window: Duration::from_millis(100),
         }
     }

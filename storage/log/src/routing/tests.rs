@@ -104,7 +104,7 @@ fn a_change_of_the_load_is_noticed_within_half_a_minute() {
 #[test]
 fn a_backlog_that_only_the_segments_cause_does_not_keep_the_load_there() {
     let mut disk = Disk::new();
-    let slow = Load { backlog_bytes: 300_000, ..LIGHT };
+    let slow = Load { backlog_bytes: 600_000, ..LIGHT };
     disk.run(1, saturating(150), saturating(250));
     disk.run(2, LIGHT, slow);
     assert_eq!(disk.run(60, LIGHT, slow), 0);
