@@ -32,7 +32,10 @@ can_stop() (
 	set -a
 	[ ! -r /etc/flowstone/upgrade.env ] || . /etc/flowstone/upgrade.env
 	config=$(systemctl show --value --property ExecStart "$1" | sed -n -E 's/.* (--config|-c)[ =]([^ ;]+).*/\2/p')
-	flowstone cluster can-stop --config "$config" --allow-unavoidable --wait 1m >/dev/null
+	flowstone cluster can-stop --config "$config" --allow-unavoidable --wait 1m >/dev/null && return
+	# Status 2 says that the node has no plaintext listener.
+	[ $? -eq 2 ] && [ ! -e /etc/flowstone/upgrade.env ] || return 1
+	echo "flowstone: $1 is restarted without the check 'flowstone cluster can-stop'; write /etc/flowstone/upgrade.env, as upgrade.md in the manual shows" >&2
 )
 
 # Restarts one node after another: each once the one before serves, and the cluster can do without it.
