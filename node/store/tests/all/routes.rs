@@ -59,7 +59,7 @@ fn medium_batches_are_written_once_under_load_and_journaled_without() {
         let journaled_percent = async |pause| {
             let (before, until) = (store.usage().commits, now().after(5 * PAUSE));
             while now() < until {
-                round(&logs, MEDIUM_BYTES).await;
+                round(&logs, 3 * MEDIUM_BYTES).await;
                 sleep(pause).await;
             }
             let after = store.usage().commits;
