@@ -99,6 +99,13 @@ impl Config {
         Loading::default().run(file, set, Some(outside), false)
     }
 
+    /// The same for a tool that serves no listener. JAAS lines may be missing: often only the service has the `KAFKA_OPTS`
+    /// that names the JAAS file.
+    pub fn load_for_tool(file: File<'_>, outside: Outside) -> Result<Loaded, Problems> {
+        let loading = Loading { jaas_is_optional: true, ..Loading::default() };
+        loading.run(Some(file), &[], Some(outside), false)
+    }
+
     /// The configuration of `flowstoned dev`: a node with both roles that needs no file. It listens on `port`
     /// of this host, and stores its data in `data_dir`.
     pub fn dev(data_dir: &str, port: u16, set: &[(String, String)]) -> Result<Loaded, Problems> {
@@ -394,6 +401,7 @@ struct Loading {
     providers: Providers,
     /// Whether a Java class is named that may have keys of its own.
     has_plugins: bool,
+    jaas_is_optional: bool,
     hidden: BTreeSet<String>,
     fixed: Overrides,
     seen: BTreeSet<String>,
@@ -460,8 +468,13 @@ impl Loading {
             return Err(Problems(self.problems));
         }
         let jaas_file = self.jaas_file(outside)?;
-        let layers =
-            Layers { fixed: self.fixed, hidden: self.hidden, jaas_file, ..Layers::default() };
+        let layers = Layers {
+            fixed: self.fixed,
+            hidden: self.hidden,
+            jaas_file,
+            jaas_is_optional: self.jaas_is_optional,
+            ..Layers::default()
+        };
         self.warnings.extend(rules::warnings(&layers));
         if !self.not_needed.is_empty() {
             let groups: Vec<String> = self

@@ -43,6 +43,8 @@ pub(crate) struct Layers {
     pub dynamic_broker: Overrides,
     /// It counts where no key has a JAAS line.
     pub jaas_file: JaasFile,
+    /// Whether a listener may lack its JAAS line, because no node starts with this configuration.
+    pub jaas_is_optional: bool,
 }
 
 impl fmt::Debug for Layers {

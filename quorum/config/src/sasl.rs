@@ -211,7 +211,8 @@ pub(crate) fn check(
                 let key = mechanism_key(name, mechanism, HANDLER);
                 found.push((HANDLER, format!("{handler} does not check OAuth tokens: set {key}")));
             }
-            let Some(options) = mechanism.needed_options() else { continue };
+            let needed = mechanism.needed_options().filter(|_| !layers.jaas_is_optional);
+            let Some(options) = needed else { continue };
             let key = mechanism_key(name, mechanism, JAAS);
             if layers.of_mechanism(name, mechanism, JAAS).is_none_or(|line| line.trim().is_empty())
             {

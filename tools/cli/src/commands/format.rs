@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Context, anyhow, bail};
 use clap::Args;
-use flowstone_config::{Config, Loaded};
+use flowstone_config::{Config, Loaded, Problems};
 use flowstone_log::{MetaProperties, names};
 use flowstone_metadata::MetadataVersion;
 use flowstone_metadata::features::{KRAFT_VERSION, METADATA_VERSION};
@@ -278,7 +278,7 @@ fn report(
 impl Info {
     /// Prints what is there; fails where it does not belong together.
     pub fn run(&self, common: &Common) -> anyhow::Result<()> {
-        let config = load(&self.config)?;
+        let config = read_config(&self.config, |file| Config::load_with(Some(file), &[], OUTSIDE))?;
         let mut table = Table::new(&[
             "directory",
             "cluster_id",
@@ -324,12 +324,19 @@ impl Info {
     }
 }
 
-/// Reads a node's configuration; warnings go to standard error.
+/// Reads a node's configuration; warnings go to standard error. Unlike a start, it needs no JAAS lines.
 pub fn load(path: &Path) -> anyhow::Result<Config> {
+    read_config(path, |file| Config::load_for_tool(file, OUTSIDE))
+}
+
+fn read_config(
+    path: &Path,
+    parse: impl FnOnce(flowstone_config::File<'_>) -> Result<Loaded, Problems>,
+) -> anyhow::Result<Config> {
     let name = path.display().to_string();
     let bytes = fs::read(path).with_context(|| name.clone())?;
     let file = flowstone_config::File { name: &name, bytes: &bytes };
-    let Loaded { config, warnings } = Config::load_with(Some(file), &[], OUTSIDE)?;
+    let Loaded { config, warnings } = parse(file)?;
     for warning in warnings {
         eprintln!("flowstone: {warning}");
     }

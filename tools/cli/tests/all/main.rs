@@ -3,6 +3,7 @@
 mod bench;
 mod cluster;
 mod daemon;
+mod format;
 mod host;
 mod released;
 mod secrets;
