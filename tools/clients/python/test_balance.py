@@ -96,6 +96,27 @@ def test_a_broker_joins_and_another_one_leaves(start):
     assert flowstone.run("consume orders --from beginning --exit").stdout == ("x" * 10_000 + "\n") * 6
 
 
+def test_a_decommission_outlasts_its_bootstrap_broker_and_moves_a_late_replica(start):
+    hosts, flowstone = start(3)
+    own = Command(hosts[3].bootstrap, "--timeout", "60s")
+    wait_for_brokers(own, 2)
+    words = [*own.words, "cluster", "decommission", "3", "--yes", "--wait"]
+    flowstone("topics create late --replica-assignment 2 -c min.insync.replicas=1")
+    with subprocess.Popen(words, stdout=subprocess.DEVNULL, stderr=subprocess.PIPE, text=True) as leaving:
+        try:
+            assert "Broker 3 has no replicas. Waiting until it is stopped.\n" in iter(leaving.stderr.readline, "")
+            # A cluster before metadata.version 4.3-IV0 has no cordon.
+            flowstone("cluster drain 3 --undo")
+            until(lambda: flowstone.run("partitions move late --replicas 2,3 --wait").returncode == 0)
+            join(flowstone, hosts[4])
+            hosts[3].stop()
+            assert leaving.wait() == 0, leaving.stderr.read()
+        finally:
+            leaving.kill()
+    until(lambda: [row["broker"] for row in flowstone("cluster brokers")] == [2, 4])
+    until(lambda: partitions(flowstone, "late")[0]["replicas"] == [2, 4])
+
+
 @pytest.mark.whole
 def test_a_slow_move_holds_up_no_drain_and_can_be_unthrottled(start):
     hosts, flowstone = start(3)

@@ -106,6 +106,12 @@ def test_a_move_is_listed_and_cancelled_and_its_throttle_is_removed(start):
     flowstone("partitions unthrottle orders")
     until(lambda: flowstone.changes("partitions unthrottle orders --dry-run") == [], SECONDS_MAX)
 
+    # A command that is repeated after the end of its move removes the throttle.
+    flowstone("partitions move orders --replicas 2 --throttle 1MB")
+    until(lambda: column(flowstone, "orders", "replicas") == [[2]] and flowstone.changes("partitions unthrottle orders --dry-run"), SECONDS_MAX)
+    assert flowstone.changes("partitions move orders --replicas 2 --throttle 1MB --wait") == []
+    until(lambda: flowstone.changes("partitions unthrottle orders --dry-run") == [], SECONDS_MAX)
+
 
 def test_one_fault_does_not_hide_the_rest(start):
     hosts, flowstone = start(["controller", "broker", "broker"], {"offsets.topic.replication.factor": "2", "broker.session.timeout.ms": "600000"})

@@ -94,10 +94,9 @@ impl Move {
     /// Does it.
     pub fn run(&self, common: &Common, cluster: &mut Cluster) -> anyhow::Result<()> {
         let mut changes = self.changes(cluster)?;
-        let topics = topics(&changes);
-        let is_started = !self.dry_run && !changes.is_empty();
+        let mut topics = topics(&changes);
         let mut failures = Vec::new();
-        if is_started {
+        if !self.dry_run && !changes.is_empty() {
             if let Some(rate) = self.throttle {
                 throttle::set(cluster, &changes, rate)?;
                 // The command may fail or be interrupted from here on.
@@ -109,9 +108,13 @@ impl Move {
             failures = alter(cluster, &mut changes, |change| Some(&change.new))?;
         }
         report(common, self.dry_run, &table(&changes), ("Moves", "started"))?;
-        if is_started && self.wait {
+        if !self.dry_run && self.wait {
             wait(cluster, |place| changes.contains_key(place))?;
             if self.throttle.is_some() {
+                // The moves of an interrupted command may have ended before it was repeated.
+                topics.extend_from_slice(&self.scope.topics);
+                topics.sort_unstable();
+                topics.dedup();
                 throttle::remove(cluster, &topics, false)?;
             }
             verify(cluster, &changes)?;

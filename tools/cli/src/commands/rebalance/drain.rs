@@ -145,9 +145,14 @@ impl Decommission {
         self.mover.resume(cluster)?;
         self.mover.carry_out(cluster, &plan)?;
         empty(cluster, &self.mover, id)?;
-        let is_gone = self.is_stopped(common)?;
-        if is_gone {
-            unregister(&mut common.connect()?, id)?;
+        let others = self.others_once_stopped(cluster)?;
+        let is_gone = others.is_some();
+        if let Some(others) = others {
+            // The stopped broker may be the only bootstrap address.
+            let cluster = &mut Cluster::connect(&others, common.timeout, common.security()?)?;
+            // Without a cordon, the broker may have got replicas during the wait.
+            empty(cluster, &self.mover, id)?;
+            unregister(cluster, id)?;
         }
         plan.print(common, false, json!({ "unregistered": is_gone }))?;
         match (is_gone, common.json) {
@@ -160,14 +165,17 @@ impl Decommission {
         Ok(())
     }
 
-    /// A broker that runs would register again.
-    fn is_stopped(&self, common: &Common) -> Result<bool, Failure> {
-        let (cluster, mut is_told) = (&mut common.connect()?, false);
+    /// The addresses of the other brokers. `None` if this broker runs: it would register again.
+    fn others_once_stopped(&self, cluster: &mut Cluster) -> Result<Option<String>, Failure> {
+        let mut is_told = false;
         loop {
             crate::client::until(cluster.timeout, || cluster.refresh(Some(&[])))?;
-            let is_stopped = !cluster.brokers.contains_key(&self.id);
-            if is_stopped || !self.wait {
-                return Ok(is_stopped);
+            if !cluster.brokers.contains_key(&self.id) {
+                let others: Vec<&str> = cluster.brokers.values().map(|it| &*it.address).collect();
+                return Ok(Some(others.join(",")));
+            }
+            if !self.wait {
+                return Ok(None);
             }
             if !std::mem::replace(&mut is_told, true) {
                 eprintln!("Broker {} has no replicas. Waiting until it is stopped.", self.id);
