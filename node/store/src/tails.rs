@@ -6,7 +6,7 @@
 use std::collections::{BTreeSet, HashMap};
 
 use flowstone_runtime::pinned_bytes;
-use flowstone_types::Instant;
+use flowstone_types::{Instant, Offset};
 
 use crate::log::Log;
 use crate::store::Shard;
@@ -81,7 +81,8 @@ impl Shard {
                 continue;
             };
             let mut state = inner.state.borrow_mut();
-            let written = state.ends.written();
+            // A log that is offline or closed writes nothing more, so all its runs may go.
+            let written = if state.goes_on() { state.ends.written() } else { Offset(i64::MAX) };
             if let Some(dropped) = state.tail.drop_oldest(written) {
                 self.let_go.set(self.let_go.get() + dropped as u64);
                 tails.set(log, state.tail.oldest(), state.tail.memory());

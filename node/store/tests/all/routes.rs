@@ -117,6 +117,29 @@ fn a_write_that_found_no_space_is_repeated_after_a_flush_for_the_journal() {
     });
 }
 
+/// On the real executor, which polls a task within `spawn`. The simulated one does not.
+#[test]
+fn journaled_batches_of_an_offline_log_are_evicted_without_a_write() {
+    live(&Folder::new("offline-tail"), |path| async move {
+        let (_dir, store) =
+            store_with(&path, |it| (it.memory_bytes, it.open_files_max) = (1 << 20, 1)).await;
+        let failing = [open_at(&store, "topic", 0, LogConfig::default()).await];
+        let healthy = [open_at(&store, "topic", 1, LogConfig::default()).await];
+        while store.usage().commits.journaled == 0 {
+            round(&failing, 10).await;
+        }
+        round(&healthy, 300_000).await; // It takes the place of the only open file.
+        let (log, ear) = &failing[0];
+        std::fs::remove_dir_all(log.path()).unwrap();
+        append(log, batch(0, 300_000));
+        ear.until(|ear| ear.failed.borrow().is_some()).await;
+        for _ in 0..4 {
+            round(&healthy, 300_000).await;
+        }
+        assert_eq!(numbers(&read_all(&healthy[0].0, 1 << 20).await), [0, 1, 2, 3, 4]);
+    });
+}
+
 #[test]
 fn logs_that_fill_at_the_same_time_are_written_back_one_after_the_other() {
     live_in(1, |_, _| async {
