@@ -6,7 +6,7 @@ use crate::certificates::store;
 use crate::certificates::x509::{self, Extensions};
 use crate::refusal::Refusal;
 use flowstone_types::Timestamp;
-use openssl::x509::{X509, X509Crl, X509CrlRef};
+use openssl::x509::{CrlStatus, X509, X509Crl, X509CrlRef};
 use openssl_sys as sys;
 use std::cmp::{Ordering, Reverse};
 use std::fmt;
@@ -82,10 +82,16 @@ impl Lists {
                 }
                 sys::X509_V_ERR_CRL_HAS_EXPIRED => Refusal::RevocationListExpired,
                 sys::X509_V_ERR_UNABLE_TO_GET_CRL | sys::X509_V_ERR_DIFFERENT_CRL_SCOPE => {
-                    if depth > 0 {
-                        continue;
+                    // libcrypto skips a list whose distribution point the certificate does not name.
+                    let revokes = |list: &&X509CrlRef| {
+                        matches!(list.get_by_cert(certificate), CrlStatus::Revoked(_))
+                    };
+                    match (depth, lists.iter().any(revokes)) {
+                        (0, true) => Refusal::Revoked,
+                        (0, false) => Refusal::NoRevocationList,
+                        (_, true) => Refusal::CaRevoked(x509::shown_subject(certificate)),
+                        (_, false) => continue,
                     }
-                    Refusal::NoRevocationList
                 }
                 // Only a CA in the truststore gets here. libcrypto has checked the lists before the validity period.
                 sys::X509_V_ERR_CERT_HAS_EXPIRED | sys::X509_V_ERR_CERT_NOT_YET_VALID => continue,

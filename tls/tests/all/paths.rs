@@ -118,6 +118,15 @@ fn the_clients_of_a_revoked_ca_are_refused() {
     }
 }
 
+#[test]
+fn a_list_of_another_distribution_point_revokes_a_ca() {
+    let trusted = pem("../paths/scoped-root.crt");
+    let why = |list| refusal(&listener(&trusted, &["scoped-ca", list]), "by-scoped-ca");
+    assert_eq!(why("scoped-root"), "");
+    let revoked = why("scoped-root-revokes-ca");
+    assert!(revoked.contains("CN=scoped-ca,O=Acme was revoked"), "{revoked}");
+}
+
 /// Both lists have the same dates.
 #[test]
 fn the_list_with_the_highest_number_counts() {

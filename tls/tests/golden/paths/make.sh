@@ -31,7 +31,7 @@ leaf() { make "$@"; cat $1.key $1.chain | sed 's/PRIVATE KEY/TEST KEY/' > "$out/
 below() { make $1-ca root "$P256" "$2"; leaf $1 $1-ca "$P256" "${3:-$LEAF}" '' "${4:-$1}"; } # name, extensions of the CA and the leaf, common name
 list() { # name, issuer, number, revoked certificates
     name=$1 issuer=$2
-    printf '[ca]\ndefault_ca=a\n[a]\ndatabase=index\ncrlnumber=number\ndefault_md=sha256\n' > ca.cnf
+    printf '[ca]\ndefault_ca=a\n[a]\ndatabase=index\ncrlnumber=number\ndefault_md=sha256\n%b\n' "${list_extensions:-}" > ca.cnf
     : > index
     echo $3 > number
     shift 3
@@ -100,6 +100,16 @@ list root-revokes-plain root 0100 plain
 list renewed-root renewed-root 01
 list issuing issuing 01
 list issuing-revokes-version-1 issuing 02 version-1
+
+# A list for a distribution point that the revoked CA does not name.
+make scoped-root - "$P256" "$CA"
+make scoped-ca scoped-root "$P256" "$CA"
+leaf by-scoped-ca scoped-ca "$P256" "$LEAF"
+cp scoped-root.crt "$out"
+list scoped-ca scoped-ca 01
+list_extensions='crl_extensions=e\n[e]\nissuingDistributionPoint=critical,@i\n[i]\nfullname=URI:http://acme.example/root.crl'
+list scoped-root scoped-root 01
+list scoped-root-revokes-ca scoped-root 02 scoped-ca
 
 # Stores with several keys, and of the type JCEKS.
 import() { # store, type, names
