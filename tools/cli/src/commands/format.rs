@@ -369,7 +369,16 @@ pub fn examine(config: &Config) -> Vec<Directory> {
             Ok(Some(meta)) if cluster.is_some_and(|id| *id != meta.cluster_id) => {
                 Some("another cluster than the directories above".to_owned())
             }
-            Ok(Some(_)) => None,
+            Ok(Some(meta)) if meta.directory_id.is_none() => {
+                Some("has no directory.id: start Apache Kafka 3.7 or later on it once".to_owned())
+            }
+            Ok(Some(meta)) => {
+                let is_twin = |dir: &&Directory| {
+                    dir.meta.as_ref().is_some_and(|it| it.directory_id == meta.directory_id)
+                };
+                let twin = examined.iter().find(is_twin);
+                twin.map(|dir| format!("has the same directory.id as {}", dir.path.display()))
+            }
         };
         examined.push(Directory { path, meta: meta.ok().flatten(), problem });
     }

@@ -35,3 +35,26 @@ fn format_needs_no_jaas_file_but_info_does() {
     assert_eq!(run(&["info"], &options), Ok(()));
     fs::remove_dir_all(&dir).unwrap();
 }
+
+/// A start refuses both.
+#[test]
+fn info_refuses_a_directory_whose_id_is_missing_or_copied() {
+    let dir = Path::new(env!("CARGO_TARGET_TMPDIR")).join(format!("ids-{}", std::process::id()));
+    let properties = "process.roles=broker\nnode.id=1\ncontroller.quorum.voters=9@localhost:9093\n\
+                      controller.listener.names=CONTROLLER\nlog.dirs=a,b\n";
+    let meta = "version=1\nnode.id=1\ncluster.id=MkU3OEVBNTcwNTJENDM2Qg\n";
+    let with_id = format!("{meta}directory.id=JEXY6aqzQY-32P5TStzaFg\n");
+    for (second, problem) in [(meta, "has no directory.id"), (&with_id, "same directory.id as a")] {
+        for (name, text) in [("a", with_id.as_str()), ("b", second)] {
+            fs::create_dir_all(dir.join(name)).unwrap();
+            fs::write(dir.join(name).join("meta.properties"), text).unwrap();
+        }
+        fs::write(dir.join("server.properties"), properties).unwrap();
+        let mut tool = Command::new(env!("CARGO_BIN_EXE_flowstone"));
+        let done =
+            tool.args(["info", "-c", "server.properties"]).current_dir(&dir).output().unwrap();
+        let table = String::from_utf8_lossy(&done.stdout);
+        assert!(!done.status.success() && table.contains(problem), "{done:?}");
+    }
+    fs::remove_dir_all(&dir).unwrap();
+}
