@@ -106,6 +106,13 @@ pub enum PlanError {
     /// There is nothing to recover from.
     #[error("none of these nodes has metadata. Use `flowstone metadata restore` with a backup")]
     NoMetadata,
+    /// The metadata with the highest epoch does not continue that of the cluster.
+    #[error(
+        "node {0} has the highest epoch, but its metadata log is shorter than another one, and has none of the cluster's topics. \
+         If this node was started with newly formatted controllers, move its __cluster_metadata-0 out of the log directory, \
+         and inspect it again"
+    )]
+    FormattedAgain(NodeId),
     /// There would be no voter.
     #[error("none of these nodes is a controller. Format and inspect the new controllers too")]
     NoController,
@@ -153,6 +160,13 @@ pub fn plan(
     let latest = readable.max_by_key(|(_, metadata)| (metadata.epoch, metadata.end));
     let &(latest_node, position) = latest.ok_or(PlanError::NoMetadata)?;
     let (head, latest) = snapshot_file::read(&position.snapshot)?;
+    for (_, other) in all.iter().filter(|(_, it)| it.exists() && it.end > position.end) {
+        if let Some(node) = latest_node
+            && lacks_all_topics(&latest, &snapshot_file::read(&other.snapshot)?.1, &nodes)
+        {
+            return Err(PlanError::FormattedAgain(node));
+        }
+    }
     let base = match backup {
         Some(backup) => snapshot_file::read(&backup.metadata.snapshot)?.1,
         None => latest.clone(),
@@ -178,6 +192,7 @@ pub fn plan(
         next_producer_id: counters.producer_id,
         ..base.clone()
     };
+    topics::keep_default_retention(&mut image, &latest);
     image.controllers.clear();
     image.brokers.clone_from(&latest.brokers);
     register(&mut image, &brokers, counters.offset - 1);
@@ -214,6 +229,14 @@ fn check(backup: Option<&Backup>, nodes: &[&NodeState]) -> Result<(), PlanError>
         Some(pair) => Err(PlanError::Twice(NodeId(pair[0].config.node_id))),
         None => Ok(()),
     }
+}
+
+/// Whether `latest` has no topic of `other`, although brokers have records of these topics. Controllers that were formatted
+/// again begin an empty cluster with the same cluster id, and its epoch can pass that of the real cluster.
+fn lacks_all_topics(latest: &Image, other: &Image, nodes: &[&NodeState]) -> bool {
+    let mut logs = nodes.iter().flat_map(|node| &node.replicas);
+    other.topics.iter().all(|topic| latest.topics.with_id(topic.id).is_none())
+        && logs.any(|log| log.end > 0 && other.topics.with_id(log.topic_id).is_some())
 }
 
 /// The `kraft.version` and the voters. In a dynamic quorum, each controller with a state file is a voter.

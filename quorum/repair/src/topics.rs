@@ -7,7 +7,8 @@ use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::string::{String, ToString};
 use alloc::sync::Arc;
 use alloc::vec::Vec;
-use flowstone_metadata::{ConfigResource, Image, Topic};
+use flowstone_config::MirrorState;
+use flowstone_metadata::{ConfigResource, Image, ResourceKind, Topic};
 use flowstone_types::{NodeId, Uuid, is_compacted_internal_topic};
 
 use crate::placement::Found;
@@ -15,6 +16,11 @@ use crate::saved::{NodeState, Replica};
 
 /// The configs that decide which records are deleted.
 const RETENTION_KEYS: [&str; 3] = ["cleanup.policy", "retention.bytes", "retention.ms"];
+/// The broker configs with their defaults, in the same order.
+const DEFAULT_RETENTION_KEYS: [&str; 3] =
+    ["log.cleanup.policy", "log.retention.bytes", "log.retention.ms"];
+/// The configs that say who has written the latest records of a topic. They stay with these records.
+const MIRROR_KEYS: [&str; 2] = [MirrorState::KEY, MirrorState::SOURCE_KEY];
 
 /// A directory counts as a further partition if at most so many before it have no directory. One with a higher index is
 /// somebody's copy, such as `orders-20260301`.
@@ -27,8 +33,8 @@ pub enum TopicChange {
     Newer,
     /// No metadata has the topic, only the disks. Its configs are lost, and its retention is unlimited.
     OnlyOnDisks,
-    /// The backup has another `cleanup.policy`, `retention.ms` or `retention.bytes` than the latest metadata. The topic keeps
-    /// the latest values, because those of the backup could delete records.
+    /// The backup has another `cleanup.policy`, `retention.ms` or `retention.bytes` than the latest metadata, in the topic or
+    /// as the brokers' default. The topic keeps the latest values, because those of the backup could delete records.
     OtherRetention,
     /// Partition directories with this name belong to no partition of the cluster, and are not used.
     Unused,
@@ -64,6 +70,10 @@ pub fn choose<'a>(
     }
     let (mut kept, mut changes) = (BTreeMap::new(), Vec::new());
     let mut ids = BTreeSet::new();
+    let differs = |resource: &_, key| base.config(resource, key) != latest.config(resource, key);
+    let brokers = broker_resources(base, latest);
+    let other_defaults =
+        DEFAULT_RETENTION_KEYS.map(|key| brokers.iter().any(|it| differs(it, key)));
     for (name, logs) in on_disks {
         let mut note = |change| changes.push((name.to_string(), change));
         let told = latest.topics.named(name).or_else(|| base.topics.named(name));
@@ -91,17 +101,17 @@ pub fn choose<'a>(
         } else if base.topics.with_id(id).is_none() {
             note(TopicChange::Newer);
             latest.configs.get(&resource).cloned()
+        } else if latest.topics.with_id(id).is_none() {
+            base.configs.get(&resource).cloned()
         } else {
-            let mut configs = base.configs.get(&resource).cloned().unwrap_or_default();
-            let differs = |key: &&str| base.config(&resource, key) != latest.config(&resource, key);
-            if latest.topics.with_id(id).is_some() && RETENTION_KEYS.iter().any(differs) {
+            let is_other = |(key, is_other_default)| {
+                differs(&resource, key)
+                    || (is_other_default && latest.config(&resource, key).is_none())
+            };
+            if RETENTION_KEYS.into_iter().zip(other_defaults).any(is_other) {
                 note(TopicChange::OtherRetention);
-                let value = |key: &str| Some((key.into(), latest.config(&resource, key)?.into()));
-                let configs = Arc::make_mut(&mut configs);
-                configs.retain(|key, _| !RETENTION_KEYS.contains(&key.as_str()));
-                configs.extend(RETENTION_KEYS.into_iter().filter_map(value));
             }
-            Some(configs).filter(|configs| !configs.is_empty())
+            with_latest(base, latest, &resource, &[&RETENTION_KEYS[..], &MIRROR_KEYS].concat())
         };
         let logs = by_partition(logs.iter().copied().filter(is_used));
         // A power failure can remove the directory of an empty partition. Group ids and transactional ids are hashed to
@@ -112,6 +122,36 @@ pub fn choose<'a>(
         kept.insert(name, Kept { id, told, configs, partitions, logs });
     }
     (kept, changes)
+}
+
+/// Gives the brokers in `image` their latest retention. That of a backup could delete records.
+pub fn keep_default_retention(image: &mut Image, latest: &Image) {
+    for resource in broker_resources(image, latest) {
+        match with_latest(image, latest, &resource, &DEFAULT_RETENTION_KEYS) {
+            Some(configs) => image.configs.insert(resource, configs),
+            None => image.configs.remove(&resource),
+        };
+    }
+}
+
+/// The brokers that have configs in one of the images, and the default of all brokers if it has any.
+fn broker_resources(base: &Image, latest: &Image) -> BTreeSet<ConfigResource> {
+    let all = base.configs.keys().chain(latest.configs.keys());
+    all.filter(|resource| resource.kind == ResourceKind::Broker).cloned().collect()
+}
+
+/// The configs of a resource in `base`, except that `keys` are as in `latest`. `None` if there are no configs.
+fn with_latest(
+    base: &Image,
+    latest: &Image,
+    resource: &ConfigResource,
+    keys: &[&str],
+) -> Option<Arc<BTreeMap<String, String>>> {
+    let mut configs = base.configs.get(resource).map(|it| (**it).clone()).unwrap_or_default();
+    configs.retain(|key, _| !keys.contains(&key.as_str()));
+    let value = |key: &&str| Some(((*key).into(), latest.config(resource, key)?.into()));
+    configs.extend(keys.iter().filter_map(value));
+    (!configs.is_empty()).then(|| Arc::new(configs))
 }
 
 /// Whether a log may be newer than all metadata. On a broker with its whole metadata log, a directory that the latest metadata

@@ -262,6 +262,58 @@ fn a_restore_keeps_topics_and_retention_and_returns_the_rest() {
 }
 
 #[test]
+fn a_restore_keeps_the_retention_of_the_brokers() {
+    let of_broker = |broker: &str, key: &str, value: &str| {
+        let (resource_name, name, value) = (broker.into(), key.into(), Some(value.into()));
+        ConfigRecord { resource_type: 4, resource_name, name, value, ..Default::default() }.into()
+    };
+    let own = topic("own", Uuid(501), &[5], &[5], 0).into_iter();
+    let own =
+        own.chain([config("own", "retention.ms", "5"), config("own", "retention.bytes", "6")]);
+    let (told, mut nodes) = (with(cluster(&[4], &[4], 0), own), nodes());
+    let then = [
+        of_broker("", "log.retention.ms", "1"),
+        of_broker("", "max.connections", "2"),
+        of_broker("4", "log.retention.bytes", "3"),
+    ];
+    let now = with(told.clone(), [of_broker("", "log.retention.ms", "-1")]);
+    nodes[1].metadata = metadata(&now, 2, 20);
+    let plan = plan(Some(&backup(&with(told, then))), &nodes, &[]).unwrap();
+    let image = image_of(&plan);
+    let defaults = format!("{:?}", image.configs[&ConfigResource::all_brokers()]);
+    assert_eq!(defaults, r#"{"log.retention.ms": "-1", "max.connections": "2"}"#);
+    assert_eq!(image.configs.get(&ConfigResource::broker(NodeId(4))), None);
+    assert_eq!(plan.topics, [("t".to_owned(), TopicChange::OtherRetention)]);
+}
+
+#[test]
+fn a_topic_that_was_promoted_after_the_backup_stays_writable() {
+    let (key, mut nodes) = ("flowstone.mirror.state", nodes());
+    let in_state = |state| with(cluster(&[4], &[4], 0), [config("t", key, state)]);
+    nodes[1].metadata = metadata(&in_state("promoted"), 2, 20);
+    let plan = plan(Some(&backup(&in_state("following"))), &nodes, &[]).unwrap();
+    assert_eq!(image_of(&plan).config(&ConfigResource::topic("t"), key), Some("promoted"));
+}
+
+#[test]
+fn controllers_that_were_formatted_again_do_not_replace_the_metadata_of_the_brokers() {
+    let features = bootstrap_records(MetadataVersion::LATEST, &[]).unwrap();
+    let empty = with(Image::default(), features.into_iter().map(Into::into));
+    let (real, mut nodes) = (cluster(&[4], &[4], 0), nodes());
+    add_log(&mut nodes, "t", T, (4, &[(0, 0)], 5));
+    (nodes[0].metadata, nodes[1].metadata) = (metadata(&empty, 3, 9), metadata(&real, 2, 90));
+    let refused = Err(PlanError::FormattedAgain(NodeId(1)));
+    assert_eq!(plan(None, &nodes, &[]), refused);
+    let on_broker = std::mem::take(&mut nodes[1].metadata);
+    assert_eq!(plan(Some(&backup(&real)), &nodes, &[]), refused);
+    // The topic was deleted while the broker was down.
+    (nodes[0].metadata, nodes[1].metadata) = (metadata(&empty, 3, 99), on_broker);
+    assert_eq!(plan(None, &nodes, &[]).unwrap().partition_count, 0);
+    nodes[0].metadata = Metadata::default();
+    assert_eq!(plan(None, &nodes, &[]).unwrap().partition_count, 1);
+}
+
+#[test]
 fn topics_that_only_the_disks_have_are_kept() {
     let mut nodes = nodes();
     add_log(&mut nodes, "t", Uuid(501), (5, &[(0, 0)], 5)); // It was deleted and created again.
