@@ -6,6 +6,7 @@ import pytest
 from confluent_kafka import Consumer, Producer
 from confluent_kafka.admin import AdminClient
 from harness.broker import Kafka, chosen
+from harness.cluster import Cluster
 from harness.command import Command
 from harness.transactions import SECONDS, begin, read, write
 from harness.until import until
@@ -149,3 +150,19 @@ def test_a_broker_that_ends_while_it_closes_the_logs_loses_no_record(new_broker,
     broker.start()
     flowstone("topics undelete wide")
     assert [partition["end"] for partition in flowstone("topics describe wide")[0]["partitions"]] == [3] * 300
+
+
+@pytest.mark.whole
+def test_a_crashed_broker_that_is_not_fenced_yet_only_delays_the_undelete(tmp_path):
+    cluster = Cluster(tmp_path, settings=KEEP | {"flowstone.broker.disconnect.grace.ms": "60000"})
+    try:
+        cluster.start()
+        flowstone = Command(cluster.brokers[1].bootstrap, "--timeout", "60s")
+        flowstone("topics create orders")
+        flowstone.run("produce orders", "record\n").check_returncode()
+        cluster.brokers[0].kill()
+        assert " until " in flowstone.run("topics delete orders").stderr
+        flowstone("topics undelete orders")
+        assert flowstone.run("consume orders --from beginning --exit").stdout == "record\n"
+    finally:
+        cluster.close()

@@ -55,7 +55,7 @@ struct Answers(BTreeMap<i32, Deleted>);
 impl Undelete {
     /// Does it.
     pub fn run(&self, common: &Common, cluster: &mut Cluster) -> anyhow::Result<()> {
-        let answers = Answers::gather(cluster, self.topic.as_deref())?;
+        let answers = Answers::wait_for(cluster, self.topic.as_deref())?;
         let Some(name) = self.topic.as_deref().filter(|_| !self.list) else {
             return Ok(answers.table(common.json).print(common.json)?);
         };
@@ -104,6 +104,18 @@ impl Undelete {
 }
 
 impl Answers {
+    /// Asks until all brokers answer. A broker that has crashed counts as running until the controller fences it.
+    fn wait_for(cluster: &mut Cluster, name: Option<&str>) -> anyhow::Result<Self> {
+        let deadline = Instant::now() + cluster.timeout;
+        let may_pass = |error: &anyhow::Error| error.downcast_ref().is_some_and(Failure::may_pass);
+        loop {
+            match Self::gather(cluster, name).map_err(Failure::of_client) {
+                Err(error) if may_pass(&error) && Instant::now() < deadline => sleep(ASK_AGAIN),
+                done => return done,
+            }
+        }
+    }
+
     /// Asks all running brokers, until all know the same topics and have closed their logs. A broker that is left out would not
     /// be in the ISR, so none is left out.
     fn gather(cluster: &mut Cluster, name: Option<&str>) -> anyhow::Result<Self> {
@@ -286,11 +298,12 @@ pub fn hint(cluster: &mut Cluster, name: &str, id: Uuid) {
     }
 }
 
-/// Until when a topic that was just deleted is kept, as one broker tells.
+/// Until when a topic that was just deleted is kept, as the first broker that answers tells.
 fn kept_until(cluster: &mut Cluster, name: &str, id: Uuid) -> Option<i64> {
-    let (broker, deadline) = (*cluster.brokers.keys().next()?, Instant::now() + cluster.timeout);
+    let brokers: Vec<i32> = cluster.brokers.keys().copied().collect();
+    let deadline = Instant::now() + cluster.timeout;
     loop {
-        let answer = ask(cluster, broker, Some(name)).ok()?;
+        let answer = brokers.iter().find_map(|id| ask(cluster, *id, Some(name)).ok())?;
         if answer.present_id != id || Instant::now() >= deadline {
             return answer.topics.iter().find(|it| it.topic_id == id).map(|it| it.until_ms);
         }
