@@ -144,7 +144,9 @@ pub(crate) fn fill_random(bytes: &mut [u8]) {
 }
 
 pub(crate) fn spawn(task: impl Future<Output = ()> + 'static) {
-    glommio::spawn_local(Counted { task, shard: shard() }).detach();
+    // `spawn_local` would poll the task at once, while the caller may hold a borrow that the task needs.
+    let (task, queue) = (Counted { task, shard: shard() }, glommio::TaskQueueHandle::default());
+    glommio::spawn_local_into(task, queue).expect("an executor has a default queue").detach();
 }
 
 /// Counts how often a task is polled.

@@ -74,6 +74,19 @@ fn clocks_and_randomness() {
     });
 }
 
+/// The simulator does the same, so it finds what a task and its starter do to each other.
+#[test]
+fn a_new_task_does_not_run_before_its_starter_yields() {
+    on_one_shard(|| async {
+        let runs = Arc::new(AtomicUsize::new(0));
+        let in_task = Arc::clone(&runs);
+        spawn(async move { in_task.store(1, SeqCst) });
+        assert_eq!(runs.load(SeqCst), 0);
+        yield_now().await;
+        assert_eq!(runs.load(SeqCst), 1);
+    });
+}
+
 #[test]
 fn a_busy_task_starves_no_one() {
     wait_beside_a_busy_task(Duration::MAX);
