@@ -16,14 +16,15 @@ struct Count {
 }
 
 impl SessionRoom {
-    /// Room for `limit` partitions.
+    /// Room for `limit` partitions. Followers may use as much again, so consumers cannot leave them without a session.
     pub fn new(limit: usize) -> Self {
         Self(Arc::new(Count { used: AtomicUsize::new(0), limit }))
     }
 
     /// Room for a session that holds no partition yet.
-    pub fn session(&self) -> Taken {
-        Taken { room: self.clone(), count: 0 }
+    pub fn session(&self, is_follower: bool) -> Taken {
+        let limit = if is_follower { self.0.limit.saturating_mul(2) } else { self.0.limit };
+        Taken { room: self.clone(), count: 0, limit }
     }
 }
 
@@ -31,15 +32,17 @@ impl SessionRoom {
 pub struct Taken {
     room: SessionRoom,
     count: usize,
+    /// The session grows only while all sessions together stay within this.
+    limit: usize,
 }
 
 impl Taken {
     /// Takes room for `count` partitions in all. Returns whether there is as much.
     pub fn resize(&mut self, count: usize) -> bool {
-        let Count { used, limit } = &*self.room.0;
+        let used = &self.room.0.used;
         if count > self.count {
             let more = count - self.count;
-            if used.fetch_add(more, Relaxed) + more > *limit {
+            if used.fetch_add(more, Relaxed) + more > self.limit {
                 used.fetch_sub(more, Relaxed);
                 return false;
             }

@@ -116,6 +116,7 @@ async fn handle(
     let asked = Asked {
         id: request.session_id,
         epoch: if sessionless { -1 } else { request.session_epoch },
+        is_follower: follower(&request).is_some(),
     };
     let new_id = shard.replicas.session_ids.next();
     let plan = sessions.plan(asked, wanted(&request), &forgotten(&request), new_id);

@@ -82,6 +82,8 @@ pub struct Asked {
     pub id: i32,
     /// 0 opens a session. -1 ends the session, or asks for none. Other values continue it.
     pub epoch: i32,
+    /// Whether another broker asks.
+    pub is_follower: bool,
 }
 
 /// Why a session cannot continue.
@@ -129,7 +131,7 @@ impl<K: Clone + Eq + Hash> Sessions<K> {
             }
             0 => {
                 self.open = None; // Its room is free for the next.
-                let (mut room, count) = (self.room.session(), wanted.len());
+                let (mut room, count) = (self.room.session(asked.is_follower), wanted.len());
                 if !(1..=SESSION_PARTITIONS_MAX).contains(&count) || !room.resize(count) {
                     // As Kafka does when its cache is full.
                     return Ok(self.without_session(wanted));
@@ -233,7 +235,7 @@ mod tests {
         forgotten: &[char],
     ) -> Result<(i32, String), SessionError> {
         let wanted = named.chars().map(|key| want(key, 0)).collect();
-        let plan = sessions.plan(Asked { id, epoch }, wanted, forgotten, 7)?;
+        let plan = sessions.plan(Asked { id, epoch, is_follower: false }, wanted, forgotten, 7)?;
         assert_eq!(plan.incremental, epoch > 0);
         Ok((plan.session_id, due(plan.places)))
     }
@@ -247,7 +249,9 @@ mod tests {
     #[test]
     fn an_incremental_request_names_only_what_changed() {
         let mut sessions = opened(SessionRoom::new(3));
-        let plan = sessions.plan(Asked { id: 7, epoch: 1 }, vec![want('b', 5)], &[], 8).unwrap();
+        let plan = sessions
+            .plan(Asked { id: 7, epoch: 1, is_follower: false }, vec![want('b', 5)], &[], 8)
+            .unwrap();
         let wanted: Vec<_> = plan.places.due().map(|place| place.wanted.clone()).collect();
         assert_eq!(wanted, [want('a', 0), want('b', 5)]);
         assert_eq!(ask(&mut sessions, (7, 2), "c", &['a', 'x']), Ok((7, "bc".into())));
@@ -270,6 +274,19 @@ mod tests {
         assert_eq!(ask(&mut two, (0, 0), "ab", &[]), Ok((0, "ab".into())), "answered all the same");
         assert_eq!(ask(&mut one, (7, 1), "cd", &[]), Err(SessionError::IdNotFound));
         assert_eq!(ask(&mut two, (0, 0), "ab", &[]), Ok((7, "ab".into())), "its room is free");
+    }
+
+    #[test]
+    fn a_follower_gets_a_session_when_consumers_have_used_up_their_room() {
+        let room = SessionRoom::new(2);
+        let _consumer = opened(room.clone());
+        let open = |sessions: &mut Sessions<char>| {
+            let asked = Asked { id: 0, epoch: 0, is_follower: true };
+            sessions.plan(asked, vec![want('a', 0), want('b', 0)], &[], 8).unwrap().session_id
+        };
+        let (mut first, mut second) = (Sessions::new(room.clone()), Sessions::new(room));
+        assert_eq!(open(&mut first), 8);
+        assert_eq!(open(&mut second), 0, "followers have a limit too");
     }
 
     #[test]
