@@ -23,7 +23,7 @@ pub struct Lookup(Rc<Inner>);
 struct Inner {
     is_running: Cell<bool>,
     done: Cell<u64>,
-    /// The result of the last one.
+    /// The addresses of the last lookup that succeeded, else the last error.
     found: RefCell<Result<Vec<SocketAddr>, String>>,
     /// The address of the last connection, until the next attempt.
     worked: Cell<Option<SocketAddr>>,
@@ -39,6 +39,12 @@ impl Default for Inner {
             worked: Cell::new(None),
             changed: Notify::new(),
         }
+    }
+}
+
+impl Inner {
+    fn is_known(&self) -> bool {
+        self.found.borrow().as_ref().is_ok_and(|found| !found.is_empty())
     }
 }
 
@@ -61,7 +67,10 @@ impl Lookup {
             let inner = Rc::clone(inner);
             spawn(async move {
                 let found = look_up.await;
-                *inner.found.borrow_mut() = found.map_err(|error| error.to_string());
+                // The host is probably still where it was while the DNS server fails.
+                if found.is_ok() || !inner.is_known() {
+                    *inner.found.borrow_mut() = found.map_err(|error| error.to_string());
+                }
                 inner.is_running.set(false);
                 inner.done.set(inner.done.get() + 1);
                 inner.changed.notify_all();
@@ -72,8 +81,7 @@ impl Lookup {
                 inner.changed.notified().await;
             }
         };
-        let is_known = inner.found.borrow().as_ref().is_ok_and(|found| !found.is_empty());
-        let until = if is_known { now().after(PATIENCE) } else { Instant::NEVER };
+        let until = if inner.is_known() { now().after(PATIENCE) } else { Instant::NEVER };
         let _ = deadline(until, finished).await;
         let found = inner.found.borrow();
         let found = found.as_ref().map_err(Clone::clone)?;
@@ -117,12 +125,27 @@ mod tests {
             }
             sleep(Duration::from_secs(6)).await;
             let early = found.take();
-            let again = async { Err(io::ErrorKind::NotFound.into()) };
-            drop(done.send((early, lookup.address(5, again).await.is_err())));
+            let again = async { Ok(vec![([192, 0, 2, 9], 9093).into()]) };
+            drop(done.send((early, lookup.address(5, again).await.unwrap().to_string())));
         });
         let (early, again) = world.run(outcome).unwrap();
         assert_eq!(early, ["192.0.2.1:9093"; 5], "one lookup for all that waited");
-        assert!(again, "a later attempt looks again");
+        assert_eq!(again, "192.0.2.9:9093", "a later attempt looks again");
+    }
+
+    #[test]
+    fn a_failed_lookup_keeps_the_last_address() {
+        let world = World::new(7);
+        let (done, outcome) = local::oneshot();
+        let address: SocketAddr = ([192, 0, 2, 1], 9093).into();
+        world.spawn_on(world.machine("client"), async move {
+            let lookup = Lookup::default();
+            let failed = || std::future::ready(Err(io::Error::other("no DNS server")));
+            let unknown = lookup.address(0, failed()).await;
+            lookup.address(1, std::future::ready(Ok(vec![address]))).await.unwrap();
+            drop(done.send([unknown, lookup.address(2, failed()).await]));
+        });
+        assert_eq!(world.run(outcome).unwrap(), [Err("no DNS server".into()), Ok(address)]);
     }
 
     /// Another address of the name may be silent.
