@@ -62,13 +62,8 @@ impl Handler for ConsumerGroupDescribeRequest {
     const CHANGES: Option<Changes<Self>> = None;
 
     fn questions<'a>(request: &'a Self, ask: &mut Questions<'a>) {
-        for name in &request.group_ids {
-            let describe = Question::new(AclOperation::Describe, AclResource::Group, name);
-            ask.add(describe);
-            if request.include_authorized_operations && ask.is_allowed(describe) {
-                ask.extend(describe.each_operation());
-            }
-        }
+        let names = request.group_ids.iter().map(|name| name.as_str());
+        ask.describe_groups(names, request.include_authorized_operations);
     }
 
     fn errors(response: &ConsumerGroupDescribeResponse) -> impl Iterator<Item = i16> {

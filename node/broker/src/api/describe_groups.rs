@@ -4,7 +4,6 @@ use super::group_words::{by_partition, code, group_id, wire};
 use super::handler::{Call, Changes, Handler, Questions, Refused, Respond};
 use crate::coordinator::group_calls::ask_partitions;
 use crate::shard::Shard;
-use flowstone_access::Question;
 use flowstone_coordinators::{
     Answer, DescribeGroups, DescribedGroup as Group, DescribedMember, Error, Request,
 };
@@ -50,13 +49,8 @@ impl Handler for DescribeGroupsRequest {
     const CHANGES: Option<Changes<Self>> = None;
 
     fn questions<'a>(request: &'a Self, ask: &mut Questions<'a>) {
-        for name in &request.groups {
-            let describe = Question::new(AclOperation::Describe, AclResource::Group, name);
-            ask.add(describe);
-            if request.include_authorized_operations && ask.is_allowed(describe) {
-                ask.extend(describe.each_operation());
-            }
-        }
+        let names = request.groups.iter().map(|name| name.as_str());
+        ask.describe_groups(names, request.include_authorized_operations);
     }
 
     fn errors(response: &DescribeGroupsResponse) -> impl Iterator<Item = i16> {

@@ -253,6 +253,21 @@ impl<'a> Questions<'a> {
         self.add(Question::new(operation, AclResource::Group, name));
     }
 
+    /// Adds the questions of a request that describes groups, with or without their authorized operations.
+    pub fn describe_groups(
+        &mut self,
+        names: impl IntoIterator<Item = &'a str>,
+        includes_operations: bool,
+    ) {
+        for name in names {
+            let describe = Question::new(AclOperation::Describe, AclResource::Group, name);
+            self.add(describe);
+            if includes_operations && self.is_allowed(describe) {
+                self.extend(describe.each_operation());
+            }
+        }
+    }
+
     /// Adds a question about a transactional id.
     pub fn transactional_id(&mut self, operation: AclOperation, id: &'a str) {
         self.add(Question::new(operation, AclResource::TransactionalId, id));

@@ -4,7 +4,6 @@ use super::consumer_group_describe::hide_topics;
 use super::group_words::{text, wire};
 use super::handler::{Call, Changes, Handler, Questions, Refused, Respond};
 use crate::share::groups;
-use flowstone_access::Question;
 use flowstone_base::refusal::Refusal;
 use flowstone_coordinators::{DescribedConsumer, DescribedTopic, ShareAnswer, ShareOperation};
 use flowstone_types::{AclOperation, AclResource};
@@ -41,13 +40,8 @@ impl Handler for ShareGroupDescribeRequest {
     const CHANGES: Option<Changes<Self>> = None;
 
     fn questions<'a>(request: &'a Self, ask: &mut Questions<'a>) {
-        for name in &request.group_ids {
-            let describe = Question::new(AclOperation::Describe, AclResource::Group, name);
-            ask.add(describe);
-            if request.include_authorized_operations && ask.is_allowed(describe) {
-                ask.extend(describe.each_operation());
-            }
-        }
+        let names = request.group_ids.iter().map(|name| name.as_str());
+        ask.describe_groups(names, request.include_authorized_operations);
     }
 
     fn errors(response: &ShareGroupDescribeResponse) -> impl Iterator<Item = i16> {

@@ -58,13 +58,8 @@ impl Handler for StreamsGroupDescribeRequest {
     const CHANGES: Option<Changes<Self>> = None;
 
     fn questions<'a>(request: &'a Self, ask: &mut Questions<'a>) {
-        for name in &request.group_ids {
-            let describe = Question::new(AclOperation::Describe, AclResource::Group, name);
-            ask.add(describe);
-            if request.include_authorized_operations && ask.is_allowed(describe) {
-                ask.extend(describe.each_operation());
-            }
-        }
+        let names = request.group_ids.iter().map(String::as_str);
+        ask.describe_groups(names, request.include_authorized_operations);
     }
 
     fn errors(response: &StreamsGroupDescribeResponse) -> impl Iterator<Item = i16> {
