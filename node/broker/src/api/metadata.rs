@@ -112,7 +112,7 @@ impl Respond for MetadataRequest {
             }
         }
         let mut response = MetadataResponse::default()
-            .with_brokers(brokers(&shard.node, &image, client))
+            .with_brokers(brokers(&shard.node, &shard.view.image(), client))
             .with_cluster_id(Some(string(shard.node.cluster_id.clone())))
             .with_controller_id(broker_id(shard.node.id))
             .with_topics(topics);

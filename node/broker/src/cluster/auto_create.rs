@@ -12,7 +12,7 @@ use flowstone_controller::messages::{self, AskedConfig, AskedTopic, CreatedTopic
 use flowstone_controller::{
     Active, Allowance, Enforcement, NewTopic, Random, TopicDefaults, create_topics_within,
 };
-use flowstone_runtime::{now, random_u64, sleep, spawn};
+use flowstone_runtime::{deadline, now, random_u64, spawn};
 use flowstone_types::{SHARE_GROUP_STATE, TRANSACTION_STATE, is_internal_topic};
 use flowstone_wire::frame::PREFIX_LEN;
 use flowstone_wire::messages::CreateTopicsRequest;
@@ -27,8 +27,6 @@ use tracing::debug;
 const CREATION_MS_MAX: i32 = 30_000;
 /// How long a request waits for the topics that it creates.
 const WAIT_MAX: Duration = Duration::from_millis(500);
-/// How often it looks whether this shard has them.
-const LOOK: Duration = Duration::from_millis(2);
 
 /// Starts to create topics for a client, with the broker's defaults. A topic that is already being created is left out.
 pub fn begin(shard: &Rc<Shard>, client: Requester, names: impl Iterator<Item = String>) {
@@ -65,12 +63,15 @@ pub fn begin_as_described(
     });
 }
 
-/// Waits a moment until this shard has these topics.
+/// Waits a moment until this shard has these topics, or the controller has refused them.
 pub async fn wait_for(shard: &Shard, names: impl Iterator<Item = String>) {
-    let until = now().after(WAIT_MAX);
+    let (pending, until) = (&shard.cluster.pending_topics, now().after(WAIT_MAX));
     for name in names {
-        while shard.view.image().topics.named(&name).is_none() && now() < until {
-            sleep(LOOK).await;
+        while shard.view.image().topics.named(&name).is_none() && !pending.is_refused(&name, now())
+        {
+            if deadline(until, pending.changed.notified()).await.is_none() {
+                return;
+            }
         }
     }
 }

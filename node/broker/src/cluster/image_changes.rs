@@ -98,6 +98,9 @@ pub fn watch(shard: &Shard, published: Published) {
     }
     shard.view.set_image(Arc::clone(&image), offset);
     shard.replicas.outdate();
+    if !delta.topics_created.is_empty() {
+        shard.cluster.pending_topics.changed.notify_all();
+    }
     let own = ConfigResource::broker(shard.node.id);
     if delta.configs.contains(&own) || delta.configs.contains(&ConfigResource::all_brokers()) {
         reconfigure(shard, &image);

@@ -1,5 +1,6 @@
 //! Topics that a shard is creating because clients asked for them.
 
+use flowstone_runtime::local::Notify;
 use flowstone_types::Instant;
 use flowstone_wire::ErrorCode;
 use std::cell::RefCell;
@@ -18,6 +19,8 @@ pub struct PendingTopics {
     under_way: RefCell<BTreeSet<String>>,
     /// The errors of recent creations, each with its time. At most [`AT_ONCE_MAX`].
     failures: RefCell<BTreeMap<String, (ErrorCode, Instant)>>,
+    /// Tells when the controller has refused a topic, or this shard's image has a new one.
+    pub changed: Notify,
 }
 
 impl PendingTopics {
@@ -27,11 +30,12 @@ impl PendingTopics {
         under_way.len() < AT_ONCE_MAX && under_way.insert(name.to_owned())
     }
 
-    /// Removes topics that were created, or could not be.
+    /// Removes topics that were created, or could not be. Their earlier failures do not count any more.
     pub fn end(&self, names: &[String]) {
         let mut under_way = self.under_way.borrow_mut();
         for name in names {
             under_way.remove(name);
+            self.failures.borrow_mut().remove(name);
         }
     }
 
@@ -42,6 +46,12 @@ impl PendingTopics {
             failures.clear();
         }
         failures.insert(name, (code, now));
+        self.changed.notify_all();
+    }
+
+    /// Whether the controller has refused this topic recently, and is not being asked again.
+    pub fn is_refused(&self, name: &str, now: Instant) -> bool {
+        !self.under_way.borrow().contains(name) && self.failure(name, now).is_some()
     }
 
     /// Why the controller has refused this topic, if it did so recently.
@@ -72,5 +82,16 @@ mod tests {
         creations.failed("a".to_owned(), ErrorCode::InvalidReplicationFactor, at);
         assert_eq!(creations.failure("a", at), Some(ErrorCode::InvalidReplicationFactor));
         assert_eq!(creations.failure("a", at.after(FAILURE_KEPT)), None);
+    }
+
+    #[test]
+    fn only_the_last_attempt_counts_as_a_refusal() {
+        let (creations, at) = (PendingTopics::default(), Instant::default());
+        creations.failed("a".to_owned(), ErrorCode::InvalidReplicationFactor, at);
+        assert!(creations.is_refused("a", at));
+        creations.begin("a");
+        assert!(!creations.is_refused("a", at));
+        creations.end(&["a".to_owned()]);
+        assert!(!creations.is_refused("a", at));
     }
 }

@@ -149,11 +149,14 @@ fn the_configs_of_a_controller_can_be_changed() {
 fn only_a_member_of_a_group_gets_the_topic_that_its_metadata_request_creates() {
     Cluster::with(|cluster, _| async move {
         let mut client = Client::connect(cluster.addresses[3], PATIENCE).await.unwrap();
-        for (name, partitions) in [("before", 0), ("after", 1)] {
+        // The controller refuses the last name, because it collides with the one before.
+        for (name, partitions) in [("before.join", 0), ("after.join", 1), ("after_join", 0)] {
             let topic = MetadataRequestTopic::default().with_name(Some(topic_name(name)));
             let request = MetadataRequest::default().with_topics(Some(vec![topic]));
+            let began = now();
             let response = client.ask(8, &request).await.unwrap();
-            assert_eq!(response.topics[0].partitions.len(), partitions, "{name} JoinGroup");
+            assert_eq!(response.topics[0].partitions.len(), partitions, "{name}");
+            assert!(now().since(began) < 250 * MILLI, "{name}: it has waited for its time limit");
             client.ask(2, &JoinGroupRequest::default()).await.unwrap();
         }
     });
