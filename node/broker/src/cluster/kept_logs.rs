@@ -12,6 +12,7 @@ use flowstone_controller::{kept_until, to_release, told_directory};
 use flowstone_metadata::Image;
 use flowstone_metadata::kept::KeptTopic;
 use flowstone_replicas::replicas::is_assigned;
+use flowstone_runtime::local::Semaphore;
 use flowstone_runtime::{sleep, spawn, wall_clock};
 use flowstone_store::{LogDir, missing_bytes};
 use flowstone_types::{NodeId, Uuid};
@@ -26,20 +27,33 @@ const CHECK_EVERY: Duration = Duration::from_secs(1);
 
 /// Starts the checks. The image must have this broker's registration: an older one may lack topics that are kept.
 pub fn start(shard: &Rc<Shard>) {
-    // Each directory has a task of its own, because its disk may hang.
-    for dir in &shard.node.dirs {
-        let (shard, dir) = (Rc::clone(shard), dir.clone());
-        spawn(async move {
-            while is_serving(&shard) && dir.failure().is_none() {
-                remove_ended(&shard, &dir).await;
-                sleep(CHECK_EVERY).await;
-            }
-        });
-    }
     let shard = Rc::clone(shard);
     spawn(async move {
+        // Each directory has a task of its own, because its disk may hang. So has the request to the controller.
+        let removing: Rc<[_]> = shard.node.dirs.iter().map(|_| Semaphore::new(1)).collect();
+        let asking = Semaphore::new(1);
         while is_serving(&shard) {
-            ask_to_end(&shard).await;
+            for (dir, removing) in shard.node.dirs.iter().zip(&*removing) {
+                if dir.failure().is_none()
+                    && !dir.kept_topics().is_empty()
+                    && let Some(turn) = removing.try_acquire()
+                {
+                    let (shard, dir) = (Rc::clone(&shard), dir.clone());
+                    spawn(async move {
+                        remove_ended(&shard, &dir).await;
+                        drop(turn);
+                    });
+                }
+            }
+            if shard.view.image().kept.count() > 0
+                && let Some(turn) = asking.try_acquire()
+            {
+                let (shard, removing) = (Rc::clone(&shard), Rc::clone(&removing));
+                spawn(async move {
+                    ask_to_end(&shard, &removing).await;
+                    drop(turn);
+                });
+            }
             sleep(CHECK_EVERY).await;
         }
     });
@@ -74,19 +88,21 @@ async fn remove_ended(shard: &Shard, dir: &LogDir) {
     }
 }
 
-async fn ask_to_end(shard: &Rc<Shard>) {
+/// `removing` has one semaphore for each log directory, which is taken while kept logs are removed there.
+async fn ask_to_end(shard: &Rc<Shard>, removing: &[Semaphore]) {
     let (node, image, now) = (&shard.node, shard.view.image(), wall_clock());
     let expired = image.kept.all().filter(|kept| kept_until(&image, kept) <= now);
     let expired_topics: Vec<Uuid> = expired.map(|kept| kept.topic.id).collect();
     let mut released_topics = Vec::new();
-    for (dir, volume) in node.dirs.iter().zip(&node.volumes) {
+    for ((dir, volume), removing) in node.dirs.iter().zip(&node.volumes).zip(removing) {
         let topics = dir.kept_topics();
         if topics.is_empty() || dir.failure().is_some() {
             continue;
         }
         let free_percent = shard.view.config().settings.undelete_free_percent;
         let missing = volume.space().await.map_or(0, |space| missing_bytes(&space, free_percent));
-        if missing == 0 {
+        // A removal in progress may free enough space.
+        if missing == 0 || removing.try_acquire().is_none() {
             continue;
         }
         let bytes = |topic| dir.kept_logs(topic).iter().map(|(_, log)| log.bytes).sum();
