@@ -15,6 +15,8 @@ use flowstone_wire::usage::{TopicUsage, Usage, User, UserUsage};
 const USERS_OF_TOPIC_MAX: usize = 100;
 /// The users of all topics. An entry takes about 250 bytes, and less than 1 KiB.
 const USERS_MAX: usize = 20_000;
+/// Once a minute, the table shrinks to so many users. Otherwise old ones would leave no room for those of other topics.
+const USERS_KEPT_MAX: usize = USERS_MAX / 10 * 9;
 /// The counters that a connection keeps. With more, it forgets them and begins again.
 const COUNTERS_MAX: usize = 16_384;
 /// The bytes that are kept of each text.
@@ -119,6 +121,22 @@ impl Table {
         topic.users.push((user, Arc::clone(&counter)));
         counter
     }
+
+    /// Merges the oldest users of the topics that have the most. The last user of a topic stays.
+    fn make_room(&mut self) {
+        let mut share = USERS_OF_TOPIC_MAX;
+        while self.users > USERS_KEPT_MAX && share > 1 {
+            share /= 2;
+            for topic in self.topics.values_mut() {
+                while self.users > USERS_KEPT_MAX
+                    && topic.users.len() > share
+                    && topic.merge_oldest()
+                {
+                    self.users -= 1;
+                }
+            }
+        }
+    }
 }
 
 impl Users {
@@ -152,11 +170,12 @@ impl Users {
         }
     }
 
-    /// Forgets the topics that were deleted.
+    /// Forgets the topics that were deleted, and makes room for new users.
     pub fn retain(&self, exists: impl Fn(Uuid) -> bool) {
         let mut table = self.lock();
         table.topics.retain(|id, _| exists(*id));
         table.users = table.topics.values().map(|topic| topic.users.len()).sum();
+        table.make_room();
     }
 
     /// The users of one topic, or of all.
@@ -214,6 +233,25 @@ mod tests {
             ["1", "901", "902", ""].map(of),
             [Some((1, true)), None, Some((902, false)), Some((901, false))]
         );
+    }
+
+    #[test]
+    fn past_users_of_other_topics_leave_room_for_those_of_a_new_one() {
+        let users = Users::default();
+        drop(produce(&users, 1, 1));
+        for client_id in 0..USERS_MAX {
+            drop(produce(
+                &users,
+                (client_id / USERS_OF_TOPIC_MAX + 2) as u128,
+                client_id as i64 + 2,
+            ));
+        }
+        users.retain(|_| true);
+        drop(produce(&users, 1000, 50_000));
+        let first = |topic| users.usage(Some(Uuid(topic))).topics.remove(0).users.remove(0);
+        assert_eq!([1, 1000].map(|topic| first(topic).user.client_id), ["1", "50000"]);
+        let all = users.usage(None).topics.into_iter().flat_map(|topic| topic.users);
+        assert_eq!(all.map(|it| it.bytes).sum::<i64>(), 10 * (USERS_MAX as i64 + 2));
     }
 
     #[test]
