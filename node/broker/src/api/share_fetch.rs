@@ -126,7 +126,12 @@ async fn handle(
             false
         }
     });
-    let is_awaited = epoch != CLOSE_EPOCH && !request.is_renew_ack;
+    // A client can avoid its throttle with pipelined requests or a new connection. It acquires nothing until that time is over.
+    let is_over_quota = enforce::is_over_fetch_quota(client);
+    if is_over_quota {
+        wanted.clear();
+    }
+    let is_awaited = epoch != CLOSE_EPOCH && !request.is_renew_ack && !is_over_quota;
     let bytes = (request.max_bytes.max(0) as usize)
         .min(shard.node.config.settings.fetch_bytes_max as usize)
         .min(client.limits.fetch_bytes_max());

@@ -89,7 +89,7 @@ pub fn admit_fetch(shard: &Shard, client: &Client, bytes: impl FnOnce() -> usize
     }
     let (now, bytes, of_bytes) = (now(), bytes() as u64, limits.pace(Kind::Fetch));
     let has_waited = limits.was_refused.take() && !limits.is_throttled();
-    if bytes == 0 || has_waited && of_bytes.is_none_or(|pace| pace.foresee(0, now) < THROTTLE_MIN) {
+    if bytes == 0 || has_waited && !is_over_fetch_quota(client) {
         limits.throttle(now, of_bytes.map(|pace| pace.take(bytes, now)).unwrap_or_default());
         return true;
     }
@@ -100,6 +100,11 @@ pub fn admit_fetch(shard: &Shard, client: &Client, bytes: impl FnOnce() -> usize
     limits.throttle(now, time.max(REFUSAL_MIN));
     limits.was_refused.set(true);
     false
+}
+
+/// Whether fetches have exceeded the client's `consumer_byte_rate`, on this connection or on another one.
+pub fn is_over_fetch_quota(client: &Client) -> bool {
+    client.limits.pace(Kind::Fetch).is_some_and(|pace| pace.foresee(0, now()) >= THROTTLE_MIN)
 }
 
 /// Waits until a client is no longer throttled. A change of quotas ends that, too: the old one may have been a mistake.

@@ -13,11 +13,11 @@ use std::time::{Duration, Instant};
 
 const PRODUCE: i16 = 0;
 /// Without a burst, the first request is throttled.
-const AT_ONCE: &str = "quota.window.num=1";
+pub const AT_ONCE: &str = "quota.window.num=1";
 /// Everybody here.
-const USER: (&str, &str) = ("user", "ANONYMOUS");
+pub const USER: (&str, &str) = ("user", "ANONYMOUS");
 
-fn set_quota(daemon: &Daemon, (kind, name): (&str, &str), key: &str, value: f64) {
+pub fn set_quota(daemon: &Daemon, (kind, name): (&str, &str), key: &str, value: f64) {
     let entity = EntityData::default().with_entity_type(string(kind));
     let entry = EntryData::default()
         .with_entity(vec![entity.with_entity_name(Some(string(name)))])

@@ -2,6 +2,7 @@
 
 use crate::daemon::client::{batch, call, create_topic, produce};
 use crate::daemon::{Daemon, PATIENCE, fresh_dir};
+use crate::quotas::{AT_ONCE, USER, set_quota};
 use flowstone_types::Uuid;
 use flowstone_wire::messages::alter_share_group_offsets_request::{
     AlterShareGroupOffsetsRequestPartition, AlterShareGroupOffsetsRequestTopic,
@@ -190,4 +191,22 @@ fn acknowledgements_and_delivery_counts_survive_a_kill() {
     daemon.wait_for_metric("kafka_server_sharesessioncache_sharepartitionscount", |count| {
         count < 1.0
     });
+}
+
+#[test]
+fn a_new_connection_acquires_nothing_above_the_quota() {
+    let keys = [&KEYS[..], &[AT_ONCE, "quota.window.size.seconds=3600"]].concat();
+    let daemon = Daemon::dev(&fresh_dir("share-quota"), &keys);
+    let mut admin = daemon.connect();
+    create_topic(&mut admin, "t", 1);
+    (0..2).for_each(|_| produce(&mut admin, "t", &[(0, batch(600))]).unwrap());
+    let topic = reset(&mut admin, 0);
+    set_quota(&daemon, USER, "consumer_byte_rate", 1.0);
+    let [mut anna, mut ben] = ["anna", "ben"].map(|id| Consumer::new(&daemon, id, topic));
+    assert_eq!(anna.fetch(9), [(0..=0, 1)], "a first batch may exceed the quota");
+    let refused = ben.ask(9, 600_000);
+    assert!(refused.responses[0].partitions[0].acquired_records.is_empty(), "{refused:?}");
+    assert!(refused.throttle_time_ms > 0);
+    set_quota(&daemon, USER, "consumer_byte_rate", 1e9);
+    assert_eq!(ben.fetch(9), [(1..=1, 1)], "no delivery was lost");
 }
