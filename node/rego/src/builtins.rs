@@ -1,6 +1,7 @@
 //! Functions of OPA that regorus lacks without its feature `std`, or evaluates differently. A function that is false or undefined
 //! here and true in OPA would switch a denial off.
 
+use crate::json;
 use crate::patterns::{self, Function};
 use anyhow::bail;
 use regex::{Captures, Regex, escape};
@@ -19,7 +20,9 @@ const FUNCTIONS: [Function; 6] = [
 
 /// Gives the functions to an engine.
 pub fn add(engine: &mut Engine) -> anyhow::Result<()> {
-    for (name, count, function) in FUNCTIONS.into_iter().chain(patterns::FUNCTIONS) {
+    for (name, count, function) in
+        FUNCTIONS.into_iter().chain(patterns::FUNCTIONS).chain(json::FUNCTIONS)
+    {
         let call = move |arguments: Vec<Value>| function(&arguments);
         engine.add_extension(name.to_owned(), count, Box::new(call))?;
     }

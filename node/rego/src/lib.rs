@@ -6,6 +6,7 @@
 mod builtins;
 mod evaluator;
 mod files;
+mod json;
 mod patterns;
 mod policy;
 
