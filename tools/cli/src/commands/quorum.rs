@@ -20,7 +20,7 @@ use serde_json::json;
 use super::change::{Confirm, report, timeout_ms};
 use super::configs::{self, ResourceKind};
 use crate::Common;
-use crate::client::{Cluster, connect, describe as describe_error};
+use crate::client::{Cluster, connect, describe as describe_error, until};
 use crate::failure::{Failure, check};
 use crate::output::{Table, print_json, say};
 
@@ -138,12 +138,7 @@ impl QuorumCommand {
                         .with_voter_id(id)
                         .with_voter_directory_id(uuid_to_wire(directory))
                         .with_listeners(listeners);
-                    let it = cluster.call_any(|_| request)?;
-                    check(
-                        || format!("controller {id}"),
-                        it.error_code,
-                        it.error_message.as_deref(),
-                    )?;
+                    add_voter(&mut cluster, &request)?;
                 }
                 report(common, dry_run, &table, ("Voters", "added"))
             }
@@ -258,6 +253,21 @@ impl Quorum {
             format!("node {id} does not fetch the metadata log. Start it, and check its controller.quorum.bootstrap.servers")
         })
     }
+}
+
+/// The leader answers REQUEST_TIMED_OUT at once while the new voter has not caught up, so the request is repeated.
+fn add_voter(cluster: &mut Cluster, request: &AddRaftVoterRequest) -> Result<(), Failure> {
+    let mut is_repeated = false;
+    until(cluster.timeout, || {
+        let was_sent = std::mem::replace(&mut is_repeated, true);
+        let it = cluster.call_any(|_| request.clone())?;
+        let what = || format!("controller {}", request.voter_id);
+        match check(what, it.error_code, it.error_message.as_deref()) {
+            // An earlier request has timed out, but has added the voter.
+            Err(failure) if was_sent && failure.is(ErrorCode::DuplicateVoter) => Ok(()),
+            other => other,
+        }
+    })
 }
 
 /// Asks the active controller.
