@@ -2,10 +2,12 @@
 
 import json
 import shutil
+import time
 
 import pytest
 from harness.broker import Kafka, chosen
 from harness.command import Command
+from harness.places import free_port
 from harness.site import Site
 from harness.until import until
 
@@ -62,6 +64,9 @@ def test_replicas_move_and_leaders_return_after_a_restart(start, tmp_path):
     until(lambda: flowstone("topics describe orders")[0]["configs"] == {"min.insync.replicas": "2"}, SECONDS_MAX)
     until(lambda: flowstone("configs describe --broker 4") == [], SECONDS_MAX)
     flowstone("partitions move orders --replication-factor 3 --wait")
+    until(lambda: [len(replicas) for replicas in column(flowstone, "orders", "replicas")] == [3, 3], SECONDS_MAX)
+    assert "will have fewer replicas" in flowstone.fails("partitions move orders --replication-factor 1", 1, "n\n")
+    assert flowstone("partitions moves") == []
     plan = tmp_path / "plan.json"
     plan.write_text(json.dumps({"version": 1, "partitions": [{"topic": "orders", "partition": 0, "replicas": [2, 3, 4]}]}))
     flowstone(f"partitions move --plan {plan} --wait")
@@ -174,6 +179,10 @@ def test_a_controller_is_replaced_and_a_lost_quorum_is_named(start):
     lost.format("--no-initial-controllers")
     lost.start()
     until(lambda: flowstone.run(f"{add} --dry-run").returncode == 0, SECONDS_MAX)
+    # The leader gives the same error for a controller that has not caught up, and for one that does not answer.
+    began = time.monotonic()
+    assert Command(hosts[4].bootstrap, "--timeout", "2s").run(f"quorum add {lost.number} CONTROLLER://127.0.0.1:{free_port()}").returncode != 0
+    assert time.monotonic() - began >= 2, "the request is repeated"
     flowstone(add)
     assert sorted(row["node"] for row in replicas() if row["role"] != "observer") == [1, 2, 3]
 

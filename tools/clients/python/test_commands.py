@@ -197,6 +197,9 @@ def test_a_profile_overrides_the_environment_but_not_the_command_line(node, tmp_
     assert flowstone("cluster id --profile plant --timeout 60s")["cluster_id"]
     flowstone.fails(f"--profile plant cluster id -b 127.0.0.1:{free_port()}", 3)
     assert "is not a profile name" in flowstone.fails("--profile ../plant cluster id", 2)
+    Command(node.bootstrap)("profiles set cloud --dry-run")
+    flowstone("profiles delete plant --dry-run")
+    assert [row["profile"] for row in flowstone("profiles list")] == ["plant"]
     flowstone("profiles delete plant")
     assert "there is no profile plant" in flowstone.fails("--profile plant cluster id", 2)
 

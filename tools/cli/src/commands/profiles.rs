@@ -39,12 +39,18 @@ pub enum Profiles {
     Set {
         /// The name of the profile
         name: String,
+        /// Show what would change, and change nothing
+        #[arg(long)]
+        dry_run: bool,
     },
     /// Delete a profile
     #[command(after_help = DELETE_EXAMPLES)]
     Delete {
         /// The name of the profile
         name: String,
+        /// Show what would change, and change nothing
+        #[arg(long)]
+        dry_run: bool,
     },
 }
 
@@ -58,17 +64,25 @@ impl Profiles {
     pub fn run(self, common: &Common) -> anyhow::Result<()> {
         match self {
             Self::List => list(common),
-            Self::Set { name } => {
-                set(common, &name)?;
-                Ok(done(common.json, &json!({ "profile": name }), format_args!("{name} saved"))?)
+            Self::Set { name, dry_run } => {
+                set(common, &name, dry_run)?;
+                let answer = json!({ "profile": name, "dry_run": dry_run });
+                Ok(done(common.json, &answer, format_args!("{name} {}saved", would(dry_run)))?)
             }
-            Self::Delete { name } => {
-                fs::remove_file(file(&name)?).map_err(|error| unreadable(&name, &error))?;
-                let answer = json!({ "profile": name, "deleted": true });
-                Ok(done(common.json, &answer, format_args!("{name} deleted"))?)
+            Self::Delete { name, dry_run } => {
+                let path = file(&name)?;
+                let removed =
+                    if dry_run { fs::metadata(path).map(drop) } else { fs::remove_file(path) };
+                removed.map_err(|error| unreadable(&name, &error))?;
+                let answer = json!({ "profile": name, "deleted": !dry_run, "dry_run": dry_run });
+                Ok(done(common.json, &answer, format_args!("{name} {}deleted", would(dry_run)))?)
             }
         }
     }
+}
+
+fn would(dry_run: bool) -> &'static str {
+    if dry_run { "would be " } else { "" }
 }
 
 /// Applies `--profile`. Options on the command line override the profile, and the profile overrides the environment.
@@ -121,7 +135,7 @@ fn read(name: &str) -> Result<Profile, Failure> {
     Ok(Profile { bootstrap, command_config: value(COMMAND_CONFIG).map(PathBuf::from) })
 }
 
-fn set(common: &Common, name: &str) -> anyhow::Result<()> {
+fn set(common: &Common, name: &str, dry_run: bool) -> anyhow::Result<()> {
     let Some(bootstrap) = &common.bootstrap_server else {
         return Err(
             Failure::Usage("a profile needs the brokers: add -b HOST:PORT".to_owned()).into()
@@ -137,6 +151,9 @@ fn set(common: &Common, name: &str) -> anyhow::Result<()> {
         ));
     }
     let (path, directory) = (file(name)?, directory()?);
+    if dry_run {
+        return Ok(());
+    }
     let written = fs::create_dir_all(directory).and_then(|()| fs::write(&path, lines.concat()));
     written.with_context(|| format!("cannot write {}", path.display()))
 }

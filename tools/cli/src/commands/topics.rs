@@ -348,9 +348,21 @@ fn add_partitions(
 /// Shows who uses a topic that is to be deleted, as far as the brokers tell. Scripts are not asked.
 fn show_users(cluster: &mut Cluster, name: &str, is_confirmed: bool) -> anyhow::Result<()> {
     let Ok(topic) = cluster.topic(name) else { return Ok(()) };
-    let (users, _) = who::users(cluster, &topic, false);
+    let (users, missing) = who::users(cluster, &topic, false);
     if users.len() > 0 {
         eprint!("The users of {name}:\n{}", users.to_text());
+    }
+    // Apache Kafka records no users, and a principal may lack the permission to ask. Neither is worth a question.
+    let is_unanswered =
+        |error: &anyhow::Error| matches!(error.downcast_ref(), Some(Failure::Unreachable { .. }));
+    let is_partial = who::absent(cluster, &topic).next().is_some()
+        || missing.is_some_and(|it| is_unanswered(&it));
+    if is_partial {
+        eprintln!(
+            "flowstone: a broker of {name} does not answer, so its users of the topic are not known"
+        );
+    }
+    if users.len() > 0 || is_partial {
         let yes = is_confirmed || !io::stdin().is_terminal() || !io::stderr().is_terminal();
         Confirm { dry_run: false, yes }
             .ask_after("", "The topic will be deleted with all its records.")?;

@@ -60,7 +60,8 @@ fn brokers(topic: &Topic) -> BTreeSet<i32> {
     topic.partitions.iter().flat_map(|partition| &partition.replicas).copied().collect()
 }
 
-fn absent(cluster: &Cluster, topic: &Topic) -> impl Iterator<Item = i32> {
+/// The brokers of a topic that do not run.
+pub fn absent(cluster: &Cluster, topic: &Topic) -> impl Iterator<Item = i32> {
     brokers(topic).into_iter().filter(|id| !cluster.brokers.contains_key(id))
 }
 

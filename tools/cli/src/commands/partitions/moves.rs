@@ -19,7 +19,7 @@ use serde_json::json;
 use super::plan::{self, Candidate};
 use super::{Place, Scope, by_topic, throttle};
 use crate::client::{Cluster, until};
-use crate::commands::change::{fail_with_last, report, timeout_ms};
+use crate::commands::change::{Confirm, fail_with_last, report, timeout_ms};
 use crate::commands::rebalance::is_cordoned;
 use crate::failure::{Failure, check};
 use crate::output::Table;
@@ -66,9 +66,8 @@ pub struct Move {
     /// Wait until the moves have ended
     #[arg(long)]
     wait: bool,
-    /// Show what would change, and change nothing
-    #[arg(long)]
-    dry_run: bool,
+    #[command(flatten)]
+    confirm: Confirm,
 }
 
 /// The replicas of a partition before and after a move.
@@ -96,7 +95,13 @@ impl Move {
         let mut changes = self.changes(cluster)?;
         let mut topics = topics(&changes);
         let mut failures = Vec::new();
-        if !self.dry_run && !changes.is_empty() {
+        let dry_run = self.confirm.dry_run;
+        if self.replication_factor.is_some() {
+            let mut fewer = changes.clone();
+            fewer.retain(|_, change| change.new.len() < change.old.len());
+            self.confirm.ask(&table(&fewer), "These partitions will have fewer replicas.")?;
+        }
+        if !dry_run && !changes.is_empty() {
             if let Some(rate) = self.throttle {
                 throttle::set(cluster, &changes, rate)?;
                 // The command may fail or be interrupted from here on.
@@ -107,8 +112,8 @@ impl Move {
             }
             failures = alter(cluster, &mut changes, |change| Some(&change.new))?;
         }
-        report(common, self.dry_run, &table(&changes), ("Moves", "started"))?;
-        if !self.dry_run && self.wait {
+        report(common, dry_run, &table(&changes), ("Moves", "started"))?;
+        if !dry_run && self.wait {
             wait(cluster, |place| changes.contains_key(place))?;
             if self.throttle.is_some() {
                 // The moves of an interrupted command may have ended before it was repeated.
@@ -208,6 +213,12 @@ pub fn cancel(
     let is_needed = !dry_run && !changes.is_empty();
     let failures = if is_needed { alter(cluster, &mut changes, |_| None)? } else { Vec::new() };
     report(common, dry_run, &table(&changes), ("Moves", "cancelled"))?;
+    if !dry_run && !changes.is_empty() {
+        let topics = topics(&changes).join(" ");
+        eprintln!(
+            "If the moves had a throttle, remove it with `flowstone partitions unthrottle {topics}`."
+        );
+    }
     fail_with_last(failures)
 }
 

@@ -90,6 +90,10 @@ impl Drain {
         }
         if serves || self.undo {
             cordon(cluster, id, !self.undo)?;
+        } else {
+            eprintln!(
+                "flowstone: broker {id} does not run, so it gets no cordon. Repeat the command after its start"
+            );
         }
         // Leaders move at once: the moves in progress may take hours.
         if self.replicas {
