@@ -29,8 +29,8 @@ SCENARIOS = dict.fromkeys(("0081", "0135", "0142"), "sasl")
 SCENARIOS |= dict.fromkeys(("0109", "0115", "0119"), "acls")
 # These tests delete topics. The producers of other tests would create the topics again, because they have listed all topics.
 SCENARIOS |= dict.fromkeys(("0033", "0181", "0184"), "alone")
-# These tests skip themselves with group.protocol=consumer.
-CLASSIC_ONLY = {"0084", "0132"}
+# With group.protocol=consumer, 0084 and 0132 skip themselves, and 0045 fails on Apache Kafka too (left-out.md).
+CLASSIC_ONLY = {"0045", "0084", "0132"}
 # The tests of `sasl` change the ACLs of the cluster.
 AT_ONCE = {"default": 5, "noautocreate": 1, "sasl": 1, "alone": 1, "acls": 1}
 # The brokers of librdkafka's own runs have these settings.
