@@ -1,5 +1,6 @@
 """What `make test` runs, and the parts that `make test-all` adds. CONTRIBUTING.md describes them."""
 
+import math
 import os
 import random
 import shutil
@@ -37,7 +38,9 @@ GATE_SEEDS = {
     "crash-points": 1,
 }
 GATE_CORE_SEEDS = 50
-FIXED_SEEDS = os.environ.get("SEEDS", "500")
+FIXED_SEEDS = int(os.environ.get("SEEDS", "500"))
+# One seed of crash-points tries 100 moments of a crash.
+SEEDS_FOR_ONE_OF_CRASH_POINTS = 25
 FRESH_SEEDS = int(os.environ.get("FRESH_SEEDS", "50"))
 
 CLIENT_SUITES = {
@@ -131,7 +134,8 @@ def seeds(run: Run) -> None:
     """A seed that fails is printed with the command that plays it again."""
     first = random.randrange(1 << 32)
     run.step(TOOLS)
-    fixed = [Job(f"{name}: {FIXED_SEEDS} seeds", [RELEASE / name, "--seeds", FIXED_SEEDS], of_simulator) for name in ("core-sim", "flowstone-simulator")]
+    counts = dict.fromkeys(GATE_SEEDS, FIXED_SEEDS) | {"crash-points": math.ceil(FIXED_SEEDS / SEEDS_FOR_ONE_OF_CRASH_POINTS)}
+    fixed = [core_simulator(RELEASE, 0, FIXED_SEEDS), *(simulator(RELEASE, scenario, 0, count) for scenario, count in counts.items())]
     fresh = [core_simulator(RELEASE, first, FRESH_SEEDS), *(simulator(RELEASE, scenario, first, FRESH_SEEDS) for scenario in GATE_SEEDS)]
     run.steps(f"Simulators: {FIXED_SEEDS} fixed seeds, and {FRESH_SEEDS} of each scenario from {first}", [*fixed, *fresh])
     run.step(rust.BUILD_JOB)
