@@ -72,9 +72,13 @@ impl Cluster {
     }
 
     async fn create(&self, partitions: i32) -> Client {
+        self.create_on(&[2, 3, 4], partitions).await
+    }
+
+    async fn create_on(&self, brokers: &[i32], partitions: i32) -> Client {
         let assigned = |index| {
             let assignment = CreatableReplicaAssignment::default().with_partition_index(index);
-            assignment.with_broker_ids([2, 3, 4].map(BrokerId).into())
+            assignment.with_broker_ids(brokers.iter().copied().map(BrokerId).collect())
         };
         let mut topic = CreatableTopic::default().with_name(topic_name(TOPIC));
         (topic.num_partitions, topic.replication_factor) = (-1, -1);
@@ -147,9 +151,9 @@ async fn produce(client: &mut Client, index: i32) -> Option<ErrorCode> {
 }
 
 /// What each shard does at rest, and for 20 writes to as many partitions. A consumer reads all partitions.
-fn rest_and_writes(shards: usize, partitions: i32) -> [Vec<ShardWork>; 2] {
+fn rest_and_writes(shards: usize, brokers: &'static [i32], partitions: i32) -> [Vec<ShardWork>; 2] {
     Cluster::with(shards, async move |cluster| {
-        let mut client = cluster.create(partitions).await;
+        let mut client = cluster.create_on(brokers, partitions).await;
         sleep(LONG).await;
         let (mut consumer, read) = (cluster.consumer(partitions).await, Rc::new(RefCell::new(0)));
         let counted = Rc::clone(&read);
@@ -169,7 +173,7 @@ fn rest_and_writes(shards: usize, partitions: i32) -> [Vec<ShardWork>; 2] {
         };
         let for_writes = cluster.work(writes).await;
         assert_eq!(*read.borrow(), 20);
-        assert!(cluster.isrs().iter().all(|isr| *isr == (3, false)), "rest is no lag");
+        assert!(cluster.isrs().iter().all(|isr| *isr == (brokers.len(), false)), "rest is no lag");
         [at_rest, for_writes]
     })
 }
@@ -177,7 +181,8 @@ fn rest_and_writes(shards: usize, partitions: i32) -> [Vec<ShardWork>; 2] {
 #[test]
 fn work_follows_the_writes_and_not_the_partitions() {
     let visits = |partitions| {
-        rest_and_writes(2, partitions).map(|all| all.iter().map(|it| it.visits).sum::<u64>())
+        rest_and_writes(2, &[2, 3, 4], partitions)
+            .map(|all| all.iter().map(|it| it.visits).sum::<u64>())
     };
     let (few, many) = (visits(40), visits(400));
     println!("visits at rest and for the writes: {few:?} and {many:?}");
@@ -186,16 +191,30 @@ fn work_follows_the_writes_and_not_the_partitions() {
     assert!(many[1] <= few[1] + few[1] / 4, "for the writes: {few:?} and {many:?}");
 }
 
+/// The messages of the busiest shard at rest and for the writes, with 16 shards and with 64.
+fn busiest(brokers: &'static [i32]) -> [[u64; 2]; 2] {
+    let most = |all: Vec<ShardWork>| all.iter().map(|it| it.messages).max().unwrap();
+    let counts = [16, 64].map(|shards| rest_and_writes(shards, brokers, 64).map(most));
+    println!("messages at rest and for the writes: {counts:?}");
+    counts
+}
+
 #[test]
 fn no_shard_has_more_messages_on_a_larger_host() {
-    let busiest = |shards| {
-        rest_and_writes(shards, 64).map(|all| all.iter().map(|it| it.messages).max().unwrap())
-    };
-    let (few, many) = (busiest(16), busiest(64));
-    println!("messages at rest and for the writes: {few:?} and {many:?}");
+    let [few, many] = busiest(&[2]);
     for (few, many) in few.into_iter().zip(many) {
         assert!(many <= few + few / 4, "{few} with 16 shards, {many} with 64");
     }
+}
+
+#[test]
+fn followers_add_no_messages_on_a_larger_host() {
+    // A follower's connection with up to 7 replicas has no session. Each of them costs 4 messages in each of 10 rounds. The order
+    // in which the logs open decides whether there is such a connection.
+    const WITHOUT_SESSION: u64 = 7 * 4 * 10;
+    let [few, many] = busiest(&[2, 3, 4]);
+    assert!(many[0] <= few[0] + WITHOUT_SESSION, "at rest: {few:?} and {many:?}");
+    assert!(many[1] <= few[1] + few[1] / 4, "for the writes: {few:?} and {many:?}");
 }
 
 /// Its session stands for a follower only as long as its requests come.
