@@ -146,7 +146,8 @@ impl Instance {
     fn drops_unknown_tags(&self) -> bool {
         match self.api {
             Api::OffsetCommit | Api::OffsetFetch => self.is_request && self.version >= 10,
-            Api::Fetch => !self.is_request,
+            Api::WriteTxnMarkers => self.is_request,
+            Api::Fetch | Api::ShareFetch => !self.is_request,
             _ => false,
         }
     }

@@ -168,7 +168,7 @@ macro_rules! apis {
                     (Self::OffsetFetch(request), 10..) => {
                         return newest::put_offset_fetch(request, version, buffer);
                     }
-                    (Self::WriteTxnMarkers(request), 2..) => {
+                    (Self::WriteTxnMarkers(request), _) => {
                         return transactions::put_markers(request, version, buffer);
                     }
                     (Self::ApiVersions(request), 5..) => {

@@ -160,7 +160,7 @@ pub(crate) fn markers(version: i16, body: &mut Bytes) -> Result<WriteTxnMarkersR
         .with_markers(read.markers.into_iter().map(marker).collect()))
 }
 
-/// Encodes a WriteTxnMarkers of version 2.
+/// Encodes a WriteTxnMarkers of either version.
 pub(crate) fn put_markers(
     request: &WriteTxnMarkersRequest,
     version: i16,
@@ -199,5 +199,15 @@ mod tests {
         let mut written = BytesMut::new();
         put_markers(&request, 2, &mut written).unwrap();
         assert_eq!(written, sent);
+    }
+
+    #[test]
+    fn version_1_has_no_transaction_version() {
+        let marker = [0, 0, 0, 0, 0, 0, 0, 7, 0, 3, 1, 1, 0, 0, 0, 9];
+        let mut sent = Bytes::from([&[2][..], &marker, &[2, 0, 0]].concat());
+        let request = crate::RequestBody::WriteTxnMarkers(markers(2, &mut sent).unwrap());
+        let mut written = BytesMut::new();
+        request.encode(1, &mut written).unwrap();
+        assert_eq!(written, [&[2][..], &marker, &[0, 0]].concat());
     }
 }
