@@ -3,7 +3,6 @@ import java.lang.reflect.*;
 import java.nio.ByteBuffer;
 import java.util.*;
 import org.apache.kafka.common.message.ApiMessageType;
-import org.apache.kafka.common.message.EnvelopeRequestData;
 import org.apache.kafka.common.metadata.MetadataRecordType;
 import org.apache.kafka.common.protocol.*;
 import org.apache.kafka.common.protocol.types.RawTaggedField;
@@ -66,9 +65,15 @@ public final class RoundTrip {
         return MessageUtil.toByteBufferAccessor(message, version).buffer().array();
     }
 
-    /** Flowstone's own field of an envelope: the claims of a token. Kafka must pass over it. */
+    /** The tags of Flowstone's own fields, by Kafka's class. Kafka must skip them. */
+    static final Map<String, Set<Integer>> OUR_TAGS = Map.of(
+        "AssignReplicasToDirsRequestData", Set.of(10_000, 10_001),
+        "BrokerHeartbeatRequestData", Set.of(10_000),
+        "BrokerRegistrationRequestData", Set.of(10_000, 10_001),
+        "EnvelopeRequestData", Set.of(10_000));
+
     static boolean isOurs(Message message, RawTaggedField field) {
-        return message instanceof EnvelopeRequestData && field.tag() == 10_000;
+        return OUR_TAGS.getOrDefault(message.getClass().getSimpleName(), Set.of()).contains(field.tag());
     }
 
     /** A tagged field under a number that Kafka does not know would come back unchanged, too. */

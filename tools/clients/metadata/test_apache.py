@@ -8,7 +8,7 @@ from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 
-from harness.places import BUILD, HERE, KAFKA_LIBS, REPO, RUNNER
+from harness.places import BUILD, HERE, KAFKA_4_4_LIBS, KAFKA_LIBS, REPO, RUNNER
 from harness.tools import LOGGING, QUICK_START, metadata_tree
 
 pytestmark = pytest.mark.timeout(600)
@@ -31,10 +31,12 @@ STATES = [
 NOT_OURS = {f"missing {kind} 1 {version}" for kind in ("request", "response") for version in range(4, 12)}
 # Brokers ask the controller for their internal topics in one version of CreateTopics.
 NOT_OURS |= {f"missing {kind} 19 {version}" for kind in ("request", "response") for version in (2, 3, 5, 6, 7)}
+# UnregisterControllerRecord.
+SINCE_4_4 = ("record 29 ",)
 
 
-def java(main, *args, logging=LOGGING, **how):
-    command = ["java", "-Xmx256m", *QUICK_START, logging, "-cp", f"{RUNNER}:{KAFKA_LIBS}/*", main, *map(str, args)]
+def java(main, *args, logging=LOGGING, libs=KAFKA_LIBS, **how):
+    command = ["java", "-Xmx256m", *QUICK_START, logging, "-cp", f"{RUNNER}:{libs}/*", main, *map(str, args)]
     return subprocess.Popen(command, **how)
 
 
@@ -90,11 +92,13 @@ def test_metadata_shell_sees_the_same(rewritten):
     assert not missing, "the life did not lead there"
 
 
-def test_kafkas_classes_keep_every_byte(examples):
+@pytest.mark.parametrize(("libs", "unknown"), [(KAFKA_LIBS, SINCE_4_4), (KAFKA_4_4_LIBS, ())], ids=["4.3", "4.4"])
+def test_kafkas_classes_keep_every_byte(examples, libs, unknown):
     """Random instances of every metadata record and of every message between nodes, in every version."""
     seed = int(os.environ.get("METADATA_SEED", 1))
     instances = subprocess.run([examples / "instances", str(seed), "30"], capture_output=True, text=True, check=True).stdout
-    kafka = java("RoundTrip", stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True)
+    instances = "".join(line for line in instances.splitlines(keepends=True) if not line.startswith(unknown))
+    kafka = java("RoundTrip", libs=libs, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True)
     told = kafka.communicate(instances, timeout=60)[0].splitlines()
     assert kafka.returncode == 0
     wrong = [line for line in told if line.split()[0] in ("CHANGED", "REFUSED", "missing") and line not in NOT_OURS]
