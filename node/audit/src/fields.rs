@@ -17,7 +17,7 @@ pub fn kept(text: &str) -> String {
 }
 
 /// Joins items with commas, into as many texts as are needed so that no item is cut because of another one. Items that
-/// do not fit into [`PARTS_MAX`] texts are only counted, so the important ones must come first.
+/// do not fit into `PARTS_MAX` texts are only counted, so the important ones must come first.
 pub fn packed(mut items: impl Iterator<Item = String>) -> Vec<String> {
     let mut texts = vec![String::new()];
     while let Some(item) = items.next().map(|item| kept(&item)) {
