@@ -4,6 +4,7 @@ use std::cell::RefCell;
 use std::future::ready;
 use std::io::{self, Read, Write};
 use std::net::{TcpStream, ToSocketAddrs};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -97,23 +98,30 @@ pub fn wait_up_to(connection: &Connection, timeout: Duration) -> Result<(), Erro
 pub fn begin(socket: Socket, address: &str, security: &Security) -> Result<Connection, Error> {
     let frames = Frames(RefCell::new(socket));
     let connection = block_on(Connection::new(frames, address, CLIENT_ID, CLIENT_ID))?;
-    block_on(log_in(&connection, security))?;
+    block_on(log_in(&connection, security, async |step| step()))?;
     Ok(connection)
 }
 
-/// Authenticates, if the client has an account.
+/// The next message of a login, or `None` after the last.
+type NextMessage = Result<Option<Vec<u8>>, String>;
+
+/// Authenticates, if the client has an account. `run` runs each step, which may wait for a token endpoint or a KDC.
 pub async fn log_in(
     connection: &flowstone_client::Connection<impl flowstone_client::Socket>,
     security: &Security,
+    run: impl AsyncFn(Box<dyn FnOnce() -> NextMessage + Send>) -> NextMessage,
 ) -> Result<(), Error> {
     let Some(account) = security.account() else { return Ok(()) };
     let address = connection.address();
     let what = || format!("authentication of {account} at {address}");
     let impossible = |why: String| Error::Invalid(format!("{} cannot begin: {why}", what()));
     let host = address.rsplit_once(':').map_or(address, |(host, _)| host);
-    let mut conversation = security.converse(account, host).map_err(impossible)?;
-    let first = conversation.answer(&[]).map_err(impossible)?.expect("the client begins");
-    let answer = async |message: Bytes| conversation.answer(&message);
+    let conversation = Arc::new(Mutex::new(security.converse(account, host)));
+    let answer = async |message: Bytes| {
+        let conversation = Arc::clone(&conversation);
+        run(Box::new(move || conversation.lock().expect("no step panics").answer(&message))).await
+    };
+    let first = answer(Bytes::new()).await.map_err(impossible)?.expect("the client begins");
     let session = connection.authenticate(account.mechanism(), first, answer).await;
     session.map(drop).map_err(|error| match error {
         SaslError::Call(error) => error,

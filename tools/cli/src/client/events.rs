@@ -41,7 +41,7 @@ pub struct Events {
     wires: RefCell<Vec<Weak<RefCell<Wire>>>>,
     /// The earliest timer that the last poll has waited for.
     next_timer: Cell<Instant>,
-    /// The threads that connect write to it.
+    /// The threads that connect or log in write to it.
     doorbell: Arc<OwnedFd>,
 }
 
@@ -125,15 +125,24 @@ impl Events {
         }
     }
 
-    /// Looks up the name and connects on another thread, because both block.
-    async fn connect(&self, address: &str, timeout: Duration) -> io::Result<TcpStream> {
+    /// Runs work that blocks on a thread of its own.
+    async fn on_thread<T: Send + 'static>(
+        &self,
+        work: impl FnOnce() -> T + Send + 'static,
+    ) -> io::Result<T> {
         let (sender, receiver) = mpsc::channel();
-        let (address, doorbell) = (address.to_owned(), Arc::clone(&self.doorbell));
+        let doorbell = Arc::clone(&self.doorbell);
         std::thread::Builder::new().spawn(move || {
-            drop(sender.send(connect(&address, timeout.min(CONNECT_WITHIN))));
+            drop(sender.send(work()));
             let _ = rustix::io::write(&doorbell, &1_u64.to_ne_bytes());
         })?;
-        let stream = poll_fn(|_| receiver.try_recv().map_or(Poll::Pending, Poll::Ready)).await?;
+        Ok(poll_fn(|_| receiver.try_recv().map_or(Poll::Pending, Poll::Ready)).await)
+    }
+
+    /// Looks up the name and connects.
+    async fn connect(&self, address: &str, timeout: Duration) -> io::Result<TcpStream> {
+        let (address, timeout) = (address.to_owned(), timeout.min(CONNECT_WITHIN));
+        let stream = self.on_thread(move || connect(&address, timeout)).await??;
         stream.set_nonblocking(true)?;
         Ok(stream)
     }
@@ -176,7 +185,8 @@ impl Network for Polled {
         self.events.wires.borrow_mut().push(Rc::downgrade(&wire));
         let socket = Pipeline { wire, events: Rc::clone(&self.events) };
         let connection = Connection::new(socket, address, CLIENT_ID, CLIENT_ID).await?;
-        log_in(&connection, &self.security).await?;
+        let run = async |step| self.events.on_thread(step).await.map_err(|why| why.to_string())?;
+        log_in(&connection, &self.security, run).await?;
         Ok(connection)
     }
 
@@ -366,4 +376,67 @@ impl Wire {
 
 fn unless_blocked(error: io::Error) -> io::Result<()> {
     if error.kind() == io::ErrorKind::WouldBlock { Ok(()) } else { Err(error) }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::future::pending;
+    use std::net::TcpListener;
+    use std::path::Path;
+
+    use super::*;
+
+    const PACKAGE: &str = "org.apache.kafka.common.security.oauthbearer";
+
+    async fn accept(events: &Events, listener: &TcpListener) -> TcpStream {
+        listener.set_nonblocking(true).unwrap();
+        loop {
+            match listener.accept() {
+                Ok((stream, _)) => return stream,
+                Err(_) => events.sleep(Duration::from_millis(1)).await,
+            }
+        }
+    }
+
+    /// The token endpoint answers on the thread of the events, so a login that blocks this thread gets no answer.
+    #[test]
+    fn other_work_goes_on_while_a_login_waits_for_its_token() {
+        let [broker, issuer] = [(); 2].map(|()| TcpListener::bind("127.0.0.1:0").unwrap());
+        let module = format!("{PACKAGE}.OAuthBearerLoginModule required");
+        let keys = [
+            ("security.protocol", "SASL_PLAINTEXT".to_owned()),
+            ("sasl.mechanism", "OAUTHBEARER".to_owned()),
+            ("sasl.jaas.config", format!("{module} clientId=a clientSecret=b;")),
+            (
+                "sasl.login.callback.handler.class",
+                format!("{PACKAGE}.OAuthBearerLoginCallbackHandler"),
+            ),
+            (
+                "sasl.oauthbearer.token.endpoint.url",
+                format!("http://{}", issuer.local_addr().unwrap()),
+            ),
+        ];
+        let keys = keys.map(|(key, value)| (key.to_owned(), value)).into();
+        let (events, security) =
+            (Events::new().unwrap(), Security::of(&keys, Path::new("")).unwrap());
+        let network = Polled { events: Rc::clone(&events), security };
+        let address = broker.local_addr().unwrap().to_string();
+        let login =
+            async { network.connect(&address, Duration::from_mins(1)).await.err().unwrap() };
+        let servers = async {
+            let (mut of_broker, mut header) = (accept(&events, &broker).await, [0; 12]);
+            let of_broker = events.on_thread(move || {
+                of_broker.read_exact(&mut header).unwrap();
+                let no_apis = [&[0, 0, 0, 12], &header[8..], &[0, 0, 1, 0, 0, 0, 0, 0]].concat();
+                of_broker.write_all(&no_apis).unwrap();
+                of_broker
+            });
+            let _open = of_broker.await.unwrap();
+            let mut of_issuer = accept(&events, &issuer).await;
+            of_issuer.write_all(b"HTTP/1.1 401 Unauthorized\r\nContent-Length: 0\r\n\r\n").unwrap();
+            pending().await
+        };
+        let failure = events.run(race(login, servers)).to_string();
+        assert!(failure.contains("the token endpoint answered with status 401"), "{failure}");
+    }
 }

@@ -1,6 +1,5 @@
 //! Kafka's client properties, as far as they say how connections are secured (`--command-config`).
 
-use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::fs;
 use std::io;
@@ -15,12 +14,11 @@ use flowstone_config::{
 };
 use flowstone_tls::account::{Account, Mechanism};
 use flowstone_tls::credentials::{self, Conversation, Credentials};
-use flowstone_tls::oauth::Token;
 use flowstone_tls::{ClientTls, ServerTls, Session, Settings, cas_of_host, jaas};
 use flowstone_types::Timestamp;
 
 use super::socket::Socket;
-use super::tokens;
+use super::tokens::LastToken;
 use crate::failure::Failure;
 use crate::outside::OUTSIDE;
 
@@ -29,8 +27,7 @@ use crate::outside::OUTSIDE;
 pub struct Security {
     tls: Option<Rc<ClientTls>>,
     account: Option<Rc<Credentials>>,
-    /// The last OAuth token.
-    token: Rc<RefCell<Option<Token>>>,
+    token: LastToken,
 }
 
 impl Security {
@@ -102,22 +99,14 @@ impl Security {
     }
 
     /// Begins a login of `account` at `host`.
-    pub fn converse(
-        &self,
-        account: &Credentials,
-        host: &str,
-    ) -> Result<Box<dyn Conversation>, String> {
-        Ok(match account {
+    pub fn converse(&self, account: &Credentials, host: &str) -> Box<dyn Conversation> {
+        match account {
             Credentials::Password(account) => credentials::with_password(account),
-            Credentials::Token(client) => {
-                let kept = self.token.take().filter(|token| clock() < token.stale);
-                let token = kept.map_or_else(|| tokens::fetch(&client.source, clock()), Ok)?;
-                client.conversation(self.token.borrow_mut().insert(token))
-            }
+            Credentials::Token(client) => self.token.conversation(client),
             Credentials::Kerberos(identity, service) => {
                 flowstone_gssapi::initiator(identity, service, host)
             }
-        })
+        }
     }
 
     /// Secures a connection to `host`.
