@@ -13,7 +13,7 @@ use std::rc::Rc;
 use std::sync::Arc;
 
 use flowstone_broker::{Probe, ProbedReplica, ReplicaState};
-use flowstone_metadata::Image;
+use flowstone_metadata::{ConfigResource, Image};
 use flowstone_runtime::sim::Control;
 use flowstone_types::{LeaderEpoch, NodeId, Offset, PartitionId};
 
@@ -34,6 +34,8 @@ struct Seen {
 
 #[derive(Default)]
 struct Partition {
+    /// Whether its topic is compacted.
+    is_compacted: bool,
     leaders: BTreeMap<LeaderEpoch, NodeId>,
     /// The leader epochs of some committed records, by offset. The last one is the last committed record.
     committed: BTreeMap<Offset, LeaderEpoch>,
@@ -111,6 +113,7 @@ impl Seen {
             let last = earlier.find(|last| last.id == state.id);
             if last != Some(&state) {
                 let partition = self.partitions.entry(state.id).or_default();
+                partition.is_compacted |= last.is_none() && is_compacted(probe, state.id);
                 partition.changed(node, last, state, &replica);
             }
             spare.push(state);
@@ -118,6 +121,12 @@ impl Seen {
         std::mem::swap(replicas, spare);
         spare.clear();
     }
+}
+
+fn is_compacted(probe: &Probe, id: PartitionId) -> bool {
+    let Some((image, _)) = probe.image() else { return false };
+    let Some(topic) = image.topics.with_id(id.topic) else { return false };
+    image.config(&ConfigResource::topic(&topic.name), "cleanup.policy") == Some("compact")
 }
 
 impl Partition {
@@ -135,8 +144,11 @@ impl Partition {
             is_monotonic,
             "node {node}: the high watermark went back: {last:?}, then {state:?}"
         );
+        // A replica that copies a compacted log gets no epoch for the offsets before the first batch.
+        let is_removed =
+            |offset: Offset| self.is_compacted && replica.epoch_of(offset) == LeaderEpoch::NONE;
         let has = |offset: &Offset| (start..end).contains(offset);
-        let newest = Some(high_watermark.plus(-1)).filter(has);
+        let newest = Some(high_watermark.plus(-1)).filter(|it| has(it) && !is_removed(*it));
         if let Some(offset) = newest {
             let epoch = replica.epoch_of(offset);
             let first = *self.committed.entry(offset).or_insert(epoch);
