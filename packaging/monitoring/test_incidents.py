@@ -120,7 +120,7 @@ INCIDENTS = {
     "broker paused": Incident(broker_is_paused, "fencing broker 2: it has sent no heartbeat", "broker 2 is fenced", "FlowstoneBrokerFenced: 1 "),
     "crash loop": Incident(test_live.node_restarts, "broker 2: restarted at least 3 times", "broker 2: restarted", "FlowstoneNodeRestarts: {instance}"),
     "quorum lost": Incident(quorum_is_lost, "there is no active controller", "no controller is active", "FlowstoneNoActiveController"),
-    "disk full": Incident(test_live.disk_is_full, "{dir}.*No space left", r"broker 2 {dir}.* (99|100) ?%", "FlowstoneDiskAlmostFull: {dir} of {instance}"),
+    "disk full": Incident(test_live.disk_is_full, "no space left for {dir}", r"broker 2 {dir}.* (99|100) ?%", "FlowstoneDiskAlmostFull: {dir} of {instance}"),
     "disk offline": Incident(
         test_live.disk_is_broken, "the log directory goes offline.*{dir}", "broker 2 {dir}: KAFKA_STORAGE_ERROR", "FlowstoneOfflineLogDirectory: .*{dir}"
     ),

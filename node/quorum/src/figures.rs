@@ -155,7 +155,7 @@ impl MetadataQuorum {
     pub fn figures(&self) -> Figures {
         let (raft, counts, now) = (self.0.raft.borrow(), &self.0.counts, now());
         Figures {
-            state: raft.state_name(),
+            state: raft.reported_state(),
             leader: raft.leader(),
             epoch: raft.epoch(),
             vote: raft.vote(),

@@ -228,7 +228,17 @@ impl Raft {
         self.log.last_epoch()
     }
 
-    /// Kafka's name of the state, for metrics.
+    /// The state for metrics. A follower counts as unattached until it has fetched from its leader: without a quorum, it
+    /// returns to its last leader after each election that fails.
+    pub fn reported_state(&self) -> &'static str {
+        match &self.state {
+            State::Follower(Follower { has_fetched: false, .. }) if self.is_voter() => "unattached",
+            State::Follower(Follower { has_fetched: false, .. }) => "unattached-observer",
+            _ => self.state_name(),
+        }
+    }
+
+    /// Kafka's name of the state.
     pub fn state_name(&self) -> &'static str {
         match &self.state {
             State::Unattached(_) if !self.is_voter() => "unattached-observer",

@@ -174,8 +174,9 @@ fn a_leader_that_was_lost_for_a_moment_is_followed_through_an_idle_fetch() {
     }
     let (fetch, ..) = asks_fetch(&next).expect("it follows again");
     one.after(ms(500));
+    assert_eq!(one.raft.reported_state(), "unattached", "the leader may be dead");
     one.input(answer(fetch, fetched(3, 9, &[])));
-    assert_eq!(one.raft.state_name(), "follower");
+    assert_eq!((one.raft.state_name(), one.raft.reported_state()), ("follower", "follower"));
     assert_eq!(asked(&mut one, 3, 3, (1, 9), true), (Code::None, false), "it has a leader");
 }
 
