@@ -35,8 +35,9 @@ pub async fn watch(shard: Rc<Shard>) {
         let wanted = wanted(&shard);
         watched.retain(|neighbour, _| {
             let stays = wanted.contains(neighbour);
-            if !stays {
-                membership.neighbours.borrow_mut().remove(&neighbour.0);
+            if !stays && membership.neighbours.borrow_mut().remove(&neighbour.0) == Some(true) {
+                // The controller keeps the report of the loss until the next heartbeat.
+                membership.changed.notify_all();
             }
             stays
         });

@@ -115,3 +115,19 @@ fn a_start_deletes_snapshots_that_have_come_in_part() {
         cluster.until("it is gone", async |_| !has_part()).await;
     });
 }
+
+/// Broker 4 has reported broker 5 as lost. Broker 5 is back, and broker 4 is killed before its next regular heartbeat.
+#[test]
+fn a_broker_that_is_killed_soon_after_its_neighbour_is_fenced_before_its_session_expires() {
+    let sessions = "broker.heartbeat.interval.ms=20000\nbroker.session.timeout.ms=90000\n";
+    Cluster::with_properties(sessions, |cluster, _| async move {
+        let (control, first, second) = (&cluster.control, &cluster.members[4], &cluster.members[3]);
+        control.crash(first.machine);
+        cluster.until("broker 5 is fenced", async |it| it.brokers().await == [4, 6]).await;
+        first.boot(control);
+        cluster.until("broker 5 follows", async |it| it.led().await.1.len() == 3).await;
+        sleep(Duration::from_secs(1)).await;
+        control.crash(second.machine);
+        cluster.until("broker 4 is fenced", async |it| it.brokers().await == [5, 6]).await;
+    });
+}
