@@ -65,7 +65,8 @@ def test_replicas_move_and_leaders_return_after_a_restart(start, tmp_path):
     until(lambda: flowstone("configs describe --broker 4") == [], SECONDS_MAX)
     flowstone("partitions move orders --replication-factor 3 --wait")
     until(lambda: [len(replicas) for replicas in column(flowstone, "orders", "replicas")] == [3, 3], SECONDS_MAX)
-    assert "will have fewer replicas" in flowstone.fails("partitions move orders --replication-factor 1", 1, "n\n")
+    for target in ("--replication-factor 1", "--replicas 2"):
+        assert "will have fewer replicas" in flowstone.fails(f"partitions move orders {target}", 1, "n\n")
     assert flowstone("partitions moves") == []
     plan = tmp_path / "plan.json"
     plan.write_text(json.dumps({"version": 1, "partitions": [{"topic": "orders", "partition": 0, "replicas": [2, 3, 4]}]}))
@@ -86,7 +87,7 @@ def test_replicas_move_and_leaders_return_after_a_restart(start, tmp_path):
     assert flowstone.run("consume orders --from beginning --exit").stdout == "a\nb\n"
 
 
-def test_a_move_is_listed_and_cancelled_and_its_throttle_is_removed(start):
+def test_a_move_is_listed_and_cancelled_and_its_throttle_is_removed(start, tmp_path):
     # The paused broker cannot copy anything, and is not fenced during the test.
     hosts, flowstone = start(["controller", "broker", "broker"], {"broker.session.timeout.ms": "600000"})
     flowstone("topics create orders --replica-assignment 3")
@@ -99,7 +100,9 @@ def test_a_move_is_listed_and_cancelled_and_its_throttle_is_removed(start):
     assert flowstone.changes("partitions move --from 3 --to 2") == [move], "the command can be repeated"
     assert "another move is in progress" in flowstone.fails("partitions move orders --replicas 3,2", 2)
     assert flowstone.changes("partitions cancel --dry-run") == flowstone("partitions moves") == [move]
-    assert flowstone.changes("partitions cancel orders") == [move]
+    cancelled = flowstone.run("partitions cancel orders --json")
+    assert (cancelled.returncode, json.loads(cancelled.stdout)["changes"]) == (0, [move])
+    assert "`flowstone partitions unthrottle orders`" in cancelled.stderr
     assert flowstone("partitions moves") == []
     hosts[2].go_on()
 
@@ -112,16 +115,26 @@ def test_a_move_is_listed_and_cancelled_and_its_throttle_is_removed(start):
     until(lambda: flowstone.changes("partitions unthrottle orders --dry-run") == [], SECONDS_MAX)
 
     # A command that is repeated after the end of its move removes the throttle.
-    flowstone("partitions move orders --replicas 2 --throttle 1MB")
-    until(lambda: column(flowstone, "orders", "replicas") == [[2]] and flowstone.changes("partitions unthrottle orders --dry-run"), SECONDS_MAX)
-    assert flowstone.changes("partitions move orders --replicas 2 --throttle 1MB --wait") == []
-    until(lambda: flowstone.changes("partitions unthrottle orders --dry-run") == [], SECONDS_MAX)
+    def is_moved_and_throttled(broker):
+        throttled = {row["name"] for row in flowstone.changes("partitions unthrottle orders --dry-run")}
+        return column(flowstone, "orders", "replicas") == [[broker]] and "orders" in throttled
+
+    plan = tmp_path / "plan.json"
+    plan.write_text(json.dumps({"version": 1, "partitions": [{"topic": "orders", "partition": 0, "replicas": [3]}]}))
+    for broker, target in ((2, "orders --replicas 2 --yes"), (3, f"--plan {plan}")):
+        flowstone(f"partitions move {target} --throttle 1MB")
+        until(lambda broker=broker: is_moved_and_throttled(broker), SECONDS_MAX)
+        repeated = flowstone.run(f"partitions move {target} --throttle 1MB --wait")
+        assert (repeated.returncode, repeated.stdout) == (0, "Moves started: 0\n")
+        assert "leader.replication.throttled.rate" in repeated.stderr
+        until(lambda: flowstone.changes("partitions unthrottle orders --dry-run") == [], SECONDS_MAX)
 
 
 def test_one_fault_does_not_hide_the_rest(start):
     hosts, flowstone = start(["controller", "broker", "broker"], {"offsets.topic.replication.factor": "2", "broker.session.timeout.ms": "600000"})
     flowstone("topics create orders --replica-assignment 2,3")
     flowstone("topics create copied --replica-assignment 2:3")
+    flowstone("topics create unread --replica-assignment 2")
     for partition in (0, 1):
         assert flowstone.run(f"produce orders -p {partition}", "a\n").returncode == 0
     assert flowstone.run("consume orders --group etl --from beginning --count 2").returncode == 0
@@ -140,6 +153,8 @@ def test_one_fault_does_not_hide_the_rest(start):
     assert column(flowstone, "orders", "end") == [None, 1]
     assert [row["lag"] for row in flowstone("groups describe etl", status=4)["offsets"]] == [None, 0]
     assert [(row["broker"], row["error"]) for row in flowstone("cluster log-dirs")] == [(2, "fenced"), (3, None)]
+    assert "broker 2 does not run, so it gets no cordon" in flowstone.run("cluster drain 2").stderr
+    assert "its users of the topic are not known" in flowstone.run("topics delete unread").stderr
 
     # Broker 2 lacks the record, and is the only replica that runs.
     assert flowstone.run("produce copied", "lost\n").returncode == 0

@@ -198,7 +198,7 @@ def test_the_disk_of_a_broker_is_lost(start: Start) -> None:
 @pytest.mark.whole
 def test_the_only_in_sync_replica_is_lost(start: Start) -> None:
     cluster = start(THREE_AND_THREE)
-    cluster.flowstone("partitions move orders --partition 0 --replicas 6,5 --wait")
+    cluster.flowstone("partitions move orders --partition 0 --replicas 6,5 --wait --yes")
     assert cluster.hosts[5].stop() == 0
     assert cluster.flowstone.run("produce orders", "only on broker 6\n").returncode == 0
     cluster.hosts[6].lose_disk()

@@ -89,18 +89,20 @@ impl Change {
 /// Moves, by partition.
 pub type Changes = BTreeMap<Place, Change>;
 
+/// The new replicas in a plan, by partition.
+type Planned = BTreeMap<Place, Vec<i32>>;
+
 impl Move {
     /// Does it.
     pub fn run(&self, common: &Common, cluster: &mut Cluster) -> anyhow::Result<()> {
-        let mut changes = self.changes(cluster)?;
+        let planned = self.planned()?;
+        let mut changes = self.changes(cluster, planned.as_ref())?;
         let mut topics = topics(&changes);
         let mut failures = Vec::new();
         let dry_run = self.confirm.dry_run;
-        if self.replication_factor.is_some() {
-            let mut fewer = changes.clone();
-            fewer.retain(|_, change| change.new.len() < change.old.len());
-            self.confirm.ask(&table(&fewer), "These partitions will have fewer replicas.")?;
-        }
+        let mut fewer = changes.clone();
+        fewer.retain(|_, change| change.new.len() < change.old.len());
+        self.confirm.ask(&table(&fewer), "These partitions will have fewer replicas.")?;
         if !dry_run && !changes.is_empty() {
             if let Some(rate) = self.throttle {
                 throttle::set(cluster, &changes, rate)?;
@@ -118,24 +120,36 @@ impl Move {
             if self.throttle.is_some() {
                 // The moves of an interrupted command may have ended before it was repeated.
                 topics.extend_from_slice(&self.scope.topics);
+                topics.extend(planned.into_iter().flatten().map(|((topic, _), _)| topic));
                 topics.sort_unstable();
                 topics.dedup();
-                throttle::remove(cluster, &topics, false)?;
+                let deleted = throttle::remove(cluster, &topics, false)?;
+                if deleted.len() > 0 {
+                    eprint!("These keys of the throttle were deleted:\n{}", deleted.to_text());
+                }
             }
             verify(cluster, &changes)?;
         }
         fail_with_last(failures)
     }
 
-    /// The partitions whose replicas change. A move in progress is included if it has the same target, so that the
-    /// command can be repeated.
-    fn changes(&self, cluster: &mut Cluster) -> Result<Changes, Failure> {
+    /// The content of the file of `--plan`.
+    fn planned(&self) -> Result<Option<Planned>, Failure> {
         let planned = self.plan.as_ref().map(|path| {
             let text = fs::read_to_string(path).map_err(|error| error.to_string());
             let plan = text.and_then(|text| plan::parse(&text));
             plan.map_err(|why| Failure::Usage(format!("{}: {why}", path.display())))
         });
-        let planned = planned.transpose()?;
+        planned.transpose()
+    }
+
+    /// The partitions whose replicas change. A move in progress is included if it has the same target, so that the
+    /// command can be repeated.
+    fn changes(
+        &self,
+        cluster: &mut Cluster,
+        planned: Option<&Planned>,
+    ) -> Result<Changes, Failure> {
         let mut brokers = candidates(cluster)?;
         for (id, broker) in brokers.iter_mut().filter(|_| self.replication_factor.is_some()) {
             // A move does not need the permissions for these two requests.
@@ -147,7 +161,7 @@ impl Move {
         let wrong = |(topic, index): &Place, why: &str| {
             Failure::Usage(format!("partition {topic}-{index}: {why}"))
         };
-        let mut named = planned.iter().flat_map(BTreeMap::keys);
+        let mut named = planned.into_iter().flat_map(BTreeMap::keys);
         if let Some(place) = named.find(|place| !partitions.contains_key(*place)) {
             return Err(wrong(place, "it does not exist"));
         }
@@ -158,7 +172,7 @@ impl Move {
             if let Some(change) = &moving {
                 partition.replicas.clone_from(&change.new);
             }
-            let new = match (&planned, self.from.zip(self.to), self.replication_factor) {
+            let new = match (planned, self.from.zip(self.to), self.replication_factor) {
                 (Some(plan), ..) => match plan.get(&place) {
                     Some(replicas) => Ok(replicas.clone()),
                     None => continue,
