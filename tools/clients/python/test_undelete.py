@@ -166,3 +166,19 @@ def test_a_crashed_broker_that_is_not_fenced_yet_only_delays_the_undelete(tmp_pa
         assert flowstone.run("consume orders --from beginning --exit").stdout == "record\n"
     finally:
         cluster.close()
+
+
+@pytest.mark.whole
+def test_a_broker_that_hangs_only_delays_the_undelete(tmp_path):
+    cluster = Cluster(tmp_path, settings=KEEP | {"broker.session.timeout.ms": "6000"})
+    try:
+        cluster.start()
+        flowstone = Command(cluster.brokers[1].bootstrap, "--timeout", "20s")
+        flowstone("topics create orders")
+        flowstone.run("produce orders", "record\n").check_returncode()
+        flowstone("topics delete orders")
+        cluster.brokers[0].pause()
+        flowstone("topics undelete orders")
+        assert flowstone.run("consume orders --from beginning --exit").stdout == "record\n"
+    finally:
+        cluster.close()

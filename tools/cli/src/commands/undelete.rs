@@ -104,13 +104,23 @@ impl Undelete {
 }
 
 impl Answers {
-    /// Asks until all brokers answer. A broker that has crashed counts as running until the controller fences it.
+    /// Asks until all brokers answer. A broker that has crashed or hangs counts as running until the controller fences it.
+    /// One request to a broker that hangs takes the whole timeout, so the others are asked again after its fencing.
     fn wait_for(cluster: &mut Cluster, name: Option<&str>) -> anyhow::Result<Self> {
         let deadline = Instant::now() + cluster.timeout;
         let may_pass = |error: &anyhow::Error| error.downcast_ref().is_some_and(Failure::may_pass);
+        let has_lost_a_broker = |cluster: &mut Cluster| {
+            let before = cluster.brokers.len();
+            cluster.refresh(Some(&[])).is_ok() && cluster.brokers.len() < before
+        };
         loop {
             match Self::gather(cluster, name).map_err(Failure::of_client) {
-                Err(error) if may_pass(&error) && Instant::now() < deadline => sleep(ASK_AGAIN),
+                Err(error)
+                    if may_pass(&error)
+                        && (Instant::now() < deadline || has_lost_a_broker(cluster)) =>
+                {
+                    sleep(ASK_AGAIN);
+                }
                 done => return done,
             }
         }
