@@ -1,6 +1,7 @@
 """Logins by SASL: PLAIN and SCRAM, right, wrong and unknown credentials, with librdkafka, kafka-python and Kafka's own tools."""
 
 import base64
+import random
 import socket
 import statistics
 import struct
@@ -134,9 +135,11 @@ def test_an_unknown_user_takes_as_long_as_a_wrong_password(new_broker, bind_tool
     for mechanism in MECHANISMS[1:]:
         set_passwords(bind_tools, broker, "anna", {mechanism: "secret"})
     port = int(broker.sasl.split(":")[1])
+    # The shard with the fewest connections takes the next one. In a fixed order, each user could always meet the same core.
+    users = random.Random(1).choices(("anna", "nemo"), k=2000)
     for mechanism in MECHANISMS:
-        pairs = [[time_of_refusal(port, mechanism, user) for user in ("anna", "nemo")] for _ in range(1000)]
-        wrong, unknown = map(statistics.median, zip(*pairs, strict=True))
+        times = [(user, time_of_refusal(port, mechanism, user)) for user in users]
+        wrong, unknown = (statistics.median(seconds for user, seconds in times if user == wanted) for wanted in ("anna", "nemo"))
         print(f"{mechanism}: wrong password {wrong * 1e6:.1f} us, unknown user {unknown * 1e6:.1f} us")
         assert unknown == pytest.approx(wrong, rel=0.1)
 
