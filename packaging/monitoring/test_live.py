@@ -52,6 +52,8 @@ class Disk:
 
     def break_down(self):
         """The kernel finds an error, and lets nobody write any more."""
+        # The error aborts the file system's journal. A file that an earlier test has just deleted would come back.
+        subprocess.run(["sync", "--file-system", self.folder], check=True)
         device = subprocess.run(["findmnt", "-no", "SOURCE", self.folder], capture_output=True, text=True, check=True).stdout.strip()
         Path("/sys/fs/ext4", Path(device).name, "trigger_fs_error").write_text("a test\n")
 
