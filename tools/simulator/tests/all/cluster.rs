@@ -15,6 +15,7 @@ fn the_first_seeds_pass() {
     assert!(stats.acknowledged > 2_000, "{stats:?}");
 }
 
+/// 103: a kill undid a follower's new log start offset, and the witness asked for the epoch of a record before it.
 /// 142: the high watermark of a new follower was before the first batch of a compacted log, and the witness asked for its epoch.
 /// 155: a former leader kept records that were never committed, because its successor had deleted those of its epoch.
 /// 217: the journal wrote records of a deleted replica into its new log.
@@ -23,7 +24,7 @@ fn the_first_seeds_pass() {
 /// 3223: a flush for the journal came between the end of a segment and the file of the next, and took the log offline.
 #[test]
 fn the_seeds_that_found_something_pass() {
-    for seed in [142, 155, 217, 2378, 2739, 3223] {
+    for seed in [103, 142, 155, 217, 2378, 2739, 3223] {
         let stats = run(&Scenario { name: "cluster", about: "", play }, seed..seed + 1, 200);
         stats.unwrap_or_else(|failure| panic!("{}{}", failure.trace, failure.message));
     }

@@ -36,6 +36,8 @@ struct Seen {
 struct Partition {
     /// Whether its topic is compacted.
     is_compacted: bool,
+    /// The highest log start offset that each replica has had.
+    starts: BTreeMap<NodeId, Offset>,
     leaders: BTreeMap<LeaderEpoch, NodeId>,
     /// The leader epochs of some committed records, by offset. The last one is the last committed record.
     committed: BTreeMap<Offset, LeaderEpoch>,
@@ -130,6 +132,26 @@ fn is_compacted(probe: &Probe, id: PartitionId) -> bool {
 }
 
 impl Partition {
+    /// Checks the last record below a replica's high watermark.
+    fn commits(&mut self, node: NodeId, offset: Offset, epoch: LeaderEpoch, state: &ReplicaState) {
+        // A crash can undo a new log start offset after the epochs before it were dropped.
+        if epoch == LeaderEpoch::NONE && offset < self.starts[&node] {
+            return;
+        }
+        // A replica that copies a compacted log learns of an epoch only at its first batch that is left.
+        let may_be_removed = self.is_compacted
+            && self.committed.last_key_value().is_some_and(|(last, _)| offset < *last);
+        let first = if may_be_removed {
+            self.committed.get(&offset).copied().unwrap_or(epoch)
+        } else {
+            *self.committed.entry(offset).or_insert(epoch)
+        };
+        assert!(
+            epoch == first || may_be_removed && epoch < first,
+            "node {node}: the committed record {offset} is of epoch {epoch} here, and of {first} elsewhere: {state:?}"
+        );
+    }
+
     fn changed(
         &mut self,
         node: NodeId,
@@ -144,18 +166,11 @@ impl Partition {
             is_monotonic,
             "node {node}: the high watermark went back: {last:?}, then {state:?}"
         );
-        // A replica that copies a compacted log gets no epoch for the offsets before the first batch.
-        let is_removed =
-            |offset: Offset| self.is_compacted && replica.epoch_of(offset) == LeaderEpoch::NONE;
+        let highest_start = self.starts.entry(node).or_default();
+        *highest_start = start.max(*highest_start);
         let has = |offset: &Offset| (start..end).contains(offset);
-        let newest = Some(high_watermark.plus(-1)).filter(|it| has(it) && !is_removed(*it));
-        if let Some(offset) = newest {
-            let epoch = replica.epoch_of(offset);
-            let first = *self.committed.entry(offset).or_insert(epoch);
-            assert!(
-                first == epoch,
-                "node {node}: the committed record {offset} is of epoch {epoch} here, and of {first} elsewhere: {state:?}"
-            );
+        if let Some(offset) = Some(high_watermark.plus(-1)).filter(has) {
+            self.commits(node, offset, replica.epoch_of(offset), &state);
         }
         let Some(epoch) = state.leads_in else { return };
         let first = *self.leaders.entry(epoch).or_insert(node);
