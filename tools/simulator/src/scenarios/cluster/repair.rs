@@ -25,7 +25,8 @@ use flowstone_wire::messages::create_topics_request::CreatableTopic;
 use flowstone_wire::messages::elect_leaders_request::TopicPartitions;
 use flowstone_wire::messages::produce_request::{PartitionProduceData, TopicProduceData};
 use flowstone_wire::messages::{
-    CreateTopicsRequest, ElectLeadersRequest, InitProducerIdRequest, ProduceRequest,
+    CreateTopicsRequest, ElectLeadersRequest, InitProducerIdRequest, MetadataRequest,
+    ProduceRequest,
 };
 use flowstone_wire::{ErrorCode, topic_name};
 
@@ -117,6 +118,9 @@ fn play(world: &World, restores: bool) -> Stats {
         let candidates: Vec<&Member> = nodes.iter().copied().filter(may_be_hit).collect();
         let hit = (mishap != Mishap::None && !candidates.is_empty()).then(|| *any(&candidates));
         let is_hit = |member: &Member| hit.is_some_and(|hit| hit.id == member.id);
+        if let Some(hit) = hit.filter(|_| mishap == Mishap::KeepsRunning) {
+            until_it_serves(&control, hit).await;
+        }
         // One after the other, so the first nodes have older metadata than the last.
         let first = random_u64() as usize % nodes.len();
         for member in nodes[first..].iter().chain(&nodes[..first]) {
@@ -181,6 +185,14 @@ fn coin() -> bool {
 
 fn any<T>(all: &[T]) -> &T {
     &all[random_u64() as usize % all.len()]
+}
+
+/// Only a broker that has registered must end when it meets the new quorum. A broker that is still starting joins it.
+async fn until_it_serves(control: &Control, broker: &Member) {
+    let mut link = Link::new(&Rc::from([broker.address(control)]));
+    while link.ask(8, &MetadataRequest::default()).await.is_none() {
+        pause(50).await;
+    }
 }
 
 /// Stops a node, kills it, or cuts its power.
