@@ -120,8 +120,9 @@ fn copy_by_the_help(flowstone: &Flowstone, orders: &str, copy: &str) -> String {
 fn a_copy_by_the_help_is_the_same_byte_for_byte() {
     let Some(flowstone) = broker("copy") else { return };
     let (orders, copy) = (&unique("orders"), &unique("copied"));
-    flowstone.run(&format!("topics create {orders} -p 2"));
-    flowstone.run(&format!("topics create {copy} -p 2"));
+    // One record has a timestamp of 1970, which retention would delete.
+    flowstone.run(&format!("topics create {orders} -p 2 -c retention.ms=-1"));
+    flowstone.run(&format!("topics create {copy} -p 2 -c retention.ms=-1"));
     let input = "{\"key\":\"k\",\"value_base64\":\"dHf2\",\"partition\":1,\"timestamp\":7}\n{\"key\":\"k\",\"value\":null}\n\n";
     flowstone.feed(&format!("produce {orders} -f json"), input);
     copy_by_the_help(&flowstone, orders, copy);
