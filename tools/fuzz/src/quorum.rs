@@ -144,5 +144,9 @@ fn told_again(image: &Image) {
     let first = BatchHeader::parse(&file).expect("it is ours");
     assert_eq!(first.leader_epoch, id.epoch);
     let (_, again) = snapshot_file::read(&file).expect("a snapshot of ours is read");
+    // A damaged file can have a quota of NaN, which does not equal itself.
+    if image.client_quotas.values().flat_map(|quotas| quotas.values()).any(|value| value.is_nan()) {
+        return assert_eq!(format!("{again:?}"), format!("{image:?}"));
+    }
     assert_eq!(again, *image, "a snapshot tells the whole image");
 }
