@@ -318,3 +318,72 @@ fn fits<T>(decision: &Decision<T>, active: &Active) -> bool {
     let len = || records::batch_len(&decision.records, version);
     !decision.atomic || len().is_ok_and(|len| len <= records::BATCH_BYTES_MAX)
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::Settings;
+    use flowstone_metadata::MetadataVersion;
+    use flowstone_metadata::records::NoOpRecord;
+    use flowstone_raft::control::{KraftVoter, KraftVoters, VoterEndpoint};
+    use flowstone_raft::{ReplicaKey, Retention, Role, Timers};
+    use flowstone_runtime::fs;
+    use flowstone_runtime::sim::World;
+    use flowstone_store::{LogDir, Store, StoreConfig};
+    use flowstone_types::Uuid;
+    use std::path::Path;
+
+    /// The only voter of a new quorum, once it is the active controller.
+    async fn only_voter(store: &Store, dir: &LogDir) -> MetadataQuorum {
+        let endpoint = VoterEndpoint {
+            name: "CONTROLLER".into(),
+            host: "c1".into(),
+            port: 9093,
+            ..VoterEndpoint::default()
+        };
+        let voter = KraftVoter { voter_id: 1, endpoints: vec![endpoint], ..KraftVoter::default() };
+        let settings = Settings {
+            cluster_id: "cluster".into(),
+            me: ReplicaKey { id: NodeId(1), directory: dir.directory_id() },
+            role: Role::Controller,
+            dir: dir.path().into(),
+            as_voter: voter.clone(),
+            static_voters: KraftVoters { voters: vec![voter], ..KraftVoters::default() },
+            bootstrap_servers: Vec::new(),
+            listener: "CONTROLLER".into(),
+            security: flowstone_links::Security::default(),
+            auto_join: false,
+            timers: Timers::default(),
+            retention: Retention::default(),
+            controller: flowstone_controller::Settings::new(NodeId(1)),
+            bootstrap: Vec::new(),
+        };
+        let quorum = MetadataQuorum::open(settings, store).await.unwrap();
+        quorum.run(Box::new(|_| Box::pin(async {})));
+        while !quorum.is_active() {
+            quorum.leader_changed().await;
+        }
+        quorum
+    }
+
+    /// One tick fences two brokers, and the leader resigns when it appends the first decision.
+    #[test]
+    fn a_decision_is_dropped_if_the_leader_has_resigned_in_the_same_turn() {
+        let world = World::new(1);
+        let (control, machine) = (world.control(), world.machine("controller"));
+        world.boot(machine, 1, |_| async {
+            fs::create_dir_all(Path::new("/data")).await.unwrap();
+            let dir = LogDir::open("/data", Uuid(1_000)).await.unwrap();
+            let store = Store::new(StoreConfig::new(vec![dir.clone()]));
+            let quorum = only_voter(&store, &dir).await;
+            let base = quorum.0.raft.borrow().log_end();
+            let (records, version) = (vec![NoOpRecord::default().into()], MetadataVersion::LATEST);
+            quorum.tell(Input::Resign(quorum.leading_epoch().unwrap()));
+            assert_eq!(quorum.leading_epoch(), None);
+            let second = Append { base, records, atomic: false, version };
+            quorum.perform_decided(vec![Effect::Append(second)]);
+            assert_eq!(quorum.0.raft.borrow().log_end(), base);
+        });
+        world.run(async move { control.ended(machine).await });
+    }
+}

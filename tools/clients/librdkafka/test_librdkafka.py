@@ -49,6 +49,8 @@ SCENARIO_SETTINGS = {
     "sasl": {"allow.everyone.if.no.acl.found": "true", "connections.max.reauth.ms": "10000"},
 }
 SECONDS_MAX = 1500
+# The last subtest of 0142 ends so in about half of its runs, on Apache Kafka too (left-out.md).
+RACE_IN_0142 = re.compile(r"do_test_share_reauth_failure:.* failed at .*\n.*GroupCoordinator: SASL authentication error: SaslAuthenticateRequest failed: .* in state DOWN")
 
 
 class Case(NamedTuple):
@@ -169,6 +171,8 @@ def run(case, target, folder):
 @pytest.mark.parametrize("case", cases())
 def test_librdkafka(runs, case):
     status, text = runs[case].result()
+    if RACE_IN_0142.search(text):
+        pytest.xfail("the library has dropped its connection to the coordinator during an authentication")
     assert status == 0, "\n".join(text.splitlines()[-60:])
     assert re.search(rf"\|\s*{case.number}_\w+\s*\|\s*PASSED", text), "the test skipped itself\n" + text[-3000:]
 

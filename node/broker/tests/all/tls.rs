@@ -8,15 +8,19 @@ use flowstone_wire::messages::incremental_alter_configs_request::{
     AlterConfigsResource, AlterableConfig,
 };
 use flowstone_wire::{client as wire, string};
+use rustix::fs::inotify;
 use rustix::process::Signal;
 use std::io::{self, IoSlice, Read, Write};
+use std::mem::MaybeUninit;
 use std::net::TcpStream;
 use std::path::Path;
-use std::time::{SystemTime, UNIX_EPOCH};
+use std::time::{Instant, SystemTime, UNIX_EPOCH};
 
 const STORES: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../../tls/tests/golden/stores");
 const TLS: &str = "listener.security.protocol.map=PLAINTEXT:SSL,CONTROLLER:PLAINTEXT";
 const PASSWORD: &str = "ssl.keystore.password=store-secret";
+/// How often a node looks whether a store has changed.
+const LOOK_SECONDS: u64 = 60;
 
 /// A golden file. PEM files have another label there.
 fn store(name: &str) -> io::Result<Vec<u8>> {
@@ -352,4 +356,27 @@ fn a_node_tells_of_plaintext_for_other_hosts_and_dumps_no_memory() {
     assert_eq!(daemon.lines_with("listener ").len(), 1);
     assert_eq!(daemon.lines_with("listener PLAINTEXT://0.0.0.0").len(), 1);
     assert!(!has_no_dump(&daemon));
+}
+
+/// The key derivation of a store takes time at each start. The listener reads it, and so do the connections to other brokers.
+#[test]
+fn a_start_reads_the_keystore_once_for_each_use() {
+    let dir = fresh_dir("tls-once");
+    let path = dir.join("keystore");
+    std::fs::write(&path, store("ec-pkcs12").unwrap()).unwrap();
+    let watch = inotify::init(inotify::CreateFlags::NONBLOCK).unwrap();
+    // The kernel merges equal events that follow each other, so closes are watched too.
+    let flags = inotify::WatchFlags::OPEN | inotify::WatchFlags::CLOSE;
+    inotify::add_watch(&watch, &path, flags).unwrap();
+    let location = format!("ssl.keystore.location={}", path.display());
+    let began = Instant::now();
+    let _daemon = Daemon::dev(&dir.join("data"), &[TLS, PASSWORD, &location, "flowstone.shards=2"]);
+    let mut buffer = [MaybeUninit::uninit(); 4096];
+    let mut events = inotify::Reader::new(&watch, &mut buffer);
+    let mut opened = 0;
+    while let Ok(event) = events.next() {
+        opened += u64::from(event.events().contains(inotify::ReadFlags::OPEN));
+    }
+    let looks_for_renewals = began.elapsed().as_secs() / LOOK_SECONDS;
+    assert!((2..=2 + looks_for_renewals).contains(&opened), "opened {opened} times");
 }

@@ -1,7 +1,7 @@
 //! A few seeds of the cluster scenario: several daemons under faults, in `cargo test`.
 
 use flowstone_runtime::sim::World;
-use flowstone_simulator::scenarios::cluster::play;
+use flowstone_simulator::scenarios::cluster::{play, repair};
 use flowstone_simulator::scenarios::loss;
 use flowstone_simulator::seeds::{Scenario, run};
 use std::time::Duration;
@@ -28,6 +28,13 @@ fn the_seeds_that_found_something_pass() {
         let stats = run(&Scenario { name: "cluster", about: "", play }, seed..seed + 1, 200);
         stats.unwrap_or_else(|failure| panic!("{}{}", failure.trace, failure.message));
     }
+}
+
+/// A partition waits for two brokers without a state file. One of them starts again, and the other one is lost.
+#[test]
+fn a_restored_partition_gets_a_leader_if_one_of_the_awaited_brokers_is_lost() {
+    let stats = run(&Scenario { name: "restore", about: "", play: repair::restore }, 121..122, 200);
+    stats.unwrap_or_else(|failure| panic!("{}{}", failure.trace, failure.message));
 }
 
 /// The session timeout is 9 s. The controllers see that all connections of the process have ended.

@@ -21,12 +21,15 @@ use flowstone_runtime::sim::{Control, World};
 use flowstone_runtime::{fs, random_u64, wall_clock};
 use flowstone_schema::Request;
 use flowstone_types::{NodeId, Offset, ProducerId};
+use flowstone_wire::messages::alter_partition_reassignments_request::{
+    ReassignablePartition, ReassignableTopic,
+};
 use flowstone_wire::messages::create_topics_request::CreatableTopic;
 use flowstone_wire::messages::elect_leaders_request::TopicPartitions;
 use flowstone_wire::messages::produce_request::{PartitionProduceData, TopicProduceData};
 use flowstone_wire::messages::{
-    CreateTopicsRequest, ElectLeadersRequest, InitProducerIdRequest, MetadataRequest,
-    ProduceRequest,
+    AlterPartitionReassignmentsRequest, BrokerId, CreateTopicsRequest, ElectLeadersRequest,
+    InitProducerIdRequest, MetadataRequest, ProduceRequest,
 };
 use flowstone_wire::{ErrorCode, topic_name};
 
@@ -118,6 +121,7 @@ fn play(world: &World, restores: bool) -> Stats {
         let candidates: Vec<&Member> = nodes.iter().copied().filter(may_be_hit).collect();
         let hit = (mishap != Mishap::None && !candidates.is_empty()).then(|| *any(&candidates));
         let is_hit = |member: &Member| hit.is_some_and(|hit| hit.id == member.id);
+        // Only a broker that has registered must end when it meets the new quorum. A broker that is still starting joins it.
         if let Some(hit) = hit.filter(|_| mishap == Mishap::KeepsRunning) {
             until_it_serves(&control, hit).await;
         }
@@ -164,7 +168,12 @@ fn play(world: &World, restores: bool) -> Stats {
         }
         let is_retired = |id: &NodeId| nodes.iter().all(|member| member.id != id.0);
         for change in changes {
-            if change.outcome == Outcome::Waits && change.eligible.iter().all(is_retired) {
+            if change.outcome == Outcome::Waits && change.eligible.iter().any(is_retired) {
+                let returned = absent.filter(|it| change.eligible.contains(&NodeId(it.id)));
+                if let Some(returned) = returned {
+                    until_it_serves(&control, returned).await;
+                    producers.put_first(&change, NodeId(returned.id)).await;
+                }
                 producers.elect_unclean(&change).await;
             }
         }
@@ -187,7 +196,6 @@ fn any<T>(all: &[T]) -> &T {
     &all[random_u64() as usize % all.len()]
 }
 
-/// Only a broker that has registered must end when it meets the new quorum. A broker that is still starting joins it.
 async fn until_it_serves(control: &Control, broker: &Member) {
     let mut link = Link::new(&Rc::from([broker.address(control)]));
     while link.ask(8, &MetadataRequest::default()).await.is_none() {
@@ -345,7 +353,21 @@ impl Producers {
         assert_eq!(stored_at, offset, "{LATE} has one record of each producer");
     }
 
-    /// What the manual says of a partition that the plan lists as offline, if the awaited broker does not come back.
+    /// Makes `broker` the preferred replica, which an unclean election chooses.
+    async fn put_first(&self, change: &PartitionChange, broker: NodeId) {
+        let mut replicas: Vec<BrokerId> = change.replicas.iter().map(|id| BrokerId(id.0)).collect();
+        replicas.sort_by_key(|id| id.0 != broker.0);
+        let partition = ReassignablePartition::default().with_partition_index(change.index);
+        let topic = ReassignableTopic::default().with_name(topic_name(&change.topic));
+        let topics = vec![topic.with_partitions(vec![partition.with_replicas(Some(replicas))])];
+        let request = AlterPartitionReassignmentsRequest::default().with_topics(topics);
+        let is_done = |it: &flowstone_wire::messages::AlterPartitionReassignmentsResponse| {
+            it.error_code == 0 && it.responses[0].partitions[0].error_code == 0
+        };
+        self.ask(0, &request.with_timeout_ms(3_000), is_done).await;
+    }
+
+    /// What the manual says of a partition that the plan lists as offline, if an awaited broker does not come back.
     async fn elect_unclean(&self, change: &PartitionChange) {
         let topic = TopicPartitions::default().with_topic(topic_name(&change.topic));
         let topics = vec![topic.with_partitions(vec![change.index])];

@@ -3,8 +3,10 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
-use super::cluster::Cluster;
+use super::cluster::{Cluster, PATIENCE};
 use flowstone_runtime::{now, sleep};
+use flowstone_simulator::client::Client;
+use flowstone_wire::messages::InitProducerIdRequest;
 
 /// Writes more to the metadata log than the 4 MiB that it has set aside.
 async fn fill_metadata_log(cluster: &Cluster) {
@@ -129,5 +131,25 @@ fn a_broker_that_is_killed_soon_after_its_neighbour_is_fenced_before_its_session
         sleep(Duration::from_secs(1)).await;
         control.crash(second.machine);
         cluster.until("broker 4 is fenced", async |it| it.brokers().await == [5, 6]).await;
+    });
+}
+
+/// A request for producer ids waits for a commit, and the controller reads a connection's next request only after that.
+#[test]
+fn heartbeats_do_not_share_their_connection() {
+    Cluster::with(|cluster, _| async move {
+        let leader = cluster.led().await.0;
+        let (follower, address) = cluster.broker(if leader == 4 { 5 } else { 4 }).unwrap();
+        let mut client = Client::connect(address, PATIENCE).await.unwrap();
+        let to_controllers = || -> usize {
+            cluster.members[..3].iter().map(|it| cluster.control.open_handles(it.machine).1).sum()
+        };
+        sleep(Duration::from_secs(1)).await;
+        let before = to_controllers();
+        let request = InitProducerIdRequest::default().with_transactional_id(None);
+        while client.ask(1, &request).await.unwrap().error_code != 0 {
+            sleep(Duration::from_millis(50)).await;
+        }
+        assert_eq!(to_controllers(), before + 1, "broker {} asks on a new connection", follower.id);
     });
 }

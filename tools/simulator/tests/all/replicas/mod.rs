@@ -5,6 +5,7 @@ mod control_plane;
 mod data_path;
 mod membership;
 mod quiet;
+mod snapshots;
 mod undelete;
 
 use std::rc::Rc;

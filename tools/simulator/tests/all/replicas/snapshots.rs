@@ -1,0 +1,76 @@
+//! A broker that is so far behind that it needs a snapshot of the metadata log.
+
+use std::path::PathBuf;
+use std::time::Duration;
+
+use super::cluster::Cluster;
+use flowstone_runtime::sim::DiskOperation;
+use flowstone_runtime::sleep;
+use flowstone_simulator::scenarios::cluster::SHORT_SESSIONS;
+
+const SNAPSHOTS: &str = "metadata.log.max.record.bytes.between.snapshots=1000\n";
+/// The controllers keep a snapshot, and the log behind it, for seven days.
+const EIGHT_DAYS_MS: i64 = 8 * 86_400_000;
+
+/// Cuts the first broker off from the controllers, until they have deleted the log that it lacks.
+async fn fall_behind(cluster: &Cluster) {
+    let (control, controllers) = (&cluster.control, &cluster.members[..3]);
+    for controller in controllers {
+        control.cut(cluster.members[3].machine, controller.machine);
+    }
+    for day_ms in [0, EIGHT_DAYS_MS] {
+        for controller in controllers {
+            control.set_wall_clock_skew(controller.machine, day_ms);
+        }
+        for step in 0..60 {
+            let value = (1_000_000_000 + day_ms + step).to_string();
+            cluster
+                .until("it changes", async |it| it.configure(2, "segment.ms", &value).await)
+                .await;
+        }
+        sleep(Duration::from_secs(2)).await;
+    }
+    cluster.until("it is fenced", async |it| it.brokers().await == [5, 6]).await;
+}
+
+fn reconnect(cluster: &Cluster) {
+    for controller in &cluster.members[..3] {
+        cluster.control.heal(cluster.members[3].machine, controller.machine);
+    }
+}
+
+/// The broker serves again, its metadata log starts at a snapshot, and no node has ended.
+async fn assert_caught_up(cluster: &Cluster) {
+    cluster.until("it follows", async |it| it.led().await.1.len() == 3).await;
+    let first = PathBuf::from("/data/__cluster_metadata-0/00000000000000000000.log");
+    let has_old_log = || cluster.control.files(cluster.members[3].machine).contains_key(&first);
+    cluster.until("it has the snapshot", async |_| !has_old_log()).await;
+    for member in &cluster.members {
+        assert!(cluster.control.is_running(member.machine), "node {}", member.id);
+    }
+}
+
+#[test]
+fn a_failed_read_of_a_snapshot_does_not_end_the_controller() {
+    Cluster::with_properties(&[SHORT_SESSIONS, SNAPSHOTS].concat(), |cluster, _| async move {
+        fall_behind(&cluster).await;
+        for controller in &cluster.members[..3] {
+            cluster.control.fail_next(controller.machine, DiskOperation::Read, ".checkpoint", 3);
+        }
+        reconnect(&cluster);
+        assert_caught_up(&cluster).await;
+    });
+}
+
+#[test]
+fn a_snapshot_waits_while_the_broker_can_open_no_file() {
+    Cluster::with_properties(&[SHORT_SESSIONS, SNAPSHOTS].concat(), |cluster, _| async move {
+        let (control, machine) = (&cluster.control, cluster.members[3].machine);
+        fall_behind(&cluster).await;
+        control.set_open_files_max(machine, Some(0));
+        reconnect(&cluster);
+        sleep(Duration::from_secs(5)).await;
+        control.set_open_files_max(machine, None);
+        assert_caught_up(&cluster).await;
+    });
+}
