@@ -4,6 +4,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use super::cluster::{Cluster, PATIENCE};
+use flowstone_runtime::sim::NetFaults;
 use flowstone_runtime::{now, sleep};
 use flowstone_simulator::client::Client;
 use flowstone_wire::messages::InitProducerIdRequest;
@@ -124,6 +125,9 @@ fn a_broker_that_is_killed_soon_after_its_neighbour_is_fenced_before_its_session
     let sessions = "broker.heartbeat.interval.ms=20000\nbroker.session.timeout.ms=90000\n";
     Cluster::with_properties(sessions, |cluster, _| async move {
         let (control, first, second) = (&cluster.control, &cluster.members[4], &cluster.members[3]);
+        // Broker 4 must connect at its first attempt, because each attempt that fails causes a heartbeat.
+        let latency = Duration::from_millis(20);
+        control.set_net_faults(NetFaults { latency: (latency, latency), ..NetFaults::default() });
         control.crash(first.machine);
         cluster.until("broker 5 is fenced", async |it| it.brokers().await == [4, 6]).await;
         first.boot(control);
