@@ -6,10 +6,10 @@ use std::time::Duration;
 
 use super::cluster::{Cluster, PATIENCE};
 use flowstone_batch::BatchBuilder;
-use flowstone_runtime::sim::NetFaults;
+use flowstone_runtime::sim::{NetFaults, World};
 use flowstone_runtime::{now, sleep, spawn, wall_clock};
 use flowstone_simulator::client::Client;
-use flowstone_simulator::scenarios::cluster::Member;
+use flowstone_simulator::scenarios::cluster::{Member, members_with};
 use flowstone_types::Offset;
 use flowstone_wire::messages::incremental_alter_configs_request::{
     AlterConfigsResource, AlterableConfig,
@@ -17,7 +17,8 @@ use flowstone_wire::messages::incremental_alter_configs_request::{
 use flowstone_wire::messages::metadata_request::MetadataRequestTopic;
 use flowstone_wire::messages::produce_request::{PartitionProduceData, TopicProduceData};
 use flowstone_wire::messages::{
-    IncrementalAlterConfigsRequest, JoinGroupRequest, MetadataRequest, ProduceRequest,
+    IncrementalAlterConfigsRequest, InitProducerIdRequest, JoinGroupRequest, MetadataRequest,
+    ProduceRequest,
 };
 use flowstone_wire::{string, topic_name};
 
@@ -121,6 +122,41 @@ fn replicas_that_were_not_flushed_wait_for_the_last_broker() {
         sleep(Duration::from_secs(20)).await;
         assert_eq!(cluster.brokers().await, [5, 6]);
         assert_eq!(cluster.led().await.0, -1);
+    });
+}
+
+async fn producer_id(client: &mut Client) -> i64 {
+    let request = InitProducerIdRequest::default().with_transactional_id(None);
+    let response = client.ask(1, &request).await.unwrap();
+    assert_eq!(response.error_code, 0);
+    response.producer_id.0
+}
+
+/// `RPCProducerIdManager`: a broker has one block of 1,000 producer ids, and fetches the next block at 90 %.
+#[test]
+fn all_shards_hand_out_producer_ids_while_the_controller_is_down() {
+    let world = World::new(1);
+    let (control, members) = (world.control(), members_with(&world, 1, false, SESSIONS, || 2));
+    world.run(async move {
+        let (controller, broker) = (&members[0], &members[1]);
+        for member in [controller, broker] {
+            member.format(&control).await;
+            member.boot(&control);
+        }
+        sleep(Duration::from_secs(5)).await;
+        // Connections that stay open are spread over the shards.
+        let mut clients = Vec::new();
+        for _ in 0..8 {
+            clients.push(Client::connect(broker.address(&control), PATIENCE).await.unwrap());
+        }
+        for id in 0..950 {
+            assert_eq!(producer_id(&mut clients[0]).await, id);
+        }
+        sleep(100 * MILLI).await;
+        control.power_loss(controller.machine);
+        for (id, at) in (950..1_050).zip((0..clients.len()).cycle()) {
+            assert_eq!(producer_id(&mut clients[at]).await, id, "connection {at}");
+        }
     });
 }
 
