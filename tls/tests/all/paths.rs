@@ -2,6 +2,15 @@
 
 use crate::common::{client, pem, read, server, server_with_lists, talk};
 use flowstone_tls::{ClientTls, ServerTls};
+use openssl::asn1::{Asn1Object, Asn1OctetString, Asn1Time};
+use openssl::bn::BigNum;
+use openssl::ec::{EcGroup, EcKey};
+use openssl::hash::MessageDigest;
+use openssl::nid::Nid;
+use openssl::pkey::PKey;
+use openssl::x509::extension::BasicConstraints;
+use openssl::x509::{X509, X509Extension, X509Name};
+use std::time::{Duration, Instant};
 
 const VERSIONS: [&str; 2] = ["TLSv1.2", "TLSv1.3"];
 
@@ -163,6 +172,65 @@ fn a_peer_may_send_ten_certificates() {
     };
     assert_eq!(refusal(9), "");
     assert!(refusal(10).contains("more than 10 certificates"), "{}", refusal(10));
+}
+
+/// A CA whose subject and issuer are `CN=issuing,O=Acme`, as PEM. No key in the test has signed it.
+fn false_ca(serial: u32, padding: usize) -> String {
+    let group = EcGroup::from_curve_name(Nid::X9_62_PRIME256V1).unwrap();
+    let key = || PKey::from_ec_key(EcKey::generate(&group).unwrap()).unwrap();
+    let mut name = X509Name::builder().unwrap();
+    name.append_entry_by_text("O", "Acme").unwrap();
+    name.append_entry_by_text("CN", "issuing").unwrap();
+    let name = name.build();
+    let mut ca = X509::builder().unwrap();
+    ca.set_version(2).unwrap();
+    ca.set_serial_number(&BigNum::from_u32(serial).unwrap().to_asn1_integer().unwrap()).unwrap();
+    ca.set_subject_name(&name).unwrap();
+    ca.set_issuer_name(&name).unwrap();
+    ca.set_not_before(&Asn1Time::from_unix(0).unwrap()).unwrap();
+    ca.set_not_after(&Asn1Time::days_from_now(3650).unwrap()).unwrap();
+    ca.set_pubkey(&key()).unwrap();
+    ca.append_extension(BasicConstraints::new().critical().ca().build().unwrap()).unwrap();
+    let id = Asn1Object::from_str("2.999.1").unwrap();
+    let padding = Asn1OctetString::new_from_bytes(&vec![0; padding]).unwrap();
+    ca.append_extension(X509Extension::new_from_der(&id, false, &padding).unwrap()).unwrap();
+    ca.sign(&key(), MessageDigest::sha256()).unwrap();
+    String::from_utf8(ca.build().to_pem().unwrap()).unwrap()
+}
+
+/// Why a listener refuses the client with this key and these certificates. Empty if the client is accepted.
+fn refusal_of_chain(all: &str) -> String {
+    let client = client_with(&[("keystore.key", all), ("keystore.certificate.chain", all)]);
+    connect(&client, &listener(&roots(), &[]), "localhost").err().unwrap_or_default()
+}
+
+#[test]
+fn a_peer_may_send_32_kib_of_certificates() {
+    let refusal = |padding| refusal_of_chain(&(pem("../paths/plain.pem") + &false_ca(1, padding)));
+    assert_eq!(refusal(31 << 10), "");
+    let why = refusal(32 << 10);
+    assert!(why.contains("more than 32 KiB"), "{why}");
+}
+
+/// Each CA can be the issuer of each other one, so a search that tries all paths has 9! of them.
+fn refuse_nine_cas_of_one_subject(limit: Duration) {
+    let issued = pem("../paths/issued.pem");
+    let mut all = issued.strip_suffix(&pem("../paths/issuing.crt")).unwrap().to_owned();
+    all.extend((1..=9).map(|serial| false_ca(serial, 1)));
+    let began = Instant::now();
+    let why = refusal_of_chain(&all);
+    assert!(began.elapsed() < limit, "{:?}", began.elapsed());
+    assert!(why.contains("truststore"), "{why}");
+}
+
+#[test]
+fn nine_cas_of_one_subject_are_refused() {
+    refuse_nine_cas_of_one_subject(Duration::MAX);
+}
+
+#[test]
+fn timing_nine_cas_of_one_subject_are_refused_at_once() {
+    refuse_nine_cas_of_one_subject(Duration::from_millis(250));
 }
 
 /// The subjects of the truststore do not fit into the request for a certificate.
