@@ -9,12 +9,16 @@ import subprocess
 import pytest
 from confluent_kafka import Consumer, KafkaError, KafkaException, Producer
 from confluent_kafka.admin import AdminClient, AlterConfigOpType, ConfigEntry, ConfigResource, NewTopic
+from harness import wire
 from harness.broker import BrokerDied
 from harness.certificates import Authority
 from harness.places import FLOWSTONE, free_port
 from harness.secured import HOSTS, Member, Secured, brokers_of
 from harness.until import until
 from kafka import KafkaConsumer, KafkaProducer
+
+INCREMENTAL_ALTER_CONFIGS = 44
+BROKER_ID_NOT_REGISTERED = 102
 
 
 @pytest.fixture(scope="module")
@@ -186,6 +190,43 @@ def test_nodes_have_certificates_for_each_other(run_folder, name):
         for node in nodes:
             if node.alive():
                 node.kill()
+
+
+def test_a_node_that_is_only_a_controller_gets_a_new_certificate(run_folder):
+    """KIP-919: the request of `kafka-configs.sh --bootstrap-controller`."""
+    folder, port = run_folder / "tls-controller", free_port()
+    authority = Authority(folder / "ca")
+    node = Member(folder / "node", authority, 1, "controller", port, f"1@127.0.0.1:{port}")
+    renewed, client = authority.sign("renewed", "/O=Acme/CN=node-1", HOSTS), authority.sign("client", "/CN=client")
+    context = ssl.create_default_context(cafile=authority.certificate)
+    context.load_cert_chain(client.certificate, client.key)
+
+    def serves(identity):
+        try:
+            with socket.create_connection(("127.0.0.1", port), 10) as plain, context.wrap_socket(plain, server_hostname="localhost") as secured:
+                return secured.getpeercert(binary_form=True) == ssl.PEM_cert_to_DER_cert(identity.certificate.read_text())
+        except OSError:
+            return False
+
+    try:
+        node.launch()
+        until(lambda: serves(node.identity), what="the first certificate")
+        broker_type, operation_set = wire.int8(4), wire.int8(0)
+        config = wire.string("listener.name.controller.ssl.keystore.location") + operation_set + wire.string(str(renewed.keystore))
+        request = wire.array([broker_type + wire.string("1") + wire.array([config])]) + wire.int8(0)
+
+        def change():
+            with wire.Connection(port, 120) as connection:
+                connection.socket = context.wrap_socket(connection.socket, server_hostname="localhost")
+                reply = connection.ask(INCREMENTAL_ALTER_CONFIGS, 0, request)
+            _throttle, _count, error = reply.int32(), reply.int32(), reply.int16()
+            assert error in (0, KafkaError.NOT_CONTROLLER, BROKER_ID_NOT_REGISTERED), reply.string()
+            return error == 0
+
+        until(change, what="the registration of the controller")
+        until(lambda: serves(renewed), what="the new certificate")
+    finally:
+        node.close()
 
 
 def renew(admin, broker, path):

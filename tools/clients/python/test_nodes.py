@@ -1,0 +1,176 @@
+"""Several nodes: how they find and authenticate to each other, what they log when they cannot, and a restore on their old disks."""
+
+import json
+import shutil
+import socket
+import time
+from collections.abc import Callable, Iterator
+from pathlib import Path
+from typing import Any
+
+import pytest
+from harness.broker import Kafka, chosen
+from harness.command import Command
+from harness.places import free_port
+from harness.site import METADATA, Host, Site, flowstone
+from harness.until import until
+
+pytestmark = pytest.mark.skipif(chosen() is Kafka, reason="the nodes of a site are Flowstone's")
+
+METADATA_END = "kafka_server_raftmetrics_log_end_offset"
+
+NewSite = Callable[[list[str], dict[str, str]], Site]
+
+
+@pytest.fixture
+def new_site(run_folder: Path, name: str) -> Iterator[NewSite]:
+    sites: list[Site] = []
+
+    def make(roles: list[str], settings: dict[str, str]) -> Site:
+        sites.append(Site(run_folder / name, None, roles, settings))
+        return sites[-1]
+
+    yield make
+    for site in sites:
+        site.close()
+
+
+def logged(host: Host, start: str) -> list[dict[str, Any]]:
+    """The whole log lines whose message begins so."""
+    lines = [json.loads(line) for line in host.log.read_text().split("\n")[:-1] if line.startswith("{")]
+    return [line for line in lines if line["message"].startswith(start)]
+
+
+def admin_of(site: Site) -> Command:
+    """Returns when no broker is fenced."""
+    admin = Command(site.brokers[0].bootstrap, "--timeout", "120s")
+    until(lambda: sum(not row["fenced"] for row in admin("cluster brokers")) == len(site.brokers), what="all brokers")
+    return admin
+
+
+def test_dynamic_voters_on_all_interfaces_advertise_the_host_name(new_site: NewSite) -> None:
+    """On one host, 0.0.0.0 leads to the controllers too. So the test reads the addresses in the voter set."""
+    try:
+        own = socket.gethostbyname(socket.gethostname())
+        socket.create_server((own, 0)).close()
+    except OSError:
+        pytest.skip("the host name does not resolve to this host")
+    site = new_site(["controller"] * 3 + ["broker"], {})
+    for host in site.controllers:
+        host.configure(",".join(voter.controller for voter in site.controllers), {"listeners": f"CONTROLLER://0.0.0.0:{host.controller_port}"})
+    site.set_up(list(site.hosts.values()))
+    admin = admin_of(site)
+
+    def voters() -> list[list[str]]:
+        return [row["address"].rsplit(":", 1) for row in admin("cluster quorum")["replicas"] if row["role"] != "observer"]
+
+    until(lambda: all(host != "127.0.0.1" for host, _ in voters()), what="the update of --initial-controllers")
+    assert sorted(int(port) for _, port in voters()) == sorted(host.controller_port for host in site.controllers)
+    assert {host for host, _ in voters()} <= {socket.gethostname(), socket.getfqdn(own)}
+    admin("topics create afterwards")
+
+
+def test_a_refused_registration_is_not_logged_at_each_attempt(new_site: NewSite) -> None:
+    """The controller repeats its line every 30 s."""
+    site = new_site(["controller", "broker", "broker"], {"broker.session.timeout.ms": "600000", "initial.broker.registration.timeout.ms": "600000"})
+    controller, first, double = site.hosts.values()
+    double.configure(controller.controller, {"node.id": "2", "initial.broker.registration.timeout.ms": "600000"})
+    site.set_up([controller, first])
+    until(lambda: logged(controller, "broker 2 is unfenced"), what="the first broker")
+    double.format()
+    began, waiting = time.monotonic(), "waiting to register with the active controller: This broker ID is already in use"
+    double.launch()
+    until(lambda: logged(double, waiting), what="the first refusal")
+    # The controller writes two idle records a second, and the broker asks five times a second.
+    end = controller.metrics()[METADATA_END]
+    until(lambda: controller.metrics()[METADATA_END] >= end + 4, what="four idle records")
+    lines = logged(controller, "refused to register a broker")
+    assert {line["broker"] for line in lines} == {2}
+    assert len(lines) <= 1 + (time.monotonic() - began) // 30
+    assert len(logged(double, waiting)) == 1
+
+
+def test_a_follower_that_cannot_copy_logs_the_partition_the_offset_and_the_reason(new_site: NewSite) -> None:
+    """The log of the only in-sync replica is damaged."""
+    site = new_site(["broker,controller", "broker"], {})
+    leader, follower = site.brokers
+    site.set_up(site.brokers)
+    admin = admin_of(site)
+    admin("topics create damaged -p 1 -r 2")
+    assert admin.run("produce damaged", "first\n").returncode == 0
+    assert follower.stop() == 0
+    for value in ("second", "third"):
+        assert admin.run("produce damaged", f"{value}\n").returncode == 0
+    assert leader.stop() == 0
+    segment = leader.data / "damaged-0" / "00000000000000000000.log"
+    assert segment.read_bytes().count(b"second") == 1
+    segment.write_bytes(segment.read_bytes().replace(b"second", b"SECOND"))
+    site.start(site.brokers)
+    line = until(lambda: logged(follower, "cannot replicate records from the leader"), what="the line")[0]
+    assert (line["level"], line["log"], line["offset"], line["leader"]) == ("WARN", str(follower.data / "damaged-0"), 1, 1)
+    assert line["message"].endswith("the leader answers KAFKA_STORAGE_ERROR")
+
+
+def test_brokers_replicate_with_the_user_of_a_jaas_file(new_site: NewSite, monkeypatch: pytest.MonkeyPatch) -> None:
+    site = new_site(["controller", "broker", "broker"], {})
+    (controller,) = site.controllers
+    jaas = site.folder / "jaas.conf"
+    jaas.write_text('KafkaServer {\n  org.apache.kafka.common.security.scram.ScramLoginModule required username="nodes" password="change-me";\n};\n')
+    monkeypatch.setenv("KAFKA_OPTS", f"-Xmx1g -Djava.security.auth.login.config={jaas}")
+    controller.format("--initial-controllers", site.initial, "--add-scram", "SCRAM-SHA-512=[name=nodes,password=change-me]")
+    for host in site.brokers:
+        sasl = {
+            "listeners": f"PLAINTEXT://{host.bootstrap},SASL_PLAINTEXT://127.0.0.1:{free_port()}",
+            "listener.security.protocol.map": "PLAINTEXT:PLAINTEXT,SASL_PLAINTEXT:SASL_PLAINTEXT,CONTROLLER:PLAINTEXT",
+            "inter.broker.listener.name": "SASL_PLAINTEXT",
+            "sasl.enabled.mechanisms": "SCRAM-SHA-512",
+            "sasl.mechanism.inter.broker.protocol": "SCRAM-SHA-512",
+        }
+        host.configure(controller.controller, sasl)
+        host.format()
+    site.start(list(site.hosts.values()))
+    admin = admin_of(site)
+    admin("topics create copied -p 1 -r 2 --config min.insync.replicas=2")
+    produced = admin.run("produce copied", "on both brokers\n")
+    assert produced.returncode == 0, produced.stderr
+    for host in site.brokers:
+        assert host.stop() == 0
+        assert b"on both brokers" in (host.data / "copied-0" / "00000000000000000000.log").read_bytes()
+
+
+@pytest.mark.parametrize("is_log_lost", [False, True])
+def test_a_backup_is_restored_after_the_metadata_log_was_shortened(new_site: NewSite, *, is_log_lost: bool) -> None:
+    """The start offset of the metadata log is stored outside the log's directory. After a recovery, it is above the backup's end."""
+    site = new_site(["broker,controller"], {})
+    (host,) = site.brokers
+    site.set_up([host])
+    admin, backup, state = admin_of(site), site.folder / "metadata.backup", site.folder / "node-1.state"
+
+    def repair(command: str, *files: str) -> None:
+        state.unlink(missing_ok=True)
+        flowstone("metadata", "inspect", "-c", str(host.properties), str(state))
+        flowstone("metadata", command, "-c", str(host.properties), *files, str(state), "--yes")
+
+    def stored(checkpoint: str) -> list[int]:
+        rows = [row.split() for row in (host.data / checkpoint).read_text().splitlines()]
+        return [int(row[2]) for row in rows if row[0] == "__cluster_metadata"]
+
+    admin("quotas set --user alice producer_byte_rate=1000000")
+    admin(f"metadata backup {backup}")
+    end = admin("cluster quorum")["high_watermark"]
+    admin("quotas delete --user alice producer_byte_rate")
+    assert host.stop() == 0
+    repair("recover")
+    host.start()
+    admin_of(site)("quotas set --user bob producer_byte_rate=1000000")
+    assert host.stop() == 0
+    assert stored("log-start-offset-checkpoint") > [end]
+
+    if is_log_lost:
+        shutil.rmtree(host.data / METADATA)
+    repair("restore", str(backup))
+    for checkpoint in ("log-start-offset-checkpoint", "recovery-point-offset-checkpoint", "replication-offset-checkpoint"):
+        assert stored(checkpoint) == [], checkpoint
+    host.start()
+    quotas = json.dumps(admin_of(site)("quotas list"))
+    assert ("alice" in quotas, "bob" in quotas) == (True, False)
