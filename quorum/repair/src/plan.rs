@@ -184,7 +184,7 @@ pub fn plan(
     let metadata: Vec<&Metadata> = all.iter().map(|(_, metadata)| *metadata).collect();
     let counters = Counters::above(&nodes, &metadata, &latest, time).ok_or(PlanError::Exhausted)?;
 
-    let (topics, topic_changes) = topics::choose(&base, &latest, &nodes);
+    let (topics, mut topic_changes) = topics::choose(&base, &latest, &nodes);
     let mut image = Image {
         features: latest.features.clone(), // Data on the disks may need them.
         topics: Topics::default(),
@@ -197,8 +197,13 @@ pub fn plan(
     image.brokers.clone_from(&latest.brokers);
     register(&mut image, &brokers, counters.offset - 1);
     let mut partitions = Vec::new();
+    let voter_ids: Vec<NodeId> = voters.voters.iter().map(|voter| NodeId(voter.voter_id)).collect();
     for (name, topic) in &topics {
-        add_topic(&mut image, name, topic, &brokers, counters, &mut partitions);
+        let are_all_eligible =
+            add_topic(&mut image, name, topic, &brokers, counters, &mut partitions);
+        if !are_all_eligible && topics::forbid_unclean_elections(&mut image, name, &voter_ids) {
+            topic_changes.push((name.to_string(), TopicChange::UncleanElection));
+        }
     }
     let mut id = SnapshotId { end: Offset(counters.offset), epoch: counters.quorum_epoch };
     let snapshot = snapshot(&image, id, (kraft_version, &voters), time)?;
@@ -206,7 +211,7 @@ pub fn plan(
     Ok(Plan {
         latest_node,
         latest: position.id(),
-        voters: voters.voters.iter().map(|voter| NodeId(voter.voter_id)).collect(),
+        voters: voter_ids,
         leader_epoch: counters.leader_epoch,
         next_producer_id: counters.producer_id,
         partition_count: topics.values().map(|topic| topic.partitions as usize).sum(),
@@ -334,6 +339,7 @@ fn register(image: &mut Image, inspected: &BTreeMap<NodeId, &NodeState>, epoch: 
 }
 
 /// Adds a topic to the image. No partition has a leader: the controller elects an eligible replica when its broker starts.
+/// Returns whether all replicas are eligible.
 fn add_topic(
     image: &mut Image,
     name: &str,
@@ -341,7 +347,7 @@ fn add_topic(
     inspected: &BTreeMap<NodeId, &NodeState>,
     counters: Counters,
     changes: &mut Vec<PartitionChange>,
-) {
+) -> bool {
     apply(image, TopicRecord { name: name.into(), topic_id: topic.id, ..TopicRecord::default() });
     match &topic.configs {
         Some(configs) => image.configs.insert(ConfigResource::topic(name), Arc::clone(configs)),
@@ -352,7 +358,7 @@ fn add_topic(
         .iter()
         .find_map(|resource| image.config(resource, "min.insync.replicas")?.parse().ok())
         .unwrap_or(1);
-    let any_logs = topic.logs.values().next();
+    let (any_logs, mut are_all_eligible) = (topic.logs.values().next(), true);
     for index in 0..topic.partitions {
         let logs = topic.logs.get(&index);
         let known = topic.told.and_then(|topic| topic.partition(index));
@@ -364,6 +370,7 @@ fn add_topic(
         });
         let logs: &[Found<'_>] = logs.map_or(&[], Vec::as_slice);
         let placed = place(&told, logs, min_isr, |broker| !inspected.contains_key(&broker));
+        are_all_eligible &= placed.replicas.iter().all(|it| placed.eligible.contains(it));
         let directory = |broker: &NodeId| {
             let found = logs.iter().find(|found| found.broker == *broker);
             let at = told.replicas.iter().position(|replica| replica == broker);
@@ -399,6 +406,7 @@ fn add_topic(
             });
         }
     }
+    are_all_eligible
 }
 
 fn apply(image: &mut Image, record: impl Into<MetadataRecord>) {

@@ -14,11 +14,18 @@ use flowstone_types::{NodeId, Uuid, is_compacted_internal_topic};
 use crate::placement::Found;
 use crate::saved::{NodeState, Replica};
 
-/// The configs that decide which records are deleted.
-const RETENTION_KEYS: [&str; 3] = ["cleanup.policy", "retention.bytes", "retention.ms"];
-/// The broker configs with their defaults, in the same order.
-const DEFAULT_RETENTION_KEYS: [&str; 3] =
-    ["log.cleanup.policy", "log.retention.bytes", "log.retention.ms"];
+/// Topics and brokers have this config under the same name.
+const UNCLEAN_KEY: &str = "unclean.leader.election.enable";
+/// The topic configs that decide which records are deleted, each with the broker config that has its default.
+const RETENTION_KEYS: [(&str, &str); 7] = [
+    ("cleanup.policy", "log.cleanup.policy"),
+    ("retention.bytes", "log.retention.bytes"),
+    ("retention.ms", "log.retention.ms"),
+    ("delete.retention.ms", "log.cleaner.delete.retention.ms"),
+    ("min.compaction.lag.ms", "log.cleaner.min.compaction.lag.ms"),
+    ("max.compaction.lag.ms", "log.cleaner.max.compaction.lag.ms"),
+    (UNCLEAN_KEY, UNCLEAN_KEY),
+];
 /// The configs that say who has written the latest records of a topic. They stay with these records.
 const MIRROR_KEYS: [&str; 2] = [MirrorState::KEY, MirrorState::SOURCE_KEY];
 
@@ -33,9 +40,12 @@ pub enum TopicChange {
     Newer,
     /// No metadata has the topic, only the disks. Its configs are lost, and its retention is unlimited.
     OnlyOnDisks,
-    /// The backup has another `cleanup.policy`, `retention.ms` or `retention.bytes` than the latest metadata, in the topic or
+    /// The backup has other configs for retention, compaction or unclean elections than the latest metadata, in the topic or
     /// as the brokers' default. The topic keeps the latest values, because those of the backup could delete records.
     OtherRetention,
+    /// The topic allowed unclean elections, and one of its replicas is behind. That replica would lead if its broker started
+    /// first, so the repair forbids unclean elections for the topic.
+    UncleanElection,
     /// Partition directories with this name belong to no partition of the cluster, and are not used.
     Unused,
 }
@@ -73,7 +83,8 @@ pub fn choose<'a>(
     let differs = |resource: &_, key| base.config(resource, key) != latest.config(resource, key);
     let brokers = broker_resources(base, latest);
     let other_defaults =
-        DEFAULT_RETENTION_KEYS.map(|key| brokers.iter().any(|it| differs(it, key)));
+        RETENTION_KEYS.map(|(key, default)| (key, brokers.iter().any(|it| differs(it, default))));
+    let latest_keys: Vec<&str> = RETENTION_KEYS.iter().map(|it| it.0).chain(MIRROR_KEYS).collect();
     for (name, logs) in on_disks {
         let mut note = |change| changes.push((name.to_string(), change));
         let told = latest.topics.named(name).or_else(|| base.topics.named(name));
@@ -108,10 +119,10 @@ pub fn choose<'a>(
                 differs(&resource, key)
                     || (is_other_default && latest.config(&resource, key).is_none())
             };
-            if RETENTION_KEYS.into_iter().zip(other_defaults).any(is_other) {
+            if other_defaults.into_iter().any(is_other) {
                 note(TopicChange::OtherRetention);
             }
-            with_latest(base, latest, &resource, &[&RETENTION_KEYS[..], &MIRROR_KEYS].concat())
+            with_latest(base, latest, &resource, &latest_keys)
         };
         let logs = by_partition(logs.iter().copied().filter(is_used));
         // A power failure can remove the directory of an empty partition. Group ids and transactional ids are hashed to
@@ -127,11 +138,33 @@ pub fn choose<'a>(
 /// Gives the brokers in `image` their latest retention. That of a backup could delete records.
 pub fn keep_default_retention(image: &mut Image, latest: &Image) {
     for resource in broker_resources(image, latest) {
-        match with_latest(image, latest, &resource, &DEFAULT_RETENTION_KEYS) {
+        match with_latest(image, latest, &resource, &RETENTION_KEYS.map(|(_, default)| default)) {
             Some(configs) => image.configs.insert(resource, configs),
             None => image.configs.remove(&resource),
         };
     }
+}
+
+/// Forbids unclean elections for a topic, if a dynamic config allows them. Returns whether it did. Any of `voters` may become
+/// the active controller.
+pub fn forbid_unclean_elections(image: &mut Image, topic: &str, voters: &[NodeId]) -> bool {
+    let are_allowed = voters.iter().any(|voter| {
+        [
+            ConfigResource::topic(topic),
+            ConfigResource::broker(*voter),
+            ConfigResource::all_brokers(),
+        ]
+        .iter()
+        .find_map(|resource| image.config(resource, UNCLEAN_KEY))
+        .is_some_and(|value| value.trim().eq_ignore_ascii_case("true"))
+    });
+    if are_allowed {
+        let resource = ConfigResource::topic(topic);
+        let mut configs = image.configs.get(&resource).map(|it| (**it).clone()).unwrap_or_default();
+        configs.insert(UNCLEAN_KEY.into(), "false".into());
+        image.configs.insert(resource, Arc::new(configs));
+    }
+    are_allowed
 }
 
 /// The brokers that have configs in one of the images, and the default of all brokers if it has any.
@@ -189,8 +222,10 @@ fn by_partition<'a>(logs: impl Iterator<Item = Found<'a>>) -> BTreeMap<i32, Vec<
 
 /// The configs of a topic whose own are lost. The default retention could delete its records.
 fn keep_everything(name: &str) -> BTreeMap<String, String> {
-    let values =
-        if is_compacted_internal_topic(name) { &["compact"][..] } else { &["delete", "-1", "-1"] };
-    let configs = RETENTION_KEYS.iter().zip(values);
-    configs.map(|(key, value)| ((*key).to_string(), (*value).to_string())).collect()
+    let configs: &[_] = if is_compacted_internal_topic(name) {
+        &[("cleanup.policy", "compact")]
+    } else {
+        &[("cleanup.policy", "delete"), ("retention.bytes", "-1"), ("retention.ms", "-1")]
+    };
+    configs.iter().map(|(key, value)| ((*key).to_string(), (*value).to_string())).collect()
 }

@@ -287,6 +287,38 @@ fn a_restore_keeps_the_retention_of_the_brokers() {
 }
 
 #[test]
+fn a_restore_neither_compacts_sooner_nor_allows_unclean_elections_again() {
+    let (told, mut nodes) = (cluster(&[4], &[4], 0), nodes());
+    let then = [
+        config("t", "unclean.leader.election.enable", "true"),
+        config("t", "delete.retention.ms", "1"),
+    ];
+    nodes[1].metadata =
+        metadata(&with(told.clone(), [config("t", "min.compaction.lag.ms", "9")]), 2, 20);
+    let plan = plan(Some(&backup(&with(told, then))), &nodes, &[]).unwrap();
+    let configs = format!("{:?}", image_of(&plan).configs[&ConfigResource::topic("t")]);
+    assert_eq!(configs, r#"{"min.compaction.lag.ms": "9"}"#);
+    assert_eq!(plan.topics, [("t".to_owned(), TopicChange::OtherRetention)]);
+}
+
+#[test]
+fn a_shorter_log_cannot_lead_by_an_unclean_election() {
+    let changes = |allowed: &str, shorter_end: i64| {
+        let allows = config("t", "unclean.leader.election.enable", allowed);
+        let (told, mut nodes) = (with(cluster(&[4, 5], &[4], 0), [allows]), nodes());
+        nodes[1].metadata = metadata(&told, 2, 20);
+        add_log(&mut nodes, "t", T, (4, &[(0, 0)], 110));
+        add_log(&mut nodes, "t", T, (5, &[(0, 0)], shorter_end));
+        let plan = plan(None, &nodes, &[]).unwrap();
+        let configs = &image_of(&plan).configs[&ConfigResource::topic("t")];
+        (configs["unclean.leader.election.enable"] == "true", plan.topics)
+    };
+    assert_eq!(changes("true", 10), (false, vec![("t".to_owned(), TopicChange::UncleanElection)]));
+    assert_eq!(changes("true", 110), (true, vec![]));
+    assert_eq!(changes("false", 10), (false, vec![]));
+}
+
+#[test]
 fn a_topic_that_was_promoted_after_the_backup_stays_writable() {
     let (key, mut nodes) = ("flowstone.mirror.state", nodes());
     let in_state = |state| with(cluster(&[4], &[4], 0), [config("t", key, state)]);

@@ -135,6 +135,10 @@ impl Report<'_> {
                 TopicChange::OtherRetention => {
                     ("other-retention", "keeps its latest retention, not that of the backup")
                 }
+                TopicChange::UncleanElection => (
+                    "unclean-election",
+                    "gets unclean.leader.election.enable=false, because a replica is behind",
+                ),
                 TopicChange::Unused => {
                     ("unused", "some directories belong to no partition; they stay on the disks")
                 }
