@@ -22,9 +22,10 @@ fn the_first_seeds_pass() {
 /// 2378: a new leader learned its high watermark during a search by time, and found nothing.
 /// 2739: a stop overtook a recovery, and the next start believed the old leader epochs.
 /// 3223: a flush for the journal came between the end of a segment and the file of the next, and took the log offline.
+/// 2712271328: a broker got a compacted replica back before it had deleted its old log, and kept deleted keys.
 #[test]
 fn the_seeds_that_found_something_pass() {
-    for seed in [103, 142, 155, 217, 2378, 2739, 3223] {
+    for seed in [103, 142, 155, 217, 2378, 2739, 3223, 2_712_271_328] {
         let stats = run(&Scenario { name: "cluster", about: "", play }, seed..seed + 1, 200);
         stats.unwrap_or_else(|failure| panic!("{}{}", failure.trace, failure.message));
     }

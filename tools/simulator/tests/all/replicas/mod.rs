@@ -1,6 +1,7 @@
 //! Replicas of a cluster whose broker has a full disk, an empty one, or a double.
 
 mod cluster;
+mod compaction;
 mod control_plane;
 mod data_path;
 mod membership;
