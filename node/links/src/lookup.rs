@@ -15,6 +15,8 @@ use std::time::Duration;
 /// A lookup that takes longer is not waited for if it is known where the host was last: a broker that has lost its
 /// connections must be back soon.
 const PATIENCE: Duration = Duration::from_millis(100);
+/// While lookups fail for this long, the host is probably still where it was. After that, its address may have a new owner.
+const LAST_ADDRESS_KEPT: Duration = Duration::from_mins(5);
 
 /// The lookups of one link.
 #[derive(Default)]
@@ -25,6 +27,8 @@ struct Inner {
     done: Cell<u64>,
     /// The addresses of the last lookup that succeeded, else the last error.
     found: RefCell<Result<Vec<SocketAddr>, String>>,
+    /// Since when lookups have failed.
+    failing: Cell<Option<Instant>>,
     /// The address of the last connection, until the next attempt.
     worked: Cell<Option<SocketAddr>>,
     changed: Notify,
@@ -36,6 +40,7 @@ impl Default for Inner {
             is_running: Cell::new(false),
             done: Cell::new(0),
             found: RefCell::new(Ok(Vec::new())),
+            failing: Cell::new(None),
             worked: Cell::new(None),
             changed: Notify::new(),
         }
@@ -67,8 +72,10 @@ impl Lookup {
             let inner = Rc::clone(inner);
             spawn(async move {
                 let found = look_up.await;
-                // The host is probably still where it was while the DNS server fails.
-                if found.is_ok() || !inner.is_known() {
+                let failing = found.is_err().then(|| inner.failing.get().unwrap_or_else(now));
+                inner.failing.set(failing);
+                let is_kept = failing.is_some_and(|since| now().since(since) < LAST_ADDRESS_KEPT);
+                if !is_kept || !inner.is_known() {
                     *inner.found.borrow_mut() = found.map_err(|error| error.to_string());
                 }
                 inner.is_running.set(false);
@@ -134,7 +141,7 @@ mod tests {
     }
 
     #[test]
-    fn a_failed_lookup_keeps_the_last_address() {
+    fn failed_lookups_keep_the_last_address_for_a_while() {
         let world = World::new(7);
         let (done, outcome) = local::oneshot();
         let address: SocketAddr = ([192, 0, 2, 1], 9093).into();
@@ -143,9 +150,12 @@ mod tests {
             let failed = || std::future::ready(Err(io::Error::other("no DNS server")));
             let unknown = lookup.address(0, failed()).await;
             lookup.address(1, std::future::ready(Ok(vec![address]))).await.unwrap();
-            drop(done.send([unknown, lookup.address(2, failed()).await]));
+            let kept = lookup.address(2, failed()).await;
+            sleep(LAST_ADDRESS_KEPT).await;
+            drop(done.send([unknown, kept, lookup.address(3, failed()).await]));
         });
-        assert_eq!(world.run(outcome).unwrap(), [Err("no DNS server".into()), Ok(address)]);
+        let failed = Err("no DNS server".to_owned());
+        assert_eq!(world.run(outcome).unwrap(), [failed.clone(), Ok(address), failed]);
     }
 
     /// Another address of the name may be silent.
