@@ -1,6 +1,6 @@
 //! The built daemon's log directories: one that fails beside one that does not, and one for the metadata log alone.
 
-use crate::daemon::{Daemon, PATIENCE, ask, complaint, flowstoned, fresh_dir, run};
+use crate::daemon::{Daemon, PATIENCE, ask, client, complaint, flowstoned, fresh_dir, run};
 use flowstone_batch::BatchBuilder;
 use flowstone_types::{Offset, Timestamp};
 use rustix::process::Signal;
@@ -298,4 +298,17 @@ fn what_kafka_refuses_at_start_is_refused() {
     std::fs::create_dir(&dirs[1]).unwrap();
     let line = refusal();
     assert!(line.contains("is not formatted") && line.contains("--ignore-formatted"), "{line}");
+}
+
+/// Somebody has put an old copy of the metadata log in place by hand.
+#[test]
+fn a_leader_whose_log_has_a_later_epoch_than_the_metadata_says_so() {
+    let dir = fresh_dir("later-epoch");
+    let daemon = Daemon::dev(&dir, &[]);
+    client::create_topic(&mut daemon.connect(), "t", 1);
+    assert_eq!([produce(&daemon, "t", "one"), produce(&daemon, "t", "two")], [0, 0]);
+    daemon.end_by(Signal::TERM);
+    std::fs::write(dir.join("t-0/leader-epoch-checkpoint"), "0\n2\n0 0\n50 1\n").unwrap();
+    let line = Daemon::dev(&dir, &[]).line("the log has leader epoch 50");
+    assert_eq!((&line["level"], &line["topic"]), (&"ERROR".into(), &"t".into()));
 }

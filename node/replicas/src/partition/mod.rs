@@ -31,7 +31,7 @@ use shell::{EpochsOf, Shell};
 use std::cell::{Cell, Ref};
 use std::rc::Rc;
 use std::sync::Arc;
-use tracing::debug;
+use tracing::{debug, error};
 
 /// What a produce waits for: `Ok` once its records are as safe as its producer wants, `Err` if they may never be.
 pub type Acknowledged = local::Receiver<Result<(), NotCommitted>>;
@@ -92,6 +92,15 @@ impl Partition {
     /// Applies the cluster's metadata of this partition, and of the brokers. `me` is this broker.
     pub fn apply(&self, me: NodeId, told: &Arc<Told>, image: &Arc<Image>) {
         self.log.set_fully_replicated(told.replicas.iter().all(|id| told.isr.contains(id)));
+        let is_later = |latest: &LeaderEpoch| told.leader == me && *latest > told.leader_epoch;
+        if let Some(latest) = self.log.latest_epoch().filter(is_later) {
+            let (topic, partition, epoch) = (&*self.topic, self.id.index, told.leader_epoch);
+            error!(
+                topic,
+                partition,
+                "the log has leader epoch {latest}, and the metadata only {epoch}, so each produce gets FENCED_LEADER_EPOCH. The metadata is older than the log: run `flowstone metadata recover` (repair.md)"
+            );
+        }
         let (id, log, shell) = (self.id, Rc::clone(&self.log), Rc::clone(&self.shell));
         let (told, image) = (Arc::clone(told), Arc::clone(image));
         self.shell.tell(move |replica, effects| {
