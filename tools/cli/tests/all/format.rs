@@ -58,3 +58,16 @@ fn info_refuses_a_directory_whose_id_is_missing_or_copied() {
     }
     fs::remove_dir_all(&dir).unwrap();
 }
+
+#[test]
+fn info_warns_of_a_cpu_that_it_may_not_use() {
+    let dir = Path::new(env!("CARGO_TARGET_TMPDIR")).join(format!("cpus-{}", std::process::id()));
+    let properties = "process.roles=broker\nnode.id=1\ncontroller.quorum.voters=9@localhost:9093\n\
+                      controller.listener.names=CONTROLLER\nlog.dirs=a\nflowstone.cpus=60000\n";
+    fs::create_dir_all(&dir).unwrap();
+    fs::write(dir.join("server.properties"), properties).unwrap();
+    let mut tool = Command::new(env!("CARGO_BIN_EXE_flowstone"));
+    let done = tool.args(["info", "-c", "server.properties"]).current_dir(&dir).output().unwrap();
+    assert!(String::from_utf8_lossy(&done.stderr).contains("may not run on CPU 60000"), "{done:?}");
+    fs::remove_dir_all(&dir).unwrap();
+}
