@@ -51,6 +51,7 @@ SCENARIO_SETTINGS = {
 SECONDS_MAX = 1500
 # The last subtest of 0142 ends so in about half of its runs, on Apache Kafka too (left-out.md).
 RACE_IN_0142 = re.compile(r"do_test_share_reauth_failure:.* failed at .*\n.*GroupCoordinator: SASL authentication error: SaslAuthenticateRequest failed: .* in state DOWN")
+RACE_ATTEMPTS = 20
 
 
 class Case(NamedTuple):
@@ -144,6 +145,16 @@ def write_distribution(folder):
 
 
 def run(case, target, folder):
+    """Runs a test. If the last subtest of 0142 meets the library's race, that subtest runs again, and must pass once."""
+    status, text = run_once(case, target, folder, {})
+    for attempt in range(RACE_ATTEMPTS):
+        if not RACE_IN_0142.search(text):
+            break
+        status, text = run_once(case, target, folder / f"attempt-{attempt}", {"SUBTESTS": "do_test_share_reauth_failure"})
+    return status, text
+
+
+def run_once(case, target, folder, selection):
     write_distribution(folder)
     settings = target.client | {"test.topic.random": "true", "test.timeout.multiplier": "2"}
     (folder / "test.conf").write_text("".join(f"{key}={value}\n" for key, value in settings.items()))
@@ -161,7 +172,7 @@ def run(case, target, folder):
     # -L leaves out the tests that need no broker.
     command = [str(TESTS / "test-runner"), "-L", "-p1"]
     with (folder / "output").open("wb") as output:
-        done = subprocess.run(command, cwd=TESTS, env=os.environ | environment, stdout=output, stderr=output, timeout=SECONDS_MAX, check=False)
+        done = subprocess.run(command, cwd=TESTS, env=os.environ | environment | selection, stdout=output, stderr=output, timeout=SECONDS_MAX, check=False)
     for node in target.nodes:
         assert node.alive(), node.log_tail()
     return done.returncode, re.sub(r"\x1b\[[0-9;]*m", "", (folder / "output").read_text(errors="replace"))
@@ -171,8 +182,6 @@ def run(case, target, folder):
 @pytest.mark.parametrize("case", cases())
 def test_librdkafka(runs, case):
     status, text = runs[case].result()
-    if RACE_IN_0142.search(text):
-        pytest.xfail("the library has dropped its connection to the coordinator during an authentication")
     assert status == 0, "\n".join(text.splitlines()[-60:])
     assert re.search(rf"\|\s*{case.number}_\w+\s*\|\s*PASSED", text), "the test skipped itself\n" + text[-3000:]
 
