@@ -1,6 +1,7 @@
 //! `flowstone size`: from a workload to nodes, cores and disks.
 //!
-//! Pure arithmetic on the figures of docs/performance.md. Every assumption is a constant here, and printed.
+//! Pure arithmetic. Every assumption is a constant here, and printed. The CPU time for a GB is that of
+//! `make bench ROWS=produce-1m,fan-out` on a virtual machine with two Intel Xeon cores.
 
 /// What is asked of a cluster.
 #[derive(Clone, Copy, Debug)]
