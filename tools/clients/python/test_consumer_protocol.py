@@ -188,9 +188,13 @@ def test_a_static_member_gets_its_partitions_back(start, name):
     assert sorted(one.partition for one in again.assignment()) == its
 
 
+@pytest.mark.skipif(chosen() is Kafka, reason="Kafka takes librdkafka's cooperative-sticky for a custom assignor")
 def test_a_group_changes_its_protocol_while_it_reads(start, name):
     group = start()
-    old = [group.join(name, CLASSIC), group.join(name, CLASSIC)]
+    old = [group.join(name, CLASSIC)]
+    group.settle(6)
+    # From the second generation on, librdkafka's assignments have user data.
+    old.append(group.join(name, CLASSIC))
     group.settle(3, 3)
     new = group.join(name)
     group.settle(2, 2, 2)

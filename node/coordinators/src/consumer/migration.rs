@@ -13,6 +13,9 @@ use alloc::sync::Arc;
 use alloc::vec::Vec;
 use flowstone_types::{Instant, PartitionId};
 
+/// No client reads the user data in the assignments of this assignor. librdkafka copies each member's own user data there.
+const COOPERATIVE_STICKY: &str = "cooperative-sticky";
+
 impl Draft<'_> {
     /// Takes over the members of a classic group with their partitions. Its generation becomes their epoch.
     pub fn upgrade(&mut self, classic: &ClassicGroup) -> Result<(), Failure> {
@@ -60,7 +63,7 @@ impl Draft<'_> {
         let chosen = chosen.or_else(|| member.protocols.first().map(|first| &first.metadata));
         let subscription = chosen.and_then(|it| Subscription::read(it)).ok_or(MALFORMED)?;
         let assignment = subscription::read_assignment(&member.assignment).ok_or(MALFORMED)?;
-        if assignment.has_user_data {
+        if assignment.has_user_data && group.protocol.as_deref() != Some(COOPERATIVE_STICKY) {
             return Err(
                 "an unsupported custom assignor is in use. Switch to a default assignor first",
             );

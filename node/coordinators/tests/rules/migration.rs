@@ -165,10 +165,24 @@ fn without_downgrades_classic_members_go_on_in_a_consumer_group() {
     assert_eq!(rejoin(&mut c, &k, &[0]), (3, assignment(&[0, 1])));
 }
 
+fn with_user_data() -> Vec<u8> {
+    [&[0, 1], &listed(&[0])[..], &[0, 0, 0, 1, 42]].concat()
+}
+
+#[test]
+fn user_data_of_the_cooperative_sticky_assignor_does_not_prevent_the_upgrade() {
+    let mut c = with_topic(1);
+    let join = join_owning("", &[]).with(|it| it.protocols[0].name = "cooperative-sticky".into());
+    let id = c.ask(join.old().request());
+    c.pass(3_000);
+    let k = c.joined(id).unwrap().member;
+    c.ask(sync(&k, 1, vec![(k.clone(), with_user_data().into())]));
+    assert_eq!(c.beat(joining("a", &["t"])).unwrap().epoch, 2);
+}
+
 #[test]
 fn a_group_whose_assignments_would_be_lost_is_not_upgraded() {
-    let with_user_data = [&[0, 1], &listed(&[0])[..], &[0, 0, 0, 1, 42]].concat();
-    for (assignment, reason) in [(with_user_data, "custom assignor"), (vec![9], "malformed")] {
+    for (assignment, reason) in [(with_user_data(), "custom assignor"), (vec![9], "malformed")] {
         let mut c = with_topic(1);
         let k = classic_group(&mut c, assignment.into());
         let failure = c.beat(joining("a", &["t"])).unwrap_err();
