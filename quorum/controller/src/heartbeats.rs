@@ -394,8 +394,8 @@ impl Active {
     }
 }
 
-/// The value of the topic, else of this controller, else of the cluster.
-fn unclean_enabled(image: &Image, controller: NodeId, topic: &str) -> Option<bool> {
+/// `unclean.leader.election.enable` of the topic, else of this controller, else of the cluster. `None` if no dynamic config has it.
+pub fn unclean_enabled(image: &Image, controller: NodeId, topic: &str) -> Option<bool> {
     const KEY: &str = "unclean.leader.election.enable";
     let own = image.config(&ConfigResource::topic(topic), KEY);
     let of_node = || image.config(&ConfigResource::broker(controller), KEY);

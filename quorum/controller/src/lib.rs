@@ -59,7 +59,7 @@ pub use directories::{Assigned, told_directory};
 pub use elections::{Elected, ElectionType};
 pub use error::{ApiError, ErrorKind};
 pub use features::{FeatureUpdate, Quorum, UpgradeType, update_features};
-pub use heartbeats::{Heartbeat, HeartbeatAnswer, INSPECTED_INCARNATION, LastRun};
+pub use heartbeats::{Heartbeat, HeartbeatAnswer, INSPECTED_INCARNATION, LastRun, unclean_enabled};
 pub use ids::{PRODUCER_ID_BLOCK_LEN, allocate_producer_ids};
 pub use isr::{AlteredIsr, IsrAlteration};
 pub use min_isr::clear_elr_for_config_change;

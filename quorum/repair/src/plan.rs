@@ -13,13 +13,14 @@ use alloc::string::{String, ToString};
 use alloc::sync::Arc;
 use alloc::vec::Vec;
 use bytes::Bytes;
-use flowstone_controller::INSPECTED_INCARNATION;
+use flowstone_controller::{INSPECTED_INCARNATION, unclean_enabled};
 use flowstone_log::journal::checksum;
 use flowstone_metadata::features::{ELR_VERSION, supported_by_broker};
 use flowstone_metadata::log::LogError;
-use flowstone_metadata::records::{RegisterBrokerRecord, TopicRecord};
+use flowstone_metadata::records::{ConfigRecord, RegisterBrokerRecord, TopicRecord};
 use flowstone_metadata::{
-    ConfigResource, Delta, Image, LoadError, MetadataRecord, Partition, Topics, snapshot_file,
+    ConfigResource, Delta, Image, LoadError, MetadataRecord, Partition, ResourceKind, Topics,
+    snapshot_file,
 };
 use flowstone_raft::SnapshotId;
 use flowstone_raft::control::{KraftVersionRange, KraftVoter, KraftVoters};
@@ -199,9 +200,16 @@ pub fn plan(
     let mut partitions = Vec::new();
     let voter_ids: Vec<NodeId> = voters.voters.iter().map(|voter| NodeId(voter.voter_id)).collect();
     for (name, topic) in &topics {
-        let are_all_eligible =
-            add_topic(&mut image, name, topic, &brokers, counters, &mut partitions);
-        if !are_all_eligible && topics::forbid_unclean_elections(&mut image, name, &voter_ids) {
+        add_topic(&mut image, name, topic, &brokers, counters, &mut partitions);
+        if may_elect_unclean(&image, name, &voter_ids) {
+            let forbid = ConfigRecord {
+                resource_type: ResourceKind::Topic.number(),
+                resource_name: (*name).into(),
+                name: topics::UNCLEAN_KEY.into(),
+                value: Some("false".into()),
+                ..ConfigRecord::default()
+            };
+            apply(&mut image, forbid);
             topic_changes.push((name.to_string(), TopicChange::UncleanElection));
         }
     }
@@ -339,7 +347,6 @@ fn register(image: &mut Image, inspected: &BTreeMap<NodeId, &NodeState>, epoch: 
 }
 
 /// Adds a topic to the image. No partition has a leader: the controller elects an eligible replica when its broker starts.
-/// Returns whether all replicas are eligible.
 fn add_topic(
     image: &mut Image,
     name: &str,
@@ -347,7 +354,7 @@ fn add_topic(
     inspected: &BTreeMap<NodeId, &NodeState>,
     counters: Counters,
     changes: &mut Vec<PartitionChange>,
-) -> bool {
+) {
     apply(image, TopicRecord { name: name.into(), topic_id: topic.id, ..TopicRecord::default() });
     match &topic.configs {
         Some(configs) => image.configs.insert(ConfigResource::topic(name), Arc::clone(configs)),
@@ -358,7 +365,7 @@ fn add_topic(
         .iter()
         .find_map(|resource| image.config(resource, "min.insync.replicas")?.parse().ok())
         .unwrap_or(1);
-    let (any_logs, mut are_all_eligible) = (topic.logs.values().next(), true);
+    let any_logs = topic.logs.values().next();
     for index in 0..topic.partitions {
         let logs = topic.logs.get(&index);
         let known = topic.told.and_then(|topic| topic.partition(index));
@@ -370,7 +377,6 @@ fn add_topic(
         });
         let logs: &[Found<'_>] = logs.map_or(&[], Vec::as_slice);
         let placed = place(&told, logs, min_isr, |broker| !inspected.contains_key(&broker));
-        are_all_eligible &= placed.replicas.iter().all(|it| placed.eligible.contains(it));
         let directory = |broker: &NodeId| {
             let found = logs.iter().find(|found| found.broker == *broker);
             let at = told.replicas.iter().position(|replica| replica == broker);
@@ -406,7 +412,13 @@ fn add_topic(
             });
         }
     }
-    are_all_eligible
+}
+
+/// Whether a dynamic config lets a replica of this topic lead that is not eligible. Any of `voters` may become the active controller.
+fn may_elect_unclean(image: &Image, topic: &str, voters: &[NodeId]) -> bool {
+    let mut partitions = image.topics.named(topic).into_iter().flat_map(|it| it.partitions());
+    voters.iter().any(|voter| unclean_enabled(image, *voter, topic) == Some(true))
+        && partitions.any(|(_, it)| it.isr.len() + it.eligible.len() < it.replicas.len())
 }
 
 fn apply(image: &mut Image, record: impl Into<MetadataRecord>) {

@@ -7,24 +7,24 @@ use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::string::{String, ToString};
 use alloc::sync::Arc;
 use alloc::vec::Vec;
-use flowstone_config::MirrorState;
+use flowstone_config::{MirrorState, topic_key};
 use flowstone_metadata::{ConfigResource, Image, ResourceKind, Topic};
 use flowstone_types::{NodeId, Uuid, is_compacted_internal_topic};
 
 use crate::placement::Found;
 use crate::saved::{NodeState, Replica};
 
-/// Topics and brokers have this config under the same name.
-const UNCLEAN_KEY: &str = "unclean.leader.election.enable";
-/// The topic configs that decide which records are deleted, each with the broker config that has its default.
-const RETENTION_KEYS: [(&str, &str); 7] = [
-    ("cleanup.policy", "log.cleanup.policy"),
-    ("retention.bytes", "log.retention.bytes"),
-    ("retention.ms", "log.retention.ms"),
-    ("delete.retention.ms", "log.cleaner.delete.retention.ms"),
-    ("min.compaction.lag.ms", "log.cleaner.min.compaction.lag.ms"),
-    ("max.compaction.lag.ms", "log.cleaner.max.compaction.lag.ms"),
-    (UNCLEAN_KEY, UNCLEAN_KEY),
+/// An unclean election can truncate the other replicas.
+pub const UNCLEAN_KEY: &str = "unclean.leader.election.enable";
+/// The topic configs that decide which records are deleted.
+const RETENTION_KEYS: [&str; 7] = [
+    "cleanup.policy",
+    "retention.bytes",
+    "retention.ms",
+    "delete.retention.ms",
+    "min.compaction.lag.ms",
+    "max.compaction.lag.ms",
+    UNCLEAN_KEY,
 ];
 /// The configs that say who has written the latest records of a topic. They stay with these records.
 const MIRROR_KEYS: [&str; 2] = [MirrorState::KEY, MirrorState::SOURCE_KEY];
@@ -83,8 +83,8 @@ pub fn choose<'a>(
     let differs = |resource: &_, key| base.config(resource, key) != latest.config(resource, key);
     let brokers = broker_resources(base, latest);
     let other_defaults =
-        RETENTION_KEYS.map(|(key, default)| (key, brokers.iter().any(|it| differs(it, default))));
-    let latest_keys: Vec<&str> = RETENTION_KEYS.iter().map(|it| it.0).chain(MIRROR_KEYS).collect();
+        RETENTION_KEYS.map(|key| (key, brokers.iter().any(|it| differs(it, default_key(key)))));
+    let latest_keys: Vec<&str> = RETENTION_KEYS.into_iter().chain(MIRROR_KEYS).collect();
     for (name, logs) in on_disks {
         let mut note = |change| changes.push((name.to_string(), change));
         let told = latest.topics.named(name).or_else(|| base.topics.named(name));
@@ -138,33 +138,16 @@ pub fn choose<'a>(
 /// Gives the brokers in `image` their latest retention. That of a backup could delete records.
 pub fn keep_default_retention(image: &mut Image, latest: &Image) {
     for resource in broker_resources(image, latest) {
-        match with_latest(image, latest, &resource, &RETENTION_KEYS.map(|(_, default)| default)) {
+        match with_latest(image, latest, &resource, &RETENTION_KEYS.map(default_key)) {
             Some(configs) => image.configs.insert(resource, configs),
             None => image.configs.remove(&resource),
         };
     }
 }
 
-/// Forbids unclean elections for a topic, if a dynamic config allows them. Returns whether it did. Any of `voters` may become
-/// the active controller.
-pub fn forbid_unclean_elections(image: &mut Image, topic: &str, voters: &[NodeId]) -> bool {
-    let are_allowed = voters.iter().any(|voter| {
-        [
-            ConfigResource::topic(topic),
-            ConfigResource::broker(*voter),
-            ConfigResource::all_brokers(),
-        ]
-        .iter()
-        .find_map(|resource| image.config(resource, UNCLEAN_KEY))
-        .is_some_and(|value| value.trim().eq_ignore_ascii_case("true"))
-    });
-    if are_allowed {
-        let resource = ConfigResource::topic(topic);
-        let mut configs = image.configs.get(&resource).map(|it| (**it).clone()).unwrap_or_default();
-        configs.insert(UNCLEAN_KEY.into(), "false".into());
-        image.configs.insert(resource, Arc::new(configs));
-    }
-    are_allowed
+/// The broker config that has the default of a topic config, and can be changed while the broker runs.
+fn default_key(key: &str) -> &'static str {
+    topic_key(key).expect("it is a topic config").synonyms[0]
 }
 
 /// The brokers that have configs in one of the images, and the default of all brokers if it has any.

@@ -132,9 +132,10 @@ impl Report<'_> {
                 TopicChange::OnlyOnDisks => {
                     ("only-on-disks", "kept; its configs are lost, and no record expires")
                 }
-                TopicChange::OtherRetention => {
-                    ("other-retention", "keeps its latest retention, not that of the backup")
-                }
+                TopicChange::OtherRetention => (
+                    "other-retention",
+                    "keeps its latest configs for retention, compaction and unclean elections",
+                ),
                 TopicChange::UncleanElection => (
                     "unclean-election",
                     "gets unclean.leader.election.enable=false, because a replica is behind",
