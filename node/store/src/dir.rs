@@ -11,7 +11,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use flowstone_log::{
-    Offsets, decode_clean_shutdown, decode_offsets, encode_clean_shutdown, encode_offsets, names,
+    OffsetTable, decode_clean_shutdown, decode_offsets, encode_clean_shutdown, names,
 };
 use flowstone_runtime::{fs, now, sleep, spawn};
 use flowstone_types::{Offset, PartitionId, Uuid};
@@ -53,9 +53,9 @@ struct Shared {
 
 #[derive(Default)]
 struct Table {
-    recovery_points: Offsets,
-    starts: Offsets,
-    high_watermarks: Offsets,
+    recovery_points: OffsetTable,
+    starts: OffsetTable,
+    high_watermarks: OffsetTable,
     partitions: BTreeSet<(String, i32)>,
     /// The names of future directories.
     futures: BTreeSet<String>,
@@ -81,10 +81,10 @@ struct Table {
 }
 
 impl Table {
-    fn held(&mut self, topic: String, index: i32, end: Offset) {
-        let known = self.recovery_points.entry((topic, index)).or_insert(Offset::ZERO);
-        self.dirty |= *known < end;
-        *known = end.max(*known);
+    fn held(&mut self, topic: &str, index: i32, end: Offset) {
+        let known = self.recovery_points.get(topic, index).unwrap_or(Offset::ZERO);
+        self.dirty |= known < end;
+        self.recovery_points.set(topic, index, end.max(known));
     }
 }
 
@@ -148,7 +148,7 @@ impl LogDir {
             if has(name) {
                 let file = path.join(name);
                 match decode_offsets(&read_text(&file).await?) {
-                    Ok(read) => *offsets = read,
+                    Ok(read) => *offsets = read.into(),
                     Err(error) => {
                         warn!(file = %file.display(), %error, "damaged offset checkpoint ignored: more segments are read");
                     }
@@ -157,12 +157,12 @@ impl LogDir {
         }
         let redone = redo(&path, &entries).await?;
         for ((topic, index), end) in redone.ends {
-            table.held(topic, index, end);
+            table.held(&topic, index, end);
         }
         table.not_redone = redone.offline;
         if table.dirty {
             // Before the journal goes: from then on only this tells how far those logs reach.
-            let text = encode_offsets(&table.recovery_points);
+            let text = table.recovery_points.encode();
             match write_text(&path, names::RECOVERY_POINTS, text).await {
                 Ok(()) => {}
                 Err(error) if error.may_pass() => {
@@ -433,27 +433,26 @@ impl LogDir {
         table.forgot = false;
         Begin::Files([
             // Before the log starts: a follower of `__consumer_offsets` tells by it that it loses copies of what is below them.
-            (names::HIGH_WATERMARKS, encode_offsets(&table.high_watermarks)),
-            (names::LOG_STARTS, encode_offsets(&table.starts)),
-            (names::RECOVERY_POINTS, encode_offsets(&table.recovery_points)),
+            (names::HIGH_WATERMARKS, table.high_watermarks.encode()),
+            (names::LOG_STARTS, table.starts.encode()),
+            (names::RECOVERY_POINTS, table.recovery_points.encode()),
         ])
     }
 
     /// What the checkpoints say of a partition.
     pub(crate) fn offsets(&self, topic: &str, index: i32) -> Stored {
         let table = self.table();
-        let key = (topic.to_owned(), index);
         Stored {
-            recovery_point: table.recovery_points.get(&key).copied(),
-            start: table.starts.get(&key).copied().unwrap_or(Offset::ZERO),
-            high_watermark: table.high_watermarks.get(&key).copied().unwrap_or(Offset::ZERO),
+            recovery_point: table.recovery_points.get(topic, index),
+            start: table.starts.get(topic, index).unwrap_or(Offset::ZERO),
+            high_watermark: table.high_watermarks.get(topic, index).unwrap_or(Offset::ZERO),
         }
     }
 
     /// Notes that a partition's log is known to have held everything below `end`, whatever is there now: the next
     /// start must not take what is left for all.
     pub(crate) fn held(&self, topic: &str, index: i32, end: Offset) {
-        self.table().held(topic.to_owned(), index, end);
+        self.table().held(topic, index, end);
     }
 
     /// Notes a partition's offsets for the next checkpoint.
@@ -466,13 +465,12 @@ impl LogDir {
         high_watermark: Offset,
     ) {
         let mut table = self.table();
-        let key = (topic.to_owned(), index);
-        let old = [
-            table.recovery_points.insert(key.clone(), recovery_point),
-            table.starts.insert(key.clone(), start),
-            table.high_watermarks.insert(key, high_watermark),
+        let changed = [
+            table.recovery_points.set(topic, index, recovery_point),
+            table.starts.set(topic, index, start),
+            table.high_watermarks.set(topic, index, high_watermark),
         ];
-        table.dirty |= old != [Some(recovery_point), Some(start), Some(high_watermark)];
+        table.dirty |= changed.contains(&true);
     }
 
     /// Forgets a partition.
@@ -487,11 +485,10 @@ impl LogDir {
     /// [`LogDir::is_forgotten`].
     pub(crate) fn forget_offsets(&self, topic: &str, index: i32) {
         let mut table = self.table();
-        let key = (topic.to_owned(), index);
         let known = [
-            table.recovery_points.remove(&key).is_some(),
-            table.starts.remove(&key).is_some(),
-            table.high_watermarks.remove(&key).is_some(),
+            table.recovery_points.remove(topic, index),
+            table.starts.remove(topic, index),
+            table.high_watermarks.remove(topic, index),
         ];
         if known.contains(&true) {
             (table.dirty, table.forgot) = (true, true);

@@ -66,11 +66,19 @@ pub type Offsets = BTreeMap<(String, i32), Offset>;
 
 /// The text of an offset checkpoint (`recovery-point-`, `log-start-`, `replication-offset-checkpoint`).
 pub fn encode_offsets(offsets: &Offsets) -> String {
-    let mut text = format!("0\n{}\n", offsets.len());
+    let mut text = offsets_head(offsets.len());
     for ((topic, partition), offset) in offsets {
-        let _ = writeln!(text, "{topic} {partition} {offset}");
+        write_offset(&mut text, topic, *partition, *offset);
     }
     text
+}
+
+pub(crate) fn offsets_head(count: usize) -> String {
+    format!("0\n{count}\n")
+}
+
+pub(crate) fn write_offset(text: &mut String, topic: &str, partition: i32, offset: Offset) {
+    let _ = writeln!(text, "{topic} {partition} {offset}");
 }
 
 /// Reads an offset checkpoint.

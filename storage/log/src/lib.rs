@@ -18,6 +18,7 @@ mod kept;
 mod log;
 pub mod names;
 pub use names::FileKind;
+mod offset_table;
 mod producers;
 pub mod recovery;
 pub mod routing;
@@ -37,6 +38,7 @@ pub use log::{
     Appended, Duplicate, Expired, Located, Log, NotCopied, NotMirrored, Opened, Placed, Refused,
     Sealed, Segments,
 };
+pub use offset_table::OffsetTable;
 pub use producers::*;
 pub use scan::{Cut, CutEnd, End, Scanner, Step, Wanted, cut, cut_first, old_format};
 pub use segment::{Active, Segment};
