@@ -174,6 +174,20 @@ impl Daemon {
         Pid::from_child(&self.child)
     }
 
+    /// Lets its threads run on all CPUs. The first shards of all nodes are otherwise pinned to the same CPU.
+    pub fn unpin(&self) -> anyhow::Result<()> {
+        let all = rustix::thread::sched_getaffinity(None)?;
+        for task in fs::read_dir(format!("/proc/{}/task", self.child.id()))? {
+            let thread = Pid::from_raw(task?.file_name().to_string_lossy().parse()?);
+            match rustix::thread::sched_setaffinity(thread, &all) {
+                // The thread has ended, or is a worker of io_uring.
+                Ok(()) | Err(rustix::io::Errno::SRCH | rustix::io::Errno::INVAL) => {}
+                Err(error) => return Err(error.into()),
+            }
+        }
+        Ok(())
+    }
+
     /// What it logged since this start.
     pub fn said(&self) -> String {
         since(&self.log, self.log_from)

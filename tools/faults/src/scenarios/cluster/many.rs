@@ -131,34 +131,42 @@ pub fn restart(stage: &mut Stage) -> anyhow::Result<()> {
     ending::judge(stage, cluster, [load])
 }
 
-/// The broker that leads the most is killed. The time counts from the earliest moment at which it can be fenced, and
-/// includes the questions that show who leads.
+/// Kills the broker that leads the most, right after `before`, and waits until others serve its partitions. The time counts
+/// from the earliest moment at which the broker can be fenced, and includes the questions that show who leads.
+fn kill_busiest(
+    stage: &mut Stage,
+    cluster: &mut Cluster,
+    before: impl FnOnce(),
+) -> anyhow::Result<i32> {
+    let (victim, led) = busiest(cluster)?;
+    let live = without(&cluster.broker_ids(), &[victim]);
+    before();
+    let killed = Instant::now();
+    cluster.kill(&[victim])?;
+    // The fencing follows the changes of all partitions in the metadata log.
+    cluster.until("the broker to be fenced", |cluster| {
+        for id in &live {
+            let brokers = live_brokers(&mut admin::connect(cluster, *id)?)?;
+            ensure!(!brokers.contains(&victim), "broker {id} does not know of it");
+        }
+        Ok(())
+    })?;
+    let known = killed.elapsed();
+    are_served(cluster, None, &[victim])?;
+    let served = killed.elapsed();
+    stage.say(&format!(
+        "broker {victim} led {led} partitions: the others know their new leaders {known:.2?} after the kill, all are served after {served:.2?}"
+    ));
+    let took = served.saturating_sub(GRACE);
+    stage.within("seconds from fencing to all led elsewhere", took, LED_WITHIN);
+    Ok(victim)
+}
+
+/// The broker that leads the most is killed under load.
 pub fn failover(stage: &mut Stage) -> anyhow::Result<()> {
     let (mut cluster, load) = start_many(stage)?;
     for _ in 0..stage.rounds(1, 2) {
-        let (victim, led) = busiest(&mut cluster)?;
-        let other = without(&cluster.broker_ids(), &[victim])[0];
-        load.take_longest_gap();
-        let killed = Instant::now();
-        cluster.kill(&[victim])?;
-        cluster.until("the broker to be fenced", |cluster| {
-            ensure!(
-                !live_brokers(&mut admin::connect(cluster, other)?)?.contains(&victim),
-                "it is not"
-            );
-            Ok(())
-        })?;
-        let known = killed.elapsed();
-        are_served(&mut cluster, None, &[victim])?;
-        let served = killed.elapsed();
-        stage.say(&format!(
-            "broker {victim} led {led} partitions: broker {other} knows that it is fenced {known:.2?} after the kill, all are served after {served:.2?}"
-        ));
-        stage.within(
-            "seconds from fencing to all led elsewhere",
-            served.saturating_sub(GRACE),
-            LED_WITHIN,
-        );
+        let victim = kill_busiest(stage, &mut cluster, || _ = load.take_longest_gap())?;
         goes_on(&load)?;
         stage.at_most("longest gap, s", load.take_longest_gap().as_secs_f64());
         cluster.start(&[victim])?;
@@ -200,7 +208,8 @@ pub fn takeover(stage: &mut Stage) -> anyhow::Result<()> {
     ending::judge(stage, cluster, [load])
 }
 
-/// Measures an idle cluster and single writes, first with one topic and then with all. Brokers have one shard each.
+/// Measures an idle cluster and single writes, first with one topic and then with all. Then a broker is killed. Brokers have one
+/// shard each.
 pub fn quiet(stage: &mut Stage) -> anyhow::Result<()> {
     let layout = Layout { voters: vec![1], ..Layout::separate() }.set("flowstone.shards", "1");
     let mut cluster = start(stage, with_memory(stage, layout))?;
@@ -219,6 +228,8 @@ pub fn quiet(stage: &mut Stage) -> anyhow::Result<()> {
             share * 100.0
         ));
     }
+    cluster.ids().into_iter().try_for_each(|id| cluster.daemon(id).unpin())?;
+    kill_busiest(stage, &mut cluster, || {})?;
     cluster.must_run()
 }
 
