@@ -7,8 +7,15 @@ use flowstone_types::Timestamp;
 use openssl::asn1::{Asn1Time, Asn1TimeRef};
 use openssl::x509::X509Ref;
 
-/// The extensions of a certificate or of a revocation list: object identifier and encoded value.
-pub struct Extensions(Vec<(Vec<u8>, Vec<u8>)>);
+/// The extensions of a certificate or of a revocation list.
+pub struct Extensions(Vec<Extension>);
+
+struct Extension {
+    id: Vec<u8>,
+    is_critical: bool,
+    /// The encoded value.
+    value: Vec<u8>,
+}
 
 /// The encoded subject of a certificate. This is much cheaper than a parse by libcrypto, which also imports the key.
 pub fn subject(certificate: &[u8]) -> Decoded<Vec<u8>> {
@@ -66,8 +73,8 @@ impl Extensions {
     fn within(signed: &[u8], tag: Tag) -> Decoded<Self> {
         let one = |extension: &mut Fields<'_, '_>| {
             let id = asn1::id(extension)?;
-            extension.take_opt_bool()?; // critical
-            Ok((id, asn1::octets(extension)?))
+            let is_critical = extension.take_opt_bool()?.unwrap_or(false);
+            Ok(Extension { id, is_critical, value: asn1::octets(extension)? })
         };
         signed_fields(signed, |fields| {
             loop {
@@ -82,7 +89,12 @@ impl Extensions {
     }
 
     fn value(&self, wanted: &[u8]) -> Option<&[u8]> {
-        self.0.iter().find(|(id, _)| id == wanted).map(|(_, value)| value.as_slice())
+        self.0.iter().find(|one| one.id == wanted).map(|one| one.value.as_slice())
+    }
+
+    /// Whether a critical extension is outside the arc 2.5.29, which has the standard extensions of RFC 5280.
+    pub fn has_critical_outside_standard(&self) -> bool {
+        self.0.iter().any(|one| one.is_critical && !one.id.starts_with(&[0x55, 0x1d]))
     }
 
     /// The content of an extension whose value is primitive.

@@ -1,12 +1,18 @@
 //! The certificates of a truststore, and the path from a peer to one of them.
 
 use super::libcrypto::{self, Checks, Invalid};
-use super::{OUTSIDE_CONSTRAINTS, refused};
+use super::{MALFORMED, OUTSIDE_CONSTRAINTS, refused};
 
+use crate::certificates::x509::Extensions;
+use crate::crypto::signatures::KeyType;
 use crate::refusal::Refusal;
 use flowstone_types::Timestamp;
+use openssl::pkey::Id;
 use openssl::x509::{X509, X509Ref, X509VerifyResult};
 use openssl_sys as sys;
+
+const UNKNOWN_CRITICAL: &str =
+    "has an unknown critical extension; issue it again with that extension not critical";
 
 /// The certificates in a truststore.
 #[derive(Debug)]
@@ -48,9 +54,10 @@ impl Trusted {
                 continue;
             }
             tried.push(anchor);
-            match libcrypto::validate(own, intermediates, anchor, Checks::Path, now)? {
+            let path = libcrypto::validate(own, intermediates, anchor, Checks::Path, now)?;
+            match path.map_err(Refusal::from).and_then(within_limits_of_java) {
                 Ok(path) => return Ok(path),
-                Err(invalid) if refusal == Refusal::UnknownIssuer => refusal = invalid.into(),
+                Err(why) if refusal == Refusal::UnknownIssuer => refusal = why,
                 Err(_) => {}
             }
         }
@@ -75,6 +82,23 @@ impl Trusted {
                 && ca.public_key().and_then(|key| certificate.verify(&key)).unwrap_or(false)
         })
     }
+}
+
+/// Refuses a valid path that has a curve or a critical extension which libcrypto knows and Java does not.
+fn within_limits_of_java(path: Vec<X509>) -> Result<Vec<X509>, Refusal> {
+    for (certificate, issuer) in path.iter().zip(&path[1..]) {
+        let key = issuer.public_key()?;
+        if key.id() == Id::EC && KeyType::of(&key).is_none() {
+            let problem = "has a key on a curve that is not supported; use P-256, P-384 or P-521";
+            return Err(refused(issuer, problem));
+        }
+        let extensions =
+            Extensions::of_certificate(certificate).map_err(|_| refused(certificate, MALFORMED))?;
+        if extensions.has_critical_outside_standard() {
+            return Err(refused(certificate, UNKNOWN_CRITICAL));
+        }
+    }
+    Ok(path)
 }
 
 impl From<openssl::error::ErrorStack> for Refusal {
@@ -108,9 +132,7 @@ impl From<Invalid> for Refusal {
                 "may not sign certificates; a CA needs CA:TRUE, and keyCertSign in its key usage"
             }
             sys::X509_V_ERR_PATH_LENGTH_EXCEEDED => "has more CAs below it than its pathlen allows",
-            sys::X509_V_ERR_UNHANDLED_CRITICAL_EXTENSION => {
-                "has an unknown critical extension; issue it again with that extension not critical"
-            }
+            sys::X509_V_ERR_UNHANDLED_CRITICAL_EXTENSION => UNKNOWN_CRITICAL,
             sys::X509_V_ERR_PERMITTED_VIOLATION | sys::X509_V_ERR_EXCLUDED_VIOLATION => {
                 OUTSIDE_CONSTRAINTS
             }

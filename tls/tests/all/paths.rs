@@ -1,7 +1,7 @@
 //! Certificate paths, revocation lists, key types and the choice of a key, with the files of `golden/paths/make.sh`.
 
 use crate::common::{client, pem, read, server, server_with_lists, talk};
-use flowstone_tls::{ClientTls, ServerTls};
+use flowstone_tls::{ClientTls, ServerTls, cas_of_host};
 use openssl::asn1::{Asn1Object, Asn1OctetString, Asn1Time};
 use openssl::bn::BigNum;
 use openssl::ec::{EcGroup, EcKey};
@@ -10,6 +10,7 @@ use openssl::nid::Nid;
 use openssl::pkey::PKey;
 use openssl::x509::extension::BasicConstraints;
 use openssl::x509::{X509, X509Extension, X509Name};
+use std::io::ErrorKind;
 use std::time::{Duration, Instant};
 
 const VERSIONS: [&str; 2] = ["TLSv1.2", "TLSv1.3"];
@@ -80,6 +81,46 @@ fn clients_are_refused_with_the_cause() {
     let outcomes = cases.map(|(name, cause)| (name, cause, refusal(&server, name)));
     let wrong: Vec<_> = outcomes.iter().filter(|(_, cause, why)| !why.contains(cause)).collect();
     assert!(wrong.is_empty(), "{wrong:#?}");
+}
+
+/// Java 17 refuses each of these, and libcrypto alone accepts them.
+#[test]
+fn other_curves_of_a_ca_and_critical_extensions_that_java_lacks_are_refused() {
+    let server = listener(&pem("../paths/other-roots.crt"), &[]);
+    let cases = [
+        ("by-p224", "CN=p224-ca,O=Acme has a key on a curve"),
+        ("by-brainpool", "CN=brainpool-root,O=Acme has a key on a curve"),
+        ("by-netscape-ca", "CN=netscape-ca,O=Acme has an unknown critical extension"),
+        ("critical-netscape", "CN=critical-netscape,O=Acme has an unknown critical extension"),
+        ("critical-no-check", "CN=critical-no-check,O=Acme has an unknown critical extension"),
+    ];
+    let outcomes = cases.map(|(name, cause)| (name, cause, refusal(&server, name)));
+    let wrong: Vec<_> = outcomes.iter().filter(|(_, cause, why)| !why.contains(cause)).collect();
+    assert!(wrong.is_empty(), "{wrong:#?}");
+    assert_eq!(refusal(&server, "netscape-client"), "", "only its root has a critical nsCertType");
+    let itself = listener(&pem("../paths/critical-netscape.pem"), &[]);
+    assert_eq!(refusal(&itself, "critical-netscape"), "", "it is in the truststore");
+}
+
+/// RFC 5280, 4.2.1.13, allows that. Java refuses it.
+#[test]
+fn distribution_points_may_be_critical() {
+    let server = listener(&pem("../paths/other-roots.crt"), &[]);
+    assert_eq!(refusal(&server, "critical-distribution"), "");
+}
+
+#[test]
+fn the_cas_of_the_host_are_found_on_each_distribution() {
+    for bundle in [
+        "/etc/ssl/certs/ca-certificates.crt",
+        "/etc/pki/tls/certs/ca-bundle.crt",
+        "/etc/ssl/ca-bundle.pem",
+    ] {
+        let read = |path: &str| {
+            if path == bundle { Ok(b"CAs".to_vec()) } else { Err(ErrorKind::NotFound.into()) }
+        };
+        assert_eq!(cas_of_host(read).as_deref(), Some("CAs"), "{bundle}");
+    }
 }
 
 #[test]

@@ -111,6 +111,20 @@ list_extensions='crl_extensions=e\n[e]\nissuingDistributionPoint=critical,@i\n[i
 list scoped-root scoped-root 01
 list scoped-root-revokes-ca scoped-root 02 scoped-ca
 
+# Paths that libcrypto accepts and Java refuses, and their neighbours. Their roots are in other-roots.crt.
+make other-root - "$P256" "$CA\nnsCertType=critical,sslCA"
+make brainpool-root - 'EC -pkeyopt ec_paramgen_curve:brainpoolP256r1' "$CA"
+cat other-root.crt brainpool-root.crt > "$out/other-roots.crt"
+make p224-ca other-root 'EC -pkeyopt ec_paramgen_curve:P-224' "$CA"
+make netscape-ca other-root "$P256" "$CA\nnsCertType=critical,sslCA"
+leaf by-p224 p224-ca "$P256" "$LEAF"
+leaf by-brainpool brainpool-root "$P256" "$LEAF"
+leaf by-netscape-ca netscape-ca "$P256" "$LEAF"
+leaf critical-netscape other-root "$P256" 'nsCertType=critical,client'
+leaf critical-no-check other-root "$P256" 'noCheck=critical,ignored'
+leaf netscape-client other-root "$P256" 'nsCertType=client'
+leaf critical-distribution other-root "$P256" 'crlDistributionPoints=critical,URI:http://acme.example/root.crl'
+
 # Stores with several keys, and of the type JCEKS.
 import() { # store, type, names
     store=$1 type=$2
