@@ -738,13 +738,15 @@ log.retention.check.interval.ms=300000
     /// Cruise Control deletes the throttles after a reassignment, and waits until they have no value.
     #[test]
     fn replication_throttles_are_described_only_while_they_are_set() {
-        let key = "leader.replication.throttled.rate";
-        let is_listed = |config: &Config| config.describe_broker().iter().any(|it| it.name == key);
-        let config = load(&[]).unwrap().config;
-        assert!(!is_listed(&config));
-        let set = crate::Overrides::from([(key.to_owned(), "7".to_owned())]);
-        assert!(is_listed(&config.with_dynamic(None, Some(&set)).0));
-        assert!(is_listed(&config.with_dynamic(Some(&set), None).0));
+        for key in ["leader.replication.throttled.rate", "follower.replication.throttled.rate"] {
+            let is_listed =
+                |config: &Config| config.describe_broker().iter().any(|it| it.name == key);
+            let config = load(&[]).unwrap().config;
+            assert!(!is_listed(&config));
+            let set = crate::Overrides::from([(key.to_owned(), "7".to_owned())]);
+            assert!(is_listed(&config.with_dynamic(None, Some(&set)).0));
+            assert!(is_listed(&config.with_dynamic(Some(&set), None).0));
+        }
     }
 
     #[test]

@@ -6,7 +6,7 @@ use crate::daemon::{
 };
 use flowstone_batch::{BatchBuilder, Codec};
 use flowstone_types::{Offset, Timestamp};
-use rustix::process::{Resource, Rlimit, prlimit};
+use rustix::process::{Resource, Rlimit, Signal, prlimit};
 use std::fmt::Write as _;
 use std::io::Write;
 use std::net::TcpStream;
@@ -135,7 +135,9 @@ fn a_listener_at_its_own_limit_leaves_room_for_the_others() {
 fn a_wrong_password_is_recorded_before_the_answer() {
     const SASL_HANDSHAKE: i16 = 17;
     const SASL_AUTHENTICATE: i16 = 36;
+    let audit = fresh_dir("wrong-password-audit");
     let set = [
+        &format!("flowstone.audit.dir={}", audit.display()),
         "listeners=PLAINTEXT://127.0.0.1:0,APPS://127.0.0.1:0,CONTROLLER://127.0.0.1:0",
         "listener.security.protocol.map=PLAINTEXT:PLAINTEXT,APPS:SASL_PLAINTEXT,CONTROLLER:PLAINTEXT",
         "sasl.enabled.mechanisms=PLAIN",
@@ -150,6 +152,14 @@ fn a_wrong_password_is_recorded_before_the_answer() {
     assert!(daemon.line(CLOSED)["message"].as_str().unwrap().contains("password"));
     let failed = r#"kafka_server_socket_server_metrics_failed_authentication_total{listener="APPS",networkProcessor="0"}"#;
     assert_eq!(daemon.count(failed), 1);
+    assert!(daemon.end_by(Signal::TERM).success());
+    let file = std::fs::read_dir(audit).unwrap().next().unwrap().unwrap();
+    let text = std::fs::read_to_string(file.path()).unwrap();
+    let lines = text.lines().map(|line| serde_json::from_str::<serde_json::Value>(line).unwrap());
+    let failed: Vec<_> = lines.filter(|line| line["event"] == "login_failed").collect();
+    assert_eq!(failed.len(), 1, "{text}");
+    assert_eq!([&failed[0]["listener"], &failed[0]["address"]], ["APPS", "127.0.0.1"]);
+    assert!(failed[0]["reason"].as_str().unwrap().contains("password"), "{text}");
 }
 
 /// Kafka's `ConnectionQuotas.protectedListener`: otherwise followers would wait behind clients after a reconnection.

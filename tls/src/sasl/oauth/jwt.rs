@@ -150,6 +150,13 @@ fn well_formed(json: &str) -> String {
 mod tests {
     use super::*;
 
+    /// RFC 7519, 4.
+    #[test]
+    fn the_last_of_two_claims_with_one_name_counts() {
+        let claims = object(&encode(r#"{"sub": "first", "sub": "last"}"#)).unwrap();
+        assert_eq!(claims["sub"], "last");
+    }
+
     #[test]
     fn a_claim_may_have_half_a_surrogate_pair() {
         let claims = object(&encode(r#"{"name": "\ud83d\ude00 \\ud83d \ud83d"}"#)).unwrap();
