@@ -270,9 +270,10 @@ async fn answer(
                         (response, None)
                     }
                     Err(refused) => {
+                        let told = refused.told(login(state).is_renewal());
                         let response = response
                             .with_error_code(ErrorCode::SaslAuthenticationFailed as i16)
-                            .with_error_message(Some(string(refused.told())));
+                            .with_error_message(Some(string(told)));
                         (response, Some(refused))
                     }
                 };

@@ -121,13 +121,14 @@ fn name(key: i16) -> String {
 
 impl Refused {
     /// What the client is told, in Kafka's words. It does not tell whether a user exists.
-    pub fn told(&self) -> String {
+    pub fn told(&self, is_renewal: bool) -> String {
+        let step = if is_renewal { "re-authentication" } else { "authentication" };
         match self {
             Self::Invalid(Invalid::Plain(why), _) => why.to_string(),
             Self::Invalid(Invalid::Token(why), _) => why.told(),
             Self::Invalid(why @ Invalid::OtherUser, _) => why.to_string(),
             Self::Invalid(_, mechanism) => format!(
-                "Authentication failed during authentication due to invalid credentials with SASL mechanism {mechanism}"
+                "Authentication failed during {step} due to invalid credentials with SASL mechanism {mechanism}"
             ),
             _ => self.to_string(),
         }

@@ -130,8 +130,8 @@ fn an_unknown_user_is_told_what_a_wrong_password_is_told() {
             assert!(!login.is_done() && login.who().is_none());
             refused.unwrap_err()
         });
-        assert_eq!(refused[0].told(), refused[1].told());
-        assert!(refused[0].told().starts_with("Authentication failed"));
+        assert_eq!(refused[0].told(false), refused[1].told(false));
+        assert!(refused[0].told(false).starts_with("Authentication failed"));
     }
     // The credential of another mechanism.
     assert!(log_in(&mut fresh(), &account("PLAIN", "anna", "scram secret"), START).is_err());
@@ -215,6 +215,33 @@ fn a_login_with_an_end_is_renewed() {
     assert!(!login.is_done());
 }
 
+/// The words of `SaslServerAuthenticator`.
+#[test]
+fn a_refused_renewal_is_told_as_a_reauthentication() {
+    let logins = Arc::new(Logins {
+        mechanisms: vec![Enabled {
+            mechanism: SaslMechanism::ScramSha512,
+            method: scram(None),
+            session_max: Some(SESSION),
+        }],
+        ..Arc::into_inner(logins()).unwrap()
+    });
+    let mut login = Login::new(logins);
+    let told = |login: &mut Login| {
+        let refused = log_in(login, &account("SCRAM-SHA-512", "anna", "wrong"), START);
+        refused.unwrap_err().told(login.is_renewal())
+    };
+    let words = |when| {
+        format!(
+            "Authentication failed during {when} due to invalid credentials with SASL mechanism SCRAM-SHA-512"
+        )
+    };
+    assert_eq!(told(&mut Login::new(Arc::clone(login.logins()))), words("authentication"));
+    log_in(&mut login, &account("SCRAM-SHA-512", "anna", "scram secret"), START).unwrap();
+    assert!(login.renews(START));
+    assert_eq!(told(&mut login), words("re-authentication"));
+}
+
 #[test]
 fn a_login_without_an_end_stays() {
     let mut login = fresh();
@@ -285,6 +312,6 @@ fn an_oauth_token_bounds_the_session_and_an_error_is_acknowledged() {
     assert_eq!(answer.unwrap().message, error.as_bytes());
     assert!(!login.is_done() && login.refusal().is_some());
     let refused = take(&mut login, b"\x01", START).unwrap_err();
-    assert_eq!(refused.told(), error);
+    assert_eq!(refused.told(false), error);
     assert!(refused.to_string().contains("expired") && login.who().is_none());
 }
