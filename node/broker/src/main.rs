@@ -244,11 +244,7 @@ fn cpus(config: &Config, allowed: &[usize]) -> anyhow::Result<Vec<usize>> {
         None => allowed.to_vec(),
         Some(list) => flowstone_host::parse_cpus(list).map_err(anyhow::Error::msg)?,
     };
-    if let Some(missing) = chosen.iter().find(|cpu| !allowed.contains(cpu)) {
-        bail!(
-            "flowstone.cpus: this process may not run on CPU {missing}; the allowed CPUs are {allowed:?}"
-        );
-    }
+    flowstone_host::check_cpus(&chosen).map_err(anyhow::Error::msg)?;
     let shards = config.settings.shards.map_or(chosen.len(), |shards| shards as usize);
     if shards > chosen.len() {
         warn!(shards, cpus = chosen.len(), "more shards than CPUs: some shards share a CPU");

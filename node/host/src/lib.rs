@@ -3,6 +3,7 @@
 //!
 //! The kernel's files are read below a [`Root`], so that tests can hand in hosts that are made of files.
 
+use rustix::thread::{CpuSet, sched_getaffinity};
 use std::fs;
 use std::io::{self, Read};
 use std::os::unix::fs::OpenOptionsExt;
@@ -104,6 +105,19 @@ pub fn parse_cpus(list: &str) -> Result<Vec<usize>, String> {
         ));
     }
     Ok(cpus)
+}
+
+/// Checks that this process may run on the CPUs of `flowstone.cpus`. Cpusets and containers limit them by the affinity mask.
+pub fn check_cpus(cpus: &[usize]) -> Result<(), String> {
+    let mask = sched_getaffinity(None)
+        .map_err(|why| format!("flowstone.cpus: cannot read the allowed CPUs: {why}"))?;
+    let allowed: Vec<_> = (0..CpuSet::MAX_CPU).filter(|cpu| mask.is_set(*cpu)).collect();
+    match cpus.iter().find(|cpu| !allowed.contains(cpu)) {
+        Some(cpu) => Err(format!(
+            "flowstone.cpus: this process may not run on CPU {cpu}; the allowed CPUs are {allowed:?}"
+        )),
+        None => Ok(()),
+    }
 }
 
 /// The mount that a path is on: its device as major:minor, and its file system.

@@ -14,7 +14,6 @@ use flowstone_metadata::MetadataVersion;
 use flowstone_metadata::features::{KRAFT_VERSION, METADATA_VERSION};
 use flowstone_metadata::format::{Endpoint, Format as Contents, InitialControllers};
 use flowstone_types::{NodeId, Timestamp, Uuid};
-use rustix::thread::{CpuSet, sched_getaffinity};
 use serde_json::json;
 
 use super::add_scram::credential;
@@ -313,12 +312,8 @@ impl Info {
         let cpus = config.settings.cpus.as_deref();
         let cpus = cpus.map(flowstone_host::parse_cpus).transpose().map_err(anyhow::Error::msg)?;
         // No error: the service can have other CPUs than this command.
-        let allowed = sched_getaffinity(None)?;
-        let is_allowed = |cpu: &usize| *cpu < CpuSet::MAX_CPU && allowed.is_set(*cpu);
-        if let Some(cpu) = cpus.into_iter().flatten().find(|cpu| !is_allowed(cpu)) {
-            eprintln!(
-                "flowstone: flowstone.cpus: this command may not run on CPU {cpu}. The node starts only if it may run there"
-            );
+        if let Err(why) = flowstone_host::check_cpus(&cpus.unwrap_or_default()) {
+            eprintln!("flowstone: {why}. The node starts only if it may use all CPUs of that key");
         }
         for warning in flowstone_security::check(&config)? {
             eprintln!("flowstone: TLS: {warning}");
