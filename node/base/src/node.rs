@@ -348,7 +348,8 @@ impl Node {
         Retention {
             snapshot_after_bytes: settings.metadata_snapshot_bytes.unsigned_abs(),
             snapshot_after_ms: settings.metadata_snapshot_interval_ms,
-            ..Retention::default()
+            keep_bytes: settings.metadata_retention_bytes,
+            keep_ms: settings.metadata_retention_ms,
         }
     }
 }

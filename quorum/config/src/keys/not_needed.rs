@@ -47,10 +47,6 @@ other_keys! {
             "Size that closes a segment of the metadata log.";
         "metadata.log.segment.ms" Long = "604800000", ANY, ReadOnly,
             "Age that closes a segment of the metadata log.";
-        "metadata.max.retention.bytes" Long = "104857600", ANY, ReadOnly,
-            "Size above which old metadata segments and snapshots are deleted.";
-        "metadata.max.retention.ms" Long = "604800000", ANY, ReadOnly,
-            "Age above which old metadata segments and snapshots are deleted.";
     }
     Treatment::NotNeeded(POOLS) => {
         "num.network.threads" Int = "3", at_least(1), ClusterWide,

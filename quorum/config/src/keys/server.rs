@@ -114,6 +114,10 @@ typed_keys! {
     "metadata.log.max.snapshot.interval.ms" metadata_snapshot_interval_ms: i64 =
         "3600000", at_least(0), ReadOnly,
         "Time after which a snapshot is taken if there are new metadata records; 0 never takes one for its age.";
+    "metadata.max.retention.bytes" metadata_retention_bytes: i64 = "104857600", ANY, ReadOnly,
+        "Size of the metadata log and its snapshots above which the oldest are deleted; -1 is no limit. The newest snapshot stays.";
+    "metadata.max.retention.ms" metadata_retention_ms: i64 = "604800000", ANY, ReadOnly,
+        "Age above which a snapshot and the metadata log before the next one are deleted; -1 is no limit. The newest snapshot stays.";
     "listeners" listeners: List = "PLAINTEXT://:9092", ANY, ReadOnly,
         "Addresses to listen on, as NAME://host:port; an empty host means all interfaces.";
     "advertised.listeners" advertised_listeners: Option<List> = none, ANY, ReadOnly,
