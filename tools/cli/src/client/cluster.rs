@@ -6,14 +6,26 @@ use std::time::Duration;
 
 use flowstone_client::{Error, IsolationLevel, Topic, block_on};
 use flowstone_wire::client::Request;
+use flowstone_wire::messages::{DescribeClusterRequest, MetadataRequest};
 use flowstone_wire::{Api, RunsOn};
 
 use super::Security;
 use super::connection::{Connection, NO_ANSWER, Tcp};
-use crate::failure::Failure;
+use crate::failure::{Failure, check};
+
+/// `endpoint_type` of controllers in DescribeCluster (KIP-919).
+pub const CONTROLLERS: i8 = 2;
 
 /// The cluster behind some bootstrap addresses. [`flowstone_client::Cluster`] describes its calls.
 pub struct Cluster(flowstone_client::Cluster<Tcp>);
+
+/// The registered controllers.
+pub struct Controllers {
+    /// The node id of the active one, or -1.
+    pub active: i32,
+    /// By node id.
+    pub addresses: BTreeMap<i32, String>,
+}
 
 /// Declares calls that block, and that fail with a [`Failure`].
 macro_rules! blocking {
@@ -69,6 +81,35 @@ impl Cluster {
     pub fn open(&self, address: &str) -> Result<Connection, Failure> {
         Ok(block_on(self.0.open(address))?)
     }
+
+    /// Whether the bootstrap address is a controller listener. It tells no brokers, so `call` does not work.
+    pub fn is_controller_listener(&mut self) -> Result<bool, Failure> {
+        Ok(!self.any()?.speaks::<MetadataRequest>())
+    }
+
+    /// Asks a controller listener for the controllers.
+    pub fn controllers(&mut self) -> Result<Controllers, Failure> {
+        let request = DescribeClusterRequest::default().with_endpoint_type(CONTROLLERS);
+        let response = self.call_any(|_| request)?;
+        check(|| "controllers".to_owned(), response.error_code, response.error_message.as_deref())?;
+        let all = response.brokers.iter();
+        let addresses = all.map(|it| (it.broker_id.0, address(&it.host, it.port as u16))).collect();
+        Ok(Controllers { active: response.controller_id.0, addresses })
+    }
+
+    /// Asks the node at this address, on a further connection.
+    pub fn call_at<R: Request>(
+        &self,
+        address: &str,
+        build: impl FnOnce(i16) -> R,
+    ) -> Result<R::Response, Failure> {
+        Ok(block_on(self.open(address)?.call(build))?)
+    }
+}
+
+/// `host:port`, with brackets around an IPv6 address.
+pub fn address(host: &str, port: u16) -> String {
+    if host.contains(':') { format!("[{host}]:{port}") } else { format!("{host}:{port}") }
 }
 
 impl Deref for Cluster {

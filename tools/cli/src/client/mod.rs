@@ -13,7 +13,7 @@ mod security;
 mod socket;
 mod tokens;
 
-pub use cluster::Cluster;
+pub use cluster::{CONTROLLERS, Cluster, address};
 pub use connection::{
     CLOSED, Connection, NO_ANSWER, NOT_KAFKA, begin, connect, describe, secure, wait_up_to,
 };

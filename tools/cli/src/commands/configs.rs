@@ -8,12 +8,14 @@ use flowstone_wire::messages::describe_configs_response::DescribeConfigsResource
 use flowstone_wire::messages::incremental_alter_configs_request::{
     AlterConfigsResource, AlterableConfig,
 };
-use flowstone_wire::messages::{DescribeConfigsRequest, IncrementalAlterConfigsRequest};
+use flowstone_wire::messages::{
+    DescribeConfigsRequest, IncrementalAlterConfigsRequest, IncrementalAlterConfigsResponse,
+};
 use flowstone_wire::{ErrorCode, string};
 use serde_json::{Value, json};
 
 use super::key_value;
-use crate::client::Cluster;
+use crate::client::{Cluster, until};
 use crate::failure::{Failure, check};
 use crate::output::{Table, done};
 use crate::{Common, units};
@@ -284,6 +286,14 @@ pub fn describe(
         if version >= 3 { request.with_include_documentation(documentation) } else { request }
     };
     let response = match owner(kind, name) {
+        Some(id) if cluster.is_controller_listener()? => {
+            let address = cluster.controllers()?.addresses.remove(&id).ok_or_else(|| {
+                Failure::Usage(format!(
+                    "node {id} is not a registered controller; to ask a broker, name a broker listener with -b"
+                ))
+            })?;
+            cluster.call_at(&address, build)?
+        }
         Some(broker) => cluster.call(broker, build)?, // Only a broker itself knows its file.
         None => cluster.call_any(build)?,
     };
@@ -372,20 +382,32 @@ pub fn change(
         .with_resource_type(kind as i8)
         .with_resource_name(string(name))
         .with_configs(configs.collect());
-    let build = |_| {
-        IncrementalAlterConfigsRequest::default()
-            .with_resources(vec![wanted])
-            .with_validate_only(validate_only)
+    let request = IncrementalAlterConfigsRequest::default()
+        .with_resources(vec![wanted])
+        .with_validate_only(validate_only);
+    let what = || describe_name(kind, name);
+    let outcome = |response: IncrementalAlterConfigsResponse| {
+        let mut results = response.responses.iter();
+        results.try_for_each(|it| check(what, it.error_code, it.error_message.as_deref()))
     };
-    let response = match owner(kind, name) {
-        Some(broker) => cluster.call(broker, build)?,
-        None => cluster.call_any(build)?,
-    };
-    for result in response.responses {
-        let what = || describe_name(kind, name);
-        check(what, result.error_code, result.error_message.as_deref())?;
+    if !cluster.is_controller_listener()? {
+        return outcome(match owner(kind, name) {
+            Some(broker) => cluster.call(broker, |_| request)?,
+            None => cluster.call_any(|_| request)?,
+        });
     }
-    Ok(())
+    // The active controller takes the changes of every node (KIP-919). The other controllers do not forward them.
+    match outcome(cluster.call_any(|_| request.clone())?) {
+        Err(refused) if refused.is(ErrorCode::NotController) => {}
+        done => return done,
+    }
+    until(cluster.timeout, || {
+        let controllers = cluster.controllers()?;
+        let Some(active) = controllers.addresses.get(&controllers.active) else {
+            return check(what, ErrorCode::NotController as i16, Some("no controller is active"));
+        };
+        outcome(cluster.call_at(active, |_| request.clone())?)
+    })
 }
 
 /// The broker that must be asked.

@@ -8,8 +8,7 @@ use anyhow::bail;
 use clap::Args;
 
 use super::format::load;
-use super::quorum::address;
-use crate::client::Cluster;
+use crate::client::{Cluster, address};
 use crate::doctor::{self, ClusterFacts, Target};
 use crate::failure::Failure;
 use crate::finding::{self, Finding, State};

@@ -11,8 +11,8 @@ use flowstone_wire::messages::add_raft_voter_request::Listener;
 use flowstone_wire::messages::describe_quorum_request::{PartitionData, TopicData};
 use flowstone_wire::messages::describe_quorum_response::ReplicaState;
 use flowstone_wire::messages::{
-    AddRaftVoterRequest, DescribeClusterRequest, DescribeQuorumRequest, DescribeQuorumResponse,
-    RemoveRaftVoterRequest, UnregisterControllerRequest,
+    AddRaftVoterRequest, DescribeQuorumRequest, DescribeQuorumResponse, RemoveRaftVoterRequest,
+    UnregisterControllerRequest,
 };
 use flowstone_wire::{ErrorCode, string, topic_name, uuid_from_wire, uuid_to_wire};
 use serde_json::json;
@@ -20,7 +20,7 @@ use serde_json::json;
 use super::change::{Confirm, report, timeout_ms};
 use super::configs::{self, ResourceKind};
 use crate::Common;
-use crate::client::{Cluster, connect, describe as describe_error, until};
+use crate::client::{Cluster, address, connect, describe as describe_error, until};
 use crate::failure::{Failure, check};
 use crate::output::{Table, print_json, say};
 
@@ -46,8 +46,6 @@ The command needs metadata.version 4.4.";
 pub const SILENCE_MS_MAX: i64 = 3_000;
 /// The pause between two looks at the voters.
 const LOOK_EVERY: Duration = Duration::from_millis(100);
-/// `endpoint_type` of controllers in DescribeCluster (KIP-919).
-pub const CONTROLLERS: i8 = 2;
 
 /// `flowstone quorum`.
 #[derive(Subcommand, Debug)]
@@ -345,14 +343,9 @@ fn show_without_leader(common: &Common, cluster: &mut Cluster) -> anyhow::Result
 /// The addresses of the controllers, with their node ids where those are known. A controller lists the registered
 /// ones. A broker has them in its configuration.
 fn controllers(cluster: &mut Cluster) -> Result<BTreeMap<String, Option<i32>>, Failure> {
-    if !cluster.any()?.speaks::<flowstone_wire::messages::MetadataRequest>() {
-        let request = DescribeClusterRequest::default().with_endpoint_type(CONTROLLERS);
-        let response = cluster.call_any(|_| request)?;
-        check(|| "controllers".to_owned(), response.error_code, response.error_message.as_deref())?;
-        let all = response.brokers.iter();
-        return Ok(all
-            .map(|it| (address(&it.host, it.port as u16), Some(it.broker_id.0)))
-            .collect());
+    if cluster.is_controller_listener()? {
+        let all = cluster.controllers()?.addresses.into_iter();
+        return Ok(all.map(|(id, address)| (address, Some(id))).collect());
     }
     cluster.refresh(Some(&[]))?;
     let keys =
@@ -373,11 +366,6 @@ fn controllers(cluster: &mut Cluster) -> Result<BTreeMap<String, Option<i32>>, F
         None => (entry.to_owned(), None),
     };
     Ok(entries.map(entry).collect())
-}
-
-/// `host:port`, with brackets around an IPv6 address.
-pub fn address(host: &str, port: u16) -> String {
-    if host.contains(':') { format!("[{host}]:{port}") } else { format!("{host}:{port}") }
 }
 
 fn listener(text: &str) -> Result<Listener, String> {

@@ -5,12 +5,12 @@ use flowstone_repair::{Backup, Controller, DownloadError};
 use flowstone_schema::Request;
 use flowstone_types::Timestamp;
 use flowstone_wire::ErrorCode;
-use flowstone_wire::messages::{DescribeClusterRequest, MetadataRequest};
+use flowstone_wire::messages::DescribeClusterRequest;
 
 use crate::Common;
-use crate::client::{Connection, block_on, until};
+use crate::client::{CONTROLLERS, Connection, address, block_on, until};
 use crate::commands::produce::now_ms;
-use crate::commands::quorum::{self, CONTROLLERS, address};
+use crate::commands::quorum;
 use crate::failure::{Failure, check};
 
 struct Listener(Connection);
@@ -26,7 +26,7 @@ impl Controller for Listener {
 /// A backup of the cluster. The bootstrap servers are brokers or controllers.
 pub fn download(common: &Common) -> Result<Backup, Failure> {
     let mut cluster = common.connect()?;
-    let is_broker = cluster.any()?.speaks::<MetadataRequest>();
+    let is_broker = !cluster.is_controller_listener()?;
     let request = DescribeClusterRequest::default();
     let request = if is_broker { request } else { request.with_endpoint_type(CONTROLLERS) };
     let described = cluster.call_any(|_| request)?;
