@@ -17,8 +17,6 @@ from harness.until import until
 
 pytestmark = pytest.mark.skipif(chosen() is Kafka, reason="the nodes of a site are Flowstone's")
 
-METADATA_END = "kafka_server_raftmetrics_log_end_offset"
-
 NewSite = Callable[[list[str], dict[str, str]], Site]
 
 
@@ -81,13 +79,45 @@ def test_a_refused_registration_is_not_logged_at_each_attempt(new_site: NewSite)
     began, waiting = time.monotonic(), "waiting to register with the active controller: This broker ID is already in use"
     double.launch()
     until(lambda: logged(double, waiting), what="the first refusal")
-    # The controller writes two idle records a second, and the broker asks five times a second.
-    end = controller.metrics()[METADATA_END]
-    until(lambda: controller.metrics()[METADATA_END] >= end + 4, what="four idle records")
+    refused = 'kafka_network_requestmetrics_errors_total{request="BrokerRegistration",error="DUPLICATE_BROKER_REGISTRATION"}'
+    until(lambda: controller.metrics().get(refused, 0) >= 5, what="five refusals")
+    for request in ("BrokerRegistration", "BrokerHeartbeat", "FetchFollower"):
+        assert controller.metrics()[f'kafka_network_requestmetrics_totaltimems_count{{request="{request}"}}'] >= 1
     lines = logged(controller, "refused to register a broker")
     assert {line["broker"] for line in lines} == {2}
     assert len(lines) <= 1 + (time.monotonic() - began) // 30
     assert len(logged(double, waiting)) == 1
+
+
+def test_configs_are_changed_and_described_through_each_controller(new_site: NewSite) -> None:
+    """KIP-919: only the active controller takes a change, and only a controller itself describes its configs."""
+    site = new_site(["controller"] * 3, {})
+    site.set_up(site.controllers)
+    for host in site.controllers:
+        admin, key, other = Command(host.controller, "--timeout", "120s"), "max.connections", host.number % 3 + 1
+        # A controller registers after its start.
+        until(lambda: admin.run(f"configs describe --broker {other}").returncode == 0, what="the registration")  # noqa: B023
+        admin(f"configs set --broker {other} {key}={1000 + other}")
+        until(lambda: [row["value"] for row in admin(f"configs describe --broker {other}")] == [str(1000 + other)], what="the value")  # noqa: B023
+        assert admin(f"configs describe --broker {other} node.id")[0]["value"] == str(other)
+    assert "node 9 is not a registered controller" in admin.fails("configs describe --broker 9", 2)
+
+
+@pytest.mark.parametrize("key", ["metadata.max.retention.bytes", "metadata.max.retention.ms"])
+def test_old_metadata_snapshots_are_deleted_as_configured(new_site: NewSite, key: str) -> None:
+    site = new_site(["broker,controller"], {key: "1", "metadata.log.max.record.bytes.between.snapshots": "1"})
+    (host,) = site.brokers
+    site.set_up([host])
+    admin = admin_of(site)
+
+    def snapshots() -> set[Path]:
+        """Without the one that formatting wrote, which stays."""
+        return {path for path in (host.data / METADATA).glob("*.checkpoint") if int(path.name[:20]) > 0}
+
+    before = until(snapshots, what="a snapshot")
+    admin("topics create afterwards")
+    until(lambda: not before & snapshots(), what="the deletion of the old snapshots")
+    assert snapshots()
 
 
 def test_a_follower_that_cannot_copy_logs_the_partition_the_offset_and_the_reason(new_site: NewSite) -> None:

@@ -1,5 +1,6 @@
 //! What the file of each API implements for its request: [`Handler`] and [`Respond`].
 
+use crate::metrics::counts::Counted;
 use crate::network::client::Client;
 use crate::network::replies::{Pending, Reply};
 use crate::quotas::enforce;
@@ -167,7 +168,8 @@ impl Response {
     ) -> Reply {
         let mut parts = Vec::with_capacity(1);
         let encoded = reply_to.encode_fetch(&self.body, records, &mut parts);
-        shard.metrics.answered(reply_to, is_from_follower, &self.errors, began);
+        let counted = Counted { key: reply_to.api as i16, is_from_follower };
+        shard.metrics.answered(counted, reply_to.version, &self.errors, began);
         match encoded {
             Ok(_) => Reply::Parts(parts),
             Err(error) => Reply::HangUp(error.to_string()),
@@ -176,7 +178,8 @@ impl Response {
 
     /// Counts a response that is not sent.
     pub fn count(&self, shard: &Shard, reply_to: ReplyTo, began: Instant) {
-        shard.metrics.answered(reply_to, false, &self.errors, began);
+        let counted = Counted { key: reply_to.api as i16, is_from_follower: false };
+        shard.metrics.answered(counted, reply_to.version, &self.errors, began);
     }
 
     /// Whether the response says that this node is not the active controller. The APIs of the quorum have another error for

@@ -41,8 +41,17 @@ pub const PEER_APIS: &[PeerApi] = &[
 
 /// The API of a frame on a controller listener, if it is one of these.
 pub fn of_frame(frame: &[u8]) -> Option<&'static PeerApi> {
-    let key = i16::from_be_bytes(*frame.first_chunk()?);
+    of_key(i16::from_be_bytes(*frame.first_chunk()?))
+}
+
+/// The API with this key, if it is one of these.
+pub fn of_key(key: i16) -> Option<&'static PeerApi> {
     PEER_APIS.iter().find(|api| api.key == key)
+}
+
+/// Kafka's name of an API.
+pub fn name(api: &PeerApi) -> &'static str {
+    api.name.trim_end_matches("Request")
 }
 
 /// Whether a frame on a controller listener is a fetch of the metadata log.

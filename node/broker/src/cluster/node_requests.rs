@@ -1,7 +1,8 @@
 //! Answers the requests of other nodes on controller listeners.
 
 use super::controller_rpcs::ToController;
-use super::envelope;
+use super::{envelope, node_apis};
+use crate::metrics::counts::Counted;
 use crate::network::client::Client;
 use crate::network::replies::Reply;
 use crate::shard::Shard;
@@ -19,6 +20,7 @@ use flowstone_raft::messages::{
     FetchSnapshotRequest, RemoveRaftVoterRequest, UpdateRaftVoterRequest, VoteRequest,
 };
 use flowstone_raft::{Request as RaftRequest, Response as RaftResponse};
+use flowstone_runtime::now;
 use flowstone_schema::{Message, Reader, Request, read_tags};
 use flowstone_security::permissions::Permissions;
 use flowstone_types::NodeId;
@@ -26,54 +28,72 @@ use flowstone_wire::PeerApi;
 use std::rc::Rc;
 
 /// The head of a request.
+#[derive(Clone, Copy)]
 struct Head {
     key: i16,
     version: i16,
     correlation: [u8; 4],
 }
 
+/// An encoded response.
+struct Response {
+    frame: Vec<u8>,
+    /// The error code of the whole response.
+    error_code: i16,
+}
+
 /// Answers a frame of this API, without its length prefix.
 pub async fn answer(shard: &Rc<Shard>, client: &Client, api: &PeerApi, frame: Bytes) -> Reply {
-    match read_head(api, &frame) {
-        Ok((head, body)) => {
-            let name = api.name.trim_end_matches("Request");
-            let permissions = Permissions::new(&shard.view, client, name, &shard.security);
-            client.asked.set((head.key, i32::from_be_bytes(head.correlation)));
-            permissions.foresee([Question::cluster(api.needs)]).await;
-            if let Err(refusal) = permissions.check_cluster(api.needs) {
-                return match refuse(&head, refusal.code as i16) {
-                    Ok(frame) => Reply::Parts(vec![frame.into()]),
-                    Err(why) => Reply::HangUp(why),
-                };
+    let began = now();
+    let (head, body) = match read_head(api, &frame) {
+        Ok(read) => read,
+        Err(why) => return Reply::HangUp(why),
+    };
+    match respond(shard, client, api, head, body).await {
+        Ok(Response { frame, error_code }) => {
+            // As in Kafka, an envelope that was opened counts as the request in it.
+            if head.key != EnvelopeRequest::KEY || error_code != 0 {
+                let is_from_follower = head.key == FetchRequest::KEY;
+                let counted = Counted { key: head.key, is_from_follower };
+                shard.metrics.answered(counted, head.version, &[error_code], began);
             }
-            let (listener, connection) = (client.listener, client.connection);
-            let broker = broker_of(&head, &body);
-            let voter = voter_of(&head, &body);
-            let serve = move |shard: &Rc<Shard>| {
-                // At once: the end of this connection is told in the same order.
-                if let (Some(quorum), Some(broker)) = (shard.cluster.quorum.replica(), broker) {
-                    quorum.connected(connection, broker);
-                }
-                let shard = Rc::clone(shard);
-                async move { serve(&shard, listener, &head, &body).await }
-            };
-            match shard.call(CONTROLLER_SHARD, serve).await {
-                Ok(frame) => {
-                    if let Some(voter) = voter {
-                        shard.security.audit.voter_changed(
-                            client,
-                            name,
-                            voter,
-                            error_of_voter(&frame),
-                        );
-                    }
-                    Reply::Parts(vec![frame.into()])
-                }
-                Err(why) => Reply::HangUp(why),
-            }
+            Reply::Parts(vec![frame.into()])
         }
         Err(why) => Reply::HangUp(why),
     }
+}
+
+/// Checks the permission, and has the controller's shard answer. An error says why the connection is closed.
+async fn respond(
+    shard: &Rc<Shard>,
+    client: &Client,
+    api: &PeerApi,
+    head: Head,
+    body: Bytes,
+) -> Result<Response, String> {
+    let name = node_apis::name(api);
+    let permissions = Permissions::new(&shard.view, client, name, &shard.security);
+    client.asked.set((head.key, i32::from_be_bytes(head.correlation)));
+    permissions.foresee([Question::cluster(api.needs)]).await;
+    if let Err(refusal) = permissions.check_cluster(api.needs) {
+        return refuse(head, refusal.code as i16);
+    }
+    let (listener, connection) = (client.listener, client.connection);
+    let broker = broker_of(head, &body);
+    let voter = voter_of(head, &body);
+    let serve = move |shard: &Rc<Shard>| {
+        // At once: the end of this connection is told in the same order.
+        if let (Some(quorum), Some(broker)) = (shard.cluster.quorum.replica(), broker) {
+            quorum.connected(connection, broker);
+        }
+        let shard = Rc::clone(shard);
+        async move { serve(&shard, listener, head, &body).await }
+    };
+    let response = shard.call(CONTROLLER_SHARD, serve).await?;
+    if let Some(voter) = voter {
+        shard.security.audit.voter_changed(client, name, voter, response.error_code);
+    }
+    Ok(response)
 }
 
 /// Reads the header, and returns the body.
@@ -96,7 +116,7 @@ fn read_head(api: &PeerApi, frame: &Bytes) -> Result<(Head, Bytes), String> {
 }
 
 /// The broker that has sent a request, if the request tells its epoch.
-fn broker_of(head: &Head, body: &Bytes) -> Option<ConnectedBroker> {
+fn broker_of(head: Head, body: &Bytes) -> Option<ConnectedBroker> {
     let (id, epoch, fetches) = match head.key {
         BrokerHeartbeatRequest::KEY => {
             let heartbeat = decode::<BrokerHeartbeatRequest>(head, body).ok()?;
@@ -112,7 +132,7 @@ fn broker_of(head: &Head, body: &Bytes) -> Option<ConnectedBroker> {
 }
 
 /// The voter that a request adds or removes.
-fn voter_of(head: &Head, body: &Bytes) -> Option<i32> {
+fn voter_of(head: Head, body: &Bytes) -> Option<i32> {
     match head.key {
         AddRaftVoterRequest::KEY => Some(decode::<AddRaftVoterRequest>(head, body).ok()?.voter_id),
         RemoveRaftVoterRequest::KEY => {
@@ -120,13 +140,6 @@ fn voter_of(head: &Head, body: &Bytes) -> Option<i32> {
         }
         _ => None,
     }
-}
-
-/// The error code in the frame that answers such a request.
-fn error_of_voter(frame: &[u8]) -> i16 {
-    /// Behind the length, the correlation id, the tagged fields of the header, and the throttle time.
-    const AT: usize = 4 + 4 + 1 + 4;
-    i16::from_be_bytes([frame[AT], frame[AT + 1]])
 }
 
 /// Whether this version has tagged fields. Of these requests, only the first versions of two have none.
@@ -142,14 +155,14 @@ const fn is_flexible(key: i16, version: i16) -> bool {
 }
 
 /// The response to a request whose sender lacks the permission.
-fn refuse(head: &Head, code: i16) -> Result<Vec<u8>, String> {
+fn refuse(head: Head, code: i16) -> Result<Response, String> {
     macro_rules! refused {
         ($($request:ty),+) => {
             match head.key {
                 $( <$request>::KEY => {
                     let mut response = <$request as Request>::Response::default();
                     response.error_code = code;
-                    encode(head, &response)
+                    encode(head, &response, response.error_code)
                 } )+
                 key => unreachable!("API {key} is in the list"),
             }
@@ -174,19 +187,19 @@ fn refuse(head: &Head, code: i16) -> Result<Vec<u8>, String> {
     )
 }
 
-/// Answers on the shard with the metadata quorum. Returns the whole frame, or why the connection is closed.
+/// Answers on the shard with the metadata quorum. Returns the response, or why the connection is closed.
 async fn serve(
     shard: &Rc<Shard>,
     listener: &'static str,
-    head: &Head,
+    head: Head,
     body: &Bytes,
-) -> Result<Vec<u8>, String> {
+) -> Result<Response, String> {
     let quorum = shard.cluster.quorum.replica().ok_or("the metadata log is not open yet")?;
     macro_rules! raft {
         ($kind:ident, $request:ty) => {{
             let request = RaftRequest::$kind(decode::<$request>(head, body)?);
             match quorum.request(listener, request).await {
-                Some(RaftResponse::$kind(response)) => encode(head, &response),
+                Some(RaftResponse::$kind(response)) => encode(head, &response, response.error_code),
                 _ => Err("the node is shutting down".to_owned()),
             }
         }};
@@ -194,7 +207,7 @@ async fn serve(
     macro_rules! controller {
         ($request:ty) => {{
             let response = decode::<$request>(head, body)?.answer(shard).await;
-            encode(head, &response)
+            encode(head, &response, response.error_code)
         }};
     }
     match head.key {
@@ -214,18 +227,19 @@ async fn serve(
         AllocateProducerIdsRequest::KEY => controller!(AllocateProducerIdsRequest),
         EnvelopeRequest::KEY => {
             let envelope = decode::<EnvelopeRequest>(head, body)?;
-            encode(head, &envelope::open(shard, listener, envelope).await)
+            let response = envelope::open(shard, listener, envelope).await;
+            encode(head, &response, response.error_code)
         }
         key => unreachable!("API {key} is in the list"),
     }
 }
 
-fn decode<M: Message>(head: &Head, body: &Bytes) -> Result<M, String> {
+fn decode<M: Message>(head: Head, body: &Bytes) -> Result<M, String> {
     let mut reader = Reader::sharing(body);
     M::decode_from(head.version, &mut reader).map_err(|error| format!("bad request: {error}"))
 }
 
-fn encode<M: Message>(head: &Head, response: &M) -> Result<Vec<u8>, String> {
+fn encode<M: Message>(head: Head, response: &M, error_code: i16) -> Result<Response, String> {
     let mut frame = vec![0; 4]; // The length comes last.
     frame.extend(head.correlation);
     if is_flexible(head.key, head.version) {
@@ -234,5 +248,5 @@ fn encode<M: Message>(head: &Head, response: &M) -> Result<Vec<u8>, String> {
     response.encode(head.version, &mut frame).map_err(|error| error.to_string())?;
     let length = i32::try_from(frame.len() - 4).map_err(|error| error.to_string())?;
     frame[..4].copy_from_slice(&length.to_be_bytes());
-    Ok(frame)
+    Ok(Response { frame, error_code })
 }

@@ -4,7 +4,6 @@ use super::symptoms::Watch;
 use flowstone_replicas::traffic::Totals;
 use flowstone_runtime::{busy_nanos, now};
 use flowstone_types::{Instant, Uuid};
-use flowstone_wire::{Api, ReplyTo};
 use hdrhistogram::Histogram;
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
@@ -62,8 +61,8 @@ struct Idle {
 /// The requests that are counted together.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Counted {
-    /// Their API.
-    pub api: Api,
+    /// The key of their API: one of the API table, or one that only nodes send.
+    pub key: i16,
     /// Whether followers have sent them. Only fetches tell.
     pub is_from_follower: bool,
 }
@@ -105,18 +104,11 @@ impl Default for ShardMetrics {
 
 impl ShardMetrics {
     /// Counts an answered request that was decoded at `began`, and the `errors` in its response.
-    pub fn answered(
-        &self,
-        reply_to: ReplyTo,
-        is_from_follower: bool,
-        errors: &[i16],
-        began: Instant,
-    ) {
+    pub fn answered(&self, counted: Counted, version: i16, errors: &[i16], began: Instant) {
         let at = now();
         let mut requests = self.requests.borrow_mut();
-        let counted = Counted { api: reply_to.api, is_from_follower };
         let of_api = requests.entry(counted).or_insert_with(|| OfApi::new(at));
-        *of_api.by_version.entry(reply_to.version).or_default() += 1;
+        *of_api.by_version.entry(version).or_default() += 1;
         for code in errors {
             *of_api.by_error.entry(*code).or_default() += 1;
         }

@@ -273,7 +273,7 @@ metrics! {
     Counter "kafka_network_requestmetrics_requests_total" [request, version]
         "Requests answered." = |all, out| all.requests_by_version(out);
     Counter "kafka_network_requestmetrics_errors_total" [request, error]
-        "Error codes in responses." = |all, out| all.requests_by_error(out);
+        "Error codes in responses. Responses to other nodes on a controller listener count with their top-level code only." = |all, out| all.requests_by_error(out);
     Summary "kafka_network_requestmetrics_totaltimems" [request]
         "Milliseconds from a request's decoding to its response's encoding, waiting included; quantiles of the last one to two minutes." =
         |all, out| all.request_times(out);

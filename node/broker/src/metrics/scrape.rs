@@ -5,6 +5,7 @@ use super::process::{self, Process};
 use super::shares::OfShares;
 use super::text::Series;
 use super::transactions::OfTransactions;
+use crate::cluster::node_apis;
 use crate::shard::Shard;
 use flowstone_base::life::Stage;
 use flowstone_base::node::{LISTENER_SHARD, Node};
@@ -630,8 +631,10 @@ pub fn metadata_lag_ms(raft: &Figures) -> i64 {
 /// The names under which a request is counted. Kafka counts each fetch a second time, by who sent it.
 fn request_names(counted: Counted) -> impl Iterator<Item = &'static str> {
     let by_sender = if counted.is_from_follower { "FetchFollower" } else { "FetchConsumer" };
-    let is_fetch = counted.api == Api::Fetch;
-    [counted.api.row().name].into_iter().chain(is_fetch.then_some(by_sender))
+    let api = Api::from_key(counted.key);
+    let of_nodes = || node_apis::of_key(counted.key).map(node_apis::name);
+    let name = api.map(|api| api.row().name).or_else(of_nodes);
+    name.into_iter().chain((api == Some(Api::Fetch)).then_some(by_sender))
 }
 
 fn count(image: &Image, me: NodeId, min_isr: &dyn Fn(&str) -> usize) -> Cluster {
@@ -674,7 +677,11 @@ mod tests {
     /// The label values that dashboards for Kafka's exporters select.
     #[test]
     fn requests_are_told_as_kafkas_exporters_do() {
-        let names = |api, is_from_follower| request_names(Counted { api, is_from_follower });
+        let names = |api: Api, is_from_follower| {
+            request_names(Counted { key: api as i16, is_from_follower })
+        };
+        let registration = Counted { key: 62, is_from_follower: false };
+        assert!(request_names(registration).eq(["BrokerRegistration"]));
         assert!(names(Api::Fetch, false).eq(["Fetch", "FetchConsumer"]));
         assert!(names(Api::Fetch, true).eq(["Fetch", "FetchFollower"]));
         assert!(names(Api::Produce, false).eq(["Produce"]));
