@@ -7,6 +7,8 @@
 //! - If a response says to truncate, nothing else in it counts (KAFKA-14704).
 //! - The log is truncated where the epochs diverge, one epoch after the other if there were several (KIP-101,
 //!   KIP-279). It is truncated to the high watermark only if no epoch is known.
+//! - A compacted log from an earlier assignment is not continued. It is emptied only after a leader has answered, because until
+//!   then it may be the last copy.
 //! - Truncation also removes the epochs that begin at the new end (KAFKA-10706).
 
 use crate::effect::Effect;
@@ -246,6 +248,10 @@ impl<A, W> Replica<A, W> {
             // The leader has deleted the records by which it could tell where the logs diverge. Ours may never have been committed.
             return self.skip_to(answer.log_start, effects);
         }
+        if self.may_lack_tombstones(answer) {
+            return self.truncate(Offset::ZERO, effects);
+        }
+        self.may_have_returned = false;
         if let Some(batches) = answer.batches {
             // The leader's log may start within a batch. A log without records accepts the whole batch.
             let starts_within = self.log.start == end && batches.base < end;
@@ -269,6 +275,16 @@ impl<A, W> Replica<A, W> {
             self.follow_watermarks(effects);
             effects.push(Effect::Fetch);
         }
+    }
+
+    /// Whether this log could bring deleted keys back. While the broker was no replica, the others kept no tombstones for it.
+    /// Tombstones expire only below the high watermark, and a log that ends below it is not in the ISR.
+    pub fn may_lack_tombstones(&self, answer: &Fetched) -> bool {
+        let is_behind = answer.diverging.is_none() && self.log.end < answer.high_watermark;
+        self.may_have_returned
+            && self.rules.is_compacted
+            && self.log.start < self.log.end
+            && is_behind
     }
 
     /// [`Effect::Append`] is done. The log ends at `end`, and its last batch has this epoch.

@@ -18,6 +18,8 @@ pub struct Metadata<'a> {
     pub partition_epoch: i32,
     /// All replicas, including those that a reassignment adds or removes.
     pub replicas: &'a [NodeId],
+    /// The replicas that a reassignment adds.
+    pub adding: &'a [NodeId],
     /// The committed in-sync replicas.
     pub isr: &'a [NodeId],
     /// Whether the leader came from an unclean election and has not yet reported that it has recovered.
@@ -88,6 +90,8 @@ pub struct Rules {
     /// Whether the leader writes live records again before it raises the log start, as a group coordinator does. A replica
     /// then needs its old records until it has the copies.
     pub is_rewritten: bool,
+    /// Whether `cleanup.policy` has `compact`.
+    pub is_compacted: bool,
 }
 
 impl Default for Rules {
@@ -98,6 +102,7 @@ impl Default for Rules {
             lag_time_max: Duration::from_secs(30),
             fetch_backoff: Duration::from_secs(1),
             is_rewritten: false,
+            is_compacted: false,
         }
     }
 }

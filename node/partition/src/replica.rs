@@ -22,6 +22,8 @@ pub struct Replica<A, W> {
     pub(crate) high_watermark: Offset,
     /// Records below this offset may have replaced older ones in this log.
     pub(crate) compacted_below: Offset,
+    /// The log may be from an earlier assignment to this broker, and no leader has answered a fetch since.
+    pub(crate) may_have_returned: bool,
     /// The leader according to the latest metadata, for clients that ask the wrong broker.
     pub(crate) leader: Option<NodeId>,
     pub(crate) leader_epoch: LeaderEpoch,
@@ -78,6 +80,7 @@ impl<A, W> Replica<A, W> {
             log: LogEnds { start: Offset::ZERO, end: Offset::ZERO, durable: Offset::ZERO },
             high_watermark: Offset::ZERO,
             compacted_below: Offset::ZERO,
+            may_have_returned: false,
             leader: None,
             leader_epoch: LeaderEpoch::NONE,
             partition_epoch: -1,
@@ -157,6 +160,10 @@ impl<A, W> Replica<A, W> {
         self.leader = told.leader;
         self.leader_epoch = told.leader_epoch;
         let leads = told.leader == Some(self.me);
+        // The changes that this replica has not seen may have removed it and added it again. A removal starts a leader epoch.
+        let has_missed = is_new_epoch && told.partition_epoch - 1 > self.partition_epoch;
+        self.may_have_returned = !told.isr.contains(&self.me)
+            && (self.may_have_returned || (has_missed && told.adding.contains(&self.me)));
         if let Role::Leader(_) = &self.role
             && leads
             && !is_new_epoch

@@ -56,6 +56,7 @@ fn alone() -> (Replica<u64, u64>, Effects) {
         partition_epoch: 0,
         replicas: &all,
         isr: &all,
+        adding: &[],
         recovering: false,
     };
     let mut effects = Vec::new();

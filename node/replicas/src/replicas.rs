@@ -19,14 +19,14 @@ use flowstone_metadata::{Image, Partition as Told};
 use flowstone_partition::Rules;
 use flowstone_runtime::local;
 use flowstone_store::{Log, LogSpec, StorageError, Store, Watcher, Whereabouts};
-use flowstone_types::{LeaderEpoch, NodeId, Offset, PartitionId, Uuid};
+use flowstone_types::{LeaderEpoch, NodeId, PartitionId, Uuid};
 use flowstone_wire::ErrorCode;
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
-use tracing::{error, info, warn};
+use tracing::{error, warn};
 
 /// The partitions of one shard.
 pub struct Replicas {
@@ -176,17 +176,8 @@ impl Replicas {
             }
         };
         self.offline.borrow_mut().remove(&id);
-        let is_outdated = log.log_end() > Offset::ZERO && must_start_empty(view, id, me);
-        if is_outdated {
-            let topic = &*topic.name;
-            info!(
-                topic,
-                partition = id.index,
-                "deleting the log of a compacted replica that a reassignment adds: it may have missed tombstones, and is copied again"
-            );
-        }
-        // Meanwhile, the topic may have been deleted, or the partition moved to other brokers.
-        if is_outdated || !is_assigned(&view.image(), id, me) {
+        if !is_assigned(&view.image(), id, me) {
+            // The topic was deleted meanwhile, or the partition moved to other brokers.
             self.delete(me, store, view, id, log).await;
             return None;
         }
@@ -278,14 +269,6 @@ pub fn is_assigned(image: &Image, id: PartitionId, broker: NodeId) -> bool {
     image.topics.partition(id).is_some_and(|partition| partition.replicas.contains(&broker))
 }
 
-/// Whether a reassignment adds broker `me` to a compacted partition. Records that the broker has from an earlier assignment must
-/// not stay: the other replicas have kept no tombstones for it since, so it would bring deleted keys back.
-pub fn must_start_empty(view: &ClusterView, id: PartitionId, me: NodeId) -> bool {
-    let is_added = |told: &Told| told.adding.contains(&me) && others_have_all(told, me);
-    view.image().topics.partition(id).is_some_and(|told| is_added(told))
-        && view.settings(id.topic).is_ok_and(|settings| settings.log.compaction.is_some())
-}
-
 /// Whether other replicas have all committed records, so that this broker may copy them.
 fn others_have_all(partition: &Told, me: NodeId) -> bool {
     let mut holders =
@@ -302,5 +285,6 @@ pub fn rules(view: &ClusterView, topic: &TopicSettings) -> Rules {
         lag_time_max: duration(config.settings.replica_lag_time_ms_max),
         fetch_backoff: duration(config.settings.replica_fetch_backoff_ms.into()),
         is_rewritten: topic.is_internal,
+        is_compacted: topic.log.compaction.is_some(),
     }
 }

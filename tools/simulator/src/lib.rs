@@ -7,7 +7,7 @@
 pub mod client;
 mod consumers;
 pub mod crash_points;
-mod daemon_log;
+pub mod daemon_log;
 mod link;
 pub mod members;
 pub mod nemesis;

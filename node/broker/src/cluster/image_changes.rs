@@ -14,7 +14,7 @@ use flowstone_controller::told_directory;
 use flowstone_metadata::{ConfigResource, Delta, Image, Partition as Told, ResourceKind, Topic};
 use flowstone_quorum::Published;
 use flowstone_replicas::partition::Partition;
-use flowstone_replicas::replicas::{self, is_assigned, must_start_empty};
+use flowstone_replicas::replicas::{self, is_assigned};
 use flowstone_replicas::replication;
 use flowstone_replicas::replication::context::Context;
 use flowstone_replicas::traffic::add;
@@ -165,13 +165,8 @@ fn follow(shard: &Rc<Shard>, before: &Image, image: &Arc<Image>, delta: &Delta) 
     for id in ids.into_iter().filter(|id| node.owner_of(*id) == shard.index) {
         let Some(told) = image.topics.partition(id) else { continue };
         let open = replicas.find(id);
-        // One image can have both the removal of a replica and its next assignment.
-        let has_returned = || {
-            before.topics.partition(id).is_some_and(|told| !told.adding.contains(&node.id))
-                && must_start_empty(&shard.view, id, node.id)
-        };
         match open {
-            Some(partition) if told.replicas.contains(&node.id) && !has_returned() => {
+            Some(partition) if told.replicas.contains(&node.id) => {
                 apply(shard, &partition, told, image);
             }
             Some(_) => remove(shard, id),

@@ -359,6 +359,39 @@ fn offsets_of_groups_are_copied_whole_from_an_unclean_leader() {
     assert_eq!(sut.fetched(&sut.position(), &diverging(4, 8))[0], Effect::Truncate(Offset(8)));
 }
 
+/// A removal and a new assignment are two changes, and the removal starts a leader epoch.
+#[test]
+fn an_added_replica_of_a_compacted_partition_starts_empty_if_it_may_have_missed_its_removal() {
+    let added = |epoch, partition_epoch| Told {
+        adding: nodes(&[1]),
+        ..told(2, epoch, partition_epoch, &[2, 1], &[2])
+    };
+    let is_emptied = |sut: &mut Sut, high_watermark| {
+        sut.fetched(&sut.position(), &nothing(high_watermark))
+            .contains(&Effect::Truncate(Offset(0)))
+    };
+    let opened = |is_compacted| {
+        let mut sut = Sut::new(10, 5, &[(4, 0)]);
+        sut.replica.reconfigure(Rules { is_compacted, ..Rules::default() }, &mut Vec::new());
+        assert_eq!(sut.apply(&added(5, 20)), [Effect::Fetch]);
+        sut
+    };
+    assert!(is_emptied(&mut opened(true), 11));
+    assert!(!is_emptied(&mut opened(false), 11));
+    for (next, wanted) in [
+        (added(6, 22), true),
+        (added(6, 21), false),
+        (added(5, 22), false),
+        (Told { isr: nodes(&[2, 1]), ..added(6, 22) }, false),
+        (Told { adding: Vec::new(), ..added(6, 22) }, false),
+    ] {
+        let mut sut = opened(true);
+        assert!(!is_emptied(&mut sut, 10), "it has all committed records");
+        sut.apply(&next);
+        assert_eq!(is_emptied(&mut sut, 11), wanted, "{} {}", next.epoch, next.partition_epoch);
+    }
+}
+
 /// A key had a value at offset 1, which the value at 6 has replaced here. The uncleanly elected leader has only the first.
 #[test]
 fn a_compacted_log_is_copied_whole_from_a_leader_that_lacks_its_records() {

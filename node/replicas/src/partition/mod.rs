@@ -383,6 +383,7 @@ fn metadata<'a>(me: NodeId, told: &'a Told, image: &Image) -> Metadata<'a> {
         leader_epoch: told.leader_epoch,
         partition_epoch: told.partition_epoch,
         replicas: &told.replicas,
+        adding: &told.adding,
         isr: &told.isr,
         recovering: told.recovering,
     }

@@ -31,6 +31,7 @@ pub struct Told {
     pub epoch: i32,
     pub partition_epoch: i32,
     pub replicas: Vec<NodeId>,
+    pub adding: Vec<NodeId>,
     pub isr: Vec<NodeId>,
     pub recovering: bool,
 }
@@ -41,7 +42,7 @@ pub fn nodes(ids: &[i32]) -> Vec<NodeId> {
 
 pub fn told(leader: i32, epoch: i32, partition_epoch: i32, replicas: &[i32], isr: &[i32]) -> Told {
     let (replicas, isr) = (nodes(replicas), nodes(isr));
-    Told { leader, epoch, partition_epoch, replicas, isr, recovering: false }
+    Told { leader, epoch, partition_epoch, replicas, adding: Vec::new(), isr, recovering: false }
 }
 
 pub struct Sut {
@@ -88,6 +89,7 @@ impl Sut {
             leader_epoch: LeaderEpoch(told.epoch),
             partition_epoch: told.partition_epoch,
             replicas: &told.replicas,
+            adding: &told.adding,
             isr: &told.isr,
             recovering: told.recovering,
         };

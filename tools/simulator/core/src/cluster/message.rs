@@ -41,6 +41,7 @@ impl PartitionView {
             leader_epoch: self.leader_epoch,
             partition_epoch: self.partition_epoch,
             replicas: &self.replicas,
+            adding: &[], // It matters only for compacted logs.
             isr: &self.isr,
             recovering: self.recovering,
         }

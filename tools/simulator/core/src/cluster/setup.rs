@@ -53,6 +53,7 @@ impl Setup {
                 lag_time_max: Duration::from_millis(lag_ms),
                 fetch_backoff: Duration::from_millis(100),
                 is_rewritten: false,
+                is_compacted: false,
             },
             producers: random.between(1, 4) as u16,
             pause: random.one_of(&[5 * MILLI, 20 * MILLI, 100 * MILLI]),

@@ -28,6 +28,10 @@ pub const CONTROLLER_LISTENER: &str = "CONTROLLER";
 /// Sessions as short as runs are.
 pub const SHORT_SESSIONS: &str =
     "broker.heartbeat.interval.ms=200\nbroker.session.timeout.ms=1000\n";
+/// Lines of `server.properties`: all compacted topics are compacted all the time, the internal ones too.
+pub const EAGER_CLEANER: &str = "log.cleaner.backoff.ms=0\nlog.cleaner.max.compaction.lag.ms=300\n";
+/// A line of `server.properties`: tombstones and markers expire soon.
+pub const SHORT_TOMBSTONES: &str = "log.cleaner.delete.retention.ms=100\n";
 /// Memory for caches and requests.
 const MEMORY_BYTES: u64 = 16 << 20;
 /// Where a node's data is.

@@ -19,7 +19,8 @@ use flowstone_runtime::sim::{Control, MachineId, World};
 use flowstone_runtime::sleep;
 
 pub(super) use member::PORT;
-pub use member::{Member, SHORT_SESSIONS, members, members_with};
+pub use member::{EAGER_CLEANER, Member, SHORT_SESSIONS, SHORT_TOMBSTONES, members, members_with};
+pub use operator::reassignment;
 
 use crate::nemesis::{Kinds, Victim};
 use crate::records::{Style, Times};
@@ -84,7 +85,7 @@ fn play_beside(world: &World, quiet_partitions: i32) -> Stats {
     };
     let many = (draw(8) == 0).then_some(MANY_PARTITIONS);
     let writer = (draw(2) == 0).then(Rc::<table::Writer>::default);
-    let cleaner = writer.as_ref().map(|_| table::EAGER_CLEANER);
+    let cleaner = writer.iter().flat_map(|_| [EAGER_CLEANER, SHORT_TOMBSTONES]);
     let options = OPTIONS.into_iter().filter(|_| draw(2) == 0).chain(many).chain(cleaner);
     let properties: String = options.chain([SHORT_SESSIONS, PATIENT_STARTS]).collect();
     let members: Rc<[Member]> = layout.members(world, &properties, || 1 + draw(2) as usize).into();

@@ -144,13 +144,7 @@ impl Operator {
 
     async fn assign(&self, link: &mut Link, topic: &str, index: i32, brokers: Option<Vec<i32>>) {
         self.control.note(format_args!("assigns {topic}-{index} to {brokers:?}"));
-        let partition = ReassignablePartition::default()
-            .with_partition_index(index)
-            .with_replicas(brokers.map(|ids| ids.into_iter().map(BrokerId).collect()));
-        let topic = ReassignableTopic::default().with_name(topic_name(topic));
-        let request = AlterPartitionReassignmentsRequest::default()
-            .with_timeout_ms(TIMEOUT_MS)
-            .with_topics(vec![topic.with_partitions(vec![partition])]);
+        let request = reassignment(topic, index, brokers).with_timeout_ms(TIMEOUT_MS);
         link.ask(0, &request).await; // It may be refused: a broker has not registered yet, say.
     }
 
@@ -274,4 +268,18 @@ fn any<T>(all: Vec<T>) -> Option<T> {
 fn some<T>(mut all: Vec<T>, count: usize) -> Vec<T> {
     let count = count.min(all.len());
     (0..count).map(|_| all.swap_remove(random_u64() as usize % all.len())).collect()
+}
+
+/// The request that assigns a partition to `brokers`. `None` cancels its reassignment.
+pub fn reassignment(
+    topic: &str,
+    index: i32,
+    brokers: Option<Vec<i32>>,
+) -> AlterPartitionReassignmentsRequest {
+    let partition = ReassignablePartition::default()
+        .with_partition_index(index)
+        .with_replicas(brokers.map(|ids| ids.into_iter().map(BrokerId).collect()));
+    let topic = ReassignableTopic::default().with_name(topic_name(topic));
+    AlterPartitionReassignmentsRequest::default()
+        .with_topics(vec![topic.with_partitions(vec![partition])])
 }

@@ -21,20 +21,17 @@ use flowstone_runtime::sim::{Control, World};
 use flowstone_runtime::{fs, random_u64, wall_clock};
 use flowstone_schema::Request;
 use flowstone_types::{NodeId, Offset, ProducerId};
-use flowstone_wire::messages::alter_partition_reassignments_request::{
-    ReassignablePartition, ReassignableTopic,
-};
 use flowstone_wire::messages::create_topics_request::CreatableTopic;
 use flowstone_wire::messages::elect_leaders_request::TopicPartitions;
 use flowstone_wire::messages::produce_request::{PartitionProduceData, TopicProduceData};
 use flowstone_wire::messages::{
-    AlterPartitionReassignmentsRequest, BrokerId, CreateTopicsRequest, ElectLeadersRequest,
-    InitProducerIdRequest, MetadataRequest, ProduceRequest,
+    CreateTopicsRequest, ElectLeadersRequest, InitProducerIdRequest, MetadataRequest,
+    ProduceRequest,
 };
 use flowstone_wire::{ErrorCode, topic_name};
 
 use super::member::{CLUSTER_ID, CONTROLLER_PORT, DATA, Layout, Member, SHORT_SESSIONS};
-use super::operator::Operator;
+use super::operator::{Operator, reassignment};
 use super::{FINISHES_WITHIN, OPTIONS, PATIENT_STARTS, plan, settle, table};
 use crate::link::Link;
 use crate::seeds::Stats;
@@ -355,12 +352,9 @@ impl Producers {
 
     /// Makes `broker` the preferred replica, which an unclean election chooses.
     async fn put_first(&self, change: &PartitionChange, broker: NodeId) {
-        let mut replicas: Vec<BrokerId> = change.replicas.iter().map(|id| BrokerId(id.0)).collect();
-        replicas.sort_by_key(|id| id.0 != broker.0);
-        let partition = ReassignablePartition::default().with_partition_index(change.index);
-        let topic = ReassignableTopic::default().with_name(topic_name(&change.topic));
-        let topics = vec![topic.with_partitions(vec![partition.with_replicas(Some(replicas))])];
-        let request = AlterPartitionReassignmentsRequest::default().with_topics(topics);
+        let mut replicas = flowstone_metadata::raw(&change.replicas);
+        replicas.sort_by_key(|id| *id != broker.0);
+        let request = reassignment(&change.topic, change.index, Some(replicas));
         let is_done = |it: &flowstone_wire::messages::AlterPartitionReassignmentsResponse| {
             it.error_code == 0 && it.responses[0].partitions[0].error_code == 0
         };

@@ -22,8 +22,6 @@ use crate::workload::{code, pause};
 
 /// The topic's name.
 pub const TABLE: &str = "table";
-/// Lines of `server.properties`: all compacted topics are compacted all the time, the internal ones too.
-pub const EAGER_CLEANER: &str = "log.cleaner.backoff.ms=0\nlog.cleaner.max.compaction.lag.ms=300\nlog.cleaner.delete.retention.ms=100\n";
 /// No broker hands out this id in a run.
 const PRODUCER: ProducerId = ProducerId(1 << 40);
 

@@ -23,10 +23,10 @@ use flowstone_wire::ErrorCode;
 
 use super::brokers::{Brokers, PARTITIONS, TOPIC};
 use super::producer::Producer;
-use super::{EAGER_CLEANER, FINISHES_WITHIN, PROPERTIES, Run};
+use super::{FINISHES_WITHIN, PROPERTIES, Run};
 use crate::nemesis::{Kinds, Victim};
 use crate::network::Simulated;
-use crate::scenarios::cluster::{Member, SHORT_SESSIONS, members_with};
+use crate::scenarios::cluster::{EAGER_CLEANER, Member, SHORT_SESSIONS, members_with};
 use crate::seeds::Stats;
 
 const FAULTS: usize = 5;

@@ -16,7 +16,7 @@ use std::time::Duration;
 use flowstone_runtime::sim::World;
 use flowstone_runtime::{local, sleep};
 
-use super::cluster::{SHORT_SESSIONS, members_with};
+use super::cluster::{EAGER_CLEANER, SHORT_SESSIONS, members_with};
 use super::share_group::ShareGroup;
 use crate::nemesis::{Kinds, Victim};
 use crate::seeds::Stats;
@@ -32,8 +32,6 @@ const FINISHES_WITHIN: Duration = Duration::from_mins(4);
 const IDS: [&str; 4] = ["a", "b", "c", "c"];
 const PROPERTIES: &str =
     "transaction.state.log.num.partitions=3\ninitial.broker.registration.timeout.ms=600000\n";
-/// The internal topics are then compacted while transactions are open.
-const EAGER_CLEANER: &str = "log.cleaner.backoff.ms=0\nlog.cleaner.max.compaction.lag.ms=300\n";
 
 /// What the clients share.
 #[derive(Default)]

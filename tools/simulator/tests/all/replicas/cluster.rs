@@ -8,11 +8,9 @@ use flowstone_batch::BatchBuilder;
 use flowstone_runtime::sim::{Control, World};
 use flowstone_runtime::{now, sleep, wall_clock};
 use flowstone_simulator::client::Client;
-use flowstone_simulator::scenarios::cluster::{Member, SHORT_SESSIONS, members_with};
+use flowstone_simulator::daemon_log::traced;
+use flowstone_simulator::scenarios::cluster::{Member, SHORT_SESSIONS, members_with, reassignment};
 use flowstone_types::Offset;
-use flowstone_wire::messages::alter_partition_reassignments_request::{
-    ReassignablePartition, ReassignableTopic,
-};
 use flowstone_wire::messages::create_topics_request::CreatableTopic;
 use flowstone_wire::messages::incremental_alter_configs_request::{
     AlterConfigsResource, AlterableConfig,
@@ -23,9 +21,8 @@ use flowstone_wire::messages::offset_commit_request::{
 };
 use flowstone_wire::messages::produce_request::{PartitionProduceData, TopicProduceData};
 use flowstone_wire::messages::{
-    AlterPartitionReassignmentsRequest, BrokerId, CreateTopicsRequest, FindCoordinatorRequest,
-    GroupId, IncrementalAlterConfigsRequest, MetadataRequest, OffsetCommitRequest,
-    OffsetFetchRequest, ProduceRequest,
+    CreateTopicsRequest, FindCoordinatorRequest, GroupId, IncrementalAlterConfigsRequest,
+    MetadataRequest, OffsetCommitRequest, OffsetFetchRequest, ProduceRequest,
 };
 use flowstone_wire::{ErrorCode, string, topic_name};
 
@@ -58,7 +55,7 @@ impl Cluster {
         let address = |member: &Member| SocketAddr::new(world.address(member.machine), 9092);
         let addresses = members.iter().map(address).collect();
         let cluster = Rc::new(Self { control: world.control(), members, addresses });
-        world.run(async move {
+        let play = async move {
             for member in &cluster.members {
                 member.format(&cluster.control).await;
             }
@@ -70,7 +67,8 @@ impl Cluster {
             cluster.until("it takes a record", async |it| it.produce(10).await).await;
             cluster.until("all are in sync", async |it| it.led().await.1.len() == 3).await;
             story(cluster, double).await;
-        });
+        };
+        traced(world.control(), || world.run(play));
     }
 
     pub async fn until(&self, what: &str, is_so: impl AsyncFn(&Self) -> bool) {
@@ -127,12 +125,7 @@ impl Cluster {
 
     /// Assigns the partition to these brokers. Returns whether that is done.
     pub async fn assign(&self, brokers: &[i32]) -> bool {
-        let mut partition = ReassignablePartition::default();
-        partition.replicas = Some(brokers.iter().map(|id| BrokerId(*id)).collect());
-        let mut topic = ReassignableTopic::default();
-        (topic.name, topic.partitions) = (topic_name("t"), vec![partition]);
-        let mut request = AlterPartitionReassignmentsRequest::default();
-        (request.topics, request.timeout_ms) = (vec![topic], 1_000);
+        let request = reassignment("t", 0, Some(brokers.to_vec())).with_timeout_ms(1_000);
         let Ok(mut client) = Client::connect(self.addresses[5], PATIENCE).await else {
             return false;
         };
@@ -198,8 +191,18 @@ impl Cluster {
         bytes: usize,
         acks: i16,
     ) -> Option<ErrorCode> {
+        self.produce_record(address, None, Some(&vec![7; bytes]), acks).await
+    }
+
+    pub async fn produce_record(
+        &self,
+        address: SocketAddr,
+        key: Option<&[u8]>,
+        value: Option<&[u8]>,
+        acks: i16,
+    ) -> Option<ErrorCode> {
         let mut builder = BatchBuilder::new(Offset::ZERO);
-        builder.push(wall_clock(), None, Some(&vec![7; bytes]), &[]);
+        builder.push(wall_clock(), key, value, &[]);
         let mut data = PartitionProduceData::default();
         data.records = Some(builder.build());
         let mut topic = TopicProduceData::default();

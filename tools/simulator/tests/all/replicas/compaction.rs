@@ -1,88 +1,125 @@
-//! A broker loses its replica of a compacted partition, and gets the replica again before it has heard of the loss.
+//! A reassignment adds a broker to a compacted partition, and that broker has a log of the partition already.
 
 use std::path::Path;
+use std::rc::Rc;
 use std::time::Duration;
 
-use super::cluster::{Cluster, PATIENCE};
-use flowstone_batch::BatchBuilder;
-use flowstone_runtime::{sleep, wall_clock};
-use flowstone_simulator::client::Client;
-use flowstone_simulator::scenarios::cluster::{Member, SHORT_SESSIONS};
-use flowstone_types::Offset;
-use flowstone_wire::messages::ProduceRequest;
-use flowstone_wire::messages::produce_request::{PartitionProduceData, TopicProduceData};
-use flowstone_wire::topic_name;
+use super::cluster::Cluster;
+use flowstone_runtime::sleep;
+use flowstone_simulator::scenarios::cluster::{
+    EAGER_CLEANER, Member, SHORT_SESSIONS, SHORT_TOMBSTONES,
+};
+use flowstone_wire::ErrorCode;
 
-const EAGER_CLEANER: &str = "log.cleaner.backoff.ms=0\nlog.cleaner.max.compaction.lag.ms=300\nlog.cleaner.delete.retention.ms=100\n";
-const DELETED: &[u8] = b"a deleted key";
+const KEY: &[u8] = b"the first key";
+
+fn play<F: Future<Output = ()> + 'static>(story: fn(Rc<Cluster>, Member) -> F) {
+    Cluster::with_properties(&[SHORT_SESSIONS, EAGER_CLEANER, SHORT_TOMBSTONES].concat(), story);
+}
 
 async fn write(cluster: &Cluster, key: &[u8], value: Option<&[u8]>) {
     let is_stored = async |it: &Cluster| {
-        let mut batch = BatchBuilder::new(Offset::ZERO);
-        batch.push(wall_clock(), Some(key), value, &[]);
-        let data = PartitionProduceData::default().with_records(Some(batch.build()));
-        let topic = TopicProduceData::default().with_name(topic_name("t"));
-        let request = ProduceRequest::default().with_acks(-1).with_timeout_ms(1_000);
-        let request = request.with_topic_data(vec![topic.with_partition_data(vec![data])]);
-        let (_, leader) = it.broker(it.led().await.0)?;
-        let response = Client::connect(leader, PATIENCE).await.ok()?.ask(8, &request).await.ok()?;
-        (response.responses[0].partition_responses[0].error_code == 0).then_some(())
+        let Some((_, leader)) = it.broker(it.led().await.0) else { return false };
+        it.produce_record(leader, Some(key), value, -1).await == Some(ErrorCode::None)
     };
-    cluster.until("it is stored", async |it| is_stored(it).await.is_some()).await;
+    cluster.until("it is stored", is_stored).await;
 }
 
-fn has_deleted_key(cluster: &Cluster, member: &Member) -> bool {
-    cluster.control.files(member.machine).iter().any(|(path, bytes)| {
+fn has_key(cluster: &Cluster, broker: i32) -> bool {
+    let files = cluster.control.files(cluster.broker(broker).unwrap().0.machine);
+    files.iter().any(|(path, bytes)| {
         path.parent() == Some(Path::new("/data/t-0"))
             && path.extension().is_some_and(|it| it == "log")
-            && bytes.windows(DELETED.len()).any(|it| it == DELETED)
+            && bytes.windows(KEY.len()).any(|it| it == KEY)
     })
 }
 
-/// `leave` and `come_back` get the cluster and broker 4.
-async fn misses_a_tombstone(
-    cluster: &Cluster,
-    leave: fn(&Cluster, &Member),
-    come_back: fn(&Cluster, &Member),
-) {
-    let (away, others) = (&cluster.members[3], &cluster.members[4..]);
-    assert!(cluster.configure(2, "cleanup.policy", "compact").await);
-    write(cluster, DELETED, Some(b"value")).await;
-    cluster.until("it is in a segment", async |it| has_deleted_key(it, away)).await;
-    leave(cluster, away);
-    cluster.until("it is fenced", async |it| it.brokers().await == [5, 6]).await;
-    cluster.until("it moves away", async |it| it.assign(&[5, 6]).await).await;
+async fn assign(cluster: &Cluster, brokers: &[i32]) {
+    cluster.until("it is assigned", async |it| it.assign(brokers).await).await;
     sleep(Duration::from_secs(1)).await;
-    write(cluster, DELETED, None).await;
+}
+
+/// Starts a reassignment that adds brokers 4 and 5 to broker 6. It does not end, because broker 5 is down.
+async fn add_for_long(cluster: &Cluster) {
+    assert!(cluster.configure(2, "min.insync.replicas", "1").await);
+    assign(cluster, &[6]).await;
+    cluster.control.crash(cluster.members[4].machine);
+    assign(cluster, &[6, 4, 5]).await;
+    cluster.until("it is in sync", async |it| it.led().await.1.contains(&4)).await;
+}
+
+/// Broker 4 gets [`KEY`], and leaves the ISR.
+async fn write_and_leave(cluster: &Cluster, leave: fn(&Cluster)) {
+    assert!(cluster.configure(2, "cleanup.policy", "compact").await);
+    write(cluster, KEY, Some(b"value")).await;
+    cluster.until("it is in a segment", async |it| has_key(it, 4)).await;
+    leave(cluster);
+    cluster.until("it is fenced", async |it| matches!(it.brokers().await[..], [5, 6] | [6])).await;
+}
+
+/// Broker 4 loses its replica, and gets it again before it has heard of the loss.
+async fn misses_a_tombstone(cluster: &Cluster, leave: fn(&Cluster), come_back: fn(&Cluster)) {
+    write_and_leave(cluster, leave).await;
+    assign(cluster, &[6]).await;
+    write(cluster, KEY, None).await;
     write(cluster, b"another key", Some(b"value")).await;
-    let is_gone = async |it: &Cluster| others.iter().all(|other| !has_deleted_key(it, other));
-    cluster.until("the tombstone expires", is_gone).await;
-    cluster.until("it is added", async |it| it.assign(&[5, 6, 4]).await).await;
-    come_back(cluster, away);
-    cluster.until("it is in sync", async |it| it.led().await.1.len() == 3).await;
-    assert!(!has_deleted_key(cluster, away));
+    cluster.until("the tombstone expires", async |it| !has_key(it, 6)).await;
+    assign(cluster, &[6, 4, 5]).await;
+    come_back(cluster);
+    cluster.until("it is in sync", async |it| it.led().await.1.contains(&4)).await;
+    assert!(!has_key(cluster, 4));
+}
+
+fn crash(cluster: &Cluster) {
+    cluster.control.crash(cluster.members[3].machine);
+}
+
+fn boot(cluster: &Cluster) {
+    cluster.members[3].boot(&cluster.control);
+}
+
+fn cut(cluster: &Cluster) {
+    for other in &cluster.members {
+        cluster.control.cut(cluster.members[3].machine, other.machine);
+    }
+}
+
+fn heal(cluster: &Cluster) {
+    for other in &cluster.members {
+        cluster.control.reset_connections(cluster.members[3].machine, other.machine);
+        cluster.control.heal(cluster.members[3].machine, other.machine);
+    }
 }
 
 #[test]
 fn a_stopped_broker_brings_no_deleted_key_back() {
-    Cluster::with_properties(&[SHORT_SESSIONS, EAGER_CLEANER].concat(), |cluster, _| async move {
-        let crash = |it: &Cluster, away: &Member| it.control.crash(away.machine);
-        misses_a_tombstone(&cluster, crash, |it, away| away.boot(&it.control)).await;
-    });
+    play(|cluster, _| async move { misses_a_tombstone(&cluster, crash, boot).await });
 }
 
 #[test]
 fn a_broker_that_was_cut_off_brings_no_deleted_key_back() {
-    Cluster::with_properties(&[SHORT_SESSIONS, EAGER_CLEANER].concat(), |cluster, _| async move {
-        let cut = |it: &Cluster, away: &Member| {
-            it.members.iter().for_each(|other| it.control.cut(away.machine, other.machine));
-        };
-        let heal = |it: &Cluster, away: &Member| {
-            for other in &it.members {
-                it.control.reset_connections(away.machine, other.machine);
-                it.control.heal(away.machine, other.machine);
-            }
-        };
+    play(|cluster, _| async move { misses_a_tombstone(&cluster, cut, heal).await });
+}
+
+#[test]
+fn a_reassignment_that_is_cancelled_and_repeated_brings_no_deleted_key_back() {
+    play(|cluster, _| async move {
+        add_for_long(&cluster).await;
         misses_a_tombstone(&cluster, cut, heal).await;
+    });
+}
+
+/// The metadata still names a leader that may be lost. Then broker 4 has the last copy of the records.
+#[test]
+fn an_added_replica_keeps_its_log_while_the_leader_does_not_answer() {
+    play(|cluster, _| async move {
+        add_for_long(&cluster).await;
+        write_and_leave(&cluster, crash).await;
+        write(&cluster, b"another key", Some(b"value")).await;
+        cluster.control.cut(cluster.members[3].machine, cluster.members[5].machine);
+        boot(&cluster);
+        cluster.until("it runs", async |it| it.brokers().await == [4, 6]).await;
+        sleep(Duration::from_secs(2)).await;
+        assert!(has_key(&cluster, 4));
     });
 }
