@@ -33,6 +33,8 @@ pub enum Acks {
 #[derive(Clone, Debug)]
 pub struct Leader {
     pub(crate) epoch_start: Offset,
+    /// The durable end when this leadership began. No earlier high watermark was above it.
+    pub(crate) earlier_high_watermark_max: Offset,
     pub(crate) isr: Isr,
     pub(crate) followers: Vec<Progress>,
     /// The registration of this broker in the latest image.
@@ -95,12 +97,13 @@ impl Leader {
         told: &Metadata<'_>,
         me: NodeId,
         brokers: &impl Brokers,
-        epoch_start: Offset,
+        log: &LogEnds,
         rules: &Rules,
         now: Instant,
     ) -> Self {
         let mut leader = Self {
-            epoch_start,
+            epoch_start: log.end,
+            earlier_high_watermark_max: log.durable,
             isr: Isr::new(told.isr),
             followers: Vec::new(),
             me: brokers.broker(me),
@@ -490,7 +493,7 @@ impl<A, W> Replica<A, W> {
         brokers: &impl Brokers,
         effects: &mut Vec<Effect<A, W>>,
     ) {
-        let leader = Leader::new(told, self.me, brokers, self.log.end, &self.rules, self.now);
+        let leader = Leader::new(told, self.me, brokers, &self.log, &self.rules, self.now);
         self.role = Role::Leader(leader);
         effects.push(Effect::BeginEpoch(told.leader_epoch));
         self.raise_high_watermark(effects);

@@ -138,9 +138,8 @@ impl<A, W> Replica<A, W> {
         Ok(epochs.end_of(epoch))
     }
 
-    /// The latest offset, for a client's ListOffsets. After an election, the high watermark may still be below
-    /// the start of the leader's epoch, and lower than what clients were told before. The answer is then
-    /// OFFSET_NOT_AVAILABLE (KIP-207).
+    /// The latest offset, for a client's ListOffsets. After an election, the high watermark may still be lower
+    /// than what clients were told before. The answer is then OFFSET_NOT_AVAILABLE (KIP-207).
     pub fn latest_offset(
         &self,
         current: Option<LeaderEpoch>,
@@ -149,7 +148,7 @@ impl<A, W> Replica<A, W> {
     ) -> Result<Offset, Refused> {
         self.check_readable(current, true)?;
         let leader = self.leader_or_refused()?;
-        if leader.epoch_start > self.high_watermark {
+        if leader.earlier_high_watermark_max > self.high_watermark {
             return Err(Refused::OffsetNotAvailable);
         }
         Ok(self.readable_end(isolation, undecided))

@@ -218,6 +218,17 @@ fn the_latest_offset_waits_for_a_new_leaders_high_watermark() {
     assert_eq!(latest(&sut, Isolation::ReadCommitted, Some(7)), Ok(Offset(7)));
 }
 
+/// A full disk keeps the last batch of a replica from becoming durable. No earlier leader has committed that batch.
+#[test]
+fn the_latest_offset_does_not_wait_for_records_that_a_new_leader_could_not_store() {
+    let mut sut = Sut::leading(&[1, 2]);
+    sut.append_undurably(12);
+    sut.apply(&told(2, 6, 21, &[1, 2], &[1, 2]));
+    sut.apply(&told(1, 7, 22, &[1, 2], &[1]));
+    let latest = sut.replica.latest_offset(None, Isolation::ReadUncommitted, None);
+    assert_eq!(latest, Ok(Offset(10)));
+}
+
 /// Only the leader appends, and only under its epoch; others say who leads (KIP-951).
 #[test]
 fn appends_need_the_leadership() {
