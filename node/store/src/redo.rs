@@ -30,6 +30,7 @@ use crate::gather::gather_bounded;
 use crate::home::{Owner, has_segments, missing, owner};
 use crate::keep::keep;
 use crate::load::remove;
+use crate::reserve;
 
 /// Partitions that are worked on at once.
 const AT_ONCE: usize = 32;
@@ -75,7 +76,19 @@ pub(crate) struct Redone {
 
 /// Redoes the journal's files among `entries` of the directory `dir`, for [`drop_journal`] to remove. Where one was
 /// damaged so that nobody knows which logs lack something, an error, unless an operator gave up what they lack.
+///
+/// A power failure can undo the allocation of a segment. If the disk is full then, the directory's reserve is used.
 pub(crate) async fn redo(dir: &Path, entries: &[DirEntry]) -> Result<Redone, StorageError> {
+    match redo_once(dir, entries).await {
+        Err(StorageError::DiskFull(_)) if reserve::empty(dir).await => {
+            warn!(dir = %dir.display(), "the disk is full: the replay of the journal uses the reserve file");
+            redo_once(dir, entries).await
+        }
+        redone => redone,
+    }
+}
+
+async fn redo_once(dir: &Path, entries: &[DirEntry]) -> Result<Redone, StorageError> {
     let journals = entries.iter().filter(|entry| entry.name.starts_with(names::JOURNAL));
     let journals: Vec<String> = journals.map(|entry| entry.name.clone()).collect();
     let may_lose = entries.iter().any(|entry| entry.name == names::CUT_ALLOWED);

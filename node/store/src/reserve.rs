@@ -4,6 +4,7 @@
 //! is emptied for such a step and filled again after it. Meanwhile, other logs of the directory take no space.
 
 use std::io::ErrorKind;
+use std::path::Path;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering::SeqCst};
 
 use flowstone_log::names;
@@ -73,10 +74,7 @@ impl LogDir {
         if !matches!(done, Err(StorageError::DiskFull(_))) {
             return done;
         }
-        let options = OpenOptions { write: true, ..OpenOptions::default() };
-        let Ok(file) = File::open(&self.path().join(names::RESERVE), options).await else {
-            return done;
-        };
+        let Some(file) = open(self.path()).await else { return done };
         let done = {
             let _loan = Loan::of(self.reserve());
             if file.set_len(0).await.is_ok() { step().await } else { done }
@@ -84,6 +82,17 @@ impl LogDir {
         self.keep_reserve().await;
         done
     }
+}
+
+/// Frees the space of the reserve in a directory that is not open yet. Returns whether there is a reserve.
+pub(crate) async fn empty(dir: &Path) -> bool {
+    let Some(file) = open(dir).await else { return false };
+    file.set_len(0).await.is_ok()
+}
+
+async fn open(dir: &Path) -> Option<File> {
+    let options = OpenOptions { write: true, ..OpenOptions::default() };
+    File::open(&dir.join(names::RESERVE), options).await.ok()
 }
 
 /// Counts in [`Reserve::borrowers`]: also of a step that is given up on the way.

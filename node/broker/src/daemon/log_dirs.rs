@@ -89,6 +89,10 @@ async fn open_each(
                 bail!("the log directory with the metadata log cannot be opened: {why}")
             }
             Err(why @ StorageError::Io { .. }) => LogDir::offline(path.clone(), id, why),
+            Err(why @ StorageError::DiskFull(_)) => bail!(
+                "{} cannot be recovered: {why}. Grow the file system or delete other files from it, and start again. Do not delete the journal: it has acknowledged records",
+                path.display()
+            ),
             Err(why) => return Err(why.into()),
         };
         all.push(dir.clone());

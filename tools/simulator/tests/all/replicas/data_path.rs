@@ -7,13 +7,17 @@ use std::time::Duration;
 
 use super::cluster::{Cluster, PATIENCE};
 use flowstone_batch::BatchBuilder;
-use flowstone_runtime::{fs, now, sleep, wall_clock};
+use flowstone_runtime::sim::DiskFaults;
+use flowstone_runtime::{File, OpenOptions, fs, now, sleep, spawn, wall_clock};
 use flowstone_simulator::client::Client;
 use flowstone_simulator::scenarios::cluster::Member;
 use flowstone_types::Offset;
 use flowstone_wire::messages::create_topics_request::{CreatableReplicaAssignment, CreatableTopic};
+use flowstone_wire::messages::fetch_request::{FetchPartition, FetchTopic};
 use flowstone_wire::messages::produce_request::{PartitionProduceData, TopicProduceData};
-use flowstone_wire::messages::{BrokerId, CreateTopicsRequest, ProduceRequest};
+use flowstone_wire::messages::{
+    BrokerId, CreateTopicsRequest, ElectLeadersRequest, FetchRequest, ProduceRequest,
+};
 use flowstone_wire::{ErrorCode, topic_name};
 
 /// Creates a topic whose partitions all have these replicas, and writes a record to each. Returns a client of their leader.
@@ -38,8 +42,12 @@ async fn create(cluster: &Cluster, name: &str, partitions: i32, replicas: &[i32]
 
 /// Writes a record with `acks=all`. Returns how long that took.
 async fn produce(client: &mut Client, topic: &str, index: i32) -> Duration {
+    produce_value(client, topic, index, b"value").await
+}
+
+async fn produce_value(client: &mut Client, topic: &str, index: i32, value: &[u8]) -> Duration {
     let mut builder = BatchBuilder::new(Offset::ZERO);
-    builder.push(wall_clock(), None, Some(b"value"), &[]);
+    builder.push(wall_clock(), None, Some(value), &[]);
     let data =
         PartitionProduceData::default().with_index(index).with_records(Some(builder.build()));
     let topic = TopicProduceData::default().with_name(topic_name(topic));
@@ -112,6 +120,66 @@ fn a_synchronous_producer_waits_no_longer_with_many_partitions() {
     });
 }
 
+/// The old leader stays in the ISR, so `acks=all` waits for its truncation. Another topic keeps its journal busy.
+#[test]
+fn acks_all_continues_soon_after_an_election_although_a_busy_broker_must_truncate() {
+    const MILLI: Duration = Duration::from_millis(1);
+    Cluster::with(|cluster, _| async move {
+        let (control, (leader, mut replicas)) = (&cluster.control, cluster.led().await);
+        replicas.sort_by_key(|id| *id == leader);
+        let [(new, new_address), (third, _), (old, address)] =
+            [0, 1, 2].map(|at| cluster.broker(replicas[at]).unwrap());
+        let mut busy = create(&cluster, "busy", 1, &[leader]).await;
+        // Its segment gets space for all that follows: the journal would be idle while the segment grows.
+        for bytes in [900_000, 100_000] {
+            produce_value(&mut busy, "busy", 0, &vec![7; bytes]).await;
+        }
+        // A record arrives during each write of the journal.
+        let latency = (2 * MILLI, 2 * MILLI);
+        let disk = DiskFaults { latency, sync_latency: latency, ..DiskFaults::default() };
+        control.set_disk_faults(old.machine, disk);
+        spawn(async move {
+            loop {
+                spawn(async move {
+                    produce(&mut Client::connect(address, PATIENCE).await.unwrap(), "busy", 0)
+                        .await;
+                });
+                sleep(MILLI).await;
+            }
+        });
+
+        sleep(100 * MILLI).await; // The journal's first file is made.
+
+        // The old leader hears of the election only after the heal. Before that, it could not connect to the new one.
+        let others =
+            cluster.members[..3].iter().map(|controller| (controller.machine, old.machine));
+        let ways: Vec<_> = others.chain([new, third].map(|it| (old.machine, it.machine))).collect();
+        assert!(cluster.assign(&replicas).await);
+        for (from, to) in &ways {
+            control.cut(*from, *to);
+        }
+        assert_eq!(cluster.produce_with(address, 1_000, 1).await, Some(ErrorCode::None));
+        let mut client = Client::connect(new_address, PATIENCE).await.unwrap();
+        let elect = ElectLeadersRequest::default().with_topic_partitions(None);
+        client.ask(1, &elect.with_timeout_ms(1_000)).await.unwrap();
+        sleep(50 * MILLI).await;
+        for (from, to) in ways {
+            control.heal(from, to);
+        }
+        let took = produce(&mut client, "t", 0).await;
+        assert!(took < 250 * MILLI, "{took:?}");
+        assert_eq!(cluster.led().await.1.len(), 3, "the old leader has the record too");
+        let topic = FetchTopic::default().with_topic(topic_name("t"));
+        let partition = FetchPartition::default().with_partition_max_bytes(1 << 20);
+        let fetch =
+            FetchRequest::default().with_topics(vec![topic.with_partitions(vec![partition])]);
+        let fetched = client.ask(4, &fetch).await.unwrap();
+        let records = fetched.responses[0].partitions[0].records.as_ref().unwrap();
+        assert!(records.windows(5).any(|part| part == b"value"));
+        assert!(records.len() < 1_000, "only the old leader had the large record");
+    });
+}
+
 /// A leader that returns alone below `min.insync.replicas` serves the records below this offset.
 #[test]
 fn the_high_watermark_is_stored_every_five_seconds() {
@@ -146,6 +214,32 @@ fn retention_frees_full_disks_with_records_that_are_not_committed() {
 #[test]
 fn retention_frees_disks_that_acks_1_has_filled_at_the_same_time() {
     Cluster::with(|cluster, _| fill_and_free(cluster, 1, [2, 2, 2]));
+}
+
+/// A power failure has undone the allocation of a segment whose records are in the journal. Other files have taken that space.
+#[test]
+fn the_reserve_lets_a_broker_replay_its_journal_on_a_full_disk() {
+    Cluster::with(|cluster, _| async move {
+        let (control, member) = (&cluster.control, &cluster.members[3]);
+        // The first records are written before there is a journal file. They stay in the segment's first page.
+        for (bytes, pause_ms) in [(10, 100); 30].into_iter().chain([(5_000, 0); 10]) {
+            assert!(cluster.produce(bytes).await);
+            sleep(Duration::from_millis(pause_ms)).await;
+        }
+        control.crash(member.machine);
+        control.power_on(member.machine);
+        control.spawn_on(member.machine, async {
+            let path = Path::new("/data/t-0/00000000000000000000.log");
+            let options = OpenOptions { write: true, ..OpenOptions::default() };
+            File::open(path, options).await.unwrap().set_len(4_096).await.unwrap();
+        });
+        cluster.until("it is fenced", async |it| it.brokers().await == [5, 6]).await;
+        control.set_capacity(member.machine, Some(control.disk_used(member.machine)));
+        control.keep_trace(usize::MAX);
+        member.boot(control);
+        cluster.until("it is in sync", async |it| it.led().await.1.len() == 3).await;
+        assert!(control.trace().contains("the replay of the journal uses the reserve file"));
+    });
 }
 
 /// `free_mib` is the space of the leader, and of its followers.
