@@ -8,7 +8,7 @@
 //! - The snapshot's end offset contains its checksum. If controllers were repaired from different files, their logs
 //!   differ for Raft too: the one with the shorter log installs the other snapshot, or the one with the longer log exits.
 
-use alloc::collections::BTreeMap;
+use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::string::{String, ToString};
 use alloc::sync::Arc;
 use alloc::vec::Vec;
@@ -109,9 +109,9 @@ pub enum PlanError {
     NoMetadata,
     /// The metadata with the highest epoch does not continue that of the cluster.
     #[error(
-        "node {0} has the highest epoch, but its metadata log is shorter than another one, and has none of the cluster's topics. \
-         If this node was started with newly formatted controllers, move its __cluster_metadata-0 out of the log directory, \
-         and inspect it again"
+        "node {0} has the latest metadata, but none of the topics that another file and the brokers' disks have. \
+         If newly formatted controllers have run, move their __cluster_metadata-0 out of the log directory, and inspect them again. \
+         If all these topics were deleted, move their directories out of the brokers' log directories, and inspect those brokers again"
     )]
     FormattedAgain(NodeId),
     /// There would be no voter.
@@ -161,12 +161,11 @@ pub fn plan(
     let latest = readable.max_by_key(|(_, metadata)| (metadata.epoch, metadata.end));
     let &(latest_node, position) = latest.ok_or(PlanError::NoMetadata)?;
     let (head, latest) = snapshot_file::read(&position.snapshot)?;
-    for (_, other) in all.iter().filter(|(_, it)| it.exists() && it.end > position.end) {
-        if let Some(node) = latest_node
-            && lacks_all_topics(&latest, &snapshot_file::read(&other.snapshot)?.1, &nodes)
-        {
-            return Err(PlanError::FormattedAgain(node));
-        }
+    let metadata: Vec<&Metadata> = all.iter().map(|(_, metadata)| *metadata).collect();
+    if let Some(node) = latest_node
+        && lacks_all_topics(&latest, &metadata, &nodes)?
+    {
+        return Err(PlanError::FormattedAgain(node));
     }
     let base = match backup {
         Some(backup) => snapshot_file::read(&backup.metadata.snapshot)?.1,
@@ -182,7 +181,6 @@ pub fn plan(
     }
     let (kraft_version, voters) = voters(head.kraft_version, &nodes)?;
     let time = Timestamp(nodes.iter().map(|node| node.saved_at_ms).max().unwrap_or(0));
-    let metadata: Vec<&Metadata> = all.iter().map(|(_, metadata)| *metadata).collect();
     let counters = Counters::above(&nodes, &metadata, &latest, time).ok_or(PlanError::Exhausted)?;
 
     let (topics, mut topic_changes) = topics::choose(&base, &latest, &nodes);
@@ -244,12 +242,25 @@ fn check(backup: Option<&Backup>, nodes: &[&NodeState]) -> Result<(), PlanError>
     }
 }
 
-/// Whether `latest` has no topic of `other`, although brokers have records of these topics. Controllers that were formatted
-/// again begin an empty cluster with the same cluster id, and its epoch can pass that of the real cluster.
-fn lacks_all_topics(latest: &Image, other: &Image, nodes: &[&NodeState]) -> bool {
-    let mut logs = nodes.iter().flat_map(|node| &node.replicas);
-    other.topics.iter().all(|topic| latest.topics.with_id(topic.id).is_none())
-        && logs.any(|log| log.end > 0 && other.topics.with_id(log.topic_id).is_some())
+/// Whether `latest` has no topic of one of `others`, although brokers have logs of these topics. Controllers that were formatted
+/// again begin an empty cluster with the same cluster id, and its epoch and offset can pass those of the real cluster.
+fn lacks_all_topics(
+    latest: &Image,
+    others: &[&Metadata],
+    nodes: &[&NodeState],
+) -> Result<bool, LoadError> {
+    let is_unknown = |id: &Uuid| latest.topics.with_id(*id).is_none();
+    let on_disks = nodes.iter().flat_map(|node| &node.replicas).map(|log| log.topic_id);
+    let unknown: BTreeSet<Uuid> = on_disks.filter(is_unknown).collect();
+    for other in others.iter().filter(|other| other.exists() && !unknown.is_empty()) {
+        let topics = snapshot_file::read(&other.snapshot)?.1.topics;
+        if topics.iter().all(|it| is_unknown(&it.id))
+            && topics.iter().any(|it| unknown.contains(&it.id))
+        {
+            return Ok(true);
+        }
+    }
+    Ok(false)
 }
 
 /// The `kraft.version` and the voters. In a dynamic quorum, each controller with a state file is a voter.

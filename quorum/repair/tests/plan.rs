@@ -333,14 +333,19 @@ fn controllers_that_were_formatted_again_do_not_replace_the_metadata_of_the_brok
     let empty = with(Image::default(), features.into_iter().map(Into::into));
     let (real, mut nodes) = (cluster(&[4], &[4], 0), nodes());
     add_log(&mut nodes, "t", T, (4, &[(0, 0)], 5));
-    (nodes[0].metadata, nodes[1].metadata) = (metadata(&empty, 3, 9), metadata(&real, 2, 90));
+    nodes[1].metadata = metadata(&real, 2, 90);
     let refused = Err(PlanError::FormattedAgain(NodeId(1)));
-    assert_eq!(plan(None, &nodes, &[]), refused);
-    let on_broker = std::mem::take(&mut nodes[1].metadata);
-    assert_eq!(plan(Some(&backup(&real)), &nodes, &[]), refused);
-    // The topic was deleted while the broker was down.
-    (nodes[0].metadata, nodes[1].metadata) = (metadata(&empty, 3, 99), on_broker);
+    for (end, log_end) in [(9, 5), (99, 5), (99, 0)] {
+        (nodes[0].metadata, nodes[1].replicas[0].end) = (metadata(&empty, 3, end), log_end);
+        assert_eq!(plan(None, &nodes, &[]).map(drop), refused, "{end}, {log_end}");
+        let mut only_backup = nodes.clone();
+        only_backup[1].metadata = Metadata::default();
+        assert_eq!(plan(Some(&backup(&real)), &only_backup, &[]).map(drop), refused);
+    }
+    // The topic was deleted while the broker was down, and the operator has removed its directory.
+    let logs = std::mem::take(&mut nodes[1].replicas);
     assert_eq!(plan(None, &nodes, &[]).unwrap().partition_count, 0);
+    nodes[1].replicas = logs;
     nodes[0].metadata = Metadata::default();
     assert_eq!(plan(None, &nodes, &[]).unwrap().partition_count, 1);
 }
