@@ -1,7 +1,7 @@
 //! Certificate paths, revocation lists, key types and the choice of a key, with the files of `golden/paths/make.sh`.
 
 use crate::common::{client, pem, read, server, server_with_lists, talk};
-use flowstone_tls::{ClientTls, ServerTls, cas_of_host};
+use flowstone_tls::{ClientTls, ServerTls, cas_of_host, fips};
 use openssl::asn1::{Asn1Object, Asn1OctetString, Asn1Time};
 use openssl::bn::BigNum;
 use openssl::ec::{EcGroup, EcKey};
@@ -87,9 +87,15 @@ fn clients_are_refused_with_the_cause() {
 #[test]
 fn other_curves_of_a_ca_and_critical_extensions_that_java_lacks_are_refused() {
     let server = listener(&pem("../paths/other-roots.crt"), &[]);
+    // The FIPS module cannot read a key on a Brainpool curve.
+    let brainpool = if fips::IS_BUILD {
+        "does not have the issuer"
+    } else {
+        "CN=brainpool-root,O=Acme has a key on a curve"
+    };
     let cases = [
         ("by-p224", "CN=p224-ca,O=Acme has a key on a curve"),
-        ("by-brainpool", "CN=brainpool-root,O=Acme has a key on a curve"),
+        ("by-brainpool", brainpool),
         ("by-netscape-ca", "CN=netscape-ca,O=Acme has an unknown critical extension"),
         ("critical-netscape", "CN=critical-netscape,O=Acme has an unknown critical extension"),
         ("critical-no-check", "CN=critical-no-check,O=Acme has an unknown critical extension"),
