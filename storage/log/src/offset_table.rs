@@ -7,6 +7,7 @@ use crate::checkpoint::{Offsets, offsets_head, write_offset};
 use alloc::borrow::ToOwned;
 use alloc::collections::BTreeMap;
 use alloc::string::String;
+use alloc::vec::Vec;
 use flowstone_types::Offset;
 
 /// The partitions of a topic whose indexes differ only in so many low bits are one block.
@@ -15,21 +16,38 @@ const BLOCK_BITS: u32 = 8;
 /// One offset for each partition of a log directory.
 #[derive(Default)]
 pub struct OffsetTable {
-    topics: BTreeMap<String, BTreeMap<i32, Block>>,
+    /// The blocks of each topic, by number. Sorted vectors, because a tree takes hundreds of bytes for its first entry.
+    topics: BTreeMap<String, Vec<Block>>,
     count: usize,
 }
 
-#[derive(Default)]
 struct Block {
-    offsets: BTreeMap<i32, Offset>,
+    /// The high bits of the indexes.
+    number: i32,
+    /// By index.
+    offsets: Vec<(i32, Offset)>,
     /// Their lines. Empty after a change.
     text: String,
+}
+
+impl Block {
+    /// The position of a partition's block, or where to insert the block.
+    fn among(blocks: &[Self], index: i32) -> Result<usize, usize> {
+        blocks.binary_search_by_key(&(index >> BLOCK_BITS), |block| block.number)
+    }
+
+    /// The position of a partition, or where to insert the partition.
+    fn find(&self, index: i32) -> Result<usize, usize> {
+        self.offsets.binary_search_by_key(&index, |(index, _)| *index)
+    }
 }
 
 impl OffsetTable {
     /// The offset of a partition.
     pub fn get(&self, topic: &str, index: i32) -> Option<Offset> {
-        self.topics.get(topic)?.get(&(index >> BLOCK_BITS))?.offsets.get(&index).copied()
+        let blocks = self.topics.get(topic)?;
+        let block = &blocks[Block::among(blocks, index).ok()?];
+        Some(block.offsets[block.find(index).ok()?].1)
     }
 
     /// Sets the offset of a partition. Returns whether that is a change.
@@ -37,9 +55,20 @@ impl OffsetTable {
         if self.get(topic, index) == Some(offset) {
             return false;
         }
-        let blocks = self.topics.entry(topic.to_owned()).or_default();
-        let block = blocks.entry(index >> BLOCK_BITS).or_default();
-        self.count += usize::from(block.offsets.insert(index, offset).is_none());
+        let blocks = self.topics.entry(topic.to_owned()).or_insert_with(|| Vec::with_capacity(1));
+        let at = Block::among(blocks, index).unwrap_or_else(|at| {
+            let (number, offsets) = (index >> BLOCK_BITS, Vec::with_capacity(1));
+            blocks.insert(at, Block { number, offsets, text: String::new() });
+            at
+        });
+        let block = &mut blocks[at];
+        match block.find(index) {
+            Ok(place) => block.offsets[place].1 = offset,
+            Err(place) => {
+                block.offsets.insert(place, (index, offset));
+                self.count += 1;
+            }
+        }
         block.text.clear();
         true
     }
@@ -47,14 +76,14 @@ impl OffsetTable {
     /// Removes a partition. Returns whether the table had the partition.
     pub fn remove(&mut self, topic: &str, index: i32) -> bool {
         let Some(blocks) = self.topics.get_mut(topic) else { return false };
-        let Some(block) = blocks.get_mut(&(index >> BLOCK_BITS)) else { return false };
-        if block.offsets.remove(&index).is_none() {
-            return false;
-        }
+        let Ok(at) = Block::among(blocks, index) else { return false };
+        let block = &mut blocks[at];
+        let Ok(place) = block.find(index) else { return false };
+        block.offsets.remove(place);
         self.count -= 1;
         block.text.clear();
         if block.offsets.is_empty() {
-            blocks.remove(&(index >> BLOCK_BITS));
+            blocks.remove(at);
         }
         if blocks.is_empty() {
             self.topics.remove(topic);
@@ -66,7 +95,7 @@ impl OffsetTable {
     pub fn encode(&mut self) -> String {
         let mut text = offsets_head(self.count);
         for (topic, blocks) in &mut self.topics {
-            for block in blocks.values_mut() {
+            for block in blocks {
                 if block.text.is_empty() {
                     for (index, offset) in &block.offsets {
                         write_offset(&mut block.text, topic, *index, *offset);
@@ -97,7 +126,7 @@ mod tests {
     #[test]
     fn the_text_is_that_of_all_offsets_after_each_change() {
         let (mut table, mut all) = (OffsetTable::default(), Offsets::new());
-        let places = ["a-b", "a"].map(|topic| [256, 0, 255, 1_000].map(|index| (topic, index)));
+        let places = ["a-b", "a"].map(|topic| [256, 255, 0, 1_000, 7].map(|index| (topic, index)));
         for offset in [Some(1), Some(1), Some(2), None, None, Some(3), None] {
             for &(topic, index) in places.as_flattened() {
                 let key = (topic.to_owned(), index);
