@@ -198,8 +198,10 @@ pub fn plan(
     let mut partitions = Vec::new();
     let voter_ids: Vec<NodeId> = voters.voters.iter().map(|voter| NodeId(voter.voter_id)).collect();
     for (name, topic) in &topics {
-        add_topic(&mut image, name, topic, &brokers, counters, &mut partitions);
-        if may_elect_unclean(&image, name, &voter_ids) {
+        let behind = add_topic(&mut image, name, topic, &brokers, counters, &mut partitions);
+        // Any voter may become the active controller.
+        let allows = |voter: &NodeId| unclean_enabled(&image, *voter, name) == Some(true);
+        if behind > 0 && voter_ids.iter().any(allows) {
             let forbid = ConfigRecord {
                 resource_type: ResourceKind::Topic.number(),
                 resource_name: (*name).into(),
@@ -358,6 +360,7 @@ fn register(image: &mut Image, inspected: &BTreeMap<NodeId, &NodeState>, epoch: 
 }
 
 /// Adds a topic to the image. No partition has a leader: the controller elects an eligible replica when its broker starts.
+/// Returns the number of replicas that are behind. Without eligible leader replicas, the image does not show them.
 fn add_topic(
     image: &mut Image,
     name: &str,
@@ -365,7 +368,7 @@ fn add_topic(
     inspected: &BTreeMap<NodeId, &NodeState>,
     counters: Counters,
     changes: &mut Vec<PartitionChange>,
-) {
+) -> usize {
     apply(image, TopicRecord { name: name.into(), topic_id: topic.id, ..TopicRecord::default() });
     match &topic.configs {
         Some(configs) => image.configs.insert(ConfigResource::topic(name), Arc::clone(configs)),
@@ -376,7 +379,7 @@ fn add_topic(
         .iter()
         .find_map(|resource| image.config(resource, "min.insync.replicas")?.parse().ok())
         .unwrap_or(1);
-    let any_logs = topic.logs.values().next();
+    let (any_logs, mut behind) = (topic.logs.values().next(), 0);
     for index in 0..topic.partitions {
         let logs = topic.logs.get(&index);
         let known = topic.told.and_then(|topic| topic.partition(index));
@@ -388,6 +391,7 @@ fn add_topic(
         });
         let logs: &[Found<'_>] = logs.map_or(&[], Vec::as_slice);
         let placed = place(&told, logs, min_isr, |broker| !inspected.contains_key(&broker));
+        behind += placed.replicas.iter().filter(|it| !placed.eligible.contains(it)).count();
         let directory = |broker: &NodeId| {
             let found = logs.iter().find(|found| found.broker == *broker);
             let at = told.replicas.iter().position(|replica| replica == broker);
@@ -423,13 +427,7 @@ fn add_topic(
             });
         }
     }
-}
-
-/// Whether a dynamic config lets a replica of this topic lead that is not eligible. Any of `voters` may become the active controller.
-fn may_elect_unclean(image: &Image, topic: &str, voters: &[NodeId]) -> bool {
-    let mut partitions = image.topics.named(topic).into_iter().flat_map(|it| it.partitions());
-    voters.iter().any(|voter| unclean_enabled(image, *voter, topic) == Some(true))
-        && partitions.any(|(_, it)| it.isr.len() + it.eligible.len() < it.replicas.len())
+    behind
 }
 
 fn apply(image: &mut Image, record: impl Into<MetadataRecord>) {

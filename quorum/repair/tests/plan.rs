@@ -3,7 +3,7 @@
 use std::fmt::Write;
 
 use bytes::{Bytes, BytesMut};
-use flowstone_metadata::features::bootstrap_records;
+use flowstone_metadata::features::{ELR_VERSION, bootstrap_records};
 use flowstone_metadata::records::{
     AccessControlEntryRecord, ConfigRecord, ProducerIdsRecord, RegisterBrokerRecord, TopicRecord,
 };
@@ -303,9 +303,12 @@ fn a_restore_neither_compacts_sooner_nor_allows_unclean_elections_again() {
 
 #[test]
 fn a_shorter_log_cannot_lead_by_an_unclean_election() {
-    let changes = |allowed: &str, shorter_end: i64| {
+    let changes = |allowed: &str, shorter_end: i64, has_elr: bool| {
         let allows = config("t", "unclean.leader.election.enable", allowed);
-        let (told, mut nodes) = (with(cluster(&[4, 5], &[4], 0), [allows]), nodes());
+        let (mut told, mut nodes) = (with(cluster(&[4, 5], &[4], 0), [allows]), nodes());
+        if !has_elr {
+            told.features.remove(ELR_VERSION);
+        }
         nodes[1].metadata = metadata(&told, 2, 20);
         add_log(&mut nodes, "t", T, (4, &[(0, 0)], 110));
         add_log(&mut nodes, "t", T, (5, &[(0, 0)], shorter_end));
@@ -313,9 +316,12 @@ fn a_shorter_log_cannot_lead_by_an_unclean_election() {
         let configs = &image_of(&plan).configs[&ConfigResource::topic("t")];
         (configs["unclean.leader.election.enable"] == "true", plan.topics)
     };
-    assert_eq!(changes("true", 10), (false, vec![("t".to_owned(), TopicChange::UncleanElection)]));
-    assert_eq!(changes("true", 110), (true, vec![]));
-    assert_eq!(changes("false", 10), (false, vec![]));
+    for has_elr in [true, false] {
+        let forbidden = vec![("t".to_owned(), TopicChange::UncleanElection)];
+        assert_eq!(changes("true", 10, has_elr), (false, forbidden));
+        assert_eq!(changes("true", 110, has_elr), (true, vec![]));
+        assert_eq!(changes("false", 10, has_elr), (false, vec![]));
+    }
 }
 
 #[test]
