@@ -174,6 +174,30 @@ def test_the_quorum_is_lost(start: Start, lost: int, *, static: bool) -> None:
 
 
 @pytest.mark.whole
+def test_a_repaired_partition_waits_for_a_lost_broker(start: Start) -> None:
+    cluster = start(THREE_AND_THREE)
+    site, hosts, flowstone = cluster.site, cluster.hosts, cluster.flowstone
+    flowstone("partitions move orders --partition 0 --replicas 4,5,6 --wait --yes")
+    assert hosts[4].stop() == 0
+    assert Command(hosts[5].bootstrap, "--timeout", "60s").run("produce orders", "not on broker 4\n").returncode == 0
+    cluster.records["orders"].append("not on broker 4")
+    site.close()
+    operator = Operator(site, each_node=[*site.controllers, hosts[4]], each_new_disk=[])
+    inspect, (recover, start_nodes, _) = PAGE["The quorum is lost"]
+    operator.run(inspect)
+    operator.copy_to_controllers()
+    states = " ".join(str(path) for path in hosts[1].folder.glob("node-*.state"))
+    plan = flowstone(f"metadata recover --dry-run --without 5,6 {states}")
+    assert [(row["change"], sorted(row["may_lead"])) for row in plan["partitions"] if row["topic"] == "orders"] == [("offline", [5, 6])]
+    operator.run([recover.replace(" recover ", " recover --without 5,6 "), start_nodes])
+    hosts[6].start()
+    until(lambda: sum(not row["fenced"] for row in flowstone("cluster brokers")) == 2)
+    assert '"orders"' in flowstone.run("partitions elect --unclean --dry-run --json").stdout
+    operator.run(PAGE["An offline partition waits for a lost broker"][0])
+    assert flowstone.run("consume orders --from beginning --exit").stdout.splitlines() == cluster.records["orders"]
+
+
+@pytest.mark.whole
 @pytest.mark.parametrize("static", [False, True])
 def test_one_controller_is_lost(start: Start, *, static: bool) -> None:
     cluster = start(THREE_AND_THREE, static=static)
