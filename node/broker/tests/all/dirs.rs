@@ -306,7 +306,8 @@ fn a_leader_whose_log_has_a_later_epoch_than_the_metadata_says_so() {
     let dir = fresh_dir("later-epoch");
     let daemon = Daemon::dev(&dir, &[]);
     client::create_topic(&mut daemon.connect(), "t", 1);
-    assert_eq!([produce(&daemon, "t", "one"), produce(&daemon, "t", "two")], [0, 0]);
+    produced(&daemon, "t", "one");
+    produced(&daemon, "t", "two");
     daemon.end_by(Signal::TERM);
     std::fs::write(dir.join("t-0/leader-epoch-checkpoint"), "0\n2\n0 0\n50 1\n").unwrap();
     let line = Daemon::dev(&dir, &[]).line("the log has leader epoch 50");

@@ -34,17 +34,19 @@ async fn fall_behind(cluster: &Cluster) {
 }
 
 fn reconnect(cluster: &Cluster) {
+    cluster.control.keep_trace(usize::MAX);
     for controller in &cluster.members[..3] {
         cluster.control.heal(cluster.members[3].machine, controller.machine);
     }
 }
 
-/// The broker serves again, its metadata log starts at a snapshot, and no node has ended.
-async fn assert_caught_up(cluster: &Cluster) {
+/// A node has logged `fault`. The broker serves again, its metadata log starts at a snapshot, and no node has ended.
+async fn assert_caught_up(cluster: &Cluster, fault: &str) {
     cluster.until("it follows", async |it| it.led().await.1.len() == 3).await;
     let first = PathBuf::from("/data/__cluster_metadata-0/00000000000000000000.log");
     let has_old_log = || cluster.control.files(cluster.members[3].machine).contains_key(&first);
     cluster.until("it has the snapshot", async |_| !has_old_log()).await;
+    assert!(cluster.control.trace().contains(fault), "no node has logged: {fault}");
     for member in &cluster.members {
         assert!(cluster.control.is_running(member.machine), "node {}", member.id);
     }
@@ -58,7 +60,7 @@ fn a_failed_read_of_a_snapshot_does_not_end_the_controller() {
             cluster.control.fail_next(controller.machine, DiskOperation::Read, ".checkpoint", 3);
         }
         reconnect(&cluster);
-        assert_caught_up(&cluster).await;
+        assert_caught_up(&cluster, "cannot send a snapshot of the metadata log").await;
     });
 }
 
@@ -71,6 +73,6 @@ fn a_snapshot_waits_while_the_broker_can_open_no_file() {
         reconnect(&cluster);
         sleep(Duration::from_secs(5)).await;
         control.set_open_files_max(machine, None);
-        assert_caught_up(&cluster).await;
+        assert_caught_up(&cluster, ".checkpoint.part: Too many open files").await;
     });
 }
