@@ -101,10 +101,11 @@ impl Replicas {
 
     /// All open partitions, sorted by id.
     pub fn all(&self) -> Vec<Rc<Partition>> {
-        let mut all: Vec<_> = self.open.borrow().values().cloned().collect();
+        let open = self.open.borrow();
+        let mut all: Vec<_> = open.iter().map(|(id, partition)| (*id, partition)).collect();
         add(&self.visits, all.len() as u64);
-        all.sort_unstable_by_key(|partition| partition.id);
-        all
+        all.sort_unstable_by_key(|(id, _)| *id);
+        all.into_iter().map(|(_, partition)| Rc::clone(partition)).collect()
     }
 
     /// Calls `look` with each open partition, in no particular order.
