@@ -27,6 +27,8 @@ use tracing::{info, warn};
 const PARTITION: PartitionId = PartitionId { topic: Uuid::METADATA_TOPIC, index: 0 };
 /// A snapshot from the leader has this suffix until it is whole.
 const PART: &str = ".part";
+/// A snapshot of this node has this suffix while `fs::write_atomic` writes it.
+const TEMPORARY: &str = ".tmp";
 /// The pause before a write is tried again for which there was no space.
 const FULL_RETRY: Duration = Duration::from_millis(500);
 
@@ -128,10 +130,15 @@ impl Files {
         read.await.with_context(|| format!("cannot read {}", path.display()))
     }
 
-    /// Deletes what has come of snapshots whose transfer was given up.
-    pub async fn remove_parts(&self) -> std::io::Result<()> {
+    /// Deletes the snapshots that an earlier process has not finished.
+    pub async fn remove_unfinished(&self) -> std::io::Result<()> {
+        self.remove_snapshots_with(PART).await?;
+        self.remove_snapshots_with(TEMPORARY).await
+    }
+
+    async fn remove_snapshots_with(&self, suffix: &str) -> std::io::Result<()> {
         for entry in fs::read_dir(&self.dir).await? {
-            if entry.name.strip_suffix(PART).and_then(SnapshotId::from_file_name).is_some() {
+            if entry.name.strip_suffix(suffix).and_then(SnapshotId::from_file_name).is_some() {
                 fs::remove_file(&self.dir.join(&entry.name)).await?;
             }
         }
@@ -148,7 +155,7 @@ impl Files {
         let path = self.part(id);
         let write = async || {
             if position == 0 {
-                self.remove_parts().await?;
+                self.remove_snapshots_with(PART).await?; // Their transfer was given up.
             }
             let options = OpenOptions { create: true, write: true, ..OpenOptions::default() };
             let file = File::open(&path, options).await?;

@@ -39,7 +39,7 @@ pub async fn load(
 ) -> anyhow::Result<Loaded> {
     let (dir, log) = (files.dir(), &files.log);
     let state = read_quorum_state(dir).await?;
-    files.remove_parts().await?;
+    files.remove_unfinished().await?;
     let mut snapshots = Vec::new();
     for entry in fs::read_dir(dir).await? {
         let (bytes, last_timestamp) = (entry.len, entry.modified);

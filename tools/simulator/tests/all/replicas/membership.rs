@@ -102,20 +102,25 @@ fn a_limit_for_each_address_leaves_room_for_followers() {
     });
 }
 
-/// A transfer was interrupted, and the leader has newer snapshots by now.
+/// A transfer was interrupted, or the node was killed while it wrote a snapshot.
 #[test]
 fn a_start_deletes_snapshots_that_have_come_in_part() {
     Cluster::with(|cluster, _| async move {
         let (control, member) = (&cluster.control, &cluster.members[3]);
-        let name = "/data/__cluster_metadata-0/00000000000000000007-0000000001.checkpoint.part";
-        let has_part = || control.files(member.machine).contains_key(&PathBuf::from(name));
-        control.spawn_on(member.machine, async move {
-            flowstone_runtime::fs::write_atomic(&PathBuf::from(name), vec![7]).await.unwrap();
-        });
-        cluster.until("it is there", async |_| has_part()).await;
+        let snapshot = "/data/__cluster_metadata-0/00000000000000000007-0000000001.checkpoint";
+        let paths = ["part", "tmp"].map(|suffix| PathBuf::from(format!("{snapshot}.{suffix}")));
+        let found =
+            || paths.iter().filter(|it| control.files(member.machine).contains_key(*it)).count();
+        for path in paths.clone() {
+            control.spawn_on(member.machine, async move {
+                flowstone_runtime::fs::write_atomic(&path, vec![7]).await.unwrap();
+            });
+        }
+        cluster.until("they are there", async |_| found() == 2).await;
+        sleep(Duration::from_secs(1)).await; // Their names are flushed.
         control.crash(member.machine);
         member.boot(control);
-        cluster.until("it is gone", async |_| !has_part()).await;
+        cluster.until("they are gone", async |_| found() == 0).await;
     });
 }
 
