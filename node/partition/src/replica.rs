@@ -161,7 +161,9 @@ impl<A, W> Replica<A, W> {
         self.leader_epoch = told.leader_epoch;
         let leads = told.leader == Some(self.me);
         // The changes that this replica has not seen may have removed it and added it again. A removal starts a leader epoch.
-        let has_missed = is_new_epoch && told.partition_epoch - 1 > self.partition_epoch;
+        let has_missed = is_new_epoch
+            && told.partition_epoch - 1 > self.partition_epoch
+            && epochs.latest() != Some(told.leader_epoch);
         self.may_have_returned = !told.isr.contains(&self.me)
             && (self.may_have_returned || (has_missed && told.adding.contains(&self.me)));
         if let Role::Leader(_) = &self.role

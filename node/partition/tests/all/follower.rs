@@ -392,6 +392,15 @@ fn an_added_replica_of_a_compacted_partition_starts_empty_if_it_may_have_missed_
     }
 }
 
+/// The broker restarts while the reassignment waits for another one. Its removal would have ended leader epoch 4.
+#[test]
+fn an_added_replica_keeps_a_compacted_log_that_has_the_current_leader_epoch() {
+    let mut sut = Sut::new(10, 5, &[(4, 0)]);
+    sut.replica.reconfigure(Rules { is_compacted: true, ..Rules::default() }, &mut Vec::new());
+    sut.apply(&Told { adding: nodes(&[1]), ..told(2, 4, 20, &[2, 1], &[2]) });
+    assert!(!sut.fetched(&sut.position(), &nothing(11)).contains(&Effect::Truncate(Offset(0))));
+}
+
 /// A key had a value at offset 1, which the value at 6 has replaced here. The uncleanly elected leader has only the first.
 #[test]
 fn a_compacted_log_is_copied_whole_from_a_leader_that_lacks_its_records() {
