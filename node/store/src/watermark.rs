@@ -24,7 +24,8 @@ impl Log {
         self.0.disk().has_new_high_watermarks.set(true);
     }
 
-    /// What `replication-offset-checkpoint` said when the log was opened, within the log's bounds of that time.
+    /// What `replication-offset-checkpoint` said when the log was opened, within the log's bounds of that time, and not below
+    /// what was compacted.
     pub fn stored_high_watermark(&self) -> Offset {
         self.0.stored_high_watermark
     }

@@ -346,6 +346,21 @@ fn a_truncation_into_its_records_ends_a_pass() {
     });
 }
 
+/// A leader with a lower high watermark would let a replica continue that has missed tombstones.
+#[test]
+fn compacted_records_count_as_committed_without_the_checkpoint_of_high_watermarks() {
+    live_in(1, |_, _| async {
+        let node = Node::start(config(2_000)).await;
+        node.fill_and_rest(40).await;
+        node.clean(0).await;
+        let first_dirty = node.log.first_dirty();
+        assert!(first_dirty > Offset(30));
+        node.stop().await;
+        fs::remove_file(&Path::new(DATA).join(names::HIGH_WATERMARKS)).await.unwrap();
+        assert_eq!(Node::start(config(2_000)).await.log.stored_high_watermark(), first_dirty);
+    });
+}
+
 #[test]
 fn the_checkpoint_outlasts_a_restart_but_not_a_truncation() {
     live_in(1, |_, _| async {
