@@ -9,6 +9,7 @@ use super::trace::Kind;
 use super::world::{Here, State, at, here, is_active, is_alive, with};
 use crate::local;
 use flowstone_types::Instant;
+use slab::Slab;
 use std::cell::RefCell;
 use std::pin::Pin;
 use std::sync::Arc;
@@ -35,8 +36,18 @@ pub struct Task {
 }
 
 struct TaskWaker {
+    /// The task's number, which is never reused.
     task: u64,
+    /// The task's key in the table of tasks.
+    slot: usize,
     queued: AtomicBool,
+}
+
+impl TaskWaker {
+    /// The task, unless it has ended.
+    fn find<'a>(&self, tasks: &'a mut Slab<Task>) -> Option<&'a mut Task> {
+        tasks.get_mut(self.slot).filter(|found| found.waker.task == self.task)
+    }
 }
 
 impl Wake for TaskWaker {
@@ -68,10 +79,10 @@ pub fn spawn(task: impl Future<Output = ()> + 'static) {
 pub fn spawn_at(home: Here, future: impl Future<Output = ()> + 'static) {
     let future: Pin<Box<dyn Future<Output = ()>>> = Box::pin(future);
     let waker = with(|state| {
-        let task = state.number();
-        let waker = Arc::new(TaskWaker { task, queued: AtomicBool::new(false) });
+        let (task, slot) = (state.number(), state.tasks.vacant_key());
+        let waker = Arc::new(TaskWaker { task, slot, queued: AtomicBool::new(false) });
         let future = Some(future);
-        state.tasks.insert(task, Task { home, future, waker: Arc::clone(&waker) });
+        state.tasks.insert(Task { home, future, waker: Arc::clone(&waker) });
         waker
     });
     waker.wake();
@@ -122,7 +133,7 @@ fn poll(waker: &Arc<TaskWaker>) {
     waker.queued.store(false, Relaxed);
     let task = waker.task;
     let taken = with(|state| {
-        let Task { home, future, .. } = state.tasks.get_mut(&task)?;
+        let Task { home, future, .. } = waker.find(&mut state.tasks)?;
         let paused_until = state.machines[home.machine].paused_until;
         if paused_until > state.now {
             state.schedule(paused_until, Event::Wake(Waker::from(Arc::clone(waker))));
@@ -143,8 +154,8 @@ fn poll(waker: &Arc<TaskWaker>) {
         let done = future.as_mut().poll(&mut Context::from_waker(&wakes)).is_ready();
         let mut left = Some(future);
         let watcher = with(|state| {
-            match state.tasks.get_mut(&task) {
-                Some(_) if done => drop(state.tasks.remove(&task)), // The future is not in the entry.
+            match waker.find(&mut state.tasks) {
+                Some(_) if done => drop(state.tasks.remove(waker.slot)), // The future is not in the entry.
                 Some(entry) => entry.future = left.take(),
                 None => {} // It ended its own process.
             }
@@ -159,12 +170,13 @@ fn poll(waker: &Arc<TaskWaker>) {
 
 /// Ends all tasks of a machine. Their futures are dropped as code of a dead process, so they have no effect.
 pub fn drop_tasks(machine: usize) -> usize {
-    let dead = with(|state| {
+    let mut dead = with(|state| {
         let home_is = |task: &Task| task.home.machine == machine;
-        let dead = state.tasks.iter().filter(|(_, task)| home_is(task)).map(|(task, _)| *task);
-        let dead: Vec<u64> = dead.collect();
-        dead.iter().filter_map(|task| state.tasks.remove(task)).collect::<Vec<_>>()
+        let dead = state.tasks.iter().filter(|(_, task)| home_is(task)).map(|(slot, _)| slot);
+        let dead: Vec<usize> = dead.collect();
+        dead.into_iter().map(|slot| state.tasks.remove(slot)).collect::<Vec<_>>()
     });
+    dead.sort_unstable_by_key(|task| task.waker.task);
     let count = dead.len();
     for Task { home, future, waker } in dead {
         waker.queued.store(true, Relaxed); // Never queue it again.

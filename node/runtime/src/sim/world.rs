@@ -15,6 +15,7 @@ use super::rng::Rng;
 use super::trace::{Kind, Trace};
 use bytes::Bytes;
 use flowstone_types::{Instant, Timestamp};
+use slab::Slab;
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr};
@@ -94,7 +95,7 @@ pub struct State {
     pub now: u64,
     pub sequence: u64,
     pub events: BTreeMap<(u64, u64), Event>,
-    pub tasks: BTreeMap<u64, Task>,
+    pub tasks: Slab<Task>,
     pub machines: Vec<Machine>,
     pub net: Net,
     pub trace: Trace,
@@ -109,7 +110,7 @@ impl State {
             now: 1, // The clock starts at 1, so that 0 is always in the past.
             sequence: 0,
             events: BTreeMap::new(),
-            tasks: BTreeMap::new(),
+            tasks: Slab::new(),
             machines: Vec::new(),
             net: Net::default(),
             trace: Trace::default(),
