@@ -27,8 +27,8 @@ struct Inner {
     done: Cell<u64>,
     /// The addresses of the last lookup that succeeded, else the last error.
     found: RefCell<Result<Vec<SocketAddr>, String>>,
-    /// Since when lookups have failed.
-    failing: Cell<Option<Instant>>,
+    /// The first and the last failure of a series of failed lookups.
+    failing: Cell<Option<(Instant, Instant)>>,
     /// The address of the last connection, until the next attempt.
     worked: Cell<Option<SocketAddr>>,
     changed: Notify,
@@ -72,9 +72,12 @@ impl Lookup {
             let inner = Rc::clone(inner);
             spawn(async move {
                 let found = look_up.await;
-                let failing = found.is_err().then(|| inner.failing.get().unwrap_or_else(now));
-                inner.failing.set(failing);
-                let is_kept = failing.is_some_and(|since| now().since(since) < LAST_ADDRESS_KEPT);
+                let is_recent = |at: Instant| now().since(at) < LAST_ADDRESS_KEPT;
+                // An open connection needs no lookups, so an old failure belongs to another outage.
+                let series = inner.failing.get().filter(|(_, last)| is_recent(*last));
+                let first = series.map_or_else(now, |(first, _)| first);
+                inner.failing.set(found.is_err().then(|| (first, now())));
+                let is_kept = found.is_err() && is_recent(first);
                 if !is_kept || !inner.is_known() {
                     *inner.found.borrow_mut() = found.map_err(|error| error.to_string());
                 }
@@ -150,12 +153,17 @@ mod tests {
             let failed = || std::future::ready(Err(io::Error::other("no DNS server")));
             let unknown = lookup.address(0, failed()).await;
             lookup.address(1, std::future::ready(Ok(vec![address]))).await.unwrap();
-            let kept = lookup.address(2, failed()).await;
-            sleep(LAST_ADDRESS_KEPT).await;
-            drop(done.send([unknown, kept, lookup.address(3, failed()).await]));
+            let mut all = vec![unknown];
+            // One failure, and an hour later an outage of six minutes.
+            for minutes in [0, 60, 3, 3] {
+                sleep(Duration::from_mins(minutes)).await;
+                all.push(lookup.address(2, failed()).await);
+            }
+            drop(done.send(all));
         });
         let failed = Err("no DNS server".to_owned());
-        assert_eq!(world.run(outcome).unwrap(), [failed.clone(), Ok(address), failed]);
+        let wanted = [failed.clone(), Ok(address), Ok(address), Ok(address), failed];
+        assert_eq!(world.run(outcome).unwrap(), wanted);
     }
 
     /// Another address of the name may be silent.
