@@ -13,7 +13,7 @@ from harness import wire
 from harness.broker import BrokerDied
 from harness.certificates import Authority
 from harness.places import FLOWSTONE, free_port
-from harness.secured import HOSTS, Member, Secured, brokers_of
+from harness.secured import HOSTS, Member, Secured, brokers_of, is_kafka
 from harness.until import until
 from kafka import KafkaConsumer, KafkaProducer
 
@@ -225,6 +225,12 @@ def test_a_node_that_is_only_a_controller_gets_a_new_certificate(run_folder):
 
         until(change, what="the registration of the controller")
         until(lambda: serves(renewed), what="the new certificate")
+        if not is_kafka():
+            # The node would not start again with this truststore.
+            config = wire.string("listener.name.controller.ssl.truststore.location") + operation_set + wire.string(str(folder / "mistyped.pem"))
+            request = wire.array([broker_type + wire.string("1") + wire.array([config])]) + wire.int8(0)
+            with pytest.raises(AssertionError, match="mistyped"):
+                change()
     finally:
         node.close()
 

@@ -99,7 +99,7 @@ async fn config_for<R: Resource>(
     shard.view.config().with_references(read)
 }
 
-/// Reads what a request wants, and checks the stores of this broker if one of its clients has sent the request.
+/// Reads what a request wants, and checks the stores of this node if one of its clients has sent the request.
 async fn read<R: Resource>(
     resources: impl Iterator<Item = &R>,
     Call { shard, client, permissions, .. }: Call<'_>,
@@ -112,7 +112,7 @@ async fn read<R: Resource>(
         let mut asked = config_resource::check(permissions, AclOperation::AlterConfigs, kind, name)
             .and_then(|()| Ok((changed_resource(me, sender, kind, name)?, resource.changes()?)));
         if let Ok((resource, changes)) = &asked
-            && sender == Sender::OwnClient
+            && sender != Sender::Broker
             && *resource == ConfigResource::broker(me)
         {
             let before = image.configs.get(resource).map(|set| (**set).clone());
