@@ -14,7 +14,7 @@ from run import BUILD, REPO, Job, Run
 from totals import of_faults, of_pytest, of_rust, of_simulator
 
 CLIENTS = REPO / "tools" / "clients"
-DEBUG, RELEASE = BUILD / "debug", BUILD / "release"
+DEBUG, RELEASE, SEEDS = BUILD / "debug", BUILD / "release", BUILD / "seeds"
 PYTEST = [str(BUILD / "clients" / "venv" / "bin" / "pytest"), "-c", str(CLIENTS / "pytest.ini"), "--rootdir", str(CLIENTS), "-p", "no:cacheprovider"]
 IS_QUICK = bool(os.environ.get("QUICK"))
 # Most tests wait for a socket or a disk for a part of their time.
@@ -60,14 +60,13 @@ def setup(*things: str) -> Job:
     return Job(f"Install what is missing: {', '.join(things)}", [CLIENTS / "setup.sh", *things])
 
 
-def release_build(*crates: str) -> Job:
+def build(profile: str, *crates: str) -> Job:
     packages = [word for crate in crates for word in ("-p", f"flowstone-{crate}")]
-    return Job(f"Release build: {', '.join(crates)}", ["cargo", "build", "--release", "--locked", *packages])
+    return Job(f"Build with the profile {profile}: {', '.join(crates)}", ["cargo", "build", "--profile", profile, "--locked", *packages])
 
 
 # A build of its own: together with the simulator, the daemon would contain the simulated runtime.
-PROGRAMS = release_build("broker", "cli")
-TOOLS = release_build("simulator", "core-simulator", "faults")
+PROGRAMS = build("release", "broker", "cli")
 
 
 def pytest(name: str, path: Path, marks: str, **env: str) -> Job:
@@ -133,10 +132,10 @@ def release_demo(run: Run) -> None:
 def seeds(run: Run) -> None:
     """A seed that fails is printed with the command that plays it again."""
     first = random.randrange(1 << 32)
-    run.step(TOOLS)
+    run.step(build("seeds", "simulator", "core-simulator"))
     counts = dict.fromkeys(GATE_SEEDS, FIXED_SEEDS) | {"crash-points": math.ceil(FIXED_SEEDS / SEEDS_FOR_ONE_OF_CRASH_POINTS)}
-    fixed = [core_simulator(RELEASE, 0, FIXED_SEEDS), *(simulator(RELEASE, scenario, 0, count) for scenario, count in counts.items())]
-    fresh = [core_simulator(RELEASE, first, FRESH_SEEDS), *(simulator(RELEASE, scenario, first, FRESH_SEEDS) for scenario in GATE_SEEDS)]
+    fixed = [core_simulator(SEEDS, 0, FIXED_SEEDS), *(simulator(SEEDS, scenario, 0, count) for scenario, count in counts.items())]
+    fresh = [core_simulator(SEEDS, first, FRESH_SEEDS), *(simulator(SEEDS, scenario, first, FRESH_SEEDS) for scenario in GATE_SEEDS)]
     run.steps(f"Simulators: {FIXED_SEEDS} fixed seeds, and {FRESH_SEEDS} of each scenario from {first}", [*fixed, *fresh])
     run.step(rust.BUILD_JOB)
     inputs = dict.fromkeys(FIXED_INPUTS, str(first))
@@ -145,8 +144,7 @@ def seeds(run: Run) -> None:
 
 def instructions(run: Run) -> None:
     run.step(setup("valgrind"))
-    packages = ["-p", "flowstone-micro", "-p", "flowstone-broker", "-p", "flowstone-cli"]
-    run.step(Job("Build the instruction counter and the daemon", ["cargo", "build", "--release", "--locked", *packages]))
+    run.step(build("release", "micro", "broker", "cli"))
     run.step(Job("Instructions of a produce and a fetch", [RELEASE / "flowstone-instructions"]))
 
 
@@ -186,7 +184,7 @@ def packages(run: Run) -> None:
 def faults(run: Run) -> None:
     run.step(setup("xfs", "faketime", "network"))
     run.step(PROGRAMS)
-    run.step(TOOLS)
+    run.step(build("release", "faults"))
     os.sync()  # Scenarios measure flushes, which must not wait for what the build wrote.
     # Below the ports that the kernel chooses from, so no other process is given one of them.
     ports = {"FLOWSTONE_PORTS": os.environ.get("FLOWSTONE_PORTS", "21000-21999")}

@@ -25,7 +25,7 @@ pub fn play_part(scenario: &Scenario, seeds: Range<u64>, trace_lines: usize) -> 
             let seed = failure.seed;
             println!("{}{name}: seed {seed} failed: {}", failure.trace, failure.message);
             println!(
-                "again: cargo run --release -p flowstone-simulator -- --scenario {name} --seed {seed}"
+                "again: cargo run --profile seeds -p flowstone-simulator -- --scenario {name} --seed {seed}"
             );
             false
         }

@@ -200,7 +200,7 @@ pub fn report_crashes(crashing: &Crashing, seeds: Range<u64>, points: u64) -> bo
                 println!("{name}: seed {seed} failed: {message}{place}");
                 println!("{name}: {} crash points in the seeds before it", total.points);
                 println!(
-                    "again: cargo run --release -p flowstone-simulator -- --scenario {name} --seed {seed} \
+                    "again: cargo run --profile seeds -p flowstone-simulator -- --scenario {name} --seed {seed} \
                      --points {points}"
                 );
                 return false;
