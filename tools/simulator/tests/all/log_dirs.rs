@@ -203,7 +203,8 @@ fn cluster(world: &World) -> Stats {
     })
 }
 
-async fn format_others(node: i32) {
+/// Formats `/second` and `/third`.
+pub async fn format_others(node: i32) {
     for (number, dir) in (1..).zip(&DIRS[1..]) {
         let directory_id = Some(Uuid(10_000 * number + node as u128));
         let meta =

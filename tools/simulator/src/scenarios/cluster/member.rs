@@ -107,6 +107,12 @@ impl Member {
         Self { cluster_id, ..self }
     }
 
+    /// The same node with these lines at the end of its `server.properties`.
+    #[must_use]
+    pub fn configured(&self, lines: &str) -> Self {
+        Self { properties: format!("{}{lines}", self.properties).into(), ..self.clone() }
+    }
+
     /// The same node in a new cluster, whose epochs and offsets begin again.
     #[must_use]
     pub fn without_history(&self) -> Self {

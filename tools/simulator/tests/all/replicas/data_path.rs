@@ -6,8 +6,9 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use super::cluster::{Cluster, PATIENCE};
+use crate::log_dirs::format_others;
 use flowstone_batch::BatchBuilder;
-use flowstone_runtime::sim::DiskFaults;
+use flowstone_runtime::sim::{DiskFaults, DiskOperation};
 use flowstone_runtime::{File, OpenOptions, fs, now, sleep, spawn, wall_clock};
 use flowstone_simulator::client::Client;
 use flowstone_simulator::scenarios::cluster::Member;
@@ -16,7 +17,8 @@ use flowstone_wire::messages::create_topics_request::{CreatableReplicaAssignment
 use flowstone_wire::messages::fetch_request::{FetchPartition, FetchTopic};
 use flowstone_wire::messages::produce_request::{PartitionProduceData, TopicProduceData};
 use flowstone_wire::messages::{
-    BrokerId, CreateTopicsRequest, ElectLeadersRequest, FetchRequest, ProduceRequest,
+    BrokerId, CreateTopicsRequest, ElectLeadersRequest, FetchRequest, MetadataRequest,
+    ProduceRequest,
 };
 use flowstone_wire::{ErrorCode, topic_name};
 
@@ -46,6 +48,12 @@ async fn produce(client: &mut Client, topic: &str, index: i32) -> Duration {
 }
 
 async fn produce_value(client: &mut Client, topic: &str, index: i32, value: &[u8]) -> Duration {
+    let began = now();
+    assert_eq!(error_of_produce(client, topic, index, value).await, 0);
+    now().since(began)
+}
+
+async fn error_of_produce(client: &mut Client, topic: &str, index: i32, value: &[u8]) -> i16 {
     let mut builder = BatchBuilder::new(Offset::ZERO);
     builder.push(wall_clock(), None, Some(value), &[]);
     let data =
@@ -53,10 +61,7 @@ async fn produce_value(client: &mut Client, topic: &str, index: i32, value: &[u8
     let topic = TopicProduceData::default().with_name(topic_name(topic));
     let request = ProduceRequest::default().with_acks(-1).with_timeout_ms(1_000);
     let request = request.with_topic_data(vec![topic.with_partition_data(vec![data])]);
-    let began = now();
-    let response = client.ask(8, &request).await.unwrap();
-    assert_eq!(response.responses[0].partition_responses[0].error_code, 0);
-    now().since(began)
+    client.ask(8, &request).await.unwrap().responses[0].partition_responses[0].error_code
 }
 
 /// The contents of the first segment in each directory of `member` whose name fits.
@@ -117,6 +122,35 @@ fn a_synchronous_producer_waits_no_longer_with_many_partitions() {
             let took = slow_one(name, 24, in_a_row).await;
             assert!(took < bound, "{name}: {took:?}, and not below {bound:?}");
         }
+    });
+}
+
+/// The follower's broker is not fenced, and the replica never fetches again.
+#[test]
+fn acks_all_does_not_wait_out_the_lag_time_of_a_follower_whose_log_directory_fails() {
+    Cluster::with_properties("", |cluster, _| async move {
+        let control = &cluster.control;
+        for broker in &cluster.members[3..] {
+            control.crash(broker.machine);
+            control.spawn_on(broker.machine, format_others(broker.id));
+            sleep(Duration::from_secs(1)).await;
+            let lines = "log.dirs=/data,/second\nreplica.lag.time.max.ms=30000\n";
+            broker.configured(lines).boot(control);
+            cluster.until("all are in sync", async |it| it.led().await.1.len() == 3).await;
+        }
+        // The new replicas go to the empty directories.
+        let mut client = create(&cluster, "new", 1, &[4, 5, 6]).await;
+        let follower = cluster.broker(5).unwrap().0.machine;
+        control.fail_next(follower, DiskOperation::Write, "/second", 1);
+        let began = now();
+        while error_of_produce(&mut client, "new", 0, b"value").await != 0 {
+            assert!(now().since(began) < Duration::from_secs(5), "acks=all still waits");
+        }
+        sleep(Duration::from_secs(1)).await;
+        let metadata = client.ask(8, &MetadataRequest::default().with_topics(None)).await.unwrap();
+        let topic = metadata.topics.iter().find(|it| it.name == Some(topic_name("new"))).unwrap();
+        assert_eq!(topic.partitions[0].isr_nodes, [4, 6].map(BrokerId));
+        assert_eq!(metadata.brokers.len(), 3);
     });
 }
 
