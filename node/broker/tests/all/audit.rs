@@ -11,6 +11,7 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 const DELETE_TOPICS: i16 = 20;
+const DELETE_RECORDS: i16 = 21;
 const ALTER_CLIENT_QUOTAS: i16 = 49;
 const AUTHORIZER: &str =
     "authorizer.class.name=org.apache.kafka.metadata.authorizer.StandardAuthorizer";
@@ -146,9 +147,39 @@ fn a_flood_of_denials_is_counted_and_hides_no_change() {
     assert_eq!(denied + suppressed.map(|it| it["count"].as_u64().unwrap()).sum::<u64>(), 200);
 }
 
+/// A DeleteRecords request for these partitions and offsets of the topic `t`.
+fn deletions(entries: &[(i32, i64)]) -> Vec<u8> {
+    let mut body = [&b"\0\0\0\x01\0\x01t"[..], &(entries.len() as u32).to_be_bytes()].concat();
+    for (partition, offset) in entries {
+        body.extend(partition.to_be_bytes());
+        body.extend(offset.to_be_bytes());
+    }
+    body.extend(i32::MAX.to_be_bytes()); // The timeout.
+    body
+}
+
+#[test]
+fn more_idle_entries_than_the_queue_holds_hide_no_deletion() {
+    let log = Log(fresh_dir("audit-idle"));
+    let daemon = log.start(&["flowstone.audit.events=changes"]);
+    let mut client = daemon.connect();
+    create_topic(&mut client, "t", 2);
+    produce(&mut client, "t", &[(0, batch(10)), (1, batch(10))]).unwrap();
+    let repeated = vec![(0, 0); 40_000];
+    let unknown = (-40_000..0).map(|partition| (partition, 0)).collect();
+    for (partition, mut entries) in [(0, repeated), (1, unknown)] {
+        entries.push((partition, 1));
+        ask(&mut client, DELETE_RECORDS, 0, &deletions(&entries)).unwrap();
+    }
+    assert!(daemon.end_by(Signal::TERM).success());
+    let (_, lines) = log.read();
+    let mut deleted = of(&lines, "details");
+    deleted.retain(|details| details.ends_with("before offset 1"));
+    assert_eq!(deleted, ["partition 0 before offset 1", "partition 1 before offset 1"]);
+}
+
 #[test]
 fn the_log_has_what_was_done() {
-    const DELETE_RECORDS: i16 = 21;
     const INCREMENTAL_ALTER_CONFIGS: i16 = 44;
     let log = Log(fresh_dir("audit-done"));
     let daemon = log.start(&["flowstone.audit.events=changes,access"]);
@@ -159,10 +190,7 @@ fn the_log_has_what_was_done() {
     as_follower[..4].copy_from_slice(&7_i32.to_be_bytes());
     ask(&mut client, 1, 4, &as_follower).unwrap();
 
-    // Partition 0 before offset 1, and again before offset 0.
-    let entries = [1_i64, 0].map(|offset| [&[0; 4][..], &offset.to_be_bytes()].concat()).concat();
-    let body = [b"\0\0\0\x01\0\x01t\0\0\0\x02", &entries[..], &30_000_i32.to_be_bytes()];
-    ask(&mut client, DELETE_RECORDS, 0, &body.concat()).unwrap();
+    ask(&mut client, DELETE_RECORDS, 0, &deletions(&[(0, 1), (0, 0)])).unwrap();
 
     let text = |text: &str| [&(text.len() as u16).to_be_bytes(), text.as_bytes()].concat();
     let set = |key, value| [text(key), vec![0], text(value)].concat();
