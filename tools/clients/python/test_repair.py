@@ -10,7 +10,7 @@ import pytest
 from harness.broker import BrokerDied, Kafka, chosen
 from harness.command import Command
 from harness.page import Operator, procedures
-from harness.site import METADATA, Site
+from harness.site import METADATA, Host, Site
 from harness.until import until
 
 pytestmark = pytest.mark.skipif(chosen() is Kafka, reason="the procedures are Flowstone's")
@@ -85,6 +85,14 @@ def start(run_folder: Path, name: str) -> Iterator[Start]:
     yield make
     for site in sites:
         site.close()
+
+
+def recover_metadata(site: Site, *, new_disks: list[Host]) -> None:
+    operator = Operator(site, each_new_disk=new_disks)
+    inspect, recover = PAGE["The quorum is lost"]
+    operator.run(inspect)
+    operator.copy_to_controllers()
+    operator.run(recover)
 
 
 def test_each_procedure_of_the_page_has_a_test() -> None:
@@ -165,11 +173,23 @@ def test_the_quorum_is_lost(start: Start, lost: int, *, static: bool) -> None:
     cluster.create("missed", 2)  # Controller 3 is behind the brokers.
     for host in controllers[:lost]:
         host.lose_disk()
-    operator = Operator(cluster.site, each_new_disk=controllers[:lost])
-    inspect, recover = PAGE["The quorum is lost"]
-    operator.run(inspect)
-    operator.copy_to_controllers()
-    operator.run(recover)
+    recover_metadata(cluster.site, new_disks=controllers[:lost])
+    cluster.assert_whole()
+
+
+@pytest.mark.whole
+def test_the_metadata_is_recovered_after_newly_formatted_controllers_have_run(start: Start) -> None:
+    cluster = start(THREE_AND_THREE)
+    site = cluster.site
+    assert [host.stop() for host in site.brokers] == [0, 0, 0]
+    for host in site.controllers:
+        host.lose_disk()
+    site.set_up(site.controllers)
+    until(lambda: Command(site.controllers[0].bootstrap).run("cluster quorum").returncode == 0, what="a leader of the empty cluster")
+    for host in site.controllers:
+        assert host.stop() == 0
+        shutil.move(host.data / METADATA, host.folder / "empty-cluster")
+    recover_metadata(site, new_disks=[])
     cluster.assert_whole()
 
 
@@ -205,6 +225,21 @@ def test_one_controller_is_lost(start: Start, *, static: bool) -> None:
     cluster.create("meanwhile", 2)
     (lines,) = PAGE["With static voters"] if static else PAGE["One controller is lost"]
     Operator(cluster.site, each_new_disk=[cluster.hosts[1]]).run(lines)
+    cluster.assert_whole()
+    cluster.hosts[2].kill()
+    cluster.create("needs-controller-1", 2)
+
+
+@pytest.mark.whole
+def test_a_controller_with_auto_join_replaces_its_lost_disk(start: Start) -> None:
+    cluster = start(THREE_AND_THREE)
+    host = cluster.hosts[1]
+    host.lose_disk()
+    host.properties.write_text(host.properties.read_text() + "controller.quorum.auto.join.enable=true\n")
+    host.format("--no-initial-controllers")
+    host.start()
+    as_voter = 'kafka_server_raftmetrics_current_state{current_state="follower"}'
+    until(lambda: host.metrics().get(as_voter), what="the new voter")
     cluster.assert_whole()
     cluster.hosts[2].kill()
     cluster.create("needs-controller-1", 2)
@@ -269,14 +304,26 @@ def test_a_damaged_replica_is_copied_again(start: Start) -> None:
     assert segment.read_bytes().startswith(whole)
 
 
-@pytest.mark.whole
-def test_a_broker_fetches_its_damaged_metadata_log_again(start: Start) -> None:
-    cluster = start(THREE_AND_THREE)
-    host = cluster.hosts[6]
+def damage_metadata(host: Host) -> None:
     assert host.stop() == 0
     (segment,) = (host.data / METADATA).glob("*.log")
     segment.write_bytes(segment.read_bytes()[:100])
     with pytest.raises(BrokerDied):
         host.start()
+
+
+@pytest.mark.whole
+def test_a_broker_fetches_its_damaged_metadata_log_again(start: Start) -> None:
+    cluster = start(THREE_AND_THREE)
+    host = cluster.hosts[6]
+    damage_metadata(host)
     Operator(cluster.site, the_damaged_node=[host]).run(PAGE["A damaged metadata log"][0])
+    cluster.assert_whole()
+
+
+@pytest.mark.whole
+def test_the_damaged_metadata_log_of_a_combined_node_is_recovered(start: Start) -> None:
+    cluster = start(["broker,controller", "broker", "broker", "broker"])
+    damage_metadata(cluster.hosts[1])
+    recover_metadata(cluster.site, new_disks=[])
     cluster.assert_whole()
