@@ -6,13 +6,13 @@ use crate::fetch::memory::{Memory, Source};
 use crate::fetch::partition_read::{Room, read_partition};
 use crate::fetch::reader::Reader;
 use crate::fetch::session::Wanted;
-use crate::partition::Partition;
 use crate::partition::shell::Shell;
+use crate::partition::{NotAppended, Partition};
 use bytes::Bytes;
 use flowstone_batch::{BatchBuilder, Checked, Origin, check};
 use flowstone_metadata::records::{PartitionChangeRecord, RegisterBrokerRecord, TopicRecord};
 use flowstone_metadata::{Delta, Image, MetadataRecord, MetadataVersion};
-use flowstone_partition::{Acks, FetchPosition, LeaderRange, NotCommitted, Rules};
+use flowstone_partition::{Acks, FetchPosition, LeaderRange, NotCommitted, Refused, Rules};
 use flowstone_raft::messages::{EpochEndOffset, FetchedPartition};
 use flowstone_runtime::{Plan, deadline, launch, now, sleep, wall_clock};
 use flowstone_store::{LogConfig, LogDir, LogSpec, Store, StoreConfig, Whereabouts};
@@ -241,6 +241,9 @@ fn a_retry_is_no_new_append_while_too_few_replicas_are_in_sync() {
         shrunk.apply(change.into(), &mut Delta::default()).unwrap();
         one.apply(&shrunk.into());
         assert!(send(2).is_err());
+        // All transactional offsets have sequence 0. They are no retries, and would be acknowledged without being stored.
+        let offsets = one.partition.append(numbered(0), Origin::Coordinator, Some(Acks::All));
+        assert!(matches!(offsets, Err(NotAppended::Refused(Refused::NotEnoughReplicas))));
         for (sequence, end, outcome) in [(0, end, Some(Ok(()))), (1, later, None)] {
             let again = send(sequence).unwrap();
             assert!(again.duplicate && again.last_offset.plus(1) == end, "{again:?}");

@@ -2,7 +2,7 @@
 
 use flowstone_runtime::sim::World;
 use flowstone_simulator::scenarios::cluster::{play, repair};
-use flowstone_simulator::scenarios::loss;
+use flowstone_simulator::scenarios::{loss, share_group};
 use flowstone_simulator::seeds::{Scenario, run};
 use std::time::Duration;
 
@@ -56,4 +56,12 @@ fn a_controller_that_restarts_fences_nobody() {
 #[test]
 fn a_combined_node_is_replaced_before_its_session_ends() {
     (1..=3).for_each(|id| loss::lose_combined(&World::new(1), id));
+}
+
+/// TxnOffsetCommit arrives while too few replicas of `__consumer_offsets` are in sync.
+#[test]
+fn a_committed_transaction_has_its_offsets() {
+    let scenario = Scenario { name: "share-group", about: "", play: share_group::play };
+    let stats = run(&scenario, 881_200_075..881_200_076, 200);
+    stats.unwrap_or_else(|failure| panic!("{}{}", failure.trace, failure.message));
 }
