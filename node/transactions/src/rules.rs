@@ -145,9 +145,12 @@ impl Rules {
             Version::V2 => Some(producer) == known.ended_producer(),
         };
         if is_retry {
-            let is_same = known.state.is_commit() == Some(is_commit);
-            let reply = Decision::Reply(known.next_producer().into());
-            return if is_same { Ok(reply) } else { Err(Error::InvalidTxnState) };
+            if known.state.is_commit() == Some(is_commit) {
+                return Ok(Decision::Reply(known.next_producer().into()));
+            }
+            // The commit is no retry: a timeout or a successor has aborted the transaction, and bumped the epoch.
+            let is_fenced = is_commit && version == Version::V2;
+            return Err(if is_fenced { Error::ProducerFenced } else { Error::InvalidTxnState });
         }
         check_producer(known, producer)?;
         if known.state.is_prepared() {

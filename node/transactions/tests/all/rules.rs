@@ -35,7 +35,9 @@ fn a_repeated_end_gets_the_same_answer_and_the_opposite_is_refused() {
             step(&mut sut);
             let before = sut.end();
             assert_eq!(sut.ask(end(first, is_commit, version)), answer);
-            assert_eq!(sut.ask(end(first, !is_commit, version)), Err(Error::InvalidTxnState));
+            let is_fenced = version == V2 && !is_commit;
+            let error = if is_fenced { Error::ProducerFenced } else { Error::InvalidTxnState };
+            assert_eq!(sut.ask(end(first, !is_commit, version)), Err(error));
             assert_eq!(sut.end(), before);
         }
     }
@@ -50,6 +52,20 @@ fn only_version_2_aborts_a_transaction_without_partitions() {
     assert_eq!(sut.ask(end(first, false, V2)), Ok(producer(7, 1)));
     assert!(sut.write_markers()[0].partitions.is_empty());
     assert_eq!(sut.state(), State::CompleteAbort);
+}
+
+/// KAFKA-20785. Kafka Streams recovers from PRODUCER_FENCED. INVALID_TXN_STATE ends its thread.
+#[test]
+fn a_commit_after_the_timeout_is_fenced() {
+    for version in [V1, V2] {
+        let (mut sut, first) = Harness::at_epoch(0);
+        sut.ask(add(first, &[0], version)).unwrap();
+        sut.pass(TIMEOUT);
+        assert_eq!(sut.ask(end(first, true, version)), Err(Error::ProducerFenced));
+        sut.write_markers();
+        assert_eq!(sut.ask(end(first, true, version)), Err(Error::ProducerFenced));
+        assert_eq!(sut.state(), State::CompleteAbort);
+    }
 }
 
 /// KAFKA-17754.
