@@ -37,12 +37,13 @@ impl Draft<'_> {
             }
             member.current.check_epoch(request.epoch, owned)?;
         }
-        let before = self.member(&id).clone();
+        let (before, assignor) = (self.member(&id).clone(), self.group.assignor(self.config));
         let subscription_changed = match updated(&before.metadata, request) {
             Some(metadata) => self.set_metadata(&id, metadata)?,
             None => false,
         };
-        self.update_group_epoch(self.needs_new_epoch(&before.metadata, &id));
+        let has_new_assignor = self.group.assignor(self.config) != assignor;
+        self.update_group_epoch(has_new_assignor || self.needs_new_epoch(&before.metadata, &id));
         self.update_target();
         let epoch = (!joins).then_some(request.epoch);
         let may_lag = !joins && !subscription_changed && request.is_full();
@@ -176,8 +177,17 @@ impl Draft<'_> {
 
 /// The member's metadata after `request`. `None` if nothing changes, as in nearly every heartbeat.
 fn updated(old: &Metadata, request: &ConsumerHeartbeat) -> Option<Metadata> {
+    // A join has all fields that the member uses. The others are those of a static member's predecessor.
+    let blank;
+    let old = if request.epoch == JOIN_EPOCH {
+        blank = Metadata { instance: old.instance.clone(), ..Metadata::default() };
+        &blank
+    } else {
+        old
+    };
     let keeps = |new: &Option<Text>, old: Option<&Text>| new.is_none() || new.as_ref() == old;
-    let is_same = keeps(&request.instance, old.instance.as_ref())
+    let is_same = request.epoch != JOIN_EPOCH
+        && keeps(&request.instance, old.instance.as_ref())
         && keeps(&request.rack, old.rack.as_ref())
         && keeps(&request.regex, Some(&old.regex))
         && keeps(&request.assignor, old.assignor.as_ref())

@@ -19,7 +19,7 @@ pub struct Pattern(Regex);
 impl Pattern {
     /// Compiles `regex`. That may take a tenth of a second, so no shard may do it.
     pub fn new(regex: &str) -> Result<Self, Failure> {
-        let plain = without_quotes(regex);
+        let plain = translated(regex);
         // Alone first: `a)|(b` is valid only between parentheses.
         let compiled = compile(&plain).and_then(|_| compile(&format!("^(?:{plain})$")));
         compiled.map(Self).map_err(|error| {
@@ -63,8 +63,8 @@ fn has_flag(regex: &str, flag: char) -> bool {
     })
 }
 
-/// Replaces `\Q...\E`, which Java's `Pattern.quote` writes and the regex crate lacks.
-fn without_quotes(regex: &str) -> String {
+/// Replaces what the regex crate refuses: `\Q...\E`, which Java's `Pattern.quote` writes, and the hyphen in `[\w-.]`.
+fn translated(regex: &str) -> String {
     let mut plain = String::new();
     let mut rest = regex;
     while let Some((before, after)) = rest.split_once('\\') {
@@ -78,6 +78,9 @@ fn without_quotes(regex: &str) -> String {
             plain.push('\\');
             plain.extend(escaped.next());
             rest = escaped.as_str();
+            if after.starts_with(['d', 's', 'w', 'D', 'S', 'W']) && rest.starts_with('-') {
+                plain.push('\\');
+            }
         }
     }
     plain + rest
@@ -95,6 +98,8 @@ mod tests {
             (r"\Qa.b\E-\d+", "a.b-12", "axb-12"),
             (r"a\\Q|q", "q", "a"),
             (r"(?i)a\pL", "AX", "a1"),
+            (r"a[\w-.]+", "ab-c.d", "a"),
+            (r"[\d-_]+\d-a", "1_-2-a", "a2-a"),
         ] {
             let pattern = Pattern::new(regex).unwrap();
             assert!(pattern.matches(yes) && !pattern.matches(no), "{regex}");

@@ -440,3 +440,42 @@ fn the_topics_of_regular_expressions_count_against_the_limit_of_the_group() {
     let Some(Answer::ResolveRegex(Err(failure))) = c.take(id) else { panic!("it was stored") };
     assert_eq!((failure.error, c.log.len()), (Error::GroupMaxSizeReached, records));
 }
+
+#[test]
+fn a_static_member_does_not_inherit_the_subscription_of_its_predecessor() {
+    let mut c = with_topic(1);
+    c.cluster.add("u", Uuid(5), 1);
+    let by_regex = |member| ConsumerHeartbeat {
+        topics: None,
+        regex: Some("u.*".into()),
+        ..as_instance(member, "i")
+    };
+    let mut a = Consumer::join_with(&mut c, by_regex("a"));
+    for (join, topic) in [(as_instance("b", "i"), TOPIC_ID), (by_regex("c"), Uuid(5))] {
+        c.resolve("u.*", &["u"]);
+        c.beat(ConsumerHeartbeat { epoch: -2, ..a.request() }).unwrap();
+        a = Consumer::join_with(&mut c, join);
+        c.resolve("u.*", &["u"]);
+        settle(&mut c, &mut [&mut a]);
+        assert_eq!(a.owned, [(topic, vec![0])]);
+    }
+}
+
+#[test]
+fn another_assignor_takes_effect_when_static_members_restart_with_it() {
+    let mut c = with_topic(1);
+    c.cluster.add("u", Uuid(5), 1);
+    let join = |member: &str, assignor: Option<&str>| ConsumerHeartbeat {
+        topics: Some(names(&["t", "u"])),
+        assignor: assignor.map(Into::into),
+        ..as_instance(member, &member[..1])
+    };
+    let [mut a, mut b] = ["a1", "b1"].map(|id| Consumer::join_with(&mut c, join(id, None)));
+    for (id, assignor, counts) in [("a2", Some("range"), (2, 0)), ("a3", None, (1, 1))] {
+        settle(&mut c, &mut [&mut a, &mut b]);
+        c.beat(ConsumerHeartbeat { epoch: -2, ..a.request() }).unwrap();
+        a = Consumer::join_with(&mut c, join(id, assignor));
+        settle(&mut c, &mut [&mut a, &mut b]);
+        assert_eq!((a.indexes().len(), b.indexes().len()), counts, "{assignor:?}");
+    }
+}
