@@ -340,7 +340,7 @@ impl Group {
                 _ => {
                     let (cluster, id) = (rules.cluster, value.topic_id);
                     cluster.has_topic(topic, id)
-                        || (cluster.is_kept(id) && cluster.topic(topic).is_none())
+                        || (cluster.kept_topic(id).is_some() && cluster.topic(topic).is_none())
                 }
             };
             known = Some((asked, exists));

@@ -19,9 +19,9 @@ pub trait Cluster {
         self.topic(name).is_some_and(|topic| id.is_zero() || topic.id == id)
     }
 
-    /// Whether the topic with this id is deleted, and can be undeleted.
-    fn is_kept(&self, _id: Uuid) -> bool {
-        false
+    /// The topic with this id, if it is deleted and can be undeleted.
+    fn kept_topic(&self, _id: Uuid) -> Option<Topic> {
+        None
     }
 
     /// The racks of a partition's replicas, in any order.

@@ -78,8 +78,7 @@ async fn alter(
     let ShareAnswer::Initialize(initialize) = groups::ask(shard, &group, reset).await? else {
         unreachable!("a reset's answer")
     };
-    let outcomes: BTreeMap<_, _> =
-        groups::initialize(shard, &group, initialize).await?.into_iter().collect();
+    let outcomes = groups::initialize(shard, &group, initialize).await?;
 
     let (mut found, mut topics) = (found.into_iter(), Vec::new());
     for topic in &request.topics {

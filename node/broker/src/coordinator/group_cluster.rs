@@ -41,8 +41,9 @@ impl Cluster for GroupCluster {
         self.image.topics.with_id(id).map(|topic| Arc::clone(&topic.name))
     }
 
-    fn is_kept(&self, id: Uuid) -> bool {
-        self.image.kept.undeletable(id).is_some()
+    fn kept_topic(&self, id: Uuid) -> Option<Topic> {
+        let kept = self.image.kept.undeletable(id)?;
+        Some(Topic { id, partitions: kept.topic.partition_count() as i32 })
     }
 
     fn racks(&self, partition: PartitionId) -> Vec<&str> {

@@ -60,19 +60,18 @@ pub async fn ask_for_partitions(
 pub async fn initialize(
     shard: &Rc<Shard>,
     group: &Text,
-    Initialize { state_epoch, start_offsets }: Initialize,
-) -> Result<Vec<(PartitionId, Outcome)>, Refusal> {
-    let operations = start_offsets.into_iter();
+    initialize: Initialize,
+) -> Result<BTreeMap<PartitionId, Outcome>, Refusal> {
+    let (state_epoch, operations) = (initialize.state_epoch, initialize.start_offsets.iter());
     let operations = operations
-        .map(|(id, start_offset)| (id, Operation::Initialize { state_epoch, start_offset }));
-    let outcomes = ask_all(shard, group, operations).await;
-    if let Some(why) = outcomes.iter().find_map(|(_, outcome)| outcome.as_ref().err()) {
+        .map(|&(id, start_offset)| (id, Operation::Initialize { state_epoch, start_offset }));
+    let outcomes: BTreeMap<_, _> = ask_all(shard, group, operations).await.into_iter().collect();
+    if let Some(why) = outcomes.values().find_map(|outcome| outcome.as_ref().err()) {
         shard.peer_log.line(|left_out| {
             warn!(group = ?flowstone_audit::kept(group), left_out, "cannot initialize a partition of a share group: {why}");
         });
     }
-    let done = outcomes.iter().filter(|(_, outcome)| outcome.is_ok()).map(|(id, _)| *id);
-    ask(shard, group, ShareOperation::EndInitialize(done.collect())).await?;
+    ask(shard, group, initialize.end(|id| outcomes[&id].is_ok())).await?;
     Ok(outcomes)
 }
 

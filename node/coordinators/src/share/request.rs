@@ -77,14 +77,29 @@ pub enum ShareAnswer {
     Done,
 }
 
-/// The shell must have the share coordinators initialize these partitions, and then send
-/// [`ShareOperation::EndInitialize`].
+/// The shell must have the share coordinators initialize these partitions, and then send [`Initialize::end`].
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Initialize {
     /// Higher than that of any earlier initialization, which therefore cannot undo this one.
     pub state_epoch: i32,
     /// The partitions and their start offsets. With -1, `share.auto.offset.reset` decides.
     pub start_offsets: Vec<(PartitionId, i64)>,
+    /// Whether a client has chosen the offsets.
+    pub(super) is_reset: bool,
+}
+
+impl Initialize {
+    /// The operation that tells the group the outcome.
+    ///
+    /// A topic's partitions count together or not at all: the group takes those without state for added ones, if lower ones have
+    /// state. A reset is not repeated, so each of its partitions counts alone.
+    pub fn end(&self, has_succeeded: impl Fn(PartitionId) -> bool) -> ShareOperation {
+        let all = self.start_offsets.iter().map(|(id, _)| *id);
+        let (mut done, failed): (Vec<_>, Vec<_>) = all.partition(|id| has_succeeded(*id));
+        let incomplete: BTreeSet<Uuid> = failed.iter().map(|id| id.topic).collect();
+        done.retain(|id| self.is_reset || !incomplete.contains(&id.topic));
+        ShareOperation::EndInitialize(done)
+    }
 }
 
 /// ShareGroupHeartbeat. A field that is `None` has not changed since the last request.

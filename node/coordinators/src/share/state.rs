@@ -33,7 +33,9 @@ impl Draft<'_> {
     /// The topics for a change. Deleted ones are dropped: the share coordinators delete their state themselves.
     fn topics(&mut self) -> &mut BTreeMap<Uuid, TopicState> {
         let topics = Arc::make_mut(&mut self.group.whole.topics);
-        topics.retain(|id, _| self.cluster.topic_name(*id).is_some() || self.cluster.is_kept(*id));
+        topics.retain(|id, _| {
+            self.cluster.topic_name(*id).is_some() || self.cluster.kept_topic(*id).is_some()
+        });
         topics
     }
 
@@ -58,7 +60,7 @@ impl Draft<'_> {
 
     pub fn begin_reset(&mut self, offsets: Vec<(PartitionId, i64)>) -> Result<Initialize, Failure> {
         self.check_empty()?;
-        Ok(self.begin_initialize(offsets))
+        Ok(Initialize { is_reset: true, ..self.begin_initialize(offsets) })
     }
 
     fn begin_initialize(&mut self, start_offsets: Vec<(PartitionId, i64)>) -> Initialize {
@@ -72,7 +74,7 @@ impl Draft<'_> {
         }
         self.raise_epoch();
         self.group.whole.busy_until = self.now.clock.after(WORK_TIME_MAX);
-        Initialize { state_epoch: self.group.whole.epochs.group, start_offsets }
+        Initialize { state_epoch: self.group.whole.epochs.group, start_offsets, is_reset: false }
     }
 
     pub fn end_initialize(&mut self, done: &[PartitionId]) {
@@ -102,8 +104,9 @@ impl Draft<'_> {
         let (cluster, mut partitions) = (self.cluster, Vec::new());
         for (id, state) in self.topics() {
             if only.is_none_or(|only| only.contains(id)) {
-                let name = cluster.topic_name(*id).unwrap_or_default();
-                let count = cluster.topic(&name).map_or(0, |topic| topic.partitions);
+                let name = cluster.topic_name(*id).unwrap_or_else(|| state.name.clone());
+                let topic = cluster.kept_topic(*id).or_else(|| cluster.topic(&name));
+                let count = topic.map_or(0, |topic| topic.partitions);
                 partitions.extend((0..count).map(|index| PartitionId { topic: *id, index }));
                 *state = TopicState { name, is_deleting: true, ..TopicState::default() };
             }

@@ -7,6 +7,7 @@ use std::collections::BTreeMap;
 #[derive(Clone, Default)]
 pub struct Topics {
     by_name: BTreeMap<Text, Topic>,
+    kept: Vec<Topic>,
     deleted: Vec<(Text, Uuid)>,
     pub racks: BTreeMap<PartitionId, Vec<&'static str>>,
     pub version: i64,
@@ -19,6 +20,12 @@ impl Topics {
     /// Creates a topic, or changes its number of partitions.
     pub fn add(&mut self, name: &str, id: Uuid, partitions: i32) {
         self.by_name.insert(name.into(), Topic { id, partitions });
+        self.version += 1;
+    }
+
+    /// Deletes a topic so that it can be undeleted.
+    pub fn keep(&mut self, name: &str) {
+        self.kept.extend(self.by_name.remove(name));
         self.version += 1;
     }
 
@@ -41,6 +48,10 @@ impl Cluster for Topics {
     /// Tests of offsets need not create their topics.
     fn has_topic(&self, name: &str, id: Uuid) -> bool {
         !self.deleted.iter().any(|(gone, its)| **gone == *name && (id.is_zero() || id == *its))
+    }
+
+    fn kept_topic(&self, id: Uuid) -> Option<Topic> {
+        self.kept.iter().copied().find(|topic| topic.id == id)
     }
 
     fn racks(&self, partition: PartitionId) -> Vec<&str> {

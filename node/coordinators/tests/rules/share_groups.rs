@@ -42,8 +42,7 @@ fn beat(
 }
 
 fn done(c: &mut Coordinator, initialize: &Initialize) {
-    let partitions = initialize.start_offsets.iter().map(|(id, _)| *id).collect();
-    ask(c, ShareOperation::EndInitialize(partitions)).unwrap();
+    ask(c, initialize.end(|_| true)).unwrap();
 }
 
 fn partition(index: i32) -> PartitionId {
@@ -213,4 +212,42 @@ fn all_members_and_all_partitions_are_served_evenly() {
             assert_eq!(assignments(&mut c.reloaded(Config::default())), assigned);
         }
     }
+}
+
+/// The start offset of a partition does not depend on which share coordinators have answered in time.
+#[test]
+fn a_repeated_initialization_has_the_same_start_offsets() {
+    let mut c = Coordinator::new();
+    for (count, failing, start) in [(2, 1, -1), (4, 2, 0)] {
+        c.cluster.add("t", TOPIC_ID, count);
+        let first = beat(&mut c, "m", 0).unwrap().1.unwrap();
+        ask(&mut c, first.end(|id| id != partition(failing))).unwrap();
+        c = c.reloaded(Config::default());
+        let second = beat(&mut c, "m", 0).unwrap().1.unwrap();
+        assert!(second.start_offsets.contains(&(partition(failing), start)), "{second:?}");
+        done(&mut c, &second);
+    }
+}
+
+#[test]
+fn a_reset_counts_for_each_partition_for_which_it_has_succeeded() {
+    let mut c = Coordinator::new();
+    c.cluster.add("t", TOPIC_ID, 2);
+    let begin = ShareOperation::BeginReset(vec![(partition(0), 7), (partition(1), 7)]);
+    let Ok(ShareAnswer::Initialize(reset)) = ask(&mut c, begin) else { panic!("no reset") };
+    ask(&mut c, reset.end(|id| id == partition(1))).unwrap();
+    assert_eq!(beat(&mut c, "m", 0).unwrap().1.unwrap().start_offsets, [(partition(0), -1)]);
+}
+
+#[test]
+fn the_state_of_a_topic_that_can_be_undeleted_is_deleted_with_its_group() {
+    let (mut c, _) = stable(2);
+    beat(&mut c, "m", -1).unwrap();
+    c.cluster.keep("t");
+    let all = ShareAnswer::Partitions(vec![partition(0), partition(1)]);
+    for _attempt in 0..2 {
+        assert_eq!(ask(&mut c, ShareOperation::BeginDelete(None)), Ok(all.clone()));
+    }
+    ask(&mut c, ShareOperation::EndDelete([TOPIC_ID].into())).unwrap();
+    assert_eq!(delete(&mut c), None);
 }
