@@ -58,6 +58,15 @@ impl Surveyed {
         ms.filter(|ms| *ms >= 0 && self.has_policy("delete"))
     }
 
+    /// Whether one of the two topics is or was a mirror topic of the other.
+    fn shares_records(&self) -> bool {
+        let is_copy_of = |configs: &TopicConfigs, original: &Topic| {
+            state_of(&configs.own).1.ends_with(&format!("/{}", uuid_from_wire(original.id)))
+        };
+        is_copy_of(&self.target_configs, &self.source)
+            || self.target.as_ref().is_some_and(|target| is_copy_of(&self.source_configs, target))
+    }
+
     pub(crate) fn has_policy(&self, name: &str) -> bool {
         self.source_configs
             .effective
@@ -199,6 +208,13 @@ impl<N: Network + Clone> Flow<N> {
         let refused =
             |why: &str| Step::Refused(format!("{name} in {} {why}", self.config.target.alias));
         match (self.config.mode, state) {
+            (Mode::Copy, MirrorState::None | MirrorState::Promoted)
+                if topic.shares_records() && !self.config.starts_at_end =>
+            {
+                refused(
+                    "shares its first records with the source, because one topic was a mirror of the other. mode = copy would double them. Set mode = exact, or exclude the topic",
+                )
+            }
             (Mode::Copy, MirrorState::None | MirrorState::Promoted) => Step::Copy,
             (Mode::Copy, _) => refused("is a mirror topic. Set mode = exact"),
             (Mode::Exact, MirrorState::Following) if origin == topic.identity => Step::Copy,

@@ -137,6 +137,19 @@ def test_a_return_keeps_protected_fields_and_continues_after_a_failure(sites: Si
     assert "min.insync.replicas" in a.cli.run(f"configs describe --topic {name}").stdout
 
 
+def test_mode_copy_does_not_double_the_records_of_a_promoted_topic(sites: Sites, new_mirror: NewMirror, name: str) -> None:
+    a, identity = sites[0], {"replication.policy.class": "org.apache.kafka.connect.mirror.IdentityReplicationPolicy"}
+    mirror = new_mirror(identity | {"mode": "exact"})
+    a.cli(f"topics create {name}")
+    produce(a, name, ["one"])
+    mirror.start()
+    until(mirror.has_caught_up)
+    mirror.rows("promote --to b --all")
+    # The flow back lacks its mode, or the first flow has lost it.
+    for keys in ({"a->b.mode": "exact", "b->a.enabled": "true"}, {}):
+        assert "mode = copy would double them" in new_mirror(identity | keys).fails("plan", 1)
+
+
 def test_a_misspelt_rule_lets_no_topic_leave_in_clear(sites: Sites, new_mirror: NewMirror, name: str) -> None:
     (a, b), rule = sites, {"mode": "exact", "a->b.protect.r.format": "json", "a->b.protect.r.keep": "id"}
     for topic in ("orders", "Orders", "other"):
