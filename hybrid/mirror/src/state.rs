@@ -117,8 +117,10 @@ pub struct Partition {
     /// `None` until the partition is written in the producer's current epoch.
     pub producing: Option<Producing>,
     pub translation: Translation,
-    /// The largest batch that is built from smaller ones.
-    pub merged_bytes_max: usize,
+    /// `max.message.bytes` of the target.
+    pub batch_bytes_max: usize,
+    /// `mode = exact`: the largest batch that the target has refused for its size.
+    pub refused_bytes: usize,
     pub lag: Lag,
 }
 
@@ -171,7 +173,8 @@ impl Partition {
             writes: 0,
             producing: None,
             translation: Translation::default(),
-            merged_bytes_max: 0,
+            batch_bytes_max: 0,
+            refused_bytes: 0,
             lag: Lag { since_ms: now_ms, ..Lag::default() },
         }
     }

@@ -17,8 +17,7 @@ use crate::state::{Leaders, Name, Partition, Route, Shared};
 use crate::survey::{Step, Surveyed};
 use crate::tasks::{Tasks, race};
 
-/// Small batches are merged up to this size, before compression.
-const MERGED_BYTES_MAX: usize = 256 << 10;
+const BATCH_LIMIT: &str = "max.message.bytes";
 /// Another process has created the topic, or its new partitions.
 const DONE_BY_ANOTHER: [ErrorCode; 2] =
     [ErrorCode::TopicAlreadyExists, ErrorCode::InvalidPartitions];
@@ -113,16 +112,36 @@ impl<N: Network + Clone> Flow<N> {
                     self.change(|state| state.is_stale = true);
                 }
                 let (mut set, own) = (self.wanted_configs(topic), &topic.target_configs.own);
+                set.extend(
+                    self.batch_limit(topic).map(|it| (BATCH_LIMIT.to_owned(), it.to_string())),
+                );
                 let delete =
                     own.keys().filter(|key| self.copies_config(key) && !set.contains_key(*key));
                 let delete: Vec<String> = delete.cloned().collect();
                 set.retain(|key, value| own.get(key) != Some(value));
                 if self.config.syncs_configs && !(set.is_empty() && delete.is_empty()) {
                     target.alter_topic_configs(name, &set, &delete).await?;
+                    if let Some(limit) = set.get(BATCH_LIMIT) {
+                        self.log(format_args!("{name} has {BATCH_LIMIT}={limit} now"));
+                    }
                 }
                 Ok(())
             }
         }
+    }
+
+    /// `max.message.bytes` of a mirror topic, if it needs its own. A batch cannot be split, and may be above the source's
+    /// limit: a field rule has made it grow, or the limit was higher. So the limit of a mirror topic only rises.
+    fn batch_limit(&self, topic: &Surveyed) -> Option<usize> {
+        if self.config.mode != Mode::Exact || !self.copies_config(BATCH_LIMIT) {
+            return None;
+        }
+        let (state, name) = (self.state.borrow(), &topic.source.name);
+        let partitions = state.partitions.range((name.clone(), 0)..=(name.clone(), i32::MAX));
+        let refused = partitions.map(|(_, it)| it.borrow().refused_bytes).filter(|it| *it > 0);
+        let needed =
+            refused.map(usize::next_power_of_two).chain(limit_in(&topic.target_configs.own));
+        Some(needed.max()?.max(limit_in(&topic.source_configs.effective).unwrap_or(0)))
     }
 
     /// The topic that the target lacks.
@@ -207,11 +226,7 @@ impl<N: Network + Clone> Flow<N> {
         route: &Rc<Route>,
         old: &mut BTreeMap<Name, Shared>,
     ) -> Vec<(Shared, Name)> {
-        let limit = topic
-            .target_configs
-            .effective
-            .get("max.message.bytes")
-            .and_then(|it| it.parse::<usize>().ok());
+        let limit = limit_in(&topic.target_configs.effective).unwrap_or(usize::MAX);
         let pairs = topic.source.partitions.iter().zip(&target.partitions);
         let pairs = pairs.filter(|(it, _)| self.own_share().has(&route.source, it.index));
         let pairs = pairs.map(|(source, target)| {
@@ -232,8 +247,7 @@ impl<N: Network + Clone> Flow<N> {
             }
             partition.leader_epoch = source.epoch;
             partition.lag.retention_ms = topic.retention_ms();
-            partition.merged_bytes_max =
-                limit.map_or(MERGED_BYTES_MAX, |limit| MERGED_BYTES_MAX.min(limit / 2));
+            partition.batch_bytes_max = limit;
             drop(partition);
             (shared, name)
         });
@@ -283,6 +297,10 @@ impl<N: Network + Clone> Flow<N> {
         let route = Rc::clone(&any_of(&state.partitions, &acl.resource_name)?.borrow().route);
         Some(Acl { resource_name: route.target.clone(), ..acl })
     }
+}
+
+fn limit_in(configs: &Configs) -> Option<usize> {
+    configs.get(BATCH_LIMIT)?.parse().ok()
 }
 
 /// One of a topic's partitions.

@@ -150,6 +150,19 @@ def test_mode_copy_does_not_double_the_records_of_a_promoted_topic(sites: Sites,
         assert "mode = copy would double them" in new_mirror(identity | keys).fails("plan", 1)
 
 
+@pytest.mark.parametrize("mode", ["exact", "copy"])
+def test_a_full_batch_may_grow_by_its_field_rule(sites: Sites, new_mirror: NewMirror, name: str, mode: str, tmp_path: Path) -> None:
+    (a, b), rule = sites, {"r.topics": name, "r.format": "json", "r.keep": "id", "r.encrypt": "notes", "key.file": str(tmp_path / "keys")}
+    a.cli(f"mirror keygen {tmp_path / 'keys'}")
+    a.cli(f"topics create {name}")
+    # librdkafka fills a batch up to 1,000,000 bytes by default.
+    produce(a, name, [json.dumps({"id": number, "notes": "n" * 2000}) for number in range(1000)], {"linger.ms": 60_000})
+    mirror = new_mirror({f"a->b.protect.{key}": value for key, value in rule.items()} | {"mode": mode, "emit.heartbeats.enabled": "false"})
+    mirror.start()
+    until(mirror.has_caught_up)
+    assert [json.loads(value)["id"] for value in transactions.read(b.bootstrap, f"a.{name}")] == list(range(1000))
+
+
 def test_a_misspelt_rule_lets_no_topic_leave_in_clear(sites: Sites, new_mirror: NewMirror, name: str) -> None:
     (a, b), rule = sites, {"mode": "exact", "a->b.protect.r.format": "json", "a->b.protect.r.keep": "id"}
     for topic in ("orders", "Orders", "other"):
@@ -211,7 +224,7 @@ def test_no_secret_of_a_million_records_leaves(sites: Sites, new_mirror: NewMirr
     fields = ['"customer":{"id":"SECRET","email":"SECRET"}', '"items":[{"sku":"a","price":["SECRET"]},"SECRET"]', '"notes":{"SECRET":1}', '"SECRET":{"id":1}']
     broken = ['{"id":"SECRET"', '{"id":' + "[" * 200 + '"SECRET"' + "]" * 200 + "}"]
     # The batches are not compressed, so a secret would show in the bytes.
-    producer = Producer({"bootstrap.servers": a.bootstrap, "queue.buffering.max.messages": count, "batch.size": 200_000})
+    producer = Producer({"bootstrap.servers": a.bootstrap, "queue.buffering.max.messages": count})
     for number in range(count):
         value = broken[number // 1000 % 2] if number % 1000 == 0 else f'{{"id":{number},{fields[number % 4]}}}'
         producer.produce(name, value, key="SECRET", headers={"user": "SECRET"}, partition=0)

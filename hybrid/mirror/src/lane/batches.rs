@@ -15,9 +15,11 @@ use crate::state::Position;
 use crate::translation::Run;
 
 /// In `mode = copy`, a request has one batch for each partition. If a fetch has more than this many batches, those below
-/// this size are merged. All other batches stay unopened.
+/// this size are merged. All other batches stay unopened, unless they are too large for the target.
 const UNMERGED_BATCHES_MAX: usize = 4;
 const UNMERGED_BYTES_MIN: usize = 64 << 10;
+/// Batches are merged up to this size, before compression.
+const MERGED_BYTES_MAX: usize = 256 << 10;
 /// The most that a record takes besides its key, value and headers, and that a header takes besides its name and value.
 const RECORD_OVERHEAD: usize = 36;
 const HEADER_OVERHEAD: usize = 10;
@@ -96,10 +98,11 @@ impl Fetched<'_> {
     pub fn copy(
         &self,
         mut aborted: AbortedTransactions,
-        merged_bytes_max: usize,
+        batch_bytes_max: usize,
     ) -> Result<Chunks, String> {
         let has_many = batches(self.records).nth(UNMERGED_BATCHES_MAX).is_some();
-        let mut merger = Merger { bytes_max: merged_bytes_max, open: None, chunks: Vec::new() };
+        let bytes_max = MERGED_BYTES_MAX.min(batch_bytes_max / 2);
+        let mut merger = Merger { bytes_max, open: None, chunks: Vec::new() };
         let end = self.each(|header, batch| {
             if !aborted.is_visible(header, &batch).map_err(unreadable(header))? {
                 return Ok(());
@@ -110,7 +113,8 @@ impl Fetched<'_> {
                 && header.base_offset.0 >= self.from.offset
                 && header.delete_horizon().is_none()
                 && header.attributes.timestamp_type() == TimestampType::CreateTime;
-            if is_as_produced && (!has_many || batch.len() >= UNMERGED_BYTES_MIN) {
+            let bytes_min = if has_many { UNMERGED_BYTES_MIN } else { 0 };
+            if is_as_produced && (bytes_min..=batch_bytes_max).contains(&batch.len()) {
                 let (records, timestamp) = (header.count.into(), header.max_timestamp);
                 let runs = vec![Run { source: header.base_offset.0, target: 0, count: records }];
                 merger.close();
@@ -297,6 +301,19 @@ mod tests {
             );
         }
         assert!(both(&bytes, 1).into_iter().all(|read| read.unwrap_err() == "not JSON"));
+    }
+
+    #[test]
+    fn copy_splits_a_batch_that_is_too_large_for_the_target() {
+        let bytes = batch(0, &["a"; 100]);
+        let copy = |limit| fetched(&bytes, 0, None).copy(AbortedTransactions::default(), limit);
+        assert_eq!(copy(bytes.len()).unwrap().0[0].bytes, bytes);
+        let (chunks, end) = copy(bytes.len() - 1).unwrap();
+        assert!(chunks.iter().all(|chunk| chunk.bytes.len() < bytes.len()));
+        assert_eq!(
+            (chunks.iter().map(values).collect::<String>(), end.offset),
+            ("a".repeat(100), 100)
+        );
     }
 
     #[test]

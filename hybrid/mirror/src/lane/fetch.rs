@@ -153,7 +153,7 @@ impl<N: Network + Clone> Flow<N> {
                 let aborted = AbortedTransactions::new(
                     data.aborted_transactions.as_deref().unwrap_or_default(),
                 );
-                fetched.copy(aborted, partition.merged_bytes_max)
+                fetched.copy(aborted, partition.batch_bytes_max)
             }
         };
         if read.is_err() && waits.get() {

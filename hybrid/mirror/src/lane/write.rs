@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use flowstone_batch::{BatchHeader, sequence_plus, with_producer};
+use flowstone_batch::{BatchHeader, batches, sequence_plus, with_producer};
 use flowstone_client::{Connection, Error, Network, check};
 use flowstone_types::Offset;
 use flowstone_wire::messages::ProduceRequest;
@@ -117,7 +117,7 @@ impl<N: Network + Clone> Flow<N> {
                     }
                 }
                 Err(error) if self.config.mode == Mode::Copy => self.copy_failed(partition, &error),
-                Err(error) if is_current => self.exact_failed(partition, &error),
+                Err(error) if is_current => self.exact_failed(partition, &part.chunk, &error),
                 Err(_) => {}
             }
             self.change(|state| {
@@ -201,15 +201,23 @@ impl<N: Network + Clone> Flow<N> {
         }
     }
 
-    fn exact_failed(&self, partition: &mut Partition, error: &Error) {
-        // An earlier write is lost, or the topic's state has changed.
-        if error.is(ErrorCode::OutOfOrderSequenceNumber) || error.is(ErrorCode::PolicyViolation) {
-            self.warn(error);
-            partition.pause(self.now(), RETRY_AFTER);
-            self.change(|state| state.is_stale = true);
+    fn exact_failed(&self, partition: &mut Partition, chunk: &Chunk, error: &Error) {
+        let sizes = batches(&chunk.bytes).map_while(Result::ok).map(|(_, _, batch)| batch.len());
+        let largest = sizes.max().unwrap_or(0);
+        let pause = if error.is(ErrorCode::MessageTooLarge) && largest > partition.refused_bytes {
+            // The next survey raises the topic's limit. If it cannot, the second refusal stops the partition.
+            partition.refused_bytes = largest;
+            RETRY_AFTER * 4
+        } else if error.is(ErrorCode::OutOfOrderSequenceNumber)
+            || error.is(ErrorCode::PolicyViolation)
+        {
+            RETRY_AFTER // An earlier write is lost, or the topic's state has changed.
         } else {
-            self.fail(partition, error);
-        }
+            return self.fail(partition, error);
+        };
+        self.warn(error);
+        partition.pause(self.now(), pause);
+        self.change(|state| state.is_stale = true);
     }
 
     /// If the target has certainly refused the batch, the transaction can still commit all records before it.
