@@ -18,6 +18,9 @@ use crate::topics::internal_topic;
 
 /// Checkpoints in one batch. With the longest metadata that Kafka takes by default, they are below 1 MiB.
 const CHECKPOINTS_AT_ONCE: usize = 200;
+/// Quiet groups that one round copies all the same. The target may have lost their offsets: these expire in a group
+/// without members, and are deleted with their topic.
+const QUIET_GROUPS_AT_ONCE: usize = 10;
 
 /// The offsets of one group, by the target's partitions: the source's offset, and the commit for the target.
 pub(crate) type Translated = BTreeMap<Name, (i64, Committed)>;
@@ -25,15 +28,20 @@ pub(crate) type Translated = BTreeMap<Name, (i64, Committed)>;
 impl<N: Network + Clone> Flow<N> {
     pub(crate) async fn copy_groups(&self, every: Duration) {
         let (mut source, mut target) = self.clients();
-        // What the last round has copied, so that a quiet group costs no request to the target.
+        // What the last round has copied, so that most quiet groups cost no request to the target.
         let mut copied: BTreeMap<String, Translated> = BTreeMap::new();
-        let mut producer = None;
+        let (mut producer, mut turn) = (None, 0);
         self.groups_synced.set(Some(self.host.wall_clock()));
         loop {
             self.sleep(if copied.is_empty() { every.min(STOPPED_FOR) } else { every }).await;
             let (groups, mut failure) =
                 self.read_groups(&mut source, |name, offset| self.translate(name, offset)).await;
-            let before = std::mem::take(&mut copied);
+            let mut before = std::mem::take(&mut copied);
+            turn = if turn < before.len() { turn } else { 0 };
+            let due: Vec<_> =
+                before.keys().skip(turn).take(QUIET_GROUPS_AT_ONCE).cloned().collect();
+            before.retain(|group, _| !due.contains(group));
+            turn += QUIET_GROUPS_AT_ONCE;
             for (group, offsets) in groups {
                 let is_copied = if before.get(&group) == Some(&offsets) {
                     Ok(true)

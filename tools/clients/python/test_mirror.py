@@ -163,6 +163,18 @@ def test_a_full_batch_may_grow_by_its_field_rule(sites: Sites, new_mirror: NewMi
     assert [json.loads(value)["id"] for value in transactions.read(b.bootstrap, f"a.{name}")] == list(range(1000))
 
 
+def test_offsets_that_the_target_has_lost_are_copied_again(sites: Sites, new_mirror: NewMirror, name: str) -> None:
+    (a, b), group = sites, f"{name}-readers"
+    a.cli(f"topics create {name}")
+    produce(a, name, ["one"])
+    committed(a, group, name, 1)
+    new_mirror({"mode": "exact"}).start()
+    until(lambda: group in b.cli.run("groups list").stdout and committed(b, group, f"a.{name}") == 1)
+    # Their expiry has the same effect.
+    b.cli(f"groups delete {group}")
+    until(lambda: committed(b, group, f"a.{name}") == 1)
+
+
 def test_a_misspelt_rule_lets_no_topic_leave_in_clear(sites: Sites, new_mirror: NewMirror, name: str) -> None:
     (a, b), rule = sites, {"mode": "exact", "a->b.protect.r.format": "json", "a->b.protect.r.keep": "id"}
     for topic in ("orders", "Orders", "other"):
