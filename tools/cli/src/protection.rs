@@ -13,7 +13,9 @@ use flowstone_protect::{
 use crate::client::Registry;
 use crate::failure::Failure;
 
-/// How long the caller waits for a new lookup. A healthy registry answers sooner.
+/// After this time, the registry is asked again for a schema that it did not have.
+const PERIOD: Duration = Duration::from_secs(1);
+/// How long the caller waits for all new lookups of a period. A healthy registry answers sooner.
 const LOOKUP_WAIT: Duration = Duration::from_millis(50);
 /// Lookups that are not answered, or whose answer nobody has taken yet. Each has a thread.
 const LOOKUPS_MAX: usize = 16;
@@ -37,6 +39,10 @@ pub struct Protection {
     registry: Option<Arc<Registry>>,
     schemas: Schemas,
     lookups: BTreeMap<BTreeSet<SchemaId>, Lookup>,
+    /// The start of this period.
+    period: Instant,
+    /// What is left of [`LOOKUP_WAIT`] in it.
+    wait_left: Duration,
 }
 
 impl Protection {
@@ -44,7 +50,15 @@ impl Protection {
     pub fn load(rules: Rules) -> Result<Self, Failure> {
         let keys = rules.key_file().map(read_keys).transpose()?.unwrap_or_default();
         let registry = Registry::new(rules.registry()).map_err(Failure::Usage)?.map(Arc::new);
-        Ok(Self { rules, keys, registry, schemas: Schemas::default(), lookups: BTreeMap::new() })
+        Ok(Self {
+            rules,
+            keys,
+            registry,
+            schemas: Schemas::default(),
+            lookups: BTreeMap::new(),
+            period: Instant::now(),
+            wait_left: LOOKUP_WAIT,
+        })
     }
 
     /// Applies the rule of a source's topic to one batch. Without a rule, the batch stays as it is. `None` while the
@@ -53,23 +67,21 @@ impl Protection {
         let Some(rule) = self.rules.for_topic(topic) else {
             return Ok(Some(Protected { batch: batch.clone(), dropped: 0 }));
         };
+        if self.period.elapsed() >= PERIOD {
+            self.schemas.trim();
+            (self.period, self.wait_left) = (Instant::now(), LOOKUP_WAIT);
+        }
         let mut applied = rule.apply(topic, batch, &self.keys, &self.schemas);
-        let mut rounds = 0;
         while let Err(Refusal { offset, cause: Cause::SchemasNeeded(ids) }) = &applied
             && let Some(registry) = &self.registry
         {
-            let Some(answer) = look_up(&mut self.lookups, registry, ids) else { return Ok(None) };
-            // Only before the first round: the batch needs all its schemas at once.
-            if rounds == 0 {
-                self.schemas.trim();
-            }
-            rounds += 1;
+            let began = Instant::now();
+            let answer = look_up(&mut self.lookups, registry, ids, self.wait_left);
+            self.wait_left = self.wait_left.saturating_sub(began.elapsed());
+            let Some(answer) = answer else { return Ok(None) };
             insert(answer, &mut self.schemas)
                 .map_err(|cause| Refusal { offset: *offset, cause })?;
             applied = rule.apply(topic, batch, &self.keys, &self.schemas);
-        }
-        if !applied.as_ref().is_ok_and(|it| it.dropped == 0) {
-            self.schemas.trim(); // The next attempt asks for a missing schema again.
         }
         applied.map(Some)
     }
@@ -87,11 +99,12 @@ impl Protection {
     }
 }
 
-/// Takes the answer for these schemas, or lets a thread fetch them.
+/// Takes the answer for these schemas, or lets a thread fetch them and waits so long.
 fn look_up(
     lookups: &mut BTreeMap<BTreeSet<SchemaId>, Lookup>,
     registry: &Arc<Registry>,
     ids: &BTreeSet<SchemaId>,
+    wait: Duration,
 ) -> Option<Answer> {
     lookups.retain(|_, it| !it.thread.is_finished() || it.wanted.elapsed() < ABANDONED_AFTER);
     let (mut lookup, wait) = match lookups.remove(ids) {
@@ -105,7 +118,7 @@ fn look_up(
                 Ok(thread) => thread,
                 Err(error) => return Some(Err(Cause::Registry(format!("no thread: {error}")))),
             };
-            (Lookup { answer, thread, wanted: Instant::now() }, LOOKUP_WAIT)
+            (Lookup { answer, thread, wanted: Instant::now() }, wait)
         }
     };
     let answer = lookup.answer.recv_timeout(wait).ok();

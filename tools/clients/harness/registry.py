@@ -14,6 +14,7 @@ class Registry(HTTPServer):
     def __init__(self, schemas: dict[str, dict[str, object]]) -> None:
         super().__init__(("127.0.0.1", 0), Answer)
         self.schemas, self.url = schemas, f"http://127.0.0.1:{self.server_port}/"
+        self.requests = 0
         threading.Thread(target=self.serve_forever, args=(0.01,), daemon=True).start()
 
     def server_close(self) -> None:
@@ -27,6 +28,7 @@ class Answer(BaseHTTPRequestHandler):
     server: Registry
 
     def do_GET(self) -> None:
+        self.server.requests += 1
         schema = self.server.schemas.get(self.path.split("?")[0])
         is_allowed = self.headers["Authorization"] == f"Basic {base64.b64encode(USER_INFO.encode()).decode()}"
         self.send_response_only(401 if not is_allowed else 200 if schema else 404)

@@ -205,6 +205,20 @@ def test_a_registry_that_hangs_holds_up_only_its_topics(sites: Sites, new_mirror
         assert transactions.read(b.bootstrap, f"a.{name}") == []
 
 
+def test_the_registry_is_not_asked_for_each_batch_with_an_unknown_schema(sites: Sites, new_mirror: NewMirror, name: str) -> None:
+    a, batches = sites[0], 1000
+    a.cli(f"topics create {name}")
+    produce(a, name, ["\0\0\0\0\x07\x02"] * batches, {"batch.num.messages": 1})
+    with Registry({}) as registry:
+        rule = {"r.topics": name, "r.format": "avro", "r.keep": "id", "r.on-error": "drop"}
+        rule |= {"schema.registry.url": registry.url, "schema.registry.basic.auth.user.info": USER_INFO}
+        mirror = new_mirror({f"a->b.protect.{key}": value for key, value in rule.items()} | {"mode": "exact"})
+        mirror.start()
+        until(mirror.has_caught_up)
+    # All flows wait during a request.
+    assert registry.requests < batches / 4
+
+
 @pytest.mark.parametrize("mode", ["exact", "copy"])
 def test_no_secret_reaches_the_link(sites: Sites, new_mirror: NewMirror, name: str, mode: str) -> None:
     (a, b), rule = sites, "a->b.protect.r"
