@@ -23,7 +23,7 @@ use crate::lane::resume::{EARLIEST, LATEST, batches_from, is_same_batch};
 use crate::names::fork_topic;
 use crate::survey::Surveyed;
 
-/// The ends of `flowstone.mirror.source` while an original is copied into its fork topic, and while it is filled again.
+/// The ends of `flowstone.mirror.source` while an original is compared or copied into its fork topic, and while it is filled again.
 const SAVING: &str = "/saving";
 const FILLING: &str = "/filling";
 /// A fork topic keeps its records until an operator deletes it.
@@ -37,7 +37,7 @@ const UNSHARED_BATCHES_MAX: usize = 100;
 pub type Forks = BTreeMap<i32, (i64, i64)>;
 
 impl Surveyed {
-    /// Whether `mirror return` has begun to save the fork of the target's topic, and has not ended.
+    /// Whether `mirror return` has made the target's topic read-only, and has not ended.
     pub fn is_half_returned(&self) -> bool {
         let (state, origin) = state_of(&self.target_configs.own);
         let stage = origin.strip_prefix(&self.identity);
@@ -107,6 +107,24 @@ impl<N: Network + Clone> Flow<N> {
         Ok(forks)
     }
 
+    /// Makes an original without a fork a mirror topic. A producer may have written since the caller has looked for a
+    /// fork, so the original is made read-only and compared again.
+    pub async fn mark_original(
+        &self,
+        source: &mut Cluster<N>,
+        target: &mut Cluster<N>,
+        topic: &Surveyed,
+    ) -> Result<(), Error> {
+        let name = &topic.name;
+        let original = close(target, name, &[&topic.identity, SAVING].concat()).await?;
+        if !self.forks(source, target, &topic.source, &original).await?.is_empty() {
+            return Err(Error::Invalid(format!(
+                "a producer has written to {name} meanwhile, so it has a fork"
+            )));
+        }
+        target.mark_mirror(name, &topic.identity).await
+    }
+
     /// Makes a forked original a mirror topic. Returns the offsets that its fork topic keeps. `progress` is told the
     /// bytes of each write.
     pub async fn save_fork(
@@ -125,7 +143,9 @@ impl<N: Network + Clone> Flow<N> {
             None
         };
         let is_filling = state_of(&topic.target_configs.own).1 == filling;
-        if !topic.is_half_returned() {
+        // `mark_original` may have left the mark beside the topic of an earlier fork.
+        if !topic.is_half_returned() || (!is_filling && saved_state != Some(MirrorState::Following))
+        {
             check_saved_state(topic, saved_state).map_err(Error::Invalid)?;
         }
         if let Some(original) = topic.target.as_ref().filter(|_| !is_filling) {
@@ -136,8 +156,12 @@ impl<N: Network + Clone> Flow<N> {
             if saved_state.is_none() {
                 target.validate_topic(&new).await?;
             }
-            target.mark_mirror(name, &saving).await?;
+            close(target, name, &saving).await?;
             if saved_state.is_none() {
+                // `mark_original` has failed between its two marks.
+                if self.forks(source, target, &topic.source, original).await?.is_empty() {
+                    return target.mark_mirror(name, &topic.identity).await.map(|()| Forks::new());
+                }
                 target.create_topic(&new).await?;
             }
             save(target, original, (&saved_name, &saving), progress).await?;
@@ -192,7 +216,22 @@ fn like(topic: &Topic, name: &str, configs: Configs) -> NewTopic {
     }
 }
 
-/// Copies all batches of an original that has the mark of `to`.
+/// Gives an original this mark, and waits until its end offsets are final. Returns its layout.
+async fn close(
+    cluster: &mut Cluster<impl Network>,
+    name: &str,
+    mark: &str,
+) -> Result<Topic, Error> {
+    cluster.mark_mirror(name, mark).await?;
+    let original = cluster.topic_soon(name).await?;
+    for index in original.indices() {
+        // Only a leader with the mark takes this write. The response waits until all earlier records are committed.
+        cluster.write_mirrored((name, index), mark, 0, &bytes::Bytes::new()).await?;
+    }
+    Ok(original)
+}
+
+/// Copies all batches of an original that is closed.
 async fn save(
     cluster: &mut Cluster<impl Network>,
     original: &Topic,
@@ -201,8 +240,6 @@ async fn save(
 ) -> Result<(), Error> {
     cluster.topic_soon(to.0).await?;
     for index in original.indices() {
-        // Only a leader with the mark takes this write. The response waits until all earlier records are committed.
-        cluster.write_mirrored((&original.name, index), to.1, 0, &bytes::Bytes::new()).await?;
         let end = cluster.offsets(&original.name, &[index], LATEST).await?.into_values().next();
         copy(cluster, (&original.name, index, end.unwrap_or(0)), to, progress).await?;
     }

@@ -5,6 +5,7 @@ import json
 import os
 import signal
 import socket
+import subprocess
 import threading
 from collections.abc import Callable, Iterator
 from pathlib import Path
@@ -173,6 +174,25 @@ def test_offsets_that_the_target_has_lost_are_copied_again(sites: Sites, new_mir
     # Their expiry has the same effect.
     b.cli(f"groups delete {group}")
     until(lambda: committed(b, group, f"a.{name}") == 1)
+
+
+def test_a_record_that_is_written_during_a_return_is_saved(sites: Sites, new_mirror: NewMirror, name: str) -> None:
+    a, forked, late = sites[0], f"{name}-forked", f"{name}-late"
+    mirror = new_mirror({"mode": "exact", "b->a.enabled": "true"})
+    for topic in (forked, late):
+        a.cli(f"topics create {topic}")
+        produce(a, topic, ["one"])
+    mirror.start()
+    until(mirror.has_caught_up)
+    mirror.rows("promote --to b --all")
+    produce(a, forked, ["before the plan"])
+    words = [*mirror.cli.words, *f"return --to a --all -c {mirror.file}".split()]
+    with subprocess.Popen(words, stdin=subprocess.PIPE, stderr=subprocess.PIPE, text=True) as asking:
+        assert asking.stderr.readline()
+        produce(a, late, ["after the plan"])
+        assert f"a producer has written to {late} meanwhile" in asking.communicate("y\n")[1]
+    assert [(row["topic"], row["fork"]) for row in mirror.rows("return --to a --all --yes")] == [(late, 1)]
+    assert transactions.read(a.bootstrap, f"mm2-fork.{late}.internal") == ["after the plan"]
 
 
 def test_a_misspelt_rule_lets_no_topic_leave_in_clear(sites: Sites, new_mirror: NewMirror, name: str) -> None:

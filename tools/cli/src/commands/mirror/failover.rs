@@ -251,7 +251,7 @@ impl Return {
 async fn give_back(flow: &Flow, topic: &Surveyed, is_forked: bool) -> Result<Forks, Error> {
     let (mut source, mut target) = flow.clients();
     if !is_forked {
-        return target.mark_mirror(&topic.name, &topic.identity).await.map(|()| Forks::new());
+        return flow.mark_original(&mut source, &mut target, topic).await.map(|()| Forks::new());
     }
     let style = ProgressStyle::with_template("{spinner} {msg}: {decimal_bytes} copied");
     let bar = ProgressBar::new_spinner()
