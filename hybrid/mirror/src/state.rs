@@ -112,6 +112,8 @@ pub struct Partition {
     pub sent_end: i64,
     /// The target has everything before it. `None` until the target has told.
     pub copied: Option<Position>,
+    /// `mode = exact`: where this process has begun to read. An empty target cannot tell that.
+    pub began: Option<Position>,
     /// Batches that are queued or sent, and not answered.
     pub writes: usize,
     /// `None` until the partition is written in the producer's current epoch.
@@ -170,6 +172,7 @@ impl Partition {
             read: Position { offset: 0, epoch: -1 },
             sent_end: 0,
             copied: None,
+            began: None,
             writes: 0,
             producing: None,
             translation: Translation::default(),

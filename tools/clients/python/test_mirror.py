@@ -329,6 +329,21 @@ def test_a_gap_stops_the_partition(sites: Sites, new_mirror: NewMirror, name: st
     until(lambda: mirror.has_logged("deleted and created again"))
 
 
+def test_a_gap_stops_a_partition_that_was_empty(sites: Sites, new_mirror: NewMirror, name: str) -> None:
+    (a, b), mirror = sites, new_mirror({"mode": "exact"})
+    a.cli(f"topics create {name}")
+    mirror.start()
+    until(lambda: mirror.has_logged("copying") and mirror.series("lag_records", name))
+    b.link.cut()
+    produce(a, name, ["lost", "one"])
+    a.cli(f"topics trim {name} --before 1 --yes")
+    b.link.restore()
+    until(lambda: mirror.has_logged("has deleted offsets 0 to 0"))
+    assert mirror.stop() == 0
+    mirror.start()
+    until(lambda: mirror.has_logged(f"{name}-0 begins at offset 1"))
+
+
 def test_the_progress_of_another_process_aborts_the_transaction(sites: Sites, new_mirror: NewMirror, name: str) -> None:
     (a, b), offsets = sites, f"offsets-{name}"
     keys = {"offset.storage.topic": offsets, "offset.storage.partitions": "1"}

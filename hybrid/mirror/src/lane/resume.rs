@@ -100,8 +100,9 @@ impl<N: Network + Clone> Flow<N> {
         range: Range,
     ) -> Result<(), Error> {
         (partition.copied, partition.sent_end) = (Some(position), position.offset);
-        partition.read =
-            self.first_read(partition, Some(position).filter(|it| it.offset > 0), range)?;
+        let copied = Some(position).filter(|it| it.offset > 0).or(partition.began);
+        partition.read = self.first_read(partition, copied, range)?;
+        partition.began.get_or_insert(partition.read);
         Ok(())
     }
 
@@ -187,6 +188,10 @@ impl<N: Network + Clone> Flow<N> {
                     partition.route.source, partition.index
                 ));
             }
+            None if start > 0 => self.log(format_args!(
+                "{}-{} begins at offset {start}: the source has deleted the earlier records",
+                partition.route.source, partition.index
+            )),
             None => {}
         }
         Ok(Position { offset: start, epoch: -1 })
