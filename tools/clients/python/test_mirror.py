@@ -195,6 +195,18 @@ def test_a_record_that_is_written_during_a_return_is_saved(sites: Sites, new_mir
     assert transactions.read(a.bootstrap, f"mm2-fork.{late}.internal") == ["after the plan"]
 
 
+def test_a_promotion_of_all_topics_names_those_without_a_copy(sites: Sites, new_mirror: NewMirror, name: str) -> None:
+    a, mirror = sites[0], new_mirror({"mode": "exact"})
+    a.cli(f"topics create {name}")
+    mirror.start()
+    until(mirror.has_caught_up)
+    assert mirror.stop() == 0
+    a.cli(f"topics create {name}-new")
+    produce(a, f"{name}-new", ["one"])
+    assert f"lacks the topic a.{name}-new" in mirror.fails("promote --to b --all --wait 1ms", 1)
+    assert f"{name}-new is selected and is not copied" in mirror.fails("promote --to b --all --force", 0)
+
+
 def test_a_misspelt_rule_lets_no_topic_leave_in_clear(sites: Sites, new_mirror: NewMirror, name: str) -> None:
     (a, b), rule = sites, {"mode": "exact", "a->b.protect.r.format": "json", "a->b.protect.r.keep": "id"}
     for topic in ("orders", "Orders", "other"):

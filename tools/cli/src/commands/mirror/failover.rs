@@ -101,7 +101,7 @@ impl Chosen {
     }
 }
 
-/// The topics that the source still has, and their partitions by the target's names.
+/// All selected topics, and the partitions of those named topics that the source still has, by the target's names.
 type Compared = (Vec<Surveyed>, BTreeMap<String, Vec<PartitionStatus>>);
 
 impl Promote {
@@ -149,7 +149,7 @@ impl Promote {
         })
     }
 
-    /// Waits for a lag of 0, unless the promotion is forced. Then copies the group offsets.
+    /// Waits for a lag of 0 and, with `--all`, for new topics, unless the promotion is forced. Then copies the group offsets.
     async fn catch_up(
         &self,
         flow: &Flow,
@@ -157,27 +157,41 @@ impl Promote {
         names: &[String],
     ) -> anyhow::Result<()> {
         let (began, mut told) = (Instant::now(), false);
-        let topics = loop {
-            let (topics, partitions) = compare(flow, target, names).await?;
+        let (topics, others) = loop {
+            let (mut topics, partitions) = compare(flow, target, names).await?;
+            let mut others: Vec<_> =
+                topics.extract_if(.., |it| !partitions.contains_key(&it.name)).collect();
+            others.retain(|it| {
+                self.chosen.all
+                    && matches!(it.step, Step::Create | Step::Refused(_) | Step::Unknown(_))
+            });
             if self.force {
-                break topics;
+                break (topics, others);
             }
             if let Some(name) = names.iter().find(|name| !partitions.contains_key(*name)) {
                 bail!("the source does not have the original of {name}");
             }
             let lag: i64 = partitions.values().flatten().map(PartitionStatus::lag).sum();
-            if lag == 0 {
-                break topics;
-            }
+            let lack = match others.iter().find(|it| it.step == Step::Create) {
+                Some(new) => format!("the topic {}", new.name),
+                None if lag > 0 => format!("{lag} offsets"),
+                None => break (topics, others),
+            };
             ensure!(
                 began.elapsed() < self.wait,
-                "the target lacks {lag} offsets. Stop the source's producers, and let the mirror run"
+                "the target lacks {lack}. Stop the source's producers, and let the mirror run"
             );
             if !std::mem::replace(&mut told, true) {
-                eprintln!("flowstone: waiting for {lag} offsets");
+                eprintln!("flowstone: waiting for {lack}");
             }
             target.network().events.sleep(CHECK_EVERY).await;
         };
+        for topic in others {
+            let name = topic.source.name;
+            eprintln!(
+                "flowstone: {name} is selected and is not copied. `flowstone mirror plan` shows its state"
+            );
+        }
         for group in flow.copy_group_offsets(&mut flow.clients().0, target, &topics).await? {
             eprintln!(
                 "flowstone: group {} has members in the target, and keeps its offsets there",
@@ -194,14 +208,15 @@ async fn compare(
     names: &[String],
 ) -> Result<Compared, Error> {
     let mut source = flow.clients().0;
-    let mut topics = flow.survey(&mut source, target).await?;
-    topics.retain(|topic| {
-        names.contains(&topic.name)
-            && !topic.is_half_returned()
-            && matches!(topic.step, Step::Copy | Step::Promoted | Step::Return)
-    });
+    let (mut topics, others): (Vec<_>, Vec<_>) =
+        flow.survey(&mut source, target).await?.into_iter().partition(|topic| {
+            names.contains(&topic.name)
+                && !topic.is_half_returned()
+                && matches!(topic.step, Step::Copy | Step::Promoted | Step::Return)
+        });
     let partitions = flow.status(&mut source, target, &topics).await?;
     let partitions = topics.iter().map(|topic| topic.name.clone()).zip(partitions).collect();
+    topics.extend(others);
     Ok((topics, partitions))
 }
 
