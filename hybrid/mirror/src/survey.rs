@@ -58,6 +58,16 @@ impl Surveyed {
         ms.filter(|ms| *ms >= 0 && self.has_policy("delete"))
     }
 
+    /// The configs for the removal of records that differ, because both topics have the defaults of their brokers.
+    pub(crate) fn other_retention(&self) -> impl Iterator<Item = String> {
+        let (source, target) = (&self.source_configs, &self.target_configs);
+        ["cleanup.policy", "retention.bytes", "retention.ms"].into_iter().filter_map(|key| {
+            let (ours, theirs) = (source.effective.get(key)?, target.effective.get(key)?);
+            let are_defaults = !source.own.contains_key(key) && !target.own.contains_key(key);
+            (are_defaults && ours != theirs).then(|| format!("{key}={theirs} instead of {ours}"))
+        })
+    }
+
     /// Whether one of the two topics is or was a mirror topic of the other.
     fn shares_records(&self) -> bool {
         let is_copy_of = |configs: &TopicConfigs, original: &Topic| {

@@ -189,6 +189,12 @@ impl<N: Network + Clone> Flow<N> {
                     route.target,
                     rule.unwrap_or_default()
                 ));
+                for difference in topic.other_retention() {
+                    self.log(format_args!(
+                        "warning: {} has its broker's default {difference}. To keep the same records, set use.defaults.from = source",
+                        route.target
+                    ));
+                }
             }
             for (shared, name) in own {
                 let leaders = shared.borrow().leaders;

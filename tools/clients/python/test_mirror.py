@@ -207,6 +207,20 @@ def test_a_promotion_of_all_topics_names_those_without_a_copy(sites: Sites, new_
     assert f"{name}-new is selected and is not copied" in mirror.fails("promote --to b --all --force", 0)
 
 
+def test_another_default_of_the_retention_is_named(sites: Sites, new_mirror: NewMirror, name: str) -> None:
+    (a, b), mirror = sites, new_mirror({"mode": "exact"})
+    a.cli(f"topics create {name}")
+    a.cli("configs set --brokers log.retention.ms=-1")
+    try:
+        mirror.start()
+        until(lambda: mirror.has_logged("retention.ms=604800000 instead of -1"))
+        assert mirror.stop() == 0
+        new_mirror({"mode": "exact", "use.defaults.from": "source"}).start()
+        until(lambda: b.cli(f"topics describe a.{name}")[0]["configs"].get("retention.ms") == "-1")
+    finally:
+        a.cli("configs delete --brokers log.retention.ms")
+
+
 def test_a_misspelt_rule_lets_no_topic_leave_in_clear(sites: Sites, new_mirror: NewMirror, name: str) -> None:
     (a, b), rule = sites, {"mode": "exact", "a->b.protect.r.format": "json", "a->b.protect.r.keep": "id"}
     for topic in ("orders", "Orders", "other"):
