@@ -127,6 +127,8 @@ def test_damage_is_named_and_stops_a_restore_that_then_continues(admin, name, pl
     assert second.name in admin.fails(f"backup restore {place} {name} --as {name}-part --skip-damaged", 5)
     assert values(admin, f"{name}-part") == ["a", "c"]
     second.write_bytes(whole)
+    assert "has gaps" in admin.fails(f"backup restore {place} {name} --as {name}-part", 5)
+    assert "objects were skipped" in admin.fails(f"backup restore {place} {name} --as {name}-part --skip-damaged", 5)
     admin(f"backup restore {place} {name} --as {name}-copy")
     assert values(admin, f"{name}-copy") == ["a", "b", "c"]
 

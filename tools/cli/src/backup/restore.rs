@@ -33,6 +33,9 @@ Examples:
 
 The target must be Flowstone, and must not have the topic. After a failure, the same command continues.";
 
+/// The end of a topic's `flowstone.mirror.source` once an object was skipped. A later attempt does not read that object.
+const GAPS: &str = ":gaps";
+
 #[derive(Args, Debug)]
 #[command(after_help = EXAMPLES)]
 pub struct Restore {
@@ -80,25 +83,31 @@ impl Restore {
         let bytes = chosen.iter().map(|generation| sum(&manifest.topics[generation]).bytes).sum();
         let (cluster, bar) =
             (common.connect()?, progress(bytes, "{decimal_bytes} of {decimal_total_bytes}"));
-        let mut target =
-            Target { options: self, archive, manifest: &manifest, cluster, bar, skipped: 0 };
+        let mut target = Target {
+            options: self,
+            archive,
+            manifest: &manifest,
+            cluster,
+            bar,
+            source: String::new(),
+        };
         let mut table = Table::new(&["topic", "partition", "end"]);
+        let mut with_gaps = Vec::new();
         for generation in chosen {
             let name = self.new_name.as_ref().unwrap_or(&manifest.topics[&generation].name);
             let restored = target.topic(generation, name).map_err(Failure::of_client);
             for (index, end) in restored.with_context(|| format!("{name} is not restored"))? {
                 table.push([json!(name), json!(index), json!(end)]);
             }
+            with_gaps.extend(target.source.ends_with(GAPS).then_some(name.as_str()));
         }
         if self.all_acls {
             target.acls(manifest.acls.iter().cloned())?;
         }
         target.bar.finish_and_clear();
         table.print(common.json)?;
-        if target.skipped > 0 {
-            return Err(
-                Failure::Damaged(format!("objects that were skipped: {}", target.skipped)).into()
-            );
+        if !with_gaps.is_empty() {
+            bail!(Failure::Damaged(format!("objects were skipped in {}", with_gaps.join(", "))));
         }
         Ok(())
     }
@@ -146,7 +155,8 @@ struct Target<'a> {
     manifest: &'a Manifest,
     cluster: Cluster,
     bar: ProgressBar,
-    skipped: usize,
+    /// `flowstone.mirror.source` of the topic that is being restored.
+    source: String,
 }
 
 impl Target<'_> {
@@ -154,12 +164,12 @@ impl Target<'_> {
     fn topic(&mut self, generation: u32, name: &str) -> anyhow::Result<BTreeMap<i32, i64>> {
         let topic = &self.manifest.topics[&generation];
         let end = self.options.until.map(|time| format!(":{time}")).unwrap_or_default();
-        let source = format!("backup:{}:{generation}{end}", self.manifest.id);
+        self.source = format!("backup:{}:{generation}{end}", self.manifest.id);
         let mut ends = BTreeMap::new();
-        match self.create(topic, name, &source)? {
+        match self.create(topic, name)? {
             MirrorState::Following => {
                 for index in 0..topic.partitions.len() as i32 {
-                    ends.insert(index, self.partition(Place { generation, index }, name, &source)?);
+                    ends.insert(index, self.partition(Place { generation, index }, name)?);
                 }
                 if !self.options.no_groups {
                     self.groups(topic, name, &ends)?;
@@ -185,7 +195,7 @@ impl Target<'_> {
     }
 
     /// Creates the topic, unless an earlier attempt has. Returns its state.
-    fn create(&mut self, topic: &Topic, name: &str, source: &str) -> anyhow::Result<MirrorState> {
+    fn create(&mut self, topic: &Topic, name: &str) -> anyhow::Result<MirrorState> {
         self.cluster.refresh(Some(&[]))?;
         let brokers = i16::try_from(self.cluster.brokers.len()).unwrap_or(i16::MAX);
         let overrides: Configs = self.options.config.iter().cloned().collect();
@@ -199,17 +209,23 @@ impl Target<'_> {
             configs: kept_configs(topic, &overrides),
         };
         let (partitions, timeout) = (new.partitions, self.cluster.timeout);
-        match block_on(self.cluster.create_mirror(new, source)) {
+        match block_on(self.cluster.create_mirror(new, &self.source)) {
             Err(error) if error.is(ErrorCode::TopicAlreadyExists) => {}
             created => created?,
         }
         let configs = until(timeout, || Ok(block_on(self.cluster.topic_config(name))?))?;
         let (state, marked) = state_of(&configs.own);
-        if marked != source {
+        if marked.trim_end_matches(GAPS) != self.source {
             bail!(Failure::Usage(
                 "the topic exists. Delete it first, or choose another name with --as".to_owned()
             ));
         }
+        if marked.ends_with(GAPS) && !self.options.skip_damaged {
+            bail!(Failure::Damaged(
+                "an earlier attempt has skipped objects, so the topic has gaps. Delete it to restore it again, or add --skip-damaged".to_owned()
+            ));
+        }
+        marked.clone_into(&mut self.source);
         if state == MirrorState::Following {
             // The backup may have grown since an earlier attempt.
             if (self.cluster.topic_soon(name)?.partitions.len() as i32) < partitions {
@@ -230,7 +246,7 @@ impl Target<'_> {
     }
 
     /// Writes the records of one partition. Returns the offset behind them.
-    fn partition(&mut self, place: Place, name: &str, source: &str) -> anyhow::Result<i64> {
+    fn partition(&mut self, place: Place, name: &str) -> anyhow::Result<i64> {
         let (partition, index) = (self.manifest.partition(place), place.index);
         if partition.missed > 0 || partition.end.is_none() {
             let lack = partition
@@ -254,7 +270,10 @@ impl Target<'_> {
                         )));
                     }
                     self.warn(&loss);
-                    self.skipped += 1;
+                    if !self.source.ends_with(GAPS) {
+                        self.source.push_str(GAPS);
+                        block_on(self.cluster.mark_mirror(name, &self.source))?;
+                    }
                     continue;
                 }
                 Err((_, error)) => return Err(failure(error)),
@@ -262,7 +281,12 @@ impl Target<'_> {
             let last = self.options.until.map(|until| cut(&segment, until)).transpose()?.flatten();
             let batches = last.as_ref().map_or(&segment.batches, |last| &last.batches);
             if !batches.is_empty() {
-                end = block_on(self.cluster.write_mirrored((name, index), source, end, batches))?;
+                end = block_on(self.cluster.write_mirrored(
+                    (name, index),
+                    &self.source,
+                    end,
+                    batches,
+                ))?;
             }
             self.bar.inc(segment.entry.bytes);
             if let Some(last) = last {
@@ -272,7 +296,7 @@ impl Target<'_> {
         // New records must not get offsets that the source has used.
         if let Some(last) = partition.end.filter(|last| *last > end) {
             let gap = gap_batch(Offset(last), Timestamp(now()));
-            end = block_on(self.cluster.write_mirrored((name, index), source, end, &gap))?;
+            end = block_on(self.cluster.write_mirrored((name, index), &self.source, end, &gap))?;
         }
         Ok(end)
     }
