@@ -35,6 +35,11 @@ pub enum Error {
         "another process writes to this backup. Run only one `flowstone backup run` for a location"
     )]
     OtherWriter,
+    /// The manifests that this process has written are gone.
+    #[error(
+        "the location no longer has manifest {0} of this backup. It was deleted, or its file system is not mounted. In an empty location, the same command begins a new backup"
+    )]
+    Vanished(u64),
     /// The backup belongs to another cluster.
     #[error("the backup is of the cluster {backup}, not of {found}. Use another location")]
     OtherCluster {

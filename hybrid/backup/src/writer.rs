@@ -243,6 +243,12 @@ impl Writer {
 
     /// Writes everything that waits, and then a manifest. Returns its number.
     pub fn commit(&mut self, now: i64) -> Result<u64, Error> {
+        // A free number proves nothing in an emptied location, or after another writer has deleted its older manifests.
+        match self.archive.newest()? {
+            newest if newest < self.number => return Err(Error::Vanished(self.number)),
+            newest if newest > self.number + 1 => return Err(Error::OtherWriter),
+            _ => {}
+        }
         self.write_segments(&self.buffers.keys().copied().collect::<Vec<_>>())?;
         self.manifest.time = now;
         while !self.archive.create_manifest(self.number + 1, &self.manifest)? {

@@ -78,6 +78,20 @@ fn a_second_writer_and_another_cluster_are_refused() {
 }
 
 #[test]
+fn a_writer_ends_if_its_last_manifest_is_gone() {
+    let store = Memory::default();
+    let mut slow = store.writer().unwrap();
+    assert_eq!(slow.commit(0), Ok(1));
+    let mut fast = store.writer().unwrap();
+    for number in 2..=5 {
+        assert_eq!(fast.commit(0), Ok(number));
+    }
+    assert_eq!(slow.commit(0), Err(Error::OtherWriter));
+    store.objects.borrow_mut().clear();
+    assert_eq!(fast.commit(0), Err(Error::Vanished(5)));
+}
+
+#[test]
 fn a_deleted_topic_keeps_its_groups_and_acls_until_it_expires() {
     let store = Memory::default();
     let mut writer = store.writer().unwrap();

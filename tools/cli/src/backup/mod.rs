@@ -51,7 +51,7 @@ fn failure(error: Error) -> anyhow::Error {
         Error::KeysNeeded | Error::NotEncrypted | Error::UnknownKey(_) | Error::OtherCluster { .. } => {
             Failure::Usage(error.to_string()).into()
         }
-        Error::Store(_) | Error::Version(_) | Error::OtherWriter => error.into(),
+        Error::Store(_) | Error::Version(_) | Error::OtherWriter | Error::Vanished(_) => error.into(),
     }
 }
 
