@@ -20,7 +20,7 @@ use flowstone_wire::messages::{
     self, AddPartitionsToTxnRequest, EndTxnRequest, InitProducerIdRequest, ProduceRequest,
     TransactionalId,
 };
-use flowstone_wire::{ErrorCode, string, topic_name, uuid_from_wire};
+use flowstone_wire::{ErrorCode, by_topic, string, topic_name, uuid_from_wire};
 
 use crate::flow::{Flow, RETRY_AFTER};
 use crate::progress::ProgressReader;
@@ -197,18 +197,17 @@ impl<N: Network + Clone> Session<'_, N> {
         if partitions.is_empty() {
             return Ok(());
         }
-        let mut topics: BTreeMap<&str, Vec<i32>> = BTreeMap::new();
-        for (topic, index) in &partitions {
-            topics.entry(topic).or_default().push(*index);
-        }
-        let topics = topics.into_iter().map(|(topic, indices)| {
-            AddPartitionsToTxnTopic::default().with_name(topic_name(topic)).with_partitions(indices)
-        });
+        let topics =
+            by_topic(partitions.iter().map(|(topic, index)| (topic, *index)), |topic, indices| {
+                AddPartitionsToTxnTopic::default()
+                    .with_name(topic_name(topic))
+                    .with_partitions(indices)
+            });
         let request = AddPartitionsToTxnRequest::default()
             .with_v3_and_below_transactional_id(self.flow.transactional_id())
             .with_v3_and_below_producer_id(messages::ProducerId(self.producer.0.0))
             .with_v3_and_below_producer_epoch(self.producer.1)
-            .with_v3_and_below_topics(topics.collect());
+            .with_v3_and_below_topics(topics);
         let (flow, coordinator) = (self.flow, self.coordinator);
         let added = while_concurrent(self.target, async |target| {
             let connection = target.node(coordinator).await?;
