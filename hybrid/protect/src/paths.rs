@@ -50,7 +50,11 @@ impl Path {
         for (index, mut name) in split(path, '.').into_iter().enumerate() {
             let is_array = name.ends_with("[*]");
             name = name.trim_end_matches("[*]");
-            let is_plain = ['*', '[', ']', ' ', '$'].iter().all(|it| split(name, *it).len() == 1);
+            // A path with one of these slips would match nothing, and its field would leave under a shorter `keep`.
+            let is_slip = |it: char| it.is_whitespace() || "\"'`\u{201c}\u{201d};#".contains(it);
+            let is_special =
+                |it: &char| "*[] $".contains(*it) || (action != Action::Keep && is_slip(*it));
+            let is_plain = name.chars().filter(is_special).all(|it| split(name, it).len() == 1);
             match name {
                 "*" => names.push(None),
                 "" if index == 0 && is_array => {}

@@ -14,7 +14,7 @@ pub fn keys() -> Keys {
 
 /// Pairs are separated by semicolons.
 pub fn parse(pairs: &str) -> Result<Rules, InvalidRules> {
-    let pairs = pairs.split(';').map(|pair| pair.split_once('=').unwrap());
+    let pairs = pairs.split("; ").map(|pair| pair.split_once('=').unwrap());
     Rules::parse(pairs.map(|(key, value)| (key.trim(), value)))
 }
 

@@ -28,6 +28,7 @@ fn only_named_fields_leave_and_keep_their_bytes() {
     check("keep=[*].a", r#"[{"a":1,"b":2}]"#, r#"[{"a":1}]"#);
     check("keep=p.*.n", r#"{"p":{"x":{"n":1,"m":2},"y":3}}"#, r#"{"p":{"x":{"n":1}}}"#);
     check(r"keep=a\.b, \*", r#"{"a.b":1,"a":{"b":2},"*":3}"#, r#"{"a.b":1,"*":3}"#);
+    check(r"keep=#a; mask=\#b", r##"{"#a":1,"#b":2}"##, r##"{"#a":1,"#b":0}"##);
     check("keep=*", "12", "12");
     check("keep=a", "null", "null");
 }
