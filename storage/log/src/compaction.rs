@@ -9,6 +9,8 @@
 //! - A marker stays while a batch of its transaction does. So a pass may stop after any group.
 //! - A cleaned segment has the base offset and the last batch of its group. So offsets are never missing between two
 //!   segments, and the segments that it replaces can be told from its batches alone.
+//! - The first batch of each leader epoch stays. A new replica learns the epochs from the batches. As a leader, it must tell
+//!   a former one exactly where its uncommitted records begin.
 
 mod checkpoint;
 mod choice;

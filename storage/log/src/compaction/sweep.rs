@@ -9,7 +9,7 @@ use core::ops::ControlFlow;
 
 use bytes::Bytes;
 use flowstone_batch::{BatchError, BatchHeader, Limits, Selection, emptied};
-use flowstone_types::{Offset, ProducerId, Timestamp};
+use flowstone_types::{LeaderEpoch, Offset, ProducerId, Timestamp};
 
 use super::transactions::{Control, Transactions};
 use super::{Checkpoint, KeyMap, Mapping, Span, Stage, Uncleanable};
@@ -56,6 +56,8 @@ struct Progress {
     pinned: BTreeSet<i64>,
     /// The earliest delete horizon at which a later pass can remove something.
     horizon: Option<Timestamp>,
+    /// The highest leader epoch so far. Nothing precedes epoch 0, so nobody asks where that begins.
+    leader_epoch: LeaderEpoch,
 }
 
 /// The records of a batch that stay.
@@ -77,8 +79,12 @@ enum Verdict {
 impl Sweep {
     /// Follows a mapping that has ended. The first group must begin with the segment of the log start.
     pub fn new(mapping: Mapping, rules: Rules) -> Self {
-        let transactions = Transactions::new(mapping.log_start);
-        let progress = Progress { transactions, pinned: BTreeSet::new(), horizon: None };
+        let progress = Progress {
+            transactions: Transactions::new(mapping.log_start),
+            pinned: BTreeSet::new(),
+            horizon: None,
+            leader_epoch: LeaderEpoch(0),
+        };
         Self {
             end: mapping.end(),
             keys: mapping.keys,
@@ -244,7 +250,9 @@ impl Stage for Sweep {
         is_last: bool,
     ) -> Result<ControlFlow<()>, Uncleanable> {
         let ends_group = is_last && self.is_in_last_segment;
-        let must_stay = ends_group || self.rules.last_batches.contains(header);
+        let begins_epoch = header.leader_epoch > self.progress.leader_epoch;
+        self.progress.leader_epoch = self.progress.leader_epoch.max(header.leader_epoch);
+        let must_stay = begins_epoch || ends_group || self.rules.last_batches.contains(header);
         let verdict = if header.attributes.is_control() {
             self.control(header, batch, must_stay)?
         } else {

@@ -33,6 +33,7 @@ struct Replica {
     checkpoint: Checkpoint,
     now: Timestamp,
     may_expire: bool,
+    leader_epoch: LeaderEpoch,
     /// Cleaned segments that were written.
     written: usize,
 }
@@ -49,12 +50,13 @@ impl Replica {
             checkpoint: Checkpoint::default(),
             now,
             may_expire: true,
+            leader_epoch: LeaderEpoch(0),
             written: 0,
         }
     }
 
     fn begin(&self) -> BatchBuilder {
-        BatchBuilder::new(self.log.end()).leader_epoch(LeaderEpoch(0))
+        BatchBuilder::new(self.log.end()).leader_epoch(self.leader_epoch)
     }
 
     fn append(&mut self, batch: &Bytes) {
@@ -189,6 +191,13 @@ impl Replica {
         all.map(|(_, header, bytes)| (header, Bytes::copy_from_slice(bytes))).collect()
     }
 
+    /// A new replica that has copied this log.
+    fn copy(&self) -> Self {
+        let mut copy = Self::new(1 << 20);
+        self.batches_from(Offset::ZERO).iter().for_each(|(_, batch)| copy.append(batch));
+        copy
+    }
+
     /// What a `read_committed` consumer gets. As Kafka's, it skips an aborted producer until it sees the marker.
     fn consume(&self) -> Vec<Record> {
         let (mut waiting, mut skipped) = (self.all_aborted(), BTreeSet::new());
@@ -246,9 +255,12 @@ fn compare(cleaned: &Replica, whole: &Replica) {
         assert_eq!(producers(&state), expected, "from the snapshot at {base}");
     }
     if cleaned.log.start() == Offset::ZERO {
-        let mut copy = Replica::new(1 << 20);
-        cleaned.batches_from(Offset::ZERO).iter().for_each(|(_, batch)| copy.append(batch));
+        let copy = cleaned.copy();
         assert_eq!(copy.log.end(), whole.log.end());
+        for epoch in (0..=whole.leader_epoch.0).map(LeaderEpoch) {
+            let end_in = |log: &Log| log.epochs.end_of(epoch, log.end());
+            assert_eq!(end_in(&copy.log), end_in(&whole.log));
+        }
         assert_eq!(producers(&copy.log.producers), expected);
         assert_eq!(copy.consume(), read);
     }
@@ -270,7 +282,8 @@ fn consumers_and_new_replicas_see_the_same_after_every_pass() {
         let mut senders = [(0_i16, 0_i32); 4];
         for step in 0..150 {
             cleaned.now.0 += draw(20) as i64;
-            whole.now = cleaned.now;
+            cleaned.leader_epoch = LeaderEpoch(step / 20);
+            (whole.now, whole.leader_epoch) = (cleaned.now, cleaned.leader_epoch);
             let id = draw(5) as usize;
             match draw(10) {
                 0 => {
@@ -335,6 +348,25 @@ fn consumers_and_new_replicas_see_the_same_after_every_pass() {
     }
 }
 
+/// The leader of epoch 1 may return with uncommitted records from offset 1 on. The new replica must tell it to truncate them.
+#[test]
+fn a_new_replica_learns_where_each_leader_epoch_ends() {
+    let mut replica = Replica::new(1 << 20);
+    for epoch in [1, 2, 2, 2, 3, 3] {
+        replica.leader_epoch = LeaderEpoch(epoch);
+        replica.put("key", Some("value"));
+    }
+    replica.roll();
+    replica.clean_all();
+    assert_eq!(replica.offsets(), [5]);
+    let copy = replica.copy().log;
+    for (epoch, end) in [(0, 0), (1, 1), (2, 4), (3, 6)] {
+        let epoch = LeaderEpoch(epoch);
+        assert_eq!(copy.epochs.end_of(epoch, copy.end()), (epoch, Offset(end)));
+    }
+    assert_eq!(replica.batches_from(Offset::ZERO).len(), 4);
+}
+
 #[test]
 fn a_batch_may_have_more_keys_than_are_looked_up_at_once() {
     let mut replica = Replica::new(1 << 20);
@@ -396,6 +428,50 @@ fn a_marker_goes_one_retention_after_its_transaction() {
         left.push((replica.batches_from(Offset::ZERO).len(), replica.all_aborted().len()));
     }
     assert_eq!(left, [(3, 1), (3, 0), (2, 0)]);
+}
+
+/// Without the marker, that replica would never end the transaction.
+#[test]
+fn a_marker_stays_while_a_replica_may_lack_it() {
+    let mut replica = with_aborted_record();
+    replica.log.producers = ProducerState::default();
+    for (may_expire, batches) in [(false, 3), (true, 2)] {
+        replica.may_expire = may_expire;
+        for _ in 0..3 {
+            replica.clean_all();
+            replica.now.0 += RETENTION_MS;
+        }
+        assert_eq!(replica.batches_from(Offset::ZERO).len(), batches);
+    }
+}
+
+/// KAFKA-5413.
+#[test]
+fn segments_are_not_merged_across_more_offsets_than_an_index_holds() {
+    let (mut replica, far) = (Replica::new(1 << 20), i64::from(i32::MAX));
+    for (offset, key) in [(0, b"a"), (1, b"b"), (far, b"a"), (far + 1, b"c"), (far + 2, b"b")] {
+        let mut batch = BatchBuilder::new(Offset(offset)).leader_epoch(LeaderEpoch(0));
+        batch.push(replica.now, Some(key), Some(b"value"), &[]);
+        replica.append(&batch.build());
+        replica.roll();
+    }
+    replica.clean_all();
+    assert_eq!(replica.offsets(), [far, far + 1, far + 2]);
+    assert_eq!(replica.log.spans().map(|span| span.end.0).collect::<Vec<_>>(), [far + 1, far + 3]);
+}
+
+/// KAFKA-20036. Each timestamp is encoded as its distance from the delete horizon.
+#[test]
+fn a_cleaned_segment_may_be_larger_than_segment_bytes() {
+    let mut replica = Replica::new(900);
+    let mut batch = replica.begin();
+    (0..100).for_each(|key| batch.push(replica.now, Some(&[key]), None, &[]));
+    replica.append(&batch.build());
+    replica.roll();
+    assert!(replica.log.bytes() <= 900);
+    replica.clean_all();
+    assert!(replica.log.bytes() > 900);
+    assert_eq!(replica.offsets(), (0..100).collect::<Vec<_>>());
 }
 
 #[test]
