@@ -44,8 +44,20 @@ pub enum Effect<A, W> {
         /// The log start offset.
         log_start: Offset,
     },
+    /// Delete the whole log, start a new one at offset 0, and call `truncated`.
+    CopyAgain(WhyCopyAgain),
     /// Ask the leader (ListOffsets) where its log starts and ends, and call `leader_range`.
     AskLeaderRange(LeaderEpoch),
+}
+
+/// Why a follower gives up records that agree with the leader's.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum WhyCopyAgain {
+    /// The log is from an earlier assignment, and could bring deleted keys back.
+    MayLackTombstones,
+    /// The uncleanly elected leader lacks committed records. Here they may have replaced older records, which the leader
+    /// still has.
+    MayLackReplacedRecords,
 }
 
 /// Why appended records are not acknowledged.

@@ -11,7 +11,7 @@
 //!   then it may be the last copy.
 //! - Truncation also removes the epochs that begin at the new end (KAFKA-10706).
 
-use crate::effect::Effect;
+use crate::effect::{Effect, WhyCopyAgain};
 use crate::metadata::{EpochCache, EpochEnd, LogEnds};
 use crate::replica::{Replica, Role};
 use crate::waits::On;
@@ -50,7 +50,7 @@ pub enum Fetching {
     Appending,
     /// Not all appended records are durable yet.
     Flushing,
-    /// [`Effect::Truncate`] or [`Effect::StartAt`] is in progress.
+    /// [`Effect::Truncate`], [`Effect::StartAt`] or [`Effect::CopyAgain`] is in progress.
     Truncating,
     /// [`Effect::AskLeaderRange`] is in progress.
     AskingRange,
@@ -249,7 +249,7 @@ impl<A, W> Replica<A, W> {
             return self.skip_to(answer.log_start, effects);
         }
         if self.may_lack_tombstones(answer) {
-            return self.truncate(Offset::ZERO, effects);
+            return self.copy_again(WhyCopyAgain::MayLackTombstones, effects);
         }
         self.may_have_returned = false;
         if let Some(batches) = answer.batches {
@@ -279,12 +279,11 @@ impl<A, W> Replica<A, W> {
 
     /// Whether this log could bring deleted keys back. While the broker was no replica, the others kept no tombstones for it.
     /// Tombstones expire only below the high watermark, and a log that ends below it is not in the ISR.
-    pub fn may_lack_tombstones(&self, answer: &Fetched) -> bool {
-        let is_behind = answer.diverging.is_none() && self.log.end < answer.high_watermark;
+    fn may_lack_tombstones(&self, answer: &Fetched) -> bool {
         self.may_have_returned
             && self.rules.is_compacted
             && self.log.start < self.log.end
-            && is_behind
+            && self.log.end < answer.high_watermark
     }
 
     /// [`Effect::Append`] is done. The log ends at `end`, and its last batch has this epoch.
@@ -422,13 +421,10 @@ impl<A, W> Replica<A, W> {
     }
 
     fn truncate(&mut self, to: Offset, effects: &mut Vec<Effect<A, W>>) {
-        let mut to = to;
         let loses_copies =
             self.rules.is_rewritten && to < self.high_watermark && self.log.start > Offset::ZERO;
         if loses_copies || to < self.compacted_below {
-            // The uncleanly elected leader lacks committed records. Here they may have replaced older records, which the
-            // leader still has. So its whole log is copied.
-            to = Offset::ZERO;
+            return self.copy_again(WhyCopyAgain::MayLackReplacedRecords, effects);
         }
         if to < self.log.start {
             // The new end is below the log start: the uncleanly elected leader never had the records that were
@@ -440,6 +436,18 @@ impl<A, W> Replica<A, W> {
             effects.push(Effect::Truncate(to));
             self.set_fetching(Fetching::Truncating);
         }
+        self.lower_high_watermark(to, effects);
+    }
+
+    fn copy_again(&mut self, why: WhyCopyAgain, effects: &mut Vec<Effect<A, W>>) {
+        self.log = LogEnds { start: Offset::ZERO, end: Offset::ZERO, durable: Offset::ZERO };
+        effects.push(Effect::CopyAgain(why));
+        self.set_fetching(Fetching::Truncating);
+        self.lower_high_watermark(Offset::ZERO, effects);
+    }
+
+    /// The log is truncated to `to`.
+    fn lower_high_watermark(&mut self, to: Offset, effects: &mut Vec<Effect<A, W>>) {
         if self.high_watermark > to {
             self.set_high_watermark(to, effects);
         } else {
@@ -448,7 +456,7 @@ impl<A, W> Replica<A, W> {
         }
     }
 
-    /// All [`Effect::Truncate`] and [`Effect::StartAt`] are done. `epochs` are those of the remaining log.
+    /// The effect that [`Fetching::Truncating`] waits for is done. `epochs` are those of the remaining log.
     pub fn truncated(&mut self, epochs: &impl EpochCache, effects: &mut Vec<Effect<A, W>>) {
         let Role::Follower(follower) = &mut self.role else { return };
         if follower.fetching == Fetching::Truncating {

@@ -40,7 +40,7 @@ mod throttle;
 mod waits;
 
 pub use confirm::Confirmation;
-pub use effect::{Effect, NotCommitted, Refused};
+pub use effect::{Effect, NotCommitted, Refused, WhyCopyAgain};
 pub use follower::{
     FetchError, FetchPosition, Fetched, FetchedBatches, Fetching, Follower, LeaderRange,
 };

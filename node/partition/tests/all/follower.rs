@@ -349,7 +349,7 @@ fn offsets_of_groups_are_copied_whole_from_an_unclean_leader() {
     for leader_end in [2, 5] {
         let mut sut = following_a_coordinator();
         sut.fetched(&sut.position(), &Fetched { log_start: Offset(4), ..nothing(10) });
-        let begin = Effect::StartAt { base: Offset(0), log_start: Offset(0) };
+        let begin = Effect::CopyAgain(WhyCopyAgain::MayLackReplacedRecords);
         let effects = sut.fetched(&sut.position(), &diverging(4, leader_end));
         assert_eq!(effects, [begin, Effect::HighWatermark(Offset(0))]);
     }
@@ -368,7 +368,7 @@ fn an_added_replica_of_a_compacted_partition_starts_empty_if_it_may_have_missed_
     };
     let is_emptied = |sut: &mut Sut, high_watermark| {
         sut.fetched(&sut.position(), &nothing(high_watermark))
-            .contains(&Effect::Truncate(Offset(0)))
+            .contains(&Effect::CopyAgain(WhyCopyAgain::MayLackTombstones))
     };
     let opened = |is_compacted| {
         let mut sut = Sut::new(10, 5, &[(4, 0)]);
@@ -398,17 +398,19 @@ fn an_added_replica_keeps_a_compacted_log_that_has_the_current_leader_epoch() {
     let mut sut = Sut::new(10, 5, &[(4, 0)]);
     sut.replica.reconfigure(Rules { is_compacted: true, ..Rules::default() }, &mut Vec::new());
     sut.apply(&Told { adding: nodes(&[1]), ..told(2, 4, 20, &[2, 1], &[2]) });
-    assert!(!sut.fetched(&sut.position(), &nothing(11)).contains(&Effect::Truncate(Offset(0))));
+    sut.fetched(&sut.position(), &nothing(11));
+    assert_eq!(sut.position().offset, Offset(10));
 }
 
 /// A key had a value at offset 1, which the value at 6 has replaced here. The uncleanly elected leader has only the first.
 #[test]
 fn a_compacted_log_is_copied_whole_from_a_leader_that_lacks_its_records() {
-    for (compacted_below, to) in [(5, 5), (7, 0)] {
+    let whole = Effect::CopyAgain(WhyCopyAgain::MayLackReplacedRecords);
+    for (compacted_below, effect) in [(5, Effect::Truncate(Offset(5))), (7, whole)] {
         let mut sut = Sut::following();
         sut.fetched(&sut.position(), &nothing(10));
         sut.replica.log_compacted(Offset(compacted_below));
-        assert_eq!(sut.fetched(&sut.position(), &diverging(4, 5))[0], Effect::Truncate(Offset(to)));
+        assert_eq!(sut.fetched(&sut.position(), &diverging(4, 5))[0], effect);
     }
 }
 

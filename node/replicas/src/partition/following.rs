@@ -32,15 +32,7 @@ impl Partition {
         let is_refused = self.shell.run_with(records, |replica, effects| {
             let was_ready = fetching(replica) == Some(Fetching::Ready);
             replica.log_compacted(self.log.compacted_below());
-            let is_outdated = replica.may_lack_tombstones(answer);
             replica.fetched(asked, answer, &EpochsOf(&self.log), now(), effects);
-            if is_outdated && fetching(replica) == Some(Fetching::Truncating) {
-                tracing::info!(
-                    topic = &*self.topic,
-                    partition = self.id.index,
-                    "emptying the log of a compacted replica that a reassignment adds: it may have missed tombstones, and is copied again"
-                );
-            }
             was_ready && matches!(fetching(replica), Some(Fetching::BackingOff { .. }))
         });
         if is_refused {

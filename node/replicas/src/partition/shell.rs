@@ -13,7 +13,7 @@ use bytes::Bytes;
 use flowstone_base::throttles::Throttles;
 use flowstone_partition::{
     Acks, Changes, Effect, EpochCache, EpochEnd, LogEnds, NotCommitted, On, Refused, Replica, Role,
-    Rules,
+    Rules, WhyCopyAgain,
 };
 use flowstone_runtime::{local, now, spawn, wall_clock};
 use flowstone_store::{AppendError, CopyError, Log, StorageError, Watcher};
@@ -21,7 +21,7 @@ use flowstone_types::{Instant, LeaderEpoch, NodeId, Offset, PartitionId};
 use std::cell::{Cell, OnceCell, Ref, RefCell};
 use std::fmt::Display;
 use std::rc::{Rc, Weak};
-use tracing::warn;
+use tracing::{info, warn};
 
 /// Is told whether the records of a produce are as safe as its producer wants.
 pub type Ack = local::Sender<Result<(), NotCommitted>>;
@@ -192,6 +192,10 @@ impl Shell {
                 Effect::Append { leader_epoch } => copying = Some(leader_epoch),
                 Effect::Truncate(to) => cut = Some(Cut::From(to)),
                 Effect::StartAt { base, log_start } => cut = Some(Cut::All { base, log_start }),
+                Effect::CopyAgain(why) => {
+                    self.with_log(|log| log_copy_again(log, why));
+                    cut = Some(Cut::All { base: Offset::ZERO, log_start: Offset::ZERO });
+                }
             }
         }
         self.effects.replace(effects);
@@ -378,6 +382,19 @@ impl Shell {
         }
         self.work.set_deadline(self.id, self.alarm.replace(Instant::NEVER), Instant::NEVER);
     }
+}
+
+fn log_copy_again(log: &Log, why: WhyCopyAgain) {
+    let (topic, partition) = (&**log.topic(), log.id().index);
+    let what = match why {
+        WhyCopyAgain::MayLackTombstones => {
+            "that a reassignment adds: it may have missed tombstones"
+        }
+        WhyCopyAgain::MayLackReplacedRecords => {
+            "whose leader lacks committed records: it may have removed records that these replaced"
+        }
+    };
+    info!(topic, partition, "emptying the log of a compacted replica {what}, and is copied again");
 }
 
 impl Watcher for Shell {

@@ -108,7 +108,7 @@ impl Sut {
                 Effect::Truncate(to) => {
                     self.epochs.truncate_from_end(*to);
                 }
-                Effect::StartAt { .. } => self.epochs = Epochs::default(),
+                Effect::StartAt { .. } | Effect::CopyAgain(_) => self.epochs = Epochs::default(),
                 _ => {}
             }
         }

@@ -125,6 +125,10 @@ impl Broker {
                         );
                     }
                 }
+                Effect::CopyAgain(_) => {
+                    stored.log.start_at(Offset::ZERO, Offset::ZERO);
+                    stage.world.done_after(self.machine, MILLI, Io::Truncated { partition: id });
+                }
                 Effect::AskLeaderRange(_) => {
                     // The question goes to whoever leads by the latest metadata.
                     let leader = running.replica.current_leader();
