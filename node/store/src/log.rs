@@ -297,11 +297,11 @@ impl Log {
         self.0.queue();
     }
 
-    /// Where this batch of a client is, if the log has it already: the retry of an idempotent producer. It needs no
+    /// Where this batch is, if the log has it already: the retry of an idempotent producer. It needs no
     /// append, so it is answered even where none is allowed.
-    pub fn find(&self, batch: &Checked) -> Option<Appended> {
+    pub fn find(&self, batch: &Checked, origin: Origin) -> Option<Appended> {
         let state = self.0.state.borrow();
-        state.core.find(&batch.header).map(|known| state.retried(batch, known))
+        state.core.find(&batch.header, origin).map(|known| state.retried(batch, known))
     }
 
     /// Whether it would take a batch now, as far as its disk is concerned.

@@ -276,9 +276,9 @@ impl Log {
         Placed { base_offset, last_offset, position, sealed }
     }
 
-    /// Where a client's batch is, if the log has it already.
-    pub fn find(&self, header: &BatchHeader) -> Option<Duplicate> {
-        self.producers.check(header, Origin::Client, self.end).ok().and_then(Duplicate::of)
+    /// Where a batch is, if [`Log::append`] would take it for a retry.
+    pub fn find(&self, header: &BatchHeader, origin: Origin) -> Option<Duplicate> {
+        self.producers.check(header, origin, self.end).ok().and_then(Duplicate::of)
     }
 
     /// Whether the batch with this header, whose offsets are final, must go to a new segment.

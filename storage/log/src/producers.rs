@@ -210,6 +210,7 @@ impl ProducerState {
         }
         let id = header.producer_id.0;
         let known = self.producers.get(&id);
+        // A coordinator does not number its batches, so each of them would look like a retry.
         if origin == Origin::Client
             && let Some(batch) = known.and_then(|producer| producer.duplicate_of(header))
         {

@@ -186,9 +186,8 @@ impl Partition {
                 LogState::Online | LogState::Full | LogState::Closed => AppendError::Closed,
             })),
             // A retry of what is in the log already is no new append. Its producer must not take it for refused.
-            // A coordinator does not number its batches, so each of them would look like a retry.
-            Err(refused @ Refused::NotEnoughReplicas) if origin == Origin::Client => {
-                self.log.find(&batch).ok_or(NotAppended::Refused(refused))
+            Err(refused @ Refused::NotEnoughReplicas) => {
+                self.log.find(&batch, origin).ok_or(NotAppended::Refused(refused))
             }
             Err(refused) => Err(NotAppended::Refused(refused)),
         };

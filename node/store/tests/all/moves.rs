@@ -373,7 +373,8 @@ fn judge(image: &Image, promised: Promised) {
                 let number = found[(offset - start) as usize];
                 assert_eq!((number, log.epoch_of(Offset(offset)).0), *record, "at {offset}");
             }
-            assert!(end == 0 || log.find(&record(0, end - 1)).is_some(), "its producer is known");
+            let is_known = end == 0 || log.find(&record(0, end - 1), Origin::Client).is_some();
+            assert!(is_known, "its producer is known");
         }
     });
 }
