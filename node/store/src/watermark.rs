@@ -15,7 +15,8 @@ impl Log {
             self.0.mark_changed();
         }
         state.high_watermark = Some(to);
-        state.core.committed(to);
+        let stored = state.ends.written().max(state.stable());
+        state.core.committed(to.min(stored));
     }
 
     /// Has the high watermark stored within `replica.high.watermark.checkpoint.interval.ms`. A partition without other replicas

@@ -37,7 +37,7 @@ pub struct Log {
     active: Active,
     start: Offset,
     end: Offset,
-    /// In log order. It has at most one entry for each marker above the high watermark.
+    /// In log order. It has at most one entry for each marker that is not committed or not written.
     ended: VecDeque<markers::Ended>,
     /// Which leader epoch began where.
     pub epochs: Epochs,

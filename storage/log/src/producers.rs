@@ -168,6 +168,14 @@ pub struct Marker {
     pub bumps_epoch: bool,
 }
 
+/// A transaction that has records in a partition, and no marker yet.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct OpenTransaction {
+    producer: i64,
+    epoch: i16,
+    first: Offset,
+}
+
 /// One row of DescribeProducers.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct ActiveProducer {
@@ -306,18 +314,23 @@ impl ProducerState {
         }
     }
 
-    /// The state without the batches from `end` on, of which none is a marker. A producer is left out if none of its remembered
-    /// batches is earlier and it had no open transaction.
+    /// The state without the batches from `end` on, whose markers have ended the transactions `ended`. A producer is left out if
+    /// none of its remembered batches is earlier and it had no open transaction.
     #[must_use]
-    pub fn before(&self, end: Offset) -> Self {
+    pub(crate) fn before(&self, end: Offset, ended: impl Iterator<Item = OpenTransaction>) -> Self {
         let mut state = self.clone();
-        state.open.retain(|(first, _)| *first < end);
+        for open in ended.filter(|open| open.first < end) {
+            if let Some(producer) = state.producers.get_mut(&open.producer) {
+                (producer.epoch, producer.transaction) = (open.epoch, Some(open.first));
+            }
+        }
         state.producers.retain(|_, producer| {
             let had_batches = !producer.batches.is_empty();
             producer.batches.retain(|batch| batch.last_offset < end);
             producer.transaction = producer.transaction.filter(|first| *first < end);
             !had_batches || !producer.batches.is_empty() || producer.transaction.is_some()
         });
+        state.find_open();
         state
     }
 
@@ -385,6 +398,12 @@ impl ProducerState {
     /// The first offset of the oldest open transaction.
     pub fn first_open(&self) -> Option<Offset> {
         self.open.first().map(|(first, _)| *first)
+    }
+
+    /// The open transaction of a producer.
+    pub(crate) fn open_transaction(&self, ProducerId(id): ProducerId) -> Option<OpenTransaction> {
+        let known = self.producers.get(&id)?;
+        Some(OpenTransaction { producer: id, epoch: known.epoch, first: known.transaction? })
     }
 
     /// When the producer of the oldest open transaction last wrote, or when the log was opened.

@@ -107,7 +107,7 @@ impl Active {
     ) -> Self {
         index.truncate(end);
         times.truncate(end);
-        aborted.truncate(end);
+        aborted.split_off(end);
         Self { aborted, ..Self::reopened(index, times, first, created) }
     }
 

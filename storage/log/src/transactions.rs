@@ -72,9 +72,9 @@ impl TransactionIndex {
         self.0.push(aborted);
     }
 
-    /// Forgets the transactions whose markers are at or behind `end`.
-    pub(crate) fn truncate(&mut self, end: Offset) {
-        self.0.truncate(self.0.partition_point(|aborted| aborted.last < end));
+    /// Removes and returns the transactions whose markers are at or behind `end`.
+    pub(crate) fn split_off(&mut self, end: Offset) -> Self {
+        Self(self.0.split_off(self.0.partition_point(|aborted| aborted.last < end)))
     }
 
     /// The transactions, by their markers.

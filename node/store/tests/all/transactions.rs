@@ -2,12 +2,14 @@
 //! that say so.
 
 use std::path::Path;
+use std::time::Duration;
 
 use crate::common::*;
 use bytes::Bytes;
 use flowstone_batch::{BatchBuilder, ControlType, EndTxnMarker};
 use flowstone_log::Marker;
-use flowstone_store::{Log, LogConfig, ReadError, StorageError};
+use flowstone_runtime::{sleep, wall_clock};
+use flowstone_store::{Durability, Log, LogConfig, LogState, ReadError, StorageError};
 use flowstone_types::{LeaderEpoch, Offset, ProducerId, Timestamp};
 
 fn data(at: i64, producer: i64) -> Bytes {
@@ -209,4 +211,37 @@ fn a_marker_ends_what_kafka_left_open_and_survives_a_restart() {
         assert_eq!(log.first_undecided(), None);
         assert_eq!(aborted(&log, 10..13).await, [(3, 10)]);
     });
+}
+
+/// With the default `segment.bytes`, all records are in the active segment. Only their deletion makes space for the marker.
+#[test]
+fn retention_frees_a_full_disk_on_which_a_marker_waits() {
+    for durability in [Durability::Flushed, Durability::Memory] {
+        live_in(1, move |control, machine| async move {
+            let (_, store) = store_with(Path::new("/data"), |it| it.retention_check_ms = 0).await;
+            let config = LogConfig { durability, file_delete_delay_ms: 0, ..LogConfig::default() };
+            let (log, ear) = open(&store, config.clone()).await;
+            let copy = |batches: &[Bytes]| {
+                log.append_as_follower(batches.concat().into(), LeaderEpoch(0), wall_clock())
+            };
+            copy(&[data(0, 1)]).unwrap();
+            for number in 1..9 {
+                append(&log, batch(number, 900_000));
+            }
+            sleep(Duration::from_secs(5)).await;
+            control.set_capacity(machine, Some(control.disk_used(machine)));
+            let mut large = BatchBuilder::new(Offset(9)).leader_epoch(LeaderEpoch(0));
+            large.push(wall_clock(), None, Some(&vec![0; 5 << 20]), &[]);
+            copy(&[large.build(), marker(10, 1, ControlType::Abort)]).unwrap();
+            ear.until(|ear| ear.stalled.get()).await;
+            log.set_high_watermark(log.durable_end());
+            log.reconfigure(LogConfig { retention_bytes: 0, ..config }.into());
+            for _ in 0..10 {
+                store.tick(wall_clock()).await;
+                sleep(Duration::from_secs(1)).await;
+            }
+            assert!(matches!(log.state(), LogState::Online), "{durability:?}");
+            assert_eq!(log.durable_end(), Offset(11));
+        });
+    }
 }

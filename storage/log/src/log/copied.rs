@@ -58,11 +58,10 @@ impl Log {
             return Err(NotCopied::Offsets { base, delta: header.last_offset_delta });
         }
         let segments = self.make_room(header, now);
-        let oldest = self.producers.first_open();
+        self.note_ended(header);
         if let Some(aborted) = self.producers.replay(header, batch, now) {
             self.active.aborted.push(aborted);
         }
-        self.note_ended(oldest, base);
         self.epochs.assign(header.leader_epoch, base);
         self.active.push(header, self.config.index_interval_bytes);
         self.end = last.plus(1);

@@ -8,13 +8,16 @@ use flowstone_batch::{BatchBuilder, BatchHeader, ControlType, EndTxnMarker, NO_S
 use flowstone_types::{LeaderEpoch, Offset, Timestamp};
 
 use super::{Log, Placed, Refused};
-use crate::producers::Marker;
+use crate::producers::{Marker, OpenTransaction};
 
-/// The oldest open transaction was ended by a marker.
+/// What was open just before a marker.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Ended {
-    first: Offset,
     pub marker: Offset,
+    /// The first offset of the oldest transaction.
+    oldest: Offset,
+    /// The transaction of the marker's producer.
+    pub transaction: Option<OpenTransaction>,
 }
 
 impl Log {
@@ -30,33 +33,33 @@ impl Log {
         let batch = marker_batch(marker, self.end, epoch, now);
         let header = BatchHeader::parse(&batch).expect("the batch was just built");
         let placed = self.place(&header, now);
-        let oldest = self.producers.first_open();
+        self.note_ended(&header);
         if let Some(aborted) = self.producers.end_transaction(&header, marker, now) {
             self.active.aborted.push(aborted);
         }
-        self.note_ended(oldest, header.base_offset);
         Ok((batch, placed))
     }
 
-    /// Notes what the batch at `at` did to the oldest open transaction, which began at `oldest`.
-    pub(super) fn note_ended(&mut self, oldest: Option<Offset>, at: Offset) {
-        if let Some(first) = oldest
-            && self.producers.first_open() != oldest
+    /// Notes what is open, if this batch is a marker. The producers are told of the batch afterwards.
+    pub(super) fn note_ended(&mut self, header: &BatchHeader) {
+        if header.attributes.is_control()
+            && let Some(oldest) = self.producers.first_open()
         {
-            self.ended.push_back(Ended { first, marker: at });
+            let transaction = self.producers.open_transaction(header.producer_id);
+            self.ended.push_back(Ended { marker: header.base_offset, oldest, transaction });
         }
     }
 
-    /// Forgets the transactions whose markers are below the high watermark.
-    pub fn committed(&mut self, high_watermark: Offset) {
-        while self.ended.pop_front_if(|ended| ended.marker < high_watermark).is_some() {}
+    /// Forgets the transactions whose markers are below `end`. These markers are committed, and wait for no write.
+    pub fn committed(&mut self, end: Offset) {
+        while self.ended.pop_front_if(|ended| ended.marker < end).is_some() {}
     }
 
     /// The first offset of the oldest transaction without a marker below the high watermark, and at least the log start.
     /// `None` if there is no such transaction.
     pub fn first_undecided(&self, high_watermark: Offset) -> Option<Offset> {
         let decided = self.ended.partition_point(|ended| ended.marker < high_watermark);
-        let ended = self.ended.get(decided).map(|ended| ended.first);
+        let ended = self.ended.get(decided).map(|ended| ended.oldest);
         ended.or(self.producers.first_open()).map(|first| first.max(self.start))
     }
 }

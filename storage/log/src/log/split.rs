@@ -11,13 +11,15 @@ use crate::segment::Active;
 
 impl Log {
     /// Ends the active segment before `last`, its last batches, which become the first batches of the next segment. Returns
-    /// `None`, and changes nothing, if there is no earlier batch in the segment or if `last` has a transaction marker.
+    /// `None`, and changes nothing, if there is no earlier batch in the segment or if `last` has the promotion of a mirror topic.
     ///
     /// Use this only for a segment that is deleted next: its largest timestamp may be one of `last`.
     pub fn roll_before(&mut self, last: &[BatchHeader], now: Timestamp) -> Option<Sealed> {
         let next = last.first()?.base_offset;
         let moved: u64 = last.iter().map(|header| header.total_len() as u64).sum();
-        if moved >= self.active.bytes || last.iter().any(|header| header.attributes.is_control()) {
+        let is_promotion =
+            |it: &BatchHeader| it.attributes.is_control() && !it.attributes.is_transactional();
+        if moved >= self.active.bytes || last.iter().any(is_promotion) {
             return None;
         }
         let mut ended = core::mem::replace(&mut self.active, Active::new(next, now));
@@ -31,10 +33,13 @@ impl Log {
             offset: largest.offset.min(next.plus(-1)),
             ..largest
         });
+        self.active.aborted = ended.aborted.split_off(next);
         let aborted = ended.aborted.clone();
         let (segment, index, times) = ended.seal(now);
         self.sealed.push(segment);
-        let (snapshot, epochs) = (self.producers.before(next).snapshot(), self.epochs.take_dirty());
+        let markers = self.ended.iter().filter(|ended| ended.marker >= next);
+        let producers = self.producers.before(next, markers.filter_map(|ended| ended.transaction));
+        let (snapshot, epochs) = (producers.snapshot(), self.epochs.take_dirty());
         Some(Sealed { segment, index, times, aborted, next, snapshot, epochs })
     }
 }

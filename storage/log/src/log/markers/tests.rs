@@ -213,6 +213,27 @@ fn a_marker_that_begins_a_segment_is_in_its_index_and_not_in_the_snapshot_before
     assert_eq!(log.active().aborted.entries().len(), 1);
 }
 
+/// A crash can lose the markers. Their coordinators then send them again.
+#[test]
+fn a_segment_that_ends_before_waiting_markers_leaves_their_transactions_open() {
+    let mut log = log();
+    write(&mut log, v2(1, 0, 0)).unwrap();
+    write(&mut log, v1(2, 0, 0)).unwrap();
+    let markers = [Marker { bumps_epoch: true, ..abort(1, 1) }, abort(2, 0)];
+    let batches = markers.map(|marker| log.append_marker(&marker, LEADER, NOW).unwrap().0);
+    let waiting = batches.map(|batch| BatchHeader::parse(&batch).unwrap());
+    let sealed = log.roll_before(&waiting, NOW).unwrap();
+    assert_eq!((sealed.next, sealed.segment.has_aborted), (Offset(2), false));
+    assert_eq!(log.active().aborted.entries().len(), 2);
+
+    let producers = crate::ProducerState::load(&sealed.snapshot, sealed.next, NOW).unwrap();
+    let active = crate::Active::new(sealed.next, NOW);
+    let opened = Opened { active, end: sealed.next, producers, ..Opened::empty(NOW) };
+    let mut recovered = Log::new(Arc::clone(log.config()), 0, opened);
+    assert_eq!(markers.map(|marker| end(&mut recovered, marker)), [Ok(()), Ok(())]);
+    assert_eq!(recovered.active().aborted, log.active().aborted);
+}
+
 #[test]
 fn open_transactions_are_limited() {
     let mut log = log();
