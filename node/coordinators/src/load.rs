@@ -189,7 +189,9 @@ impl Loading {
                     group.hear_from(&member, turn.now.clock);
                 }
                 // If `group.max.size` was lowered, a rebalance refuses the members that join last (KIP-389).
-                if group.roster.len() > turn.config.members_max() {
+                // A group that had to rebalance when it became a classic group has no leader.
+                let lacks_leader = group.leader.is_none() && !group.roster.is_empty();
+                if lacks_leader || group.roster.len() > turn.config.members_max() {
                     group.prepare_rebalance(turn);
                 }
             });
@@ -357,7 +359,7 @@ fn classic_group(id: &Text, value: GroupMetadataValue) -> Result<ClassicGroup, R
     }
     if !group.roster.is_empty() {
         group.state = State::Stable { sync_by: Instant::NEVER };
-        if !group.leader.as_ref().is_some_and(|leader| group.roster.contains(leader)) {
+        if group.leader.as_ref().is_some_and(|leader| !group.roster.contains(leader)) {
             group.leader = group.roster.iter().next().map(|(id, _)| id.clone());
         }
     }

@@ -49,15 +49,18 @@ schema! {
     }
 }
 
+/// Partition indexes by topic name.
+pub(crate) type ByTopicName = Vec<(String, Vec<i32>)>;
+
 pub(crate) struct Subscription {
     pub topics: BTreeSet<Text>,
-    pub owned: Vec<(String, Vec<i32>)>,
+    pub owned: ByTopicName,
     pub rack: Option<Text>,
 }
 
 #[derive(Default)]
 pub(crate) struct Assignment {
-    pub partitions: Vec<(String, Vec<i32>)>,
+    pub partitions: ByTopicName,
     pub has_user_data: bool,
 }
 
@@ -114,7 +117,7 @@ fn read<M: Message>(bytes: &[u8]) -> Option<M> {
     M::decode_from(version.min(M::VERSION_MAX), &mut reader).ok()
 }
 
-fn pairs(topics: Vec<NamedPartitions>) -> Vec<(String, Vec<i32>)> {
+fn pairs(topics: Vec<NamedPartitions>) -> ByTopicName {
     topics.into_iter().map(|topic| (topic.topic, topic.partitions)).collect()
 }
 

@@ -1,12 +1,11 @@
 //! Turns a classic group with members into a consumer group, and back (`group.consumer.migration.policy`).
 
 use super::draft::Draft;
-use super::member::{Classic, Current, Member, Metadata, PartitionEpochs, Partitions};
-use crate::classic::subscription::{self, Subscription};
+use super::member::{Classic, Current, Member, Metadata, Partitions};
+use crate::classic::subscription::{self, ByTopicName, Subscription};
 use crate::classic::{self, CONSUMER_PROTOCOL, ClassicGroup, State, Waiting};
 use crate::config::{Config, Migration, millis};
 use crate::error::{Error, Failure};
-use crate::members::Progress;
 use crate::request::Text;
 use alloc::format;
 use alloc::sync::Arc;
@@ -36,72 +35,56 @@ impl Draft<'_> {
         } else if classic.roster.len() > self.config.members_max() {
             return Err(refused("the group size exceeds the consumer group maximum size"));
         }
+        let mut kept = Vec::new();
         for (id, member) in classic.roster.iter() {
-            let member = self.upgraded(classic, member).map_err(refused)?;
-            self.put(id, Some(member));
+            let (metadata, assigned, owned) = upgraded(classic, member).map_err(refused)?;
+            let epoch = classic.generation;
+            let current = Arc::new(Current { epoch, previous_epoch: epoch, ..Current::default() });
+            self.put(
+                id,
+                Some(Member { metadata: Arc::new(metadata), current, ..Member::default() }),
+            );
+            self.give(id, assigned);
             self.hear_from(id);
+            kept.push((id, owned));
+        }
+        // A rebalance may be in progress, or due because a partition has no owner. It then goes on in a new epoch.
+        let is_settled =
+            matches!(classic.state, State::Stable { .. }) && self.owns_all_partitions();
+        // Until it ends, a cooperative member has partitions that its assignment lacks.
+        for (id, owned) in kept.into_iter().filter(|_| !is_settled) {
+            self.give(id, owned);
         }
         self.group.epochs.group = classic.generation;
         self.group.epochs.assignment = classic.generation;
-        // A rebalance that is in progress would leave partitions without an owner, so it goes on in a new epoch.
-        let was_stable = matches!(classic.state, State::Stable { .. });
         self.update_group_epoch(true);
-        if was_stable {
+        if is_settled {
             self.group.epochs.group = classic.generation;
         }
         Ok(())
     }
 
-    /// Returns the reason if the member cannot be taken over.
-    fn upgraded(
-        &self,
-        group: &ClassicGroup,
-        member: &classic::Member,
-    ) -> Result<Member, &'static str> {
-        const MALFORMED: &str = "the embedded consumer protocol is malformed";
-        let chosen = group.protocol.as_deref().and_then(|protocol| member.metadata(protocol));
-        let chosen = chosen.or_else(|| member.protocols.first().map(|first| &first.metadata));
-        let subscription = chosen.and_then(|it| Subscription::read(it)).ok_or(MALFORMED)?;
-        let assignment = subscription::read_assignment(&member.assignment).ok_or(MALFORMED)?;
-        if assignment.has_user_data && group.protocol.as_deref() != Some(COOPERATIVE_STICKY) {
-            return Err(
-                "an unsupported custom assignor is in use. Switch to a default assignor first",
-            );
-        }
-        let mut target = Partitions::new();
-        for (name, indexes) in assignment.partitions {
+    /// Adds partitions to those of a member that is taken over.
+    fn give(&mut self, id: &Text, partitions: ByTopicName) {
+        let member = self.member(id);
+        let mut current = Current::clone(&member.current);
+        for (name, indexes) in partitions {
             let Some(topic) = self.cluster.topic(&name) else { continue };
-            let partitions =
-                indexes.into_iter().map(|index| PartitionId { topic: topic.id, index });
+            let all = indexes.into_iter().map(|index| PartitionId { topic: topic.id, index });
             // A client's assignor may have given a partition to several members. Kafka cannot load that.
-            target.extend(partitions.filter(|partition| self.group.owners.of(partition) == 0));
+            let free = all.filter(|partition| self.group.owners.of(partition) == 0);
+            current.assigned.extend(free.map(|partition| (partition, member.current.epoch)));
         }
-        let metadata = Metadata {
-            instance: member.instance.clone(),
-            rack: subscription.rack,
-            client_id: member.client_id.clone(),
-            client_host: member.client_host.clone(),
-            topics: subscription.topics,
-            regex: Text::default(),
-            rebalance_timeout_ms: member.rebalance_timeout.as_millis() as i32,
-            assignor: None,
-            classic: Some(Classic {
-                session_timeout_ms: member.session_timeout.as_millis() as i32,
-                protocols: member.protocols.clone(),
-            }),
-        };
-        let current = Current {
-            epoch: group.generation,
-            previous_epoch: group.generation,
-            progress: Progress::Stable,
-            assigned: target.iter().map(|partition| (*partition, group.generation)).collect(),
-            revoking: PartitionEpochs::new(),
-        };
-        Ok(Member {
-            metadata: Arc::new(metadata),
-            current: Arc::new(current),
-            target: Some(Arc::new(target)),
-            ..Member::default()
+        let target = Some(Arc::new(current.assigned.keys().copied().collect()));
+        self.put(id, Some(Member { current: Arc::new(current), target, ..member.clone() }));
+    }
+
+    /// Whether each partition of the subscribed topics has an owner.
+    fn owns_all_partitions(&self) -> bool {
+        self.group.topics.keys().filter_map(|name| self.cluster.topic(name)).all(|topic| {
+            let is_owned =
+                |index| self.group.owners.of(&PartitionId { topic: topic.id, index }) > 0;
+            (0..topic.partitions).all(is_owned)
         })
     }
 
@@ -147,9 +130,41 @@ impl Draft<'_> {
         group.state = State::Stable { sync_by: Instant::NEVER };
         group.protocol_type = Some(Text::from(CONSUMER_PROTOCOL));
         group.protocol = Some(group.roster.vote()?);
-        group.leader = members.keys().next().cloned();
         group.subscribed = group.find_subscribed();
         let must_rebalance = self.group.epochs.group != group.generation || !self.group.is_stable();
+        // A record with members and no leader makes the next coordinator rebalance too.
+        group.leader = members.keys().next().filter(|_| !must_rebalance).cloned();
         Some((group, must_rebalance))
     }
+}
+
+/// A classic member's metadata, its assignment, and the partitions that it had at its last JoinGroup. The error is the reason
+/// why the member cannot be taken over.
+fn upgraded(
+    group: &ClassicGroup,
+    member: &classic::Member,
+) -> Result<(Metadata, ByTopicName, ByTopicName), &'static str> {
+    const MALFORMED: &str = "the embedded consumer protocol is malformed";
+    let chosen = group.protocol.as_deref().and_then(|protocol| member.metadata(protocol));
+    let chosen = chosen.or_else(|| member.protocols.first().map(|first| &first.metadata));
+    let subscription = chosen.and_then(|it| Subscription::read(it)).ok_or(MALFORMED)?;
+    let assignment = subscription::read_assignment(&member.assignment).ok_or(MALFORMED)?;
+    if assignment.has_user_data && group.protocol.as_deref() != Some(COOPERATIVE_STICKY) {
+        return Err("an unsupported custom assignor is in use. Switch to a default assignor first");
+    }
+    let metadata = Metadata {
+        instance: member.instance.clone(),
+        rack: subscription.rack,
+        client_id: member.client_id.clone(),
+        client_host: member.client_host.clone(),
+        topics: subscription.topics,
+        regex: Text::default(),
+        rebalance_timeout_ms: member.rebalance_timeout.as_millis() as i32,
+        assignor: None,
+        classic: Some(Classic {
+            session_timeout_ms: member.session_timeout.as_millis() as i32,
+            protocols: member.protocols.clone(),
+        }),
+    };
+    Ok((metadata, assignment.partitions, subscription.owned))
 }

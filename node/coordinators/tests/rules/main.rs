@@ -12,6 +12,7 @@ mod joining;
 mod leftovers;
 mod limits;
 mod migration;
+mod migration_random;
 mod offsets;
 mod random;
 mod records;

@@ -3,7 +3,7 @@
 use crate::consumers::{
     Consumer, Consumers, assert_kafka_loads, beat, config, joining, settle, with_config, with_topic,
 };
-use crate::harness::{Coordinator, GROUP, commit, commit_by, join, sync};
+use crate::harness::{Coordinator, GROUP, TOPIC_ID, commit, commit_by, join, sync};
 use bytes::Bytes;
 use flowstone_coordinators::{Answer, ConsumerHeartbeat, Error, Migration, Refusal, Request, Text};
 
@@ -16,12 +16,12 @@ fn listed(partitions: &[i32]) -> Vec<u8> {
     head.into_iter().chain(partitions.iter().flat_map(|index| index.to_be_bytes())).collect()
 }
 
-fn assignment(partitions: &[i32]) -> Bytes {
+pub fn assignment(partitions: &[i32]) -> Bytes {
     [&[0, 1], &listed(partitions)[..], &[0xff; 4]].concat().into()
 }
 
 /// A JoinGroup of a cooperative consumer of "t" that keeps these partitions.
-fn join_owning(member: &str, partitions: &[i32]) -> crate::harness::Join {
+pub fn join_owning(member: &str, partitions: &[i32]) -> crate::harness::Join {
     let head = [0, 1, 0, 0, 0, 1, 0, 1, b't', 0xff, 0xff, 0xff, 0xff];
     join(member)
         .with(|join| join.protocols[0].metadata = [&head, &listed(partitions)[..]].concat().into())
@@ -220,4 +220,42 @@ fn a_refused_change_to_a_classic_group_is_undone() {
     let id = c.ask(join("").old().request());
     c.refuse(Refusal::Unavailable);
     assert_eq!((c.join_error(id), c.consumer_group().epoch), (Error::CoordinatorNotAvailable, 3));
+}
+
+#[test]
+fn the_rebalance_after_a_downgrade_survives_a_failover() {
+    let mut c = with_topic(2);
+    let k = classic_group(&mut c, assignment(&[0, 1]));
+    Consumer::join(&mut c, "a", &["t"]);
+    assert_eq!(rejoin(&mut c, &k, &[]), (2, assignment(&[0])));
+    c.beat(beat("a", -1)).unwrap();
+    let mut c = c.reloaded(config());
+    assert_eq!(c.heartbeat(&k, 2), Err(Error::RebalanceInProgress), "partition 1 has no owner");
+    let id = c.ask(join_owning(&k, &[0]).request());
+    let generation = c.joined(id).unwrap().generation;
+    c.ask(sync(&k, generation, vec![(k.clone(), assignment(&[0, 1]))]));
+    assert_eq!(c.reloaded(config()).heartbeat(&k, generation), Ok(()));
+}
+
+/// The classic leader has not noticed the new partition yet.
+#[test]
+fn an_upgrade_by_a_static_member_assigns_the_partitions_without_an_owner() {
+    let mut c = with_topic(1);
+    let id = c.ask(join_owning("", &[]).instance("i").request());
+    c.pass(3_000);
+    let k = c.joined(id).unwrap().member;
+    c.ask(sync(&k, 1, vec![(k.clone(), assignment(&[0]))]));
+    c.cluster.add("t", TOPIC_ID, 2);
+    let join = ConsumerHeartbeat { instance: Some("i".into()), ..joining("a", &["t"]) };
+    assert_eq!(Consumer::join_with(&mut c, join).indexes(), [0, 1]);
+}
+
+/// A rebalance that is interrupted before the leader's SyncGroup clears all assignments.
+#[test]
+fn an_upgrade_during_a_rebalance_leaves_cooperative_members_their_partitions() {
+    let mut c = with_topic(2);
+    let k = classic_group(&mut c, assignment(&[0, 1]));
+    c.ask(join_owning(&k, &[0, 1]).request());
+    c.ask(join_owning("", &[]).old().fresh(2).request());
+    assert_eq!(Consumer::join(&mut c, "0", &["t"]).indexes(), []);
 }
