@@ -19,8 +19,9 @@ use tracing::{error, info, warn};
 
 use crate::error::{Action, StorageError};
 use crate::home;
+use crate::journal::pieces::Partition;
 use crate::load::remove;
-use crate::redo::{NotRedone, Partition, drop_journal, redo};
+use crate::redo::{NotRedone, drop_journal, redo};
 use crate::reserve::Reserve;
 use crate::undelete::KeptLogs;
 

@@ -14,6 +14,7 @@
 //! their segments), groups go to their segments directly.
 
 mod erase;
+pub(crate) mod pieces;
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;

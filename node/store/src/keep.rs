@@ -5,7 +5,6 @@
 
 use std::collections::BTreeSet;
 use std::path::Path;
-use std::rc::Rc;
 
 use flowstone_log::journal::{
     Content, FRAME_ALIGN_BYTES, FRAME_HEAD_BYTES, Place, Stamp, checksum, seal_frame,
@@ -15,18 +14,15 @@ use flowstone_runtime::{Buffer, File, OpenOptions, random_u64};
 
 use crate::error::{Action, StorageError};
 use crate::home::flush_names;
-use crate::redo::{Partition, Piece, Pieces, end_of, index};
+use crate::journal::pieces::{Partition, Piece, Pieces, end_of, index};
 
 /// Copies what a journal's file has of these partitions, whose logs are offline.
 pub(crate) async fn keep_of(
     journal: &Path,
     partitions: &BTreeSet<Partition>,
 ) -> Result<(), StorageError> {
-    let file = File::open(journal, OpenOptions::default()).await;
-    let file =
-        Rc::new((file.map_err(StorageError::io(Action::Open, journal))?, journal.to_owned()));
     let mut pieces = Pieces::new();
-    if let Some(position) = index(&file, &mut pieces).await? {
+    if let Some(position) = index(journal, &mut pieces).await? {
         return Err(StorageError::DamagedJournal { path: journal.to_owned(), position });
     }
     pieces.retain(|partition, _| partitions.contains(partition));

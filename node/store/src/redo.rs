@@ -12,54 +12,29 @@
 
 use std::collections::BTreeMap;
 use std::io::ErrorKind;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::rc::Rc;
 use std::sync::Arc;
 
-use bytes::Bytes;
-use flowstone_log::journal::{
-    Entry, FRAME_BYTES_MAX, FRAME_HEAD_BYTES, Frame, Next, Walk, frame_len,
-};
 use flowstone_log::{FileKind, names};
-use flowstone_runtime::{Buffer, DirEntry, File, OpenOptions, PAGE_BYTES, fs};
-use flowstone_types::{Offset, Uuid};
+use flowstone_runtime::{DirEntry, File, OpenOptions, fs};
+use flowstone_types::Offset;
 use tracing::{info, warn};
 
 use crate::error::{Action, StorageError};
-use crate::gather::gather_bounded;
+use crate::gather::{gather, gather_bounded};
 use crate::home::{Owner, has_segments, missing, owner};
+use crate::journal::pieces::{Partition, Piece, Pieces, end_of, index};
 use crate::keep::keep;
 use crate::load::remove;
-use crate::reserve;
+use crate::reserve::with_reserve_at_start;
 
 /// Partitions that are worked on at once.
 const AT_ONCE: usize = 32;
 /// Bytes that one write brings where pieces follow each other.
 const WRITE_BYTES: usize = 1 << 20;
-
-/// Where a piece of a segment stands in the journal.
-pub(crate) struct Piece {
-    pub segment: Offset,
-    pub position: u64,
-    file: Rc<(File, PathBuf)>,
-    at: u64,
-    len: usize,
-    /// Its bytes are damaged: where its batches ended.
-    pub lost: Option<Offset>,
-}
-
-impl Piece {
-    /// Its bytes, from the journal.
-    pub async fn read(&self) -> Result<Bytes, StorageError> {
-        read(&self.file, self.at, self.len).await
-    }
-}
-
-/// A partition: topic, index, and the topic's id.
-pub(crate) type Partition = (String, i32, Uuid);
-
-/// Partitions with their pieces, in the order in which they were journaled.
-pub(crate) type Pieces = BTreeMap<Partition, Vec<Piece>>;
+/// Most pieces of one write. They are read at once, and each takes at least a page of memory.
+const WRITE_PIECES_MAX: usize = 64;
 
 /// Partitions whose pieces are still in the journal, and why.
 pub(crate) type NotRedone = BTreeMap<Partition, StorageError>;
@@ -79,24 +54,12 @@ pub(crate) struct Redone {
 ///
 /// A power failure can undo the allocation of a segment. If the disk is full then, the directory's reserve is used.
 pub(crate) async fn redo(dir: &Path, entries: &[DirEntry]) -> Result<Redone, StorageError> {
-    match redo_once(dir, entries).await {
-        Err(StorageError::DiskFull(_)) if reserve::empty(dir).await => {
-            warn!(dir = %dir.display(), "the disk is full: the replay of the journal uses the reserve file");
-            redo_once(dir, entries).await
-        }
-        redone => redone,
-    }
-}
-
-async fn redo_once(dir: &Path, entries: &[DirEntry]) -> Result<Redone, StorageError> {
     let journals = entries.iter().filter(|entry| entry.name.starts_with(names::JOURNAL));
     let journals: Vec<String> = journals.map(|entry| entry.name.clone()).collect();
     let may_lose = entries.iter().any(|entry| entry.name == names::CUT_ALLOWED);
     let mut pieces = Pieces::new();
     for path in journals.iter().map(|name| dir.join(name)) {
-        let file = File::open(&path, OpenOptions::default()).await;
-        let file = Rc::new((file.map_err(StorageError::io(Action::Open, &path))?, path.clone()));
-        if let Some(position) = index(&file, &mut pieces).await? {
+        if let Some(position) = index(&path, &mut pieces).await? {
             let error = StorageError::DamagedJournal { path, position };
             if !may_lose {
                 return Err(error);
@@ -109,7 +72,10 @@ async fn redo_once(dir: &Path, entries: &[DirEntry]) -> Result<Redone, StorageEr
         gather_bounded(pieces.into_iter().collect(), AT_ONCE, |(partition, mut pieces)| {
             let dir = dir_path.clone();
             async move {
-                let done = redo_partition(&dir, &partition, &mut pieces).await;
+                // Stable: what was journaled twice at one place is the same.
+                pieces.sort_by_key(|piece| (piece.segment, piece.position));
+                let step = || redo_partition(&dir, &partition, &pieces);
+                let done = with_reserve_at_start(&dir, step).await;
                 (partition, pieces, done)
             }
         });
@@ -130,7 +96,7 @@ async fn redo_once(dir: &Path, entries: &[DirEntry]) -> Result<Redone, StorageEr
         }
     }
     if !kept.is_empty() {
-        keep(dir, &kept).await?;
+        with_reserve_at_start(dir, || keep(dir, &kept)).await?;
     }
     if !journals.is_empty() {
         info!(dir = %dir.display(), partitions, bytes, "journal replayed into the segments");
@@ -146,70 +112,6 @@ pub(crate) async fn drop_journal(dir: &Path, files: &[String]) -> Result<(), Sto
     remove(dir, &[names::CUT_ALLOWED.to_owned()]).await
 }
 
-/// Adds the pieces of one file; returns the position of a damaged frame if its logs are unknown.
-///
-/// The file may hold an earlier use, if the new one had not begun. Its pieces are in their segments already, and writing
-/// them again changes nothing. The recovery point does not tell which pieces are needed: a clean stop moves it into the
-/// active segment.
-pub(crate) async fn index(
-    file: &Rc<(File, PathBuf)>,
-    pieces: &mut Pieces,
-) -> Result<Option<u64>, StorageError> {
-    let mut walk = Walk::default();
-    loop {
-        let found = read_frame(file, walk.at()).await?;
-        match walk.found(found) {
-            Next::Read => {}
-            Next::Look if look_behind(file, &mut walk).await? => {}
-            Next::Look | Next::End => break,
-        }
-    }
-    let contents = walk.end();
-    for (frame_at, frame) in contents.frames {
-        for entry in frame.entries {
-            let Entry { topic_id, topic, index, segment, position, bytes, is_whole, end } = entry;
-            let (at, len) = (frame_at + bytes.start as u64, bytes.len());
-            let lost = end.filter(|_| !is_whole);
-            if lost.is_some() {
-                let file = file.1.display();
-                warn!(%file, at, topic, index, "journal is damaged: flushed records of this partition may be lost");
-            }
-            let piece = Piece { segment, position, file: file.clone(), at, len, lost };
-            pieces.entry((topic, index, topic_id)).or_default().push(piece);
-        }
-    }
-    Ok(contents.lost)
-}
-
-/// Looks for a frame of the same use behind one that is not there, as far as that may have reached.
-async fn look_behind(file: &(File, PathBuf), walk: &mut Walk) -> Result<bool, StorageError> {
-    let from = walk.at() + PAGE_BYTES as u64;
-    let window = read(file, from, FRAME_BYTES_MAX).await?;
-    for at in (0..window.len()).step_by(PAGE_BYTES) {
-        if frame_len(&window[at..]).is_some()
-            && let Some(frame) = read_frame(file, from + at as u64).await?
-            && walk.behind(from + at as u64, frame)
-        {
-            return Ok(true);
-        }
-    }
-    Ok(false)
-}
-
-async fn read_frame(file: &(File, PathBuf), at: u64) -> Result<Option<Frame>, StorageError> {
-    let head = read(file, at, FRAME_HEAD_BYTES).await?;
-    let Some(len) = frame_len(&head) else { return Ok(None) };
-    Ok(Frame::parse(&read(file, at, len).await?))
-}
-
-/// Up to `len` bytes from `at`.
-async fn read((file, path): &(File, PathBuf), at: u64, len: usize) -> Result<Bytes, StorageError> {
-    let (result, mut buffer) = file.read_at(Buffer::with_capacity(len), at).await;
-    result.map_err(StorageError::io(Action::Read, path))?;
-    buffer.truncate(len);
-    Ok(buffer.freeze())
-}
-
 /// What was redone of one partition.
 #[derive(Default)]
 struct Done {
@@ -218,11 +120,11 @@ struct Done {
     end: Option<Offset>,
 }
 
-/// Puts the pieces of one partition in place, flushed.
+/// Puts the pieces of one partition in place, flushed. They are sorted by their places.
 async fn redo_partition(
     dir: &Path,
     (topic, index, id): &Partition,
-    pieces: &mut [Piece],
+    pieces: &[Piece],
 ) -> Result<Done, StorageError> {
     let path = dir.join(names::partition_dir(topic, *index));
     // The directory was on stable storage, with its topic's id, before anything of it was journaled: if
@@ -237,8 +139,6 @@ async fn redo_partition(
         Owner::Other(_) | Owner::Nobody => return Ok(Done::default()),
         Owner::Unreadable(error) => return Err(error),
     }
-    // Stable: what was journaled twice at one place is the same.
-    pieces.sort_by_key(|piece| (piece.segment, piece.position));
     let mut done = Done { bytes: pieces.iter().map(|piece| piece.len as u64).sum(), end: None };
     for of_segment in pieces.chunk_by(|a, b| a.segment == b.segment) {
         let log = path.join(names::segment_file(of_segment[0].segment, FileKind::Log));
@@ -283,26 +183,21 @@ async fn redo_partition(
 async fn write_row(
     file: &File,
     path: &Path,
-    row: &[Piece],
+    mut row: &[Piece],
 ) -> Result<Option<Offset>, StorageError> {
-    let (mut parts, mut bytes, mut at) = (Vec::new(), 0, row[0].position);
     let mut end = None;
-    for (number, piece) in row.iter().enumerate() {
-        let part = piece.read().await?;
-        end = end_of(&part).or(end);
-        parts.push(part);
-        bytes += piece.len;
-        if bytes >= WRITE_BYTES || number + 1 == row.len() {
-            let written = file.write_at(std::mem::take(&mut parts), at).await;
-            written.map_err(StorageError::io(Action::Write, path))?;
-            (at, bytes) = (at + bytes as u64, 0);
-        }
+    while let Some(first) = row.first() {
+        let candidates = row.iter().take(WRITE_PIECES_MAX);
+        let pieces: Vec<Piece> = candidates
+            .take_while(|piece| piece.position - first.position < WRITE_BYTES as u64)
+            .cloned()
+            .collect();
+        row = &row[pieces.len()..];
+        let parts = gather(pieces, |piece| async move { piece.read().await }).await;
+        let parts = parts.into_iter().collect::<Result<Vec<_>, _>>()?;
+        end = parts.iter().rev().find_map(|part| end_of(part)).or(end);
+        let written = file.write_at(parts, first.position).await;
+        written.map_err(StorageError::io(Action::Write, path))?;
     }
     Ok(end)
-}
-
-/// The offset after the last of these batches.
-pub(crate) fn end_of(batches: &[u8]) -> Option<Offset> {
-    let last = flowstone_batch::batches(batches).map_while(Result::ok).last();
-    last.map(|(_, header, _)| header.last_offset().plus(1))
 }

@@ -84,10 +84,21 @@ impl LogDir {
     }
 }
 
-/// Frees the space of the reserve in a directory that is not open yet. Returns whether there is a reserve.
-pub(crate) async fn empty(dir: &Path) -> bool {
-    let Some(file) = open(dir).await else { return false };
-    file.set_len(0).await.is_ok()
+/// As [`LogDir::with_reserve`], for a step of the journal's replay. The reserve stays empty until the directory is open.
+pub(crate) async fn with_reserve_at_start<T>(
+    dir: &Path,
+    step: impl AsyncFn() -> Result<T, StorageError>,
+) -> Result<T, StorageError> {
+    let done = step().await;
+    if !matches!(done, Err(StorageError::DiskFull(_))) {
+        return done;
+    }
+    let Some(file) = open(dir).await else { return done };
+    // If it is empty, another step may have freed the space after this one has failed.
+    if file.len().await.is_ok_and(|len| len > 0) {
+        warn!(dir = %dir.display(), "the disk is full: the replay of the journal uses the reserve file");
+    }
+    if file.set_len(0).await.is_ok() { step().await } else { done }
 }
 
 async fn open(dir: &Path) -> Option<File> {

@@ -9,8 +9,8 @@ use std::time::Duration;
 use crate::common::*;
 use flowstone_log::journal::{Entry, FRAME_ALIGN_BYTES, Frame, checksum};
 use flowstone_log::names;
-use flowstone_runtime::sim::{Control, DiskOperation, MachineId, World};
-use flowstone_runtime::{fs, sleep, wall_clock};
+use flowstone_runtime::sim::{Control, DiskFaults, DiskOperation, MachineId, World};
+use flowstone_runtime::{fs, now, sleep, wall_clock};
 use flowstone_store::{Durability, LogConfig, LogDir, StorageError, Store, StoreConfig};
 use flowstone_types::Offset;
 
@@ -119,6 +119,41 @@ fn groups_of_many_logs_are_durable_with_one_write_before_their_segments_are() {
         live_on(&world, machine, &told, 1);
         assert_eq!(told.acknowledged.get(), 121);
     }
+}
+
+/// A node serves nothing and does not stop until the replay has ended.
+#[test]
+fn a_replay_does_not_wait_for_the_disk_once_for_each_frame() {
+    const LATENCY: Duration = Duration::from_millis(10);
+    const FRAMES: u32 = 900;
+    let (world, told) = (World::new(1), Rc::new(Told::default()));
+    let machine = world.machine("node");
+    let kept = told.clone();
+    world.boot(machine, 1, move |_| {
+        let told = kept.clone();
+        async move {
+            let (_, store) = store_with(Path::new(DATA), |it| it.journal_bytes = 32 << 20).await;
+            append_rounds(&store, &told, FRAMES.into()).await;
+            std::future::pending::<()>().await;
+        }
+    });
+    while told.acknowledged.get() < FRAMES.into() {
+        world.run_for(Duration::from_millis(10));
+    }
+    assert!(told.journaled.get() > u64::from(FRAMES) / 2);
+    world.power_loss(machine);
+    let slow = DiskFaults { latency: (LATENCY, LATENCY), ..DiskFaults::default() };
+    world.set_disk_faults(machine, slow);
+    crate::common::live_on(&world, machine, move || {
+        let told = told.clone();
+        async move {
+            let began = now();
+            let (_, store) = store().await;
+            let took = now().since(began);
+            assert!(took < LATENCY * FRAMES / 4, "{took:?}");
+            append_rounds(&store, &told, 0).await;
+        }
+    });
 }
 
 /// A synchronous write is a flush, too.

@@ -250,30 +250,53 @@ fn retention_frees_disks_that_acks_1_has_filled_at_the_same_time() {
     Cluster::with(|cluster, _| fill_and_free(cluster, 1, [2, 2, 2]));
 }
 
-/// A power failure has undone the allocation of a segment whose records are in the journal. Other files have taken that space.
 #[test]
 fn the_reserve_lets_a_broker_replay_its_journal_on_a_full_disk() {
     Cluster::with(|cluster, _| async move {
+        start_with_a_journal_on_a_full_disk(&cluster, true).await;
+        cluster.until("it is in sync", async |it| it.led().await.1.len() == 3).await;
+        assert!(
+            cluster.control.trace().contains("the replay of the journal uses the reserve file")
+        );
+    });
+}
+
+#[test]
+fn a_broker_that_has_no_space_for_its_journal_ends_and_starts_once_there_is_space() {
+    Cluster::with(|cluster, _| async move {
         let (control, member) = (&cluster.control, &cluster.members[3]);
-        // The first records are written before there is a journal file. They stay in the segment's first page.
-        for (bytes, pause_ms) in [(10, 100); 30].into_iter().chain([(5_000, 0); 10]) {
-            assert!(cluster.produce(bytes).await);
-            sleep(Duration::from_millis(pause_ms)).await;
-        }
-        control.crash(member.machine);
-        control.power_on(member.machine);
-        control.spawn_on(member.machine, async {
-            let path = Path::new("/data/t-0/00000000000000000000.log");
-            let options = OpenOptions { write: true, ..OpenOptions::default() };
-            File::open(path, options).await.unwrap().set_len(4_096).await.unwrap();
-        });
-        cluster.until("it is fenced", async |it| it.brokers().await == [5, 6]).await;
-        control.set_capacity(member.machine, Some(control.disk_used(member.machine)));
-        control.keep_trace(usize::MAX);
+        start_with_a_journal_on_a_full_disk(&cluster, false).await;
+        control.ended(member.machine).await;
+        assert!(control.trace().contains("the daemon ends: /data cannot be recovered"));
+        control.set_capacity(member.machine, None);
         member.boot(control);
         cluster.until("it is in sync", async |it| it.led().await.1.len() == 3).await;
-        assert!(control.trace().contains("the replay of the journal uses the reserve file"));
+        assert!(control.trace().contains("journal replayed into the segments"));
     });
+}
+
+/// A power failure has undone the allocation of a segment whose records are in the journal. Other files have taken that space.
+async fn start_with_a_journal_on_a_full_disk(cluster: &Cluster, has_reserve: bool) {
+    let (control, member) = (&cluster.control, &cluster.members[3]);
+    // The first records are written before there is a journal file. They stay in the segment's first page.
+    for (bytes, pause_ms) in [(10, 100); 30].into_iter().chain([(5_000, 0); 10]) {
+        assert!(cluster.produce(bytes).await);
+        sleep(Duration::from_millis(pause_ms)).await;
+    }
+    control.crash(member.machine);
+    control.power_on(member.machine);
+    control.spawn_on(member.machine, async move {
+        let path = Path::new("/data/t-0/00000000000000000000.log");
+        let options = OpenOptions { write: true, ..OpenOptions::default() };
+        File::open(path, options).await.unwrap().set_len(4_096).await.unwrap();
+        if !has_reserve {
+            fs::remove_file(Path::new("/data/flowstone-reserve")).await.unwrap();
+        }
+    });
+    cluster.until("it is fenced", async |it| it.brokers().await == [5, 6]).await;
+    control.set_capacity(member.machine, Some(control.disk_used(member.machine)));
+    control.keep_trace(usize::MAX);
+    member.boot(control);
 }
 
 /// `free_mib` is the space of the leader, and of its followers.
