@@ -85,7 +85,7 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: "{{ $labels.instance }} cannot write {{ $value }} of its partitions"
-          action: "Their disk is full or failed, or their files are damaged: the node's log says which."
+          action: "Their disk is full or failed, their files are damaged, or the metadata is older than their logs: the node's log says which."
       - alert: FlowstoneUncleanablePartitions
         expr: kafka_log_logcleanermanager_uncleanable_partitions_count{job="flowstone"} > 0
         for: 5m

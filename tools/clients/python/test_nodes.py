@@ -141,6 +141,28 @@ def test_a_follower_that_cannot_copy_logs_the_partition_the_offset_and_the_reaso
     assert line["message"].endswith("the leader answers KAFKA_STORAGE_ERROR")
 
 
+def test_a_leader_whose_log_is_newer_than_the_metadata_counts_as_offline(new_site: NewSite) -> None:
+    """Metadata that was copied back by hand has lower leader epochs than the logs."""
+    site = new_site(["broker,controller"], {})
+    (host,) = site.brokers
+    site.set_up([host])
+    admin = admin_of(site)
+    for topic in ("newer", "healthy"):
+        admin(f"topics create {topic} -p 1")
+        assert admin.run(f"produce {topic}", "first\n").returncode == 0
+    assert host.stop() == 0
+    epoch, at_epoch = 50, 12
+    with (host.data / "newer-0" / "00000000000000000000.log").open("r+b") as segment:
+        segment.seek(at_epoch)
+        segment.write(epoch.to_bytes(4))
+    (host.data / "newer-0" / "leader-epoch-checkpoint").write_text(f"0\n1\n{epoch} 0\n")
+    site.start([host])
+    line = until(lambda: logged(host, f"the log has leader epoch {epoch}"), what="the line")[0]
+    assert (line["level"], line["topic"]) == ("ERROR", "newer")
+    assert admin.run("produce healthy", "second\n").returncode == 0
+    assert host.metrics()["kafka_server_replicamanager_offlinereplicacount"] == 1
+
+
 def test_brokers_replicate_with_the_user_of_a_jaas_file(new_site: NewSite, monkeypatch: pytest.MonkeyPatch) -> None:
     site = new_site(["controller", "broker", "broker"], {})
     (controller,) = site.controllers

@@ -137,7 +137,7 @@ metrics! {
     Gauge "kafka_cluster_partition_replicascount" [topic, partition]
         "Replicas of a partition that this broker leads; 0 on a follower." = |all, out| all.replica_counts(out);
     Gauge "kafka_server_replicamanager_offlinereplicacount" []
-        "Replicas assigned to this broker that cannot be written: their disk failed or is full." =
+        "Replicas assigned to this broker that cannot be written: their disk failed or is full, or their log is newer than the metadata." =
         |all, out| out.put(&[], all.offline_replicas());
 
     Counter "kafka_server_replicamanager_isrshrinks_total" []

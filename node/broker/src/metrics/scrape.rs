@@ -23,7 +23,7 @@ use flowstone_runtime::{
     Memory, Sent, Space, busy_nanos, memory, now, offload, pinned_bytes, wall_clock,
 };
 use flowstone_security::policy::decisions;
-use flowstone_store::{CleaningUsage, LogState, Usage};
+use flowstone_store::{CleaningUsage, Usage};
 use flowstone_types::{NodeId, Offset, Timestamp, Uuid};
 use flowstone_wire::{Api, ErrorCode};
 use std::cell::OnceCell;
@@ -229,7 +229,7 @@ impl OfShard {
             topic: Arc::clone(&partition.topic),
             index: partition.id.index,
             traffic: partition.traffic.totals(),
-            writable: matches!(partition.log.state(), LogState::Online),
+            writable: partition.is_writable(),
             size: partition.log.size(),
             start: partition.log.log_start(),
             end: partition.log.log_end(),

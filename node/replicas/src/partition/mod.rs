@@ -161,6 +161,12 @@ impl Partition {
         self.shell.replica().leader_epoch()
     }
 
+    /// Whether it can take records. A leader cannot while its log has a later leader epoch than the metadata.
+    pub fn is_writable(&self) -> bool {
+        let is_fenced = self.is_led() && self.log.latest_epoch() > Some(self.leader_epoch());
+        matches!(self.log.state(), LogState::Online) && !is_fenced
+    }
+
     /// Consumers may read below this offset.
     #[inline]
     pub fn high_watermark(&self) -> Offset {
