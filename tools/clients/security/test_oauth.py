@@ -217,6 +217,8 @@ def test_a_key_that_is_removed_from_a_file_ends(issuer, run_folder):
         assert log_in(node, token)
         key_file(file, new)
         until(lambda: log_in(node, token) is None, 30, "the end of the old key")
+        file.write_text(json.dumps({"keys": [new.public, {"kid": "cut", "kty": "RSA", "use": "sig"}]}))
+        until(lambda: "is not used: it is malformed" in node.log.read_text(), 30, "the warning of the key without a modulus")
         file.write_text("{")
         until(lambda: "it is not JSON" in node.log.read_text(), 30, "the warning")
         assert log_in(node, new.token())
