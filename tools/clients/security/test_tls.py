@@ -5,6 +5,8 @@ import socket
 import ssl
 import struct
 import subprocess
+from contextlib import ExitStack
+from pathlib import Path
 
 import pytest
 from confluent_kafka import Consumer, KafkaError, KafkaException, Producer
@@ -12,6 +14,8 @@ from confluent_kafka.admin import AdminClient, AlterConfigOpType, ConfigEntry, C
 from harness import wire
 from harness.broker import BrokerDied
 from harness.certificates import Authority
+from harness.command import Command
+from harness.logins import write
 from harness.places import FLOWSTONE, free_port
 from harness.secured import HOSTS, Member, Secured, brokers_of, is_kafka
 from harness.until import until
@@ -233,6 +237,33 @@ def test_a_node_that_is_only_a_controller_gets_a_new_certificate(run_folder):
                 change()
     finally:
         node.close()
+
+
+@pytest.mark.skipif(is_kafka(), reason="Kafka's controllers store such a truststore")
+def test_our_tool_has_each_controller_check_its_own_truststore(run_folder: Path) -> None:
+    """The controller would not start again with this truststore. Two of the three are not active, and none is named by -b."""
+    folder, ports = run_folder / "tls-controllers", {number: free_port() for number in (1, 2, 3)}
+    authority, voters = Authority(folder / "ca"), ",".join(f"{number}@127.0.0.1:{port}" for number, port in ports.items())
+    nodes = {number: Member(folder / f"node-{number}", authority, number, "controller", port, voters) for number, port in ports.items()}
+    trust = {"security.protocol": "SSL", "ssl.truststore.type": "PEM", "ssl.truststore.location": str(authority.certificate)}
+    config = write(folder / "client.properties", trust | authority.sign("client", "/CN=client").keys())
+    key = "listener.name.controller.ssl.truststore.location"
+
+    def through(number: int) -> Command:
+        return Command(f"127.0.0.1:{ports[number]}", "--command-config", str(config), "--timeout", "120s")
+
+    with ExitStack() as stack:
+        for node in nodes.values():
+            stack.callback(node.close)
+            node.launch()
+        for number in nodes:
+            admin = through(number % 3 + 1)
+            until(lambda: admin.run(f"configs describe --broker {number}").returncode == 0, what="the registration")  # noqa: B023
+            assert "mistyped" in admin.fails(f"configs set --broker {number} {key}={folder}/mistyped.pem", 1)
+            admin(f"configs set --broker {number} {key}={authority.certificate}")
+        nodes[3].kill()
+        deleted = until(lambda: (done := through(1).run(f"configs delete --broker 3 {key}")).returncode == 0 and done, what="the deletion")
+        assert "controller 3 has not checked the change" in deleted.stderr
 
 
 def renew(admin, broker, path):

@@ -59,26 +59,29 @@ pub async fn alter<R: Resource>(
     outcomes::<R>(asked, decide(shard, alter).await)
 }
 
-/// Checks a request before it is forwarded to the controller, which does not judge the configs of brokers. Returns the outcome
-/// for every resource if the request is refused.
+/// Checks a request before it is forwarded to the controller, which does not judge the configs of brokers. In a quorum of several
+/// voters, a controller forwards the requests of its clients too. Returns the outcome for every resource if the request is refused.
 pub async fn refuse<R: Resource>(
     request: &dyn Asks,
     resources: &[R],
     call: Call<'_>,
 ) -> Option<Vec<Outcome>> {
     let (shard, sender) = (call.shard, call.client.sender());
-    if sender != Sender::OwnClient {
+    if sender == Sender::Broker {
         return None;
     }
     if call.permissions.needs_foresight() {
         call.foresee(request).await;
     }
     let asked = read(resources.iter().filter(|resource| is_broker(resource.named().0)), call).await;
-    let valid: Vec<_> = asked.iter().flatten().cloned().collect();
-    let config = config_for::<R>(shard, &valid).await;
-    let image = shard.view.image();
-    let of_brokers =
-        outcomes::<R>(asked, Ok(R::RULE(&image, &valid, true, &config, sender).response));
+    let mut answers = Answers::new();
+    // On a controller listener, a node checks only its own keystore and truststore.
+    if sender == Sender::OwnClient {
+        let valid: Vec<_> = asked.iter().flatten().cloned().collect();
+        let config = config_for::<R>(shard, &valid).await;
+        answers = R::RULE(&shard.view.image(), &valid, true, &config, sender).response;
+    }
+    let of_brokers = outcomes::<R>(asked, Ok(answers));
     let kinds = resources.iter().map(|resource| resource.named().0);
     Some(config_resource::refused(kinds, of_brokers)?.into_iter().map(Err).collect())
 }

@@ -345,6 +345,10 @@ fn effect(
     let old =
         old.filter(|old| !old.is_sensitive).map(|old| old.value.as_deref().unwrap_or("(none)"));
     match (old, new) {
+        // A node does not describe an invalid value.
+        (_, None) if !is_set && own_source == SOURCE_BROKER => {
+            (false, "was not set, or its value was ignored".to_owned())
+        }
         (_, None) if !is_set => (false, "was not set".to_owned()),
         (None, None) => (true, "deleted".to_owned()),
         (Some(old), None) => (true, format!("deleted, was {old}")),
@@ -396,7 +400,19 @@ pub fn change(
             None => cluster.call_any(|_| request)?,
         });
     }
-    // The active controller takes the changes of every node (KIP-919). The other controllers do not forward them.
+    // Only a controller itself can check its keystore and truststore. It does so also if it is not active.
+    if let Some(id) = owner(kind, name)
+        && let Some(address) =
+            cluster.controllers().ok().and_then(|mut it| it.addresses.remove(&id))
+    {
+        match cluster.call_at(&address, |_| request.clone().with_validate_only(true)).map(outcome) {
+            Ok(Err(refused)) if !refused.is(ErrorCode::NotController) => return Err(refused),
+            Ok(_) => {}
+            // The change may be the one that lets the controller start again.
+            Err(why) => eprintln!("flowstone: controller {id} has not checked the change: {why}"),
+        }
+    }
+    // The active controller takes the changes of every node (KIP-919). Kafka's other controllers do not forward them.
     match outcome(cluster.call_any(|_| request.clone())?) {
         Err(refused) if refused.is(ErrorCode::NotController) => {}
         done => return done,
@@ -457,5 +473,7 @@ mod tests {
         ] {
             assert_eq!(effect(old, SOURCE_TOPIC, new), (changes, text.to_owned()));
         }
+        let (_, text) = effect(Some(&default), SOURCE_BROKER, None);
+        assert_eq!(text, "was not set, or its value was ignored");
     }
 }
