@@ -62,6 +62,21 @@ impl Membership {
         !neighbours.is_empty() && neighbours.values().all(|is_lost| *is_lost)
     }
 
+    /// Notes whether the connection to a neighbour is lost. `None` if the broker is no neighbour any more.
+    pub fn note_neighbour(&self, id: NodeId, is_lost: Option<bool>) {
+        let before = match is_lost {
+            Some(is_lost) => self.neighbours.borrow_mut().insert(id, is_lost),
+            None => self.neighbours.borrow_mut().remove(&id),
+        };
+        if before != is_lost {
+            self.connections_changed.notify_all();
+        }
+        if (before == Some(true)) != (is_lost == Some(true)) {
+            // The next heartbeat is sent at once: the controller keeps the last report until then.
+            self.changed.notify_all();
+        }
+    }
+
     /// Sets [`Self::lost_controller`].
     pub fn note_controller(&self, is_lost: bool) {
         if self.lost_controller.replace(is_lost) != is_lost {

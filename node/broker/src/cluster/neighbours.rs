@@ -35,16 +35,14 @@ pub async fn watch(shard: Rc<Shard>) {
         let wanted = wanted(&shard);
         watched.retain(|neighbour, _| {
             let stays = wanted.contains(neighbour);
-            if !stays && membership.neighbours.borrow_mut().remove(&neighbour.0) == Some(true) {
-                // The controller keeps the report of the loss until the next heartbeat.
-                membership.changed.notify_all();
+            if !stays {
+                membership.note_neighbour(neighbour.0, None);
             }
             stays
         });
         for neighbour in wanted {
             watched.entry(neighbour.clone()).or_insert_with(|| start(&shard, neighbour));
         }
-        membership.connections_changed.notify_all();
         changed.await;
     }
 }
@@ -61,7 +59,7 @@ fn wanted(shard: &Shard) -> Vec<Neighbour> {
 }
 
 fn start(shard: &Rc<Shard>, (id, _, address): Neighbour) -> local::Sender<()> {
-    shard.cluster.membership.neighbours.borrow_mut().insert(id, false);
+    shard.cluster.membership.note_neighbour(id, Some(false));
     let client_id = format!("broker-{}-neighbour", shard.node.id);
     let link = Link::new(address, client_id, &shard.security.tls.to_brokers);
     let (shard, (keeps, dropped)) = (Rc::clone(shard), local::oneshot());
@@ -76,13 +74,7 @@ fn start(shard: &Rc<Shard>, (id, _, address): Neighbour) -> local::Sender<()> {
 }
 
 async fn keep_connected(shard: &Shard, id: NodeId, link: &Link) {
-    let membership = &shard.cluster.membership;
-    let note = |is_lost| {
-        if membership.neighbours.borrow_mut().insert(id, is_lost) != Some(is_lost) {
-            membership.connections_changed.notify_all();
-            membership.changed.notify_all(); // The next heartbeat is sent at once.
-        }
-    };
+    let note = |is_lost| shard.cluster.membership.note_neighbour(id, Some(is_lost));
     let mut lost_at = now();
     loop {
         if link.connect(TIMEOUT).await.is_ok() {
