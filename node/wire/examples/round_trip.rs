@@ -11,9 +11,7 @@ use std::io::{BufRead, BufWriter, Write, stdin, stdout};
 
 use bytes::Bytes;
 use flowstone_wire::frame::PREFIX_LEN;
-use flowstone_wire::{
-    Api, ReplyTo, Request, RequestBody, RequestHeader, ResponseBody, StrBytes, decode,
-};
+use flowstone_wire::{Api, ReplyTo, Request, RequestHeader, ResponseBody, StrBytes, decode};
 
 type Failure = Box<dyn std::error::Error>;
 
@@ -116,7 +114,7 @@ impl Instance {
         if self.is_request {
             let Read::Request(request) = &read else { unreachable!("it is one") };
             let again = decode(request.encode().map_err(|error| error.to_string())?);
-            if again != Ok(without_dropped_tags(request.clone())) {
+            if again != Ok(request.clone()) {
                 return Err(format!("READ OTHERWISE as {again:?}"));
             }
         }
@@ -237,16 +235,4 @@ fn bytes(hex: &str) -> Result<Bytes, Failure> {
     let digits = hex.as_bytes().chunks(2);
     let byte = |pair| Ok(u8::from_str_radix(std::str::from_utf8(pair)?, 16)?);
     digits.map(byte).collect::<Result<Vec<u8>, Failure>>().map(Bytes::from)
-}
-
-/// kafka-protocol reads version 1 of WriteTxnMarkers, and keeps the unknown tags that our writer drops.
-fn without_dropped_tags(mut request: Request) -> Request {
-    if let (RequestBody::WriteTxnMarkers(body), 1) = (&mut request.body, request.header.version) {
-        body.unknown_tagged_fields.clear();
-        for marker in &mut body.markers {
-            marker.unknown_tagged_fields.clear();
-            marker.topics.iter_mut().for_each(|topic| topic.unknown_tagged_fields.clear());
-        }
-    }
-    request
 }

@@ -140,7 +140,7 @@ macro_rules! apis {
                     (Api::OffsetFetch, 10..) => {
                         return newest::offset_fetch(version, body).map(Self::OffsetFetch);
                     }
-                    (Api::WriteTxnMarkers, 2..) => {
+                    (Api::WriteTxnMarkers, _) => {
                         return transactions::markers(version, body).map(Self::WriteTxnMarkers);
                     }
                     (Api::ApiVersions, 5..) => {

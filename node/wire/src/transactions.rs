@@ -135,7 +135,7 @@ pub fn transaction_version(marker: &WritableTxnMarker) -> i8 {
     tag.and_then(|tag| tag.first()).map_or(0, |version| *version as i8)
 }
 
-/// Decodes a WriteTxnMarkers of version 2, whose shape was checked.
+/// Decodes a WriteTxnMarkers of either version, whose shape was checked.
 pub(crate) fn markers(version: i16, body: &mut Bytes) -> Result<WriteTxnMarkersRequest, String> {
     let read: MarkersRequest = newest::read(Api::WriteTxnMarkers, version, body)?;
     let topic = |topic: TopicPartitions| {
