@@ -27,8 +27,6 @@ use tracing::{info, warn};
 const PARTITION: PartitionId = PartitionId { topic: Uuid::METADATA_TOPIC, index: 0 };
 /// A snapshot from the leader has this suffix until it is whole.
 const PART: &str = ".part";
-/// A snapshot of this node has this suffix while `fs::write_atomic` writes it.
-const TEMPORARY: &str = ".tmp";
 /// The pause before a write is tried again for which there was no space.
 const FULL_RETRY: Duration = Duration::from_millis(500);
 
@@ -132,13 +130,13 @@ impl Files {
 
     /// Deletes the snapshots that an earlier process has not finished.
     pub async fn remove_unfinished(&self) -> std::io::Result<()> {
-        self.remove_snapshots_with(PART).await?;
-        self.remove_snapshots_with(TEMPORARY).await
+        self.remove_snapshots_with(&[PART, fs::TEMPORARY]).await
     }
 
-    async fn remove_snapshots_with(&self, suffix: &str) -> std::io::Result<()> {
+    async fn remove_snapshots_with(&self, suffixes: &[&str]) -> std::io::Result<()> {
         for entry in fs::read_dir(&self.dir).await? {
-            if entry.name.strip_suffix(suffix).and_then(SnapshotId::from_file_name).is_some() {
+            let name = suffixes.iter().find_map(|suffix| entry.name.strip_suffix(suffix));
+            if name.and_then(SnapshotId::from_file_name).is_some() {
                 fs::remove_file(&self.dir.join(&entry.name)).await?;
             }
         }
@@ -155,7 +153,7 @@ impl Files {
         let path = self.part(id);
         let write = async || {
             if position == 0 {
-                self.remove_snapshots_with(PART).await?; // Their transfer was given up.
+                self.remove_snapshots_with(&[PART]).await?; // Their transfer was given up.
             }
             let options = OpenOptions { create: true, write: true, ..OpenOptions::default() };
             let file = File::open(&path, options).await?;

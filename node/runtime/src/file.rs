@@ -192,11 +192,14 @@ pub mod fs {
         }
     }
 
+    /// The suffix of a file that [`write_atomic`] has not finished.
+    pub const TEMPORARY: &str = ".tmp";
+
     /// Replaces a small file atomically: after a crash, it holds either the old bytes or the new ones. The new
     /// bytes are on stable storage on return. Writes `<path>.tmp` first.
     pub async fn write_atomic(path: &Path, bytes: Vec<u8>) -> io::Result<()> {
         let mut temporary = path.as_os_str().to_owned();
-        temporary.push(".tmp");
+        temporary.push(TEMPORARY);
         let temporary = Path::new(&temporary);
         let replace = async {
             let options = OpenOptions { create: true, write: true, ..OpenOptions::default() };
