@@ -16,7 +16,7 @@ use flowstone_wire::messages::{
 use flowstone_wire::{ErrorCode, topic_name};
 use serde_json::json;
 
-use super::plan::{self, Candidate};
+use super::plan::{self, Candidate, Planned};
 use super::{Place, Scope, by_topic, throttle};
 use crate::client::{Cluster, until};
 use crate::commands::change::{Confirm, fail_with_last, report, timeout_ms};
@@ -89,9 +89,6 @@ impl Change {
 /// Moves, by partition.
 pub type Changes = BTreeMap<Place, Change>;
 
-/// The new replicas in a plan, by partition.
-type Planned = BTreeMap<Place, Vec<i32>>;
-
 impl Move {
     /// Does it.
     pub fn run(&self, common: &Common, cluster: &mut Cluster) -> anyhow::Result<()> {
@@ -100,9 +97,8 @@ impl Move {
         let mut topics = topics(&changes);
         let mut failures = Vec::new();
         let dry_run = self.confirm.dry_run;
-        let mut fewer = changes.clone();
-        fewer.retain(|_, change| change.new.len() < change.old.len());
-        self.confirm.ask(&table(&fewer), "These partitions will have fewer replicas.")?;
+        let fewer = changes.iter().filter(|(_, change)| change.new.len() < change.old.len());
+        self.confirm.ask(&table(fewer), "These partitions will have fewer replicas.")?;
         if !dry_run && !changes.is_empty() {
             if let Some(rate) = self.throttle {
                 throttle::set(cluster, &changes, rate)?;
@@ -348,7 +344,7 @@ pub fn verify(cluster: &mut Cluster, changes: &Changes) -> anyhow::Result<()> {
 }
 
 /// The moves as rows.
-pub fn table(changes: &Changes) -> Table {
+pub fn table<'a>(changes: impl IntoIterator<Item = (&'a Place, &'a Change)>) -> Table {
     let mut table = Table::new(&["topic", "partition", "replicas", "new_replicas"]);
     for ((topic, index), Change { old, new }) in changes {
         table.push([json!(topic), json!(index), json!(old), json!(new)]);

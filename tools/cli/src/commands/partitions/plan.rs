@@ -7,6 +7,9 @@ use serde_json::Value;
 use super::Place;
 use crate::client::Partition;
 
+/// The new replicas in a plan, by partition.
+pub type Planned = BTreeMap<Place, Vec<i32>>;
+
 /// A broker that can take replicas.
 pub struct Candidate {
     /// Its rack.
@@ -76,7 +79,7 @@ pub fn check(replicas: &[i32]) -> Result<(), String> {
 }
 
 /// Reads a plan in the format of kafka-reassign-partitions.
-pub fn parse(text: &str) -> Result<BTreeMap<Place, Vec<i32>>, String> {
+pub fn parse(text: &str) -> Result<Planned, String> {
     const EXPECTED: &str =
         r#"expected {"partitions": [{"topic": "orders", "partition": 0, "replicas": [4, 5, 6]}]}"#;
     let document: Value = serde_json::from_str(text).map_err(|error| error.to_string())?;
