@@ -3,15 +3,13 @@
 use flowstone_runtime::sim::World;
 use flowstone_simulator::scenarios::cluster::{play, repair};
 use flowstone_simulator::scenarios::{loss, share_group};
-use flowstone_simulator::seeds::{Scenario, run};
 use std::time::Duration;
+
+use crate::seeds::{pass, pass_each};
 
 #[test]
 fn the_first_seeds_pass() {
-    let stats = run(&Scenario { name: "cluster", about: "", play }, 0..8, 200);
-    let stats = stats.unwrap_or_else(|failure| {
-        panic!("{}seed {}: {}", failure.trace, failure.seed, failure.message)
-    });
+    let stats = pass(play, 0..8);
     assert!(stats.acknowledged > 2_000, "{stats:?}");
 }
 
@@ -25,17 +23,13 @@ fn the_first_seeds_pass() {
 /// 2712271328: a broker got a compacted replica back before it had deleted its old log, and kept deleted keys.
 #[test]
 fn the_seeds_that_found_something_pass() {
-    for seed in [103, 142, 155, 217, 2378, 2739, 3223, 2_712_271_328] {
-        let stats = run(&Scenario { name: "cluster", about: "", play }, seed..seed + 1, 200);
-        stats.unwrap_or_else(|failure| panic!("{}{}", failure.trace, failure.message));
-    }
+    pass_each(play, &[103, 142, 155, 217, 2378, 2739, 3223, 2_712_271_328]);
 }
 
 /// A partition waits for two brokers without a state file. One of them starts again, and the other one is lost.
 #[test]
 fn a_restored_partition_gets_a_leader_if_one_of_the_awaited_brokers_is_lost() {
-    let stats = run(&Scenario { name: "restore", about: "", play: repair::restore }, 121..122, 200);
-    stats.unwrap_or_else(|failure| panic!("{}{}", failure.trace, failure.message));
+    pass_each(repair::restore, &[121]);
 }
 
 /// The session timeout is 9 s. The controllers see that all connections of the process have ended.
@@ -61,7 +55,5 @@ fn a_combined_node_is_replaced_before_its_session_ends() {
 /// TxnOffsetCommit arrives while too few replicas of `__consumer_offsets` are in sync.
 #[test]
 fn a_committed_transaction_has_its_offsets() {
-    let scenario = Scenario { name: "share-group", about: "", play: share_group::play };
-    let stats = run(&scenario, 881_200_075..881_200_076, 200);
-    stats.unwrap_or_else(|failure| panic!("{}{}", failure.trace, failure.message));
+    pass_each(share_group::play, &[881_200_075]);
 }

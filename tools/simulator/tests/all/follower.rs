@@ -2,16 +2,12 @@
 
 use flowstone_simulator::routes::assert_all_taken;
 use flowstone_simulator::scenarios::follower::play;
-use flowstone_simulator::seeds::{Scenario, run};
 
-const FOLLOWER: Scenario = Scenario { name: "follower", about: "", play };
+use crate::seeds::{pass, pass_each};
 
 #[test]
 fn the_first_seeds_pass() {
-    let stats = run(&FOLLOWER, 0..10, 200);
-    let stats = stats.unwrap_or_else(|failure| {
-        panic!("{}seed {}: {}", failure.trace, failure.seed, failure.message)
-    });
+    let stats = pass(play, 0..10);
     assert!(stats.sent > 2_000, "{stats:?}");
     assert_all_taken(stats.commits, 10);
     assert!(stats.power_losses > 0, "{stats:?}");
@@ -25,8 +21,5 @@ fn the_first_seeds_pass() {
 /// last segment removed, a kill, and a power cut that brought it back.
 #[test]
 fn the_seeds_that_found_something_pass() {
-    for seed in [10, 13, 14, 46, 58, 291, 391, 396, 1348, 2267, 3928, 5235] {
-        let stats = run(&FOLLOWER, seed..seed + 1, 200);
-        stats.unwrap_or_else(|failure| panic!("{}{}", failure.trace, failure.message));
-    }
+    pass_each(play, &[10, 13, 14, 46, 58, 291, 391, 396, 1348, 2267, 3928, 5235]);
 }

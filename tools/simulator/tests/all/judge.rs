@@ -284,10 +284,7 @@ fn found(name: &'static str, play: fn(&World) -> Stats) -> String {
 
 #[test]
 fn an_honest_broker_passes() {
-    let scenario = Scenario { name: "honest", about: "", play: |world| play(world, Lie::None) };
-    let stats = run(&scenario, 0..15, 100).unwrap_or_else(|failure| {
-        panic!("seed {}: {}\n{}", failure.seed, failure.message, failure.trace)
-    });
+    let stats = crate::seeds::pass(|world| play(world, Lie::None), 0..15);
     assert!(stats.acknowledged > 500, "{stats:?}");
     assert!(stats.crashes > 2 && stats.power_losses > 10, "{stats:?}");
 }

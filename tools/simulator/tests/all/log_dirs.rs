@@ -19,7 +19,7 @@ use flowstone_simulator::nemesis::{Kinds, Victim};
 use flowstone_simulator::records::{Style, Times};
 use flowstone_simulator::scenarios::broker;
 use flowstone_simulator::scenarios::cluster::{Member, members_with};
-use flowstone_simulator::seeds::{Scenario, Stats, run};
+use flowstone_simulator::seeds::Stats;
 use flowstone_simulator::workload::{Plan, Workload};
 use flowstone_types::{NodeId, Uuid};
 use flowstone_wire::messages::alter_replica_log_dirs_request::{
@@ -222,10 +222,7 @@ fn pass(play: fn(&World) -> Stats, seeds: u64) {
 
 fn pass_these(play: fn(&World) -> Stats, seeds: std::ops::Range<u64>) {
     let count = seeds.end - seeds.start;
-    let stats = run(&Scenario { name: "log dirs", about: "", play }, seeds, 200);
-    let stats = stats.unwrap_or_else(|failure| {
-        panic!("{}seed {}: {}", failure.trace, failure.seed, failure.message)
-    });
+    let stats = crate::seeds::pass(play, seeds);
     assert!(stats.acknowledged > 50 * count && (count == 1 || stats.power_losses > 0), "{stats:?}");
 }
 

@@ -10,5 +10,6 @@ mod judge;
 mod log_dirs;
 mod mirror;
 mod replicas;
+mod seeds;
 mod space;
 mod storage;

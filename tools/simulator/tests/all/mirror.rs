@@ -2,11 +2,12 @@
 
 use flowstone_runtime::sim::World;
 use flowstone_simulator::scenarios::transactions::mirrored::{play_short_copy, play_short_exact};
-use flowstone_simulator::seeds::{Scenario, Stats, run};
+use flowstone_simulator::seeds::Stats;
+
+use crate::seeds::pass;
 
 fn passes(play: fn(&World) -> Stats, seed: u64) {
-    let stats = run(&Scenario { name: "mirror", about: "", play }, seed..seed + 1, 200);
-    let stats = stats.unwrap_or_else(|failure| panic!("{}{}", failure.trace, failure.message));
+    let stats = pass(play, seed..seed + 1);
     assert!(stats.acknowledged > 0, "{stats:?}");
 }
 

@@ -4,12 +4,11 @@ use flowstone_simulator::routes::assert_all_taken;
 use flowstone_simulator::scenarios::storage::{play, play_on_a_lying_disk};
 use flowstone_simulator::seeds::{Scenario, run};
 
+use crate::seeds::{pass, pass_each};
+
 #[test]
 fn the_first_seeds_pass() {
-    let stats = run(&Scenario { name: "storage", about: "", play }, 0..6, 200);
-    let stats = stats.unwrap_or_else(|failure| {
-        panic!("{}seed {}: {}", failure.trace, failure.seed, failure.message)
-    });
+    let stats = pass(play, 0..6);
     assert!(stats.acknowledged > 2_000, "{stats:?}");
     assert_all_taken(stats.commits, 10);
     assert!(stats.power_losses > 0, "{stats:?}");
@@ -21,10 +20,7 @@ fn the_first_seeds_pass() {
 /// expired before a full disk took the snapshot of its producers.
 #[test]
 fn the_seeds_that_found_something_pass() {
-    for seed in [18, 185, 484, 582, 3356] {
-        let stats = run(&Scenario { name: "storage", about: "", play }, seed..seed + 1, 200);
-        stats.unwrap_or_else(|failure| panic!("{}{}", failure.trace, failure.message));
-    }
+    pass_each(play, &[18, 185, 484, 582, 3356]);
 }
 
 #[test]
