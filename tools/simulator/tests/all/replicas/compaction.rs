@@ -1,4 +1,4 @@
-//! A reassignment adds a broker to a compacted partition, and that broker has a log of the partition already.
+//! Reassignments of a compacted partition, and brokers that return with an old log of it.
 
 use std::path::Path;
 use std::rc::Rc;
@@ -26,11 +26,15 @@ async fn write(cluster: &Cluster, key: &[u8], value: Option<&[u8]>) {
 }
 
 fn has_key(cluster: &Cluster, broker: i32) -> bool {
+    has(cluster, broker, KEY)
+}
+
+fn has(cluster: &Cluster, broker: i32, wanted: &[u8]) -> bool {
     let files = cluster.control.files(cluster.broker(broker).unwrap().0.machine);
     files.iter().any(|(path, bytes)| {
         path.parent() == Some(Path::new("/data/t-0"))
             && path.extension().is_some_and(|it| it == "log")
-            && bytes.windows(KEY.len()).any(|it| it == KEY)
+            && bytes.windows(wanted.len()).any(|it| it == wanted)
     })
 }
 
@@ -121,5 +125,33 @@ fn an_added_replica_keeps_its_log_while_the_leader_does_not_answer() {
         cluster.until("it runs", async |it| it.brokers().await == [4, 6]).await;
         sleep(Duration::from_secs(2)).await;
         assert!(has_key(&cluster, 4));
+    });
+}
+
+/// Broker 6 copies the log after compaction has removed the record that has the offset of the uncommitted one.
+#[test]
+fn a_former_leader_drops_its_uncommitted_record_for_a_leader_that_has_copied_a_compacted_log() {
+    play(|cluster, _| async move {
+        assert!(cluster.configure(2, "cleanup.policy", "compact").await);
+        assert!(cluster.configure(2, "min.insync.replicas", "1").await);
+        assign(&cluster, &[4]).await;
+        assign(&cluster, &[4, 5]).await;
+        write(&cluster, b"committed", Some(b"value")).await;
+        let (first, address) = cluster.broker(4).unwrap();
+        cluster.control.cut(first.machine, cluster.members[4].machine);
+        cluster.produce_record(address, Some(KEY), Some(b"value"), -1).await;
+        assert!(has_key(&cluster, 4));
+        crash(&cluster);
+        for value in [b"replaced", b"the last"] {
+            write(&cluster, b"another key", Some(value)).await;
+        }
+        cluster.until("it is written", async |it| has(it, 5, b"the last")).await;
+        cluster.until("it is compacted", async |it| !has(it, 5, b"replaced")).await;
+        assign(&cluster, &[6, 4]).await;
+        cluster.until("it leads", async |it| it.led().await.0 == 6).await;
+        assert!(!has_key(&cluster, 6));
+        boot(&cluster);
+        cluster.until("it is in sync", async |it| it.led().await.1.contains(&4)).await;
+        assert!(!has_key(&cluster, 4));
     });
 }
