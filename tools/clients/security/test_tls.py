@@ -259,7 +259,7 @@ def test_our_tool_has_each_controller_check_its_own_truststore(run_folder: Path)
         for number in nodes:
             admin = through(number % 3 + 1)
             until(lambda: admin.run(f"configs describe --broker {number}").returncode == 0, what="the registration")  # noqa: B023
-            assert "mistyped" in admin.fails(f"configs set --broker {number} {key}={folder}/mistyped.pem", 1)
+            assert "mistyped" in admin.fails(f"configs set --broker {number} {key}={folder}/mistyped.pem", 4)
             admin(f"configs set --broker {number} {key}={authority.certificate}")
         nodes[3].kill()
         deleted = until(lambda: (done := through(1).run(f"configs delete --broker 3 {key}")).returncode == 0 and done, what="the deletion")
