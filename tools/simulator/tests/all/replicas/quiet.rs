@@ -184,10 +184,11 @@ fn work_follows_the_writes_and_not_the_partitions() {
         rest_and_writes(2, &[2, 3, 4], partitions)
             .map(|all| all.iter().map(|it| it.visits).sum::<u64>())
     };
-    let (few, many) = (visits(40), visits(400));
+    let (few, many) = (visits(40), visits(1_240));
     println!("visits at rest and for the writes: {few:?} and {many:?}");
-    // One visit of each partition would add 360, and there are ten rounds of fetches.
-    assert!(many[0] < few[0] + 360 / 4, "at rest: {few:?} and {many:?}");
+    // One visit of each partition would add 1,200, and there are ten rounds of fetches. With fewer partitions, a follower's
+    // connection without a session would look like that: it has up to 7 replicas, and each request names them all.
+    assert!(many[0] < few[0] + 1_200 / 4, "at rest: {few:?} and {many:?}");
     assert!(many[1] <= few[1] + few[1] / 4, "for the writes: {few:?} and {many:?}");
 }
 
