@@ -3,13 +3,15 @@
 
 use crate::json;
 use crate::patterns::{self, Function};
+use crate::sprintf::sprintf;
 use anyhow::bail;
 use regex::{Captures, Regex, escape};
 use regorus::{Engine, Value};
 use std::collections::BTreeMap;
 use std::net::IpAddr;
 
-const FUNCTIONS: [Function; 6] = [
+const FUNCTIONS: [Function; 7] = [
+    ("sprintf", 2, sprintf),
     ("glob.match", 3, glob_match),
     ("net.cidr_contains", 2, |it| Ok(cidr_contains(it).map_or(Value::Undefined, Value::from))),
     ("to_number", 1, to_number),

@@ -9,6 +9,7 @@ mod files;
 mod json;
 mod patterns;
 mod policy;
+mod sprintf;
 
 pub use evaluator::Evaluator;
 pub use policy::PolicyError;

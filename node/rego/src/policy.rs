@@ -177,6 +177,8 @@ mod tests {
             r#"split("ab", "") == ["a", "b"]"#,
             r#"trim_space("\u00a0a\n") == "a""#,
             r#"sprintf("%s-%d-%v", ["a", 1, "b"]) == "a-1-b""#,
+            r#"sprintf("%-3s%d", ["a", -7]) == "a  -7""#,
+            r#"sprintf("%v", [{2, 1}]) == "{1, 2}""#,
             r#"json.remove({"a": {"b": 1, "c": 2}}, ["/a/b"]) == {"a": {"c": 2}}"#,
             r#"json.remove({"a/b": 1, "c": [1, 2]}, {"a~1b", "c/0"}) == {"c": [2]}"#,
             r#"json.filter({"a": {"b": 1, "c": 2}, "d": 3}, ["/a/b"]) == {"a": {"b": 1}}"#,
