@@ -1,5 +1,6 @@
 //! Reads one partition for a consumer or a follower, as far as the response has room.
 
+use super::empty_batches::without_empty_batches;
 use super::memory::{DISK_READ_BYTES_MIN, Memory, Source};
 use super::reader::{MayRead, Reader};
 use super::session::Wanted;
@@ -123,8 +124,7 @@ pub async fn read_partition<K>(
     let attempt = match check(partition, wanted, reader) {
         Ok((read, None)) => Attempt::last(Ok(read)),
         Ok((read, Some(end))) => {
-            let below = (reader.isolation(), end);
-            read_records(partition, wanted, below, room, read, memory).await
+            read_records(partition, wanted, (reader, end), room, read, memory).await
         }
         Err(refusal) => Attempt::last(Err(refusal)),
     };
@@ -184,11 +184,11 @@ fn check<K>(
     Ok((read, end))
 }
 
-/// Reads the records that the room, the request and the memory allow, below the end for the isolation level.
+/// Reads the records that the room, the request and the memory allow, below the end for the reader.
 async fn read_records<K>(
     partition: &Partition,
     wanted: &Wanted<K>,
-    (isolation, end): (Isolation, Offset),
+    (reader, end): (&Reader, Offset),
     room: Room,
     mut read: PartitionRead,
     memory: &mut impl Memory,
@@ -238,7 +238,7 @@ async fn read_records<K>(
         Ok(records) => records,
         Err(error) => return Attempt::last(Err(error.into())),
     };
-    if isolation == Isolation::ReadCommitted && records.bytes > 0 {
+    if reader.isolation() == Isolation::ReadCommitted && records.bytes > 0 {
         match log.aborted(from..records.next).await {
             Ok(aborted) => read.aborted = aborted,
             Err(error) => return Attempt::last(Err(error.into())),
@@ -246,6 +246,10 @@ async fn read_records<K>(
     }
     read.has_more = records.next < end;
     (read.parts, read.bytes) = (records.parts, records.bytes);
+    if !reader.is_follower() && log.config().compaction.is_some() {
+        read.parts = without_empty_batches(read.parts);
+        read.bytes = read.parts.iter().map(Bytes::len).sum();
+    }
     // This may still become the response's first partition with records. Its first batch is then sent whatever
     // its size.
     let is_passed_over = read.bytes == 0 && read.has_more && !room.is_its_turn;
