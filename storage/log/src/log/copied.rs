@@ -62,7 +62,10 @@ impl Log {
         if let Some(aborted) = self.producers.replay(header, batch, now) {
             self.active.aborted.push(aborted);
         }
-        self.epochs.assign(header.leader_epoch, base);
+        // The leader may have deleted the first batch of this epoch. If the epoch began too late here, a former leader
+        // would keep its uncommitted records in the gap.
+        let may_lack_first_batch = self.epochs.latest().is_none() && self.end > Offset::ZERO;
+        self.epochs.assign(header.leader_epoch, if may_lack_first_batch { self.end } else { base });
         self.active.push(header, self.config.index_interval_bytes);
         self.end = last.plus(1);
         Ok(segments)
@@ -124,6 +127,15 @@ mod tests {
         assert_eq!((log.start(), log.end()), (Offset(0), Offset(102)));
         let epochs: Vec<i32> = [4, 5, 99, 100].map(|at| log.epochs.of(Offset(at)).0).into();
         assert_eq!(epochs, [-1, 1, 1, 4]);
+    }
+
+    /// The leader's log starts at offset 2, and compaction has removed the records of epoch 2 up to offset 7.
+    #[test]
+    fn the_first_epoch_begins_where_the_log_starts() {
+        let mut log = empty_log(1 << 20);
+        log.start_at(Offset(2), Offset(2), NOW);
+        copy(&mut log, batch(7, 2)).unwrap();
+        assert_eq!(log.epochs.end_of(LeaderEpoch(1), log.end()), (LeaderEpoch(1), Offset(2)));
     }
 
     #[test]
