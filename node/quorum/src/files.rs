@@ -11,7 +11,8 @@ use flowstone_raft::control::KraftVoters;
 use flowstone_raft::{Quorum, QuorumState, SnapshotFile, SnapshotId};
 use flowstone_runtime::{Buffer, File, OpenOptions, fs, offload, sleep, wall_clock};
 use flowstone_store::{
-    AppendError, CopyError, Log, LogSpec, LogState, StorageError, Store, Watcher, Whereabouts,
+    Action, AppendError, CopyError, Log, LogSpec, LogState, ReadError, StorageError, Store,
+    Watcher, Whereabouts,
 };
 use flowstone_types::{
     CLUSTER_METADATA, LeaderEpoch, NodeId, Offset, PartitionId, Timestamp, Uuid,
@@ -77,8 +78,8 @@ impl Files {
     ) -> anyhow::Result<()> {
         let path = self.dir.join(QuorumState::FILE);
         let text = state.to_text(kraft_version, voters);
-        self.patiently(&path, async || fs::write_atomic(&path, text.clone().into_bytes()).await)
-            .await
+        let write = async || fs::write_atomic(&path, text.clone().into_bytes()).await;
+        self.patiently(Action::Write, &path, write).await
     }
 
     /// Appends whole batches, whose offsets and epochs are set. While the disk is full, it waits for space.
@@ -100,14 +101,20 @@ impl Files {
         }
     }
 
-    /// Whole batches from `from` on, below `below`.
+    /// Whole batches from `from` on, below `below`. While file descriptors or memory are lacking, it waits.
     pub async fn read(
         &self,
         from: Offset,
         below: Offset,
         bytes_max: usize,
     ) -> anyhow::Result<Bytes> {
-        Ok(self.log.read(from, below, bytes_max, true).await?.joined())
+        let mut told = false;
+        loop {
+            match self.log.read(from, below, bytes_max, true).await {
+                Err(ReadError::Storage(error)) if error.may_pass() => wait(&error, &mut told).await,
+                read => return Ok(read?.joined()),
+            }
+        }
     }
 
     /// A part of a snapshot.
@@ -159,13 +166,13 @@ impl Files {
             let file = File::open(&path, options).await?;
             file.write_at(vec![bytes.clone()], position).await
         };
-        self.patiently(&path, write).await
+        self.patiently(Action::Write, &path, write).await
     }
 
     /// Reads a snapshot that has come whole. `None` if it is damaged; it is deleted then.
     pub async fn check(&self, id: SnapshotId) -> anyhow::Result<Option<Taken>> {
         let path = self.part(id);
-        let file = fs::read(&path).await.with_context(|| path.display().to_string())?;
+        let file = self.patiently(Action::Read, &path, async || fs::read(&path).await).await?;
         let bytes = file.len() as u64;
         match offload(move || snapshot_file::read(&file.into())).await {
             Ok((head, image)) => {
@@ -186,7 +193,7 @@ impl Files {
     /// completed by the next start.
     pub async fn install(&self, id: SnapshotId) -> anyhow::Result<()> {
         let (part, path) = (self.part(id), self.dir.join(id.to_string()));
-        self.patiently(&path, async || {
+        self.patiently(Action::Write, &path, async || {
             File::open(&part, OpenOptions { write: true, ..OpenOptions::default() })
                 .await?
                 .sync()
@@ -242,27 +249,27 @@ impl Files {
         self.is_waiting.get() || matches!(self.log.state(), LogState::Full)
     }
 
-    /// Tries a write again while the disk is full.
-    async fn patiently(
+    /// Repeats an attempt while disk space, file descriptors or memory are lacking.
+    async fn patiently<T>(
         &self,
+        action: Action,
         path: &Path,
-        write: impl AsyncFn() -> std::io::Result<()>,
-    ) -> anyhow::Result<()> {
+        attempt: impl AsyncFn() -> std::io::Result<T>,
+    ) -> anyhow::Result<T> {
         let mut told = false;
-        while let Err(error) = write().await {
-            let error = StorageError::io(flowstone_store::Action::Write, path)(error);
-            if !error.may_pass() {
-                return Err(error.into());
+        loop {
+            match attempt().await.map_err(StorageError::io(action, path)) {
+                Err(error) if error.may_pass() => {
+                    // A lack of open files or of memory may be over at the second attempt.
+                    self.is_waiting.set(told || matches!(error, StorageError::DiskFull(_)));
+                    wait(&error, &mut told).await;
+                }
+                done => {
+                    self.is_waiting.set(false);
+                    return Ok(done?);
+                }
             }
-            // A lack of open files or of memory may be over at the second attempt.
-            self.is_waiting.set(told || matches!(error, StorageError::DiskFull(_)));
-            if !std::mem::replace(&mut told, true) {
-                warn!(%error, "the metadata log waits for disk space");
-            }
-            sleep(FULL_RETRY).await;
         }
-        self.is_waiting.set(false);
-        Ok(())
     }
 
     fn part(&self, id: SnapshotId) -> PathBuf {
@@ -278,6 +285,16 @@ pub struct Taken {
     pub image: Image,
     /// The voters, where it has them.
     pub quorum: Option<Quorum>,
+}
+
+/// Waits before the next attempt. Only the first failure is logged.
+async fn wait(error: &StorageError, told: &mut bool) {
+    if !std::mem::replace(told, true) {
+        let is_full = matches!(error, StorageError::DiskFull(_));
+        let lacking = if is_full { "disk space" } else { "file descriptors or memory" };
+        warn!(%error, "the metadata log waits for {lacking}");
+    }
+    sleep(FULL_RETRY).await;
 }
 
 /// The epoch of the last of these batches.

@@ -17,7 +17,7 @@ use flowstone_raft::{
 };
 use flowstone_runtime::local::{self, Notify};
 use flowstone_runtime::{deadline, now, random_u64, sleep, spawn, wall_clock, yield_now};
-use flowstone_store::{AppendError, Log, StorageError, Store, Watcher};
+use flowstone_store::{AppendError, Log, ReadError, StorageError, Store, Watcher};
 use flowstone_types::{Instant, LeaderEpoch, NodeId, Now, Offset};
 use std::cell::{Cell, OnceCell, RefCell};
 use std::collections::{HashMap, VecDeque};
@@ -465,8 +465,17 @@ impl MetadataQuorum {
             Effect::Respond { token, response } => self.answer(token, response),
             Effect::ReadAndRespond { token, from, bytes_max, mut response } => {
                 let end = files.log.log_end();
-                let records = files.read(from, end, bytes_max as usize).await?;
-                response.responses[0].partitions[0].records = Some(records);
+                match files.log.read(from, end, bytes_max as usize, true).await {
+                    Ok(read) => response.responses[0].partitions[0].records = Some(read.joined()),
+                    // The quorum does not wait for the file of an old segment. The other node asks again.
+                    Err(ReadError::Storage(why)) if why.may_pass() => {
+                        if self.0.troubles.borrow_mut().may_warn_of_read(now()) {
+                            error!("cannot send records of the metadata log: {why}");
+                        }
+                        response.error_code = UNKNOWN_SERVER_ERROR;
+                    }
+                    Err(why) => return Err(why.into()),
+                }
                 self.answer(token, Response::Fetch(response));
             }
             Effect::ReadPieceAndRespond { token, id, position, bytes_max, mut response } => {
@@ -474,7 +483,7 @@ impl MetadataQuorum {
                     Ok(piece) => response.topics[0].partitions[0].unaligned_records = piece,
                     // File descriptors may be short for a while. The other node asks again.
                     Err(why) => {
-                        if self.0.troubles.borrow_mut().may_warn_of_snapshot(now()) {
+                        if self.0.troubles.borrow_mut().may_warn_of_read(now()) {
                             error!("cannot send a snapshot of the metadata log: {why:#}");
                         }
                         response.error_code = UNKNOWN_SERVER_ERROR;

@@ -40,7 +40,7 @@ struct Peer {
 #[derive(Default)]
 pub struct Troubles {
     peers: BTreeMap<Address, Peer>,
-    warned_of_snapshot: Option<Instant>,
+    warned_of_read: Option<Instant>,
 }
 
 impl Troubles {
@@ -72,9 +72,9 @@ impl Troubles {
         (!texts.is_empty()).then(|| texts.join("; "))
     }
 
-    /// Whether a snapshot that cannot be read is logged now.
-    pub fn may_warn_of_snapshot(&mut self, now: Instant) -> bool {
-        is_time(&mut self.warned_of_snapshot, now)
+    /// Whether a failed read for another node is logged now.
+    pub fn may_warn_of_read(&mut self, now: Instant) -> bool {
+        is_time(&mut self.warned_of_read, now)
     }
 }
 
