@@ -10,7 +10,6 @@ from pathlib import Path
 from harness.cluster import CLUSTER_ID
 from harness.places import FLOWSTONE, REPO
 from harness.site import Host, Site
-from harness.until import until
 
 # The log directory in the manual's server.properties.
 LOG_DIR = "/var/lib/flowstone/disk1/data"
@@ -51,16 +50,13 @@ class Operator:
             elif place:
                 printed += "".join(self.shell(command.replace(LOG_DIR, str(host.data)), host.folder) for host in hosts)
             else:
-                if " quorum add " in command:
-                    # An operator types more slowly than a controller starts.
-                    until(lambda command=command: self.start(f"{command} --dry-run", self.site.folder).returncode == 0, what="the new observer")
                 printed += self.shell(command, self.site.folder)
         return printed
 
     def copy_to_controllers(self, *files: Path) -> None:
         """Copies these files, and the state file of each node, to each controller."""
         states = [host.folder / f"node-{host.number}.state" for host in self.places["each_node"]]
-        for host in self.site.controllers:
+        for host in self.places["each_controller"]:
             for file in (*files, *states):
                 if file.parent != host.folder:
                     shutil.copy(file, host.folder)

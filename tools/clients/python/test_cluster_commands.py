@@ -191,6 +191,9 @@ def test_a_controller_is_replaced_and_a_lost_quorum_is_named(start):
     flowstone(f"quorum remove {lost.number} --yes")
     flowstone("features upgrade --release-version 4.4 --yes")
     assert flowstone.changes(f"quorum unregister {lost.number}") == [{"node": lost.number}]
+    began = time.monotonic()
+    assert "does not fetch the metadata log" in Command(hosts[4].bootstrap, "--timeout", "2s").fails(add, 2)
+    assert time.monotonic() - began >= 2, "the command waits for the controller"
     lost.format("--no-initial-controllers")
     lost.start()
     until(lambda: flowstone.run(f"{add} --dry-run").returncode == 0, SECONDS_MAX)

@@ -126,7 +126,8 @@ impl QuorumCommand {
         let mut table = Table::new(&["node", "directory", "address"]);
         match self {
             Self::Add { id, listeners, dry_run } => {
-                let directory = quorum.observer(id).map_err(Failure::Usage)?.directory;
+                let patience = if dry_run { Duration::ZERO } else { cluster.timeout };
+                let directory = observer_directory(&mut cluster, quorum, id, patience)?;
                 let first = address(&listeners[0].host, listeners[0].port);
                 table.push([json!(id), json!(directory.to_string()), json!(first)]);
                 if !dry_run {
@@ -238,18 +239,34 @@ impl Quorum {
     pub fn voters(&self) -> impl Iterator<Item = &Replica> {
         self.replicas.iter().filter(|replica| replica.is_voter)
     }
+}
 
-    /// The observer with this node id. After a new disk, the leader still lists the old directory for some minutes.
-    fn observer(&self, id: i32) -> Result<&Replica, String> {
-        if self.voters().any(|voter| voter.id == id) {
-            return Err(format!(
+/// The directory id of the observer with this node id. A controller that has just started may need a moment to find the leader.
+/// After a new disk, the leader still lists the old directory for some minutes.
+fn observer_directory(
+    cluster: &mut Cluster,
+    mut quorum: Quorum,
+    id: i32,
+    patience: Duration,
+) -> Result<Uuid, Failure> {
+    let began = Instant::now();
+    loop {
+        if quorum.voters().any(|voter| voter.id == id) {
+            return Err(Failure::Usage(format!(
                 "node {id} is a voter already. If its disk was replaced, run `flowstone quorum remove {id}` first"
-            ));
+            )));
         }
-        let running = self.replicas.iter().filter(|it| it.id == id && it.runs());
-        running.min_by_key(|it| it.silent_ms).ok_or_else(|| {
-            format!("node {id} does not fetch the metadata log. Start it, and check its controller.quorum.bootstrap.servers")
-        })
+        let running = quorum.replicas.iter().filter(|it| it.id == id && it.runs());
+        if let Some(observer) = running.min_by_key(|it| it.silent_ms) {
+            return Ok(observer.directory);
+        }
+        if began.elapsed() >= patience {
+            return Err(Failure::Usage(format!(
+                "node {id} does not fetch the metadata log. Start it, and check its controller.quorum.bootstrap.servers"
+            )));
+        }
+        thread::sleep(LOOK_EVERY);
+        quorum = describe(cluster)?;
     }
 }
 
