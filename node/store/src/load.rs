@@ -514,6 +514,7 @@ impl Loader<'_> {
         let last = (active.base, active.bytes == 0);
         epochs::complete(path, &self.sealed, last, end, &mut self.epochs).await?;
         self.epochs.truncate_from_start(start);
+        self.epochs.extend_to_start(start);
         remove(path, &recovery::stray_snapshots(&plan.snapshots, &plan.segments, end)).await?;
         if self.is_distrusted {
             remove(path, &[names::DISTRUSTED.to_owned()]).await?;

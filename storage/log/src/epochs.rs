@@ -107,6 +107,19 @@ impl Epochs {
         }
     }
 
+    /// Lets the first epoch begin at `start`, if records before `start` were deleted. They may include its first batch, and
+    /// compaction may have left a gap behind it. If the epoch began too late, a former leader would keep its uncommitted
+    /// records in that gap.
+    pub fn extend_to_start(&mut self, start: Offset) {
+        if let Some((_, first)) = self.entries.first_mut()
+            && Offset::ZERO < start
+            && start < *first
+        {
+            *first = start;
+            self.dirty = true;
+        }
+    }
+
     /// The file's text, if it changed since the last call.
     pub fn take_dirty(&mut self) -> Option<String> {
         core::mem::take(&mut self.dirty).then(|| self.encode())

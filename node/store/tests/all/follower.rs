@@ -225,6 +225,25 @@ fn a_log_begins_anew_anywhere() {
     }
 }
 
+/// The leader's log starts at offset 2, and compaction has removed the records of epoch 2 up to offset 7.
+#[test]
+fn the_first_epoch_begins_at_the_log_start_after_a_crash() {
+    let folder = Folder::new("first-epoch");
+    live(&folder, async |path| {
+        let (_dir, store) = store_in(&path).await;
+        let (log, ear) = open(&store, LogConfig::default()).await;
+        log.start_at(Offset(2), Offset(2)).await.unwrap();
+        ear.durable.set(2);
+        fill(&log, 7..8, 2);
+        ear.until_durable(8).await;
+    });
+    live(&folder, async |path| {
+        let (_dir, store) = store_in(&path).await;
+        let (log, _ear) = open(&store, LogConfig::default()).await;
+        assert_eq!(log.epoch_end_offset(LeaderEpoch(1)), (LeaderEpoch(1), Offset(2)));
+    });
+}
+
 #[test]
 fn producers_are_those_of_the_batches_that_stay() {
     let folder = Folder::new("producers");

@@ -62,10 +62,11 @@ impl Log {
         if let Some(aborted) = self.producers.replay(header, batch, now) {
             self.active.aborted.push(aborted);
         }
-        // The leader may have deleted the first batch of this epoch. If the epoch began too late here, a former leader
-        // would keep its uncommitted records in the gap.
-        let may_lack_first_batch = self.epochs.latest().is_none() && self.end > Offset::ZERO;
-        self.epochs.assign(header.leader_epoch, if may_lack_first_batch { self.end } else { base });
+        let is_first = self.epochs.is_empty();
+        self.epochs.assign(header.leader_epoch, base);
+        if is_first {
+            self.epochs.extend_to_start(self.end);
+        }
         self.active.push(header, self.config.index_interval_bytes);
         self.end = last.plus(1);
         Ok(segments)
