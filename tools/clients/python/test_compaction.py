@@ -7,6 +7,7 @@ from confluent_kafka import OFFSET_BEGINNING, Consumer, KafkaError, Producer, To
 from confluent_kafka.admin import AdminClient, NewTopic
 from harness.broker import Kafka, copy_of
 from harness.cluster import Cluster
+from harness.command import Command
 from harness.requests import fetch
 from harness.until import until
 from harness.wire import Connection
@@ -80,27 +81,26 @@ def test_a_quiet_topic_keeps_the_last_value_of_each_key(eager, name):
 
 
 def test_a_consumer_gets_no_empty_batches_before_a_record(eager, name):
-    """The last batch of each producer stays in the log, without its record. kafka-go panics at two such batches in a row."""
+    """The last batch of each producer stays in the log, without its record. kafka-go fails at such batches."""
     create(eager.bootstrap, name)
-    for value in (b"1", b"2", b"3", b"4"):
+    for value in (b"1", b"2", b"3"):
         produce(eager.bootstrap, name, [(b"key", value)])
+    until(lambda: consume(eager.bootstrap, name) == [(2, b"key", b"3")], SECONDS_MAX, "that only the last value is left")
+    produce(eager.bootstrap, name, [(b"key", b"4")])
     until(lambda: consume(eager.bootstrap, name) == [(3, b"key", b"4")], SECONDS_MAX, "that only the last value is left")
 
     def batches_from(offset):
         """(base offset, number of records) of each batch in one response."""
-        found, records = [], fetch(connection, name, offset)[2]
+        with Connection(eager.port) as connection:
+            found, records = [], fetch(connection, name, offset)[2]
         while records:
             found.append((int.from_bytes(records[:8]), int.from_bytes(records[57:61])))
             records = records[12 + int.from_bytes(records[8:12]) :]
         return found
 
-    with Connection(eager.port) as connection:
-        # A response ends with its segment, so there may be several. Each has one batch.
-        offset = 0
-        while offset < 4:
-            [(base, count)] = batches_from(offset)
-            assert count == (1 if base == 3 else 0)
-            offset = base + 1
+    assert [batches_from(offset) for offset in range(4)] == [[(3, 1)]] * 4
+    Command(eager.bootstrap)(f"configs set --topic {name} cleanup.policy=delete")
+    assert [batches_from(offset) for offset in range(4)] == [[(3, 1)]] * 4
 
 
 def test_apache_kafka_serves_a_compacted_directory(eager, new_broker, bind_tools, name):

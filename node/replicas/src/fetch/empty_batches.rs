@@ -1,14 +1,43 @@
 //! Leaves the batches without records out of a consumer's response.
 //!
 //! Compaction keeps such batches for the replicas: they tell leader epochs and the sequences of producers. Consumers need
-//! none of them, and kafka-go panics at two in a row.
+//! none of them. kafka-go panics at two in a row, and returns to offset 1 after a response with nothing else.
 
 use bytes::Bytes;
 use flowstone_batch::{BatchHeader, HEADER_LEN};
+use flowstone_store::{Log, ReadError, ReadOut};
+use flowstone_types::Offset;
 use std::ops::Range;
 
+/// After this many further reads without a record, the consumer gets an empty batch, and continues behind it.
+const FURTHER_READS_MAX: usize = 64;
+
+/// What a consumer gets of a read. If the read has no record, the log is read on up to `end`, `bytes_max` at a time.
+pub async fn for_consumer(
+    log: &Log,
+    read: ReadOut,
+    end: Offset,
+    bytes_max: usize,
+) -> Result<ReadOut, ReadError> {
+    let thinned = |read: ReadOut| {
+        let parts = without_empty_batches(read.parts);
+        ReadOut { bytes: parts.iter().map(Bytes::len).sum(), parts, ..read }
+    };
+    let mut read = thinned(read);
+    for _ in 0..FURTHER_READS_MAX {
+        if read.bytes != HEADER_LEN || read.next >= end {
+            break;
+        }
+        match log.read(read.next, end, bytes_max, false).await? {
+            ReadOut { bytes: 0, .. } => break,
+            further => read = thinned(further),
+        }
+    }
+    Ok(read)
+}
+
 /// Whole batches without the empty ones. The last batch always stays, so that the consumer moves past all of them.
-pub fn without_empty_batches(parts: Vec<Bytes>) -> Vec<Bytes> {
+fn without_empty_batches(parts: Vec<Bytes>) -> Vec<Bytes> {
     let mut empty = empty_batches(&parts).into_iter().peekable();
     if empty.peek().is_none() {
         return parts;

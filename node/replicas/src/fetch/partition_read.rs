@@ -1,6 +1,6 @@
 //! Reads one partition for a consumer or a follower, as far as the response has room.
 
-use super::empty_batches::without_empty_batches;
+use super::empty_batches::for_consumer;
 use super::memory::{DISK_READ_BYTES_MIN, Memory, Source};
 use super::reader::{MayRead, Reader};
 use super::session::Wanted;
@@ -229,6 +229,14 @@ async fn read_records<K>(
         }
         records = Box::pin(log.read(from, end, most, true)).await;
     }
+    // A log keeps its empty batches when its topic is no longer compacted.
+    let may_have_empty_batches = source == Source::Disk || log.config().compaction.is_some();
+    let records = match records {
+        Ok(records) if may_have_empty_batches && !reader.is_follower() => {
+            Box::pin(for_consumer(log, records, end, most)).await
+        }
+        other => other,
+    };
     let held = records.as_ref().map_or(0, |records| match source {
         Source::Tail => records.bytes,
         Source::Disk => records.held_bytes,
@@ -246,10 +254,6 @@ async fn read_records<K>(
     }
     read.has_more = records.next < end;
     (read.parts, read.bytes) = (records.parts, records.bytes);
-    if !reader.is_follower() && log.config().compaction.is_some() {
-        read.parts = without_empty_batches(read.parts);
-        read.bytes = read.parts.iter().map(Bytes::len).sum();
-    }
     // This may still become the response's first partition with records. Its first batch is then sent whatever
     // its size.
     let is_passed_over = read.bytes == 0 && read.has_more && !room.is_its_turn;
