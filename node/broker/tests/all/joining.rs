@@ -67,6 +67,24 @@ fn a_broker_that_cannot_join_logs_why() {
     ));
 }
 
+#[test]
+fn a_broker_logs_a_failed_lookup_and_a_failed_handshake() {
+    let mut first = Daemon::dev(&fresh_dir("unreached-first"), &[]);
+    // A label of more than 63 characters fails without a DNS query.
+    let unknown = format!("{}.invalid:9093", "c".repeat(64));
+    let lines = format!("controller.quorum.bootstrap.servers={unknown}");
+    let mut lost = Daemon::spawn(broker(&mut first, &fresh_dir("unreached-name"), 2, None, &lines));
+    let lines = "listener.security.protocol.map=CONTROLLER:SSL,PLAINTEXT:PLAINTEXT";
+    let mut tls = Daemon::spawn(broker(&mut first, &fresh_dir("unreached-tls"), 3, None, lines));
+    for (daemon, to, why) in
+        [(&mut lost, unknown, "lookup"), (&mut tls, first.controllers.to_string(), "handshake")]
+    {
+        let line = daemon.line(&format!("metadata quorum: no connection to {to}: "));
+        assert_eq!(line["level"], "WARN");
+        assert!(line["message"].as_str().unwrap().contains(why), "{line}");
+    }
+}
+
 /// It has kept its metadata through a restore of the controllers. It can register, but it follows no leader of an older epoch.
 #[test]
 fn a_broker_with_newer_metadata_than_the_controllers_ends() {

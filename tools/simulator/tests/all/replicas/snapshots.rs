@@ -76,3 +76,24 @@ fn a_snapshot_waits_while_the_broker_can_open_no_file() {
         assert_caught_up(&cluster, ".checkpoint.part: Too many open files").await;
     });
 }
+
+#[test]
+fn a_snapshot_that_has_arrived_waits_while_the_broker_can_open_no_file() {
+    Cluster::with_properties(&[SHORT_SESSIONS, SNAPSHOTS].concat(), |cluster, _| async move {
+        let (control, machine) = (&cluster.control, cluster.members[3].machine);
+        fall_behind(&cluster).await;
+        let (usual, _) = control.open_handles(machine);
+        reconnect(&cluster);
+        // The snapshot has one piece. Its write has opened the file, and the read comes next.
+        let is_part = |path: &PathBuf| path.to_string_lossy().ends_with(".checkpoint.part");
+        while control.open_handles(machine).0 <= usual
+            || !control.files(machine).keys().any(is_part)
+        {
+            sleep(Duration::from_micros(20)).await;
+        }
+        control.set_open_files_max(machine, Some(0));
+        sleep(Duration::from_secs(5)).await;
+        control.set_open_files_max(machine, None);
+        assert_caught_up(&cluster, "cannot read /data/__cluster_metadata-0/").await;
+    });
+}
