@@ -1,5 +1,6 @@
 """Each procedure of docs/repair.md, as it is printed."""
 
+import itertools
 import json
 import shutil
 import stat
@@ -87,12 +88,13 @@ def start(run_folder: Path, name: str) -> Iterator[Start]:
         site.close()
 
 
-def recover_metadata(site: Site, *, new_disks: list[Host]) -> None:
+def recover_metadata(site: Site, *, new_disks: list[Host]) -> str:
+    """What `recover` and the commands after it print."""
     operator = Operator(site, each_new_disk=new_disks)
     inspect, recover = PAGE["The quorum is lost"]
     operator.run(inspect)
     operator.copy_to_controllers()
-    operator.run(recover)
+    return operator.run(recover)
 
 
 def test_each_procedure_of_the_page_has_a_test() -> None:
@@ -194,6 +196,42 @@ def test_the_metadata_is_recovered_after_newly_formatted_controllers_have_run(st
 
 
 @pytest.mark.whole
+@pytest.mark.parametrize("replaced", [1, 3])
+def test_the_metadata_is_recovered_after_brokers_took_the_snapshot_of_newly_formatted_controllers(start: Start, replaced: int) -> None:
+    cluster = start(THREE_AND_THREE)
+    site = cluster.site
+    assert [host.stop() for host in site.brokers] == [0, 0, 0]
+    controller = Command(site.controllers[0].bootstrap, "--timeout", "60s")
+    old = controller("cluster quorum")
+    for host in site.controllers:
+        host.lose_disk()
+        host.properties.write_text(host.properties.read_text() + "metadata.log.max.record.bytes.between.snapshots=1000\nmetadata.max.retention.bytes=1\n")
+    site.set_up(site.controllers)
+    # A broker exits if it finds an older epoch than its own, or another leader of that epoch.
+    while controller("cluster quorum")["leader_epoch"] <= old["leader_epoch"]:
+        site.close()
+        site.start(site.controllers)
+    rates = itertools.count(1_000_000)
+
+    def is_shortened() -> bool:
+        controller(f"quotas set --user alice producer_byte_rate={next(rates)}")
+        snapshots = [int(file.name[:20]) for host in site.controllers for file in (host.data / METADATA).glob("*.checkpoint")]
+        return min(filter(None, snapshots), default=0) > old["high_watermark"]  # The snapshot of `format` always stays.
+
+    until(is_shortened, 120, "a log that starts beyond the end of the brokers' logs")
+    site.start(site.brokers[:replaced])
+    assert "orders" not in json.dumps(cluster.flowstone("topics list"))
+    for host in (*site.brokers[:replaced], *site.controllers):
+        assert host.stop() == 0
+    is_all_lost = replaced == len(site.brokers)
+    for host in site.brokers[:replaced] + ([] if is_all_lost else site.controllers):
+        shutil.move(host.data / METADATA, host.folder / "empty-cluster")
+    printed = recover_metadata(site, new_disks=[])
+    assert ("only-on-disks" in printed) == is_all_lost
+    cluster.assert_whole()
+
+
+@pytest.mark.whole
 def test_a_repaired_partition_waits_for_a_lost_broker(start: Start) -> None:
     cluster = start(THREE_AND_THREE)
     site, hosts, flowstone = cluster.site, cluster.hosts, cluster.flowstone
@@ -288,20 +326,44 @@ def test_all_nodes_are_killed(start: Start) -> None:
     cluster.assert_whole()
 
 
+def damage_partition(host: Host, partition: str) -> tuple[Path, bytes]:
+    """Changes the last byte of a stopped node's segment, and starts the node. Returns the segment and what it contained."""
+    (segment,) = (host.data / partition).glob("*.log")
+    whole = segment.read_bytes()
+    segment.write_bytes(whole[:-1] + bytes([whole[-1] ^ 1]))
+    host.start()
+    assert "partition is offline" in host.log.read_text()
+    return segment, whole
+
+
 @pytest.mark.whole
 def test_a_damaged_replica_is_copied_again(start: Start) -> None:
     cluster = start(THREE_AND_THREE)
     host = cluster.hosts[6]
     assert host.stop() == 0
-    (segment,) = (host.data / "orders-0").glob("*.log")
-    whole = segment.read_bytes()
-    segment.write_bytes(whole[:-1] + bytes([whole[-1] ^ 1]))
-    host.start()
-    assert "partition is offline" in host.log.read_text()
+    segment, whole = damage_partition(host, "orders-0")
     Operator(cluster.site, the_damaged_node=[host]).run(PAGE["Damaged files"][0])
     cluster.assert_whole()
     assert host.stop() == 0
     assert segment.read_bytes().startswith(whole)
+
+
+@pytest.mark.whole
+@pytest.mark.parametrize("copied", ["alone-0", "."])
+def test_the_only_replica_is_restored_from_a_copy(start: Start, copied: str) -> None:
+    """The copy is of the partition's directory, or of the whole log directory."""
+    cluster = start(THREE_AND_THREE)
+    cluster.create("alone", 1)
+    host = cluster.hosts[cluster.replicas("alone")[0]]
+    directory, copy = host.data / copied, host.folder / "copy"
+    assert host.stop() == 0
+    shutil.copytree(directory, copy)
+    damage_partition(host, "alone-0")
+    assert host.stop() == 0
+    shutil.rmtree(directory)
+    shutil.copytree(copy, directory)
+    host.start()
+    cluster.assert_whole()
 
 
 def damage_metadata(host: Host) -> None:
@@ -326,4 +388,19 @@ def test_the_damaged_metadata_log_of_a_combined_node_is_recovered(start: Start) 
     cluster = start(["broker,controller", "broker", "broker", "broker"])
     damage_metadata(cluster.hosts[1])
     recover_metadata(cluster.site, new_disks=[])
+    cluster.assert_whole()
+
+
+@pytest.mark.whole
+def test_recover_runs_on_a_broker_whose_metadata_log_is_damaged(start: Start) -> None:
+    cluster = start(THREE_AND_THREE)
+    site, host = cluster.site, cluster.hosts[6]
+    damage_metadata(host)
+    for controller in site.controllers[:2]:
+        controller.lose_disk()
+    operator = Operator(site, each_new_disk=site.controllers[:2], each_controller=[*site.controllers, host])
+    inspect, recover = PAGE["The quorum is lost"]
+    operator.run(inspect)
+    operator.copy_to_controllers()
+    assert "damaged" in operator.run(recover)
     cluster.assert_whole()
