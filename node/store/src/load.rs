@@ -267,8 +267,12 @@ impl Loader<'_> {
         let mut scan = SegmentScan::open(file.clone(), path.clone(), scanner);
         let mut segment = Active::new(base, planned.modified);
         while let Some((header, bytes)) = scan.next().await? {
+            let is_first_of_log = self.sealed.is_empty() && segment.bytes == 0;
             segment.push(&header, self.found.config.index_interval_bytes);
             self.epochs.found(header.leader_epoch, header.base_offset);
+            if is_first_of_log && self.epochs.starts_at(header.base_offset) {
+                self.epochs.extend_to_start(self.found.start.max(base));
+            }
             if let Some(aborted) = self.producers.replay(&header, &bytes, wall_clock()) {
                 segment.aborted.push(aborted);
             }
@@ -514,7 +518,6 @@ impl Loader<'_> {
         let last = (active.base, active.bytes == 0);
         epochs::complete(path, &self.sealed, last, end, &mut self.epochs).await?;
         self.epochs.truncate_from_start(start);
-        self.epochs.extend_to_start(start);
         remove(path, &recovery::stray_snapshots(&plan.snapshots, &plan.segments, end)).await?;
         if self.is_distrusted {
             remove(path, &[names::DISTRUSTED.to_owned()]).await?;

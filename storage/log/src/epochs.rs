@@ -109,7 +109,7 @@ impl Epochs {
 
     /// Lets the first epoch begin at `start`, if records before `start` were deleted. They may include its first batch, and
     /// compaction may have left a gap behind it. If the epoch began too late, a former leader would keep its uncommitted
-    /// records in that gap.
+    /// records in that gap. The log must have no batch between `start` and its first known epoch.
     pub fn extend_to_start(&mut self, start: Offset) {
         if let Some((_, first)) = self.entries.first_mut()
             && Offset::ZERO < start

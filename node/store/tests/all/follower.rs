@@ -245,6 +245,31 @@ fn the_first_epoch_begins_at_the_log_start_after_a_crash() {
 }
 
 #[test]
+fn a_deleted_epoch_checkpoint_gives_no_batch_a_later_epoch() {
+    let folder = Folder::new("deleted-epochs");
+    live(&folder, async |path| {
+        let (dir, store) = store_in(&path).await;
+        let (log, _ear) = open(&store, LogConfig::default()).await;
+        log.start_at(Offset(1), Offset(1)).await.unwrap();
+        fill(&log, 1..3, 0);
+        stop(&dir, &store).await;
+        std::fs::remove_file(path.join("topic-0/leader-epoch-checkpoint")).unwrap();
+    });
+    for is_last_start in [false, true] {
+        live(&folder, move |path| async move {
+            let (dir, store) = store_in(&path).await;
+            let (log, _ear) = open(&store, LogConfig::default()).await;
+            if is_last_start {
+                assert_eq!(log.epoch_end_offset(LeaderEpoch(0)), (LeaderEpoch(0), Offset(3)));
+            } else {
+                fill(&log, 3..4, 8);
+            }
+            stop(&dir, &store).await;
+        });
+    }
+}
+
+#[test]
 fn producers_are_those_of_the_batches_that_stay() {
     let folder = Folder::new("producers");
     live(&folder, async |path| {
