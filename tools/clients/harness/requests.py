@@ -60,10 +60,10 @@ def produce(connection, topic, records, version=3, acks=-1, partition=0):
     return error, base
 
 
-def fetch(connection, topic, offset, version=4, partition=0):
+def fetch(connection, topic, offset, version=4, partition=0, max_bytes=1 << 20):
     """Fetch v4 to v6 of one partition: (error, high watermark, records)."""
     start = int64(0) if version >= 5 else b""
-    body = int32(-1) + int32(0) + int32(1) + int32(1 << 20) + int8(0) + array([string(topic) + array([int32(partition) + int64(offset) + start + int32(1 << 20)])])
+    body = int32(-1) + int32(0) + int32(1) + int32(1 << 20) + int8(0) + array([string(topic) + array([int32(partition) + int64(offset) + start + int32(max_bytes)])])
     reply = connection.ask(wire.FETCH, version, body)
     reply.int32()
 

@@ -89,16 +89,18 @@ def test_a_consumer_gets_no_empty_batches_before_a_record(eager, name):
     produce(eager.bootstrap, name, [(b"key", b"4")])
     until(lambda: consume(eager.bootstrap, name) == [(3, b"key", b"4")], SECONDS_MAX, "that only the last value is left")
 
-    def batches_from(offset):
+    def batches_from(offset, **limits):
         """(base offset, number of records) of each batch in one response."""
         with Connection(eager.port) as connection:
-            found, records = [], fetch(connection, name, offset)[2]
+            found, records = [], fetch(connection, name, offset, **limits)[2]
         while records:
             found.append((int.from_bytes(records[:8]), int.from_bytes(records[57:61])))
             records = records[12 + int.from_bytes(records[8:12]) :]
         return found
 
     assert [batches_from(offset) for offset in range(4)] == [[(3, 1)]] * 4
+    # The limit has room for an empty batch, and not for the record.
+    assert [batches_from(offset, max_bytes=70) for offset in range(4)] == [[(3, 1)]] * 4
     Command(eager.bootstrap)(f"configs set --topic {name} cleanup.policy=delete")
     assert [batches_from(offset) for offset in range(4)] == [[(3, 1)]] * 4
 

@@ -216,8 +216,16 @@ async fn read_records<K>(
     }
     let most = most.min(reserved);
     let mut records = log.read(from, end, most, room.is_empty && source == Source::Tail).await;
+    // A log keeps its empty batches when its topic is no longer compacted.
+    let may_have_empty_batches = source == Source::Disk || log.config().compaction.is_some();
+    records = match records {
+        Ok(records) if may_have_empty_batches && !reader.is_follower() => {
+            Box::pin(for_consumer(log, records, end, most, room.is_empty)).await
+        }
+        other => other,
+    };
     // A first batch beyond the limits gets its memory before it is read from disk. Many consumers may ask for one at once.
-    if let Ok(ReadOut { bytes: 0, left_out, .. }) = records
+    if let Ok(ReadOut { bytes: 0, left_out, next, .. }) = records
         && room.is_empty
         && source == Source::Disk
     {
@@ -227,16 +235,8 @@ async fn read_records<K>(
             let again = Again::WithMemory(Lack::FirstBatch(left_out));
             return Attempt { result: Ok(read), again };
         }
-        records = Box::pin(log.read(from, end, most, true)).await;
+        records = Box::pin(log.read(next, end, most, true)).await;
     }
-    // A log keeps its empty batches when its topic is no longer compacted.
-    let may_have_empty_batches = source == Source::Disk || log.config().compaction.is_some();
-    let records = match records {
-        Ok(records) if may_have_empty_batches && !reader.is_follower() => {
-            Box::pin(for_consumer(log, records, end, most)).await
-        }
-        other => other,
-    };
     let held = records.as_ref().map_or(0, |records| match source {
         Source::Tail => records.bytes,
         Source::Disk => records.held_bytes,
