@@ -74,4 +74,11 @@ impl<A, W> Replica<A, W> {
             leader.followers.iter().filter(|it| leader.isr.is_maximal_member(it.node));
         Ok(!members.any(|member| member.rounds.owes(asked.round)))
     }
+
+    /// Whether a confirmation counts on a broker that may have been fenced without its knowledge. Below the minimum ISR it does
+    /// not: an eligible leader replica outside the ISR may lead by now.
+    pub fn may_read_unconfirmed(&self) -> Result<(), Refused> {
+        let is_under_min_isr = self.leader_or_refused()?.is_under_min_isr(&self.rules);
+        if is_under_min_isr { Err(self.not_leader()) } else { Ok(()) }
+    }
 }

@@ -357,7 +357,7 @@ async fn watch_answers(shard: Rc<Shard>) {
     let session = millis(settings.broker_session_timeout_ms).max(2 * interval(&shard.node));
     let patience = millis(settings.replica_fetch_wait_ms_max) + FOLLOWER_LATE_MAX;
     let (mut told, mut cut_off_at) = (None, None);
-    while !membership.leaves.get() && !membership.is_replaced.get() {
+    while !membership.may_stop.get() && !membership.is_replaced.get() {
         let left = session.saturating_sub(now().since(membership.answered.get()));
         let changed = membership.connections_changed.notified();
         // The broker may have been fenced meanwhile. Only new metadata shows that.
@@ -499,10 +499,10 @@ pub async fn leave(shard: &Rc<Shard>) {
     info!("starting controlled shutdown: moving leaderships to other brokers");
     membership.leaves.set(true);
     membership.changed.notify_all();
-    let until = now().after(HANDOVER_MAX);
-    membership.answered.set(now());
+    let began = now();
+    let until = began.after(HANDOVER_MAX);
     while !membership.may_stop.get() {
-        let unanswered = membership.answered.get().after(HANDOVER_UNANSWERED_MAX);
+        let unanswered = membership.answered.get().max(began).after(HANDOVER_UNANSWERED_MAX);
         if now() >= until.min(unanswered) {
             let why = if unanswered < until { "no controller answers" } else { "it timed out" };
             warn!(

@@ -87,7 +87,8 @@ impl Partition {
         self.check_epoch(None, true)?;
         let asked = self.ask(Core::ask_followers)?;
         let confirmed = |replica: &Core| Ok(replica.is_confirmed(asked)?.then_some(()));
-        self.wait_for(On::Confirmation, until, confirmed).await
+        self.wait_for(On::Confirmation, until, confirmed).await?;
+        Ok(self.shell.may_trust_confirmation()?)
     }
 
     /// Asks the replica after each change of `on`, until there is an answer.

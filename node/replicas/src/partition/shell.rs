@@ -118,6 +118,11 @@ impl Shell {
         }
     }
 
+    /// Whether the confirmation of the in-sync replicas shows that this broker leads.
+    pub fn may_trust_confirmation(&self) -> Result<(), Refused> {
+        self.work.unconfirmed.get().map_or(Ok(()), |_| self.replica().may_read_unconfirmed())
+    }
+
     /// Tells the replica when the sessions of its followers last asked for it.
     pub fn hear_sessions(&self) {
         let mut replica = self.replica.borrow_mut();

@@ -17,13 +17,14 @@ fn the_first_seeds_pass() {
 /// 142: the high watermark of a new follower was before the first batch of a compacted log, and the witness asked for its epoch.
 /// 155: a former leader kept records that were never committed, because its successor had deleted those of its epoch.
 /// 217: the journal wrote records of a deleted replica into its new log.
+/// 362: a coordinator below `min.insync.replicas` was cut off during its controlled shutdown, and told old offsets.
 /// 2378: a new leader learned its high watermark during a search by time, and found nothing.
 /// 2739: a stop overtook a recovery, and the next start believed the old leader epochs.
 /// 3223: a flush for the journal came between the end of a segment and the file of the next, and took the log offline.
 /// 2712271328: a broker got a compacted replica back before it had deleted its old log, and kept deleted keys.
 #[test]
 fn the_seeds_that_found_something_pass() {
-    pass_each(play, &[103, 142, 155, 217, 2378, 2739, 3223, 2_712_271_328]);
+    pass_each(play, &[103, 142, 155, 217, 362, 2378, 2739, 3223, 2_712_271_328]);
 }
 
 /// A partition waits for two brokers without a state file. One of them starts again, and the other one is lost.

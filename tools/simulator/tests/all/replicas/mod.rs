@@ -119,6 +119,35 @@ fn a_replaced_coordinator_tells_no_offsets() {
     });
 }
 
+/// An eligible leader replica may have replaced it, and no follower is left in the ISR to show that.
+#[test]
+fn a_coordinator_below_the_minimum_isr_tells_no_offsets_without_a_controller() {
+    let properties =
+        [flowstone_simulator::scenarios::cluster::SHORT_SESSIONS, "min.insync.replicas=2\n"]
+            .concat();
+    Cluster::with_properties(&properties, |cluster, _| async move {
+        cluster.until("it has a coordinator", async |it| it.coordinator().await.is_some()).await;
+        let first = cluster.coordinator().await.unwrap();
+        let (control, (controllers, brokers)) = (&cluster.control, cluster.members.split_at(3));
+        let (old, address) = (&cluster.members[first], cluster.addresses[first]);
+        let commits = async |it: &Cluster| it.commit(address, 7).await == Some(ErrorCode::None);
+        cluster.until("it is stored", commits).await;
+        for other in brokers.iter().filter(|member| member.id != old.id) {
+            control.crash(other.machine);
+        }
+        cluster
+            .until("it is alone in the ISR", async |it| it.committed(address).await == Some(7))
+            .await;
+        for controller in controllers {
+            control.cut(old.machine, controller.machine);
+        }
+        control.terminate(old.machine);
+        sleep(Duration::from_secs(4)).await;
+        assert_eq!(cluster.committed(address).await, None);
+        assert!(control.is_running(old.machine), "its controlled shutdown is under way");
+    });
+}
+
 /// A broker with its old node id and an empty disk copies its replicas from their leaders.
 #[test]
 fn a_broker_with_an_empty_disk_copies_its_replicas() {
