@@ -163,6 +163,7 @@ impl Inner {
                 _ if found.range.end > 0 => {
                     ahead.serve(found.range.end, &mut out, &mut is_counted);
                     out.next = found.next;
+                    out.has_empty_batch |= found.has_empty_batch;
                 }
                 CutEnd::Enough => {
                     out.left_out = if is_first { found.left_out } else { 0 };

@@ -6,7 +6,7 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use flowstone_log::{CutEnd, Located, Wanted, cut, old_format};
+use flowstone_log::{Cut, CutEnd, Located, Wanted, cut, old_format};
 use flowstone_runtime::{Buffer, PAGE_BYTES, now};
 use flowstone_types::{Instant, Offset};
 
@@ -55,16 +55,28 @@ pub struct ReadOut {
     pub held_bytes: usize,
     /// If there is no batch because the first one on disk is larger than the limit: its size. Otherwise 0.
     pub left_out: usize,
+    /// Whether a batch has no records. Compaction leaves such batches.
+    pub has_empty_batch: bool,
 }
 
 impl ReadOut {
     pub(crate) fn of(parts: Vec<Bytes>, next: Offset, held_bytes: usize) -> Self {
         let bytes = parts.iter().map(Bytes::len).sum();
-        Self { parts, bytes, next, held_bytes, left_out: 0 }
+        Self { parts, bytes, next, held_bytes, left_out: 0, has_empty_batch: false }
     }
 
     pub(crate) fn nothing(from: Offset) -> Self {
         Self::of(Vec::new(), from, 0)
+    }
+
+    /// Adds the batches that were found in `window`, if there are any.
+    pub(crate) fn push(&mut self, window: &Bytes, found: &Cut) {
+        if !found.range.is_empty() {
+            self.parts.push(window.slice(found.range.clone()));
+            self.bytes += found.range.len();
+            self.next = found.next;
+            self.has_empty_batch |= found.has_empty_batch;
+        }
     }
 
     /// All of it in one piece, for whoever looks into batches; copied where there are several parts.
@@ -147,6 +159,7 @@ impl Log {
             out.bytes += more.bytes;
             out.held_bytes += more.held_bytes;
             out.next = more.next;
+            out.has_empty_batch |= more.has_empty_batch;
         }
     }
 
@@ -181,8 +194,8 @@ impl Log {
             return Ok(Glance::Read(ReadOut::nothing(from)));
         }
         let active = state.core.active();
-        if let Some((parts, next)) = state.tail.read(wanted, active.base, &active.index) {
-            return Ok(Glance::Read(ReadOut::of(parts, next, 0)));
+        if let Some(out) = state.tail.read(wanted, active.base, &active.index) {
+            return Ok(Glance::Read(out));
         }
         if from >= state.ends.written() {
             return Ok(Glance::Read(waiting(&state.pending, wanted)));
@@ -259,7 +272,8 @@ fn waiting(pending: &std::collections::VecDeque<Pending>, wanted: Wanted) -> Rea
         next = batch.last.plus(1);
     }
     let copied = parts.iter().map(Bytes::len).sum();
-    ReadOut::of(parts, next, copied)
+    let has_empty_batch = parts.iter().any(|batch| batch.len() == flowstone_batch::HEADER_LEN);
+    ReadOut { has_empty_batch, ..ReadOut::of(parts, next, copied) }
 }
 
 /// Counts in [`crate::log::State::readers`]: also of a reader that is given up on the way.
@@ -326,12 +340,14 @@ impl Inner {
             let found = cut(&window, wanted, Some(&place.segment()));
             let at = place.position + found.range.end as u64;
             if !found.range.is_empty() || found.end == CutEnd::Enough {
-                let out = if found.range.is_empty() {
+                let mut out = ReadOut::nothing(wanted.from);
+                if found.range.is_empty() {
                     // Its batch does not fit now. The next read has it without the disk.
-                    ReadOut { left_out: found.left_out, ..ReadOut::nothing(wanted.from) }
+                    out.left_out = found.left_out;
                 } else {
-                    ReadOut::of(vec![window.slice(found.range.clone())], found.next, read.memory)
-                };
+                    out.push(&window, &found);
+                    out.held_bytes = read.memory;
+                }
                 if at < place.limit {
                     let rest =
                         Ahead::behind(place.segment(), place.position, read, found.range.end);

@@ -11,6 +11,8 @@ use flowstone_log::{CutEnd, OffsetIndex, Wanted, cut};
 use flowstone_runtime::{Buffer, PAGE_BYTES, now};
 use flowstone_types::{Instant, LeaderEpoch, Offset};
 
+use crate::read::ReadOut;
+
 /// A batch that has its place and waits for its write.
 pub struct Waiting {
     pub bytes: Bytes,
@@ -202,32 +204,24 @@ impl Tail {
 
     /// The batches wanted, if the first of them is here, and the offset after the last. `index` is that of the
     /// segment at `active`.
-    pub fn read(
-        &self,
-        wanted: Wanted,
-        active: Offset,
-        index: &OffsetIndex,
-    ) -> Option<(Vec<Bytes>, Offset)> {
+    pub fn read(&self, wanted: Wanted, active: Offset, index: &OffsetIndex) -> Option<ReadOut> {
         if !self.covers(wanted.from) {
             return None;
         }
         let at = self.runs.partition_point(|run| run.first <= wanted.from) - 1;
-        let (mut parts, mut left, mut next) = (Vec::new(), wanted.bytes_max, wanted.from);
+        let mut out = ReadOut::nothing(wanted.from);
         for run in self.runs.range(at..) {
             let mut batches = run.pages.slice(run.range());
-            if parts.is_empty() && run.segment == active {
+            if out.bytes == 0 && run.segment == active {
                 let indexed = u64::from(index.floor(wanted.from));
                 if (run.start..run.end).contains(&indexed) {
                     batches = batches.slice((indexed - run.start) as usize..);
                 }
             }
-            let at_least_one = wanted.at_least_one && parts.is_empty();
-            let found = cut(&batches, Wanted { bytes_max: left, at_least_one, ..wanted }, None);
-            left = left.saturating_sub(found.range.len());
-            if !found.range.is_empty() {
-                parts.push(batches.slice(found.range));
-                next = found.next;
-            }
+            let at_least_one = wanted.at_least_one && out.bytes == 0;
+            let bytes_max = wanted.bytes_max.saturating_sub(out.bytes);
+            let found = cut(&batches, Wanted { bytes_max, at_least_one, ..wanted }, None);
+            out.push(&batches, &found);
             match found.end {
                 CutEnd::Enough => break,
                 CutEnd::Window(_) => {} // All of this run: on with the next.
@@ -236,6 +230,6 @@ impl Tail {
                 }
             }
         }
-        Some((parts, next))
+        Some(out)
     }
 }

@@ -206,6 +206,8 @@ pub struct Cut {
     pub end: CutEnd,
     /// The size of the first batch, if it is left out for that size. Otherwise 0.
     pub left_out: usize,
+    /// Whether a batch in `range` has no records.
+    pub has_empty_batch: bool,
 }
 
 /// Finds the batches wanted in `window`, which starts with a batch. What comes from a disk is checked against its
@@ -214,6 +216,7 @@ pub struct Cut {
 pub fn cut(window: &[u8], wanted: Wanted, segment: Option<&Range<Offset>>) -> Cut {
     let (mut start, mut at, mut next, mut left_out) = (0, 0, wanted.from, 0);
     let mut follows = segment.map(|segment| segment.start);
+    let mut has_empty_batch = false;
     let end = loop {
         let rest = &window[at..];
         if rest.len() < HEADER_LEN {
@@ -270,14 +273,16 @@ pub fn cut(window: &[u8], wanted: Wanted, segment: Option<&Range<Offset>>) -> Cu
         }
         at += bytes;
         next = last.plus(1);
+        has_empty_batch |= header.count == 0;
     };
-    Cut { range: start..at, next, end, left_out }
+    Cut { range: start..at, next, end, left_out, has_empty_batch }
 }
 
 /// [`cut`] for the first batch of `windows`, which follow each other. The batch may span any number of them. A batch below
 /// `wanted.from` is no batch here.
 pub fn cut_first(windows: &[impl AsRef<[u8]>], wanted: Wanted, segment: &Range<Offset>) -> Cut {
-    let none = |end| Cut { range: 0..0, next: wanted.from, end, left_out: 0 };
+    let none =
+        |end| Cut { range: 0..0, next: wanted.from, end, left_out: 0, has_empty_batch: false };
     let Some(raw) = header_at(windows, 0) else { return none(CutEnd::Window(HEADER_LEN)) };
     let Ok(header) = BatchHeader::parse(&raw) else { return none(CutEnd::NoBatch) };
     let (bytes, last) = (header.total_len(), header.last_offset());
@@ -302,7 +307,12 @@ pub fn cut_first(windows: &[impl AsRef<[u8]>], wanted: Wanted, segment: &Range<O
     {
         return none(CutEnd::NoBatch);
     }
-    Cut { range: 0..bytes, next: last.plus(1), end: CutEnd::Window(HEADER_LEN), left_out: 0 }
+    Cut {
+        range: 0..bytes,
+        next: last.plus(1),
+        has_empty_batch: header.count == 0,
+        ..none(CutEnd::Window(HEADER_LEN))
+    }
 }
 
 /// The bytes of a batch header at `position` of `windows`, if they are all there.

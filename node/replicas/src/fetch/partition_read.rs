@@ -216,10 +216,8 @@ async fn read_records<K>(
     }
     let most = most.min(reserved);
     let mut records = log.read(from, end, most, room.is_empty && source == Source::Tail).await;
-    // A log keeps its empty batches when its topic is no longer compacted.
-    let may_have_empty_batches = source == Source::Disk || log.config().compaction.is_some();
     records = match records {
-        Ok(records) if may_have_empty_batches && !reader.is_follower() => {
+        Ok(records) if records.has_empty_batch && !reader.is_follower() => {
             Box::pin(for_consumer(log, records, end, most, room.is_empty)).await
         }
         other => other,
