@@ -10,7 +10,7 @@ use std::collections::BTreeMap;
 
 use flowstone_batch::{BatchHeader, batches};
 use flowstone_client::mirror::{MirrorState, marking, state_of};
-use flowstone_client::{Cluster, Configs, Error, Network, NewTopic, Topic, check};
+use flowstone_client::{Cluster, Configs, Error, IsolationLevel, Network, NewTopic, Topic, check};
 use flowstone_wire::messages::delete_records_request::{
     DeleteRecordsPartition, DeleteRecordsTopic,
 };
@@ -116,7 +116,7 @@ impl<N: Network + Clone> Flow<N> {
         topic: &Surveyed,
     ) -> Result<(), Error> {
         let name = &topic.name;
-        let original = close(target, name, &[&topic.identity, SAVING].concat()).await?;
+        let original = close(target, topic, &[&topic.identity, SAVING].concat()).await?;
         if !self.forks(source, target, &topic.source, &original).await?.is_empty() {
             return Err(Error::Invalid(format!(
                 "a producer has written to {name} meanwhile, so it has a fork"
@@ -156,7 +156,7 @@ impl<N: Network + Clone> Flow<N> {
             if saved_state.is_none() {
                 target.validate_topic(&new).await?;
             }
-            close(target, name, &saving).await?;
+            close(target, topic, &saving).await?;
             if saved_state.is_none() {
                 // `mark_original` has failed between its two marks.
                 if self.forks(source, target, &topic.source, original).await?.is_empty() {
@@ -187,7 +187,9 @@ impl<N: Network + Clone> Flow<N> {
             target.promote(&saved_name).await?;
         }
         let filled = target.offsets(name, &saved.indices(), LATEST).await?;
-        let trim = async |target: &mut _| delete_records(target, &saved_name, &filled).await;
+        // The promotion has aborted the transactions that were open at the fork. The original may have committed them.
+        let stable = last_stable_offsets(target, name, &saved.indices()).await?;
+        let trim = async |target: &mut _| delete_records(target, &saved_name, &stable).await;
         target.retry(target.timeout, trim).await?;
         target.mark_mirror(name, &topic.identity).await?;
         let kept = filled.into_iter().zip(ends.into_values()).filter(|((_, fork), end)| fork < end);
@@ -219,9 +221,13 @@ fn like(topic: &Topic, name: &str, configs: Configs) -> NewTopic {
 /// Gives an original this mark, and waits until its end offsets are final. Returns its layout.
 async fn close(
     cluster: &mut Cluster<impl Network>,
-    name: &str,
+    topic: &Surveyed,
     mark: &str,
 ) -> Result<Topic, Error> {
+    let name = &topic.name;
+    if let Some(original) = topic.target.as_ref().filter(|_| !topic.is_half_returned()) {
+        check_no_open_transaction(cluster, original).await?;
+    }
     cluster.mark_mirror(name, mark).await?;
     let original = cluster.topic_soon(name).await?;
     for index in original.indices() {
@@ -229,6 +235,30 @@ async fn close(
         cluster.write_mirrored((name, index), mark, 0, &bytes::Bytes::new()).await?;
     }
     Ok(original)
+}
+
+/// A mirror topic takes no markers, so the commit of an open transaction would be acknowledged and have no effect.
+async fn check_no_open_transaction(
+    cluster: &mut Cluster<impl Network>,
+    original: &Topic,
+) -> Result<(), Error> {
+    let (name, indices) = (&original.name, original.indices());
+    let ends = cluster.offsets(name, &indices, LATEST).await?;
+    let stable = last_stable_offsets(cluster, name, &indices).await?;
+    match stable.into_iter().zip(ends.into_values()).find(|((_, stable), end)| stable < end) {
+        None => Ok(()),
+        Some(((index, offset), _)) => Err(Error::Invalid(format!(
+            "{name}-{index} has an open transaction from offset {offset} on. Stop its producer, and wait for transaction.timeout.ms or run `flowstone transactions abort`"
+        ))),
+    }
+}
+
+async fn last_stable_offsets(
+    cluster: &mut Cluster<impl Network>,
+    topic: &str,
+    indices: &[i32],
+) -> Result<BTreeMap<i32, i64>, Error> {
+    cluster.visible_offsets(topic, indices, LATEST, IsolationLevel::ReadCommitted).await
 }
 
 /// Copies all batches of an original that is closed.

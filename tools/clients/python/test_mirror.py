@@ -105,10 +105,27 @@ def test_a_forced_promotion_forks(sites: Sites, new_mirror: NewMirror, name: str
     assert [(row["state"], row["fork"], row["end"]) for row in mirror.rows("return --to a --all --dry-run")] == [("forked", 2, 3)]
     assert "nothing was changed" in mirror.fails("return --to a --all", 1)
     producer.commit_transaction()
+    until(lambda: transactions.read(a.bootstrap, name) == ["one", "open", "not copied"])
     assert [(row["state"], row["fork"], row["end"]) for row in mirror.rows("return --to a --all --yes")] == [("mirrored", 2, 4)]
-    assert transactions.read(a.bootstrap, f"mm2-fork.{name}.internal") == ["not copied"]
+    assert transactions.read(a.bootstrap, f"mm2-fork.{name}.internal") == ["open", "not copied"]
     mirror.start()
     until(lambda: transactions.read(a.bootstrap, name) == ["one", "new"])
+
+
+def test_a_return_is_refused_while_the_original_has_an_open_transaction(sites: Sites, new_mirror: NewMirror, name: str) -> None:
+    a, mirror = sites[0], new_mirror({"mode": "exact", "b->a.enabled": "true"})
+    a.cli(f"topics create {name}")
+    produce(a, name, ["one"])
+    producer = transactions.begin(a.bootstrap, name)
+    transactions.write(producer, name, "open")
+    mirror.start()
+    until(mirror.has_caught_up)
+    mirror.rows("promote --to b --all")
+    assert f"{name}-0 has an open transaction from offset 1 on" in mirror.fails("return --to a --all --yes", 2)
+    producer.commit_transaction()
+    until(lambda: transactions.read(a.bootstrap, name) == ["one", "open"])
+    assert [(row["fork"], row["end"]) for row in mirror.rows("return --to a --all --yes")] == [(2, 3)]
+    assert transactions.read(a.bootstrap, f"mm2-fork.{name}.internal") == ["open"]
 
 
 def test_a_return_keeps_protected_fields_and_continues_after_a_failure(sites: Sites, new_mirror: NewMirror, name: str) -> None:
