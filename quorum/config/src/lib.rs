@@ -39,7 +39,8 @@ pub use describe::{Described, Synonym, is_list};
 pub use jaas_file::JaasFile;
 pub use keys::{
     Fallback, Key, Settings, TopicConfig, Treatment, Updates, client_metrics_key,
-    client_metrics_keys, group_key, group_keys, server_key, server_keys, topic_key, topic_keys,
+    client_metrics_keys, group_key, group_keys, listener_key, server_key, server_keys, topic_key,
+    topic_keys,
 };
 pub use layers::{Overrides, Source};
 pub use listeners::{Endpoint, METRICS_LISTENER, SecurityProtocol};

@@ -40,6 +40,11 @@ const USER_KEYS: &[(&str, QuotaKind)] = &[
 const IP_KEYS: &[(&str, QuotaKind)] =
     &[("connection_creation_rate", QuotaKind::Whole(i32::MAX as i64))];
 
+/// Whether some kind of entity has this quota.
+pub fn is_quota_key(name: &str) -> bool {
+    USER_KEYS.iter().chain(IP_KEYS).any(|(key, _)| *key == name)
+}
+
 /// Changes to the quotas of one entity.
 #[derive(Clone, PartialEq, Debug)]
 pub struct QuotaAlteration {

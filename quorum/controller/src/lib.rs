@@ -47,7 +47,7 @@ pub use brokers::{
 pub use change::{LOST_DIRECTORY, is_online};
 pub use client_quotas::{
     CONTROLLER_MUTATION_RATE, QuotaAlteration, QuotaMatch, Quotas, alter_client_quotas,
-    client_quota, describe_client_quotas,
+    client_quota, describe_client_quotas, is_quota_key,
 };
 pub use configs::{ConfigChange, ConfigOp, NewConfigs, Sender, alter_configs, replace_configs};
 pub use delegation_tokens::{

@@ -2,11 +2,11 @@
 
 use super::handler::{Call, Changes, Handler, Questions, Refused, Respond};
 use crate::cluster::controller_calls::decide;
-use flowstone_audit::Change;
+use flowstone_audit::{Change, packed};
 use flowstone_base::refusal::Refusal;
-use flowstone_controller::{QuotaAlteration, alter_client_quotas};
+use flowstone_controller::{QuotaAlteration, alter_client_quotas, is_quota_key};
 use flowstone_metadata::QuotaEntity;
-use flowstone_security::audit::changes::{change, listed};
+use flowstone_security::audit::changes::{idle_last, in_parts, listed};
 use flowstone_wire::messages::alter_client_quotas_request::{self as asked, OpData};
 use flowstone_wire::messages::alter_client_quotas_response::{EntityData, EntryData};
 use flowstone_wire::messages::{AlterClientQuotasRequest, AlterClientQuotasResponse};
@@ -85,17 +85,17 @@ fn changes(
         return Vec::new();
     }
     let entries = request.entries.iter().zip(&response.entries);
-    entries.map(|(entry, result)| of_quota(entry, result.error_code)).collect()
+    entries.flat_map(|(entry, result)| of_quota(entry, result.error_code)).collect()
 }
 
-fn of_quota(entry: &asked::EntryData, code: i16) -> Change {
+fn of_quota(entry: &asked::EntryData, code: i16) -> Vec<Change> {
     let entity = entry.entity.iter().map(|part| match &part.entity_name {
         Some(name) => format!("{}={:?}", part.entity_type.escape_debug(), &**name),
         None => format!("{}=default", part.entity_type.escape_debug()),
     });
-    let details = entry.ops.iter().map(|op| {
+    let details = idle_last(&entry.ops, |op| !is_quota_key(&op.key)).map(|op| {
         let key = op.key.escape_debug();
         if op.remove { format!("delete {key}") } else { format!("{key}={}", op.value) }
     });
-    change("QUOTA", &listed(entity), Some(&listed(details)), code)
+    in_parts("QUOTA", &listed(entity), Some(packed(details)), code)
 }

@@ -1,11 +1,12 @@
 //! AlterConfigs (key 33): replaces all configs of a resource. Newer clients use IncrementalAlterConfigs.
 
-use super::config_changes::{self, Outcome, Resource, Rule, shown};
+use super::config_changes::{self, Outcome, Resource, Rule, is_unknown, shown};
 use super::handler::{Call, Changes, Handler, Questions, Refused, Respond};
 use flowstone_audit::{Change, packed};
 use flowstone_base::refusal::Refusal;
 use flowstone_config::Overrides;
 use flowstone_controller::{NewConfigs, replace_configs};
+use flowstone_security::audit::changes::idle_last;
 use flowstone_wire::messages::alter_configs_request::{AlterConfigsResource, AlterableConfig};
 use flowstone_wire::messages::alter_configs_response::AlterConfigsResourceResponse;
 use flowstone_wire::messages::{AlterConfigsRequest, AlterConfigsResponse};
@@ -62,7 +63,7 @@ impl Resource for AlterConfigsResource {
     fn details(&self) -> Vec<String> {
         let config =
             |it: &AlterableConfig| shown(self.resource_type, &it.name, "=", it.value.as_ref());
-        let mut configs = self.configs.iter().map(config);
+        let mut configs = idle_last(&self.configs, |it| is_unknown(&it.name)).map(config);
         let first = format!("only {}", configs.next().unwrap_or_default());
         packed([first].into_iter().chain(configs))
     }
@@ -88,7 +89,5 @@ fn changes(request: &AlterConfigsRequest, response: &AlterConfigsResponse) -> Ve
     if request.validate_only {
         return Vec::new();
     }
-    let answers = response.responses.iter();
-    let answers = answers.map(|it| (it.resource_type, &*it.resource_name, it.error_code));
-    config_changes::changes(&request.resources, answers)
+    config_changes::changes(&request.resources, response.responses.iter().map(|it| it.error_code))
 }

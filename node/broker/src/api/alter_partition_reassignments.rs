@@ -15,7 +15,6 @@ use flowstone_wire::messages::{
     AlterPartitionReassignmentsRequest, AlterPartitionReassignmentsResponse,
 };
 use flowstone_wire::{string, topic_name};
-use std::collections::BTreeMap;
 use std::iter::once;
 
 impl Respond for AlterPartitionReassignmentsRequest {
@@ -116,11 +115,8 @@ fn changes(
     request: &AlterPartitionReassignmentsRequest,
     response: &AlterPartitionReassignmentsResponse,
 ) -> Vec<Change> {
-    let errors = response.responses.iter().flat_map(|topic| {
-        let partitions = topic.partitions.iter();
-        partitions.map(|it| ((&**topic.name, it.partition_index), it.error_code))
-    });
-    let errors: BTreeMap<(&str, i32), i16> = errors.collect();
+    // In the order of the request, which may name a partition twice.
+    let mut answers = response.responses.iter().flat_map(|topic| &topic.partitions);
     let partitions = request.topics.iter().flat_map(|topic| {
         let name = &**topic.name;
         topic.partitions.iter().map(move |partition| (name, partition))
@@ -132,7 +128,7 @@ fn changes(
             Some(_) => format!("partition {index} to {}", listed(to)),
             None => format!("partition {index} stays where it is"),
         };
-        let code = errors.get(&(name, index)).copied().unwrap_or(response.error_code);
+        let code = answers.next().map_or(response.error_code, |it| it.error_code);
         change("TOPIC", name, Some(&details), code)
     });
     partitions.collect()

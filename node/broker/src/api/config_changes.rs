@@ -8,13 +8,15 @@ use crate::shard::Shard;
 use flowstone_audit::Change;
 use flowstone_base::references;
 use flowstone_base::refusal::Refusal;
-use flowstone_config::{Config, Overrides, server_key};
+use flowstone_config::{
+    Config, Overrides, client_metrics_key, group_key, listener_key, server_key, topic_key,
+};
 use flowstone_controller::{ApiError, Decision, Sender};
 use flowstone_metadata::{ConfigResource, Image, ResourceKind};
 use flowstone_security::audit::changes::in_parts;
 use flowstone_types::AclOperation;
 use flowstone_wire::{StrBytes, string};
-use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::collections::{BTreeSet, HashMap};
 
 /// The outcome for one resource.
 pub type Outcome = Result<(), Refusal>;
@@ -154,14 +156,10 @@ pub fn questions<'a>(resources: &'a [impl Resource], ask: &mut Questions<'a>) {
     }
 }
 
-/// The lines for the audit log. `answers` has the type, the name and the error code of each resource in the response.
-pub fn changes<'a>(
-    resources: &'a [impl Resource],
-    answers: impl Iterator<Item = (i8, &'a str, i16)>,
-) -> Vec<Change> {
-    let details = resources.iter().map(|resource| (resource.named(), resource.details()));
-    let mut details: BTreeMap<(i8, &str), Vec<String>> = details.collect();
-    let changes = answers.flat_map(|(kind, name, code)| {
+/// The lines for the audit log. `codes` has the error code of each resource, in the same order.
+pub fn changes(resources: &[impl Resource], codes: impl Iterator<Item = i16>) -> Vec<Change> {
+    let changes = resources.iter().zip(codes).flat_map(|(asked, code)| {
+        let (kind, name) = asked.named();
         let resource = match ResourceKind::from_number(kind) {
             Some(ResourceKind::Topic) => "TOPIC",
             Some(ResourceKind::Broker) => "BROKER",
@@ -169,9 +167,15 @@ pub fn changes<'a>(
             Some(ResourceKind::Group) => "GROUP",
             None => "BROKER_LOGGER",
         };
-        in_parts(resource, name, details.remove(&(kind, name)), code)
+        in_parts(resource, name, Some(asked.details()), code)
     });
     changes.collect()
+}
+
+/// Whether no resource has such a key. A request may delete it, or set it for a broker, without any effect.
+pub fn is_unknown(name: &str) -> bool {
+    let tables = [topic_key, server_key, listener_key, group_key, client_metrics_key];
+    tables.iter().all(|key| key(name).is_none())
 }
 
 /// A config that is set, for the audit log. Its value is shown if it cannot be a secret.

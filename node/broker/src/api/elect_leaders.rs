@@ -90,7 +90,32 @@ fn result(index: i32, elected: Result<(), ApiError>) -> PartitionResult {
     }
 }
 
+/// The request with its first error, and each partition that got a leader.
 fn changes(_: &ElectLeadersRequest, response: &ElectLeadersResponse) -> Vec<Change> {
     let first = ElectLeadersRequest::errors(response).find(|code| *code != 0);
-    vec![change("CLUSTER", "", None, first.unwrap_or(0))]
+    let elected = response.replica_election_results.iter().flat_map(|topic| {
+        topic.partition_result.iter().filter(|it| it.error_code == 0).map(|it| {
+            change("TOPIC", &topic.topic, Some(&format!("partition {}", it.partition_id)), 0)
+        })
+    });
+    once(change("CLUSTER", "", None, first.unwrap_or(0))).chain(elected).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_refused_election_does_not_hide_another_from_the_audit_log() {
+        let not_needed =
+            PartitionResult::default().with_error_code(ErrorCode::ElectionNotNeeded as i16);
+        let topic =
+            ReplicaElectionResult::default().with_topic(topic_name("t")).with_partition_result(
+                vec![not_needed, PartitionResult::default().with_partition_id(1)],
+            );
+        let response = ElectLeadersResponse::default().with_replica_election_results(vec![topic]);
+        let changes = changes(&ElectLeadersRequest::default(), &response);
+        let lines: Vec<_> = changes.iter().map(|it| [&*it.name, &it.details, &it.error]).collect();
+        assert_eq!(lines, [["", "", "ELECTION_NOT_NEEDED"], ["t", "partition 1", ""]]);
+    }
 }

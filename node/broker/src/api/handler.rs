@@ -78,7 +78,11 @@ impl<R: Respond> Serve for R {
         let audited = is_audited.then(|| request.clone());
         let response = R::respond(request, call).await;
         if let Some(request) = audited {
-            call.shard.security.audit.changed(call.client, R::API, changes(&request, &response));
+            call.shard
+                .security
+                .audit
+                .changed(call.client, R::API, changes(&request, &response))
+                .await;
         }
         call.reply(Response::of::<R>(response))
     }

@@ -1,11 +1,12 @@
 //! IncrementalAlterConfigs (key 44, KIP-339): sets, deletes, appends to and subtracts from configs.
 
-use super::config_changes::{self, Outcome, Resource, Rule, shown};
+use super::config_changes::{self, Outcome, Resource, Rule, is_unknown, shown};
 use super::handler::{Call, Changes, Handler, Questions, Refused, Respond};
 use flowstone_audit::{Change, packed};
 use flowstone_base::refusal::Refusal;
-use flowstone_config::{Overrides, client_metrics_key, group_key, server_key, topic_key};
+use flowstone_config::Overrides;
 use flowstone_controller::{ConfigChange, ConfigOp, alter_configs};
+use flowstone_security::audit::changes::idle_last;
 use flowstone_wire::ErrorCode;
 use flowstone_wire::messages::incremental_alter_configs_request::AlterConfigsResource;
 use flowstone_wire::messages::incremental_alter_configs_response::AlterConfigsResourceResponse;
@@ -80,12 +81,8 @@ impl Resource for AlterConfigsResource {
 
     fn details(&self) -> Vec<String> {
         let kind = self.resource_type;
-        // Deleting an unknown key succeeds and changes nothing. Such entries must not displace real changes.
-        let tables = [topic_key, server_key, group_key, client_metrics_key];
-        let is_known = |name: &str| tables.iter().any(|key| key(name).is_some());
-        let (real, idle): (Vec<_>, Vec<_>) =
-            self.configs.iter().partition(|it| it.config_operation != 1 || is_known(&it.name));
-        packed(real.into_iter().chain(idle).map(|it| match it.config_operation {
+        let configs = idle_last(&self.configs, |it| is_unknown(&it.name));
+        packed(configs.map(|it| match it.config_operation {
             0 => shown(kind, &it.name, "=", it.value.as_ref()),
             1 => format!("delete {}", it.name.escape_debug()),
             2 => shown(kind, &it.name, "+=", it.value.as_ref()),
@@ -124,7 +121,5 @@ fn changes(
     if request.validate_only {
         return Vec::new();
     }
-    let answers = response.responses.iter();
-    let answers = answers.map(|it| (it.resource_type, &*it.resource_name, it.error_code));
-    config_changes::changes(&request.resources, answers)
+    config_changes::changes(&request.resources, response.responses.iter().map(|it| it.error_code))
 }

@@ -16,6 +16,7 @@ use flowstone_wire::messages::offset_delete_response::{
     OffsetDeleteResponsePartition, OffsetDeleteResponseTopic,
 };
 use flowstone_wire::messages::{OffsetDeleteRequest, OffsetDeleteResponse};
+use std::collections::BTreeSet;
 use std::iter::once;
 use std::sync::Arc;
 
@@ -109,7 +110,45 @@ fn respond(
 }
 
 fn changes(request: &OffsetDeleteRequest, response: &OffsetDeleteResponse) -> Vec<Change> {
-    let topics = listed(request.topics.iter().map(|topic| topic.name.to_string()));
-    let details = format!("remove the offsets of {topics}");
-    vec![change("GROUP", &request.group_id, Some(&details), response.error_code)]
+    let removal = |topics: &str, code| {
+        change("GROUP", &request.group_id, Some(&format!("remove the offsets of {topics}")), code)
+    };
+    if response.error_code != 0 {
+        let topics = listed(request.topics.iter().map(|topic| topic.name.to_string()));
+        return vec![removal(&topics, response.error_code)];
+    }
+    let topics = response.topics.iter().flat_map(|topic| {
+        let codes: BTreeSet<i16> = topic.partitions.iter().map(|it| it.error_code).collect();
+        codes.into_iter().map(|code| removal(&topic.name, code))
+    });
+    topics.collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use flowstone_wire::topic_name;
+
+    #[test]
+    fn the_audit_log_has_the_outcome_of_each_topic() {
+        let topics = [("a", ErrorCode::GroupSubscribedToTopic), ("b", ErrorCode::None)].map(
+            |(name, code)| {
+                let partition =
+                    OffsetDeleteResponsePartition::default().with_error_code(code as i16);
+                OffsetDeleteResponseTopic::default()
+                    .with_name(topic_name(name))
+                    .with_partitions(vec![partition; 2])
+            },
+        );
+        let response = OffsetDeleteResponse::default().with_topics(topics.into());
+        let changes = changes(&OffsetDeleteRequest::default(), &response);
+        let lines: Vec<_> = changes.iter().map(|it| [&*it.details, &it.error]).collect();
+        assert_eq!(
+            lines,
+            [
+                ["remove the offsets of a", "GROUP_SUBSCRIBED_TO_TOPIC"],
+                ["remove the offsets of b", ""]
+            ]
+        );
+    }
 }

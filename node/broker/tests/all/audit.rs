@@ -12,6 +12,7 @@ use std::time::{Duration, Instant};
 
 const DELETE_TOPICS: i16 = 20;
 const DELETE_RECORDS: i16 = 21;
+const INCREMENTAL_ALTER_CONFIGS: i16 = 44;
 const ALTER_CLIENT_QUOTAS: i16 = 49;
 const AUTHORIZER: &str =
     "authorizer.class.name=org.apache.kafka.metadata.authorizer.StandardAuthorizer";
@@ -178,9 +179,83 @@ fn more_idle_entries_than_the_queue_holds_hide_no_deletion() {
     assert_eq!(deleted, ["partition 0 before offset 1", "partition 1 before offset 1"]);
 }
 
+fn text(text: &str) -> Vec<u8> {
+    [&(text.len() as u16).to_be_bytes(), text.as_bytes()].concat()
+}
+
+fn array(items: &[Vec<u8>]) -> Vec<u8> {
+    [&(items.len() as u32).to_be_bytes()[..], &items.concat()].concat()
+}
+
+fn set(key: &str, value: &str) -> Vec<u8> {
+    [text(key), vec![0], text(value)].concat()
+}
+
+fn config_resource(kind: u8, name: &str, keys: &[Vec<u8>]) -> Vec<u8> {
+    [vec![kind], text(name), array(keys)].concat()
+}
+
+/// The details of the successful changes that a request of version 0 causes on a node with the topic `t`.
+fn successes(dir: &str, api: i16, body: &[Vec<u8>]) -> Vec<String> {
+    let log = Log(fresh_dir(dir));
+    let daemon = log.start(&["flowstone.audit.events=changes", "flowstone.shards=1"]);
+    let mut client = daemon.connect();
+    create_topic(&mut client, "t", 1);
+    ask(&mut client, api, 0, &body.concat()).unwrap();
+    assert!(daemon.end_by(Signal::TERM).success());
+    let (_, mut lines) = log.read();
+    lines.retain(|line| line["event"] == "change" && line["error"].is_null());
+    of(&lines[1..], "details").into_iter().map(str::to_owned).collect()
+}
+
+/// The request waits for the writer for three seconds at most.
+#[test]
+fn timing_more_idle_resources_than_the_queue_holds_hide_no_change() {
+    let idle = (0..40_000).map(|group| config_resource(32, &group.to_string(), &[]));
+    let all: Vec<_> = idle.chain([config_resource(2, "t", &[set("retention.ms", "1")])]).collect();
+    let details = successes("audit-groups", INCREMENTAL_ALTER_CONFIGS, &[array(&all), vec![0]]);
+    assert_eq!(details.last().unwrap(), "retention.ms=\"1\"");
+}
+
+#[test]
+fn a_refused_entry_does_not_replace_the_details_of_a_change() {
+    let unknown_operation = [text("segment.ms"), vec![9], text("1")].concat();
+    let both =
+        [set("retention.ms", "1"), unknown_operation].map(|key| config_resource(2, "t", &[key]));
+    let details = successes("audit-twice", INCREMENTAL_ALTER_CONFIGS, &[array(&both), vec![0]]);
+    assert_eq!(details, ["retention.ms=\"1\""]);
+}
+
+#[test]
+fn unknown_keys_hide_no_change_of_a_broker() {
+    let unknown = (0..70).map(|key| set(&format!("{key:0300}"), "1"));
+    let keys: Vec<_> = unknown.chain([set("log.retention.ms", "1")]).collect();
+    let body = [array(&[config_resource(4, "", &keys)]), vec![0]];
+    let details = successes("audit-unknown", INCREMENTAL_ALTER_CONFIGS, &body);
+    assert!(details[0].starts_with("log.retention.ms=\"1\""), "{}", details[0]);
+}
+
+#[test]
+fn an_unknown_key_hides_no_change_of_a_quota() {
+    let keys = [&*"k".repeat(600), "producer_byte_rate"];
+    let removals = keys.map(|key| [text(key), vec![0; 8], vec![1]].concat());
+    let entry = [array(&[[text("user"), text("shop")].concat()]), array(&removals)].concat();
+    let details = successes("audit-quota-key", ALTER_CLIENT_QUOTAS, &[array(&[entry]), vec![0]]);
+    assert_eq!(details[0], "delete producer_byte_rate");
+}
+
+#[test]
+fn a_refused_reassignment_does_not_hide_another_of_its_partition() {
+    const ALTER_PARTITION_REASSIGNMENTS: i16 = 45;
+    let to = |broker| vec![0, 0, 0, 0, 2, 0, 0, 0, broker, 0];
+    // The header's tags, the timeout, and one topic with two entries.
+    let body = [b"\0\x7f\0\0\0\x02\x02t\x03".to_vec(), to(1), to(9), vec![0, 0]];
+    let details = successes("audit-moves", ALTER_PARTITION_REASSIGNMENTS, &body);
+    assert_eq!(details, ["partition 0 to 1"]);
+}
+
 #[test]
 fn the_log_has_what_was_done() {
-    const INCREMENTAL_ALTER_CONFIGS: i16 = 44;
     let log = Log(fresh_dir("audit-done"));
     let daemon = log.start(&["flowstone.audit.events=changes,access"]);
     let mut client = daemon.connect();
@@ -192,8 +267,6 @@ fn the_log_has_what_was_done() {
 
     ask(&mut client, DELETE_RECORDS, 0, &deletions(&[(0, 1), (0, 0)])).unwrap();
 
-    let text = |text: &str| [&(text.len() as u16).to_be_bytes(), text.as_bytes()].concat();
-    let set = |key, value| [text(key), vec![0], text(value)].concat();
     let long = (0..200).map(|replica| format!("0:{replica}")).collect::<Vec<_>>().join(",");
     let keys = [set("leader.replication.throttled.replicas", &long), set("retention.ms", "1")];
     let body = [b"\0\0\0\x01\x02\0\x01t\0\0\0\x02", &keys.concat()[..], &[0]];
@@ -208,12 +281,10 @@ fn the_log_has_what_was_done() {
 
 #[test]
 fn one_request_causes_a_limited_number_of_lines() {
-    const INCREMENTAL_ALTER_CONFIGS: i16 = 44;
     let log = Log(fresh_dir("audit-parts"));
     let daemon = log.start(&["flowstone.audit.events=changes"]);
     let mut client = daemon.connect();
     create_topic(&mut client, "t", 1);
-    let text = |text: &str| [&(text.len() as u16).to_be_bytes(), text.as_bytes()].concat();
     let deletes =
         (0..200).flat_map(|key| [text(&format!("{key:0300}")), vec![1, 255, 255]].concat());
     let keys = [deletes.collect(), text("retention.ms"), vec![0], text("1")].concat();

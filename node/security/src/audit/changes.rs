@@ -14,6 +14,12 @@ pub fn change(resource: &'static str, name: &str, details: Option<&String>, code
     Change { resource, name: kept(name), details, error }
 }
 
+/// The items in their order, but the idle ones last, so that they displace no real change from the details.
+pub fn idle_last<T>(items: &[T], is_idle: impl Fn(&T) -> bool) -> impl Iterator<Item = &T> {
+    let (idle, real): (Vec<_>, Vec<_>) = items.iter().partition(|item| is_idle(item));
+    real.into_iter().chain(idle)
+}
+
 /// Joins the parts of a change's details.
 pub fn listed(items: impl Iterator<Item = String>) -> String {
     items.collect::<Vec<_>>().join(", ")

@@ -1,6 +1,6 @@
 //! The audit log of this node.
 //!
-//! Shards hand over events ([`Audit`]) and never wait. One task on the first shard writes them ([`writer`]). What a line has and
+//! Shards hand over events ([`Audit`]) and do not wait for the disk. One task on the first shard writes them ([`writer`]). What a line has and
 //! how lines are proved is decided in `flowstone_audit`. A task of the broker copies the files to a topic.
 
 pub mod changes;
@@ -9,8 +9,8 @@ pub mod writer;
 use crate::identity::Identity;
 use flowstone_audit::{Action, Change, Event, Gate, Who, kept};
 use flowstone_config::Config;
-use flowstone_runtime::{Mailbox, Mailer, mailbox, wall_clock};
-use flowstone_types::{AclOperation, AclResource, Timestamp, Uuid};
+use flowstone_runtime::{Mailbox, Mailer, mailbox, now, sleep, wall_clock};
+use flowstone_types::{AclOperation, AclResource, Instant, Timestamp, Uuid};
 use flowstone_wire::{Api, ErrorCode};
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeSet, HashSet};
@@ -18,11 +18,17 @@ use std::net::IpAddr;
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::atomic::{AtomicI64, AtomicU64};
 use std::sync::{Arc, Mutex, MutexGuard};
+use std::time::Duration;
 
 /// Events that wait for the writer, of all shards together. One that finds no room is lost, and counted.
 const WAITING_MAX: usize = 32_768;
 /// So many of these places are for changes that were made, and for access to data. Any client can cause the other events.
 const KEPT_FOR_CHANGES: usize = 8192;
+/// So many changes of a request never wait for room, so that a failed disk delays no ordinary request.
+const CHANGES_WITHOUT_WAIT: usize = 1000;
+/// The further changes of a request wait this long in all. A node that stops waits longer for its requests.
+const ROOM_WAIT_MAX: Duration = Duration::from_secs(3);
+const LOOK_FOR_ROOM: Duration = Duration::from_millis(1);
 /// Principals that a line `lost` names.
 const LOST_PRINCIPALS_MAX: usize = 10;
 
@@ -217,12 +223,16 @@ impl Audit {
         self.post.as_ref().is_some_and(|post| post.changes)
     }
 
-    /// A request that changes the cluster was answered.
-    pub fn changed(&self, client: &Identity, api: Api, changes: Vec<Change>) {
+    /// A request that changes the cluster was answered. It may have more changes than the queue holds, so it waits for the writer.
+    pub async fn changed(&self, client: &Identity, api: Api, changes: Vec<Change>) {
         let Some(post) = &self.post else { return };
         // A request may name a resource any number of times, and must not push its last change out of the queue.
-        let mut seen = HashSet::new();
-        for change in changes.into_iter().filter(|change| seen.insert(change.clone())) {
+        let (mut seen, until) = (HashSet::new(), now().after(ROOM_WAIT_MAX));
+        let changes = changes.into_iter().filter(|change| seen.insert(change.clone()));
+        for (before, change) in changes.enumerate() {
+            if before >= CHANGES_WITHOUT_WAIT && change.may_be_made() {
+                post.wait_for_room(until).await;
+            }
             let id = kept(client.id.as_deref().unwrap_or_default());
             post.send(Event::Change(who(client), api.row().name, id, change));
         }
@@ -259,6 +269,13 @@ impl Audit {
 }
 
 impl Post {
+    /// Waits until half of the queue is free. That half is left to the events that cannot wait.
+    async fn wait_for_room(&self, until: Instant) {
+        while self.mailer.len() >= WAITING_MAX / 2 && now() < until {
+            sleep(LOOK_FOR_ROOM).await;
+        }
+    }
+
     fn send(&self, event: Event) {
         let is_made = matches!(&event, Event::Change(.., change) if change.may_be_made());
         if is_made || locked(&self.gate).admits(&event) {

@@ -130,7 +130,7 @@ pub fn server_key(name: &str) -> Option<&'static Key> {
 
 /// The key that `listener.name.<listener>.<key>` or `listener.name.<listener>.<mechanism>.<key>` sets for one listener.
 /// `None` if there is no such key, or if it cannot be set for one listener.
-pub(crate) fn listener_key(name: &str) -> Option<&'static Key> {
+pub fn listener_key(name: &str) -> Option<&'static Key> {
     let rest = name.strip_prefix(LISTENER_PREFIX)?;
     let mut suffixes = rest.match_indices('.').map(|(dot, _)| &rest[dot + 1..]);
     let is_allowed =
