@@ -17,7 +17,7 @@ use flowstone_store::{
 use flowstone_types::{
     CLUSTER_METADATA, LeaderEpoch, NodeId, Offset, PartitionId, Timestamp, Uuid,
 };
-use std::cell::{Cell, RefCell};
+use std::cell::RefCell;
 use std::path::{Path, PathBuf};
 use std::rc::Rc;
 use std::sync::Arc;
@@ -38,8 +38,8 @@ pub struct Files {
     pub log: Log,
     /// The snapshots, the oldest first.
     snapshots: RefCell<Vec<SnapshotId>>,
-    /// A write of another file than the log waits for space.
-    is_waiting: Cell<bool>,
+    /// Each operation that waits for disk space, file descriptors or memory holds a clone.
+    waiting: Rc<()>,
 }
 
 impl Files {
@@ -56,7 +56,7 @@ impl Files {
         // Otherwise a checkpoint before the first election would store all records as committed.
         log.set_high_watermark(log.stored_high_watermark());
         let dir = dir.join(format!("{CLUSTER_METADATA}-0"));
-        Ok(Self { dir, log, snapshots: RefCell::default(), is_waiting: Cell::new(false) })
+        Ok(Self { dir, log, snapshots: RefCell::default(), waiting: Rc::default() })
     }
 
     /// Its directory.
@@ -108,13 +108,11 @@ impl Files {
         below: Offset,
         bytes_max: usize,
     ) -> anyhow::Result<Bytes> {
-        let mut told = false;
-        loop {
-            match self.log.read(from, below, bytes_max, true).await {
-                Err(ReadError::Storage(error)) if error.may_pass() => wait(&error, &mut told).await,
-                read => return Ok(read?.joined()),
-            }
-        }
+        let attempt = async || match self.log.read(from, below, bytes_max, true).await {
+            Err(ReadError::Storage(error)) => Err(error),
+            read => Ok(read),
+        };
+        Ok(self.repeat(attempt).await??.joined())
     }
 
     /// A part of a snapshot.
@@ -198,10 +196,10 @@ impl Files {
                 .await?
                 .sync()
                 .await?;
-            fs::rename(&part, &path).await?;
-            fs::sync_dir(&self.dir).await
+            fs::rename(&part, &path).await
         })
         .await?;
+        self.patiently(Action::Write, &self.dir, async || fs::sync_dir(&self.dir).await).await?;
         self.log.start_at(id.end, id.end).await?;
         self.snapshots.borrow_mut().push(id);
         info!(snapshot = %id, "installed a snapshot of the metadata log");
@@ -246,29 +244,40 @@ impl Files {
 
     /// Whether the log or another file waits for disk space. This node learns of no changes meanwhile.
     pub fn waits_for_space(&self) -> bool {
-        self.is_waiting.get() || matches!(self.log.state(), LogState::Full)
+        Rc::strong_count(&self.waiting) > 1 || matches!(self.log.state(), LogState::Full)
     }
 
-    /// Repeats an attempt while disk space, file descriptors or memory are lacking.
+    /// [`Self::repeat`] for an operation on the file at `path`.
     async fn patiently<T>(
         &self,
         action: Action,
         path: &Path,
         attempt: impl AsyncFn() -> std::io::Result<T>,
     ) -> anyhow::Result<T> {
-        let mut told = false;
+        Ok(self.repeat(async || attempt().await.map_err(StorageError::io(action, path))).await?)
+    }
+
+    /// Repeats an attempt while disk space, file descriptors or memory are lacking. Only the first failure is logged.
+    async fn repeat<T>(
+        &self,
+        attempt: impl AsyncFn() -> Result<T, StorageError>,
+    ) -> Result<T, StorageError> {
+        let (mut is_first, mut waiting) = (true, None);
         loop {
-            match attempt().await.map_err(StorageError::io(action, path)) {
-                Err(error) if error.may_pass() => {
-                    // A lack of open files or of memory may be over at the second attempt.
-                    self.is_waiting.set(told || matches!(error, StorageError::DiskFull(_)));
-                    wait(&error, &mut told).await;
-                }
-                done => {
-                    self.is_waiting.set(false);
-                    return Ok(done?);
-                }
+            let error = match attempt().await {
+                Err(error) if error.may_pass() => error,
+                done => return done,
+            };
+            let is_full = matches!(error, StorageError::DiskFull(_));
+            // A lack of open files or of memory may be over at the second attempt.
+            if is_full || !is_first {
+                waiting.get_or_insert_with(|| Rc::clone(&self.waiting));
             }
+            if std::mem::take(&mut is_first) {
+                let lacking = if is_full { "disk space" } else { "file descriptors or memory" };
+                warn!(%error, "the metadata log waits for {lacking}");
+            }
+            sleep(FULL_RETRY).await;
         }
     }
 
@@ -285,16 +294,6 @@ pub struct Taken {
     pub image: Image,
     /// The voters, where it has them.
     pub quorum: Option<Quorum>,
-}
-
-/// Waits before the next attempt. Only the first failure is logged.
-async fn wait(error: &StorageError, told: &mut bool) {
-    if !std::mem::replace(told, true) {
-        let is_full = matches!(error, StorageError::DiskFull(_));
-        let lacking = if is_full { "disk space" } else { "file descriptors or memory" };
-        warn!(%error, "the metadata log waits for {lacking}");
-    }
-    sleep(FULL_RETRY).await;
 }
 
 /// The epoch of the last of these batches.

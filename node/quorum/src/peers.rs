@@ -5,7 +5,7 @@ use crate::troubles::{Line, Trouble};
 use flowstone_links::{Address, CallError, Link};
 use flowstone_raft::{Code, Destination, Failure, Input, Request, RequestId, Response, Role};
 use flowstone_runtime::{now, spawn};
-use flowstone_types::{LeaderEpoch, NodeId};
+use flowstone_types::{LeaderEpoch, NodeId, Offset};
 use std::time::Duration;
 use tracing::{debug, info, warn};
 
@@ -74,6 +74,9 @@ impl MetadataQuorum {
                 if has_metadata(response) {
                     self.0.fetched.set(now());
                 }
+                if let Some(end) = high_watermark(response) {
+                    self.0.told_committed.set(Some((now(), end)));
+                }
                 let broker = (self.0.role == Role::Broker).then_some(self.0.me.id);
                 let refused = refusal(response)
                     .map(|what| Trouble::Refusal(format!("{address} refuses {what}")));
@@ -93,6 +96,14 @@ impl MetadataQuorum {
             None => {}
         }
     }
+}
+
+/// The leader's high watermark, if the response has it.
+fn high_watermark(response: &Response) -> Option<Offset> {
+    let Response::Fetch(fetch) = response else { return None };
+    let partition = fetch.responses.first()?.partitions.first()?;
+    (has_metadata(response) && partition.high_watermark > 0)
+        .then_some(Offset(partition.high_watermark))
 }
 
 /// Whether the leader has answered with a part of its log or of a snapshot.

@@ -96,6 +96,8 @@ pub(crate) struct Inner {
     pub troubles: RefCell<Troubles>,
     /// When the leader last sent a part of the log or of a snapshot.
     pub fetched: Cell<Instant>,
+    /// When the leader last told its high watermark, and that offset. This node's log may end far below it.
+    pub told_committed: Cell<Option<(Instant, Offset)>>,
     /// Whether this node's log was compared with a leader's log since the start.
     pub is_compared: Cell<bool>,
     pub me: ReplicaKey,
@@ -181,6 +183,7 @@ impl MetadataQuorum {
             broker_epoch: Cell::new(-1),
             troubles: RefCell::default(),
             fetched: Cell::new(now()),
+            told_committed: Cell::default(),
             is_compared: Cell::new(false),
             me: settings.me,
             role: settings.role,
@@ -283,10 +286,13 @@ impl MetadataQuorum {
         if self.leading_epoch().is_some() { now() } else { self.0.fetched.get() }
     }
 
-    /// Whether this node has got metadata from the leader after `time`, and follows all that it knows to be committed.
+    /// Whether this node has got metadata from the leader after `time`, and follows all that was committed then.
     pub fn has_caught_up_since(&self, time: Instant) -> bool {
-        let committed = self.0.raft.borrow().high_watermark();
-        self.last_fetched() > time && committed.is_some_and(|end| self.0.followed.get() >= end)
+        let committed = match self.leading_epoch() {
+            Some(_) => self.0.raft.borrow().high_watermark().map(|end| (now(), end)),
+            None => self.0.told_committed.get(),
+        };
+        committed.is_some_and(|(at, end)| at > time && self.0.followed.get() >= end)
     }
 
     /// Why requests to other nodes of the quorum fail, if they do.

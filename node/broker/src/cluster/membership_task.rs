@@ -349,39 +349,42 @@ fn is_cut_off(shard: &Shard) -> bool {
 }
 
 /// Tells all shards while others may lead in this broker's place without its knowledge: it is cut off from the other nodes, the
-/// controller has answered no heartbeat for a session, or the metadata cannot be stored.
+/// controller has answered no heartbeat for a session, the metadata cannot be stored, or its controlled shutdown has begun.
 async fn watch_answers(shard: Rc<Shard>) {
     let (settings, membership) = (&shard.node.config.settings, &shard.cluster.membership);
     let millis = |setting: i32| Duration::from_millis(setting.max(0) as u64);
     // A broker's file may have a long interval, and lack the controller's long session.
     let session = millis(settings.broker_session_timeout_ms).max(2 * interval(&shard.node));
     let patience = millis(settings.replica_fetch_wait_ms_max) + FOLLOWER_LATE_MAX;
-    let (mut told, mut cut_off_at) = (None, None);
+    let (mut told, mut cut_off_at, mut timed_out_at, mut stuck_at) = (None, None, None, None);
     while !membership.may_stop.get() && !membership.is_replaced.get() {
         let left = session.saturating_sub(now().since(membership.answered.get()));
         let changed = membership.connections_changed.notified();
         // The broker may have been fenced meanwhile. Only new metadata shows that.
         let has_caught_up =
             |since| shard.cluster.quorum.replica().is_some_and(|it| it.has_caught_up_since(since));
-        cut_off_at = if is_cut_off(&shard) {
-            Some(now())
-        } else {
-            cut_off_at.filter(|at| !has_caught_up(*at))
-        };
-        let doubt = if left.is_zero() {
+        for (last, holds) in [
+            (&mut cut_off_at, is_cut_off(&shard)),
+            (&mut timed_out_at, left.is_zero()),
+            (&mut stuck_at, is_metadata_stuck(&shard)),
+        ] {
+            *last = if holds { Some(now()) } else { last.filter(|at| !has_caught_up(*at)) };
+        }
+        let doubt = if timed_out_at.is_some() {
             Some((patience, "no controller has answered for broker.session.timeout.ms"))
         } else if cut_off_at.is_some() {
             Some((
                 Duration::ZERO,
                 "this broker has lost its connections to the controller and to other brokers",
             ))
-        } else if is_metadata_stuck(&shard) {
+        } else if stuck_at.is_some() {
             let why = "the disk of the metadata log is full, so this broker asks to be fenced until there is space";
             Some((patience, why))
         } else {
             None
         };
-        let unconfirmed = doubt.map(|(patience, _)| patience);
+        let unconfirmed =
+            doubt.map(|(patience, _)| patience).or(membership.leaves.get().then_some(patience));
         if unconfirmed != told {
             told = unconfirmed;
             if let Some((_, why)) = doubt {
@@ -498,6 +501,7 @@ pub async fn leave(shard: &Rc<Shard>) {
     }
     info!("starting controlled shutdown: moving leaderships to other brokers");
     membership.leaves.set(true);
+    membership.connections_changed.notify_all();
     membership.changed.notify_all();
     let began = now();
     let until = began.after(HANDOVER_MAX);

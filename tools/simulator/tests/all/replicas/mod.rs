@@ -142,8 +142,11 @@ fn a_coordinator_below_the_minimum_isr_tells_no_offsets_without_a_controller() {
             control.cut(old.machine, controller.machine);
         }
         control.terminate(old.machine);
-        sleep(Duration::from_secs(4)).await;
-        assert_eq!(cluster.committed(address).await, None);
+        // A controlled shutdown moves leaderships before the session ends.
+        for pause_ms in [100, 4_000] {
+            sleep(Duration::from_millis(pause_ms)).await;
+            assert_eq!(cluster.committed(address).await, None, "after {pause_ms} ms");
+        }
         assert!(control.is_running(old.machine), "its controlled shutdown is under way");
     });
 }

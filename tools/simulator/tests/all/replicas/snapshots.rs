@@ -7,6 +7,7 @@ use super::cluster::Cluster;
 use flowstone_runtime::sim::DiskOperation;
 use flowstone_runtime::sleep;
 use flowstone_simulator::scenarios::cluster::SHORT_SESSIONS;
+use flowstone_wire::ErrorCode;
 
 const SNAPSHOTS: &str = "metadata.log.max.record.bytes.between.snapshots=1000\n";
 /// The controllers keep a snapshot, and the log behind it, for seven days.
@@ -37,6 +38,21 @@ fn reconnect(cluster: &Cluster) {
     cluster.control.keep_trace(usize::MAX);
     for controller in &cluster.members[..3] {
         cluster.control.heal(cluster.members[3].machine, controller.machine);
+    }
+}
+
+/// Returns when the broker has opened the arriving snapshot so many times.
+async fn reconnect_until_opened(cluster: &Cluster, times: usize) {
+    let (control, machine) = (&cluster.control, cluster.members[3].machine);
+    let (usual, _) = control.open_handles(machine);
+    reconnect(cluster);
+    let is_part = |path: &PathBuf| path.to_string_lossy().ends_with(".checkpoint.part");
+    let is_open =
+        || control.open_handles(machine).0 > usual && control.files(machine).keys().any(is_part);
+    for awaited in [false, true].repeat(times) {
+        while is_open() != awaited {
+            sleep(Duration::from_micros(20)).await;
+        }
     }
 }
 
@@ -82,18 +98,45 @@ fn a_snapshot_that_has_arrived_waits_while_the_broker_can_open_no_file() {
     Cluster::with_properties(&[SHORT_SESSIONS, SNAPSHOTS].concat(), |cluster, _| async move {
         let (control, machine) = (&cluster.control, cluster.members[3].machine);
         fall_behind(&cluster).await;
-        let (usual, _) = control.open_handles(machine);
-        reconnect(&cluster);
         // The snapshot has one piece. Its write has opened the file, and the read comes next.
-        let is_part = |path: &PathBuf| path.to_string_lossy().ends_with(".checkpoint.part");
-        while control.open_handles(machine).0 <= usual
-            || !control.files(machine).keys().any(is_part)
-        {
-            sleep(Duration::from_micros(20)).await;
-        }
+        reconnect_until_opened(&cluster, 1).await;
         control.set_open_files_max(machine, Some(0));
         sleep(Duration::from_secs(5)).await;
         control.set_open_files_max(machine, None);
         assert_caught_up(&cluster, "cannot read /data/__cluster_metadata-0/").await;
+    });
+}
+
+#[test]
+fn a_snapshot_is_renamed_once_if_its_directory_cannot_be_opened() {
+    Cluster::with_properties(&[SHORT_SESSIONS, SNAPSHOTS].concat(), |cluster, _| async move {
+        let (control, machine) = (&cluster.control, cluster.members[3].machine);
+        fall_behind(&cluster).await;
+        // The snapshot is opened for its write, for its check, and for the flush before its rename.
+        reconnect_until_opened(&cluster, 3).await;
+        control.set_open_files_max(machine, Some(0));
+        sleep(Duration::from_secs(5)).await;
+        control.set_open_files_max(machine, None);
+        assert_caught_up(&cluster, "/data/__cluster_metadata-0: Too many open files").await;
+    });
+}
+
+/// Its heartbeats are answered again, and it does not know of its successor yet.
+#[test]
+fn a_former_leader_refuses_records_until_it_has_the_snapshot() {
+    Cluster::with_properties(&[SHORT_SESSIONS, SNAPSHOTS].concat(), |cluster, _| async move {
+        for brokers in [&[4][..], &[4, 5, 6]] {
+            cluster.until("it is assigned", async |it| it.assign(brokers).await).await;
+            cluster.until("it has moved", async |it| it.led().await.1.len() == brokers.len()).await;
+        }
+        assert_eq!(cluster.led().await.0, 4);
+        fall_behind(&cluster).await;
+        cluster.control.hang(cluster.members[3].machine, ".checkpoint.part");
+        reconnect(&cluster);
+        for _ in 0..50 {
+            let code = cluster.produce_with(cluster.addresses[3], 10, 1).await;
+            assert_eq!(code, Some(ErrorCode::NotLeaderOrFollower));
+            sleep(Duration::from_millis(100)).await;
+        }
     });
 }
