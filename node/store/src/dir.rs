@@ -116,6 +116,11 @@ pub struct FoundPartition {
     pub is_unused: bool,
 }
 
+/// Whether the operator accepts a loss in this log directory, or directory of a partition. One that cannot be read is not opened.
+pub async fn is_cut_allowed(path: &Path) -> bool {
+    fs::exists(&path.join(names::CUT_ALLOWED)).await.unwrap_or(false)
+}
+
 impl LogDir {
     /// Opens a directory, making it where it is missing: takes the clean-shutdown marker away, reads
     /// the checkpoints, and removes what waited for removal. Once per process, before any
@@ -135,7 +140,8 @@ impl LogDir {
         if has(names::CLEAN_SHUTDOWN) {
             // Removed before anything is written: a crash from here on is not a clean shutdown.
             let file = path.join(names::CLEAN_SHUTDOWN);
-            marker = Some(read_text(&file).await?);
+            // The marker of a restored copy does not show that the logs are whole.
+            marker = Some(read_text(&file).await?).filter(|_| !has(names::CUT_ALLOWED));
             fs::remove_file(&file).await.map_err(StorageError::io(Action::Remove, &file))?;
             home::flush_names(&path).await?;
         }
@@ -253,6 +259,17 @@ impl LogDir {
     /// Whether it was shut down cleanly before it was opened.
     pub fn was_clean(&self) -> bool {
         self.0.marker.is_some()
+    }
+
+    /// Whether the operator allows one of its logs to drop flushed records. Ask before the logs are opened.
+    pub async fn may_cut_a_log(&self) -> bool {
+        let partitions = self.table().partitions.clone();
+        for (topic, index) in partitions {
+            if is_cut_allowed(&self.path().join(names::partition_dir(&topic, index))).await {
+                return true;
+            }
+        }
+        false
     }
 
     /// Whether new logs go to other directories (KIP-1066).

@@ -55,7 +55,7 @@ pub use cleaning::{Cleaner, CleanerSettings, CleanerStats, CleaningUsage, Compac
 pub use commit::CommitStats;
 pub use config::{LogSpec, StoreConfig, Whereabouts, segment_files};
 pub use copy::{Copied, CopyError};
-pub use dir::{FoundPartition, LogDir};
+pub use dir::{FoundPartition, LogDir, is_cut_allowed};
 pub use error::{Action, AppendError, ReadError, StorageError};
 pub use flowstone_log::routing::RouteLimits;
 pub use flowstone_log::{Compaction, Durability, LogConfig};

@@ -20,7 +20,7 @@ use flowstone_types::{Offset, PartitionId, Uuid};
 use tracing::warn;
 
 use crate::config::LogSpec;
-use crate::dir::{FoundPartition, LogDir, distrust};
+use crate::dir::{FoundPartition, LogDir, distrust, is_cut_allowed};
 use crate::error::{Action, StorageError};
 use crate::home::{self, Owner};
 use crate::log::{Health, Inner, State};
@@ -115,11 +115,12 @@ impl LogDir {
         if let Some(error) = self.not_redone(&found.topic, id) {
             return Err(error);
         }
+        let path = self.path().join(&found.name);
         if self.is_distrusted() {
-            distrust(&self.path().join(&found.name)).await?;
+            distrust(&path).await?;
         }
-        self.keep(&found.topic, id, !self.is_distrusted() && (was_flushed || self.was_clean()))
-            .await
+        let is_trusted = !self.is_distrusted() && !is_cut_allowed(&path).await;
+        self.keep(&found.topic, id, is_trusted && (was_flushed || self.was_clean())).await
     }
 
     /// Renames the directory of a closed log, on stable storage.

@@ -192,7 +192,9 @@ impl<'a> LogDir<'a> {
         let mut epochs = Epochs::decode(&dir.text(names::EPOCHS)?).unwrap_or_default();
         let is_clean = self.dir.find(names::CLEAN_SHUTDOWN).is_some()
             && [&self.dir, &dir].iter().all(|dir| dir.find(names::DISTRUSTED).is_none());
-        let end = match stored(&self.recovery_points) {
+        // The next start reads such a log from its start, and truncates it at the damage.
+        let is_cut_allowed = dir.find(names::CUT_ALLOWED).is_some();
+        let end = match stored(&self.recovery_points).filter(|_| !is_cut_allowed) {
             Some(end) if is_clean && first.is_some() && !epochs.is_empty() => end,
             flushed => {
                 let from = flushed.unwrap_or_default();

@@ -326,14 +326,20 @@ def test_all_nodes_are_killed(start: Start) -> None:
     cluster.assert_whole()
 
 
-def damage_partition(host: Host, partition: str) -> tuple[Path, bytes]:
-    """Changes the last byte of a stopped node's segment, and starts the node. Returns the segment and what it contained."""
+def damage_segment(host: Host, partition: str) -> tuple[Path, bytes]:
+    """Changes the last byte of a stopped node's segment. Returns the segment and what it contained."""
     (segment,) = (host.data / partition).glob("*.log")
     whole = segment.read_bytes()
     segment.write_bytes(whole[:-1] + bytes([whole[-1] ^ 1]))
+    return segment, whole
+
+
+def damage_partition(host: Host, partition: str) -> tuple[Path, bytes]:
+    """The same, and starts the node."""
+    damaged = damage_segment(host, partition)
     host.start()
     assert "partition is offline" in host.log.read_text()
-    return segment, whole
+    return damaged
 
 
 @pytest.mark.whole
@@ -348,9 +354,65 @@ def test_a_damaged_replica_is_copied_again(start: Start) -> None:
     assert segment.read_bytes().startswith(whole)
 
 
+def start_before_the_others(site: Site, first: Host) -> None:
+    first.start()
+    until(lambda: [row for row in Command(first.bootstrap)("cluster brokers") if not row["fenced"]], what="the first broker")
+    site.start([broker for broker in site.brokers if broker is not first])
+
+
 @pytest.mark.whole
+@pytest.mark.parametrize("repairs_metadata", [False, True])
+def test_a_replica_that_is_cut_takes_no_record_from_the_others(start: Start, *, repairs_metadata: bool) -> None:
+    cluster = start(THREE_AND_THREE)
+    site, host = cluster.site, cluster.hosts[6]
+    cluster.flowstone("configs set --topic orders min.insync.replicas=2")
+    assert [broker.stop() for broker in site.brokers] == [0, 0, 0]
+    damage_segment(host, "orders-0")
+    (host.data / "orders-0" / "flowstone-cut-allowed").touch()
+    if repairs_metadata:
+        operator, (inspect, recover) = Operator(site, each_new_disk=[]), PAGE["The quorum is lost"]
+        operator.run(inspect)
+        operator.copy_to_controllers()
+        operator.run(recover[:1])
+        site.start(site.controllers)
+    start_before_the_others(site, host)
+    cluster.assert_whole()
+
+
+@pytest.mark.whole
+def test_an_old_copy_of_a_log_directory_takes_no_record_from_the_others(start: Start) -> None:
+    cluster = start(THREE_AND_THREE)
+    site, host = cluster.site, cluster.hosts[6]
+    cluster.flowstone("configs set --topic orders min.insync.replicas=2")
+    host.pause()
+    copy = shutil.copytree(host.data, host.folder / "copy")
+    host.go_on()
+    cluster.produce("orders")
+    cluster.flowstone("cluster health --wait")
+    assert [broker.stop() for broker in site.brokers] == [0, 0, 0]
+    shutil.rmtree(host.data)
+    copy.rename(host.data)
+    (host.data / "flowstone-cut-allowed").touch()
+    start_before_the_others(site, host)
+    cluster.assert_whole()
+
+
+@pytest.mark.whole
+def test_an_intact_replica_is_elected_before_the_only_eligible_one_is_cut(start: Start) -> None:
+    cluster = start(THREE_AND_THREE)
+    site, host = cluster.site, cluster.hosts[6]
+    assert [broker.stop() for broker in site.brokers] == [0, 0, 0]
+    damage_segment(host, "orders-0")
+    site.start(site.brokers[:2])
+    until(lambda: sum(not row["fenced"] for row in cluster.flowstone("cluster brokers")) == 2)
+    Operator(site, the_damaged_node=[host]).run(PAGE["A partition stays offline"][0] + PAGE["Damaged files"][0])
+    cluster.assert_whole()
+
+
+@pytest.mark.whole
+@pytest.mark.parametrize("is_older", [False, True])
 @pytest.mark.parametrize("copied", ["alone-0", "."])
-def test_the_only_replica_is_restored_from_a_copy(start: Start, copied: str) -> None:
+def test_the_only_replica_is_restored_from_a_copy(start: Start, copied: str, *, is_older: bool) -> None:
     """The copy is of the partition's directory, or of the whole log directory."""
     cluster = start(THREE_AND_THREE)
     cluster.create("alone", 1)
@@ -358,6 +420,11 @@ def test_the_only_replica_is_restored_from_a_copy(start: Start, copied: str) -> 
     directory, copy = host.data / copied, host.folder / "copy"
     assert host.stop() == 0
     shutil.copytree(directory, copy)
+    if is_older:
+        host.start()
+        assert cluster.flowstone.run("produce alone", "not in the copy\n").returncode == 0
+        assert host.stop() == 0
+        (copy / "flowstone-cut-allowed").touch()
     damage_partition(host, "alone-0")
     assert host.stop() == 0
     shutil.rmtree(directory)

@@ -14,7 +14,7 @@ use flowstone_runtime::fs;
 use flowstone_types::Uuid;
 use std::collections::BTreeSet;
 use std::io;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use tracing::{error, warn};
 
@@ -26,8 +26,20 @@ fn path(shard: &Shard) -> PathBuf {
     shard.node.metadata_dir.path().join(names::FLUSHED)
 }
 
-/// Reads what the last process has left. A file that cannot be read shows nothing.
+/// Reads what the last process has left. A file that cannot be read shows nothing. Neither the file nor a clean shutdown counts
+/// if a log may be truncated at its damage: as a leader, that log would make the intact replicas drop their records too.
 pub async fn read(shard: &Shard) {
+    for dir in &shard.node.dirs {
+        if dir.may_cut_a_log().await {
+            warn!(
+                "{} has a file {}: the replicas of this broker are not eligible to lead until they are in sync",
+                dir.path().display(),
+                names::CUT_ALLOWED
+            );
+            shard.cluster.membership.may_lack_records.set(true);
+            return;
+        }
+    }
     let bytes = fs::read(&path(shard)).await.ok();
     shard.cluster.membership.last_run.replace(bytes.and_then(|bytes| decode(&bytes)));
 }
@@ -86,17 +98,21 @@ async fn store(shard: &Shard, mut run: Option<FlushedRun>) {
         warn!(%error, "cannot write {}: after a crash, the replicas of this broker are not eligible to lead", path.display());
         run = None;
     }
-    if run.is_none() {
-        let removed = match fs::remove_file(&path).await {
-            Ok(()) => fs::sync_dir(shard.node.metadata_dir.path()).await,
-            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
-            Err(error) => Err(error),
-        };
-        if let Err(error) = removed {
-            error!(%error, "cannot remove {}: remove it before the next start", path.display());
-        }
+    if run.is_none()
+        && let Err(error) = remove(shard.node.metadata_dir.path()).await
+    {
+        error!(%error, "cannot remove {}: remove it before the next start", path.display());
     }
     shard.cluster.membership.this_run.replace(run);
+}
+
+/// Removes the file from stable storage, if it exists.
+pub async fn remove(metadata_dir: &Path) -> io::Result<()> {
+    match fs::remove_file(&metadata_dir.join(names::FLUSHED)).await {
+        Ok(()) => fs::sync_dir(metadata_dir).await,
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
+        Err(error) => Err(error),
+    }
 }
 
 fn encode(run: &FlushedRun) -> String {

@@ -26,8 +26,10 @@ pub struct Membership {
     pub neighbours: RefCell<BTreeMap<NodeId, bool>>,
     /// The connection for heartbeats has ended, or the answer to a heartbeat is late.
     pub lost_controller: Cell<bool>,
-    /// One of these two has changed.
+    /// One of these two has changed, or the controlled shutdown has begun.
     pub connections_changed: Notify,
+    /// The operator has allowed this start to drop flushed records.
+    pub may_lack_records: Cell<bool>,
     /// A new image has changed brokers.
     pub brokers_changed: Notify,
     /// What the last process has left in `flowstone-flushed`.

@@ -275,6 +275,7 @@ fn supported(features: Vec<BrokerFeature>) -> Vec<RegisteredFeature> {
 fn registration(shard: &Shard) -> BrokerRegistrationRequest {
     let (node, flushed) = (&shard.node, shard.cluster.membership.last_run.borrow());
     let online = node.dirs.iter().filter(|dir| dir.failure().is_none());
+    let may_lack_records = shard.cluster.membership.may_lack_records.get();
     BrokerRegistrationRequest {
         broker_id: node.id.0,
         cluster_id: node.cluster_id.clone(),
@@ -283,7 +284,7 @@ fn registration(shard: &Shard) -> BrokerRegistrationRequest {
         features: supported(features::supported_by_broker()),
         rack: node.config.settings.broker_rack.clone(),
         log_dirs: online.map(LogDir::directory_id).collect(),
-        previous_broker_epoch: previous_epoch(&node.dirs),
+        previous_broker_epoch: if may_lack_records { -1 } else { previous_epoch(&node.dirs) },
         flushed_broker_epoch: flushed.as_ref().map_or(-1, |run| run.epoch),
         unflushed_topics: flushed.iter().flat_map(|run| &run.except).copied().collect(),
         ..BrokerRegistrationRequest::default()

@@ -3,6 +3,7 @@
 //! `meta.properties` says whose a directory is (cluster id, node id, directory id). Any other directory is
 //! refused: an operator may have mounted the wrong disk, and writing to it would destroy data.
 
+use crate::cluster::flushed_run;
 use anyhow::{Context, bail, ensure};
 use bytes::Bytes;
 use flowstone_base::node::Served;
@@ -14,7 +15,7 @@ use flowstone_log::{MetaProperties, names};
 use flowstone_metadata::format::{BOOTSTRAP_CHECKPOINT, Endpoint, Format, first_snapshot};
 use flowstone_metadata::{MetadataRecord, MetadataVersion, snapshot_file};
 use flowstone_runtime::{fs, random_bytes, wall_clock};
-use flowstone_store::{Action, LogDir, StorageError};
+use flowstone_store::{Action, LogDir, StorageError, is_cut_allowed};
 use flowstone_types::{CLUSTER_METADATA, NodeId, Uuid};
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -78,6 +79,13 @@ async fn open_each(
             Ok(meta) => {
                 cluster_id = meta.cluster_id;
                 let id = meta.directory_id.expect("`check` wants one");
+                // Opening the directory removes the operator's file, and this start may end before the broker registers.
+                if is_cut_allowed(&path).await {
+                    let removed = flushed_run::remove(Path::new(&config.metadata_dir)).await;
+                    removed.with_context(|| {
+                        format!("cannot remove {} from {}", names::FLUSHED, config.metadata_dir)
+                    })?;
+                }
                 (id, LogDir::open(path.clone(), id).await)
             }
             Err(why) => (Uuid::ZERO, Err(why)),
