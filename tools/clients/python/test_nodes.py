@@ -9,6 +9,7 @@ from pathlib import Path
 from typing import Any
 
 import pytest
+from harness import wire
 from harness.broker import Kafka, chosen
 from harness.command import Command
 from harness.places import free_port
@@ -66,6 +67,21 @@ def test_dynamic_voters_on_all_interfaces_advertise_the_host_name(new_site: NewS
     assert sorted(int(port) for _, port in voters()) == sorted(host.controller_port for host in site.controllers)
     assert {host for host, _ in voters()} <= {socket.gethostname(), socket.getfqdn(own)}
     admin("topics create afterwards")
+
+
+def test_a_forwarded_request_counts_for_the_quota_of_time(new_site: NewSite) -> None:
+    delete_topics, site = 20, new_site(["controller", "broker"], {"quota.window.num": "1"})
+    site.set_up(list(site.hosts.values()))
+    admin_of(site)("quotas set --client-id raw request_percentage=0.00001")
+    with wire.Connection(site.brokers[0].port, timeout=120) as client:
+
+        def is_delayed() -> bool:
+            began = time.monotonic()
+            for _ in range(2):
+                client.ask(delete_topics, 1, bytes(8))
+            return time.monotonic() - began >= 1
+
+        until(is_delayed, what="a throttled request")
 
 
 def test_a_refused_registration_is_not_logged_at_each_attempt(new_site: NewSite) -> None:

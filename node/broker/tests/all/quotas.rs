@@ -105,7 +105,7 @@ fn time_has_a_quota_for_every_request() {
 }
 
 #[test]
-fn a_request_that_goes_to_the_controller_counts_for_the_quota_of_time() {
+fn a_request_that_the_own_controller_answers_counts_for_the_quota_of_time() {
     const DELETE_TOPICS: i16 = 20;
     let daemon = Daemon::dev(&fresh_dir("time-forwarded"), &[AT_ONCE]);
     let mut client = daemon.connect();
