@@ -169,6 +169,8 @@ def test_members_keep_their_partitions_when_the_coordinator_moves(run_folder, na
         assert group.owners == owners
         group.join(name)
         group.settle(2, 2, 2)
+        # The first admin client has cached the coordinator, and looks it up again only when a connection changes its state.
+        group.admin = AdminClient({"bootstrap.servers": cluster.bootstrap})
         assert group.describe().coordinator.id != lost.number
     finally:
         group.close()
