@@ -61,7 +61,7 @@ impl Coordinators<Groups> {
     }
 
     /// Fetches the offsets of several groups of one partition, one after the other. One confirmation of the leadership counts
-    /// for all of them.
+    /// for all of them. A successor may have newer offsets, and a consumer would read those records twice.
     pub fn fetch_offsets(
         &self,
         id: PartitionId,
@@ -133,13 +133,6 @@ fn ask(shell: Result<Rc<Shell>, Unserved>, request: Request) -> impl Future<Outp
 }
 
 impl Shell {
-    /// Whether this coordinator may tell committed offsets: only once it knows that it was not replaced.
-    /// Its successor may have newer ones, and a consumer would read those records twice.
-    async fn is_current(&self) -> bool {
-        let until = self.commit_deadline();
-        !self.partition.has_followers() || self.partition.confirm_leadership(until).await.is_ok()
-    }
-
     fn cluster(&self) -> GroupCluster {
         GroupCluster::of(&self.context.view)
     }

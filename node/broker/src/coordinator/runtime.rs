@@ -279,6 +279,12 @@ impl<C: Core> Coordinator<C> {
         now().after(Duration::from_millis(ms.unsigned_abs().into()))
     }
 
+    /// Whether this coordinator was not replaced. The commit of a write shows the same, so only answers without one need it.
+    pub async fn is_current(&self) -> bool {
+        let until = self.commit_deadline();
+        !self.partition.has_followers() || self.partition.confirm_leadership(until).await.is_ok()
+    }
+
     /// Numbers a request, which the core must answer once.
     pub fn expect_answer(&self) -> (u64, impl Future<Output = C::Answer> + use<C>) {
         let (sender, answer) = local::oneshot();

@@ -11,8 +11,8 @@ use flowstone_replicas::partition::Acknowledged;
 use flowstone_runtime::local::Notify;
 use flowstone_runtime::{deadline, spawn, yield_now};
 use flowstone_transactions::{
-    Answer, Config, Effect, Error, Loading, Log, Markers, Record, Request, RequestId, Text,
-    Transaction, Transactions, Turn,
+    Answer, Config, Effect, Error, Loading, Log, Markers, Operation, Record, Request, RequestId,
+    Text, Transaction, Transactions, Turn,
 };
 use flowstone_types::{Instant, Offset, PartitionId, ProducerId, TRANSACTION_STATE};
 use std::cell::{Cell, RefCell};
@@ -79,12 +79,19 @@ impl Coordinators<Transactions> {
     pub fn ask(&self, id: PartitionId, request: Request) -> impl Future<Output = Answer> + use<> {
         let asked = self.serving(id).map(|shell| {
             let (id, answer) = shell.expect_answer();
+            let is_end = matches!(request.operation, Operation::End { .. });
+            let log_end = shell.partition.log.log_end();
             shell.decide(|core, turn| core.request(RequestId(id), request, turn));
-            (shell, answer)
+            // With version 1, the end of a successor's transaction looks like a retry, which succeeds without a write.
+            let needs_confirmation = is_end && shell.partition.log.log_end() == log_end;
+            (shell, answer, needs_confirmation)
         });
         async move {
-            let (shell, answer) = asked.map_err(error_of)?;
+            let (shell, answer, needs_confirmation) = asked.map_err(error_of)?;
             let (answer, committed) = answer.await;
+            if needs_confirmation && !shell.is_current().await {
+                return Err(Error::NotCoordinator);
+            }
             let Some(committed) = committed else { return answer };
             match deadline(shell.commit_deadline(), committed).await {
                 Some(Some(Ok(()))) => answer,

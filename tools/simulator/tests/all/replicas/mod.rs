@@ -7,6 +7,7 @@ mod data_path;
 mod membership;
 mod quiet;
 mod snapshots;
+mod transactions;
 mod undelete;
 
 use std::rc::Rc;
