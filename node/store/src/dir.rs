@@ -17,7 +17,9 @@ use flowstone_runtime::{fs, now, sleep, spawn};
 use flowstone_types::{Offset, PartitionId, Uuid};
 use tracing::{error, info, warn};
 
+use crate::disk::AT_ONCE;
 use crate::error::{Action, StorageError};
+use crate::gather::gather_bounded;
 use crate::home;
 use crate::journal::pieces::Partition;
 use crate::load::remove;
@@ -263,13 +265,11 @@ impl LogDir {
 
     /// Whether the operator allows one of its logs to drop flushed records. Ask before the logs are opened.
     pub async fn may_cut_a_log(&self) -> bool {
-        let partitions = self.table().partitions.clone();
-        for (topic, index) in partitions {
-            if is_cut_allowed(&self.path().join(names::partition_dir(&topic, index))).await {
-                return true;
-            }
-        }
-        false
+        let path_of =
+            |(topic, index): &(String, i32)| self.path().join(names::partition_dir(topic, *index));
+        let paths = self.table().partitions.iter().map(path_of).collect();
+        let look = |path: PathBuf| async move { is_cut_allowed(&path).await };
+        gather_bounded(paths, AT_ONCE, look).await.contains(&true)
     }
 
     /// Whether new logs go to other directories (KIP-1066).
