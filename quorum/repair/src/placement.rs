@@ -6,6 +6,7 @@
 //! - No broker with the most complete log is left out, unless another replica has the same log.
 //! - A log that may lack committed records which another log has does not lead without a note in the plan.
 //! - If only an absent broker is known to have all records, the partition waits for that broker.
+//! - Metadata that may be older than the logs proves nothing about an absent broker.
 
 use alloc::vec::Vec;
 use flowstone_log::Epochs;
@@ -58,6 +59,9 @@ pub enum Outcome {
     Empty,
     /// Only absent brokers are known to have all records. The partition is offline until they start.
     Waits,
+    /// Only absent brokers were in sync, by metadata that may be older than the logs. They may have fallen behind or lost the
+    /// replica since. No replica may lead, and the first replica has the most complete log that was found.
+    Undecided,
 }
 
 /// The decision for one partition.
@@ -105,12 +109,18 @@ pub fn place(
     let lost = told.replicas.len().saturating_sub(found.len());
     let holders_min = min_isr.min(told.replicas.len()).saturating_sub(lost);
     let (best, is_in_doubt) = committed_branch(&ranked, best, start, holders_min);
-    let replicas = replicas(told, &ranked, best, &is_absent);
+    let mut replicas = replicas(told, &ranked, best, &is_absent);
     let is_complete = |it: &&Found<'_>| it.rank() == best.rank() && replicas.contains(&it.broker);
     let mut eligible: Vec<NodeId> = ranked.iter().filter(is_complete).map(|it| it.broker).collect();
     let awaited: Vec<NodeId> = absent(&in_sync);
     let may_lack = is_current && trusted.is_none();
-    let outcome = if may_lack && !awaited.is_empty() {
+    let needs_absent = may_lack && !awaited.is_empty();
+    let outcome = if needs_absent && found.iter().any(|it| it.may_be_newer) {
+        // An unclean election chooses the first replica that runs.
+        replicas.sort_by_key(|broker| !eligible.contains(broker));
+        eligible.clear();
+        Outcome::Undecided
+    } else if needs_absent {
         eligible = awaited;
         Outcome::Waits
     } else if is_in_doubt {

@@ -105,7 +105,15 @@ fn image_of(plan: &Plan) -> Image {
 
 /// The replicas of `t-0`, those that may lead, and the outcome.
 fn placed(told: &Image, logs: &[Log<'_>], absent: &[i32]) -> (Vec<i32>, Vec<i32>, Outcome) {
-    let mut nodes = nodes();
+    placed_on(nodes(), told, logs, absent)
+}
+
+fn placed_on(
+    mut nodes: Vec<NodeState>,
+    told: &Image,
+    logs: &[Log<'_>],
+    absent: &[i32],
+) -> (Vec<i32>, Vec<i32>, Outcome) {
     for log in logs {
         add_log(&mut nodes, "t", T, *log);
     }
@@ -189,10 +197,26 @@ fn records_that_an_unknown_leader_has_committed_are_kept() {
     check("1", &[(a, 11), (b, 12)], &[4], Outcome::Diverged);
 }
 
+/// After the backup, the partition has moved from broker 6 to broker 7, and got no more records.
+#[test]
+fn a_backup_does_not_make_an_absent_broker_the_leader() {
+    let told = cluster(&[6, 4, 5], &[6, 5], 3);
+    let logs: [Log<'_>; 2] = [(4, &[(3, 0)], 20), (7, &[(3, 0)], 21)];
+    assert_eq!(placed(&told, &logs, &[6]), (vec![7, 6, 4], vec![], Outcome::Undecided));
+    // Nothing on the disks shows that replicas were only removed.
+    assert_eq!(placed(&told, &logs[..1], &[6]), (vec![4, 6, 5], vec![], Outcome::Undecided));
+    assert_eq!(placed(&told, &logs, &[]), (vec![7, 4, 5], vec![7], Outcome::Moved));
+}
+
 #[test]
 fn a_partition_waits_for_an_absent_broker_that_alone_has_all_records() {
     let (told, behind): (_, Log<'_>) = (cluster(&[4, 5], &[4], 3), (5, &[(2, 0)], 50));
-    assert_eq!(placed(&told, &[behind], &[4]), (vec![4, 5], vec![4], Outcome::Waits));
+    let informed =
+        nodes().into_iter().map(|node| NodeState { metadata: metadata(&told, 1, 10), ..node });
+    assert_eq!(
+        placed_on(informed.collect(), &told, &[behind], &[4]),
+        (vec![4, 5], vec![4], Outcome::Waits)
+    );
     assert_eq!(placed(&told, &[], &[4]), (vec![4, 5], vec![4], Outcome::Waits));
     assert_eq!(placed(&told, &[behind], &[]), (vec![4, 5], vec![5], Outcome::Incomplete));
     assert_eq!(

@@ -256,6 +256,33 @@ def test_a_repaired_partition_waits_for_a_lost_broker(start: Start) -> None:
 
 
 @pytest.mark.whole
+@pytest.mark.parametrize("elr", [1, 0])
+def test_a_broker_that_lost_its_replica_after_the_backup_does_not_lead(start: Start, elr: int) -> None:
+    cluster = start(THREE_AND_THREE)
+    site, hosts, flowstone = cluster.site, cluster.hosts, cluster.flowstone
+    if not elr:
+        flowstone("features downgrade eligible.leader.replicas.version=0 --yes")
+    present = [*site.controllers, hosts[4], hosts[5]]
+    operator = Operator(site, each_node=present, each_new_disk=[])
+    flowstone("partitions move orders --partition 0 --replicas 6 --wait --yes")
+    operator.run(PAGE["Back up"][0])
+    flowstone("partitions move orders --partition 0 --replicas 4 --wait --yes")
+    until(lambda: not (hosts[6].data / "orders-0").exists())
+    site.close()
+    for host in present:
+        shutil.rmtree(host.data / METADATA)
+    inspect, (restore, start_nodes, _) = PAGE["Restore"]
+    operator.run(inspect)
+    operator.copy_to_controllers(site.folder / "metadata.backup")
+    plan = operator.run([restore.replace(" restore ", " restore --without 6 "), start_nodes])
+    hosts[6].start()
+    until(lambda: sum(not row["fenced"] for row in flowstone("cluster brokers")) == 3)
+    operator.run(PAGE["A partition stays offline"][0])
+    cluster.assert_whole()
+    assert "undecided" in plan
+
+
+@pytest.mark.whole
 @pytest.mark.parametrize("static", [False, True])
 def test_one_controller_is_lost(start: Start, *, static: bool) -> None:
     cluster = start(THREE_AND_THREE, static=static)

@@ -167,6 +167,7 @@ impl Report<'_> {
                 Outcome::Diverged => "diverged",
                 Outcome::Empty => "empty",
                 Outcome::Waits => "offline",
+                Outcome::Undecided => "undecided",
             };
             table.push([
                 json!(it.topic),

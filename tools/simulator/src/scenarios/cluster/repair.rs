@@ -130,8 +130,8 @@ fn play(world: &World, restores: bool) -> Stats {
                 pause(600).await;
             }
         }
-        let absent = hit.filter(|_| mishap != Mishap::LosesDisk);
-        let present: Vec<&Member> =
+        let mut absent = hit.filter(|_| mishap != Mishap::LosesDisk);
+        let mut present: Vec<&Member> =
             nodes.iter().copied().filter(|it| absent.is_none() || !is_hit(it)).collect();
         let others: Vec<&Member> = present.iter().copied().filter(|it| !is_hit(it)).collect();
         let (survivor, loses_all) = (any(&others).id, !random_u64().is_multiple_of(3));
@@ -153,7 +153,15 @@ fn play(world: &World, restores: bool) -> Stats {
         let without: Vec<NodeId> = without.map(|member| NodeId(member.id)).collect();
         let has_metadata = |member: &&Member| inspect(&control, member).metadata.exists();
         let needs_backup = restores || !present.iter().any(has_metadata);
-        let changes = repair(&control, needs_backup.then_some(&backup), &present, &without).await;
+        let backup = needs_backup.then_some(&backup);
+        if let Some(needed) = absent.take_if(|_| is_undecided(&control, backup, &present, &without))
+        {
+            if mishap == Mishap::KeepsRunning {
+                end(&control, needed).await;
+            }
+            present.push(needed);
+        }
+        let changes = repair(&control, backup, &present, &without).await;
 
         for member in &present {
             operator.boot(member);
@@ -163,16 +171,8 @@ fn play(world: &World, restores: bool) -> Stats {
             pause(2_000).await;
             operator.boot(absent);
         }
-        let is_retired = |id: &NodeId| nodes.iter().all(|member| member.id != id.0);
-        for change in changes {
-            if change.outcome == Outcome::Waits && change.eligible.iter().any(is_retired) {
-                let returned = absent.filter(|it| change.eligible.contains(&NodeId(it.id)));
-                if let Some(returned) = returned {
-                    until_it_serves(&control, returned).await;
-                    producers.put_first(&change, NodeId(returned.id)).await;
-                }
-                producers.elect_unclean(&change).await;
-            }
+        for change in &changes {
+            producers.elect_if_offline(&control, change, &nodes).await;
         }
         producers.run_one().await;
         producers.run_one().await;
@@ -243,6 +243,18 @@ fn inspect(control: &Control, member: &Member) -> NodeState {
     let disk = Files(control.files(member.machine));
     let state = flowstone_repair::inspect(&disk, &member.config(), "", wall_clock());
     through_file(&state.expect("the node can be inspected"))
+}
+
+/// Whether `--dry-run` lists a partition as `undecided`. The manual then says to inspect the absent brokers too.
+fn is_undecided(
+    control: &Control,
+    backup: Option<&Backup>,
+    nodes: &[&Member],
+    without: &[NodeId],
+) -> bool {
+    let states: Vec<NodeState> = nodes.iter().map(|node| inspect(control, node)).collect();
+    let plan = flowstone_repair::plan(backup, &states, without).expect("there is a plan");
+    plan.partitions.iter().any(|it| it.outcome == Outcome::Undecided)
 }
 
 /// `flowstone metadata recover` or `restore`, on each controller and on some brokers. Returns the partitions of the plan.
@@ -361,7 +373,28 @@ impl Producers {
         self.ask(0, &request.with_timeout_ms(3_000), is_done).await;
     }
 
-    /// What the manual says of a partition that the plan lists as offline, if an awaited broker does not come back.
+    /// What the manual says of an `offline` or `undecided` partition, if a broker does not come back. `nodes` do come back.
+    async fn elect_if_offline(
+        &self,
+        control: &Control,
+        change: &PartitionChange,
+        nodes: &[&Member],
+    ) {
+        let member = |id: &NodeId| nodes.iter().find(|member| member.id == id.0);
+        if change.outcome == Outcome::Undecided {
+            until_it_serves(control, member(&change.replicas[0]).expect("it was inspected")).await;
+            self.elect_unclean(change).await;
+        } else if change.outcome == Outcome::Waits
+            && change.eligible.iter().any(|id| member(id).is_none())
+        {
+            if let Some(returned) = change.eligible.iter().find_map(member) {
+                until_it_serves(control, returned).await;
+                self.put_first(change, NodeId(returned.id)).await;
+            }
+            self.elect_unclean(change).await;
+        }
+    }
+
     async fn elect_unclean(&self, change: &PartitionChange) {
         let topic = TopicPartitions::default().with_topic(topic_name(&change.topic));
         let topics = vec![topic.with_partitions(vec![change.index])];
