@@ -7,7 +7,7 @@ const TEXT_GROWS: &str = "a String takes any text";
 /// A longer text is cut.
 const TEXT_CHARACTERS_MAX: usize = 500;
 
-/// The most lines for one change. A topic has fewer keys than that.
+/// The most lines for the optional items of one change. A topic has fewer keys than that.
 const PARTS_MAX: usize = 64;
 
 /// As much of a text as a line may show. An event holds no more, however long the text is.
@@ -18,15 +18,22 @@ pub fn kept(text: &str) -> String {
 
 /// Joins items with commas, into as many texts as are needed so that no item is cut because of another one. Items that
 /// do not fit into `PARTS_MAX` texts are only counted, so the important ones must come first.
-pub fn packed(mut items: impl Iterator<Item = String>) -> Vec<String> {
+pub fn packed(items: impl Iterator<Item = String>) -> Vec<String> {
+    packed_at_least(0, items)
+}
+
+/// Like [`packed`], but the first `needed` items are shown however many texts they take.
+pub fn packed_at_least(needed: usize, items: impl Iterator<Item = String>) -> Vec<String> {
+    let mut items = items.enumerate();
     let mut texts = vec![String::new()];
-    while let Some(item) = items.next().map(|item| kept(&item)) {
+    while let Some((index, item)) = items.next() {
+        let item = kept(&item);
         let last = texts.last_mut().expect("there is one");
         if last.is_empty() {
             *last = item;
         } else if last.chars().count() + 2 + item.chars().count() <= TEXT_CHARACTERS_MAX {
             last.extend([", ", &item]);
-        } else if texts.len() + 1 == PARTS_MAX {
+        } else if index >= needed && texts.len() + 1 >= PARTS_MAX {
             texts.push(format!("and {} more", 1 + items.count()));
             break;
         } else {

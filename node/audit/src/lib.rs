@@ -20,7 +20,7 @@ mod time;
 pub use check::{Check, Found, Wanted, Wrong};
 pub use copies::{ToCopy, identify};
 pub use event::{Action, Change, Event, Who};
-pub use fields::{constant, kept, packed};
+pub use fields::{constant, kept, packed, packed_at_least};
 pub use files::{End, FileName, TAIL_BYTES, Torn};
 pub use gate::{Gate, Summary};
 pub use line::{Mark, Misfit, NotAMark};

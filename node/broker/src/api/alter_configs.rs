@@ -2,7 +2,7 @@
 
 use super::config_changes::{self, Outcome, Resource, Rule, is_unknown, shown};
 use super::handler::{Call, Changes, Handler, Questions, Refused, Respond};
-use flowstone_audit::{Change, packed};
+use flowstone_audit::Change;
 use flowstone_base::refusal::Refusal;
 use flowstone_config::Overrides;
 use flowstone_controller::{NewConfigs, replace_configs};
@@ -60,12 +60,17 @@ impl Resource for AlterConfigsResource {
         (set, keys)
     }
 
-    fn details(&self) -> Vec<String> {
+    fn keys(&self) -> impl Iterator<Item = &str> {
+        self.configs.iter().map(|it| &*it.name)
+    }
+
+    fn details(&self) -> impl Iterator<Item = String> {
         let config =
             |it: &AlterableConfig| shown(self.resource_type, &it.name, "=", it.value.as_ref());
-        let mut configs = idle_last(&self.configs, |it| is_unknown(&it.name)).map(config);
+        let mut configs =
+            idle_last(&self.configs, |it| is_unknown(self.resource_type, &it.name)).map(config);
         let first = format!("only {}", configs.next().unwrap_or_default());
-        packed([first].into_iter().chain(configs))
+        [first].into_iter().chain(configs)
     }
 }
 

@@ -5,7 +5,7 @@ use super::handler::{Asks, Call, Questions};
 use crate::cluster::controller_calls::decide;
 use crate::network::tls_renewal;
 use crate::shard::Shard;
-use flowstone_audit::Change;
+use flowstone_audit::{Change, packed_at_least};
 use flowstone_base::references;
 use flowstone_base::refusal::Refusal;
 use flowstone_config::{
@@ -40,8 +40,10 @@ pub trait Resource: 'static {
     fn changes(&self) -> Result<Self::Changes, Refusal>;
     /// The configs after the changes, and the keys that the changes touch.
     fn after(before: Overrides, changes: &Self::Changes) -> (Overrides, BTreeSet<String>);
-    /// The changes, for the audit log.
-    fn details(&self) -> Vec<String>;
+    /// The keys in the request.
+    fn keys(&self) -> impl Iterator<Item = &str>;
+    /// The change of each key, for the audit log. Unknown keys come last.
+    fn details(&self) -> impl Iterator<Item = String>;
 }
 
 /// What a request wants for one resource.
@@ -167,15 +169,21 @@ pub fn changes(resources: &[impl Resource], codes: impl Iterator<Item = i16>) ->
             Some(ResourceKind::Group) => "GROUP",
             None => "BROKER_LOGGER",
         };
-        in_parts(resource, name, Some(asked.details()), code)
+        let changed = asked.keys().filter(|key| code == 0 && !is_unknown(kind, key)).count();
+        in_parts(resource, name, Some(packed_at_least(changed, asked.details())), code)
     });
     changes.collect()
 }
 
-/// Whether no resource has such a key. A request may delete it, or set it for a broker, without any effect.
-pub fn is_unknown(name: &str) -> bool {
-    let tables = [topic_key, server_key, listener_key, group_key, client_metrics_key];
-    tables.iter().all(|key| key(name).is_none())
+/// Whether this type of resource has no such a key. A request may delete it, or set it for a broker, without any effect.
+pub fn is_unknown(kind: i8, name: &str) -> bool {
+    let key = ResourceKind::from_number(kind).and_then(|kind| match kind {
+        ResourceKind::Topic => topic_key(name),
+        ResourceKind::Broker => server_key(name).or_else(|| listener_key(name)),
+        ResourceKind::Group => group_key(name),
+        ResourceKind::ClientMetrics => client_metrics_key(name),
+    });
+    key.is_none()
 }
 
 /// A config that is set, for the audit log. Its value is shown if it cannot be a secret.

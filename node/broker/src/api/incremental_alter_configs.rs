@@ -2,7 +2,7 @@
 
 use super::config_changes::{self, Outcome, Resource, Rule, is_unknown, shown};
 use super::handler::{Call, Changes, Handler, Questions, Refused, Respond};
-use flowstone_audit::{Change, packed};
+use flowstone_audit::Change;
 use flowstone_base::refusal::Refusal;
 use flowstone_config::Overrides;
 use flowstone_controller::{ConfigChange, ConfigOp, alter_configs};
@@ -79,15 +79,19 @@ impl Resource for AlterConfigsResource {
         (configs, changes.iter().map(|change| change.key.clone()).collect())
     }
 
-    fn details(&self) -> Vec<String> {
+    fn keys(&self) -> impl Iterator<Item = &str> {
+        self.configs.iter().map(|it| &*it.name)
+    }
+
+    fn details(&self) -> impl Iterator<Item = String> {
         let kind = self.resource_type;
-        let configs = idle_last(&self.configs, |it| is_unknown(&it.name));
-        packed(configs.map(|it| match it.config_operation {
+        let configs = idle_last(&self.configs, move |it| is_unknown(kind, &it.name));
+        configs.map(move |it| match it.config_operation {
             0 => shown(kind, &it.name, "=", it.value.as_ref()),
             1 => format!("delete {}", it.name.escape_debug()),
             2 => shown(kind, &it.name, "+=", it.value.as_ref()),
             _ => shown(kind, &it.name, "-=", it.value.as_ref()),
-        }))
+        })
     }
 }
 

@@ -236,6 +236,18 @@ fn unknown_keys_hide_no_change_of_a_broker() {
 }
 
 #[test]
+fn keys_of_listeners_that_do_not_exist_hide_no_change() {
+    let key = |listener| text(&format!("listener.name.{listener:0300}.max.connections"));
+    for (kind, name, real) in [(2, "t", "retention.ms"), (4, "", "log.retention.ms")] {
+        let deletions = (0..70).map(|listener| [key(listener), vec![1, 255, 255]].concat());
+        let keys: Vec<_> = deletions.chain([set(real, "1")]).collect();
+        let body = [array(&[config_resource(kind, name, &keys)]), vec![0]];
+        let details = successes("audit-listeners", INCREMENTAL_ALTER_CONFIGS, &body);
+        assert!(details.concat().contains(&format!("{real}=\"1\"")), "{:?}", details.last());
+    }
+}
+
+#[test]
 fn an_unknown_key_hides_no_change_of_a_quota() {
     let keys = [&*"k".repeat(600), "producer_byte_rate"];
     let removals = keys.map(|key| [text(key), vec![0; 8], vec![1]].concat());
