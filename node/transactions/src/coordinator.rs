@@ -67,6 +67,9 @@ pub enum Effect {
         answer: Answer,
         /// The high watermark must reach this offset first.
         after: Offset,
+        /// Whether the in-sync replicas must first confirm that this coordinator was not replaced. The commit of a record
+        /// shows the same, so only an answer from memory can need that.
+        needs_confirmation: bool,
     },
     /// Write markers, then call [`Transactions::markers_written`].
     WriteMarkers {
@@ -150,10 +153,14 @@ impl Transactions {
     /// Handles a request. It is answered now or in a later turn.
     pub fn request(&mut self, id: RequestId, request: Request, turn: &mut Turn<'_>) {
         let key = request.transactional_id.clone();
+        let written = |table: &Table| table.by_id.get(&key).map_or(Offset::ZERO, |it| it.written);
+        let before = written(&self.table);
+        let is_verification = matches!(request.operation, Operation::Verify { .. });
         let Some(answer) = self.carry_out(id, request, turn).transpose() else { return };
         // A refusal waits too: the record that causes it may still be lost.
-        let after = self.table.by_id.get(&key).map_or(Offset::ZERO, |entry| entry.written);
-        turn.effects.push(Effect::Answer { id, answer, after });
+        let after = written(&self.table);
+        let needs_confirmation = after == before && is_final(&answer, is_verification);
+        turn.effects.push(Effect::Answer { id, answer, after, needs_confirmation });
     }
 
     /// Returns `None` if the request waits.
@@ -349,6 +356,18 @@ pub const fn is_valid_id(id: &str) -> bool {
     !id.is_empty() && id.len() <= ID_BYTES_MAX
 }
 
+/// Whether a producer relies on this answer, and does not ask another coordinator. With version 1, a request for a
+/// successor's transaction looks like a retry. A successful verification only repeats what the producer was told before.
+fn is_final(answer: &Answer, is_verification: bool) -> bool {
+    match answer {
+        Ok(reply) => !is_verification || !reply.missing.is_empty(),
+        Err(error) => matches!(
+            error,
+            Error::InvalidTxnState | Error::InvalidProducerIdMapping | Error::ProducerFenced
+        ),
+    }
+}
+
 /// When `limit_ms` have passed since `since`. A time in the future, from another broker's clock, counts as now.
 fn deadline(since: Timestamp, limit_ms: i32, now: Now) -> Instant {
     let passed = now.wall.0.saturating_sub(since.0).max(0);
@@ -357,5 +376,5 @@ fn deadline(since: Timestamp, limit_ms: i32, now: Now) -> Instant {
 }
 
 const fn refusal(id: RequestId, error: Error) -> Effect {
-    Effect::Answer { id, answer: Err(error), after: Offset::ZERO }
+    Effect::Answer { id, answer: Err(error), after: Offset::ZERO, needs_confirmation: false }
 }

@@ -11,8 +11,8 @@ use flowstone_replicas::partition::Acknowledged;
 use flowstone_runtime::local::Notify;
 use flowstone_runtime::{deadline, spawn, yield_now};
 use flowstone_transactions::{
-    Answer, Config, Effect, Error, Loading, Log, Markers, Operation, Record, Request, RequestId,
-    Text, Transaction, Transactions, Turn,
+    Answer, Config, Effect, Error, Loading, Log, Markers, Record, Request, RequestId, Text,
+    Transaction, Transactions, Turn,
 };
 use flowstone_types::{Instant, Offset, PartitionId, ProducerId, TRANSACTION_STATE};
 use std::cell::{Cell, RefCell};
@@ -33,6 +33,13 @@ pub enum Task {
     WriteMarkers(Markers),
     /// It needs an unused producer id.
     GetProducerId,
+}
+
+/// An answer, and what it waits for.
+pub struct Pending {
+    answer: Answer,
+    committed: Option<Acknowledged>,
+    needs_confirmation: bool,
 }
 
 /// What the transaction coordinators of a shard share.
@@ -79,16 +86,12 @@ impl Coordinators<Transactions> {
     pub fn ask(&self, id: PartitionId, request: Request) -> impl Future<Output = Answer> + use<> {
         let asked = self.serving(id).map(|shell| {
             let (id, answer) = shell.expect_answer();
-            let is_end = matches!(request.operation, Operation::End { .. });
-            let log_end = shell.partition.log.log_end();
             shell.decide(|core, turn| core.request(RequestId(id), request, turn));
-            // With version 1, the end of a successor's transaction looks like a retry, which succeeds without a write.
-            let needs_confirmation = is_end && shell.partition.log.log_end() == log_end;
-            (shell, answer, needs_confirmation)
+            (shell, answer)
         });
         async move {
-            let (shell, answer, needs_confirmation) = asked.map_err(error_of)?;
-            let (answer, committed) = answer.await;
+            let (shell, answer) = asked.map_err(error_of)?;
+            let Pending { answer, committed, needs_confirmation } = answer.await;
             if needs_confirmation && !shell.is_current().await {
                 return Err(Error::NotCoordinator);
             }
@@ -164,10 +167,13 @@ impl Shell {
     fn perform(self: &Rc<Self>, effect: Effect) {
         let shared = &self.context.shared;
         match effect {
-            Effect::Answer { id, answer, after } => {
+            Effect::Answer { id, answer, after, needs_confirmation } => {
                 let until = self.commit_deadline();
                 let committed = self.partition.acknowledged(Acks::All, after, until);
-                self.answer(id.0, (answer, Some(committed)));
+                self.answer(
+                    id.0,
+                    Pending { answer, committed: Some(committed), needs_confirmation },
+                );
             }
             Effect::WriteMarkers { markers, after } => {
                 let is_commit = markers.is_commit;
@@ -233,8 +239,7 @@ impl Core for Transactions {
     /// The core has its own limit. A lower one could keep an open transaction from ending.
     const HAS_SIZE_LIMIT: bool = false;
     type Loading = Loading;
-    /// The answer, and the commit that it waits for.
-    type Answer = (Answer, Option<Acknowledged>);
+    type Answer = Pending;
     type Shared = Shared;
 
     fn loaded(loading: Loading, end: Offset, shell: &Rc<Shell>) -> Self {
@@ -267,7 +272,7 @@ impl Core for Transactions {
         self.unload(&mut effects);
         for effect in effects {
             if let Effect::Answer { id, answer, .. } = effect {
-                shell.answer(id.0, (answer, None));
+                shell.answer(id.0, Pending { answer, committed: None, needs_confirmation: false });
             }
         }
     }

@@ -80,7 +80,7 @@ impl Harness {
     fn perform(&mut self, effects: Vec<Effect>) {
         for effect in effects {
             match effect {
-                Effect::Answer { id, answer, after } => {
+                Effect::Answer { id, answer, after, .. } => {
                     assert!(self.answers.insert(id, (answer, after)).is_none(), "answered twice");
                 }
                 Effect::WriteMarkers { markers, after } => self.markers.push((markers, after)),
