@@ -97,13 +97,37 @@ pub fn validate(
     store.set_param(&parameters)?;
     let mut untrusted = Stack::new()?;
     intermediates.iter().try_for_each(|one| untrusted.push(one.clone()))?;
-    X509StoreContext::new()?.init(&store.build(), first, &untrusted, |context| {
+    let has_name_of_issuer = first.subject_name().try_cmp(first.issuer_name())?.is_eq();
+    let start = if has_name_of_issuer && first != anchor { renamed(first)? } else { first.clone() };
+    let original =
+        |it: &X509Ref| if it.as_ptr() == start.as_ptr() { first.clone() } else { it.to_owned() };
+    X509StoreContext::new()?.init(&store.build(), &start, &untrusted, |context| {
         if context.verify_cert().unwrap_or(false) {
-            return Ok(Ok(context.chain().into_iter().flatten().map(X509Ref::to_owned).collect()));
+            return Ok(Ok(context.chain().into_iter().flatten().map(original).collect()));
         }
-        let certificate = context.current_cert().unwrap_or(first).to_owned();
+        let certificate = original(context.current_cert().unwrap_or(first));
         Ok(Err(Invalid { error: context.error(), is_first: certificate == *first, certificate }))
     })
+}
+
+/// A copy with one more part at the end of its parsed subject. Without a key identifier, libcrypto takes a certificate with the
+/// name of its CA for self-signed, and Java does not. The signature is still verified, over the bytes that were parsed.
+fn renamed(certificate: &X509) -> Result<X509, ErrorStack> {
+    let copy = X509::from_der(&certificate.to_der()?)?;
+    let (name, value) = (copy.subject_name().as_ptr(), c"peer".as_ptr().cast());
+    // SAFETY: nothing else refers to the copy or its name. The value ends with a zero, and libcrypto copies it.
+    succeeded(unsafe {
+        sys::X509_NAME_add_entry_by_NID(
+            name,
+            sys::NID_description,
+            sys::MBSTRING_ASC,
+            value,
+            -1,
+            -1,
+            0,
+        )
+    })?;
+    Ok(copy)
 }
 
 fn succeeded(status: c_int) -> Result<(), ErrorStack> {

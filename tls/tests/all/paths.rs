@@ -83,6 +83,24 @@ fn clients_are_refused_with_the_cause() {
     assert!(wrong.is_empty(), "{wrong:#?}");
 }
 
+#[test]
+fn a_certificate_may_have_the_name_of_its_ca() {
+    let trusted = pem("../paths/same-name-root.crt");
+    let client = client_with(&[("keystore.location", &path("same-name.pem"))]);
+    for lists in [&[][..], &["same-name-root"]] {
+        let subjects = connect(&client, &listener(&trusted, lists), "localhost");
+        assert_eq!(subjects.unwrap()[0], "CN=localhost,O=Acme");
+    }
+    for (name, lists, cause) in [
+        ("same-name", &["same-name-revoked"][..], "was revoked"),
+        ("same-name-sha1", &[], " CN=localhost,O=Acme is signed with SHA-1"),
+        ("same-name-forged", &[], "signature"),
+    ] {
+        let why = refusal(&listener(&trusted, lists), name);
+        assert!(why.contains(cause), "{name}: {why}");
+    }
+}
+
 /// Java 17 refuses each of these, and libcrypto alone accepts them.
 #[test]
 fn other_curves_of_a_ca_and_critical_extensions_that_java_lacks_are_refused() {

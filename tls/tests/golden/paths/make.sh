@@ -101,6 +101,17 @@ list renewed-root renewed-root 01
 list issuing issuing 01
 list issuing-revokes-version-1 issuing 02 version-1
 
+# Certificates without key identifiers that have the name of their CA. Another CA with that name has signed the last one.
+make same-name-root - "$P256" "$CA" '' localhost
+make same-name-stranger - "$P256" "$CA" '' localhost
+cp same-name-root.crt "$out"
+leaf same-name same-name-root "$P256" '' '' localhost
+leaf same-name-sha1 same-name-root "$P256" '' -sha1 localhost
+leaf same-name-forged same-name-stranger "$P256" '' '' localhost
+cat same-name-root.crt >> "$out/same-name-forged.pem"
+list same-name-root same-name-root 01
+list same-name-revoked same-name-root 02 same-name
+
 # A list for a distribution point that the revoked CA does not name.
 make scoped-root - "$P256" "$CA"
 make scoped-ca scoped-root "$P256" "$CA"
