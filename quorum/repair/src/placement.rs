@@ -6,7 +6,7 @@
 //! - No broker with the most complete log is left out, unless another replica has the same log.
 //! - A log that may lack committed records which another log has does not lead without a note in the plan.
 //! - If only an absent broker is known to have all records, the partition waits for that broker.
-//! - Metadata that may be older than the logs proves nothing about an absent broker.
+//! - Metadata that may be older than a log does not let an absent broker replace that log.
 
 use alloc::vec::Vec;
 use flowstone_log::Epochs;
@@ -51,7 +51,7 @@ pub enum Outcome {
     Unchanged,
     /// The logs are on other brokers than the metadata says.
     Moved,
-    /// No in-sync replica has a log. The most complete log may lack the latest records.
+    /// No log is known to be that of an in-sync replica. The most complete log may lack the latest records.
     Incomplete,
     /// The logs have different records at the same offsets, and nothing proves which of them were committed.
     Diverged,
@@ -115,7 +115,13 @@ pub fn place(
     let awaited: Vec<NodeId> = absent(&in_sync);
     let may_lack = is_current && trusted.is_none();
     let needs_absent = may_lack && !awaited.is_empty();
-    let outcome = if needs_absent && found.iter().any(|it| it.may_be_newer) {
+    let may_be_old = found.iter().any(|it| it.may_be_newer);
+    let has_moved = *replicas != *told.replicas;
+    // A log of an earlier epoch on another broker was left by an earlier reassignment.
+    let has_moved_since = has_moved && best.log.last_epoch >= told.leader_epoch.0;
+    // The replicas without a log may have been the whole ISR at a time that no metadata knows.
+    let may_have_lost_isr = may_be_old && holders_min == 0;
+    let outcome = if needs_absent && may_be_old {
         // An unclean election chooses the first replica that runs.
         replicas.sort_by_key(|broker| !eligible.contains(broker));
         eligible.clear();
@@ -125,10 +131,10 @@ pub fn place(
         Outcome::Waits
     } else if is_in_doubt {
         Outcome::Diverged
-    } else if *replicas != *told.replicas {
-        Outcome::Moved
-    } else if may_lack {
+    } else if may_have_lost_isr || (may_lack && !has_moved_since) {
         Outcome::Incomplete
+    } else if has_moved {
+        Outcome::Moved
     } else {
         Outcome::Unchanged
     };

@@ -411,7 +411,7 @@ fn add_topic(
         } else {
             partition.isr = first; // A broker that registers leaves an ISR, unless it is the last member.
         }
-        if *placed.replicas == *told.replicas {
+        if BTreeSet::from_iter(&placed.replicas) == BTreeSet::from_iter(&told.replicas) {
             (partition.adding, partition.removing) = (told.adding.clone(), told.removing.clone());
         }
         apply(image, partition.to_record(PartitionId { topic: topic.id, index }, version));

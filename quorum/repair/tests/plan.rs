@@ -184,9 +184,9 @@ fn records_that_an_unknown_leader_has_committed_are_kept() {
         assert_eq!((raw(&partition.eligible), found), (eligible.into(), outcome), "{logs:?}");
     };
     let (a, b, c) = ((4, later, 11), (5, earlier, 12), (6, earlier, 12));
-    // A stored high watermark proves it.
-    check("1", &[(a, 10), (b, 12)], &[5], Outcome::Unchanged);
-    check("1", &[(a, 11), (b, 10)], &[4], Outcome::Unchanged);
+    // A stored high watermark proves it. Without its log, broker 6 may have been the only in-sync replica later.
+    check("1", &[(a, 10), (b, 12)], &[5], Outcome::Incomplete);
+    check("1", &[(a, 11), (b, 10)], &[4], Outcome::Incomplete);
     check("1", &[(a, 10), (b, 10), ((6, earlier, 11), 11)], &[5], Outcome::Unchanged);
     // A record on one of three replicas was not committed.
     check("2", &[(a, 10), (b, 10), (c, 10)], &[5, 6], Outcome::Diverged);
@@ -205,7 +205,7 @@ fn a_backup_does_not_make_an_absent_broker_the_leader() {
     assert_eq!(placed(&told, &logs, &[6]), (vec![7, 6, 4], vec![], Outcome::Undecided));
     // Nothing on the disks shows that replicas were only removed.
     assert_eq!(placed(&told, &logs[..1], &[6]), (vec![4, 6, 5], vec![], Outcome::Undecided));
-    assert_eq!(placed(&told, &logs, &[]), (vec![7, 4, 5], vec![7], Outcome::Moved));
+    assert_eq!(placed(&told, &logs, &[]), (vec![7, 4, 5], vec![7], Outcome::Incomplete));
 }
 
 #[test]
@@ -221,8 +221,20 @@ fn a_partition_waits_for_an_absent_broker_that_alone_has_all_records() {
     assert_eq!(placed(&told, &[behind], &[]), (vec![4, 5], vec![5], Outcome::Incomplete));
     assert_eq!(
         placed(&told, &[(5, &[(4, 0)], 50)], &[4]),
-        (vec![4, 5], vec![5], Outcome::Unchanged)
+        (vec![4, 5], vec![5], Outcome::Incomplete)
     );
+}
+
+#[test]
+fn the_plan_warns_if_all_logs_may_have_been_out_of_sync() {
+    let told = with(cluster(&[4, 5, 6], &[4, 5, 6], 3), [config("t", "min.insync.replicas", "2")]);
+    let logs: [Log<'_>; 2] = [(4, &[(3, 0)], 20), (5, &[(3, 0)], 20)];
+    assert_eq!(placed(&told, &logs, &[6]).2, Outcome::Unchanged);
+    for absent in [&[][..], &[5, 6]] {
+        assert_eq!(placed(&told, &logs[..1], absent).2, Outcome::Incomplete);
+    }
+    let left_over = placed(&cluster(&[4], &[4], 3), &[(7, &[(2, 0)], 20)], &[]);
+    assert_eq!(left_over, (vec![7], vec![7], Outcome::Incomplete));
 }
 
 #[test]

@@ -139,7 +139,9 @@ def test_a_backup_is_restored_after_all_metadata_is_lost(start: Start) -> None:
     ]
     assert "nothing was changed" in flowstone.fails(line, 1, stdin="n\n")
     assert not (first.data / METADATA).exists()
-    assert plan["snapshot"] in operator.run(restore)
+    assert plan["snapshot"] in operator.run(restore[:1])
+    assert "moved" in flowstone.run(f"{line} --yes").stderr
+    operator.run(restore[1:])
     cluster.assert_whole()
     assert cluster.replicas("moves") == [new]
 
@@ -256,8 +258,8 @@ def test_a_repaired_partition_waits_for_a_lost_broker(start: Start) -> None:
 
 
 @pytest.mark.whole
-@pytest.mark.parametrize("elr", [1, 0])
-def test_a_broker_that_lost_its_replica_after_the_backup_does_not_lead(start: Start, elr: int) -> None:
+@pytest.mark.parametrize(("elr", "remedy"), [(1, "elect"), (0, "elect"), (1, "recover")])
+def test_a_broker_that_lost_its_replica_after_the_backup_does_not_lead(start: Start, elr: int, remedy: str) -> None:
     cluster = start(THREE_AND_THREE)
     site, hosts, flowstone = cluster.site, cluster.hosts, cluster.flowstone
     if not elr:
@@ -277,7 +279,10 @@ def test_a_broker_that_lost_its_replica_after_the_backup_does_not_lead(start: St
     plan = operator.run([restore.replace(" restore ", " restore --without 6 "), start_nodes])
     hosts[6].start()
     until(lambda: sum(not row["fenced"] for row in flowstone("cluster brokers")) == 3)
-    operator.run(PAGE["A partition stays offline"][0])
+    if remedy == "elect":
+        operator.run(PAGE["A partition stays offline"][0])
+    else:
+        recover_metadata(site, new_disks=[])
     cluster.assert_whole()
     assert "undecided" in plan
 

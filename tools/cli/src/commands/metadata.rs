@@ -137,6 +137,9 @@ impl Repair {
         let Some(node) = node.filter(|_| !self.confirm.dry_run) else {
             return Ok(report.print(common, None)?);
         };
+        if self.confirm.yes && !common.json {
+            eprint!("{}", report.to_text()); // Some rows need an action before the nodes start.
+        }
         let consequence = "The metadata log of this node will be replaced by the snapshot.";
         if !steps.is_empty() && self.confirm.ask_after(&report.to_text(), consequence)? {
             node.perform(&steps)?;
