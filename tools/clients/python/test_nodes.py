@@ -1,6 +1,8 @@
 """Several nodes: how they find and authenticate to each other, what they log when they cannot, and a restore on their old disks."""
 
+import contextlib
 import json
+import os
 import shutil
 import socket
 import time
@@ -15,6 +17,7 @@ from harness.command import Command
 from harness.places import free_port
 from harness.site import METADATA, Host, Site, flowstone
 from harness.until import until
+from harness.wan import Wan
 
 pytestmark = pytest.mark.skipif(chosen() is Kafka, reason="the nodes of a site are Flowstone's")
 
@@ -45,6 +48,26 @@ def admin_of(site: Site) -> Command:
     admin = Command(site.brokers[0].bootstrap, "--timeout", "120s")
     until(lambda: sum(not row["fenced"] for row in admin("cluster brokers")) == len(site.brokers), what="all brokers")
     return admin
+
+
+@pytest.mark.whole
+@pytest.mark.skipif(os.geteuid() != 0, reason="a network namespace needs root")
+@pytest.mark.parametrize("bound", ["0.0.0.0", ""])
+def test_a_static_voter_on_all_interfaces_is_found_from_another_network_namespace(new_site: NewSite, bound: str) -> None:
+    site = new_site(["controller", "broker"], {})
+    controller, broker = site.hosts.values()
+    with contextlib.closing(Wan()) as wan:
+        voters = {"controller.quorum.voters": f"1@{wan.far.address}:{controller.port}"}
+        controller.configure("", voters | {"listeners": f"CONTROLLER://{bound}:{controller.port}"})
+        broker.configure("", voters)
+        for host, network in ((controller, wan.far), (broker, wan.near)):
+            with network.entered():
+                host.format()
+                host.start()
+        with wan.near.entered():
+            admin = admin_of(site)
+            admin("topics create orders")
+            assert admin("topics describe orders")[0]["partitions"][0]["leader"] == 2
 
 
 def test_dynamic_voters_on_all_interfaces_advertise_the_host_name(new_site: NewSite) -> None:

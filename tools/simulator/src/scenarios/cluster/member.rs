@@ -283,9 +283,9 @@ impl Layout {
                  offsets.topic.replication.factor=3\n\
                  min.insync.replicas=2\n\
                  log.retention.check.interval.ms=500\n\
-                 {properties}\
                  replica.lag.time.max.ms=1500\n\
-                 replica.socket.timeout.ms=3000\n"
+                 replica.socket.timeout.ms=3000\n\
+                 {properties}"
             );
             let is_initial = self.dynamic && is_controller && !is_spare;
             Member {

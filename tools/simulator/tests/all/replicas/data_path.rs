@@ -22,6 +22,21 @@ use flowstone_wire::messages::{
 };
 use flowstone_wire::{ErrorCode, topic_name};
 
+/// Kafka's defaults. So no short timer ends a wait that the broker must end by itself.
+const DEFAULT_TIMEOUTS: &str = "broker.heartbeat.interval.ms=2000\nbroker.session.timeout.ms=9000\n\
+                                replica.lag.time.max.ms=30000\nreplica.socket.timeout.ms=30000\n";
+
+/// Writes to another topic from now on, whether that succeeds or not.
+async fn start_other_load(cluster: &Cluster, replicas: &[i32]) {
+    let mut client = create(cluster, "other", 1, replicas).await;
+    spawn(async move {
+        loop {
+            error_of_produce(&mut client, "other", 0, b"value").await;
+            sleep(Duration::from_millis(10)).await;
+        }
+    });
+}
+
 /// Creates a topic whose partitions all have these replicas, and writes a record to each. Returns a client of their leader.
 async fn create(cluster: &Cluster, name: &str, partitions: i32, replicas: &[i32]) -> Client {
     let assigned = |index| {
@@ -128,18 +143,18 @@ fn a_synchronous_producer_waits_no_longer_with_many_partitions() {
 /// The follower's broker is not fenced, and the replica never fetches again.
 #[test]
 fn acks_all_does_not_wait_out_the_lag_time_of_a_follower_whose_log_directory_fails() {
-    Cluster::with_properties("", |cluster, _| async move {
+    Cluster::with_properties(DEFAULT_TIMEOUTS, |cluster, _| async move {
         let control = &cluster.control;
         for broker in &cluster.members[3..] {
             control.crash(broker.machine);
             control.spawn_on(broker.machine, format_others(broker.id));
             sleep(Duration::from_secs(1)).await;
-            let lines = "log.dirs=/data,/second\nreplica.lag.time.max.ms=30000\n";
-            broker.configured(lines).boot(control);
+            broker.configured("log.dirs=/data,/second\n").boot(control);
             cluster.until("all are in sync", async |it| it.led().await.1.len() == 3).await;
         }
         // The new replicas go to the empty directories.
         let mut client = create(&cluster, "new", 1, &[4, 5, 6]).await;
+        start_other_load(&cluster, &[4, 5, 6]).await;
         let follower = cluster.broker(5).unwrap().0.machine;
         control.fail_next(follower, DiskOperation::Write, "/second", 1);
         let began = now();
@@ -158,7 +173,7 @@ fn acks_all_does_not_wait_out_the_lag_time_of_a_follower_whose_log_directory_fai
 #[test]
 fn acks_all_continues_soon_after_an_election_although_a_busy_broker_must_truncate() {
     const MILLI: Duration = Duration::from_millis(1);
-    Cluster::with(|cluster, _| async move {
+    Cluster::with_properties(DEFAULT_TIMEOUTS, |cluster, _| async move {
         let (control, (leader, mut replicas)) = (&cluster.control, cluster.led().await);
         replicas.sort_by_key(|id| *id == leader);
         let [(new, new_address), (third, _), (old, address)] =
@@ -248,6 +263,14 @@ fn retention_frees_full_disks_with_records_that_are_not_committed() {
 #[test]
 fn retention_frees_disks_that_acks_1_has_filled_at_the_same_time() {
     Cluster::with(|cluster, _| fill_and_free(cluster, 1, [2, 2, 2]));
+}
+
+#[test]
+fn retention_frees_full_disks_under_other_load_with_the_default_timeouts() {
+    Cluster::with_properties(DEFAULT_TIMEOUTS, |cluster, _| async move {
+        start_other_load(&cluster, &[4, 5, 6]).await;
+        fill_and_free(cluster, -1, [2, 2, 2]).await;
+    });
 }
 
 #[test]
