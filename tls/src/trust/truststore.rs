@@ -67,7 +67,7 @@ impl Trusted {
     /// Continues a path through the truststore up to its root. A root can revoke a CA that is in the truststore too.
     pub(super) fn extend_to_root(&self, path: &mut Vec<X509>) {
         while let Some(last) = path.last()
-            && last.issued(last) != X509VerifyResult::OK
+            && !self.issuers_of(last).any(|issuer| issuer == last)
             && let Some(issuer) = self.issuers_of(last).find(|issuer| !path.contains(issuer))
         {
             path.push(issuer.clone());

@@ -101,6 +101,14 @@ fn a_certificate_may_have_the_name_of_its_ca() {
     }
 }
 
+#[test]
+fn a_root_can_revoke_a_trusted_ca_with_its_own_name() {
+    let trusted = pem("../paths/same-name-root.crt") + &pem("../paths/same-name-ca.crt");
+    let why = |list| refusal(&listener(&trusted, &["same-name-ca", list]), "by-same-name-ca");
+    assert_eq!(why("same-name-root"), "");
+    assert!(why("same-name-revoked").contains("CN=localhost,O=Acme was revoked"));
+}
+
 /// Java 17 refuses each of these, and libcrypto alone accepts them.
 #[test]
 fn other_curves_of_a_ca_and_critical_extensions_that_java_lacks_are_refused() {

@@ -101,7 +101,7 @@ list renewed-root renewed-root 01
 list issuing issuing 01
 list issuing-revokes-version-1 issuing 02 version-1
 
-# Certificates without key identifiers that have the name of their CA. Another CA with that name has signed the last one.
+# Certificates without key identifiers that have the name of their CA. Another CA with that name has signed same-name-forged.
 make same-name-root - "$P256" "$CA" '' localhost
 make same-name-stranger - "$P256" "$CA" '' localhost
 cp same-name-root.crt "$out"
@@ -109,8 +109,12 @@ leaf same-name same-name-root "$P256" '' '' localhost
 leaf same-name-sha1 same-name-root "$P256" '' -sha1 localhost
 leaf same-name-forged same-name-stranger "$P256" '' '' localhost
 cat same-name-root.crt >> "$out/same-name-forged.pem"
+make same-name-ca same-name-root "$P256" "$CA\nauthorityKeyIdentifier=none" '' localhost
+leaf by-same-name-ca same-name-ca "$P256" "$LEAF"
+cp same-name-ca.crt "$out"
+list same-name-ca same-name-ca 01
 list same-name-root same-name-root 01
-list same-name-revoked same-name-root 02 same-name
+list same-name-revoked same-name-root 02 same-name same-name-ca
 
 # A list for a distribution point that the revoked CA does not name.
 make scoped-root - "$P256" "$CA"
