@@ -106,9 +106,9 @@ pub fn place(
     // A former leader may have records of a higher epoch that were never committed, while a later leader has committed
     // records of a lower epoch without writing any of its own.
     let best = trusted.filter(|it| it.log.end >= start && !longest.contains(it)).unwrap_or(longest);
-    let lost = told.replicas.len().saturating_sub(found.len());
-    let holders_min = min_isr.min(told.replicas.len()).saturating_sub(lost);
-    let (best, is_in_doubt) = committed_branch(&ranked, best, start, holders_min);
+    let lost = |logs| told.replicas.len().saturating_sub(logs);
+    let holders_min = |logs| min_isr.min(told.replicas.len()).saturating_sub(lost(logs));
+    let (best, is_in_doubt) = committed_branch(&ranked, best, start, holders_min(found.len()));
     let mut replicas = replicas(told, &ranked, best, &is_absent);
     let is_complete = |it: &&Found<'_>| it.rank() == best.rank() && replicas.contains(&it.broker);
     let mut eligible: Vec<NodeId> = ranked.iter().filter(is_complete).map(|it| it.broker).collect();
@@ -119,8 +119,9 @@ pub fn place(
     let has_moved = *replicas != *told.replicas;
     // A log of an earlier epoch on another broker was left by an earlier reassignment.
     let has_moved_since = has_moved && best.log.last_epoch >= told.leader_epoch.0;
+    let used = found.iter().filter(|it| replicas.contains(&it.broker)).count();
     // The replicas without a log may have been the whole ISR at a time that no metadata knows.
-    let may_have_lost_isr = may_be_old && holders_min == 0;
+    let may_have_lost_isr = may_be_old && holders_min(used) == 0;
     let outcome = if needs_absent && may_be_old {
         // An unclean election chooses the first replica that runs.
         replicas.sort_by_key(|broker| !eligible.contains(broker));

@@ -228,11 +228,12 @@ fn a_partition_waits_for_an_absent_broker_that_alone_has_all_records() {
 #[test]
 fn the_plan_warns_if_all_logs_may_have_been_out_of_sync() {
     let told = with(cluster(&[4, 5, 6], &[4, 5, 6], 3), [config("t", "min.insync.replicas", "2")]);
-    let logs: [Log<'_>; 2] = [(4, &[(3, 0)], 20), (5, &[(3, 0)], 20)];
+    let logs: [Log<'_>; 2] = [(4, &[(2, 0), (3, 9)], 20), (5, &[(2, 0), (3, 9)], 20)];
     assert_eq!(placed(&told, &logs, &[6]).2, Outcome::Unchanged);
     for absent in [&[][..], &[5, 6]] {
         assert_eq!(placed(&told, &logs[..1], absent).2, Outcome::Incomplete);
     }
+    assert_eq!(placed(&told, &[logs[0], (7, &[(2, 0)], 9)], &[5, 6]).2, Outcome::Incomplete);
     let left_over = placed(&cluster(&[4], &[4], 3), &[(7, &[(2, 0)], 20)], &[]);
     assert_eq!(left_over, (vec![7], vec![7], Outcome::Incomplete));
 }
