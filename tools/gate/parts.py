@@ -124,9 +124,10 @@ def docs(run: Run) -> None:
 
 
 def release_demo(run: Run) -> None:
-    run.step(setup("kcat"))
+    run.step(setup("kcat", "python", "network"))
     run.step(PROGRAMS)
     run.step(demo(RELEASE))
+    run.step(Job("The steps of make hybrid", [BUILD / "clients" / "venv" / "bin" / "python", REPO / "tools" / "hybrid" / "hybrid.py"]))
 
 
 def seeds(run: Run) -> None:

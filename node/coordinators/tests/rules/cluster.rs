@@ -83,6 +83,12 @@ impl Cluster for Topics {
     }
 }
 
+/// So many seeds from `FLOWSTONE_SEED`, or from 0. Each is printed before it is played.
+pub fn seeds(count: u64) -> impl Iterator<Item = u64> {
+    let first = std::env::var("FLOWSTONE_SEED").map_or(0, |seed| seed.parse().expect("a number"));
+    (first..first + count).inspect(|seed| println!("FLOWSTONE_SEED={seed}"))
+}
+
 /// A random source with a seed (SplitMix64).
 pub struct Dice(pub u64);
 

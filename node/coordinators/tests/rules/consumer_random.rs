@@ -1,6 +1,6 @@
 //! Seeded histories of a consumer group, with lost answers, refused writes, restarts and changing topics.
 
-use crate::cluster::Dice;
+use crate::cluster::{Dice, seeds};
 use crate::consumers::{Consumer, Consumers, assert_kafka_loads, config, joining, names};
 use crate::harness::{Coordinator, commit_by};
 use flowstone_coordinators::{Answer, Config, ConsumerHeartbeat, Error, Refusal, Request};
@@ -22,8 +22,7 @@ struct History {
 
 #[test]
 fn partitions_have_one_owner_and_the_log_has_the_state() {
-    for seed in 0..25 {
-        println!("seed {seed}");
+    for seed in seeds(25) {
         let mut config = config();
         config.consumer.assignment_interval_ms = [0, 1_000][seed as usize % 2];
         let c = Coordinator::with(config.clone());

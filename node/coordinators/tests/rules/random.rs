@@ -1,7 +1,8 @@
 //! Many members that come, go, hang, commit and lose their connection, against a log that is slow and
-//! at times refuses: whatever happens, the promises hold. A failing seed is printed; run it alone
+//! at times refuses: whatever happens, the promises hold. A failing seed is printed; run it first
 //! with `FLOWSTONE_SEED=<seed>`.
 
+use crate::cluster::seeds;
 use crate::harness::{Coordinator, GROUP, commit, commit_by, fetch, join, sync};
 use bytes::Bytes;
 use flowstone_coordinators::{
@@ -11,13 +12,8 @@ use std::collections::BTreeMap;
 
 #[test]
 fn promises_hold_whatever_happens() {
-    let seeds = match std::env::var("FLOWSTONE_SEED") {
-        Ok(seed) => vec![seed.parse().expect("a number")],
-        Err(_) => (0..300).collect(),
-    };
-    for seed in seeds {
-        let run = std::panic::catch_unwind(|| World::new(seed).run(600));
-        assert!(run.is_ok(), "failed with FLOWSTONE_SEED={seed}");
+    for seed in seeds(300) {
+        World::new(seed).run(600);
     }
 }
 

@@ -1,6 +1,6 @@
 //! The members of streams groups (KIP-1071).
 
-use crate::cluster::Dice;
+use crate::cluster::{Dice, seeds};
 use crate::consumers::{Consumers, config};
 use crate::harness::{Coordinator, GROUP, commit, join};
 use crate::streams::{
@@ -202,7 +202,7 @@ fn limits_and_old_brokers_refuse_a_join() {
 /// With lost responses, refused writes and failovers: a task never has two active owners, or two owners in one process.
 #[test]
 fn random_members_never_share_a_task_and_the_log_equals_the_memory() {
-    for seed in 0..25 {
+    for seed in seeds(25) {
         let (dice, mut c) = (&mut Dice(seed), coordinator(5));
         let mut all: Vec<Thread> = Vec::new();
         for step in 0..80 {
