@@ -128,6 +128,7 @@ def time_of_refusal(port: int, mechanism: str, user: str) -> float:
 
 
 @pytest.mark.whole
+@pytest.mark.timing
 @pytest.mark.skipif(brokers.chosen() is brokers.Kafka, reason="Kafka refuses an unknown user at the first message of SCRAM")
 def test_an_unknown_user_takes_as_long_as_a_wrong_password(new_broker, bind_tools):
     """Without the delay after a failure, which would hide a difference."""
