@@ -4,7 +4,6 @@ import json
 import os
 import re
 import signal
-import socket
 import subprocess
 import time
 import urllib.parse
@@ -12,6 +11,8 @@ import urllib.request
 from collections.abc import Callable
 from pathlib import Path
 from typing import Any, TypeVar
+
+from harness.places import free_port
 
 HERE = Path(__file__).resolve().parent
 BUILD = Path(os.environ.get("FLOWSTONE_BUILD") or HERE.parent.parent / "target").resolve()
@@ -36,12 +37,6 @@ def until(look: Callable[[], T], why: Callable[[], object] = lambda: "") -> T:
         if time.monotonic() > end:
             raise AssertionError(f"in vain: {why()}")
         time.sleep(0.3)
-
-
-def free_port() -> int:
-    """A port of this machine that nobody listens on."""
-    with socket.create_server(("127.0.0.1", 0)) as server:
-        return int(server.getsockname()[1])
 
 
 class Program:

@@ -7,7 +7,8 @@ import tarfile
 
 import pytest
 from confluent_kafka.admin import AclBinding, AclOperation, AclPermissionType, AdminClient, ResourcePatternType, ResourceType
-from observed import CLUSTER, PATIENCE, Node, free_port, until
+from harness.places import free_port
+from observed import CLUSTER, PATIENCE, Node, until
 
 pytestmark = [pytest.mark.whole, pytest.mark.timeout(600)]
 # This is true of all nodes here.
@@ -105,7 +106,7 @@ def test_a_node_that_is_down_and_its_missing_disk_are_found(node, tmp_path):
 
 def test_an_address_that_leads_nowhere_is_found(node):
     with socket.socket() as deaf:
-        deaf.bind(("127.0.0.1", free_port()))
+        deaf.bind(("127.0.0.1", 0))
         address = f"127.0.0.1:{deaf.getsockname()[1]}"
         node.kill()
         node.configure({"advertised.listeners": f"PLAINTEXT://{address}"})

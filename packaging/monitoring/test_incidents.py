@@ -13,7 +13,8 @@ import pytest
 import test_live
 from harness.command import Command
 from harness.console import console, get
-from observed import HERE, Node, Prometheus, free_port, hastened, until
+from harness.places import free_port
+from observed import HERE, Node, Prometheus, hastened, until
 
 pytestmark = test_live.pytestmark
 

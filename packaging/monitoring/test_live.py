@@ -15,7 +15,8 @@ from pathlib import Path
 import boards
 import pytest
 from confluent_kafka import Producer
-from observed import PROMETHEUS, Node, Prometheus, free_port, hastened, until
+from harness.places import free_port
+from observed import PROMETHEUS, Node, Prometheus, hastened, until
 
 HERE = Path(__file__).resolve().parent
 DISK_MIB = 512
