@@ -10,6 +10,7 @@ use flowstone_types::Timestamp;
 use openssl::pkey::Id;
 use openssl::x509::{X509, X509Ref, X509VerifyResult};
 use openssl_sys as sys;
+use std::sync::OnceLock;
 
 const UNKNOWN_CRITICAL: &str =
     "has an unknown critical extension; issue it again with that extension not critical";
@@ -21,14 +22,17 @@ pub struct Trusted {
     all: Vec<X509>,
     /// Those that may sign others. As in Java, the certificate of a client in the truststore may not.
     authorities: Vec<X509>,
+    /// For each of `authorities`, the CAs that have signed it. The first handshake that needs them verifies the signatures,
+    /// because most CAs of a large truststore are never used.
+    issuers: Vec<OnceLock<Vec<X509>>>,
 }
 
 impl Trusted {
     /// Leaves out certificates that cannot be read: a store with many public CAs may have one.
     pub fn new(certificates: &[Vec<u8>]) -> Self {
         let all: Vec<_> = certificates.iter().filter_map(|it| X509::from_der(it).ok()).collect();
-        let authorities = all.iter().filter(|it| libcrypto::is_ca(it)).cloned().collect();
-        Self { all, authorities }
+        let authorities: Vec<_> = all.iter().filter(|it| libcrypto::is_ca(it)).cloned().collect();
+        Self { issuers: vec![OnceLock::new(); authorities.len()], all, authorities }
     }
 
     pub fn count(&self) -> usize {
@@ -64,11 +68,15 @@ impl Trusted {
         Err(refusal)
     }
 
-    /// Continues a path through the truststore up to its root. A root can revoke a CA that is in the truststore too.
+    /// Continues a result of [`Self::path`] through the truststore up to its root. A root can revoke a CA that is in the
+    /// truststore too.
     pub(super) fn extend_to_root(&self, path: &mut Vec<X509>) {
         while let Some(last) = path.last()
-            && !self.issuers_of(last).any(|issuer| issuer == last)
-            && let Some(issuer) = self.issuers_of(last).find(|issuer| !path.contains(issuer))
+            && let Some(at) = self.authorities.iter().position(|ca| ca == last)
+            && let issuers =
+                self.issuers[at].get_or_init(|| self.issuers_of(last).cloned().collect())
+            && !issuers.contains(last)
+            && let Some(issuer) = issuers.iter().find(|issuer| !path.contains(issuer))
         {
             path.push(issuer.clone());
         }
