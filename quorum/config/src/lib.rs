@@ -23,6 +23,7 @@ mod keys;
 mod known;
 mod layers;
 mod listeners;
+mod loading;
 mod log_filter;
 mod problem;
 pub mod properties;
@@ -34,7 +35,7 @@ mod secrets;
 mod topic;
 mod value;
 
-pub use config::{Config, File, Loaded, Roles};
+pub use config::{Config, Roles};
 pub use describe::{Described, Synonym, is_list};
 pub use jaas_file::JaasFile;
 pub use keys::{
@@ -44,6 +45,7 @@ pub use keys::{
 };
 pub use layers::{Overrides, Source};
 pub use listeners::{Endpoint, METRICS_LISTENER, SecurityProtocol};
+pub use loading::{File, Loaded};
 pub use log_filter::{LogFilter, LogLevel};
 pub use problem::{Place, Problem, Problems};
 pub use providers::{Outside, References, resolve_references};

@@ -234,7 +234,7 @@ pub(crate) fn check(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::config::{File, Loaded};
+    use crate::loading::{File, Loaded};
     use crate::problem::Problems;
 
     const FILE: &str = "process.roles=broker,controller\nnode.id=1\ncontroller.quorum.bootstrap.servers=h:9093\n\
