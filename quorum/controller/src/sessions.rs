@@ -100,6 +100,24 @@ pub(crate) struct Session {
 }
 
 impl Session {
+    /// The session of a broker that has sent no heartbeat yet.
+    fn new(epoch: i64, registered_at: Offset, now: Instant) -> Self {
+        Self {
+            epoch,
+            heard: now,
+            given_up: Some(now.after(FIRST_HEARTBEAT)),
+            lost: None,
+            is_missed: false,
+            returns: false,
+            unreachable: Vec::new(),
+            successor_asked: None,
+            stops: false,
+            metadata_offset: Offset(-1),
+            registered_at,
+            shutdown_offset: None,
+        }
+    }
+
     /// Only its session timeout counts now.
     const fn comes_back(&mut self) {
         (self.given_up, self.is_missed) = (None, false);
@@ -117,19 +135,11 @@ pub(crate) struct Sessions {
 impl Sessions {
     /// The sessions for a new active controller. `image` has the whole log, which ends before `end`.
     pub fn new(image: &Image, end: Offset, now: Instant) -> Self {
+        let last = Offset(end.0 - 1);
         let session = |broker: &RegisterBrokerRecord| Session {
-            epoch: broker.broker_epoch,
-            heard: now,
             given_up: broker.fenced.then(|| now.after(FIRST_HEARTBEAT)),
-            lost: None,
-            is_missed: false,
-            returns: false,
-            unreachable: Vec::new(),
-            successor_asked: None,
-            stops: false,
-            metadata_offset: Offset(-1),
-            registered_at: Offset(end.0 - 1),
-            shutdown_offset: broker.in_controlled_shutdown.then_some(Offset(end.0 - 1)),
+            shutdown_offset: broker.in_controlled_shutdown.then_some(last),
+            ..Session::new(broker.broker_epoch, last, now)
         };
         let brokers = image.brokers.iter().map(|(id, broker)| (*id, session(broker)));
         Self { brokers: brokers.collect(), connections: BTreeMap::new() }
@@ -138,20 +148,7 @@ impl Sessions {
     /// A broker's registration was written at `offset`.
     pub fn registered(&mut self, id: NodeId, epoch: i64, offset: Offset, now: Instant) {
         let known = self.brokers.remove(&id).filter(|known| known.epoch == epoch);
-        let known = known.unwrap_or_else(|| Session {
-            epoch,
-            heard: now,
-            given_up: Some(now.after(FIRST_HEARTBEAT)),
-            lost: None,
-            is_missed: false,
-            returns: false,
-            unreachable: Vec::new(),
-            successor_asked: None,
-            stops: false,
-            metadata_offset: Offset(-1),
-            registered_at: offset,
-            shutdown_offset: None,
-        });
+        let known = known.unwrap_or_else(|| Session::new(epoch, offset, now));
         let session = Session {
             heard: now,
             stops: false,
