@@ -4,8 +4,8 @@
 //!
 //! Invariant: no two ACLs in the image differ only in their ids.
 
+use crate::batch::{check_batch, check_fits, refuse_all};
 use crate::error::{ApiError, ErrorKind};
-use crate::partitions::{check_batch, check_fits};
 use crate::{Decision, Random};
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::format;
@@ -53,10 +53,7 @@ pub fn create_acls(
         Err(_) => Vec::new(),
     };
     if let Err(too_large) = fits.and_then(|()| check_batch(image, &records)) {
-        records.clear();
-        for answer in answers.iter_mut().filter(|answer| answer.is_ok()) {
-            *answer = Err(too_large.clone());
-        }
+        refuse_all(&mut records, &mut answers, &too_large);
     }
     Decision::atomic(records, answers)
 }

@@ -3,8 +3,8 @@
 //! An entity is a user, a client id, both, or an IP address. A null name is the default for all that have no
 //! quota of their own. Each entity gets its own answer, and all changes take effect together.
 
+use crate::batch::{check_batch, refuse_all};
 use crate::error::{ApiError, ErrorKind};
-use crate::partitions::check_batch;
 use crate::{Decision, repeated};
 use alloc::collections::BTreeMap;
 use alloc::format;
@@ -79,10 +79,7 @@ pub fn alter_client_quotas(
     };
     let mut answers: Vec<_> = alterations.iter().map(answer).collect();
     if let Err(too_large) = check_batch(image, &records) {
-        records.clear();
-        for (_, answer) in answers.iter_mut().filter(|(_, answer)| answer.is_ok()) {
-            *answer = Err(too_large.clone());
-        }
+        refuse_all(&mut records, answers.iter_mut().map(|(_, answer)| answer), &too_large);
     }
     if validate_only {
         records.clear();

@@ -2,10 +2,10 @@
 //!
 //! The changes of one resource take effect together or not at all. Each resource gets its own answer.
 
+use crate::batch::{check_batch, refuse_all};
 use crate::error::{ApiError, ErrorKind};
 use crate::min_isr::{check_min_isr, clear_elr_for_config_change};
 use crate::mirror::check_mirror;
-use crate::partitions::check_batch;
 use crate::undelete::check_undelete_time;
 use crate::{Decision, repeated};
 use alloc::collections::{BTreeMap, BTreeSet};
@@ -122,10 +122,7 @@ fn alter<C>(
     }
     records.extend(clear_elr_for_config_change(image, &records));
     if let Err(too_large) = check_batch(image, &records) {
-        records.clear();
-        for (_, answer) in answers.iter_mut().filter(|(_, answer)| answer.is_ok()) {
-            *answer = Err(too_large.clone());
-        }
+        refuse_all(&mut records, answers.iter_mut().map(|(_, answer)| answer), &too_large);
     }
     if validate_only {
         records.clear();

@@ -12,6 +12,7 @@ extern crate alloc;
 
 mod acls;
 mod active;
+mod batch;
 mod brokers;
 mod change;
 mod client_quotas;

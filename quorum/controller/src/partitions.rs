@@ -1,5 +1,6 @@
 //! Creates partitions: places them on brokers, or checks the assignment in the request.
 
+use crate::batch::{check_batch, check_room, refuse_all};
 use crate::error::{ApiError, ErrorKind};
 use crate::mutations::Allowance;
 use crate::placement::{UsableBroker, place};
@@ -8,7 +9,6 @@ use crate::{Decision, Random, repeated};
 use alloc::format;
 use alloc::string::{String, ToString};
 use alloc::vec::Vec;
-use flowstone_metadata::log::{BATCH_BYTES_MAX, BATCH_RECORDS_MAX, batch_len};
 use flowstone_metadata::records::RegisterBrokerRecord;
 use flowstone_metadata::{Image, MetadataRecord, Partition};
 use flowstone_types::{NodeId, PartitionId, Uuid, is_internal_topic};
@@ -62,10 +62,7 @@ pub fn create_partitions_within(
     };
     let too_large = answers.iter().find_map(refused);
     if let Some(too_large) = too_large.or_else(|| check_batch(image, &records).err()) {
-        records.clear();
-        for (_, answer) in answers.iter_mut().filter(|(_, answer)| answer.is_ok()) {
-            *answer = Err(too_large.clone());
-        }
+        refuse_all(&mut records, answers.iter_mut().map(|(_, answer)| answer), &too_large);
     }
     if validate_only {
         records.clear();
@@ -127,36 +124,6 @@ fn add_partitions(
         let partition = new_partition(image, placed);
         partition.to_record(PartitionId { topic: topic.id, index }, version).into()
     }));
-    Ok(())
-}
-
-/// Whether `partitions` more records fit into one batch with `records` others. This is checked before anything
-/// is allocated, because a short request can ask for 2^31 partitions.
-pub(crate) fn check_room(records: usize, partitions: usize) -> Result<(), ApiError> {
-    let with_topic = records.saturating_add(partitions).saturating_add(1);
-    check_fits(with_topic)
-}
-
-pub(crate) fn check_fits(records: usize) -> Result<(), ApiError> {
-    if records > BATCH_RECORDS_MAX {
-        let message = format!(
-            "The request is too large: it takes more than {BATCH_RECORDS_MAX} metadata records at once."
-        );
-        return Err(ApiError::new(ErrorKind::PolicyViolation, message));
-    }
-    Ok(())
-}
-
-/// Whether the records can take effect together: they must fit into one batch. A record that cannot be encoded is
-/// refused when it is written.
-pub(crate) fn check_batch(image: &Image, records: &[MetadataRecord]) -> Result<(), ApiError> {
-    check_fits(records.len())?;
-    if batch_len(records, image.metadata_version()).is_ok_and(|len| len > BATCH_BYTES_MAX) {
-        let message = format!(
-            "The request is too large: it takes more than {BATCH_BYTES_MAX} bytes of metadata records at once."
-        );
-        return Err(ApiError::new(ErrorKind::PolicyViolation, message));
-    }
     Ok(())
 }
 

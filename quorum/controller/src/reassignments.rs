@@ -13,9 +13,10 @@
 
 use crate::Decision;
 use crate::active::Active;
+use crate::batch::{check_batch, check_fits};
 use crate::change::{Change, Mover};
 use crate::error::{ApiError, ErrorKind};
-use crate::partitions::{check_batch, check_fits, check_replicas};
+use crate::partitions::check_replicas;
 use alloc::format;
 use alloc::string::String;
 use alloc::vec::Vec;

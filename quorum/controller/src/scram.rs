@@ -4,8 +4,8 @@
 //! only once. Each user gets its own answer.
 
 use crate::Decision;
+use crate::batch::{check_batch, refuse_all};
 use crate::error::{ApiError, ErrorKind};
-use crate::partitions::check_batch;
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::format;
 use alloc::string::String;
@@ -101,10 +101,7 @@ pub fn alter_user_scram_credentials(
         answers.push((String::from(user), wish.map(|record| records.push(record))));
     }
     if let Err(too_large) = check_batch(image, &records) {
-        records.clear();
-        for (_, answer) in answers.iter_mut().filter(|(_, answer)| answer.is_ok()) {
-            *answer = Err(too_large.clone());
-        }
+        refuse_all(&mut records, answers.iter_mut().map(|(_, answer)| answer), &too_large);
     }
     Decision::atomic(records, answers)
 }

@@ -2,13 +2,12 @@
 //!
 //! The valid topics of a request take effect together, as one batch. The others get an error.
 
+use crate::batch::{check_batch, check_fits, check_room, refuse_all};
 use crate::configs::{check_compaction, check_internal_policy, check_topic_configs};
 use crate::error::{ApiError, ErrorKind};
 use crate::mirror::check_mirror;
 use crate::mutations::Allowance;
-use crate::partitions::{
-    Placed, check_assignment, check_batch, check_fits, check_room, new_partition, place_partitions,
-};
+use crate::partitions::{Placed, check_assignment, new_partition, place_partitions};
 use crate::{Decision, Random, repeated};
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::format;
@@ -98,10 +97,7 @@ pub fn create_topics_within(
     };
     let too_large = answers.iter().find_map(refused);
     if let Some(too_large) = too_large.or_else(|| check_batch(image, &records).err()) {
-        for (_, answer) in answers.iter_mut().filter(|(_, answer)| answer.is_ok()) {
-            *answer = Err(too_large.clone());
-        }
-        records.clear();
+        refuse_all(&mut records, answers.iter_mut().map(|(_, answer)| answer), &too_large);
     }
     if validate_only {
         records.clear();

@@ -9,11 +9,11 @@
 //! - The topic has its old id, and higher epochs. So clients and other replicas see a change of the leader.
 
 use crate::Decision;
+use crate::batch::check_batch;
 use crate::change::is_online;
 use crate::error::{ApiError, ErrorKind};
 use crate::ids::check_epoch;
 use crate::mutations::Allowance;
-use crate::partitions::check_batch;
 use crate::topics::{CreatedTopic, check_name, config_records};
 use crate::transactions::in_transaction;
 use alloc::boxed::Box;
