@@ -1,38 +1,24 @@
-//! The data of one scrape: figures of each shard, the cluster's image, and the process.
+//! Turns the data of a scrape into the series that the table of metrics asks for.
 
-use super::counts::{Counted, Logins, OfApi};
-use super::process::{self, Process};
-use super::shares::OfShares;
-use super::text::Series;
-use super::transactions::OfTransactions;
+use super::{Cluster, OfPartition, OfShard, Scrape};
 use crate::cluster::node_apis;
-use crate::shard::Shard;
+use crate::metrics::counts::{Counted, Logins, OfApi};
+use crate::metrics::shares::OfShares;
+use crate::metrics::text::Series;
+use crate::metrics::transactions::OfTransactions;
 use flowstone_base::life::Stage;
-use flowstone_base::node::{LISTENER_SHARD, Node};
 use flowstone_base::settings;
-use flowstone_config::Config;
-use flowstone_coordinators::GroupFigures;
-use flowstone_host::{Root, is_dir_encrypted};
 use flowstone_metadata::{ConfigResource, Image};
-use flowstone_quorum::{Figures, MetadataQuorum};
+use flowstone_quorum::Figures;
 use flowstone_quotas::Figures as QuotaFigures;
-use flowstone_raft::QuorumDescription;
 use flowstone_replicas::replication::broker_address;
 use flowstone_replicas::traffic::Totals;
-use flowstone_runtime::{
-    Memory, Sent, Space, busy_nanos, memory, now, offload, pinned_bytes, wall_clock,
-};
-use flowstone_security::policy::decisions;
-use flowstone_store::{CleaningUsage, Usage};
-use flowstone_types::{NodeId, Offset, Timestamp, Uuid};
+use flowstone_runtime::Space;
+use flowstone_types::NodeId;
 use flowstone_wire::{Api, ErrorCode};
-use std::cell::OnceCell;
 use std::collections::BTreeMap;
 use std::fmt::Display;
-use std::path::PathBuf;
-use std::rc::Rc;
 use std::sync::Arc;
-use std::sync::atomic::Ordering::Relaxed;
 
 /// The quantiles of a summary.
 const QUANTILES: [f64; 6] = [0.5, 0.75, 0.95, 0.98, 0.99, 0.999];
@@ -52,239 +38,6 @@ const COMMON_PRODUCE_ERRORS: [ErrorCode; 9] = [
     ErrorCode::InvalidRecord,
 ];
 
-/// High watermarks, by topic and partition.
-pub type ReadableEnds = BTreeMap<Arc<str>, BTreeMap<i32, i64>>;
-
-/// Everything that metrics are read from. It refers to no shard, so that another thread can write the text.
-pub struct Scrape {
-    /// This node.
-    pub node: Arc<Node>,
-    /// The image of the cluster.
-    pub image: Arc<Image>,
-    /// The image holds the metadata log below this offset.
-    pub image_offset: Offset,
-    /// The metadata quorum, if this node leads it.
-    pub quorum: Option<QuorumDescription>,
-    /// This node's replica of the metadata log.
-    pub raft: Option<Figures>,
-    /// The offset below which this node knows the metadata log to be committed.
-    pub committed: Offset,
-    /// Dynamic broker configs of the image that could not be applied.
-    pub metadata_problems: u64,
-    /// The shards, by number.
-    pub shards: Vec<OfShard>,
-    /// Connections that could not be accepted.
-    pub accepts_failed: u64,
-    /// The audit log, if it is on.
-    pub audit: Option<OfAudit>,
-    /// The process's I/O buffers.
-    pub buffers: Memory,
-    /// The process.
-    pub process: Process,
-    /// The data directories.
-    pub dirs: Vec<OfDir>,
-    stage: Stage,
-    min_isr: i32,
-    /// The configuration in force.
-    config: Config,
-    cluster: OnceCell<Cluster>,
-    by_topic: OnceCell<BTreeMap<Arc<str>, Totals>>,
-    /// The ends of partitions that other brokers lead, as far as groups of this one have committed offsets there.
-    pub ends_elsewhere: ReadableEnds,
-    /// The ends of these partitions and of those that are led here.
-    pub readable_ends: OnceCell<ReadableEnds>,
-    requests: OnceCell<BTreeMap<&'static str, OfApi>>,
-}
-
-/// One shard's figures.
-pub struct OfShard {
-    /// Time that it worked, in nanoseconds.
-    pub busy_nanos: u64,
-    /// Jobs in its mailbox.
-    pub mailbox_jobs: usize,
-    /// Open connections, by listener.
-    pub connections: BTreeMap<&'static str, usize>,
-    /// Clients that were authenticated, and those that were refused, by listener.
-    pub logins: BTreeMap<&'static str, Logins>,
-    /// When the certificate of each listener ends. One shard tells it.
-    pub certificates_end: Vec<(String, Timestamp)>,
-    /// Connections closed or refused because of what their client did.
-    pub peer_faults: u64,
-    /// What clients were not allowed to do.
-    pub denials: u64,
-    /// The same, in the last minute.
-    pub denials_per_minute: f64,
-    /// The decisions of the policy.
-    pub policy: decisions::Counts,
-    /// What clients with a quota use. One shard tells it.
-    quotas: Vec<QuotaFigures>,
-    /// Memory and flushes of its store.
-    pub store: Usage,
-    /// How far its compacted logs are behind.
-    pub cleaning: CleaningUsage,
-    arriving_bytes: u64,
-    request_bytes: u64,
-    response_bytes: u64,
-    pinned_bytes: usize,
-    /// Bytes of the fetch responses that it has sent.
-    pub fetched: Sent,
-    idle_share: f64,
-    /// The groups that it coordinates.
-    pub groups: Vec<GroupFigures>,
-    /// Its transactions.
-    pub transactions: OfTransactions,
-    /// Its share partitions.
-    pub shares: OfShares,
-    /// ISRs of its partitions that have lost replicas.
-    pub isr_shrinks: u64,
-    /// ISRs that have got replicas back.
-    pub isr_expands: u64,
-    /// Changes of ISRs that the controller has refused.
-    pub isr_refused: u64,
-    partitions: Vec<OfPartition>,
-    apart: Totals,
-    /// The batches that never reached a partition, by topic.
-    refused: BTreeMap<Uuid, Totals>,
-    requests: BTreeMap<Counted, OfApi>,
-}
-
-/// One partition's figures.
-pub struct OfPartition {
-    /// Its topic,
-    pub topic: Arc<str>,
-    /// and its number there.
-    pub index: i32,
-    traffic: Totals,
-    /// Whether it can be written to.
-    writable: bool,
-    /// Bytes of its log.
-    pub size: u64,
-    /// Log start offset.
-    pub start: Offset,
-    /// Log end offset.
-    pub end: Offset,
-    /// Offset up to which consumers may read.
-    pub high_watermark: Offset,
-    /// Number of segments.
-    pub segments: usize,
-    /// Records that this replica is behind its leader. `None` if it does not follow.
-    pub lag: Option<u64>,
-}
-
-/// The audit log.
-pub struct OfAudit {
-    /// If it has a topic: the lines that wait for it, and those that were dropped.
-    pub topic: Option<(u64, u64)>,
-    /// The number of its last line.
-    pub last: u64,
-    /// Events that are missing.
-    pub lost: u64,
-    /// Writes that failed.
-    pub failures: u64,
-}
-
-/// A log directory.
-pub struct OfDir {
-    /// Its path.
-    pub path: String,
-    /// Whether it is offline.
-    pub is_offline: bool,
-    /// Its volume. `None` if that cannot be read.
-    pub space: Option<Space>,
-    /// Whether the disks below it are encrypted. `None` if the kernel does not tell.
-    pub is_encrypted: Option<bool>,
-}
-
-/// Counts over the cluster's image.
-#[derive(Clone, Copy, Default)]
-pub struct Cluster {
-    /// Brokers that are not fenced.
-    pub active_brokers: usize,
-    /// Brokers that are fenced.
-    pub fenced_brokers: usize,
-    /// All partitions.
-    pub partitions: usize,
-    /// Partitions without a leader.
-    pub leaderless: usize,
-    /// Partitions whose leader is not their first replica.
-    pub imbalanced: usize,
-    /// Partitions that this node leads.
-    pub leaders: usize,
-    /// Partitions led by this node with replicas out of sync.
-    pub under_replicated: usize,
-    /// Partitions led by this node with fewer replicas in sync than `min.insync.replicas`.
-    pub under_min_isr: usize,
-    /// Partitions led by this node with exactly `min.insync.replicas` in sync.
-    pub at_min_isr: usize,
-    /// Partitions with a replica on this node.
-    replicas: usize,
-}
-
-impl OfShard {
-    async fn look(shard: &Shard) -> Self {
-        let groups = shard.coordinators.figures().await;
-        let transactions = OfTransactions::look(shard).await;
-        let partitions = shard.replicas.all();
-        let partitions = partitions.iter().map(|partition| OfPartition {
-            topic: Arc::clone(&partition.topic),
-            index: partition.id.index,
-            traffic: partition.traffic.totals(),
-            writable: partition.is_writable(),
-            size: partition.log.size(),
-            start: partition.log.log_start(),
-            end: partition.log.log_end(),
-            high_watermark: partition.high_watermark(),
-            segments: partition.log.segment_count(),
-            lag: partition.lag(),
-        });
-        let changes = &shard.replicas.work.isrs;
-        let certificates_end = if shard.index == LISTENER_SHARD {
-            shard.security.tls.certificates_end()
-        } else {
-            Vec::new()
-        };
-        let mut connections = BTreeMap::new();
-        shard.connections.for_each(|connection| {
-            *connections.entry(connection.listener).or_default() += 1;
-        });
-        Self {
-            busy_nanos: busy_nanos(),
-            mailbox_jobs: shard.mail.queue_depths().nth(shard.index).unwrap_or(0),
-            connections,
-            logins: shard.metrics.logins(),
-            certificates_end,
-            peer_faults: shard.peer_log.count(),
-            denials: shard.security.denials.rate.total(),
-            denials_per_minute: shard.security.denials.rate.rate(now()),
-            policy: shard
-                .security
-                .policy
-                .get()
-                .map(decisions::Decisions::counts)
-                .unwrap_or_default(),
-            quotas: shard.quotas.paces.borrow().figures(now()),
-            store: shard.store.usage(),
-            cleaning: shard.store.cleaning(wall_clock()),
-            arriving_bytes: shard.connections.memory.arriving.used(),
-            request_bytes: shard.connections.memory.requests.used(),
-            response_bytes: shard.connections.memory.responses.used(),
-            pinned_bytes: pinned_bytes(),
-            fetched: shard.connections.fetched.get(),
-            idle_share: shard.metrics.idle_share(),
-            groups,
-            transactions,
-            shares: OfShares::look(&shard.shares),
-            isr_shrinks: changes.shrinks.get(),
-            isr_expands: changes.expands.get(),
-            isr_refused: changes.refused.get(),
-            partitions: partitions.collect(),
-            apart: shard.metrics.apart(),
-            refused: shard.metrics.refused(),
-            requests: shard.metrics.requests(),
-        }
-    }
-}
-
 impl Scrape {
     /// One figure of share groups, added up over the shards.
     pub fn shares(&self, of: impl Fn(&OfShares) -> u64) -> u64 {
@@ -294,57 +47,6 @@ impl Scrape {
     /// One figure of transactions, added up over the shards.
     pub fn transactions(&self, of: impl Fn(&OfTransactions) -> u64) -> u64 {
         self.shards.iter().map(|shard| of(&shard.transactions)).sum()
-    }
-
-    /// Collects the figures of every shard. Runs on the shard that has the controller and the listeners.
-    pub async fn gather(shard: &Rc<Shard>) -> Self {
-        let shards =
-            shard.on_all(|shard: Rc<Shard>| async move { OfShard::look(&shard).await }).await;
-        let mut dirs = Vec::new();
-        for (dir, volume) in shard.node.dirs.iter().zip(&shard.node.volumes) {
-            let (path, space) = (dir.path().display().to_string(), volume.space().await);
-            let absolute = std::path::absolute(dir.path());
-            let is_encrypted = offload(move || {
-                let absolute = absolute.ok()?;
-                is_dir_encrypted(&Root(PathBuf::from("/")), absolute.to_str()?).ok()
-            });
-            let is_encrypted = is_encrypted.await;
-            dirs.push(OfDir { path, is_offline: dir.failure().is_some(), space, is_encrypted });
-        }
-        let (image, image_offset) = shard.view.image_at();
-        let quorum = shard.cluster.quorum.replica();
-        Self {
-            node: Arc::clone(&shard.node),
-            image,
-            image_offset,
-            quorum: quorum.and_then(MetadataQuorum::describe),
-            raft: quorum.map(MetadataQuorum::figures),
-            committed: quorum.map_or(Offset::ZERO, MetadataQuorum::committed_end),
-            metadata_problems: shard.metrics.metadata_problems.get(),
-            shards,
-            accepts_failed: shard.metrics.accepts_failed.get(),
-            audit: shard.security.audit.counts().map(|counts| OfAudit {
-                topic: shard.node.config.settings.audit_topic.is_some().then(|| {
-                    let waiting =
-                        counts.last.load(Relaxed).saturating_sub(counts.copied.load(Relaxed));
-                    (waiting, counts.not_copied.load(Relaxed))
-                }),
-                last: counts.last.load(Relaxed),
-                lost: counts.lost.load(Relaxed),
-                failures: counts.failures.load(Relaxed),
-            }),
-            buffers: memory(),
-            process: offload(process::look).await,
-            dirs,
-            stage: shard.life.stage(),
-            min_isr: shard.view.config().topic(None).min_insync_replicas,
-            config: (*shard.view.config()).clone(),
-            cluster: OnceCell::new(),
-            by_topic: OnceCell::new(),
-            ends_elsewhere: ReadableEnds::new(),
-            readable_ends: OnceCell::new(),
-            requests: OnceCell::new(),
-        }
     }
 
     /// The log directories whose volumes can be read.
@@ -621,11 +323,6 @@ impl Scrape {
         let min = if set { own().min_insync_replicas } else { self.min_isr };
         usize::try_from(min).unwrap_or(0)
     }
-}
-
-/// How old the last applied metadata record is. The active controller is never behind.
-pub fn metadata_lag_ms(raft: &Figures) -> i64 {
-    if raft.is_active { 0 } else { (wall_clock().0 - raft.applied_at.0).max(0) }
 }
 
 /// The names under which a request is counted. Kafka counts each fetch a second time, by who sent it.
