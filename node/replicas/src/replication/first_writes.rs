@@ -27,21 +27,27 @@ const AGAIN_AFTER_MAX: Duration = Duration::from_secs(1);
 /// The versions that have a replica id.
 const VERSIONS: RangeInclusive<i16> = 3..=4;
 
+/// When the followers of a partition are told next.
+struct Due {
+    at: Instant,
+    /// The time from the last request to `at`.
+    pause: Duration,
+}
+
 /// Tells followers until the node stops. A partition is dropped once all of its ISR has fetched.
 pub async fn run(context: Rc<Context>, links: Rc<Links>) {
     let work = &context.replicas.work;
-    let mut due_at: BTreeMap<PartitionId, (Instant, Duration)> = BTreeMap::new();
+    let mut due_at: BTreeMap<PartitionId, Due> = BTreeMap::new();
     while context.base.life.stage() < Stage::Stopping {
-        due_at.extend(
-            work.take_first_writes().into_iter().map(|id| (id, (Instant::default(), PAUSE))),
-        );
+        let at_once = |id| (id, Due { at: Instant::default(), pause: PAUSE });
+        due_at.extend(work.take_first_writes().into_iter().map(at_once));
         if due_at.is_empty() {
             work.first_writes_wait.notified().await;
             continue;
         }
         sleep(PAUSE).await;
         let (mut by_follower, now) = (BTreeMap::<NodeId, Vec<PartitionId>>::new(), now());
-        due_at.retain(|id, (at, pause)| {
+        due_at.retain(|id, Due { at, pause }| {
             if *at > now {
                 return true;
             }
