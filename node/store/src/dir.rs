@@ -118,6 +118,23 @@ pub struct FoundPartition {
     pub is_unused: bool,
 }
 
+impl FoundPartition {
+    /// Reads the directory at `path`. `None` if `name` is not that of a partition.
+    async fn read(path: PathBuf, name: String) -> Result<Option<Self>, StorageError> {
+        let parsed = names::parse_partition_dir(&name).or_else(|| names::parse_future_dir(&name));
+        let Some((topic, index)) = parsed else { return Ok(None) };
+        let topic = topic.to_owned();
+        let topic_id = match fs::read(&path.join(names::PARTITION_METADATA)).await {
+            Ok(bytes) => {
+                flowstone_log::decode_partition_metadata(&String::from_utf8_lossy(&bytes)).ok()
+            }
+            Err(_) => None,
+        };
+        let is_unused = topic_id.is_none() && home::is_unused(&path).await?;
+        Ok(Some(Self { name, topic, index, topic_id, is_unused }))
+    }
+}
+
 /// Whether the operator accepts a loss in this log directory, or directory of a partition. One that cannot be read is not opened.
 pub async fn is_cut_allowed(path: &Path) -> bool {
     fs::exists(&path.join(names::CUT_ALLOWED)).await.unwrap_or(false)
@@ -328,22 +345,9 @@ impl LogDir {
             let own = table.partitions.iter().map(|(topic, at)| names::partition_dir(topic, *at));
             own.chain(table.futures.iter().cloned()).collect()
         };
-        let mut partitions = Vec::with_capacity(found.len());
-        for name in found {
-            let parsed =
-                names::parse_partition_dir(&name).or_else(|| names::parse_future_dir(&name));
-            let Some((topic, index)) = parsed else { continue };
-            let (topic, path) = (topic.to_owned(), self.path().join(&name));
-            let topic_id = match fs::read(&path.join(names::PARTITION_METADATA)).await {
-                Ok(bytes) => {
-                    flowstone_log::decode_partition_metadata(&String::from_utf8_lossy(&bytes)).ok()
-                }
-                Err(_) => None,
-            };
-            let is_unused = topic_id.is_none() && home::is_unused(&path).await?;
-            partitions.push(FoundPartition { name, topic, index, topic_id, is_unused });
-        }
-        Ok(partitions)
+        let look = |name: String| FoundPartition::read(self.path().join(&name), name);
+        let found = gather_bounded(found, AT_ONCE, look).await;
+        found.into_iter().filter_map(Result::transpose).collect()
     }
 
     /// Writes the checkpoints and the marker of a clean shutdown. The last thing a process does
