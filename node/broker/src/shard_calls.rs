@@ -5,7 +5,7 @@ use crate::shard_mail::{Answer, Job};
 use flowstone_base::refusal::Refusal;
 use flowstone_replicas::partition::Partition;
 use flowstone_runtime::local::oneshot;
-use flowstone_runtime::spawn;
+use flowstone_runtime::{deadline, spawn};
 use flowstone_types::PartitionId;
 use futures_lite::future::zip;
 use std::any::Any;
@@ -187,6 +187,30 @@ impl Shard {
         }
         done.sort_unstable_by_key(|(at, _)| *at);
         done.into_iter().map(|(_, result)| result).collect()
+    }
+
+    /// Waits until the logs of the new partitions among `ids` are open or offline, or their time is over. With `is_write`, those
+    /// logs are opened before others.
+    pub async fn wait_for_new_logs(
+        self: &Rc<Self>,
+        ids: impl Iterator<Item = PartitionId>,
+        is_write: bool,
+    ) {
+        let new = self.cluster.new_logs.among(&self.view.image(), self.node.id, ids);
+        let wait = move |owner: &Rc<Self>, id, until| {
+            if is_write {
+                owner.replicas.hurry(id);
+            }
+            let owner = Rc::clone(owner);
+            async move {
+                while owner.replicas.find(id).is_none() && !owner.replicas.is_offline(id) {
+                    if deadline(until, owner.cluster.new_logs.opened.notified()).await.is_none() {
+                        return;
+                    }
+                }
+            }
+        };
+        self.on_owners(new, wait).await;
     }
 
     /// Runs `work` for each partition that a request names, on the shard that owns it, with one hop to each

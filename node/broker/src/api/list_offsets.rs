@@ -90,10 +90,14 @@ impl Respond for ListOffsetsRequest {
                 };
                 (id, question)
             });
-            let items = items.collect();
+            let items: Vec<_> = items.collect();
             (topic, items)
         });
-        let answers = shard.scatter(topics, find).await.into_iter().map(|(topic, found)| {
+        let topics: Vec<_> = topics.collect();
+        let items = topics.iter().flat_map(|(_, items)| items);
+        shard.wait_for_new_logs(items.filter_map(|(id, _)| id.as_ref().ok().copied()), false).await;
+        let answers = shard.scatter(topics.into_iter(), find).await;
+        let answers = answers.into_iter().map(|(topic, found)| {
             let partitions = topic.partitions.iter().zip(found);
             let partitions = partitions
                 .map(|(partition, found)| answer(client.version, partition.partition_index, found));

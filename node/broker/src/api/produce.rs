@@ -211,8 +211,12 @@ async fn begin(
         }
         begun.response.responses.push(answer);
     }
+    // The next request of this connection is not read during these waits, so batches keep their order.
+    if shard.cluster.new_logs.has_any() {
+        Box::pin(shard.wait_for_new_logs(entries.iter().map(|entry| entry.id), true)).await;
+        begun.until = begun.until.max(now().after(PATIENCE_MIN));
+    }
     if entries.iter().any(Entry::is_transactional) {
-        // The next request of this connection waits meanwhile, so batches keep their order.
         let id = request.transactional_id.as_ref().map_or("", |id| id);
         let refused = Box::pin(unverified(shard, client, id, &entries)).await;
         entries.retain(|entry| !refused.contains_key(&entry.place));

@@ -93,9 +93,11 @@ pub fn watch(shard: &Shard, published: Published) {
     let is_new =
         |&(topic, index): &(_, _)| before.topics.partition(PartitionId { topic, index }).is_none();
     let topics_changed = !delta.topics_created.is_empty() || !delta.topics_deleted.is_empty();
-    if topics_changed || delta.acls || delta.partitions.iter().any(is_new) {
+    let has_new_partitions = delta.partitions.iter().any(is_new);
+    if topics_changed || delta.acls || has_new_partitions {
         shard.view.topics_changed_at.set(offset);
     }
+    shard.cluster.new_logs.follow(has_new_partitions.then_some(before));
     shard.view.set_image(Arc::clone(&image), offset);
     shard.replicas.outdate();
     if !delta.topics_created.is_empty() {
@@ -318,7 +320,9 @@ async fn open_hurried(shard: Rc<Shard>) {
 async fn open_log(shard: &Shard, id: PartitionId, is_new: bool) {
     let (node, store, view, replicas) = (&shard.node, &shard.store, &shard.view, &shard.replicas);
     let before = view.settings(id.topic).ok();
-    let Some(partition) = replicas.open(node.id, store, view, id, is_new).await else { return };
+    let opened = replicas.open(node.id, store, view, id, is_new).await;
+    shard.cluster.new_logs.opened.notify_all(); // The requests continue after this function, which does not wait again.
+    let Some(partition) = opened else { return };
     node.status.users.begin(id.topic, wall_clock());
     let is_same = |now| before.is_some_and(|before| Rc::ptr_eq(&before, &now));
     if !view.settings(id.topic).is_ok_and(is_same) {

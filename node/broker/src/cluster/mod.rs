@@ -9,7 +9,8 @@
 //! | deleted topics | `kept_logs` reports the logs that are kept for an undelete, and removes them in the end |
 //! | within this node | `controller_calls` reaches the controller from any shard |
 //!
-//! `quorum`, `membership` and `pending_topics` hold state. `quorum_task`, `membership_task` and `auto_create` change that state.
+//! `quorum`, `membership`, `pending_topics` and `new_logs` hold state. `quorum_task`, `membership_task`, `auto_create` and
+//! `image_changes` change that state.
 
 pub mod auto_create;
 pub mod brokers;
@@ -25,6 +26,7 @@ pub mod leader_hints;
 pub mod membership;
 pub mod membership_task;
 pub mod neighbours;
+pub mod new_logs;
 pub mod node_apis;
 pub mod node_requests;
 pub mod pending_topics;

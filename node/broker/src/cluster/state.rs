@@ -1,6 +1,7 @@
 //! The cluster state of one shard.
 
 use super::membership::Membership;
+use super::new_logs::NewLogs;
 use super::pending_topics::PendingTopics;
 use super::producer_ids::ProducerIds;
 use super::quorum::Quorum;
@@ -22,6 +23,8 @@ pub struct Cluster {
     pub producer_ids: ProducerIds,
     /// Topics that this shard is creating because clients asked for them (`auto.create.topics.enable`).
     pub pending_topics: PendingTopics,
+    /// New partitions whose logs requests wait for.
+    pub new_logs: NewLogs,
     /// To brokers that are asked where their partitions end. Metrics of groups need that.
     pub to_leaders: Links,
     /// To transaction coordinators, which verify writes.
@@ -40,6 +43,7 @@ impl Cluster {
             membership: Membership::default(),
             producer_ids: ProducerIds::default(),
             pending_topics: PendingTopics::default(),
+            new_logs: NewLogs::default(),
             to_leaders: Links::new(format!("broker-{}-metrics", node.id), &tls.to_brokers),
             verifications: Peers::new(&format!("broker-{}-verify", node.id), &tls.to_brokers),
             share_coordinators: StatePeers::new(

@@ -15,10 +15,11 @@ use flowstone_simulator::scenarios::cluster::Member;
 use flowstone_types::Offset;
 use flowstone_wire::messages::create_topics_request::{CreatableReplicaAssignment, CreatableTopic};
 use flowstone_wire::messages::fetch_request::{FetchPartition, FetchTopic};
+use flowstone_wire::messages::list_offsets_request::{ListOffsetsPartition, ListOffsetsTopic};
 use flowstone_wire::messages::produce_request::{PartitionProduceData, TopicProduceData};
 use flowstone_wire::messages::{
-    BrokerId, CreateTopicsRequest, ElectLeadersRequest, FetchRequest, MetadataRequest,
-    ProduceRequest,
+    BrokerId, CreateTopicsRequest, ElectLeadersRequest, FetchRequest, ListOffsetsRequest,
+    MetadataRequest, ProduceRequest,
 };
 use flowstone_wire::{ErrorCode, topic_name};
 
@@ -37,8 +38,7 @@ async fn start_other_load(cluster: &Cluster, replicas: &[i32]) {
     });
 }
 
-/// Creates a topic whose partitions all have these replicas, and writes a record to each. Returns a client of their leader.
-async fn create(cluster: &Cluster, name: &str, partitions: i32, replicas: &[i32]) -> Client {
+fn creation(name: &str, partitions: i32, replicas: &[i32]) -> CreateTopicsRequest {
     let assigned = |index| {
         let brokers = replicas.iter().copied().map(BrokerId).collect();
         CreatableReplicaAssignment::default().with_partition_index(index).with_broker_ids(brokers)
@@ -46,7 +46,12 @@ async fn create(cluster: &Cluster, name: &str, partitions: i32, replicas: &[i32]
     let mut topic = CreatableTopic::default().with_name(topic_name(name));
     (topic.num_partitions, topic.replication_factor) = (-1, -1);
     topic.assignments = (0..partitions).map(assigned).collect();
-    let request = CreateTopicsRequest::default().with_topics(vec![topic]).with_timeout_ms(1_000);
+    CreateTopicsRequest::default().with_topics(vec![topic]).with_timeout_ms(1_000)
+}
+
+/// Creates a topic whose partitions all have these replicas, and writes a record to each. Returns a client of their leader.
+async fn create(cluster: &Cluster, name: &str, partitions: i32, replicas: &[i32]) -> Client {
+    let request = creation(name, partitions, replicas);
     let leader: SocketAddr = cluster.broker(replicas[0]).unwrap().1;
     let mut client = Client::connect(leader, PATIENCE).await.unwrap();
     assert_eq!(client.ask(5, &request).await.unwrap().topics[0].error_code, 0);
@@ -55,6 +60,22 @@ async fn create(cluster: &Cluster, name: &str, partitions: i32, replicas: &[i32]
         produce(&mut client, name, index).await;
     }
     client
+}
+
+/// Starts to create a topic on broker 4. Returns a client of that broker as soon as its metadata has the topic.
+async fn client_of_new_topic(cluster: &Cluster, name: &str) -> Client {
+    let address = cluster.broker(4).unwrap().1;
+    let mut creator = Client::connect(address, PATIENCE).await.unwrap();
+    let mut client = Client::connect(address, PATIENCE).await.unwrap();
+    let request = creation(name, 1, &[4]);
+    spawn(async move { drop(creator.ask(5, &request).await) });
+    let all = MetadataRequest::default().with_topics(None);
+    loop {
+        let topics = client.ask(8, &all).await.unwrap().topics;
+        if topics.iter().any(|it| it.name == Some(topic_name(name))) {
+            return client;
+        }
+    }
 }
 
 /// Writes a record with `acks=all`. Returns how long that took.
@@ -116,6 +137,43 @@ fn a_replica_that_the_metadata_does_not_know_is_kept() {
         member.boot(control);
         cluster.until("it has looked", async |it| segments(it, member, is_live).is_empty()).await;
         assert!(segments(&cluster, member, |dir| dir.ends_with("-stray")) == copied);
+    });
+}
+
+/// kafka-go's connections and the admin client of kafkajs do not retry after NOT_LEADER_OR_FOLLOWER.
+#[test]
+fn produce_and_list_offsets_wait_for_the_log_of_a_new_partition() {
+    Cluster::with(|cluster, _| async move {
+        let latency = (Duration::from_millis(20), Duration::from_millis(20));
+        let slow = DiskFaults { latency, ..DiskFaults::default() };
+        cluster.control.set_disk_faults(cluster.broker(4).unwrap().0.machine, slow);
+        let mut client = client_of_new_topic(&cluster, "written").await;
+        let of_produce = error_of_produce(&mut client, "written", 0, b"value").await;
+
+        let mut client = client_of_new_topic(&cluster, "listed").await;
+        let latest = ListOffsetsPartition::default().with_timestamp(-1);
+        let topic = ListOffsetsTopic::default().with_name(topic_name("listed"));
+        let request = ListOffsetsRequest::default().with_replica_id(BrokerId(-1));
+        let request = request.with_topics(vec![topic.with_partitions(vec![latest])]);
+        let listed = client.ask(5, &request).await.unwrap();
+        assert_eq!((of_produce, listed.topics[0].partitions[0].error_code), (0, 0));
+    });
+}
+
+#[test]
+fn requests_wait_one_second_in_all_for_a_new_log_that_hangs() {
+    Cluster::with_properties(DEFAULT_TIMEOUTS, |cluster, _| async move {
+        let mut other = create(&cluster, "old", 1, &[4]).await;
+        cluster.control.hang(cluster.broker(4).unwrap().0.machine, "/data/new-0/");
+        let mut client = client_of_new_topic(&cluster, "new").await;
+        let began = now();
+        assert!(produce(&mut other, "old", 0).await < Duration::from_millis(100));
+        for _ in 0..3 {
+            let error = error_of_produce(&mut client, "new", 0, b"value").await;
+            assert_eq!(error, ErrorCode::NotLeaderOrFollower as i16);
+        }
+        let waited = now().since(began).as_millis();
+        assert!((900..1_100).contains(&waited), "{waited} ms");
     });
 }
 
