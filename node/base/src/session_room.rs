@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 
 /// Bytes that a session needs for one partition, roughly.
-pub const SESSION_PARTITION_BYTES: u64 = 340;
+pub const SESSION_PARTITION_BYTES: u64 = 360;
 
 /// One count for all shards of a node.
 #[derive(Clone)]

@@ -26,10 +26,11 @@ use flowstone_replicas::fetch::session::PartitionKey;
 use flowstone_replicas::wakes::FetchWait;
 use flowstone_runtime::{deadline, now};
 use flowstone_security::permissions::Permissions;
-use flowstone_types::{AclOperation, AclResource, Instant, PartitionId};
+use flowstone_types::{AclOperation, AclResource, Instant, PartitionId, Uuid};
 use flowstone_wire::ErrorCode;
 use remote::{RemoteRead, RemoteReads};
 use std::rc::Rc;
+use std::sync::Arc;
 
 /// How many bytes a fetch wants, and how long it waits for them.
 pub struct FetchLimits {
@@ -76,8 +77,19 @@ pub async fn read(
             (true, false) => Err(ErrorCode::TopicAuthorizationFailed.into()),
         }
     };
-    let find =
-        |key: &PartitionKey| named(key).map(|id| Found { id, owner: shard.node.owner_of(id) });
+    let notes_names = limits.is_session && !is_follower;
+    let find = |key: &PartitionKey, name: &mut Option<Arc<str>>| {
+        if let Some(name) = name
+            && shard.view.topic_name(key.topic_id).is_none()
+        {
+            return Err(why_deleted(shard, permissions, name, key.index));
+        }
+        let id = named(key)?;
+        if notes_names && name.is_none() {
+            *name = shard.view.topic_name(key.topic_id);
+        }
+        Ok(Found { id, owner: shard.node.owner_of(id) })
+    };
     let (mut counted, mut unknown_at_first) = (Vec::new(), None);
     loop {
         places.refresh(standpoint(shard, permissions, &limits.reader, follower_may));
@@ -118,6 +130,15 @@ pub async fn read(
     }
 }
 
+/// The error for a topic that was deleted after a consumer's session had found its id. As in Kafka, the session goes by the
+/// topic's name.
+#[cold]
+fn why_deleted(shard: &Shard, permissions: &Permissions<'_>, name: &str, index: i32) -> Refusal {
+    let allowed = permissions.check(AclOperation::Read, AclResource::Topic, name);
+    let namesake = allowed.and_then(|()| shard.view.resolve(name, Uuid::ZERO, index));
+    namesake.err().unwrap_or_else(|| ErrorCode::InconsistentTopicId.into())
+}
+
 /// What the answers for a reader depend on now. A follower's permission is checked in each request.
 fn standpoint(
     shard: &Shard,
@@ -141,11 +162,12 @@ fn standpoint(
 
 /// Has the policy answer what a consumer needs for the partitions that are due.
 async fn foresee(image: &Image, permissions: &Permissions<'_>, places: &Places<PartitionKey>) {
-    let mut topics: Vec<_> = places.due().map(|place| &place.wanted.key).collect();
-    topics.dedup_by(|a, b| a.is_beside(b));
-    let names = topics.into_iter().filter_map(|key| match key.topic_id {
+    let mut topics: Vec<_> =
+        places.due().map(|place| (&place.wanted.key, place.topic_name())).collect();
+    topics.dedup_by(|a, b| a.0.is_beside(b.0) && a.1 == b.1);
+    let names = topics.into_iter().filter_map(|(key, noted)| match key.topic_id {
         id if id.is_zero() => Some(&**key.topic),
-        id => image.topics.with_id(id).map(|topic| &*topic.name),
+        id => image.topics.with_id(id).map(|topic| &*topic.name).or(noted),
     });
     permissions
         .foresee(names.map(|name| Question::new(AclOperation::Read, AclResource::Topic, name)))

@@ -33,6 +33,8 @@ pub struct Place<K> {
     /// What the client wants from it.
     pub wanted: Wanted<K>,
     found: Option<(u64, Result<Found, Box<Refusal>>)>,
+    /// What lookups have noted of the topic's name. It outlasts the topic.
+    topic_name: Option<Arc<str>>,
     watch: Watch,
     said: Option<Said>,
     is_due: bool,
@@ -85,6 +87,11 @@ impl<K> Place<K> {
     pub fn found(&self) -> Result<Found, &Refusal> {
         let (_, found) = self.found.as_ref().expect("what is due is looked up first");
         found.as_ref().copied().map_err(|refusal| &**refusal)
+    }
+
+    /// The name of its topic, if a lookup has noted one.
+    pub fn topic_name(&self) -> Option<&str> {
+        self.topic_name.as_deref()
     }
 
     /// What a read leaves at the partition.
@@ -149,13 +156,15 @@ impl<K> Places<K> {
         }
     }
 
-    /// Looks up the partitions that are due, unless an earlier result is valid. A refusal lasts for one request.
-    pub fn look_up(&mut self, find: impl Fn(&K) -> Result<Found, Refusal>) {
+    /// Looks up the partitions that are due, unless an earlier result is valid. A refusal lasts for one request. `find` may note
+    /// the name of a partition's topic, for later lookups.
+    pub fn look_up(&mut self, find: impl Fn(&K, &mut Option<Arc<str>>) -> Result<Found, Refusal>) {
         let lookups = self.lookups;
         for at in 0..self.due.len() {
             let place = self.at_mut(at);
             if place.found.as_ref().is_none_or(|(made_in, _)| *made_in != lookups) {
-                place.found = Some((lookups, find(&place.wanted.key).map_err(Box::new)));
+                let found = find(&place.wanted.key, &mut place.topic_name);
+                place.found = Some((lookups, found.map_err(Box::new)));
             }
         }
     }
@@ -220,7 +229,7 @@ impl<K> Places<K> {
 
     fn place(&self, wanted: Wanted<K>, slot: u32) -> Place<K> {
         let watch = Watch::new(&self.changes, slot);
-        Place { wanted, found: None, watch, said: None, is_due: true }
+        Place { wanted, found: None, topic_name: None, watch, said: None, is_due: true }
     }
 }
 
@@ -290,7 +299,7 @@ pub(super) mod tests {
     fn looked_up(places: &mut Places<char>, keys: &str) -> String {
         let looked_up = RefCell::new(String::new());
         places.replace(keys.chars().map(|key| want(key, 0)).collect());
-        places.look_up(|key| {
+        places.look_up(|key, _| {
             looked_up.borrow_mut().push(*key);
             let found = Found { id: PartitionId { topic: Uuid(7), index: 0 }, owner: 0 };
             if *key == '?' { Err(ErrorCode::UnknownTopicId.into()) } else { Ok(found) }

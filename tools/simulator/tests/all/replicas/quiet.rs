@@ -20,7 +20,7 @@ use flowstone_wire::messages::fetch_response::PartitionData;
 use flowstone_wire::messages::produce_request::{PartitionProduceData, TopicProduceData};
 use flowstone_wire::messages::{
     BrokerId, CreateTopicsRequest, DeleteRecordsRequest, DeleteTopicsRequest, FetchRequest,
-    ProduceRequest,
+    MetadataRequest, ProduceRequest,
 };
 use flowstone_wire::{ErrorCode, topic_name};
 
@@ -268,6 +268,37 @@ fn a_session_hears_of_each_change_of_a_partition_that_rests() {
         sleep(Duration::from_secs(1)).await;
         let gone = consumer.fetch(600_000).await;
         assert_eq!(gone.iter().filter(|it| it.error_code != 0).count(), 60);
+    });
+}
+
+/// The errors are those of Apache Kafka 4.3.1.
+#[test]
+fn a_session_knows_the_name_of_a_deleted_topic() {
+    Cluster::with(1, async |cluster| {
+        let mut client = cluster.create(1).await;
+        sleep(Duration::from_secs(1)).await;
+        let all = MetadataRequest::default().with_topics(None);
+        let id = client.ask(12, &all).await.unwrap().topics[0].topic_id;
+        let mut consumer = cluster.connect().await;
+        let mut fetch = async |session| {
+            let topic = FetchTopic::default().with_topic_id(id);
+            let topics = vec![topic.with_partitions(vec![FetchPartition::default()])];
+            let mut request = FetchRequest::default().with_topics(topics);
+            (request.session_id, request.session_epoch) = session;
+            let response = consumer.ask(13, &request).await.unwrap();
+            let error = ErrorCode::from_number(response.responses[0].partitions[0].error_code);
+            (response.session_id, error.unwrap())
+        };
+        let (session, error) = fetch((0, 0)).await;
+        assert_eq!(error, ErrorCode::None);
+        let request = DeleteTopicsRequest::default().with_topic_names(vec![topic_name(TOPIC)]);
+        client.ask(4, &request.with_timeout_ms(5_000)).await.unwrap();
+        sleep(Duration::from_secs(1)).await;
+        assert_eq!(fetch((session, 1)).await.1, ErrorCode::UnknownTopicOrPartition);
+        cluster.create(1).await;
+        sleep(Duration::from_secs(1)).await;
+        assert_eq!(fetch((session, 2)).await.1, ErrorCode::InconsistentTopicId);
+        assert_eq!(fetch((0, 0)).await.1, ErrorCode::UnknownTopicId);
     });
 }
 
