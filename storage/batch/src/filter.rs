@@ -8,8 +8,9 @@ use alloc::vec::Vec;
 use bytes::Bytes;
 use flowstone_types::{Offset, Timestamp};
 
-use crate::builder::{field_len, finish, put_field};
+use crate::builder::{BatchBuilder, field_len, finish, put_field};
 use crate::compress::{Deflater, Limits};
+use crate::control::{ControlType, EndTxnMarker};
 use crate::error::{BatchError, Malformed};
 use crate::header::{BatchHeader, Codec, HEADER_LEN, TimestampType};
 use crate::inflate::PIECE_BYTES;
@@ -141,6 +142,21 @@ pub fn emptied(header: &BatchHeader) -> Bytes {
     let attributes = header.attributes.with_codec(Codec::None).without_delete_horizon();
     let header = BatchHeader { attributes, base_timestamp: Timestamp::NONE, count: 0, ..*header };
     finish(header, vec![0; HEADER_LEN])
+}
+
+/// What a consumer that fetches at `from` can get instead of a batch that has no record from there on: a batch with the same
+/// last offset, and one record before `from`. Consumers skip that record. It is the commit marker of no producer, so it means
+/// nothing to one that does not.
+pub fn stand_in(header: &BatchHeader, from: Offset) -> Bytes {
+    let base = from.plus(-1);
+    let mut batch = BatchBuilder::new(base).leader_epoch(header.leader_epoch);
+    let marker = EndTxnMarker { coordinator_epoch: 0 }.value();
+    batch.push_control(header.max_timestamp, ControlType::Commit, &marker);
+    let batch = batch.build();
+    let built = BatchHeader::parse(&batch).expect("it was just built");
+    // A longer gap takes the consumer several fetches.
+    let last_offset_delta = i32::try_from(header.last_offset().0 - base.0).unwrap_or(i32::MAX);
+    finish(BatchHeader { last_offset_delta, ..built }, batch.to_vec())
 }
 
 fn keyed<'a>(header: &BatchHeader, record: &RawRecord<'a>) -> Keyed<'a> {

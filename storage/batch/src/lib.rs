@@ -30,7 +30,7 @@ pub use check::{
 pub use compress::Limits;
 pub use control::{ControlType, EndTxnMarker};
 pub use error::{BatchError, Malformed};
-pub use filter::{Keyed, Selection, each_key, emptied};
+pub use filter::{Keyed, Selection, each_key, emptied, stand_in};
 pub use header::{
     Attributes, BatchHeader, Batches, Codec, HEADER_LEN, LOG_OVERHEAD, MAGIC, NO_PRODUCER_EPOCH,
     NO_SEQUENCE, TimestampType, batches, crc_ok, crc_ok_in_parts, sequence_plus, stamp,

@@ -105,6 +105,19 @@ def test_a_consumer_gets_no_empty_batches_before_a_record(eager, name):
     assert [batches_from(offset) for offset in range(4)] == [[(3, 1)]] * 4
 
 
+def test_an_old_consumer_gets_a_record_that_takes_it_past_an_expired_tombstone(eager, name):
+    """kafka-go learns the last offset of a batch from a record. After an empty batch, it would return to offset 1."""
+    create(eager.bootstrap, name)
+    for record in [(b"a", b"1"), (b"b", b"2"), (b"c", b"3"), (b"c", None)]:
+        produce(eager.bootstrap, name, [record])
+    until(lambda: consume(eager.bootstrap, name) == [(0, b"a", b"1"), (1, b"b", b"2")], SECONDS_MAX, "that the tombstone has expired")
+    with Connection(eager.port) as connection:
+        _, end, batch = fetch(connection, name, 2)
+    base, length, is_control = int.from_bytes(batch[:8]), int.from_bytes(batch[8:12]), bool(batch[22] & 0x20)
+    last, count = base + int.from_bytes(batch[23:27]), int.from_bytes(batch[57:61])
+    assert (base, last, end, count, is_control, 12 + length) == (1, 3, 4, 1, True, len(batch))
+
+
 def test_apache_kafka_serves_a_compacted_directory(eager, new_broker, bind_tools, name):
     left = fill(eager, name)
     eager.stop()

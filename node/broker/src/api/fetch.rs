@@ -13,6 +13,7 @@ use crate::shard::Shard;
 use bytes::Bytes;
 use flowstone_partition::Isolation;
 use flowstone_quotas::Kind;
+use flowstone_replicas::fetch::empty_batches::{KAFKA_GO_VERSION, replace_if_without_records};
 use flowstone_replicas::fetch::memory::ResponseMemory;
 use flowstone_replicas::fetch::partition_read::ReadResult;
 use flowstone_replicas::fetch::places::{Found, Outcome, Places};
@@ -24,7 +25,7 @@ use flowstone_replicas::traffic::add;
 use flowstone_replicas::wakes::FetchWait;
 use flowstone_runtime::{now, wall_clock};
 use flowstone_security::permissions::Permissions;
-use flowstone_types::{NodeId, PartitionId, Uuid};
+use flowstone_types::{NodeId, Offset, PartitionId, Uuid};
 use flowstone_wire::messages::fetch_response::{
     AbortedTransaction, EpochEndOffset, FetchableTopicResponse, LeaderIdAndEpoch, NodeEndpoint,
     PartitionData,
@@ -139,7 +140,7 @@ async fn handle(
     let (isolation, is_follower) = (limits.reader.isolation(), limits.reader.is_follower());
     // The request holds its frame, and a fetch at the tail waits.
     drop(request);
-    let (reads, memory) =
+    let (mut reads, memory) =
         fetch::read(shard, client, permissions, waiting, plan.places, limits).await;
     let bytes = || reads.iter().flatten().map(|read| read.bytes).sum();
     if !is_follower && !enforce::admit_fetch(shard, client, bytes) {
@@ -149,6 +150,14 @@ async fn handle(
         let session_id = if plan.incremental { plan.session_id } else { 0 };
         let response = FetchResponse::default().with_session_id(session_id);
         return (Fetched { response, records: Vec::new() }, None);
+    }
+    if !is_follower && client.version <= KAFKA_GO_VERSION {
+        for (place, read) in plan.places.due().zip(&mut reads) {
+            if let Ok(read) = read {
+                let from = Offset(place.wanted.offset);
+                replace_if_without_records(&mut read.parts, from, client.version);
+            }
+        }
     }
     let mut fetched = respond(&mut plan, reads, isolation);
     if client.version >= LEADER_HINTS_SINCE_VERSION {

@@ -2,19 +2,24 @@
 //!
 //! Compaction keeps such batches for the replicas: they tell leader epochs and the sequences of producers. Consumers need
 //! none of them. kafka-go panics at two in a row, and returns to offset 1 after a response with nothing else.
+//! Where nothing follows such a batch, a consumer with an old version of Fetch gets a stand-in for it.
 
 use bytes::Bytes;
-use flowstone_batch::{BatchHeader, HEADER_LEN};
+use flowstone_batch::{BatchHeader, Codec, HEADER_LEN, Limits, each_key, stand_in};
 use flowstone_store::{Log, ReadError, ReadOut};
 use flowstone_types::Offset;
 use std::ops::Range;
 
 /// After this many further reads without a record, the consumer gets an empty batch, and continues behind it.
 const FURTHER_READS_MAX: usize = 64;
+/// The version of Fetch that kafka-go sends. Consumers with a later one get no stand-in.
+pub const KAFKA_GO_VERSION: i16 = 10;
+/// The shard decompresses at most so many bytes of a batch to find its last record. A larger batch is sent as it is.
+const INSPECTED_BYTES_MAX: usize = 1 << 20;
 
 /// What a consumer gets of a read. If the read has no record, the log is read on up to `end`, `bytes_max` at a time.
 /// As with [`Log::read`], the result is empty if the next batch is larger. Only the response's first batch may be, and only from memory.
-pub async fn for_consumer(
+pub(super) async fn for_consumer(
     log: &Log,
     read: ReadOut,
     end: Offset,
@@ -41,6 +46,45 @@ pub async fn for_consumer(
         read = thinned(ReadOut { held_bytes, ..further });
     }
     Ok(read)
+}
+
+/// Replaces a response that has one batch, and no record from the fetch offset `from` on.
+///
+/// kafka-go learns the last offset of a batch only from a record, and only if the batch is not compressed. The record of the
+/// stand-in takes it past the batch. At offset 0, no offset is left for that record, and kafka-go goes on at offset 1 by itself.
+///
+/// Before [`KAFKA_GO_VERSION`], only an empty batch is replaced. kafka-python 2.0 fails at an empty batch, but it can read the
+/// others, and would give the record of the stand-in to the application's deserializers.
+pub fn replace_if_without_records(parts: &mut Vec<Bytes>, from: Offset, version: i16) {
+    let bytes: usize = parts.iter().map(Bytes::len).sum();
+    let header = match &parts[..] {
+        [] => return,
+        [first, ..] if first.len() >= HEADER_LEN => BatchHeader::parse(first),
+        _ => BatchHeader::parse(
+            &parts.iter().flatten().copied().take(HEADER_LEN).collect::<Vec<_>>(),
+        ),
+    };
+    let header = header.expect("the log serves whole batches");
+    if header.total_len() != bytes || from == Offset::ZERO {
+        return;
+    }
+    if header.count == 0 || (version == KAFKA_GO_VERSION && hides_its_end(&header, parts, from)) {
+        *parts = vec![stand_in(&header, from)];
+    }
+}
+
+/// Whether the batch in `parts` is compressed, and compaction has removed its records from `from` on.
+fn hides_its_end(header: &BatchHeader, parts: &[Bytes], from: Offset) -> bool {
+    let may_hide = header.count <= header.last_offset_delta
+        && from > header.base_offset
+        && header.attributes.codec() != Ok(Codec::None);
+    if !may_hide || header.total_len() > INSPECTED_BYTES_MAX {
+        return false;
+    }
+    let limits =
+        Limits { batch_bytes_max: INSPECTED_BYTES_MAX, record_bytes_max: INSPECTED_BYTES_MAX };
+    let (batch, mut has_record) = (Bytes::from(parts.concat()), false);
+    each_key(&batch, &limits, |record| has_record |= record.offset >= from).is_ok() && !has_record
 }
 
 /// Whole batches without the empty ones. The last batch always stays, so that the consumer moves past all of them.
@@ -92,7 +136,7 @@ fn empty_batches(parts: &[Bytes]) -> Vec<Range<usize>> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use flowstone_batch::{BatchBuilder, emptied};
+    use flowstone_batch::{BatchBuilder, Selection, crc_ok, emptied, records};
     use flowstone_types::{Offset, Timestamp};
 
     fn batch(offset: i64, is_empty: bool) -> Bytes {
@@ -100,6 +144,61 @@ mod tests {
         batch.push(Timestamp(0), Some(b"key"), Some(b"value"), &[]);
         let batch = batch.build();
         if is_empty { emptied(&BatchHeader::parse(&batch).unwrap()) } else { batch }
+    }
+
+    /// Of the offsets 10 to 13, compaction has left 11.
+    fn thinned(codec: Codec, value_bytes: usize) -> Bytes {
+        let (value, limits) = (vec![0; value_bytes], Limits::default());
+        let mut batch = BatchBuilder::new(Offset(10)).compressed(codec, None);
+        (0..4).for_each(|key| batch.push(Timestamp(0), Some(&[key]), Some(&value), &[]));
+        let kept = Selection::new(&batch.build(), &limits, |it| it.offset == Offset(11));
+        kept.unwrap().rewrite(None, &limits).unwrap().unwrap()
+    }
+
+    #[test]
+    fn a_batch_with_records_is_replaced_only_for_kafka_go_and_only_if_that_is_cheap() {
+        for (batch, version, is_replaced) in [
+            (thinned(Codec::Zstd, 1_000), KAFKA_GO_VERSION, true),
+            (thinned(Codec::Zstd, 1_000), 4, false),
+            (thinned(Codec::None, 1_000), KAFKA_GO_VERSION, false),
+            (thinned(Codec::Zstd, 2 * INSPECTED_BYTES_MAX), KAFKA_GO_VERSION, false),
+            (batch(12, true), 4, true),
+        ] {
+            let mut parts = vec![batch.clone()];
+            replace_if_without_records(&mut parts, Offset(12), version);
+            assert_eq!(parts != [batch], is_replaced);
+        }
+    }
+
+    #[test]
+    fn only_a_last_batch_without_records_for_the_consumer_is_replaced() {
+        let (thinned, limits) = (thinned(Codec::Lz4, 0), Limits::default());
+        let far = i64::from(i32::MAX);
+        for (response, from, last_offset) in [
+            (batch(7, true), 7, Some(7)),
+            (batch(7, true), 1, Some(7)),
+            (batch(far + 9, true), 3, Some(far + 2)),
+            (batch(7, true), 0, None),
+            (batch(7, false), 5, None),
+            (thinned.clone(), 11, None),
+            (thinned.clone(), 12, Some(13)),
+            ([thinned, batch(14, false)].concat().into(), 12, None),
+        ] {
+            for part_bytes in [7, 1_000] {
+                let mut parts = response.chunks(part_bytes).map(Bytes::copy_from_slice).collect();
+                replace_if_without_records(&mut parts, Offset(from), KAFKA_GO_VERSION);
+                let sent = Bytes::from(parts.concat());
+                let Some(last_offset) = last_offset else {
+                    assert_eq!(sent, response);
+                    continue;
+                };
+                let header = BatchHeader::parse(&sent).unwrap();
+                assert!(header.attributes.is_control() && crc_ok(&sent));
+                assert_eq!(header.last_offset(), Offset(last_offset));
+                let offsets = records(&sent, &limits).unwrap().map(|it| it.unwrap().offset);
+                assert_eq!(offsets.collect::<Vec<_>>(), [Offset(from - 1)]);
+            }
+        }
     }
 
     #[test]

@@ -2,7 +2,7 @@
 //!
 //! The broker's `fetch` folder reads all partitions of a request, on any shard.
 
-mod empty_batches;
+pub mod empty_batches;
 pub mod memory;
 pub mod partition_read;
 pub mod places;
