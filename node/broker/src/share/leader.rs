@@ -81,7 +81,7 @@ async fn run(shard: Rc<Shard>, led: Rc<Led>) {
 
 /// Reads the state. Returns its epoch.
 async fn load(shard: &Rc<Shard>, led: &Led) -> Result<i32, Refusal> {
-    let read = Operation::Read { leader_epoch: led.leader_epoch.0 };
+    let read = Operation::Read { leader_epoch: led.leader_epoch.get().0 };
     let stored = loop {
         if led.users.borrow().is_empty() {
             return Err(ErrorCode::NotLeaderOrFollower.into());
@@ -157,7 +157,8 @@ async fn store(shard: &Rc<Shard>, led: &Led, state_epoch: i32) -> Result<Infalli
             changed.await;
             continue;
         };
-        let write = Operation::Write { state_epoch, leader_epoch: led.leader_epoch.0, update };
+        let write =
+            Operation::Write { state_epoch, leader_epoch: led.leader_epoch.get().0, update };
         while ask(shard, led, &write).await?.is_none() {
             // Consumers would process records whose acknowledgements cannot be confirmed.
             led.blocked_until.set(led.blocked_until.get().max(version));

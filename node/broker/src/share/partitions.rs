@@ -37,14 +37,14 @@ pub struct Shares {
     pub expired: Cell<u64>,
 }
 
-/// One share partition, for one leader epoch.
+/// One share partition, for as long as no other broker has led its partition.
 pub struct Led {
     /// Its group and partition.
     pub key: Key,
     /// The partition.
     pub partition: Rc<Partition>,
     /// The epoch in which it is led.
-    pub leader_epoch: LeaderEpoch,
+    pub leader_epoch: Cell<LeaderEpoch>,
     /// The group's configs at the last request.
     pub delivery: Cell<Delivery>,
     state: RefCell<State>,
@@ -75,7 +75,7 @@ impl Led {
     pub fn new(key: Key, partition: Rc<Partition>, delivery: Delivery) -> Self {
         Self {
             key,
-            leader_epoch: partition.leader_epoch(),
+            leader_epoch: Cell::new(partition.leader_epoch()),
             partition,
             delivery: Cell::new(delivery),
             state: RefCell::new(State::Loading),
@@ -89,10 +89,15 @@ impl Led {
         }
     }
 
-    /// Whether this broker still leads the partition in the same epoch.
+    /// Whether this broker still leads the partition. A reassignment raises the epoch by one. After a larger step, another
+    /// broker may have led in between, and changed the state.
     pub fn check_leader(&self) -> Result<(), Refusal> {
-        let is_same = self.partition.is_led() && self.partition.leader_epoch() == self.leader_epoch;
-        if is_same { Ok(()) } else { Err(ErrorCode::NotLeaderOrFollower.into()) }
+        let epoch = self.partition.leader_epoch();
+        if !self.partition.is_led() || !matches!(epoch.0 - self.leader_epoch.get().0, 0 | 1) {
+            return Err(ErrorCode::NotLeaderOrFollower.into());
+        }
+        self.leader_epoch.set(epoch);
+        Ok(())
     }
 
     /// Lets `act` use the share partition. `None` while it is being loaded.

@@ -62,7 +62,7 @@ pub async fn acquire(
         key: (),
         offset: from,
         max_bytes: expected.min(READ_BYTES_MAX) as i32,
-        current_leader_epoch: led.leader_epoch.0,
+        current_leader_epoch: led.leader_epoch.get().0,
         last_fetched_epoch: -1,
         log_start: -1,
         high_watermark: i64::MAX,

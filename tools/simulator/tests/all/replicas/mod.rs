@@ -6,6 +6,7 @@ mod control_plane;
 mod data_path;
 mod membership;
 mod quiet;
+mod share_groups;
 mod snapshots;
 mod transactions;
 mod undelete;
