@@ -2,6 +2,7 @@
 
 use super::group::{ClassicGroup, Preparing, State};
 use super::member::{Member, Waiting};
+use super::subscription::{Subscription, each_partition, read_assignment};
 use crate::config::{
     Config, GROUP_BYTES_MAX, JOIN_BYTES_MAX, MEMBER_TEXT_BYTES_MAX, NEW_MEMBER_JOIN_TIMEOUT_MS,
     PROTOCOLS_MAX, millis,
@@ -11,9 +12,11 @@ use crate::groups::{RequestId, Turn};
 use crate::records;
 use crate::request::{Answer, JoinGroup, JoinRefused, Protocol, Text};
 use crate::writes::{Replacement, Then};
+use alloc::collections::BTreeSet;
 use alloc::format;
 use alloc::vec::Vec;
 use bytes::Bytes;
+use core::iter::once;
 use core::time::Duration;
 
 /// From this version on, a new member must join again with the id that it was given (KIP-394).
@@ -169,7 +172,7 @@ impl ClassicGroup {
     }
 
     /// A static member has returned without an id, as after a restart (KIP-345). It takes its old place with a
-    /// new id, and the old id is fenced. A stable group does not rebalance.
+    /// new id, and the old id is fenced. A stable group does not rebalance, unless the member owed it a rebalance.
     fn replace_static(
         &mut self,
         id: RequestId,
@@ -197,7 +200,9 @@ impl ClassicGroup {
         self.hear_from(new_id, turn.now.clock);
         self.update_member(id, new_id, join, turn);
         match self.state {
-            State::Stable { .. } if self.roster.vote() == self.protocol => {
+            State::Stable { .. }
+                if self.roster.vote() == self.protocol && !self.owes_rebalance(&old) =>
+            {
                 let (generation, new_id) = (self.generation, new_id.clone());
                 let old_id = old_id.clone();
                 let back =
@@ -213,6 +218,27 @@ impl ClassicGroup {
 }
 
 impl ClassicGroup {
+    /// Whether the member's assignment lacks a partition that it owned, and no other member has that partition. A cooperative
+    /// consumer then starts a second rebalance (KIP-429). After a restart, it does not know that.
+    fn owes_rebalance(&self, member: &Member) -> bool {
+        let protocol = self.protocol.as_deref().filter(|_| self.uses_consumer_protocol());
+        let metadata = protocol.and_then(|protocol| member.metadata(protocol));
+        let subscription = metadata.and_then(|it| Subscription::read(it));
+        let mut unassigned: BTreeSet<_> =
+            subscription.into_iter().flat_map(|it| each_partition(it.owned)).collect();
+        // The member's own assignment usually has them all. Then no other assignment is read.
+        for member in once(member).chain(self.roster.iter().map(|(_, other)| other)) {
+            if unassigned.is_empty() {
+                break;
+            }
+            let Some(assignment) = read_assignment(&member.assignment) else { return false };
+            for partition in each_partition(assignment.partitions) {
+                unassigned.remove(&partition);
+            }
+        }
+        !unassigned.is_empty()
+    }
+
     /// A static member has returned with a new id. The log must have the id before the member is answered.
     fn returned(&mut self, back: Replacement, turn: &mut Turn<'_>) {
         match self.returned.iter_mut().find(|other| other.new_id == back.old_id) {

@@ -43,7 +43,7 @@ enum Next {
 
 #[test]
 fn partitions_have_one_owner_while_members_change_their_protocol() {
-    for seed in 0..100 {
+    for seed in (0..100).chain([820]) {
         println!("seed {seed}");
         let mut config = Config { initial_rebalance_delay_ms: 0, ..config() };
         config.consumer.assignment_interval_ms = [0, 1_000][seed as usize % 2];

@@ -1,6 +1,7 @@
 //! Static members: `group.instance.id` (KIP-345, KIP-814).
 
 use crate::harness::{Coordinator, join, sync};
+use crate::migration::{assignment, join_owning};
 use flowstone_coordinators::{Config, Error, Joined, Refusal, RequestId, Text};
 
 /// A stable group of static members `i0`, `i1`, ..., the first the leader.
@@ -198,4 +199,20 @@ fn a_rebalance_overtakes_a_replacement() {
     assert_eq!((back.generation, other.generation), (2, 2));
     c.flush();
     assert_eq!(c.state(), "CompletingRebalance");
+}
+
+/// A cooperative member that has lost a partition starts the second rebalance, which gives the partition away (KIP-429).
+#[test]
+fn a_static_member_that_restarts_between_two_cooperative_rebalances_starts_the_second() {
+    for (of_other, state) in [(&[][..], "PreparingRebalance"), (&[1], "Stable")] {
+        let mut c = Coordinator::new();
+        let first = c.ask(join_owning("", &[0, 1]).instance("i0").fresh(0).request());
+        let second = c.ask(join_owning("", &[]).instance("i1").fresh(1).request());
+        c.pass(6_000);
+        let [first, second] = [first, second].map(|id| c.joined(id).unwrap().member);
+        let assignments = vec![(first.clone(), assignment(&[0])), (second, assignment(of_other))];
+        c.ask(sync(&first, 1, assignments));
+        c.ask(join_owning("", &[]).instance("i0").fresh(10).request());
+        assert_eq!(c.state(), state);
+    }
 }
