@@ -144,7 +144,13 @@ pub mod fs {
         world!(ring::fs::remove_file(path).await, crate::sim::fs::remove_file(path).await)
     }
 
-    /// Removes a directory with everything in it.
+    /// Removes a file, and frees its space in steps, so that flushes do not wait for all of it. A crash may bring a part of
+    /// the file back.
+    pub async fn remove_in_steps(path: &Path) -> io::Result<()> {
+        world!(ring::fs::remove_in_steps(path).await, crate::sim::fs::remove_file(path).await)
+    }
+
+    /// Removes a directory with everything in it, as [`remove_in_steps`] does.
     pub async fn remove_dir_all(path: &Path) -> io::Result<()> {
         world!(ring::fs::remove_dir_all(path).await, crate::sim::fs::remove_dir_all(path).await)
     }

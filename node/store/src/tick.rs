@@ -214,7 +214,7 @@ async fn remove_retired(disk: &Disk) -> bool {
             .extension()
             .is_none_or(|extension| extension.to_string_lossy().ends_with("-delete"));
         let removed =
-            if is_dir { fs::remove_dir_all(&path).await } else { fs::remove_file(&path).await };
+            if is_dir { fs::remove_dir_all(&path).await } else { fs::remove_in_steps(&path).await };
         if let Err(error) = removed
             && error.kind() != ErrorKind::NotFound
         {

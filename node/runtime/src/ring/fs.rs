@@ -9,6 +9,7 @@ use std::time::UNIX_EPOCH;
 use flowstone_types::Timestamp;
 
 use super::offload::ask_disk;
+use super::unlink;
 use crate::file::{DirEntry, Space};
 
 /// Runs `work` with its own copy of `path`.
@@ -33,8 +34,12 @@ pub(crate) async fn remove_file(path: &Path) -> io::Result<()> {
     at(path, |path| fs::remove_file(path)).await
 }
 
+pub(crate) async fn remove_in_steps(path: &Path) -> io::Result<()> {
+    at(path, unlink::file).await
+}
+
 pub(crate) async fn remove_dir_all(path: &Path) -> io::Result<()> {
-    at(path, |path| fs::remove_dir_all(path)).await
+    at(path, unlink::directory).await
 }
 
 pub(crate) async fn sync_dir(path: &Path) -> io::Result<()> {

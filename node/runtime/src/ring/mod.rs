@@ -19,6 +19,7 @@ mod shard;
 mod shim;
 mod signal;
 mod timer;
+mod unlink;
 mod uring;
 
 pub(crate) use file::File;
