@@ -130,6 +130,11 @@ pub(crate) async fn load(found: &Found<'_>) -> Result<Loaded, StorageError> {
                 plan.scan_all(found.start);
             }
         }
+    } else if plan.segments.iter().any(|segment| segment.file_bytes > 0 && !segment.scan) {
+        // It is written before a segment counts as stored.
+        warn!(log = %path.display(), "leader epoch checkpoint is missing: all segments are read to rebuild it");
+        plan.scan_all(found.start);
+        loader.epochs.mark_dirty(); // Batches may have no epoch. The next start must not read them again.
     }
     loader.check_aborted(&mut plan).await?;
     let (active, end) = loader.segments(&mut plan).await?;

@@ -143,6 +143,28 @@ fn a_checkpoint_that_lacks_the_epochs_of_a_segment_is_completed() {
     }
 }
 
+#[test]
+fn a_checkpoint_that_was_deleted_after_a_clean_stop_is_rebuilt() {
+    // In one segment, or in several.
+    for count in [2, 20] {
+        let world = World::new(6);
+        let machine = world.machine("node");
+        live_on(&world, machine, move || async move {
+            let (dir, store) = store_in(Path::new(DATA)).await;
+            let (log, ear) = open_in(&store, 1, config()).await;
+            for epoch in 1..4 {
+                fill(&log, &ear, epoch, count).await;
+            }
+            store.shutdown().await.unwrap();
+            dir.close(-1).await.unwrap();
+            fs::remove_file(&log.path().join(names::EPOCHS)).await.unwrap();
+        });
+        let image = world.image(machine);
+        drop(world); // Another one begins.
+        check_on(&image, 4, format!("{count} batches an epoch"));
+    }
+}
+
 /// A stop gives up a log whose recovery is under way. The marker of that stop must not speak for it: its epochs are not stored.
 #[test]
 fn a_recovery_that_a_stop_overtakes_is_done_again() {
