@@ -1,7 +1,7 @@
 //! What a shard keeps in memory of its logs: open files and indexes. Each has a limit, as read-ahead (`ahead.rs`) and
 //! tails (`tails.rs`) have.
 
-use std::mem::size_of;
+use std::cell::OnceCell;
 use std::ops::Range;
 use std::rc::Rc;
 use std::time::Duration;
@@ -93,12 +93,16 @@ impl Shard {
         index: OffsetIndex,
         times: TimeIndex,
     ) -> Rc<Indexes> {
-        let weight = index.memory() + times.memory() + size_of::<Indexes>();
-        let indexes = Rc::new(Indexes { index, times });
-        let mut kept = self.indexes.borrow_mut();
-        kept.put((log, base), indexes.clone(), weight);
-        while kept.excess().is_some() {}
+        let indexes = Rc::new(Indexes { index, times, aborted: OnceCell::new() });
+        self.keep_grown_indexes(log, base, &indexes);
         indexes
+    }
+
+    /// The same for indexes that may be kept already, with less memory.
+    pub fn keep_grown_indexes(&self, log: u64, base: Offset, indexes: &Rc<Indexes>) {
+        let mut kept = self.indexes.borrow_mut();
+        kept.put((log, base), indexes.clone(), indexes.memory());
+        while kept.excess().is_some() {}
     }
 }
 

@@ -1,9 +1,10 @@
 //! The indexes of sealed segments: loaded when a read needs them, and rebuilt if their files are damaged.
 
+use std::cell::OnceCell;
 use std::rc::Rc;
 
 use flowstone_log::{
-    Active, CorruptIndex, End, FileKind, Located, OffsetIndex, Scanner, TimeIndex,
+    Active, CorruptIndex, End, FileKind, Located, OffsetIndex, Scanner, TimeIndex, TransactionIndex,
 };
 use flowstone_runtime::fs;
 use flowstone_types::{Offset, Timestamp};
@@ -16,6 +17,15 @@ use crate::scan::{SegmentScan, are_of_whole};
 pub(crate) struct Indexes {
     pub index: OffsetIndex,
     pub times: TimeIndex,
+    /// Loaded when aborted transactions are first asked for.
+    pub aborted: OnceCell<TransactionIndex>,
+}
+
+impl Indexes {
+    pub fn memory(&self) -> usize {
+        let aborted = self.aborted.get().map_or(0, |aborted| size_of_val(aborted.entries()));
+        self.index.memory() + self.times.memory() + aborted + size_of::<Self>()
+    }
 }
 
 impl Inner {

@@ -4,8 +4,8 @@ use std::ops::Range;
 use std::path::Path;
 
 use flowstone_log::{
-    AbortedTransaction, FileKind, Marker, Refused, Ticket, TransactionIndex, TransactionalWrite,
-    names,
+    AbortedTransaction, FileKind, Located, Marker, Refused, Ticket, TransactionIndex,
+    TransactionalWrite, names,
 };
 use flowstone_runtime::fs;
 use flowstone_types::{LeaderEpoch, Offset, Timestamp};
@@ -83,16 +83,16 @@ impl Log {
         range: &Range<Offset>,
     ) -> Result<Vec<AbortedTransaction>, ReadError> {
         let (mut found, log) = (Vec::new(), &self.0);
-        let stored: Vec<(Offset, Option<Offset>)> = {
+        let stored: Vec<Located> = {
             let state = log.state.borrow();
             let with_aborted = state.core.with_aborted(range.start);
-            with_aborted.map(|s| (s.base, state.core.locate(s.base).next)).collect()
+            with_aborted.map(|segment| state.core.locate(segment.base)).collect()
         };
-        for (base, next) in stored {
-            let sealing = log.state.borrow().sealing.get(&base).cloned();
+        for segment in stored {
+            let sealing = log.state.borrow().sealing.get(&segment.base).cloned();
             let is_complete = match sealing {
                 Some(sealed) => sealed.aborted.collect(range, &mut found),
-                None => self.stored(base, next, range.start).await?.collect(range, &mut found),
+                None => self.collect_stored(segment, range, &mut found).await?,
             };
             if is_complete {
                 return Ok(found);
@@ -103,23 +103,32 @@ impl Log {
         Ok(found)
     }
 
-    /// The index of a sealed segment, for who reads from `offset` on.
-    async fn stored(
+    /// [`TransactionIndex::collect`] for a stored segment. Its index is kept with the segment's other indexes.
+    async fn collect_stored(
         &self,
-        base: Offset,
-        next: Option<Offset>,
-        offset: Offset,
-    ) -> Result<TransactionIndex, ReadError> {
-        let loaded = load(&self.0.path(), base, next).await;
-        self.must_have(offset)?;
-        loaded.map_err(|error| {
+        Located { base, bytes, next }: Located,
+        range: &Range<Offset>,
+        found: &mut Vec<AbortedTransaction>,
+    ) -> Result<bool, ReadError> {
+        let log = &self.0;
+        let indexes = log.indexes(base, bytes).await;
+        self.must_have(range.start)?;
+        let indexes = indexes?;
+        if let Some(aborted) = indexes.aborted.get() {
+            return Ok(aborted.collect(range, found));
+        }
+        let loaded = load(&log.path(), base, next).await;
+        self.must_have(range.start)?;
+        let loaded = loaded.inspect_err(|error| {
             if matches!(error, StorageError::Damaged { .. }) {
-                self.0.damage.tell(|left_out| {
+                log.damage.tell(|left_out| {
                     tracing::error!(%error, left_out, "transaction index is damaged: read_committed consumers get errors here. A restart rebuilds it");
                 });
             }
-            error.into()
-        })
+        })?;
+        let is_complete = indexes.aborted.get_or_init(|| loaded).collect(range, found);
+        log.shard.keep_grown_indexes(log.id, base, &indexes);
+        Ok(is_complete)
     }
 
     /// Retention may have taken a segment, and its index, since its records were read.

@@ -245,3 +245,27 @@ fn retention_frees_a_full_disk_on_which_a_marker_waits() {
         });
     }
 }
+
+#[test]
+fn the_index_of_a_sealed_segment_is_read_once() {
+    let folder = Folder::new("transactions-cached");
+    write(&folder);
+    start(&folder, true);
+    live(&folder, |path| async move {
+        let (_, store) = store_in(&path).await;
+        let (log, ear) = open(&store, LogConfig::default()).await;
+        assert_eq!(aborted(&log, 3..7).await, [(1, 0), (1, 6)]);
+        let (file, away) = (path.join("topic-0/00000000000000000004.txnindex"), path.join("away"));
+        std::fs::rename(&file, &away).unwrap();
+        assert_eq!(aborted(&log, 3..7).await, [(1, 0), (1, 6)]);
+        std::fs::rename(&away, &file).unwrap();
+        // The segment at 4 loses its second abort marker, and is sealed again.
+        log.truncate(Offset(7)).await.unwrap();
+        ear.durable.set(7);
+        for batch in [marker(7, 1, ControlType::Commit), data(i64::from(i32::MAX) + 8, 3)] {
+            log.append_as_follower(batch, LeaderEpoch(0), wall_clock()).unwrap();
+        }
+        ear.until_durable(log.log_end().0).await;
+        assert_eq!(aborted(&log, 3..7).await, [(1, 0)]);
+    });
+}
