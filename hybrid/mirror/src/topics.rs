@@ -290,14 +290,15 @@ impl<N: Network + Clone> Flow<N> {
     }
 
     fn acl_in_target(&self, mut acl: Acl) -> Option<Acl> {
-        let allows =
-            |operation: AclOperation| acl.permission == ALLOW && acl.operation == operation as i8;
+        let allows = |operation: AclOperation| {
+            acl.permission == ALLOW && acl.operation == operation.number()
+        };
         if (acl.resource_type, acl.pattern_type) != (TOPIC, LITERAL) || allows(AclOperation::Write)
         {
             return None;
         }
         if allows(AclOperation::All) {
-            acl.operation = AclOperation::Read as i8;
+            acl.operation = AclOperation::Read.number();
         }
         let state = self.state.borrow();
         let route = Rc::clone(&any_of(&state.partitions, &acl.resource_name)?.borrow().route);
