@@ -167,6 +167,11 @@ impl Node {
         self.named.get(name).or(self.other.as_deref()).unwrap_or(self)
     }
 
+    /// Whether a path has this name below this place.
+    pub(crate) fn names(&self, name: &str) -> bool {
+        self.named.contains_key(name)
+    }
+
     /// The action for an object as a whole. `None` if each field has its own.
     pub(crate) fn on_object(&self) -> Option<Action> {
         (self.other.is_none() && self.action != Action::Decrypt).then_some(self.action)

@@ -48,6 +48,11 @@ pub enum Cause {
         "the field `{0}` cannot be omitted: its schema requires it and gives no default. Name the field under keep or mask"
     )]
     Required(String),
+    /// A path may mean an entry of a Protobuf map, or a part of each entry.
+    #[error(
+        "the registry does not say whether the field `{0}` is a map, so `key` or `value` below it has two meanings. Write `*` for all its values, or name the whole field"
+    )]
+    MapOrList(String),
     /// The caller fetches these schemas, and applies the rule again.
     #[error("the value needs a schema that was not fetched. Set schema.registry.url")]
     SchemasNeeded(BTreeSet<SchemaId>),

@@ -29,7 +29,7 @@ pub struct SchemaText {
     /// `AVRO`, `PROTOBUF` or `JSON`.
     pub schema_type: String,
     /// Each schema comes after the schemas that it refers to, so the schema itself is last. Avro is JSON. Protobuf is a
-    /// `FileDescriptorProto` in base64, which is the registry's `format=serialized`.
+    /// `FileDescriptorProto` in base64, which is the registry's `format=serialized`, or the text of a `.proto` file.
     pub texts: Vec<String>,
 }
 

@@ -9,7 +9,7 @@ USER_INFO = "anna:password"
 
 
 class Registry(HTTPServer):
-    """Answers the paths of `schemas`, to the user of USER_INFO."""
+    """Answers the paths of `schemas`, to the user of USER_INFO. A path with its query wins, and an `error_code` is the status."""
 
     def __init__(self, schemas: dict[str, dict[str, object]]) -> None:
         super().__init__(("127.0.0.1", 0), Answer)
@@ -29,8 +29,8 @@ class Answer(BaseHTTPRequestHandler):
 
     def do_GET(self) -> None:
         self.server.requests += 1
-        schema = self.server.schemas.get(self.path.split("?")[0])
+        schema = self.server.schemas.get(self.path) or self.server.schemas.get(self.path.split("?")[0])
         is_allowed = self.headers["Authorization"] == f"Basic {base64.b64encode(USER_INFO.encode()).decode()}"
-        self.send_response_only(401 if not is_allowed else 200 if schema else 404)
+        self.send_response_only(401 if not is_allowed else int(str(schema.get("error_code", 200))) if schema else 404)
         self.end_headers()
         self.wfile.write(json.dumps(schema or {"error_code": 40403}).encode())

@@ -332,11 +332,15 @@ def test_no_secret_of_a_million_records_leaves(sites: Sites, new_mirror: NewMirr
     assert not mirror.has_logged("SECRET")
 
 
-def test_protobuf_is_protected_by_the_schemas_of_a_registry(sites: Sites, new_mirror: NewMirror, name: str) -> None:
-    a, b = sites
-    golden = json.loads((REPO / "hybrid/protect/tests/golden/protobuf.json").read_text())
-    imported, schema = ({"schemaType": "PROTOBUF", "schema": text} for text in golden["schemas"])
+@pytest.mark.parametrize("serializes", [True, False])
+def test_protobuf_is_protected_by_the_schemas_of_a_registry(sites: Sites, new_mirror: NewMirror, name: str, serializes: bool) -> None:
+    (a, b), folder = sites, REPO / "hybrid/protect/tests/golden"
+    golden = json.loads((folder / "protobuf.json").read_text())
+    texts = golden["schemas"] if serializes else [(folder / file).read_text() for file in ("customer.proto", "order.proto")]
+    imported, schema = ({"schemaType": "PROTOBUF", "schema": text} for text in texts)
     schemas = {"/schemas/ids/7": schema | {"references": [{"subject": "customer", "version": 1}]}, "/subjects/customer/versions/1": imported}
+    if not serializes:  # As Karapace answers for a schema with references.
+        schemas["/schemas/ids/7?format=serialized&deleted=true"] = {"error_code": 500}
     a.cli(f"topics create {name}")
     unknown = base64.b64encode(b"\0\0\0\0\x08\0SECRET").decode()
     a.cli.run(f"produce {name} -p 0 -f json", "".join(json.dumps({"value_base64": value}) + "\n" for value in (unknown, golden["value"])))

@@ -1,11 +1,13 @@
 //! Protobuf values. An omitted field is not written. Nor is a field that the schema does not have, also in a message
 //! that is kept whole: nobody has approved it.
 
+mod descriptor;
 mod schema;
+mod text;
 mod wire;
 
 pub(crate) use schema::Schema;
-use schema::{Field, MessageId, Type};
+use schema::{Field, KEY, Kind, MessageId, Type, VALUE};
 use wire::{Item, LENGTH, VARINT};
 
 use crate::fields::Fields;
@@ -14,9 +16,6 @@ use crate::varint::{signed, unzigzag};
 use crate::{Cause, DEPTH_MAX, OUTPUT_BYTES_MAX};
 
 const MALFORMED: Cause = Cause::Malformed("Protobuf");
-/// The fields of a map's entry.
-const KEY: u64 = 1;
-const VALUE: u64 = 2;
 
 /// Takes the message indexes of the registry's framing. An empty list stands for the first message.
 pub(crate) fn indexes(bytes: &mut &[u8]) -> Result<Vec<usize>, Cause> {
@@ -37,7 +36,7 @@ pub(crate) fn rewrite(
     fields: &mut Fields<'_>,
     out: &mut Vec<u8>,
 ) -> Result<(), Cause> {
-    let id = schema.message(indexes).ok_or(MALFORMED)?;
+    let id = schema.message(indexes)?;
     out.extend(Reader { schema, fields }.message(value, id, root, 0)?);
     Ok(())
 }
@@ -87,10 +86,13 @@ impl Reader<'_, '_> {
             (Type::Message(_), Some(Action::Token | Action::Encrypt)) => {
                 return Err(node.not_text());
             }
-            (Type::Message(id), _) if self.schema.messages[id].is_map_entry => {
-                self.entry(item.bytes, id, node, depth + 1)?
-            }
-            (Type::Message(id), _) => Some(self.message(item.bytes, id, node, depth + 1)?),
+            (Type::Message(id), _) => match self.schema.messages[id].kind {
+                Kind::Plain => Some(self.message(item.bytes, id, node, depth + 1)?),
+                Kind::LikeEntry if node.names("key") || node.names("value") => {
+                    return Err(Cause::MapOrList(field.name.clone()));
+                }
+                Kind::Entry | Kind::LikeEntry => self.entry(item.bytes, id, node, depth + 1)?,
+            },
             (Type::Text, _) => self.fields.change(node.on_scalar()?, item.bytes)?,
             (Type::Number(_) | Type::Zigzag | Type::Unknown, _) => match node.on_scalar()? {
                 Action::Omit => None,

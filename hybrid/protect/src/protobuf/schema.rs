@@ -1,12 +1,17 @@
-//! The messages of a Protobuf schema, from `FileDescriptorProto`s. The numbers are those of `descriptor.proto`.
+//! The messages of a Protobuf schema. `descriptor` and `text` read the two forms in which a registry gives a file.
 
 use std::collections::BTreeMap;
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 
-use super::wire::{FIXED_32, FIXED_64, Item, LENGTH, VARINT};
-use crate::DEPTH_MAX;
+use super::wire::{FIXED_32, FIXED_64, VARINT};
+use super::{MALFORMED, descriptor, text};
+use crate::Cause;
+
+/// The fields of a map's entry.
+pub(super) const KEY: u64 = 1;
+pub(super) const VALUE: u64 = 2;
 
 /// An index of [`Schema::messages`].
 pub(super) type MessageId = usize;
@@ -30,13 +35,37 @@ pub(super) struct Field {
     pub of: Type,
     pub is_repeated: bool,
     pub is_required: bool,
-    type_name: String,
+    /// The type as a `.proto` file names it, if `of` is not known yet. It may be `map<K, V>`, also in Karapace's descriptors.
+    pub type_name: String,
 }
 
-#[derive(Debug, Default)]
+impl Field {
+    pub(super) fn new(name: &str, type_name: &str) -> Self {
+        let (name, type_name) = (name.to_owned(), type_name.to_owned());
+        Self { name, of: Type::Unknown, is_repeated: false, is_required: false, type_name }
+    }
+
+    /// The types of the key and the value, if it is written as a map.
+    fn map_types(&self) -> Option<(&str, &str)> {
+        let (key, value) =
+            self.type_name.strip_prefix("map<")?.strip_suffix('>')?.split_once(',')?;
+        Some((key.trim(), value.trim()))
+    }
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(super) enum Kind {
+    Plain,
+    /// The entry of a map.
+    Entry,
+    /// It has the name and the fields that protoc gives to the entry of a map. Karapace drops the option `map_entry`.
+    LikeEntry,
+}
+
+#[derive(Debug)]
 pub(super) struct Message {
     pub fields: BTreeMap<u64, Field>,
-    pub is_map_entry: bool,
+    pub kind: Kind,
     full_name: String,
     nested: Vec<MessageId>,
 }
@@ -55,112 +84,104 @@ impl Schema {
     pub(crate) fn parse(texts: &[String]) -> Result<Self, String> {
         let mut schema = Self::default();
         for text in texts {
-            let file = STANDARD.decode(text.trim()).ok();
-            schema.top = file.and_then(|file| schema.add_file(&file)).ok_or(
-                "it is not a serialized Protobuf descriptor. The registry must support format=serialized",
-            )?;
+            schema.top = match STANDARD.decode(text.trim()) {
+                Ok(file) => descriptor::add_file(&mut schema, &file)
+                    .ok_or("its Protobuf descriptor is malformed")?,
+                Err(_) => text::add_file(&mut schema, text)?,
+            };
         }
         for message in &mut schema.messages {
             for field in message.fields.values_mut().filter(|field| field.of == Type::Unknown) {
                 field.of = resolve(&schema.names, &message.full_name, &field.type_name);
             }
         }
+        let like_entries: Vec<_> =
+            schema.messages.iter().flat_map(|it| schema.like_entries(it)).collect();
+        for id in like_entries {
+            schema.messages[id].kind = Kind::LikeEntry;
+        }
         Ok(schema)
     }
 
     /// The message that the indexes of the framing name.
-    pub(super) fn message(&self, indexes: &[usize]) -> Option<MessageId> {
-        let (first, others) = indexes.split_first()?;
-        let nested = |id: MessageId, index: &usize| self.messages[id].nested.get(*index).copied();
-        let id = others.iter().try_fold(*self.top.get(*first)?, nested)?;
-        (!self.messages[id].is_map_entry).then_some(id)
-    }
-
-    fn add_file(&mut self, file: &[u8]) -> Option<Vec<MessageId>> {
-        let file = Descriptor::read(file)?;
-        let scope = match file.text(2)? {
-            "" => String::new(),
-            package => format!(".{package}"),
-        };
-        self.add_enums(file.all(5), &scope)?;
-        file.all(4).map(|message| self.add_message(message, &scope, 0)).collect()
-    }
-
-    fn add_enums<'a>(&mut self, enums: impl Iterator<Item = &'a [u8]>, scope: &str) -> Option<()> {
-        for bytes in enums {
-            let name = Descriptor::read(bytes)?.text(1)?;
-            self.names.insert(format!("{scope}.{name}"), Type::Number(VARINT));
+    pub(super) fn message(&self, indexes: &[usize]) -> Result<MessageId, Cause> {
+        let (first, others) = indexes.split_first().ok_or(MALFORMED)?;
+        let mut id = *self.top.get(*first).ok_or(MALFORMED)?;
+        for index in others {
+            let outer = &self.messages[id];
+            // A producer's index may count the entries of the maps, and the wrong message would give fields wrong names.
+            if outer.fields.values().any(|field| field.map_types().is_some()) {
+                return Err(Cause::Schema(format!(
+                    "the value is a message within {}, and the registry does not tell its position among the maps there. Declare that message at the top of its file",
+                    &outer.full_name[1..]
+                )));
+            }
+            id = *outer.nested.get(*index).ok_or(MALFORMED)?;
         }
-        Some(())
+        if self.messages[id].kind == Kind::Entry { Err(MALFORMED) } else { Ok(id) }
     }
 
-    fn add_message(&mut self, bytes: &[u8], scope: &str, depth: usize) -> Option<MessageId> {
-        let descriptor = Descriptor::read(bytes).filter(|_| depth < DEPTH_MAX)?;
-        let full_name = format!("{scope}.{}", descriptor.text(1)?);
-        self.add_enums(descriptor.all(4), &full_name)?;
-        let nested = descriptor.all(3).map(|inner| self.add_message(inner, &full_name, depth + 1));
-        let nested = nested.collect::<Option<_>>()?;
-        let fields = descriptor.all(2).map(field).collect::<Option<_>>()?;
-        let options = Descriptor::read(descriptor.all(7).last().unwrap_or_default())?;
+    pub(super) fn add_enum(&mut self, scope: &str, name: &str) {
+        self.names.insert(format!("{scope}.{name}"), Type::Number(VARINT));
+    }
+
+    /// Adds a message, and an entry for each field that is written as a map.
+    pub(super) fn add_message(
+        &mut self,
+        full_name: String,
+        kind: Kind,
+        mut fields: BTreeMap<u64, Field>,
+        nested: Vec<MessageId>,
+    ) -> MessageId {
+        for field in fields.values_mut() {
+            let Some((key, value)) = field.map_types() else { continue };
+            let fields =
+                [(KEY, Field::new("key", key)), (VALUE, Field::new("value", value))].into();
+            field.of = Type::Message(self.messages.len());
+            let full_name = full_name.clone();
+            self.messages.push(Message {
+                fields,
+                kind: Kind::Entry,
+                full_name,
+                nested: Vec::new(),
+            });
+        }
         let id = self.messages.len();
         self.names.insert(full_name.clone(), Type::Message(id));
-        self.messages.push(Message {
-            fields,
-            is_map_entry: options.integer(7) == 1,
-            full_name,
-            nested,
-        });
-        Some(id)
+        self.messages.push(Message { fields, kind, full_name, nested });
+        id
     }
-}
 
-fn field(bytes: &[u8]) -> Option<(u64, Field)> {
-    let descriptor = Descriptor::read(bytes)?;
-    let of = match descriptor.integer(5) {
-        9 | 12 => Type::Text,
-        1 | 6 | 16 => Type::Number(FIXED_64),
-        2 | 7 | 15 => Type::Number(FIXED_32),
-        3..=5 | 8 | 13 | 14 => Type::Number(VARINT),
-        17 | 18 => Type::Zigzag,
-        _ => Type::Unknown,
-    };
-    let (name, type_name) = (descriptor.text(1)?.to_owned(), descriptor.text(6)?.to_owned());
-    let label = descriptor.integer(4);
-    let field = Field { name, of, is_repeated: label == 3, is_required: label == 2, type_name };
-    Some((descriptor.integer(3), field))
+    /// For `map<K, V> unit_prices`, protoc declares `repeated UnitPricesEntry unit_prices` and that message beside it.
+    fn like_entries(&self, outer: &Message) -> impl Iterator<Item = MessageId> {
+        outer.fields.values().filter(|field| field.is_repeated).filter_map(|field| {
+            let Type::Message(id) = field.of else { return None };
+            let inner = &self.messages[id];
+            let name = format!("{}.{}Entry", outer.full_name, field.name.replace('_', ""));
+            let fields =
+                inner.fields.iter().map(|(number, it)| (*number, &*it.name, it.is_repeated));
+            let is_like = inner.full_name.eq_ignore_ascii_case(&name)
+                && fields.eq([(KEY, "key", false), (VALUE, "value", false)]);
+            (is_like && inner.kind == Kind::Plain).then_some(id)
+        })
+    }
 }
 
 /// A name without a leading dot is looked for from the innermost scope outwards.
 fn resolve(names: &BTreeMap<String, Type>, scope: &str, name: &str) -> Type {
-    let outer = scope.rmatch_indices('.').map(|(at, _)| &scope[..at]);
-    let mut scopes = [scope].into_iter().chain(outer);
-    let found =
-        names.get(name).or_else(|| scopes.find_map(|it| names.get(&format!("{it}.{name}"))));
-    found.copied().unwrap_or(Type::Unknown)
-}
-
-/// The fields of one message of `descriptor.proto`.
-struct Descriptor<'a>(Vec<Item<'a>>);
-
-impl<'a> Descriptor<'a> {
-    fn read(mut bytes: &'a [u8]) -> Option<Self> {
-        let mut items = Vec::new();
-        while !bytes.is_empty() {
-            items.push(Item::read(&mut bytes)?);
+    match name {
+        "string" | "bytes" => Type::Text,
+        "double" | "fixed64" | "sfixed64" => Type::Number(FIXED_64),
+        "float" | "fixed32" | "sfixed32" => Type::Number(FIXED_32),
+        "int32" | "int64" | "uint32" | "uint64" | "bool" => Type::Number(VARINT),
+        "sint32" | "sint64" => Type::Zigzag,
+        _ => {
+            let outer = scope.rmatch_indices('.').map(|(at, _)| &scope[..at]);
+            let mut scopes = [scope].into_iter().chain(outer);
+            let found = names
+                .get(name)
+                .or_else(|| scopes.find_map(|it| names.get(&format!("{it}.{name}"))));
+            found.copied().unwrap_or(Type::Unknown)
         }
-        Some(Self(items))
-    }
-
-    fn all(&self, number: u64) -> impl Iterator<Item = &'a [u8]> {
-        let items = self.0.iter().filter(move |it| it.number == number && it.wire_type == LENGTH);
-        items.map(|item| item.bytes)
-    }
-
-    fn text(&self, number: u64) -> Option<&'a str> {
-        str::from_utf8(self.all(number).last().unwrap_or_default()).ok()
-    }
-
-    fn integer(&self, number: u64) -> u64 {
-        self.0.iter().rfind(|item| item.number == number).map_or(0, |item| item.integer())
     }
 }

@@ -45,6 +45,81 @@ fn the_result_is_what_other_libraries_encode() {
     }
 }
 
+fn proto(texts: &[&str]) -> Schemas {
+    schemas(ID, "PROTOBUF", texts.iter().map(ToString::to_string).collect())
+}
+
+#[test]
+fn the_text_of_a_proto_file_is_read_as_its_descriptor() {
+    let (_, value, protected) = golden("protobuf", ID);
+    let schemas =
+        proto(&[include_str!("../golden/customer.proto"), include_str!("../golden/order.proto")]);
+    assert_eq!(apply(PROTOBUF, &value, &schemas), Ok(protected));
+    assert_eq!(apply("format=protobuf; keep=*", &value, &schemas), Ok(value));
+}
+
+#[test]
+fn options_and_comments_of_a_proto_file_declare_no_field() {
+    let text = r#"syntax = "proto2"; option (a) = { b: "}" c: [1, 2] }; // message Line {}
+        service S { rpc Get(M) returns (M) { option (d) = '\'}'; } } /* message Block {} */
+        message M {
+          optional string id = 0x1 [default = "\"]; optional string id = 2; //", (e) = { f: [] }];
+          oneof choice { option (g) = 1; string card = 2; };
+          reserved 3, 5 to 7; extensions 100 to max; extend N { optional string id = 3; }
+          required string message = 010;
+        }"#;
+    let value = b"\0\0\0\0\x07\0\x0a\x01a\x12\x06SECRET\x1a\x06SECRET\x42\x01b";
+    let check = |keep: &str, text: &str| {
+        apply(&format!("format=protobuf; keep={keep}"), value, &proto(&[text]))
+    };
+    assert_eq!(check("id, message", text).unwrap(), b"\0\0\0\0\x07\0\x0a\x01a\x42\x01b");
+    assert_eq!(check("card, message", text).unwrap(), b"\0\0\0\0\x07\0\x12\x06SECRET\x42\x01b");
+    assert_eq!(check("id", text), Err(Cause::Required("message".to_owned())));
+    let deep = "message M {".repeat(100_000);
+    for wrong in
+        ["message M { optional group G = 1 {} }", "message M {", "message M {} /*", "<html>", &deep]
+    {
+        assert!(
+            matches!(check("*", &format!("\n{wrong}")), Err(Cause::Schema(why)) if why.starts_with("line 2 "))
+        );
+    }
+}
+
+/// Karapace's descriptors of a message with `map<string, string> tags = 3`. The first was registered as a `.proto` file, and
+/// has that text as the field's type. The second was registered as a descriptor, and has `TagsEntry` without its option.
+const KARAPACE: [&str; 2] = [
+    "IiQKAU8SHwoEdGFncxgDIAEyE21hcDxzdHJpbmcsIHN0cmluZz5iBnByb3RvMw==",
+    "IkYKAU8SGAoEdGFncxgDIAMyDC5PLlRhZ3NFbnRyeRonCglUYWdzRW50cnkSCwoDa2V5GAEgASgJEg0KBXZhbHVlGAIgASgJYgZwcm90bzM=",
+];
+
+#[test]
+fn a_path_reaches_into_the_maps_of_karapace() {
+    let with = |other: &[u8]| [b"\0\0\0\0\x07\0\x1a\x06\x0a\x01k\x12\x01v", other].concat();
+    let value = with(b"\x1a\x0b\x0a\x01s\x12\x06SECRET");
+    let check =
+        |paths: &str, text| apply(&format!("format=protobuf; {paths}"), &value, &proto(&[text]));
+    for text in KARAPACE {
+        assert_eq!(check("keep=tags.k", text), Ok(with(b"")));
+        assert_eq!(check("keep=*; mask=tags.s", text), Ok(with(b"\x1a\x09\x0a\x01s\x12\x04****")));
+    }
+    let paths = "keep=*; mask=tags.value; on-error=drop";
+    assert_eq!(check(paths, KARAPACE[0]), Ok(value.clone()));
+    assert_eq!(check(paths, KARAPACE[1]), Err(Cause::MapOrList("tags".to_owned())));
+}
+
+#[test]
+fn a_nested_message_is_not_guessed_among_maps() {
+    let value = b"\0\0\0\0\x07\x04\0\x02\x0a\x01a";
+    let check = |field: &str| {
+        let text = format!("message M {{ {field} message A {{}} message B {{ string id = 1; }} }}");
+        apply("format=protobuf; keep=id; on-error=drop", value, &proto(&[&text]))
+    };
+    assert_eq!(check("").unwrap(), value);
+    assert!(
+        matches!(check("map<string, A> tags = 1;"), Err(Cause::Schema(why)) if why.contains("within M,"))
+    );
+}
+
 #[test]
 fn encrypted_fields_open_and_only_text_is_encrypted() {
     for format in ["avro", "protobuf"] {

@@ -93,15 +93,23 @@ impl Registry {
         let authorization = self.authorization.as_deref().map(|value| ("Authorization", value));
         let mut failure = String::new();
         for (endpoint, tls) in &self.servers {
-            let call = Call {
-                method: "GET",
-                target: &format!("{}{path}?format=serialized&deleted=true", endpoint.path),
-                headers: authorization.as_slice(),
-                body: &[],
-                response_bytes_max: RESPONSE_BYTES_MAX,
-                timeout: TIMEOUT,
+            let ask = |format: &str| {
+                let call = Call {
+                    method: "GET",
+                    target: &format!("{}{path}?{format}deleted=true", endpoint.path),
+                    headers: authorization.as_slice(),
+                    body: &[],
+                    response_bytes_max: RESPONSE_BYTES_MAX,
+                    timeout: TIMEOUT,
+                };
+                endpoint.call(tls.as_ref(), &call)
             };
-            let why = match endpoint.call(tls.as_ref(), &call) {
+            // Karapace fails to serialize a Protobuf schema that has references, and gives its text.
+            let answer = match ask("format=serialized&") {
+                Ok(response) if response.status == 500 => ask(""),
+                answer => answer,
+            };
+            let why = match answer {
                 Ok(response) => {
                     let json: Value = serde_json::from_slice(&response.body).unwrap_or_default();
                     match response.status {

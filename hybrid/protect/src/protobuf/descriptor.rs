@@ -1,0 +1,81 @@
+//! Reads a `FileDescriptorProto`. The numbers are those of `descriptor.proto`.
+
+use super::schema::{Field, Kind, MessageId, Schema, Type};
+use super::wire::{FIXED_32, FIXED_64, Item, LENGTH, VARINT};
+use crate::DEPTH_MAX;
+
+/// Adds the types of a file. Returns the messages at its top.
+pub(super) fn add_file(schema: &mut Schema, file: &[u8]) -> Option<Vec<MessageId>> {
+    let file = Descriptor::read(file)?;
+    let scope = match file.text(2)? {
+        "" => String::new(),
+        package => format!(".{package}"),
+    };
+    add_enums(schema, file.all(5), &scope)?;
+    file.all(4).map(|message| add_message(schema, message, &scope, 0)).collect()
+}
+
+fn add_enums<'a>(
+    schema: &mut Schema,
+    enums: impl Iterator<Item = &'a [u8]>,
+    scope: &str,
+) -> Option<()> {
+    for bytes in enums {
+        schema.add_enum(scope, Descriptor::read(bytes)?.text(1)?);
+    }
+    Some(())
+}
+
+fn add_message(schema: &mut Schema, bytes: &[u8], scope: &str, depth: usize) -> Option<MessageId> {
+    let descriptor = Descriptor::read(bytes).filter(|_| depth < DEPTH_MAX)?;
+    let full_name = format!("{scope}.{}", descriptor.text(1)?);
+    add_enums(schema, descriptor.all(4), &full_name)?;
+    let nested = descriptor.all(3).map(|inner| add_message(schema, inner, &full_name, depth + 1));
+    let nested = nested.collect::<Option<_>>()?;
+    let fields = descriptor.all(2).map(field).collect::<Option<_>>()?;
+    let options = Descriptor::read(descriptor.all(7).last().unwrap_or_default())?;
+    let kind = if options.integer(7) == 1 { Kind::Entry } else { Kind::Plain };
+    Some(schema.add_message(full_name, kind, fields, nested))
+}
+
+fn field(bytes: &[u8]) -> Option<(u64, Field)> {
+    let descriptor = Descriptor::read(bytes)?;
+    let of = match descriptor.integer(5) {
+        9 | 12 => Type::Text,
+        1 | 6 | 16 => Type::Number(FIXED_64),
+        2 | 7 | 15 => Type::Number(FIXED_32),
+        3..=5 | 8 | 13 | 14 => Type::Number(VARINT),
+        17 | 18 => Type::Zigzag,
+        _ => Type::Unknown,
+    };
+    let (name, type_name) = (descriptor.text(1)?.to_owned(), descriptor.text(6)?.to_owned());
+    let label = descriptor.integer(4);
+    let field = Field { name, of, is_repeated: label == 3, is_required: label == 2, type_name };
+    Some((descriptor.integer(3), field))
+}
+
+/// The fields of one message of `descriptor.proto`.
+struct Descriptor<'a>(Vec<Item<'a>>);
+
+impl<'a> Descriptor<'a> {
+    fn read(mut bytes: &'a [u8]) -> Option<Self> {
+        let mut items = Vec::new();
+        while !bytes.is_empty() {
+            items.push(Item::read(&mut bytes)?);
+        }
+        Some(Self(items))
+    }
+
+    fn all(&self, number: u64) -> impl Iterator<Item = &'a [u8]> {
+        let items = self.0.iter().filter(move |it| it.number == number && it.wire_type == LENGTH);
+        items.map(|item| item.bytes)
+    }
+
+    fn text(&self, number: u64) -> Option<&'a str> {
+        str::from_utf8(self.all(number).last().unwrap_or_default()).ok()
+    }
+
+    fn integer(&self, number: u64) -> u64 {
+        self.0.iter().rfind(|item| item.number == number).map_or(0, |item| item.integer())
+    }
+}
