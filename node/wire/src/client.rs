@@ -13,12 +13,15 @@ pub(crate) use shapes::response_shape;
 pub use shapes::{RequestVisitor, each_request};
 
 use crate::frame::PREFIX_LEN;
+use crate::messages::ProduceRequest;
 use crate::response::EncodeError;
 use crate::{Malformed, shape};
 
 /// Maximum number of array elements and tagged fields in one response. The metadata of a million partitions with
 /// three replicas has 7 million.
 pub const RESPONSE_ELEMENTS_MAX: u32 = 1 << 24;
+/// The length prefix and the header of a request, without the text of the client id.
+const HEADER_BYTES_MAX: usize = PREFIX_LEN + 2 + 2 + 4 + 2 + 1;
 
 /// Encodes a request as a whole frame, with its length prefix.
 pub fn encode<R: Request>(
@@ -28,7 +31,11 @@ pub fn encode<R: Request>(
     client_id: Option<&str>,
 ) -> Result<Bytes, EncodeError> {
     let failed = |reason: String| EncodeError { what: name::<R>(), version, reason };
-    let mut buffer = BytesMut::new();
+    // A buffer that grows would copy the records of a Produce request again.
+    let body_bytes =
+        if R::KEY == ProduceRequest::KEY { request.compute_size(version).unwrap_or(0) } else { 0 };
+    let mut buffer =
+        BytesMut::with_capacity(HEADER_BYTES_MAX + client_id.map_or(0, str::len) + body_bytes);
     buffer.put_i32(0); // A placeholder for the length.
     buffer.put_i16(R::KEY);
     buffer.put_i16(version);
