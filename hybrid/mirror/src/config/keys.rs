@@ -99,6 +99,19 @@ const WITHOUT_EFFECT: &[&str] = &[
     "enable.auto.commit",
     "request.timeout.ms",
     "message.max.bytes",
+    "access.control.",
+    "response.http.",
+    "inter.worker.",
+    "connector.client.config.override.policy",
+    "connector.plugin.version",
+    "config.action.reload",
+    "transaction.boundary",
+    "transaction.timeout.ms",
+    "allow.auto.create.topics",
+    "auto.commit.interval.ms",
+    "check.crcs",
+    "enable.metrics.push",
+    "partitioner.",
 ];
 
 /// The beginnings of a key that say which of Java's clients gets it.
@@ -174,6 +187,8 @@ pub fn treatment(scope: Scope, key: &str, value: &str) -> Treatment {
         _ if key.starts_with("transforms") || key.starts_with("predicates") => Treatment::Refused(
             "Connect's transformations are Java classes; the protect keys remove or mask fields",
         ),
+        // Connect ignores the internal converters since Kafka 3.0.
+        (_, "internal.key.converter" | "internal.value.converter") => Treatment::WithoutEffect,
         _ if key.ends_with(".converter") => {
             only(&["ByteArrayConverter"], "records are copied as bytes")
         }

@@ -57,6 +57,11 @@ fn tuning_is_named_and_starts() {
         "tasks.max=8\nb.producer.linger.ms=5\na->b.source.consumer.fetch.max.bytes=9\nconfig.storage.replication.factor=1",
     );
     assert_eq!(config.unwrap().without_effect.len(), 4);
+    let of_worker = parse(
+        "connector.client.config.override.policy=All\nb.inter.worker.key.ttl.ms=0\na->b.transaction.boundary=poll\n\
+         internal.key.converter=org.apache.kafka.connect.json.JsonConverter\na.check.crcs=false",
+    );
+    assert_eq!(of_worker.unwrap().without_effect.len(), 5);
 }
 
 #[test]
