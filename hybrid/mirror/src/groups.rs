@@ -14,6 +14,7 @@ use crate::config::Mode;
 use crate::flow::{Flow, STOPPED_FOR};
 use crate::records::checkpoint;
 use crate::state::Name;
+use crate::tasks::join_all;
 use crate::topics::internal_topic;
 
 /// Checkpoints in one batch. With the longest metadata that Kafka takes by default, they are below 1 MiB.
@@ -21,16 +22,20 @@ const CHECKPOINTS_AT_ONCE: usize = 200;
 /// Quiet groups that one round copies all the same. The target may have lost their offsets: these expire in a group
 /// without members, and are deleted with their topic.
 const QUIET_GROUPS_AT_ONCE: usize = 10;
+/// A group takes up to four round trips to the target. So many groups are divided among several clients.
+const CLIENTS_MAX: usize = 16;
+const GROUPS_PER_CLIENT_MIN: usize = 16;
 
 /// The offsets of one group, by the target's partitions: the source's offset, and the commit for the target.
 pub(crate) type Translated = BTreeMap<Name, (i64, Committed)>;
 
 impl<N: Network + Clone> Flow<N> {
     pub(crate) async fn copy_groups(&self, every: Duration) {
-        let (mut source, mut target) = self.clients();
+        let mut source = self.clients().0;
+        let mut targets: Vec<_> = (0..CLIENTS_MAX).map(|_| (self.clients().1, None)).collect();
         // What the last round has copied, so that most quiet groups cost no request to the target.
         let mut copied: BTreeMap<String, Translated> = BTreeMap::new();
-        let (mut producer, mut turn) = (None, 0);
+        let mut turn = 0;
         self.groups_synced.set(Some(self.host.wall_clock()));
         loop {
             self.sleep(if copied.is_empty() { every.min(STOPPED_FOR) } else { every }).await;
@@ -42,21 +47,14 @@ impl<N: Network + Clone> Flow<N> {
                 before.keys().skip(turn).take(QUIET_GROUPS_AT_ONCE).cloned().collect();
             before.retain(|group, _| !due.contains(group));
             turn += QUIET_GROUPS_AT_ONCE;
-            for (group, offsets) in groups {
-                let is_copied = if before.get(&group) == Some(&offsets) {
-                    Ok(true)
-                } else {
-                    self.copy_group(&mut target, &mut producer, &group, &offsets).await
-                };
-                match is_copied {
-                    Ok(is_copied) => copied.extend(is_copied.then_some((group, offsets))),
-                    Err(error) => {
-                        producer = None;
-                        if failure.insert(error).ends_connection() {
-                            break;
-                        }
-                    }
-                }
+            let (quiet, changed): (Vec<_>, Vec<_>) =
+                groups.into_iter().partition(|(group, offsets)| before.get(group) == Some(offsets));
+            copied.extend(quiet);
+            let shares = targets.iter_mut().zip(divided(&changed));
+            let shares = shares.map(|(target, groups)| self.copy_some_groups(target, groups));
+            for (groups, error) in join_all(shares, usize::MAX).await {
+                copied.extend(groups);
+                failure = error.or(failure);
             }
             match failure {
                 Some(error) => {
@@ -65,6 +63,28 @@ impl<N: Network + Clone> Flow<N> {
                 None => self.groups_synced.set(Some(self.host.wall_clock())),
             }
         }
+    }
+
+    /// Copies one group after the other. Returns those whose offsets the target has now, and the last error.
+    async fn copy_some_groups(
+        &self,
+        (target, producer): &mut (Cluster<N>, Option<Producer>),
+        groups: &[(String, Translated)],
+    ) -> (Vec<(String, Translated)>, Option<Error>) {
+        let (mut copied, mut failure) = (Vec::new(), None);
+        for (group, offsets) in groups {
+            match self.copy_group(target, producer, group, offsets).await {
+                Ok(true) => copied.push((group.clone(), offsets.clone())),
+                Ok(false) => {}
+                Err(error) => {
+                    *producer = None;
+                    if failure.insert(error).ends_connection() {
+                        break;
+                    }
+                }
+            }
+        }
+        (copied, failure)
     }
 
     fn translate(&self, name: &Name, offset: i64) -> Option<(Name, i64)> {
@@ -144,6 +164,11 @@ impl<N: Network + Clone> Flow<N> {
         }
         Ok(true)
     }
+}
+
+/// The groups of each client of the target.
+pub(crate) fn divided<T>(groups: &[T]) -> impl Iterator<Item = &[T]> {
+    groups.chunks(groups.len().div_ceil(CLIENTS_MAX).max(GROUPS_PER_CLIENT_MIN))
 }
 
 /// Commits the offsets that are above the target's. Returns false if the group has members in the target.

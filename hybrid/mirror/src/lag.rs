@@ -129,14 +129,16 @@ impl<N: Network + Clone> Flow<N> {
 
     async fn read_source_ends(&self, source: &mut Cluster<N>) -> Result<(), Error> {
         let mut by_leader: BTreeMap<i32, Vec<Name>> = BTreeMap::new();
-        source.refresh(None).await?;
+        let leader = |source: &Cluster<N>, (topic, index): &Name| {
+            let leader = source.topics().get(topic)?.partitions.get(*index as usize)?.leader;
+            (leader >= 0).then_some(leader)
+        };
+        if self.state.borrow().partitions.keys().any(|name| leader(source, name).is_none()) {
+            source.refresh(None).await?;
+        }
         for name in self.state.borrow().partitions.keys() {
-            let partition = source
-                .topics()
-                .get(&name.0)
-                .and_then(|topic| topic.partitions.get(name.1 as usize));
-            if let Some(partition) = partition.filter(|it| it.leader >= 0) {
-                by_leader.entry(partition.leader).or_default().push(name.clone());
+            if let Some(leader) = leader(source, name) {
+                by_leader.entry(leader).or_default().push(name.clone());
             }
         }
         for (leader, names) in by_leader {
@@ -148,9 +150,11 @@ impl<N: Network + Clone> Flow<N> {
             )
             .await?;
             for (name, end) in names.iter().zip(ends) {
-                if let (Some(partition), Ok(end)) = (self.state.borrow().partitions.get(name), end)
-                {
-                    partition.borrow_mut().source_ends_at(end, self.host.wall_clock().0);
+                match (self.state.borrow().partitions.get(name), end) {
+                    (Some(partition), Ok(end)) => {
+                        partition.borrow_mut().source_ends_at(end, self.host.wall_clock().0);
+                    }
+                    _ => source.forget(&name.0), // Its leader may have changed.
                 }
             }
         }
