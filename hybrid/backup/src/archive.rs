@@ -79,7 +79,8 @@ impl Archive {
             (VERSION, ..) => {}
             (other, ..) => return Err(Error::Version(other)),
         }
-        serde_json::from_slice(&self.open(&name, &name, body.to_vec())?).map_err(|_| damaged)
+        let manifest = serde_json::from_slice(&self.open(&name, &name, body.to_vec())?);
+        manifest.ok().filter(Manifest::has_next_generation).ok_or(damaged)
     }
 
     /// Writes a manifest, unless one has its number. Returns whether it was written.

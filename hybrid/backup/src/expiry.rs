@@ -11,8 +11,9 @@ impl Writer {
     /// Notes the source's log start offset, for [`Self::expire`].
     pub fn see_log_start(&mut self, place: Place, start: i64, keep_ms: i64, now: i64) {
         let starts = &mut self.manifest.partition_mut(place).log_starts;
-        let is_due =
-            |(time, last): &(i64, i64)| start > *last && now - time >= keep_ms / LOG_STARTS_MAX;
+        let is_due = |(time, last): &(i64, i64)| {
+            start > *last && now.saturating_sub(*time) >= keep_ms / LOG_STARTS_MAX
+        };
         if start > 0 && starts.last().is_none_or(is_due) {
             starts.push((now, start));
         }
@@ -21,7 +22,7 @@ impl Writer {
     /// Deletes the segments and the topics that the source has not had for `keep_ms`. It writes manifests if there are any.
     /// Returns the bytes of the batches that were deleted.
     pub fn expire(&mut self, keep_ms: i64, now: i64) -> Result<u64, Error> {
-        let is_old = |time: i64| now - time >= keep_ms;
+        let is_old = |time: i64| now.saturating_sub(time) >= keep_ms;
         let (mut bytes, mut expired) = (0, Vec::new());
         for place in self.manifest.places() {
             let has_ended = self.manifest.topics[&place.generation].ended.is_some_and(is_old);
@@ -32,7 +33,7 @@ impl Writer {
                 if expired.is_empty() {
                     self.commit(now)?;
                 }
-                bytes += self.drop_entries(place, start)?;
+                bytes = self.drop_entries(place, start)?.saturating_add(bytes);
                 expired.push(place);
             }
         }
@@ -58,7 +59,7 @@ impl Writer {
         let entries = &mut self.manifest.partition_mut(place).entries;
         while let Some(first) = entries.first() {
             if first.end <= start {
-                bytes += entries.remove(0).bytes;
+                bytes = entries.remove(0).bytes.saturating_add(bytes);
             } else if first.level > 0 && first.from < start {
                 let listed = self.archive.index(&directory, first)?;
                 entries.splice(..1, listed);

@@ -136,8 +136,8 @@ impl Entry {
     /// Adds the entry that follows this one.
     pub(crate) fn extend(&mut self, next: &Self) {
         self.end = next.end;
-        self.records += next.records;
-        self.bytes += next.bytes;
+        self.records = self.records.saturating_add(next.records);
+        self.bytes = self.bytes.saturating_add(next.bytes);
         self.oldest = self.oldest.into_iter().chain(next.oldest).min();
         self.newest = self.newest.max(next.newest);
     }
@@ -168,6 +168,11 @@ impl Manifest {
     /// The directory of a partition's objects.
     pub(crate) fn directory(&self, Place { generation, index }: Place) -> String {
         format!("topics/{}/{generation}/{index}/", self.topics[&generation].name)
+    }
+
+    /// Whether the next generation is a new one. Otherwise a new topic would replace one of the backup.
+    pub(crate) fn has_next_generation(&self) -> bool {
+        self.last_generation < u32::MAX && self.topics.keys().all(|it| *it <= self.last_generation)
     }
 
     /// All partitions of all generations.

@@ -22,7 +22,7 @@ impl Credentials {
     /// Reads one profile of a credentials file of the AWS tools. Keys before the first section belong to every profile.
     pub fn parse(file: &str, profile: &str) -> Option<Self> {
         let (mut values, mut is_wanted) = (BTreeMap::new(), true);
-        for line in file.trim_start_matches('\u{feff}').lines().map(str::trim) {
+        for line in file.trim_start_matches('\u{feff}').split(['\r', '\n']).map(str::trim) {
             if let Some(section) = line.strip_prefix('[').and_then(|rest| rest.strip_suffix(']')) {
                 is_wanted = section.trim() == profile;
             } else if let Some((key, value)) = line.split_once('=').filter(|_| is_wanted) {

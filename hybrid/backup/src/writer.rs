@@ -156,7 +156,7 @@ impl Writer {
     /// Forgets old offsets of a topic. The caller has just seen the offsets of all groups.
     pub fn forget_group_offsets(&mut self, generation: u32, now: i64) {
         self.manifest.topic_mut(generation).groups.retain(|_, offsets| {
-            offsets.retain(|_, offset| now - offset.seen < GROUP_OFFSET_KEPT_MS);
+            offsets.retain(|_, offset| now.saturating_sub(offset.seen) < GROUP_OFFSET_KEPT_MS);
             !offsets.is_empty()
         });
     }
@@ -305,8 +305,10 @@ impl Writer {
                 return Ok(());
             }
             let (kept, listed) = entries.split_at(entries.len() - count);
-            let mut index =
-                Entry { level: level + 1, ..Entry::sum(listed).expect("there are some") };
+            let mut index = Entry {
+                level: level.saturating_add(1),
+                ..Entry::sum(listed).expect("there are some")
+            };
             let directory = self.manifest.directory(place);
             let (name, bytes) = self.archive.object(&directory, &mut index, &json_line(&listed))?;
             self.archive.store().put(&name, &bytes)?;

@@ -96,7 +96,8 @@ impl Keys {
 
     /// Reads a key file.
     pub fn parse(file: &[u8]) -> Result<Self, InvalidKeys> {
-        let (text, mut keys) = (String::from_utf8_lossy(file), Self::default());
+        let text = String::from_utf8_lossy(file).replace("\r\n", "\n").replace('\r', "\n");
+        let mut keys = Self::default();
         for (line, number) in text.trim_start_matches('\u{feff}').lines().map(str::trim).zip(1..) {
             if line.is_empty() || line.starts_with('#') {
                 continue;

@@ -6,6 +6,7 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use flowstone_batch::Record;
+use flowstone_config::properties::decode;
 use flowstone_protect::{
     Cause, Keys, Protected, Refusal, Rules, SchemaId, SchemaText, Schemas, decrypt,
 };
@@ -143,6 +144,7 @@ fn insert(answer: Answer, schemas: &mut Schemas) -> Result<(), Cause> {
 /// Reads a file of `flowstone mirror keygen`.
 pub fn read_keys(path: &str) -> Result<Keys, Failure> {
     let file = flowstone_host::read_secrets(path);
-    let keys = file.and_then(|file| Keys::parse(&file).map_err(|why| why.to_string()));
+    let keys =
+        file.and_then(|file| Keys::parse(decode(&file).as_bytes()).map_err(|why| why.to_string()));
     keys.map_err(|why| Failure::Usage(format!("key file {path}: {why}")))
 }

@@ -39,5 +39,6 @@ fn only_a_whole_listing_is_taken() {
     {
         assert_eq!(listing(wrong.as_bytes(), "a&b/"), None);
     }
+    assert_eq!(error_code("<a>".repeat(100_000).as_bytes()), None, "the parser does not recurse");
     assert_eq!(error_code(b"<Error><Code>NoSuchKey</Code></Error>").as_deref(), Some("NoSuchKey"));
 }

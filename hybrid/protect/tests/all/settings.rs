@@ -57,6 +57,7 @@ fn a_key_file_is_read_as_editors_save_it() {
     let text = keys().to_text();
     let saved = format!("\u{feff}{}", text.replace('\n', " \r\n"));
     assert_eq!(Keys::parse(saved.as_bytes()).unwrap().to_text(), text);
+    assert_eq!(Keys::parse(text.replace('\n', "\r").as_bytes()).unwrap().to_text(), text);
     let error = |text: &str| Keys::parse(text.as_bytes()).unwrap_err();
     assert_eq!(error("# nothing"), InvalidKeys::Empty);
     assert_eq!(error("\ntoken = AQEB"), InvalidKeys::Line(2));
