@@ -13,9 +13,9 @@ use flowstone_wire::messages::produce_request::TopicProduceData;
 use flowstone_wire::mirror::{MirrorWrite, SINCE_VERSION};
 use flowstone_wire::{ErrorCode, topic_name};
 
-use crate::{Cluster, Configs, Error, Network, NewTopic, check};
+use crate::{Cluster, Configs, Error, Network, check};
 
-/// The configs that make a topic a mirror of `source`.
+/// The configs that make a topic a mirror of `source`. Apache Kafka refuses them, and so does a cluster with an older broker.
 pub fn marking(source: &str) -> Configs {
     let configs =
         [(MirrorState::KEY, MirrorState::Following.name()), (MirrorState::SOURCE_KEY, source)];
@@ -32,12 +32,6 @@ pub fn state_of(configs: &Configs) -> (MirrorState, &str) {
 }
 
 impl<N: Network> Cluster<N> {
-    /// Creates a mirror topic. Apache Kafka refuses it, and so does a cluster with an older broker.
-    pub async fn create_mirror(&mut self, mut topic: NewTopic, source: &str) -> Result<(), Error> {
-        topic.configs.extend(marking(source));
-        self.create_topic(&topic).await
-    }
-
     /// Makes an existing topic a mirror topic. The records that it has must be those of the source.
     pub async fn mark_mirror(&mut self, topic: &str, source: &str) -> Result<(), Error> {
         self.alter_topic_configs(topic, &marking(source), &[]).await

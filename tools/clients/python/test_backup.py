@@ -8,6 +8,7 @@ import struct
 import subprocess
 
 import pytest
+from confluent_kafka import Consumer
 from harness import broker as brokers
 from harness import s3, transactions
 from harness.certificates import Authority
@@ -146,6 +147,33 @@ def test_a_restore_continues_after_the_backup_has_copied_its_beginning(admin, na
     aside.rename(second)
     admin(f"backup restore {place} {name}")
     assert values(admin, name) == ["a", "b"]
+
+
+def test_a_restore_of_all_topics_checks_everything_first_and_can_be_repeated(node, admin, name, place):
+    first, second, third = topics = [f"{name}-{number}" for number in (1, 2, 3)]
+    for topic in topics:
+        do(admin, f"topics create {topic} -p 1")
+        produce(admin, topic, [topic])
+    assert values(admin, second, f"--from beginning --group {name}") == [second]
+    do(admin, f"backup run {place} --once --topics {name}-.")
+    for topic in (first, second):
+        delete(admin, topic)
+    assert f"exists: {third}." in admin.fails(f"backup restore {place} --all", 2)
+    restore = f"backup restore {place} --all --skip-existing"
+    member = Consumer({"bootstrap.servers": node.bootstrap, "group.id": name})
+    member.subscribe([third])
+    until(lambda: member.poll(0.05) or member.assignment())
+    assert f"the group {name} has members" in admin.fails(restore, 1)
+    member.close()
+    assert not {first, second} & set(do(admin, "topics list").split())
+
+    segment = next(place.glob(f"topics/{second}/**/*.log"))
+    aside = segment.rename(place / "aside")
+    admin.fails(restore, 5)
+    assert "unfinished restore" in admin.fails(f"{restore} --until 5", 2)
+    aside.rename(segment)
+    assert [row["topic"] for row in admin(restore)] == [second]
+    assert [values(admin, topic) for topic in topics] == [[topic] for topic in topics]
 
 
 def test_a_restore_ends_at_a_time_and_keeps_old_records(admin, name, place):

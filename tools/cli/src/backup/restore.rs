@@ -3,14 +3,16 @@
 //! Invariant: the topic refuses producers until its records, group offsets and ACLs are all restored. The end of its log is
 //! the progress, so the same command continues after a failure.
 
+mod check;
+
 use std::collections::BTreeMap;
 
-use anyhow::{Context, bail};
+use anyhow::{Context, anyhow, bail};
 use clap::Args;
 use flowstone_backup::{Acl, Archive, Manifest, Place, Topic, cut, kept_configs, raised_limits};
 use flowstone_batch::gap_batch;
-use flowstone_client::mirror::{MirrorState, state_of};
-use flowstone_client::{Committed, Configs, GroupOffsets, NewTopic, block_on};
+use flowstone_client::mirror::{MirrorState, marking, state_of};
+use flowstone_client::{Committed, GroupOffsets, NewTopic, TopicConfigs, block_on};
 use flowstone_types::{Offset, Timestamp};
 use flowstone_wire::ErrorCode;
 use indicatif::ProgressBar;
@@ -33,6 +35,8 @@ Examples:
 
 The target must be Flowstone, and must not have the topic. After a failure, the same command continues.";
 
+/// The beginning of a restored topic's `flowstone.mirror.source`.
+const SOURCE: &str = "backup:";
 /// The end of a topic's `flowstone.mirror.source` once an object was skipped. A later attempt does not read that object.
 const GAPS: &str = ":gaps";
 
@@ -74,32 +78,36 @@ pub struct Restore {
     /// Leave a gap for each damaged or missing object, instead of stopping. The exit status is then 5
     #[arg(long)]
     skip_damaged: bool,
+    /// Leave the topics that the cluster has as they are, and restore the others
+    #[arg(long)]
+    skip_existing: bool,
 }
 
 impl Restore {
     pub fn run(&self, common: &Common) -> anyhow::Result<()> {
         let (archive, manifest) = self.location.read(common)?;
         let chosen = self.chosen(&manifest)?;
-        let bytes = chosen.iter().map(|generation| sum(&manifest.topics[generation]).bytes).sum();
-        let (cluster, bar) =
-            (common.connect()?, progress(bytes, "{decimal_bytes} of {decimal_total_bytes}"));
         let mut target = Target {
             options: self,
             archive,
             manifest: &manifest,
-            cluster,
-            bar,
+            cluster: common.connect()?,
+            bar: ProgressBar::hidden(),
             source: String::new(),
         };
+        let checked = target.check(chosen).map_err(Failure::of_client);
+        let chosen = checked.context("nothing is restored")?;
+        let bytes = chosen.iter().map(|generation| sum(&manifest.topics[generation]).bytes).sum();
+        target.bar = progress(bytes, "{decimal_bytes} of {decimal_total_bytes}");
         let mut table = Table::new(&["topic", "partition", "end"]);
         let mut with_gaps = Vec::new();
         for generation in chosen {
-            let name = self.new_name.as_ref().unwrap_or(&manifest.topics[&generation].name);
+            let name = self.name_of(&manifest.topics[&generation]);
             let restored = target.topic(generation, name).map_err(Failure::of_client);
             for (index, end) in restored.with_context(|| format!("{name} is not restored"))? {
                 table.push([json!(name), json!(index), json!(end)]);
             }
-            with_gaps.extend(target.source.ends_with(GAPS).then_some(name.as_str()));
+            with_gaps.extend(target.source.ends_with(GAPS).then_some(name));
         }
         if self.all_acls {
             target.acls(manifest.acls.iter().cloned())?;
@@ -110,6 +118,11 @@ impl Restore {
             bail!(Failure::Damaged(format!("objects were skipped in {}", with_gaps.join(", "))));
         }
         Ok(())
+    }
+
+    /// The name of a topic in the cluster.
+    fn name_of<'a>(&'a self, topic: &'a Topic) -> &'a str {
+        self.new_name.as_ref().unwrap_or(&topic.name)
     }
 
     /// The generations to restore.
@@ -134,7 +147,7 @@ impl Restore {
             // A running backup also copies the topic of an unfinished restore.
             let is_original = |generation: &&u32| {
                 let (state, source) = state_of(&manifest.topics[*generation].configs);
-                state.is_writable() || !source.starts_with(&format!("backup:{}:", manifest.id))
+                state.is_writable() || !source.starts_with(&format!("{SOURCE}{}:", manifest.id))
             };
             match (&all.iter().filter(is_original).collect::<Vec<_>>()[..], self.generation) {
                 ([only], None) => Ok(**only),
@@ -146,6 +159,12 @@ impl Restore {
         };
         self.topics.iter().map(generation).collect()
     }
+}
+
+fn has_members(group: &str) -> anyhow::Error {
+    anyhow!(
+        "the group {group} has members. Stop its consumers and run the command again, or add --no-groups"
+    )
 }
 
 /// The cluster that a backup is restored to.
@@ -163,8 +182,7 @@ impl Target<'_> {
     /// Restores one topic. Returns the offset behind the restored records of each partition.
     fn topic(&mut self, generation: u32, name: &str) -> anyhow::Result<BTreeMap<i32, i64>> {
         let topic = &self.manifest.topics[&generation];
-        let end = self.options.until.map(|time| format!(":{time}")).unwrap_or_default();
-        self.source = format!("backup:{}:{generation}{end}", self.manifest.id);
+        self.source = self.source_of(generation);
         let mut ends = BTreeMap::new();
         match self.create(topic, name)? {
             MirrorState::Following => {
@@ -194,35 +212,45 @@ impl Target<'_> {
         Ok(ends)
     }
 
-    /// Creates the topic, unless an earlier attempt has. Returns its state.
-    fn create(&mut self, topic: &Topic, name: &str) -> anyhow::Result<MirrorState> {
-        self.cluster.refresh(Some(&[]))?;
+    /// `flowstone.mirror.source` of a topic that this command restores.
+    fn source_of(&self, generation: u32) -> String {
+        let end = self.options.until.map(|time| format!(":{time}")).unwrap_or_default();
+        format!("{SOURCE}{}:{generation}{end}", self.manifest.id)
+    }
+
+    fn new_topic(&self, topic: &Topic, source: &str) -> NewTopic {
         let brokers = i16::try_from(self.cluster.brokers.len()).unwrap_or(i16::MAX);
-        let overrides: Configs = self.options.config.iter().cloned().collect();
-        let new = NewTopic {
-            name: name.to_owned(),
+        let mut configs = kept_configs(topic, &self.options.config.iter().cloned().collect());
+        configs.extend(marking(source));
+        NewTopic {
+            name: self.options.name_of(topic).to_owned(),
             partitions: topic.partitions.len() as i32,
             replication_factor: self
                 .options
                 .replication_factor
                 .unwrap_or(topic.replication_factor.min(brokers)),
-            configs: kept_configs(topic, &overrides),
-        };
-        let (partitions, timeout) = (new.partitions, self.cluster.timeout);
-        match block_on(self.cluster.create_mirror(new, &self.source)) {
+            configs,
+        }
+    }
+
+    fn configs(&mut self, name: &str) -> Result<TopicConfigs, Failure> {
+        until(self.cluster.timeout, || Ok(block_on(self.cluster.topic_config(name))?))
+    }
+
+    /// Creates the topic, unless an earlier attempt has. Returns its state.
+    fn create(&mut self, topic: &Topic, name: &str) -> anyhow::Result<MirrorState> {
+        let new = self.new_topic(topic, &self.source);
+        let partitions = new.partitions;
+        match block_on(self.cluster.create_topic(&new)) {
             Err(error) if error.is(ErrorCode::TopicAlreadyExists) => {}
             created => created?,
         }
-        let configs = until(timeout, || Ok(block_on(self.cluster.topic_config(name))?))?;
+        let configs = self.configs(name)?;
         let (state, marked) = state_of(&configs.own);
         if marked.trim_end_matches(GAPS) != self.source {
             bail!(Failure::Usage(
-                "the topic exists. Delete it first, or choose another name with --as".to_owned()
-            ));
-        }
-        if marked.ends_with(GAPS) && !self.options.skip_damaged {
-            bail!(Failure::Damaged(
-                "an earlier attempt has skipped objects, so the topic has gaps. Delete it to restore it again, or add --skip-damaged".to_owned()
+                "a client has created the topic meanwhile. Delete it, and run the command again"
+                    .to_owned()
             ));
         }
         marked.clone_into(&mut self.source);
@@ -233,7 +261,7 @@ impl Target<'_> {
                 bail!("the topic has got the backup's new partitions. Run the command again");
             }
             let mut raised = raised_limits(topic, &configs.effective, now());
-            raised.retain(|key, _| !overrides.contains_key(key));
+            raised.retain(|key, _| self.options.config.iter().all(|(set, _)| set != key));
             if !raised.is_empty() {
                 block_on(self.cluster.alter_topic_configs(name, &raised, &[]))?;
             }
@@ -322,9 +350,7 @@ impl Target<'_> {
                 Ok(block_on(self.cluster.commit_offsets(coordinator, group, &offsets))?)
             });
             if committed.as_ref().is_err_and(|failure| failure.is(ErrorCode::UnknownMemberId)) {
-                bail!(
-                    "the group {group} has members. Stop its consumers and run the command again, or add --no-groups"
-                );
+                return Err(has_members(group));
             }
             committed?;
         }
