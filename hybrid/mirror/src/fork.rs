@@ -43,6 +43,25 @@ impl Surveyed {
         let stage = origin.strip_prefix(&self.identity);
         state == MirrorState::Following && matches!(stage, Some(SAVING | FILLING))
     }
+
+    /// Names an open transaction of the original in `target`, which prevents its return. A mirror topic takes no markers,
+    /// so the commit of that transaction would be acknowledged and have no effect.
+    pub async fn open_transaction(
+        &self,
+        target: &mut Cluster<impl Network>,
+    ) -> Result<Option<String>, Error> {
+        let Some(original) = self.target.as_ref().filter(|_| !self.is_half_returned()) else {
+            return Ok(None);
+        };
+        let (name, indices) = (&original.name, original.indices());
+        let ends = target.offsets(name, &indices, LATEST).await?;
+        let stable = last_stable_offsets(target, name, &indices).await?;
+        let open =
+            stable.into_iter().zip(ends.into_values()).find(|((_, stable), end)| stable < end);
+        Ok(open.map(|((index, offset), _)| format!(
+            "{name}-{index} has an open transaction from offset {offset} on. Stop its producer, and wait for transaction.timeout.ms or run `flowstone transactions abort`"
+        )))
+    }
 }
 
 impl<N: Network + Clone> Flow<N> {
@@ -225,8 +244,8 @@ async fn close(
     mark: &str,
 ) -> Result<Topic, Error> {
     let name = &topic.name;
-    if let Some(original) = topic.target.as_ref().filter(|_| !topic.is_half_returned()) {
-        check_no_open_transaction(cluster, original).await?;
+    if let Some(why) = topic.open_transaction(cluster).await? {
+        return Err(Error::Invalid(why));
     }
     cluster.mark_mirror(name, mark).await?;
     let original = cluster.topic_soon(name).await?;
@@ -235,22 +254,6 @@ async fn close(
         cluster.write_mirrored((name, index), mark, 0, &bytes::Bytes::new()).await?;
     }
     Ok(original)
-}
-
-/// A mirror topic takes no markers, so the commit of an open transaction would be acknowledged and have no effect.
-async fn check_no_open_transaction(
-    cluster: &mut Cluster<impl Network>,
-    original: &Topic,
-) -> Result<(), Error> {
-    let (name, indices) = (&original.name, original.indices());
-    let ends = cluster.offsets(name, &indices, LATEST).await?;
-    let stable = last_stable_offsets(cluster, name, &indices).await?;
-    match stable.into_iter().zip(ends.into_values()).find(|((_, stable), end)| stable < end) {
-        None => Ok(()),
-        Some(((index, offset), _)) => Err(Error::Invalid(format!(
-            "{name}-{index} has an open transaction from offset {offset} on. Stop its producer, and wait for transaction.timeout.ms or run `flowstone transactions abort`"
-        ))),
-    }
 }
 
 async fn last_stable_offsets(

@@ -114,18 +114,23 @@ def test_a_forced_promotion_forks(sites: Sites, new_mirror: NewMirror, name: str
 
 def test_a_return_is_refused_while_the_original_has_an_open_transaction(sites: Sites, new_mirror: NewMirror, name: str) -> None:
     a, mirror = sites[0], new_mirror({"mode": "exact", "b->a.enabled": "true"})
-    a.cli(f"topics create {name}")
-    produce(a, name, ["one"])
+    for topic in (name, f"{name}-open"):
+        a.cli(f"topics create {topic}")
+        produce(a, topic, ["one"])
     producer = transactions.begin(a.bootstrap, name)
-    transactions.write(producer, name, "open")
+    transactions.write(producer, f"{name}-open", "open")
     mirror.start()
     until(mirror.has_caught_up)
     mirror.rows("promote --to b --all")
-    assert f"{name}-0 has an open transaction from offset 1 on" in mirror.fails("return --to a --all --yes", 2)
+    rows = mirror.rows("return --to a --all --dry-run")
+    assert [(row["topic"], row["state"]) for row in rows] == [(name, "can return"), (f"{name}-open", "open transaction")]
+    for option, status in (("--dry-run", 0), ("--yes", 2)):
+        assert f"{name}-open-0 has an open transaction from offset 1 on" in mirror.fails(f"return --to a --all {option}", status)
+    assert mirror.rows("return --to a --all --dry-run") == rows
     producer.commit_transaction()
-    until(lambda: transactions.read(a.bootstrap, name) == ["one", "open"])
-    assert [(row["fork"], row["end"]) for row in mirror.rows("return --to a --all --yes")] == [(2, 3)]
-    assert transactions.read(a.bootstrap, f"mm2-fork.{name}.internal") == ["open"]
+    until(lambda: transactions.read(a.bootstrap, f"{name}-open") == ["one", "open"])
+    assert [(row["fork"], row["end"]) for row in mirror.rows("return --to a --all --yes")] == [(None, None), (2, 3)]
+    assert transactions.read(a.bootstrap, f"mm2-fork.{name}-open.internal") == ["open"]
 
 
 def test_a_return_keeps_protected_fields_and_continues_after_a_failure(sites: Sites, new_mirror: NewMirror, name: str) -> None:

@@ -221,7 +221,7 @@ async fn compare(
 }
 
 impl Return {
-    /// Changes nothing before the saving of all forks is confirmed.
+    /// Changes nothing before the saving of all forks is confirmed, or while an original has an open transaction.
     pub fn run(&self, common: &Common) -> anyhow::Result<()> {
         let Loaded { events, flows, .. } = self.chosen.load()?;
         events.run(async {
@@ -240,9 +240,14 @@ impl Return {
                     Some(original) => Some(flow.forks(&mut source, &mut target, &topic.source, original).await?),
                     None => None,
                 };
+                let open = topic.open_transaction(&mut target).await?;
+                if let Some(why) = &open {
+                    eprintln!("flowstone: {} cannot return now: {why}", topic.name);
+                }
+                let unforked = if open.is_some() { "open transaction" } else { "can return" };
                 is_forked.push(forks.as_ref().is_none_or(|forks| !forks.is_empty()));
                 match forks {
-                    Some(forks) if forks.is_empty() => push_rows(&mut plan, topic, "can return", &forks),
+                    Some(forks) if forks.is_empty() => push_rows(&mut plan, topic, unforked, &forks),
                     Some(forks) => push_rows(&mut plan, topic, "forked", &forks),
                     None => push_rows(&mut plan, topic, "half returned", &Forks::new()),
                 }
@@ -250,6 +255,11 @@ impl Return {
             let consequence = "Each forked topic is copied, deleted and created again without the records beyond its fork.";
             if self.confirm.dry_run || (is_forked.contains(&true) && !self.confirm.ask(&plan, consequence)?) {
                 return Ok(plan.print(common.json)?);
+            }
+            for (flow, topic) in &wanted {
+                if let Some(why) = topic.open_transaction(&mut flow.clients().1).await? {
+                    bail!(Failure::Usage(format!("{why}. Nothing has returned")));
+                }
             }
             let mut table = Table::new(&RETURN_COLUMNS);
             for ((flow, topic), is_forked) in wanted.iter().zip(is_forked) {
