@@ -2,6 +2,8 @@
 //! needed for them, because all state is in the clusters.
 
 use std::collections::BTreeMap;
+use std::rc::Rc;
+use std::time::Duration;
 
 use flowstone_batch::{BatchHeader, Limits, Record, records};
 use flowstone_client::mirror::{MirrorState, state_of};
@@ -10,13 +12,18 @@ use flowstone_wire::ErrorCode;
 
 use crate::config::Mode;
 use crate::flow::{Flow, RETRY_AFTER};
-use crate::groups::commit_forward;
+use crate::groups::{commit_forward, divided};
 use crate::lane::resume::{EARLIEST, LATEST, batches_from};
 use crate::progress::{Changes, ProgressReader};
+use crate::state::Partition;
 use crate::survey::{Step, Surveyed};
+use crate::tasks::join_all;
+
+/// How long a status waits for the schemas of all field rules.
+const SCHEMAS_WITHIN: Duration = Duration::from_secs(3);
 
 /// How far one partition is copied.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[derive(Clone, PartialEq, Eq, Debug)]
 pub struct PartitionStatus {
     /// Its index.
     pub index: i32,
@@ -26,6 +33,8 @@ pub struct PartitionStatus {
     pub end: i64,
     /// The source's offset up to which the target has the records. `None` if it has none.
     pub copied: Option<i64>,
+    /// Why the mirror stops at that offset, if that is known.
+    pub problem: Option<String>,
 }
 
 impl PartitionStatus {
@@ -36,7 +45,8 @@ impl PartitionStatus {
 }
 
 impl<N: Network + Clone> Flow<N> {
-    /// Tries what the mirror would do with a topic, without a change: the creation of its copy, a fetch, and its field rule.
+    /// Tries what the mirror would do with a topic, without a change: the creation of its copy, the rights on that copy, a
+    /// fetch, and its field rule.
     /// Returns the first record of a protected topic as the target would get it.
     pub async fn rehearse(
         &self,
@@ -47,6 +57,7 @@ impl<N: Network + Clone> Flow<N> {
         if topic.step == Step::Create {
             target.validate_topic(&self.new_topic(target, topic)).await?;
         }
+        self.check_rights_on_copy(target, &topic.name).await?;
         let Topic { name, id, .. } = &topic.source;
         let starts = source.offsets(name, &topic.source.indices(), EARLIEST).await?;
         for (index, start) in starts {
@@ -98,22 +109,41 @@ impl<N: Network + Clone> Flow<N> {
             };
             let starts = source.offsets(name, &indices, EARLIEST).await?;
             let ends = source.offsets(name, &indices, LATEST).await?;
+            let route = topic.route();
             let partitions =
                 starts.into_iter().zip(ends.into_values()).map(|((index, start), end)| {
-                    let stored =
-                        || progress.get(&(name.clone(), index))?.as_ref().map(|it| it.next);
-                    let copied =
-                        target_ends.get(&index).copied().filter(|end| *end > 0).or_else(stored);
-                    PartitionStatus {
-                        index,
-                        start,
-                        end,
-                        copied: copied.filter(|_| topic.target.is_some()),
-                    }
+                    let stored = progress.get(&(name.clone(), index)).and_then(Option::as_ref);
+                    let own = route.as_ref().map_or(Ok(None), |it| it.own_progress(stored));
+                    let (own, problem) = own.map_or_else(|why| (None, Some(why)), |it| (it, None));
+                    let target_end = target_ends.get(&index).copied().filter(|end| *end > 0);
+                    let copied = target_end.or(own.map(|it| it.next));
+                    PartitionStatus { index, start, end, copied, problem }
                 });
             all.push(partitions.collect());
         }
         Ok(all)
+    }
+
+    /// Gives a problem to each of these partitions whose next batch does not pass its field rule.
+    pub async fn find_refused_batches(
+        &self,
+        source: &mut Cluster<N>,
+        topics: &[Surveyed],
+        partitions: &mut [Vec<PartitionStatus>],
+    ) -> Result<(), Error> {
+        let deadline = self.now().after(SCHEMAS_WITHIN);
+        for (topic, partitions) in topics.iter().zip(partitions) {
+            let route = topic.route().filter(|it| it.is_protected && topic.step == Step::Copy);
+            let Some(route) = route else { continue };
+            for status in partitions.iter_mut().filter(|it| it.problem.is_none() && it.lag() > 0) {
+                let mut partition = Partition::new(Rc::clone(&route), status.index, 0);
+                partition.read.offset = status.copied.unwrap_or(status.start);
+                partition.batch_bytes_max = usize::MAX;
+                let leader = source.node(topic.source.partition(status.index)?.leader).await?;
+                status.problem = self.refusal_of_next_batch(leader, partition, deadline).await?;
+            }
+        }
+        Ok(())
     }
 
     /// The target's mirror topics that this flow selects and that are still read-only. The source is not asked.
@@ -176,17 +206,19 @@ impl<N: Network + Clone> Flow<N> {
         };
         let (groups, failure) = self.read_groups(source, translate).await;
         failure.map_or(Ok(()), Err)?;
-        let mut active = Vec::new();
-        for (group, offsets) in groups {
-            if !target
-                .retry(target.timeout, async |target| {
-                    commit_forward(target, &group, &offsets).await
-                })
-                .await?
-            {
-                active.push(group);
+        let groups = Vec::from_iter(groups);
+        let shares = divided(&groups).map(|groups| async move {
+            let (mut target, mut active) = (self.clients().1, Vec::new());
+            for (group, offsets) in groups {
+                let commit = async |target: &mut _| commit_forward(target, group, offsets).await;
+                if !target.retry(target.timeout, commit).await? {
+                    active.push(group.clone());
+                }
             }
-        }
-        Ok(active)
+            Ok(active)
+        });
+        let active: Result<Vec<_>, Error> =
+            join_all(shares, usize::MAX).await.into_iter().collect();
+        Ok(active?.concat())
     }
 }

@@ -37,6 +37,7 @@ impl Progress {
         Some((fields["topic"].as_str()?.to_owned(), fields["partition"].as_i64()?.try_into().ok()?))
     }
 
+    /// Its value.
     pub fn value(&self) -> Vec<u8> {
         let mut value = json!({ "offset": self.next - 1, "leader_epoch": self.epoch, "target_end": self.target_end });
         if let Some((source, target)) = &self.topic_ids {
@@ -45,6 +46,7 @@ impl Progress {
         value.to_string().into()
     }
 
+    /// Reads a value of the mirror or of MirrorMaker 2.
     pub fn parse(value: &[u8]) -> Option<Self> {
         let value: Value = serde_json::from_slice(value).ok()?;
         let text = |name: &str| value[name].as_str().map(str::to_owned);

@@ -6,7 +6,7 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use flowstone_types::{Instant, ProducerId};
-use flowstone_wire::Uuid;
+use flowstone_wire::{Uuid, uuid_from_wire};
 
 use crate::progress::Changes;
 use crate::records::Progress;
@@ -83,6 +83,26 @@ pub struct Route {
     /// `flowstone.mirror.source` of the target.
     pub identity: String,
     pub is_protected: bool,
+}
+
+impl Route {
+    /// The ids of both topics, as the progress has them.
+    pub fn topic_ids(&self) -> (String, String) {
+        (uuid_from_wire(self.source_id).to_string(), uuid_from_wire(self.target_id).to_string())
+    }
+
+    /// The stored progress, if it is of these topics. A new topic in the target is filled from the start.
+    pub fn own_progress(&self, stored: Option<&Progress>) -> Result<Option<Progress>, String> {
+        let (source_id, target_id) = self.topic_ids();
+        match stored.and_then(|it| it.topic_ids.as_ref()) {
+            Some((_, id)) if *id != target_id => Ok(None),
+            Some((id, _)) if *id != source_id => Err(format!(
+                "the source's topic was deleted and created again. Delete {} in the target to copy the new topic",
+                self.target
+            )),
+            _ => Ok(stored.cloned()),
+        }
+    }
 }
 
 /// A place in the source's log.

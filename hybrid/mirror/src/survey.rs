@@ -1,5 +1,7 @@
 //! The selected topics in both clusters, and what each needs before it is copied. Nothing is changed here.
 
+use std::rc::Rc;
+
 use flowstone_client::mirror::{MirrorState, state_of};
 use flowstone_client::{Cluster, Configs, Error, Network, Topic, TopicConfigs};
 use flowstone_wire::uuid_from_wire;
@@ -7,6 +9,7 @@ use flowstone_wire::uuid_from_wire;
 use crate::config::Mode;
 use crate::flow::Flow;
 use crate::names::{HEARTBEATS, fork_topic};
+use crate::state::Route;
 
 pub const RING: &str = "the flows of this file would copy it back under the same name, without end. \
     Exclude it from one flow, or use DefaultReplicationPolicy";
@@ -56,6 +59,18 @@ impl Surveyed {
     pub fn retention_ms(&self) -> Option<i64> {
         let ms = self.source_configs.effective.get("retention.ms")?.parse().ok();
         ms.filter(|ms| *ms >= 0 && self.has_policy("delete"))
+    }
+
+    /// `None` if the target lacks the topic.
+    pub(crate) fn route(&self) -> Option<Rc<Route>> {
+        Some(Rc::new(Route {
+            source: self.source.name.clone(),
+            target: self.name.clone(),
+            source_id: self.source.id,
+            target_id: self.target.as_ref()?.id,
+            identity: self.identity.clone(),
+            is_protected: self.rule.is_some(),
+        }))
     }
 
     /// The configs for the removal of records that differ, because both topics have the defaults of their brokers.

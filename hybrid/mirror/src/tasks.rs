@@ -97,6 +97,11 @@ impl<'a> Tasks<'a> {
         self.added.notify();
     }
 
+    /// Whether a further future would have to wait. The futures of this set must not call it.
+    pub fn is_full(&self) -> bool {
+        self.futures.borrow().len() >= self.at_once
+    }
+
     /// Runs all futures, also those that are added later.
     pub async fn run(&self) -> Infallible {
         poll_fn(|context| {

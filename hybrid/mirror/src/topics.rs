@@ -171,14 +171,7 @@ impl<N: Network + Clone> Flow<N> {
         let mut lacks_leader = false;
         for topic in topics {
             let (Step::Copy, Some(target)) = (&topic.step, &topic.target) else { continue };
-            let route = Rc::new(Route {
-                source: topic.source.name.clone(),
-                target: topic.name.clone(),
-                source_id: topic.source.id,
-                target_id: target.id,
-                identity: topic.identity.clone(),
-                is_protected: topic.rule.is_some(),
-            });
+            let route = topic.route().expect("the target has the topic");
             let is_new = any_of(&old, &route.source).is_none();
             let own = self.partitions_of(topic, target, &route, &mut old);
             if is_new && !own.is_empty() {

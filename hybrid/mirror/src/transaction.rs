@@ -20,7 +20,7 @@ use flowstone_wire::messages::{
     self, AddPartitionsToTxnRequest, EndTxnRequest, InitProducerIdRequest, ProduceRequest,
     TransactionalId,
 };
-use flowstone_wire::{ErrorCode, by_topic, string, topic_name, uuid_from_wire};
+use flowstone_wire::{ErrorCode, by_topic, string, topic_name};
 
 use crate::flow::{Flow, RETRY_AFTER};
 use crate::progress::ProgressReader;
@@ -355,12 +355,11 @@ impl<N: Network + Clone> Flow<N> {
 fn progress_of(shared: &Shared) -> Option<(Shared, Progress)> {
     let partition = shared.borrow();
     let producing = partition.producing.as_ref().filter(|it| Some(it.acked) != partition.copied)?;
-    let id = |id| uuid_from_wire(id).to_string();
     let progress = Progress {
         next: producing.acked.offset,
         epoch: producing.acked.epoch,
         target_end: producing.target_end,
-        topic_ids: Some((id(partition.route.source_id), id(partition.route.target_id))),
+        topic_ids: Some(partition.route.topic_ids()),
     };
     Some((shared.clone(), progress))
 }

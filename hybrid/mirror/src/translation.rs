@@ -8,8 +8,11 @@ const RUNS_MAX: usize = 256;
 /// Records with consecutive offsets in the source and in the target.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Run {
+    /// The first offset in the source.
     pub source: i64,
+    /// The first offset in the target.
     pub target: i64,
+    /// The number of records.
     pub count: i64,
 }
 

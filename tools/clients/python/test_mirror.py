@@ -3,17 +3,21 @@
 import base64
 import json
 import os
+import re
 import signal
 import socket
 import subprocess
 import threading
+import time
 from collections.abc import Callable, Iterator
 from pathlib import Path
 
 import pytest
 from confluent_kafka import Producer
+from harness import broker as brokers
 from harness import transactions
 from harness.certificates import Authority
+from harness.command import Command
 from harness.mirror import Mirror, Node, committed, produce
 from harness.places import REPO
 from harness.registry import USER_INFO, Registry
@@ -177,6 +181,7 @@ def test_mode_copy_does_not_double_the_records_of_a_promoted_topic(sites: Sites,
 def test_a_full_batch_may_grow_by_its_field_rule(sites: Sites, new_mirror: NewMirror, name: str, mode: str, tmp_path: Path) -> None:
     (a, b), rule = sites, {"r.topics": name, "r.format": "json", "r.keep": "id", "r.encrypt": "notes", "key.file": str(tmp_path / "keys")}
     a.cli(f"mirror keygen {tmp_path / 'keys'}")
+    (tmp_path / "keys").write_text((tmp_path / "keys").read_text(), "utf-16")  # As PowerShell saves it.
     a.cli(f"topics create {name}")
     # librdkafka fills a batch up to 1,000,000 bytes by default.
     produce(a, name, [json.dumps({"id": number, "notes": "n" * 2000}) for number in range(1000)], {"linger.ms": 60_000})
@@ -196,6 +201,89 @@ def test_offsets_that_the_target_has_lost_are_copied_again(sites: Sites, new_mir
     # Their expiry has the same effect.
     b.cli(f"groups delete {group}")
     until(lambda: committed(b, group, f"a.{name}") == 1)
+
+
+def test_the_offsets_of_many_groups_are_copied(sites: Sites, new_mirror: NewMirror, name: str) -> None:
+    (a, b), mirror, groups = sites, new_mirror({"mode": "exact"}), [f"{name}-{number}" for number in range(20)]
+    a.cli(f"topics create {name}")
+    produce(a, name, ["one", "two"])
+    for group in groups:
+        committed(a, group, name, 1)
+    mirror.start()
+    until(lambda: set(groups) <= set(b.cli.run("groups list").stdout.split()))
+    assert mirror.stop() == 0
+    for group in groups:
+        committed(a, group, name, 2)
+    mirror.rows("promote --to b --all")
+    assert [committed(b, group, f"a.{name}") for group in groups] == [2] * len(groups)
+
+
+def test_records_that_wait_for_a_slow_target_share_a_request(sites: Sites, new_mirror: NewMirror, name: str) -> None:
+    (a, b), mirror = sites, new_mirror({"mode": "exact"})
+    a.cli(f"topics create {name}")
+    produce(a, name, ["first"])
+    mirror.start()
+    until(mirror.has_caught_up)
+
+    def produce_requests() -> int:
+        return sum(len(re.findall(rb"\x00\x00\x00[\x09-\x0d]....\x00\x10flowstone-mirror", stream, re.DOTALL)) for stream in b.link.recorded())
+
+    before, producer = produce_requests(), Producer({"bootstrap.servers": a.bootstrap})
+    b.pause()
+    try:
+        for _ in range(100):
+            producer.produce(name, "small")
+            assert producer.flush(120) == 0
+            time.sleep(0.006)
+    finally:
+        b.go_on()
+    until(mirror.has_caught_up)
+    assert 0 < produce_requests() - before <= 40
+
+
+@pytest.fixture(scope="module")
+def with_acls(run_folder: Path) -> Iterator[list[brokers.Broker]]:
+    """Two clusters that allow everything on a resource without ACLs."""
+    settings = {"authorizer.class.name": "org.apache.kafka.metadata.authorizer.StandardAuthorizer", "allow.everyone.if.no.acl.found": "true"}
+    nodes = [brokers.Flowstone(run_folder / f"acls-{alias}", settings=settings) for alias in "ab"]
+    try:
+        yield [node.start() for node in nodes]
+    finally:
+        for node in nodes:
+            node.close()
+
+
+def mirror_with_acls(nodes: list[brokers.Broker], name: str, mode: str) -> Mirror:
+    clusters = {alias: {"bootstrap.servers": node.bootstrap} for alias, node in zip("ab", nodes, strict=True)}
+    return Mirror(nodes[0].folder / f"{name}.properties", clusters, {"a->b.enabled": "true", "topics": name, "group.id": name, "mode": mode})
+
+
+def test_copied_acls_allow_nobody_to_write(with_acls: list[brokers.Broker], name: str) -> None:
+    (a, b), mirror = (Command(node.bootstrap) for node in with_acls), mirror_with_acls(with_acls, name, "exact")
+    a(f"topics create {name}")
+    for principal, operation in (("ANONYMOUS", "All"), ("writer", "Write"), ("reader", "Describe")):
+        a(f"acls add --principal User:{principal} --operation {operation} --topic {name}")
+    b(f"acls add --principal User:ANONYMOUS --operation All --topic a.{name}")
+    until(lambda: len(a(f"acls list --topic {name}")) == 3)
+    mirror.start()
+    try:
+        until(lambda: any(row["principal"] == "User:reader" for row in b(f"acls list --topic a.{name}")))
+    finally:
+        mirror.stop(signal.SIGKILL)
+    copied = sorted((row["principal"], row["operation"].lower()) for row in b(f"acls list --topic a.{name}"))
+    assert copied == [("User:ANONYMOUS", "all"), ("User:ANONYMOUS", "read"), ("User:reader", "describe")]
+
+
+def test_a_plan_names_the_rights_that_the_target_refuses(with_acls: list[brokers.Broker], name: str) -> None:
+    (a, b), mirror = (Command(node.bootstrap) for node in with_acls), mirror_with_acls(with_acls, name, "copy")
+    a(f"topics create {name}")
+    until(lambda: [row["state"] for row in mirror.rows("plan")] == ["new"])
+    b(f"acls add --principal User:ANONYMOUS --operation Create --operation Describe --topic a.{name}")
+    b(f"acls add --principal User:other --operation All --group {name}")
+    b(f"acls add --principal User:other --operation All --transactional-id {name}-MirrorSourceConnector-0")
+    missing = [f"Write on the topic a.{name}", f"Read on the group {name}", f"Write on the transactional id {name}-MirrorSourceConnector-0"]
+    until(lambda: all(right in mirror.cli.run(f"plan -c {mirror.file}").stderr for right in missing))
+    assert [row["state"] for row in mirror.rows("plan", 1)] == ["refused"]
 
 
 def test_a_record_that_is_written_during_a_return_is_saved(sites: Sites, new_mirror: NewMirror, name: str) -> None:
@@ -301,6 +389,10 @@ def test_no_secret_reaches_the_link(sites: Sites, new_mirror: NewMirror, name: s
     until(lambda: mirror.has_logged(f"{name}-0 is stopped") and mirror.metric("stopped") == 1)
     until(lambda: transactions.read(b.bootstrap, f"a.{name}-other") == ["plain"] and transactions.read(b.bootstrap, f"a.{name}"))
     assert [json.loads(value) for value in transactions.read(b.bootstrap, f"a.{name}")] == [{"id": 1}]
+    until(lambda: [(row["state"], row["lag"]) for row in mirror.rows("status")] == [("stopped", 1), ("mirrored", 0)])
+    cause = mirror.fails("status", 0)
+    assert f"{name}-0 is stopped" in cause
+    assert "SECRET" not in cause
     assert any(b'"id"' in stream for stream in b.link.recorded())
     assert not any(b"SECRET" in stream for stream in b.link.recorded())
     assert not mirror.has_logged("SECRET")
@@ -379,6 +471,7 @@ def test_a_gap_stops_the_partition(sites: Sites, new_mirror: NewMirror, name: st
     a.cli(f"topics create {name}")
     mirror.start()
     until(lambda: mirror.has_logged("deleted and created again"))
+    assert "deleted and created again" in mirror.fails("status", 0)
 
 
 def test_a_gap_stops_a_partition_that_was_empty(sites: Sites, new_mirror: NewMirror, name: str) -> None:

@@ -1,6 +1,6 @@
 //! Turns the fetched batches of one partition into what is sent to the target.
 //!
-//! Invariant: every batch passes [`Fetched::protected`], so no byte of a protected topic is sent as it was read. After a
+//! Invariant: every batch passes `Fetched::protected`, so no byte of a protected topic is sent as it was read. After a
 //! batch that cannot be copied, nothing is sent: the batches before it are, and the next fetch reports the error.
 
 use bytes::Bytes;
@@ -20,14 +20,18 @@ const UNMERGED_BATCHES_MAX: usize = 4;
 const UNMERGED_BYTES_MIN: usize = 64 << 10;
 /// Batches are merged up to this size, before compression.
 const MERGED_BYTES_MAX: usize = 256 << 10;
+/// A batch with more decoded bytes is decoded twice instead of being held. A batch of 1 MB may inflate to 400 MB.
+const DECODED_BYTES_MAX: usize = 4 << 20;
 /// The most that a record takes besides its key, value and headers, and that a header takes besides its name and value.
 const RECORD_OVERHEAD: usize = 36;
 const HEADER_OVERHEAD: usize = 10;
 
 /// The records of one partition in one request: many batches in `mode = exact`, and one in `mode = copy`.
 #[derive(Debug)]
-pub(super) struct Chunk {
+pub struct Chunk {
+    /// Whole batches.
     pub bytes: Bytes,
+    /// Their records, without transaction markers.
     pub records: i64,
     /// Its end in the source.
     pub end: Position,
@@ -42,7 +46,8 @@ pub(super) type Chunks = (Vec<Chunk>, Position);
 type Protect<'a> = &'a dyn Fn(&Bytes) -> Result<Bytes, String>;
 
 /// The records of one partition in a response.
-pub(super) struct Fetched<'a> {
+pub struct Fetched<'a> {
+    /// Batches. The last one may be cut.
     pub records: &'a Bytes,
     /// The position of the fetch.
     pub from: Position,
@@ -52,7 +57,7 @@ pub(super) struct Fetched<'a> {
 
 impl Chunk {
     /// Moves the end of a mirror topic's partition to that of a source without records.
-    pub fn gap(end: Position, now: Timestamp) -> Self {
+    pub(super) fn gap(end: Position, now: Timestamp) -> Self {
         Self {
             bytes: gap_batch(Offset(end.offset), now),
             records: 0,
@@ -127,17 +132,12 @@ impl Fetched<'_> {
                 });
                 return Ok(());
             }
-            // All are decoded first, so that a batch is copied whole or not at all.
-            let all = records(&batch, &Limits::default())
-                .and_then(Iterator::collect::<Result<Vec<_>, _>>);
-            for record in all
-                .map_err(unreadable(&header))?
-                .iter()
-                .filter(|it| it.offset.0 >= self.from.offset)
-            {
-                merger.push(&header, record);
-            }
-            Ok(())
+            decode_whole(&batch, |record| {
+                if record.offset.0 >= self.from.offset {
+                    merger.push(&header, record);
+                }
+            })
+            .map_err(unreadable(&header))
         })?;
         merger.close();
         Ok((merger.chunks, end))
@@ -191,6 +191,34 @@ fn unreadable(header: &BatchHeader) -> impl Fn(BatchError) -> String {
     move |error| format!("the batch at offset {} cannot be read: {error}", header.base_offset)
 }
 
+/// Visits all records of a batch, or none if one cannot be read.
+fn decode_whole(batch: &Bytes, mut visit: impl FnMut(&Record)) -> Result<(), BatchError> {
+    let (mut held, mut bytes) = (Vec::new(), 0);
+    for record in records(batch, &Limits::default())? {
+        let record = record?;
+        bytes += size_of::<Record>() + bytes_max_of(&record);
+        if bytes <= DECODED_BYTES_MAX {
+            held.push(record);
+        }
+    }
+    if bytes <= DECODED_BYTES_MAX {
+        held.iter().for_each(visit);
+    } else {
+        drop(held);
+        records(batch, &Limits::default())?.flatten().for_each(|record| visit(&record));
+    }
+    Ok(())
+}
+
+/// The most that a record takes in a batch.
+fn bytes_max_of(record: &Record) -> usize {
+    let length = |field: Option<&[u8]>| field.map_or(0, <[u8]>::len);
+    let headers = record.headers.iter();
+    let headers: usize =
+        headers.map(|(name, value)| HEADER_OVERHEAD + name.len() + length(value)).sum();
+    RECORD_OVERHEAD + length(record.key.as_deref()) + length(record.value.as_deref()) + headers
+}
+
 /// Builds new batches of single records.
 struct Merger {
     bytes_max: usize,
@@ -206,10 +234,7 @@ impl Merger {
             record.value.as_deref(),
             record.headers.iter().collect::<Vec<_>>(),
         );
-        let length = |field: Option<&[u8]>| field.map_or(0, <[u8]>::len);
-        let of_headers: usize =
-            headers.iter().map(|(name, value)| HEADER_OVERHEAD + name.len() + length(*value)).sum();
-        let bytes = RECORD_OVERHEAD + length(key) + length(value) + of_headers;
+        let bytes = bytes_max_of(record);
         if self
             .open
             .as_ref()

@@ -6,6 +6,7 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use flowstone_batch::BatchHeader;
 use flowstone_client::{AbortedTransactions, Connection, Error, Network, check};
+use flowstone_types::Instant;
 use flowstone_wire::messages::FetchRequest;
 use flowstone_wire::messages::fetch_request::{FetchPartition, FetchTopic};
 use flowstone_wire::messages::fetch_response::PartitionData;
@@ -13,6 +14,7 @@ use flowstone_wire::{ErrorCode, by_topic};
 
 use super::Key;
 use super::batches::{Chunk, Chunks, Fetched};
+use super::resume::{fetch_one, lost};
 use crate::config::Mode;
 use crate::flow::{Flow, RETRY_AFTER};
 use crate::state::{Partition, Position, Shared};
@@ -34,13 +36,13 @@ pub(super) struct Read {
 }
 
 impl<N: Network + Clone> Flow<N> {
-    /// An error of one partition pauses or stops that partition only.
+    /// An error of one partition pauses or stops that partition only. Also returns the bytes that the source has sent.
     pub(super) async fn fetch(
         &self,
         source: &Connection<N::Socket>,
         partitions: &[Shared],
         bytes: usize,
-    ) -> Result<Vec<Read>, Error> {
+    ) -> Result<(Vec<Read>, usize), Error> {
         let version = source.version::<FetchRequest>()?;
         let mut asked = BTreeMap::new();
         let wanted = partitions.iter().map(|shared| {
@@ -71,7 +73,7 @@ impl<N: Network + Clone> Flow<N> {
             .with_isolation_level(self.config.isolation as i8);
         let response = source.call_in(version, &request).await?;
         check(|| format!("fetch from {}", source.address()), response.error_code, None)?;
-        let mut reads = Vec::new();
+        let (mut reads, mut fetched) = (Vec::new(), 0);
         for topic in response.responses {
             for data in topic.partitions {
                 let key = Key((topic.topic.clone(), topic.topic_id), data.partition_index);
@@ -80,6 +82,7 @@ impl<N: Network + Clone> Flow<N> {
                 if partition.generation != generation {
                     continue;
                 }
+                fetched += data.records.as_ref().map_or(0, Bytes::len);
                 match self.take(&mut partition, data) {
                     Ok(Some((chunks, end))) => {
                         reads.push(Read { partition: shared.clone(), generation, chunks, end });
@@ -93,10 +96,32 @@ impl<N: Network + Clone> Flow<N> {
                 }
             }
         }
-        Ok(reads)
+        Ok((reads, fetched))
     }
 
-    /// `None` if the source has nothing new.
+    /// Why a lane would stop this partition at its next batch. A schema of the field rule is waited for until `deadline`.
+    pub(crate) async fn refusal_of_next_batch(
+        &self,
+        source: &Connection<N::Socket>,
+        mut partition: Partition,
+        deadline: Instant,
+    ) -> Result<Option<String>, Error> {
+        let (route, offset) = (&partition.route, partition.read.offset);
+        let name = (&*route.source, route.source_id, partition.index);
+        let data = fetch_one(source, name, offset, 1, self.config.isolation).await?;
+        loop {
+            let generation = partition.generation;
+            match self.take(&mut partition, data.clone()) {
+                Err(Error::Invalid(why)) => return Ok(Some(why)),
+                Ok(_) if partition.generation != generation && self.now() < deadline => {
+                    self.sleep(RETRY_AFTER).await;
+                }
+                _ => return Ok(None),
+            }
+        }
+    }
+
+    /// `None` if the source has nothing new, or if the partition pauses for a schema.
     fn take(
         &self,
         partition: &mut Partition,
@@ -105,10 +130,7 @@ impl<N: Network + Clone> Flow<N> {
         let (route, from) = (partition.route.clone(), partition.read);
         check(|| format!("fetch of {}-{}", route.source, partition.index), data.error_code, None)?;
         if data.diverging_epoch.end_offset >= 0 {
-            return Err(Error::Invalid(super::resume::lost(
-                data.diverging_epoch.end_offset,
-                from.offset,
-            )));
+            return Err(Error::Invalid(lost(data.diverging_epoch.end_offset, from.offset)));
         }
         let now = self.host.wall_clock();
         partition.source_ends_at(data.high_watermark, now.0);

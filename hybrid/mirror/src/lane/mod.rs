@@ -3,7 +3,7 @@
 //! A lane fetches again while its writes are on their way, until they fill its window. So the round trip to the target
 //! does not limit it, and a broker that hangs holds up only its own lanes.
 
-mod batches;
+pub(crate) mod batches;
 mod fetch;
 pub(crate) mod resume;
 mod write;
@@ -31,8 +31,14 @@ const GROWS_WITHIN: Duration = Duration::from_secs(2);
 const SHRINKS_AFTER: Duration = Duration::from_secs(15);
 /// A fetch fills this part of the window.
 const FETCHES_PER_WINDOW: usize = 4;
-/// Unanswered Produce requests of a lane.
+/// Unanswered Produce requests of a lane. With so many, the lane does not fetch: the records wait in the source's log,
+/// and then share one request.
 const REQUESTS_MAX: usize = 32;
+/// A lane that is up to date fetches at most once in this time, so that a stream of small batches costs few requests.
+const LINGER: Duration = Duration::from_millis(5);
+/// A lane is up to date if a fetch brings less than this, and less than half of its limit. The bytes count before
+/// the field rules, which may leave little of a full fetch.
+const BACKLOG_BYTES_MIN: usize = 512 << 10;
 /// The pause of a lane whose partitions are all paused.
 const IDLE_FOR: Duration = Duration::from_millis(100);
 /// First version of Fetch and Produce that names topics by their id.
@@ -99,7 +105,8 @@ impl<N: Network + Clone> Flow<N> {
             let lanes = self.config.flows * self.state.borrow().lanes.len().max(1);
             let window = (WINDOWS_BYTES / lanes).min(outlet.window.get());
             let window = window.clamp(WINDOW_BYTES_MIN, WINDOW_BYTES_MAX);
-            self.until(|_| unanswered.get() < window && !self.is_stopping.get()).await;
+            let has_room = || unanswered.get() < window && !writes.is_full();
+            self.until(|_| has_room() && !self.is_stopping.get()).await;
             if let Some(error) = outlet.failure.take() {
                 return Err(error);
             }
@@ -116,7 +123,8 @@ impl<N: Network + Clone> Flow<N> {
             // A full response leaves out the last partitions, so each must be the first in turn.
             turn = (turn + 1) % partitions.len();
             partitions.rotate_left(turn);
-            let reads = self.fetch(&source, &partitions, window / FETCHES_PER_WINDOW).await?;
+            let (limit, next_fetch) = (window / FETCHES_PER_WINDOW, self.now().after(LINGER));
+            let (reads, fetched) = self.fetch(&source, &partitions, limit).await?;
             let admitted = self.admit(reads).await;
             let (began, mut total) = (self.now(), 0);
             for write in admitted {
@@ -130,6 +138,9 @@ impl<N: Network + Clone> Flow<N> {
                     outlet.window.update(|it| next_window(it, total, self.now().since(began)));
                     self.change(|_| unanswered.update(|all| all - bytes));
                 });
+            }
+            if fetched < BACKLOG_BYTES_MIN.min(limit / 2) && began < next_fetch {
+                self.sleep(next_fetch.since(began)).await;
             }
         }
     }

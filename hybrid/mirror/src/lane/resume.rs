@@ -8,9 +8,10 @@ use bytes::Bytes;
 use flowstone_batch::{BatchHeader, batches};
 use flowstone_client::{Connection, Error, IsolationLevel, Network, Socket, check};
 use flowstone_wire::messages::fetch_request::FetchPartition;
+use flowstone_wire::messages::fetch_response::PartitionData;
 use flowstone_wire::messages::list_offsets_request::{ListOffsetsPartition, ListOffsetsTopic};
 use flowstone_wire::messages::{BrokerId, FetchRequest, ListOffsetsRequest};
-use flowstone_wire::{ErrorCode, Uuid, by_topic, uuid_from_wire};
+use flowstone_wire::{ErrorCode, Uuid, by_topic};
 
 use super::fetch::fetch_request;
 use super::{Key, unanswered};
@@ -108,23 +109,8 @@ impl<N: Network + Clone> Flow<N> {
 
     fn resume_copy(&self, partition: &mut Partition, range: Range) -> Result<(), Error> {
         if partition.producing.is_none() {
-            let id = |id| uuid_from_wire(id).to_string();
-            let (source_id, target_id) =
-                (id(partition.route.source_id), id(partition.route.target_id));
-            let progress = self.state.borrow().transaction.progress.get(&partition.name()).cloned();
-            // A new topic in the target is filled from the start.
-            let progress =
-                progress.filter(|it| it.topic_ids.as_ref().is_none_or(|(_, id)| *id == target_id));
-            if progress
-                .as_ref()
-                .and_then(|it| it.topic_ids.as_ref())
-                .is_some_and(|(id, _)| *id != source_id)
-            {
-                let target = &partition.route.target;
-                return Err(Error::Invalid(format!(
-                    "the source's topic was deleted and created again. Delete {target} in the target to copy the new topic"
-                )));
-            }
+            let stored = self.state.borrow().transaction.progress.get(&partition.name()).cloned();
+            let progress = partition.route.own_progress(stored.as_ref()).map_err(Error::Invalid)?;
             let start = Position { offset: range.0, epoch: -1 };
             let copied =
                 progress.as_ref().map_or(start, |it| Position { offset: it.next, epoch: it.epoch });
@@ -259,34 +245,41 @@ async fn batch_at<S: Socket>(
 /// The whole batches from this offset on: about `bytes`, and at least one. It is empty if there is none.
 pub(crate) async fn batches_from<S: Socket>(
     leader: &Connection<S>,
-    (topic, id, index): (&str, Uuid, i32),
+    partition: (&str, Uuid, i32),
     offset: i64,
     bytes: i32,
 ) -> Result<Bytes, Error> {
+    let data = fetch_one(leader, partition, offset, bytes, IsolationLevel::ReadUncommitted).await?;
+    if data.error_code == ErrorCode::OffsetOutOfRange as i16 {
+        return Ok(Bytes::new());
+    }
+    check(|| format!("fetch of {}-{}", partition.0, partition.2), data.error_code, None)?;
+    let records = data.records.unwrap_or_default();
+    let length: usize =
+        batches(&records).map_while(Result::ok).map(|(_, _, batch)| batch.len()).sum();
+    Ok(records.slice(..length))
+}
+
+/// Fetches one partition without waiting for records. The caller checks the partition's error code.
+pub(super) async fn fetch_one<S: Socket>(
+    leader: &Connection<S>,
+    (topic, id, index): (&str, Uuid, i32),
+    offset: i64,
+    bytes: i32,
+    isolation: IsolationLevel,
+) -> Result<PartitionData, Error> {
     let version = leader.version::<FetchRequest>()?;
     let wanted = FetchPartition::default()
         .with_partition(index)
         .with_fetch_offset(offset)
         .with_partition_max_bytes(bytes);
-    let request =
-        fetch_request([(Key::new(version, topic, id, index), wanted)]).with_max_bytes(bytes);
+    let request = fetch_request([(Key::new(version, topic, id, index), wanted)])
+        .with_max_bytes(bytes)
+        .with_isolation_level(isolation as i8);
     let response = leader.call_in(version, &request).await?;
-    let what = || format!("fetch of {topic}-{index}");
-    check(what, response.error_code, None)?;
-    let data = response
-        .responses
-        .iter()
-        .flat_map(|it| &it.partitions)
-        .next()
-        .ok_or_else(|| unanswered(leader))?;
-    if data.error_code == ErrorCode::OffsetOutOfRange as i16 {
-        return Ok(Bytes::new());
-    }
-    check(what, data.error_code, None)?;
-    let records = data.records.clone().unwrap_or_default();
-    let length: usize =
-        batches(&records).map_while(Result::ok).map(|(_, _, batch)| batch.len()).sum();
-    Ok(records.slice(..length))
+    check(|| format!("fetch of {topic}-{index}"), response.error_code, None)?;
+    let mut partitions = response.responses.into_iter().flat_map(|it| it.partitions);
+    partitions.next().ok_or_else(|| unanswered(leader))
 }
 
 /// The offsets of partitions that one broker leads, in the same order.

@@ -18,7 +18,7 @@ const SAMPLE_CHARS_MAX: usize = 300;
 #[derive(Args, Debug)]
 #[command(after_help = "\
 The sample is the first value of a topic after its field rule.
-The exit status is 1 if a selected topic cannot be copied, or if a field rule matches no selected topic.
+The exit status is 1 if a selected topic cannot be copied, if a right is missing, or if a field rule matches no selected topic.
 
 Examples:
   flowstone mirror plan -c mm2.properties")]
@@ -69,6 +69,8 @@ impl Plan {
             let ((mut source, mut target), name) = (flow.clients(), flow.config.name());
             let topics = loaded.events.run(flow.survey(&mut source, &mut target))?;
             problems.extend(flow.unused_rules().iter().map(|why| format!("{name}: {why}")));
+            let missing = loaded.events.run(flow.missing_rights(&mut target))?;
+            problems.extend(missing.iter().map(|why| format!("{name}: {why}")));
             for mut topic in topics {
                 let mut sample = None;
                 if matches!(topic.step, Step::Create | Step::Copy) {
@@ -112,7 +114,7 @@ impl Status {
         Ok(self.rows(|why| eprintln!("flowstone: {why}"))?.print(common.json)?)
     }
 
-    /// A row for each partition. `refused` gets each topic that cannot be copied, with the reason.
+    /// A row for each partition. `refused` gets each topic or partition that cannot be copied, with the reason.
     pub fn rows(&self, mut refused: impl FnMut(String)) -> anyhow::Result<Table> {
         let loaded = self.file.load()?;
         let mut table =
@@ -124,18 +126,24 @@ impl Status {
                 let why = problem(&topic.step).unwrap_or_default();
                 refused(format!("{name}: topic {}: {why}", topic.source.name));
             }
-            for (topic, partitions) in topics.iter().zip(loaded.events.run(flow.status(
-                &mut source,
-                &mut target,
-                &topics,
-            ))?) {
+            let mut partitions =
+                loaded.events.run(flow.status(&mut source, &mut target, &topics))?;
+            loaded.events.run(flow.find_refused_batches(&mut source, &topics, &mut partitions))?;
+            for (topic, partitions) in topics.iter().zip(partitions) {
                 for it in partitions {
                     let is_copied = matches!(topic.step, Step::Create | Step::Copy);
                     let state = match it.copied {
                         Some(copied) if is_copied && copied < it.start => "gap",
                         Some(copied) if is_copied && copied > it.end => "ahead",
+                        _ if is_copied && it.problem.is_some() => "stopped",
                         _ => state(&topic.step),
                     };
+                    if let ("stopped", Some(why)) = (state, &it.problem) {
+                        refused(format!(
+                            "{name}: {}-{} is stopped: {why}",
+                            topic.source.name, it.index
+                        ));
+                    }
                     let [copied, lag] =
                         [it.copied, Some(it.lag())].map(|it| json!(it.filter(|_| is_copied)));
                     table.push([

@@ -1,0 +1,79 @@
+//! The rights that the mirror lacks in the target. Nothing is written to find them.
+
+use flowstone_client::{Cluster, Error, Network, check};
+use flowstone_types::AclOperation;
+use flowstone_wire::messages::metadata_request::MetadataRequestTopic;
+use flowstone_wire::messages::{
+    DescribeGroupsRequest, DescribeTransactionsRequest, GroupId, MetadataRequest,
+};
+use flowstone_wire::{ErrorCode, string, topic_name};
+
+use crate::config::Mode;
+use crate::flow::Flow;
+
+/// First version of Metadata that tells the operations which the client may use (KIP-430).
+const OPERATIONS_SINCE: i16 = 8;
+
+impl<N: Network + Clone> Flow<N> {
+    /// Checks the rights on a topic of the target, which need not exist.
+    pub(crate) async fn check_rights_on_copy(
+        &self,
+        target: &mut Cluster<N>,
+        name: &str,
+    ) -> Result<(), Error> {
+        if target.any().await?.version::<MetadataRequest>()? < OPERATIONS_SINCE {
+            return Ok(());
+        }
+        let wanted = MetadataRequestTopic::default().with_name(Some(topic_name(name)));
+        let request = MetadataRequest::default()
+            .with_topics(Some(vec![wanted]))
+            .with_allow_auto_topic_creation(false)
+            .with_include_topic_authorized_operations(true);
+        let reads = (self.config.mode == Mode::Exact).then_some(AclOperation::Read);
+        for topic in target.call_any(|_| request).await?.topics {
+            if topic.error_code == ErrorCode::TopicAuthorizationFailed as i16 {
+                check(|| format!("topic {name}"), topic.error_code, None)?;
+            }
+            let allows =
+                |it: AclOperation| topic.topic_authorized_operations & (1 << it.number()) != 0;
+            let mut needed = [AclOperation::Write].into_iter().chain(reads);
+            // The topic was described, so a broker whose list lacks Describe does not fill that list.
+            if allows(AclOperation::Describe)
+                && let Some(missing) = needed.find(|it| !allows(*it))
+            {
+                return Err(Error::Invalid(self.lacks(missing, &format!("topic {name}"))));
+            }
+        }
+        Ok(())
+    }
+
+    /// A message for the flow's group, and for its first transactional id, if the mirror may not even describe them.
+    /// Any broker answers that, also one that is not their coordinator.
+    pub async fn missing_rights(&self, target: &mut Cluster<N>) -> Result<Vec<String>, Error> {
+        let (mut missing, group) = (Vec::new(), &self.config.group);
+        let request = DescribeGroupsRequest::default().with_groups(vec![GroupId(string(group))]);
+        let groups = target.call_any(|_| request).await?.groups;
+        if groups.iter().any(|it| it.error_code == ErrorCode::GroupAuthorizationFailed as i16) {
+            missing.push(self.lacks(AclOperation::Read, &format!("group {group}")));
+        }
+        if self.config.mode == Mode::Copy
+            && target.any().await?.speaks::<DescribeTransactionsRequest>()
+        {
+            let id = self.transactional_id();
+            let request =
+                DescribeTransactionsRequest::default().with_transactional_ids(vec![id.clone()]);
+            let states = target.call_any(|_| request).await?.transaction_states;
+            let refused = ErrorCode::TransactionalIdAuthorizationFailed as i16;
+            if states.iter().any(|it| it.error_code == refused) {
+                let resource = format!("transactional id {}", id.0);
+                missing.push(self.lacks(AclOperation::Write, &resource));
+            }
+        }
+        Ok(missing)
+    }
+
+    fn lacks(&self, operation: AclOperation, resource: &str) -> String {
+        let target = &self.config.target.alias;
+        format!("the mirror lacks {operation:?} on the {resource} in {target}. Add an ACL")
+    }
+}
