@@ -1,16 +1,16 @@
-//! The readers of the field rules: JSON, Avro and Protobuf, and the schemas of the last two.
+//! The readers of the field rules: JSON, Avro and Protobuf, the schemas of the last two, key files, and encrypted fields.
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
-use flowstone_batch::{BatchBuilder, Limits, records};
+use flowstone_batch::{BatchBuilder, Limits, Record, records};
 use flowstone_protect::{Keys, Rules, SchemaId, SchemaText, Schemas, decrypt};
 use flowstone_types::{Offset, Timestamp};
-use serde_json::{Map, Value};
+use serde_json::{Map, Value, json};
 
 /// The schema 7 of the registry.
 const FRAMING: [u8; 5] = [0, 0, 0, 0, 7];
-const KEYS: &str = "key.00000001 = AgICAgICAgICAgICAgICAgICAgICAgICAgICAgICAgI=";
+const KEYS: &str = "key.0000002a = AgICAgICAgICAgICAgICAgICAgICAgICAgICAgICAgI=";
 
 /// What passes is what a filter on the tree of serde_json leaves.
 pub(crate) fn json(value: &[u8]) {
@@ -47,6 +47,38 @@ pub(crate) fn avro(data: &[u8]) {
 
 pub(crate) fn protobuf(data: &[u8]) {
     with_schema("protobuf", data, |schema| STANDARD.encode(schema));
+    with_schema("protobuf", data, |schema| String::from_utf8_lossy(schema).into_owned());
+}
+
+/// What is read is written and read as the same.
+pub(crate) fn key_file(data: &[u8]) {
+    if let Ok(text) = Keys::parse(data).map(|keys| keys.to_text()) {
+        assert_eq!(Keys::parse(text.as_bytes()).map(|keys| keys.to_text()), Ok(text));
+    }
+}
+
+/// The input is the text of a field. The corpus has `"text"` encrypted, and no changed copy of it opens to another value.
+pub(crate) fn encrypted(data: &[u8]) {
+    let keys = Keys::parse(KEYS.as_bytes()).expect("it is a key file");
+    let open = |value: &[u8]| {
+        let record = first_record(&batch_of(value)).expect("it has one");
+        decrypt("plant.orders", &record, &keys, &Schemas::default())
+    };
+    drop(open(data));
+    let value = json!({ "a": { "b": String::from_utf8_lossy(data) } }).to_string();
+    if let Ok(Some(opened)) = open(value.as_bytes()) {
+        assert!(opened == value.as_bytes() || opened == br#"{"a":{"b":"text"}}"#);
+    }
+}
+
+fn batch_of(value: &[u8]) -> Bytes {
+    let mut batch = BatchBuilder::new(Offset(0));
+    batch.push(Timestamp(0), None, Some(value), &[]);
+    batch.build()
+}
+
+fn first_record(batch: &Bytes) -> Option<Record> {
+    Some(records(batch, &Limits::default()).expect("a batch").next()?.expect("a record"))
 }
 
 /// The input is a schema, the framing, and a value.
@@ -70,10 +102,9 @@ fn any_format(format: &str, value: &[u8], schemas: &Schemas) -> Option<Bytes> {
         ];
         let rules =
             Rules::parse(usual.into_iter().chain(paths.iter().copied())).expect("it is a rule");
-        let mut batch = BatchBuilder::new(Offset(0));
-        batch.push(Timestamp(0), None, Some(value), &[]);
-        let batch = rules.for_topic("t")?.apply("t", &batch.build(), &keys, schemas).ok()?.batch;
-        Some(records(&batch, &Limits::default()).expect("a batch").next()?.expect("a record"))
+        first_record(
+            &rules.for_topic("t")?.apply("t", &batch_of(value), &keys, schemas).ok()?.batch,
+        )
     };
     let all = [("r.keep", "*")];
     let changes =

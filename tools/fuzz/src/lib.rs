@@ -6,12 +6,14 @@
 //!
 //! Invariant: a target is a function of its input alone, so that what was found once is found again.
 
+mod backup;
 mod batches;
 mod bytes_in;
 mod config;
 mod field_rules;
 mod files;
 mod groups;
+mod mirror;
 mod mutate;
 mod quorum;
 mod store;
@@ -179,6 +181,31 @@ pub const TARGETS: &[Target] = &[
         64 * KIB,
         field_rules::protobuf,
     ),
+    target_of("key_file", "a key file", (64, 8 * KIB), 64 * KIB, field_rules::key_file),
+    target_of("encrypted", "an encrypted field", (512, MIB), 64 * KIB, field_rules::encrypted),
+    target_of("mirror_config", "mm2.properties", (4 * KIB, 128 * MIB), 2 * KIB, mirror::properties),
+    target_of(
+        "mirror_progress",
+        "a record of MirrorMaker 2's offsets topic",
+        (512, 16 * KIB),
+        64 * KIB,
+        mirror::progress,
+    ),
+    target_of(
+        "mirror_fetch",
+        "the batches of a mirror's source",
+        (KIB, INFLATED),
+        64 * KIB,
+        mirror::fetched,
+    ),
+    target_of(
+        "backup",
+        "a backup's manifest, index and segment",
+        (KIB, INFLATED),
+        64 * KIB,
+        backup::objects,
+    ),
+    target_of("s3", "the XML of S3, and a credentials file", (512, 16 * KIB), 64 * KIB, backup::s3),
     target_of("config", "server.properties", (KIB, MIB), 64 * KIB, config::properties),
     target_of(
         "group_records",

@@ -15,8 +15,8 @@ const SEED: u64 = 1;
 /// Bent copies of each file of a target's corpus, unless `BENT` is set. Slow targets get fewer.
 fn copies(target: &str) -> u64 {
     match target {
-        "config" => 10,
-        "store" | "json" | "avro" | "protobuf" => 60,
+        "config" | "mirror_config" => 10,
+        "store" | "json" | "avro" | "protobuf" | "mirror_fetch" | "backup" => 60,
         _ => 200,
     }
 }
@@ -88,7 +88,7 @@ macro_rules! targets {
 
 targets! {
     frame, request, response, batch, inflate, segment, journal, index, producers, checkpoint, store, raft, control, metadata, snapshot,
-    json, avro, protobuf,
+    json, avro, protobuf, key_file, encrypted, mirror_config, mirror_progress, mirror_fetch, backup, s3,
     config, group_records, group_requests,
 }
 
@@ -97,6 +97,26 @@ targets! {
 fn memory_is_counted() {
     let held = most_held(|| drop(vec![1u8; 100_000]));
     assert!((100_000..101_000).contains(&held), "{held}");
+}
+
+/// `mode = copy` opens a batch that the target cannot take as it is.
+#[test]
+fn the_mirror_does_not_hold_what_a_batch_inflates_to() {
+    use flowstone_batch::{BatchBuilder, Codec};
+    use flowstone_client::AbortedTransactions;
+    use flowstone_mirror::{Fetched, Position};
+    use flowstone_types::{Offset, Timestamp};
+    let mut batch = BatchBuilder::new(Offset(0)).compressed(Codec::Zstd, None);
+    for _ in 0..6_000 {
+        batch.push(Timestamp(0), None, Some(&[0; 4 << 10]), &[]);
+    }
+    let from = Position { offset: 1, epoch: -1 };
+    let fetched = Fetched { records: &batch.build(), from, protect: None };
+    let held = most_held(|| {
+        let (chunks, _) = fetched.copy(AbortedTransactions::default(), 1 << 20).unwrap();
+        assert_eq!(chunks.iter().map(|chunk| chunk.records).sum::<i64>(), 5_999);
+    });
+    assert!(held <= 12 << 20, "{held} bytes held");
 }
 
 /// S40. What a batch inflates to is not held: neither where it is taken, nor where it is refused, nor as one record.

@@ -1,0 +1,143 @@
+//! What a backup reads from its store: manifests, indexes, segments, and the answers of S3.
+
+use std::cell::RefCell;
+use std::collections::BTreeMap;
+use std::rc::Rc;
+
+use flowstone_backup::s3::{Credentials, error_code, listing};
+use flowstone_backup::{
+    Archive, Manifest, Page, Sizes, Store, StoreError, Topic, Writer, cut, raised_limits,
+};
+use flowstone_protect::Keys;
+use flowstone_tls::{hex, sha256};
+
+use crate::bytes_in::with_right_crcs;
+
+const MANIFEST: &str = "manifests/00000000000000000001.json";
+const KEYS: &str = "key.0000002a = AgICAgICAgICAgICAgICAgICAgICAgICAgICAgICAgI=";
+const NOW: i64 = 1 << 40;
+/// An index may name one segment many times.
+const SEGMENTS_MAX: usize = 20;
+
+/// The input is a manifest's line, an index's line, and a segment. In the lines, `INDEX` and `SEGMENT` stand for the
+/// checksums of those objects, so that the code behind the checksums is reached.
+///
+/// A backup that can be read can be restored, continued and expired, and its next manifest can be read.
+pub(crate) fn objects(data: &[u8]) {
+    let mut parts = data.splitn(3, |byte| *byte == b'\n');
+    let [manifest, index, segment] = [(); 3].map(|()| parts.next().unwrap_or_default());
+    let segment = with_right_crcs(segment, false).to_vec();
+    let filled = |line: &[u8]| String::from_utf8_lossy(line).replace("SEGMENT", &hash(&segment));
+    let index = filled(index).into_bytes();
+    let manifest = filled(manifest).replace("INDEX", &hash(&index));
+    let store = Memory { objects: Rc::default(), index, segment };
+    let archive = |keys| Archive::new(Box::new(store.clone()), keys);
+
+    store.set(MANIFEST, data.to_vec());
+    store.set("latest", data.to_vec());
+    drop((archive(None).latest(), archive(None).manifest(1)));
+    store.set(MANIFEST, with_heading(data, true));
+    assert!(archive(Keys::parse(KEYS.as_bytes()).ok()).manifest(1).is_err(), "it is not encrypted");
+
+    store.set(MANIFEST, with_heading(manifest.as_bytes(), false));
+    if let Ok(manifest) = archive(None).manifest(1) {
+        restore(&archive(None), &manifest);
+        if let Some(number) = continued(archive(None), &store.segment) {
+            archive(None).manifest(number).expect("the writer's manifest can be read");
+        }
+    }
+}
+
+fn restore(archive: &Archive, manifest: &Manifest) {
+    let limits = [("retention.ms".to_owned(), "1".to_owned())].into();
+    for topic in manifest.topics.values() {
+        drop(raised_limits(topic, &limits, NOW));
+    }
+    for place in manifest.places() {
+        for segment in archive.segments(manifest, place, 0).take(SEGMENTS_MAX).flatten() {
+            drop(cut(&segment, 5));
+        }
+    }
+}
+
+/// Returns the number of the last manifest that it has written.
+fn continued(archive: Archive, batches: &[u8]) -> Option<u64> {
+    let sizes = Sizes { index_entries: 2, ..Sizes::default() };
+    let mut writer = Writer::open(archive, None, sizes).ok()?;
+    let before = writer.manifest().topics.len();
+    writer.see_topics(
+        vec![Topic { name: "\0".to_owned(), id: "\0".to_owned(), ..Topic::default() }],
+        NOW,
+    );
+    assert_eq!(writer.manifest().topics.len(), before + 1, "a new topic replaces none");
+    for place in writer.manifest().places() {
+        drop(writer.append(place, batches));
+        writer.see_log_start(place, 1, 1000, NOW);
+        writer.forget_group_offsets(place.generation, NOW);
+    }
+    writer.commit(NOW).ok()?;
+    writer.expire(1000, NOW + 1000).ok()?;
+    writer.commit(NOW + 1000).ok()
+}
+
+fn hash(bytes: &[u8]) -> String {
+    hex(&sha256(bytes))
+}
+
+fn with_heading(body: &[u8], encrypted: bool) -> Vec<u8> {
+    let sum = hash(format!("{MANIFEST} 1 {encrypted} {}", hash(body)).as_bytes());
+    let heading = serde_json::json!({ "version": 1, "encrypted": encrypted, "sha256": sum });
+    [heading.to_string().as_bytes(), b"\n", body].concat()
+}
+
+/// Each index and each segment that was not written is the one of the input.
+#[derive(Clone)]
+struct Memory {
+    objects: Rc<RefCell<BTreeMap<String, Vec<u8>>>>,
+    index: Vec<u8>,
+    segment: Vec<u8>,
+}
+
+impl Memory {
+    fn set(&self, name: &str, bytes: Vec<u8>) {
+        self.objects.borrow_mut().insert(name.to_owned(), bytes);
+    }
+}
+
+impl Store for Memory {
+    fn get(&self, name: &str) -> Result<Option<Vec<u8>>, StoreError> {
+        let other =
+            if name.rsplit('.').next() == Some("log") { &self.segment } else { &self.index };
+        Ok(Some(self.objects.borrow().get(name).unwrap_or(other).clone()))
+    }
+
+    fn put(&self, name: &str, bytes: &[u8]) -> Result<(), StoreError> {
+        self.set(name, bytes.to_vec());
+        Ok(())
+    }
+
+    fn create(&self, name: &str, bytes: &[u8]) -> Result<bool, StoreError> {
+        self.put(name, bytes).map(|()| true)
+    }
+
+    fn delete(&self, name: &str) -> Result<(), StoreError> {
+        self.objects.borrow_mut().remove(name);
+        Ok(())
+    }
+
+    fn list(&self, directory: &str, _: Option<&str>) -> Result<Page, StoreError> {
+        let objects = self.objects.borrow();
+        let names = objects.keys().filter_map(|name| name.strip_prefix(directory));
+        Ok(Page { names: names.map(str::to_owned).collect(), next: None })
+    }
+}
+
+/// Only a listing is taken for one, an error code can be printed, and credentials fit into a header.
+pub(crate) fn s3(data: &[u8]) {
+    let text = String::from_utf8_lossy(data);
+    assert!(listing(data, "b/").is_none() || text.contains("ListBucketResult"));
+    assert!(error_code(data).is_none_or(|code| code.bytes().all(|byte| byte.is_ascii_graphic())));
+    if let Some(credentials) = Credentials::parse(&text, "default") {
+        assert!(!credentials.id.is_empty() && !credentials.id.contains(['\r', '\n']));
+    }
+}
