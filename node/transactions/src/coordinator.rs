@@ -357,7 +357,8 @@ pub const fn is_valid_id(id: &str) -> bool {
 }
 
 /// Whether a producer relies on this answer, and does not ask another coordinator. With version 1, a request for a
-/// successor's transaction looks like a retry. A successful verification only repeats what the producer was told before.
+/// successor's transaction looks like a retry. A successful verification only repeats what the producer was told before, and a
+/// partition's leader asks no coordinator that is older than the producer's last marker.
 fn is_final(answer: &Answer, is_verification: bool) -> bool {
     match answer {
         Ok(reply) => !is_verification || !reply.missing.is_empty(),

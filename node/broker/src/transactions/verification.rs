@@ -12,7 +12,7 @@ use flowstone_replicas::replication::broker_address::address;
 use flowstone_replicas::traffic::add;
 use flowstone_runtime::sleep;
 use flowstone_transactions::{Operation, Partitions, Producer, Text, Version, is_valid_id};
-use flowstone_types::PartitionId;
+use flowstone_types::{LeaderEpoch, PartitionId};
 use flowstone_wire::ErrorCode;
 use flowstone_wire::transactions::{AddTransaction, topics_of};
 use std::future::ready;
@@ -69,10 +69,10 @@ pub async fn verify(
                 Err(refusal) => results[at] = Err(Unverified::Refused(refusal)),
             }
         }
-        if tickets.is_empty() {
-            break;
-        }
-        let answers = ask(shard, writer, tickets.iter().map(|(at, _)| writes[*at].0)).await;
+        let epoch_min = tickets.iter().map(|(_, ticket)| ticket.coordinator_epoch()).max();
+        let Some(epoch_min) = epoch_min else { break };
+        let ids = tickets.iter().map(|(at, _)| writes[*at].0);
+        let answers = ask(shard, writer, epoch_min, ids).await;
         let (mut places, mut verified, mut refused) = (Vec::new(), Vec::new(), Vec::new());
         for ((at, ticket), answer) in tickets.into_iter().zip(answers) {
             match answer {
@@ -121,10 +121,12 @@ pub async fn verify(
     results
 }
 
-/// Asks the coordinator about each partition.
+/// Asks the coordinator about each partition. A coordinator below `epoch_min` was replaced, but may not know that. It would
+/// verify a write for a transaction that its successor has ended.
 async fn ask(
     shard: &Rc<Shard>,
     writer: &Writer<'_>,
+    epoch_min: LeaderEpoch,
     ids: impl Iterator<Item = PartitionId>,
 ) -> Vec<Result<(), ErrorCode>> {
     let named: Vec<(Option<Text>, i32)> =
@@ -149,7 +151,7 @@ async fn ask(
     let image = shard.view.image();
     let told =
         calls::partition_of(&image, transactional_id).and_then(|id| image.topics.partition(id));
-    let Some(leader) = told.map(|told| told.leader) else {
+    let Some(leader) = told.filter(|it| it.leader_epoch >= epoch_min).map(|it| it.leader) else {
         // No coordinator has ever given out a transactional id, or this broker's metadata is behind.
         return each(&|_, _| Err(ErrorCode::CoordinatorNotAvailable));
     };

@@ -11,6 +11,13 @@ use flowstone_types::{LeaderEpoch, Offset};
 #[derive(Clone, Copy, Debug)]
 pub struct Verification(Ticket, LeaderEpoch);
 
+impl Verification {
+    /// The lowest epoch of a coordinator that may answer.
+    pub const fn coordinator_epoch(self) -> LeaderEpoch {
+        LeaderEpoch(self.0.coordinator_epoch)
+    }
+}
+
 impl Partition {
     /// Begins to verify a transactional write. `None` if its transaction is open here already.
     pub fn begin_verification(

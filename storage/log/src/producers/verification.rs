@@ -31,6 +31,8 @@ pub struct Ticket {
     producer: i64,
     epoch: i16,
     began: Offset,
+    /// The coordinator epoch of the producer's last marker, or -1. An older coordinator does not know of that marker.
+    pub coordinator_epoch: i32,
 }
 
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -67,7 +69,8 @@ impl ProducerState {
             is_confirmed: false,
         });
         verification.lowest_sequence = verification.lowest_sequence.min(sequence);
-        Ok(Some(Ticket { producer, epoch, began: verification.began }))
+        let coordinator_epoch = self.producers.get(&producer).map_or(-1, |it| it.coordinator_epoch);
+        Ok(Some(Ticket { producer, epoch, began: verification.began, coordinator_epoch }))
     }
 
     /// Notes that the coordinator has this partition in the producer's transaction. Returns false if that answer is void:

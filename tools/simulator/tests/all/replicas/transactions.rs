@@ -3,13 +3,16 @@
 use std::time::Duration;
 
 use super::cluster::Cluster;
-use flowstone_runtime::sleep;
+use flowstone_batch::BatchBuilder;
+use flowstone_runtime::{sleep, wall_clock};
 use flowstone_simulator::client::Client;
-use flowstone_simulator::scenarios::cluster::SHORT_SESSIONS;
+use flowstone_simulator::scenarios::cluster::{SHORT_SESSIONS, reassignment};
+use flowstone_types::{Offset, ProducerId};
 use flowstone_wire::messages::add_partitions_to_txn_request::AddPartitionsToTxnTopic;
+use flowstone_wire::messages::produce_request::{PartitionProduceData, TopicProduceData};
 use flowstone_wire::messages::{
     AddPartitionsToTxnRequest, EndTxnRequest, FindCoordinatorRequest, InitProducerIdRequest,
-    TransactionalId,
+    ProduceRequest, TransactionalId,
 };
 use flowstone_wire::{ErrorCode, string, topic_name};
 
@@ -106,4 +109,52 @@ fn a_replaced_coordinator_adds_no_partition_and_fences_no_producer() {
             [ErrorCode::NotCoordinator as i16; 2]
         );
     });
+}
+
+/// The old coordinator also leads the partition, and its metadata is behind. No marker would end the late batch's transaction.
+#[test]
+fn a_replaced_coordinator_verifies_no_write_after_the_marker_of_its_successor() {
+    let properties = "broker.session.timeout.ms=60000\ntransaction.state.log.num.partitions=1\n";
+    Cluster::with_properties(properties, |cluster, _| async move {
+        assert_eq!(write_late(&cluster, false).await, 0);
+    });
+    Cluster::with_properties(properties, |cluster, _| async move {
+        assert_eq!(write_late(&cluster, true).await, ErrorCode::NotEnoughReplicas as i16);
+    });
+}
+
+/// Begins a transaction, replaces its coordinator, and sends its first batch to the old coordinator. Returns the error code.
+async fn write_late(cluster: &Cluster, is_aborted: bool) -> i16 {
+    let (old, address) = cluster.broker(find_coordinator(cluster).await).unwrap();
+    cluster.until("it leads the topic", async |it| it.assign(&[old.id]).await).await;
+    let mut client = Client::connect(address, PATIENCE).await.unwrap();
+    let (add, commit) = begin(&mut client).await;
+    sleep(Duration::from_secs(1)).await;
+    for controller in cluster.members.iter().filter(|member| !member.is_broker()) {
+        cluster.control.cut(controller.machine, old.machine);
+    }
+
+    let others: Vec<i32> = (4..=6).filter(|id| *id != old.id).collect();
+    let (_, next) = cluster.broker(others[0]).unwrap();
+    let mut successor = Client::connect(next, PATIENCE).await.unwrap();
+    let moved = reassignment("__transaction_state", 0, Some(others)).with_timeout_ms(1_000);
+    assert_eq!(successor.ask(0, &moved).await.unwrap().error_code, 0);
+    let abort = commit.with_committed(false);
+    while is_aborted && successor.ask(4, &abort).await.unwrap().error_code != 0 {
+        sleep(PAUSE).await;
+    }
+    sleep(Duration::from_secs(1)).await;
+
+    let producer = ProducerId(add.v3_and_below_producer_id.0);
+    let mut batch = BatchBuilder::new(Offset::ZERO).producer(producer, 0, 0).transactional();
+    batch.push(wall_clock(), None, None, &[]);
+    let data = PartitionProduceData::default().with_records(Some(batch.build()));
+    let topic = TopicProduceData::default().with_name(topic_name("t"));
+    let late = ProduceRequest::default()
+        .with_transactional_id(Some(add.v3_and_below_transactional_id))
+        .with_acks(-1)
+        .with_timeout_ms(1_000)
+        .with_topic_data(vec![topic.with_partition_data(vec![data])]);
+    let answer = client.ask(11, &late).await.unwrap();
+    answer.responses[0].partition_responses[0].error_code
 }
