@@ -34,6 +34,7 @@ GATE_SEEDS = {
     "restore": 1,
     "transactions": 1,
     "share-group": 0,
+    "groups": 1,
     "mirror": 0,
     "crash-points": 1,
 }

@@ -3,6 +3,7 @@
 pub mod broker;
 pub mod cluster;
 pub mod follower;
+pub mod groups;
 pub mod loss;
 pub mod share_group;
 pub mod storage;
@@ -12,7 +13,7 @@ use crate::crash_points;
 use crate::seeds::{Crashing, Scenario};
 
 /// All of them, the cheapest first.
-pub const SCENARIOS: [Scenario; 11] = [
+pub const SCENARIOS: [Scenario; 12] = [
     Scenario {
         name: "storage",
         about: "the logs of one node, below its connections: recovery after every kind of end",
@@ -58,6 +59,11 @@ pub const SCENARIOS: [Scenario; 11] = [
         name: "share-group",
         about: "the same with a share group: no record is lost, and none is delivered after its acknowledgement",
         play: share_group::play,
+    },
+    Scenario {
+        name: "groups",
+        about: "a consumer group with classic members, and a streams group: one owner for each partition and task",
+        play: groups::play,
     },
     Scenario {
         name: "mirror",

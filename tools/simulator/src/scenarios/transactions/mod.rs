@@ -13,10 +13,10 @@ use std::cell::{Cell, RefCell};
 use std::rc::Rc;
 use std::time::Duration;
 
-use flowstone_runtime::sim::World;
+use flowstone_runtime::sim::{Control, MachineId, World};
 use flowstone_runtime::{local, sleep};
 
-use super::cluster::{EAGER_CLEANER, SHORT_SESSIONS, members_with};
+use super::cluster::{EAGER_CLEANER, Member, SHORT_SESSIONS, members_with};
 use super::share_group::ShareGroup;
 use crate::nemesis::{Kinds, Victim};
 use crate::seeds::Stats;
@@ -98,17 +98,8 @@ pub(super) fn play_beside(world: &World, group: Option<Rc<ShareGroup>>) -> Stats
         let mut stats = Stats::default();
         for _ in 0..VICTIMS {
             run.until_next_commit().await;
-            let any = || &members[control.random() as usize % members.len()];
-            let (member, paused) = (any(), any());
-            if control.is_running(paused.machine) && control.random().is_multiple_of(3) {
-                control.pause(paused.machine, Duration::from_millis(control.random() % 4_000));
-            }
-            let others = members.iter().map(|it| it.machine).filter(|it| *it != member.machine);
-            let others: Vec<_> = others.chain([clients]).collect();
-            let (machine, boot) = (member.machine, || member.boot(&control));
-            let victim =
-                Victim { control: &control, machine, others: &others, boot: &boot, stops: true };
-            stats += victim.torment(2, kinds).await;
+            let member = &members[control.random() as usize % members.len()];
+            stats += torment(&control, member, &members, clients, kinds).await;
         }
         control.set_time_limit(control.now().after(FINISHES_WITHIN));
         run.until_next_commit().await;
@@ -137,6 +128,24 @@ pub(super) fn play_beside(world: &World, group: Option<Rc<ShareGroup>>) -> Stats
         stats.acknowledged = committed.count() as u64;
         stats
     })
+}
+
+/// Gives `member` faults, and mends them. Some node may be paused meanwhile.
+pub(super) async fn torment(
+    control: &Control,
+    member: &Member,
+    members: &[Member],
+    clients: MachineId,
+    kinds: Kinds,
+) -> Stats {
+    let paused = &members[control.random() as usize % members.len()];
+    if control.is_running(paused.machine) && control.random().is_multiple_of(3) {
+        control.pause(paused.machine, Duration::from_millis(control.random() % 4_000));
+    }
+    let others = members.iter().map(|it| it.machine).filter(|it| *it != member.machine);
+    let others: Vec<_> = others.chain([clients]).collect();
+    let (machine, boot) = (member.machine, || member.boot(control));
+    Victim { control, machine, others: &others, boot: &boot, stops: true }.torment(2, kinds).await
 }
 
 impl Run {

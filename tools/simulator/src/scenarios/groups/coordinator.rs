@@ -1,0 +1,107 @@
+//! A client's connection to the coordinator of its group.
+//!
+//! A connection begins with an OffsetFetch, which a replaced coordinator does not answer. So the coordinator of a connection
+//! knows all that the client was told before.
+
+use std::cell::RefCell;
+use std::rc::Rc;
+use std::time::Duration;
+
+use flowstone_runtime::{deadline, now};
+use flowstone_wire::client::Request;
+use flowstone_wire::messages::offset_fetch_request::OffsetFetchRequestTopic;
+use flowstone_wire::messages::{GroupId, OffsetFetchRequest};
+use flowstone_wire::{ErrorCode, string, topic_name};
+
+use super::ledger::Ledger;
+use super::{Partition, Run, SESSION};
+use crate::client::Client;
+use crate::workload::code;
+
+/// The error of a request that may or may not have been carried out.
+pub const LOST: ErrorCode = ErrorCode::NetworkException;
+/// A JoinGroup may wait for the rebalance timeout.
+const TIME_LIMIT: Duration = SESSION.saturating_add(Duration::from_millis(500));
+/// So short that a member mostly finds a new coordinator before its session ends.
+const FIND_LIMIT: Duration = Duration::from_millis(200);
+
+pub struct Coordinator {
+    run: Rc<Run>,
+    group: &'static str,
+    client: Option<Client>,
+    /// The connections that have ended.
+    pub ended: u32,
+    /// Whether a request has timed out. It may arrive at any later time, with what the member had then.
+    pub has_late_request: bool,
+}
+
+impl Coordinator {
+    pub fn new(run: &Rc<Run>, group: &'static str) -> Self {
+        Self { run: Rc::clone(run), group, client: None, ended: 0, has_late_request: false }
+    }
+
+    /// Sends the request once. All errors that a client retries are [`LOST`].
+    pub async fn ask<R: Request>(
+        &mut self,
+        version: i16,
+        request: &R,
+        code_of: impl Fn(&R::Response) -> i16,
+    ) -> Result<R::Response, ErrorCode> {
+        let mut client = match self.client.take() {
+            Some(client) => client,
+            None => self.find().await.ok_or(LOST)?,
+        };
+        let sent = now();
+        let response = client.ask(version, request).await.map_err(|_| LOST);
+        self.has_late_request |= now().since(sent) >= TIME_LIMIT;
+        let code = response.as_ref().map_or(LOST, |it| code(code_of(it)));
+        if code.is_retriable() && code != ErrorCode::UnknownTopicOrPartition {
+            self.ended += 1;
+            return Err(LOST);
+        }
+        self.client = Some(client);
+        if code == ErrorCode::None { response } else { Err(code) }
+    }
+
+    /// The coordinator must have the last acknowledged commit of the partition, or a later one.
+    pub async fn check_offset(
+        &mut self,
+        ledger: &RefCell<Ledger>,
+        partition: Partition,
+    ) -> Result<(), ErrorCode> {
+        let topic = OffsetFetchRequestTopic::default()
+            .with_name(topic_name(partition.0))
+            .with_partition_indexes(vec![partition.1]);
+        let floor = ledger.borrow_mut().commits(partition).floor();
+        let request = self.fetch(vec![topic]);
+        let response = self.ask(7, &request, |it| match it.error_code {
+            0 => it.topics[0].partitions[0].error_code,
+            code => code,
+        });
+        let offset = response.await?.topics[0].partitions[0].committed_offset;
+        let checked = ledger.borrow_mut().commits(partition).is(floor, offset);
+        checked.unwrap_or_else(|violation| panic!("{}, {partition:?}: {violation}", self.group));
+        Ok(())
+    }
+
+    async fn find(&self) -> Option<Client> {
+        let (addresses, first) = (&self.run.addresses, self.run.coordinator.get());
+        for at in (first..first + addresses.len()).map(|at| at % addresses.len()) {
+            let confirmed = async {
+                let mut client = Client::connect(addresses[at], TIME_LIMIT).await.ok()?;
+                let response = client.ask(7, &self.fetch(Vec::new())).await.ok()?;
+                (response.error_code == 0).then_some(client)
+            };
+            if let Some(Some(client)) = deadline(now().after(FIND_LIMIT), confirmed).await {
+                self.run.coordinator.set(at);
+                return Some(client);
+            }
+        }
+        None
+    }
+
+    fn fetch(&self, topics: Vec<OffsetFetchRequestTopic>) -> OffsetFetchRequest {
+        let group = GroupId(string(self.group));
+        OffsetFetchRequest::default().with_group_id(group).with_topics(Some(topics))
+    }
+}
