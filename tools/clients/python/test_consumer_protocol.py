@@ -228,6 +228,21 @@ def test_a_regular_expression_follows_topics_and_acls(start, name):
     assert list(group.owners) == [(f"{name}-a", 0)]
 
 
+def test_a_group_is_not_described_to_a_client_that_may_not_describe_its_topic(start, name):
+    group = start(AUTHORIZER)
+    group.join(name)
+    group.settle(6)
+    acl = AclBinding(ResourceType.TOPIC, name, ResourcePatternType.LITERAL, "User:other", "*", AclOperation.ALL, AclPermissionType.ALLOW)
+    group.admin.create_acls([acl])[acl].result(SECONDS)
+
+    def error():
+        failure = group.admin.describe_consumer_groups([name])[name].exception(SECONDS)
+        return failure and failure.args[0].code()
+
+    until(error, SECONDS, "the ACL")
+    assert error() == KafkaError.TOPIC_AUTHORIZATION_FAILED
+
+
 def test_kafkas_consumer_and_tools(start, bind_tools, name):
     group = start()
     tools = bind_tools(group.broker)
