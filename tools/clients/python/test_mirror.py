@@ -389,8 +389,10 @@ def test_no_secret_reaches_the_link(sites: Sites, new_mirror: NewMirror, name: s
     until(lambda: mirror.has_logged(f"{name}-0 is stopped") and mirror.metric("stopped") == 1)
     until(lambda: transactions.read(b.bootstrap, f"a.{name}-other") == ["plain"] and transactions.read(b.bootstrap, f"a.{name}"))
     assert [json.loads(value) for value in transactions.read(b.bootstrap, f"a.{name}")] == [{"id": 1}]
-    until(lambda: [(row["state"], row["lag"]) for row in mirror.rows("status")] == [("stopped", 1), ("mirrored", 0)])
-    cause = mirror.fails("status", 0)
+    until(lambda: [(row["state"], row["lag"]) for row in mirror.rows("status --rules")] == [("stopped", 1), ("mirrored", 0)])
+    # Without the flag, no record is read: the command may run at the target.
+    assert [row["state"] for row in mirror.rows("status")] == ["mirrored", "mirrored"]
+    cause = mirror.fails("status --rules", 0)
     assert f"{name}-0 is stopped" in cause
     assert "SECRET" not in cause
     assert any(b'"id"' in stream for stream in b.link.recorded())

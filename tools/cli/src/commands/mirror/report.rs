@@ -33,6 +33,9 @@ pub struct Plan {
 pub struct Status {
     #[command(flatten)]
     file: File,
+    /// Also find the partitions that a field rule has stopped. This reads records in clear, so run it at the source
+    #[arg(long)]
+    rules: bool,
 }
 
 /// `flowstone mirror verify`.
@@ -106,7 +109,7 @@ impl Plan {
 impl Status {
     /// For all flows of a file.
     pub const fn of(config: std::path::PathBuf) -> Self {
-        Self { file: File { config, to: None } }
+        Self { file: File { config, to: None }, rules: false }
     }
 
     /// Prints a row for each partition.
@@ -128,7 +131,10 @@ impl Status {
             }
             let mut partitions =
                 loaded.events.run(flow.status(&mut source, &mut target, &topics))?;
-            loaded.events.run(flow.find_refused_batches(&mut source, &topics, &mut partitions))?;
+            if self.rules {
+                let find = flow.find_refused_batches(&mut source, &topics, &mut partitions);
+                loaded.events.run(find)?;
+            }
             for (topic, partitions) in topics.iter().zip(partitions) {
                 for it in partitions {
                     let is_copied = matches!(topic.step, Step::Create | Step::Copy);
