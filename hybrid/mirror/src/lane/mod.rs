@@ -53,7 +53,7 @@ struct Outlet<S> {
     window: Cell<usize>,
 }
 
-/// The window after the `bytes` of one fetch were written in `time`. A full fetch doubles it.
+/// The window after one fetch of `bytes` was written in `time`. A full fetch doubles it, however little a field rule leaves.
 fn next_window(window: usize, bytes: usize, time: Duration) -> usize {
     match time {
         _ if time < GROWS_WITHIN => window.max(2 * FETCHES_PER_WINDOW * bytes),
@@ -126,16 +126,15 @@ impl<N: Network + Clone> Flow<N> {
             let (limit, next_fetch) = (window / FETCHES_PER_WINDOW, self.now().after(LINGER));
             let (reads, fetched) = self.fetch(&source, &partitions, limit).await?;
             let admitted = self.admit(reads).await;
-            let (began, mut total) = (self.now(), 0);
+            let began = self.now();
             for write in admitted {
                 let (outlet, bytes) = (Rc::clone(&outlet), write.bytes());
                 unanswered.update(|all| all + bytes);
-                total += bytes;
                 writes.push(async move {
                     if let Err(error) = self.write(&outlet.connection, write).await {
                         outlet.failure.set(Some(error));
                     }
-                    outlet.window.update(|it| next_window(it, total, self.now().since(began)));
+                    outlet.window.update(|it| next_window(it, fetched, self.now().since(began)));
                     self.change(|_| unanswered.update(|all| all - bytes));
                 });
             }
