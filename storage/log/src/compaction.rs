@@ -1,14 +1,14 @@
 //! Log compaction, decided: which log is due, which records stay, and how an interrupted swap ends.
 //!
 //! A pass has two stages. A [`Mapping`] reads the dirty segments and notes the last offset of each key. A [`Sweep`] then reads
-//! the segments from the log start on, in groups, and makes one cleaned segment of each group. The shell reads and writes
-//! the files, and feeds both stages through a [`SpanReader`].
+//! the segments from the log start on, in groups, and makes one cleaned segment of each group, or more if the group grows.
+//! The shell reads and writes the files, and feeds both stages through a [`SpanReader`].
 //!
 //! Invariants:
 //! - The last committed record of each key stays, unless it is a tombstone past its delete horizon.
 //! - A marker stays while a batch of its transaction does. So a pass may stop after any group.
-//! - A cleaned segment has the base offset and the last batch of its group. So offsets are never missing between two
-//!   segments, and the segments that it replaces can be told from its batches alone.
+//! - The cleaned segments of a group begin at its base offset, and end with its last batch. Each begins where the last batch of
+//!   the one before ends. So the segments that they replace can be told from their batches alone.
 //! - The first batch of each leader epoch stays. A new replica learns the epochs from the batches. As a leader, it must tell
 //!   a former one exactly where its uncommitted records begin.
 
@@ -33,7 +33,7 @@ pub use choice::{Backlog, groups, must_roll};
 pub use keys::KeyMap;
 pub use mapping::Mapping;
 pub use reader::{Fed, SpanReader, Stage};
-pub use sweep::{Rules, Sweep};
+pub use sweep::{Cleaned, Rules, Sweep};
 
 /// A sealed segment and where it ends.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -68,9 +68,6 @@ pub enum Uncleanable {
     /// A marker and the transaction index disagree on whether a transaction was aborted.
     #[error("the transaction marker at offset {0} contradicts the .txnindex file of its segment")]
     Marker(Offset),
-    /// Delete horizons or another compressor made a segment larger than its index can address.
-    #[error("segment {0} would be larger than 2 GiB after compaction")]
-    TooLarge(Offset),
 }
 
 impl Uncleanable {

@@ -6,7 +6,7 @@ use flowstone_base::node::{CONTROLLER_SHARD, Node};
 use flowstone_base::references;
 use flowstone_metadata::{ConfigResource, Delta, Image, MetadataRecord};
 use flowstone_quorum::{Follower, MetadataQuorum, Published};
-use flowstone_runtime::{deadline, now, spawn};
+use flowstone_runtime::{deadline, now, sleep, spawn};
 use flowstone_security::acls::Acls;
 use std::rc::Rc;
 use std::sync::Arc;
@@ -27,6 +27,7 @@ pub async fn start(
     quorum.run(follower(shard));
     spawn(note_leader(Rc::clone(shard), quorum.clone()));
     spawn(load_acls(Rc::clone(shard), quorum.clone()));
+    spawn(confirm_metadata(Rc::clone(shard), quorum.clone()));
     Ok(quorum)
 }
 
@@ -38,6 +39,29 @@ async fn note_leader(shard: Rc<Shard>, quorum: MetadataQuorum) {
     while !quorum.is_stopping() {
         shard.node.follows_quorum(&quorum);
         deadline(now().after(LOOK), quorum.leader_changed()).await;
+    }
+}
+
+/// Tells the log cleaner how recent the metadata is that all shards follow. Tombstones wait for that.
+async fn confirm_metadata(shard: Rc<Shard>, quorum: MetadataQuorum) {
+    let timeout_ms = shard.node.config.settings.quorum_fetch_timeout_ms.max(0) as u64;
+    // A replaced leader of the quorum answers with outdated metadata until it resigns, after 1.5 times this timeout.
+    let replaced_leader_max = Duration::from_millis(2 * timeout_ms);
+    loop {
+        let began = now();
+        // The first response may have been under way for long. The request for the second one was sent after it.
+        for _ in 0..2 {
+            let asked = now();
+            sleep(LOOK).await;
+            while !quorum.has_caught_up_since(asked) && !quorum.is_stopping() {
+                sleep(LOOK).await;
+            }
+        }
+        if quorum.is_stopping() {
+            return;
+        }
+        let as_of = if quorum.is_only_voter() { began } else { began.before(replaced_leader_max) };
+        shard.node.status.cleaner.set_metadata_as_of(as_of);
     }
 }
 

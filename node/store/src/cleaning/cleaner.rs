@@ -70,6 +70,8 @@ struct Shared {
     next_ticket: u64,
     /// When the bytes so far are within the bandwidth limit.
     paid_at: Instant,
+    /// All logs were told the ISRs that the controller had committed at this time.
+    metadata_as_of: Instant,
 }
 
 /// The right of one pass to run.
@@ -101,6 +103,15 @@ impl Cleaner {
     /// What the passes have done since the start.
     pub fn stats(&self) -> CleanerStats {
         self.lock().stats
+    }
+
+    /// Tells that [`crate::Log::set_fully_replicated`] has been called for all metadata that was committed before `time`.
+    pub fn set_metadata_as_of(&self, time: Instant) {
+        self.lock().metadata_as_of = time;
+    }
+
+    pub(super) fn metadata_as_of(&self) -> Instant {
+        self.lock().metadata_as_of
     }
 
     /// Waits for the passes that asked earlier. `None` once `is_wanted` says no.

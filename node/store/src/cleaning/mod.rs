@@ -2,7 +2,7 @@
 //!
 //! Each shard looks at the compacted logs of each log directory now and then, and gives those that are due a pass
 //! (`pass.rs`). A pass writes cleaned segments (`output.rs`) and puts them in place (`swap.rs`). The [`Cleaner`] limits the
-//! passes of all shards (`cleaner.rs`).
+//! passes of all shards (`cleaner.rs`). `expiry.rs` says which tombstones the other replicas no longer need.
 //!
 //! Invariants:
 //! - A pass reads only segments that are stored, committed and below the last stable offset.
@@ -10,6 +10,7 @@
 //! - A pass that fails or gives up leaves each group of segments either as it was or cleaned.
 
 mod cleaner;
+mod expiry;
 mod output;
 mod pass;
 mod swap;
@@ -30,6 +31,7 @@ use crate::error::{Action, ReadError, StorageError};
 use crate::load::remove;
 use crate::log::{Health, Inner, Log, State};
 use crate::store::Store;
+use expiry::Expiry;
 
 pub use cleaner::{Cleaner, CleanerSettings, CleanerStats};
 pub(crate) use swap::finish_swaps;
@@ -52,7 +54,7 @@ pub(crate) struct Cleaning {
     /// Cleaned files take the place of the old ones: readers of files and moves wait, and retention leaves the log out.
     is_swapping: bool,
     pauses: u32,
-    is_fully_replicated: bool,
+    expiry: Expiry,
     /// The base offset of the first dirty segment, and the time of its first record.
     oldest_dirty: Option<(Offset, Timestamp)>,
     not_before: Instant,
@@ -75,6 +77,7 @@ impl Cleaning {
         self.pass_below = self.pass_below.filter(|below| *below <= to);
         self.checkpoint.first_dirty = self.checkpoint.first_dirty.min(to);
         self.swapped_below = self.swapped_below.min(to);
+        self.expiry.truncate(to);
         self.oldest_dirty = None;
     }
 
@@ -150,7 +153,7 @@ pub struct CleaningUsage {
     pub delay_ms_max: i64,
     /// For each log whose last pass failed on its files: its log directory, and its dirty bytes.
     pub uncleanable: Vec<(PathBuf, u64)>,
-    /// Logs that keep tombstones or markers past their delete horizon, because a replica is not in sync.
+    /// Logs that keep tombstones or markers past their delete horizon, because a replica is not known to be in sync.
     pub held_back: usize,
 }
 
@@ -172,10 +175,10 @@ impl Log {
         CompactionPause(self.clone())
     }
 
-    /// Tells whether all replicas of the partition are in sync. Until they are, tombstones and markers stay: a replica that
-    /// missed one would keep a deleted key, or never end a transaction.
+    /// Tells whether all replicas of the partition are in sync. Until they are, tombstones and markers stay. They also wait for
+    /// [`Cleaner::set_metadata_as_of`].
     pub fn set_fully_replicated(&self, is_fully_replicated: bool) {
-        self.0.state.borrow_mut().cleaning.is_fully_replicated = is_fully_replicated;
+        self.0.state.borrow_mut().cleaning.expiry.is_fully_replicated = is_fully_replicated;
     }
 
     /// Records below this offset may have replaced older ones. A truncation below it leaves a log that lacks those.
@@ -186,8 +189,7 @@ impl Log {
 
     /// The offset below which the log is compacted.
     pub fn first_dirty(&self) -> Offset {
-        let state = self.0.state.borrow();
-        state.cleaning.checkpoint.first_dirty.max(state.core.start())
+        self.0.state.borrow().first_dirty()
     }
 }
 
@@ -261,13 +263,18 @@ impl Store {
             let delay_ms = state.oldest_dirty(&backlog).map(|it| config.delay_ms(it, time));
             usage.delay_ms_max = usage.delay_ms_max.max(delay_ms.unwrap_or(0));
             let has_expired = cleaning.checkpoint.horizon.is_some_and(|horizon| horizon <= time);
-            usage.held_back += usize::from(has_expired && !cleaning.is_fully_replicated);
+            let is_held_back = has_expired && cleaning.expiry.below() < backlog.first_dirty;
+            usage.held_back += usize::from(is_held_back);
         }
         usage
     }
 }
 
 impl State {
+    fn first_dirty(&self) -> Offset {
+        self.cleaning.checkpoint.first_dirty.max(self.core.start())
+    }
+
     /// Everything below is committed, decided, and in segments that are stored.
     fn cleanable_end(&self) -> Offset {
         let stored = self.sealing.keys().next().map_or(self.writer.base, |base| *base);
@@ -300,15 +307,22 @@ impl Inner {
     fn due(&self, time: Timestamp) -> Option<(Compaction, Backlog)> {
         let (config, state) = (self.compaction()?, self.state.borrow());
         let backlog = state.backlog(&config, time);
-        let (oldest, may_expire) =
-            (state.oldest_dirty(&backlog), state.cleaning.is_fully_replicated);
-        backlog.is_due(&config, oldest, may_expire, time).then_some((config, backlog))
+        let (oldest, expirable) = (state.oldest_dirty(&backlog), state.cleaning.expiry.below());
+        backlog.is_due(&config, oldest, expirable, time).then_some((config, backlog))
+    }
+
+    fn advance_expiry(&self) {
+        let metadata_as_of = self.shard.config.cleaner.metadata_as_of();
+        let mut state = self.state.borrow_mut();
+        let first_dirty = state.first_dirty();
+        state.cleaning.expiry.advance(first_dirty, metadata_as_of, now());
     }
 
     /// Rolls the active segment if that is due, and reads the timestamps that the compaction lags need.
     async fn prepare_cleaning(self: &Rc<Self>, time: Timestamp) -> Result<(), Stop> {
         let Some(config) = self.compaction() else { return Ok(()) };
-        let first_dirty = Log(self.clone()).first_dirty();
+        self.advance_expiry();
+        let first_dirty = self.state.borrow().first_dirty();
         if must_roll(&self.state.borrow().core, &config, first_dirty, time) {
             self.roll(time).await;
         }

@@ -42,17 +42,14 @@ impl<'a> Output<'a> {
         Ok(Self { pass, path, file, step, buffer: Buffer::with_capacity(step), position: 0 })
     }
 
-    /// Appends batches.
-    pub async fn write(&mut self, batches: Vec<Bytes>) -> Result<(), Stop> {
-        for batch in &batches {
-            let mut left = &batch[..];
-            while !left.is_empty() {
-                let (now, later) = left.split_at(left.len().min(self.step - self.buffer.len()));
-                self.buffer.extend_from_slice(now);
-                left = later;
-                if self.buffer.len() == self.step {
-                    self.write_buffer().await?;
-                }
+    /// Appends a batch.
+    pub async fn write(&mut self, mut left: &[u8]) -> Result<(), Stop> {
+        while !left.is_empty() {
+            let (now, later) = left.split_at(left.len().min(self.step - self.buffer.len()));
+            self.buffer.extend_from_slice(now);
+            left = later;
+            if self.buffer.len() == self.step {
+                self.write_buffer().await?;
             }
         }
         Ok(())

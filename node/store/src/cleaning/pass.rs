@@ -7,7 +7,8 @@ use std::rc::Rc;
 
 use bytes::Bytes;
 use flowstone_log::compaction::{
-    Backlog, Checkpoint, Fed, KeyMap, Mapping, Rules, Span, SpanReader, Stage, Sweep, groups,
+    Backlog, Checkpoint, Cleaned, Fed, KeyMap, Mapping, Rules, Span, SpanReader, Stage, Sweep,
+    groups,
 };
 use flowstone_log::{Compaction, FileKind, ProducerState, names};
 use flowstone_runtime::{
@@ -66,8 +67,8 @@ fn begin(log: &Inner, config: &Compaction) -> (Offset, Rules) {
     let rules = Rules {
         delete_retention_ms: config.delete_retention_ms,
         index_interval_bytes: state.core.config().index_interval_bytes,
-        // A replica that leaves the ISR from now on has all that this pass reads.
-        may_expire: state.cleaning.is_fully_replicated,
+        segment_bytes: state.core.config().segment_bytes,
+        expirable_below: state.cleaning.expiry.below().min(state.first_dirty()),
         last_batches: state.core.producers.last_batches(committed),
     };
     (state.core.start(), rules)
@@ -89,8 +90,8 @@ impl Pass<'_> {
         let (mapping, _) = self.read(self.backlog.dirty(), mapping, async |_| Ok(())).await?;
         let (end, keys) = (mapping.end(), mapping.keys());
 
+        let segment_bytes = rules.segment_bytes;
         let mut sweep = Box::new(Sweep::new(*mapping, rules));
-        let segment_bytes = log.state.borrow().core.config().segment_bytes;
         let (mut bytes_before, mut bytes_after) = (0, 0);
         for group in groups(spans, end, segment_bytes) {
             let bytes: u64 = group.iter().map(|span| span.segment.bytes).sum();
@@ -101,6 +102,7 @@ impl Pass<'_> {
         let checkpoint = sweep.checkpoint();
         offload(move || drop(sweep)).await; // Unmapping a large key map takes milliseconds.
         self.with_files(self.store(checkpoint)).await?;
+        log.advance_expiry();
 
         let took = now().since(began);
         cleaner.passed(took, (keys * KeyMap::SLOT_BYTES) as f64 / map_bytes.max(1) as f64);
@@ -125,13 +127,25 @@ impl Pass<'_> {
             }
         }
         sweep.begin_output(base);
-        let mut output = Output::create(self, base, bytes).await?;
-        let write = async |sweep: &mut Sweep| output.write(sweep.take_output()).await;
-        (sweep, _) = self.read(group, sweep, write).await?;
         let modified = group[group.len() - 1].segment.modified;
-        let cleaned = output.finish(sweep.end_output(), modified).await?;
-        self.swap(group, cleaned, sweep.checkpoint().first_dirty).await?;
-        Ok((sweep, cleaned.bytes))
+        let (mut output, mut cleaned) = (Output::create(self, base, bytes).await?, Vec::new());
+        let write = async |sweep: &mut Sweep| {
+            for piece in sweep.take_output() {
+                match piece {
+                    Cleaned::Batch(batch) => output.write(&batch).await?,
+                    Cleaned::Roll { full, next } => {
+                        let next = Output::create(self, next, bytes).await?;
+                        let ended = std::mem::replace(&mut output, next);
+                        cleaned.push(ended.finish(*full, modified).await?);
+                    }
+                }
+            }
+            Ok(())
+        };
+        (sweep, _) = self.read(group, sweep, write).await?;
+        cleaned.push(output.finish(sweep.end_output(), modified).await?);
+        self.swap(group, &cleaned, sweep.checkpoint().first_dirty).await?;
+        Ok((sweep, cleaned.iter().map(|segment| segment.bytes).sum()))
     }
 
     /// Gives a stage the batches of these segments, and calls `after` after each window. Returns whether it took all.

@@ -1,8 +1,9 @@
-//! Puts a cleaned segment in the place of its group: in a log that is open, or at a start after a crash.
+//! Puts cleaned segments in the place of their group: in a log that is open, or at a start after a crash.
 //!
 //! The steps, each on stable storage before the next: the journal lets go of the old segments; the cleaned batches are renamed
 //! to `*.swap`, which decides the swap; the old files go; the batches get their name; the indexes get theirs. Appends, commits
-//! and reads from memory go on. Reads from disk wait for the last four steps.
+//! and reads from memory go on. Reads from disk wait for the last four steps. If a group has become several segments, the
+//! first one is renamed last, and decides for all.
 //!
 //! Invariant: a swap that was decided is finished, or the log goes offline and the next start finishes it.
 
@@ -26,9 +27,14 @@ use crate::log::Inner;
 use crate::scan::SegmentScan;
 
 impl Pass<'_> {
-    /// Replaces a group with the segment that [`super::output::Output::finish`] has stored. The key map ends at `mapped`.
-    pub async fn swap(&self, group: &[Span], cleaned: Segment, mapped: Offset) -> Result<(), Stop> {
-        let (log, offsets) = (self.log, cleaned.base..group[group.len() - 1].end);
+    /// Replaces a group with the segments that [`super::output::Output::finish`] has stored. The key map ends at `mapped`.
+    pub async fn swap(
+        &self,
+        group: &[Span],
+        cleaned: &[Segment],
+        mapped: Offset,
+    ) -> Result<(), Stop> {
+        let (log, offsets) = (self.log, cleaned[0].base..group[group.len() - 1].end);
         // A replay writes by segment name and position: it would overwrite the cleaned segment.
         log.shard.config.dirs[log.dir()].drop_old_journal().await?;
         log.committer().journal.release_below(log, offsets.end, || self.check().is_ok()).await?;
@@ -50,20 +56,27 @@ impl Pass<'_> {
     async fn swap_alone(
         &self,
         group: &[Span],
-        cleaned: Segment,
+        cleaned: &[Segment],
         offsets: &Range<Offset>,
     ) -> Result<(), Stop> {
-        let (log, base) = (self.log, cleaned.base);
+        let log = self.log;
         // Retention counts among those who rename, as this swap does.
         log.quiet(|state| state.readers == 0 && state.renaming == 1).await;
         let dir = log.path();
+        let to_swap = async |Segment { base, .. }: Segment| {
+            rename(&dir, &cleaned_file(base, FileKind::Log), &swap_file(base, FileKind::Log)).await
+        };
+        for later in &cleaned[1..] {
+            to_swap(*later).await?;
+            flush_names(&dir).await?;
+        }
         let mut old = segment_files(&dir).await?;
         old.retain(|file| replaces(offsets, *file));
         self.check()?;
         if !log.state.borrow().core.has_spans(group) {
             return Err(Stop::Outdated);
         }
-        rename(&dir, &cleaned_file(base, FileKind::Log), &swap_file(base, FileKind::Log)).await?;
+        to_swap(cleaned[0]).await?;
         if let Err(error) = log.finish_swap(&old, cleaned).await {
             log.fail(&error);
             return Err(error.into());
@@ -93,11 +106,11 @@ impl Inner {
     async fn finish_swap(
         &self,
         old: &[(Offset, FileKind)],
-        cleaned: Segment,
+        cleaned: &[Segment],
     ) -> Result<(), StorageError> {
-        let (dir, base) = (self.path(), cleaned.base);
+        let dir = self.path();
         let flush = async || self.insist(async || flush_names(&dir).await).await;
-        let name = async |kind| {
+        let name = async |base, kind| {
             let (from, to) = (swap_file(base, kind), segment_file(base, kind));
             self.insist(async || rename(&dir, &from, &to).await).await
         };
@@ -107,12 +120,16 @@ impl Inner {
             self.insist(async || self.retire_file(*base, *kind, now()).await).await?;
         }
         flush().await?;
-        name(FileKind::Log).await?;
+        for segment in cleaned {
+            name(segment.base, FileKind::Log).await?;
+        }
         flush().await?;
-        name(FileKind::OffsetIndex).await?;
-        name(FileKind::TimeIndex).await?;
-        if cleaned.has_aborted {
-            name(FileKind::TransactionIndex).await?;
+        for segment in cleaned {
+            name(segment.base, FileKind::OffsetIndex).await?;
+            name(segment.base, FileKind::TimeIndex).await?;
+            if segment.has_aborted {
+                name(segment.base, FileKind::TransactionIndex).await?;
+            }
         }
         flush().await
     }
@@ -129,10 +146,15 @@ pub(crate) async fn finish_swaps(path: &Path, entries: &[DirEntry]) -> Result<bo
     flush_names(path).await?;
     remove(path, &abandoned).await?;
     remove(path, &cleaned).await?;
-    let (logs, indexes): (Vec<_>, Vec<_>) = swaps.iter().partition(|it| it.1 == FileKind::Log);
-    let mut replaced = Vec::new();
+    let (mut logs, indexes): (Vec<(Offset, FileKind)>, Vec<_>) =
+        swaps.iter().partition(|it| it.1 == FileKind::Log);
+    logs.sort_unstable_by_key(|(base, _)| *base);
+    let mut replaced: Vec<Range<Offset>> = Vec::new();
     for (base, _) in &logs {
-        replaced.push(offsets_of_swap(path, *base).await?);
+        let offsets = offsets_of_swap(path, *base).await?;
+        // Segments of one group. A producer snapshot between them may have a transaction open whose marker is gone.
+        let start = replaced.pop_if(|before| before.end == *base).map_or(*base, |it| it.start);
+        replaced.push(start..offsets.end);
         info!(log = %path.display(), segment = %base, "finishing an interrupted compaction");
     }
     let mut old = segment_files(path).await?;

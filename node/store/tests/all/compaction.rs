@@ -19,7 +19,7 @@ use flowstone_store::{
     Cleaner, CleanerSettings, Compaction, Log, LogConfig, LogDir, LogState, ReadError, Store,
     StoreConfig,
 };
-use flowstone_types::{LeaderEpoch, Offset, ProducerId, Timestamp, Uuid};
+use flowstone_types::{Instant, LeaderEpoch, Offset, ProducerId, Timestamp, Uuid};
 
 const DATA: &str = "/data";
 const KEYS: i64 = 7;
@@ -146,6 +146,7 @@ impl Node {
 
     async fn start_in(path: &Path, config: LogConfig) -> Self {
         let cleaner = Cleaner::default();
+        cleaner.set_metadata_as_of(Instant::NEVER);
         let (dir, store) = store_with(path, |config| {
             (config.journal_bytes, config.cleaner) = (2 << 20, cleaner.clone());
         })
@@ -283,6 +284,87 @@ fn a_crash_at_any_step_of_a_swap_loses_nothing() {
     assert!(interrupted >= 20, "{interrupted} of {}", moments.len());
 }
 
+/// KAFKA-20036. Delete horizons make the tombstones larger. The same limit keeps a cleaned segment below 2 GiB.
+#[test]
+fn a_crash_leaves_a_segment_that_grows_whole_or_split() {
+    const RECORDS: u64 = 4 * 40;
+    async fn segments_of_whole(log: &Log) -> usize {
+        let bytes = read_all(log, 1 << 20).await;
+        let counts = batches(&bytes).map(|found| found.unwrap().1.count as u64);
+        assert_eq!((counts.sum::<u64>(), log.log_end().0 as u64), (RECORDS, RECORDS));
+        log.segment_count()
+    }
+    let world = World::new(3);
+    let (control, machine) = (world.control(), world.machine("node"));
+    live_on(&world, machine, move || {
+        let control = control.clone();
+        async move {
+            let node = Node::start(config(2_200)).await;
+            for first in (0..RECORDS).step_by(40) {
+                let mut batch = BatchBuilder::new(Offset(0));
+                for key in first..first + 40 {
+                    batch.push(wall_clock(), Some(&key.to_be_bytes()), None, &[]);
+                }
+                append(&node.log, checked(batch.build()));
+            }
+            node.ear.until_durable(RECORDS as i64).await;
+            node.log.set_high_watermark(node.log.log_end());
+            sleep(Duration::from_secs(1)).await;
+            assert_eq!(segments_of_whole(&node.log).await, 2);
+            control.record(machine);
+            node.clean(0).await;
+            assert_eq!(segments_of_whole(&node.log).await, 3);
+        }
+    });
+    let moments = world.recorded(machine);
+    drop(world); // Another one begins.
+    let (mut rng, mut seen) = (Rng::new(3), BTreeSet::new());
+    for moment in &moments {
+        let endings = endings(moment, &mut rng);
+        for image in endings.iter().step_by(3).chain([&moment.image()]) {
+            let world = World::new(1);
+            let machine = world.machine("node");
+            world.insert_disk(machine, image);
+            live_on(&world, machine, || async {
+                let node = Node::start(config(2_200)).await;
+                segments_of_whole(&node.log).await;
+                node.assert_no_unfinished_files().await;
+            });
+            let files = world.files(machine);
+            seen.insert(
+                files.keys().filter(|it| it.extension().is_some_and(|it| it == "log")).count(),
+            );
+        }
+    }
+    assert_eq!(seen, BTreeSet::from([2, 3]));
+}
+
+/// KAFKA-7322.
+#[test]
+fn a_change_of_the_policy_or_retention_during_a_pass_loses_nothing() {
+    for is_compacted in [false, true] {
+        live_in(1, move |_, _| async move {
+            let node = Node::start(config(2_000)).await;
+            node.fill_and_rest(60).await;
+            node.limit(SLOW);
+            let cleaned = node.begin_clean(0);
+            while node.cleaner.stats().written_bytes == 0 {
+                sleep(Duration::from_micros(10)).await;
+            }
+            let mut changed = LogConfig { delete: true, retention_bytes: 4_000, ..config(2_000) };
+            changed.compaction = changed.compaction.filter(|_| is_compacted);
+            node.log.reconfigure(changed.into());
+            node.store.retain(wall_clock()).await;
+            assert!(node.log.log_start() > Offset::ZERO);
+            cleaned.await;
+            assert_eq!(node.cleaner.stats().passes, 0, "the pass gave up");
+            assert_whole(&node.log).await;
+            assert_eq!(node.store.cleaning(wall_clock()).uncleanable, []);
+            node.assert_no_unfinished_files().await;
+        });
+    }
+}
+
 #[test]
 fn readers_see_whole_logs_while_passes_appends_and_truncations_go_on() {
     for seed in 0..6 {
@@ -380,6 +462,11 @@ fn the_checkpoint_outlasts_a_restart_but_not_a_truncation() {
         let later = Timestamp(wall_clock().0 + 2 * RETENTION_MS);
         assert_eq!(node.store.cleaning(later).held_back, 1);
         node.log.set_fully_replicated(true);
+        node.cleaner.set_metadata_as_of(Instant(0));
+        node.clean(2).await;
+        assert_eq!(assert_whole(&node.log).await, records, "the ISR may have shrunk since");
+        assert_eq!(node.store.cleaning(later).held_back, 1);
+        node.cleaner.set_metadata_as_of(Instant::NEVER);
         node.clean(2).await;
         assert!(assert_whole(&node.log).await < records, "the delete horizon was remembered");
         node.log.truncate(Offset(20)).await.unwrap();
@@ -606,6 +693,32 @@ fn a_swap_of_apache_kafka_is_finished_or_abandoned_by_its_rule() {
             node.assert_no_unfinished_files().await;
         });
     }
+}
+
+/// The pass has kept the markers for the snapshot at the start of its group only.
+#[test]
+fn an_interrupted_swap_of_two_segments_removes_the_snapshot_between_them() {
+    live_in(1, move |_, _| async move {
+        let node = Node::start(config(2_000)).await;
+        node.fill_and_rest(60).await;
+        let path = node.log.path();
+        node.stop().await;
+        let list = async |suffix: &str| {
+            let files = fs::read_dir(&path).await.unwrap().into_iter().map(|file| file.name);
+            files.filter(|name| name.ends_with(suffix)).collect::<BTreeSet<_>>()
+        };
+        let mut snapshots = list(".snapshot").await;
+        let between = snapshots.pop_first().unwrap();
+        for name in list("").await.range(..snapshots.first().unwrap()[..20].to_owned()) {
+            if *name != between {
+                fs::rename(&path.join(name), &path.join(name.clone() + names::SWAP)).await.unwrap();
+            }
+        }
+        assert_eq!(list(".log.swap").await.len(), 2);
+        let node = Node::start(config(2_000)).await;
+        assert_whole(&node.log).await;
+        assert_eq!(list(".snapshot").await, snapshots);
+    });
 }
 
 #[test]

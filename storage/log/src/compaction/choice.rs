@@ -8,7 +8,7 @@ use crate::config::Compaction;
 use crate::log::Log;
 use crate::segment::Segment;
 
-/// Segments are merged up to this size at most. A cleaned segment can be larger than its group, and must stay below 2 GiB.
+/// Segments are merged up to this size at most. A pass needs free disk space for one group.
 const GROUP_BYTES_MAX: u64 = 1 << 30;
 
 /// A log that is rolled early has at most so many times its clean bytes in its active segment.
@@ -64,15 +64,16 @@ impl Backlog {
         self.dirty_bytes() as f64 / bytes(&self.spans).max(1) as f64
     }
 
-    /// Whether a pass is due. `oldest_dirty` is the time of the first dirty record; `may_expire` is that of [`super::Rules`].
+    /// Whether a pass is due. `oldest_dirty` is the time of the first dirty record; `expirable_below` is that of [`super::Rules`].
     pub fn is_due(
         &self,
         config: &Compaction,
         oldest_dirty: Option<Timestamp>,
-        may_expire: bool,
+        expirable_below: Offset,
         now: Timestamp,
     ) -> bool {
         let is_late = oldest_dirty.is_some_and(|oldest| config.delay_ms(oldest, now) > 0);
+        let may_expire = expirable_below >= self.first_dirty;
         let has_expired = may_expire && self.horizon.is_some_and(|horizon| horizon <= now);
         self.dirty_ratio() > config.min_dirty_ratio
             || (is_late && self.dirty_bytes() > 0)

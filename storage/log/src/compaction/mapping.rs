@@ -18,7 +18,7 @@ use crate::transactions::AbortedTransaction;
 pub struct Mapping {
     pub(super) keys: KeyMap,
     pub(super) log_start: Offset,
-    first_dirty: Offset,
+    pub(super) first_dirty: Offset,
     end: Offset,
     transactions: Transactions,
 }

@@ -3,6 +3,7 @@
 //! A group of one segment is only examined at first. At the first change, the reader is stopped, and the group is read again
 //! for its cleaned segment. So a segment in which nothing changes is not written.
 
+use alloc::boxed::Box;
 use alloc::collections::BTreeSet;
 use alloc::vec::Vec;
 use core::ops::ControlFlow;
@@ -23,10 +24,26 @@ pub struct Rules {
     pub delete_retention_ms: i64,
     /// `index.interval.bytes`.
     pub index_interval_bytes: u32,
-    /// Whether tombstones and markers may be removed after their delete horizon: every replica has them.
-    pub may_expire: bool,
+    /// `segment.bytes`.
+    pub segment_bytes: u32,
+    /// Tombstones and markers below this offset may be removed after their delete horizon: every replica has them. It is not
+    /// above the first dirty offset, so a replica that copies this log during the pass gets no record that they have replaced.
+    pub expirable_below: Offset,
     /// The batches that tell a new replica the state of the producers.
     pub last_batches: LastBatches,
+}
+
+/// A piece of what a group becomes.
+pub enum Cleaned {
+    /// The next batch of the cleaned segment.
+    Batch(Bytes),
+    /// The cleaned segment is full.
+    Roll {
+        /// That segment.
+        full: Box<Active>,
+        /// The base offset of the one that gets the next batches.
+        next: Offset,
+    },
 }
 
 /// Cleans the groups of a pass, one after the other.
@@ -44,8 +61,12 @@ pub struct Sweep {
     is_in_last_segment: bool,
     /// `None` while the group is only examined.
     cleaned: Option<Active>,
-    /// Batches of the cleaned segment that the shell has not taken yet.
-    output: Vec<Bytes>,
+    /// The offset after the last batch of `cleaned`.
+    cleaned_end: Offset,
+    /// The size at which a cleaned segment is full. Delete horizons or another compressor can make a group grow.
+    bytes_max: u64,
+    /// What the shell has not taken yet.
+    output: Vec<Cleaned>,
 }
 
 #[derive(Clone)]
@@ -79,6 +100,7 @@ enum Verdict {
 impl Sweep {
     /// Follows a mapping that has ended. The first group must begin with the segment of the log start.
     pub fn new(mapping: Mapping, rules: Rules) -> Self {
+        assert!(rules.expirable_below <= mapping.first_dirty);
         let progress = Progress {
             transactions: Transactions::new(mapping.log_start),
             pinned: BTreeSet::new(),
@@ -95,6 +117,8 @@ impl Sweep {
             last_segment: None,
             is_in_last_segment: false,
             cleaned: None,
+            cleaned_end: Offset::ZERO,
+            bytes_max: 0,
             output: Vec::new(),
         }
     }
@@ -106,6 +130,9 @@ impl Sweep {
         self.before_group = self.progress.clone();
         let last = group.iter().rfind(|span| span.segment.bytes > 0);
         self.last_segment = last.map(|span| span.segment.base);
+        let bytes: u64 = group.iter().map(|span| span.segment.bytes).sum();
+        // The indexes hold positions as 32 bits.
+        self.bytes_max = bytes.max(self.rules.segment_bytes.into()).min(i32::MAX as u64);
     }
 
     /// Builds a cleaned segment at `base` from the current group, which is read from its start after this call.
@@ -114,12 +141,12 @@ impl Sweep {
         self.cleaned = Some(Active::new(base, self.now));
     }
 
-    /// The next batches of the cleaned segment.
-    pub fn take_output(&mut self) -> Vec<Bytes> {
+    /// What has become of the batches since the last call.
+    pub fn take_output(&mut self) -> Vec<Cleaned> {
         core::mem::take(&mut self.output)
     }
 
-    /// The cleaned segment with its indexes, after the last batch of its group.
+    /// The last cleaned segment with its indexes, after the last batch of its group.
     pub fn end_output(&mut self) -> Active {
         assert!(self.output.is_empty(), "the shell has all batches");
         self.cleaned.take().expect("the output was begun")
@@ -233,7 +260,8 @@ impl Sweep {
     }
 
     fn has_expired(&self, header: &BatchHeader) -> bool {
-        self.rules.may_expire && header.delete_horizon().is_some_and(|horizon| horizon <= self.now)
+        header.last_offset() < self.rules.expirable_below
+            && header.delete_horizon().is_some_and(|horizon| horizon <= self.now)
     }
 }
 
@@ -271,11 +299,16 @@ impl Stage for Sweep {
             }
             Verdict::Remove => return Ok(ControlFlow::Continue(())),
         };
-        if cleaned.bytes + batch.len() as u64 > i32::MAX as u64 {
-            return Err(Uncleanable::TooLarge(cleaned.base));
+        if cleaned.bytes > 0 && cleaned.bytes + batch.len() as u64 > self.bytes_max {
+            let next = self.cleaned_end;
+            let mut full = Box::new(core::mem::replace(cleaned, Active::new(next, self.now)));
+            // If this batch is an abort marker, its entry goes with it.
+            cleaned.aborted = full.aborted.split_off(next);
+            self.output.push(Cleaned::Roll { full, next });
         }
         cleaned.push(&header, self.rules.index_interval_bytes);
-        self.output.push(batch);
+        self.cleaned_end = header.last_offset().plus(1);
+        self.output.push(Cleaned::Batch(batch));
         Ok(ControlFlow::Continue(()))
     }
 }

@@ -5,7 +5,8 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use flowstone_batch::{
-    BatchBuilder, BatchHeader, Codec, ControlType, EndTxnMarker, Limits, Record, batches, records,
+    BatchBuilder, BatchHeader, Codec, ControlType, EndTxnMarker, HEADER_LEN, Limits, Record,
+    batches, records, with_producer,
 };
 use flowstone_types::{LeaderEpoch, Offset, ProducerId, Timestamp};
 
@@ -107,7 +108,11 @@ impl Replica {
     }
 
     fn is_due(&self) -> bool {
-        self.backlog(&CONFIG).is_due(&CONFIG, None, self.may_expire, self.now)
+        self.backlog(&CONFIG).is_due(&CONFIG, None, self.expirable_below(), self.now)
+    }
+
+    fn expirable_below(&self) -> Offset {
+        if self.may_expire { self.backlog(&CONFIG).first_dirty } else { Offset::ZERO }
     }
 
     /// Feeds the smallest windows that the reader takes. Returns whether the stage saw all batches.
@@ -143,14 +148,15 @@ impl Replica {
         self.read(backlog.dirty(), &mut mapping)?;
         let end = mapping.end();
         assert!(end > backlog.first_dirty || backlog.dirty().is_empty(), "each pass advances");
+        let segment_bytes = self.log.config().segment_bytes;
         let rules = Rules {
             delete_retention_ms: RETENTION_MS,
             index_interval_bytes: 64,
-            may_expire: self.may_expire,
+            segment_bytes,
+            expirable_below: self.expirable_below(),
             last_batches: self.log.producers.last_batches(self.log.end()),
         };
         let mut sweep = Sweep::new(mapping, rules);
-        let segment_bytes = self.log.config().segment_bytes;
         for (number, group) in groups(&backlog.spans, end, segment_bytes).enumerate() {
             if number == groups_max {
                 return Ok(());
@@ -165,17 +171,31 @@ impl Replica {
             }
             sweep.begin_output(base);
             assert!(self.read(group, &mut sweep)?);
-            let (file, cleaned) = (sweep.take_output().concat(), sweep.end_output());
-            assert_eq!(cleaned.bytes, file.len() as u64);
-            let last = batches(&file).last().unwrap().unwrap().1;
-            assert_eq!(last.last_offset().plus(1), end, "the last batch stays");
-            self.log.replace(group, cleaned.describe(self.now));
+            let (mut done, mut file) = (Vec::new(), Vec::new());
+            for piece in sweep.take_output() {
+                match piece {
+                    Cleaned::Batch(batch) => file.extend_from_slice(&batch),
+                    Cleaned::Roll { full, next } => {
+                        done.push((*full, std::mem::take(&mut file), next));
+                    }
+                }
+            }
+            done.push((sweep.end_output(), file, end));
+            let segments: Vec<_> = done.iter().map(|it| it.0.describe(self.now)).collect();
+            self.log.replace(group, &segments);
             let is_outside = |at: &Offset| *at <= base || *at >= end;
             self.files.retain(|at, _| is_outside(at));
             self.aborted.retain(|at, _| is_outside(at));
             self.snapshots.retain(|at, _| is_outside(at));
-            self.files.insert(base, file);
-            self.aborted.insert(base, cleaned.aborted);
+            for (cleaned, file, end) in done {
+                assert_eq!(cleaned.bytes, file.len() as u64);
+                let last = batches(&file).last().unwrap().unwrap().1;
+                assert_eq!(last.last_offset().plus(1), end, "the last batch stays");
+                let stored =
+                    TransactionIndex::decode(&cleaned.aborted.encode(), &(cleaned.base..end));
+                self.aborted.insert(cleaned.base, stored.unwrap());
+                self.files.insert(cleaned.base, file);
+            }
             self.written += 1;
         }
         self.checkpoint = sweep.checkpoint();
@@ -263,6 +283,9 @@ fn compare(cleaned: &Replica, whole: &Replica) {
         }
         assert_eq!(producers(&copy.log.producers), expected);
         assert_eq!(copy.consume(), read);
+        let markers = |it: &Replica| it.all_aborted().iter().map(|it| it.last).collect::<Vec<_>>();
+        let (kept, rebuilt) = (markers(cleaned), markers(&copy));
+        assert!(rebuilt.iter().all(|marker| kept.contains(marker)), "{rebuilt:?} {kept:?}");
     }
 }
 
@@ -474,6 +497,65 @@ fn a_cleaned_segment_may_be_larger_than_segment_bytes() {
     assert_eq!(replica.offsets(), (0..100).collect::<Vec<_>>());
 }
 
+/// The same limit keeps a cleaned segment below 2 GiB. The abort marker is the batch that does not fit.
+#[test]
+fn a_group_that_grows_becomes_several_segments() {
+    let mut replica = Replica::new(1 << 20);
+    let mut batch = replica.begin().producer(ProducerId(1), 0, 0).transactional();
+    batch.push(replica.now, Some(b"key"), Some(b"aborted"), &[]);
+    replica.append(&batch.build());
+    let mut batch = replica.begin();
+    (0..50).for_each(|key| batch.push(replica.now, Some(&[key]), None, &[]));
+    replica.append(&batch.build());
+    replica.mark(1, 0, ControlType::Abort);
+    replica.roll();
+    let (bytes, config) = (replica.log.bytes(), LogConfig::clone(replica.log.config()));
+    replica.log.reconfigure(Arc::new(LogConfig { segment_bytes: bytes as u32, ..config }));
+    replica.clean_all();
+    let spans = replica.log.spans().map(|it| (it.end.0, it.segment.has_aborted));
+    assert_eq!(spans.collect::<Vec<_>>(), [(51, false), (52, true)]);
+    assert!(replica.log.spans().all(|it| it.segment.bytes <= bytes));
+    assert_eq!(replica.offsets(), (1..51).collect::<Vec<_>>());
+}
+
+/// The tombstone has come from the leader with its delete horizon. A replica that copies this log during the first pass may
+/// have got the value already.
+#[test]
+fn a_tombstone_outlasts_the_pass_that_removes_the_values_of_its_key() {
+    let (mut leader, mut follower) = (Replica::new(1 << 20), Replica::new(1 << 20));
+    leader.put("key", Some("value"));
+    follower.put("key", Some("value"));
+    leader.put("key", None);
+    leader.roll();
+    leader.clean_all();
+    follower.append(&leader.batches_from(Offset::ZERO)[0].1);
+    follower.roll();
+    follower.now.0 += RETENTION_MS;
+    for left in [vec![1], vec![]] {
+        assert!(follower.is_due());
+        follower.clean_all();
+        assert_eq!(follower.offsets(), left);
+    }
+}
+
+/// KAFKA-8725. With `flowstone.compressed.check=header`, a batch with a right checksum may have unreadable records.
+#[test]
+fn a_batch_that_cannot_be_decompressed_stops_the_pass() {
+    let mut replica = Replica::new(1 << 20);
+    let mut batch = replica.begin().compressed(Codec::Lz4, None);
+    batch.push(replica.now, Some(b"key"), Some(b"value"), &[]);
+    let mut batch = batch.build().to_vec();
+    batch[HEADER_LEN] ^= 0xff;
+    let header = BatchHeader::parse(&batch).unwrap();
+    // This computes the checksum again.
+    replica.append(&with_producer(&header, &batch, (ProducerId(1), 0), 0));
+    replica.mark(1, 0, ControlType::Commit);
+    replica.roll();
+    let stopped = replica.clean(100, usize::MAX);
+    assert!(matches!(stopped, Err(Uncleanable::Batch { offset: Offset(0), .. })), "{stopped:?}");
+    assert_eq!(replica.written, 0);
+}
+
 #[test]
 fn a_lost_transaction_index_stops_the_pass() {
     let mut replica = with_aborted_record();
@@ -512,7 +594,8 @@ fn the_lags_and_the_ratio_decide_when_a_log_is_due() {
     replica.checkpoint.first_dirty = Offset(2);
     let due = |config: Compaction| {
         let backlog = replica.backlog(&config);
-        (backlog.spans.len(), backlog.is_due(&config, Some(Timestamp(3_000)), true, replica.now))
+        let oldest = Some(Timestamp(3_000));
+        (backlog.spans.len(), backlog.is_due(&config, oldest, Offset(2), replica.now))
     };
     assert_eq!(due(Compaction { min_dirty_ratio: 0.49, ..CONFIG }), (4, true));
     let half = Compaction { min_dirty_ratio: 0.5, ..CONFIG };

@@ -21,12 +21,11 @@ impl Log {
         })
     }
 
-    /// Puts a cleaned segment in the place of its group.
-    pub fn replace(&mut self, group: &[Span], cleaned: Segment) {
+    /// Puts cleaned segments in the place of their group.
+    pub fn replace(&mut self, group: &[Span], cleaned: &[Segment]) {
         assert!(self.has_spans(group), "nothing changes a group during its swap");
-        assert_eq!(group[0].segment.base, cleaned.base);
-        let from = self.sealed.partition_point(|segment| segment.base < cleaned.base);
-        self.sealed[from] = cleaned;
-        self.sealed.drain(from + 1..from + group.len());
+        assert_eq!(group[0].segment.base, cleaned[0].base);
+        let from = self.sealed.partition_point(|segment| segment.base < cleaned[0].base);
+        self.sealed.splice(from..from + group.len(), cleaned.iter().copied());
     }
 }
