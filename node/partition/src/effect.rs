@@ -53,7 +53,7 @@ pub enum Effect<A, W> {
 /// Why a follower gives up records that agree with the leader's.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum WhyCopyAgain {
-    /// The log is from an earlier assignment, and could bring deleted keys back.
+    /// The log is from an earlier assignment, or an unfinished copy from another leader. It could bring deleted keys back.
     MayLackTombstones,
     /// The uncleanly elected leader lacks committed records. Here they may have replaced older records, which the leader
     /// still has.

@@ -7,12 +7,12 @@
 //! - If a response says to truncate, nothing else in it counts (KAFKA-14704).
 //! - The log is truncated where the epochs diverge, one epoch after the other if there were several (KIP-101,
 //!   KIP-279). It is truncated to the high watermark only if no epoch is known.
-//! - A compacted log from an earlier assignment is not continued. It is emptied only after a leader has answered, because until
-//!   then it may be the last copy.
+//! - A compacted log that has not been in the ISR is continued only from the leader that it was copied from. It is emptied only
+//!   after another leader has answered, because until then it may be the last copy.
 //! - Truncation also removes the epochs that begin at the new end (KAFKA-10706).
 
 use crate::effect::{Effect, WhyCopyAgain};
-use crate::metadata::{EpochCache, EpochEnd, LogEnds};
+use crate::metadata::{EpochCache, EpochEnd, LogEnds, Metadata};
 use crate::replica::{Replica, Role};
 use crate::waits::On;
 use alloc::vec::Vec;
@@ -32,6 +32,17 @@ pub struct Follower {
     leader_log_start: Offset,
     /// How far this replica was behind the leader's high watermark at the last response.
     lag: Option<u64>,
+}
+
+/// Where the records of a log are from. It decides whether a leader still has all tombstones that the log needs.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum Source {
+    /// The log has been in the ISR. Since then, all replicas keep the tombstones behind its end.
+    Isr,
+    /// The log is being copied from this leader. Another one may have removed tombstones before the copy began.
+    Leader(NodeId),
+    /// The log is empty, or may be from an earlier assignment to this broker.
+    Unknown,
 }
 
 /// The state of a follower towards its leader.
@@ -248,10 +259,12 @@ impl<A, W> Replica<A, W> {
             // The leader has deleted the records by which it could tell where the logs diverge. Ours may never have been committed.
             return self.skip_to(answer.log_start, effects);
         }
-        if self.may_lack_tombstones(answer) {
+        if self.may_lack_tombstones(asked.leader, answer) {
             return self.copy_again(WhyCopyAgain::MayLackTombstones, effects);
         }
-        self.may_have_returned = false;
+        if self.source != Source::Isr {
+            self.source = Source::Leader(asked.leader);
+        }
         if let Some(batches) = answer.batches {
             // The leader's log may start within a batch. A log without records accepts the whole batch.
             let starts_within = self.log.start == end && batches.base < end;
@@ -277,10 +290,32 @@ impl<A, W> Replica<A, W> {
         }
     }
 
-    /// Whether this log could bring deleted keys back. While the broker was no replica, the others kept no tombstones for it.
-    /// Tombstones expire only below the high watermark, and a log that ends below it is not in the ISR.
-    fn may_lack_tombstones(&self, answer: &Fetched) -> bool {
-        self.may_have_returned
+    /// The source of the log once this metadata is applied.
+    pub(crate) fn source_after(
+        &self,
+        told: &Metadata<'_>,
+        is_new_epoch: bool,
+        epochs: &impl EpochCache,
+    ) -> Source {
+        if told.isr.contains(&self.me) {
+            return Source::Isr;
+        }
+        if self.log.start == self.log.end {
+            return Source::Unknown;
+        }
+        let has_missed = is_new_epoch && told.partition_epoch - 1 > self.partition_epoch;
+        if !has_missed || (self.source == Source::Isr && !told.adding.contains(&self.me)) {
+            return self.source;
+        }
+        // The changes that this replica has not seen may have removed it and added it again. A removal starts a leader epoch.
+        let leader = told.leader.filter(|_| epochs.latest() == Some(told.leader_epoch));
+        leader.map_or(Source::Unknown, Source::Leader)
+    }
+
+    /// Whether this log could bring deleted keys back if it is continued from `leader`. Tombstones expire only below the high
+    /// watermark, and a log that ends below it is not in the ISR.
+    fn may_lack_tombstones(&self, leader: NodeId, answer: &Fetched) -> bool {
+        ![Source::Isr, Source::Leader(leader)].contains(&self.source)
             && self.rules.is_compacted
             && self.log.start < self.log.end
             && self.log.end < answer.high_watermark
@@ -441,6 +476,7 @@ impl<A, W> Replica<A, W> {
 
     fn copy_again(&mut self, why: WhyCopyAgain, effects: &mut Vec<Effect<A, W>>) {
         self.log = LogEnds { start: Offset::ZERO, end: Offset::ZERO, durable: Offset::ZERO };
+        self.source = Source::Unknown;
         effects.push(Effect::CopyAgain(why));
         self.set_fetching(Fetching::Truncating);
         self.lower_high_watermark(Offset::ZERO, effects);

@@ -6,7 +6,7 @@
 //! `start <= high watermark <= durable <= end`. An offline replica accepts no waiting request.
 
 use crate::effect::{Effect, NotCommitted, Refused};
-use crate::follower::{Fetching, Follower};
+use crate::follower::{Fetching, Follower, Source};
 use crate::leader::{Acks, Leader};
 use crate::metadata::{Brokers, CurrentLeader, EpochCache, LogEnds, Metadata, Rules};
 use crate::waits::{On, WaitKey, Waits};
@@ -22,8 +22,7 @@ pub struct Replica<A, W> {
     pub(crate) high_watermark: Offset,
     /// Records below this offset may have replaced older ones in this log.
     pub(crate) compacted_below: Offset,
-    /// The log may be from an earlier assignment to this broker, and no leader has answered a fetch since.
-    pub(crate) may_have_returned: bool,
+    pub(crate) source: Source,
     /// The leader according to the latest metadata, for clients that ask the wrong broker.
     pub(crate) leader: Option<NodeId>,
     pub(crate) leader_epoch: LeaderEpoch,
@@ -80,7 +79,7 @@ impl<A, W> Replica<A, W> {
             log: LogEnds { start: Offset::ZERO, end: Offset::ZERO, durable: Offset::ZERO },
             high_watermark: Offset::ZERO,
             compacted_below: Offset::ZERO,
-            may_have_returned: false,
+            source: Source::Isr,
             leader: None,
             leader_epoch: LeaderEpoch::NONE,
             partition_epoch: -1,
@@ -160,12 +159,7 @@ impl<A, W> Replica<A, W> {
         self.leader = told.leader;
         self.leader_epoch = told.leader_epoch;
         let leads = told.leader == Some(self.me);
-        // The changes that this replica has not seen may have removed it and added it again. A removal starts a leader epoch.
-        let has_missed = is_new_epoch
-            && told.partition_epoch - 1 > self.partition_epoch
-            && epochs.latest() != Some(told.leader_epoch);
-        self.may_have_returned = !told.isr.contains(&self.me)
-            && (self.may_have_returned || (has_missed && told.adding.contains(&self.me)));
+        self.source = self.source_after(told, is_new_epoch, epochs);
         if let Role::Leader(_) = &self.role
             && leads
             && !is_new_epoch

@@ -383,13 +383,17 @@ fn an_added_replica_of_a_compacted_partition_starts_empty_if_it_may_have_missed_
         (added(6, 21), false),
         (added(5, 22), false),
         (Told { isr: nodes(&[2, 1]), ..added(6, 22) }, false),
-        (Told { adding: Vec::new(), ..added(6, 22) }, false),
+        (Told { adding: Vec::new(), ..added(6, 22) }, true),
     ] {
         let mut sut = opened(true);
         assert!(!is_emptied(&mut sut, 10), "it has all committed records");
         sut.apply(&next);
         assert_eq!(is_emptied(&mut sut, 11), wanted, "{} {}", next.epoch, next.partition_epoch);
     }
+    let mut sut = opened(true);
+    sut.apply(&Told { isr: nodes(&[2, 1]), ..added(5, 21) });
+    sut.apply(&Told { adding: Vec::new(), ..added(6, 24) });
+    assert!(!is_emptied(&mut sut, 11), "it has been in the ISR, and no reassignment adds it");
 }
 
 /// The broker restarts while the reassignment waits for another one. Its removal would have ended leader epoch 4.
@@ -400,6 +404,38 @@ fn an_added_replica_keeps_a_compacted_log_that_has_the_current_leader_epoch() {
     sut.apply(&Told { adding: nodes(&[1]), ..told(2, 4, 20, &[2, 1], &[2]) });
     sut.fetched(&sut.position(), &nothing(11));
     assert_eq!(sut.position().offset, Offset(10));
+}
+
+/// The broker has an empty disk, and copies from broker 2. Broker 3 may have removed a tombstone that broker 2 has not applied.
+#[test]
+fn an_unfinished_copy_of_a_compacted_log_begins_again_with_another_leader() {
+    let out =
+        |leader, epoch, partition_epoch| told(leader, epoch, partition_epoch, &[1, 2, 3], &[2, 3]);
+    let in_sync = told(2, 5, 21, &[1, 2, 3], &[1, 2, 3]);
+    for (is_compacted, changes, high_watermark, is_emptied) in [
+        (true, vec![out(3, 6, 21)], 11, true),
+        (true, vec![out(3, 6, 21)], 10, false),
+        (true, vec![out(2, 6, 21)], 11, false),
+        (true, vec![out(2, 7, 22)], 11, true),
+        (true, vec![in_sync, out(3, 6, 22)], 11, false),
+        (false, vec![out(3, 6, 21)], 11, false),
+        (false, vec![Told { adding: nodes(&[1]), ..out(3, 7, 23) }], 11, false),
+    ] {
+        let mut sut = Sut::new(0, 0, &[]);
+        sut.replica.reconfigure(Rules { is_compacted, ..Rules::default() }, &mut Vec::new());
+        sut.apply(&out(2, 5, 20));
+        let batches = Some(FetchedBatches { base: Offset(0), end: Offset(10) });
+        sut.fetched(&sut.position(), &Fetched { batches, ..nothing(11) });
+        sut.epochs.assign(LeaderEpoch(4), Offset(0));
+        sut.replica.batches_appended(Offset(10), LeaderEpoch(4), &mut Vec::new());
+        sut.durable(10);
+        for change in &changes {
+            sut.apply(change);
+        }
+        let effects = sut.fetched(&sut.position(), &nothing(high_watermark));
+        let emptied = Effect::CopyAgain(WhyCopyAgain::MayLackTombstones);
+        assert_eq!(effects.contains(&emptied), is_emptied);
+    }
 }
 
 /// A key had a value at offset 1, which the value at 6 has replaced here. The uncleanly elected leader has only the first.

@@ -393,7 +393,7 @@ fn log_copy_again(log: &Log, why: WhyCopyAgain) {
     let (topic, partition) = (&**log.topic(), log.id().index);
     let what = match why {
         WhyCopyAgain::MayLackTombstones => {
-            "that a reassignment adds: it may have missed tombstones"
+            "that is not in sync yet: it is from another leader or an earlier assignment, so it may have missed tombstones"
         }
         WhyCopyAgain::MayLackReplacedRecords => {
             "whose leader lacks committed records: it may have removed records that these replaced"

@@ -1,4 +1,4 @@
-//! Reassignments of a compacted partition, and brokers that return with an old log of it.
+//! A compacted partition: reassignments, brokers that return with an old log, and replicas with outdated metadata.
 
 use std::path::Path;
 use std::rc::Rc;
@@ -61,13 +61,18 @@ async fn write_and_leave(cluster: &Cluster, leave: fn(&Cluster)) {
     cluster.until("it is fenced", async |it| matches!(it.brokers().await[..], [5, 6] | [6])).await;
 }
 
+/// Deletes [`KEY`], and waits until its tombstone has left this broker.
+async fn delete_for_good(cluster: &Cluster, broker: i32) {
+    write(cluster, KEY, None).await;
+    write(cluster, b"another key", Some(b"value")).await;
+    cluster.until("the tombstone expires", async |it| !has_key(it, broker)).await;
+}
+
 /// Broker 4 loses its replica, and gets it again before it has heard of the loss.
 async fn misses_a_tombstone(cluster: &Cluster, leave: fn(&Cluster), come_back: fn(&Cluster)) {
     write_and_leave(cluster, leave).await;
     assign(cluster, &[6]).await;
-    write(cluster, KEY, None).await;
-    write(cluster, b"another key", Some(b"value")).await;
-    cluster.until("the tombstone expires", async |it| !has_key(it, 6)).await;
+    delete_for_good(cluster, 6).await;
     assign(cluster, &[6, 4, 5]).await;
     come_back(cluster);
     cluster.until("it is in sync", async |it| it.led().await.1.contains(&4)).await;
@@ -153,5 +158,103 @@ fn a_former_leader_drops_its_uncommitted_record_for_a_leader_that_has_copied_a_c
         boot(&cluster);
         cluster.until("it is in sync", async |it| it.led().await.1.contains(&4)).await;
         assert!(!has_key(&cluster, 4));
+    });
+}
+
+/// Broker 4 is no longer among the replicas that the latest target adds, but it has not been in sync since it was added.
+#[test]
+fn a_reassignment_that_is_replaced_brings_no_deleted_key_back() {
+    play(|cluster, _| async move {
+        assert!(cluster.configure(2, "min.insync.replicas", "1").await);
+        write_and_leave(&cluster, crash).await;
+        assign(&cluster, &[6]).await;
+        delete_for_good(&cluster, 6).await;
+        assign(&cluster, &[6, 4]).await;
+        assign(&cluster, &[6, 4, 5]).await;
+        boot(&cluster);
+        cluster.until("it is in sync", async |it| it.led().await.1.contains(&4)).await;
+        assert!(!has_key(&cluster, 4));
+    });
+}
+
+/// Broker 5 gets the tombstone from the leader, and no metadata: it does not learn that broker 4 has left the ISR.
+#[test]
+fn a_follower_with_an_outdated_isr_keeps_its_tombstones() {
+    // The controllers do not fence broker 5 meanwhile.
+    let sessions = "broker.heartbeat.interval.ms=200\nbroker.session.timeout.ms=25000\n";
+    let properties = [sessions, "replica.lag.time.max.ms=1000\n", EAGER_CLEANER, SHORT_TOMBSTONES];
+    Cluster::with_properties(&properties.concat(), |cluster, _| async move {
+        let (control, stale) = (&cluster.control, cluster.members[4].machine);
+        assert!(cluster.configure(2, "cleanup.policy", "compact").await);
+        assign(&cluster, &[6]).await;
+        assign(&cluster, &[6, 5, 4]).await;
+        cluster.until("all are in sync", async |it| it.led().await.1.len() == 3).await;
+        write(&cluster, KEY, Some(b"deleted value")).await;
+        cluster.until("it is in a segment", async |it| has_key(it, 4) && has_key(it, 5)).await;
+        for controller in &cluster.members[..3] {
+            control.cut(controller.machine, stale);
+        }
+        crash(&cluster);
+        write(&cluster, KEY, None).await;
+        write(&cluster, b"another key", Some(b"value")).await;
+        cluster.until("it is compacted", async |it| !has(it, 5, b"deleted value")).await;
+        sleep(Duration::from_secs(8)).await;
+        assert_eq!(cluster.led().await, (6, vec![6, 5]));
+        for controller in &cluster.members[..3] {
+            control.heal(controller.machine, stale);
+        }
+        let leader = &cluster.members[5];
+        control.terminate(leader.machine);
+        cluster.until("broker 5 leads", async |it| !it.control.is_running(leader.machine)).await;
+        boot(&cluster);
+        cluster.until("it has caught up", async |it| has(it, 4, b"another key")).await;
+        leader.boot(control);
+        cluster.until("the key is gone", async |it| !has_key(it, 4) && !has_key(it, 5)).await;
+    });
+}
+
+/// Broker 6 does not compact. Broker 4 gets the value from broker 6, and the rest of the log from broker 5.
+#[test]
+fn a_new_replica_whose_leader_changes_brings_no_deleted_key_back() {
+    let properties =
+        [SHORT_SESSIONS, "replica.fetch.max.bytes=10000\n", EAGER_CLEANER, SHORT_TOMBSTONES];
+    Cluster::with_properties(&properties.concat(), |cluster, _| async move {
+        assert!(cluster.configure(2, "min.insync.replicas", "1").await);
+        assert!(cluster.configure(2, "cleanup.policy", "compact").await);
+        assign(&cluster, &[6]).await;
+        assign(&cluster, &[6, 5]).await;
+        cluster.until("both are in sync", async |it| it.led().await.1.len() == 2).await;
+        let (control, first) = (&cluster.control, cluster.members[5].machine);
+        control.hang(first, ".log.cleaned");
+        write(&cluster, KEY, Some(b"value")).await;
+        for key in 0..10_u8 {
+            write(&cluster, &[key], Some(&[7; 9_000])).await;
+        }
+        cluster.until("it is in a segment", async |it| has_key(it, 5)).await;
+        delete_for_good(&cluster, 5).await;
+        assert!(cluster.configure(2, "follower.replication.throttled.replicas", "*").await);
+        assert!(cluster.configure(4, "follower.replication.throttled.rate", "6000").await);
+        assign(&cluster, &[6, 5, 4]).await;
+        cluster.until("it has the value", async |it| has_key(it, 4)).await;
+        assert!(!has(&cluster, 4, b"another key"), "its copy is not complete");
+        control.crash(first);
+        cluster.until("it has caught up", async |it| has(it, 4, b"another key")).await;
+        assert!(!has_key(&cluster, 4));
+    });
+}
+
+/// KAFKA-17076. The log ends with the empty batch of the tombstone.
+#[test]
+fn a_new_replica_joins_the_isr_of_a_quiet_partition_whose_last_record_is_gone() {
+    play(|cluster, _| async move {
+        assert!(cluster.configure(2, "min.insync.replicas", "1").await);
+        assert!(cluster.configure(2, "cleanup.policy", "compact").await);
+        assign(&cluster, &[6]).await;
+        write(&cluster, KEY, Some(b"value")).await;
+        write(&cluster, KEY, None).await;
+        cluster.until("it is in a segment", async |it| has_key(it, 6)).await;
+        cluster.until("the tombstone expires", async |it| !has_key(it, 6)).await;
+        assign(&cluster, &[6, 4]).await;
+        cluster.until("it is in sync", async |it| it.led().await.1.contains(&4)).await;
     });
 }
