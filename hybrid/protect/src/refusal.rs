@@ -50,7 +50,7 @@ pub enum Cause {
     Required(String),
     /// A path may mean an entry of a Protobuf map, or a part of each entry.
     #[error(
-        "the registry does not say whether the field `{0}` is a map, so `key` or `value` below it has two meanings. Write `*` for all its values, or name the whole field"
+        "the registry does not say whether the field `{0}` is a map, so `key`, `value` or `*` below it has two meanings. Name single entries or the whole field, or register the schema as a .proto file with `map<K, V>`"
     )]
     MapOrList(String),
     /// The caller fetches these schemas, and applies the rule again.

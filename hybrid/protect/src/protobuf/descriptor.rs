@@ -1,6 +1,6 @@
 //! Reads a `FileDescriptorProto`. The numbers are those of `descriptor.proto`.
 
-use super::schema::{Field, Kind, MessageId, Schema, Type};
+use super::schema::{Field, Kind, MessageId, Schema, Type, full_name};
 use super::wire::{FIXED_32, FIXED_64, Item, LENGTH, VARINT};
 use crate::DEPTH_MAX;
 
@@ -21,14 +21,14 @@ fn add_enums<'a>(
     scope: &str,
 ) -> Option<()> {
     for bytes in enums {
-        schema.add_enum(scope, Descriptor::read(bytes)?.text(1)?);
+        schema.add_enum(full_name(scope, Descriptor::read(bytes)?.text(1)?)?);
     }
     Some(())
 }
 
 fn add_message(schema: &mut Schema, bytes: &[u8], scope: &str, depth: usize) -> Option<MessageId> {
     let descriptor = Descriptor::read(bytes).filter(|_| depth < DEPTH_MAX)?;
-    let full_name = format!("{scope}.{}", descriptor.text(1)?);
+    let full_name = full_name(scope, descriptor.text(1)?)?;
     add_enums(schema, descriptor.all(4), &full_name)?;
     let nested = descriptor.all(3).map(|inner| add_message(schema, inner, &full_name, depth + 1));
     let nested = nested.collect::<Option<_>>()?;
@@ -48,9 +48,13 @@ fn field(bytes: &[u8]) -> Option<(u64, Field)> {
         17 | 18 => Type::Zigzag,
         _ => Type::Unknown,
     };
-    let (name, type_name) = (descriptor.text(1)?.to_owned(), descriptor.text(6)?.to_owned());
-    let label = descriptor.integer(4);
-    let field = Field { name, of, is_repeated: label == 3, is_required: label == 2, type_name };
+    let field = Field {
+        of,
+        is_repeated: descriptor.integer(4) == 3,
+        is_required: descriptor.integer(4) == 2,
+        is_declared_message: descriptor.integer(5) == 11,
+        ..Field::new(descriptor.text(1)?, descriptor.text(6)?)
+    };
     Some((descriptor.integer(3), field))
 }
 

@@ -88,7 +88,7 @@ impl Reader<'_, '_> {
             }
             (Type::Message(id), _) => match self.schema.messages[id].kind {
                 Kind::Plain => Some(self.message(item.bytes, id, node, depth + 1)?),
-                Kind::LikeEntry if node.names("key") || node.names("value") => {
+                Kind::LikeEntry if differs_for_a_list(node) => {
                     return Err(Cause::MapOrList(field.name.clone()));
                 }
                 Kind::Entry | Kind::LikeEntry => self.entry(item.bytes, id, node, depth + 1)?,
@@ -149,6 +149,14 @@ impl Reader<'_, '_> {
         item.put(&value, &mut out);
         Ok(Some(out))
     }
+}
+
+/// Whether the paths below this node would name or protect `key` or `value` in a list of such messages. The keys of a map leave
+/// in clear.
+fn differs_for_a_list(node: &Node) -> bool {
+    let is_changed =
+        !matches!(node.member("key").action, Action::Omit | Action::Keep | Action::Decrypt);
+    node.names("key") || node.names("value") || (node.on_object().is_none() && is_changed)
 }
 
 /// The field of an item. To every parser, an item with another wire type is an unknown field.

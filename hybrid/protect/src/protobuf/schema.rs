@@ -13,6 +13,9 @@ use crate::Cause;
 pub(super) const KEY: u64 = 1;
 pub(super) const VALUE: u64 = 2;
 
+/// The longest full name of a type. Each type has a copy of its scope, and a lookup tries each outer scope.
+const NAME_BYTES_MAX: usize = 512;
+
 /// An index of [`Schema::messages`].
 pub(super) type MessageId = usize;
 
@@ -35,6 +38,8 @@ pub(super) struct Field {
     pub of: Type,
     pub is_repeated: bool,
     pub is_required: bool,
+    /// A descriptor says that its type is a message. protoc does so, and also marks the entries of maps. Karapace does neither.
+    pub is_declared_message: bool,
     /// The type as a `.proto` file names it, if `of` is not known yet. It may be `map<K, V>`, also in Karapace's descriptors.
     pub type_name: String,
 }
@@ -42,7 +47,8 @@ pub(super) struct Field {
 impl Field {
     pub(super) fn new(name: &str, type_name: &str) -> Self {
         let (name, type_name) = (name.to_owned(), type_name.to_owned());
-        Self { name, of: Type::Unknown, is_repeated: false, is_required: false, type_name }
+        let (is_repeated, is_required, is_declared_message) = (false, false, false);
+        Self { name, of: Type::Unknown, is_repeated, is_required, is_declared_message, type_name }
     }
 
     /// The types of the key and the value, if it is written as a map.
@@ -86,7 +92,7 @@ impl Schema {
         for text in texts {
             schema.top = match STANDARD.decode(text.trim()) {
                 Ok(file) => descriptor::add_file(&mut schema, &file)
-                    .ok_or("its Protobuf descriptor is malformed")?,
+                    .ok_or("its Protobuf descriptor is malformed, or has too long a name")?,
                 Err(_) => text::add_file(&mut schema, text)?,
             };
         }
@@ -121,8 +127,8 @@ impl Schema {
         if self.messages[id].kind == Kind::Entry { Err(MALFORMED) } else { Ok(id) }
     }
 
-    pub(super) fn add_enum(&mut self, scope: &str, name: &str) {
-        self.names.insert(format!("{scope}.{name}"), Type::Number(VARINT));
+    pub(super) fn add_enum(&mut self, full_name: String) {
+        self.names.insert(full_name, Type::Number(VARINT));
     }
 
     /// Adds a message, and an entry for each field that is written as a map.
@@ -154,7 +160,8 @@ impl Schema {
 
     /// For `map<K, V> unit_prices`, protoc declares `repeated UnitPricesEntry unit_prices` and that message beside it.
     fn like_entries(&self, outer: &Message) -> impl Iterator<Item = MessageId> {
-        outer.fields.values().filter(|field| field.is_repeated).filter_map(|field| {
+        let lists = outer.fields.values().filter(|it| it.is_repeated && !it.is_declared_message);
+        lists.filter_map(|field| {
             let Type::Message(id) = field.of else { return None };
             let inner = &self.messages[id];
             let name = format!("{}.{}Entry", outer.full_name, field.name.replace('_', ""));
@@ -165,6 +172,11 @@ impl Schema {
             (is_like && inner.kind == Kind::Plain).then_some(id)
         })
     }
+}
+
+/// The full name of a type. `None` if it is too long.
+pub(super) fn full_name(scope: &str, name: &str) -> Option<String> {
+    (scope.len() + name.len() < NAME_BYTES_MAX).then(|| format!("{scope}.{name}"))
 }
 
 /// A name without a leading dot is looked for from the innermost scope outwards.

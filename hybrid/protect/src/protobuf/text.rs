@@ -3,7 +3,7 @@
 
 use std::collections::BTreeMap;
 
-use super::schema::{Field, Kind, MessageId, Schema};
+use super::schema::{Field, Kind, MessageId, Schema, full_name};
 use crate::DEPTH_MAX;
 
 /// Adds the types of a file. Returns the messages at its top.
@@ -11,7 +11,9 @@ pub(super) fn add_file(schema: &mut Schema, text: &str) -> Result<Vec<MessageId>
     let mut parser = Parser { schema, rest: text };
     parser.file().ok_or_else(|| {
         let line = text[..text.len() - parser.rest.len()].split('\n').count();
-        format!("line {line} of its .proto file is malformed, or declares a group")
+        format!(
+            "line {line} of its .proto file is malformed, declares a group, or has too long a name"
+        )
     })
 }
 
@@ -35,7 +37,7 @@ impl<'a> Parser<'a, '_> {
     }
 
     fn message(&mut self, scope: &str, depth: usize) -> Option<MessageId> {
-        let full_name = format!("{scope}.{}", self.name_before("{")?);
+        let full_name = full_name(scope, self.name_before("{")?)?;
         let (mut fields, mut nested, mut is_in_oneof) = (BTreeMap::new(), Vec::new(), false);
         loop {
             match self.token()? {
@@ -63,12 +65,23 @@ impl<'a> Parser<'a, '_> {
             "syntax" | "edition" | "import" | "option" | "reserved" | "extensions" => {
                 self.skip_to(";")
             }
-            "enum" | "service" | "extend" => {
+            "enum" | "service" => {
                 let name = self.name_before("{")?;
                 if first == "enum" {
-                    self.schema.add_enum(scope, name);
+                    self.schema.add_enum(full_name(scope, name)?);
                 }
                 self.skip_to("}")
+            }
+            "extend" => {
+                self.name_before("{")?;
+                // A group would count as a message of this scope. `field` refuses it.
+                loop {
+                    match self.token()? {
+                        "}" => return Some(()),
+                        ";" => {}
+                        first => drop(self.field(first)?),
+                    }
+                }
             }
             _ => None,
         }

@@ -76,8 +76,10 @@ fn options_and_comments_of_a_proto_file_declare_no_field() {
     assert_eq!(check("card, message", text).unwrap(), b"\0\0\0\0\x07\0\x12\x06SECRET\x42\x01b");
     assert_eq!(check("id", text), Err(Cause::Required("message".to_owned())));
     let deep = "message M {".repeat(100_000);
+    let long = format!("package {}; message M {{}}", "p".repeat(510));
+    let groups = ["message M { optional group G = 1 {} }", "extend N { optional group G = 1 {} }"];
     for wrong in
-        ["message M { optional group G = 1 {} }", "message M {", "message M {} /*", "<html>", &deep]
+        groups.into_iter().chain(["message M {", "message M {} /*", "<html>", &deep, &long])
     {
         assert!(
             matches!(check("*", &format!("\n{wrong}")), Err(Cause::Schema(why)) if why.starts_with("line 2 "))
@@ -104,7 +106,18 @@ fn a_path_reaches_into_the_maps_of_karapace() {
     }
     let paths = "keep=*; mask=tags.value; on-error=drop";
     assert_eq!(check(paths, KARAPACE[0]), Ok(value.clone()));
-    assert_eq!(check(paths, KARAPACE[1]), Err(Cause::MapOrList("tags".to_owned())));
+    for paths in [paths, "keep=*; mask=tags.*"] {
+        assert_eq!(check(paths, KARAPACE[1]), Err(Cause::MapOrList("tags".to_owned())));
+    }
+}
+
+/// The second of [`KARAPACE`], with the type `TYPE_MESSAGE` that protoc gives to the field.
+#[test]
+fn a_list_of_protoc_is_no_map() {
+    let list = "IkgKAU8SGgoEdGFncxgDIAMoCzIMLk8uVGFnc0VudHJ5GicKCVRhZ3NFbnRyeRILCgNrZXkYASABKAkSDQoFdmFsdWUYAiABKAliBnByb3RvMw==";
+    let value = b"\0\0\0\0\x07\0\x1a\x0b\x0a\x06SECRET\x12\x01v";
+    let masked = apply("format=protobuf; keep=*; mask=tags.*", value, &proto(&[list]));
+    assert_eq!(masked.unwrap(), b"\0\0\0\0\x07\0\x1a\x0c\x0a\x04****\x12\x04****");
 }
 
 #[test]
