@@ -53,10 +53,11 @@ struct Outlet<S> {
     window: Cell<usize>,
 }
 
-/// The window after one fetch of `bytes` was written in `time`. A full fetch doubles it, however little a field rule leaves.
-fn next_window(window: usize, bytes: usize, time: Duration) -> usize {
+/// The window after the `bytes` of one fetch were written in `time`, as the last of `queued` bytes. A full fetch doubles it.
+/// So does a full window, because a field rule may leave little of each fetch.
+fn next_window(window: usize, bytes: usize, queued: usize, time: Duration) -> usize {
     match time {
-        _ if time < GROWS_WITHIN => window.max(2 * FETCHES_PER_WINDOW * bytes),
+        _ if time < GROWS_WITHIN => window.max(2 * queued.max(FETCHES_PER_WINDOW * bytes)),
         _ if time < SHRINKS_AFTER => window,
         _ => WINDOW_BYTES_MIN,
     }
@@ -126,15 +127,18 @@ impl<N: Network + Clone> Flow<N> {
             let (limit, next_fetch) = (window / FETCHES_PER_WINDOW, self.now().after(LINGER));
             let (reads, fetched) = self.fetch(&source, &partitions, limit).await?;
             let admitted = self.admit(reads).await;
-            let began = self.now();
+            let (began, mut total) = (self.now(), 0);
             for write in admitted {
                 let (outlet, bytes) = (Rc::clone(&outlet), write.bytes());
-                unanswered.update(|all| all + bytes);
+                let queued = unanswered.get() + bytes;
+                unanswered.set(queued);
+                total += bytes;
                 writes.push(async move {
                     if let Err(error) = self.write(&outlet.connection, write).await {
                         outlet.failure.set(Some(error));
                     }
-                    outlet.window.update(|it| next_window(it, fetched, self.now().since(began)));
+                    let time = self.now().since(began);
+                    outlet.window.update(|it| next_window(it, total, queued, time));
                     self.change(|_| unanswered.update(|all| all - bytes));
                 });
             }
@@ -175,20 +179,23 @@ fn unanswered<S: flowstone_client::Socket>(connection: &Connection<S>) -> Error 
 mod tests {
     use super::*;
 
-    /// The window after many fetches, each of which waits behind a full window.
-    fn settled(bytes_a_second: usize) -> usize {
+    /// The window after many fetches, each of which waits behind a full window. A rule leaves `percent` of a fetch.
+    fn settled(bytes_a_second: usize, percent: usize) -> usize {
         (0..100).fold(WINDOW_BYTES_MIN, |window, _| {
             let time = Duration::from_secs_f64(window as f64 / bytes_a_second as f64);
-            next_window(window, window / FETCHES_PER_WINDOW, time).min(WINDOW_BYTES_MAX)
+            let bytes = window / FETCHES_PER_WINDOW * percent / 100;
+            next_window(window, bytes, window, time).min(WINDOW_BYTES_MAX)
         })
     }
 
     #[test]
     fn a_window_holds_seconds_of_a_slow_link_and_fills_a_fast_one() {
-        assert_eq!(
-            [100_000, 500_000, 20_000_000].map(settled),
-            [WINDOW_BYTES_MIN, 1 << 20, WINDOW_BYTES_MAX]
-        );
-        assert_eq!(next_window(WINDOW_BYTES_MAX, 1, SHRINKS_AFTER), WINDOW_BYTES_MIN);
+        for percent in [100, 20] {
+            assert_eq!(
+                [100_000, 500_000, 20_000_000].map(|rate| settled(rate, percent)),
+                [WINDOW_BYTES_MIN, 1 << 20, WINDOW_BYTES_MAX]
+            );
+        }
+        assert_eq!(next_window(WINDOW_BYTES_MAX, 1, 1, SHRINKS_AFTER), WINDOW_BYTES_MIN);
     }
 }
