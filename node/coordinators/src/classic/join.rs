@@ -2,7 +2,7 @@
 
 use super::group::{ClassicGroup, Preparing, State};
 use super::member::{Member, Waiting};
-use super::subscription::{Subscription, each_partition, read_assignment};
+use super::subscription::{Subscription, read_assignment};
 use crate::config::{
     Config, GROUP_BYTES_MAX, JOIN_BYTES_MAX, MEMBER_TEXT_BYTES_MAX, NEW_MEMBER_JOIN_TIMEOUT_MS,
     PROTOCOLS_MAX, millis,
@@ -12,7 +12,7 @@ use crate::groups::{RequestId, Turn};
 use crate::records;
 use crate::request::{Answer, JoinGroup, JoinRefused, Protocol, Text};
 use crate::writes::{Replacement, Then};
-use alloc::collections::BTreeSet;
+use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::format;
 use alloc::vec::Vec;
 use bytes::Bytes;
@@ -224,16 +224,26 @@ impl ClassicGroup {
         let protocol = self.protocol.as_deref().filter(|_| self.uses_consumer_protocol());
         let metadata = protocol.and_then(|protocol| member.metadata(protocol));
         let subscription = metadata.and_then(|it| Subscription::read(it));
-        let mut unassigned: BTreeSet<_> =
-            subscription.into_iter().flat_map(|it| each_partition(it.owned)).collect();
+        // A name may be long, so it is looked up once for all its partitions.
+        let mut unassigned: BTreeMap<_, BTreeSet<i32>> = BTreeMap::new();
+        let owned = subscription.into_iter().flat_map(|it| it.owned);
+        for (topic, indexes) in owned.filter(|(_, indexes)| !indexes.is_empty()) {
+            unassigned.entry(topic).or_default().extend(indexes);
+        }
         // The member's own assignment usually has them all. Then no other assignment is read.
         for member in once(member).chain(self.roster.iter().map(|(_, other)| other)) {
             if unassigned.is_empty() {
                 break;
             }
             let Some(assignment) = read_assignment(&member.assignment) else { return false };
-            for partition in each_partition(assignment.partitions) {
-                unassigned.remove(&partition);
+            for (topic, indexes) in assignment.partitions {
+                let Some(left) = unassigned.get_mut(&topic) else { continue };
+                for index in indexes {
+                    left.remove(&index);
+                }
+                if left.is_empty() {
+                    unassigned.remove(&topic);
+                }
             }
         }
         !unassigned.is_empty()

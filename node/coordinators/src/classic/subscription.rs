@@ -111,14 +111,6 @@ pub(crate) fn subscribed_topics(metadata: &[u8]) -> Option<impl Iterator<Item = 
     Some(read::<SubscribedTopics>(metadata)?.topics.into_iter().map(Text::from))
 }
 
-/// Each partition with the name of its topic.
-pub(crate) fn each_partition(topics: ByTopicName) -> impl Iterator<Item = (Text, i32)> {
-    topics.into_iter().flat_map(|(name, indexes)| {
-        let name = Text::from(name);
-        indexes.into_iter().map(move |index| (name.clone(), index))
-    })
-}
-
 fn read<M: Message>(bytes: &[u8]) -> Option<M> {
     let mut reader = Reader::new(bytes);
     let version = i16::from_be_bytes(reader.array().ok()?);
