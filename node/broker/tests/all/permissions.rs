@@ -860,6 +860,25 @@ fn a_topic_is_deleted_by_name_only_if_it_may_be_described() {
     assert!(delete().contains("error_code: 0"), "it is still there");
 }
 
+/// The description names the topics of the topology.
+#[test]
+fn a_streams_group_is_described_only_if_its_topics_may_be_described() {
+    let (_dir, daemon, mut admin) = start("topology");
+    while !admin.ask(join_streams_group("secret", true)).contains("error_code: 0") {
+        admin.ask(request(Api::FindCoordinator, "a group", ""));
+    }
+    admin.add_acl(Op::Describe, Resource::Group, "secret", USER);
+    let mut user = Connection::new(USER, daemon.clients);
+    let mut describe = m::StreamsGroupDescribeRequest::default();
+    describe.group_ids.push("secret".into());
+    let describe = Body::StreamsGroupDescribe(describe);
+    let refused = user.ask(describe.clone());
+    assert!(refused.contains("error_code: 29") && refused.contains("topology: None"), "{refused}");
+    admin.add_acl(Op::Describe, Resource::Topic, "secret", USER);
+    let described = user.ask(describe);
+    assert!(described.contains("name: \"secret\""), "{described}");
+}
+
 /// Only brokers may speak for others.
 #[test]
 fn an_envelope_needs_cluster_action() {
