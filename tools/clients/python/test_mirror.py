@@ -317,6 +317,36 @@ def test_a_promotion_of_all_topics_names_those_without_a_copy(sites: Sites, new_
     assert f"{name}-new is selected and is not copied" in mirror.fails("promote --to b --all --force", 0)
 
 
+def test_a_promotion_of_all_topics_includes_those_that_it_waited_for(sites: Sites, new_mirror: NewMirror, name: str) -> None:
+    a, mirror = sites[0], new_mirror({"mode": "exact"})
+    a.cli(f"topics create {name} --partitions 1")
+    mirror.start()
+    until(mirror.has_caught_up)
+    assert mirror.stop() == 0
+    a.cli(f"topics create {name}-new --partitions 1")
+    produce(a, f"{name}-new", ["one"])
+    words = [*mirror.cli.words, *f"promote --to b --all --wait 3m --json -c {mirror.file}".split()]
+    with subprocess.Popen(words, stdout=subprocess.PIPE, stderr=subprocess.PIPE, text=True) as promotion:
+        assert promotion.stderr
+        assert f"waiting for the topic a.{name}-new" in promotion.stderr.readline()
+        mirror.start()
+        rows = json.loads(promotion.communicate()[0])
+    assert [(row["topic"], row["promoted_at"]) for row in rows] == [(f"a.{name}", 0), (f"a.{name}-new", 1)]
+
+
+def test_a_promotion_waits_for_new_partitions_or_names_them(sites: Sites, new_mirror: NewMirror, name: str) -> None:
+    a, mirror = sites[0], new_mirror({"mode": "exact"})
+    a.cli(f"topics create {name} --partitions 1")
+    mirror.start()
+    until(mirror.has_caught_up)
+    assert mirror.stop() == 0
+    a.cli(f"topics alter {name} --partitions 2")
+    until(lambda: [row["topic"] for row in mirror.rows("status")].count(name) == 2)
+    assert f"lacks the new partitions of a.{name}" in mirror.fails("promote --to b --all --wait 1ms", 1)
+    until(lambda: a.cli.run(f"produce {name} -p 1", "one\n").returncode == 0)
+    assert [(row["promoted_at"], row["missing"]) for row in mirror.rows("promote --to b --all --force")] == [(0, 0), (None, 1)]
+
+
 def test_another_default_of_the_retention_is_named(sites: Sites, new_mirror: NewMirror, name: str) -> None:
     (a, b), mirror = sites, new_mirror({"mode": "exact"})
     a.cli(f"topics create {name}")

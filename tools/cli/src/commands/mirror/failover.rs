@@ -110,38 +110,46 @@ impl Promote {
         let Loaded { events, flows, .. } = self.chosen.load()?;
         events.run(async {
             let mut target = flows[0].clients().1;
-            let mut wanted: Vec<(&Flow, Vec<String>)> = Vec::new();
-            for flow in &flows {
-                let mut names = flow.mirror_topics(&mut target).await?;
-                names.retain(|name| self.chosen.has(name) && wanted.iter().all(|(_, taken)| !taken.contains(name)));
-                wanted.extend((!names.is_empty()).then_some((flow, names)));
-            }
-            let found: Vec<_> = wanted.iter().flat_map(|(_, names)| names).collect();
-            self.chosen.check_found(&found, "a read-only mirror topic of these flows")?;
-            let mut is_reachable = Vec::new();
-            for (flow, names) in &wanted {
-                match self.catch_up(flow, &mut target, names).await {
-                    Err(error) if self.force => {
-                        eprintln!("flowstone: {}: {error}", flow.config.name());
-                        is_reachable.push(false);
-                    }
-                    Err(error) => bail!("{}: {error}\nNothing is promoted. --force promotes the topics as they are.", flow.config.name()),
-                    Ok(()) => is_reachable.push(true),
+            let mut wanted = self.wanted(&flows, &mut target).await?;
+            let is_reachable = loop {
+                let is_reachable = self.catch_up_all(&wanted, &mut target).await?;
+                if self.force {
+                    break is_reachable;
                 }
-            }
-            let mut table = Table::new(&["topic", "partition", "promoted_at", "source_end", "missing"]);
+                // The mirror may have created topics during the wait.
+                let before =
+                    std::mem::replace(&mut wanted, self.wanted(&flows, &mut target).await?);
+                if before.iter().map(|(_, names)| names).eq(wanted.iter().map(|(_, names)| names)) {
+                    break is_reachable;
+                }
+            };
+            let mut table =
+                Table::new(&["topic", "partition", "promoted_at", "source_end", "missing"]);
             for ((flow, names), is_reachable) in wanted.iter().zip(is_reachable) {
                 let mut ends = Vec::new();
                 for name in names {
                     ends.push((name, target.promote(name).await?));
                 }
                 // A producer may have written to the source meanwhile.
-                let after = if is_reachable { compare(flow, &mut target, names).await.ok() } else { None };
+                let after =
+                    if is_reachable { compare(flow, &mut target, names).await.ok() } else { None };
                 for (name, ends) in ends {
-                    for (index, end) in ends {
-                        let source_end = after.as_ref().and_then(|(_, all)| Some(all.get(name)?.get(index as usize)?.end));
-                        let missing = source_end.map(|source_end| (source_end - end).max(0));
-                        table.push([json!(name), json!(index), json!(end), json!(source_end), json!(missing)]);
+                    let of_source = after
+                        .as_ref()
+                        .and_then(|(_, all)| all.get(name))
+                        .map_or(&[][..], Vec::as_slice);
+                    for index in 0..ends.len().max(of_source.len()) {
+                        let (end, source_end) =
+                            (ends.get(&(index as i32)), of_source.get(index).map(|it| it.end));
+                        let missing =
+                            source_end.map(|source_end| (source_end - end.unwrap_or(&0)).max(0));
+                        table.push([
+                            json!(name),
+                            json!(index),
+                            json!(end),
+                            json!(source_end),
+                            json!(missing),
+                        ]);
                     }
                 }
             }
@@ -149,7 +157,47 @@ impl Promote {
         })
     }
 
-    /// Waits for a lag of 0 and, with `--all`, for new topics, unless the promotion is forced. Then copies the group offsets.
+    /// The chosen mirror topics of each flow that has some.
+    async fn wanted<'a>(
+        &self,
+        flows: &'a [Flow],
+        target: &mut Cluster<Polled>,
+    ) -> anyhow::Result<Vec<(&'a Flow, Vec<String>)>> {
+        let mut wanted: Vec<(&Flow, Vec<String>)> = Vec::new();
+        for flow in flows {
+            let mut names = flow.mirror_topics(target).await?;
+            names.retain(|name| {
+                self.chosen.has(name) && wanted.iter().all(|(_, taken)| !taken.contains(name))
+            });
+            wanted.extend((!names.is_empty()).then_some((flow, names)));
+        }
+        let found: Vec<_> = wanted.iter().flat_map(|(_, names)| names).collect();
+        self.chosen.check_found(&found, "a read-only mirror topic of these flows")?;
+        Ok(wanted)
+    }
+
+    /// Returns whether the source of each flow has answered. Only a forced promotion goes on without an answer.
+    async fn catch_up_all(
+        &self,
+        wanted: &[(&Flow, Vec<String>)],
+        target: &mut Cluster<Polled>,
+    ) -> anyhow::Result<Vec<bool>> {
+        let mut is_reachable = Vec::new();
+        for (flow, names) in wanted {
+            let (name, caught_up) = (flow.config.name(), self.catch_up(flow, target, names).await);
+            is_reachable.push(caught_up.is_ok());
+            match caught_up {
+                Err(error) if self.force => eprintln!("flowstone: {name}: {error}"),
+                Err(error) => bail!(
+                    "{name}: {error}\nNothing is promoted. --force promotes the topics as they are."
+                ),
+                Ok(()) => {}
+            }
+        }
+        Ok(is_reachable)
+    }
+
+    /// Waits for a lag of 0, for new partitions and, with `--all`, for new topics, unless the promotion is forced. Then copies the group offsets.
     async fn catch_up(
         &self,
         flow: &Flow,
@@ -172,10 +220,12 @@ impl Promote {
                 bail!("the source does not have the original of {name}");
             }
             let lag: i64 = partitions.values().flatten().map(PartitionStatus::lag).sum();
-            let lack = match others.iter().find(|it| it.step == Step::Create) {
-                Some(new) => format!("the topic {}", new.name),
-                None if lag > 0 => format!("{lag} offsets"),
-                None => break (topics, others),
+            let new = others.iter().find(|it| it.step == Step::Create);
+            let lack = match (new, topics.iter().find(|it| lacks_partitions(it))) {
+                (Some(new), _) => format!("the topic {}", new.name),
+                (None, Some(grown)) => format!("the new partitions of {}", grown.name),
+                (None, None) if lag > 0 => format!("{lag} offsets"),
+                (None, None) => break (topics, others),
             };
             ensure!(
                 began.elapsed() < self.wait,
@@ -200,6 +250,12 @@ impl Promote {
         }
         Ok(())
     }
+}
+
+/// Whether the mirror has yet to add partitions to the copy.
+fn lacks_partitions(topic: &Surveyed) -> bool {
+    let count = topic.source.partitions.len();
+    topic.step == Step::Copy && topic.target.as_ref().is_some_and(|it| it.partitions.len() < count)
 }
 
 async fn compare(
