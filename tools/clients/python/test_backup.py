@@ -219,6 +219,21 @@ def test_a_running_backup_is_killed_and_continued(admin, name, place):
     assert (row()["records"], list(place.glob("topics/**/*.log"))) == (0, [])
 
 
+def test_a_manifest_has_the_records_and_groups_of_a_new_topic(admin, name, place):
+    do(admin, f"topics create {name} -p 1")
+    with subprocess.Popen([*admin.words, *f"backup run {place} --topics {name}.* --interval 1h".split()], stdout=subprocess.PIPE) as running:
+        try:
+            assert b"Wrote manifest" in running.stdout.readline()
+            do(admin, f"topics create {name}-new -p 1")
+            produce(admin, f"{name}-new", ["a", "b"])
+            assert values(admin, f"{name}-new", f"--from beginning --group {name} -n 1") == ["a"]
+        finally:
+            running.terminate()
+    assert running.returncode == 0
+    do(admin, f"backup restore {place} {name}-new --as {name}-copy")
+    assert values(admin, f"{name}-copy", f"--group {name}") == ["b"]
+
+
 def test_records_that_the_cluster_has_lost_stay_in_their_generation(name, place, new_broker):
     broker = new_broker().start()
     command = Command(broker.bootstrap, "--timeout", "60s")

@@ -40,6 +40,8 @@ const RETRY_EVERY: Duration = Duration::from_secs(1);
 const PAUSE: Duration = Duration::from_millis(250);
 /// With fewer bytes in a round, the backup is up to date.
 const ROUND_BYTES_MIN: usize = 256 << 10;
+/// How long a manifest waits for the records that the cluster had when the manifest was due.
+const CATCH_UP_MAX: Duration = Duration::from_secs(5);
 /// The longest time between two expiries.
 const EXPIRE_EVERY: Duration = Duration::from_hours(1);
 /// The most problems that are printed at a time. One broker may lead thousands of partitions.
@@ -148,7 +150,7 @@ struct Session<'a> {
     cluster: Cluster,
     writer: Writer,
     generations: Generations,
-    /// The high watermark of each partition at its first fetch. `--once` ends there.
+    /// The high watermark of each partition at its first fetch, where `--once` ends, or when a manifest was due.
     goals: BTreeMap<Place, i64>,
     problems: BTreeMap<Subject, anyhow::Error>,
     /// Brokers that have failed, and when they are asked again. Their timeouts must not slow the others.
@@ -168,8 +170,7 @@ impl Session<'_> {
         let (mut surveyed, mut committed) = (Instant::now(), Instant::now());
         let (mut expired, mut idle_since) = (None::<Instant>, None);
         while !(stop.load(Ordering::Relaxed) || once && self.is_complete()) {
-            let room = self.writer.make_room();
-            let bytes = if self.note_store(Subject::Segments, room)? { self.round() } else { 0 };
+            let bytes = self.round()?;
             idle_since = (bytes == 0).then(|| idle_since.unwrap_or_else(Instant::now));
             let idle = idle_since.map(|since| since.elapsed()).unwrap_or_default();
             if once && idle > self.common.timeout {
@@ -183,7 +184,7 @@ impl Session<'_> {
                 surveyed = Instant::now();
             }
             if is_due {
-                self.survey(true)?;
+                self.catch_up()?;
                 let commit = self.commit();
                 committed = Instant::now();
                 if self.note_store(Subject::Manifest, commit)?
@@ -196,6 +197,10 @@ impl Session<'_> {
             if idle > PAUSE || (!once && bytes < ROUND_BYTES_MIN) {
                 std::thread::sleep(PAUSE);
             }
+        }
+        // A cluster that does not answer must not delay the end.
+        if !once && !self.problems.contains_key(&Subject::Metadata) {
+            self.catch_up()?;
         }
         self.commit().map_err(failure)?;
         if !once {
@@ -215,6 +220,21 @@ impl Session<'_> {
             );
         }
         Ok(())
+    }
+
+    /// Reads all metadata and then the records, so that a manifest has the records of its new partitions and group offsets.
+    fn catch_up(&mut self) -> anyhow::Result<()> {
+        self.survey(true)?;
+        if !self.options.once {
+            self.goals.clear();
+        }
+        let began = Instant::now();
+        loop {
+            let is_stuck = self.round()? == 0 && !self.problems.is_empty();
+            if is_stuck || self.is_complete() || began.elapsed() >= CATCH_UP_MAX {
+                return Ok(());
+            }
+        }
     }
 
     /// Reads the cluster's metadata. It reads configs, ACLs and groups too if `all` is set, or if they have a problem.
@@ -254,7 +274,11 @@ impl Session<'_> {
     }
 
     /// Fetches from one leader after the other, while the writer has room. Returns the bytes that were taken.
-    fn round(&mut self) -> usize {
+    fn round(&mut self) -> anyhow::Result<usize> {
+        let room = self.writer.make_room();
+        if !self.note_store(Subject::Segments, room)? {
+            return Ok(0);
+        }
         let before = self.bytes;
         self.rounds += 1;
         for (leader, wanted) in self.wanted() {
@@ -281,7 +305,7 @@ impl Session<'_> {
                 }
             }
         }
-        self.bytes - before
+        Ok(self.bytes - before)
     }
 
     /// The partitions to fetch, by leader. Their order rotates, since a full response leaves out the last ones.
