@@ -76,6 +76,13 @@ pub(super) struct Message {
     nested: Vec<MessageId>,
 }
 
+impl Message {
+    /// A message cannot be the key of a map.
+    fn has_scalar_key(&self) -> bool {
+        self.fields.get(&KEY).is_some_and(|key| !matches!(key.of, Type::Message(_) | Type::Unknown))
+    }
+}
+
 #[derive(Debug, Default)]
 pub(crate) struct Schema {
     pub(super) messages: Vec<Message>,
@@ -106,7 +113,13 @@ impl Schema {
         for id in like_entries {
             schema.messages[id].kind = Kind::LikeEntry;
         }
-        Ok(schema)
+        match schema.messages.iter().find(|it| it.kind == Kind::Entry && !it.has_scalar_key()) {
+            Some(entry) => Err(format!(
+                "the key of a map in {} is not a string, a number or a boolean",
+                &entry.full_name[1..]
+            )),
+            None => Ok(schema),
+        }
     }
 
     /// The message that the indexes of the framing name.
@@ -168,7 +181,8 @@ impl Schema {
             let fields =
                 inner.fields.iter().map(|(number, it)| (*number, &*it.name, it.is_repeated));
             let is_like = inner.full_name.eq_ignore_ascii_case(&name)
-                && fields.eq([(KEY, "key", false), (VALUE, "value", false)]);
+                && fields.eq([(KEY, "key", false), (VALUE, "value", false)])
+                && inner.has_scalar_key();
             (is_like && inner.kind == Kind::Plain).then_some(id)
         })
     }

@@ -111,6 +111,20 @@ fn a_path_reaches_into_the_maps_of_karapace() {
     }
 }
 
+#[test]
+fn a_message_is_no_key_of_a_map() {
+    let value = b"\0\0\0\0\x07\0\x0a\x0d\x0a\x0b\x0a\x01n\x12\x06SECRET";
+    let check = |tags: &str| {
+        let text =
+            format!("message O {{ {tags} }} message Who {{ string name=1; string card=2; }}");
+        apply("format=protobuf; keep=tags.*.name", value, &proto(&[&text]))
+    };
+    let list = check("repeated TagsEntry tags=1; message TagsEntry { Who key=1; Who value=2; }");
+    assert_eq!(list.unwrap(), b"\0\0\0\0\x07\0\x0a\x05\x0a\x03\x0a\x01n");
+    let map = check("map<Who, Who> tags=1;");
+    assert!(matches!(map, Err(Cause::Schema(why)) if why.contains("the key of a map in O")));
+}
+
 /// The second of [`KARAPACE`], with the type `TYPE_MESSAGE` that protoc gives to the field.
 #[test]
 fn a_list_of_protoc_is_no_map() {
