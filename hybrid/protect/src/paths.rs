@@ -81,6 +81,14 @@ impl Path {
         let named = self.names.iter().flatten().count();
         (named == self.names.len(), self.action != Action::Keep, named)
     }
+
+    /// Whether this path protects a field as a whole against `longer`, which has a `*` where this path has a name. The names
+    /// within that field would otherwise leave.
+    fn shields_from(&self, longer: &Self) -> bool {
+        let mut pairs = self.names.iter().zip(&longer.names);
+        matches!(self.action, Action::Mask | Action::Token | Action::Encrypt)
+            && pairs.any(|(own, other)| own.is_some() && other.is_none())
+    }
 }
 
 /// Splits at each `separator` that has no backslash before it.
@@ -135,9 +143,14 @@ impl Node {
         nodes_left: &mut usize,
     ) -> Option<Self> {
         *nodes_left = nodes_left.checked_sub(1)?;
-        let (ending, longer): (Vec<&Path>, Vec<&Path>) =
+        let (ending, mut longer): (Vec<&Path>, Vec<&Path>) =
             paths.iter().partition(|path| path.names.len() == depth);
-        let own = ending.into_iter().max_by_key(|path| path.rank()).or(inherited);
+        let ending = ending.into_iter().max_by_key(|path| path.rank());
+        // If one path reaches into the field by its name, all paths must apply there.
+        if ending.is_some_and(|ending| longer.iter().all(|path| ending.shields_from(path))) {
+            longer.clear();
+        }
+        let own = ending.or(inherited);
         let mut node = Self::leaf(own.map_or(Action::Omit, |path| path.action));
         node.path = own.map(|path| path.text.clone()).unwrap_or_default();
         if longer.iter().all(|path| path.action == Action::Keep && node.action == Action::Keep) {

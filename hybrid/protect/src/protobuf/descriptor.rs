@@ -1,8 +1,14 @@
 //! Reads a `FileDescriptorProto`. The numbers are those of `descriptor.proto`.
 
 use super::schema::{Field, Kind, MessageId, Schema, Type, full_name};
-use super::wire::{FIXED_32, FIXED_64, Item, LENGTH, VARINT};
+use super::wire::{Item, LENGTH};
 use crate::DEPTH_MAX;
+
+/// The scalar types by their numbers. An enum, number 14, is encoded as an `int32`.
+const TYPES: [&str; 19] = [
+    "", "double", "float", "int64", "uint64", "int32", "fixed64", "fixed32", "bool", "string", "",
+    "", "bytes", "uint32", "int32", "sfixed32", "sfixed64", "sint32", "sint64",
+];
 
 /// Adds the types of a file. Returns the messages at its top.
 pub(super) fn add_file(schema: &mut Schema, file: &[u8]) -> Option<Vec<MessageId>> {
@@ -40,14 +46,8 @@ fn add_message(schema: &mut Schema, bytes: &[u8], scope: &str, depth: usize) -> 
 
 fn field(bytes: &[u8]) -> Option<(u64, Field)> {
     let descriptor = Descriptor::read(bytes)?;
-    let of = match descriptor.integer(5) {
-        9 | 12 => Type::Text,
-        1 | 6 | 16 => Type::Number(FIXED_64),
-        2 | 7 | 15 => Type::Number(FIXED_32),
-        3..=5 | 8 | 13 | 14 => Type::Number(VARINT),
-        17 | 18 => Type::Zigzag,
-        _ => Type::Unknown,
-    };
+    let name = usize::try_from(descriptor.integer(5)).ok().and_then(|number| TYPES.get(number));
+    let of = name.and_then(|name| Type::scalar(name)).unwrap_or(Type::Unknown);
     let field = Field {
         of,
         is_repeated: descriptor.integer(4) == 3,

@@ -7,8 +7,8 @@ mod text;
 mod wire;
 
 pub(crate) use schema::Schema;
-use schema::{Field, KEY, Kind, MessageId, Type, VALUE};
-use wire::{Item, LENGTH, VARINT};
+use schema::{Coding, Field, KEY, Kind, MessageId, Type, VALUE};
+use wire::{FIXED_32, Item, LENGTH, VARINT};
 
 use crate::fields::Fields;
 use crate::paths::{Action, Node};
@@ -94,7 +94,7 @@ impl Reader<'_, '_> {
                 Kind::Entry | Kind::LikeEntry => self.entry(item.bytes, id, node, depth + 1)?,
             },
             (Type::Text, _) => self.fields.change(node.on_scalar()?, item.bytes)?,
-            (Type::Number(_) | Type::Zigzag | Type::Unknown, _) => match node.on_scalar()? {
+            (Type::Number(..) | Type::Unknown, _) => match node.on_scalar()? {
                 Action::Omit => None,
                 Action::Keep | Action::Decrypt => Some(item.bytes.to_vec()),
                 Action::Token | Action::Encrypt => return Err(node.not_text()),
@@ -125,21 +125,14 @@ impl Reader<'_, '_> {
         while !bytes.is_empty() {
             let item = Item::read(&mut bytes).ok_or(MALFORMED)?;
             match (item.number, known(schema, id, item)) {
-                (KEY, Some(field)) => key = Some((item, field)),
+                (KEY, Some(_)) => key = Some(item),
                 (VALUE, Some(field)) => value = Some((item, field)),
                 _ => {}
             }
         }
-        // A key that is absent has the default of its type.
-        let has_text = schema.messages[id].fields.get(&KEY).is_some_and(|key| key.of == Type::Text);
-        let name = match key.map(|(item, field)| (item, field.of)) {
-            Some((item, Type::Text)) => String::from_utf8_lossy(item.bytes).into_owned(),
-            Some((item, Type::Zigzag)) => unzigzag(item.integer()).to_string(),
-            Some((item, _)) => (item.integer() as i64).to_string(),
-            None => if has_text { "" } else { "0" }.to_owned(),
-        };
+        let name = key_name(key, schema.messages[id].fields[&KEY].of);
         let mut out = Vec::new();
-        if let Some((item, _)) = key {
+        if let Some(item) = key {
             item.put(item.bytes, &mut out);
         }
         let Some((item, field)) = value else {
@@ -148,6 +141,21 @@ impl Reader<'_, '_> {
         let Some(value) = self.member(&name, item, field, node, depth)? else { return Ok(None) };
         item.put(&value, &mut out);
         Ok(Some(out))
+    }
+}
+
+/// The key of a map's entry as a path names it. A key that is absent has the default of its type.
+fn key_name(key: Option<Item<'_>>, of: Type) -> String {
+    let Type::Number(wire_type, coding) = of else {
+        return String::from_utf8_lossy(key.map_or(&[], |key| key.bytes)).into_owned();
+    };
+    let bits = key.map_or(0, Item::integer);
+    match coding {
+        Coding::Signed if wire_type == FIXED_32 => (bits as i32).to_string(),
+        Coding::Signed => (bits as i64).to_string(),
+        Coding::Unsigned => bits.to_string(),
+        Coding::Zigzag => unzigzag(bits).to_string(),
+        Coding::Boolean => (bits != 0).to_string(),
     }
 }
 
@@ -164,8 +172,7 @@ fn known<'a>(schema: &'a Schema, id: MessageId, item: Item<'_>) -> Option<&'a Fi
     let field = schema.messages[id].fields.get(&item.number)?;
     let wire_type = match field.of {
         Type::Text | Type::Message(_) => LENGTH,
-        Type::Number(wire_type) => wire_type,
-        Type::Zigzag => VARINT,
+        Type::Number(wire_type, _) => wire_type,
         Type::Unknown => item.wire_type,
     };
     let is_packed = field.is_repeated && item.wire_type == LENGTH;

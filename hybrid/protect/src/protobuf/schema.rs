@@ -16,6 +16,9 @@ pub(super) const VALUE: u64 = 2;
 /// The longest full name of a type. Each type has a copy of its scope, and a lookup tries each outer scope.
 const NAME_BYTES_MAX: usize = 512;
 
+/// Its bytes are a message of any type, so a path cannot reach into it.
+const ANY: &str = ".google.protobuf.Any";
+
 /// An index of [`Schema::messages`].
 pub(super) type MessageId = usize;
 
@@ -24,12 +27,37 @@ pub(super) enum Type {
     /// `string` and `bytes`.
     Text,
     /// A number, a boolean or an enum, with its wire type.
-    Number(u8),
-    /// `sint32` and `sint64`.
-    Zigzag,
+    Number(u8, Coding),
     Message(MessageId),
     /// A type that the registry has not given, such as `google.protobuf.Timestamp`.
     Unknown,
+}
+
+/// What the bits of a number mean. A path names the key of a map by that value.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(super) enum Coding {
+    Signed,
+    Unsigned,
+    Zigzag,
+    Boolean,
+}
+
+impl Type {
+    /// The type with this name in a `.proto` file, unless that is a message or an enum.
+    pub(super) fn scalar(name: &str) -> Option<Self> {
+        Some(match name {
+            "string" | "bytes" => Self::Text,
+            "double" | "sfixed64" => Self::Number(FIXED_64, Coding::Signed),
+            "fixed64" => Self::Number(FIXED_64, Coding::Unsigned),
+            "float" | "sfixed32" => Self::Number(FIXED_32, Coding::Signed),
+            "fixed32" => Self::Number(FIXED_32, Coding::Unsigned),
+            "int32" | "int64" => Self::Number(VARINT, Coding::Signed),
+            "uint32" | "uint64" => Self::Number(VARINT, Coding::Unsigned),
+            "sint32" | "sint64" => Self::Number(VARINT, Coding::Zigzag),
+            "bool" => Self::Number(VARINT, Coding::Boolean),
+            _ => return None,
+        })
+    }
 }
 
 #[derive(Debug)]
@@ -141,7 +169,7 @@ impl Schema {
     }
 
     pub(super) fn add_enum(&mut self, full_name: String) {
-        self.names.insert(full_name, Type::Number(VARINT));
+        self.names.insert(full_name, Type::Number(VARINT, Coding::Signed));
     }
 
     /// Adds a message, and an entry for each field that is written as a map.
@@ -166,7 +194,8 @@ impl Schema {
             });
         }
         let id = self.messages.len();
-        self.names.insert(full_name.clone(), Type::Message(id));
+        let of = if full_name == ANY { Type::Unknown } else { Type::Message(id) };
+        self.names.insert(full_name.clone(), of);
         self.messages.push(Message { fields, kind, full_name, nested });
         id
     }
@@ -195,19 +224,11 @@ pub(super) fn full_name(scope: &str, name: &str) -> Option<String> {
 
 /// A name without a leading dot is looked for from the innermost scope outwards.
 fn resolve(names: &BTreeMap<String, Type>, scope: &str, name: &str) -> Type {
-    match name {
-        "string" | "bytes" => Type::Text,
-        "double" | "fixed64" | "sfixed64" => Type::Number(FIXED_64),
-        "float" | "fixed32" | "sfixed32" => Type::Number(FIXED_32),
-        "int32" | "int64" | "uint32" | "uint64" | "bool" => Type::Number(VARINT),
-        "sint32" | "sint64" => Type::Zigzag,
-        _ => {
-            let outer = scope.rmatch_indices('.').map(|(at, _)| &scope[..at]);
-            let mut scopes = [scope].into_iter().chain(outer);
-            let found = names
-                .get(name)
-                .or_else(|| scopes.find_map(|it| names.get(&format!("{it}.{name}"))));
-            found.copied().unwrap_or(Type::Unknown)
-        }
-    }
+    Type::scalar(name).unwrap_or_else(|| {
+        let outer = scope.rmatch_indices('.').map(|(at, _)| &scope[..at]);
+        let mut scopes = [scope].into_iter().chain(outer);
+        let found =
+            names.get(name).or_else(|| scopes.find_map(|it| names.get(&format!("{it}.{name}"))));
+        found.copied().unwrap_or(Type::Unknown)
+    })
 }

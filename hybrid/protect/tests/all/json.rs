@@ -63,6 +63,16 @@ fn the_longer_path_wins_and_keep_with_a_star_loses() {
 }
 
 #[test]
+fn a_star_does_not_reach_into_a_field_that_is_protected_by_name() {
+    let value = r#"{"a":{"SECRET":1,"m":"x"},"b":{"m":"x"}}"#;
+    check("keep=; mask=a, *.m", value, r#"{"a":{},"b":{"m":"****"}}"#);
+    check("keep=*.m; mask=a", value, r#"{"a":{},"b":{"m":"x"}}"#);
+    let opened = r#"{"a":{"SECRET":1,"m":"****"},"b":{"m":"****"}}"#;
+    check("keep=a.*; mask=a, *.m", value, opened);
+    assert!(apply("keep=; encrypt=a; mask=*.m", value).unwrap().starts_with(r#"{"a":"fs1."#));
+}
+
+#[test]
 fn a_protected_field_does_not_escape_in_another_structure() {
     check("keep=*; mask=c.id", r#"{"c":[{"id":"x"}]}"#, r#"{"c":[{"id":"****"}]}"#);
     for value in [r#"{"c":"{\"id\":1}"}"#, r#"{"c":["x"]}"#, r#""{\"c\":{\"id\":1}}""#] {

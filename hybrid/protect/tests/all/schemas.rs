@@ -112,6 +112,37 @@ fn a_path_reaches_into_the_maps_of_karapace() {
 }
 
 #[test]
+fn a_path_names_the_key_of_a_map_by_its_value() {
+    let keys: [(&str, &str, &[u8]); 5] = [
+        ("bool", "true", b"\x08\x01"),
+        ("bool", "false", b""),
+        ("uint64", "18446744073709551615", b"\x08\xff\xff\xff\xff\xff\xff\xff\xff\xff\x01"),
+        ("sfixed32", "-1", b"\x0d\xff\xff\xff\xff"),
+        ("fixed32", "4294967295", b"\x0d\xff\xff\xff\xff"),
+    ];
+    for (of, name, key) in keys {
+        let value = |text: &[u8]| {
+            [b"\0\0\0\0\x07\0\x0a", &[key.len() as u8 + 6][..], key, b"\x12\x04", text].concat()
+        };
+        let schemas = proto(&[&format!("message O {{ map<{of}, string> m=1; }}")]);
+        let masked =
+            apply(&format!("format=protobuf; keep=*; mask=m.{name}"), &value(b"card"), &schemas);
+        assert_eq!(masked, Ok(value(b"****")), "{of}");
+    }
+}
+
+#[test]
+fn a_path_does_not_reach_into_an_any() {
+    let schemas = proto(&[
+        "package google.protobuf; message Any { string type_url=1; bytes value=2; }",
+        "message O { google.protobuf.Any payload=1; }",
+    ]);
+    let value = b"\0\0\0\0\x07\0\x0a\x0a\x12\x08\x0a\x06SECRET";
+    let masked = apply("format=protobuf; keep=*; mask=payload.card", value, &schemas);
+    assert_eq!(masked, Err(Cause::Structure("payload.card".to_owned())));
+}
+
+#[test]
 fn a_message_is_no_key_of_a_map() {
     let value = b"\0\0\0\0\x07\0\x0a\x0d\x0a\x0b\x0a\x01n\x12\x06SECRET";
     let check = |tags: &str| {
