@@ -14,6 +14,7 @@ mod restore;
 pub mod s3;
 mod segments;
 mod store;
+mod tombstones;
 mod writer;
 
 pub use archive::{Archive, MANIFESTS_KEPT};

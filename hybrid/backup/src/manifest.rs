@@ -30,7 +30,7 @@ pub struct Manifest {
 pub struct Topic {
     /// Its name.
     pub name: String,
-    /// Its topic id. It is empty if the source has lost records, so that the generation is never continued.
+    /// Its topic id. It is empty if the source's log does not continue the generation.
     pub id: String,
     /// When the source was first seen without it.
     pub ended: Option<i64>,
@@ -105,6 +105,9 @@ pub struct Partition {
     pub leader_epoch: Option<i32>,
     /// Offsets that the source had deleted before they were read.
     pub missed: i64,
+    /// The latest time up to which the backup has all records. `None` during the first copy.
+    #[serde(default)]
+    pub caught_up: Option<i64>,
     /// Its segments, in order. Older ones are listed in indexes.
     pub entries: Vec<Entry>,
     /// Times at which the source's log start offset was seen, and that offset. Expiry needs them.

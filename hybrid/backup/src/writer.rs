@@ -161,7 +161,7 @@ impl Writer {
         });
     }
 
-    /// Ends a generation whose records the source has lost. The topic is then copied again as a new generation.
+    /// Ends a generation that the source's log does not continue. The topic is then copied again as a new generation.
     pub fn diverge(&mut self, generation: u32, now: i64) {
         let topic = self.manifest.topic_mut(generation);
         (topic.id, topic.ended) = (String::new(), Some(now));

@@ -8,7 +8,7 @@ import struct
 import subprocess
 
 import pytest
-from confluent_kafka import Consumer
+from confluent_kafka import Consumer, Producer
 from harness import broker as brokers
 from harness import s3, transactions
 from harness.certificates import Authority
@@ -145,6 +145,7 @@ def test_a_restore_continues_after_the_backup_has_copied_its_beginning(admin, na
     admin.fails(f"backup restore {place} {name}", 5)
     do(admin, f"backup run {place} --once --topics {name}")
     aside.rename(second)
+    assert f"generation 2 of {name}, which is an unfinished restore" in admin.fails(f"backup restore {place} --all", 0)
     admin(f"backup restore {place} {name}")
     assert values(admin, name) == ["a", "b"]
 
@@ -232,6 +233,30 @@ def test_a_manifest_has_the_records_and_groups_of_a_new_topic(admin, name, place
     assert running.returncode == 0
     do(admin, f"backup restore {place} {name}-new --as {name}-copy")
     assert values(admin, f"{name}-copy", f"--group {name}") == ["b"]
+
+
+def test_a_key_whose_tombstone_has_expired_is_not_restored(name, place, new_broker):
+    broker = new_broker(settings={"log.cleaner.backoff.ms": "100"}).start()
+    admin = Command(broker.bootstrap, "--timeout", "60s")
+    configs = ["cleanup.policy=compact", "segment.ms=100", "delete.retention.ms=1", "min.cleanable.dirty.ratio=0"]
+    do(admin, f"topics create {name} -p 1 --config {' --config '.join(configs)}")
+    producer = Producer({"bootstrap.servers": broker.bootstrap})
+
+    def write(key, value):
+        producer.produce(name, value, key)
+        assert producer.flush(120) == 0
+
+    def keys(topic):
+        return {json.loads(line)["key"] for line in do(admin, f"consume {topic} --from beginning --exit -f json").splitlines()}
+
+    write("anna", "value")
+    do(admin, f"backup run {place} --once")
+    write("anna", None)
+    until(lambda: write("other", "value") or keys(name) == {"other"})
+    (problem,) = admin.fails(f"backup run {place} --once", 0).splitlines()
+    assert "longer than delete.retention.ms" in problem
+    do(admin, f"backup restore {place} {name} --generation 2 --as copy")
+    assert keys("copy") == {"other"}
 
 
 def test_records_that_the_cluster_has_lost_stay_in_their_generation(name, place, new_broker):

@@ -144,3 +144,18 @@ fn gaps_are_counted_and_other_batches_are_refused() {
     assert_eq!(store.read(FIRST), Ok([log(10..14), log(20..22)].concat()));
     assert_eq!(store.manifest().unwrap().partition(FIRST).missed, 6);
 }
+
+#[test]
+fn tombstones_may_be_missed_only_in_a_gap_after_their_retention() {
+    let mut writer = Memory::default().writer().unwrap();
+    see(&mut writer, "a", 0);
+    writer.see_caught_up(Place { index: 1, ..FIRST }, 0);
+    copy(&mut writer, FIRST, 4, 0).unwrap();
+    let with_gap = [batch(4), batch(8)].concat();
+    assert!(!writer.may_miss_tombstones(FIRST, &with_gap, 100, 1000), "the first copy");
+    assert!(!writer.may_miss_tombstones(Place { index: 1, ..FIRST }, &with_gap, 100, 1000));
+    writer.see_caught_up(FIRST, 1000);
+    assert!(!writer.may_miss_tombstones(FIRST, &with_gap, 100, 1099));
+    assert!(writer.may_miss_tombstones(FIRST, &with_gap, 100, 1100));
+    assert!(!writer.may_miss_tombstones(FIRST, &log(2..10), 100, 1100));
+}

@@ -127,16 +127,23 @@ impl Restore {
 
     /// The generations to restore.
     fn chosen(&self, manifest: &Manifest) -> Result<Vec<u32>, Failure> {
+        // A running backup also copies the topic of an unfinished restore.
+        let is_original = |generation: &&u32| {
+            let (state, source) = state_of(&manifest.topics[*generation].configs);
+            state.is_writable() || !source.starts_with(&format!("{SOURCE}{}:", manifest.id))
+        };
         if self.all {
-            for (generation, Topic { name, .. }) in
-                manifest.topics.iter().filter(|(_, it)| it.ended.is_some())
-            {
-                eprintln!(
-                    "flowstone: --all omits generation {generation} of {name}, which the cluster had deleted"
-                );
-            }
-            let current = manifest.topics.iter().filter(|(_, topic)| topic.ended.is_none());
-            return Ok(current.map(|(generation, _)| *generation).collect());
+            let is_chosen = |generation: &&u32| {
+                let Topic { name, ended, .. } = &manifest.topics[*generation];
+                let why = match ended {
+                    Some(_) => "which the cluster had deleted or changed",
+                    None if is_original(generation) => return true,
+                    None => "which is an unfinished restore of this backup",
+                };
+                eprintln!("flowstone: --all omits generation {generation} of {name}, {why}");
+                false
+            };
+            return Ok(manifest.topics.keys().filter(is_chosen).copied().collect());
         }
         if self.topics.len() > 1 && (self.new_name.is_some() || self.generation.is_some()) {
             return Err(Failure::Usage("--as and --generation need exactly one topic".to_owned()));
@@ -144,11 +151,6 @@ impl Restore {
         // The newest generation is no default: a producer may have created an empty topic just after the deletion.
         let generation = |name: &String| {
             let all = generations(manifest, name)?;
-            // A running backup also copies the topic of an unfinished restore.
-            let is_original = |generation: &&u32| {
-                let (state, source) = state_of(&manifest.topics[*generation].configs);
-                state.is_writable() || !source.starts_with(&format!("{SOURCE}{}:", manifest.id))
-            };
             match (&all.iter().filter(is_original).collect::<Vec<_>>()[..], self.generation) {
                 ([only], None) => Ok(**only),
                 (_, Some(wanted)) if all.contains(&wanted) => Ok(wanted),

@@ -103,6 +103,7 @@ impl Run {
             cluster,
             writer,
             generations: Generations::new(),
+            delete_retention_ms: BTreeMap::new(),
             goals: BTreeMap::new(),
             problems: BTreeMap::new(),
             resting: BTreeMap::new(),
@@ -144,14 +145,21 @@ enum Subject {
     Partition(Place),
 }
 
+/// The high watermark of a partition at its first fetch, where `--once` ends, or when a manifest was due.
+struct Goal {
+    offset: i64,
+    time: i64,
+}
+
 struct Session<'a> {
     options: &'a Run,
     common: &'a Common,
     cluster: Cluster,
     writer: Writer,
     generations: Generations,
-    /// The high watermark of each partition at its first fetch, where `--once` ends, or when a manifest was due.
-    goals: BTreeMap<Place, i64>,
+    /// `delete.retention.ms` of the compacted topics, by generation.
+    delete_retention_ms: BTreeMap<u32, i64>,
+    goals: BTreeMap<Place, Goal>,
     problems: BTreeMap<Subject, anyhow::Error>,
     /// Brokers that have failed, and when they are asked again. Their timeouts must not slow the others.
     resting: BTreeMap<i32, Instant>,
@@ -199,7 +207,9 @@ impl Session<'_> {
             }
         }
         // A cluster that does not answer must not delay the end.
-        if !once && !self.problems.contains_key(&Subject::Metadata) {
+        let is_silent =
+            |subject: &Subject| matches!(subject, Subject::Metadata | Subject::Broker(_));
+        if !once && !self.problems.keys().any(is_silent) {
             self.catch_up()?;
         }
         self.commit().map_err(failure)?;
@@ -226,7 +236,7 @@ impl Session<'_> {
     fn catch_up(&mut self) -> anyhow::Result<()> {
         self.survey(true)?;
         if !self.options.once {
-            self.goals.clear();
+            self.goals.retain(|place, goal| self.writer.position(*place).0 < goal.offset);
         }
         let began = Instant::now();
         loop {
@@ -252,6 +262,7 @@ impl Session<'_> {
             topics.get(&place.generation).is_some_and(|topic| topic.ended.is_none())
         };
         self.goals.retain(|place, _| is_current(place));
+        self.delete_retention_ms.retain(|generation, _| topics.contains_key(generation));
         self.problems.retain(|subject, _| match subject {
             Subject::Partition(place) => is_current(place),
             Subject::Broker(id) => brokers.contains_key(id),
@@ -259,7 +270,12 @@ impl Session<'_> {
         });
         let all = all || before != self.generations;
         if all || self.problems.contains_key(&Subject::Configs) {
-            let read = survey::configs(&mut self.cluster, &mut self.writer, &self.generations);
+            let read = survey::configs(
+                &mut self.cluster,
+                &mut self.writer,
+                &self.generations,
+                &mut self.delete_retention_ms,
+            );
             self.note(Subject::Configs, read);
         }
         if !options.no_acls && (all || self.problems.contains_key(&Subject::Acls)) {
@@ -312,11 +328,12 @@ impl Session<'_> {
     fn wanted(&mut self) -> BTreeMap<i32, Vec<Wanted>> {
         let (mut all, mut leaderless) = (BTreeMap::<i32, Vec<Wanted>>::new(), Vec::new());
         for (name, generation) in self.generations.iter().map(|(name, it)| (name, *it)) {
-            let count = self.writer.manifest().topics[&generation].partitions.len() as i32;
-            let layout =
-                self.cluster.topics().get(name).filter(|it| {
-                    self.writer.manifest().topics[&generation].id == it.id.to_string()
-                });
+            let topic = &self.writer.manifest().topics[&generation];
+            if topic.ended.is_some() {
+                continue; // The next survey begins a new generation.
+            }
+            let count = topic.partitions.len() as i32;
+            let layout = self.cluster.topics().get(name).filter(|it| topic.id == it.id.to_string());
             let mut by_leader = BTreeMap::<i32, Vec<i32>>::new();
             for place in (0..count).map(|index| Place { generation, index }) {
                 match layout
@@ -385,16 +402,23 @@ impl Session<'_> {
             }
         } else {
             check(|| format!("fetch of {name}"), data.error_code, None)?;
-            self.writer.append(place, data.records.as_deref().unwrap_or_default())
+            let fetched = data.records.as_deref().unwrap_or_default();
+            let retention_ms = self.delete_retention_ms.get(&place.generation);
+            if retention_ms
+                .is_some_and(|ms| self.writer.may_miss_tombstones(place, fetched, *ms, now()))
+            {
+                let why = format!(
+                    "{name}: the backup was behind for longer than delete.retention.ms, so it may lack tombstones after offset {position}"
+                );
+                return Err(self.end_generation(place.generation, &why));
+            }
+            self.writer.append(place, fetched)
         };
         match appended {
             Ok(()) => {}
             Err(NotAppended::Diverged) => {
-                self.writer.diverge(place.generation, now());
-                return Err(Failure::Damaged(format!(
-                    "{name}: the cluster has lost records before offset {position}. They stay in generation {} of the backup, and the topic is copied again as a new generation",
-                    place.generation
-                )));
+                let why = format!("{name}: the cluster has lost records before offset {position}");
+                return Err(self.end_generation(place.generation, &why));
             }
             Err(why) => return Err(Failure::Damaged(format!("{name}: {why}"))),
         }
@@ -404,12 +428,16 @@ impl Session<'_> {
         }
         let goal = self.goals.entry(place).or_insert_with(|| {
             self.bar.inc_length((data.high_watermark - position).max(0) as u64);
-            data.high_watermark
+            Goal { offset: data.high_watermark, time: now() }
         });
-        self.bar.inc((reached.min(*goal) - position).max(0) as u64);
+        self.bar.inc((reached.min(goal.offset) - position).max(0) as u64);
         // Compaction may leave no batch between the position and the high watermark.
-        if is_empty && data.high_watermark >= *goal {
-            *goal = reached.min(*goal);
+        if is_empty && data.high_watermark >= goal.offset {
+            goal.offset = reached.min(goal.offset);
+        }
+        if reached >= goal.offset {
+            let time = if reached >= data.high_watermark { now() } else { goal.time };
+            self.writer.see_caught_up(place, time);
         }
         if let Some(keep_ms) = self.options.keep_ms() {
             self.writer.see_log_start(place, data.log_start_offset, keep_ms, now());
@@ -417,8 +445,16 @@ impl Session<'_> {
         Ok(())
     }
 
+    /// The next survey begins a new generation. Returns the problem to print.
+    fn end_generation(&mut self, generation: u32, why: &str) -> Failure {
+        self.writer.diverge(generation, now());
+        Failure::Damaged(format!(
+            "{why}. The records so far stay in generation {generation} of the backup, and the topic is copied again as a new generation"
+        ))
+    }
+
     fn has_reached(&self, place: Place) -> bool {
-        self.goals.get(&place).is_some_and(|goal| self.writer.position(place).0 >= *goal)
+        self.goals.get(&place).is_some_and(|goal| self.writer.position(place).0 >= goal.offset)
     }
 
     fn is_complete(&self) -> bool {

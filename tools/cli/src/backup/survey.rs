@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use flowstone_backup::{Acl, GroupOffset, Partition, Place, Topic, Writer};
-use flowstone_client::{Committed, block_on};
+use flowstone_client::{Committed, TopicConfigs, block_on};
 use flowstone_wire::ErrorCode;
 
 use super::now;
@@ -43,17 +43,27 @@ pub fn topics(
     Ok(chosen().map(|topic| topic.name.clone()).zip(generations).collect())
 }
 
-/// Notes the configs of the topics. One topic that fails does not hide the others.
+/// Notes the configs of the topics, and `delete.retention.ms` of each compacted generation. One topic that fails does not hide
+/// the others.
 pub fn configs(
     cluster: &mut Cluster,
     writer: &mut Writer,
     generations: &Generations,
+    delete_retention_ms: &mut BTreeMap<u32, i64>,
 ) -> Result<(), Failure> {
     let (names, mut result): (Vec<String>, _) = (generations.keys().cloned().collect(), Ok(()));
     for names in names.chunks(TOPICS_PER_REQUEST) {
         for (name, configs) in block_on(cluster.topic_configs(names))? {
             match (generations.get(&name), configs) {
-                (Some(generation), Ok(configs)) => writer.see_configs(*generation, configs.own),
+                (Some(generation), Ok(TopicConfigs { own, effective })) => {
+                    writer.see_configs(*generation, own);
+                    // A topic that is no longer compacted keeps its entry, because its log may have been compacted meanwhile.
+                    if effective.get("cleanup.policy").is_some_and(|it| it.contains("compact")) {
+                        let ms =
+                            effective.get("delete.retention.ms").and_then(|it| it.parse().ok());
+                        delete_retention_ms.extend(ms.map(|ms| (*generation, ms)));
+                    }
+                }
                 (Some(_), Err(error)) => result = Err(error.into()),
                 (None, _) => {}
             }
