@@ -76,18 +76,24 @@ impl Policy {
 
 /// Names and Java regular expressions, separated by commas.
 #[derive(Clone, Debug)]
-pub struct Patterns(Option<Pattern>);
+pub struct Patterns {
+    /// The sorted items, joined by `|`.
+    pub text: String,
+    pattern: Option<Pattern>,
+}
 
 impl Patterns {
     pub fn parse(list: &str) -> Result<Self, String> {
-        let items: Vec<&str> =
+        let mut items: Vec<&str> =
             list.split(',').map(str::trim).filter(|item| !item.is_empty()).collect();
-        (!items.is_empty()).then(|| Pattern::new(&items.join("|"))).transpose().map(Self)
+        let pattern = (!items.is_empty()).then(|| Pattern::new(&items.join("|"))).transpose()?;
+        items.sort_unstable();
+        Ok(Self { text: items.join("|"), pattern })
     }
 
     /// `None` if the search has reached its limit of steps.
     fn matches(&self, name: &str) -> Option<bool> {
-        self.0.as_ref().map_or(Some(false), |pattern| pattern.matches(name).ok())
+        self.pattern.as_ref().map_or(Some(false), |pattern| pattern.matches(name).ok())
     }
 }
 

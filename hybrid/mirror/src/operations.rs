@@ -146,8 +146,13 @@ impl<N: Network + Clone> Flow<N> {
         Ok(())
     }
 
-    /// The target's mirror topics that this flow selects and that are still read-only. The source is not asked.
-    pub async fn mirror_topics(&self, target: &mut Cluster<N>) -> Result<Vec<String>, Error> {
+    /// The chosen mirror topics of the target that this flow selects and that are still read-only. The source is asked only
+    /// if their names do not tell which of several clusters it is.
+    pub async fn mirror_topics(
+        &self,
+        target: &mut Cluster<N>,
+        is_chosen: impl Fn(&String) -> bool,
+    ) -> Result<Vec<String>, Error> {
         let (config, alias) = (&self.config, &self.config.source.label);
         target.refresh(None).await?;
         let is_selected = |name: &&String| {
@@ -180,6 +185,17 @@ impl<N: Network + Clone> Flow<N> {
         let is_own = |name: &str| config.policy.origin(name).is_some_and(|(from, _)| from == alias);
         let own = topics.iter().find(|(name, _)| is_own(name)).map(|(_, id)| id.clone());
         topics.retain(|(name, id)| is_own(name) || own.as_ref().is_none_or(|own| own == id));
+        topics.retain(|(name, _)| is_chosen(name));
+        if own.is_none() && topics.iter().any(|(_, id)| *id != topics[0].1) {
+            let mut source = self.clients().0;
+            source.refresh(Some(&[])).await.map_err(|error| {
+                Error::Invalid(format!(
+                    "these mirror topics come from several clusters, and {} does not tell its cluster id: {error}. Name the topics of one cluster",
+                    config.source.alias
+                ))
+            })?;
+            topics.retain(|(_, id)| source.id.as_ref() == Some(id));
+        }
         Ok(topics.into_iter().map(|(name, _)| name).collect())
     }
 

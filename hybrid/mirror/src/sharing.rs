@@ -19,10 +19,10 @@ use flowstone_wire::messages::{
 use flowstone_wire::{ErrorCode, StrBytes, string};
 
 use crate::flow::{Flow, RETRY_AFTER};
+use crate::names::Filter;
 
 /// It differs from Connect's type, so the coordinator refuses this process while MirrorMaker 2 runs.
 const PROTOCOL_TYPE: &str = "flowstone-mirror";
-const PROTOCOL: &str = "shares";
 /// The other processes take over after this time.
 const SESSION_MS: i32 = 10_000;
 const HEARTBEAT_EVERY: Duration = Duration::from_secs(1);
@@ -77,13 +77,20 @@ impl<N: Network + Clone> Flow<N> {
             } else if error.is(ErrorCode::InconsistentGroupProtocol) {
                 let group = &self.config.group;
                 self.warn(format_args!(
-                    "waiting for MirrorMaker 2 to stop: it has members in the group {group}"
+                    "waiting for MirrorMaker 2 to stop, or a mirror with another mode or other topics: it has members in the group {group}. A second file needs its own group.id and offset.storage.topic"
                 ));
             } else {
                 self.warn(error);
             }
             self.sleep(RETRY_AFTER).await;
         }
+    }
+
+    /// Processes with different topics would each copy a share of theirs. The coordinator refuses a second protocol.
+    fn protocol(&self) -> StrBytes {
+        let (mode, Filter { include, exclude }) = (self.config.mode, &self.config.topics);
+        let selection = format!("{mode:?}\n{}\n{}", include.text, exclude.text);
+        string(format!("shares-{:x}", partition_of(selection.as_bytes(), i32::MAX as usize)))
     }
 
     /// Joins the group, and stays a member until a request fails.
@@ -94,7 +101,7 @@ impl<N: Network + Clone> Flow<N> {
     ) -> Result<Infallible, Error> {
         let (name, what) = (&self.config.group, || format!("group {}", self.config.group));
         let (coordinator, group) = (target.coordinator(name).await?, GroupId(string(name)));
-        let protocol = JoinGroupRequestProtocol::default().with_name(string(PROTOCOL));
+        let protocol = JoinGroupRequestProtocol::default().with_name(self.protocol());
         let request = JoinGroupRequest::default()
             .with_group_id(group.clone())
             .with_session_timeout_ms(SESSION_MS)
@@ -124,7 +131,7 @@ impl<N: Network + Clone> Flow<N> {
         let synced = target.call(coordinator, |version| match version {
             5.. => request
                 .with_protocol_type(Some(string(PROTOCOL_TYPE)))
-                .with_protocol_name(Some(string(PROTOCOL))),
+                .with_protocol_name(Some(self.protocol())),
             _ => request,
         });
         let synced = synced.await?;

@@ -141,7 +141,7 @@ pub struct Partition {
     pub translation: Translation,
     /// `max.message.bytes` of the target.
     pub batch_bytes_max: usize,
-    /// `mode = exact`: the largest batch that the target has refused for its size.
+    /// A batch of so many bytes was too large for the target. In `mode = exact`, it is the largest such batch.
     pub refused_bytes: usize,
     pub lag: Lag,
 }

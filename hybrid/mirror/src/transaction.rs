@@ -9,6 +9,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::convert::Infallible;
+use std::rc::Rc;
 use std::time::Duration;
 
 use flowstone_batch::{BatchBuilder, sequence_plus};
@@ -247,6 +248,7 @@ impl<N: Network + Clone> Session<'_, N> {
         self.check_not_aborted()?;
         let progress: Vec<(Shared, Progress)> =
             flow.state.borrow().partitions.values().filter_map(progress_of).collect();
+        self.check_topic_ids(&progress).await?;
         self.write_progress(&progress).await?;
         if !flow.state.borrow().transaction.added.is_empty() {
             let request = EndTxnRequest::default()
@@ -271,6 +273,26 @@ impl<N: Network + Clone> Session<'_, N> {
             reopen(state);
         });
         Ok(())
+    }
+
+    /// The writes name their topics. A topic that was created again has taken them, and is then filled from the start.
+    async fn check_topic_ids(&mut self, progress: &[(Shared, Progress)]) -> Result<(), Error> {
+        let routes = progress.iter().map(|(partition, _)| Rc::clone(&partition.borrow().route));
+        let ids: BTreeMap<_, _> = routes.map(|it| (it.target.clone(), it.target_id)).collect();
+        if ids.is_empty() {
+            return Ok(());
+        }
+        let names: Vec<String> = ids.keys().cloned().collect();
+        let refreshed = self.target.refresh(Some(&names)).await;
+        let topics = self.target.topics();
+        let is_other = |(name, id): &(&String, _)| topics.get(*name).map(|it| &it.id) != Some(*id);
+        let checked = refreshed.and_then(|()| match ids.iter().find(is_other) {
+            Some((name, _)) => Err(Error::Invalid(format!(
+                "{name} was deleted and created again. The transaction is aborted"
+            ))),
+            None => Ok(()),
+        });
+        checked.inspect_err(|_| self.flow.change(|state| state.is_stale = true))
     }
 
     async fn write_progress(&mut self, all: &[(Shared, Progress)]) -> Result<(), Error> {

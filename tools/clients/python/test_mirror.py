@@ -537,6 +537,70 @@ def test_the_progress_of_another_process_aborts_the_transaction(sites: Sites, ne
     assert transactions.read(b.bootstrap, f"a.{name}") == ["one", "three"]
 
 
+def test_the_progress_of_mirror_maker_gets_the_ids_and_the_offset_of_the_target(sites: Sites, new_mirror: NewMirror, name: str) -> None:
+    (a, b), offsets, copy = sites, f"offsets-{name}", f"a.{name}"
+    mirror = new_mirror({"offset.storage.topic": offsets, "sync.group.offsets.enabled": "true", "refresh.topics.interval.seconds": "1"})
+    for node, topic, values in ((a, name, ["one"]), (b, copy, ["one", "one"]), (b, offsets, [])):
+        node.cli(f"topics create {topic} --partitions 1")
+        produce(node, topic, values)
+    key = json.dumps(["MirrorSourceConnector", {"cluster": "a", "partition": 0, "topic": name}])
+    b.cli.run(f"produce {offsets} -f json", json.dumps({"key": key, "value": '{"offset":0}'}) + "\n").check_returncode()
+    committed(a, f"{name}-readers", name, 1)
+    mirror.start()
+    until(lambda: committed(b, f"{name}-readers", copy) == 2)
+    b.cli(f"topics delete {copy} --yes")
+    until(lambda: mirror.has_logged(f"created topic {copy}"))
+    until(mirror.has_caught_up)
+    assert transactions.read(b.bootstrap, copy) == ["one"]
+
+
+def test_a_copy_that_was_created_again_has_each_record_once(sites: Sites, new_mirror: NewMirror, name: str) -> None:
+    (a, b), copy = sites, f"a.{name}"
+    mirror = new_mirror({"refresh.topics.interval.seconds": "3600"})
+    a.cli(f"topics create {name} --partitions 1")
+    produce(a, name, ["one"])
+    mirror.start()
+    until(mirror.has_caught_up)
+    b.cli(f"topics delete {copy} --yes")
+    b.cli(f"topics create {copy} --partitions 1")
+    produce(a, name, ["two"])
+    until(mirror.has_caught_up)
+    assert transactions.read(b.bootstrap, copy) == ["one", "two"]
+
+
+def test_a_batch_that_the_target_decompresses_is_split(sites: Sites, new_mirror: NewMirror, name: str) -> None:
+    (a, b), mirror, values = sites, new_mirror({}), ["x" * 1000] * 30
+    a.cli(f"topics create {name} --partitions 1")
+    a.cli.run(f"produce {name} --compression zstd", "".join(f"{value}\n" for value in values)).check_returncode()
+    a.cli(f"configs set --topic {name} compression.type=uncompressed max.message.bytes=5000")
+    mirror.start()
+    until(mirror.has_caught_up)
+    assert transactions.read(b.bootstrap, f"a.{name}") == values
+    assert mirror.has_logged("MESSAGE_TOO_LARGE")
+
+
+def test_processes_with_different_topics_do_not_share_partitions(sites: Sites, new_mirror: NewMirror, name: str) -> None:
+    first, second = (new_mirror({"mode": "exact", "topics": f"{name}-{end}"}) for end in "xy")
+    for end in "xy":
+        sites[0].cli(f"topics create {name}-{end} --partitions 2")
+    first.start()
+    until(lambda: first.has_logged("copying"))
+    second.start()
+    until(lambda: second.has_logged("A second file needs its own group.id"))
+    assert first.series("records_total", f"{name}-x") == 2
+    assert first.stop() == 0
+    until(lambda: second.series("records_total", f"{name}-y") == 2)
+
+
+def test_a_promotion_of_all_topics_leaves_those_of_another_source(sites: Sites, new_mirror: NewMirror, name: str) -> None:
+    (a, b), mirror = sites, new_mirror({"mode": "exact", "replication.policy.class": "org.apache.kafka.connect.mirror.IdentityReplicationPolicy"})
+    a.cli(f"topics create {name} --partitions 1")
+    b.cli(f"topics create {name}-other --config flowstone.mirror.state=following --config flowstone.mirror.source=other/topic")
+    mirror.start()
+    until(mirror.has_caught_up)
+    assert [row["topic"] for row in mirror.rows("promote --to b --all --force")] == [name]
+
+
 def test_mistakes_are_named_at_the_start(sites: Sites, new_mirror: NewMirror, name: str) -> None:
     sites[0].cli(f"topics create {name}")
     assert "a->b.protct.r.keep: this key is unknown" in new_mirror({"a->b.protct.r.keep": "id"}).fails("run", 2)

@@ -102,6 +102,16 @@ impl Fetched<'_> {
     /// The records that a consumer gets, in batches that a producer may send.
     pub fn copy(
         &self,
+        aborted: AbortedTransactions,
+        batch_bytes_max: usize,
+    ) -> Result<Chunks, String> {
+        self.copy_opening_above(batch_bytes_max, aborted, batch_bytes_max)
+    }
+
+    /// The same, but only batches of at most `unopened_bytes_max` may stay as they are.
+    pub(super) fn copy_opening_above(
+        &self,
+        unopened_bytes_max: usize,
         mut aborted: AbortedTransactions,
         batch_bytes_max: usize,
     ) -> Result<Chunks, String> {
@@ -119,7 +129,7 @@ impl Fetched<'_> {
                 && header.delete_horizon().is_none()
                 && header.attributes.timestamp_type() == TimestampType::CreateTime;
             let bytes_min = if has_many { UNMERGED_BYTES_MIN } else { 0 };
-            if is_as_produced && (bytes_min..=batch_bytes_max).contains(&batch.len()) {
+            if is_as_produced && (bytes_min..=unopened_bytes_max).contains(&batch.len()) {
                 let (records, timestamp) = (header.count.into(), header.max_timestamp);
                 let runs = vec![Run { source: header.base_offset.0, target: 0, count: records }];
                 merger.close();

@@ -175,7 +175,12 @@ impl<N: Network + Clone> Flow<N> {
                 let aborted = AbortedTransactions::new(
                     data.aborted_transactions.as_deref().unwrap_or_default(),
                 );
-                fetched.copy(aborted, partition.batch_bytes_max)
+                if partition.refused_bytes > 0 {
+                    // The target may have another codec, so the size of a compressed batch says nothing.
+                    fetched.copy_opening_above(0, aborted, partition.batch_bytes_max)
+                } else {
+                    fetched.copy(aborted, partition.batch_bytes_max)
+                }
             }
         };
         if read.is_err() && waits.get() {

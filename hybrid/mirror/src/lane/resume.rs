@@ -54,22 +54,17 @@ impl<N: Network + Clone> Flow<N> {
         };
         let all = IsolationLevel::ReadUncommitted;
         // The target comes first: its end must not be newer than the source's.
-        let copied = if is_exact {
-            list_offsets(target, &names(Partition::target_name), LATEST, all).await?
-        } else {
-            Vec::new()
-        };
+        let copied = list_offsets(target, &names(Partition::target_name), LATEST, all).await?;
         let starts = list_offsets(source, &names(Partition::name), EARLIEST, all).await?;
         let ends = list_offsets(source, &names(Partition::name), LATEST, all).await?;
         let (copied, starts, ends) = (&copied, &starts, &ends);
         let found = due.iter().enumerate().map(|(at, (shared, _))| async move {
             let range = (starts[at].clone()?, ends[at].clone()?);
-            match copied.get(at) {
-                Some(end) => Ok((
-                    range,
-                    Some(target_position(shared, end.clone()?, range, source, target).await?),
-                )),
-                None => Ok::<_, Error>((range, None)),
+            let end = Position { offset: copied[at].clone()?, epoch: -1 };
+            if is_exact {
+                Ok((range, target_position(shared, end.offset, range, source, target).await?))
+            } else {
+                Ok::<_, Error>((range, end))
             }
         });
         for ((shared, generation), found) in due.iter().zip(join_all(found, COMPARED_AT_ONCE).await)
@@ -80,9 +75,10 @@ impl<N: Network + Clone> Flow<N> {
             }
             let resumed = found.and_then(|(range, position)| {
                 partition.source_ends_at(range.1, self.host.wall_clock().0);
-                match position {
-                    Some(position) => self.resume_exact(partition, position, range),
-                    None => self.resume_copy(partition, range),
+                if is_exact {
+                    self.resume_exact(partition, position, range)
+                } else {
+                    self.resume_copy(partition, position.offset, range)
                 }
             });
             match resumed {
@@ -107,29 +103,34 @@ impl<N: Network + Clone> Flow<N> {
         Ok(())
     }
 
-    fn resume_copy(&self, partition: &mut Partition, range: Range) -> Result<(), Error> {
+    fn resume_copy(
+        &self,
+        partition: &mut Partition,
+        end_of_copy: i64,
+        range: Range,
+    ) -> Result<(), Error> {
         if partition.producing.is_none() {
             let stored = self.state.borrow().transaction.progress.get(&partition.name()).cloned();
             let progress = partition.route.own_progress(stored.as_ref()).map_err(Error::Invalid)?;
             let start = Position { offset: range.0, epoch: -1 };
             let copied =
                 progress.as_ref().map_or(start, |it| Position { offset: it.next, epoch: it.epoch });
-            let target_end = progress.as_ref().map_or(-1, |it| it.target_end);
+            // MirrorMaker 2's progress names neither the topics' ids nor the target's offset. The first commit adds them.
+            let is_own = progress.as_ref().is_some_and(|it| it.topic_ids.is_some());
+            let target_end =
+                progress.as_ref().map_or(-1, |it| if is_own { it.target_end } else { end_of_copy });
+            let mut runs = Translation::default();
             if target_end >= 0 {
-                partition.translation.push(Run {
-                    source: copied.offset,
-                    target: target_end,
-                    count: 0,
-                });
+                let translation = if is_own { &mut partition.translation } else { &mut runs };
+                translation.push(Run { source: copied.offset, target: target_end, count: 0 });
             }
             let acked = if progress.is_none() && self.config.starts_at_end {
                 Position { offset: range.1, epoch: -1 }
             } else {
                 copied
             };
-            let runs = Translation::default();
             // Without stored progress, the first commit stores the starting position.
-            partition.copied = progress.is_some().then_some(copied);
+            partition.copied = is_own.then_some(copied);
             partition.producing = Some(Producing {
                 sequence: 0,
                 acked,

@@ -116,7 +116,9 @@ impl<N: Network + Clone> Flow<N> {
                         self.recovered(partition);
                     }
                 }
-                Err(error) if self.config.mode == Mode::Copy => self.copy_failed(partition, &error),
+                Err(error) if self.config.mode == Mode::Copy => {
+                    self.copy_failed(partition, &part.chunk, &error);
+                }
                 Err(error) if is_current => self.exact_failed(partition, &part.chunk, &error),
                 Err(_) => {}
             }
@@ -221,14 +223,19 @@ impl<N: Network + Clone> Flow<N> {
     }
 
     /// If the target has certainly refused the batch, the transaction can still commit all records before it.
-    fn copy_failed(&self, partition: &mut Partition, error: &Error) {
+    fn copy_failed(&self, partition: &mut Partition, chunk: &Chunk, error: &Error) {
         let producing = partition.producing.as_mut().expect("a session ends after its writes");
         let follows_refused = std::mem::replace(&mut producing.is_refused, true);
         let is_refused = NOT_APPENDED.iter().any(|code| error.is(*code));
         if follows_refused && (is_refused || error.is(ErrorCode::OutOfOrderSequenceNumber)) {
             return;
         }
-        if is_refused || error.is(ErrorCode::InvalidRequest) {
+        if error.is(ErrorCode::MessageTooLarge) && partition.refused_bytes == 0 {
+            // The batches are split from now on. A second refusal stops the partition.
+            partition.refused_bytes = chunk.bytes.len();
+            self.warn(error);
+            partition.pause(self.now(), RETRY_AFTER);
+        } else if is_refused || error.is(ErrorCode::InvalidRequest) {
             self.fail(partition, error);
         } else {
             self.warn(error);

@@ -111,8 +111,9 @@ impl Promote {
         events.run(async {
             let mut target = flows[0].clients().1;
             let mut wanted = self.wanted(&flows, &mut target).await?;
+            let began = Instant::now();
             let is_reachable = loop {
-                let is_reachable = self.catch_up_all(&wanted, &mut target).await?;
+                let is_reachable = self.catch_up_all(&wanted, &mut target, began).await?;
                 if self.force {
                     break is_reachable;
                 }
@@ -165,10 +166,9 @@ impl Promote {
     ) -> anyhow::Result<Vec<(&'a Flow, Vec<String>)>> {
         let mut wanted: Vec<(&Flow, Vec<String>)> = Vec::new();
         for flow in flows {
-            let mut names = flow.mirror_topics(target).await?;
-            names.retain(|name| {
-                self.chosen.has(name) && wanted.iter().all(|(_, taken)| !taken.contains(name))
-            });
+            let is_free = |name: &String| wanted.iter().all(|(_, taken)| !taken.contains(name));
+            let names =
+                flow.mirror_topics(target, |name| self.chosen.has(name) && is_free(name)).await?;
             wanted.extend((!names.is_empty()).then_some((flow, names)));
         }
         let found: Vec<_> = wanted.iter().flat_map(|(_, names)| names).collect();
@@ -181,10 +181,12 @@ impl Promote {
         &self,
         wanted: &[(&Flow, Vec<String>)],
         target: &mut Cluster<Polled>,
+        began: Instant,
     ) -> anyhow::Result<Vec<bool>> {
         let mut is_reachable = Vec::new();
         for (flow, names) in wanted {
-            let (name, caught_up) = (flow.config.name(), self.catch_up(flow, target, names).await);
+            let (name, caught_up) =
+                (flow.config.name(), self.catch_up(flow, target, names, began).await);
             is_reachable.push(caught_up.is_ok());
             match caught_up {
                 Err(error) if self.force => eprintln!("flowstone: {name}: {error}"),
@@ -203,8 +205,9 @@ impl Promote {
         flow: &Flow,
         target: &mut Cluster<Polled>,
         names: &[String],
+        began: Instant,
     ) -> anyhow::Result<()> {
-        let (began, mut told) = (Instant::now(), false);
+        let mut told = false;
         let (topics, others) = loop {
             let (mut topics, partitions) = compare(flow, target, names).await?;
             let mut others: Vec<_> =
