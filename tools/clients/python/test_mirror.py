@@ -561,8 +561,11 @@ def test_a_copy_that_was_created_again_has_each_record_once(sites: Sites, new_mi
     produce(a, name, ["one"])
     mirror.start()
     until(mirror.has_caught_up)
+    assert mirror.process
+    mirror.process.send_signal(signal.SIGSTOP)
     b.cli(f"topics delete {copy} --yes")
     b.cli(f"topics create {copy} --partitions 1")
+    mirror.process.send_signal(signal.SIGCONT)
     produce(a, name, ["two"])
     until(mirror.has_caught_up)
     assert transactions.read(b.bootstrap, copy) == ["one", "two"]
@@ -571,7 +574,7 @@ def test_a_copy_that_was_created_again_has_each_record_once(sites: Sites, new_mi
 def test_a_batch_that_the_target_decompresses_is_split(sites: Sites, new_mirror: NewMirror, name: str) -> None:
     (a, b), mirror, values = sites, new_mirror({}), ["x" * 1000] * 30
     a.cli(f"topics create {name} --partitions 1")
-    a.cli.run(f"produce {name} --compression zstd", "".join(f"{value}\n" for value in values)).check_returncode()
+    produce(a, name, values, {"compression.type": "zstd", "linger.ms": 60_000})
     a.cli(f"configs set --topic {name} compression.type=uncompressed max.message.bytes=5000")
     mirror.start()
     until(mirror.has_caught_up)
@@ -587,7 +590,7 @@ def test_processes_with_different_topics_do_not_share_partitions(sites: Sites, n
     until(lambda: first.has_logged("copying"))
     second.start()
     until(lambda: second.has_logged("A second file needs its own group.id"))
-    assert first.series("records_total", f"{name}-x") == 2
+    until(lambda: first.series("records_total", f"{name}-x") == 2)
     assert first.stop() == 0
     until(lambda: second.series("records_total", f"{name}-y") == 2)
 
