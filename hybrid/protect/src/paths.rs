@@ -86,8 +86,10 @@ impl Path {
     /// within that field would otherwise leave.
     fn shields_from(&self, longer: &Self) -> bool {
         let mut pairs = self.names.iter().zip(&longer.names);
-        matches!(self.action, Action::Mask | Action::Token | Action::Encrypt)
-            && pairs.any(|(own, other)| own.is_some() && other.is_none())
+        matches!(
+            self.action,
+            Action::Mask | Action::MaskButLastFour | Action::Token | Action::Encrypt
+        ) && pairs.any(|(own, other)| own.is_some() && other.is_none())
     }
 }
 

@@ -66,6 +66,7 @@ fn the_longer_path_wins_and_keep_with_a_star_loses() {
 fn a_star_does_not_reach_into_a_field_that_is_protected_by_name() {
     let value = r#"{"a":{"SECRET":1,"m":"x"},"b":{"m":"x"}}"#;
     check("keep=; mask=a, *.m", value, r#"{"a":{},"b":{"m":"****"}}"#);
+    check("keep=; mask=a:last4, *.m", value, r#"{"a":{},"b":{"m":"****"}}"#);
     check("keep=*.m; mask=a", value, r#"{"a":{},"b":{"m":"x"}}"#);
     let opened = r#"{"a":{"SECRET":1,"m":"****"},"b":{"m":"****"}}"#;
     check("keep=a.*; mask=a, *.m", value, opened);
