@@ -91,6 +91,12 @@ impl Patterns {
         Ok(Self { text: items.join("|"), pattern })
     }
 
+    /// The items that are names of topics, and need not be read as regular expressions.
+    pub fn names(&self) -> impl Iterator<Item = &str> {
+        let is_legal = |it: u8| it.is_ascii_alphanumeric() || b"._-".contains(&it);
+        self.text.split('|').filter(move |item| !item.is_empty() && item.bytes().all(is_legal))
+    }
+
     /// `None` if the search has reached its limit of steps.
     fn matches(&self, name: &str) -> Option<bool> {
         self.pattern.as_ref().map_or(Some(false), |pattern| pattern.matches(name).ok())

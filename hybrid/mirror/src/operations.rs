@@ -17,10 +17,12 @@ use crate::lane::resume::{EARLIEST, LATEST, batches_from};
 use crate::progress::{Changes, ProgressReader};
 use crate::state::Partition;
 use crate::survey::{Step, Surveyed};
-use crate::tasks::join_all;
+use crate::tasks::{join_all, race};
 
 /// How long a status waits for the schemas of all field rules.
 const SCHEMAS_WITHIN: Duration = Duration::from_secs(3);
+/// How long a promotion waits for the cluster id of a source that may be lost.
+const SOURCE_ID_WITHIN: Duration = Duration::from_secs(5);
 
 /// How far one partition is copied.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -146,12 +148,14 @@ impl<N: Network + Clone> Flow<N> {
         Ok(())
     }
 
-    /// The chosen mirror topics of the target that this flow selects and that are still read-only. The source is asked only
-    /// if their names do not tell which of several clusters it is.
+    /// The chosen mirror topics of the target that this flow selects and that are still read-only. If their names do not tell
+    /// their source, its cluster id does. Topics of one cluster are taken without that id if they `are_named` by the operator,
+    /// or if the source is lost.
     pub async fn mirror_topics(
         &self,
         target: &mut Cluster<N>,
         is_chosen: impl Fn(&String) -> bool,
+        are_named: bool,
     ) -> Result<Vec<String>, Error> {
         let (config, alias) = (&self.config, &self.config.source.label);
         target.refresh(None).await?;
@@ -186,21 +190,31 @@ impl<N: Network + Clone> Flow<N> {
         let own = topics.iter().find(|(name, _)| is_own(name)).map(|(_, id)| id.clone());
         topics.retain(|(name, id)| is_own(name) || own.as_ref().is_none_or(|own| own == id));
         topics.retain(|(name, _)| is_chosen(name));
-        if own.is_none() && topics.iter().any(|(_, id)| *id != topics[0].1) {
-            let mut source = self.clients().0;
-            source.refresh(Some(&[])).await.map_err(|error| {
-                Error::Invalid(format!(
-                    "these mirror topics come from several clusters, and {} does not tell its cluster id: {error}. Name the topics of one cluster",
-                    config.source.alias
-                ))
-            })?;
-            topics.retain(|(_, id)| source.id.as_ref() == Some(id));
+        let has_one_source = topics.iter().all(|(_, id)| *id == topics[0].1);
+        if own.is_none() && !topics.is_empty() && !(has_one_source && are_named) {
+            match self.source_id().await {
+                Some(source) => topics.retain(|(_, id)| *id == source),
+                None if has_one_source => {}
+                None => {
+                    return Err(Error::Invalid(format!(
+                        "these mirror topics come from several clusters, and {} does not tell its cluster id. Name the topics of one cluster",
+                        config.source.alias
+                    )));
+                }
+            }
         }
         Ok(topics.into_iter().map(|(name, _)| name).collect())
     }
 
+    /// `None` if the source does not answer soon.
+    async fn source_id(&self) -> Option<String> {
+        let mut source = self.clients().0;
+        race(async { _ = source.refresh(Some(&[])).await }, self.sleep(SOURCE_ID_WITHIN)).await;
+        source.id
+    }
+
     /// Copies the offsets of all groups in these mirror topics once. Returns the groups that have members in the target,
-    /// whose offsets stay as they are.
+    /// whose offsets stay as they are. If some groups cannot be read, the others are copied before the error is returned.
     pub async fn copy_group_offsets(
         &self,
         source: &mut Cluster<N>,
@@ -221,7 +235,6 @@ impl<N: Network + Clone> Flow<N> {
             ends.get(name).map(|(copy, end)| (((*copy).clone(), name.1), offset.min(*end)))
         };
         let (groups, failure) = self.read_groups(source, translate).await;
-        failure.map_or(Ok(()), Err)?;
         let groups = Vec::from_iter(groups);
         let shares = divided(&groups).map(|groups| async move {
             let (mut target, mut active) = (self.clients().1, Vec::new());
@@ -235,6 +248,6 @@ impl<N: Network + Clone> Flow<N> {
         });
         let active: Result<Vec<_>, Error> =
             join_all(shares, usize::MAX).await.into_iter().collect();
-        Ok(active?.concat())
+        failure.map_or(Ok(active?.concat()), Err)
     }
 }

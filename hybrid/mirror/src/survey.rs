@@ -199,7 +199,7 @@ impl<N: Network + Clone> Flow<N> {
     }
 
     /// The name of a selected topic in the target, and whether it is selected only if it was promoted from there.
-    fn name_in_target(&self, topic: &str) -> Option<(String, bool)> {
+    pub(crate) fn name_in_target(&self, topic: &str) -> Option<(String, bool)> {
         let (config, policy) = (&self.config, &self.config.policy);
         if policy.is_internal(topic) {
             return None;

@@ -107,7 +107,7 @@ def test_a_forced_promotion_forks(sites: Sites, new_mirror: NewMirror, name: str
     until(lambda: b.cli.run(f"produce {copy}", "new\n").returncode == 0)
     assert transactions.read(b.bootstrap, copy) == ["one", "new"]
     assert [(row["state"], row["fork"], row["end"]) for row in mirror.rows("return --to a --all --dry-run")] == [("forked", 2, 3)]
-    assert "nothing was changed" in mirror.fails("return --to a --all", 1)
+    assert "nothing was changed" in mirror.fails("return --to a --all", 4)
     producer.commit_transaction()
     until(lambda: transactions.read(a.bootstrap, name) == ["one", "open", "not copied"])
     assert [(row["state"], row["fork"], row["end"]) for row in mirror.rows("return --to a --all --yes")] == [("mirrored", 2, 4)]
@@ -253,9 +253,9 @@ def with_acls(run_folder: Path) -> Iterator[list[brokers.Broker]]:
             node.close()
 
 
-def mirror_with_acls(nodes: list[brokers.Broker], name: str, mode: str) -> Mirror:
+def mirror_with_acls(nodes: list[brokers.Broker], name: str, mode: str, keys: dict[str, str] | None = None) -> Mirror:
     clusters = {alias: {"bootstrap.servers": node.bootstrap} for alias, node in zip("ab", nodes, strict=True)}
-    return Mirror(nodes[0].folder / f"{name}.properties", clusters, {"a->b.enabled": "true", "topics": name, "group.id": name, "mode": mode})
+    return Mirror(nodes[0].folder / f"{name}.properties", clusters, {"a->b.enabled": "true", "topics": name, "group.id": name, "mode": mode} | (keys or {}))
 
 
 def test_copied_acls_allow_nobody_to_write(with_acls: list[brokers.Broker], name: str) -> None:
@@ -284,6 +284,36 @@ def test_a_plan_names_the_rights_that_the_target_refuses(with_acls: list[brokers
     missing = [f"Write on the topic a.{name}", f"Read on the group {name}", f"Write on the transactional id {name}-MirrorSourceConnector-0"]
     until(lambda: all(right in mirror.cli.run(f"plan -c {mirror.file}").stderr for right in missing))
     assert [row["state"] for row in mirror.rows("plan", 1)] == ["refused"]
+
+
+def test_a_named_topic_that_the_source_hides_is_reported(with_acls: list[brokers.Broker], name: str) -> None:
+    a, mirror = Command(with_acls[0].bootstrap), mirror_with_acls(with_acls, name, "exact", {"topics": f"{name}, {name}-absent"})
+    a(f"topics create {name}")
+    a(f"acls add --principal User:other --operation All --topic {name}")
+    until(lambda: f"lacks Read on the topic {name} in a" in mirror.cli.run(f"plan -c {mirror.file}").stderr)
+    assert "absent" not in mirror.fails("plan", 1)
+    assert f"lacks Read on the topic {name} in a" in mirror.fails("status", 0)
+
+
+def test_a_promotion_and_a_return_do_not_pass_over_a_missing_right(with_acls: list[brokers.Broker], name: str) -> None:
+    (a, b), first, second = (Command(node.bootstrap) for node in with_acls), f"{name}-1", f"{name}-2"
+    keys = {"topics": f"(a[.])?{name}-.*", "b->a.enabled": "true", "sync.topic.acls.enabled": "false"}
+    mirror = mirror_with_acls(with_acls, name, "exact", keys)
+    for topic in (first, second):
+        a(f"topics create {topic} --partitions 1")
+    mirror.start()
+    try:
+        until(lambda: [row["state"] for row in mirror.rows("status")] == ["mirrored"] * 2)
+    finally:
+        mirror.stop(signal.SIGKILL)
+    b(f"acls add --principal User:ANONYMOUS --operation Read --operation Write --operation DescribeConfigs --topic a.{second}")
+    until(lambda: len(b(f"acls list --topic a.{second}")) == 3)
+    assert [row["topic"] for row in mirror.rows("promote --to b --all", 4)] == [f"a.{first}"]
+    b(f"acls add --principal User:ANONYMOUS --operation AlterConfigs --topic a.{second}")
+    until(lambda: mirror.cli.run(f"promote --to b --all -c {mirror.file}").returncode == 0)
+    a(f"acls add --principal User:ANONYMOUS --operation Read --topic {second}")
+    until(lambda: a(f"acls list --topic {second}"))
+    assert f"the state of {second} cannot be read" in mirror.fails("return --to a --all", 4)
 
 
 def test_a_record_that_is_written_during_a_return_is_saved(sites: Sites, new_mirror: NewMirror, name: str) -> None:
@@ -598,10 +628,12 @@ def test_processes_with_different_topics_do_not_share_partitions(sites: Sites, n
 def test_a_promotion_of_all_topics_leaves_those_of_another_source(sites: Sites, new_mirror: NewMirror, name: str) -> None:
     (a, b), mirror = sites, new_mirror({"mode": "exact", "replication.policy.class": "org.apache.kafka.connect.mirror.IdentityReplicationPolicy"})
     a.cli(f"topics create {name} --partitions 1")
-    b.cli(f"topics create {name}-other --config flowstone.mirror.state=following --config flowstone.mirror.source=other/topic")
+    b.cli(f"topics create {name}-other --partitions 1 --config flowstone.mirror.state=following --config flowstone.mirror.source=other/topic")
     mirror.start()
     until(mirror.has_caught_up)
     assert [row["topic"] for row in mirror.rows("promote --to b --all --force")] == [name]
+    assert "no topic is a read-only mirror topic" in mirror.fails("promote --to b --all --force", 2)
+    assert [row["topic"] for row in mirror.rows(f"promote --to b {name}-other --force")] == [f"{name}-other"]
 
 
 def test_mistakes_are_named_at_the_start(sites: Sites, new_mirror: NewMirror, name: str) -> None:

@@ -1,5 +1,7 @@
 //! `flowstone mirror`: the commands around `flowstone_mirror`, and the file that they all read.
 
+mod chosen;
+mod failback;
 mod failover;
 mod report;
 mod run;
@@ -41,7 +43,7 @@ pub enum Mirror {
     /// Make mirror topics writable
     Promote(failover::Promote),
     /// Make the originals of promoted topics their mirror topics, for a failback
-    Return(failover::Return),
+    Return(failback::Return),
     /// Create or rotate the keys of field rules and backups
     Keygen(Keygen),
 }

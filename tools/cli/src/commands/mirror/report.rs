@@ -72,7 +72,8 @@ impl Plan {
             let ((mut source, mut target), name) = (flow.clients(), flow.config.name());
             let topics = loaded.events.run(flow.survey(&mut source, &mut target))?;
             problems.extend(flow.unused_rules().iter().map(|why| format!("{name}: {why}")));
-            let missing = loaded.events.run(flow.missing_rights(&mut target))?;
+            let mut missing = loaded.events.run(flow.hidden_topics(&mut source))?;
+            missing.extend(loaded.events.run(flow.missing_rights(&mut target))?);
             problems.extend(missing.iter().map(|why| format!("{name}: {why}")));
             for mut topic in topics {
                 let mut sample = None;
@@ -125,6 +126,9 @@ impl Status {
         for flow in &loaded.flows {
             let ((mut source, mut target), name) = (flow.clients(), flow.config.name());
             let mut topics = loaded.events.run(flow.survey(&mut source, &mut target))?;
+            for why in loaded.events.run(flow.hidden_topics(&mut source))? {
+                refused(format!("{name}: {why}"));
+            }
             for topic in topics.extract_if(.., |topic| problem(&topic.step).is_some()) {
                 let why = problem(&topic.step).unwrap_or_default();
                 refused(format!("{name}: topic {}: {why}", topic.source.name));
