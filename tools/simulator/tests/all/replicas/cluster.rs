@@ -49,8 +49,20 @@ impl Cluster {
         properties: &str,
         story: fn(Rc<Self>, Member) -> F,
     ) {
+        Self::with_controller_properties(properties, "", story);
+    }
+
+    /// The same with more lines for the controllers alone.
+    pub fn with_controller_properties<F: Future<Output = ()> + 'static>(
+        properties: &str,
+        of_controllers: &str,
+        story: fn(Rc<Self>, Member) -> F,
+    ) {
         let world = World::new(1);
-        let members = members_with(&world, 3, false, properties, || 1);
+        let mut members = members_with(&world, 3, false, properties, || 1);
+        for controller in &mut members[..3] {
+            *controller = controller.configured(of_controllers);
+        }
         let double = members[3].replaced_by(&world, world.machine("double"));
         let address = |member: &Member| SocketAddr::new(world.address(member.machine), 9092);
         let addresses = members.iter().map(address).collect();
@@ -85,8 +97,12 @@ impl Cluster {
     }
 
     pub async fn create(&self) -> bool {
+        self.create_named("t").await
+    }
+
+    pub async fn create_named(&self, name: &str) -> bool {
         let mut topic = CreatableTopic::default();
-        topic.name = topic_name("t");
+        topic.name = topic_name(name);
         (topic.num_partitions, topic.replication_factor) = (1, 3);
         let mut request = CreateTopicsRequest::default();
         (request.topics, request.timeout_ms) = (vec![topic], 1_000);
@@ -100,7 +116,12 @@ impl Cluster {
 
     /// The leader and the ISR, as the last broker knows them.
     pub async fn led(&self) -> (i32, Vec<i32>) {
-        let topic = MetadataRequestTopic::default().with_name(Some(topic_name("t")));
+        self.led_of("t").await
+    }
+
+    /// The same for the first partition of any topic.
+    pub async fn led_of(&self, topic: &str) -> (i32, Vec<i32>) {
+        let topic = MetadataRequestTopic::default().with_name(Some(topic_name(topic)));
         let request = MetadataRequest::default().with_topics(Some(vec![topic]));
         let Ok(mut client) = Client::connect(self.addresses[5], PATIENCE).await else {
             return (-1, Vec::new());
@@ -141,13 +162,17 @@ impl Cluster {
         self.members.iter().position(|member| member.id == response.node_id.0)
     }
 
-    /// Sets a config of the topic (resource 2) or of all brokers (4).
+    /// Sets a config of the topic (resource 2), of all brokers (4) or of the group (32).
     pub async fn configure(&self, resource: i8, key: &str, value: &str) -> bool {
         let mut config = AlterableConfig::default();
         (config.name, config.value) = (string(key), Some(string(value)));
         let mut changed = AlterConfigsResource::default();
         (changed.resource_type, changed.configs) = (resource, vec![config]);
-        changed.resource_name = string(if resource == 2 { "t" } else { "" });
+        changed.resource_name = string(match resource {
+            2 => "t",
+            32 => "g",
+            _ => "",
+        });
         let request = IncrementalAlterConfigsRequest::default().with_resources(vec![changed]);
         let Ok(mut client) = Client::connect(self.addresses[5], PATIENCE).await else {
             return false;

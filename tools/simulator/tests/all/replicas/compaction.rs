@@ -1,6 +1,5 @@
 //! A compacted partition: reassignments, brokers that return with an old log, and replicas with outdated metadata.
 
-use std::path::Path;
 use std::rc::Rc;
 use std::time::Duration;
 
@@ -30,12 +29,7 @@ fn has_key(cluster: &Cluster, broker: i32) -> bool {
 }
 
 fn has(cluster: &Cluster, broker: i32, wanted: &[u8]) -> bool {
-    let files = cluster.control.files(cluster.broker(broker).unwrap().0.machine);
-    files.iter().any(|(path, bytes)| {
-        path.parent() == Some(Path::new("/data/t-0"))
-            && path.extension().is_some_and(|it| it == "log")
-            && bytes.windows(wanted.len()).any(|it| it == wanted)
-    })
+    cluster.stores(broker, "t", wanted)
 }
 
 async fn assign(cluster: &Cluster, brokers: &[i32]) {

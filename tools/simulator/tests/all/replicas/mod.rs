@@ -2,10 +2,16 @@
 
 mod cluster;
 mod compaction;
+mod consumer_groups;
 mod control_plane;
 mod data_path;
 mod membership;
+mod pending_offsets;
+mod producer;
+mod producer_state;
 mod quiet;
+mod requests;
+mod share_consumer;
 mod share_groups;
 mod snapshots;
 mod transactions;

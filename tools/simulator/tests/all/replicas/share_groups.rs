@@ -1,81 +1,151 @@
-//! The locks of a share group while the replicas of its partition change.
+//! A share group while the replicas, the log and the partitions of its topic change.
 
+use std::rc::Rc;
 use std::time::Duration;
 
-use super::cluster::{Cluster, PATIENCE};
+use super::cluster::Cluster;
+use super::producer::{Producer, Protocol};
+use super::requests::ONE_COORDINATOR;
+use super::share_consumer::{ACCEPT, REJECT, RELEASE, Session, ShareConsumer, start_offset};
 use flowstone_runtime::sleep;
-use flowstone_simulator::client::Client;
-use flowstone_simulator::scenarios::cluster::SHORT_SESSIONS;
-use flowstone_wire::messages::{GroupId, ShareGroupHeartbeatRequest};
-use flowstone_wire::share::{
-    AcknowledgedPartition, AcknowledgedTopic, AcknowledgementBatch, ShareAcknowledgeRequest,
-    ShareFetchRequest,
+use flowstone_simulator::scenarios::cluster::{EAGER_CLEANER, Member, SHORT_SESSIONS};
+use flowstone_types::{CONSUMER_OFFSETS, SHARE_GROUP_STATE};
+use flowstone_wire::messages::create_partitions_request::{
+    CreatePartitionsAssignment, CreatePartitionsTopic,
 };
-use flowstone_wire::{string, topic_name, uuid_from_wire};
+use flowstone_wire::messages::{BrokerId, CreatePartitionsRequest};
+use flowstone_wire::topic_name;
+
+fn play<F: Future<Output = ()> + 'static>(story: fn(Rc<Cluster>, Member) -> F) {
+    Cluster::with_properties(&[SHORT_SESSIONS, ONE_COORDINATOR].concat(), story);
+}
 
 /// A reassignment that removes a follower raises the leader epoch. Kafka keeps the locks too.
 #[test]
 fn a_leader_keeps_its_locks_in_its_next_epoch() {
-    let properties = [SHORT_SESSIONS, "share.coordinator.state.topic.num.partitions=1\n"].concat();
-    Cluster::with_properties(&properties, |cluster, _| async move {
-        cluster.until("it has a coordinator", async |it| it.coordinator().await.is_some()).await;
-        let coordinator = cluster.addresses[cluster.coordinator().await.unwrap()];
-        let mut client = Client::connect(coordinator, Duration::from_secs(30)).await.unwrap();
-        let join = ShareGroupHeartbeatRequest::default()
-            .with_group_id(GroupId(string("g")))
-            .with_member_id(string("m"))
-            .with_subscribed_topic_names(Some(vec![topic_name("t")]));
-        let topic_id = loop {
-            let assignment = client.ask(1, &join).await.unwrap().assignment;
-            match assignment.and_then(|mut it| it.topic_partitions.pop()) {
-                Some(topic) => break uuid_from_wire(topic.topic_id),
-                None => sleep(Duration::from_millis(200)).await,
-            }
-        };
-        let topics = |batches| {
-            let partitions = vec![AcknowledgedPartition { batches, ..Default::default() }];
-            vec![AcknowledgedTopic { topic_id, partitions, ..Default::default() }]
-        };
-
+    play(|cluster, _| async move {
+        assert!(cluster.configure(32, "share.auto.offset.reset", "earliest").await);
+        let partition = ShareConsumer::default().assigned(&cluster, 0).await;
         let (leader, in_sync) = cluster.led().await;
-        let mut client =
-            Client::connect(cluster.broker(leader).unwrap().1, PATIENCE).await.unwrap();
-        let mut fetch = ShareFetchRequest {
-            group_id: Some("g".into()),
-            member_id: Some("m".into()),
-            session_epoch: 0,
-            max_wait_ms: 200,
-            max_records: 1,
-            topics: topics(Vec::new()),
-            ..Default::default()
-        };
-        let offset = loop {
-            assert!(cluster.produce(10).await);
-            let fetched = client.ask(2, &fetch).await.unwrap();
-            fetch.session_epoch += 1;
-            let partitions = fetched.responses.iter().flat_map(|it| &it.partitions);
-            if let Some(range) = partitions.flat_map(|it| &it.acquired_records).next() {
-                break range.first_offset;
-            }
-        };
+        let mut session = Session::new(&cluster, leader, partition).await;
+        let locked = session.fetch_through(0).await;
 
         let follower = in_sync.into_iter().find(|id| *id != leader).unwrap();
         assert!(cluster.assign(&[leader, follower]).await);
         sleep(Duration::from_secs(1)).await;
-        let accepted = AcknowledgementBatch {
-            first_offset: offset,
-            last_offset: offset,
-            types: vec![1],
-            ..Default::default()
+        session.acknowledge(&locked, ACCEPT).await;
+    });
+}
+
+/// The stored ranges begin and end inside of batches. Compaction removes a whole batch, and parts of the two beside it.
+#[test]
+fn a_new_leader_delivers_exactly_the_unacknowledged_records_of_a_compacted_log() {
+    let properties = [SHORT_SESSIONS, ONE_COORDINATOR, EAGER_CLEANER].concat();
+    Cluster::with_properties(&properties, |cluster, _| async move {
+        assert!(cluster.configure(32, "share.auto.offset.reset", "earliest").await);
+        cluster.place("t", &[4, 5, 6]).await;
+        let producer = Producer::init(&cluster, Protocol::Idempotent).await;
+        // Each key is the offset of its first record.
+        let write = async |sequence, keys: &[&str], value: &str| {
+            let written = producer.write_batch(&cluster, sequence, keys, value.as_bytes()).await;
+            assert_eq!(written, Ok(i64::from(sequence) + 1));
         };
-        let acknowledge = ShareAcknowledgeRequest {
-            group_id: fetch.group_id,
-            member_id: fetch.member_id,
-            session_epoch: fetch.session_epoch,
-            topics: topics(vec![accepted]),
-            ..Default::default()
-        };
-        let answer = client.ask(2, &acknowledge).await.unwrap();
-        assert_eq!(answer.responses[0].partitions[0].error_code, 0);
+        write(0, &["1", "2", "3", "4"], "first batch").await;
+        write(4, &["5", "6", "7", "8"], "second batch").await;
+        write(8, &["9", "10", "11", "12", "13", "14"], "third batch").await;
+        let partition = ShareConsumer::default().assigned(&cluster, 0).await;
+        let mut session = Session::new(&cluster, 4, partition).await;
+        assert_eq!(session.fetch_through(14).await, (0..=14).collect::<Vec<_>>());
+        session.acknowledge(&[0, 1, 3, 6, 7, 10, 11], ACCEPT).await;
+        session.acknowledge(&[13], REJECT).await;
+        session.acknowledge(&[4, 5], RELEASE).await;
+        assert_eq!(start_offset(&cluster).await, 2);
+
+        write(14, &["2", "5", "6", "7", "8", "9", "11", "14"], "fourth batch").await;
+        cluster.until_stored_by(3, "t", b"fourth batch").await;
+        assert!(cluster.configure(2, "cleanup.policy", "compact").await);
+        cluster.until_stored_by(0, "t", b"second batch").await;
+        cluster.crash(4);
+        cluster.until("another leads", async |it| it.led().await.0 == 5).await;
+        let fourth: Vec<_> = (15..=22).collect();
+        assert_eq!(
+            cluster.keyed_offsets("t").await,
+            [&[1, 3, 4, 10, 12, 13], &fourth[..]].concat()
+        );
+
+        let mut session = Session::new(&cluster, 5, partition).await;
+        assert_eq!(session.fetch_through(22).await, [&[4, 12], &fourth[..]].concat());
+        cluster.until("it passes a gap", async |it| start_offset(it).await == 4).await;
+        for (accepted, start) in [(&[4][..], 12), (&[12], 15), (&fourth, 23)] {
+            session.acknowledge(accepted, ACCEPT).await;
+            assert_eq!(start_offset(&cluster).await, start, "after {accepted:?}");
+        }
+        assert!(session.fetch().await.is_empty());
+    });
+}
+
+/// The group begins at the end of the first partition, as `share.auto.offset.reset` is `latest`. Only the share
+/// coordinator is on broker 4.
+async fn subscribe(cluster: &Cluster) -> ShareConsumer {
+    let mut member = ShareConsumer::default();
+    let first = member.assigned(cluster, 0).await;
+    cluster.place("t", &[5, 6]).await;
+    cluster.place(CONSUMER_OFFSETS, &[6, 5]).await;
+    cluster.place(SHARE_GROUP_STATE, &[4, 5, 6]).await;
+    let mut session = Session::new(cluster, 5, first).await;
+    assert!(session.fetch().await.is_empty());
+    assert!(cluster.produce(10).await);
+    assert_eq!(session.fetch_through(1).await, [1]);
+    member
+}
+
+/// Adds a partition that broker 6 leads, and writes two records to it before the member's next heartbeat.
+async fn add_partition(cluster: &Cluster) {
+    let replicas =
+        CreatePartitionsAssignment::default().with_broker_ids(vec![BrokerId(6), BrokerId(5)]);
+    let topic = CreatePartitionsTopic::default().with_name(topic_name("t")).with_count(2);
+    let request = CreatePartitionsRequest::default()
+        .with_topics(vec![topic.with_assignments(Some(vec![replicas]))])
+        .with_timeout_ms(1_000);
+    cluster.have_done(2, &request, |it| it.results[0].error_code).await;
+    let producer = Producer { partition: 1, ..Producer::init(cluster, Protocol::Idempotent).await };
+    assert_eq!(producer.write_batch(cluster, 0, &["x", "y"], b"value").await, Ok(0));
+}
+
+async fn delivered_from_added(cluster: &Cluster, mut member: ShareConsumer) -> Vec<i64> {
+    let added = member.assigned(cluster, 1).await;
+    Session::new(cluster, 6, added).await.fetch_through(1).await
+}
+
+/// Kafka 4.3.1 skips the records from before the first fetch.
+#[test]
+fn an_added_partition_is_delivered_from_its_beginning() {
+    play(|cluster, _| async move {
+        let member = subscribe(&cluster).await;
+        add_partition(&cluster).await;
+        assert_eq!(delivered_from_added(&cluster, member).await, [0, 1]);
+    });
+}
+
+#[test]
+fn an_added_partition_is_delivered_from_its_beginning_if_its_initialization_meets_a_crash() {
+    play(|cluster, _| async move {
+        let mut member = subscribe(&cluster).await;
+        add_partition(&cluster).await;
+        cluster.crash(4);
+        assert_eq!(member.beat(&cluster, 1).await, None);
+        assert_eq!(cluster.led_of(SHARE_GROUP_STATE).await.0, 4, "it has no successor yet");
+        assert_eq!(delivered_from_added(&cluster, member).await, [0, 1]);
+    });
+}
+
+#[test]
+fn an_added_partition_is_delivered_from_its_beginning_after_a_crash_before_its_first_fetch() {
+    play(|cluster, _| async move {
+        let mut member = subscribe(&cluster).await;
+        add_partition(&cluster).await;
+        member.assigned(&cluster, 1).await;
+        cluster.crash(4);
+        assert_eq!(delivered_from_added(&cluster, member).await, [0, 1]);
     });
 }
