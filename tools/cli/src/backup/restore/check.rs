@@ -72,19 +72,23 @@ impl Target<'_> {
 
     /// A coordinator takes the offsets of a group only while the group has no members.
     fn check_groups(&mut self, groups: &BTreeSet<&str>) -> anyhow::Result<()> {
-        for broker in self.cluster.brokers.keys().copied().collect::<Vec<_>>() {
-            let listed = until(self.cluster.timeout, || {
+        let listed = until(self.cluster.timeout, || {
+            // The metadata has a dead broker until its session has expired.
+            self.cluster.refresh(Some(&[]))?;
+            let mut listed = Vec::new();
+            for broker in self.cluster.brokers.keys().copied().collect::<Vec<_>>() {
                 let response = self.cluster.call(broker, |_| ListGroupsRequest::default())?;
                 check(|| format!("groups of broker {broker}"), response.error_code, None)?;
-                Ok(response.groups)
-            })?;
-            let mut active =
-                listed.iter().filter(|it| !matches!(it.group_state.as_str(), "Empty" | "Dead"));
-            if let Some(group) = active.find(|it| groups.contains(it.group_id.as_str())) {
-                return Err(has_members(&group.group_id));
+                listed.extend(response.groups);
             }
+            Ok(listed)
+        })?;
+        let mut active =
+            listed.iter().filter(|it| !matches!(it.group_state.as_str(), "Empty" | "Dead"));
+        match active.find(|it| groups.contains(it.group_id.as_str())) {
+            Some(group) => Err(has_members(&group.group_id)),
+            None => Ok(()),
         }
-        Ok(())
     }
 
     /// Asks for the ACLs of no resource. That fails without an authorizer, and without any right on the cluster.
