@@ -19,13 +19,15 @@ mod writer;
 
 pub use archive::{Archive, MANIFESTS_KEPT};
 pub use error::Error;
-pub use manifest::{Acl, Entry, GroupOffset, Manifest, Partition, Place, Topic};
+pub use manifest::{Acl, Compaction, Entry, GroupOffset, Manifest, Partition, Place, Topic};
 pub use restore::{Cut, cut, kept_configs, raised_limits};
 pub use segments::{Segment, Segments};
 pub use store::{OBJECT_BYTES_MAX, Page, Store, StoreError};
-pub use writer::{NotAppended, Sizes, Writer};
+pub use writer::{NotAppended, Presence, Sizes, Writer};
 
 use flowstone_tls::hex;
+
+type Configs = std::collections::BTreeMap<String, String>;
 
 fn sha256_hex(bytes: &[u8]) -> String {
     hex(&flowstone_tls::sha256(bytes))

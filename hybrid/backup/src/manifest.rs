@@ -38,6 +38,12 @@ pub struct Topic {
     pub replication_factor: i16,
     /// The configs that are set on the topic.
     pub configs: BTreeMap<String, String>,
+    /// Whether its configs were never read. Its records are not fetched until then.
+    #[serde(default)]
+    pub lacks_configs: bool,
+    /// The settings under which the source may have compacted records that the backup has not read yet.
+    #[serde(default)]
+    pub compactions: Vec<Compaction>,
     /// The ACLs with its literal name. They stay when the source deletes them after the topic.
     pub acls: BTreeSet<Acl>,
     /// Committed offsets, by group and partition.
@@ -46,6 +52,22 @@ pub struct Topic {
     pub batch_bytes_max: usize,
     /// Its partitions, by index.
     pub partitions: Vec<Partition>,
+}
+
+impl Topic {
+    /// Whether the source's records may be appended. Without its configs, a missed tombstone would not be noticed.
+    pub const fn takes_records(&self) -> bool {
+        self.ended.is_none() && !self.lacks_configs
+    }
+}
+
+/// A time in which a topic was compacted.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct Compaction {
+    /// `delete.retention.ms`, also if it is the broker's default.
+    pub delete_retention_ms: i64,
+    /// When the topic was first seen with another value, or without compaction.
+    pub until: Option<i64>,
 }
 
 /// The committed offset of a group in one partition.

@@ -1,13 +1,9 @@
 //! What a restore decides: where a partition ends, and which configs the topic gets.
 
-use std::collections::BTreeMap;
-
 use bytes::Bytes;
 use flowstone_batch::{BatchError, Limits, Selection, batches, records};
 
-use crate::{Entry, Segment, Topic};
-
-type Configs = BTreeMap<String, String>;
+use crate::{Configs, Entry, Segment, Topic};
 
 /// Configs that describe the source's brokers or its mirror, not the topic.
 const NOT_RESTORED: [&str; 3] = [

@@ -4,7 +4,52 @@
 
 use flowstone_batch::batches;
 
-use crate::{Place, Writer};
+use crate::{Compaction, Configs, Partition, Place, Topic, Writer};
+
+/// Kafka's default of `delete.retention.ms`.
+const DELETE_RETENTION_MS: i64 = 24 * 3_600_000;
+
+fn delete_retention_ms(configs: &Configs) -> Option<i64> {
+    configs.get("delete.retention.ms")?.trim().parse().ok()
+}
+
+impl Compaction {
+    /// The compaction that these configs ask for, if any.
+    fn of(configs: &Configs, default_ms: i64) -> Option<Self> {
+        let delete_retention_ms = delete_retention_ms(configs).unwrap_or(default_ms);
+        let compacts = configs.get("cleanup.policy")?.contains("compact");
+        compacts.then_some(Self { delete_retention_ms, until: None })
+    }
+
+    /// Whether it may have removed records that the backup has not read.
+    fn concerns(self, partition: &Partition) -> bool {
+        self.until.zip(partition.caught_up).is_none_or(|(until, caught_up)| caught_up <= until)
+    }
+}
+
+impl Topic {
+    /// A manifest of an earlier release has no `compactions`, but it has the configs that are set on the topic.
+    fn known_compactions(&self, default_ms: i64) -> Vec<Compaction> {
+        if self.compactions.is_empty() {
+            return Compaction::of(&self.configs, default_ms).into_iter().collect();
+        }
+        self.compactions.clone()
+    }
+
+    /// Notes the present settings. Earlier ones stay until each partition has caught up with their end.
+    pub(crate) fn see_compaction(&mut self, effective: &Configs, now: i64) {
+        let default_ms = delete_retention_ms(effective).unwrap_or(DELETE_RETENTION_MS);
+        let present = Compaction::of(effective, default_ms);
+        let mut all = self.known_compactions(default_ms);
+        all.retain(|it| Some(*it) != present);
+        for earlier in &mut all {
+            earlier.until.get_or_insert(now);
+        }
+        all.retain(|it| self.partitions.iter().any(|partition| it.concerns(partition)));
+        all.extend(present);
+        self.compactions = all;
+    }
+}
 
 impl Writer {
     /// Notes that the backup has all records that the partition had at this time.
@@ -13,18 +58,19 @@ impl Writer {
         *caught_up = Some(time).max(*caught_up);
     }
 
-    /// Whether the response to a fetch at the position lacks records, and `delete.retention.ms` has passed since the backup
-    /// had caught up. It is never so for the first copy of a partition, which would otherwise begin again without end.
-    pub fn may_miss_tombstones(
-        &self,
-        place: Place,
-        fetched: &[u8],
-        delete_retention_ms: i64,
-        now: i64,
-    ) -> bool {
-        let caught_up = self.manifest.partition(place).caught_up;
+    /// Whether the response to a fetch at the position lacks records, and `delete.retention.ms` of a compaction has passed
+    /// since the backup had caught up. It is never so for the first copy of a partition, which would otherwise begin again
+    /// without end.
+    pub fn may_miss_tombstones(&self, place: Place, fetched: &[u8], now: i64) -> bool {
+        let partition = self.manifest.partition(place);
+        let compactions =
+            self.manifest.topics[&place.generation].known_compactions(DELETE_RETENTION_MS);
+        let is_late = |compaction: &Compaction| {
+            let behind_ms = partition.caught_up.map(|at| now.saturating_sub(at));
+            compaction.concerns(partition) && behind_ms >= Some(compaction.delete_retention_ms)
+        };
         let (mut next, _) = self.position(place);
-        if next == 0 || caught_up.is_none_or(|at| now.saturating_sub(at) < delete_retention_ms) {
+        if next == 0 || !compactions.iter().any(is_late) {
             return false;
         }
         batches(fetched).map_while(Result::ok).any(|(_, header, _)| {

@@ -8,7 +8,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use flowstone_batch::{BatchError, batches, crc_ok};
 
 use crate::archive::json_line;
-use crate::{Acl, Archive, Entry, Error, GroupOffset, Manifest, Partition, Place, Topic, hex};
+use crate::{
+    Acl, Archive, Configs, Entry, Error, GroupOffset, Manifest, Partition, Place, Topic, hex,
+};
 
 /// An offset that the source no longer has stays so long. A broker deletes the offsets of a topic when the topic is deleted,
 /// which may be just before the backup learns of that. It is the default of `offsets.retention.minutes`.
@@ -45,6 +47,17 @@ pub enum NotAppended {
     Diverged,
 }
 
+/// What the source says about the name of a topic.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Presence {
+    /// It has such a topic.
+    Listed,
+    /// It does not say, for example because the user may not describe the topic.
+    Hidden,
+    /// It says that it has no such topic.
+    Deleted,
+}
+
 /// Batches that are not stored yet.
 struct Buffer {
     entry: Entry,
@@ -60,6 +73,8 @@ pub struct Writer {
     number: u64,
     sizes: Sizes,
     buffers: BTreeMap<Place, Buffer>,
+    /// The names of the topics that were [`Presence::Hidden`] at the last contact.
+    hidden: BTreeSet<String>,
 }
 
 impl Writer {
@@ -74,7 +89,14 @@ impl Writer {
             archive.manifest(from.unwrap_or(number))?
         };
         let manifest = Manifest { writer: random_id(), ..manifest };
-        Ok(Self { archive, manifest, number, sizes, buffers: BTreeMap::new() })
+        Ok(Self {
+            archive,
+            manifest,
+            number,
+            sizes,
+            buffers: BTreeMap::new(),
+            hidden: BTreeSet::new(),
+        })
     }
 
     /// The next manifest, without the batches that wait.
@@ -82,11 +104,11 @@ impl Writer {
         &self.manifest
     }
 
-    /// Notes the source's cluster id, and ends the topics that the source does not have any more.
+    /// Notes the source's cluster id, and ends the topics that the source has deleted. A hidden topic stays as it is.
     pub fn see_cluster(
         &mut self,
         id: &str,
-        has_topic: impl Fn(&str) -> bool,
+        presence: impl Fn(&str) -> Presence,
         now: i64,
     ) -> Result<(), Error> {
         let backup = &mut self.manifest.cluster_id;
@@ -94,8 +116,15 @@ impl Writer {
             return Err(Error::OtherCluster { backup: backup.clone(), found: id.to_owned() });
         }
         id.clone_into(backup);
-        for topic in self.manifest.topics.values_mut().filter(|topic| !has_topic(&topic.name)) {
-            topic.ended.get_or_insert(now);
+        self.hidden.clear();
+        for topic in self.manifest.topics.values_mut().filter(|topic| topic.ended.is_none()) {
+            match presence(&topic.name) {
+                Presence::Listed => {}
+                Presence::Hidden => {
+                    self.hidden.insert(topic.name.clone());
+                }
+                Presence::Deleted => topic.ended = Some(now),
+            }
         }
         Ok(())
     }
@@ -122,16 +151,19 @@ impl Writer {
             }
             found.unwrap_or_else(|| {
                 self.manifest.last_generation += 1;
-                self.manifest.topics.insert(self.manifest.last_generation, seen);
+                let new = Topic { lacks_configs: true, ..seen };
+                self.manifest.topics.insert(self.manifest.last_generation, new);
                 self.manifest.last_generation
             })
         };
         seen.into_iter().map(see).collect()
     }
 
-    /// Notes the configs that are set on a topic.
-    pub fn see_configs(&mut self, generation: u32, configs: BTreeMap<String, String>) {
-        self.manifest.topic_mut(generation).configs = configs;
+    /// Notes the configs that are set on a topic. `effective` also has the broker's defaults.
+    pub fn see_configs(&mut self, generation: u32, own: Configs, effective: &Configs, now: i64) {
+        let topic = self.manifest.topic_mut(generation);
+        topic.see_compaction(effective, now);
+        (topic.configs, topic.lacks_configs) = (own, false);
     }
 
     /// Notes all ACLs of the source.
@@ -140,7 +172,9 @@ impl Writer {
         for acl in &acls {
             by_name.entry(&acl.resource_name).or_default().push(acl);
         }
-        for topic in self.manifest.topics.values_mut().filter(|topic| topic.ended.is_none()) {
+        // A hidden topic may have been deleted together with its ACLs.
+        let is_listed = |topic: &Topic| topic.ended.is_none() && !self.hidden.contains(&topic.name);
+        for topic in self.manifest.topics.values_mut().filter(|topic| is_listed(topic)) {
             let named = by_name.get(&*topic.name).into_iter().flatten().copied();
             topic.acls = named.filter(|acl| acl.is_of_topic(&topic.name)).cloned().collect();
         }

@@ -1,5 +1,6 @@
 """`flowstone backup` with real clients. A restore needs Flowstone, so these tests do not run on Apache Kafka alone."""
 
+import contextlib
 import itertools
 import json
 import os
@@ -33,6 +34,20 @@ def node(run_folder):
 @pytest.fixture
 def admin(node):
     return Command(node.bootstrap, "--timeout", "60s")
+
+
+@pytest.fixture(scope="module")
+def open_node(run_folder):
+    """Without a super user: a topic is open to all until it has an ACL."""
+    settings = {"authorizer.class.name": "org.apache.kafka.metadata.authorizer.StandardAuthorizer", "allow.everyone.if.no.acl.found": "true"}
+    broker = brokers.Flowstone(run_folder / "backup-rights", settings=settings | {"log.cleaner.backoff.ms": "100"})
+    yield broker.start()
+    broker.close()
+
+
+@pytest.fixture
+def user(open_node):
+    return Command(open_node.bootstrap, "--timeout", "60s")
 
 
 @pytest.fixture
@@ -70,6 +85,36 @@ def batches(broker, topic, partition=0):
 def delete(command, topic):
     do(command, f"topics delete {topic}")
     until(lambda: topic not in do(command, "topics list").split())
+
+
+@contextlib.contextmanager
+def denied(user, operation, topic):
+    """The user has every right on the topic but this one."""
+
+    def acls(count):
+        until(lambda: len(user(f"acls list --topic {topic}")) == count)
+
+    allow, deny = f"--operation All --topic {topic}", f"--deny --operation {operation} --topic {topic}"
+    for acl in (allow, deny):
+        do(user, f"acls add --principal User:ANONYMOUS {acl}")
+    acls(2)
+    yield
+    for acl in (deny, allow):
+        do(user, f"acls remove {acl} --yes")
+    acls(0)
+
+
+def problems_of(command, line):
+    """What a continuous backup prints until its second manifest. `--once` would wait for --timeout."""
+    with subprocess.Popen([*command.words, *f"{line} --interval 10ms".split()], stdout=subprocess.PIPE, stderr=subprocess.PIPE, text=True) as running:
+        try:
+            for _ in range(2):
+                assert "Wrote manifest" in running.stdout.readline()
+        finally:
+            running.terminate()
+        problems = running.communicate()[1]
+    assert running.returncode == 0, problems
+    return problems
 
 
 def fill(broker, command, topic):
@@ -235,28 +280,80 @@ def test_a_manifest_has_the_records_and_groups_of_a_new_topic(admin, name, place
     assert values(admin, f"{name}-copy", f"--group {name}") == ["b"]
 
 
-def test_a_key_whose_tombstone_has_expired_is_not_restored(name, place, new_broker):
-    broker = new_broker(settings={"log.cleaner.backoff.ms": "100"}).start()
-    admin = Command(broker.bootstrap, "--timeout", "60s")
+def test_a_topic_that_the_user_may_not_describe_is_not_taken_for_deleted(user, name, place):
+    def topics():
+        return [(row["generation"], row["records"], row["ended"]) for row in user(f"backup list {place}")["topics"]]
+
+    run = f"backup run {place} --topics {name} --expire-after 0s"
+    do(user, f"topics create {name} -p 1")
+    produce(user, name, ["a"])
+    do(user, f"{run} --once")
+    with denied(user, "Describe", name):
+        problems = problems_of(user, run)
+        assert topics() == [(1, 1, None)]
+        assert f"topic {name}: TOPIC_AUTHORIZATION_FAILED" in problems
+        do(user, f"{run} --once --exclude {name}")
+    produce(user, name, ["b"])
+    do(user, f"{run} --once")
+    assert topics() == [(1, 2, None)]
+    delete(user, name)
+    do(user, f"{run} --once")
+    assert topics() == []
+    assert name not in do(user, "topics list").split()
+
+
+def test_the_missing_right_on_a_named_topic_is_printed(user, name, place):
+    do(user, f"topics create {name} -p 1")
+    with denied(user, "Describe", name):
+        hidden, absent = user.fails(f"backup run {place} --once --topics {name},{name}-absent", 0).splitlines()
+    assert "lacks DESCRIBE" in hidden
+    assert absent.endswith(f"no topic matches `{name}-absent` of --topics")
+
+
+def test_records_wait_for_the_configs_and_a_restore_without_configs_says_so(user, name, place):
+    run = f"backup run {place} --topics {name}"
+    do(user, f"topics create {name} -p 1")
+    produce(user, name, ["a"])
+    with denied(user, "DescribeConfigs", name):
+        problems = problems_of(user, run)
+    assert "lacks the topic's configs" in user.fails(f"backup restore {place} {name} --as {name}-early --no-acls", 0)
+    assert values(user, f"{name}-early") == []
+    assert f"the records of {name} wait until its configs are read: configs of topic {name}: TOPIC_AUTHORIZATION_FAILED" in problems
+    do(user, f"{run} --once")
+    assert "lacks" not in user.fails(f"backup restore {place} {name} --as {name}-copy --no-acls", 0)
+    assert values(user, f"{name}-copy") == ["a"]
+
+
+@pytest.mark.parametrize("meanwhile", ["nothing", "no_configs", "other_policy"])
+def test_a_key_whose_tombstone_has_expired_is_not_restored(open_node, user, name, place, meanwhile):
     configs = ["cleanup.policy=compact", "segment.ms=100", "delete.retention.ms=1", "min.cleanable.dirty.ratio=0"]
-    do(admin, f"topics create {name} -p 1 --config {' --config '.join(configs)}")
-    producer = Producer({"bootstrap.servers": broker.bootstrap})
+    do(user, f"topics create {name} -p 1 --config {' --config '.join(configs)}")
+    producer = Producer({"bootstrap.servers": open_node.bootstrap})
 
     def write(key, value):
         producer.produce(name, value, key)
         assert producer.flush(120) == 0
 
     def keys(topic):
-        return {json.loads(line)["key"] for line in do(admin, f"consume {topic} --from beginning --exit -f json").splitlines()}
+        return {json.loads(line)["key"] for line in do(user, f"consume {topic} --from beginning --exit -f json").splitlines()}
 
+    run = f"backup run {place} --topics {name}"
     write("anna", "value")
-    do(admin, f"backup run {place} --once")
+    do(user, f"{run} --once")
     write("anna", None)
     until(lambda: write("other", "value") or keys(name) == {"other"})
-    (problem,) = admin.fails(f"backup run {place} --once", 0).splitlines()
+    if meanwhile == "other_policy":
+        do(user, f"configs set --topic {name} cleanup.policy=delete")
+        until(lambda: user(f"topics describe {name}")[0]["configs"]["cleanup.policy"] == "delete")
+    if meanwhile == "no_configs":
+        with denied(user, "DescribeConfigs", name):
+            problem = problems_of(user, run)
+        do(user, f"{run} --once")
+    else:
+        (problem,) = user.fails(f"{run} --once", 0).splitlines()
     assert "longer than delete.retention.ms" in problem
-    do(admin, f"backup restore {place} {name} --generation 2 --as copy")
-    assert keys("copy") == {"other"}
+    do(user, f"backup restore {place} {name} --generation 2 --as {name}-copy")
+    assert keys(f"{name}-copy") == {"other"}
 
 
 def test_records_that_the_cluster_has_lost_stay_in_their_generation(name, place, new_broker):
@@ -324,6 +421,34 @@ def test_a_backup_follows_leaders_and_a_killed_restore_continues(run_folder, nam
         for process in started:
             process.kill()
             process.wait()
+        site.close()
+
+
+@pytest.mark.whole
+def test_the_last_manifest_and_a_restore_do_without_a_broker_that_has_just_died(run_folder, name, place):
+    settings = {"offsets.topic.num.partitions": "1", "offsets.topic.replication.factor": "3"}
+    site = Site(run_folder / name, None, ["controller", "broker", "broker", "broker"], settings)
+    site.set_up(list(site.hosts.values()))
+    command = Command(site.brokers[-1].bootstrap, "--timeout", "60s")
+    try:
+        until(lambda: command.run(f"topics create {name} -p 12 -r 3").returncode == 0)
+        produce(command, name, ["a"])
+        assert values(command, name, f"--from beginning --group {name}") == ["a"]
+        words = [*command.words, *f"backup run {place} --interval 1h --no-acls".split()]
+        with subprocess.Popen(words, stdout=subprocess.PIPE, stderr=subprocess.PIPE, text=True) as running:
+            try:
+                assert "Wrote manifest" in running.stdout.readline()
+                do(command, f"configs set --topic {name} segment.ms=7777777")
+                until(lambda: "segment.ms" in command(f"topics describe {name}")[0]["configs"])
+                site.brokers[0].kill()
+                assert any("cannot be reached" in line for line in running.stderr)
+            finally:
+                running.terminate()
+            running.stderr.close()  # The next problem cannot be printed, which must not cost the last manifest.
+        assert running.returncode == 0
+        do(command, f"backup restore {place} {name} --as copy")
+        assert command("topics describe copy")[0]["configs"]["segment.ms"] == "7777777"
+    finally:
         site.close()
 
 

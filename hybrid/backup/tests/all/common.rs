@@ -4,7 +4,8 @@ use std::rc::Rc;
 
 use bytes::Bytes;
 use flowstone_backup::{
-    Archive, Error, Manifest, Page, Partition, Place, Sizes, Store, StoreError, Topic, Writer,
+    Archive, Error, Manifest, Page, Partition, Place, Presence, Sizes, Store, StoreError, Topic,
+    Writer,
 };
 use flowstone_batch::BatchBuilder;
 use flowstone_protect::Keys;
@@ -107,12 +108,16 @@ pub fn log(offsets: std::ops::Range<i64>) -> Vec<u8> {
     offsets.step_by(2).flat_map(batch).collect()
 }
 
+pub fn configs(pairs: &[(&str, &str)]) -> BTreeMap<String, String> {
+    pairs.iter().map(|(key, value)| ((*key).to_owned(), (*value).to_owned())).collect()
+}
+
 /// The source has the topic `orders` with this id. Returns its generation.
 pub fn see(writer: &mut Writer, id: &str, now: i64) -> u32 {
     let partitions = vec![Partition::default(); 2];
     let topic =
         Topic { name: "orders".to_owned(), id: id.to_owned(), partitions, ..Topic::default() };
-    writer.see_cluster("plant", |_| true, now).unwrap();
+    writer.see_cluster("plant", |_| Presence::Listed, now).unwrap();
     writer.see_topics(vec![topic], now)[0]
 }
 

@@ -93,5 +93,6 @@ fn a_backup_of_version_1_is_read() {
         let store = Memory { keys, ..Memory::default() };
         store.objects.replace(serde_json::from_slice(&std::fs::read(path).unwrap()).unwrap());
         assert_eq!((verify(&store), store.read(FIRST)), (Ok(()), Ok(log(0..10))));
+        assert!(store.manifest().unwrap().topics[&1].takes_records());
     }
 }

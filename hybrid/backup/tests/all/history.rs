@@ -1,9 +1,21 @@
 use std::collections::BTreeSet;
 
-use flowstone_backup::{Acl, Error, GroupOffset, NotAppended, Place, Sizes, Writer};
+use flowstone_backup::{Acl, Error, GroupOffset, NotAppended, Place, Presence, Sizes, Writer};
 use flowstone_protect::Keys;
 
 use crate::common::{FIRST, Memory, TINY, batch, copy, log, see};
+
+fn acl(name: &str) -> Acl {
+    Acl {
+        resource_type: 2,
+        resource_name: name.to_owned(),
+        pattern_type: 3,
+        principal: "User:anna".to_owned(),
+        host: "*".to_owned(),
+        operation: 3,
+        permission: 3,
+    }
+}
 
 /// Copies 22 offsets, of which the source has deleted 9, and expires those.
 fn job(writer: &mut Writer) -> Result<(), Error> {
@@ -73,7 +85,7 @@ fn a_second_writer_and_another_cluster_are_refused() {
     copy(&mut one, FIRST, 4, 0).unwrap();
     assert_eq!(copy(&mut other, FIRST, 2, 0), Err(Error::OtherWriter));
     assert_eq!(store.read(FIRST), Ok(log(0..4)));
-    let refused = store.writer().unwrap().see_cluster("cloud", |_| true, 0);
+    let refused = store.writer().unwrap().see_cluster("cloud", |_| Presence::Listed, 0);
     assert!(matches!(refused, Err(Error::OtherCluster { .. })));
 }
 
@@ -96,15 +108,6 @@ fn a_deleted_topic_keeps_its_groups_and_acls_until_it_expires() {
     let store = Memory::default();
     let mut writer = store.writer().unwrap();
     see(&mut writer, "a", 0);
-    let acl = |name: &str| Acl {
-        resource_type: 2,
-        resource_name: name.to_owned(),
-        pattern_type: 3,
-        principal: "User:anna".to_owned(),
-        host: "*".to_owned(),
-        operation: 3,
-        permission: 3,
-    };
     writer.see_acls([acl("orders"), acl("other")].into());
     writer.see_group_offset(
         FIRST,
@@ -146,16 +149,23 @@ fn gaps_are_counted_and_other_batches_are_refused() {
 }
 
 #[test]
-fn tombstones_may_be_missed_only_in_a_gap_after_their_retention() {
-    let mut writer = Memory::default().writer().unwrap();
+fn a_hidden_topic_expires_like_a_listed_one_until_it_is_known_to_be_deleted() {
+    let store = Memory::default();
+    let mut writer = store.writer().unwrap();
     see(&mut writer, "a", 0);
-    writer.see_caught_up(Place { index: 1, ..FIRST }, 0);
-    copy(&mut writer, FIRST, 4, 0).unwrap();
-    let with_gap = [batch(4), batch(8)].concat();
-    assert!(!writer.may_miss_tombstones(FIRST, &with_gap, 100, 1000), "the first copy");
-    assert!(!writer.may_miss_tombstones(Place { index: 1, ..FIRST }, &with_gap, 100, 1000));
-    writer.see_caught_up(FIRST, 1000);
-    assert!(!writer.may_miss_tombstones(FIRST, &with_gap, 100, 1099));
-    assert!(writer.may_miss_tombstones(FIRST, &with_gap, 100, 1100));
-    assert!(!writer.may_miss_tombstones(FIRST, &log(2..10), 100, 1100));
+    writer.see_acls([acl("orders")].into());
+    copy(&mut writer, FIRST, 6, 0).unwrap();
+    writer.see_log_start(FIRST, 2, 100, 0);
+
+    writer.see_cluster("plant", |_| Presence::Hidden, 0).unwrap();
+    writer.see_acls(BTreeSet::new());
+    writer.expire(100, 1000).unwrap();
+    assert_eq!(store.read(FIRST), Ok(log(2..6)));
+    let topic = store.manifest().unwrap().topics.remove(&1).unwrap();
+    assert_eq!((topic.ended, topic.acls), (None, [acl("orders")].into()));
+
+    writer.see_cluster("plant", |_| Presence::Deleted, 1000).unwrap();
+    writer.see_cluster("plant", |_| Presence::Hidden, 1050).unwrap();
+    assert_eq!(writer.expire(100, 1099), Ok(0));
+    assert_eq!(writer.expire(100, 1100), Ok(log(2..6).len() as u64));
 }

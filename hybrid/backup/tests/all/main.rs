@@ -5,3 +5,4 @@ mod damage;
 mod history;
 mod restore;
 mod s3;
+mod tombstones;

@@ -1,13 +1,7 @@
-use std::collections::BTreeMap;
-
 use flowstone_backup::{Entry, Partition, Segment, Topic, cut, kept_configs, raised_limits};
 use flowstone_batch::{Limits, batches, records};
 
-use crate::common::log;
-
-fn configs(pairs: &[(&str, &str)]) -> BTreeMap<String, String> {
-    pairs.iter().map(|(key, value)| ((*key).to_owned(), (*value).to_owned())).collect()
-}
+use crate::common::{configs, log};
 
 #[test]
 fn a_restore_ends_before_the_first_later_record() {

@@ -188,6 +188,11 @@ impl Target<'_> {
         let mut ends = BTreeMap::new();
         match self.create(topic, name)? {
             MirrorState::Following => {
+                if topic.lacks_configs {
+                    self.warn(&format!(
+                        "{name}: the backup lacks the topic's configs, which it could not read from the source. The topic has the cluster's defaults and --config"
+                    ));
+                }
                 for index in 0..topic.partitions.len() as i32 {
                     ends.insert(index, self.partition(Place { generation, index }, name)?);
                 }

@@ -15,15 +15,17 @@ use std::time::{Duration, Instant};
 
 use clap::Args;
 use flowstone_backup::{Place, Sizes, Writer};
+use flowstone_wire::ErrorCode;
 use indicatif::ProgressBar;
 use regex::Regex;
 
 use self::problems::Problems;
 use self::records::Goal;
 use super::location::Location;
-use super::survey::Generations;
+use super::survey::{Generations, ask_by_name};
 use super::{failure, progress};
 use crate::client::Cluster;
+use crate::failure::Failure;
 use crate::{Common, units};
 
 const EXAMPLES: &str = "\
@@ -61,6 +63,8 @@ pub struct Run {
 
 /// Before and after a regular expression, so that it matches whole names.
 const WHOLE: (&str, &str) = ("^(?:", ")$");
+/// The longest name of a topic.
+const NAME_BYTES_MAX: usize = 249;
 
 fn whole_name(text: &str) -> Result<Regex, String> {
     Regex::new(&[WHOLE.0, text.trim(), WHOLE.1].concat()).map_err(|why| why.to_string())
@@ -76,12 +80,7 @@ impl Run {
         }
         let (archive, mut cluster) = (self.location.archive(common)?, common.connect()?);
         cluster.refresh(None)?;
-        let unmatched =
-            |pattern: &&Regex| !cluster.topics().keys().any(|name| pattern.is_match(name));
-        for pattern in self.topics.iter().filter(unmatched) {
-            let text = &pattern.as_str()[WHOLE.0.len()..pattern.as_str().len() - WHOLE.1.len()];
-            eprintln!("flowstone: no topic matches `{text}` of --topics");
-        }
+        self.warn_of_unmatched(&mut cluster)?;
         let writer =
             Writer::open(archive, self.location.manifest, Sizes::default()).map_err(failure)?;
         let bar = if self.once {
@@ -95,9 +94,8 @@ impl Run {
             cluster,
             writer,
             generations: Generations::new(),
-            delete_retention_ms: BTreeMap::new(),
             goals: BTreeMap::new(),
-            problems: Problems::new(bar.clone()),
+            problems: Problems::new(bar.clone(), common.timeout),
             resting: BTreeMap::new(),
             rounds: 0,
             bytes: 0,
@@ -107,6 +105,30 @@ impl Run {
         let result = session.copy(&stop);
         session.bar.finish_and_clear();
         result
+    }
+
+    /// Names each pattern of --topics that matches nothing, and the missing right if the pattern can be a topic's name.
+    fn warn_of_unmatched(&self, cluster: &mut Cluster) -> Result<(), Failure> {
+        let is_unmatched =
+            |pattern: &&Regex| !cluster.topics().keys().any(|name| pattern.is_match(name));
+        let patterns = self.topics.iter().filter(is_unmatched).map(Regex::as_str);
+        let texts: Vec<&str> =
+            patterns.map(|it| &it[WHOLE.0.len()..it.len() - WHOLE.1.len()]).collect();
+        let is_name = |text: &&&str| {
+            (1..=NAME_BYTES_MAX).contains(&text.len())
+                && text.bytes().all(|it| it.is_ascii_alphanumeric() || b"._-".contains(&it))
+        };
+        let names: Vec<String> = texts.iter().filter(is_name).map(|it| (*it).to_owned()).collect();
+        let codes = ask_by_name(cluster, &names)?;
+        for text in texts {
+            let why = if codes.get(text) == Some(&(ErrorCode::TopicAuthorizationFailed as i16)) {
+                ": the user lacks DESCRIBE on a topic of this name (TOPIC_AUTHORIZATION_FAILED). The backup needs READ and DESCRIBE_CONFIGS on the topic"
+            } else {
+                ""
+            };
+            eprintln!("flowstone: no topic matches `{text}` of --topics{why}");
+        }
+        Ok(())
     }
 
     fn is_chosen(&self, topic: &str) -> bool {
@@ -125,8 +147,6 @@ struct Session<'a> {
     cluster: Cluster,
     writer: Writer,
     generations: Generations,
-    /// `delete.retention.ms` of the compacted topics, by generation.
-    delete_retention_ms: BTreeMap<u32, i64>,
     goals: BTreeMap<Place, Goal>,
     problems: Problems,
     /// Brokers that have failed, and when they are asked again. Their timeouts must not slow the others.

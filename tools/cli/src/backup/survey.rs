@@ -1,33 +1,85 @@
 //! Reads everything but records from the source: its topics, their configs, ACLs, and the offsets of groups.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
-use flowstone_backup::{Acl, GroupOffset, Partition, Place, Topic, Writer};
+use flowstone_backup::{Acl, GroupOffset, Partition, Place, Presence, Topic, Writer};
 use flowstone_client::{Committed, TopicConfigs, block_on};
-use flowstone_wire::ErrorCode;
+use flowstone_wire::messages::MetadataRequest;
+use flowstone_wire::messages::metadata_request::MetadataRequestTopic;
+use flowstone_wire::{ErrorCode, topic_name};
 
 use super::now;
 use crate::client::Cluster;
-use crate::failure::Failure;
+use crate::failure::{Failure, check};
 
-/// The most topics of one DescribeConfigs request.
+/// The most topics of one Metadata or DescribeConfigs request.
 const TOPICS_PER_REQUEST: usize = 500;
+/// The only answer which proves that a topic is deleted.
+const DELETED: i16 = ErrorCode::UnknownTopicOrPartition as i16;
 
 /// The generations of the topics that are backed up, by name.
 pub type Generations = BTreeMap<String, u32>;
 
-/// Notes the topics of the cluster's last metadata.
+/// Kafka's error code for each of some topics, by name.
+pub type Codes = BTreeMap<String, i16>;
+
+/// Asks for topics by name, and creates none. A list of all topics leaves out those that the user may not describe.
+pub fn ask_by_name(cluster: &mut Cluster, names: &[String]) -> Result<Codes, Failure> {
+    let mut codes = Codes::new();
+    for names in names.chunks(TOPICS_PER_REQUEST) {
+        let topics =
+            names.iter().map(|it| MetadataRequestTopic::default().with_name(Some(topic_name(it))));
+        let request = MetadataRequest::default()
+            .with_topics(Some(topics.collect()))
+            .with_allow_auto_topic_creation(false);
+        let response = cluster.call_any(|_| request)?;
+        check(|| "metadata".to_owned(), response.error_code, None)?;
+        let answers = response.topics.into_iter();
+        codes.extend(answers.filter_map(|it| Some((it.name?.to_string(), it.error_code))));
+    }
+    Ok(codes)
+}
+
+/// Reads the cluster's metadata. Returns what the cluster says of the backup's topics that it does not list.
+pub fn metadata(cluster: &mut Cluster, writer: &Writer) -> Result<Codes, Failure> {
+    cluster.refresh(None)?;
+    let current = writer.manifest().topics.values().filter(|topic| topic.ended.is_none());
+    let unlisted = current.filter(|topic| !cluster.topics().contains_key(&topic.name));
+    let names: BTreeSet<String> = unlisted.map(|topic| topic.name.clone()).collect();
+    ask_by_name(cluster, &Vec::from_iter(names))
+}
+
+/// The problem of the chosen topics that are neither listed nor known to be deleted. It names the first one.
+pub fn check_unlisted(unlisted: &Codes, is_chosen: impl Fn(&str) -> bool) -> Result<(), Failure> {
+    let mut hidden = unlisted.iter().filter(|(name, code)| **code != DELETED && is_chosen(name));
+    let Some((name, code)) = hidden.next() else { return Ok(()) };
+    let what = match hidden.count() {
+        0 => format!("topic {name}"),
+        more => format!("topic {name} and {more} more"),
+    };
+    if *code == ErrorCode::TopicAuthorizationFailed as i16 {
+        let advice = "the topic is no longer backed up, and the backup keeps what it has. Give the user READ and DESCRIBE_CONFIGS on the topic. \
+            If the topic is deleted, give the user DESCRIBE on its name until the next manifest, or add the name to --exclude";
+        return check(|| what, *code, Some(advice));
+    }
+    // Without an error, the topic has appeared just after the list. The next list has it.
+    check(|| what, if *code == 0 { ErrorCode::LeaderNotAvailable as i16 } else { *code }, None)
+}
+
+/// Notes the topics of the cluster's last [`metadata`].
 pub fn topics(
     cluster: &Cluster,
+    unlisted: &Codes,
     writer: &mut Writer,
     is_chosen: impl Fn(&str) -> bool,
 ) -> Result<Generations, flowstone_backup::Error> {
     let all = cluster.topics();
-    writer.see_cluster(
-        cluster.id.as_deref().unwrap_or("unknown"),
-        |name| all.contains_key(name),
-        now(),
-    )?;
+    let presence = |name: &str| match unlisted.get(name) {
+        Some(&DELETED) => Presence::Deleted,
+        None if all.contains_key(name) => Presence::Listed,
+        _ => Presence::Hidden,
+    };
+    writer.see_cluster(cluster.id.as_deref().unwrap_or("unknown"), presence, now())?;
     let chosen = || all.values().filter(|topic| !topic.internal && is_chosen(&topic.name));
     let seen = chosen().map(|topic| Topic {
         name: topic.name.clone(),
@@ -43,33 +95,30 @@ pub fn topics(
     Ok(chosen().map(|topic| topic.name.clone()).zip(generations).collect())
 }
 
-/// Notes the configs of the topics, and `delete.retention.ms` of each compacted generation. One topic that fails does not hide
-/// the others.
+/// Notes the configs of the topics. One topic that fails does not hide the others.
 pub fn configs(
     cluster: &mut Cluster,
     writer: &mut Writer,
     generations: &Generations,
-    delete_retention_ms: &mut BTreeMap<u32, i64>,
-) -> Result<(), Failure> {
-    let (names, mut result): (Vec<String>, _) = (generations.keys().cloned().collect(), Ok(()));
+) -> anyhow::Result<()> {
+    let names: Vec<String> = generations.keys().cloned().collect();
+    let (mut never_read, mut outdated) = (Ok(()), Ok(()));
     for names in names.chunks(TOPICS_PER_REQUEST) {
-        for (name, configs) in block_on(cluster.topic_configs(names))? {
-            match (generations.get(&name), configs) {
-                (Some(generation), Ok(TopicConfigs { own, effective })) => {
-                    writer.see_configs(*generation, own);
-                    // A topic that is no longer compacted keeps its entry, because its log may have been compacted meanwhile.
-                    if effective.get("cleanup.policy").is_some_and(|it| it.contains("compact")) {
-                        let ms =
-                            effective.get("delete.retention.ms").and_then(|it| it.parse().ok());
-                        delete_retention_ms.extend(ms.map(|ms| (*generation, ms)));
-                    }
+        for (name, configs) in block_on(cluster.topic_configs(names)).map_err(Failure::from)? {
+            let Some(generation) = generations.get(&name) else { continue };
+            match configs.map_err(Failure::from) {
+                Ok(TopicConfigs { own, effective }) => {
+                    writer.see_configs(*generation, own, &effective, now());
                 }
-                (Some(_), Err(error)) => result = Err(error.into()),
-                (None, _) => {}
+                Err(failure) if writer.manifest().topics[generation].lacks_configs => {
+                    let effect = format!("the records of {name} wait until its configs are read");
+                    never_read = Err(anyhow::Error::from(failure).context(effect));
+                }
+                Err(failure) => outdated = Err(failure.into()),
             }
         }
     }
-    result
+    never_read.and(outdated)
 }
 
 pub fn acls(cluster: &mut Cluster, writer: &mut Writer) -> Result<(), Failure> {

@@ -1,41 +1,32 @@
 //! Which metadata a run reads again, and what it forgets of topics and brokers that are gone.
 
-use flowstone_backup::Place;
+use std::collections::BTreeSet;
+use std::time::Instant;
 
 use super::Session;
 use super::problems::Subject;
 use crate::backup::{failure, survey};
+use crate::failure::Failure;
 
 impl Session<'_> {
     /// Reads the cluster's metadata. It reads configs, ACLs and groups too if `all` is set, or if they have a problem.
     pub(super) fn survey(&mut self, all: bool) -> anyhow::Result<()> {
-        let refreshed = self.cluster.refresh(None);
-        if !self.problems.note(Subject::Metadata, refreshed) {
-            return Ok(());
-        }
+        let Some(unlisted) = self.metadata() else { return Ok(()) };
         let options = self.options;
-        let generations =
-            survey::topics(&self.cluster, &mut self.writer, |name| options.is_chosen(name));
+        let is_chosen = |name: &str| options.is_chosen(name);
+        let generations = survey::topics(&self.cluster, &unlisted, &mut self.writer, is_chosen);
         let before = std::mem::replace(&mut self.generations, generations.map_err(failure)?);
-        let (topics, brokers) = (&self.writer.manifest().topics, &self.cluster.brokers);
-        let is_current = |place: &Place| {
-            topics.get(&place.generation).is_some_and(|topic| topic.ended.is_none())
-        };
-        self.goals.retain(|place, _| is_current(place));
-        self.delete_retention_ms.retain(|generation, _| topics.contains_key(generation));
+        self.problems.note(Subject::Topics, survey::check_unlisted(&unlisted, is_chosen));
+        let current: BTreeSet<u32> = self.generations.values().copied().collect();
+        self.goals.retain(|place, _| current.contains(&place.generation));
         self.problems.retain(|subject| match subject {
-            Subject::Partition(place) => is_current(place),
-            Subject::Broker(id) => brokers.contains_key(id),
+            Subject::Partition(place) => current.contains(&place.generation),
+            Subject::Broker(id) => self.cluster.brokers.contains_key(id),
             _ => true,
         });
         let all = all || before != self.generations;
         if all || self.problems.has(Subject::Configs) {
-            let read = survey::configs(
-                &mut self.cluster,
-                &mut self.writer,
-                &self.generations,
-                &mut self.delete_retention_ms,
-            );
+            let read = survey::configs(&mut self.cluster, &mut self.writer, &self.generations);
             self.problems.note(Subject::Configs, read);
         }
         if !options.no_acls && (all || self.problems.has(Subject::Acls)) {
@@ -47,5 +38,16 @@ impl Session<'_> {
             self.problems.note(Subject::Groups, read);
         }
         Ok(())
+    }
+
+    /// [`survey::metadata`], or `None` if it has a problem.
+    fn metadata(&mut self) -> Option<survey::Codes> {
+        let began = Instant::now();
+        let mut read = survey::metadata(&mut self.cluster, &self.writer);
+        // The connection may have led to a broker that has just ended. The next one leads to another broker.
+        if matches!(read, Err(Failure::Unreachable { .. })) && !self.problems.is_timeout(began) {
+            read = survey::metadata(&mut self.cluster, &self.writer);
+        }
+        self.problems.note_request(Subject::Metadata, read, began)
     }
 }

@@ -35,21 +35,18 @@ impl Session<'_> {
             {
                 continue;
             }
-            match fetch(&mut self.cluster, leader, &wanted, &self.writer) {
-                Ok(answers) => {
-                    self.problems.remove(Subject::Broker(leader));
-                    let is_empty = answers
-                        .values()
-                        .all(|data| data.records.as_ref().is_none_or(bytes::Bytes::is_empty));
-                    for (place, data) in answers {
-                        let taken = self.take(place, &data, is_empty);
-                        self.problems.note(Subject::Partition(place), taken);
-                    }
-                }
-                Err(failure) => {
-                    self.resting.insert(leader, Instant::now() + began.elapsed() * 4);
-                    self.problems.note(Subject::Broker(leader), Err(failure));
-                }
+            let fetched = fetch(&mut self.cluster, leader, &wanted, &self.writer);
+            let Some(answers) = self.problems.note_request(Subject::Broker(leader), fetched, began)
+            else {
+                self.resting.insert(leader, Instant::now() + began.elapsed() * 4);
+                continue;
+            };
+            let is_empty = answers
+                .values()
+                .all(|data| data.records.as_ref().is_none_or(bytes::Bytes::is_empty));
+            for (place, data) in answers {
+                let taken = self.take(place, &data, is_empty);
+                self.problems.note(Subject::Partition(place), taken);
             }
         }
         Ok(self.bytes - before)
@@ -60,8 +57,8 @@ impl Session<'_> {
         let (mut all, mut leaderless) = (BTreeMap::<i32, Vec<Wanted>>::new(), Vec::new());
         for (name, generation) in self.generations.iter().map(|(name, it)| (name, *it)) {
             let topic = &self.writer.manifest().topics[&generation];
-            if topic.ended.is_some() {
-                continue; // The next survey begins a new generation.
+            if !topic.takes_records() {
+                continue; // The next survey begins a new generation, or reads the configs.
             }
             let count = topic.partitions.len() as i32;
             let layout = self.cluster.topics().get(name).filter(|it| topic.id == it.id.to_string());
@@ -134,10 +131,7 @@ impl Session<'_> {
         } else {
             check(|| format!("fetch of {name}"), data.error_code, None)?;
             let fetched = data.records.as_deref().unwrap_or_default();
-            let retention_ms = self.delete_retention_ms.get(&place.generation);
-            if retention_ms
-                .is_some_and(|ms| self.writer.may_miss_tombstones(place, fetched, *ms, now()))
-            {
+            if self.writer.may_miss_tombstones(place, fetched, now()) {
                 let why = format!(
                     "{name}: the backup was behind for longer than delete.retention.ms, so it may lack tombstones after offset {position}"
                 );

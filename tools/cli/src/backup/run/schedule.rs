@@ -58,10 +58,8 @@ impl Session<'_> {
                 std::thread::sleep(PAUSE);
             }
         }
-        // A cluster that does not answer must not delay the end.
-        let is_silent =
-            |subject: &Subject| matches!(subject, Subject::Metadata | Subject::Broker(_));
-        if !once && !self.problems.subjects().any(is_silent) {
+        // A broker that does not answer must not delay the end. One that refuses connections does not.
+        if !once && !self.problems.has_timeout() {
             self.catch_up()?;
         }
         self.commit().map_err(failure)?;

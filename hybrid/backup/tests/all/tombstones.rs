@@ -1,0 +1,89 @@
+use flowstone_backup::{Partition, Place, Topic, Writer};
+
+use crate::common::{FIRST, Memory, batch, configs, copy, log, see};
+
+const SECOND: Place = Place { index: 1, ..FIRST };
+
+/// The values are the broker's defaults, so the topic's own configs do not have them.
+fn see_policy(writer: &mut Writer, policy: &str, retention_ms: &str, now: i64) {
+    let effective = configs(&[("cleanup.policy", policy), ("delete.retention.ms", retention_ms)]);
+    writer.see_configs(1, configs(&[]), &effective, now);
+}
+
+fn may_miss(writer: &Writer, now: i64) -> bool {
+    writer.may_miss_tombstones(FIRST, &[batch(4), batch(8)].concat(), now)
+}
+
+/// The next process after one that has caught up at 1000.
+fn restarted(policy: &str) -> Writer {
+    let store = Memory::default();
+    let mut writer = store.writer().unwrap();
+    see(&mut writer, "a", 0);
+    see_policy(&mut writer, policy, "100", 0);
+    writer.see_caught_up(FIRST, 1000);
+    copy(&mut writer, FIRST, 4, 1000).unwrap();
+    store.writer().unwrap()
+}
+
+#[test]
+fn tombstones_may_be_missed_only_in_a_gap_after_their_retention() {
+    let mut writer = Memory::default().writer().unwrap();
+    see(&mut writer, "a", 0);
+    see_policy(&mut writer, "compact,delete", "100", 0);
+    writer.see_caught_up(SECOND, 0);
+    copy(&mut writer, FIRST, 4, 0).unwrap();
+    assert!(!may_miss(&writer, 1000), "the first copy");
+    assert!(!writer.may_miss_tombstones(SECOND, &batch(8), 1000));
+    writer.see_caught_up(FIRST, 1000);
+    assert!(!may_miss(&writer, 1099));
+    assert!(may_miss(&writer, 1100));
+    assert!(!writer.may_miss_tombstones(FIRST, &log(2..10), 1100));
+}
+
+#[test]
+fn a_process_that_reads_no_configs_uses_those_of_the_manifest() {
+    assert!(may_miss(&restarted("compact"), 1100));
+    assert!(!may_miss(&restarted("delete"), 1100));
+}
+
+#[test]
+fn earlier_settings_count_until_the_backup_has_caught_up() {
+    for (policy, retention_ms, kept) in [("delete", "100", 0), ("compact", "9000", 1)] {
+        let mut writer = restarted("compact");
+        see_policy(&mut writer, policy, retention_ms, 2000);
+        writer.see_caught_up(SECOND, 2001);
+        see_policy(&mut writer, policy, retention_ms, 2002);
+        assert!(may_miss(&writer, 2002));
+        writer.see_caught_up(FIRST, 2003);
+        assert!(!may_miss(&writer, 3000));
+        see_policy(&mut writer, policy, retention_ms, 3000);
+        assert_eq!(writer.manifest().topics[&1].compactions.len(), kept);
+    }
+}
+
+#[test]
+fn a_manifest_without_compactions_has_the_configs_of_the_topic() {
+    let mut writer = Memory::default().writer().unwrap();
+    let topic = Topic {
+        configs: configs(&[("cleanup.policy", "compact")]),
+        partitions: vec![Partition { caught_up: Some(0), ..Partition::default() }],
+        ..Topic::default()
+    };
+    writer.see_topics(vec![topic], 0);
+    copy(&mut writer, FIRST, 4, 0).unwrap();
+    assert!(!may_miss(&writer, 86_399_999) && may_miss(&writer, 86_400_000));
+    see_policy(&mut writer, "delete", "100", 50);
+    assert!(!may_miss(&writer, 99) && may_miss(&writer, 100));
+}
+
+#[test]
+fn a_generation_takes_records_once_its_configs_were_read() {
+    let store = Memory::default();
+    let mut writer = store.writer().unwrap();
+    see(&mut writer, "a", 0);
+    writer.commit(0).unwrap();
+    assert!(!store.manifest().unwrap().topics[&1].takes_records());
+    see_policy(&mut writer, "delete", "100", 0);
+    see(&mut writer, "a", 0);
+    assert!(writer.manifest().topics[&1].takes_records());
+}
