@@ -124,11 +124,20 @@ pub(crate) struct Node {
     named: BTreeMap<String, Node>,
     /// The fields without a node of their own. `None` in a leaf.
     other: Option<Box<Node>>,
+    /// The fields below a leaf, if the leaf's own action would show too much of them.
+    within: Option<Box<Node>>,
 }
 
 impl Node {
     pub(crate) const fn leaf(action: Action) -> Self {
-        Self { action, path: String::new(), protects: None, named: BTreeMap::new(), other: None }
+        Self {
+            action,
+            path: String::new(),
+            protects: None,
+            named: BTreeMap::new(),
+            other: None,
+            within: None,
+        }
     }
 
     /// The tree of a rule. `None` if it is too large.
@@ -149,11 +158,15 @@ impl Node {
             paths.iter().partition(|path| path.names.len() == depth);
         let ending = ending.into_iter().max_by_key(|path| path.rank());
         // If one path reaches into the field by its name, all paths must apply there.
-        if ending.is_some_and(|ending| longer.iter().all(|path| ending.shields_from(path))) {
-            longer.clear();
-        }
+        let is_shielded = ending.is_some_and(|it| longer.iter().all(|path| it.shields_from(path)));
         let own = ending.or(inherited);
         let mut node = Self::leaf(own.map_or(Action::Omit, |path| path.action));
+        if is_shielded {
+            let hides_more = longer.drain(..).any(|path| path.action != Action::Keep);
+            if hides_more && node.action == Action::MaskButLastFour {
+                node.within = Some(Box::new(Self::leaf(Action::Mask)));
+            }
+        }
         node.path = own.map(|path| path.text.clone()).unwrap_or_default();
         if longer.iter().all(|path| path.action == Action::Keep && node.action == Action::Keep) {
             return Some(node);
@@ -179,7 +192,7 @@ impl Node {
 
     /// The node of a field of this object, record, map or message.
     pub(crate) fn member(&self, name: &str) -> &Self {
-        self.named.get(name).or(self.other.as_deref()).unwrap_or(self)
+        self.named.get(name).or(self.other.as_deref()).or(self.within.as_deref()).unwrap_or(self)
     }
 
     /// Whether a path has this name below this place.

@@ -59,6 +59,14 @@ fn the_text_of_a_proto_file_is_read_as_its_descriptor() {
 }
 
 #[test]
+fn a_mask_that_shows_the_end_of_a_message_shows_nothing_of_a_field_that_a_star_protects() {
+    let schemas = proto(&["message M { C c = 1; } message C { string ssn = 1; }"]);
+    let value = b"\0\0\0\0\x07\0\x0a\x0b\x0a\x09123456789";
+    let masked = apply("format=protobuf; keep=; mask=c:last4, *.ssn", value, &schemas);
+    assert_eq!(masked.unwrap(), b"\0\0\0\0\x07\0\x0a\x06\x0a\x04****");
+}
+
+#[test]
 fn options_and_comments_of_a_proto_file_declare_no_field() {
     let text = r#"syntax = "proto2"; option (a) = { b: "}" c: [1, 2] }; // message Line {}
         service S { rpc Get(M) returns (M) { option (d) = '\'}'; } } /* message Block {} */
