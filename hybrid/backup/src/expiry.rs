@@ -2,7 +2,9 @@
 //!
 //! The age of a record does not count: the newest value of a compacted key may be years old.
 
-use crate::{Error, Place, Writer};
+use std::collections::BTreeSet;
+
+use crate::{Error, Place, Topic, Writer};
 
 /// So many log start offsets are noted within the time to keep. Expiry is late by at most one of these parts.
 const LOG_STARTS_MAX: i64 = 16;
@@ -23,9 +25,10 @@ impl Writer {
     /// Returns the bytes of the batches that were deleted.
     pub fn expire(&mut self, keep_ms: i64, now: i64) -> Result<u64, Error> {
         let is_old = |time: i64| now.saturating_sub(time) >= keep_ms;
+        let ended = self.ended_generations(is_old);
         let (mut bytes, mut expired) = (0, Vec::new());
         for place in self.manifest.places() {
-            let has_ended = self.manifest.topics[&place.generation].ended.is_some_and(is_old);
+            let has_ended = ended.contains(&place.generation);
             let starts = &self.manifest.partition(place).log_starts;
             let start = starts.iter().rfind(|(time, _)| is_old(*time)).map(|(_, start)| *start);
             if let Some(start) = if has_ended { Some(i64::MAX) } else { start } {
@@ -48,9 +51,23 @@ impl Writer {
             // Only now, so that the deletion is repeated after a kill.
             self.manifest.partition_mut(place).log_starts.retain(|(time, _)| !is_old(*time));
         }
-        self.manifest.topics.retain(|_, topic| !topic.ended.is_some_and(is_old));
+        self.manifest.topics.retain(|generation, _| !ended.contains(generation));
         self.commit(now)?;
         Ok(bytes)
+    }
+
+    /// The generations that ended long enough ago. A generation stays while its successor gets no records.
+    fn ended_generations(&self, is_old: impl Fn(i64) -> bool) -> BTreeSet<u32> {
+        let topics = &self.manifest.topics;
+        let waiting = topics.values().filter(|it| it.ended.is_none() && it.lacks_configs);
+        let waiting: BTreeSet<&String> = waiting.map(|topic| &topic.name).collect();
+        let has_ended =
+            |topic: &Topic| topic.ended.is_some_and(&is_old) && !waiting.contains(&topic.name);
+        topics
+            .iter()
+            .filter(|(_, topic)| has_ended(topic))
+            .map(|(generation, _)| *generation)
+            .collect()
     }
 
     /// Removes the entries that end at or below `start` from the manifest. Returns their bytes.

@@ -3,7 +3,7 @@ use std::collections::BTreeSet;
 use flowstone_backup::{Acl, Error, GroupOffset, NotAppended, Place, Presence, Sizes, Writer};
 use flowstone_protect::Keys;
 
-use crate::common::{FIRST, Memory, TINY, batch, copy, log, see};
+use crate::common::{FIRST, Memory, TINY, batch, configs, copy, log, see};
 
 fn acl(name: &str) -> Acl {
     Acl {
@@ -126,6 +126,8 @@ fn a_deleted_topic_keeps_its_groups_and_acls_until_it_expires() {
     assert_eq!((old.ended, old.groups["billing"][&0].offset), (Some(1000), 3));
     assert_eq!(old.acls, [acl("orders")].into());
 
+    assert_eq!(writer.expire(100, 1100), Ok(0), "its successor gets no records without configs");
+    writer.see_configs(2, configs(&[]), &configs(&[]), 1100);
     assert_eq!(writer.expire(100, 1100), Ok(log(0..4).len() as u64));
     assert_eq!(store.manifest().unwrap().topics.into_keys().collect::<Vec<_>>(), [2]);
     assert_eq!(store.names("topics/"), store.names("topics/orders/2/"));

@@ -26,16 +26,19 @@ impl Session<'_> {
         });
         let all = all || before != self.generations;
         if all || self.problems.has(Subject::Configs) {
+            let began = Instant::now();
             let read = survey::configs(&mut self.cluster, &mut self.writer, &self.generations);
-            self.problems.note(Subject::Configs, read);
+            self.problems.note_request(Subject::Configs, read, began);
         }
         if !options.no_acls && (all || self.problems.has(Subject::Acls)) {
+            let began = Instant::now();
             let read = survey::acls(&mut self.cluster, &mut self.writer);
-            self.problems.note(Subject::Acls, read);
+            self.problems.note_request(Subject::Acls, read, began);
         }
         if all || self.problems.has(Subject::Groups) {
+            let began = Instant::now();
             let read = survey::groups(&mut self.cluster, &mut self.writer, &self.generations);
-            self.problems.note(Subject::Groups, read);
+            self.problems.note_request(Subject::Groups, read, began);
         }
         Ok(())
     }

@@ -9,7 +9,6 @@ use flowstone_backup::{Error, Place};
 use indicatif::ProgressBar;
 
 use crate::backup::failure;
-use crate::failure::Failure;
 
 /// The most problems that are printed at a time. One broker may lead thousands of partitions.
 const PROBLEMS_PRINTED_MAX: usize = 20;
@@ -62,7 +61,7 @@ impl Problems {
     pub(super) fn note_request<T>(
         &mut self,
         subject: Subject,
-        outcome: Result<T, Failure>,
+        outcome: Result<T, impl Into<anyhow::Error>>,
         began: Instant,
     ) -> Option<T> {
         let is_timeout = self.is_timeout(began);
