@@ -1,7 +1,7 @@
 //! What an operator asks of a flow: its status, the promotion of its topics, and their return. A running mirror is not
 //! needed for them, because all state is in the clusters.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 use std::time::Duration;
 
@@ -176,13 +176,16 @@ impl<N: Network + Clone> Flow<N> {
             .filter(is_selected)
             .cloned()
             .collect();
-        let mut topics = Vec::new();
+        let (mut topics, mut sources) = (Vec::new(), BTreeSet::new());
         for (name, configs) in target.topic_configs(&names).await? {
-            let configs = configs?;
-            if let (MirrorState::Following | MirrorState::Promoting, origin) =
-                state_of(&configs.own)
-            {
-                topics.push((name, origin.split('/').next().unwrap_or_default().to_owned()));
+            let configs = if is_chosen(&name) { configs? } else { configs.unwrap_or_default() };
+            let (state, origin) = state_of(&configs.own);
+            let source = origin.split('/').next().unwrap_or_default().to_owned();
+            match state {
+                MirrorState::Following | MirrorState::Promoting => topics.push((name, source)),
+                // The topics of a lost source may all be promoted, while those of another cluster still follow.
+                MirrorState::Promoted if !are_named => _ = sources.insert(source),
+                _ => {}
             }
         }
         // The target may also have mirror topics of other clusters.
@@ -190,7 +193,8 @@ impl<N: Network + Clone> Flow<N> {
         let own = topics.iter().find(|(name, _)| is_own(name)).map(|(_, id)| id.clone());
         topics.retain(|(name, id)| is_own(name) || own.as_ref().is_none_or(|own| own == id));
         topics.retain(|(name, _)| is_chosen(name));
-        let has_one_source = topics.iter().all(|(_, id)| *id == topics[0].1);
+        sources.extend(topics.iter().map(|(_, id)| id.clone()));
+        let has_one_source = sources.len() == 1;
         if own.is_none() && !topics.is_empty() && !(has_one_source && are_named) {
             match self.source_id().await {
                 Some(source) => topics.retain(|(_, id)| *id == source),

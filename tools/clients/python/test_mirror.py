@@ -633,6 +633,11 @@ def test_a_promotion_of_all_topics_leaves_those_of_another_source(sites: Sites, 
     until(mirror.has_caught_up)
     assert [row["topic"] for row in mirror.rows("promote --to b --all --force")] == [name]
     assert "no topic is a read-only mirror topic" in mirror.fails("promote --to b --all --force", 2)
+    a.link.cut()
+    try:
+        assert "come from several clusters" in mirror.fails("promote --to b --all --force", 1)
+    finally:
+        a.link.restore()
     assert [row["topic"] for row in mirror.rows(f"promote --to b {name}-other --force")] == [f"{name}-other"]
 
 

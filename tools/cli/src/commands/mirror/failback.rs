@@ -49,8 +49,12 @@ impl Return {
                             let what = format!("the state of {} cannot be read. Nothing has returned", topic.name);
                             return Err(Failure::from(error)).context(what);
                         }
-                        Step::Create | Step::Copy | Step::Promoted | Step::Refused(_) => {}
+                        Step::Refused(why) => eprintln!("flowstone: {} is left as it is: {why}", topic.name),
+                        Step::Create | Step::Copy | Step::Promoted => {}
                     }
+                }
+                for why in flow.hidden_topics(&mut source).await? {
+                    eprintln!("flowstone: {why}");
                 }
             }
             let found: Vec<_> = wanted.iter().map(|(_, topic)| &topic.name).collect();

@@ -173,7 +173,8 @@ impl Promote {
             );
         }
         if self.chosen.all {
-            for why in flow.hidden_topics(&mut source).await? {
+            let hidden = flow.hidden_topics(&mut source).await;
+            for why in hidden.unwrap_or_else(|error| vec![error.to_string()]) {
                 eprintln!("flowstone: {why}");
             }
         }
