@@ -107,7 +107,7 @@ def test_a_forced_promotion_forks(sites: Sites, new_mirror: NewMirror, name: str
     until(lambda: b.cli.run(f"produce {copy}", "new\n").returncode == 0)
     assert transactions.read(b.bootstrap, copy) == ["one", "new"]
     assert [(row["state"], row["fork"], row["end"]) for row in mirror.rows("return --to a --all --dry-run")] == [("forked", 2, 3)]
-    assert "nothing was changed" in mirror.fails("return --to a --all", 4)
+    assert "nothing was changed" in mirror.fails("return --to a --all", 1)
     producer.commit_transaction()
     until(lambda: transactions.read(a.bootstrap, name) == ["one", "open", "not copied"])
     assert [(row["state"], row["fork"], row["end"]) for row in mirror.rows("return --to a --all --yes")] == [("mirrored", 2, 4)]
@@ -635,7 +635,7 @@ def test_a_promotion_of_all_topics_leaves_those_of_another_source(sites: Sites, 
     assert "no topic is a read-only mirror topic" in mirror.fails("promote --to b --all --force", 2)
     a.link.cut()
     try:
-        assert "come from several clusters" in mirror.fails("promote --to b --all --force", 1)
+        assert "come from several clusters" in mirror.fails("promote --to b --all --force", 2)
     finally:
         a.link.restore()
     assert [row["topic"] for row in mirror.rows(f"promote --to b {name}-other --force")] == [f"{name}-other"]
