@@ -123,6 +123,12 @@ pub async fn offload<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'stati
     world!(ring::offload(work).await, crate::sim::offload(work).await)
 }
 
+/// As [`offload`], for work whose cost a client chooses. Such work has a few threads of its own and runs in the order of
+/// arrival, so it delays only its like.
+pub async fn offload_costly<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> T {
+    world!(ring::offload_costly(work).await, crate::sim::offload(work).await)
+}
+
 /// Returns once the process was asked to stop by SIGTERM or SIGINT. In a simulation, the test decides when. Any
 /// number of tasks on any shard may wait. Cancel-safe.
 pub async fn termination() {

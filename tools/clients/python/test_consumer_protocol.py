@@ -1,10 +1,14 @@
 """Groups with group.protocol=consumer (KIP-848): librdkafka, Kafka's Java consumer, and classic members beside them."""
 
+import random
 import subprocess
+import time
+from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 from confluent_kafka import Consumer, ConsumerGroupState, ConsumerGroupTopicPartitions, ConsumerGroupType, KafkaError, KafkaException, Producer, TopicPartition
 from confluent_kafka.admin import AclBinding, AclOperation, AclPermissionType, AdminClient, NewPartitions, NewTopic, ResourcePatternType, ResourceType
+from harness import wire
 from harness.broker import Flowstone, Kafka, chosen
 from harness.cluster import Cluster
 from harness.places import FLOWSTONE
@@ -226,6 +230,30 @@ def test_a_regular_expression_follows_topics_and_acls(start, name):
     group.admin.create_acls([acl])[acl].result(SECONDS)
     group.settle(1)
     assert list(group.owners) == [(f"{name}-a", 0)]
+
+
+@pytest.mark.timing
+def test_a_costly_regular_expression_holds_up_no_producer(start, name):
+    group = start({"flowstone.shards": "1"})
+    letters = random.Random(1)
+    for _ in range(100):
+        group.create_topic("".join(letters.choices("abcdefghijklmnopqrstuvwxyz", k=50)), 1)
+    group.join(name)
+    group.settle(6)
+    producer, longest = Producer({"bootstrap.servers": group.broker.bootstrap, "linger.ms": 0}), 0.0
+    # librdkafka would refuse the expression itself, so this is a ConsumerGroupHeartbeat of version 1 by hand.
+    group_id, member_id, regex = (bytes([len(text) + 1]) + text.encode() for text in (name, "costly", "(?:.*[a-m].{9}|.?){1000}!"))
+    join = group_id + member_id + wire.int32(0) + b"\0\0" + wire.int32(60_000) + b"\1" + regex + b"\0\1\0"
+    with wire.Connection(group.broker.port, SECONDS) as connection, ThreadPoolExecutor() as pool:
+        answer = pool.submit(connection.ask, 68, 1, b"\0" + join)
+        while not answer.done():
+            began = time.monotonic()
+            producer.produce(name, b"1", partition=0)
+            assert producer.flush(SECONDS) == 0
+            longest = max(longest, time.monotonic() - began)
+    _tags, _throttle, error = answer.result().int8(), answer.result().int32(), answer.result().int16()
+    assert error == 0
+    assert longest < 0.5
 
 
 def test_a_group_is_not_described_to_a_client_that_may_not_describe_its_topic(start, name):

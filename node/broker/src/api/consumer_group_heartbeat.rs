@@ -2,6 +2,7 @@
 
 use super::group_words::{check_protocol, host, optional, text, wire};
 use super::handler::{Call, Changes, Handler, Questions, Refused, Respond};
+use super::name_matching::matching;
 use crate::coordinator::group_calls::ask_group;
 use crate::network::client::Client;
 use crate::shard::Shard;
@@ -12,7 +13,7 @@ use flowstone_coordinators::{
     ResolvedRegex, Text, wire_code,
 };
 use flowstone_metadata::features::GROUP_VERSION;
-use flowstone_runtime::{offload, random_bytes, yield_now};
+use flowstone_runtime::{offload_costly, random_bytes, yield_now};
 use flowstone_security::permissions::Permissions;
 use flowstone_types::{AclOperation, AclResource};
 use flowstone_wire::messages::consumer_group_heartbeat_response::{Assignment, TopicPartitions};
@@ -23,8 +24,8 @@ use std::iter::once;
 use std::rc::Rc;
 use tracing::warn;
 
-/// Topic names that are matched before other tasks get their turn: about 0.1 ms.
-const MATCHED_AT_ONCE: usize = 1_000;
+/// Topics whose permission is checked before other tasks get their turn.
+const AUTHORIZED_AT_ONCE: usize = 1_000;
 
 impl Respond for ConsumerGroupHeartbeatRequest {
     /// Answers once the log has the state of the group.
@@ -126,7 +127,7 @@ async fn beat(
 }
 
 async fn compile(regex: Text) -> Result<Pattern, Failure> {
-    offload(move || Pattern::new(&regex)).await
+    offload_costly(move || Pattern::new(&regex)).await
 }
 
 /// Tells the coordinator which topics match `regex`, of those that this client may describe.
@@ -138,17 +139,25 @@ async fn resolve(
 ) -> Result<(), Failure> {
     let (image, offset) = shard.view.image_at();
     let mut topics = BTreeSet::new();
-    // An expression that only Apache Kafka has accepted matches nothing here.
-    if let Ok(pattern) = compile(Text::clone(&regex)).await {
-        let names: Vec<Text> = image.topics.iter().map(|topic| Text::clone(&topic.name)).collect();
-        for some in names.chunks(MATCHED_AT_ONCE) {
-            let matching: Vec<&Text> = some.iter().filter(|name| pattern.matches(name)).collect();
-            let describe = |name| Question::new(AclOperation::Describe, AclResource::Topic, name);
-            permissions.foresee(matching.iter().map(|name| describe(name))).await;
-            let allowed = matching.iter().filter(|name| permissions.answer(describe(name)));
-            topics.extend(allowed.map(|name| Text::clone(name)));
-            yield_now().await;
+    let names = match compile(Text::clone(&regex)).await {
+        Ok(pattern) => {
+            let names = image.topics.iter().map(|topic| Text::clone(&topic.name));
+            let is_match = move |name: &str| pattern.matches(name);
+            matching(names, |name| name, is_match).await
         }
+        // Only Apache Kafka has accepted the expression.
+        Err(Failure { message, .. }) => {
+            shard.peer_log.line(|left_out| {
+                warn!(group = &*group, left_out, reason = ?message, "a stored regular expression matches no topic. Change the subscription");
+            });
+            Vec::new()
+        }
+    };
+    for some in names.chunks(AUTHORIZED_AT_ONCE) {
+        let describe = |name| Question::new(AclOperation::Describe, AclResource::Topic, name);
+        permissions.foresee(some.iter().map(|name| describe(name))).await;
+        topics.extend(some.iter().filter(|name| permissions.answer(describe(name))).cloned());
+        yield_now().await;
     }
     let resolved = ResolvedRegex { group: Text::clone(&group), regex, topics, version: offset.0 };
     let answer = ask_group(shard, &group, Request::ResolveRegex(resolved)).await;

@@ -1,9 +1,10 @@
 //! ListTransactions (key 66): the transactional ids that this broker coordinates, with filters.
 
 use super::handler::{Call, Changes, Handler, Questions, Refused, Respond};
+use super::name_matching::matching;
 use crate::shard::Shard;
 use flowstone_access::Question;
-use flowstone_runtime::{offload, wall_clock};
+use flowstone_runtime::{offload_costly, wall_clock};
 use flowstone_transactions::{State, Text, Transaction};
 use flowstone_types::{AclOperation, AclResource, Timestamp};
 use flowstone_wire::messages::list_transactions_response::TransactionState;
@@ -28,15 +29,13 @@ struct Filter {
     states: Option<Vec<State>>,
     producers: Option<BTreeSet<i64>>,
     started_before: Option<Timestamp>,
-    pattern: Option<Regex>,
 }
 
 impl Filter {
-    fn matches(&self, id: &str, found: &Transaction) -> bool {
+    fn matches(&self, found: &Transaction) -> bool {
         self.states.as_ref().is_none_or(|states| states.contains(&found.state))
             && self.producers.as_ref().is_none_or(|ids| ids.contains(&found.producer.id.0))
             && self.started_before.is_none_or(|before| found.started < before)
-            && self.pattern.as_ref().is_none_or(|pattern| pattern.is_match(id))
     }
 }
 
@@ -50,7 +49,7 @@ impl Respond for ListTransactionsRequest {
             |code: ErrorCode| ListTransactionsResponse::default().with_error_code(code as i16);
         let mut pattern = None;
         if let Some(text) = request.transactional_id_pattern.filter(|text| !text.is_empty()) {
-            pattern = offload(move || whole_match(&text)).await;
+            pattern = offload_costly(move || whole_match(&text)).await;
             if pattern.is_none() {
                 return failed(ErrorCode::InvalidRegularExpression);
             }
@@ -62,16 +61,19 @@ impl Respond for ListTransactionsRequest {
             producers: (!ids.is_empty()).then(|| ids.iter().map(|id| id.0).collect()),
             started_before: (request.duration_filter >= 0)
                 .then(|| Timestamp(wall_clock().0.saturating_sub(request.duration_filter))),
-            pattern,
         });
         let of_shards = shard.on_all(move |shard| list(shard, Arc::clone(&filter))).await;
         let Some(listed) = of_shards.into_iter().collect::<Option<Vec<_>>>() else {
             return failed(ErrorCode::CoordinatorLoadInProgress);
         };
-        let listed = listed.concat();
+        let mut listed = listed.concat();
         permissions.foresee(listed.iter().map(|(id, ..)| describe(id))).await;
-        let allowed = listed.iter().filter(|(id, ..)| permissions.answer(describe(id)));
-        let states = allowed.map(|(id, producer, state)| {
+        listed.retain(|(id, ..)| permissions.answer(describe(id)));
+        if let Some(pattern) = pattern {
+            let is_match = move |id: &str| pattern.is_match(id);
+            listed = matching(listed, |(id, ..)| id, is_match).await;
+        }
+        let states = listed.iter().map(|(id, producer, state)| {
             TransactionState::default()
                 .with_transactional_id(TransactionalId(string(&**id)))
                 .with_producer_id(ProducerId(*producer))
@@ -106,7 +108,7 @@ fn describe(id: &str) -> Question<'_> {
 async fn list(shard: Rc<Shard>, filter: Arc<Filter>) -> Option<Vec<(Text, i64, State)>> {
     let mut listed = Vec::new();
     let look = |id: &Text, found: &Transaction| {
-        if filter.matches(id, found) {
+        if filter.matches(found) {
             listed.push((id.clone(), found.producer.id.0, found.state));
         }
     };

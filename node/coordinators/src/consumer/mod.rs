@@ -18,6 +18,7 @@ mod heartbeat;
 mod member;
 mod migration;
 mod pattern;
+mod re2;
 mod reconcile;
 mod records;
 mod request;

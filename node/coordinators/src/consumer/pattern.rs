@@ -1,5 +1,6 @@
 //! The regular expression of a subscription. Its syntax is that of RE2, and it matches whole names.
 
+use super::re2::translated;
 use crate::error::{Error, Failure};
 use alloc::format;
 use alloc::string::{String, ToString};
@@ -9,8 +10,8 @@ use regex::bytes::{Regex, RegexBuilder};
 pub const PATTERN_BYTES_MAX: usize = 2 << 20;
 
 /// Maximum length of an expression that both ignores case and needs Unicode. Folding the case of one class such as
-/// `\p{Any}` takes milliseconds.
-const FOLDED_BYTES_MAX: usize = 64;
+/// `[a-\x{10FFFF}]` takes milliseconds.
+const FOLDED_BYTES_MAX: usize = 58;
 
 /// A compiled regular expression. Matching takes linear time.
 #[derive(Debug)]
@@ -20,6 +21,8 @@ impl Pattern {
     /// Compiles `regex`. That may take a tenth of a second, so no shard may do it.
     pub fn new(regex: &str) -> Result<Self, Failure> {
         let plain = translated(regex);
+        let may_use_unicode = regex.len() <= FOLDED_BYTES_MAX || !has_flag(regex, 'i');
+        let compile = |text: &str| compile(text, may_use_unicode);
         // Alone first: `a)|(b` is valid only between parentheses.
         let compiled = compile(&plain).and_then(|_| compile(&format!("^(?:{plain})$")));
         compiled.map(Self).map_err(|error| {
@@ -38,13 +41,12 @@ impl Pattern {
     }
 }
 
-/// Topic names are ASCII, and `\w` is far smaller without Unicode. Only classes such as `\pL` need Unicode.
-fn compile(regex: &str) -> Result<Regex, regex::Error> {
+/// Topic names are ASCII, and `\w` is far smaller without Unicode. Only a class with other characters needs Unicode.
+fn compile(regex: &str, may_use_unicode: bool) -> Result<Regex, regex::Error> {
     // RE2 has neither flag. The first turns Unicode on, and the second allows spaces that hide other flags.
     if has_flag(regex, 'u') || has_flag(regex, 'x') {
         return Err(regex::Error::Syntax(String::from("the flags u and x are not supported")));
     }
-    let may_use_unicode = regex.len() <= FOLDED_BYTES_MAX || !has_flag(regex, 'i');
     let build = |unicode| {
         let mut builder = RegexBuilder::new(regex);
         builder
@@ -63,29 +65,6 @@ fn has_flag(regex: &str, flag: char) -> bool {
     })
 }
 
-/// Replaces what the regex crate refuses: `\Q...\E`, which Java's `Pattern.quote` writes, and the hyphen in `[\w-.]`.
-fn translated(regex: &str) -> String {
-    let mut plain = String::new();
-    let mut rest = regex;
-    while let Some((before, after)) = rest.split_once('\\') {
-        plain.push_str(before);
-        if let Some(quoted) = after.strip_prefix('Q') {
-            let (text, after) = quoted.split_once("\\E").unwrap_or((quoted, ""));
-            plain.push_str(&regex::escape(text));
-            rest = after;
-        } else {
-            let mut escaped = after.chars();
-            plain.push('\\');
-            plain.extend(escaped.next());
-            rest = escaped.as_str();
-            if after.starts_with(['d', 's', 'w', 'D', 'S', 'W']) && rest.starts_with('-') {
-                plain.push('\\');
-            }
-        }
-    }
-    plain + rest
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -100,6 +79,14 @@ mod tests {
             (r"(?i)a\pL", "AX", "a1"),
             (r"a[\w-.]+", "ab-c.d", "a"),
             (r"[\d-_]+\d-a", "1_-2-a", "a2-a"),
+            ("a{|b{,3}|${p}|c{2}|d{1,}", "cc", "b"),
+            (r"[\p{L}\p{N}_]{1,249}", "Ab_1", "a-b"),
+            (r"\p{^L}\PL[^\p{Lo}]", "1-a", "a-a"),
+            ("[a-z[]+[]b][^]b]", "abc", "abb"),
+            ("[[:digit:]a&&b]+", "1ab", "c"),
+            (r"a\055b\x{2e}", "a-b.", "a-bc"),
+            ("[a-z--_]+", "a-0", "a,"),
+            (r"(?i)[\pL\pPä]+", "a-B", "a1"),
         ] {
             let pattern = Pattern::new(regex).unwrap();
             assert!(pattern.matches(yes) && !pattern.matches(no), "{regex}");
@@ -109,7 +96,7 @@ mod tests {
 
     #[test]
     fn expressions_that_may_fold_many_unicode_classes_are_refused() {
-        let classes = r"\p{Lu}".repeat(11);
+        let classes = r"[A-Z\x{100}]".repeat(11);
         assert!(Pattern::new(&classes).unwrap().matches("ABCDEFGHIJK"));
         for flags in ["(?i)", "(?iu)", "(?x)( ?i)"] {
             let failure = Pattern::new(&format!("{flags}{classes}")).unwrap_err();
@@ -120,7 +107,7 @@ mod tests {
 
     #[test]
     fn invalid_and_huge_expressions_are_refused() {
-        for regex in ["[", "a)|(b", "(?=a)a", "a\\", "((a{100}){100}){100}"] {
+        for regex in ["[", "a)|(b", "(?=a)a", "a\\", r"(a)\1", r"\p{L", "((a{100}){100}){100}"] {
             assert_eq!(
                 Pattern::new(regex).unwrap_err().error,
                 Error::InvalidRegularExpression,

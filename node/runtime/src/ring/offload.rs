@@ -15,6 +15,9 @@ use crate::{deadline, now};
 /// Maximum number of threads for computation.
 const COMPUTING_MAX: usize = 8;
 
+/// Maximum number of threads for computations whose cost a client chooses.
+const COSTLY_MAX: usize = 2;
+
 /// Maximum number of threads that wait for disks, while operations end.
 const WAITING_MAX: usize = 64;
 
@@ -30,6 +33,7 @@ const IDLE_MAX: Duration = Duration::from_secs(10);
 type Work = Box<dyn FnOnce() + Send>;
 
 static COMPUTING: Pool = Pool::new(COMPUTING_MAX, start_thread);
+static COSTLY: Pool = Pool::new(COSTLY_MAX, start_thread);
 static WAITING: Pool = Pool::new(WAITING_MAX, start_thread);
 
 struct Pool {
@@ -52,6 +56,13 @@ struct State {
 /// Runs a computation beside the shards.
 pub(crate) async fn offload<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> T {
     run_on(&COMPUTING, work).await
+}
+
+/// Runs a computation that may take seconds. Other computations do not wait for it.
+pub(crate) async fn offload_costly<T: Send + 'static>(
+    work: impl FnOnce() -> T + Send + 'static,
+) -> T {
+    run_on(&COSTLY, work).await
 }
 
 /// Runs a disk operation beside the shards. Computations do not delay it.

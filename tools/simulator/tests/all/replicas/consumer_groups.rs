@@ -135,8 +135,7 @@ fn a_group_writes_its_tombstones_in_the_order_that_kafka_loads() {
 #[test]
 fn a_regular_expression_loses_a_topic_that_may_no_longer_be_described() {
     let acls = "authorizer.class.name=org.apache.kafka.metadata.authorizer.StandardAuthorizer\n\
-        allow.everyone.if.no.acl.found=true\n\
-        group.consumer.regex.refresh.interval.ms=10000\n";
+        allow.everyone.if.no.acl.found=true\n";
     let properties = [SHORT_SESSIONS, ONE_COORDINATOR, acls].concat();
     // A controller that has not loaded the ACLs serves only super users. On the brokers, the client is none.
     let nodes = "super.users=User:ANONYMOUS\n";
