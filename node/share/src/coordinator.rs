@@ -137,6 +137,9 @@ struct Entry {
     updates: i32,
     /// A leader has read or written the state in its epoch. No snapshot has this flag, so only updates restore it.
     is_in_use: bool,
+    /// No leader has read the state since it was created. A write is then from the leader of a deleted group with the same
+    /// id, which may have reached the same state epoch.
+    is_unread: bool,
 }
 
 /// The coordinator of one partition of `__share_group_state`.
@@ -176,13 +179,15 @@ impl ShareStates {
                     complete_count: value.delivery_complete_count,
                     batches: value.state_batches,
                 };
-                self.put(read_key(key)?, stored, value.snapshot_epoch);
+                // A later snapshot may stand for a read.
+                self.put(read_key(key)?, stored, value.snapshot_epoch, value.snapshot_epoch == 0);
             }
             // The snapshot before an update may be pruned. A later snapshot or a tombstone then follows.
             ((ShareUpdateValue::KEY, key), Some(value)) => {
                 let value: ShareUpdateValue = read_value(value)?;
                 let entry = self.entries.entry(read_key(key)?).or_default();
                 (entry.updates, entry.is_in_use) = (entry.updates.saturating_add(1), true);
+                entry.is_unread = false;
                 entry.stored.leader_epoch = entry.stored.leader_epoch.max(value.leader_epoch);
                 entry.stored.apply(&Update {
                     start_offset: value.start_offset,
@@ -221,12 +226,14 @@ impl ShareStates {
                     let update = Update { start_offset, complete_count, batches: Vec::new() };
                     self.update(key, leader_epoch, &update, turn)?;
                 }
+                self.entries.get_mut(key).expect("it was just read").is_unread = false;
                 return Ok(stored);
             }
             Operation::Write { state_epoch, leader_epoch, mut update } => {
                 let stored = self.of_leader(key, leader_epoch)?;
                 // A lower epoch is that of a deleted group's successor.
-                if ![ANY_EPOCH, stored.state_epoch].contains(&state_epoch) {
+                let is_other_epoch = ![ANY_EPOCH, stored.state_epoch].contains(&state_epoch);
+                if is_other_epoch || self.entries[key].is_unread {
                     return Err(Error::FencedStateEpoch);
                 }
                 if update.start_offset != NO_OFFSET && update.start_offset < stored.start_offset {
@@ -311,6 +318,7 @@ impl ShareStates {
     fn snapshot(&mut self, key: &Key, stored: Stored, turn: &mut Turn<'_>) -> Result<(), Error> {
         let known = self.entries.get(key);
         let snapshot_epoch = known.map_or(0, |entry| entry.snapshot_epoch.wrapping_add(1));
+        let is_unread = known.is_none_or(|entry| entry.is_unread);
         let value = ShareSnapshotValue {
             snapshot_epoch,
             state_epoch: stored.state_epoch,
@@ -324,16 +332,16 @@ impl ShareStates {
         };
         let value = records::numbered(0, &value);
         turn.log.append(write_key(ShareSnapshotValue::KEY, key), Some(value))?;
-        self.put(key.clone(), stored, snapshot_epoch);
+        self.put(key.clone(), stored, snapshot_epoch, is_unread);
         self.records += 1;
         Ok(())
     }
 
     /// Applies a snapshot.
-    fn put(&mut self, key: Key, stored: Stored, snapshot_epoch: i32) {
+    fn put(&mut self, key: Key, stored: Stored, snapshot_epoch: i32, is_unread: bool) {
         let entry = self.entries.entry(key).or_default();
         let is_in_use = entry.is_in_use && entry.stored.state_epoch == stored.state_epoch;
-        *entry = Entry { stored, snapshot_epoch, updates: 0, is_in_use };
+        *entry = Entry { stored, snapshot_epoch, updates: 0, is_in_use, is_unread };
     }
 
     fn delete(&mut self, key: &Key, turn: &mut Turn<'_>) -> Result<(), Error> {

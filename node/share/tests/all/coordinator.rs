@@ -45,6 +45,23 @@ fn old_leaders_and_old_states_are_fenced() {
     assert_eq!(sut.ask(0, late), Err(Error::FencedStateEpoch));
 }
 
+/// The new group counts its epochs from the start, and reaches the state epoch of the deleted one.
+#[test]
+fn the_start_offset_of_a_deleted_group_does_not_pass_to_its_successor() {
+    let mut sut = Coordinator::default();
+    sut.initialize(0, 2, NO_OFFSET);
+    sut.ask(0, write(2, 0, 10, &[])).unwrap();
+    sut.ask(0, Operation::Delete).unwrap();
+    sut.ask(0, Operation::Initialize { state_epoch: 2, start_offset: NO_OFFSET }).unwrap();
+    for _ in 0..2 {
+        assert_eq!(sut.ask(0, write(2, 0, 10, &[])), Err(Error::FencedStateEpoch));
+        sut.reload();
+    }
+    assert_eq!(sut.ask(0, Operation::Read { leader_epoch: 0 }).unwrap().start_offset, NO_OFFSET);
+    sut.reload();
+    assert_eq!(sut.ask(0, write(2, 0, 3, &[])).unwrap().start_offset, 3);
+}
+
 #[test]
 fn a_late_request_undoes_nothing() {
     let mut sut = Coordinator::default();

@@ -76,8 +76,10 @@ impl Coordinator {
         self.turn(|core, turn| core.request(&key(index), operation, turn))
     }
 
+    /// Initializes the state, and reads it as a leader does before its first write.
     pub fn initialize(&mut self, index: i32, state_epoch: i32, start_offset: i64) {
         self.ask(index, Operation::Initialize { state_epoch, start_offset }).unwrap();
+        self.peek(index).unwrap();
     }
 
     /// The state, without a write.
