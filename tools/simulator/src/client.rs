@@ -6,6 +6,9 @@ use std::time::Duration;
 use flowstone_links::{Address, CallError, Link, Security};
 use flowstone_wire::client::Request;
 
+/// The usual `client.id`.
+pub const CLIENT_ID: &str = "simulator";
+
 /// A connection to a broker.
 pub struct Client {
     link: Link,
@@ -15,8 +18,17 @@ pub struct Client {
 impl Client {
     /// Connects; `time_limit` is for that, and for each request.
     pub async fn connect(address: SocketAddr, time_limit: Duration) -> Result<Self, CallError> {
+        Self::connect_as(CLIENT_ID, address, time_limit).await
+    }
+
+    /// The same with this `client.id`.
+    pub async fn connect_as(
+        id: &'static str,
+        address: SocketAddr,
+        time_limit: Duration,
+    ) -> Result<Self, CallError> {
         let to = Address { host: address.ip().to_string(), port: address.port() };
-        let link = Link::new(to, "simulator", &Security::default());
+        let link = Link::new(to, id, &Security::default());
         link.connect(time_limit).await?;
         Ok(Self { link, time_limit })
     }

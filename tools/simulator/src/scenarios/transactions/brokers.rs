@@ -5,23 +5,27 @@ use std::net::SocketAddr;
 use std::rc::Rc;
 use std::time::Duration;
 
+use bytes::Bytes;
 use flowstone_runtime::sleep;
 use flowstone_wire::client::Request;
-use flowstone_wire::messages::create_topics_request::CreatableTopic;
+use flowstone_wire::messages::create_topics_request::{CreatableTopic, CreatableTopicConfig};
 use flowstone_wire::messages::offset_fetch_request::OffsetFetchRequestTopic;
+use flowstone_wire::messages::produce_request::{PartitionProduceData, TopicProduceData};
 use flowstone_wire::messages::{
-    CreateTopicsRequest, FindCoordinatorRequest, GroupId, OffsetFetchRequest,
+    CreateTopicsRequest, FindCoordinatorRequest, GroupId, OffsetFetchRequest, ProduceRequest,
+    TransactionalId,
 };
 use flowstone_wire::{ErrorCode, string, topic_name};
 
-use crate::client::Client;
+use crate::client::{CLIENT_ID, Client};
 
 pub const TOPIC: &str = "t";
 pub const PARTITIONS: i32 = 3;
 /// A request that takes longer is sent again. The first one may still arrive.
 const TIME_LIMIT: Duration = Duration::from_secs(2);
 
-const RETRIED: [ErrorCode; 13] = [
+const RETRIED: [ErrorCode; 14] = [
+    ErrorCode::OffsetNotAvailable,
     ErrorCode::OffsetOutOfRange, // From a former leader that has not heard of its successor.
     ErrorCode::UnknownTopicOrPartition,
     ErrorCode::NotLeaderOrFollower,
@@ -39,6 +43,7 @@ const RETRIED: [ErrorCode; 13] = [
 
 /// The connections of one client.
 pub struct Brokers {
+    pub client_id: &'static str,
     addresses: Rc<[SocketAddr]>,
     connections: BTreeMap<SocketAddr, Client>,
     /// The broker that last answered, by API key and partition.
@@ -50,7 +55,14 @@ pub struct Brokers {
 impl Brokers {
     pub fn new(addresses: Rc<[SocketAddr]>) -> Self {
         let (connections, answered) = (BTreeMap::new(), BTreeMap::new());
-        Self { addresses, connections, answered, has_lost_request: false }
+        Self { client_id: CLIENT_ID, addresses, connections, answered, has_lost_request: false }
+    }
+
+    /// Each request tries the next broker first.
+    pub fn move_on(&mut self) {
+        for at in self.answered.values_mut() {
+            *at = (*at + 1) % self.addresses.len();
+        }
     }
 
     /// Returns the response, or its error. `partition` only tells which broker is tried first.
@@ -82,7 +94,7 @@ impl Brokers {
     ) -> Option<R::Response> {
         let mut client = match self.connections.remove(&address) {
             Some(client) => client,
-            None => Client::connect(address, TIME_LIMIT).await.ok()?,
+            None => Client::connect_as(self.client_id, address, TIME_LIMIT).await.ok()?,
         };
         let response = client.ask(version, request).await.ok();
         match response {
@@ -92,14 +104,50 @@ impl Brokers {
         response
     }
 
-    /// Creates the topic, and the two internal ones.
-    pub async fn create_topics(mut self) {
-        let topic = CreatableTopic::default().with_name(topic_name(TOPIC));
-        let topic = topic.with_num_partitions(PARTITIONS).with_replication_factor(3);
+    /// Writes a batch with `acks=all`. Returns its offset.
+    pub async fn produce(
+        &mut self,
+        version: i16,
+        transactional_id: Option<TransactionalId>,
+        (topic, partition): (&str, i32),
+        batch: Bytes,
+    ) -> Result<i64, ErrorCode> {
+        let data = PartitionProduceData::default().with_index(partition).with_records(Some(batch));
+        let data = TopicProduceData::default()
+            .with_name(topic_name(topic))
+            .with_partition_data(vec![data]);
+        let request = ProduceRequest::default()
+            .with_transactional_id(transactional_id)
+            .with_acks(-1)
+            .with_timeout_ms(1_500)
+            .with_topic_data(vec![data]);
+        let written = self.ask((version, partition), &request, |it| {
+            it.responses[0].partition_responses[0].error_code
+        });
+        Ok(written.await?.responses[0].partition_responses[0].base_offset)
+    }
+
+    /// Creates a topic with three replicas.
+    pub async fn create(&mut self, name: &str, partitions: i32, configs: &[(&str, &str)]) {
+        let config = |(name, value): &(&str, &str)| {
+            CreatableTopicConfig::default()
+                .with_name(string(*name))
+                .with_value(Some(string(*value)))
+        };
+        let topic = CreatableTopic::default()
+            .with_name(topic_name(name))
+            .with_num_partitions(partitions)
+            .with_replication_factor(3)
+            .with_configs(configs.iter().map(config).collect());
         let request = CreateTopicsRequest::default().with_topics(vec![topic]);
         let request = request.with_timeout_ms(1_000);
         let created = self.ask((5, 0), &request, |it| it.topics[0].error_code).await;
         assert!(matches!(created, Ok(_) | Err(ErrorCode::TopicAlreadyExists)), "{created:?}");
+    }
+
+    /// Creates the topic, and the two internal ones.
+    pub async fn create_topics(mut self) {
+        self.create(TOPIC, PARTITIONS, &[]).await;
         for key_type in [0, 1] {
             let request = FindCoordinatorRequest::default().with_key(string("a"));
             let request = request.with_key_type(key_type);

@@ -3,54 +3,76 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use flowstone_batch::{ControlType, Limits, batches, records};
+use flowstone_batch::{ControlType, Limits, Record, batches, records};
 use flowstone_runtime::sleep;
 use flowstone_wire::messages::FetchRequest;
 use flowstone_wire::messages::fetch_request::{FetchPartition, FetchTopic};
 use flowstone_wire::topic_name;
 
-use super::brokers::{Brokers, TOPIC};
+use super::brokers::Brokers;
 
 /// A few batches, so that responses end inside of transactions.
 const FETCH_BYTES: i32 = 700;
 
+/// Which replica answers a fetch.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum Source {
+    Leader,
+    /// One after the other (KIP-392).
+    AnyReplica,
+}
+
 pub struct Consumer {
     brokers: Brokers,
+    topic: &'static str,
     partition: i32,
-    offset: i64,
-    /// The transaction of each record so far.
-    read: Vec<usize>,
+    pub offset: i64,
+    /// The committed records so far.
+    pub read: Vec<Record>,
 }
 
 impl Consumer {
-    pub const fn new(brokers: Brokers, partition: i32) -> Self {
-        Self { brokers, partition, offset: 0, read: Vec::new() }
+    pub const fn new(brokers: Brokers, topic: &'static str, partition: i32) -> Self {
+        Self { brokers, topic, partition, offset: 0, read: Vec::new() }
+    }
+
+    /// The transaction of each record so far.
+    pub fn transactions(&self) -> Vec<usize> {
+        let number = |record: &Record| record.value.as_ref()?.first_chunk().copied();
+        let numbers = self.read.iter().map(|record| number(record).expect("its value is a number"));
+        numbers.map(|number| u64::from_be_bytes(number) as usize).collect()
     }
 
     /// Reads until no transaction is open. A new leader's high watermark may be behind for a moment.
-    pub async fn read_to_end(mut self) -> Vec<usize> {
+    pub async fn read_to_end(&mut self) {
         let mut quiet = 0;
         while quiet < 10 {
             let before = self.offset;
-            quiet = if self.fetch().await == before { quiet + 1 } else { 0 };
+            quiet = if self.fetch(Source::Leader).await == before { quiet + 1 } else { 0 };
             if self.offset == before {
                 sleep(Duration::from_millis(500)).await;
             }
         }
-        self.read
     }
 
     /// Fetches once. Returns the high watermark.
-    pub async fn fetch(&mut self) -> i64 {
+    pub async fn fetch(&mut self, source: Source) -> i64 {
+        let version = match source {
+            Source::Leader => 4,
+            Source::AnyReplica => {
+                self.brokers.move_on();
+                11
+            }
+        };
         let partition = FetchPartition::default()
             .with_partition(self.partition)
             .with_fetch_offset(self.offset)
             .with_partition_max_bytes(FETCH_BYTES);
-        let topic = FetchTopic::default().with_topic(topic_name(TOPIC));
+        let topic = FetchTopic::default().with_topic(topic_name(self.topic));
         let request = FetchRequest::default()
             .with_isolation_level(1)
             .with_topics(vec![topic.with_partitions(vec![partition])]);
-        let response = self.brokers.ask((4, self.partition), &request, |response| {
+        let response = self.brokers.ask((version, self.partition), &request, |response| {
             response.responses[0].partitions[0].error_code
         });
         let found =
@@ -66,16 +88,14 @@ impl Consumer {
                 aborted.extend(begun.map(|it| it.producer_id.0));
             }
             let batch = bytes.slice(at..at + batch.len());
-            let mut all = records(&batch, &Limits::default()).expect("the batch is valid");
-            let record = all.next().expect("it has one record").expect("the record is valid");
+            let all = records(&batch, &Limits::default()).and_then(Iterator::collect);
+            let all: Vec<Record> = all.expect("the batch is valid");
             if header.attributes.is_control() {
-                if ControlType::of(&record) == Ok(Some(ControlType::Abort)) {
+                if all.iter().any(|it| ControlType::of(it) == Ok(Some(ControlType::Abort))) {
                     aborted.remove(&producer);
                 }
             } else if !aborted.contains(&producer) {
-                let value = record.value.expect("it has a value");
-                self.read
-                    .push(u64::from_be_bytes(*value.first_chunk().expect("a number")) as usize);
+                self.read.extend(all);
             }
             self.offset = last + 1;
         }

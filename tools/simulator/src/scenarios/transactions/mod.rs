@@ -2,12 +2,15 @@
 //!
 //! A transaction writes its number to some partitions, and commits it as an offset of its producer's group. At the end:
 //! no transaction is open; each is in all of its partitions once, or in none; that agrees with what its producer was told
-//! and with the group's offset; and consumers that read meanwhile have seen the same.
+//! and with the group's offset; and consumers that read meanwhile have seen the same. They read from followers too.
+//! Transactions also write to a compacted topic (`table.rs`), and some producers run out of epochs (`epochs.rs`).
 
 pub(super) mod brokers;
 mod consumer;
+mod epochs;
 pub mod mirrored;
 mod producer;
+mod table;
 
 use std::cell::{Cell, RefCell};
 use std::rc::Rc;
@@ -20,9 +23,10 @@ use super::cluster::{EAGER_CLEANER, Member, SHORT_SESSIONS, members_with};
 use super::share_group::ShareGroup;
 use crate::nemesis::{Kinds, Victim};
 use crate::seeds::Stats;
-use brokers::{Brokers, PARTITIONS};
-use consumer::Consumer;
+use brokers::{Brokers, PARTITIONS, TOPIC};
+use consumer::{Consumer, Source};
 use producer::{Outcome, Producer, Transaction};
+use table::Table;
 
 /// How many nodes get faults, one after the other.
 const VICTIMS: usize = 4;
@@ -30,6 +34,8 @@ const VICTIMS: usize = 4;
 const FINISHES_WITHIN: Duration = Duration::from_mins(4);
 /// The transactional id of each producer.
 const IDS: [&str; 4] = ["a", "b", "c", "c"];
+/// The partitions of `__transaction_state`, as in [`PROPERTIES`].
+const STATE_PARTITIONS: u8 = 3;
 const PROPERTIES: &str =
     "transaction.state.log.num.partitions=3\ninitial.broker.registration.timeout.ms=600000\n";
 
@@ -38,6 +44,8 @@ const PROPERTIES: &str =
 struct Run {
     /// All transactions so far. The number of each is its index.
     transactions: RefCell<Vec<Transaction>>,
+    /// The compacted topic, if transactions write to it.
+    table: Option<Table>,
     /// Producers begin no further transaction.
     is_over: Cell<bool>,
     have_producers_ended: Cell<bool>,
@@ -48,13 +56,16 @@ pub fn play(world: &World) -> Stats {
     play_beside(world, None)
 }
 
-/// Plays it, with or without a share group that reads the topic.
+/// Plays it. A share group that reads the topic takes the place of the compacted topic, the last epochs and the reads from followers.
 pub(super) fn play_beside(world: &World, group: Option<Rc<ShareGroup>>) -> Stats {
     let control = world.control();
     let coin = || control.random().is_multiple_of(2);
     let properties = [PROPERTIES, SHORT_SESSIONS, if coin() { EAGER_CLEANER } else { "" }].concat();
-    let properties =
-        properties + &group.as_ref().map_or_else(String::new, |_| ShareGroup::properties(&control));
+    let (table, source, more) = match group {
+        Some(_) => (None, Source::Leader, ShareGroup::properties(&control)),
+        None => (Some(Table::new(&control)), Source::AnyReplica, Table::properties(&control)),
+    };
+    let (properties, run) = (properties + &more, Rc::new(Run { table, ..Run::default() }));
     let members = members_with(world, 3, coin(), &properties, || 1 + usize::from(coin()));
     let addresses = members.iter().filter(|it| it.is_broker()).map(|it| it.address(&control));
     let addresses: Rc<[_]> = addresses.collect();
@@ -70,7 +81,12 @@ pub(super) fn play_beside(world: &World, group: Option<Rc<ShareGroup>>) -> Stats
             group.begin(&control, clients, &addresses).await;
         }
         brokers().create_topics().await;
-        let run = Rc::<Run>::default();
+        if run.table.is_some() {
+            Table::create(brokers()).await;
+            if control.random().is_multiple_of(3) {
+                epochs::begin_near_the_end(&control, &members, brokers()).await;
+            }
+        }
         let producers = IDS.into_iter().enumerate().map(|(number, id)| {
             let producer = Producer::new(brokers(), control.clone(), Rc::clone(&run), number, id);
             let (done, ended) = local::oneshot();
@@ -82,14 +98,15 @@ pub(super) fn play_beside(world: &World, group: Option<Rc<ShareGroup>>) -> Stats
         });
         let producers: Vec<_> = producers.collect();
         let consumers = (0..PARTITIONS).map(|partition| {
-            let (mut consumer, run) = (Consumer::new(brokers(), partition), Rc::clone(&run));
+            let (mut consumer, run) = (Consumer::new(brokers(), TOPIC, partition), Rc::clone(&run));
             let (done, ended) = local::oneshot();
             control.spawn_on(clients, async move {
                 while !run.have_producers_ended.get() {
-                    consumer.fetch().await;
+                    consumer.fetch(source).await;
                     sleep(Duration::from_millis(100)).await;
                 }
-                drop(done.send(consumer.read_to_end().await));
+                consumer.read_to_end().await;
+                drop(done.send(consumer.transactions()));
             });
             ended
         });
@@ -111,9 +128,14 @@ pub(super) fn play_beside(world: &World, group: Option<Rc<ShareGroup>>) -> Stats
         let mut partitions = Vec::new();
         for (partition, ended) in (0..).zip(consumers) {
             let live = ended.await.expect("a consumer runs to its end");
-            let again = Consumer::new(brokers(), partition).read_to_end().await;
-            assert_eq!(live, again, "partition {partition} has changed since it was read");
-            partitions.push(again);
+            let mut again = Consumer::new(brokers(), TOPIC, partition);
+            again.read_to_end().await;
+            assert_eq!(
+                live,
+                again.transactions(),
+                "partition {partition} has changed since it was read"
+            );
+            partitions.push(live);
         }
         if let Some(group) = group {
             group.judge(brokers(), &partitions).await;
@@ -122,6 +144,9 @@ pub(super) fn play_beside(world: &World, group: Option<Rc<ShareGroup>>) -> Stats
         for (number, offset) in judge(&transactions, &partitions).into_iter().enumerate() {
             let committed = brokers().committed_offset(&producer::group(number)).await;
             assert_eq!(committed, offset, "the offset of producer {number}");
+        }
+        if let Some(table) = &run.table {
+            table.judge(&addresses, &partitions.concat().into_iter().collect()).await;
         }
         stats.sent = transactions.len() as u64;
         let committed = transactions.iter().filter(|it| it.outcome == Outcome::Committed);

@@ -1,25 +1,27 @@
 //! A transactional producer. It commits, aborts, or leaves a transaction to its timeout.
 
+use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::time::Duration;
 
+use bytes::Bytes;
 use flowstone_batch::BatchBuilder;
 use flowstone_runtime::sim::Control;
 use flowstone_runtime::{sleep, wall_clock};
-use flowstone_types::Offset;
+use flowstone_types::{Offset, Timestamp};
 use flowstone_wire::messages::add_partitions_to_txn_request::AddPartitionsToTxnTopic;
-use flowstone_wire::messages::produce_request::{PartitionProduceData, TopicProduceData};
 use flowstone_wire::messages::txn_offset_commit_request::{
     TxnOffsetCommitRequestPartition, TxnOffsetCommitRequestTopic,
 };
 use flowstone_wire::messages::{
     AddOffsetsToTxnRequest, AddPartitionsToTxnRequest, EndTxnRequest, GroupId,
-    InitProducerIdRequest, ProduceRequest, ProducerId, TransactionalId, TxnOffsetCommitRequest,
+    InitProducerIdRequest, ProducerId, TransactionalId, TxnOffsetCommitRequest,
 };
 use flowstone_wire::{ErrorCode, string, topic_name};
 
 use super::Run;
 use super::brokers::{Brokers, PARTITIONS, TOPIC};
+use super::table::TABLE;
 
 const TIMEOUT_MS: u16 = 3_000;
 
@@ -42,6 +44,14 @@ pub struct Transaction {
     pub outcome: Outcome,
 }
 
+/// A record before it has an offset.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct Written {
+    pub timestamp: Timestamp,
+    pub key: Option<Bytes>,
+    pub value: Option<Bytes>,
+}
+
 /// The group whose offset a producer commits.
 pub fn group(producer: usize) -> String {
     format!("group-{producer}")
@@ -56,7 +66,7 @@ pub struct Producer {
     is_version_2: bool,
     id: ProducerId,
     epoch: i16,
-    sequences: [i32; PARTITIONS as usize],
+    sequences: BTreeMap<(&'static str, i32), i32>,
 }
 
 impl Producer {
@@ -70,7 +80,7 @@ impl Producer {
             is_version_2: number % 2 == 1,
             id: ProducerId(-1),
             epoch: -1,
-            sequences: Default::default(),
+            sequences: BTreeMap::new(),
         }
     }
 
@@ -84,6 +94,7 @@ impl Producer {
                     Err(
                         ErrorCode::ProducerFenced
                         | ErrorCode::InvalidProducerEpoch
+                        | ErrorCode::InvalidProducerIdMapping
                         | ErrorCode::InvalidTxnState
                         | ErrorCode::TransactionAbortable,
                     ) => break,
@@ -120,14 +131,22 @@ impl Producer {
             outcome: Outcome::Aborted,
         });
         for partition in partitions {
-            self.write(partition, number).await?;
+            let value = Some(Bytes::copy_from_slice(&(number as u64).to_be_bytes()));
+            let record = Written { timestamp: wall_clock(), key: None, value };
+            self.write((TOPIC, partition), &[record]).await?;
+        }
+        let run = Rc::clone(&self.run);
+        if let Some(table) = &run.table {
+            for _ in 0..self.draw(3) {
+                let records = table.draw(number);
+                table.note(number, self.write((TABLE, 0), &records).await?, &records);
+            }
         }
         self.send_offset(number).await?;
         if self.draw(30) == 0 {
             sleep(Duration::from_millis(u64::from(TIMEOUT_MS) - 100 + self.draw(200))).await;
         }
         let is_commit = self.draw(3) > 0;
-        let run = Rc::clone(&self.run);
         let note = |outcome| {
             if is_commit {
                 run.transactions.borrow_mut()[number].outcome = outcome;
@@ -139,9 +158,14 @@ impl Producer {
         Ok(())
     }
 
-    async fn write(&mut self, partition: i32, number: usize) -> Result<(), ErrorCode> {
+    /// Writes one batch. Returns its offset.
+    async fn write(
+        &mut self,
+        (topic, partition): (&'static str, i32),
+        records: &[Written],
+    ) -> Result<i64, ErrorCode> {
         if !self.is_version_2 {
-            let topic = AddPartitionsToTxnTopic::default().with_name(topic_name(TOPIC));
+            let topic = AddPartitionsToTxnTopic::default().with_name(topic_name(topic));
             let request = AddPartitionsToTxnRequest::default()
                 .with_v3_and_below_transactional_id(self.transactional_id.clone())
                 .with_v3_and_below_producer_id(self.id)
@@ -152,27 +176,19 @@ impl Producer {
             });
             added.await?;
         }
-        let (id, sequence) =
-            (flowstone_types::ProducerId(self.id.0), self.sequences[partition as usize]);
-        let mut batch =
-            BatchBuilder::new(Offset::ZERO).producer(id, self.epoch, sequence).transactional();
-        batch.push(wall_clock(), None, Some(&(number as u64).to_be_bytes()), &[]);
-        let data = PartitionProduceData::default().with_index(partition);
-        let topic = TopicProduceData::default()
-            .with_name(topic_name(TOPIC))
-            .with_partition_data(vec![data.with_records(Some(batch.build()))]);
-        let request = ProduceRequest::default()
-            .with_transactional_id(Some(self.transactional_id.clone()))
-            .with_acks(-1)
-            .with_timeout_ms(1_500)
-            .with_topic_data(vec![topic]);
-        let version = if self.is_version_2 { 12 } else { 11 };
-        let written = self.brokers.ask((version, partition), &request, |it| {
-            it.responses[0].partition_responses[0].error_code
-        });
-        written.await?;
-        self.sequences[partition as usize] += 1;
-        Ok(())
+        let sequence = self.sequences.entry((topic, partition)).or_default();
+        let mut batch = BatchBuilder::new(Offset::ZERO)
+            .producer(flowstone_types::ProducerId(self.id.0), self.epoch, *sequence)
+            .transactional();
+        for record in records {
+            batch.push(record.timestamp, record.key.as_deref(), record.value.as_deref(), &[]);
+        }
+        let (version, id) =
+            (if self.is_version_2 { 12 } else { 11 }, self.transactional_id.clone());
+        let offset =
+            self.brokers.produce(version, Some(id), (topic, partition), batch.build()).await?;
+        *sequence += records.len() as i32;
+        Ok(offset)
     }
 
     async fn send_offset(&mut self, number: usize) -> Result<(), ErrorCode> {
@@ -211,7 +227,7 @@ impl Producer {
         let response = self.brokers.ask((version, 0), &request, |it| it.error_code).await?;
         if self.is_version_2 {
             (self.id, self.epoch) = (response.producer_id, response.producer_epoch);
-            self.sequences = Default::default();
+            self.sequences.clear();
         }
         Ok(())
     }
