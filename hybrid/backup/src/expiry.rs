@@ -56,10 +56,11 @@ impl Writer {
         Ok(bytes)
     }
 
-    /// The generations that ended long enough ago. A generation stays while its successor gets no records.
+    /// The generations that ended long enough ago. A generation stays until the first copy of its successor is complete.
     fn ended_generations(&self, is_old: impl Fn(i64) -> bool) -> BTreeSet<u32> {
         let topics = &self.manifest.topics;
-        let waiting = topics.values().filter(|it| it.ended.is_none() && it.lacks_configs);
+        let is_copied = |topic: &Topic| topic.partitions.iter().all(|it| it.caught_up.is_some());
+        let waiting = topics.values().filter(|it| it.ended.is_none() && !is_copied(it));
         let waiting: BTreeSet<&String> = waiting.map(|topic| &topic.name).collect();
         let has_ended =
             |topic: &Topic| topic.ended.is_some_and(&is_old) && !waiting.contains(&topic.name);

@@ -128,6 +128,10 @@ fn a_deleted_topic_keeps_its_groups_and_acls_until_it_expires() {
 
     assert_eq!(writer.expire(100, 1100), Ok(0), "its successor gets no records without configs");
     writer.see_configs(2, configs(&[]), &configs(&[]), 1100);
+    for index in 0..2 {
+        assert_eq!(writer.expire(100, 1100), Ok(0), "the successor lacks partition {index}");
+        writer.see_caught_up(Place { generation: 2, index }, 1100);
+    }
     assert_eq!(writer.expire(100, 1100), Ok(log(0..4).len() as u64));
     assert_eq!(store.manifest().unwrap().topics.into_keys().collect::<Vec<_>>(), [2]);
     assert_eq!(store.names("topics/"), store.names("topics/orders/2/"));
