@@ -181,10 +181,12 @@ impl<N: Network + Clone> Flow<N> {
             let configs = if is_chosen(&name) { configs? } else { configs.unwrap_or_default() };
             let (state, origin) = state_of(&configs.own);
             let source = origin.split('/').next().unwrap_or_default().to_owned();
+            // The origin of a restored topic is a backup, and names no cluster.
+            let is_of_cluster = origin.contains('/');
             match state {
                 MirrorState::Following | MirrorState::Promoting => topics.push((name, source)),
                 // The topics of a lost source may all be promoted, while those of another cluster still follow.
-                MirrorState::Promoted if !are_named => _ = sources.insert(source),
+                MirrorState::Promoted if is_of_cluster && !are_named => _ = sources.insert(source),
                 _ => {}
             }
         }

@@ -641,6 +641,20 @@ def test_a_promotion_of_all_topics_leaves_those_of_another_source(sites: Sites, 
     assert [row["topic"] for row in mirror.rows(f"promote --to b {name}-other --force")] == [f"{name}-other"]
 
 
+def test_a_restored_topic_does_not_stop_the_promotion_after_a_loss(sites: Sites, new_mirror: NewMirror, name: str, tmp_path: Path) -> None:
+    (a, b), mirror = sites, new_mirror({"mode": "exact", "replication.policy.class": "org.apache.kafka.connect.mirror.IdentityReplicationPolicy"})
+    a.cli(f"topics create {name} --partitions 1")
+    mirror.start()
+    until(mirror.has_caught_up)
+    b.cli(f"backup run {tmp_path / 'backup'} --once --topics {name}")
+    b.cli(f"backup restore {tmp_path / 'backup'} {name} --as {name}-restored")
+    a.link.cut()
+    try:
+        assert [row["topic"] for row in mirror.rows("promote --to b --all --force")] == [name]
+    finally:
+        a.link.restore()
+
+
 def test_mistakes_are_named_at_the_start(sites: Sites, new_mirror: NewMirror, name: str) -> None:
     sites[0].cli(f"topics create {name}")
     assert "a->b.protct.r.keep: this key is unknown" in new_mirror({"a->b.protct.r.keep": "id"}).fails("run", 2)
