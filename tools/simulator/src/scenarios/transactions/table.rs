@@ -23,8 +23,9 @@ pub const TABLE: &str = "table";
 const MARKER_KEYS: [[u8; 4]; 2] = [[0, 0, 0, 0], [0, 0, 0, 1]];
 /// The size of a large value. A few fill the smallest `segment.bytes`, so that a pass has several groups of segments.
 const LARGE_BYTES: usize = 300 << 10;
-/// How long the replicas may take to compact all records, once no transaction is open.
-const COMPACTED_WITHIN: Duration = Duration::from_mins(1);
+/// How long a replica may take to remove the next record, once no transaction is open. All records may take much longer,
+/// because a pass of four keys runs only once a second.
+const PROGRESS_WITHIN: Duration = Duration::from_mins(1);
 
 pub struct Table {
     has_large_values: bool,
@@ -88,12 +89,15 @@ impl Table {
         }
         let expected: BTreeMap<_, _> =
             last.into_values().filter(|it| it.1.value.is_some()).collect();
-        let until = now().after(COMPACTED_WITHIN);
         for replica in replicas {
+            let (mut fewest, mut until) = (usize::MAX, now());
             // A pass between two fetches may remove a marker, so one wrong result is no failure.
             while let found = read(*replica).await
                 && found != expected
             {
+                if found.len() < fewest {
+                    (fewest, until) = (found.len(), now().after(PROGRESS_WITHIN));
+                }
                 let (missing, extra) = (only_in(&expected, &found), only_in(&found, &expected));
                 let what = if missing.is_empty() { "keeps records" } else { "lacks records" };
                 assert!(
