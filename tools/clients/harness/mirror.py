@@ -5,6 +5,7 @@ import signal
 import socket
 import subprocess
 import urllib.request
+from collections.abc import Iterator
 from pathlib import Path
 
 from confluent_kafka import Consumer, Producer, TopicPartition  # type: ignore[import-not-found]
@@ -34,14 +35,16 @@ class Link(Recorder):
         else:
             super().serve(client)
 
-    def cut(self) -> None:
+    @contextlib.contextmanager
+    def cut(self) -> Iterator[None]:
         self.is_cut = True
         for client in self.clients:
             with contextlib.suppress(OSError):
                 client.shutdown(socket.SHUT_RDWR)
-
-    def restore(self) -> None:
-        self.is_cut = False
+        try:
+            yield
+        finally:
+            self.is_cut = False
 
 
 class Node(brokers.Broker):

@@ -78,9 +78,8 @@ def test_failover_and_return(sites: Sites, new_mirror: NewMirror, name: str) -> 
     committed(a, f"{name}-readers", name, 2)
     until(lambda: committed(b, f"{name}-readers", copy) == 2)
 
-    b.link.cut()
-    produce(a, name, ["three"])
-    b.link.restore()
+    with b.link.cut():
+        produce(a, name, ["three"])
     until(mirror.has_caught_up)
     assert [row["missing"] for row in mirror.rows(f"promote --to b {copy}")] == [0, 0]
     until(lambda: b.cli.run(f"produce {copy} -p 0", "four\n").returncode == 0)
@@ -541,10 +540,9 @@ def test_a_gap_stops_a_partition_that_was_empty(sites: Sites, new_mirror: NewMir
     a.cli(f"topics create {name}")
     mirror.start()
     until(lambda: mirror.has_logged("copying") and mirror.series("lag_records", name))
-    b.link.cut()
-    produce(a, name, ["lost", "one"])
-    a.cli(f"topics trim {name} --before 1 --yes")
-    b.link.restore()
+    with b.link.cut():
+        produce(a, name, ["lost", "one"])
+        a.cli(f"topics trim {name} --before 1 --yes")
     until(lambda: mirror.has_logged("has deleted offsets 0 to 0"))
     assert mirror.stop() == 0
     mirror.start()
@@ -633,11 +631,8 @@ def test_a_promotion_of_all_topics_leaves_those_of_another_source(sites: Sites, 
     until(mirror.has_caught_up)
     assert [row["topic"] for row in mirror.rows("promote --to b --all --force")] == [name]
     assert "no topic is a read-only mirror topic" in mirror.fails("promote --to b --all --force", 2)
-    a.link.cut()
-    try:
+    with a.link.cut():
         assert "come from several clusters" in mirror.fails("promote --to b --all --force", 2)
-    finally:
-        a.link.restore()
     assert [row["topic"] for row in mirror.rows(f"promote --to b {name}-other --force")] == [f"{name}-other"]
 
 
@@ -648,11 +643,8 @@ def test_a_restored_topic_does_not_stop_the_promotion_after_a_loss(sites: Sites,
     until(mirror.has_caught_up)
     b.cli(f"backup run {tmp_path / 'backup'} --once --topics {name}")
     b.cli(f"backup restore {tmp_path / 'backup'} {name} --as {name}-restored")
-    a.link.cut()
-    try:
+    with a.link.cut():
         assert [row["topic"] for row in mirror.rows("promote --to b --all --force")] == [name]
-    finally:
-        a.link.restore()
 
 
 def test_mistakes_are_named_at_the_start(sites: Sites, new_mirror: NewMirror, name: str) -> None:
