@@ -22,17 +22,8 @@ BUILD = Path(os.environ.get("FLOWSTONE_BUILD") or os.environ.get("CARGO_TARGET_D
 SCRATCH = BUILD / "repo"
 TARGET = BUILD / "target"
 CPU_SECONDS_MAX = 300  # A broken core may also run in circles: that is seen, too. A busy machine only takes longer.
-SCENARIOS = {"storage", "broker", "crash-points", "share-group"}  # Of flowstone-simulator; all other layers are core-sim's.
-
-# Builds are many and runs are short: what makes a build quick matters more than the last half of speed.
-QUICK_BUILD = {
-    "CARGO_TARGET_DIR": str(TARGET),
-    "CARGO_PROFILE_RELEASE_LTO": "off",
-    "CARGO_PROFILE_RELEASE_CODEGEN_UNITS": "64",
-    "CARGO_PROFILE_RELEASE_INCREMENTAL": "true",
-    "CARGO_PROFILE_RELEASE_DEBUG": "none",
-    "CARGO_PROFILE_RELEASE_OPT_LEVEL": "1",
-}
+# Of flowstone-simulator; all other layers are core-sim's.
+SCENARIOS = {"storage", "broker", "crash-points", "transactions", "groups", "share-group"}
 
 
 def copy_repo():
@@ -52,17 +43,17 @@ def copy_repo():
 def build(layers):
     """Builds the simulators of these layers in the scratch copy; returns what cargo said where that failed."""
     packages = {"flowstone-simulator" if layer in SCENARIOS else "flowstone-core-simulator" for layer in layers}
-    command = ["cargo", "build", "--release", "--locked", "--quiet", *(word for package in sorted(packages) for word in ("-p", package))]
-    done = subprocess.run(command, cwd=SCRATCH, env=os.environ | QUICK_BUILD, capture_output=True, text=True, check=False)
+    command = ["cargo", "build", "--profile", "mutants", "--locked", "--quiet", *(word for package in sorted(packages) for word in ("-p", package))]
+    done = subprocess.run(command, cwd=SCRATCH, env=os.environ | {"CARGO_TARGET_DIR": str(TARGET)}, capture_output=True, text=True, check=False)
     return None if done.returncode == 0 else done.stderr
 
 
 def find(layer, seeds):
     """Runs the seeds; returns (the first seed that broke a rule, the rule), or None."""
     if layer in SCENARIOS:
-        command = [str(TARGET / "release" / "flowstone-simulator"), "--scenario", layer, "--seeds", str(seeds), "--trace", "0", "--one-process"]
+        command = [str(TARGET / "mutants" / "flowstone-simulator"), "--scenario", layer, "--seeds", str(seeds), "--trace", "0", "--one-process"]
     else:
-        command = [str(TARGET / "release" / "core-sim"), "--layer", layer, "--seeds", str(seeds), "--brief"]
+        command = [str(TARGET / "mutants" / "core-sim"), "--layer", layer, "--seeds", str(seeds), "--brief"]
     done = subprocess.run(["prlimit", f"--cpu={CPU_SECONDS_MAX}", *command], capture_output=True, text=True, check=False)
     if done.returncode in (-signal.SIGXCPU, -signal.SIGKILL):
         return "?", "it runs in circles"
