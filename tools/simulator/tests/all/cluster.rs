@@ -2,7 +2,7 @@
 
 use flowstone_runtime::sim::World;
 use flowstone_simulator::scenarios::cluster::{play, repair};
-use flowstone_simulator::scenarios::{loss, share_group};
+use flowstone_simulator::scenarios::{loss, share_group, transactions};
 use std::time::Duration;
 
 use crate::seeds::{pass, pass_each};
@@ -57,4 +57,10 @@ fn a_combined_node_is_replaced_before_its_session_ends() {
 #[test]
 fn a_committed_transaction_has_its_offsets() {
     pass_each(share_group::play, &[881_200_075]);
+}
+
+/// The former leader is cut off from the controller, and lacks the producer's last batch.
+#[test]
+fn a_leader_accepts_the_batch_that_its_predecessor_finds_out_of_order() {
+    pass_each(transactions::play, &[2_974_324_573]);
 }

@@ -72,11 +72,15 @@ impl Brokers {
         request: &R,
         code_of: impl Fn(&R::Response) -> i16,
     ) -> Result<R::Response, ErrorCode> {
-        let mut at = self.answered.get(&(R::KEY, partition)).copied().unwrap_or(0);
+        let first = self.answered.get(&(R::KEY, partition)).copied().unwrap_or(0);
+        let mut at = first;
         loop {
             if let Some(response) = self.ask_once(self.addresses[at], version, request).await {
                 let code = ErrorCode::from_number(code_of(&response)).expect("a known error");
-                if !RETRIED.contains(&code) {
+                // A former leader lacks the batches that its successor has acknowledged. Kafka's clients never go back to one.
+                let may_be_former_leader =
+                    code == ErrorCode::OutOfOrderSequenceNumber && at != first;
+                if !RETRIED.contains(&code) && !may_be_former_leader {
                     self.answered.insert((R::KEY, partition), at);
                     return if code == ErrorCode::None { Ok(response) } else { Err(code) };
                 }
