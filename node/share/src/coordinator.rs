@@ -137,7 +137,7 @@ struct Entry {
     updates: i32,
     /// A leader has read or written the state in its epoch. No snapshot has this flag, so only updates restore it.
     is_in_use: bool,
-    /// No leader has read the state since it was created. A write is then from the leader of a deleted group with the same
+    /// No leader has read the state since this coordinator created it. A write is then from the leader of a deleted group with the same
     /// id, which may have reached the same state epoch.
     is_unread: bool,
 }
@@ -179,15 +179,14 @@ impl ShareStates {
                     complete_count: value.delivery_complete_count,
                     batches: value.state_batches,
                 };
-                // A later snapshot may stand for a read.
-                self.put(read_key(key)?, stored, value.snapshot_epoch, value.snapshot_epoch == 0);
+                // The log does not show whether a leader has read the state: Kafka stores no read in leader epoch 0.
+                self.put(read_key(key)?, stored, value.snapshot_epoch, false);
             }
             // The snapshot before an update may be pruned. A later snapshot or a tombstone then follows.
             ((ShareUpdateValue::KEY, key), Some(value)) => {
                 let value: ShareUpdateValue = read_value(value)?;
                 let entry = self.entries.entry(read_key(key)?).or_default();
                 (entry.updates, entry.is_in_use) = (entry.updates.saturating_add(1), true);
-                entry.is_unread = false;
                 entry.stored.leader_epoch = entry.stored.leader_epoch.max(value.leader_epoch);
                 entry.stored.apply(&Update {
                     start_offset: value.start_offset,

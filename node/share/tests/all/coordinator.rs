@@ -53,13 +53,19 @@ fn the_start_offset_of_a_deleted_group_does_not_pass_to_its_successor() {
     sut.ask(0, write(2, 0, 10, &[])).unwrap();
     sut.ask(0, Operation::Delete).unwrap();
     sut.ask(0, Operation::Initialize { state_epoch: 2, start_offset: NO_OFFSET }).unwrap();
-    for _ in 0..2 {
-        assert_eq!(sut.ask(0, write(2, 0, 10, &[])), Err(Error::FencedStateEpoch));
-        sut.reload();
-    }
+    assert_eq!(sut.ask(0, write(2, 0, 10, &[])), Err(Error::FencedStateEpoch));
     assert_eq!(sut.ask(0, Operation::Read { leader_epoch: 0 }).unwrap().start_offset, NO_OFFSET);
     sut.reload();
     assert_eq!(sut.ask(0, write(2, 0, 3, &[])).unwrap().start_offset, 3);
+}
+
+/// Kafka's coordinator stores no read in leader epoch 0. A fenced leader would choose `latest` again, and skip records.
+#[test]
+fn a_leader_may_write_after_a_read_that_the_log_does_not_show() {
+    let mut sut = Coordinator::default();
+    sut.initialize(0, 1, NO_OFFSET);
+    sut.reload();
+    assert_eq!(sut.ask(0, write(1, 0, 5, &[])).unwrap().start_offset, 5);
 }
 
 #[test]
