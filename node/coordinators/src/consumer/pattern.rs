@@ -21,7 +21,7 @@ impl Pattern {
     /// Compiles `regex`. That may take a tenth of a second, so no shard may do it.
     pub fn new(regex: &str) -> Result<Self, Failure> {
         let plain = translated(regex);
-        let may_use_unicode = regex.len() <= FOLDED_BYTES_MAX || !has_flag(regex, 'i');
+        let may_use_unicode = regex.len() <= FOLDED_BYTES_MAX || !has_flag(&plain, 'i');
         let compile = |text: &str| compile(text, may_use_unicode);
         // Alone first: `a)|(b` is valid only between parentheses.
         let compiled = compile(&plain).and_then(|_| compile(&format!("^(?:{plain})$")));
@@ -87,6 +87,12 @@ mod tests {
             (r"a\055b\x{2e}", "a-b.", "a-bc"),
             ("[a-z--_]+", "a-0", "a,"),
             (r"(?i)[\pL\pPä]+", "a-B", "a1"),
+            (r"[\w--x]+", "a.x", "y{"),
+            ("[]-a]+", "_a", "-"),
+            (r"[0-\x41-z]+", "0-z", "b"),
+            (r"\(?u|[(?x]", "u", "a"),
+            (r"\<a\>|b", "b", "a"),
+            ("a{01}|b{0,1}c", "c", "a"),
         ] {
             let pattern = Pattern::new(regex).unwrap();
             assert!(pattern.matches(yes) && !pattern.matches(no), "{regex}");
@@ -98,7 +104,7 @@ mod tests {
     fn expressions_that_may_fold_many_unicode_classes_are_refused() {
         let classes = r"[A-Z\x{100}]".repeat(11);
         assert!(Pattern::new(&classes).unwrap().matches("ABCDEFGHIJK"));
-        for flags in ["(?i)", "(?iu)", "(?x)( ?i)"] {
+        for flags in ["(?i)", "(?iu)", "(?x)( ?i)", r"(?\Q\Ei)"] {
             let failure = Pattern::new(&format!("{flags}{classes}")).unwrap_err();
             assert_eq!(failure.error, Error::InvalidRegularExpression, "{flags}");
         }
