@@ -58,6 +58,11 @@ impl Budget {
         if self.is_awaited() { 0 } else { self.limit.saturating_sub(self.used.get()) }
     }
 
+    /// Whether less than a sixteenth is free, or a caller waits.
+    pub fn is_nearly_used_up(&self) -> bool {
+        self.free() < self.limit.div_ceil(16)
+    }
+
     /// Whether a caller waits for bytes to be returned.
     #[inline]
     pub fn is_awaited(&self) -> bool {

@@ -53,6 +53,8 @@ pub struct ReadOut {
     pub next: Offset,
     /// Memory that the parts hold beside the log's tail, which some share.
     pub held_bytes: usize,
+    /// Bytes of other batches in the tail's writes that the parts are slices of. They stay in memory with the parts.
+    pub other_bytes: usize,
     /// If there is no batch because the first one on disk is larger than the limit: its size. Otherwise 0.
     pub left_out: usize,
     /// Whether a batch has no records. Compaction leaves such batches.
@@ -62,7 +64,7 @@ pub struct ReadOut {
 impl ReadOut {
     pub(crate) fn of(parts: Vec<Bytes>, next: Offset, held_bytes: usize) -> Self {
         let bytes = parts.iter().map(Bytes::len).sum();
-        Self { parts, bytes, next, held_bytes, left_out: 0, has_empty_batch: false }
+        Self { parts, bytes, next, held_bytes, other_bytes: 0, left_out: 0, has_empty_batch: false }
     }
 
     pub(crate) fn nothing(from: Offset) -> Self {

@@ -222,6 +222,9 @@ impl Tail {
             let bytes_max = wanted.bytes_max.saturating_sub(out.bytes);
             let found = cut(&batches, Wanted { bytes_max, at_least_one, ..wanted }, None);
             out.push(&batches, &found);
+            if !found.range.is_empty() {
+                out.other_bytes += run.len() - found.range.len();
+            }
             match found.end {
                 CutEnd::Enough => break,
                 CutEnd::Window(_) => {} // All of this run: on with the next.

@@ -11,6 +11,7 @@ use crate::network::replies::{Pending, Reply};
 use crate::quotas::enforce;
 use crate::shard::Shard;
 use bytes::Bytes;
+use flowstone_base::session_room::SessionRoom;
 use flowstone_partition::Isolation;
 use flowstone_quotas::Kind;
 use flowstone_replicas::fetch::empty_batches::{KAFKA_GO_VERSION, replace_if_without_records};
@@ -25,7 +26,7 @@ use flowstone_replicas::traffic::add;
 use flowstone_replicas::wakes::FetchWait;
 use flowstone_runtime::{now, wall_clock};
 use flowstone_security::permissions::Permissions;
-use flowstone_types::{NodeId, Offset, PartitionId, Uuid};
+use flowstone_types::{NodeId, Offset, PartitionId, TOPIC_NAME_BYTES_MAX, Uuid};
 use flowstone_wire::messages::fetch_response::{
     AbortedTransaction, EpochEndOffset, FetchableTopicResponse, LeaderIdAndEpoch, NodeEndpoint,
     PartitionData,
@@ -119,6 +120,10 @@ async fn handle(
         epoch: if sessionless { -1 } else { request.session_epoch },
         is_follower: follower(&request).is_some(),
     };
+    // The room of a session counts partitions, so a connection must not keep a name that is longer than any topic's.
+    let has_long_name = request.topics.iter().any(|it| it.topic.len() > TOPIC_NAME_BYTES_MAX);
+    let mut without_room = has_long_name.then(|| Sessions::new(SessionRoom::new(0)));
+    let sessions = without_room.as_mut().unwrap_or(sessions);
     let new_id = shard.replicas.session_ids.next();
     let plan = sessions.plan(asked, wanted(&request), &forgotten(&request), new_id);
     let mut plan = match plan {

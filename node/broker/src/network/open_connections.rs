@@ -17,9 +17,9 @@ use std::time::Duration;
 
 /// A request that takes longer than this counts as waiting.
 const WAITING: Duration = Duration::from_secs(1);
-/// A client that reads nothing of its response for this long is disconnected if others wait for the memory.
+/// A client that reads nothing of its response for this long is disconnected if others need the memory.
 const UNREAD_MAX: Duration = Duration::from_secs(10);
-/// The same for a response other than to a fetch, while such responses take more memory than they may. Nobody waits for that
+/// The same for a response with memory that no budget counts, while such responses take more than they may. Nobody waits for that
 /// memory, so it grows until they are closed.
 const UNREAD_UNCOUNTED_MAX: Duration = Duration::from_secs(3);
 
@@ -89,7 +89,7 @@ impl Handle {
         waits && self.socket.traffic().peer_closed
     }
 
-    /// Why this connection must be closed to free memory that other clients wait for. `let_go` is the number of
+    /// Why this connection must be closed to free memory that other clients need. `let_go` is the number of
     /// bytes that the logs' tails have released so far.
     pub fn is_in_the_way(
         &self,
@@ -106,16 +106,16 @@ impl Handle {
         self.replies.count_shared(let_go);
         // Requests behind the response hold their memory until the response is sent.
         let holds_requests = self.working.get() || self.replies.has_queued();
-        let is_short = memory.responses.is_awaited()
+        // A fetch from a tail never waits for memory. It gets fewer records.
+        let is_short = memory.responses.is_nearly_used_up()
             || holds_requests && (memory.requests.is_awaited() || memory.arriving.is_awaited());
         let is_unread =
             sending >= UNREAD_MAX && is_short && self.socket.traffic().sent >= UNREAD_MAX;
-        is_unread.then_some(
-            "the client does not read its response, and other clients wait for the memory",
-        )
+        is_unread
+            .then_some("the client does not read its response, and other clients need the memory")
     }
 
-    /// Whether its client has stopped reading a response that no budget counts.
+    /// Whether its client has stopped reading a response with memory that no budget counts.
     pub fn leaves_uncounted_unread(&self, now: Instant) -> bool {
         let is_old = |began| now.since(began) >= UNREAD_UNCOUNTED_MAX;
         self.replies.uncounted_bytes() > 0

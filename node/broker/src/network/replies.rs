@@ -66,7 +66,7 @@ pub struct Replies {
     changed: Notify,
     /// When the current send began.
     sending: Cell<Option<Instant>>,
-    /// Bytes of the current send, without those of a fetch response.
+    /// Bytes that the current send keeps in memory, without those of a fetch response.
     uncounted: Cell<usize>,
     /// The memory held by the records in the current send.
     memory: RefCell<Option<ResponseMemory>>,
@@ -89,7 +89,7 @@ impl Replies {
         self.sending.get()
     }
 
-    /// Bytes of the current send that no budget counts: all but a fetch response.
+    /// Bytes that the current send keeps in memory and that no budget counts: all but those of a fetch response.
     pub fn uncounted_bytes(&self) -> usize {
         self.uncounted.get()
     }
@@ -150,7 +150,7 @@ impl Replies {
             }
             let sent = batch.held.len();
             self.sending.set(Some(turn_began()));
-            self.uncounted.set(if batch.memory.is_none() { batch.bytes } else { 0 });
+            self.uncounted.set(batch.memory.as_ref().map_or(batch.bytes, |it| it.other_bytes));
             let fetched = batch.memory.is_some().then_some(fetched);
             *self.memory.borrow_mut() = batch.memory.take();
             if self.broken.borrow().is_none()

@@ -1,7 +1,8 @@
 //! The built daemon's memory for clients: bounded, and shared so that nobody is starved.
 
-use crate::daemon::client::{Fetch, batch, create_topic, produce, produce_body};
+use crate::daemon::client::{Fetch, batch, call, create_topic, produce, produce_body};
 use crate::daemon::{API_VERSIONS, Daemon, METADATA, PATIENCE, ask, frame, fresh_dir};
+use flowstone_wire::ErrorCode;
 use rustix::process::{Signal, kill_process};
 use std::io::Write;
 use std::net::TcpStream;
@@ -241,6 +242,65 @@ fn serve_beside_unread_responses(limit: Duration) {
     assert!(resident <= 64 * MIB + OVERHEAD, "{} MiB", resident / MIB);
     let responses = daemon.metric(RESPONSE_MEMORY);
     assert!(responses > MIB as f64, "{responses}: they count");
+}
+
+/// No fetch waits for memory here, since all records are in the tail.
+#[test]
+fn unread_responses_from_the_tail_give_way_to_other_consumers() {
+    const CONSUMERS: usize = 40;
+    let dir = fresh_dir("memory-unread-tail");
+    let mut daemon = Daemon::dev(&dir, &[LEAST_MEMORY, "socket.send.buffer.bytes=16384"]);
+    let (mut client, large) = (daemon.connect(), [(0, batch(MIB - 100))]);
+    create_topic(&mut client, "t", 3);
+    produce(&mut client, "t", &large).unwrap();
+    let mut deaf: Vec<TcpStream> = (0..CONSUMERS).map(|_| daemon.connect()).collect();
+    for consumer in &mut deaf {
+        Fetch { from: &[("t", 0, 0)], ..Fetch::default() }.send(consumer);
+        consumer.peek(&mut [0]).unwrap();
+    }
+    for _ in 0..64 {
+        produce(&mut client, "t", &large).unwrap();
+    }
+    daemon.line("closed a connection: the client does not read its response, and other clients");
+    daemon.wait_for_metric(RESPONSE_MEMORY, |bytes| bytes < (31 * MIB) as f64);
+    let small = batch(KIB);
+    produce(&mut client, "t", &[(1, small.clone()), (2, small.clone())]).unwrap();
+    let fetched = Fetch { from: &[("t", 1, 0), ("t", 2, 0)], ..Fetch::default() }.ask(&mut client);
+    assert_eq!([fetched[0].bytes, fetched[1].bytes], [small.len(); 2]);
+}
+
+/// The batches of one request become one write, and each response has only the last of them.
+#[test]
+fn who_keeps_large_writes_in_memory_by_small_responses_is_closed() {
+    const CONSUMERS: usize = 20;
+    let dir = fresh_dir("memory-unread-slices");
+    let mut daemon = Daemon::dev(&dir, &[LEAST_MEMORY, "socket.send.buffer.bytes=16384"]);
+    let mut client = daemon.connect();
+    create_topic(&mut client, "t", 10);
+    let batches = |partition| vec![(partition, batch(100 * KIB)); 9];
+    for partition in 0..10 {
+        produce(&mut client, "t", &batches(partition)).unwrap();
+    }
+    let last: Vec<_> = (0..10).map(|partition| ("t", partition, 8)).collect();
+    let mut deaf: Vec<TcpStream> = (0..CONSUMERS).map(|_| daemon.connect()).collect();
+    for consumer in &mut deaf {
+        Fetch { from: &last, ..Fetch::default() }.send(consumer);
+    }
+    daemon.line("closed a connection: the client does not read its response, and unread responses");
+}
+
+#[test]
+fn a_session_keeps_no_name_that_is_too_long_for_a_topic() {
+    let dir = fresh_dir("memory-session-names");
+    let daemon = Daemon::dev(&dir, &[]);
+    for (len, has_session) in [(249, true), (250, false)] {
+        let name = "x".repeat(len);
+        let request = Fetch { from: &[(&name, 0, 0)], ..Fetch::default() }.request();
+        let response = call(&mut daemon.connect(), 7, &request.with_session_epoch(0)).unwrap();
+        assert_eq!(response.session_id != 0, has_session);
+        let error = response.responses[0].partitions[0].error_code;
+        assert_eq!(error, ErrorCode::UnknownTopicOrPartition as i16);
+    }
 }
 
 /// All fetches arrive before the first read from disk has ended, and none reserves as much as its batch takes.

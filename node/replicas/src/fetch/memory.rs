@@ -48,13 +48,22 @@ pub struct ResponseMemory {
     let_go_before: u64,
     /// Bytes that the next read may use. They are counted in `held` already.
     granted: usize,
+    /// Bytes of other batches that stay in memory with its records. No budget counts them: a tail still has them, unless the
+    /// client leaves the response unread.
+    pub other_bytes: usize,
 }
 
 impl ResponseMemory {
     /// A response that holds nothing yet. `budget` is the shard's; `let_go` is how many bytes its tails have
     /// released so far.
     pub fn new(budget: &Rc<Budget>, let_go: u64) -> Self {
-        Self { held: Held::none(budget), shared: 0, let_go_before: let_go, granted: 0 }
+        Self {
+            held: Held::none(budget),
+            shared: 0,
+            let_go_before: let_go,
+            granted: 0,
+            other_bytes: 0,
+        }
     }
 
     /// Waits until there are `bytes` of memory for the response's next read.

@@ -19,6 +19,8 @@ pub struct PartitionRead {
     pub parts: Vec<Bytes>,
     /// Their length.
     pub bytes: usize,
+    /// Bytes of other batches that stay in memory with them.
+    pub other_bytes: usize,
     /// Whether a limit kept further records out.
     pub has_more: bool,
     /// The high watermark at the time of the read.
@@ -159,6 +161,7 @@ fn check<K>(
     let mut read = PartitionRead {
         parts: Vec::new(),
         bytes: 0,
+        other_bytes: 0,
         has_more: false,
         high_watermark: partition.high_watermark(),
         last_stable_offset: partition.readable_end(Isolation::ReadCommitted),
@@ -251,7 +254,8 @@ async fn read_records<K>(
         }
     }
     read.has_more = records.next < end;
-    (read.parts, read.bytes) = (records.parts, records.bytes);
+    (read.parts, read.bytes, read.other_bytes) =
+        (records.parts, records.bytes, records.other_bytes);
     // This may still become the response's first partition with records. Its first batch is then sent whatever
     // its size.
     let is_passed_over = read.bytes == 0 && read.has_more && !room.is_its_turn;

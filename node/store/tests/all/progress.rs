@@ -58,6 +58,23 @@ fn a_read_from_disk_is_as_large_as_its_limit() {
     });
 }
 
+/// A consumer may leave its response unread until long after the tail has released the write.
+#[test]
+fn a_read_from_the_tail_tells_the_rest_of_its_write() {
+    live_in(1, |_, _| async {
+        let (_dir, store) = store_in(Path::new(DATA)).await;
+        let (log, ear) = open(&store, LogConfig::default()).await;
+        for number in 0..20 {
+            append(&log, batch(number, 10_000));
+        }
+        ear.until_durable(20).await;
+        let from =
+            async |offset| log.read(Offset(offset), Offset(20), 1 << 20, true).await.unwrap();
+        let (all, last) = (from(0).await, from(19).await);
+        assert_eq!((all.other_bytes, last.other_bytes), (0, all.bytes - last.bytes));
+    });
+}
+
 /// A batch of 100 kB from an idempotent producer.
 fn numbered(sequence: i32) -> Checked {
     let mut batch = BatchBuilder::new(Offset(0)).producer(ProducerId(7), 0, sequence);

@@ -104,7 +104,8 @@ pub struct Fetched {
 }
 
 impl Fetch<'_> {
-    fn request(&self) -> FetchRequest {
+    /// The request, without a session.
+    pub fn request(&self) -> FetchRequest {
         let topics = self.from.iter().map(|(topic, partition, offset)| {
             let partition = FetchPartition::default()
                 .with_partition(*partition)
