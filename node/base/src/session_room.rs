@@ -1,4 +1,4 @@
-//! The partitions that the fetch sessions of all connections may hold together.
+//! The partitions that all connections may hold together, in fetch sessions and in waiting fetches without a session.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
@@ -6,40 +6,50 @@ use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 /// Bytes that a session needs for one partition, roughly.
 pub const SESSION_PARTITION_BYTES: u64 = 360;
 
-/// One count for all shards of a node.
+/// The counts of a node, which all shards share.
 #[derive(Clone)]
-pub struct SessionRoom(Arc<Count>);
-
-struct Count {
-    used: AtomicUsize,
+pub struct SessionRoom {
+    sessions: Arc<AtomicUsize>,
+    without_session: Arc<AtomicUsize>,
     limit: usize,
 }
 
 impl SessionRoom {
-    /// Room for `limit` partitions. Followers may use as much again, so consumers cannot leave them without a session.
+    /// Room for `limit` partitions in sessions, and as many without. Followers may use as much again, so consumers cannot leave
+    /// them without room.
     pub fn new(limit: usize) -> Self {
-        Self(Arc::new(Count { used: AtomicUsize::new(0), limit }))
+        Self { sessions: Arc::default(), without_session: Arc::default(), limit }
     }
 
     /// Room for a session that holds no partition yet.
     pub fn session(&self, is_follower: bool) -> Taken {
-        let limit = if is_follower { self.0.limit.saturating_mul(2) } else { self.0.limit };
-        Taken { room: self.clone(), count: 0, limit }
+        self.nothing_of(&self.sessions, is_follower)
+    }
+
+    /// Room for the partitions of one fetch without a session, if there is as much.
+    pub fn without_session(&self, count: usize, is_follower: bool) -> Option<Taken> {
+        let mut taken = self.nothing_of(&self.without_session, is_follower);
+        taken.resize(count).then_some(taken)
+    }
+
+    fn nothing_of(&self, used: &Arc<AtomicUsize>, is_follower: bool) -> Taken {
+        let limit = if is_follower { self.limit.saturating_mul(2) } else { self.limit };
+        Taken { used: Arc::clone(used), count: 0, limit }
     }
 }
 
-/// The room that one session takes. It is free again when this is dropped.
+/// The room that one session or one fetch takes. It is free again when this is dropped.
 pub struct Taken {
-    room: SessionRoom,
+    used: Arc<AtomicUsize>,
     count: usize,
-    /// The session grows only while all sessions together stay within this.
+    /// `count` grows only while `used` stays within this.
     limit: usize,
 }
 
 impl Taken {
     /// Takes room for `count` partitions in all. Returns whether there is as much.
     pub fn resize(&mut self, count: usize) -> bool {
-        let used = &self.room.0.used;
+        let used = &self.used;
         if count > self.count {
             let more = count - self.count;
             if used.fetch_add(more, Relaxed) + more > self.limit {
@@ -56,6 +66,6 @@ impl Taken {
 
 impl Drop for Taken {
     fn drop(&mut self) {
-        self.room.0.used.fetch_sub(self.count, Relaxed);
+        self.used.fetch_sub(self.count, Relaxed);
     }
 }

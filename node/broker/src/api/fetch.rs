@@ -133,9 +133,10 @@ async fn handle(
     };
     let reader = reader(shard, client, &request);
     let quota = if reader.is_follower() { usize::MAX } else { client.limits.fetch_bytes_max() };
+    let max_wait_ms = if plan.may_wait && !has_long_name { request.max_wait_ms.max(0) } else { 0 };
     let limits = FetchLimits {
         min_bytes: usize::try_from(request.min_bytes).unwrap_or(0),
-        until: now().after(Duration::from_millis(request.max_wait_ms.max(0) as u64)),
+        until: now().after(Duration::from_millis(max_wait_ms as u64)),
         max_bytes: (request.max_bytes.max(0) as usize)
             .min(shard.node.config.settings.fetch_bytes_max as usize)
             .min(quota),

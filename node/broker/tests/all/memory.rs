@@ -303,6 +303,17 @@ fn a_session_keeps_no_name_that_is_too_long_for_a_topic() {
     }
 }
 
+#[test]
+fn a_fetch_whose_partitions_have_no_room_does_not_wait() {
+    let dir = fresh_dir("memory-waiting-partitions");
+    let daemon = Daemon::dev(&dir, &[LEAST_MEMORY]);
+    let mut client = daemon.connect();
+    create_topic(&mut client, "t", 1);
+    let from: Vec<_> = (0..20_000).map(|partition| ("t", partition, 0)).collect();
+    let fetched = Fetch { from: &from, max_wait_ms: i32::MAX, ..Fetch::default() }.ask(&mut client);
+    assert_eq!((fetched.len(), fetched[0].bytes), (from.len(), 0));
+}
+
 /// All fetches arrive before the first read from disk has ended, and none reserves as much as its batch takes.
 #[test]
 fn first_batches_beyond_the_limits_of_their_fetches_are_bounded() {

@@ -14,7 +14,7 @@ use std::sync::Arc;
 
 /// Maximum number of partitions that a connection without a session keeps between two fetches: some 150 KiB of memory. With
 /// more, all are looked up each time.
-const KEPT_MAX: usize = 512;
+pub(super) const KEPT_MAX: usize = 512;
 
 /// The partitions of a session, or of the last fetch without one.
 pub struct Places<K> {

@@ -9,7 +9,7 @@
 //!
 //! Pure: no clock, no I/O; session ids arrive as values.
 
-use super::places::Places;
+use super::places::{KEPT_MAX, Places};
 pub use super::wanted::{Said, Wanted};
 use flowstone_base::session_room::{SessionRoom, Taken};
 use flowstone_types::Uuid;
@@ -103,6 +103,10 @@ pub struct Plan<'a, K> {
     pub session_id: i32,
     /// Whether partitions without changes are left out of the response.
     pub incremental: bool,
+    /// Whether the fetch may wait for records. Its partitions stay in memory meanwhile.
+    pub may_wait: bool,
+    /// Counts the partitions of a large fetch without a session.
+    _room: Option<Taken>,
 }
 
 /// Maximum number of partitions in one session. They are remembered as long as the connection lives, so a
@@ -127,14 +131,14 @@ impl<K: Clone + Eq + Hash> Sessions<K> {
             // "A request with epoch -1 ends the session and is answered in full" (KIP-227).
             -1 => {
                 self.open.take_if(|session| session.id == asked.id);
-                return Ok(self.without_session(wanted));
+                return Ok(self.without_session(wanted, asked.is_follower));
             }
             0 => {
                 self.open = None; // Its room is free for the next.
                 let (mut room, count) = (self.room.session(asked.is_follower), wanted.len());
                 if !(1..=SESSION_PARTITIONS_MAX).contains(&count) || !room.resize(count) {
                     // As Kafka does when its cache is full.
-                    return Ok(self.without_session(wanted));
+                    return Ok(self.without_session(wanted, asked.is_follower));
                 }
                 let (slots, places) = (HashMap::with_capacity(count), Places::default());
                 let mut session = Session { id: new_id, next_epoch: 1, slots, places, room };
@@ -157,7 +161,13 @@ impl<K: Clone + Eq + Hash> Sessions<K> {
         }
         let session = self.open.as_mut().ok_or(SessionError::IdNotFound)?;
         let (session_id, incremental) = (session.id, asked.epoch != 0);
-        Ok(Plan { places: &mut session.places, session_id, incremental })
+        Ok(Plan {
+            places: &mut session.places,
+            session_id,
+            incremental,
+            may_wait: true,
+            _room: None,
+        })
     }
 
     /// The client has logged in again, and may have other permissions.
@@ -168,10 +178,14 @@ impl<K: Clone + Eq + Hash> Sessions<K> {
         }
     }
 
-    fn without_session(&mut self, wanted: Vec<Wanted<K>>) -> Plan<'_, K> {
+    fn without_session(&mut self, wanted: Vec<Wanted<K>>, is_follower: bool) -> Plan<'_, K> {
+        let is_small = wanted.len() <= KEPT_MAX;
+        let room =
+            if is_small { None } else { self.room.without_session(wanted.len(), is_follower) };
+        let may_wait = is_small || room.is_some();
         let places = self.plain.get_or_insert_default();
         places.replace(wanted);
-        Plan { places, session_id: 0, incremental: false }
+        Plan { places, session_id: 0, incremental: false, may_wait, _room: room }
     }
 }
 
@@ -287,6 +301,24 @@ mod tests {
         let (mut first, mut second) = (Sessions::new(room.clone()), Sessions::new(room));
         assert_eq!(open(&mut first), 8);
         assert_eq!(open(&mut second), 0, "followers have a limit too");
+    }
+
+    #[test]
+    fn a_large_fetch_without_a_session_waits_only_if_it_has_room() {
+        fn plan(sessions: &mut Sessions<char>, count: usize, is_follower: bool) -> Plan<'_, char> {
+            let asked = Asked { id: 0, epoch: -1, is_follower };
+            sessions.plan(asked, vec![want('a', 0); count], &[], 8).unwrap()
+        }
+        let room = SessionRoom::new(KEPT_MAX + 1);
+        let (mut one, mut two) = (Sessions::new(room.clone()), Sessions::new(room.clone()));
+        let first = plan(&mut one, KEPT_MAX + 1, false);
+        assert!(first.may_wait);
+        assert!(!plan(&mut two, KEPT_MAX + 1, false).may_wait);
+        assert!(plan(&mut two, KEPT_MAX, false).may_wait, "a small fetch needs no room");
+        assert!(plan(&mut two, KEPT_MAX + 1, true).may_wait, "followers have more");
+        opened(room);
+        drop(first);
+        assert!(plan(&mut two, KEPT_MAX + 1, false).may_wait);
     }
 
     #[test]
