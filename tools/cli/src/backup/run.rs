@@ -15,6 +15,7 @@ use std::time::{Duration, Instant};
 
 use clap::Args;
 use flowstone_backup::{Place, Sizes, Writer};
+use flowstone_types::valid_topic_name;
 use flowstone_wire::ErrorCode;
 use indicatif::ProgressBar;
 use regex::Regex;
@@ -63,8 +64,6 @@ pub struct Run {
 
 /// Before and after a regular expression, so that it matches whole names.
 const WHOLE: (&str, &str) = ("^(?:", ")$");
-/// The longest name of a topic.
-const NAME_BYTES_MAX: usize = 249;
 
 fn whole_name(text: &str) -> Result<Regex, String> {
     Regex::new(&[WHOLE.0, text.trim(), WHOLE.1].concat()).map_err(|why| why.to_string())
@@ -114,10 +113,7 @@ impl Run {
         let patterns = self.topics.iter().filter(is_unmatched).map(Regex::as_str);
         let texts: Vec<&str> =
             patterns.map(|it| &it[WHOLE.0.len()..it.len() - WHOLE.1.len()]).collect();
-        let is_name = |text: &&&str| {
-            (1..=NAME_BYTES_MAX).contains(&text.len())
-                && text.bytes().all(|it| it.is_ascii_alphanumeric() || b"._-".contains(&it))
-        };
+        let is_name = |text: &&&str| valid_topic_name(text);
         let names: Vec<String> = texts.iter().filter(is_name).map(|it| (*it).to_owned()).collect();
         let codes = ask_by_name(cluster, &names)?;
         for text in texts {
