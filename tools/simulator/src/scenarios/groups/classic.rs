@@ -54,7 +54,7 @@ schema! {
 impl Member {
     /// A heartbeat, or a JoinGroup and its SyncGroup.
     pub async fn classic_step(&mut self) -> Result<Option<Beat>, ErrorCode> {
-        if self.must_tell_all || self.topics_version != self.run.topics.version.get() {
+        if self.must_join() {
             return self.rebalance().await;
         }
         let request = HeartbeatRequest::default()

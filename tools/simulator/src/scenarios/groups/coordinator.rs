@@ -1,7 +1,8 @@
 //! A client's connection to the coordinator of its group.
 //!
 //! A connection begins with an OffsetFetch, which a replaced coordinator does not answer. So the coordinator of a connection
-//! knows all that the client was told before.
+//! knows all that the client was told before. That answer waits for the ISR, which can take longer than a session. Once members
+//! must stay in their group, a DescribeGroups takes its place.
 
 use std::cell::RefCell;
 use std::rc::Rc;
@@ -10,7 +11,7 @@ use std::time::Duration;
 use flowstone_runtime::{deadline, now};
 use flowstone_wire::client::Request;
 use flowstone_wire::messages::offset_fetch_request::OffsetFetchRequestTopic;
-use flowstone_wire::messages::{GroupId, OffsetFetchRequest};
+use flowstone_wire::messages::{DescribeGroupsRequest, GroupId, OffsetFetchRequest};
 use flowstone_wire::{ErrorCode, string, topic_name};
 
 use super::ledger::Ledger;
@@ -38,6 +39,11 @@ pub struct Coordinator {
 impl Coordinator {
     pub fn new(run: &Rc<Run>, group: &'static str) -> Self {
         Self { run: Rc::clone(run), group, client: None, ended: 0, has_late_request: false }
+    }
+
+    /// Whether the last request was answered.
+    pub const fn is_connected(&self) -> bool {
+        self.client.is_some()
     }
 
     /// Sends the request once. All errors that a client retries are [`LOST`].
@@ -89,8 +95,14 @@ impl Coordinator {
         for at in (first..first + addresses.len()).map(|at| at % addresses.len()) {
             let confirmed = async {
                 let mut client = Client::connect(addresses[at], TIME_LIMIT).await.ok()?;
-                let response = client.ask(7, &self.fetch(Vec::new())).await.ok()?;
-                (response.error_code == 0).then_some(client)
+                let code = if self.run.is_over.get() {
+                    let ids = vec![GroupId(string(self.group))];
+                    let request = DescribeGroupsRequest::default().with_groups(ids);
+                    client.ask(5, &request).await.ok()?.groups[0].error_code
+                } else {
+                    client.ask(7, &self.fetch(Vec::new())).await.ok()?.error_code
+                };
+                (code == 0).then_some(client)
             };
             if let Some(Some(client)) = deadline(now().after(FIND_LIMIT), confirmed).await {
                 self.run.coordinator.set(at);

@@ -116,6 +116,7 @@ impl Member {
                 topics: self.subscription.1,
                 active: self.tenure.owned.keys().copied().collect(),
                 standby: self.tenure.standby.clone(),
+                is_at_rest: self.coordinator.is_connected() && !self.must_join(),
             };
             pause(400).await;
             if self.by_chance(100) {
@@ -146,6 +147,12 @@ impl Member {
             _ => any(&BY_NAME),
         };
         self.note(format_args!("subscribes to {:?}", self.subscription));
+    }
+
+    /// Whether the next request of a classic member is a JoinGroup.
+    pub fn must_join(&self) -> bool {
+        self.is_classic
+            && (self.must_tell_all || self.topics_version != self.run.topics.version.get())
     }
 
     async fn step(&mut self) {

@@ -76,6 +76,8 @@ struct Holding {
     topics: &'static [&'static str],
     active: BTreeSet<Partition>,
     standby: BTreeSet<Partition>,
+    /// Its last request was answered, and it does not have to join again.
+    is_at_rest: bool,
 }
 
 /// Plays it.
@@ -231,7 +233,7 @@ impl Group {
             }
         }
         let is_subscribed = |it: &Holding| it.active.iter().all(|one| it.topics.contains(&one.0));
-        found == wanted && places.iter().all(|it| !it.topics.is_empty() && is_subscribed(it))
+        found == wanted && places.iter().all(|it| it.is_at_rest && is_subscribed(it))
     }
 
     /// All that the coordinator tells of the group. `None` unless it is stable with one member in each place.
