@@ -9,11 +9,12 @@ use bytes::Bytes;
 use flowstone_runtime::sleep;
 use flowstone_wire::client::Request;
 use flowstone_wire::messages::create_topics_request::{CreatableTopic, CreatableTopicConfig};
+use flowstone_wire::messages::metadata_request::MetadataRequestTopic;
 use flowstone_wire::messages::offset_fetch_request::OffsetFetchRequestTopic;
 use flowstone_wire::messages::produce_request::{PartitionProduceData, TopicProduceData};
 use flowstone_wire::messages::{
-    CreateTopicsRequest, FindCoordinatorRequest, GroupId, OffsetFetchRequest, ProduceRequest,
-    TransactionalId,
+    CreateTopicsRequest, FindCoordinatorRequest, GroupId, MetadataRequest, OffsetFetchRequest,
+    ProduceRequest, TransactionalId,
 };
 use flowstone_wire::{ErrorCode, string, topic_name};
 
@@ -72,15 +73,11 @@ impl Brokers {
         request: &R,
         code_of: impl Fn(&R::Response) -> i16,
     ) -> Result<R::Response, ErrorCode> {
-        let first = self.answered.get(&(R::KEY, partition)).copied().unwrap_or(0);
-        let mut at = first;
+        let mut at = self.answered.get(&(R::KEY, partition)).copied().unwrap_or(0);
         loop {
             if let Some(response) = self.ask_once(self.addresses[at], version, request).await {
                 let code = ErrorCode::from_number(code_of(&response)).expect("a known error");
-                // A former leader lacks the batches that its successor has acknowledged. Kafka's clients never go back to one.
-                let may_be_former_leader =
-                    code == ErrorCode::OutOfOrderSequenceNumber && at != first;
-                if !RETRIED.contains(&code) && !may_be_former_leader {
+                if !RETRIED.contains(&code) {
                     self.answered.insert((R::KEY, partition), at);
                     return if code == ErrorCode::None { Ok(response) } else { Err(code) };
                 }
@@ -125,10 +122,41 @@ impl Brokers {
             .with_acks(-1)
             .with_timeout_ms(1_500)
             .with_topic_data(vec![data]);
-        let written = self.ask((version, partition), &request, |it| {
-            it.responses[0].partition_responses[0].error_code
-        });
-        Ok(written.await?.responses[0].partition_responses[0].base_offset)
+        loop {
+            let written = self.ask((version, partition), &request, |it| {
+                it.responses[0].partition_responses[0].error_code
+            });
+            let written =
+                written.await.map(|it| it.responses[0].partition_responses[0].base_offset);
+            let key = (ProduceRequest::KEY, partition);
+            let at = self.answered[&key];
+            // A former leader lacks the batches that its successor has acknowledged. Kafka's clients never go back to one.
+            if written != Err(ErrorCode::OutOfOrderSequenceNumber)
+                || self.is_leader(at, topic, partition).await
+            {
+                return written;
+            }
+            self.answered.insert(key, (at + 1) % self.addresses.len());
+            sleep(Duration::from_millis(100)).await;
+        }
+    }
+
+    /// Whether all brokers name the broker at `at` as the leader.
+    async fn is_leader(&mut self, at: usize, topic: &str, partition: i32) -> bool {
+        let topic = MetadataRequestTopic::default().with_name(Some(topic_name(topic)));
+        let request = MetadataRequest::default().with_topics(Some(vec![topic]));
+        let addresses = Rc::clone(&self.addresses);
+        let host = addresses[at].ip().to_string();
+        for address in &*addresses {
+            let Some(told) = self.ask_once(*address, 9, &request).await else { return false };
+            let found = told.topics[0].partitions.iter().find(|it| it.partition_index == partition);
+            let leader = found
+                .and_then(|found| told.brokers.iter().find(|it| it.node_id == found.leader_id));
+            if leader.is_none_or(|leader| *leader.host != host) {
+                return false;
+            }
+        }
+        true
     }
 
     /// Creates a topic with three replicas.
