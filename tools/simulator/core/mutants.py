@@ -22,8 +22,8 @@ BUILD = Path(os.environ.get("FLOWSTONE_BUILD") or os.environ.get("CARGO_TARGET_D
 SCRATCH = BUILD / "repo"
 TARGET = BUILD / "target"
 CPU_SECONDS_MAX = 300  # A broken core may also run in circles: that is seen, too. A busy machine only takes longer.
-# Of flowstone-simulator; all other layers are core-sim's.
-SCENARIOS = {"storage", "broker", "crash-points", "transactions", "groups", "share-group"}
+# Of core-sim. All other layers are scenarios of flowstone-simulator.
+CORE_LAYERS = {"raft", "cluster"}
 
 
 def copy_repo():
@@ -42,7 +42,7 @@ def copy_repo():
 
 def build(layers):
     """Builds the simulators of these layers in the scratch copy; returns what cargo said where that failed."""
-    packages = {"flowstone-simulator" if layer in SCENARIOS else "flowstone-core-simulator" for layer in layers}
+    packages = {"flowstone-core-simulator" if layer in CORE_LAYERS else "flowstone-simulator" for layer in layers}
     command = ["cargo", "build", "--profile", "mutants", "--locked", "--quiet", *(word for package in sorted(packages) for word in ("-p", package))]
     done = subprocess.run(command, cwd=SCRATCH, env=os.environ | {"CARGO_TARGET_DIR": str(TARGET)}, capture_output=True, text=True, check=False)
     return None if done.returncode == 0 else done.stderr
@@ -50,7 +50,7 @@ def build(layers):
 
 def find(layer, seeds):
     """Runs the seeds; returns (the first seed that broke a rule, the rule), or None."""
-    if layer in SCENARIOS:
+    if layer not in CORE_LAYERS:
         command = [str(TARGET / "mutants" / "flowstone-simulator"), "--scenario", layer, "--seeds", str(seeds), "--trace", "0", "--one-process"]
     else:
         command = [str(TARGET / "mutants" / "core-sim"), "--layer", layer, "--seeds", str(seeds), "--brief"]
