@@ -13,6 +13,7 @@ use flowstone_types::{Instant, Offset};
 use crate::ahead::{Ahead, Need, Window};
 use crate::error::{Action, ReadError, StorageError};
 use crate::log::{Health, Inner, Log, Pending};
+use crate::sliced::RestOfWrite;
 
 /// Smallest and largest first read from disk: less costs as much, and more is read in pieces (`ahead.rs`). A single batch
 /// may need more.
@@ -53,8 +54,8 @@ pub struct ReadOut {
     pub next: Offset,
     /// Memory that the parts hold beside the log's tail, which some share.
     pub held_bytes: usize,
-    /// Bytes of other batches in the tail's writes that the parts are slices of. They stay in memory with the parts.
-    pub other_bytes: usize,
+    /// The rest of each write of the tail that a part is a slice of, if it is more than a page.
+    pub rests: Vec<RestOfWrite>,
     /// If there is no batch because the first one on disk is larger than the limit: its size. Otherwise 0.
     pub left_out: usize,
     /// Whether a batch has no records. Compaction leaves such batches.
@@ -64,7 +65,15 @@ pub struct ReadOut {
 impl ReadOut {
     pub(crate) fn of(parts: Vec<Bytes>, next: Offset, held_bytes: usize) -> Self {
         let bytes = parts.iter().map(Bytes::len).sum();
-        Self { parts, bytes, next, held_bytes, other_bytes: 0, left_out: 0, has_empty_batch: false }
+        Self {
+            parts,
+            bytes,
+            next,
+            held_bytes,
+            rests: Vec::new(),
+            left_out: 0,
+            has_empty_batch: false,
+        }
     }
 
     pub(crate) fn nothing(from: Offset) -> Self {

@@ -12,6 +12,7 @@ use flowstone_runtime::{Buffer, PAGE_BYTES, now};
 use flowstone_types::{Instant, LeaderEpoch, Offset};
 
 use crate::read::ReadOut;
+use crate::sliced::InTail;
 
 /// A batch that has its place and waits for its write.
 pub struct Waiting {
@@ -24,7 +25,6 @@ pub struct Waiting {
 }
 
 /// What one write writes.
-#[derive(Clone)]
 pub struct Run {
     /// Base of its segment.
     pub segment: Offset,
@@ -42,6 +42,7 @@ pub struct Run {
     pub pages: Bytes,
     /// When it was built.
     pub built: Instant,
+    in_tail: InTail,
 }
 
 impl Run {
@@ -65,7 +66,8 @@ impl Run {
         assert!(pages_at.is_multiple_of(PAGE_BYTES as u64));
         let (first, next) = (first.begins, last.last.plus(1));
         let end = pages_at + bytes as u64;
-        Self { segment, first, next, start, end, pages_at, pages: pages.freeze(), built: now() }
+        let (pages, in_tail) = (pages.freeze(), InTail::default());
+        Self { segment, first, next, start, end, pages_at, pages, built: now(), in_tail }
     }
 
     /// The run's batches.
@@ -125,7 +127,8 @@ impl Tail {
     }
 
     /// Adds what is being written now. Runs whose bytes it repeats whole are let go.
-    pub fn push(&mut self, mut run: Run) {
+    pub fn push(&mut self, run: &Run) {
+        let mut run = Run { pages: run.pages.clone(), in_tail: InTail::default(), ..*run };
         while let Some(last) = self.runs.back()
             && last.segment == run.segment
             && last.start >= run.pages_at
@@ -222,8 +225,9 @@ impl Tail {
             let bytes_max = wanted.bytes_max.saturating_sub(out.bytes);
             let found = cut(&batches, Wanted { bytes_max, at_least_one, ..wanted }, None);
             out.push(&batches, &found);
-            if !found.range.is_empty() {
-                out.other_bytes += run.len() - found.range.len();
+            let rest = run.len() - found.range.len();
+            if rest > PAGE_BYTES && !found.range.is_empty() {
+                out.rests.push(run.in_tail.rest(rest));
             }
             match found.end {
                 CutEnd::Enough => break,

@@ -172,7 +172,7 @@ impl Inner {
         state.room_in_flight += bytes;
         state.in_flight_bytes += run.len();
         state.built = run.end;
-        state.tail.push(run.clone());
+        state.tail.push(&run);
         self.shard.unwritten.set(self.shard.unwritten.get() + run.len() as u64);
         run
     }

@@ -121,8 +121,9 @@ pub async fn read(
         if round.is_settled() {
             let found = places.due().filter_map(|place| place.found().ok());
             found.for_each(|found| client.touches(found.owner));
-            round.memory.other_bytes =
-                round.results.iter().flatten().map(|it| it.other_bytes).sum();
+            for read in round.results.iter_mut().flatten().filter(|it| !it.rests.is_empty()) {
+                round.memory.rests.append(&mut read.rests);
+            }
             return (round.results, round.memory);
         }
         // A waiting fetch holds no memory.

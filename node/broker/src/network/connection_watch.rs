@@ -1,5 +1,6 @@
 //! Closes connections that are idle, whose client is gone, or that hold memory that others wait for.
 
+use super::open_connections::Handle;
 use crate::shard::Shard;
 use flowstone_base::life::Stage;
 use flowstone_runtime::{now, sleep};
@@ -23,18 +24,21 @@ pub async fn watch(shard: Rc<Shard>) {
         sleep(if is_short { LOOK_WHILE_SHORT } else { LOOK }).await;
         let now = now();
         let idle_since = u64::try_from(idle).map(|ms| now.before(Duration::from_millis(ms)));
-        let is_over_limit = connections.uncounted_bytes() > shard.node.memory.response_bytes;
-        connections.for_each(|connection| {
+        let close = |connection: &Handle, why: &str| {
             let peer = connection.socket.peer();
-            let unread = (is_over_limit && connection.leaves_uncounted_unread(now)).then_some(
+            shard.peer_log.line(|left_out| warn!(%peer, left_out, "closed a connection: {why}"));
+            connection.close();
+        };
+        for connection in connections.beyond_uncounted(shard.node.memory.response_bytes, now) {
+            close(
+                &connection,
                 "the client does not read its response, and unread responses use too much memory",
             );
-            let in_the_way = connection.is_in_the_way(memory, shard.store.let_go_bytes(), now);
-            if let Some(why) = in_the_way.or(unread) {
-                shard.peer_log.line(|left_out| {
-                    warn!(%peer, left_out, "closed a connection: {why}");
-                });
-                connection.close();
+        }
+        connections.for_each(|connection| {
+            let peer = connection.socket.peer();
+            if let Some(why) = connection.is_in_the_way(memory, shard.store.let_go_bytes(), now) {
+                close(connection, why);
             } else if idle_since.is_ok_and(|since| connection.is_idle(since)) {
                 debug!(%peer, "closed an idle connection");
                 connection.close();

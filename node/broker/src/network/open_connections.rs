@@ -115,12 +115,11 @@ impl Handle {
             .then_some("the client does not read its response, and other clients need the memory")
     }
 
-    /// Whether its client has stopped reading a response with memory that no budget counts.
-    pub fn leaves_uncounted_unread(&self, now: Instant) -> bool {
-        let is_old = |began| now.since(began) >= UNREAD_UNCOUNTED_MAX;
-        self.replies.uncounted_bytes() > 0
-            && self.replies.sending_since().is_some_and(is_old)
-            && self.socket.traffic().sent >= UNREAD_UNCOUNTED_MAX
+    /// Whether its response may be given up for its memory that no budget counts. That holds for released writes even if the
+    /// client reads: they can be a hundred times as large as the response, and the next fetch reads from disk.
+    fn holds_uncounted_for_long(&self, now: Instant) -> bool {
+        self.replies.sending_since().is_some_and(|began| now.since(began) >= UNREAD_UNCOUNTED_MAX)
+            && (self.replies.kept_bytes() > 0 || self.socket.traffic().sent >= UNREAD_UNCOUNTED_MAX)
     }
 
     /// Closes the connection if none of its requests is under way.
@@ -181,9 +180,20 @@ impl Connections {
         self.open.borrow().len()
     }
 
-    /// Bytes of responses that are being sent and that no budget counts.
-    pub fn uncounted_bytes(&self) -> u64 {
-        self.open.borrow().values().map(|handle| handle.replies.uncounted_bytes() as u64).sum()
+    /// The connections to close so that responses hold at most `limit` bytes that no budget counts. Those that hold little stay.
+    pub fn beyond_uncounted(&self, limit: u64, now: Instant) -> Vec<Rc<Handle>> {
+        let open = self.open.borrow();
+        let bytes_of =
+            |it: &Handle| (it.replies.uncounted_bytes() + it.replies.kept_bytes()) as u64;
+        let all = open.values().map(|handle| (bytes_of(handle), handle));
+        let mut holders: Vec<_> = all.filter(|(bytes, _)| *bytes > 0).collect();
+        holders.sort_by_key(|(bytes, _)| *bytes);
+        let mut held = 0;
+        let beyond = holders.into_iter().skip_while(|(bytes, _)| {
+            held += bytes;
+            held <= limit
+        });
+        beyond.map(|(_, it)| it).filter(|it| it.holds_uncounted_for_long(now)).cloned().collect()
     }
 
     /// Calls `each` for every connection.

@@ -7,6 +7,7 @@ use bytes::Bytes;
 use flowstone_base::budget::Held;
 use flowstone_replicas::fetch::memory::ResponseMemory;
 use flowstone_runtime::{Sent, local::Notify, turn_began};
+use flowstone_store::RestOfWrite;
 use flowstone_transport::Stream;
 use flowstone_types::Instant;
 use std::cell::{Cell, RefCell};
@@ -66,7 +67,7 @@ pub struct Replies {
     changed: Notify,
     /// When the current send began.
     sending: Cell<Option<Instant>>,
-    /// Bytes that the current send keeps in memory, without those of a fetch response.
+    /// Bytes of the current send, without those of a fetch response.
     uncounted: Cell<usize>,
     /// The memory held by the records in the current send.
     memory: RefCell<Option<ResponseMemory>>,
@@ -89,9 +90,14 @@ impl Replies {
         self.sending.get()
     }
 
-    /// Bytes that the current send keeps in memory and that no budget counts: all but those of a fetch response.
+    /// Bytes of the current send that no budget counts: all but a fetch response.
     pub fn uncounted_bytes(&self) -> usize {
         self.uncounted.get()
+    }
+
+    /// Bytes of other batches that stay in memory only because of the fetch response in the current send.
+    pub fn kept_bytes(&self) -> usize {
+        self.memory.borrow().iter().flat_map(|it| &it.rests).map(RestOfWrite::kept_bytes).sum()
     }
 
     /// Counts the bytes of the current send that log tails have released; see [`ResponseMemory`].
@@ -150,7 +156,7 @@ impl Replies {
             }
             let sent = batch.held.len();
             self.sending.set(Some(turn_began()));
-            self.uncounted.set(batch.memory.as_ref().map_or(batch.bytes, |it| it.other_bytes));
+            self.uncounted.set(if batch.memory.is_none() { batch.bytes } else { 0 });
             let fetched = batch.memory.is_some().then_some(fetched);
             *self.memory.borrow_mut() = batch.memory.take();
             if self.broken.borrow().is_none()

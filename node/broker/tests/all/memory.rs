@@ -4,7 +4,7 @@ use crate::daemon::client::{Fetch, batch, call, create_topic, produce, produce_b
 use crate::daemon::{API_VERSIONS, Daemon, METADATA, PATIENCE, ask, frame, fresh_dir};
 use flowstone_wire::ErrorCode;
 use rustix::process::{Signal, kill_process};
-use std::io::Write;
+use std::io::{Read, Write};
 use std::net::TcpStream;
 use std::thread;
 use std::time::{Duration, Instant};
@@ -139,7 +139,7 @@ fn a_slow_producer_is_let_finish() {
         thread::sleep(Duration::from_millis(100));
     }
     let mut prefix = [0; 4];
-    std::io::Read::read_exact(&mut client, &mut prefix).expect("answered");
+    client.read_exact(&mut prefix).expect("answered");
 }
 
 /// Consumers at the tail come and go, so some request is always being worked on.
@@ -271,22 +271,33 @@ fn unread_responses_from_the_tail_give_way_to_other_consumers() {
 
 /// The batches of one request become one write, and each response has only the last of them.
 #[test]
-fn who_keeps_large_writes_in_memory_by_small_responses_is_closed() {
-    const CONSUMERS: usize = 20;
+fn small_responses_count_for_their_large_writes_once_the_tail_has_released_them() {
+    const PARTITIONS: i32 = 10;
     let dir = fresh_dir("memory-unread-slices");
     let mut daemon = Daemon::dev(&dir, &[LEAST_MEMORY, "socket.send.buffer.bytes=16384"]);
     let mut client = daemon.connect();
-    create_topic(&mut client, "t", 10);
-    let batches = |partition| vec![(partition, batch(100 * KIB)); 9];
-    for partition in 0..10 {
-        produce(&mut client, "t", &batches(partition)).unwrap();
-    }
-    let last: Vec<_> = (0..10).map(|partition| ("t", partition, 8)).collect();
-    let mut deaf: Vec<TcpStream> = (0..CONSUMERS).map(|_| daemon.connect()).collect();
-    for consumer in &mut deaf {
-        Fetch { from: &last, ..Fetch::default() }.send(consumer);
-    }
+    create_topic(&mut client, "t", PARTITIONS);
+    let mut write_and_leave_unread = |round: i64, consumers: usize| {
+        for partition in 0..PARTITIONS {
+            produce(&mut client, "t", &vec![(partition, batch(100 * KIB)); 9]).unwrap();
+        }
+        let last: Vec<_> = (0..PARTITIONS).map(|index| ("t", index, round * 9 + 8)).collect();
+        let mut deaf: Vec<TcpStream> = (0..consumers).map(|_| daemon.connect()).collect();
+        for consumer in &mut deaf {
+            Fetch { from: &last, ..Fetch::default() }.send(consumer);
+            consumer.peek(&mut [0]).unwrap();
+        }
+        deaf
+    };
+    // Eight consumers share the first writes, and each of the others keeps writes of its own.
+    let sharing = write_and_leave_unread(0, 8);
+    let _alone: Vec<_> = (1..12).map(|round| write_and_leave_unread(round, 1)).collect();
     daemon.line("closed a connection: the client does not read its response, and unread responses");
+    for mut consumer in sharing {
+        let mut size = [0; 4];
+        consumer.read_exact(&mut size).unwrap();
+        consumer.read_exact(&mut vec![0; u32::from_be_bytes(size) as usize]).unwrap();
+    }
 }
 
 #[test]

@@ -4,6 +4,7 @@
 //! share the tail's memory. They count here once the tail may have released them.
 
 use flowstone_base::budget::{Budget, Held};
+use flowstone_store::RestOfWrite;
 use std::rc::Rc;
 
 /// The smallest read from disk that is worthwhile: what the store reads at once for a small request.
@@ -48,9 +49,8 @@ pub struct ResponseMemory {
     let_go_before: u64,
     /// Bytes that the next read may use. They are counted in `held` already.
     granted: usize,
-    /// Bytes of other batches that stay in memory with its records. No budget counts them: a tail still has them, unless the
-    /// client leaves the response unread.
-    pub other_bytes: usize,
+    /// Other batches that stay in memory with its records. No budget counts them after their tail has released them.
+    pub rests: Vec<RestOfWrite>,
 }
 
 impl ResponseMemory {
@@ -62,7 +62,7 @@ impl ResponseMemory {
             shared: 0,
             let_go_before: let_go,
             granted: 0,
-            other_bytes: 0,
+            rests: Vec::new(),
         }
     }
 

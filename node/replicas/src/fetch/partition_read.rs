@@ -10,7 +10,7 @@ use bytes::Bytes;
 use flowstone_base::refusal::Refusal;
 use flowstone_log::AbortedTransaction;
 use flowstone_partition::{EpochEnd, Isolation};
-use flowstone_store::ReadOut;
+use flowstone_store::{ReadOut, RestOfWrite};
 use flowstone_types::{NodeId, Offset};
 
 /// What was read from one partition.
@@ -19,8 +19,8 @@ pub struct PartitionRead {
     pub parts: Vec<Bytes>,
     /// Their length.
     pub bytes: usize,
-    /// Bytes of other batches that stay in memory with them.
-    pub other_bytes: usize,
+    /// Other batches that stay in memory with them.
+    pub rests: Vec<RestOfWrite>,
     /// Whether a limit kept further records out.
     pub has_more: bool,
     /// The high watermark at the time of the read.
@@ -161,7 +161,7 @@ fn check<K>(
     let mut read = PartitionRead {
         parts: Vec::new(),
         bytes: 0,
-        other_bytes: 0,
+        rests: Vec::new(),
         has_more: false,
         high_watermark: partition.high_watermark(),
         last_stable_offset: partition.readable_end(Isolation::ReadCommitted),
@@ -254,8 +254,7 @@ async fn read_records<K>(
         }
     }
     read.has_more = records.next < end;
-    (read.parts, read.bytes, read.other_bytes) =
-        (records.parts, records.bytes, records.other_bytes);
+    (read.parts, read.bytes, read.rests) = (records.parts, records.bytes, records.rests);
     // This may still become the response's first partition with records. Its first batch is then sent whatever
     // its size.
     let is_passed_over = read.bytes == 0 && read.has_more && !room.is_its_turn;

@@ -71,7 +71,8 @@ fn a_read_from_the_tail_tells_the_rest_of_its_write() {
         let from =
             async |offset| log.read(Offset(offset), Offset(20), 1 << 20, true).await.unwrap();
         let (all, last) = (from(0).await, from(19).await);
-        assert_eq!((all.other_bytes, last.other_bytes), (0, all.bytes - last.bytes));
+        assert_eq!((all.rests.len(), last.rests.len()), (0, 1));
+        assert_eq!(last.rests[0].kept_bytes(), 0, "the tail still has the write");
     });
 }
 
