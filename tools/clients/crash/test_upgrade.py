@@ -92,8 +92,6 @@ def test_each_node_is_upgraded_while_clients_continue(cluster, first, security):
         add_users(cluster, security)
     load = Load(cluster.bootstrap, TOPIC, PARTITIONS, security.login("shop") if security else None)
     load.start()
-    # librdkafka never starts an assigned partition if its first OffsetFetch times out, and the group has no second coordinator.
-    until(lambda: all(load.read), what="a record of each partition")
     nodes = [*cluster.controllers, *cluster.brokers] if first == "controllers" else [*cluster.brokers, *cluster.controllers]
     for node in nodes:
         load.wait_for_acks()

@@ -61,10 +61,12 @@ class Load:
         self.consumer = threading.Thread(target=self.consume, daemon=True)
 
     def start(self) -> None:
+        """Returns once the consumer reads: librdkafka never starts an assigned partition if its first OffsetFetch times out."""
         self.producing.set()
         self.consuming.set()
         for thread in (*self.producers, self.consumer):
             thread.start()
+        until(lambda: all(self.read) or self.wrongs, FLUSH_SECONDS_MAX, "a record of each partition")
 
     def stop(self) -> None:
         """Ends the producers once all is acknowledged, and the consumer once it has read all."""
