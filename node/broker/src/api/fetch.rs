@@ -11,6 +11,7 @@ use crate::network::replies::{Pending, Reply};
 use crate::quotas::enforce;
 use crate::shard::Shard;
 use bytes::Bytes;
+use flowstone_base::refusal::Refusal;
 use flowstone_base::session_room::SessionRoom;
 use flowstone_partition::Isolation;
 use flowstone_quotas::Kind;
@@ -24,7 +25,7 @@ use flowstone_replicas::fetch::session::{
 };
 use flowstone_replicas::traffic::add;
 use flowstone_replicas::wakes::FetchWait;
-use flowstone_runtime::{now, wall_clock};
+use flowstone_runtime::{now, sleep, wall_clock};
 use flowstone_security::permissions::Permissions;
 use flowstone_types::{NodeId, Offset, PartitionId, TOPIC_NAME_BYTES_MAX, Uuid};
 use flowstone_wire::messages::fetch_response::{
@@ -44,13 +45,18 @@ const SESSIONS_SINCE_VERSION: i16 = 7;
 const FOLLOWERS_ANSWER_SINCE_VERSION: i16 = 11;
 /// From this version on, a broker that does not lead a partition tells who does (KIP-951).
 const LEADER_HINTS_SINCE_VERSION: i16 = 16;
+/// A fetch that may not wait and finds no records is answered after this time at most, so that its client does not ask without a pause.
+const PAUSE_MAX: Duration = Duration::from_millis(500);
 
 /// A response and its records, as slices of the log.
+#[derive(Default)]
 struct Fetched {
     /// The response without its records.
     response: FetchResponse,
     /// The records of each partition, in the order of the response.
     records: Vec<Vec<Bytes>>,
+    /// How long the encoded response is held back.
+    pause: Duration,
 }
 
 impl Serve for FetchRequest {
@@ -58,7 +64,7 @@ impl Serve for FetchRequest {
         let Call { shard, client, permissions, reply_to, began } = call;
         let Fetching { sessions, waiting, .. } = fetching;
         let is_from_follower = follower(&request).is_some();
-        let (Fetched { mut response, records }, memory) =
+        let (Fetched { mut response, records, pause }, memory) =
             handle(shard, client, permissions, sessions, waiting, request).await;
         if !is_from_follower {
             response.throttle_time_ms = enforce::charge(shard, client, &[Kind::Request], || 0);
@@ -66,10 +72,17 @@ impl Serve for FetchRequest {
         }
         let response = Response::of::<Self>(response);
         let reply = response.encode_fetch(shard, reply_to, is_from_follower, records, began);
-        Box::pin(ready(match (reply, memory) {
+        let reply = match (reply, memory) {
             (Reply::Parts(parts), Some(memory)) => Reply::Fetched(parts, memory),
             (reply, _) => reply,
-        }))
+        };
+        if pause.is_zero() {
+            return Box::pin(ready(reply));
+        }
+        Box::pin(async move {
+            sleep(pause).await;
+            reply
+        })
     }
 }
 
@@ -133,10 +146,11 @@ async fn handle(
     };
     let reader = reader(shard, client, &request);
     let quota = if reader.is_follower() { usize::MAX } else { client.limits.fetch_bytes_max() };
-    let max_wait_ms = if plan.may_wait && !has_long_name { request.max_wait_ms.max(0) } else { 0 };
+    let max_wait = Duration::from_millis(request.max_wait_ms.max(0) as u64);
+    let may_wait = plan.may_wait && !has_long_name || request.min_bytes <= 0;
     let limits = FetchLimits {
         min_bytes: usize::try_from(request.min_bytes).unwrap_or(0),
-        until: now().after(Duration::from_millis(max_wait_ms as u64)),
+        until: now().after(if may_wait { max_wait } else { Duration::ZERO }),
         max_bytes: (request.max_bytes.max(0) as usize)
             .min(shard.node.config.settings.fetch_bytes_max as usize)
             .min(quota),
@@ -155,7 +169,7 @@ async fn handle(
         // As in Kafka: no partitions, and no new session.
         let session_id = if plan.incremental { plan.session_id } else { 0 };
         let response = FetchResponse::default().with_session_id(session_id);
-        return (Fetched { response, records: Vec::new() }, None);
+        return (Fetched { response, ..Fetched::default() }, None);
     }
     if !is_follower && client.version <= KAFKA_GO_VERSION {
         for (place, read) in plan.places.due().zip(&mut reads) {
@@ -165,11 +179,19 @@ async fn handle(
             }
         }
     }
+    let pauses = !may_wait && reads.iter().all(has_nothing_to_tell);
     let mut fetched = respond(&mut plan, reads, isolation);
+    if pauses {
+        fetched.pause = max_wait.min(PAUSE_MAX);
+    }
     if client.version >= LEADER_HINTS_SINCE_VERSION {
         tell_leaders(shard, client, &mut fetched.response);
     }
     (fetched, Some(memory))
+}
+
+fn has_nothing_to_tell(read: &ReadResult) -> bool {
+    read.as_ref().map_or_else(Refusal::is_unknown_partition, |it| it.bytes == 0 && !it.is_urgent())
 }
 
 /// Tells the partitions that these records were not sent, for their metrics.
@@ -281,7 +303,7 @@ fn key(topic: &TopicName, topic_id: Uuid, index: i32) -> PartitionKey {
 
 fn refuse(code: ErrorCode) -> (Fetched, Option<ResponseMemory>) {
     let response = FetchResponse::default().with_error_code(code as i16);
-    (Fetched { response, records: Vec::new() }, None)
+    (Fetched { response, ..Fetched::default() }, None)
 }
 
 fn respond(
@@ -321,7 +343,7 @@ fn respond(
         }
     }
     plan.places.answered(&outcomes, plan.session_id != 0);
-    Fetched { response, records }
+    Fetched { response, records, pause: Duration::ZERO }
 }
 
 fn outcome(read: &ReadResult) -> Outcome {

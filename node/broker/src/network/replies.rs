@@ -67,7 +67,7 @@ pub struct Replies {
     changed: Notify,
     /// When the current send began.
     sending: Cell<Option<Instant>>,
-    /// Bytes of the current send, without those of a fetch response.
+    /// Bytes of the current send, without the records of a fetch response.
     uncounted: Cell<usize>,
     /// The memory held by the records in the current send.
     memory: RefCell<Option<ResponseMemory>>,
@@ -90,7 +90,7 @@ impl Replies {
         self.sending.get()
     }
 
-    /// Bytes of the current send that no budget counts: all but a fetch response.
+    /// Bytes of the current send that no budget counts: all but the records of a fetch response.
     pub fn uncounted_bytes(&self) -> usize {
         self.uncounted.get()
     }
@@ -156,7 +156,8 @@ impl Replies {
             }
             let sent = batch.held.len();
             self.sending.set(Some(turn_began()));
-            self.uncounted.set(if batch.memory.is_none() { batch.bytes } else { 0 });
+            let counted = batch.memory.as_ref().map_or(0, ResponseMemory::bytes);
+            self.uncounted.set(batch.bytes.saturating_sub(counted));
             let fetched = batch.memory.is_some().then_some(fetched);
             *self.memory.borrow_mut() = batch.memory.take();
             if self.broken.borrow().is_none()

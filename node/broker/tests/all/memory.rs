@@ -315,14 +315,30 @@ fn a_session_keeps_no_name_that_is_too_long_for_a_topic() {
 }
 
 #[test]
-fn a_fetch_whose_partitions_have_no_room_does_not_wait() {
+fn a_fetch_whose_partitions_have_no_room_only_pauses() {
     let dir = fresh_dir("memory-waiting-partitions");
     let daemon = Daemon::dev(&dir, &[LEAST_MEMORY]);
     let mut client = daemon.connect();
     create_topic(&mut client, "t", 1);
     let from: Vec<_> = (0..20_000).map(|partition| ("t", partition, 0)).collect();
+    let began = Instant::now();
     let fetched = Fetch { from: &from, max_wait_ms: i32::MAX, ..Fetch::default() }.ask(&mut client);
     assert_eq!((fetched.len(), fetched[0].bytes), (from.len(), 0));
+    assert!(began.elapsed() >= Duration::from_millis(500));
+}
+
+/// Each response has 3 MB of partition headers, and no records.
+#[test]
+fn who_leaves_the_headers_of_many_partitions_unread_is_closed() {
+    let dir = fresh_dir("memory-unread-headers");
+    let mut daemon = Daemon::dev(&dir, &[LEAST_MEMORY, "socket.send.buffer.bytes=16384"]);
+    let names: Vec<_> = (0..100).map(|number| format!("{number:x<30000}")).collect();
+    let from: Vec<_> = names.iter().map(|name| (&**name, 0, 0)).collect();
+    let mut deaf: Vec<TcpStream> = (0..14).map(|_| daemon.connect()).collect();
+    for consumer in &mut deaf {
+        Fetch { from: &from, ..Fetch::default() }.send(consumer);
+    }
+    daemon.line("closed a connection: the client does not read its response, and unread responses");
 }
 
 /// All fetches arrive before the first read from disk has ended, and none reserves as much as its batch takes.

@@ -66,6 +66,11 @@ impl ResponseMemory {
         }
     }
 
+    /// The bytes that it counts, now or once the tails have released them.
+    pub fn bytes(&self) -> usize {
+        self.held.bytes() as usize + self.shared
+    }
+
     /// Waits until there are `bytes` of memory for the response's next read.
     pub async fn turn(&mut self, bytes: usize) {
         let held = self.held.budget().take(bytes as u64).await;
@@ -116,7 +121,7 @@ impl ResponseMemory {
     }
 
     fn allowed(&self) -> usize {
-        self.share().saturating_sub(self.held.bytes() as usize + self.shared)
+        self.share().saturating_sub(self.bytes())
     }
 }
 
