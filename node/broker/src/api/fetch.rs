@@ -11,7 +11,6 @@ use crate::network::replies::{Pending, Reply};
 use crate::quotas::enforce;
 use crate::shard::Shard;
 use bytes::Bytes;
-use flowstone_base::refusal::Refusal;
 use flowstone_base::session_room::SessionRoom;
 use flowstone_partition::Isolation;
 use flowstone_quotas::Kind;
@@ -25,7 +24,7 @@ use flowstone_replicas::fetch::session::{
 };
 use flowstone_replicas::traffic::add;
 use flowstone_replicas::wakes::FetchWait;
-use flowstone_runtime::{now, sleep, wall_clock};
+use flowstone_runtime::{deadline, now, wall_clock};
 use flowstone_security::permissions::Permissions;
 use flowstone_types::{NodeId, Offset, PartitionId, TOPIC_NAME_BYTES_MAX, Uuid};
 use flowstone_wire::messages::fetch_response::{
@@ -76,13 +75,11 @@ impl Serve for FetchRequest {
             (Reply::Parts(parts), Some(memory)) => Reply::Fetched(parts, memory),
             (reply, _) => reply,
         };
-        if pause.is_zero() {
-            return Box::pin(ready(reply));
+        if !pause.is_zero() {
+            // The connection reads no request meanwhile, which would hold memory that other clients need.
+            Box::pin(deadline(now().after(pause), waiting.over())).await;
         }
-        Box::pin(async move {
-            sleep(pause).await;
-            reply
-        })
+        Box::pin(ready(reply))
     }
 }
 
@@ -147,10 +144,10 @@ async fn handle(
     let reader = reader(shard, client, &request);
     let quota = if reader.is_follower() { usize::MAX } else { client.limits.fetch_bytes_max() };
     let max_wait = Duration::from_millis(request.max_wait_ms.max(0) as u64);
-    let may_wait = plan.may_wait && !has_long_name || request.min_bytes <= 0;
     let limits = FetchLimits {
         min_bytes: usize::try_from(request.min_bytes).unwrap_or(0),
-        until: now().after(if may_wait { max_wait } else { Duration::ZERO }),
+        until: now().after(max_wait),
+        may_wait: plan.may_wait && !has_long_name,
         max_bytes: (request.max_bytes.max(0) as usize)
             .min(shard.node.config.settings.fetch_bytes_max as usize)
             .min(quota),
@@ -160,7 +157,7 @@ async fn handle(
     let (isolation, is_follower) = (limits.reader.isolation(), limits.reader.is_follower());
     // The request holds its frame, and a fetch at the tail waits.
     drop(request);
-    let (mut reads, memory) =
+    let fetch::Read { results: mut reads, memory, is_early } =
         fetch::read(shard, client, permissions, waiting, plan.places, limits).await;
     let bytes = || reads.iter().flatten().map(|read| read.bytes).sum();
     if !is_follower && !enforce::admit_fetch(shard, client, bytes) {
@@ -179,19 +176,14 @@ async fn handle(
             }
         }
     }
-    let pauses = !may_wait && reads.iter().all(has_nothing_to_tell);
     let mut fetched = respond(&mut plan, reads, isolation);
-    if pauses {
+    if is_early {
         fetched.pause = max_wait.min(PAUSE_MAX);
     }
     if client.version >= LEADER_HINTS_SINCE_VERSION {
         tell_leaders(shard, client, &mut fetched.response);
     }
     (fetched, Some(memory))
-}
-
-fn has_nothing_to_tell(read: &ReadResult) -> bool {
-    read.as_ref().map_or_else(Refusal::is_unknown_partition, |it| it.bytes == 0 && !it.is_urgent())
 }
 
 /// Tells the partitions that these records were not sent, for their metrics.

@@ -18,7 +18,7 @@ use flowstone_base::refusal::Refusal;
 use flowstone_metadata::Image;
 use flowstone_replicas::fetch::memory::ResponseMemory;
 use flowstone_replicas::fetch::partition_read::{
-    Again, Attempt, Lack, ReadResult, Room, read_partition,
+    Again, Attempt, Lack, PartitionRead, ReadResult, Room, read_partition,
 };
 use flowstone_replicas::fetch::places::{Found, Place, Places, Standpoint};
 use flowstone_replicas::fetch::reader::Reader;
@@ -38,6 +38,8 @@ pub struct FetchLimits {
     pub min_bytes: usize,
     /// Stop waiting at this time.
     pub until: Instant,
+    /// Whether it may wait at all, for records or for memory. Its partitions stay in memory meanwhile.
+    pub may_wait: bool,
     /// Return at most this many bytes. Only the first batch may be larger (KIP-74).
     pub max_bytes: usize,
     /// Who fetches.
@@ -46,8 +48,17 @@ pub struct FetchLimits {
     pub is_session: bool,
 }
 
-/// Reads partitions until the limits are met. Errors and diverging logs end the wait at once. There is a result for each
-/// partition that is due in the end. The returned memory must live as long as the records.
+/// What a fetch has read.
+pub struct Read {
+    /// A result for each partition that is due in the end.
+    pub results: Vec<ReadResult>,
+    /// Must live as long as the records.
+    pub memory: ResponseMemory,
+    /// Whether the fetch has no records, and would have waited if it were allowed to.
+    pub is_early: bool,
+}
+
+/// Reads partitions until the limits are met. Errors and diverging logs end the wait at once.
 pub async fn read(
     shard: &Rc<Shard>,
     client: &Client,
@@ -55,7 +66,7 @@ pub async fn read(
     waiting: &Rc<FetchWait>,
     places: &mut Places<PartitionKey>,
     mut limits: FetchLimits,
-) -> (Vec<ReadResult>, ResponseMemory) {
+) -> Read {
     let is_follower = limits.reader.is_follower();
     if is_follower && permissions.needs_foresight() {
         Box::pin(permissions.foresee([Question::cluster(AclOperation::ClusterAction)])).await;
@@ -109,6 +120,7 @@ pub async fn read(
             shard,
             places,
             is_session: limits.is_session,
+            may_wait: limits.may_wait,
             results: Vec::with_capacity(places.due().len()),
             bytes_left: limits.max_bytes,
             found: 0,
@@ -117,14 +129,18 @@ pub async fn read(
             settled: nothing_to_wait_for || waiting.is_over() || now() >= limits.until,
             memory: ResponseMemory::new(budget, shard.store.let_go_bytes()),
         };
-        round.read(&limits.reader, limits.until).await;
-        if round.is_settled() {
+        round.read(&limits.reader, if limits.may_wait { limits.until } else { now() }).await;
+        if round.is_last() {
             let found = places.due().filter_map(|place| place.found().ok());
             found.for_each(|found| client.touches(found.owner));
             for read in round.results.iter_mut().flatten().filter(|it| !it.rests.is_empty()) {
                 round.memory.rests.append(&mut read.rests);
             }
-            return (round.results, round.memory);
+            return Read {
+                is_early: round.is_early(),
+                results: round.results,
+                memory: round.memory,
+            };
         }
         // A waiting fetch holds no memory.
         counted = round.discard();
@@ -182,6 +198,7 @@ struct Round<'a> {
     shard: &'a Shard,
     places: &'a Places<PartitionKey>,
     is_session: bool,
+    may_wait: bool,
     /// In the order of the partitions.
     results: Vec<ReadResult>,
     /// Bytes that the response has room for.
@@ -198,6 +215,15 @@ struct Round<'a> {
 impl Round<'_> {
     fn is_settled(&self) -> bool {
         self.settled || self.found >= self.min_bytes
+    }
+
+    fn is_last(&self) -> bool {
+        !self.may_wait || self.is_settled()
+    }
+
+    fn is_early(&self) -> bool {
+        let lacks_memory = || self.results.iter().flatten().any(PartitionRead::is_left_out);
+        !self.may_wait && self.found == 0 && (!self.is_settled() || lacks_memory())
     }
 
     /// Gives back the records and their memory. Returns `counted` for the next round.
@@ -256,7 +282,7 @@ impl Round<'_> {
         let mut claimed = 0_usize;
         for (place, has) in places {
             let (wanted, watch) = (&due.at(place).wanted, due.at(place).watch());
-            let needs_watch = self.is_session || !self.is_settled();
+            let needs_watch = self.is_session || !self.is_last();
             let mut room = Room {
                 bytes: self.bytes_left.saturating_sub(claimed),
                 is_empty: self.found == 0 && claimed == 0,

@@ -327,6 +327,33 @@ fn a_fetch_whose_partitions_have_no_room_only_pauses() {
     assert!(began.elapsed() >= Duration::from_millis(500));
 }
 
+/// The consumers that hold the memory are closed after 10 s, and the fetch would then get records.
+#[test]
+fn timing_a_fetch_without_room_pauses_and_does_not_wait_for_memory() {
+    const CONSUMERS: usize = 70;
+    let dir = fresh_dir("memory-no-room-no-memory");
+    let keys = [LEAST_MEMORY, "socket.send.buffer.bytes=16384"];
+    let daemon = Daemon::dev(&dir, &keys);
+    create_topic(&mut daemon.connect(), "t", 1);
+    produce(&mut daemon.connect(), "t", &[(0, batch(MIB - 100))]).unwrap();
+    assert!(daemon.end_by(Signal::TERM).success());
+    let daemon = Daemon::dev(&dir, &keys);
+    let fetch = Fetch { from: &[("t", 0, 0)], max_wait_ms: i32::MAX, ..Fetch::default() };
+    assert!(fetch.ask(&mut daemon.connect())[0].bytes > 1000 * KIB);
+    let mut deaf: Vec<TcpStream> = (0..CONSUMERS).map(|_| daemon.connect()).collect();
+    for consumer in &mut deaf {
+        fetch.send(consumer);
+    }
+    daemon.wait_for_metric(RESPONSE_MEMORY, |bytes| bytes > (28 * MIB) as f64);
+    let long_name = "x".repeat(250);
+    let from = &[("t", 0, 0), (&*long_name, 0, 0)];
+    for min_bytes in [0, 1] {
+        let began = Instant::now();
+        assert_eq!(Fetch { min_bytes, from, ..fetch }.ask(&mut daemon.connect())[0].bytes, 0);
+        assert!(began.elapsed() >= Duration::from_millis(500));
+    }
+}
+
 /// Each response has 3 MB of partition headers, and no records.
 #[test]
 fn who_leaves_the_headers_of_many_partitions_unread_is_closed() {
