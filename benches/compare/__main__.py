@@ -35,7 +35,8 @@ class Bench:
         self.rounds = options.rounds
         self.seconds = 4 if options.quick else 6
         self.spoiled_max = 0 if options.keep_spoiled else SPOILED_MAX
-        self.warm_windows_max = 14  # A JVM that has not settled after 20 s goes on as it is, and its row says so.
+        self.warm_windows_max = 14  # A broker that has not settled after 20 s goes on as it is, and its row says so.
+        self.compile_seconds_max = 0 if options.quick else 120  # A JVM whose compilers are busy gets so long.
         self.feeder = Feeder(options.feed_mib << 20)
         self.began = time.monotonic()
         self.title = ""

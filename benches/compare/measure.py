@@ -14,6 +14,7 @@ from pathlib import Path
 TICK = os.sysconf("SC_CLK_TCK")
 SECTOR = 512
 KTHREADD = 2
+COMPILER_THREADS = ("C1 CompilerThre", "C2 CompilerThre")  # Of a JVM. The kernel keeps 15 characters of a name.
 FOREIGN_SHARE_MAX = 0.05  # Of one core; more by other processes spoils a window.
 
 
@@ -26,12 +27,13 @@ def cpu_of(*pids):
     return sum(int(ticks) for pid in pids for ticks in fields_of(pid)[11:13]) / TICK
 
 
-def scheduled(pids):
-    """Nanosecond-exact seconds on a CPU of each living thread: for what uses too little to count in ticks."""
+def scheduled(pids, names=""):
+    """Nanosecond-exact seconds on a CPU of each living thread whose name begins so: for what uses too little to count in ticks."""
     seconds = {}
     for task in (task for pid in pids for task in Path(f"/proc/{pid}/task").iterdir()):
         try:
-            seconds[task.name] = int((task / "schedstat").read_text().split()[0]) / 1e9
+            if not names or (task / "comm").read_text().startswith(names):
+                seconds[task.name] = int((task / "schedstat").read_text().split()[0]) / 1e9
         except (FileNotFoundError, ProcessLookupError):
             continue  # The thread ended just now.
     return seconds

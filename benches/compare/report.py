@@ -78,7 +78,9 @@ def short(row, sample):
     if sample.get("client_per_gb") and not row.is_latency:
         parts.append(f"client {sample['client_per_gb']:.2f} CPU-s/GB")
     parts.append(f"load {sample['load']:.1f}")
-    if not sample.get("is_warm", True):
+    if sample.get("is_compiling"):
+        parts.append("the JVM still compiled, which overstates its cost")
+    elif not sample.get("is_warm", True):
         parts.append("windows did not agree")
     if not sample.get("is_cold", True):
         parts.append("not root, so caches stayed warm")

@@ -5,6 +5,7 @@ Several rows share one start of a broker, and its warm-up.
 
 import measure
 from clients import DEFAULT_BATCHES, MEGABYTES, VALUE_BYTES, Blast, ClientFailed, blast, fill, whole_run
+from jit import Compilers
 from places import CPUS, DATA
 
 WINDOW_SECONDS = 1.5
@@ -105,14 +106,15 @@ def run(bench, row, side, broker, topic):
     bench.feeder.order("rest" if row.is_latency else "give")
     clients = load.start(broker, topic)
     try:
-        warm, is_warm = [], False
-        while not is_warm and len(warm) < bench.warm_windows_max:
+        warm, is_warm, compilers = [], False, Compilers(broker.pids, WINDOWS_THAT_AGREE, bench.compile_seconds_max)
+        while not is_warm and (len(warm) < bench.warm_windows_max or compilers.are_awaited()):
             warm.append(window(bench, broker, clients, WINDOW_SECONDS))
+            compilers.look()
             last = [figures(one)[row.cost.key] for one in warm[-WINDOWS_THAT_AGREE:]]
             bench.progress(f"warming up, {last[-1]:.2f} {row.cost.title}")
             if load.writes and sum(one["counts"]["bytes"] for one in warm) > WARM_UP_BYTES_MAX:
                 break
-            is_warm = len(last) == WINDOWS_THAT_AGREE and max(last) <= min(last) * (1 + row.agree)
+            is_warm = len(last) == WINDOWS_THAT_AGREE and max(last) <= min(last) * (1 + row.agree) and not compilers.are_busy()
         bench.progress("measuring")
         seconds = row.seconds or bench.seconds
         spent = window(bench, broker, clients, seconds / 2 if bench.is_quick and row.seconds else seconds)
@@ -124,7 +126,7 @@ def run(bench, row, side, broker, topic):
             client.close()
     load.check(broker, topic, touched + counts["records"])
     blast("delete", broker, topic=topic)
-    return figures(spent) | {"resident": rss, "resident_peak": peak, "is_warm": is_warm, "raw": spent, "warm_up": warm}
+    return figures(spent) | {"resident": rss, "resident_peak": peak, "is_warm": is_warm, "raw": spent, "warm_up": warm} | compilers.figures()
 
 
 def create(broker, topic, partitions, side):
@@ -188,13 +190,14 @@ def whole_runs(bench, tool, broker, topic):
     records = tool.count(bench)
     bench.feeder.fill()
     bench.feeder.order("give")
-    warm, is_warm = [], False
-    while not is_warm and len(warm) < TOOL_RUNS_MAX:
+    warm, is_warm, compilers = [], False, Compilers(broker.pids, 1, bench.compile_seconds_max)
+    while not is_warm and (len(warm) < TOOL_RUNS_MAX or compilers.are_awaited()):
         bench.progress("warming up")
         began = measure.cpu_of(*broker.pids)
         whole_run(tool.command(broker, topic, records // 2), f"{tool.name}-warm.log")
         warm.append(measure.cpu_of(*broker.pids) - began)
-        is_warm = len(warm) > 1 and max(warm[-2:]) <= min(warm[-2:]) * (1 + TOOL_RUNS_AGREE)
+        compilers.look()
+        is_warm = len(warm) > 1 and max(warm[-2:]) <= min(warm[-2:]) * (1 + TOOL_RUNS_AGREE) and not compilers.are_busy()
     bench.progress("measuring")
     before = measure.look(broker.pids, bench.feeder.pids, DATA)
     wall, cpu, text = whole_run(tool.command(broker, topic, records), f"{tool.name}.log")
@@ -202,4 +205,4 @@ def whole_runs(bench, tool, broker, topic):
     rss, peak = measure.resident(broker.pids)
     spent |= {"counts": {"seconds": wall, "requests": 0, "records": records, "bytes": records * VALUE_BYTES}, "latency_us": {}}
     sample = figures(spent) | {"us_per_request": None, "requests_s": None, "resident": rss, "resident_peak": peak, "is_warm": is_warm}
-    return sample | tool.printed(text) | {"raw": spent, "warm_up": warm, "printed": text[-4000:]}
+    return sample | compilers.figures() | tool.printed(text) | {"raw": spent, "warm_up": warm, "printed": text[-4000:]}

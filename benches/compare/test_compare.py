@@ -4,6 +4,7 @@ import os
 import types
 
 import places  # noqa: F401 (makes tools/clients/harness importable)
+import jit
 import measure
 import printed
 import pytest
@@ -139,3 +140,19 @@ def test_the_consumers_rate_leaves_out_the_rebalance():
     assert printed.of_consumer(names + values) == {"mb_s": 250}
     with pytest.raises(ClientFailed):
         printed.of_consumer(names)
+
+
+def test_a_warm_up_waits_while_the_compilers_of_a_jvm_are_busy(monkeypatch):
+    total, compiled = iter([0, 1, 2, 3]), iter([0, 0.4, 0.41, 0.42])
+    monkeypatch.setattr(measure, "cpu_of", lambda *_: next(total))
+    monkeypatch.setattr(measure, "scheduled", lambda *_: {"9": next(compiled)})
+    compilers = jit.Compilers([1], intervals=2, seconds_max=3600)
+    for is_busy in (True, True, False):
+        compilers.look()
+        assert compilers.are_awaited() == is_busy
+
+
+def test_a_process_without_compilers_is_never_waited_for():
+    compilers = jit.Compilers([os.getpid()], intervals=1, seconds_max=3600)
+    compilers.look()
+    assert not compilers.are_busy()

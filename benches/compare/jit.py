@@ -1,0 +1,36 @@
+"""Tells whether a JVM still compiles. Its compilers share the broker's core, so its cost can hold steady at twice the final one."""
+
+import time
+from collections import deque
+
+import measure
+
+BUSY_ABOVE_SHARE = 0.03  # Of the broker's CPU time.
+
+
+class Compilers:
+    """The just-in-time compilers of some processes during a warm-up. Flowstone has none, so they are never busy there."""
+
+    def __init__(self, pids: list[int], intervals: int, seconds_max: float) -> None:
+        self.pids = pids
+        self.until = time.monotonic() + seconds_max
+        self.looks: deque[tuple[float, dict[str, float]]] = deque(maxlen=intervals + 1)
+        self.look()
+
+    def look(self) -> None:
+        """Ends an interval."""
+        self.looks.append((measure.cpu_of(*self.pids), measure.scheduled(self.pids, measure.COMPILER_THREADS)))
+
+    def are_busy(self) -> bool:
+        """Whether they were busy in the last intervals."""
+        (total_before, before), (total, threads) = self.looks[0], self.looks[-1]
+        compiled = sum(spent - before.get(thread, 0) for thread, spent in threads.items())
+        return compiled > BUSY_ABOVE_SHARE * (total - total_before)
+
+    def are_awaited(self) -> bool:
+        """Whether the warm-up continues for their sake."""
+        return self.are_busy() and time.monotonic() < self.until
+
+    def figures(self) -> dict[str, bool]:
+        """What a sample says about them."""
+        return {"is_compiling": self.are_busy()}
