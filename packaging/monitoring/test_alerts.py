@@ -1,7 +1,6 @@
 """Each alert fires while its reason lasts, alone, and clears afterwards: promtool plays two hours of each."""
 
 import json
-import os
 import re
 import subprocess
 from pathlib import Path
@@ -10,9 +9,9 @@ from typing import NamedTuple
 import boards
 import pytest
 import test_live
+from harness.places import BUILD
 
 HERE = Path(__file__).resolve().parent
-BUILD = Path(os.environ.get("FLOWSTONE_BUILD") or HERE.parent.parent / "target").resolve()
 PROMTOOL = BUILD / "tools" / "prometheus" / "usr" / "bin" / "promtool"
 # Minutes that are well, that are not, and that are well again.
 BEFORE, DURING, AFTER = 20, 40, 60

@@ -4,16 +4,14 @@ Cargo writes both builds to the same paths, so the programs are copied. Scripts 
 alone: the clients of the tests keep the OpenSSL of the host. Run tests with FIPS=1 FLOWSTONED=.../fips-programs/flowstoned.
 """
 
-import os
 import shlex
 import subprocess
 import sys
 from collections.abc import Iterator
 from contextlib import contextmanager
-from pathlib import Path
 
-REPO = Path(__file__).resolve().parent.parent.parent
-BUILD = Path(os.environ.get("FLOWSTONE_BUILD") or REPO / "target").resolve()
+from harness.places import BUILD, REPO
+
 PROGRAMS = BUILD / "fips-programs"
 CONFIG = BUILD / "tools" / "fips" / "openssl.cnf"
 FEATURES = ["--locked", "--no-default-features", "--features", "fips"]

@@ -6,8 +6,9 @@ import sys
 import tomllib
 from pathlib import Path
 
-REPO = Path(__file__).resolve().parent.parent.parent
-CACHES = Path(os.environ.get("FLOWSTONE_BUILD") or REPO / "target").resolve() / "lint"
+from harness.places import BUILD, REPO
+
+CACHES = BUILD / "lint"
 
 
 def checked() -> list[str]:
