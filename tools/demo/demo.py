@@ -21,6 +21,7 @@ sys.path.insert(0, str(Path(__file__).resolve().parent.parent / "clients"))
 from harness.broker import BrokerDied, Flowstone, chosen  # noqa: E402
 from harness.places import BUILD, free_port  # noqa: E402
 from harness.show import Wrong, end_cleanly_on_signals, say, step, timed  # noqa: E402
+from harness.until import HANG_SECONDS  # noqa: E402
 
 STATUS = Path("/var/lib/dpkg/status")
 PARTITIONS = 4
@@ -28,7 +29,7 @@ COPIES_BYTES = 96 * 1000 * 1000  # The second publication: long enough to die in
 LOAD_BYTES = 400 * 1000 * 1000
 KILL_AT = 0.4  # Of the second publication's records, acknowledged.
 METRICS = "flowstone.metrics.listener"
-SECONDS_MAX = 120  # A step that takes longer hangs.
+SECONDS_MAX = HANG_SECONDS
 
 
 def main():
@@ -222,7 +223,7 @@ def write(file, lines):
 
 def kcat_command(broker, *words):
     settings = [] if {"-C", "-G"} & set(words) else ["-X", "acks=all", "-X", "enable.idempotence=true"]
-    return ["kcat", "-b", broker.bootstrap, *settings, *(word if isinstance(word, str) else str(word) for word in words)]
+    return ["kcat", "-b", broker.bootstrap, "-m", str(SECONDS_MAX), *settings, *(word if isinstance(word, str) else str(word) for word in words)]
 
 
 def kcat(broker, *words, feed=None):

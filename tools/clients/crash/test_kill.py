@@ -16,7 +16,7 @@ from confluent_kafka import Consumer, KafkaError, KafkaException, Producer, Topi
 from confluent_kafka.admin import AdminClient, NewTopic
 
 from harness import wire
-from harness.until import until
+from harness.until import HANG_SECONDS, until
 from harness.wire import Connection, array, int32, int64, string
 
 CYCLES = int(os.environ.get("KILL_CYCLES") or 10)
@@ -207,7 +207,8 @@ def check_group(broker, committed):
         committed["acked"] = found  # The next cycle goes on from what is there.
 
 
-def test_clean_stop_and_start(new_broker):
+@pytest.mark.parametrize("limit", [HANG_SECONDS, pytest.param(15, marks=pytest.mark.timing)])
+def test_clean_stop_and_start(new_broker, limit):
     """SIGTERM under load: it ends by itself within seconds, with 0, and everything acknowledged is there."""
     broker = new_broker()
     broker.start()
@@ -224,7 +225,7 @@ def test_clean_stop_and_start(new_broker):
     writer.join(CYCLE_SECONDS_MAX)
     result[0].purge()
     result[0].flush(5)
-    assert status == (143 if broker.name == "kafka" else 0) and seconds < 15
+    assert status == (143 if broker.name == "kafka" else 0) and seconds < limit
     assert (broker.data / ".kafka_cleanshutdown").exists()
     broker.start()
     audit(broker, ledger, whole=True)

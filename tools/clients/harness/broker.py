@@ -12,6 +12,7 @@ import time
 
 from harness import wire
 from harness.places import FLOWSTONED, HERE, KAFKA_LIBS, free_port
+from harness.until import HANG_SECONDS
 
 # One node needs one replica; the rest makes tests quick: no wait before a group's first rebalance, deleted files gone after a second.
 SETTINGS = {
@@ -38,8 +39,8 @@ KAFKA_ALONE = {
 # What only Flowstone is told: several may run on this machine, and its metrics have one port by default.
 FLOWSTONE_ALONE = {"flowstone.metrics.listener": ""}
 
-START_SECONDS_MAX = 120  # Kafka takes 3 to 5 on two idle cores; a loaded machine takes its time.
-STOP_SECONDS_MAX = 120
+START_SECONDS_MAX = HANG_SECONDS  # Kafka takes 3 to 5 on two idle cores; a loaded machine takes its time.
+STOP_SECONDS_MAX = HANG_SECONDS
 
 
 class BrokerDied(Exception):
@@ -82,7 +83,7 @@ class Broker:
             if not self.alive():
                 raise BrokerDied(f"ended with {self.process.returncode} while starting:\n{self.log_tail()}")
             try:
-                wire.api_versions(self.port)
+                wire.api_versions(self.port, timeout=5)
                 return self
             except OSError:
                 time.sleep(0.02)

@@ -5,6 +5,7 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from harness.places import IS_FIPS
+from harness.until import HANG_SECONDS
 
 PASSWORD = "store-secret"
 
@@ -54,4 +55,4 @@ def new_key(key: Path) -> list[str]:
 
 
 def openssl(*words: str) -> None:
-    subprocess.run(["openssl", *words], check=True, capture_output=True, timeout=30)
+    subprocess.run(["openssl", *words], check=True, capture_output=True, timeout=HANG_SECONDS)

@@ -17,7 +17,7 @@ from harness import broker as brokers
 from harness.certificates import Authority
 from harness.places import FLOWSTONED, free_port
 from harness.tools import Tools
-from harness.until import until
+from harness.until import HANG_SECONDS, until
 
 CLUSTER_ID = "MkU3OEVBNTcwNTJENDM2Qg"
 SETTINGS = {
@@ -176,7 +176,7 @@ class Cluster:
             node.launch()
         for node in self.nodes.values():
             node.wait_for_answer()
-        until(self.replicated, WHOLE_SECONDS_MAX, "the brokers' registration")
+        until(self.replicated, HANG_SECONDS, "the brokers' registration")
 
     def close(self) -> None:
         """Ends every process at once, also a paused one. The data stay."""
@@ -226,11 +226,11 @@ class Cluster:
 
     def leaders(self, topic: str) -> list[int]:
         """The number of the leader of each partition; -1 where there is none."""
-        seen = until(lambda: self.metadata(topic), WHOLE_SECONDS_MAX, "the metadata")
+        seen = until(lambda: self.metadata(topic), HANG_SECONDS, "the metadata")
         return [partition.leader for _, partition in sorted(seen.topics[topic].partitions.items())]
 
     def leader(self, topic: str, partition: int) -> Node:
-        return self.nodes[until(lambda: max(self.leaders(topic)[partition], 0), WHOLE_SECONDS_MAX, f"a leader of {topic}-{partition}")]
+        return self.nodes[until(lambda: max(self.leaders(topic)[partition], 0), HANG_SECONDS, f"a leader of {topic}-{partition}")]
 
     def wait_for_other_leader(self, topic: str, lost: Node) -> Node:
         """Waits until `lost` leads nothing, and every partition has a leader. Returns that of partition 0."""

@@ -5,6 +5,10 @@ import subprocess
 from typing import Any
 
 from harness.places import FLOWSTONE
+from harness.until import HANG_SECONDS
+
+# The options for a command whose requests are all answered. The default is 10 s.
+PATIENT = ("--timeout", f"{HANG_SECONDS}s")
 
 
 class Command:

@@ -13,7 +13,7 @@ from confluent_kafka import Consumer, Producer, TopicPartition  # type: ignore[i
 from harness import broker as brokers
 from harness.capture import Recorder
 from harness.certificates import Authority
-from harness.command import Command
+from harness.command import PATIENT, Command
 from harness.places import FLOWSTONE, free_port
 from harness.secured import HOSTS
 
@@ -57,7 +57,7 @@ class Node(brokers.Broker):
         if not host:
             self.link = Link(remote)
         advertised = own if host else f"127.0.0.1:{self.link.port}"
-        self.cli = Command(self.bootstrap)
+        self.cli = Command(self.bootstrap, *PATIENT)
         self.client_keys = {"bootstrap.servers": advertised}
         keys = {
             "listeners": f"PLAINTEXT://{self.bootstrap},LINK://{own},CONTROLLER://127.0.0.1:{controller}",

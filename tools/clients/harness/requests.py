@@ -1,7 +1,7 @@
 """The few requests that raw tests make over and over, in old versions: create a topic, look at it, write to it, read from it."""
 
 from harness import wire
-from harness.until import until
+from harness.until import HANG_MS, until
 from harness.wire import array, data, int8, int16, int32, int64, string
 
 
@@ -17,7 +17,7 @@ def create_topic(connection, topic, partitions=2):
 
 def answer_to_create(connection, topic, partitions=1):
     """What CreateTopics v2 says of one topic: (error, message)."""
-    reply = connection.ask(wire.CREATE_TOPICS, 2, array([string(topic) + int32(partitions) + int16(1) + array([]) + array([])]) + int32(10000) + int8(0))
+    reply = connection.ask(wire.CREATE_TOPICS, 2, array([string(topic) + int32(partitions) + int16(1) + array([]) + array([])]) + int32(HANG_MS) + int8(0))
     reply.int32()  # throttle time
     ((found, error, message),) = reply.array(lambda: (reply.string(), reply.int16(), reply.string()))
     assert found == topic and reply.left() == 0
@@ -42,7 +42,7 @@ def metadata(connection, topic):
 
 def produce(connection, topic, records, version=3, acks=-1, partition=0):
     """Produce v3 to v8 of one partition: (error, base offset)."""
-    body = string(None) + int16(acks) + int32(10000) + array([string(topic) + array([int32(partition) + data(records)])])
+    body = string(None) + int16(acks) + int32(HANG_MS) + array([string(topic) + array([int32(partition) + data(records)])])
     reply = connection.ask(wire.PRODUCE, version, body)
 
     def answer():

@@ -10,7 +10,7 @@ from harness import broker as brokers
 from harness.cluster import CLUSTER_ID, WHOLE_SECONDS_MAX
 from harness.places import FLOWSTONE, free_port
 from harness.tools import Tools
-from harness.until import until
+from harness.until import HANG_SECONDS, until
 
 METADATA = "__cluster_metadata-0"
 SETTINGS = {"flowstone.shards": "1", "flowstone.memory.bytes": str(128 << 20), "broker.heartbeat.interval.ms": "500"}
@@ -55,7 +55,7 @@ class Host(brokers.Broker):
 
     def metrics(self) -> dict[str, float]:
         """Each series, with its labels."""
-        with urllib.request.urlopen(f"http://127.0.0.1:{self.metrics_port}/metrics", timeout=10) as page:
+        with urllib.request.urlopen(f"http://127.0.0.1:{self.metrics_port}/metrics", timeout=HANG_SECONDS) as page:
             lines = [line.rpartition(" ") for line in page.read().decode().splitlines() if not line.startswith("#")]
         return {series: float(value) for series, _, value in lines}
 

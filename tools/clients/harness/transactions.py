@@ -4,7 +4,9 @@ from collections.abc import Callable
 
 from confluent_kafka import OFFSET_BEGINNING, Consumer, KafkaError, KafkaException, Producer, TopicPartition  # type: ignore[import-not-found]
 
-SECONDS = 120
+from harness.until import HANG_SECONDS
+
+SECONDS = HANG_SECONDS
 
 
 def begin(bootstrap: str, transactional_id: str, timeout_ms: int = 600_000) -> Producer:

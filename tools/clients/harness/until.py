@@ -2,8 +2,12 @@
 
 import time
 
+# A wait that takes longer hangs. Tests that are not marked `timing` have no shorter limit on real time.
+HANG_SECONDS = 120
+HANG_MS = HANG_SECONDS * 1000
 
-def until(true, seconds=120, what="it", pause=0.05):
+
+def until(true, seconds=HANG_SECONDS, what="it", pause=0.05):
     """Calls `true` until it returns something true, and returns that; fails after `seconds`."""
     deadline = time.monotonic() + seconds
     while True:

@@ -7,6 +7,8 @@ import socket
 import struct
 import time
 
+from harness.until import HANG_SECONDS
+
 PRODUCE, FETCH, LIST_OFFSETS, METADATA, OFFSET_COMMIT, OFFSET_FETCH, FIND_COORDINATOR = 0, 1, 2, 3, 8, 9, 10
 JOIN_GROUP, HEARTBEAT, LEAVE_GROUP, SYNC_GROUP, DESCRIBE_GROUPS, LIST_GROUPS, API_VERSIONS, CREATE_TOPICS, DELETE_TOPICS = 11, 12, 13, 14, 15, 16, 18, 19, 20
 INIT_PRODUCER_ID = 22
@@ -58,7 +60,7 @@ class Closed(OSError):
 class Connection:
     """One TCP connection that sends raw frames and reads length-prefixed replies."""
 
-    def __init__(self, port, timeout=10):
+    def __init__(self, port, timeout=HANG_SECONDS):
         self.socket = socket.create_connection(("127.0.0.1", port), timeout=timeout)
 
     def __enter__(self):
@@ -148,7 +150,7 @@ class Reader:
         return len(self.raw) - self.at
 
 
-def api_versions(port, timeout=5):
+def api_versions(port, timeout=HANG_SECONDS):
     """{api key: (lowest, highest version)} by ApiVersions v0, which every broker since 0.10 answers."""
     with Connection(port, timeout) as connection:
         reply = connection.ask(API_VERSIONS, 0)

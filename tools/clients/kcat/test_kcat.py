@@ -7,14 +7,15 @@ import time
 import pytest
 
 from harness.places import LOOPBACK
+from harness.until import HANG_SECONDS
 
 CODECS = ["none", "gzip", "snappy", "lz4", "zstd"]
 
 
 @pytest.fixture
 def kcat(broker):
-    def run(*words, feed="", seconds=30):
-        command = ["kcat", "-b", broker.bootstrap, *map(str, words)]
+    def run(*words, feed="", seconds=HANG_SECONDS):
+        command = ["kcat", "-b", broker.bootstrap, "-m", str(seconds), *map(str, words)]
         done = subprocess.run(command, input=feed, capture_output=True, text=True, timeout=seconds, check=False)
         assert done.returncode == 0, f"{command}\n{done.stdout[-2000:]}{done.stderr[-2000:]}"
         return done.stdout

@@ -7,22 +7,27 @@ import kafka
 from kafka import KafkaAdminClient, KafkaConsumer, KafkaProducer, TopicPartition
 from kafka.admin import NewTopic
 
-bootstrap, topic, version, codec = sys.argv[1:]
+bootstrap, topic, version, codec = sys.argv[1:5]
+seconds = int(sys.argv[5])
 pin = {"bootstrap_servers": bootstrap, "api_version": tuple(map(int, version.split(".")))}
 
-admin = KafkaAdminClient(**pin)
+# Version 2 asks the controller for its versions despite the pin, and waits 2 s by default.
+probe = {"api_version_auto_timeout_ms": seconds * 1000} if kafka.__version__.startswith("2.") else {}
+admin = KafkaAdminClient(**pin, **probe, request_timeout_ms=seconds * 1000)
 # The records are from 1970, so a retention check would delete them.
 admin.create_topics([NewTopic(name=topic, num_partitions=2, replication_factor=1, topic_configs={"retention.ms": "-1"})])
-producer = KafkaProducer(**pin, acks="all", retries=10, compression_type=None if codec == "none" else codec)
+# A request must time out before its records do, which is after two minutes.
+producer = KafkaProducer(**pin, request_timeout_ms=60000, acks="all", retries=10, compression_type=None if codec == "none" else codec)
 sent = [
     producer.send(topic, key=b"k%d" % n, value=b"value %d" % n, partition=n % 2, headers=[("h", b"%d" % n)], timestamp_ms=1000 + n)
     for n in range(100)
 ]
-producer.flush(30)
-offsets = [[result.partition, result.offset] for result in (future.get(10) for future in sent)]
+producer.flush(seconds)
+offsets = [[result.partition, result.offset] for result in (future.get(seconds) for future in sent)]
 producer.close()
 
-settings = {"auto_offset_reset": "earliest", "enable_auto_commit": False, "consumer_timeout_ms": 30000}
+settings = {"auto_offset_reset": "earliest", "enable_auto_commit": False, "consumer_timeout_ms": seconds * 1000}
+settings |= {"session_timeout_ms": seconds * 1000, "request_timeout_ms": 2 * seconds * 1000}
 consumer = KafkaConsumer(topic, group_id=topic + "-group", **pin, **settings)
 got = []
 for message in consumer:

@@ -7,18 +7,24 @@ import pytest
 from aiokafka import AIOKafkaConsumer, AIOKafkaProducer, TopicPartition
 from aiokafka.admin import AIOKafkaAdminClient, NewPartitions, NewTopic
 
+from harness.until import HANG_MS, HANG_SECONDS
+
+
+def client(broker):
+    return {"bootstrap_servers": broker.bootstrap, "request_timeout_ms": HANG_MS}
+
 
 @pytest.mark.parametrize("codec", [None, "gzip", "snappy", "lz4", "zstd"])
 def test_round_trip(broker, name, codec):
     async def scenario():
-        producer = AIOKafkaProducer(bootstrap_servers=broker.bootstrap, acks="all", compression_type=codec, enable_idempotence=True)
+        producer = AIOKafkaProducer(**client(broker), acks="all", compression_type=codec, enable_idempotence=True)
         await producer.start()
         for n in range(300):
             await producer.send(name, b"value %d" % n, key=b"k", headers=[("n", b"%d" % n)], partition=0)
         await producer.stop()
-        consumer = AIOKafkaConsumer(name, bootstrap_servers=broker.bootstrap, group_id=f"{name}-group", auto_offset_reset="earliest", enable_auto_commit=False)
+        consumer = AIOKafkaConsumer(name, **client(broker), group_id=f"{name}-group", session_timeout_ms=HANG_MS, auto_offset_reset="earliest", enable_auto_commit=False)
         await consumer.start()
-        got = [await asyncio.wait_for(consumer.getone(), 20) for _ in range(300)]
+        got = [await asyncio.wait_for(consumer.getone(), HANG_SECONDS) for _ in range(300)]
         await consumer.commit()
         committed = await consumer.committed(TopicPartition(name, 0))
         await consumer.stop()
@@ -31,18 +37,18 @@ def test_round_trip(broker, name, codec):
 
 def test_admin_and_times(broker, name):
     async def scenario():
-        admin = AIOKafkaAdminClient(bootstrap_servers=broker.bootstrap)
+        admin = AIOKafkaAdminClient(**client(broker))
         await admin.start()
         await admin.create_topics([NewTopic(name, 1, 1, topic_configs={"retention.ms": "3600000"})])
         await admin.create_partitions({name: NewPartitions(2)})
         described = await admin.describe_topics([name])
-        producer = AIOKafkaProducer(bootstrap_servers=broker.bootstrap)
+        producer = AIOKafkaProducer(**client(broker))
         await producer.start()
         now = int(time.time() * 1000)
         for stamp in (now - 2000, now - 1000):
             await producer.send_and_wait(name, b"x", partition=1, timestamp_ms=stamp)
         await producer.stop()
-        consumer = AIOKafkaConsumer(bootstrap_servers=broker.bootstrap)
+        consumer = AIOKafkaConsumer(**client(broker))
         await consumer.start()
         partition = TopicPartition(name, 1)
         found = await consumer.offsets_for_times({partition: now - 1500})
@@ -61,13 +67,14 @@ def test_admin_and_times(broker, name):
 
 def test_two_members(broker, name):
     async def scenario():
-        admin = AIOKafkaAdminClient(bootstrap_servers=broker.bootstrap)
+        admin = AIOKafkaAdminClient(**client(broker))
         await admin.start()
         await admin.create_topics([NewTopic(name, 4, 1)])
         await admin.close()
-        members = [AIOKafkaConsumer(name, bootstrap_servers=broker.bootstrap, group_id=f"{name}-group", auto_offset_reset="earliest") for _ in range(2)]
+        members = [AIOKafkaConsumer(name, **client(broker), group_id=f"{name}-group", session_timeout_ms=HANG_MS, auto_offset_reset="earliest") for _ in range(2)]
         await asyncio.gather(*(member.start() for member in members))
-        for _ in range(200):
+        deadline = time.monotonic() + HANG_SECONDS
+        while time.monotonic() < deadline:
             if sorted(len(member.assignment()) for member in members) == [2, 2]:
                 break
             await asyncio.sleep(0.1)

@@ -7,7 +7,7 @@ import pytest
 from harness import wire
 from harness.batch import batch
 from harness.requests import create_topic, metadata, produce
-from harness.until import until
+from harness.until import HANG_MS, until
 from harness.wire import Connection, array, int8, int16, int32, int64, string
 
 DELETE_TOPICS, DESCRIBE_CONFIGS = wire.DELETE_TOPICS, 32
@@ -94,7 +94,7 @@ def test_no_config_keys_means_all(connection, topic, keys):
 
 def test_a_deleted_topic_has_no_message(connection, topic):
     """aiokafka's suite looks for null, not for an empty text."""
-    reply = ask_flexible(connection, DELETE_TOPICS, 5, b"\x02" + compact(topic.encode()) + int32(10000) + NO_TAGS)
+    reply = ask_flexible(connection, DELETE_TOPICS, 5, b"\x02" + compact(topic.encode()) + int32(HANG_MS) + NO_TAGS)
     reply.int32()
     assert reply.int8() == 2
     assert (compact_string(reply), reply.int16(), compact_string(reply)) == (topic, 0, None)

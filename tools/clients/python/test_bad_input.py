@@ -8,6 +8,7 @@ import random
 import socket
 import struct
 import time
+from contextlib import ExitStack
 
 import pytest
 from confluent_kafka import Consumer, TopicPartition
@@ -17,6 +18,7 @@ from harness.batch import batch, record, varint
 from harness.broker import chosen
 from harness.hostile import answer_or_end, may_close
 from harness.requests import create_topic, fetch, produce
+from harness.until import HANG_MS, HANG_SECONDS, until
 from harness.wire import Connection, array, data, int8, int16, int32, int64, string
 
 CORRUPT_MESSAGE, INVALID_TOPIC, INVALID_RECORD, MESSAGE_TOO_LARGE, UNSUPPORTED_FORMAT, UNKNOWN_SERVER_ERROR = 2, 17, 87, 10, 43, -1
@@ -37,7 +39,7 @@ def victim(broker):
     with Connection(broker.port) as connection:
         yield connection
     assert broker.alive() and broker.process.pid == process, "the broker survived"
-    with Connection(broker.port, timeout=5) as good:
+    with Connection(broker.port) as good:
         assert good.ask(wire.API_VERSIONS, 0).int16() == 0
         reply = good.ask(wire.METADATA, 1, array([]))
         assert reply.left() > 0
@@ -59,13 +61,13 @@ def topic(good, name):
 @pytest.mark.parametrize("length", [0, -1, -(2**31), 2**31 - 1, 104857601], ids=["zero", "minus-one", "lowest", "highest", "over-the-limit"])
 def test_length_prefix(victim, length):
     victim.send(struct.pack(">i", length) + b"\x00" * 64)
-    assert victim.closes_within(10)
+    assert victim.closes_within(HANG_SECONDS)
 
 
 @pytest.mark.parametrize("length", range(1, 8))
 def test_frame_shorter_than_a_header(victim, length):
     victim.frame(b"\x00\x12\x00\x00\x00\x00\x00"[:length])
-    assert victim.closes_within(10)
+    assert victim.closes_within(HANG_SECONDS)
 
 
 HELLOS = {
@@ -83,7 +85,7 @@ def test_other_protocols(victim, hello):
         victim.socket.shutdown(socket.SHUT_WR)
     except OSError:
         return  # Closed already.
-    assert victim.closes_within(10)
+    assert victim.closes_within(HANG_SECONDS)
 
 
 @pytest.mark.parametrize("api", [*range(0, 80), 999, 32767, -1, -32768])
@@ -147,12 +149,12 @@ def test_compact_counts(victim, length):
 
 def test_varint_without_an_end(victim):
     victim.frame(wire.header(wire.METADATA, 9) + b"\x00" + b"\xff" * 40)
-    assert victim.closes_within(10)
+    assert victim.closes_within(HANG_SECONDS)
 
 
 def test_strings_longer_than_the_frame(victim):
     victim.frame(int16(wire.METADATA) + int16(1) + int32(1) + int16(32767) + b"short")
-    assert victim.closes_within(10)
+    assert victim.closes_within(HANG_SECONDS)
 
 
 @pytest.mark.parametrize("round_number", range(8))
@@ -242,7 +244,7 @@ def test_lies_inside_compression(victim, topic, good, broker, lies):
     consumer = Consumer({"bootstrap.servers": broker.bootstrap, "group.id": topic, "enable.auto.commit": False, "log_level": 0})
     try:
         consumer.assign([TopicPartition(topic, 0, 0)])
-        message = consumer.poll(20)
+        message = consumer.poll(HANG_SECONDS)
         assert message is not None and message.error() is None
         assert (message.offset(), message.value()) == (0, b"fine")
     finally:
@@ -281,7 +283,7 @@ def bomb(codec):
 
 
 @pytest.mark.parametrize("codec", ["gzip", "zstd", "lz4"])
-@pytest.mark.parametrize("limit", [120, pytest.param(20, marks=pytest.mark.timing)])
+@pytest.mark.parametrize("limit", [HANG_SECONDS, pytest.param(20, marks=pytest.mark.timing)])
 def test_decompression_bombs(victim, topic, good, codec, broker, limit):
     bits, packed = bomb(codec)
     began = time.monotonic()
@@ -300,7 +302,7 @@ def test_writes_to_internal_topics(victim, good, internal):
 
 def test_names_that_are_no_names(victim, good):
     for bad in ("", ".", "..", "a/b", "../../etc", "x" * 250, "nul\x00", "sp ace"):
-        reply = good.ask(wire.CREATE_TOPICS, 2, array([string(bad) + int32(1) + int16(1) + array([]) + array([])]) + int32(5000) + int8(0))
+        reply = good.ask(wire.CREATE_TOPICS, 2, array([string(bad) + int32(1) + int16(1) + array([]) + array([])]) + int32(HANG_MS) + int8(0))
         reply.int32()
         ((_, error, _),) = reply.array(lambda: (reply.string(), reply.int16(), reply.string()))  # noqa: B023
         assert error == INVALID_TOPIC, bad
@@ -310,14 +312,15 @@ def slow_loris(port, count):
     """`count` connections that sent half a header and then nothing."""
     sockets = []
     for n in range(count):
-        one = socket.create_connection(("127.0.0.1", port), timeout=5)
+        one = socket.create_connection(("127.0.0.1", port), timeout=HANG_SECONDS)
         one.sendall(struct.pack(">i", 100)[: 1 + n % 4] + (b"\x00\x03" if n % 4 == 3 else b""))
         sockets.append(one)
     return sockets
 
 
 @pytest.mark.parametrize("count", [200, pytest.param(2000, marks=pytest.mark.whole)])
-def test_slow_loris(broker, victim, topic, good, count):
+@pytest.mark.parametrize("limit", [HANG_SECONDS, pytest.param(2, marks=pytest.mark.timing)])
+def test_slow_loris(broker, victim, topic, good, count, limit):
     """Connections that never finish a request cost the others nothing: a record goes in and out quickly while they hang."""
     hanging = slow_loris(broker.port, count)
     try:
@@ -327,7 +330,7 @@ def test_slow_loris(broker, victim, topic, good, count):
             assert produce(good, topic, batch([b"x"])) == (0, n)
             slowest = max(slowest, time.monotonic() - began)
         assert fetch(good, topic, 0)[1] == 50
-        assert slowest < 2, f"a small produce took {slowest:.2f} s beside {count} hanging connections"
+        assert slowest < limit, f"a small produce took {slowest:.2f} s beside {count} hanging connections"
     finally:
         for one in hanging:
             one.close()
@@ -349,7 +352,7 @@ def test_peers_that_go_away_in_the_middle(broker, victim, topic, good):
 @pytest.fixture(scope="module")
 def limited(run_folder):
     """A broker with the limits that an operator sets, low."""
-    settings = {"socket.request.max.bytes": "100000", "connections.max.idle.ms": "3000", "max.connections.per.ip": "20"}
+    settings = {"socket.request.max.bytes": "100000", "max.connections.per.ip": "20"}
     broker = chosen()(run_folder / "limited", settings=settings)
     broker.start()
     yield broker
@@ -359,33 +362,35 @@ def limited(run_folder):
 def test_request_max_bytes(limited):
     with Connection(limited.port) as connection:
         connection.send(struct.pack(">i", 100001) + b"\x00\x12\x00\x00")
-        assert connection.closes_within(10)
+        assert connection.closes_within(HANG_SECONDS)
     with Connection(limited.port) as connection:
         assert connection.ask(wire.API_VERSIONS, 0).int16() == 0
 
 
-def test_idle_connections_are_closed(limited):
-    with Connection(limited.port) as connection:
+def served(port):
+    """A new connection on which the broker has answered, or None if it has closed it."""
+    connection = Connection(port)
+    with may_close():
         assert connection.ask(wire.API_VERSIONS, 0).int16() == 0
-        began = time.monotonic()
-        assert connection.closes_within(15)
+        return connection
+    connection.socket.close()
+    return None
+
+
+@pytest.mark.parametrize("limit", [HANG_SECONDS, pytest.param(15, marks=pytest.mark.timing)])
+def test_idle_connections_are_closed(new_broker, limit):
+    broker = new_broker(settings={"connections.max.idle.ms": "3000"}).start()
+    began = time.monotonic()
+    with until(lambda: served(broker.port), what="an answer") as connection:
+        assert connection.closes_within(limit)
         assert time.monotonic() - began > 1.5, "not before its time"
 
 
 def test_connections_per_address(limited):
-    held, refused = [], 0
-    try:
-        for _ in range(40):
-            one = Connection(limited.port, timeout=5)
-            held.append(one)
-            try:
-                assert one.ask(wire.API_VERSIONS, 0).int16() == 0
-            except OSError:
-                refused += 1
-        assert refused == 20, f"{refused} of 40 refused where 20 are allowed"
-    finally:
-        for one in held:
-            one.socket.close()
-    time.sleep(0.5)
-    with Connection(limited.port) as connection:
-        assert connection.ask(wire.API_VERSIONS, 0).int16() == 0, "closing makes room"
+    with ExitStack() as held:
+        for number in range(20):
+            # An earlier connection counts until the broker has seen its end.
+            held.enter_context(until(lambda: served(limited.port), what=f"connection {number + 1} of the 20 that are allowed"))
+        assert [served(limited.port) for _ in range(20)] == [None] * 20
+    with until(lambda: served(limited.port), what="that closing makes room"):
+        pass

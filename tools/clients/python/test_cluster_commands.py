@@ -6,14 +6,14 @@ import time
 
 import pytest
 from harness.broker import Kafka, chosen
-from harness.command import Command
+from harness.command import PATIENT, Command
 from harness.places import free_port
 from harness.site import Site
-from harness.until import until
+from harness.until import HANG_SECONDS, until
 
 pytestmark = pytest.mark.skipif(chosen() is Kafka, reason="the nodes of a site are Flowstone's")
 
-SECONDS_MAX = 120
+SECONDS_MAX = HANG_SECONDS
 SETTINGS = {"offsets.topic.num.partitions": "1", "auto.leader.rebalance.enable": "false"}
 
 
@@ -43,6 +43,18 @@ def column(flowstone, topic, name):
 
 def failed(findings):
     return {finding["check"] for finding in findings if finding["state"] != "ok"}
+
+
+def until_it_fails(command, line, status, message):
+    """Repeats a command whose short timeout may end it with another error. Returns the seconds of the run that fails as expected."""
+
+    def attempt():
+        began = time.monotonic()
+        done = command.run(line)
+        assert done.returncode != 0, done.stdout
+        return done.returncode == status and message in done.stderr and time.monotonic() - began
+
+    return until(attempt, SECONDS_MAX, f"the error `{message}`")
 
 
 def test_replicas_move_and_leaders_return_after_a_restart(start, tmp_path):
@@ -75,7 +87,7 @@ def test_replicas_move_and_leaders_return_after_a_restart(start, tmp_path):
 
     flowstone("cluster can-stop 3 --wait")
     hosts[3].stop()
-    until(lambda: failed(flowstone("cluster health", status=1)) == {"brokers", "replicas"}, SECONDS_MAX)
+    until(lambda: (done := flowstone.run("cluster health --json")).returncode == 1 and failed(json.loads(done.stdout)) == {"brokers", "replicas"}, SECONDS_MAX)
     assert failed(flowstone("cluster can-stop 2", status=1)) == {"writable"}
     assert [(row["partition"], sorted(row["isr"])) for row in flowstone("topics describe --under-replicated")] == [(0, [2, 4]), (1, [2, 4])]
     assert "PREFERRED_LEADER_NOT_AVAILABLE" in flowstone.fails("partitions elect orders -p 1", 4)
@@ -180,7 +192,7 @@ def test_a_controller_is_replaced_and_a_lost_quorum_is_named(start):
     lost.lose_disk()
     # The active controller has heard the lost one a moment ago.
     assert failed(flowstone(f"cluster can-stop {other.number}", status=1)) == {"controllers"}
-    assert failed(Command(None)(f"cluster can-stop -c {other.properties} --allow-unavoidable", status=1)) == {"controllers"}
+    assert failed(Command(None, *PATIENT)(f"cluster can-stop -c {other.properties} --allow-unavoidable", status=1)) == {"controllers"}
     assert failed(flowstone("cluster health", status=1)) == {"controllers"}
     assert "no majority" in flowstone.fails(f"quorum remove {other.number} --yes", 1)
     assert next(row["last_heard_ms"] for row in replicas() if row["node"] == lost.number) > 3000
@@ -191,9 +203,8 @@ def test_a_controller_is_replaced_and_a_lost_quorum_is_named(start):
     flowstone(f"quorum remove {lost.number} --yes")
     flowstone("features upgrade --release-version 4.4 --yes")
     assert flowstone.changes(f"quorum unregister {lost.number}") == [{"node": lost.number}]
-    began = time.monotonic()
-    assert "does not fetch the metadata log" in Command(hosts[4].bootstrap, "--timeout", "2s").fails(add, 2)
-    assert time.monotonic() - began >= 2, "the command waits for the controller"
+    took = until_it_fails(Command(hosts[4].bootstrap, "--timeout", "2s"), add, 2, "does not fetch the metadata log")
+    assert took >= 2, "the command waits for the controller"
     lost.format("--no-initial-controllers")
     lost.start()
     until(lambda: flowstone.run(f"{add} --dry-run").returncode == 0, SECONDS_MAX)
@@ -215,7 +226,7 @@ def test_a_controller_is_replaced_and_a_lost_quorum_is_named(start):
     until(lambda: connections(hosts[4]) == want, SECONDS_MAX)
     until(lambda: connections(other) == want, SECONDS_MAX)
     impatient = Command(hosts[4].bootstrap, "--timeout", "1s")
-    until(lambda: "no answer from an active controller" in impatient.fails("topics create y", 3), SECONDS_MAX)
+    until_it_fails(impatient, "topics create y", 3, "no answer from an active controller")
     assert json.loads(until(lambda: impatient.run("cluster brokers --json").stdout, SECONDS_MAX))[0]["controller"] is None
     doctor = Command(None)
     until(lambda: "there is no active controller" in doctor.run(f"doctor -c {other.properties}").stdout, SECONDS_MAX)

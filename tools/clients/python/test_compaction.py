@@ -7,7 +7,7 @@ from confluent_kafka import OFFSET_BEGINNING, Consumer, KafkaError, Producer, To
 from confluent_kafka.admin import AdminClient, NewTopic
 from harness.broker import Kafka, copy_of
 from harness.cluster import Cluster
-from harness.command import Command
+from harness.command import PATIENT, Command
 from harness.requests import fetch
 from harness.until import until
 from harness.wire import Connection
@@ -101,7 +101,7 @@ def test_a_consumer_gets_no_empty_batches_before_a_record(eager, name):
     assert [batches_from(offset) for offset in range(4)] == [[(3, 1)]] * 4
     # The limit has room for an empty batch, and not for the record.
     assert [batches_from(offset, max_bytes=70) for offset in range(4)] == [[(3, 1)]] * 4
-    Command(eager.bootstrap)(f"configs set --topic {name} cleanup.policy=delete")
+    Command(eager.bootstrap, *PATIENT)(f"configs set --topic {name} cleanup.policy=delete")
     assert [batches_from(offset) for offset in range(4)] == [[(3, 1)]] * 4
 
 

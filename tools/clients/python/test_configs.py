@@ -10,7 +10,7 @@ from confluent_kafka.admin import AdminClient, ConfigResource
 from harness import broker as brokers
 from harness.cluster import CLUSTER_ID
 from harness.places import FLOWSTONE, free_port
-from harness.until import until
+from harness.until import HANG_SECONDS, until
 
 AS_SAVED = """\
 # Lager Süd
@@ -53,7 +53,7 @@ class StaticNode(brokers.Broker):
     def admin(self) -> AdminClient:
         """A client, once the broker is registered."""
         admin = AdminClient({"bootstrap.servers": self.bootstrap})
-        until(lambda: admin.list_topics(timeout=30).brokers, what="the broker's registration")
+        until(lambda: admin.list_topics(timeout=HANG_SECONDS).brokers, what="the broker's registration")
         return admin
 
 
@@ -67,14 +67,14 @@ def node(run_folder: Path) -> Iterator[StaticNode]:
 
 def test_latin_1_is_read(node: StaticNode) -> None:
     admin = node.admin()
-    (described,) = admin.describe_cluster(request_timeout=30).result(30).nodes
+    (described,) = admin.describe_cluster(request_timeout=HANG_SECONDS).result(HANG_SECONDS).nodes
     assert described.rack == "Süd"
 
 
 def test_a_value_may_be_twice_in_a_list(node: StaticNode) -> None:
     admin = node.admin()
-    (described,) = admin.describe_configs([ConfigResource("broker", "1")], request_timeout=30).values()
-    assert set(described.result(30)["log.cleanup.policy"].value.split(",")) == {"delete"}
+    (described,) = admin.describe_configs([ConfigResource("broker", "1")], request_timeout=HANG_SECONDS).values()
+    assert set(described.result(HANG_SECONDS)["log.cleanup.policy"].value.split(",")) == {"delete"}
 
 
 def test_a_stop_leaves_kafkas_marker_and_static_voters_start_again(node: StaticNode) -> None:
@@ -86,4 +86,4 @@ def test_a_stop_leaves_kafkas_marker_and_static_voters_start_again(node: StaticN
     assert marker["brokerEpoch"] >= 0
     node.start()
     admin = node.admin()
-    assert admin.list_topics(timeout=30).cluster_id == CLUSTER_ID
+    assert admin.list_topics(timeout=HANG_SECONDS).cluster_id == CLUSTER_ID

@@ -7,7 +7,7 @@ from confluent_kafka import OFFSET_BEGINNING, OFFSET_END, Consumer, KafkaError, 
 from confluent_kafka.admin import AdminClient, AlterConfigOpType, ConfigEntry, ConfigResource, NewPartitions, NewTopic, OffsetSpec, ResourceType
 
 from harness.places import LOOPBACK
-from harness.until import until
+from harness.until import HANG_MS, HANG_SECONDS, until
 
 CODECS = ["none", "gzip", "snappy", "lz4", "zstd"]
 
@@ -21,8 +21,8 @@ def admin(broker):
 def make_topic(admin, name):
     def make(partitions=1, **config):
         config = {key.replace("_", "."): value for key, value in config.items()}
-        admin.create_topics([NewTopic(name, partitions, 1, config=config)])[name].result(10)
-        until(lambda: name in admin.list_topics(timeout=5).topics, what="the topic in the metadata")
+        admin.create_topics([NewTopic(name, partitions, 1, config=config)])[name].result(HANG_SECONDS)
+        until(lambda: name in admin.list_topics(timeout=HANG_SECONDS).topics, what="the topic in the metadata")
         return name
 
     return make
@@ -44,15 +44,15 @@ def produce(broker, topic, records, **settings):
                 break
             except BufferError:
                 producer.poll(0.1)
-    assert producer.flush(30) == 0
+    assert producer.flush(HANG_SECONDS) == 0
     return acked
 
 
 def consumer(broker, group, **settings):
-    return Consumer({"bootstrap.servers": broker.bootstrap, "group.id": group, "auto.offset.reset": "earliest", "session.timeout.ms": 6000} | settings)
+    return Consumer({"bootstrap.servers": broker.bootstrap, "group.id": group, "auto.offset.reset": "earliest", "session.timeout.ms": HANG_MS} | settings)
 
 
-def read(reader, count, seconds=20):
+def read(reader, count, seconds=HANG_SECONDS):
     """The next `count` messages."""
     messages, deadline = [], time.monotonic() + seconds
     while len(messages) < count:
@@ -91,7 +91,7 @@ def test_acks(broker, make_topic, acks):
     topic = make_topic()
     produce(broker, topic, [(None, b"x", None, 0)] * 50, acks=acks)
     reader = consumer(broker, f"{topic}-group")
-    until(lambda: reader.get_watermark_offsets(TopicPartition(topic, 0), timeout=5) == (0, 50), what="50 records in the log")
+    until(lambda: reader.get_watermark_offsets(TopicPartition(topic, 0), timeout=HANG_SECONDS) == (0, 50), what="50 records in the log")
     reader.close()
 
 
@@ -114,13 +114,13 @@ def test_timestamps(broker, make_topic):
     producer = Producer({"bootstrap.servers": broker.bootstrap})
     for stamp in (before - 3000, before - 2000, before - 1000):
         producer.produce(topic, b"x", timestamp=stamp, partition=0)
-    producer.flush(10)
+    producer.flush(HANG_SECONDS)
     reader = consumer(broker, f"{topic}-group")
     reader.assign([TopicPartition(topic, 0, OFFSET_BEGINNING)])
     assert [m.timestamp()[1] for m in read(reader, 3)] == [before - 3000, before - 2000, before - 1000]
 
     def first_at(stamp):
-        (found,) = reader.offsets_for_times([TopicPartition(topic, 0, stamp)], timeout=10)
+        (found,) = reader.offsets_for_times([TopicPartition(topic, 0, stamp)], timeout=HANG_SECONDS)
         return found.offset
 
     assert [first_at(before - 5000), first_at(before - 2500), first_at(before - 2000), first_at(before - 1000)] == [0, 1, 1, 2]
@@ -132,7 +132,7 @@ def test_log_append_time(broker, make_topic):
     topic = make_topic(message_timestamp_type="LogAppendTime")
     producer = Producer({"bootstrap.servers": broker.bootstrap})
     producer.produce(topic, b"x", timestamp=1000)
-    producer.flush(10)
+    producer.flush(HANG_SECONDS)
     reader = consumer(broker, f"{topic}-group")
     reader.subscribe([topic])
     (message,) = read(reader, 1)
@@ -174,7 +174,7 @@ def test_commit_and_go_on(broker, make_topic):
     first.commit(offsets=[TopicPartition(topic, 0, 5, metadata="five, by hand")], asynchronous=False)
     first.close()
     second = consumer(broker, f"{topic}-group")
-    (committed,) = second.committed([TopicPartition(topic, 0)], timeout=10)
+    (committed,) = second.committed([TopicPartition(topic, 0)], timeout=HANG_SECONDS)
     assert (committed.offset, committed.metadata) == (5, "five, by hand")
     second.subscribe([topic])
     assert int(read(second, 1)[0].value()) == 5
@@ -204,7 +204,7 @@ def test_rebalance(broker, make_topic, strategy):
 def test_static_member_comes_back_to_its_partitions(broker, make_topic):
     topic = make_topic(partitions=4)
     group = f"{topic}-group"
-    ask = [{"group.instance.id": f"i{n}", "partition.assignment.strategy": "range", "session.timeout.ms": 30000} for n in range(2)]
+    ask = [{"group.instance.id": f"i{n}", "partition.assignment.strategy": "range"} for n in range(2)]
     members = [consumer(broker, group, **settings) for settings in ask]
     for member in members:
         member.subscribe([topic])
@@ -227,8 +227,8 @@ def test_static_member_comes_back_to_its_partitions(broker, make_topic):
 def test_member_that_dies_is_replaced(broker, make_topic):
     """Session time-out: a member that stops its heartbeats without leaving loses its partitions."""
     topic = make_topic(partitions=2)
-    settings = {"session.timeout.ms": 2000, "heartbeat.interval.ms": 500}
-    dead = consumer(broker, f"{topic}-group", **settings, **{"max.poll.interval.ms": 2000})
+    settings = {"heartbeat.interval.ms": 500}
+    dead = consumer(broker, f"{topic}-group", **settings, **{"session.timeout.ms": 2000, "max.poll.interval.ms": 2000})
     dead.subscribe([topic])
     until(lambda: dead.poll(0.1) is None and len(dead.assignment()) == 2, what="both partitions at the first")
     alive = consumer(broker, f"{topic}-group", **settings)
@@ -245,60 +245,60 @@ def test_member_that_dies_is_replaced(broker, make_topic):
 
 def test_cluster_and_topics(broker, admin, make_topic):
     topic = make_topic(partitions=3)
-    found = admin.list_topics(timeout=10)
+    found = admin.list_topics(timeout=HANG_SECONDS)
     (node,) = found.brokers.values()
     assert (node.id, node.port) == (1, broker.port) and node.host in LOOPBACK
     assert {p.id: (p.leader, p.replicas, p.isrs) for p in found.topics[topic].partitions.values()} == {n: (1, [1], [1]) for n in range(3)}
-    cluster = admin.describe_cluster().result(10)
+    cluster = admin.describe_cluster().result(HANG_SECONDS)
     assert len(cluster.cluster_id) == 22 and cluster.controller.id == 1 and [node.id for node in cluster.nodes] == [1]
 
 
 def test_create_twice_and_delete(admin, make_topic):
     topic = make_topic()
     with pytest.raises(KafkaException) as refused:
-        admin.create_topics([NewTopic(topic, 1, 1)])[topic].result(10)
+        admin.create_topics([NewTopic(topic, 1, 1)])[topic].result(HANG_SECONDS)
     assert refused.value.args[0].code() == KafkaError.TOPIC_ALREADY_EXISTS
-    admin.delete_topics([topic])[topic].result(10)
-    until(lambda: topic not in admin.list_topics(timeout=5).topics, what="the topic gone from the metadata")
+    admin.delete_topics([topic])[topic].result(HANG_SECONDS)
+    until(lambda: topic not in admin.list_topics(timeout=HANG_SECONDS).topics, what="the topic gone from the metadata")
     with pytest.raises(KafkaException) as refused:
-        admin.delete_topics([topic])[topic].result(10)
+        admin.delete_topics([topic])[topic].result(HANG_SECONDS)
     assert refused.value.args[0].code() == KafkaError.UNKNOWN_TOPIC_OR_PART
 
 
 def test_validate_only(admin, name):
-    admin.create_topics([NewTopic(name, 1, 1)], validate_only=True)[name].result(10)
-    assert name not in admin.list_topics(timeout=5).topics
+    admin.create_topics([NewTopic(name, 1, 1)], validate_only=True)[name].result(HANG_SECONDS)
+    assert name not in admin.list_topics(timeout=HANG_SECONDS).topics
 
 
 def test_create_partitions(admin, make_topic):
     topic = make_topic()
-    admin.create_partitions([NewPartitions(topic, 3)])[topic].result(10)
-    until(lambda: len(admin.list_topics(topic, timeout=5).topics[topic].partitions) == 3, what="three partitions")
+    admin.create_partitions([NewPartitions(topic, 3)])[topic].result(HANG_SECONDS)
+    until(lambda: len(admin.list_topics(topic, timeout=HANG_SECONDS).topics[topic].partitions) == 3, what="three partitions")
 
 
 def test_configs(admin, make_topic):
     topic = make_topic(retention_ms="60000")
     resource = ConfigResource(ResourceType.TOPIC, topic)
-    configs = admin.describe_configs([resource])[resource].result(10)
+    configs = admin.describe_configs([resource])[resource].result(HANG_SECONDS)
     assert configs["retention.ms"].value == "60000" and configs["cleanup.policy"].value == "delete"
     change = [ConfigEntry("max.message.bytes", "123456", incremental_operation=AlterConfigOpType.SET), ConfigEntry("retention.ms", None, incremental_operation=AlterConfigOpType.DELETE)]
     altered = ConfigResource(ResourceType.TOPIC, topic, incremental_configs=change)
-    admin.incremental_alter_configs([altered])[altered].result(10)
-    configs = admin.describe_configs([resource])[resource].result(10)
+    admin.incremental_alter_configs([altered])[altered].result(HANG_SECONDS)
+    configs = admin.describe_configs([resource])[resource].result(HANG_SECONDS)
     assert configs["max.message.bytes"].value == "123456" and configs["retention.ms"].value == "604800000"
     node = ConfigResource(ResourceType.BROKER, "1")
-    assert admin.describe_configs([node])[node].result(10)["node.id"].value == "1"
+    assert admin.describe_configs([node])[node].result(HANG_SECONDS)["node.id"].value == "1"
 
 
 def test_delete_records_and_offsets(broker, admin, make_topic):
     topic = make_topic()
     produce(broker, topic, [(None, b"x", None, 0)] * 10)
     partition = TopicPartition(topic, 0, 4)
-    assert admin.delete_records([partition])[partition].result(10).low_watermark == 4
+    assert admin.delete_records([partition])[partition].result(HANG_SECONDS).low_watermark == 4
 
     def offset(spec):
         ask = TopicPartition(topic, 0)
-        return admin.list_offsets({ask: spec})[ask].result(10).offset
+        return admin.list_offsets({ask: spec})[ask].result(HANG_SECONDS).offset
 
     assert [offset(OffsetSpec.earliest()), offset(OffsetSpec.latest())] == [4, 10]
 
@@ -311,26 +311,26 @@ def test_groups(broker, admin, make_topic):
     reader.subscribe([topic])
     read(reader, 10)
     reader.commit(asynchronous=False)
-    described = admin.describe_consumer_groups([group])[group].result(10)
+    described = admin.describe_consumer_groups([group])[group].result(HANG_SECONDS)
     (member,) = described.members
     assert (described.state.name, described.partition_assignor, member.client_id) == ("STABLE", "range", "the-reader")
     assert [(p.topic, p.partition) for p in member.assignment.topic_partitions] == [(topic, 0)]
     with pytest.raises(KafkaException) as refused:
-        admin.delete_consumer_groups([group])[group].result(10)
+        admin.delete_consumer_groups([group])[group].result(HANG_SECONDS)
     assert refused.value.args[0].code() == KafkaError.NON_EMPTY_GROUP
     reader.close()
     from confluent_kafka import ConsumerGroupTopicPartitions
 
     (offsets,) = admin.list_consumer_group_offsets([ConsumerGroupTopicPartitions(group)]).values()
-    assert [(p.topic, p.partition, p.offset) for p in offsets.result(10).topic_partitions] == [(topic, 0, 10)]
+    assert [(p.topic, p.partition, p.offset) for p in offsets.result(HANG_SECONDS).topic_partitions] == [(topic, 0, 10)]
     altered = ConsumerGroupTopicPartitions(group, [TopicPartition(topic, 0, 3)])
-    admin.alter_consumer_group_offsets([altered])[group].result(10)
+    admin.alter_consumer_group_offsets([altered])[group].result(HANG_SECONDS)
     again = consumer(broker, group)
-    assert again.committed([TopicPartition(topic, 0)], timeout=10)[0].offset == 3
+    assert again.committed([TopicPartition(topic, 0)], timeout=HANG_SECONDS)[0].offset == 3
     again.close()
-    assert group in [listed.group_id for listed in admin.list_consumer_groups().result(10).valid]
-    admin.delete_consumer_groups([group])[group].result(10)
-    assert group not in [listed.group_id for listed in admin.list_consumer_groups().result(10).valid]
+    assert group in [listed.group_id for listed in admin.list_consumer_groups().result(HANG_SECONDS).valid]
+    admin.delete_consumer_groups([group])[group].result(HANG_SECONDS)
+    assert group not in [listed.group_id for listed in admin.list_consumer_groups().result(HANG_SECONDS).valid]
 
 
 def test_message_too_large(broker, make_topic):
@@ -338,7 +338,7 @@ def test_message_too_large(broker, make_topic):
     errors = []
     producer = Producer({"bootstrap.servers": broker.bootstrap, "message.max.bytes": 2000000})
     producer.produce(topic, b"x" * 20000, on_delivery=lambda error, _: errors.append(error))
-    producer.flush(10)
+    producer.flush(HANG_SECONDS)
     assert [error.code() for error in errors] == [KafkaError.MSG_SIZE_TOO_LARGE]
 
 
@@ -350,7 +350,7 @@ def test_unknown_topic_without_auto_create(broker, name):
     reader.close()
 
 
-@pytest.mark.parametrize("limit", [120, pytest.param(3, marks=pytest.mark.timing)])
+@pytest.mark.parametrize("limit", [HANG_SECONDS, pytest.param(3, marks=pytest.mark.timing)])
 def test_long_poll_sees_a_record_at_once(broker, make_topic, limit):
     """A fetch that waits is answered when a record comes, not when its time is over."""
     topic = make_topic()
@@ -368,18 +368,18 @@ def test_long_poll_sees_a_record_at_once(broker, make_topic, limit):
 def test_many_topics_and_partitions(broker, admin, name):
     topics = [NewTopic(f"{name}-{n}", 10, 1) for n in range(50)]
     for future in admin.create_topics(topics).values():
-        future.result(30)
+        future.result(HANG_SECONDS)
     producer = Producer({"bootstrap.servers": broker.bootstrap, "linger.ms": 5})
     for n in range(50):
         for partition in range(10):
             producer.produce(f"{name}-{n}", f"{n}/{partition}".encode(), partition=partition)
-    assert producer.flush(30) == 0
+    assert producer.flush(HANG_SECONDS) == 0
     reader = consumer(broker, f"{name}-group")
     reader.subscribe([f"^{name}-.*"])
-    assert len({message.value() for message in read(reader, 500, 60)}) == 500
+    assert len({message.value() for message in read(reader, 500)}) == 500
     reader.close()
     for future in admin.delete_topics([topic.topic for topic in topics]).values():
-        future.result(30)
+        future.result(HANG_SECONDS)
 
 
 @pytest.mark.whole
@@ -389,5 +389,5 @@ def test_large_messages(broker, make_topic):
     produce(broker, topic, [(None, value, None, 0) for value in values], **{"message.max.bytes": 15000000})
     reader = consumer(broker, f"{topic}-group", **{"fetch.message.max.bytes": 100000})
     reader.subscribe([topic])
-    assert [message.value() for message in read(reader, 8, 60)] == values, "each is larger than any byte cap asked for, and still comes"
+    assert [message.value() for message in read(reader, 8)] == values, "each is larger than any byte cap asked for, and still comes"
     reader.close()

@@ -8,7 +8,7 @@ import zstandard
 from harness import wire
 from harness.batch import batch, record
 from harness.requests import create_topic, fetch, produce
-from harness.until import until
+from harness.until import HANG_MS, until
 from harness.wire import Connection, array, data, int8, int16, int32, int64, string
 
 DESCRIBE_LOG_DIRS = 35
@@ -20,7 +20,7 @@ FOR_EVER_MS = 600_000
 
 @pytest.fixture
 def connection(broker):
-    with Connection(broker.port, timeout=30) as connection:
+    with Connection(broker.port) as connection:
         yield connection
 
 
@@ -72,7 +72,7 @@ def test_lz4_with_linked_blocks_is_refused(connection, topic):
 
 def test_a_producer_goes_on_in_a_topic_that_was_created_again(connection, topic):
     assert produce(connection, topic, batch([b"a", b"b"], producer=7, epoch=0, sequence=0)) == (0, 0)
-    reply = connection.ask(wire.DELETE_TOPICS, 1, array([string(topic)]) + int32(10000))
+    reply = connection.ask(wire.DELETE_TOPICS, 1, array([string(topic)]) + int32(HANG_MS))
     assert (reply.int32(), reply.int32(), reply.string(), reply.int16()) == (0, 1, topic, 0)
     until(lambda: fetch(connection, topic, 0)[0] == UNKNOWN_TOPIC, what="the deletion")
     create_topic(connection, topic)
@@ -80,7 +80,7 @@ def test_a_producer_goes_on_in_a_topic_that_was_created_again(connection, topic)
 
 
 def test_an_empty_transactional_id_is_none(connection, topic):
-    body = string("") + int16(-1) + int32(10000) + array([string(topic) + array([int32(0) + data(batch([b"a"]))])])
+    body = string("") + int16(-1) + int32(HANG_MS) + array([string(topic) + array([int32(0) + data(batch([b"a"]))])])
     reply = connection.ask(wire.PRODUCE, 3, body)
     assert (reply.int32(), reply.string(), reply.int32(), reply.int32()) == (1, topic, 1, 0)
     assert (reply.int16(), reply.int64()) == (0, 0)

@@ -11,6 +11,7 @@ import sys
 import pytest
 
 from harness.places import CLIENTS, HERE
+from harness.until import HANG_SECONDS
 
 OLD = CLIENTS / "old-clients"
 TODAY = None
@@ -27,8 +28,8 @@ def test_round_trip(broker, name, library, version, codec):
     if library is OLD and sys.version_info >= (3, 12):
         pytest.skip("kafka-python 2.0.2 does not load in Python 3.12 and later")
     environment = os.environ | ({"PYTHONPATH": str(library)} if library else {})
-    command = [sys.executable, str(HERE / "python" / "old_client.py"), broker.bootstrap, name, version, codec]
-    done = subprocess.run(command, env=environment, capture_output=True, text=True, timeout=90, check=False)
+    command = [sys.executable, str(HERE / "python" / "old_client.py"), broker.bootstrap, name, version, codec, str(HANG_SECONDS)]
+    done = subprocess.run(command, env=environment, capture_output=True, text=True, timeout=HANG_SECONDS, check=False)
     assert done.returncode == 0, done.stderr[-3000:]
     seen = json.loads(done.stdout)
     assert seen["library"].startswith("2.0.2" if library is OLD else "3.")

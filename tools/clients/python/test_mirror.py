@@ -17,7 +17,7 @@ from confluent_kafka import Producer
 from harness import broker as brokers
 from harness import transactions
 from harness.certificates import Authority
-from harness.command import Command
+from harness.command import PATIENT, Command
 from harness.mirror import Mirror, Node, committed, produce
 from harness.places import REPO
 from harness.registry import USER_INFO, Registry
@@ -48,6 +48,7 @@ def new_mirror(sites: Sites, run_folder: Path, name: str) -> Iterator[NewMirror]
     def make(keys: dict[str, str]) -> Mirror:
         common = {"a->b.enabled": "true", "topics": f"(a[.])?{name}(-.*)?", "group.id": name, "sync.group.offsets.interval.seconds": "1"}
         made.append(Mirror(run_folder / f"{name}-{len(made)}.properties", {"a": sites[0].client_keys, "b": sites[1].client_keys}, common | keys))
+        made[-1].cli = Command(None, *PATIENT, "mirror")
         return made[-1]
 
     yield make
@@ -258,7 +259,7 @@ def mirror_with_acls(nodes: list[brokers.Broker], name: str, mode: str, keys: di
 
 
 def test_copied_acls_allow_nobody_to_write(with_acls: list[brokers.Broker], name: str) -> None:
-    (a, b), mirror = (Command(node.bootstrap) for node in with_acls), mirror_with_acls(with_acls, name, "exact")
+    (a, b), mirror = (Command(node.bootstrap, *PATIENT) for node in with_acls), mirror_with_acls(with_acls, name, "exact")
     a(f"topics create {name}")
     for principal, operation in (("ANONYMOUS", "All"), ("writer", "Write"), ("reader", "Describe")):
         a(f"acls add --principal User:{principal} --operation {operation} --topic {name}")
@@ -274,7 +275,7 @@ def test_copied_acls_allow_nobody_to_write(with_acls: list[brokers.Broker], name
 
 
 def test_a_plan_names_the_rights_that_the_target_refuses(with_acls: list[brokers.Broker], name: str) -> None:
-    (a, b), mirror = (Command(node.bootstrap) for node in with_acls), mirror_with_acls(with_acls, name, "copy")
+    (a, b), mirror = (Command(node.bootstrap, *PATIENT) for node in with_acls), mirror_with_acls(with_acls, name, "copy")
     a(f"topics create {name}")
     until(lambda: [row["state"] for row in mirror.rows("plan")] == ["new"])
     b(f"acls add --principal User:ANONYMOUS --operation Create --operation Describe --topic a.{name}")
@@ -286,7 +287,7 @@ def test_a_plan_names_the_rights_that_the_target_refuses(with_acls: list[brokers
 
 
 def test_a_named_topic_that_the_source_hides_is_reported(with_acls: list[brokers.Broker], name: str) -> None:
-    a, mirror = Command(with_acls[0].bootstrap), mirror_with_acls(with_acls, name, "exact", {"topics": f"{name}, {name}-absent"})
+    a, mirror = Command(with_acls[0].bootstrap, *PATIENT), mirror_with_acls(with_acls, name, "exact", {"topics": f"{name}, {name}-absent"})
     a(f"topics create {name}")
     a(f"acls add --principal User:other --operation All --topic {name}")
     until(lambda: f"lacks Read on the topic {name} in a" in mirror.cli.run(f"plan -c {mirror.file}").stderr)
@@ -295,7 +296,7 @@ def test_a_named_topic_that_the_source_hides_is_reported(with_acls: list[brokers
 
 
 def test_a_promotion_and_a_return_do_not_pass_over_a_missing_right(with_acls: list[brokers.Broker], name: str) -> None:
-    (a, b), first, second = (Command(node.bootstrap) for node in with_acls), f"{name}-1", f"{name}-2"
+    (a, b), first, second = (Command(node.bootstrap, *PATIENT) for node in with_acls), f"{name}-1", f"{name}-2"
     keys = {"topics": f"(a[.])?{name}-.*", "b->a.enabled": "true", "sync.topic.acls.enabled": "false"}
     mirror = mirror_with_acls(with_acls, name, "exact", keys)
     for topic in (first, second):

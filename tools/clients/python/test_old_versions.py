@@ -6,7 +6,7 @@ from harness import wire
 from harness.batch import batch, record
 from harness.places import LOOPBACK
 from harness.requests import answer_to_create, create_topic, fetch, produce
-from harness.until import until
+from harness.until import HANG_MS, until
 from harness.wire import Connection, array, data, int16, int32, int64, string
 
 UNKNOWN_TOPIC, OFFSET_OUT_OF_RANGE = 3, 1
@@ -84,7 +84,7 @@ def test_produce(connection, topic, version):
 
 
 def test_produce_without_acks_is_not_answered(connection, topic):
-    body = string(None) + int16(0) + int32(10000) + array([string(topic) + array([int32(0) + data(batch([b"quiet"]))])])
+    body = string(None) + int16(0) + int32(HANG_MS) + array([string(topic) + array([int32(0) + data(batch([b"quiet"]))])])
     connection.frame(wire.header(wire.PRODUCE, 3, 7) + body)
     reply = connection.ask(wire.API_VERSIONS, 0, correlation=8)
     assert reply.int16() == 0, "the next reply on the connection is the next request's"
@@ -137,7 +137,7 @@ def test_classic_group_in_the_first_versions(connection, topic):
 
     until(coordinator, what="the group's coordinator")
     subscription = int16(0) + array([string(topic)]) + data(None)
-    ask = string(group) + int32(10000) + string("") + string("consumer") + array([string("range") + data(subscription)])
+    ask = string(group) + int32(HANG_MS) + string("") + string("consumer") + array([string("range") + data(subscription)])
 
     def join():
         reply = connection.ask(wire.JOIN_GROUP, 0, ask)
@@ -211,7 +211,7 @@ def test_init_producer_id_v0_and_its_rules(connection, topic):
 
 def test_pipelined_requests_are_answered_in_order(connection, topic):
     for correlation in range(50):
-        body = string(None) + int16(-1) + int32(10000) + array([string(topic) + array([int32(0) + data(batch([b"%d" % correlation]))])])
+        body = string(None) + int16(-1) + int32(HANG_MS) + array([string(topic) + array([int32(0) + data(batch([b"%d" % correlation]))])])
         connection.frame(wire.header(wire.PRODUCE, 3, correlation) + body)
     for correlation in range(50):
         reply = connection.reply()

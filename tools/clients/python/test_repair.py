@@ -12,7 +12,7 @@ from harness.broker import BrokerDied, Kafka, chosen
 from harness.command import Command
 from harness.page import Operator, procedures
 from harness.site import METADATA, Host, Site
-from harness.until import until
+from harness.until import HANG_MS, until
 
 pytestmark = pytest.mark.skipif(chosen() is Kafka, reason="the procedures are Flowstone's")
 
@@ -77,8 +77,8 @@ Start = Callable[..., Cluster]
 def start(run_folder: Path, name: str) -> Iterator[Start]:
     sites = []
 
-    def make(roles: list[str], *, static: bool = False) -> Cluster:
-        sites.append(Site(run_folder / name, None, roles, SETTINGS))
+    def make(roles: list[str], *, static: bool = False, settings: dict[str, str] | None = None) -> Cluster:
+        sites.append(Site(run_folder / name, None, roles, SETTINGS | (settings or {})))
         cluster = Cluster(sites[-1])
         cluster.set_up(static=static)
         return cluster
@@ -103,7 +103,7 @@ def test_each_procedure_of_the_page_has_a_test() -> None:
 
 
 def test_a_backup_is_restored_after_all_metadata_is_lost(start: Start) -> None:
-    cluster = start(["broker,controller", "broker", "broker"])
+    cluster = start(["broker,controller", "broker", "broker"], settings={"broker.session.timeout.ms": str(HANG_MS)})
     site, flowstone = cluster.site, cluster.flowstone
     site.hosts[4] = site.brokers[0]  # `b4` on the page
     operator = Operator(site, each_node=site.brokers, each_new_disk=[])

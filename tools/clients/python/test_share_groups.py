@@ -6,7 +6,7 @@ import pytest
 from confluent_kafka import AcknowledgeType, Producer, ShareConsumer
 from confluent_kafka.admin import AdminClient, AlterConfigOpType, ConfigEntry, ConfigResource, NewTopic
 from harness.broker import Broker
-from harness.command import Command
+from harness.command import PATIENT, Command
 from harness.transactions import SECONDS, begin, write
 from harness.until import until
 
@@ -60,7 +60,7 @@ def test_released_records_return_and_aborted_ones_never_come(broker: Broker, nam
 
 
 def test_the_command_shows_resets_and_deletes_a_share_group(broker: Broker, name: str, join: Join) -> None:
-    flowstone, member = Command(broker.bootstrap), join()
+    flowstone, member = Command(broker.bootstrap, *PATIENT), join()
     for value in "first", "second":
         write(Producer({"bootstrap.servers": broker.bootstrap}), name, value)
     for message in until(lambda: list(member.poll(0.1)), SECONDS, "records"):
