@@ -1,7 +1,6 @@
 """A real node that a real Prometheus reads, for the tests of alerts and boards."""
 
 import json
-import os
 import re
 import signal
 import subprocess
@@ -12,15 +11,13 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import Any, TypeVar
 
-from harness.places import free_port
+from harness.places import BUILD, FLOWSTONE, FLOWSTONED, free_port
+from harness.until import HANG_SECONDS
 
 HERE = Path(__file__).resolve().parent
-BUILD = Path(os.environ.get("FLOWSTONE_BUILD") or HERE.parent.parent / "target").resolve()
 PROMETHEUS = BUILD / "tools" / "prometheus" / "usr" / "bin" / "prometheus"
-FLOWSTONED = Path(os.environ.get("FLOWSTONED") or BUILD / "release" / "flowstoned")
-FLOWSTONE = FLOWSTONED.with_name("flowstone")
 # More than a busy machine takes.
-PATIENCE = 120
+PATIENCE = HANG_SECONDS
 CLUSTER = "MkU3OEVBNTcwNTJENDM2Qg"
 T = TypeVar("T")
 
@@ -48,7 +45,8 @@ class Program:
         self.process: subprocess.Popen[bytes] | None = None
 
     def start(self) -> None:
-        """Starts it."""
+        """Starts it, in place of a process that still runs."""
+        self.kill()
         with self.log.open("ab") as out:
             self.process = subprocess.Popen(self.words, stdin=subprocess.DEVNULL, stdout=out, stderr=out)
 

@@ -9,7 +9,7 @@ import threading
 import time
 import urllib.parse
 import urllib.request
-from contextlib import contextmanager
+from contextlib import ExitStack, contextmanager
 from pathlib import Path
 
 import boards
@@ -75,34 +75,41 @@ class Disk:
 class Scene:
     """A node with two disks and one for its audit log, and a Prometheus."""
 
-    def __init__(self, folder):
+    def __init__(self, folder, cleanup):
+        self.disks = []
         # The metadata log is on the first.
-        self.disks = [Disk(folder / name) for name in ("first", "second", "third")]
+        for name in ("first", "second", "third"):
+            self.disks.append(Disk(folder / name))
+            cleanup.callback(subprocess.run, ["umount", folder / name], check=True)
         _, self.disk, self.audit = self.disks
         self.node = Node(folder, [disk.folder / "data" for disk in self.disks[:2]], audit=self.audit.folder / "audit")
         rules = [hastened(HERE / "alerts.yml", folder / "alerts.yml"), HERE / "kafka-names.yml", HERE / "confluent-names.yml"]
         self.prometheus = Prometheus(folder, [self.node], rules)
+        cleanup.callback(self.node.kill)
+        cleanup.callback(self.prometheus.kill)
 
     def start(self):
         self.node.serve()
         self.prometheus.start()
         self.node.run("topics", "create", "orders", "--partitions", "8")
 
-    def end(self):
-        self.prometheus.kill()
-        self.node.kill()
-        for disk in self.disks:
-            subprocess.run(["umount", disk.folder], check=True)
-
 
 @pytest.fixture(scope="module")
 def scene(tmp_path_factory):
-    scene = Scene(tmp_path_factory.mktemp("live"))
-    try:
+    with ExitStack() as cleanup:
+        scene = Scene(tmp_path_factory.mktemp("live"), cleanup)
         scene.start()
         yield scene
+
+
+@contextmanager
+def always_undone(reason):
+    """Runs the lines after the `yield` of a reason also when the test fails: the next test has the same scene."""
+    reason.__enter__()
+    try:
+        yield
     finally:
-        scene.end()
+        reason.__exit__(None, None, None)
 
 
 @contextmanager
@@ -336,7 +343,7 @@ def test_an_alert_fires_and_clears(scene, alert):
     reason, also = REASONS[alert]
     firing = lambda: scene.prometheus.alerts("firing")  # noqa: E731
     until(lambda: not scene.prometheus.alerts("firing", "pending"), firing)
-    with reason(scene):
+    with always_undone(reason(scene)):
         until(lambda: alert in firing(), firing)
         assert firing() - also == {alert}
     until(lambda: alert not in firing(), firing)
