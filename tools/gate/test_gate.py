@@ -14,6 +14,23 @@ def test_an_upper_limit_needs_a_timing_test():
     assert list(upper_limits(f"@pytest.mark.timing\ndef test_a():\n{limit}\ndef test_b():\n{limit}")) == [5]
 
 
+@pytest.mark.parametrize(
+    ("text", "lines"),
+    [
+        ("let took = began.elapsed();\nassert!(took < TWO);", [2]),
+        ("slowest = max(slowest, time.monotonic() - began)\nassert slowest <= 2", [2]),
+        ('assert!(\n    began.elapsed().as_secs() < 2,\n    "slow"\n);', [1]),
+        ("let took = began.elapsed();\nassert!(took <= limit && took > TWO);", []),
+        ("let took = now().since(began);\nassert!(took < TWO);", []),
+        ("fn a() {\n    let took = began.elapsed();\n}\nfn b(took: Duration) {\n    assert!(took < TWO);", []),
+        ("let one = a.elapsed();\nlet all = b.elapsed();\nassert!(one < all / 2);", []),
+        ('assert!(is_done, "(");\nwhile began.elapsed() < TWO {', []),
+    ],
+)
+def test_a_limit_is_found_behind_a_name_and_over_several_lines(text, lines):
+    assert list(upper_limits(text)) == lines
+
+
 def test_a_skipped_test_has_not_passed():
     assert of_rust("SKIPPED: no root\ntest result: ok. 3 passed; 1 failed; 0 ignored") == Totals(2, 1, ["no root"])
     assert of_pytest("SKIPPED [2] a.py:1: no go\n1 failed, 4 passed, 2 skipped, 1 error in 0.1s") == Totals(4, 2, ["a.py:1: no go"] * 2)

@@ -10,20 +10,45 @@ from collections.abc import Iterator
 
 from run import REPO
 
-UPPER_LIMIT = re.compile(r"assert.*(?:elapsed\(\)|monotonic\(\) *- *\w+) *<=? *(?! |limit\b|\w+_MAX\b)")
+REAL_TIME = r"elapsed\(\)(?:\.as_\w+\(\))?|(?:monotonic|perf_counter)\(\) *- *\w+"
+# A name that is given a real time, or the longest of several.
+MEASURED = re.compile(rf"\b(\w+) = (?:max\(\w+, )?[\w.]*(?:{REAL_TIME})\)?;?$")
+ALLOWED = ("limit", r"\w+_MAX", "HANG_SECONDS")
+ASSERTION = re.compile(r"\b(?:debug_|prop_)?assert\b")
+STRING_OR_COMMENT = re.compile(r""""(?:\\.|[^"\\])*"|(?<=[( ])'(?:\\.|[^'\\])*'|(?://|# ).*""")
 FUNCTION = re.compile(r"^(?:pub )?(?:async )?(?:fn|def) (\w+)")
-SOURCES = ("node", "quorum", "storage", "tls", "tools/cli", "tools/clients", "tools/fuzz", "tools/simulator")
+SOURCES = ("benches", "hybrid", "node", "quorum", "storage", "tls", "tools")
+
+
+def statement(lines: list[str], first: int) -> str:
+    """The line with this index, and those that follow while a parenthesis is open."""
+    text = ""
+    for index in range(first, len(lines)):
+        text += f" {lines[index].strip()}"
+        if text.count("(") <= text.count(")"):
+            break
+    return text
+
+
+def has_upper_limit(assertion: str, measured: list[str]) -> bool:
+    """`measured` are the names that hold a real time. A comparison of two of them is no limit."""
+    time = "|".join([REAL_TIME, *(rf"(?<![\w.]){name}" for name in measured)])
+    return bool(re.search(rf"(?:{time}) *<=? *(?![ =]|(?:{'|'.join([*ALLOWED, *measured])})\b)", assertion))
 
 
 def upper_limits(text: str) -> Iterator[int]:
-    """The numbers of the lines that have an upper limit outside a timing test."""
+    """The numbers of the lines at which an assertion with an upper limit begins, outside a timing test."""
     is_marked = is_timing = False
-    for number, line in enumerate(text.splitlines(), 1):
+    measured: list[str] = []
+    lines = [STRING_OR_COMMENT.sub("", line).rstrip() for line in text.splitlines()]
+    for index, line in enumerate(lines):
         is_marked |= line.startswith("@pytest.mark.timing")
         if function := FUNCTION.match(line.lstrip() if "fn " in line else line):
-            is_timing, is_marked = is_marked or function[1].startswith("timing_"), False
-        if not is_timing and UPPER_LIMIT.search(line):
-            yield number
+            is_timing, is_marked, measured = is_marked or function[1].startswith("timing_"), False, []
+        if name := MEASURED.search(line):
+            measured.append(name[1])
+        if not is_timing and ASSERTION.search(line) and has_upper_limit(statement(lines, index), measured):
+            yield index + 1
 
 
 def main() -> None:
