@@ -58,8 +58,7 @@ fn requests(instances: &str) -> Result<(), Failure> {
     for line in instances.lines() {
         let words: Vec<&str> = line.split(' ').collect();
         let (key, version): (i16, i16) = (words[1].parse()?, words[2].parse()?);
-        let Some(at) = Api::ALL.iter().position(|api| *api as i16 == key) else { continue };
-        let row = Api::ALL[at].row();
+        let Some(row) = Api::from_key(key).map(Api::row) else { continue };
         let frame = words[5];
         // Small ones: libFuzzer joins them.
         if words[0] != "request" || !row.serves(version) || !(60..800).contains(&frame.len()) {
@@ -73,7 +72,7 @@ fn requests(instances: &str) -> Result<(), Failure> {
         let frame =
             pairs.map(|pair| u8::from_str_radix(pair, 16)).collect::<Result<Vec<_>, _>>()?;
         let name = format!("{}-{version}", row.name.to_lowercase());
-        let choice = [at as u8, (version - row.lowest) as u8];
+        let choice = [key as u8, (version - row.lowest) as u8];
         put("request", &name, &[&choice, &frame[4..]])?;
         if key % 5 == 0 {
             put("frame", &name, &[&(frame.len() as u32).to_be_bytes(), &frame])?;

@@ -29,10 +29,12 @@ pub(crate) fn frame(data: &[u8]) {
     read(Bytes::copy_from_slice(rest));
 }
 
-/// The first two bytes choose the API and one of its versions; what follows is the rest of the frame.
+/// The first byte is the API key and the second chooses one of its versions; what follows is the rest of the frame.
 pub(crate) fn request(data: &[u8]) {
     let mut input = Input(data);
-    let row = input.one_of(Api::ALL).row();
+    let key = input.byte();
+    let row =
+        Api::from_key(key.into()).unwrap_or(Api::ALL[usize::from(key) % Api::ALL.len()]).row();
     let served = row.lowest..=row.highest;
     let version = row.lowest + i16::from(input.byte()) % served.count() as i16;
     let mut frame = (row.api as i16).to_be_bytes().to_vec();

@@ -2,6 +2,7 @@
 //! The same copies each time, so that nobody's change fails for what it did not touch; `FLOWSTONE_SEED=n` bends others,
 //! `BENT=n` makes so many copies of each file, and `make fuzz` looks for new ones.
 
+use std::collections::BTreeSet;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::{Path, PathBuf};
 
@@ -90,6 +91,18 @@ targets! {
     frame, request, response, batch, inflate, segment, journal, index, producers, checkpoint, store, raft, control, metadata, snapshot,
     json, avro, protobuf, key_file, encrypted, mirror_config, mirror_progress, mirror_fetch, backup, s3,
     config, group_records, group_requests,
+}
+
+#[test]
+fn each_file_of_requests_reaches_the_api_in_its_name() {
+    let files = corpus(flowstone_fuzz::target("request").expect("it is in the list"));
+    for row in flowstone_wire::Api::ALL.iter().map(|api| api.row()) {
+        let prefix = format!("{}-", row.name.to_lowercase());
+        let is_its = |path: &Path| path.file_name().unwrap().to_string_lossy().starts_with(&prefix);
+        let own = files.iter().filter(|(path, _)| is_its(path));
+        let keys: BTreeSet<i16> = own.map(|(_, data)| data[0].into()).collect();
+        assert_eq!(keys, [row.api as i16].into(), "corpus/request/{prefix}*");
+    }
 }
 
 /// The bound of memory is worth nothing where nobody counts.
