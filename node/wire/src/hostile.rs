@@ -199,8 +199,8 @@ fn put_varint(mut value: usize, out: &mut Vec<u8>) {
     out.push(value as u8);
 }
 
-/// xorshift64*: small, and the same on every machine.
-struct Random(u64);
+/// Makes random messages.
+struct Random(flowstone_random::Random);
 
 impl Random {
     /// Starts from `FLOWSTONE_SEED`, or from 1; prints what it started from.
@@ -210,22 +210,15 @@ impl Random {
             Err(_) => 1,
         };
         println!("{name}: FLOWSTONE_SEED={seed}");
-        Self(seed | 1)
-    }
-
-    fn next(&mut self) -> u64 {
-        self.0 ^= self.0 >> 12;
-        self.0 ^= self.0 << 25;
-        self.0 ^= self.0 >> 27;
-        self.0.wrapping_mul(0x2545_f491_4f6c_dd1d)
+        Self(flowstone_random::Random::new(seed))
     }
 
     fn below(&mut self, end: usize) -> usize {
-        (self.next() >> 33) as usize % end
+        self.0.below(end)
     }
 
     fn byte(&mut self) -> u8 {
-        (self.next() >> 40) as u8
+        self.0.bits() as u8
     }
 
     fn frame(&mut self, api: Api, version: i16) -> Vec<u8> {

@@ -1,10 +1,10 @@
 //! Properties of the assignors, on seeded groups.
 
-use crate::cluster::Dice;
 use flowstone_coordinators::{Assigned, Assignor, Subscriber};
+use flowstone_random::Random;
 
 /// Topics, and members whose previous assignments may be stale in every way.
-fn group(dice: &mut Dice, same_topics: bool) -> (Vec<i32>, Vec<Subscriber>) {
+fn group(dice: &mut Random, same_topics: bool) -> (Vec<i32>, Vec<Subscriber>) {
     let counts: Vec<i32> = (0..=dice.below(5)).map(|_| dice.below(12) as i32).collect();
     let member = |_| Subscriber {
         topics: (0..counts.len()).filter(|_| same_topics || dice.below(2) == 0).collect(),
@@ -25,7 +25,7 @@ fn group(dice: &mut Dice, same_topics: bool) -> (Vec<i32>, Vec<Subscriber>) {
 #[test]
 fn each_partition_goes_to_one_subscriber() {
     for seed in 0..500 {
-        let (counts, members) = group(&mut Dice(seed), false);
+        let (counts, members) = group(&mut Random::new(seed), false);
         for assignor in [Assignor::Uniform, Assignor::Range] {
             let shares = assignor.assign(&counts, &members);
             for (member, share) in members.iter().zip(&shares) {
@@ -48,7 +48,7 @@ fn each_partition_goes_to_one_subscriber() {
 #[test]
 fn uniform_leaves_no_move_that_would_balance_and_then_keeps_its_result() {
     for seed in 0..500 {
-        let (counts, mut members) = group(&mut Dice(seed), seed % 2 == 0);
+        let (counts, mut members) = group(&mut Random::new(seed), seed % 2 == 0);
         let shares = Assignor::Uniform.assign(&counts, &members);
         for (taker, theirs) in members.iter().zip(&shares) {
             for share in shares.iter().filter(|share| share.len() >= theirs.len() + 2) {
@@ -68,7 +68,7 @@ fn uniform_leaves_no_move_that_would_balance_and_then_keeps_its_result() {
 #[test]
 fn uniform_moves_the_fewest_partitions_among_equal_subscriptions() {
     for seed in 0..500 {
-        let (counts, members) = group(&mut Dice(seed), true);
+        let (counts, members) = group(&mut Random::new(seed), true);
         let shares = Assignor::Uniform.assign(&counts, &members);
         let kept = |(member, share): (&Subscriber, &Vec<Assigned>)| {
             share.iter().filter(|it| member.previous.contains(it)).count()

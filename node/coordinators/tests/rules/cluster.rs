@@ -88,16 +88,3 @@ pub fn seeds(count: u64) -> impl Iterator<Item = u64> {
     let first = std::env::var("FLOWSTONE_SEED").map_or(0, |seed| seed.parse().expect("a number"));
     (first..first + count).inspect(|seed| println!("FLOWSTONE_SEED={seed}"))
 }
-
-/// A random source with a seed (SplitMix64).
-pub struct Dice(pub u64);
-
-impl Dice {
-    pub fn below(&mut self, count: usize) -> usize {
-        self.0 = self.0.wrapping_add(0x9e37_79b9_7f4a_7c15);
-        let mut bits = self.0;
-        bits = (bits ^ (bits >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
-        bits = (bits ^ (bits >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
-        ((bits ^ (bits >> 31)) % count as u64) as usize
-    }
-}

@@ -1,9 +1,10 @@
 //! Seeded histories of a consumer group, with lost answers, refused writes, restarts and changing topics.
 
-use crate::cluster::{Dice, seeds};
+use crate::cluster::seeds;
 use crate::consumers::{Consumer, Consumers, assert_kafka_loads, config, joining, names};
 use crate::harness::{Coordinator, commit_by};
 use flowstone_coordinators::{Answer, Config, ConsumerHeartbeat, Error, Refusal, Request};
+use flowstone_random::Random;
 use flowstone_types::Uuid;
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -13,7 +14,7 @@ const SUBSCRIPTIONS: [&[&str]; 5] = [&TOPICS, &TOPICS, &["t"], &["u", "v"], &[]]
 struct History {
     c: Coordinator,
     config: Config,
-    dice: Dice,
+    dice: Random,
     sizes: [i32; 3],
     /// The clients that run, by their place. A static member has its place as its instance id.
     clients: BTreeMap<usize, Consumer>,
@@ -29,7 +30,7 @@ fn partitions_have_one_owner_and_the_log_has_the_state() {
         let mut history = History {
             c,
             config,
-            dice: Dice(seed),
+            dice: Random::new(seed),
             sizes: [0; 3],
             clients: BTreeMap::new(),
             started: 0,

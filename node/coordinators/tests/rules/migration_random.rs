@@ -1,10 +1,10 @@
 //! Seeded histories of a group whose members restart with either protocol, with failovers and a growing topic.
 
-use crate::cluster::Dice;
 use crate::consumers::{Consumer, Consumers, assert_kafka_loads, config, joining};
 use crate::harness::{Coordinator, TOPIC_ID, sync};
 use crate::migration::{assignment, join_owning};
 use flowstone_coordinators::{Answer, Config, ConsumerHeartbeat, Error, Joined, RequestId, Text};
+use flowstone_random::Random;
 use std::collections::{BTreeMap, BTreeSet};
 
 const PLACES: usize = 3;
@@ -12,7 +12,7 @@ const PLACES: usize = 3;
 struct History {
     c: Coordinator,
     config: Config,
-    dice: Dice,
+    dice: Random,
     partitions: i32,
     /// The clients that run, by their place. A static member has its place as its instance id.
     clients: BTreeMap<usize, Client>,
@@ -50,7 +50,7 @@ fn partitions_have_one_owner_while_members_change_their_protocol() {
         let mut history = History {
             c: Coordinator::with(config.clone()),
             config,
-            dice: Dice(seed),
+            dice: Random::new(seed),
             partitions: 3,
             clients: BTreeMap::new(),
             statics: seed as usize / 2 % (PLACES + 1),

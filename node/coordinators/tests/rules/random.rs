@@ -8,27 +8,13 @@ use bytes::Bytes;
 use flowstone_coordinators::{
     Answer, Config, DeleteGroups, Error, Refusal, Request, RequestId, Text,
 };
+use flowstone_random::Random;
 use std::collections::BTreeMap;
 
 #[test]
 fn promises_hold_whatever_happens() {
     for seed in seeds(300) {
         World::new(seed).run(600);
-    }
-}
-
-/// Knuth's 64-bit linear congruential generator; its high bits are good enough here.
-struct Lcg(u64);
-
-impl Lcg {
-    fn below(&mut self, end: u64) -> u64 {
-        self.0 =
-            self.0.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
-        (self.0 >> 33) % end
-    }
-
-    fn one_in(&mut self, count: u64) -> bool {
-        self.below(count) == 0
     }
 }
 
@@ -53,7 +39,7 @@ enum Phase {
 
 struct World {
     c: Coordinator,
-    random: Lcg,
+    random: Random,
     clients: Vec<Client>,
     /// Commits under way, in the order in which they were sent: who waits, and the offset.
     commits: Vec<(RequestId, i64)>,
@@ -72,9 +58,9 @@ struct World {
 
 impl World {
     fn new(seed: u64) -> Self {
-        let mut random = Lcg(seed);
-        let statics = random.below(4);
-        let clients = (0..2 + random.below(6))
+        let mut random = Random::new(seed);
+        let statics = random.between(0, 4);
+        let clients = (0..2 + random.between(0, 6))
             .map(|i| Client {
                 instance: (i < statics).then(|| format!("i{i}")),
                 ..Client::default()
@@ -99,10 +85,10 @@ impl World {
 
     fn run(mut self, steps: u32) {
         for _ in 0..steps {
-            match self.random.below(20) {
+            match self.random.between(0, 20) {
                 0 => {
                     let far = self.random.one_in(5);
-                    let ms = self.random.below(if far { 70_000 } else { 4_000 });
+                    let ms = self.random.between(0, if far { 70_000 } else { 4_000 });
                     self.c.pass(ms);
                 }
                 1..=3 => self.c.flush(),
@@ -114,8 +100,8 @@ impl World {
                 8 if self.random.one_in(10) => self.delete(),
                 9 if self.random.one_in(20) => self.restart(),
                 _ => {
-                    let at = self.random.below(self.clients.len() as u64) as usize;
-                    let whim = self.random.below(30);
+                    let at = self.random.between(0, self.clients.len() as u64) as usize;
+                    let whim = self.random.between(0, 30);
                     self.step_client(at, whim);
                 }
             }
@@ -260,7 +246,7 @@ impl World {
     }
 
     fn commit(&mut self) {
-        let at = self.random.below(self.clients.len() as u64) as usize;
+        let at = self.random.between(0, self.clients.len() as u64) as usize;
         let client = &self.clients[at];
         self.next_offset += 1;
         let mut request = match client.phase {

@@ -1,11 +1,11 @@
 //! The members of share groups, and the state of their partitions (KIP-932).
 
-use crate::cluster::Dice;
 use crate::harness::{Coordinator, GROUP, TOPIC_ID, commit, join};
 use flowstone_coordinators::{
     Answer, Beat, Config, DeleteGroups, Error, Initialize, Record, Refusal, Request, ShareAnswer,
     ShareHeartbeat, ShareOperation, ShareRequest,
 };
+use flowstone_random::Random;
 use flowstone_types::PartitionId;
 use std::collections::BTreeMap;
 
@@ -187,7 +187,7 @@ fn groups_of_other_types_cannot_take_the_name() {
 
 #[test]
 fn all_members_and_all_partitions_are_served_evenly() {
-    let mut dice = Dice(7);
+    let mut dice = Random::new(7);
     for partitions in [1, 2, 3, 7, 12] {
         let (mut c, _) = stable(partitions);
         for _ in 0..30 {

@@ -1,7 +1,7 @@
 //! The assignor of streams groups.
 
-use crate::cluster::Dice;
 use flowstone_coordinators::{TaskHolder, TaskSet, assign_tasks};
+use flowstone_random::Random;
 use std::collections::BTreeSet;
 
 fn members(processes: &[usize]) -> Vec<TaskHolder> {
@@ -30,7 +30,7 @@ fn few_tasks_are_spread_over_the_processes() {
 #[test]
 fn random_groups_are_complete_balanced_and_sticky() {
     for seed in 0..200 {
-        let dice = &mut Dice(seed);
+        let dice = &mut Random::new(seed);
         let set = |_| TaskSet { count: dice.below(9), is_stateful: dice.below(2) == 0 };
         let sets: Vec<_> = (0..3).map(set).collect();
         let (standbys, mut processes) = (dice.below(3), 1);

@@ -1,6 +1,6 @@
 //! The members of streams groups (KIP-1071).
 
-use crate::cluster::{Dice, seeds};
+use crate::cluster::seeds;
 use crate::consumers::{Consumers, config};
 use crate::harness::{Coordinator, GROUP, commit, join};
 use crate::streams::{
@@ -8,6 +8,7 @@ use crate::streams::{
     with_topics,
 };
 use flowstone_coordinators::{DeleteGroups, Error, OffsetCommit, Record, Refusal, Request};
+use flowstone_random::Random;
 use flowstone_streams_messages::{Endpoint, StreamsGroupHeartbeatRequest};
 use flowstone_types::NodeId;
 use std::collections::BTreeSet;
@@ -203,7 +204,7 @@ fn limits_and_old_brokers_refuse_a_join() {
 #[test]
 fn random_members_never_share_a_task_and_the_log_equals_the_memory() {
     for seed in seeds(25) {
-        let (dice, mut c) = (&mut Dice(seed), coordinator(5));
+        let (dice, mut c) = (&mut Random::new(seed), coordinator(5));
         let mut all: Vec<Thread> = Vec::new();
         for step in 0..80 {
             let at = dice.below(all.len().max(1));

@@ -1,19 +1,15 @@
 //! Random requests of current and fenced producers, with failovers, refused writes and timeouts.
 
 use crate::harness::*;
+use flowstone_random::Random;
 use flowstone_transactions::Version::{V1, V2};
 use flowstone_transactions::{Producer, RETRY, State};
 
 #[test]
 fn memory_equals_the_log_epochs_grow_and_every_transaction_ends() {
     for seed in 1..=200_u64 {
-        let mut state = seed.wrapping_mul(0x9e37_79b9_7f4a_7c15);
-        let mut below = |bound: u64| {
-            state ^= state << 13;
-            state ^= state >> 7;
-            state ^= state << 17;
-            state % bound
-        };
+        let mut random = Random::new(seed);
+        let mut below = |bound| random.between(0, bound);
         let (mut sut, first) = Harness::at_epoch(Producer::EPOCH_MAX - below(8) as i16);
         sut.config.level = below(3) as i16;
         sut.config.expiration_ms = i32::MAX;

@@ -74,7 +74,7 @@ fn every_api_has_response_shapes() {
 
 #[test]
 fn response_shapes_are_kafka_protocols() {
-    let mut random = Random(SEED);
+    let mut random = Random(flowstone_random::Random::new(SEED));
     for response in Response::all() {
         let (key, version) = (response.key, response.version);
         for _ in 0..30 {
@@ -92,7 +92,7 @@ fn response_shapes_are_kafka_protocols() {
 fn false_counts_in_responses_cost_nothing() {
     /// Longer bodies repeat the same fields.
     const OFFSETS_MAX: usize = 96;
-    let mut random = Random(SEED);
+    let mut random = Random(flowstone_random::Random::new(SEED));
     for response in Response::all() {
         let body = response.body(&mut random);
         for offset in 0..body.len().min(OFFSETS_MAX) {

@@ -3,6 +3,7 @@
 
 use crate::random::{Draw, grown, image};
 use flowstone_metadata::{Delta, Image, MetadataVersion, Topic};
+use flowstone_random::Random;
 use imbl::OrdMap;
 use proptest::prelude::*;
 use std::collections::BTreeSet;
@@ -61,7 +62,7 @@ proptest! {
     /// Records tell no less than the images do; they tell more only where something came to what it was.
     #[test]
     fn images_tell_what_changed(seed: u64, first in 0usize..150, then in 0usize..60) {
-        let mut draw = Draw(seed);
+        let mut draw = Draw(Random::new(seed));
         let before = image(MetadataVersion::LATEST, first, &mut draw);
         let (mut after, mut told) = (before.clone(), Delta::default());
         grown(&mut after, &mut told, then, &mut draw);

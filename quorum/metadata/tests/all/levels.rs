@@ -7,6 +7,7 @@ use flowstone_metadata::records::*;
 use flowstone_metadata::{Delta, Image, Loss, MetadataRecord, MetadataVersion, snapshot_file};
 use flowstone_raft::SnapshotId;
 use flowstone_raft::control::KraftVoters;
+use flowstone_random::Random;
 use flowstone_types::{LeaderEpoch, Offset, Timestamp, Uuid};
 use proptest::prelude::*;
 
@@ -167,7 +168,7 @@ proptest! {
     /// Whatever the version and the records of it: the snapshot is the image.
     #[test]
     fn a_snapshot_is_its_image_at_every_version(seed: u64, version in any_version(), count in 0usize..100) {
-        let image = image(version, count, &mut Draw(seed));
+        let image = image(version, count, &mut Draw(Random::new(seed)));
         prop_assert_eq!(image.losses_at(version), []);
         prop_assert_eq!(written(&image).unwrap(), image);
     }
@@ -176,7 +177,7 @@ proptest! {
     /// allowed has none.
     #[test]
     fn what_is_lost_is_known(seed: u64, from in any_version(), to in any_version(), count in 0usize..100) {
-        let mut draw = Draw(seed);
+        let mut draw = Draw(Random::new(seed));
         let image = image(from, count, &mut draw);
         let mut told = Image::default();
         for record in image.to_records_at(to) {

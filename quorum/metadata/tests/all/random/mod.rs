@@ -3,16 +3,16 @@
 
 use flowstone_metadata::records::*;
 use flowstone_metadata::{Delta, Image, MetadataRecord, MetadataVersion};
+use flowstone_random::Random;
 use flowstone_schema::Message;
 use flowstone_types::{NodeId, PartitionId, Uuid};
 
 /// A generator that a seed starts.
-pub struct Draw(pub u64);
+pub struct Draw(pub Random);
 
 impl Draw {
     fn next(&mut self) -> u64 {
-        self.0 = self.0.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1);
-        self.0 >> 33 ^ self.0
+        self.0.bits()
     }
 
     fn below(&mut self, end: u64) -> u64 {
