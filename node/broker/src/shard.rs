@@ -7,7 +7,7 @@
 //! it belongs to. A function that needs several parts takes them as arguments.
 
 use crate::cluster::state::Cluster;
-use crate::coordinator::runtime::Coordinators;
+use crate::coordinator::all::AllCoordinators;
 use crate::metrics::counts::ShardMetrics;
 use crate::network::open_connections::Connections;
 use crate::quotas::limits::Quotas;
@@ -15,14 +15,11 @@ use crate::shard_mail::ShardMail;
 use crate::share::partitions::Shares;
 use flowstone_base::Base;
 use flowstone_base::node::Node;
-use flowstone_coordinators::Groups;
 use flowstone_replicas::replicas::Replicas;
 use flowstone_replicas::store_room::StoreRoom;
 use flowstone_security::Security;
 use flowstone_security::audit::Audit;
-use flowstone_share::ShareStates;
 use flowstone_store::Store;
-use flowstone_transactions::Transactions;
 use std::ops::Deref;
 use std::rc::Rc;
 use std::sync::Arc;
@@ -41,12 +38,8 @@ pub struct Shard {
     pub security: Security,
     /// The connections that live here.
     pub connections: Connections,
-    /// The groups whose partition belongs to this shard.
-    pub coordinators: Rc<Coordinators<Groups>>,
-    /// The transactional ids whose partition belongs to this shard.
-    pub transactions: Rc<Coordinators<Transactions>>,
-    /// The share partitions whose state belongs to this shard.
-    pub share_states: Rc<Coordinators<ShareStates>>,
+    /// The groups, transactional ids and share group states whose partition belongs to this shard.
+    pub coordinators: AllCoordinators,
     /// The share partitions of the partitions that it leads.
     pub shares: Shares,
     /// Its work with the controller and with other brokers.
@@ -75,9 +68,7 @@ impl Shard {
             store,
             replicas: Rc::new(Replicas::new(index, node, room)),
             connections: Connections::new(node),
-            coordinators: Rc::new(Coordinators::new(Rc::clone(&base.view))),
-            transactions: Rc::new(Coordinators::new(Rc::clone(&base.view))),
-            share_states: Rc::new(Coordinators::new(Rc::clone(&base.view))),
+            coordinators: AllCoordinators::new(&base),
             shares: Shares::default(),
             cluster: Cluster::new(node, &security.tls),
             security,

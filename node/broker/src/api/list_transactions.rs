@@ -112,7 +112,7 @@ async fn list(shard: Rc<Shard>, filter: Arc<Filter>) -> Option<Vec<(Text, i64, S
             listed.push((id.clone(), found.producer.id.0, found.state));
         }
     };
-    let is_complete = shard.transactions.visit(look).await;
+    let is_complete = shard.coordinators.transactions.visit(look).await;
     is_complete.then_some(listed)
 }
 

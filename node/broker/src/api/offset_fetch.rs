@@ -222,7 +222,8 @@ async fn fetch_all(
         let (shard, (sender, coming)) = (Rc::clone(shard), local::oneshot());
         spawn(async move {
             let (places, fetches): (Vec<_>, Vec<_>) = fetches.into_iter().unzip();
-            let fetch = move |shard: &Rc<Shard>| shard.coordinators.fetch_offsets(id, fetches);
+            let fetch =
+                move |shard: &Rc<Shard>| shard.coordinators.groups.fetch_offsets(id, fetches);
             let answers = shard.call(shard.node.owner_of(id), fetch).await;
             drop(sender.send(places.into_iter().zip(answers)));
         });

@@ -5,7 +5,6 @@
 //! and a new leader does not wait for the logs of other partitions.
 
 use super::controller_link;
-use crate::coordinator::leaderships;
 use crate::daemon::{log_dirs, log_filter};
 use crate::shard::Shard;
 use flowstone_base::node::{CONTROLLER_SHARD, Node};
@@ -65,7 +64,7 @@ pub async fn take_over(shard: &Rc<Shard>, published: Published) {
     let replaced = created.flat_map(|topic| image.kept.undeletable_named(&topic.name));
     let mut ended = image.kept.ended_since(&before.kept).into_iter().chain(replaced);
     if let Some(id) = ended.find(|id| image.topics.with_id(*id).is_none()) {
-        shard.coordinators.topic_deleted(id);
+        shard.coordinators.groups.topic_deleted(id);
     }
     if to_open.is_empty() {
         return;
@@ -185,7 +184,7 @@ fn follow(shard: &Rc<Shard>, before: &Image, image: &Arc<Image>, delta: &Delta) 
             partition.brokers_changed(image);
         }
     }
-    leaderships::follow(shard);
+    shard.coordinators.follow(&shard.replicas);
     to_open
 }
 
@@ -197,7 +196,9 @@ fn start_replication(shard: &Rc<Shard>) {
     };
     let (asking, leading) = (Rc::clone(shard), Rc::clone(shard));
     let alter_partition = async move |request| controller_link::ask(&asking, request).await;
-    replication::start(context, alter_partition, move || leaderships::follow(&leading));
+    replication::start(context, alter_partition, move || {
+        leading.coordinators.follow(&leading.replicas);
+    });
 }
 
 /// Lets an open replica follow the image. If the image has another log directory for it, the controller must be told.
@@ -229,7 +230,7 @@ fn whose(image: &Image, node: &Node) -> Registration {
 
 /// Closes all replicas of the shard, because this process has lost its registration. Nothing is acknowledged any more.
 fn cease(shard: &Shard) {
-    leaderships::resign(shard);
+    shard.coordinators.resign();
     let all = shard.replicas.all();
     close(shard, all.iter().map(|partition| partition.id));
     shard.cluster.membership.is_replaced.set(true);
@@ -240,7 +241,6 @@ fn cease(shard: &Shard) {
 fn remove(shard: &Rc<Shard>, id: PartitionId) {
     for partition in close(shard, std::iter::once(id)) {
         shard.coordinators.give_up(id);
-        shard.transactions.give_up(id);
         info!(
             topic = &*partition.topic,
             partition = id.index,
@@ -334,7 +334,7 @@ async fn open_log(shard: &Shard, id: PartitionId, is_new: bool) {
         && whose(&image, node) != Registration::Other
     {
         apply(shard, &partition, told, &image);
-        leaderships::follow(shard);
+        shard.coordinators.follow(&shard.replicas);
     }
 }
 
@@ -353,8 +353,6 @@ fn delete_logs(shard: &Rc<Shard>, topic: &Topic) {
         delete_log(shard, partition);
     }
     shard.coordinators.topic_deleted(topic.id);
-    shard.transactions.forget_topic(topic.id);
-    shard.share_states.forget_topic(topic.id);
 }
 
 /// Applies the dynamic broker configs of an image to the logs.

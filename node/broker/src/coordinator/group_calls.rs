@@ -18,7 +18,7 @@ pub async fn ask_group(shard: &Rc<Shard>, group: &str, request: Request) -> Answ
 
 /// Asks the coordinator of one partition of `__consumer_offsets`.
 pub async fn ask_partition(shard: &Rc<Shard>, id: PartitionId, request: Request) -> Answer {
-    let ask = move |shard: &Rc<Shard>| shard.coordinators.ask(id, request);
+    let ask = move |shard: &Rc<Shard>| shard.coordinators.groups.ask(id, request);
     shard.call(shard.node.owner_of(id), ask).await
 }
 

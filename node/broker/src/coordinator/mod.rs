@@ -1,11 +1,11 @@
 //! The coordinators of a shard. `runtime.rs` and `log.rs` serve every kind; `groups.rs`, `transactions.rs` and
 //! `share_states.rs` connect one pure core each.
 
+pub mod all;
 pub mod group_calls;
 mod group_cluster;
 mod group_log;
 pub mod groups;
-pub mod leaderships;
 mod log;
 pub mod runtime;
 mod share_states;

@@ -9,8 +9,6 @@ use super::probe::Probe;
 use super::systemd::{self, Event};
 use super::{full_disks, log_dirs, usage_file};
 use crate::cluster::{image_changes, membership_task, quorum_task, replica_dirs, token_sweep};
-use crate::coordinator::leaderships;
-use crate::coordinator::runtime::keep_time;
 use crate::metrics::http;
 use crate::network::{connection_watch, listener, tls_renewal};
 use crate::shard::Shard;
@@ -408,9 +406,7 @@ async fn is_replaced(shard: &Shard) -> anyhow::Result<()> {
 
 /// Tasks that every shard runs while it lives.
 fn run_tasks(shard: &Rc<Shard>) {
-    spawn(keep_time(Rc::clone(&shard.coordinators), Rc::clone(&shard.life)));
-    spawn(keep_time(Rc::clone(&shard.transactions), Rc::clone(&shard.life)));
-    spawn(keep_time(Rc::clone(&shard.share_states), Rc::clone(&shard.life)));
+    shard.coordinators.start(&shard.base);
     spawn(markers::serve_coordinators(Rc::clone(shard)));
     spawn(connection_watch::watch(Rc::clone(shard)));
     let shard = Rc::clone(shard);
@@ -544,7 +540,7 @@ async fn mark_clean(node: &Node) -> anyhow::Result<()> {
 /// Closes each connection once none of its requests is under way, and the rest after [`DRAIN`].
 async fn drain(shard: Rc<Shard>) {
     shard.life.set(Stage::Stopping);
-    leaderships::resign(&shard); // Otherwise JoinGroup requests would wait for the group's next generation.
+    shard.coordinators.resign(); // Otherwise JoinGroup requests would wait for the group's next generation.
     let until = now().after(DRAIN);
     while shard.connections.len() > 0 && now() < until {
         shard.connections.for_each(|connection| connection.close_if_quiet());

@@ -24,7 +24,7 @@ impl OfTransactions {
     /// Requests go on meanwhile.
     pub async fn look(shard: &Shard) -> Self {
         let mut by_state = [0; State::ALL.len()];
-        shard.transactions.visit(|_, found| by_state[found.state as usize] += 1).await;
+        shard.coordinators.transactions.visit(|_, found| by_state[found.state as usize] += 1).await;
         let timeout_ms = i64::from(shard.view.config().settings.transaction_timeout_ms_max);
         let late_before = wall_clock().0 - timeout_ms - LATE_AFTER_MS;
         let mut late_partitions = 0;
@@ -35,7 +35,7 @@ impl OfTransactions {
         });
         Self {
             by_state,
-            ended: shard.transactions.context.shared.ended.get(),
+            ended: shard.coordinators.transactions.context.shared.ended.get(),
             verifications_failed: shard.metrics.verifications_failed.get(),
             late_partitions,
         }

@@ -52,7 +52,7 @@ pub async fn ask_here(shard: &Rc<Shard>, operations: Vec<(Key, Operation)>) -> V
         return vec![Err(ErrorCode::NotCoordinator.into()); count];
     };
     let ask = |owner: &Rc<Shard>, id, (key, operation): (Key, Operation)| {
-        owner.share_states.ask(id, &key, operation)
+        owner.coordinators.share_states.ask(id, &key, operation)
     };
     shard.on_owners(routed, ask).await
 }
@@ -92,7 +92,7 @@ async fn ask_once(shard: &Rc<Shard>, key: &Key, operation: Operation) -> Outcome
     let (id, leader) = id.zip(leader).ok_or(ErrorCode::CoordinatorNotAvailable)?;
     if leader == shard.node.id {
         let key = key.clone();
-        let ask = move |owner: &Rc<Shard>| owner.share_states.ask(id, &key, operation);
+        let ask = move |owner: &Rc<Shard>| owner.coordinators.share_states.ask(id, &key, operation);
         return shard.call(shard.node.owner_of(id), ask).await;
     }
     let to = address(&image, leader, &shard.node.config.inter_broker_listener);

@@ -22,7 +22,7 @@ pub fn partition_of(image: &Image, transactional_id: &str) -> Option<PartitionId
 pub async fn ask(shard: &Rc<Shard>, id: &str, operation: Operation) -> Result<Reply, ErrorCode> {
     let partition = partition_of(&shard.view.image(), id).ok_or(ErrorCode::NotCoordinator)?;
     let request = Request { transactional_id: Text::from(id), operation };
-    let ask = move |shard: &Rc<Shard>| shard.transactions.ask(partition, request);
+    let ask = move |shard: &Rc<Shard>| shard.coordinators.transactions.ask(partition, request);
     let answer = shard.call(shard.node.owner_of(partition), ask).await;
     // These responses have no room for a message.
     let why = match answer {
@@ -60,7 +60,8 @@ pub fn result_of(
 pub async fn describe(shard: &Rc<Shard>, id: &str) -> Result<Transaction, ErrorCode> {
     let partition = partition_of(&shard.view.image(), id).ok_or(ErrorCode::NotCoordinator)?;
     let id = Text::from(id);
-    let describe = move |shard: &Rc<Shard>| ready(shard.transactions.describe(partition, &id));
+    let describe =
+        move |shard: &Rc<Shard>| ready(shard.coordinators.transactions.describe(partition, &id));
     let found = shard.call(shard.node.owner_of(partition), describe).await;
     found.map_err(code_of)?.ok_or(ErrorCode::TransactionalIdNotFound)
 }

@@ -36,7 +36,7 @@ type Failed = (Text, i32, ErrorCode);
 /// Performs the tasks of a shard's transaction coordinators.
 pub async fn serve_coordinators(shard: Rc<Shard>) {
     loop {
-        let (coordinator, task) = shard.transactions.context.shared.next_task().await;
+        let (coordinator, task) = shard.coordinators.transactions.context.shared.next_task().await;
         let shard = Rc::clone(&shard);
         spawn(async move {
             match task {
@@ -212,7 +212,7 @@ fn append(
 ) -> Result<Committed, Refusal> {
     let partition = shard.replicas.get(id)?;
     if &*partition.topic == CONSUMER_OFFSETS {
-        return Ok(Box::pin(shard.coordinators.append_marker(id, marker)?));
+        return Ok(Box::pin(shard.coordinators.groups.append_marker(id, marker)?));
     }
     if !shard.view.settings(id.topic)?.mirror_state.is_writable() {
         // A producer can add a mirror topic to its transaction, but has no records there. The offset is the source's.

@@ -200,7 +200,7 @@ pub struct Cluster {
 
 impl OfShard {
     async fn look(shard: &Shard) -> Self {
-        let groups = shard.coordinators.figures().await;
+        let groups = shard.coordinators.groups.figures().await;
         let transactions = OfTransactions::look(shard).await;
         let partitions = shard.replicas.all();
         let partitions = partitions.iter().map(|partition| OfPartition {

@@ -149,3 +149,16 @@ fn an_added_partition_is_delivered_from_its_beginning_after_a_crash_before_its_f
         assert_eq!(delivered_from_added(&cluster, member).await, [0, 1]);
     });
 }
+
+/// Broker 4 loses the leadership and the replica in one change.
+#[test]
+fn a_share_coordinator_is_unloaded_when_its_replica_is_reassigned() {
+    play(|cluster, _| async move {
+        subscribe(&cluster).await;
+        cluster.control.keep_trace(100_000);
+        cluster.place(SHARE_GROUP_STATE, &[5]).await;
+        sleep(Duration::from_millis(100)).await;
+        let trace = cluster.control.trace();
+        assert!(trace.contains("another broker coordinates the share partitions"));
+    });
+}
