@@ -6,6 +6,7 @@ mod daemon;
 mod deleted_topics;
 mod dirs;
 mod docs;
+mod fetch_room;
 mod fetching;
 mod groups;
 mod joining;

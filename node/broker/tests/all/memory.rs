@@ -1,28 +1,42 @@
 //! The built daemon's memory for clients: bounded, and shared so that nobody is starved.
 
-use crate::daemon::client::{Fetch, batch, call, create_topic, produce, produce_body};
+use crate::daemon::client::{Fetch, batch, create_topic, produce, produce_body};
 use crate::daemon::{API_VERSIONS, Daemon, METADATA, PATIENCE, ask, frame, fresh_dir};
-use flowstone_wire::ErrorCode;
 use rustix::process::{Signal, kill_process};
 use std::io::{Read, Write};
 use std::net::TcpStream;
 use std::thread;
 use std::time::{Duration, Instant};
 
-const KIB: usize = 1024;
-const MIB: usize = 1024 * KIB;
+pub const KIB: usize = 1024;
+pub const MIB: usize = 1024 * KIB;
 /// The least that `flowstone.memory.bytes` may be.
-const LEAST_MEMORY: &str = "flowstone.memory.bytes=67108864";
-const PRODUCE: i16 = 0;
-const RESPONSE_MEMORY: &str = r#"flowstone_memory_bytes{shard="0",kind="responses"}"#;
+pub const LEAST_MEMORY: &str = "flowstone.memory.bytes=67108864";
+pub const PRODUCE: i16 = 0;
+pub const RESPONSE_MEMORY: &str = r#"flowstone_memory_bytes{shard="0",kind="responses"}"#;
 
 /// The most that a healthy client may wait beside those that misbehave.
 const SOON: Duration = Duration::from_secs(2);
 
-fn assert_within(limit: Duration, work: impl FnOnce()) {
+pub fn assert_within(limit: Duration, work: impl FnOnce()) {
     let began = Instant::now();
     work();
     assert!(began.elapsed() < limit, "{:?}", began.elapsed());
+}
+
+/// Connections that have sent a fetch, and read nothing.
+pub fn send_from_each(daemon: &Daemon, count: usize, fetch: Fetch<'_>) -> Vec<TcpStream> {
+    let mut all: Vec<TcpStream> = (0..count).map(|_| daemon.connect()).collect();
+    for consumer in &mut all {
+        fetch.send(consumer);
+    }
+    all
+}
+
+/// The same, but each response has begun before the next fetch is sent.
+fn leave_unread(daemon: &Daemon, count: usize, fetch: Fetch<'_>) -> Vec<TcpStream> {
+    let each = (0..count).flat_map(|_| send_from_each(daemon, 1, fetch));
+    each.inspect(|consumer| assert_eq!(consumer.peek(&mut [0]).unwrap(), 1)).collect()
 }
 
 /// One of the sizes that the kernel reports for the daemon's process.
@@ -223,10 +237,7 @@ fn serve_beside_unread_responses(limit: Duration) {
         }
     }
     let all: Vec<_> = (0..PARTITIONS).map(|partition| ("t", partition, 0)).collect();
-    let mut deaf: Vec<TcpStream> = (0..CONSUMERS).map(|_| daemon.connect()).collect();
-    for consumer in &mut deaf {
-        Fetch { from: &all, ..Fetch::default() }.send(consumer);
-    }
+    let _deaf = send_from_each(&daemon, CONSUMERS, Fetch { from: &all, ..Fetch::default() });
     daemon.wait_for_metric(RESPONSE_MEMORY, |bytes| bytes > MIB as f64);
     thread::sleep(Duration::from_secs(3)); // Memory that is not bounded grows meanwhile.
     for round in 0..10 {
@@ -253,11 +264,8 @@ fn unread_responses_from_the_tail_give_way_to_other_consumers() {
     let (mut client, large) = (daemon.connect(), [(0, batch(MIB - 100))]);
     create_topic(&mut client, "t", 3);
     produce(&mut client, "t", &large).unwrap();
-    let mut deaf: Vec<TcpStream> = (0..CONSUMERS).map(|_| daemon.connect()).collect();
-    for consumer in &mut deaf {
-        Fetch { from: &[("t", 0, 0)], ..Fetch::default() }.send(consumer);
-        consumer.peek(&mut [0]).unwrap();
-    }
+    let _deaf =
+        leave_unread(&daemon, CONSUMERS, Fetch { from: &[("t", 0, 0)], ..Fetch::default() });
     for _ in 0..64 {
         produce(&mut client, "t", &large).unwrap();
     }
@@ -282,12 +290,7 @@ fn small_responses_count_for_their_large_writes_once_the_tail_has_released_them(
             produce(&mut client, "t", &vec![(partition, batch(100 * KIB)); 9]).unwrap();
         }
         let last: Vec<_> = (0..PARTITIONS).map(|index| ("t", index, round * 9 + 8)).collect();
-        let mut deaf: Vec<TcpStream> = (0..consumers).map(|_| daemon.connect()).collect();
-        for consumer in &mut deaf {
-            Fetch { from: &last, ..Fetch::default() }.send(consumer);
-            consumer.peek(&mut [0]).unwrap();
-        }
-        deaf
+        leave_unread(&daemon, consumers, Fetch { from: &last, ..Fetch::default() })
     };
     // Eight consumers share the first writes, and each of the others keeps writes of its own.
     let sharing = write_and_leave_unread(0, 8);
@@ -300,60 +303,6 @@ fn small_responses_count_for_their_large_writes_once_the_tail_has_released_them(
     }
 }
 
-#[test]
-fn a_session_keeps_no_name_that_is_too_long_for_a_topic() {
-    let dir = fresh_dir("memory-session-names");
-    let daemon = Daemon::dev(&dir, &[]);
-    for (len, has_session) in [(249, true), (250, false)] {
-        let name = "x".repeat(len);
-        let request = Fetch { from: &[(&name, 0, 0)], ..Fetch::default() }.request();
-        let response = call(&mut daemon.connect(), 7, &request.with_session_epoch(0)).unwrap();
-        assert_eq!(response.session_id != 0, has_session);
-        let error = response.responses[0].partitions[0].error_code;
-        assert_eq!(error, ErrorCode::UnknownTopicOrPartition as i16);
-    }
-}
-
-#[test]
-fn a_fetch_whose_partitions_have_no_room_only_pauses() {
-    let dir = fresh_dir("memory-waiting-partitions");
-    let daemon = Daemon::dev(&dir, &[LEAST_MEMORY]);
-    let mut client = daemon.connect();
-    create_topic(&mut client, "t", 1);
-    let from: Vec<_> = (0..20_000).map(|partition| ("t", partition, 0)).collect();
-    let began = Instant::now();
-    let fetched = Fetch { from: &from, max_wait_ms: i32::MAX, ..Fetch::default() }.ask(&mut client);
-    assert_eq!((fetched.len(), fetched[0].bytes), (from.len(), 0));
-    assert!(began.elapsed() >= Duration::from_millis(500));
-}
-
-/// The consumers that hold the memory are closed after 10 s, and the fetch would then get records.
-#[test]
-fn timing_a_fetch_without_room_pauses_and_does_not_wait_for_memory() {
-    const CONSUMERS: usize = 70;
-    let dir = fresh_dir("memory-no-room-no-memory");
-    let keys = [LEAST_MEMORY, "socket.send.buffer.bytes=16384"];
-    let daemon = Daemon::dev(&dir, &keys);
-    create_topic(&mut daemon.connect(), "t", 1);
-    produce(&mut daemon.connect(), "t", &[(0, batch(MIB - 100))]).unwrap();
-    assert!(daemon.end_by(Signal::TERM).success());
-    let daemon = Daemon::dev(&dir, &keys);
-    let fetch = Fetch { from: &[("t", 0, 0)], max_wait_ms: i32::MAX, ..Fetch::default() };
-    assert!(fetch.ask(&mut daemon.connect())[0].bytes > 1000 * KIB);
-    let mut deaf: Vec<TcpStream> = (0..CONSUMERS).map(|_| daemon.connect()).collect();
-    for consumer in &mut deaf {
-        fetch.send(consumer);
-    }
-    daemon.wait_for_metric(RESPONSE_MEMORY, |bytes| bytes > (28 * MIB) as f64);
-    let long_name = "x".repeat(250);
-    let from = &[("t", 0, 0), (&*long_name, 0, 0)];
-    for min_bytes in [0, 1] {
-        let began = Instant::now();
-        assert_eq!(Fetch { min_bytes, from, ..fetch }.ask(&mut daemon.connect())[0].bytes, 0);
-        assert!(began.elapsed() >= Duration::from_millis(500));
-    }
-}
-
 /// Each response has 3 MB of partition headers, and no records.
 #[test]
 fn who_leaves_the_headers_of_many_partitions_unread_is_closed() {
@@ -361,10 +310,7 @@ fn who_leaves_the_headers_of_many_partitions_unread_is_closed() {
     let mut daemon = Daemon::dev(&dir, &[LEAST_MEMORY, "socket.send.buffer.bytes=16384"]);
     let names: Vec<_> = (0..100).map(|number| format!("{number:x<30000}")).collect();
     let from: Vec<_> = names.iter().map(|name| (&**name, 0, 0)).collect();
-    let mut deaf: Vec<TcpStream> = (0..14).map(|_| daemon.connect()).collect();
-    for consumer in &mut deaf {
-        Fetch { from: &from, ..Fetch::default() }.send(consumer);
-    }
+    let _deaf = send_from_each(&daemon, 14, Fetch { from: &from, ..Fetch::default() });
     daemon.line("closed a connection: the client does not read its response, and unread responses");
 }
 

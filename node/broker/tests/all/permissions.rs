@@ -3,7 +3,7 @@
 //! The administrator and the user are both `User:ANONYMOUS`. Their ACLs differ by host: all of 127.0.0.0/8 is this one.
 
 use crate::daemon::opa::{self, OPA, decision};
-use crate::daemon::{Daemon, PATIENCE, ask, fresh_dir};
+use crate::daemon::{Daemon, PATIENCE, PATIENCE_MS, ask, fresh_dir};
 use bytes::{Buf, Bytes};
 use flowstone_audit::constant;
 use flowstone_types::{
@@ -152,7 +152,7 @@ fn create_topic(name: &str, validate_only: bool) -> Body {
         .with_num_partitions(1)
         .with_replication_factor(1);
     let request = m::CreateTopicsRequest::default().with_topics(vec![topic]);
-    Body::CreateTopics(request.with_timeout_ms(10_000).with_validate_only(validate_only))
+    Body::CreateTopics(request.with_timeout_ms(PATIENCE_MS).with_validate_only(validate_only))
 }
 
 const UNKNOWN_PRODUCER: m::ProducerId = m::ProducerId(999_999);
@@ -395,7 +395,7 @@ fn request(api: Api, when: &str, topic_of_round: &str) -> Body {
             let topic = m::delete_topics_request::DeleteTopicState::default();
             let topic = topic.with_name(Some(topic_name(topic_of_round)));
             let request = m::DeleteTopicsRequest::default().with_topics(vec![topic]);
-            Body::DeleteTopics(request.with_timeout_ms(10_000))
+            Body::DeleteTopics(request.with_timeout_ms(PATIENCE_MS))
         }
         Api::DeleteRecords => {
             let partition = m::delete_records_request::DeleteRecordsPartition::default();
@@ -922,7 +922,7 @@ fn topics_that_a_client_may_not_describe_are_not_revealed() {
     let delete = m::delete_topics_request::DeleteTopicState::default();
     let delete = m::DeleteTopicsRequest::default()
         .with_topics(vec![delete.with_name(Some(topic_name("t")))])
-        .with_timeout_ms(10_000);
+        .with_timeout_ms(PATIENCE_MS);
     assert!(user.ask(Body::DeleteTopics(delete.clone())).contains("error_code: 29"));
     assert!(admin.ask(Body::DeleteTopics(delete)).contains("error_code: 0"));
     assert_eq!(answers(&mut user, &daemon), of_existing);

@@ -218,17 +218,24 @@ fn without_an_answer_the_setting_decides_and_nothing_is_cached() {
             }
         });
         let setting = format!("opa.authorizer.allow.on.error={on_error}");
-        let keys = [OPA, &url, &setting, "flowstone.opa.timeout.ms=2000"];
-        let mut daemon = Daemon::dev(&fresh_dir(&format!("opa-away-{on_error}")), &keys);
+        let start = |timeout_ms| {
+            let timeout = format!("flowstone.opa.timeout.ms={timeout_ms}");
+            let dir = fresh_dir(&format!("opa-away-{on_error}-{timeout_ms}"));
+            Daemon::dev(&dir, &[OPA, &url, &setting, &timeout])
+        };
+        let (mut daemon, impatient) = (start(60_000), start(1_000));
         let mut client = daemon.connect();
-        let topics = ["conflict", "package", "empty", "proxy", "closed", "silent"];
+        let topics = ["conflict", "package", "empty", "proxy", "closed"];
         assert_eq!(
             topics.map(|it| may_read(&mut client, it)),
-            [false, false, false, on_error, on_error, on_error]
+            [false, false, false, on_error, on_error]
         );
         let line = daemon.line("OPA has no decision");
         assert!(line["message"].as_str().unwrap().contains("eval_conflict_error"), "{line}");
-        assert_eq!(daemon.count("flowstone_opa_errors_total"), 6);
+        assert_eq!(daemon.count("flowstone_opa_errors_total"), 5);
+        let mut client = impatient.connect();
+        assert_eq!(may_read(&mut client, "silent"), on_error);
+        assert_eq!(impatient.count("flowstone_opa_errors_total"), 1);
         works.store(true, Relaxed);
         until("the server decides again", || may_read(&mut client, "silent") != on_error);
     }

@@ -199,10 +199,11 @@ pub fn describe(error: &io::Error) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use std::net::TcpListener;
+    use rustix::net::{self, AddressFamily, SocketType};
+    use std::net::{SocketAddr, TcpListener};
 
     fn open(address: &str) -> Result<Connection, Failure> {
-        Ok(block_on(Tcp::new(Security::default()).connect(address, Duration::from_secs(5)))?)
+        Ok(block_on(Tcp::new(Security::default()).connect(address, Duration::from_mins(2)))?)
     }
 
     fn open_against(answer: &'static [u8]) -> Failure {
@@ -231,7 +232,10 @@ mod tests {
 
     #[test]
     fn nobody_there_is_said_so() {
-        let free = TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap().to_string();
+        // The socket keeps its port, and does not listen.
+        let socket = net::socket(AddressFamily::INET, SocketType::STREAM, None).unwrap();
+        net::bind(&socket, &SocketAddr::from(([127, 0, 0, 1], 0))).unwrap();
+        let free = SocketAddr::try_from(net::getsockname(&socket).unwrap()).unwrap().to_string();
         let failure = open(&free).err().unwrap();
         assert!(
             failure.to_string().contains(&format!("{free} cannot be reached: connection refused"))

@@ -86,7 +86,7 @@ impl Flowstone {
     /// What a command line of the tool comes to.
     pub fn output(&self, args: &str, input: &str) -> Output {
         let mut child = Command::new(env!("CARGO_BIN_EXE_flowstone"))
-            .args(["-b", &self.bootstrap])
+            .args(["-b", &self.bootstrap, "--timeout", "120s"])
             .args(args.split_whitespace())
             .stdin(Stdio::piped())
             .stdout(Stdio::piped())

@@ -1,6 +1,6 @@
 //! A client of the daemon that says exactly what a test wants: no sessions, no retries.
 
-use super::ask;
+use super::{PATIENCE_MS, ask};
 use bytes::Bytes;
 use flowstone_batch::BatchBuilder;
 use flowstone_types::{Offset, Timestamp};
@@ -40,7 +40,8 @@ pub fn call<R: Request>(stream: &mut TcpStream, version: i16, request: &R) -> Op
 pub fn create_topic(stream: &mut TcpStream, topic: &str, partitions: i32) {
     let topic = CreatableTopic::default().with_name(topic_name(topic));
     let topic = topic.with_num_partitions(partitions).with_replication_factor(1);
-    let request = CreateTopicsRequest::default().with_topics(vec![topic]).with_timeout_ms(10_000);
+    let request =
+        CreateTopicsRequest::default().with_topics(vec![topic]).with_timeout_ms(PATIENCE_MS);
     assert_eq!(call(stream, 2, &request).unwrap().topics[0].error_code, 0, "created");
 }
 
@@ -52,7 +53,7 @@ fn produce_request(topic: &str, batches: &[(i32, Bytes)]) -> ProduceRequest {
     ProduceRequest::default()
         .with_transactional_id(None)
         .with_acks(-1)
-        .with_timeout_ms(30_000)
+        .with_timeout_ms(PATIENCE_MS)
         .with_topic_data(vec![topic.with_partition_data(data.collect())])
 }
 

@@ -16,6 +16,8 @@ use std::time::{Duration, Instant};
 
 /// A wait that takes longer hangs. Only tests named `timing_*` have shorter limits.
 pub const PATIENCE: Duration = Duration::from_mins(2);
+/// The same for the timeout of a request.
+pub const PATIENCE_MS: i32 = PATIENCE.as_millis() as i32;
 
 /// A fresh directory for one test. A `timing_*` test does not share it with the test that has the same steps.
 pub fn fresh_dir(test: &str) -> PathBuf {
