@@ -7,6 +7,7 @@ import shutil
 import subprocess
 import sys
 from collections.abc import Callable
+from itertools import zip_longest
 from pathlib import Path
 
 import rust
@@ -14,6 +15,7 @@ from run import BUILD, REPO, Job, Run
 from totals import of_faults, of_pytest, of_rust, of_simulator
 
 CLIENTS = REPO / "tools" / "clients"
+SIMULATOR = REPO / "tools" / "simulator"
 DEBUG, RELEASE, SEEDS = BUILD / "debug", BUILD / "release", BUILD / "seeds"
 PYTEST = [str(BUILD / "clients" / "venv" / "bin" / "pytest"), "-c", str(CLIENTS / "pytest.ini"), "--rootdir", str(CLIENTS), "-p", "no:cacheprovider"]
 IS_QUICK = bool(os.environ.get("QUICK"))
@@ -22,12 +24,12 @@ TESTS_AT_ONCE = 2 * len(os.sched_getaffinity(0))
 
 FIXED_INPUTS = {"FLOWSTONE_SEED": "1", "PROPTEST_RNG_SEED": "1"}
 # The scenarios of flowstone-simulator, each with the number of seeds that the gate plays unoptimised. One seed of mirror or sessions takes 15 s there.
-# The Rust tests of the simulator play a short seed of mirror in each mode.
+# The Rust tests of the simulator play the first seeds of storage, follower, broker and cluster, and a short seed of mirror in each mode.
 GATE_SEEDS = {
-    "storage": 6,
-    "follower": 6,
-    "broker": 4,
-    "cluster": 2,
+    "storage": 0,
+    "follower": 0,
+    "broker": 0,
+    "cluster": 0,
     "sessions": 0,
     "loss": 2,
     "recover": 1,
@@ -109,14 +111,17 @@ def gate(run: Run) -> None:
     run.step(rust.BUILD_JOB)
     shutil.rmtree(BUILD / "tmp", ignore_errors=True)
     (BUILD / "tmp").mkdir()
-    run.steps("Rust tests", [test.job(FIXED_INPUTS) for test in rust.tests() if not test.is_timing], TESTS_AT_ONCE)
+    tests = [test for test in rust.tests() if not test.is_timing]
+    run.steps("Rust tests", [test.job(FIXED_INPUTS) for test in tests if test.crate != SIMULATOR], TESTS_AT_ONCE)
     simulators = [simulator(DEBUG, scenario, 0, count) for scenario, count in GATE_SEEDS.items() if count]
-    run.steps("Both simulators, with fixed seeds", [*simulators, core_simulator(DEBUG, 0, GATE_CORE_SEEDS)], TESTS_AT_ONCE)
+    simulators += [core_simulator(DEBUG, 0, GATE_CORE_SEEDS), *(test.job(FIXED_INPUTS) for test in tests if test.crate == SIMULATOR)]
     marks, daemon = "not (jvm or timing or whole)", str(DEBUG / "flowstoned")
     files = files_with_tests(marks, CLIENTS / "python", CLIENTS / "kcat")
     clients = [pytest(f"Clients: {file.name}", file, marks, FLOWSTONED=daemon, FLOWSTONE_RUN=file.stem) for file in files]
     tools = [pytest(f"Tests of {name}", REPO / name, marks, PYTHONPATH=str(REPO / name)) for name in ("benches/compare", "tools/gate")]
-    run.steps("Real clients without a JVM, and the demo", [demo(DEBUG), *clients, *tools], TESTS_AT_ONCE)
+    # A simulator never waits, so it uses the CPU time that the clients leave.
+    jobs = [job for pair in zip_longest([demo(DEBUG), *clients, *tools], simulators) for job in pair if job]
+    run.steps("Both simulators with fixed seeds, real clients without a JVM, and the demo", jobs, TESTS_AT_ONCE)
 
 
 def docs(run: Run) -> None:
