@@ -1,4 +1,4 @@
-# What to run here. Everything that is built, fetched or written goes into the build folder: $FLOWSTONE_BUILD, else cargo's own
+# What to run here. Everything that is built, fetched or written goes into the build directory: $FLOWSTONE_BUILD, else cargo's own
 # choice (CARGO_TARGET_DIR), else target/. What the machine lacks is installed by tools/clients/setup.sh, which names it first.
 
 BUILD := $(abspath $(or $(FLOWSTONE_BUILD),$(CARGO_TARGET_DIR),target))
@@ -19,12 +19,12 @@ help: ## Says what there is to make.
 cargo:
 	@command -v cargo >/dev/null || { echo "cargo is missing: install Rust 1.95 or newer with rustup (https://rustup.rs), open a new shell, and run make again" >&2; exit 1; }
 
-build: cargo ## Builds flowstoned and flowstone, optimised, into the build folder.
+build: cargo ## Builds flowstoned and flowstone, optimised, into the build directory.
 	@$(SETUP) base
 	@echo "Compiling flowstoned and flowstone, optimised. The first build takes about 10 minutes on two cores."
 	cargo build --release --locked -p flowstone-broker -p flowstone-cli
 
-packages: cargo ## Builds the deb and the rpm, with their debug symbols, into the build folder.
+packages: cargo ## Builds the deb and the rpm, with their debug symbols, into the build directory.
 	@$(SETUP) base packages
 	@echo "Compiling flowstoned and flowstone, $(DIST_TIME)"
 	@python3 packaging/build.py
@@ -79,7 +79,7 @@ faults: build ## Every fault scenario against the real daemon: kills, power loss
 	cargo build --release --locked -p flowstone-faults
 	@$(BUILD)/release/flowstone-faults run $(or $(ONLY),all) --json $(BUILD)/faults.json
 
-soak: build ## Half load through retention with faults at random for MINUTES=30; leaves a chart and the samples in the build folder.
+soak: build ## Half load through retention with faults at random for MINUTES=30; leaves a chart and the samples in the build directory.
 	cargo build --release --locked -p flowstone-faults
 	@$(BUILD)/release/flowstone-faults run S37 --rounds $(or $(MINUTES),30)
 

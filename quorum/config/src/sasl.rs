@@ -197,7 +197,7 @@ pub(crate) fn check(
             let own = layers.of_listener(name, OF_BROKERS).unwrap_or_default();
             if !enabled.iter().any(|name| name == own) {
                 let text = format!(
-                    "brokers log in to each other at listener {name} by {own}, but {ENABLED} is {text:?} there: set \
+                    "brokers authenticate to each other at listener {name} by {own}, but {ENABLED} is {text:?} there: set \
                      {OF_BROKERS} to a mechanism that is enabled"
                 );
                 found.push((OF_BROKERS, text));
@@ -361,7 +361,7 @@ mod tests {
             (
                 "sasl.enabled.mechanisms=SCRAM-SHA-512\nsasl.mechanism.inter.broker.protocol=PLAIN\n\
                  inter.broker.listener.name=OUT",
-                "brokers log in to each other at listener OUT by PLAIN",
+                "brokers authenticate to each other at listener OUT by PLAIN",
             ),
         ] {
             let refused = load(lines).unwrap_err().to_string();

@@ -271,7 +271,7 @@ mod tests {
             ),
             (
                 &[("remote.storage.enable", "true")],
-                "remote.storage.enable cannot be set: remote storage is not there yet",
+                "remote.storage.enable cannot be set: tiered storage is not supported",
             ),
             (&[("remote.storage.enable", "false")], ""),
             (

@@ -115,10 +115,12 @@ pub enum ScramError {
     #[error("the authorization id is not the user name")]
     OtherUser,
     /// The server did not prove that it knows the credential, so it may be another server.
-    #[error("the server does not know the password of this user; check bootstrap.servers")]
+    #[error(
+        "the SCRAM server signature is invalid, so the server does not have this user's credential; check bootstrap.servers"
+    )]
     WrongServer,
     /// The server refused.
-    #[error("the server refused the login: {0}")]
+    #[error("SCRAM authentication failed: {0}")]
     Refused(String),
     /// The server's number of iterations is not between the limits.
     #[error(

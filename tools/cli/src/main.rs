@@ -113,12 +113,12 @@ enum Command {
     RandomUuid,
     /// Show whether a node's log directories are formatted, and for which cluster and node
     Info(commands::format::Info),
-    /// Create, list, describe, alter, trim and delete topics
+    /// Create, list, describe, alter, trim, delete and undelete topics
     #[command(subcommand)]
     Topics(commands::topics::Topics),
     /// Show the producers and consumers of a topic
     Who(commands::who::Who),
-    /// Describe, set and delete the configs of topics and brokers
+    /// Describe, set and delete the configs of topics, brokers and groups
     #[command(subcommand)]
     Configs(commands::configs::Configs),
     /// Move replicas, change the replication factor, and elect leaders
@@ -191,7 +191,7 @@ enum Command {
     Host(commands::host::Host),
     /// Estimate the nodes, cores and disks that a workload needs
     Size(commands::size::Size),
-    /// Measure a cluster under load
+    /// Measure a cluster under load. Needs a plaintext listener
     #[command(subcommand)]
     Bench(commands::bench::Bench),
     /// Print a shell's completion script

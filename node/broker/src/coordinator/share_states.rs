@@ -91,7 +91,7 @@ impl Log for Appender<'_> {
             Ok(_) => Ok(()),
             Err(NotAppended::Rejected(rejected)) => {
                 self.0.context.peer_log.line(|left_out| {
-                    error!(left_out, "share groups cannot go on, because a config of {SHARE_GROUP_STATE} refuses their records: {rejected}");
+                    error!(left_out, "share groups cannot continue, because a config of {SHARE_GROUP_STATE} refuses their records: {rejected}");
                 });
                 Err(Error::Unavailable)
             }

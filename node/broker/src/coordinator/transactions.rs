@@ -212,7 +212,7 @@ impl Log for Appender<'_> {
         self.0.append(&records.collect::<Vec<_>>(), Batching::Split).map_err(|why| match why {
             NotAppended::Rejected(rejected) => {
                 self.0.context.peer_log.line(|left_out| {
-                    error!(left_out, "transactions cannot go on, because a config of {TRANSACTION_STATE} refuses their records: {rejected}");
+                    error!(left_out, "transactions cannot continue, because a config of {TRANSACTION_STATE} refuses their records: {rejected}");
                 });
                 Error::CoordinatorNotAvailable
             }

@@ -36,21 +36,21 @@ other_keys! {
     LOGINS;
     Treatment::Used => {
         "sasl.enabled.mechanisms" List = "GSSAPI", ANY, ReadOnly,
-            "SASL mechanisms that clients can log in with: PLAIN, SCRAM-SHA-256, SCRAM-SHA-512, OAUTHBEARER, GSSAPI.";
+            "SASL mechanisms that clients can authenticate with: PLAIN, SCRAM-SHA-256, SCRAM-SHA-512, OAUTHBEARER, GSSAPI.";
         "sasl.server.max.receive.size" Int = "524288", at_least(1), ReadOnly,
-            "Largest request that is read before a client has logged in, in bytes; at most 524288.";
+            "Largest request that is read before a client has authenticated, in bytes; at most 524288.";
         "connections.max.reauth.ms" Long = "0", ANY, ReadOnly,
-            "Time after which a client has to log in again on its connection; 0 never.";
+            "Time after which a client has to authenticate again on its connection; 0 never.";
         "connection.failed.authentication.delay.ms" Int = "100", at_least(0), ReadOnly,
-            "Delay of the answer to a failed login. The connection is closed after it.";
+            "Delay of the response to a failed authentication. The connection is closed after it.";
         "sasl.jaas.config" Password = none, ANY, ReadOnly,
             "Users and passwords in JAAS form. It has an effect for a listener and a mechanism only: listener.name.LISTENER.MECHANISM.sasl.jaas.config.";
         "flowstone.jaas.file" String = none, ANY, ReadOnly,
             "Path of a JAAS file, for the mechanisms without sasl.jaas.config. The default is java.security.auth.login.config in KAFKA_OPTS.";
         "sasl.mechanism.inter.broker.protocol" String = "GSSAPI", ANY, ReadOnly,
-            "SASL mechanism by which this broker logs in to other brokers.";
+            "SASL mechanism by which this broker authenticates to other brokers.";
         "sasl.mechanism.controller.protocol" String = "GSSAPI", ANY, ReadOnly,
-            "SASL mechanism by which this node logs in to controllers.";
+            "SASL mechanism by which this node authenticates to controllers.";
         "sasl.server.callback.handler.class" Class = none, SERVER_HANDLERS, ReadOnly,
             "Kafka's or Strimzi's class that checks OAuth tokens. Without one, OAUTHBEARER takes unsigned tokens.";
         "sasl.login.callback.handler.class" Class = none, LOGIN_HANDLERS, ReadOnly,

@@ -235,7 +235,7 @@ const PRINCIPALS: &str =
 const CLASSES: &str = "Java classes cannot be loaded";
 const BUILT_IN: &str = "TLS does not use Java";
 const ASSERTIONS: &str = "nodes get OAuth tokens with a client secret or from a file only";
-const TIERED: &str = "remote storage is not there yet";
+const TIERED: &str = "tiered storage is not supported";
 const TWO_PHASE: &str = "two-phase commit (KIP-939) is not supported";
 
 macro_rules! fallback {

@@ -176,11 +176,11 @@ typed_keys! {
     "connections.max.idle.ms" connections_idle_ms_max: i64 = "600000", ANY, ReadOnly,
         "Time without a request after which a connection is closed.";
     "log.dirs" log_dirs: Option<List> = none, ANY, ReadOnly,
-        "Folders for the data, separated by commas; log.dir where not set.";
+        "Log directories, separated by commas; the default is log.dir.";
     "cordoned.log.dirs" cordoned_log_dirs: List = "", ANY, PerBroker,
         "Log directories that get no new partitions, or * for all.";
     "log.dir" log_dir: List = "/var/lib/flowstone", ANY, ReadOnly,
-        "A folder for the data, where log.dirs is not set.";
+        "The log directory, if log.dirs is not set.";
     "num.partitions" num_partitions: i32 = "1", at_least(1), ReadOnly,
         "Partitions of a topic that is created without saying how many.";
     "default.replication.factor" default_replication_factor: i32 = "1", ANY, ReadOnly,
@@ -274,7 +274,7 @@ typed_keys! {
     "group.coordinator.rebalance.protocols" group_protocols: List =
         "classic,consumer,streams",
         Range::EachOf(&["consumer", "classic", "share", "streams"]), ReadOnly,
-        "Group protocols that are on; classic is always on, and share is not served.";
+        "Group protocols that are enabled. classic is always enabled, and share groups depend only on the feature share.version.";
     "group.consumer.session.timeout.ms" consumer_session_timeout_ms: i32 =
         "45000", at_least(1), ReadOnly,
         "Session timeout of consumer groups.";
@@ -499,7 +499,7 @@ typed_keys! {
         "Access of a principal from an address to a topic is in the audit log once in this time.";
     "flowstone.audit.file.bytes" audit_file_bytes: i64 =
         "104857600", at_least(65_536), ReadOnly,
-        "Size from which the audit log goes on in another file.";
+        "Size at which the audit log starts a new file.";
     "flowstone.audit.files" audit_files: i32 = "10", at_least(2), ReadOnly,
         "Most files of the audit log. The oldest ones are removed.";
     "flowstone.audit.min.retention.ms" audit_min_retention_ms: i64 =

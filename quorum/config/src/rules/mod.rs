@@ -122,7 +122,9 @@ fn access(settings: &Settings, protocols: &[(String, SecurityProtocol)], found: 
         } else if kind == "User" {
             found.push((
                 key,
-                format!("{key}: the type User is for logins; choose another, such as Group"),
+                format!(
+                    "{key}: the type User is for authenticated users; choose another, such as Group"
+                ),
             ));
         }
     }
@@ -260,7 +262,7 @@ fn logs(settings: &Settings, layers: &Layers, found: &mut Found) {
         None => ("log.dir", &settings.log_dir),
     };
     if dirs.0.is_empty() || dirs.0.iter().any(String::is_empty) {
-        found.push((key, format!("{key} must name a folder")));
+        found.push((key, format!("{key} must name a directory")));
     }
     // Everything in a log directory is taken for a partition.
     let audit = settings.audit_dir.trim_end_matches('/');

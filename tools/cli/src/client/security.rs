@@ -43,7 +43,7 @@ impl Security {
 
     /// Reads a file for many users: its own login is left out, and [`Self::as_user`] adds one.
     pub fn read_for_users(path: &Path) -> Result<Self, Failure> {
-        const NEEDED: &str = "the users log in with their passwords, so security.protocol must be SASL_SSL or SASL_PLAINTEXT, \
+        const NEEDED: &str = "the users authenticate with their passwords, so security.protocol must be SASL_SSL or SASL_PLAINTEXT, \
             and sasl.mechanism must be SCRAM-SHA-512, SCRAM-SHA-256 or PLAIN";
         with_settings(path, |settings, cas| {
             let security = Self::new(settings, cas, path, |settings, _| {

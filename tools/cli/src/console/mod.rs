@@ -34,7 +34,7 @@ Examples:
   flowstone -b cloud1:9092 console --mirror-config mm2.properties
   flowstone -b b4:9093 --command-config scram.properties console --listen 0.0.0.0:8443 --tls-config console.properties
 
-On a loopback address, the console prints its URL with a token, and uses the login of --command-config.
+On a loopback address, the console prints its URL with a token, and uses the credentials of --command-config.
 Any other address needs --tls-config. Each user then gives their own SCRAM or PLAIN password to the browser.";
 
 /// Requests that are served at a time. Further connections wait.
@@ -51,10 +51,10 @@ pub struct Console {
     /// The address of the web server. Port 0 takes a free port
     #[arg(long, value_name = "HOST:PORT", default_value = "127.0.0.1:9645", value_parser = address)]
     listen: SocketAddr,
-    /// File with the ssl.keystore.* keys of the web server. Users then log in with their own Kafka password
+    /// File with the ssl.keystore.* keys of the web server. Users then authenticate with their own Kafka password
     #[arg(long, value_name = "FILE")]
     tls_config: Option<PathBuf>,
-    /// Show the flows of this mirror's properties file. Not with --tls-config: the file has logins of its own
+    /// Show the flows of this mirror's properties file. Not with --tls-config: the file has credentials of its own
     #[arg(long, value_name = "FILE", conflicts_with = "tls_config")]
     mirror_config: Option<PathBuf>,
 }

@@ -18,7 +18,7 @@ const SAMPLE_CHARS_MAX: usize = 300;
 #[derive(Args, Debug)]
 #[command(after_help = "\
 The sample is the first value of a topic after its field rule.
-The exit status is 1 if a selected topic cannot be copied, if a right is missing, or if a field rule matches no selected topic.
+The exit status is 1 if a selected topic cannot be copied, if a permission is missing, or if a field rule matches no selected topic.
 
 Examples:
   flowstone mirror plan -c mm2.properties")]
