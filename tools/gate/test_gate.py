@@ -24,6 +24,9 @@ def test_an_upper_limit_needs_a_timing_test():
         ("let took = now().since(began);\nassert!(took < TWO);", []),
         ("fn a() {\n    let took = began.elapsed();\n}\nfn b(took: Duration) {\n    assert!(took < TWO);", []),
         ("let one = a.elapsed();\nlet all = b.elapsed();\nassert!(one < all / 2);", []),
+        ("assert_eq!(began.elapsed() < TWO, true);", [1]),
+        ("assert size // 2 and time.monotonic() - began < 3", [1]),
+        ("    // assert!(began.elapsed() < TWO);\nwork(); // assert!(began.elapsed() < TWO);", []),
         ('assert!(is_done, "(");\nwhile began.elapsed() < TWO {', []),
     ],
 )

@@ -14,8 +14,8 @@ REAL_TIME = r"elapsed\(\)(?:\.as_\w+\(\))?|(?:monotonic|perf_counter)\(\) *- *\w
 # A name that is given a real time, or the longest of several.
 MEASURED = re.compile(rf"\b(\w+) = (?:max\(\w+, )?[\w.]*(?:{REAL_TIME})\)?;?$")
 ALLOWED = ("limit", r"\w+_MAX", "HANG_SECONDS")
-ASSERTION = re.compile(r"\b(?:debug_|prop_)?assert\b")
-STRING_OR_COMMENT = re.compile(r""""(?:\\.|[^"\\])*"|(?<=[( ])'(?:\\.|[^'\\])*'|(?://|# ).*""")
+ASSERTION = re.compile(r"\b(?:debug_|prop_)?assert(?:_eq|_ne)?\b")
+STRING_OR_COMMENT = re.compile(r""""(?:\\.|[^"\\])*"|(?<=[( ])'(?:\\.|[^'\\])*'|(?:(?:^|(?<=[;,{}] ))\s*//|# ).*""")
 FUNCTION = re.compile(r"^(?:pub )?(?:async )?(?:fn|def) (\w+)")
 SOURCES = ("benches", "hybrid", "node", "quorum", "storage", "tls", "tools")
 
