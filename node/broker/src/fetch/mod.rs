@@ -38,7 +38,7 @@ pub struct FetchLimits {
     pub min_bytes: usize,
     /// Stop waiting at this time.
     pub until: Instant,
-    /// Whether it may wait at all, for records or for memory. Its partitions stay in memory meanwhile.
+    /// Whether it may wait. Its partitions stay in memory meanwhile. If not, it may still get a permit to wait for memory.
     pub may_wait: bool,
     /// Return at most this many bytes. Only the first batch may be larger (KIP-74).
     pub max_bytes: usize,
@@ -101,6 +101,9 @@ pub async fn read(
         }
         Ok(Found { id, owner: shard.node.owner_of(id) })
     };
+    let uncounted = &shard.connections.memory.uncounted_fetches;
+    let permit = if limits.may_wait { None } else { uncounted.try_acquire() };
+    let may_wait_for_memory = limits.may_wait || permit.is_some();
     let (mut counted, mut unknown_at_first) = (Vec::new(), None);
     loop {
         places.refresh(standpoint(shard, permissions, &limits.reader, follower_may));
@@ -129,7 +132,7 @@ pub async fn read(
             settled: nothing_to_wait_for || waiting.is_over() || now() >= limits.until,
             memory: ResponseMemory::new(budget, shard.store.let_go_bytes()),
         };
-        round.read(&limits.reader, if limits.may_wait { limits.until } else { now() }).await;
+        round.read(&limits.reader, if may_wait_for_memory { limits.until } else { now() }).await;
         if round.is_last() {
             let found = places.due().filter_map(|place| place.found().ok());
             found.for_each(|found| client.touches(found.owner));
@@ -222,8 +225,10 @@ impl Round<'_> {
     }
 
     fn is_early(&self) -> bool {
-        let lacks_memory = || self.results.iter().flatten().any(PartitionRead::is_left_out);
-        !self.may_wait && self.found == 0 && (!self.is_settled() || lacks_memory())
+        let is_left_out = |it: &ReadResult| it.as_ref().is_ok_and(PartitionRead::is_left_out);
+        let lacks_memory = || self.results.iter().any(is_left_out);
+        let has_news = || self.results.iter().any(|it| ends_the_wait(it) && !is_left_out(it));
+        !self.may_wait && self.found == 0 && (!self.is_settled() || lacks_memory() && !has_news())
     }
 
     /// Gives back the records and their memory. Returns `counted` for the next round.
@@ -341,12 +346,12 @@ impl Round<'_> {
                     again.with_memory = Some((place, *lack));
                 }
             }
-            (Again::No, Ok(read)) => {
-                self.found += read.bytes;
-                self.bytes_left = self.bytes_left.saturating_sub(read.bytes);
-                self.settled |= read.is_urgent();
+            (Again::No, result) => {
+                let bytes = result.as_ref().map_or(0, |read| read.bytes);
+                self.found += bytes;
+                self.bytes_left = self.bytes_left.saturating_sub(bytes);
+                self.settled |= ends_the_wait(result);
             }
-            (Again::No, Err(refusal)) => self.settled |= !refusal.is_unknown_partition(),
         }
         if place == self.results.len() {
             self.results.push(attempt.result);
@@ -354,6 +359,11 @@ impl Round<'_> {
             self.results[place] = attempt.result;
         }
     }
+}
+
+/// Whether the response is due at once, however few bytes it has.
+fn ends_the_wait(result: &ReadResult) -> bool {
+    result.as_ref().map_or_else(|refusal| !refusal.is_unknown_partition(), PartitionRead::is_urgent)
 }
 
 /// Partitions to read again for the same response.

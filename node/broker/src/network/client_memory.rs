@@ -3,6 +3,7 @@
 use super::partial_frames::ArrivingMemory;
 use flowstone_base::budget::Budget;
 use flowstone_base::node::MemoryPlan;
+use flowstone_runtime::local::Semaphore;
 use std::rc::Rc;
 
 /// The largest window that consumers accept. Levels up to 19 of zstd use 8 MiB at most, level 22 all of it.
@@ -10,6 +11,9 @@ const WINDOW_BYTES_MAX: u64 = 128 << 20;
 
 /// Room for several of the largest requests before a login. The usual ones are smaller than a page, and need none of it.
 const LOGIN_BYTES_MAX: u64 = 4 << 20;
+
+/// Fetches that wait for memory at one time, although nothing counts their partitions. With none, they would starve beside others that wait.
+const UNCOUNTED_FETCHES_MAX: usize = 1;
 
 /// The memory of one shard's clients.
 pub struct ClientMemory {
@@ -22,6 +26,8 @@ pub struct ClientMemory {
     pub requests: Rc<Budget>,
     /// For fetch responses that are not yet sent.
     pub responses: Rc<Budget>,
+    /// Lets a fetch wait for that memory although its partitions have no room.
+    pub uncounted_fetches: Semaphore,
     /// For those to followers, while consumers hold most of `responses`.
     replication: Rc<Budget>,
     /// For the windows of zstd decompressors that check batches. It is separate from `requests`, because a request
@@ -37,6 +43,7 @@ impl ClientMemory {
             logins: ArrivingMemory::new(LOGIN_BYTES_MAX),
             requests: Budget::new(plan.request_bytes),
             responses: Budget::new(plan.response_bytes),
+            uncounted_fetches: Semaphore::new(UNCOUNTED_FETCHES_MAX),
             replication: Budget::new(plan.replication_bytes),
             windows: Budget::new(WINDOW_BYTES_MAX),
         }

@@ -41,9 +41,9 @@ fn a_fetch_whose_partitions_have_no_room_only_pauses() {
     assert!(began.elapsed() >= PAUSE);
 }
 
-/// The consumers that hold the memory are closed after 10 s, and the fetch would then get records.
+/// The consumers that hold the memory are closed after 10 s, and a fetch that waits then gets records.
 #[test]
-fn timing_a_fetch_without_room_pauses_and_does_not_wait_for_memory() {
+fn timing_one_fetch_without_room_waits_for_memory_and_the_others_pause() {
     const CONSUMERS: usize = 70;
     let dir = fresh_dir("memory-no-room-no-memory");
     let keys = [LEAST_MEMORY, "socket.send.buffer.bytes=16384"];
@@ -58,11 +58,21 @@ fn timing_a_fetch_without_room_pauses_and_does_not_wait_for_memory() {
     daemon.wait_for_metric(RESPONSE_MEMORY, |bytes| bytes > (28 * MIB) as f64);
     let long_name = "x".repeat(250);
     let from = &[("t", 0, 0), (&*long_name, 0, 0)];
-    for min_bytes in [0, 1] {
-        let began = Instant::now();
-        assert_eq!(Fetch { min_bytes, from, ..fetch }.ask(&mut daemon.connect())[0].bytes, 0);
-        assert!(began.elapsed() >= PAUSE);
-    }
+    let (mut first, mut other) = (daemon.connect(), daemon.connect());
+    thread::scope(|scope| {
+        scope.spawn(|| assert!(Fetch { from, ..fetch }.ask(&mut first)[0].bytes > 1000 * KIB));
+        thread::sleep(PAUSE);
+        for min_bytes in [0, 1] {
+            let began = Instant::now();
+            assert_eq!(Fetch { min_bytes, from, ..fetch }.ask(&mut other)[0].bytes, 0);
+            assert!(began.elapsed() >= PAUSE);
+        }
+        let from = &[("t", 0, 0), ("t", 0, 99), (&*long_name, 0, 0)];
+        assert_within(PAUSE, || {
+            let error = Fetch { from, ..fetch }.ask(&mut other)[1].error;
+            assert_eq!(error, ErrorCode::OffsetOutOfRange as i16);
+        });
+    });
 }
 
 #[test]
