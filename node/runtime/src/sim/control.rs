@@ -248,6 +248,17 @@ impl Control {
         with(|state| state.heal(from.0, to.0));
     }
 
+    /// Like `cut`, until `release`, but only for the connections whose first request has `client_id` in its `client.id`. Such
+    /// connections can still be opened.
+    pub fn delay(&self, from: MachineId, to: MachineId, client_id: &'static str) {
+        with(|state| state.delay(from.0, to.0, client_id));
+    }
+
+    /// Undoes `delay`. What was sent meanwhile arrives.
+    pub fn release(&self, from: MachineId, to: MachineId, client_id: &'static str) {
+        with(|state| state.release(from.0, to.0, client_id));
+    }
+
     /// Breaks all connections between two machines. Both ends are notified.
     pub fn reset_connections(&self, one: MachineId, other: MachineId) {
         with(|state| state.reset_all(one.0, other.0));

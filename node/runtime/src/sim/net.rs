@@ -32,6 +32,9 @@ const SEGMENT_BYTES: usize = 64 << 10;
 /// and maximum.
 const GIVE_UP_NANOS: (u64, u64) = (20_000_000_000, 120_000_000_000);
 
+/// So many of the first bytes of a connection are kept. They have the `client.id` of its first request.
+const OPENING_BYTES: usize = 64;
+
 /// The identity of an endpoint. It is never reused.
 pub type EndpointId = u64;
 
@@ -43,6 +46,8 @@ pub struct Net {
     listeners: BTreeMap<(usize, u16), Listening>,
     /// Blocked directions, from one machine to another.
     cut: BTreeSet<(usize, usize)>,
+    /// The same for the connections with a text in their first bytes.
+    delayed: BTreeSet<(usize, usize, &'static str)>,
     /// Packets that wait until a blocked direction is healed, in order.
     held: Vec<Packet>,
 }
@@ -58,6 +63,8 @@ struct Endpoint {
     machine: usize,
     peer: EndpointId,
     peer_machine: usize,
+    /// The first bytes that were sent on its connection.
+    opening: Vec<u8>,
     arrived: VecDeque<Bytes>,
     arrived_bytes: usize,
     /// Bytes that the peer has sent and that have not arrived.
@@ -97,6 +104,7 @@ impl Endpoint {
             machine,
             peer,
             peer_machine,
+            opening: Vec::new(),
             arrived: VecDeque::new(),
             arrived_bytes: 0,
             under_way_bytes: 0,
@@ -110,6 +118,15 @@ impl Endpoint {
             giving_up: false,
             receiver: None,
             sender: None,
+        }
+    }
+
+    fn note_opening(&mut self, what: &What) {
+        let room = OPENING_BYTES - self.opening.len();
+        if let What::Data(bytes) = what
+            && room > 0
+        {
+            self.opening.extend_from_slice(&bytes[..room.min(bytes.len())]);
         }
     }
 
@@ -136,7 +153,8 @@ impl State {
     /// Sends `what` to the peer of `id`.
     fn transmit(&mut self, id: EndpointId, what: What) {
         let latency = self.latency();
-        let Some(endpoint) = self.net.endpoints.get(&id) else { return };
+        let Some(endpoint) = self.net.endpoints.get_mut(&id) else { return };
+        endpoint.note_opening(&what);
         let from = (id, endpoint.machine);
         let to = (endpoint.peer, endpoint.peer_machine);
         let silent = endpoint.silent;
@@ -144,6 +162,7 @@ impl State {
         if let Some(peer) = self.net.endpoints.get_mut(&to.0) {
             at = at.max(peer.last_arrival + 1);
             peer.last_arrival = at;
+            peer.note_opening(&what);
             if let What::Data(bytes) = &what {
                 peer.under_way_bytes += bytes.len();
             }
@@ -213,6 +232,23 @@ impl State {
     /// Undoes `cut`. What was sent meanwhile arrives.
     pub fn heal(&mut self, from: usize, to: usize) {
         self.net.cut.remove(&(from, to));
+        self.deliver_held(from, to);
+    }
+
+    /// Blocks the bytes from one machine to another on the connections that have `text` in their first bytes.
+    pub fn delay(&mut self, from: usize, to: usize, text: &'static str) {
+        self.net.delayed.insert((from, to, text));
+    }
+
+    /// Undoes `delay`. What was sent meanwhile arrives.
+    pub fn release(&mut self, from: usize, to: usize, text: &'static str) {
+        if self.net.delayed.remove(&(from, to, text)) {
+            self.deliver_held(from, to);
+        }
+    }
+
+    /// Delivers the held packets of a direction. Those that are still blocked are held again.
+    fn deliver_held(&mut self, from: usize, to: usize) {
         let now = self.now;
         for packet in mem::take(&mut self.net.held) {
             if (packet.from.1, packet.to.1) == (from, to) {
@@ -229,12 +265,23 @@ impl State {
     }
 }
 
+impl Net {
+    fn blocks(&self, Packet { from, to, .. }: &Packet) -> bool {
+        let has = |text: &str| {
+            let opening = self.endpoints.get(&to.0).map_or(&[][..], |it| &it.opening);
+            opening.windows(text.len()).any(|bytes| bytes == text.as_bytes())
+        };
+        let way = (from.1, to.1);
+        self.cut.contains(&way) || self.delayed.iter().any(|it| (it.0, it.1) == way && has(it.2))
+    }
+}
+
 /// Delivers a packet to its endpoint.
 pub fn deliver(packet: Packet) {
     with(|state| {
         let Packet { from, to, .. } = packet;
         let now = state.now;
-        if from.1 != to.1 && state.net.cut.contains(&(from.1, to.1)) {
+        if from.1 != to.1 && state.net.blocks(&packet) {
             state.net.held.push(packet);
             return;
         }
