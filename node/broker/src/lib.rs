@@ -20,7 +20,7 @@ mod share;
 mod transactions;
 
 pub use daemon::log_filter;
-pub use daemon::probe::{Probe, ProbedReplica, ReplicaState, ShardWork};
+pub use daemon::probe::{Probe, ProbedController, ProbedReplica, ReplicaState, ShardWork};
 pub use daemon::start::Boot;
 pub use flowstone_base::node::Served;
 pub use metrics::metrics_table;

@@ -99,6 +99,14 @@ impl MetadataQuorum {
         Ok(Decided { response, end })
     }
 
+    /// For the simulator: shows the active controller, if this node is one, and how many brokers this node has fenced because
+    /// they were silent.
+    pub fn show_controller(&self, look: impl FnOnce(&Controller<Ack>, u64)) {
+        if let Some(active) = &*self.0.active.borrow() {
+            look(&active.controller, self.0.counts.timed_out_brokers.get());
+        }
+    }
+
     /// Notes a heartbeat that could not be decided. Its broker must not be fenced because this controller is busy or has no space.
     pub fn heard(&self, heartbeat: &Heartbeat) {
         if let Some(active) = &mut *self.0.active.borrow_mut() {

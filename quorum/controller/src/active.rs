@@ -241,6 +241,11 @@ impl<A> Controller<A> {
         (&self.committed, self.committed_end)
     }
 
+    /// When each broker last sent a heartbeat or registered, unless it was told to shut down. A new controller has just heard all.
+    pub fn last_heard(&self) -> impl Iterator<Item = (NodeId, Instant)> {
+        self.active.sessions.last_heard()
+    }
+
     /// The number of decisions that wait for their commit.
     pub fn pending(&self) -> usize {
         self.pending.len()

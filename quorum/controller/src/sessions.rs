@@ -282,6 +282,11 @@ impl Sessions {
         self.brokers.get_mut(&id).filter(|session| session.epoch == epoch)
     }
 
+    /// When each broker was last heard of, unless it was told to shut down.
+    pub fn last_heard(&self) -> impl Iterator<Item = (NodeId, Instant)> {
+        self.brokers.iter().filter(|(_, it)| !it.stops).map(|(id, it)| (*id, it.heard))
+    }
+
     /// Whether the broker's process may be running, so that no other one can register with its id.
     pub fn is_alive(&self, id: NodeId, settings: &Settings, now: Instant) -> bool {
         let alive = |session: &Session| !session.stops && now < ends(session, settings);

@@ -12,6 +12,10 @@ use std::cell::{Cell, OnceCell, RefCell};
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+/// Is shown each image with its delta, before the shards follow it.
+#[cfg(feature = "sim")]
+pub type ImageWatcher = Box<dyn Fn(&flowstone_quorum::Published)>;
+
 /// The part of a shard that takes part in the metadata quorum.
 pub struct Quorum {
     /// This node's replica of the metadata log, once it is open.
@@ -32,6 +36,9 @@ pub struct Quorum {
     pub acls_known: Notify,
     /// When the refused registration of each broker was last logged. A refused broker asks five times a second.
     pub refusals_logged: RefCell<BTreeMap<i32, Instant>>,
+    /// The simulator's watcher.
+    #[cfg(feature = "sim")]
+    pub image_watcher: OnceCell<ImageWatcher>,
 }
 
 impl Quorum {
@@ -47,6 +54,8 @@ impl Quorum {
             knows_acls: Cell::new(false),
             acls_known: Notify::new(),
             refusals_logged: RefCell::default(),
+            #[cfg(feature = "sim")]
+            image_watcher: OnceCell::new(),
         }
     }
 

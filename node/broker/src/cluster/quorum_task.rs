@@ -120,6 +120,10 @@ fn follower(shard: &Rc<Shard>) -> Follower {
 }
 
 async fn follow(shard: Rc<Shard>, published: Published) {
+    #[cfg(feature = "sim")]
+    if let Some(watcher) = shard.cluster.quorum.image_watcher.get() {
+        watcher(&published);
+    }
     let _turn = shard.cluster.quorum.turn.acquire().await;
     if published.delta.acls && shard.cluster.quorum.knows_acls.get() {
         enforce_acls(&shard, &published.image).await;

@@ -1,19 +1,31 @@
 //! Shows the state of a shard to the simulator, which checks the rules of a cluster after each step.
 
 use crate::shard::Shard;
+use flowstone_controller::Controller;
 use flowstone_metadata::Image;
-use flowstone_partition::Role;
+use flowstone_partition::{Fetching, Role};
 use flowstone_replicas::partition::Partition;
+use flowstone_runtime::local;
 use flowstone_store::CommitStats;
-use flowstone_types::{LeaderEpoch, NodeId, Offset, PartitionId};
+use flowstone_types::{Instant, LeaderEpoch, NodeId, Offset, PartitionId};
 use std::rc::{Rc, Weak};
 use std::sync::Arc;
+use std::time::Duration;
 
 /// Looks at a shard, between two runs of its tasks. It does not keep the shard.
 pub struct Probe(Weak<Shard>);
 
 /// A replica of a partition.
 pub struct ProbedReplica<'a>(&'a Partition);
+
+/// The active controller.
+pub struct ProbedController<'a> {
+    controller: &'a Controller<local::Sender<()>>,
+    /// How many brokers this process has fenced because they were silent.
+    pub timed_out_brokers: u64,
+    /// The shortest silence after which it may take the process of a broker for ended.
+    pub grace: Duration,
+}
 
 /// What a replica has and knows.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -22,6 +34,8 @@ pub struct ReplicaState {
     pub id: PartitionId,
     /// The epoch in which it leads, if it does.
     pub leads_in: Option<LeaderEpoch>,
+    /// Its leader epoch, if it waits for a later one because its leader has answered FENCED_LEADER_EPOCH.
+    pub fenced_in: Option<LeaderEpoch>,
     /// The partition epoch. It changes with the ISR.
     pub partition_epoch: i32,
     /// Its high watermark.
@@ -58,6 +72,37 @@ impl Probe {
         self.0.upgrade()?.cluster.quorum.replica()?.leading_epoch()
     }
 
+    /// Shows each image of the node from now on, with its delta, before any shard follows it. Only the shard with the
+    /// metadata quorum gets them. `watcher` also gets the offset of the image, and no delta if the image is from a snapshot.
+    #[cfg(feature = "sim")]
+    pub fn watch_images(
+        &self,
+        watcher: impl Fn(&Arc<Image>, Offset, Option<&flowstone_metadata::Delta>) + 'static,
+    ) {
+        let Some(shard) = self.0.upgrade() else { return };
+        let watcher = Box::new(move |it: &flowstone_quorum::Published| {
+            watcher(&it.image, it.offset, (!it.is_snapshot).then_some(&it.delta));
+        });
+        assert!(shard.cluster.quorum.image_watcher.set(watcher).is_ok(), "it has one watcher");
+    }
+
+    /// Shows the active controller, if this shard is one.
+    pub fn controller(&self, look: impl FnOnce(ProbedController<'_>)) {
+        let Some(shard) = self.0.upgrade() else { return };
+        let Some(quorum) = shard.cluster.quorum.replica() else { return };
+        quorum.show_controller(|controller, timed_out_brokers| {
+            let settings = &shard.node.config.settings;
+            let ms = settings.broker_disconnect_grace_ms.min(settings.broker_session_timeout_ms);
+            let grace = Duration::from_millis(ms.unsigned_abs().into());
+            look(ProbedController { controller, timed_out_brokers, grace });
+        });
+    }
+
+    /// The broker epoch of the process. -1 before it is registered.
+    pub fn broker_epoch(&self) -> i64 {
+        self.0.upgrade().map_or(-1, |shard| shard.node.broker_epoch())
+    }
+
     /// What the shard has done so far.
     pub fn work(&self) -> ShardWork {
         self.0.upgrade().map_or_else(ShardWork::default, |shard| ShardWork {
@@ -79,18 +124,38 @@ impl Probe {
     }
 }
 
+impl ProbedController<'_> {
+    /// The image with all decisions, committed or not.
+    pub fn decided(&self) -> &Image {
+        self.controller.image()
+    }
+
+    /// The committed image, and the offset of the metadata log below which it holds all changes.
+    pub fn committed(&self) -> (&Image, Offset) {
+        self.controller.committed_image()
+    }
+
+    /// When each broker was last heard of, unless it was told to shut down.
+    pub fn last_heard(&self) -> impl Iterator<Item = (NodeId, Instant)> {
+        self.controller.last_heard()
+    }
+}
+
 impl ProbedReplica<'_> {
     /// `None` while it is offline, or its log is being truncated.
     pub fn state(&self) -> Option<ReplicaState> {
         let (replica, log) = (self.0.replica(), &self.0.log);
-        let leads_in = match replica.role() {
-            Role::Leader(_) => Some(replica.leader_epoch()),
-            Role::Follower(_) => None,
+        let epoch = Some(replica.leader_epoch());
+        let (leads_in, fenced_in) = match replica.role() {
+            Role::Leader(_) => (epoch, None),
+            Role::Follower(it) if matches!(it.fetching(), Fetching::Fenced) => (None, epoch),
+            Role::Follower(_) => (None, None),
             Role::Offline(_) => return None,
         };
         (!self.0.is_truncating()).then(|| ReplicaState {
             id: self.0.id,
             leads_in,
+            fenced_in,
             partition_epoch: replica.partition_epoch(),
             high_watermark: replica.high_watermark(),
             start: log.log_start(),
@@ -105,6 +170,14 @@ impl ProbedReplica<'_> {
             Role::Leader(leader) => leader.isr().committed().to_vec(),
             Role::Follower(_) | Role::Offline(_) => Vec::new(),
         }
+    }
+
+    /// Whether it leads with fewer in-sync replicas than `min.insync.replicas`, and than it has replicas.
+    pub fn is_under_min_isr(&self) -> bool {
+        let replica = self.0.replica();
+        let Role::Leader(leader) = replica.role() else { return false };
+        let min = replica.rules().min_insync_replicas.min(leader.followers().len() + 1);
+        leader.isr().committed().len() < min
     }
 
     /// The leader epoch of the record at this offset of its log.
