@@ -30,6 +30,7 @@ GATE_SEEDS = {
     "follower": 0,
     "broker": 0,
     "cluster": 0,
+    "races": 3,
     "sessions": 0,
     "loss": 2,
     "recover": 1,

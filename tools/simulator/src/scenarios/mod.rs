@@ -13,7 +13,7 @@ use crate::crash_points;
 use crate::seeds::{Crashing, Scenario};
 
 /// All of them, the cheapest first.
-pub const SCENARIOS: [Scenario; 12] = [
+pub const SCENARIOS: [Scenario; 13] = [
     Scenario {
         name: "storage",
         about: "the logs of one node, below its connections: recovery after every kind of end",
@@ -25,6 +25,11 @@ pub const SCENARIOS: [Scenario; 12] = [
         play: follower::play,
     },
     Scenario { name: "broker", about: "the whole daemon, over its sockets", play: broker::play },
+    Scenario {
+        name: "races",
+        about: "a small cluster with aimed faults: late changes of the ISR, quick leader changes, unclean elections, second processes",
+        play: cluster::races::play,
+    },
     Scenario {
         name: "cluster",
         about: "several nodes: replicas, elections, and a metadata quorum",

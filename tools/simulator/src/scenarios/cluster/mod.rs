@@ -2,10 +2,11 @@
 //!
 //! Faults come to one node after the other, sometimes while another one is down. An operator changes the cluster meanwhile. A
 //! record is acknowledged once two replicas have it on stable storage: nothing of that may be lost. The clients judge what they
-//! are told, and `witness.rs` what happens in the nodes.
+//! are told, and `witness/` what happens in the nodes.
 
 mod member;
 mod operator;
+pub mod races;
 pub mod repair;
 mod settle;
 mod table;
@@ -38,9 +39,13 @@ const APART_MS_MAX: u64 = 4_000;
 /// The clock of a node is wrong by at most this much.
 const SKEW_MS_MAX: u64 = 600_000;
 
+/// The metadata quorum replaces its leader within a second.
+const QUICK_ELECTIONS: &str =
+    "controller.quorum.fetch.timeout.ms=700\ncontroller.quorum.election.timeout.ms=300\n";
+
 /// Lines of `server.properties`, of which each run has some.
 const OPTIONS: [&str; 4] = [
-    "controller.quorum.fetch.timeout.ms=700\ncontroller.quorum.election.timeout.ms=300\n",
+    QUICK_ELECTIONS,
     "metadata.log.max.record.bytes.between.snapshots=1000\n",
     "flowstone.controller.shard.dedicated=true\n",
     "leader.imbalance.check.interval.seconds=1\n",

@@ -265,7 +265,7 @@ fn any<T>(all: Vec<T>) -> Option<T> {
 }
 
 /// Up to `count` of them, in any order.
-fn some<T>(mut all: Vec<T>, count: usize) -> Vec<T> {
+pub(super) fn some<T>(mut all: Vec<T>, count: usize) -> Vec<T> {
     let count = count.min(all.len());
     (0..count).map(|_| all.swap_remove(random_u64() as usize % all.len())).collect()
 }

@@ -2,7 +2,7 @@
 //!
 //! Between the backup and the loss, replicas move, leaders change, a topic is created, and new producers start. Clients
 //! continue through the loss and the repair. No acknowledged record and no committed offset may be lost, and no producer id
-//! may be assigned twice. `witness.rs` checks that no epoch is used twice.
+//! may be assigned twice. The witness checks that no epoch is used twice.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
