@@ -60,7 +60,7 @@ test-all: cargo ## Every test. Takes hours. ONLY="fips faults" picks parts, QUIC
 
 mutants: cargo ## Breaks one rule of the product after another on purpose, and shows that the simulators find each.
 	@$(SETUP) base
-	@python3 tools/simulator/core/mutants.py
+	@python3 tools/simulator/mutants.py
 
 fuzz: cargo ## Hostile bytes under libFuzzer (needs a nightly compiler): all targets, or TARGET=segment; SECONDS=60 for each.
 	@$(SETUP) base

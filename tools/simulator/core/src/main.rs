@@ -1,16 +1,16 @@
-//! `core-sim`: plays the cores for many seeds, or one of them again.
+//! `core-sim`: plays the metadata quorum for many seeds, or one of them again.
 
 use std::ops::Range;
 use std::process::ExitCode;
 use std::thread::available_parallelism;
 
 use clap::Parser;
-use flowstone_core_simulator::LAYERS;
 use flowstone_core_simulator::plan::Keep;
+use flowstone_core_simulator::quorum::QUORUM;
 use flowstone_core_simulator::run::{Asked, note_panics};
 use flowstone_core_simulator::seeds::{report, tell};
 
-/// Plays quorum, controller and partitions in a simulated world: crashes, power losses, torn and lost
+/// Plays the metadata quorum in a simulated world: crashes, power losses, torn and lost
 /// writes, cut and slow networks, pauses, wrong clocks. A seed that breaks a rule is made smaller and
 /// told as a story, with the command that plays it again; the exit code is 1 then.
 #[derive(Parser)]
@@ -24,9 +24,6 @@ struct Arguments {
     /// Events of each seed at least, before the faults end and everything has to settle.
     #[arg(long, default_value_t = 2_000)]
     events: u64,
-    /// Only this layer (default: all).
-    #[arg(long, value_parser = LAYERS.map(|layer| layer.name))]
-    layer: Option<String>,
     /// Only these entries of the plan happen, by number, or none.
     #[arg(long, requires = "seed", value_parser = keep)]
     keep: Option<Keep>,
@@ -64,17 +61,13 @@ fn keep(text: &str) -> Result<Keep, String> {
 fn main() -> ExitCode {
     let arguments = Arguments::parse();
     note_panics();
-    let wanted = |name: &str| arguments.layer.as_deref().is_none_or(|only| only == name);
-    let mut chosen = LAYERS.iter().filter(|layer| wanted(layer.name));
-    let threads = arguments.threads.or_else(|| available_parallelism().ok().map(usize::from));
-    let threads = threads.unwrap_or(1);
-    let passed = chosen.all(|layer| {
-        if let Some(seed) = arguments.seed {
-            let keep = arguments.keep.clone().unwrap_or_default();
-            let asked = Asked { seed, events: arguments.events, keep, calm: arguments.calm };
-            return tell(layer, &asked, arguments.lines);
-        }
-        report(layer, arguments.seeds.clone(), arguments.events, threads, arguments.brief)
-    });
+    let passed = if let Some(seed) = arguments.seed {
+        let keep = arguments.keep.unwrap_or_default();
+        let asked = Asked { seed, events: arguments.events, keep, calm: arguments.calm };
+        tell(&QUORUM, &asked, arguments.lines)
+    } else {
+        let threads = arguments.threads.or_else(|| available_parallelism().ok().map(usize::from));
+        report(&QUORUM, arguments.seeds, arguments.events, threads.unwrap_or(1), arguments.brief)
+    };
     if passed { ExitCode::SUCCESS } else { ExitCode::FAILURE }
 }

@@ -65,8 +65,6 @@ pub struct Stats {
     pub committed: u64,
     /// Records that clients were told are safe.
     pub acknowledged: u64,
-    /// Times that a partition changed its leader.
-    pub leaders: u64,
 }
 
 impl AddAssign for Stats {
@@ -76,7 +74,6 @@ impl AddAssign for Stats {
         self.elections += other.elections;
         self.committed += other.committed;
         self.acknowledged += other.acknowledged;
-        self.leaders += other.leaders;
     }
 }
 
@@ -107,10 +104,8 @@ pub struct Progress {
 /// A layer of the simulator: what is simulated, and the rules that must hold.
 #[derive(Clone, Copy)]
 pub struct Layer {
-    /// Its name on the command line.
+    /// Its name in reports.
     pub name: &'static str,
-    /// What it is about.
-    pub about: &'static str,
     /// Plays one run.
     pub play: fn(&Asked, &mut Progress, &mut Story) -> Result<(), Violation>,
 }

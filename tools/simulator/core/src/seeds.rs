@@ -94,7 +94,7 @@ pub fn report(layer: &Layer, seeds: Range<u64>, events: u64, threads: usize, bri
         Ok(stats) => {
             println!(
                 "{}: {count} seeds in {seconds:.1} s, {} events ({:.0} k/s on {threads} threads), {} faults, \
-                 {} elections, {} records committed, {} acknowledged, {} new partition leaders: no rule broken",
+                 {} elections, {} records committed, {} acknowledged: no rule broken",
                 layer.name,
                 stats.events,
                 stats.events as f64 / seconds / 1e3,
@@ -102,7 +102,6 @@ pub fn report(layer: &Layer, seeds: Range<u64>, events: u64, threads: usize, bri
                 stats.elections,
                 stats.committed,
                 stats.acknowledged,
-                stats.leaders,
             );
             true
         }
@@ -111,9 +110,9 @@ pub fn report(layer: &Layer, seeds: Range<u64>, events: u64, threads: usize, bri
             if brief {
                 return false;
             }
-            println!("the whole run: {}", command(layer, &failure.asked));
+            println!("the whole run: {}", command(&failure.asked));
             let small = shrink(layer, &failure.asked, failure.planned, &failure.violation);
-            println!("made smaller:  {}", command(layer, &small));
+            println!("made smaller:  {}", command(&small));
             tell(layer, &small, STORY_LINES);
             false
         }
@@ -143,7 +142,7 @@ pub fn tell(layer: &Layer, asked: &Asked, lines_max: usize) -> bool {
 }
 
 /// The command that plays this run again.
-fn command(layer: &Layer, asked: &Asked) -> String {
+fn command(asked: &Asked) -> String {
     let Asked { seed, events, keep, calm } = asked;
     let calm = if *calm { " --calm" } else { "" };
     let kept = match keep.entries() {
@@ -154,5 +153,5 @@ fn command(layer: &Layer, asked: &Asked) -> String {
             format!(" --keep {}", entries.join(","))
         }
     };
-    format!("core-sim --layer {} --seed {seed} --events {events}{calm}{kept}", layer.name)
+    format!("core-sim --seed {seed} --events {events}{calm}{kept}")
 }

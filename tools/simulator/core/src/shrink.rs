@@ -79,7 +79,7 @@ mod tests {
 
     #[test]
     fn what_a_failure_does_not_need_goes() {
-        let layer = Layer { name: "toy", about: "", play: toy };
+        let layer = Layer { name: "toy", play: toy };
         let violation = Violation { rule: "two".to_owned(), text: String::new() };
         let small = shrink(&layer, &Asked::whole(0, 0), 18, &violation);
         assert_eq!(small.keep.entries(), Some(&[3, 17][..]));

@@ -1,7 +1,7 @@
 //! The world that the cores live in: virtual time, machines that stop and start, and the events that
 //! are still to come.
 //!
-//! Separate from what happens in it: it knows neither Raft nor partitions, only that messages travel,
+//! Separate from what happens in it: it does not know Raft, only that messages travel,
 //! that disks answer, and that machines wake up. Invariants: time never goes back; events of one time
 //! come in the order in which they were made; what belongs to an earlier life of a machine never
 //! reaches a later one.

@@ -17,12 +17,8 @@ use crate::story::Story;
 use crate::tell;
 use crate::world::{Clock, Happening, MILLI, Machine, Micros, SECOND, World};
 
-/// Voters and observers of the metadata log.
-pub const QUORUM: Layer = Layer {
-    name: "raft",
-    about: "elections, replication, voters that come and go, snapshots of the metadata quorum",
-    play,
-};
+/// Elections, replication, changes of voters, and snapshots.
+pub const QUORUM: Layer = Layer { name: "raft", play };
 
 /// After the faults end everything has settled within this time, whatever happened.
 const SETTLES_WITHIN: Micros = 90 * SECOND;

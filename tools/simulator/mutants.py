@@ -2,7 +2,7 @@
 
 Each entry of mutants.toml breaks one rule of the product on purpose, in a scratch copy of the repo. The simulator is built with it and has
 to find it within the stated number of seeds, and by the rule that the entry names; unbroken, it has to find nothing in as
-many. A text that is not there any more, or there more than once, is an error: the list follows the code. Layers, scenarios or parts of
+many. A text that is not there any more, or there more than once, is an error: the list follows the code. Scenarios or parts of
 names, given as arguments, choose some of the list. Only the standard library.
 """
 
@@ -14,19 +14,21 @@ import subprocess
 import sys
 import time
 import tomllib
+from collections.abc import Iterable
 from pathlib import Path
+from typing import Any
 
 HERE = Path(__file__).resolve().parent
-REPO = HERE.parent.parent.parent
+REPO = HERE.parent.parent
 BUILD = Path(os.environ.get("FLOWSTONE_BUILD") or os.environ.get("CARGO_TARGET_DIR") or REPO / "target").resolve() / "mutants"
 SCRATCH = BUILD / "repo"
 TARGET = BUILD / "target"
 CPU_SECONDS_MAX = 300  # A broken core may also run in circles: that is seen, too. A busy machine only takes longer.
-# Of core-sim. All other layers are scenarios of flowstone-simulator.
-CORE_LAYERS = {"raft", "cluster"}
+# What core-sim plays. All other scenarios are those of flowstone-simulator.
+CORE_SCENARIO = "raft"
 
 
-def copy_repo():
+def copy_repo() -> None:
     """Copies what git knows of, and leaves untouched what is the same: cargo goes by times."""
     listed = subprocess.run(["git", "ls-files", "-z", "--cached", "--others", "--exclude-standard"], cwd=REPO, capture_output=True, check=True).stdout
     names = {name for name in listed.decode().split("\0") if name and (REPO / name).is_file()}
@@ -40,32 +42,33 @@ def copy_repo():
             copy.unlink()
 
 
-def build(layers):
-    """Builds the simulators of these layers in the scratch copy; returns what cargo said where that failed."""
-    packages = {"flowstone-core-simulator" if layer in CORE_LAYERS else "flowstone-simulator" for layer in layers}
+def build(scenarios: Iterable[str]) -> str | None:
+    """Builds the simulators of these scenarios in the scratch copy; returns what cargo said where that failed."""
+    packages = {"flowstone-core-simulator" if scenario == CORE_SCENARIO else "flowstone-simulator" for scenario in scenarios}
     command = ["cargo", "build", "--profile", "mutants", "--locked", "--quiet", *(word for package in sorted(packages) for word in ("-p", package))]
     done = subprocess.run(command, cwd=SCRATCH, env=os.environ | {"CARGO_TARGET_DIR": str(TARGET)}, capture_output=True, text=True, check=False)
     return None if done.returncode == 0 else done.stderr
 
 
-def find(layer, seeds):
+def find(scenario: str, seeds: int) -> tuple[str, str] | None:
     """Runs the seeds; returns (the first seed that broke a rule, the rule), or None."""
-    if layer not in CORE_LAYERS:
-        command = [str(TARGET / "mutants" / "flowstone-simulator"), "--scenario", layer, "--seeds", str(seeds), "--trace", "0", "--one-process"]
+    if scenario != CORE_SCENARIO:
+        command = [str(TARGET / "mutants" / "flowstone-simulator"), "--scenario", scenario, "--seeds", str(seeds), "--trace", "0", "--one-process"]
     else:
-        command = [str(TARGET / "mutants" / "core-sim"), "--layer", layer, "--seeds", str(seeds), "--brief"]
+        command = [str(TARGET / "mutants" / "core-sim"), "--seeds", str(seeds), "--brief"]
     done = subprocess.run(["prlimit", f"--cpu={CPU_SECONDS_MAX}", *command], capture_output=True, text=True, check=False)
     if done.returncode in (-signal.SIGXCPU, -signal.SIGKILL):
         return "?", "it runs in circles"
     if done.returncode == 0:
         return None
     failed = re.search(r"^[\w-]+: seed (\d+) failed: (.*)$", done.stdout, re.M)
-    return (int(failed[1]), failed[2]) if failed else ("?", f"it ended with {done.returncode}")
+    return (failed[1], failed[2]) if failed else ("?", f"it ended with {done.returncode}")
 
 
-def try_one(mutant):
+def try_one(mutant: dict[str, Any]) -> tuple[bool, str]:
     """Breaks one rule and looks whether it is found; returns (found, what to print)."""
-    whole, broken = {}, {}
+    whole: dict[Path, str] = {}
+    broken: dict[Path, str] = {}
     for edit in mutant.get("edits") or [mutant]:
         file = edit.get("file") or mutant["file"]
         path = SCRATCH / file
@@ -77,10 +80,10 @@ def try_one(mutant):
     for path, text in broken.items():
         path.write_text(text)
     try:
-        problem = build([mutant["layer"]])
+        problem = build([mutant["scenario"]])
         if problem:
             return False, "ERROR: it does not compile:\n" + problem
-        found = find(mutant["layer"], mutant["seeds"])
+        found = find(mutant["scenario"], mutant["seeds"])
     finally:
         for path, text in whole.items():
             path.write_text(text)
@@ -92,25 +95,25 @@ def try_one(mutant):
     return True, words
 
 
-def main():
+def main() -> None:
     mutants = tomllib.loads((HERE / "mutants.toml").read_text())["mutant"]
     if chosen := sys.argv[1:]:
-        mutants = [mutant for mutant in mutants if any(name in mutant["name"] or name == mutant["layer"] for name in chosen)]
+        mutants = [mutant for mutant in mutants if any(name in mutant["name"] or name == mutant["scenario"] for name in chosen)]
     began = time.monotonic()
     copy_repo()
-    if problem := build({mutant["layer"] for mutant in mutants}):
+    if problem := build({mutant["scenario"] for mutant in mutants}):
         sys.exit("the simulator does not build:\n" + problem)
-    for layer in sorted({mutant["layer"] for mutant in mutants}):
-        seeds = max(mutant["seeds"] for mutant in mutants if mutant["layer"] == layer)
-        if failed := find(layer, seeds):
-            sys.exit(f"{layer}: seed {failed[0]} fails with nothing broken on purpose: {failed[1]}")
-        print(f"{layer}: nothing found in {seeds} seeds with nothing broken", flush=True)
+    for scenario in sorted({mutant["scenario"] for mutant in mutants}):
+        seeds = max(mutant["seeds"] for mutant in mutants if mutant["scenario"] == scenario)
+        if failed := find(scenario, seeds):
+            sys.exit(f"{scenario}: seed {failed[0]} fails with nothing broken on purpose: {failed[1]}")
+        print(f"{scenario}: nothing found in {seeds} seeds with nothing broken", flush=True)
     failures = 0
     for mutant in mutants:
         started = time.monotonic()
         found, words = try_one(mutant)
         failures += not found
-        print(f"{time.monotonic() - started:3.0f} s  {mutant['name']:<64} {mutant['layer']:<9} {words}", flush=True)
+        print(f"{time.monotonic() - started:3.0f} s  {mutant['name']:<64} {mutant['scenario']:<9} {words}", flush=True)
     print(f"\n{len(mutants) - failures} of {len(mutants)} found ({time.monotonic() - began:.0f} s)")
     sys.exit(1 if failures else 0)
 
