@@ -130,7 +130,10 @@ pub async fn elect(cluster: &Cluster, topic: &str, election: Election) {
 
 async fn assign(cluster: &Cluster, topic: &str, target: Option<&[NodeId]>) {
     cluster.control.note(format_args!("assigns {topic} to {target:?}"));
-    ask(cluster, 0, &reassignment(topic, 0, target.map(raw)).with_timeout_ms(TIMEOUT_MS)).await;
+    // A late request may meet another topic with this name.
+    let request =
+        reassignment(topic, 0, target.map(raw)).with_allow_replication_factor_change(false);
+    ask(cluster, 1, &request.with_timeout_ms(TIMEOUT_MS)).await;
 }
 
 /// Sets a config of a topic, or deletes it.

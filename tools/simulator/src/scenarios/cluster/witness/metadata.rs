@@ -68,18 +68,13 @@ impl Metadata {
         }
     }
 
-    /// Checks a newer image, and returns its new and changed partitions. `follows` tells whether records have led to it.
-    pub fn commit(
-        &mut self,
-        image: &Image,
-        offset: Offset,
-        follows: bool,
-    ) -> BTreeSet<(Uuid, i32)> {
+    /// Checks a newer image, and returns what has changed. `follows` tells whether records have led to it.
+    pub fn commit(&mut self, image: &Image, offset: Offset, follows: bool) -> Delta {
         let before = std::mem::replace(&mut self.image, image.clone());
         self.offset = offset;
         let delta = Delta::between(&before, image);
         if delta.is_empty() {
-            return delta.partitions;
+            return delta;
         }
         self.brokers.extend(&delta.brokers);
         for &(topic, index) in &delta.partitions {
@@ -107,7 +102,7 @@ impl Metadata {
         if self.changes.is_multiple_of(SNAPSHOT_EVERY) {
             check_snapshot(image);
         }
-        delta.partitions
+        delta
     }
 
     fn check_replicas(&mut self, topic: Uuid, partition: &Partition) {

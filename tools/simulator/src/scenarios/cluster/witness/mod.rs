@@ -201,7 +201,17 @@ impl Seen {
         if offset <= self.metadata.offset() {
             return;
         }
-        for (topic, index) in self.metadata.commit(image, offset, follows) {
+        let delta = self.metadata.commit(image, offset, follows);
+        for topic in delta.topics_deleted.values() {
+            for (index, _) in topic.partitions() {
+                let id = PartitionId { topic: topic.id, index };
+                self.partitions
+                    .entry(id)
+                    .or_default()
+                    .deleted(self.may_lose.contains(&*topic.name));
+            }
+        }
+        for (topic, index) in delta.partitions {
             let (id, topic) = (PartitionId { topic, index }, image.topics.with_id(topic));
             let topic = topic.expect("a changed partition has a topic");
             let partition = self.partitions.entry(id).or_default();

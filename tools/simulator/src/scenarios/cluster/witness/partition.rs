@@ -31,12 +31,12 @@ pub struct Partition {
     pub is_unflushed: bool,
     /// Whether an unclean election may have lost committed records.
     pub has_lost: bool,
-    /// Its newest committed metadata.
+    /// Its newest committed metadata. `None` if its topic does not exist.
     told: Option<Arc<Told>>,
     /// The highest committed partition epoch. A repair of the metadata may lower the newest one.
-    highest_partition_epoch: Option<i32>,
+    highest_partition_epoch: i32,
     /// The highest committed leader epoch.
-    highest_leader_epoch: Option<LeaderEpoch>,
+    highest_leader_epoch: i32,
     leaders: BTreeMap<LeaderEpoch, NodeId>,
     /// The highest one of any replica.
     high_watermark: Offset,
@@ -75,10 +75,16 @@ impl Partition {
 
     /// New metadata is committed.
     pub fn decided(&mut self, told: &Arc<Told>) {
-        self.highest_partition_epoch = self.highest_partition_epoch.max(Some(told.partition_epoch));
-        self.highest_leader_epoch = self.highest_leader_epoch.max(Some(told.leader_epoch));
+        self.highest_partition_epoch = self.highest_partition_epoch.max(told.partition_epoch);
+        self.highest_leader_epoch = self.highest_leader_epoch.max(told.leader_epoch.0);
         self.told = Some(Arc::clone(told));
         self.check_holders();
+    }
+
+    /// Its topic is deleted. Its last changes may have been committed together with that, so the witness has not seen them.
+    pub fn deleted(&mut self, may_lose: bool) {
+        self.told = None;
+        self.has_lost |= may_lose;
     }
 
     /// A replica has a new state. `last` is its state after the step before, if it had one.
@@ -101,14 +107,16 @@ impl Partition {
             replica.repeats < REPEATS_MAX,
             "node {node} truncates its log again and again: {state:?}"
         );
-        assert!(
-            state.partition_epoch <= self.highest_partition_epoch.unwrap_or(-1),
-            "a decision is answered before it is committed: node {node} has {state:?}"
-        );
-        assert!(
-            state.fenced_in.is_none_or(|epoch| Some(epoch) < self.highest_leader_epoch),
-            "node {node} waits for a leader epoch that does not exist: {state:?}"
-        );
+        if self.told.is_some() {
+            assert!(
+                state.partition_epoch <= self.highest_partition_epoch,
+                "a decision is answered before it is committed: node {node} has {state:?}"
+            );
+            assert!(
+                state.fenced_in.is_none_or(|epoch| epoch.0 < self.highest_leader_epoch),
+                "node {node} waits for a leader epoch that does not exist: {state:?}"
+            );
+        }
         if let Some(epoch) = state.leads_in {
             let first = *self.leaders.entry(epoch).or_insert(node);
             assert!(first == node, "nodes {first} and {node} lead in one epoch: {state:?}");
