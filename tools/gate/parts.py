@@ -103,6 +103,12 @@ def demo(directory: Path) -> Job:
     return Job("The steps of the demo", [sys.executable, REPO / "tools" / "demo" / "demo.py"], env={"FLOWSTONED": str(directory / "flowstoned")})
 
 
+def remove_test_data() -> None:
+    """The Rust tests leave over 1 GB in their directories."""
+    shutil.rmtree(BUILD / "tmp", ignore_errors=True)
+    (BUILD / "tmp").mkdir()
+
+
 def gate(run: Run) -> None:
     """One unoptimised build, fixed inputs, no JVM, and no upper limit on real time."""
     run.step(Job("Format", ["cargo", "fmt", "--all", "--check"]))
@@ -110,10 +116,10 @@ def gate(run: Run) -> None:
     run.step(setup("kcat", "lint", "python"))
     run.step(Job("Python's format, lints and types", [BUILD / "clients" / "lint" / "bin" / "python", CLIENTS / "lint.py"]))
     run.step(rust.BUILD_JOB)
-    shutil.rmtree(BUILD / "tmp", ignore_errors=True)
-    (BUILD / "tmp").mkdir()
+    remove_test_data()
     tests = [test for test in rust.tests() if not test.is_timing]
     run.steps("Rust tests", [test.job(FIXED_INPUTS) for test in tests if test.crate != SIMULATOR], TESTS_AT_ONCE)
+    remove_test_data()
     simulators = [simulator(DEBUG, scenario, 0, count) for scenario, count in GATE_SEEDS.items() if count]
     simulators += [core_simulator(DEBUG, 0, GATE_CORE_SEEDS), *(test.job(FIXED_INPUTS) for test in tests if test.crate == SIMULATOR)]
     marks, daemon = "not (jvm or timing or whole)", str(DEBUG / "flowstoned")
