@@ -16,15 +16,13 @@ from harness.until import HANG_SECONDS
 
 HERE = Path(__file__).resolve().parent
 PROMETHEUS = BUILD / "tools" / "prometheus" / "usr" / "bin" / "prometheus"
-# More than a busy machine takes.
-PATIENCE = HANG_SECONDS
 CLUSTER = "MkU3OEVBNTcwNTJENDM2Qg"
 T = TypeVar("T")
 
 
 def until(look: Callable[[], T], why: Callable[[], object] = lambda: "") -> T:
     """Waits for a result that is neither empty nor an error, and gives it."""
-    end = time.monotonic() + PATIENCE
+    end = time.monotonic() + HANG_SECONDS
     while True:
         try:
             if found := look():
@@ -124,7 +122,7 @@ class Node(Program):
 
     def wait(self) -> None:
         """Waits until it serves."""
-        until(lambda: urllib.request.urlopen(f"http://{self.metrics}/readyz", timeout=PATIENCE).status == 200, self.log.read_text)
+        until(lambda: urllib.request.urlopen(f"http://{self.metrics}/readyz", timeout=HANG_SECONDS).status == 200, self.log.read_text)
 
     def run(self, *words: str, sent: str = "") -> str:
         """What the command `flowstone` prints; an error if it fails."""
@@ -166,7 +164,7 @@ class Prometheus(Program):
 
     def ask(self, path: str, **values: str) -> dict[str, Any]:
         """The data of an answer."""
-        with urllib.request.urlopen(f"http://{self.address}/api/v1/{path}?{urllib.parse.urlencode(values)}", timeout=PATIENCE) as answer:
+        with urllib.request.urlopen(f"http://{self.address}/api/v1/{path}?{urllib.parse.urlencode(values)}", timeout=HANG_SECONDS) as answer:
             return dict(json.load(answer)["data"])
 
     def shown(self, query: str) -> list[dict[str, Any]]:

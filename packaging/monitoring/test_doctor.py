@@ -8,7 +8,8 @@ import tarfile
 import pytest
 from confluent_kafka.admin import AclBinding, AclOperation, AclPermissionType, AdminClient, ResourcePatternType, ResourceType
 from harness.places import free_port
-from observed import CLUSTER, PATIENCE, Node, until
+from harness.until import HANG_SECONDS
+from observed import CLUSTER, Node, until
 
 pytestmark = [pytest.mark.whole, pytest.mark.timeout(600)]
 # This is true of all nodes here.
@@ -144,7 +145,7 @@ def test_the_review_reads_places_roles_and_acls(nodes):
     first.run("topics", "create", "pair", "--replica-assignment", "1:2")
     admin = AdminClient({"bootstrap.servers": first.broker})
     acl = AclBinding(ResourceType.TOPIC, "pair", ResourcePatternType.LITERAL, "User:*", "*", AclOperation.READ, AclPermissionType.ALLOW)
-    admin.create_acls([acl])[acl].result(PATIENCE)
+    admin.create_acls([acl])[acl].result(HANG_SECONDS)
     finds(
         first,
         "warning controllers: 3 of 3 are on 127.0.0.1",

@@ -6,8 +6,7 @@ import time
 
 import pytest
 from harness.cluster import Cluster
-from harness.transactions import SECONDS
-from harness.until import until
+from harness.until import HANG_SECONDS, until
 from harness.word_count import PARTITIONS, WordCount
 
 SETTINGS = {
@@ -39,13 +38,13 @@ def test_a_word_count_is_exact_while_brokers_are_killed(cluster, run_folder, nam
         app.check_output()
         for broker in cluster.brokers:
             app.send(300)
-            app.producer.flush(SECONDS)  # The application is now in a transaction with these lines.
+            app.producer.flush(HANG_SECONDS)  # The application is now in a transaction with these lines.
             broker.kill()
             app.send(300)
             app.check_output()
             broker.start()
             cluster.wait_until_whole()
-        until(lambda: app.holders("w1") in [(1, 1), (2, 1)], SECONDS, "an active task and a standby for a word")
+        until(lambda: app.holders("w1") in [(1, 1), (2, 1)], HANG_SECONDS, "an active task and a standby for a word")
         app.stop()
     finally:
         app.kill()

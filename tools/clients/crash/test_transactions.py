@@ -4,8 +4,8 @@ import pytest
 from confluent_kafka import Consumer, Producer, TopicPartition
 from harness.broker import Kafka, chosen, java
 from harness.cluster import Cluster
-from harness.transactions import SECONDS, begin, read, write
-from harness.until import until
+from harness.transactions import begin, read, write
+from harness.until import HANG_SECONDS, until
 
 PARTITIONS = 3
 SETTINGS = {"transaction.state.log.num.partitions": "3", "offsets.topic.num.partitions": "3", "offsets.topic.replication.factor": "3"}
@@ -23,7 +23,7 @@ def cluster(run_folder, name):
 
 def until_read(cluster, topic, values):
     for partition in range(PARTITIONS):
-        until(lambda: read(cluster.bootstrap, topic, partition) == values, SECONDS, f"{values} in partition {partition}")  # noqa: B023
+        until(lambda: read(cluster.bootstrap, topic, partition) == values, HANG_SECONDS, f"{values} in partition {partition}")  # noqa: B023
 
 
 def commit_and_abort(cluster, topic, producers, step, between=lambda: None):
@@ -33,19 +33,19 @@ def commit_and_abort(cluster, topic, producers, step, between=lambda: None):
     groups = [Consumer({"group.id": f"{step}{name}", **settings}) for name in IDS]
     for producer in producers:
         write(producer, topic, "aborted", PARTITIONS)
-        producer.abort_transaction(SECONDS)
+        producer.abort_transaction(HANG_SECONDS)
         producer.begin_transaction()
     values = [f"{step} of {number}" for number in range(len(producers))]
     for producer, value in zip(producers, values, strict=True):
         write(producer, topic, value, PARTITIONS)
         for group in groups:
-            producer.send_offsets_to_transaction([TopicPartition(topic, 0, step)], group.consumer_group_metadata(), SECONDS)
+            producer.send_offsets_to_transaction([TopicPartition(topic, 0, step)], group.consumer_group_metadata(), HANG_SECONDS)
     between()
     for producer in producers:
-        producer.commit_transaction(SECONDS)
+        producer.commit_transaction(HANG_SECONDS)
         producer.begin_transaction()
     for group in groups:
-        assert group.committed([TopicPartition(topic, 0)], SECONDS)[0].offset == step
+        assert group.committed([TopicPartition(topic, 0)], HANG_SECONDS)[0].offset == step
         group.close()
     return values
 
@@ -91,7 +91,7 @@ def test_transactions_span_apache_kafka_and_flowstone(cluster):
         words += ["--transactional-id", name, "--consumer-group", group, "--transaction-size", "2", "--max-messages", "10"]
         java("org.apache.kafka.tools.TransactionalMessageCopier", *words, "--enable-random-aborts")
         done = min(len(copied), 10 * (number + 1))
-        until(lambda: len(read(cluster.bootstrap, "copy", partition)) >= done, SECONDS, "the copy")  # noqa: B023
+        until(lambda: len(read(cluster.bootstrap, "copy", partition)) >= done, HANG_SECONDS, "the copy")  # noqa: B023
     assert read(cluster.bootstrap, "copy", partition) == copied
 
     values += commit_and_abort(cluster, "orders", producers, 2, lambda: kafka.change_to(kafka=False))

@@ -6,14 +6,12 @@ from confluent_kafka import OFFSET_BEGINNING, Consumer, KafkaError, KafkaExcepti
 
 from harness.until import HANG_SECONDS
 
-SECONDS = HANG_SECONDS
-
 
 def begin(bootstrap: str, transactional_id: str, timeout_ms: int = 600_000) -> Producer:
     """A producer in a transaction."""
     settings = {"transactional.id": transactional_id, "transaction.timeout.ms": timeout_ms, "reconnect.backoff.max.ms": 500, "log_level": 0}
     producer = Producer({"bootstrap.servers": bootstrap, **settings})
-    producer.init_transactions(SECONDS)
+    producer.init_transactions(HANG_SECONDS)
     producer.begin_transaction()
     return producer
 
@@ -23,7 +21,7 @@ def write(producer: Producer, topic: str, value: str, partitions: int = 1) -> No
     errors: list[KafkaError | None] = []
     for partition in range(partitions):
         producer.produce(topic, value, partition=partition, on_delivery=lambda error, _: errors.append(error))
-    if producer.flush(SECONDS) or any(errors):
+    if producer.flush(HANG_SECONDS) or any(errors):
         raise AssertionError(f"{value} was not written: {errors}")
 
 
@@ -44,7 +42,7 @@ def read(bootstrap: str, topic: str, partition: int = 0, level: str = "read_comm
     values: list[str] = []
     try:
         while True:
-            message = consumer.poll(SECONDS)
+            message = consumer.poll(HANG_SECONDS)
             if message is None:
                 raise AssertionError(f"{topic}-{partition}: nothing after {values[-1:]}")
             if message.error() is None:

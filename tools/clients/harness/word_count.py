@@ -8,8 +8,8 @@ from confluent_kafka import Producer  # type: ignore[import-not-found]
 
 from harness.places import HERE, KAFKA_LIBS
 from harness.tools import LOGGING, QUICK_START
-from harness.transactions import SECONDS, read
-from harness.until import until
+from harness.transactions import read
+from harness.until import HANG_SECONDS, until
 
 PARTITIONS = 3
 COUNT_SECONDS = 300  # Includes compiling and starting the application on a busy machine.
@@ -47,7 +47,7 @@ class WordCount:
 
     def check_output(self) -> None:
         """Waits for the counts of all lines. No count may be missing or repeated."""
-        if self.producer.flush(SECONDS):
+        if self.producer.flush(HANG_SECONDS):
             raise AssertionError("the input was not written")
         until(lambda: sum(map(len, self.counts().values())) >= self.sent.total(), COUNT_SECONDS, "the counts of all words", pause=1)
         counts = self.counts()
@@ -63,7 +63,7 @@ class WordCount:
 
     def stop(self) -> None:
         """The members leave their group."""
-        self.process.communicate(timeout=SECONDS)
+        self.process.communicate(timeout=HANG_SECONDS)
         if self.process.returncode != 0:
             raise AssertionError(self.log.read_text())
 

@@ -6,8 +6,8 @@ import pytest
 from confluent_kafka import Producer
 from harness.broker import Flowstone, Kafka
 from harness.secured import is_kafka
-from harness.transactions import SECONDS, begin, write
-from harness.until import until
+from harness.transactions import begin, write
+from harness.until import HANG_SECONDS, until
 from harness.word_count import PARTITIONS, WordCount
 
 pytestmark = [pytest.mark.whole, pytest.mark.timeout(900), pytest.mark.skipif(is_kafka(), reason="it starts both kinds of broker itself")]
@@ -36,12 +36,12 @@ class Session:
         return self.tools.start(*line.split(), bootstrap=self.broker.bootstrap)
 
     def wait_for(self, line, pattern):
-        until(lambda: re.search(pattern, self.start(line).wait(SECONDS).out, re.S), SECONDS, f"{pattern} in the output of {line}", pause=1)
+        until(lambda: re.search(pattern, self.start(line).wait(HANG_SECONDS).out, re.S), HANG_SECONDS, f"{pattern} in the output of {line}", pause=1)
 
     def note(self, tool, *lines, varying=None):
         """The order of rows and the width of columns depend on ids, so they are not kept. Neither are Java's stack frames."""
         for line in lines:
-            output = self.start(f"{tool} {line}").wait(SECONDS)
+            output = self.start(f"{tool} {line}").wait(HANG_SECONDS)
             text = output.out + output.err
             for pattern, word in (VARYING | (varying or {})).items():
                 text = re.sub(pattern, word, text)
@@ -49,7 +49,7 @@ class Session:
             self.printed += [f"$ {tool} {line}: exit {output.exit}", *sorted(rows)]
 
     def fill(self, topic):
-        self.start(f"kafka-topics --create --topic {topic} --partitions 2").wait(SECONDS)
+        self.start(f"kafka-topics --create --topic {topic} --partitions 2").wait(HANG_SECONDS)
         producer = Producer({"bootstrap.servers": self.broker.bootstrap, "linger.ms": 0})
         for number in range(5):
             write(producer, topic, str(number), 2)
@@ -95,7 +95,7 @@ def consumer_groups(session, _):
 def share_groups(session, _):
     tool = "kafka-share-groups"
     session.fill("jobs")
-    session.start("kafka-configs --alter --group workers --add-config share.auto.offset.reset=earliest").wait(SECONDS)
+    session.start("kafka-configs --alter --group workers --add-config share.auto.offset.reset=earliest").wait(HANG_SECONDS)
     consumer = session.start("kafka-console-share-consumer --topic jobs --group workers")
     session.wait_for(f"{tool} --describe --group workers", r"(jobs +\d +\d +0\s.*){2}")
     refused = ["--delete", "--delete-offsets --topic jobs", "--reset-offsets --all-topics --to-earliest --execute"]
@@ -118,7 +118,7 @@ def share_groups(session, _):
 def streams_groups(session, folder):
     tool = "kafka-streams-groups"
     for topic in "lines", "counts":
-        session.start(f"kafka-topics --create --topic app-{topic} --partitions {PARTITIONS}").wait(SECONDS)
+        session.start(f"kafka-topics --create --topic app-{topic} --partitions {PARTITIONS}").wait(HANG_SECONDS)
     # The epochs, the tasks of each member and the number of markers depend on timing.
     numbers = {r"\b\d+(,\d+)*\b": "N"}
     app = WordCount(folder, session.broker.bootstrap, "app", "streams")
@@ -148,8 +148,8 @@ def transactions(session, _):
     producers = {name: begin(session.broker.bootstrap, name) for name in ("committed", "aborted", "open", "terminated")}
     for producer in producers.values():
         write(producer, "payments", "value")
-    producers["committed"].commit_transaction(SECONDS)
-    producers["aborted"].abort_transaction(SECONDS)
+    producers["committed"].commit_transaction(HANG_SECONDS)
+    producers["aborted"].abort_transaction(HANG_SECONDS)
     session.wait_for(f"{tool} list", r"(Complete.*){2}")
     # Earlier tests have used producer ids, and a transaction's duration grows.
     varying = {

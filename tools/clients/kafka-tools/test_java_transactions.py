@@ -2,8 +2,8 @@
 
 from confluent_kafka import Producer
 from harness.broker import java
-from harness.transactions import SECONDS, begin, read, write
-from harness.until import until
+from harness.transactions import begin, read, write
+from harness.until import HANG_SECONDS, until
 
 
 def rows(output):
@@ -21,7 +21,7 @@ def test_a_copy_with_aborts_has_each_record_once(broker, tools, name):
     words = ["--broker-list", broker.bootstrap, "--input-topic", source, "--input-partition", "0", "--output-topic", copy]
     words += ["--transactional-id", name, "--consumer-group", name, "--transaction-size", "10", "--enable-random-aborts"]
     java("org.apache.kafka.tools.TransactionalMessageCopier", *words)
-    until(lambda: read(broker.bootstrap, copy) == values, SECONDS, "the copy")
+    until(lambda: read(broker.bootstrap, copy) == values, HANG_SECONDS, "the copy")
     (described,) = rows(tools("kafka-transactions", "describe", "--transactional-id", name))
     assert int(described["ProducerEpoch"]) >= 20, "each transaction has its own epoch"
 

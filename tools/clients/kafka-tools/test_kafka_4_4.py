@@ -7,8 +7,7 @@ from harness.broker import Flowstone, kafka_command
 from harness.command import Command
 from harness.places import KAFKA_4_4_LIBS, KAFKA_LIBS
 from harness.tools import LOGGING, MAINS, QUICK_START
-from harness.transactions import SECONDS
-from harness.until import until
+from harness.until import HANG_SECONDS, until
 from harness.word_count import PARTITIONS, WordCount
 
 SETTINGS = {"authorizer.class.name": "org.apache.kafka.metadata.authorizer.StandardAuthorizer", "allow.everyone.if.no.acl.found": "true"}
@@ -18,7 +17,7 @@ pytestmark = [pytest.mark.jvm, pytest.mark.timeout(900)]
 def tool(name, *words):
     """All that a tool of Kafka 4.4 prints."""
     command = ["java", *QUICK_START, LOGGING, "-cp", f"{KAFKA_4_4_LIBS}/*", MAINS[name], *map(str, words)]
-    return subprocess.run(command, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True, timeout=SECONDS, check=False).stdout
+    return subprocess.run(command, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True, timeout=HANG_SECONDS, check=False).stdout
 
 
 @pytest.fixture(scope="module")
@@ -34,7 +33,7 @@ def test_an_acl_applies_to_a_range_of_addresses(node):
     for topic, hosts in ("near", "127.0.0.0/8"), ("far", "192.0.2.0/24"):
         admin(f"topics create {topic}")
         admin(f"acls add --principal User:ANONYMOUS --host {hosts} --operation All --topic {topic}")
-    until(lambda: "AUTHORIZATION" in admin.run("topics describe far").stderr, SECONDS, "the denial")
+    until(lambda: "AUTHORIZATION" in admin.run("topics describe far").stderr, HANG_SECONDS, "the denial")
     admin("topics describe near")
     assert "CIDR" in admin.run("acls add --principal User:ANONYMOUS --host 192.0.2.0/33 --operation All --topic far").stderr
 
@@ -56,7 +55,7 @@ def test_kafka_goes_on_with_a_streams_group(node, run_folder):
             app.check_output()
             if command:
                 node.process.terminate()
-                node.process.wait(SECONDS)
+                node.process.wait(HANG_SECONDS)
                 node.command = command.copy
                 node.start()
         app.stop()

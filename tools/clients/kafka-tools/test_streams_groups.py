@@ -2,8 +2,7 @@
 
 import pytest
 from harness.command import Command
-from harness.transactions import SECONDS
-from harness.until import until
+from harness.until import HANG_SECONDS, until
 from harness.word_count import PARTITIONS, WordCount
 
 
@@ -19,7 +18,7 @@ def test_a_group_is_listed_described_reset_and_deleted(broker, tools, run_folder
     try:
         app.send(30)
         app.check_output()
-        until(lambda: groups("--describe", "--group", name, "--state").split()[-2:] == ["Stable", "2"], SECONDS, "a stable group")
+        until(lambda: groups("--describe", "--group", name, "--state").split()[-2:] == ["Stable", "2"], HANG_SECONDS, "a stable group")
         assert name in groups("--list").split()
         members = groups("--describe", "--group", name, "--members", "--verbose")
         assert (members.count(" ACTIVE:"), members.count("TARGET-STANDBY:")) == (2, 2), members
@@ -38,4 +37,4 @@ def test_a_group_is_listed_described_reset_and_deleted(broker, tools, run_folder
     assert "Successful" in groups("--delete-offsets", "--group", name, "--input-topic", f"{name}-lines")
     assert "successful" in groups("--delete", "--group", name, "--delete-all-internal-topics")
     assert name not in groups("--list").split()
-    until(lambda: f"{name}-totals-changelog" not in tools("kafka-topics", "--list").lines, SECONDS, "the deletion of the changelog")
+    until(lambda: f"{name}-totals-changelog" not in tools("kafka-topics", "--list").lines, HANG_SECONDS, "the deletion of the changelog")

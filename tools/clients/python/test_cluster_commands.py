@@ -13,7 +13,6 @@ from harness.until import HANG_SECONDS, until
 
 pytestmark = pytest.mark.skipif(chosen() is Kafka, reason="the nodes of a site are Flowstone's")
 
-SECONDS_MAX = HANG_SECONDS
 SETTINGS = {"offsets.topic.num.partitions": "1", "auto.leader.rebalance.enable": "false"}
 
 
@@ -27,7 +26,7 @@ def start(run_folder, name):
         sites.append(site)
         site.set_up(list(site.hosts.values()))
         flowstone = Command(site.brokers[-1].bootstrap, "--timeout", "60s")
-        until(lambda: sum(not row["fenced"] for row in flowstone("cluster brokers")) == len(site.brokers), SECONDS_MAX)
+        until(lambda: sum(not row["fenced"] for row in flowstone("cluster brokers")) == len(site.brokers), HANG_SECONDS)
         flowstone("cluster health --wait")
         return site.hosts, flowstone
 
@@ -54,7 +53,7 @@ def until_it_fails(command, line, status, message):
         assert done.returncode != 0, done.stdout
         return done.returncode == status and message in done.stderr and time.monotonic() - began
 
-    return until(attempt, SECONDS_MAX, f"the error `{message}`")
+    return until(attempt, HANG_SECONDS, f"the error `{message}`")
 
 
 def test_replicas_move_and_leaders_return_after_a_restart(start, tmp_path):
@@ -73,10 +72,10 @@ def test_replicas_move_and_leaders_return_after_a_restart(start, tmp_path):
     assert flowstone.changes("partitions move --from 2 --to 4 --dry-run") == [moved]
     assert column(flowstone, "orders", "replicas") == [[2], [3]]
     assert flowstone.changes("partitions move --from 2 --to 4 --throttle 10MB --wait") == [moved]
-    until(lambda: flowstone("topics describe orders")[0]["configs"] == {"min.insync.replicas": "2"}, SECONDS_MAX)
-    until(lambda: flowstone("configs describe --broker 4") == [], SECONDS_MAX)
+    until(lambda: flowstone("topics describe orders")[0]["configs"] == {"min.insync.replicas": "2"}, HANG_SECONDS)
+    until(lambda: flowstone("configs describe --broker 4") == [], HANG_SECONDS)
     flowstone("partitions move orders --replication-factor 3 --wait")
-    until(lambda: [len(replicas) for replicas in column(flowstone, "orders", "replicas")] == [3, 3], SECONDS_MAX)
+    until(lambda: [len(replicas) for replicas in column(flowstone, "orders", "replicas")] == [3, 3], HANG_SECONDS)
     for target in ("--replication-factor 1", "--replicas 2"):
         assert "will have fewer replicas" in flowstone.fails(f"partitions move orders {target}", 1, "n\n")
     assert flowstone("partitions moves") == []
@@ -87,7 +86,7 @@ def test_replicas_move_and_leaders_return_after_a_restart(start, tmp_path):
 
     flowstone("cluster can-stop 3 --wait")
     hosts[3].stop()
-    until(lambda: (done := flowstone.run("cluster health --json")).returncode == 1 and failed(json.loads(done.stdout)) == {"brokers", "replicas"}, SECONDS_MAX)
+    until(lambda: (done := flowstone.run("cluster health --json")).returncode == 1 and failed(json.loads(done.stdout)) == {"brokers", "replicas"}, HANG_SECONDS)
     assert failed(flowstone("cluster can-stop 2", status=1)) == {"writable"}
     assert [(row["partition"], sorted(row["isr"])) for row in flowstone("topics describe --under-replicated")] == [(0, [2, 4]), (1, [2, 4])]
     assert "PREFERRED_LEADER_NOT_AVAILABLE" in flowstone.fails("partitions elect orders -p 1", 4)
@@ -95,7 +94,7 @@ def test_replicas_move_and_leaders_return_after_a_restart(start, tmp_path):
     flowstone("cluster health --wait")
     assert 1 in [row["partition"] for row in flowstone.changes("partitions elect --dry-run")]
     flowstone("partitions elect")
-    until(lambda: column(flowstone, "orders", "leader") == [2, 3], SECONDS_MAX)
+    until(lambda: column(flowstone, "orders", "leader") == [2, 3], HANG_SECONDS)
     assert flowstone.run("consume orders --from beginning --exit").stdout == "a\nb\n"
 
 
@@ -118,13 +117,13 @@ def test_a_move_is_listed_and_cancelled_and_its_throttle_is_removed(start, tmp_p
     assert flowstone("partitions moves") == []
     hosts[2].go_on()
 
-    until(lambda: column(flowstone, "orders", "replicas") == [[3]], SECONDS_MAX)
+    until(lambda: column(flowstone, "orders", "replicas") == [[3]], HANG_SECONDS)
     flowstone("partitions move orders --replicas 3,2 --throttle 1MB")
     flowstone("partitions moves --wait")
     want = {("orders", "0:3"), ("orders", "0:2"), ("2", "1000000"), ("3", "1000000")}
-    until(lambda: {(row["name"], row["value"]) for row in flowstone.changes("partitions unthrottle orders --dry-run")} == want, SECONDS_MAX)
+    until(lambda: {(row["name"], row["value"]) for row in flowstone.changes("partitions unthrottle orders --dry-run")} == want, HANG_SECONDS)
     flowstone("partitions unthrottle orders")
-    until(lambda: flowstone.changes("partitions unthrottle orders --dry-run") == [], SECONDS_MAX)
+    until(lambda: flowstone.changes("partitions unthrottle orders --dry-run") == [], HANG_SECONDS)
 
     # A command that is repeated after the end of its move removes the throttle.
     def is_moved_and_throttled(broker):
@@ -135,11 +134,11 @@ def test_a_move_is_listed_and_cancelled_and_its_throttle_is_removed(start, tmp_p
     plan.write_text(json.dumps({"version": 1, "partitions": [{"topic": "orders", "partition": 0, "replicas": [3]}]}))
     for broker, target in ((2, "orders --replicas 2 --yes"), (3, f"--plan {plan}")):
         flowstone(f"partitions move {target} --throttle 1MB")
-        until(lambda broker=broker: is_moved_and_throttled(broker), SECONDS_MAX)
+        until(lambda broker=broker: is_moved_and_throttled(broker), HANG_SECONDS)
         repeated = flowstone.run(f"partitions move {target} --throttle 1MB --wait")
         assert (repeated.returncode, repeated.stdout) == (0, "Moves started: 0\n")
         assert "leader.replication.throttled.rate" in repeated.stderr
-        until(lambda: flowstone.changes("partitions unthrottle orders --dry-run") == [], SECONDS_MAX)
+        until(lambda: flowstone.changes("partitions unthrottle orders --dry-run") == [], HANG_SECONDS)
 
 
 def test_one_fault_does_not_hide_the_rest(start):
@@ -156,12 +155,12 @@ def test_one_fault_does_not_hide_the_rest(start):
     impatient = Command(hosts[3].bootstrap, "--timeout", "1s")
     until(
         lambda: "groups of broker 2 are missing" in (done := impatient.run("groups list")).stderr and "GROUP" in done.stdout and done.returncode == 3,
-        SECONDS_MAX,
+        HANG_SECONDS,
     )
     hosts[2].go_on()
 
     hosts[2].stop()
-    until(lambda: column(flowstone, "orders", "leader") == [-1, 3], SECONDS_MAX)
+    until(lambda: column(flowstone, "orders", "leader") == [-1, 3], HANG_SECONDS)
     assert column(flowstone, "orders", "end") == [None, 1]
     assert [row["lag"] for row in flowstone("groups describe etl", status=4)["offsets"]] == [None, 0]
     assert [(row["broker"], row["error"]) for row in flowstone("cluster log-dirs")] == [(2, "fenced"), (3, None)]
@@ -173,11 +172,11 @@ def test_one_fault_does_not_hide_the_rest(start):
     hosts[3].stop()
     hosts[2].start()
     flowstone = Command(hosts[2].bootstrap, "--timeout", "60s")
-    until(lambda: column(flowstone, "orders", "leader") == [2, -1], SECONDS_MAX)
+    until(lambda: column(flowstone, "orders", "leader") == [2, -1], HANG_SECONDS)
     assert "will be lost" in flowstone.fails("partitions elect copied --unclean", 1)
     assert column(flowstone, "copied", "leader") == [-1]
     flowstone("partitions elect copied --unclean --yes")
-    until(lambda: column(flowstone, "copied", "end") == [0], SECONDS_MAX)
+    until(lambda: column(flowstone, "copied", "end") == [0], HANG_SECONDS)
 
 
 def test_a_controller_is_replaced_and_a_lost_quorum_is_named(start):
@@ -207,7 +206,7 @@ def test_a_controller_is_replaced_and_a_lost_quorum_is_named(start):
     assert took >= 2, "the command waits for the controller"
     lost.format("--no-initial-controllers")
     lost.start()
-    until(lambda: flowstone.run(f"{add} --dry-run").returncode == 0, SECONDS_MAX)
+    until(lambda: flowstone.run(f"{add} --dry-run").returncode == 0, HANG_SECONDS)
     # The leader gives the same error for a controller that has not caught up, and for one that does not answer.
     began = time.monotonic()
     assert Command(hosts[4].bootstrap, "--timeout", "2s").run(f"quorum add {lost.number} CONTROLLER://127.0.0.1:{free_port()}").returncode != 0
@@ -223,13 +222,13 @@ def test_a_controller_is_replaced_and_a_lost_quorum_is_named(start):
         printed = Command(asked.bootstrap, "--timeout", "1s").run("cluster quorum --json").stdout
         return {row["address"]: row["connection"] for row in json.loads(printed or "{}").get("controllers", [])}
 
-    until(lambda: connections(hosts[4]) == want, SECONDS_MAX)
-    until(lambda: connections(other) == want, SECONDS_MAX)
+    until(lambda: connections(hosts[4]) == want, HANG_SECONDS)
+    until(lambda: connections(other) == want, HANG_SECONDS)
     impatient = Command(hosts[4].bootstrap, "--timeout", "1s")
     until_it_fails(impatient, "topics create y", 3, "no answer from an active controller")
-    assert json.loads(until(lambda: impatient.run("cluster brokers --json").stdout, SECONDS_MAX))[0]["controller"] is None
+    assert json.loads(until(lambda: impatient.run("cluster brokers --json").stdout, HANG_SECONDS))[0]["controller"] is None
     doctor = Command(None)
-    until(lambda: "there is no active controller" in doctor.run(f"doctor -c {other.properties}").stdout, SECONDS_MAX)
+    until(lambda: "there is no active controller" in doctor.run(f"doctor -c {other.properties}").stdout, HANG_SECONDS)
 
 
 def test_an_offline_log_directory_has_a_row(start, tmp_path):

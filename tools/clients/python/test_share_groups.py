@@ -7,8 +7,8 @@ from confluent_kafka import AcknowledgeType, Producer, ShareConsumer
 from confluent_kafka.admin import AdminClient, AlterConfigOpType, ConfigEntry, ConfigResource, NewTopic
 from harness.broker import Broker
 from harness.command import PATIENT, Command
-from harness.transactions import SECONDS, begin, write
-from harness.until import until
+from harness.transactions import begin, write
+from harness.until import HANG_SECONDS, until
 
 Join = Callable[..., ShareConsumer]
 
@@ -38,11 +38,11 @@ def join(broker: Broker, name: str) -> Iterator[Join]:
 def test_released_records_return_and_aborted_ones_never_come(broker: Broker, name: str, join: Join) -> None:
     producer = begin(broker.bootstrap, name)
     write(producer, name, "aborted")
-    producer.abort_transaction(SECONDS)
+    producer.abort_transaction(HANG_SECONDS)
     producer.begin_transaction()
     for value in "accept", "release", "reject":
         write(producer, name, value)
-    producer.commit_transaction(SECONDS)
+    producer.commit_transaction(HANG_SECONDS)
     member, got = join(), []
     kinds = {("release", 1): AcknowledgeType.RELEASE, ("reject", 1): AcknowledgeType.REJECT}
 
@@ -53,9 +53,9 @@ def test_released_records_return_and_aborted_ones_never_come(broker: Broker, nam
         assert not any(member.commit_sync().values())
         return last in got
 
-    until(lambda: has(("release", 2)), SECONDS, "the second delivery")
+    until(lambda: has(("release", 2)), HANG_SECONDS, "the second delivery")
     write(Producer({"bootstrap.servers": broker.bootstrap}), name, "last")
-    until(lambda: has(("last", 1)), SECONDS, "the last record")
+    until(lambda: has(("last", 1)), HANG_SECONDS, "the last record")
     assert sorted(got) == [("accept", 1), ("last", 1), ("reject", 1), ("release", 1), ("release", 2)]
 
 
@@ -63,7 +63,7 @@ def test_the_command_shows_resets_and_deletes_a_share_group(broker: Broker, name
     flowstone, member = Command(broker.bootstrap, *PATIENT), join()
     for value in "first", "second":
         write(Producer({"bootstrap.servers": broker.bootstrap}), name, value)
-    for message in until(lambda: list(member.poll(0.1)), SECONDS, "records"):
+    for message in until(lambda: list(member.poll(0.1)), HANG_SECONDS, "records"):
         member.acknowledge(message, AcknowledgeType.ACCEPT if message.offset() else AcknowledgeType.REJECT)
     member.commit_sync()
     assert [row["type"] for row in flowstone("groups list") if row["group"] == name] == ["share"]
@@ -73,7 +73,7 @@ def test_the_command_shows_resets_and_deletes_a_share_group(broker: Broker, name
     def progress() -> list[tuple[int, int]]:
         return [(row["committed"], row["lag"]) for row in flowstone(f"groups describe {name}")["offsets"]]
 
-    until(lambda: flowstone(f"groups describe {name}")["state"] == "Empty", SECONDS, "an empty group")
+    until(lambda: flowstone(f"groups describe {name}")["state"] == "Empty", HANG_SECONDS, "an empty group")
     flowstone(f"groups reset-offsets {name} --all-topics --to-offset 1 --execute")
     assert progress() == [(1, 1)]
     flowstone(f"groups delete-offsets {name} --topic {name}")
@@ -88,9 +88,9 @@ def test_the_first_fetch_gets_as_many_records_as_it_asks_for(broker: Broker, nam
     producer = Producer({"bootstrap.servers": broker.bootstrap, "batch.num.messages": 100})
     for _ in range(500):
         producer.produce(name, bytes(1000))
-    assert producer.flush(SECONDS) == 0
+    assert producer.flush(HANG_SECONDS) == 0
     member = join()
-    assert len(until(lambda: member.poll(0.1), SECONDS, "records")) == 500
+    assert len(until(lambda: member.poll(0.1), HANG_SECONDS, "records")) == 500
 
 
 def test_a_fetch_for_no_bytes_gets_no_records(broker: Broker, name: str, join: Join) -> None:
@@ -98,4 +98,4 @@ def test_a_fetch_for_no_bytes_gets_no_records(broker: Broker, name: str, join: J
     idle = join({"fetch.max.bytes": 0, "fetch.min.bytes": 0, "fetch.wait.max.ms": 20})
     assert sum(len(idle.poll(0.1)) for _ in range(20)) == 0
     member = join()
-    assert [message.delivery_count() for message in until(lambda: member.poll(0.1), SECONDS, "the record")] == [1]
+    assert [message.delivery_count() for message in until(lambda: member.poll(0.1), HANG_SECONDS, "the record")] == [1]

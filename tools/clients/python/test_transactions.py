@@ -6,8 +6,8 @@ from confluent_kafka.admin import AclBinding, AclOperation, AclPermissionType, A
 from harness import wire
 from harness.batch import batch
 from harness.broker import Kafka, chosen
-from harness.transactions import SECONDS, begin, error_of, read, write
-from harness.until import until
+from harness.transactions import begin, error_of, read, write
+from harness.until import HANG_SECONDS, until
 from harness.wire import array, data, int8, int16, int32, int64, string
 
 ADD_PARTITIONS_TO_TXN, END_TXN, WRITE_TXN_MARKERS = 24, 26, 27
@@ -16,7 +16,7 @@ TRANSACTIONAL = 0x10
 
 def create(broker, name):
     admin = AdminClient({"bootstrap.servers": broker.bootstrap})
-    admin.create_topics([NewTopic(name, 2, 1)])[name].result(SECONDS)
+    admin.create_topics([NewTopic(name, 2, 1)])[name].result(HANG_SECONDS)
     return name
 
 
@@ -27,7 +27,7 @@ def topic(broker, name):
 
 def until_read(broker, topic, values, partition=0):
     """Markers are written after the producer has its answer."""
-    until(lambda: read(broker.bootstrap, topic, partition) == values, SECONDS, f"{values} in partition {partition}")
+    until(lambda: read(broker.bootstrap, topic, partition) == values, HANG_SECONDS, f"{values} in partition {partition}")
 
 
 def group_of(broker, name, level="read_committed"):
@@ -37,14 +37,14 @@ def group_of(broker, name, level="read_committed"):
 def committed(broker, topic, level="read_committed"):
     """The offset of the group with the topic's name. A read_committed consumer waits for open transactions."""
     consumer = group_of(broker, topic, level)
-    (found,) = consumer.committed([TopicPartition(topic, 0)], SECONDS)
+    (found,) = consumer.committed([TopicPartition(topic, 0)], HANG_SECONDS)
     consumer.close()
     return found.offset
 
 
 def send_offset(producer, broker, topic, offset):
     consumer = group_of(broker, topic)
-    producer.send_offsets_to_transaction([TopicPartition(topic, 0, offset)], consumer.consumer_group_metadata(), SECONDS)
+    producer.send_offsets_to_transaction([TopicPartition(topic, 0, offset)], consumer.consumer_group_metadata(), HANG_SECONDS)
     consumer.close()
 
 
@@ -52,13 +52,13 @@ def test_consumers_get_committed_transactions_only(broker, topic):
     producer = begin(broker.bootstrap, topic)
     for number in range(6):
         write(producer, topic, str(number), partitions=2)
-        (producer.abort_transaction if number % 2 else producer.commit_transaction)(SECONDS)
+        (producer.abort_transaction if number % 2 else producer.commit_transaction)(HANG_SECONDS)
         producer.begin_transaction()
     write(producer, topic, "open", partitions=2)
     write(Producer({"bootstrap.servers": broker.bootstrap}), topic, "plain")
     assert read(broker.bootstrap, topic) == ["0", "2", "4"]
     assert read(broker.bootstrap, topic, level="read_uncommitted") == [*"012345", "open", "plain"]
-    producer.commit_transaction(SECONDS)
+    producer.commit_transaction(HANG_SECONDS)
     until_read(broker, topic, ["0", "2", "4", "open", "plain"])
     until_read(broker, topic, ["0", "2", "4", "open"], partition=1)
 
@@ -68,8 +68,8 @@ def test_a_new_producer_fences_the_old_one_and_aborts_its_transaction(broker, to
     write(old, topic, "old")
     new = begin(broker.bootstrap, topic)
     write(new, topic, "new")
-    new.commit_transaction(SECONDS)
-    assert error_of(lambda: old.commit_transaction(SECONDS)).code() == KafkaError._FENCED
+    new.commit_transaction(HANG_SECONDS)
+    assert error_of(lambda: old.commit_transaction(HANG_SECONDS)).code() == KafkaError._FENCED
     until_read(broker, topic, ["new"])
 
 
@@ -77,11 +77,11 @@ def test_offsets_take_effect_with_the_commit(broker, topic):
     producer = begin(broker.bootstrap, topic)
     send_offset(producer, broker, topic, 5)
     assert committed(broker, topic, "read_uncommitted") < 0
-    producer.commit_transaction(SECONDS)
+    producer.commit_transaction(HANG_SECONDS)
     assert committed(broker, topic) == 5
     producer.begin_transaction()
     send_offset(producer, broker, topic, 9)
-    producer.abort_transaction(SECONDS)
+    producer.abort_transaction(HANG_SECONDS)
     assert committed(broker, topic) == 5
 
 
@@ -95,7 +95,7 @@ def test_an_open_transaction_and_its_offsets_survive_a_kill(new_broker, name):
     broker.kill()
     broker.start()
     write(kept, topic, "after")
-    kept.commit_transaction(SECONDS)
+    kept.commit_transaction(HANG_SECONDS)
     assert committed(broker, topic) == 7
     assert read(broker.bootstrap, topic) == []
     begin(broker.bootstrap, "dropped")
@@ -118,7 +118,7 @@ class ByHand:
             _, error, self.id, self.epoch = reply.int32(), reply.int16(), reply.int64(), reply.int16()
             return error == 0
 
-        until(init, SECONDS, "a producer id")
+        until(init, HANG_SECONDS, "a producer id")
 
     def ask(self, api, body):
         reply = self.connection.ask(api, 0, string(self.topic) + int64(self.id) + int16(self.epoch) + body)
@@ -136,13 +136,13 @@ class ByHand:
     def produce(self, sequence, named=True):
         records = batch([b"by hand"], attributes=TRANSACTIONAL, producer=self.id, epoch=self.epoch, sequence=sequence)
         topics = array([string(self.topic) + array([int32(0) + data(records)])])
-        reply = self.connection.ask(wire.PRODUCE, 3, string(self.topic if named else None) + int16(-1) + int32(SECONDS * 1000) + topics)
+        reply = self.connection.ask(wire.PRODUCE, 3, string(self.topic if named else None) + int16(-1) + int32(HANG_SECONDS * 1000) + topics)
         reply.int32(), reply.string(), reply.int32(), reply.int32()
         return reply.int16()
 
 
 def test_a_write_outside_of_its_transaction_is_refused(broker, topic):
-    with wire.Connection(broker.port, SECONDS) as connection:
+    with wire.Connection(broker.port, HANG_SECONDS) as connection:
         producer = ByHand(connection, topic)
         assert producer.produce(0) == KafkaError.INVALID_TXN_STATE
         assert producer.add(0, 9) == {0: KafkaError.OPERATION_NOT_ATTEMPTED, 9: KafkaError.UNKNOWN_TOPIC_OR_PART}
@@ -151,19 +151,19 @@ def test_a_write_outside_of_its_transaction_is_refused(broker, topic):
         assert producer.produce(1, named=False) == KafkaError.TRANSACTIONAL_ID_AUTHORIZATION_FAILED
         assert producer.end(commit=True) == 0
         until_read(broker, topic, ["by hand"])
-        until(lambda: producer.produce(1) == KafkaError.INVALID_TXN_STATE, SECONDS, "the refusal of a late write")
+        until(lambda: producer.produce(1) == KafkaError.INVALID_TXN_STATE, HANG_SECONDS, "the refusal of a late write")
         assert producer.end(commit=False) == KafkaError.INVALID_TXN_STATE
     assert read(broker.bootstrap, topic, level="read_uncommitted") == ["by hand"]
 
 
 def test_a_transaction_is_aborted_after_its_timeout(broker, topic):
-    with wire.Connection(broker.port, SECONDS) as connection:
+    with wire.Connection(broker.port, HANG_SECONDS) as connection:
         producer = ByHand(connection, topic, timeout_ms=500)
         assert producer.add(0) == {0: 0}
         # On a slow machine the timeout may come first.
         assert producer.produce(0) in (0, KafkaError.INVALID_PRODUCER_EPOCH)
         write(Producer({"bootstrap.servers": broker.bootstrap}), topic, "plain")
-        until(lambda: producer.add(0) == {0: KafkaError.INVALID_PRODUCER_EPOCH}, SECONDS, "the abort")
+        until(lambda: producer.add(0) == {0: KafkaError.INVALID_PRODUCER_EPOCH}, HANG_SECONDS, "the abort")
         until_read(broker, topic, ["plain"])
 
 
@@ -172,17 +172,17 @@ def test_the_abort_of_an_operator_is_audited(new_broker, name, tmp_path):
     acls = {"authorizer.class.name": "org.apache.kafka.metadata.authorizer.StandardAuthorizer", "allow.everyone.if.no.acl.found": "true"}
     broker = new_broker(settings={"flowstone.audit.dir": str(tmp_path), **acls}).start()
     topic = create(broker, name)
-    with wire.Connection(broker.port, SECONDS) as connection:
+    with wire.Connection(broker.port, HANG_SECONDS) as connection:
         producer = ByHand(connection, topic)
         assert (producer.add(0), producer.produce(0)) == ({0: 0}, 0)
         admin = AdminClient({"bootstrap.servers": broker.bootstrap})
         alter = AclBinding(ResourceType.BROKER, "kafka-cluster", ResourcePatternType.LITERAL, "User:*", "*", AclOperation.ALTER, AclPermissionType.ALLOW)
-        admin.create_acls([alter])[alter].result(SECONDS)
+        admin.create_acls([alter])[alter].result(HANG_SECONDS)
         # Version 1 is flexible: lengths are one more than the count, and each structure ends with its tagged fields.
         topics = int8(2) + int8(len(topic) + 1) + topic.encode() + int8(2) + int32(0) + int8(0)
         marker = int64(producer.id) + int16(producer.epoch) + int8(0) + topics + int32(0) + int8(0)
         connection.ask(WRITE_TXN_MARKERS, 1, int8(0) + int8(2) + marker + int8(0))
     line = f"abort the transaction of producer {producer.id} with epoch {producer.epoch} in partition 0"
-    until(lambda: any(line in file.read_text() for file in tmp_path.rglob("*") if file.is_file()), SECONDS, "the audit line")
+    until(lambda: any(line in file.read_text() for file in tmp_path.rglob("*") if file.is_file()), HANG_SECONDS, "the audit line")
     write(Producer({"bootstrap.servers": broker.bootstrap}), topic, "plain")
     assert read(broker.bootstrap, topic) == ["plain"]

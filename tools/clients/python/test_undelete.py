@@ -8,8 +8,8 @@ from confluent_kafka.admin import AdminClient
 from harness.broker import Kafka, chosen
 from harness.cluster import Cluster
 from harness.command import Command
-from harness.transactions import SECONDS, begin, read, write
-from harness.until import until
+from harness.transactions import begin, read, write
+from harness.until import HANG_SECONDS, until
 
 pytestmark = pytest.mark.skipif(chosen() is Kafka, reason="Apache Kafka has no undelete")
 
@@ -21,7 +21,7 @@ def folders(broker, topic):
 
 
 def next_values(consumer, count):
-    return [until(lambda: (record := consumer.poll(0.2)) and not record.error() and record.value(), SECONDS) for _ in range(count)]
+    return [until(lambda: (record := consumer.poll(0.2)) and not record.error() and record.value(), HANG_SECONDS) for _ in range(count)]
 
 
 def test_clients_go_on_after_an_undelete(new_broker, tmp_path):
@@ -36,7 +36,7 @@ def test_clients_go_on_after_an_undelete(new_broker, tmp_path):
         errors = []
         for value in values:
             producer.produce("orders", value, key=value, partition=0, on_delivery=lambda error, _: errors.append(error))
-        assert (producer.flush(SECONDS), any(errors)) == (0, False)
+        assert (producer.flush(HANG_SECONDS), any(errors)) == (0, False)
 
     send(b"a", b"b", b"c")
     consumer = Consumer(group)
@@ -55,7 +55,7 @@ def test_clients_go_on_after_an_undelete(new_broker, tmp_path):
     assert flowstone("topics undelete orders")["id"] == topic_id
 
     assert flowstone("topics describe orders")[0]["configs"] == {"cleanup.policy": "compact"}
-    until(lambda: len(producer.list_topics("orders", SECONDS).topics["orders"].partitions) == 2)
+    until(lambda: len(producer.list_topics("orders", HANG_SECONDS).topics["orders"].partitions) == 2)
     send(b"d")
     consumer = Consumer(group)
     consumer.subscribe(["orders"])
@@ -109,16 +109,16 @@ def test_transactions_that_end_while_the_topic_is_deleted_keep_their_results(new
     for name, producer in producers.items():
         write(producer, "orders", name)
     flowstone("topics delete orders")
-    producers["aborted"].abort_transaction(SECONDS)
-    producers["committed"].commit_transaction(SECONDS)
+    producers["aborted"].abort_transaction(HANG_SECONDS)
+    producers["committed"].commit_transaction(HANG_SECONDS)
     assert [row["state"] for row in flowstone("transactions list")] == ["PrepareAbort", "PrepareCommit", "Ongoing"]
     assert "orders has open transactions" in flowstone.run("topics undelete orders").stderr
-    producers["open"].commit_transaction(SECONDS)
-    until(lambda: len(producers["aborted"].list_topics("orders", SECONDS).topics["orders"].partitions) == 1)
+    producers["open"].commit_transaction(HANG_SECONDS)
+    until(lambda: len(producers["aborted"].list_topics("orders", HANG_SECONDS).topics["orders"].partitions) == 1)
     producers["aborted"].begin_transaction()
     write(producers["aborted"], "orders", "next")
-    producers["aborted"].commit_transaction(SECONDS)
-    until(lambda: read(broker.bootstrap, "orders") == ["committed", "open", "next"], SECONDS)
+    producers["aborted"].commit_transaction(HANG_SECONDS)
+    until(lambda: read(broker.bootstrap, "orders") == ["committed", "open", "next"], HANG_SECONDS)
 
 
 def test_who_may_not_delete_a_topic_may_not_undelete_it(new_broker):
@@ -143,7 +143,7 @@ def test_a_broker_that_ends_while_it_closes_the_logs_loses_no_record(new_broker,
     for _ in range(3):
         for partition in range(300):
             producer.produce("wide", b"record", partition=partition)
-        assert producer.flush(SECONDS) == 0
+        assert producer.flush(HANG_SECONDS) == 0
     admin = AdminClient({"bootstrap.servers": broker.bootstrap, "log_level": 0})
     admin.delete_topics(["wide"])["wide"].result()
     getattr(broker, end)()
