@@ -23,9 +23,8 @@ class Compilers:
 
     def are_busy(self) -> bool:
         """Whether they were busy in the last intervals."""
-        (total_before, before), (total, threads) = self.looks[0], self.looks[-1]
-        compiled = sum(spent - before.get(thread, 0) for thread, spent in threads.items())
-        return compiled > BUSY_ABOVE_SHARE * (total - total_before)
+        (total_before, before), (total, after) = self.looks[0], self.looks[-1]
+        return measure.scheduled_between(before, after) > BUSY_ABOVE_SHARE * (total - total_before)
 
     def are_awaited(self) -> bool:
         """Whether the warm-up continues for their sake."""

@@ -39,6 +39,11 @@ def scheduled(pids, names=""):
     return seconds
 
 
+def scheduled_between(before: dict[str, float], after: dict[str, float]) -> float:
+    """The seconds that threads ran between two results of `scheduled`."""
+    return sum(spent - before.get(thread, 0) for thread, spent in after.items())
+
+
 def resident(pids):
     """Bytes resident now, and at the most so far."""
     now = peak = 0
@@ -135,7 +140,7 @@ def between(before, after, ended=0.0):
     """What was spent from one moment to the next, in seconds and bytes; a client of ours that ended meanwhile used `ended` seconds."""
     seconds = after.at - before.at
     broker = after.broker - before.broker
-    exact = sum(spent - before.threads.get(thread, 0) for thread, spent in after.threads.items())
+    exact = scheduled_between(before.threads, after.threads)
     by_client = {pid: spent - before.clients.get(pid, 0) for pid, spent in after.clients.items()}
     client = sum(by_client.values()) + ended
     kernel = after.processes.kernel - before.processes.kernel
