@@ -101,9 +101,9 @@ pub struct Progress {
     pub planned: u32,
 }
 
-/// A layer of the simulator: what is simulated, and the rules that must hold.
+/// What is simulated, and the rules that must hold.
 #[derive(Clone, Copy)]
-pub struct Layer {
+pub struct Scenario {
     /// Its name in reports.
     pub name: &'static str,
     /// Plays one run.
@@ -111,9 +111,9 @@ pub struct Layer {
 }
 
 /// Plays one run. An assertion that fails in a core is a violation, too.
-pub fn play(layer: &Layer, asked: &Asked, story: &mut Story) -> Outcome {
+pub fn play(scenario: &Scenario, asked: &Asked, story: &mut Story) -> Outcome {
     let mut progress = Progress::default();
-    let played = catch_unwind(AssertUnwindSafe(|| (layer.play)(asked, &mut progress, story)));
+    let played = catch_unwind(AssertUnwindSafe(|| (scenario.play)(asked, &mut progress, story)));
     let violation = match played {
         Ok(result) => result.err(),
         Err(panic) => Some(Violation { rule: PLACE.take(), text: text(&*panic) }),

@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::thread;
 use std::time::Instant;
 
-use crate::run::{Asked, Layer, Outcome, Stats, Violation, play};
+use crate::run::{Asked, Outcome, Scenario, Stats, Violation, play};
 use crate::shrink::shrink;
 use crate::story::Story;
 
@@ -27,7 +27,7 @@ pub struct Failure {
 /// Runs the seeds, on so many threads. Of those that fail, the lowest that was met is returned; what
 /// lies behind a failure may not have been run.
 pub fn run(
-    layer: &Layer,
+    scenario: &Scenario,
     seeds: Range<u64>,
     events: u64,
     threads: usize,
@@ -44,7 +44,7 @@ pub fn run(
                     if seed >= seeds.end {
                         break;
                     }
-                    match one(layer, seed, events) {
+                    match one(scenario, seed, events) {
                         Ok(stats) => sum += stats,
                         Err(failure) => {
                             next.fetch_max(seeds.end, Ordering::Relaxed);
@@ -65,15 +65,15 @@ pub fn run(
     }
 }
 
-fn one(layer: &Layer, seed: u64, events: u64) -> Result<Stats, Box<Failure>> {
+fn one(scenario: &Scenario, seed: u64, events: u64) -> Result<Stats, Box<Failure>> {
     let asked = Asked::whole(seed, events);
     let Outcome { stats, fingerprint, planned, violation } =
-        play(layer, &asked, &mut Story::silent());
+        play(scenario, &asked, &mut Story::silent());
     if let Some(violation) = violation {
         return Err(Box::new(Failure { asked, planned, violation }));
     }
     if seed.is_multiple_of(TWICE_EVERY) {
-        let again = play(layer, &asked, &mut Story::silent());
+        let again = play(scenario, &asked, &mut Story::silent());
         if (again.fingerprint, again.stats) != (fingerprint, stats) {
             let rule = "a seed decides everything".to_owned();
             let text = "two runs of it took different paths".to_owned();
@@ -85,17 +85,23 @@ fn one(layer: &Layer, seed: u64, events: u64) -> Result<Stats, Box<Failure>> {
 
 /// Runs and prints: for the command line; a failure with its story, unless it is to be `brief`. Whether
 /// all went well.
-pub fn report(layer: &Layer, seeds: Range<u64>, events: u64, threads: usize, brief: bool) -> bool {
+pub fn report(
+    scenario: &Scenario,
+    seeds: Range<u64>,
+    events: u64,
+    threads: usize,
+    brief: bool,
+) -> bool {
     let begun = Instant::now();
     let count = seeds.end - seeds.start;
-    let result = run(layer, seeds, events, threads);
+    let result = run(scenario, seeds, events, threads);
     let seconds = begun.elapsed().as_secs_f64();
     match result {
         Ok(stats) => {
             println!(
                 "{}: {count} seeds in {seconds:.1} s, {} events ({:.0} k/s on {threads} threads), {} faults, \
                  {} elections, {} records committed, {} acknowledged: no rule broken",
-                layer.name,
+                scenario.name,
                 stats.events,
                 stats.events as f64 / seconds / 1e3,
                 stats.faults,
@@ -106,14 +112,17 @@ pub fn report(layer: &Layer, seeds: Range<u64>, events: u64, threads: usize, bri
             true
         }
         Err(failure) => {
-            println!("{}: seed {} failed: {}", layer.name, failure.asked.seed, failure.violation);
+            println!(
+                "{}: seed {} failed: {}",
+                scenario.name, failure.asked.seed, failure.violation
+            );
             if brief {
                 return false;
             }
             println!("the whole run: {}", command(&failure.asked));
-            let small = shrink(layer, &failure.asked, failure.planned, &failure.violation);
+            let small = shrink(scenario, &failure.asked, failure.planned, &failure.violation);
             println!("made smaller:  {}", command(&small));
-            tell(layer, &small, STORY_LINES);
+            tell(scenario, &small, STORY_LINES);
             false
         }
     }
@@ -123,9 +132,9 @@ pub fn report(layer: &Layer, seeds: Range<u64>, events: u64, threads: usize, bri
 const STORY_LINES: usize = 150;
 
 /// Plays one run and prints its story, or the last lines of it. Whether all went well.
-pub fn tell(layer: &Layer, asked: &Asked, lines_max: usize) -> bool {
+pub fn tell(scenario: &Scenario, asked: &Asked, lines_max: usize) -> bool {
     let mut story = Story::told();
-    let outcome = play(layer, asked, &mut story);
+    let outcome = play(scenario, asked, &mut story);
     let lines = story.lines();
     if lines.len() > lines_max {
         println!("({} lines before: --lines {})", lines.len() - lines_max, lines.len());

@@ -1,10 +1,10 @@
 //! Makes a failing run smaller: leaves out what it does not need to fail in the same way.
 //!
-//! Works on the plan's entries by number (delta debugging), so it knows no layer. The order is: half
+//! Works on the plan's entries by number (delta debugging), so it knows no scenario. The order is: half
 //! of the entries, a quarter, ... single ones, until nothing more can go; then good weather.
 
 use crate::plan::Keep;
-use crate::run::{Asked, Layer, Violation, play};
+use crate::run::{Asked, Scenario, Violation, play};
 use crate::story::Story;
 
 /// Most runs that are tried: some seconds' worth.
@@ -12,11 +12,11 @@ const TRIES_MAX: usize = 3_000;
 
 /// The smallest run found that breaks the same rule as `asked`, which broke `violation` after
 /// `planned` entries of its plan.
-pub fn shrink(layer: &Layer, asked: &Asked, planned: u32, violation: &Violation) -> Asked {
+pub fn shrink(scenario: &Scenario, asked: &Asked, planned: u32, violation: &Violation) -> Asked {
     let mut tries = 0;
     let mut fails = |candidate: &Asked| {
         tries += 1;
-        let outcome = play(layer, candidate, &mut Story::silent());
+        let outcome = play(scenario, candidate, &mut Story::silent());
         let same = outcome.violation.is_some_and(|found| found.rule == violation.rule);
         (same && tries <= TRIES_MAX).then_some(outcome.planned)
     };
@@ -79,9 +79,9 @@ mod tests {
 
     #[test]
     fn what_a_failure_does_not_need_goes() {
-        let layer = Layer { name: "toy", play: toy };
+        let scenario = Scenario { name: "toy", play: toy };
         let violation = Violation { rule: "two".to_owned(), text: String::new() };
-        let small = shrink(&layer, &Asked::whole(0, 0), 18, &violation);
+        let small = shrink(&scenario, &Asked::whole(0, 0), 18, &violation);
         assert_eq!(small.keep.entries(), Some(&[3, 17][..]));
         assert!(small.calm, "the weather did not matter");
     }

@@ -1,4 +1,4 @@
-//! The layer `raft`: voters and observers of the metadata log.
+//! The scenario `raft`: voters and observers of the metadata log.
 
 use flowstone_raft::control::KraftVoters;
 use flowstone_raft::messages::{AddRaftVoterRequest, RemoveRaftVoterRequest};
@@ -12,13 +12,13 @@ use crate::broken;
 use crate::network::{Network, Weather};
 use crate::plan::{Climate, Fault, draw_clock};
 use crate::random::Random;
-use crate::run::{Asked, Layer, Progress, Violation};
+use crate::run::{Asked, Progress, Scenario, Violation};
 use crate::story::Story;
 use crate::tell;
 use crate::world::{Clock, Happening, MILLI, Machine, Micros, SECOND, World};
 
 /// Elections, replication, changes of voters, and snapshots.
-pub const QUORUM: Layer = Layer { name: "raft", play };
+pub const QUORUM: Scenario = Scenario { name: "raft", play };
 
 /// After the faults end everything has settled within this time, whatever happened.
 const SETTLES_WITHIN: Micros = 90 * SECOND;
