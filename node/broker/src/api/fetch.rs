@@ -11,7 +11,6 @@ use crate::network::replies::{Pending, Reply};
 use crate::quotas::enforce;
 use crate::shard::Shard;
 use bytes::Bytes;
-use flowstone_base::session_room::SessionRoom;
 use flowstone_partition::Isolation;
 use flowstone_quotas::Kind;
 use flowstone_replicas::fetch::empty_batches::{KAFKA_GO_VERSION, replace_if_without_records};
@@ -26,7 +25,7 @@ use flowstone_replicas::traffic::add;
 use flowstone_replicas::wakes::FetchWait;
 use flowstone_runtime::{deadline, now, wall_clock};
 use flowstone_security::permissions::Permissions;
-use flowstone_types::{NodeId, Offset, PartitionId, TOPIC_NAME_BYTES_MAX, Uuid};
+use flowstone_types::{Instant, NodeId, Offset, PartitionId, TOPIC_NAME_BYTES_MAX, Uuid};
 use flowstone_wire::messages::fetch_response::{
     AbortedTransaction, EpochEndOffset, FetchableTopicResponse, LeaderIdAndEpoch, NodeEndpoint,
     PartitionData,
@@ -54,8 +53,8 @@ struct Fetched {
     response: FetchResponse,
     /// The records of each partition, in the order of the response.
     records: Vec<Vec<Bytes>>,
-    /// How long the encoded response is held back.
-    pause: Duration,
+    /// Until when the encoded response is held back.
+    pause: Option<Instant>,
 }
 
 impl Serve for FetchRequest {
@@ -75,9 +74,9 @@ impl Serve for FetchRequest {
             (Reply::Parts(parts), Some(memory)) => Reply::Fetched(parts, memory),
             (reply, _) => reply,
         };
-        if !pause.is_zero() {
+        if let Some(until) = pause {
             // The connection reads no request meanwhile, which would hold memory that other clients need.
-            Box::pin(deadline(now().after(pause), waiting.over())).await;
+            Box::pin(deadline(until, waiting.over())).await;
         }
         Box::pin(ready(reply))
     }
@@ -129,11 +128,8 @@ async fn handle(
         id: request.session_id,
         epoch: if sessionless { -1 } else { request.session_epoch },
         is_follower: follower(&request).is_some(),
+        has_long_name: request.topics.iter().any(|it| it.topic.len() > TOPIC_NAME_BYTES_MAX),
     };
-    // The room of a session counts partitions, so a connection must not keep a name that is longer than any topic's.
-    let has_long_name = request.topics.iter().any(|it| it.topic.len() > TOPIC_NAME_BYTES_MAX);
-    let mut without_room = has_long_name.then(|| Sessions::new(SessionRoom::new(0)));
-    let sessions = without_room.as_mut().unwrap_or(sessions);
     let new_id = shard.replicas.session_ids.next();
     let plan = sessions.plan(asked, wanted(&request), &forgotten(&request), new_id);
     let mut plan = match plan {
@@ -144,10 +140,11 @@ async fn handle(
     let reader = reader(shard, client, &request);
     let quota = if reader.is_follower() { usize::MAX } else { client.limits.fetch_bytes_max() };
     let max_wait = Duration::from_millis(request.max_wait_ms.max(0) as u64);
+    let began = now();
     let limits = FetchLimits {
         min_bytes: usize::try_from(request.min_bytes).unwrap_or(0),
-        until: now().after(max_wait),
-        may_wait: plan.may_wait && !has_long_name,
+        until: began.after(max_wait),
+        may_wait: plan.may_wait,
         max_bytes: (request.max_bytes.max(0) as usize)
             .min(shard.node.config.settings.fetch_bytes_max as usize)
             .min(quota),
@@ -178,7 +175,7 @@ async fn handle(
     }
     let mut fetched = respond(&mut plan, reads, isolation);
     if is_early {
-        fetched.pause = max_wait.min(PAUSE_MAX);
+        fetched.pause = Some(began.after(max_wait.min(PAUSE_MAX)));
     }
     if client.version >= LEADER_HINTS_SINCE_VERSION {
         tell_leaders(shard, client, &mut fetched.response);
@@ -335,7 +332,7 @@ fn respond(
         }
     }
     plan.places.answered(&outcomes, plan.session_id != 0);
-    Fetched { response, records, pause: Duration::ZERO }
+    Fetched { response, records, pause: None }
 }
 
 fn outcome(read: &ReadResult) -> Outcome {

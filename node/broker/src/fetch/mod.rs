@@ -28,6 +28,7 @@ use flowstone_runtime::{deadline, now};
 use flowstone_security::permissions::Permissions;
 use flowstone_types::{AclOperation, AclResource, Instant, PartitionId, Uuid};
 use flowstone_wire::ErrorCode;
+use futures_lite::future::or;
 use remote::{RemoteRead, RemoteReads};
 use std::rc::Rc;
 use std::sync::Arc;
@@ -122,6 +123,7 @@ pub async fn read(
         let mut round = Round {
             shard,
             places,
+            waiting,
             is_session: limits.is_session,
             may_wait: limits.may_wait,
             results: Vec::with_capacity(places.due().len()),
@@ -200,6 +202,7 @@ async fn foresee(image: &Image, permissions: &Permissions<'_>, places: &Places<P
 struct Round<'a> {
     shard: &'a Shard,
     places: &'a Places<PartitionKey>,
+    waiting: &'a FetchWait,
     is_session: bool,
     may_wait: bool,
     /// In the order of the partitions.
@@ -225,10 +228,16 @@ impl Round<'_> {
     }
 
     fn is_early(&self) -> bool {
+        if self.may_wait || self.found > 0 {
+            return false;
+        }
         let is_left_out = |it: &ReadResult| it.as_ref().is_ok_and(PartitionRead::is_left_out);
-        let lacks_memory = || self.results.iter().any(is_left_out);
-        let has_news = || self.results.iter().any(|it| ends_the_wait(it) && !is_left_out(it));
-        !self.may_wait && self.found == 0 && (!self.is_settled() || lacks_memory() && !has_news())
+        if self.results.iter().any(is_left_out) {
+            // Records that have no memory settle a round. But the response is empty, so the client would ask again at once.
+            self.results.iter().all(|it| is_left_out(it) || !ends_the_wait(it))
+        } else {
+            !self.is_settled()
+        }
     }
 
     /// Gives back the records and their memory. Returns `counted` for the next round.
@@ -265,13 +274,23 @@ impl Round<'_> {
         // later partitions, since it might never be sent otherwise.
         while let Some((place, lack)) = again.with_memory
             && (self.found == 0 || lack != Lack::Read)
-            && deadline(until, self.memory.turn(lack.bytes())).await.is_some()
+            && self.gets_memory(lack.bytes(), until).await
         {
             let later = std::mem::take(&mut self.found);
             let next = self.pass(reader, std::iter::once((place, None))).await;
             self.found += later;
             again.with_memory = next.with_memory.filter(|(_, next)| next.bytes() > lack.bytes());
         }
+    }
+
+    /// Waits for memory, until the time is over or the client is gone.
+    async fn gets_memory(&mut self, bytes: usize, until: Instant) -> bool {
+        let turn = async { deadline(until, self.memory.turn(bytes)).await.is_some() };
+        let gone = async {
+            self.waiting.over().await;
+            false
+        };
+        or(turn, gone).await
     }
 
     /// Reads the partitions at `places`, in order. The second value of each is the number of bytes that the

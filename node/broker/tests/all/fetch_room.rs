@@ -1,13 +1,15 @@
-//! Fetches whose partitions the built daemon has no memory to keep: they get no session, and they do not wait.
+//! Fetches whose partitions the built daemon has no memory to keep: they get no session, and do not wait for records.
+//! One of them on each shard may wait for response memory.
 
 use crate::daemon::client::{Fetch, batch, call, create_topic, produce, produce_body};
 use crate::daemon::{Daemon, frame, fresh_dir};
 use crate::memory::{
     KIB, LEAST_MEMORY, MIB, PRODUCE, RESPONSE_MEMORY, assert_within, send_from_each,
+    with_one_batch_on_disk,
 };
 use flowstone_wire::ErrorCode;
-use rustix::process::Signal;
-use std::io::Write;
+use std::io::{Read, Write};
+use std::net::{Shutdown, TcpStream};
 use std::thread;
 use std::time::{Duration, Instant};
 
@@ -41,21 +43,43 @@ fn a_fetch_whose_partitions_have_no_room_only_pauses() {
     assert!(began.elapsed() >= PAUSE);
 }
 
-/// The consumers that hold the memory are closed after 10 s, and a fetch that waits then gets records.
-#[test]
-fn timing_one_fetch_without_room_waits_for_memory_and_the_others_pause() {
+/// Returns a fetch that needs response memory, and the consumers that hold all of it. They are closed after 10 s.
+fn use_up_response_memory(daemon: &Daemon) -> (Fetch<'static>, Vec<TcpStream>) {
     const CONSUMERS: usize = 70;
-    let dir = fresh_dir("memory-no-room-no-memory");
-    let keys = [LEAST_MEMORY, "socket.send.buffer.bytes=16384"];
-    let daemon = Daemon::dev(&dir, &keys);
-    create_topic(&mut daemon.connect(), "t", 1);
-    produce(&mut daemon.connect(), "t", &[(0, batch(MIB - 100))]).unwrap();
-    assert!(daemon.end_by(Signal::TERM).success());
-    let daemon = Daemon::dev(&dir, &keys);
     let fetch = Fetch { from: &[("t", 0, 0)], max_wait_ms: i32::MAX, ..Fetch::default() };
     assert!(fetch.ask(&mut daemon.connect())[0].bytes > 1000 * KIB);
-    let _deaf = send_from_each(&daemon, CONSUMERS, fetch);
+    let deaf = send_from_each(daemon, CONSUMERS, fetch);
     daemon.wait_for_metric(RESPONSE_MEMORY, |bytes| bytes > (28 * MIB) as f64);
+    (fetch, deaf)
+}
+
+#[test]
+fn timing_a_client_that_is_gone_stops_waiting_for_memory() {
+    let daemon = with_one_batch_on_disk(&fresh_dir("memory-no-room-gone"));
+    let (fetch, _deaf) = use_up_response_memory(&daemon);
+    let long_name = "x".repeat(250);
+    let fetch = Fetch { from: &[("t", 0, 0), (&long_name, 0, 0)], ..fetch };
+    let mut gone = daemon.connect();
+    fetch.send(&mut gone);
+    gone.shutdown(Shutdown::Write).unwrap();
+    assert_eq!(gone.read(&mut [0]).unwrap(), 0, "the daemon closes the connection");
+    assert!(fetch.ask(&mut daemon.connect())[0].bytes > 1000 * KIB, "the next fetch may wait");
+}
+
+#[test]
+fn timing_a_fetch_that_has_waited_for_memory_does_not_pause_as_well() {
+    let daemon = with_one_batch_on_disk(&fresh_dir("memory-no-room-waited"));
+    let (fetch, _deaf) = use_up_response_memory(&daemon);
+    let long_name = "x".repeat(250);
+    let from = &[("t", 0, 0), (&*long_name, 0, 0)];
+    let fetch = Fetch { from, max_wait_ms: PAUSE.as_millis() as i32, ..fetch };
+    assert_within(2 * PAUSE, || assert_eq!(fetch.ask(&mut daemon.connect())[0].bytes, 0));
+}
+
+#[test]
+fn timing_one_fetch_without_room_waits_for_memory_and_the_others_pause() {
+    let daemon = with_one_batch_on_disk(&fresh_dir("memory-no-room-no-memory"));
+    let (fetch, _deaf) = use_up_response_memory(&daemon);
     let long_name = "x".repeat(250);
     let from = &[("t", 0, 0), (&*long_name, 0, 0)];
     let (mut first, mut other) = (daemon.connect(), daemon.connect());

@@ -5,6 +5,7 @@ use crate::daemon::{API_VERSIONS, Daemon, METADATA, PATIENCE, ask, frame, fresh_
 use rustix::process::{Signal, kill_process};
 use std::io::{Read, Write};
 use std::net::TcpStream;
+use std::path::Path;
 use std::thread;
 use std::time::{Duration, Instant};
 
@@ -22,6 +23,16 @@ pub fn assert_within(limit: Duration, work: impl FnOnce()) {
     let began = Instant::now();
     work();
     assert!(began.elapsed() < limit, "{:?}", began.elapsed());
+}
+
+/// A daemon with little memory, whose topic `t` has one batch of almost 1 MiB. The batch is not in memory.
+pub fn with_one_batch_on_disk(dir: &Path) -> Daemon {
+    let keys = [LEAST_MEMORY, "socket.send.buffer.bytes=16384"];
+    let daemon = Daemon::dev(dir, &keys);
+    create_topic(&mut daemon.connect(), "t", 1);
+    produce(&mut daemon.connect(), "t", &[(0, batch(MIB - 100))]).expect("it is acknowledged");
+    assert!(daemon.end_by(Signal::TERM).success());
+    Daemon::dev(dir, &keys)
 }
 
 /// Connections that have sent a fetch, and read nothing.
@@ -318,13 +329,7 @@ fn who_leaves_the_headers_of_many_partitions_unread_is_closed() {
 #[test]
 fn first_batches_beyond_the_limits_of_their_fetches_are_bounded() {
     const CONSUMERS: usize = 200;
-    let dir = fresh_dir("memory-first-batches");
-    let keys = [LEAST_MEMORY, "socket.send.buffer.bytes=16384"];
-    let daemon = Daemon::dev(&dir, &keys);
-    create_topic(&mut daemon.connect(), "t", 1);
-    produce(&mut daemon.connect(), "t", &[(0, batch(MIB - 100))]).unwrap();
-    assert!(daemon.end_by(Signal::TERM).success());
-    let daemon = Daemon::dev(&dir, &keys);
+    let daemon = with_one_batch_on_disk(&fresh_dir("memory-first-batches"));
     let fetch = Fetch { from: &[("t", 0, 0)], partition_bytes: 1, ..Fetch::default() };
     let mut deaf: Vec<TcpStream> = (0..CONSUMERS).map(|_| daemon.connect()).collect();
     for consumer in &mut deaf {

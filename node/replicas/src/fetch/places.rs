@@ -12,10 +12,6 @@ use flowstone_partition::Isolation;
 use flowstone_types::{NodeId, PartitionId};
 use std::sync::Arc;
 
-/// Maximum number of partitions that a connection without a session keeps between two fetches: some 150 KiB of memory. With
-/// more, all are looked up each time.
-pub(super) const KEPT_MAX: usize = 512;
-
 /// The partitions of a session, or of the last fetch without one.
 pub struct Places<K> {
     slots: Vec<Option<Place<K>>>,
@@ -26,6 +22,8 @@ pub struct Places<K> {
     standpoint: Option<Standpoint>,
     /// Grows whenever earlier lookups become invalid.
     lookups: u64,
+    /// Whether the partitions of a fetch without a session stay in memory after its response.
+    pub(super) are_kept: bool,
 }
 
 /// One partition that a connection fetches.
@@ -78,7 +76,15 @@ pub enum Outcome {
 impl<K> Default for Places<K> {
     fn default() -> Self {
         let (slots, free, due) = Default::default();
-        Self { slots, free, due, changes: Arc::default(), standpoint: None, lookups: 0 }
+        Self {
+            slots,
+            free,
+            due,
+            changes: Arc::default(),
+            standpoint: None,
+            lookups: 0,
+            are_kept: true,
+        }
     }
 }
 
@@ -196,7 +202,7 @@ impl<K> Places<K> {
         });
         if is_session {
             self.due.rotate_left(first.unwrap_or(0));
-        } else if self.slots.len() > KEPT_MAX {
+        } else if !self.are_kept {
             *self = Self::default();
         }
     }

@@ -9,7 +9,7 @@
 //!
 //! Pure: no clock, no I/O; session ids arrive as values.
 
-use super::places::{KEPT_MAX, Places};
+use super::places::Places;
 pub use super::wanted::{Said, Wanted};
 use flowstone_base::session_room::{SessionRoom, Taken};
 use flowstone_types::Uuid;
@@ -84,6 +84,8 @@ pub struct Asked {
     pub epoch: i32,
     /// Whether another broker asks.
     pub is_follower: bool,
+    /// Whether the request has a name that is longer than any topic's. The room counts partitions, not bytes, so it has none for such a name.
+    pub has_long_name: bool,
 }
 
 /// Why a session cannot continue.
@@ -113,6 +115,10 @@ pub struct Plan<'a, K> {
 /// client must not be able to add names without limit.
 pub const SESSION_PARTITIONS_MAX: usize = 100_000;
 
+/// Maximum number of partitions that a connection without a session keeps between two fetches: some 150 KiB of memory. With
+/// more, all are looked up each time.
+const KEPT_MAX: usize = 512;
+
 impl<K: Clone + Eq + Hash> Sessions<K> {
     /// No session yet. Its partitions will take room of `room`.
     pub fn new(room: SessionRoom) -> Self {
@@ -127,18 +133,21 @@ impl<K: Clone + Eq + Hash> Sessions<K> {
         forgotten: &[K],
         new_id: i32,
     ) -> Result<Plan<'_, K>, SessionError> {
+        let fits = |room: &mut Taken, count| {
+            !asked.has_long_name && count <= SESSION_PARTITIONS_MAX && room.resize(count)
+        };
         match asked.epoch {
             // "A request with epoch -1 ends the session and is answered in full" (KIP-227).
             -1 => {
                 self.open.take_if(|session| session.id == asked.id);
-                return Ok(self.without_session(wanted, asked.is_follower));
+                return Ok(self.without_session(asked, wanted));
             }
             0 => {
                 self.open = None; // Its room is free for the next.
                 let (mut room, count) = (self.room.session(asked.is_follower), wanted.len());
-                if !(1..=SESSION_PARTITIONS_MAX).contains(&count) || !room.resize(count) {
+                if count == 0 || !fits(&mut room, count) {
                     // As Kafka does when its cache is full.
-                    return Ok(self.without_session(wanted, asked.is_follower));
+                    return Ok(self.without_session(asked, wanted));
                 }
                 let (slots, places) = (HashMap::with_capacity(count), Places::default());
                 let mut session = Session { id: new_id, next_epoch: 1, slots, places, room };
@@ -153,8 +162,7 @@ impl<K: Clone + Eq + Hash> Sessions<K> {
                 }
                 session.next_epoch = if epoch == i32::MAX { 1 } else { epoch + 1 };
                 session.update(wanted, forgotten);
-                let count = session.slots.len();
-                if count > SESSION_PARTITIONS_MAX || !session.room.resize(count) {
+                if !fits(&mut session.room, session.slots.len()) {
                     self.open = None; // The client asks in full next, and goes without a session.
                 }
             }
@@ -178,13 +186,16 @@ impl<K: Clone + Eq + Hash> Sessions<K> {
         }
     }
 
-    fn without_session(&mut self, wanted: Vec<Wanted<K>>, is_follower: bool) -> Plan<'_, K> {
-        let is_small = wanted.len() <= KEPT_MAX;
-        let room =
-            if is_small { None } else { self.room.without_session(wanted.len(), is_follower) };
+    fn without_session(&mut self, asked: Asked, wanted: Vec<Wanted<K>>) -> Plan<'_, K> {
+        let (is_small, room) = match wanted.len() {
+            _ if asked.has_long_name => (false, None),
+            ..=KEPT_MAX => (true, None),
+            count => (false, self.room.without_session(count, asked.is_follower)),
+        };
         let may_wait = is_small || room.is_some();
         let places = self.plain.get_or_insert_default();
         places.replace(wanted);
+        places.are_kept = is_small;
         Plan { places, session_id: 0, incremental: false, may_wait, _room: room }
     }
 }
@@ -241,6 +252,10 @@ mod tests {
         assert_eq!((shards[1].next(), shards[1].next()), (i32::MAX - 1, 2), "it begins again");
     }
 
+    fn of_consumer(id: i32, epoch: i32) -> Asked {
+        Asked { id, epoch, is_follower: false, has_long_name: false }
+    }
+
     /// The session id and the partitions that are due.
     fn ask(
         sessions: &mut Sessions<char>,
@@ -249,7 +264,7 @@ mod tests {
         forgotten: &[char],
     ) -> Result<(i32, String), SessionError> {
         let wanted = named.chars().map(|key| want(key, 0)).collect();
-        let plan = sessions.plan(Asked { id, epoch, is_follower: false }, wanted, forgotten, 7)?;
+        let plan = sessions.plan(of_consumer(id, epoch), wanted, forgotten, 7)?;
         assert_eq!(plan.incremental, epoch > 0);
         Ok((plan.session_id, due(plan.places)))
     }
@@ -263,9 +278,7 @@ mod tests {
     #[test]
     fn an_incremental_request_names_only_what_changed() {
         let mut sessions = opened(SessionRoom::new(3));
-        let plan = sessions
-            .plan(Asked { id: 7, epoch: 1, is_follower: false }, vec![want('b', 5)], &[], 8)
-            .unwrap();
+        let plan = sessions.plan(of_consumer(7, 1), vec![want('b', 5)], &[], 8).unwrap();
         let wanted: Vec<_> = plan.places.due().map(|place| place.wanted.clone()).collect();
         assert_eq!(wanted, [want('a', 0), want('b', 5)]);
         assert_eq!(ask(&mut sessions, (7, 2), "c", &['a', 'x']), Ok((7, "bc".into())));
@@ -295,7 +308,7 @@ mod tests {
         let room = SessionRoom::new(2);
         let _consumer = opened(room.clone());
         let open = |sessions: &mut Sessions<char>| {
-            let asked = Asked { id: 0, epoch: 0, is_follower: true };
+            let asked = Asked { is_follower: true, ..of_consumer(0, 0) };
             sessions.plan(asked, vec![want('a', 0), want('b', 0)], &[], 8).unwrap().session_id
         };
         let (mut first, mut second) = (Sessions::new(room.clone()), Sessions::new(room));
@@ -306,7 +319,7 @@ mod tests {
     #[test]
     fn a_large_fetch_without_a_session_waits_only_if_it_has_room() {
         fn plan(sessions: &mut Sessions<char>, count: usize, is_follower: bool) -> Plan<'_, char> {
-            let asked = Asked { id: 0, epoch: -1, is_follower };
+            let asked = Asked { is_follower, ..of_consumer(0, -1) };
             sessions.plan(asked, vec![want('a', 0); count], &[], 8).unwrap()
         }
         let room = SessionRoom::new(KEPT_MAX + 1);
@@ -319,6 +332,21 @@ mod tests {
         opened(room);
         drop(first);
         assert!(plan(&mut two, KEPT_MAX + 1, false).may_wait);
+    }
+
+    #[test]
+    fn a_long_name_ends_the_session_and_is_not_kept_after_the_response() {
+        let long = |id, epoch| Asked { has_long_name: true, ..of_consumer(id, epoch) };
+        let mut sessions = opened(SessionRoom::new(3));
+        let refused = sessions.plan(long(7, 1), vec![want('x', 0)], &[], 8).err();
+        assert_eq!(refused, Some(SessionError::IdNotFound));
+        assert!(sessions.open.is_none());
+        for (asked, kept) in [(long(0, 0), ""), (long(0, -1), ""), (of_consumer(0, -1), "x")] {
+            let plan = sessions.plan(asked, vec![want('x', 0)], &[], 8).unwrap();
+            assert_eq!((plan.session_id, plan.may_wait), (0, !asked.has_long_name));
+            plan.places.answered(&[Outcome::Rests], false);
+            assert_eq!(due(plan.places), kept);
+        }
     }
 
     #[test]
