@@ -9,6 +9,7 @@ import re
 import subprocess
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack
+from threading import Lock
 from typing import NamedTuple
 
 import pytest
@@ -123,12 +124,20 @@ def runs(request, run_folder):
     subprocess.run(["make", "-s", "-C", TESTS / "java", f"KAFKA_JARS={KAFKA_LIBS}"], check=True)
     with ExitStack() as stack:
         futures = {}
+        # Some tests have a fixed group id, so the two protocols of a test must not run at the same time.
+        turns = {case.number: Lock() for case in selected}
+
+        def run_in_turn(case, target, folder):
+            with turns[case.number]:
+                return run(case, target, folder)
+
+        selected.sort(key=lambda case: case.protocol)
         for scenario in sorted({case.scenario for case in selected}):
             folder = run_folder / f"librdkafka-{scenario}"
             target = start_brokers(folder, scenario, stack)
             pool = ThreadPoolExecutor(AT_ONCE[scenario])
             stack.callback(pool.shutdown, cancel_futures=True)
-            futures |= {case: pool.submit(run, case, target, folder / "-".join(case)) for case in selected if case.scenario == scenario}
+            futures |= {case: pool.submit(run_in_turn, case, target, folder / "-".join(case)) for case in selected if case.scenario == scenario}
         yield futures
 
 
@@ -182,7 +191,7 @@ def run_once(case, target, folder, selection):
 @pytest.mark.parametrize("case", cases())
 def test_librdkafka(runs, case):
     status, text = runs[case].result()
-    assert status == 0, "\n".join(text.splitlines()[-60:])
+    assert status == 0, "\n".join([line for line in text.splitlines() if "test(s) running" not in line][-60:])
     assert re.search(rf"\|\s*{case.number}_\w+\s*\|\s*PASSED", text), "the test skipped itself\n" + text[-3000:]
 
 
