@@ -92,7 +92,7 @@ def taken(run_folder, all_tools):
     """What Kafka told of each topic, and its data directory after a kill and after a clean stop."""
     from conftest import bound
 
-    settings = {"log.retention.check.interval.ms": "500", "log.segment.bytes": "1048576"}
+    settings = {"log.retention.check.interval.ms": "500", "log.segment.bytes": "1048576", "log.flush.start.offset.checkpoint.interval.ms": "500"}
     kafka = Kafka(run_folder / "transactions", settings=settings)
     kafka.start()
     tools = bound(all_tools, kafka)
@@ -111,6 +111,9 @@ def taken(run_folder, all_tools):
         tools("kafka-delete-records", "--offset-json-file", delete)
         first = kafka.data / f"{DELETED}-0" / f"{0:020}.log"
         until(lambda: not first.exists(), seconds=90, what="the deletion of the first segment")
+        # Kafka forgets the log start offset if it is killed before this checkpoint.
+        checkpoint = kafka.data / "log-start-offset-checkpoint"
+        until(lambda: f"{DELETED} 0 1500" in checkpoint.read_text(), seconds=90, what="the checkpoint of the log start offset")
         told = {topic: seen(kafka, tools, topic) for topic in (ENDED, OPEN, DELETED)}
         kafka.kill()
         killed = copy_of(kafka.data, run_folder / "killed")
