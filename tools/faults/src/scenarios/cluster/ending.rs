@@ -25,7 +25,7 @@ pub fn judge(
     for load in loads {
         stage.count("records acknowledged", load.verdict()?.acknowledged);
     }
-    admin::voters_follow(&mut cluster)?;
+    let committed = admin::voters_follow(&mut cluster)?.high_watermark;
     let partitions = admin::whole(&mut cluster)?;
     let brokers = cluster.broker_ids();
     let running: Vec<_> = cluster.ids().into_iter().filter(|id| cluster.is_awake(*id)).collect();
@@ -33,7 +33,7 @@ pub fn judge(
     cluster.stop(&without(&running, &brokers))?;
     one_leader_in_each_epoch(&cluster)?;
     stage.count("bytes equal on all replicas", replicas_are_equal(&cluster, &partitions)?);
-    metadata_are_equal(&cluster, &running)
+    metadata_are_equal(&cluster, &running, committed)
 }
 
 /// Each controller logs the epochs in which it is active.
@@ -78,8 +78,8 @@ fn replicas_are_equal(cluster: &Cluster, partitions: &Partitions) -> anyhow::Res
     Ok(bytes)
 }
 
-/// Snapshot and log of any two nodes give the same image at the last offset that both have.
-fn metadata_are_equal(cluster: &Cluster, nodes: &[i32]) -> anyhow::Result<()> {
+/// Snapshot and log of any two nodes give the same image at the last offset that they must agree on.
+fn metadata_are_equal(cluster: &Cluster, nodes: &[i32], committed: i64) -> anyhow::Result<()> {
     let mut all = Vec::new();
     for &id in nodes {
         let folder = cluster.launch(id).data().join("__cluster_metadata-0");
@@ -87,33 +87,45 @@ fn metadata_are_equal(cluster: &Cluster, nodes: &[i32]) -> anyhow::Result<()> {
     }
     for (at, (id, own)) in all.iter().enumerate() {
         for (other, theirs) in &all[..at] {
-            let common = own.iter().rev().find_map(|(end, own)| Some((end, own, theirs.get(end)?)));
-            if let Some((end, own, theirs)) = common {
+            if let Some(end) = last_agreed(own, theirs, committed) {
                 ensure!(
-                    own == theirs,
+                    own[&end] == theirs[&end],
                     "the metadata of nodes {other} and {id} differ at offset {end}"
                 );
                 continue;
             }
             // One has taken a snapshot after the other had stopped. Stopping changes no config.
             let [own, theirs] =
-                [own, theirs].map(|it| it.values().next_back().map(|it| &it.configs));
+                [own, theirs].map(|it| it.values().next_back().map(|(_, image)| &image.configs));
             ensure!(own == theirs, "the configs of nodes {other} and {id} differ");
         }
     }
     Ok(())
 }
 
+/// By end offset: the leader epoch of the last record, and the image.
+type Images = BTreeMap<i64, (i32, Image)>;
+
+/// The last offset of both logs that is committed, or that one leader has written. A controller that stops can leave
+/// uncommitted records at offsets that its successor uses again.
+fn last_agreed(own: &Images, theirs: &Images, committed: i64) -> Option<i64> {
+    own.iter().rev().find_map(|(&end, (epoch, _))| {
+        let (their_epoch, _) = theirs.get(&end)?;
+        (end <= committed || epoch == their_epoch).then_some(end)
+    })
+}
+
 /// The image at the end of the newest snapshot, and at the end of each batch behind it.
-fn images(folder: &Path) -> anyhow::Result<BTreeMap<i64, Image>> {
-    let (mut end, mut image) = (0, Image::default());
+fn images(folder: &Path) -> anyhow::Result<Images> {
+    let (mut end, mut epoch, mut image) = (0, 0, Image::default());
     if let Some(path) = files(folder, "checkpoint")?.last() {
-        let name = path.file_name().unwrap_or_default().to_string_lossy();
-        end = name.split('-').next().unwrap_or_default().parse()?;
+        let name = path.file_stem().unwrap_or_default().to_string_lossy();
+        let (named_end, named_epoch) = name.split_once('-').context("a snapshot has no epoch")?;
+        (end, epoch) = (named_end.parse()?, named_epoch.parse()?);
         image = snapshot_file::read(&fs::read(path)?.into())?.1;
     }
     let mut replay = Replay::from_image(image.clone());
-    let mut images = BTreeMap::from([(end, image)]);
+    let mut images = BTreeMap::from([(end, (epoch, image))]);
     let log = Bytes::from(segments(folder)?);
     for batch in batches(&log) {
         let (header, entry) = read_batch(&log.slice_ref(batch?.2))?;
@@ -125,7 +137,7 @@ fn images(folder: &Path) -> anyhow::Result<BTreeMap<i64, Image>> {
         if let Entry::Records(records) = entry {
             records.into_iter().try_for_each(|record| replay.apply(record))?;
         }
-        images.extend(replay.publish().map(|(image, _)| (end, image)));
+        images.extend(replay.publish().map(|(image, _)| (end, (header.leader_epoch.0, image))));
     }
     Ok(images)
 }
@@ -145,4 +157,19 @@ fn files(folder: &Path, extension: &str) -> anyhow::Result<Vec<PathBuf>> {
         paths.filter(|it| it.extension().is_some_and(|it| it == extension)).collect();
     paths.sort();
     Ok(paths)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_uncommitted_records_of_different_leaders_may_differ() {
+        let log = |epochs: &[i32]| -> Images {
+            (1..).zip(epochs).map(|(end, epoch)| (end, (*epoch, Image::default()))).collect()
+        };
+        let (resigned, successor) = (log(&[4, 4, 4]), log(&[4, 4, 5, 5]));
+        assert_eq!(last_agreed(&resigned, &successor, 1), Some(2));
+        assert_eq!(last_agreed(&resigned, &successor, 3), Some(3));
+    }
 }
