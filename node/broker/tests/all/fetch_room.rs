@@ -15,6 +15,11 @@ use std::time::{Duration, Instant};
 
 /// How long the response to such a fetch is held back if it has no records.
 const PAUSE: Duration = Duration::from_millis(500);
+/// One byte longer than any topic's name. A fetch with this name has no room.
+const LONG_NAME: &str = match str::from_utf8(&[b'x'; 250]) {
+    Ok(name) => name,
+    Err(_) => unreachable!(),
+};
 
 #[test]
 fn a_session_keeps_no_name_that_is_too_long_for_a_topic() {
@@ -57,8 +62,7 @@ fn use_up_response_memory(daemon: &Daemon) -> (Fetch<'static>, Vec<TcpStream>) {
 fn timing_a_client_that_is_gone_stops_waiting_for_memory() {
     let daemon = with_one_batch_on_disk(&fresh_dir("memory-no-room-gone"));
     let (fetch, _deaf) = use_up_response_memory(&daemon);
-    let long_name = "x".repeat(250);
-    let fetch = Fetch { from: &[("t", 0, 0), (&long_name, 0, 0)], ..fetch };
+    let fetch = Fetch { from: &[("t", 0, 0), (LONG_NAME, 0, 0)], ..fetch };
     let mut gone = daemon.connect();
     fetch.send(&mut gone);
     gone.shutdown(Shutdown::Write).unwrap();
@@ -70,8 +74,7 @@ fn timing_a_client_that_is_gone_stops_waiting_for_memory() {
 fn timing_a_fetch_that_has_waited_for_memory_does_not_pause_as_well() {
     let daemon = with_one_batch_on_disk(&fresh_dir("memory-no-room-waited"));
     let (fetch, _deaf) = use_up_response_memory(&daemon);
-    let long_name = "x".repeat(250);
-    let from = &[("t", 0, 0), (&*long_name, 0, 0)];
+    let from = &[("t", 0, 0), (LONG_NAME, 0, 0)];
     let fetch = Fetch { from, max_wait_ms: PAUSE.as_millis() as i32, ..fetch };
     assert_within(2 * PAUSE, || assert_eq!(fetch.ask(&mut daemon.connect())[0].bytes, 0));
 }
@@ -80,8 +83,7 @@ fn timing_a_fetch_that_has_waited_for_memory_does_not_pause_as_well() {
 fn timing_one_fetch_without_room_waits_for_memory_and_the_others_pause() {
     let daemon = with_one_batch_on_disk(&fresh_dir("memory-no-room-no-memory"));
     let (fetch, _deaf) = use_up_response_memory(&daemon);
-    let long_name = "x".repeat(250);
-    let from = &[("t", 0, 0), (&*long_name, 0, 0)];
+    let from = &[("t", 0, 0), (LONG_NAME, 0, 0)];
     let (mut first, mut other) = (daemon.connect(), daemon.connect());
     thread::scope(|scope| {
         scope.spawn(|| assert!(Fetch { from, ..fetch }.ask(&mut first)[0].bytes > 1000 * KIB));
@@ -91,7 +93,7 @@ fn timing_one_fetch_without_room_waits_for_memory_and_the_others_pause() {
             assert_eq!(Fetch { min_bytes, from, ..fetch }.ask(&mut other)[0].bytes, 0);
             assert!(began.elapsed() >= PAUSE);
         }
-        let from = &[("t", 0, 0), ("t", 0, 99), (&*long_name, 0, 0)];
+        let from = &[("t", 0, 0), ("t", 0, 99), (LONG_NAME, 0, 0)];
         assert_within(PAUSE, || {
             let error = Fetch { from, ..fetch }.ask(&mut other)[1].error;
             assert_eq!(error, ErrorCode::OffsetOutOfRange as i16);
@@ -103,8 +105,7 @@ fn timing_one_fetch_without_room_waits_for_memory_and_the_others_pause() {
 fn timing_a_fetch_of_unknown_partitions_only_does_not_pause() {
     let dir = fresh_dir("memory-no-room-unknown");
     let daemon = Daemon::dev(&dir, &[]);
-    let long_name = "x".repeat(250);
-    let fetch = Fetch { from: &[(&long_name, 0, 0)], ..Fetch::default() };
+    let fetch = Fetch { from: &[(LONG_NAME, 0, 0)], ..Fetch::default() };
     assert_within(PAUSE, || {
         let error = fetch.ask(&mut daemon.connect())[0].error;
         assert_eq!(error, ErrorCode::UnknownTopicOrPartition as i16);
@@ -121,8 +122,7 @@ fn timing_a_large_request_behind_a_paused_response_holds_up_nobody() {
     create_topic(&mut client, "t", PARTITIONS);
     let large: Vec<_> = (0..PARTITIONS).map(|partition| (partition, batch(MIB - 100))).collect();
     let behind = frame(PRODUCE, 3, &produce_body("none", &large));
-    let long_name = "x".repeat(250);
-    Fetch { from: &[("t", 0, 0), (&long_name, 0, 0)], ..Fetch::default() }.send(&mut pausing);
+    Fetch { from: &[("t", 0, 0), (LONG_NAME, 0, 0)], ..Fetch::default() }.send(&mut pausing);
     let began = Instant::now();
     thread::scope(|scope| {
         scope.spawn(|| pausing.write_all(&behind).unwrap());

@@ -23,7 +23,7 @@ pub struct Places<K> {
     /// Grows whenever earlier lookups become invalid.
     lookups: u64,
     /// Whether the partitions of a fetch without a session stay in memory after its response.
-    pub(super) are_kept: bool,
+    are_kept: bool,
 }
 
 /// One partition that a connection fetches.
@@ -242,7 +242,8 @@ impl<K> Places<K> {
 impl<K: PartialEq> Places<K> {
     /// Takes the partitions of a request without a session. Lookups and watches are kept where the last request had the same
     /// partition in the same place. Clients begin with another partition each time, so the old order is rotated first.
-    pub(super) fn replace(&mut self, all: Vec<Wanted<K>>) {
+    pub(super) fn replace(&mut self, all: Vec<Wanted<K>>, are_kept: bool) {
+        self.are_kept = are_kept;
         let count = all.len();
         let first =
             all.first().and_then(|first| self.due().position(|it| it.wanted.key == first.key));
@@ -304,7 +305,7 @@ pub(super) mod tests {
     /// Answers a request without a session. Returns the keys that were looked up. `?` is refused.
     fn looked_up(places: &mut Places<char>, keys: &str) -> String {
         let looked_up = RefCell::new(String::new());
-        places.replace(keys.chars().map(|key| want(key, 0)).collect());
+        places.replace(keys.chars().map(|key| want(key, 0)).collect(), true);
         places.look_up(|key, _| {
             looked_up.borrow_mut().push(*key);
             let found = Found { id: PartitionId { topic: Uuid(7), index: 0 }, owner: 0 };
@@ -318,7 +319,7 @@ pub(super) mod tests {
 
     fn session(keys: &str) -> Places<char> {
         let mut places = Places::default();
-        places.replace(keys.chars().map(|key| want(key, 0)).collect());
+        places.replace(keys.chars().map(|key| want(key, 0)).collect(), true);
         places.refresh(CONSUMER);
         places
     }

@@ -194,8 +194,7 @@ impl<K: Clone + Eq + Hash> Sessions<K> {
         };
         let may_wait = is_small || room.is_some();
         let places = self.plain.get_or_insert_default();
-        places.replace(wanted);
-        places.are_kept = is_small;
+        places.replace(wanted, is_small);
         Plan { places, session_id: 0, incremental: false, may_wait, _room: room }
     }
 }
