@@ -87,7 +87,9 @@ pub fn decode<R: Request>(version: i16, mut frame: Bytes) -> Result<R::Response,
     }
     let body =
         response_shape(R::KEY, version).ok_or_else(|| failed("unknown version".to_owned()))?;
-    shape::walk_within(body, &frame, RESPONSE_ELEMENTS_MAX).map_err(|error| match error {
+    // In a response, an array may follow records, and a shape does not tell those from a name.
+    let limits = shape::Limits { elements: RESPONSE_ELEMENTS_MAX, repeated_bytes: u64::MAX };
+    shape::walk_within(body, &frame, limits).map_err(|error| match error {
         Malformed::TooManyElements => failed(format!("more than {RESPONSE_ELEMENTS_MAX} elements")),
         other => failed(other.to_string()),
     })?;

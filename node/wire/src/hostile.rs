@@ -11,6 +11,9 @@ use std::iter::repeat_n;
 use bytes::{BufMut, Bytes, BytesMut};
 use flowstone_held::{Counting, most_held};
 
+use crate::messages::alter_partition_reassignments_request::{
+    AlterPartitionReassignmentsRequest, ReassignablePartition, ReassignableTopic,
+};
 use crate::{Api, DecodeError, ELEMENTS_MAX, Malformed, RequestBody, decode, shape};
 
 /// Most bytes that decoding may hold for each byte of a frame. The worst is an array of the
@@ -117,6 +120,20 @@ fn elements_are_budgeted() {
     let reason = Malformed::TooManyElements;
     let refused = DecodeError::Malformed { api: Api::Metadata, version: 0, reason };
     assert_eq!(decode(frame.into()), Err(refused));
+}
+
+/// The response would have the name for each partition: 100 MB for a request of 110 KB.
+#[test]
+fn a_long_name_with_many_partitions_is_refused() {
+    let topic = ReassignableTopic::default()
+        .with_name(crate::string("x".repeat(100_000)).into())
+        .with_partitions(vec![ReassignablePartition::default(); 1000]);
+    let request = AlterPartitionReassignmentsRequest::default().with_topics(vec![topic]);
+    let api = Api::AlterPartitionReassignments;
+    let mut frame = BytesMut::from(&*header(api, 0));
+    RequestBody::AlterPartitionReassignments(request).encode(0, &mut frame).unwrap();
+    let refused = DecodeError::Malformed { api, version: 0, reason: Malformed::LongNames };
+    assert_eq!(decode(frame.freeze()).err(), Some(refused));
 }
 
 /// Decodes a frame and holds what that took against what arrived.

@@ -128,6 +128,12 @@ pub enum Malformed {
     /// More elements and tagged fields than [`shape::ELEMENTS_MAX`].
     #[error("more than {} array elements and tagged fields", shape::ELEMENTS_MAX)]
     TooManyElements,
+    /// Names that would take too much memory if each of their array elements had a copy.
+    #[error(
+        "names that add up to more than {} MiB if each counts once for each of its partitions or other elements",
+        shape::REPEATED_BYTES_MAX >> 20
+    )]
+    LongNames,
     /// A varint of more than 32 bits.
     #[error("a varint of more than 32 bits")]
     Varint,

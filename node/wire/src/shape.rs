@@ -29,29 +29,43 @@ use crate::Malformed;
 /// MiB). No client comes near it, as it sends one element for each partition.
 pub const ELEMENTS_MAX: u32 = 1 << 18;
 
-/// Checks `body` against `shape`. Returns the length of the body. Bytes after it are ignored, as in Kafka.
-pub(crate) fn walk(shape: &'static str, body: &[u8]) -> Result<usize, Malformed> {
-    walk_within(shape, body, ELEMENTS_MAX)
+/// Maximum size of the names in one request, if each name counts once for each element of the arrays that follow it. Handlers copy
+/// or hash a topic's name for each of its partitions. Names of up to 256 bytes cannot reach this limit.
+pub(crate) const REPEATED_BYTES_MAX: u64 = 256 * ELEMENTS_MAX as u64;
+
+/// How much a body may contain.
+#[derive(Clone, Copy)]
+pub(crate) struct Limits {
+    /// Array elements and tagged fields.
+    pub elements: u32,
+    /// The sum over all arrays of their count times the length of the last string before them in their struct.
+    pub repeated_bytes: u64,
 }
 
-/// The same, with another limit for the number of array elements and tagged fields.
+/// Checks `body` against `shape`. Returns the length of the body. Bytes after it are ignored, as in Kafka.
+pub(crate) fn walk(shape: &'static str, body: &[u8]) -> Result<usize, Malformed> {
+    walk_within(shape, body, Limits { elements: ELEMENTS_MAX, repeated_bytes: REPEATED_BYTES_MAX })
+}
+
+/// The same, with other limits than those of a request.
 pub(crate) fn walk_within(
     shape: &'static str,
     body: &[u8],
-    elements_max: u32,
+    limits: Limits,
 ) -> Result<usize, Malformed> {
-    let mut walk = Walk { rest: body, elements_left: elements_max };
+    let mut walk = Walk { rest: body, left: limits };
     walk.fields(shape.as_bytes())?;
     Ok(body.len() - walk.rest.len())
 }
 
 struct Walk<'a> {
     rest: &'a [u8],
-    elements_left: u32,
+    left: Limits,
 }
 
 impl Walk<'_> {
     fn fields(&mut self, mut shape: &'static [u8]) -> Result<(), Malformed> {
+        let mut name_bytes = 0;
         while let Some((&field, after)) = shape.split_first() {
             shape = after;
             match field {
@@ -61,28 +75,28 @@ impl Walk<'_> {
                 b'8' => self.skip(8)?,
                 b'u' => self.skip(16)?,
                 b's' => {
-                    let length = i32::from(i16::from_be_bytes(self.take()?));
-                    self.skip(nullable(length)?)?;
+                    name_bytes = nullable(i16::from_be_bytes(self.take()?).into())?;
+                    self.skip(name_bytes)?;
                 }
                 b'b' => {
                     let length = i32::from_be_bytes(self.take()?);
                     self.skip(nullable(length)?)?;
                 }
                 b'S' => {
-                    let length = self.varint()?.saturating_sub(1);
-                    self.skip(length as usize)?;
+                    name_bytes = self.varint()?.saturating_sub(1) as usize;
+                    self.skip(name_bytes)?;
                 }
                 b'[' => {
                     let count = nullable(i32::from_be_bytes(self.take()?))?;
                     let (element, after) = group(shape);
                     shape = after;
-                    self.elements(count, element)?;
+                    self.elements(count, element, name_bytes)?;
                 }
                 b'(' => {
                     let count = self.varint()?.saturating_sub(1);
                     let (element, after) = group(shape);
                     shape = after;
-                    self.elements(count as usize, element)?;
+                    self.elements(count as usize, element, name_bytes)?;
                 }
                 b'?' => {
                     let (inner, after) = group(&shape[1..]);
@@ -103,8 +117,16 @@ impl Walk<'_> {
         Ok(())
     }
 
-    fn elements(&mut self, count: usize, element: &'static [u8]) -> Result<(), Malformed> {
+    /// An array that follows a string of `name_bytes`.
+    fn elements(
+        &mut self,
+        count: usize,
+        element: &'static [u8],
+        name_bytes: usize,
+    ) -> Result<(), Malformed> {
         self.count(count)?;
+        let left = self.left.repeated_bytes.checked_sub(count as u64 * name_bytes as u64);
+        self.left.repeated_bytes = left.ok_or(Malformed::LongNames)?;
         for _ in 0..count {
             self.fields(element)?;
         }
@@ -137,8 +159,8 @@ impl Walk<'_> {
         if count > self.rest.len() {
             return Err(Malformed::Count { claimed: count, bytes_left: self.rest.len() });
         }
-        let left = (self.elements_left as usize).checked_sub(count);
-        self.elements_left = left.ok_or(Malformed::TooManyElements)? as u32;
+        let left = (self.left.elements as usize).checked_sub(count);
+        self.left.elements = left.ok_or(Malformed::TooManyElements)? as u32;
         Ok(())
     }
 
@@ -234,6 +256,36 @@ mod tests {
         let with_count = |count: u32| [&count.to_be_bytes()[..], &bytes[4..]].concat();
         check("[1]", &with_count(ELEMENTS_MAX), Ok(4 + ELEMENTS_MAX as usize));
         check("[1]", &with_count(ELEMENTS_MAX + 1), Err(Malformed::TooManyElements));
+    }
+
+    /// A name of `name_bytes`, and an array of `count` bytes.
+    fn named(name_bytes: u16, count: u32) -> Vec<u8> {
+        let (name, elements) = (vec![b'x'; name_bytes.into()], vec![0; count as usize]);
+        [&name_bytes.to_be_bytes()[..], &name, &count.to_be_bytes(), &elements].concat()
+    }
+
+    #[test]
+    fn a_name_counts_once_for_each_element_that_follows_it() {
+        for (name_bytes, count) in [(256, ELEMENTS_MAX), (32_767, 2048)] {
+            let body = named(name_bytes, count);
+            check("s[1]", &body, Ok(body.len()));
+        }
+        check("s[1]", &named(257, ELEMENTS_MAX), Err(Malformed::LongNames));
+        check("s[1]", &named(32_767, 2049), Err(Malformed::LongNames));
+    }
+
+    #[test]
+    fn the_limit_of_names_is_for_the_whole_request() {
+        let topic = named(32_767, 1025);
+        check("[s[1]]", &[&[0, 0, 0, 1], &*topic].concat(), Ok(4 + topic.len()));
+        check("[s[1]]", &[&[0, 0, 0, 2], &*topic, &topic].concat(), Err(Malformed::LongNames));
+    }
+
+    /// Such as the regular expression of ConsumerGroupHeartbeat, which its assignor and its topics follow.
+    #[test]
+    fn only_the_last_string_before_an_array_counts() {
+        let body = [&named(32_767, 0)[..2 + 32_767], &named(7, 10_000)].concat();
+        check("ss[1]", &body, Ok(body.len()));
     }
 
     fn check(shape: &'static str, body: &[u8], want: Result<usize, Malformed>) {
