@@ -11,10 +11,11 @@ use std::iter::repeat_n;
 use bytes::{BufMut, Bytes, BytesMut};
 use flowstone_held::{Counting, most_held};
 
-use crate::messages::alter_partition_reassignments_request::{
-    AlterPartitionReassignmentsRequest, ReassignablePartition, ReassignableTopic,
-};
-use crate::{Api, DecodeError, ELEMENTS_MAX, Malformed, RequestBody, decode, shape};
+use crate::messages::consumer_group_heartbeat_request::TopicPartitions;
+use crate::messages::fetch_request::ForgottenTopic;
+use crate::messages::offset_commit_request::OffsetCommitRequestTopic;
+use crate::messages::{ConsumerGroupHeartbeatRequest, FetchRequest, OffsetCommitRequest};
+use crate::{Api, DecodeError, ELEMENTS_MAX, Malformed, RequestBody, decode, shape, string};
 
 /// Most bytes that decoding may hold for each byte of a frame. The worst is an array of the
 /// smallest elements with one unknown tagged field each: five bytes, for which kafka-protocol holds
@@ -122,18 +123,40 @@ fn elements_are_budgeted() {
     assert_eq!(decode(frame.into()), Err(refused));
 }
 
-/// The response would have the name for each partition: 100 MB for a request of 110 KB.
+/// Why the request is refused, if it is.
+fn refusal(request: &RequestBody, version: i16) -> Option<Malformed> {
+    let mut frame = BytesMut::from(&*header(request.api(), version));
+    request.encode(version, &mut frame).unwrap();
+    match decode(frame.freeze()).err()? {
+        DecodeError::Malformed { reason, .. } => Some(reason),
+        other => panic!("{other}"),
+    }
+}
+
 #[test]
-fn a_long_name_with_many_partitions_is_refused() {
-    let topic = ReassignableTopic::default()
-        .with_name(crate::string("x".repeat(100_000)).into())
-        .with_partitions(vec![ReassignablePartition::default(); 1000]);
-    let request = AlterPartitionReassignmentsRequest::default().with_topics(vec![topic]);
-    let api = Api::AlterPartitionReassignments;
-    let mut frame = BytesMut::from(&*header(api, 0));
-    RequestBody::AlterPartitionReassignments(request).encode(0, &mut frame).unwrap();
-    let refused = DecodeError::Malformed { api, version: 0, reason: Malformed::LongNames };
-    assert_eq!(decode(frame.freeze()).err(), Some(refused));
+fn a_long_topic_name_with_many_partitions_is_refused() {
+    let name = string("x".repeat(32_000)).into();
+    let topic = ForgottenTopic::default().with_topic(name).with_partitions(vec![0; 3000]);
+    let request = FetchRequest::default().with_forgotten_topics_data(vec![topic]);
+    assert_eq!(refusal(&RequestBody::Fetch(request), 12), Some(Malformed::LongNames));
+}
+
+#[test]
+fn a_long_group_id_with_many_partitions_is_refused() {
+    let mut topic = OffsetCommitRequestTopic::default();
+    topic.partitions.resize_with(3000, Default::default);
+    let group = string("x".repeat(32_000)).into();
+    let request = OffsetCommitRequest::default().with_group_id(group).with_topics(vec![topic]);
+    assert_eq!(refusal(&RequestBody::OffsetCommit(request), 8), Some(Malformed::LongNames));
+}
+
+#[test]
+fn a_long_regular_expression_with_many_partitions_is_taken() {
+    let owned = TopicPartitions::default().with_partitions(vec![0; 3000]);
+    let request = ConsumerGroupHeartbeatRequest::default()
+        .with_subscribed_topic_regex(Some(string("x".repeat(32_000))))
+        .with_topic_partitions(Some(vec![owned]));
+    assert_eq!(refusal(&RequestBody::ConsumerGroupHeartbeat(request), 1), None);
 }
 
 /// Decodes a frame and holds what that took against what arrived.
@@ -175,7 +198,7 @@ fn crowd(mut shape: &'static [u8], count: usize, deepest: bool, tags: u8, out: &
             b'4' | b'b' => out.extend([0; 4]),
             b'8' => out.extend([0; 8]),
             b'u' => out.extend([0; 16]),
-            b'S' => out.push(1),
+            b'S' | b'B' => out.push(1),
             b'[' | b'(' => {
                 let (element, after) = shape::group(shape);
                 shape = after;
@@ -260,7 +283,7 @@ impl Random {
                 b'4' => out.extend(repeat_n(self.byte(), 4)),
                 b'8' => out.extend(repeat_n(self.byte(), 8)),
                 b'u' => out.extend(repeat_n(self.byte(), 16)),
-                b's' | b'b' | b'S' => {
+                b's' | b'b' | b'S' | b'B' => {
                     let length = self.below(9);
                     match field {
                         b's' => out.extend((length as u16).to_be_bytes()),

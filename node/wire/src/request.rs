@@ -130,7 +130,7 @@ pub enum Malformed {
     TooManyElements,
     /// Names that would take too much memory if each of their array elements had a copy.
     #[error(
-        "names that add up to more than {} MiB if each counts once for each of its partitions or other elements",
+        "names that add up to more than {} MiB if they are repeated for each partition or other array element",
         shape::REPEATED_BYTES_MAX >> 20
     )]
     LongNames,

@@ -15,6 +15,7 @@
 //! | `1` `2` `4` `8` `u` | 1, 2, 4, 8 or 16 bytes (integers, booleans, ids) |
 //! | `s` `b` | string with an `i16` length, bytes with an `i32` length; -1 is null |
 //! | `S` | string or bytes with a varint length plus one; 0 is null |
+//! | `B` | the same, but not a name for `REPEATED_BYTES_MAX`: a long text that no handler repeats for the elements after it |
 //! | `[...]` `(...)` | array with an `i32` count; array with a varint count plus one |
 //! | `?{...}` | a nullable struct: one byte, 1 if it follows |
 //! | `T` | tagged fields, all of them unknown |
@@ -29,8 +30,8 @@ use crate::Malformed;
 /// MiB). No client comes near it, as it sends one element for each partition.
 pub const ELEMENTS_MAX: u32 = 1 << 18;
 
-/// Maximum size of the names in one request, if each name counts once for each element of the arrays that follow it. Handlers copy
-/// or hash a topic's name for each of its partitions. Names of up to 256 bytes cannot reach this limit.
+/// Maximum size of the names in one request, if each array element counts with the longest name that it stands under. Handlers copy
+/// or hash a topic's name or a group's id for each partition. Names of up to 256 bytes cannot reach this limit.
 pub(crate) const REPEATED_BYTES_MAX: u64 = 256 * ELEMENTS_MAX as u64;
 
 /// How much a body may contain.
@@ -38,7 +39,7 @@ pub(crate) const REPEATED_BYTES_MAX: u64 = 256 * ELEMENTS_MAX as u64;
 pub(crate) struct Limits {
     /// Array elements and tagged fields.
     pub elements: u32,
-    /// The sum over all arrays of their count times the length of the last string before them in their struct.
+    /// The sum over all arrays of their count times the longest string before them, in their struct or one around it.
     pub repeated_bytes: u64,
 }
 
@@ -54,7 +55,7 @@ pub(crate) fn walk_within(
     limits: Limits,
 ) -> Result<usize, Malformed> {
     let mut walk = Walk { rest: body, left: limits };
-    walk.fields(shape.as_bytes())?;
+    walk.fields(shape.as_bytes(), 0)?;
     Ok(body.len() - walk.rest.len())
 }
 
@@ -64,8 +65,8 @@ struct Walk<'a> {
 }
 
 impl Walk<'_> {
-    fn fields(&mut self, mut shape: &'static [u8]) -> Result<(), Malformed> {
-        let mut name_bytes = 0;
+    /// The fields of a struct. `name_bytes` is the longest string so far in the structs around it.
+    fn fields(&mut self, mut shape: &'static [u8], mut name_bytes: usize) -> Result<(), Malformed> {
         while let Some((&field, after)) = shape.split_first() {
             shape = after;
             match field {
@@ -75,16 +76,20 @@ impl Walk<'_> {
                 b'8' => self.skip(8)?,
                 b'u' => self.skip(16)?,
                 b's' => {
-                    name_bytes = nullable(i16::from_be_bytes(self.take()?).into())?;
-                    self.skip(name_bytes)?;
+                    let length = nullable(i16::from_be_bytes(self.take()?).into())?;
+                    self.skip(length)?;
+                    name_bytes = name_bytes.max(length);
                 }
                 b'b' => {
                     let length = i32::from_be_bytes(self.take()?);
                     self.skip(nullable(length)?)?;
                 }
-                b'S' => {
-                    name_bytes = self.varint()?.saturating_sub(1) as usize;
-                    self.skip(name_bytes)?;
+                b'S' | b'B' => {
+                    let length = self.varint()?.saturating_sub(1) as usize;
+                    self.skip(length)?;
+                    if field == b'S' {
+                        name_bytes = name_bytes.max(length);
+                    }
                 }
                 b'[' => {
                     let count = nullable(i32::from_be_bytes(self.take()?))?;
@@ -102,7 +107,7 @@ impl Walk<'_> {
                     let (inner, after) = group(&shape[1..]);
                     shape = after;
                     if self.take::<1>()? == [1] {
-                        self.fields(inner)?;
+                        self.fields(inner, name_bytes)?;
                     }
                 }
                 b'T' => self.tagged(b"")?,
@@ -117,7 +122,7 @@ impl Walk<'_> {
         Ok(())
     }
 
-    /// An array that follows a string of `name_bytes`.
+    /// An array under a name of `name_bytes`.
     fn elements(
         &mut self,
         count: usize,
@@ -128,7 +133,7 @@ impl Walk<'_> {
         let left = self.left.repeated_bytes.checked_sub(count as u64 * name_bytes as u64);
         self.left.repeated_bytes = left.ok_or(Malformed::LongNames)?;
         for _ in 0..count {
-            self.fields(element)?;
+            self.fields(element, name_bytes)?;
         }
         Ok(())
     }
@@ -144,7 +149,7 @@ impl Walk<'_> {
                 None => self.skip(size)?,
                 Some(shape) => {
                     let before = self.rest.len();
-                    self.fields(shape)?;
+                    self.fields(shape, 0)?;
                     if before - self.rest.len() != size {
                         return Err(Malformed::TagSize { tag });
                     }
@@ -281,11 +286,19 @@ mod tests {
         check("[s[1]]", &[&[0, 0, 0, 2], &*topic, &topic].concat(), Err(Malformed::LongNames));
     }
 
-    /// Such as the regular expression of ConsumerGroupHeartbeat, which its assignor and its topics follow.
+    /// As in OffsetCommit: the group id, the member id, a topic and its partitions.
     #[test]
-    fn only_the_last_string_before_an_array_counts() {
-        let body = [&named(32_767, 0)[..2 + 32_767], &named(7, 10_000)].concat();
-        check("ss[1]", &body, Ok(body.len()));
+    fn the_longest_name_around_an_array_counts() {
+        let body =
+            |count| [&named(32_767, 0)[..2 + 32_767], &named(0, 1)[..6], &named(1, count)].concat();
+        check("ss[s[1]]", &body(2047), Ok(body(2047).len()));
+        check("ss[s[1]]", &body(2048), Err(Malformed::LongNames));
+    }
+
+    #[test]
+    fn a_name_does_not_count_for_the_next_element() {
+        let body = [&[0, 0, 0, 2], &*named(32_767, 1), &named(1, 10_000)].concat();
+        check("[s[1]]", &body, Ok(body.len()));
     }
 
     fn check(shape: &'static str, body: &[u8], want: Result<usize, Malformed>) {

@@ -608,7 +608,7 @@ apis! {
         at most LISTS,
         needs { Read Group; Describe Topic; },
         "Join, stay in or leave a consumer group; regular expressions since 1",
-        { 0.. "SS4SS4(S)S(u(4)T)T", 1.. "SS4SS4(S)SS(u(4)T)T" };
+        { 0.. "SS4SS4(S)S(u(4)T)T", 1.. "SS4SS4(S)BS(u(4)T)T" };
     69 ConsumerGroupDescribe(ConsumerGroupDescribeRequest => ConsumerGroupDescribeResponse) 0..=1, advertised from 0, Broker, Broker,
         at most LISTS,
         needs { Describe Group; },
