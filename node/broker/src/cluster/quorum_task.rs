@@ -8,6 +8,7 @@ use flowstone_metadata::{ConfigResource, Delta, Image, MetadataRecord};
 use flowstone_quorum::{Follower, MetadataQuorum, Published};
 use flowstone_runtime::{deadline, now, sleep, spawn};
 use flowstone_security::acls::Acls;
+use flowstone_types::Instant;
 use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
@@ -49,20 +50,41 @@ async fn confirm_metadata(shard: Rc<Shard>, quorum: MetadataQuorum) {
     let replaced_leader_max = Duration::from_millis(2 * timeout_ms);
     loop {
         let began = now();
-        // The first response may have been under way for long. The request for the second one was sent after it.
-        for _ in 0..2 {
-            let asked = now();
-            sleep(LOOK).await;
-            while !quorum.has_caught_up_since(asked) && !quorum.is_stopping() {
-                sleep(LOOK).await;
-            }
-        }
+        catch_up(&quorum, LOOK).await;
         if quorum.is_stopping() {
             return;
         }
         let as_of = if quorum.is_only_voter() { began } else { began.before(replaced_leader_max) };
         shard.node.status.cleaner.set_metadata_as_of(as_of);
     }
+}
+
+/// Waits until all shards follow the metadata that is committed now, or the node stops. It checks after each `pause`.
+async fn catch_up(quorum: &MetadataQuorum, pause: Duration) {
+    // The first response may have been under way for long. The request for the second one was sent after it.
+    for _ in 0..2 {
+        let asked = now();
+        sleep(pause).await;
+        while !quorum.has_caught_up_since(asked) && !quorum.is_stopping() {
+            sleep(pause).await;
+        }
+    }
+}
+
+/// Waits until all shards follow the changes that the active controller has confirmed, but not beyond `until`. That takes about
+/// a second if the metadata does not change. Any shard may call this.
+pub async fn wait_for_metadata(shard: &Rc<Shard>, until: Instant) {
+    const PAUSE: Duration = Duration::from_millis(100);
+    let wait = move |shard: &Rc<Shard>| {
+        // The only voter confirms a change when all its shards follow the change.
+        let quorum = shard.cluster.quorum.replica().filter(|it| !it.is_only_voter()).cloned();
+        async move {
+            if let Some(quorum) = quorum {
+                deadline(until, catch_up(&quorum, PAUSE)).await;
+            }
+        }
+    };
+    shard.call(CONTROLLER_SHARD, wait).await;
 }
 
 /// Enforces the cluster's ACLs once they are known. The image on disk may lack the last ones.

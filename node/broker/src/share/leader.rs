@@ -1,8 +1,9 @@
 //! The task of a share partition: loads its state, stores its changes, expires its locks, and wakes its fetches.
 
 use super::partitions::{Led, SHARE_PARTITIONS_MAX};
-use super::settings::{Delivery, Reset};
+use super::settings::{Delivery, GroupSettings, Reset};
 use super::state_calls::{self, may_pass};
+use crate::cluster::quorum_task::wait_for_metadata;
 use crate::shard::Shard;
 use flowstone_base::life::Stage;
 use flowstone_base::refusal::Refusal;
@@ -23,6 +24,8 @@ use tracing::warn;
 const FAILURE_PAUSE: Duration = Duration::from_secs(1);
 /// The pause while a new leader does not know its high watermark.
 const RESET_PAUSE: Duration = Duration::from_millis(50);
+/// How long a leader waits for current metadata before a new share partition skips records. The controllers may be down.
+const METADATA_WAIT_MAX: Duration = Duration::from_secs(5);
 
 /// The share partition with this key, if this shard leads the partition and has it.
 pub fn find(shard: &Shard, key: &Key) -> Result<Option<Rc<Led>>, Refusal> {
@@ -91,14 +94,14 @@ async fn load(shard: &Rc<Shard>, led: &Led) -> Result<i32, Refusal> {
         }
     };
     led.serve(match stored.start_offset {
-        NO_OFFSET => SharePartition::begin(first_offset(led).await?.0),
+        NO_OFFSET => SharePartition::begin(first_offset(shard, led).await?.0),
         start => SharePartition::load(start, &stored.batches),
     });
     Ok(stored.state_epoch)
 }
 
 /// The offset that `share.auto.offset.reset` stands for.
-async fn first_offset(led: &Led) -> Result<Offset, Refusal> {
+async fn first_offset(shard: &Rc<Shard>, led: &Led) -> Result<Offset, Refusal> {
     let log = &led.partition.log;
     let end = loop {
         led.check_leader()?;
@@ -107,7 +110,14 @@ async fn first_offset(led: &Led) -> Result<Offset, Refusal> {
             end => break end?,
         }
     };
-    Ok(match led.delivery.get().reset {
+    let reset =
+        || GroupSettings::of(&shard.view.config(), &shard.view.image(), &led.key.group).reset();
+    // An application may have set the config just before it subscribed. Skipped records are never delivered.
+    if end > log.log_start() && !matches!(reset(), Reset::Earliest) {
+        wait_for_metadata(shard, now().after(METADATA_WAIT_MAX)).await;
+        led.check_leader()?;
+    }
+    Ok(match reset() {
         Reset::Earliest => log.log_start(),
         Reset::Latest => end,
         Reset::ByDuration(ms) => {

@@ -137,7 +137,7 @@ impl Led {
 
     /// Where the next read begins. `None` if no record can be acquired now.
     pub fn next_offset(&self) -> Result<Option<i64>, Refusal> {
-        let Delivery { limits, isolation, .. } = self.delivery.get();
+        let Delivery { limits, isolation } = self.delivery.get();
         let next = self.with(|core| {
             let before = core.version();
             core.follow_log_start(self.partition.log.log_start().0);

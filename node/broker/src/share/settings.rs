@@ -7,15 +7,13 @@ use flowstone_partition::Isolation;
 use flowstone_share::Limits;
 use std::time::Duration;
 
-/// The configs that partition leaders use.
+/// The configs with which partition leaders deliver records.
 #[derive(Clone, Copy)]
 pub struct Delivery {
     /// Locks and delivery counts.
     pub limits: Limits,
     /// `share.isolation.level`.
     pub isolation: Isolation,
-    /// `share.auto.offset.reset`.
-    pub reset: Reset,
 }
 
 /// Where a share partition without a start offset begins.
@@ -64,7 +62,7 @@ impl<'a> GroupSettings<'a> {
         }
     }
 
-    /// The configs that partition leaders use.
+    /// The configs with which partition leaders deliver records.
     pub fn delivery(&self) -> Delivery {
         let server = &self.server.settings;
         let lock_ms = self.number("share.record.lock.duration.ms", server.share_lock_ms);
@@ -81,13 +79,17 @@ impl<'a> GroupSettings<'a> {
             "read_committed" => Isolation::ReadCommitted,
             _ => Isolation::ReadUncommitted,
         };
-        let reset = match self.text("share.auto.offset.reset") {
+        Delivery { limits, isolation }
+    }
+
+    /// `share.auto.offset.reset`.
+    pub fn reset(&self) -> Reset {
+        match self.text("share.auto.offset.reset") {
             "earliest" => Reset::Earliest,
             text => {
                 let duration = text.strip_prefix("by_duration:").and_then(duration_ms);
                 duration.map_or(Reset::Latest, Reset::ByDuration)
             }
-        };
-        Delivery { limits, isolation, reset }
+        }
     }
 }

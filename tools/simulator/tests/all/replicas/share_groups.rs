@@ -20,6 +20,40 @@ fn play<F: Future<Output = ()> + 'static>(story: fn(Rc<Cluster>, Member) -> F) {
     Cluster::with_properties(&[SHORT_SESSIONS, ONE_COORDINATOR].concat(), story);
 }
 
+/// Returns a share session on the partition's leader, which then gets no metadata. Its broker session lasts 9 s.
+async fn session_on_a_leader_without_controllers(cluster: &Cluster) -> Session {
+    cluster.place("t", &[4, 5, 6]).await;
+    let partition = ShareConsumer::default().assigned(cluster, 0).await;
+    for controller in &cluster.members[..3] {
+        cluster.control.cut(controller.machine, cluster.members[3].machine);
+    }
+    Session::new(cluster, 4, partition).await
+}
+
+#[test]
+fn a_leader_that_learns_late_of_the_reset_to_earliest_skips_no_record() {
+    Cluster::with_properties(ONE_COORDINATOR, |cluster, _| async move {
+        let mut session = session_on_a_leader_without_controllers(&cluster).await;
+        assert!(cluster.configure(32, "share.auto.offset.reset", "earliest").await);
+        assert!(session.fetch().await.is_empty());
+        for controller in &cluster.members[..3] {
+            cluster.control.heal(controller.machine, cluster.members[3].machine);
+        }
+        assert_eq!(session.fetch_through(0).await, [0]);
+    });
+}
+
+/// The record is produced while the leader waits for metadata.
+#[test]
+fn without_controllers_a_group_begins_at_the_end_that_its_first_fetch_found() {
+    Cluster::with_properties(ONE_COORDINATOR, |cluster, _| async move {
+        let mut session = session_on_a_leader_without_controllers(&cluster).await;
+        assert!(session.fetch().await.is_empty());
+        assert!(cluster.produce(10).await);
+        assert_eq!(session.fetch_through(1).await, [1]);
+    });
+}
+
 /// A reassignment that removes a follower raises the leader epoch. Kafka keeps the locks too.
 #[test]
 fn a_leader_keeps_its_locks_in_its_next_epoch() {
