@@ -71,20 +71,19 @@ async fn catch_up(quorum: &MetadataQuorum, pause: Duration) {
     }
 }
 
-/// Waits until all shards follow the changes that the active controller has confirmed, but not beyond `until`. That takes about
-/// a second if the metadata does not change. Any shard may call this.
-pub async fn wait_for_metadata(shard: &Rc<Shard>, until: Instant) {
+/// Waits until all shards follow the changes that the active controller has confirmed, as far as this node knows that controller.
+/// That takes up to a second if the metadata does not change. Returns false if `until` comes first. Any shard may call this.
+pub async fn wait_for_metadata(shard: &Rc<Shard>, until: Instant) -> bool {
     const PAUSE: Duration = Duration::from_millis(100);
     let wait = move |shard: &Rc<Shard>| {
         // The only voter confirms a change when all its shards follow the change.
         let quorum = shard.cluster.quorum.replica().filter(|it| !it.is_only_voter()).cloned();
         async move {
-            if let Some(quorum) = quorum {
-                deadline(until, catch_up(&quorum, PAUSE)).await;
-            }
+            let Some(quorum) = quorum else { return true };
+            deadline(until, catch_up(&quorum, PAUSE)).await.is_some()
         }
     };
-    shard.call(CONTROLLER_SHARD, wait).await;
+    shard.call(CONTROLLER_SHARD, wait).await
 }
 
 /// Enforces the cluster's ACLs once they are known. The image on disk may lack the last ones.

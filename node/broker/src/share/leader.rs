@@ -110,21 +110,36 @@ async fn first_offset(shard: &Rc<Shard>, led: &Led) -> Result<Offset, Refusal> {
             end => break end?,
         }
     };
+    let began = wall_clock();
     let reset =
         || GroupSettings::of(&shard.view.config(), &shard.view.image(), &led.key.group).reset();
     // An application may have set the config just before it subscribed. Skipped records are never delivered.
     if end > log.log_start() && !matches!(reset(), Reset::Earliest) {
-        wait_for_metadata(shard, now().after(METADATA_WAIT_MAX)).await;
+        confirm_group_configs(shard, &led.key).await;
         led.check_leader()?;
     }
     Ok(match reset() {
         Reset::Earliest => log.log_start(),
         Reset::Latest => end,
         Reset::ByDuration(ms) => {
-            let since = Timestamp(wall_clock().0.saturating_sub(ms).max(0));
+            let since = Timestamp(began.0.saturating_sub(ms).max(0));
             log.offset_for_timestamp(since, end).await?.map_or(end, |(offset, ..)| offset)
         }
     })
+}
+
+/// Waits for changes of the group's configs that this broker has not seen yet.
+async fn confirm_group_configs(shard: &Rc<Shard>, key: &Key) {
+    if !wait_for_metadata(shard, now().after(METADATA_WAIT_MAX)).await {
+        shard.peer_log.line(|left_out| {
+            warn!(
+                group = ?flowstone_audit::kept(&key.group),
+                left_out,
+                "a share group begins with the last known share.auto.offset.reset, because this broker gets no current metadata. \
+                 If you have just changed that config, reset the group's offsets"
+            );
+        });
+    }
 }
 
 /// Asks the share coordinator. `None` if it is not available now. An error is one for consumers.

@@ -48,7 +48,21 @@ fn a_leader_that_learns_late_of_the_reset_to_earliest_skips_no_record() {
 fn without_controllers_a_group_begins_at_the_end_that_its_first_fetch_found() {
     Cluster::with_properties(ONE_COORDINATOR, |cluster, _| async move {
         let mut session = session_on_a_leader_without_controllers(&cluster).await;
+        cluster.control.keep_trace(usize::MAX);
         assert!(session.fetch().await.is_empty());
+        assert!(cluster.produce(10).await);
+        assert_eq!(session.fetch_through(1).await, [1]);
+        assert!(cluster.control.trace().contains("the last known share.auto.offset.reset"));
+    });
+}
+
+/// The leader waits 5 s for metadata.
+#[test]
+fn a_reset_by_duration_counts_back_from_the_first_fetch() {
+    Cluster::with_properties(ONE_COORDINATOR, |cluster, _| async move {
+        assert!(cluster.configure(32, "share.auto.offset.reset", "by_duration:PT3S").await);
+        sleep(Duration::from_secs(4)).await;
+        let mut session = session_on_a_leader_without_controllers(&cluster).await;
         assert!(cluster.produce(10).await);
         assert_eq!(session.fetch_through(1).await, [1]);
     });
