@@ -33,6 +33,12 @@ fn a_restored_partition_gets_a_leader_if_one_of_the_awaited_brokers_is_lost() {
     pass_each(repair::restore, &[121]);
 }
 
+/// A broker that is not in sync yet ends between the write and the flush of the last committed record.
+#[test]
+fn a_repair_counts_a_record_whose_flush_the_broker_did_not_see() {
+    pass_each(repair::recover, &[2_777_612_705]);
+}
+
 /// The session timeout is 9 s. The controllers see that all connections of the process have ended.
 #[test]
 fn a_killed_broker_is_replaced_at_once_and_a_living_one_is_not() {

@@ -242,7 +242,9 @@ async fn back_up(control: &Control, voters: &[Member]) -> Backup {
 fn inspect(control: &Control, member: &Member) -> NodeState {
     let disk = Files(control.files(member.machine));
     let state = flowstone_repair::inspect(&disk, &member.config(), "", wall_clock());
-    through_file(&state.expect("the node can be inspected"))
+    let state = state.expect("the node can be inspected");
+    member.witness().note_inspection(&state);
+    through_file(&state)
 }
 
 /// Whether `--dry-run` lists a partition as `undecided`. The manual then says to inspect the absent brokers too.

@@ -87,6 +87,14 @@ impl Partition {
         self.has_lost |= may_lose;
     }
 
+    /// The log of a stopped broker ends at `end`. The broker may have ended between a write and its flush. If the log then opens
+    /// with fewer records, [`Self::changed`] checks the replica again.
+    pub fn inspected(&mut self, node: NodeId, end: Offset, last_epoch: LeaderEpoch) {
+        if let Some(replica) = self.replicas.get_mut(&node).filter(|it| it.state.durable < end) {
+            (replica.state.durable, replica.durable_epoch) = (end, last_epoch);
+        }
+    }
+
     /// A replica has a new state. `last` is its state after the step before, if it had one.
     pub fn changed(
         &mut self,
