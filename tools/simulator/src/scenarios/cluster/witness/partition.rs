@@ -51,6 +51,8 @@ struct Replica {
     state: ReplicaState,
     /// The leader epoch of its last durable record.
     durable_epoch: LeaderEpoch,
+    /// The leader epoch of its last record.
+    last_epoch: LeaderEpoch,
     /// The highest log start offset that it has had.
     highest_start: Offset,
     /// How often in a row it has come back with this state, after a truncation or a start.
@@ -87,11 +89,13 @@ impl Partition {
         self.has_lost |= may_lose;
     }
 
-    /// The log of a stopped broker ends at `end`. The broker may have ended between a write and its flush. If the log then opens
-    /// with fewer records, [`Self::changed`] checks the replica again.
+    /// An inspection says that the log of a stopped broker ends at `end`. The broker may have ended between a write and its flush,
+    /// so records count that it was seen to append. If the log then opens without them, [`Self::changed`] checks the replica again.
     pub fn inspected(&mut self, node: NodeId, end: Offset, last_epoch: LeaderEpoch) {
-        if let Some(replica) = self.replicas.get_mut(&node).filter(|it| it.state.durable < end) {
-            (replica.state.durable, replica.durable_epoch) = (end, last_epoch);
+        let is_unflushed = |it: &&mut Replica| it.state.durable < end && end <= it.state.end;
+        if let Some(replica) = self.replicas.get_mut(&node).filter(is_unflushed) {
+            replica.state.durable = end;
+            replica.durable_epoch = last_epoch.min(replica.last_epoch);
         }
     }
 
@@ -107,6 +111,7 @@ impl Partition {
         let replica = Replica {
             state,
             durable_epoch: probed.epoch_of(state.durable.plus(-1)),
+            last_epoch: probed.epoch_of(state.end.plus(-1)),
             highest_start: before.map_or(state.start, |it| it.highest_start.max(state.start)),
             repeats: before.filter(|it| it.state == state).map_or(0, |it| it.repeats + 1),
         };
