@@ -1,12 +1,12 @@
 # What to run here. Everything that is built, fetched or written goes into the build directory: $FLOWSTONE_BUILD, else cargo's own
-# choice (CARGO_TARGET_DIR), else target/. What the machine lacks is installed by tools/clients/setup.sh, which names it first.
+# choice (CARGO_TARGET_DIR), else target/. What the machine lacks is installed by tools/testing/clients/setup.sh, which names it first.
 
 BUILD := $(abspath $(or $(FLOWSTONE_BUILD),$(CARGO_TARGET_DIR),target))
 export FLOWSTONE_BUILD := $(BUILD)
 export CARGO_TARGET_DIR := $(BUILD)
-SETUP := tools/clients/setup.sh
-TESTS := python3 tools/gate/main.py
-PYTEST := $(BUILD)/clients/venv/bin/pytest -c tools/clients/pytest.ini
+SETUP := tools/testing/clients/setup.sh
+TESTS := python3 tools/testing/gate/main.py
+PYTEST := $(BUILD)/clients/venv/bin/pytest -c tools/testing/clients/pytest.ini
 COMPARE := FLOWSTONED=$(or $(FLOWSTONED),$(BUILD)/dist/flowstoned) $(BUILD)/clients/venv/bin/python benches/compare
 DIST_TIME := with link-time optimisation. The first build takes about 15 minutes on two cores.
 
@@ -40,15 +40,15 @@ packages-test: cargo ## Lints the packages, then installs, runs, upgrades and re
 
 demo: build ## The main job on real input: the machine's packages, kcat, a consumer group, a SIGKILL, and a count of every byte.
 	@$(SETUP) kcat
-	@python3 tools/demo/demo.py
+	@python3 tools/testing/demos/demo.py
 
 cluster: build ## 3 controllers and 3 brokers lose one node after the other under load: what happens, how long it takes. A minute and a half.
 	@$(SETUP) jars python
-	@$(BUILD)/clients/venv/bin/python tools/cluster/cluster.py
+	@$(BUILD)/clients/venv/bin/python tools/testing/demos/cluster.py
 
 hybrid: build ## Two secured clusters in network namespaces, and a mirror with field rules: a cut link, a failover and a return. Half a minute.
 	@$(SETUP) python
-	@$(BUILD)/clients/venv/bin/python tools/hybrid/hybrid.py
+	@$(BUILD)/clients/venv/bin/python tools/testing/demos/hybrid.py
 
 test: cargo ## What every change must pass: format, lints, Rust tests, simulators, real clients without a JVM. Stops at the first failure.
 	@$(SETUP) base
@@ -60,11 +60,11 @@ test-all: cargo ## Every test. Takes hours. ONLY="fips faults" picks parts, QUIC
 
 mutants: cargo ## Breaks one rule of the product after another on purpose, and shows that the simulators find each.
 	@$(SETUP) base
-	@python3 tools/simulator/mutants.py
+	@python3 tools/testing/simulator/mutants.py
 
 fuzz: cargo ## Hostile bytes under libFuzzer (needs a nightly compiler): all targets, or TARGET=segment; SECONDS=60 for each.
 	@$(SETUP) base
-	@python3 tools/fuzz/fuzz.py --seconds $(or $(SECONDS),60) $(TARGET)
+	@python3 tools/testing/fuzz/fuzz.py --seconds $(or $(SECONDS),60) $(TARGET)
 
 clients: cargo ## Every client suite we have, whole: Kafka's tools, librdkafka's tests, Python, kcat, Node, Go. About an hour.
 	@$(SETUP) base
@@ -72,7 +72,7 @@ clients: cargo ## Every client suite we have, whole: Kafka's tools, librdkafka's
 
 kill: build ## 200 cycles of SIGKILL under load: nothing acknowledged may be lost, doubled or out of order. CYCLES=n for another count.
 	@$(SETUP) kcat jars python
-	@KILL_CYCLES=$(or $(CYCLES),200) $(PYTEST) tools/clients/crash -s
+	@KILL_CYCLES=$(or $(CYCLES),200) $(PYTEST) tools/testing/clients/crash -s
 
 faults: build ## Every fault scenario against the real daemon: kills, power loss, full and failing disks, bad networks. ONLY=S10-xfs for one, ONLY=cluster for those of several nodes.
 	@$(SETUP) xfs faketime network
@@ -84,7 +84,7 @@ soak: build ## Half load through retention with faults at random for MINUTES=30;
 	@$(BUILD)/release/flowstone-faults run S37 --rounds $(or $(MINUTES),30)
 
 idle: build ## What the daemon costs when nobody asks anything: time to the first answer, memory, CPU.
-	@python3 tools/demo/idle.py
+	@python3 tools/testing/demos/idle.py
 
 dist: cargo
 	@$(SETUP) base

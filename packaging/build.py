@@ -370,7 +370,7 @@ def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--binaries", type=Path, help="folder with flowstone and flowstoned; built where this is missing")
     parser.add_argument("--out", type=Path, default=build / "packages", help="folder for the packages")
-    parser.add_argument("--fips", action="store_true", help="flowstone-fips, with the module of `tools/clients/setup.sh fips`")
+    parser.add_argument("--fips", action="store_true", help="flowstone-fips, with the module of `tools/testing/clients/setup.sh fips`")
     asked = parser.parse_args()
     out = asked.out.resolve()
     work = out / "work"

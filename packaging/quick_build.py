@@ -25,7 +25,7 @@ def programs() -> Path:
 
 def build(out: Path, version: str, is_fips: bool = False) -> dict[str, Path]:
     """All packages of one version, each by its name and kind, such as `flowstone.deb`."""
-    # tools/clients/fips.py makes the programs of the FIPS build.
+    # tools/testing/clients/fips.py makes the programs of the FIPS build.
     source = [str(BUILD / "fips-programs" / "bin"), "--fips"] if is_fips else [str(programs())]
     command = [sys.executable, str(HERE / "build.py"), "--binaries", *source, "--out", str(out)]
     given = {"VERSION": version, "LEVEL": "0", "SOURCE_DATE_EPOCH": "1700000000", "PACKAGER": "Test <test@example.com>"}

@@ -1,4 +1,4 @@
-"""The package flowstone-fips, from the programs of tools/clients/fips.py, under a systemd of its own."""
+"""The package flowstone-fips, from the programs of tools/testing/clients/fips.py, under a systemd of its own."""
 
 import os
 import shutil

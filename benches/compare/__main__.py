@@ -12,7 +12,7 @@ import sys
 import time
 from pathlib import Path
 
-import places  # First: it makes tools/clients/harness importable.
+import places  # First: it makes tools/testing/clients/harness importable.
 import flame
 import report
 from brokers import SIDES, remove
@@ -158,7 +158,7 @@ def draw(folder):
     if python.exists():
         subprocess.run([python, Path(__file__).with_name("charts.py"), folder / "results.json"], check=False)
     else:
-        print("No charts: tools/clients/setup.sh charts brings matplotlib")
+        print("No charts: tools/testing/clients/setup.sh charts brings matplotlib")
 
 
 def main():

@@ -1,4 +1,4 @@
-"""Where things are. Brokers, build folder and Kafka's jars are those of the client tests: tools/clients/harness."""
+"""Where things are. Brokers, build folder and Kafka's jars are those of the client tests: tools/testing/clients/harness."""
 
 import os
 import shutil
@@ -6,7 +6,7 @@ import sys
 from pathlib import Path
 
 REPO = Path(__file__).resolve().parents[2]
-sys.path.insert(0, str(REPO / "tools" / "clients"))
+sys.path.insert(0, str(REPO / "tools" / "testing" / "clients"))
 
 from harness.places import BUILD, CLIENTS, FLOWSTONED, KAFKA_LIBS  # noqa: E402, F401 (told on to the other files here)
 

@@ -3,7 +3,7 @@
 import os
 import types
 
-import places  # noqa: F401 (makes tools/clients/harness importable)
+import places  # noqa: F401 (makes tools/testing/clients/harness importable)
 import jit
 import measure
 import printed

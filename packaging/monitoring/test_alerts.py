@@ -86,7 +86,7 @@ REASONS = {
 # An almost full disk is a filling one, too.
 ALSO = {"FlowstoneDiskAlmostFull": ["FlowstoneDiskFilling"]}
 
-needs_promtool = pytest.mark.skipif(not PROMTOOL.exists(), reason="needs promtool: tools/clients/setup.sh promtool")
+needs_promtool = pytest.mark.skipif(not PROMTOOL.exists(), reason="needs promtool: tools/testing/clients/setup.sh promtool")
 
 
 def promtool(*words):

@@ -26,7 +26,7 @@ OF_THIS_MACHINE = {"FlowstoneDiskFilling", "FlowstoneDiskAlmostFull", "Flowstone
 pytestmark = [
     pytest.mark.whole,
     pytest.mark.timeout(600),
-    pytest.mark.skipif(not PROMETHEUS.exists(), reason="needs Prometheus: tools/clients/setup.sh promtool"),
+    pytest.mark.skipif(not PROMETHEUS.exists(), reason="needs Prometheus: tools/testing/clients/setup.sh promtool"),
     pytest.mark.skipif(os.geteuid() != 0, reason="needs root, to mount a disk that can be full or broken"),
 ]
 

@@ -1,6 +1,6 @@
 //! Kafka's primitive encodings, as far as a load generator needs them.
 //!
-//! Separate from node/wire on purpose: bytes that measure a broker should not come from that broker's own codec.
+//! Separate from node/protocol/wire on purpose: bytes that measure a broker should not come from that broker's own codec.
 
 use anyhow::{Result, bail};
 

@@ -24,7 +24,7 @@ const MARGIN_PERCENT: u64 = 8;
 /// Requests of the two runs.
 const FEW: u64 = 100;
 const MANY: u64 = 1_100;
-const NO_VALGRIND: &str = "valgrind is needed: tools/clients/setup.sh valgrind";
+const NO_VALGRIND: &str = "valgrind is needed: tools/testing/clients/setup.sh valgrind";
 
 fn main() -> ExitCode {
     let words: Vec<String> = std::env::args().skip(1).collect();

@@ -1,6 +1,6 @@
 //! The replicas of a shard: their partitions, reads, and replication.
 //!
-//! node/partition decides, and node/store has the logs. This crate connects the two, and knows no client and no connection.
+//! node/rules/partition decides, and node/store has the logs. This crate connects the two, and knows no client and no connection.
 //!
 //! | module | contents |
 //! |---|---|

@@ -1,6 +1,6 @@
 //! Authentication, authorization and the audit log of a shard.
 //!
-//! tls/, node/access, node/rego and node/audit decide. This crate has their state and their I/O, and knows no partition and no
+//! tls/, node/rules/access, node/io/rego and node/rules/audit decide. This crate has their state and their I/O, and knows no partition and no
 //! connection.
 //!
 //! | question | modules |

@@ -1,6 +1,6 @@
 //! The high watermark, as far as storage has to know it: nothing above it is deleted, and the next start finds it.
 //!
-//! Separate because `node/partition` decides it. Where nobody tells it, everything durable counts as committed.
+//! Separate because `node/rules/partition` decides it. Where nobody tells it, everything durable counts as committed.
 
 use flowstone_types::Offset;
 

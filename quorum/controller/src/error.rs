@@ -1,4 +1,4 @@
-//! The errors of the controller. They correspond to Kafka's error codes; `node/wire` has the numbers.
+//! The errors of the controller. They correspond to Kafka's error codes; `node/protocol/wire` has the numbers.
 
 use alloc::string::{String, ToString};
 use core::fmt;

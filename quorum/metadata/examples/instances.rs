@@ -2,7 +2,7 @@
 //! line each, `KIND KEY VERSION HEX`. `cargo run --example instances SEED COUNT`, COUNT of each type and version.
 //!
 //! Separate because other readers than ours are to judge them: Kafka's own classes read and write each
-//! (`tools/clients/kafka/RoundTrip.java`), and no byte may change.
+//! (`tools/testing/clients/kafka/RoundTrip.java`), and no byte may change.
 
 use std::io::{BufWriter, Write, stdout};
 

@@ -2,7 +2,7 @@
 //! snapshot that is there, and one of the log's end. `cargo run --example rewrite FROM TO`.
 //!
 //! Separate because other readers than ours (`kafka-metadata-shell`) are to judge what we write of what others wrote:
-//! `tools/clients/metadata` does. Fails where a snapshot is not what the log says at its end. Tells, a line each,
+//! `tools/testing/clients/metadata` does. Fails where a snapshot is not what the log says at its end. Tells, a line each,
 //! which record types and versions the log has, and the snapshots written.
 
 use std::collections::{BTreeMap, BTreeSet};

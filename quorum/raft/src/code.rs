@@ -1,6 +1,6 @@
 //! The error codes of Kafka that the quorum's protocol uses.
 //!
-//! Separate from `node/wire`, which has all codes, because pure crates do not depend on the codec.
+//! Separate from `node/protocol/wire`, which has all codes, because pure crates do not depend on the codec.
 
 /// An error code.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]

@@ -1,4 +1,4 @@
-//! Converts between Kafka's group messages and the types of node/coordinators.
+//! Converts between Kafka's group messages and the types of node/rules/coordinators.
 
 use crate::coordinator::group_calls::partition_of;
 use flowstone_base::cluster_view::ClusterView;

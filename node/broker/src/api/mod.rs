@@ -1,6 +1,6 @@
 //! One file for each Kafka API, or for a few that belong together. This file passes each request to its handler.
 //!
-//! The dispatch comes from the API table in node/wire. So an advertised API does not compile until its request implements the
+//! The dispatch comes from the API table in node/protocol/wire. So an advertised API does not compile until its request implements the
 //! traits of `handler.rs`.
 
 use crate::network::client::{Client, ConnectionState};

@@ -1,4 +1,4 @@
-//! Reads the records of `__consumer_offsets` into node/coordinators.
+//! Reads the records of `__consumer_offsets` into node/rules/coordinators.
 
 use super::log::Replay;
 use flowstone_coordinators::{Loading, Replayed};

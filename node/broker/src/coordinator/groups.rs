@@ -1,4 +1,4 @@
-//! The group coordinators: connects node/coordinators to `runtime.rs`.
+//! The group coordinators: connects node/rules/coordinators to `runtime.rs`.
 //!
 //! It gives requests, the time and the outcome of writes to the pure core. Then it does what the core says: append these
 //! records, answer that request.

@@ -1,4 +1,4 @@
-//! The share coordinators: connects `ShareStates` of node/share to `runtime.rs`.
+//! The share coordinators: connects `ShareStates` of node/rules/share to `runtime.rs`.
 
 use super::log::{NotAppended, Replay};
 use super::runtime::{Coordinator, Coordinators, Core, Unserved, time};

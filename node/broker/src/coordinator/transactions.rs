@@ -1,4 +1,4 @@
-//! The transaction coordinators: connects node/transactions to `runtime.rs`.
+//! The transaction coordinators: connects node/rules/transactions to `runtime.rs`.
 //!
 //! Markers and producer ids need other shards and nodes. They leave as a [`Task`], which `transactions/` performs.
 

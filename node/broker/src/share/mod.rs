@@ -1,4 +1,4 @@
-//! Share groups (KIP-932): performs what node/share decides.
+//! Share groups (KIP-932): performs what node/rules/share decides.
 //!
 //! | file | job |
 //! |---|---|

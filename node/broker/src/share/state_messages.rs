@@ -1,4 +1,4 @@
-//! Converts between the five requests to a share coordinator and the operations of node/share, for senders and for receivers.
+//! Converts between the five requests to a share coordinator and the operations of node/rules/share, for senders and for receivers.
 
 use flowstone_base::refusal::Refusal;
 use flowstone_schema::Request;

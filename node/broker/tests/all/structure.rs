@@ -1,4 +1,4 @@
-//! No circle of files: who adds a feature edits the files of that feature.
+//! The structure of the code: no import cycle in the crates of a shard, and which folder may depend on which.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
@@ -118,4 +118,50 @@ fn circles(mut left: Imports) -> Imports {
         left.remove(&root);
     }
     left
+}
+
+/// The folders that the crates of a folder may depend on. The first row that matches a crate counts.
+const ALLOWED: &[(&str, &[&str])] = &[
+    ("storage", &["storage"]),
+    ("quorum", &["storage", "quorum"]),
+    ("tls", &["storage/types", "tls"]),
+    ("node/protocol", &["storage", "quorum", "node/protocol"]),
+    ("node/rules", &["storage", "quorum", "tls", "node/protocol", "node/rules"]),
+    ("node/io", &["storage", "tls", "node/protocol", "node/io"]),
+    ("node", &["storage", "quorum", "tls", "node"]),
+    ("tools", &["storage", "quorum", "tls", "node", "tools"]),
+];
+
+/// Test rigs and benchmarks may depend on everything, and nothing that ships may depend on them.
+fn ships(folder: &Path) -> bool {
+    !folder.starts_with("tools/testing") && !folder.starts_with("benches")
+}
+
+#[test]
+fn each_folder_depends_only_on_the_folders_below_it() {
+    let output = std::process::Command::new(env!("CARGO"))
+        .args(["metadata", "--no-deps", "--offline", "--format-version", "1"])
+        .output()
+        .unwrap();
+    assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
+    let workspace: serde_json::Value = serde_json::from_slice(&output.stdout).unwrap();
+    let root = workspace["workspace_root"].as_str().unwrap();
+    let relative = |path: &str| Path::new(path).strip_prefix(root).unwrap().to_owned();
+    let mut checked = 0;
+    for package in workspace["packages"].as_array().unwrap() {
+        let manifest = relative(package["manifest_path"].as_str().unwrap());
+        if !ships(&manifest) {
+            continue;
+        }
+        let row = ALLOWED.iter().find(|(folder, _)| manifest.starts_with(folder));
+        let (_, allowed) = row.unwrap_or_else(|| panic!("{} has no row", manifest.display()));
+        let dependencies = package["dependencies"].as_array().unwrap().iter();
+        let shipped = dependencies.filter(|dependency| dependency["kind"] != "dev");
+        for used in shipped.filter_map(|dependency| dependency["path"].as_str().map(relative)) {
+            let is_allowed = ships(&used) && allowed.iter().any(|folder| used.starts_with(folder));
+            assert!(is_allowed, "{} must not depend on {}", manifest.display(), used.display());
+            checked += 1;
+        }
+    }
+    assert!(checked > 100, "cargo metadata listed only {checked} dependencies");
 }

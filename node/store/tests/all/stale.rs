@@ -4,7 +4,7 @@
 //! another topic of the same name gets; and a segment that recovery cut and that grows again over the
 //! same positions. In each test the new batches have the very offsets, sizes, producers and sequences of
 //! the old ones, and the power is cut at every moment, in many ways (what a disk may leave is written
-//! down in tools/simulator/src/crash_points/mod.rs).
+//! down in tools/testing/simulator/src/crash_points/mod.rs).
 
 use std::cell::Cell;
 use std::path::Path;

@@ -1,0 +1,39 @@
+//! The records of share groups (KIP-932): which consumer has which, and what is stored about them.
+//!
+//! | type | where it lives | job |
+//! |---|---|---|
+//! | [`SharePartition`] | the partition's leader | hands records out, and takes their acknowledgements |
+//! | [`Sessions`] | a connection | the partitions that each of its consumers fetches |
+//! | [`ShareStates`] | the leader of a `__share_group_state` partition | stores the state of share partitions |
+//!
+//! The members of share groups are in node/rules/coordinators.
+//!
+//! Pure: time arrives as a value, and the log of the share coordinator is a trait.
+
+#![no_std]
+
+extern crate alloc;
+
+mod acknowledgements;
+mod acquire;
+mod coordinator;
+mod partition;
+mod records;
+mod sessions;
+mod spans;
+mod state;
+
+pub use acknowledgements::{AckError, AckType, Acknowledgements};
+pub use acquire::{Acquired, Ask, BATCH_OVERSHOOT_MAX, LogBatch};
+pub use coordinator::{
+    BATCHES_MAX, Config, Error, KEYS_MAX, Log, Operation, Prune, ShareStates, Turn,
+};
+pub use partition::{Holder, Limits, SharePartition, Version};
+pub use records::{ReplayError, ShareKey, ShareSnapshotValue, ShareUpdateValue, StateBatch};
+pub use sessions::{
+    CLOSE_EPOCH, OPEN_EPOCH, SESSION_PARTITIONS_MAX, Session, SessionError, SessionKey, Sessions,
+};
+pub use state::{Key, NO_OFFSET, Stored, Update};
+
+/// A group id or a member id.
+pub type Text = alloc::sync::Arc<str>;

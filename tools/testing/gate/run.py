@@ -1,0 +1,138 @@
+"""Runs commands as the steps of a test run. The output of a command goes to a file, and to the screen only if the command fails."""
+
+import contextlib
+import os
+import re
+import signal
+import subprocess
+import sys
+import threading
+import time
+from collections.abc import Callable, Sequence
+from concurrent.futures import ThreadPoolExecutor
+from dataclasses import dataclass, field
+from pathlib import Path
+
+from totals import Totals, of_check
+
+REPO = Path(__file__).resolve().parents[3]
+BUILD = Path(os.environ.get("FLOWSTONE_BUILD") or REPO / "target").resolve()
+LOGS = BUILD / "test-logs"
+LINES_SHOWN = 120
+STEP_SECONDS_MAX = int(os.environ.get("STEP_MINUTES", "60")) * 60
+
+
+class StepFailed(Exception):
+    """A step failed, and its output has been shown."""
+
+
+@dataclass(frozen=True)
+class Job:
+    """One command, and how to count its tests."""
+
+    name: str
+    command: Sequence[str | Path]
+    count: Callable[[str], Totals] = of_check
+    env: dict[str, str] = field(default_factory=dict)
+    directory: Path = REPO
+    # A job that takes longer hangs. It is ended and has failed.
+    seconds_max: int = STEP_SECONDS_MAX
+
+    @property
+    def log(self) -> Path:
+        return LOGS / (re.sub(r"\W+", "-", self.name).strip("-").lower()[:200] + ".log")
+
+
+class Run:
+    """Steps one after another, and their totals."""
+
+    def __init__(self, *, keep_going: bool) -> None:
+        # Whether the other jobs of a step are started after one has failed.
+        self.keep_going = keep_going
+        self.totals = Totals()
+        self.began = time.monotonic()
+        self.running: set[int] = set()
+        self.stopping = threading.Event()
+        self.seconds: dict[str, float] = {}
+        LOGS.mkdir(parents=True, exist_ok=True)
+
+    def step(self, job: Job) -> None:
+        """Runs one job. Raises StepFailed if it fails."""
+        self.steps(job.name, [job])
+
+    def steps(self, title: str, jobs: Sequence[Job], at_once: int = 1) -> None:
+        """Runs the jobs in their order, `at_once` at the same time. Raises StepFailed if one fails."""
+        print(f"== {title}", flush=True)
+        began, totals = time.monotonic(), Totals()
+        self.stopping.clear()
+        with ThreadPoolExecutor(at_once) as pool:
+            try:
+                for result in pool.map(self.perform, jobs):
+                    totals.add(result)
+            except KeyboardInterrupt:
+                self.stopping.set()
+                for group in list(self.running):
+                    signal_group(group, signal.SIGINT)  # The job cleans up, as if Ctrl-C had reached it.
+                raise
+        for reason in totals.skipped:
+            print(f"   skipped: {reason}")
+        has_tests = totals.passed or totals.failed or totals.skipped
+        print(f"   {totals if has_tests else 'passed'} ({time.monotonic() - began:.0f} s)", flush=True)
+        self.totals.add(totals)
+        if totals.failed:
+            raise StepFailed
+
+    def perform(self, job: Job) -> Totals:
+        if self.stopping.is_set():
+            return Totals()
+        began = time.monotonic()
+        status = self.execute(job)
+        self.seconds[job.name] = time.monotonic() - began
+        text = re.sub(r"\x1b\[[0-9;]*m", "", job.log.read_text(errors="replace"))
+        totals = job.count(text)
+        if status != 0:
+            totals.failed, totals.checks = max(totals.failed, 1), 0
+        if totals.failed:
+            if not self.keep_going:
+                self.stopping.set()
+            print("\n".join([*text.splitlines()[-LINES_SHOWN:], f"   FAILED: {job.name}. The whole output is in {job.log}"]), flush=True)
+        return totals
+
+    def execute(self, job: Job) -> int:
+        """Returns the job's exit status. The processes that the job started end with it."""
+        with job.log.open("ab") as out:
+            out.truncate(0)
+            process = subprocess.Popen(
+                job.command, cwd=job.directory, stdin=subprocess.DEVNULL, stdout=out, stderr=out, env=os.environ | job.env, process_group=0
+            )
+            self.running.add(process.pid)
+            try:
+                return process.wait(job.seconds_max)
+            except subprocess.TimeoutExpired:
+                out.write(f"\nended: it was not done after {job.seconds_max // 60} minutes\n".encode())
+                return 1
+            finally:
+                self.running.discard(process.pid)
+                signal_group(process.pid, signal.SIGKILL)
+                process.wait()
+
+    def skip(self, title: str, reason: str) -> None:
+        print(f"== {title}\n   skipped: {reason}", flush=True)
+        self.totals.add(Totals(skipped=[reason]))
+
+    def end(self) -> None:
+        """Prints the totals, alone on the last line, and exits."""
+        slowest = sorted(self.seconds.items(), key=lambda item: -item[1])
+        (LOGS / "seconds.txt").write_text("".join(f"{seconds:7.1f} {name}\n" for name, seconds in slowest))
+        totals, minutes = self.totals, (time.monotonic() - self.began) / 60
+        print(f"\n{totals.checks} builds and lints passed; the simulators played {totals.seeds:,} seeds; {minutes:.1f} minutes")
+        if totals.skipped and os.environ.get("SKIPS") == "fail":
+            print("SKIPS=fail: each skipped test counts as failed")
+            totals.failed, totals.skipped = totals.failed + len(totals.skipped), []
+        print(totals, flush=True)
+        sys.exit(1 if totals.failed else 0)
+
+
+def signal_group(group: int, number: signal.Signals) -> None:
+    with contextlib.suppress(ProcessLookupError):
+        os.killpg(group, number)
