@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use bytes::{Buf, Bytes};
 use flowstone_batch::HEADER_LEN;
-use flowstone_log::{Cut, CutEnd, Wanted, cut, cut_first};
+use flowstone_log::{Activity, Cut, CutEnd, Wanted, cut, cut_first};
 use flowstone_runtime::local::{Permit, Receiver, Semaphore, oneshot};
 use flowstone_runtime::{PAGE_BYTES, now, spawn};
 use flowstone_types::{Instant, Offset};
@@ -211,8 +211,9 @@ impl Inner {
             let (log, positions, (done, piece)) = (Rc::clone(self), from..ahead.end, oneshot());
             ahead.coming.push_back(((ahead.end - from) as usize, piece));
             spawn(async move {
-                if log.may_read() && !done.is_closed() {
-                    let _reading = log.begin_to_read();
+                if !done.is_closed()
+                    && let Some(_reading) = log.tasks.try_begin(Activity::Read)
+                {
                     // Nobody waits for it if the read-ahead was evicted.
                     let _ = done.send(log.window(base, positions, need).await.ok());
                 }

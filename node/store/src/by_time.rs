@@ -1,6 +1,7 @@
 //! Finds records by their timestamps, for ListOffsets.
 
 use bytes::Bytes;
+use flowstone_log::Activity;
 use flowstone_runtime::offload;
 use flowstone_types::{LeaderEpoch, Offset, Timestamp};
 
@@ -15,7 +16,7 @@ impl Log {
         timestamp: Timestamp,
         below: Offset,
     ) -> Result<Option<(Offset, Timestamp, LeaderEpoch)>, ReadError> {
-        let _reading = self.0.reading().await;
+        let _reading = self.0.tasks.begin(Activity::Read).await;
         self.despite_retention(async || self.find_timestamp(timestamp, below).await).await
     }
 
@@ -78,7 +79,7 @@ impl Log {
         below: Offset,
     ) -> Result<Option<(Offset, Timestamp, LeaderEpoch)>, ReadError> {
         let largest = {
-            let _reading = self.0.reading().await;
+            let _reading = self.0.tasks.begin(Activity::Read).await;
             self.despite_retention(async || self.largest_timestamp().await).await?
         };
         match largest {

@@ -5,6 +5,8 @@
 use std::cell::RefCell;
 use std::collections::BTreeSet;
 
+use flowstone_log::Activity;
+
 use crate::log::{Inner, Log};
 use crate::store::Store;
 
@@ -89,8 +91,8 @@ impl Inner {
         let state = self.state.borrow();
         let is_flushed = state.ends.flushed() >= state.core.end()
             && state.ends.durable() >= state.core.end()
-            && state.unflushed_since.is_none();
-        if is_flushed && !state.queued && !state.busy && state.truncations.are_over() {
+            && state.unflushed.since.is_none();
+        if is_flushed && !state.group.is_queued && self.tasks.may_begin(Activity::Commit) {
             self.is_changed.set(false);
             self.shard.changed.0.borrow_mut().remove(&self.id);
         }

@@ -2,7 +2,7 @@
 
 use std::rc::Rc;
 
-use flowstone_log::Sealed;
+use flowstone_log::{Activity, Sealed};
 use flowstone_runtime::{fs, now, wall_clock};
 
 use crate::disk::AT_ONCE;
@@ -12,6 +12,7 @@ use crate::log::{Health, Inner, Log, State};
 use crate::store::Store;
 use crate::tail::Tail;
 use crate::tick::millis;
+use crate::undelete;
 
 impl Store {
     /// Closes a log and gives its directory up: renamed at once, removed after `file.delete.delay.ms`. Any number of
@@ -32,7 +33,7 @@ impl Store {
         let _permit = inner.disk().deleting.acquire().await;
         let mut keeps = false;
         if let Some(percent) = keep_free_percent {
-            keeps = !shard.closed.get() && inner.prepare_to_keep(percent).await;
+            keeps = !shard.closed.get() && undelete::prepare_to_keep(inner, percent).await;
             if shard.closed.get() {
                 return Err(StorageError::Closed); // The shutdown flushes the log, and the next start keeps it.
             }
@@ -47,7 +48,7 @@ impl Store {
         }
         shard.logs.borrow_mut().remove(&inner.id);
         inner.committer().journal.deleted(inner);
-        let is_kept = keeps && inner.keep().await;
+        let is_kept = keeps && undelete::keep(inner).await;
         let given_up = if is_kept { Ok(()) } else { self.give_up(&log).await };
         dir.release(&inner.topic, inner.partition.index);
         given_up.map(|()| is_kept)
@@ -106,13 +107,10 @@ impl Inner {
             state.pending.clear();
             self.disk().room.give(waiting);
         }
-        self.idle.notify_all(); // Whoever waits for its next write gives up.
-        self.quiet(|state| {
-            let works = state.busy || state.storing || state.renaming > 0;
-            let changes = !state.truncations.are_over() || state.moving.is_some();
-            !works && !state.writing && !state.flushing && !changes
-        })
-        .await;
+        self.tasks.notify(); // Whoever waits for its next write gives up.
+        let _closing = self.tasks.begin(Activity::Close).await;
+        let _suspended = self.tasks.begin(Activity::Suspend).await;
+        let _exclusive = self.tasks.begin(Activity::Exclusive).await;
         let unwritten = self.state.borrow_mut().give_up_built();
         self.shard.unwritten.set(self.shard.unwritten.get().saturating_sub(unwritten));
         self.disk().write_back.forget(self);
@@ -125,42 +123,25 @@ impl Inner {
         }
     }
 
-    /// Returns once `reached`.
-    pub async fn quiet(&self, reached: impl Fn(&State) -> bool) {
-        loop {
-            let changed = self.idle.notified();
-            if reached(&self.state.borrow()) {
-                return;
-            }
-            changed.await;
-        }
-    }
-
     /// Writes and flushes what waits, stores all that a clean shutdown stores, and closes.
     async fn close_cleanly(self: Rc<Self>) -> Result<(), StorageError> {
-        self.quiet(|state| {
-            let done = state.pending.is_empty();
-            let online = matches!(state.health, Health::Online);
-            !state.busy && !state.storing && state.truncations.are_over() && (done || !online)
-        })
-        .await;
+        let is_taken =
+            |state: &State| state.pending.is_empty() || !matches!(state.health, Health::Online);
+        self.until(|state| is_taken(state) && self.tasks.may_begin(Activity::Commit)).await;
         let result = match self.state.borrow().health {
             Health::Online => Ok(()),
             Health::Full => Err(StorageError::DiskFull(self.path().to_path_buf())),
             Health::Failed(ref error) => Err(error.clone()),
             Health::Closed => return Ok(()),
         };
-        let result = match result {
-            Ok(()) => self.write().await,
-            Err(error) => Err(error),
+        let store = async {
+            result?;
+            self.write().await?;
+            self.store_sealed_at_last().await?;
+            self.dir_failure().map_or(Ok(()), Err)?;
+            self.store_active().await
         };
-        let result = match result {
-            Ok(()) => match self.store_sealed_at_last().await {
-                Ok(()) => self.store_active().await,
-                Err(error) => Err(error),
-            },
-            Err(error) => Err(error),
-        };
+        let result = store.await;
         // What has failed before was dealt with then. At the end of a move, it may have been another directory.
         let has_failed = matches!(self.state.borrow().health, Health::Failed(_));
         if let Err(error) = &result

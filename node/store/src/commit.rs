@@ -16,6 +16,7 @@ use std::cell::{Cell, RefCell};
 use std::rc::Rc;
 use std::time::Duration;
 
+use flowstone_log::Activity;
 use flowstone_log::routing::{DiskTotals, Route, RouteLimits, Router};
 use flowstone_runtime::{deadline, local::Notify, now, spawn};
 use flowstone_types::Instant;
@@ -23,6 +24,8 @@ use flowstone_types::Instant;
 use crate::disk::Disk;
 use crate::journal::Journal;
 use crate::log::Inner;
+
+pub(crate) use group::GroupPart;
 
 /// The route of each lane. More lanes to the segments would only make the groups smaller.
 const LANES: [Route; 3] = [Route::Journal, Route::Segments, Route::Segments];
@@ -138,7 +141,7 @@ impl Committer {
         for queue in [&self.to_journal.logs, &self.to_segments.logs, &self.full] {
             queue.borrow_mut().retain(|queued| queued.id != log.id);
         }
-        log.state.borrow_mut().queued = false;
+        log.state.borrow_mut().group.is_queued = false;
     }
 
     /// Ends the lanes once their queues are empty.
@@ -200,12 +203,12 @@ impl Committer {
         if self.retry_at.get() != Instant::NEVER && now() >= self.retry_at.get() {
             self.retry_at.set(Instant::NEVER);
             for log in self.full.take() {
-                let is_in_group = log.state.borrow().busy;
+                let is_in_group = log.tasks.has(Activity::Commit);
                 if is_in_group { self.retry(log) } else { self.queue(log) }
             }
         }
         std::mem::swap(logs, &mut self.to_journal.logs.borrow_mut());
-        logs.retain(|log| log.may_commit());
+        logs.retain(|log| group::may_commit(log));
         for log in logs.extract_if(.., |log| self.route(log) == Route::Segments) {
             self.queue(log);
         }
@@ -225,7 +228,7 @@ impl Committer {
             return;
         }
         std::mem::swap(logs, &mut queued);
-        logs.retain(|log| log.may_commit());
+        logs.retain(|log| group::may_commit(log));
     }
 
     async fn commit(&self, lane: usize, logs: &[Rc<Inner>]) {
@@ -234,7 +237,10 @@ impl Committer {
         let (shard, disk) = (&logs[0].shard, logs[0].disk());
         self.running[lane].set(Some(Running { since: began, logs: logs.len() }));
         for log in logs {
-            log.begin_commit();
+            group::begin(log);
+        }
+        for log in logs {
+            log.report(); // In memory mode, what was appended since the last group.
         }
         let files_at_once = shard.config.open_files_max.div_ceil(LANES.len());
         match LANES[lane] {

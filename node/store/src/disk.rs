@@ -7,7 +7,6 @@ use flowstone_runtime::local::Semaphore;
 use flowstone_types::Instant;
 
 use crate::ahead::ReadTurns;
-use crate::log::Inner;
 use crate::room::Room;
 use crate::write_back::WriteBack;
 
@@ -70,12 +69,5 @@ impl Disk {
             has_new_high_watermarks: Cell::default(),
             checkpoint_due: Cell::default(),
         }
-    }
-}
-
-impl Inner {
-    /// Its shard's part of its log directory.
-    pub fn disk(&self) -> &Disk {
-        &self.shard.disks[self.dir()]
     }
 }

@@ -70,11 +70,13 @@ impl Inner {
             self.write_file(FileKind::OffsetIndex, base, index.encode()).await?;
             self.write_file(FileKind::TimeIndex, base, times.encode()).await
         };
-        match self.with_names(store).await {
-            None => return Err(ReadError::Closed),
+        if self.is_closed() {
+            return Err(ReadError::Closed);
+        }
+        match store.await {
             // Readers go on, and retention, which makes room: they are built again when memory lets them go.
-            Some(Err(error)) if error.may_pass() => {}
-            Some(stored) => stored?,
+            Err(error) if error.may_pass() => {}
+            stored => stored?,
         }
         Ok(self.shard.keep_indexes(self.id, base, index, times))
     }

@@ -5,7 +5,7 @@
 //!
 //! The path of a batch: [`Log::append`] assigns its offsets. `commit.rs` makes it durable with its group, small groups
 //! through `journal.rs`. The [`Watcher`] is told. `write.rs` writes it to its segment. [`Log::read`] serves it from
-//! memory, later from disk. `cleaning/` compacts the sealed segments.
+//! memory, later from disk. `cleaning/` compacts the sealed segments. Each task holds a guard of `tasks.rs`.
 
 mod ahead;
 mod by_time;
@@ -37,6 +37,7 @@ mod producers;
 mod read;
 mod redo;
 mod reserve;
+mod retention;
 mod room;
 mod scan;
 mod seal;
@@ -44,6 +45,7 @@ mod sliced;
 mod store;
 mod tail;
 mod tails;
+mod tasks;
 mod tick;
 mod transactions;
 mod truncation;

@@ -532,12 +532,7 @@ impl Loader<'_> {
             let mebibytes = self.scanned_bytes >> 20;
             info!(log = %path.display(), mebibytes, seconds, "recovered");
         }
-        let writer = Writer {
-            base: active.base,
-            position: active.bytes,
-            allocated: active.bytes,
-            created: active.bytes > 0,
-        };
+        let writer = Writer::at(active.base, active.bytes, active.bytes > 0);
         let (epochs, producers) = (self.epochs, self.producers);
         let opened = Opened { sealed: self.sealed, active, start, end, epochs, producers };
         let (unstored, gave_up) = (self.unstored, self.may_cut);

@@ -9,19 +9,22 @@ use std::sync::Arc;
 use bytes::Bytes;
 use flowstone_batch::{Checked, Origin};
 use flowstone_log::{
-    ActiveProducer, Duplicate, Durability, FileKind, Log as Core, LogConfig, Placed, Sealed, names,
+    ActiveProducer, Activity, Duplicate, Durability, FileKind, Log as Core, LogConfig, Placed,
+    Sealed, names,
 };
-use flowstone_runtime::local::{Notify, Semaphore};
+use flowstone_runtime::local::Semaphore;
 use flowstone_types::{Instant, LeaderEpoch, Offset, PartitionId, Timestamp, Uuid};
 
 use crate::cleaning::Cleaning;
-use crate::commit::Committer;
+use crate::commit::{Committer, GroupPart};
+use crate::disk::Disk;
 use crate::ends::Ends;
 use crate::error::{AppendError, StorageError};
 use crate::moving::Moving;
 use crate::read::DamageLines;
 use crate::store::Shard;
 use crate::tail::{Tail, Waiting};
+use crate::tasks::Tasks;
 use crate::truncation::Truncations;
 use crate::write_back::WriteBackQueues;
 
@@ -85,8 +88,7 @@ pub(crate) struct Inner {
     pub partition: PartitionId,
     pub watcher: Rc<dyn Watcher>,
     pub state: RefCell<State>,
-    /// Told when a commit or a seal of this log ended.
-    pub idle: Notify,
+    pub tasks: Rc<Tasks>,
     /// Held by whoever builds an index of it anew.
     pub indexing: Semaphore,
     /// Lines about damage that readers found.
@@ -118,6 +120,8 @@ pub(crate) struct Writer {
     pub base: Offset,
     /// Bytes written to it.
     pub position: u64,
+    /// Where the next run begins. The runs from `position` to here are in memory, and perhaps in the journal.
+    pub built: u64,
     /// Bytes of disk it has.
     pub allocated: u64,
     /// Whether its file is there, durably.
@@ -126,8 +130,27 @@ pub(crate) struct Writer {
 
 impl Writer {
     pub const fn new(base: Offset) -> Self {
-        Self { base, position: 0, allocated: 0, created: false }
+        Self::at(base, 0, false)
     }
+
+    /// At the end of a file of `bytes`.
+    pub const fn at(base: Offset, bytes: u64, created: bool) -> Self {
+        Self { base, position: bytes, built: bytes, allocated: bytes, created }
+    }
+}
+
+/// What waits for a flush in the weaker durability modes.
+#[derive(Default)]
+pub(crate) struct Unflushed {
+    /// From here on, nothing is durable before the next flush.
+    pub barrier: Option<Offset>,
+    /// The newest batch that asked for a flush.
+    pub last_barrier: Option<Offset>,
+    pub records: i64,
+    /// When the oldest write was made.
+    pub since: Option<Instant>,
+    /// Flush with the next group.
+    pub is_due: bool,
 }
 
 pub(crate) struct State {
@@ -136,15 +159,10 @@ pub(crate) struct State {
     pub pending: VecDeque<Pending>,
     pub tail: Tail,
     pub writer: Writer,
-    /// Position in the writer's segment where the next run begins: behind it are runs that are built
-    /// and perhaps journaled, but not written to the segment.
-    pub built: u64,
     /// The topic's id and the directory's name are on stable storage: they were before anything was acknowledged.
     pub is_home_durable: bool,
     /// Segments that ended and are not stored yet, by base offset.
     pub sealing: BTreeMap<Offset, Rc<Sealed>>,
-    /// A task stores them.
-    pub storing: bool,
     /// How far it is written and durable.
     pub ends: Ends,
     /// What is committed, where somebody tells it.
@@ -153,30 +171,10 @@ pub(crate) struct State {
     pub cleaning: Cleaning,
     /// Its move to another log directory.
     pub moving: Option<Box<Moving>>,
-    /// Expired segments whose files a truncation kept from being removed, oldest first. The next retention removes them.
+    /// Expired segments whose files retention has yet to remove, oldest first.
     pub unretired: Vec<Offset>,
-    /// In the weaker modes: from here on, nothing is durable before the next flush.
-    pub barrier: Option<Offset>,
-    /// The newest batch that asked for a flush.
-    pub last_barrier: Option<Offset>,
-    /// Records since the last flush.
-    pub unflushed_records: i64,
-    /// When the oldest write that is not flushed was made.
-    pub unflushed_since: Option<Instant>,
-    /// Flush with the next group.
-    pub flush_now: bool,
-    /// The log is in the committer's queue.
-    pub queued: bool,
-    /// The committer works on it.
-    pub busy: bool,
-    /// Its segment is being written.
-    pub writing: bool,
-    /// Its segment is being flushed.
-    pub flushing: bool,
-    /// Tasks that make or rename files in its directory, beside the writer and who stores segments.
-    pub renaming: u32,
-    /// Tasks that read its files.
-    pub readers: u32,
+    pub unflushed: Unflushed,
+    pub group: GroupPart,
     pub write_back: WriteBackQueues,
     /// The active segment is not stored as a clean shutdown stores it.
     pub touched: bool,
@@ -186,8 +184,6 @@ pub(crate) struct State {
     pub room_in_flight: usize,
     /// Memory of the active segment's indexes, as counted in the shard's.
     pub index_bytes: usize,
-    /// Bytes of its part of the running group.
-    pub in_flight_bytes: usize,
 }
 
 impl State {
@@ -198,34 +194,22 @@ impl State {
             health: Health::Online,
             pending: VecDeque::new(),
             tail: Tail::default(),
-            built: writer.position,
             is_home_durable: writer.created,
             writer,
             sealing: unstored.into_iter().map(|s| (s.segment.base, Rc::new(s))).collect(),
-            storing: false,
             ends: Ends::at(end),
             high_watermark: None,
             truncations: Truncations::default(),
             cleaning: Cleaning::default(),
             moving: None,
             unretired: Vec::new(),
-            barrier: None,
-            last_barrier: None,
-            unflushed_records: 0,
-            unflushed_since: None,
-            flush_now: false,
-            queued: false,
-            busy: false,
-            writing: false,
-            flushing: false,
-            renaming: 0,
-            readers: 0,
+            unflushed: Unflushed::default(),
+            group: GroupPart::default(),
             write_back: WriteBackQueues::default(),
             touched: !is_stored,
             room_waiting: 0,
             room_in_flight: 0,
             index_bytes: 0,
-            in_flight_bytes: 0,
         }
     }
 
@@ -244,7 +228,7 @@ impl State {
             Durability::Written => self.ends.written(),
             Durability::Memory => self.core.end(),
         };
-        end.min(self.barrier.unwrap_or(end)).max(self.stable())
+        end.min(self.unflushed.barrier.unwrap_or(end)).max(self.stable())
     }
 
     /// Everything below is on stable storage, in its segment or in the journal.
@@ -255,7 +239,7 @@ impl State {
     /// Counts what is built and not written as lost; returns how many bytes it is.
     pub fn give_up_built(&mut self) -> u64 {
         let bytes = self.unwritten_bytes();
-        self.built = self.writer.position;
+        self.writer.built = self.writer.position;
         bytes
     }
 }
@@ -429,7 +413,7 @@ impl Log {
     /// Raises the log's start to `to` (DeleteRecords), at most to what is durable and committed; returns where it
     /// is now. On stable storage when it returns, which Kafka's is not.
     pub async fn advance_log_start(&self, to: Offset) -> Result<Offset, StorageError> {
-        self.0.quiet(|state| state.truncations.are_over()).await;
+        self.0.tasks.until(|| !self.0.is_suspended()).await;
         let start = {
             let mut state = self.0.state.borrow_mut();
             if matches!(state.health, Health::Closed) || self.0.shard.closed.get() {
@@ -472,15 +456,18 @@ impl State {
         }
     }
 
-    /// Whether no task works on its files, beside the committer.
-    pub const fn is_idle(&self) -> bool {
-        let works = self.writing || self.flushing || self.storing;
-        !works && self.renaming == 0 && self.readers == 0
-    }
-
-    /// Whether a truncation, the switch of a move or a swap of compaction changes its files. Readers wait.
-    pub const fn are_files_changing(&self) -> bool {
-        self.truncations.is_alone() || self.cleaning.is_swapping()
+    /// Checks that the writer, the queue and the ends describe the same log.
+    pub fn assert_invariants(&self) {
+        let (writer, active) = (self.writer, self.core.active());
+        assert!(writer.position <= writer.built, "only built batches are written");
+        assert!(writer.built <= writer.allocated, "a batch has disk space before it is built");
+        assert!(writer.created || writer.built == 0, "a file's name is durable before its batches");
+        assert!(writer.base <= active.base, "the writer follows the appends");
+        assert!(self.ends.written() <= self.core.end(), "only appended batches are written");
+        assert!(self.ends.durable() <= self.core.end(), "only appended batches are durable");
+        if self.goes_on() && self.pending.is_empty() {
+            assert_eq!((writer.base, writer.built), (active.base, active.bytes), "all is built");
+        }
     }
 
     /// The start offset for the checkpoint. A log that was started anew may start inside of its first batch, which it does
@@ -509,6 +496,39 @@ impl Inner {
         self.path.borrow().clone()
     }
 
+    /// Its shard's part of its log directory.
+    pub fn disk(&self) -> &Disk {
+        &self.shard.disks[self.dir()]
+    }
+
+    /// Returns once `reached`: see [`Tasks::until`].
+    pub async fn until(&self, reached: impl Fn(&State) -> bool) {
+        self.tasks.until(|| reached(&self.state.borrow())).await;
+    }
+
+    /// Whether its ends and its files may be about to change. Nothing is reported or noted meanwhile.
+    pub fn is_suspended(&self) -> bool {
+        self.tasks.has(Activity::Suspend)
+    }
+
+    /// Starts the work that a suspension has held back.
+    pub fn resume(self: &Rc<Self>) {
+        if self.is_suspended() {
+            return;
+        }
+        self.state.borrow().assert_invariants();
+        self.state.borrow_mut().has_all();
+        self.report();
+        self.store_sealed();
+        self.queue();
+        let mut state = self.state.borrow_mut();
+        if matches!(state.health, Health::Full)
+            && !std::mem::replace(&mut state.group.is_queued, true)
+        {
+            self.committer().retry(self.clone());
+        }
+    }
+
     /// Who writes its groups.
     pub fn committer(&self) -> &Rc<Committer> {
         self.own_committer.as_ref().unwrap_or_else(|| &self.shard.committers[self.dir()])
@@ -530,13 +550,13 @@ impl Inner {
         self.disk().room.take(batch.bytes.len());
         state.pending.push_back(Pending::Batch(batch));
         state.touched = true;
-        state.unflushed_records += records;
+        state.unflushed.records += records;
         let config = state.core.config();
         if config.durability != Durability::Flushed
-            && state.unflushed_records >= config.flush_messages
+            && state.unflushed.records >= config.flush_messages
         {
-            state.last_barrier = Some(base);
-            state.barrier.get_or_insert(base);
+            state.unflushed.last_barrier = Some(base);
+            state.unflushed.barrier.get_or_insert(base);
         }
         let durable = state.durable_now();
         state.ends.raise_durable(durable);
@@ -546,11 +566,12 @@ impl Inner {
     pub fn queue(self: &Rc<Self>) {
         self.mark_changed();
         let mut state = self.state.borrow_mut();
-        let takes = matches!(state.health, Health::Online) && state.truncations.are_over();
-        if state.queued || state.busy || !takes {
+        let takes =
+            matches!(state.health, Health::Online) && self.tasks.may_begin(Activity::Commit);
+        if state.group.is_queued || !takes {
             return;
         }
-        state.queued = true;
+        state.group.is_queued = true;
         drop(state);
         self.committer().queue(self.clone());
     }
@@ -571,7 +592,7 @@ impl Inner {
             self.go_offline(&error); // Another shard's write failed, or another file's.
         }
         let mut state = self.state.borrow_mut();
-        if !state.goes_on() || !state.truncations.are_over() {
+        if !state.goes_on() || self.is_suspended() {
             return;
         }
         let durable = state.durable_now();
@@ -590,7 +611,7 @@ impl Inner {
     /// Takes the log offline: it is not known what the disk holds. Batches that were not durable are dropped.
     pub fn go_offline(&self, error: &StorageError) {
         let mut state = self.state.borrow_mut();
-        if matches!(state.health, Health::Failed(_) | Health::Closed) {
+        if !state.goes_on() {
             return;
         }
         if self.dir_failure().is_none() {
@@ -611,14 +632,17 @@ impl Inner {
         self.disk().room.give(waiting);
         self.shard.unwritten.set(self.shard.unwritten.get().saturating_sub(unwritten));
         self.watcher.failed(error);
-        self.idle.notify_all(); // Its move ends.
+        self.tasks.notify(); // Its move ends.
     }
 
     /// Notes this log's offsets for the next checkpoint. Not those of a deleted log: the next topic of its name would
     /// get them.
     pub fn note(&self) {
         let state = self.state.borrow();
-        if matches!(state.health, Health::Closed) || !state.truncations.know_files() {
+        if matches!(state.health, Health::Closed)
+            || self.is_suspended()
+            || state.truncations.has_failed()
+        {
             return;
         }
         self.note_offsets(state.ends.flushed(), state.stored_start(), state.high_watermark());

@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use flowstone_log::compaction::Checkpoint;
 use flowstone_log::{Log as Core, Opened, names};
-use flowstone_runtime::local::{Notify, Permit, Semaphore, oneshot};
+use flowstone_runtime::local::{Permit, Semaphore, oneshot};
 use flowstone_runtime::{fs, random_bytes, random_u64, sleep, wall_clock};
 use flowstone_types::{Offset, PartitionId};
 
@@ -174,7 +174,7 @@ impl Store {
                 cleaning: Cleaning::new(cleaned),
                 ..State::new(core, writer, unstored, is_stored)
             }),
-            idle: Notify::new(),
+            tasks: Rc::default(),
             indexing: Semaphore::new(1),
             damage: DamageLines::default(),
             stored_high_watermark,
@@ -191,7 +191,7 @@ impl Store {
         }
         shard.logs.borrow_mut().insert(number, log.clone());
         log.0.begin_housekeeping();
-        log.0.resume_move();
+        crate::moving::resume_move(&log.0);
         Ok(log)
     }
 }

@@ -6,7 +6,7 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use flowstone_log::{Cut, CutEnd, Located, Wanted, cut, old_format};
+use flowstone_log::{Activity, Cut, CutEnd, Located, Wanted, cut, old_format};
 use flowstone_runtime::{Buffer, PAGE_BYTES, now};
 use flowstone_types::{Instant, Offset};
 
@@ -144,10 +144,10 @@ impl Log {
             match self.glance(from, below, bytes_max, at_least_one)? {
                 Glance::Read(out) => return Ok(out),
                 Glance::Wanted(wanted) if self.0.may_read() => break wanted,
-                Glance::Wanted(_) => self.0.quiet(|state| !state.are_files_changing()).await,
+                Glance::Wanted(_) => self.0.tasks.until(|| self.0.may_read()).await,
             }
         };
-        let _reading = self.0.begin_to_read();
+        let _reading = self.0.tasks.begin(Activity::Read).await;
         let mut out = self.read_stored(wanted).await?;
         if bytes_max > READ_BYTES_MAX {
             self.read_more(&mut out, below, bytes_max).await;
@@ -287,35 +287,9 @@ fn waiting(pending: &std::collections::VecDeque<Pending>, wanted: Wanted) -> Rea
     ReadOut { has_empty_batch, ..ReadOut::of(parts, next, copied) }
 }
 
-/// Counts in [`crate::log::State::readers`]: also of a reader that is given up on the way.
-pub(crate) struct Reading<'a>(&'a Inner);
-
-impl Drop for Reading<'_> {
-    fn drop(&mut self) {
-        let mut state = self.0.state.borrow_mut();
-        state.readers -= 1;
-        let is_awaited = state.readers == 0 && state.are_files_changing();
-        drop(state);
-        if is_awaited {
-            self.0.idle.notify_all();
-        }
-    }
-}
-
 impl Inner {
-    /// Waits for a truncation or a swap that changes the log's files. The next one waits for the reader.
-    pub async fn reading(&self) -> Reading<'_> {
-        self.quiet(|state| !state.are_files_changing()).await;
-        self.begin_to_read()
-    }
-
-    pub fn may_read(&self) -> bool {
-        !self.state.borrow().are_files_changing()
-    }
-
-    pub fn begin_to_read(&self) -> Reading<'_> {
-        self.state.borrow_mut().readers += 1;
-        Reading(self)
+    fn may_read(&self) -> bool {
+        self.tasks.may_begin(Activity::Read)
     }
 
     /// `None` where the disk has no batch from there on, below `wanted.below`.

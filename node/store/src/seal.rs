@@ -7,26 +7,58 @@
 use std::path::Path;
 use std::rc::Rc;
 
-use flowstone_log::{FileKind, Sealed, names};
+use flowstone_log::{Activity, FileKind, Sealed, names};
 use flowstone_runtime::{fs, spawn};
-use flowstone_types::Offset;
+use flowstone_types::{Offset, Timestamp};
 
 use crate::error::{Action, StorageError};
+use crate::home::flush_names;
 use crate::log::{Health, Inner};
 
 /// How often a shutdown tries to store what a log has left to store.
 const LAST_ATTEMPTS: u32 = 3;
 
 impl Inner {
+    /// Ends the active segment, as an append does, and waits until it is stored.
+    pub async fn roll(self: &Rc<Self>, now: Timestamp) {
+        let base = {
+            let mut state = self.state.borrow_mut();
+            let sealed = state.core.roll(now);
+            let base = sealed.segment.base;
+            state.seal(sealed);
+            self.count_indexes(&mut state);
+            base
+        };
+        self.queue();
+        // Not stored yet, for want of space: those before it can go all the same, and the next tick, which
+        // tries it again, must not wait for us.
+        let unstored = || self.shard.unstored.borrow().iter().any(|log| Rc::ptr_eq(log, self));
+        self.until(|state| {
+            let online = matches!(state.health, Health::Online);
+            let waits = online && !self.is_suspended() && !unstored();
+            !state.sealing.contains_key(&base) || !waits
+        })
+        .await;
+    }
+
+    /// Makes the file of an empty active segment: its name holds the log's end, should all other segments go.
+    pub async fn make_active(&self) -> Result<(), StorageError> {
+        // A commit may make it itself.
+        self.until(|state| state.writer.created || !self.tasks.has(Activity::Commit)).await;
+        let writer = self.state.borrow().writer;
+        if writer.created || self.is_closed() {
+            return Ok(());
+        }
+        self.shard.file(self, writer.base, true).await?;
+        flush_names(&self.path()).await
+    }
+
     /// Starts to store the segments that the writer has left, unless that is under way.
     pub fn store_sealed(self: &Rc<Self>) {
-        let mut state = self.state.borrow_mut();
-        let waits = state.storing || state.truncations.is_alone();
-        if waits || state.next_to_store().is_none() {
+        if self.state.borrow().next_to_store().is_none() {
             return;
         }
-        state.storing = true;
-        drop(state);
+        let Some(storing) = self.tasks.try_begin(Activity::Store) else { return };
         let log = self.clone();
         spawn(async move {
             if let Err(error) = log.store_left().await {
@@ -34,35 +66,30 @@ impl Inner {
                 log.shard.fail_dir(log.dir(), &error);
                 log.shard.unstored.borrow_mut().push(log.clone());
             }
-            log.state.borrow_mut().storing = false;
-            log.idle.notify_all();
+            drop(storing);
         });
     }
 
     /// Stores them at a clean stop. There is no next tick, so a failure is tried again at once, a few times.
     pub async fn store_sealed_at_last(self: &Rc<Self>) -> Result<(), StorageError> {
-        let mut attempts = 0;
-        loop {
-            self.quiet(|state| !state.storing).await;
-            self.state.borrow_mut().storing = true;
-            let result = self.store_left().await;
-            self.state.borrow_mut().storing = false;
-            self.idle.notify_all();
-            attempts += 1;
-            if result.is_ok() || attempts == LAST_ATTEMPTS {
-                return result;
+        let _storing = self.tasks.begin(Activity::Store).await;
+        for _ in 1..LAST_ATTEMPTS {
+            if self.store_left().await.is_ok() {
+                return Ok(());
             }
         }
+        self.store_left().await
     }
 
-    /// Stores what the writer has left, up to the first that fails. For whoever set `storing`.
+    /// Stores what the writer has left, up to the first that fails.
     async fn store_left(self: &Rc<Self>) -> Result<(), StorageError> {
         loop {
             let Some(sealed) = self.state.borrow().next_to_store() else { return Ok(()) };
             self.store_segment(&sealed).await?;
             let base = sealed.segment.base;
             self.shard.keep_indexes(self.id, base, sealed.index.clone(), sealed.times.clone());
-            self.state.borrow_mut().sealing.remove(&base);
+            let stored = self.state.borrow_mut().sealing.pop_first();
+            assert_eq!(stored.map(|it| it.0), Some(base), "segments are stored once, in order");
             self.note();
             self.disk().checkpoint_due.set(true);
         }

@@ -5,6 +5,7 @@
 
 use std::collections::{BTreeSet, HashMap};
 
+use flowstone_log::Activity;
 use flowstone_runtime::pinned_bytes;
 use flowstone_types::{Instant, Offset};
 
@@ -90,7 +91,7 @@ impl Shard {
             }
             // Empty, or not in its segment yet: it counts again once it is.
             tails.remove(log);
-            let needs_write = state.tail.memory() > 0 && !state.writing;
+            let needs_write = state.tail.memory() > 0 && !inner.tasks.has(Activity::Write);
             drop(state);
             if needs_write {
                 inner.write_back();

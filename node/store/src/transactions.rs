@@ -4,7 +4,7 @@ use std::ops::Range;
 use std::path::Path;
 
 use flowstone_log::{
-    AbortedTransaction, FileKind, Located, Marker, Refused, Ticket, TransactionIndex,
+    AbortedTransaction, Activity, FileKind, Located, Marker, Refused, Ticket, TransactionIndex,
     TransactionalWrite, names,
 };
 use flowstone_runtime::fs;
@@ -66,7 +66,7 @@ impl Log {
         &self,
         range: Range<Offset>,
     ) -> Result<Vec<AbortedTransaction>, ReadError> {
-        let _reading = self.0.reading().await;
+        let _reading = self.0.tasks.begin(Activity::Read).await;
         loop {
             let active = || self.0.state.borrow().core.active().base;
             let before = active();

@@ -151,35 +151,33 @@ impl LogDir {
     }
 }
 
-impl Inner {
-    /// Flushes what counted as replicated. Returns whether the log can be kept, with `free_percent` of its volume free.
-    /// It is flushed in any case: if the node ends before the directory is renamed, the next start keeps the log.
-    pub async fn prepare_to_keep(self: &Rc<Self>, free_percent: i32) -> bool {
-        let is_online = |state: &State| matches!(state.health, Health::Online);
-        self.quiet(|state| state.truncations.are_over() || !is_online(state)).await;
-        let end = self.state.borrow().ends.durable();
-        if !is_online(&self.state.borrow()) || self.clone().settle(end).await.is_err() {
-            return false;
-        }
-        self.note();
-        let space = fs::space(&self.path()).await;
-        space.is_ok_and(|space| missing_bytes(&space, free_percent) == 0)
+/// Flushes what counted as replicated. Returns whether the log can be kept, with `free_percent` of its volume free.
+/// It is flushed in any case: if the node ends before the directory is renamed, the next start keeps the log.
+pub(crate) async fn prepare_to_keep(log: &Rc<Inner>, free_percent: i32) -> bool {
+    let is_online = |state: &State| matches!(state.health, Health::Online);
+    log.until(|state| !log.is_suspended() || !is_online(state)).await;
+    let end = log.state.borrow().ends.durable();
+    if !is_online(&log.state.borrow()) || log.clone().settle(end).await.is_err() {
+        return false;
     }
+    log.note();
+    let space = fs::space(&log.path()).await;
+    space.is_ok_and(|space| missing_bytes(&space, free_percent) == 0)
+}
 
-    /// Keeps the directory of this log, which is prepared and closed. Returns whether that has worked.
-    pub async fn keep(&self) -> bool {
-        let dir = &self.shard.config.dirs[self.dir()];
-        if let Err(error) = dir.keep(&self.topic, self.partition, true).await {
-            warn!(log = %self.path().display(), %error, "cannot keep the log of a deleted topic");
-            if error.is_failed_write() {
-                self.shard.fail_dir(self.dir(), &error);
-            }
-            return false;
+/// Keeps the directory of this log, which is prepared and closed. Returns whether that has worked.
+pub(crate) async fn keep(log: &Inner) -> bool {
+    let dir = &log.shard.config.dirs[log.dir()];
+    if let Err(error) = dir.keep(&log.topic, log.partition, true).await {
+        warn!(log = %log.path().display(), %error, "cannot keep the log of a deleted topic");
+        if error.is_failed_write() {
+            log.shard.fail_dir(log.dir(), &error);
         }
-        self.disk().checkpoint_due.set(true);
-        self.committer().journal.segments_removed(); // Its copies must not outlast the kept log.
-        true
+        return false;
     }
+    log.disk().checkpoint_due.set(true);
+    log.committer().journal.segments_removed(); // Its copies must not outlast the kept log.
+    true
 }
 
 impl Shard {

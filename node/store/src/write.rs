@@ -7,7 +7,7 @@
 use std::rc::Rc;
 
 use bytes::Bytes;
-use flowstone_log::{Durability, FileKind, Sealed, names};
+use flowstone_log::{Activity, Durability, FileKind, Sealed, names};
 use flowstone_runtime::{Buffer, File, PAGE_BYTES, turn_began};
 use flowstone_types::Offset;
 
@@ -47,7 +47,7 @@ enum Next {
 
 impl State {
     fn next(&self) -> Next {
-        if !matches!(self.health, Health::Online | Health::Full) {
+        if !self.goes_on() {
             return Next::Nothing;
         }
         let (mut count, mut bytes) = (0, 0);
@@ -81,7 +81,7 @@ impl State {
 
     /// Bytes that are built and not in their segment.
     pub fn unwritten_bytes(&self) -> u64 {
-        self.built - self.writer.position
+        self.writer.built - self.writer.position
     }
 
     /// Whether the first thing that waits is a batch, and not the end of a segment.
@@ -103,7 +103,7 @@ impl State {
     /// Whether a synchronous write of what is built does the work of a write and a flush.
     fn may_write_synchronously(&self) -> bool {
         let is_wanted = self.core.config().durability == Durability::Flushed;
-        is_wanted && self.unwritten_bytes() > 0 && !self.flushing && !self.ends.is_flush_needed()
+        is_wanted && self.unwritten_bytes() > 0 && !self.ends.is_flush_needed()
     }
 
     /// Nothing to build was found: if nothing else waits either, the log takes writes again.
@@ -117,7 +117,9 @@ impl State {
     pub fn wants_flush(&self) -> bool {
         let always = self.core.config().durability == Durability::Flushed;
         self.ends.is_flush_needed()
-            && (always || self.flush_now || self.barrier.is_some_and(|at| at < self.ends.written()))
+            && (always
+                || self.unflushed.is_due
+                || self.unflushed.barrier.is_some_and(|at| at < self.ends.written()))
     }
 }
 
@@ -126,7 +128,7 @@ impl Inner {
     pub fn build_now(&self) -> Option<Run> {
         let mut state = self.state.borrow_mut();
         let Next::Batches(count, bytes) = state.next() else { return None };
-        if !state.writer.created || state.built + bytes as u64 > state.writer.allocated {
+        if !state.writer.created || state.writer.built + bytes as u64 > state.writer.allocated {
             return None;
         }
         let before = state.page_in_memory()?;
@@ -165,13 +167,13 @@ impl Inner {
     }
 
     fn built(&self, state: &mut State, before: &[u8], batches: &[Waiting]) -> Run {
-        let run = Run::build(state.writer.base, state.built, before, batches);
+        let run = Run::build(state.writer.base, state.writer.built, before, batches);
         // What was appended before the disk was full is in no room any more.
         let bytes = run.len().min(state.room_waiting);
         state.room_waiting -= bytes;
         state.room_in_flight += bytes;
-        state.in_flight_bytes += run.len();
-        state.built = run.end;
+        state.group.bytes += run.len();
+        state.writer.built = run.end;
         state.tail.push(&run);
         self.shard.unwritten.set(self.shard.unwritten.get() + run.len() as u64);
         run
@@ -181,7 +183,7 @@ impl Inner {
     async fn read_page(&self) -> Result<Bytes, StorageError> {
         let (base, position) = {
             let state = self.state.borrow();
-            (state.writer.base, state.built)
+            (state.writer.base, state.writer.built)
         };
         let in_page = position as usize % PAGE_BYTES;
         let file = self.shard.file(self, base, false).await?;
@@ -203,7 +205,7 @@ impl Inner {
     async fn take_disk(&self, bytes: u64) -> Result<(), StorageError> {
         let (base, from, end) = {
             let state = self.state.borrow();
-            (state.writer.base, state.writer.allocated, state.built + bytes)
+            (state.writer.base, state.writer.allocated, state.writer.built + bytes)
         };
         let path = self.log_path(base);
         let file = self.shard.file(self, base, true).await?;
@@ -250,52 +252,35 @@ impl Inner {
 
     /// Writes all that is built to its segment.
     pub async fn write(self: &Rc<Self>) -> Result<(), StorageError> {
-        self.quiet(|state| !state.writing).await;
-        self.write_alone(Reach::Disk).await
+        let _writing = self.tasks.begin(Activity::Write).await;
+        self.write_built(Reach::Disk).await
     }
 
-    /// Returns once everything below `end`, which is built, is in its segment. It needs no turn of its own for that: the writes
+    /// Returns once everything below `end`, which is built, is in its segment. It may not get to write itself: the writes
     /// of a busy log follow each other without a pause.
     pub async fn write_up_to(self: &Rc<Self>, end: Offset) -> Result<(), StorageError> {
-        self.quiet(|state| !state.writing || state.ends.written() >= end).await;
+        self.until(|state| self.tasks.may_begin(Activity::Write) || state.ends.written() >= end)
+            .await;
         if self.state.borrow().ends.written() >= end {
             return Ok(());
         }
-        self.write_alone(Reach::Disk).await
-    }
-
-    /// Writes all that is built, when no other write is under way. A synchronous write also counts as the log's one flush.
-    async fn write_alone(&self, reach: Reach) -> Result<(), StorageError> {
-        let set_under_way = |is_under_way| {
-            let mut state = self.state.borrow_mut();
-            state.writing = is_under_way;
-            if reach == Reach::StableStorage {
-                state.flushing = is_under_way;
-            }
-        };
-        set_under_way(true);
-        let result = self.write_built(reach).await;
-        set_under_way(false);
-        self.idle.notify_all();
-        if result.is_ok() {
-            let memory = self.state.borrow().tail.memory();
-            self.shard.tail_used(self.id, memory);
-        }
-        result
+        self.write().await
     }
 
     async fn write_built(&self, reach: Reach) -> Result<(), StorageError> {
         // Runs that are journaled meanwhile wait for a large write of their own.
-        let end = self.state.borrow().built;
+        let end = self.state.borrow().writer.built;
         loop {
             let unwritten = {
                 let state = self.state.borrow();
-                if !state.goes_on() || state.writer.position >= end {
-                    return Ok(());
-                }
-                state.tail.unwritten(state.ends.written())
+                let is_left = state.goes_on() && state.writer.position < end;
+                is_left.then(|| state.tail.unwritten(state.ends.written())).flatten()
             };
-            let Some(unwritten) = unwritten else { return Ok(()) };
+            let Some(unwritten) = unwritten else {
+                let memory = self.state.borrow().tail.memory();
+                self.shard.tail_used(self.id, memory);
+                return Ok(());
+            };
             let file = self.shard.file(self, unwritten.segment, false).await?;
             let written = match reach {
                 Reach::Disk => file.write_at(unwritten.parts, unwritten.at).await,
@@ -315,13 +300,15 @@ impl Inner {
                 Health::Failed(error) => return Err(error.clone()),
                 Health::Closed => return Ok(()),
             }
+            assert_eq!(unwritten.segment, state.writer.base, "the writer waits for its writes");
+            assert!(unwritten.at <= state.writer.position, "a segment has no hole");
             let bytes = unwritten.end - state.writer.position;
             self.shard.unwritten.set(self.shard.unwritten.get().saturating_sub(bytes));
             self.disk().written_bytes.update(|written| written + bytes);
             state.health.has_space();
             state.ends.set_written(unwritten.next);
             state.writer.position = unwritten.end;
-            state.unflushed_since.get_or_insert(turn_began());
+            state.unflushed.since.get_or_insert(turn_began());
             drop(state);
             if reach == Reach::StableStorage {
                 self.flushed(unwritten.next);
@@ -332,13 +319,13 @@ impl Inner {
     /// Flushes the segment that is written to. One that fails ends the directory, before another can say yes:
     /// of two at once, the kernel tells one of the error, and the other lies (fsyncgate).
     pub async fn flush(self: &Rc<Self>) -> Result<(), StorageError> {
-        self.quiet(|state| !state.flushing).await;
+        let _flushing = self.tasks.begin(Activity::Flush).await;
+        if self.is_closed() {
+            return Ok(()); // Its path may be another log's by now.
+        }
         let (Writer { base, created, .. }, written) = {
-            let mut state = self.state.borrow_mut();
-            if let Health::Failed(error) = &state.health {
-                return Err(error.clone());
-            }
-            state.flushing = true;
+            let state = self.state.borrow();
+            state.must_go_on()?;
             (state.writer, state.ends.written())
         };
         // The segment may have ended while this waited. It was flushed then, and the next one has no file yet.
@@ -360,19 +347,20 @@ impl Inner {
             Err(_) if is_put_off => {}
             Err(error) => self.fail(error),
         }
-        self.state.borrow_mut().flushing = false;
-        self.idle.notify_all();
         result
     }
 
     /// Writes and, where the mode wants it, flushes. Returns whether it flushed.
     pub async fn write_through(self: &Rc<Self>) -> Result<bool, StorageError> {
-        self.quiet(|state| !state.writing).await;
+        let writing = self.tasks.begin(Activity::Write).await;
         // It saves a round trip through the shard, and the kernel needs none of its few workers for fdatasync.
-        if self.state.borrow().may_write_synchronously() {
-            return self.write_alone(Reach::StableStorage).await.map(|()| true);
+        if self.state.borrow().may_write_synchronously()
+            && let Some(_flushing) = self.tasks.try_begin(Activity::Flush)
+        {
+            return self.write_built(Reach::StableStorage).await.map(|()| true);
         }
-        self.write_alone(Reach::Disk).await?;
+        self.write_built(Reach::Disk).await?;
+        drop(writing);
         let wants_flush = self.state.borrow().wants_flush();
         if wants_flush {
             self.flush().await?;
@@ -385,11 +373,14 @@ impl Inner {
     pub async fn settle(self: Rc<Self>, end: Offset) -> Result<(), StorageError> {
         loop {
             // The synchronous writes of a busy log follow each other without a pause, and do this work.
-            self.quiet(|state| !state.flushing || state.ends.flushed() >= end).await;
+            self.until(|state| {
+                self.tasks.may_begin(Activity::Flush) || state.ends.flushed() >= end
+            })
+            .await;
             {
                 let state = self.state.borrow();
                 match &state.health {
-                    _ if state.ends.flushed() >= end => return Ok(()),
+                    _ if state.ends.flushed() >= end.min(state.core.end()) => return Ok(()),
                     // At a shutdown, a log may be closed that failed before: the journal still has it.
                     Health::Closed if self.shard.closed.get() => return Err(StorageError::Closed),
                     Health::Closed => return Ok(()),
@@ -413,11 +404,11 @@ impl Inner {
         let mut state = self.state.borrow_mut();
         state.ends.set_flushed(end);
         state.health.has_space();
-        state.unflushed_since = None;
-        state.unflushed_records = state.core.end().0 - end.0;
-        state.flush_now = false;
+        state.unflushed.since = None;
+        state.unflushed.records = state.core.end().0 - end.0;
+        state.unflushed.is_due = false;
         // Batches behind `end` that asked for a flush still wait for theirs.
-        state.barrier = state.last_barrier.filter(|at| *at >= end).map(|_| end);
+        state.unflushed.barrier = state.unflushed.last_barrier.filter(|at| *at >= end).map(|_| end);
     }
 
     /// The writer leaves a segment: flushed first in every mode, so that whatever is found in a
@@ -427,7 +418,7 @@ impl Inner {
         self.write().await?;
         let needs_flush = {
             let state = self.state.borrow();
-            if !matches!(state.health, Health::Online | Health::Full) {
+            if !state.goes_on() {
                 return Ok(());
             }
             assert_eq!(state.writer.base, sealed.segment.base);
@@ -444,7 +435,6 @@ impl Inner {
         if matches!(state.pending.front(), Some(Pending::Seal(_))) {
             state.pending.pop_front();
             state.writer = Writer::new(sealed.next);
-            state.built = 0;
             drop(state);
             self.store_sealed();
         }
@@ -471,7 +461,6 @@ impl Inner {
         if matches!(state.pending.front(), Some(Pending::Move(_))) {
             state.pending.pop_front();
             state.writer = Writer::new(next);
-            state.built = 0;
         }
         Ok(())
     }
@@ -483,7 +472,7 @@ impl Inner {
             return;
         }
         let mut state = self.state.borrow_mut();
-        if !std::mem::replace(&mut state.queued, true) {
+        if !std::mem::replace(&mut state.group.is_queued, true) {
             self.committer().retry(self.clone());
         }
         if matches!(state.health, Health::Online) {
@@ -502,8 +491,8 @@ impl Inner {
 impl State {
     /// The start of the page in which the next run begins, if it is in memory.
     fn page_in_memory(&self) -> Option<Bytes> {
-        let before = self.tail.page_before(self.writer.base, self.built);
-        before.or_else(|| self.built.is_multiple_of(PAGE_BYTES as u64).then(Bytes::new))
+        let before = self.tail.page_before(self.writer.base, self.writer.built);
+        before.or_else(|| self.writer.built.is_multiple_of(PAGE_BYTES as u64).then(Bytes::new))
     }
 }
 

@@ -8,6 +8,7 @@ use std::cell::{Cell, RefCell};
 use std::collections::VecDeque;
 use std::rc::Rc;
 
+use flowstone_log::Activity;
 use flowstone_runtime::spawn;
 use flowstone_types::Offset;
 
@@ -71,10 +72,8 @@ impl WriteBack {
             && self.running.get() < LOGS_AT_ONCE
             && let Some(log) = self.next(shard)
         {
-            let state = log.state.borrow();
-            let bytes = if state.writing { 0 } else { state.unwritten_bytes() };
-            drop(state);
-            if bytes > 0 {
+            let bytes = log.state.borrow().unwritten_bytes();
+            if bytes > 0 && !log.tasks.has(Activity::Write) {
                 started += bytes;
                 log.write_back();
             }

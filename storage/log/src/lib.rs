@@ -8,6 +8,7 @@
 
 extern crate alloc;
 
+mod activities;
 mod checkpoint;
 pub mod compaction;
 mod config;
@@ -26,6 +27,7 @@ mod scan;
 mod segment;
 mod transactions;
 
+pub use activities::{Activities, Activity};
 pub use checkpoint::{
     CorruptCheckpoint, MetaProperties, Offsets, decode_clean_shutdown, decode_offsets,
     decode_partition_metadata, encode_clean_shutdown, encode_offsets, encode_partition_metadata,

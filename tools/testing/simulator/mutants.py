@@ -24,8 +24,10 @@ BUILD = Path(os.environ.get("FLOWSTONE_BUILD") or os.environ.get("CARGO_TARGET_D
 SCRATCH = BUILD / "repo"
 TARGET = BUILD / "target"
 CPU_SECONDS_MAX = 300  # A broken core may also run in circles: that is seen, too. A busy machine only takes longer.
-# What core-sim plays. All other scenarios are those of flowstone-simulator.
+# What core-sim plays, and the store's tests on a simulated disk. All other scenarios are those of flowstone-simulator.
 CORE_SCENARIO = "raft"
+STORE_SCENARIO = "conflicts"
+TARGETS = {CORE_SCENARIO: ("-p", "flowstone-core-simulator"), STORE_SCENARIO: ("-p", "flowstone-store", "--test", "all")}
 
 
 def copy_repo() -> None:
@@ -42,16 +44,24 @@ def copy_repo() -> None:
             copy.unlink()
 
 
+def cargo(verb: str, *arguments: str) -> subprocess.CompletedProcess[str]:
+    command = ["cargo", verb, "--profile", "mutants", "--locked", "--quiet", *arguments]
+    return subprocess.run(command, cwd=SCRATCH, env=os.environ | {"CARGO_TARGET_DIR": str(TARGET)}, capture_output=True, text=True, check=False)
+
+
 def build(scenarios: Iterable[str]) -> str | None:
     """Builds the simulators of these scenarios in the scratch copy; returns what cargo said where that failed."""
-    packages = {"flowstone-core-simulator" if scenario == CORE_SCENARIO else "flowstone-simulator" for scenario in scenarios}
-    command = ["cargo", "build", "--profile", "mutants", "--locked", "--quiet", *(word for package in sorted(packages) for word in ("-p", package))]
-    done = subprocess.run(command, cwd=SCRATCH, env=os.environ | {"CARGO_TARGET_DIR": str(TARGET)}, capture_output=True, text=True, check=False)
-    return None if done.returncode == 0 else done.stderr
+    for target in sorted({TARGETS.get(scenario, ("-p", "flowstone-simulator")) for scenario in scenarios}):
+        if (done := cargo("build", *target)).returncode != 0:
+            return done.stderr
+    return None
 
 
 def find(scenario: str, seeds: int) -> tuple[str, str] | None:
     """Runs the seeds; returns (the first seed that broke a rule, the rule), or None."""
+    if scenario == STORE_SCENARIO:
+        done = cargo("test", *TARGETS[scenario], f"{scenario}::")
+        return None if done.returncode == 0 else ("1", " ".join(re.findall(r"^---- \w+::(\w+) stdout", done.stdout, re.M)))
     if scenario != CORE_SCENARIO:
         command = [str(TARGET / "mutants" / "flowstone-simulator"), "--scenario", scenario, "--seeds", str(seeds), "--trace", "0", "--one-process"]
     else:

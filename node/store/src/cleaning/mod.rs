@@ -21,7 +21,7 @@ use std::time::Duration;
 
 use flowstone_batch::BatchHeader;
 use flowstone_log::compaction::{Backlog, Checkpoint, Span, Uncleanable, must_roll};
-use flowstone_log::{Compaction, Epochs, names};
+use flowstone_log::{Activity, Compaction, Epochs, names};
 use flowstone_runtime::{Buffer, PAGE_BYTES, fs, now, spawn};
 use flowstone_types::{Instant, Offset, Timestamp};
 use thiserror::Error;
@@ -51,8 +51,6 @@ pub(crate) struct Cleaning {
     swapped_below: Offset,
     /// While a pass may go on: it relies on all records below this offset.
     pass_below: Option<Offset>,
-    /// Cleaned files take the place of the old ones: readers of files and moves wait, and retention leaves the log out.
-    is_swapping: bool,
     pauses: u32,
     expiry: Expiry,
     /// The base offset of the first dirty segment, and the time of its first record.
@@ -68,10 +66,6 @@ impl Cleaning {
         Self { checkpoint, stored: checkpoint.first_dirty, ..Self::default() }
     }
 
-    pub const fn is_swapping(&self) -> bool {
-        self.is_swapping
-    }
-
     /// Notes that the log is about to lose its records from `to` on.
     pub fn truncate(&mut self, to: Offset) {
         self.pass_below = self.pass_below.filter(|below| *below <= to);
@@ -84,11 +78,6 @@ impl Cleaning {
     /// The name of the checkpoint file, if a truncation to `to` must remove it.
     pub fn outdated_file(&self, to: Offset) -> Option<String> {
         (to < self.stored).then(|| names::CLEANER_CHECKPOINT.to_owned())
-    }
-
-    /// Makes the pass that is under way give up.
-    pub const fn interrupt(&mut self) {
-        self.pass_below = None;
     }
 }
 
@@ -163,7 +152,7 @@ pub struct CompactionPause(Log);
 impl Drop for CompactionPause {
     fn drop(&mut self) {
         self.0.0.state.borrow_mut().cleaning.pauses -= 1;
-        self.0.0.idle.notify_all();
+        self.0.0.tasks.notify();
     }
 }
 
@@ -230,10 +219,10 @@ impl Store {
         }
         let mut due = Vec::new();
         for Log(log) in self.compacted_in(at) {
-            if let Err(stop) = log.prepare_cleaning(clock.now()).await {
-                log.cleaning_stopped(&stop);
+            if let Err(stop) = prepare_cleaning(&log, clock.now()).await {
+                cleaning_stopped(&log, &stop);
             }
-            let backlog = log.due(clock.now());
+            let backlog = next_pass(&log, clock.now());
             due.extend(backlog.map(|(_, backlog)| (backlog.dirty_ratio(), log)));
         }
         due.sort_by(|a, b| b.0.total_cmp(&a.0));
@@ -241,7 +230,7 @@ impl Store {
         for (_, log) in due {
             match pass::run(&log, at, clock).await {
                 Ok(is_short) => has_more |= is_short,
-                Err(stop) => log.cleaning_stopped(&stop),
+                Err(stop) => cleaning_stopped(&log, &stop),
             }
         }
         has_more
@@ -292,97 +281,95 @@ impl State {
     }
 }
 
-impl Inner {
-    /// Its compaction configs, if it may be compacted now.
-    fn compaction(&self) -> Option<Compaction> {
-        let state = self.state.borrow();
-        let config = state.core.config().compaction?;
-        let is_online = matches!(state.health, Health::Online) && !self.shard.closed.get();
-        let is_free = state.truncations.are_over() && state.moving.is_none();
-        let is_ready = state.high_watermark.is_some() && now() >= state.cleaning.not_before;
-        (is_online && is_free && is_ready && self.dir_failure().is_none()).then_some(config)
-    }
+/// Its compaction configs, if it may be compacted now.
+fn compaction(log: &Inner) -> Option<Compaction> {
+    let state = log.state.borrow();
+    let config = state.core.config().compaction?;
+    let is_online = matches!(state.health, Health::Online) && !log.shard.closed.get();
+    let is_free = log.tasks.may_begin(Activity::Pass) && !log.is_suspended();
+    let is_ready = state.high_watermark.is_some() && now() >= state.cleaning.not_before;
+    (is_online && is_free && is_ready && log.dir_failure().is_none()).then_some(config)
+}
 
-    /// The configs and the segments of its next pass, if one is due.
-    fn due(&self, time: Timestamp) -> Option<(Compaction, Backlog)> {
-        let (config, state) = (self.compaction()?, self.state.borrow());
-        let backlog = state.backlog(&config, time);
-        let (oldest, expirable) = (state.oldest_dirty(&backlog), state.cleaning.expiry.below());
-        backlog.is_due(&config, oldest, expirable, time).then_some((config, backlog))
-    }
+/// The configs and the segments of its next pass, if one is due.
+fn next_pass(log: &Inner, time: Timestamp) -> Option<(Compaction, Backlog)> {
+    let (config, state) = (compaction(log)?, log.state.borrow());
+    let backlog = state.backlog(&config, time);
+    let (oldest, expirable) = (state.oldest_dirty(&backlog), state.cleaning.expiry.below());
+    backlog.is_due(&config, oldest, expirable, time).then_some((config, backlog))
+}
 
-    fn advance_expiry(&self) {
-        let metadata_as_of = self.shard.config.cleaner.metadata_as_of();
-        let mut state = self.state.borrow_mut();
-        let first_dirty = state.first_dirty();
-        state.cleaning.expiry.advance(first_dirty, metadata_as_of, now());
-    }
+fn advance_expiry(log: &Inner) {
+    let metadata_as_of = log.shard.config.cleaner.metadata_as_of();
+    let mut state = log.state.borrow_mut();
+    let first_dirty = state.first_dirty();
+    state.cleaning.expiry.advance(first_dirty, metadata_as_of, now());
+}
 
-    /// Rolls the active segment if that is due, and reads the timestamps that the compaction lags need.
-    async fn prepare_cleaning(self: &Rc<Self>, time: Timestamp) -> Result<(), Stop> {
-        let Some(config) = self.compaction() else { return Ok(()) };
-        self.advance_expiry();
-        let first_dirty = self.state.borrow().first_dirty();
-        if must_roll(&self.state.borrow().core, &config, first_dirty, time) {
-            self.roll(time).await;
+/// Rolls the active segment if that is due, and reads the timestamps that the compaction lags need.
+async fn prepare_cleaning(log: &Rc<Inner>, time: Timestamp) -> Result<(), Stop> {
+    let Some(config) = compaction(log) else { return Ok(()) };
+    advance_expiry(log);
+    let first_dirty = log.state.borrow().first_dirty();
+    if must_roll(&log.state.borrow().core, &config, first_dirty, time) {
+        log.roll(time).await;
+    }
+    if config.min_lag_ms == 0 && config.max_lag_ms == i64::MAX {
+        return Ok(());
+    }
+    let _reading = log.tasks.begin(Activity::Read).await;
+    let dirty: Vec<Span> = {
+        let state = log.state.borrow();
+        let (spans, end) = (state.core.spans(), state.cleanable_end());
+        spans.filter(|span| span.end > first_dirty && span.end <= end).collect()
+    };
+    let read = async {
+        for span in dirty.iter().filter(|it| it.segment.largest.is_none()) {
+            let indexes = log.indexes(span.segment.base, span.segment.bytes).await?;
+            log.state.borrow_mut().core.dated(span.segment.base, indexes.times.last());
         }
-        if config.min_lag_ms == 0 && config.max_lag_ms == i64::MAX {
-            return Ok(());
+        let known = log.state.borrow().cleaning.oldest_dirty.map(|(base, _)| base);
+        if let Some(first) = dirty.first().filter(|first| Some(first.segment.base) != known) {
+            let oldest = first_timestamp(log, first).await?;
+            log.state.borrow_mut().cleaning.oldest_dirty = Some((first.segment.base, oldest));
         }
-        let _reading = self.reading().await;
-        let dirty: Vec<Span> = {
-            let state = self.state.borrow();
-            let (spans, end) = (state.core.spans(), state.cleanable_end());
-            spans.filter(|span| span.end > first_dirty && span.end <= end).collect()
-        };
-        let read = async {
-            for span in dirty.iter().filter(|it| it.segment.largest.is_none()) {
-                let indexes = self.indexes(span.segment.base, span.segment.bytes).await?;
-                self.state.borrow_mut().core.dated(span.segment.base, indexes.times.last());
-            }
-            let known = self.state.borrow().cleaning.oldest_dirty.map(|(base, _)| base);
-            if let Some(first) = dirty.first().filter(|first| Some(first.segment.base) != known) {
-                let oldest = self.first_timestamp(first).await?;
-                self.state.borrow_mut().cleaning.oldest_dirty = Some((first.segment.base, oldest));
-            }
-            Ok(())
-        };
-        let read: Result<(), Stop> = read.await;
-        let state = self.state.borrow();
-        read.map_err(|stop| {
-            if state.goes_on() && state.core.has_spans(&dirty) { stop } else { Stop::Outdated }
-        })
-    }
+        Ok(())
+    };
+    let read: Result<(), Stop> = read.await;
+    let state = log.state.borrow();
+    read.map_err(|stop| {
+        if state.goes_on() && state.core.has_spans(&dirty) { stop } else { Stop::Outdated }
+    })
+}
 
-    /// The time of a segment's first batch; that of its file if the batch has none, or one in the future.
-    async fn first_timestamp(&self, span: &Span) -> Result<Timestamp, StorageError> {
-        let (base, modified) = (span.segment.base, span.segment.modified);
-        let file = self.shard.file(self, base, false).await?;
-        let (result, page) = file.read_at(Buffer::with_capacity(PAGE_BYTES), 0).await;
-        result.map_err(StorageError::io(Action::Read, &self.log_path(base)))?;
-        let first = BatchHeader::parse(&page).map_or(Timestamp::NONE, |it| it.max_timestamp);
-        Ok(if first == Timestamp::NONE { modified } else { first.min(modified) })
-    }
+/// The time of a segment's first batch; that of its file if the batch has none, or one in the future.
+async fn first_timestamp(log: &Inner, span: &Span) -> Result<Timestamp, StorageError> {
+    let (base, modified) = (span.segment.base, span.segment.modified);
+    let file = log.shard.file(log, base, false).await?;
+    let (result, page) = file.read_at(Buffer::with_capacity(PAGE_BYTES), 0).await;
+    result.map_err(StorageError::io(Action::Read, &log.log_path(base)))?;
+    let first = BatchHeader::parse(&page).map_or(Timestamp::NONE, |it| it.max_timestamp);
+    Ok(if first == Timestamp::NONE { modified } else { first.min(modified) })
+}
 
-    /// Logs why a pass ended early, and sets the time of the next attempt.
-    fn cleaning_stopped(&self, stop: &Stop) {
-        let path = self.path();
-        let (log, error) = (path.display(), stop);
-        let retry = match stop {
-            Stop::Outdated | Stop::Storage(StorageError::Closed) => return,
-            Stop::Storage(error) if error.is_failed_write() => {
-                return self.shard.fail_dir(self.dir(), error);
-            }
-            Stop::Storage(error) if error.may_pass() => {
-                warn!(%log, %error, "compaction stopped: next attempt in a minute. It needs free space for one segment");
-                EXHAUSTED_RETRY
-            }
-            Stop::Uncleanable(_) | Stop::Storage(_) | Stop::Read(_) => {
-                error!(%log, %error, "this partition cannot be compacted, so it grows. No record was lost, and other partitions are still compacted. Next attempt in ten minutes");
-                self.state.borrow_mut().cleaning.is_uncleanable = true;
-                UNCLEANABLE_RETRY
-            }
-        };
-        self.state.borrow_mut().cleaning.not_before = now().after(retry);
-    }
+/// Logs why a pass ended early, and sets the time of the next attempt.
+fn cleaning_stopped(log: &Inner, stop: &Stop) {
+    let path = log.path();
+    let (path, error) = (path.display(), stop);
+    let retry = match stop {
+        Stop::Outdated | Stop::Storage(StorageError::Closed) => return,
+        Stop::Storage(error) if error.is_failed_write() => {
+            return log.shard.fail_dir(log.dir(), error);
+        }
+        Stop::Storage(error) if error.may_pass() => {
+            warn!(log = %path, %error, "compaction stopped: next attempt in a minute. It needs free space for one segment");
+            EXHAUSTED_RETRY
+        }
+        Stop::Uncleanable(_) | Stop::Storage(_) | Stop::Read(_) => {
+            error!(log = %path, %error, "this partition cannot be compacted, so it grows. No record was lost, and other partitions are still compacted. Next attempt in ten minutes");
+            log.state.borrow_mut().cleaning.is_uncleanable = true;
+            UNCLEANABLE_RETRY
+        }
+    };
+    log.state.borrow_mut().cleaning.not_before = now().after(retry);
 }

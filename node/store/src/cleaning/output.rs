@@ -37,7 +37,7 @@ impl<'a> Output<'a> {
     pub async fn create(pass: &'a Pass<'a>, base: Offset, bytes: u64) -> Result<Self, Stop> {
         let path = pass.log.path().join(cleaned_file(base, FileKind::Log));
         let direct = pass.log.shard.config.direct_io;
-        let file = pass.with_files(async { Ok(create(&path, direct).await?) }).await?;
+        let file = create(&path, direct).await?;
         let step = (bytes.clamp(1, STEP_BYTES_MAX) as usize).next_multiple_of(PAGE_BYTES);
         Ok(Self { pass, path, file, step, buffer: Buffer::with_capacity(step), position: 0 })
     }
@@ -85,23 +85,21 @@ impl<'a> Output<'a> {
             vec![(FileKind::OffsetIndex, index.encode()), (FileKind::TimeIndex, times.encode())];
         indexes.extend(segment.has_aborted.then_some((FileKind::TransactionIndex, aborted)));
         let (log, base) = (self.pass.log, segment.base);
-        let store = async {
-            let (dir, kinds) = (log.path(), indexes.iter().map(|it| it.0).collect::<Vec<_>>());
-            for (kind, bytes) in indexes {
-                let path = dir.join(cleaned_file(base, kind));
-                let file = create(&path, false).await?;
-                let written = file.write_at(vec![Bytes::from(bytes)], 0).await;
-                written.map_err(StorageError::io(Action::Write, &path))?;
-                file.sync().await.map_err(StorageError::io(Action::Flush, &path))?;
-            }
-            // Without the name of the batches, a start would take the renamed indexes for a swap that counts.
-            flush_names(&dir).await?;
-            for kind in kinds {
-                rename(&dir, &cleaned_file(base, kind), &swap_file(base, kind)).await?;
-            }
-            Ok(flush_names(&dir).await?)
-        };
-        self.pass.with_files(store).await?;
+        let _step = self.pass.step().await?;
+        let (dir, kinds) = (log.path(), indexes.iter().map(|it| it.0).collect::<Vec<_>>());
+        for (kind, bytes) in indexes {
+            let path = dir.join(cleaned_file(base, kind));
+            let file = create(&path, false).await?;
+            let written = file.write_at(vec![Bytes::from(bytes)], 0).await;
+            written.map_err(StorageError::io(Action::Write, &path))?;
+            file.sync().await.map_err(StorageError::io(Action::Flush, &path))?;
+        }
+        // Without the name of the batches, a start would take the renamed indexes for a swap that counts.
+        flush_names(&dir).await?;
+        for kind in kinds {
+            rename(&dir, &cleaned_file(base, kind), &swap_file(base, kind)).await?;
+        }
+        flush_names(&dir).await?;
         Ok(segment)
     }
 }

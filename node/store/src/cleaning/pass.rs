@@ -10,17 +10,18 @@ use flowstone_log::compaction::{
     Backlog, Checkpoint, Cleaned, Fed, KeyMap, Mapping, Rules, Span, SpanReader, Stage, Sweep,
     groups,
 };
-use flowstone_log::{Compaction, FileKind, ProducerState, names};
+use flowstone_log::{Activity, Compaction, FileKind, ProducerState, names};
 use flowstone_runtime::{
-    Buffer, File, OpenOptions, PAGE_BYTES, Yielder, fs, now, offload, random_bytes, sleep,
+    Buffer, File, OpenOptions, PAGE_BYTES, Yielder, deadline, fs, now, offload, random_bytes,
 };
 use flowstone_types::{Offset, ProducerId};
 use tracing::info;
 
 use super::output::{Output, discard};
-use super::{Clock, Stop};
+use super::{Clock, Stop, advance_expiry, compaction, next_pass};
 use crate::error::{Action, StorageError};
 use crate::log::{Health, Inner, Log};
+use crate::tasks::Guard;
 
 /// How much is read at once, unless a single batch is larger: the largest pooled buffer.
 const WINDOW_BYTES: usize = 1 << 20;
@@ -36,9 +37,10 @@ pub(super) struct Pass<'a> {
 /// Gives a log of the log directory `at` a pass, if that is still due when its turn comes. Returns whether the key map was too
 /// small for the dirty records.
 pub(super) async fn run(log: &Rc<Inner>, at: usize, clock: Clock) -> Result<bool, Stop> {
-    let is_wanted = || log.compaction().is_some() && log.dir() == at;
+    let is_wanted = || compaction(log).is_some() && log.dir() == at;
     let _turn = log.shard.config.cleaner.turn(is_wanted).await.ok_or(Stop::Outdated)?;
-    let Some((config, backlog)) = log.due(clock.now()) else { return Ok(false) };
+    let Some((config, backlog)) = next_pass(log, clock.now()) else { return Ok(false) };
+    let _pass = log.tasks.begin(Activity::Pass).await;
     let (log_start, rules) = begin(log, &config);
     let pass = Pass { log, backlog, log_start, clock };
     let outcome = match pass.clean(rules).await {
@@ -48,8 +50,9 @@ pub(super) async fn run(log: &Rc<Inner>, at: usize, clock: Clock) -> Result<bool
             // Files that changed under the pass are not damaged.
             let has_changed = pass.check().is_err() || log.state.borrow().core.start() != log_start;
             let stop = if has_changed { Stop::Outdated } else { stop };
-            let is_failed = matches!(log.state.borrow().health, Health::Failed(_));
-            if !is_failed && let Some(Err(error)) = log.with_names(discard(&log.path())).await {
+            if log.state.borrow().goes_on()
+                && let Err(error) = discard(&log.path()).await
+            {
                 log.shard.fail_dir(log.dir(), &error);
             }
             Err(stop)
@@ -80,7 +83,7 @@ impl Pass<'_> {
         let (spans, first_dirty) = (&self.backlog.spans, self.backlog.first_dirty);
         let cleanable = spans.last().expect("a log that is due has segments").end;
         // A `*.cleaned` file of an earlier pass would make a start abandon the swaps of this one.
-        self.with_files(async { Ok(discard(&log.path()).await?) }).await?;
+        discard(&log.path()).await?;
 
         let settings = cleaner.settings();
         let map_bytes = settings.map_bytes / settings.passes_max.max(1);
@@ -101,8 +104,8 @@ impl Pass<'_> {
         }
         let checkpoint = sweep.checkpoint();
         offload(move || drop(sweep)).await; // Unmapping a large key map takes milliseconds.
-        self.with_files(self.store(checkpoint)).await?;
-        log.advance_expiry();
+        self.store(checkpoint).await?;
+        advance_expiry(log);
 
         let took = now().since(began);
         cleaner.passed(took, (keys * KeyMap::SLOT_BYTES) as f64 / map_bytes.max(1) as f64);
@@ -161,13 +164,10 @@ impl Pass<'_> {
             let aborted = Log(log.clone()).aborted(base.max(self.log_start)..span.end).await?;
             stage.begin_segment(span, aborted);
             let direct = log.shard.config.direct_io;
-            let file = self.with_files(async {
-                let path = log.log_path(base);
-                let file =
-                    File::open(&path, OpenOptions { direct, ..OpenOptions::default() }).await;
-                Ok(file.map_err(StorageError::io(Action::Open, &path))?)
-            });
-            let (file, mut reader) = (file.await?, SpanReader::new(*span));
+            let path = log.log_path(base);
+            let file = File::open(&path, OpenOptions { direct, ..OpenOptions::default() }).await;
+            let file = file.map_err(StorageError::io(Action::Open, &path))?;
+            let mut reader = SpanReader::new(*span);
             let mut fed = reader.feed(&Bytes::new(), &mut *stage, || ())?;
             while let Fed::More(bytes) = fed {
                 let window = self.window(&file, span, reader.position(), bytes).await?;
@@ -231,6 +231,7 @@ impl Pass<'_> {
     }
 
     async fn store(&self, checkpoint: Checkpoint) -> Result<(), Stop> {
+        let _step = self.step().await?;
         let text = {
             let mut state = self.log.state.borrow_mut();
             let cleaning = &mut state.cleaning;
@@ -247,7 +248,7 @@ impl Pass<'_> {
     pub async fn pace(&self) -> Result<(), Stop> {
         while let Some(delay) = self.log.shard.config.cleaner.delay() {
             self.check()?;
-            sleep(delay).await;
+            deadline(now().after(delay), self.log.tasks.until(|| self.check().is_err())).await;
         }
         self.check()
     }
@@ -257,17 +258,15 @@ impl Pass<'_> {
         let (log, state) = (self.log, self.log.state.borrow());
         let is_online = matches!(state.health, Health::Online) && log.dir_failure().is_none();
         let is_wanted = state.core.config().compaction.is_some() && !log.shard.closed.get();
-        let is_current = state.cleaning.pass_below.is_some();
+        let is_current = state.cleaning.pass_below.is_some() && log.tasks.may_begin(Activity::Pass);
         if is_online && is_wanted && is_current { Ok(()) } else { Err(Stop::Outdated) }
     }
 
-    /// Does work on the names of the log's files, if the pass may go on. Truncations, moves and the log's end wait for it.
-    pub async fn with_files<T>(
-        &self,
-        work: impl Future<Output = Result<T, Stop>>,
-    ) -> Result<T, Stop> {
-        self.log.quiet(|state| state.truncations.are_over()).await;
+    /// Begins a change of the log's files, if the pass may go on.
+    pub async fn step(&self) -> Result<Guard, Stop> {
+        let tasks = &self.log.tasks;
+        tasks.until(|| tasks.may_begin(Activity::PassStep) || self.check().is_err()).await;
         self.check()?;
-        self.log.with_names(work).await.unwrap_or(Err(Stop::Outdated))
+        Ok(tasks.begin(Activity::PassStep).await)
     }
 }

@@ -13,7 +13,7 @@ use std::path::Path;
 use flowstone_log::compaction::Span;
 use flowstone_log::compaction::swap::{Unfinished, cleaned_file, replaces, swap_file};
 use flowstone_log::names::segment_file;
-use flowstone_log::{End, FileKind, Scanner, Segment};
+use flowstone_log::{Activity, End, FileKind, Scanner, Segment};
 use flowstone_runtime::{DirEntry, File, OpenOptions, fs, now};
 use flowstone_types::Offset;
 use tracing::info;
@@ -24,7 +24,9 @@ use crate::error::{Action, StorageError};
 use crate::home::{flush_names, segment_files};
 use crate::load::remove;
 use crate::log::Inner;
+use crate::retention::retire_file;
 use crate::scan::SegmentScan;
+use crate::truncation::insist;
 
 impl Pass<'_> {
     /// Replaces a group with the segments that [`super::output::Output::finish`] has stored. The key map ends at `mapped`.
@@ -40,28 +42,14 @@ impl Pass<'_> {
         log.committer().journal.release_below(log, offsets.end, || self.check().is_ok()).await?;
         if log.state.borrow().writer.base == offsets.end {
             // Otherwise the next start would append to the cleaned segment.
-            self.with_files(async { Ok(log.make_active().await?) }).await?;
+            let _step = self.step().await?;
+            log.make_active().await?;
         }
-        log.quiet(|state| state.cleaning.pauses == 0 && state.truncations.are_over()).await;
-        self.with_files(async {
-            log.begin_swap(offsets.end, mapped);
-            let swapped = self.swap_alone(group, cleaned, &offsets).await;
-            log.state.borrow_mut().cleaning.is_swapping = false;
-            log.idle.notify_all();
-            swapped
-        })
-        .await
-    }
-
-    async fn swap_alone(
-        &self,
-        group: &[Span],
-        cleaned: &[Segment],
-        offsets: &Range<Offset>,
-    ) -> Result<(), Stop> {
-        let log = self.log;
-        // Retention counts among those who rename, as this swap does.
-        log.quiet(|state| state.readers == 0 && state.renaming == 1).await;
+        let is_free = || log.state.borrow().cleaning.pauses == 0 && !log.is_suspended();
+        log.tasks.until(|| is_free() || self.check().is_err()).await;
+        let _step = self.step().await?;
+        log.begin_swap(offsets.end, mapped);
+        let _swap = log.tasks.begin(Activity::Swap).await;
         let dir = log.path();
         let to_swap = async |Segment { base, .. }: Segment| {
             rename(&dir, &cleaned_file(base, FileKind::Log), &swap_file(base, FileKind::Log)).await
@@ -71,27 +59,27 @@ impl Pass<'_> {
             flush_names(&dir).await?;
         }
         let mut old = segment_files(&dir).await?;
-        old.retain(|file| replaces(offsets, *file));
+        old.retain(|file| replaces(&offsets, *file));
         self.check()?;
         if !log.state.borrow().core.has_spans(group) {
             return Err(Stop::Outdated);
         }
+        assert!(offsets.end <= log.state.borrow().writer.base, "only sealed segments are replaced");
         to_swap(cleaned[0]).await?;
         if let Err(error) = log.finish_swap(&old, cleaned).await {
             log.fail(&error);
             return Err(error.into());
         }
         log.state.borrow_mut().core.replace(group, cleaned);
-        log.shard.forget_between(log.id, offsets);
+        log.shard.forget_between(log.id, &offsets);
         Ok(())
     }
 }
 
 impl Inner {
-    /// Makes new readers of the files wait, and lets the tail go below `end`.
+    /// Lets the tail go below `end`.
     fn begin_swap(&self, end: Offset, mapped: Offset) {
         let mut state = self.state.borrow_mut();
-        state.cleaning.is_swapping = true;
         state.cleaning.swapped_below = state.cleaning.swapped_below.max(mapped);
         let written = end.min(state.ends.written());
         while let Some(bytes) = state.tail.drop_oldest(written) {
@@ -109,15 +97,15 @@ impl Inner {
         cleaned: &[Segment],
     ) -> Result<(), StorageError> {
         let dir = self.path();
-        let flush = async || self.insist(async || flush_names(&dir).await).await;
+        let flush = async || insist(self, async || flush_names(&dir).await).await;
         let name = async |base, kind| {
             let (from, to) = (swap_file(base, kind), segment_file(base, kind));
-            self.insist(async || rename(&dir, &from, &to).await).await
+            insist(self, async || rename(&dir, &from, &to).await).await
         };
         flush().await?;
         for (base, kind) in old {
             // By way of another name: removing a large file takes long, and readers wait.
-            self.insist(async || self.retire_file(*base, *kind, now()).await).await?;
+            insist(self, async || retire_file(self, *base, *kind, now()).await).await?;
         }
         flush().await?;
         for segment in cleaned {

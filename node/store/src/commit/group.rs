@@ -2,6 +2,7 @@
 
 use std::rc::Rc;
 
+use flowstone_log::Activity;
 use flowstone_log::journal::checksum;
 use flowstone_log::routing::Route;
 
@@ -11,9 +12,20 @@ use crate::gather::gather_bounded;
 use crate::journal::Piece;
 use crate::log::{Health, Inner};
 use crate::tail::Run;
+use crate::tasks::Guard;
 
 /// A log's part of a group for the segments takes no further run from this size on.
 const LOG_BYTES_MAX: usize = 4 << 20;
+
+/// A log's part in the group commits.
+#[derive(Default)]
+pub(crate) struct GroupPart {
+    /// The log is in the committer's queue.
+    pub is_queued: bool,
+    /// Bytes of the log in the running group.
+    pub bytes: usize,
+    guard: Option<Guard>,
+}
 
 impl Committer {
     /// Commits a group with one write. What the journal does not take goes to the segments.
@@ -25,7 +37,7 @@ impl Committer {
                 let checksum = checksum(run.batches());
                 pieces.push(Piece { log: log.clone(), run, checksum });
             }
-            None if !log.is_due() => self.end(log, Route::Journal),
+            None if !is_due(log) => self.end(log, Route::Journal),
             Some(_) | None => direct.push(log.clone()),
         };
         let mut need_disk = Vec::new();
@@ -36,7 +48,7 @@ impl Committer {
             }
         }
         if !need_disk.is_empty() {
-            let built = gather_bounded(need_disk.clone(), files_at_once, Inner::build_or_wait);
+            let built = gather_bounded(need_disk.clone(), files_at_once, build_or_wait);
             for (log, run) in need_disk.iter().zip(built.await) {
                 sort(log, run);
             }
@@ -45,7 +57,7 @@ impl Committer {
             direct.extend(pieces.into_iter().map(|piece| piece.log));
         }
         if !direct.is_empty() {
-            let write = |log: Rc<Inner>| async move { log.write_or_wait().await };
+            let write = |log: Rc<Inner>| async move { write_or_wait(&log).await };
             let written = gather_bounded(direct.clone(), files_at_once, write).await;
             self.end_in_segments(&direct, written);
         }
@@ -54,13 +66,13 @@ impl Committer {
     /// Commits a group in its segments. No log's write waits for the build or the flush of another.
     pub(super) async fn in_segments(&self, logs: &[Rc<Inner>], files_at_once: usize) {
         let commit = |log: Rc<Inner>| async move {
-            let is_built = log.build_now().is_some() || log.clone().build_or_wait().await.is_some();
-            if !is_built && !log.is_due() {
+            let is_built = log.build_now().is_some() || build_or_wait(log.clone()).await.is_some();
+            if !is_built && !is_due(&log) {
                 return None;
             }
-            let has_room = || log.state.borrow().in_flight_bytes < LOG_BYTES_MAX;
+            let has_room = || log.state.borrow().group.bytes < LOG_BYTES_MAX;
             while is_built && has_room() && log.build_now().is_some() {}
-            log.write_or_wait().await
+            write_or_wait(&log).await
         };
         let written = gather_bounded(logs.to_vec(), files_at_once, commit).await;
         self.end_in_segments(logs, written);
@@ -113,69 +125,65 @@ impl Committer {
     /// Ends a log's part in its group.
     fn end(&self, log: &Rc<Inner>, route: Route) {
         let mut state = log.state.borrow_mut();
-        state.busy = false;
-        let bytes = std::mem::take(&mut state.in_flight_bytes) as u64;
+        drop(state.group.guard.take().expect("the log is in this group"));
+        state.assert_invariants();
+        let bytes = std::mem::take(&mut state.group.bytes) as u64;
         log.disk().room.give(std::mem::take(&mut state.room_in_flight));
         let memory = state.tail.memory();
         let has_more =
-            !state.pending.is_empty() || (state.flush_now && state.ends.is_flush_needed());
+            !state.pending.is_empty() || (state.unflushed.is_due && state.ends.is_flush_needed());
         drop(state);
         let is_chosen = self.router.borrow_mut().took(route, bytes);
         let diverted = u64::from(is_chosen && route == Route::Segments);
         *self.stats.borrow_mut() += CommitStats { bytes, diverted, ..CommitStats::default() };
         log.shard.tail_used(log.id, memory);
-        log.idle.notify_all();
         if has_more {
             log.queue();
         }
     }
 }
 
-impl Inner {
-    /// Whether the committer may work on it: not while it is truncated, which queues it again.
-    pub(super) fn may_commit(&self) -> bool {
-        let mut state = self.state.borrow_mut();
-        state.queued &= state.truncations.are_over();
-        state.queued
-    }
+/// Whether the committer may work on it: not while it is suspended. It is queued again afterwards.
+pub(super) fn may_commit(log: &Inner) -> bool {
+    let mut state = log.state.borrow_mut();
+    state.group.is_queued &= log.tasks.may_begin(Activity::Commit);
+    state.group.is_queued
+}
 
-    pub(super) fn begin_commit(&self) {
-        let mut state = self.state.borrow_mut();
-        assert!(!state.busy, "a log is in one group at a time");
-        state.queued = false;
-        state.busy = true;
-        drop(state);
-        self.report(); // In memory mode, what was appended since the last group.
-    }
+pub(super) fn begin(log: &Inner) {
+    let group = &mut log.state.borrow_mut().group;
+    let guard = log.tasks.try_begin(Activity::Commit).expect("the log may commit");
+    assert!(group.guard.replace(guard).is_none(), "a log is in one group at a time");
+    group.is_queued = false;
+}
 
-    /// Builds the pages of what waits. If that fails, the log waits for space or goes offline.
-    async fn build_or_wait(self: Rc<Self>) -> Option<Run> {
-        let built = self.build().await;
-        match &built {
-            Ok(Some(_)) => {}
-            Ok(None) => self.state.borrow_mut().has_all(),
-            Err(error) => self.trouble(error),
+/// Builds the pages of what waits. If that fails, the log waits for space or goes offline.
+async fn build_or_wait(log: Rc<Inner>) -> Option<Run> {
+    let built = log.build().await;
+    match &built {
+        Ok(Some(_)) => {}
+        Ok(None) => log.state.borrow_mut().has_all(),
+        Err(error) => log.trouble(error),
+    }
+    built.ok().flatten()
+}
+
+/// Writes what is built, and returns whether it was flushed, too. If that fails, the log waits for space or goes offline.
+async fn write_or_wait(log: &Rc<Inner>) -> Option<bool> {
+    log.write_through().await.inspect_err(|error| log.trouble(error)).ok()
+}
+
+/// Whether earlier batches must be written again, or flushed.
+fn is_due(log: &Inner) -> bool {
+    let state = log.state.borrow();
+    match state.health {
+        Health::Online => {
+            // A flush for the journal can end `Health::Full` before the write that failed is repeated.
+            let journaled = state.ends.journaled();
+            (state.unwritten_bytes() > 0 && journaled < state.core.end())
+                || (state.wants_flush() && journaled < state.ends.written())
         }
-        built.ok().flatten()
-    }
-
-    /// Writes what is built, and returns whether it was flushed, too. If that fails, the log waits for space or goes offline.
-    async fn write_or_wait(self: &Rc<Self>) -> Option<bool> {
-        self.write_through().await.inspect_err(|error| self.trouble(error)).ok()
-    }
-
-    /// Whether earlier batches must be written again, or flushed.
-    fn is_due(&self) -> bool {
-        let state = self.state.borrow();
-        match state.health {
-            Health::Online => {
-                // A flush for the journal can end `Health::Full` before the write that failed is repeated.
-                let journaled = state.ends.journaled();
-                (state.unwritten_bytes() > 0 && journaled < state.core.end())
-                    || (state.wants_flush() && journaled < state.ends.written())
-            }
-            Health::Full => state.unwritten_bytes() > 0 || state.wants_flush(),
-            Health::Failed(_) | Health::Closed => false,
-        }
+        Health::Full => state.unwritten_bytes() > 0 || state.wants_flush(),
+        Health::Failed(_) | Health::Closed => false,
     }
 }

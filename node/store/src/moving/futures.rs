@@ -10,57 +10,55 @@ use flowstone_runtime::{fs, now, random_bytes};
 use flowstone_types::PartitionId;
 use tracing::{info, warn};
 
+use super::{begin_move, in_dir, must_be_bound_for};
 use crate::config::{LogSpec, Whereabouts};
 use crate::error::{Action, StorageError};
 use crate::home::{self, Owner};
 use crate::log::Inner;
 use crate::store::Shard;
 
-impl Inner {
-    /// Makes an empty future directory in the log directory `to`, on stable storage. Returns its name.
-    pub(super) async fn make_future(&self, to: usize) -> Result<String, StorageError> {
-        let (dir, index) = (&self.shard.config.dirs[to], self.partition.index);
-        let _permit = self.shard.disks[to].opening.acquire().await;
-        self.must_be_bound_for(to)?;
-        let unique = u128::from_be_bytes(random_bytes());
-        let name = names::future_dir(&self.topic, index, unique).expect("the length was checked");
-        // Kafka does not start with a future directory that lacks its topic id. So it is made under a name that a start removes.
-        let unready =
-            dir.path().join(names::retired_dir(&self.topic, index, unique, names::DELETE_DIR));
-        let make = async {
-            fs::create_dir_all(&unready).await.map_err(StorageError::io(Action::Make, &unready))?;
-            home::make_durable(dir, &unready, self.partition.topic).await?;
-            dir.add_future(&name);
-            dir.rename(&unready, &dir.path().join(&name)).await
-        };
-        let made = make.await;
-        if made.is_err() {
-            self.shard.disks[to].retired.borrow_mut().push((now(), unready));
-        }
-        made.map(|()| name)
+/// Makes an empty future directory in the log directory `to`, on stable storage. Returns its name.
+pub(super) async fn make_future(log: &Inner, to: usize) -> Result<String, StorageError> {
+    let (dir, index) = (&log.shard.config.dirs[to], log.partition.index);
+    let _permit = log.shard.disks[to].opening.acquire().await;
+    must_be_bound_for(log, to)?;
+    let unique = u128::from_be_bytes(random_bytes());
+    let name = names::future_dir(&log.topic, index, unique).expect("the length was checked");
+    // Kafka does not start with a future directory that lacks its topic id. So it is made under a name that a start removes.
+    let unready = dir.path().join(names::retired_dir(&log.topic, index, unique, names::DELETE_DIR));
+    let make = async {
+        fs::create_dir_all(&unready).await.map_err(StorageError::io(Action::Make, &unready))?;
+        home::make_durable(dir, &unready, log.partition.topic).await?;
+        dir.add_future(&name);
+        dir.rename(&unready, &dir.path().join(&name)).await
+    };
+    let made = make.await;
+    if made.is_err() {
+        log.shard.disks[to].retired.borrow_mut().push((now(), unready));
     }
+    made.map(|()| name)
+}
 
-    /// Gives up all future directories of this log, except in log directories that are offline.
-    pub(super) async fn discard_futures(&self) -> Result<(), StorageError> {
-        for (at, name) in self.shard.futures_named(&self.topic, self.partition) {
-            let _permit = self.shard.disks[at].deleting.acquire().await;
-            self.in_dir(at, self.shard.config.dirs[at].discard(&[&name]).await)?;
-        }
-        Ok(())
+/// Gives up all future directories of this log, except in log directories that are offline.
+pub(super) async fn discard_futures(log: &Inner) -> Result<(), StorageError> {
+    for (at, name) in log.shard.futures_named(&log.topic, log.partition) {
+        let _permit = log.shard.disks[at].deleting.acquire().await;
+        in_dir(log, at, log.shard.config.dirs[at].discard(&[&name]).await)?;
     }
+    Ok(())
+}
 
-    /// Starts the move that an earlier run has left, or that was asked for before the log was open.
-    pub fn resume_move(self: &Rc<Self>) {
-        let (shard, index) = (&self.shard, self.partition.index);
-        let wished = shard.take_wish(&self.topic, index);
-        let left = shard.futures_named(&self.topic, self.partition).first().map(|(at, _)| *at);
-        let Some(to) = wished.filter(|to| *to != self.dir() || left.is_some()).or(left) else {
-            return;
-        };
-        if let Err(error) = self.begin_move(to) {
-            let (log, to) = (self.path(), shard.config.dirs[to].path().display());
-            warn!(log = %log.display(), %to, %error, "cannot start a move between log directories");
-        }
+/// Starts the move that an earlier run has left, or that was asked for before the log was open.
+pub fn resume_move(log: &Rc<Inner>) {
+    let (shard, index) = (&log.shard, log.partition.index);
+    let wished = shard.take_wish(&log.topic, index);
+    let left = shard.futures_named(&log.topic, log.partition).first().map(|(at, _)| *at);
+    let Some(to) = wished.filter(|to| *to != log.dir() || left.is_some()).or(left) else {
+        return;
+    };
+    if let Err(error) = begin_move(log, to) {
+        let (log, to) = (log.path(), shard.config.dirs[to].path().display());
+        warn!(log = %log.display(), %to, %error, "cannot start a move between log directories");
     }
 }
 

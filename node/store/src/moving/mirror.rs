@@ -13,7 +13,7 @@ use flowstone_log::{FileKind, names};
 use flowstone_runtime::{Buffer, File, OpenOptions, PAGE_BYTES, fs, sleep};
 use flowstone_types::Offset;
 
-use super::SWITCH_BYTES_MAX;
+use super::{SWITCH_BYTES_MAX, in_dir, is_bound_for, must_be_bound_for, with_move};
 use crate::error::{Action, StorageError};
 use crate::home::{flush_names, segment_files};
 use crate::load::remove;
@@ -75,7 +75,7 @@ impl State {
     /// Whether a truncation may have changed what was copied.
     fn outdates_copy(&self) -> bool {
         let was_truncated = self.moving.as_ref().is_some_and(|it| it.truncated.is_some());
-        was_truncated || !self.truncations.are_over()
+        was_truncated || self.truncations.is_cutting()
     }
 
     fn first_base(&self) -> Option<Offset> {
@@ -91,7 +91,7 @@ impl Mirror {
 
     /// Makes a pass while the log goes on. Returns whether little is left to copy.
     pub async fn catch_up(&mut self, log: &Inner) -> Result<bool, StorageError> {
-        log.quiet(|state| state.truncations.are_over() || !log.is_bound_for(state, self.to)).await;
+        log.until(|state| !log.is_suspended() || !is_bound_for(log, state, self.to)).await;
         let first = log.state.borrow().first_base();
         let passed = self.pass(log, Pace::Throttled).await;
         let state = log.state.borrow();
@@ -121,11 +121,11 @@ impl Mirror {
     /// Brings the copy to what the log had on disk at the call. It is on stable storage when this returns.
     pub async fn pass(&mut self, log: &Inner, pace: Pace) -> Result<(), StorageError> {
         let passed = self.copy_all(log, pace).await;
-        log.in_dir(self.to, passed) // All that writes is done there.
+        in_dir(log, self.to, passed) // All that writes is done there.
     }
 
     async fn copy_all(&mut self, log: &Inner, pace: Pace) -> Result<(), StorageError> {
-        log.must_be_bound_for(self.to)?;
+        must_be_bound_for(log, self.to)?;
         let (originals, from) = (log.state.borrow().originals(), log.path());
         self.remove_outdated(log, &originals).await?;
         let files = segment_files(&from).await?;
@@ -137,7 +137,7 @@ impl Mirror {
                 self.copy_segment(log, *base, *original, before, pace).await?;
             }
             before += original.bytes;
-            log.with_move(|moving| moving.copied = (before, original.end));
+            with_move(log, |moving| moving.copied = (before, original.end));
         }
         for (base, kind) in files {
             if belongs(&originals, base, kind) && !self.others.contains(&(base, kind)) {
@@ -160,7 +160,7 @@ impl Mirror {
         log: &Inner,
         originals: &BTreeMap<Offset, Original>,
     ) -> Result<(), StorageError> {
-        let truncated = log.with_move(|moving| moving.truncated.take());
+        let truncated = with_move(log, |moving| moving.truncated.take());
         let holding = |to| self.segments.range(..=to).next_back().map_or(Offset::ZERO, |it| *it.0);
         let changed_from = truncated.map(holding);
         let is_changed = |base: Offset| changed_from.is_some_and(|from| base >= from);
@@ -224,7 +224,7 @@ impl Mirror {
             let done = at + len as u64;
             let offsets = i128::from(original.end.0 - base.0) * i128::from(done);
             let end = base.plus((offsets / i128::from(original.bytes)) as i64);
-            log.with_move(|moving| moving.copied = (before + done, end));
+            with_move(log, |moving| moving.copied = (before + done, end));
         }
         copy.set_len(original.bytes).await.map_err(StorageError::io(Action::Cut, &to))?;
         copy.sync().await.map_err(StorageError::io(Action::Flush, &to))?;
@@ -257,7 +257,7 @@ impl Mirror {
     async fn wait_for_throttle(&self, log: &Inner, pace: Pace) -> Result<(), StorageError> {
         let throttle = log.shard.config.move_throttle.as_ref().filter(|_| pace == Pace::Throttled);
         loop {
-            log.must_be_bound_for(self.to)?;
+            must_be_bound_for(log, self.to)?;
             if throttle.is_none_or(|throttle| !throttle.is_exceeded()) {
                 return Ok(());
             }

@@ -17,7 +17,7 @@ use std::rc::Rc;
 use std::task::Poll;
 use std::time::Duration;
 
-use flowstone_log::names;
+use flowstone_log::{Activity, names};
 use flowstone_runtime::local::Permit;
 use flowstone_runtime::{deadline, now, spawn};
 use flowstone_types::{Offset, Uuid};
@@ -27,7 +27,11 @@ use tracing::{error, info};
 use crate::error::StorageError;
 use crate::log::{Health, Inner, Log, State};
 use crate::store::Store;
+use futures::{discard_futures, make_future};
 use mirror::Mirror;
+use switch::switch;
+
+pub(crate) use futures::resume_move;
 
 /// The switch begins once so few bytes are left to copy.
 const SWITCH_BYTES_MAX: u64 = 4 << 20;
@@ -116,10 +120,10 @@ impl Log {
     ) -> impl Future<Output = Result<(), MoveError>> + use<> {
         let (log, to) = (self.0.clone(), self.0.shard.dir_with_id(directory_id));
         log.shard.take_wish(&log.topic, log.partition.index);
-        let begun = log.begin_move(to);
+        let begun = begin_move(&log, to);
         async move {
             begun?;
-            log.quiet(|state| state.moving.as_ref().is_none_or(|it| it.made == Some(it.to))).await;
+            log.until(|state| state.moving.as_ref().is_none_or(|it| it.made == Some(it.to))).await;
             let goes_on = log.state.borrow().moving.is_some() || log.dir() == to;
             if goes_on { Ok(()) } else { Err(MoveError::NotBegun) }
         }
@@ -137,156 +141,152 @@ impl Log {
     }
 }
 
-impl Inner {
-    /// Sets where the log is to be, and starts the task that brings it there.
-    pub fn begin_move(self: &Rc<Self>, to: usize) -> Result<(), MoveError> {
-        if names::future_dir(&self.topic, self.partition.index, 0).is_none() {
-            return Err(MoveError::NameTooLong);
-        }
-        if self.shard.closed.get() {
-            return Err(StorageError::Closed.into());
-        }
-        // As in Kafka: a directory that is offline may have a future directory of this log already.
-        let failure = self.shard.config.dirs.iter().find_map(crate::LogDir::failure);
-        if let Some(error) = failure.filter(|_| to != self.dir()) {
-            return Err(error.into());
-        }
-        let mut state = self.state.borrow_mut();
-        state.must_go_on()?;
-        if let Some(moving) = &mut state.moving {
-            moving.to = to;
-            drop(state);
-            self.idle.notify_all();
-            return Ok(());
-        }
-        let copied = (0, Offset::ZERO);
-        let moving = Moving { to, made: None, copied, truncated: None, avoids_journal: false };
-        state.moving = Some(Box::new(moving));
-        state.cleaning.interrupt();
+/// Sets where the log is to be, and starts the task that brings it there.
+fn begin_move(log: &Rc<Inner>, to: usize) -> Result<(), MoveError> {
+    if names::future_dir(&log.topic, log.partition.index, 0).is_none() {
+        return Err(MoveError::NameTooLong);
+    }
+    if log.shard.closed.get() {
+        return Err(StorageError::Closed.into());
+    }
+    // As in Kafka: a directory that is offline may have a future directory of this log already.
+    let failure = log.shard.config.dirs.iter().find_map(crate::LogDir::failure);
+    if let Some(error) = failure.filter(|_| to != log.dir()) {
+        return Err(error.into());
+    }
+    let mut state = log.state.borrow_mut();
+    state.must_go_on()?;
+    if let Some(moving) = &mut state.moving {
+        moving.to = to;
         drop(state);
-        spawn(self.clone().run_moves());
-        Ok(())
+        log.tasks.notify();
+        return Ok(());
     }
+    let copied = (0, Offset::ZERO);
+    let moving = Moving { to, made: None, copied, truncated: None, avoids_journal: false };
+    state.moving = Some(Box::new(moving));
+    let (log, begun) = (log.clone(), log.tasks.begin(Activity::Move));
+    spawn(async move {
+        let _moving = begun.await;
+        run_moves(&log).await;
+    });
+    Ok(())
+}
 
-    /// The move, for its task.
-    fn with_move<T>(&self, change: impl FnOnce(&mut Moving) -> T) -> T {
-        change(self.state.borrow_mut().moving.as_mut().expect("only its task ends a move"))
+/// The move, for its task.
+fn with_move<T>(log: &Inner, change: impl FnOnce(&mut Moving) -> T) -> T {
+    change(log.state.borrow_mut().moving.as_mut().expect("only its task ends a move"))
+}
+
+/// Whether the log is still to move to `to`.
+fn is_bound_for(log: &Inner, state: &State, to: usize) -> bool {
+    let is_wanted = state.moving.as_ref().is_some_and(|moving| moving.to == to);
+    is_wanted && state.goes_on() && !log.shard.closed.get()
+}
+
+/// The same as an error: [`StorageError::Closed`] ends a move that nobody wants any more.
+fn must_be_bound_for(log: &Inner, to: usize) -> Result<(), StorageError> {
+    if !is_bound_for(log, &log.state.borrow(), to) {
+        return Err(StorageError::Closed);
     }
+    log.shard.config.dirs[to].failure().map_or(Ok(()), Err)
+}
 
-    /// Whether the log is still to move to `to`.
-    fn is_bound_for(&self, state: &State, to: usize) -> bool {
-        let is_wanted = state.moving.as_ref().is_some_and(|moving| moving.to == to);
-        is_wanted && state.goes_on() && !self.shard.closed.get()
-    }
-
-    /// The same as an error: [`StorageError::Closed`] ends a move that nobody wants any more.
-    fn must_be_bound_for(&self, to: usize) -> Result<(), StorageError> {
-        if !self.is_bound_for(&self.state.borrow(), to) {
-            return Err(StorageError::Closed);
-        }
-        self.shard.config.dirs[to].failure().map_or(Ok(()), Err)
-    }
-
-    async fn run_moves(self: Rc<Self>) {
-        // No other swap begins during a move: the copy goes on where its file of the same name ends.
-        self.quiet(|state| !state.cleaning.is_swapping()).await;
-        loop {
-            let (to, from) = (self.with_move(|moving| moving.to), self.path());
-            let outcome = self.move_once(to).await;
-            let is_given_up = self.is_bound_for(&self.state.borrow(), to);
-            self.with_move(|moving| (moving.made, moving.avoids_journal) = (None, false));
-            let (log, dir) = (from.display(), self.shard.config.dirs[to].path().display());
-            match &outcome {
-                Ok(()) => {}
-                Err(StorageError::Closed) => {
-                    info!(%log, to = %dir, "move between log directories stopped");
-                }
-                Err(error) => {
-                    error!(%log, to = %dir, %error, "move between log directories failed. Remove the cause, then ask for the move again");
-                }
+async fn run_moves(log: &Rc<Inner>) {
+    loop {
+        let (to, from) = (with_move(log, |moving| moving.to), log.path());
+        let outcome = move_once(log, to).await;
+        let is_given_up = is_bound_for(log, &log.state.borrow(), to);
+        with_move(log, |moving| (moving.made, moving.avoids_journal) = (None, false));
+        let (from, dir) = (from.display(), log.shard.config.dirs[to].path().display());
+        match &outcome {
+            Ok(()) => {}
+            Err(StorageError::Closed) => {
+                info!(log = %from, to = %dir, "move between log directories stopped");
             }
-            // The next start goes on with a move that a stop or a failure of the log has ended.
-            let is_failed = matches!(self.state.borrow().health, Health::Failed(_));
-            if outcome.is_err()
-                && !is_failed
-                && !self.shard.closed.get()
-                && let Err(error) = self.discard_futures().await
-            {
-                error!(%log, %error, "future replica not removed");
-            }
-            let mut state = self.state.borrow_mut();
-            let next = state.moving.as_ref().map_or(to, |moving| moving.to);
-            let is_over = next == to && (outcome.is_ok() || is_given_up);
-            if is_over || !self.is_bound_for(&state, next) {
-                state.moving = None;
-                drop(state);
-                self.idle.notify_all();
-                return;
+            Err(error) => {
+                error!(log = %from, to = %dir, %error, "move between log directories failed. Remove the cause, then ask for the move again");
             }
         }
-    }
-
-    /// Returns `Ok` once the log is in the directory `to`.
-    async fn move_once(self: &Rc<Self>, to: usize) -> Result<(), StorageError> {
-        self.discard_futures().await?;
-        if to == self.dir() {
-            return Ok(());
+        // The next start goes on with a move that a stop or a failure of the log has ended.
+        let is_failed = matches!(log.state.borrow().health, Health::Failed(_));
+        if outcome.is_err()
+            && !is_failed
+            && !log.shard.closed.get()
+            && let Err(error) = discard_futures(log).await
+        {
+            error!(log = %from, %error, "future replica not removed");
         }
-        let name = self.in_dir(to, self.make_future(to).await)?;
-        let dir = &self.shard.config.dirs[to];
-        info!(log = %self.path().display(), to = %dir.path().display(), "moving to another log directory");
-        self.with_move(|moving| (moving.made, moving.copied) = (Some(to), (0, Offset::ZERO)));
-        self.idle.notify_all();
-        let mut mirror = Mirror::new(to, dir.path().join(&name));
-        loop {
-            match self.round(to, &name, &mut mirror).await {
-                Ok(Round::Switched) => return Ok(()),
-                Ok(Round::Behind) => {}
-                Ok(Round::TooSlow) | Err(StorageError::Exhausted { .. }) => {
-                    self.with_move(|moving| moving.avoids_journal = false);
-                    let ended = self.quiet(|state| !self.is_bound_for(state, to));
-                    deadline(now().after(RETRY), ended).await;
-                }
-                Err(error) => return Err(error),
+        let mut state = log.state.borrow_mut();
+        let next = state.moving.as_ref().map_or(to, |moving| moving.to);
+        let is_over = next == to && (outcome.is_ok() || is_given_up);
+        if is_over || !is_bound_for(log, &state, next) {
+            state.moving = None;
+            return;
+        }
+    }
+}
+
+/// Returns `Ok` once the log is in the directory `to`.
+async fn move_once(log: &Rc<Inner>, to: usize) -> Result<(), StorageError> {
+    discard_futures(log).await?;
+    if to == log.dir() {
+        return Ok(());
+    }
+    let name = in_dir(log, to, make_future(log, to).await)?;
+    let dir = &log.shard.config.dirs[to];
+    info!(log = %log.path().display(), to = %dir.path().display(), "moving to another log directory");
+    with_move(log, |moving| (moving.made, moving.copied) = (Some(to), (0, Offset::ZERO)));
+    log.tasks.notify();
+    let mut mirror = Mirror::new(to, dir.path().join(&name));
+    loop {
+        match round(log, to, &name, &mut mirror).await {
+            Ok(Round::Switched) => return Ok(()),
+            Ok(Round::Behind) => {}
+            Ok(Round::TooSlow) | Err(StorageError::Exhausted { .. }) => {
+                with_move(log, |moving| moving.avoids_journal = false);
+                let ended = log.until(|state| !is_bound_for(log, state, to));
+                deadline(now().after(RETRY), ended).await;
             }
+            Err(error) => return Err(error),
         }
     }
+}
 
-    /// Copies what the log has now, and switches if little is left then.
-    async fn round(
-        self: &Rc<Self>,
-        to: usize,
-        name: &str,
-        mirror: &mut Mirror,
-    ) -> Result<Round, StorageError> {
-        let is_wanted = || self.must_be_bound_for(to).is_ok();
-        self.shard.committers[to].journal.release_deleted(self.partition, is_wanted).await?;
-        let _turn = self.turn_to_copy(to).await?;
-        if !mirror.catch_up(self).await? {
-            return Ok(Round::Behind);
-        }
-        self.with_move(|moving| moving.avoids_journal = true);
-        self.quiet(|state| !state.busy).await;
-        self.committer().journal.release(self).await?;
-        self.switch(to, name, mirror).await
+/// Copies what the log has now, and switches if little is left then.
+async fn round(
+    log: &Rc<Inner>,
+    to: usize,
+    name: &str,
+    mirror: &mut Mirror,
+) -> Result<Round, StorageError> {
+    let is_wanted = || must_be_bound_for(log, to).is_ok();
+    log.shard.committers[to].journal.release_deleted(log.partition, is_wanted).await?;
+    let _turn = turn_to_copy(log, to).await?;
+    if !mirror.catch_up(log).await? {
+        return Ok(Round::Behind);
     }
+    with_move(log, |moving| moving.avoids_journal = true);
+    log.tasks.until(|| !log.tasks.has(Activity::Commit)).await;
+    log.committer().journal.release(log).await?;
+    switch(log, to, name, mirror).await
+}
 
-    /// Waits for the other logs of this shard that move to `to`. One after the other, the first ones give their space back early.
-    async fn turn_to_copy(&self, to: usize) -> Result<Permit, StorageError> {
-        self.must_be_bound_for(to)?;
-        let mut turn = pin!(self.shard.disks[to].receiving.acquire());
-        let mut ended = pin!(self.quiet(|state| !self.is_bound_for(state, to)));
-        poll_fn(|context| match turn.as_mut().poll(context) {
-            Poll::Ready(permit) => Poll::Ready(Ok(permit)),
-            Poll::Pending => ended.as_mut().poll(context).map(|()| Err(StorageError::Closed)),
-        })
-        .await
-    }
+/// Waits for the other logs of this shard that move to `to`. One after the other, the first ones give their space back early.
+async fn turn_to_copy(log: &Inner, to: usize) -> Result<Permit, StorageError> {
+    must_be_bound_for(log, to)?;
+    let mut turn = pin!(log.shard.disks[to].receiving.acquire());
+    let mut ended = pin!(log.until(|state| !is_bound_for(log, state, to)));
+    poll_fn(|context| match turn.as_mut().poll(context) {
+        Poll::Ready(permit) => Poll::Ready(Ok(permit)),
+        Poll::Pending => ended.as_mut().poll(context).map(|()| Err(StorageError::Closed)),
+    })
+    .await
+}
 
-    /// Takes the log directory `at` offline if this is a write that failed there.
-    fn in_dir<T>(&self, at: usize, result: Result<T, StorageError>) -> Result<T, StorageError> {
-        result.inspect_err(|error| self.shard.fail_dir(at, error))
-    }
+/// Takes the log directory `at` offline if this is a write that failed there.
+fn in_dir<T>(log: &Inner, at: usize, result: Result<T, StorageError>) -> Result<T, StorageError> {
+    result.inspect_err(|error| log.shard.fail_dir(at, error))
 }
 
 /// How a round of a move has ended.

@@ -17,117 +17,114 @@ use crate::error::{Action, StorageError};
 use crate::home::segment_files;
 use crate::load::remove;
 use crate::log::Inner;
+use crate::retention::retire_file;
 
-impl Inner {
-    /// Leaves on disk what is below `to`; returns the base of the segment that goes on there. Another one than
-    /// `rest` has begins where `to` was inside of a batch: its name holds the log's end.
-    pub(super) async fn cut_to(
-        self: &Rc<Self>,
-        rest: &Rest,
-        to: Offset,
-    ) -> Result<Offset, StorageError> {
-        let segment = rest.active.base;
-        let (start, committed, mut epochs) = {
-            let state = self.state.borrow();
-            (state.core.start(), state.high_watermark(), state.core.epochs.clone())
-        };
-        self.note_offsets(rest.end, start.min(rest.end), committed.min(to));
-        self.shard.config.dirs[self.dir()].checkpoint().await?;
-        epochs.truncate_from_end(rest.end);
-        epochs.mark_dirty(); // A segment that ended had them stored with it, and perhaps goes unstored.
-        if let Some(text) = epochs.take_dirty() {
-            let file = self.path().join(names::EPOCHS);
-            let written = fs::write_atomic(&file, text.into_bytes()).await;
-            written.map_err(StorageError::io(Action::Write, &file))?;
-        }
-        let files = segment_files(&self.path()).await?;
-        let mut gone: Vec<Offset> = logs(&files).filter(|base| *base > segment).collect();
-        gone.sort_unstable();
-        for base in gone.into_iter().rev() {
-            self.remove_segment(base).await?;
-        }
-        let is_stale = |base: Offset, kind| match kind {
-            FileKind::Log => false,
-            FileKind::Snapshot => base > rest.end,
-            FileKind::OffsetIndex | FileKind::TimeIndex | FileKind::TransactionIndex => {
-                base >= segment
-            }
-        };
-        let stale = files.iter().filter(|(base, kind)| is_stale(*base, *kind));
-        let mut stale = named(stale);
-        stale.extend(self.state.borrow().cleaning.outdated_file(to));
-        remove(&self.path(), &stale).await?;
-        if rest.is_made {
-            self.cut_file(segment, rest.active.bytes).await?;
-        }
-        if rest.end == to {
-            return Ok(segment);
-        }
-        self.make_segment(to).await?;
-        if rest.active.bytes == 0 {
-            // The segment before it must end with its batches: behind zeros, recovery takes missing offsets for lost ones.
-            let before = self.state.borrow().core.sealed_before(segment);
-            if let Some(before) = before {
-                self.cut_file(before.base, before.bytes).await?;
-            }
-            self.remove_segment(segment).await?;
-        }
-        Ok(to)
+/// Leaves on disk what is below `to`; returns the base of the segment that goes on there. Another one than
+/// `rest` has begins where `to` was inside of a batch: its name holds the log's end.
+pub(super) async fn cut_to(
+    log: &Rc<Inner>,
+    rest: &Rest,
+    to: Offset,
+) -> Result<Offset, StorageError> {
+    let segment = rest.active.base;
+    let (start, committed, mut epochs) = {
+        let state = log.state.borrow();
+        (state.core.start(), state.high_watermark(), state.core.epochs.clone())
+    };
+    log.note_offsets(rest.end, start.min(rest.end), committed.min(to));
+    log.shard.config.dirs[log.dir()].checkpoint().await?;
+    epochs.truncate_from_end(rest.end);
+    epochs.mark_dirty(); // A segment that ended had them stored with it, and perhaps goes unstored.
+    if let Some(text) = epochs.take_dirty() {
+        let file = log.path().join(names::EPOCHS);
+        let written = fs::write_atomic(&file, text.into_bytes()).await;
+        written.map_err(StorageError::io(Action::Write, &file))?;
     }
+    let files = segment_files(&log.path()).await?;
+    let mut gone: Vec<Offset> = logs(&files).filter(|base| *base > segment).collect();
+    gone.sort_unstable();
+    for base in gone.into_iter().rev() {
+        remove_segment(log, base).await?;
+    }
+    let is_stale = |base: Offset, kind| match kind {
+        FileKind::Log => false,
+        FileKind::Snapshot => base > rest.end,
+        FileKind::OffsetIndex | FileKind::TimeIndex | FileKind::TransactionIndex => base >= segment,
+    };
+    let stale = files.iter().filter(|(base, kind)| is_stale(*base, *kind));
+    let mut stale = named(stale);
+    stale.extend(log.state.borrow().cleaning.outdated_file(to));
+    remove(&log.path(), &stale).await?;
+    if rest.is_made {
+        log.cut_file(segment, rest.active.bytes).await?;
+    }
+    if rest.end == to {
+        return Ok(segment);
+    }
+    make_segment(log, to).await?;
+    if rest.active.bytes == 0 {
+        // The segment before it must end with its batches: behind zeros, recovery takes missing offsets for lost ones.
+        let before = log.state.borrow().core.sealed_before(segment);
+        if let Some(before) = before {
+            log.cut_file(before.base, before.bytes).await?;
+        }
+        remove_segment(log, segment).await?;
+    }
+    Ok(to)
+}
 
-    /// Leaves on disk an empty log that goes on at `base`.
-    pub(super) async fn remove_all(
-        self: &Rc<Self>,
-        base: Offset,
-        log_start: Offset,
-    ) -> Result<(), StorageError> {
-        let dir = &self.shard.config.dirs[self.dir()];
-        // What is left on the way ends at or behind this offset, or has no segment.
-        let (start, holding) = {
-            let state = self.state.borrow();
-            let start = state.core.start().min(state.ends.flushed());
-            (start, state.core.locate(start).base)
-        };
-        // The new start is written before the recovery point, which must not be above it then.
-        let anew = base.min(log_start);
-        self.note_offsets(start.min(anew), start, start);
-        dir.checkpoint().await?;
-        let files = segment_files(&self.path()).await?;
-        let mut later: Vec<Offset> = logs(&files).filter(|base| *base > holding).collect();
-        later.sort_unstable();
-        for base in later.into_iter().rev() {
-            self.remove_segment(base).await?;
-        }
-        let others = files.iter().filter(|file| **file != (holding, FileKind::Log));
-        let mut others = named(others);
-        others.push(names::EPOCHS.to_owned());
-        others.extend(self.state.borrow().cleaning.outdated_file(Offset::ZERO));
-        remove(&self.path(), &others).await?;
-        self.remove_last_segment(holding).await?;
-        self.note_offsets(start.min(anew), anew, anew);
-        dir.checkpoint().await?;
-        self.shard.forget_log(self.id);
-        self.make_segment(base).await
+/// Leaves on disk an empty log that goes on at `base`.
+pub(super) async fn remove_all(
+    log: &Rc<Inner>,
+    base: Offset,
+    log_start: Offset,
+) -> Result<(), StorageError> {
+    let dir = &log.shard.config.dirs[log.dir()];
+    // What is left on the way ends at or behind this offset, or has no segment.
+    let (start, holding) = {
+        let state = log.state.borrow();
+        let start = state.core.start().min(state.ends.flushed());
+        (start, state.core.locate(start).base)
+    };
+    // The new start is written before the recovery point, which must not be above it then.
+    let anew = base.min(log_start);
+    log.note_offsets(start.min(anew), start, start);
+    dir.checkpoint().await?;
+    let files = segment_files(&log.path()).await?;
+    let mut later: Vec<Offset> = logs(&files).filter(|base| *base > holding).collect();
+    later.sort_unstable();
+    for base in later.into_iter().rev() {
+        remove_segment(log, base).await?;
     }
+    let others = files.iter().filter(|file| **file != (holding, FileKind::Log));
+    let mut others = named(others);
+    others.push(names::EPOCHS.to_owned());
+    others.extend(log.state.borrow().cleaning.outdated_file(Offset::ZERO));
+    remove(&log.path(), &others).await?;
+    remove_last_segment(log, holding).await?;
+    log.note_offsets(start.min(anew), anew, anew);
+    dir.checkpoint().await?;
+    log.shard.forget_log(log.id);
+    make_segment(log, base).await
+}
 
-    async fn remove_segment(&self, base: Offset) -> Result<(), StorageError> {
-        self.shard.forget_file(self.id, base);
-        remove(&self.path(), &[names::segment_file(base, FileKind::Log)]).await
-    }
+async fn remove_segment(log: &Inner, base: Offset) -> Result<(), StorageError> {
+    log.shard.forget_file(log.id, base);
+    remove(&log.path(), &[names::segment_file(base, FileKind::Log)]).await
+}
 
-    /// Removes the only segment by way of another name, which the next tick removes. A start after a kill finds that name, and flushes the directory when it
-    /// removes it. It does not flush an empty directory, so a later power cut would bring the segment back.
-    async fn remove_last_segment(&self, base: Offset) -> Result<(), StorageError> {
-        self.shard.forget_file(self.id, base);
-        self.retire_file(base, FileKind::Log, now()).await?;
-        self.keep_names().await
-    }
+/// Removes the only segment by way of another name, which the next tick removes. A start after a kill finds that name, and flushes the directory when it
+/// removes it. It does not flush an empty directory, so a later power cut would bring the segment back.
+async fn remove_last_segment(log: &Inner, base: Offset) -> Result<(), StorageError> {
+    log.shard.forget_file(log.id, base);
+    retire_file(log, base, FileKind::Log, now()).await?;
+    log.keep_names().await
+}
 
-    /// Makes the file of an empty segment, durably.
-    async fn make_segment(&self, base: Offset) -> Result<(), StorageError> {
-        self.shard.file(self, base, true).await?;
-        self.keep_names().await
-    }
+/// Makes the file of an empty segment, durably.
+async fn make_segment(log: &Inner, base: Offset) -> Result<(), StorageError> {
+    log.shard.file(log, base, true).await?;
+    log.keep_names().await
 }
 
 fn logs(files: &[(Offset, FileKind)]) -> impl Iterator<Item = Offset> {

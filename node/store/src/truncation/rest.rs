@@ -34,120 +34,123 @@ struct Known {
     first: Option<Timestamp>,
 }
 
-impl Inner {
-    pub(super) async fn rest(self: &Rc<Self>, to: Offset) -> Result<Rest, StorageError> {
-        let (base, bytes, is_made) = {
-            let state = self.state.borrow();
-            let located = state.core.locate(to);
-            let is_written = located.base == state.writer.base;
-            let bytes = if is_written { state.writer.position } else { located.bytes };
-            (located.base, bytes, !is_written || state.writer.created)
-        };
-        let mut active = Active::new(base, wall_clock());
-        let mut end = base;
-        if bytes > 0 {
-            let Known { indexes, aborted, first } = self.known(base, bytes).await?;
-            let first = if let Some(first) = first {
-                first
-            } else {
-                let first = self.scan(base, bytes, 0).await?.next().await?;
-                first.map_or(Timestamp::NONE, |(first, _)| first.max_timestamp)
-            };
-            active = Active::truncated(indexes, aborted, first, active.created, to);
-            let mut filled = self.fill(&mut active, bytes, to).await?;
-            if filled.is_none() {
-                // The index does not lead to a batch.
-                let aborted = std::mem::take(&mut active.aborted);
-                active = Active::new(base, active.created);
-                active.aborted = aborted;
-                filled = self.fill(&mut active, bytes, to).await?;
-            }
-            end = filled.ok_or_else(|| StorageError::Damaged {
-                path: self.log_path(base),
-                what: format!("the batches before offset {to} are not all there"),
-            })?;
-        }
-        let mut producers = self.state.borrow().core.producers.clone();
-        if !producers.truncate(end) {
-            producers = self.producers_at(end).await?;
-        }
-        Ok(Rest { active, is_made, end, producers })
-    }
-
-    async fn scan(&self, base: Offset, bytes: u64, from: u64) -> Result<SegmentScan, StorageError> {
-        let file = self.shard.file(self, base, false).await?;
-        let scanner = Scanner::new(base, from, base, bytes, true);
-        Ok(SegmentScan::open(file, self.log_path(base), scanner))
-    }
-
-    /// Adds the batches below `to` that `segment` lacks; returns the offset after the last of them. `None` where
-    /// something else is there.
-    async fn fill(
-        &self,
-        segment: &mut Active,
-        bytes: u64,
-        to: Offset,
-    ) -> Result<Option<Offset>, StorageError> {
-        let interval = self.state.borrow().core.config().index_interval_bytes;
-        let from = segment.bytes;
-        let mut scan = self.scan(segment.base, bytes, from).await?;
-        let mut end = segment.base;
-        while let Some((header, _)) = scan.next().await? {
-            if header.last_offset() >= to {
-                let is_right = from == 0 || segment.bytes > from;
-                return Ok(is_right.then_some(end));
-            }
-            segment.push(&header, interval);
-            end = header.last_offset().plus(1);
-        }
-        Ok((scan.ended().1 == bytes).then_some(end))
-    }
-
-    async fn known(self: &Rc<Self>, base: Offset, bytes: u64) -> Result<Known, StorageError> {
-        let (next, has_aborted) = {
-            let state = self.state.borrow();
-            let active = state.core.active();
-            if active.base == base {
-                let indexes = (active.index.clone(), active.times.clone());
-                let (aborted, first) = (active.aborted.clone(), active.first_timestamp);
-                return Ok(Known { indexes, aborted, first });
-            }
-            if let Some(sealed) = state.sealing.get(&base) {
-                let indexes = (sealed.index.clone(), sealed.times.clone());
-                return Ok(Known { indexes, aborted: sealed.aborted.clone(), first: None });
-            }
-            let has_aborted = state.core.with_aborted(base).any(|segment| segment.base == base);
-            (state.core.locate(base).next, has_aborted)
-        };
-        let aborted = if has_aborted {
-            transactions::load(&self.path(), base, next).await?
+pub(super) async fn find(log: &Rc<Inner>, to: Offset) -> Result<Rest, StorageError> {
+    let (base, bytes, is_made) = {
+        let state = log.state.borrow();
+        let located = state.core.locate(to);
+        let is_written = located.base == state.writer.base;
+        let bytes = if is_written { state.writer.position } else { located.bytes };
+        (located.base, bytes, !is_written || state.writer.created)
+    };
+    let mut active = Active::new(base, wall_clock());
+    let mut end = base;
+    if bytes > 0 {
+        let Known { indexes, aborted, first } = known(log, base, bytes).await?;
+        let first = if let Some(first) = first {
+            first
         } else {
-            TransactionIndex::new()
+            let first = scan(log, base, bytes, 0).await?.next().await?;
+            first.map_or(Timestamp::NONE, |(first, _)| first.max_timestamp)
         };
-        let indexes = match self.indexes(base, bytes).await {
-            Ok(stored) => (stored.index.clone(), stored.times.clone()),
-            // All of the segment is read.
-            Err(_) => (OffsetIndex::new(base), TimeIndex::new(base)),
-        };
-        Ok(Known { indexes, aborted, first: None })
+        active = Active::truncated(indexes, aborted, first, active.created, to);
+        let mut filled = fill(log, &mut active, bytes, to).await?;
+        if filled.is_none() {
+            // The index does not lead to a batch.
+            let aborted = std::mem::take(&mut active.aborted);
+            active = Active::new(base, active.created);
+            active.aborted = aborted;
+            filled = fill(log, &mut active, bytes, to).await?;
+        }
+        end = filled.ok_or_else(|| StorageError::Damaged {
+            path: log.log_path(base),
+            what: format!("the batches before offset {to} are not all there"),
+        })?;
     }
+    let mut producers = log.state.borrow().core.producers.clone();
+    if !producers.truncate(end) {
+        producers = producers_at(log, end).await?;
+    }
+    Ok(Rest { active, is_made, end, producers })
+}
 
-    /// Producer state as the files have it at `at`.
-    async fn producers_at(&self, at: Offset) -> Result<ProducerState, StorageError> {
-        let files = segment_files(&self.path()).await?.into_iter();
-        let mut snapshots: Vec<Offset> =
-            files.filter(|(_, kind)| *kind == FileKind::Snapshot).map(|(at, _)| at).collect();
-        snapshots.sort_unstable();
-        let (segments, start) = {
-            let state = self.state.borrow();
-            let sealed = state.core.sealed().iter().map(|segment| (segment.base, segment.bytes));
-            let mut segments: Vec<_> = sealed.take_while(|s| s.0 < state.writer.base).collect();
-            segments.push((state.writer.base, state.writer.position));
-            segments.retain(|(_, bytes)| *bytes > 0);
-            (segments, state.core.start())
-        };
-        let direct = self.shard.config.direct_io;
-        let files = Files { path: &self.path(), direct, snapshots, segments, start };
-        files.state_at(at, |_| {}).await
+async fn scan(
+    log: &Inner,
+    base: Offset,
+    bytes: u64,
+    from: u64,
+) -> Result<SegmentScan, StorageError> {
+    let file = log.shard.file(log, base, false).await?;
+    let scanner = Scanner::new(base, from, base, bytes, true);
+    Ok(SegmentScan::open(file, log.log_path(base), scanner))
+}
+
+/// Adds the batches below `to` that `segment` lacks; returns the offset after the last of them. `None` where
+/// something else is there.
+async fn fill(
+    log: &Inner,
+    segment: &mut Active,
+    bytes: u64,
+    to: Offset,
+) -> Result<Option<Offset>, StorageError> {
+    let interval = log.state.borrow().core.config().index_interval_bytes;
+    let from = segment.bytes;
+    let mut scan = scan(log, segment.base, bytes, from).await?;
+    let mut end = segment.base;
+    while let Some((header, _)) = scan.next().await? {
+        if header.last_offset() >= to {
+            let is_right = from == 0 || segment.bytes > from;
+            return Ok(is_right.then_some(end));
+        }
+        segment.push(&header, interval);
+        end = header.last_offset().plus(1);
     }
+    Ok((scan.ended().1 == bytes).then_some(end))
+}
+
+async fn known(log: &Rc<Inner>, base: Offset, bytes: u64) -> Result<Known, StorageError> {
+    let (next, has_aborted) = {
+        let state = log.state.borrow();
+        let active = state.core.active();
+        if active.base == base {
+            let indexes = (active.index.clone(), active.times.clone());
+            let (aborted, first) = (active.aborted.clone(), active.first_timestamp);
+            return Ok(Known { indexes, aborted, first });
+        }
+        if let Some(sealed) = state.sealing.get(&base) {
+            let indexes = (sealed.index.clone(), sealed.times.clone());
+            return Ok(Known { indexes, aborted: sealed.aborted.clone(), first: None });
+        }
+        let has_aborted = state.core.with_aborted(base).any(|segment| segment.base == base);
+        (state.core.locate(base).next, has_aborted)
+    };
+    let aborted = if has_aborted {
+        transactions::load(&log.path(), base, next).await?
+    } else {
+        TransactionIndex::new()
+    };
+    let indexes = match log.indexes(base, bytes).await {
+        Ok(stored) => (stored.index.clone(), stored.times.clone()),
+        // All of the segment is read.
+        Err(_) => (OffsetIndex::new(base), TimeIndex::new(base)),
+    };
+    Ok(Known { indexes, aborted, first: None })
+}
+
+/// Producer state as the files have it at `at`.
+async fn producers_at(log: &Inner, at: Offset) -> Result<ProducerState, StorageError> {
+    let files = segment_files(&log.path()).await?.into_iter();
+    let mut snapshots: Vec<Offset> =
+        files.filter(|(_, kind)| *kind == FileKind::Snapshot).map(|(at, _)| at).collect();
+    snapshots.sort_unstable();
+    let (segments, start) = {
+        let state = log.state.borrow();
+        let sealed = state.core.sealed().iter().map(|segment| (segment.base, segment.bytes));
+        let mut segments: Vec<_> = sealed.take_while(|s| s.0 < state.writer.base).collect();
+        segments.push((state.writer.base, state.writer.position));
+        segments.retain(|(_, bytes)| *bytes > 0);
+        (segments, state.core.start())
+    };
+    let direct = log.shard.config.direct_io;
+    let files = Files { path: &log.path(), direct, snapshots, segments, start };
+    files.state_at(at, |_| {}).await
 }

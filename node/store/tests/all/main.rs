@@ -2,6 +2,7 @@
 
 mod common;
 mod compaction;
+mod conflicts;
 mod damage;
 mod deletions;
 mod ends;

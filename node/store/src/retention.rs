@@ -1,0 +1,232 @@
+//! Retention: a log forgets its expired segments, its new start offset is stored, and then their files are removed.
+
+use std::io::ErrorKind;
+use std::rc::Rc;
+
+use flowstone_batch::BatchHeader;
+use flowstone_log::{Activity, Expired, FileKind, names};
+use flowstone_runtime::{fs, now, yield_now};
+use flowstone_types::{Instant, Offset, Timestamp};
+use tracing::{info, warn};
+
+use crate::error::{Action, ReadError, StorageError};
+use crate::home::flush_names;
+use crate::log::{Health, Inner, Log, Pending};
+use crate::store::Store;
+use crate::tick::millis;
+
+/// Retention looks at this many logs before other tasks have a turn.
+const LOGS_IN_A_ROW: usize = 1000;
+
+impl Store {
+    /// Applies retention to all logs, as at `time`.
+    pub async fn retain(&self, time: Timestamp) {
+        for at in 0..self.shard().disks.len() {
+            self.retain_in(at, time).await;
+        }
+    }
+
+    pub(crate) async fn retain_in(&self, at: usize, time: Timestamp) {
+        let mut gone = Vec::new();
+        for (count, Log(log)) in (1..).zip(self.logs().into_iter().filter(|it| it.0.dir() == at)) {
+            if count % LOGS_IN_A_ROW == 0 {
+                yield_now().await;
+            }
+            let expiration = self.shard().producer_expiration_ms.get();
+            log.state.borrow_mut().core.producers.expire(time, expiration);
+            // It never waits: a swap or a truncation may itself wait for the space that other logs free here.
+            let Some(_retention) = log.tasks.try_begin(Activity::Retention) else { continue };
+            if let Err(error) = retain(&log, time).await {
+                warn!(log = %log.path().display(), %error, "retention failed: next attempt at the next check");
+            }
+            if !log.state.borrow().unretired.is_empty() {
+                gone.push(log);
+            }
+        }
+        if gone.is_empty() || self.shard().config.dirs[at].failure().is_some() {
+            return;
+        }
+        // The log starts first: a power cut can undo some of the removals, and recovery then leaves out what is
+        // below the start. Where a full disk has no space for them, the removals are made durable one by one,
+        // so that what a power cut brings back has no gaps.
+        let one_by_one = !self.checkpoint(at).await;
+        for log in gone {
+            if let Err(error) = retire(&log, one_by_one).await {
+                warn!(log = %log.path().display(), %error, "expired segments not deleted from this one on: retention deletes them after the next start");
+            }
+        }
+    }
+}
+
+/// Gives up what retention says may go.
+async fn retain(log: &Rc<Inner>, now: Timestamp) -> Result<(), ReadError> {
+    let mut may_roll = true;
+    loop {
+        log.report(); // What was just flushed is told first: no log starts above its durable end.
+        let expired = {
+            let state = log.state.borrow();
+            if !state.goes_on() || log.shard.closed.get() || log.is_suspended() {
+                return Ok(());
+            }
+            state.core.expired(now, state.committed(), may_roll)
+        };
+        if may_roll && is_stuck(log) {
+            if roll_before_waiting(log, expired == Expired::Active, now) {
+                // The committer leaves the segment at its next attempt. The segment goes at the check after that.
+                log.disk().next_retention.set(flowstone_runtime::now());
+            }
+            // An ordinary roll would end the segment behind the waiting batches.
+            may_roll = false;
+            continue;
+        }
+        match expired {
+            Expired::Nothing => return Ok(()),
+            Expired::Undated(base) => {
+                let bytes = log.state.borrow().core.locate(base).bytes;
+                let largest = match log.indexes(base, bytes).await {
+                    Ok(indexes) => indexes.times.last(),
+                    // What cannot be read tells no time, and must not stay for ever: its file's time counts.
+                    Err(ReadError::Corrupt { .. } | ReadError::OldFormat { .. }) => None,
+                    Err(error) => return Err(error),
+                };
+                log.state.borrow_mut().core.dated(base, largest);
+            }
+            Expired::Active => {
+                may_roll = false; // Once: old records may arrive as fast as they go.
+                log.roll(now).await;
+            }
+            Expired::Oldest(count) => return forget(log, count).await,
+        }
+    }
+}
+
+/// Whether batches of the active segment wait for space, and no earlier segment does.
+fn is_stuck(log: &Inner) -> bool {
+    let state = log.state.borrow();
+    matches!(state.health, Health::Full)
+        && state.writer.base == state.core.active().base
+        && !state.pending.is_empty()
+}
+
+/// Ends the active segment before the batches that wait for space, if all its earlier records can be deleted. `has_expired`
+/// says whether retention wants all of the segment. Returns whether the segment has ended.
+fn roll_before_waiting(log: &Inner, has_expired: bool, now: Timestamp) -> bool {
+    let mut state = log.state.borrow_mut();
+    let header = |pending: &Pending| match pending {
+        Pending::Batch(batch) => {
+            let header = BatchHeader::parse(&batch.bytes).ok()?;
+            Some(BatchHeader { base_offset: batch.base, leader_epoch: batch.epoch, ..header })
+        }
+        Pending::Seal(_) | Pending::Move(_) => None,
+    };
+    let waiting: Vec<_> =
+        state.pending.iter().map(header).collect::<Option<_>>().unwrap_or_default();
+    let may_go = waiting.first().is_some_and(|first| {
+        first.base_offset <= state.committed()
+            && (has_expired || first.base_offset <= state.core.start())
+    });
+    let Some(sealed) = may_go.then(|| state.core.roll_before(&waiting, now)).flatten() else {
+        return false;
+    };
+    state.seal(sealed);
+    state.pending.rotate_right(1); // The seal comes before the waiting batches.
+    log.count_indexes(&mut state);
+    true
+}
+
+/// Forgets the `count` oldest segments, or those of them that nobody writes or stores.
+async fn forget(log: &Rc<Inner>, count: usize) -> Result<(), ReadError> {
+    if count == log.state.borrow().core.sealed().len() {
+        log.make_active().await?;
+    }
+    let has_producers = keep_producers(log, count).await?;
+    let mut state = log.state.borrow_mut();
+    // A segment that is being stored is not taken from under its task (KAFKA-19571).
+    let storing = state.sealing.keys().next().filter(|_| !has_producers);
+    let kept = storing.copied().unwrap_or(state.writer.base);
+    let count =
+        state.core.sealed()[..count].iter().take_while(|segment| segment.base < kept).count();
+    let gone: Vec<Offset> = state.core.forget(count).iter().map(|s| s.base).collect();
+    state.sealing.retain(|base, _| !gone.contains(base));
+    let start = state.core.start();
+    drop(state);
+    log.store_sealed(); // Others wanted to, perhaps, while the producers were stored.
+    log.note();
+    if !gone.is_empty() {
+        log.watcher.start_raised();
+        info!(log = %log.path().display(), segments = gone.len(), %start, "retention deleted segments");
+    }
+    log.state.borrow_mut().unretired.extend(gone);
+    Ok(())
+}
+
+/// Stores the producers that only the batches of the `count` oldest segments tell of: those segments ended, and were not
+/// stored for want of space. Returns `false` if there is still none, or if another task stores segments.
+async fn keep_producers(log: &Rc<Inner>, count: usize) -> Result<bool, StorageError> {
+    let Some(_storing) = log.tasks.try_begin(Activity::Store) else { return Ok(false) };
+    let sealed = {
+        let state = log.state.borrow();
+        let going = state.core.sealed()[..count].iter().rev();
+        let mut left = going.filter(|segment| segment.base < state.writer.base);
+        left.find_map(|it| state.sealing.get(&it.base).cloned())
+    };
+    let Some(sealed) = sealed else { return Ok(true) };
+    let store =
+        async || log.write_file(FileKind::Snapshot, sealed.next, sealed.snapshot.clone()).await;
+    match log.shard.config.dirs[log.dir()].with_reserve(store).await {
+        Ok(()) => Ok(true),
+        Err(error) if error.may_pass() => {
+            warn!(log = %log.path().display(), %error, "expired segments not deleted yet: their producers must be stored first, and there is no space");
+            Ok(false)
+        }
+        Err(error) => {
+            log.shard.fail_dir(log.dir(), &error);
+            Err(error)
+        }
+    }
+}
+
+/// Renames the files of the expired segments, to be removed after `file.delete.delay.ms`. `one_by_one`: each rename is on
+/// stable storage before the next.
+async fn retire(log: &Inner, one_by_one: bool) -> Result<(), StorageError> {
+    let Some(_retention) = log.tasks.try_begin(Activity::Retention) else { return Ok(()) };
+    let due = now().after(millis(log.state.borrow().core.config().file_delete_delay_ms));
+    let bases = std::mem::take(&mut log.state.borrow_mut().unretired);
+    for base in bases {
+        if log.is_closed() {
+            break;
+        }
+        assert!(!log.has_segment(base), "only a forgotten segment is removed");
+        log.shard.forget_file(log.id, base);
+        // The batches first: without their indexes, all of the log would be read again after a crash.
+        for kind in FileKind::ALL.into_iter().rev() {
+            if retire_file(log, base, kind, due).await? && one_by_one {
+                flush_names(&log.path()).await?;
+            }
+        }
+    }
+    Ok(())
+}
+
+/// Renames one file of a segment, to be removed when `due`. Returns whether it was there.
+pub async fn retire_file(
+    log: &Inner,
+    base: Offset,
+    kind: FileKind,
+    due: Instant,
+) -> Result<bool, StorageError> {
+    let path = log.file_path(base, kind);
+    let mut retired = path.clone().into_os_string();
+    retired.push(names::DELETED);
+    match fs::rename(&path, retired.as_ref()).await {
+        Ok(()) => log.disk().retired.borrow_mut().push((due, retired.into())),
+        Err(error) if error.kind() == ErrorKind::NotFound => return Ok(false),
+        // The disk has no space for the longer name, and gets it back this way.
+        Err(error) if error.kind() == ErrorKind::StorageFull => {
+            fs::remove_file(&path).await.map_err(StorageError::io(Action::Remove, &path))?;
+            log.committer().journal.segments_removed();
+        }
+        Err(error) => return Err(StorageError::io(Action::Rename, &path)(error)),
+    }
+    Ok(true)
+}

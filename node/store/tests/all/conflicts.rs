@@ -1,0 +1,248 @@
+//! One test for each conflict between the tasks of a log: the disk holds up the first task, and the second one must wait.
+
+use std::rc::Rc;
+use std::time::Duration;
+
+use crate::common::*;
+use flowstone_runtime::sim::{Control, DiskFaults, MachineId};
+use flowstone_runtime::{deadline, now, sleep, spawn, wall_clock};
+use flowstone_store::{Compaction, Durability, Log, LogConfig, LogDir, Store, StoreConfig};
+use flowstone_types::{Offset, Uuid};
+
+const STALL: Duration = Duration::from_mins(1);
+const SEGMENT_BYTES: usize = 20_000;
+
+/// A compacted log with two sealed segments, which are not in memory.
+#[derive(Clone)]
+struct Node {
+    store: Store,
+    log: Log,
+    ear: Rc<Ear>,
+    /// `None` if the disk holds up nothing.
+    disk: Option<(Control, MachineId)>,
+}
+
+/// `second` ends after `first` on a healthy disk, and does not end while the disk holds up `first`.
+fn check(
+    first: impl AsyncFn(&Node) + Copy + 'static,
+    second: impl AsyncFn(&Node) + Copy + 'static,
+) {
+    for is_slow in [false, true] {
+        live_in(1, move |control, machine| async move {
+            let (dir, node) = Node::start(None).await;
+            for _ in 0..7 {
+                node.write(6_000).await;
+            }
+            node.store.shutdown().await.unwrap();
+            dir.close(-1).await.unwrap();
+            let (_, node) = Node::start(is_slow.then_some((control, machine))).await;
+            first(&node).await;
+            let has_waited = deadline(now().after(STALL / 2), second(&node)).await.is_none();
+            assert_eq!(has_waited, is_slow, "whether the second task waits");
+        });
+    }
+}
+
+impl Node {
+    async fn start(disk: Option<(Control, MachineId)>) -> (LogDir, Self) {
+        let one = LogDir::open("/one", Uuid(1)).await.unwrap();
+        let dirs = vec![one.clone(), LogDir::open("/two", Uuid(2)).await.unwrap()];
+        let config = StoreConfig::new(dirs);
+        let store = Store::new(StoreConfig { journal_bytes: 2 << 20, dirs_for_new: 1, ..config });
+        let (segment_bytes, compaction) = (SEGMENT_BYTES as u32, Some(Compaction::default()));
+        let config = LogConfig { segment_bytes, compaction, ..LogConfig::default() };
+        let (log, ear) = open(&store, config).await;
+        log.set_high_watermark(log.log_end());
+        (one, Self { store, log, ear, disk })
+    }
+
+    /// Starts a task, and gives it a second.
+    async fn begin(&self, task: impl AsyncFn(&Self) + 'static) {
+        let node = self.clone();
+        spawn(async move { task(&node).await });
+        sleep(Duration::from_secs(1)).await;
+    }
+
+    /// The same, and the disk holds up the task's first operation.
+    async fn stall(&self, task: impl AsyncFn(&Self) + 'static) {
+        let set = |stuck| {
+            if let Some((control, machine)) = &self.disk {
+                let faults = DiskFaults { stuck, stuck_for: STALL, ..DiskFaults::default() };
+                control.set_disk_faults(*machine, faults);
+            }
+        };
+        set(1.0);
+        self.begin(task).await;
+        set(0.0);
+    }
+
+    fn hang(&self, path: &str) {
+        if let Some((control, machine)) = &self.disk {
+            control.hang(*machine, path);
+        }
+    }
+
+    /// The truncation of another log empties the journal, which writes and flushes this log outside of a commit.
+    async fn stall_journal(&self, is_written: bool) {
+        let (other, ear) = open_at(&self.store, "other", 0, LogConfig::default()).await;
+        for end in 1..=30 {
+            append(&other, batch(0, if end < 30 { 10 } else { 600_000 }));
+            ear.until_durable(end).await;
+            sleep(Duration::from_millis(100)).await;
+        }
+        self.write(10).await;
+        if is_written {
+            self.write_as(Durability::Written).await;
+        }
+        self.stall(async move |_| other.truncate(Offset(1)).await.unwrap()).await;
+    }
+
+    async fn write(&self, bytes: usize) {
+        let last = append(&self.log, batch(0, bytes)).last_offset;
+        self.ear.until_durable(last.0 + 1).await;
+    }
+
+    async fn write_as(&self, durability: Durability) {
+        self.log.reconfigure(LogConfig { durability, ..*self.log.config() }.into());
+        self.write(10).await;
+    }
+
+    async fn commit(&self) {
+        self.write(10).await;
+    }
+
+    async fn read(&self) {
+        self.log.read(Offset(0), Offset(1), 1, true).await.unwrap();
+    }
+
+    async fn truncate(&self) {
+        self.log.truncate(Offset(6)).await.unwrap();
+    }
+
+    async fn retain(&self) {
+        self.store.retain(wall_clock()).await;
+    }
+
+    async fn clean(&self) {
+        self.store.clean(wall_clock()).await;
+    }
+
+    async fn begin_move(&self) {
+        self.log.move_to(Uuid(2)).await.unwrap();
+    }
+
+    async fn delete(&self) {
+        self.store.delete(self.log.clone()).await.unwrap();
+    }
+}
+
+#[test]
+fn a_commit_waits_for_a_commit() {
+    check(async |it| it.stall(Node::commit).await, Node::commit);
+}
+
+#[test]
+fn a_write_waits_for_a_write() {
+    check(
+        async |it| it.stall_journal(false).await,
+        async |it| it.write_as(Durability::Written).await,
+    );
+}
+
+#[test]
+fn a_flush_waits_for_a_flush() {
+    check(
+        async |it| it.stall_journal(true).await,
+        async |it| it.write_as(Durability::Flushed).await,
+    );
+}
+
+#[test]
+fn a_deletion_waits_for_a_commit() {
+    check(async |it| it.stall(Node::commit).await, Node::delete);
+}
+
+#[test]
+fn a_deletion_waits_for_a_write() {
+    check(async |it| it.stall_journal(false).await, Node::delete);
+}
+
+#[test]
+fn a_deletion_waits_for_a_flush() {
+    check(async |it| it.stall_journal(true).await, Node::delete);
+}
+
+#[test]
+fn a_deletion_waits_for_a_truncation() {
+    check(async |it| it.stall(Node::truncate).await, Node::delete);
+}
+
+#[test]
+fn a_deletion_waits_for_a_pass() {
+    check(async |it| it.stall(Node::clean).await, Node::delete);
+}
+
+#[test]
+fn a_deletion_waits_for_a_move() {
+    check(async |it| it.stall(Node::begin_move).await, Node::delete);
+}
+
+#[test]
+fn a_deletion_waits_for_the_indexes_of_a_segment() {
+    check(
+        async |it| {
+            it.hang(".timeindex");
+            it.write(SEGMENT_BYTES).await;
+        },
+        Node::delete,
+    );
+}
+
+#[test]
+fn a_truncation_waits_for_retention() {
+    check(async |it| it.stall(Node::retain).await, Node::truncate);
+}
+
+#[test]
+fn a_truncation_waits_for_a_reader() {
+    check(async |it| it.stall(Node::read).await, Node::truncate);
+}
+
+#[test]
+fn a_truncation_waits_for_a_step_of_a_pass() {
+    check(
+        async |it| {
+            it.hang(".index.cleaned");
+            it.begin(Node::clean).await;
+        },
+        Node::truncate,
+    );
+}
+
+#[test]
+fn a_swap_waits_for_a_reader() {
+    check(async |it| it.stall(Node::read).await, Node::clean);
+}
+
+#[test]
+fn a_swap_waits_for_retention() {
+    check(async |it| it.stall(Node::retain).await, Node::clean);
+}
+
+#[test]
+fn a_move_waits_for_a_pass() {
+    check(async |it| it.stall(Node::clean).await, Node::begin_move);
+}
+
+#[test]
+fn segments_are_stored_one_after_the_other() {
+    live_in(1, |_, _| async {
+        let (_, node) = Node::start(None).await;
+        for number in 0..20 {
+            append(&node.log, batch(number, SEGMENT_BYTES));
+        }
+        node.store.shutdown().await.unwrap();
+        let (_, node) = Node::start(None).await;
+        assert_eq!(numbers(&read_all(&node.log, 1 << 20).await), Vec::from_iter(0..20));
+    });
+}

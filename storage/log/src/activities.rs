@@ -1,0 +1,132 @@
+//! Which tasks of one log exclude each other.
+//!
+//! A task asks for an activity, waits until it may begin, and ends it. A new kind of task needs a variant and its rows in
+//! `CONFLICTS`. A task that runs one activity inside of another adds that to the test for deadlocks.
+
+use Activity::{
+    Close, Commit, Exclusive, Flush, Move, Pass, PassStep, Read, Retention, Store, Suspend, Swap,
+    Write,
+};
+
+/// What a task does with a log.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Activity {
+    /// Makes waiting batches durable, in a group commit.
+    Commit,
+    /// Writes to the active segment.
+    Write,
+    /// Flushes the active segment.
+    Flush,
+    /// Stores the indexes and the producer snapshot of sealed segments.
+    Store,
+    /// Reads files, and rebuilds damaged indexes.
+    Read,
+    /// Chooses or removes expired segments.
+    Retention,
+    /// Compacts the log. A pass gives up once it could not begin again.
+    Pass,
+    /// Stores a result of a pass.
+    PassStep,
+    /// Puts cleaned segments in the place of the old ones.
+    Swap,
+    /// Copies the log to another log directory.
+    Move,
+    /// Holds back new work, for a truncation, the switch of a move, or closing. Earlier batches are still written.
+    Suspend,
+    /// Cuts, replaces or gives up the files of a suspended log.
+    Exclusive,
+    /// Closes the log.
+    Close,
+}
+
+const COUNT: usize = Close as usize + 1;
+
+/// The activities of a row never run at once. The right one has priority: while it waits, the left one does not begin.
+const CONFLICTS: &[(Activity, Activity)] = &[
+    (Commit, Commit),     // Batches are built and acknowledged in the order of the log.
+    (Write, Write),       // Two writes may share a page.
+    (Flush, Flush),       // Of two flushes, the kernel reports an error to only one (fsyncgate).
+    (Store, Store),       // A producer snapshot proves that all earlier segments are stored.
+    (Suspend, Suspend),   // Each decides from the segments that it finds.
+    (Commit, Suspend),    // A commit would give the journal batches for files that change.
+    (Retention, Suspend), // A name could belong to another segment or topic by then.
+    (PassStep, Suspend),  // The pass has checked that its records are still there.
+    (Write, Exclusive),   // A late write would reach a file that was cut, copied or renamed.
+    (Flush, Exclusive),   // A late flush would set a wrong recovery point.
+    (Store, Exclusive),   // Late indexes would describe other batches.
+    (Read, Exclusive),    // A reader relies on positions in the files.
+    (Read, Swap),         // A cleaned segment has other positions.
+    (Retention, Swap),    // Both remove segments.
+    (Pass, Move),         // A copy continues where its file of the same name ends.
+    (Close, Pass),        // The directory may belong to the next topic of this name afterwards.
+    (Close, Move),        // A move removes its future directory first.
+];
+
+/// For each activity, the bits of [`Activities::present`] that keep it from beginning.
+const BLOCKERS: [u32; COUNT] = {
+    let (mut blockers, mut row) = ([0; COUNT], 0);
+    while row < CONFLICTS.len() {
+        let (left, right) = (CONFLICTS[row].0 as usize, CONFLICTS[row].1 as usize);
+        blockers[right] |= 1 << left;
+        if left != right {
+            blockers[left] |= (1 << right) | (1 << (COUNT + right));
+        }
+        row += 1;
+    }
+    blockers
+};
+
+/// The activities of one log.
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+pub struct Activities {
+    /// How many tasks run each activity, and then how many wait for each.
+    counts: [u32; 2 * COUNT],
+    /// One bit for each count that is not zero.
+    present: u32,
+}
+
+impl Activities {
+    /// Whether no conflicting activity runs, or waits with priority.
+    #[inline]
+    pub fn may_begin(&self, activity: Activity) -> bool {
+        self.present & BLOCKERS[activity as usize] == 0
+    }
+
+    /// Whether a task runs this activity, or waits for it.
+    #[inline]
+    pub const fn has(&self, activity: Activity) -> bool {
+        self.counts[activity as usize] + self.counts[COUNT + activity as usize] > 0
+    }
+
+    /// A task begins to wait.
+    pub fn ask(&mut self, activity: Activity) {
+        self.count(COUNT + activity as usize, 1);
+    }
+
+    /// A task waits no longer.
+    pub fn withdraw(&mut self, activity: Activity) {
+        self.count(COUNT + activity as usize, -1);
+    }
+
+    /// A task begins to run.
+    #[inline]
+    pub fn begin(&mut self, activity: Activity) {
+        assert!(self.may_begin(activity), "{activity:?} conflicts with {self:?}");
+        self.count(activity as usize, 1);
+    }
+
+    /// A task has run.
+    #[inline]
+    pub fn end(&mut self, activity: Activity) {
+        self.count(activity as usize, -1);
+    }
+
+    #[inline]
+    fn count(&mut self, at: usize, change: i32) {
+        self.counts[at] = self.counts[at].checked_add_signed(change).expect("it has begun");
+        self.present = (self.present & !(1 << at)) | (u32::from(self.counts[at] > 0) << at);
+    }
+}
+
+#[cfg(test)]
+mod tests;
