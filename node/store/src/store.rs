@@ -20,7 +20,6 @@ use crate::journal::Journal;
 use crate::log::{Inner, Log};
 use crate::lru::Lru;
 use crate::tails::Tails;
-use crate::tick::Ages;
 
 /// The storage of one shard. Clones are the same store.
 #[derive(Clone)]
@@ -53,7 +52,6 @@ pub(crate) struct Shard {
     /// Bytes that tails let go so far.
     pub let_go: Cell<u64>,
     pub next_id: Cell<u64>,
-    pub ages: Ages,
     /// `producer.id.expiration.ms`.
     pub producer_expiration_ms: Cell<i64>,
     /// Shutting down: nothing is begun any more.
@@ -103,7 +101,6 @@ impl Store {
             tails: RefCell::new(Tails::new(config.memory_bytes / 4 * 3)),
             let_go: Cell::new(0),
             next_id: Cell::new(0),
-            ages: Ages::default(),
             producer_expiration_ms: Cell::new(config.producer_expiration_ms),
             closed: Cell::new(false),
             config,

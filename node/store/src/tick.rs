@@ -1,10 +1,8 @@
 //! What is done now and then: retention, compaction, late flushes, checkpoints, removal of what was given up.
 //!
 //! Each log directory has its own housekeeping: one whose disk hangs holds up no other. When something is
-//! due again goes by the monotonic clock. Only the age of records goes by the wall
-//! clock, and a jump of that ahead counts once it has lasted ([`Ages`]).
+//! due again goes by the monotonic clock.
 
-use std::cell::Cell;
 use std::io::ErrorKind;
 use std::rc::Rc;
 use std::time::Duration;
@@ -23,47 +21,6 @@ use crate::store::Store;
 const DISK_PATIENCE: Duration = Duration::from_secs(10);
 /// How long until what could not be removed is tried again.
 const REMOVE_RETRY: Duration = Duration::from_mins(1);
-/// How far the wall clock may run ahead of the monotonic one from tick to tick, and be believed at once.
-const JUMP_MS_MIN: i64 = 60_000;
-/// How long it must stay ahead after a larger jump before records are deleted by it: time enough for NTP
-/// or an operator to put it right.
-const JUMP_LASTS: Duration = Duration::from_hours(1);
-
-/// The time that retention uses: the wall clock, except after a jump ahead.
-///
-/// A clock that is set back makes records younger, which deletes nothing. One that jumps ahead by hours
-/// would make retention delete new records, so the new time counts only after a while.
-#[derive(Default)]
-pub(crate) struct Ages {
-    /// The wall clock less the monotonic one, in ms, as believed.
-    offset: Cell<Option<i64>>,
-    /// Since when the wall clock is further ahead.
-    ahead_since: Cell<Option<Instant>>,
-}
-
-impl Ages {
-    /// What the time is, when the clocks say this.
-    fn time(&self, wall: Timestamp, now: Instant) -> Timestamp {
-        let monotonic = i64::try_from(now.0 / 1_000_000).unwrap_or(i64::MAX);
-        let offset = wall.0.saturating_sub(monotonic);
-        let believed = self.offset.get().unwrap_or(offset);
-        let jumped = offset.saturating_sub(believed) > JUMP_MS_MIN;
-        if jumped {
-            let since = self.ahead_since.get().unwrap_or(now);
-            self.ahead_since.set(Some(since));
-            if now.since(since) < JUMP_LASTS {
-                return Timestamp(monotonic.saturating_add(believed));
-            }
-            warn!(
-                ms = offset - believed,
-                "the system clock jumped ahead an hour ago and was not set back: retention uses the new time"
-            );
-        }
-        self.ahead_since.set(None);
-        self.offset.set(Some(offset));
-        wall
-    }
-}
 
 /// So many milliseconds; none for a negative number.
 pub(crate) fn millis(ms: i64) -> Duration {
@@ -71,11 +28,10 @@ pub(crate) fn millis(ms: i64) -> Duration {
 }
 
 impl Store {
-    /// Does what is due; the shard calls it about once a second. `wall` is the wall clock. Returns when it is
+    /// Does what is due; the shard calls it about once a second. `time` is [`flowstone_runtime::guarded_clock`]. Returns when it is
     /// done, where no disk hangs.
-    pub async fn tick(&self, wall: Timestamp) {
+    pub async fn tick(&self, time: Timestamp) {
         let (shard, began) = (self.shard(), now());
-        let time = shard.ages.time(wall, began);
         for at in 0..shard.config.dirs.len() {
             shard.follow_dir(at);
         }
@@ -182,32 +138,5 @@ fn flush_if_late(log: &Rc<Inner>, now: Instant) {
         state.unflushed.is_due = true;
         drop(state);
         log.queue();
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_jump_ahead_counts_once_it_has_lasted_and_one_back_at_once() {
-        const HOUR_MS: i64 = 3_600_000;
-        let ages = Ages::default();
-        let start = Instant(7_000_000_000);
-        // Hours after the start by the monotonic clock, hours that the wall clock shows, hours believed.
-        for (after, shown, believed) in [
-            (0, 500, 500),
-            (1, 501, 501),
-            (2, 526, 502), // A day ahead,
-            (2, 502, 502), // and put right.
-            (3, 527, 503),
-            (4, 528, 528), // It stays so.
-            (5, 505, 505),
-            (6, 506, 506),
-        ] {
-            let now = start.after(millis(after * HOUR_MS));
-            let time = ages.time(Timestamp(shown * HOUR_MS), now);
-            assert_eq!(time, Timestamp(believed * HOUR_MS), "{after} {shown}");
-        }
     }
 }

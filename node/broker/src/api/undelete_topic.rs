@@ -5,7 +5,7 @@ use crate::quotas::mutations::decide_within;
 use crate::shard::Shard;
 use flowstone_base::refusal::Refusal;
 use flowstone_controller::{Confirmation, CreatedTopic, Decision, undelete_topic};
-use flowstone_runtime::wall_clock;
+use flowstone_runtime::guarded_clock;
 use flowstone_security::permissions::Permissions;
 use flowstone_types::{AclOperation, AclResource, NodeId, Timestamp};
 use flowstone_wire::messages::CreateTopicsRequest;
@@ -40,7 +40,7 @@ pub async fn undelete(
         confirmed: field.brokers.into_iter().map(confirmation).collect(),
     };
     let decided = decide_within(shard, client, SINCE_VERSION, move |image, allowance| {
-        Decision::of(undelete_topic(image, &request, wall_clock(), validate_only, allowance))
+        Decision::of(undelete_topic(image, &request, guarded_clock(), validate_only, allowance))
     });
     let created = decided.await??;
     if !validate_only {

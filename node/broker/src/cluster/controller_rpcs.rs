@@ -18,7 +18,7 @@ use flowstone_controller::{
 };
 use flowstone_metadata::records::{BrokerEndpoint, BrokerFeature};
 use flowstone_quorum::MetadataQuorum;
-use flowstone_runtime::{now, wall_clock};
+use flowstone_runtime::{guarded_clock, now};
 use flowstone_schema::Request;
 use flowstone_types::{LeaderEpoch, NodeId, Offset, PartitionId, Uuid};
 use flowstone_wire::ErrorCode;
@@ -287,7 +287,8 @@ impl ToController for AssignReplicasToDirsRequest {
             if !assignments.is_empty() {
                 return active.assign_to_directories(broker, epoch, &assignments);
             }
-            let ended = end_kept(active.image(), (broker, epoch), expired, released, wall_clock());
+            let ended =
+                end_kept(active.image(), (broker, epoch), expired, released, guarded_clock());
             Ok(ended?.map(|()| Vec::new()))
         };
         match decide(shard.cluster.quorum.replica(), assign).await {

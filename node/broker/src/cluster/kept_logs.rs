@@ -13,7 +13,7 @@ use flowstone_metadata::Image;
 use flowstone_metadata::kept::KeptTopic;
 use flowstone_replicas::replicas::is_assigned;
 use flowstone_runtime::local::Semaphore;
-use flowstone_runtime::{sleep, spawn, wall_clock};
+use flowstone_runtime::{guarded_clock, sleep, spawn};
 use flowstone_store::{LogDir, missing_bytes};
 use flowstone_types::{NodeId, Uuid};
 use flowstone_wire::undelete::{Deleted, DeletedLog, DeletedTopic};
@@ -90,7 +90,7 @@ async fn remove_ended(shard: &Shard, dir: &LogDir) {
 
 /// `removing` has one semaphore for each log directory, which is taken while kept logs are removed there.
 async fn ask_to_end(shard: &Rc<Shard>, removing: &[Semaphore]) {
-    let (node, image, now) = (&shard.node, shard.view.image(), wall_clock());
+    let (node, image, now) = (&shard.node, shard.view.image(), guarded_clock());
     let expired = image.kept.all().filter(|kept| kept_until(&image, kept) <= now);
     let expired_topics: Vec<Uuid> = expired.map(|kept| kept.topic.id).collect();
     let mut released_topics = Vec::new();
@@ -131,7 +131,7 @@ async fn ask_to_end(shard: &Rc<Shard>, removing: &[Semaphore]) {
 
 /// The kept topics with this name, or all for an empty name, with this broker's logs of them.
 pub async fn report(shard: &Rc<Shard>, name: &str) -> Deleted {
-    let (image, now) = (shard.view.image(), wall_clock());
+    let (image, now) = (shard.view.image(), guarded_clock());
     let named = image.kept.all().filter(|kept| name.is_empty() || *kept.topic.name == *name);
     let named: Vec<_> = named.filter(|kept| now < kept_until(&image, kept)).collect();
     let ids: Vec<Uuid> = named.iter().map(|kept| kept.topic.id).collect();

@@ -4,7 +4,7 @@ use super::controller_calls::decide;
 use crate::shard::Shard;
 use flowstone_base::life::Stage;
 use flowstone_controller::sweep_delegation_tokens;
-use flowstone_runtime::{sleep, spawn, wall_clock};
+use flowstone_runtime::{guarded_clock, sleep, spawn};
 use flowstone_security::delegation::Delegation;
 use std::rc::Rc;
 
@@ -18,7 +18,7 @@ pub fn start(shard: &Rc<Shard>) {
     spawn(async move {
         while shard.life.stage() < Stage::Stopping {
             // The decision fails on a controller that is not the active one.
-            let swept = decide(&shard, |image, _| sweep_delegation_tokens(image, wall_clock()));
+            let swept = decide(&shard, |image, _| sweep_delegation_tokens(image, guarded_clock()));
             if !matches!(swept.await, Ok(true)) {
                 sleep(delegation.sweep).await;
             }

@@ -9,7 +9,7 @@ use flowstone_coordinators::{
 };
 use flowstone_metadata::features::{CONSUMER_GROUPS, STREAMS_GROUPS};
 use flowstone_metadata::{ConfigResource, Image, ResourceKind};
-use flowstone_types::{NodeId, Offset, PartitionId, Uuid};
+use flowstone_types::{NodeId, Offset, PartitionId, Timestamp, Uuid};
 use std::rc::Rc;
 use std::sync::Arc;
 
@@ -50,6 +50,10 @@ impl Cluster for GroupCluster {
         let replicas =
             self.image.topics.partition(partition).into_iter().flat_map(|it| it.replicas.iter());
         replicas.filter_map(|id| self.image.brokers.get(id)?.rack.as_deref()).collect()
+    }
+
+    fn guarded_time(&self) -> Option<Timestamp> {
+        Some(flowstone_runtime::guarded_clock())
     }
 
     fn topics_version(&self) -> i64 {

@@ -250,7 +250,11 @@ impl Core for Transactions {
                 records, "skipped records of {TRANSACTION_STATE} with an unknown version"
             );
         }
-        shell.with_turn(|turn| loading.finish(end, turn))
+        shell.with_turn(|turn| {
+            // The ages of the loaded ids become deadlines.
+            turn.now.wall = flowstone_runtime::guarded_clock();
+            loading.finish(end, turn)
+        })
     }
 
     fn log_loaded(&self, partition: i32, took: Duration) {

@@ -23,8 +23,8 @@ use flowstone_config::Config;
 use flowstone_quorum::MetadataQuorum;
 use flowstone_replicas::store_room::StoreRoom;
 use flowstone_runtime::{
-    Mailbox, Mailer, hangups, mailbox, now, open_files_max, shard_count, sleep, spawn, termination,
-    wall_clock,
+    Mailbox, Mailer, guarded_clock, hangups, mailbox, now, open_files_max, shard_count, sleep,
+    spawn, termination,
 };
 use flowstone_security::audit::Way;
 use flowstone_security::audit::writer::Writer;
@@ -420,7 +420,7 @@ fn run_tasks(shard: &Rc<Shard>) {
             shard.security.audit.turns(); // Each fetch then looks its partitions up again, and so is in the log.
             // Each has a task of its own, so that a hanging disk does not delay the others.
             let keeping = Rc::clone(&shard);
-            spawn(async move { keeping.store.tick(wall_clock()).await });
+            spawn(async move { keeping.store.tick(guarded_clock()).await });
             let opening = Rc::clone(&shard);
             spawn(async move { image_changes::retry_offline(&opening).await });
             replica_dirs::tell(&shard);

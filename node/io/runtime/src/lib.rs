@@ -41,6 +41,7 @@ macro_rules! each {
 }
 
 mod file;
+mod guarded_clock;
 mod launch;
 pub mod local;
 mod mail;
@@ -54,6 +55,7 @@ mod yielder;
 pub mod sim;
 
 pub use file::{DirEntry, File, OpenOptions, Space, fs};
+pub use guarded_clock::guarded_clock;
 pub use launch::{Host, Limits, Plan, ProbeError, Topology, launch, probe};
 pub use mail::{Mailbox, Mailer, mailbox};
 pub use memory::{

@@ -32,8 +32,6 @@ pub(crate) struct Cleanup {
     /// Offsets committed before this write belong to topics that this coordinator knows, or to deleted ones.
     /// The topic of a later offset may still be unknown here.
     topics_known: WriteId,
-    /// The time of the last check of ages.
-    clocks: Now,
     pass: Option<Pass>,
     /// The missing tombstones of groups that a classic record has ended. Without them,
     /// such a group returns once compaction has removed the classic record.
@@ -65,7 +63,6 @@ impl Cleanup {
             due: now.clock.after(interval),
             topic_deleted: true,
             topics_known: next,
-            clocks: now,
             pass: None,
             leftovers: BTreeMap::new(),
         }
@@ -82,30 +79,18 @@ impl Cleanup {
     }
 
     /// The pass in progress, or a new one if it is due.
-    fn take_pass(&mut self, now: Now, interval: Duration) -> Option<Pass> {
+    fn take_pass(&mut self, now: Now, cluster: &dyn Cluster, interval: Duration) -> Option<Pass> {
         if let Some(pass) = self.pass.take() {
             return Some(pass);
         }
         let topic_deleted = core::mem::take(&mut self.topic_deleted);
-        let ages_at = (self.due <= now.clock && !self.wall_clock_jumped(now)).then_some(now.wall);
+        let ages_at = (self.due <= now.clock).then(|| cluster.guarded_time().unwrap_or(now.wall));
         if self.due <= now.clock {
             self.due = now.clock.after(interval);
         }
         (topic_deleted || ages_at.is_some()).then_some(Pass { ages_at, at: None })
     }
-
-    /// Whether the wall clock has advanced much more than the monotonic clock since the last check. Somebody
-    /// may have set it wrongly, and offsets removed now would be lost. So ages are only judged at the next
-    /// check.
-    fn wall_clock_jumped(&mut self, now: Now) -> bool {
-        let before = core::mem::replace(&mut self.clocks, now);
-        let passed = i64::try_from(now.clock.since(before.clock).as_millis()).unwrap_or(i64::MAX);
-        now.wall.0.saturating_sub(before.wall.0).saturating_sub(passed) > CLOCK_JUMP_MS_MAX
-    }
 }
-
-/// No clock drifts or is corrected by more than this between two checks.
-const CLOCK_JUMP_MS_MAX: i64 = 60_000;
 
 /// What one write removes.
 #[derive(Default)]
@@ -144,7 +129,7 @@ impl Groups {
     /// Runs one step of the clean-up, if one is due.
     pub(crate) fn cleanup(&mut self, now: Now, cluster: &dyn Cluster, effects: &mut Vec<Effect>) {
         let interval = self.config.cleanup_interval();
-        let Some(mut pass) = self.cleanup.take_pass(now, interval) else { return };
+        let Some(mut pass) = self.cleanup.take_pass(now, cluster, interval) else { return };
         if pass.at.is_none() {
             self.write_leftovers(now, effects);
         }

@@ -4,7 +4,7 @@ use crate::request::Text;
 use crate::share::ShareConfig;
 use crate::streams::StreamsConfig;
 use alloc::vec::Vec;
-use flowstone_types::{NodeId, PartitionId, Uuid};
+use flowstone_types::{NodeId, PartitionId, Timestamp, Uuid};
 
 /// The topics, brokers and group configs of the cluster.
 pub trait Cluster {
@@ -21,6 +21,11 @@ pub trait Cluster {
 
     /// The topic with this id, if it is deleted and can be undeleted.
     fn kept_topic(&self, _id: Uuid) -> Option<Topic> {
+        None
+    }
+
+    /// The time by which offsets expire, if the wall clock may be wrong.
+    fn guarded_time(&self) -> Option<Timestamp> {
         None
     }
 

@@ -10,7 +10,8 @@ use flowstone_audit::{End, FileName, Recorder, TAIL_BYTES, Torn};
 use flowstone_config::Config;
 use flowstone_runtime::local::{Receiver, Sender, oneshot};
 use flowstone_runtime::{
-    Buffer, File, Mailbox, OpenOptions, deadline, fs, now, sleep, spawn, wall_clock, yield_now,
+    Buffer, File, Mailbox, OpenOptions, deadline, fs, guarded_clock, now, sleep, spawn, wall_clock,
+    yield_now,
 };
 use flowstone_types::{Instant, Timestamp};
 use std::cell::Cell;
@@ -280,7 +281,7 @@ impl Writer {
         let (entries, space) = (fs::read_dir(&self.dir).await?, fs::space(&self.dir).await?);
         let found = entries.iter().filter_map(|entry| Some((entry.name.parse().ok()?, entry)));
         let found: BTreeMap<FileName, _> = found.collect();
-        let recent_since = wall_clock().0.saturating_sub(self.min_retention_ms);
+        let recent_since = guarded_clock().0.saturating_sub(self.min_retention_ms);
         let mut free = space.usable;
         for (count, name) in self.files[..surplus].iter().enumerate() {
             let Some(entry) = found.get(name) else { continue };

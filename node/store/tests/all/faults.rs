@@ -10,7 +10,7 @@ use std::time::Duration;
 use crate::common::*;
 use flowstone_batch::Origin;
 use flowstone_runtime::sim::{DiskOperation, Image, World};
-use flowstone_runtime::{now, sleep, wall_clock};
+use flowstone_runtime::{guarded_clock, now, sleep, wall_clock};
 use flowstone_store::{AppendError, Log, LogConfig, LogDir, LogState, ReadError, Store};
 use flowstone_types::{LeaderEpoch, Offset, Timestamp, Uuid};
 
@@ -160,7 +160,7 @@ fn written(cleanly: bool) -> Image {
                 ear.until_durable(number + 1).await;
             }
         }
-        store.tick(wall_clock()).await;
+        store.tick(guarded_clock()).await;
         if cleanly {
             store.shutdown().await.unwrap();
             dir.close(-1).await.unwrap();
@@ -243,7 +243,7 @@ async fn look() -> Outcome {
             next = next.plus(1);
         }
         let start = log.log_start();
-        store.tick(wall_clock()).await;
+        store.tick(guarded_clock()).await;
         if log.log_start() > start {
             outcome = outcome.max(Outcome::Less);
         }
@@ -358,7 +358,7 @@ fn s6_no_jump_of_the_wall_clock_loses_or_stops_anything() {
                 append(&log, batch(number, 300));
                 ear.until_durable(number as i64 + 1).await;
                 sleep(Duration::from_millis(100)).await;
-                store.tick(wall_clock()).await;
+                store.tick(guarded_clock()).await;
                 let took = now().since(before);
                 assert!(took < Duration::from_secs(2), "{took:?}: a timer followed the wall clock");
             }
@@ -370,7 +370,7 @@ fn s6_no_jump_of_the_wall_clock_loses_or_stops_anything() {
             // The next start is in the past of what it finds.
             let (_, store) = self::store().await;
             let (log, _) = open_at(&store, "topic", 0, kept).await;
-            store.tick(wall_clock()).await;
+            store.tick(guarded_clock()).await;
             assert_eq!(numbers(&read_all(&log, 1 << 20).await), (0..200).collect::<Vec<_>>());
         });
     }

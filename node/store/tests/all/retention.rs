@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use crate::common::*;
 use flowstone_runtime::sim::{Control, DiskFaults};
-use flowstone_runtime::{fs, now, random_u64, sleep, spawn, wall_clock};
+use flowstone_runtime::{fs, guarded_clock, now, random_u64, sleep, spawn, wall_clock};
 use flowstone_store::{Durability, Log, LogConfig, LogDir, ReadError, Store, StoreConfig};
 use flowstone_types::{Offset, Timestamp, Uuid};
 
@@ -49,7 +49,7 @@ fn expired_records_of_a_quiet_topic_go() {
                     trickle(&log, &ear, 40, 2 * HOUR_MS).await;
                     let journaled = store.usage().commits.journaled;
                     assert!(durability != Durability::Flushed || journaled > 10, "{journaled}");
-                    store.tick(wall_clock()).await;
+                    store.tick(guarded_clock()).await;
                     assert_eq!((log.log_start(), log.size()), (Offset(40), 0), "{config:?}");
                     // And it goes on from there, over a clean stop.
                     trickle(&log, &ear, 1, 0).await;
@@ -91,7 +91,7 @@ fn the_journal_keeps_no_copy_of_truncated_records() {
         assert_eq!(files_with_removed().await, 1);
         log.truncate(Offset(1)).await.unwrap();
         for _ in 0..5 {
-            store.tick(wall_clock()).await;
+            store.tick(guarded_clock()).await;
             sleep(Duration::from_secs(1)).await;
         }
         assert_eq!(files_with_removed().await, 0);
@@ -113,7 +113,7 @@ fn the_journal_keeps_no_copy_of_expired_records() {
         }
         assert_eq!(files_with_removed().await, 1);
         for _ in 0..70 {
-            store.tick(wall_clock()).await;
+            store.tick(guarded_clock()).await;
             sleep(Duration::from_secs(1)).await;
         }
         assert_eq!(files_with_removed().await, 0);
@@ -140,7 +140,7 @@ fn retention_does_not_wait_for_a_pause_of_the_producers() {
         for _ in 0..20 {
             sleep(Duration::from_millis(100)).await;
             let before = log.log_end();
-            store.tick(wall_clock()).await;
+            store.tick(guarded_clock()).await;
             assert!(log.log_start() >= before, "{} {before}", log.log_start());
         }
     });
@@ -184,7 +184,7 @@ fn what_retention_overtakes_is_out_of_range() {
             }
             sleep(Duration::from_millis(1)).await; // They look into indexes now.
             control.set_disk_faults(machine, DiskFaults::default());
-            store.tick(wall_clock()).await;
+            store.tick(guarded_clock()).await;
             assert!(log.log_start() > Offset::ZERO);
             sleep(Duration::from_secs(10)).await;
             assert_eq!(done.get(), readers);
@@ -203,7 +203,7 @@ fn retention_takes_nothing_of_the_next_topic_of_a_name() {
             let (old, ear) = open(&store, config.clone()).await;
             trickle(&old, &ear, 5, 2 * HOUR_MS).await;
             let (ticking, watched) = (store.clone(), old.clone());
-            spawn(async move { ticking.tick(wall_clock()).await });
+            spawn(async move { ticking.tick(guarded_clock()).await });
             while watched.log_start() == Offset(0) {
                 sleep(Duration::from_micros(100)).await;
             }
@@ -236,11 +236,11 @@ fn a_clock_that_is_set_back_stops_no_housekeeping() {
         .await;
         let config = LogConfig { retention_ms: HOUR_MS, ..LogConfig::default() };
         let (log, ear) = open(&store, config).await;
-        store.tick(wall_clock()).await;
+        store.tick(guarded_clock()).await;
         control.set_wall_clock_skew(machine, 0);
         trickle(&log, &ear, 40, 2 * HOUR_MS).await;
         sleep(Duration::from_mins(5)).await;
-        store.tick(wall_clock()).await;
+        store.tick(guarded_clock()).await;
         assert_eq!(log.log_start(), Offset(40));
         let files = |control: &Control| {
             let files = control.files(machine).into_keys();
@@ -248,7 +248,7 @@ fn a_clock_that_is_set_back_stops_no_housekeeping() {
         };
         assert!(files(&control) > 0);
         sleep(Duration::from_mins(1)).await;
-        store.tick(wall_clock()).await;
+        store.tick(guarded_clock()).await;
         assert_eq!(files(&control), 0, "file.delete.delay.ms has passed");
     });
 }
@@ -265,7 +265,7 @@ fn a_clock_that_is_set_back_delays_no_flush() {
         control.set_wall_clock_skew(machine, -HOUR_MS);
         let flushes = store.usage().commits.flushes;
         sleep(Duration::from_secs(5)).await;
-        store.tick(wall_clock()).await;
+        store.tick(guarded_clock()).await;
         sleep(Duration::from_secs(1)).await;
         assert_eq!(store.usage().commits.flushes, flushes + 1);
     });
@@ -282,12 +282,12 @@ fn a_clock_that_jumps_ahead_deletes_no_young_records() {
         for minute in 0..10 {
             let is_ahead = (3..7).contains(&minute);
             control.set_wall_clock_skew(machine, if is_ahead { 24 * HOUR_MS } else { 0 });
-            store.tick(wall_clock()).await;
+            store.tick(guarded_clock()).await;
             assert_eq!(log.log_start(), Offset(0), "minute {minute}");
             sleep(Duration::from_mins(1)).await;
         }
         sleep(Duration::from_secs(1)).await;
-        store.tick(wall_clock()).await;
+        store.tick(guarded_clock()).await;
         assert_eq!(log.log_start(), Offset(1), "an hour old");
     });
 }
@@ -345,7 +345,7 @@ fn a_disk_that_hangs_holds_up_no_other() {
                 assert!(read.bytes > 3_000);
             }
             assert!(now().since(began) < Duration::from_secs(1));
-            store.tick(wall_clock()).await;
+            store.tick(guarded_clock()).await;
             for (log, _) in &healthy {
                 assert!(log.size() < 130_000, "{} bytes, round {round}", log.size());
             }
@@ -364,10 +364,10 @@ fn producers_are_forgotten_after_the_time_that_is_set_now() {
         append(&log, batch_from(7, 0));
         ear.until_durable(1).await;
         sleep(Duration::from_millis(100)).await;
-        store.tick(wall_clock()).await;
+        store.tick(guarded_clock()).await;
         assert_eq!(log.producers().len(), 1);
         store.expire_producers_after(1);
-        store.tick(wall_clock()).await;
+        store.tick(guarded_clock()).await;
         assert_eq!(log.producers().len(), 0);
     });
 }

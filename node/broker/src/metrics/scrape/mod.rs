@@ -18,7 +18,7 @@ use flowstone_quotas::Figures as QuotaFigures;
 use flowstone_raft::QuorumDescription;
 use flowstone_replicas::traffic::Totals;
 use flowstone_runtime::{
-    Memory, Sent, Space, busy_nanos, memory, now, offload, pinned_bytes, wall_clock,
+    Memory, Sent, Space, busy_nanos, guarded_clock, memory, now, offload, pinned_bytes, wall_clock,
 };
 use flowstone_security::policy::decisions;
 use flowstone_store::{CleaningUsage, Usage};
@@ -242,7 +242,7 @@ impl OfShard {
                 .unwrap_or_default(),
             quotas: shard.quotas.paces.borrow().figures(now()),
             store: shard.store.usage(),
-            cleaning: shard.store.cleaning(wall_clock()),
+            cleaning: shard.store.cleaning(guarded_clock()),
             arriving_bytes: shard.connections.memory.arriving.used(),
             request_bytes: shard.connections.memory.requests.used(),
             response_bytes: shard.connections.memory.responses.used(),

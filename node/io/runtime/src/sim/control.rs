@@ -417,6 +417,7 @@ fn end(MachineId(machine): MachineId, powered: bool) {
         home.terminated = false;
         home.planned.clear();
         home.hanging.clear();
+        home.clock_guards.clear();
         home.paused_until = 0;
         home.watchers.clear();
         home.waiting_for_termination.clear();

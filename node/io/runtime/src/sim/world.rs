@@ -13,6 +13,7 @@ use super::moment::{Moment, Recording};
 use super::net::Net;
 use super::rng::Rng;
 use super::trace::{Kind, Trace};
+use crate::guarded_clock::ClockGuard;
 use bytes::Bytes;
 use flowstone_types::{Instant, Timestamp};
 use slab::Slab;
@@ -62,6 +63,8 @@ pub struct Machine {
     pub waiting_for_termination: Vec<Waker>,
     pub waiting_for_end: Vec<Waker>,
     pub wall_clock_skew_ms: i64,
+    /// By shard.
+    pub clock_guards: BTreeMap<usize, ClockGuard>,
     /// See `Control::pause`.
     pub paused_until: u64,
     /// See `Control::after_each_step`. By shard.
@@ -140,6 +143,7 @@ impl State {
             waiting_for_termination: Vec::new(),
             waiting_for_end: Vec::new(),
             wall_clock_skew_ms: 0,
+            clock_guards: BTreeMap::new(),
             paused_until: 0,
             watchers: Vec::new(),
             next_port: 32_768,
@@ -274,6 +278,14 @@ pub fn open_files_max() -> Option<u64> {
 pub fn wall_clock() -> Timestamp {
     let machine = here().machine;
     with(|state| state.wall_clock(machine))
+}
+
+/// Replaces what this shard has seen of the wall clock.
+pub fn replace_clock_guard(guard: ClockGuard) -> ClockGuard {
+    let at = here();
+    with(|state| {
+        state.machines[at.machine].clock_guards.insert(at.shard, guard).unwrap_or_default()
+    })
 }
 
 /// Random bytes, from the seed.

@@ -1,7 +1,7 @@
 //! The cluster as the tests' coordinator sees it.
 
 use flowstone_coordinators::{Cluster, GroupConfig, ShareConfig, StreamsConfig, Text, Topic};
-use flowstone_types::{NodeId, PartitionId, Uuid};
+use flowstone_types::{NodeId, PartitionId, Timestamp, Uuid};
 use std::collections::BTreeMap;
 
 #[derive(Clone, Default)]
@@ -11,6 +11,7 @@ pub struct Topics {
     deleted: Vec<(Text, Uuid)>,
     pub racks: BTreeMap<PartitionId, Vec<&'static str>>,
     pub version: i64,
+    pub guarded_time: Option<Timestamp>,
     pub group_config: GroupConfig,
     pub streams: StreamsConfig,
     pub outdated_broker: Option<NodeId>,
@@ -56,6 +57,10 @@ impl Cluster for Topics {
 
     fn racks(&self, partition: PartitionId) -> Vec<&str> {
         self.racks.get(&partition).cloned().unwrap_or_default()
+    }
+
+    fn guarded_time(&self) -> Option<Timestamp> {
+        self.guarded_time
     }
 
     fn topics_version(&self) -> i64 {

@@ -158,12 +158,14 @@ fn the_clean_up_goes_in_steps() {
 
 /// Somebody set the clock, perhaps wrongly: what is dropped now would be gone for good.
 #[test]
-fn a_wall_clock_that_jumps_ahead_drops_nothing_before_the_next_look() {
+fn a_wall_clock_that_jumps_ahead_drops_nothing_before_it_is_believed() {
     let mut c = Coordinator::new();
     c.commit(commit(GROUP, "t", 1));
     c.pass(CHECK);
+    c.cluster.guarded_time = Some(c.now().wall);
     c.wall_ahead_ms = 30 * DAY as i64;
-    c.pass(CHECK);
+    c.pass(3 * CHECK);
+    c.cluster.guarded_time = None;
     c.wall_ahead_ms = 0; // It was wrong.
     c.pass(DAY);
     assert_eq!(c.offset(GROUP, "t"), 1);

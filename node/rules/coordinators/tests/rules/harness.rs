@@ -101,7 +101,7 @@ impl Coordinator {
         self.perform(effects);
     }
 
-    fn now(&self) -> Now {
+    pub fn now(&self) -> Now {
         let Now { clock, wall } = now(self.now_ms);
         Now { clock, wall: Timestamp(wall.0 + self.wall_ahead_ms) }
     }

@@ -182,6 +182,23 @@ fn a_replica_that_lacks_records_only_follows() {
     });
 }
 
+#[test]
+fn a_clock_that_jumps_ahead_removes_no_kept_topic() {
+    Cluster::with(|cluster, _| async move {
+        prepare(&cluster).await;
+        delete(&cluster).await;
+        sleep(Duration::from_secs(2)).await;
+        cluster.control.keep_trace(usize::MAX);
+        for member in &cluster.members {
+            cluster.control.set_wall_clock_skew(member.machine, 30 * 86_400_000);
+        }
+        sleep(Duration::from_secs(4)).await;
+        assert!(cluster.control.trace().contains("the system clock jumped ahead"));
+        until_undeleted(&cluster, &[4, 5, 6]).await;
+        assert_eq!(offsets(&cluster).await, Some((2, 6)));
+    });
+}
+
 /// Broker 4 is down when the time ends.
 #[test]
 fn the_files_go_when_the_time_is_over() {
