@@ -566,6 +566,9 @@ impl Inner {
     pub fn queue(self: &Rc<Self>) {
         self.mark_changed();
         let mut state = self.state.borrow_mut();
+        if state.core.config().durability == Durability::Memory {
+            self.committer().report_soon(self, &mut state.group);
+        }
         let takes =
             matches!(state.health, Health::Online) && self.tasks.may_begin(Activity::Commit);
         if state.group.is_queued || !takes {

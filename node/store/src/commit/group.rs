@@ -5,6 +5,7 @@ use std::rc::Rc;
 use flowstone_log::Activity;
 use flowstone_log::journal::checksum;
 use flowstone_log::routing::Route;
+use flowstone_runtime::spawn;
 
 use super::{CommitStats, Committer};
 use crate::error::{Action, StorageError};
@@ -25,9 +26,22 @@ pub(crate) struct GroupPart {
     /// Bytes of the log in the running group.
     pub bytes: usize,
     guard: Option<Guard>,
+    is_report_due: bool,
 }
 
 impl Committer {
+    /// In memory mode, a batch is reported when its group begins. If another group is running, this reports it earlier. That takes
+    /// a task, because the watcher is the one that appends.
+    pub fn report_soon(&self, log: &Rc<Inner>, group: &mut GroupPart) {
+        if self.running_since().is_some() && !std::mem::replace(&mut group.is_report_due, true) {
+            let log = log.clone();
+            spawn(async move {
+                log.state.borrow_mut().group.is_report_due = false;
+                log.report();
+            });
+        }
+    }
+
     /// Commits a group with one write. What the journal does not take goes to the segments.
     pub(super) async fn through_journal(&self, logs: &[Rc<Inner>], files_at_once: usize) {
         let (mut pieces, mut direct) = (Vec::with_capacity(logs.len()), Vec::new());

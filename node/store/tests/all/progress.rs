@@ -137,3 +137,18 @@ fn a_full_disk_is_freed_while_all_records_are_in_the_active_segment() {
         });
     }
 }
+
+#[test]
+fn the_memory_mode_does_not_wait_for_the_disk() {
+    live_in(1, |control, machine| async move {
+        let (_dir, store) = eager().await;
+        let durability = flowstone_store::Durability::Memory;
+        let (log, ear) = open(&store, LogConfig { durability, ..LogConfig::default() }).await;
+        control.hang(machine, ".log");
+        for end in 1..=3 {
+            append(&log, batch(0, 100));
+            sleep(Duration::from_secs(1)).await;
+            assert_eq!(ear.durable.get(), end);
+        }
+    });
+}
