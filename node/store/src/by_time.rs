@@ -78,28 +78,50 @@ impl Log {
         &self,
         below: Offset,
     ) -> Result<Option<(Offset, Timestamp, LeaderEpoch)>, ReadError> {
-        let largest = {
-            let _reading = self.0.tasks.begin(Activity::Read).await;
-            self.despite_retention(async || self.largest_timestamp().await).await?
-        };
-        match largest {
-            Some(largest) => self.offset_for_timestamp(largest, below).await,
+        let _reading = self.0.tasks.begin(Activity::Read).await;
+        let look = async || match self.largest_timestamp().await? {
+            Some(largest) => self.find_timestamp(largest, below).await,
             None => Ok(None),
-        }
+        };
+        self.despite_retention(look).await
     }
 
+    /// A batch that compaction has emptied does not count, although it keeps its timestamp and its index entry.
     async fn largest_timestamp(&self) -> Result<Option<Timestamp>, ReadError> {
-        let mut from = self.log_start();
+        let (mut from, mut segments) = (Some(self.log_start()), Vec::new());
+        while let Some(located) = from.map(|from| self.0.state.borrow().core.locate(from)) {
+            let times = self.0.times_of(located).await?;
+            segments.extend(times.last().map(|last| (last, times.floor(last.timestamp), located)));
+            from = located.next;
+        }
+        segments.sort_by_key(|(last, ..)| last.timestamp);
         let mut largest = None;
-        loop {
-            let located = self.0.state.borrow().core.locate(from);
-            let last = self.0.times_of(located).await?.last().map(|last| last.timestamp);
-            largest = largest.max(last);
-            match located.next {
-                Some(next) => from = next,
-                None => return Ok(largest),
+        while let Some((last, before, located)) =
+            segments.pop_if(|it| Some(it.0.timestamp) > largest)
+        {
+            if !self.is_in_empty_batch(last.offset).await? {
+                return Ok(Some(last.timestamp));
+            }
+            // No batch before an index entry is later than that entry.
+            let from = if self.is_in_empty_batch(before).await? { located.base } else { before };
+            let (mut at, end) =
+                (from.max(self.log_start()), located.next.unwrap_or(self.log_end()));
+            while at < end {
+                let out = self.read_on(at, end).await?;
+                at = if out.bytes == 0 { end } else { out.next };
+                let bytes = out.joined();
+                let with_records = flowstone_batch::batches(&bytes)
+                    .map_while(Result::ok)
+                    .filter(|it| it.1.count > 0);
+                largest = largest.max(with_records.map(|it| it.1.max_timestamp).max());
             }
         }
+        Ok(largest)
+    }
+
+    async fn is_in_empty_batch(&self, offset: Offset) -> Result<bool, ReadError> {
+        let is_there = (self.log_start()..self.log_end()).contains(&offset);
+        Ok(is_there && self.read_on(offset, offset.plus(1)).await?.has_empty_batch)
     }
 }
 

@@ -13,8 +13,8 @@ use std::time::Duration;
 
 use flowstone_log::compaction::Checkpoint;
 use flowstone_log::{
-    Active, Durability, End, Epochs, FileKind, LogConfig, OffsetIndex, Opened, ProducerState,
-    Scanner, Sealed, Segment, TimeIndex, TransactionIndex, names, recovery,
+    AbortedTransaction, Active, Durability, End, Epochs, FileKind, LogConfig, OffsetIndex, Opened,
+    ProducerState, Scanner, Sealed, Segment, TimeIndex, TransactionIndex, names, recovery,
 };
 use flowstone_runtime::{Buffer, File, OpenOptions, PAGE_BYTES, fs, now, wall_clock};
 use flowstone_types::Offset;
@@ -48,6 +48,7 @@ pub(crate) struct Found<'a> {
     /// Everything below was on stable storage; `None` where no checkpoint says.
     pub recovery_point: Option<Offset>,
     pub start: Offset,
+    pub high_watermark: Offset,
     pub config: &'a Arc<LogConfig>,
 }
 
@@ -115,6 +116,7 @@ pub(crate) async fn load(found: &Found<'_>) -> Result<Loaded, StorageError> {
         producers: ProducerState::default(),
         sealed: Vec::new(),
         unstored: Vec::new(),
+        undecided: Vec::new(),
         dropped: Dropped::default(),
         scanned_bytes: 0,
         began: now(),
@@ -156,6 +158,7 @@ struct Loader<'a> {
     producers: ProducerState,
     sealed: Vec<Segment>,
     unstored: Vec<Sealed>,
+    undecided: Vec<AbortedTransaction>,
     dropped: Dropped,
     scanned_bytes: u64,
     began: flowstone_types::Instant,
@@ -172,7 +175,7 @@ impl Loader<'_> {
     }
 
     /// Has segments read again whose transaction index is damaged.
-    async fn check_aborted(&self, plan: &mut recovery::Plan) -> Result<(), StorageError> {
+    async fn check_aborted(&mut self, plan: &mut recovery::Plan) -> Result<(), StorageError> {
         for at in 0..plan.segments.len() {
             let next = plan.segments.get(at + 1).map(|next| next.base);
             let planned = &mut plan.segments[at];
@@ -180,7 +183,7 @@ impl Loader<'_> {
                 continue;
             }
             match transactions::load(self.found.path, planned.base, next).await {
-                Ok(_) => {}
+                Ok(index) => self.note_undecided(&index),
                 Err(error @ StorageError::Damaged { .. }) => {
                     warn!(%error, "transaction index is damaged: rebuilding it from the segment");
                     planned.scan = true;
@@ -189,6 +192,11 @@ impl Loader<'_> {
             }
         }
         Ok(())
+    }
+
+    fn note_undecided(&mut self, index: &TransactionIndex) {
+        let committed = self.found.high_watermark;
+        self.undecided.extend(index.entries().iter().filter(|it| it.last >= committed));
     }
 
     /// Goes through the segments; returns the last one and the log's end.
@@ -217,6 +225,7 @@ impl Loader<'_> {
                     bytes: planned.file_bytes,
                     largest: None,
                     modified: planned.modified,
+                    created: planned.modified,
                     has_aborted: planned.has_aborted,
                 });
                 continue;
@@ -285,6 +294,7 @@ impl Loader<'_> {
             newest_bytes = bytes.len() as u64;
         }
         self.must_be_whole(planned, next_base, &scan, &path)?;
+        self.note_undecided(&segment.aborted);
         if planned.has_aborted && segment.aborted.is_empty() {
             // Nobody will write another in its place.
             let name = names::segment_file(base, FileKind::TransactionIndex);
@@ -533,8 +543,8 @@ impl Loader<'_> {
             info!(log = %path.display(), mebibytes, seconds, "recovered");
         }
         let writer = Writer::at(active.base, active.bytes, active.bytes > 0);
-        let (epochs, producers) = (self.epochs, self.producers);
-        let opened = Opened { sealed: self.sealed, active, start, end, epochs, producers };
+        let Self { sealed, epochs, producers, undecided, .. } = self;
+        let opened = Opened { sealed, active, start, end, epochs, producers, undecided };
         let (unstored, gave_up) = (self.unstored, self.may_cut);
         Ok(Loaded { opened, writer, unstored, is_stored, gave_up, cleaned: Checkpoint::default() })
     }

@@ -272,7 +272,7 @@ impl Log {
     pub(crate) fn write_placed(&self, bytes: Bytes, placed: Placed, epoch: LeaderEpoch) {
         let mut state = self.0.state.borrow_mut();
         if let Some(sealed) = placed.sealed {
-            state.seal(sealed);
+            state.seal(*sealed);
         }
         let (base, last) = (placed.base_offset, placed.last_offset);
         self.0.enqueue(&mut state, Waiting { bytes, begins: base, base, last, epoch });

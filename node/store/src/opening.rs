@@ -122,7 +122,7 @@ impl Store {
         }
         let stored = if exists { dir.offsets(&topic, id.index) } else { Stored::default() };
         let load::Loaded { opened, writer, unstored, is_stored, gave_up, cleaned } = if exists {
-            let Stored { recovery_point, start, .. } = stored;
+            let Stored { recovery_point, start, high_watermark } = stored;
             let found = load::Found {
                 path: &path,
                 direct: shard.config.direct_io,
@@ -130,9 +130,10 @@ impl Store {
                 distrusted: dir.is_distrusted(),
                 recovery_point,
                 start,
+                high_watermark,
                 config: &config,
             };
-            let loaded = load::load(&found).await;
+            let loaded = dir.with_reserve(|| Box::pin(load::load(&found))).await;
             if let Err(StorageError::DamagedLog { known, .. }) = loaded {
                 dir.held(&topic, id.index, known);
                 if let Err(error) = dir.checkpoint().await {

@@ -39,7 +39,8 @@ impl Store {
             if let Err(error) = retain(&log, time).await {
                 warn!(log = %log.path().display(), %error, "retention failed: next attempt at the next check");
             }
-            if !log.state.borrow().unretired.is_empty() {
+            if !log.state.borrow().unretired.is_empty() && !log.is_suspended() {
+                log.note(); // A suspension may have kept its start offset from being noted.
                 gone.push(log);
             }
         }

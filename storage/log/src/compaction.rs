@@ -2,7 +2,8 @@
 //!
 //! A pass has two stages. A [`Mapping`] reads the dirty segments and notes the last offset of each key. A [`Sweep`] then reads
 //! the segments from the log start on, in groups, and makes one cleaned segment of each group, or more if the group grows.
-//! The shell reads and writes the files, and feeds both stages through a [`SpanReader`].
+//! The shell reads and writes the files, and feeds both stages through a [`SpanReader`]. Expired tombstones alone need no
+//! mapping, and a sweep of only their segments.
 //!
 //! Invariants:
 //! - The last committed record of each key stays, unless it is a tombstone past its delete horizon.
@@ -28,7 +29,7 @@ use thiserror::Error;
 use crate::scan::End;
 use crate::segment::Segment;
 
-pub use checkpoint::Checkpoint;
+pub use checkpoint::{Checkpoint, Horizon};
 pub use choice::{Backlog, groups, must_roll};
 pub use keys::KeyMap;
 pub use mapping::Mapping;

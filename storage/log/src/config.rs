@@ -1,6 +1,6 @@
 //! What one log asks of its storage: the topic configs that decide when it rolls, flushes and forgets.
 
-use flowstone_types::Timestamp;
+use flowstone_types::{Offset, Timestamp};
 
 /// When a produce counts as durable (`flowstone.durability`).
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
@@ -83,6 +83,17 @@ pub struct Compaction {
 }
 
 impl Compaction {
+    /// Whether `max.compaction.lag.ms` is set.
+    pub const fn has_deadline(&self) -> bool {
+        self.max_lag_ms != i64::MAX
+    }
+
+    /// No tombstone expires from this offset on. Applications restore a table until they have the record before the high
+    /// watermark, which Kafka never removes. A deadline matters more.
+    pub const fn kept_from(&self, high_watermark: Offset) -> Offset {
+        if self.has_deadline() { high_watermark } else { high_watermark.plus(-1) }
+    }
+
     /// How far a dirty record with this timestamp is past `max.compaction.lag.ms`; 0 if it is not.
     pub fn delay_ms(&self, timestamp: Timestamp, now: Timestamp) -> i64 {
         now.0.saturating_sub(timestamp.0).saturating_sub(self.max_lag_ms).max(0)

@@ -11,6 +11,7 @@ mod mirrored;
 mod split;
 mod truncated;
 
+use alloc::boxed::Box;
 use alloc::collections::VecDeque;
 use alloc::string::String;
 use alloc::sync::Arc;
@@ -24,7 +25,7 @@ use crate::epochs::Epochs;
 use crate::index::{OffsetIndex, TimeIndex};
 use crate::producers::{Outcome, ProducerError, ProducerState};
 use crate::segment::{Active, Segment};
-use crate::transactions::TransactionIndex;
+use crate::transactions::{AbortedTransaction, TransactionIndex};
 
 pub use copied::{NotCopied, Segments};
 pub use mirrored::NotMirrored;
@@ -39,6 +40,8 @@ pub struct Log {
     end: Offset,
     /// In log order. It has at most one entry for each marker that is not committed or not written.
     ended: VecDeque<markers::Ended>,
+    /// Below this offset, `ended` may lack commit markers: they were there when the log was opened.
+    unlisted_below: Offset,
     /// Which leader epoch began where.
     pub epochs: Epochs,
     /// What idempotent producers wrote.
@@ -59,6 +62,8 @@ pub struct Opened {
     pub epochs: Epochs,
     /// Producers.
     pub producers: ProducerState,
+    /// The aborted transactions whose markers are not known to be committed.
+    pub undecided: Vec<AbortedTransaction>,
 }
 
 impl Opened {
@@ -71,6 +76,7 @@ impl Opened {
             end: Offset::ZERO,
             epochs: Epochs::default(),
             producers: ProducerState::default(),
+            undecided: Vec::new(),
         }
     }
 }
@@ -85,7 +91,7 @@ pub struct Placed {
     /// Position in the segment that is active now.
     pub position: u64,
     /// The segment that ended before it, to be stored.
-    pub sealed: Option<Sealed>,
+    pub sealed: Option<Box<Sealed>>,
 }
 
 /// A batch that was appended before, by the same producer with the same sequence numbers.
@@ -181,13 +187,24 @@ pub struct Located {
 impl Log {
     /// A log as found. `jitter_seed` spreads `segment.jitter.ms`.
     pub fn new(config: Arc<LogConfig>, jitter_seed: u64, opened: Opened) -> Self {
-        let Opened { sealed, active, start, end, epochs, producers } = opened;
+        let Opened { sealed, active, start, end, epochs, producers, undecided } = opened;
         assert!(sealed.is_sorted_by(|a, b| a.base < b.base));
         assert!(sealed.last().is_none_or(|last| last.base < active.base));
         assert!(start <= end);
         assert!(active.base <= end);
-        let ended = VecDeque::new();
-        Self { config, jitter_seed, sealed, active, start, end, ended, epochs, producers }
+        let ended = markers::restore(undecided, end);
+        Self {
+            config,
+            jitter_seed,
+            sealed,
+            active,
+            start,
+            end,
+            ended,
+            unlisted_below: end,
+            epochs,
+            producers,
+        }
     }
 
     /// The configs in force.
@@ -268,12 +285,19 @@ impl Log {
     /// know the batch.
     fn place(&mut self, header: &BatchHeader, now: Timestamp) -> Placed {
         let (base_offset, last_offset) = (header.base_offset, header.last_offset());
-        let sealed = self.must_roll(header, now).then(|| self.roll(now));
+        let sealed = self.must_roll(header, now).then(|| Box::new(self.roll(now)));
         self.epochs.assign(header.leader_epoch, base_offset);
         let position = self.active.bytes;
-        self.active.push(header, self.config.index_interval_bytes);
-        self.end = last_offset.plus(1);
+        self.push(header, now);
         Placed { base_offset, last_offset, position, sealed }
+    }
+
+    fn push(&mut self, header: &BatchHeader, now: Timestamp) {
+        if self.active.bytes == 0 {
+            self.active.created = now;
+        }
+        self.active.push(header, self.config.index_interval_bytes);
+        self.end = header.last_offset().plus(1);
     }
 
     /// Where a batch is, if [`Log::append`] would take it for a retry.
@@ -348,7 +372,7 @@ impl Log {
         self.start
     }
 
-    /// Section 3.5: what may go, by log start, then by size, then by age; only from the front, and
+    /// What may go, by log start, then by size, then by age; only from the front, and
     /// only what is below `durable`. The active segment can go once it ended: [`Expired::Active`] asks for
     /// that where `may_roll`.
     pub fn expired(&self, now: Timestamp, durable: Offset, may_roll: bool) -> Expired {

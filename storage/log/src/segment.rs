@@ -26,6 +26,8 @@ pub struct Segment {
     pub largest: Option<Option<TimestampOffset>>,
     /// When its file was last written: stands in for a timestamp where no batch has one.
     pub modified: Timestamp,
+    /// Its first batch had arrived by this time of the broker's clock.
+    pub created: Timestamp,
     /// It has a [`TransactionIndex`] with entries.
     pub has_aborted: bool,
 }
@@ -54,7 +56,7 @@ pub struct Active {
     pub largest: Option<TimestampOffset>,
     /// The first batch's largest timestamp: the segment's age counts from here.
     pub first_timestamp: Option<Timestamp>,
-    /// When it was made: its age counts from here where batches have no timestamp.
+    /// When it got its first batch, or was made: its age counts from here where batches have no timestamp.
     pub created: Timestamp,
     /// Position of the batch that was indexed last.
     last_indexed: u64,
@@ -152,7 +154,7 @@ impl Active {
         (0..=i64::from(i32::MAX)).contains(&(last.0 - self.base.0))
     }
 
-    /// Section 3.4: whether a batch of `bytes`, `last` and `max_timestamp` must go to a new segment.
+    /// Whether a batch of `bytes`, `last` and `max_timestamp` must go to a new segment.
     /// `jitter_ms` is this segment's share of `segment.jitter.ms`.
     pub fn must_roll(
         &self,
@@ -191,7 +193,14 @@ impl Active {
     /// What a sealed segment would be known by, were this one sealed now.
     pub fn describe(&self, modified: Timestamp) -> Segment {
         let (base, bytes, largest) = (self.base, self.bytes, Some(self.largest));
-        Segment { base, bytes, largest, modified, has_aborted: !self.aborted.is_empty() }
+        Segment {
+            base,
+            bytes,
+            largest,
+            modified,
+            created: self.created.min(modified),
+            has_aborted: !self.aborted.is_empty(),
+        }
     }
 }
 

@@ -389,6 +389,9 @@ metrics! {
         |all, out| out.put(&[], (all.cleaner().last_utilization * 100.0) as u64);
     Counter "flowstone_cleaner_passes_total" []
         "Compactions that were completed." = |all, out| out.put(&[], all.cleaner().passes);
+    Counter "flowstone_cleaner_abandoned_passes_total" []
+        "Compactions that were given up, because their log was truncated, moved, reconfigured or closed." =
+        |all, out| out.put(&[], all.cleaner().abandoned);
     Counter "flowstone_cleaner_read_bytes_total" []
         "Bytes of segments that compaction has read." = |all, out| out.put(&[], all.cleaner().read_bytes);
     Counter "flowstone_cleaner_written_bytes_total" []

@@ -47,6 +47,8 @@ impl Default for CleanerSettings {
 pub struct CleanerStats {
     /// Passes that were completed.
     pub passes: u64,
+    /// Passes that gave way to a truncation, a move or another change of their log.
+    pub abandoned: u64,
     /// Bytes of segments that were read.
     pub read_bytes: u64,
     /// Bytes of cleaned segments that were written.
@@ -75,12 +77,12 @@ struct Shared {
 }
 
 /// The right of one pass to run.
-pub(super) struct Turn {
+pub(super) struct PassPermit {
     cleaner: Cleaner,
     ticket: u64,
 }
 
-impl Drop for Turn {
+impl Drop for PassPermit {
     fn drop(&mut self) {
         self.cleaner.lock().queue.retain(|ticket| *ticket != self.ticket);
     }
@@ -115,7 +117,7 @@ impl Cleaner {
     }
 
     /// Waits for the passes that asked earlier. `None` once `is_wanted` says no.
-    pub(super) async fn turn(&self, is_wanted: impl Fn() -> bool) -> Option<Turn> {
+    pub(super) async fn permit(&self, is_wanted: impl Fn() -> bool) -> Option<PassPermit> {
         let ticket = {
             let mut shared = self.lock();
             let ticket = shared.next_ticket;
@@ -123,14 +125,14 @@ impl Cleaner {
             shared.queue.push_back(ticket);
             ticket
         };
-        let (turn, since) = (Turn { cleaner: self.clone(), ticket }, now());
+        let (permit, since) = (PassPermit { cleaner: self.clone(), ticket }, now());
         while is_wanted() {
             let may_run = {
                 let shared = self.lock();
                 shared.queue.iter().take(shared.settings.passes_max).any(|it| *it == ticket)
             };
             if may_run {
-                return Some(turn);
+                return Some(permit);
             }
             sleep((now().since(since) / 10).clamp(LOOK_AGAIN_MIN, LOOK_AGAIN_MAX)).await;
         }
@@ -157,6 +159,10 @@ impl Cleaner {
         let stats = &mut self.lock().stats;
         stats.passes += 1;
         (stats.last_duration, stats.last_utilization) = (duration, utilization);
+    }
+
+    pub(super) fn abandoned(&self) {
+        self.lock().stats.abandoned += 1;
     }
 
     fn lock(&self) -> MutexGuard<'_, Shared> {

@@ -6,7 +6,7 @@
 //!
 //! Invariants:
 //! - A pass reads only segments that are stored, committed and below the last stable offset.
-//! - Everything else goes before a pass. A truncation, retention, a move or a shutdown makes it give up.
+//! - Everything else goes before a pass. A truncation, a move or a shutdown makes it give up. It skips what retention deletes.
 //! - A pass that fails or gives up leaves each group of segments either as it was or cleaned.
 
 mod cleaner;
@@ -34,12 +34,15 @@ use crate::store::Store;
 use expiry::Expiry;
 
 pub use cleaner::{Cleaner, CleanerSettings, CleanerStats};
+pub(crate) use output::discard;
 pub(crate) use swap::finish_swaps;
 
 /// How long until a log that cannot be compacted is tried again.
 const UNCLEANABLE_RETRY: Duration = Duration::from_mins(10);
 /// How long until a pass that found no space or no file descriptor is tried again.
 const EXHAUSTED_RETRY: Duration = Duration::from_mins(1);
+/// The logs are not compared more often than this while passes are due.
+const ROUND_MIN: Duration = Duration::from_secs(1);
 
 /// What one log knows of its compaction.
 #[derive(Default)]
@@ -49,7 +52,7 @@ pub(crate) struct Cleaning {
     stored: Offset,
     /// How far the passes that have swapped a segment have read. Those that did not end are not in the checkpoint.
     swapped_below: Offset,
-    /// While a pass may go on: it relies on all records below this offset.
+    /// The latest pass relies on all records below this offset. `None` once a truncation has removed some.
     pass_below: Option<Offset>,
     pauses: u32,
     expiry: Expiry,
@@ -63,13 +66,13 @@ pub(crate) struct Cleaning {
 impl Cleaning {
     /// Of a log that was opened with this checkpoint.
     pub fn new(checkpoint: Checkpoint) -> Self {
-        Self { checkpoint, stored: checkpoint.first_dirty, ..Self::default() }
+        Self { stored: checkpoint.first_dirty, checkpoint, ..Self::default() }
     }
 
     /// Notes that the log is about to lose its records from `to` on.
     pub fn truncate(&mut self, to: Offset) {
         self.pass_below = self.pass_below.filter(|below| *below <= to);
-        self.checkpoint.first_dirty = self.checkpoint.first_dirty.min(to);
+        self.checkpoint.truncate(to);
         self.swapped_below = self.swapped_below.min(to);
         self.expiry.truncate(to);
         self.oldest_dirty = None;
@@ -212,7 +215,8 @@ impl Store {
         });
     }
 
-    /// Gives each log that is due one pass, the dirtiest first. Returns whether a pass left dirty records for the next one.
+    /// One round of passes. Logs of coordinators and logs with a deadline go first, then the dirtiest. The round ends after
+    /// `log.cleaner.backoff.ms` of the others, so that neither kind waits long. Returns whether work is left.
     async fn clean_in(&self, at: usize, clock: Clock) -> bool {
         if self.shard().config.cleaner.settings().passes_max == 0 {
             return false;
@@ -222,12 +226,18 @@ impl Store {
             if let Err(stop) = prepare_cleaning(&log, clock.now()).await {
                 cleaning_stopped(&log, &stop);
             }
-            let backlog = next_pass(&log, clock.now());
-            due.extend(backlog.map(|(_, backlog)| (backlog.dirty_ratio(), log)));
+            if let Some(Due { config, backlog, .. }) = next_pass(&log, clock.now()) {
+                let is_urgent = config.has_deadline() || config.early_roll_bytes.is_some();
+                due.push((is_urgent, backlog.dirty_ratio(), log));
+            }
         }
-        due.sort_by(|a, b| b.0.total_cmp(&a.0));
-        let mut has_more = false;
-        for (_, log) in due {
+        due.sort_by(|a, b| b.0.cmp(&a.0).then(b.1.total_cmp(&a.1)));
+        let round = self.shard().config.cleaner.settings().backoff.max(ROUND_MIN);
+        let (mut has_more, mut since) = (false, None);
+        for (is_urgent, _, log) in due {
+            if !is_urgent && now().since(*since.get_or_insert_with(now)) > round {
+                return true;
+            }
             match pass::run(&log, at, clock).await {
                 Ok(is_short) => has_more |= is_short,
                 Err(stop) => cleaning_stopped(&log, &stop),
@@ -251,9 +261,13 @@ impl Store {
             usage.dirty_ratio_max = usage.dirty_ratio_max.max(backlog.dirty_ratio());
             let delay_ms = state.oldest_dirty(&backlog).map(|it| config.delay_ms(it, time));
             usage.delay_ms_max = usage.delay_ms_max.max(delay_ms.unwrap_or(0));
-            let has_expired = cleaning.checkpoint.horizon.is_some_and(|horizon| horizon <= time);
-            let is_held_back = has_expired && cleaning.expiry.below() < backlog.first_dirty;
-            usage.held_back += usize::from(is_held_back);
+            let (kept_from, held_from) = (
+                config.kept_from(state.committed()),
+                cleaning.expiry.below().max(state.core.start()),
+            );
+            let mut horizons = cleaning.checkpoint.horizons.iter();
+            usage.held_back +=
+                usize::from(horizons.any(|it| it.is_due(kept_from, time) && it.last >= held_from));
         }
         usage
     }
@@ -267,12 +281,12 @@ impl State {
     /// Everything below is committed, decided, and in segments that are stored.
     fn cleanable_end(&self) -> Offset {
         let stored = self.sealing.keys().next().map_or(self.writer.base, |base| *base);
-        let decided = self.core.first_undecided(self.high_watermark()).unwrap_or(self.core.end());
+        let decided = self.core.decided_below(self.high_watermark());
         self.committed().min(decided).min(stored).min(self.writer.base)
     }
 
     fn backlog(&self, config: &Compaction, time: Timestamp) -> Backlog {
-        Backlog::new(&self.core, config, self.cleaning.checkpoint, self.cleanable_end(), time)
+        Backlog::new(&self.core, config, self.first_dirty(), self.cleanable_end(), time)
     }
 
     fn oldest_dirty(&self, backlog: &Backlog) -> Option<Timestamp> {
@@ -291,12 +305,25 @@ fn compaction(log: &Inner) -> Option<Compaction> {
     (is_online && is_free && is_ready && log.dir_failure().is_none()).then_some(config)
 }
 
-/// The configs and the segments of its next pass, if one is due.
-fn next_pass(log: &Inner, time: Timestamp) -> Option<(Compaction, Backlog)> {
+/// A pass that is due.
+struct Due {
+    config: Compaction,
+    backlog: Backlog,
+    expirable_below: Offset,
+    /// The dirty records are not due. The backlog has only the segments with expired tombstones or markers.
+    only_expires: bool,
+}
+
+fn next_pass(log: &Inner, time: Timestamp) -> Option<Due> {
     let (config, state) = (compaction(log)?, log.state.borrow());
-    let backlog = state.backlog(&config, time);
-    let (oldest, expirable) = (state.oldest_dirty(&backlog), state.cleaning.expiry.below());
-    backlog.is_due(&config, oldest, expirable, time).then_some((config, backlog))
+    let mut backlog = state.backlog(&config, time);
+    let replicated = state.cleaning.expiry.below().min(backlog.first_dirty);
+    let expirable_below = replicated.min(config.kept_from(state.committed()));
+    let only_expires = !backlog.is_due(&config, state.oldest_dirty(&backlog), time);
+    if only_expires {
+        state.cleaning.checkpoint.select_expired(&mut backlog.spans, expirable_below, time);
+    }
+    (!backlog.spans.is_empty()).then_some(Due { config, backlog, expirable_below, only_expires })
 }
 
 fn advance_expiry(log: &Inner) {
@@ -314,7 +341,7 @@ async fn prepare_cleaning(log: &Rc<Inner>, time: Timestamp) -> Result<(), Stop> 
     if must_roll(&log.state.borrow().core, &config, first_dirty, time) {
         log.roll(time).await;
     }
-    if config.min_lag_ms == 0 && config.max_lag_ms == i64::MAX {
+    if config.min_lag_ms == 0 && !config.has_deadline() {
         return Ok(());
     }
     let _reading = log.tasks.begin(Activity::Read).await;
@@ -342,14 +369,14 @@ async fn prepare_cleaning(log: &Rc<Inner>, time: Timestamp) -> Result<(), Stop> 
     })
 }
 
-/// The time of a segment's first batch; that of its file if the batch has none, or one in the future.
+/// The time of a segment's first batch; that of its arrival if the batch has none, or a later one.
 async fn first_timestamp(log: &Inner, span: &Span) -> Result<Timestamp, StorageError> {
-    let (base, modified) = (span.segment.base, span.segment.modified);
+    let (base, created) = (span.segment.base, span.segment.created);
     let file = log.shard.file(log, base, false).await?;
     let (result, page) = file.read_at(Buffer::with_capacity(PAGE_BYTES), 0).await;
     result.map_err(StorageError::io(Action::Read, &log.log_path(base)))?;
     let first = BatchHeader::parse(&page).map_or(Timestamp::NONE, |it| it.max_timestamp);
-    Ok(if first == Timestamp::NONE { modified } else { first.min(modified) })
+    Ok(if first == Timestamp::NONE { created } else { first.min(created) })
 }
 
 /// Logs why a pass ended early, and sets the time of the next attempt.

@@ -110,7 +110,7 @@ async fn create(path: &Path, direct: bool) -> Result<File, StorageError> {
 }
 
 /// Removes the files of cleaned segments that were given up, from the partition at `path`.
-pub(super) async fn discard(path: &Path) -> Result<(), StorageError> {
+pub(crate) async fn discard(path: &Path) -> Result<(), StorageError> {
     let entries = fs::read_dir(path).await.map_err(StorageError::io(Action::List, path))?;
     let Unfinished { abandoned, cleaned, .. } = unfinished(&entries);
     if cleaned.is_empty() {

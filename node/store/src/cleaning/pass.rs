@@ -10,15 +10,15 @@ use flowstone_log::compaction::{
     Backlog, Checkpoint, Cleaned, Fed, KeyMap, Mapping, Rules, Span, SpanReader, Stage, Sweep,
     groups,
 };
-use flowstone_log::{Activity, Compaction, FileKind, ProducerState, names};
+use flowstone_log::{Activity, FileKind, ProducerState, names};
 use flowstone_runtime::{
     Buffer, File, OpenOptions, PAGE_BYTES, Yielder, deadline, fs, now, offload, random_bytes,
 };
-use flowstone_types::{Offset, ProducerId};
+use flowstone_types::{Offset, ProducerId, Timestamp};
 use tracing::info;
 
 use super::output::{Output, discard};
-use super::{Clock, Stop, advance_expiry, compaction, next_pass};
+use super::{Clock, Due, Stop, advance_expiry, compaction, next_pass};
 use crate::error::{Action, StorageError};
 use crate::log::{Health, Inner, Log};
 use crate::tasks::Guard;
@@ -29,27 +29,37 @@ const WINDOW_BYTES: usize = 1 << 20;
 /// A pass under way.
 pub(super) struct Pass<'a> {
     pub log: &'a Rc<Inner>,
-    backlog: Backlog,
-    log_start: Offset,
     clock: Clock,
+}
+
+/// A stage of the pass. Another thread has it while it takes a window.
+struct Lent<S>(Option<Box<S>>);
+
+impl<S> Lent<S> {
+    fn get(&mut self) -> &mut S {
+        self.0.as_mut().expect("the other thread has returned it")
+    }
 }
 
 /// Gives a log of the log directory `at` a pass, if that is still due when its turn comes. Returns whether the key map was too
 /// small for the dirty records.
 pub(super) async fn run(log: &Rc<Inner>, at: usize, clock: Clock) -> Result<bool, Stop> {
     let is_wanted = || compaction(log).is_some() && log.dir() == at;
-    let _turn = log.shard.config.cleaner.turn(is_wanted).await.ok_or(Stop::Outdated)?;
-    let Some((config, backlog)) = next_pass(log, clock.now()) else { return Ok(false) };
-    let _pass = log.tasks.begin(Activity::Pass).await;
-    let (log_start, rules) = begin(log, &config);
-    let pass = Pass { log, backlog, log_start, clock };
-    let outcome = match pass.clean(rules).await {
+    let _permit = log.shard.config.cleaner.permit(is_wanted).await.ok_or(Stop::Outdated)?;
+    let time = clock.now();
+    let Some(due) = next_pass(log, time) else { return Ok(false) };
+    let _pass = log.tasks.try_begin(Activity::Pass).expect("a pass that is due may begin");
+    let pass = Pass { log, clock };
+    match pass.clean(due, time).await {
         Ok(is_short) => Ok(is_short),
         Err(Stop::Storage(error)) if error.is_failed_write() => Err(Stop::Storage(error)),
         Err(stop) => {
             // Files that changed under the pass are not damaged.
-            let has_changed = pass.check().is_err() || log.state.borrow().core.start() != log_start;
-            let stop = if has_changed { Stop::Outdated } else { stop };
+            let stop = pass.check().err().unwrap_or(stop);
+            if matches!(stop, Stop::Outdated) {
+                log.shard.config.cleaner.abandoned();
+                info!(log = %log.path().display(), "compaction abandoned: the log was truncated, moved, reconfigured or closed, or its disk is full");
+            }
             if log.state.borrow().goes_on()
                 && let Err(error) = discard(&log.path()).await
             {
@@ -57,52 +67,64 @@ pub(super) async fn run(log: &Rc<Inner>, at: usize, clock: Clock) -> Result<bool
             }
             Err(stop)
         }
-    };
-    log.state.borrow_mut().cleaning.pass_below = None;
-    outcome
+    }
 }
 
-/// Notes that a pass begins. Returns the log start offset and the rules, as they are now.
-fn begin(log: &Inner, config: &Compaction) -> (Offset, Rules) {
+/// Notes that a pass begins. Returns the rules and the checkpoint, as they are now.
+fn begin(log: &Inner, due: &Due) -> (Rules, Checkpoint) {
     let mut state = log.state.borrow_mut();
-    let committed = state.committed();
-    state.cleaning.pass_below = Some(committed);
+    // The markers that decide its records are below the high watermark.
+    state.cleaning.pass_below = Some(state.high_watermark());
     let rules = Rules {
-        delete_retention_ms: config.delete_retention_ms,
+        delete_retention_ms: due.config.delete_retention_ms,
         index_interval_bytes: state.core.config().index_interval_bytes,
         segment_bytes: state.core.config().segment_bytes,
-        expirable_below: state.cleaning.expiry.below().min(state.first_dirty()),
-        last_batches: state.core.producers.last_batches(committed),
+        expirable_below: due.expirable_below,
+        last_batches: state.core.producers.last_batches(state.committed()),
     };
-    (state.core.start(), rules)
+    (rules, Checkpoint { first_dirty: state.first_dirty(), ..state.cleaning.checkpoint.clone() })
 }
 
 impl Pass<'_> {
-    async fn clean(&self, rules: Rules) -> Result<bool, Stop> {
+    async fn clean(&self, due: Due, time: Timestamp) -> Result<bool, Stop> {
         let (log, cleaner, began) = (self.log, &self.log.shard.config.cleaner, now());
-        let (spans, first_dirty) = (&self.backlog.spans, self.backlog.first_dirty);
-        let cleanable = spans.last().expect("a log that is due has segments").end;
+        let (rules, checkpoint) = begin(log, &due);
+        let mut left = &due.backlog.spans[..];
+        let cleanable = left.last().expect("a log that is due has segments").end;
         // A `*.cleaned` file of an earlier pass would make a start abandon the swaps of this one.
         discard(&log.path()).await?;
 
         let settings = cleaner.settings();
         let map_bytes = settings.map_bytes / settings.passes_max.max(1);
-        let (keys_max, secret) = ((cleanable.0 - first_dirty.0) as u64, random_bytes());
-        let keys = offload(move || KeyMap::new(keys_max, map_bytes, settings.load_factor, secret));
-        let mapping = Box::new(Mapping::new(keys.await, self.log_start, first_dirty));
-        let (mapping, _) = self.read(self.backlog.dirty(), mapping, async |_| Ok(())).await?;
-        let (end, keys) = (mapping.end(), mapping.keys());
-
-        let segment_bytes = rules.segment_bytes;
-        let mut sweep = Box::new(Sweep::new(*mapping, rules));
+        let (keys, mut group_bytes, sweep) = if due.only_expires {
+            (0, 0, Sweep::of_expired(checkpoint, rules, time))
+        } else {
+            let (keys_max, secret) =
+                ((cleanable.0 - checkpoint.first_dirty.0) as u64, random_bytes());
+            let keys =
+                offload(move || KeyMap::new(keys_max, map_bytes, settings.load_factor, secret));
+            let mapping = self.map(&due.backlog, keys.await).await?;
+            (mapping.keys(), rules.segment_bytes, Sweep::new(mapping, rules))
+        };
+        let (end, mut sweep) = (sweep.end(), Lent(Some(Box::new(sweep))));
         let (mut bytes_before, mut bytes_after) = (0, 0);
-        for group in groups(spans, end, segment_bytes) {
+        loop {
+            left = &left[left.partition_point(|span| span.end <= self.log_start())..];
+            let Some(group) = groups(left, end, group_bytes).next() else { break };
             let bytes: u64 = group.iter().map(|span| span.segment.bytes).sum();
-            let cleaned_bytes;
-            (sweep, cleaned_bytes) = self.clean_group(group, bytes, sweep).await?;
-            (bytes_before, bytes_after) = (bytes_before + bytes, bytes_after + cleaned_bytes);
+            let open = self.open_transactions(group[0].segment.base).await?;
+            sweep.get().begin_group(group, &open, self.clock.now());
+            let cleaned = self.clean_group(group, bytes, &mut sweep).await;
+            if let Some(cleaned_bytes) = self.unless_deleted(&group[0], cleaned)? {
+                (bytes_before, bytes_after) = (bytes_before + bytes, bytes_after + cleaned_bytes);
+                left = &left[group.len()..];
+            } else {
+                sweep.get().abandon_group();
+                discard(&log.path()).await?;
+                group_bytes = 0; // Retention would overtake the next large group too.
+            }
         }
-        let checkpoint = sweep.checkpoint();
+        let checkpoint = sweep.get().checkpoint();
         offload(move || drop(sweep)).await; // Unmapping a large key map takes milliseconds.
         self.store(checkpoint).await?;
         advance_expiry(log);
@@ -113,26 +135,47 @@ impl Pass<'_> {
         Ok(end < cleanable)
     }
 
+    async fn map(&self, backlog: &Backlog, keys: KeyMap) -> Result<Mapping, Stop> {
+        let mut mapping = Lent(Some(Box::new(Mapping::new(keys, backlog.first_dirty))));
+        for span in backlog.dirty() {
+            let took_all = self.read(span, &mut mapping, &mut async |_| Ok(())).await;
+            if self.unless_deleted(span, took_all)? == Some(false) {
+                break;
+            }
+        }
+        Ok(*mapping.0.expect("the other thread has returned it"))
+    }
+
+    fn log_start(&self) -> Offset {
+        self.log.state.borrow().core.start()
+    }
+
+    /// `None` if work on a segment has failed, and the segment is deleted. The key map still holds for the later ones.
+    fn unless_deleted<T>(&self, span: &Span, result: Result<T, Stop>) -> Result<Option<T>, Stop> {
+        match result {
+            Err(Stop::Storage(error)) if error.is_failed_write() => Err(error.into()),
+            Err(_) if span.end <= self.log_start() => self.check().map(|()| None),
+            result => result.map(Some),
+        }
+    }
+
     /// Cleans a group of `bytes`. Returns how many bytes it has then.
     async fn clean_group(
         &self,
         group: &[Span],
         bytes: u64,
-        mut sweep: Box<Sweep>,
-    ) -> Result<(Box<Sweep>, u64), Stop> {
+        sweep: &mut Lent<Sweep>,
+    ) -> Result<u64, Stop> {
         let base = group[0].segment.base;
-        sweep.begin_group(group, &self.open_transactions(base).await?, self.clock.now());
-        if group.len() == 1 {
-            let is_unchanged;
-            (sweep, is_unchanged) = self.read(group, sweep, async |_| Ok(())).await?;
-            if is_unchanged {
-                return Ok((sweep, bytes));
-            }
+        if let [span] = group
+            && self.read(span, sweep, &mut async |_| Ok(())).await?
+        {
+            return Ok(bytes); // Nothing changes.
         }
-        sweep.begin_output(base);
+        sweep.get().begin_output(base);
         let modified = group[group.len() - 1].segment.modified;
         let (mut output, mut cleaned) = (Output::create(self, base, bytes).await?, Vec::new());
-        let write = async |sweep: &mut Sweep| {
+        let mut write = async |sweep: &mut Sweep| {
             for piece in sweep.take_output() {
                 match piece {
                     Cleaned::Batch(batch) => output.write(&batch).await?,
@@ -145,46 +188,54 @@ impl Pass<'_> {
             }
             Ok(())
         };
-        (sweep, _) = self.read(group, sweep, write).await?;
-        cleaned.push(output.finish(sweep.end_output(), modified).await?);
-        self.swap(group, &cleaned, sweep.checkpoint().first_dirty).await?;
-        Ok((sweep, cleaned.iter().map(|segment| segment.bytes).sum()))
+        for span in group {
+            if group[0].end <= self.log_start() {
+                return Err(Stop::Outdated);
+            }
+            self.read(span, sweep, &mut write).await?;
+        }
+        cleaned.push(output.finish(sweep.get().end_output(), modified).await?);
+        self.swap(group, &cleaned, sweep.get().end()).await?;
+        Ok(cleaned.iter().map(|segment| segment.bytes).sum())
     }
 
-    /// Gives a stage the batches of these segments, and calls `after` after each window. Returns whether it took all.
+    /// Gives a stage the batches of a segment, and calls `after` after each window. Returns whether it took all.
     async fn read<S: Stage + Send + 'static>(
         &self,
-        spans: &[Span],
-        mut stage: Box<S>,
-        mut after: impl AsyncFnMut(&mut S) -> Result<(), Stop>,
-    ) -> Result<(Box<S>, bool), Stop> {
-        let log = self.log;
-        for span in spans {
-            let base = span.segment.base;
-            let aborted = Log(log.clone()).aborted(base.max(self.log_start)..span.end).await?;
-            stage.begin_segment(span, aborted);
-            let direct = log.shard.config.direct_io;
-            let path = log.log_path(base);
-            let file = File::open(&path, OpenOptions { direct, ..OpenOptions::default() }).await;
-            let file = file.map_err(StorageError::io(Action::Open, &path))?;
-            let mut reader = SpanReader::new(*span);
-            let mut fed = reader.feed(&Bytes::new(), &mut *stage, || ())?;
-            while let Fed::More(bytes) = fed {
-                let window = self.window(&file, span, reader.position(), bytes).await?;
-                let step = offload(move || {
-                    let mut yielder = Yielder::default();
-                    (reader.feed(&window, &mut *stage, || yielder.give_way()), reader, stage)
-                });
-                let result;
-                (result, reader, stage) = step.await;
-                fed = result?;
-                after(&mut stage).await?;
+        span: &Span,
+        stage: &mut Lent<S>,
+        after: &mut impl AsyncFnMut(&mut S) -> Result<(), Stop>,
+    ) -> Result<bool, Stop> {
+        let (log, base) = (self.log, span.segment.base);
+        loop {
+            let start = self.log_start();
+            if span.end <= start {
+                return Err(Stop::Outdated);
             }
-            if fed == Fed::Stopped {
-                return Ok((stage, false));
+            let aborted = Log(log.clone()).aborted(base.max(start)..span.end).await;
+            if self.log_start() == start {
+                stage.get().begin_segment(span, start, aborted?);
+                break;
             }
         }
-        Ok((stage, true))
+        let (path, direct) = (log.log_path(base), log.shard.config.direct_io);
+        let file = File::open(&path, OpenOptions { direct, ..OpenOptions::default() }).await;
+        let file = file.map_err(StorageError::io(Action::Open, &path))?;
+        let mut reader = SpanReader::new(*span);
+        let mut fed = reader.feed(&Bytes::new(), stage.get(), || ())?;
+        while let Fed::More(bytes) = fed {
+            let window = self.window(&file, span, reader.position(), bytes).await?;
+            let mut lent = Lent(stage.0.take());
+            let step = offload(move || {
+                let mut yielder = Yielder::default();
+                (reader.feed(&window, lent.get(), || yielder.give_way()), reader, lent)
+            });
+            let result;
+            (result, reader, *stage) = step.await;
+            fed = result?;
+            after(stage.get()).await?;
+        }
+        Ok(fed == Fed::End)
     }
 
     /// At least `bytes` of a segment from `position` on.
@@ -235,9 +286,9 @@ impl Pass<'_> {
         let text = {
             let mut state = self.log.state.borrow_mut();
             let cleaning = &mut state.cleaning;
-            (cleaning.checkpoint, cleaning.is_uncleanable) = (checkpoint, false);
             cleaning.stored = cleaning.stored.max(checkpoint.first_dirty);
-            checkpoint.encode(&state.core.epochs)
+            (cleaning.checkpoint, cleaning.is_uncleanable) = (checkpoint, false);
+            state.cleaning.checkpoint.encode(&state.core.epochs)
         };
         let file = self.log.path().join(names::CLEANER_CHECKPOINT);
         let written = fs::write_atomic(&file, text.into_bytes()).await;

@@ -182,6 +182,19 @@ impl Node {
         sleep(Duration::from_secs(1)).await;
     }
 
+    /// Appends and commits one record.
+    async fn put(&self, key: u64, value: Option<&[u8]>, time: Timestamp) {
+        let mut batch = BatchBuilder::new(Offset(0));
+        batch.push(time, Some(&key.to_be_bytes()), value, &[]);
+        let end = append(&self.log, checked(batch.build())).last_offset.plus(1);
+        self.ear.until_durable(end.0).await;
+        self.log.set_high_watermark(end);
+    }
+
+    async fn keys(&self) -> Vec<u64> {
+        numbers(&read_all(&self.log, 1 << 20).await)
+    }
+
     async fn clean(&self, retentions_later: i64) {
         self.store.clean(Timestamp(wall_clock().0 + retentions_later * RETENTION_MS)).await;
     }
@@ -250,6 +263,7 @@ fn a_crash_at_any_step_of_a_swap_loses_nothing() {
                 node.clean(0).await;
                 assert_eq!(node.log.segment_count(), 3);
                 // The second pass merges the cleaned segments and removes tombstones, while appends go on.
+                node.log.reconfigure(config_with(2_000, |it| it.min_dirty_ratio = -1.0).into());
                 let cleaned = node.begin_clean(2);
                 node.fill(34).await;
                 control.mark(machine, 34);
@@ -357,7 +371,7 @@ fn a_change_of_the_policy_or_retention_during_a_pass_loses_nothing() {
             node.store.retain(wall_clock()).await;
             assert!(node.log.log_start() > Offset::ZERO);
             cleaned.await;
-            assert_eq!(node.cleaner.stats().passes, 0, "the pass gave up");
+            assert_eq!(node.cleaner.stats().passes, u64::from(is_compacted));
             assert_whole(&node.log).await;
             assert_eq!(node.store.cleaning(wall_clock()).uncleanable, []);
             node.assert_no_unfinished_files().await;
@@ -422,6 +436,7 @@ fn a_truncation_into_its_records_ends_a_pass() {
         }
         node.log.truncate(Offset(10)).await.unwrap();
         cleaned.await;
+        assert_eq!(node.cleaner.stats().abandoned, 1);
         assert_eq!(assert_whole(&node.log).await, 8, "the newer records replaced nothing");
         assert_eq!(node.store.cleaning(wall_clock()).uncleanable, []);
         node.assert_no_unfinished_files().await;
@@ -560,6 +575,160 @@ fn a_record_of_an_open_transaction_replaces_no_other() {
     });
 }
 
+fn config_with(segment_bytes: u32, change: impl Fn(&mut Compaction)) -> LogConfig {
+    let mut config = config(segment_bytes);
+    change(config.compaction.as_mut().unwrap());
+    config
+}
+
+/// The marker at offset 16 has reached only this replica. The next leader has it truncated, and aborts the transaction.
+#[test]
+fn a_marker_above_the_high_watermark_decides_nothing_after_a_restart() {
+    for kind in [ControlType::Abort, ControlType::Commit] {
+        live_in(1, move |_, _| async move {
+            let config = || LogConfig { segment_ms: RETENTION_MS, ..config(1 << 20) };
+            let node = Node::start(config()).await;
+            node.fill_and_rest(16).await;
+            node.clean(1).await; // It rolls the active segment.
+            let marker = BatchBuilder::new(Offset(16)).leader_epoch(LeaderEpoch(0));
+            let mut marker = marker.producer(ProducerId(1), 0, -1).transactional();
+            marker.push_control(wall_clock(), kind, &EndTxnMarker { coordinator_epoch: 0 }.value());
+            node.log.append_as_follower(marker.build(), LeaderEpoch(0), wall_clock()).unwrap();
+            node.stop().await;
+
+            let (dir, store) = store_in(Path::new(DATA)).await;
+            let (log, ear) = open(&store, config()).await;
+            log.set_high_watermark(log.stored_high_watermark());
+            let undecided = log.first_undecided();
+            let node = Node { dir, store, cleaner: Cleaner::default(), log, ear };
+            let cleaned = node.begin_clean(0);
+            sleep(Duration::from_micros(20)).await;
+            node.log.truncate(Offset(16)).await.unwrap();
+            cleaned.await;
+            node.ear.durable.set(16);
+            node.fill_and_rest(17).await;
+            assert_whole(&node.log).await;
+            assert!(kind == ControlType::Commit || undecided == Some(Offset(15)));
+            node.clean(0).await;
+            assert_eq!(node.log.first_dirty(), Offset(16));
+            assert_whole(&node.log).await;
+        });
+    }
+}
+
+/// Applications restore a table until they have seen the record before the high watermark.
+#[test]
+fn a_quiet_log_keeps_its_last_record_unless_it_has_a_deadline() {
+    for (max_lag_ms, keys, latest) in [(i64::MAX, &[1, 3, 2][..], 4), (1, &[1, 3], 2)] {
+        live_in(1, move |_, _| async move {
+            let config = config_with(1 << 20, |it| it.max_lag_ms = max_lag_ms);
+            let node = Node::start(LogConfig { segment_ms: RETENTION_MS, ..config }).await;
+            let value = Some(&[7; 300][..]);
+            for (key, value) in [(1, value), (2, value), (3, value), (4, None), (2, None)] {
+                node.put(key, value, wall_clock()).await;
+                sleep(Duration::from_secs(1)).await;
+            }
+            for later in [2, 4, 6, 8] {
+                node.clean(later).await;
+            }
+            assert_eq!((&node.keys().await[..], node.cleaner.stats().passes), (keys, 2));
+            let found = node.log.offset_of_max_timestamp(node.log.log_end()).await.unwrap();
+            assert_eq!(found.map(|it| it.0), Some(Offset(latest)));
+            assert_eq!(node.store.cleaning(Timestamp(i64::MAX)).held_back, 0);
+            node.put(5, value, wall_clock()).await;
+            node.clean(10).await;
+            assert_eq!(node.keys().await, [1, 3, 5]);
+        });
+    }
+}
+
+#[test]
+fn expired_tombstones_cost_only_their_own_segments() {
+    live_in(1, |_, _| async {
+        let config = || config_with(2_000, |it| it.min_dirty_ratio = 0.5);
+        let (node, value) = (Node::start(config()).await, Some(&[7; 500][..]));
+        for key in 0..90 {
+            node.put(key, value.filter(|_| key != 50), wall_clock()).await;
+        }
+        sleep(Duration::from_secs(1)).await;
+        node.clean(0).await;
+        node.stop().await;
+        let node = Node::start(config()).await;
+        for day in 1..5 {
+            for key in [0, 20, 40, 60] {
+                node.put(key + day, value.filter(|_| key > 0), wall_clock()).await;
+            }
+            sleep(Duration::from_secs(1)).await;
+            node.clean(2 * day as i64).await;
+        }
+        assert!(!node.keys().await.contains(&50));
+        let stats = node.cleaner.stats();
+        assert_eq!((stats.passes, stats.written_bytes), (1, 4_096));
+        assert!(stats.read_bytes <= 4_000, "{stats:?}");
+    });
+}
+
+/// With the larger `segment.bytes`, all segments are in one group.
+#[test]
+fn a_pass_ends_although_the_log_start_offset_keeps_rising() {
+    for (segment_bytes, step) in [(2_000, 13), (1 << 20, 13), (2_000, 3)] {
+        live_in(1, move |_, _| async move {
+            let node = Node::start(config(2_000)).await;
+            node.fill_and_rest(200).await;
+            node.log.reconfigure(config(segment_bytes).into());
+            node.limit(2.0 * SLOW);
+            let mut cleaned = std::pin::pin!(node.begin_clean(0));
+            while deadline(now().after(Duration::from_secs(1)), cleaned.as_mut()).await.is_none() {
+                node.log.advance_log_start(node.log.log_start().plus(step)).await.unwrap();
+                node.store.retain(wall_clock()).await;
+            }
+            assert_eq!(node.cleaner.stats().passes, 1);
+            assert!((1..150).contains(&node.log.log_start().0));
+            assert!(assert_whole(&node.log).await < 20);
+            node.assert_no_unfinished_files().await;
+        });
+    }
+}
+
+#[test]
+fn a_log_with_a_deadline_does_not_wait_for_all_other_passes() {
+    live_in(1, |_, _| async {
+        let urgent = Node::start(config_with(2_000, |it| it.max_lag_ms = 5_000)).await;
+        for index in 1..4 {
+            let Node { dir, store, cleaner, .. } = urgent.clone();
+            Node::with(dir, store, cleaner, index, config(2_000)).await.fill_and_rest(20).await;
+        }
+        urgent.fill(3).await;
+        urgent.limit(100.0);
+        drop(urgent.begin_clean(0));
+        sleep(Duration::from_secs(1)).await;
+        while urgent.cleaner.stats().passes < 2 {
+            sleep(Duration::from_secs(1)).await;
+        }
+        assert_eq!(urgent.log.first_dirty(), Offset(3));
+    });
+}
+
+#[test]
+fn a_timestamp_in_the_future_does_not_delay_the_deadline() {
+    for min_lag_ms in [0, 1_000] {
+        live_in(1, move |_, _| async move {
+            let config = config_with(1 << 20, |it| {
+                (it.min_lag_ms, it.max_lag_ms, it.min_dirty_ratio) = (min_lag_ms, 10_000, 1.0);
+            });
+            let node = Node::start(config).await;
+            node.put(1, Some(b"value"), Timestamp(wall_clock().0 + 1_800_000)).await;
+            node.put(2, Some(b"value"), wall_clock()).await;
+            node.put(2, None, wall_clock()).await;
+            for _ in 0..13 {
+                sleep(Duration::from_secs(1)).await;
+                node.clean(0).await;
+            }
+            assert_eq!(node.keys().await, [1, 2]);
+        });
+    }
+}
+
 #[test]
 fn a_deleted_key_leaves_every_file_of_a_quiet_node() {
     const SECRET: &[u8] = b"the key of a customer";
@@ -590,7 +759,7 @@ fn a_deleted_key_leaves_every_file_of_a_quiet_node() {
         }
         assert_eq!(holders(), BTreeSet::new());
         assert_eq!(node.log.first_dirty(), node.log.log_end());
-        assert_eq!(node.cleaner.stats().passes, 3, "for the values, the tombstones and a marker");
+        assert_eq!(node.cleaner.stats().passes, 2, "for the values, and for the tombstones");
     });
 }
 

@@ -243,6 +243,6 @@ fn segments_are_stored_one_after_the_other() {
         }
         node.store.shutdown().await.unwrap();
         let (_, node) = Node::start(None).await;
-        assert_eq!(numbers(&read_all(&node.log, 1 << 20).await), Vec::from_iter(0..20));
+        assert_eq!(numbers(&read_all(&node.log, 1 << 20).await), (0..20).collect::<Vec<_>>());
     });
 }

@@ -3,7 +3,7 @@
 use alloc::vec::Vec;
 use flowstone_types::{Offset, Timestamp};
 
-use super::{Checkpoint, Span};
+use super::Span;
 use crate::config::Compaction;
 use crate::log::Log;
 use crate::segment::Segment;
@@ -21,7 +21,6 @@ pub struct Backlog {
     pub spans: Vec<Span>,
     /// Where the dirty records begin. Not below the log start.
     pub first_dirty: Offset,
-    horizon: Option<Timestamp>,
 }
 
 impl Backlog {
@@ -30,23 +29,25 @@ impl Backlog {
     pub fn new(
         log: &Log,
         config: &Compaction,
-        checkpoint: Checkpoint,
+        first_dirty: Offset,
         stable: Offset,
         now: Timestamp,
     ) -> Self {
-        let first_dirty = checkpoint.first_dirty.max(log.start());
+        let first_dirty = first_dirty.max(log.start());
         let is_old = |segment: &Segment| {
-            let has_waited = |at: Timestamp| now.0.saturating_sub(at.0) >= config.min_lag_ms;
+            let has_waited = |at: Timestamp| {
+                now.0.saturating_sub(at.min(segment.modified).0) >= config.min_lag_ms
+            };
             config.min_lag_ms == 0 || segment.age_by().is_some_and(has_waited)
         };
         let is_cleanable =
             |span: &Span| span.end <= stable && (span.end <= first_dirty || is_old(&span.segment));
         let mut spans: Vec<Span> = log.spans().take_while(is_cleanable).collect();
-        // A pass must read all clean records: it finds their earliest delete horizon anew.
+        // A pass must read all clean records: it finds their delete horizons anew.
         if spans.last().is_some_and(|last| last.end < first_dirty) {
             spans.clear();
         }
-        Self { spans, first_dirty, horizon: checkpoint.horizon }
+        Self { spans, first_dirty }
     }
 
     /// The segments that have dirty records.
@@ -64,20 +65,15 @@ impl Backlog {
         self.dirty_bytes() as f64 / bytes(&self.spans).max(1) as f64
     }
 
-    /// Whether a pass is due. `oldest_dirty` is the time of the first dirty record; `expirable_below` is that of [`super::Rules`].
+    /// Whether the dirty records are due. `oldest_dirty` is the time of the first dirty record.
     pub fn is_due(
         &self,
         config: &Compaction,
         oldest_dirty: Option<Timestamp>,
-        expirable_below: Offset,
         now: Timestamp,
     ) -> bool {
         let is_late = oldest_dirty.is_some_and(|oldest| config.delay_ms(oldest, now) > 0);
-        let may_expire = expirable_below >= self.first_dirty;
-        let has_expired = may_expire && self.horizon.is_some_and(|horizon| horizon <= now);
-        self.dirty_ratio() > config.min_dirty_ratio
-            || (is_late && self.dirty_bytes() > 0)
-            || (has_expired && !self.spans.is_empty())
+        self.dirty_ratio() > config.min_dirty_ratio || (is_late && self.dirty_bytes() > 0)
     }
 }
 
@@ -88,8 +84,10 @@ fn bytes(spans: &[Span]) -> u64 {
 /// Whether the active segment must end, so that it can be compacted. Appends end it too, but a quiet log has none.
 pub fn must_roll(log: &Log, config: &Compaction, first_dirty: Offset, now: Timestamp) -> bool {
     let active = log.active();
+    // A producer's clock may be ahead.
     let first = active.first_timestamp.filter(|first| *first != Timestamp::NONE);
-    let is_late = config.delay_ms(first.map_or(active.created, |it| it.min(now)), now) > 0;
+    let is_late =
+        config.delay_ms(first.map_or(active.created, |it| it.min(active.created)), now) > 0;
     let is_old = now.0.saturating_sub(active.created.0) > log.config().segment_ms;
     let is_large = config.early_roll_bytes.is_some_and(|least| {
         let clean = log.spans().take_while(|span| span.end <= first_dirty);

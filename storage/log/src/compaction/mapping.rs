@@ -17,7 +17,6 @@ use crate::transactions::AbortedTransaction;
 /// The keys of the dirty records that were read so far.
 pub struct Mapping {
     pub(super) keys: KeyMap,
-    pub(super) log_start: Offset,
     pub(super) first_dirty: Offset,
     end: Offset,
     transactions: Transactions,
@@ -25,10 +24,8 @@ pub struct Mapping {
 
 impl Mapping {
     /// A mapping of the records from `first_dirty` on, into an empty map.
-    pub fn new(keys: KeyMap, log_start: Offset, first_dirty: Offset) -> Self {
-        assert!(log_start <= first_dirty);
-        let transactions = Transactions::new(log_start);
-        Self { keys, log_start, first_dirty, end: first_dirty, transactions }
+    pub fn new(keys: KeyMap, first_dirty: Offset) -> Self {
+        Self { keys, first_dirty, end: first_dirty, transactions: Transactions::default() }
     }
 
     /// The first offset that the map does not cover, once the reader has ended or was stopped.
@@ -43,8 +40,8 @@ impl Mapping {
 }
 
 impl Stage for Mapping {
-    fn begin_segment(&mut self, span: &Span, aborted: Vec<AbortedTransaction>) {
-        self.transactions.begin_segment(aborted);
+    fn begin_segment(&mut self, span: &Span, log_start: Offset, aborted: Vec<AbortedTransaction>) {
+        self.transactions.begin_segment(log_start, aborted);
         self.end = span.end;
     }
 

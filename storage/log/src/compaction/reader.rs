@@ -5,6 +5,7 @@ use core::ops::ControlFlow;
 
 use bytes::Bytes;
 use flowstone_batch::BatchHeader;
+use flowstone_types::Offset;
 
 use super::{Span, Uncleanable};
 use crate::scan::{End, Scanner, Step};
@@ -13,7 +14,8 @@ use crate::transactions::AbortedTransaction;
 /// A part of a pass that reads batches, in log order.
 pub trait Stage {
     /// The next batches are those of `span`. `aborted` are the aborted transactions that reach into it, from the log start on.
-    fn begin_segment(&mut self, span: &Span, aborted: Vec<AbortedTransaction>);
+    /// The log start may rise during a pass, and the segments below it are then left out.
+    fn begin_segment(&mut self, span: &Span, log_start: Offset, aborted: Vec<AbortedTransaction>);
 
     /// Takes a whole batch with a correct checksum. `is_last`: no batch follows in its segment.
     fn batch(

@@ -13,7 +13,7 @@ use flowstone_batch::{BatchError, BatchHeader, Limits, Selection, emptied};
 use flowstone_types::{LeaderEpoch, Offset, ProducerId, Timestamp};
 
 use super::transactions::{Control, Transactions};
-use super::{Checkpoint, KeyMap, Mapping, Span, Stage, Uncleanable};
+use super::{Checkpoint, Horizon, KeyMap, Mapping, Span, Stage, Uncleanable};
 use crate::producers::LastBatches;
 use crate::segment::Active;
 use crate::transactions::AbortedTransaction;
@@ -52,6 +52,10 @@ pub struct Sweep {
     /// The first offset that `keys` does not cover. Records from here on stay.
     end: Offset,
     rules: Rules,
+    /// It reads only the segments with expired tombstones or markers.
+    only_expires: bool,
+    /// Where a later pass can remove something, in the groups before the current one.
+    horizons: Vec<Horizon>,
     now: Timestamp,
     progress: Progress,
     /// `progress` at the start of the current group.
@@ -69,14 +73,15 @@ pub struct Sweep {
     output: Vec<Cleaned>,
 }
 
-#[derive(Clone)]
+#[derive(Clone, Default)]
 struct Progress {
     transactions: Transactions,
     /// Producers whose next marker stays, because a producer snapshot has their transaction open. A recovery from that
     /// snapshot would otherwise never see the transaction end.
     pinned: BTreeSet<i64>,
-    /// The earliest delete horizon at which a later pass can remove something.
-    horizon: Option<Timestamp>,
+    /// Those of the current group, below [`Rules::expirable_below`] and from there on. So neither is due right after the pass.
+    horizons: [Option<Horizon>; 2],
+    expired_below: Offset,
     /// The highest leader epoch so far. Nothing precedes epoch 0, so nobody asks where that begins.
     leader_epoch: LeaderEpoch,
 }
@@ -101,19 +106,15 @@ impl Sweep {
     /// Follows a mapping that has ended. The first group must begin with the segment of the log start.
     pub fn new(mapping: Mapping, rules: Rules) -> Self {
         assert!(rules.expirable_below <= mapping.first_dirty);
-        let progress = Progress {
-            transactions: Transactions::new(mapping.log_start),
-            pinned: BTreeSet::new(),
-            horizon: None,
-            leader_epoch: LeaderEpoch(0),
-        };
         Self {
             end: mapping.end(),
             keys: mapping.keys,
             rules,
             now: Timestamp::NONE,
-            before_group: progress.clone(),
-            progress,
+            only_expires: false,
+            horizons: Vec::new(),
+            before_group: Progress::default(),
+            progress: Progress::default(),
             last_segment: None,
             is_in_last_segment: false,
             cleaned: None,
@@ -123,9 +124,22 @@ impl Sweep {
         }
     }
 
+    /// A sweep of the segments that [`Checkpoint::select_expired`] has chosen at `now`, each as a group of its own. It sets no
+    /// new horizon, so it causes no further pass.
+    pub fn of_expired(checkpoint: Checkpoint, rules: Rules, now: Timestamp) -> Self {
+        let Checkpoint { first_dirty, mut horizons } = checkpoint;
+        horizons.retain(|it| !it.is_due(rules.expirable_below, now));
+        let mapping = Mapping::new(KeyMap::new(0, 0, 0.0, [0; 16]), first_dirty);
+        Self { only_expires: true, horizons, ..Self::new(mapping, rules) }
+    }
+
     /// Begins the next group. `open` are the producers with an open transaction in the producer snapshot at its base offset.
     pub fn begin_group(&mut self, group: &[Span], open: &[ProducerId], now: Timestamp) {
         self.now = now;
+        self.horizons.extend(core::mem::take(&mut self.progress.horizons).into_iter().flatten());
+        if self.only_expires {
+            self.progress.transactions = Transactions::after_skip();
+        }
         self.progress.pinned.extend(open.iter().map(|producer| producer.0));
         self.before_group = self.progress.clone();
         let last = group.iter().rfind(|span| span.segment.bytes > 0);
@@ -141,6 +155,22 @@ impl Sweep {
         self.cleaned = Some(Active::new(base, self.now));
     }
 
+    /// Forgets what was read of the current group, because the log start offset has passed its first segment.
+    pub fn abandon_group(&mut self) {
+        (self.progress, self.cleaned) = (self.before_group.clone(), None);
+        self.output.clear();
+    }
+
+    /// The offset after the last expired tombstone or marker that the cleaned segments lack so far. 0 if there is none.
+    pub const fn expired_below(&self) -> Offset {
+        self.progress.expired_below
+    }
+
+    /// The first dirty offset after this pass.
+    pub const fn end(&self) -> Offset {
+        self.end
+    }
+
     /// What has become of the batches since the last call.
     pub fn take_output(&mut self) -> Vec<Cleaned> {
         core::mem::take(&mut self.output)
@@ -153,8 +183,9 @@ impl Sweep {
     }
 
     /// How far the log is clean, after the last group.
-    pub const fn checkpoint(&self) -> Checkpoint {
-        Checkpoint { first_dirty: self.end, horizon: self.progress.horizon }
+    pub fn checkpoint(&self) -> Checkpoint {
+        let horizons = self.horizons.iter().chain(self.progress.horizons.iter().flatten());
+        Checkpoint { first_dirty: self.end, horizons: horizons.copied().collect() }
     }
 
     fn data(
@@ -197,7 +228,11 @@ impl Sweep {
             let stays = match record.key {
                 Some(key) if record.offset < self.end => {
                     let is_last = keys.get(key).is_none_or(|last| last <= record.offset);
-                    is_last && (keeps_tombstones || !record.is_tombstone)
+                    let expires = is_last && record.is_tombstone && !keeps_tombstones;
+                    if expires {
+                        self.progress.expired_below = record.offset.plus(1);
+                    }
+                    is_last && !expires
                 }
                 Some(_) | None => true,
             };
@@ -228,10 +263,12 @@ impl Sweep {
                 Ok(Verdict::Keep)
             }
             Control::Unneeded => {
-                if progress.pinned.remove(&producer) || must_stay {
+                let waits = self.only_expires && header.delete_horizon().is_none();
+                if progress.pinned.remove(&producer) || must_stay || waits {
                     return Ok(Verdict::Keep);
                 }
                 if self.has_expired(header) {
+                    self.progress.expired_below = header.last_offset().plus(1);
                     return Ok(Verdict::Remove);
                 }
                 let all = Selection::new(batch, &Limits::default(), |_| true);
@@ -251,10 +288,13 @@ impl Sweep {
         let horizon = Timestamp(self.now.0.saturating_add(self.rules.delete_retention_ms));
         let new = selection.rewrite(expires.then_some(horizon), &Limits::default());
         let new = new.map_err(&unreadable)?;
-        if expires {
-            let header = new.as_deref().map_or(Ok(*header), BatchHeader::parse);
-            let horizons = [self.progress.horizon, header.map_err(&unreadable)?.delete_horizon()];
-            self.progress.horizon = horizons.into_iter().flatten().min();
+        let header = new.as_deref().map_or(Ok(*header), BatchHeader::parse).map_err(&unreadable)?;
+        let last = header.last_offset();
+        if let Some(at) = header.delete_horizon().filter(|_| expires && last < self.end) {
+            let known =
+                &mut self.progress.horizons[usize::from(last >= self.rules.expirable_below)];
+            let known = known.get_or_insert(Horizon { first: last, last, at });
+            (known.last, known.at) = (last, known.at.min(at));
         }
         Ok(new.map_or(Verdict::Keep, Verdict::Replace))
     }
@@ -266,8 +306,8 @@ impl Sweep {
 }
 
 impl Stage for Sweep {
-    fn begin_segment(&mut self, span: &Span, aborted: Vec<AbortedTransaction>) {
-        self.progress.transactions.begin_segment(aborted);
+    fn begin_segment(&mut self, span: &Span, log_start: Offset, aborted: Vec<AbortedTransaction>) {
+        self.progress.transactions.begin_segment(log_start, aborted);
         self.is_in_last_segment = self.last_segment == Some(span.segment.base);
     }
 

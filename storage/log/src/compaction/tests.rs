@@ -37,6 +37,7 @@ struct Replica {
     leader_epoch: LeaderEpoch,
     /// Cleaned segments that were written.
     written: usize,
+    expired_below: Offset,
 }
 
 impl Replica {
@@ -53,6 +54,7 @@ impl Replica {
             may_expire: true,
             leader_epoch: LeaderEpoch(0),
             written: 0,
+            expired_below: Offset::ZERO,
         }
     }
 
@@ -104,11 +106,17 @@ impl Replica {
     }
 
     fn backlog(&self, config: &Compaction) -> Backlog {
-        Backlog::new(&self.log, config, self.checkpoint, self.stable(), self.now)
+        Backlog::new(&self.log, config, self.checkpoint.first_dirty, self.stable(), self.now)
     }
 
     fn is_due(&self) -> bool {
-        self.backlog(&CONFIG).is_due(&CONFIG, None, self.expirable_below(), self.now)
+        self.backlog(&CONFIG).is_due(&CONFIG, None, self.now) || !self.expired().is_empty()
+    }
+
+    fn expired(&self) -> Vec<Span> {
+        let mut spans = self.backlog(&CONFIG).spans;
+        self.checkpoint.select_expired(&mut spans, self.expirable_below(), self.now);
+        spans
     }
 
     fn expirable_below(&self) -> Offset {
@@ -122,7 +130,7 @@ impl Replica {
             aborted.retain(|it| {
                 it.last >= span.segment.base.max(self.log.start()) && it.first < span.end
             });
-            stage.begin_segment(span, aborted);
+            stage.begin_segment(span, self.log.start(), aborted);
             let file = Bytes::from(self.files[&span.segment.base].clone());
             let (mut reader, mut bytes) = (SpanReader::new(*span), 0);
             loop {
@@ -137,14 +145,15 @@ impl Replica {
         Ok(true)
     }
 
-    /// A pass with a map of `keys` keys. It is given up after `groups_max` groups.
+    /// A pass with a map of `keys` keys, or with 0 for the expired segments only. It is given up after `groups_max` groups.
     fn clean(&mut self, keys: u64, groups_max: usize) -> Result<(), Uncleanable> {
         let backlog = self.backlog(&CONFIG);
         if backlog.spans.is_empty() {
             return Ok(());
         }
+        let only_expires = keys == 0;
         let keys = KeyMap::new(keys, 1 << 20, 0.9, [self.written as u8; 16]);
-        let mut mapping = Mapping::new(keys, self.log.start(), backlog.first_dirty);
+        let mut mapping = Mapping::new(keys, backlog.first_dirty);
         self.read(backlog.dirty(), &mut mapping)?;
         let end = mapping.end();
         assert!(end > backlog.first_dirty || backlog.dirty().is_empty(), "each pass advances");
@@ -156,8 +165,14 @@ impl Replica {
             expirable_below: self.expirable_below(),
             last_batches: self.log.producers.last_batches(self.log.end()),
         };
-        let mut sweep = Sweep::new(mapping, rules);
-        for (number, group) in groups(&backlog.spans, end, segment_bytes).enumerate() {
+        let (mut sweep, spans, group_bytes) = if only_expires {
+            let checkpoint =
+                Checkpoint { first_dirty: backlog.first_dirty, ..self.checkpoint.clone() };
+            (Sweep::of_expired(checkpoint, rules, self.now), self.expired(), 0)
+        } else {
+            (Sweep::new(mapping, rules), backlog.spans, segment_bytes)
+        };
+        for (number, group) in groups(&spans, end, group_bytes).enumerate() {
             if number == groups_max {
                 return Ok(());
             }
@@ -197,6 +212,7 @@ impl Replica {
                 self.files.insert(cleaned.base, file);
             }
             self.written += 1;
+            self.expired_below = self.expired_below.max(sweep.expired_below());
         }
         self.checkpoint = sweep.checkpoint();
         Ok(())
@@ -315,6 +331,11 @@ fn consumers_and_new_replicas_see_the_same_after_every_pass() {
                     cleaned.clean([1, 4, 100][draw(3) as usize], groups_max).unwrap();
                     compare(&cleaned, &whole);
                 }
+                5 if !cleaned.expired().is_empty() => {
+                    cleaned.clean(0, usize::MAX).unwrap();
+                    assert_eq!(cleaned.expired(), []);
+                    compare(&cleaned, &whole);
+                }
                 1 if seed % 4 == 0 && step % 3 == 0 => {
                     let start = Offset(draw(cleaned.stable().0 as u64 / 2 + 1) as i64);
                     cleaned.log.advance_start(start, start);
@@ -358,7 +379,8 @@ fn consumers_and_new_replicas_see_the_same_after_every_pass() {
         let mut passes = 0;
         for _ in 0..3 {
             while cleaned.is_due() {
-                cleaned.clean(4, usize::MAX).unwrap();
+                let keys = if cleaned.expired().is_empty() { 4 } else { 0 };
+                cleaned.clean(keys, usize::MAX).unwrap();
                 passes += 1;
                 assert!(passes < 200, "seed {seed}: passes end");
             }
@@ -420,11 +442,12 @@ fn a_tombstone_stays_until_its_horizon_and_while_a_replica_may_lack_it() {
     (replica.now.0, replica.may_expire) = (replica.now.0 + 1, false);
     assert!(!replica.is_due());
     replica.clean_all();
-    assert_eq!(replica.offsets(), [1, 2]);
+    assert_eq!((replica.offsets(), replica.expired_below), (vec![1, 2], Offset::ZERO));
     replica.may_expire = true;
     assert!(replica.is_due(), "without a new record");
     replica.clean_all();
     assert_eq!((replica.offsets(), replica.is_due()), (vec![2], false));
+    assert_eq!(replica.expired_below, Offset(2));
 }
 
 fn with_aborted_record() -> Replica {
@@ -451,6 +474,7 @@ fn a_marker_goes_one_retention_after_its_transaction() {
         left.push((replica.batches_from(Offset::ZERO).len(), replica.all_aborted().len()));
     }
     assert_eq!(left, [(3, 1), (3, 0), (2, 0)]);
+    assert_eq!(replica.expired_below, Offset(3));
 }
 
 /// Without the marker, that replica would never end the transaction.
@@ -595,7 +619,7 @@ fn the_lags_and_the_ratio_decide_when_a_log_is_due() {
     let due = |config: Compaction| {
         let backlog = replica.backlog(&config);
         let oldest = Some(Timestamp(3_000));
-        (backlog.spans.len(), backlog.is_due(&config, oldest, Offset(2), replica.now))
+        (backlog.spans.len(), backlog.is_due(&config, oldest, replica.now))
     };
     assert_eq!(due(Compaction { min_dirty_ratio: 0.49, ..CONFIG }), (4, true));
     let half = Compaction { min_dirty_ratio: 0.5, ..CONFIG };

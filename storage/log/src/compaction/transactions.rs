@@ -1,9 +1,9 @@
 //! Follows transactions through a pass: which batches were aborted, and which markers still have batches before them.
 //!
-//! A pass reads below the last stable offset only. So a transactional batch that the transaction indexes do not name was
+//! A pass reads below [`crate::Log::decided_below`] only. So a transactional batch that the transaction indexes do not name was
 //! committed. Markers are checked against that, because a wrong index would make aborted records replace committed ones.
 
-use alloc::collections::BTreeMap;
+use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::vec::Vec;
 
 use bytes::Bytes;
@@ -14,13 +14,15 @@ use super::Uncleanable;
 use crate::transactions::AbortedTransaction;
 
 /// The transactions of a log, as far as a stage has read it.
-#[derive(Clone)]
+#[derive(Clone, Default)]
 pub(super) struct Transactions {
     log_start: Offset,
     /// The aborted transactions of the current segment, by producer id and the offset of the marker.
     aborted: BTreeMap<(i64, Offset), AbortedTransaction>,
     /// Producers with a batch since their last marker. The outcome by the index, if such a batch had readable records.
     open: BTreeMap<i64, Option<ControlType>>,
+    /// If earlier segments were skipped: the producers with a marker since. All others may have batches there.
+    ended_since_skip: Option<BTreeSet<i64>>,
 }
 
 /// What a control batch is.
@@ -36,11 +38,16 @@ pub(super) enum Control {
 }
 
 impl Transactions {
-    pub const fn new(log_start: Offset) -> Self {
-        Self { log_start, aborted: BTreeMap::new(), open: BTreeMap::new() }
+    /// For a stage that has not read the segments before its next one.
+    pub fn after_skip() -> Self {
+        Self { ended_since_skip: Some(BTreeSet::new()), ..Self::default() }
     }
 
-    pub fn begin_segment(&mut self, aborted: Vec<AbortedTransaction>) {
+    pub fn begin_segment(&mut self, log_start: Offset, aborted: Vec<AbortedTransaction>) {
+        if core::mem::replace(&mut self.log_start, log_start) < log_start {
+            // Their markers may have been deleted unread.
+            self.open.values_mut().for_each(|outcome| *outcome = None);
+        }
         self.aborted = aborted.into_iter().map(|it| ((it.producer.0, it.last), it)).collect();
     }
 
@@ -72,6 +79,9 @@ impl Transactions {
         let kind = ControlType::of(&record).map_err(&unreadable)?;
         if !matches!(kind, Some(ControlType::Abort | ControlType::Commit)) {
             return Ok(Control::Other);
+        }
+        if self.ended_since_skip.as_mut().is_some_and(|ended| ended.insert(header.producer_id.0)) {
+            self.open.entry(header.producer_id.0).or_default();
         }
         match self.open.remove(&header.producer_id.0) {
             None => Ok(Control::Unneeded),

@@ -67,8 +67,7 @@ impl Log {
         if is_first {
             self.epochs.extend_to_start(self.end);
         }
-        self.active.push(header, self.config.index_interval_bytes);
-        self.end = last.plus(1);
+        self.push(header, now);
         Ok(segments)
     }
 

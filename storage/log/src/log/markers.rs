@@ -1,14 +1,18 @@
 //! Markers, which end transactions, and the last stable offset (KIP-98).
 //!
 //! Invariant: a transaction counts as undecided until the high watermark has passed its marker. A marker above the high
-//! watermark may still be truncated, and the last stable offset would then go back.
+//! watermark may still be truncated, and the last stable offset would then go back. After a restart, the transaction indexes
+//! tell only of abort markers. Consumers need no more, but compaction does: see [`Log::decided_below`].
 
+use alloc::collections::VecDeque;
+use alloc::vec::Vec;
 use bytes::Bytes;
 use flowstone_batch::{BatchBuilder, BatchHeader, ControlType, EndTxnMarker, NO_SEQUENCE};
 use flowstone_types::{LeaderEpoch, Offset, Timestamp};
 
 use super::{Log, Placed, Refused};
 use crate::producers::{Marker, OpenTransaction};
+use crate::transactions::AbortedTransaction;
 
 /// What was open just before a marker.
 #[derive(Clone, Copy, Debug)]
@@ -60,8 +64,31 @@ impl Log {
     pub fn first_undecided(&self, high_watermark: Offset) -> Option<Offset> {
         let decided = self.ended.partition_point(|ended| ended.marker < high_watermark);
         let ended = self.ended.get(decided).map(|ended| ended.oldest);
-        ended.or(self.producers.first_open()).map(|first| first.max(self.start))
+        ended
+            .into_iter()
+            .chain(self.producers.first_open())
+            .min()
+            .map(|first| first.max(self.start))
     }
+
+    /// Each transactional record below this offset is known to have its marker below the high watermark.
+    pub fn decided_below(&self, high_watermark: Offset) -> Offset {
+        if high_watermark < self.unlisted_below {
+            return self.start;
+        }
+        self.first_undecided(high_watermark).unwrap_or(self.end).min(high_watermark)
+    }
+}
+
+/// The list of markers of a log that was opened, and ends at `end`.
+pub(super) fn restore(mut aborted: Vec<AbortedTransaction>, end: Offset) -> VecDeque<Ended> {
+    aborted.sort_unstable_by_key(|it| it.last);
+    let (mut ended, mut oldest) = (VecDeque::new(), end);
+    for it in aborted.iter().rev().filter(|it| it.last < end) {
+        oldest = oldest.min(it.first);
+        ended.push_front(Ended { marker: it.last, oldest, transaction: None });
+    }
+    ended
 }
 
 /// The batch of a marker at `offset`.

@@ -18,6 +18,7 @@ impl Log {
         self.sealed.retain(|segment| segment.base < active.base);
         (self.active, self.end, self.producers) = (active, to, producers);
         self.start = self.start.min(to);
+        self.unlisted_below = self.unlisted_below.min(to);
         self.ended.retain(|ended| ended.marker < to);
         self.epochs.truncate_from_end(to);
     }
@@ -41,6 +42,7 @@ impl Log {
     pub fn start_at(&mut self, base: Offset, log_start: Offset, now: Timestamp) {
         self.sealed.clear();
         self.ended.clear();
+        self.unlisted_below = Offset::ZERO;
         self.active = Active::new(base, now);
         (self.start, self.end) = (log_start, base);
         (self.epochs, self.producers) = (Epochs::default(), ProducerState::default());
