@@ -24,7 +24,7 @@ use crate::home;
 use crate::journal::pieces::Partition;
 use crate::load::remove;
 use crate::redo::{NotRedone, drop_journal, redo};
-use crate::reserve::Reserve;
+use crate::reserve::{Reserve, with_space_at_start};
 use crate::undelete::KeptLogs;
 
 /// Who waits for another's checkpoint looks again after a hundredth of the time so far, within these limits. So those who
@@ -181,15 +181,16 @@ impl LogDir {
                 }
             }
         }
-        let redone = redo(&path, &entries).await?;
+        let redone = with_space_at_start(&path, || redo(&path, &entries)).await?;
         for ((topic, index), end) in redone.ends {
             table.held(&topic, index, end);
         }
         table.not_redone = redone.offline;
         if table.dirty {
             // Before the journal goes: from then on only this tells how far those logs reach.
-            let text = table.recovery_points.encode();
-            match write_text(&path, names::RECOVERY_POINTS, text).await {
+            let write =
+                || write_text(&path, names::RECOVERY_POINTS, table.recovery_points.encode());
+            match with_space_at_start(&path, write).await {
                 Ok(()) => {}
                 Err(error) if error.may_pass() => {
                     warn!(%error, "recovery points not written: the old journal files stay until they are");

@@ -27,7 +27,6 @@ use crate::home::{Owner, has_segments, missing, owner};
 use crate::journal::pieces::{Partition, Piece, Pieces, end_of, index};
 use crate::keep::keep;
 use crate::load::remove;
-use crate::reserve::with_reserve_at_start;
 
 /// Partitions that are worked on at once.
 const AT_ONCE: usize = 32;
@@ -52,7 +51,7 @@ pub(crate) struct Redone {
 /// Redoes the journal's files among `entries` of the directory `dir`, for [`drop_journal`] to remove. Where one was
 /// damaged so that nobody knows which logs lack something, an error, unless an operator gave up what they lack.
 ///
-/// A power failure can undo the allocation of a segment. If the disk is full then, the directory's reserve is used.
+/// A power failure can undo the allocation of a segment. So this may need space.
 pub(crate) async fn redo(dir: &Path, entries: &[DirEntry]) -> Result<Redone, StorageError> {
     let journals = entries.iter().filter(|entry| entry.name.starts_with(names::JOURNAL));
     let journals: Vec<String> = journals.map(|entry| entry.name.clone()).collect();
@@ -74,8 +73,7 @@ pub(crate) async fn redo(dir: &Path, entries: &[DirEntry]) -> Result<Redone, Sto
             async move {
                 // Stable: what was journaled twice at one place is the same.
                 pieces.sort_by_key(|piece| (piece.segment, piece.position));
-                let step = || redo_partition(&dir, &partition, &pieces);
-                let done = with_reserve_at_start(&dir, step).await;
+                let done = redo_partition(&dir, &partition, &pieces).await;
                 (partition, pieces, done)
             }
         });
@@ -96,7 +94,7 @@ pub(crate) async fn redo(dir: &Path, entries: &[DirEntry]) -> Result<Redone, Sto
         }
     }
     if !kept.is_empty() {
-        with_reserve_at_start(dir, || keep(dir, &kept)).await?;
+        keep(dir, &kept).await?;
     }
     if !journals.is_empty() {
         info!(dir = %dir.display(), partitions, bytes, "journal replayed into the segments");

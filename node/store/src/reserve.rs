@@ -8,11 +8,16 @@ use std::path::Path;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering::SeqCst};
 
 use flowstone_log::names;
-use flowstone_runtime::{File, OpenOptions};
+use flowstone_runtime::{File, OpenOptions, fs};
 use tracing::warn;
 
+use crate::cleaning::discard;
 use crate::dir::LogDir;
 use crate::error::{Action, StorageError};
+use crate::home::flush_names;
+use crate::journal::pieces::trim;
+use crate::load::remove;
+use crate::undelete::KeptLogs;
 
 /// Enough for a checkpoint of 50,000 partitions, and for what a follower has fetched.
 const RESERVE_BYTES: u64 = 4 << 20;
@@ -84,21 +89,41 @@ impl LogDir {
     }
 }
 
-/// As [`LogDir::with_reserve`], for a step of the journal's replay. The reserve stays empty until the directory is open.
-pub(crate) async fn with_reserve_at_start<T>(
+/// Does a step of the journal's replay. If the disk is full, does it once more with all that the log directory can spare: the
+/// reserve, the unused parts of the journal, and what was deleted and only waits for its removal.
+pub(crate) async fn with_space_at_start<T>(
     dir: &Path,
     step: impl AsyncFn() -> Result<T, StorageError>,
 ) -> Result<T, StorageError> {
-    let done = step().await;
-    if !matches!(done, Err(StorageError::DiskFull(_))) {
-        return done;
+    match step().await {
+        Err(StorageError::DiskFull(_)) => {}
+        done => return done,
     }
-    let Some(file) = open(dir).await else { return done };
-    // If it is empty, another step may have freed the space after this one has failed.
-    if file.len().await.is_ok_and(|len| len > 0) {
-        warn!(dir = %dir.display(), "the disk is full: the replay of the journal uses the reserve file");
+    warn!(dir = %dir.display(), "the disk is full: the replay of the journal uses the reserve file, unused journal space, and the space of deleted files");
+    let list =
+        async |path: &Path| fs::read_dir(path).await.map_err(StorageError::io(Action::List, path));
+    for entry in list(dir).await? {
+        let (name, path) = (&entry.name, dir.join(&entry.name));
+        if name == names::RESERVE {
+            fs::remove_file(&path).await.map_err(StorageError::io(Action::Remove, &path))?;
+        } else if !entry.is_dir && name.starts_with(names::JOURNAL) {
+            trim(&path).await?;
+        } else if entry.is_dir && names::is_retired_dir(name) {
+            if !KeptLogs::default().find(&path, name).await? {
+                flush_names(dir).await?; // A power cut must not give a half-removed log its name back.
+                fs::remove_dir_all(&path).await.map_err(StorageError::io(Action::Remove, &path))?;
+            }
+        } else if names::parse_partition_dir(name).is_some()
+            && let Ok(files) = list(&path).await
+        {
+            let files = files.into_iter().map(|file| file.name);
+            let deleted: Vec<_> = files.filter(|it| it.ends_with(names::DELETED)).collect();
+            remove(&path, &deleted).await?;
+            discard(&path).await?;
+        }
     }
-    if file.set_len(0).await.is_ok() { step().await } else { done }
+    flush_names(dir).await?; // Some file systems give the space back only then.
+    step().await
 }
 
 async fn open(dir: &Path) -> Option<File> {

@@ -96,11 +96,13 @@ async fn open_each(
             Err(why @ StorageError::Io { .. }) if is_metadata => {
                 bail!("the log directory with the metadata log cannot be opened: {why}")
             }
-            Err(why @ StorageError::Io { .. }) => LogDir::offline(path.clone(), id, why),
-            Err(why @ StorageError::DiskFull(_)) => bail!(
+            Err(why @ StorageError::DiskFull(_)) if is_metadata => bail!(
                 "{} cannot be recovered: {why}. Grow the file system or delete other files from it, and start again. Do not delete the journal: it has acknowledged records",
                 path.display()
             ),
+            Err(why @ (StorageError::Io { .. } | StorageError::DiskFull(_))) => {
+                LogDir::offline(path.clone(), id, why)
+            }
             Err(why) => return Err(why.into()),
         };
         all.push(dir.clone());

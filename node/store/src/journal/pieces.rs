@@ -49,17 +49,7 @@ impl Piece {
 /// active segment.
 pub(crate) async fn index(path: &Path, pieces: &mut Pieces) -> Result<Option<u64>, StorageError> {
     let file = Rc::new(JournalFile::open(path).await?);
-    let mut frames = Frames { file: &file, window: Bytes::new(), window_at: 0 };
-    let mut walk = Walk::default();
-    loop {
-        let found = frames.frame(walk.at()).await?;
-        match walk.found(found) {
-            Next::Read => {}
-            Next::Look if frames.look_behind(&mut walk).await? => {}
-            Next::Look | Next::End => break,
-        }
-    }
-    let contents = walk.end();
+    let contents = walk(&file).await?.end();
     for (frame_at, frame) in contents.frames {
         for entry in frame.entries {
             let Entry { topic_id, topic, index, segment, position, bytes, is_whole, end } = entry;
@@ -74,6 +64,29 @@ pub(crate) async fn index(path: &Path, pieces: &mut Pieces) -> Result<Option<u64
         }
     }
     Ok(contents.lost)
+}
+
+async fn walk(file: &JournalFile) -> Result<Walk, StorageError> {
+    let mut frames = Frames { file, window: Bytes::new(), window_at: 0 };
+    let mut walk = Walk::default();
+    loop {
+        let found = frames.frame(walk.at()).await?;
+        match walk.found(found) {
+            Next::Read => {}
+            Next::Look if frames.look_behind(&mut walk).await? => {}
+            Next::Look | Next::End => break,
+        }
+    }
+    Ok(walk)
+}
+
+/// Cuts a file of an earlier run behind its last frame. The rest is zeros, or is left from an earlier use.
+pub(crate) async fn trim(path: &Path) -> Result<(), StorageError> {
+    let file = JournalFile::open(path).await?;
+    let used = walk(&file).await?.at().min(file.len);
+    let options = OpenOptions { write: true, ..OpenOptions::default() };
+    let cut = async { File::open(path, options).await?.set_len(used).await };
+    cut.await.map_err(StorageError::io(Action::Cut, path))
 }
 
 /// The offset after the last of these batches.

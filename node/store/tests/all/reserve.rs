@@ -3,8 +3,9 @@
 use std::path::Path;
 use std::time::Duration;
 
-use crate::common::{append, batch, live_in, numbers, open, open_at, read_all, store_in};
-use flowstone_runtime::{deadline, fs, now};
+use crate::common::*;
+use flowstone_runtime::sim::World;
+use flowstone_runtime::{File, OpenOptions, deadline, fs, now, sleep};
 use flowstone_store::LogConfig;
 use flowstone_types::Offset;
 
@@ -35,6 +36,36 @@ fn a_log_is_truncated_on_a_full_disk() {
                 let reserve = entries.iter().find(|entry| entry.name == "flowstone-reserve");
                 assert!(reserve.unwrap().len > 3 << 20, "the reserve is filled again");
             }
+        });
+    }
+}
+
+/// A power failure has undone the allocation of a segment whose records are in the journal. There is no reserve file.
+#[test]
+fn a_start_on_a_full_disk_frees_the_space_that_recovery_needs() {
+    const DELETED: &str = "/data/topic-0/00000000000000000000.log.deleted";
+    // The unused part of the journal is enough, or a deleted segment is needed too.
+    for deleted_bytes in [0, 4 << 20] {
+        let world = World::new(1);
+        let (control, machine) = (world.control(), world.machine("node"));
+        live_on(&world, machine, move || async move {
+            let (_, store) = store_in(Path::new("/data")).await;
+            let (log, ear) = open(&store, LogConfig::default()).await;
+            for number in 0..40 {
+                append(&log, batch(number, if number < 30 { 10 } else { 5_000 }));
+                ear.until_durable(number as i64 + 1).await;
+                sleep(Duration::from_millis(100)).await;
+            }
+            let options = OpenOptions { write: true, ..OpenOptions::default() };
+            let segment = File::open(&Path::new(DELETED).with_extension(""), options).await;
+            segment.unwrap().set_len(4_096).await.unwrap();
+            fs::write_atomic(Path::new(DELETED), vec![7; deleted_bytes]).await.unwrap();
+        });
+        control.set_capacity(machine, Some(control.disk_used(machine) - deleted_bytes as u64));
+        live_on(&world, machine, || async {
+            let (_, store) = store_in(Path::new("/data")).await;
+            let (log, _) = open(&store, LogConfig::default()).await;
+            assert_eq!(numbers(&read_all(&log, 1 << 20).await), (0..40).collect::<Vec<_>>());
         });
     }
 }

@@ -347,6 +347,7 @@ fn a_broker_that_has_no_space_for_its_journal_ends_and_starts_once_there_is_spac
     Cluster::with(|cluster, _| async move {
         let (control, member) = (&cluster.control, &cluster.members[3]);
         start_with_a_journal_on_a_full_disk(&cluster, false).await;
+        control.set_capacity(member.machine, Some(0)); // Other programs take all that it frees.
         control.ended(member.machine).await;
         assert!(control.trace().contains("the daemon ends: /data cannot be recovered"));
         control.set_capacity(member.machine, None);
