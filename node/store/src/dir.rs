@@ -20,7 +20,7 @@ use tracing::{error, info, warn};
 use crate::disk::AT_ONCE;
 use crate::error::{Action, StorageError};
 use crate::gather::gather_bounded;
-use crate::home;
+use crate::home::{self, write_file};
 use crate::journal::pieces::Partition;
 use crate::load::remove;
 use crate::redo::{NotRedone, drop_journal, redo};
@@ -189,7 +189,7 @@ impl LogDir {
         if table.dirty {
             // Before the journal goes: from then on only this tells how far those logs reach.
             let write =
-                || write_text(&path, names::RECOVERY_POINTS, table.recovery_points.encode());
+                || write_file(&path, names::RECOVERY_POINTS, table.recovery_points.encode());
             match with_space_at_start(&path, write).await {
                 Ok(()) => {}
                 Err(error) if error.may_pass() => {
@@ -372,7 +372,7 @@ impl LogDir {
             remove(self.path(), &[names::DISTRUSTED.to_owned()]).await?;
         }
         let text = encode_clean_shutdown(broker_epoch);
-        write_text(self.path(), names::CLEAN_SHUTDOWN, text).await
+        write_file(self.path(), names::CLEAN_SHUTDOWN, text).await
     }
 
     /// Puts the marker back that [`LogDir::open`] took away, if there was one: the start was refused, and no client was
@@ -380,7 +380,7 @@ impl LogDir {
     pub async fn put_marker_back(&self) -> Result<(), StorageError> {
         match &self.0.marker {
             Some(text) if self.failure().is_none() => {
-                write_text(self.path(), names::CLEAN_SHUTDOWN, text.clone()).await
+                write_file(self.path(), names::CLEAN_SHUTDOWN, text.clone()).await
             }
             Some(_) | None => Ok(()),
         }
@@ -429,7 +429,7 @@ impl LogDir {
 
     async fn write_checkpoint(&self, files: [(&str, String); 3]) -> Result<(), StorageError> {
         for (name, text) in files {
-            write_text(self.path(), name, text).await?;
+            write_file(self.path(), name, text).await?;
         }
         let old_journal = self.table().old_journal.clone();
         if let Some(files) = old_journal {
@@ -664,14 +664,7 @@ enum Begin {
 /// Has the next recovery of a partition, or of all of a log directory, believe nothing that is not sealed, and write
 /// it anew.
 pub(crate) async fn distrust(folder: &Path) -> Result<(), StorageError> {
-    write_text(folder, names::DISTRUSTED, String::new()).await
-}
-
-/// Writes a file of a directory, so that after a crash it is the old one or the new one.
-async fn write_text(folder: &Path, name: &str, text: String) -> Result<(), StorageError> {
-    let file = folder.join(name);
-    let written = fs::write_atomic(&file, text.into_bytes()).await;
-    written.map_err(StorageError::io(Action::Write, &file))
+    write_file(folder, names::DISTRUSTED, String::new()).await
 }
 
 async fn read_text(path: &Path) -> Result<String, StorageError> {

@@ -15,6 +15,7 @@ use flowstone_types::Offset;
 use tracing::{info, warn};
 
 use crate::error::{Action, StorageError};
+use crate::home::write_file;
 use crate::scan::SegmentScan;
 
 /// Removes the epochs that began at the log's `end` or later: a crash took their batches, or they never had any, and what
@@ -45,9 +46,7 @@ pub(crate) async fn complete(
         }
     }
     if is_changed && let Some(text) = epochs.take_dirty() {
-        let file = path.join(names::EPOCHS);
-        let written = fs::write_atomic(&file, text.into_bytes()).await;
-        match written.map_err(StorageError::io(Action::Write, &file)) {
+        match write_file(path, names::EPOCHS, text).await {
             Err(error) if error.may_pass() => epochs.mark_dirty(),
             written => return written,
         }

@@ -6,7 +6,7 @@
 use std::path::{Path, PathBuf};
 
 use bytes::Bytes;
-use flowstone_log::{FileKind, names};
+use flowstone_log::{FileKind, encode_partition_metadata, names};
 use flowstone_runtime::{Buffer, File, OpenOptions, fs};
 use flowstone_types::{Offset, Uuid};
 
@@ -42,7 +42,7 @@ pub(crate) async fn create(
 /// Writes `partition.metadata`, not flushed.
 pub(crate) async fn write_partition_metadata(path: &Path, id: Uuid) -> Result<(), StorageError> {
     let file = path.join(names::PARTITION_METADATA);
-    let text = Bytes::from(flowstone_log::encode_partition_metadata(id));
+    let text = Bytes::from(encode_partition_metadata(id));
     let options = OpenOptions { create: true, write: true, ..OpenOptions::default() };
     let write = async {
         let metadata = File::open(&file, options).await?;
@@ -58,18 +58,14 @@ pub(crate) async fn adopt(path: &Path, id: Uuid) -> Result<(), StorageError> {
     if !has_segments(path).await? {
         return write_partition_metadata(path, id).await;
     }
-    let file = path.join(names::PARTITION_METADATA);
-    let text = flowstone_log::encode_partition_metadata(id).into_bytes();
-    fs::write_atomic(&file, text).await.map_err(StorageError::io(Action::Write, &file))
+    write_file(path, names::PARTITION_METADATA, encode_partition_metadata(id)).await
 }
 
 /// Makes durable what a first batch needs: the topic id, the names of the partition's files, and the name of its
 /// directory. The topic id is written again: an earlier process may have failed to flush it, and a later flush
 /// that succeeds proves nothing then (fsyncgate).
 pub(crate) async fn make_durable(dir: &LogDir, path: &Path, id: Uuid) -> Result<(), StorageError> {
-    let file = path.join(names::PARTITION_METADATA);
-    let text = flowstone_log::encode_partition_metadata(id).into_bytes();
-    fs::write_atomic(&file, text).await.map_err(StorageError::io(Action::Write, &file))?;
+    write_file(path, names::PARTITION_METADATA, encode_partition_metadata(id)).await?;
     dir.sync().await
 }
 
@@ -102,7 +98,7 @@ pub(crate) async fn owner(path: &Path, id: Uuid) -> Result<Owner, StorageError> 
         Err(error) if error.kind() == std::io::ErrorKind::NotFound => return Ok(Owner::Nobody),
         Err(error) => return Err(StorageError::io(Action::Read, &file)(error)),
     };
-    let right = flowstone_log::encode_partition_metadata(id);
+    let right = encode_partition_metadata(id);
     let found = flowstone_log::decode_partition_metadata(&String::from_utf8_lossy(&bytes));
     let damaged = |what: String| StorageError::Damaged {
         path: file.clone(),
@@ -124,7 +120,7 @@ pub(crate) async fn owner(path: &Path, id: Uuid) -> Result<Owner, StorageError> 
 
 /// A partition with records of the topic `id` has no `partition.metadata`.
 pub(crate) fn missing(path: &Path, id: Uuid) -> StorageError {
-    let text = flowstone_log::encode_partition_metadata(id);
+    let text = encode_partition_metadata(id);
     let what = format!(
         "it is missing. The partition is offline, and nothing was changed. The right text is {text:?}"
     );
@@ -138,6 +134,16 @@ fn bits_apart(one: &[u8], other: &[u8]) -> u32 {
         return u32::MAX;
     }
     one.iter().zip(other).map(|(a, b)| (a ^ b).count_ones()).sum()
+}
+
+/// Writes a file of a directory, so that after a crash it is the old one or the new one.
+pub async fn write_file(
+    dir: &Path,
+    name: &str,
+    bytes: impl Into<Vec<u8>>,
+) -> Result<(), StorageError> {
+    let file = dir.join(name);
+    fs::write_atomic(&file, bytes.into()).await.map_err(StorageError::io(Action::Write, &file))
 }
 
 /// Puts the names in a directory on stable storage.

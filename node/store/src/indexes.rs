@@ -3,6 +3,7 @@
 use std::cell::OnceCell;
 use std::rc::Rc;
 
+use flowstone_log::names::segment_file;
 use flowstone_log::{
     Active, CorruptIndex, End, FileKind, Located, OffsetIndex, Scanner, TimeIndex, TransactionIndex,
 };
@@ -10,6 +11,7 @@ use flowstone_runtime::fs;
 use flowstone_types::{Offset, Timestamp};
 
 use crate::error::{Action, ReadError, StorageError};
+use crate::home::write_file;
 use crate::log::Inner;
 use crate::scan::{SegmentScan, are_of_whole};
 
@@ -66,9 +68,10 @@ impl Inner {
             return Ok(built);
         }
         let (_, index, times) = self.scan_sealed(base, bytes).await?.seal(Timestamp::NONE);
+        let path = self.path();
         let store = async {
-            self.write_file(FileKind::OffsetIndex, base, index.encode()).await?;
-            self.write_file(FileKind::TimeIndex, base, times.encode()).await
+            write_file(&path, &segment_file(base, FileKind::OffsetIndex), index.encode()).await?;
+            write_file(&path, &segment_file(base, FileKind::TimeIndex), times.encode()).await
         };
         if self.is_closed() {
             return Err(ReadError::Closed);

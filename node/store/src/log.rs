@@ -106,12 +106,7 @@ pub(crate) enum Pending {
     Move(Offset),
 }
 
-pub(crate) enum Health {
-    Online,
-    Full,
-    Failed(StorageError),
-    Closed,
-}
+pub(crate) type Health = LogState;
 
 /// Where the next write goes. Behind the core's active segment while a seal waits in the queue.
 #[derive(Clone, Copy)]
@@ -344,12 +339,7 @@ impl Log {
 
     /// Whether it takes writes.
     pub fn state(&self) -> LogState {
-        match &self.0.state.borrow().health {
-            Health::Online => LogState::Online,
-            Health::Full => LogState::Full,
-            Health::Failed(error) => LogState::Failed(error.clone()),
-            Health::Closed => LogState::Closed,
-        }
+        self.0.state.borrow().health.clone()
     }
 
     /// Kafka's `endOffsetFor`: the largest epoch not above `epoch` and where it ended.

@@ -10,7 +10,7 @@ use flowstone_types::{Instant, Offset, Timestamp};
 use tracing::{info, warn};
 
 use crate::error::{Action, ReadError, StorageError};
-use crate::home::flush_names;
+use crate::home::{flush_names, write_file};
 use crate::log::{Health, Inner, Log, Pending};
 use crate::store::Store;
 use crate::tick::millis;
@@ -172,8 +172,8 @@ async fn keep_producers(log: &Rc<Inner>, count: usize) -> Result<bool, StorageEr
         left.find_map(|it| state.sealing.get(&it.base).cloned())
     };
     let Some(sealed) = sealed else { return Ok(true) };
-    let store =
-        async || log.write_file(FileKind::Snapshot, sealed.next, sealed.snapshot.clone()).await;
+    let name = names::segment_file(sealed.next, FileKind::Snapshot);
+    let store = async || write_file(&log.path(), &name, sealed.snapshot.clone()).await;
     match log.shard.config.dirs[log.dir()].with_reserve(store).await {
         Ok(()) => Ok(true),
         Err(error) if error.may_pass() => {

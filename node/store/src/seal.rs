@@ -7,12 +7,13 @@
 use std::path::Path;
 use std::rc::Rc;
 
-use flowstone_log::{Activity, FileKind, Sealed, names};
-use flowstone_runtime::{fs, spawn};
+use flowstone_log::names::{self, segment_file};
+use flowstone_log::{Activity, FileKind, Sealed};
+use flowstone_runtime::spawn;
 use flowstone_types::{Offset, Timestamp};
 
 use crate::error::{Action, StorageError};
-use crate::home::flush_names;
+use crate::home::{flush_names, write_file};
 use crate::log::{Health, Inner};
 
 /// How often a shutdown tries to store what a log has left to store.
@@ -114,43 +115,28 @@ impl Inner {
         file.set_len(bytes).await.map_err(StorageError::io(Action::Cut, &path))?;
         file.sync().await.map_err(StorageError::io(Action::Flush, &path))
     }
-
-    /// Replaces one of a segment's small files.
-    pub async fn write_file(
-        &self,
-        kind: FileKind,
-        base: Offset,
-        bytes: Vec<u8>,
-    ) -> Result<(), StorageError> {
-        let path = self.file_path(base, kind);
-        fs::write_atomic(&path, bytes).await.map_err(StorageError::io(Action::Write, &path))
-    }
 }
 
 /// Stores what belongs to a segment of the partition at `path`. The snapshot last: it tells recovery that all before it
 /// is there.
 pub(crate) async fn store_files(path: &Path, sealed: &Sealed) -> Result<(), StorageError> {
-    let write = async |name: String, bytes: Vec<u8>| {
-        let file = path.join(name);
-        fs::write_atomic(&file, bytes).await.map_err(StorageError::io(Action::Write, &file))
-    };
     let base = sealed.segment.base;
     if let Some(text) = &sealed.epochs {
-        write(names::EPOCHS.to_owned(), text.clone().into_bytes()).await?;
+        write_file(path, names::EPOCHS, text.clone()).await?;
     }
-    write(names::segment_file(base, FileKind::OffsetIndex), sealed.index.encode()).await?;
-    write(names::segment_file(base, FileKind::TimeIndex), sealed.times.encode()).await?;
+    write_file(path, &segment_file(base, FileKind::OffsetIndex), sealed.index.encode()).await?;
+    write_file(path, &segment_file(base, FileKind::TimeIndex), sealed.times.encode()).await?;
     if !sealed.aborted.is_empty() {
-        let name = names::segment_file(base, FileKind::TransactionIndex);
-        write(name, sealed.aborted.encode()).await?;
+        let name = segment_file(base, FileKind::TransactionIndex);
+        write_file(path, &name, sealed.aborted.encode()).await?;
     }
-    write(names::segment_file(sealed.next, FileKind::Snapshot), sealed.snapshot.clone()).await
+    write_file(path, &segment_file(sealed.next, FileKind::Snapshot), sealed.snapshot.clone()).await
 }
 
 impl crate::log::State {
     /// The oldest segment that is flushed and not stored.
     fn next_to_store(&self) -> Option<Rc<Sealed>> {
-        if matches!(self.health, Health::Failed(_) | Health::Closed) {
+        if !self.goes_on() {
             return None;
         }
         let (base, sealed) = self.sealing.first_key_value()?;

@@ -498,7 +498,7 @@ impl State {
 
 impl Health {
     /// A write or flush found what it needed.
-    pub fn has_space(&mut self) {
+    pub(crate) fn has_space(&mut self) {
         if matches!(self, Self::Full) {
             *self = Self::Online;
         }

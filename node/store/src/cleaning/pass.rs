@@ -20,6 +20,7 @@ use tracing::info;
 use super::output::{Output, discard};
 use super::{Clock, Due, Stop, advance_expiry, compaction, next_pass};
 use crate::error::{Action, StorageError};
+use crate::home::write_file;
 use crate::log::{Health, Inner, Log};
 use crate::tasks::Guard;
 
@@ -290,9 +291,7 @@ impl Pass<'_> {
             (cleaning.checkpoint, cleaning.is_uncleanable) = (checkpoint, false);
             state.cleaning.checkpoint.encode(&state.core.epochs)
         };
-        let file = self.log.path().join(names::CLEANER_CHECKPOINT);
-        let written = fs::write_atomic(&file, text.into_bytes()).await;
-        Ok(written.map_err(StorageError::io(Action::Write, &file))?)
+        Ok(write_file(&self.log.path(), names::CLEANER_CHECKPOINT, text).await?)
     }
 
     /// Waits for the bandwidth limit, then checks that the pass may go on.

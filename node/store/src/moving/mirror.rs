@@ -15,7 +15,7 @@ use flowstone_types::Offset;
 
 use super::{SWITCH_BYTES_MAX, in_dir, is_bound_for, must_be_bound_for, with_move};
 use crate::error::{Action, StorageError};
-use crate::home::{flush_names, segment_files};
+use crate::home::{flush_names, segment_files, write_file};
 use crate::load::remove;
 use crate::log::{Inner, State};
 
@@ -146,7 +146,7 @@ impl Mirror {
                 let file = from.join(&name);
                 let bytes = fs::read(&file).await.map_err(StorageError::io(Action::Read, &file))?;
                 count(log, bytes.len());
-                self.write(&name, bytes).await?;
+                write_file(&self.path, &name, bytes).await?;
                 self.others.insert((base, kind));
             }
         }
@@ -241,16 +241,11 @@ impl Mirror {
         };
         match &epochs {
             same if *same == self.epochs => {}
-            Some(bytes) => self.write(names::EPOCHS, bytes.clone()).await?,
+            Some(bytes) => write_file(&self.path, names::EPOCHS, bytes.clone()).await?,
             None => remove(&self.path, &[names::EPOCHS.to_owned()]).await?,
         }
         self.epochs = epochs;
         Ok(())
-    }
-
-    async fn write(&self, name: &str, bytes: Vec<u8>) -> Result<(), StorageError> {
-        let file = self.path.join(name);
-        fs::write_atomic(&file, bytes).await.map_err(StorageError::io(Action::Write, &file))
     }
 
     /// Returns an error where the move has ended.

@@ -70,7 +70,16 @@ async fn switch_claimed(
         return Ok(Round::Behind);
     }
     let is_paused = pause.is_some();
-    let mut copy = pin!(make_ready(log, to, mirror));
+    let mut copy = pin!(async {
+        mirror.pass(log, Pace::AtOnce).await?;
+        let dir = &log.shard.config.dirs[to];
+        {
+            let state = log.state.borrow();
+            let (end, start) = (state.ends.written(), state.stored_start());
+            dir.note(&log.topic, log.partition.index, end, start, state.high_watermark());
+        }
+        dir.checkpoint().await
+    });
     let ready = if is_paused { deadline(until, copy.as_mut()).await } else { None };
     let Some(ready) = ready else {
         warn!(log = %old.display(), "a disk is too slow for the switch to the future replica: the log stays in its directory, and the switch will be retried");
@@ -91,18 +100,6 @@ async fn switch_claimed(
     info!(from = %old.display(), log = %log.path().display(), pause = ?now().since(began), "moved to another log directory");
     log.watcher.moved();
     Ok(Round::Switched)
-}
-
-/// Gives the new log directory all that a start needs.
-async fn make_ready(log: &Rc<Inner>, to: usize, mirror: &mut Mirror) -> Result<(), StorageError> {
-    mirror.pass(log, Pace::AtOnce).await?;
-    let dir = &log.shard.config.dirs[to];
-    {
-        let state = log.state.borrow();
-        let (end, start) = (state.ends.written(), state.stored_start());
-        dir.note(&log.topic, log.partition.index, end, start, state.high_watermark());
-    }
-    dir.checkpoint().await
 }
 
 /// Renames both directories. Where it is unknown which names the disks have, the log goes offline: both are the same then,

@@ -9,12 +9,12 @@
 use std::rc::Rc;
 
 use flowstone_log::{FileKind, names};
-use flowstone_runtime::{fs, now};
+use flowstone_runtime::now;
 use flowstone_types::Offset;
 
 use super::rest::Rest;
-use crate::error::{Action, StorageError};
-use crate::home::segment_files;
+use crate::error::StorageError;
+use crate::home::{segment_files, write_file};
 use crate::load::remove;
 use crate::log::Inner;
 use crate::retention::retire_file;
@@ -36,9 +36,7 @@ pub(super) async fn cut_to(
     epochs.truncate_from_end(rest.end);
     epochs.mark_dirty(); // A segment that ended had them stored with it, and perhaps goes unstored.
     if let Some(text) = epochs.take_dirty() {
-        let file = log.path().join(names::EPOCHS);
-        let written = fs::write_atomic(&file, text.into_bytes()).await;
-        written.map_err(StorageError::io(Action::Write, &file))?;
+        write_file(&log.path(), names::EPOCHS, text).await?;
     }
     let files = segment_files(&log.path()).await?;
     let mut gone: Vec<Offset> = logs(&files).filter(|base| *base > segment).collect();
