@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use flowstone_log::compaction::Checkpoint;
 use flowstone_log::{Log as Core, Opened, names};
-use flowstone_runtime::local::{Notify, Permit, Semaphore, oneshot};
+use flowstone_runtime::local::{Permit, Semaphore, oneshot};
 use flowstone_runtime::{fs, random_bytes, random_u64, sleep, wall_clock};
 use flowstone_types::{Offset, PartitionId};
 
@@ -122,7 +122,7 @@ impl Store {
         }
         let stored = if exists { dir.offsets(&topic, id.index) } else { Stored::default() };
         let load::Loaded { opened, writer, unstored, is_stored, gave_up, cleaned } = if exists {
-            let Stored { recovery_point, start, .. } = stored;
+            let Stored { recovery_point, start, high_watermark } = stored;
             let found = load::Found {
                 path: &path,
                 direct: shard.config.direct_io,
@@ -130,9 +130,10 @@ impl Store {
                 distrusted: dir.is_distrusted(),
                 recovery_point,
                 start,
+                high_watermark,
                 config: &config,
             };
-            let loaded = load::load(&found).await;
+            let loaded = dir.with_reserve(|| Box::pin(load::load(&found))).await;
             if let Err(StorageError::DamagedLog { known, .. }) = loaded {
                 dir.held(&topic, id.index, known);
                 if let Err(error) = dir.checkpoint().await {
@@ -174,7 +175,7 @@ impl Store {
                 cleaning: Cleaning::new(cleaned),
                 ..State::new(core, writer, unstored, is_stored)
             }),
-            idle: Notify::new(),
+            tasks: Rc::default(),
             indexing: Semaphore::new(1),
             damage: DamageLines::default(),
             stored_high_watermark,
@@ -191,7 +192,7 @@ impl Store {
         }
         shard.logs.borrow_mut().insert(number, log.clone());
         log.0.begin_housekeeping();
-        log.0.resume_move();
+        crate::moving::resume_move(&log.0);
         Ok(log)
     }
 }

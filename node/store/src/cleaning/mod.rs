@@ -6,7 +6,7 @@
 //!
 //! Invariants:
 //! - A pass reads only segments that are stored, committed and below the last stable offset.
-//! - Everything else goes before a pass. A truncation, retention, a move or a shutdown makes it give up.
+//! - Everything else goes before a pass. A truncation, a move or a shutdown makes it give up. It skips what retention deletes.
 //! - A pass that fails or gives up leaves each group of segments either as it was or cleaned.
 
 mod cleaner;
@@ -21,7 +21,7 @@ use std::time::Duration;
 
 use flowstone_batch::BatchHeader;
 use flowstone_log::compaction::{Backlog, Checkpoint, Span, Uncleanable, must_roll};
-use flowstone_log::{Compaction, Epochs, names};
+use flowstone_log::{Activity, Compaction, Epochs, names};
 use flowstone_runtime::{Buffer, PAGE_BYTES, fs, now, spawn};
 use flowstone_types::{Instant, Offset, Timestamp};
 use thiserror::Error;
@@ -34,12 +34,15 @@ use crate::store::Store;
 use expiry::Expiry;
 
 pub use cleaner::{Cleaner, CleanerSettings, CleanerStats};
+pub(crate) use output::discard;
 pub(crate) use swap::finish_swaps;
 
 /// How long until a log that cannot be compacted is tried again.
 const UNCLEANABLE_RETRY: Duration = Duration::from_mins(10);
 /// How long until a pass that found no space or no file descriptor is tried again.
 const EXHAUSTED_RETRY: Duration = Duration::from_mins(1);
+/// The logs are not compared more often than this while passes are due.
+const ROUND_MIN: Duration = Duration::from_secs(1);
 
 /// What one log knows of its compaction.
 #[derive(Default)]
@@ -49,10 +52,8 @@ pub(crate) struct Cleaning {
     stored: Offset,
     /// How far the passes that have swapped a segment have read. Those that did not end are not in the checkpoint.
     swapped_below: Offset,
-    /// While a pass may go on: it relies on all records below this offset.
+    /// The latest pass relies on all records below this offset. `None` once a truncation has removed some.
     pass_below: Option<Offset>,
-    /// Cleaned files take the place of the old ones: readers of files and moves wait, and retention leaves the log out.
-    is_swapping: bool,
     pauses: u32,
     expiry: Expiry,
     /// The base offset of the first dirty segment, and the time of its first record.
@@ -65,17 +66,13 @@ pub(crate) struct Cleaning {
 impl Cleaning {
     /// Of a log that was opened with this checkpoint.
     pub fn new(checkpoint: Checkpoint) -> Self {
-        Self { checkpoint, stored: checkpoint.first_dirty, ..Self::default() }
-    }
-
-    pub const fn is_swapping(&self) -> bool {
-        self.is_swapping
+        Self { stored: checkpoint.first_dirty, checkpoint, ..Self::default() }
     }
 
     /// Notes that the log is about to lose its records from `to` on.
     pub fn truncate(&mut self, to: Offset) {
         self.pass_below = self.pass_below.filter(|below| *below <= to);
-        self.checkpoint.first_dirty = self.checkpoint.first_dirty.min(to);
+        self.checkpoint.truncate(to);
         self.swapped_below = self.swapped_below.min(to);
         self.expiry.truncate(to);
         self.oldest_dirty = None;
@@ -84,11 +81,6 @@ impl Cleaning {
     /// The name of the checkpoint file, if a truncation to `to` must remove it.
     pub fn outdated_file(&self, to: Offset) -> Option<String> {
         (to < self.stored).then(|| names::CLEANER_CHECKPOINT.to_owned())
-    }
-
-    /// Makes the pass that is under way give up.
-    pub const fn interrupt(&mut self) {
-        self.pass_below = None;
     }
 }
 
@@ -163,7 +155,7 @@ pub struct CompactionPause(Log);
 impl Drop for CompactionPause {
     fn drop(&mut self) {
         self.0.0.state.borrow_mut().cleaning.pauses -= 1;
-        self.0.0.idle.notify_all();
+        self.0.0.tasks.notify();
     }
 }
 
@@ -223,25 +215,32 @@ impl Store {
         });
     }
 
-    /// Gives each log that is due one pass, the dirtiest first. Returns whether a pass left dirty records for the next one.
+    /// One round of passes. Logs of coordinators and logs with a deadline go first, then the dirtiest. The round ends after
+    /// `log.cleaner.backoff.ms` of the others, so that neither kind waits long. Returns whether work is left.
     async fn clean_in(&self, at: usize, clock: Clock) -> bool {
         if self.shard().config.cleaner.settings().passes_max == 0 {
             return false;
         }
         let mut due = Vec::new();
         for Log(log) in self.compacted_in(at) {
-            if let Err(stop) = log.prepare_cleaning(clock.now()).await {
-                log.cleaning_stopped(&stop);
+            if let Err(stop) = prepare_cleaning(&log, clock.now()).await {
+                cleaning_stopped(&log, &stop);
             }
-            let backlog = log.due(clock.now());
-            due.extend(backlog.map(|(_, backlog)| (backlog.dirty_ratio(), log)));
+            if let Some(Due { config, backlog, .. }) = next_pass(&log, clock.now()) {
+                let is_urgent = config.has_deadline() || config.early_roll_bytes.is_some();
+                due.push((is_urgent, backlog.dirty_ratio(), log));
+            }
         }
-        due.sort_by(|a, b| b.0.total_cmp(&a.0));
-        let mut has_more = false;
-        for (_, log) in due {
+        due.sort_by(|a, b| b.0.cmp(&a.0).then(b.1.total_cmp(&a.1)));
+        let round = self.shard().config.cleaner.settings().backoff.max(ROUND_MIN);
+        let (mut has_more, mut since) = (false, None);
+        for (is_urgent, _, log) in due {
+            if !is_urgent && now().since(*since.get_or_insert_with(now)) > round {
+                return true;
+            }
             match pass::run(&log, at, clock).await {
                 Ok(is_short) => has_more |= is_short,
-                Err(stop) => log.cleaning_stopped(&stop),
+                Err(stop) => cleaning_stopped(&log, &stop),
             }
         }
         has_more
@@ -262,9 +261,13 @@ impl Store {
             usage.dirty_ratio_max = usage.dirty_ratio_max.max(backlog.dirty_ratio());
             let delay_ms = state.oldest_dirty(&backlog).map(|it| config.delay_ms(it, time));
             usage.delay_ms_max = usage.delay_ms_max.max(delay_ms.unwrap_or(0));
-            let has_expired = cleaning.checkpoint.horizon.is_some_and(|horizon| horizon <= time);
-            let is_held_back = has_expired && cleaning.expiry.below() < backlog.first_dirty;
-            usage.held_back += usize::from(is_held_back);
+            let (kept_from, held_from) = (
+                config.kept_from(state.committed()),
+                cleaning.expiry.below().max(state.core.start()),
+            );
+            let mut horizons = cleaning.checkpoint.horizons.iter();
+            usage.held_back +=
+                usize::from(horizons.any(|it| it.is_due(kept_from, time) && it.last >= held_from));
         }
         usage
     }
@@ -278,12 +281,12 @@ impl State {
     /// Everything below is committed, decided, and in segments that are stored.
     fn cleanable_end(&self) -> Offset {
         let stored = self.sealing.keys().next().map_or(self.writer.base, |base| *base);
-        let decided = self.core.first_undecided(self.high_watermark()).unwrap_or(self.core.end());
+        let decided = self.core.decided_below(self.high_watermark());
         self.committed().min(decided).min(stored).min(self.writer.base)
     }
 
     fn backlog(&self, config: &Compaction, time: Timestamp) -> Backlog {
-        Backlog::new(&self.core, config, self.cleaning.checkpoint, self.cleanable_end(), time)
+        Backlog::new(&self.core, config, self.first_dirty(), self.cleanable_end(), time)
     }
 
     fn oldest_dirty(&self, backlog: &Backlog) -> Option<Timestamp> {
@@ -292,97 +295,108 @@ impl State {
     }
 }
 
-impl Inner {
-    /// Its compaction configs, if it may be compacted now.
-    fn compaction(&self) -> Option<Compaction> {
-        let state = self.state.borrow();
-        let config = state.core.config().compaction?;
-        let is_online = matches!(state.health, Health::Online) && !self.shard.closed.get();
-        let is_free = state.truncations.are_over() && state.moving.is_none();
-        let is_ready = state.high_watermark.is_some() && now() >= state.cleaning.not_before;
-        (is_online && is_free && is_ready && self.dir_failure().is_none()).then_some(config)
-    }
+/// Its compaction configs, if it may be compacted now.
+fn compaction(log: &Inner) -> Option<Compaction> {
+    let state = log.state.borrow();
+    let config = state.core.config().compaction?;
+    let is_online = matches!(state.health, Health::Online) && !log.shard.closed.get();
+    let is_free = log.tasks.may_begin(Activity::Pass) && !log.is_suspended();
+    let is_ready = state.high_watermark.is_some() && now() >= state.cleaning.not_before;
+    (is_online && is_free && is_ready && log.dir_failure().is_none()).then_some(config)
+}
 
-    /// The configs and the segments of its next pass, if one is due.
-    fn due(&self, time: Timestamp) -> Option<(Compaction, Backlog)> {
-        let (config, state) = (self.compaction()?, self.state.borrow());
-        let backlog = state.backlog(&config, time);
-        let (oldest, expirable) = (state.oldest_dirty(&backlog), state.cleaning.expiry.below());
-        backlog.is_due(&config, oldest, expirable, time).then_some((config, backlog))
-    }
+/// A pass that is due.
+struct Due {
+    config: Compaction,
+    backlog: Backlog,
+    expirable_below: Offset,
+    /// The dirty records are not due. The backlog has only the segments with expired tombstones or markers.
+    only_expires: bool,
+}
 
-    fn advance_expiry(&self) {
-        let metadata_as_of = self.shard.config.cleaner.metadata_as_of();
-        let mut state = self.state.borrow_mut();
-        let first_dirty = state.first_dirty();
-        state.cleaning.expiry.advance(first_dirty, metadata_as_of, now());
+fn next_pass(log: &Inner, time: Timestamp) -> Option<Due> {
+    let (config, state) = (compaction(log)?, log.state.borrow());
+    let mut backlog = state.backlog(&config, time);
+    let replicated = state.cleaning.expiry.below().min(backlog.first_dirty);
+    let expirable_below = replicated.min(config.kept_from(state.committed()));
+    let only_expires = !backlog.is_due(&config, state.oldest_dirty(&backlog), time);
+    if only_expires {
+        state.cleaning.checkpoint.select_expired(&mut backlog.spans, expirable_below, time);
     }
+    (!backlog.spans.is_empty()).then_some(Due { config, backlog, expirable_below, only_expires })
+}
 
-    /// Rolls the active segment if that is due, and reads the timestamps that the compaction lags need.
-    async fn prepare_cleaning(self: &Rc<Self>, time: Timestamp) -> Result<(), Stop> {
-        let Some(config) = self.compaction() else { return Ok(()) };
-        self.advance_expiry();
-        let first_dirty = self.state.borrow().first_dirty();
-        if must_roll(&self.state.borrow().core, &config, first_dirty, time) {
-            self.roll(time).await;
+fn advance_expiry(log: &Inner) {
+    let metadata_as_of = log.shard.config.cleaner.metadata_as_of();
+    let mut state = log.state.borrow_mut();
+    let first_dirty = state.first_dirty();
+    state.cleaning.expiry.advance(first_dirty, metadata_as_of, now());
+}
+
+/// Rolls the active segment if that is due, and reads the timestamps that the compaction lags need.
+async fn prepare_cleaning(log: &Rc<Inner>, time: Timestamp) -> Result<(), Stop> {
+    let Some(config) = compaction(log) else { return Ok(()) };
+    advance_expiry(log);
+    let first_dirty = log.state.borrow().first_dirty();
+    if must_roll(&log.state.borrow().core, &config, first_dirty, time) {
+        log.roll(time).await;
+    }
+    if config.min_lag_ms == 0 && !config.has_deadline() {
+        return Ok(());
+    }
+    let _reading = log.tasks.begin(Activity::Read).await;
+    let dirty: Vec<Span> = {
+        let state = log.state.borrow();
+        let (spans, end) = (state.core.spans(), state.cleanable_end());
+        spans.filter(|span| span.end > first_dirty && span.end <= end).collect()
+    };
+    let read = async {
+        for span in dirty.iter().filter(|it| it.segment.largest.is_none()) {
+            let indexes = log.indexes(span.segment.base, span.segment.bytes).await?;
+            log.state.borrow_mut().core.dated(span.segment.base, indexes.times.last());
         }
-        if config.min_lag_ms == 0 && config.max_lag_ms == i64::MAX {
-            return Ok(());
+        let known = log.state.borrow().cleaning.oldest_dirty.map(|(base, _)| base);
+        if let Some(first) = dirty.first().filter(|first| Some(first.segment.base) != known) {
+            let oldest = first_timestamp(log, first).await?;
+            log.state.borrow_mut().cleaning.oldest_dirty = Some((first.segment.base, oldest));
         }
-        let _reading = self.reading().await;
-        let dirty: Vec<Span> = {
-            let state = self.state.borrow();
-            let (spans, end) = (state.core.spans(), state.cleanable_end());
-            spans.filter(|span| span.end > first_dirty && span.end <= end).collect()
-        };
-        let read = async {
-            for span in dirty.iter().filter(|it| it.segment.largest.is_none()) {
-                let indexes = self.indexes(span.segment.base, span.segment.bytes).await?;
-                self.state.borrow_mut().core.dated(span.segment.base, indexes.times.last());
-            }
-            let known = self.state.borrow().cleaning.oldest_dirty.map(|(base, _)| base);
-            if let Some(first) = dirty.first().filter(|first| Some(first.segment.base) != known) {
-                let oldest = self.first_timestamp(first).await?;
-                self.state.borrow_mut().cleaning.oldest_dirty = Some((first.segment.base, oldest));
-            }
-            Ok(())
-        };
-        let read: Result<(), Stop> = read.await;
-        let state = self.state.borrow();
-        read.map_err(|stop| {
-            if state.goes_on() && state.core.has_spans(&dirty) { stop } else { Stop::Outdated }
-        })
-    }
+        Ok(())
+    };
+    let read: Result<(), Stop> = read.await;
+    let state = log.state.borrow();
+    read.map_err(|stop| {
+        if state.goes_on() && state.core.has_spans(&dirty) { stop } else { Stop::Outdated }
+    })
+}
 
-    /// The time of a segment's first batch; that of its file if the batch has none, or one in the future.
-    async fn first_timestamp(&self, span: &Span) -> Result<Timestamp, StorageError> {
-        let (base, modified) = (span.segment.base, span.segment.modified);
-        let file = self.shard.file(self, base, false).await?;
-        let (result, page) = file.read_at(Buffer::with_capacity(PAGE_BYTES), 0).await;
-        result.map_err(StorageError::io(Action::Read, &self.log_path(base)))?;
-        let first = BatchHeader::parse(&page).map_or(Timestamp::NONE, |it| it.max_timestamp);
-        Ok(if first == Timestamp::NONE { modified } else { first.min(modified) })
-    }
+/// The time of a segment's first batch; that of its arrival if the batch has none, or a later one.
+async fn first_timestamp(log: &Inner, span: &Span) -> Result<Timestamp, StorageError> {
+    let (base, created) = (span.segment.base, span.segment.created);
+    let file = log.shard.file(log, base, false).await?;
+    let (result, page) = file.read_at(Buffer::with_capacity(PAGE_BYTES), 0).await;
+    result.map_err(StorageError::io(Action::Read, &log.log_path(base)))?;
+    let first = BatchHeader::parse(&page).map_or(Timestamp::NONE, |it| it.max_timestamp);
+    Ok(if first == Timestamp::NONE { created } else { first.min(created) })
+}
 
-    /// Logs why a pass ended early, and sets the time of the next attempt.
-    fn cleaning_stopped(&self, stop: &Stop) {
-        let path = self.path();
-        let (log, error) = (path.display(), stop);
-        let retry = match stop {
-            Stop::Outdated | Stop::Storage(StorageError::Closed) => return,
-            Stop::Storage(error) if error.is_failed_write() => {
-                return self.shard.fail_dir(self.dir(), error);
-            }
-            Stop::Storage(error) if error.may_pass() => {
-                warn!(%log, %error, "compaction stopped: next attempt in a minute. It needs free space for one segment");
-                EXHAUSTED_RETRY
-            }
-            Stop::Uncleanable(_) | Stop::Storage(_) | Stop::Read(_) => {
-                error!(%log, %error, "this partition cannot be compacted, so it grows. No record was lost, and other partitions are still compacted. Next attempt in ten minutes");
-                self.state.borrow_mut().cleaning.is_uncleanable = true;
-                UNCLEANABLE_RETRY
-            }
-        };
-        self.state.borrow_mut().cleaning.not_before = now().after(retry);
-    }
+/// Logs why a pass ended early, and sets the time of the next attempt.
+fn cleaning_stopped(log: &Inner, stop: &Stop) {
+    let path = log.path();
+    let (path, error) = (path.display(), stop);
+    let retry = match stop {
+        Stop::Outdated | Stop::Storage(StorageError::Closed) => return,
+        Stop::Storage(error) if error.is_failed_write() => {
+            return log.shard.fail_dir(log.dir(), error);
+        }
+        Stop::Storage(error) if error.may_pass() => {
+            warn!(log = %path, %error, "compaction stopped: next attempt in a minute. It needs free space for one segment");
+            EXHAUSTED_RETRY
+        }
+        Stop::Uncleanable(_) | Stop::Storage(_) | Stop::Read(_) => {
+            error!(log = %path, %error, "this partition cannot be compacted, so it grows. No record was lost, and other partitions are still compacted. Next attempt in ten minutes");
+            log.state.borrow_mut().cleaning.is_uncleanable = true;
+            UNCLEANABLE_RETRY
+        }
+    };
+    log.state.borrow_mut().cleaning.not_before = now().after(retry);
 }
