@@ -346,15 +346,13 @@ impl Operation for Receive {
     fn entry(&mut self) -> squeue::Entry {
         self.socket.has_more.set(false);
         let held = self.buffer.len();
-        let (upto, flags) = match self.want {
-            Want::Some { upto } => (upto, 0),
-            Want::All { upto } => (upto, libc::MSG_WAITALL),
-        };
+        // Without MSG_WAITALL: after 128 short receives of one operation, the kernel would block a worker thread in it.
+        let (Want::Some { upto } | Want::All { upto }) = self.want;
         let want = at_once((upto - held).min(RECEIVE_BYTES_MAX));
         // SAFETY: `held` is within the buffer.
         let to = unsafe { self.buffer.start().add(held) };
         let fd = types::Fd(self.socket.fd.as_raw_fd());
-        opcode::Recv::new(fd, to, want as u32).flags(flags).build()
+        opcode::Recv::new(fd, to, want as u32).build()
     }
 
     fn advance(&mut self, result: io::Result<u32>) -> Step {
