@@ -57,7 +57,8 @@ pub use file::{DirEntry, File, OpenOptions, Space, fs};
 pub use launch::{Host, Limits, Plan, ProbeError, Topology, launch, probe};
 pub use mail::{Mailbox, Mailer, mailbox};
 pub use memory::{
-    Buffer, Memory, PAGE_BYTES, memory, pinned_bytes, set_memory_limit, set_zero_copy, touch_memory,
+    Buffer, Memory, PAGE_BYTES, fit_buffers, memory, pinned_bytes, set_memory_limit, set_zero_copy,
+    touch_memory,
 };
 pub use net::{Connection, Detached, Listener, Sent, SocketOptions, Traffic, connect, host_name};
 pub use task::{

@@ -20,7 +20,7 @@ const RECORD_OVERHEAD: usize = 32;
 const RECORD_OVERHEAD_MIN: usize = 5 + 16;
 /// A send is encrypted in pieces of this size. The connection holds no more than one piece in encrypted form. It is a
 /// multiple of 16 KiB, so that all records are full.
-const PIECE_BYTES: usize = 128 << 10;
+pub const PIECE_BYTES: usize = 128 << 10;
 /// While so many bytes of a frame are missing, whole pieces of it are received.
 const LARGE_BYTES_MIN: usize = 4 * RECORD_BYTES_MAX;
 /// The most encrypted bytes that are received at a time.

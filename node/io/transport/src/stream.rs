@@ -2,7 +2,7 @@
 
 use crate::handshake::{self, HandshakeError, Turns};
 use crate::patience::within;
-use crate::secured::Secured;
+use crate::secured::{PIECE_BYTES, Secured};
 use bytes::Bytes;
 use flowstone_runtime::{self as runtime, Buffer, Connection, Sent, Traffic};
 use flowstone_tls::Session;
@@ -40,6 +40,16 @@ impl Stream {
             }
             Some(_) | None => Ok(()),
         }
+    }
+
+    /// Whether it has TLS.
+    pub fn is_secured(&self) -> bool {
+        self.tls.is_some()
+    }
+
+    /// The memory that a send of `bytes` takes besides them.
+    pub fn memory_to_send(&self, bytes: usize) -> usize {
+        if self.is_secured() { bytes.min(PIECE_BYTES) } else { 0 }
     }
 
     /// The subject of the peer's certificate. `None` if there is none.

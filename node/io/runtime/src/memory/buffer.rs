@@ -8,11 +8,12 @@ use std::fmt;
 use std::ops::{Deref, DerefMut};
 use std::ptr::NonNull;
 use std::slice;
+use std::sync::atomic::Ordering::Relaxed;
 
 use bytes::Bytes;
 
 use super::chunks::Kind;
-use super::{Home, PAGE_BYTES, POOL, class_of};
+use super::{FROM_ALLOCATOR, Home, PAGE_BYTES, POOL, class_of};
 
 /// A page-aligned, owned region of memory with a length. Dereferences to its first `len` bytes.
 pub struct Buffer {
@@ -33,15 +34,25 @@ impl Buffer {
     /// An empty buffer for short use, with room for at least `bytes`. The capacity is rounded up: to a power of
     /// two up to 1 MiB, above that to 4 KiB.
     pub fn with_capacity(bytes: usize) -> Self {
+        Self::new(Self::capacity_for(bytes) / PAGE_BYTES, None)
+    }
+
+    /// The memory that [`Buffer::with_capacity`] takes.
+    pub fn capacity_for(bytes: usize) -> usize {
         let pages = pages_of(bytes);
         let rounded = pages.next_power_of_two();
-        Self::new(if class_of(rounded).is_some() { rounded } else { pages }, None)
+        PAGE_BYTES * if class_of(rounded).is_some() { rounded } else { pages }
     }
 
     /// An empty buffer for the tail of a log, with room for at least `bytes`, rounded up to 4 KiB. Such buffers should be
     /// freed about in the order in which they were made.
     pub fn lasting(bytes: usize) -> Self {
         Self::new(pages_of(bytes), Some(Kind::Tail))
+    }
+
+    /// The same, for a log that nobody reads. Its tail is evicted sooner.
+    pub fn for_unread(bytes: usize) -> Self {
+        Self::new(pages_of(bytes), Some(Kind::Unread))
     }
 
     /// The same, for records that are read from disk and are sent soon.
@@ -169,6 +180,7 @@ fn layout(capacity: usize) -> Layout {
 }
 
 fn allocate(capacity: usize) -> NonNull<u8> {
+    FROM_ALLOCATOR.fetch_add(capacity, Relaxed);
     let layout = layout(capacity);
     // SAFETY: the layout is not empty, because a buffer has at least one page.
     let start = unsafe { alloc_zeroed(layout) };
@@ -176,6 +188,7 @@ fn allocate(capacity: usize) -> NonNull<u8> {
 }
 
 fn release(start: NonNull<u8>, capacity: usize) {
+    FROM_ALLOCATOR.fetch_sub(capacity, Relaxed);
     // SAFETY: `start` came from `allocate(capacity)`, and its only owner releases it.
     unsafe { dealloc(start.as_ptr(), layout(capacity)) };
 }

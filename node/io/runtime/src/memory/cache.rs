@@ -61,14 +61,24 @@ impl Cache {
     /// The address of `len` pages that the kernel does not refer to.
     pub fn take(&self, kind: Kind, len: usize) -> Option<NonNull<u8>> {
         let Place { first, discard } = self.chunks().take(kind, len)?;
-        for pages in discard {
-            // SAFETY: the pages are in no buffer, and only this thread makes buffers of them.
-            unsafe { self.region.discard(&pages) };
-        }
+        self.discard(discard);
         let start = self.region.address_of(first);
         #[cfg(feature = "sim")]
         crate::sim::pages::will_write(start.addr().get(), len * PAGE_BYTES);
         Some(start)
+    }
+
+    /// Gives about `bytes` that no buffer uses back to the kernel.
+    pub fn shrink(&self, bytes: usize) {
+        let discard = self.chunks().shrink(bytes / PAGE_BYTES);
+        self.discard(discard);
+    }
+
+    fn discard(&self, all: Vec<Range<usize>>) {
+        for pages in all {
+            // SAFETY: the pages are in no buffer, and only this thread makes buffers of them.
+            unsafe { self.region.discard(&pages) };
+        }
     }
 
     /// The chunks. The lock is never held during a system call.

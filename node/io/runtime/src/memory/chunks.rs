@@ -25,6 +25,8 @@ const SPARSE_MIN: usize = 4;
 pub enum Kind {
     /// The tail of a log.
     Tail,
+    /// The tail of a log that nobody reads.
+    Unread,
     /// Records that were read from disk.
     Read,
 }
@@ -69,7 +71,7 @@ pub struct Chunks {
     /// The first page of each buffer, and the page behind it.
     buffers: BTreeMap<usize, usize>,
     /// For each [`Kind`], the page behind its newest buffer.
-    ends: [Option<usize>; 2],
+    ends: [Option<usize>; 3],
     discard: Vec<Range<usize>>,
     begun: u64,
     live_pages: usize,
@@ -89,7 +91,7 @@ impl Chunks {
             absent: (0..count).collect(),
             sparse: BTreeSet::new(),
             buffers: BTreeMap::new(),
-            ends: [None; 2],
+            ends: [None; 3],
             discard: Vec::new(),
             begun: 0,
             live_pages: 0,
@@ -108,6 +110,30 @@ impl Chunks {
     /// Resident pages that no buffer uses, and that cannot be reused yet.
     pub fn pinned_pages(&self) -> usize {
         self.used_pages - self.live_pages
+    }
+
+    /// Resident pages of the chunks in use.
+    pub fn used_pages(&self) -> usize {
+        self.used_pages
+    }
+
+    /// Gives up about `pages` that no buffer uses: free chunks first, then large gaps in others. Returns what must be discarded
+    /// before the next place is taken.
+    pub fn shrink(&mut self, pages: usize) -> Vec<Range<usize>> {
+        let goal = (self.used_pages + self.pooled_pages()).saturating_sub(pages);
+        while self.used_pages + self.pooled_pages() > goal
+            && let Some(index) = self.resident.pop_last()
+        {
+            self.release(index);
+        }
+        for index in 0..self.all.len() {
+            let Chunk { is_used, is_open, loans, live, trimmed, .. } = self.all[index];
+            let has_gaps = self.chunk_pages - live - trimmed >= self.chunk_pages / SPARSE_PART;
+            if self.used_pages > goal && is_used && !is_open && loans == 0 && has_gaps {
+                self.trim(index);
+            }
+        }
+        take(&mut self.discard)
     }
 
     /// Resident pages of free chunks.
@@ -245,10 +271,14 @@ impl Chunks {
     /// Discards the unused pages of the oldest sparse chunk, if there are too many. Otherwise a response that is left unread
     /// could keep a whole chunk for each of its batches.
     fn trim_oldest(&mut self) {
-        if self.sparse.len() <= (self.all.len() / SPARSE_SHARE).max(SPARSE_MIN) {
-            return;
+        if self.sparse.len() > (self.all.len() / SPARSE_SHARE).max(SPARSE_MIN)
+            && let Some(&(_, index)) = self.sparse.first()
+        {
+            self.trim(index);
         }
-        let Some(&(_, index)) = self.sparse.first() else { return };
+    }
+
+    fn trim(&mut self, index: usize) {
         let Range { start, mut end } = self.pages_of(index);
         let within = self.buffers.range(..end).rev().take_while(|(_, behind)| **behind > start);
         for (&first, &behind) in within {
@@ -257,8 +287,8 @@ impl Chunks {
         }
         self.discard.extend((start < end).then_some(start..end));
         let chunk = &mut self.all[index];
+        self.used_pages -= self.chunk_pages - chunk.live - chunk.trimmed;
         chunk.trimmed = self.chunk_pages - chunk.live;
-        self.used_pages -= chunk.trimmed;
         self.settle(index);
     }
 
@@ -296,14 +326,18 @@ mod tests {
             Self { chunks: Chunks::new(count, 16, on_loan_max), live, lent, resident, discarded: 0 }
         }
 
-        fn take(&mut self, kind: Kind, len: usize) -> Option<Range<usize>> {
-            let Place { first, discard } = self.chunks.take(kind, len)?;
+        fn discard(&mut self, discard: Vec<Range<usize>>) {
             for page in discard.into_iter().flatten() {
                 assert!(!self.live.contains(&page), "page {page} of a buffer is discarded");
                 self.lent.remove(&page);
                 self.resident.remove(&page);
                 self.discarded += 1;
             }
+        }
+
+        fn take(&mut self, kind: Kind, len: usize) -> Option<Range<usize>> {
+            let Place { first, discard } = self.chunks.take(kind, len)?;
+            self.discard(discard);
             for page in first..first + len {
                 assert!(!self.lent.contains(&page), "lent page {page} is written again");
                 assert!(self.live.insert(page), "page {page} is in two buffers");
@@ -385,6 +419,10 @@ mod tests {
             }
             if loans.len() > 5 {
                 model.chunks.end_loan(&loans.swap_remove(draw(loans.len())));
+            }
+            if draw(50) == 0 {
+                let discard = model.chunks.shrink(draw(200));
+                model.discard(discard);
             }
             let chunks = &model.chunks;
             let counted = model.live.len() + chunks.pinned_pages() + chunks.pooled_pages();

@@ -2,10 +2,11 @@
 //!
 //! Separate because both back ends need it, and because `flowstone.memory.bytes` limits it.
 //!
-//! A shard reserves address space for its share of the limit ([`Region`]) and divides it itself ([`Pages`]). So
-//! memory that was touched once is reused for any size and is never zeroed twice. Resident memory stays at the
-//! limit, or at one and a half times the limit if buffers of many sizes leave gaps. A buffer that finds no
-//! place there, or belongs to a thread that is no shard, comes from the allocator and goes back to it.
+//! A shard reserves address space for its share of the limit and divides it itself ([`Arena`]). So memory that was touched
+//! once is reused for any size. A buffer that finds no place there, or belongs to a thread that is no shard, comes from the
+//! allocator and goes back to it.
+//!
+//! A buffer counts for the shard that made it until its last slice is dropped, on any thread ([`fit_buffers`]).
 //!
 //! Buffers for short use ([`Buffer::with_capacity`]) are kept apart from those for long use
 //! ([`Buffer::lasting`]). They are reused while they are still in the processor's cache.
@@ -13,6 +14,7 @@
 //! Records have a region of their own ([`Cache`]), whose pages may be lent to the kernel, if the shard has enough memory in
 //! huge pages. With small pages, replacing a lent page costs more than the copy that it saves.
 
+mod arena;
 mod buffer;
 mod cache;
 mod chunks;
@@ -26,9 +28,9 @@ use std::ptr::NonNull;
 use std::sync::atomic::{AtomicBool, AtomicI64, AtomicUsize, Ordering::Relaxed};
 use std::sync::{Arc, Mutex, PoisonError};
 
+use self::arena::{Arena, class_of};
 use self::cache::Cache;
 use self::chunks::Kind;
-use self::pages::{PAGES_MAX, Pages};
 use self::region::{HUGE_BYTES, Region};
 
 pub use self::buffer::Buffer;
@@ -37,13 +39,6 @@ pub(crate) use self::cache::{Lent, Loan};
 /// Alignment and granularity of all buffers: a page, which is also the largest block size that O_DIRECT
 /// requires.
 pub const PAGE_BYTES: usize = 4096;
-
-/// Sizes of buffers for short use: 4 KiB << 0..=8, that is 4 KiB to 1 MiB. Larger ones have the exact number of
-/// pages.
-const CLASS_COUNT: usize = 9;
-
-/// Bytes of free short-use buffers that a shard keeps for the next use: half of a usual second-level cache.
-const AT_HAND_BYTES_MAX: usize = 1 << 20;
 
 /// A shard reserves this part of its share in addition, because free gaps often fit no other size. It is
 /// touched only if nothing else fits. With buffers from the allocator instead, three times their size stays
@@ -83,10 +78,10 @@ pub fn memory() -> Memory {
 }
 
 /// Sets how many bytes the buffers of all shards together may use. Each shard reserves an equal share when it
-/// starts. With a low limit, the process uses no large pages from now on.
+/// starts. If huge pages do not suit, the process uses none from now on.
 pub fn set_memory_limit(bytes: usize) {
     MEMORY_BYTES_MAX.store(bytes, Relaxed);
-    if bytes < LARGE_PAGES_FROM_BYTES {
+    if !do_huge_pages_suit(bytes, &huge_page_setting("hpage_pmd_size").unwrap_or_default()) {
         // The call fails only if the kernel has no large pages.
         let _ = rustix::thread::disable_transparent_huge_pages(true);
     }
@@ -109,12 +104,36 @@ pub fn pinned_bytes() -> usize {
     pages.unwrap_or(0) * PAGE_BYTES + crate::ring::send_zc_bytes()
 }
 
+/// Gives free memory of this shard back to the kernel if more than `resident_max` bytes are resident. Returns the bytes that are
+/// in use: in its buffers, or pinned. That is 0 in a simulation, whose shards have no memory of their own.
+pub fn fit_buffers(resident_max: usize) -> usize {
+    POOL.with_borrow_mut(|Pool { arena, cache, shard_count, shrunk_at, .. }| {
+        let Some(arena) = arena else { return 0 };
+        arena.collect();
+        let [used, pooled, pinned] = cache.as_ref().map_or([0; 3], |cache| {
+            let it = cache.chunks();
+            [it.used_pages(), it.pooled_pages(), it.pinned_pages()].map(|pages| pages * PAGE_BYTES)
+        });
+        let used = used + arena.used() + FROM_ALLOCATOR.load(Relaxed) / *shard_count;
+        let excess = (used + pooled + arena.pooled()).saturating_sub(resident_max);
+        let state = [excess, pooled + pinned + arena.pooled()].map(|bytes| bytes / HUGE_BYTES);
+        if std::mem::replace(shrunk_at, state) != state && excess >= HUGE_BYTES {
+            // The region with more free memory is less likely to need it soon.
+            let of_cache = if pooled > arena.pooled() { excess.min(pooled) } else { 0 };
+            let missing = arena.shrink(excess - of_cache);
+            cache.as_ref().inspect(|cache| cache.shrink(of_cache + missing));
+        }
+        used
+    })
+}
+
 /// Has the kernel provide `bytes` of this shard's memory for records, on a thread beside the shard. The first records then
 /// do not wait for new pages. Does nothing in a simulation.
 pub async fn touch_memory(bytes: usize) {
-    let touched = POOL.with_borrow(|Pool { arena, cache, share, .. }| {
-        let (arena, pages) = (arena.as_ref()?, bytes.min(*share) / PAGE_BYTES);
+    let touched = POOL.with_borrow_mut(|Pool { arena, cache, share, .. }| {
+        let (arena, pages) = (arena.as_mut()?, bytes.min(*share) / PAGE_BYTES);
         let cache = cache.as_ref().inspect(|cache| cache.chunks().touch(pages));
+        arena.touch(0, if cache.is_some() { 0 } else { pages });
         Some((Arc::clone(cache.map_or(&arena.region, |cache| &cache.region)), pages))
     });
     let Some((region, pages)) = touched else { return };
@@ -158,19 +177,31 @@ pub(crate) fn reserve_for_shard(shard_count: usize) -> io::Result<()> {
     let lends = is_zero_copy() && share >= CACHE_FROM_BYTES && has_huge_pages();
     // Without address space for it, responses to local peers are copied.
     let cache = lends.then(|| Cache::reserve(share, HUGE_BYTES).ok()).flatten();
-    POOL.with_borrow_mut(|pool| (pool.arena, pool.cache, pool.share) = (Some(arena), cache, share));
+    POOL.with_borrow_mut(|pool| {
+        (pool.arena, pool.cache, pool.share, pool.shard_count) =
+            (Some(arena), cache, share, shard_count);
+    });
     Ok(())
 }
 
 fn has_huge_pages() -> bool {
-    let setting =
-        |name| std::fs::read_to_string(format!("/sys/kernel/mm/transparent_hugepage/{name}"));
-    MEMORY_BYTES_MAX.load(Relaxed) >= LARGE_PAGES_FROM_BYTES
+    let limit = MEMORY_BYTES_MAX.load(Relaxed);
+    huge_page_setting("hpage_pmd_size").is_ok_and(|size| do_huge_pages_suit(limit, &size))
         && rustix::thread::transparent_huge_pages_are_disabled() == Ok(false)
-        && setting("enabled").is_ok_and(|mode| !mode.contains("[never]"))
-        && setting("hpage_pmd_size").is_ok_and(|size| size.trim().parse() == Ok(HUGE_BYTES))
+        && huge_page_setting("enabled").is_ok_and(|mode| !mode.contains("[never]"))
 }
 
+/// With pages of 64 KiB, a huge page has 512 MiB. Its first touch would stop a shard, and could exceed its share.
+fn do_huge_pages_suit(limit: usize, size: &str) -> bool {
+    limit >= LARGE_PAGES_FROM_BYTES && size.trim().parse() == Ok(HUGE_BYTES)
+}
+
+fn huge_page_setting(name: &str) -> io::Result<String> {
+    std::fs::read_to_string(format!("/sys/kernel/mm/transparent_hugepage/{name}"))
+}
+
+/// Bytes of the buffers that are in no shard's own memory. They count for all shards equally.
+static FROM_ALLOCATOR: AtomicUsize = AtomicUsize::new(0);
 static IS_ZERO_COPY: AtomicBool = AtomicBool::new(true);
 static MEMORY_BYTES_MAX: AtomicUsize = AtomicUsize::new(MEMORY_BYTES_DEFAULT);
 static ALL: Mutex<Vec<Arc<Counters>>> = Mutex::new(Vec::new());
@@ -208,6 +239,9 @@ struct Pool {
     arena: Option<Arena>,
     cache: Option<Arc<Cache>>,
     share: usize,
+    shard_count: usize,
+    /// The excess and the free memory at the last look, in huge pages. While both stay, another look would free nothing.
+    shrunk_at: [usize; 2],
     counters: Arc<Counters>,
 }
 
@@ -215,7 +249,7 @@ impl Pool {
     fn new() -> Self {
         let counters = Arc::new(Counters::default());
         lock_all().push(Arc::clone(&counters));
-        Self { arena: None, cache: None, share: 0, counters }
+        Self { arena: None, cache: None, share: 0, shard_count: 1, shrunk_at: [0; 2], counters }
     }
 
     /// Finds a place for `bytes`, which are whole pages. Returns `None` if the allocator must provide it.
@@ -230,7 +264,7 @@ impl Pool {
         }
         let arena = self.arena.as_mut()?;
         let first = arena.take(len, kind.is_some())?;
-        self.counters.pooled.store(arena.pooled(), Relaxed);
+        self.counters.pooled.store(arena.pooled() as i64, Relaxed);
         Some((arena.region.address_of(first), Home::Arena(Arc::clone(&arena.region))))
     }
 
@@ -242,7 +276,7 @@ impl Pool {
         match &mut self.arena {
             Some(arena) if Arc::ptr_eq(&arena.region, home) => {
                 arena.give(first, len, lasting);
-                self.counters.pooled.store(arena.pooled(), Relaxed);
+                self.counters.pooled.store(arena.pooled() as i64, Relaxed);
             }
             _ => home.give_from_afar(first, len),
         }
@@ -261,62 +295,9 @@ impl Drop for Pool {
     }
 }
 
-/// A shard's own memory.
-struct Arena {
-    region: Arc<Region>,
-    pages: Pages,
-    /// The first pages of the short-use buffers that were freed last, by class. They still count as taken in
-    /// `pages`.
-    at_hand: [Vec<usize>; CLASS_COUNT],
-    at_hand_bytes: usize,
-}
-
-impl Arena {
-    fn reserve(bytes: usize) -> io::Result<Self> {
-        let pages = Pages::new((bytes / PAGE_BYTES).min(PAGES_MAX));
-        let region = Arc::new(Region::reserve(pages.count() * PAGE_BYTES)?);
-        region.prefer_huge_pages();
-        Ok(Self { region, pages, at_hand: Default::default(), at_hand_bytes: 0 })
-    }
-
-    fn take(&mut self, len: usize, lasting: bool) -> Option<usize> {
-        for (first, len) in self.region.returned() {
-            self.pages.give(first, len);
-        }
-        if let Some(class) = class_of(len).filter(|_| !lasting)
-            && let Some(first) = self.at_hand[class].pop()
-        {
-            self.at_hand_bytes -= len * PAGE_BYTES;
-            return Some(first);
-        }
-        self.pages.take(len)
-    }
-
-    fn give(&mut self, first: usize, len: usize, lasting: bool) {
-        let bytes = len * PAGE_BYTES;
-        match class_of(len) {
-            Some(class) if !lasting && self.at_hand_bytes + bytes <= AT_HAND_BYTES_MAX => {
-                self.at_hand[class].push(first);
-                self.at_hand_bytes += bytes;
-            }
-            _ => self.pages.give(first, len),
-        }
-    }
-
-    fn pooled(&self) -> i64 {
-        let untaken = self.pages.reach() - self.pages.taken();
-        (untaken * PAGE_BYTES + self.at_hand_bytes) as i64
-    }
-}
-
-/// The size class of short-use buffers of `len` pages, if there is one.
-fn class_of(len: usize) -> Option<usize> {
-    let class = len.trailing_zeros() as usize;
-    (len.is_power_of_two() && class < CLASS_COUNT).then_some(class)
-}
-
 #[cfg(test)]
 mod tests {
+    use super::arena::AT_HAND_BYTES_MAX;
     use super::*;
 
     /// Runs `test` on a thread that is a shard with `bytes` of memory.
@@ -374,6 +355,31 @@ mod tests {
             drop(Buffer::lasting(1));
             assert_eq!(of_the_arena(|arena| arena.pages.taken()), 0);
         });
+    }
+
+    #[test]
+    fn a_buffer_counts_until_its_last_slice_and_free_memory_goes_back() {
+        on_a_shard(32 << 20, || {
+            let mut buffer = Buffer::lasting((8 << 20) + 4096);
+            buffer.extend_from_slice(&vec![7; buffer.capacity()]);
+            let slice = buffer.freeze().slice(8 << 20..);
+            drop(Buffer::lasting(16 << 20));
+            assert!(fit_buffers(usize::MAX) > 8 << 20);
+            assert!(of_the_arena(Arena::pooled) >= 16 << 20, "there is room to keep it");
+            fit_buffers(0);
+            assert!(of_the_arena(Arena::pooled) < 64 << 10);
+            assert_eq!(slice, [7; 4096][..]);
+            std::thread::spawn(move || drop(slice)).join().unwrap();
+            fit_buffers(0);
+            assert_eq!(of_the_arena(|arena| (arena.used(), arena.pooled())), (0, 0));
+        });
+    }
+
+    #[test]
+    fn huge_pages_of_a_kernel_with_64_kib_pages_are_not_used() {
+        assert!(do_huge_pages_suit(64 << 30, "2097152\n"));
+        assert!(!do_huge_pages_suit(64 << 30, "536870912\n"));
+        assert!(!do_huge_pages_suit(64 << 20, "2097152\n"));
     }
 
     /// As when a shard ends while a reply of its is on its way.

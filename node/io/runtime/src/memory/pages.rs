@@ -10,6 +10,9 @@
 //! Invariants: a free page is in exactly one run. Two free runs never touch. `free` is the number of free
 //! pages.
 
+use std::iter::successors;
+use std::ops::Range;
+
 /// Lists for each doubling of the length.
 const STEPS: usize = 1 << STEP_BITS;
 const STEP_BITS: u32 = 4;
@@ -32,7 +35,6 @@ pub struct Pages {
     /// One bit for each doubling with such a list.
     doublings: u32,
     free: usize,
-    reach: usize,
 }
 
 impl Pages {
@@ -41,7 +43,7 @@ impl Pages {
         assert!(count <= PAGES_MAX, "{count} pages");
         let (runs, links) = (vec![0; count + 1], vec![[0; 2]; count]);
         let (lists, steps) = ([[0; STEPS]; DOUBLINGS], [0; DOUBLINGS]);
-        let mut pages = Self { runs, links, lists, steps, doublings: 0, free: 0, reach: 0 };
+        let mut pages = Self { runs, links, lists, steps, doublings: 0, free: 0 };
         pages.give(0, count);
         pages
     }
@@ -56,9 +58,11 @@ impl Pages {
         self.count() - self.free
     }
 
-    /// The page behind the last one that was ever used.
-    pub fn reach(&self) -> usize {
-        self.reach
+    /// The free runs, about in the order of falling length.
+    pub fn longest_free(&self) -> impl Iterator<Item = Range<usize>> {
+        let page = |link: u32| (link as usize).checked_sub(1);
+        let list = move |head: &u32| successors(page(*head), move |at| page(self.links[*at][0]));
+        self.lists.iter().flatten().rev().flat_map(list).map(|at| at..at + self.runs[at] as usize)
     }
 
     /// Takes `len` pages, at least 1, and returns the first. Returns `None` if no free run is long enough.
@@ -71,7 +75,6 @@ impl Pages {
             self.link(first + len, had - len);
         }
         self.free -= len;
-        self.reach = self.reach.max(first + len);
         Some(first)
     }
 
@@ -184,10 +187,10 @@ mod tests {
         for round in 0..10_000 {
             let len = 1 + round * 7 % 40;
             let (one, other) = (pages.take(len).unwrap(), pages.take(3).unwrap());
+            assert!(one + len <= 43 && other + 3 <= 43);
             pages.give(one, len);
             pages.give(other, 3);
         }
-        assert_eq!(pages.reach(), 43);
     }
 
     #[test]
