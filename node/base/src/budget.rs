@@ -13,13 +13,15 @@ pub struct Budget {
     limit: u64,
     used: Cell<u64>,
     waiting: RefCell<VecDeque<Waiting>>,
+    /// The bytes that those callers wait for.
+    awaited: Cell<u64>,
     /// Whether one [`Growing`] is over the limit.
     is_overdrawn: Cell<bool>,
 }
 
 struct Waiting {
     wants: Wants,
-    turn: Sender<Turn>,
+    turn: Sender<Grant>,
 }
 
 #[derive(Clone, Copy)]
@@ -30,8 +32,30 @@ enum Wants {
     More(u64),
 }
 
+impl Wants {
+    const fn bytes(self) -> u64 {
+        let (Self::Whole(bytes) | Self::More(bytes)) = self;
+        bytes
+    }
+}
+
+/// Ends the wait of a caller that gives up. Those behind it may fit.
+struct GivingUp<'a>(&'a Rc<Budget>, Wants);
+
+impl Drop for GivingUp<'_> {
+    fn drop(&mut self) {
+        let Self(budget, wants) = *self;
+        let at = budget.waiting.borrow().iter().position(|it| it.turn.is_closed());
+        if let Some(at) = at {
+            budget.waiting.borrow_mut().remove(at);
+            budget.awaited.update(|bytes| bytes - wants.bytes());
+            budget.serve();
+        }
+    }
+}
+
 /// What a waiting caller gets when its turn comes.
-struct Turn {
+struct Grant {
     held: Held,
     overdraft: Option<Overdraft>,
 }
@@ -43,6 +67,7 @@ impl Budget {
             limit,
             used: Cell::new(0),
             waiting: RefCell::default(),
+            awaited: Cell::new(0),
             is_overdrawn: Cell::new(false),
         })
     }
@@ -58,17 +83,20 @@ impl Budget {
         if self.is_awaited() { 0 } else { self.limit.saturating_sub(self.used.get()) }
     }
 
-    /// Whether less than a sixteenth is free, or a caller waits.
-    pub fn is_nearly_used_up(&self) -> bool {
-        self.free() < self.limit.div_ceil(16)
+    /// The limit.
+    pub fn limit(&self) -> u64 {
+        self.limit
+    }
+
+    /// Bytes that would be free if all callers that wait were served. It is negative if they do not fit.
+    pub fn headroom(&self) -> i64 {
+        self.limit as i64 - (self.used.get() + self.awaited.get()) as i64
     }
 
     /// Whether a caller waits for bytes to be returned.
     #[inline]
     pub fn is_awaited(&self) -> bool {
-        let mut waiting = self.waiting.borrow_mut();
-        while waiting.pop_front_if(|first| first.turn.is_closed()).is_some() {}
-        !waiting.is_empty()
+        !self.waiting.borrow().is_empty()
     }
 
     /// Takes `bytes` once it is the caller's turn and they fit. A request for more than half of the limit needs
@@ -89,33 +117,36 @@ impl Budget {
         self.used.get() + needed <= self.limit
     }
 
-    fn hold(self: &Rc<Self>, bytes: u64) -> Held {
+    /// Takes `bytes` at once, even above the limit.
+    pub fn hold(self: &Rc<Self>, bytes: u64) -> Held {
         self.used.set(self.used.get() + bytes);
         Held { budget: Rc::clone(self), bytes }
     }
 
-    async fn turn(self: &Rc<Self>, wants: Wants) -> Turn {
+    async fn turn(self: &Rc<Self>, wants: Wants) -> Grant {
         let (turn, coming) = oneshot();
         self.waiting.borrow_mut().push_back(Waiting { wants, turn });
+        self.awaited.update(|bytes| bytes + wants.bytes());
         self.serve();
-        coming.await.expect("a budget lives as long as who waits for it")
+        let giving_up = GivingUp(self, wants);
+        let grant = coming.await.expect("a budget outlives its callers");
+        std::mem::forget(giving_up);
+        grant
     }
 
     /// Serves the callers in front, as far as there is room.
     fn serve(self: &Rc<Self>) {
         while let Some((Waiting { wants, turn }, is_overdraft)) = self.next() {
-            let (Wants::Whole(bytes) | Wants::More(bytes)) = wants;
+            let bytes = wants.bytes();
+            self.awaited.update(|all| all - bytes);
             let overdraft = is_overdraft.then(|| Overdraft::new(self));
-            let sent = turn.send(Turn { held: self.hold(bytes), overdraft });
-            assert!(sent.is_ok(), "`next` leaves out who is gone");
+            let sent = turn.send(Grant { held: self.hold(bytes), overdraft });
+            assert!(sent.is_ok(), "a caller that gives up leaves the queue");
         }
     }
 
     /// The caller whose turn it is, and whether it goes over the limit.
     fn next(&self) -> Option<(Waiting, bool)> {
-        if !self.is_awaited() {
-            return None;
-        }
         let mut waiting = self.waiting.borrow_mut();
         let wants = waiting.front()?.wants;
         let has_room = self.has_room(wants);
@@ -212,7 +243,7 @@ impl Growing {
         let more = Wants::More(bytes - self.held.bytes);
         let is_free = !budget.is_awaited() && budget.has_room(more);
         if self.overdraft.is_none() && !is_free {
-            let Turn { held, overdraft } = budget.turn(more).await;
+            let Grant { held, overdraft } = budget.turn(more).await;
             self.overdraft = overdraft;
             self.held.join(held);
             return;
@@ -308,6 +339,17 @@ mod tests {
         drop(all);
         assert!(poll(last).is_ready());
         assert_eq!((budget.used(), budget.is_awaited()), (0, false));
+    }
+
+    #[test]
+    fn a_cancelled_wait_lets_the_next_caller_in() {
+        let budget = Budget::new(10);
+        let _most = taken(&budget, 8);
+        let (mut large, mut small) = (Box::pin(budget.take(5)), pin!(budget.take(1)));
+        assert!(poll(large.as_mut()).is_pending() && poll(small.as_mut()).is_pending());
+        drop(large);
+        assert!(poll(small).is_ready());
+        assert_eq!(budget.headroom(), 2);
     }
 
     /// Three requests of which each has a part, and for which together there is no room.

@@ -1,6 +1,7 @@
 //! What every shard knows about this node. It is fixed once the node has started.
 
-use crate::session_room::{SESSION_PARTITION_BYTES, SessionRoom};
+use crate::memory_plan::MemoryPlan;
+use crate::session_room::SessionRoom;
 use crate::throttles::Throttles;
 use crate::usage::Users;
 use crate::volumes::Volume;
@@ -151,72 +152,6 @@ pub struct Endpoint {
     pub port: u16,
 }
 
-/// How `flowstone.memory.bytes` is divided. The values are for one shard.
-#[derive(Clone, Copy, Debug)]
-pub struct MemoryPlan {
-    /// Tails of logs, read-ahead, indexes.
-    pub store_bytes: usize,
-    /// Large requests that have arrived in part.
-    pub arriving_bytes: u64,
-    /// Requests that are being handled.
-    pub request_bytes: u64,
-    /// Fetch responses that were read from disk and are not yet sent.
-    pub response_bytes: u64,
-    /// The same, for followers only.
-    pub replication_bytes: u64,
-    /// Partitions in the fetch sessions of connections.
-    pub session_partitions: usize,
-    /// In place of `store_bytes` on the controller's own shard. 0 if there is no such shard.
-    pub controller_bytes: usize,
-}
-
-/// The share of the memory, on top of it, for fetch sessions.
-const SESSION_SHARE: u64 = 16;
-
-/// Memory for fetch responses on top of `flowstone.memory.bytes`, for all shards together. A fetch response
-/// holds at least one batch. With this, twenty consumers that do not read their responses leave memory for
-/// others, even if the limit is low.
-const RESPONSE_BYTES_BESIDE: u64 = 24 * 1024 * 1024;
-
-/// Memory for fetch responses to followers, on top of all that, for each shard. Consumers that do not read their responses
-/// cannot take it, so they do not stop replication.
-const REPLICATION_BYTES_BESIDE: u64 = 2 * 1024 * 1024;
-
-/// Memory for the tail of the metadata log, on a shard that has no other log.
-const CONTROLLER_BYTES_MAX: u64 = 32 * 1024 * 1024;
-
-impl MemoryPlan {
-    /// Divides `total` bytes over the shards with partitions, and the controller's own shard if that is one of `shards`.
-    pub fn of_node(total: u64, data_shards: usize, shards: usize) -> Self {
-        let share = (total / shards as u64).min(CONTROLLER_BYTES_MAX);
-        let controller = if data_shards < shards { share } else { 0 };
-        Self { controller_bytes: controller as usize, ..Self::new(total - controller, data_shards) }
-    }
-
-    /// The memory for the store of a shard.
-    pub fn store_bytes_of(&self, has_partitions: bool) -> usize {
-        if has_partitions { self.store_bytes } else { self.controller_bytes }
-    }
-
-    /// Divides `total` bytes over `shards`: five eighths for the store, one eighth for each of the other uses.
-    pub fn new(total: u64, shards: usize) -> Self {
-        let each = total / shards as u64;
-        let [arriving_bytes, request_bytes, of_responses] = [each / 8; 3];
-        let response_bytes = of_responses + RESPONSE_BYTES_BESIDE / shards as u64;
-        let store_bytes = (each / 8 * 5) as usize;
-        let session_partitions = (each / SESSION_SHARE / SESSION_PARTITION_BYTES) as usize;
-        Self {
-            store_bytes,
-            arriving_bytes,
-            request_bytes,
-            response_bytes,
-            replication_bytes: REPLICATION_BYTES_BESIDE,
-            session_partitions,
-            controller_bytes: 0,
-        }
-    }
-}
-
 /// The shard that owns `id`, out of `count`. The partitions of a topic follow each other round all shards. Each
 /// topic starts on another shard.
 fn owner_of(id: PartitionId, count: usize) -> usize {
@@ -357,17 +292,6 @@ impl Node {
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn the_controllers_own_shard_is_within_the_memory_limit() {
-        for (total, shards) in [(64 << 20, 2), (8 << 30, 8)] {
-            let plan = MemoryPlan::of_node(total, shards - 1, shards);
-            let each =
-                plan.store_bytes_of(true) as u64 + plan.arriving_bytes + 2 * plan.request_bytes;
-            let all = each * (shards as u64 - 1) + plan.store_bytes_of(false) as u64;
-            assert!((total * 99 / 100..=total).contains(&all), "{all} of {total}");
-        }
-    }
 
     #[test]
     fn a_controller_among_others_gets_a_shard_if_one_is_to_spare() {

@@ -1,44 +1,50 @@
-//! The partitions that all connections may hold together, in fetch sessions and in waiting fetches without a session.
+//! The partitions that all connections may keep together from one fetch to the next.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 
-/// Bytes that a session needs for one partition, roughly.
-pub const SESSION_PARTITION_BYTES: u64 = 360;
+/// Bytes that a session or a fetch needs for one partition, roughly.
+pub const PARTITION_BYTES: u64 = 400;
 
-/// The counts of a node, which all shards share.
+/// The count of a node, which all shards share.
 #[derive(Clone)]
 pub struct SessionRoom {
-    sessions: Arc<AtomicUsize>,
-    without_session: Arc<AtomicUsize>,
+    used: Arc<AtomicUsize>,
     limit: usize,
 }
 
 impl SessionRoom {
-    /// Room for `limit` partitions in sessions, and as many without. Followers may use as much again, so consumers cannot leave
-    /// them without room.
+    /// Room for `limit` partitions. Followers may use as much again, so consumers cannot leave them without room.
     pub fn new(limit: usize) -> Self {
-        Self { sessions: Arc::default(), without_session: Arc::default(), limit }
+        Self { used: Arc::default(), limit }
+    }
+
+    /// Room that takes at most `bytes` of memory.
+    pub fn within(bytes: u64) -> Self {
+        Self::new((bytes / PARTITION_BYTES / 2) as usize)
+    }
+
+    /// The memory in use.
+    pub fn bytes(&self) -> u64 {
+        self.used.load(Relaxed) as u64 * PARTITION_BYTES
     }
 
     /// Room for a session that holds no partition yet.
     pub fn session(&self, is_follower: bool) -> Taken {
-        self.nothing_of(&self.sessions, is_follower)
+        self.nothing_of(if is_follower { self.limit.saturating_mul(2) } else { self.limit })
     }
 
-    /// Room for the partitions of one fetch without a session, if there is as much.
-    pub fn without_session(&self, count: usize, is_follower: bool) -> Option<Taken> {
-        let mut taken = self.nothing_of(&self.without_session, is_follower);
-        taken.resize(count).then_some(taken)
+    /// The same for a connection without a session. It keeps partitions only to save lookups, so it leaves room for sessions.
+    pub fn without_session(&self) -> Taken {
+        self.nothing_of(self.limit / 2)
     }
 
-    fn nothing_of(&self, used: &Arc<AtomicUsize>, is_follower: bool) -> Taken {
-        let limit = if is_follower { self.limit.saturating_mul(2) } else { self.limit };
-        Taken { used: Arc::clone(used), count: 0, limit }
+    fn nothing_of(&self, limit: usize) -> Taken {
+        Taken { used: Arc::clone(&self.used), count: 0, limit }
     }
 }
 
-/// The room that one session or one fetch takes. It is free again when this is dropped.
+/// The room that one connection takes. It is free again when this is dropped.
 pub struct Taken {
     used: Arc<AtomicUsize>,
     count: usize,
@@ -47,6 +53,11 @@ pub struct Taken {
 }
 
 impl Taken {
+    /// The number of partitions.
+    pub fn count(&self) -> usize {
+        self.count
+    }
+
     /// Takes room for `count` partitions in all. Returns whether there is as much.
     pub fn resize(&mut self, count: usize) -> bool {
         let used = &self.used;
@@ -56,7 +67,7 @@ impl Taken {
                 used.fetch_sub(more, Relaxed);
                 return false;
             }
-        } else {
+        } else if count < self.count {
             used.fetch_sub(self.count - count, Relaxed);
         }
         self.count = count;

@@ -1,5 +1,6 @@
 //! Translates the configuration into the settings of the crates that use it.
 
+use crate::memory_plan::MemoryPlan;
 use crate::refusal::Refusal;
 use flowstone_batch::{Codec, Compression, Origin, Rules, TimestampType};
 use flowstone_config::{self as config, Config, MirrorState, Settings, TopicConfig};
@@ -128,10 +129,12 @@ fn compaction(config: &TopicConfig, topic: &str) -> Option<Compaction> {
 }
 
 /// The settings of the log cleaner.
-pub fn cleaner(settings: &Settings) -> CleanerSettings {
+pub fn cleaner(settings: &Settings, memory: &MemoryPlan) -> CleanerSettings {
     CleanerSettings {
         passes_max: if settings.cleaner_enable { settings.cleaner_threads as usize } else { 0 },
-        map_bytes: usize::try_from(settings.cleaner_map_bytes).unwrap_or(0),
+        map_bytes: usize::try_from(settings.cleaner_map_bytes)
+            .unwrap_or(0)
+            .min(memory.cleaner_bytes as usize),
         load_factor: settings.cleaner_load_factor,
         bytes_per_second: settings.cleaner_bytes_per_second,
         backoff: Duration::from_millis(settings.cleaner_backoff_ms as u64),

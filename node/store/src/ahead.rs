@@ -1,6 +1,6 @@
 //! Reads a segment ahead of a reader that continues where it stopped.
 //!
-//! The segment is read in pieces, several at once, and each byte once. A batch may span pieces. Anything unusual, such as
+//! The segment is read in pieces (`read_cache.rs`), several at once. A batch may span pieces. Anything unusual, such as
 //! damage, ends the read-ahead; `read.rs` then reads that place again and reports what it finds.
 
 use std::cell::Cell;
@@ -9,23 +9,23 @@ use std::ops::Range;
 use std::rc::Rc;
 use std::time::Duration;
 
-use bytes::{Buf, Bytes};
 use flowstone_batch::HEADER_LEN;
 use flowstone_log::{Cut, CutEnd, Wanted, cut, cut_first};
-use flowstone_runtime::local::{Permit, Receiver, Semaphore, oneshot};
-use flowstone_runtime::{PAGE_BYTES, now, spawn};
+use flowstone_runtime::local::{Permit, Semaphore};
+use flowstone_runtime::{PAGE_BYTES, now};
 use flowstone_types::{Instant, Offset};
 
 use crate::log::Inner;
 use crate::read::{READ_BYTES_MIN, ReadOut};
+use crate::read_cache::{Need, Piece, UNUSED_MAX, Window};
 use crate::store::Shard;
 
 /// The size of one read. A response holds the whole of its first and its last piece.
 const PIECE_BYTES: usize = 512 << 10;
 /// The most that is read ahead for one reader: 8 pieces keep a drive busy.
 const AHEAD_BYTES_MAX: usize = 4 << 20;
-/// A reader that has not continued for this long no longer takes a share of the memory.
-const UNUSED_MAX: Duration = Duration::from_secs(30);
+/// The most readers of a shard whose positions are remembered. Others find theirs by the index.
+pub(crate) const CURSORS_MAX: usize = 4096;
 
 /// Reads of one kind that a shard has under way in a log directory.
 const READS_AT_ONCE: usize = 16;
@@ -59,58 +59,31 @@ impl ReadTurns {
     }
 }
 
-/// Bytes of a segment that were read at once.
+/// Where readers continue in a segment.
 #[derive(Clone)]
-pub(crate) struct Window {
-    pub bytes: Bytes,
-    /// The size of their buffer.
-    pub memory: usize,
-}
-
-impl AsRef<[u8]> for Window {
-    fn as_ref(&self) -> &[u8] {
-        &self.bytes
-    }
-}
-
-/// Whether a response waits for a read. Such reads do not queue behind the others.
-#[derive(Clone, Copy)]
-pub(crate) enum Need {
-    Now,
-    Later,
-}
-
-/// Bytes of a segment that follow what a reader was given.
-pub(crate) struct Ahead {
+pub(crate) struct Cursor {
     /// The segment, from its base up to the next one's.
     segment: Range<Offset>,
-    /// The position of the reader's next batch, and of the first byte of `ready`.
-    position: u64,
-    ready: VecDeque<Window>,
-    /// The pieces behind `ready`, with their lengths. `None` arrives if a read fails.
-    coming: VecDeque<(usize, Receiver<Option<Window>>)>,
-    /// The position behind the last piece.
-    end: u64,
-    /// Bytes that the reader has taken in a row.
+    /// The position of their next batch.
+    pub position: u64,
+    /// Bytes that they have taken in a row.
     served: usize,
+    readers: usize,
     used: Instant,
 }
 
+/// The pieces that one read holds.
+struct Ahead {
+    /// The position of the first byte of `ready`.
+    position: u64,
+    ready: VecDeque<Window>,
+    /// The pieces behind `ready`, each with the position from which it is wanted.
+    coming: VecDeque<(u64, Rc<Piece>)>,
+    /// The position behind the last piece.
+    end: u64,
+}
+
 impl Ahead {
-    /// What is left of `window`, which begins at `position`, after its first `taken` bytes.
-    pub fn behind(segment: Range<Offset>, position: u64, mut window: Window, taken: usize) -> Self {
-        let end = position + window.bytes.len() as u64;
-        window.bytes.advance(taken);
-        let ready = Some(window).into_iter().filter(|window| !window.bytes.is_empty()).collect();
-        let position = position + taken as u64;
-        Self { segment, position, ready, coming: VecDeque::new(), end, served: taken, used: now() }
-    }
-
-    fn memory(&self) -> usize {
-        let ready = self.ready.iter().map(|window| window.memory);
-        PAGE_BYTES + ready.chain(self.coming.iter().map(|(len, _)| *len)).sum::<usize>()
-    }
-
     /// The next batches that are ready: those in the first window, or the one that begins there.
     fn cut(&mut self, wanted: Wanted, segment: &Range<Offset>) -> Cut {
         let windows = self.ready.make_contiguous();
@@ -124,7 +97,6 @@ impl Ahead {
     /// Moves the first `bytes` to `out`. `is_counted` says that `out` holds a part of the first window already.
     fn serve(&mut self, mut bytes: usize, out: &mut ReadOut, is_counted: &mut bool) {
         self.position += bytes as u64;
-        self.served = self.served.saturating_add(bytes);
         out.bytes += bytes;
         while let Some(window) = self.ready.front_mut().filter(|_| bytes > 0) {
             let len = bytes.min(window.bytes.len());
@@ -137,8 +109,8 @@ impl Ahead {
 
     /// Waits for the next piece. Returns false if there is none.
     async fn receive(&mut self) -> bool {
-        let Some((len, piece)) = self.coming.pop_front() else { return false };
-        let window = piece.await.flatten().filter(|window| window.bytes.len() == len);
+        let Some((from, piece)) = self.coming.pop_front() else { return false };
+        let window = piece.bytes_from(from).await.and_then(Result::ok);
         window.map(|window| self.ready.push_back(window)).is_some()
     }
 }
@@ -146,7 +118,10 @@ impl Ahead {
 impl Inner {
     /// The batches that follow an earlier read up to `wanted.from`. Returns `None` if there was no such read.
     pub(crate) async fn read_ahead(self: &Rc<Self>, wanted: Wanted) -> Option<ReadOut> {
-        let mut ahead = self.shard.ahead.borrow_mut().remove((self.id, wanted.from))?;
+        let Cursor { segment, position, served, .. } =
+            self.shard.take_cursor(self.id, wanted.from)?;
+        let (base, ready, coming) = (segment.start, VecDeque::new(), VecDeque::new());
+        let mut ahead = Ahead { position, ready, coming, end: position };
         let (mut out, mut is_counted) = (ReadOut::nothing(wanted.from), false);
         let is_enough = loop {
             let (bytes_max, is_first) =
@@ -155,7 +130,7 @@ impl Inner {
                 break true;
             }
             let at_least_one = wanted.at_least_one && is_first;
-            let segment = if is_first { ahead.segment.start } else { out.next }..ahead.segment.end;
+            let segment = if is_first { base } else { out.next }..segment.end;
             let found =
                 ahead.cut(Wanted { from: out.next, bytes_max, at_least_one, ..wanted }, &segment);
             match found.end {
@@ -171,75 +146,83 @@ impl Inner {
                 }
                 CutEnd::NoBatch => break false,
                 CutEnd::Window(needed) => {
-                    let limit = self.limit(ahead.segment.start);
+                    let limit = self.limit(base);
                     if ahead.position + needed as u64 > limit {
                         break false;
                     }
                     let bytes = needed.max(bytes_max.min(AHEAD_BYTES_MAX));
-                    self.read_pieces(&mut ahead, bytes, 1, Need::Now);
+                    self.read_pieces(&mut ahead, base, bytes, Need::Now);
                     if !ahead.receive().await {
                         break false;
                     }
                 }
             }
         };
-        if is_enough && ahead.position < self.limit(ahead.segment.start) {
-            let bytes = ahead.served.min(self.shard.ahead_share());
-            if bytes >= READ_BYTES_MIN && out.bytes > 0 {
-                self.read_pieces(&mut ahead, bytes, PIECE_BYTES.min(bytes / 2), Need::Later);
-            }
-            self.shard.keep_ahead(self.id, out.next, ahead);
+        let served = served.saturating_add(out.bytes);
+        let bytes = served.min(self.shard.ahead_share());
+        if is_enough && bytes >= READ_BYTES_MIN && out.bytes > 0 {
+            self.read_pieces(&mut ahead, base, bytes, Need::Later);
         }
+        self.has_served(
+            segment,
+            &(position..ahead.position),
+            is_enough.then_some(out.next),
+            served,
+        );
         (is_enough || out.bytes > 0).then_some(out)
     }
 
-    /// Starts reads up to `bytes` behind the reader's position, as long as at least `missing_min` of them are missing.
-    fn read_pieces(
-        self: &Rc<Self>,
-        ahead: &mut Ahead,
-        bytes: usize,
-        missing_min: usize,
-        need: Need,
-    ) {
-        let base = ahead.segment.start;
+    /// Gets the pieces up to `bytes` behind the reader's position.
+    fn read_pieces(self: &Rc<Self>, ahead: &mut Ahead, base: Offset, bytes: usize, need: Need) {
+        let missing_min = match need {
+            Need::Now => 1,
+            Need::Later => PIECE_BYTES.min(bytes / 2) as u64,
+        };
         let (upto, limit) = (ahead.position + bytes as u64, self.limit(base));
-        while ahead.end + missing_min as u64 <= upto && ahead.end < limit {
+        while ahead.end + missing_min <= upto && ahead.end < limit {
             let from = ahead.end;
             let size = ((upto - from) as usize).next_multiple_of(PAGE_BYTES);
             let page = from - from % PAGE_BYTES as u64;
-            ahead.end = limit.min(page + size.clamp(READ_BYTES_MIN, PIECE_BYTES) as u64);
-            let (log, positions, (done, piece)) = (Rc::clone(self), from..ahead.end, oneshot());
-            ahead.coming.push_back(((ahead.end - from) as usize, piece));
-            spawn(async move {
-                if log.may_read() && !done.is_closed() {
-                    let _reading = log.begin_to_read();
-                    // Nobody waits for it if the read-ahead was evicted.
-                    let _ = done.send(log.window(base, positions, need).await.ok());
-                }
-            });
+            let end = limit.min(page + size.clamp(READ_BYTES_MIN, PIECE_BYTES) as u64);
+            let piece = self.piece(base, from..end, need);
+            ahead.end = piece.end;
+            ahead.coming.push_back((from, piece));
         }
+    }
+
+    /// Notes that a reader has got the bytes at `positions`, and `served` bytes in a row. It may continue at the offset `next`.
+    pub(crate) fn has_served(
+        &self,
+        segment: Range<Offset>,
+        positions: &Range<u64>,
+        next: Option<Offset>,
+        served: usize,
+    ) {
+        self.shard.reads.borrow_mut().passed(self.id, segment.start, positions);
+        let Some(next) = next.filter(|_| positions.end < self.limit(segment.start)) else { return };
+        let (mut cursors, used) = (self.shard.cursors.borrow_mut(), now());
+        while cursors.remove_oldest_if(|oldest| oldest.used.after(UNUSED_MAX) < used) {}
+        let readers = 1 + cursors.remove((self.id, next)).map_or(0, |others| others.readers);
+        cursors.put(
+            (self.id, next),
+            Cursor { segment, position: positions.end, served, readers, used },
+            1,
+        );
+        while cursors.excess().is_some() {}
     }
 }
 
 impl Shard {
-    /// Keeps the bytes after a read, for the reader that continues at `next`.
-    pub(crate) fn keep_ahead(&self, log: u64, next: Offset, mut ahead: Ahead) {
-        ahead.used = now();
-        let unused_since = ahead.used.before(UNUSED_MAX);
-        let mut kept = self.ahead.borrow_mut();
-        while kept.remove_oldest_if(|oldest| oldest.used < unused_since) {}
-        let memory = ahead.memory();
-        kept.put((log, next), ahead, memory);
-        while kept.excess().is_some() {}
+    fn take_cursor(&self, log: u64, from: Offset) -> Option<Cursor> {
+        let mut cursors = self.cursors.borrow_mut();
+        let cursor = cursors.get((log, from))?;
+        cursor.readers -= 1;
+        if cursor.readers > 0 { Some(cursor.clone()) } else { cursors.remove((log, from)) }
     }
 
-    /// How many bytes may be read ahead for one more reader. More would be evicted before they are used.
+    /// How many bytes may be read ahead for one more reader. More would be evicted before they are used: each reader also needs the
+    /// piece that it has begun.
     fn ahead_share(&self) -> usize {
-        let kept = self.ahead.borrow();
-        match kept.len() {
-            0 => kept.limit().clamp(PIECE_BYTES, AHEAD_BYTES_MAX),
-            // Each reader also holds the part of a piece that it was given.
-            others => (kept.limit() / (others + 1) * 2 / 3).min(AHEAD_BYTES_MAX),
-        }
+        (self.reads.borrow().room / (self.cursors.borrow().weight() + 1) / 2).min(AHEAD_BYTES_MAX)
     }
 }

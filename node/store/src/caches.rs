@@ -1,5 +1,5 @@
-//! What a shard keeps in memory of its logs: open files and indexes. Each has a limit, as read-ahead (`ahead.rs`) and
-//! tails (`tails.rs`) have.
+//! What a shard keeps in memory of its logs. Open files and indexes have limits of their own. Cached records (`tails.rs`,
+//! `read_cache.rs`) take the memory that nothing else uses.
 
 use std::cell::OnceCell;
 use std::ops::Range;
@@ -7,7 +7,7 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use flowstone_log::{OffsetIndex, TimeIndex};
-use flowstone_runtime::{File, OpenOptions, now, sleep};
+use flowstone_runtime::{File, OpenOptions, fit_buffers, now, sleep};
 use flowstone_types::Offset;
 
 use crate::error::{Action, StorageError, is_exhausted};
@@ -23,7 +23,37 @@ const FILES_RETRY: Duration = Duration::from_millis(10);
 /// One in so many bytes of the memory is for indexes of sealed segments, and one for those of active ones.
 pub(crate) const INDEXES_SHARE: usize = 16;
 
+/// Records are evicted while more than this part of the memory is in use.
+pub(crate) const FILLED_EIGHTHS: usize = 6;
+/// Up to this part, free buffers are kept for reuse. The rest is for bursts, and for the allocator.
+const RESIDENT_EIGHTHS: usize = 7;
+/// Cached records keep one in this many bytes of the memory, whatever else needs it.
+const KEPT_SHARE: usize = 16;
+/// Reads from disk take at most one in this many bytes of the cache, so that a replay does not evict the tails.
+const READS_SHARE: usize = 4;
+
 impl Shard {
+    /// Evicts records until they fit beside all other uses of the memory. An evicted buffer is such a use until its last slice
+    /// is dropped.
+    pub fn shrink_cache(&self) {
+        let limit = self.config.memory_bytes;
+        let unbuffered = self.foreign_bytes.get() + self.index_bytes();
+        let buffers = fit_buffers((limit / 8 * RESIDENT_EIGHTHS).saturating_sub(unbuffered));
+        let (mut reads, tails) = (self.reads.borrow_mut(), self.tails.borrow());
+        // Tails that wait for their write-back are soon free, unless their disk hangs.
+        let stuck = tails.leaving().saturating_sub(limit / KEPT_SHARE);
+        let others = unbuffered + stuck + buffers.saturating_sub(tails.memory() + reads.memory());
+        let room = (limit / 8 * FILLED_EIGHTHS).saturating_sub(others).max(limit / KEPT_SHARE);
+        reads.shrink(room / READS_SHARE);
+        drop(tails);
+        self.shrink_tails(room - reads.memory().min(room / READS_SHARE));
+    }
+
+    /// The memory of all indexes.
+    pub fn index_bytes(&self) -> usize {
+        self.indexes.borrow().weight() + self.active_indexes.get()
+    }
+
     /// A segment's file, open for reading and writing; made if `create`.
     pub async fn file(
         &self,
@@ -62,6 +92,7 @@ impl Shard {
     pub fn forget_file(&self, log: u64, base: Offset) {
         self.files.borrow_mut().remove((log, base));
         self.indexes.borrow_mut().remove((log, base));
+        self.reads.borrow_mut().forget(log, Some(base));
     }
 
     /// Lets go what was kept of a log's segments from the one at `base` on, and all that was read ahead.
@@ -74,14 +105,16 @@ impl Shard {
         let goes = |(owner, at): &(u64, Offset)| *owner == log && bases.contains(at);
         self.files.borrow_mut().forget(goes);
         self.indexes.borrow_mut().forget(goes);
-        self.ahead.borrow_mut().forget(|(owner, _)| *owner == log);
+        self.cursors.borrow_mut().forget(|(owner, _)| *owner == log);
+        self.reads.borrow_mut().forget(log, None);
     }
 
     /// Lets everything of a log go.
     pub fn forget_log(&self, log: u64) {
         self.files.borrow_mut().forget(|(owner, _)| *owner == log);
         self.indexes.borrow_mut().forget(|(owner, _)| *owner == log);
-        self.ahead.borrow_mut().forget(|(owner, _)| *owner == log);
+        self.cursors.borrow_mut().forget(|(owner, _)| *owner == log);
+        self.reads.borrow_mut().forget(log, None);
         self.tails.borrow_mut().remove(log);
     }
 

@@ -528,7 +528,7 @@ impl Inner {
         let (base, records) = (batch.base, batch.last.0 - batch.base.0 + 1);
         state.room_waiting += batch.bytes.len();
         self.disk().room.take(batch.bytes.len());
-        state.pending.push_back(Pending::Batch(batch));
+        state.pending.push_back(Pending::Batch(batch.behind(self.committer().running_since())));
         state.touched = true;
         state.unflushed_records += records;
         let config = state.core.config();

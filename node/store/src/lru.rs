@@ -1,4 +1,4 @@
-//! Things kept while they are used: open files, indexes, and read-ahead.
+//! Things kept while they are used: open files, indexes, and the cursors of readers.
 
 use std::collections::{BTreeMap, HashMap};
 use std::hash::Hash;
@@ -27,16 +27,6 @@ impl<K: Hash + Eq + Copy, V> Lru<K, V> {
     /// Sum of all weights.
     pub fn weight(&self) -> usize {
         self.weight
-    }
-
-    /// The most that the weights may sum up to.
-    pub fn limit(&self) -> usize {
-        self.limit
-    }
-
-    /// The number of entries.
-    pub fn len(&self) -> usize {
-        self.entries.len()
     }
 
     /// The value at `key`, now the one used last.

@@ -10,10 +10,9 @@ use flowstone_log::{Cut, CutEnd, Located, Wanted, cut, old_format};
 use flowstone_runtime::{Buffer, PAGE_BYTES, now};
 use flowstone_types::{Instant, Offset};
 
-use crate::ahead::{Ahead, Need, Window};
 use crate::error::{Action, ReadError, StorageError};
 use crate::log::{Health, Inner, Log, Pending};
-use crate::sliced::RestOfWrite;
+use crate::read_cache::{Need, Window};
 
 /// Smallest and largest first read from disk: less costs as much, and more is read in pieces (`ahead.rs`). A single batch
 /// may need more.
@@ -52,11 +51,9 @@ pub struct ReadOut {
     pub bytes: usize,
     /// The offset after the last batch; where there is none, what was asked for, or the end of the read if only a gap is left.
     pub next: Offset,
-    /// Memory that the parts hold beside the log's tail, which some share.
+    /// The size of the buffers that the parts keep in memory. The cache and other reads may share them.
     pub held_bytes: usize,
-    /// The rest of each write of the tail that a part is a slice of, if it is more than a page.
-    pub rests: Vec<RestOfWrite>,
-    /// If there is no batch because the first one on disk is larger than the limit: its size. Otherwise 0.
+    /// If there is no batch because the first one is larger than the limit: its size. Otherwise 0.
     pub left_out: usize,
     /// Whether a batch has no records. Compaction leaves such batches.
     pub has_empty_batch: bool,
@@ -65,24 +62,20 @@ pub struct ReadOut {
 impl ReadOut {
     pub(crate) fn of(parts: Vec<Bytes>, next: Offset, held_bytes: usize) -> Self {
         let bytes = parts.iter().map(Bytes::len).sum();
-        Self {
-            parts,
-            bytes,
-            next,
-            held_bytes,
-            rests: Vec::new(),
-            left_out: 0,
-            has_empty_batch: false,
-        }
+        Self { parts, bytes, next, held_bytes, left_out: 0, has_empty_batch: false }
     }
 
     pub(crate) fn nothing(from: Offset) -> Self {
         Self::of(Vec::new(), from, 0)
     }
 
-    /// Adds the batches that were found in `window`, if there are any.
-    pub(crate) fn push(&mut self, window: &Bytes, found: &Cut) {
+    /// Adds the batches that were found in `window`, if there are any. Its buffer has `memory` bytes.
+    pub(crate) fn push(&mut self, window: &Bytes, found: &Cut, memory: usize) {
+        if self.bytes == 0 {
+            self.left_out = found.left_out;
+        }
         if !found.range.is_empty() {
+            self.held_bytes += memory;
             self.parts.push(window.slice(found.range.clone()));
             self.bytes += found.range.len();
             self.next = found.next;
@@ -98,7 +91,7 @@ impl ReadOut {
 }
 
 /// Where to look on disk.
-struct Place {
+struct SegmentPosition {
     base: Offset,
     /// Bytes of the segment that are written.
     limit: u64,
@@ -108,7 +101,7 @@ struct Place {
     is_indexed: bool,
 }
 
-impl Place {
+impl SegmentPosition {
     /// The offsets that the segment may hold.
     fn segment(&self) -> Range<Offset> {
         self.base..self.next.unwrap_or(Offset(i64::MAX))
@@ -254,37 +247,53 @@ impl Log {
     /// Bytes of batches from the one with `from` to the log's end, or up to an index entry more. Any number
     /// where older segments have some.
     pub fn bytes_from(&self, from: Offset) -> usize {
+        self.bytes_between(from, Offset(i64::MAX))
+    }
+
+    /// The same up to `below`, without a read. It is exact for offsets in the tail, and where a read from disk has ended.
+    pub fn bytes_between(&self, from: Offset, below: Offset) -> usize {
         let state = self.0.state.borrow();
         let active = state.core.active();
         if from < active.base {
             return usize::MAX;
         }
-        (active.bytes - u64::from(active.index.floor(from))) as usize
+        let position = |offset| {
+            if offset >= state.core.end() {
+                return active.bytes;
+            }
+            let indexed = u64::from(active.index.floor(offset));
+            let of_reader =
+                || Some(self.0.shard.cursors.borrow_mut().get((self.0.id, offset))?.position);
+            state.tail.position(offset, active.base, indexed).or_else(of_reader).unwrap_or(indexed)
+        };
+        position(below).saturating_sub(position(from)) as usize
     }
 }
 
-/// Batches that wait for their write: what `memory` mode may serve before it is on disk.
+/// Copies of batches that wait for their write. Followers get them before they are on disk, and so do consumers in `memory` mode.
 fn waiting(pending: &std::collections::VecDeque<Pending>, wanted: Wanted) -> ReadOut {
-    let (mut parts, mut left, mut next) = (Vec::new(), wanted.bytes_max, wanted.from);
+    let mut out = ReadOut::nothing(wanted.from);
     for item in pending {
         let Pending::Batch(batch) = item else { continue };
         if batch.last < wanted.from {
             continue;
         }
-        let fits = batch.bytes.len() <= left || (parts.is_empty() && wanted.at_least_one);
-        if batch.last >= wanted.below || !fits {
+        if batch.last >= wanted.below {
             break;
         }
-        let mut stamped = Buffer::with_capacity(batch.bytes.len());
-        stamped.extend_from_slice(&batch.bytes);
+        let (len, is_first) = (batch.bytes.len(), out.bytes == 0);
+        if out.bytes + len > wanted.bytes_max && !(is_first && wanted.at_least_one) {
+            out.left_out = if is_first { len } else { 0 };
+            break;
+        }
+        let mut stamped = batch.bytes.to_vec();
         flowstone_batch::stamp(&mut stamped, batch.base, batch.epoch);
-        left = left.saturating_sub(stamped.len());
-        parts.push(stamped.freeze());
-        next = batch.last.plus(1);
+        out.parts.push(stamped.into());
+        out.bytes += len;
+        out.next = batch.last.plus(1);
+        out.has_empty_batch |= len == flowstone_batch::HEADER_LEN;
     }
-    let copied = parts.iter().map(Bytes::len).sum();
-    let has_empty_batch = parts.iter().any(|batch| batch.len() == flowstone_batch::HEADER_LEN);
-    ReadOut { has_empty_batch, ..ReadOut::of(parts, next, copied) }
+    ReadOut { held_bytes: out.bytes, ..out }
 }
 
 /// Counts in [`crate::log::State::readers`]: also of a reader that is given up on the way.
@@ -336,8 +345,7 @@ impl Inner {
                 continue;
             }
             let end = (place.position + read_bytes as u64).next_multiple_of(PAGE_BYTES as u64);
-            let read =
-                self.window(place.base, place.position..end.min(place.limit), Need::Now).await?;
+            let read = self.window(place.base, place.position..end.min(place.limit)).await?;
             let window = read.bytes.clone();
             if place.is_indexed && !is_indexed_at(&window, wanted.from) {
                 // The index leads into the middle of a batch, or past what is wanted.
@@ -352,18 +360,8 @@ impl Inner {
             let at = place.position + found.range.end as u64;
             if !found.range.is_empty() || found.end == CutEnd::Enough {
                 let mut out = ReadOut::nothing(wanted.from);
-                if found.range.is_empty() {
-                    // Its batch does not fit now. The next read has it without the disk.
-                    out.left_out = found.left_out;
-                } else {
-                    out.push(&window, &found);
-                    out.held_bytes = read.memory;
-                }
-                if at < place.limit {
-                    let rest =
-                        Ahead::behind(place.segment(), place.position, read, found.range.end);
-                    self.shard.keep_ahead(self.id, out.next, rest);
-                }
+                out.push(&window, &found, read.memory);
+                self.has_served(place.segment(), &(place.position..at), Some(out.next), out.bytes);
                 return Ok(Some(out));
             }
             match found.end {
@@ -401,7 +399,7 @@ impl Inner {
     }
 
     /// Where on disk to start looking for `offset`.
-    async fn place(self: &Rc<Self>, offset: Offset) -> Result<Place, ReadError> {
+    async fn place(self: &Rc<Self>, offset: Offset) -> Result<SegmentPosition, ReadError> {
         let (Located { base, bytes, next }, known) = {
             let state = self.state.borrow();
             let mut located = state.core.locate(offset);
@@ -422,11 +420,11 @@ impl Inner {
             None => self.indexes(base, bytes).await?.index.floor(offset),
         };
         let is_indexed = known.is_none() && position > 0;
-        Ok(Place { base, limit: bytes, next, position: u64::from(position), is_indexed })
+        Ok(SegmentPosition { base, limit: bytes, next, position: u64::from(position), is_indexed })
     }
 
-    /// The bytes of the segment at `base` at `positions`; fewer if its file ends before.
-    pub async fn window(
+    /// Reads the bytes of the segment at `base` at `positions`; fewer if its file ends before.
+    pub async fn read_window(
         self: &Rc<Self>,
         base: Offset,
         positions: Range<u64>,
@@ -440,7 +438,7 @@ impl Inner {
             Need::Now => self.disk().reading.acquire(self).await,
             Need::Later => self.disk().reading_ahead.acquire(self).await,
         };
-        self.shard.shrink_tails();
+        self.shard.shrink_cache();
         let (result, buffer) = file.read_at(Buffer::for_read(wanted), page).await;
         drop(turn);
         if self.is_closed() {
@@ -470,6 +468,7 @@ impl Inner {
     }
 
     pub fn corrupt(&self, base: Offset, position: u64, offset: Offset) -> ReadError {
+        self.shard.reads.borrow_mut().forget(self.id, Some(base)); // The next read may get other bytes.
         let path = self.log_path(base);
         if self.has_segment(base) {
             self.damage.tell(|left_out| {

@@ -7,8 +7,8 @@ use std::rc::Rc;
 use flowstone_runtime::{File, local, now};
 use flowstone_types::{Instant, Offset, PartitionId, Uuid};
 
-use crate::ahead::Ahead;
-use crate::caches::INDEXES_SHARE;
+use crate::ahead::{CURSORS_MAX, Cursor};
+use crate::caches::{FILLED_EIGHTHS, INDEXES_SHARE};
 use crate::changed::LogSet;
 use crate::commit::{CommitStats, Committer};
 use crate::config::StoreConfig;
@@ -19,6 +19,7 @@ use crate::indexes::Indexes;
 use crate::journal::Journal;
 use crate::log::{Inner, Log};
 use crate::lru::Lru;
+use crate::read_cache::ReadCache;
 use crate::tails::Tails;
 use crate::tick::Ages;
 
@@ -36,7 +37,9 @@ pub(crate) struct Shard {
     /// Indexes of sealed segments; and the memory of those of active ones, which each log has itself.
     pub indexes: RefCell<Lru<(u64, Offset), Rc<Indexes>>>,
     pub active_indexes: Cell<usize>,
-    pub ahead: RefCell<Lru<(u64, Offset), Ahead>>,
+    /// By log and next offset.
+    pub cursors: RefCell<Lru<(u64, Offset), Cursor>>,
+    pub reads: RefCell<ReadCache>,
     /// Logs that could not store a sealed segment.
     pub unstored: RefCell<Vec<Rc<Inner>>>,
     pub logs: RefCell<BTreeMap<u64, Log>>,
@@ -50,8 +53,8 @@ pub(crate) struct Shard {
     pub to_open: RefCell<BTreeMap<PartitionId, local::Sender<()>>>,
     pub files: RefCell<Lru<(u64, Offset), File>>,
     pub tails: RefCell<Tails>,
-    /// Bytes that tails let go so far.
-    pub let_go: Cell<u64>,
+    /// As [`Store::leave_memory`] has set it.
+    pub foreign_bytes: Cell<usize>,
     pub next_id: Cell<u64>,
     pub ages: Ages,
     /// `producer.id.expiration.ms`.
@@ -67,6 +70,8 @@ pub struct Usage {
     pub logs: usize,
     /// Memory of tails, in bytes.
     pub tail_bytes: usize,
+    /// Memory of cached reads from disk, in bytes.
+    pub read_bytes: usize,
     /// Memory of indexes, in bytes.
     pub index_bytes: usize,
     /// Bytes of batches that are not durable yet.
@@ -92,7 +97,8 @@ impl Store {
             unwritten: Cell::default(),
             indexes: RefCell::new(Lru::new(config.memory_bytes / INDEXES_SHARE)),
             active_indexes: Cell::default(),
-            ahead: RefCell::new(Lru::new(config.memory_bytes / 8)),
+            cursors: RefCell::new(Lru::new(CURSORS_MAX)),
+            reads: RefCell::default(),
             unstored: RefCell::default(),
             logs: RefCell::default(),
             changed: LogSet::default(),
@@ -100,8 +106,8 @@ impl Store {
             compacted: LogSet::default(),
             to_open: RefCell::default(),
             files: RefCell::new(Lru::new(config.open_files_max)),
-            tails: RefCell::new(Tails::new(config.memory_bytes / 4 * 3)),
-            let_go: Cell::new(0),
+            tails: RefCell::default(),
+            foreign_bytes: Cell::new(0),
             next_id: Cell::new(0),
             ages: Ages::default(),
             producer_expiration_ms: Cell::new(config.producer_expiration_ms),
@@ -112,8 +118,7 @@ impl Store {
 
     /// Has the kernel provide the memory of tails and read-ahead, so that the first records do not wait for it.
     pub async fn touch_memory(&self) {
-        let bytes = self.0.config.memory_bytes;
-        flowstone_runtime::touch_memory(bytes - 2 * (bytes / INDEXES_SHARE)).await;
+        flowstone_runtime::touch_memory(self.0.config.memory_bytes / 8 * FILLED_EIGHTHS).await;
     }
 
     /// Changes `producer.id.expiration.ms`, from the next retention on.
@@ -126,10 +131,12 @@ impl Store {
         self.0.disks.iter().all(|disk| disk.room.has_room())
     }
 
-    /// Bytes that the tails of logs let go since the start. Who reads from a tail shares its memory; after so many
-    /// bytes more it may be the only one that holds it.
-    pub fn let_go_bytes(&self) -> u64 {
-        self.0.let_go.get()
+    /// Has the cache leave `bytes` of the shard's memory to others, in addition to all buffers of the shard.
+    pub fn leave_memory(&self, bytes: usize) {
+        // Batches that wait for a slow disk were copied out of their buffers.
+        let waiting: usize = self.0.disks.iter().map(|disk| disk.room.used()).sum();
+        self.0.foreign_bytes.set(bytes + waiting);
+        self.0.shrink_cache();
     }
 
     /// What the store uses and does.
@@ -146,7 +153,8 @@ impl Store {
         Usage {
             logs: logs.len(),
             tail_bytes: shard.tails.borrow().memory(),
-            index_bytes: shard.indexes.borrow().weight() + shard.active_indexes.get(),
+            read_bytes: shard.reads.borrow().memory(),
+            index_bytes: shard.index_bytes(),
             waiting_bytes: shard.disks.iter().map(|disk| disk.room.used()).sum(),
             files: shard.files.borrow().weight(),
             commits,

@@ -4,15 +4,25 @@
 //! because a write begins within a page. A run that lies within one page is replaced by the next, which repeats all of
 //! it. Runs are immutable: the disk may be reading their pages.
 
+use std::cell::Cell;
 use std::collections::VecDeque;
+use std::time::Duration;
 
 use bytes::Bytes;
 use flowstone_log::{CutEnd, OffsetIndex, Wanted, cut};
-use flowstone_runtime::{Buffer, PAGE_BYTES, now};
+use flowstone_runtime::{Buffer, PAGE_BYTES, now, turn_began};
 use flowstone_types::{Instant, LeaderEpoch, Offset};
 
 use crate::read::ReadOut;
-use crate::sliced::InTail;
+
+/// A commit that has run for this long may hang.
+const SLOW_COMMIT: Duration = Duration::from_millis(10);
+/// A log counts as read for this long after a read.
+const READ_LASTS: Duration = Duration::from_mins(1);
+/// A run up to this size is small: about half of it is padding, or repeats the run before.
+const SMALL_BYTES_MAX: usize = 2 * PAGE_BYTES;
+/// How many small runs in a row become one.
+const MERGED_RUNS: usize = 16;
 
 /// A batch that has its place and waits for its write.
 pub struct Waiting {
@@ -22,6 +32,17 @@ pub struct Waiting {
     pub base: Offset,
     pub last: Offset,
     pub epoch: LeaderEpoch,
+}
+
+impl Waiting {
+    /// The batch, as it waits behind a commit that began at `commit`. It is a slice, and keeps its whole request in memory. So it
+    /// is copied out if the wait may be long.
+    pub fn behind(mut self, commit: Option<Instant>) -> Self {
+        if commit.is_some_and(|began| began.after(SLOW_COMMIT) <= turn_began()) {
+            self.bytes = Bytes::copy_from_slice(&self.bytes);
+        }
+        self
+    }
 }
 
 /// What one write writes.
@@ -42,19 +63,24 @@ pub struct Run {
     pub pages: Bytes,
     /// When it was built.
     pub built: Instant,
-    in_tail: InTail,
 }
 
 impl Run {
     /// Copies batches into pages, stamped with their offsets and epochs. `before` is what the first
     /// page holds in front of `start`. The zeros at the end make sure that recovery finds nothing
     /// behind the last batch, whatever the disk held there.
-    pub fn build(segment: Offset, start: u64, before: &[u8], batches: &[Waiting]) -> Self {
+    pub fn build(
+        segment: Offset,
+        start: u64,
+        before: &[u8],
+        batches: &[Waiting],
+        tail: &Tail,
+    ) -> Self {
         let (Some(first), Some(last)) = (batches.first(), batches.last()) else {
             unreachable!("a write has something to write");
         };
         let bytes = before.len() + batches.iter().map(|batch| batch.bytes.len()).sum::<usize>();
-        let mut pages = Buffer::lasting(bytes);
+        let mut pages = tail.buffer(bytes);
         pages.extend_from_slice(before);
         for batch in batches {
             let at = pages.len();
@@ -66,8 +92,7 @@ impl Run {
         assert!(pages_at.is_multiple_of(PAGE_BYTES as u64));
         let (first, next) = (first.begins, last.last.plus(1));
         let end = pages_at + bytes as u64;
-        let (pages, in_tail) = (pages.freeze(), InTail::default());
-        Self { segment, first, next, start, end, pages_at, pages, built: now(), in_tail }
+        Self { segment, first, next, start, end, pages_at, pages: pages.freeze(), built: now() }
     }
 
     /// The run's batches.
@@ -113,12 +138,55 @@ pub struct Unwritten {
 pub struct Tail {
     runs: VecDeque<Run>,
     memory: usize,
+    read_until: Cell<Instant>,
 }
 
 impl Tail {
     /// Memory all runs hold, in bytes.
     pub fn memory(&self) -> usize {
         self.memory
+    }
+
+    /// Whether the log has readers. A follower's log usually has none.
+    pub fn is_read(&self) -> bool {
+        turn_began() < self.read_until.get()
+    }
+
+    /// Memory for a run, beside that of runs that will be evicted at about the same time.
+    fn buffer(&self, bytes: usize) -> Buffer {
+        match bytes {
+            ..=SMALL_BYTES_MAX => Buffer::with_capacity(bytes),
+            _ if self.is_read() => Buffer::lasting(bytes),
+            _ => Buffer::for_unread(bytes),
+        }
+    }
+
+    /// Merges the newest runs that are in their segment, which ends at `written`, as far as they are small.
+    pub fn merge_small_runs(&mut self, written: Offset) {
+        let end = self.runs.partition_point(|run| run.next <= written);
+        let is_small = |run: &&Run| {
+            run.memory() <= SMALL_BYTES_MAX && run.segment == self.runs[end - 1].segment
+        };
+        let count = self.runs.range(..end).rev().take_while(is_small).count();
+        for at in (end - count..end).step_by(MERGED_RUNS).take(count / MERGED_RUNS).rev() {
+            let small: Vec<Run> = self.runs.drain(at..at + MERGED_RUNS).collect();
+            let (first, Run { next, end, .. }) = (&small[0], &small[MERGED_RUNS - 1]);
+            let mut pages = self.buffer((end - first.pages_at) as usize);
+            pages.extend_from_slice(&first.pages[..first.range().start]);
+            for run in &small {
+                assert_eq!(
+                    first.pages_at + pages.len() as u64,
+                    run.start,
+                    "runs follow each other"
+                );
+                pages.extend_from_slice(run.batches());
+                self.memory -= run.memory();
+            }
+            pages.extend_with_zeros(pages.capacity());
+            self.memory += pages.len();
+            let pages = pages.freeze();
+            self.runs.insert(at, Run { next: *next, end: *end, pages, built: now(), ..*first });
+        }
     }
 
     /// When the oldest run was built.
@@ -128,7 +196,7 @@ impl Tail {
 
     /// Adds what is being written now. Runs whose bytes it repeats whole are let go.
     pub fn push(&mut self, run: &Run) {
-        let mut run = Run { pages: run.pages.clone(), in_tail: InTail::default(), ..*run };
+        let mut run = Run { pages: run.pages.clone(), ..*run };
         while let Some(last) = self.runs.back()
             && last.segment == run.segment
             && last.start >= run.pages_at
@@ -205,9 +273,23 @@ impl Tail {
             && self.runs.back().is_some_and(|run| offset < run.next)
     }
 
+    /// The position of the batch with `offset` in its segment, if it is here or follows the last run. That segment is the one at
+    /// `active`, and has a batch at `indexed`, which is not behind it.
+    pub fn position(&self, offset: Offset, active: Offset, indexed: u64) -> Option<u64> {
+        let run = self.runs.get(self.runs.partition_point(|run| run.next < offset))?;
+        if run.segment != active || offset < run.first {
+            return None;
+        }
+        let start = indexed.clamp(run.start, run.end);
+        let wanted = Wanted { from: offset, below: offset, bytes_max: 0, at_least_one: false };
+        let before = cut(&run.batches()[(start - run.start) as usize..], wanted, None);
+        Some(start + before.range.start as u64)
+    }
+
     /// The batches wanted, if the first of them is here, and the offset after the last. `index` is that of the
     /// segment at `active`.
     pub fn read(&self, wanted: Wanted, active: Offset, index: &OffsetIndex) -> Option<ReadOut> {
+        self.read_until.set(turn_began().after(READ_LASTS));
         if !self.covers(wanted.from) {
             return None;
         }
@@ -224,11 +306,7 @@ impl Tail {
             let at_least_one = wanted.at_least_one && out.bytes == 0;
             let bytes_max = wanted.bytes_max.saturating_sub(out.bytes);
             let found = cut(&batches, Wanted { bytes_max, at_least_one, ..wanted }, None);
-            out.push(&batches, &found);
-            let rest = run.len() - found.range.len();
-            if rest > PAGE_BYTES && !found.range.is_empty() {
-                out.rests.push(run.in_tail.rest(rest));
-            }
+            out.push(&batches, &found, run.memory());
             match found.end {
                 CutEnd::Enough => break,
                 CutEnd::Window(_) => {} // All of this run: on with the next.

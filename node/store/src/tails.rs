@@ -1,36 +1,44 @@
-//! Limits the memory of all tails of a shard: the oldest run of any log is evicted first.
+//! Chooses which runs leave the tails of a shard: the oldest first, but logs that nobody reads get only a part of the memory.
 //!
 //! Runs that were built together share a huge page, which is reused only once all of them are gone. So they leave in the
 //! order in which they came, however often they are read.
 
 use std::collections::{BTreeSet, HashMap};
 
-use flowstone_runtime::pinned_bytes;
 use flowstone_types::{Instant, Offset};
 
 use crate::log::Log;
 use crate::store::Shard;
 
-/// The tails keep one in this many bytes of their limit, however much memory is pinned.
-const KEPT_SHARE: usize = 4;
+/// Beside logs that are read, the others keep one in this many bytes. That is enough for the runs that are only in the journal.
+const UNREAD_SHARE: usize = 3;
 
-/// The logs whose tails count.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Class {
+    Read,
+    Unread,
+    /// Its oldest run is evicted once it is in its segment.
+    Leaving,
+}
+
+/// The logs that have tails.
+#[derive(Default)]
 pub(crate) struct Tails {
-    /// For each log: when its oldest run was built, and the memory of all its runs.
-    logs: HashMap<u64, (Instant, usize)>,
-    by_age: BTreeSet<(Instant, u64)>,
-    memory: usize,
-    limit: usize,
+    /// For each log: its class and when its oldest run was built, and the memory of all its runs.
+    logs: HashMap<u64, ((Class, Instant), usize)>,
+    by_age: [BTreeSet<(Instant, u64)>; 3],
+    memory: [usize; 3],
 }
 
 impl Tails {
-    pub fn new(limit: usize) -> Self {
-        Self { logs: HashMap::new(), by_age: BTreeSet::new(), memory: 0, limit }
-    }
-
     /// The memory of all tails.
     pub fn memory(&self) -> usize {
-        self.memory
+        self.memory.iter().sum()
+    }
+
+    /// The memory of those that wait for a write before they can shrink.
+    pub fn leaving(&self) -> usize {
+        self.memory[Class::Leaving as usize]
     }
 
     /// No longer counts a log's tail.
@@ -38,44 +46,51 @@ impl Tails {
         self.set(log, None, 0);
     }
 
-    /// Counts a log's tail, whose oldest run was built at `oldest`. `None` means that it is empty.
-    fn set(&mut self, log: u64, oldest: Option<Instant>, memory: usize) {
-        let before = match oldest {
-            Some(oldest) => self.logs.insert(log, (oldest, memory)),
+    /// Counts a log's tail. `None` means that it is empty.
+    fn set(&mut self, log: u64, rank: Option<(Class, Instant)>, memory: usize) {
+        let before = match rank {
+            Some(rank) => self.logs.insert(log, (rank, memory)),
             None => self.logs.remove(&log),
         };
-        self.memory =
-            self.memory + oldest.map_or(0, |_| memory) - before.map_or(0, |(_, memory)| memory);
-        let before = before.map(|(oldest, _)| oldest);
-        if before != oldest {
-            if let Some(before) = before {
-                self.by_age.remove(&(before, log));
+        let moves = before.map(|(rank, _)| rank) != rank;
+        if let Some(((class, oldest), memory)) = before {
+            self.memory[class as usize] -= memory;
+            if moves {
+                self.by_age[class as usize].remove(&(oldest, log));
             }
-            self.by_age.extend(oldest.map(|oldest| (oldest, log)));
+        }
+        if let Some((class, oldest)) = rank {
+            self.memory[class as usize] += memory;
+            self.by_age[class as usize].extend(moves.then_some((oldest, log)));
         }
     }
 
-    /// The log with the oldest run, if the tails and `pinned` bytes together take too much.
-    fn oldest_in_excess(&self, pinned: usize) -> Option<u64> {
-        let limit = self.limit.saturating_sub(pinned).max(self.limit / KEPT_SHARE);
-        self.by_age.first().filter(|_| self.memory > limit).map(|(_, log)| *log)
+    /// The log that loses a run next, if the tails take more than `room`.
+    fn next_to_shrink(&self, room: usize) -> Option<u64> {
+        let ([read_bytes, unread_bytes, _], [read, unread, _]) = (self.memory, &self.by_age);
+        if read_bytes + unread_bytes <= room {
+            return None;
+        }
+        let read = read.first().filter(|_| unread_bytes <= room / UNREAD_SHARE);
+        read.into_iter().chain(unread.first()).min().map(|(_, log)| *log)
     }
 }
 
 impl Shard {
     /// Notes that a log's tail has changed and holds `memory` bytes.
     pub fn tail_used(&self, log: u64, memory: usize) {
-        let oldest = |Log(inner): &Log| inner.state.borrow().tail.oldest();
-        let oldest = self.logs.borrow().get(&log).and_then(oldest);
-        self.tails.borrow_mut().set(log, oldest, memory);
-        self.shrink_tails();
+        let rank = self.logs.borrow().get(&log).and_then(|Log(inner)| {
+            let tail = &inner.state.borrow().tail;
+            Some((if tail.is_read() { Class::Read } else { Class::Unread }, tail.oldest()?))
+        });
+        self.tails.borrow_mut().set(log, rank, memory);
+        self.shrink_cache();
     }
 
-    /// Evicts the oldest runs while all tails hold too much. Pages that clients have not read yet take from the same limit.
-    pub fn shrink_tails(&self) {
+    /// Evicts runs while the tails take more than `room`.
+    pub fn shrink_tails(&self, room: usize) {
         let (mut tails, logs) = (self.tails.borrow_mut(), self.logs.borrow());
-        let pinned = pinned_bytes();
-        while let Some(log) = tails.oldest_in_excess(pinned) {
+        while let Some(log) = tails.next_to_shrink(room) {
             let Some(Log(inner)) = logs.get(&log) else {
                 tails.remove(log);
                 continue;
@@ -83,13 +98,13 @@ impl Shard {
             let mut state = inner.state.borrow_mut();
             // A log that is offline or closed writes nothing more, so all its runs may go.
             let written = if state.goes_on() { state.ends.written() } else { Offset(i64::MAX) };
-            if let Some(dropped) = state.tail.drop_oldest(written) {
-                self.let_go.set(self.let_go.get() + dropped as u64);
-                tails.set(log, state.tail.oldest(), state.tail.memory());
+            let is_dropped = state.tail.drop_oldest(written).is_some();
+            let class = if is_dropped { tails.logs[&log].0.0 } else { Class::Leaving };
+            tails.set(log, state.tail.oldest().map(|oldest| (class, oldest)), state.tail.memory());
+            if is_dropped {
                 continue;
             }
-            // Empty, or not in its segment yet: it counts again once it is.
-            tails.remove(log);
+            // Empty, or not in its segment yet.
             let needs_write = state.tail.memory() > 0 && !state.writing;
             drop(state);
             if needs_write {
@@ -104,15 +119,16 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_oldest_run_goes_first_and_pinned_pages_count() {
-        let mut tails = Tails::new(100);
-        tails.set(1, Some(Instant(20)), 30);
-        tails.set(2, Some(Instant(10)), 30);
-        tails.set(2, Some(Instant(10)), 50);
-        assert_eq!((tails.oldest_in_excess(20), tails.oldest_in_excess(21)), (None, Some(2)));
-        tails.set(2, Some(Instant(30)), 20);
-        assert_eq!(tails.oldest_in_excess(51), Some(1));
-        tails.remove(1);
-        assert_eq!((tails.memory(), tails.oldest_in_excess(1000)), (20, None));
+    fn the_oldest_run_goes_first_unless_unread_logs_take_too_much() {
+        let mut tails = Tails::default();
+        tails.set(1, Some((Class::Read, Instant(20))), 30);
+        tails.set(2, Some((Class::Read, Instant(10))), 30);
+        tails.set(2, Some((Class::Read, Instant(10))), 50);
+        assert_eq!((tails.next_to_shrink(80), tails.next_to_shrink(79)), (None, Some(2)));
+        tails.set(3, Some((Class::Unread, Instant(30))), 30);
+        assert_eq!((tails.next_to_shrink(90), tails.next_to_shrink(89)), (Some(2), Some(3)));
+        tails.set(3, Some((Class::Leaving, Instant(30))), 30);
+        tails.remove(2);
+        assert_eq!((tails.memory(), tails.next_to_shrink(30)), (60, None));
     }
 }

@@ -165,7 +165,7 @@ impl Inner {
     }
 
     fn built(&self, state: &mut State, before: &[u8], batches: &[Waiting]) -> Run {
-        let run = Run::build(state.writer.base, state.built, before, batches);
+        let run = Run::build(state.writer.base, state.built, before, batches, &state.tail);
         // What was appended before the disk was full is in no room any more.
         let bytes = run.len().min(state.room_waiting);
         state.room_waiting -= bytes;
@@ -321,6 +321,7 @@ impl Inner {
             state.health.has_space();
             state.ends.set_written(unwritten.next);
             state.writer.position = unwritten.end;
+            state.tail.merge_small_runs(unwritten.next);
             state.unflushed_since.get_or_insert(turn_began());
             drop(state);
             if reach == Reach::StableStorage {

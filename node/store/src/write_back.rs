@@ -21,7 +21,7 @@ const LOGS_AT_ONCE: usize = 16;
 /// Bytes from which on no further log is added to those that are written at once to empty a journal file.
 const SETTLE_BYTES_AT_ONCE: u64 = 1 << 20;
 /// Write-back begins when unwritten batches take one in so many bytes of the store's memory.
-const UNWRITTEN_SHARE: usize = 4;
+const UNWRITTEN_SHARE: usize = 8;
 
 /// The logs of one log directory with batches that are only in the journal.
 #[derive(Default)]

@@ -11,21 +11,21 @@ use crate::network::replies::{Pending, Reply};
 use crate::quotas::enforce;
 use crate::shard::Shard;
 use bytes::Bytes;
+use flowstone_base::budget::Held;
+use flowstone_base::session_room::PARTITION_BYTES;
 use flowstone_partition::Isolation;
 use flowstone_quotas::Kind;
 use flowstone_replicas::fetch::empty_batches::{KAFKA_GO_VERSION, replace_if_without_records};
-use flowstone_replicas::fetch::memory::ResponseMemory;
 use flowstone_replicas::fetch::partition_read::ReadResult;
-use flowstone_replicas::fetch::places::{Found, Outcome, Places};
+use flowstone_replicas::fetch::places::Outcome;
 use flowstone_replicas::fetch::reader::{Reader, isolation};
 use flowstone_replicas::fetch::session::{
     Asked, PartitionKey, Plan, Said, SessionError, Sessions, Wanted,
 };
-use flowstone_replicas::traffic::add;
 use flowstone_replicas::wakes::FetchWait;
-use flowstone_runtime::{deadline, now, wall_clock};
+use flowstone_runtime::{now, wall_clock};
 use flowstone_security::permissions::Permissions;
-use flowstone_types::{Instant, NodeId, Offset, PartitionId, TOPIC_NAME_BYTES_MAX, Uuid};
+use flowstone_types::{NodeId, Offset, PartitionId, TOPIC_NAME_BYTES_MAX, Uuid};
 use flowstone_wire::messages::fetch_response::{
     AbortedTransaction, EpochEndOffset, FetchableTopicResponse, LeaderIdAndEpoch, NodeEndpoint,
     PartitionData,
@@ -43,8 +43,8 @@ const SESSIONS_SINCE_VERSION: i16 = 7;
 const FOLLOWERS_ANSWER_SINCE_VERSION: i16 = 11;
 /// From this version on, a broker that does not lead a partition tells who does (KIP-951).
 const LEADER_HINTS_SINCE_VERSION: i16 = 16;
-/// A fetch that may not wait and finds no records is answered after this time at most, so that its client does not ask without a pause.
-const PAUSE_MAX: Duration = Duration::from_millis(500);
+/// So much memory for the partitions of a fetch is part of what each connection has.
+const OWN_BYTES_MAX: u64 = 8 << 10;
 
 /// A response and its records, as slices of the log.
 #[derive(Default)]
@@ -53,8 +53,6 @@ struct Fetched {
     response: FetchResponse,
     /// The records of each partition, in the order of the response.
     records: Vec<Vec<Bytes>>,
-    /// Until when the encoded response is held back.
-    pause: Option<Instant>,
 }
 
 impl Serve for FetchRequest {
@@ -62,7 +60,7 @@ impl Serve for FetchRequest {
         let Call { shard, client, permissions, reply_to, began } = call;
         let Fetching { sessions, waiting, .. } = fetching;
         let is_from_follower = follower(&request).is_some();
-        let (Fetched { mut response, records, pause }, memory) =
+        let (Fetched { mut response, records }, memory) =
             handle(shard, client, permissions, sessions, waiting, request).await;
         if !is_from_follower {
             response.throttle_time_ms = enforce::charge(shard, client, &[Kind::Request], || 0);
@@ -74,10 +72,6 @@ impl Serve for FetchRequest {
             (Reply::Parts(parts), Some(memory)) => Reply::Fetched(parts, memory),
             (reply, _) => reply,
         };
-        if let Some(until) = pause {
-            // The connection reads no request meanwhile, which would hold memory that other clients need.
-            Box::pin(deadline(until, waiting.over())).await;
-        }
         Box::pin(ready(reply))
     }
 }
@@ -122,7 +116,7 @@ async fn handle(
     sessions: &mut Sessions<PartitionKey>,
     waiting: &Rc<FetchWait>,
     request: FetchRequest,
-) -> (Fetched, Option<ResponseMemory>) {
+) -> (Fetched, Option<Held>) {
     let sessionless = client.version < SESSIONS_SINCE_VERSION;
     let asked = Asked {
         id: request.session_id,
@@ -140,11 +134,10 @@ async fn handle(
     let reader = reader(shard, client, &request);
     let quota = if reader.is_follower() { usize::MAX } else { client.limits.fetch_bytes_max() };
     let max_wait = Duration::from_millis(request.max_wait_ms.max(0) as u64);
-    let began = now();
     let limits = FetchLimits {
         min_bytes: usize::try_from(request.min_bytes).unwrap_or(0),
-        until: began.after(max_wait),
-        may_wait: plan.may_wait,
+        until: now().after(max_wait),
+        has_many_partitions: partition_memory(&request) > 0,
         max_bytes: (request.max_bytes.max(0) as usize)
             .min(shard.node.config.settings.fetch_bytes_max as usize)
             .min(quota),
@@ -154,11 +147,14 @@ async fn handle(
     let (isolation, is_follower) = (limits.reader.isolation(), limits.reader.is_follower());
     // The request holds its frame, and a fetch at the tail waits.
     drop(request);
-    let fetch::Read { results: mut reads, memory, is_early } =
-        fetch::read(shard, client, permissions, waiting, plan.places, limits).await;
+    let read = fetch::read(shard, client, permissions, waiting, plan.places, limits).await;
+    let Some((mut reads, memory)) = read else { return (Fetched::default(), None) };
     let bytes = || reads.iter().flatten().map(|read| read.bytes).sum();
+    if !is_follower {
+        client.transfers(bytes());
+    }
     if !is_follower && !enforce::admit_fetch(shard, client, bytes) {
-        Box::pin(take_back(shard, plan.places, &reads)).await;
+        Box::pin(fetch::take_back(shard, plan.places, &reads)).await;
         plan.places.unanswered(plan.session_id != 0);
         // As in Kafka: no partitions, and no new session.
         let session_id = if plan.incremental { plan.session_id } else { 0 };
@@ -174,34 +170,26 @@ async fn handle(
         }
     }
     let mut fetched = respond(&mut plan, reads, isolation);
-    if is_early {
-        fetched.pause = Some(began.after(max_wait.min(PAUSE_MAX)));
-    }
     if client.version >= LEADER_HINTS_SINCE_VERSION {
         tell_leaders(shard, client, &mut fetched.response);
     }
     (fetched, Some(memory))
 }
 
-/// Tells the partitions that these records were not sent, for their metrics.
-async fn take_back(shard: &Shard, places: &Places<PartitionKey>, reads: &[ReadResult]) {
-    for (place, read) in places.due().zip(reads) {
-        let bytes = read.as_ref().map_or(0, |read| read.bytes as u64);
-        if bytes > 0
-            && let Ok(Found { id, owner }) = place.found()
-        {
-            let note = move |owner: &Rc<Shard>| {
-                if let Some(partition) = owner.replicas.find(id) {
-                    add(&partition.traffic.unsent, bytes);
-                }
-            };
-            shard.mail.send(owner, Box::new(note)).await;
-        }
+/// The memory that the partitions of a request take until it is answered. It is 0 if they are few, or if a session counts them.
+/// Followers never wait for it: there are few of them.
+pub fn partition_memory(request: &FetchRequest) -> u64 {
+    if request.session_epoch > 0 || follower(request).is_some() {
+        return 0;
     }
+    let topics = request.topics.iter();
+    let bytes =
+        topics.map(|it| it.topic.len() as u64 + it.partitions.len() as u64 * PARTITION_BYTES).sum();
+    if bytes > OWN_BYTES_MAX { bytes } else { 0 }
 }
 
 /// The follower that has sent a request. `None` if it is from a consumer.
-fn follower(request: &FetchRequest) -> Option<NodeId> {
+pub fn follower(request: &FetchRequest) -> Option<NodeId> {
     // The id has moved in version 15.
     let id = request.replica_id.0.max(request.replica_state.replica_id.0);
     (id >= 0).then_some(NodeId(id))
@@ -290,7 +278,7 @@ fn key(topic: &TopicName, topic_id: Uuid, index: i32) -> PartitionKey {
     PartitionKey { topic: topic.clone(), topic_id, index }
 }
 
-fn refuse(code: ErrorCode) -> (Fetched, Option<ResponseMemory>) {
+fn refuse(code: ErrorCode) -> (Fetched, Option<Held>) {
     let response = FetchResponse::default().with_error_code(code as i16);
     (Fetched { response, ..Fetched::default() }, None)
 }
@@ -332,7 +320,7 @@ fn respond(
         }
     }
     plan.places.answered(&outcomes, plan.session_id != 0);
-    Fetched { response, records, pause: None }
+    Fetched { response, records }
 }
 
 fn outcome(read: &ReadResult) -> Outcome {

@@ -50,7 +50,7 @@ mod describe_transactions;
 mod describe_user_scram_credentials;
 mod elect_leaders;
 mod end_txn;
-mod fetch;
+pub mod fetch;
 mod find_coordinator;
 mod group_words;
 mod list_transactions;

@@ -419,6 +419,7 @@ async fn check(
     let checked = if is_plain(&records, &rules, now) {
         batch::check(records, &rules, now)
     } else {
+        client.stay();
         Box::pin(check_with_codec(shard, records, rules, now, turn)).await
     };
     let batch = checked.map_err(|why| {

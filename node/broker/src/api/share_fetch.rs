@@ -9,9 +9,9 @@ use crate::share::read::{Budget, Records};
 use crate::share::sessions;
 use crate::share::state_messages::error_of;
 use bytes::Bytes;
+use flowstone_base::budget::Held;
 use flowstone_base::refusal::Refusal;
 use flowstone_quotas::Kind;
-use flowstone_replicas::fetch::memory::ResponseMemory;
 use flowstone_replicas::wakes::FetchWait;
 use flowstone_runtime::{deadline, now, wall_clock};
 use flowstone_share::{Acquired, Ask, CLOSE_EPOCH, OPEN_EPOCH, Sessions};
@@ -30,7 +30,7 @@ use std::time::Duration;
 const RECORD_LIMIT: i8 = 1;
 
 /// A response, the records of each of its partitions, and their memory.
-type Fetched = (ShareFetchResponse, Vec<Vec<Bytes>>, Option<ResponseMemory>);
+type Fetched = (ShareFetchResponse, Vec<Vec<Bytes>>, Option<Held>);
 
 impl Serve for ShareFetchRequest {
     async fn serve(request: Self, call: Call<'_>, fetching: Fetching<'_>) -> Pending {

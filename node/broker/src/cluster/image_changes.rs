@@ -361,7 +361,8 @@ fn reconfigure(shard: &Shard, image: &Image) {
     add(&shard.metrics.metadata_problems, problems.len() as u64);
     if shard.index == CONTROLLER_SHARD {
         shard.node.status.throttles.configure(&shard.view.config().settings);
-        shard.node.status.cleaner.reconfigure(settings::cleaner(&shard.view.config().settings));
+        let cleaner = settings::cleaner(&shard.view.config().settings, &shard.node.memory);
+        shard.node.status.cleaner.reconfigure(cleaner);
         log_filter::change(&shard.view.config().settings.log_filter);
         log_dirs::cordon(&shard.node.dirs, &shard.view.config());
         shard.cluster.membership.changed.notify_all(); // The next heartbeat names the cordoned directories.

@@ -6,8 +6,9 @@
 use crate::cluster::flushed_run;
 use anyhow::{Context, bail, ensure};
 use bytes::Bytes;
+use flowstone_base::memory_plan::MemoryPlan;
 use flowstone_base::node::Served;
-use flowstone_base::node::{ListenerPlan, MemoryPlan, Node, Status};
+use flowstone_base::node::{ListenerPlan, Node, Status};
 use flowstone_base::session_room::SessionRoom;
 use flowstone_base::volumes::Volume;
 use flowstone_config::Config;
@@ -125,7 +126,7 @@ async fn open_each(
     let online: BTreeSet<&Path> = online.map(LogDir::path).collect();
     let direct_io = direct_io(config, served, &online).await?;
     let status = Status::default();
-    status.cleaner.reconfigure(flowstone_base::settings::cleaner(&config.settings));
+    status.cleaner.reconfigure(flowstone_base::settings::cleaner(&config.settings, &memory));
     Ok(Node {
         id: NodeId(config.settings.node_id),
         cluster_id,
@@ -139,7 +140,7 @@ async fn open_each(
         memory,
         listeners,
         started: wall_clock(),
-        session_room: SessionRoom::new(memory.session_partitions * shards),
+        session_room: SessionRoom::within(memory.session_bytes),
         status,
         config: config.clone(),
     })

@@ -16,9 +16,8 @@ use crate::shard_mail::{self, Job, MAILBOX_JOBS_MAX, ShardMail};
 use crate::transactions::markers;
 use anyhow::{Context, anyhow, bail};
 use flowstone_base::life::Stage;
-use flowstone_base::node::{
-    Endpoint, LISTENER_SHARD, ListenerPlan, MemoryPlan, Node, Served, data_shards,
-};
+use flowstone_base::memory_plan::MemoryPlan;
+use flowstone_base::node::{Endpoint, LISTENER_SHARD, ListenerPlan, Node, Served, data_shards};
 use flowstone_config::Config;
 use flowstone_quorum::MetadataQuorum;
 use flowstone_replicas::store_room::StoreRoom;
@@ -167,9 +166,11 @@ impl Boot {
     }
 
     fn shard(&self, index: usize, node: &Arc<Node>) -> Rc<Shard> {
+        let usual = StoreConfig::new(node.all_dirs());
         let store = Store::new(StoreConfig {
             direct_io: node.direct_io,
-            memory_bytes: node.memory.store_bytes_of(node.data_shards.contains(&index)),
+            memory_bytes: node.memory.bytes_of_shard(node.data_shards.contains(&index)),
+            waiting_bytes_max: usual.waiting_bytes_max.min(node.memory.request_bytes as usize),
             open_files_max: segment_files(open_files_max(), self.shards),
             journal_bytes: self.config.settings.journal_bytes as u64 / shard_count() as u64,
             retention_check_ms: self.config.settings.log_retention_check_interval_ms,
@@ -183,7 +184,7 @@ impl Boot {
             cleaner: node.status.cleaner.clone(),
             routing: self.routing.get().copied().unwrap_or_default(),
             dirs_for_new: node.dirs.len(),
-            ..StoreConfig::new(node.all_dirs())
+            ..usual
         });
         let has_partitions = self.config.roles.broker && node.data_shards.contains(&index);
         if self.config.settings.memory_pretouch && has_partitions {

@@ -2,7 +2,8 @@
 //!
 //! Each round reads the partitions that are due: all of a request without a session, and of a session those that were named
 //! or have changed. It leaves a watch at each partition without records. If there are too few bytes, the next round starts
-//! when a partition changes, until the time is over. Nothing polls.
+//! when a partition changes, until the time is over. Nothing polls. With `fetch.min.bytes`, a round first counts the bytes
+//! by their positions, and reads only if they are enough.
 //!
 //! Partitions of this shard are read directly. The other shards that own a partition that is due are asked at the same time.
 //!
@@ -14,17 +15,19 @@ mod remote;
 use crate::network::client::Client;
 use crate::shard::Shard;
 use flowstone_access::Question;
+use flowstone_base::budget::Held;
 use flowstone_base::refusal::Refusal;
 use flowstone_metadata::Image;
-use flowstone_replicas::fetch::memory::ResponseMemory;
+use flowstone_replicas::fetch::memory::{Allowance, ResponseBudgets, ResponseMemory, memory_for};
 use flowstone_replicas::fetch::partition_read::{
-    Again, Attempt, Lack, PartitionRead, ReadResult, Room, read_partition,
+    Again, Attempt, PartitionRead, ReadResult, Room, read_partition,
 };
 use flowstone_replicas::fetch::places::{Found, Place, Places, Standpoint};
 use flowstone_replicas::fetch::reader::Reader;
 use flowstone_replicas::fetch::session::PartitionKey;
+use flowstone_replicas::traffic::add;
 use flowstone_replicas::wakes::FetchWait;
-use flowstone_runtime::{deadline, now};
+use flowstone_runtime::now;
 use flowstone_security::permissions::Permissions;
 use flowstone_types::{AclOperation, AclResource, Instant, PartitionId, Uuid};
 use flowstone_wire::ErrorCode;
@@ -32,6 +35,10 @@ use futures_lite::future::or;
 use remote::{RemoteRead, RemoteReads};
 use std::rc::Rc;
 use std::sync::Arc;
+use std::time::Duration;
+
+/// A fetch with many partitions waits this long for records while other fetches wait for that memory.
+const CROWDED_WAIT_MAX: Duration = Duration::from_millis(500);
 
 /// How many bytes a fetch wants, and how long it waits for them.
 pub struct FetchLimits {
@@ -39,8 +46,8 @@ pub struct FetchLimits {
     pub min_bytes: usize,
     /// Stop waiting at this time.
     pub until: Instant,
-    /// Whether it may wait. Its partitions stay in memory meanwhile. If not, it may still get a permit to wait for memory.
-    pub may_wait: bool,
+    /// Whether it holds memory of the shard for its partitions.
+    pub has_many_partitions: bool,
     /// Return at most this many bytes. Only the first batch may be larger (KIP-74).
     pub max_bytes: usize,
     /// Who fetches.
@@ -49,17 +56,10 @@ pub struct FetchLimits {
     pub is_session: bool,
 }
 
-/// What a fetch has read.
-pub struct Read {
-    /// A result for each partition that is due in the end.
-    pub results: Vec<ReadResult>,
-    /// Must live as long as the records.
-    pub memory: ResponseMemory,
-    /// Whether the fetch has no records, and would have waited if it were allowed to.
-    pub is_early: bool,
-}
-
 /// Reads partitions until the limits are met. Errors and diverging logs end the wait at once.
+///
+/// Returns a result for each partition that is due in the end, and memory that must live as long as the records. Returns `None` if
+/// the client has gone.
 pub async fn read(
     shard: &Rc<Shard>,
     client: &Client,
@@ -67,7 +67,7 @@ pub async fn read(
     waiting: &Rc<FetchWait>,
     places: &mut Places<PartitionKey>,
     mut limits: FetchLimits,
-) -> Read {
+) -> Option<(Vec<ReadResult>, Held)> {
     let is_follower = limits.reader.is_follower();
     if is_follower && permissions.needs_foresight() {
         Box::pin(permissions.foresee([Question::cluster(AclOperation::ClusterAction)])).await;
@@ -102,10 +102,10 @@ pub async fn read(
         }
         Ok(Found { id, owner: shard.node.owner_of(id) })
     };
-    let uncounted = &shard.connections.memory.uncounted_fetches;
-    let permit = if limits.may_wait { None } else { uncounted.try_acquire() };
-    let may_wait_for_memory = limits.may_wait || permit.is_some();
-    let (mut counted, mut unknown_at_first) = (Vec::new(), None);
+    let memory = &shard.connections.memory;
+    let (budgets, mut unknown_at_first) = (memory.for_responses(is_follower), None);
+    let mut yields_at =
+        if limits.has_many_partitions { now().after(CROWDED_WAIT_MAX) } else { Instant::NEVER };
     loop {
         places.refresh(standpoint(shard, permissions, &limits.reader, follower_may));
         if !is_follower && permissions.needs_foresight() {
@@ -119,38 +119,57 @@ pub async fn read(
         // deleted topic would otherwise retry without a pause. A partition that disappears now ends the wait.
         let nothing_to_wait_for =
             unknown == places.count() || unknown > *unknown_at_first.get_or_insert(unknown);
-        let budget = shard.connections.memory.for_responses(is_follower);
+        let now = now();
+        let yields = now >= yields_at && memory.fetches.is_awaited();
+        if now >= yields_at {
+            yields_at = now.after(CROWDED_WAIT_MAX);
+        }
         let mut round = Round {
             shard,
             places,
-            waiting,
-            is_session: limits.is_session,
-            may_wait: limits.may_wait,
+            limits: &limits,
             results: Vec::with_capacity(places.due().len()),
-            bytes_left: limits.max_bytes,
             found: 0,
-            counted,
-            min_bytes: limits.min_bytes.min(limits.max_bytes),
-            settled: nothing_to_wait_for || waiting.is_over() || now() >= limits.until,
-            memory: ResponseMemory::new(budget, shard.store.let_go_bytes()),
+            settled: nothing_to_wait_for || yields || waiting.is_over() || now >= limits.until,
+            in_turn: Vec::new(),
+            lack: None,
+            memory: budgets.response(),
         };
-        round.read(&limits.reader, if may_wait_for_memory { limits.until } else { now() }).await;
+        // A client that has gone must not keep memory for a read that hangs.
+        or(round.read(budgets), waiting.over()).await;
+        if waiting.is_over() {
+            return None;
+        }
         if round.is_last() {
             let found = places.due().filter_map(|place| place.found().ok());
             found.for_each(|found| client.touches(found.owner));
-            for read in round.results.iter_mut().flatten().filter(|it| !it.rests.is_empty()) {
-                round.memory.rests.append(&mut read.rests);
-            }
-            return Read {
-                is_early: round.is_early(),
-                results: round.results,
-                memory: round.memory,
-            };
+            return Some((round.results, round.memory.held));
         }
-        // A waiting fetch holds no memory.
-        counted = round.discard();
+        drop(round);
         limits.reader = limits.reader.seen();
-        shard.replicas.work.waiting.wait(waiting, places.changes(), limits.until).await;
+        shard
+            .replicas
+            .work
+            .waiting
+            .wait(waiting, places.changes(), limits.until.min(yields_at))
+            .await;
+    }
+}
+
+/// Tells the partitions that these records were not sent, for their metrics.
+pub async fn take_back(shard: &Shard, places: &Places<PartitionKey>, reads: &[ReadResult]) {
+    for (place, read) in places.due().zip(reads) {
+        let bytes = read.as_ref().map_or(0, |read| read.bytes as u64);
+        if bytes > 0
+            && let Ok(Found { id, owner }) = place.found()
+        {
+            let note = move |owner: &Rc<Shard>| {
+                if let Some(partition) = owner.replicas.find(id) {
+                    add(&partition.traffic.unsent, bytes);
+                }
+            };
+            shard.mail.send(owner, Box::new(note)).await;
+        }
     }
 }
 
@@ -202,95 +221,75 @@ async fn foresee(image: &Image, permissions: &Permissions<'_>, places: &Places<P
 struct Round<'a> {
     shard: &'a Shard,
     places: &'a Places<PartitionKey>,
-    waiting: &'a FetchWait,
-    is_session: bool,
-    may_wait: bool,
+    limits: &'a FetchLimits,
     /// In the order of the partitions.
     results: Vec<ReadResult>,
-    /// Bytes that the response has room for.
-    bytes_left: usize,
+    /// Bytes of records in them.
     found: usize,
-    /// The bytes of each partition that earlier rounds have counted as sent. Empty if there were none.
-    counted: Vec<usize>,
-    min_bytes: usize,
-    /// Whether the response is due now, however few bytes were found.
+    /// Whether the response is due now, however few bytes there are.
     settled: bool,
+    /// Partitions that wait for those before them, with the number of bytes that each has.
+    in_turn: Vec<(usize, usize)>,
+    /// The first partition with records, and the memory that it lacks.
+    lack: Option<(usize, usize)>,
     memory: ResponseMemory,
 }
 
 impl Round<'_> {
-    fn is_settled(&self) -> bool {
-        self.settled || self.found >= self.min_bytes
+    fn min_bytes(&self) -> usize {
+        self.limits.min_bytes.min(self.limits.max_bytes)
     }
 
     fn is_last(&self) -> bool {
-        !self.may_wait || self.is_settled()
+        self.settled || self.found > 0 || self.min_bytes() == 0
     }
 
-    fn is_early(&self) -> bool {
-        if self.may_wait || self.found > 0 {
-            return false;
-        }
-        let is_left_out = |it: &ReadResult| it.as_ref().is_ok_and(PartitionRead::is_left_out);
-        if self.results.iter().any(is_left_out) {
-            // Records that have no memory settle a round. But the response is empty, so the client would ask again at once.
-            self.results.iter().all(|it| is_left_out(it) || !ends_the_wait(it))
-        } else {
-            !self.is_settled()
-        }
+    /// Whether the partitions that were only counted have enough bytes, or one has as many as it may return.
+    fn has_enough(&self) -> bool {
+        let is_full = |&(place, has): &(usize, usize)| {
+            has as i64 >= self.places.at(place).wanted.max_bytes.into()
+        };
+        self.in_turn.iter().map(|(_, has)| has).sum::<usize>() >= self.min_bytes()
+            || self.in_turn.iter().any(is_full)
     }
 
-    /// Gives back the records and their memory. Returns `counted` for the next round.
-    fn discard(mut self) -> Vec<usize> {
-        if self.found > 0 {
-            self.counted.resize(self.results.len(), 0);
-            for (counted, result) in self.counted.iter_mut().zip(&self.results) {
-                *counted = result.as_ref().map_or(0, |read| read.bytes).max(*counted);
-            }
-        }
-        self.counted
-    }
-
-    async fn read(&mut self, reader: &Reader, until: Instant) {
+    async fn read(&mut self, budgets: &ResponseBudgets) {
+        let (limits, only_counts) = (self.limits, self.min_bytes() > 1 && !self.settled);
         let all = (0..self.places.due().len()).map(|place| (place, None));
-        let mut again = self.pass(reader, all).await;
-        if again.is_none() {
-            return;
+        self.pass(&limits.reader, all, only_counts).await;
+        let is_done = self.in_turn.is_empty() && self.lack.is_none();
+        if !is_done && (!only_counts || self.settled || self.has_enough()) {
+            Box::pin(self.read_rest(&limits.reader.seen(), budgets)).await;
         }
-        let reader = &reader.seen();
-        // Needed only if limits make some partitions wait until those before them are served.
-        while !again.in_turn.is_empty() && (self.bytes_left > 0 || self.found == 0) {
-            let places = std::mem::take(&mut again.in_turn).into_iter();
-            let before = self.found;
-            let next = self.pass(reader, places.map(|(place, has)| (place, Some(has)))).await;
-            again = PlacesAgain { with_memory: again.with_memory.or(next.with_memory), ..next };
+    }
+
+    /// Reads the partitions that the first pass has left.
+    async fn read_rest(&mut self, reader: &Reader, budgets: &ResponseBudgets) {
+        while self.lack.is_none()
+            && !self.in_turn.is_empty()
+            && self.found < self.limits.max_bytes.max(1)
+        {
+            let (places, before) = (std::mem::take(&mut self.in_turn).into_iter(), self.found);
+            self.pass(reader, places.map(|(place, has)| (place, Some(has))), false).await;
             if self.found > 0 && self.found == before {
                 // No batch fits the rest of the limits.
                 break;
             }
         }
-        self.settled |= again.with_memory.is_some() || !again.in_turn.is_empty();
-        // A response gets at least one batch. It may have to wait for memory. A large first batch does not yield to the records of
-        // later partitions, since it might never be sent otherwise.
-        while let Some((place, lack)) = again.with_memory
-            && (self.found == 0 || lack != Lack::Read)
-            && self.gets_memory(lack.bytes(), until).await
-        {
-            let later = std::mem::take(&mut self.found);
-            let next = self.pass(reader, std::iter::once((place, None))).await;
-            self.found += later;
-            again.with_memory = next.with_memory.filter(|(_, next)| next.bytes() > lack.bytes());
+        // A response gets its first batch, however long the memory takes. It gives up the records of later partitions, or fetches
+        // could wait for each other.
+        while let Some((place, bytes)) = self.lack.take() {
+            if !reader.is_follower() {
+                take_back(self.shard, self.places, &self.results).await;
+            }
+            for read in self.results.iter_mut().flatten().filter(|read| read.bytes > 0) {
+                (read.parts, read.aborted, read.bytes, read.has_more) =
+                    (Vec::new(), Vec::new(), 0, true);
+            }
+            (self.found, self.settled, self.memory) = (0, true, budgets.response());
+            self.memory = budgets.response_with(bytes).await;
+            self.pass(reader, std::iter::once((place, None)), false).await;
         }
-    }
-
-    /// Waits for memory, until the time is over or the client is gone.
-    async fn gets_memory(&mut self, bytes: usize, until: Instant) -> bool {
-        let turn = async { deadline(until, self.memory.turn(bytes)).await.is_some() };
-        let gone = async {
-            self.waiting.over().await;
-            false
-        };
-        or(turn, gone).await
     }
 
     /// Reads the partitions at `places`, in order. The second value of each is the number of bytes that the
@@ -299,19 +298,18 @@ impl Round<'_> {
         &mut self,
         reader: &Reader,
         places: impl Iterator<Item = (usize, Option<usize>)>,
-    ) -> PlacesAgain {
-        let (shard, due, wants_all) = (self.shard, self.places, self.min_bytes > 1);
-        let (mut again, mut elsewhere) = (PlacesAgain::default(), RemoteReads::default());
-        // Bytes that earlier partitions may still take. Those have not been served yet.
-        let mut claimed = 0_usize;
+        only_counts: bool,
+    ) {
+        let (shard, due, mut elsewhere) = (self.shard, self.places, RemoteReads::default());
+        // Bytes that earlier partitions may still take. Those have not been served yet. If that is all, the later ones are only counted.
+        let mut claimed = if only_counts { usize::MAX } else { 0 };
         for (place, has) in places {
             let (wanted, watch) = (&due.at(place).wanted, due.at(place).watch());
-            let needs_watch = self.is_session || !self.is_last();
-            let mut room = Room {
-                bytes: self.bytes_left.saturating_sub(claimed),
+            let needs_watch = self.limits.is_session || !self.is_last();
+            let room = Room {
+                bytes: self.limits.max_bytes.saturating_sub(self.found).saturating_sub(claimed),
                 is_empty: self.found == 0 && claimed == 0,
                 is_its_turn: claimed == 0,
-                counted: self.counted.get(place).copied().unwrap_or(0),
             };
             let claim = |has: usize| has.min(usize::try_from(wanted.max_bytes).unwrap_or(0)).max(1);
             let partition = match due.at(place).found() {
@@ -333,43 +331,45 @@ impl Round<'_> {
                 Err(refusal) => Attempt::last(Err(refusal)),
                 Ok(partition) => {
                     let has_more = reader.has_more(&partition, wanted);
-                    if needs_watch && (wants_all || !has_more) {
+                    if needs_watch && (only_counts || !has_more) {
                         reader.watch(&partition, wanted, watch);
                     }
-                    if has_more && !room.is_its_turn {
-                        room.bytes = room.bytes.min(self.memory.spare(claimed));
+                    let mut allowance = Allowance::default();
+                    if has_more {
+                        // A quarter is enough for a consumer at the tail, which so needs one pass only.
+                        let left = self.memory.left();
+                        let spare = left.saturating_sub(claimed.saturating_mul(2)).max(left / 4);
+                        allowance = self.memory.allow(memory_for(claim(room.bytes)).min(spare));
                     }
-                    read_partition(&partition, wanted, reader, room, &mut self.memory).await
+                    let attempt =
+                        read_partition(&partition, wanted, reader, room, &mut allowance).await;
+                    self.memory.give_back(allowance);
+                    attempt
                 }
             };
-            if let Again::InTurn(has) = attempt.again {
-                claimed = claimed.saturating_add(claim(has));
-            }
-            self.take(place, attempt, &mut again);
+            claimed = match attempt.again {
+                Again::No => claimed,
+                Again::InTurn(has) => claimed.saturating_add(claim(has)),
+                Again::WithMemory(_) => usize::MAX,
+            };
+            self.take(place, attempt);
         }
         if !elsewhere.is_empty() {
-            let reads = Box::pin(elsewhere.read(shard, reader, wants_all, &mut self.memory));
+            let reads = Box::pin(elsewhere.read(shard, reader, only_counts, &mut self.memory));
             for (place, attempt) in reads.await {
-                self.take(place, attempt, &mut again);
+                self.take(place, attempt);
             }
-            again.in_turn.sort_unstable();
+            self.in_turn.sort_unstable();
         }
-        again
     }
 
-    fn take(&mut self, place: usize, attempt: Attempt, again: &mut PlacesAgain) {
-        match (&attempt.again, &attempt.result) {
-            (Again::InTurn(has), _) => again.in_turn.push((place, *has)),
-            (Again::WithMemory(lack), _) => {
-                if again.with_memory.is_none_or(|(first, _)| place < first) {
-                    again.with_memory = Some((place, *lack));
-                }
-            }
-            (Again::No, result) => {
-                let bytes = result.as_ref().map_or(0, |read| read.bytes);
-                self.found += bytes;
-                self.bytes_left = self.bytes_left.saturating_sub(bytes);
-                self.settled |= ends_the_wait(result);
+    fn take(&mut self, place: usize, attempt: Attempt) {
+        match attempt.again {
+            Again::InTurn(has) => self.in_turn.push((place, has)),
+            Again::WithMemory(bytes) => self.lack = Some((place, bytes)),
+            Again::No => {
+                self.found += attempt.result.as_ref().map_or(0, |read| read.bytes);
+                self.settled |= ends_the_wait(&attempt.result);
             }
         }
         if place == self.results.len() {
@@ -383,19 +383,4 @@ impl Round<'_> {
 /// Whether the response is due at once, however few bytes it has.
 fn ends_the_wait(result: &ReadResult) -> bool {
     result.as_ref().map_or_else(|refusal| !refusal.is_unknown_partition(), PartitionRead::is_urgent)
-}
-
-/// Partitions to read again for the same response.
-#[derive(Default)]
-struct PlacesAgain {
-    /// Partitions that wait for those before them, with the number of bytes that each has.
-    in_turn: Vec<(usize, usize)>,
-    /// The first partition that waits for memory.
-    with_memory: Option<(usize, Lack)>,
-}
-
-impl PlacesAgain {
-    fn is_none(&self) -> bool {
-        self.in_turn.is_empty() && self.with_memory.is_none()
-    }
 }

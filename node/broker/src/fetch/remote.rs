@@ -2,8 +2,8 @@
 
 use crate::shard::Shard;
 use crate::shard_mail::Answer;
-use flowstone_replicas::fetch::memory::{Allowance, DISK_READ_BYTES_MIN, ResponseMemory};
-use flowstone_replicas::fetch::partition_read::{Again, Attempt, Room, read_partition};
+use flowstone_replicas::fetch::memory::{Allowance, ResponseMemory, memory_for};
+use flowstone_replicas::fetch::partition_read::{Attempt, Room, read_partition};
 use flowstone_replicas::fetch::reader::Reader;
 use flowstone_replicas::fetch::session::Wanted;
 use flowstone_replicas::fetch::watch::WatchRef;
@@ -36,13 +36,13 @@ pub struct RemoteReads {
     places: BTreeMap<usize, usize>,
 }
 
-/// Each attempt of a shard with the place of its partition, and the memory that the records hold.
-type Results = (Vec<(usize, Attempt)>, usize);
+/// Each attempt of a shard with the place of its partition, and the memory that the reads have left.
+type Results = (Vec<(usize, Attempt)>, Allowance);
 
 impl RemoteRead {
-    /// The memory that it may need. A read from disk may hold more than a small limit says.
+    /// The memory that it may need.
     fn need(&self) -> usize {
-        self.has.unwrap_or(self.wanted.max_bytes.max(0) as usize).max(DISK_READ_BYTES_MIN)
+        memory_for(self.has.unwrap_or(self.wanted.max_bytes.max(0) as usize).min(self.room.bytes))
     }
 }
 
@@ -73,7 +73,7 @@ impl RemoteReads {
         memory: &mut ResponseMemory,
     ) -> Vec<(usize, Attempt)> {
         let count = self.by_owner.len();
-        let mut coming: Vec<(Allowance, Answer<Results>)> = Vec::with_capacity(count);
+        let mut coming: Vec<Answer<Results>> = Vec::with_capacity(count);
         for (owner, reads) in self.by_owner {
             let (first, mut need) = (&reads[0], reads.iter().map(RemoteRead::need).sum::<usize>());
             if first.has.is_none() {
@@ -84,12 +84,12 @@ impl RemoteReads {
             let work = move |owner: &Rc<Shard>| {
                 read_here(Rc::clone(owner), reader, reads, allowed, wants_all)
             };
-            coming.push((allowed, shard.post(owner, work).await));
+            coming.push(shard.post(owner, work).await);
         }
         let mut all = Vec::new();
-        for (allowed, answer) in coming {
-            let (attempts, held_bytes) = answer.get().await;
-            memory.settle_there(allowed, held_bytes);
+        for answer in coming {
+            let (attempts, rest) = answer.get().await;
+            memory.give_back(rest);
             all.extend(attempts);
         }
         all
@@ -104,25 +104,19 @@ async fn read_here(
     wants_all: bool,
 ) -> Results {
     let mut attempts = Vec::with_capacity(reads.len());
-    for RemoteRead { place, id, wanted, mut room, watch, .. } in reads {
-        let mut attempt = match shard.replicas.for_reading(id) {
+    for RemoteRead { place, id, wanted, room, watch, .. } in reads {
+        let attempt = match shard.replicas.for_reading(id) {
             Ok(partition) => {
                 if let Some(watch) = &watch
                     && (wants_all || !reader.has_more(&partition, &wanted))
                 {
                     reader.watch(&partition, &wanted, watch);
                 }
-                if !room.is_its_turn {
-                    room.bytes = room.bytes.min(memory.spare());
-                }
                 read_partition(&partition, &wanted, &reader, room, &mut memory).await
             }
             Err(refusal) => Attempt::last(Err(refusal)),
         };
-        if matches!(attempt.again, Again::WithMemory(_)) && !room.is_its_turn {
-            attempt.again = Again::InTurn(wanted.max_bytes.max(0) as usize); // Other shards may leave some.
-        }
         attempts.push((place, attempt));
     }
-    (attempts, memory.held)
+    (attempts, memory)
 }

@@ -25,6 +25,8 @@ const ADMIN_CLIENT_ID: &str = "__admin_client";
 const HABIT_TOUCHES: u32 = 64;
 /// The connection moves if at least this many of them were for one other shard: three quarters.
 const MOVE_TOUCHES: u32 = HABIT_TOUCHES / 4 * 3;
+/// A larger request or response costs much more than a message to another shard.
+const MOVE_BYTES_MAX: usize = 128 << 10;
 
 /// A connection's client. The fields of its [`Identity`] read as its own: `client.principal`.
 pub struct Client {
@@ -82,6 +84,7 @@ struct Habit {
     candidate: usize,
     of_candidate: u32,
     lead: u32,
+    stays: bool,
 }
 
 impl Client {
@@ -176,6 +179,19 @@ impl Client {
         self.habit.set(habit);
     }
 
+    /// Keeps the connection on its shard for now, because it has work that costs more than a move saves. Otherwise the encryption
+    /// and decompression for all clients of a busy partition would share one core.
+    pub fn stay(&self) {
+        self.habit.update(|habit| Habit { stays: true, ..habit });
+    }
+
+    /// The same, if a request or a response with so many bytes is large.
+    pub fn transfers(&self, bytes: usize) {
+        if bytes > MOVE_BYTES_MAX {
+            self.stay();
+        }
+    }
+
     /// The shard that this connection should move to, if most of its last requests were for one other than
     /// `here`.
     pub fn better_home(&self, here: usize) -> Option<usize> {
@@ -184,7 +200,8 @@ impl Client {
             return None;
         }
         self.habit.set(Habit::default());
-        (habit.candidate != here && habit.of_candidate >= MOVE_TOUCHES).then_some(habit.candidate)
+        (!habit.stays && habit.candidate != here && habit.of_candidate >= MOVE_TOUCHES)
+            .then_some(habit.candidate)
     }
 }
 

@@ -2,18 +2,15 @@
 
 use super::partial_frames::ArrivingMemory;
 use flowstone_base::budget::Budget;
-use flowstone_base::node::MemoryPlan;
-use flowstone_runtime::local::Semaphore;
+use flowstone_base::memory_plan::MemoryPlan;
+use flowstone_replicas::fetch::memory::ResponseBudgets;
 use std::rc::Rc;
-
-/// The largest window that consumers accept. Levels up to 19 of zstd use 8 MiB at most, level 22 all of it.
-const WINDOW_BYTES_MAX: u64 = 128 << 20;
 
 /// Room for several of the largest requests before a login. The usual ones are smaller than a page, and need none of it.
 const LOGIN_BYTES_MAX: u64 = 4 << 20;
 
-/// Fetches that wait for memory at one time, although nothing counts their partitions. With none, they would starve beside others that wait.
-const UNCOUNTED_FETCHES_MAX: usize = 1;
+/// A consumer whose next batch has at most this size does not wait behind those with larger ones.
+const SMALL_BATCH_BYTES_MAX: usize = 128 << 10;
 
 /// The memory of one shard's clients.
 pub struct ClientMemory {
@@ -24,12 +21,12 @@ pub struct ClientMemory {
     pub logins: Rc<ArrivingMemory>,
     /// For requests that are being handled.
     pub requests: Rc<Budget>,
-    /// For fetch responses that are not yet sent.
+    /// For the partitions of fetches that no session counts.
+    pub fetches: Rc<Budget>,
+    /// For responses that are not yet sent.
     pub responses: Rc<Budget>,
-    /// Lets a fetch wait for that memory although its partitions have no room.
-    pub uncounted_fetches: Semaphore,
-    /// For those to followers, while consumers hold most of `responses`.
-    replication: Rc<Budget>,
+    to_consumers: ResponseBudgets,
+    to_followers: ResponseBudgets,
     /// For the windows of zstd decompressors that check batches. It is separate from `requests`, because a request
     /// that waits for a window is already in memory.
     pub windows: Rc<Budget>,
@@ -38,41 +35,59 @@ pub struct ClientMemory {
 impl ClientMemory {
     /// All of the memory is free.
     pub fn new(plan: &MemoryPlan) -> Self {
+        let responses = Budget::new(plan.response_bytes);
+        let [to_consumers, to_followers] =
+            [SMALL_BATCH_BYTES_MAX, usize::MAX].map(|reserve_bytes_max| {
+                let (common, reserve) = (Rc::clone(&responses), Budget::new(plan.reserve_bytes));
+                ResponseBudgets { common, reserve, reserve_bytes_max }
+            });
         Self {
             arriving: ArrivingMemory::new(plan.arriving_bytes),
             logins: ArrivingMemory::new(LOGIN_BYTES_MAX),
             requests: Budget::new(plan.request_bytes),
-            responses: Budget::new(plan.response_bytes),
-            uncounted_fetches: Semaphore::new(UNCOUNTED_FETCHES_MAX),
-            replication: Budget::new(plan.replication_bytes),
-            windows: Budget::new(WINDOW_BYTES_MAX),
+            fetches: Budget::new(plan.fetch_bytes),
+            responses,
+            to_consumers,
+            to_followers,
+            windows: Budget::new(plan.window_bytes),
         }
     }
 
-    /// The memory for a fetch response. A follower gets it where more is left.
-    pub fn for_responses(&self, is_to_follower: bool) -> &Rc<Budget> {
-        let is_short = self.responses.free() < self.replication.free();
-        if is_to_follower && is_short { &self.replication } else { &self.responses }
+    /// The memory for a fetch response.
+    pub fn for_responses(&self, is_to_follower: bool) -> &ResponseBudgets {
+        if is_to_follower { &self.to_followers } else { &self.to_consumers }
+    }
+
+    /// The memory for responses, and its two reserves.
+    pub fn response_budgets(&self) -> [&Rc<Budget>; 3] {
+        [&self.responses, &self.to_consumers.reserve, &self.to_followers.reserve]
+    }
+
+    /// The bytes of all responses.
+    pub fn response_bytes(&self) -> u64 {
+        self.response_budgets().iter().map(|budget| budget.used()).sum()
+    }
+
+    /// Whether a request waits until it may be received or handled.
+    pub fn do_requests_wait(&self) -> bool {
+        self.arriving.is_awaited() || self.requests.is_awaited()
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use flowstone_replicas::fetch::memory::{DISK_READ_BYTES_MIN, Memory, ResponseMemory, Source};
+    use flowstone_replicas::fetch::memory::DISK_READ_BYTES_MIN;
 
     #[test]
     fn consumers_that_do_not_read_leave_memory_for_followers() {
-        let memory = ClientMemory::new(&MemoryPlan::new(64 << 20, 2));
-        let to_follower = || {
-            let mut response = ResponseMemory::new(memory.for_responses(true), 0);
-            response.reserve(Source::Disk, 1 << 20)
-        };
+        let memory = ClientMemory::new(&MemoryPlan::of_node(64 << 20, 2, 2));
+        let to_follower = || memory.for_responses(true).response().allow(1 << 20).bytes();
         assert_eq!(to_follower(), 1 << 20, "consumers hold nothing");
         let mut unread = Vec::new();
-        while memory.responses.free() > 0 {
-            let mut response = ResponseMemory::new(memory.for_responses(false), 0);
-            response.settle(Source::Disk, 0, 1 << 20);
+        for _ in 0..100 {
+            let mut response = memory.for_responses(false).response();
+            response.held.set(1 << 20);
             unread.push(response);
         }
         assert!(to_follower() >= DISK_READ_BYTES_MIN);

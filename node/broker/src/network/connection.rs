@@ -6,7 +6,7 @@
 //! As in Kafka, the requests of a connection are handled one after the other. Only produce requests overlap:
 //! each is appended before the next is read, but the next does not wait for its flush.
 //!
-//! A connection moves to the shard that owns most of the partitions that it uses.
+//! A connection moves to the shard that owns most of the partitions that it uses, unless its own work is costly.
 
 use super::client::{Client, ConnectionState};
 use super::frames::{Frame, FrameError, Frames};
@@ -19,17 +19,17 @@ use crate::quotas::enforce;
 use crate::shard::Shard;
 use crate::share;
 use bytes::Bytes;
-use flowstone_base::budget::Budget;
+use flowstone_base::budget::{Budget, Growing, Held};
 use flowstone_base::life::Stage;
 use flowstone_base::node::{CONTROLLER_SHARD, LISTENER_SHARD};
 use flowstone_base::session_room::SessionRoom;
 use flowstone_quotas::Kind;
-use flowstone_runtime::{now, sleep, spawn, yield_now};
+use flowstone_runtime::{Buffer, now, sleep, spawn, yield_now};
 use flowstone_security::identity::Identity;
 use flowstone_security::login::state::Login;
 use flowstone_tls::{NoRuleApplies, PrincipalRules};
 use flowstone_transport::{Detached, HandshakeError, Stream};
-use flowstone_wire::{self as wire, Api, DecodeError, PeerApi, ShardMemory, Wait};
+use flowstone_wire::{self as wire, Api, DecodeError, PeerApi, RequestBody, ShardMemory, Wait};
 use futures_lite::future::{or, zip};
 use std::future::{pending, ready};
 use std::rc::Rc;
@@ -135,8 +135,15 @@ pub async fn serve(shard: Rc<Shard>, arrived: Moving) {
         handle.replies.complete();
         ended
     };
-    let (ended, ()) =
-        zip(reading, handle.replies.send_all(&socket, &shard.connections.fetched)).await;
+    let (ended, ()) = zip(
+        reading,
+        handle.replies.send_all(
+            &socket,
+            &shard.connections.memory.responses,
+            &shard.connections.fetched,
+        ),
+    )
+    .await;
     // If a reply failed, that is the reason. The read error only followed from it.
     let ended = handle.replies.check().map_err(End::Replies).and(ended);
     shard.connections.leave(entry);
@@ -215,6 +222,25 @@ fn needs_shard_memory(frame: &[u8]) -> bool {
     }
 }
 
+/// Waits until a frame of `len` bytes may be handled. Until then, it keeps the memory in which it has arrived.
+async fn request_memory(shard: &Shard, len: usize, arrived: Option<Growing>) -> Held {
+    let bytes = if arrived.is_some() { Buffer::capacity_for(len) } else { len };
+    shard.connections.memory.requests.take(bytes as u64 + REPLY_BYTES).await
+}
+
+/// Waits until earlier responses are sent, and the partitions of a fetch have their `bytes` of memory.
+async fn fetch_memory(
+    shard: &Shard,
+    handle: &Handle,
+    len: usize,
+    arrived: Option<Growing>,
+    bytes: u64,
+) -> Result<Option<Held>, End> {
+    let _frame = request_memory(shard, len, arrived).await;
+    handle.replies.drained().await?;
+    Ok(if bytes > 0 { Some(shard.connections.memory.fetches.take(bytes).await) } else { None })
+}
+
 /// Reads requests and has them answered. Returns the shard that the connection should move to.
 async fn requests(
     shard: &Rc<Shard>,
@@ -232,7 +258,13 @@ async fn requests(
         if state.client.limits.is_throttled() && frames.can_wait() {
             Box::pin(enforce::wait(shard, &state.client, &handle.waiting)).await;
         }
-        let Frame { bytes: frame, arrived } = frames.next(&handle.socket).await?;
+        if budget.free() == 0 {
+            // Before the next frame is received, so that the connection keeps no memory from others meanwhile.
+            handle.working.set(true);
+            drop(Box::pin(budget.take(1)).await);
+            handle.working.set(false);
+        }
+        let Frame { bytes: frame, mut arrived } = frames.next(&handle.socket).await?;
         handle.working.set(true);
         if let Some(login) = &mut state.login {
             if sasl::is_handshake(&frame) && login.renews(now()) {
@@ -247,22 +279,44 @@ async fn requests(
                 return Err(End::Expired);
             }
         }
-        let bytes = frame.len() as u64 + REPLY_BYTES;
-        let of_connection = budget.take(bytes).await;
+        let of_connection = budget.hold(frame.len() as u64 + REPLY_BYTES);
         let mut of_shard = None;
         if !state.client.on_controller_listener && needs_shard_memory(&frame) {
-            of_shard = Some(shard.connections.memory.requests.take(bytes).await);
+            of_shard = Some(request_memory(shard, frame.len(), arrived.take()).await);
         }
-        drop(arrived);
         if state.client.on_controller_listener
             && let Some(api) = node_apis::of_frame(&frame)
         {
+            drop(arrived);
             let share = Share { of_connection, of_shard };
             Box::pin(controller_request(shard, handle, &state.client, api, frame, share)).await?;
             continue;
         }
         state.client.limits.request_bytes = frame.len();
-        let request = wire::decode(frame)?;
+        let mut request = wire::decode(frame.clone())?;
+        let (mut of_partitions, mut is_of_follower) = (None, false);
+        if let RequestBody::Fetch(fetch) = &request.body {
+            let (bytes, fetches) =
+                (api::fetch::partition_memory(fetch), &shard.connections.memory.fetches);
+            is_of_follower = api::fetch::follower(fetch).is_some();
+            let is_large = !is_of_follower && (bytes > 0 || frame.len() > SMALL_BYTES_MAX);
+            if is_large && (bytes > fetches.free() || !replies.is_empty()) {
+                drop(request); // The frame alone takes much less memory.
+                of_partitions =
+                    Box::pin(fetch_memory(shard, handle, frame.len(), arrived.take(), bytes))
+                        .await?;
+                request = wire::decode(frame.clone())?;
+            } else {
+                of_partitions = Some(fetches.hold(bytes));
+            }
+        }
+        if !is_of_follower {
+            state.client.transfers(frame.len());
+            if handle.socket.is_secured() {
+                state.client.stay();
+            }
+        }
+        drop((frame, arrived));
         state.client.asks(&request.header);
         let row = request.header.api.row();
         if state.client.on_controller_listener && row.listener == wire::Listener::Broker {
@@ -310,6 +364,7 @@ async fn requests(
                 or(answered, closed).await.ok_or(End::Closed)?
             }
         };
+        drop(of_partitions);
         if handle.waiting.is_over() {
             return Err(End::Closed);
         }

@@ -1,4 +1,5 @@
-//! Closes connections that are idle, whose client is gone, or that hold memory that others wait for.
+//! Closes connections that are idle, whose client is gone, or that hold memory that others wait for. Before that, it has the
+//! cache give up memory.
 
 use super::open_connections::Handle;
 use crate::shard::Shard;
@@ -18,10 +19,10 @@ pub async fn watch(shard: Rc<Shard>) {
     let (connections, memory) = (&shard.connections, &shard.connections.memory);
     let idle = shard.node.config.settings.connections_idle_ms_max;
     while shard.life.stage() < Stage::Stopping {
-        let is_short = memory.arriving.is_awaited()
-            || memory.requests.is_awaited()
-            || memory.responses.is_awaited();
+        let is_short = memory.do_requests_wait()
+            || memory.response_budgets().iter().any(|it| it.headroom() < 0);
         sleep(if is_short { LOOK_WHILE_SHORT } else { LOOK }).await;
+        shrink_cache(&shard);
         let now = now();
         let idle_since = u64::try_from(idle).map(|ms| now.before(Duration::from_millis(ms)));
         let close = |connection: &Handle, why: &str| {
@@ -29,16 +30,20 @@ pub async fn watch(shard: Rc<Shard>) {
             shard.peer_log.line(|left_out| warn!(%peer, left_out, "closed a connection: {why}"));
             connection.close();
         };
-        for connection in connections.beyond_uncounted(shard.node.memory.response_bytes, now) {
+        for connection in connections.with_unread_responses(now) {
             close(
                 &connection,
-                "the client does not read its response, and unread responses use too much memory",
+                "the client does not read its response, and other clients need the memory",
             );
         }
         connections.for_each(|connection| {
             let peer = connection.socket.peer();
-            if let Some(why) = connection.is_in_the_way(memory, shard.store.let_go_bytes(), now) {
-                close(connection, why);
+            let silence = || connection.socket.traffic().received;
+            if connection.arrival.is_in_the_way(&memory.arriving, now, silence) {
+                close(
+                    connection,
+                    "the client stalled within a request, and other clients wait for the memory",
+                );
             } else if idle_since.is_ok_and(|since| connection.is_idle(since)) {
                 debug!(%peer, "closed an idle connection");
                 connection.close();
@@ -48,4 +53,17 @@ pub async fn watch(shard: Rc<Shard>) {
             }
         });
     }
+}
+
+/// Has the cache leave room for the memory that is not in this shard's buffers, or may not be.
+fn shrink_cache(shard: &Shard) {
+    let (node, memory) = (&shard.node, &shard.connections.memory);
+    let mut bytes = memory.response_bytes() + memory.fetches.used() + memory.windows.used();
+    if node.data_shards.contains(&shard.index) {
+        let coordinators = node.memory.group_bytes + node.memory.transaction_bytes;
+        let of_node =
+            coordinators + node.session_room.bytes() + node.status.cleaner.memory() as u64;
+        bytes += of_node / node.data_shards.len() as u64;
+    }
+    shard.store.leave_memory(bytes as usize);
 }

@@ -3,11 +3,11 @@
 //! Small frames are cut out of one receive, several at a time. A large frame gets a buffer that grows as its
 //! bytes arrive, so a length alone allocates nothing.
 //!
-//! Invariant: a connection that waits for bytes holds no more than a page, or memory that a budget counts.
+//! Invariant: a connection holds no more than a page, or memory that a budget counts.
 
 use super::partial_frames::{Arrival, ArrivingFrame, ArrivingMemory};
 use bytes::{Buf, Bytes};
-use flowstone_base::budget::Growing;
+use flowstone_base::budget::{Growing, Held};
 use flowstone_runtime::Buffer;
 use flowstone_transport::Stream;
 use flowstone_wire as wire;
@@ -48,6 +48,8 @@ pub enum FrameError {
 pub struct Frames {
     /// Received and not yet used.
     staged: Bytes,
+    /// The memory of their buffer, beyond a page.
+    held: Held,
     limit: usize,
     /// Buffer size of the next receive if bytes are already there.
     room: usize,
@@ -74,7 +76,8 @@ impl Frames {
         memory: Rc<ArrivingMemory>,
         arrival: Rc<Arrival>,
     ) -> Self {
-        Self { staged, limit, room: RECEIVE_BYTES_MIN, last: 0, memory, arrival }
+        let held = Held::none(&memory.receives);
+        Self { staged, held, limit, room: RECEIVE_BYTES_MIN, last: 0, memory, arrival }
     }
 
     /// Bytes that were received and not yet used. They go with a connection that moves.
@@ -94,6 +97,7 @@ impl Frames {
         let is_little = self.staged.len() <= RECEIVE_BYTES_MIN;
         if is_little {
             self.staged = Bytes::copy_from_slice(&self.staged); // A slice would keep the whole buffer.
+            self.held.set(0);
         }
         is_little
     }
@@ -142,8 +146,7 @@ impl Frames {
         while self.staged.len() < wanted {
             // A frame that fits into the next receive is received there, with the frames behind it. A frame
             // that does not fit, or that still has to arrive, gets a buffer of its own.
-            let waits = !connection.has_more() && wanted > RECEIVE_BYTES_MIN;
-            if waits || wanted > self.room {
+            if wanted > self.next_room(connection) {
                 return self.large(connection, wanted, before).await;
             }
             self.receive(connection, wanted).await?;
@@ -151,11 +154,18 @@ impl Frames {
         Ok(Frame { bytes: self.staged.split_to(wanted), arrived: None })
     }
 
+    /// The buffer size of the next receive.
+    fn next_room(&self, connection: &Stream) -> usize {
+        let has_memory = || self.room as u64 <= self.held.bytes() + self.held.budget().free();
+        if connection.has_more() && has_memory() { self.room } else { RECEIVE_BYTES_MIN }
+    }
+
     /// Receives once. `this` is the length of the frame that is staged in part, as far as it is known. If the
     /// frames behind it are as long as the last one, the receive ends at the end of a frame, and no part of a
     /// frame has to be copied.
     async fn receive(&mut self, connection: &Stream, this: usize) -> Result<(), FrameError> {
-        let room = if connection.has_more() { self.room } else { RECEIVE_BYTES_MIN };
+        let room = self.next_room(connection);
+        self.held.set((room - RECEIVE_BYTES_MIN) as u64);
         let mut buffer = Buffer::with_capacity(room);
         let had = self.staged.len();
         buffer.extend_from_slice(&std::mem::take(&mut self.staged));
@@ -199,6 +209,7 @@ impl Frames {
         let mut room = arriving.grow(connection, self.staged.len(), first).await;
         let mut buffer = Buffer::with_capacity(room);
         buffer.extend_from_slice(&std::mem::take(&mut self.staged));
+        self.held.set(0);
         loop {
             let received;
             (received, buffer) = connection.recv_exact(buffer, room).await;

@@ -17,11 +17,13 @@ use std::time::Duration;
 
 /// A request that takes longer than this counts as waiting.
 const WAITING: Duration = Duration::from_secs(1);
-/// A client that reads nothing of its response for this long is disconnected if others need the memory.
-const UNREAD_MAX: Duration = Duration::from_secs(10);
-/// The same for a response with memory that no budget counts, while such responses take more than they may. Nobody waits for that
-/// memory, so it grows until they are closed.
-const UNREAD_UNCOUNTED_MAX: Duration = Duration::from_secs(3);
+/// How long a client may read nothing of its response while others wait for memory.
+const UNREAD_MAX: Duration = Duration::from_secs(1);
+/// The same while others only get smaller responses. That is while less than one in [`FREE_SHARE`] bytes is free.
+const UNREAD_BESIDE_SMALL_MAX: Duration = Duration::from_secs(10);
+const FREE_SHARE: u64 = 8;
+/// A response counts as unread after this time, even if its client reads a little: the default of `request.timeout.ms`.
+const SENDING_MAX: Duration = Duration::from_secs(30);
 
 /// An open connection.
 pub struct Handle {
@@ -89,37 +91,10 @@ impl Handle {
         waits && self.socket.traffic().peer_closed
     }
 
-    /// Why this connection must be closed to free memory that other clients need. `let_go` is the number of
-    /// bytes that the logs' tails have released so far.
-    pub fn is_in_the_way(
-        &self,
-        memory: &ClientMemory,
-        let_go: u64,
-        now: Instant,
-    ) -> Option<&'static str> {
-        if self.arrival.is_in_the_way(&memory.arriving, now, || self.socket.traffic().received) {
-            return Some(
-                "the client stalled within a request, and other clients wait for the memory",
-            );
-        }
-        let sending = now.since(self.replies.sending_since()?);
-        self.replies.count_shared(let_go);
-        // Requests behind the response hold their memory until the response is sent.
-        let holds_requests = self.working.get() || self.replies.has_queued();
-        // A fetch from a tail never waits for memory. It gets fewer records.
-        let is_short = memory.responses.is_nearly_used_up()
-            || holds_requests && (memory.requests.is_awaited() || memory.arriving.is_awaited());
-        let is_unread =
-            sending >= UNREAD_MAX && is_short && self.socket.traffic().sent >= UNREAD_MAX;
-        is_unread
-            .then_some("the client does not read its response, and other clients need the memory")
-    }
-
-    /// Whether its response may be given up for its memory that no budget counts. That holds for released writes even if the
-    /// client reads: they can be a hundred times as large as the response, and the next fetch reads from disk.
-    fn holds_uncounted_for_long(&self, now: Instant) -> bool {
-        self.replies.sending_since().is_some_and(|began| now.since(began) >= UNREAD_UNCOUNTED_MAX)
-            && (self.replies.kept_bytes() > 0 || self.socket.traffic().sent >= UNREAD_UNCOUNTED_MAX)
+    /// Whether the client has read nothing of its response for `time`.
+    fn leaves_unread(&self, time: Duration, now: Instant) -> bool {
+        let sending = now.since(self.replies.sending_since().unwrap_or(now));
+        sending >= SENDING_MAX || sending >= time && self.socket.traffic().sent >= time
     }
 
     /// Closes the connection if none of its requests is under way.
@@ -180,20 +155,32 @@ impl Connections {
         self.open.borrow().len()
     }
 
-    /// The connections to close so that responses hold at most `limit` bytes that no budget counts. Those that hold little stay.
-    pub fn beyond_uncounted(&self, limit: u64, now: Instant) -> Vec<Rc<Handle>> {
+    /// The connections to close for the memory of their unread responses: the oldest first, until enough is free.
+    pub fn with_unread_responses(&self, now: Instant) -> Vec<Rc<Handle>> {
         let open = self.open.borrow();
-        let bytes_of =
-            |it: &Handle| (it.replies.uncounted_bytes() + it.replies.kept_bytes()) as u64;
-        let all = open.values().map(|handle| (bytes_of(handle), handle));
-        let mut holders: Vec<_> = all.filter(|(bytes, _)| *bytes > 0).collect();
-        holders.sort_by_key(|(bytes, _)| *bytes);
-        let mut held = 0;
-        let beyond = holders.into_iter().skip_while(|(bytes, _)| {
-            held += bytes;
-            held <= limit
+        let mut all: Vec<_> =
+            open.values().filter(|it| it.replies.sending_since().is_some()).cloned().collect();
+        all.sort_by_key(|it| it.replies.sending_since());
+        let mut budgets = self.memory.response_budgets().map(|it| (it, it.headroom()));
+        all.retain(|handle| {
+            let is_needed = budgets.iter_mut().any(|(budget, headroom)| {
+                let bytes = handle.replies.bytes_of(budget);
+                let time = if *headroom < 0 { UNREAD_MAX } else { UNREAD_BESIDE_SMALL_MAX };
+                let is_needed = bytes > 0
+                    && *headroom < (budget.limit() / FREE_SHARE) as i64
+                    && (budget.is_awaited() || bytes < budget.used())
+                    && handle.leaves_unread(time, now);
+                *headroom += if is_needed { bytes as i64 } else { 0 };
+                is_needed
+            });
+            // Requests behind the response hold their memory until the response is sent.
+            let holds_requests = handle.working.get() || handle.replies.has_queued();
+            is_needed
+                || holds_requests
+                    && self.memory.do_requests_wait()
+                    && handle.leaves_unread(UNREAD_MAX, now)
         });
-        beyond.map(|(_, it)| it).filter(|it| it.holds_uncounted_for_long(now)).cloned().collect()
+        all
     }
 
     /// Calls `each` for every connection.

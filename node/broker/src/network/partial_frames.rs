@@ -5,7 +5,7 @@
 //! its own.
 
 use flowstone_base::budget::{Budget, Growing, Held};
-use flowstone_runtime::{now, sleep};
+use flowstone_runtime::{Buffer, now, sleep};
 use flowstone_transport::Stream;
 use flowstone_types::Instant;
 use futures_lite::future::or;
@@ -17,7 +17,8 @@ use std::time::Duration;
 const ORDINARY_BYTES_MAX: usize = 256 * 1024;
 /// The reserved part: one in this many.
 const ORDINARY_SHARE: u64 = 4;
-/// The part for frames that the kernel has received completely: one in this many.
+/// The part for frames that the kernel has received completely: one in this many. As much again is for receives of
+/// several frames at once.
 const COMPLETE_SHARE: u64 = 8;
 
 /// The most bytes that the kernel is asked to hold for a frame that waits.
@@ -42,6 +43,8 @@ pub struct ArrivingMemory {
     ordinary: Rc<Budget>,
     large: Rc<Budget>,
     complete: Rc<Budget>,
+    /// For receives of several frames. Nobody waits for it: without it, a connection receives a page.
+    pub receives: Rc<Budget>,
     /// What the kernel was asked to hold. It is not the memory of this process.
     kernel: Rc<Budget>,
 }
@@ -60,7 +63,8 @@ impl ArrivingMemory {
         let (ordinary, complete) = (bytes / ORDINARY_SHARE, bytes / COMPLETE_SHARE);
         Rc::new(Self {
             ordinary: Budget::new(ordinary),
-            large: Budget::new(bytes - ordinary - complete),
+            large: Budget::new(bytes - ordinary - 2 * complete),
+            receives: Budget::new(complete),
             complete: Budget::new(complete),
             kernel: Budget::new(KERNEL_ALL_BYTES_MAX),
         })
@@ -68,7 +72,7 @@ impl ArrivingMemory {
 
     /// Bytes in use now.
     pub fn used(&self) -> u64 {
-        self.ordinary.used() + self.large.used() + self.complete.used()
+        self.ordinary.used() + self.large.used() + self.complete.used() + self.receives.used()
     }
 
     /// Whether a frame waits for memory.
@@ -99,7 +103,7 @@ impl ArrivingMemory {
             sleep(pause).await;
             if connection.has_arrived(missing) {
                 let mut held = Growing::new(&self.complete);
-                held.grow(frame as u64).await;
+                held.grow(Buffer::capacity_for(frame) as u64).await;
                 return held;
             }
             if asked.bytes() == 0 && self.may_ask_kernel(missing) {
@@ -135,7 +139,7 @@ impl<'a> ArrivingFrame<'a> {
         let Self { memory, arrival, frame, held, piece } = self;
         arrival.0.set(None);
         let in_turn = async {
-            held.grow(bytes as u64).await;
+            held.grow(Buffer::capacity_for(bytes) as u64).await;
             None
         };
         // Boxed when it is first polled, which is only when the frame has to wait.

@@ -4,15 +4,14 @@
 //! keeps the order. Replies that are ready together leave in one send.
 
 use bytes::Bytes;
-use flowstone_base::budget::Held;
-use flowstone_replicas::fetch::memory::ResponseMemory;
+use flowstone_base::budget::{Budget, Held};
 use flowstone_runtime::{Sent, local::Notify, turn_began};
-use flowstone_store::RestOfWrite;
 use flowstone_transport::Stream;
 use flowstone_types::Instant;
 use std::cell::{Cell, RefCell};
 use std::collections::VecDeque;
 use std::pin::Pin;
+use std::rc::Rc;
 use std::task::{Context, Poll, Waker};
 use thiserror::Error;
 
@@ -21,7 +20,7 @@ pub enum Reply {
     /// The response, as slices of its frame.
     Parts(Vec<Bytes>),
     /// The response to a fetch, and the memory that its records hold.
-    Fetched(Vec<Bytes>, ResponseMemory),
+    Fetched(Vec<Bytes>, Held),
     /// The client asked for no response (acks=0).
     Nothing,
     /// The request cannot be answered, for this reason. The connection is closed.
@@ -67,10 +66,8 @@ pub struct Replies {
     changed: Notify,
     /// When the current send began.
     sending: Cell<Option<Instant>>,
-    /// Bytes of the current send, without the records of a fetch response.
-    uncounted: Cell<usize>,
-    /// The memory held by the records in the current send.
-    memory: RefCell<Option<ResponseMemory>>,
+    /// The memory of the current send.
+    memory: RefCell<Option<Held>>,
     /// No more requests follow.
     complete: Cell<bool>,
     /// Why no more replies are sent.
@@ -90,21 +87,13 @@ impl Replies {
         self.sending.get()
     }
 
-    /// Bytes of the current send that no budget counts: all but the records of a fetch response.
-    pub fn uncounted_bytes(&self) -> usize {
-        self.uncounted.get()
-    }
-
-    /// Bytes of other batches that stay in memory only because of the fetch response in the current send.
-    pub fn kept_bytes(&self) -> usize {
-        self.memory.borrow().iter().flat_map(|it| &it.rests).map(RestOfWrite::kept_bytes).sum()
-    }
-
-    /// Counts the bytes of the current send that log tails have released; see [`ResponseMemory`].
-    pub fn count_shared(&self, let_go: u64) {
-        if let Some(memory) = &mut *self.memory.borrow_mut() {
-            memory.count_shared(let_go);
-        }
+    /// The bytes of `budget` that the current send holds.
+    pub fn bytes_of(&self, budget: &Rc<Budget>) -> u64 {
+        self.memory
+            .borrow()
+            .as_ref()
+            .filter(|held| Rc::ptr_eq(held.budget(), budget))
+            .map_or(0, Held::bytes)
     }
 
     /// Whether replies wait behind the current send.
@@ -138,7 +127,8 @@ impl Replies {
 
     /// Sends replies until no more follow. If one cannot be sent, the socket is shut down, which also ends the
     /// reading. Queued requests are still completed. `fetched` counts the bytes of fetch responses.
-    pub async fn send_all(&self, socket: &Stream, fetched: &Cell<Sent>) {
+    /// Other responses count in `budget`.
+    pub async fn send_all(&self, socket: &Stream, budget: &Rc<Budget>, fetched: &Cell<Sent>) {
         loop {
             let Some(first) = self.queue.borrow_mut().pop_front() else {
                 if self.complete.get() {
@@ -156,10 +146,12 @@ impl Replies {
             }
             let sent = batch.held.len();
             self.sending.set(Some(turn_began()));
-            let counted = batch.memory.as_ref().map_or(0, ResponseMemory::bytes);
-            self.uncounted.set(batch.bytes.saturating_sub(counted));
             let fetched = batch.memory.is_some().then_some(fetched);
-            *self.memory.borrow_mut() = batch.memory.take();
+            let mut memory = batch.memory.take().unwrap_or_else(|| Held::none(budget));
+            memory.set(
+                memory.bytes().max(batch.bytes as u64) + socket.memory_to_send(batch.bytes) as u64,
+            );
+            *self.memory.borrow_mut() = Some(memory);
             if self.broken.borrow().is_none()
                 && let Err(why) = batch.send(socket, fetched).await
             {
@@ -167,7 +159,6 @@ impl Replies {
                 *self.broken.borrow_mut() = Some(why);
             }
             self.sending.set(None);
-            self.uncounted.set(0);
             self.memory.take();
             self.open.set(self.open.get() - sent);
             self.changed.notify_all();
@@ -194,7 +185,7 @@ struct Batch {
     parts: Vec<Bytes>,
     bytes: usize,
     held: Vec<Held>,
-    memory: Option<ResponseMemory>,
+    memory: Option<Held>,
     hang_up: Option<String>,
 }
 

@@ -7,9 +7,9 @@ use super::leader::enter;
 use super::read::{self, Budget, READ_BYTES_MAX, Records};
 use super::settings::Delivery;
 use crate::shard::Shard;
+use flowstone_base::budget::Held;
 use flowstone_base::refusal::Refusal;
-use flowstone_replicas::fetch::memory::{Allowance, DISK_READ_BYTES_MIN, ResponseMemory};
-use flowstone_replicas::fetch::partition_read::Lack;
+use flowstone_replicas::fetch::memory::{Allowance, memory_for};
 use flowstone_replicas::wakes::FetchWait;
 use flowstone_runtime::local::Notify;
 use flowstone_runtime::{deadline, now, yield_now};
@@ -56,7 +56,7 @@ pub async fn acquire(
     fetch: &Fetch,
     partitions: &[PartitionId],
     connection: &FetchWait,
-) -> (Found, ResponseMemory) {
+) -> (Found, Held) {
     let mut by_owner: Vec<(usize, Vec<PartitionId>)> = Vec::new();
     for id in partitions {
         let owner = shard.node.owner_of(*id);
@@ -67,13 +67,8 @@ pub async fn acquire(
     }
     let (holder, woken) = (fetch.budget.ask.holder, Rc::new(Notify::new()));
     shard.shares.waiting.borrow_mut().insert(holder, Rc::clone(&woken));
-    let new_memory = || {
-        ResponseMemory::new(
-            shard.connections.memory.for_responses(false),
-            shard.store.let_go_bytes(),
-        )
-    };
-    let (mut memory, mut has_enough) = (new_memory(), fetch.min_bytes <= 1);
+    let budgets = shard.connections.memory.for_responses(false);
+    let (mut memory, mut has_enough) = (budgets.response(), fetch.min_bytes <= 1);
     let found = loop {
         let next_wake = woken.notified();
         if connection.is_over() {
@@ -88,25 +83,26 @@ pub async fn acquire(
             if round.is_full() {
                 break;
             }
-            let most = round.budget.bytes.min(READ_BYTES_MAX * ids.len()).max(DISK_READ_BYTES_MIN);
+            let most = memory_for(round.budget.bytes.min(READ_BYTES_MAX * ids.len()));
             let (allowed, home) = (memory.allow(most), shard.index);
             let (fetch, ids) = (fetch.clone(), ids.clone());
             let visit =
                 move |owner: &Rc<Shard>| visit(Rc::clone(owner), fetch, ids, home, round, allowed);
-            let held;
-            (round, held) = shard.call(*owner, visit).await;
-            memory.settle_there(allowed, held);
+            let rest;
+            (round, rest) = shard.call(*owner, visit).await;
+            memory.give_back(rest);
             served += usize::from(round.budget.lack.is_none());
         }
         // A consumer would repeat other errors without a pause.
         let has_moved = |(_, result): &(_, Result<_, Refusal>)| {
             result.as_ref().is_err_and(|why| why.code == ErrorCode::NotLeaderOrFollower)
         };
-        if is_last || !round.budget.is_empty || round.found.iter().any(has_moved) {
+        let is_over = is_last && round.budget.lack.is_none();
+        if is_over || !round.budget.is_empty || round.found.iter().any(has_moved) {
             break round.found;
         }
         // A waiting fetch holds no memory.
-        memory = new_memory();
+        memory = budgets.response();
         yield_now().await;
         match round.surveyed {
             Some(bytes) if bytes >= fetch.min_bytes => has_enough = true,
@@ -115,26 +111,24 @@ pub async fn acquire(
             }
             _ if let Some(lack) = round.budget.lack => {
                 by_owner.rotate_left(served); // The first shard gets the memory.
-                deadline(fetch.until, memory.turn(lack.bytes())).await;
+                or(async { memory = budgets.response_with(lack).await }, connection.over()).await;
             }
             _ => _ = deadline(fetch.until, or(next_wake, connection.over())).await,
         }
     };
     shard.shares.waiting.borrow_mut().remove(&holder);
-    (found, memory)
+    (found, memory.held)
 }
 
 impl Round {
     fn is_full(&self) -> bool {
         let Budget { ask, bytes, is_empty, lack } = self.budget;
         // A large first batch might never be sent if later partitions could take its place.
-        ask.records_max <= 0
-            || (bytes == 0 && !is_empty)
-            || matches!(lack, Some(Lack::FirstBatch(_)))
+        ask.records_max <= 0 || (bytes == 0 && !is_empty) || lack.is_some()
     }
 }
 
-/// Goes on with a round, on the shard that owns `ids`. Also returns the memory that the records hold.
+/// Goes on with a round, on the shard that owns `ids`. Also returns the memory that is left.
 async fn visit(
     shard: Rc<Shard>,
     fetch: Fetch,
@@ -142,7 +136,7 @@ async fn visit(
     home: usize,
     mut round: Round,
     mut memory: Allowance,
-) -> (Round, usize) {
+) -> (Round, Allowance) {
     let holder = fetch.budget.ask.holder;
     let mut key = Key { group: fetch.group, partition: ids[0] };
     for id in ids {
@@ -154,7 +148,8 @@ async fn visit(
             let led = enter(&shard, &key, holder, fetch.delivery)?;
             let records = if let Some(bytes) = &mut round.surveyed {
                 let next = led.next_offset()?;
-                *bytes += next.map_or(0, |next| led.partition.log.bytes_from(Offset(next)).max(1));
+                let has = next.map_or(0, |next| led.partition.log.bytes_from(Offset(next)).max(1));
+                *bytes = bytes.saturating_add(has);
                 Records::default()
             } else {
                 read::acquire(&led, &mut round.budget, &mut memory).await?
@@ -170,5 +165,5 @@ async fn visit(
             result => round.found.push((id, result)),
         }
     }
-    (round, memory.held)
+    (round, memory)
 }

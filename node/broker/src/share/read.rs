@@ -7,7 +7,7 @@ use flowstone_batch::{BatchHeader, HEADER_LEN};
 use flowstone_log::AbortedTransaction;
 use flowstone_partition::Isolation;
 use flowstone_replicas::fetch::memory::{Allowance, DISK_READ_BYTES_MIN};
-use flowstone_replicas::fetch::partition_read::{Again, Lack, Room, read_partition};
+use flowstone_replicas::fetch::partition_read::{Again, Room, read_partition};
 use flowstone_replicas::fetch::reader::Reader;
 use flowstone_replicas::fetch::session::Wanted;
 use flowstone_replicas::traffic::add;
@@ -29,8 +29,8 @@ pub struct Budget {
     pub bytes: usize,
     /// Whether the response has no records yet. Its first batch may be of any size.
     pub is_empty: bool,
-    /// The memory for lack of which records on disk were left.
-    pub lack: Option<Lack>,
+    /// The memory that its first batch lacks.
+    pub lack: Option<usize>,
 }
 
 /// The records of one partition for a response.
@@ -68,8 +68,7 @@ pub async fn acquire(
         high_watermark: i64::MAX,
     };
     let reader = Reader::Consumer { isolation: delivery.isolation, rack: None, racks: None };
-    let room =
-        Room { bytes: budget.bytes, is_empty: budget.is_empty, is_its_turn: true, counted: 0 };
+    let room = Room { bytes: budget.bytes, is_empty: budget.is_empty, is_its_turn: true };
     let attempt = read_partition(&led.partition, &wanted, &reader, room, memory).await;
     if let Again::WithMemory(lack) = attempt.again {
         budget.lack = Some(lack);

@@ -1,5 +1,4 @@
-//! Fetches whose partitions the built daemon has no memory to keep: they get no session, and do not wait for records.
-//! One of them on each shard may wait for response memory.
+//! Fetches for which the built daemon is short of memory.
 
 use crate::daemon::client::{Fetch, batch, call, create_topic, produce, produce_body};
 use crate::daemon::{Daemon, frame, fresh_dir};
@@ -13,9 +12,9 @@ use std::net::{Shutdown, TcpStream};
 use std::thread;
 use std::time::{Duration, Instant};
 
-/// How long the response to such a fetch is held back if it has no records.
+/// How long a fetch with many partitions waits for records while others need its memory.
 const PAUSE: Duration = Duration::from_millis(500);
-/// One byte longer than any topic's name. A fetch with this name has no room.
+/// One byte longer than any topic's name. A fetch with this name gets no session.
 const LONG_NAME: &str = match str::from_utf8(&[b'x'; 250]) {
     Ok(name) => name,
     Err(_) => unreachable!(),
@@ -36,25 +35,31 @@ fn a_session_keeps_no_name_that_is_too_long_for_a_topic() {
 }
 
 #[test]
-fn a_fetch_whose_partitions_have_no_room_only_pauses() {
+fn a_long_poll_of_many_partitions_ends_when_another_needs_the_memory() {
     let dir = fresh_dir("memory-waiting-partitions");
     let daemon = Daemon::dev(&dir, &[LEAST_MEMORY]);
     let mut client = daemon.connect();
     create_topic(&mut client, "t", 1);
     let from: Vec<_> = (0..20_000).map(|partition| ("t", partition, 0)).collect();
+    let fetch = Fetch { from: &from, max_wait_ms: i32::MAX, ..Fetch::default() };
     let began = Instant::now();
-    let fetched = Fetch { from: &from, max_wait_ms: i32::MAX, ..Fetch::default() }.ask(&mut client);
+    fetch.send(&mut client);
+    daemon.wait_for_metric("kafka_server_brokertopicmetrics_totalfetchrequests_total", |count| {
+        count > 0.0
+    });
+    let fetched = Fetch { max_wait_ms: 0, ..fetch }.ask(&mut daemon.connect());
     assert_eq!((fetched.len(), fetched[0].bytes), (from.len(), 0));
+    assert_eq!(client.peek(&mut [0]).unwrap(), 1);
     assert!(began.elapsed() >= PAUSE);
 }
 
-/// Returns a fetch that needs response memory, and the consumers that hold all of it. They are closed after 10 s.
+/// Returns a fetch that needs response memory, and the consumers that hold all of it. Each second, a dozen of them is closed.
 fn use_up_response_memory(daemon: &Daemon) -> (Fetch<'static>, Vec<TcpStream>) {
-    const CONSUMERS: usize = 70;
+    const CONSUMERS: usize = 60;
     let fetch = Fetch { from: &[("t", 0, 0)], max_wait_ms: i32::MAX, ..Fetch::default() };
     assert!(fetch.ask(&mut daemon.connect())[0].bytes > 1000 * KIB);
     let deaf = send_from_each(daemon, CONSUMERS, fetch);
-    daemon.wait_for_metric(RESPONSE_MEMORY, |bytes| bytes > (28 * MIB) as f64);
+    daemon.wait_for_metric(RESPONSE_MEMORY, |bytes| bytes > (10 * MIB) as f64);
     (fetch, deaf)
 }
 
@@ -71,33 +76,30 @@ fn timing_a_client_that_is_gone_stops_waiting_for_memory() {
 }
 
 #[test]
-fn timing_a_fetch_that_has_waited_for_memory_does_not_pause_as_well() {
-    let daemon = with_one_batch_on_disk(&fresh_dir("memory-no-room-waited"));
+fn no_response_is_empty_because_other_consumers_are_slow() {
+    let daemon = with_one_batch_on_disk(&fresh_dir("memory-never-empty"));
     let (fetch, _deaf) = use_up_response_memory(&daemon);
-    let from = &[("t", 0, 0), (LONG_NAME, 0, 0)];
-    let fetch = Fetch { from, max_wait_ms: PAUSE.as_millis() as i32, ..fetch };
-    assert_within(2 * PAUSE, || assert_eq!(fetch.ask(&mut daemon.connect())[0].bytes, 0));
+    let from = [("t", 0, 0), (LONG_NAME, 0, 0)];
+    thread::scope(|scope| {
+        for (min_bytes, from) in
+            [(0, &from[..]), (1, &from[..]), (1, &from[..1]), (1000, &from[..1])]
+        {
+            let (fetch, mut client) =
+                (Fetch { max_wait_ms: 0, min_bytes, from, ..fetch }, daemon.connect());
+            scope.spawn(move || assert!(fetch.ask(&mut client)[0].bytes > 1000 * KIB));
+        }
+    });
 }
 
 #[test]
-fn timing_one_fetch_without_room_waits_for_memory_and_the_others_pause() {
-    let daemon = with_one_batch_on_disk(&fresh_dir("memory-no-room-no-memory"));
-    let (fetch, _deaf) = use_up_response_memory(&daemon);
-    let from = &[("t", 0, 0), (LONG_NAME, 0, 0)];
-    let (mut first, mut other) = (daemon.connect(), daemon.connect());
-    thread::scope(|scope| {
-        scope.spawn(|| assert!(Fetch { from, ..fetch }.ask(&mut first)[0].bytes > 1000 * KIB));
-        thread::sleep(PAUSE);
-        for min_bytes in [0, 1] {
-            let began = Instant::now();
-            assert_eq!(Fetch { min_bytes, from, ..fetch }.ask(&mut other)[0].bytes, 0);
-            assert!(began.elapsed() >= PAUSE);
-        }
-        let from = &[("t", 0, 0), ("t", 0, 99), (LONG_NAME, 0, 0)];
-        assert_within(PAUSE, || {
-            let error = Fetch { from, ..fetch }.ask(&mut other)[1].error;
-            assert_eq!(error, ErrorCode::OffsetOutOfRange as i16);
-        });
+fn timing_small_batches_and_errors_do_not_wait_behind_large_responses() {
+    let daemon = with_one_batch_on_disk(&fresh_dir("memory-small-beside-large"));
+    let ((fetch, _deaf), mut client) = (use_up_response_memory(&daemon), daemon.connect());
+    produce(&mut client, "t", &[(0, batch(KIB))]).unwrap();
+    assert_within(PAUSE, || {
+        let fetched = Fetch { from: &[("t", 0, 1), ("t", 0, 99)], ..fetch }.ask(&mut client);
+        assert!(fetched[0].bytes > KIB);
+        assert_eq!(fetched[1].error, ErrorCode::OffsetOutOfRange as i16);
     });
 }
 
@@ -114,7 +116,7 @@ fn timing_a_fetch_of_unknown_partitions_only_does_not_pause() {
 
 /// The request behind the fetch is larger than the memory for requests.
 #[test]
-fn timing_a_large_request_behind_a_paused_response_holds_up_nobody() {
+fn timing_a_large_request_behind_a_waiting_fetch_holds_up_nobody() {
     const PARTITIONS: i32 = 12;
     let dir = fresh_dir("memory-no-room-request-behind");
     let daemon = Daemon::dev(&dir, &[LEAST_MEMORY]);

@@ -128,7 +128,7 @@ fn a_large_first_batch_does_not_yield_to_later_partitions() {
     }
 }
 
-/// A fetch that waits for `fetch.min.bytes` reads the same records in each round.
+/// A fetch that waits for `fetch.min.bytes` sees the same records in each round.
 #[test]
 fn records_count_once_as_sent() {
     let dir = fresh_dir("fetch-counted");

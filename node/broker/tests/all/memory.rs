@@ -147,7 +147,7 @@ fn who_leaves_much_metadata_unread_is_closed() {
     for client in &mut deaf {
         client.write_all(&frame(METADATA, 1, &body)).unwrap();
     }
-    daemon.line("closed a connection: the client does not read its response, and unread responses");
+    daemon.line("closed a connection: the client does not read its response, and other clients");
     assert!(ask(&mut daemon.connect(), METADATA, 1, &body).is_some());
 }
 
@@ -266,10 +266,9 @@ fn serve_beside_unread_responses(limit: Duration) {
     assert!(responses > MIB as f64, "{responses}: they count");
 }
 
-/// No fetch waits for memory here, since all records are in the tail.
 #[test]
 fn unread_responses_from_the_tail_give_way_to_other_consumers() {
-    const CONSUMERS: usize = 40;
+    const CONSUMERS: usize = 20;
     let dir = fresh_dir("memory-unread-tail");
     let mut daemon = Daemon::dev(&dir, &[LEAST_MEMORY, "socket.send.buffer.bytes=16384"]);
     let (mut client, large) = (daemon.connect(), [(0, batch(MIB - 100))]);
@@ -281,7 +280,7 @@ fn unread_responses_from_the_tail_give_way_to_other_consumers() {
         produce(&mut client, "t", &large).unwrap();
     }
     daemon.line("closed a connection: the client does not read its response, and other clients");
-    daemon.wait_for_metric(RESPONSE_MEMORY, |bytes| bytes < (31 * MIB) as f64);
+    daemon.wait_for_metric(RESPONSE_MEMORY, |bytes| bytes < (13 * MIB) as f64);
     let small = batch(KIB);
     produce(&mut client, "t", &[(1, small.clone()), (2, small.clone())]).unwrap();
     let fetched = Fetch { from: &[("t", 1, 0), ("t", 2, 0)], ..Fetch::default() }.ask(&mut client);
@@ -290,24 +289,23 @@ fn unread_responses_from_the_tail_give_way_to_other_consumers() {
 
 /// The batches of one request become one write, and each response has only the last of them.
 #[test]
-fn small_responses_count_for_their_large_writes_once_the_tail_has_released_them() {
+fn small_responses_do_not_keep_their_large_writes() {
     const PARTITIONS: i32 = 10;
     let dir = fresh_dir("memory-unread-slices");
-    let mut daemon = Daemon::dev(&dir, &[LEAST_MEMORY, "socket.send.buffer.bytes=16384"]);
+    let daemon = Daemon::dev(&dir, &[LEAST_MEMORY, "socket.send.buffer.bytes=16384"]);
     let mut client = daemon.connect();
     create_topic(&mut client, "t", PARTITIONS);
-    let mut write_and_leave_unread = |round: i64, consumers: usize| {
+    let write_and_leave_unread = |round: i64| {
         for partition in 0..PARTITIONS {
             produce(&mut client, "t", &vec![(partition, batch(100 * KIB)); 9]).unwrap();
         }
         let last: Vec<_> = (0..PARTITIONS).map(|index| ("t", index, round * 9 + 8)).collect();
-        leave_unread(&daemon, consumers, Fetch { from: &last, ..Fetch::default() })
+        leave_unread(&daemon, 1, Fetch { from: &last, ..Fetch::default() })
     };
-    // Eight consumers share the first writes, and each of the others keeps writes of its own.
-    let sharing = write_and_leave_unread(0, 8);
-    let _alone: Vec<_> = (1..12).map(|round| write_and_leave_unread(round, 1)).collect();
-    daemon.line("closed a connection: the client does not read its response, and unread responses");
-    for mut consumer in sharing {
+    let unread: Vec<_> = (0..10).flat_map(write_and_leave_unread).collect();
+    let buffers = daemon.count(r#"flowstone_buffer_bytes{state="used"}"#) as usize;
+    assert!(buffers <= 48 * MIB, "{} MiB", buffers / MIB);
+    for mut consumer in unread {
         let mut size = [0; 4];
         consumer.read_exact(&mut size).unwrap();
         consumer.read_exact(&mut vec![0; u32::from_be_bytes(size) as usize]).unwrap();
@@ -322,13 +320,13 @@ fn who_leaves_the_headers_of_many_partitions_unread_is_closed() {
     let names: Vec<_> = (0..100).map(|number| format!("{number:x<30000}")).collect();
     let from: Vec<_> = names.iter().map(|name| (&**name, 0, 0)).collect();
     let _deaf = send_from_each(&daemon, 14, Fetch { from: &from, ..Fetch::default() });
-    daemon.line("closed a connection: the client does not read its response, and unread responses");
+    daemon.line("closed a connection: the client does not read its response, and other clients");
 }
 
 /// All fetches arrive before the first read from disk has ended, and none reserves as much as its batch takes.
 #[test]
 fn first_batches_beyond_the_limits_of_their_fetches_are_bounded() {
-    const CONSUMERS: usize = 200;
+    const CONSUMERS: usize = 100;
     let daemon = with_one_batch_on_disk(&fresh_dir("memory-first-batches"));
     let fetch = Fetch { from: &[("t", 0, 0)], partition_bytes: 1, ..Fetch::default() };
     let mut deaf: Vec<TcpStream> = (0..CONSUMERS).map(|_| daemon.connect()).collect();

@@ -10,7 +10,7 @@ use std::io::Read;
 use std::net::TcpStream;
 
 const MIB: usize = 1 << 20;
-/// The least with which a shard splices. The tails of logs get 60 MiB of it.
+/// The least with which a shard splices.
 const MEMORY_BYTES: usize = 128 * MIB;
 const SPLICED: &str = r#"flowstone_fetch_sent_bytes_total{way="splice"}"#;
 const PINNED: &str = r#"flowstone_memory_bytes{shard="0",kind="pinned"}"#;
@@ -66,7 +66,7 @@ fn unread_responses_never_change_while_another_topic_passes_through_the_cache() 
         produce(&mut client, "b", &[(0, passing.clone())]).unwrap();
         Fetch { from: &[("b", 0, offset)], ..Fetch::default() }.send(&mut client);
         check_response(&mut client, &passing);
-        if offset == 70 {
+        if offset == 110 {
             // These get records from the disk.
             consumers.extend((PARTITIONS / 2..PARTITIONS).map(ask_twice));
         }

@@ -18,13 +18,12 @@ pub const KAFKA_GO_VERSION: i16 = 10;
 const INSPECTED_BYTES_MAX: usize = 1 << 20;
 
 /// What a consumer gets of a read. If the read has no record, the log is read on up to `end`, `bytes_max` at a time.
-/// As with [`Log::read`], the result is empty if the next batch is larger. Only the response's first batch may be, and only from memory.
+/// As with [`Log::read`], the result is empty if the next batch is larger.
 pub(super) async fn for_consumer(
     log: &Log,
     read: ReadOut,
     end: Offset,
     bytes_max: usize,
-    is_first_of_response: bool,
 ) -> Result<ReadOut, ReadError> {
     let thinned = |read: ReadOut| {
         let parts = without_empty_batches(read.parts);
@@ -35,15 +34,11 @@ pub(super) async fn for_consumer(
         if read.bytes != HEADER_LEN || read.next >= end {
             break;
         }
-        let is_at_hand = log.is_at_hand(read.next);
-        let further =
-            log.read(read.next, end, bytes_max, is_first_of_response && is_at_hand).await?;
+        let further = log.read(read.next, end, bytes_max, false).await?;
         if further.bytes == 0 && further.next > read.next {
             break; // Only a gap is left.
         }
-        // The caller may have reserved memory for a read from disk.
-        let held_bytes = if is_at_hand { further.bytes } else { further.held_bytes };
-        read = thinned(ReadOut { held_bytes, ..further });
+        read = thinned(further);
     }
     Ok(read)
 }

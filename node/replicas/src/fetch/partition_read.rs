@@ -1,7 +1,7 @@
 //! Reads one partition for a consumer or a follower, as far as the response has room.
 
 use super::empty_batches::for_consumer;
-use super::memory::{DISK_READ_BYTES_MIN, Memory, Source};
+use super::memory::{Allowance, DISK_READ_BYTES_MIN};
 use super::reader::{MayRead, Reader};
 use super::session::Wanted;
 use crate::partition::Partition;
@@ -10,7 +10,6 @@ use bytes::Bytes;
 use flowstone_base::refusal::Refusal;
 use flowstone_log::AbortedTransaction;
 use flowstone_partition::{EpochEnd, Isolation};
-use flowstone_store::{ReadOut, RestOfWrite};
 use flowstone_types::{NodeId, Offset};
 
 /// What was read from one partition.
@@ -19,8 +18,6 @@ pub struct PartitionRead {
     pub parts: Vec<Bytes>,
     /// Their length.
     pub bytes: usize,
-    /// Other batches that stay in memory with them.
-    pub rests: Vec<RestOfWrite>,
     /// Whether a limit kept further records out.
     pub has_more: bool,
     /// The high watermark at the time of the read.
@@ -65,8 +62,6 @@ pub struct Room {
     pub is_empty: bool,
     /// Whether all partitions before it were served. Until then, it is served only if all of its records fit.
     pub is_its_turn: bool,
-    /// Bytes of the partition that earlier rounds of this fetch have counted as sent.
-    pub counted: usize,
 }
 
 /// One attempt to read a partition.
@@ -83,27 +78,8 @@ pub enum Again {
     No,
     /// After the partitions before it have been served. It has about this many bytes.
     InTurn(usize),
-    /// Once there is memory to read its records from disk.
-    WithMemory(Lack),
-}
-
-/// The memory that a read from disk waits for.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Lack {
-    /// That of the smallest read.
-    Read,
-    /// That of the response's first batch, which has this many bytes and is sent whatever the limits are.
-    FirstBatch(usize),
-}
-
-impl Lack {
-    /// The bytes to wait for.
-    pub fn bytes(self) -> usize {
-        match self {
-            Self::Read => DISK_READ_BYTES_MIN,
-            Self::FirstBatch(bytes) => bytes.max(DISK_READ_BYTES_MIN),
-        }
-    }
+    /// Once the response has this much memory for its first batch, which is sent whatever the limits are.
+    WithMemory(usize),
 }
 
 impl Attempt {
@@ -119,7 +95,7 @@ pub async fn read_partition<K>(
     wanted: &Wanted<K>,
     reader: &Reader,
     room: Room,
-    memory: &mut impl Memory,
+    memory: &mut Allowance,
 ) -> Attempt {
     let traffic = &partition.traffic;
     // Most partitions of a consumer at the tail have no new records. They return without a future of their own.
@@ -137,12 +113,11 @@ pub async fn read_partition<K>(
     add(&traffic.fetch_requests, 1);
     match &attempt.result {
         Ok(read) => {
-            let more = read.bytes.saturating_sub(room.counted);
             if reader.is_follower() {
-                add(&traffic.replicated_out, more as u64);
-                partition.has_sent(more);
+                add(&traffic.replicated_out, read.bytes as u64);
+                partition.has_sent(read.bytes);
             } else {
-                traffic.count_out(more as u64);
+                traffic.count_out(read.bytes as u64);
             }
         }
         Err(_) => add(&traffic.fetch_failed, 1),
@@ -161,7 +136,6 @@ fn check<K>(
     let mut read = PartitionRead {
         parts: Vec::new(),
         bytes: 0,
-        rests: Vec::new(),
         has_more: false,
         high_watermark: partition.high_watermark(),
         last_stable_offset: partition.readable_end(Isolation::ReadCommitted),
@@ -194,15 +168,15 @@ async fn read_records<K>(
     (reader, end): (&Reader, Offset),
     room: Room,
     mut read: PartitionRead,
-    memory: &mut impl Memory,
+    memory: &mut Allowance,
 ) -> Attempt {
     let (log, from) = (&partition.log, Offset(wanted.offset));
     let mut most = usize::try_from(wanted.max_bytes).unwrap_or(0);
     read.has_more = true;
     if !room.is_its_turn {
-        let has = log.bytes_from(from).min(most);
+        let has = log.bytes_between(from, end).min(most);
         // With a limit of 0, the partition may still give the response its first batch.
-        if has == 0 || has > room.bytes {
+        if has == 0 || has > room.bytes.min(memory.record_bytes()) {
             return Attempt { result: Ok(read), again: Again::InTurn(has) };
         }
     }
@@ -210,43 +184,35 @@ async fn read_records<K>(
     if most == 0 && !room.is_empty {
         return Attempt::last(Ok(read));
     }
-    let source = if log.is_at_hand(from) { Source::Tail } else { Source::Disk };
-    let least = if source == Source::Disk { DISK_READ_BYTES_MIN } else { 0 };
-    let mut reserved = memory.reserve(source, most.max(least));
-    if reserved < least {
-        memory.settle(source, reserved, 0);
-        return Attempt { result: Ok(read), again: Again::WithMemory(Lack::Read) };
+    if memory.bytes() < DISK_READ_BYTES_MIN && !log.is_at_hand(from) {
+        let again = match room {
+            Room { is_empty: true, .. } => Again::WithMemory(DISK_READ_BYTES_MIN),
+            Room { is_its_turn: true, .. } => Again::No,
+            Room { .. } => Again::InTurn(most),
+        };
+        return Attempt { result: Ok(read), again };
     }
-    let most = most.min(reserved);
-    let mut records = log.read(from, end, most, room.is_empty && source == Source::Tail).await;
-    records = match records {
-        Ok(records) if records.has_empty_batch && !reader.is_follower() => {
-            Box::pin(for_consumer(log, records, end, most, room.is_empty)).await
+    let (mut next, mut bytes_max) = (from, most.min(memory.record_bytes()));
+    let mut records = loop {
+        let records = match log.read(next, end, bytes_max, false).await {
+            Ok(records) if records.has_empty_batch && !reader.is_follower() => {
+                Box::pin(for_consumer(log, records, end, bytes_max)).await
+            }
+            other => other,
+        };
+        match records {
+            Ok(first) if first.left_out > 0 && room.is_empty => {
+                (next, bytes_max) = (first.next, first.left_out);
+            }
+            Ok(records) => break records,
+            Err(error) => return Attempt::last(Err(error.into())),
         }
-        other => other,
-    };
-    // A first batch beyond the limits gets its memory before it is read from disk. Many consumers may ask for one at once.
-    if let Ok(ReadOut { bytes: 0, left_out, next, .. }) = records
-        && room.is_empty
-        && source == Source::Disk
-    {
-        reserved += memory.reserve(source, left_out.saturating_sub(reserved));
-        if reserved < left_out {
-            memory.settle(source, reserved, 0);
-            let again = Again::WithMemory(Lack::FirstBatch(left_out));
-            return Attempt { result: Ok(read), again };
+        // A first batch beyond the limits gets its memory before it is read. Many consumers may ask for one at once.
+        if memory.bytes() < bytes_max {
+            return Attempt { result: Ok(read), again: Again::WithMemory(bytes_max) };
         }
-        records = Box::pin(log.read(next, end, most, true)).await;
-    }
-    let held = records.as_ref().map_or(0, |records| match source {
-        Source::Tail => records.bytes,
-        Source::Disk => records.held_bytes,
-    });
-    memory.settle(source, reserved, held);
-    let records = match records {
-        Ok(records) => records,
-        Err(error) => return Attempt::last(Err(error.into())),
     };
+    memory.spend(&mut records);
     if reader.isolation() == Isolation::ReadCommitted && records.bytes > 0 {
         match log.aborted(from..records.next).await {
             Ok(aborted) => read.aborted = aborted,
@@ -254,7 +220,7 @@ async fn read_records<K>(
         }
     }
     read.has_more = records.next < end;
-    (read.parts, read.bytes, read.rests) = (records.parts, records.bytes, records.rests);
+    (read.parts, read.bytes) = (records.parts, records.bytes);
     // This may still become the response's first partition with records. Its first batch is then sent whatever
     // its size.
     let is_passed_over = read.bytes == 0 && read.has_more && !room.is_its_turn;

@@ -72,6 +72,7 @@ pub struct Sessions<K> {
     open: Option<Box<Session<K>>>,
     /// The partitions of the last fetch without a session.
     plain: Option<Box<Places<K>>>,
+    plain_room: Taken,
     room: SessionRoom,
 }
 
@@ -105,24 +106,16 @@ pub struct Plan<'a, K> {
     pub session_id: i32,
     /// Whether partitions without changes are left out of the response.
     pub incremental: bool,
-    /// Whether the fetch may wait for records. Its partitions stay in memory meanwhile.
-    pub may_wait: bool,
-    /// Counts the partitions of a large fetch without a session.
-    _room: Option<Taken>,
 }
 
 /// Maximum number of partitions in one session. They are remembered as long as the connection lives, so a
 /// client must not be able to add names without limit.
 pub const SESSION_PARTITIONS_MAX: usize = 100_000;
 
-/// Maximum number of partitions that a connection without a session keeps between two fetches: some 150 KiB of memory. With
-/// more, all are looked up each time.
-const KEPT_MAX: usize = 512;
-
 impl<K: Clone + Eq + Hash> Sessions<K> {
     /// No session yet. Its partitions will take room of `room`.
     pub fn new(room: SessionRoom) -> Self {
-        Self { open: None, plain: None, room }
+        Self { open: None, plain: None, plain_room: room.without_session(), room }
     }
 
     /// Applies a request to the session, and returns what to fetch. A new session gets `new_id`.
@@ -153,6 +146,7 @@ impl<K: Clone + Eq + Hash> Sessions<K> {
                 let mut session = Session { id: new_id, next_epoch: 1, slots, places, room };
                 session.update(wanted, &[]);
                 (self.open, self.plain) = (Some(Box::new(session)), None);
+                self.plain_room.resize(0);
             }
             epoch => {
                 let session = self.open.as_mut().filter(|session| session.id == asked.id);
@@ -169,13 +163,7 @@ impl<K: Clone + Eq + Hash> Sessions<K> {
         }
         let session = self.open.as_mut().ok_or(SessionError::IdNotFound)?;
         let (session_id, incremental) = (session.id, asked.epoch != 0);
-        Ok(Plan {
-            places: &mut session.places,
-            session_id,
-            incremental,
-            may_wait: true,
-            _room: None,
-        })
+        Ok(Plan { places: &mut session.places, session_id, incremental })
     }
 
     /// The client has logged in again, and may have other permissions.
@@ -187,15 +175,15 @@ impl<K: Clone + Eq + Hash> Sessions<K> {
     }
 
     fn without_session(&mut self, asked: Asked, wanted: Vec<Wanted<K>>) -> Plan<'_, K> {
-        let (is_small, room) = match wanted.len() {
-            _ if asked.has_long_name => (false, None),
-            ..=KEPT_MAX => (true, None),
-            count => (false, self.room.without_session(count, asked.is_follower)),
-        };
-        let may_wait = is_small || room.is_some();
+        // The list of partitions never gives memory back.
+        let count = wanted.len().max(self.plain_room.count());
+        let are_kept = !asked.has_long_name && self.plain_room.resize(count);
+        if !are_kept {
+            self.plain_room.resize(0);
+        }
         let places = self.plain.get_or_insert_default();
-        places.replace(wanted, is_small);
-        Plan { places, session_id: 0, incremental: false, may_wait, _room: room }
+        places.replace(wanted, are_kept);
+        Plan { places, session_id: 0, incremental: false }
     }
 }
 
@@ -316,21 +304,15 @@ mod tests {
     }
 
     #[test]
-    fn a_large_fetch_without_a_session_waits_only_if_it_has_room() {
-        fn plan(sessions: &mut Sessions<char>, count: usize, is_follower: bool) -> Plan<'_, char> {
-            let asked = Asked { is_follower, ..of_consumer(0, -1) };
-            sessions.plan(asked, vec![want('a', 0); count], &[], 8).unwrap()
+    fn partitions_without_a_session_are_kept_only_if_they_have_room() {
+        let room = SessionRoom::new(4);
+        let mut all = [(); 2].map(|()| Sessions::new(room.clone()));
+        for (sessions, kept) in all.iter_mut().zip(["aa", ""]) {
+            let plan = sessions.plan(of_consumer(0, -1), vec![want('a', 0); 2], &[], 8).unwrap();
+            plan.places.answered(&[Outcome::Rests; 2], false);
+            assert_eq!(due(plan.places), kept);
         }
-        let room = SessionRoom::new(KEPT_MAX + 1);
-        let (mut one, mut two) = (Sessions::new(room.clone()), Sessions::new(room.clone()));
-        let first = plan(&mut one, KEPT_MAX + 1, false);
-        assert!(first.may_wait);
-        assert!(!plan(&mut two, KEPT_MAX + 1, false).may_wait);
-        assert!(plan(&mut two, KEPT_MAX, false).may_wait, "a small fetch needs no room");
-        assert!(plan(&mut two, KEPT_MAX + 1, true).may_wait, "followers have more");
         opened(room);
-        drop(first);
-        assert!(plan(&mut two, KEPT_MAX + 1, false).may_wait);
     }
 
     #[test]
@@ -342,7 +324,7 @@ mod tests {
         assert!(sessions.open.is_none());
         for (asked, kept) in [(long(0, 0), ""), (long(0, -1), ""), (of_consumer(0, -1), "x")] {
             let plan = sessions.plan(asked, vec![want('x', 0)], &[], 8).unwrap();
-            assert_eq!((plan.session_id, plan.may_wait), (0, !asked.has_long_name));
+            assert_eq!(plan.session_id, 0);
             plan.places.answered(&[Outcome::Rests], false);
             assert_eq!(due(plan.places), kept);
         }

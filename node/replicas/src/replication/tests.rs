@@ -2,7 +2,7 @@
 
 use super::answers::take;
 use super::work::Work;
-use crate::fetch::memory::{Memory, Source};
+use crate::fetch::memory::Allowance;
 use crate::fetch::partition_read::{Room, read_partition};
 use crate::fetch::reader::Reader;
 use crate::fetch::session::Wanted;
@@ -33,17 +33,6 @@ struct Broker {
     partition: Partition,
     work: Rc<Work>,
     _store: Store,
-}
-
-/// Memory without a limit.
-struct Plenty;
-
-impl Memory for Plenty {
-    fn reserve(&mut self, _source: Source, bytes: usize) -> usize {
-        bytes
-    }
-
-    fn settle(&mut self, _source: Source, _reserved: usize, _held: usize) {}
 }
 
 impl Broker {
@@ -95,8 +84,9 @@ impl Broker {
         };
         let reader =
             Reader::Follower { node: follower, broker_epoch: follower.0.into(), is_new: true };
-        let room = Room { bytes: 1 << 20, is_empty: true, is_its_turn: true, counted: 0 };
-        let read = read_partition(&self.partition, &wanted, &reader, room, &mut Plenty).await;
+        let room = Room { bytes: 1 << 20, is_empty: true, is_its_turn: true };
+        let mut memory = Allowance(1 << 30);
+        let read = read_partition(&self.partition, &wanted, &reader, room, &mut memory).await;
         match read.result {
             Err(refusal) => {
                 FetchedPartition { error_code: refusal.code as i16, ..FetchedPartition::default() }

@@ -100,6 +100,12 @@ impl Cleaner {
         self.lock().settings
     }
 
+    /// The most memory that key maps take now.
+    pub fn memory(&self) -> usize {
+        let shared = self.lock();
+        if shared.queue.is_empty() { 0 } else { shared.settings.map_bytes }
+    }
+
     /// What the passes have done since the start.
     pub fn stats(&self) -> CleanerStats {
         self.lock().stats

@@ -94,9 +94,7 @@ impl Inner {
         state.cleaning.is_swapping = true;
         state.cleaning.swapped_below = state.cleaning.swapped_below.max(mapped);
         let written = end.min(state.ends.written());
-        while let Some(bytes) = state.tail.drop_oldest(written) {
-            self.shard.let_go.set(self.shard.let_go.get() + bytes as u64);
-        }
+        while state.tail.drop_oldest(written).is_some() {}
         let memory = state.tail.memory();
         drop(state);
         self.shard.tail_used(self.id, memory);

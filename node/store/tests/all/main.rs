@@ -1,5 +1,6 @@
 //! The store, on real and on simulated disks.
 
+mod cache;
 mod common;
 mod compaction;
 mod damage;

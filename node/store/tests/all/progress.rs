@@ -71,8 +71,8 @@ fn a_read_from_the_tail_tells_the_rest_of_its_write() {
         let from =
             async |offset| log.read(Offset(offset), Offset(20), 1 << 20, true).await.unwrap();
         let (all, last) = (from(0).await, from(19).await);
-        assert_eq!((all.rests.len(), last.rests.len()), (0, 1));
-        assert_eq!(last.rests[0].kept_bytes(), 0, "the tail still has the write");
+        assert!(all.held_bytes >= all.bytes && last.bytes < 11_000);
+        assert_eq!(last.held_bytes, all.held_bytes);
     });
 }
 

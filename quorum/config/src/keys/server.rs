@@ -365,7 +365,7 @@ typed_keys! {
     "log.cleaner.threads" cleaner_threads: i32 = "1", at_least(0), ClusterWide,
         "Logs that this broker compacts at the same time.";
     "log.cleaner.dedupe.buffer.size" cleaner_map_bytes: i64 = "134217728", ANY, ClusterWide,
-        "Most memory for the keys of all running compactions, in addition to flowstone.memory.bytes.";
+        "Most memory for the keys of all running compactions. They get at most a sixteenth of flowstone.memory.bytes.";
     "log.cleaner.io.buffer.load.factor" cleaner_load_factor: f64 = "0.9", ANY, ClusterWide,
         "How full the key map of a compaction may get.";
     "log.cleaner.io.max.bytes.per.second" cleaner_bytes_per_second: f64 =
@@ -460,7 +460,7 @@ typed_keys! {
     "flowstone.controller.shard.dedicated" controller_shard_dedicated: Option<bool> = none, ANY, ReadOnly,
         "Whether the controller of a combined node has a shard without partitions and clients; where not set, from 8 shards on if there are other controllers.";
     "flowstone.memory.bytes" memory_bytes: Option<i64> = none, at_least(67_108_864), ReadOnly,
-        "Most memory for caches and requests together; flowstone.memory.percent of the host or cgroup where not set.";
+        "Most memory for caches, requests, responses, coordinators and compaction together; flowstone.memory.percent of the host or cgroup where not set.";
     "flowstone.memory.percent" memory_percent: i32 = "25", between(1, 80), ReadOnly,
         "Share of the host's or cgroup's memory for caches and requests, where flowstone.memory.bytes is not set.";
     "flowstone.memory.pretouch" memory_pretouch: bool = "false", ANY, ReadOnly,

@@ -245,7 +245,7 @@ impl OfShard {
             cleaning: shard.store.cleaning(wall_clock()),
             arriving_bytes: shard.connections.memory.arriving.used(),
             request_bytes: shard.connections.memory.requests.used(),
-            response_bytes: shard.connections.memory.responses.used(),
+            response_bytes: shard.connections.memory.response_bytes(),
             pinned_bytes: pinned_bytes(),
             fetched: shard.connections.fetched.get(),
             idle_share: shard.metrics.idle_share(),

@@ -137,6 +137,7 @@ impl Scrape {
             let index = index.to_string();
             let store = &shard.store;
             out.put(&[&index, "tails"], store.tail_bytes);
+            out.put(&[&index, "reads"], store.read_bytes);
             out.put(&[&index, "indexes"], store.index_bytes);
             out.put(&[&index, "waiting"], store.waiting_bytes);
             out.put(&[&index, "arriving"], shard.arriving_bytes);

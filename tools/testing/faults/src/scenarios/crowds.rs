@@ -108,7 +108,7 @@ pub fn deaf_consumers(stage: &mut Stage) -> anyhow::Result<()> {
     let limit = MEMORY_BYTES + BESIDE_BYTES_MAX;
     ensure!(most <= limit, "{} MiB resident, at most {} are right", most / MIB, limit / MIB);
     ensure!(slowest <= ANSWER_WITHIN, "a record took {slowest:?} there and back");
-    // One that begins to read gets answers, with few records or none while memory is short, or finds that it was given up.
+    // One that begins to read gets answers, or finds that it was given up.
     let mut late = deaf.swap_remove(0);
     let ends = late.answer(ANSWER_WITHIN)?;
     ensure!(ends != Answer::Silence, "a late reader gets neither an answer nor an end");

@@ -1,0 +1,91 @@
+//! The division of `flowstone.memory.bytes`.
+//!
+//! Each use has a share that the others cannot take. The cache has none: it takes what the others do not use at the moment.
+
+/// The memory of a shard that has only the metadata log.
+const CONTROLLER_BYTES_MAX: u64 = 32 << 20;
+
+/// The most bytes of each use.
+#[derive(Clone, Copy, Debug)]
+pub struct MemoryPlan {
+    /// Of the node: groups, their offsets, and the state of share groups.
+    pub group_bytes: u64,
+    /// Of the node: transactional ids.
+    pub transaction_bytes: u64,
+    /// Of the node: the key maps of the log cleaner.
+    pub cleaner_bytes: u64,
+    /// Of the node: fetch sessions.
+    pub session_bytes: u64,
+    /// All that a shard with partitions has. That includes its part of the uses above, and the uses below.
+    pub shard_bytes: u64,
+    /// The same for the controller's own shard. 0 if there is no such shard.
+    pub controller_bytes: u64,
+    /// Requests that are being received.
+    pub arriving_bytes: u64,
+    /// Requests that are being handled.
+    pub request_bytes: u64,
+    /// The partitions that fetches without a session name.
+    pub fetch_bytes: u64,
+    /// The windows of zstd decompressors.
+    pub window_bytes: u64,
+    /// Responses that are not sent yet.
+    pub response_bytes: u64,
+    /// The same for followers only, and as much again for consumers of small batches.
+    pub reserve_bytes: u64,
+}
+
+impl MemoryPlan {
+    /// Divides `total` bytes over the shards with partitions, and the controller's own shard if that is one of `shards`.
+    pub fn of_node(total: u64, data_shards: usize, shards: usize) -> Self {
+        let share = (total / shards as u64).min(CONTROLLER_BYTES_MAX);
+        let controller_bytes = if data_shards < shards { share } else { 0 };
+        let shard_bytes = (total - controller_bytes) / data_shards as u64;
+        Self {
+            group_bytes: total / 8,
+            transaction_bytes: total / 16,
+            cleaner_bytes: total / 16,
+            session_bytes: total / 32 * 3,
+            shard_bytes,
+            controller_bytes,
+            arriving_bytes: shard_bytes / 8,
+            request_bytes: shard_bytes / 32 * 3,
+            fetch_bytes: shard_bytes / 16,
+            window_bytes: shard_bytes / 32,
+            response_bytes: shard_bytes / 16 * 3,
+            reserve_bytes: shard_bytes / 32,
+        }
+    }
+
+    /// All memory of a shard.
+    pub fn bytes_of_shard(&self, has_partitions: bool) -> usize {
+        (if has_partitions { self.shard_bytes } else { self.controller_bytes }) as usize
+    }
+
+    /// The memory of a shard for responses, with both reserves.
+    pub fn all_response_bytes(&self) -> u64 {
+        self.response_bytes + 2 * self.reserve_bytes
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_controllers_own_shard_is_within_the_memory_limit() {
+        for (total, shards) in [(64 << 20, 2), (8 << 30, 8)] {
+            let plan = MemoryPlan::of_node(total, shards - 1, shards);
+            let all =
+                (plan.bytes_of_shard(true) * (shards - 1) + plan.bytes_of_shard(false)) as u64;
+            assert!((total * 99 / 100..=total).contains(&all), "{all} of {total}");
+        }
+    }
+
+    #[test]
+    fn all_shares_together_leave_a_sixteenth_for_the_cache() {
+        let it = MemoryPlan::of_node(256 << 20, 4, 4);
+        let of_node = it.group_bytes + it.transaction_bytes + it.cleaner_bytes + it.session_bytes;
+        let of_requests = it.arriving_bytes + it.request_bytes + it.fetch_bytes + it.window_bytes;
+        assert!(of_node + 4 * (of_requests + it.all_response_bytes()) <= 240 << 20);
+    }
+}
