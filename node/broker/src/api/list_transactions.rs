@@ -4,6 +4,7 @@ use super::handler::{Call, Changes, Handler, Questions, Refused, Respond};
 use super::name_matching::matching;
 use crate::shard::Shard;
 use flowstone_access::Question;
+use flowstone_re2::{Alphabet, translate};
 use flowstone_runtime::{offload_costly, wall_clock};
 use flowstone_transactions::{State, Text, Transaction};
 use flowstone_types::{AclOperation, AclResource, Timestamp};
@@ -121,7 +122,23 @@ fn whole_match(pattern: &str) -> Option<Regex> {
     if pattern.len() > PATTERN_BYTES_MAX {
         return None;
     }
+    let pattern = translate(pattern, Alphabet::Unicode).ok()?;
     let compile = |text: &str| RegexBuilder::new(text).size_limit(COMPILED_BYTES_MAX).build().ok();
     // The pattern is checked alone first: `a)(b` is valid only inside the parentheses.
-    compile(pattern).and_then(|_| compile(&format!("^(?:{pattern})$")))
+    compile(&pattern).and_then(|_| compile(&format!("^(?:{pattern})$")))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::whole_match;
+
+    #[test]
+    fn a_pattern_has_the_syntax_of_re2() {
+        for (pattern, yes, no) in
+            [(r"\Qa.b\E", "a.b", "axb"), (r"[\w-.]+", "a-b", "ä"), (r"\pL.{", "äö{", "1ö{")]
+        {
+            let regex = whole_match(pattern).unwrap();
+            assert!(regex.is_match(yes) && !regex.is_match(no), "{pattern}");
+        }
+    }
 }

@@ -18,7 +18,6 @@ mod heartbeat;
 mod member;
 mod migration;
 mod pattern;
-mod re2;
 mod reconcile;
 mod records;
 mod request;

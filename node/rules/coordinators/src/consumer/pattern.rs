@@ -1,9 +1,9 @@
 //! The regular expression of a subscription. Its syntax is that of RE2, and it matches whole names.
 
-use super::re2::translated;
 use crate::error::{Error, Failure};
 use alloc::format;
 use alloc::string::{String, ToString};
+use flowstone_re2::{Alphabet, translate};
 use regex::bytes::{Regex, RegexBuilder};
 
 /// Maximum memory for a compiled expression, and for its cache. A list of a thousand topics needs less.
@@ -20,19 +20,20 @@ pub struct Pattern(Regex);
 impl Pattern {
     /// Compiles `regex`. That may take a tenth of a second, so no shard may do it.
     pub fn new(regex: &str) -> Result<Self, Failure> {
-        let plain = translated(regex);
-        let may_use_unicode = regex.len() <= FOLDED_BYTES_MAX || !has_flag(&plain, 'i');
-        let compile = |text: &str| compile(text, may_use_unicode);
-        // Alone first: `a)|(b` is valid only between parentheses.
-        let compiled = compile(&plain).and_then(|_| compile(&format!("^(?:{plain})$")));
-        compiled.map(Self).map_err(|error| {
-            let error = error.to_string();
+        let invalid = |error: String| {
             let reason = error.rsplit("error: ").next().unwrap_or_default().trim_end_matches('.');
             let message = format!(
                 "SubscribedTopicRegex `{regex}` is not a valid regular expression: {reason}."
             );
             Failure::new(Error::InvalidRegularExpression, message)
-        })
+        };
+        let plain =
+            translate(regex, Alphabet::Ascii).map_err(|error| invalid(error.to_string()))?;
+        let may_use_unicode = regex.len() <= FOLDED_BYTES_MAX || !has_flag(&plain, 'i');
+        let compile = |text: &str| compile(text, may_use_unicode);
+        // Alone first: `a)|(b` is valid only between parentheses.
+        let compiled = compile(&plain).and_then(|_| compile(&format!("^(?:{plain})$")));
+        compiled.map(Self).map_err(|error| invalid(error.to_string()))
     }
 
     /// Whether the whole name of `topic` matches.
@@ -43,10 +44,6 @@ impl Pattern {
 
 /// Topic names are ASCII, and `\w` is far smaller without Unicode. Only a class with other characters needs Unicode.
 fn compile(regex: &str, may_use_unicode: bool) -> Result<Regex, regex::Error> {
-    // RE2 has neither flag. The first turns Unicode on, and the second allows spaces that hide other flags.
-    if has_flag(regex, 'u') || has_flag(regex, 'x') {
-        return Err(regex::Error::Syntax(String::from("the flags u and x are not supported")));
-    }
     let build = |unicode| {
         let mut builder = RegexBuilder::new(regex);
         builder
