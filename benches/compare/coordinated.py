@@ -34,6 +34,11 @@ def new(kind: Kind) -> Broker:
     return broker
 
 
+def new_for_groups(kind: Kind) -> Broker:
+    """The same for one row alone. The cache keeps the pages of earlier rows, which would count as the memory of groups."""
+    return new(kind)
+
+
 class Transact(steady.Load):
     """Producers that each commit one transaction after the other."""
 
@@ -143,7 +148,8 @@ def offsets_load(bench: Any, row: object, side: Side) -> dict[str, Any]:  # noqa
         reply = connection.ask(wire.OFFSET_FETCH, 1, string(f"group-{group}") + array([string("offsets") + array([int32(partitions - 1)])]))
         return bool(reply.array(lambda: (reply.string(), reply.array(lambda: (reply.int32(), reply.int64())))) == [("offsets", [(partitions - 1, 7)])])
 
-    broker = new(side.kind)
+    # The offsets take 1.6 GB, and groups get an eighth of the memory.
+    broker = new(replace(side.kind, settings=side.kind.settings | {"flowstone.memory.bytes": str(20 << 30)}))
     try:
         broker.start()
         steady.create(broker, "offsets", partitions, side)

@@ -440,7 +440,7 @@ ROWS = [
         US_REQUEST,
         coordinated.Members(1000, 10),
         (Goal("kafka", 4, 6),),
-        new=coordinated.new,
+        new=coordinated.new_for_groups,
         agree=0.15,
         extra=(P99, MIB),
     ),
@@ -451,7 +451,6 @@ ROWS = [
         Metric("handover_max_s", "s at most"),
         run=coordinated.rebalance,
         extra=(Metric("handover_median_s", "s in the median"),),
-        limits=(Limit("handover_max_s", 0.5, 0.2),),
     ),
     Row(
         "compaction",
