@@ -8,6 +8,7 @@
 
 use crate::cluster::state::Cluster;
 use crate::coordinator::all::AllCoordinators;
+use crate::coordinator::memory::CoordinatorMemory;
 use crate::metrics::counts::ShardMetrics;
 use crate::network::open_connections::Connections;
 use crate::quotas::limits::Quotas;
@@ -59,6 +60,7 @@ impl Shard {
         room: StoreRoom,
         store: Store,
         audit: Audit,
+        coordinator_memory: CoordinatorMemory,
     ) -> Rc<Self> {
         let mut security = Security::new(&node.config);
         security.audit = audit;
@@ -68,7 +70,7 @@ impl Shard {
             store,
             replicas: Rc::new(Replicas::new(index, node, room)),
             connections: Connections::new(node),
-            coordinators: AllCoordinators::new(&base),
+            coordinators: AllCoordinators::new(&base, coordinator_memory),
             shares: Shares::default(),
             cluster: Cluster::new(node, &security.tls),
             security,

@@ -51,7 +51,7 @@ impl Handler for AlterShareGroupOffsetsRequest {
 
 async fn alter(
     request: &AlterShareGroupOffsetsRequest,
-    Call { shard, permissions, .. }: Call<'_>,
+    Call { shard, client, permissions, .. }: Call<'_>,
 ) -> Result<Vec<TopicResult>, Refusal> {
     groups::check_enabled(&shard.view)?;
     permissions.check(AclOperation::Read, AclResource::Group, &request.group_id)?;
@@ -75,7 +75,9 @@ async fn alter(
     }
     let (group, reset) =
         (text(&request.group_id), ShareOperation::BeginReset(offsets.into_iter().collect()));
-    let ShareAnswer::Initialize(initialize) = groups::ask(shard, &group, reset).await? else {
+    let ShareAnswer::Initialize(initialize) =
+        groups::ask_as(shard, client.as_owner(), &group, reset).await?
+    else {
         unreachable!("a reset's answer")
     };
     let outcomes = groups::initialize(shard, &group, initialize).await?;

@@ -3,7 +3,7 @@
 use super::group_words::{check_protocol, host, optional, text, wire};
 use super::handler::{Call, Changes, Handler, Questions, Refused, Respond};
 use super::name_matching::matching;
-use crate::coordinator::group_calls::ask_group;
+use crate::coordinator::group_calls::{ask_group, ask_group_as};
 use crate::network::client::Client;
 use crate::shard::Shard;
 use flowstone_access::Question;
@@ -40,7 +40,7 @@ impl Respond for ConsumerGroupHeartbeatRequest {
         }
         let heartbeat = heartbeat(client, request);
         let group = Text::clone(&heartbeat.group);
-        match beat(shard, permissions, heartbeat).await {
+        match beat(shard, client, permissions, heartbeat).await {
             Ok(beat) => respond(beat),
             Err(Failure { error, message }) => {
                 // Java clients replace the message of this error by their own.
@@ -107,6 +107,7 @@ fn heartbeat(client: &Client, request: ConsumerGroupHeartbeatRequest) -> Consume
 
 async fn beat(
     shard: &Rc<Shard>,
+    client: &Client,
     permissions: &Permissions<'_>,
     heartbeat: ConsumerHeartbeat,
 ) -> Result<Beat, Failure> {
@@ -117,7 +118,8 @@ async fn beat(
     if let Some(regex) = regex {
         compile(regex).await?;
     }
-    let answer = ask_group(shard, &group, Request::ConsumerHeartbeat(Box::new(heartbeat))).await;
+    let request = Request::ConsumerHeartbeat(Box::new(heartbeat));
+    let answer = ask_group_as(shard, client.as_owner(), &group, request).await;
     let Answer::ConsumerHeartbeat(result) = answer else { unreachable!("a heartbeat's answer") };
     let mut beat = result?;
     if let Some(regex) = beat.resolve.take() {

@@ -33,7 +33,7 @@ impl Respond for InitProducerIdRequest {
 
 async fn init(
     request: InitProducerIdRequest,
-    Call { shard, permissions, .. }: Call<'_>,
+    Call { shard, client, permissions, .. }: Call<'_>,
 ) -> Result<Producer, Refusal> {
     match &request.transactional_id {
         Some(id) => permissions.check(AclOperation::Write, AclResource::TransactionalId, id)?,
@@ -56,6 +56,7 @@ async fn init(
         timeout_ms: request.transaction_timeout_ms,
         current: has_id.then(|| calls::producer(request.producer_id, request.producer_epoch)),
         may_create: calls::check_enabled(&shard.view.image()).is_ok(),
+        sender: client.as_owner(),
     };
     Ok(calls::ask(shard, id, operation).await?.producer)
 }

@@ -2,7 +2,7 @@
 
 use super::group_words::{code, host, optional, text, wire};
 use super::handler::{Call, Changes, Handler, Questions, Refused, Respond};
-use crate::coordinator::group_calls::ask_group;
+use crate::coordinator::group_calls::ask_group_as;
 use crate::network::client::Client;
 use bytes::Bytes;
 use flowstone_coordinators::{Answer, JoinGroup, JoinRefused, Joined, Protocol, Request, Text};
@@ -31,7 +31,7 @@ impl Respond for JoinGroupRequest {
         // The request would keep its frame in memory until all members have joined.
         drop(request);
         let group = Text::clone(&join.group);
-        let answer = ask_group(shard, &group, Request::Join(join)).await;
+        let answer = ask_group_as(shard, client.as_owner(), &group, Request::Join(join)).await;
         let Answer::Join(result) = answer else { unreachable!("a join's answer") };
         respond(client.version, result)
     }

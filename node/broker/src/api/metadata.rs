@@ -4,11 +4,12 @@ use super::handler::{Call, Changes, Handler, Questions, Refused, Respond};
 use crate::cluster::auto_create;
 use crate::cluster::brokers::{self, Reachable, Replicas};
 use crate::cluster::forward::Requester;
-use crate::cluster::kept_logs;
+use crate::cluster::{kept_logs, lost_coordinators};
 use crate::network::client::Client;
+use crate::shard::Shard;
 use flowstone_access::Question;
-use flowstone_base::node::Node;
 use flowstone_metadata::{Image, Topic};
+use flowstone_runtime::now;
 use flowstone_security::permissions::Permissions;
 use flowstone_types::{
     AclOperation, AclResource, NodeId, Uuid, is_internal_topic, valid_topic_name,
@@ -111,8 +112,11 @@ impl Respond for MetadataRequest {
                     permissions.operations(AclResource::Topic, name);
             }
         }
+        // By default, only the producers of librdkafka allow the creation of the topics that they name.
+        let is_producer = client.is_producer
+            || (request.allow_auto_topic_creation && named.is_some_and(|named| !named.is_empty()));
         let mut response = MetadataResponse::default()
-            .with_brokers(brokers(&shard.node, &shard.view.image(), client))
+            .with_brokers(brokers(shard, client, is_producer))
             .with_cluster_id(Some(string(shard.node.cluster_id.clone())))
             .with_controller_id(broker_id(shard.node.id))
             .with_topics(topics);
@@ -260,8 +264,15 @@ fn describe(replicas: &Replicas<'_>, version: i16, topic: &Topic) -> MetadataRes
         .with_partitions(partitions.collect())
 }
 
-fn brokers(node: &Node, image: &Image, client: &Client) -> Vec<MetadataResponseBroker> {
-    let alive = brokers::all(node, image, client.listener).filter(|broker| !broker.is_fenced);
+fn brokers(shard: &Shard, client: &Client, is_producer: bool) -> Vec<MetadataResponseBroker> {
+    let (image, software) = (shard.view.image(), client.software.borrow());
+    let stays_listed = |id| {
+        is_producer
+            && software.as_ref().is_some_and(|it| lost_coordinators::is_affected(&it.0, &it.1))
+            && shard.cluster.lost_coordinators.may_be_cached(id, &image, now())
+    };
+    let listed = brokers::all(&shard.node, &image, client.listener)
+        .filter(|broker| !broker.is_fenced || stays_listed(broker.id));
     let broker = |broker: Reachable| {
         MetadataResponseBroker::default()
             .with_node_id(broker_id(broker.id))
@@ -269,7 +280,7 @@ fn brokers(node: &Node, image: &Image, client: &Client) -> Vec<MetadataResponseB
             .with_port(i32::from(broker.endpoint.port))
             .with_rack(broker.rack.map(string))
     };
-    alive.map(broker).collect()
+    listed.map(broker).collect()
 }
 
 /// Why there is no topic of this name: the name is invalid, or no such topic exists.

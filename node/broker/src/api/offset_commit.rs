@@ -2,7 +2,7 @@
 
 use super::group_words::{committed_topic, existing_offsets, optional, partition_codes, text};
 use super::handler::{Call, Changes, Handler, Questions, Refused, Respond};
-use crate::coordinator::group_calls::ask_group;
+use crate::coordinator::group_calls::ask_group_as;
 use flowstone_base::refusal::Refusal;
 use flowstone_coordinators::{Answer, CommitTopic, OffsetCommit, Request, TopicResult};
 use flowstone_metadata::{Image, Topic};
@@ -46,7 +46,9 @@ impl Respond for OffsetCommitRequest {
                 retention_ms: request.retention_time_ms,
                 topics,
             };
-            let answer = ask_group(shard, &request.group_id, Request::Commit(commit)).await;
+            let answer =
+                ask_group_as(shard, client.as_owner(), &request.group_id, Request::Commit(commit))
+                    .await;
             let Answer::Commit(committed) = answer else { unreachable!("a commit's answer") };
             results = committed;
         }

@@ -6,7 +6,7 @@
 use super::group_words::{code, text, wire};
 use super::handler::{Call, Changes, Handler, Questions, Refused, Respond};
 use crate::cluster::kept_logs;
-use crate::coordinator::group_calls::partition_of;
+use crate::coordinator::group_calls::{fetch_offsets, partition_of};
 use crate::shard::Shard;
 use flowstone_access::Question;
 use flowstone_coordinators::{
@@ -222,8 +222,7 @@ async fn fetch_all(
         let (shard, (sender, coming)) = (Rc::clone(shard), local::oneshot());
         spawn(async move {
             let (places, fetches): (Vec<_>, Vec<_>) = fetches.into_iter().unzip();
-            let fetch =
-                move |shard: &Rc<Shard>| shard.coordinators.groups.fetch_offsets(id, fetches);
+            let fetch = move |shard: &Rc<Shard>| fetch_offsets(Rc::clone(shard), id, fetches);
             let answers = shard.call(shard.node.owner_of(id), fetch).await;
             drop(sender.send(places.into_iter().zip(answers)));
         });

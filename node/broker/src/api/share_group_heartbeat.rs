@@ -85,7 +85,9 @@ async fn heartbeat(
         client_id: optional(client.id.as_ref()).unwrap_or_default(),
         client_host: host(client.address.ip()),
     };
-    let answer = groups::ask(shard, &group, ShareOperation::Heartbeat(heartbeat)).await?;
+    let answer =
+        groups::ask_as(shard, client.as_owner(), &group, ShareOperation::Heartbeat(heartbeat))
+            .await?;
     let ShareAnswer::Beat(beat, initialize) = answer else { unreachable!("a heartbeat's answer") };
     if let Some(initialize) = initialize {
         // After a failure, a later heartbeat begins again.

@@ -5,7 +5,7 @@ use super::group_words::{check_protocol, host, optional};
 use super::handler::{Call, Changes, Handler, Questions, Refused, Respond};
 use crate::cluster::auto_create;
 use crate::cluster::forward::Requester;
-use crate::coordinator::group_calls::ask_group;
+use crate::coordinator::group_calls::ask_group_as;
 use crate::network::client::Client;
 use crate::shard::Shard;
 use flowstone_access::Question;
@@ -42,7 +42,13 @@ impl Respond for StreamsGroupHeartbeatRequest {
             client_id: optional(client.id.as_ref()).unwrap_or_default(),
             client_host: host(client.address.ip()),
         };
-        let answer = ask_group(shard, &group, Request::StreamsHeartbeat(Box::new(heartbeat))).await;
+        let answer = ask_group_as(
+            shard,
+            client.as_owner(),
+            &group,
+            Request::StreamsHeartbeat(Box::new(heartbeat)),
+        )
+        .await;
         let Answer::StreamsHeartbeat(result) = answer else { unreachable!("a heartbeat's answer") };
         let StreamsBeat { mut response, missing_topics } = match result {
             Ok(beat) => *beat,

@@ -2,7 +2,7 @@
 
 use super::group_words::{code, optional, text, wire};
 use super::handler::{Call, Changes, Handler, Questions, Refused, Respond};
-use crate::coordinator::group_calls::ask_group;
+use crate::coordinator::group_calls::ask_group_as;
 use bytes::Bytes;
 use flowstone_coordinators::{Answer, Error, Request, SyncGroup, Synced, Text};
 use flowstone_types::{AclOperation, AclResource};
@@ -41,7 +41,7 @@ impl Respond for SyncGroupRequest {
         // The request would keep its frame in memory until the leader's assignment has come.
         drop(request);
         let group = Text::clone(&sync.group);
-        let answer = ask_group(shard, &group, Request::Sync(sync)).await;
+        let answer = ask_group_as(shard, client.as_owner(), &group, Request::Sync(sync)).await;
         let Answer::Sync(result) = answer else { unreachable!("a sync's answer") };
         respond(result)
     }

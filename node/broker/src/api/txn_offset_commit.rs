@@ -2,7 +2,8 @@
 
 use super::group_words::{committed_topic, existing_offsets, optional, partition_codes, text};
 use super::handler::{Call, Changes, Handler, Questions, Refused, Respond};
-use crate::coordinator::group_calls::{ask_group, partition_of};
+use crate::coordinator::group_calls::{ask_group_as, partition_of};
+use crate::network::client::Client;
 use crate::shard::Shard;
 use crate::transactions::calls;
 use crate::transactions::verification::{Unverified, Writer, verify};
@@ -48,13 +49,12 @@ impl Respond for TxnOffsetCommitRequest {
         let mut found: Vec<_> = request.topics.iter().map(find).collect();
         let topics = found.iter().zip(&request.topics);
         let topics = topics.filter_map(|(topic, asked)| existing((*topic).ok()?, asked)).collect();
-        let results =
-            commit(shard, &request, client.version, topics).await.unwrap_or_else(|code| {
-                for topic in &mut found {
-                    *topic = topic.and(Err(code));
-                }
-                Vec::new()
-            });
+        let results = commit(shard, &request, client, topics).await.unwrap_or_else(|code| {
+            for topic in &mut found {
+                *topic = topic.and(Err(code));
+            }
+            Vec::new()
+        });
         let mut results = results.into_iter().flat_map(|topic| topic.partitions);
         let topics = request.topics.into_iter().zip(found).map(|(asked, topic)| {
             let indexes = asked.partitions.iter().map(|one| one.partition_index);
@@ -105,7 +105,7 @@ fn existing(topic: &Topic, asked: &TxnOffsetCommitRequestTopic) -> Option<Commit
 async fn commit(
     shard: &Rc<Shard>,
     request: &TxnOffsetCommitRequest,
-    version: i16,
+    client: &Client,
     topics: Vec<CommitTopic>,
 ) -> Result<Vec<TopicResult>, ErrorCode> {
     if topics.is_empty() {
@@ -114,6 +114,7 @@ async fn commit(
     if request.group_id.is_empty() {
         return Err(ErrorCode::InvalidGroupId);
     }
+    let version = client.version;
     let producer = calls::producer(request.producer_id, request.producer_epoch);
     let writer = Writer {
         transactional_id: &request.transactional_id,
@@ -143,7 +144,8 @@ async fn commit(
         topics,
     };
     let commit = TxnOffsetCommit { commit, producer: producer.id, epoch: producer.epoch };
-    let answer = ask_group(shard, &request.group_id, Request::TxnCommit(commit)).await;
+    let answer =
+        ask_group_as(shard, client.as_owner(), &request.group_id, Request::TxnCommit(commit)).await;
     let Answer::Commit(committed) = answer else { unreachable!("a commit's answer") };
     Ok(committed)
 }

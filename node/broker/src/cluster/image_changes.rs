@@ -97,6 +97,7 @@ pub fn watch(shard: &Shard, published: Published) {
         shard.view.topics_changed_at.set(offset);
     }
     shard.cluster.new_logs.follow(has_new_partitions.then_some(before));
+    shard.cluster.lost_coordinators.follow(&image, now());
     shard.view.set_image(Arc::clone(&image), offset);
     shard.replicas.outdate();
     if !delta.topics_created.is_empty() {

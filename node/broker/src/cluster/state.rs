@@ -1,12 +1,13 @@
 //! The cluster state of one shard.
 
+use super::lost_coordinators::LostCoordinators;
 use super::membership::Membership;
 use super::new_logs::NewLogs;
+use super::peers::Peers;
 use super::pending_topics::PendingTopics;
 use super::producer_ids::ProducerIds;
 use super::quorum::Quorum;
-use crate::share::peers::StatePeers;
-use crate::transactions::peers::Peers;
+use crate::share::peers::StateCall;
 use flowstone_base::node::Node;
 use flowstone_links::Links;
 use flowstone_security::tls::Tls;
@@ -25,6 +26,8 @@ pub struct Cluster {
     pub pending_topics: PendingTopics,
     /// New partitions whose logs requests wait for.
     pub new_logs: NewLogs,
+    /// Fenced brokers that some clients must still be told of.
+    pub lost_coordinators: LostCoordinators,
     /// To brokers that are asked where their partitions end. Metrics of groups need that.
     pub to_leaders: Links,
     /// To transaction coordinators, which verify writes.
@@ -32,7 +35,7 @@ pub struct Cluster {
     /// To partition leaders, which take markers.
     pub markers: Rc<Peers<MarkerEntry>>,
     /// To share coordinators, which store the state of share partitions.
-    pub share_coordinators: Rc<StatePeers>,
+    pub share_coordinators: Rc<Peers<StateCall>>,
 }
 
 impl Cluster {
@@ -44,12 +47,10 @@ impl Cluster {
             producer_ids: ProducerIds::default(),
             pending_topics: PendingTopics::default(),
             new_logs: NewLogs::default(),
+            lost_coordinators: LostCoordinators::default(),
             to_leaders: Links::new(format!("broker-{}-metrics", node.id), &tls.to_brokers),
             verifications: Peers::new(&format!("broker-{}-verify", node.id), &tls.to_brokers),
-            share_coordinators: StatePeers::new(
-                &format!("broker-{}-share", node.id),
-                &tls.to_brokers,
-            ),
+            share_coordinators: Peers::new(&format!("broker-{}-share", node.id), &tls.to_brokers),
             markers: Peers::new(&format!("broker-{}-markers", node.id), &tls.to_brokers),
         }
     }

@@ -1,5 +1,6 @@
 //! The coordinators of all kinds on one shard. They begin and end with the leadership of a partition of an internal topic.
 
+use super::memory::CoordinatorMemory;
 use super::runtime::{Coordinators, keep_time};
 use flowstone_base::Base;
 use flowstone_coordinators::Groups;
@@ -18,15 +19,21 @@ pub struct AllCoordinators {
     pub transactions: Rc<Coordinators<Transactions>>,
     /// Of `__share_group_state`.
     pub share_states: Rc<Coordinators<ShareStates>>,
+    /// The node's memory for their state.
+    pub memory: CoordinatorMemory,
 }
 
 impl AllCoordinators {
     /// None yet.
-    pub fn new(base: &Base) -> Self {
+    pub fn new(base: &Base, memory: CoordinatorMemory) -> Self {
         Self {
-            groups: Rc::new(Coordinators::new(Rc::clone(&base.view))),
-            transactions: Rc::new(Coordinators::new(Rc::clone(&base.view))),
-            share_states: Rc::new(Coordinators::new(Rc::clone(&base.view))),
+            groups: Rc::new(Coordinators::new(Rc::clone(&base.view), memory.groups.clone())),
+            transactions: Rc::new(Coordinators::new(
+                Rc::clone(&base.view),
+                memory.transactions.clone(),
+            )),
+            share_states: Rc::new(Coordinators::new(Rc::clone(&base.view), memory.groups.clone())),
+            memory,
         }
     }
 

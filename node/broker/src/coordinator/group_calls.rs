@@ -1,24 +1,45 @@
 //! Sends requests to group coordinators on any shard.
 
 use super::runtime::Coordinators;
+use crate::cluster::quorum_task::wait_for_metadata;
 use crate::shard::Shard;
-use flowstone_coordinators::{Answer, Error, Groups, Request};
+use flowstone_coordinators::{Answer, Error, Groups, OffsetFetch, Request};
 use flowstone_metadata::Image;
-use flowstone_runtime::{local, spawn};
-use flowstone_types::{CONSUMER_OFFSETS, PartitionId};
+use flowstone_runtime::{local, now, sleep, spawn};
+use flowstone_state_memory::Sender;
+use flowstone_types::{CONSUMER_OFFSETS, Instant, PartitionId};
 use std::rc::Rc;
+use std::time::Duration;
 
-/// Asks the coordinator of `group`.
+/// Healthy followers confirm a leadership within this time.
+const FOLLOWERS_LATE: Duration = Duration::from_millis(50);
+
+/// Asks the coordinator of `group`, with a request that adds no data of a client.
 pub async fn ask_group(shard: &Rc<Shard>, group: &str, request: Request) -> Answer {
+    ask_group_as(shard, Sender::BROKER, group, request).await
+}
+
+/// The same for a request that may enlarge the group. The memory counts for `sender`.
+pub async fn ask_group_as(
+    shard: &Rc<Shard>,
+    sender: Sender,
+    group: &str,
+    request: Request,
+) -> Answer {
     match partition_of(&shard.view.image(), group) {
-        Some(id) => ask_partition(shard, id, request).await,
+        Some(id) => ask_partition(shard, id, request, sender).await,
         None => request.refused(Error::NotCoordinator),
     }
 }
 
 /// Asks the coordinator of one partition of `__consumer_offsets`.
-pub async fn ask_partition(shard: &Rc<Shard>, id: PartitionId, request: Request) -> Answer {
-    let ask = move |shard: &Rc<Shard>| shard.coordinators.groups.ask(id, request);
+async fn ask_partition(
+    shard: &Rc<Shard>,
+    id: PartitionId,
+    request: Request,
+    sender: Sender,
+) -> Answer {
+    let ask = move |shard: &Rc<Shard>| shard.coordinators.groups.ask(id, request, sender);
     shard.call(shard.node.owner_of(id), ask).await
 }
 
@@ -29,7 +50,9 @@ pub async fn ask_partitions(
 ) -> Vec<Answer> {
     let ask = |(id, request)| {
         let (shard, (sender, answer)) = (Rc::clone(shard), local::oneshot());
-        spawn(async move { drop(sender.send(ask_partition(&shard, id, request).await)) });
+        spawn(async move {
+            drop(sender.send(ask_partition(&shard, id, request, Sender::BROKER).await))
+        });
         answer
     };
     let coming: Vec<_> = questions.into_iter().map(ask).collect();
@@ -38,6 +61,25 @@ pub async fn ask_partitions(
         answers.push(answer.await.expect("a task runs to its end"));
     }
     answers
+}
+
+/// Fetches offsets of groups of one partition, on the shard that owns the partition.
+pub async fn fetch_offsets(
+    shard: Rc<Shard>,
+    id: PartitionId,
+    fetches: Vec<OffsetFetch>,
+) -> Vec<Answer> {
+    let by_controller = async |until: Instant| {
+        sleep(FOLLOWERS_LATE).await;
+        let may_be_fenced = || shard.replicas.work.unconfirmed.get().is_some();
+        if wait_for_metadata(&shard, until).await && !may_be_fenced() {
+            let leader = shard.view.image().topics.partition(id).map(|it| it.leader);
+            return if leader == Some(shard.node.id) { Ok(()) } else { Err(Error::NotCoordinator) };
+        }
+        sleep(until.since(now())).await;
+        Err(if may_be_fenced() { Error::NotCoordinator } else { Error::FETCH_LATER })
+    };
+    shard.coordinators.groups.fetch_offsets(id, fetches, by_controller).await
 }
 
 /// The partition of `__consumer_offsets` that holds a group's records. `None` until that topic exists.

@@ -9,21 +9,37 @@ use flowstone_coordinators::{
 };
 use flowstone_metadata::features::{CONSUMER_GROUPS, STREAMS_GROUPS};
 use flowstone_metadata::{ConfigResource, Image, ResourceKind};
+use flowstone_state_memory::StateMemory;
 use flowstone_types::{NodeId, Offset, PartitionId, Uuid};
+use std::cell::RefCell;
+use std::collections::BTreeMap;
 use std::rc::Rc;
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
+
+/// The hash of each subscribed topic, for all groups of a shard. A hash is valid while the image has the same topic, by pointer.
+#[derive(Default)]
+pub struct TopicHashes(RefCell<BTreeMap<Uuid, (Weak<flowstone_metadata::Topic>, u64)>>);
+
+impl TopicHashes {
+    /// Forgets the topics that have changed or were deleted.
+    pub fn prune(&self, deleted: Uuid) {
+        self.0.borrow_mut().retain(|id, (topic, _)| *id != deleted && topic.strong_count() > 0);
+    }
+}
 
 /// The cluster at one moment.
-pub struct GroupCluster {
+pub struct GroupCluster<'a> {
+    hashes: &'a TopicHashes,
     image: Arc<Image>,
     config: Rc<Config>,
     topics_changed_at: Offset,
 }
 
-impl GroupCluster {
+impl<'a> GroupCluster<'a> {
     /// The cluster as the shard knows it now.
-    pub fn of(view: &ClusterView) -> Self {
+    pub fn of(view: &ClusterView, hashes: &'a TopicHashes) -> Self {
         Self {
+            hashes,
             image: view.image(),
             config: view.config(),
             topics_changed_at: view.topics_changed_at.get(),
@@ -31,7 +47,7 @@ impl GroupCluster {
     }
 }
 
-impl Cluster for GroupCluster {
+impl Cluster for GroupCluster<'_> {
     fn topic(&self, name: &str) -> Option<Topic> {
         let topic = self.image.topics.named(name)?;
         Some(Topic { id: topic.id, partitions: topic.partition_count() as i32 })
@@ -50,6 +66,18 @@ impl Cluster for GroupCluster {
         let replicas =
             self.image.topics.partition(partition).into_iter().flat_map(|it| it.replicas.iter());
         replicas.filter_map(|id| self.image.brokers.get(id)?.rack.as_deref()).collect()
+    }
+
+    fn topic_hash(&self, name: &str) -> Option<u64> {
+        let (topic, mut hashes) = (self.image.topics.named(name)?, self.hashes.0.borrow_mut());
+        if let Some((known, hash)) = hashes.get(&topic.id)
+            && known.as_ptr() == Arc::as_ptr(topic)
+        {
+            return Some(*hash);
+        }
+        let hash = coordinators::topic_hash(name, self.topic(name)?, self);
+        hashes.insert(topic.id, (Arc::downgrade(topic), hash));
+        Some(hash)
     }
 
     fn topics_version(&self) -> i64 {
@@ -112,7 +140,7 @@ impl Cluster for GroupCluster {
 }
 
 /// The settings of the group coordinators.
-pub fn group_config(settings: &Settings) -> coordinators::Config {
+pub fn group_config(settings: &Settings, memory: StateMemory) -> coordinators::Config {
     coordinators::Config {
         session_timeout_ms_min: settings.group_session_timeout_ms_min,
         session_timeout_ms_max: settings.group_session_timeout_ms_max,
@@ -122,6 +150,7 @@ pub fn group_config(settings: &Settings) -> coordinators::Config {
         offsets_retention_ms: i64::from(settings.offsets_retention_minutes) * 60_000,
         cleanup_interval_ms: settings.offsets_retention_check_interval_ms,
         consumer: consumer_config(settings),
+        memory,
     }
 }
 

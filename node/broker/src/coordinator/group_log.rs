@@ -61,7 +61,7 @@ impl GroupReplay {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::coordinator::group_cluster::GroupCluster;
+    use crate::coordinator::group_cluster::{GroupCluster, TopicHashes};
     use crate::coordinator::log::{admit, admit_together, replay_batches, split};
     use bytes::Bytes;
     use flowstone_base::cluster_view::ClusterView;
@@ -69,6 +69,7 @@ mod tests {
     use flowstone_coordinators::{
         Answer, Batching, Config, Effect, Groups, Input, OffsetFetch, Record, Request, RequestId,
     };
+    use flowstone_state_memory::Sender;
     use flowstone_types::{Instant, Now, Offset, Timestamp};
 
     const NOW: Timestamp = Timestamp(1_000);
@@ -106,8 +107,8 @@ mod tests {
             ClusterView::new(&flowstone_config::Config::dev("data", 9092, &[]).unwrap().config);
         groups.handle(
             now,
-            &GroupCluster::of(&view),
-            Input::Request { id: RequestId(0), request },
+            &GroupCluster::of(&view, &TopicHashes::default()),
+            Input::Request { id: RequestId(0), request, sender: Sender::BROKER },
             &mut effects,
         );
         let Some(Effect::Answer { answer: Answer::Fetch(Ok(topics)), .. }) = effects.pop() else {

@@ -3,7 +3,7 @@
 //! It gives requests, the time and the outcome of writes to the pure core. Then it does what the core says: append these
 //! records, answer that request.
 
-use super::group_cluster::{GroupCluster, group_config};
+use super::group_cluster::{GroupCluster, TopicHashes, group_config};
 use super::group_log::GroupReplay;
 use super::log::{NotAppended, bytes_of};
 use super::runtime::{Coordinator, Coordinators, Core, Unserved, time};
@@ -12,9 +12,11 @@ use flowstone_coordinators::{
     RequestId, WriteId,
 };
 use flowstone_log::{Marker, ProducerError};
-use flowstone_runtime::{deadline, local, spawn, yield_now};
+use flowstone_runtime::{deadline, local, offload_costly, spawn, yield_now};
+use flowstone_state_memory::Sender;
 use flowstone_types::{CONSUMER_OFFSETS, Instant, Offset, PartitionId, Uuid};
 use flowstone_wire::ErrorCode;
+use futures_lite::future::or;
 use std::collections::VecDeque;
 use std::rc::Rc;
 use std::time::Duration;
@@ -31,6 +33,7 @@ impl Coordinators<Groups> {
     /// itself, so are the groups.
     pub fn topic_deleted(&self, id: Uuid) {
         self.forget_topic(id);
+        self.context.shared.prune(id);
         for shell in self.all() {
             shell.feed(Input::TopicDeleted);
         }
@@ -55,33 +58,51 @@ impl Coordinators<Groups> {
     }
 
     /// Asks the coordinator of one partition. Committed offsets come from [`Self::fetch_offsets`].
-    pub fn ask(&self, id: PartitionId, request: Request) -> impl Future<Output = Answer> + use<> {
+    pub fn ask(
+        &self,
+        id: PartitionId,
+        request: Request,
+        sender: Sender,
+    ) -> impl Future<Output = Answer> + use<> {
         assert!(!matches!(request, Request::Fetch(_)), "offsets need a confirmed leadership");
-        ask(self.serving(id), request)
+        ask(self.serving(id), request, sender)
     }
 
     /// Fetches the offsets of several groups of one partition, one after the other. One confirmation of the leadership counts
     /// for all of them. A successor may have newer offsets, and a consumer would read those records twice.
-    pub fn fetch_offsets(
+    ///
+    /// The in-sync replicas confirm the leadership. If one of them hangs, `by_controller` decides. It gets the time at which to give up.
+    pub async fn fetch_offsets(
         &self,
         id: PartitionId,
         fetches: Vec<OffsetFetch>,
-    ) -> impl Future<Output = Vec<Answer>> + use<> {
+        by_controller: impl AsyncFnOnce(Instant) -> Result<(), Error>,
+    ) -> Vec<Answer> {
         let shell = self.serving(id);
-        async move {
-            let current = match shell {
-                Ok(shell) if !shell.is_current().await => Err(Unserved::Elsewhere),
-                shell => shell,
-            };
-            let mut answers = Vec::with_capacity(fetches.len());
-            for request in fetches.into_iter().map(Request::Fetch) {
-                if !answers.is_empty() {
-                    yield_now().await;
+        if let Ok(shell) = &shell
+            && shell.partition.has_followers()
+        {
+            let until = shell.commit_deadline();
+            let by_followers = async {
+                match shell.partition.confirm_leadership(until).await {
+                    Err(why) if why.code == ErrorCode::RequestTimedOut => {
+                        std::future::pending().await
+                    }
+                    confirmed => confirmed.map_err(|_| Error::NotCoordinator),
                 }
-                answers.push(ask(current.clone(), request).await);
+            };
+            if let Err(error) = or(by_followers, by_controller(until)).await {
+                return vec![Answer::Fetch(Err(error)); fetches.len()];
             }
-            answers
         }
+        let mut answers = Vec::with_capacity(fetches.len());
+        for request in fetches.into_iter().map(Request::Fetch) {
+            if !answers.is_empty() {
+                yield_now().await;
+            }
+            answers.push(ask(shell.clone(), request, Sender::BROKER).await);
+        }
+        answers
     }
 
     /// Appends a transaction's marker. The future ends once the marker is committed, and its offsets have taken effect.
@@ -107,14 +128,18 @@ impl Coordinators<Groups> {
 }
 
 /// Asks at once. The answer may take a rebalance or a commit.
-fn ask(shell: Result<Rc<Shell>, Unserved>, request: Request) -> impl Future<Output = Answer> {
+fn ask(
+    shell: Result<Rc<Shell>, Unserved>,
+    request: Request,
+    sender: Sender,
+) -> impl Future<Output = Answer> {
     let asked = match shell.and_then(|shell| shell.read(|_| ()).map(|()| shell)) {
         Err(Unserved::Loading) => Err(request.refused(Error::CoordinatorLoadInProgress)),
         Err(Unserved::Elsewhere) => Err(request.refused(Error::NotCoordinator)),
         Ok(shell) => {
             let too_late = too_late(&request).map(|answer| (shell.commit_deadline(), answer));
             let (id, answer) = shell.expect_answer();
-            shell.feed(Input::Request { id: RequestId(id), request });
+            shell.feed(Input::Request { id: RequestId(id), request, sender });
             Ok((shell, RequestId(id), answer, too_late))
         }
     };
@@ -133,8 +158,8 @@ fn ask(shell: Result<Rc<Shell>, Unserved>, request: Request) -> impl Future<Outp
 }
 
 impl Shell {
-    fn cluster(&self) -> GroupCluster {
-        GroupCluster::of(&self.context.view)
+    fn cluster(&self) -> GroupCluster<'_> {
+        GroupCluster::of(&self.context.view, &self.context.shared)
     }
 
     /// Gives the core an input, and performs its effects.
@@ -164,6 +189,13 @@ impl Shell {
     fn perform_one(self: &Rc<Self>, effect: Effect) -> Option<Input> {
         match effect {
             Effect::Answer { id, answer } => self.answer(id.0, answer),
+            Effect::Assign(job) => {
+                let shell = Rc::clone(self);
+                spawn(async move {
+                    shell.feed(Input::Assigned(offload_costly(|| job.compute()).await));
+                });
+            }
+            Effect::OutOfMemory { group } => self.warn_of_memory(&group),
             Effect::Append { write, records, batching } => match self.append(&records, batching) {
                 Ok(end) => self.report_commit_later(write, end),
                 Err(why) => {
@@ -174,6 +206,13 @@ impl Shell {
             },
         }
         None
+    }
+
+    fn warn_of_memory(&self, group: &str) {
+        self.context.peer_log.line(|left_out| {
+            let group = flowstone_audit::kept(group);
+            warn!(?group, left_out, "a group cannot grow: its client, or groups with similar names, have used up their memory for groups. Delete unused groups, or raise flowstone.memory.bytes");
+        });
     }
 
     /// `None` if the log has failed. Unloading then answers the requests that wait for the write.
@@ -235,14 +274,15 @@ impl Core for Groups {
     const HAS_SIZE_LIMIT: bool = true;
     type Loading = GroupReplay;
     type Answer = Answer;
-    type Shared = ();
+    type Shared = TopicHashes;
 
     fn loaded(replay: GroupReplay, end: Offset, shell: &Rc<Shell>) -> Self {
         let loading = replay.finish(&shell.partition);
         if loading.has_uncommitted() {
             shell.report_commit_later(WriteId::UNCOMMITTED, end);
         }
-        let config = group_config(&shell.context.view.config().settings);
+        let config =
+            group_config(&shell.context.view.config().settings, shell.context.memory.clone());
         let mut effects = Vec::new();
         let mut groups = loading.finish(config, time(), &mut effects);
         shell.perform(&mut groups, effects);
@@ -303,7 +343,7 @@ fn too_late(request: &Request) -> Option<Answer> {
         | Request::Share(_)
         | Request::DeleteOffsets(_)
         | Request::DeleteGroups(_) => Error::CoordinatorNotAvailable,
-        Request::Fetch(_) => Error::NotCoordinator,
+        Request::Fetch(_) => Error::FETCH_LATER,
         Request::Join(_)
         | Request::Sync(_)
         | Request::Heartbeat(_)

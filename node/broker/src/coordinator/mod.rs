@@ -7,6 +7,7 @@ mod group_cluster;
 mod group_log;
 pub mod groups;
 mod log;
+pub mod memory;
 pub mod runtime;
 mod share_states;
 pub mod transactions;

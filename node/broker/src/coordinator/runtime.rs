@@ -14,6 +14,7 @@ use flowstone_metadata::Image;
 use flowstone_replicas::partition::{Partition, Uncommitted};
 use flowstone_runtime::local::{self, Notify, Semaphore};
 use flowstone_runtime::{deadline, now, sleep, spawn, wall_clock, yield_now};
+use flowstone_state_memory::StateMemory;
 use flowstone_store::{LogState, ReadError};
 use flowstone_types::{Instant, Now, Offset, PartitionId, Uuid};
 use std::cell::{Cell, RefCell};
@@ -82,6 +83,8 @@ pub struct Coordinators<C: Core> {
 pub struct Context<C: Core> {
     /// The cluster's metadata and the configuration.
     pub view: Rc<ClusterView>,
+    /// The node's memory for their state.
+    pub memory: StateMemory,
     /// Limits the log lines that clients can cause.
     pub peer_log: PeerLog,
     /// What only this kind needs.
@@ -94,9 +97,10 @@ pub struct Context<C: Core> {
 
 impl<C: Core> Coordinators<C> {
     /// Coordinators of no partition yet.
-    pub fn new(view: Rc<ClusterView>) -> Self {
+    pub fn new(view: Rc<ClusterView>, memory: StateMemory) -> Self {
         let context = Context {
             view,
+            memory,
             peer_log: PeerLog::default(),
             shared: C::Shared::default(),
             loads: Semaphore::new(LOADS_AT_ONCE),

@@ -126,7 +126,8 @@ impl Core for ShareStates {
     type Answer = ();
     type Shared = ();
 
-    fn loaded(loading: Self, _: Offset, _: &Rc<Shell>) -> Self {
+    fn loaded(mut loading: Self, _: Offset, shell: &Rc<Shell>) -> Self {
+        loading.finish_loading(shell.context.memory.clone());
         loading
     }
 

@@ -250,7 +250,7 @@ impl Core for Transactions {
                 records, "skipped records of {TRANSACTION_STATE} with an unknown version"
             );
         }
-        shell.with_turn(|turn| loading.finish(end, turn))
+        shell.with_turn(|turn| loading.finish(end, shell.context.memory.clone(), turn))
     }
 
     fn log_loaded(&self, partition: i32, took: Duration) {

@@ -9,6 +9,7 @@ use super::probe::Probe;
 use super::systemd::{self, Event};
 use super::{full_disks, log_dirs, usage_file};
 use crate::cluster::{image_changes, membership_task, quorum_task, replica_dirs, token_sweep};
+use crate::coordinator::memory::CoordinatorMemory;
 use crate::metrics::http;
 use crate::network::{connection_watch, listener, tls_renewal};
 use crate::shard::Shard;
@@ -65,6 +66,7 @@ pub struct Boot {
     /// Set by the simulator only.
     routing: OnceLock<RouteLimits>,
     audit: Way,
+    coordinator_memory: CoordinatorMemory,
     /// Shard 0 reads them before it starts the others.
     accounts: OnceLock<Accounts>,
     /// Each shard takes its own mailboxes, once.
@@ -102,6 +104,7 @@ impl Boot {
         let mailboxes = Mutex::new(mailboxes);
         Arc::new(Self {
             audit: Way::new(&config),
+            coordinator_memory: CoordinatorMemory::of_node(memory_bytes),
             accounts: OnceLock::new(),
             config,
             shards,
@@ -192,7 +195,15 @@ impl Boot {
         }
         let mail = ShardMail::new(self.mailers.clone());
         let audit = self.audit.of_shard();
-        let shard = Shard::new(index, node, mail, self.room.clone(), store, audit);
+        let shard = Shard::new(
+            index,
+            node,
+            mail,
+            self.room.clone(),
+            store,
+            audit,
+            self.coordinator_memory.clone(),
+        );
         let Accounts { to_brokers, to_controllers } =
             self.accounts.get().expect("they were read").clone();
         if let Some(account) = to_brokers {

@@ -1,5 +1,6 @@
 //! What a shard counts while it serves. Each shard has its own counters, so they need no lock.
 
+use super::lag::EndHistory;
 use super::symptoms::Watch;
 use flowstone_replicas::traffic::Totals;
 use flowstone_runtime::{busy_nanos, now};
@@ -7,6 +8,7 @@ use flowstone_types::{Instant, Uuid};
 use hdrhistogram::Histogram;
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 /// Quantiles cover the last one to two of these windows. Prometheus scrapes several times within one.
@@ -32,6 +34,8 @@ pub struct ShardMetrics {
     pub verifications_failed: Cell<u64>,
     /// Dynamic broker configs that could not be applied.
     pub metadata_problems: Cell<u64>,
+    /// What earlier scrapes have seen. Only the threads that write scrapes lock it.
+    pub end_history: Arc<Mutex<EndHistory>>,
     /// Recent trouble.
     pub symptoms: RefCell<Watch>,
     /// By listener.
@@ -97,6 +101,7 @@ impl Default for ShardMetrics {
             logins: RefCell::default(),
             verifications_failed: Cell::new(0),
             metadata_problems: Cell::new(0),
+            end_history: Arc::default(),
             symptoms: RefCell::default(),
         }
     }

@@ -3,10 +3,11 @@
 //! Separate since a lag joins two shards, or two brokers: that of the group's coordinator and that of the partition.
 
 use super::ends::Wanted;
+use super::lag::{EndHistory, Unread};
 use super::scrape::Scrape;
 use super::text::Series;
 use flowstone_coordinators::GroupFigures;
-use flowstone_types::NodeId;
+use flowstone_types::{Instant, NodeId, PartitionId};
 use std::sync::Arc;
 
 /// Committed offsets that have series of their own, two for each. With more, only the sums of each topic are served:
@@ -101,6 +102,29 @@ impl Scrape {
         });
     }
 
+    /// Adds this scrape to `history`. Returns the largest lag of each group in each topic, in seconds.
+    pub fn lag_in_time(
+        &self,
+        history: &mut EndHistory,
+        now: Instant,
+    ) -> Vec<(Arc<str>, Arc<str>, u64)> {
+        let (mut unread, mut lags) = (Unread::default(), Vec::new());
+        self.by_group_and_topic(|group, name, all| {
+            let Some(topic) = self.image.topics.named(name).map(|topic| topic.id) else { return };
+            let mut longest = Some(0);
+            for Progress { partition: index, offset, lag } in
+                all.filter(|it| it.lag != Some(0) && it.offset >= 0)
+            {
+                let id = PartitionId { topic, index };
+                unread.add(id, offset, lag.map(|lag| offset + lag));
+                longest = lag.and(longest).map(|it| history.age(id, offset, now).as_secs().max(it));
+            }
+            lags.extend(longest.map(|seconds| (Arc::clone(group), Arc::clone(name), seconds)));
+        });
+        history.note(unread, now);
+        lags
+    }
+
     /// The partitions with committed offsets that other brokers lead.
     pub fn ends_wanted(&self) -> Wanted {
         let mut wanted = Wanted::new();
@@ -127,7 +151,7 @@ impl Scrape {
     /// Calls back for each group and topic with committed offsets.
     fn by_group_and_topic(
         &self,
-        mut call: impl FnMut(&str, &str, &mut dyn Iterator<Item = Progress>),
+        mut call: impl FnMut(&Arc<str>, &Arc<str>, &mut dyn Iterator<Item = Progress>),
     ) {
         let ends = self.readable_ends.get_or_init(|| {
             let mut ends = self.ends_elsewhere.clone();

@@ -11,6 +11,7 @@ pub mod counts;
 pub mod ends;
 mod groups;
 pub mod http;
+mod lag;
 mod partitions;
 mod process;
 mod quorum;
@@ -23,12 +24,13 @@ mod transactions;
 use crate::shard::Shard;
 use flowstone_quorum::Cause;
 use flowstone_quotas::Figures;
-use flowstone_runtime::offload;
+use flowstone_runtime::{now, offload};
 use flowstone_share::AckType;
 use flowstone_transactions::State;
 use flowstone_types::{NodeId, Offset};
 use scrape::{Scrape, metadata_lag_ms};
 use std::rc::Rc;
+use std::sync::Arc;
 use text::{Family, Kind, Series};
 
 /// A row of the table.
@@ -50,8 +52,14 @@ pub async fn exposition(shard: &Rc<Shard>) -> String {
         (scrape, wanted) = offload(look).await;
         scrape.ends_elsewhere = ends::ask(shard, wanted).await;
     }
+    let (history, now) = (Arc::clone(&shard.metrics.end_history), now());
     // The text can be megabytes with 10 000 partitions, so it is not written on a shard.
-    offload(move || render(&scrape)).await
+    offload(move || {
+        scrape.lag_seconds =
+            scrape.lag_in_time(&mut history.lock().expect("a panic ends the process"), now);
+        render(&scrape)
+    })
+    .await
 }
 
 fn render(scrape: &Scrape) -> String {
@@ -425,6 +433,9 @@ metrics! {
         |all, out| out.put(&[], all.shares(|of| of.in_flight));
     Counter "kafka_server_sharepartitionmetrics_acquisitionlocktimeout_total" []
         "Records of share groups whose lock has expired." = |all, out| out.put(&[], all.shares(|of| of.expired));
+    Counter "flowstone_share_delivery_limit_records_total" []
+        "Records that share groups have given up after share.delivery.count.limit deliveries." =
+        |all, out| out.put(&[], all.shares(|of| of.exhausted));
     Counter "kafka_server_sharegroupmetrics_recordacknowledgements_total" [acktype]
         "Records that share consumers have acknowledged." =
         |all, out| AckType::ALL[1..].iter().for_each(|kind| out.put(&[&format!("{kind:?}")], all.shares(|of| of.acknowledged[*kind as usize])));
@@ -436,6 +447,15 @@ metrics! {
     Counter "kafka_server_addpartitionstotxnmanager_verificationfailurerate_total" []
         "Partitions of transactional writes that the transaction coordinator did not verify." =
         |all, out| out.put(&[], all.transactions(|of| of.verifications_failed));
+    Gauge "flowstone_coordinator_memory_bytes" [kind]
+        "Memory for groups with their offsets and share state, and for transactional ids." =
+        |all, out| all.coordinator_memory.iter().for_each(|(kind, usage)| out.put(&[kind], usage.bytes));
+    Gauge "flowstone_coordinator_memory_limit_bytes" [kind]
+        "The limit of that memory. Its largest users are refused from two thirds on." =
+        |all, out| all.coordinator_memory.iter().for_each(|(kind, usage)| out.put(&[kind], usage.bytes_max));
+    Counter "flowstone_coordinator_memory_refusals_total" [kind]
+        "Requests that were refused for lack of that memory." =
+        |all, out| all.coordinator_memory.iter().for_each(|(kind, usage)| out.put(&[kind], usage.refusals));
     Gauge "flowstone_transactional_ids" [state]
         "Transactional ids that this broker coordinates." =
         |all, out| State::ALL.iter().for_each(|state| out.put(&[state.name()], all.transactions(|of| of.by_state[*state as usize])));
@@ -490,6 +510,9 @@ metrics! {
     Gauge "kafka_consumergroup_lag_sum" [consumergroup, topic]
         "Lag of a group, summed over a topic's partitions." =
         |all, out| all.group_sums(out, |group| group.lag);
+    Gauge "flowstone_consumergroup_lag_seconds" [consumergroup, topic]
+        "Time since a scrape of this broker first saw the oldest record that a group has not committed." =
+        |all, out| all.lag_seconds.iter().for_each(|(group, topic, seconds)| out.put(&[group, topic], seconds));
 
     Gauge "flowstone_consumergroup_offsets_left_out" []
         "Committed offsets without a series by partition, because there are too many; the sums by topic include them." =

@@ -16,6 +16,8 @@ pub struct OfShares {
     pub acknowledged: [u64; AckType::ALL.len()],
     /// Records whose lock has expired.
     pub expired: u64,
+    /// Records that were archived at their delivery limit.
+    pub exhausted: u64,
 }
 
 impl OfShares {
@@ -29,6 +31,7 @@ impl OfShares {
             in_flight: in_flight.fold(0, |sum: u64, count| sum.saturating_add(count as u64)),
             acknowledged: shares.acknowledged.each_ref().map(Cell::get),
             expired: shares.expired.get(),
+            exhausted: shares.exhausted.get(),
         }
     }
 }

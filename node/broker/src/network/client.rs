@@ -11,7 +11,7 @@ use flowstone_security::login::state::Login;
 use flowstone_tls::printable;
 use flowstone_types::{Timestamp, Uuid};
 use flowstone_wire::usage::User;
-use flowstone_wire::{RequestHeader, string};
+use flowstone_wire::{Api, RequestHeader, string};
 use std::cell::Cell;
 use std::fmt::Display;
 use std::net::SocketAddr;
@@ -34,6 +34,8 @@ pub struct Client {
     pub met_no_controller: Cell<bool>,
     /// Whether the connection has sent a JoinGroup.
     pub has_joined_group: Cell<bool>,
+    /// Whether the connection has sent a Produce or a TxnOffsetCommit.
+    pub is_producer: bool,
     /// Its quotas.
     pub limits: Limits,
     uses: Uses,
@@ -101,6 +103,7 @@ impl Client {
             identity: Identity::new(address, listener, on_controller_listener),
             met_no_controller: Cell::new(false),
             has_joined_group: Cell::new(false),
+            is_producer: false,
             limits: Limits::default(),
             uses: Uses::default(),
             habit: Cell::default(),
@@ -116,6 +119,7 @@ impl Client {
             self.uses = Uses::default();
         }
         self.version = header.version;
+        self.is_producer |= matches!(header.api, Api::Produce | Api::TxnOffsetCommit);
         self.asked.set((header.api as i16, header.correlation_id));
     }
 
@@ -128,6 +132,11 @@ impl Client {
         } else {
             Sender::OwnClient
         }
+    }
+
+    /// This client, as the owner of the groups and transactional ids that it enlarges.
+    pub fn as_owner(&self) -> flowstone_state_memory::Sender {
+        flowstone_state_memory::Sender::client(&self.principal, self.address)
     }
 
     /// Counts the bytes that it has produced to a topic, or consumed from it.
@@ -192,7 +201,7 @@ impl Client {
 mod tests {
     use super::*;
     use bytes::Bytes;
-    use flowstone_wire::{Api, StrBytes};
+    use flowstone_wire::StrBytes;
 
     fn home_after(touches: impl Iterator<Item = usize>) -> Option<usize> {
         let client = Client::new(([127, 0, 0, 1], 1).into(), "PLAINTEXT", false);

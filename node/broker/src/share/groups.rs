@@ -2,7 +2,7 @@
 
 use super::state_calls::ask_all;
 use super::state_messages::Outcome;
-use crate::coordinator::group_calls::ask_group;
+use crate::coordinator::group_calls::ask_group_as;
 use crate::shard::Shard;
 use flowstone_base::cluster_view::ClusterView;
 use flowstone_base::refusal::Refusal;
@@ -12,6 +12,7 @@ use flowstone_coordinators::{
 };
 use flowstone_metadata::features::SHARE_VERSION;
 use flowstone_share::Operation;
+use flowstone_state_memory::Sender;
 use flowstone_types::{PartitionId, Uuid};
 use flowstone_wire::ErrorCode;
 use std::collections::{BTreeMap, BTreeSet};
@@ -34,8 +35,18 @@ pub async fn ask(
     group: &Text,
     operation: ShareOperation,
 ) -> Result<ShareAnswer, Refusal> {
+    ask_as(shard, Sender::BROKER, group, operation).await
+}
+
+/// The same for an operation that may enlarge the group. The memory counts for `sender`.
+pub async fn ask_as(
+    shard: &Rc<Shard>,
+    sender: Sender,
+    group: &Text,
+    operation: ShareOperation,
+) -> Result<ShareAnswer, Refusal> {
     let request = Request::Share(Box::new(ShareRequest { group: Text::clone(group), operation }));
-    let Answer::Share(result) = ask_group(shard, group, request).await else {
+    let Answer::Share(result) = ask_group_as(shard, sender, group, request).await else {
         unreachable!("the answer of a share group")
     };
     result.map_err(|Failure { error, message }| {

@@ -11,7 +11,7 @@ use flowstone_partition::{Isolation, On, WaitKey};
 use flowstone_replicas::traffic::add;
 use flowstone_replicas::wakes::Wake;
 use flowstone_runtime::{deadline, now, sleep, spawn, wall_clock};
-use flowstone_share::{Holder, Key, NO_OFFSET, Operation, SharePartition, Stored};
+use flowstone_share::{Exhausted, Holder, Key, NO_OFFSET, Operation, SharePartition, Stored};
 use flowstone_types::{Instant, Offset, Timestamp};
 use flowstone_wire::ErrorCode;
 use futures_lite::future::or;
@@ -182,11 +182,27 @@ async fn store(shard: &Rc<Shard>, led: &Led, state_epoch: i32) -> Result<Infalli
             changed.await;
             continue;
         };
+        let exhausted = led.with(SharePartition::take_exhausted)?.flatten();
         let write =
             Operation::Write { state_epoch, leader_epoch: led.leader_epoch.get().0, update };
         while ask(shard, led, &write).await?.is_none() {
             // Consumers would process records whose acknowledgements cannot be confirmed.
             led.blocked_until.set(led.blocked_until.get().max(version));
+        }
+        if let Some(Exhausted { records, first_offset, last_offset }) = exhausted {
+            add(&shard.shares.exhausted, records as u64);
+            shard.shares.exhausted_log.line(|left_out| {
+                warn!(
+                    group = ?flowstone_audit::kept(&led.key.group),
+                    topic = &*led.partition.topic,
+                    partition = led.key.partition.index,
+                    records,
+                    first_offset,
+                    last_offset,
+                    left_out,
+                    "records have reached share.delivery.count.limit, and this share group will not get them again"
+                );
+            });
         }
         led.stored.set(version);
         led.settled.notify_all();

@@ -4,6 +4,7 @@
 //! limits them, and an empty group has none that a reset of its offsets could outdate.
 
 use super::settings::Delivery;
+use flowstone_base::peer_log::PeerLog;
 use flowstone_base::refusal::Refusal;
 use flowstone_replicas::partition::Partition;
 use flowstone_runtime::local::{Notify, Semaphore};
@@ -35,6 +36,10 @@ pub struct Shares {
     pub acknowledged: [Cell<u64>; AckType::ALL.len()],
     /// Records whose lock has expired.
     pub expired: Cell<u64>,
+    /// Records that were archived at their delivery limit.
+    pub exhausted: Cell<u64>,
+    /// Limits the log lines about them.
+    pub exhausted_log: PeerLog,
 }
 
 /// One share partition, for as long as no other broker has led its partition.

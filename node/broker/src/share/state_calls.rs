@@ -1,5 +1,6 @@
 //! Asks share coordinators, on any shard of this broker or on another broker.
 
+use super::peers::StateCall;
 use super::state_messages::Outcome;
 use crate::cluster::auto_create;
 use crate::coordinator::runtime::Coordinators;
@@ -97,7 +98,7 @@ async fn ask_once(shard: &Rc<Shard>, key: &Key, operation: Operation) -> Outcome
     }
     let to = address(&image, leader, &shard.node.config.inter_broker_listener);
     let to = to.ok_or(ErrorCode::CoordinatorNotAvailable)?;
-    shard.cluster.share_coordinators.ask(to, key, operation).await
+    shard.cluster.share_coordinators.send(to, StateCall(key.clone(), operation)).await
 }
 
 /// As [`ask`], for several partitions of a group. The outcomes have the order of the operations.

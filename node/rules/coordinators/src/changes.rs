@@ -1,4 +1,4 @@
-//! Writes that change a consumer group, a streams group or the type of a group, and the answers that wait for them.
+//! Writes that change a modern group or the type of a group, and the answers that wait for them.
 //!
 //! A change counts in memory at once, and is one batch in the log. The shell reports a refusal before its next
 //! input, and one input writes at most one change of a group. So a refused change is always the group's last, and
@@ -8,15 +8,14 @@
 
 use crate::classic::ClassicGroup;
 use crate::cluster::Cluster;
-use crate::consumer::{ConsumerGroup, Draft, Previous};
 use crate::error::{Error, Failure};
 use crate::group::{Group, Kind};
 use crate::groups::{Batching, Effect, Groups, RequestId, turn};
 use crate::members::postpone;
+use crate::modern::{Draft, Format, GroupType, ModernGroup, Previous};
 use crate::records::{self, Record};
 use crate::request::{Answer, Text};
 use crate::writes::{Then, WriteId};
-use crate::{share, streams};
 use alloc::boxed::Box;
 use alloc::vec::Vec;
 use flowstone_types::Now;
@@ -32,14 +31,21 @@ pub(crate) struct Change {
 
 #[derive(Debug)]
 pub(crate) enum Undo {
-    /// The previous values within a consumer group.
-    Values(Previous),
-    /// The previous values within a streams group.
-    Streams(streams::Previous),
-    /// The previous values within a share group.
-    Share(share::Previous),
+    /// The previous values within a modern group.
+    Values(Box<dyn PreviousValues>),
     /// The group of the previous type.
     Kind(Kind),
+}
+
+/// [`Previous`] for any type of group.
+pub(crate) trait PreviousValues: core::fmt::Debug {
+    fn undo(self: Box<Self>, kind: &mut Kind);
+}
+
+impl<T: GroupType> PreviousValues for Previous<T> {
+    fn undo(self: Box<Self>, kind: &mut Kind) {
+        self.restore(T::of(kind).expect("a refusal comes before the next change"));
+    }
 }
 
 /// The time, the cluster, and the list for effects.
@@ -50,22 +56,22 @@ pub(crate) struct Step<'a> {
 }
 
 impl Groups {
-    /// Lets `act` change the consumer group `id`, and writes the change. An error leaves the group as it was. If
+    /// Lets `act` change the modern group `id`, and writes the change. An error leaves the group as it was. If
     /// only classic members remain, the group becomes a classic group.
-    pub(crate) fn change_consumer_group<T, E>(
+    pub(crate) fn change<T: Format, R, E>(
         &mut self,
         id: &Text,
         step: &mut Step<'_>,
-        act: impl FnOnce(&mut Draft<'_>) -> Result<T, E>,
-    ) -> Result<T, E> {
-        let Some(Group { kind: Kind::Consumer(group), .. }) = self.by_id.get_mut(id) else {
-            unreachable!("the caller found a consumer group")
-        };
-        let mut draft = Draft::new(group, &self.config.consumer, step.cluster, step.now);
+        act: impl FnOnce(&mut Draft<'_, T>) -> Result<R, E>,
+    ) -> Result<R, E> {
+        let footprint = self.footprint(id);
+        let group = self.by_id.get_mut(id).and_then(|group| T::of(&mut group.kind));
+        let group = group.expect("the caller found a group of this type");
+        let mut draft = Draft::new(group, &self.config, footprint, step);
         let result = act(&mut draft);
         if result.is_err() {
             draft.discard();
-        } else if let Some((classic, must_rebalance)) = draft.downgraded(&self.config) {
+        } else if let Some((classic, must_rebalance)) = T::downgraded(&draft, &self.config) {
             draft.discard();
             let record = records::group(&classic, |_, member| member.assignment.clone());
             self.replace_kind(id, Kind::Classic(Box::new(classic)), [record].into(), step);
@@ -75,28 +81,38 @@ impl Groups {
         } else {
             let (records, previous) = draft.finish();
             if !records.is_empty() {
-                self.write_change(id, records, Undo::Values(previous), step);
+                self.write_change(id, records, Undo::Values(Box::new(previous)), step);
             }
         }
         self.reschedule(id);
         result
     }
 
-    /// The same for a consumer group that does not exist yet. It takes over the members of a classic group.
-    pub(crate) fn create_consumer_group<T>(
+    /// The same for a change that cannot fail.
+    pub(crate) fn update<T: Format>(
         &mut self,
         id: &Text,
         step: &mut Step<'_>,
-        act: impl FnOnce(&mut Draft<'_>) -> Result<T, Failure>,
-    ) -> Result<T, Failure> {
-        let mut group = ConsumerGroup::new(id.clone());
-        let mut draft = Draft::new(&mut group, &self.config.consumer, step.cluster, step.now);
-        if let Some(Group { kind: Kind::Classic(classic), .. }) = self.by_id.get(id) {
-            draft.upgrade(classic)?;
-        }
-        let result = act(&mut draft)?;
+        act: impl FnOnce(&mut Draft<'_, T>),
+    ) {
+        let Ok(()) = self.change(id, step, |draft| {
+            act(draft);
+            Ok::<_, core::convert::Infallible>(())
+        });
+    }
+
+    /// The same for a group that does not exist yet. `act` also gets the group of another type that it replaces.
+    pub(crate) fn create<T: Format, R>(
+        &mut self,
+        id: &Text,
+        step: &mut Step<'_>,
+        act: impl FnOnce(&mut Draft<'_, T>, Option<&Kind>) -> Result<R, Failure>,
+    ) -> Result<R, Failure> {
+        let mut group = Box::new(ModernGroup::new(id.clone()));
+        let mut draft = Draft::new(&mut group, &self.config, self.footprint(id), step);
+        let result = act(&mut draft, self.kind(id))?;
         let (records, _) = draft.finish();
-        self.replace_kind(id, Kind::Consumer(Box::new(group)), records, step);
+        self.replace_kind(id, T::into_kind(group), records, step);
         Ok(result)
     }
 
@@ -116,13 +132,7 @@ impl Groups {
         self.reschedule(id);
     }
 
-    pub(crate) fn write_change(
-        &mut self,
-        id: &Text,
-        records: Vec<Record>,
-        undo: Undo,
-        step: &mut Step<'_>,
-    ) {
+    fn write_change(&mut self, id: &Text, records: Vec<Record>, undo: Undo, step: &mut Step<'_>) {
         let group = self.by_id.get_mut(id).expect("the caller changed it");
         let change = Change { group: id.clone(), after: group.last_write, undo };
         let turn = &mut turn(&self.config, &mut self.writes, step.now, step.effects);
@@ -184,12 +194,7 @@ impl Groups {
         let Some(group) = self.by_id.get_mut(&change.group) else { return };
         group.last_write = change.after;
         match (change.undo, &mut group.kind) {
-            (Undo::Values(previous), Kind::Consumer(consumer)) => consumer.restore(previous),
-            (Undo::Streams(previous), Kind::Streams(streams)) => streams.restore(previous),
-            (Undo::Share(previous), Kind::Share(share)) => share.restore(previous),
-            (Undo::Values(_) | Undo::Streams(_) | Undo::Share(_), _) => {
-                unreachable!("a refusal comes before the next change")
-            }
+            (Undo::Values(previous), kind) => previous.undo(kind),
             (Undo::Kind(previous), kind) => {
                 if let Kind::Classic(mut undone) = core::mem::replace(kind, previous) {
                     undone.answer_all_waiting(error, effects);

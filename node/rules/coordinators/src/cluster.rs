@@ -27,6 +27,11 @@ pub trait Cluster {
     /// The racks of a partition's replicas, in any order.
     fn racks(&self, partition: PartitionId) -> Vec<&str>;
 
+    /// The [`topic_hash`](crate::topic_hash) of a topic that exists. That reads all its partitions, so the shell keeps the result.
+    fn topic_hash(&self, name: &str) -> Option<u64> {
+        Some(crate::topic_hash(name, self.topic(name)?, self))
+    }
+
     /// A metadata offset since which no topic was created, deleted or given more partitions, and no ACL changed.
     fn topics_version(&self) -> i64;
 

@@ -2,7 +2,7 @@
 
 use crate::classic::State;
 use crate::config::{
-    Config, GROUPS_MAX, OFFSET_METADATA_UNITS_MAX, OFFSETS_PER_GROUP_MAX, PENDING_OFFSETS_MAX,
+    Config, OFFSET_METADATA_UNITS_MAX, OFFSETS_PER_GROUP_MAX, PENDING_OFFSETS_MAX,
 };
 use crate::error::Error;
 use crate::group::{Group, Kind};
@@ -32,12 +32,10 @@ impl Groups {
     ) {
         let key = commit.group.clone();
         let new = !self.by_id.contains_key(&key);
-        let room = self.by_id.len() < GROUPS_MAX;
         let allowed = match self.kind(&key) {
             Some(kind) => kind.may_commit(&commit, transaction.is_some()),
             // A group without members is created by its first offset.
-            None if commit.generation < 0 && room => Ok(()),
-            None if commit.generation < 0 => Err(Error::CoordinatorNotAvailable),
+            None if commit.generation < 0 => Ok(()),
             None if commit.knows_epochs(transaction.is_some()) => Err(Error::GroupIdNotFound),
             None => Err(Error::IllegalGeneration),
         };
@@ -46,6 +44,22 @@ impl Groups {
             effects.push(Effect::Answer { id, answer });
             return;
         }
+        let growth = |offsets: &Offsets, topic: &CommitTopic, one: &Commit| {
+            let metadata = one.metadata.as_ref().map_or(0, String::len);
+            offsets.growth(
+                &topic.name,
+                one.partition,
+                metadata,
+                transaction.map(|(producer, _)| producer),
+            )
+        };
+        let none = Offsets::default();
+        let offsets = self.by_id.get(&key).map_or(&none, |group| &group.offsets);
+        let more = commit.topics.iter().map(|topic| {
+            let partitions = topic.partitions.iter().map(|one| growth(offsets, topic, one));
+            offsets.topic_growth(&topic.name) + partitions.sum::<usize>()
+        });
+        let may_grow = self.may_grow(&key, more.sum(), effects);
         let group = self.by_id.entry(key.clone()).or_insert_with(|| Group::new(&key, now.wall));
         // Like a heartbeat, a commit shows that the member is alive.
         if let (Kind::Classic(classic), None) = (&mut group.kind, transaction)
@@ -66,7 +80,9 @@ impl Groups {
                 };
                 let full = (!known && group.offsets.len() >= OFFSETS_PER_GROUP_MAX)
                     || transaction.is_some_and(is_crowded);
-                let error = problem_of(topic, one, full, &self.config);
+                let lacks_memory = !may_grow && growth(&group.offsets, topic, one) > 0;
+                let error = problem_of(topic, one, full, &self.config)
+                    .or(lacks_memory.then_some(Error::CoordinatorNotAvailable));
                 partitions.push(PartitionResult { partition: one.partition, error });
                 if error.is_some() {
                     continue;
@@ -125,15 +141,25 @@ impl Groups {
             effects.push(Effect::Answer { id, answer: Answer::Fetch(Err(error)) });
             return;
         }
-        // As in Kafka 4, such a fetch waits for the writes in progress, so that it gets no outdated offset. Only
+        // As in Kafka 4, such a fetch waits for the writes of its offsets, so that it gets no outdated offset. Only
         // open transactions cause UNSTABLE_OFFSET_COMMIT (KIP-447).
-        let waits = (fetch.require_stable && !self.is_stalled) || self.may_be_outdated(&fetch);
+        let waits = (fetch.require_stable && !self.is_stalled && self.may_change(&fetch))
+            || self.may_be_outdated(&fetch);
         if let Some(newest) = self.writes.newest().filter(|_| waits) {
             self.stable_fetches.push_back((newest, id, fetch));
         } else {
             let answer = Answer::Fetch(Ok(self.fetched(&fetch)));
             effects.push(Effect::Answer { id, answer });
         }
+    }
+
+    fn may_change(&self, fetch: &OffsetFetch) -> bool {
+        self.by_id.get(&fetch.group).is_some_and(|Group { offsets, .. }| match &fetch.topics {
+            None => offsets.any_may_change(),
+            Some(topics) => topics.iter().any(|topic| {
+                topic.partitions.iter().any(|at| offsets.may_change(&topic.name, *at))
+            }),
+        })
     }
 
     /// Whether the coordinator before this one may have acknowledged a newer offset than the durable one. This one knows that
@@ -170,7 +196,7 @@ impl Groups {
         // The oldest give up first.
         if let Some(place) = self.stable_fetches.iter().position(|(_, other, _)| *other == id) {
             let (_, id, fetch) = self.stable_fetches.remove(place).expect("it was found there");
-            let answer = Request::Fetch(fetch).refused(Error::NotCoordinator);
+            let answer = Request::Fetch(fetch).refused(Error::FETCH_LATER);
             effects.push(Effect::Answer { id, answer });
         }
     }

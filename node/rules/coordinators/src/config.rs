@@ -3,6 +3,7 @@
 use crate::assignors::Assignor;
 use alloc::vec::Vec;
 use core::time::Duration;
+use flowstone_state_memory::StateMemory;
 
 /// The configuration keys of the coordinator. The config table has already checked the values.
 #[derive(Clone, Debug)]
@@ -23,6 +24,8 @@ pub struct Config {
     pub cleanup_interval_ms: i64,
     /// The keys of consumer groups.
     pub consumer: ConsumerConfig,
+    /// The node's memory for groups.
+    pub memory: StateMemory,
 }
 
 /// The keys `group.consumer.*`.
@@ -99,6 +102,7 @@ impl Default for Config {
             offsets_retention_ms: 7 * 24 * 60 * 60 * 1_000,
             cleanup_interval_ms: 600_000,
             consumer: ConsumerConfig::default(),
+            memory: StateMemory::default(),
         }
     }
 }
@@ -129,8 +133,6 @@ pub const GROUP_ID_BYTES_MAX: usize = i16::MAX as usize;
 /// Longest text of a member. A group's record stores each with a 16-bit length. The member id is one of these
 /// texts and 37 more bytes.
 pub const MEMBER_TEXT_BYTES_MAX: usize = i16::MAX as usize - 37;
-/// Maximum number of groups in one partition: 50 MB, at about 500 bytes for a group without members.
-pub const GROUPS_MAX: usize = 100_000;
 /// Maximum number of members of one group, and also of member ids that were given out and not used yet. Kafka's
 /// `group.max.size` has no limit. A rebalance with this many members already sends 10 000 subscriptions to the
 /// leader.
@@ -143,8 +145,6 @@ pub const JOIN_BYTES_MAX: usize = 1_000_000;
 /// Maximum memory for the members of one group. The leader gets all of it in one response, and the part for the
 /// chosen protocol must fit into a record. Real groups need far less.
 pub const GROUP_BYTES_MAX: usize = 64 << 20;
-/// Maximum memory for the members of all groups in one partition.
-pub const MEMBER_BYTES_MAX: usize = 256 << 20;
 /// Maximum number of offsets in one group. The API accepts only partitions that exist.
 pub const OFFSETS_PER_GROUP_MAX: usize = 500_000;
 /// Maximum number of open transactions with an offset of one group for one partition. A partition has one
@@ -162,10 +162,5 @@ pub const STEP_LOOKS_MAX: usize = 10_000;
 /// How long a new member may wait for its first answer. It has no id for heartbeats yet, so a client that has
 /// gone away would not be noticed otherwise (KIP-394).
 pub const NEW_MEMBER_JOIN_TIMEOUT_MS: i32 = 5 * 60 * 1_000;
-/// The heartbeat interval of a consumer group during a rebalance. A partition that one member has revoked then has
-/// its new owner within this time.
-pub const REBALANCE_HEARTBEAT_MS: i32 = 100;
-/// How long after a change all members of a consumer group keep that interval.
-pub const REBALANCE_QUIET: Duration = Duration::from_secs(3);
 /// Maximum size of the tombstones of members that time out together: a quarter of a batch. The others follow at once.
 pub const REMOVAL_BYTES_MAX: usize = 256 << 10;

@@ -67,6 +67,12 @@ pub enum Error {
     StreamsInvalidTopology,
 }
 
+impl Error {
+    /// Makes every client repeat its OffsetFetch. After NOT_COORDINATOR or COORDINATOR_NOT_AVAILABLE, librdkafka does not, and
+    /// leaves the partition unread.
+    pub const FETCH_LATER: Self = Self::CoordinatorLoadInProgress;
+}
+
 /// An error with a message, for responses that have room for one.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Failure {
@@ -97,7 +103,7 @@ pub(crate) fn group_too_large() -> Failure {
 }
 
 pub(crate) fn coordinator_full() -> Failure {
-    let message = "The coordinator of this group has reached its limit of groups or of memory.";
+    let message = "The coordinator has no more memory for this group (flowstone.memory.bytes).";
     Failure::new(Error::CoordinatorNotAvailable, message)
 }
 

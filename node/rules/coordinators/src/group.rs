@@ -13,6 +13,7 @@ use crate::streams::StreamsGroup;
 use crate::writes::WriteId;
 use alloc::boxed::Box;
 use alloc::vec::Vec;
+use flowstone_state_memory::Charge;
 use flowstone_types::{Instant, Timestamp};
 
 #[derive(Debug)]
@@ -21,8 +22,8 @@ pub(crate) struct Group {
     pub offsets: Offsets,
     /// The last write that changed the group's type, a consumer group or a streams group. Answers to members wait for it.
     pub last_write: WriteId,
-    /// The bytes of the members that the coordinator's total includes.
-    pub bytes_counted: usize,
+    /// The group's part of the node's memory.
+    pub charge: Charge,
 }
 
 #[derive(Debug)]
@@ -41,7 +42,7 @@ impl Group {
             kind: Kind::simple(id, now),
             offsets: Offsets::default(),
             last_write: WriteId::LOADED,
-            bytes_counted: 0,
+            charge: Charge::default(),
         }
     }
 
@@ -82,7 +83,7 @@ impl Kind {
             Self::Classic(group) => group.roster.len(),
             Self::Consumer(group) => group.members().len(),
             Self::Streams(group) => group.members().len(),
-            Self::Share(group) => group.member_count(),
+            Self::Share(group) => group.members().len(),
         }
     }
 
@@ -94,10 +95,10 @@ impl Kind {
         }
     }
 
-    /// The memory for data of clients.
+    /// The memory for the group, without its offsets.
     pub fn bytes(&self) -> usize {
         match self {
-            Self::Classic(group) => group.roster.bytes(),
+            Self::Classic(group) => group.bytes(),
             Self::Consumer(group) => group.bytes(),
             Self::Streams(group) => group.bytes(),
             Self::Share(group) => group.bytes(),

@@ -5,6 +5,7 @@ use crate::classic::ClassicGroup;
 use crate::cleanup::Cleanup;
 use crate::cluster::Cluster;
 use crate::config::{Config, GROUP_ID_BYTES_MAX};
+use crate::consumer::{Assignment, AssignmentJob};
 use crate::error::{Error, Refusal};
 use crate::group::{Group, Kind};
 use crate::offsets::OffsetKey;
@@ -15,6 +16,7 @@ use alloc::boxed::Box;
 use alloc::collections::{BTreeMap, BTreeSet, VecDeque};
 use alloc::vec::Vec;
 use core::time::Duration;
+use flowstone_state_memory::Sender;
 use flowstone_types::{Instant, Now, ProducerId};
 
 /// Identifies a request, so that the shell can answer it.
@@ -30,7 +32,11 @@ pub enum Input {
         id: RequestId,
         /// The request.
         request: Request,
+        /// Whose memory it is if the request enlarges a group.
+        sender: Sender,
     },
+    /// The result of [`Effect::Assign`].
+    Assigned(Assignment),
     /// All writes up to this one are durable, except refused ones.
     Durable {
         /// The newest of these writes.
@@ -82,6 +88,13 @@ pub enum Effect {
         /// The answer.
         answer: Answer,
     },
+    /// Compute this large assignment beside the shard, and report it as [`Input::Assigned`].
+    Assign(AssignmentJob),
+    /// Log that a group was not allowed to grow.
+    OutOfMemory {
+        /// The group.
+        group: Text,
+    },
 }
 
 /// How the records of a write form batches.
@@ -110,8 +123,8 @@ pub struct Groups {
     wakes: BTreeSet<(Instant, Text)>,
     /// The entry of each group in `wakes`.
     woken_at: BTreeMap<Text, Instant>,
-    /// The memory for all members of all groups.
-    pub(crate) member_bytes: usize,
+    /// The sender of the request that is being handled.
+    pub(crate) sender: Sender,
     pub(crate) writes: Writes,
     /// Fetches that wait for writes that were in progress when they came, oldest first.
     pub(crate) stable_fetches: VecDeque<(WriteId, RequestId, OffsetFetch)>,
@@ -171,7 +184,7 @@ impl Groups {
             by_id,
             wakes: BTreeSet::new(),
             woken_at: BTreeMap::new(),
-            member_bytes: 0,
+            sender: Sender::BROKER,
             writes,
             held: BTreeMap::new(),
             stable_fetches: VecDeque::new(),
@@ -209,8 +222,13 @@ impl Groups {
         let clock = now.clock;
         let now = self.running(now);
         match input {
-            Input::Request { id, request } => {
+            Input::Request { id, request, sender } => {
+                self.sender = sender;
                 self.request(id, request, &mut Step { now, cluster, effects });
+                self.sender = Sender::BROKER;
+            }
+            Input::Assigned(assignment) => {
+                self.assigned(assignment, &mut Step { now, cluster, effects });
             }
             Input::Durable { through } => self.durable(now, through, effects),
             Input::Refused { write, refusal } => self.refused(now, write, refusal, effects),
@@ -362,7 +380,6 @@ impl Groups {
     /// Removes a group.
     pub(crate) fn forget(&mut self, key: &Text) -> Option<Group> {
         let group = self.by_id.remove(key)?;
-        self.member_bytes -= group.bytes_counted;
         self.reschedule(key);
         Some(group)
     }
@@ -376,13 +393,8 @@ impl Groups {
 
     /// Updates the timeout and the memory that are stored for `key` outside of the group.
     pub(crate) fn reschedule(&mut self, key: &Text) {
-        let mut wake = Instant::NEVER;
-        if let Some(group) = self.by_id.get_mut(key) {
-            wake = group.kind.wake();
-            self.member_bytes -= group.bytes_counted;
-            group.bytes_counted = group.kind.bytes();
-            self.member_bytes += group.bytes_counted;
-        }
+        self.recount(key);
+        let wake = self.kind(key).map_or(Instant::NEVER, Kind::wake);
         let before = self.woken_at.get(key).copied();
         if before == Some(wake) || (before.is_none() && wake == Instant::NEVER) {
             return; // This is so after nearly every heartbeat.

@@ -13,7 +13,8 @@
 //! | `groups`, `membership` | pass an input to its group |
 //! | `group` | a group of any type: its offsets, and a variant for each protocol |
 //! | `classic`, `consumer`, `streams`, `share` | one type of group each |
-//! | `members`, `tallies` | what consumer groups and streams groups share |
+//! | `modern`, `members`, `tallies` | what consumer, streams and share groups have in common |
+//! | `memory` | whether a group may grow |
 //! | `assignors` | which member of a consumer group is to get which partitions |
 //! | `commit`, `offsets`, `pending`, `cleanup` | offsets: commits, transactions, expiry |
 //! | `changes`, `settle` | the outcome of a write |
@@ -39,6 +40,8 @@ mod groups;
 mod load;
 mod members;
 mod membership;
+mod memory;
+mod modern;
 mod offsets;
 mod partition;
 mod pending;
@@ -55,18 +58,17 @@ pub use assignors::{Assigned, Assignor, Subscriber};
 pub use cluster::{Cluster, GroupConfig, Topic};
 pub use config::{
     CLEANUP_RECORDS_MAX, Config, ConsumerConfig, GROUP_BYTES_MAX, GROUP_ID_BYTES_MAX,
-    GROUP_MEMBERS_MAX, GROUPS_MAX, JOIN_BYTES_MAX, MEMBER_BYTES_MAX, MEMBER_TEXT_BYTES_MAX,
-    Migration, NEW_MEMBER_JOIN_TIMEOUT_MS, OFFSET_METADATA_UNITS_MAX, OFFSETS_PER_GROUP_MAX,
-    PENDING_OFFSETS_MAX, PROTOCOLS_MAX, REBALANCE_HEARTBEAT_MS, REBALANCE_QUIET, REMOVAL_BYTES_MAX,
-    STEP_LOOKS_MAX,
+    GROUP_MEMBERS_MAX, JOIN_BYTES_MAX, MEMBER_TEXT_BYTES_MAX, Migration,
+    NEW_MEMBER_JOIN_TIMEOUT_MS, OFFSET_METADATA_UNITS_MAX, OFFSETS_PER_GROUP_MAX,
+    PENDING_OFFSETS_MAX, PROTOCOLS_MAX, REMOVAL_BYTES_MAX, STEP_LOOKS_MAX,
 };
 pub use consumer::{
-    Beat, ConsumerGroupCurrentMemberAssignmentValue, ConsumerGroupMemberMetadataValue,
-    ConsumerGroupMetadataValue, ConsumerGroupRegularExpressionValue,
-    ConsumerGroupTargetAssignmentMemberValue, ConsumerGroupTargetAssignmentMetadataValue,
-    ConsumerHeartbeat, DescribedConsumer, DescribedConsumerGroup, DescribedTopic, EntryKey,
-    JOIN_EPOCH, LEAVE_EPOCH, PATTERN_BYTES_MAX, Pattern, ResolvedRegex, STATIC_LEAVE_EPOCH,
-    TopicPartitions,
+    Assignment, AssignmentJob, Beat, ConsumerGroupCurrentMemberAssignmentValue,
+    ConsumerGroupMemberMetadataValue, ConsumerGroupMetadataValue,
+    ConsumerGroupRegularExpressionValue, ConsumerGroupTargetAssignmentMemberValue,
+    ConsumerGroupTargetAssignmentMetadataValue, ConsumerHeartbeat, DescribedConsumer,
+    DescribedConsumerGroup, DescribedTopic, EntryKey, JOIN_EPOCH, LEAVE_EPOCH, PATTERN_BYTES_MAX,
+    Pattern, ResolvedRegex, STATIC_LEAVE_EPOCH, TopicPartitions, topic_hash,
 };
 pub use error::{Error, Failure, Refusal, wire_code};
 pub use figures::GroupFigures;

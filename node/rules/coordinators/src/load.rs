@@ -5,9 +5,10 @@
 
 use crate::classic::{ClassicGroup, Member, State, Waiting};
 use crate::config::{Config, millis};
-use crate::consumer::{ConsumerGroup, Key};
+use crate::consumer::Consumer;
 use crate::group::{Group, Kind};
 use crate::groups::{Effect, Groups};
+use crate::modern::{Format, Key, ModernGroup};
 use crate::offsets::{Committed, OffsetKey};
 use crate::pending::{Entry, Marker};
 use crate::records::{
@@ -15,8 +16,8 @@ use crate::records::{
     OffsetCommitKey, OffsetCommitValue, Record,
 };
 use crate::request::{Protocol, Text};
-use crate::share::{self, ShareGroup};
-use crate::streams::{self, StreamsGroup};
+use crate::share::Share;
+use crate::streams::Streams;
 use crate::writes::{Then, WriteId, Writes};
 use alloc::boxed::Box;
 use alloc::collections::{BTreeMap, BTreeSet};
@@ -104,25 +105,12 @@ impl Loading {
                 }
             }
             _ => {
-                if let Some(read) = Key::read(kind, body) {
-                    let (id, entry) = read?;
-                    self.replay_consumer(&id, &entry, value)?;
-                    self.found_tombstone(&id, key, value);
-                    return Ok(Replayed::Applied);
+                let is_known = self.replay_modern::<Consumer>(key, value)?
+                    || self.replay_modern::<Streams>(key, value)?
+                    || self.replay_modern::<Share>(key, value)?;
+                if !is_known {
+                    return Ok(Replayed::Skipped { kind });
                 }
-                if let Some(read) = streams::Key::read(kind, body) {
-                    let (id, entry) = read?;
-                    self.replay_streams(&id, &entry, value)?;
-                    self.found_tombstone(&id, key, value);
-                    return Ok(Replayed::Applied);
-                }
-                if let Some(read) = share::Key::read(kind, body) {
-                    let (id, entry) = read?;
-                    self.replay_share(&id, &entry, value)?;
-                    self.found_tombstone(&id, key, value);
-                    return Ok(Replayed::Applied);
-                }
-                return Ok(Replayed::Skipped { kind });
             }
         }
         Ok(Replayed::Applied)
@@ -196,6 +184,7 @@ impl Loading {
                 }
             });
         }
+        groups.config.memory.keep_headroom();
         groups
     }
 
@@ -231,52 +220,29 @@ impl Loading {
         }
     }
 
-    fn replay_consumer(
+    /// Returns false if the record belongs to another type of group.
+    fn replay_modern<T: Format>(
         &mut self,
-        id: &Text,
-        key: &Key,
+        raw_key: &[u8],
         value: Option<&[u8]>,
-    ) -> Result<(), ReplayError> {
-        let is_consumer =
-            matches!(self.groups.get(id), Some(Group { kind: Kind::Consumer(_), .. }));
-        match (key, value) {
+    ) -> Result<bool, ReplayError> {
+        let (kind, body) = numbered(raw_key)?;
+        let Some((id, key)) = T::TYPES.read(kind, body).transpose()? else { return Ok(false) };
+        let exists = self.groups.get_mut(&id).is_some_and(|group| T::of(&mut group.kind).is_some());
+        match (&key, value) {
             // Compaction has removed the records that this tombstone ends.
-            (_, None) if !is_consumer => return Ok(()),
-            (Key::Group, None) => {
-                self.replay_group_end(id);
-                return Ok(());
+            (_, None) if !exists => {}
+            (Key::Group, None) => self.replay_group_end(&id),
+            _ => {
+                let group = self.changed_group(&id);
+                if !exists {
+                    group.kind = T::into_kind(Box::new(ModernGroup::new(id.clone())));
+                }
+                T::of(&mut group.kind).expect("it has this type now").replay(&key, value)?;
             }
-            _ => {}
         }
-        let group = self.changed_group(id);
-        if !is_consumer {
-            group.kind = Kind::Consumer(Box::new(ConsumerGroup::new(id.clone())));
-        }
-        let Kind::Consumer(group) = &mut group.kind else { unreachable!("just set") };
-        group.replay(key, value)
-    }
-
-    fn replay_streams(
-        &mut self,
-        id: &Text,
-        key: &streams::Key,
-        value: Option<&[u8]>,
-    ) -> Result<(), ReplayError> {
-        let is_streams = matches!(self.groups.get(id), Some(Group { kind: Kind::Streams(_), .. }));
-        match (key, value) {
-            (_, None) if !is_streams => return Ok(()),
-            (streams::Key::Group, None) => {
-                self.replay_group_end(id);
-                return Ok(());
-            }
-            _ => {}
-        }
-        let group = self.changed_group(id);
-        if !is_streams {
-            group.kind = Kind::Streams(Box::new(StreamsGroup::new(id.clone())));
-        }
-        let Kind::Streams(group) = &mut group.kind else { unreachable!("just set") };
-        group.replay(key, value)
+        self.found_tombstone(&id, raw_key, value);
+        Ok(true)
     }
 
     /// The group that the next record changes. Answers to its members wait until that record is committed.
@@ -286,29 +252,6 @@ impl Loading {
         let group = self.group(id);
         group.last_write = last_write;
         group
-    }
-
-    fn replay_share(
-        &mut self,
-        id: &Text,
-        key: &share::Key,
-        value: Option<&[u8]>,
-    ) -> Result<(), ReplayError> {
-        let is_share = matches!(self.groups.get(id), Some(Group { kind: Kind::Share(_), .. }));
-        match (key, value) {
-            (_, None) if !is_share => return Ok(()),
-            (share::Key::Group, None) => {
-                self.replay_group_end(id);
-                return Ok(());
-            }
-            _ => {}
-        }
-        let group = self.changed_group(id);
-        if !is_share {
-            group.kind = Kind::Share(Box::new(ShareGroup::new(id.clone())));
-        }
-        let Kind::Share(group) = &mut group.kind else { unreachable!("just set") };
-        group.replay(key, value)
     }
 
     /// Notes that the log has a tombstone that was missing so far. They are written together, so the last one counts
@@ -363,7 +306,7 @@ fn classic_group(id: &Text, value: GroupMetadataValue) -> Result<ClassicGroup, R
             group.leader = group.roster.iter().next().map(|(id, _)| id.clone());
         }
     }
-    group.subscribed = group.find_subscribed();
+    group.note_generation();
     Ok(group)
 }
 

@@ -3,7 +3,7 @@
 //! `M` is what a member has said about itself. `P` is what is assigned: a partition in a consumer group, and a task in a
 //! streams group. The comments here call both partitions.
 
-use crate::config::{REBALANCE_HEARTBEAT_MS, REBALANCE_QUIET, REMOVAL_BYTES_MAX, millis};
+use crate::config::{REMOVAL_BYTES_MAX, millis};
 use crate::consumer::{JOIN_EPOCH, STATIC_LEAVE_EPOCH};
 use crate::error::{Error, Failure};
 use crate::request::{CommitTopic, OffsetCommit, OffsetFetch, Text};
@@ -62,17 +62,6 @@ impl Epochs {
         (0..i64::from(interval_ms)).contains(&now.wall.0.saturating_sub(self.assigned_at.0))
     }
 
-    /// A member learns of a change only from the answer to a heartbeat. So the interval is short while the member
-    /// `is_behind`, and after each change of the group, since one change often follows another.
-    pub fn interval_ms(&self, usual_ms: i32, is_behind: bool, members: usize, now: Now) -> i32 {
-        if is_behind || self.changed.is_some_and(|at| now.clock.since(at.clock) < REBALANCE_QUIET) {
-            // A millisecond for each member limits a group to 1 000 heartbeats a second.
-            REBALANCE_HEARTBEAT_MS.max(members as i32).min(usual_ms)
-        } else {
-            usual_ms
-        }
-    }
-
     /// Kafka's name of the state of a group with these members.
     pub fn state<M, P: Ord>(&self, members: &Members<M, P>) -> &'static str {
         if members.is_empty() {
@@ -89,12 +78,30 @@ impl Epochs {
 
 /// What a member has said about itself.
 pub(crate) trait Profile {
+    /// The memory for these data, without the subscribed topics.
+    fn bytes(&self) -> usize;
+
     /// How long the member may take to revoke partitions.
     fn rebalance_timeout_ms(&self) -> i32;
 
+    /// `group.instance.id`.
+    fn instance(&self) -> Option<&str> {
+        None
+    }
+
+    /// The subscribed regular expression.
+    fn regex(&self) -> Option<&Text> {
+        None
+    }
+
+    /// Only a member of the classic protocol chooses its session timeout.
+    fn classic_session_timeout_ms(&self) -> Option<i32> {
+        None
+    }
+
     /// Whether the member uses the classic protocol.
     fn is_classic(&self) -> bool {
-        false
+        self.classic_session_timeout_ms().is_some()
     }
 }
 
@@ -111,6 +118,8 @@ pub(crate) struct Member<M, P> {
     pub session_ends: Instant,
     /// By when the member must revoke its partitions. A classic member must send JoinGroup or SyncGroup by then.
     pub step_ends: Instant,
+    /// Whether the member has reported its assignment to this coordinator.
+    pub has_acknowledged: bool,
 }
 
 impl<M: Default, P> Default for Member<M, P> {
@@ -121,6 +130,7 @@ impl<M: Default, P> Default for Member<M, P> {
             target: None,
             session_ends: Instant::NEVER,
             step_ends: Instant::NEVER,
+            has_acknowledged: false,
         }
     }
 }
@@ -128,12 +138,6 @@ impl<M: Default, P> Default for Member<M, P> {
 impl<M, P: Ord> Member<M, P> {
     pub fn is_reconciled_to(&self, assignment_epoch: i32) -> bool {
         self.current.progress == Progress::Stable && self.current.epoch == assignment_epoch
-    }
-
-    /// The memory for the member's partitions. An owned partition is also in the group's count of owners.
-    pub fn partition_bytes(&self) -> usize {
-        let owned = self.current.assigned.len() + self.current.revoking.len();
-        (2 * owned + self.target.as_deref().map_or(0, BTreeSet::len)) * size_of::<P>()
     }
 
     pub fn deadline(&self) -> Instant {
@@ -153,7 +157,8 @@ impl<M: Profile + Clone, P: Ord + Clone> Member<M, P> {
     /// Restarts the session timeout. A member that was loaded while it revoked partitions gets its rebalance timeout
     /// anew.
     pub fn hear(&mut self, session_timeout_ms: i32, now: Instant) {
-        self.session_ends = now.after(millis(session_timeout_ms));
+        let own = self.metadata.classic_session_timeout_ms();
+        self.session_ends = now.after(millis(own.unwrap_or(session_timeout_ms)));
         if !self.is_classic()
             && self.current.progress == Progress::Unrevoked
             && self.step_ends == Instant::NEVER
@@ -183,9 +188,20 @@ impl<M: Profile + Clone, P: Ord + Clone> Member<M, P> {
         Self { current: Arc::new(current), step_ends: Instant::NEVER, ..self.clone() }
     }
 
-    /// Whether the member's next step cannot be taken yet, or is not needed.
-    pub fn is_at_rest(&self, report: Report<'_, P>, target_epoch: i32) -> bool {
-        self.is_reconciled_to(target_epoch) || report.may_own_one_of(&self.current.revoking)
+    /// Whether the member's next step is not needed, or must wait until the member or another one has revoked partitions.
+    pub fn is_at_rest(
+        &self,
+        report: Report<'_, P>,
+        target_epoch: i32,
+        is_taken: impl Fn(&P) -> bool,
+    ) -> bool {
+        let current = &*self.current;
+        if current.progress == Progress::Unreleased && current.epoch == target_epoch {
+            let mut awaited =
+                self.target().filter(|it| !current.assigned.contains_key(it)).peekable();
+            return awaited.peek().is_some() && awaited.all(is_taken);
+        }
+        self.is_reconciled_to(target_epoch) || report.may_own_one_of(&current.revoking)
     }
 
     /// The member after its next step, or `None` if nothing changes. It first revokes the partitions that its target
@@ -293,11 +309,12 @@ impl<P: Ord> Current<P> {
     }
 
     /// A member that has missed answers has an older epoch. That is safe if it has no partition of another member.
+    /// Without `owned`, the member's last report holds, and only a report without the revoked partitions raises the epoch.
     pub fn check_epoch(&self, got: i32, owned: Option<&[P]>) -> Result<(), Failure> {
         let known = self.epoch;
         let has_missed_answers = || {
             (self.previous_epoch..known).contains(&got)
-                && owned.is_some_and(|all| all.iter().all(|it| self.owned_since(it).is_some()))
+                && owned.is_none_or(|all| all.iter().all(|it| self.owned_since(it).is_some()))
         };
         if got == known || has_missed_answers() {
             return Ok(());
@@ -390,19 +407,18 @@ pub(crate) fn without_timers<M, P>(members: &Members<M, P>) -> Vec<Text> {
     loaded.map(|(id, _)| id.clone()).collect()
 }
 
-/// The members whose deadline has come, as many as one write removes. `more_bytes` is the size of a member's further
-/// tombstones.
-pub(crate) fn timed_out<M, P: Ord>(
+/// The members whose deadline has come, as many as one write removes.
+pub(crate) fn timed_out<M: Profile, P: Ord>(
     group: &str,
     members: &Members<M, P>,
     now: Instant,
-    more_bytes: impl Fn(&M) -> usize,
 ) -> Vec<Text> {
     let mut bytes = 0;
     let late = members.iter().filter(|(_, member)| member.deadline() <= now);
     let late = late.take_while(|(id, member)| {
         let fits = bytes < REMOVAL_BYTES_MAX;
-        bytes += 4 * (TOMBSTONE_BYTES + group.len() + id.len()) + more_bytes(&member.metadata);
+        bytes += 4 * (TOMBSTONE_BYTES + group.len() + id.len());
+        bytes += member.metadata.regex().map_or(0, |regex| regex.len());
         fits
     });
     late.map(|(id, _)| id.clone()).collect()

@@ -1,19 +1,20 @@
 //! Passes the requests of members to their group, by its type. A join may create the group or change its type.
 
 use crate::changes::Step;
-use crate::classic::{ClassicGroup, bytes_of, problem_of};
-use crate::config::{GROUPS_MAX, MEMBER_BYTES_MAX};
-use crate::consumer::{Beat, ConsumerHeartbeat, JOIN_EPOCH, ResolvedRegex};
-use crate::error::{Error, Failure, coordinator_full};
+use crate::classic::{ClassicGroup, growth_of, problem_of};
+use crate::consumer::{Assignment, Beat, Consumer, ConsumerHeartbeat, JOIN_EPOCH, ResolvedRegex};
+use crate::error::{Error, Failure};
 use crate::group::{Group, Kind};
 use crate::groups::{Effect, Groups, RequestId, turn};
+use crate::modern::{Draft, GroupType};
 use crate::records;
 use crate::request::{
     Answer, Heartbeat, JoinGroup, JoinRefused, LeaveGroup, Leaving, SyncGroup, Text,
 };
+use crate::share::Share;
+use crate::streams::Streams;
 use alloc::boxed::Box;
 use alloc::format;
-use core::convert::Infallible;
 
 impl Groups {
     pub(crate) fn join(&mut self, id: RequestId, join: JoinGroup, step: &mut Step<'_>) {
@@ -26,17 +27,26 @@ impl Groups {
             None => false,
         };
         let is_foreign = is_in_use && matches!(kind, Some(Kind::Streams(_) | Kind::Share(_)));
+        // A consumer group checks its own growth.
+        let more = match kind {
+            Some(Kind::Classic(group)) => growth_of(&join, Some(group)),
+            _ if is_in_use => 0,
+            _ => growth_of(&join, None),
+        };
         let problem = problem_of(&join, &self.config)
             .or(is_foreign.then_some(Error::InconsistentGroupProtocol))
             .or((!is_in_use && !join.member.is_empty()).then_some(Error::UnknownMemberId))
-            .or((!self.has_room(&key, bytes_of(&join))).then_some(Error::CoordinatorNotAvailable));
+            .or_else(|| {
+                (!self.may_grow(&key, more, step.effects)).then_some(Error::CoordinatorNotAvailable)
+            });
         if let Some(error) = problem {
             let answer = Answer::Join(Err(JoinRefused { error, member: join.member }));
             step.effects.push(Effect::Answer { id, answer });
         } else if !is_in_use {
             self.create_classic_group(id, join, step);
         } else if let Some(Kind::Consumer(_)) = kind {
-            let joined = self.change_consumer_group(&key, step, |draft| draft.classic_join(join));
+            let joined =
+                self.change::<Consumer, _, _>(&key, step, |draft| draft.classic_join(join));
             self.answer_when_durable(&key, id, Answer::Join(joined), step.effects);
         } else {
             self.with_classic(step.now, &key, step.effects, |group, turn| {
@@ -68,6 +78,11 @@ impl Groups {
     pub(crate) fn sync(&mut self, id: RequestId, sync: SyncGroup, step: &mut Step<'_>) {
         let key = sync.group.clone();
         let synced = match self.kind(&key) {
+            Some(Kind::Classic(group))
+                if !self.may_grow(&key, group.growth_by(&sync), step.effects) =>
+            {
+                Err(Error::CoordinatorNotAvailable)
+            }
             Some(Kind::Classic(_)) => {
                 self.with_classic(step.now, &key, step.effects, |group, turn| {
                     group.sync(id, sync, turn);
@@ -75,7 +90,7 @@ impl Groups {
                 return;
             }
             Some(Kind::Consumer(_)) => {
-                self.change_consumer_group(&key, step, |draft| draft.classic_sync(&sync))
+                self.change::<Consumer, _, _>(&key, step, |draft| draft.classic_sync(&sync))
             }
             Some(Kind::Streams(_) | Kind::Share(_)) | None => Err(Error::UnknownMemberId),
         };
@@ -90,7 +105,7 @@ impl Groups {
         let key = &heartbeat.group;
         if let Some(Kind::Consumer(_)) = self.kind(key) {
             return self
-                .change_consumer_group(key, step, |draft| draft.classic_heartbeat(heartbeat));
+                .change::<Consumer, _, _>(key, step, |draft| draft.classic_heartbeat(heartbeat));
         }
         self.with_classic(step.now, key, step.effects, |group, turn| {
             group.heartbeat(heartbeat, turn.now)
@@ -101,8 +116,9 @@ impl Groups {
     pub(crate) fn leave(&mut self, id: RequestId, leave: &LeaveGroup, step: &mut Step<'_>) {
         let key = &leave.group;
         if let Some(Kind::Consumer(_)) = self.kind(key) {
-            let left = self
-                .change_consumer_group(key, step, |draft| Ok(draft.classic_leave(&leave.members)));
+            let left = self.change::<Consumer, _, _>(key, step, |draft| {
+                Ok(draft.classic_leave(&leave.members))
+            });
             return self.answer_when_durable(key, id, Answer::Leave(left), step.effects);
         }
         let left = self.with_classic(step.now, key, step.effects, |group, turn| {
@@ -122,13 +138,9 @@ impl Groups {
         request.check(&self.config.consumer)?;
         let key = &request.group;
         let joins = request.epoch == JOIN_EPOCH;
-        let may_grow = joins || request.topics.is_some() || request.regex.is_some();
-        if may_grow && !self.has_room(key, request.bytes()) {
-            return Err(coordinator_full());
-        }
         match self.kind(key) {
             Some(Kind::Consumer(_)) => {
-                self.change_consumer_group(key, step, |draft| draft.heartbeat(request))
+                self.change::<Consumer, _, _>(key, step, |draft| draft.heartbeat(request))
             }
             kind if !joins => Err(no_consumer_group(key, kind)),
             kind @ Some(Kind::Streams(_) | Kind::Share(_)) => Err(no_consumer_group(key, kind)),
@@ -140,7 +152,12 @@ impl Groups {
                     );
                     return Err(Failure::new(Error::UnsupportedVersion, message));
                 }
-                self.create_consumer_group(key, step, |draft| draft.heartbeat(request))
+                self.create::<Consumer, _>(key, step, |draft, replaced| {
+                    if let Some(Kind::Classic(classic)) = replaced {
+                        draft.upgrade(classic)?;
+                    }
+                    draft.heartbeat(request)
+                })
             }
         }
     }
@@ -152,30 +169,29 @@ impl Groups {
     ) -> Result<(), Failure> {
         let key = resolved.group.clone();
         let Some(Kind::Consumer(_)) = self.kind(&key) else { return Ok(()) };
-        let room = MEMBER_BYTES_MAX.saturating_sub(self.member_bytes);
-        self.change_consumer_group(&key, step, |draft| draft.resolve(resolved, room))
+        self.change::<Consumer, _, _>(&key, step, |draft| draft.resolve(resolved))
+    }
+
+    pub(crate) fn assigned(&mut self, assignment: Assignment, step: &mut Step<'_>) {
+        let key = assignment.group().clone();
+        if let Some(Kind::Consumer(_)) = self.kind(&key) {
+            self.update::<Consumer>(&key, step, |draft| draft.assigned(assignment));
+        }
     }
 
     /// Handles the timeouts of a group that have come.
     pub(crate) fn time_out(&mut self, key: &Text, step: &mut Step<'_>) {
-        if let Some(Kind::Consumer(_)) = self.kind(key) {
-            let Ok(()) = self.change_consumer_group(key, step, |draft| {
-                draft.time_out();
-                Ok::<_, Infallible>(())
-            });
-        } else if let Some(Kind::Share(_)) = self.kind(key) {
-            self.time_out_share_group(key, step);
-        } else if let Some(Kind::Streams(_)) = self.kind(key) {
-            self.time_out_streams(key, step);
-        } else {
-            self.with_classic(step.now, key, step.effects, ClassicGroup::time_out);
+        fn time_out<T: GroupType>(draft: &mut Draft<'_, T>) {
+            draft.time_out();
         }
-    }
-
-    /// Whether the coordinator's limits allow the group `key`, and so many more bytes.
-    pub(crate) fn has_room(&self, key: &str, bytes: usize) -> bool {
-        (self.by_id.len() < GROUPS_MAX || self.by_id.contains_key(key))
-            && self.member_bytes + bytes <= MEMBER_BYTES_MAX
+        match self.kind(key) {
+            Some(Kind::Consumer(_)) => self.update(key, step, time_out::<Consumer>),
+            Some(Kind::Streams(_)) => self.update(key, step, time_out::<Streams>),
+            Some(Kind::Share(_)) => self.update(key, step, time_out::<Share>),
+            Some(Kind::Classic(_)) | None => {
+                self.with_classic(step.now, key, step.effects, ClassicGroup::time_out);
+            }
+        }
     }
 }
 

@@ -3,7 +3,7 @@
 //! Separate because decisions use the newest offset, while clients may only read a durable one. Each partition
 //! has a [`Slot`] with both. A partition that only has an offset in an open transaction has a slot without a value.
 
-use crate::pending::{Entry, Marker, Pending};
+use crate::pending::{ENTRY_BYTES, Entry, Marker, Pending};
 use crate::request::Text;
 use crate::slot::Slot;
 use crate::writes::WriteId;
@@ -11,6 +11,7 @@ use alloc::boxed::Box;
 use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
 use core::ops::Bound;
+use flowstone_state_memory::{entry_bytes, node_bytes, text_bytes};
 use flowstone_types::{ProducerId, Timestamp, Uuid};
 
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -39,10 +40,66 @@ pub(crate) struct Offsets {
     /// The slots are boxed, because the nodes of a map are half empty, and the smallest node has room for eleven.
     topics: BTreeMap<Text, BTreeMap<i32, Box<Slot<Committed>>>>,
     len: usize,
+    /// The memory for the topics, and for the clients' metadata.
+    bytes: usize,
     pending: Pending,
 }
 
+/// The memory for an offset without metadata.
+const OFFSET_BYTES: usize =
+    size_of::<Slot<Committed>>() + entry_bytes::<i32>() + entry_bytes::<usize>();
+
+fn topic_bytes(name: &str) -> usize {
+    entry_bytes::<(Text, BTreeMap<i32, usize>)>() + node_bytes::<(i32, usize)>() + text_bytes(name)
+}
+
+fn metadata_bytes(slot: &Slot<Committed>) -> usize {
+    slot.values().map(|value| value.metadata.len()).sum()
+}
+
 impl Offsets {
+    /// The memory for all offsets.
+    pub fn bytes(&self) -> usize {
+        node_bytes::<(Text, BTreeMap<i32, usize>)>()
+            + self.len * OFFSET_BYTES
+            + self.bytes
+            + self.pending.bytes()
+    }
+
+    /// The memory that a commit adds for its topic.
+    pub fn topic_growth(&self, topic: &str) -> usize {
+        if self.topics.contains_key(topic) { 0 } else { topic_bytes(topic) }
+    }
+
+    /// The memory that a commit with so much metadata adds. A consumer that replaces its offset adds none, also in a transaction.
+    pub fn growth(
+        &self,
+        topic: &Text,
+        partition: i32,
+        metadata: usize,
+        producer: Option<ProducerId>,
+    ) -> usize {
+        let is_second =
+            |producer| self.pending(topic, partition).iter().any(|it| it.producer != producer);
+        match self.newest(topic, partition) {
+            Some(known) if !producer.is_some_and(is_second) => {
+                metadata.saturating_sub(known.metadata.len())
+            }
+            _ => OFFSET_BYTES + metadata + producer.map_or(0, |_| ENTRY_BYTES),
+        }
+    }
+
+    /// Whether a write in progress, which may be a marker, can change the offset of a partition.
+    pub fn may_change(&self, topic: &Text, partition: i32) -> bool {
+        let slot = self.topics.get(topic).and_then(|slots| slots.get(&partition));
+        slot.is_some_and(|slot| slot.is_changing()) || !self.pending(topic, partition).is_empty()
+    }
+
+    /// The same for any offset.
+    pub fn any_may_change(&self) -> bool {
+        !self.pending.is_empty() || self.slots_after(None).any(|(.., slot)| slot.is_changing())
+    }
+
     /// The number of partitions with an offset, including those being written and those in open transactions.
     pub fn len(&self) -> usize {
         self.len
@@ -112,20 +169,22 @@ impl Offsets {
         write: WriteId,
         value: Option<Committed>,
     ) {
-        self.slot(topic, partition).begin(write, value);
+        self.change(topic, partition, |slot| slot.begin(write, value));
     }
 
     /// Notes that `write` sets an offset in a transaction.
     pub fn begin_pending(&mut self, key: &OffsetKey, entry: Entry) {
-        self.slot(&key.topic, key.partition);
-        self.pending.add((key.topic.clone(), key.partition), entry);
+        self.change(&key.topic, key.partition, |_| ());
+        self.pending.add(&(key.topic.clone(), key.partition), entry);
     }
 
     /// Notes that `write` is durable, or was `refused`.
     pub fn settle(&mut self, topic: &Text, partition: i32, write: WriteId, refused: bool) {
         let slot = self.topics.get_mut(topic).and_then(|slots| slots.get_mut(&partition));
         let Some(slot) = slot else { return };
+        self.bytes -= metadata_bytes(slot);
         slot.settle(write, refused);
+        self.bytes += metadata_bytes(slot);
         // Loading has already applied its records to the open transactions, in their order.
         if !refused && write != WriteId::UNCOMMITTED && !self.pending.is_empty() {
             self.pending.overwrite(&(topic.clone(), partition), write, slot.durable().is_none());
@@ -152,7 +211,7 @@ impl Offsets {
     /// Applies a durable marker.
     pub fn end_transaction(&mut self, key: &OffsetKey, marker: Marker) {
         if let Some((write, value)) = self.take_pending(key, marker) {
-            self.slot(&key.topic, key.partition).commit(write, value);
+            self.change(&key.topic, key.partition, |slot| slot.commit(write, value));
         }
     }
 
@@ -187,12 +246,12 @@ impl Offsets {
 
     /// Applies an offset from the log.
     pub fn load(&mut self, topic: &Text, partition: i32, value: Committed) {
-        *self.slot(topic, partition) = Slot::loaded(value);
+        self.change(topic, partition, |slot| *slot = Slot::loaded(value));
     }
 
     /// Applies a tombstone from the log.
     pub fn unload(&mut self, topic: &Text, partition: i32) {
-        *self.slot(topic, partition) = Slot::default();
+        self.change(topic, partition, |slot| *slot = Slot::default());
         self.release(topic, partition);
     }
 
@@ -205,15 +264,23 @@ impl Offsets {
             self.len -= 1;
             if slots.is_empty() {
                 self.topics.remove(topic);
+                self.bytes -= topic_bytes(topic);
             }
         }
     }
 
-    fn slot(&mut self, topic: &Text, partition: i32) -> &mut Slot<Committed> {
-        let slots = self.topics.entry(topic.clone()).or_default();
-        slots.entry(partition).or_insert_with(|| {
+    /// Changes the slot of a partition, which is added if it is missing.
+    fn change(&mut self, topic: &Text, partition: i32, change: impl FnOnce(&mut Slot<Committed>)) {
+        let slots = self.topics.entry(topic.clone()).or_insert_with(|| {
+            self.bytes += topic_bytes(topic);
+            BTreeMap::new()
+        });
+        let slot = slots.entry(partition).or_insert_with(|| {
             self.len += 1;
             Box::default()
-        })
+        });
+        self.bytes -= metadata_bytes(slot);
+        change(slot);
+        self.bytes += metadata_bytes(slot);
     }
 }

@@ -59,6 +59,7 @@ impl Groups {
                             group.offsets.end_transaction(key, marker);
                         }
                     }
+                    self.recount_all(&keys);
                 }
                 Then::Loaded(keys) => self.settle_loaded(&keys, write, false),
             }
@@ -136,6 +137,7 @@ impl Groups {
                 group.offsets.settle(&key.topic, key.partition, write, refused);
             }
         }
+        self.recount_all(keys);
     }
 
     fn settle_pending(
@@ -158,6 +160,7 @@ impl Groups {
                 self.transactions.remove(&producer);
             }
         }
+        self.recount_all(keys);
     }
 
     fn settle_loaded(&mut self, keys: &[OffsetKey], write: WriteId, refused: bool) {

@@ -41,6 +41,16 @@ impl<T> Slot<T> {
         self.written
     }
 
+    /// The durable value, and those being written.
+    pub fn values(&self) -> impl Iterator<Item = &T> {
+        self.durable.iter().chain(self.under_way.iter().filter_map(|(_, value)| value.as_ref()))
+    }
+
+    /// Whether a value is being written.
+    pub fn is_changing(&self) -> bool {
+        !self.under_way.is_empty()
+    }
+
     /// Whether it has no value, and none is being written.
     pub fn is_free(&self) -> bool {
         self.durable.is_none() && self.under_way.is_empty()

@@ -1,17 +1,13 @@
 //! What a group keeps beside its members, so that a request need not look at them all.
 
 use crate::error::{Error, Failure};
-use crate::members::{Current, Member, Members};
+use crate::members::Member;
 use crate::request::Text;
 use alloc::collections::btree_map::Entry;
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::format;
-use alloc::vec::Vec;
-
-/// The memory for a text, with its pointer and its counts.
-pub(crate) fn text_bytes(text: &Text) -> usize {
-    text.len() + 2 * size_of::<Text>()
-}
+use alloc::sync::Arc;
+use flowstone_state_memory::{entry_bytes, node_bytes, text_bytes};
 
 pub(crate) fn adjust(total: &mut usize, amount: usize, is_added: bool) {
     *total = if is_added { *total + amount } else { *total - amount };
@@ -109,43 +105,61 @@ pub(crate) fn unreleased_instance(id: &str, instance: &str, holder: &str) -> Fai
     Failure::new(Error::UnreleasedInstanceId, message)
 }
 
-/// The records of members that one change must write.
-pub(crate) struct Difference<'a, M, P> {
-    pub removed: Vec<&'a Text>,
-    pub metadata: Vec<(&'a Text, &'a M)>,
-    pub targets: Vec<(&'a Text, &'a BTreeSet<P>)>,
-    pub currents: Vec<(&'a Text, &'a Current<P>)>,
+/// The old and the new value of one `part` of a member, each with whether it is added. Empty if the part stays.
+pub(crate) fn changed<'a, M, P, T>(
+    old: Option<&'a Member<M, P>>,
+    new: Option<&'a Member<M, P>>,
+    part: fn(&Member<M, P>) -> &Arc<T>,
+) -> impl Iterator<Item = (&'a T, bool)>
+where
+    T: 'a,
+{
+    let (old, new) = (old.map(part), new.map(part));
+    let stays = old.zip(new).is_some_and(|(old, new)| Arc::ptr_eq(old, new));
+    [(old, false), (new, true)]
+        .into_iter()
+        .filter_map(move |(it, is_added)| Some((&**it.filter(|_| !stays)?, is_added)))
 }
 
-impl<'a, M: PartialEq, P: Eq> Difference<'a, M, P> {
-    /// `previous` has the members that were touched, as they were. `None` stands for one that did not exist.
-    pub fn of(
-        previous: &'a BTreeMap<Text, Option<Member<M, P>>>,
-        members: &'a Members<M, P>,
-    ) -> Self {
-        let mut all = Self {
-            removed: Vec::new(),
-            metadata: Vec::new(),
-            targets: Vec::new(),
-            currents: Vec::new(),
-        };
-        for (id, old) in previous {
-            let (old, Some(new)) = (old.as_ref(), members.get(id)) else {
-                all.removed.extend(old.is_some().then_some(id));
-                continue;
-            };
-            if old.is_none_or(|old| old.metadata != new.metadata) {
-                all.metadata.push((id, &new.metadata));
-            }
-            if let Some(target) = &new.target
-                && old.is_none_or(|old| old.target != new.target)
-            {
-                all.targets.push((id, target));
-            }
-            if old.is_none_or(|old| old.current != new.current) {
-                all.currents.push((id, &new.current));
-            }
+/// The topics of a member or of a regular expression.
+pub(crate) type TopicNames = Arc<BTreeSet<Text>>;
+
+/// The subscriptions of a group. Most members have the same one, which is stored once.
+#[derive(Default, Debug)]
+pub(crate) struct Subscriptions {
+    distinct: Counts<TopicNames>,
+    /// How many distinct subscriptions name each topic.
+    topics: Counts<Text>,
+    bytes: usize,
+}
+
+impl Subscriptions {
+    /// The stored subscription with these topics, or else a new one.
+    pub fn shared(&self, topics: TopicNames) -> TopicNames {
+        self.distinct.0.get_key_value(&topics).map_or(topics, |(known, _)| Arc::clone(known))
+    }
+
+    /// All subscribed topics, in ascending order.
+    pub fn topics(&self) -> impl Iterator<Item = &Text> {
+        self.topics.keys()
+    }
+
+    pub fn has(&self, topic: &str) -> bool {
+        self.topics.of(topic) > 0
+    }
+
+    pub fn bytes(&self) -> usize {
+        self.bytes + self.topics.0.len() * entry_bytes::<(Text, usize)>()
+    }
+
+    /// Counts a result of [`Self::shared`].
+    pub fn change(&mut self, topics: &TopicNames, is_added: bool) {
+        let before = self.distinct.0.len();
+        self.distinct.change([topics], is_added);
+        if self.distinct.0.len() != before {
+            self.topics.change(&**topics, is_added);
+            let names: usize = topics.iter().map(|name| size_of::<Text>() + text_bytes(name)).sum();
+            adjust(&mut self.bytes, node_bytes::<Text>() + names, is_added);
         }
-        all
     }
 }

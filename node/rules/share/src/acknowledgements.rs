@@ -104,7 +104,7 @@ impl SharePartition {
             for span in self.spans.cut(offsets.clone()) {
                 match kind {
                     AckType::Accept => span.set(State::Acknowledged),
-                    AckType::Release => span.release(limits),
+                    AckType::Release => span.release(limits, &mut self.exhausted),
                     AckType::Reject | AckType::Gap => span.set(State::Archived),
                     AckType::Renew => {
                         span.state = State::Acquired { holder, until: now.after(limits.lock) };

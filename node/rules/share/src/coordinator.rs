@@ -15,10 +15,11 @@ use bytes::Bytes;
 use core::ops::Bound;
 use core::time::Duration;
 use flowstone_schema::Message;
+use flowstone_state_memory::{
+    Charge, ItemKind, Owner, Sender, StateMemory, entry_bytes, text_bytes,
+};
 use flowstone_types::{Instant, Now, Offset, PartitionId};
 
-/// Share partitions of one coordinator: about 30 MB. With 50 coordinators, a cluster has room for 5 million.
-pub const KEYS_MAX: usize = 100_000;
 /// Batches in the state of one share partition. That is three times what a leader has in flight at most.
 pub const BATCHES_MAX: usize = 100_000;
 /// Snapshots that one step of a pass writes. That takes about a millisecond.
@@ -109,7 +110,7 @@ pub enum Error {
     FencedStateEpoch,
     /// COORDINATOR_NOT_AVAILABLE.
     #[error(
-        "The share coordinator has reached its limit of share partitions. Delete unused share groups."
+        "The share coordinator has no memory for this group. Delete unused groups, or raise flowstone.memory.bytes."
     )]
     Full,
     /// COORDINATOR_NOT_AVAILABLE.
@@ -129,7 +130,7 @@ pub struct Prune {
     pub before: Offset,
 }
 
-#[derive(Clone, Default, Debug)]
+#[derive(Default, Debug)]
 struct Entry {
     stored: Stored,
     snapshot_epoch: i32,
@@ -140,12 +141,32 @@ struct Entry {
     /// No leader has read the state since this coordinator created it. A write is then from the leader of a deleted group with the same
     /// id, which may have reached the same state epoch.
     is_unread: bool,
+    charge: Charge,
+}
+
+impl Entry {
+    fn bytes(&self, key: &Key) -> usize {
+        entry_bytes::<(Key, Self)>()
+            + text_bytes(&key.group)
+            + self.stored.batches.capacity() * size_of::<records::StateBatch>()
+    }
+
+    /// Batches are counted but never refused, because only further writes shrink them.
+    fn count(&mut self, key: &Key, memory: &StateMemory) {
+        let bytes = self.bytes(key);
+        memory.count(&mut self.charge, owner(key), bytes);
+    }
+}
+
+fn owner(key: &Key) -> Owner<'_> {
+    Owner { kind: ItemKind::SharePartition, name: &key.group, sender: Sender::BROKER }
 }
 
 /// The coordinator of one partition of `__share_group_state`.
 #[derive(Default, Debug)]
 pub struct ShareStates {
     entries: BTreeMap<Key, Entry>,
+    memory: StateMemory,
     /// The records in the log from the last pass on.
     records: usize,
     /// When the next pass, or its next step, is due. `None` until the first tick.
@@ -180,7 +201,7 @@ impl ShareStates {
                     batches: value.state_batches,
                 };
                 // The log does not show whether a leader has read the state: Kafka stores no read in leader epoch 0.
-                self.put(read_key(key)?, stored, value.snapshot_epoch, false);
+                self.put(&read_key(key)?, stored, value.snapshot_epoch, false);
             }
             // The snapshot before an update may be pruned. A later snapshot or a tombstone then follows.
             ((ShareUpdateValue::KEY, key), Some(value)) => {
@@ -197,6 +218,15 @@ impl ShareStates {
             _ => {}
         }
         Ok(())
+    }
+
+    /// The log was read. From now on, the state counts against `memory`.
+    pub fn finish_loading(&mut self, memory: StateMemory) {
+        for (key, entry) in &mut self.entries {
+            entry.count(key, &memory);
+        }
+        memory.keep_headroom();
+        self.memory = memory;
     }
 
     /// Performs an operation. Returns the state after it; only [`Operation::Read`] gets the batches.
@@ -264,7 +294,9 @@ impl ShareStates {
         turn: &mut Turn<'_>,
     ) -> Result<(), Error> {
         match self.entries.get(key).map(|entry| (entry.stored.state_epoch, entry.is_in_use)) {
-            None if self.entries.len() >= KEYS_MAX => return Err(Error::Full),
+            None if !self.memory.admits(owner(key), 0, Entry::default().bytes(key)) => {
+                return Err(Error::Full);
+            }
             Some((known, _)) if state_epoch != ANY_EPOCH && state_epoch < known => {
                 return Err(Error::FencedStateEpoch);
             }
@@ -310,6 +342,7 @@ impl ShareStates {
         let value = records::numbered(0, &value);
         turn.log.append(write_key(ShareUpdateValue::KEY, key), Some(value))?;
         (entry.stored, entry.updates) = (stored, entry.updates + 1);
+        entry.count(key, &self.memory);
         self.records += 1;
         Ok(())
     }
@@ -331,16 +364,24 @@ impl ShareStates {
         };
         let value = records::numbered(0, &value);
         turn.log.append(write_key(ShareSnapshotValue::KEY, key), Some(value))?;
-        self.put(key.clone(), stored, snapshot_epoch, is_unread);
+        self.put(key, stored, snapshot_epoch, is_unread);
         self.records += 1;
         Ok(())
     }
 
     /// Applies a snapshot.
-    fn put(&mut self, key: Key, stored: Stored, snapshot_epoch: i32, is_unread: bool) {
-        let entry = self.entries.entry(key).or_default();
+    fn put(&mut self, key: &Key, stored: Stored, snapshot_epoch: i32, is_unread: bool) {
+        let entry = self.entries.entry(key.clone()).or_default();
         let is_in_use = entry.is_in_use && entry.stored.state_epoch == stored.state_epoch;
-        *entry = Entry { stored, snapshot_epoch, updates: 0, is_in_use, is_unread };
+        *entry = Entry {
+            stored,
+            snapshot_epoch,
+            updates: 0,
+            is_in_use,
+            is_unread,
+            charge: Charge::default(),
+        };
+        entry.count(key, &self.memory);
     }
 
     fn delete(&mut self, key: &Key, turn: &mut Turn<'_>) -> Result<(), Error> {

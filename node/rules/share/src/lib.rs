@@ -25,10 +25,8 @@ mod state;
 
 pub use acknowledgements::{AckError, AckType, Acknowledgements};
 pub use acquire::{Acquired, Ask, BATCH_OVERSHOOT_MAX, LogBatch};
-pub use coordinator::{
-    BATCHES_MAX, Config, Error, KEYS_MAX, Log, Operation, Prune, ShareStates, Turn,
-};
-pub use partition::{Holder, Limits, SharePartition, Version};
+pub use coordinator::{BATCHES_MAX, Config, Error, Log, Operation, Prune, ShareStates, Turn};
+pub use partition::{Exhausted, Holder, Limits, SharePartition, Version};
 pub use records::{ReplayError, ShareKey, ShareSnapshotValue, ShareUpdateValue, StateBatch};
 pub use sessions::{
     CLOSE_EPOCH, OPEN_EPOCH, SESSION_PARTITIONS_MAX, Session, SessionError, SessionKey, Sessions,

@@ -40,10 +40,22 @@ pub struct Limits {
     pub may_renew: bool,
 }
 
+/// Records that were archived because they reached `share.delivery.count.limit`.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct Exhausted {
+    /// Their number.
+    pub records: i64,
+    /// The lowest of their offsets.
+    pub first_offset: i64,
+    /// The highest of their offsets.
+    pub last_offset: i64,
+}
+
 /// The records of a partition that a group has in flight.
 #[derive(Debug)]
 pub struct SharePartition {
     pub(crate) spans: Spans,
+    pub(crate) exhausted: Option<Exhausted>,
     version: Version,
     /// The version of the last update.
     sent: Version,
@@ -52,7 +64,7 @@ pub struct SharePartition {
 impl SharePartition {
     /// A share partition that begins at `start`, which is not stored yet.
     pub fn begin(start: i64) -> Self {
-        Self { spans: Spans::new(start), version: Version(1), sent: Version(0) }
+        Self { spans: Spans::new(start), version: Version(1), sent: Version(0), exhausted: None }
     }
 
     /// A share partition with stored state.
@@ -71,7 +83,7 @@ impl SharePartition {
             }
         }
         spans.tidy();
-        Self { spans, version: Version(0), sent: Version(0) }
+        Self { spans, version: Version(0), sent: Version(0), exhausted: None }
     }
 
     /// All records below this offset are done.
@@ -120,7 +132,7 @@ impl SharePartition {
     fn release_where(&mut self, is_released: impl Fn(State) -> bool, limits: &Limits) -> i64 {
         let mut count = 0;
         for span in self.spans.iter_mut().filter(|span| is_released(span.state)) {
-            span.release(limits);
+            span.release(limits, &mut self.exhausted);
             count += span.len();
         }
         if count > 0 {
@@ -146,6 +158,11 @@ impl SharePartition {
     pub(crate) fn changed(&mut self) {
         self.spans.tidy();
         self.version.0 += 1;
+    }
+
+    /// The records that have reached the delivery limit since the last call.
+    pub fn take_exhausted(&mut self) -> Option<Exhausted> {
+        self.exhausted.take()
     }
 
     /// The changes since the last update. `None` if there are none.
@@ -180,9 +197,16 @@ impl Span {
         (self.state, self.is_dirty) = (state, true);
     }
 
-    pub(crate) fn release(&mut self, limits: &Limits) {
+    pub(crate) fn release(&mut self, limits: &Limits, exhausted: &mut Option<Exhausted>) {
         let is_last = self.deliveries >= limits.deliveries_max;
         self.set(if is_last { State::Archived } else { State::Available });
+        if is_last {
+            let (first_offset, last_offset) = (self.first, self.end - 1);
+            let all = exhausted.get_or_insert(Exhausted { records: 0, first_offset, last_offset });
+            all.records += self.len();
+            all.first_offset = all.first_offset.min(first_offset);
+            all.last_offset = all.last_offset.max(last_offset);
+        }
     }
 
     fn stored(&self) -> StateBatch {

@@ -4,6 +4,7 @@ use alloc::collections::{BTreeMap, VecDeque};
 use alloc::vec::Vec;
 use core::ops::Bound;
 use core::time::Duration;
+use flowstone_state_memory::Sender;
 use flowstone_types::{Instant, Now, Offset, ProducerId, Timestamp};
 
 use crate::records::{self, Record};
@@ -120,7 +121,9 @@ impl Transactions {
         let mut transactions = Self { table, ..Self::default() };
         for id in &ids {
             transactions.applied(id, end, turn);
+            transactions.table.count(id, Sender::BROKER);
         }
+        transactions.table.memory.keep_headroom();
         transactions
     }
 
@@ -211,7 +214,7 @@ impl Transactions {
         entry.has_markers = true;
         let retry_of = entry.retry_of;
         let next = self.rules(turn).complete(&self.table.by_id[id].transaction);
-        if self.write(id, next, turn).is_ok() {
+        if self.write(id, next, Sender::BROKER, turn).is_ok() {
             self.table.entry(id).retry_of = retry_of;
         } else {
             self.table.entry(id).holds = false;
@@ -279,7 +282,7 @@ impl Transactions {
         let Some(next) = self.rules(turn).fence(&self.table.by_id[&id].transaction) else {
             return self.get_producer_id(turn);
         };
-        if self.write(&id, next, turn).is_ok() {
+        if self.write(&id, next, Sender::BROKER, turn).is_ok() {
             turn.effects.push(Effect::TimedOut(id));
         }
     }
@@ -306,7 +309,11 @@ impl Transactions {
         turn: &mut Turn<'_>,
     ) -> Result<(), Error> {
         let id = &request.transactional_id;
-        self.write(id, next, turn)?;
+        let sender = match request.operation {
+            Operation::Init { sender, .. } => sender,
+            _ => Sender::BROKER,
+        };
+        self.write(id, next, sender, turn)?;
         // No record tells who asked for an epoch. After a failover, a retry of this request is fenced, as in Kafka.
         if let Operation::Init { current, .. } = request.operation {
             self.table.entry(id).retry_of = current;
@@ -314,12 +321,19 @@ impl Transactions {
         Ok(())
     }
 
-    fn write(&mut self, id: &Text, next: Transaction, turn: &mut Turn<'_>) -> Result<(), Error> {
+    fn write(
+        &mut self,
+        id: &Text,
+        next: Transaction,
+        sender: Sender,
+        turn: &mut Turn<'_>,
+    ) -> Result<(), Error> {
         let next = records::as_stored(next, turn.config.level);
-        self.table.admit(id, &next)?;
+        self.table.admit(id, &next, sender)?;
         let end = turn.log.append(&[records::encode(id, Some(&next), turn.config.level)])?;
         self.unused_id.take_if(|unused| *unused == next.next_producer().id);
         self.table.apply(id, Some(next));
+        self.table.count(id, sender);
         self.applied(id, end, turn);
         Ok(())
     }

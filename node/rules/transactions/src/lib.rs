@@ -26,7 +26,5 @@ pub use coordinator::{
 pub use load::{Loading, ReplayError};
 pub use records::{Record, TransactionLogKey, TransactionLogValue};
 pub use request::{Answer, Error, Operation, Reply, Request, RequestId, Version};
-pub use table::{
-    IDS_BYTES_MAX, LONG_IDS_BYTES_MAX, OPEN_BYTES_MAX, SHORT_ID_BYTES_MAX, TRANSACTION_BYTES_MAX,
-};
+pub use table::TRANSACTION_BYTES_MAX;
 pub use transaction::{Partitions, Producer, State, Text, Transaction};

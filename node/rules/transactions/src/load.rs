@@ -1,6 +1,7 @@
 //! Rebuilds a coordinator from the records of its partition.
 
 use flowstone_schema::DecodeError;
+use flowstone_state_memory::StateMemory;
 use flowstone_types::Offset;
 
 use crate::coordinator::{Transactions, Turn};
@@ -48,7 +49,8 @@ impl Loading {
     }
 
     /// The log was read up to its `end`. The markers of all prepared transactions are written again.
-    pub fn finish(self, end: Offset, turn: &mut Turn<'_>) -> Transactions {
+    pub fn finish(mut self, end: Offset, memory: StateMemory, turn: &mut Turn<'_>) -> Transactions {
+        self.table.memory = memory;
         Transactions::loaded(self.table, end, turn)
     }
 }

@@ -1,6 +1,7 @@
 //! What a transaction coordinator is asked, and what it answers.
 
 use crate::transaction::{Partitions, Producer, Text};
+use flowstone_state_memory::Sender;
 
 /// Identifies a request, so that the shell can answer it.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
@@ -35,6 +36,8 @@ pub enum Operation {
         current: Option<Producer>,
         /// Whether an unknown transactional id is created. Otherwise the answer is [`Error::NotEnabled`].
         may_create: bool,
+        /// Whose memory a new transactional id is.
+        sender: Sender,
     },
     /// AddPartitionsToTxn and AddOffsetsToTxn.
     Add {
@@ -104,7 +107,7 @@ pub enum Error {
     ProducerFenced,
     /// The transactional id is unknown, and the request may not create it.
     NotEnabled,
-    /// [`IDS_BYTES_MAX`](crate::IDS_BYTES_MAX) or [`OPEN_BYTES_MAX`](crate::OPEN_BYTES_MAX) is reached.
+    /// The node's memory for transactional ids has no room for this id or its partitions.
     Full,
     /// [`TRANSACTION_BYTES_MAX`](crate::TRANSACTION_BYTES_MAX) is reached.
     TooManyPartitions,

@@ -34,7 +34,7 @@ impl Rules {
     pub fn decide(&self, entry: Option<&Entry>, operation: &Operation) -> Result<Decision, Error> {
         let known = || entry.map(|entry| &entry.transaction).ok_or(Error::InvalidProducerIdMapping);
         match *operation {
-            Operation::Init { timeout_ms, current, may_create } => {
+            Operation::Init { timeout_ms, current, may_create, .. } => {
                 if !(1..=self.config.timeout_ms_max).contains(&timeout_ms) {
                     return Err(Error::InvalidTransactionTimeout);
                 }

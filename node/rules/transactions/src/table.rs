@@ -1,23 +1,16 @@
 //! The transactional ids of one partition, their deadlines, and the limits of their memory.
 
 use alloc::collections::{BTreeMap, BTreeSet};
+use flowstone_state_memory::{
+    Charge, ItemKind, Owner, Sender, StateMemory, entry_bytes, node_bytes, text_bytes,
+};
 use flowstone_types::{Instant, Offset};
 
 use crate::request::Error;
 use crate::transaction::{Partitions, Producer, Text, Transaction};
 
-/// Memory for the transactional ids of one partition: about 200,000 ids of 64 bytes. Above it, new ids are refused.
-pub const IDS_BYTES_MAX: usize = 64 << 20;
-/// A longer transactional id counts as long. Those of Kafka Streams and Kafka Connect have about 100 bytes.
-pub const SHORT_ID_BYTES_MAX: usize = 512;
-/// The part of that memory that long ids may take. So a few thousand of them do not keep all other producers out.
-pub const LONG_IDS_BYTES_MAX: usize = IDS_BYTES_MAX / 8;
-/// Memory of a transactional id beside its name.
-const ENTRY_BYTES: usize = 256;
 /// Size of the partition list of one transaction: about 65,000 partitions. Its record stays below 1 MiB.
 pub const TRANSACTION_BYTES_MAX: usize = 512 << 10;
-/// The same for all open transactions of one partition. Above it, no partition is added until a transaction has ended.
-pub const OPEN_BYTES_MAX: usize = 64 << 20;
 
 #[derive(Debug)]
 pub(crate) struct Entry {
@@ -31,30 +24,26 @@ pub(crate) struct Entry {
     /// Whether all its markers are written.
     pub has_markers: bool,
     deadline: Instant,
+    /// The memory for the id, and for the partitions of its transaction.
+    charges: [Charge; 2],
 }
 
 #[derive(Default, Debug)]
 pub(crate) struct Table {
     pub by_id: BTreeMap<Text, Entry>,
     deadlines: BTreeSet<(Instant, Text)>,
-    ids_bytes: usize,
-    long_ids_bytes: usize,
-    open_bytes: usize,
+    pub memory: StateMemory,
 }
 
 impl Table {
     /// Applies a record that is in the log. `transaction` is `None` for a tombstone. The id has no deadline afterwards.
     pub fn apply(&mut self, id: &Text, transaction: Option<Transaction>) {
+        let mut charges = <[Charge; 2]>::default();
         if let Some((id, before)) = self.by_id.remove_entry(id) {
-            self.ids_bytes -= id.len() + ENTRY_BYTES;
-            self.long_ids_bytes -= long_bytes(&id);
-            self.open_bytes -= bytes_of(&before.transaction.partitions);
+            charges = before.charges;
             self.deadlines.remove(&(before.deadline, id));
         }
         let Some(transaction) = transaction else { return };
-        self.ids_bytes += id.len() + ENTRY_BYTES;
-        self.long_ids_bytes += long_bytes(id);
-        self.open_bytes += bytes_of(&transaction.partitions);
         let entry = Entry {
             retry_of: transaction.ended_producer(),
             transaction,
@@ -62,24 +51,43 @@ impl Table {
             holds: true,
             has_markers: false,
             deadline: Instant::NEVER,
+            charges,
         };
         self.by_id.insert(id.clone(), entry);
     }
 
     /// Whether a new record is within the limits. A record that adds nothing always is, so every transaction can end.
-    pub fn admit(&self, id: &str, next: &Transaction) -> Result<(), Error> {
-        let Some(entry) = self.by_id.get(id) else {
-            let fits = self.ids_bytes + id.len() + ENTRY_BYTES <= IDS_BYTES_MAX
-                && (long_bytes(id) == 0 || self.long_ids_bytes + id.len() <= LONG_IDS_BYTES_MAX);
-            return if fits { Ok(()) } else { Err(Error::Full) };
-        };
-        let bytes = bytes_of(&next.partitions);
-        match bytes.saturating_sub(bytes_of(&entry.transaction.partitions)) {
-            0 => Ok(()),
-            _ if bytes > TRANSACTION_BYTES_MAX => Err(Error::TooManyPartitions),
-            more if self.open_bytes + more > OPEN_BYTES_MAX => Err(Error::Full),
-            _ => Ok(()),
-        }
+    pub fn admit(&self, id: &str, next: &Transaction, sender: Sender) -> Result<(), Error> {
+        let fits =
+            if let Some(Entry { transaction, charges: [of_id, open], .. }) = self.by_id.get(id) {
+                if bytes_of(&next.partitions)
+                    > bytes_of(&transaction.partitions).max(TRANSACTION_BYTES_MAX)
+                {
+                    return Err(Error::TooManyPartitions);
+                }
+                let owner = Owner { kind: ItemKind::Transaction, name: id, sender: of_id.sender() };
+                self.memory.admits(owner, open.bytes(), open_bytes(&next.partitions))
+            } else {
+                self.memory.admits(
+                    Owner { kind: ItemKind::TransactionalId, name: id, sender },
+                    0,
+                    id_bytes(id),
+                )
+            };
+        if fits { Ok(()) } else { Err(Error::Full) }
+    }
+
+    /// Counts the memory of an id. Its transactions belong to the client that created it, because brokers add their partitions.
+    pub fn count(&mut self, id: &str, sender: Sender) {
+        let Entry { transaction, charges: [of_id, open], .. } =
+            self.by_id.get_mut(id).expect("the caller has applied its record");
+        self.memory.count(
+            of_id,
+            Owner { kind: ItemKind::TransactionalId, name: id, sender },
+            id_bytes(id),
+        );
+        let owner = Owner { kind: ItemKind::Transaction, name: id, sender: of_id.sender() };
+        self.memory.count(open, owner, open_bytes(&transaction.partitions));
     }
 
     pub fn entry(&mut self, id: &str) -> &mut Entry {
@@ -104,8 +112,16 @@ impl Table {
     }
 }
 
-fn long_bytes(id: &str) -> usize {
-    if id.len() > SHORT_ID_BYTES_MAX { id.len() } else { 0 }
+fn id_bytes(id: &str) -> usize {
+    entry_bytes::<(Text, Entry)>() + entry_bytes::<(Instant, Text)>() + text_bytes(id)
+}
+
+fn open_bytes(partitions: &Partitions) -> usize {
+    if partitions.is_empty() {
+        0
+    } else {
+        node_bytes::<(Text, BTreeSet<i32>)>() + bytes_of(partitions)
+    }
 }
 
 /// About the memory of a partition list, which is more than its size in a record.

@@ -286,7 +286,7 @@ typed_keys! {
         "Longest session timeout that a consumer group may set.";
     "group.consumer.heartbeat.interval.ms" consumer_heartbeat_interval_ms: i32 =
         "5000", at_least(1), ReadOnly,
-        "Heartbeat interval of consumer groups, except during a rebalance.";
+        "Heartbeat interval of consumer groups.";
     "group.consumer.min.heartbeat.interval.ms" consumer_heartbeat_interval_ms_min: i32 =
         "5000", at_least(1), ReadOnly,
         "Shortest heartbeat interval that a consumer group may set.";
@@ -324,7 +324,7 @@ typed_keys! {
         "Longest session timeout of a streams group.";
     "group.streams.heartbeat.interval.ms" streams_heartbeat_interval_ms: i32 =
         "5000", at_least(1), ReadOnly,
-        "Heartbeat interval of streams groups, except during a rebalance.";
+        "Heartbeat interval of streams groups.";
     "group.streams.min.heartbeat.interval.ms" streams_heartbeat_interval_ms_min: i32 =
         "5000", at_least(1), ReadOnly,
         "Shortest heartbeat interval of a streams group.";

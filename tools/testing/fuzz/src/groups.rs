@@ -1,5 +1,6 @@
 //! The group coordinator: its records, and requests whose fields are within the wire's types and nothing else.
 
+use flowstone_state_memory::Sender;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -119,12 +120,15 @@ impl Life {
     }
 
     fn take(&mut self, effects: Vec<Effect>) {
+        let mut jobs = Vec::new();
         for effect in effects {
             match effect {
                 Effect::Append { write, records, batching } => {
                     assert!(self.waiting.last().is_none_or(|(last, ..)| *last < write));
                     self.waiting.push((write, records, batching));
                 }
+                Effect::Assign(job) => jobs.push(job),
+                Effect::OutOfMemory { .. } => unreachable!("the memory has no limit"),
                 Effect::Answer { answer, .. } => {
                     self.answered += 1;
                     assert!(self.answered <= self.asked, "an answer to nobody: {answer:?}");
@@ -137,12 +141,15 @@ impl Life {
                 }
             }
         }
+        for job in jobs {
+            self.happened(Happened::Assigned(job.compute()));
+        }
     }
 
     fn ask(&mut self, request: Request) {
         self.asked += 1;
         let id = RequestId(self.asked);
-        self.happened(Happened::Request { id, request });
+        self.happened(Happened::Request { id, request, sender: Sender::BROKER });
     }
 
     /// Ticks until so much time has passed; a deadline that has come must move.

@@ -13,6 +13,7 @@ use flowstone_replicas::partition::Partition;
 use flowstone_replicas::partition::shell::Shell;
 use flowstone_replicas::replication::work::Work;
 use flowstone_runtime::{Plan, launch, now, sleep, spawn};
+use flowstone_state_memory::{Sender, StateMemory};
 use flowstone_store::{
     LogConfig, LogDir, LogSpec, StorageError, Store, StoreConfig, Watcher, Whereabouts,
 };
@@ -68,7 +69,7 @@ impl Broker {
         let (image, view) =
             (Arc::new(image), ClusterView::new(&Config::dev("data", 9092, &[]).unwrap().config));
         view.set_image(Arc::clone(&image), Offset::ZERO);
-        let coordinators = Coordinators::<Groups>::new(Rc::new(view));
+        let coordinators = Coordinators::<Groups>::new(Rc::new(view), StateMemory::default());
         Self {
             store: Store::new(StoreConfig { direct_io: false, ..StoreConfig::new(vec![dir]) }),
             work: Rc::default(),
@@ -126,7 +127,7 @@ impl Broker {
             retention_ms: -1,
             topics: vec![topic],
         });
-        match self.coordinators.ask(PARTITION, request).await {
+        match self.coordinators.ask(PARTITION, request, Sender::BROKER).await {
             Answer::Commit(topics) => topics[0].partitions[0].error,
             other => panic!("{other:?}"),
         }
@@ -193,9 +194,16 @@ fn one_confirmation_counts_for_all_groups_of_a_request() {
             require_stable: false,
         };
         let fetches = (0..3).map(of_group).collect();
-        let answers = broker.coordinators.fetch_offsets(PARTITION, fetches).await;
+        let answers = broker
+            .coordinators
+            .fetch_offsets(PARTITION, fetches, async |_| std::future::pending().await)
+            .await;
         let is_told = |answer: &&Answer| matches!(answer, Answer::Fetch(Ok(it)) if it.len() == 1);
         assert_eq!(answers.iter().filter(is_told).count(), 3, "{answers:?}");
+        // The follower hangs now.
+        let answers =
+            broker.coordinators.fetch_offsets(PARTITION, vec![of_group(0)], async |_| Ok(())).await;
+        assert!(is_told(&&answers[0]), "{answers:?}");
     });
 }
 
@@ -213,7 +221,8 @@ fn a_coordinator_whose_log_failed_is_given_up_without_a_write() {
         }
         let heartbeat =
             Heartbeat { group: "g".into(), generation: 1, member: "m".into(), instance: None };
-        let answer = broker.coordinators.ask(PARTITION, Request::Heartbeat(heartbeat)).await;
+        let answer =
+            broker.coordinators.ask(PARTITION, Request::Heartbeat(heartbeat), Sender::BROKER).await;
         assert_eq!(answer, Answer::Heartbeat(Err(Error::NotCoordinator)));
     });
 }

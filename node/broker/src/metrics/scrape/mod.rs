@@ -71,6 +71,10 @@ pub struct Scrape {
     pub ends_elsewhere: ReadableEnds,
     /// The ends of these partitions and of those that are led here.
     pub readable_ends: OnceCell<ReadableEnds>,
+    /// Each group and topic with its lag in seconds.
+    pub lag_seconds: Vec<(Arc<str>, Arc<str>, u64)>,
+    /// The memory of the coordinators, by kind.
+    pub coordinator_memory: [(&'static str, flowstone_state_memory::Usage); 2],
     requests: OnceCell<BTreeMap<&'static str, OfApi>>,
 }
 
@@ -311,6 +315,8 @@ impl Scrape {
             by_topic: OnceCell::new(),
             ends_elsewhere: ReadableEnds::new(),
             readable_ends: OnceCell::new(),
+            lag_seconds: Vec::new(),
+            coordinator_memory: shard.coordinators.memory.usage(),
             requests: OnceCell::new(),
         }
     }

@@ -2,16 +2,20 @@
 //!
 //! The files of this folder have further `impl`s of [`ClassicGroup`], by subject.
 
+use super::member::Member;
 use super::roster::Roster;
 use super::subscription::subscribed_topics;
 use crate::config::{Config, GROUP_MEMBERS_MAX};
 use crate::error::Error;
 use crate::request::{Joined, JoinedMember, Protocol, Text};
 use crate::writes::{Replacement, WriteId};
+use alloc::boxed::Box;
 use alloc::collections::BTreeSet;
 use alloc::vec::Vec;
 use core::time::Duration;
+use flowstone_state_memory::{node_bytes, text_bytes};
 use flowstone_types::{Instant, Timestamp};
+use twox_hash::XxHash3_64;
 
 /// The protocol type of consumers. Only their metadata is read, to find their topics.
 pub(crate) const CONSUMER_PROTOCOL: &str = "consumer";
@@ -30,8 +34,11 @@ pub(crate) struct ClassicGroup {
     /// `None` only if there are no members.
     pub leader: Option<Text>,
     pub roster: Roster,
-    /// The topics that the members are subscribed to. `None` if their metadata does not tell.
-    pub subscribed: Option<BTreeSet<Text>>,
+    /// The sorted hashes of the members' topics. `None` if their metadata does not tell. The names could take ten times the
+    /// memory of that metadata.
+    pub subscribed: Option<Box<[u64]>>,
+    /// The memory for the members' assignments.
+    pub assignment_bytes: usize,
     /// Static members that have returned, and wait until the log has their new ids.
     pub returned: Vec<Replacement>,
     /// Whether a record with new ids of other static members is being written.
@@ -114,6 +121,7 @@ impl ClassicGroup {
             leader: None,
             roster: Roster::default(),
             subscribed: None,
+            assignment_bytes: 0,
             returned: Vec::new(),
             stores_returned: false,
             wake: Instant::NEVER,
@@ -150,21 +158,40 @@ impl ClassicGroup {
     /// any topic.
     pub fn is_subscribed_to(&self, topic: &str) -> bool {
         match &self.subscribed {
-            Some(topics) => topics.contains(topic),
+            Some(topics) => topics.binary_search(&XxHash3_64::oneshot(topic.as_bytes())).is_ok(),
             None => self.uses_consumer_protocol(),
         }
     }
 
+    /// The memory for the group, without its offsets.
+    pub fn bytes(&self) -> usize {
+        const NODES_BYTES: usize =
+            node_bytes::<(Text, Member)>() + 2 * node_bytes::<(Text, usize)>();
+        // Only a group that has had members has a protocol type.
+        let used = self.protocol_type.as_deref().map_or(0, |name| NODES_BYTES + text_bytes(name));
+        size_of::<Self>() + used + self.roster.bytes() + self.assignment_bytes
+    }
+
+    /// Updates what follows from the members of a new generation.
+    pub fn note_generation(&mut self) {
+        self.subscribed = self.find_subscribed();
+        let assigned = self.roster.iter().map(|(_, member)| member.assignment.len()).sum();
+        // The next assignment may be as large as the last one.
+        self.assignment_bytes =
+            if self.roster.is_empty() { 0 } else { self.assignment_bytes.max(assigned) };
+    }
+
     /// Reads the members' topics from their metadata for the chosen protocol.
-    pub fn find_subscribed(&self) -> Option<BTreeSet<Text>> {
+    fn find_subscribed(&self) -> Option<Box<[u64]>> {
         if !self.uses_consumer_protocol() {
             return None;
         }
         let mut topics = BTreeSet::new();
         for (_, member) in self.roster.iter() {
-            topics.extend(subscribed_topics(member.metadata(self.protocol.as_deref()?)?)?);
+            let names = subscribed_topics(member.metadata(self.protocol.as_deref()?)?)?;
+            topics.extend(names.map(|name| XxHash3_64::oneshot(name.as_bytes())));
         }
-        Some(topics)
+        Some(topics.into_iter().collect())
     }
 
     pub fn is_leader(&self, member: &str) -> bool {
@@ -242,7 +269,7 @@ impl ClassicGroup {
 
     fn members_for_leader(&self) -> Vec<JoinedMember> {
         let protocol = self.protocol.as_deref().unwrap_or("");
-        let member = |(id, member): (&Text, &super::member::Member)| JoinedMember {
+        let member = |(id, member): (&Text, &Member)| JoinedMember {
             member: id.clone(),
             instance: member.instance.clone(),
             metadata: member.metadata(protocol).cloned().unwrap_or_default(),

@@ -1,7 +1,7 @@
 //! JoinGroup: adds members to a group.
 
 use super::group::{ClassicGroup, Preparing, State};
-use super::member::{Member, Waiting};
+use super::member::{MEMBER_BYTES, Member, Waiting, protocol_bytes};
 use super::subscription::{Subscription, read_assignment};
 use crate::config::{
     Config, GROUP_BYTES_MAX, JOIN_BYTES_MAX, MEMBER_TEXT_BYTES_MAX, NEW_MEMBER_JOIN_TIMEOUT_MS,
@@ -51,7 +51,8 @@ impl ClassicGroup {
             self.remove(&join.member);
             refuse(turn, Error::GroupMaxSizeReached, "");
             self.complete_join_if_all_are_here(turn);
-        } else if self.roster.bytes() + bytes_of(&join) > GROUP_BYTES_MAX {
+        } else if growth_of(&join, Some(self)) > GROUP_BYTES_MAX.saturating_sub(self.roster.bytes())
+        {
             refuse(turn, Error::GroupMaxSizeReached, &join.member);
         } else if matches!(self.state, State::Dead) {
             refuse(turn, Error::CoordinatorNotAvailable, &join.member);
@@ -306,7 +307,20 @@ fn texts_of(join: &JoinGroup) -> impl Iterator<Item = &Text> {
     own.into_iter().chain(&join.instance).chain(protocols)
 }
 
-pub(crate) fn bytes_of(join: &JoinGroup) -> usize {
+/// The memory that a join adds to its group. A member that repeats its protocols adds none.
+pub(crate) fn growth_of(join: &JoinGroup, group: Option<&ClassicGroup>) -> usize {
+    let known = group.and_then(|ClassicGroup { roster, .. }| {
+        let holder = join.instance.as_ref().and_then(|instance| roster.static_id(instance));
+        roster.member(holder.unwrap_or(&join.member))
+    });
+    let protocols = protocol_bytes(&join.protocols);
+    match known {
+        Some(member) => protocols.saturating_sub(protocol_bytes(&member.protocols)),
+        None => MEMBER_BYTES + protocols + texts_of(join).map(|text| text.len()).sum::<usize>(),
+    }
+}
+
+fn bytes_of(join: &JoinGroup) -> usize {
     let protocols = join.protocols.iter().map(|p| p.name.len() + p.metadata.len()).sum::<usize>();
     let instance = join.instance.as_ref().map_or(0, |instance| instance.len());
     protocols + instance + join.protocol_type.len() + join.client_id.len() + join.client_host.len()

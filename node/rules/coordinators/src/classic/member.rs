@@ -1,10 +1,12 @@
 //! A member of a classic group.
 
+use super::subscription::topic_count;
 use crate::groups::RequestId;
 use crate::request::{Protocol, Text};
 use alloc::vec::Vec;
 use bytes::Bytes;
 use core::time::Duration;
+use flowstone_state_memory::{entry_bytes, text_bytes};
 use flowstone_types::Instant;
 
 /// A member without its id, which the roster has. The roster counts protocols and members that wait for the
@@ -41,15 +43,13 @@ impl Member {
         self.instance.is_some()
     }
 
-    /// The memory for the member's data, without its assignment.
+    /// The memory for the member, without its assignment.
     pub fn bytes(&self, id: &str) -> usize {
-        let protocols = self.protocols.iter().map(|p| p.name.len() + p.metadata.len());
-        let instance = self.instance.as_ref().map_or(0, |instance| instance.len());
-        id.len()
-            + instance
-            + self.client_id.len()
-            + self.client_host.len()
-            + protocols.sum::<usize>()
+        let texts = [&self.client_id, &self.client_host].into_iter().chain(&self.instance);
+        MEMBER_BYTES
+            + text_bytes(id)
+            + texts.map(|it| text_bytes(it)).sum::<usize>()
+            + protocol_bytes(&self.protocols)
     }
 
     /// A member that waits for the coordinator need not send heartbeats. A new member has a time limit all the
@@ -67,4 +67,19 @@ impl Member {
     pub fn heard_from(&mut self, now: Instant) {
         self.deadline = now.after(self.session_timeout);
     }
+}
+
+/// The memory for a member without its texts and protocols.
+pub(super) const MEMBER_BYTES: usize = entry_bytes::<(Text, Member)>();
+
+/// The memory for a member's protocols, with their counts in the roster and their topics in the group.
+pub(crate) fn protocol_bytes(protocols: &[Protocol]) -> usize {
+    let topics = protocols.iter().map(|it| topic_count(&it.metadata)).max().unwrap_or(0);
+    let one = |it: &Protocol| {
+        size_of::<Protocol>()
+            + entry_bytes::<(Text, usize)>()
+            + text_bytes(&it.name)
+            + it.metadata.len()
+    };
+    protocols.iter().map(one).sum::<usize>() + topics * size_of::<u64>()
 }

@@ -13,5 +13,5 @@ mod settle;
 pub(crate) mod subscription;
 
 pub(crate) use group::{CONSUMER_PROTOCOL, ClassicGroup, State};
-pub(crate) use join::{ID_REQUIRED_SINCE, bytes_of, kept, problem_of};
-pub(crate) use member::{Member, Waiting};
+pub(crate) use join::{ID_REQUIRED_SINCE, growth_of, kept, problem_of};
+pub(crate) use member::{Member, Waiting, protocol_bytes};

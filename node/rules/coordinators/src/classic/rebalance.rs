@@ -92,7 +92,7 @@ impl ClassicGroup {
         self.generation = self.generation.checked_add(1).unwrap_or(1);
         if self.roster.is_empty() {
             self.protocol = None;
-            self.subscribed = self.find_subscribed();
+            self.note_generation();
             self.enter(State::Empty, now.wall);
             let record = records::group(self, |_, member| member.assignment.clone());
             turn.append([record].into(), Then::Emptied);
@@ -100,7 +100,7 @@ impl ClassicGroup {
         }
         let protocol = self.roster.vote().expect("each member was checked when it joined");
         self.protocol = Some(protocol);
-        self.subscribed = self.find_subscribed();
+        self.note_generation();
         let sync_by = now.clock.after(self.roster.rebalance_timeout());
         self.enter(State::Completing { sync_by, storing: None }, now.wall);
         let ids: Vec<Text> = self.roster.iter().map(|(id, _)| id.clone()).collect();

@@ -11,6 +11,7 @@ use crate::request::{Protocol, Text};
 use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
 use core::time::Duration;
+use flowstone_state_memory::{entry_bytes, text_bytes};
 use flowstone_types::Instant;
 
 #[derive(Clone, Default, Debug)]
@@ -23,8 +24,7 @@ pub(crate) struct Roster {
     awaiting_join: usize,
     /// Ids given out with `MEMBER_ID_REQUIRED`, and until when each is valid (KIP-394).
     invited: BTreeMap<Text, Instant>,
-    /// The memory for members and given out ids, without assignments. Those are limited, because they must fit
-    /// into one record.
+    /// The memory for members and given out ids, without assignments.
     bytes: usize,
 }
 
@@ -35,7 +35,7 @@ impl Roster {
     }
 
     pub fn invite(&mut self, id: Text, until: Instant) {
-        self.bytes += id.len();
+        self.bytes += invitation_bytes(&id);
         let other = self.invited.insert(id, until);
         assert!(other.is_none(), "an id is handed out once");
     }
@@ -43,7 +43,7 @@ impl Roster {
     /// Removes an id that was given out.
     pub fn uninvite(&mut self, id: &str) {
         if self.invited.remove(id).is_some() {
-            self.bytes -= id.len();
+            self.bytes -= invitation_bytes(id);
         }
     }
 
@@ -207,4 +207,8 @@ impl Roster {
             }
         }
     }
+}
+
+fn invitation_bytes(id: &str) -> usize {
+    entry_bytes::<(Text, Instant)>() + text_bytes(id)
 }

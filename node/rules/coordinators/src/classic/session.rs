@@ -38,6 +38,12 @@ impl ClassicGroup {
         }
     }
 
+    /// The memory that the assignments of a SyncGroup add.
+    pub fn growth_by(&self, sync: &SyncGroup) -> usize {
+        let bytes: usize = sync.assignments.iter().map(|(_, assignment)| assignment.len()).sum();
+        bytes.saturating_sub(self.assignment_bytes)
+    }
+
     /// Makes Kafka's checks, in its order (KIP-559 for the protocol type and name).
     fn may_sync(&self, sync: &SyncGroup) -> Result<(), Error> {
         let differs = |theirs: &Option<Text>, ours: &Option<Text>| {
@@ -88,6 +94,7 @@ impl ClassicGroup {
             .filter(|(id, _)| self.roster.contains(id))
             .map(|(id, assignment)| (id, Bytes::copy_from_slice(&assignment)))
             .collect();
+        self.assignment_bytes = assignments.values().map(Bytes::len).sum();
         let record = records::group(self, |id, _| assignments.get(id).cloned().unwrap_or_default());
         let then =
             Then::Assigned { group: self.id.clone(), generation: self.generation, assignments };

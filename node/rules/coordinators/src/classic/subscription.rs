@@ -111,6 +111,13 @@ pub(crate) fn subscribed_topics(metadata: &[u8]) -> Option<impl Iterator<Item = 
     Some(read::<SubscribedTopics>(metadata)?.topics.into_iter().map(Text::from))
 }
 
+/// The number of topics in a subscription, which follows its version. Zero if the metadata cannot have so many.
+pub(super) fn topic_count(metadata: &[u8]) -> usize {
+    let count =
+        metadata.get(2..).and_then(<[u8]>::first_chunk).map(|it| u32::from_be_bytes(*it) as usize);
+    count.filter(|count| *count <= metadata.len() / 2).unwrap_or(0)
+}
+
 fn read<M: Message>(bytes: &[u8]) -> Option<M> {
     let mut reader = Reader::new(bytes);
     let version = i16::from_be_bytes(reader.array().ok()?);

@@ -3,7 +3,7 @@
 //! A classic member sees its member epoch as the generation, and never becomes the leader. Each JoinGroup is one
 //! step of its reconciliation. REBALANCE_IN_PROGRESS tells the member to take the next step.
 
-use super::draft::Draft;
+use super::group::Draft;
 use super::member::{Classic, Member, Metadata, by_topic, each_of};
 use super::request::TopicPartitions;
 use crate::classic::subscription::{self, Subscription};
@@ -30,8 +30,9 @@ impl Draft<'_> {
             return Err(refused(Error::UnknownMemberId));
         }
         let protocols = kept(&join.protocols);
-        let is_shared =
-            |it: &Protocol| self.group.protocols.of(&it.name) == self.group.classic_members;
+        let is_shared = |it: &Protocol| {
+            self.group.counts.protocols.of(&it.name) == self.group.counts.classic_members
+        };
         let is_supported = self.config.migration != Migration::Disabled
             && &*join.protocol_type == CONSUMER_PROTOCOL
             && protocols.iter().any(is_shared);
@@ -46,7 +47,9 @@ impl Draft<'_> {
             Some(instance) if !is_new => {
                 _ = self.group.identify(&id, Some(instance)).map_err(refused)?;
             }
-            instance => self.admit(&id, instance.as_ref(), true).map_err(|it| refused(it.error))?,
+            instance => {
+                _ = self.admit(&id, instance.as_deref(), true).map_err(|it| refused(it.error))?;
+            }
         }
         let before = self.member(&id).metadata.clone();
         let protocol = protocols[0].name.clone();
@@ -63,7 +66,7 @@ impl Draft<'_> {
             rack: subscription.rack.or_else(|| before.rack.clone()),
             client_id: join.client_id,
             client_host: join.client_host,
-            topics: subscription.topics,
+            topics: subscription.topics.into(),
             regex: Text::default(),
             rebalance_timeout_ms,
             assignor: before.assignor.clone(),
@@ -105,7 +108,7 @@ impl Draft<'_> {
             return Err(Error::RebalanceInProgress);
         }
         let assignment = self.classic_assignment(&member.metadata, member.current.assigned.keys());
-        self.group.set_deadlines(&sync.member, |member| member.step_ends = Instant::NEVER);
+        self.group.set_unlogged(&sync.member, |member| member.step_ends = Instant::NEVER);
         self.hear_from(&sync.member);
         Ok(Synced {
             protocol_type: sync.protocol_type.clone(),
@@ -182,7 +185,7 @@ impl Draft<'_> {
     /// The member must send its next JoinGroup or SyncGroup within its rebalance timeout.
     fn await_request(&mut self, id: &str) {
         let now = self.now.clock;
-        self.group.set_deadlines(id, |member| {
+        self.group.set_unlogged(id, |member| {
             let deadline = now.after(millis(member.metadata.rebalance_timeout_ms));
             member.step_ends = member.step_ends.min(deadline);
         });

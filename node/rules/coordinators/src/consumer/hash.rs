@@ -17,12 +17,13 @@ pub(crate) fn metadata_hash<'a>(
     names: impl Iterator<Item = &'a Text>,
     cluster: &dyn Cluster,
 ) -> i64 {
-    let hashes = names.filter_map(|name| Some(topic_hash(name, cluster.topic(name)?, cluster)));
+    let hashes = names.filter_map(|name| cluster.topic_hash(name));
     let bytes: Vec<u8> = hashes.flat_map(u64::to_le_bytes).collect();
     if bytes.is_empty() { 0 } else { XxHash3_64::oneshot(&bytes) as i64 }
 }
 
-fn topic_hash(name: &str, topic: Topic, cluster: &dyn Cluster) -> u64 {
+/// The hash of a topic's id, name, partitions and racks.
+pub fn topic_hash(name: &str, topic: Topic, cluster: &(impl Cluster + ?Sized)) -> u64 {
     let mut bytes = Vec::from([LAYOUT]);
     for half in [topic.id.0 >> 64, topic.id.0] {
         bytes.extend((half as u64).to_le_bytes());

@@ -1,11 +1,13 @@
 //! A member of a consumer group.
 
 use super::request::TopicPartitions;
+use crate::classic::protocol_bytes;
 use crate::members::{self, Profile};
 use crate::request::{Protocol, Text};
-use crate::tallies::text_bytes;
+use crate::tallies::TopicNames;
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::vec::Vec;
+use flowstone_state_memory::text_bytes;
 use flowstone_types::PartitionId;
 
 pub(crate) type Member = members::Member<Metadata, PartitionId>;
@@ -21,7 +23,7 @@ pub(crate) struct Metadata {
     pub rack: Option<Text>,
     pub client_id: Text,
     pub client_host: Text,
-    pub topics: BTreeSet<Text>,
+    pub topics: TopicNames,
     /// Empty if the member has none.
     pub regex: Text,
     pub rebalance_timeout_ms: i32,
@@ -41,27 +43,30 @@ impl Profile for Metadata {
         self.rebalance_timeout_ms
     }
 
-    fn is_classic(&self) -> bool {
-        self.classic.is_some()
+    fn bytes(&self) -> usize {
+        let optional = [&self.instance, &self.rack, &self.assignor].into_iter().flatten();
+        let texts = [&self.client_id, &self.client_host, &self.regex].into_iter().chain(optional);
+        size_of::<Self>()
+            + texts.map(|it| text_bytes(it)).sum::<usize>()
+            + protocol_bytes(self.protocols())
+    }
+
+    fn instance(&self) -> Option<&str> {
+        self.instance.as_deref()
+    }
+
+    fn regex(&self) -> Option<&Text> {
+        Some(&self.regex).filter(|regex| !regex.is_empty())
+    }
+
+    fn classic_session_timeout_ms(&self) -> Option<i32> {
+        self.classic.as_ref().map(|classic| classic.session_timeout_ms)
     }
 }
 
 impl Metadata {
-    pub fn regex(&self) -> Option<&Text> {
-        Some(&self.regex).filter(|regex| !regex.is_empty())
-    }
-
     pub fn protocols(&self) -> &[Protocol] {
         self.classic.as_ref().map_or(&[], |classic| &classic.protocols)
-    }
-
-    /// The memory for these data.
-    pub fn bytes(&self) -> usize {
-        let optional = [&self.instance, &self.rack, &self.assignor].into_iter().flatten();
-        let always = [&self.client_id, &self.client_host, &self.regex];
-        let texts = always.into_iter().chain(optional).chain(&self.topics).map(text_bytes);
-        let protocols = self.protocols().iter().map(|it| text_bytes(&it.name) + it.metadata.len());
-        size_of::<Self>() + texts.chain(protocols).sum::<usize>()
     }
 }
 

@@ -1,6 +1,6 @@
 //! Turns a classic group with members into a consumer group, and back (`group.consumer.migration.policy`).
 
-use super::draft::Draft;
+use super::group::Draft;
 use super::member::{Classic, Current, Member, Metadata, Partitions};
 use crate::classic::subscription::{self, ByTopicName, Subscription};
 use crate::classic::{self, CONSUMER_PROTOCOL, ClassicGroup, State, Waiting};
@@ -37,7 +37,8 @@ impl Draft<'_> {
         }
         let mut kept = Vec::new();
         for (id, member) in classic.roster.iter() {
-            let (metadata, assigned, owned) = upgraded(classic, member).map_err(refused)?;
+            let (mut metadata, assigned, owned) = upgraded(classic, member).map_err(refused)?;
+            metadata.topics = self.group.counts.subscriptions.shared(metadata.topics);
             let epoch = classic.generation;
             let current = Arc::new(Current { epoch, previous_epoch: epoch, ..Current::default() });
             self.put(
@@ -72,7 +73,7 @@ impl Draft<'_> {
             let Some(topic) = self.cluster.topic(&name) else { continue };
             let all = indexes.into_iter().map(|index| PartitionId { topic: topic.id, index });
             // A client's assignor may have given a partition to several members. Kafka cannot load that.
-            let free = all.filter(|partition| self.group.owners.of(partition) == 0);
+            let free = all.filter(|partition| self.group.counts.owners.of(partition) == 0);
             current.assigned.extend(free.map(|partition| (partition, member.current.epoch)));
         }
         let target = Some(Arc::new(current.assigned.keys().copied().collect()));
@@ -81,11 +82,14 @@ impl Draft<'_> {
 
     /// Whether each partition of the subscribed topics has an owner.
     fn owns_all_partitions(&self) -> bool {
-        self.group.topics.keys().filter_map(|name| self.cluster.topic(name)).all(|topic| {
-            let is_owned =
-                |index| self.group.owners.of(&PartitionId { topic: topic.id, index }) > 0;
-            (0..topic.partitions).all(is_owned)
-        })
+        self.group.counts.subscriptions.topics().filter_map(|name| self.cluster.topic(name)).all(
+            |topic| {
+                let is_owned = |index| {
+                    self.group.counts.owners.of(&PartitionId { topic: topic.id, index }) > 0
+                };
+                (0..topic.partitions).all(is_owned)
+            },
+        )
     }
 
     /// The classic group that replaces this one, and whether it must rebalance. `None` unless this change has
@@ -94,7 +98,7 @@ impl Draft<'_> {
         let members = self.group.members();
         let is_gone =
             |(id, old): (&Text, &Option<Member>)| old.is_some() && !members.contains_key(id);
-        if self.group.classic_members != members.len()
+        if self.group.counts.classic_members != members.len()
             || !(1..=config.members_max()).contains(&members.len())
             || !matches!(self.config.migration, Migration::Bidirectional | Migration::Downgrade)
             || !self.previous.members.iter().any(is_gone)
@@ -130,7 +134,7 @@ impl Draft<'_> {
         group.state = State::Stable { sync_by: Instant::NEVER };
         group.protocol_type = Some(Text::from(CONSUMER_PROTOCOL));
         group.protocol = Some(group.roster.vote()?);
-        group.subscribed = group.find_subscribed();
+        group.note_generation();
         let must_rebalance = self.group.epochs.group != group.generation || !self.group.is_stable();
         // A record with members and no leader makes the next coordinator rebalance too.
         group.leader = members.keys().next().filter(|_| !must_rebalance).cloned();
@@ -157,7 +161,7 @@ fn upgraded(
         rack: subscription.rack,
         client_id: member.client_id.clone(),
         client_host: member.client_host.clone(),
-        topics: subscription.topics,
+        topics: subscription.topics.into(),
         regex: Text::default(),
         rebalance_timeout_ms: member.rebalance_timeout.as_millis() as i32,
         assignor: None,

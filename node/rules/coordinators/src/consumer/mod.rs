@@ -6,12 +6,12 @@
 //!
 //! Invariant: a partition has one owner, which is the member that has it assigned or has yet to revoke it.
 //!
-//! `group` holds the state. All decisions change it through a `draft`, which derives the records. `heartbeat` and
+//! `group` holds the state. `target` and `assignment` compute the target assignment. `heartbeat` and
 //! `reconcile` are the protocol. `classic_members` and `migration` let classic members take part.
 
+mod assignment;
 mod classic_members;
 mod describe;
-mod draft;
 mod group;
 mod hash;
 mod heartbeat;
@@ -23,9 +23,10 @@ mod records;
 mod request;
 mod target;
 
-pub(crate) use draft::{Draft, Previous};
-pub(crate) use group::ConsumerGroup;
+pub use assignment::{Assignment, AssignmentJob};
+pub(crate) use group::{Consumer, ConsumerGroup};
 pub(crate) use hash::metadata_hash;
+pub use hash::topic_hash;
 pub(crate) use member::by_topic;
 pub use pattern::{PATTERN_BYTES_MAX, Pattern};
 pub use records::{
@@ -33,7 +34,6 @@ pub use records::{
     ConsumerGroupMetadataValue, ConsumerGroupRegularExpressionValue,
     ConsumerGroupTargetAssignmentMemberValue, ConsumerGroupTargetAssignmentMetadataValue, EntryKey,
 };
-pub(crate) use records::{Key, entry_key, target_epoch_value};
 pub use request::{
     Beat, ConsumerHeartbeat, DescribedConsumer, DescribedConsumerGroup, DescribedTopic, JOIN_EPOCH,
     LEAVE_EPOCH, ResolvedRegex, STATIC_LEAVE_EPOCH, TopicPartitions,

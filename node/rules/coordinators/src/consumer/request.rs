@@ -63,7 +63,7 @@ pub struct Beat {
     pub epoch: i32,
     /// When the member is to send its next heartbeat.
     pub interval_ms: i32,
-    /// The partitions that the member may have. `None` if they have not changed.
+    /// The partitions that the member may have. `None` if the member has acknowledged them.
     pub assignment: Option<TopicPartitions>,
     /// The member's regular expression, if the shell must resolve it and send
     /// [`Request::ResolveRegex`](crate::Request::ResolveRegex). Only the shell knows the member's permissions.
@@ -187,7 +187,7 @@ impl ConsumerHeartbeat {
     }
 
     /// The size of the texts that the group stores.
-    pub(crate) fn bytes(&self) -> usize {
+    fn bytes(&self) -> usize {
         self.texts().map(|text| text.len()).sum()
     }
 

@@ -1,13 +1,19 @@
 //! The state of a share group. Each record has a part here, shared so that a copy is cheap.
 
+use super::request::ShareConfig;
 use crate::cluster::Cluster;
+use crate::config::Config;
 use crate::consumer::{DescribedConsumer, DescribedConsumerGroup, DescribedTopic, by_topic};
-use crate::members::{self, Epochs};
+use crate::group::Kind;
+use crate::members::{self, Profile};
+use crate::modern::{self, GroupType, ModernGroup, Settings};
 use crate::request::Text;
-use crate::tallies::text_bytes;
+use crate::tallies::{Subscriptions, TopicNames, changed};
+use alloc::boxed::Box;
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::sync::Arc;
 use alloc::vec::Vec;
+use flowstone_state_memory::{entry_bytes, node_bytes, text_bytes};
 use flowstone_types::{Instant, PartitionId, Uuid};
 
 pub(super) type Partitions = BTreeSet<PartitionId>;
@@ -15,24 +21,20 @@ pub(super) type Member = members::Member<Metadata, PartitionId>;
 /// A member of a share group is always stable, and revokes nothing.
 pub(super) type Current = members::Current<PartitionId>;
 
-#[derive(Debug)]
-pub(crate) struct ShareGroup {
-    pub id: Text,
-    pub(super) whole: Whole,
-    members: BTreeMap<Text, Member>,
-    member_bytes: usize,
-    /// No session ends earlier than this.
-    pub wake: Instant,
+/// `epochs.topics_version` is set only while all subscribed partitions have state.
+pub(crate) type ShareGroup = ModernGroup<Share>;
+pub(super) type Draft<'a> = modern::Draft<'a, Share>;
+
+#[derive(Default, Debug)]
+pub(crate) struct Share {
+    pub(super) subscriptions: Subscriptions,
 }
 
-/// The values of the group as a whole.
-#[derive(Clone, Debug)]
-pub(super) struct Whole {
-    /// `topics_version` is set only while all subscribed partitions have state.
-    pub epochs: Epochs,
-    pub topics: Arc<BTreeMap<Uuid, TopicState>>,
+#[derive(Clone, Default, Debug)]
+pub(crate) struct Values {
+    pub(super) topics: Arc<BTreeMap<Uuid, TopicState>>,
     /// Until then, heartbeats initialize no partitions, because the shell changes their state. It is not in the log.
-    pub busy_until: Instant,
+    pub(super) busy_until: Instant,
 }
 
 /// What the share coordinators have of one topic.
@@ -47,78 +49,88 @@ pub(super) struct TopicState {
 
 /// What the member has said about itself.
 #[derive(Clone, Default, PartialEq, Eq, Debug)]
-pub(super) struct Metadata {
+pub(crate) struct Metadata {
     pub rack: Option<Text>,
     pub client_id: Text,
     pub client_host: Text,
-    pub topics: BTreeSet<Text>,
+    pub topics: TopicNames,
 }
 
-/// The memory for a member.
-fn bytes_of(member: &Member) -> usize {
-    let Metadata { rack, client_id, client_host, topics } = &*member.metadata;
-    let texts = [client_id, client_host].into_iter().chain(rack).chain(topics).map(text_bytes);
-    size_of::<Metadata>() + texts.sum::<usize>() + member.partition_bytes()
+impl Profile for Metadata {
+    fn bytes(&self) -> usize {
+        let texts = [&self.client_id, &self.client_host].into_iter().chain(&self.rack);
+        size_of::<Self>() + texts.map(|it| text_bytes(it)).sum::<usize>()
+    }
+
+    /// Nothing is revoked.
+    fn rebalance_timeout_ms(&self) -> i32 {
+        0
+    }
+}
+
+impl GroupType for Share {
+    const NAME: &'static str = "share";
+    type Metadata = Metadata;
+    type Item = PartitionId;
+    type Values = Values;
+    type Config<'a> = ();
+
+    fn of(kind: &mut Kind) -> Option<&mut ShareGroup> {
+        if let Kind::Share(group) = kind { Some(group) } else { None }
+    }
+
+    fn into_kind(group: Box<ShareGroup>) -> Kind {
+        Kind::Share(group)
+    }
+
+    fn config<'a>(id: &str, _: &'a Config, cluster: &dyn Cluster) -> (Settings, Self::Config<'a>) {
+        let ShareConfig {
+            session_timeout_ms,
+            heartbeat_interval_ms,
+            assignment_interval_ms,
+            members_max,
+        } = cluster.share_config(id);
+        (
+            Settings {
+                session_timeout_ms,
+                heartbeat_interval_ms,
+                assignment_interval_ms,
+                members_max,
+            },
+            (),
+        )
+    }
+
+    fn count(&mut self, _: &Text, old: Option<&Member>, new: Option<&Member>) {
+        for (member, is_added) in changed(old, new, |it| &it.metadata) {
+            self.subscriptions.change(&member.topics, is_added);
+        }
+    }
+
+    fn bytes(&self, values: &Values) -> usize {
+        let of_topic = |topic: &TopicState| {
+            let partitions = topic.initializing.len() + topic.initialized.len();
+            entry_bytes::<(Uuid, TopicState)>()
+                + 2 * node_bytes::<i32>()
+                + partitions * entry_bytes::<i32>()
+        };
+        self.subscriptions.bytes() + values.topics.values().map(of_topic).sum::<usize>()
+    }
+
+    fn removed(draft: &mut Draft<'_>, _: &[Member]) {
+        draft.update_epoch(true);
+    }
 }
 
 impl ShareGroup {
-    pub fn new(id: Text) -> Self {
-        let whole =
-            Whole { epochs: Epochs::FIRST, topics: Arc::default(), busy_until: Instant::default() };
-        Self { id, whole, members: BTreeMap::new(), member_bytes: 0, wake: Instant::NEVER }
-    }
-
-    pub(super) fn members(&self) -> &BTreeMap<Text, Member> {
-        &self.members
-    }
-
-    pub fn member_count(&self) -> usize {
-        self.members.len()
-    }
-
     /// Kafka's name of the state.
     pub fn state(&self) -> &'static str {
-        if self.members.is_empty() { "Empty" } else { "Stable" }
+        if self.members().is_empty() { "Empty" } else { "Stable" }
     }
 
     /// Whether share coordinators may have state of this group.
     pub fn has_partition_state(&self) -> bool {
-        !self.whole.topics.is_empty()
-    }
-
-    /// The memory for data of clients.
-    pub fn bytes(&self) -> usize {
-        let of_topic = |topic: &TopicState| {
-            let partitions = topic.initializing.len() + topic.initialized.len();
-            size_of::<TopicState>() + topic.name.len() + 2 * partitions * size_of::<i32>()
-        };
-        self.member_bytes + self.whole.topics.values().map(of_topic).sum::<usize>()
-    }
-
-    /// The names of all subscribed topics.
-    pub(super) fn subscribed(&self) -> BTreeSet<Text> {
-        self.members.values().flat_map(|member| &member.metadata.topics).cloned().collect()
-    }
-
-    /// Sets or removes a member. Returns the previous value.
-    pub(super) fn put(&mut self, id: &Text, member: Option<Member>) -> Option<Member> {
-        let bytes = |member: &Member| text_bytes(id) + bytes_of(member);
-        let previous = self.members.remove(id);
-        self.member_bytes -= previous.as_ref().map_or(0, bytes);
-        if let Some(member) = member {
-            self.member_bytes += bytes(&member);
-            self.wake = self.wake.min(member.session_ends);
-            self.members.insert(id.clone(), member);
-        }
-        previous
-    }
-
-    /// Sets the end of a member's session, which is not in the log.
-    pub(super) fn set_session_end(&mut self, id: &str, at: Instant) {
-        if let Some(member) = self.members.get_mut(id) {
-            member.session_ends = at;
-            self.wake = self.wake.min(at);
-        }
+        !self.values.topics.is_empty()
     }
 
     /// Answers ShareGroupDescribe. Deleted topics are left out.
@@ -141,10 +153,10 @@ impl ShareGroup {
         };
         DescribedConsumerGroup {
             state: self.state(),
-            epoch: self.whole.epochs.group,
-            assignment_epoch: self.whole.epochs.assignment,
+            epoch: self.epochs.group,
+            assignment_epoch: self.epochs.assignment,
             assignor: "simple",
-            members: self.members.iter().map(member).collect(),
+            members: self.members().iter().map(member).collect(),
         }
     }
 }

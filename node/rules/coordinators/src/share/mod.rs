@@ -6,7 +6,6 @@
 //! Invariant: only a partition with state is assigned.
 
 mod assignor;
-mod draft;
 mod group;
 mod heartbeat;
 mod records;
@@ -14,9 +13,7 @@ mod request;
 mod requests;
 mod state;
 
-pub(crate) use draft::Previous;
-pub(crate) use group::ShareGroup;
-pub(crate) use records::Key;
+pub(crate) use group::{Share, ShareGroup};
 pub use records::{
     ShareGroupCurrentMemberAssignmentValue, ShareGroupMemberMetadataValue, ShareGroupMetadataValue,
     ShareGroupStatePartitionMetadataValue, ShareGroupTargetAssignmentMemberValue,

@@ -1,18 +1,16 @@
 //! The records of share groups in `__consumer_offsets`, byte for byte Kafka's, and their replay.
 
-use super::group::{Current, Member, Metadata, Partitions, ShareGroup, TopicState};
-use crate::consumer::{EntryKey, by_topic, entry_key};
+use super::group::{Current, Metadata, Partitions, Share, ShareGroup, TopicState};
+use crate::consumer::by_topic;
 use crate::load::{ReplayError, read};
-use crate::members::Epochs;
-use crate::records::{GroupMetadataKey, Record, bare_key, versioned};
+use crate::modern::{Format, Key, OwnRecords, Previous, RecordTypes};
 use crate::request::Text;
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::string::{String, ToString};
 use alloc::sync::Arc;
 use alloc::vec::Vec;
-use bytes::Bytes;
-use flowstone_schema::{DecodeError, Message, schema};
-use flowstone_types::{Instant, PartitionId, Timestamp, Uuid};
+use flowstone_schema::{Message, schema};
+use flowstone_types::{PartitionId, Uuid};
 
 schema! {
     /// What a member of a share group has said about itself.
@@ -98,112 +96,104 @@ schema! {
     }
 }
 
-const MEMBER: i16 = ShareGroupMemberMetadataValue::KEY;
-const GROUP: i16 = ShareGroupMetadataValue::KEY;
-const TARGET_EPOCH: i16 = ShareGroupTargetAssignmentMetadataValue::KEY;
-const TARGET: i16 = ShareGroupTargetAssignmentMemberValue::KEY;
-const CURRENT: i16 = ShareGroupCurrentMemberAssignmentValue::KEY;
-const TOPICS: i16 = ShareGroupStatePartitionMetadataValue::KEY;
+impl Format for Share {
+    const TYPES: RecordTypes = RecordTypes {
+        group: ShareGroupMetadataValue::KEY,
+        topics: ShareGroupStatePartitionMetadataValue::KEY,
+        member: ShareGroupMemberMetadataValue::KEY,
+        target_epoch: ShareGroupTargetAssignmentMetadataValue::KEY,
+        target: ShareGroupTargetAssignmentMemberValue::KEY,
+        current: ShareGroupCurrentMemberAssignmentValue::KEY,
+        regex: None,
+    };
 
-/// The key of a record, without the group.
-#[derive(Clone, PartialEq, Eq, Debug)]
-pub(crate) enum Key {
-    Group,
-    Member(Text),
-    TargetEpoch,
-    Target(Text),
-    Current(Text),
-    Topics,
-}
+    fn write_group(group: &ShareGroup) -> impl Message {
+        ShareGroupMetadataValue {
+            epoch: group.epochs.group,
+            metadata_hash: group.epochs.metadata_hash,
+            ..Default::default()
+        }
+    }
 
-impl Key {
-    /// Reads the group and the key. `None` if the type is not one of a share group.
-    pub fn read(kind: i16, body: &[u8]) -> Option<Result<(Text, Self), DecodeError>> {
-        let of_group =
-            |key: Self| GroupMetadataKey::decode(0, body).map(|it| (it.group.into(), key));
-        let of_member = |key: fn(Text) -> Self| {
-            EntryKey::decode(0, body).map(|it| (it.group.into(), key(it.entry.into())))
-        };
-        Some(match kind {
-            GROUP => of_group(Self::Group),
-            MEMBER => of_member(Self::Member),
-            TARGET_EPOCH => of_group(Self::TargetEpoch),
-            TARGET => of_member(Self::Target),
-            CURRENT => of_member(Self::Current),
-            TOPICS => of_group(Self::Topics),
-            _ => return None,
+    fn write_member(member: &Metadata) -> impl Message {
+        ShareGroupMemberMetadataValue {
+            rack_id: member.rack.as_deref().map(String::from),
+            client_id: member.client_id.to_string(),
+            client_host: member.client_host.to_string(),
+            subscribed_topic_names: member.topics.iter().map(ToString::to_string).collect(),
+            ..Default::default()
+        }
+    }
+
+    fn write_target(target: &Partitions) -> impl Message {
+        ShareGroupTargetAssignmentMemberValue {
+            topic_partitions: listed(target),
+            ..Default::default()
+        }
+    }
+
+    fn write_current(current: &Current) -> impl Message {
+        ShareGroupCurrentMemberAssignmentValue {
+            member_epoch: current.epoch,
+            previous_member_epoch: current.previous_epoch,
+            assigned_partitions: listed(current.assigned.keys()),
+            ..Default::default()
+        }
+    }
+
+    fn own_records(group: &ShareGroup, previous: &Previous<Self>) -> OwnRecords {
+        let (old, new) = (&previous.values.topics, &group.values.topics);
+        let has_changed = !Arc::ptr_eq(old, new) && old != new;
+        let last = has_changed.then(|| group.record(&Key::Topics, &write_topics(new)));
+        OwnRecords { last, ..OwnRecords::default() }
+    }
+
+    fn replay_group(group: &mut ShareGroup, value: &[u8]) -> Result<(), ReplayError> {
+        let value: ShareGroupMetadataValue = read(value)?;
+        group.epochs.group = value.epoch;
+        group.epochs.metadata_hash = value.metadata_hash;
+        Ok(())
+    }
+
+    fn replay_own(
+        group: &mut ShareGroup,
+        _: &Key,
+        value: Option<&[u8]>,
+    ) -> Result<(), ReplayError> {
+        let value = value.map(read).transpose()?.unwrap_or_default();
+        group.values.topics = Arc::new(read_topics(value));
+        Ok(())
+    }
+
+    fn read_member(&self, value: &[u8]) -> Result<Metadata, ReplayError> {
+        let value: ShareGroupMemberMetadataValue = read(value)?;
+        let topics = value.subscribed_topic_names.into_iter().map(Text::from).collect();
+        Ok(Metadata {
+            rack: value.rack_id.map(Text::from),
+            client_id: value.client_id.into(),
+            client_host: value.client_host.into(),
+            topics: self.subscriptions.shared(Arc::new(topics)),
         })
     }
 
-    fn write(&self, group: &str) -> Bytes {
-        let (kind, member) = match self {
-            Self::Group => return bare_key(GROUP, group),
-            Self::TargetEpoch => return bare_key(TARGET_EPOCH, group),
-            Self::Topics => return bare_key(TOPICS, group),
-            Self::Member(member) => (MEMBER, member),
-            Self::Target(member) => (TARGET, member),
-            Self::Current(member) => (CURRENT, member),
-        };
-        entry_key(kind, group, member)
+    fn read_target(value: &[u8]) -> Result<Partitions, ReplayError> {
+        let value: ShareGroupTargetAssignmentMemberValue = read(value)?;
+        Ok(read_partitions(value.topic_partitions))
     }
 
-    pub fn tombstone(&self, group: &str) -> Record {
-        Record::tombstone(self.write(group))
-    }
-
-    fn with(&self, group: &str, value: &impl Message) -> Record {
-        Record { key: self.write(group), value: Some(versioned(value, 0)) }
+    fn read_current(value: &[u8]) -> Result<Current, ReplayError> {
+        let value: ShareGroupCurrentMemberAssignmentValue = read(value)?;
+        let assigned = read_partitions(value.assigned_partitions);
+        Ok(Current {
+            epoch: value.member_epoch,
+            previous_epoch: value.previous_member_epoch,
+            assigned: assigned.into_iter().map(|it| (it, 0)).collect(),
+            ..Current::default()
+        })
     }
 }
 
-pub(super) fn group_epoch(group: &str, epochs: &Epochs) -> Record {
-    let value = ShareGroupMetadataValue {
-        epoch: epochs.group,
-        metadata_hash: epochs.metadata_hash,
-        ..Default::default()
-    };
-    Key::Group.with(group, &value)
-}
-
-pub(super) fn target_epoch(group: &str, epochs: &Epochs) -> Record {
-    let value = ShareGroupTargetAssignmentMetadataValue {
-        assignment_epoch: epochs.assignment,
-        assignment_timestamp: epochs.assigned_at.0.max(0),
-        ..Default::default()
-    };
-    Key::TargetEpoch.with(group, &value)
-}
-
-pub(super) fn member(group: &str, id: &Text, member: &Metadata) -> Record {
-    let value = ShareGroupMemberMetadataValue {
-        rack_id: member.rack.as_deref().map(String::from),
-        client_id: member.client_id.to_string(),
-        client_host: member.client_host.to_string(),
-        subscribed_topic_names: member.topics.iter().map(ToString::to_string).collect(),
-        ..Default::default()
-    };
-    Key::Member(id.clone()).with(group, &value)
-}
-
-pub(super) fn target(group: &str, id: &Text, target: &Partitions) -> Record {
-    let value = ShareGroupTargetAssignmentMemberValue {
-        topic_partitions: listed(target),
-        ..Default::default()
-    };
-    Key::Target(id.clone()).with(group, &value)
-}
-
-pub(super) fn current(group: &str, id: &Text, current: &Current) -> Record {
-    let value = ShareGroupCurrentMemberAssignmentValue {
-        member_epoch: current.epoch,
-        previous_member_epoch: current.previous_epoch,
-        assigned_partitions: listed(current.assigned.keys()),
-        ..Default::default()
-    };
-    Key::Current(id.clone()).with(group, &value)
-}
-
-pub(super) fn topics(group: &str, topics: &BTreeMap<Uuid, TopicState>) -> Record {
+fn write_topics(topics: &BTreeMap<Uuid, TopicState>) -> ShareGroupStatePartitionMetadataValue {
     let mut value = ShareGroupStatePartitionMetadataValue::default();
     for (id, state) in topics {
         let info = |indexes: &BTreeSet<i32>| {
@@ -225,88 +215,13 @@ pub(super) fn topics(group: &str, topics: &BTreeMap<Uuid, TopicState>) -> Record
             });
         }
     }
-    Key::Topics.with(group, &value)
+    value
 }
 
 fn listed<'a>(partitions: impl IntoIterator<Item = &'a PartitionId>) -> Vec<SharedPartitions> {
     let topic =
         |(topic_id, partitions)| SharedPartitions { topic_id, partitions, ..Default::default() };
     by_topic(partitions).into_iter().map(topic).collect()
-}
-
-impl ShareGroup {
-    /// The tombstones that end the group, in the order that Kafka's loader demands.
-    pub fn tombstones(&self) -> Vec<Record> {
-        let members = || self.members().keys().cloned();
-        let keys = (members().map(Key::Current))
-            .chain(members().map(Key::Target))
-            .chain([Key::TargetEpoch])
-            .chain(members().map(Key::Member))
-            .chain([Key::Topics, Key::Group]);
-        keys.map(|key| key.tombstone(&self.id)).collect()
-    }
-
-    /// Applies a record, in any order: compaction may have removed the records before it. The caller handles the
-    /// tombstone of the group.
-    pub fn replay(&mut self, key: &Key, value: Option<&[u8]>) -> Result<(), ReplayError> {
-        self.wake = Instant::default(); // The first tick starts the members' sessions.
-        match (key, value) {
-            (Key::Group | Key::TargetEpoch, None) => {}
-            (Key::Group, Some(value)) => {
-                let value: ShareGroupMetadataValue = read(value)?;
-                self.whole.epochs.group = value.epoch;
-                self.whole.epochs.metadata_hash = value.metadata_hash;
-            }
-            (Key::TargetEpoch, Some(value)) => {
-                let value: ShareGroupTargetAssignmentMetadataValue = read(value)?;
-                self.whole.epochs.assignment = value.assignment_epoch;
-                self.whole.epochs.assigned_at = Timestamp(value.assignment_timestamp);
-            }
-            (Key::Topics, value) => {
-                let value = value.map(read).transpose()?.unwrap_or_default();
-                self.whole.topics = Arc::new(read_topics(value));
-            }
-            (Key::Member(id), None) => _ = self.put(id, None),
-            (Key::Target(id) | Key::Current(id), None) if !self.members().contains_key(id) => {}
-            (Key::Member(id), Some(value)) => {
-                let value: ShareGroupMemberMetadataValue = read(value)?;
-                let metadata = Metadata {
-                    rack: value.rack_id.map(Text::from),
-                    client_id: value.client_id.into(),
-                    client_host: value.client_host.into(),
-                    topics: value.subscribed_topic_names.into_iter().map(Text::from).collect(),
-                };
-                self.update(id, |member| member.metadata = Arc::new(metadata));
-            }
-            (Key::Target(id), value) => {
-                let value: Option<ShareGroupTargetAssignmentMemberValue> =
-                    value.map(read).transpose()?;
-                let target = value.map(|value| Arc::new(read_partitions(value.topic_partitions)));
-                self.update(id, |member| member.target = target);
-            }
-            (Key::Current(id), value) => {
-                let value: ShareGroupCurrentMemberAssignmentValue =
-                    value.map(read).transpose()?.unwrap_or_default();
-                let current = Current {
-                    epoch: value.member_epoch,
-                    previous_epoch: value.previous_member_epoch,
-                    assigned: read_partitions(value.assigned_partitions)
-                        .into_iter()
-                        .map(|it| (it, 0))
-                        .collect(),
-                    ..Current::default()
-                };
-                self.update(id, |member| member.current = Arc::new(current));
-            }
-        }
-        Ok(())
-    }
-
-    fn update(&mut self, id: &Text, change: impl FnOnce(&mut Member)) {
-        let mut member = self.members().get(id).cloned().unwrap_or_default();
-        change(&mut member);
-        self.put(id, Some(member));
-    }
 }
 
 fn read_partitions(topics: Vec<SharedPartitions>) -> Partitions {

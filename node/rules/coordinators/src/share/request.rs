@@ -143,7 +143,7 @@ impl ShareHeartbeat {
     }
 
     /// The size of the texts that the group stores.
-    pub(super) fn bytes(&self) -> usize {
+    fn bytes(&self) -> usize {
         self.texts().map(|text| text.len()).sum()
     }
 

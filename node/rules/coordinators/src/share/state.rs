@@ -1,10 +1,8 @@
 //! Which partitions have state in the share coordinators, and the initializations and deletions that change that.
 
-use super::draft::Draft;
-use super::group::{ShareGroup, TopicState};
+use super::group::{Draft, ShareGroup, TopicState};
 use super::request::Initialize;
 use crate::error::{Error, Failure};
-use crate::request::Text;
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::sync::Arc;
 use alloc::vec::Vec;
@@ -21,7 +19,7 @@ const NO_OFFSET: i64 = -1;
 impl ShareGroup {
     /// The partitions that have state.
     pub(super) fn initialized(&self) -> Vec<PartitionId> {
-        let topics = self.whole.topics.iter();
+        let topics = self.values.topics.iter();
         let partitions = topics.flat_map(|(topic, state)| {
             state.initialized.iter().map(|index| PartitionId { topic: *topic, index: *index })
         });
@@ -32,7 +30,7 @@ impl ShareGroup {
 impl Draft<'_> {
     /// The topics for a change. Deleted ones are dropped: the share coordinators delete their state themselves.
     fn topics(&mut self) -> &mut BTreeMap<Uuid, TopicState> {
-        let topics = Arc::make_mut(&mut self.group.whole.topics);
+        let topics = Arc::make_mut(&mut self.group.values.topics);
         topics.retain(|id, _| {
             self.cluster.topic_name(*id).is_some() || self.cluster.kept_topic(*id).is_some()
         });
@@ -40,10 +38,12 @@ impl Draft<'_> {
     }
 
     /// Begins the initialization of the subscribed partitions that have no state.
-    pub fn initialize_missing(&mut self, subscribed: &BTreeSet<Text>) -> Option<Initialize> {
+    pub fn initialize_missing(&mut self) -> Option<Initialize> {
         let (mut missing, none) = (Vec::new(), BTreeSet::new());
-        for topic in subscribed.iter().filter_map(|name| self.cluster.topic(name)) {
-            let state = self.group.whole.topics.get(&topic.id);
+        for topic in
+            self.group.counts.subscriptions.topics().filter_map(|name| self.cluster.topic(name))
+        {
+            let state = self.group.values.topics.get(&topic.id);
             let known = state.map_or(&none, |state| &state.initialized);
             // The group gets all records of partitions that were added to its topic.
             let are_added = known.last().is_some_and(|last| *last as usize + 1 == known.len());
@@ -54,13 +54,15 @@ impl Draft<'_> {
         if missing.is_empty() {
             return None;
         }
-        self.group.whole.epochs.topics_version = None;
-        (self.group.whole.busy_until <= self.now.clock).then(|| self.begin_initialize(missing))
+        self.group.epochs.topics_version = None;
+        (self.group.values.busy_until <= self.now.clock).then(|| self.begin_initialize(missing))
     }
 
     pub fn begin_reset(&mut self, offsets: Vec<(PartitionId, i64)>) -> Result<Initialize, Failure> {
         self.check_empty()?;
-        Ok(Initialize { is_reset: true, ..self.begin_initialize(offsets) })
+        let initialize = self.begin_initialize(offsets);
+        self.check_growth()?;
+        Ok(Initialize { is_reset: true, ..initialize })
     }
 
     fn begin_initialize(&mut self, start_offsets: Vec<(PartitionId, i64)>) -> Initialize {
@@ -73,8 +75,8 @@ impl Draft<'_> {
             state.initializing.insert(*index);
         }
         self.raise_epoch();
-        self.group.whole.busy_until = self.now.clock.after(WORK_TIME_MAX);
-        Initialize { state_epoch: self.group.whole.epochs.group, start_offsets, is_reset: false }
+        self.group.values.busy_until = self.now.clock.after(WORK_TIME_MAX);
+        Initialize { state_epoch: self.group.epochs.group, start_offsets, is_reset: false }
     }
 
     pub fn end_initialize(&mut self, done: &[PartitionId]) {
@@ -88,10 +90,10 @@ impl Draft<'_> {
             }
         }
         let pause = if done.is_empty() { RETRY_PAUSE } else { Duration::ZERO };
-        self.group.whole.busy_until = self.now.clock.after(pause);
+        self.group.values.busy_until = self.now.clock.after(pause);
         if has_new {
             self.raise_epoch();
-            self.group.whole.epochs.assigned_at = Timestamp(0); // The next heartbeat assigns them.
+            self.group.epochs.assigned_at = Timestamp(0); // The next heartbeat assigns them.
         }
     }
 
@@ -112,18 +114,18 @@ impl Draft<'_> {
             }
         }
         if !partitions.is_empty() {
-            self.group.whole.busy_until = self.now.clock.after(WORK_TIME_MAX);
+            self.group.values.busy_until = self.now.clock.after(WORK_TIME_MAX);
         }
         Ok(partitions)
     }
 
     pub fn end_delete(&mut self, deleted: &BTreeSet<Uuid>) {
         self.topics().retain(|id, state| !(state.is_deleting && deleted.contains(id)));
-        self.group.whole.busy_until = self.now.clock;
+        self.group.values.busy_until = self.now.clock;
     }
 
     fn check_empty(&self) -> Result<(), Failure> {
-        if self.group.member_count() > 0 {
+        if !self.group.members().is_empty() {
             return Err(Failure::new(Error::NonEmptyGroup, "The group is not empty."));
         }
         Ok(())

@@ -50,8 +50,8 @@ impl StreamsGroup {
         DescribedStreamsGroup {
             group_id: self.id.to_string(),
             group_state: self.state().into(),
-            group_epoch: self.values.epochs.group,
-            assignment_epoch: self.values.epochs.assignment,
+            group_epoch: self.epochs.group,
+            assignment_epoch: self.epochs.assignment,
             // Kafka's admin client needs a topology.
             topology: Some(topology.unwrap_or(DescribedTopology {
                 subtopologies: Some(Vec::new()),

@@ -1,20 +1,17 @@
-//! Passes requests and timeouts to streams groups, and writes their changes. A join may create the group.
+//! Passes requests to streams groups. A join may create the group.
 
 use super::describe::undescribed;
-use super::draft::Draft;
-use super::group::StreamsGroup;
+use super::group::Streams;
 use super::request::{StreamsBeat, StreamsHeartbeat};
-use crate::changes::{Step, Undo};
+use crate::changes::Step;
 use crate::cluster::Cluster;
 use crate::consumer::JOIN_EPOCH;
-use crate::error::{Error, Failure, coordinator_full};
-use crate::group::{Group, Kind};
+use crate::error::{Error, Failure};
+use crate::group::Kind;
 use crate::groups::Groups;
 use crate::request::Text;
-use alloc::boxed::Box;
 use alloc::format;
 use alloc::vec::Vec;
-use core::convert::Infallible;
 use flowstone_streams_messages::DescribedStreamsGroup;
 
 impl Groups {
@@ -24,13 +21,10 @@ impl Groups {
         heartbeat: StreamsHeartbeat,
         step: &mut Step<'_>,
     ) -> Result<StreamsBeat, Failure> {
-        let bytes = heartbeat.check()?;
-        if heartbeat.may_grow() && !self.has_room(id, bytes) {
-            return Err(coordinator_full());
-        }
+        heartbeat.check()?;
         match self.kind(id) {
             Some(Kind::Streams(_)) => {
-                return self.change_streams_group(id, step, |draft| draft.heartbeat(heartbeat));
+                return self.change::<Streams, _, _>(id, step, |draft| draft.heartbeat(heartbeat));
             }
             kind if heartbeat.request.member_epoch != JOIN_EPOCH => {
                 return Err(no_streams_group(id, kind));
@@ -47,19 +41,7 @@ impl Groups {
             );
             return Err(Failure::new(Error::UnsupportedVersion, message));
         }
-        let mut group = StreamsGroup::new(id.clone());
-        let mut draft = Draft::new(&mut group, step.cluster, step.now);
-        let beat = draft.heartbeat(heartbeat)?;
-        let (records, _) = draft.finish();
-        self.replace_kind(id, Kind::Streams(Box::new(group)), records, step);
-        Ok(beat)
-    }
-
-    pub(crate) fn time_out_streams(&mut self, id: &Text, step: &mut Step<'_>) {
-        let Ok(()) = self.change_streams_group(id, step, |draft| {
-            draft.time_out();
-            Ok::<_, Infallible>(())
-        });
+        self.create::<Streams, _>(id, step, |draft, _| draft.heartbeat(heartbeat))
     }
 
     pub(crate) fn describe_streams(
@@ -73,30 +55,6 @@ impl Groups {
             kind => undescribed(id, no_streams_group(id, kind)),
         };
         ids.iter().map(one).collect()
-    }
-
-    /// Lets `act` change the streams group `id`, and writes the change. An error leaves the group as it was.
-    fn change_streams_group<T, E>(
-        &mut self,
-        id: &Text,
-        step: &mut Step<'_>,
-        act: impl FnOnce(&mut Draft<'_>) -> Result<T, E>,
-    ) -> Result<T, E> {
-        let Some(Group { kind: Kind::Streams(group), .. }) = self.by_id.get_mut(id) else {
-            unreachable!("the caller found a streams group")
-        };
-        let mut draft = Draft::new(group, step.cluster, step.now);
-        let result = act(&mut draft);
-        if result.is_err() {
-            draft.discard();
-        } else {
-            let (records, previous) = draft.finish();
-            if !records.is_empty() {
-                self.write_change(id, records, Undo::Streams(previous), step);
-            }
-        }
-        self.reschedule(id);
-        result
     }
 }
 

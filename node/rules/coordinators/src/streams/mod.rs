@@ -5,11 +5,11 @@
 //!
 //! Invariant: a task has at most one active owner, and at most one owner of any role in each process.
 //!
-//! `group` holds the state, and all decisions change it through a `draft`. `topology` derives the tasks and the internal
-//! topics. `sticky` computes the target assignment. `heartbeat` is the protocol.
+//! `group` holds the state. `topology` derives the tasks and the internal
+//! topics. `assignment` and `sticky` compute the target assignment. `heartbeat` is the protocol.
 
+mod assignment;
 mod describe;
-mod draft;
 mod group;
 mod heartbeat;
 mod membership;
@@ -20,9 +20,7 @@ mod task;
 mod topology;
 
 pub(crate) use describe::undescribed;
-pub(crate) use draft::Previous;
-pub(crate) use group::StreamsGroup;
-pub(crate) use records::Key;
+pub(crate) use group::{Streams, StreamsGroup};
 pub use records::{
     StreamsGroupCurrentMemberAssignmentValue, StreamsGroupMemberMetadataValue,
     StreamsGroupMetadataValue,

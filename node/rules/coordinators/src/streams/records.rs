@@ -2,22 +2,18 @@
 //!
 //! The values of the topology and of a target are [`Topology`] and [`TaskAssignment`].
 
-use super::group::{Current, Member, StreamsGroup, Values};
+use super::group::{Current, Streams, StreamsGroup};
 use super::task::{ROLES, Task, each_task, from_lists, listed};
 use super::topology::Stored;
-use crate::consumer::{ConsumerGroupTargetAssignmentMetadataValue, EntryKey, entry_key};
 use crate::load::{ReplayError, read};
 use crate::members::Progress;
-use crate::records::{GroupMetadataKey, Record, bare_key, versioned};
-use crate::request::Text;
-use alloc::collections::BTreeMap;
+use crate::modern::{Format, Key, OwnRecords, Previous, RecordTypes};
+use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::string::{String, ToString};
 use alloc::sync::Arc;
 use alloc::vec::Vec;
-use bytes::Bytes;
-use flowstone_schema::{DecodeError, Message, schema};
+use flowstone_schema::{Message, schema};
 use flowstone_streams_messages::{Endpoint, KeyValue, TaskAssignment, TaskIds, Topology};
-use flowstone_types::{Instant, Timestamp};
 
 schema! {
     /// The epoch of a streams group.
@@ -87,97 +83,125 @@ schema! {
     }
 }
 
-const GROUP: i16 = StreamsGroupMetadataValue::KEY;
-const MEMBER: i16 = StreamsGroupMemberMetadataValue::KEY;
-const TARGET_EPOCH: i16 = 20;
-const TARGET: i16 = TaskAssignment::KEY;
-const CURRENT: i16 = StreamsGroupCurrentMemberAssignmentValue::KEY;
-const TOPOLOGY: i16 = Topology::KEY;
-
 /// The name of `streams.num.standby.replicas` in the group's record.
 const STANDBY_REPLICAS: &str = "num.standby.replicas";
 /// A member's state has a number that is higher by this than in a consumer group.
 const FIRST_STATE: i8 = 1;
 
-/// The key of a record, without the group.
-#[derive(Clone, PartialEq, Eq, Debug)]
-pub(crate) enum Key {
-    Group,
-    Topology,
-    Member(Text),
-    TargetEpoch,
-    Target(Text),
-    Current(Text),
-}
+impl Format for Streams {
+    const TYPES: RecordTypes = RecordTypes {
+        group: StreamsGroupMetadataValue::KEY,
+        topics: Topology::KEY,
+        member: StreamsGroupMemberMetadataValue::KEY,
+        target_epoch: 20,
+        target: TaskAssignment::KEY,
+        current: StreamsGroupCurrentMemberAssignmentValue::KEY,
+        regex: None,
+    };
 
-impl Key {
-    /// Reads the group and the key. `None` if the type is not one of a streams group.
-    pub fn read(kind: i16, body: &[u8]) -> Option<Result<(Text, Self), DecodeError>> {
-        let of_group =
-            |key: Self| GroupMetadataKey::decode(0, body).map(|it| (it.group.into(), key));
-        let of_member = |key: fn(Text) -> Self| {
-            EntryKey::decode(0, body).map(|it| (it.group.into(), key(it.entry.into())))
+    fn write_group(StreamsGroup { epochs, values, .. }: &StreamsGroup) -> impl Message {
+        let config = |count: i32| KeyValue {
+            key: STANDBY_REPLICAS.into(),
+            value: count.to_string(),
+            ..KeyValue::default()
         };
-        Some(match kind {
-            GROUP => of_group(Self::Group),
-            TOPOLOGY => of_group(Self::Topology),
-            MEMBER => of_member(Self::Member),
-            TARGET_EPOCH => of_group(Self::TargetEpoch),
-            TARGET => of_member(Self::Target),
-            CURRENT => of_member(Self::Current),
-            _ => return None,
-        })
-    }
-
-    fn write(&self, group: &str) -> Bytes {
-        match self {
-            Self::Group => bare_key(GROUP, group),
-            Self::Topology => bare_key(TOPOLOGY, group),
-            Self::TargetEpoch => bare_key(TARGET_EPOCH, group),
-            Self::Member(member) => entry_key(MEMBER, group, member),
-            Self::Target(member) => entry_key(TARGET, group, member),
-            Self::Current(member) => entry_key(CURRENT, group, member),
+        StreamsGroupMetadataValue {
+            epoch: epochs.group,
+            metadata_hash: epochs.metadata_hash,
+            validated_topology_epoch: values.validated_epoch,
+            last_assignment_configs: Some(
+                values.standby_replicas.map(config).into_iter().collect(),
+            ),
+            ..StreamsGroupMetadataValue::default()
         }
     }
 
-    pub(super) fn tombstone(&self, group: &str) -> Record {
-        Record::tombstone(self.write(group))
+    fn write_member(member: &Self::Metadata) -> impl Message {
+        member.clone()
     }
 
-    pub(super) fn with(&self, group: &str, value: &impl Message) -> Record {
-        Record { key: self.write(group), value: Some(versioned(value, 0)) }
+    fn write_target(target: &BTreeSet<Task>) -> impl Message {
+        listed(target)
     }
-}
 
-pub(super) fn group(values: &Values) -> StreamsGroupMetadataValue {
-    let config = |count: i32| KeyValue {
-        key: STANDBY_REPLICAS.into(),
-        value: count.to_string(),
-        ..KeyValue::default()
-    };
-    StreamsGroupMetadataValue {
-        epoch: values.epochs.group,
-        metadata_hash: values.epochs.metadata_hash,
-        validated_topology_epoch: values.validated_epoch,
-        last_assignment_configs: Some(values.standby_replicas.map(config).into_iter().collect()),
-        ..StreamsGroupMetadataValue::default()
+    fn write_current(current: &Current) -> impl Message {
+        let [active_tasks, standby_tasks, warmup_tasks] = owned_lists(&current.assigned);
+        let [active, standby, warmup] = owned_lists(&current.revoking);
+        StreamsGroupCurrentMemberAssignmentValue {
+            member_epoch: current.epoch,
+            previous_member_epoch: current.previous_epoch,
+            state: current.progress as i8 + FIRST_STATE,
+            active_tasks,
+            standby_tasks,
+            warmup_tasks,
+            active_tasks_pending_revocation: active,
+            standby_tasks_pending_revocation: standby,
+            warmup_tasks_pending_revocation: warmup,
+            ..StreamsGroupCurrentMemberAssignmentValue::default()
+        }
     }
-}
 
-pub(super) fn current(current: &Current) -> StreamsGroupCurrentMemberAssignmentValue {
-    let [active_tasks, standby_tasks, warmup_tasks] = owned_lists(&current.assigned);
-    let [active, standby, warmup] = owned_lists(&current.revoking);
-    StreamsGroupCurrentMemberAssignmentValue {
-        member_epoch: current.epoch,
-        previous_member_epoch: current.previous_epoch,
-        state: current.progress as i8 + FIRST_STATE,
-        active_tasks,
-        standby_tasks,
-        warmup_tasks,
-        active_tasks_pending_revocation: active,
-        standby_tasks_pending_revocation: standby,
-        warmup_tasks_pending_revocation: warmup,
-        ..StreamsGroupCurrentMemberAssignmentValue::default()
+    fn own_records(group: &StreamsGroup, previous: &Previous<Self>) -> OwnRecords {
+        let new = group.values.stored.iter().filter(|_| previous.values.stored.is_none());
+        let before_epoch = new.map(|it| group.record(&Key::Topics, &it.topology)).collect();
+        OwnRecords { before_epoch, ..OwnRecords::default() }
+    }
+
+    fn replay_group(group: &mut StreamsGroup, value: &[u8]) -> Result<(), ReplayError> {
+        let value: StreamsGroupMetadataValue = read(value)?;
+        group.epochs.group = value.epoch;
+        group.epochs.metadata_hash = value.metadata_hash;
+        let mut configs = value.last_assignment_configs.iter().flatten();
+        let standbys = configs.find(|config| config.key == STANDBY_REPLICAS);
+        group.values.standby_replicas = standbys.and_then(|config| config.value.parse().ok());
+        group.values.validated_epoch = value.validated_topology_epoch;
+        Ok(())
+    }
+
+    fn replay_own(
+        group: &mut StreamsGroup,
+        _: &Key,
+        value: Option<&[u8]>,
+    ) -> Result<(), ReplayError> {
+        group.values.stored = value.map(read).transpose()?.map(Stored::new).map(Arc::new);
+        Ok(())
+    }
+
+    fn read_member(&self, value: &[u8]) -> Result<Self::Metadata, ReplayError> {
+        read(value)
+    }
+
+    fn read_target(value: &[u8]) -> Result<BTreeSet<Task>, ReplayError> {
+        let value: TaskAssignment = read(value)?;
+        Ok(from_lists([&value.active_tasks, &value.standby_tasks, &value.warmup_tasks]).collect())
+    }
+
+    fn read_current(value: &[u8]) -> Result<Current, ReplayError> {
+        let value: StreamsGroupCurrentMemberAssignmentValue = read(value)?;
+        // As in Kafka, a task without an epoch of its own counts from the member's epoch.
+        let fallback = value.member_epoch.max(0);
+        let owned = |lists: [&Vec<OwnedTasks>; 3]| {
+            let mut owned = BTreeMap::new();
+            for (role, list) in ROLES.into_iter().zip(lists) {
+                for OwnedTasks { subtopology_id, partitions, assignment_epochs, .. } in list {
+                    let epochs = assignment_epochs.iter().filter(|it| it.len() == partitions.len());
+                    let epochs = epochs.flatten().copied().chain(core::iter::repeat(fallback));
+                    owned.extend(each_task(role, subtopology_id, partitions).zip(epochs));
+                }
+            }
+            owned
+        };
+        Ok(Current {
+            epoch: value.member_epoch,
+            previous_epoch: value.previous_member_epoch,
+            progress: Progress::from_number(value.state.saturating_sub(FIRST_STATE)),
+            assigned: owned([&value.active_tasks, &value.standby_tasks, &value.warmup_tasks]),
+            revoking: owned([
+                &value.active_tasks_pending_revocation,
+                &value.standby_tasks_pending_revocation,
+                &value.warmup_tasks_pending_revocation,
+            ]),
+        })
     }
 }
 
@@ -196,95 +220,4 @@ fn owned_lists(tasks: &BTreeMap<Task, i32>) -> [Vec<OwnedTasks>; 3] {
         active.assignment_epochs = Some(epochs.by_ref().take(active.partitions.len()).collect());
     }
     lists
-}
-
-fn read_current(value: &StreamsGroupCurrentMemberAssignmentValue) -> Current {
-    // As in Kafka, a task without an epoch of its own counts from the member's epoch.
-    let fallback = value.member_epoch.max(0);
-    let owned = |lists: [&Vec<OwnedTasks>; 3]| {
-        let mut owned = BTreeMap::new();
-        for (role, list) in ROLES.into_iter().zip(lists) {
-            for OwnedTasks { subtopology_id, partitions, assignment_epochs, .. } in list {
-                let epochs = assignment_epochs.iter().filter(|it| it.len() == partitions.len());
-                let epochs = epochs.flatten().copied().chain(core::iter::repeat(fallback));
-                owned.extend(each_task(role, subtopology_id, partitions).zip(epochs));
-            }
-        }
-        owned
-    };
-    Current {
-        epoch: value.member_epoch,
-        previous_epoch: value.previous_member_epoch,
-        progress: Progress::from_number(value.state.saturating_sub(FIRST_STATE)),
-        assigned: owned([&value.active_tasks, &value.standby_tasks, &value.warmup_tasks]),
-        revoking: owned([
-            &value.active_tasks_pending_revocation,
-            &value.standby_tasks_pending_revocation,
-            &value.warmup_tasks_pending_revocation,
-        ]),
-    }
-}
-
-impl StreamsGroup {
-    /// The tombstones that end the group, in the order that Kafka's loader demands.
-    pub fn tombstones(&self) -> Vec<Record> {
-        let members = || self.members().keys().cloned();
-        let keys = (members().map(Key::Current))
-            .chain(members().map(Key::Target))
-            .chain([Key::TargetEpoch])
-            .chain(members().map(Key::Member))
-            .chain([Key::Topology, Key::Group]);
-        keys.map(|key| key.tombstone(&self.id)).collect()
-    }
-
-    /// Applies a record, in any order: compaction may have removed the records before it. The caller handles the
-    /// tombstone of the group.
-    pub fn replay(&mut self, key: &Key, value: Option<&[u8]>) -> Result<(), ReplayError> {
-        self.wake = Instant::default(); // The first tick starts the members' timers.
-        let values = &mut self.values;
-        match (key, value) {
-            (Key::Group | Key::TargetEpoch, None) => {}
-            (Key::Group, Some(value)) => {
-                let value: StreamsGroupMetadataValue = read(value)?;
-                let mut configs = value.last_assignment_configs.iter().flatten();
-                let standbys = configs.find(|config| config.key == STANDBY_REPLICAS);
-                values.standby_replicas = standbys.and_then(|config| config.value.parse().ok());
-                values.epochs.group = value.epoch;
-                values.epochs.metadata_hash = value.metadata_hash;
-                values.validated_epoch = value.validated_topology_epoch;
-            }
-            (Key::Topology, value) => {
-                values.stored = value.map(read).transpose()?.map(Stored::new).map(Arc::new);
-            }
-            (Key::TargetEpoch, Some(value)) => {
-                let value: ConsumerGroupTargetAssignmentMetadataValue = read(value)?;
-                values.epochs.assignment = value.assignment_epoch;
-                values.epochs.assigned_at = Timestamp(value.assignment_timestamp);
-            }
-            (Key::Member(id), None) => _ = self.put(id, None),
-            (Key::Target(id) | Key::Current(id), None) if !self.members().contains_key(id) => {}
-            (Key::Member(id), Some(value)) => {
-                let metadata = Arc::new(read(value)?);
-                self.update(id, |member| member.metadata = metadata);
-            }
-            (Key::Target(id), value) => {
-                let target = value.map(read).transpose()?.map(|it: TaskAssignment| {
-                    let lists = [&it.active_tasks, &it.standby_tasks, &it.warmup_tasks];
-                    Arc::new(from_lists(lists.map(Vec::as_slice)).collect())
-                });
-                self.update(id, |member| member.target = target);
-            }
-            (Key::Current(id), value) => {
-                let current = value.map(read).transpose()?.as_ref().map(read_current);
-                self.update(id, |member| member.current = Arc::new(current.unwrap_or_default()));
-            }
-        }
-        Ok(())
-    }
-
-    fn update(&mut self, id: &Text, change: impl FnOnce(&mut Member)) {
-        let mut member = self.members().get(id).cloned().unwrap_or_default();
-        change(&mut member);
-        self.put(id, Some(member));
-    }
 }

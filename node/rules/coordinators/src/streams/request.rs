@@ -64,14 +64,12 @@ pub struct StreamsBeat {
 }
 
 impl StreamsHeartbeat {
-    /// Makes Kafka's checks that do not depend on the group, and checks our limits. Returns the size of what the group
-    /// may have to store.
-    pub(super) fn check(&self) -> Result<usize, Failure> {
+    /// Makes Kafka's checks that do not depend on the group, and checks our limits.
+    pub(super) fn check(&self) -> Result<(), Failure> {
         if let Some(message) = self.problem() {
             return Err(Failure::new(Error::InvalidRequest, message));
         }
-        let topology_bytes = self.request.topology.as_ref().map_or(Ok(0), topology::check)?;
-        Ok(topology_bytes + self.bytes())
+        self.request.topology.as_ref().map_or(Ok(()), topology::check)
     }
 
     fn problem(&self) -> Option<&'static str> {
@@ -119,16 +117,6 @@ impl StreamsHeartbeat {
         } else {
             return None;
         })
-    }
-
-    /// Whether the request has a field that may make the group larger.
-    pub(super) fn may_grow(&self) -> bool {
-        let request = &self.request;
-        request.member_epoch == JOIN_EPOCH
-            || request.rack_id.is_some()
-            || request.process_id.is_some()
-            || request.user_endpoint.is_some()
-            || request.client_tags.is_some()
     }
 
     /// The tasks that the member has. `None` if it does not tell.

@@ -6,6 +6,7 @@
 use alloc::collections::BTreeSet;
 use alloc::vec;
 use alloc::vec::Vec;
+use core::cmp::Reverse;
 
 /// The tasks of one subtopology.
 #[derive(Clone, Copy, Debug)]
@@ -25,6 +26,8 @@ pub struct TaskHolder {
     pub active: Vec<(usize, usize)>,
     /// The standby tasks.
     pub standby: Vec<(usize, usize)>,
+    /// The tasks whose state is on the disk of the process. A higher offset stands for more recent state.
+    pub offsets: Vec<((usize, usize), i64)>,
 }
 
 /// The members that had a task, and the processes that have it now.
@@ -33,6 +36,37 @@ struct Holders {
     was_active: Option<usize>,
     were_standby: Vec<usize>,
     processes: Vec<usize>,
+    /// The processes that have its state, each with its offset. The most recent state comes first.
+    states: Vec<(Reverse<i64>, usize)>,
+}
+
+/// The processes with state that are considered for one task.
+const STATES_MAX: usize = 4;
+
+impl Holders {
+    fn note_state(&mut self, process: usize, offset: i64) {
+        let known = self.states.iter().position(|(_, other)| *other == process);
+        let offset = known.map_or(offset, |at| offset.max(self.states.remove(at).0.0));
+        self.states.push((Reverse(offset), process));
+        self.states.sort_unstable();
+        self.states.truncate(STATES_MAX);
+    }
+
+    /// The member that should run the task, by the `choice` from 0 on: its last owner, a standby, then those with its state.
+    fn candidate(&self, choice: usize, loads: &Loads<'_>) -> Option<usize> {
+        match choice {
+            0 => self.was_active,
+            1 => self.were_standby.iter().copied().min_by_key(|member| loads.counts[*member]),
+            _ => loads.least_of(self.states.get(choice - 2)?.1),
+        }
+    }
+
+    /// Whether another process than that of the last owner has the state, and whether its state is the most recent.
+    fn state_elsewhere(&self, members: &[TaskHolder]) -> (bool, bool) {
+        let own = self.was_active.map(|member| members[member].process);
+        let other = self.states.iter().position(|(_, process)| Some(*process) != own);
+        (other.is_some(), other == Some(0))
+    }
 }
 
 /// Assigns all tasks to `members`, which have their previous tasks. Each stateful task gets `standbys` further copies, if
@@ -45,6 +79,11 @@ pub fn assign_tasks(sets: &[TaskSet], members: &[TaskHolder], standbys: usize) -
     }
     let mut holders: Vec<_> = sets.iter().map(|set| vec![Holders::default(); set.count]).collect();
     for (member, previous) in members.iter().enumerate() {
+        for &((set, partition), offset) in &previous.offsets {
+            if let Some(task) = holders.get_mut(set).and_then(|set| set.get_mut(partition)) {
+                task.note_state(previous.process, offset);
+            }
+        }
         let tasks = previous.active.iter().map(|task| (task, true));
         for (&(set, partition), is_active) in
             tasks.chain(previous.standby.iter().map(|task| (task, false)))
@@ -65,15 +104,16 @@ pub fn assign_tasks(sets: &[TaskSet], members: &[TaskHolder], standbys: usize) -
 
     let mut share = Share::new(tasks.len(), &loads);
     let mut open = tasks.clone();
-    for from_standby in [false, true] {
+    // A member gives up the last tasks. Tasks with few places to go choose first.
+    open.sort_by_key(|&(set, partition)| {
+        let task = &holders[set][partition];
+        (task.state_elsewhere(members), task.states.len())
+    });
+    for choice in 0..2 + STATES_MAX {
         open.retain(|&(set, partition)| {
             let task = &mut holders[set][partition];
-            let candidates = if from_standby {
-                task.were_standby.as_slice()
-            } else {
-                task.was_active.as_slice()
-            };
-            let Some(member) = share.take(candidates.iter().copied(), &loads) else { return true };
+            let candidate = task.candidate(choice, &loads);
+            let Some(member) = share.take(candidate.into_iter(), &loads) else { return true };
             task.processes.push(loads.add(member));
             result[member].active.push((set, partition));
             false
@@ -98,7 +138,11 @@ pub fn assign_tasks(sets: &[TaskSet], members: &[TaskHolder], standbys: usize) -
                 let member = if is_sticky {
                     let before = task.was_active.iter().chain(&task.were_standby).copied();
                     let free = before.filter(|it| !task.processes.contains(&members[*it].process));
-                    share.take(free, &loads)
+                    share.take(free, &loads).or_else(|| {
+                        let mut free =
+                            task.states.iter().filter(|(_, it)| !task.processes.contains(it));
+                        free.find_map(|(_, it)| share.take(loads.least_of(*it).into_iter(), &loads))
+                    })
                 } else {
                     loads.least(&task.processes)
                 };
@@ -178,7 +222,12 @@ impl<'a> Loads<'a> {
     /// The member with the fewest tasks, outside of these processes.
     fn least(&self, excluded: &[usize]) -> Option<usize> {
         let (_, process) = self.ranked.iter().find(|(_, process)| !excluded.contains(process))?;
-        self.processes[*process].members.first().map(|(_, member)| *member)
+        self.least_of(*process)
+    }
+
+    /// The member of a process with the fewest tasks.
+    fn least_of(&self, process: usize) -> Option<usize> {
+        self.processes[process].members.first().map(|(_, member)| *member)
     }
 
     /// Counts a task of `member`. Returns the member's process.

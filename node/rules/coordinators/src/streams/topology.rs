@@ -5,12 +5,12 @@ use crate::config::JOIN_BYTES_MAX;
 use crate::error::{Error, Failure};
 use crate::partition::java_hash;
 use crate::request::Text;
-use crate::tallies::text_bytes;
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::format;
 use alloc::string::String;
 use alloc::vec::Vec;
 use flowstone_schema::{Message, UnknownTags};
+use flowstone_state_memory::{entry_bytes, node_bytes, text_bytes};
 use flowstone_streams_messages::{Status, StatusCode, Subtopology, TopicInfo, Topology};
 use flowstone_types::{is_internal_topic, valid_topic_name};
 
@@ -53,8 +53,8 @@ enum Unusable {
     Waiting(Status),
 }
 
-/// Makes the checks that need no cluster. Returns the memory that the topology takes.
-pub(super) fn check(topology: &Topology) -> Result<usize, Failure> {
+/// Makes the checks that need no cluster.
+pub(super) fn check(topology: &Topology) -> Result<(), Failure> {
     let invalid = |message: String| Err(Failure::new(Error::StreamsInvalidTopology, message));
     let record_bytes = topology.to_vec(0).map_or(usize::MAX, |record| record.len());
     if record_bytes > JOIN_BYTES_MAX {
@@ -107,7 +107,7 @@ pub(super) fn check(topology: &Topology) -> Result<usize, Failure> {
             }
         }
     }
-    Ok(record_bytes * MEMORY_PER_BYTE)
+    Ok(())
 }
 
 impl Stored {
@@ -135,7 +135,13 @@ impl Stored {
         }
         required.extend(readers.keys().cloned());
         let record_bytes = topology.to_vec(0).map_or(0, |record| record.len());
-        let bytes = record_bytes * MEMORY_PER_BYTE + required.iter().map(text_bytes).sum::<usize>();
+        let of_topic =
+            |name: &Text| text_bytes(name) + entry_bytes::<[Text; 3]>() + size_of::<TopicInfo>();
+        let of_subtopology = size_of::<Subtopology>() + 2 * entry_bytes::<(Text, usize)>();
+        let bytes = 4 * node_bytes::<[Text; 2]>()
+            + record_bytes * MEMORY_PER_BYTE
+            + places.len() * of_subtopology
+            + required.iter().map(of_topic).sum::<usize>();
         Self { topology, places, readers, required, bytes }
     }
 

@@ -2,6 +2,7 @@
 
 use flowstone_coordinators::{Cluster, GroupConfig, ShareConfig, StreamsConfig, Text, Topic};
 use flowstone_types::{NodeId, PartitionId, Uuid};
+use std::cell::Cell;
 use std::collections::BTreeMap;
 
 #[derive(Clone, Default)]
@@ -11,6 +12,8 @@ pub struct Topics {
     deleted: Vec<(Text, Uuid)>,
     pub racks: BTreeMap<PartitionId, Vec<&'static str>>,
     pub version: i64,
+    /// How often a topic was looked up.
+    pub lookups: Cell<usize>,
     pub group_config: GroupConfig,
     pub streams: StreamsConfig,
     pub outdated_broker: Option<NodeId>,
@@ -38,10 +41,12 @@ impl Topics {
 
 impl Cluster for Topics {
     fn topic(&self, name: &str) -> Option<Topic> {
+        self.lookups.update(|count| count + 1);
         self.by_name.get(name).copied()
     }
 
     fn topic_name(&self, id: Uuid) -> Option<Text> {
+        self.lookups.update(|count| count + 1);
         self.by_name.iter().find(|(_, topic)| topic.id == id).map(|(name, _)| name.clone())
     }
 

@@ -7,8 +7,8 @@ use crate::consumers::{
 use crate::harness::{Coordinator, GROUP, TOPIC_ID, commit, commit_by, fetch};
 use flowstone_coordinators::{
     Answer, Assignor, ConsumerHeartbeat, DeleteGroups, Effect, Error, GROUP_BYTES_MAX, Input,
-    ListGroups, MEMBER_TEXT_BYTES_MAX, OffsetCommit, OffsetDelete, OffsetFetch,
-    REBALANCE_HEARTBEAT_MS, Refusal, Request, TxnOffsetCommit,
+    ListGroups, MEMBER_TEXT_BYTES_MAX, OffsetCommit, OffsetDelete, OffsetFetch, Refusal, Request,
+    TxnOffsetCommit,
 };
 use flowstone_types::{NodeId, ProducerId, Uuid};
 
@@ -37,7 +37,11 @@ fn a_partition_moves_only_after_its_owner_has_revoked_it() {
     assert_eq!((b.epoch, b.indexes(), c.consumer_group().state), (3, vec![], "Reconciling"));
     let told = c.beat(beat("a", 2)).unwrap();
     assert_eq!((told.epoch, &told.assignment), (2, &Some(vec![(TOPIC_ID, vec![0])])));
-    assert_eq!(c.beat(beat("a", 2)).unwrap().assignment, None, "it has not changed again");
+    assert_eq!(
+        c.beat(beat("a", 2)).unwrap().assignment,
+        Some(vec![(TOPIC_ID, vec![0])]),
+        "it is not acknowledged yet"
+    );
     b.beat(&mut c).unwrap();
     assert_eq!(b.indexes(), []);
     assert_eq!(c.consumer_group().members[0].assignment[0].partitions, [0, 1]);
@@ -195,24 +199,76 @@ fn target_assignments_keep_their_interval_but_dropped_topics_are_revoked_at_once
     assert_eq!(b.indexes(), [0, 1]);
 }
 
+/// librdkafka takes the interval as the timeout of its next heartbeat.
 #[test]
-fn the_heartbeat_interval_is_short_during_and_after_a_rebalance() {
+fn the_heartbeat_interval_is_the_configured_one_during_and_after_a_rebalance() {
     let mut c = with_topic(2);
     c.cluster.group_config.heartbeat_interval_ms = Some(7_000);
-    let mut a = Consumer::join(&mut c, "a", &["t"]);
+    let mut all = ["a", "b"].map(|id| Consumer::join(&mut c, id, &["t"]));
+    for at in [1, 0, 0, 1, 0] {
+        assert_eq!(all[at].beat(&mut c).unwrap().interval_ms, 7_000);
+    }
+    assert_eq!(c.consumer_group().state, "Stable");
+}
+
+/// After a timeout, librdkafka sends a heartbeat without fields.
+#[test]
+fn the_assignment_is_repeated_until_the_member_reports_it() {
+    let mut c = with_topic(2);
+    let [a, b] = ["a", "b"].map(|id| Consumer::join(&mut c, id, &["t"]));
+    for (id, epoch, index) in [("a", a.epoch, 0), ("b", b.epoch, 1)] {
+        let owned = Some(vec![(TOPIC_ID, vec![index])]);
+        for _ in 0..2 {
+            assert_eq!(c.beat(beat(id, epoch)).unwrap().assignment, owned);
+        }
+        c = c.reloaded(config());
+        assert_eq!(c.beat(beat(id, epoch)).unwrap().assignment, owned);
+        c.beat(ConsumerHeartbeat { owned, ..beat(id, epoch) }).unwrap();
+        let retry = c.beat(beat(id, epoch)).expect("a lost epoch fences no member");
+        assert_eq!((retry.epoch, retry.assignment), (b.epoch, None));
+    }
+}
+
+#[test]
+fn the_heartbeat_of_a_waiting_member_looks_up_no_topic() {
+    let mut c = with_topic(4);
+    let [_, b] = ["a", "b"].map(|id| Consumer::join(&mut c, id, &["t", "u"]));
+    c.cluster.lookups.set(0);
+    c.beat(beat("b", b.epoch)).unwrap();
+    assert_eq!((c.cluster.lookups.get(), b.indexes()), (0, vec![]));
+}
+
+#[test]
+fn the_shell_computes_a_large_assignment_while_the_group_changes() {
+    let finish = |c: &mut Coordinator| {
+        assert_eq!(c.jobs.len(), 1);
+        let assignment = c.jobs.remove(0).compute();
+        c.input(Input::Assigned(assignment));
+    };
+    let of_instance = |request| ConsumerHeartbeat { instance: Some("i".into()), ..request };
+    let mut c = with_topic(6_000);
+    assert!(Consumer::join_with(&mut c, of_instance(joining("old", &["t"]))).owned.is_empty());
+    c.beat(of_instance(beat("old", -2))).unwrap();
+    let mut a = Consumer::join_with(&mut c, of_instance(joining("a", &["t"])));
     let mut b = Consumer::join(&mut c, "b", &["t"]);
-    c.pass(10_000);
-    assert_eq!(
-        b.beat(&mut c).unwrap().interval_ms,
-        REBALANCE_HEARTBEAT_MS,
-        "it waits for a partition"
-    );
+    finish(&mut c);
+    a.beat(&mut c).unwrap();
+    assert_eq!((a.epoch, a.indexes().len()), (2, 6_000));
+    // The log refuses the result, so the next heartbeat asks again.
+    c.prompt = false;
+    finish(&mut c);
+    c.refuse(Refusal::Unavailable);
+    c.prompt = true;
+    b.beat(&mut c).unwrap();
+    finish(&mut c);
     settle(&mut c, &mut [&mut a, &mut b]);
-    assert_eq!(a.beat(&mut c).unwrap().interval_ms, 7_000);
-    c.beat(beat("b", -1)).unwrap();
-    assert_eq!(a.beat(&mut c).unwrap().interval_ms, REBALANCE_HEARTBEAT_MS);
-    c.pass(3_000);
-    assert_eq!(a.beat(&mut c).unwrap().interval_ms, 7_000);
+    assert_eq!((a.indexes().len(), b.indexes().len()), (3_000, 3_000));
+    // The log refuses the epoch, so its result is dropped.
+    c.prompt = false;
+    c.ask(Request::ConsumerHeartbeat(joining("c", &["t"]).into()));
+    c.refuse(Refusal::Unavailable);
+    finish(&mut c);
+    assert_eq!((c.writes_under_way(), c.consumer_group().state), (0, "Stable"));
 }
 
 #[test]
@@ -417,11 +473,12 @@ fn no_consumer_group_is_created_while_a_broker_is_too_old() {
 fn the_memory_of_a_group_is_limited_and_its_members_time_out_in_batches() {
     let mut c = with_topic(1);
     let long = |number: usize| format!("{number}{}", "x".repeat(30_000));
-    let topics: Vec<String> = (0..30).map(long).collect();
-    let topics: Vec<&str> = topics.iter().map(String::as_str).collect();
-    let refused = (0..100).find(|number| c.beat(joining(&long(*number), &topics)).is_err());
+    let refused = (0..100).find(|number| {
+        let topics = Some((0..30).map(|topic| long(number * 30 + topic).into()).collect());
+        c.beat(ConsumerHeartbeat { topics, ..joining(&long(*number), &[]) }).is_err()
+    });
     let members = refused.expect("a member is refused");
-    assert_eq!(members, GROUP_BYTES_MAX / (31 * 30_040));
+    assert_eq!(members, GROUP_BYTES_MAX / (31 * 30_150));
     assert_eq!(c.consumer_group().members.len(), members);
     c.prompt = false;
     c.pass(45_000);

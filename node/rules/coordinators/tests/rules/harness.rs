@@ -3,10 +3,12 @@
 use crate::cluster::Topics;
 use bytes::Bytes;
 use flowstone_coordinators::{
-    Answer, Commit, CommitTopic, Config, Effect, Error, FetchTopic, Groups, Heartbeat, Input,
-    JoinGroup, JoinRefused, Joined, LeaveGroup, Leaving, Left, Loading, OffsetCommit, OffsetFetch,
-    Protocol, Record, Refusal, Request, RequestId, SyncGroup, Synced, Text, WriteId,
+    Answer, AssignmentJob, Commit, CommitTopic, Config, Effect, Error, FetchTopic, Groups,
+    Heartbeat, Input, JoinGroup, JoinRefused, Joined, LeaveGroup, Leaving, Left, Loading,
+    OffsetCommit, OffsetFetch, Protocol, Record, Refusal, Request, RequestId, SyncGroup, Synced,
+    Text, WriteId,
 };
+use flowstone_state_memory::Sender;
 use flowstone_types::{Instant, Now, ProducerId, Timestamp, Uuid};
 use std::collections::{BTreeMap, VecDeque};
 
@@ -28,6 +30,10 @@ pub struct Coordinator {
     /// How often it wanted to be woken.
     pub ticks: u64,
     pub cluster: Topics,
+    /// The assignments that the shell is to compute.
+    pub jobs: Vec<AssignmentJob>,
+    /// The groups that were not allowed to grow.
+    pub out_of_memory: Vec<Text>,
     /// How far the wall clock is ahead.
     pub wall_ahead_ms: i64,
 }
@@ -65,6 +71,8 @@ impl Coordinator {
             answers: BTreeMap::new(),
             requests: 0,
             ticks: 0,
+            jobs: Vec::new(),
+            out_of_memory: Vec::new(),
             cluster: Topics::default(),
             wall_ahead_ms: 0,
         };
@@ -121,6 +129,8 @@ impl Coordinator {
                     self.group_refused &= !is_of_group(&records);
                     self.under_way.push_back((write, records));
                 }
+                Effect::Assign(job) => self.jobs.push(job),
+                Effect::OutOfMemory { group } => self.out_of_memory.push(group),
                 Effect::Answer { id, answer } => {
                     assert_eq!(self.answers.insert(id, answer), None, "one answer a request");
                 }
@@ -164,6 +174,11 @@ impl Coordinator {
         self.input(Input::Refused { write, refusal });
     }
 
+    /// Offsets have records of type 1.
+    pub fn is_writing_offsets(&self) -> bool {
+        self.under_way.iter().flat_map(|(_, records)| records).any(|it| it.key[..2] == [0, 1])
+    }
+
     pub fn writes_under_way(&self) -> usize {
         self.under_way.len()
     }
@@ -171,7 +186,7 @@ impl Coordinator {
     pub fn ask(&mut self, request: Request) -> RequestId {
         self.requests += 1;
         let id = RequestId(self.requests);
-        self.input(Input::Request { id, request });
+        self.input(Input::Request { id, request, sender: Sender::BROKER });
         id
     }
 

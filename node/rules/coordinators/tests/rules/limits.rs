@@ -3,8 +3,8 @@
 use crate::harness::{Coordinator, GROUP, commit, join, protocols};
 use bytes::Bytes;
 use flowstone_coordinators::{
-    Config, Error, GROUP_BYTES_MAX, GROUP_ID_BYTES_MAX, GROUP_MEMBERS_MAX, GROUPS_MAX,
-    JOIN_BYTES_MAX, JoinGroup, MEMBER_TEXT_BYTES_MAX, OffsetCommit, PROTOCOLS_MAX, Protocol,
+    Config, Error, GROUP_BYTES_MAX, GROUP_ID_BYTES_MAX, GROUP_MEMBERS_MAX, JOIN_BYTES_MAX,
+    JoinGroup, MEMBER_TEXT_BYTES_MAX, OffsetCommit, PROTOCOLS_MAX, Protocol,
 };
 
 /// A record's key holds the group id as a string with a 16-bit length.
@@ -96,18 +96,6 @@ fn a_rebalance_that_nobody_joins_is_patient() {
     assert!(c.ticks - ticks <= 10, "{} ticks", c.ticks - ticks);
     c.pass(1_000);
     assert_eq!(c.state(), "Empty");
-}
-
-#[test]
-fn groups_are_bounded() {
-    let mut c = Coordinator::new();
-    for i in 0..GROUPS_MAX {
-        assert_eq!(c.commit(commit(&i.to_string(), "t", 1)), None);
-    }
-    assert_eq!(c.commit(commit("more", "t", 1)), Some(Error::CoordinatorNotAvailable));
-    let id = c.ask(join("").request());
-    assert_eq!(c.join_error(id), Error::CoordinatorNotAvailable);
-    assert_eq!(c.commit(commit("0", "t", 2)), None, "those that are there go on");
 }
 
 /// Names and numbers that no partition has never reach the log.

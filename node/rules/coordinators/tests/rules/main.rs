@@ -11,6 +11,7 @@ mod harness;
 mod joining;
 mod leftovers;
 mod limits;
+mod memory;
 mod migration;
 mod migration_random;
 mod offsets;

@@ -175,7 +175,7 @@ fn a_fetch_that_took_too_long_waits_no_more() {
     for id in [second, write] {
         c.input(Input::TimedOut { id });
     }
-    assert_eq!(c.take(second), Some(Answer::Fetch(Err(Error::NotCoordinator))));
+    assert_eq!(c.take(second), Some(Answer::Fetch(Err(Error::CoordinatorLoadInProgress))));
     assert!(c.waits(first) && c.waits(write));
     c.flush();
     assert!(!c.waits(first) && !c.waits(write));
@@ -343,4 +343,17 @@ fn offsets_of_deleted_topics_go_even_if_they_were_loaded_uncommitted() {
     c.input(Input::Durable { through: WriteId::UNCOMMITTED });
     c.pass(1_000);
     assert_eq!(c.offset(GROUP, "t"), -1);
+}
+
+#[test]
+fn a_stable_fetch_waits_only_for_writes_of_its_own_offsets() {
+    let mut c = Coordinator::new();
+    c.commit(commit(GROUP, "t", 1));
+    c.prompt = false;
+    c.ask(Request::Commit(commit("other", "t", 2)));
+    c.ask(Request::Commit(commit(GROUP, "u", 2)));
+    let all = OffsetFetch { topics: None, ..fetch(GROUP, "t", true) };
+    let ids =
+        [fetch(GROUP, "t", true), fetch(GROUP, "u", true), all].map(|it| c.ask(Request::Fetch(it)));
+    assert_eq!(ids.map(|id| c.waits(id)), [false, true, true]);
 }

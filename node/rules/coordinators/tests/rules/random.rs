@@ -306,7 +306,7 @@ impl World {
             assert!(offset >= self.acknowledged && offset <= sent, "an offset went back");
         }
         let id = self.c.ask(Request::Fetch(fetch(GROUP, "t", true)));
-        assert_eq!(self.c.waits(id), self.c.writes_under_way() > 0);
+        assert_eq!(self.c.waits(id), self.c.is_writing_offsets());
         let group = self.c.describe(GROUP);
         if group.state == "Stable" {
             assert!(!group.members.is_empty() && !group.protocol.is_empty());

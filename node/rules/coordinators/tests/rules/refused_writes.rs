@@ -199,7 +199,7 @@ fn unloading_answers_all_who_wait() {
                 assert!(format!("{answer:?}").contains("NotCoordinator"), "{answer:?}");
                 *id
             }
-            Effect::Append { .. } => {
+            Effect::Append { .. } | Effect::Assign(_) | Effect::OutOfMemory { .. } => {
                 panic!("there is no log any more")
             }
         })

@@ -251,3 +251,15 @@ fn the_state_of_a_topic_that_can_be_undeleted_is_deleted_with_its_group() {
     ask(&mut c, ShareOperation::EndDelete([TOPIC_ID].into())).unwrap();
     assert_eq!(delete(&mut c), None);
 }
+
+#[test]
+fn a_member_that_misses_several_responses_keeps_its_epoch_and_its_interval() {
+    let (mut c, epoch) = stable(4);
+    for other in ["x", "y", "z"] {
+        c.pass(1_000);
+        let (joined, _) = beat(&mut c, other, 0).unwrap();
+        let (lost, _) = beat(&mut c, "m", epoch).unwrap();
+        assert_eq!((lost.epoch, lost.interval_ms), (joined.epoch, 5_000));
+        assert!(lost.assignment.is_some());
+    }
+}

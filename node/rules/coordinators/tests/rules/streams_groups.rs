@@ -9,7 +9,7 @@ use crate::streams::{
 };
 use flowstone_coordinators::{DeleteGroups, Error, OffsetCommit, Record, Refusal, Request};
 use flowstone_random::Random;
-use flowstone_streams_messages::{Endpoint, StreamsGroupHeartbeatRequest};
+use flowstone_streams_messages::{Endpoint, StreamsGroupHeartbeatRequest, TaskOffset};
 use flowstone_types::NodeId;
 use std::collections::BTreeSet;
 
@@ -245,5 +245,37 @@ fn random_members_never_share_a_task_and_the_log_equals_the_memory() {
         }
         settle(&mut c, &mut all);
         assert_eq!(all.iter().map(|it| tasks(&it.active).len()).sum::<usize>(), 5, "seed {seed}");
+    }
+}
+
+/// Each process also has older state of the next one's tasks. Without the initial delay, the first process gets all tasks at first.
+#[test]
+fn tasks_return_to_the_process_with_their_most_recent_state() {
+    for (delay_ms, had) in [(3_000, vec![[4, 5], [0, 2], [1, 3]]), (0, vec![[2, 3], [0, 1]])] {
+        let mut c = coordinator(2 * had.len() as i32);
+        c.cluster.streams.initial_rebalance_delay_ms = delay_ms;
+        let state = |partitions: [i32; 2], offset| {
+            partitions.map(|partition| TaskOffset {
+                subtopology_id: "0".into(),
+                partition,
+                offset,
+                ..TaskOffset::default()
+            })
+        };
+        let start = |at: usize| {
+            let all =
+                [state(had[at], 900), state(had[(at + 1) % had.len()], 5), state([-1, 99], 1)];
+            Thread::join(
+                &mut c,
+                StreamsGroupHeartbeatRequest {
+                    task_offsets: Some(all.concat()),
+                    ..member(["a", "b", "c"][at])
+                },
+            )
+        };
+        let mut all: Vec<_> = (0..had.len()).map(start).collect();
+        c.pass(3_000);
+        settle(&mut c, &mut all);
+        assert_eq!(all.iter().map(|it| it.active[0].partitions.clone()).collect::<Vec<_>>(), had);
     }
 }

@@ -2,6 +2,7 @@
 
 use crate::harness::*;
 use flowstone_share::{Error, NO_OFFSET, Operation};
+use flowstone_state_memory::StateMemory;
 use std::fmt::Write;
 
 /// `tests/golden/Golden.java` made the file with Kafka's classes.
@@ -150,4 +151,19 @@ fn the_pruned_log_loads_the_same() {
     (0..2).for_each(|_| sut.tick());
     sut.reload();
     assert!(sut.core.is_empty());
+}
+
+#[test]
+fn only_new_share_partitions_are_refused_for_memory() {
+    let (mut c, memory) = (Coordinator::default(), StateMemory::new(10_000));
+    c.core.finish_loading(memory.clone());
+    let initialize = || Operation::Initialize { state_epoch: 1, start_offset: 0 };
+    assert_eq!((0..100).find_map(|index| c.ask(index, initialize()).err()), Some(Error::Full));
+    let before = memory.usage().bytes;
+    c.ask(0, Operation::Read { leader_epoch: 0 }).unwrap();
+    c.ask(0, write(1, 0, 0, &[batch(1, 2, 2, 1)])).unwrap();
+    assert!(memory.usage().bytes > before);
+    c.ask(0, Operation::Delete).unwrap();
+    c.ask(100, initialize()).unwrap();
+    assert_eq!(memory.usage().bytes, before);
 }

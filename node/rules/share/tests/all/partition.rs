@@ -2,8 +2,8 @@
 
 use crate::harness::*;
 use flowstone_share::{
-    AckError, AckType, Acknowledgements, Ask, BATCH_OVERSHOOT_MAX, Holder, Limits, LogBatch,
-    SharePartition,
+    AckError, AckType, Acknowledgements, Ask, BATCH_OVERSHOOT_MAX, Exhausted, Holder, Limits,
+    LogBatch, SharePartition,
 };
 use std::ops::Range;
 
@@ -160,4 +160,22 @@ fn deleted_records_are_not_delivered_and_may_still_be_acknowledged() {
     sut.follow_log_start(25);
     assert_eq!(fetch(&mut sut, &log, BEN, 10), [(25..30, 1)]);
     assert_eq!(sut.take_update().unwrap().1.start_offset, 25);
+}
+
+#[test]
+fn records_at_the_delivery_limit_are_reported_once() {
+    let (mut sut, log) = (SharePartition::load(0, &[batch(0, 3, 0, 4)]), log(5, 1));
+    for holder in [ANNA, ANNA, ANNA, BEN, BEN] {
+        fetch(&mut sut, &log, holder, 1);
+    }
+    ack(&mut sut, ANNA, 0..1, AckType::Reject).unwrap();
+    assert_eq!(sut.take_exhausted(), None);
+    ack(&mut sut, ANNA, 2..3, AckType::Release).unwrap();
+    sut.release(BEN, &LIMITS);
+    sut.expire(at(30), &LIMITS);
+    assert_eq!(
+        sut.take_exhausted(),
+        Some(Exhausted { records: 3, first_offset: 1, last_offset: 3 })
+    );
+    assert_eq!((sut.take_exhausted(), sut.start_offset()), (None, 4));
 }

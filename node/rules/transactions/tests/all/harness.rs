@@ -1,5 +1,6 @@
 //! A coordinator with a log in memory, a clock, and a controller that gives out producer ids.
 
+use flowstone_state_memory::{Sender, StateMemory};
 use flowstone_transactions::{
     Answer, Config, Effect, Error, Loading, Log, Markers, Operation, Partitions, Producer, Record,
     Request, RequestId, State, Transaction, Transactions, Turn, Version,
@@ -31,6 +32,7 @@ impl Log for Memory {
 pub struct Harness {
     pub core: Transactions,
     pub log: Memory,
+    pub memory: StateMemory,
     pub config: Config,
     pub now: Now,
     /// The answers so far, and the offsets that they wait for.
@@ -49,6 +51,7 @@ impl Harness {
         Self {
             core: Transactions::default(),
             log: Memory::default(),
+            memory: StateMemory::default(),
             config: Config { timeout_ms_max: 60_000, expiration_ms, level: 2 },
             now: Now { clock: Instant(1), wall: Timestamp(1_000) },
             answers: BTreeMap::new(),
@@ -102,8 +105,8 @@ impl Harness {
         for record in &self.log.records {
             loading.replay(&record.key, record.value.as_deref()).unwrap();
         }
-        let end = self.end();
-        self.turn(|core, turn| *core = loading.finish(end, turn));
+        let (end, memory) = (self.end(), self.memory.clone());
+        self.turn(|core, turn| *core = loading.finish(end, memory, turn));
     }
 
     pub fn end(&self) -> Offset {
@@ -175,7 +178,12 @@ pub fn partitions(indexes: &[i32]) -> Partitions {
 }
 
 pub fn init(current: Option<Producer>) -> Operation {
-    Operation::Init { timeout_ms: TIMEOUT.as_millis() as i32, current, may_create: true }
+    Operation::Init {
+        timeout_ms: TIMEOUT.as_millis() as i32,
+        current,
+        may_create: true,
+        sender: Sender::BROKER,
+    }
 }
 
 pub fn add(producer: Producer, indexes: &[i32], version: Version) -> Operation {

@@ -1,9 +1,10 @@
 //! Commits, aborts, timeouts, failovers and limits.
 
 use crate::harness::*;
+use flowstone_state_memory::{Sender, StateMemory};
 use flowstone_transactions::Version::{V1, V2};
 use flowstone_transactions::{
-    Error, HOLD_MAX, IDS_BYTES_MAX, Operation, RETRY, State, TRANSACTION_BYTES_MAX, is_valid_id,
+    Error, HOLD_MAX, Operation, RETRY, State, TRANSACTION_BYTES_MAX, is_valid_id,
 };
 use flowstone_types::Offset;
 use std::time::Duration;
@@ -183,7 +184,12 @@ fn an_idle_id_expires() {
 #[test]
 fn invalid_requests_write_nothing() {
     let mut sut = Harness::new();
-    let with = |timeout_ms, may_create| Operation::Init { timeout_ms, current: None, may_create };
+    let with = |timeout_ms, may_create| Operation::Init {
+        timeout_ms,
+        current: None,
+        may_create,
+        sender: Sender::BROKER,
+    };
     assert_eq!(sut.ask(with(0, true)), Err(Error::InvalidTransactionTimeout));
     assert_eq!(sut.ask(with(60_001, true)), Err(Error::InvalidTransactionTimeout));
     assert_eq!(sut.ask(with(1, false)), Err(Error::NotEnabled));
@@ -202,24 +208,33 @@ fn a_valid_id_has_from_1_to_32767_bytes() {
     assert_eq!(valid, [false, true, true, false]);
 }
 
+/// Flink takes a new id for each checkpoint.
 #[test]
 fn known_ids_go_on_when_new_ones_are_refused() {
-    let (mut sut, first) = Harness::at_epoch(0);
-    let long = "x".repeat(32_000);
-    let refused = (0..IDS_BYTES_MAX / long.len()).find_map(|number| {
-        let id = sut.send_for(&format!("{number}{long}"), init(None));
-        sut.answer(id).unwrap().err()
-    });
-    assert_eq!(refused, Some(Error::Full));
-    let short = sut.send_for(&"y".repeat(flowstone_transactions::SHORT_ID_BYTES_MAX), init(None));
-    assert!(sut.answer(short).unwrap().is_ok(), "long ids have only a part of the limit");
-    let filler = "z".repeat(500);
-    let refused = (0..IDS_BYTES_MAX / filler.len()).find_map(|number| {
-        let id = sut.send_for(&format!("{number}{filler}"), init(None));
-        sut.answer(id).unwrap().err()
-    });
-    assert_eq!(refused, Some(Error::Full));
-    assert_eq!(sut.commit(first, V1), first);
+    let ask = |sut: &mut Harness, id: &str, operation| {
+        let id = sut.send_for(id, operation);
+        sut.answer(id).unwrap()
+    };
+    for prefix in ["job".to_owned(), "x".repeat(32_000)] {
+        let (mut sut, first) = Harness::at_epoch(0);
+        sut.memory = StateMemory::new(256 << 10);
+        sut.fail_over();
+        let known = ask(&mut sut, &format!("{prefix}-0"), init(None)).unwrap();
+        let refused = (1..1_000)
+            .find_map(|number| ask(&mut sut, &format!("{prefix}-{number}"), init(None)).err());
+        assert_eq!(refused, Some(Error::Full));
+        assert!(ask(&mut sut, "other", init(None)).is_ok(), "other applications have room");
+        assert!(ask(&mut sut, &format!("{prefix}-0"), add(known, &[0], V1)).is_ok());
+        let (ids, before) =
+            (sut.core.len(), std::mem::replace(&mut sut.memory, StateMemory::new(64 << 10)));
+        let bytes = before.usage().bytes;
+        sut.fail_over();
+        assert_eq!(
+            (sut.core.len(), sut.memory.usage().bytes, before.usage().bytes),
+            (ids, bytes, 0)
+        );
+        assert_eq!(sut.commit(first, V1), first);
+    }
 }
 
 #[test]

@@ -71,9 +71,9 @@ fn a_leader_accepts_the_batch_that_its_predecessor_finds_out_of_order() {
     pass_each(transactions::play, &[2_974_324_573]);
 }
 
-/// 2974326839: a classic member still has to join again while its group is stable.
-/// 2974327258: a follower of the new coordinator pauses, and the other one crashes. No OffsetFetch is answered for a whole session.
+/// 2974326839, 2974329179: a classic member still has to join again while its group is stable.
+/// 2974327258: a follower of the new coordinator pauses, and the other one crashes.
 #[test]
 fn a_group_at_rest_stays_the_same_through_a_crash() {
-    pass_each(groups::play, &[2_974_326_839, 2_974_327_258]);
+    pass_each(groups::play, &[2_974_326_839, 2_974_329_179, 2_974_327_258]);
 }
