@@ -100,6 +100,13 @@ groups:
         annotations:
           summary: "{{ $value }} partitions of {{ $labels.instance }} have a transaction that is open for too long"
           action: "Their read_committed consumers wait, and compaction stops. `flowstone transactions list --hanging` finds the transaction, and `flowstone transactions abort` ends it."
+      - alert: FlowstoneCoordinatorMemory
+        expr: flowstone_coordinator_memory_bytes{job="flowstone"} / flowstone_coordinator_memory_limit_bytes{job="flowstone"} > 0.5
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "The {{ $labels.kind }} of {{ $labels.instance }} take more than half of their memory"
+          action: "From two thirds on, the largest users cannot grow, and a failover adds more. Delete unused groups, lower transactional.id.expiration.ms, or raise flowstone.memory.bytes."
       - alert: FlowstoneUnderReplicated
         expr: kafka_server_replicamanager_underreplicatedpartitions{job="flowstone"} > 0
         for: 5m

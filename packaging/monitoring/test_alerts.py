@@ -57,6 +57,10 @@ REASONS = {
     "FlowstoneOfflineReplicas": {("kafka_server_replicamanager_offlinereplicacount", ""): gauge(0, 7)},
     "FlowstoneUncleanablePartitions": {("kafka_log_logcleanermanager_uncleanable_partitions_count", 'logDirectory="/data"'): gauge(0, 1)},
     "FlowstoneHangingTransaction": {("kafka_server_replicamanager_partitionswithlatetransactionscount", ""): gauge(0, 1)},
+    "FlowstoneCoordinatorMemory": {
+        ("flowstone_coordinator_memory_bytes", 'kind="groups"'): gauge(40, 60),
+        ("flowstone_coordinator_memory_limit_bytes", 'kind="groups"'): gauge(100, 100),
+    },
     "FlowstoneUnderReplicated": {("kafka_server_replicamanager_underreplicatedpartitions", ""): gauge(0, 7)},
     "FlowstoneUnderMinIsr": {("kafka_server_replicamanager_underminisrpartitioncount", ""): gauge(0, 7)},
     "FlowstoneLeaderImbalance": {

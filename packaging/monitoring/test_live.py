@@ -15,6 +15,7 @@ from pathlib import Path
 import boards
 import pytest
 from confluent_kafka import Producer
+from harness import wire
 from harness.places import free_port
 from observed import PROMETHEUS, Node, Prometheus, hastened, until
 
@@ -274,6 +275,17 @@ def transaction_hangs(scene):
 
 
 @contextmanager
+def transactional_ids_pile_up(scene):
+    Producer({"bootstrap.servers": scene.node.broker, "transactional.id": "first", "log_level": 0}).init_transactions()
+    limit = until(lambda: scene.prometheus.shown('flowstone_coordinator_memory_limit_bytes{kind="transactions"}'))[0]["value"][1]
+    with wire.Connection(int(scene.node.broker.rsplit(":", 1)[1]), 60) as connection:
+        for number in range(int(0.7 * float(limit)) // 30_000):
+            connection.ask(22, 0, wire.string(f"{number:030000}") + wire.int32(30_000))  # InitProducerId
+    yield
+    scene.node.run("topics", "delete", "__transaction_state")
+
+
+@contextmanager
 def batches_are_too_large(scene):
     def send():
         scene.node.tries("produce", "orders", "--compression", "none", sent="x" * 2000 + "\n")
@@ -311,6 +323,7 @@ REASONS = {
     "FlowstoneConsumersStopped": (group_has_stopped, set()),
     "FlowstoneUncleanablePartitions": (segment_is_damaged, set()),
     "FlowstoneHangingTransaction": (transaction_hangs, set()),
+    "FlowstoneCoordinatorMemory": (transactional_ids_pile_up, set()),
     "FlowstoneProduceFails": (disk_is_full, {"FlowstoneDiskFilling", "FlowstoneDiskAlmostFull", "FlowstoneOfflineReplicas"}),
     "FlowstoneBatchesRefused": (batches_are_too_large, {"FlowstoneProduceFails"}),
     "FlowstoneMetadataErrors": (dynamic_config_is_ignored, {"FlowstoneNodeDown", "FlowstoneNodeRestarts"}),
