@@ -1,7 +1,10 @@
 """Transactions on three brokers, whose coordinators and leaders are killed, and of which one may be Apache Kafka."""
 
+from concurrent.futures import ThreadPoolExecutor
+
 import pytest
 from confluent_kafka import Consumer, Producer, TopicPartition
+from confluent_kafka.admin import AdminClient
 from harness.broker import Kafka, chosen, java
 from harness.cluster import Cluster
 from harness.transactions import begin, read, write
@@ -28,7 +31,7 @@ def until_read(cluster, topic, values):
 
 def commit_and_abort(cluster, topic, producers, step, between=lambda: None):
     """Each producer aborts one transaction and commits one, with an offset of each group. Returns the committed values."""
-    # Each step has new groups. librdkafka waits for ever for a cached group coordinator that has left the metadata meanwhile.
+    # Each step has new groups, because a broker may be Apache Kafka, where librdkafka waits for ever for a coordinator that was killed.
     settings = {"bootstrap.servers": cluster.bootstrap, "enable.auto.commit": False, "log_level": 0}
     groups = [Consumer({"group.id": f"{step}{name}", **settings}) for name in IDS]
     for producer in producers:
@@ -61,6 +64,32 @@ def test_open_transactions_commit_after_a_broker_is_killed(cluster):
     until_read(cluster, "orders", values)
     cluster.stop_brokers()
     assert cluster.unequal_replicas("orders") == []
+
+
+@pytest.mark.whole
+@pytest.mark.skipif(chosen() is Kafka, reason="librdkafka hangs on Kafka")
+def test_librdkafka_sends_offsets_after_the_coordinator_of_its_group_is_killed(cluster):
+    cluster.create_topic("orders", PARTITIONS)
+    group = Consumer({"bootstrap.servers": cluster.bootstrap, "group.id": "a", "log_level": 0})
+    metadata, producers = group.consumer_group_metadata(), [begin(cluster.bootstrap, name) for name in "abcdef"]
+    group.close()
+
+    def commit(producer):
+        write(producer, "orders", "value", PARTITIONS)
+        producer.send_offsets_to_transaction([TopicPartition("orders", 0, 1)], metadata, HANG_SECONDS)
+        producer.commit_transaction(HANG_SECONDS)
+        producer.begin_transaction()
+
+    pool = ThreadPoolExecutor(len(producers))
+    list(pool.map(commit, producers, timeout=HANG_SECONDS))
+    lost = cluster.leader("__consumer_offsets", ord("a") % 3)
+    lost.kill()
+    cluster.wait_for_other_leader("__consumer_offsets", lost)
+    list(pool.map(commit, producers, timeout=HANG_SECONDS))
+    # An admin client asks every broker that it is told of.
+    admin = AdminClient(cluster.client)
+    assert lost.number not in admin.list_topics(timeout=HANG_SECONDS).brokers
+    assert admin.list_consumer_groups().result().errors == []
 
 
 @pytest.mark.whole

@@ -1,0 +1,86 @@
+"""The coordinators' memory, the lag in seconds, and share records at their delivery limit, as an operator sees them."""
+
+import itertools
+import urllib.request
+
+import pytest
+from confluent_kafka import AcknowledgeType, Consumer, Producer, ShareConsumer, TopicPartition
+from confluent_kafka.admin import AdminClient, AlterConfigOpType, ConfigEntry, ConfigResource
+from harness import wire
+from harness.broker import Kafka, chosen
+from harness.places import free_port
+from harness.transactions import begin, write
+from harness.until import HANG_SECONDS, until
+from harness.wire import array, int32, int64, string
+
+pytestmark = pytest.mark.skipif(chosen() is Kafka, reason="reads Flowstone's metrics")
+SETTINGS = {"flowstone.memory.bytes": str(64 << 20), "group.share.heartbeat.interval.ms": "200", "group.share.min.heartbeat.interval.ms": "200"}
+
+
+@pytest.fixture
+def node(new_broker):
+    """A broker with one record in the topic `orders`, and with a coordinator for each group."""
+    node = new_broker(settings=SETTINGS | {"flowstone.metrics.listener": f"127.0.0.1:{free_port()}"}).start()
+    write(Producer({"bootstrap.servers": node.bootstrap}), "orders", "value")
+    for group in "abcd":
+        commit(node, group, 0)
+    return node
+
+
+def commit(node, group, offset):
+    consumer = Consumer({"bootstrap.servers": node.bootstrap, "group.id": group})
+    consumer.committed([TopicPartition("orders", 0)], HANG_SECONDS)
+    consumer.commit(offsets=[TopicPartition("orders", 0, offset)], asynchronous=False)
+    consumer.close()
+
+
+def metric(node, series):
+    with urllib.request.urlopen(f"http://{node.settings['flowstone.metrics.listener']}/metrics", timeout=HANG_SECONDS) as response:
+        return float(dict(line.rsplit(" ", 1) for line in response.read().decode().splitlines())[series])
+
+
+def test_one_client_cannot_close_the_coordinators_to_others(node):
+    def add_group(name):
+        offsets = array([string("orders") + array([int32(0) + int64(1) + string("")])])
+        reply = connection.ask(wire.OFFSET_COMMIT, 2, string(name) + int32(-1) + string("") + int64(-1) + offsets)
+        return reply.take(reply.left())[-1]
+
+    def add_transactional_id(name):
+        reply = connection.ask(22, 0, string(name) + int32(60_000))
+        _throttle, error = reply.int32(), reply.int16()
+        return error
+
+    begin(node.bootstrap, "first")
+    with wire.Connection(node.port, HANG_SECONDS) as connection:
+        for kind, add, limit in ("groups", add_group, 8 << 20), ("transactions", add_transactional_id, 4 << 20):
+            errors = (add("x" * (30_000 + number)) for number in itertools.count())
+            assert 15 in itertools.islice(errors, 1000), "COORDINATOR_NOT_AVAILABLE"
+            assert metric(node, f'flowstone_coordinator_memory_limit_bytes{{kind="{kind}"}}') == limit
+            assert 0.8 < metric(node, f'flowstone_coordinator_memory_bytes{{kind="{kind}"}}') / limit < 0.9
+            assert metric(node, f'flowstone_coordinator_memory_refusals_total{{kind="{kind}"}}') == 1
+    commit(node, "other", 1)
+    write(begin(node.bootstrap, "other"), "orders", "value")
+    until(lambda: "a group cannot grow" in node.log.read_text(), what="the warning")
+
+
+def test_the_lag_in_seconds_grows_until_the_group_commits(node):
+    series = 'flowstone_consumergroup_lag_seconds{consumergroup="a",topic="orders"}'
+    until(lambda: metric(node, series) >= 1, what="a lag", pause=0.3)
+    commit(node, "a", 1)
+    assert metric(node, series) == 0
+
+
+def test_a_share_record_at_its_delivery_limit_is_counted_and_logged(node):
+    admin = AdminClient({"bootstrap.servers": node.bootstrap})
+    earliest = ConfigEntry("share.auto.offset.reset", "earliest", incremental_operation=AlterConfigOpType.SET)
+    for future in admin.incremental_alter_configs([ConfigResource("group", "workers", incremental_configs=[earliest])]).values():
+        future.result()
+    member = ShareConsumer({"bootstrap.servers": node.bootstrap, "group.id": "workers", "share.acknowledgement.mode": "explicit"})
+    member.subscribe(["orders"])
+    for given_up in 0, 0, 0, 0, 1:
+        (message,) = until(lambda: list(member.poll(0.1)), what="a delivery")
+        member.acknowledge(message, AcknowledgeType.RELEASE)
+        assert not any(member.commit_sync().values())
+        assert metric(node, "flowstone_share_delivery_limit_records_total") == given_up
+    member.close()
+    until(lambda: "records have reached share.delivery.count.limit" in node.log.read_text(), what="the warning")
