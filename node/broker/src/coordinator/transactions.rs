@@ -253,7 +253,7 @@ impl Core for Transactions {
         shell.with_turn(|turn| {
             // The ages of the loaded ids become deadlines.
             turn.now.wall = flowstone_runtime::guarded_clock();
-            loading.finish(end, turn)
+            loading.finish(end, shell.context.memory.clone(), turn)
         })
     }
 
