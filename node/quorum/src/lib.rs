@@ -18,12 +18,14 @@
 //! | `deleted.rs` | looks for deleted topics and removed replicas in the log |
 //! | `files.rs` | the log, the snapshots and `quorum-state` |
 //! | `load.rs` | reads them at the start |
+//! | `damage.rs` | names the remedy if they are damaged |
 //!
 //! Invariant: there is one task for each of driving and following. Everything else only gives them inputs, and never
 //! holds a borrow while it waits.
 
 mod active;
 mod changes;
+mod damage;
 mod deleted;
 mod events;
 mod features;

@@ -1,6 +1,7 @@
 //! The metadata quorum as this node sees it, and the task that performs Raft's effects in order.
 
 use crate::active::ActiveController;
+use crate::damage;
 use crate::figures::Counts;
 use crate::files::Files;
 use crate::follow::{Applied, Follower, Wanted};
@@ -133,10 +134,13 @@ impl MetadataQuorum {
     /// Opens the metadata log of a formatted node. Nothing happens before [`MetadataQuorum::run`].
     pub async fn open(settings: Settings, store: &Store) -> anyhow::Result<Self> {
         let flushes = Rc::new(Flushes::default());
-        let files = Files::open(&settings.dir, store, flushes.clone()).await?;
+        damage::refuse_truncation(&settings.dir, settings.role).await?;
+        let explain = |error| damage::explain(error, settings.role);
+        let files = Files::open(&settings.dir, store, flushes.clone()).await.map_err(explain)?;
         let Loaded { image, applied, stored } =
             load(&files, settings.me, settings.role == Role::Controller, settings.static_voters)
-                .await?;
+                .await
+                .map_err(explain)?;
         let raft_settings = flowstone_raft::Settings {
             cluster_id: settings.cluster_id,
             role: settings.role,

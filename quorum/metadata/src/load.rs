@@ -184,6 +184,18 @@ pub enum LoadError {
     },
 }
 
+impl LoadError {
+    /// Whether bytes are missing or wrong. Other errors are about whole records that this release does not know.
+    pub const fn is_damage(&self) -> bool {
+        matches!(
+            self,
+            Self::Gap { .. }
+                | Self::EpochGoesBack { .. }
+                | Self::Log(LogError::Batch(_) | LogError::Control(_) | LogError::Frame(_))
+        )
+    }
+}
+
 impl From<SnapshotError> for LoadError {
     fn from(error: SnapshotError) -> Self {
         Self::Log(error.into())
