@@ -40,7 +40,11 @@ pub struct TopicSettings {
 impl TopicSettings {
     /// Resolves the topic's configs. They override those of this broker.
     pub fn resolve(config: &Config, image: &Image, topic: &Arc<str>) -> Self {
-        let config = topic_config(config, image, topic);
+        let is_repair_pending = config.settings.repair_pending;
+        let mut config = topic_config(config, image, topic);
+        if is_repair_pending {
+            (config.retention_ms, config.retention_bytes) = (-1, -1);
+        }
         let internal = is_internal_topic(topic);
         let rules = Rules {
             max_message_bytes: config.max_message_bytes as usize,
@@ -129,8 +133,9 @@ fn compaction(config: &TopicConfig, topic: &str) -> Option<Compaction> {
 
 /// The settings of the log cleaner.
 pub fn cleaner(settings: &Settings) -> CleanerSettings {
+    let is_enabled = settings.cleaner_enable && !settings.repair_pending;
     CleanerSettings {
-        passes_max: if settings.cleaner_enable { settings.cleaner_threads as usize } else { 0 },
+        passes_max: if is_enabled { settings.cleaner_threads as usize } else { 0 },
         map_bytes: usize::try_from(settings.cleaner_map_bytes).unwrap_or(0),
         load_factor: settings.cleaner_load_factor,
         bytes_per_second: settings.cleaner_bytes_per_second,

@@ -18,10 +18,12 @@ use tracing::{info, warn};
 
 /// Handles the strays in all log directories. This must happen before any log is opened: a topic of the same
 /// name may have been created since. `was_flushed` tells whether a crash has left all replicated records of a topic.
+/// While a repair of the metadata is pending, a deletion that only its snapshot shows removes nothing.
 pub async fn clear(
     node: &Node,
     image: &Image,
     quorum: &MetadataQuorum,
+    is_repair_pending: bool,
     was_flushed: impl Fn(Uuid) -> bool,
 ) {
     let mut strays = Vec::new();
@@ -42,8 +44,10 @@ pub async fn clear(
             if keep_deleted(dir, &found, image, node.id, &was_flushed).await {
                 continue;
             }
-            let is_deleted =
-                |id| deletions.topics.contains(&id) || image.kept.with_id(id).is_some();
+            let is_deleted = |id| {
+                deletions.topics.contains(&id)
+                    || (!is_repair_pending && image.kept.with_id(id).is_some())
+            };
             let is_deleted = found.topic_id.is_some_and(is_deleted);
             match elsewhere(&found, image, node.id) {
                 Some(id) if has_moved(dir, &found, id, image, &deletions).await => gone.push(found),

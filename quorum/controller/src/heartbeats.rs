@@ -16,6 +16,7 @@ use crate::change::{Change, Mover, TopicRules, topic_config};
 use crate::directories::told_directory;
 use crate::error::{ApiError, ErrorKind};
 use crate::ids::check_epoch;
+use crate::repaired::{INSPECTED_INCARNATION, check_inspection};
 use crate::sessions::Silence;
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::format;
@@ -26,10 +27,6 @@ use flowstone_metadata::records::{
 };
 use flowstone_metadata::{ConfigResource, Image, MetadataRecord};
 use flowstone_types::{Instant, NodeId, Offset, PartitionId, Uuid};
-
-/// The incarnation id that a repair of the metadata gives to a broker whose disks it has inspected. That broker was stopped,
-/// and its replicas are eligible by what their logs have, so it does not matter how its last process has ended.
-pub const INSPECTED_INCARNATION: Uuid = Uuid(1);
 
 /// A broker's heartbeat.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -118,6 +115,11 @@ impl Active {
         let known = self.image.brokers.get(&id);
         let another = known.filter(|known| known.incarnation_id != incarnation);
         let inspected = another.filter(|known| known.incarnation_id == INSPECTED_INCARNATION);
+        if let (Some(known), LastRun::Clean(epoch) | LastRun::Flushed { epoch, .. }) =
+            (inspected, last_run)
+        {
+            check_inspection(known, *epoch)?;
+        }
         let inspected = inspected.map(|known| LastRun::Clean(known.broker_epoch));
         let last_run = inspected.as_ref().unwrap_or(last_run);
         let alive = self.sessions.is_alive(id, &self.settings, self.now);

@@ -33,6 +33,7 @@ mod mutations;
 mod partitions;
 mod placement;
 mod reassignments;
+mod repaired;
 mod scram;
 mod sessions;
 mod topics;
@@ -60,7 +61,7 @@ pub use directories::{Assigned, told_directory};
 pub use elections::{Elected, ElectionType};
 pub use error::{ApiError, ErrorKind};
 pub use features::{FeatureUpdate, Quorum, UpgradeType, update_features};
-pub use heartbeats::{Heartbeat, HeartbeatAnswer, INSPECTED_INCARNATION, LastRun, unclean_enabled};
+pub use heartbeats::{Heartbeat, HeartbeatAnswer, LastRun, unclean_enabled};
 pub use ids::{PRODUCER_ID_BLOCK_LEN, allocate_producer_ids};
 pub use isr::{AlteredIsr, IsrAlteration};
 pub use min_isr::clear_elr_for_config_change;
@@ -68,6 +69,7 @@ pub use mutations::{Allowance, Enforcement, MutationQuota, MutationQuotas, Mutat
 pub use partitions::{NewPartitions, create_partitions, create_partitions_within};
 pub use placement::{UsableBroker, place};
 pub use reassignments::{Reassigned, Reassignment, Target};
+pub use repaired::{INSPECTED_INCARNATION, REPAIR_PENDING_KEY, mark_inspected};
 pub use scram::{
     DescribedScram, SCRAM_ITERATIONS, ScramDeletion, ScramMechanism, ScramUpsertion,
     alter_user_scram_credentials, describe_user_scram_credentials,
@@ -79,8 +81,8 @@ pub use topics::{
 };
 pub use transactions::in_transaction;
 pub use undelete::{
-    Confirmation, KEPT_TOPICS_MAX, Undelete, end_kept, keep_deleted, kept_until, to_release,
-    undelete_topic,
+    Confirmation, KEPT_TOPICS_MAX, Undelete, end_kept, is_kept_at, keep_deleted, kept_until,
+    to_release, undelete_topic,
 };
 
 use alloc::collections::BTreeSet;

@@ -14,6 +14,7 @@ use crate::change::is_online;
 use crate::error::{ApiError, ErrorKind};
 use crate::ids::check_epoch;
 use crate::mutations::Allowance;
+use crate::repaired::is_repair_pending;
 use crate::topics::{CreatedTopic, check_name, config_records};
 use crate::transactions::in_transaction;
 use alloc::boxed::Box;
@@ -81,6 +82,11 @@ pub fn kept_until(image: &Image, kept: &KeptTopic) -> Timestamp {
     kept.until.min(Timestamp(kept.deleted.0.saturating_add(keep_ms)))
 }
 
+/// Whether the time of a kept topic is not over. It does not end while a repair of the metadata waits for its confirmation.
+pub fn is_kept_at(image: &Image, kept: &KeptTopic, now: Timestamp) -> bool {
+    now < kept_until(image, kept) || is_repair_pending(image)
+}
+
 /// Ends the topics whose time is over for a broker, if it is over for this controller too, and releases those whose disk space
 /// the broker needs. A controller that started from the snapshot of an older release does not know the topics that brokers keep.
 pub fn end_kept(
@@ -96,7 +102,7 @@ pub fn end_kept(
     let deleted = asked.filter(|(id, _)| image.topics.with_id(*id).is_none());
     let records = deleted.filter_map(|(id, is_released)| match image.kept.with_id(id) {
         None => Some(end_record(id, None)),
-        Some(kept) if kept_until(image, kept) <= now => Some(end_record(id, None)),
+        Some(kept) if !is_kept_at(image, kept, now) => Some(end_record(id, None)),
         Some(kept) if is_released && kept.released_by.is_none() => {
             Some(end_record(id, Some(broker)))
         }
@@ -188,9 +194,7 @@ fn undeletable<'a>(
     let refuse = |kind, message: String| Err(ApiError::new(kind, message));
     check_brokers(image, ErrorKind::PolicyViolation)?;
     let is_meant = |kept: &KeptTopic| {
-        *kept.topic.name == *name
-            && kept.deleted == request.deleted
-            && now < kept_until(image, kept)
+        *kept.topic.name == *name && kept.deleted == request.deleted && is_kept_at(image, kept, now)
     };
     let Some(kept) = image.kept.with_id(request.id).filter(|kept| is_meant(kept)) else {
         if image.topics.named(name).is_some_and(|topic| topic.id == request.id) {

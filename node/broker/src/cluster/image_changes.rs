@@ -359,7 +359,16 @@ fn delete_logs(shard: &Rc<Shard>, topic: &Topic) {
 fn reconfigure(shard: &Shard, image: &Image) {
     let problems = shard.view.reconfigure(&shard.node, image);
     add(&shard.metrics.metadata_problems, problems.len() as u64);
+    let is_repair_pending = shard.view.config().settings.repair_pending;
+    let was_repair_pending = shard.replicas.work.saves_truncated.replace(is_repair_pending);
     if shard.index == CONTROLLER_SHARD {
+        match (was_repair_pending, is_repair_pending) {
+            (false, true) => warn!(
+                "the metadata was repaired: retention, compaction and the removal of deleted topics wait for `flowstone metadata confirm`"
+            ),
+            (true, false) => info!("the repair of the metadata is confirmed"),
+            _ => {}
+        }
         shard.node.status.throttles.configure(&shard.view.config().settings);
         shard.node.status.cleaner.reconfigure(settings::cleaner(&shard.view.config().settings));
         log_filter::change(&shard.view.config().settings.log_filter);

@@ -8,7 +8,7 @@ use crate::shard::Shard;
 use flowstone_base::life::Stage;
 use flowstone_base::node::Node;
 use flowstone_controller::messages::AssignReplicasToDirsRequest;
-use flowstone_controller::{kept_until, to_release, told_directory};
+use flowstone_controller::{is_kept_at, kept_until, to_release, told_directory};
 use flowstone_metadata::Image;
 use flowstone_metadata::kept::KeptTopic;
 use flowstone_replicas::replicas::is_assigned;
@@ -33,6 +33,10 @@ pub fn start(shard: &Rc<Shard>) {
         let removing: Rc<[_]> = shard.node.dirs.iter().map(|_| Semaphore::new(1)).collect();
         let asking = Semaphore::new(1);
         while is_serving(&shard) {
+            if shard.view.config().settings.repair_pending {
+                sleep(CHECK_EVERY).await;
+                continue;
+            }
             for (dir, removing) in shard.node.dirs.iter().zip(&*removing) {
                 if dir.failure().is_none()
                     && !dir.kept_topics().is_empty()
@@ -133,7 +137,7 @@ async fn ask_to_end(shard: &Rc<Shard>, removing: &[Semaphore]) {
 pub async fn report(shard: &Rc<Shard>, name: &str) -> Deleted {
     let (image, now) = (shard.view.image(), wall_clock());
     let named = image.kept.all().filter(|kept| name.is_empty() || *kept.topic.name == *name);
-    let named: Vec<_> = named.filter(|kept| now < kept_until(&image, kept)).collect();
+    let named: Vec<_> = named.filter(|kept| is_kept_at(&image, kept, now)).collect();
     let ids: Vec<Uuid> = named.iter().map(|kept| kept.topic.id).collect();
     let closing = move |shard: Rc<Shard>| {
         let (mut ids, image) = (ids.clone(), shard.view.image());

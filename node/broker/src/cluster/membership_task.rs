@@ -51,6 +51,10 @@ const LOOK: Duration = Duration::from_millis(5);
 /// How often the state of the metadata log is looked at.
 const LOOK_AT_DISK: Duration = Duration::from_secs(1);
 
+/// Why the controller answers a registration with STALE_BROKER_EPOCH. Another attempt would not help.
+const OUTDATED_STATE_FILE: &str = "the metadata was repaired with an outdated state file of this broker, which may have records that the \
+     new leaders lack. Its partitions are unchanged. Stop all nodes, inspect each of them again, and run `flowstone metadata recover`";
+
 /// Joins the cluster. Returns once this node serves its part: a broker is registered, has opened its logs, and may lead
 /// partitions; a controller knows the leader of the quorum.
 pub async fn join(shard: &Rc<Shard>, quorum: &MetadataQuorum) -> anyhow::Result<()> {
@@ -96,7 +100,8 @@ pub async fn join(shard: &Rc<Shard>, quorum: &MetadataQuorum) -> anyhow::Result<
 async fn open_logs(shard: &Rc<Shard>, quorum: &MetadataQuorum) {
     let last_run = shard.cluster.membership.last_run.borrow().clone();
     let was_flushed = |topic| last_run.as_ref().is_some_and(|run| !run.except.contains(&topic));
-    strays::clear(&shard.node, &shard.view.image(), quorum, was_flushed).await;
+    let is_repair_pending = shard.view.config().settings.repair_pending;
+    strays::clear(&shard.node, &shard.view.image(), quorum, is_repair_pending, was_flushed).await;
     kept_logs::start(shard);
     quorum_task::open_logs(shard).await;
 }
@@ -160,6 +165,7 @@ async fn register(shard: &Rc<Shard>) -> anyhow::Result<()> {
         }
         let why = match ask_to_register(shard).await {
             Ok(epoch) => break epoch,
+            Err(why) if why == OUTDATED_STATE_FILE => bail!(why),
             Err(why) => why,
         };
         if now() >= until {
@@ -223,6 +229,9 @@ async fn ask_to_register(shard: &Rc<Shard>) -> Result<i64, String> {
         return Ok(response.broker_epoch);
     }
     let code = ErrorCode::from_number(response.error_code);
+    if code == Some(ErrorCode::StaleBrokerEpoch) {
+        return Err(OUTDATED_STATE_FILE.to_owned());
+    }
     if code == Some(ErrorCode::OperationNotAttempted) {
         return Err(
             "other in-sync replicas of its partitions have not started, and are not fenced yet"

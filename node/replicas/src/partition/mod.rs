@@ -10,6 +10,7 @@ mod mirrored;
 pub mod shell;
 mod throttled;
 pub mod transactions;
+mod truncated;
 
 use crate::fetch::watch::WatchRef;
 use crate::traffic::{Traffic, add};

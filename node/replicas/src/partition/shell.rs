@@ -6,6 +6,7 @@
 //! Invariant: the replica gets no input before the effects of the last one are done. A truncation takes time. Until it is
 //! done, all inputs that change the replica wait.
 
+use super::truncated;
 use crate::fetch::watch::Watches;
 use crate::replication::work::{Source, Work};
 use crate::wakes::Wake;
@@ -299,6 +300,8 @@ impl Shell {
         assert!(before.is_none(), "one truncation at a time");
         let this = self.this.upgrade().expect("it is in use");
         spawn(async move {
+            let (Cut::From(from) | Cut::All { log_start: from, .. }) = cut;
+            truncated::save(&this.work, &log, from).await;
             let done = match cut {
                 Cut::From(to) => log.truncate(to).await,
                 Cut::All { base, log_start } => log.start_at(base, log_start).await,

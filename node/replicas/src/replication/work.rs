@@ -51,6 +51,8 @@ pub struct Work {
     /// While the controller has answered no heartbeat for a session: how long followers may be silent before a leader
     /// takes itself for replaced.
     pub unconfirmed: Cell<Option<Duration>>,
+    /// Whether followers save the records that they truncate (`flowstone.repair.pending`).
+    pub saves_truncated: Cell<bool>,
     /// The fetches that wait for partitions.
     pub waiting: WaitingFetches,
     /// Partitions that have got their first batch before a follower has fetched.

@@ -475,6 +475,8 @@ typed_keys! {
         "Time for which a deleted topic stays on the disks, and can be undeleted; 0 for none. The value of the active controller applies.";
     "flowstone.undelete.free.percent" undelete_free_percent: i32 = "10", between(0, 100), ClusterWide,
         "Least free space on the volume of a log directory; below it, deleted topics are removed before flowstone.undelete.ms is over.";
+    "flowstone.repair.pending" repair_pending: bool = "false", ANY, ClusterWide,
+        "Whether retention, compaction and the removal of deleted topics wait. A repair of the metadata sets it, and flowstone metadata confirm removes it.";
     "flowstone.metrics.listener" metrics_listener: String = "127.0.0.1:9644", ANY, ReadOnly,
         "Address of /metrics, /healthz and /readyz, as host:port; empty is off.";
     "flowstone.metrics.tls" metrics_tls: bool = "false", ANY, ReadOnly,

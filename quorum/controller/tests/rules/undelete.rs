@@ -175,6 +175,14 @@ fn the_controllers_clock_ends_a_topic_and_so_does_a_shorter_time() {
     );
     let ended = end_kept(&image, (NodeId(2), cluster.epoch(2)), &[id], &[], DELETED).unwrap();
     assert_eq!(after(&image, &ended).kept.count(), 0);
+
+    let (name, value) = ("flowstone.repair.pending".into(), Some("true".into()));
+    apply(
+        &mut image,
+        [ConfigRecord { resource_type: 4, name, value, ..Default::default() }.into()],
+    );
+    let ended = end_kept(&image, (NodeId(2), cluster.epoch(2)), &[id], &[], over).unwrap();
+    assert_eq!(ended.records, [], "no time ends while a repair is pending");
 }
 
 #[test]
