@@ -1,4 +1,4 @@
-"""A cluster of 6ee4abb was killed. Its data and its audit logs open whole. tools/cli/tests/released/README.md describes them."""
+"""The data and the audit logs of released builds open whole. tools/cli/tests/released/README.md describes them."""
 
 import json
 import subprocess
@@ -65,3 +65,23 @@ def test_a_killed_cluster_and_its_audit_logs_open_whole(site: Site) -> None:
     for host in hosts:
         (found,) = flowstone(f"audit verify {host.folder}/audit --expect {AUDIT_MARKS[host.number]}")
         assert (found["first"], found["events_lost"]) == (1, 0)
+
+
+@pytest.mark.parametrize("is_repaired", [False, True])
+def test_a_kept_topic_is_undeleted_whole(run_folder: Path, name: str, request: pytest.FixtureRequest, *, is_repaired: bool) -> None:
+    site = Site(run_folder / name, None, ["broker,controller"])
+    request.addfinalizer(site.close)
+    (host,) = site.brokers
+    subprocess.run(["tar", "-xf", ARCHIVE.with_name("kept-topic.tar.xz"), "-C", site.folder], check=True)
+    host.configure("", SETTINGS | {"controller.quorum.voters": f"1@{host.controller}", "flowstone.undelete.free.percent": "0"})
+    flowstone = Command(host.bootstrap, "--timeout", "120s")
+    if is_repaired:
+        flowstone(f"metadata restore -c {host.properties} {site.folder}/metadata.backup {site.folder}/node-1.state --yes")
+    host.start()
+    flowstone("topics undelete orders")
+    assert flowstone("topics describe orders")[0]["configs"] == {"retention.ms": "-1"}
+    assert flowstone.run("produce orders -p 0", "0/20\n").returncode == 0
+    for partition, end in enumerate((21, 20)):
+        read = flowstone.run(f"consume orders -p {partition} --from beginning --exit").stdout.splitlines()
+        assert read == [f"{partition}/{number}" for number in range(5, end)]
+    assert [row["committed"] for row in flowstone("groups describe readers")["offsets"]] == [20, 20]
