@@ -8,7 +8,7 @@ use alloc::vec::Vec;
 use flowstone_config::Config;
 use flowstone_log::journal::{FRAME_HEAD_BYTES, Frame, Next, Walk, frame_len};
 use flowstone_log::{
-    End, Epochs, MetaProperties, Offsets, decode_clean_shutdown, decode_offsets,
+    End, Epochs, FileKind, KeptLog, MetaProperties, Offsets, decode_clean_shutdown, decode_offsets,
     decode_partition_metadata, names,
 };
 use flowstone_metadata::LoadError;
@@ -20,9 +20,10 @@ use flowstone_types::{
     Timestamp, Uuid,
 };
 
-use crate::disk::{Directory, Disk, DiskError, segments_from};
+use crate::deletions::RETENTION_KEYS;
+use crate::disk::{Directory, Disk, DiskError, Segment, segments_from};
 use crate::metadata_log;
-use crate::saved::{InternalTopic, NodeConfig, NodeState, Replica};
+use crate::saved::{InternalTopic, NodeConfig, NodeState, Replica, SegmentSummary, TopicDefault};
 
 /// Why a node cannot be inspected.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
@@ -83,6 +84,7 @@ pub fn inspect(
             state.directories.push(log_dir.id());
             for entry in dir.entries.iter().filter(|entry| entry.is_dir) {
                 state.replicas.extend(log_dir.replica(&entry.name)?);
+                state.kept_logs.extend(log_dir.kept_log(&entry.name)?);
             }
         }
     }
@@ -106,7 +108,12 @@ fn node_config(config: &Config, host_name: &str) -> NodeConfig {
         internal.into_iter().filter(|_| config.roles.broker).map(|(name, partitions)| {
             InternalTopic { name: name.into(), partitions, ..InternalTopic::default() }
         });
+    let default = |key: &&str| {
+        let (key, value) = (String::from(*key), config.topic_default(key)?);
+        Some(TopicDefault { key, value, ..TopicDefault::default() })
+    };
     NodeConfig {
+        topic_defaults: RETENTION_KEYS.iter().filter_map(default).collect(),
         node_id: settings.node_id,
         is_broker: config.roles.broker,
         controller_listeners: listeners.filter(|_| config.roles.controller).collect(),
@@ -123,6 +130,7 @@ struct Journaled {
     epoch: LeaderEpoch,
     start: Offset,
     end: Offset,
+    max_timestamp: Timestamp,
 }
 
 /// The batches in the journal, by topic id and partition.
@@ -169,9 +177,10 @@ impl<'a> LogDir<'a> {
         let dir = self.dir.child(METADATA_LOG_DIR)?;
         let journaled = self.journaled(Uuid::METADATA_TOPIC, 0).iter().map(|run| run.end).max();
         let flushed = self.recovery_points.get(&(CLUSTER_METADATA.into(), 0)).copied();
-        state.metadata = metadata_log::read(&dir, flushed.max(journaled).unwrap_or_default())?;
-        let election = QuorumState::parse(&dir.text(QuorumState::FILE)?);
-        state.quorum_epoch = election.map_or(0, |election| election.epoch.0);
+        let epoch = QuorumState::parse(&dir.text(QuorumState::FILE)?).ok().map(|it| it.epoch);
+        state.quorum_epoch = epoch.map_or(0, |epoch| epoch.0);
+        let flushed = flushed.max(journaled).unwrap_or_default();
+        state.metadata = metadata_log::read(&dir, flushed, epoch.unwrap_or(LeaderEpoch(i32::MAX)))?;
         Ok(())
     }
 
@@ -184,70 +193,127 @@ impl<'a> LogDir<'a> {
         };
         let dir = self.dir.child(name)?;
         let topic_id = decode_partition_metadata(&dir.text(names::PARTITION_METADATA)?);
-        let topic_id = topic_id.unwrap_or(Uuid::ZERO);
-        let (key, segments) = ((topic.into(), index), dir.segments());
+        let key = (topic.into(), index);
         let stored = |offsets: &Offsets| offsets.get(&key).copied().filter(|_| future.is_none());
-        let first = segments.first().map(|segment| segment.base);
-        let start = stored(&self.starts).max(first).unwrap_or_default();
-        let mut epochs = Epochs::decode(&dir.text(names::EPOCHS)?).unwrap_or_default();
+        let replica = Replica {
+            topic: topic.into(),
+            topic_id: topic_id.unwrap_or(Uuid::ZERO),
+            index,
+            is_future: future.is_some(),
+            start: stored(&self.starts).unwrap_or_default().0,
+            high_watermark: stored(&self.high_watermarks).unwrap_or_default().0,
+            ..Replica::default()
+        };
         let is_clean = self.dir.find(names::CLEAN_SHUTDOWN).is_some()
             && [&self.dir, &dir].iter().all(|dir| dir.find(names::DISTRUSTED).is_none());
+        self.read_log(&dir, replica, stored(&self.recovery_points), is_clean).map(Some)
+    }
+
+    /// The log of a deleted topic in a directory. `None` if it is not kept for an undelete.
+    fn kept_log(&self, name: &str) -> Result<Option<Replica>, DiskError> {
+        let partition = name.rsplit_once('.').and_then(|(it, _)| names::parse_partition_dir(it));
+        let Some((id, (topic, index))) = names::parse_kept_dir(name).zip(partition) else {
+            return Ok(None);
+        };
+        let dir = self.dir.child(name)?;
+        let Some(kept) = KeptLog::decode(&dir.text(names::KEPT)?) else { return Ok(None) };
+        let replica = Replica {
+            topic: topic.into(),
+            topic_id: id.topic,
+            index,
+            start: kept.start.0,
+            high_watermark: kept.high_watermark.0,
+            ..Replica::default()
+        };
+        self.read_log(&dir, replica, Some(kept.recovery_point), false).map(Some)
+    }
+
+    /// Completes `stored`, which has what the names and the checkpoints say about a log.
+    fn read_log(
+        &self,
+        dir: &Directory<'_>,
+        stored: Replica,
+        flushed: Option<Offset>,
+        is_clean: bool,
+    ) -> Result<Replica, DiskError> {
+        let files = dir.segments();
+        let segments = files.iter().map(|segment| summary(dir, *segment));
+        let mut segments: Vec<SegmentSummary> = segments.collect::<Result<_, _>>()?;
+        let start = Offset(stored.start).max(files.first().map(|it| it.base).unwrap_or_default());
+        let mut epochs = Epochs::decode(&dir.text(names::EPOCHS)?).unwrap_or_default();
         // The next start reads such a log from its start, and truncates it at the damage.
         let is_cut_allowed = dir.find(names::CUT_ALLOWED).is_some();
-        let end = match stored(&self.recovery_points).filter(|_| !is_cut_allowed) {
-            Some(end) if is_clean && first.is_some() && !epochs.is_empty() => end,
+        let end = match flushed.filter(|_| !is_cut_allowed) {
+            Some(end) if is_clean && !files.is_empty() && !epochs.is_empty() => end,
             flushed => {
-                let from = flushed.unwrap_or_default();
-                scan(&dir, from, self.journaled(topic_id, index), &mut epochs)?
+                let journaled = self.journaled(stored.topic_id, stored.index);
+                scan(dir, flushed.unwrap_or_default(), journaled, &mut epochs, &mut segments)?
             }
         }
         .max(start);
         epochs.truncate_from_end(end);
         let last_epoch = epochs.latest().filter(|_| start < end).unwrap_or(LeaderEpoch::NONE);
-        Ok(Some(Replica {
-            topic: topic.into(),
-            topic_id,
-            index,
+        Ok(Replica {
             directory: self.id(),
-            is_future: future.is_some(),
             start: start.0,
             end: end.0,
             last_epoch: last_epoch.0,
             epochs: epochs.encode(),
-            high_watermark: stored(&self.high_watermarks).unwrap_or_default().min(end).0,
-            ..Replica::default()
-        }))
+            high_watermark: stored.high_watermark.min(end.0),
+            segments,
+            ..stored
+        })
     }
 }
 
-/// Finds the end of a log that was not closed, and corrects its epochs. The log was flushed below `flushed`.
+/// The summary of a closed segment. The last entry of its time index has its largest timestamp.
+fn summary(dir: &Directory<'_>, segment: Segment) -> Result<SegmentSummary, DiskError> {
+    const ENTRY_BYTES: u64 = 12;
+    let name = names::segment_file(segment.base, FileKind::TimeIndex);
+    let last = dir.find(&name).and_then(|file| file.bytes.checked_sub(ENTRY_BYTES));
+    let entry = last.map(|at| dir.disk.read(&dir.path_of(&name), at, 8)).transpose()?;
+    let timestamp = entry.and_then(|bytes| bytes.first_chunk().copied());
+    Ok(SegmentSummary {
+        base: segment.base.0,
+        bytes: segment.bytes as i64,
+        max_timestamp: timestamp.map_or(-1, i64::from_be_bytes),
+        ..SegmentSummary::default()
+    })
+}
+
+/// Finds the end of a log that was not closed, and corrects its epochs and summaries. The log was flushed below `flushed`.
 fn scan(
     dir: &Directory<'_>,
     flushed: Offset,
     journaled: &[Journaled],
     epochs: &mut Epochs,
+    summaries: &mut [SegmentSummary],
 ) -> Result<Offset, DiskError> {
     let segments = dir.segments();
+    let open = segments_from(&segments, flushed);
     let (mut end, mut is_whole) = (Offset::ZERO, true);
-    for segment in segments_from(&segments, flushed) {
+    for (segment, summary) in open.iter().zip(&mut summaries[segments.len() - open.len()..]) {
         if !is_whole && end < segment.base {
             break; // Recovery drops the segments after a torn one.
         }
-        end = segment.base;
-        let mut found = |epoch, start: Offset, after: Offset| {
+        (end, summary.bytes) = (segment.base, 0);
+        let mut found = |epoch, start: Offset, after: Offset, time: Timestamp| {
             if after > end {
                 epochs.found(epoch, start);
                 end = after;
+                summary.max_timestamp = summary.max_timestamp.max(time.0);
             }
         };
-        let ended = dir.each_batch(*segment, |header, _| {
-            found(header.leader_epoch, header.base_offset, header.last_offset().plus(1));
+        let ended = dir.each_batch(*segment, |header, batch| {
+            let after = header.last_offset().plus(1);
+            found(header.leader_epoch, header.base_offset, after, header.max_timestamp);
+            summary.bytes += batch.len() as i64;
             Ok::<_, DiskError>(())
         })?;
         let mut runs: Vec<_> = journaled.iter().filter(|run| run.segment == segment.base).collect();
         runs.sort_by_key(|run| run.start);
         for run in runs {
-            found(run.epoch, run.start, run.end);
+            found(run.epoch, run.start, run.end, run.max_timestamp);
         }
         is_whole = ended == End::Clean;
     }
@@ -270,13 +336,15 @@ fn read_journal(disk: &dyn Disk, path: &str, journal: &mut Journal) -> Result<()
             for (_, header, _) in flowstone_batch::batches(piece).map_while(Result::ok) {
                 let (segment, epoch) = (entry.segment, header.leader_epoch);
                 let (start, end) = (header.base_offset, header.last_offset().plus(1));
+                let max_timestamp = header.max_timestamp;
                 match runs.last_mut() {
                     Some(last)
                         if (last.segment, last.epoch, last.end) == (segment, epoch, start) =>
                     {
                         last.end = end;
+                        last.max_timestamp = last.max_timestamp.max(max_timestamp);
                     }
-                    _ => runs.push(Journaled { segment, epoch, start, end }),
+                    _ => runs.push(Journaled { segment, epoch, start, end, max_timestamp }),
                 }
             }
         }

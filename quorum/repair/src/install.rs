@@ -12,7 +12,7 @@ use flowstone_types::{CLUSTER_METADATA, NodeId, Uuid};
 
 use crate::disk::{Directory, Disk, DiskError};
 use crate::plan::Plan;
-use crate::saved::NodeState;
+use crate::saved::{NodeState, Replica};
 
 /// A change of the disk. Each one must be on stable storage before the next one begins.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -67,8 +67,10 @@ pub fn install(
     }
     // An interrupted repair leaves no metadata log.
     let has_same_log = now.metadata.id() == then.metadata.id() || !now.metadata.exists();
-    let has_same_disks =
-        (now.metadata_directory, &now.replicas) == (then.metadata_directory, &then.replicas);
+    // The state files of older releases have no segments.
+    let bare = |log: &Replica| Replica { segments: Vec::new(), ..log.clone() };
+    let has_same_disks = now.metadata_directory == then.metadata_directory
+        && now.replicas.iter().map(bare).eq(then.replicas.iter().map(bare));
     if !has_same_log || !has_same_disks {
         return Err(InstallError::Changed(id));
     }

@@ -10,22 +10,34 @@
 extern crate alloc;
 
 mod backup;
+mod deletions;
+mod diff;
 mod disk;
+mod error;
 mod inspect;
 mod install;
 mod metadata_log;
 mod placement;
 mod plan;
+mod restore;
+mod salvage;
 mod saved;
+mod sources;
 mod topics;
 
 pub use backup::{Controller, DownloadError, download};
+pub use deletions::{Deletion, RETENTION_KEYS};
+pub use diff::{Change, Difference, Item, ItemKind, contents};
 pub use disk::{Disk, DiskError, Entry};
+pub use error::{Candidate, PlanError};
+pub use flowstone_controller::REPAIR_PENDING_KEY;
 pub use inspect::{InspectError, inspect};
 pub use install::{InstallError, Step, install};
 pub use placement::Outcome;
-pub use plan::{PartitionChange, Plan, PlanError, plan};
+pub use plan::{PartitionChange, Plan, plan};
 pub use saved::{
-    Backup, InternalTopic, Metadata, NodeConfig, NodeState, Replica, Saved, SavedError,
+    Backup, InternalTopic, Metadata, NodeConfig, NodeState, Registration, Replica, Saved,
+    SavedError, SegmentSummary, TopicDefault,
 };
+pub use sources::Choices;
 pub use topics::TopicChange;

@@ -8,10 +8,11 @@ use flowstone_metadata::records::AbortTransactionRecord;
 use flowstone_metadata::{Image, LoadError, Loader, snapshot_file};
 use flowstone_raft::SnapshotId;
 use flowstone_raft::control::KraftVoters;
-use flowstone_types::{Offset, Timestamp};
+use flowstone_types::{LeaderEpoch, Offset, Timestamp};
 
 use crate::disk::{Directory, segments_from};
 use crate::inspect::InspectError;
+use crate::salvage;
 use crate::saved::Metadata;
 
 /// A part of the metadata log from its start, as far as it was read.
@@ -71,7 +72,12 @@ pub fn snapshot(
 }
 
 /// Reads the newest snapshot that is whole, and the batches after it. The log was flushed below `flushed`.
-pub fn read(dir: &Directory<'_>, flushed: Offset) -> Result<Metadata, InspectError> {
+/// No checksum covers the epoch of a batch, but the node has seen none above `epoch_max`.
+pub fn read(
+    dir: &Directory<'_>,
+    flushed: Offset,
+    epoch_max: LeaderEpoch,
+) -> Result<Metadata, InspectError> {
     let unreadable = |error| InspectError::Metadata { path: dir.path.clone(), error };
     let ids = dir.entries.iter().filter_map(|entry| SnapshotId::from_file_name(&entry.name));
     let ids: Vec<SnapshotId> = ids.collect();
@@ -83,7 +89,7 @@ pub fn read(dir: &Directory<'_>, flushed: Offset) -> Result<Metadata, InspectErr
                 prefix = loaded;
                 break;
             }
-            Err(error) if is_damage(&error) => {}
+            Err(error) if error.is_damage() => {}
             Err(error) => return Err(unreadable(error)),
         }
     }
@@ -92,11 +98,11 @@ pub fn read(dir: &Directory<'_>, flushed: Offset) -> Result<Metadata, InspectErr
         // Damage in a part that the snapshot covers does not matter. Other damage leaves a gap before the next segment.
         dir.each_batch(*segment, |header, batch| {
             let id = SnapshotId { end: header.last_offset().plus(1), epoch: header.leader_epoch };
-            if has_ended || id.end <= prefix.id.end {
+            if has_ended || id.end <= prefix.id.end || id.epoch > epoch_max {
                 return Ok(());
             }
             match prefix.append(&batch, id) {
-                Err(error) if is_damage(&error) => has_ended = true,
+                Err(error) if error.is_damage() => has_ended = true,
                 appended => appended.map_err(unreadable)?,
             }
             Ok::<_, InspectError>(())
@@ -104,15 +110,7 @@ pub fn read(dir: &Directory<'_>, flushed: Offset) -> Result<Metadata, InspectErr
     }
     let known = ids.last().map_or(flushed, |newest| newest.end.max(flushed));
     let is_damaged = prefix.id.end < known;
-    Ok(Metadata { is_damaged, ..prefix.finish().map_err(unreadable)? })
-}
-
-/// Whether bytes are missing or wrong. Other errors are about whole records that this release does not know.
-const fn is_damage(error: &LoadError) -> bool {
-    matches!(
-        error,
-        LoadError::Gap { .. }
-            | LoadError::EpochGoesBack { .. }
-            | LoadError::Log(LogError::Batch(_) | LogError::Control(_) | LogError::Frame(_))
-    )
+    let mut metadata = Metadata { is_damaged, ..prefix.finish().map_err(unreadable)? };
+    salvage::collect(dir, epoch_max, &mut metadata)?;
+    Ok(metadata)
 }

@@ -22,6 +22,8 @@ pub struct Found<'a> {
     pub log: &'a Replica,
     /// Whether the broker may have seen leader epochs that no metadata has.
     pub may_be_newer: bool,
+    /// Whether the broker keeps the log for an undelete.
+    pub is_kept: bool,
 }
 
 impl Found<'_> {
@@ -35,7 +37,24 @@ impl Found<'_> {
         self.contains_below(other, other.log.end)
     }
 
-    /// The same for the records of `other` below `end`.
+    /// The number of offsets at the end of `other` that this log lacks.
+    pub fn lacks(&self, other: &Self) -> i64 {
+        if self.contains(other) {
+            return 0;
+        }
+        let (mut common, mut differs) = (other.log.start, other.log.end);
+        while common + 1 < differs {
+            let middle = common.midpoint(differs);
+            if self.contains_below(other, middle) {
+                common = middle;
+            } else {
+                differs = middle;
+            }
+        }
+        other.log.end - common
+    }
+
+    /// The same as [`Self::contains`] for the records of `other` below `end`.
     fn contains_below(&self, other: &Self, end: i64) -> bool {
         let epoch =
             |it: &Self| Epochs::decode(&it.log.epochs).unwrap_or_default().of(Offset(end - 1));

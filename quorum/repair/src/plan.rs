@@ -4,6 +4,7 @@
 //!
 //! - Every epoch, metadata offset and producer id of the snapshot is far above any that the cluster has used. So a node
 //!   with older metadata installs the snapshot like any node that is behind, and no number is used twice.
+//! - The snapshot sets `flowstone.repair.pending`, so the brokers delete no record until the operator confirms the repair.
 //! - The same files give the same snapshot, in any order. Each controller makes the snapshot by itself.
 //! - The snapshot's end offset contains its checksum. If controllers were repaired from different files, their logs
 //!   differ for Raft too: the one with the shorter log installs the other snapshot, or the one with the longer log exits.
@@ -13,23 +14,27 @@ use alloc::string::{String, ToString};
 use alloc::sync::Arc;
 use alloc::vec::Vec;
 use bytes::Bytes;
-use flowstone_controller::{INSPECTED_INCARNATION, unclean_enabled};
+use flowstone_controller::{REPAIR_PENDING_KEY, mark_inspected, unclean_enabled};
 use flowstone_log::journal::checksum;
 use flowstone_metadata::features::{ELR_VERSION, supported_by_broker};
-use flowstone_metadata::log::LogError;
-use flowstone_metadata::records::{ConfigRecord, RegisterBrokerRecord, TopicRecord};
+use flowstone_metadata::kept::keep_record;
+use flowstone_metadata::records::{RegisterBrokerRecord, TopicRecord};
 use flowstone_metadata::{
-    ConfigResource, Delta, Image, LoadError, MetadataRecord, Partition, ResourceKind, Topics,
-    snapshot_file,
+    ConfigResource, Delta, Image, MetadataRecord, Partition, ResourceKind, Topics,
 };
 use flowstone_raft::SnapshotId;
 use flowstone_raft::control::{KraftVersionRange, KraftVoter, KraftVoters};
 use flowstone_types::{LeaderEpoch, NodeId, Offset, PartitionId, Timestamp, Uuid};
 
+use crate::deletions::{self, Deletion};
+use crate::diff::{self, Difference};
+use crate::error::PlanError;
 use crate::metadata_log::snapshot;
 use crate::placement::{Found, Outcome, place};
+use crate::restore;
 use crate::saved::{Backup, Metadata, NodeState};
-use crate::topics::{self, Kept, TopicChange};
+use crate::sources::{Choices, Sources};
+use crate::topics::{self, Chosen, TopicChange};
 
 /// How far quorum, leader and partition epochs move. The step covers what only absent nodes and clients have seen, and
 /// allows 20,000 repairs.
@@ -41,6 +46,8 @@ const CHECKSUM_OFFSETS: u32 = 100_000_000;
 /// The next producer id is at least the time of the repair in milliseconds, times this. So the second restore of one
 /// backup gives other ids than the first.
 const PRODUCER_IDS_PER_MS: i64 = 1_000;
+/// How long a deleted topic is kept whose own time is lost: one day.
+const KEPT_MS: i64 = 86_400_000;
 /// Kafka's `DirectoryId.UNASSIGNED`.
 const UNASSIGNED: Uuid = Uuid(1);
 
@@ -51,8 +58,14 @@ pub struct Plan {
     pub latest_node: Option<NodeId>,
     /// The position of the latest metadata.
     pub latest: SnapshotId,
+    /// Whether the cluster may have had later changes, which are lost.
+    pub may_be_outdated: bool,
+    /// The number of records after that position that were taken from damaged logs.
+    pub salvaged_records: usize,
     /// The voters.
     pub voters: Vec<NodeId>,
+    /// The nodes that need the snapshot before their start: the voters, and the nodes with a damaged metadata log.
+    pub nodes: Vec<NodeId>,
     /// The leader epoch of all partitions.
     pub leader_epoch: LeaderEpoch,
     /// The first producer id that will be assigned.
@@ -63,13 +76,17 @@ pub struct Plan {
     pub topics: Vec<(String, TopicChange)>,
     /// The partitions that need the operator's attention.
     pub partitions: Vec<PartitionChange>,
+    /// The configs, users, ACLs and quotas that need the operator's attention.
+    pub differences: Vec<Difference>,
+    /// The topics whose records the repaired cluster may delete.
+    pub deletions: Vec<Deletion>,
     /// The position of the snapshot.
     pub id: SnapshotId,
     /// The snapshot file.
     pub snapshot: Bytes,
 }
 
-/// A partition whose outcome is not [`Outcome::Unchanged`].
+/// A partition of the repaired cluster.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct PartitionChange {
     /// The topic's name.
@@ -88,181 +105,70 @@ pub struct PartitionChange {
     pub outcome: Outcome,
 }
 
-/// Why there is no plan.
-#[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
-pub enum PlanError {
-    /// A node has two files.
-    #[error("there are two state files of node {0}")]
-    Twice(NodeId),
-    /// The files are from different clusters.
-    #[error("the state file of node {node} is from cluster {found}, not from cluster {wanted}")]
-    OtherCluster {
-        /// The node.
-        node: NodeId,
-        /// Its cluster id.
-        found: String,
-        /// The cluster id of the backup, or of the first node.
-        wanted: String,
-    },
-    /// There is nothing to recover from.
-    #[error("none of these nodes has metadata. Use `flowstone metadata restore` with a backup")]
-    NoMetadata,
-    /// The metadata with the highest epoch does not continue that of the cluster.
-    #[error(
-        "node {0} has the latest metadata, but none of the topics that another file and the brokers' disks have. \
-         If newly formatted controllers have run, move their __cluster_metadata-0 out of the log directory, and inspect them again. \
-         If all these topics were deleted, move their directories out of the brokers' log directories, and inspect those brokers again"
-    )]
-    FormattedAgain(NodeId),
-    /// There would be no voter.
-    #[error("none of these nodes is a controller. Format and inspect the new controllers too")]
-    NoController,
-    /// The repaired static voters could not elect a leader.
-    #[error(
-        "a majority of controller.quorum.voters ({}) needs a state file. Format and inspect the new controllers too",
-        list(.0)
-    )]
-    NoMajority(Vec<NodeId>),
-    /// Registered brokers have no file.
-    #[error(
-        "there is no state file of the brokers {ids}. Inspect them too, or add --without {ids} if their disks are lost. \
-         Records that only these brokers have can then be lost",
-        ids = list(.0)
-    )]
-    MissingBrokers(Vec<NodeId>),
-    /// A counter would overflow.
-    #[error("an epoch, an offset or a producer id of this cluster is too high to be raised")]
-    Exhausted,
-    /// The metadata in a file cannot be read.
-    #[error("cannot read the metadata in a file: {0}")]
-    Load(#[from] LoadError),
-    /// The snapshot cannot be written.
-    #[error("cannot write the snapshot: {0}")]
-    Write(#[from] LogError),
-}
-
-fn list(nodes: &[NodeId]) -> String {
-    nodes.iter().map(ToString::to_string).collect::<Vec<_>>().join(",")
-}
-
-/// Plans a repair. With a backup, configs, ACLs, credentials and quotas are those of the backup. Everything else is
-/// from the latest metadata, and from the disks. `without` has the brokers that may lack a state file.
+/// Plans a repair. With a backup, configs, ACLs and quotas are those of the backup. Everything else is from the latest
+/// metadata, and from the disks.
 pub fn plan(
     backup: Option<&Backup>,
     nodes: &[NodeState],
-    without: &[NodeId],
+    choices: &Choices,
 ) -> Result<Plan, PlanError> {
-    let mut nodes: Vec<&NodeState> = nodes.iter().collect();
-    nodes.sort_by_key(|node| node.config.node_id);
-    check(backup, &nodes)?;
-    let of_nodes = nodes.iter().map(|node| (Some(NodeId(node.config.node_id)), &node.metadata));
-    let all: Vec<_> = of_nodes.chain(backup.map(|backup| (None, &backup.metadata))).collect();
-    let readable = all.iter().filter(|(_, metadata)| metadata.exists());
-    let latest = readable.max_by_key(|(_, metadata)| (metadata.epoch, metadata.end));
-    let &(latest_node, position) = latest.ok_or(PlanError::NoMetadata)?;
-    let (head, latest) = snapshot_file::read(&position.snapshot)?;
-    let metadata: Vec<&Metadata> = all.iter().map(|(_, metadata)| *metadata).collect();
-    if let Some(node) = latest_node
-        && lacks_all_topics(&latest, &metadata, &nodes)?
-    {
-        return Err(PlanError::FormattedAgain(node));
-    }
-    let base = match backup {
-        Some(backup) => snapshot_file::read(&backup.metadata.snapshot)?.1,
+    let sources = Sources::read(backup, nodes, choices)?;
+    let Sources { nodes, brokers, latest, time, .. } = &sources;
+    let (kraft_version, voters) = voters(sources.kraft_version, nodes)?;
+    let counters =
+        Counters::above(nodes, &sources.metadata, latest, *time).ok_or(PlanError::Exhausted)?;
+    let mut topics = topics::choose(&sources, choices)?;
+
+    let mut image = match &sources.backup {
+        Some(backup) => restore::merge(latest, backup, choices.restores_credentials),
         None => latest.clone(),
     };
-    let brokers = nodes.iter().filter(|node| node.config.is_broker);
-    let brokers: BTreeMap<_, _> =
-        brokers.map(|node| (NodeId(node.config.node_id), *node)).collect();
-    let is_missing = |id: &NodeId| !brokers.contains_key(id) && !without.contains(id);
-    let missing: Vec<NodeId> = latest.brokers.keys().copied().filter(is_missing).collect();
-    if !missing.is_empty() {
-        return Err(PlanError::MissingBrokers(missing));
-    }
-    let (kraft_version, voters) = voters(head.kraft_version, &nodes)?;
-    let time = Timestamp(nodes.iter().map(|node| node.saved_at_ms).max().unwrap_or(0));
-    let counters = Counters::above(&nodes, &metadata, &latest, time).ok_or(PlanError::Exhausted)?;
-
-    let (topics, mut topic_changes) = topics::choose(&base, &latest, &nodes);
-    let mut image = Image {
-        features: latest.features.clone(), // Data on the disks may need them.
-        topics: Topics::default(),
-        kept: flowstone_metadata::kept::KeptTopics::default(), // Their ISRs may be outdated.
-        next_producer_id: counters.producer_id,
-        ..base.clone()
-    };
-    topics::keep_default_retention(&mut image, &latest);
+    (image.topics, image.next_producer_id) = (Topics::default(), counters.producer_id);
+    image.configs =
+        image.configs.into_iter().filter(|(it, _)| it.kind != ResourceKind::Topic).collect();
     image.controllers.clear();
-    image.brokers.clone_from(&latest.brokers);
-    register(&mut image, &brokers, counters.offset - 1);
-    let mut partitions = Vec::new();
+    register(&mut image, brokers, counters.offset - 1);
+    for topic in &topics.kept {
+        add_kept_topic(&mut image, topic, &sources, counters);
+    }
+    let (mut partitions, mut deletions) = (Vec::new(), Vec::new());
     let voter_ids: Vec<NodeId> = voters.voters.iter().map(|voter| NodeId(voter.voter_id)).collect();
-    for (name, topic) in &topics {
-        let behind = add_topic(&mut image, name, topic, &brokers, counters, &mut partitions);
+    for topic in &topics.live {
+        let name = topic.name;
+        let placed = add_topic(&mut image, topic, brokers, counters);
         // Any voter may become the active controller.
         let allows = |voter: &NodeId| unclean_enabled(&image, *voter, name) == Some(true);
-        if behind > 0 && voter_ids.iter().any(allows) {
-            let forbid = ConfigRecord {
-                resource_type: ResourceKind::Topic.number(),
-                resource_name: (*name).into(),
-                name: topics::UNCLEAN_KEY.into(),
-                value: Some("false".into()),
-                ..ConfigRecord::default()
-            };
-            apply(&mut image, forbid);
-            topic_changes.push((name.to_string(), TopicChange::UncleanElection));
+        let is_one_behind = placed.iter().any(|it| it.eligible.len() < it.replicas.len());
+        if is_one_behind && voter_ids.iter().any(allows) {
+            set(&mut image, ConfigResource::topic(name), restore::UNCLEAN_KEY, "false");
+            topics.changes.push((name.to_string(), TopicChange::UncleanElection));
         }
+        let leaders = placed.iter().map(|it| it.eligible.first().or(it.replicas.first()).copied());
+        deletions.extend(deletions::of_topic(&image, &sources, topic, leaders));
+        partitions.extend(placed.into_iter().filter(|it| it.outcome != Outcome::Unchanged));
     }
+    set(&mut image, ConfigResource::all_brokers(), REPAIR_PENDING_KEY, "true");
     let mut id = SnapshotId { end: Offset(counters.offset), epoch: counters.quorum_epoch };
-    let snapshot = snapshot(&image, id, (kraft_version, &voters), time)?;
+    let snapshot = snapshot(&image, id, (kraft_version, &voters), *time)?;
     id.end = id.end.plus((checksum(&snapshot) % CHECKSUM_OFFSETS).into());
+    let targets = nodes.iter().filter(|it| it.metadata.is_damaged || voter_ids.contains(&it.id()));
     Ok(Plan {
-        latest_node,
-        latest: position.id(),
+        nodes: targets.map(|node| node.id()).collect(),
+        latest_node: sources.latest_node,
+        latest: sources.position,
+        may_be_outdated: sources.may_be_outdated,
+        salvaged_records: sources.salvaged_records,
         voters: voter_ids,
         leader_epoch: counters.leader_epoch,
         next_producer_id: counters.producer_id,
-        partition_count: topics.values().map(|topic| topic.partitions as usize).sum(),
-        topics: topic_changes,
+        partition_count: topics.live.iter().map(|topic| topic.partitions as usize).sum(),
+        topics: topics.changes,
         partitions,
+        differences: diff::compare(&sources, &image),
+        deletions,
         id,
         snapshot,
     })
-}
-
-/// `nodes` are sorted by their ids.
-fn check(backup: Option<&Backup>, nodes: &[&NodeState]) -> Result<(), PlanError> {
-    let first = nodes.first().ok_or(PlanError::NoController)?;
-    let wanted = backup.map_or(&first.cluster_id, |backup| &backup.cluster_id);
-    if let Some(other) = nodes.iter().find(|node| node.cluster_id != *wanted) {
-        let (node, found) = (NodeId(other.config.node_id), other.cluster_id.clone());
-        return Err(PlanError::OtherCluster { node, found, wanted: wanted.clone() });
-    }
-    match nodes.windows(2).find(|pair| pair[0].config.node_id == pair[1].config.node_id) {
-        Some(pair) => Err(PlanError::Twice(NodeId(pair[0].config.node_id))),
-        None => Ok(()),
-    }
-}
-
-/// Whether `latest` has no topic of one of `others`, although brokers have logs of these topics. Controllers that were formatted
-/// again begin an empty cluster with the same cluster id, and its epoch and offset can pass those of the real cluster.
-fn lacks_all_topics(
-    latest: &Image,
-    others: &[&Metadata],
-    nodes: &[&NodeState],
-) -> Result<bool, LoadError> {
-    let is_unknown = |id: &Uuid| latest.topics.with_id(*id).is_none();
-    let on_disks = nodes.iter().flat_map(|node| &node.replicas).map(|log| log.topic_id);
-    let unknown: BTreeSet<Uuid> = on_disks.filter(is_unknown).collect();
-    for other in others.iter().filter(|other| other.exists() && !unknown.is_empty()) {
-        let topics = snapshot_file::read(&other.snapshot)?.1.topics;
-        if topics.iter().all(|it| is_unknown(&it.id))
-            && topics.iter().any(|it| unknown.contains(&it.id))
-        {
-            return Ok(true);
-        }
-    }
-    Ok(false)
 }
 
 /// The `kraft.version` and the voters. In a dynamic quorum, each controller with a state file is a voter.
@@ -312,7 +218,8 @@ impl Counters {
         }
         let partitions = || latest.topics.iter().flat_map(|topic| topic.partitions());
         let quorum_epochs = nodes.iter().map(|node| node.quorum_epoch);
-        let in_logs = nodes.iter().flat_map(|node| &node.replicas).map(|log| log.last_epoch);
+        let in_logs = nodes.iter().flat_map(|node| node.replicas.iter().chain(&node.kept_logs));
+        let in_logs = in_logs.map(|log| log.last_epoch);
         let leader_epochs = partitions().map(|(_, it)| it.leader_epoch.0).chain(in_logs);
         let leader_epoch = epoch(leader_epochs)?;
         // A partition epoch is never below the leader epoch.
@@ -352,7 +259,7 @@ fn register(image: &mut Image, inspected: &BTreeMap<NodeId, &NodeState>, epoch: 
             ..image.brokers.get(&id).map_or_else(unknown, |known| (**known).clone())
         };
         if let Some(node) = inspected.get(&id) {
-            broker.incarnation_id = INSPECTED_INCARNATION;
+            mark_inspected(&mut broker, node.broker_epoch);
             broker.log_dirs = if has_directories { node.directories.clone() } else { Vec::new() };
         }
         apply(image, broker);
@@ -360,26 +267,24 @@ fn register(image: &mut Image, inspected: &BTreeMap<NodeId, &NodeState>, epoch: 
 }
 
 /// Adds a topic to the image. No partition has a leader: the controller elects an eligible replica when its broker starts.
-/// Returns the number of replicas that are behind. Without eligible leader replicas, the image does not show them.
+/// Returns all its partitions.
 fn add_topic(
     image: &mut Image,
-    name: &str,
-    topic: &Kept<'_>,
+    topic: &Chosen<'_>,
     inspected: &BTreeMap<NodeId, &NodeState>,
     counters: Counters,
-    changes: &mut Vec<PartitionChange>,
-) -> usize {
+) -> Vec<PartitionChange> {
+    let name = topic.name;
     apply(image, TopicRecord { name: name.into(), topic_id: topic.id, ..TopicRecord::default() });
-    match &topic.configs {
-        Some(configs) => image.configs.insert(ConfigResource::topic(name), Arc::clone(configs)),
-        None => image.configs.remove(&ConfigResource::topic(name)),
-    };
+    if !topic.configs.is_empty() {
+        image.configs.insert(ConfigResource::topic(name), Arc::new(topic.configs.clone()));
+    }
     let (version, has_elr) = (image.metadata_version(), image.feature(ELR_VERSION) > 0);
     let min_isr = [ConfigResource::topic(name), ConfigResource::all_brokers()]
         .iter()
         .find_map(|resource| image.config(resource, "min.insync.replicas")?.parse().ok())
         .unwrap_or(1);
-    let (any_logs, mut behind) = (topic.logs.values().next(), 0);
+    let (any_logs, mut changes) = (topic.logs.values().next(), Vec::new());
     for index in 0..topic.partitions {
         let logs = topic.logs.get(&index);
         let known = topic.told.and_then(|topic| topic.partition(index));
@@ -391,7 +296,6 @@ fn add_topic(
         });
         let logs: &[Found<'_>] = logs.map_or(&[], Vec::as_slice);
         let placed = place(&told, logs, min_isr, |broker| !inspected.contains_key(&broker));
-        behind += placed.replicas.iter().filter(|it| !placed.eligible.contains(it)).count();
         let directory = |broker: &NodeId| {
             let found = logs.iter().find(|found| found.broker == *broker);
             let at = told.replicas.iter().position(|replica| replica == broker);
@@ -415,19 +319,41 @@ fn add_topic(
             (partition.adding, partition.removing) = (told.adding.clone(), told.removing.clone());
         }
         apply(image, partition.to_record(PartitionId { topic: topic.id, index }, version));
-        if placed.outcome != Outcome::Unchanged {
-            changes.push(PartitionChange {
-                topic: name.into(),
-                index,
-                before: known.map(|known| known.replicas.to_vec()).unwrap_or_default(),
-                replicas: placed.replicas,
-                eligible: placed.eligible,
-                end: placed.end,
-                outcome: placed.outcome,
-            });
-        }
+        changes.push(PartitionChange {
+            topic: name.into(),
+            index,
+            before: known.map(|known| known.replicas.to_vec()).unwrap_or_default(),
+            replicas: placed.replicas,
+            eligible: placed.eligible,
+            end: placed.end,
+            outcome: placed.outcome,
+        });
     }
-    behind
+    changes
+}
+
+/// Adds a deleted topic whose logs are kept. Its ISRs have the replicas with the most complete logs. No topic may have its name yet.
+fn add_kept_topic(
+    image: &mut Image,
+    topic: &Chosen<'_>,
+    sources: &Sources<'_>,
+    counters: Counters,
+) {
+    for placed in add_topic(image, topic, &sources.brokers, counters) {
+        let id = PartitionId { topic: topic.id, index: placed.index };
+        let mut partition = Partition::clone(image.topics.partition(id).expect("it was added"));
+        partition.isr = placed.eligible.into();
+        (partition.eligible, partition.last_known) = Default::default();
+        apply(image, partition.to_record(id, image.metadata_version()));
+    }
+    let unknown = (sources.time, Timestamp(sources.time.0.saturating_add(KEPT_MS)));
+    let known = sources.latest.kept.with_id(topic.id);
+    let (deleted, until) = known.map_or(unknown, |known| (known.deleted, known.until));
+    apply(image, keep_record(topic.id, deleted, until));
+}
+
+fn set(image: &mut Image, resource: ConfigResource, key: &str, value: &str) {
+    Arc::make_mut(image.configs.entry(resource).or_default()).insert(key.into(), value.into());
 }
 
 fn apply(image: &mut Image, record: impl Into<MetadataRecord>) {

@@ -9,7 +9,7 @@ use flowstone_log::journal::checksum;
 use flowstone_raft::SnapshotId;
 use flowstone_raft::control::VoterEndpoint;
 use flowstone_schema::{DecodeError, EncodeError, Message, schema};
-use flowstone_types::{LeaderEpoch, Offset, Uuid};
+use flowstone_types::{LeaderEpoch, NodeId, Offset, Uuid};
 
 schema! {
     /// The committed metadata of a running cluster.
@@ -42,6 +42,8 @@ schema! {
         metadata: Metadata,
         /// The node's partition directories.
         replicas: Vec<Replica>,
+        /// The logs of deleted topics that it keeps for an undelete.
+        kept_logs: Vec<Replica> [tag(0)],
     }
 
     /// What a repair needs from a node's `server.properties`.
@@ -56,6 +58,16 @@ schema! {
         static_voters: Vec<i32>,
         /// The internal topics, as this broker would create them.
         internal_topics: Vec<InternalTopic>,
+        /// The retention of a topic for which the metadata sets none.
+        topic_defaults: Vec<TopicDefault> [tag(0)],
+    }
+
+    /// The default of a topic config.
+    struct TopicDefault {
+        /// The key.
+        key: String,
+        /// The value.
+        value: String,
     }
 
     /// The configured size of an internal topic.
@@ -76,6 +88,20 @@ schema! {
         snapshot: Bytes,
         /// Whether the node had more metadata than can be read.
         is_damaged: bool,
+        /// The intact batches after the damage.
+        later_batches: Vec<Bytes> [tag(0)],
+        /// The topics whose deletion is in the log.
+        deleted_topics: Vec<Uuid> [tag(1)],
+        /// The last registration of each broker that is in the log.
+        registrations: Vec<Registration> [tag(2)],
+    }
+
+    /// The start of a broker.
+    struct Registration {
+        /// Its broker epoch.
+        broker_epoch: i64,
+        /// The time of the active controller.
+        time_ms: i64,
     }
 
     /// A partition directory.
@@ -100,6 +126,37 @@ schema! {
         epochs: String,
         /// The stored high watermark. The records below it are committed.
         high_watermark: i64,
+        /// The segments, the oldest first.
+        segments: Vec<SegmentSummary> [tag(0)],
+    }
+
+    /// What retention knows of a segment.
+    struct SegmentSummary {
+        /// The base offset.
+        base: i64,
+        /// The size.
+        bytes: i64,
+        /// The largest timestamp. -1 if there is none.
+        max_timestamp: i64 = -1,
+    }
+}
+
+impl NodeState {
+    /// Its `node.id`.
+    pub const fn id(&self) -> NodeId {
+        NodeId(self.config.node_id)
+    }
+
+    /// Whether its logs may be newer than the metadata of all nodes.
+    pub fn has_lost_metadata(&self) -> bool {
+        !self.metadata.exists() || self.metadata.is_damaged
+    }
+}
+
+impl Replica {
+    /// The size of its segments.
+    pub fn bytes(&self) -> i64 {
+        self.segments.iter().map(|segment| segment.bytes).sum()
     }
 }
 

@@ -1,33 +1,22 @@
 //! Decides which topics the repaired cluster has, and finds their logs.
 //!
-//! Invariant: a topic with records is left out only if a node's metadata shows that it was deleted, or if another topic
-//! has its name. Its directories stay on the disks.
+//! Invariants:
+//!
+//! - A deletion that any metadata shows holds. The directories that are left of such a topic stay on the disks.
+//! - If the disks contradict the metadata or each other, the operator chooses.
 
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::string::{String, ToString};
 use alloc::sync::Arc;
 use alloc::vec::Vec;
-use flowstone_config::{MirrorState, topic_key};
-use flowstone_metadata::{ConfigResource, Image, ResourceKind, Topic};
-use flowstone_types::{NodeId, Uuid, is_compacted_internal_topic};
+use flowstone_config::Overrides;
+use flowstone_metadata::{ConfigResource, Topic};
+use flowstone_types::{NodeId, Timestamp, Uuid, is_compacted_internal_topic, is_internal_topic};
 
+use crate::error::{Candidate, PlanError};
 use crate::placement::Found;
-use crate::saved::{NodeState, Replica};
-
-/// An unclean election can truncate the other replicas.
-pub const UNCLEAN_KEY: &str = "unclean.leader.election.enable";
-/// The topic configs that decide which records are deleted.
-const RETENTION_KEYS: [&str; 7] = [
-    "cleanup.policy",
-    "retention.bytes",
-    "retention.ms",
-    "delete.retention.ms",
-    "min.compaction.lag.ms",
-    "max.compaction.lag.ms",
-    UNCLEAN_KEY,
-];
-/// The configs that say who has written the latest records of a topic. They stay with these records.
-const MIRROR_KEYS: [&str; 2] = [MirrorState::KEY, MirrorState::SOURCE_KEY];
+use crate::restore;
+use crate::sources::{Choices, Sources};
 
 /// A directory counts as a further partition if at most so many before it have no directory. One with a higher index is
 /// somebody's copy, such as `orders-20260301`.
@@ -48,138 +37,239 @@ pub enum TopicChange {
     UncleanElection,
     /// Partition directories with this name belong to no partition of the cluster, and are not used.
     Unused,
+    /// The backup or a broker has this topic, which was deleted. It stays deleted.
+    Deleted(Uuid),
+    /// The same for a topic that can be undeleted.
+    Kept(Uuid),
+    /// The operator has chosen this id for the name.
+    Chosen(Uuid),
 }
 
 /// A topic of the repaired cluster.
-pub struct Kept<'a> {
+pub struct Chosen<'a> {
+    pub name: &'a str,
     pub id: Uuid,
     /// Its latest metadata.
     pub told: Option<&'a Arc<Topic>>,
-    pub configs: Option<Arc<BTreeMap<String, String>>>,
+    pub configs: Overrides,
     pub partitions: i32,
     /// The logs of each partition, one for each broker.
     pub logs: BTreeMap<i32, Vec<Found<'a>>>,
 }
 
-/// The topics by name, and the notes about them. `base` has the configs, and `latest` is at least as recent.
-pub fn choose<'a>(
-    base: &'a Image,
-    latest: &'a Image,
-    nodes: &[&'a NodeState],
-) -> (BTreeMap<&'a str, Kept<'a>>, Vec<(String, TopicChange)>) {
-    let mut on_disks: BTreeMap<&str, Vec<Found<'_>>> = BTreeMap::new();
-    for node in nodes {
-        for log in &node.replicas {
-            let broker = NodeId(node.config.node_id);
-            let found = Found { broker, log, may_be_newer: may_be_newer(node, log) };
-            on_disks.entry(&log.topic).or_default().push(found);
+/// The topics of the repaired cluster, sorted by name.
+#[derive(Default)]
+pub struct Selection<'a> {
+    pub live: Vec<Chosen<'a>>,
+    /// The deleted topics whose kept logs may be newer than the metadata. The other kept topics stay as they are.
+    pub kept: Vec<Chosen<'a>>,
+    pub changes: Vec<(String, TopicChange)>,
+}
+
+/// What the metadata and the disks show about a topic id.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Evidence {
+    Live,
+    /// The metadata has the topic, and no broker has a log.
+    Empty,
+    /// Some brokers have deleted the topic, and others have not.
+    Contradictory,
+    Deleted,
+    /// A broker with its whole metadata has logs of a topic that no metadata has.
+    Unknown,
+}
+
+/// The logs under one topic name, by topic id.
+type Logs<'a> = BTreeMap<Uuid, Vec<Found<'a>>>;
+
+/// Chooses at most one topic id for each name.
+pub fn choose<'a>(sources: &'a Sources<'_>, choices: &Choices) -> Result<Selection<'a>, PlanError> {
+    let names = by_name(sources);
+    for (name, id) in &choices.topics {
+        let has_id = |logs: &Logs<'_>| id.is_none_or(|id| !id.is_zero() && logs.contains_key(&id));
+        if !names.get(name.as_str()).is_some_and(has_id) {
+            return Err(PlanError::UnknownTopic(name.clone()));
         }
     }
-    for topic in base.topics.iter().chain(latest.topics.iter()) {
-        on_disks.entry(&topic.name).or_default();
-    }
-    let (mut kept, mut changes) = (BTreeMap::new(), Vec::new());
-    let mut ids = BTreeSet::new();
-    let differs = |resource: &_, key| base.config(resource, key) != latest.config(resource, key);
-    let brokers = broker_resources(base, latest);
-    let other_defaults =
-        RETENTION_KEYS.map(|key| (key, brokers.iter().any(|it| differs(it, default_key(key)))));
-    let latest_keys: Vec<&str> = RETENTION_KEYS.into_iter().chain(MIRROR_KEYS).collect();
-    for (name, logs) in on_disks {
-        let mut note = |change| changes.push((name.to_string(), change));
-        let told = latest.topics.named(name).or_else(|| base.topics.named(name));
-        let id = told.map(|topic| topic.id);
+    let (mut selection, mut candidates) = (Selection::default(), Vec::new());
+    let mut seen = BTreeSet::new();
+    for (name, mut logs) in names {
         // A log without a topic id belongs to the topic of its name, as at a start.
-        let is_of = |found: &Found<'_>, id| [id, Uuid::ZERO].contains(&found.log.topic_id);
-        let has_logs = |id: &Uuid| logs.iter().any(|found| found.log.topic_id == *id);
-        let is_new = |id: &Uuid| [base, latest].iter().all(|it| it.topics.with_id(*id).is_none());
-        let id = id.filter(has_logs).or_else(|| unknown_id(&logs).filter(is_new)).or(id);
+        let mut without_id = logs.remove(&Uuid::ZERO).unwrap_or_default();
         // A copied directory may have the id of a topic with another name.
-        let id = id.filter(|id| ids.insert(*id));
-        let told = told.filter(|topic| Some(topic.id) == id);
-        let known = told.map_or(0, |topic| topic.partition_count() as i32);
-        let of_topic = logs.iter().filter(|found| id.is_some_and(|id| is_of(found, id)));
-        let found = partition_count(known, of_topic);
-        let is_used = |it: &Found<'_>| id.is_some_and(|id| is_of(it, id)) && it.log.index < found;
-        if logs.iter().any(|found| found.log.end > 0 && !is_used(found)) {
-            note(TopicChange::Unused);
+        let mut is_own =
+            |id| sources.topic(id).map_or_else(|| seen.insert(id), |it| *it.name == *name);
+        let copies = logs.extract_if(.., |id, _| !is_own(*id));
+        let mut unused: Vec<Found<'_>> = copies.flat_map(|(_, logs)| logs).collect();
+        let with = |wanted| -> Vec<Uuid> {
+            logs.keys().copied().filter(|id| evidence(sources, *id, &logs[id]) == wanted).collect()
+        };
+        let (live, doubtful) = (with(Evidence::Live), with(Evidence::Contradictory));
+        let choice = choices.topics.get(name).copied();
+        if choice.is_none() && (live.len() > 1 || !doubtful.is_empty()) {
+            let ids = live.iter().chain(&doubtful);
+            candidates.extend(ids.map(|id| candidate(sources, name, *id, &logs[id])));
+            continue;
         }
-        let Some(id) = id.filter(|_| found > 0) else { continue };
-        let resource = ConfigResource::topic(name);
-        let configs = if told.is_none() {
-            note(TopicChange::OnlyOnDisks);
-            Some(Arc::new(keep_everything(name)))
-        } else if base.topics.with_id(id).is_none() {
-            note(TopicChange::Newer);
-            latest.configs.get(&resource).cloned()
-        } else if latest.topics.with_id(id).is_none() {
-            base.configs.get(&resource).cloned()
-        } else {
-            let is_other = |(key, is_other_default)| {
-                differs(&resource, key)
-                    || (is_other_default && latest.config(&resource, key).is_none())
-            };
-            if other_defaults.into_iter().any(is_other) {
-                note(TopicChange::OtherRetention);
+        let chosen = choice.unwrap_or_else(|| live.into_iter().chain(with(Evidence::Empty)).next());
+        let mut changes = Vec::from_iter(choice.flatten().map(TopicChange::Chosen));
+        for (id, mut logs) in logs {
+            if Some(id) == chosen {
+                if choice.is_some() && sources.topic(id).is_none() {
+                    for found in &mut logs {
+                        found.may_be_newer = true;
+                    }
+                }
+                logs.append(&mut without_id);
+                let (topic, change) = describe(sources, name, id, &logs);
+                unused.extend(logs.iter().filter(|it| it.log.index >= topic.partitions));
+                if topic.partitions > 0 {
+                    changes.extend(change);
+                    selection.live.push(topic);
+                }
+            } else if is_kept(sources, id, &logs) {
+                changes.push(TopicChange::Kept(id));
+                if logs.iter().any(|it| it.may_be_newer) {
+                    selection.kept.push(describe(sources, name, id, &logs).0);
+                }
+            } else if evidence(sources, id, &logs) == Evidence::Unknown {
+                unused.extend(logs);
+            } else {
+                changes.push(TopicChange::Deleted(id));
             }
-            with_latest(base, latest, &resource, &latest_keys)
-        };
-        let logs = by_partition(logs.iter().copied().filter(is_used));
-        // A power failure can remove the directory of an empty partition. Group ids and transactional ids are hashed to
-        // the partitions of an internal topic, so their number must not change.
-        let internal = nodes.iter().flat_map(|node| &node.config.internal_topics);
-        let configured = internal.filter(|topic| topic.name == name).map(|it| it.partitions).max();
-        let partitions = configured.filter(|_| told.is_none()).unwrap_or(0).max(found);
-        kept.insert(name, Kept { id, told, configs, partitions, logs });
+        }
+        if unused.iter().chain(&without_id).any(|it| it.log.end > 0) {
+            changes.push(TopicChange::Unused);
+        }
+        selection.changes.extend(changes.into_iter().map(|change| (name.to_string(), change)));
     }
-    (kept, changes)
+    if candidates.is_empty() { Ok(selection) } else { Err(PlanError::Ambiguous(candidates)) }
 }
 
-/// Gives the brokers in `image` their latest retention. That of a backup could delete records.
-pub fn keep_default_retention(image: &mut Image, latest: &Image) {
-    for resource in broker_resources(image, latest) {
-        match with_latest(image, latest, &resource, &RETENTION_KEYS.map(default_key)) {
-            Some(configs) => image.configs.insert(resource, configs),
-            None => image.configs.remove(&resource),
+/// All topics of the disks, the latest metadata and the backup.
+fn by_name<'a>(sources: &'a Sources<'_>) -> BTreeMap<&'a str, Logs<'a>> {
+    let mut names: BTreeMap<&str, Logs<'_>> = BTreeMap::new();
+    for node in &sources.nodes {
+        for (logs, is_kept) in [(&node.replicas, false), (&node.kept_logs, true)] {
+            for log in logs {
+                let may_be_newer = node.has_lost_metadata() && !log.topic_id.is_zero();
+                // The directory of a kept log has only the start of a long name.
+                let known = sources.topic(log.topic_id).filter(|_| is_kept);
+                let of_name = names.entry(known.map_or(&*log.topic, |it| &*it.name)).or_default();
+                let found = Found { broker: node.id(), log, may_be_newer, is_kept };
+                of_name.entry(log.topic_id).or_default().push(found);
+            }
+        }
+    }
+    let live = sources.backup.iter().chain([&sources.latest]).flat_map(|it| it.topics.iter());
+    for topic in live.chain(sources.latest.kept.all().map(|kept| &kept.topic)) {
+        names.entry(&topic.name).or_default().entry(topic.id).or_default();
+    }
+    names
+}
+
+fn evidence(sources: &Sources<'_>, id: Uuid, logs: &[Found<'_>]) -> Evidence {
+    let in_use = || logs.iter().filter(|it| !it.is_kept);
+    let is_deleted_on_disks = !deleted_on(sources, id, logs).is_empty();
+    if let Some(topic) = sources.latest.topics.with_id(id) {
+        let mut replicas = topic.partitions().flat_map(|(_, it)| it.replicas.iter());
+        let is_empty = logs.is_empty() && replicas.all(|it| sources.brokers.contains_key(it));
+        return match (is_deleted_on_disks, in_use().next()) {
+            (true, Some(_)) => Evidence::Contradictory,
+            (true, None) => Evidence::Deleted,
+            (false, _) if is_empty => Evidence::Empty,
+            (false, _) => Evidence::Live,
         };
+    }
+    // A kept topic may have been undeleted since.
+    let was_kept =
+        sources.latest.kept.undeletable(id).is_some() || logs.iter().any(|it| it.is_kept);
+    match (in_use().any(|it| it.may_be_newer), was_kept) {
+        (true, true) => Evidence::Contradictory,
+        _ if was_kept || sources.deleted.contains(&id) => Evidence::Deleted,
+        (true, _) => Evidence::Live,
+        (false, _) => Evidence::Unknown,
     }
 }
 
-/// The broker config that has the default of a topic config, and can be changed while the broker runs.
-fn default_key(key: &str) -> &'static str {
-    topic_key(key).expect("it is a topic config").synonyms[0]
+/// The brokers that seem to have deleted a topic after the latest metadata. They keep its logs for an undelete, or they have no log of
+/// it on the disk that had one, and no other broker has the log in their place.
+fn deleted_on(sources: &Sources<'_>, id: Uuid, logs: &[Found<'_>]) -> BTreeSet<NodeId> {
+    let keeping = logs.iter().filter(|it| it.is_kept && it.may_be_newer);
+    let mut brokers: BTreeSet<NodeId> = keeping.map(|it| it.broker).collect();
+    let topic = sources.latest.topics.with_id(id).filter(|it| !is_internal_topic(&it.name));
+    let partitions = || topic.into_iter().flat_map(|it| it.partitions()).map(|(_, it)| it);
+    let assigned: usize = partitions().map(|it| it.replicas.len()).sum();
+    if logs.len() >= assigned || logs.iter().all(|it| it.log.end == 0) {
+        return brokers;
+    }
+    let holders: BTreeSet<NodeId> = logs.iter().map(|it| it.broker).collect();
+    for (broker, directory) in partitions().flat_map(|it| it.replicas.iter().zip(&it.directories)) {
+        let node = sources.brokers.get(broker).filter(|_| !holders.contains(broker));
+        if node.is_some_and(|it| it.has_lost_metadata() && it.directories.contains(directory)) {
+            brokers.insert(*broker);
+        }
+    }
+    brokers
 }
 
-/// The brokers that have configs in one of the images, and the default of all brokers if it has any.
-fn broker_resources(base: &Image, latest: &Image) -> BTreeSet<ConfigResource> {
-    let all = base.configs.keys().chain(latest.configs.keys());
-    all.filter(|resource| resource.kind == ResourceKind::Broker).cloned().collect()
+/// Whether a deleted topic can be undeleted after the repair.
+fn is_kept(sources: &Sources<'_>, id: Uuid, logs: &[Found<'_>]) -> bool {
+    match sources.latest.kept.with_id(id) {
+        Some(kept) => kept.released_by.is_none(),
+        None => logs.iter().any(|it| it.is_kept && it.may_be_newer),
+    }
 }
 
-/// The configs of a resource in `base`, except that `keys` are as in `latest`. `None` if there are no configs.
-fn with_latest(
-    base: &Image,
-    latest: &Image,
-    resource: &ConfigResource,
-    keys: &[&str],
-) -> Option<Arc<BTreeMap<String, String>>> {
-    let mut configs = base.configs.get(resource).map(|it| (**it).clone()).unwrap_or_default();
-    configs.retain(|key, _| !keys.contains(&key.as_str()));
-    let value = |key: &&str| Some(((*key).into(), latest.config(resource, key)?.into()));
-    configs.extend(keys.iter().filter_map(value));
-    (!configs.is_empty()).then(|| Arc::new(configs))
+fn candidate(sources: &Sources<'_>, name: &str, id: Uuid, logs: &[Found<'_>]) -> Candidate {
+    let partitions = by_partition(logs.iter().copied());
+    let best = || partitions.values().filter_map(|logs| logs.iter().max_by_key(|it| it.rank()));
+    let brokers: BTreeSet<_> = logs.iter().filter(|it| !it.is_kept).map(|it| it.broker).collect();
+    let timestamps = best().flat_map(|it| &it.log.segments).map(|it| it.max_timestamp);
+    Candidate {
+        topic: name.into(),
+        id,
+        is_in_metadata: sources.latest.topics.with_id(id).is_some(),
+        brokers: brokers.into_iter().collect(),
+        deleted_on: deleted_on(sources, id, logs).into_iter().collect(),
+        records: best().map(|it| it.log.end - it.log.start).sum(),
+        bytes: best().map(|it| it.log.bytes()).sum(),
+        last_timestamp: Timestamp(timestamps.max().unwrap_or(-1)),
+    }
 }
 
-/// Whether a log may be newer than all metadata. On a broker with its whole metadata log, a directory that the latest metadata
-/// does not know was left by a deleted topic.
-fn may_be_newer(node: &NodeState, log: &Replica) -> bool {
-    (!node.metadata.exists() || node.metadata.is_damaged) && !log.topic_id.is_zero()
-}
-
-/// The topic id of the longest log that may be newer than all metadata.
-fn unknown_id(logs: &[Found<'_>]) -> Option<Uuid> {
-    let logs = logs.iter().filter(|found| found.may_be_newer);
-    logs.map(|found| (found.log.end, found.log.topic_id)).max().map(|(_, id)| id)
+/// The partitions and configs of a topic, and what the operator must know about its configs.
+fn describe<'a>(
+    sources: &'a Sources<'_>,
+    name: &'a str,
+    id: Uuid,
+    logs: &[Found<'a>],
+) -> (Chosen<'a>, Option<TopicChange>) {
+    let (told, latest, resource) =
+        (sources.topic(id), &sources.latest, ConfigResource::topic(name));
+    let backup = sources.backup.as_ref().filter(|it| it.topics.with_id(id).is_some());
+    let (configs, change) = match (latest.kept.with_id(id), latest.topics.with_id(id), backup) {
+        (Some(kept), ..) => (Overrides::clone(&kept.configs), None),
+        (None, Some(_), Some(backup)) => (
+            restore::configs(latest, backup, &resource, false),
+            restore::has_other_retention(latest, backup, &resource)
+                .then_some(TopicChange::OtherRetention),
+        ),
+        (None, Some(_), None) => (
+            restore::configs_of(latest, &resource),
+            sources.backup.is_some().then_some(TopicChange::Newer),
+        ),
+        (None, None, Some(backup)) => (restore::configs_of(backup, &resource), None),
+        (None, None, None) => (keep_everything(name), Some(TopicChange::OnlyOnDisks)),
+    };
+    let found = partition_count(told.map_or(0, |it| it.partition_count() as i32), logs.iter());
+    let logs = by_partition(logs.iter().copied().filter(|it| it.log.index < found));
+    // A power failure can remove the directory of an empty partition. Group ids and transactional ids are hashed to
+    // the partitions of an internal topic, so their number must not change.
+    let internal = sources.nodes.iter().flat_map(|node| &node.config.internal_topics);
+    let configured = internal.filter(|topic| topic.name == name).map(|it| it.partitions).max();
+    let partitions = configured.filter(|_| told.is_none() && found > 0).unwrap_or(0).max(found);
+    (Chosen { name, id, told, configs, partitions, logs }, change)
 }
 
 /// The number of partitions of a topic with these logs. The metadata has `known`.
@@ -197,14 +287,16 @@ fn by_partition<'a>(logs: impl Iterator<Item = Found<'a>>) -> BTreeMap<i32, Vec<
         partitions.entry(found.log.index).or_default().push(found);
     }
     for logs in partitions.values_mut() {
-        logs.sort_by_key(|it| (it.broker, it.log.is_future, core::cmp::Reverse(it.rank())));
+        logs.sort_by_key(|it| {
+            (it.broker, it.is_kept, it.log.is_future, core::cmp::Reverse(it.rank()))
+        });
         logs.dedup_by_key(|it| it.broker);
     }
     partitions
 }
 
 /// The configs of a topic whose own are lost. The default retention could delete its records.
-fn keep_everything(name: &str) -> BTreeMap<String, String> {
+fn keep_everything(name: &str) -> Overrides {
     let configs: &[_] = if is_compacted_internal_topic(name) {
         &[("cleanup.policy", "compact")]
     } else {

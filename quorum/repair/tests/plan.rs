@@ -5,7 +5,8 @@ use std::fmt::Write;
 use bytes::{Bytes, BytesMut};
 use flowstone_metadata::features::{ELR_VERSION, bootstrap_records};
 use flowstone_metadata::records::{
-    AccessControlEntryRecord, ConfigRecord, ProducerIdsRecord, RegisterBrokerRecord, TopicRecord,
+    AccessControlEntryRecord, ConfigRecord, ProducerIdsRecord, RegisterBrokerRecord,
+    RemoveTopicRecord, TopicRecord, UserScramCredentialRecord,
 };
 use flowstone_metadata::{
     ConfigResource, Delta, Image, MetadataRecord, MetadataVersion, Partition, raw, snapshot_file,
@@ -13,14 +14,26 @@ use flowstone_metadata::{
 use flowstone_raft::SnapshotId;
 use flowstone_raft::control::{KraftVoters, VoterEndpoint};
 use flowstone_repair::{
-    Backup, InternalTopic, Metadata, NodeState, Outcome, Plan, PlanError, Replica, Saved,
-    SavedError, TopicChange, plan,
+    Backup, Change, Choices, InternalTopic, ItemKind, Metadata, NodeState, Outcome, Plan,
+    PlanError, Registration, Replica, Saved, SavedError, SegmentSummary, TopicChange,
 };
 use flowstone_types::{
     CONSUMER_OFFSETS, LeaderEpoch, NodeId, Offset, PartitionId, Timestamp, Uuid,
 };
 
 const T: Uuid = Uuid(500);
+
+fn plan(
+    backup: Option<&Backup>,
+    nodes: &[NodeState],
+    without: &[NodeId],
+) -> Result<Plan, PlanError> {
+    flowstone_repair::plan(
+        backup,
+        nodes,
+        &Choices { without: without.into(), ..Choices::default() },
+    )
+}
 
 fn ids(ids: &[i32]) -> Vec<NodeId> {
     ids.iter().copied().map(NodeId).collect()
@@ -318,7 +331,10 @@ fn a_restore_keeps_the_retention_of_the_brokers() {
     let plan = plan(Some(&backup(&with(told, then))), &nodes, &[]).unwrap();
     let image = image_of(&plan);
     let defaults = format!("{:?}", image.configs[&ConfigResource::all_brokers()]);
-    assert_eq!(defaults, r#"{"log.retention.ms": "-1", "max.connections": "2"}"#);
+    assert_eq!(
+        defaults,
+        r#"{"flowstone.repair.pending": "true", "log.retention.ms": "-1", "max.connections": "2"}"#
+    );
     assert_eq!(image.configs.get(&ConfigResource::broker(NodeId(4))), None);
     assert_eq!(plan.topics, [("t".to_owned(), TopicChange::OtherRetention)]);
 }
@@ -377,7 +393,7 @@ fn controllers_that_were_formatted_again_do_not_replace_the_metadata_of_the_brok
     let (real, mut nodes) = (cluster(&[4], &[4], 0), nodes());
     add_log(&mut nodes, "t", T, (4, &[(0, 0)], 5));
     nodes[1].metadata = metadata(&real, 2, 90);
-    let refused = Err(PlanError::FormattedAgain(NodeId(1)));
+    let refused = Err(PlanError::FormattedAgain(ids(&[1])));
     for (end, log_end) in [(9, 5), (99, 5), (99, 0)] {
         (nodes[0].metadata, nodes[1].replicas[0].end) = (metadata(&empty, 3, end), log_end);
         assert_eq!(plan(None, &nodes, &[]).map(drop), refused, "{end}, {log_end}");
@@ -448,5 +464,120 @@ fn a_backup_of_format_0_is_read_and_a_damaged_one_is_refused() {
     assert!(matches!(NodeState::from_file(&file), Err(SavedError::OtherKind(_))));
     for len in Backup::FIRST_LINE.len()..file.len() {
         assert_eq!(Backup::from_file(&file.slice(..len)), Err(SavedError::Checksum), "{len}");
+    }
+}
+
+fn choose(
+    backup: &Backup,
+    nodes: &[NodeState],
+    id: Option<Uuid>,
+) -> Result<Option<Uuid>, PlanError> {
+    let choices = Choices { topics: [("t".into(), id)].into(), ..Choices::default() };
+    let plan = flowstone_repair::plan(Some(backup), nodes, &choices)?;
+    Ok(image_of(&plan).topics.named("t").map(|topic| topic.id))
+}
+
+#[test]
+fn the_operator_chooses_between_two_topics_of_one_name() {
+    let (backup, mut nodes) = (backup(&cluster(&[4, 5], &[4, 5], 0)), nodes());
+    add_log(&mut nodes, "t", T, (4, &[(0, 0)], 100));
+    add_log(&mut nodes, "t", Uuid(501), (5, &[(0, 0)], 500));
+    let Err(PlanError::Ambiguous(all)) = plan(Some(&backup), &nodes, &[]) else { panic!() };
+    let shown: Vec<_> = all.iter().map(|it| (it.id, raw(&it.brokers), it.records)).collect();
+    assert_eq!(shown, [(T, vec![4], 100), (Uuid(501), vec![5], 500)]);
+    for id in [Some(T), Some(Uuid(501)), None] {
+        assert_eq!(choose(&backup, &nodes, id), Ok(id));
+    }
+    assert_eq!(choose(&backup, &nodes, Some(Uuid(9))), Err(PlanError::UnknownTopic("t".into())));
+}
+
+#[test]
+fn a_deletion_after_the_backup_holds() {
+    let (told, mut nodes) = (cluster(&[4, 5], &[4, 5], 0), nodes());
+    let removal = RemoveTopicRecord { topic_id: T, ..Default::default() };
+    nodes[0].metadata = metadata(&with(told.clone(), [removal.into()]), 2, 20);
+    nodes[0].metadata.deleted_topics.push(T);
+    add_log(&mut nodes, "t", T, (4, &[(0, 0)], 100));
+    let backup = backup(&told);
+    for backup in [Some(&backup), None] {
+        let plan = plan(backup, &nodes, &[]).unwrap();
+        assert_eq!(
+            (plan.partition_count, plan.topics),
+            (0, vec![("t".into(), TopicChange::Deleted(T))])
+        );
+    }
+    assert_eq!(choose(&backup, &nodes, Some(T)), Ok(Some(T)));
+}
+
+#[test]
+fn a_state_file_from_before_the_last_start_of_its_broker_is_refused() {
+    let again = RegisterBrokerRecord {
+        broker_id: 6,
+        broker_epoch: 15,
+        incarnation_id: Uuid(9),
+        ..Default::default()
+    };
+    let mut nodes = nodes();
+    nodes[0].metadata = metadata(&with(cluster(&[4], &[4], 0), [again.into()]), 2, 20);
+    let start = Registration { broker_epoch: 15, time_ms: 1_000, ..Default::default() };
+    nodes[0].metadata.registrations.push(start);
+    // An old file; the same after a crash; a new disk; a clock that is behind.
+    for (epoch, time, is_old) in
+        [(7, 900, true), (-1, 900, true), (-1, 1_100, false), (15, 900, false)]
+    {
+        (nodes[3].broker_epoch, nodes[3].saved_at_ms) = (epoch, time);
+        assert_eq!(plan(None, &nodes, &[]).err(), is_old.then(|| PlanError::Outdated(ids(&[6]))));
+    }
+}
+
+#[test]
+fn a_restore_keeps_the_latest_credentials_unless_asked() {
+    let user = |name: &str, key: &'static str| {
+        UserScramCredentialRecord {
+            name: name.into(),
+            stored_key: key.into(),
+            ..Default::default()
+        }
+        .into()
+    };
+    let acl = |id, user: &str| {
+        let principal = format!("User:{user}");
+        AccessControlEntryRecord { id: Uuid(id), principal, ..Default::default() }.into()
+    };
+    let (told, mut nodes) = (cluster(&[4], &[4], 0), nodes());
+    let then = [user("admin", "hunter1"), user("gone", "x"), acl(1, "admin"), acl(2, "gone")];
+    let now = [user("admin", "hunter2"), user("new", "x"), acl(3, "new")];
+    nodes[0].metadata = metadata(&with(told.clone(), now), 2, 20);
+    let backup = backup(&with(told, then));
+    let rows = |restores_credentials, kind| -> Vec<Change> {
+        let choices = Choices { restores_credentials, ..Choices::default() };
+        let rows = flowstone_repair::plan(Some(&backup), &nodes, &choices).unwrap().differences;
+        assert!(!format!("{rows:?}").contains("hunter"));
+        rows.iter().filter(|it| it.item.kind == kind).map(|it| it.change).collect()
+    };
+    use Change::{Added, Changed, NotRestored, Removed};
+    assert_eq!(rows(false, ItemKind::User), [NotRestored; 3]);
+    assert_eq!(rows(false, ItemKind::Acl), [Added, NotRestored, NotRestored]);
+    assert_eq!(rows(true, ItemKind::User), [Changed, Added, Removed]);
+    assert_eq!(rows(true, ItemKind::Acl), [Added, Added, Removed]);
+}
+
+#[test]
+fn the_plan_counts_the_records_that_expire_or_are_truncated() {
+    let mut nodes = nodes();
+    add_log(&mut nodes, "t", T, (4, &[(1, 0), (2, 50)], 60));
+    add_log(&mut nodes, "t", T, (5, &[(1, 0)], 57));
+    let segment =
+        |base| SegmentSummary { base, bytes: 10, max_timestamp: base, ..Default::default() };
+    (nodes[1].replicas[0].segments, nodes[1].saved_at_ms) = ([0, 20, 40].map(segment).into(), 100);
+    for (key, value, expired) in [
+        ("retention.ms", "-1", 0),
+        ("retention.ms", "70", 40),
+        ("retention.ms", "5", 60),
+        ("retention.bytes", "15", 20),
+    ] {
+        let told = with(cluster(&[4, 5], &[4], 2), [config("t", key, value)]);
+        let row = plan(Some(&backup(&told)), &nodes, &[]).unwrap().deletions.remove(0);
+        assert_eq!((row.records, row.expired, row.truncated), (60, expired, 7), "{key}={value}");
     }
 }

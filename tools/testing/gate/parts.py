@@ -36,6 +36,7 @@ GATE_SEEDS = {
     "loss": 2,
     "recover": 1,
     "restore": 1,
+    "repair-changes": 4,
     "transactions": 1,
     "share-group": 0,
     "groups": 1,

@@ -3,21 +3,23 @@
 //! `flowstone_repair` decides. Here are the options, the connection, the files and the output.
 
 mod backup;
+mod confirm;
 mod node;
 mod show;
 
 use std::path::{Path, PathBuf};
 
-use anyhow::Context;
+use anyhow::{Context, bail};
 use clap::{Args, Subcommand};
-use flowstone_repair::{Backup, NodeState, Saved, SavedError, Step};
-use flowstone_types::NodeId;
+use flowstone_repair::{Backup, Choices, NodeState, PlanError, Saved, SavedError, Step};
+use flowstone_types::{NodeId, Uuid};
 use serde_json::json;
 
 use super::change::Confirm;
 use crate::Common;
 use crate::failure::Failure;
 use crate::output::done;
+use confirm::ConfirmRepair;
 use node::StoppedNode;
 
 const BACKUP_EXAMPLES: &str = "\
@@ -38,14 +40,22 @@ Examples:
   flowstone metadata recover -c server.properties node-*.state
 
 Stop all nodes, and run `flowstone metadata inspect` on each. Then run this command on each controller, with the same
-files. See docs/repair.md.";
+files. The cluster then deletes no records until `flowstone metadata confirm`. See docs/repair.md.";
 const RESTORE_EXAMPLES: &str = "\
 Examples:
   flowstone metadata restore --dry-run metadata.backup node-*.state
   flowstone metadata restore -c server.properties metadata.backup node-*.state
 
 Stop all nodes, and run `flowstone metadata inspect` on each. Then run this command on each controller, with the same
-files. Configs, ACLs, credentials and quotas return to the backup. Topics and their records stay. See docs/repair.md.";
+files. Configs, ACLs and quotas return to the backup. Topics, retention and credentials stay as in the latest metadata.
+The cluster then deletes no records until `flowstone metadata confirm`. See docs/repair.md.";
+const CONFIRM_EXAMPLES: &str = "\
+Examples:
+  flowstone -b b4:9092 metadata confirm --dry-run
+  flowstone -b b4:9092 metadata confirm
+
+The command lists the topics that may lose records. Correct their configs first. It needs Describe, DescribeConfigs and
+AlterConfigs on the cluster, and lists only topics on which it has Describe and DescribeConfigs.";
 
 /// `flowstone metadata`.
 #[derive(Subcommand, Debug)]
@@ -55,6 +65,11 @@ pub enum Metadata {
     Backup {
         /// The file to write
         file: PathBuf,
+    },
+    /// List the topics, configs, users, ACLs and quotas in a backup, without secrets
+    Show {
+        /// The file that `flowstone metadata backup` wrote
+        backup: PathBuf,
     },
     /// Save the state of a stopped node to a file, for recover and restore
     #[command(after_help = INSPECT_EXAMPLES)]
@@ -75,7 +90,13 @@ pub enum Metadata {
         backup: PathBuf,
         #[command(flatten)]
         repair: Repair,
+        /// Also restore SCRAM users, delegation tokens, and the brokers' SSL and SASL configs. Old passwords work again
+        #[arg(long)]
+        credentials: bool,
     },
+    /// End a repair: let retention, compaction and the removal of deleted topics continue
+    #[command(after_help = CONFIRM_EXAMPLES)]
+    Confirm(ConfirmRepair),
 }
 
 /// The options of both repairs.
@@ -90,6 +111,9 @@ pub struct Repair {
     /// Brokers without a state file, because their disks are lost. Separated by commas
     #[arg(long, value_name = "IDS", value_delimiter = ',')]
     without: Vec<i32>,
+    /// The id of the live topic with this name, or none if the topic was deleted. May be given several times
+    #[arg(long, value_name = "NAME=ID", value_parser = topic_choice)]
+    topic: Vec<(String, Option<Uuid>)>,
     #[command(flatten)]
     confirm: Confirm,
 }
@@ -117,19 +141,37 @@ impl Metadata {
                 eprintln!("Saved to {}.", file.display());
                 Ok(())
             }
-            Self::Recover(repair) => repair.run(common, None),
-            Self::Restore { backup, repair } => repair.run(common, Some(&read(&backup)?)),
+            Self::Recover(repair) => repair.run(common, None, false),
+            Self::Restore { backup, repair, credentials } => {
+                repair.run(common, Some(&read(&backup)?), credentials)
+            }
+            Self::Show { backup } => Ok(show::contents(&read(&backup)?)?.print(common.json)?),
+            Self::Confirm(confirm) => confirm.run(common),
         }
     }
 }
 
 impl Repair {
-    fn run(&self, common: &Common, backup: Option<&Backup>) -> anyhow::Result<()> {
+    fn run(
+        &self,
+        common: &Common,
+        backup: Option<&Backup>,
+        restores_credentials: bool,
+    ) -> anyhow::Result<()> {
         let states = self.states.iter().map(|path| read(path));
         let mut states: Vec<NodeState> = states.collect::<Result<_, _>>()?;
         states.sort_by_key(|state| state.config.node_id);
         let without: Vec<NodeId> = self.without.iter().copied().map(NodeId).collect();
-        let plan = flowstone_repair::plan(backup, &states, &without)?;
+        let choices =
+            Choices { without, topics: self.topic.iter().cloned().collect(), restores_credentials };
+        if let Some((name, _)) = self.topic.iter().find(|(name, id)| choices.topics[name] != *id) {
+            bail!(Failure::Usage(format!("--topic gives {name} two different ids")));
+        }
+        let plan = flowstone_repair::plan(backup, &states, &choices);
+        if let Err(error @ PlanError::Ambiguous(candidates)) = &plan {
+            bail!("{error}\n{}", show::candidates(candidates).to_text().trim_end());
+        }
+        let plan = plan?;
         let node = self.config.as_deref().map(StoppedNode::lock).transpose()?;
         let steps = node.as_ref().map(|node| node.steps(&states, &plan)).transpose()?;
         let steps = steps.unwrap_or_default();
@@ -150,6 +192,12 @@ impl Repair {
         }
         Ok(report.print(common, Some(node.id()))?)
     }
+}
+
+fn topic_choice(text: &str) -> Result<(String, Option<Uuid>), &'static str> {
+    let (name, id) = text.split_once('=').ok_or("write NAME=ID or NAME=none")?;
+    let id = (id != "none").then(|| id.parse()).transpose();
+    Ok((name.to_owned(), id.map_err(|_| "the id is neither a topic id nor none")?))
 }
 
 fn read<T: Saved>(path: &Path) -> anyhow::Result<T> {

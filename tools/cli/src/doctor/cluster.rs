@@ -26,6 +26,7 @@ pub fn check(cluster: &ClusterFacts) -> Vec<Finding> {
     findings.extend([offline(cluster), groups(cluster), preferred_leaders(cluster)]);
     findings.extend(SYMPTOMS.iter().filter_map(|rule| symptoms(cluster, rule)));
     findings.extend(controllers(cluster, CONTROLLER_SILENCE_MS_MAX));
+    findings.extend(pending_repair(cluster));
     for disk in &cluster.disks {
         if let Some((total, free)) = disk.total_and_free {
             findings.push(judge_space(
@@ -77,6 +78,13 @@ fn symptoms(
         all.iter().map(|it| format!("{}: {} ({} s ago)", it.subject, it.text, it.age_seconds));
     let evidence: Vec<_> = lines.map(|line| line.replace(char::is_control, " ")).collect();
     (!evidence.is_empty()).then(|| judge(check, State::Warning, &evidence, "", advice))
+}
+
+fn pending_repair(cluster: &ClusterFacts) -> Option<Finding> {
+    cluster.brokers.iter().find(|it| it.setting(flowstone_repair::REPAIR_PENDING_KEY) == "true")?;
+    let found = "a repair of the metadata is not confirmed";
+    let advice = "Retention and compaction wait, so the disks fill up. `flowstone metadata confirm` shows what they will delete, and asks.";
+    Some(Finding::new("repair", State::Warning, found, advice))
 }
 
 fn preferred_leaders(cluster: &ClusterFacts) -> Finding {

@@ -26,7 +26,7 @@ def procedures(page: str) -> dict[str, list[list[str]]]:
 
 
 class Operator:
-    """Types command lines, and answers each question with yes. Only host names and the log directory are replaced.
+    """Types command lines, and answers each question with yes. Only host names and the log directory are replaced, and all run as this user.
 
     The comment `# on PLACE` names the nodes on which a line runs. Each node has a working directory with its server.properties.
     """
@@ -40,7 +40,7 @@ class Operator:
         """What the commands print."""
         printed = ""
         for line in lines:
-            command, _, place = (part.strip() for part in line.partition("# on "))
+            command, _, place = (part.strip() for part in line.removeprefix("sudo -u flowstone ").partition("# on "))
             hosts = self.places[place.replace(" ", "_")] if place else []
             if command == "systemctl start flowstone":
                 self.site.start(hosts)

@@ -144,6 +144,7 @@ def test_a_backup_is_restored_after_all_metadata_is_lost(start: Start) -> None:
     operator.run(restore[1:])
     cluster.assert_whole()
     assert cluster.replicas("moves") == [new]
+    assert "The repair is confirmed" in operator.run(PAGE["Confirm the repair"][0])
 
 
 @pytest.mark.whole
@@ -226,6 +227,10 @@ def test_the_metadata_is_recovered_after_brokers_took_the_snapshot_of_newly_form
     for host in (*site.brokers[:replaced], *site.controllers):
         assert host.stop() == 0
     is_all_lost = replaced == len(site.brokers)
+    operator, (inspect, recover) = Operator(site, each_new_disk=[]), PAGE["The quorum is lost"]
+    operator.run(inspect)
+    operator.copy_to_controllers()
+    assert ("brokers 4,5,6." if is_all_lost else "nodes 1,2,3,4 ") in operator.start(recover[0], site.controllers[0].folder).stderr
     for host in site.brokers[:replaced] + ([] if is_all_lost else site.controllers):
         shutil.move(host.data / METADATA, host.folder / "empty-cluster")
     printed = recover_metadata(site, new_disks=[])

@@ -1,5 +1,6 @@
 //! The files of a stopped node.
 
+use std::collections::BTreeSet;
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, Read, Seek, SeekFrom, Write};
 use std::os::unix::fs::{MetadataExt, OpenOptionsExt};
@@ -11,7 +12,7 @@ use flowstone_config::Config;
 use flowstone_log::names;
 use flowstone_repair::{Disk, DiskError, Entry, InspectError, NodeState, Plan, Step};
 use flowstone_types::{NodeId, Timestamp};
-use rustix::fs::{FlockOperation, fcntl_lock};
+use rustix::fs::{FlockOperation, fcntl_lock, syncfs};
 use rustix::io::Errno;
 use rustix::process::{Gid, Uid, getegid, geteuid};
 use rustix::thread::{set_thread_res_gid, set_thread_res_uid};
@@ -52,9 +53,12 @@ impl StoppedNode {
         NodeId(self.config.settings.node_id)
     }
 
-    /// Reads its log directories.
-    pub fn inspect(&self) -> Result<NodeState, InspectError> {
-        flowstone_repair::inspect(&Files, &self.config, &own_host_name(), Timestamp(now_ms()))
+    /// Flushes and reads its log directories. After a crash, a power failure could otherwise take records that the plan counts.
+    pub fn inspect(&self) -> anyhow::Result<NodeState> {
+        for dir in self.config.all_dirs() {
+            flush(dir).with_context(|| format!("cannot flush {dir}"))?;
+        }
+        Ok(flowstone_repair::inspect(&Files, &self.config, &own_host_name(), Timestamp(now_ms()))?)
     }
 
     /// The steps that apply a plan to this node.
@@ -82,6 +86,19 @@ impl StoppedNode {
         }
         Ok(())
     }
+}
+
+/// Flushes the file system of a log directory, and those that its partition directories link to.
+fn flush(dir: &str) -> io::Result<()> {
+    let mut devices = BTreeSet::new();
+    let entries = fs::read_dir(dir)?.map(|entry| entry.map(|entry| entry.path()));
+    for path in std::iter::once(Ok(PathBuf::from(dir))).chain(entries) {
+        let path = path?;
+        if fs::metadata(&path).is_ok_and(|found| found.is_dir() && devices.insert(found.dev())) {
+            syncfs(File::open(path)?)?;
+        }
+    }
+    Ok(())
 }
 
 /// Writes a file that only its owner can read. After a crash, the file is the old one or the new one.

@@ -1,12 +1,15 @@
 //! Shows the states of nodes, and the plan of a repair.
 
+use std::collections::BTreeMap;
 use std::fmt::Write;
 use std::io;
 
 use flowstone_metadata::raw;
-use flowstone_repair::{Backup, NodeState, Outcome, Plan, TopicChange};
+use flowstone_repair::{
+    Backup, Candidate, Change, Difference, Item, ItemKind, NodeState, Outcome, Plan, TopicChange,
+};
 use flowstone_types::NodeId;
-use serde_json::json;
+use serde_json::{Value, json};
 
 use crate::Common;
 use crate::output::{Table, plain, print_json, say, time_text};
@@ -44,6 +47,43 @@ pub fn nodes(states: &[NodeState]) -> Table {
     table
 }
 
+/// One row for each item of a backup.
+pub fn contents(backup: &Backup) -> anyhow::Result<Table> {
+    let mut table = Table::new(&["kind", "name", "key", "value"]);
+    for (item, value) in flowstone_repair::contents(backup)? {
+        let [kind, name, key] = cells(&item);
+        table.push([kind, name, key, json!(value)]);
+    }
+    Ok(table)
+}
+
+/// One row for each topic id that the operator can choose.
+pub fn candidates(all: &[Candidate]) -> Table {
+    let mut table = Table::new(&[
+        "topic",
+        "id",
+        "in_metadata",
+        "brokers",
+        "deleted_on",
+        "records",
+        "bytes",
+        "last_timestamp",
+    ]);
+    for it in all {
+        table.push([
+            json!(it.topic),
+            json!(it.id.to_string()),
+            json!(it.is_in_metadata),
+            json!(raw(&it.brokers)),
+            json!(raw(&it.deleted_on)),
+            json!(it.records),
+            json!(it.bytes),
+            json!(time_text(it.last_timestamp.0)),
+        ]);
+    }
+    table
+}
+
 /// A plan with its sources.
 pub struct Report<'a> {
     pub backup: Option<&'a Backup>,
@@ -73,6 +113,10 @@ impl Report<'_> {
                 "leader_epoch": plan.leader_epoch.0,
                 "next_producer_id": plan.next_producer_id,
                 "partition_count": plan.partition_count,
+                "may_be_outdated": plan.may_be_outdated,
+                "salvaged_records": plan.salvaged_records,
+                "differences": self.differences().to_json(),
+                "deletions": self.deletions().to_json(),
                 "topics": self.topics().to_json(),
                 "partitions": self.partitions().to_json(),
             }));
@@ -84,12 +128,14 @@ impl Report<'_> {
         if let Some(path) = self.old_log {
             say(format_args!("Its former metadata log is in {path}."))?;
         }
-        let others: Vec<i32> = raw(&plan.voters).into_iter().filter(|id| *id != node.0).collect();
+        let others: Vec<i32> = raw(&plan.nodes).into_iter().filter(|id| *id != node.0).collect();
         if others.is_empty() {
-            return say("Start all nodes.");
+            say("Start all nodes.")?;
+        } else {
+            let others = plain(&json!(others));
+            say(format_args!("Start all nodes when the nodes {others} have this snapshot too."))?;
         }
-        let others = plain(&json!(others));
-        say(format_args!("Start all nodes when the controllers {others} have this snapshot too."))
+        say("Retention and compaction then wait for `flowstone metadata confirm`.")
     }
 
     /// The plan, for people.
@@ -118,33 +164,107 @@ impl Report<'_> {
             plan.partition_count,
             plan.partition_count - plan.partitions.len(),
         );
-        for table in [self.topics(), self.partitions()].iter().filter(|table| table.len() > 0) {
+        if plan.salvaged_records > 0 {
+            let _ = writeln!(
+                text,
+                "{} later records were taken from damaged metadata logs.",
+                plan.salvaged_records
+            );
+        }
+        if plan.may_be_outdated {
+            text += "Some metadata is lost, so this plan may lack later changes. Check the retention of each topic, and each user and ACL.\n\n";
+        }
+        let tables = [self.topics(), self.differences(), self.deletions(), self.partitions()];
+        for table in tables.iter().filter(|table| table.len() > 0) {
             let _ = writeln!(text, "{}", table.to_text());
+        }
+        let outcomes: BTreeMap<_, _> =
+            plan.partitions.iter().map(|it| outcome(it.outcome)).collect();
+        for (change, remedy) in outcomes {
+            let _ = writeln!(text, "{change}: {remedy}\n");
         }
         text
     }
 
+    fn differences(&self) -> Table {
+        let mut table = Table::new(&["kind", "name", "key", "change", "before", "backup", "after"]);
+        for Difference { item, change, before, backup, after } in &self.plan.differences {
+            let change = match change {
+                Change::Added => "added",
+                Change::Removed => "removed",
+                Change::Changed => "changed",
+                Change::NotRestored => "not-restored",
+                Change::Unverified => "unverified",
+            };
+            let [kind, name, key] = cells(item);
+            table.push([
+                kind,
+                name,
+                key,
+                json!(change),
+                json!(before),
+                json!(backup),
+                json!(after),
+            ]);
+        }
+        table
+    }
+
+    fn deletions(&self) -> Table {
+        let mut table = Table::new(&[
+            "topic",
+            "cleanup_policy",
+            "retention_ms",
+            "retention_bytes",
+            "records",
+            "expired",
+            "truncated",
+        ]);
+        for it in &self.plan.deletions {
+            let [policy, ms, bytes] = it.configs.each_ref().map(|value| json!(value));
+            let [records, expired, truncated] =
+                [it.records, it.expired, it.truncated].map(Value::from);
+            table.push([json!(it.topic), policy, ms, bytes, records, expired, truncated]);
+        }
+        table
+    }
+
     fn topics(&self) -> Table {
-        let mut table = Table::new(&["topic", "change", "meaning"]);
+        let mut table = Table::new(&["topic", "change", "id", "meaning"]);
         for (name, change) in &self.plan.topics {
-            let (change, meaning) = match change {
-                TopicChange::Newer => ("newer", "created after the backup; kept with its configs"),
-                TopicChange::OnlyOnDisks => {
-                    ("only-on-disks", "kept; its configs are lost, and no record expires")
+            let id = match change {
+                TopicChange::Deleted(id) | TopicChange::Kept(id) | TopicChange::Chosen(id) => {
+                    Some(id.to_string())
                 }
+                _ => None,
+            };
+            let (change, meaning) = match change {
+                TopicChange::Deleted(_) => {
+                    ("deleted", "stays deleted, unless you add --topic NAME=ID")
+                }
+                TopicChange::Kept(_) => ("kept", "stays deleted, and can be undeleted"),
+                TopicChange::Chosen(_) => ("chosen", "has the id that --topic gives"),
+                TopicChange::Newer => {
+                    ("newer", "created after the backup; kept with its configs and ACLs")
+                }
+                TopicChange::OnlyOnDisks => (
+                    "only-on-disks",
+                    "kept; its configs are lost, and no record expires. Set its configs and ACLs, or delete it",
+                ),
                 TopicChange::OtherRetention => (
                     "other-retention",
                     "keeps its latest configs for retention, compaction and unclean elections",
                 ),
                 TopicChange::UncleanElection => (
                     "unclean-election",
-                    "gets unclean.leader.election.enable=false, because a replica is behind",
+                    "gets unclean.leader.election.enable=false, because a replica is behind. Set it again when the cluster is healthy",
                 ),
-                TopicChange::Unused => {
-                    ("unused", "some directories belong to no partition; they stay on the disks")
-                }
+                TopicChange::Unused => (
+                    "unused",
+                    "some directories belong to no partition; they stay on the disks, and may have the only copy of their records",
+                ),
             };
-            table.push([json!(name), json!(change), json!(meaning)]);
+            table.push([json!(name), json!(change), json!(id), json!(meaning)]);
         }
         table
     }
@@ -160,15 +280,7 @@ impl Report<'_> {
             "end_offset",
         ]);
         for it in &self.plan.partitions {
-            let change = match it.outcome {
-                Outcome::Unchanged => "none",
-                Outcome::Moved => "moved",
-                Outcome::Incomplete => "may-lack-records",
-                Outcome::Diverged => "diverged",
-                Outcome::Empty => "empty",
-                Outcome::Waits => "offline",
-                Outcome::Undecided => "undecided",
-            };
+            let (change, _) = outcome(it.outcome);
             table.push([
                 json!(it.topic),
                 json!(it.index),
@@ -180,5 +292,53 @@ impl Report<'_> {
             ]);
         }
         table
+    }
+}
+
+fn cells(item: &Item) -> [Value; 3] {
+    let kind = match item.kind {
+        ItemKind::Topic => "topic",
+        ItemKind::Config => "config",
+        ItemKind::User => "user",
+        ItemKind::Token => "token",
+        ItemKind::Acl => "acl",
+        ItemKind::Quota => "quota",
+    };
+    [json!(kind), json!(item.name), json!(item.key)]
+}
+
+/// The name of an outcome, and what it means for the operator.
+const fn outcome(outcome: Outcome) -> (&'static str, &'static str) {
+    match outcome {
+        Outcome::Unchanged => ("none", "A replica has all records."),
+        Outcome::Moved => (
+            "moved",
+            "The logs are on other brokers than the metadata says. Check the number of replicas.",
+        ),
+        Outcome::Incomplete => (
+            "may-lack-records",
+            "No log is known to be that of an in-sync replica, so the latest records may be lost.\n\
+             If a broker without a state file still has its disks, inspect it too, and plan again.",
+        ),
+        Outcome::Diverged => (
+            "diverged",
+            "The logs have different records at the same offsets, and nothing shows which were committed.\n\
+             The brokers that may not lead save their records in a *-stray directory, and truncate their logs.",
+        ),
+        Outcome::Empty => {
+            ("empty", "No broker has a log. The topic was deleted, or all its disks are lost.")
+        }
+        Outcome::Waits => (
+            "offline",
+            "Only the brokers that may lead are known to have all records, and they have no state file.\n\
+             Start all of them. If only the backup has metadata, inspect them instead, and plan again.\n\
+             If one is lost, make another the first replica, and run `flowstone partitions elect TOPIC --partition N --unclean`.",
+        ),
+        Outcome::Undecided => (
+            "undecided",
+            "Only brokers without a state file were in sync, and they may have fallen behind since. No replica may lead.\n\
+             Inspect these brokers too, and plan again, also if they return later. If their disks are lost, start the cluster,\n\
+             wait for the first replica, and run `flowstone partitions elect TOPIC --partition N --unclean`.",
+        ),
     }
 }

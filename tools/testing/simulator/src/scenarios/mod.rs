@@ -13,7 +13,7 @@ use crate::crash_points;
 use crate::seeds::{Crashing, Scenario};
 
 /// All of them, the cheapest first.
-pub const SCENARIOS: [Scenario; 13] = [
+pub const SCENARIOS: [Scenario; 14] = [
     Scenario {
         name: "storage",
         about: "the logs of one node, below its connections: recovery after every kind of end",
@@ -54,6 +54,11 @@ pub const SCENARIOS: [Scenario; 13] = [
         name: "restore",
         about: "a cluster's metadata is restored from a backup, after reassignments, elections and new producers",
         play: cluster::repair::restore,
+    },
+    Scenario {
+        name: "repair-changes",
+        about: "both repairs after changes of topics, configs and users: nothing is lost, exposed or revived",
+        play: cluster::repair_changes::play,
     },
     Scenario {
         name: "transactions",

@@ -33,7 +33,7 @@ pub const EAGER_CLEANER: &str = "log.cleaner.backoff.ms=0\nlog.cleaner.max.compa
 /// A line of `server.properties`: tombstones and markers expire soon.
 pub const SHORT_TOMBSTONES: &str = "log.cleaner.delete.retention.ms=100\n";
 /// Memory for caches and requests.
-const MEMORY_BYTES: u64 = 16 << 20;
+pub const MEMORY_BYTES: u64 = 16 << 20;
 /// Where a node's data is.
 pub const DATA: &str = "/data";
 /// The id of a cluster, unless it gets another one.

@@ -8,6 +8,7 @@ mod member;
 mod operator;
 pub mod races;
 pub mod repair;
+pub mod repair_changes;
 mod settle;
 mod table;
 mod witness;

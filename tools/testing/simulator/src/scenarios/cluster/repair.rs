@@ -13,12 +13,14 @@ use std::time::Duration;
 use bytes::Bytes;
 use flowstone_batch::BatchBuilder;
 use flowstone_links::{Address, CallError, Security};
+use flowstone_metadata::Image;
 use flowstone_metadata::format::METADATA_LOG_DIR;
 use flowstone_repair::{
-    Backup, Controller, Disk, DiskError, Entry, NodeState, Outcome, PartitionChange, Saved, Step,
+    Backup, Choices, Controller, Disk, DiskError, Entry, NodeState, Outcome, PartitionChange,
+    PlanError, Saved, Step,
 };
 use flowstone_runtime::sim::{Control, World};
-use flowstone_runtime::{fs, random_u64, wall_clock};
+use flowstone_runtime::{File, OpenOptions, fs, random_u64, wall_clock};
 use flowstone_schema::Request;
 use flowstone_types::{NodeId, Offset, ProducerId};
 use flowstone_wire::messages::create_topics_request::CreatableTopic;
@@ -151,17 +153,29 @@ fn play(world: &World, restores: bool) -> Stats {
         // Retired brokers are registered in older metadata.
         let without = members.iter().filter(|member| !present.iter().any(|it| it.id == member.id));
         let without: Vec<NodeId> = without.map(|member| NodeId(member.id)).collect();
-        let has_metadata = |member: &&Member| inspect(&control, member).metadata.exists();
-        let needs_backup = restores || !present.iter().any(has_metadata);
-        let backup = needs_backup.then_some(&backup);
-        if let Some(needed) = absent.take_if(|_| is_undecided(&control, backup, &present, &without))
-        {
+        let mut states = Vec::new();
+        for member in &present {
+            states.push(inspect(&control, member).await);
+        }
+        let needs_backup = restores || !states.iter().any(|it| it.metadata.exists());
+        let (backup, (truth, _)) = (needs_backup.then_some(&backup), members[0].witness().image());
+        let plan = |states: &[NodeState]| {
+            plan_with_answers(backup, states, &without, &truth).expect("there is a plan")
+        };
+        // The plan then says to inspect the absent brokers too.
+        let is_undecided =
+            plan(&states).partitions.iter().any(|it| it.outcome == Outcome::Undecided);
+        if let Some(needed) = absent.take_if(|_| is_undecided) {
             if mishap == Mishap::KeepsRunning {
                 end(&control, needed).await;
             }
             present.push(needed);
+            states.push(inspect(&control, needed).await);
         }
-        let changes = repair(&control, backup, &present, &without).await;
+        for node in present.iter().filter(|node| node.is_controller() || coin()) {
+            states.rotate_left(1);
+            install(&control, node, &states, &plan(&states)).await;
+        }
 
         for member in &present {
             operator.boot(member);
@@ -171,7 +185,7 @@ fn play(world: &World, restores: bool) -> Stats {
             pause(2_000).await;
             operator.boot(absent);
         }
-        for change in &changes {
+        for change in &plan(&states).partitions {
             producers.elect_if_offline(&control, change, &nodes).await;
         }
         producers.run_one().await;
@@ -185,15 +199,15 @@ fn play(world: &World, restores: bool) -> Stats {
     })
 }
 
-fn coin() -> bool {
+pub(super) fn coin() -> bool {
     random_u64().is_multiple_of(2)
 }
 
-fn any<T>(all: &[T]) -> &T {
+pub(super) fn any<T>(all: &[T]) -> &T {
     &all[random_u64() as usize % all.len()]
 }
 
-async fn until_it_serves(control: &Control, broker: &Member) {
+pub(super) async fn until_it_serves(control: &Control, broker: &Member) {
     let mut link = Link::new(&Rc::from([broker.address(control)]));
     while link.ask(8, &MetadataRequest::default()).await.is_none() {
         pause(50).await;
@@ -201,7 +215,7 @@ async fn until_it_serves(control: &Control, broker: &Member) {
 }
 
 /// Stops a node, kills it, or cuts its power.
-async fn end(control: &Control, member: &Member) {
+pub(super) async fn end(control: &Control, member: &Member) {
     match random_u64() % 4 {
         0 => control.terminate(member.machine),
         1 => control.crash(member.machine),
@@ -222,7 +236,7 @@ impl Controller for Listener {
 }
 
 /// `flowstone metadata backup`.
-async fn back_up(control: &Control, voters: &[Member]) -> Backup {
+pub(super) async fn back_up(control: &Control, voters: &[Member]) -> Backup {
     loop {
         let host = control.address(any(voters).machine).to_string();
         let to = Address { host, port: CONTROLLER_PORT };
@@ -238,53 +252,62 @@ async fn back_up(control: &Control, voters: &[Member]) -> Backup {
     }
 }
 
-/// `flowstone metadata inspect`.
-fn inspect(control: &Control, member: &Member) -> NodeState {
+/// `flowstone metadata inspect`. The power fails afterwards.
+pub(super) async fn inspect(control: &Control, member: &Member) -> NodeState {
     let disk = Files(control.files(member.machine));
+    member.on_disk(control, flush(disk.0.keys().cloned().collect())).await;
     let state = flowstone_repair::inspect(&disk, &member.config(), "", wall_clock());
-    let state = state.expect("the node can be inspected");
-    member.witness().note_inspection(&state);
-    through_file(&state)
+    control.power_loss(member.machine);
+    control.power_on(member.machine);
+    through_file(&state.expect("the node can be inspected"))
 }
 
-/// Whether `--dry-run` lists a partition as `undecided`. The manual then says to inspect the absent brokers too.
-fn is_undecided(
-    control: &Control,
-    backup: Option<&Backup>,
-    nodes: &[&Member],
-    without: &[NodeId],
-) -> bool {
-    let states: Vec<NodeState> = nodes.iter().map(|node| inspect(control, node)).collect();
-    let plan = flowstone_repair::plan(backup, &states, without).expect("there is a plan");
-    plan.partitions.iter().any(|it| it.outcome == Outcome::Undecided)
-}
-
-/// `flowstone metadata recover` or `restore`, on each controller and on some brokers. Returns the partitions of the plan.
-async fn repair(
-    control: &Control,
-    backup: Option<&Backup>,
-    nodes: &[&Member],
-    without: &[NodeId],
-) -> Vec<PartitionChange> {
-    let mut changes = Vec::new();
-    let mut states: Vec<NodeState> = nodes.iter().map(|node| inspect(control, node)).collect();
-    for node in nodes.iter().filter(|node| node.is_controller() || coin()) {
-        states.rotate_left(1);
-        let plan = flowstone_repair::plan(backup, &states, without).expect("there is a plan");
-        control.note(format_args!(
-            "node {} gets {}: {:?}, {:?}",
-            node.id, plan.id, plan.topics, plan.partitions
-        ));
-        // The first attempt may be interrupted.
-        for steps_max in [random_u64() as usize % 10, usize::MAX] {
-            let (disk, now) = (Files(control.files(node.machine)), inspect(control, node));
-            let steps = flowstone_repair::install(&disk, DATA, &now, &states, &plan);
-            let steps = steps.expect("the node has not changed").into_iter().take(steps_max);
-            node.on_disk(control, perform(steps.collect())).await;
-        }
-        changes = plan.partitions;
+/// `syncfs`.
+async fn flush(files: Vec<PathBuf>) -> std::io::Result<()> {
+    for path in &files {
+        File::open(path, OpenOptions::default()).await?.sync().await?;
     }
-    changes
+    let dirs: BTreeSet<&Path> = files.iter().flat_map(|path| path.ancestors().skip(1)).collect();
+    for dir in dirs {
+        fs::sync_dir(dir).await?;
+    }
+    Ok(())
+}
+
+/// The plan of an operator who answers with the topics of `truth` if the command asks.
+pub(super) fn plan_with_answers(
+    backup: Option<&Backup>,
+    states: &[NodeState],
+    without: &[NodeId],
+    truth: &Image,
+) -> Result<flowstone_repair::Plan, PlanError> {
+    let mut choices = Choices { without: without.to_vec(), ..Choices::default() };
+    let first = flowstone_repair::plan(backup, states, &choices);
+    let Err(PlanError::Ambiguous(candidates)) = first else { return first };
+    for candidate in candidates {
+        let choice = choices.topics.entry(candidate.topic).or_default();
+        *choice = truth.topics.with_id(candidate.id).map(|topic| topic.id).or(*choice);
+    }
+    flowstone_repair::plan(backup, states, &choices)
+}
+
+/// `flowstone metadata recover` or `restore` on one node. The first attempt may be interrupted.
+pub(super) async fn install(
+    control: &Control,
+    node: &Member,
+    states: &[NodeState],
+    plan: &flowstone_repair::Plan,
+) {
+    control.note(format_args!(
+        "node {} gets {}: {:?}, {:?}",
+        node.id, plan.id, plan.topics, plan.partitions
+    ));
+    for steps_max in [random_u64() as usize % 10, usize::MAX] {
+        let (now, disk) = (inspect(control, node).await, Files(control.files(node.machine)));
+        let steps = flowstone_repair::install(&disk, DATA, &now, states, plan);
+        let steps = steps.expect("the node has not changed").into_iter().take(steps_max);
+        node.on_disk(control, perform(steps.collect())).await;
+    }
 }
 
 async fn perform(steps: Vec<Step>) -> std::io::Result<()> {

@@ -95,7 +95,7 @@ async fn is_settled(
 }
 
 /// The batches that one replica has between two offsets.
-async fn read(
+pub async fn read(
     control: &Control,
     member: &Member,
     image: &Image,
