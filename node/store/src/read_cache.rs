@@ -9,6 +9,7 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use flowstone_log::Activity;
 use flowstone_runtime::local::Notify;
 use flowstone_runtime::{PAGE_BYTES, now, spawn};
 use flowstone_types::{Instant, Offset};
@@ -158,8 +159,7 @@ impl Inner {
 
     async fn read_piece(self: Rc<Self>, piece: Rc<Piece>, need: Need) {
         let ((_, base, start), mut read) = (piece.key, None);
-        if self.may_read() && Rc::strong_count(&piece) > 1 {
-            let _reading = self.begin_to_read();
+        if Rc::strong_count(&piece) > 1 && let Some(_reading) = self.tasks.try_begin(Activity::Read) {
             read = Some(self.read_window(base, start..piece.end, need).await);
         }
         read.take_if(|it| it.as_ref().is_ok_and(|it| start + (it.bytes.len() as u64) < piece.end));
