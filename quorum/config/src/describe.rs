@@ -54,19 +54,28 @@ pub struct Synonym {
 impl Config {
     /// The configs of a topic.
     pub fn describe_topic(&self, set: Option<&Overrides>) -> Vec<Described> {
-        let keys = topic_keys().filter(|key| key.treatment != Treatment::Internal);
-        keys.map(|key| self.describe_inheriting(key, set, Source::Topic)).collect()
+        self.describe_resource(topic_keys(), set, Source::Topic)
     }
 
     /// The configs of a group.
     pub fn describe_group(&self, set: Option<&Overrides>) -> Vec<Described> {
-        group_keys().map(|key| self.describe_inheriting(key, set, Source::Group)).collect()
+        self.describe_resource(group_keys(), set, Source::Group)
     }
 
     /// The configs of a subscription to client metrics.
     pub fn describe_client_metrics(&self, set: Option<&Overrides>) -> Vec<Described> {
-        let own = Source::ClientMetrics;
-        client_metrics_keys().map(|key| self.describe_inheriting(key, set, own)).collect()
+        self.describe_resource(client_metrics_keys(), set, Source::ClientMetrics)
+    }
+
+    fn describe_resource(
+        &self,
+        keys: impl Iterator<Item = &'static Key>,
+        set: Option<&Overrides>,
+        own: Source,
+    ) -> Vec<Described> {
+        let keys =
+            keys.filter(|key| key.is_described(set.is_some_and(|set| set.contains_key(key.name))));
+        keys.map(|key| self.describe_inheriting(key, set, own)).collect()
     }
 
     /// The configs of this broker.

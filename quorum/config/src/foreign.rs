@@ -1,8 +1,9 @@
-//! Keys that many `server.properties` files have, but no server of Kafka 4 reads. They are ignored, as in
-//! Kafka.
+//! Keys that many `server.properties` files have, but that the server of Kafka 4.4 does not define. They are ignored.
 //!
 //! Separate because they are not in the table: they have no type, no default and no effect. A key that someone
 //! may rely on for security or durability must not be here.
+
+use crate::keys::{METRICS, TIERED_OFF};
 
 const CLIENTS: &str = "read by clients only";
 const VENDORS: &str = "read by another vendor's add-on only";
@@ -12,7 +13,7 @@ const REMOVED: &str = "gone since Kafka 4.0";
 const ZOOKEEPER: &str = "there is no ZooKeeper";
 const QUOTA_DEFAULTS: &str = "default quotas are set with flowstone quotas set";
 const LISTENERS: &str = "listeners and advertised.listeners say it";
-const FEATURES: &str = "metadata.version is a feature of the cluster";
+const FEATURES: &str = "the cluster's features decide, such as metadata.version";
 const TIMESTAMPS: &str =
     "use log.message.timestamp.before.max.ms and log.message.timestamp.after.max.ms";
 
@@ -27,6 +28,12 @@ const PREFIXES: &[(&str, &str)] = &[
     ("zookeeper.", ZOOKEEPER),
     ("control.plane.", ZOOKEEPER),
     ("password.encoder.", REMOVED),
+    ("metrics.jmx.", METRICS),
+    ("metrics.context.", METRICS),
+    ("kafka.csv.metrics.", METRICS),
+    ("rsm.config.", TIERED_OFF),
+    ("rlmm.config.", TIERED_OFF),
+    ("remote.log.metadata.", TIERED_OFF),
     ("confluent.", VENDORS),
     ("cruise.control.", VENDORS),
     ("strimzi.", VENDORS),
@@ -54,7 +61,10 @@ const NAMES: &[(&str, &[&str])] = &[
             "ssl.truststore.filename",
         ],
     ),
-    (FEATURES, &["inter.broker.protocol.version"]),
+    (
+        FEATURES,
+        &["eligible.leader.replicas.enable", "group.share.enable", "inter.broker.protocol.version"],
+    ),
     (TIMESTAMPS, &["log.message.timestamp.difference.max.ms"]),
     (QUOTA_DEFAULTS, &["quota.producer.default", "quota.consumer.default"]),
     (LISTENERS, &["port", "host.name", "advertised.host.name", "advertised.port"]),
@@ -65,11 +75,14 @@ const NAMES: &[(&str, &[&str])] = &[
             "broker.id.generation.enable",
             "controlled.shutdown.max.retries",
             "controlled.shutdown.retry.backoff.ms",
+            "delegation.token.master.key", // `loading.rs` gives its value to the key's new name.
             "early.start.listener",
             "group.coordinator.new.enable",
+            "group.share.max.groups",
             "leader.imbalance.per.broker.percentage",
             "log.message.downconversion.enable",
             "log.message.format.version",
+            "metadata.log.segment.min.bytes",
             "offsets.commit.required.acks",
             "reserved.broker.max.id",
             "unstable.metadata.versions.enable",

@@ -2,8 +2,8 @@
 
 use crate::foreign::not_read;
 use crate::keys::{
-    Key, LISTENER_PREFIX, RACK_AWARE_SELECTOR, Treatment, listener_key, server_key, server_keys,
-    topic_key,
+    Key, LISTENER_PREFIX, RACK_AWARE_SELECTOR, Treatment, behind_listener, listener_key,
+    server_key, server_keys, topic_key,
 };
 use crate::providers::PROVIDER_PREFIX;
 use alloc::format;
@@ -24,16 +24,13 @@ pub(crate) fn judge(name: &str, text: &str) -> Result<Verdict, String> {
     if let Some(key) = server_key(name) {
         return judge_value(name, key, text);
     }
-    if let Some(rest) = name.strip_prefix(LISTENER_PREFIX) {
-        let key = listener_key(name).ok_or_else(|| not_of_listener(name, rest))?;
+    if name.starts_with(LISTENER_PREFIX) {
+        let Some(key) = listener_key(name) else { return judge_not_of_listener(name, text) };
         if name.chars().any(char::is_uppercase) {
             let right = name.to_lowercase();
             return Err(format!("{name}: write the listener's name in lower case: {right}"));
         }
         return judge_value(name, key, text);
-    }
-    if name.starts_with("rsm.config.") || name.starts_with("rlmm.config.") {
-        return Ok(Verdict::NotNeeded("remote storage is off"));
     }
     if name.starts_with(PROVIDER_PREFIX) {
         return Ok(Verdict::Used);
@@ -81,6 +78,9 @@ pub(crate) fn names_plugin(name: &str, text: &str) -> bool {
             | "metric.reporters"
             | "kafka.metrics.reporters"
             | "replica.selector.class"
+            | "group.streams.topology.description.plugin.class"
+            | "remote.log.storage.manager.impl.prefix"
+            | "remote.log.metadata.manager.impl.prefix"
     );
     may && text != RACK_AWARE_SELECTOR
         && server_key(name).is_some_and(|key| !key.asks_for_nothing(text))
@@ -111,9 +111,6 @@ fn unknown(name: &str) -> String {
     let shown = escaped(name);
     if let Some(synonym) = topic_key(name).and_then(|key| key.synonyms.first()) {
         return format!("{name} is a topic's config; its default for all topics is {synonym}");
-    }
-    if name == "delegation.token.master.key" {
-        return format!("{name} is gone since Kafka 4.0: it is called delegation.token.secret.key");
     }
     if let Some(key) = of_variable(name) {
         return format!("{shown} is how a container's variable is called; here it is {}", key.name);
@@ -154,19 +151,24 @@ fn escaped(name: &str) -> String {
     shown
 }
 
-/// The error for `listener.name.<listener>.<key>` with a key that cannot be set for one listener.
-fn not_of_listener(name: &str, rest: &str) -> String {
-    let suffixes = rest.match_indices('.').map(|(dot, _)| &rest[dot + 1..]);
-    let key = suffixes.into_iter().find_map(server_key);
-    match key {
-        Some(key) => match key.treatment {
-            Treatment::Refused(why) => format!("{name} cannot be set: {why}"),
-            Treatment::Used | Treatment::NotNeeded(_) | Treatment::Internal => {
-                format!("{name} cannot be set for one listener; set {} for all", key.name)
-            }
-        },
-        None => format!("unknown key {name}: no key of that name can be set per listener"),
+/// Keys that begin like this restrict clients, as do those of [`SERVER_PREFIXES`].
+const RESTRICTIONS: [&str; 3] = ["max.connections", "super.users", "allow.everyone."];
+
+/// Checks `listener.name.<listener>.<key>` with a key that has one value for all listeners. Kafka ignores such a line. It is
+/// refused only if it suggests a protection that the listener does not get.
+fn judge_not_of_listener(name: &str, text: &str) -> Result<Verdict, String> {
+    let protects =
+        |key: &str| SERVER_PREFIXES.iter().chain(&RESTRICTIONS).any(|it| key.starts_with(it));
+    let Some(key) = behind_listener(name).find_map(server_key) else {
+        let why = behind_listener(name).take_while(|key| !protects(key)).find_map(not_read);
+        return why.map(Verdict::NotNeeded).ok_or_else(|| {
+            format!("unknown key {name}: no key of that name can be set per listener")
+        });
+    };
+    if protects(key.name) && !key.asks_for_nothing(text) {
+        return Err(format!("{name} cannot be set for one listener; set {} for all", key.name));
     }
+    Ok(Verdict::NotNeeded("all listeners have the same value, as in Kafka"))
 }
 
 /// The known key that is most similar to `name`, if one is similar enough.
@@ -190,6 +192,8 @@ const LIKE: f64 = 0.7;
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::loading::tests::load;
+    use crate::{Config, Overrides};
 
     #[test]
     fn every_key_is_judged_by_its_row() {
@@ -204,6 +208,78 @@ mod tests {
                 }
                 Treatment::Internal => assert!(verdict.is_ok(), "{}", key.name),
             }
+        }
+    }
+
+    /// The name and the default of each key of these scopes that Kafka 3.9 or 4.4 defines. `test_config_keys.py` compares the
+    /// file with Kafka's jars.
+    fn of_kafka(scopes: &[&str]) -> Vec<(&'static str, &'static str)> {
+        let rows = include_str!("../golden/kafka-keys.tsv")
+            .lines()
+            .map(|line| line.split('\t').collect::<Vec<_>>());
+        let rows = rows.filter(|row| scopes.contains(&row[0]));
+        rows.map(|row| (row[1], if ["null", "empty"].contains(&row[3]) { "" } else { row[3] }))
+            .collect()
+    }
+
+    #[test]
+    fn every_server_key_of_kafka_is_accepted_with_every_prefix() {
+        const OF_THE_NODE: [&str; 7] = [
+            "process.roles",
+            "node.id",
+            "broker.id",
+            "listeners",
+            "controller.listener.names",
+            "controller.quorum.bootstrap.servers",
+            "config.providers",
+        ];
+        let keys = of_kafka(&["server", "plugin", "read"]);
+        assert!(keys.len() > 400);
+        let mut refused = Vec::new();
+        for (key, default) in keys {
+            let prefixes = [
+                "",
+                "listener.name.plaintext.",
+                "listener.name.plaintext.scram-sha-512.",
+                "rsm.config.",
+                "rlmm.config.",
+            ];
+            let prefixes = prefixes.iter().skip(OF_THE_NODE.contains(&key).into());
+            let lines: Vec<String> =
+                prefixes.map(|prefix| format!("{prefix}{key}={default}")).collect();
+            refused.extend(load(&lines.join("\n")).err().map(|why| why.to_string()));
+        }
+        assert!(refused.is_empty(), "{refused:#?}");
+        load("kafka.csv.metrics.dir=/m\nkafka.csv.metrics.reporter.enabled=true\nmetrics.context.site=a").unwrap();
+        load("remote.log.storage.manager.impl.prefix=s3.\ns3.bucket.name=a").unwrap();
+    }
+
+    #[test]
+    fn every_topic_and_group_key_of_kafka_4_is_accepted() {
+        let config = load("").unwrap().config;
+        let refused = |scope, check: fn(&Config, &Overrides) -> Result<(), String>| -> Vec<&str> {
+            let mut keys = of_kafka(&[scope]);
+            keys.retain(|(key, default)| {
+                let value = if *key == "internal.segment.bytes" { "1024" } else { *default };
+                check(&config, &[((*key).to_owned(), value.to_owned())].into()).is_err()
+            });
+            keys.into_iter().map(|(key, _)| key).collect()
+        };
+        let removed = [
+            "message.downconversion.enable",
+            "message.format.version",
+            "message.timestamp.difference.max.ms",
+        ];
+        assert_eq!(refused("topic", Config::check_topic), removed);
+        assert_eq!(refused("group", Config::check_group), [""; 0]);
+    }
+
+    #[test]
+    fn the_former_name_of_the_token_key_counts_unless_the_new_one_is_set() {
+        let key = "delegation.token.secret.key";
+        for (more, want) in [(String::new(), "old"), (format!("{key}=new"), "new")] {
+            let loaded = load(&format!("delegation.token.master.key=old\n{more}")).unwrap();
+            assert_eq!(loaded.config.server_text(key), Some(want));
         }
     }
 
@@ -227,6 +303,8 @@ mod tests {
             "5",
             "set max.connections.per.ip for all",
         );
+        check("listener.name.external.principal.builder.class", "com.acme.P", "Java classes");
+        check("listener.name.external.security.protocol", "SSL", "per listener");
         check("listener.name.external.nonsense", "5", "per listener");
     }
 

@@ -146,6 +146,7 @@ impl Loading {
             self.take(name, text, Place::Flag);
         }
         self.name_node_twice();
+        self.rename_token_key();
         self.note_missing();
         if !self.problems.is_empty() {
             return Err(Problems(self.problems));
@@ -225,6 +226,17 @@ impl Loading {
             {
                 self.fixed.insert(other.to_owned(), text);
             }
+        }
+    }
+
+    /// Kafka 3.9 also reads the key of delegation tokens under its former name. Without the key, no token would be valid.
+    fn rename_token_key(&mut self) {
+        let (old, new) = ("delegation.token.master.key", "delegation.token.secret.key");
+        if let Some(secret) = self.fixed.remove(old).filter(|it| !it.is_empty())
+            && !self.fixed.contains_key(new)
+        {
+            self.fixed.insert(new.to_owned(), secret);
+            self.warnings.push(format!("the value of {old} is used as {new}: rename the key"));
         }
     }
 

@@ -110,6 +110,7 @@ bring_jars() {
   rm -rf "$clients/kafka"
   mkdir -p "$clients/kafka/runner"
   copy_jars libs
+  copy_jars libs-3.9 -Dkafka.version=3.9.1
   copy_jars libs-4.4 -Dkafka.version=4.4.0
   javac -nowarn -proc:none -d "$clients/kafka/runner" -cp "$clients/kafka/libs/*" "$here"/kafka/*.java
   mark_done "$stamp"

@@ -1,7 +1,7 @@
 //! The table of configuration keys, with every fact about each key.
 //!
-//! Parsing, checks, `DescribeConfigs`, the reference and the typed structs use it. It has all 360 server keys
-//! of Apache Kafka 4.3.1, so that any `server.properties` can be read. Each key is used, or accepted without an
+//! Parsing, checks, `DescribeConfigs`, the reference and the typed structs use it. It has all server keys
+//! of Apache Kafka 4.4, so that any `server.properties` can be read. Each key is used, or accepted without an
 //! effect, or refused because ignoring it would be wrong.
 
 mod access;
@@ -9,6 +9,7 @@ mod by_name;
 mod logins;
 mod not_needed;
 mod refused;
+mod release_4_4;
 mod server;
 mod tls;
 mod topic_and_group;
@@ -93,7 +94,7 @@ pub enum Treatment {
 }
 
 /// The server keys.
-const SERVER: [&[Key]; 7] = [
+const SERVER: [&[Key]; 8] = [
     server::SETTINGS,
     server::TOPIC_DEFAULTS,
     logins::LOGINS,
@@ -101,6 +102,7 @@ const SERVER: [&[Key]; 7] = [
     access::ACCESS,
     not_needed::NOT_NEEDED,
     refused::REFUSED,
+    release_4_4::SERVER,
 ];
 
 /// The server keys, in no particular order.
@@ -110,12 +112,14 @@ pub fn server_keys() -> impl Iterator<Item = &'static Key> {
 
 /// The topic keys.
 pub fn topic_keys() -> impl Iterator<Item = &'static Key> {
-    [topic_and_group::TOPIC_SETTINGS, topic_and_group::TOPIC_OTHERS].into_iter().flatten()
+    [topic_and_group::TOPIC_SETTINGS, topic_and_group::TOPIC_OTHERS, release_4_4::TOPIC]
+        .into_iter()
+        .flatten()
 }
 
 /// The group keys.
 pub fn group_keys() -> impl Iterator<Item = &'static Key> {
-    topic_and_group::GROUP_KEYS.iter()
+    topic_and_group::GROUP_KEYS.iter().chain(release_4_4::GROUP)
 }
 
 /// The keys of a subscription to client metrics.
@@ -131,11 +135,14 @@ pub fn server_key(name: &str) -> Option<&'static Key> {
 /// The key that `listener.name.<listener>.<key>` or `listener.name.<listener>.<mechanism>.<key>` sets for one listener.
 /// `None` if there is no such key, or if it cannot be set for one listener.
 pub fn listener_key(name: &str) -> Option<&'static Key> {
-    let rest = name.strip_prefix(LISTENER_PREFIX)?;
-    let mut suffixes = rest.match_indices('.').map(|(dot, _)| &rest[dot + 1..]);
-    let is_allowed =
-        |key: &&Key| key.is_per_listener() || matches!(key.treatment, Treatment::NotNeeded(_));
-    suffixes.find_map(server_key).filter(is_allowed)
+    let is_allowed = |key: &&Key| key.is_per_listener() || key.treatment != Treatment::Used;
+    behind_listener(name).find_map(server_key).filter(is_allowed)
+}
+
+/// What may be the key in a name with a listener's prefix, the longest first. Names of listeners and mechanisms are free.
+pub(crate) fn behind_listener(name: &str) -> impl Iterator<Item = &str> {
+    let rest = name.strip_prefix(LISTENER_PREFIX).unwrap_or_default();
+    rest.match_indices('.').map(move |(dot, _)| &rest[dot + 1..])
 }
 
 /// Keys for one listener begin with this, and with the listener's name in lower case.
@@ -176,6 +183,12 @@ impl Key {
         }
     }
 
+    /// Whether `DescribeConfigs` lists this key of a topic or a group.
+    pub(crate) fn is_described(&self, is_set: bool) -> bool {
+        let mut newest = release_4_4::TOPIC.iter().chain(release_4_4::GROUP);
+        self.treatment != Treatment::Internal && (is_set || newest.all(|key| key.name != self.name))
+    }
+
     /// Whether a listener can have a value of its own: `listener.name.<listener>.<key>`.
     pub(crate) fn is_per_listener(&self) -> bool {
         let name = self.name;
@@ -199,7 +212,8 @@ impl Key {
     /// Whether this value is the default or empty, and so has no effect.
     pub(crate) fn asks_for_nothing(&self, text: &str) -> bool {
         let text = text.trim();
-        let ignores_case = matches!(self.range, Range::OneOfIgnoringCase(_));
+        let ignores_case =
+            self.kind == Kind::Boolean || matches!(self.range, Range::OneOfIgnoringCase(_));
         let is_same =
             |default: &str| default == text || ignores_case && default.eq_ignore_ascii_case(text);
         text.is_empty()
@@ -226,8 +240,9 @@ const KIP_714: &str = "clients are not asked for metrics; kept for brokers that 
 const SHARE: &str =
     "share groups use the simple assignor, and their state is written at once and uncompressed";
 const TRANSACTIONS: &str = "each transaction has its own deadline, writes are always verified, and buffers and pauses are fixed";
-const METRICS: &str = "metrics are served as Prometheus text, see flowstone.metrics.listener";
-const TIERED_OFF: &str = "remote storage is off";
+pub(crate) const METRICS: &str =
+    "metrics are served as Prometheus text, see flowstone.metrics.listener";
+pub(crate) const TIERED_OFF: &str = "remote storage is off";
 const PREALLOCATE: &str = "flowstone.durability decides how segments are laid out";
 const POLICY: &str = "Java policies cannot be loaded";
 const PRINCIPALS: &str =
@@ -342,7 +357,7 @@ mod tests {
         let unique: BTreeSet<&str> = server.iter().copied().collect();
         assert!(server.iter().all(|name| server_key(name).is_some_and(|key| key.name == *name)));
         assert_eq!(server.len(), unique.len(), "each key once");
-        // Apache Kafka 4.3.1's KafkaConfig defines 360; these are defined elsewhere.
+        // Apache Kafka 4.4's KafkaConfig defines 379; these are defined elsewhere.
         let elsewhere = [
             "super.users",
             "allow.everyone.if.no.acl.found",
@@ -351,10 +366,10 @@ mod tests {
             "replica.alter.log.dirs.io.max.bytes.per.second",
         ];
         assert!(elsewhere.iter().all(|name| unique.contains(name)));
-        assert_eq!(server.iter().filter(|name| !is_ours(name)).count(), 360 + elsewhere.len());
+        assert_eq!(server.iter().filter(|name| !is_ours(name)).count(), 379 + elsewhere.len());
         let topic: Vec<&str> = topic_keys().map(|key| key.name).collect();
-        assert_eq!(topic.iter().filter(|name| !is_ours(name)).count(), 34);
-        assert_eq!((group_keys().count(), client_metrics_keys().count()), (17, 3));
+        assert_eq!(topic.iter().filter(|name| !is_ours(name)).count(), 38);
+        assert_eq!((group_keys().count(), client_metrics_keys().count()), (27, 3));
         // A mirror topic is marked one by one, so these keys have no default on the server.
         let without_default = topic.iter().filter(|name| is_ours(name) && !unique.contains(*name));
         assert!(without_default.eq(&["flowstone.mirror.state", "flowstone.mirror.source"]));

@@ -43,7 +43,7 @@ other_keys! {
             "Receive buffer of a follower's socket.";
     }
     Treatment::NotNeeded(METADATA_FIXED) => {
-        "metadata.log.segment.bytes" Int = "1073741824", at_least(8_388_608), ReadOnly,
+        "metadata.log.segment.bytes" Int = "1073741824", at_least(12), ReadOnly,
             "Size that closes a segment of the metadata log.";
         "metadata.log.segment.ms" Long = "604800000", ANY, ReadOnly,
             "Age that closes a segment of the metadata log.";
@@ -177,9 +177,9 @@ other_keys! {
             "Largest custom metadata of a remote segment.";
         "remote.log.manager.thread.pool.size" Int = "2", at_least(1), ReadOnly,
             "Threads for remote work.";
-        "remote.log.manager.copier.thread.pool.size" Int = "10", at_least(1), ClusterWide,
+        "remote.log.manager.copier.thread.pool.size" Int = "10", at_least(-1), ClusterWide,
             "Threads that copy segments out.";
-        "remote.log.manager.expiration.thread.pool.size" Int = "10", at_least(1), ClusterWide,
+        "remote.log.manager.expiration.thread.pool.size" Int = "10", at_least(-1), ClusterWide,
             "Threads that delete remote segments.";
         "remote.log.manager.follower.thread.pool.size" Int = "2", at_least(1), ClusterWide,
             "Threads for remote work of followers.";

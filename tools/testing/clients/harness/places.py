@@ -11,6 +11,7 @@ REPO = HERE.parents[2]
 BUILD = Path(os.environ.get("FLOWSTONE_BUILD") or REPO / "target").resolve()
 CLIENTS = BUILD / "clients"
 KAFKA_LIBS = CLIENTS / "kafka" / "libs"
+KAFKA_3_9_LIBS = CLIENTS / "kafka" / "libs-3.9"
 KAFKA_4_4_LIBS = CLIENTS / "kafka" / "libs-4.4"
 RUNNER = CLIENTS / "kafka" / "runner"
 FLOWSTONED = Path(os.environ.get("FLOWSTONED") or BUILD / "release" / "flowstoned")
