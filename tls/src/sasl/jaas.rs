@@ -55,12 +55,15 @@ pub enum JaasError {
     /// `required` or one of the others is missing.
     #[error("sasl.jaas.config: `required` is missing behind {0}")]
     NoFlag(String),
-    /// An option has no value, or it needs quotes. The option is the last one that has a value, since the word behind it
-    /// may be the end of a secret.
+    /// The line was copied with the quotes of a YAML or shell file.
+    #[error("sasl.jaas.config is within quotes; remove the quotes around the whole value")]
+    Quoted,
+    /// An option has no value, or it needs quotes. Options are counted from 1, and not named: a word that looks like the name of
+    /// an option may be a part of a secret.
     #[error(
-        "sasl.jaas.config: at option {0} of {1}, a value is missing or needs quotes; write {0}=\"value\""
+        "sasl.jaas.config: at option number {0} of {1}, a value is missing or needs quotes; write name=\"value\""
     )]
-    NoValue(String, String),
+    NoValue(usize, String),
     /// The semicolon is missing.
     #[error("sasl.jaas.config: the semicolon behind the options of {0} is missing")]
     NoEnd(String),
@@ -69,26 +72,34 @@ pub enum JaasError {
 /// Reads a line.
 pub fn parse(line: &str) -> Result<LoginModule, JaasError> {
     let mut tokens = Tokens(line);
-    let Some(Token::Word(name)) = tokens.next() else { return Err(JaasError::NoModule) };
+    let is_in_class = |c: char| c.is_ascii_alphanumeric() || "_$.".contains(c);
+    let name = match tokens.next() {
+        Some(Token::Word(name)) if name.chars().all(is_in_class) => name,
+        _ if line.trim_start().starts_with(['"', '\'', '`', '\u{2018}', '\u{201c}']) => {
+            return Err(JaasError::Quoted);
+        }
+        _ => return Err(JaasError::NoModule),
+    };
     let flags = ["required", "requisite", "sufficient", "optional"];
     match tokens.next() {
         Some(Token::Word(flag)) if flags.contains(&flag.to_lowercase().as_str()) => {}
-        _ => return Err(JaasError::NoFlag(name)),
+        _ if name.ends_with("LoginModule") => return Err(JaasError::NoFlag(name)),
+        // The value may be a bare password or token.
+        _ => return Err(JaasError::NoModule),
     }
     let mut options = BTreeMap::new();
-    let mut last = None;
-    loop {
-        match (tokens.next(), last) {
-            (Some(Token::Other(';')), _) => break,
-            (Some(Token::Word(option)), before) => match (tokens.next(), tokens.next()) {
+    for count in 0_usize.. {
+        match tokens.next() {
+            Some(Token::Other(';')) => break,
+            Some(Token::Word(option)) => match (tokens.next(), tokens.next()) {
                 (Some(Token::Other('=')), Some(Token::Word(value))) => {
-                    options.insert(option.clone(), value);
-                    last = Some(option);
+                    options.insert(option, value);
                 }
-                _ => return Err(JaasError::NoValue(before.unwrap_or(option), name)),
+                (Some(Token::Other('=')), _) => return Err(JaasError::NoValue(count + 1, name)),
+                _ => return Err(JaasError::NoValue(count.max(1), name)),
             },
-            (Some(Token::Other(_)), Some(before)) => return Err(JaasError::NoValue(before, name)),
-            (Some(Token::Other(_)) | None, _) => return Err(JaasError::NoEnd(name)),
+            Some(Token::Other(_)) if count > 0 => return Err(JaasError::NoValue(count, name)),
+            Some(Token::Other(_)) | None => return Err(JaasError::NoEnd(name)),
         }
     }
     if tokens.next().is_some() {

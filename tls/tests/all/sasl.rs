@@ -287,15 +287,33 @@ fn jaas_lines_are_read_as_people_write_them() {
     assert_eq!(error("  "), JaasError::NoModule);
     assert_eq!(error("; a required;"), JaasError::NoModule);
     assert_eq!(error("a required; b optional x=y;"), JaasError::Several("a".into()));
-    assert_eq!(error("a x=y;"), JaasError::NoFlag("a".into()));
-    assert_eq!(error("a required x;"), JaasError::NoValue("x".into(), "a".into()));
-    assert_eq!(error("a required x=@y;"), JaasError::NoValue("x".into(), "a".into()));
-    assert_eq!(error("a required x=y@z;"), JaasError::NoValue("x".into(), "a".into()));
+    assert_eq!(error("a.LoginModule x=y;"), JaasError::NoFlag("a.LoginModule".into()));
+    assert_eq!(error("a required x;"), JaasError::NoValue(1, "a".into()));
+    assert_eq!(error("a required x=@y;"), JaasError::NoValue(1, "a".into()));
+    assert_eq!(error("a required x=y@z;"), JaasError::NoValue(1, "a".into()));
     assert_eq!(error("a required @x=y;"), JaasError::NoEnd("a".into()));
     assert_eq!(error("a required x=y"), JaasError::NoEnd("a".into()));
-    for line in
-        ["a required x=secret@y;", "a required x=my secret;", "a required x=\"my\" secret=;"]
-    {
-        assert_eq!(error(line), JaasError::NoValue("x".into(), "a".into()));
+    for (line, option) in [
+        ("a required x=secret@y;", 1),
+        ("a required x=my secret;", 1),
+        ("a required x=\"my\" secret=;", 2),
+    ] {
+        assert_eq!(error(line), JaasError::NoValue(option, "a".into()));
+    }
+}
+
+#[test]
+fn no_error_of_a_jaas_line_has_a_part_of_a_secret() {
+    for (line, cause) in [
+        ("'a.LoginModule required password=\"secret\";'", "remove the quotes"),
+        ("\"a.LoginModule required password='secret';\"", "remove the quotes"),
+        ("\u{201c}a.LoginModule required password='secret';\u{201d}", "remove the quotes"),
+        ("'a.LoginModule password=secret' required;", "remove the quotes"),
+        ("a.LoginModule required 'password=secret';", "option number 1"),
+        ("a.LoginModule required password=\"a\"secret=b@\";", "option number 2"),
+        ("my.secret", "class name"),
+    ] {
+        let error = jaas::parse(line).unwrap_err().to_string();
+        assert!(error.contains(cause) && !error.contains("secret"), "{line}: {error}");
     }
 }
