@@ -7,7 +7,7 @@ use flowstone_config::{
     Config, DataEncryption, File, Loaded, LogFormat, Outside, Problems, reference,
 };
 use flowstone_host::{Root, is_dir_encrypted};
-use flowstone_runtime::{Plan, launch, probe, set_memory_limit, set_zero_copy};
+use flowstone_runtime::{Plan, launch, launch_unpinned, probe, set_memory_limit, set_zero_copy};
 use flowstone_store::{Action, StorageError};
 use flowstone_tls::{fips, fips_status};
 use rustix::fs::{FlockOperation, fcntl_lock};
@@ -192,7 +192,10 @@ fn run(config: Config, dev: bool) -> anyhow::Result<()> {
         forbid_core_dumps();
     }
     let host = probe()?;
-    let cpus = cpus(&config, &host.topology.cpus)?;
+    // Under a CPU quota, other containers use the same CPUs. They would all pin their shards to the first ones.
+    let cpu_quota = host.cpu_quota.filter(|_| config.settings.cpus.is_none());
+    let cpus = cpus(&config, &host.topology.cpus[..cpu_quota.unwrap_or(host.topology.cpus.len())])?;
+    let used_cpus = if cpu_quota.is_some() { &host.topology.cpus } else { &cpus };
     let (_locks, unlocked) = lock_data(&config, dev)?;
     check_encryption(&config, &unlocked)?;
     let share = host.memory_bytes * u64::from(config.settings.memory_percent.unsigned_abs()) / 100;
@@ -205,7 +208,8 @@ fn run(config: Config, dev: bool) -> anyhow::Result<()> {
         node = config.settings.node_id,
         roles = config.settings.process_roles.0.join(","),
         shards = cpus.len(),
-        cpus = cpus.iter().map(usize::to_string).collect::<Vec<_>>().join(","),
+        cpus = used_cpus.iter().map(usize::to_string).collect::<Vec<_>>().join(","),
+        cpu_quota,
         memory_mib = memory >> 20,
         durability = ?config.topic(None).durability,
         dirs = config.data_dirs.join(","),
@@ -216,7 +220,11 @@ fn run(config: Config, dev: bool) -> anyhow::Result<()> {
     let served = if dev { Served::Dev } else { Served::Formatted };
     let boot = Boot::new(config, cpus.len(), memory, served, unlocked);
     let shards = boot.clone();
-    launch(Plan { cpus }, move |index| shards.clone().run(index))?;
+    let run_shard = move |index| shards.clone().run(index);
+    match cpu_quota {
+        Some(_) => launch_unpinned(cpus.len(), run_shard)?,
+        None => launch(Plan { cpus }, run_shard)?,
+    }
     boot.outcome()
 }
 

@@ -1,5 +1,6 @@
 //! Starts the shards of a process, after checking that they can run on this machine.
 
+mod cgroups;
 mod probe;
 pub(crate) mod topology;
 
@@ -32,11 +33,28 @@ where
     F: Fn(usize) -> Fut + Clone + Send + 'static,
     Fut: Future<Output = ()> + 'static,
 {
-    let count = plan.cpus.len();
+    run_shards(plan.cpus.into_iter().map(Some).collect(), main)
+}
+
+/// As [`launch`], with `count` shards that run on any CPU. This is for a process that shares its CPUs with others.
+pub fn launch_unpinned<F, Fut>(count: usize, main: F) -> io::Result<()>
+where
+    F: Fn(usize) -> Fut + Clone + Send + 'static,
+    Fut: Future<Output = ()> + 'static,
+{
+    run_shards(vec![None; count], main)
+}
+
+fn run_shards<F, Fut>(cpus: Vec<Option<usize>>, main: F) -> io::Result<()>
+where
+    F: Fn(usize) -> Fut + Clone + Send + 'static,
+    Fut: Future<Output = ()> + 'static,
+{
+    let count = cpus.len();
     assert!(count > 0, "a plan without a shard");
     topology::note_allowed()?;
     let mut shards = Vec::with_capacity(count);
-    for (index, cpu) in plan.cpus.into_iter().enumerate() {
+    for (index, cpu) in cpus.into_iter().enumerate() {
         let shard = open_shard(index, count, cpu, main.clone());
         shards.push(shard.map_err(|error| {
             let why = match error.raw_os_error() {
@@ -64,7 +82,7 @@ where
 fn open_shard<F, Fut>(
     index: usize,
     count: usize,
-    cpu: usize,
+    cpu: Option<usize>,
     main: F,
 ) -> io::Result<(JoinHandle<()>, Sender<()>)>
 where
@@ -75,7 +93,7 @@ where
     let (start, started) = mpsc::channel();
     let thread = thread::Builder::new().name(format!("shard-{index}")).spawn(move || {
         let _end = ring::EndOnPanic::on_this_thread();
-        match topology::pin_to(cpu).and_then(|()| ring::Opened::open(index, count)) {
+        match cpu.map_or(Ok(()), topology::pin_to).and_then(|()| ring::Opened::open(index, count)) {
             Err(error) => report.send(Err(error)).expect("`open_shard` waits for it"),
             Ok(shard) => {
                 report.send(Ok(())).expect("`open_shard` waits for it");

@@ -54,7 +54,7 @@ mod yielder;
 pub mod sim;
 
 pub use file::{DirEntry, File, OpenOptions, Space, fs};
-pub use launch::{Host, Limits, Plan, ProbeError, Topology, launch, probe};
+pub use launch::{Host, Limits, Plan, ProbeError, Topology, launch, launch_unpinned, probe};
 pub use mail::{Mailbox, Mailer, mailbox};
 pub use memory::{
     Buffer, Memory, PAGE_BYTES, memory, pinned_bytes, set_memory_limit, set_zero_copy, touch_memory,

@@ -454,7 +454,7 @@ typed_keys! {
         "86400000", at_least(1), ClusterWide,
         "How long the producer ids of a partition are remembered after their last write.";
     "flowstone.shards" shards: Option<i32> = none, at_least(1), ReadOnly,
-        "Shards, each a thread with a core of its own; one for each CPU where not set.";
+        "Shards, each a thread with a core of its own; where not set, one for each CPU, but not more than the CPU quota of the cgroup.";
     "flowstone.cpus" cpus: Option<String> = none, ANY, ReadOnly,
         "CPUs to run on, such as 0-3,8; all that the process may use where not set.";
     "flowstone.controller.shard.dedicated" controller_shard_dedicated: Option<bool> = none, ANY, ReadOnly,

@@ -2,13 +2,13 @@
 
 use std::fs;
 use std::io;
-use std::path::{Path, PathBuf};
 use std::thread::sleep;
 use std::time::{Duration, Instant};
 
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use rustix::thread::CapabilitySet;
 
+use super::cgroups::ControlGroups;
 use super::topology::Topology;
 use crate::ring;
 
@@ -35,6 +35,9 @@ const AGAIN_AFTER: Duration = Duration::from_millis(50);
 /// The error if the kernel could not create a thread for a ring, or for a shard.
 pub const NO_THREAD: &str = "cannot create a thread: raise the limit of threads (systemd TasksMax=infinity; docker run --pids-limit -1; ulimit -u)";
 
+const SANDBOX: &str = "io_uring is forbidden by a sandbox (seccomp): allow io_uring_setup, io_uring_enter and io_uring_register \
+    (docker or podman run --security-opt seccomp=/usr/share/flowstone/seccomp.json; systemd SystemCallFilter=@aio)";
+
 /// A broker needs at least this many open files: each connection and each segment is one.
 const OPEN_FILES_MIN: u64 = 1024;
 
@@ -49,6 +52,8 @@ pub struct Host {
     pub limits: Limits,
     /// Memory in bytes that this process may use: the machine's, or the limit of its control group.
     pub memory_bytes: u64,
+    /// The CPU quota of its control group, rounded up to whole CPUs. `None` if it may keep all its CPUs busy.
+    pub cpu_quota: Option<usize>,
 }
 
 /// Limits of the process; `None` is "unlimited".
@@ -71,11 +76,8 @@ pub enum ProbeError {
         /// As `uname -r` says.
         release: String,
     },
-    /// ENOSYS.
-    #[error(
-        "this kernel has no io_uring: use one built with CONFIG_IO_URING, and in a container a seccomp profile that \
-         allows io_uring_setup, io_uring_enter and io_uring_register"
-    )]
+    /// ENOSYS, from the kernel itself.
+    #[error("this kernel has no io_uring: use one built with CONFIG_IO_URING")]
     IoUringMissing,
     /// `kernel.io_uring_disabled` is 1 (disabled for unprivileged processes) or 2 (for all).
     #[error(
@@ -87,11 +89,11 @@ pub enum ProbeError {
         setting: u32,
     },
     /// EPERM without that setting: a sandbox forbids it.
-    #[error(
-        "io_uring is forbidden by a sandbox (seccomp): allow io_uring_setup, io_uring_enter and io_uring_register \
-         (docker run --security-opt seccomp=PROFILE; systemd SystemCallFilter=@aio)"
-    )]
+    #[error("{SANDBOX}")]
     IoUringForbidden,
+    /// ENOSYS under a seccomp filter, such as podman's. The filter hides whether the kernel has io_uring.
+    #[error("{SANDBOX}. If the sandbox allows them, use a kernel built with CONFIG_IO_URING")]
+    IoUringHidden,
     /// EACCES: a security module forbids it.
     #[error(
         "io_uring is denied by SELinux or AppArmor: `ausearch -m avc -c flowstoned` or `journalctl -k` shows the denial; \
@@ -147,7 +149,9 @@ pub fn probe() -> Result<Host, ProbeError> {
     let shards = topology.cpus.len();
     let limits = Limits { open_files: raise_open_files()?, locked_memory: locked_memory(shards)? };
     patiently(ring::open_ring).map_err(|error| explain(error, shards))?;
-    Ok(Host { kernel: release(), topology, limits, memory_bytes: memory_bytes() })
+    let groups = ControlGroups::of_process();
+    let (memory_bytes, cpu_quota) = (memory_bytes(&groups), groups.cpu_quota(shards));
+    Ok(Host { kernel: release(), topology, limits, memory_bytes, cpu_quota })
 }
 
 /// Repeats `attempt` while memory or threads are lacking, up to `PATIENCE`.
@@ -180,7 +184,15 @@ fn version(release: &str) -> Option<(u32, u32)> {
 pub fn explain(error: io::Error, shards: usize) -> ProbeError {
     let disabled = fs::read_to_string("/proc/sys/kernel/io_uring_disabled").unwrap_or_default();
     let limit = getrlimit(Resource::Memlock).current.filter(|_| !may_lock_any_memory());
-    explain_on(error, disabled.trim().parse().unwrap_or(0), limit, shards, release())
+    match explain_on(error, disabled.trim().parse().unwrap_or(0), limit, shards, release()) {
+        ProbeError::IoUringMissing if has_seccomp_filter() => ProbeError::IoUringHidden,
+        explained => explained,
+    }
+}
+
+fn has_seccomp_filter() -> bool {
+    let status = fs::read_to_string("/proc/thread-self/status").unwrap_or_default();
+    status.lines().any(|line| line.split_whitespace().eq(["Seccomp:", "2"]))
 }
 
 fn explain_on(
@@ -242,31 +254,10 @@ fn locked_memory(shards: usize) -> Result<Option<u64>, ProbeError> {
 }
 
 /// The machine's memory, or the limit of a control group if that is lower.
-fn memory_bytes() -> u64 {
+fn memory_bytes(groups: &ControlGroups) -> u64 {
     let info = rustix::system::sysinfo();
     let machine = info.totalram * u64::from(info.mem_unit);
-    let groups = fs::read_to_string("/proc/self/cgroup").unwrap_or_default();
-    let limit_of = |path: &Path| fs::read_to_string(path).ok()?.trim().parse().ok();
-    memory_limits(&groups).iter().filter_map(|path| limit_of(path)).fold(machine, u64::min)
-}
-
-/// The files that may limit a process's memory. `groups` is its `/proc/PID/cgroup`. They belong to its own
-/// control group and to each parent group, in versions 1 and 2.
-fn memory_limits(groups: &str) -> Vec<PathBuf> {
-    let mut files = Vec::new();
-    for line in groups.lines() {
-        let mut fields = line.splitn(3, ':').skip(1);
-        let (Some(controllers), Some(own)) = (fields.next(), fields.next()) else { continue };
-        let (root, file) = match controllers {
-            "" => ("/sys/fs/cgroup", "memory.max"),
-            "memory" => ("/sys/fs/cgroup/memory", "memory.limit_in_bytes"),
-            _ => continue,
-        };
-        let own = Path::new(root).join(own.trim_start_matches('/'));
-        let up = own.ancestors().take_while(|folder| folder.starts_with(root));
-        files.extend(up.map(|folder| folder.join(file)));
-    }
-    files
+    groups.memory_bytes().map_or(machine, |limit| limit.min(machine))
 }
 
 #[cfg(test)]
@@ -278,18 +269,6 @@ mod tests {
         let host = probe().unwrap();
         assert!(host.memory_bytes > 64 << 20);
         assert_eq!(getrlimit(Resource::Nofile).current, host.limits.open_files);
-    }
-
-    #[test]
-    fn every_group_on_the_way_up_may_limit_memory() {
-        let of = |groups| memory_limits(groups).iter().map(|it| it.display().to_string()).collect();
-        let second: Vec<String> = of("0::/system.slice/flowstoned\n");
-        let group = "/sys/fs/cgroup";
-        let files = ["/system.slice/flowstoned", "/system.slice", ""];
-        assert_eq!(second, files.map(|it| format!("{group}{it}/memory.max")));
-        let first: Vec<String> = of("9:cpu,cpuacct:/a\n7:memory:/b\n1:name=systemd:/c\n");
-        let files = ["/memory/b", "/memory"].map(|it| format!("{group}{it}/memory.limit_in_bytes"));
-        assert_eq!(first, files);
     }
 
     /// Rings of a process that was killed count against the limit of locked memory for a while.
