@@ -114,6 +114,7 @@ pub struct Controller<A> {
     appended: Instant,
     next_balance: Instant,
     next_unclean: Instant,
+    next_drain: Instant,
 }
 
 /// A decision that is not committed yet.
@@ -220,6 +221,8 @@ impl<A> Controller<A> {
             mutations: MutationQuotas::default(),
             replay,
         };
+        // The last controller may have resigned in the middle of a drain.
+        let next_drain = active.drained_leaders().next().map_or(Instant::NEVER, |_| now);
         Self {
             active,
             committed: image,
@@ -228,6 +231,7 @@ impl<A> Controller<A> {
             appended: now,
             next_balance,
             next_unclean,
+            next_drain,
         }
     }
 
@@ -338,10 +342,10 @@ impl<A> Controller<A> {
         let fence = self.active.next_to_fence().map_or(Instant::NEVER, |(when, ..)| when);
         let idle = self.active.settings.idle_interval;
         let idle = idle.map_or(Instant::NEVER, |longest| self.appended.after(longest));
-        fence.min(idle).min(self.next_balance).min(self.next_unclean)
+        fence.min(idle).min(self.next_balance).min(self.next_unclean).min(self.next_drain)
     }
 
-    /// Does everything that is due: fences brokers, moves leaders back to the preferred replicas, holds unclean
+    /// Does everything that is due: fences brokers, moves leaders off drained brokers and back to the preferred replicas, holds unclean
     /// elections where they are allowed, and writes a record to an idle log. Returns the brokers that it has fenced.
     ///
     /// After a delay, the shell must first pass the heartbeats that wait in its queue to [`Active::heard`]. Otherwise
@@ -364,6 +368,11 @@ impl<A> Controller<A> {
             self.active.fence(broker, &mut records);
             fenced.push((broker, why));
             self.append(records, false, None, effects);
+        }
+        if self.next_drain <= now {
+            // The records of a round ask for the next one.
+            self.next_drain = Instant::NEVER;
+            self.append(self.active.drain(), false, None, effects);
         }
         if self.next_balance <= now {
             let (records, more) = self.active.balance();
@@ -414,6 +423,9 @@ impl<A> Controller<A> {
         self.appended = self.active.now;
         let (base, version) = (self.active.end, self.active.image.metadata_version());
         self.active.apply(&records);
+        if self.active.invite_drain(&records) {
+            self.next_drain = self.active.now;
+        }
         if self.active.settings.balance_interval.is_some()
             && records.iter().any(|record| self.active.invites_preferred_leader(record))
         {

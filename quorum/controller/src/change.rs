@@ -10,6 +10,7 @@
 //! - A replica that leaves an ISR smaller than `min.insync.replicas` has all committed records. It becomes an
 //!   eligible leader replica, unless it had an unclean shutdown. Only with this feature may an ISR become
 //!   empty. If the feature is then disabled, the partition keeps its eligible leader replicas until one leads.
+//! - A drained broker wins a clean election only if no other broker can. A drain never takes a partition offline.
 //! - Every record with a leader starts a new leader epoch. A shrinking ISR alone does not (KAFKA-15021).
 
 use crate::partitions::default_directory;
@@ -23,7 +24,7 @@ use flowstone_types::{NodeId, PartitionId, Uuid};
 /// How to choose a leader.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Election {
-    /// The preferred replica becomes the leader, if possible.
+    /// The preferred replica becomes the leader, if possible. A drained leader hands over to any other replica.
     Preferred,
     /// The current leader stays, if possible.
     Online,
@@ -221,9 +222,13 @@ impl<'a> Change<'a> {
         let before = self.before.leader;
         let preferred = self.replicas.first().copied();
         let stays = Some(before).filter(clean);
+        let undrained = |node: &NodeId| clean(node) && !self.image.is_drained(*node);
+        let mut replicas = self.replicas.iter().copied();
         let first = match self.election {
-            Election::Preferred => preferred.filter(clean).or(stays),
-            Election::Online | Election::Unclean => stays,
+            Election::Preferred => {
+                preferred.into_iter().chain(stays).chain(replicas).find(undrained).or(stays)
+            }
+            Election::Online | Election::Unclean => stays.or_else(|| replicas.find(undrained)),
         };
         let found = first.or_else(|| self.replicas.iter().copied().find(clean));
         if let Some(leader) = found {

@@ -1,4 +1,4 @@
-//! Elections that do not follow from a broker's state: by an operator, for balance, and unclean ones.
+//! Elections that do not follow from a broker's heartbeats: by an operator, for balance, for a drain, and unclean ones.
 //!
 //! [`crate::change`] holds a single election. This file decides when to hold one.
 //!
@@ -12,7 +12,7 @@ use crate::error::{ApiError, ErrorKind};
 use alloc::format;
 use alloc::string::{String, ToString};
 use alloc::vec::Vec;
-use flowstone_metadata::MetadataRecord;
+use flowstone_metadata::{Image, MetadataRecord};
 use flowstone_types::{NodeId, PartitionId};
 
 /// Maximum number of elections in one round, as in Kafka. The next round follows at once.
@@ -77,7 +77,10 @@ impl Active {
             .ok_or_else(|| unknown(format!("There is no partition {}-{index}.", topic.name)))?;
         let (needless, election, unavailable) = match election {
             ElectionType::Preferred => {
-                let led = partition.replicas.first() == Some(&partition.leader);
+                let led = partition.replicas.first().is_some_and(|first| {
+                    *first == partition.leader
+                        || partition.leader != NodeId::NONE && self.image.is_drained(*first)
+                });
                 (led, Election::Preferred, ErrorKind::PreferredLeaderNotAvailable)
             }
             ElectionType::Unclean => {
@@ -107,8 +110,39 @@ impl Active {
         one_round(self.members.imbalanced.iter().filter_map(elect))
     }
 
-    /// Whether this record, which is applied, has changed an ISR that has a preferred replica that does not lead.
+    /// The drained brokers that lead a partition.
+    pub(crate) fn drained_leaders(&self) -> impl Iterator<Item = NodeId> {
+        self.image
+            .brokers
+            .keys()
+            .copied()
+            .filter(|id| self.members.leads(*id) && self.image.is_drained(*id))
+    }
+
+    /// Moves leaders off the drained brokers, for as many partitions as one round allows.
+    pub(crate) fn drain(&self) -> Vec<MetadataRecord> {
+        let led = self.drained_leaders().flat_map(|broker| self.members.led(broker));
+        let has_followers =
+            |id: &PartitionId| self.image.topics.partition(*id).is_some_and(|it| it.isr.len() > 1);
+        one_round(led.filter(has_followers).filter_map(|id| self.election(id, Election::Preferred)))
+            .0
+    }
+
+    /// Whether these records, which are applied, may let a drained broker hand over a partition.
+    pub(crate) fn invite_drain(&self, records: &[MetadataRecord]) -> bool {
+        use MetadataRecord::{ConfigRecord, PartitionChangeRecord, PartitionRecord};
+        records
+            .iter()
+            .any(|it| matches!(it, ConfigRecord(_) | PartitionRecord(_) | PartitionChangeRecord(_)))
+            && self.drained_leaders().next().is_some()
+    }
+
+    /// Whether this record, which is applied, may have ended a drain, or has changed an ISR that has a preferred replica that
+    /// does not lead.
     pub(crate) fn invites_preferred_leader(&self, record: &MetadataRecord) -> bool {
+        if let MetadataRecord::ConfigRecord(config) = record {
+            return config.name == Image::DRAINED;
+        }
         let MetadataRecord::PartitionChangeRecord(change) = record else { return false };
         let id = PartitionId { topic: change.topic_id, index: change.partition_id };
         let partition = self.image.topics.partition(id).filter(|_| change.isr.is_some());

@@ -97,6 +97,11 @@ impl Memberships {
         self.in_sync.get(&broker).into_iter().flat_map(Partitions::iter)
     }
 
+    /// The partitions that `broker` leads.
+    pub fn led(&self, broker: NodeId) -> impl Iterator<Item = PartitionId> {
+        self.led.get(&broker).into_iter().flat_map(Partitions::iter)
+    }
+
     /// Whether `broker` leads any partition.
     pub fn leads(&self, broker: NodeId) -> bool {
         self.led.contains_key(&broker)

@@ -136,20 +136,30 @@ pub(crate) fn place_partitions(
     random: &mut Random<'_>,
 ) -> Result<Vec<Placed>, ApiError> {
     let refuse = |why: String| {
-        let message =
-            format!("Unable to replicate the partition {replication_factor} time(s): {why}");
-        ApiError::new(ErrorKind::InvalidReplicationFactor, message)
+        let mut sentences = alloc::vec![format!(
+            "Unable to replicate the partition {replication_factor} time(s): {why}"
+        )];
+        sentences.extend(image.brokers.iter().filter_map(|(id, broker)| {
+            Some(format!("Broker {id} does not count, because it is {}.", why_unusable(broker)?))
+        }));
+        ApiError::new(ErrorKind::InvalidReplicationFactor, sentences.join(" "))
     };
-    let stays = |broker: &&RegisterBrokerRecord| {
-        let leaves = broker.in_controlled_shutdown && !broker.fenced;
-        !leaves && !all_cordoned(broker)
-    };
+    let stays = |broker: &&RegisterBrokerRecord| why_unusable(broker).is_none();
     let brokers: Vec<UsableBroker> =
         image.brokers.values().map(|broker| &**broker).filter(stays).map(usable).collect();
     let placed = place(&brokers, partitions, replication_factor, random).map_err(refuse)?;
     let with_isr = |replicas: Vec<NodeId>| Placed { isr: active(image, &replicas), replicas };
     // The first replica is active, so no ISR is empty.
     Ok(placed.into_iter().map(with_isr).collect())
+}
+
+fn why_unusable(broker: &RegisterBrokerRecord) -> Option<&'static str> {
+    let leaves = broker.in_controlled_shutdown && !broker.fenced;
+    if all_cordoned(broker) {
+        Some("cordoned (cordoned.log.dirs)")
+    } else {
+        leaves.then_some("shutting down")
+    }
 }
 
 /// Whether all directories of the broker are cordoned, so that it takes no new replicas (KIP-1066).
@@ -162,8 +172,11 @@ fn usable(broker: &RegisterBrokerRecord) -> UsableBroker {
     UsableBroker { id: NodeId(broker.broker_id), rack: broker.rack.clone(), fenced: broker.fenced }
 }
 
+/// The ISR of a new partition. Its first replica becomes the leader, so drained brokers come last.
 fn active(image: &Image, replicas: &[NodeId]) -> Vec<NodeId> {
-    replicas.iter().copied().filter(|id| image.is_active(*id)).collect()
+    let mut isr: Vec<NodeId> = replicas.iter().copied().filter(|id| image.is_active(*id)).collect();
+    isr.sort_by_key(|id| image.is_drained(*id));
+    isr
 }
 
 fn invalid_assignment(what: &str) -> ApiError {

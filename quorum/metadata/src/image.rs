@@ -81,6 +81,15 @@ impl Image {
     pub fn is_active(&self, broker: NodeId) -> bool {
         self.brokers.get(&broker).is_some_and(|b| !b.fenced && !b.in_controlled_shutdown)
     }
+
+    /// The dynamic config of one broker that [`Self::is_drained`] reads.
+    pub const DRAINED: &str = "flowstone.drained";
+
+    /// Whether the broker is to lead only the partitions that no other broker can lead.
+    pub fn is_drained(&self, broker: NodeId) -> bool {
+        let value = self.config(&ConfigResource::broker(broker), Self::DRAINED);
+        value.is_some_and(|value| value.trim().eq_ignore_ascii_case("true"))
+    }
 }
 
 /// The type of a resource with configs.

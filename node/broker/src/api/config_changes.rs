@@ -33,6 +33,8 @@ pub trait Resource: 'static {
     type Changes: Clone + Send + 'static;
     /// How the controller decides.
     const RULE: Rule<Self::Changes>;
+    /// Whether the keys that a request does not name stay as they are.
+    const IS_INCREMENTAL: bool = false;
 
     /// The type and the name of the resource.
     fn named(&self) -> (i8, &str);
@@ -116,8 +118,13 @@ async fn read<R: Resource>(
     let mut all = Vec::new();
     for resource in resources {
         let (kind, name) = resource.named();
+        // Only the controller reads this key, so any broker takes it for a broker that is down.
+        let is_drain = resource.keys().eq([Image::DRAINED]) && R::IS_INCREMENTAL;
+        let addressee = name.parse().ok().filter(|_| is_drain).map_or(me, flowstone_types::NodeId);
         let mut asked = config_resource::check(permissions, AclOperation::AlterConfigs, kind, name)
-            .and_then(|()| Ok((changed_resource(me, sender, kind, name)?, resource.changes()?)));
+            .and_then(|()| {
+                Ok((changed_resource(addressee, sender, kind, name)?, resource.changes()?))
+            });
         if let Ok((resource, changes)) = &asked
             && sender != Sender::Broker
             && *resource == ConfigResource::broker(me)

@@ -44,6 +44,7 @@ impl Handler for IncrementalAlterConfigsRequest {
 impl Resource for AlterConfigsResource {
     type Changes = Vec<ConfigChange>;
     const RULE: Rule<Self::Changes> = alter_configs;
+    const IS_INCREMENTAL: bool = true;
 
     fn named(&self) -> (i8, &str) {
         (self.resource_type, &self.resource_name)

@@ -179,6 +179,8 @@ typed_keys! {
         "Log directories, separated by commas; the default is log.dir.";
     "cordoned.log.dirs" cordoned_log_dirs: List = "", ANY, PerBroker,
         "Log directories that get no new partitions, or * for all.";
+    "flowstone.drained" drained: bool = "false", ANY, PerBroker,
+        "Set by flowstone cluster drain: the broker leads only the partitions that no other broker can lead.";
     "log.dir" log_dir: List = "/var/lib/flowstone", ANY, ReadOnly,
         "The log directory, if log.dirs is not set.";
     "num.partitions" num_partitions: i32 = "1", at_least(1), ReadOnly,

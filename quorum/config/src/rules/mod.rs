@@ -66,6 +66,10 @@ pub(crate) fn check(settings: &Settings, layers: &Layers, is_dev: bool) -> Resul
         );
         found.push(("flowstone.metrics.tls", text));
     }
+    if layers.fixed.get("flowstone.drained").and_then(|it| bool::parse(it)) == Some(true) {
+        let text = "flowstone.drained cannot be set in this file, which the controller does not read: use flowstone cluster drain";
+        found.push(("flowstone.drained", text.to_owned()));
+    }
     if settings.data_buffered && !is_dev {
         let text = "flowstone.data.buffered is for flowstoned dev: a server needs direct I/O";
         found.push(("flowstone.data.buffered", text.to_owned()));

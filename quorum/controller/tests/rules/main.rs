@@ -7,6 +7,7 @@ mod client_quotas;
 mod common;
 mod configs;
 mod delegation_tokens;
+mod drain;
 mod features;
 mod kafka_4_4;
 mod lifecycle;

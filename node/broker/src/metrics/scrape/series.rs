@@ -344,7 +344,12 @@ fn count(image: &Image, me: NodeId, min_isr: &dyn Fn(&str) -> usize) -> Cluster 
             all.partitions += 1;
             all.replicas += usize::from(partition.replicas.contains(&me));
             all.leaderless += usize::from(partition.leader == NodeId::NONE);
-            all.imbalanced += usize::from(partition.replicas.first() != Some(&partition.leader));
+            all.imbalanced += usize::from(
+                partition
+                    .replicas
+                    .first()
+                    .is_some_and(|first| *first != partition.leader && !image.is_drained(*first)),
+            );
             if partition.leader == me {
                 let in_sync = partition.isr.len();
                 // As in Kafka: more than there are replicas cannot be asked for.
