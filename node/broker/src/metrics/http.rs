@@ -12,12 +12,12 @@ use crate::metrics;
 use crate::network::listener::bind_one;
 use crate::shard::Shard;
 use anyhow::{Context, anyhow};
-use base64::prelude::{BASE64_STANDARD, Engine};
 use bytes::Bytes;
 use flowstone_base::life::Stage;
 use flowstone_base::node::Served;
 use flowstone_base::peer_log::PeerLog;
 use flowstone_config::{Config, Described, METRICS_LISTENER, Source, server_key};
+use flowstone_http::Request;
 use flowstone_runtime::local::Semaphore;
 use flowstone_runtime::{Buffer, Connection, Listener, SocketOptions, deadline, now, sleep, spawn};
 use flowstone_security::tls::load::Loaded;
@@ -39,8 +39,6 @@ const SILENT_MAX: usize = 24;
 const EXPOSITIONS_MAX: usize = 8;
 /// The largest request head.
 const REQUEST_BYTES_MAX: usize = 8 * 1024;
-/// Maximum number of header lines.
-const HEADERS_MAX: usize = 64;
 /// The time from accept to the last byte of the answer.
 const PATIENCE: Duration = Duration::from_secs(10);
 /// The pause after a failed accept.
@@ -175,7 +173,7 @@ impl Port {
     }
 
     /// The answer to a request for `/metrics` that must not be served.
-    fn refusal(&self, asked: &Asked, connection: &Connection, has_tls: bool) -> Option<Answer> {
+    fn refusal(&self, asked: &Request, connection: &Connection, has_tls: bool) -> Option<Answer> {
         let peer = connection.peer().ip().to_canonical();
         let is_own = peer == Ipv4Addr::LOCALHOST || peer == connection.local().ip().to_canonical();
         if self.first_tls.is_some() && !has_tls && !is_own {
@@ -233,21 +231,13 @@ async fn respond(connection: &Connection, number: u64, port: &Port) {
         "HTTP/1.1 {line}\r\nContent-Type: {kind}\r\nContent-Length: {}\r\n{asks}Connection: close\r\n\r\n",
         body.len()
     );
-    let head_only = asked.is_ok_and(|asked| asked.method == "HEAD");
+    let head_only = asked.is_ok_and(|asked| asked.is_head);
     let mut parts = vec![Bytes::from(head)];
     parts.extend((!head_only && !body.is_empty()).then(|| Bytes::from(body)));
     // An error means that the peer is gone.
     if stream.send(parts).await.is_ok() {
         stream.close().await;
     }
-}
-
-struct Asked {
-    method: String,
-    path: String,
-    query: String,
-    /// `user:password` of basic authentication (RFC 7617). Empty if there is none.
-    login: Vec<u8>,
 }
 
 struct Answer {
@@ -268,57 +258,20 @@ const UNAUTHORIZED: &str = "401 Unauthorized";
 const UNAVAILABLE: &str = "503 Service Unavailable";
 
 /// Reads the request. A bad one gives the status line of the answer. Returns `None` if none came.
-async fn request(stream: &Stream, mut buffer: Buffer) -> Option<Result<Asked, &'static str>> {
+async fn request(stream: &Stream, mut buffer: Buffer) -> Option<Result<Request, &'static str>> {
     loop {
         let received;
         (received, buffer) = stream.recv(buffer).await;
         if received.ok()? == 0 {
             return None;
         }
-        match parse(&buffer) {
-            Ok(None) if buffer.len() < REQUEST_BYTES_MAX => {}
-            Ok(None) => return Some(Err("431 Request Header Fields Too Large")),
-            Ok(Some(asked)) => return Some(Ok(asked)),
-            Err(line) => return Some(Err(line)),
+        if let Some(parsed) = Request::parse(&buffer, REQUEST_BYTES_MAX).transpose() {
+            return Some(parsed);
         }
     }
 }
 
-/// Parses a request head. Returns `None` while it is incomplete.
-fn parse(bytes: &[u8]) -> Result<Option<Asked>, &'static str> {
-    let mut headers = [httparse::EMPTY_HEADER; HEADERS_MAX];
-    let mut request = httparse::Request::new(&mut headers);
-    match request.parse(bytes) {
-        Ok(httparse::Status::Partial) => Ok(None),
-        Ok(httparse::Status::Complete(_)) => {
-            let target = request.path.unwrap_or_default();
-            let (path, query) = target.split_once('?').unwrap_or((target, ""));
-            let method = request.method.unwrap_or_default();
-            let login = request.headers.iter().find_map(basic_login).unwrap_or_default();
-            Ok(Some(Asked {
-                method: method.to_owned(),
-                path: path.to_owned(),
-                query: query.to_owned(),
-                login,
-            }))
-        }
-        Err(httparse::Error::TooManyHeaders) => Err("431 Request Header Fields Too Large"),
-        Err(_) => Err("400 Bad Request"),
-    }
-}
-
-/// The `user:password` in a header, if it is the one for that.
-fn basic_login(header: &httparse::Header<'_>) -> Option<Vec<u8>> {
-    let (scheme, encoded) = str::from_utf8(header.value).ok()?.split_once(' ')?;
-    let is_it =
-        header.name.eq_ignore_ascii_case("authorization") && scheme.eq_ignore_ascii_case("basic");
-    is_it.then(|| BASE64_STANDARD.decode(encoded.trim()).ok())?
-}
-
-async fn answer(asked: &Asked, status: &Status) -> Answer {
-    if !matches!(asked.method.as_str(), "GET" | "HEAD") {
-        return Answer::text("405 Method Not Allowed", "only GET and HEAD\n");
-    }
+async fn answer(asked: &Request, status: &Status) -> Answer {
     let shard = status.0.get();
     let stage = shard.map_or(Stage::Starting, |shard| shard.life.stage());
     match asked.path.as_str() {
@@ -341,23 +294,5 @@ async fn answer(asked: &Asked, status: &Status) -> Answer {
             None => Answer::text(UNAVAILABLE, "starting\n"),
         },
         _ => Answer::text("404 Not Found", "there are /metrics, /healthz and /readyz\n"),
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn requests_are_read_as_far_as_we_need_them() {
-        let path = |text: &str| parse(text.as_bytes()).map(|asked| asked.map(|asked| asked.path));
-        assert_eq!(path("GET /metrics HTTP/1.1\r\n"), Ok(None));
-        assert_eq!(
-            path("GET /metrics?a=b HTTP/1.1\r\nHost: x\r\n\r\n"),
-            Ok(Some("/metrics".into()))
-        );
-        assert_eq!(path("\x16\x03\x01\x02\r\n\r\n"), Err("400 Bad Request"));
-        let many = format!("GET / HTTP/1.1\r\n{}\r\n", "a: b\r\n".repeat(HEADERS_MAX + 1));
-        assert_eq!(path(&many), Err("431 Request Header Fields Too Large"));
     }
 }

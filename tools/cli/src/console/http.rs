@@ -1,4 +1,4 @@
-//! HTTP/1.1, as far as the console needs it: one GET or HEAD for each connection.
+//! The HTTP server of the console and of the metrics of a mirror: one GET or HEAD for each connection.
 
 use std::collections::BTreeMap;
 use std::io::{self, Read, Write};
@@ -7,15 +7,12 @@ use std::sync::mpsc::{RecvTimeoutError, channel};
 use std::thread;
 use std::time::Duration;
 
-use base64::Engine;
-use base64::prelude::BASE64_STANDARD;
 use flowstone_tls::ServerTls;
 
 use crate::client::Socket;
 
 /// The size of a request's head. Browsers also send the cookies of other servers on the same host.
 const REQUEST_BYTES_MAX: usize = 32 << 10;
-const HEADERS_MAX: usize = 64;
 /// The time for the handshake and the request, and again for the response.
 const PEER_TIME_MAX: Duration = Duration::from_secs(10);
 
@@ -106,47 +103,28 @@ fn in_time<T>(stream: &TcpStream, work: impl FnOnce() -> io::Result<T>) -> io::R
 /// The request, or the status that refuses it.
 fn read(socket: &mut impl Read) -> io::Result<Result<Request, &'static str>> {
     let (mut bytes, mut filled) = (vec![0; REQUEST_BYTES_MAX], 0);
-    while filled < bytes.len() {
+    loop {
         filled += match socket.read(&mut bytes[filled..])? {
             0 => return Err(io::ErrorKind::UnexpectedEof.into()),
             read => read,
         };
-        if let Some(parsed) = parse(&bytes[..filled]).transpose() {
-            return Ok(parsed);
+        if let Some(parsed) =
+            flowstone_http::Request::parse(&bytes[..filled], bytes.len()).transpose()
+        {
+            return Ok(parsed.map(|head| Request {
+                query: form_urlencoded::parse(head.query.as_bytes()).into_owned().collect(),
+                login: login(&head.login),
+                path: head.path,
+                is_head: head.is_head,
+            }));
         }
     }
-    Ok(Err("431 Request Header Fields Too Large"))
 }
 
-/// `None` while the head is incomplete.
-fn parse(bytes: &[u8]) -> Result<Option<Request>, &'static str> {
-    let mut headers = [httparse::EMPTY_HEADER; HEADERS_MAX];
-    let mut head = httparse::Request::new(&mut headers);
-    if head.parse(bytes).map_err(|_| "400 Bad Request")?.is_partial() {
-        return Ok(None);
-    }
-    if !matches!(head.method, Some("GET" | "HEAD")) {
-        return Err("405 Method Not Allowed");
-    }
-    let target = head.path.unwrap_or_default();
-    let (path, query) = target.split_once('?').unwrap_or((target, ""));
-    let authorization =
-        head.headers.iter().find(|it| it.name.eq_ignore_ascii_case("authorization"));
-    Ok(Some(Request {
-        path: path.to_owned(),
-        query: form_urlencoded::parse(query.as_bytes()).into_owned().collect(),
-        login: authorization.and_then(|header| login(header.value)),
-        is_head: head.method == Some("HEAD"),
-    }))
-}
-
-fn login(header: &[u8]) -> Option<(String, String)> {
-    let (scheme, encoded) = str::from_utf8(header).ok()?.split_once(' ')?;
-    let text = String::from_utf8(BASE64_STANDARD.decode(encoded.trim()).ok()?).ok()?;
-    let (user, password) = text.split_once(':')?;
+fn login(bytes: &[u8]) -> Option<(String, String)> {
+    let (user, password) = str::from_utf8(bytes).ok()?.split_once(':')?;
     // NUL separates the fields of a PLAIN message.
-    let is_valid = scheme.eq_ignore_ascii_case("basic") && !user.is_empty() && !text.contains('\0');
-    is_valid.then(|| (user.to_owned(), password.to_owned()))
+    (!user.is_empty() && !bytes.contains(&0)).then(|| (user.to_owned(), password.to_owned()))
 }
 
 #[cfg(test)]

@@ -5,7 +5,7 @@
 
 mod access;
 mod history;
-mod http;
+pub mod http;
 mod pages;
 
 use std::net::{SocketAddr, TcpListener, ToSocketAddrs};

@@ -1,7 +1,7 @@
 //! `flowstone mirror run`, and its endpoint for Prometheus.
 
-use std::io::{self, BufRead, BufReader, Read, Write};
-use std::net::{TcpListener, TcpStream};
+use std::io;
+use std::net::TcpListener;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -11,13 +11,12 @@ use clap::Args;
 use flowstone_mirror::{join_all, metrics, race};
 
 use super::{File, Flow, Loaded, log};
+use crate::console::http::{Request, Response, exchange};
 
 /// How often signals are looked at, and how many of these times pass between two updates of the metrics.
 const TICK: Duration = Duration::from_millis(200);
 const TICKS_PER_UPDATE: u32 = 5;
-/// The limits of one scrape.
-const SCRAPE_TIMEOUT: Duration = Duration::from_secs(5);
-const REQUEST_BYTES_MAX: u64 = 16 << 10;
+/// The threads that serve the metrics.
 const SCRAPES_AT_ONCE: usize = 4;
 
 /// `flowstone mirror run`.
@@ -89,8 +88,9 @@ fn serve(address: &str, page: &Arc<Mutex<String>>) -> io::Result<()> {
         let (listener, page) = (listener.try_clone()?, Arc::clone(page));
         std::thread::Builder::new().spawn(move || {
             for stream in listener.incoming() {
-                if stream.and_then(|stream| answer(&stream, &page)).is_err() {
-                    std::thread::sleep(TICK);
+                match stream {
+                    Ok(stream) => exchange(&stream, None, |request| answer(request, &page)),
+                    Err(_) => std::thread::sleep(TICK),
                 }
             }
         })?;
@@ -98,20 +98,10 @@ fn serve(address: &str, page: &Arc<Mutex<String>>) -> io::Result<()> {
     Ok(())
 }
 
-fn answer(mut stream: &TcpStream, page: &Mutex<String>) -> io::Result<()> {
-    stream.set_read_timeout(Some(SCRAPE_TIMEOUT))?;
-    stream.set_write_timeout(Some(SCRAPE_TIMEOUT))?;
-    let mut lines = BufReader::new(stream.take(REQUEST_BYTES_MAX)).lines();
-    let is_scrape = lines.next().transpose()?.is_some_and(|line| line.starts_with("GET /metrics"));
-    while lines.next().transpose()?.is_some_and(|header| !header.is_empty()) {}
-    let (status, body) = if is_scrape {
-        ("200 OK", page.lock().expect("no thread panics").clone())
-    } else {
-        ("404 Not Found", "The metrics are at /metrics.\n".to_owned())
-    };
-    let headers = format!(
-        "Content-Type: text/plain; version=0.0.4\r\nContent-Length: {}\r\nConnection: close",
-        body.len()
-    );
-    stream.write_all(format!("HTTP/1.1 {status}\r\n{headers}\r\n\r\n{body}").as_bytes())
+fn answer(request: &Request, page: &Mutex<String>) -> Response {
+    if !request.path.starts_with("/metrics") {
+        return Response::text("404 Not Found", "The metrics are at /metrics.");
+    }
+    let body = page.lock().expect("no thread panics").clone();
+    Response { status: "200 OK", kind: "text/plain; version=0.0.4", body }
 }
