@@ -5,8 +5,11 @@ use std::{env, fs, io};
 
 fn main() -> io::Result<()> {
     let mut modules = Vec::new();
-    for name in ["base", "broker", "replicas", "runtime", "security", "store"] {
-        let folder = Path::new("..").join(name).join("src");
+    for path in
+        ["base", "broker", "replicas", "io/runtime", "security", "security-settings", "store"]
+    {
+        let folder = Path::new("..").join(path).join("src");
+        let name = path.trim_start_matches("io/").replace('-', "_");
         println!("cargo::rerun-if-changed={}", folder.display());
         add(&folder, &format!("flowstone_{name}"), &mut modules)?;
     }

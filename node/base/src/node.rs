@@ -131,6 +131,11 @@ pub struct ListenerPlan {
 }
 
 impl ListenerPlan {
+    /// The host that the clients of the listener with this name are told.
+    pub fn advertised_host<'a>(all: &'a [Self], name: &str) -> Option<&'a str> {
+        all.iter().find(|plan| plan.name == name).map(|plan| &*plan.advertised.host)
+    }
+
     fn to_record(&self) -> BrokerEndpoint {
         BrokerEndpoint {
             name: self.name.to_owned(),

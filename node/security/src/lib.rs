@@ -11,8 +11,6 @@
 
 pub mod acls;
 pub mod audit;
-mod check;
-pub mod delegation;
 pub mod identity;
 pub mod login;
 pub mod permissions;
@@ -21,5 +19,5 @@ pub mod principal;
 mod state;
 pub mod tls;
 
-pub use check::check;
+pub use flowstone_security_settings::delegation;
 pub use state::{Denials, Security};

@@ -14,7 +14,10 @@ const MODULES: &[&str] = include!(concat!(env!("OUT_DIR"), "/modules.rs"));
 
 const BROKER: &str = "flowstone_broker";
 /// `flowstone_broker` also names these crates, and `flowstone_broker::policy` the module `policy` in any of them.
-const PARTS: [&str; 3] = ["flowstone_base", "flowstone_replicas", "flowstone_security"];
+const PARTS: [&str; 4] = ["flowstone_base", "flowstone_replicas", SECURITY, SECURITY_SETTINGS];
+/// In the same way, the first of these also names the second.
+const SECURITY: &str = "flowstone_security";
+const SECURITY_SETTINGS: &str = "flowstone_security_settings";
 /// Further names below `flowstone_broker`, which configurations use, and the module that each name stands for.
 const ALIASES: &[(&str, &str)] = &[
     ("address_limits", "flowstone_broker::network::address_limits"),
@@ -99,6 +102,12 @@ fn exists(name: &str) -> bool {
 
 /// The modules that `name` stands for, besides a module of that name.
 fn other_modules(name: &str) -> Vec<String> {
+    if let Some(path) = name.strip_prefix(SECURITY) {
+        return Some(format!("{SECURITY_SETTINGS}{path}"))
+            .filter(|name| exists(name))
+            .into_iter()
+            .collect();
+    }
     let Some(path) = name.strip_prefix(BROKER) else { return Vec::new() };
     let in_parts = PARTS.iter().map(|part| format!("{part}{path}")).filter(|name| exists(name));
     // tracing takes a name as a prefix of the text, so `connection` also names `connection_watch`.
@@ -142,6 +151,11 @@ mod tests {
             ("flowstone_broker::replication=debug", fetcher, true),
             ("flowstone_broker::replication=debug", "flowstone_replicas::strays", false),
             ("flowstone_broker::permissions=debug", "flowstone_security::permissions", true),
+            (
+                "flowstone_security::tls::stored=debug",
+                "flowstone_security_settings::tls::stored",
+                true,
+            ),
             ("flowstone_broker::tls=debug", "flowstone_broker::network::tls_renewal", true),
             ("flowstone_broker::replication::fetcher=info,flowstone_broker=debug", fetcher, false),
             ("flowstone_broker=debug,flowstone_replicas=info", fetcher, false),

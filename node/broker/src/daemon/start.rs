@@ -288,7 +288,9 @@ impl Boot {
         if tls.is_empty() {
             return;
         }
-        let doubts = tls.doubts(&self.config, &shard.node.listeners);
+        let doubts = tls.doubts(&self.config, |name| {
+            ListenerPlan::advertised_host(&shard.node.listeners, name)
+        });
         for text in tls.warnings.iter().chain(doubts.values()) {
             warn!("TLS: {text}");
         }

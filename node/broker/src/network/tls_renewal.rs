@@ -151,8 +151,8 @@ fn check(config: &Config, listeners: &[ListenerPlan], old: &Loaded, new: &mut Lo
             failures.insert(listener.clone(), why.clone());
         }
     }
-    let known = old.doubts(config, listeners);
-    let doubts = new.doubts(config, listeners);
+    let host_of = |name: &str| ListenerPlan::advertised_host(listeners, name);
+    let (known, doubts) = (old.doubts(config, host_of), new.doubts(config, host_of));
     failures.extend(doubts.into_iter().filter(|(listener, _)| !known.contains_key(listener)));
     new.failures.extend(failures);
 }

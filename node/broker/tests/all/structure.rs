@@ -165,3 +165,12 @@ fn each_folder_depends_only_on_the_folders_below_it() {
     }
     assert!(checked > 100, "cargo metadata listed only {checked} dependencies");
 }
+
+/// A change of the store would otherwise rebuild the command.
+#[test]
+fn the_command_does_not_depend_on_the_store() {
+    let words = ["tree", "--offline", "--edges", "normal", "--package", "flowstone-cli"];
+    let output = std::process::Command::new(env!("CARGO")).args(words).output().unwrap();
+    let tree = String::from_utf8_lossy(&output.stdout);
+    assert!(tree.contains("flowstone-log ") && !tree.contains("flowstone-store "), "{output:?}");
+}

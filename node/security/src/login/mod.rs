@@ -5,9 +5,7 @@
 //! The broker's `network/sasl.rs` reads and answers the messages. [`settings`] has what a listener is configured to take, and [`signing_keys`]
 //! the keys of its identity provider. [`accounts`] are for the logins of this node at others.
 
-pub mod accounts;
-mod decoys;
 pub mod exchange;
-pub mod settings;
-pub mod signing_keys;
 pub mod state;
+
+pub use flowstone_security_settings::login::{accounts, decoys, settings, signing_keys};

@@ -5,12 +5,12 @@
 //!
 //! | file | what it does |
 //! |---|---|
-//! | `source.rs` | who decides: an OPA server, or Rego files in this process |
-//! | `decisions.rs` | asks it, with a cache and limits; says what holds when it has no answer |
+//! | `decisions.rs` | asks the [`source`], with a cache and limits; says what holds when it has no answer |
 //! | `input.rs` | the document that a policy sees |
 //! | `remembered.rs` | the answers that a connection has |
 
 pub mod decisions;
 mod input;
 pub mod remembered;
-pub mod source;
+
+pub use flowstone_security_settings::policy::source;

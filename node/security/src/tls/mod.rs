@@ -1,12 +1,6 @@
 //! TLS of this node: that of its listeners, and that of its connections to other nodes.
-//!
-//! | file | what it does |
-//! |---|---|
-//! | `load.rs` | reads the stores that the configuration names |
-//! | `stored.rs` | finds the stores that were set by dynamic configs, for the start |
 
-pub mod load;
-pub mod stored;
+pub use flowstone_security_settings::tls::{load, stored};
 
 use flowstone_base::node::ListenerPlan;
 use flowstone_links::Security;

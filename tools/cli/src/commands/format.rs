@@ -315,7 +315,7 @@ impl Info {
         if let Err(why) = flowstone_host::check_cpus(&cpus.unwrap_or_default()) {
             eprintln!("flowstone: {why}. The node starts only if it may use all CPUs of that key");
         }
-        for warning in flowstone_security::check(&config)? {
+        for warning in flowstone_security_settings::check(&config)? {
             eprintln!("flowstone: TLS: {warning}");
         }
         match problems {

@@ -1,7 +1,6 @@
 //! Reads the keystores, truststores and revocation lists that the configuration names.
 
 use anyhow::{Context, anyhow};
-use flowstone_base::node::ListenerPlan;
 use flowstone_config::{Config, Endpoint, List, METRICS_LISTENER, SecurityProtocol, Value};
 use flowstone_host::read_regular_file;
 use flowstone_runtime::{offload, wall_clock};
@@ -129,8 +128,13 @@ impl Loaded {
         }
     }
 
-    /// The listeners to which other nodes with the same settings cannot connect, with the reasons.
-    pub fn doubts(&self, config: &Config, listeners: &[ListenerPlan]) -> BTreeMap<String, String> {
+    /// The listeners to which other nodes with the same settings cannot connect, with the reasons. `host_of` gives the
+    /// advertised host of a listener.
+    pub fn doubts<'a>(
+        &self,
+        config: &Config,
+        host_of: impl Fn(&str) -> Option<&'a str>,
+    ) -> BTreeMap<String, String> {
         let of_controllers = config.controller_listener_name();
         let ways = [
             (&self.to_brokers, &config.inter_broker_listener),
@@ -138,8 +142,7 @@ impl Loaded {
         ];
         let doubt = |(outward, listener): (&Outward, &String)| {
             let entrance = self.of(listener)?;
-            let plan = listeners.iter().find(|plan| plan.name == listener)?;
-            let host = &plan.advertised.host;
+            let host = host_of(listener)?;
             let why = match outward.as_ref()? {
                 Ok(client) => client.check(&entrance.tls, host).err()?.to_string(),
                 Err(why) => why.clone(),
