@@ -34,6 +34,8 @@ pub struct ShardMetrics {
     pub metadata_problems: Cell<u64>,
     /// Recent trouble.
     pub symptoms: RefCell<Watch>,
+    /// Requests with an unsupported version, by the name of their API and that version.
+    pub refused_versions: RefCell<BTreeMap<(&'static str, i16), u64>>,
     /// By listener.
     logins: RefCell<BTreeMap<&'static str, Logins>>,
 }
@@ -98,6 +100,7 @@ impl Default for ShardMetrics {
             verifications_failed: Cell::new(0),
             metadata_problems: Cell::new(0),
             symptoms: RefCell::default(),
+            refused_versions: RefCell::default(),
         }
     }
 }
@@ -113,6 +116,14 @@ impl ShardMetrics {
             *of_api.by_error.entry(*code).or_default() += 1;
         }
         of_api.latency.took(at, at.since(began));
+    }
+
+    /// Counts a request whose version is not supported.
+    pub fn version_refused(&self, api: &'static str, version: i16) {
+        /// No API has come near this version. All beyond it count as -1, so that a client cannot add series without limit.
+        const VERSION_MAX: i16 = 31;
+        let version = if (0..=VERSION_MAX).contains(&version) { version } else { -1 };
+        *self.refused_versions.borrow_mut().entry((api, version)).or_default() += 1;
     }
 
     /// Counts a client that was authenticated on `listener`, or refused.

@@ -542,6 +542,9 @@ metrics! {
     Counter "flowstone_peer_faults_total" [shard]
         "Connections that were closed or refused because the client misbehaved." =
         |all, out| all.by_shard(out, |shard| shard.peer_faults as f64);
+    Counter "flowstone_unsupported_version_requests_total" [request, version]
+        "Requests that closed their connection because their version is not supported. `flowstone doctor` names the clients." =
+        Scrape::refused_versions;
     Counter "flowstone_accept_failures_total" []
         "Connections that could not be accepted: too many open files, most likely." =
         |all, out| out.put(&[], all.accepts_failed);

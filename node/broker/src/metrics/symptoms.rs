@@ -1,4 +1,4 @@
-//! Trouble that Kafka's APIs do not show: brokers that keep restarting, slow disks and refused batches.
+//! Trouble that Kafka's APIs do not show: brokers that keep restarting, slow disks, and refused batches and request versions.
 //!
 //! A shard logs each symptom, and keeps it for some minutes. DescribeLogDirs tells them to `flowstone doctor` and the console.
 

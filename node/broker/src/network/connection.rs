@@ -262,7 +262,8 @@ async fn requests(
             continue;
         }
         state.client.limits.request_bytes = frame.len();
-        let request = wire::decode(frame)?;
+        let request = wire::decode(frame)
+            .inspect_err(|why| note_refused_version(shard, &mut state.client, why))?;
         state.client.asks(&request.header);
         let row = request.header.api.row();
         if state.client.on_controller_listener && row.listener == wire::Listener::Broker {
@@ -378,6 +379,22 @@ async fn closed_by_peer(socket: &Stream) {
             return;
         }
     }
+}
+
+/// A client with an unsupported version sees only a closed connection (KIP-896), so the operator must be able to find it.
+#[cold]
+fn note_refused_version(shard: &Shard, client: &mut Client, why: &DecodeError) {
+    let DecodeError::UnsupportedVersion { client_id, api, version } = why else { return };
+    let client_id = flowstone_audit::kept(client_id);
+    let subject = format!("{} of client {client_id:?} at {}", api.row().name, client.address.ip());
+    shard.metrics.symptoms.borrow_mut().note(
+        now(),
+        wire::symptoms::Kind::RefusedVersion,
+        subject,
+        || why.to_string(),
+    );
+    shard.metrics.version_refused(api.row().name, *version);
+    client.id = Some(wire::string(client_id));
 }
 
 /// Logs one line about a peer that did something wrong. A normal disconnect is only a debug line.

@@ -86,8 +86,10 @@ pub enum DecodeError {
         version: i16,
     },
     /// The version is not supported.
-    #[error("{api:?} version {version} is not supported")]
+    #[error("{api:?} version {version} is not supported, only {} to {}", api.row().lowest, api.row().highest)]
     UnsupportedVersion {
+        /// The client id in the header. Empty if there is none.
+        client_id: String,
         /// The API asked for.
         api: Api,
         /// The version asked for.
@@ -163,7 +165,11 @@ pub fn decode(frame: Bytes) -> Result<Request, DecodeError> {
     };
     if !api.row().serves(version) {
         if api != Api::ApiVersions {
-            return Err(DecodeError::UnsupportedVersion { api, version });
+            // Every header continues with the client id, whatever its version.
+            let length = usize::try_from(rest.try_get_i16().unwrap_or(0)).unwrap_or(0);
+            let client_id =
+                String::from_utf8_lossy(rest.get(..length).unwrap_or_default()).into_owned();
+            return Err(DecodeError::UnsupportedVersion { client_id, api, version });
         }
         // KIP-511: the rest may have any form in that version, and is not needed.
         let header = RequestHeader { api, version, correlation_id, client_id: None };
@@ -216,12 +222,20 @@ mod tests {
         let unknown = DecodeError::UnknownApi { key: 4, version: 1 };
         assert_eq!(decode(frame(4, 1, b"", b"")), Err(unknown));
         for version in [-1, 5, i16::MAX] {
-            let refused = DecodeError::UnsupportedVersion { api: Api::Heartbeat, version };
+            let refused = DecodeError::UnsupportedVersion {
+                client_id: String::new(),
+                api: Api::Heartbeat,
+                version,
+            };
             assert_eq!(decode(frame(12, version, b"", b"")), Err(refused));
         }
         // Advertised from 0, but Kafka 4 refuses what is below 3.
-        let refused = DecodeError::UnsupportedVersion { api: Api::Produce, version: 2 };
-        assert_eq!(decode(frame(0, 2, b"", b"")), Err(refused));
+        let refused = DecodeError::UnsupportedVersion {
+            client_id: "me".to_owned(),
+            api: Api::Produce,
+            version: 2,
+        };
+        assert_eq!(decode(frame(0, 2, b"\x00\x02me", b"")), Err(refused));
         assert_eq!(decode(Bytes::from_static(b"1234567")), Err(DecodeError::NoHeader { bytes: 7 }));
     }
 

@@ -18,6 +18,8 @@ pub enum Kind {
     SlowDisk = 1,
     /// Batches for a topic were refused as invalid or too large.
     RefusedBatches = 2,
+    /// A client sends a request version that is not supported.
+    RefusedVersion = 3,
 }
 
 schema! {
@@ -31,7 +33,7 @@ schema! {
     struct Symptom {
         /// The number of a [`Kind`].
         kind: i8,
-        /// The broker, the log directory or the topic, such as `topic orders`.
+        /// The broker, the log directory, the client or the topic, such as `topic orders`.
         subject: String,
         /// What has happened to the subject.
         text: String,

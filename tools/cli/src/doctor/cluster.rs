@@ -25,6 +25,7 @@ pub fn check(cluster: &ClusterFacts) -> Vec<Finding> {
     let mut findings = of_brokers(cluster);
     findings.extend([offline(cluster), groups(cluster), preferred_leaders(cluster)]);
     findings.extend(SYMPTOMS.iter().filter_map(|rule| symptoms(cluster, rule)));
+    findings.extend(old_clients(cluster));
     findings.extend(controllers(cluster, CONTROLLER_SILENCE_MS_MAX));
     for disk in &cluster.disks {
         if let Some((total, free)) = disk.total_and_free {
@@ -77,6 +78,29 @@ fn symptoms(
         all.iter().map(|it| format!("{}: {} ({} s ago)", it.subject, it.text, it.age_seconds));
     let evidence: Vec<_> = lines.map(|line| line.replace(char::is_control, " ")).collect();
     (!evidence.is_empty()).then(|| judge(check, State::Warning, &evidence, "", advice))
+}
+
+/// Software that uses request versions which Kafka 4 has removed: a part of its default client id, and the setting that helps.
+const OLD_CLIENTS: [(&str, &str); 5] = [
+    ("telegraf", "In Telegraf, set `kafka_version = \"2.8.0\"`."),
+    ("faust", "In Faust, set `topic_allow_declare=False`, and create its topics yourself."),
+    ("burrow", "Upgrade Burrow, and set `kafka-version` in its client profile."),
+    ("sarama", "In sarama, set `Config.Version` to 2.1.0 or later, or upgrade it."),
+    ("rdkafka", "In librdkafka, set `api.version.request=true`, or upgrade it."),
+];
+
+/// Gives the settings of the software that the client ids name. If one id names none, it gives all settings.
+fn old_clients(cluster: &ClusterFacts) -> Option<Finding> {
+    let refused = cluster.symptoms.iter().filter(|it| it.kind == Kind::RefusedVersion as i8);
+    let software = |client: &str| OLD_CLIENTS.iter().find(|(name, _)| client.contains(name));
+    let named: Option<Vec<_>> = refused.map(|it| software(&it.subject.to_lowercase())).collect();
+    let fitting =
+        OLD_CLIENTS.iter().filter(|it| named.as_ref().is_none_or(|named| named.contains(it)));
+    let mut advice = vec![
+        "The broker closes their connections, as Kafka 4 does. A client must use the requests of Kafka 2.1 or later.",
+    ];
+    advice.extend(fitting.map(|(_, setting)| *setting));
+    symptoms(cluster, &(Kind::RefusedVersion, "old clients", &advice.join(" ")))
 }
 
 fn preferred_leaders(cluster: &ClusterFacts) -> Finding {

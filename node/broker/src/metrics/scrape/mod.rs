@@ -88,6 +88,8 @@ pub struct OfShard {
     pub certificates_end: Vec<(String, Timestamp)>,
     /// Connections closed or refused because of what their client did.
     pub peer_faults: u64,
+    /// Requests with an unsupported version, by API and version.
+    pub refused_versions: BTreeMap<(&'static str, i16), u64>,
     /// What clients were not allowed to do.
     pub denials: u64,
     /// The same, in the last minute.
@@ -232,6 +234,7 @@ impl OfShard {
             logins: shard.metrics.logins(),
             certificates_end,
             peer_faults: shard.peer_log.count(),
+            refused_versions: shard.metrics.refused_versions.borrow().clone(),
             denials: shard.security.denials.rate.total(),
             denials_per_minute: shard.security.denials.rate.rate(now()),
             policy: shard

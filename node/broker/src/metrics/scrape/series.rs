@@ -239,6 +239,17 @@ impl Scrape {
         }
     }
 
+    /// The requests with an unsupported version, of all shards together.
+    pub fn refused_versions(&self, out: &mut Series<'_>) {
+        let mut all = BTreeMap::<(&str, i16), u64>::new();
+        for (request, count) in self.shards.iter().flat_map(|shard| &shard.refused_versions) {
+            *all.entry(*request).or_default() += count;
+        }
+        for ((api, version), count) in all {
+            out.put(&[api, &version.to_string()], count);
+        }
+    }
+
     /// One figure of the clients that have quotas.
     pub fn quotas(&self, out: &mut Series<'_>, of: fn(&QuotaFigures) -> Option<f64>) {
         for used in self.shards.iter().flat_map(|shard| &shard.quotas) {
