@@ -8,6 +8,8 @@ SETUP := tools/testing/clients/setup.sh
 TESTS := python3 tools/testing/gate/main.py
 PYTEST := $(BUILD)/clients/venv/bin/pytest -c tools/testing/clients/pytest.ini
 COMPARE := FLOWSTONED=$(or $(FLOWSTONED),$(BUILD)/dist/flowstoned) $(BUILD)/clients/venv/bin/python benches/compare
+# Only the two programs read this variable, and the gate does not set it: a commit rebuilds no library and no test.
+VERSIONED := FLOWSTONE_VERSION=$$(python3 packaging/build_version.py)
 DIST_TIME := with link-time optimisation. The first build takes about 15 minutes on two cores.
 
 .PHONY: dist help build packages packages-fips packages-test demo cluster hybrid test test-all fuzz mutants clients kill faults soak idle bench bench-quick micro flame audit cargo
@@ -22,7 +24,7 @@ cargo:
 build: cargo ## Builds flowstoned and flowstone, optimised, into the build directory.
 	@$(SETUP) base
 	@echo "Compiling flowstoned and flowstone, optimised. The first build takes about 10 minutes on two cores."
-	cargo build --release --locked -p flowstone-broker -p flowstone-cli
+	$(VERSIONED) cargo build --release --locked -p flowstone-broker -p flowstone-cli
 
 packages: cargo ## Builds the deb and the rpm, with their debug symbols, into the build directory.
 	@$(SETUP) base packages
@@ -89,7 +91,7 @@ idle: build ## What the daemon costs when nobody asks anything: time to the firs
 dist: cargo
 	@$(SETUP) base
 	@echo "Compiling the load generator and the programs to measure, $(DIST_TIME)"
-	cargo build --profile dist --locked -p flowstone-blast $(if $(FLOWSTONED),,-p flowstone-broker -p flowstone-cli)
+	$(VERSIONED) cargo build --profile dist --locked -p flowstone-blast $(if $(FLOWSTONED),,-p flowstone-broker -p flowstone-cli)
 
 bench: dist ## Flowstone beside Apache Kafka: CPU per GB and request, throughput, latency. ROWS=, BROKERS=, ROUNDS= choose (benches/README.md).
 	@$(SETUP) base jars python rdkafka-perf charts

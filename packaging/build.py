@@ -14,12 +14,12 @@ import re
 import shutil
 import subprocess
 import sys
-import tomllib
 from collections.abc import Iterator, Mapping
 from dataclasses import dataclass
 from datetime import UTC, datetime
 from pathlib import Path
 
+import build_version
 import notices
 
 HERE = Path(__file__).resolve().parent
@@ -76,9 +76,8 @@ def output(*command: str | Path, cwd: Path = REPO, env: Mapping[str, str] | None
 
 
 def version() -> str:
-    """The version of the release."""
-    workspace = tomllib.loads((REPO / "Cargo.toml").read_text())["workspace"]
-    return str(os.environ.get("VERSION") or workspace["package"]["version"])
+    """The version of the packages."""
+    return build_version.of_packages(os.environ.get("VERSION") or build_version.of_programs())
 
 
 def commit_time() -> int:
@@ -94,7 +93,7 @@ def compile_programs(target: Path, is_fips: bool) -> Path:
     maps = {str(REPO): "/usr/src/flowstone", str(cargo_home): "/usr/src/cargo", str(target): "/usr/src/build"}
     flags = [os.environ.get("RUSTFLAGS", ""), *(f"--remap-path-prefix={here}={there}" for here, there in maps.items())]
     c_flags = " ".join(f"-ffile-prefix-map={here}={there}" for here, there in maps.items())
-    env = os.environ | {"RUSTFLAGS": " ".join(flags).strip(), "CFLAGS": c_flags, "CARGO_INCREMENTAL": "0"}
+    env = os.environ | {"RUSTFLAGS": " ".join(flags).strip(), "CFLAGS": c_flags, "CARGO_INCREMENTAL": "0", "FLOWSTONE_VERSION": version().replace("~", "-")}
     command = ["cargo", "build", "--profile", "dist", "--locked", "--target-dir", str(target), *notices.selection(is_fips)]
     if subprocess.run(command, cwd=REPO, env=env, check=False).returncode != 0:
         sys.exit("build.py: the programs could not be built")

@@ -341,7 +341,10 @@ impl Node {
             id: self.id,
             incarnation: self.incarnation,
             end_points: listeners.map(ListenerPlan::to_record).collect(),
-            features: features::supported_by_broker(),
+            features: features::with_version(
+                features::supported_by_broker(),
+                crate::version::current(),
+            ),
             rack: self.config.settings.broker_rack.clone(),
             log_dirs: online.map(LogDir::directory_id).collect(),
         }

@@ -25,6 +25,12 @@ use tracing_subscriber::util::SubscriberInitExt;
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
+/// `make build` and `make packages` add the commit to a version between releases (packaging/build_version.py).
+const VERSION: &str = match option_env!("FLOWSTONE_VERSION") {
+    Some(version) => version,
+    None => env!("CARGO_PKG_VERSION"),
+};
+
 /// Exit status if the configuration or the command line is wrong.
 const EXIT_USAGE: u8 = 2;
 /// Exit status after a start or stop that failed for another reason.
@@ -32,7 +38,7 @@ const EXIT_FAILED: u8 = 1;
 
 /// A Kafka-compatible event broker.
 #[derive(Parser)]
-#[command(name = "flowstoned", version, max_term_width = 100, after_help = EXAMPLES)]
+#[command(name = "flowstoned", version = VERSION, max_term_width = 100, after_help = EXAMPLES)]
 struct Command {
     /// Kafka's server.properties, with the flowstone.* keys.
     #[arg(long, short, value_name = "FILE")]
@@ -89,6 +95,7 @@ Exit status: 0 clean shutdown, 1 failure, 2 invalid configuration or command lin
 101 a bug in Flowstone.";
 
 fn main() -> ExitCode {
+    flowstone_base::version::set(VERSION);
     let command = Command::parse();
     if command.config.is_some() && command.mode.is_some() {
         let why = "--config is for a server. `flowstoned dev` and `flowstoned config` read no file: leave --config \
@@ -204,7 +211,7 @@ fn run(config: Config, dev: bool) -> anyhow::Result<()> {
     set_memory_limit(usize::try_from(memory).unwrap_or(usize::MAX));
     set_zero_copy(config.settings.zero_copy);
     info!(
-        version = env!("CARGO_PKG_VERSION"),
+        version = VERSION,
         node = config.settings.node_id,
         roles = config.settings.process_roles.0.join(","),
         shards = cpus.len(),

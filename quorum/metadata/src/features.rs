@@ -283,12 +283,35 @@ pub fn supported_by_broker() -> Vec<BrokerFeature> {
     all
 }
 
+/// A node lists a feature whose name is this prefix and its version. Every controller stores such a feature unchanged.
+const VERSION_PREFIX: &str = "flowstone.version.";
+
+/// Adds the version of a node to the features of its registration.
+pub fn with_version(mut features: Vec<BrokerFeature>, version: &str) -> Vec<BrokerFeature> {
+    features.push(BrokerFeature {
+        name: [VERSION_PREFIX, version].concat(),
+        ..BrokerFeature::default()
+    });
+    features.sort_by(|a, b| a.name.cmp(&b.name));
+    features
+}
+
+/// The version in a registration. Flowstone 0.1.0 and Apache Kafka list none.
+pub fn version(registered: &[BrokerFeature]) -> Option<&str> {
+    registered.iter().find_map(|it| it.name.strip_prefix(VERSION_PREFIX))
+}
+
+/// Whether a broker that is registered with these features runs Flowstone.
+pub fn is_flowstone(registered: &[BrokerFeature]) -> bool {
+    registered.iter().any(|it| it.name == COMPACTION)
+}
+
 /// Whether a broker that is registered with these features serves one of Flowstone's own. A broker of Apache Kafka
 /// serves them all.
 pub fn serves(registered: &[BrokerFeature], name: &str) -> bool {
     let level =
         |name| registered.iter().find(|it| it.name == name).map(|it| it.max_supported_version);
-    level(COMPACTION).is_none() || level(name).is_some_and(|level| level > 0)
+    !is_flowstone(registered) || level(name).is_some_and(|level| level > 0)
 }
 
 /// Whether a broker that is registered with these features compacts logs.

@@ -37,6 +37,12 @@ use clap::{Args, CommandFactory, FromArgMatches, Parser, Subcommand};
 use client::{Cluster, Security};
 use failure::{EXIT_CODES, FAILED, Failure};
 
+/// `make build` and `make packages` add the commit to a version between releases (packaging/build_version.py).
+const VERSION: &str = match option_env!("FLOWSTONE_VERSION") {
+    Some(version) => version,
+    None => env!("CARGO_PKG_VERSION"),
+};
+
 /// Where a broker is if nobody says anything else.
 const BOOTSTRAP: &str = "127.0.0.1:9092";
 
@@ -82,7 +88,7 @@ impl Common {
 
 /// Work with Flowstone, or with any Kafka cluster.
 #[derive(Parser, Debug)]
-#[command(name = "flowstone", version, term_width = HELP_COLUMNS, after_help = EXAMPLES, after_long_help = format!("{EXAMPLES}\n\n{EXIT_CODES}"))]
+#[command(name = "flowstone", version = VERSION, term_width = HELP_COLUMNS, after_help = EXAMPLES, after_long_help = format!("{EXAMPLES}\n\n{EXIT_CODES}"))]
 struct Cli {
     #[command(flatten)]
     common: Common,

@@ -6,11 +6,13 @@ use crate::cluster::brokers::{self, Reachable};
 use crate::network::client::Client;
 use flowstone_access::Question;
 use flowstone_base::node::Node;
-use flowstone_metadata::Image;
-use flowstone_types::AclOperation;
+use flowstone_metadata::{ConfigResource, Image, features};
+use flowstone_types::{AclOperation, NodeId};
 use flowstone_wire::messages::describe_cluster_response::DescribeClusterBroker;
 use flowstone_wire::messages::{DescribeClusterRequest, DescribeClusterResponse};
+use flowstone_wire::nodes::{self, Nodes};
 use flowstone_wire::{ErrorCode, string};
+use std::collections::BTreeSet;
 use std::iter::once;
 
 /// `endpoint_type` of brokers (KIP-919).
@@ -68,6 +70,9 @@ impl Respond for DescribeClusterRequest {
         if request.include_cluster_authorized_operations {
             response.cluster_authorized_operations = permissions.cluster_operations();
         }
+        if Nodes::are_asked(&request) && permissions.allows_cluster(AclOperation::Describe) {
+            response = all_nodes(image).answer(response);
+        }
         response
     }
 }
@@ -80,6 +85,9 @@ impl Handler for DescribeClusterRequest {
         if ask.client.on_controller_listener {
             ask.cluster(AclOperation::Alter);
         }
+        if Nodes::are_asked(request) {
+            ask.cluster(AclOperation::Describe);
+        }
         if request.include_cluster_authorized_operations {
             ask.extend(Question::cluster(AclOperation::Describe).each_operation());
         }
@@ -88,6 +96,33 @@ impl Handler for DescribeClusterRequest {
     fn errors(response: &DescribeClusterResponse) -> impl Iterator<Item = i16> {
         once(response.error_code)
     }
+}
+
+fn all_nodes(image: &Image) -> Nodes {
+    let ids: BTreeSet<NodeId> =
+        image.brokers.keys().chain(image.controllers.keys()).copied().collect();
+    let all = ids.into_iter().map(|id| {
+        let broker = image.brokers.get(&id);
+        let registered = broker.map_or_else(|| &image.controllers[&id].features, |it| &it.features);
+        let version = features::version(registered);
+        let software = version.unwrap_or(match broker {
+            Some(_) if features::is_flowstone(registered) => "0.1.0",
+            Some(_) => "Apache Kafka",
+            None => "0.1.0 or Apache Kafka",
+        });
+        // The broker reports a new cordon with its next heartbeat, and also one that is in its file.
+        let configured = image.config(&ConfigResource::broker(id), "cordoned.log.dirs");
+        let reported = broker.and_then(|it| it.cordoned_log_dirs.as_deref()).unwrap_or_default();
+        nodes::Node {
+            id: id.0,
+            software: flowstone_audit::kept(software),
+            supports_drain: version.is_some(),
+            is_drained: image.is_drained(id),
+            is_cordoned: !reported.is_empty() || configured.is_some_and(|it| !it.trim().is_empty()),
+            ..nodes::Node::default()
+        }
+    });
+    Nodes { all: all.collect(), ..Nodes::default() }
 }
 
 fn brokers(

@@ -281,7 +281,10 @@ fn registration(shard: &Shard) -> BrokerRegistrationRequest {
         cluster_id: node.cluster_id.clone(),
         incarnation_id: node.incarnation,
         listeners: listeners(node.listeners.iter().filter(|plan| !plan.for_controllers)),
-        features: supported(features::supported_by_broker()),
+        features: supported(features::with_version(
+            features::supported_by_broker(),
+            flowstone_base::version::current(),
+        )),
         rack: node.config.settings.broker_rack.clone(),
         log_dirs: online.map(LogDir::directory_id).collect(),
         previous_broker_epoch: if may_lack_records { -1 } else { previous_epoch(&node.dirs) },
@@ -321,7 +324,10 @@ fn controller_registration(node: &Node) -> ControllerRegistrationRequest {
         controller_id: node.id.0,
         incarnation_id: node.incarnation,
         listeners: listeners(node.listeners.iter().filter(|plan| plan.for_controllers)),
-        features: supported(features::supported()),
+        features: supported(features::with_version(
+            features::supported(),
+            flowstone_base::version::current(),
+        )),
         ..ControllerRegistrationRequest::default()
     }
 }

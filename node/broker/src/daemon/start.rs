@@ -466,7 +466,7 @@ fn welcome(node: &Node, metrics: Option<SocketAddr>) {
     };
     let Endpoint { host, port } = &listener.advertised;
     let dirs: Vec<String> = node.dirs.iter().map(|dir| dir.path().display().to_string()).collect();
-    let (version, dirs) = (env!("CARGO_PKG_VERSION"), dirs.join(", "));
+    let (version, dirs) = (flowstone_base::version::current(), dirs.join(", "));
     println!(
         "
   Flowstone {version} is ready. Kafka clients connect to {host}:{port}

@@ -518,7 +518,7 @@ metrics! {
 
     // Only in Flowstone.
     Gauge "flowstone_build_info" [version]
-        "The running version, as a label; always 1." = |_, out| out.put(&[env!("CARGO_PKG_VERSION")], 1);
+        "The running version, as a label; always 1." = |_, out| out.put(&[flowstone_base::version::current()], 1);
     Gauge "flowstone_fips_approved" [module, version, certificate]
         "1 if a FIPS module with a known certificate does all cryptography; the labels name it." =
         |_, out| fips_module(out);

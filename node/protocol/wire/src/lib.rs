@@ -22,6 +22,7 @@ mod hostile;
 pub mod messages;
 pub mod mirror;
 mod newest;
+pub mod nodes;
 pub mod release_4_4;
 mod request;
 mod response;

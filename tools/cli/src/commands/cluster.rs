@@ -45,7 +45,7 @@ pub enum ClusterCommand {
     Decommission(Decommission),
     /// The cluster's id
     Id,
-    /// The brokers
+    /// The brokers, with their states and versions
     Brokers,
     /// Show the metadata quorum: leader, voters and observers, with the log end and lag of each
     Quorum,
@@ -127,11 +127,34 @@ fn registered(cluster: &mut Cluster) -> Result<Vec<Broker>, Failure> {
 
 fn brokers(common: &Common, cluster: &mut Cluster) -> anyhow::Result<()> {
     let brokers = registered(cluster)?;
+    let unfenced: Vec<i32> = brokers.iter().filter(|it| !it.is_fenced).map(|it| it.id).collect();
+    let nodes = crate::doctor::ask_nodes(cluster, &unfenced);
     let active = active_controller(cluster);
-    let mut table = Table::new(&["broker", "host", "port", "rack", "fenced", "controller"]);
+    let mut table = Table::new(&[
+        "broker",
+        "host",
+        "port",
+        "rack",
+        "fenced",
+        "controller",
+        "drained",
+        "cordoned",
+        "version",
+    ]);
     for Broker { id, host, port, rack, is_fenced } in brokers {
         let is_active = json!(active.as_ref().ok().map(|active| *active == id));
-        table.push([json!(id), json!(host), json!(port), json!(rack), json!(is_fenced), is_active]);
+        let node = nodes.get(&id);
+        table.push([
+            json!(id),
+            json!(host),
+            json!(port),
+            json!(rack),
+            json!(is_fenced),
+            is_active,
+            json!(node.map(|it| it.is_drained)),
+            json!(node.map(|it| it.is_cordoned)),
+            json!(node.map(|it| &it.software)),
+        ]);
     }
     table.print(common.json)?;
     if let Err(failure) = active {

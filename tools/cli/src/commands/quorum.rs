@@ -314,8 +314,17 @@ pub fn show(common: &Common, cluster: &mut Cluster) -> anyhow::Result<()> {
         other => other?,
     };
     let Quorum { leader, epoch, high_watermark, replicas } = quorum;
-    let mut table =
-        Table::new(&["node", "role", "directory", "log_end", "lag", "last_heard_ms", "address"]);
+    let nodes = crate::doctor::ask_nodes(cluster, &[]);
+    let mut table = Table::new(&[
+        "node",
+        "role",
+        "directory",
+        "log_end",
+        "lag",
+        "last_heard_ms",
+        "address",
+        "version",
+    ]);
     for replica in replicas {
         let role = if replica.is_voter { "voter" } else { "observer" };
         table.push([
@@ -326,6 +335,7 @@ pub fn show(common: &Common, cluster: &mut Cluster) -> anyhow::Result<()> {
             json!(replica.lag),
             json!(replica.silent_ms),
             json!(replica.address()),
+            json!(nodes.get(&replica.id).map(|it| &it.software)),
         ]);
     }
     if common.json {

@@ -26,6 +26,7 @@ pub fn check(cluster: &ClusterFacts) -> Vec<Finding> {
     findings.extend([offline(cluster), groups(cluster), preferred_leaders(cluster)]);
     findings.extend(SYMPTOMS.iter().filter_map(|rule| symptoms(cluster, rule)));
     findings.extend(old_clients(cluster));
+    findings.extend(super::nodes::check(cluster, State::Warning));
     findings.extend(controllers(cluster, CONTROLLER_SILENCE_MS_MAX));
     for disk in &cluster.disks {
         if let Some((total, free)) = disk.total_and_free {
@@ -107,6 +108,7 @@ fn preferred_leaders(cluster: &ClusterFacts) -> Finding {
     let mut evidence = partitions(cluster, |_, it| {
         it.replicas
             .first()
+            .filter(|first| !cluster.is_drained(**first))
             .is_some_and(|first| it.leader >= 0 && *first != it.leader && it.isr.contains(first))
     });
     let all: usize = cluster.topics.iter().map(|topic| topic.partitions.len()).sum();

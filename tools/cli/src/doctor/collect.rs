@@ -201,6 +201,7 @@ pub fn ask_availability(cluster: &mut Cluster) -> Result<ClusterFacts, Failure> 
     cluster.refresh(None)?;
     let id = cluster.id.clone();
     let mut facts = ClusterFacts { id, brokers: brokers(cluster)?, ..ClusterFacts::default() };
+    facts.nodes = super::nodes::ask(cluster, &facts.serving());
     let mut unanswered = Vec::new();
     let mut note = |what: &str, failure: &Failure| {
         unanswered.push(format!("{what}: {}", reason(failure)));

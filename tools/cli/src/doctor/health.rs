@@ -10,7 +10,11 @@ use crate::finding::{Finding, State};
 
 /// The checks of `flowstone cluster health`.
 pub fn health(cluster: &ClusterFacts) -> Vec<Finding> {
-    availability(cluster).into_iter().chain(unanswered(cluster)).collect()
+    availability(cluster)
+        .into_iter()
+        .chain(super::nodes::check(cluster, State::Good))
+        .chain(unanswered(cluster))
+        .collect()
 }
 
 /// The checks of `flowstone cluster can-stop`. `None` if the cluster has no such node.

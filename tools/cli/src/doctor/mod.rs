@@ -11,6 +11,7 @@ mod cluster;
 mod collect;
 mod health;
 mod node;
+mod nodes;
 mod placement;
 mod readiness;
 mod room;
@@ -21,6 +22,7 @@ mod target;
 pub use bundle::write as write_bundle;
 pub use collect::{Sources, ask, ask_availability, ask_quorum, brokers, collect};
 pub use health::{can_stop, health};
+pub use nodes::ask as ask_nodes;
 pub use target::{Target, of_node};
 
 use std::collections::BTreeMap;
@@ -131,6 +133,8 @@ pub struct ClusterFacts {
     pub id: Option<String>,
     /// All brokers, fenced ones included.
     pub brokers: Vec<Broker>,
+    /// The versions and states of the registered nodes, if a broker tells them.
+    pub nodes: BTreeMap<i32, flowstone_wire::nodes::Node>,
     /// The quorum of the controllers.
     pub quorum: Option<Quorum>,
     /// All topics.

@@ -93,6 +93,7 @@ fn healthy() -> Facts {
             disks: vec![disk(1), disk(2), disk(3)],
             groups: vec![Group { name: "billing".to_owned(), members: Some(2), lag: 7 }],
             grants: Some(vec![grant("User:shop", "*"), grant("User:*", "10.0.0.2")]),
+            nodes: BTreeMap::new(),
             symptoms: Vec::new(),
             unanswered: Vec::new(),
         }),
@@ -659,4 +660,47 @@ fn an_outage_is_unavoidable_only_if_all_other_replicas_and_voters_are_there() {
     assert!(failed(facts, 7, true).is_empty());
     voters(facts).push(Voter { silent_ms: 60_000, ..voter(9) });
     assert_eq!(failed(facts, 7, true), ["controllers"]);
+}
+
+#[test]
+fn drains_cordons_and_mixed_versions_are_shown_and_fail_no_gate() {
+    use flowstone_wire::nodes::Node;
+    fn register(facts: &mut Facts, id: i32, change: fn(&mut Node)) {
+        let node =
+            |id| Node { id, software: "0.2.0".to_owned(), supports_drain: true, ..Node::default() };
+        let nodes = &mut cluster(facts).nodes;
+        *nodes = [1, 2, 3, 7, 8, 9, 10].map(|id| (id, node(id))).into();
+        change(nodes.get_mut(&id).unwrap());
+    }
+    fn downgrade(node: &mut Node) {
+        (node.software, node.supports_drain) = ("0.1.0".to_owned(), false);
+    }
+    let cases: &[Case] = &[
+        (
+            |it| register(it, 2, |node| node.is_drained = true),
+            "maintenance",
+            Warning,
+            "2 is drained",
+        ),
+        (|it| set(it, "cordoned.log.dirs", "*"), "maintenance", Warning, "1 is cordoned"),
+        (
+            |it| register(it, 8, downgrade),
+            "versions",
+            Warning,
+            "0.1.0 on 8; 0.2.0 on 1, 2, 3, 7, 9",
+        ),
+    ];
+    check_cases(diagnose, &[], cases);
+    for (spoil, .., evidence) in cases {
+        let facts = &mut healthy();
+        spoil(facts);
+        let findings = health(cluster(facts));
+        assert!(findings.iter().any(|it| it.found.contains(evidence)), "{evidence}");
+        assert_eq!(problems(findings), []);
+    }
+    for (old, supports) in [(2, true), (8, false), (10, true)] {
+        let facts = &mut healthy();
+        register(facts, old, downgrade);
+        assert_eq!(cluster(facts).supports_drain(), supports, "only voters count: {old}");
+    }
 }

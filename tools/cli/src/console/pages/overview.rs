@@ -39,7 +39,7 @@ pub fn page(view: &mut View<'_>) -> Result<Markup, Failure> {
         (brokers(&facts))
         @if let Some(quorum) = facts.quorum.as_ref().filter(|it| it.leader >= 0) {
             h2 { "Metadata quorum" }
-            (voters(quorum))
+            (voters(&facts, quorum))
         }
         h2 { "Traffic" }
         (chart::large(&rates))
@@ -118,12 +118,13 @@ fn brokers(facts: &ClusterFacts) -> Markup {
     brokers.sort_by_key(|it| (it.serves(), it.id));
     html! {
         table {
-            tr { th { "Node" } th { "State" } th { "Address" } th { "Rack" } th.n { "Leaders" } th.n { "Replicas" } th.n { "Not in sync" } th { "Log directories" } }
+            tr { th { "Node" } th { "State" } th { "Version" } th { "Address" } th { "Rack" } th.n { "Leaders" } th.n { "Replicas" } th.n { "Not in sync" } th { "Log directories" } }
             @for broker in brokers {
                 @let Held { leaders, replicas, out_of_sync } = held.get(&broker.id).copied().unwrap_or_default();
                 tr {
                     td { (broker.id) }
-                    td { (state(broker)) }
+                    td { (state(facts, broker)) }
+                    td { (facts.version(broker.id).unwrap_or(UNKNOWN)) }
                     td { (broker.address) }
                     td { (broker.rack.as_deref().unwrap_or(UNKNOWN)) }
                     td.n { (count(leaders)) }
@@ -136,12 +137,13 @@ fn brokers(facts: &ClusterFacts) -> Markup {
     }
 }
 
-fn state(broker: &Broker) -> Markup {
+fn state(facts: &ClusterFacts, broker: &Broker) -> Markup {
     match broker {
         Broker { fenced: true, .. } => badge("wrong", "fenced"),
         Broker { reached: Err(_), .. } => badge("wrong", "no answer"),
-        _ if !broker.setting("cordoned.log.dirs").is_empty() => badge("unknown", "cordoned"),
-        _ => badge("ok", "serving"),
+        _ => facts
+            .maintenance(broker)
+            .map_or_else(|| badge("ok", "serving"), |it| badge("unknown", it)),
     }
 }
 
@@ -159,10 +161,10 @@ fn disk(disk: &Disk) -> Markup {
     }
 }
 
-fn voters(quorum: &Quorum) -> Markup {
+fn voters(facts: &ClusterFacts, quorum: &Quorum) -> Markup {
     html! {
         table {
-            tr { th { "Node" } th { "State" } th { "Host" } th.n { "Lag in records" } th.n { "Last fetch" } }
+            tr { th { "Node" } th { "State" } th { "Version" } th { "Host" } th.n { "Lag in records" } th.n { "Last fetch" } }
             @for voter in &quorum.voters {
                 @let is_leader = voter.id == quorum.leader;
                 tr {
@@ -172,6 +174,7 @@ fn voters(quorum: &Quorum) -> Markup {
                         @else if voter.lag.is_none() || voter.silent_ms > SILENCE_MS_MAX { (badge("wrong", "not fetching")) }
                         @else { (badge("ok", "follower")) }
                     }
+                    td { (facts.version(voter.id).unwrap_or(UNKNOWN)) }
                     td { (voter.host.as_deref().unwrap_or(UNKNOWN)) }
                     td.n { (known(voter.lag, count)) }
                     td.n { (known(voter.lag.filter(|_| !is_leader), |_| span(voter.silent_ms / 1000) + " ago")) }
