@@ -375,6 +375,18 @@ pub fn change(
     configs: Vec<(String, Option<String>)>,
     validate_only: bool,
 ) -> Result<(), Failure> {
+    change_via(cluster, owner(kind, name), kind, name, configs, validate_only)
+}
+
+/// The same, with the request sent to this broker, or to any.
+pub fn change_via(
+    cluster: &mut Cluster,
+    broker: Option<i32>,
+    kind: ResourceKind,
+    name: &str,
+    configs: Vec<(String, Option<String>)>,
+    validate_only: bool,
+) -> Result<(), Failure> {
     let configs = configs.into_iter().map(|(key, value)| {
         let operation = if value.is_some() { OPERATION_SET } else { OPERATION_DELETE };
         AlterableConfig::default()
@@ -395,7 +407,7 @@ pub fn change(
         results.try_for_each(|it| check(what, it.error_code, it.error_message.as_deref()))
     };
     if !cluster.is_controller_listener()? {
-        return outcome(match owner(kind, name) {
+        return outcome(match broker {
             Some(broker) => cluster.call(broker, |_| request)?,
             None => cluster.call_any(|_| request)?,
         });

@@ -80,15 +80,24 @@ def test_a_broker_joins_and_another_one_leaves(start):
     until(lambda: has_no_throttle(flowstone, "orders"))
     assert flowstone.changes("cluster balance --measure 0") == []
 
-    flowstone("cluster drain 2")
-    until(lambda: all(2 not in (it["leader"], it["replicas"][0]) for it in partitions(flowstone, "orders")))
-    until(lambda: "INVALID_REPLICATION_FACTOR" in flowstone.run("topics create wide -r 3 --validate-only").stderr, what="the cordon")
+    def layout():
+        return [(it["leader"], it["replicas"]) for it in partitions(flowstone, "orders")]
+
+    before = layout()
+    assert [row["leader"] for row in flowstone("cluster drain 2")["elections"]] == [2, 2]
+    until(lambda: layout() == [(next(it for it in replicas if it != 2), replicas) for _, replicas in before])
+    flowstone("topics create wide -r 3 --validate-only")
+    until(lambda: [(row["drained"], row["cordoned"]) for row in flowstone("cluster brokers")] == [(True, False), (False, False), (False, False)])
+    assert "broker 2 is drained" in [row["found"] for row in flowstone("cluster health")]
+    assert flowstone.changes("partitions elect") == []
     flowstone("cluster drain 2 --undo")
-    until(lambda: Counter(it["leader"] for it in partitions(flowstone, "orders"))[2] > 0)
+    until(lambda: layout() == before)
 
     assert "nothing was changed" in flowstone.fails("cluster decommission 3", 1)
     assert flowstone("cluster decommission 3 --yes")["unregistered"] is False
     assert stored(flowstone)[3] == 0
+    until(lambda: "Broker 3 does not count, because it is cordoned" in flowstone.run("topics create wide -r 3 --validate-only").stderr)
+    assert "broker 3 is cordoned" in [row["found"] for row in flowstone("cluster health")]
     hosts[3].stop()
     wait_for_brokers(flowstone, 2)
     assert flowstone("cluster decommission 3 --yes")["unregistered"] is True

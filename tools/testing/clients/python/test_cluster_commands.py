@@ -164,7 +164,9 @@ def test_one_fault_does_not_hide_the_rest(start):
     assert column(flowstone, "orders", "end") == [None, 1]
     assert [row["lag"] for row in flowstone("groups describe etl", status=4)["offsets"]] == [None, 0]
     assert [(row["broker"], row["error"]) for row in flowstone("cluster log-dirs")] == [(2, "fenced"), (3, None)]
-    assert "broker 2 does not run, so it gets no cordon" in flowstone.run("cluster drain 2").stderr
+    for undo, is_drained in (("", True), ("--undo", False)):
+        flowstone(f"cluster drain 2 {undo}")
+        assert flowstone("cluster brokers")[0]["drained"] is is_drained
     assert "its users of the topic are not known" in flowstone.run("topics delete unread").stderr
 
     # Broker 2 lacks the record, and is the only replica that runs.

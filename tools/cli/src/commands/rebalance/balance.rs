@@ -23,7 +23,7 @@ Examples:
   flowstone cluster balance --continuous
 
 Balances bytes on disk, then traffic, then the numbers of replicas and of leaders. Replicas of a partition go to
-different racks. Cordoned brokers are left out. After an interruption, repeat the command.";
+different racks. Cordoned and drained brokers are left out. After an interruption, repeat the command.";
 
 /// A difference in traffic below this rate is not worth a move.
 const TRAFFIC_SLACK: u64 = 1_000_000;
@@ -74,7 +74,7 @@ impl Balance {
         plan.print(common, self.dry_run, json!({}))?;
         for id in state.inactive() {
             eprintln!(
-                "Broker {id} is cordoned, and is left out. `flowstone cluster drain {id} --undo` removes its cordon."
+                "Broker {id} is cordoned or drained, and is left out. `flowstone cluster drain {id} --undo` ends that."
             );
         }
         if self.dry_run { plan.check_space() } else { self.mover.carry_out(cluster, &plan) }

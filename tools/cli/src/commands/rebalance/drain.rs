@@ -3,15 +3,16 @@
 use std::thread;
 use std::time::{Duration, Instant};
 
-use anyhow::bail;
+use anyhow::{bail, ensure};
 use clap::Args;
+use flowstone_metadata::Image;
 use flowstone_wire::ErrorCode;
 use flowstone_wire::messages::{BrokerId, UnregisterBrokerRequest};
 use serde_json::json;
 
 use super::mover::{self, Mover};
 use super::state::{CORDONED, Plan, State, names};
-use crate::client::Cluster;
+use crate::client::{Cluster, Partition};
 use crate::commands::change::Confirm;
 use crate::commands::configs::{self, ResourceKind};
 use crate::commands::partitions::Place;
@@ -25,7 +26,7 @@ Examples:
   flowstone cluster drain 6 --replicas --throttle 200MB
   flowstone cluster drain 6 --undo
 
-The broker is cordoned, so that it gets no new partitions. Other replicas become the preferred leaders and are elected.
+Until --undo, the broker leads only the partitions that no other broker can lead. No assignment changes.
 After an interruption, repeat the command.";
 const DECOMMISSION_EXAMPLES: &str = "\
 Examples:
@@ -37,7 +38,7 @@ The broker may also be down from the start. After an interruption, repeat the co
 
 /// The pause between two looks at a broker.
 const LOOK_EVERY: Duration = Duration::from_millis(200);
-/// How even the leaders are after `drain --undo`.
+/// The allowed imbalance of leaders after `drain --undo`, where the drain has changed the order of replicas.
 const LEADER_TOLERANCE: f64 = 0.1;
 
 /// `flowstone cluster drain`.
@@ -46,10 +47,10 @@ const LEADER_TOLERANCE: f64 = 0.1;
 pub struct Drain {
     /// The node id of the broker
     id: i32,
-    /// Also move its replicas to other brokers
+    /// Also cordon it, and move its replicas to other brokers
     #[arg(long)]
     replicas: bool,
-    /// Remove the cordon, and give the broker its share of the leaders
+    /// End the drain and the cordon, and give the broker its leaderships back
     #[arg(long, conflicts_with = "replicas")]
     undo: bool,
     #[command(flatten)]
@@ -80,17 +81,40 @@ impl Drain {
         let (cluster, id) = (&mut common.connect()?, self.id);
         let mut state = State::read(cluster)?;
         let serves = serves(&state.facts, id).ok_or_else(|| unknown(id))?;
+        let was_drained = state.facts.is_drained(id);
+        let was_cordoned = state.facts.nodes.get(&id).is_none_or(|it| it.is_cordoned);
+        // Other controllers know only preferred leaders. For them, a drain is a cordon and another order of the replicas.
+        let by_state = match (self.undo, state.facts.supports_drain()) {
+            (true, is_supported) => was_drained || is_supported && !was_cordoned,
+            (false, is_supported) => is_supported,
+        };
         if self.undo {
             state.activate(id, serves);
+        } else if !by_state && !self.replicas {
+            eprintln!(
+                "flowstone: a controller runs Apache Kafka or Flowstone 0.1.0. So broker {id} is cordoned, and the order of replicas changes. --undo does not restore that order"
+            );
         }
-        let plan = self.plan(&state)?;
+        let plan = self.plan(&state, by_state)?;
         plan.print(common, self.dry_run, json!({}))?;
         if self.dry_run {
             return Ok(());
         }
-        if serves || self.undo {
+        if by_state {
+            let change = vec![(Image::DRAINED.to_owned(), (!self.undo).then(|| "true".to_owned()))];
+            configs::change_via(
+                cluster,
+                serves.then_some(id),
+                ResourceKind::Broker,
+                &id.to_string(),
+                change,
+                false,
+            )?;
+        }
+        let changes_cordon = !by_state || self.replicas || self.undo && was_cordoned;
+        if changes_cordon && (serves || self.undo) {
             cordon(cluster, id, !self.undo)?;
-        } else {
+        } else if changes_cordon {
             eprintln!(
                 "flowstone: broker {id} does not run, so it gets no cordon. Repeat the command after its start"
             );
@@ -101,21 +125,26 @@ impl Drain {
         }
         self.mover.carry_out(cluster, &plan)?;
         match (self.undo, self.replicas) {
-            (true, _) => Ok(()),
+            (true, _) => take_back(cluster, id),
             (_, true) => empty(cluster, &self.mover, id),
-            _ => hand_over(cluster, id),
+            _ => hand_over(cluster, id, by_state),
         }
     }
 
-    fn plan(&self, state: &State) -> anyhow::Result<Plan> {
+    fn plan(&self, state: &State, by_state: bool) -> anyhow::Result<Plan> {
         if self.replicas {
             return evacuation(state, self.id);
         }
         let mut planner = state.planner();
-        if self.undo {
-            planner.balance_leaders(LEADER_TOLERANCE);
-        } else {
-            planner.demote(self.id);
+        match (by_state, self.undo) {
+            (true, true) => {
+                return Ok(state.plan_elections(|it| is_due(it, self.id).then_some(self.id)));
+            }
+            (true, false) => {
+                return Ok(state.plan_elections(|it| successor(&state.facts, it, self.id)));
+            }
+            (false, true) => planner.balance_leaders(LEADER_TOLERANCE),
+            (false, false) => planner.demote(self.id),
         }
         Ok(state.plan(&planner))
     }
@@ -222,10 +251,7 @@ fn evacuation(state: &State, id: i32) -> anyhow::Result<Plan> {
     Ok(plan)
 }
 
-fn matching(
-    facts: &doctor::ClusterFacts,
-    is_wanted: impl Fn(&crate::client::Partition) -> bool,
-) -> Vec<Place> {
+fn matching(facts: &doctor::ClusterFacts, is_wanted: impl Fn(&Partition) -> bool) -> Vec<Place> {
     let all =
         facts.topics.iter().flat_map(|topic| topic.partitions.iter().map(move |it| (topic, it)));
     all.filter(|(_, it)| is_wanted(it)).map(|(topic, it)| (topic.name.clone(), it.index)).collect()
@@ -245,23 +271,57 @@ fn cordon(cluster: &mut Cluster, id: i32, is_cordoned: bool) -> Result<(), Failu
     }
 }
 
-/// Elects other leaders for what the broker still leads, and waits until it leads nothing.
-fn hand_over(cluster: &mut Cluster, id: i32) -> anyhow::Result<()> {
+/// The replica that takes over a partition from broker `id`, if that broker leads it.
+fn successor(facts: &doctor::ClusterFacts, partition: &Partition, id: i32) -> Option<i32> {
+    let can_lead =
+        |other: &i32| *other != id && partition.isr.contains(other) && !facts.is_drained(*other);
+    partition.replicas.iter().copied().find(can_lead).filter(|_| partition.leader == id)
+}
+
+/// Whether the broker is the preferred replica and is in sync, and another broker leads.
+fn is_due(partition: &Partition, id: i32) -> bool {
+    partition.replicas.first() == Some(&id)
+        && partition.isr.contains(&id)
+        && ![id, -1].contains(&partition.leader)
+}
+
+/// Waits until the broker leads nothing. Unless it is drained `by_state`, this also asks for the elections.
+fn hand_over(cluster: &mut Cluster, id: i32, by_state: bool) -> anyhow::Result<()> {
     let began = Instant::now();
     loop {
         let facts = doctor::ask_availability(cluster)?;
         let led = matching(&facts, |it| it.leader == id);
-        if led.is_empty() {
-            return Ok(());
-        }
-        let can_move = matching(&facts, |it| it.leader == id && it.isr.len() > 1);
-        if can_move.is_empty() || began.elapsed() > cluster.timeout {
-            bail!(
-                "broker {id} still leads {}, because no other preferred replica is in sync, or a move is in progress. Repeat the command later, or add --replicas",
+        let can_move = matching(&facts, |it| successor(&facts, it, id).is_some());
+        let is_settled = can_move.is_empty() && (!by_state || facts.is_drained(id));
+        if is_settled || began.elapsed() > cluster.timeout {
+            ensure!(
+                led.is_empty(),
+                "broker {id} still leads {}, because no other replica that may lead is in sync, or a move is in progress. Repeat the command later, or add --replicas",
                 names(&led)
             );
+            return Ok(());
         }
-        mover::prefer(cluster, can_move.iter())?;
+        if !by_state {
+            mover::prefer(cluster, can_move.iter())?;
+        }
+        thread::sleep(LOOK_EVERY);
+    }
+}
+
+/// Elects the broker where it is the preferred replica and in sync, and waits until it leads there.
+fn take_back(cluster: &mut Cluster, id: i32) -> anyhow::Result<()> {
+    let began = Instant::now();
+    loop {
+        let facts = doctor::ask_availability(cluster)?;
+        let due = matching(&facts, |it| is_due(it, id));
+        if due.is_empty() && !facts.is_drained(id) {
+            return Ok(());
+        }
+        ensure!(
+            began.elapsed() <= cluster.timeout,
+            "broker {id} does not lead its partitions yet. Repeat the command"
+        );
+        mover::prefer(cluster, due.iter())?;
         thread::sleep(LOOK_EVERY);
     }
 }

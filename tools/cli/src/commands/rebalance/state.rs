@@ -44,6 +44,8 @@ pub struct Plan {
     free_bytes: BTreeMap<i32, u64>,
     /// The partitions that are in fewer racks afterwards.
     in_fewer_racks: Vec<Place>,
+    /// The leaders that change without a change of the replicas.
+    elections: Option<Table>,
 }
 
 impl State {
@@ -58,7 +60,8 @@ impl State {
             if it.serves() {
                 let stored = survey::stored(cluster, it.id)?;
                 broker.disk_bytes = stored.disk_bytes;
-                broker.is_active = !is_cordoned(cluster, it.id, &stored.dirs)?;
+                broker.is_active =
+                    !facts.is_drained(it.id) && !is_cordoned(cluster, it.id, &stored.dirs)?;
                 free_bytes.extend((stored.disk_bytes > 0).then_some((it.id, stored.usable_bytes)));
                 all_stored.push(stored);
             }
@@ -108,7 +111,40 @@ impl State {
         let in_fewer_racks = in_fewer_racks.map(|at| self.places[at].clone()).collect();
         let loads = before.loads().into_iter().zip(planner.loads().into_values());
         let loads = loads.map(|((id, before), after)| (id, [before, after])).collect();
-        Plan { changes, bytes, loads, free_bytes: self.free_bytes.clone(), in_fewer_racks }
+        Plan {
+            changes,
+            bytes,
+            loads,
+            free_bytes: self.free_bytes.clone(),
+            in_fewer_racks,
+            elections: None,
+        }
+    }
+
+    /// A plan that only elects leaders. Its loads count the actual leaders, not the preferred ones.
+    pub fn plan_elections(
+        &self,
+        new_leader: impl Fn(&crate::client::Partition) -> Option<i32>,
+    ) -> Plan {
+        let mut plan = self.plan(&self.planner());
+        plan.loads.values_mut().flatten().for_each(|load| load.leaders = 0);
+        let mut elections = Table::new(&["topic", "partition", "leader", "new_leader"]);
+        for topic in &self.facts.topics {
+            for it in &topic.partitions {
+                let new = new_leader(it).unwrap_or(it.leader);
+                plan.loads.entry(it.leader).and_modify(|[before, _]| before.leaders += 1);
+                plan.loads.entry(new).and_modify(|[_, after]| after.leaders += 1);
+                if new != it.leader {
+                    elections.push([
+                        json!(topic.name),
+                        json!(it.index),
+                        json!(it.leader),
+                        json!(new),
+                    ]);
+                }
+            }
+        }
+        Plan { elections: Some(elections), ..plan }
     }
 }
 
@@ -166,6 +202,9 @@ impl Plan {
 
     /// Its totals, and the racks that it gives up.
     pub fn summary(&self) -> String {
+        if let Some(elections) = &self.elections {
+            return format!("Leaders that change: {}. No assignment changes.", elections.len());
+        }
         let copies: usize = self.changes.values().map(|change| change.added().count()).sum();
         let bytes = bytes_text(self.bytes.values().sum::<u64>() as f64);
         let count = self.changes.len();
@@ -189,8 +228,12 @@ impl Plan {
             more["bytes"] = json!(self.bytes.values().sum::<u64>());
             more["in_fewer_racks"] = json!(self.in_fewer_racks.len());
             more["brokers"] = self.brokers(true).to_json();
+            if let Some(elections) = &self.elections {
+                more["elections"] = elections.to_json();
+            }
             return Ok(print_json(&more)?);
         }
+        let changes = self.elections.as_ref().unwrap_or(&changes);
         if dry_run && changes.len() > 0 {
             say(changes.to_text())?;
         }
@@ -213,6 +256,7 @@ mod tests {
                 loads: [(4, loads)].into(),
                 free_bytes: [(4, free)].into(),
                 in_fewer_racks: Vec::new(),
+                elections: None,
             };
             plan.check_space().map_err(|why| why.to_string())
         };
