@@ -126,6 +126,35 @@ def test_a_decommission_outlasts_its_bootstrap_broker_and_moves_a_late_replica(s
     until(lambda: partitions(flowstone, "late")[0]["replicas"] == [2, 4])
 
 
+def rates(flowstone, broker):
+    return {row["value"] for row in flowstone(f"configs describe --broker {broker}") if row["key"].endswith("throttled.rate")}
+
+
+def test_a_balance_keeps_the_rates_of_others_and_a_deleted_topic_leaves_none(start):
+    hosts, flowstone = start(3)
+    flowstone("topics create large --replica-assignment 2")
+    for _ in range(4):
+        fill(hosts[2].bootstrap, "large", [900_000])
+    move = [*flowstone.words, "partitions", "move", "large", "--replicas", "3", "--throttle", "1", "--wait"]
+    with subprocess.Popen(move, stdout=subprocess.DEVNULL) as moving:
+        try:
+            until(lambda: flowstone("partitions moves") and rates(flowstone, 2))
+            with subprocess.Popen([*flowstone.words, "cluster", "balance", "--measure", "0"], stderr=subprocess.PIPE, text=True) as balance:
+                is_waiting = any("keep their rate" in line for line in balance.stderr)
+                balance.kill()
+            assert (is_waiting, rates(flowstone, 2)) == (True, {"1"})
+            flowstone("topics delete large")
+            assert moving.wait() == 0
+        finally:
+            moving.kill()
+    assert rates(flowstone, 2) | rates(flowstone, 3) == set()
+
+    flowstone("topics create uneven --replica-assignment 2,2,2,2")
+    flowstone("configs set --broker 2 leader.replication.throttled.rate=7000000")
+    until(lambda: rates(flowstone, 2) and flowstone.changes("cluster balance --measure 0"))
+    until(lambda: (rates(flowstone, 2), rates(flowstone, 3)) == ({"7000000"}, set()))
+
+
 @pytest.mark.whole
 def test_a_slow_move_holds_up_no_drain_and_can_be_unthrottled(start):
     hosts, flowstone = start(3)
@@ -160,7 +189,7 @@ def test_skewed_partitions_are_balanced_under_load_after_an_interruption(start):
     with subprocess.Popen([*flowstone.words, "cluster", "balance", "--measure", "0", "--throttle", "50kB"], stdout=subprocess.DEVNULL) as slow:
         until(lambda: flowstone("partitions moves"), pause=0.5)
         slow.kill()
-    flowstone("cluster balance --measure 1s")
+    flowstone("cluster balance --measure 1s --throttle 100MB")
     load.wait_for_acks()
     load.stop()
     flowstone("cluster balance --measure 0")

@@ -101,7 +101,7 @@ impl Move {
         self.confirm.ask(&table(fewer), "These partitions will have fewer replicas.")?;
         if !dry_run && !changes.is_empty() {
             if let Some(rate) = self.throttle {
-                throttle::set(cluster, &changes, rate)?;
+                throttle::set(cluster, &changes, rate, &throttle::Rates::new())?;
                 // The command may fail or be interrupted from here on.
                 let topics = topics.join(" ");
                 eprintln!(

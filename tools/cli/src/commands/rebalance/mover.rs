@@ -14,13 +14,16 @@ use crate::client::{Cluster, until};
 use crate::commands::change::fail_with_last;
 use crate::commands::configs;
 use crate::commands::partitions::moves::{self, Changes};
-use crate::commands::partitions::{Place, elect, throttle};
+use crate::commands::partitions::throttle::{self, Rates};
+use crate::commands::partitions::{Place, elect};
 use crate::failure::Failure;
 use crate::output::bytes_text;
 use crate::units;
 
 /// The partitions of one step. A controller takes at most 10,000 records for a request.
 const PARTITIONS_AT_ONCE: usize = 1_000;
+/// Without `--throttle`, the rate of the brokers that have none.
+const DEFAULT_RATE: u64 = 100_000_000;
 /// The rate of `--throttle 0` for moves that are throttled already.
 const UNLIMITED_RATE: u64 = 1 << 40;
 /// How often the moves are named that a step waits for.
@@ -29,9 +32,9 @@ const TELL_EVERY: Duration = Duration::from_secs(15);
 /// How fast replicas move.
 #[derive(Args, Debug)]
 pub struct Mover {
-    /// Bytes a second that each broker sends and receives for moves. 0 is no limit
-    #[arg(long, value_name = "RATE", default_value = "100MB", value_parser = units::bytes)]
-    throttle: u64,
+    /// Bytes a second that each broker sends and receives for moves. 0 is no limit [default: the rate that is set, or 100MB]
+    #[arg(long, value_name = "RATE", value_parser = units::bytes)]
+    throttle: Option<u64>,
     /// Replicas that one broker copies at a time
     #[arg(long, value_name = "COUNT", default_value = "20", value_parser = clap::value_parser!(u16).range(1..))]
     max_moves: u16,
@@ -44,8 +47,13 @@ impl Mover {
         if !moving.is_empty() {
             eprintln!("Waiting for the moves that are in progress: {}", moving.len());
             cluster.refresh(Some(&[]))?;
-            let rate = if self.throttle == 0 { UNLIMITED_RATE } else { self.throttle };
-            throttle::set(cluster, &copying(&moving), rate)?;
+            // These may be the moves of another operator.
+            if let Some(rate) = self.throttle {
+                let rate = if rate == 0 { UNLIMITED_RATE } else { rate };
+                throttle::set(cluster, &copying(&moving), rate, &Rates::new())?;
+            } else {
+                eprintln!("They keep their rate. --throttle changes it.");
+            }
             finish(cluster, &moving, true)?;
         }
         Ok(throttle::remove_unused(cluster)?)
@@ -56,10 +64,16 @@ impl Mover {
         plan.check_space()?;
         let (count, bytes) = (plan.changes.len(), plan.bytes.values().sum::<u64>());
         let (mut done, mut copied) = (0, 0);
+        let standing = self.rates_to_keep(cluster, &plan.changes)?;
+        if !standing.is_empty() {
+            eprintln!(
+                "Brokers that have a replication throttle keep its rate. --throttle changes it."
+            );
+        }
         for step in steps(plan, self.max_moves.into()) {
             done += step.len();
             copied += step.keys().map(|place| plan.bytes[place]).sum::<u64>();
-            self.step(cluster, step)
+            self.step(cluster, step, &standing)
                 .context("the plan is not complete; repeat the command to continue")?;
             let (copied, bytes) = (bytes_text(copied as f64), bytes_text(bytes as f64));
             eprintln!("Done: {done} of {count} partitions, {copied} of {bytes}");
@@ -67,7 +81,21 @@ impl Mover {
         Ok(())
     }
 
-    fn step(&self, cluster: &mut Cluster, mut step: Changes) -> anyhow::Result<()> {
+    /// Only `--throttle` changes a rate that is set.
+    fn rates_to_keep(&self, cluster: &mut Cluster, changes: &Changes) -> Result<Rates, Failure> {
+        if self.throttle.is_some() || copying(changes).is_empty() {
+            return Ok(Rates::new());
+        }
+        throttle::rates(cluster)
+    }
+
+    /// `standing` has the rates that were set before the plan began.
+    fn step(
+        &self,
+        cluster: &mut Cluster,
+        mut step: Changes,
+        standing: &Rates,
+    ) -> anyhow::Result<()> {
         // A plan may take hours. Meanwhile, others delete topics and move replicas.
         cluster.refresh(None)?;
         let moving = moves::in_progress(cluster)?;
@@ -81,15 +109,18 @@ impl Mover {
             return Ok(());
         }
         let copying = copying(&step);
-        let is_throttled = self.throttle > 0 && !copying.is_empty();
+        let is_throttled = self.throttle != Some(0) && !copying.is_empty();
         if is_throttled {
-            throttle::set(cluster, &copying, self.throttle)?;
+            let of_other_moves = self.rates_to_keep(cluster, &moving)?;
+            let kept = if of_other_moves.is_empty() { standing } else { &of_other_moves };
+            throttle::set(cluster, &copying, self.throttle.unwrap_or(DEFAULT_RATE), kept)?;
         }
         let mut failures = moves::alter(cluster, &mut step, |change| Some(&change.new))?;
         failures.retain(|failure| !failure.is(ErrorCode::UnknownTopicOrPartition));
         finish(cluster, &step, is_throttled)?;
         if is_throttled {
             throttle::remove_unused(cluster)?;
+            throttle::restore(cluster, standing)?;
         }
         fail_with_last(failures)
     }
