@@ -132,8 +132,8 @@ impl Move {
     /// The content of the file of `--plan`.
     fn planned(&self) -> Result<Option<Planned>, Failure> {
         let planned = self.plan.as_ref().map(|path| {
-            let text = fs::read_to_string(path).map_err(|error| error.to_string());
-            let plan = text.and_then(|text| plan::parse(&text));
+            let bytes = fs::read(path).map_err(|error| error.to_string());
+            let plan = bytes.and_then(|bytes| plan::parse(&bytes));
             plan.map_err(|why| Failure::Usage(format!("{}: {why}", path.display())))
         });
         planned.transpose()

@@ -79,18 +79,37 @@ pub fn check(replicas: &[i32]) -> Result<(), String> {
 }
 
 /// Reads a plan in the format of kafka-reassign-partitions.
-pub fn parse(text: &str) -> Result<Planned, String> {
+pub fn parse(bytes: &[u8]) -> Result<Planned, String> {
     const EXPECTED: &str =
         r#"expected {"partitions": [{"topic": "orders", "partition": 0, "replicas": [4, 5, 6]}]}"#;
-    let document: Value = serde_json::from_str(text).map_err(|error| error.to_string())?;
+    const PROPOSED: &str = "Proposed partition reassignment configuration";
+    let text = flowstone_config::properties::decode(bytes);
+    let document: Value = serde_json::from_str(&text).map_err(|error| {
+        if text.contains(PROPOSED) {
+            return format!(
+                "this is the output of --generate: keep only the JSON below \"{PROPOSED}\""
+            );
+        }
+        let line = text.lines().nth(error.line().saturating_sub(1)).unwrap_or_default();
+        let from = line.floor_char_boundary(error.column().saturating_sub(1));
+        let found: String = line[from..].chars().take(20).collect();
+        format!("this is not JSON: {error}, at {found:?}")
+    })?;
     let number = |value: &Value| i32::try_from(value.as_i64()?).ok();
     let read = |entry: &Value| {
-        let place = (entry["topic"].as_str()?.to_owned(), number(&entry["partition"])?);
-        Some((place, entry["replicas"].as_array()?.iter().map(number).collect::<Option<_>>()?))
+        let topic = entry["topic"].as_str().ok_or("\"topic\" must be a name in quotes")?;
+        let index =
+            number(&entry["partition"]).ok_or("\"partition\" must be a number without quotes")?;
+        let replicas = entry["replicas"]
+            .as_array()
+            .and_then(|ids| ids.iter().map(number).collect::<Option<Vec<_>>>());
+        let replicas = replicas.ok_or("\"replicas\" must be a list of numbers without quotes")?;
+        Ok::<_, &str>((topic.to_owned(), index, replicas))
     };
     let mut plan = BTreeMap::new();
-    for entry in document["partitions"].as_array().ok_or(EXPECTED)? {
-        let ((topic, index), replicas) = read(entry).ok_or(EXPECTED)?;
+    for (at, entry) in document["partitions"].as_array().ok_or(EXPECTED)?.iter().enumerate() {
+        let (topic, index, replicas) =
+            read(entry).map_err(|why| format!("entry {}, {entry}: {why}", at + 1))?;
         if entry["log_dirs"].as_array().is_some_and(|dirs| dirs.iter().any(|dir| dir != "any")) {
             return Err(format!("{topic}-{index}: this command does not choose log directories"));
         }
@@ -125,7 +144,7 @@ mod tests {
     }
 
     #[test]
-    fn a_drained_broker_gets_no_replica_although_it_is_the_emptiest() {
+    fn a_cordoned_broker_gets_no_replica_although_it_is_the_emptiest() {
         let mut brokers = brokers("aaa");
         brokers.entry(2).and_modify(|it| it.is_cordoned = true);
         brokers.entry(3).and_modify(|it| it.replicas = 9);
@@ -154,10 +173,32 @@ mod tests {
     #[test]
     fn plans_of_kafkas_tool_are_read() {
         let entry = r#"{"topic":"t","partition":2,"replicas":[4,5],"log_dirs":["any","any"]}"#;
-        let plan = |entries: &str| parse(&format!(r#"{{"version":1,"partitions":[{entries}]}}"#));
+        let plan = |entries: &str| {
+            parse(format!(r#"{{"version":1,"partitions":[{entries}]}}"#).as_bytes())
+        };
         assert_eq!(plan(entry), Ok([(("t".to_owned(), 2), vec![4, 5])].into()));
         assert!(plan(&format!("{entry},{entry}")).unwrap_err().contains("twice"));
         assert!(plan(&entry.replace("\"any\"]", "\"/d\"]")).unwrap_err().contains("directories"));
-        assert!(plan(&entry.replace("[4,", "[4.5,")).is_err() && parse("[]").is_err());
+        assert!(plan(&entry.replace("[4,", "[4.5,")).is_err() && parse(b"[]").is_err());
+    }
+
+    #[test]
+    fn a_plan_is_read_as_editors_save_it_or_the_cause_is_named() {
+        let plan = r#"{"partitions":[{"topic":"t","partition":2,"replicas":[4]}]}"#;
+        let marked = format!("\u{feff}{plan}\r\n");
+        let wide: Vec<u8> = marked.encode_utf16().flat_map(u16::to_le_bytes).collect();
+        for bytes in [marked.as_bytes(), &wide] {
+            assert_eq!(parse(bytes), Ok([(("t".to_owned(), 2), vec![4])].into()));
+        }
+        for (text, cause) in [
+            (format!("Proposed partition reassignment configuration\n{plan}"), "--generate"),
+            (plan.replace('2', "\"2\""), "\"partition\" must be a number"),
+            (plan.replace('4', "\"4\""), "entry 1, {"),
+            (plan.replace("\"t\"", "\u{201c}t\u{201d}"), "at \"\u{201c}t"),
+            (String::new(), "not JSON"),
+        ] {
+            let why = parse(text.as_bytes()).unwrap_err();
+            assert!(why.contains(cause), "{why}");
+        }
     }
 }
