@@ -130,8 +130,11 @@ pub fn time_text(ms: i64) -> Option<String> {
 /// Milliseconds since 1970 of `2026-03-01`, `2026-03-01T12:00`, `2026-03-01T12:00:00[.250]`, in UTC or with a zone
 /// such as `Z`, `+01:00` or `-0530`; or of a plain number of milliseconds.
 pub fn parse_time(text: &str) -> Option<i64> {
-    if let Ok(ms) = text.parse() {
-        return Some(ms);
+    /// From 2000 to 2286. Seconds, microseconds, and dates such as 20260301 or 202603011200 are all outside.
+    const PLAUSIBLE_MS: std::ops::Range<i64> = 946_684_800_000..10_000_000_000_000;
+    if let Ok(ms) = text.parse::<i64>() {
+        // The lowest and the highest number mean the same in every unit.
+        return (PLAUSIBLE_MS.contains(&ms) || [0, i64::MAX].contains(&ms)).then_some(ms);
     }
     let (date, time) = text.split_once(['T', 't', ' ']).unwrap_or((text, "00:00"));
     let (time, zone_minutes) = split_zone(time)?;
@@ -158,8 +161,13 @@ pub fn parse_time_or_ago(text: &str, now_ms: i64) -> Option<i64> {
 
 /// The value of an option that is a time. Negative times have other meanings in ListOffsets.
 pub fn time_option(text: &str) -> Result<i64, String> {
+    const EXPECTED: &str = "expected a time such as 2026-03-01 or 2026-03-01T12:00Z";
     let time = parse_time(text).filter(|time| *time >= 0);
-    time.ok_or("expected a time such as 2026-03-01 or 2026-03-01T12:00Z".to_owned())
+    let Some(understood) = text.parse().ok().and_then(time_text) else {
+        return time.ok_or_else(|| EXPECTED.to_owned());
+    };
+    let read = format!("{text} is read as milliseconds since 1970, which is {understood}");
+    time.inspect(|_| eprintln!("flowstone: {read}")).ok_or_else(|| format!("{read}; {EXPECTED}"))
 }
 
 /// A time of day and the minutes that its zone is ahead of UTC.
@@ -230,7 +238,7 @@ mod tests {
         }
         assert_eq!(time_text(-1), None);
         let ago = ["-1h", "-100d", "-5", "-h", "7"].map(|text| parse_time_or_ago(text, 4_000_000));
-        assert_eq!(ago, [Some(400_000), Some(0), None, None, Some(7)]);
+        assert_eq!(ago, [Some(400_000), Some(0), None, None, None]);
         assert_eq!(parse_time("2026-03-01"), Some(1_772_323_200_000));
         assert_eq!(parse_time("2026-03-01 12:00"), Some(1_772_366_400_000));
         assert_eq!(parse_time("1772366400250"), Some(1_772_366_400_250));
@@ -255,6 +263,25 @@ mod tests {
             "2026-03-01T12:00+01:99",
         ] {
             assert_eq!(parse_time(bad), None, "{bad}");
+        }
+    }
+
+    #[test]
+    fn a_number_in_another_unit_is_no_time() {
+        for number in [
+            "2026",
+            "20261230",
+            "1772366400",
+            "202603011200",
+            "20260301120000",
+            "1772366400000000",
+            "1772366400000000000",
+        ] {
+            assert!(time_option(number).unwrap_err().contains("milliseconds"), "{number}");
+        }
+        assert!(time_option("1772366400").unwrap_err().contains("1970-01-21T"));
+        for ms in [0, 1_772_366_400_000, i64::MAX] {
+            assert_eq!(time_option(&ms.to_string()), Ok(ms));
         }
     }
 }

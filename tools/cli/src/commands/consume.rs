@@ -17,7 +17,7 @@ use super::produce::now_ms;
 use crate::Common;
 use crate::client::{Cluster, Fetcher, IsolationLevel, Member, block_on, committed};
 use crate::failure::Failure;
-use crate::output::{parse_time_or_ago, time_text};
+use crate::output::{parse_time_or_ago, time_option, time_text};
 use crate::record_json;
 
 const EXAMPLES: &str = "\
@@ -401,6 +401,9 @@ fn start(text: &str) -> Result<Start, String> {
 }
 
 fn until(text: &str) -> Result<i64, String> {
+    if text.parse::<u64>().is_ok() {
+        return time_option(text);
+    }
     parse_time_or_ago(text, now_ms())
         .ok_or("expected a time such as 2026-03-01T12:00Z or -1h".to_owned())
 }

@@ -21,7 +21,7 @@ use super::share_offsets::{self, Offsets};
 use crate::Common;
 use crate::client::{Cluster, commit_without_member, committed, until};
 use crate::failure::{Failure, check};
-use crate::output::{Table, done, parse_time, print_json, say};
+use crate::output::{Table, done, print_json, say, time_option};
 
 const LIST_EXAMPLES: &str = "Examples:\n  flowstone groups list\n  flowstone groups list --json";
 const DESCRIBE_EXAMPLES: &str = "\
@@ -112,7 +112,7 @@ struct Target {
     #[arg(long, value_name = "COUNT", allow_hyphen_values = true)]
     shift_by: Option<i64>,
     /// To the first record at or after this time
-    #[arg(long, value_name = "TIME", value_parser = time)]
+    #[arg(long, value_name = "TIME", value_parser = time_option)]
     to_time: Option<i64>,
 }
 
@@ -462,10 +462,6 @@ fn scope(text: &str) -> Result<Scope, String> {
     let partitions =
         indices.map(|index| index.parse::<i32>().map_err(|_| wrong())).collect::<Result<_, _>>()?;
     if topic.is_empty() { Err(wrong()) } else { Ok(Scope { topic: topic.to_owned(), partitions }) }
-}
-
-fn time(text: &str) -> Result<i64, String> {
-    parse_time(text).ok_or_else(|| "expected a time such as 2026-03-01T12:00Z".to_owned())
 }
 
 #[cfg(test)]

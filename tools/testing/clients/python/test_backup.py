@@ -216,7 +216,7 @@ def test_a_restore_of_all_topics_checks_everything_first_and_can_be_repeated(nod
     segment = next(place.glob(f"topics/{second}/**/*.log"))
     aside = segment.rename(place / "aside")
     admin.fails(restore, 5)
-    assert "unfinished restore" in admin.fails(f"{restore} --until 5", 2)
+    assert "unfinished restore" in admin.fails(f"{restore} --until 1970-01-01T00:00:00.005Z", 2)
     aside.rename(segment)
     assert [row["topic"] for row in admin(restore)] == [second]
     assert [values(admin, topic) for topic in topics] == [[topic] for topic in topics]
@@ -227,7 +227,7 @@ def test_a_restore_ends_at_a_time_and_keeps_old_records(admin, name, place):
     produce(admin, name, [json.dumps({"value": str(time), "timestamp": time}) for time in (1000, 2000, 3000)], "-f json")
     assert len(values(admin, name, f"--from beginning --group {name}")) == 3
     do(admin, f"backup run {place} --once --topics {name}")
-    admin(f"backup restore {place} {name} --as {name}-old --until 2500")
+    admin(f"backup restore {place} {name} --as {name}-old --until 1970-01-01T00:00:02.500Z")
     assert values(admin, f"{name}-old") == ["1000", "2000"]
     assert admin(f"topics describe {name}-old")[0]["configs"]["retention.ms"] == "-1"
     offsets = admin(f"groups describe {name}")["offsets"]
