@@ -1,6 +1,7 @@
 //! `flowstone groups`: what kafka-consumer-groups does.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::path::PathBuf;
 
 use anyhow::{Context, ensure};
 use clap::{Args, Subcommand};
@@ -17,6 +18,7 @@ use super::change::fail_with_last;
 use super::for_each;
 use super::group_members::{Group, described, readers};
 use super::offsets::KnownOffsets;
+use super::offsets_file;
 use super::share_offsets::{self, Offsets};
 use crate::Common;
 use crate::client::{Cluster, commit_without_member, committed, until};
@@ -36,6 +38,8 @@ Examples:
   flowstone groups reset-offsets billing --topic orders:0,3 --to-offset 1200 --execute
   flowstone groups reset-offsets billing --all-topics --shift-by -100 --execute
   flowstone groups reset-offsets billing --topic orders --to-time 2026-03-01T12:00Z --execute
+  flowstone groups reset-offsets billing --all-topics --to-current --export >offsets.csv
+  flowstone groups reset-offsets billing --from-file offsets.csv --execute
 
 The group must have no members. Stop its consumers first.";
 const DELETE_EXAMPLES: &str = "Examples:\n  flowstone groups delete billing audit";
@@ -84,7 +88,7 @@ pub struct Reset {
     /// The group
     group: String,
     /// A topic, or TOPIC:PARTITION,...; may be given several times
-    #[arg(short, long, value_parser = scope, required_unless_present = "all_topics")]
+    #[arg(short, long, value_parser = scope, required_unless_present_any = ["all_topics", "from_file"])]
     topic: Vec<Scope>,
     /// All topics for which the group has committed offsets
     #[arg(long, conflicts_with = "topic")]
@@ -94,6 +98,9 @@ pub struct Reset {
     /// Make the changes
     #[arg(long)]
     execute: bool,
+    /// Print the new offsets as the CSV file of kafka-consumer-groups
+    #[arg(long)]
+    export: bool,
 }
 
 #[derive(Args, Debug)]
@@ -114,6 +121,12 @@ struct Target {
     /// To the first record at or after this time
     #[arg(long, value_name = "TIME", value_parser = time_option)]
     to_time: Option<i64>,
+    /// To the committed offset, or to the end where there is none
+    #[arg(long)]
+    to_current: bool,
+    /// To the offsets in a CSV file of --export or of kafka-consumer-groups
+    #[arg(long, value_name = "FILE", conflicts_with = "topic")]
+    from_file: Option<PathBuf>,
 }
 
 /// A topic, and which of its partitions; all without any.
@@ -326,12 +339,19 @@ impl Reset {
             return Err(Failure::Refused { what, code, message: None }.into());
         }
         let (current, _) = offsets_of(cluster, &self.group, known.as_ref())?;
-        let scopes = if self.all_topics {
+        let of_file = self.target.from_file.as_ref().map(|path| {
+            let bytes = std::fs::read(path).map_err(|error| error.to_string());
+            let offsets = bytes.and_then(|bytes| offsets_file::parse(&bytes, &self.group));
+            offsets.map_err(|why| Failure::Usage(format!("{}: {why}", path.display())))
+        });
+        let of_file = of_file.transpose()?;
+        let base = of_file.as_ref().unwrap_or(&current);
+        let scopes = if self.topic.is_empty() {
             let scope = |(topic, offsets): (&String, &BTreeMap<i32, i64>)| Scope {
                 topic: topic.clone(),
                 partitions: offsets.keys().copied().collect(),
             };
-            current.iter().map(scope).collect()
+            base.iter().map(scope).collect()
         } else {
             self.topic.clone()
         };
@@ -344,7 +364,12 @@ impl Reset {
                 scope.partitions.clone()
             };
             let before = current.get(&scope.topic).cloned().unwrap_or_default();
-            let new = self.target.offsets(cluster, &scope.topic, &indices, &before)?;
+            let new = self.target.offsets(
+                cluster,
+                &scope.topic,
+                &indices,
+                base.get(&scope.topic).unwrap_or(&before),
+            )?;
             for (index, offset) in &new {
                 let committed = before.get(index);
                 let changed = committed != Some(offset);
@@ -368,7 +393,11 @@ impl Reset {
                 format!("group {}: not all offsets were changed; `flowstone groups describe` shows them", self.group)
             })?;
         }
-        table.print(common.json)?;
+        if self.export {
+            offsets_file::lines(&wanted).try_for_each(say)?;
+        } else {
+            table.print(common.json)?;
+        }
         if !self.execute {
             eprintln!("Nothing was changed. Add --execute to make these changes.");
         }
@@ -377,7 +406,7 @@ impl Reset {
 }
 
 impl Target {
-    /// The new offset of each partition, within what is there.
+    /// The new offset of each partition, within what is there. `current` has the committed offsets, or those of the file.
     fn offsets(
         &self,
         cluster: &mut Cluster,
@@ -401,8 +430,16 @@ impl Target {
                 (Some(offset), _, _) => Some(offset),
                 (_, Some(count), _) => base.map(|base| base.saturating_add(count)),
                 (_, _, Some(found)) => Some(found[index]).map(|at| if at < 0 { end } else { at }),
-                (None, None, None) => None, // clap requires one of them.
+                (None, None, None) => Some(base.unwrap_or(end)),
             };
+            if self.to_current {
+                return wanted.map(|offset| (*index, offset));
+            }
+            if let Some(offset) = wanted.filter(|it| !(start..=end).contains(it)) {
+                eprintln!(
+                    "flowstone: {topic}-{index} has the offsets {start} to {end}, so {offset} becomes the nearest of them"
+                );
+            }
             wanted.map(|offset| (*index, offset.clamp(start, end)))
         };
         Ok(indices.iter().filter_map(new).collect())

@@ -25,6 +25,7 @@ pub mod log;
 pub mod metadata;
 pub mod mirror;
 mod offsets;
+mod offsets_file;
 pub mod partitions;
 pub mod produce;
 pub mod profiles;
