@@ -53,10 +53,10 @@ const HELP_COLUMNS: usize = 132;
 #[derive(Args, Clone, Debug)]
 #[command(next_help_heading = "Global options")]
 pub struct Common {
-    /// Bootstrap brokers, host:port, separated by commas [default: 127.0.0.1:9092]
+    /// Bootstrap brokers, host:port, separated by commas [default: those of --command-config, or 127.0.0.1:9092]
     #[arg(short = 'b', long, value_name = "HOST:PORT", env = "FLOWSTONE_BOOTSTRAP", global = true)]
     bootstrap_server: Option<String>,
-    /// File with Kafka's client properties: security.protocol, ssl.* and sasl.*
+    /// File with Kafka's client properties: bootstrap.servers, security.protocol, ssl.* and sasl.*
     #[arg(long, value_name = "FILE", env = "FLOWSTONE_COMMAND_CONFIG", global = true)]
     command_config: Option<PathBuf>,
     /// Take the brokers and the client properties from this profile (see `flowstone profiles`)
@@ -68,6 +68,9 @@ pub struct Common {
     /// How long a request may take, such as 500ms or 30s
     #[arg(long, value_name = "TIME", default_value = "10s", value_parser = units::duration, global = true)]
     timeout: Duration,
+    /// The brokers that the file of `--command-config` names.
+    #[arg(skip)]
+    bootstrap_of_file: Option<String>,
 }
 
 impl Common {
@@ -77,7 +80,12 @@ impl Common {
 
     /// The brokers to ask first.
     fn bootstrap(&self) -> &str {
-        self.bootstrap_server.as_deref().unwrap_or(BOOTSTRAP)
+        self.stated_bootstrap().unwrap_or(BOOTSTRAP)
+    }
+
+    /// The same, if the user has named any.
+    fn stated_bootstrap(&self) -> Option<&str> {
+        self.bootstrap_server.as_deref().or(self.bootstrap_of_file.as_deref())
     }
 
     /// How connections are secured.
@@ -233,6 +241,7 @@ fn main() -> ExitCode {
         eprintln!("flowstone: {failure}");
         return ExitCode::from(failure.status());
     }
+    commands::profiles::apply_client_file(&mut common, &matches);
     let prints_text_only = matches!(command, Command::Completions(_) | Command::ManPages(_));
     if !prints_text_only && let Err(why) = flowstone_tls::fips_status() {
         eprintln!("flowstone: {why}");

@@ -4,8 +4,9 @@ use std::collections::BTreeMap;
 use std::fs;
 use std::io;
 use std::net::TcpStream;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::rc::Rc;
+use std::sync::Mutex;
 use std::time::{SystemTime, UNIX_EPOCH};
 
 use flowstone_config::properties::Property;
@@ -150,11 +151,24 @@ fn with_settings<T>(
 /// The keys of a properties file, and the values that came from config providers. No message may show these values.
 pub fn read_properties(path: &Path) -> Result<(Vec<Property>, Vec<String>), Failure> {
     let wrong = |why: String| Failure::Usage(format!("{}: {why}", path.display()));
-    let bytes = fs::read(path).map_err(|error| wrong(error.to_string()))?;
+    let bytes = read_repeatably(path).map_err(|error| wrong(error.to_string()))?;
     let text = properties::decode(&bytes);
     let mut properties = properties::parse(&text).map_err(|error| wrong(error.to_string()))?;
     let secrets = resolve_references(&mut properties, OUTSIDE).map_err(wrong)?;
     Ok((properties, secrets))
+}
+
+/// Reads a file. A pipe, such as the shell's `<(...)`, gives its content only once, so that content is kept.
+fn read_repeatably(path: &Path) -> io::Result<Vec<u8>> {
+    static PIPES: Mutex<BTreeMap<PathBuf, Vec<u8>>> = Mutex::new(BTreeMap::new());
+    if path.is_file() {
+        return fs::read(path);
+    }
+    let mut pipes = PIPES.lock().expect("no thread panics");
+    if !pipes.contains_key(path) {
+        pipes.insert(path.to_owned(), fs::read(path)?);
+    }
+    Ok(pipes[path].clone())
 }
 
 fn with_keys<T>(

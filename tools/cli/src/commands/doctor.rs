@@ -54,7 +54,13 @@ impl Doctor {
     pub fn run(&self, common: &Common) -> anyhow::Result<()> {
         let root = Root(self.root.clone());
         let file = self.config.clone().or_else(|| Some(root.at(FILE)).filter(|file| file.exists()));
-        let (bootstrap, timeout) = (common.bootstrap_server.clone(), common.timeout);
+        // With -c, that node is asked unless -b names another.
+        let bootstrap = if self.config.is_some() {
+            common.bootstrap_server.as_deref()
+        } else {
+            common.stated_bootstrap()
+        };
+        let (bootstrap, timeout) = (bootstrap.map(str::to_owned), common.timeout);
         let security = common.security()?;
         let sources = Sources { bootstrap, timeout, security, file, root: root.clone() };
         let facts = collect(&sources);

@@ -10,7 +10,7 @@ use flowstone_config::properties;
 use serde_json::json;
 
 use crate::Common;
-use crate::client::addresses;
+use crate::client::{addresses, read_properties};
 use crate::failure::Failure;
 use crate::output::{Table, done};
 
@@ -99,6 +99,35 @@ pub fn apply(common: &mut Common, matches: &ArgMatches) -> Result<(), Failure> {
     Ok(())
 }
 
+/// Notes the brokers that the client properties name. A file that cannot be read fails the commands that connect, and no others.
+pub fn apply_client_file(common: &mut Common, matches: &ArgMatches) {
+    let Some(Ok((all, _))) = common.command_config.as_deref().map(read_properties) else { return };
+    let value = |key: &str| {
+        Some(all.iter().rfind(|it| it.key == key)?.value.trim()).filter(|it| !it.is_empty())
+    };
+    // The second key is librdkafka's.
+    let Some(list) =
+        [BOOTSTRAP, "metadata.broker.list", "bootstrap.controllers"].into_iter().find_map(value)
+    else {
+        return;
+    };
+    // Kafka's clients ignore a protocol before the host, and an empty entry.
+    let entries = list.split(',').map(str::trim).filter(|it| !it.is_empty());
+    let named: Vec<&str> =
+        entries.map(|it| it.split_once("://").map_or(it, |(_, rest)| rest)).collect();
+    let is_typed = |id| matches.value_source(id) == Some(ValueSource::CommandLine);
+    if let Some(used) = &common.bootstrap_server
+        && is_typed("command_config")
+        && !is_typed("bootstrap_server")
+        && !used.split(',').any(|it| named.contains(&it.trim()))
+    {
+        eprintln!(
+            "flowstone: --command-config names other brokers than the profile or FLOWSTONE_BOOTSTRAP. This command uses {used}"
+        );
+    }
+    common.bootstrap_of_file = Some(named.join(","));
+}
+
 fn directory() -> Result<PathBuf, Failure> {
     let named = env::var_os("XDG_CONFIG_HOME").map(PathBuf::from).filter(|it| it.is_absolute());
     let config = named.or_else(|| Some(env::home_dir()?.join(".config")));
@@ -136,7 +165,7 @@ fn read(name: &str) -> Result<Profile, Failure> {
 }
 
 fn set(common: &Common, name: &str, dry_run: bool) -> anyhow::Result<()> {
-    let Some(bootstrap) = &common.bootstrap_server else {
+    let Some(bootstrap) = common.stated_bootstrap() else {
         return Err(
             Failure::Usage("a profile needs the brokers: add -b HOST:PORT".to_owned()).into()
         );
