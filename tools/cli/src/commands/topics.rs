@@ -50,6 +50,7 @@ Configs of a topic are changed with `flowstone configs set --topic orders KEY=VA
 const DELETE_EXAMPLES: &str = "\
 Examples:
   flowstone topics delete orders
+  flowstone topics delete orders --dry-run
   flowstone topics delete old-1 old-2 --if-exists";
 
 /// `flowstone topics`.
@@ -103,6 +104,9 @@ pub enum Topics {
         /// Do not ask for confirmation. Only a terminal is asked, and only for a topic that has users
         #[arg(short, long)]
         yes: bool,
+        /// Show the topics and their users, and delete nothing
+        #[arg(long)]
+        dry_run: bool,
     },
     /// Bring a deleted topic back, with its records and configs
     Undelete(Undelete),
@@ -159,7 +163,20 @@ impl Topics {
             }
             Self::Trim(trim) => trim.run(common, &mut cluster),
             Self::Undelete(undelete) => undelete.run(common, &mut cluster),
-            Self::Delete { topics, if_exists, yes } => for_each(&topics, |topic| {
+            Self::Delete { topics, if_exists, dry_run: true, .. } => for_each(&topics, |topic| {
+                let exists = match cluster.topic(topic) {
+                    Err(failure) if if_exists && failure.is(ErrorCode::UnknownTopicOrPartition) => {
+                        false
+                    }
+                    found => found.map(|_| true)?,
+                };
+                show_users(&mut cluster, topic, true)?;
+                let answer =
+                    json!({ "topic": topic, "deleted": false, "dry_run": true, "exists": exists });
+                let words = if exists { "would be deleted" } else { "is not there" };
+                Ok(done(common.json, &answer, format_args!("{topic} {words}"))?)
+            }),
+            Self::Delete { topics, if_exists, yes, dry_run: false } => for_each(&topics, |topic| {
                 show_users(&mut cluster, topic, yes)?;
                 let known = cluster.topics().get(topic).map(|it| uuid_from_wire(it.id));
                 let deleted = delete(&mut cluster, topic, if_exists)?;
