@@ -3,7 +3,7 @@
 use anyhow::bail;
 use serde_json::json;
 
-use crate::output::{Table, say};
+use crate::output::{Table, inert, say};
 
 /// How one thing stands.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -66,7 +66,7 @@ pub fn print(findings: &[Finding], json: bool) -> anyhow::Result<()> {
         return Ok(table(findings).print(true)?);
     }
     for Finding { check, state, found, advice } in findings {
-        say(format_args!("{:<8} {check:<18} {found}", state.name()))?;
+        say(format_args!("{:<8} {check:<18} {}", state.name(), inert(found)))?;
         if !advice.is_empty() {
             say(format_args!("{:28}{advice}", ""))?;
         }

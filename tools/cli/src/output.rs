@@ -45,7 +45,7 @@ impl Table {
     /// The rows in columns; numbers stand on the right.
     pub fn to_text(&self) -> String {
         let cells: Vec<Vec<String>> =
-            self.rows.iter().map(|row| row.iter().map(plain).collect()).collect();
+            self.rows.iter().map(|row| row.iter().map(|it| inert(&plain(it))).collect()).collect();
         let titles: Vec<String> =
             self.columns.iter().map(|name| name.to_uppercase().replace('_', " ")).collect();
         let width = |at: usize| {
@@ -106,6 +106,21 @@ pub fn plain(value: &Value) -> String {
         Value::Array(items) => items.iter().map(plain).collect::<Vec<_>>().join(","),
         Value::Bool(_) | Value::Number(_) | Value::Object(_) => value.to_string(),
     }
+}
+
+/// Escapes control characters other than line feeds and tabs, and the characters that change the direction of text. Clients
+/// choose names, and a name must not change how the text around it is shown.
+pub fn inert(text: &str) -> String {
+    let mut shown = String::with_capacity(text.len());
+    for letter in text.chars() {
+        let turns = matches!(letter, '\u{61c}' | '\u{200e}' | '\u{200f}' | '\u{2028}'..='\u{202e}' | '\u{2066}'..='\u{2069}');
+        if turns || (letter.is_control() && !"\n\t".contains(letter)) {
+            shown.extend(letter.escape_default());
+        } else {
+            shown.push(letter);
+        }
+    }
+    shown
 }
 
 /// Bytes in words: three digits and a unit of 1,000s, as disks and networks are sold.

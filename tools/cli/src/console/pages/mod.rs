@@ -1,4 +1,4 @@
-//! The pages. maud escapes every value, so names and records stay text.
+//! The pages. maud escapes the markup in every value, and `inert` the invisible characters of the whole page, so names and records stay text.
 
 mod chart;
 mod groups;
@@ -16,7 +16,7 @@ use crate::client::{Cluster, Topic};
 use crate::commands::mirror;
 use crate::commands::produce::now_ms;
 use crate::failure::{Failure, check};
-use crate::output::time_text;
+use crate::output::{inert, time_text};
 
 /// The overview loads itself again after so many seconds.
 const REFRESH_SECONDS: u32 = 15;
@@ -110,5 +110,5 @@ pub fn respond(
             }
         }
     };
-    Response { status, kind: "text/html", body: page.into_string() }
+    Response { status, kind: "text/html", body: inert(&page.into_string()) }
 }

@@ -111,14 +111,7 @@ fn field(bytes: Option<&[u8]>) -> Markup {
 fn text(bytes: &[u8]) -> String {
     let mut text = String::new();
     for chunk in bytes.utf8_chunks() {
-        for letter in chunk.valid().chars() {
-            let turns = matches!(letter, '\u{202a}'..='\u{202e}' | '\u{2066}'..='\u{2069}');
-            if turns || (letter.is_control() && !"\n\t".contains(letter)) {
-                text.extend(letter.escape_default());
-            } else {
-                text.push(letter);
-            }
-        }
+        text.push_str(&crate::output::inert(chunk.valid()));
         for byte in chunk.invalid() {
             write!(text, "\\x{byte:02x}").expect("it is a string");
         }
