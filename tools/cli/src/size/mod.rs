@@ -1,7 +1,7 @@
 //! `flowstone size`: from a workload to nodes, cores and disks.
 //!
 //! Pure arithmetic. Every assumption is a constant here, and printed. The CPU time for a GB is that of
-//! `make bench ROWS=produce-1m,fan-out` on a virtual machine with two Intel Xeon cores.
+//! docs/performance.md, and a test compares the two.
 
 /// What is asked of a cluster.
 #[derive(Clone, Copy, Debug)]
@@ -34,11 +34,11 @@ pub struct Hardware {
 }
 
 /// CPU seconds for a GB that is appended, beside those of its batches.
-const APPEND_SECONDS: f64 = 0.38;
+const APPEND_SECONDS: f64 = 0.88;
 /// CPU seconds for each batch that is appended.
-const BATCH_SECONDS: f64 = 8e-6;
+const BATCH_SECONDS: f64 = 11e-6;
 /// CPU seconds for a GB that is read by consumers that keep up.
-const READ_SECONDS: f64 = 1.1;
+const READ_SECONDS: f64 = 0.22;
 /// Share of the cores that is used at the given rate. The rest is for peaks, and for the load of a node that is away.
 const CORES_USED: f64 = 0.5;
 /// Share of the disks that is filled. `flowstone host check` and the alert warn from 75 %, and ext4 keeps 5 % for itself.
@@ -143,7 +143,7 @@ mod tests {
         assert_eq!(nodes(Workload { replicas: 3, ..WORKLOAD }), 3);
         // 40 readers take 32 Gbit/s; a node sends 12.5.
         assert_eq!(nodes(Workload { readers: 40.0, ..WORKLOAD }), 3);
-        // One record a batch: 100,000 batches of 1 kB a second cost 0.8 of a core.
+        // One record a batch: 100,000 batches of 1 kB a second cost 1.1 cores.
         assert_eq!(nodes(Workload { batch_bytes: 100.0, ..WORKLOAD }), 2);
     }
 
@@ -156,5 +156,22 @@ mod tests {
         assert!((writes.total - 200.0).abs() < 1e-9);
         assert!((network.total - 1.6).abs() < 1e-9);
         assert!((partitions.total - 100.0).abs() < 1e-9);
+    }
+
+    #[test]
+    fn the_cpu_times_are_those_that_the_manual_has_measured() {
+        let page = concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/performance.md");
+        let page = std::fs::read_to_string(page).unwrap();
+        let append = |batch_bytes: f64| APPEND_SECONDS + 1e9 / batch_bytes * BATCH_SECONDS;
+        for (row, assumed) in [
+            ("| produce, 16 KiB", append(16_384.0)),
+            ("| produce, 64 KiB", append(65_536.0)),
+            ("| fetch from memory", READ_SECONDS),
+        ] {
+            let line = page.lines().find(|line| line.starts_with(row)).expect(row);
+            let (_, figures) = line.split_once("CPU-s/GB | ").expect(row);
+            let measured: f64 = figures.split(' ').next().unwrap().parse().unwrap();
+            assert!((assumed / measured - 1.0).abs() < 0.2, "{assumed} is assumed for {line}");
+        }
     }
 }
