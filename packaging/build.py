@@ -189,6 +189,7 @@ def add_shared_files(tree: Tree, product: Product, work: Path) -> None:
     tree.add("usr/lib/systemd/system/flowstone.service", unit(product))
     tree.add("usr/lib/systemd/system/flowstone@.service", instance_unit(unit(product)))
     tree.add("usr/lib/systemd/system/flowstone-mirror.service", unit(product, "flowstone-mirror.service"))
+    tree.add("usr/lib/systemd/system/flowstone-mount.service", unit(product, "flowstone-mount.service"))
     tree.add("usr/lib/sysusers.d/flowstone.conf", HERE / "service/flowstone.sysusers")
     tree.add("etc/flowstone/server.properties", HERE / "service/server.properties", SECRET)
 

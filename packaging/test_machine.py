@@ -102,8 +102,6 @@ def test_a_server_from_an_empty_disk_to_the_purge(machine):
         client.send()
     client.check()
 
-    # On a busy host, the emulated machine needs more than 90 seconds to open the disk.
-    run("grep -q device-timeout=90s /etc/fstab; sed -i s/device-timeout=90s/device-timeout=900s/ /etc/fstab")
     # The TPM opens the disk, and the node serves by itself.
     machine.restart()
     client.send()

@@ -13,8 +13,9 @@ pub const FSTAB: &str = "/etc/fstab";
 const DATA: &str = "/var/lib/flowstone";
 /// With `nofail`, the boot does not wait for a mount, so the nodes must (systemd.mount(5)). The slice stands for all
 /// instances of `flowstone@.service`, whose names are not known here. A disk that stays locked holds them up for a limited
-/// time only: the prompt for its key has no limit.
-const MOUNT_OPTIONS: &str = "noatime,nofail,x-systemd.device-timeout=90s,x-systemd.before=flowstone.service,x-systemd.before=flowstone.slice";
+/// time only: the prompt for its key has no limit. `flowstone-mount.service` mounts a disk that opens later. Without
+/// `lazytime`, XFS hands most journal writes to a worker thread, to update the file's time.
+const MOUNT_OPTIONS: &str = "noatime,lazytime,nofail,x-systemd.device-timeout=90s,x-systemd.before=flowstone.service,x-systemd.before=flowstone.slice";
 /// Allocation groups of XFS have this size at most, and there are this many at least.
 const GROUP_BYTES_MAX: u64 = 1 << 40;
 const GROUPS_MIN: u64 = 4;
@@ -293,7 +294,7 @@ mod tests {
                 "systemctl start systemd-cryptsetup@disk1.service",
                 "mkfs.xfs -d agcount=32 /dev/mapper/disk1",
                 "echo '/dev/mapper/disk1 /var/lib/flowstone/disk1 xfs \
-                 noatime,nofail,x-systemd.device-timeout=90s,x-systemd.before=flowstone.service,x-systemd.before=flowstone.slice 0 0' >>/etc/fstab",
+                 noatime,lazytime,nofail,x-systemd.device-timeout=90s,x-systemd.before=flowstone.service,x-systemd.before=flowstone.slice 0 0' >>/etc/fstab",
                 "systemctl daemon-reload",
                 "mkdir --parents /var/lib/flowstone/disk1",
                 "mount /var/lib/flowstone/disk1",
