@@ -203,6 +203,7 @@ def add_shared_files(tree: Tree, product: Product, work: Path) -> None:
     for shell, path in {"bash": "bash-completion/completions/flowstone", "fish": "fish/vendor_completions.d/flowstone.fish"}.items():
         tree.add(f"usr/share/{path}", output(binaries / "flowstone", "completions", shell))
 
+    tree.add("usr/share/flowstone/seccomp.json", HERE / "seccomp.json")
     monitoring = "usr/share/flowstone/monitoring"
     for rules in ("alerts.yml", "mirror-alerts.yml", "kafka-names.yml", "confluent-names.yml"):
         tree.add(f"{monitoring}/{rules}", HERE / "monitoring" / rules)
