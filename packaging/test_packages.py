@@ -46,6 +46,22 @@ def test_the_same_programs_give_the_same_packages(tmp_path):
     assert [name for name, path in once.items() if path.read_bytes() != again[name].read_bytes()] == []
 
 
+@needs_nspawn
+def test_a_disk_that_appears_late_is_mounted_at_the_next_attempt(root):
+    """A bind mount stands for the disk, and `cat` for a node that needs its log directory."""
+    units = "/etc/systemd/system"
+    for name in ("flowstone.service", "flowstone-mount.service", "flowstone.slice"):
+        root.run(f"mv {root.copy_in(HERE / 'service' / name)} {units}")
+    disk = "/var/lib/flowstone/disk1"
+    node = f"[Service]\\nType=oneshot\\nRemainAfterExit=true\\nRestartSec=3\\nExecStart=\\nExecStart=/bin/cat {disk}/meta.properties\\n"
+    root.run(f"mkdir -p {units}/flowstone.service.d {disk}; printf '{node}' >{units}/flowstone.service.d/node.conf")
+    root.run(f"systemd-sysusers {root.copy_in(HERE / 'service/flowstone.sysusers')}; systemctl daemon-reload")
+    root.run(f"echo '/srv/late {disk} none bind,nofail,x-systemd.before=flowstone.service,x-systemd.before=flowstone.slice 0 0' >>/etc/fstab")
+    root.run("systemctl start --no-block flowstone; until [ $(systemctl show --value -p NRestarts flowstone) -gt 0 ]; do sleep 0.2; done")
+    root.run("mkdir /srv/late; touch /srv/late/meta.properties; until systemctl is-active flowstone; do sleep 0.2; done")
+    assert "/srv/late" in root.run(f"findmnt {disk}")
+
+
 def check_zero_copy(root: ScratchRoot) -> None:
     """The sandbox allows all that a splice needs."""
     root.run("flowstone topics create large --partitions 1; printf '%0200000d\\n' 0 | flowstone produce large")

@@ -259,3 +259,37 @@ def test_the_users_of_a_topic_are_known_after_a_restart(new_broker):
     assert flowstone("topics list --unused 30d") == [], "the broker has not recorded users for so long"
     until(lambda: [row["topic"] for row in flowstone("topics list --unused 0")] == ["old", "orders"])
     assert "flowstone-cli" in flowstone.run("topics delete orders").stderr
+
+
+def test_the_brokers_of_the_client_file_are_used_unless_others_are_named(node, admin, tmp_path):
+    file = tmp_path / "client.properties"
+    file.write_text(f"bootstrap.servers = PLAINTEXT://{node.bootstrap}, \r\n")
+    assert Command(None, "--timeout", "60s")(f"cluster brokers --command-config {file}")[0]["port"] == node.port
+    # Both the address and the protocol come from a pipe, which has its content only once.
+    piped = f"bootstrap.servers={node.bootstrap}\nsecurity.protocol=other"
+    assert "security.protocol=other" in Command(None).fails("cluster id --command-config /dev/stdin", 2, piped)
+    file.write_text(f"bootstrap.servers=127.0.0.1:{free_port()}")
+    assert admin(f"cluster id --command-config {file}") == admin("cluster id")
+
+
+def test_a_dry_run_deletes_no_topic(admin):
+    admin("topics create spared")
+    assert admin("topics delete spared --dry-run") == {"topic": "spared", "deleted": False, "dry_run": True, "exists": True}
+    admin.fails("topics delete absent --dry-run", 4)
+    assert admin("topics delete absent --dry-run --if-exists")["exists"] is False
+    assert admin("topics delete spared")["deleted"] is True
+
+
+def test_offsets_are_saved_and_restored_as_kafkas_csv(admin, tmp_path):
+    admin("topics create saved --partitions 2")
+    assert admin.run("produce saved -p 0", "a\nb\nc\n").returncode == 0
+    reset, file = "groups reset-offsets savers", tmp_path / "offsets.csv"
+    assert "1970-01-01T05:37" in admin.fails(f"{reset} --topic saved --to-time 20261230", 2)
+    admin(f"{reset} --topic saved --to-offset 2 --execute")
+    file.write_text(admin.run(f"{reset} --all-topics --to-current --export").stdout)
+    assert file.read_text() == "saved,0,2\nsaved,1,0\n"
+    admin(f"{reset} --all-topics --to-latest --execute")
+    assert [(row["committed"], row["new"]) for row in admin(f"{reset} --from-file {file} --execute")] == [(3, 2), (0, 0)]
+    file.write_text("saved,0,1\nsaved,7,0\n")
+    assert admin.run(f"{reset} --from-file {file} --execute").returncode in (2, 4)
+    assert [row["committed"] for row in admin("groups describe savers")["offsets"]] == [2, 0]

@@ -25,7 +25,7 @@ needs_chromium = pytest.mark.skipif(not shutil.which("chromium"), reason="needs 
 @pytest.fixture
 def marked(broker, name):
     """The console, a topic and a group. The group has read one of three records. The next one is two hours old."""
-    flowstone, group = Command(broker.bootstrap), f"{name}{MARKUP}"
+    flowstone, group = Command(broker.bootstrap), f"{name}{MARKUP}\u202e"
     flowstone(f"topics create {name} -p 2 --timeout 60s")
     producer = Producer({"bootstrap.servers": broker.bootstrap})
     for hours in (3, 2, 1):
@@ -56,6 +56,9 @@ def test_pages_show_lag_in_time_and_markup_as_text(marked):
     assert shows(f"{url}records?topic={topic}&offset=1", r"\xff").count(ESCAPED) == 6
     for page in pages(url, topic, group):
         assert "<script" not in shows(page, ESCAPED)
+    for page in [url, *pages(url, topic, group)]:
+        assert "\u202e" not in shows(page)
+    shows(f"{url}groups?filter={topic}", r"\u{202e}")
     shows(f"{url}topic?name=missing", "UNKNOWN_TOPIC_OR_PARTITION")
     assert get(f"{url}other")[0] == 404
 
