@@ -128,8 +128,10 @@ fn registered(cluster: &mut Cluster) -> Result<Vec<Broker>, Failure> {
 fn brokers(common: &Common, cluster: &mut Cluster) -> anyhow::Result<()> {
     let brokers = registered(cluster)?;
     let unfenced: Vec<i32> = brokers.iter().filter(|it| !it.is_fenced).map(|it| it.id).collect();
-    let nodes = crate::doctor::ask_nodes(cluster, &unfenced);
     let active = active_controller(cluster);
+    // The list is needed most when an advertised address cannot be reached.
+    cluster.timeout /= 5;
+    let nodes = crate::doctor::ask_nodes(cluster, &unfenced);
     let mut table = Table::new(&[
         "broker",
         "host",

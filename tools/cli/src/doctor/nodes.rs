@@ -14,8 +14,9 @@ use crate::finding::{Finding, State};
 pub fn ask(cluster: &mut Cluster, others: &[i32]) -> BTreeMap<i32, Node> {
     let request = |_| Nodes::ask(DescribeClusterRequest::default());
     let first = cluster.call_any(request).ok().and_then(|it| Nodes::of(&it));
-    let told =
-        first.or_else(|| others.iter().find_map(|id| Nodes::of(&cluster.call(*id, request).ok()?)));
+    // This is worth one timeout at most.
+    let mut responses = others.iter().map_while(|id| cluster.call(*id, request).ok());
+    let told = first.or_else(|| responses.find_map(|it| Nodes::of(&it)));
     told.into_iter().flat_map(|it| it.all).map(|node| (node.id, node)).collect()
 }
 
