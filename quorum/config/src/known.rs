@@ -224,11 +224,12 @@ mod tests {
 
     #[test]
     fn every_server_key_of_kafka_is_accepted_with_every_prefix() {
-        const OF_THE_NODE: [&str; 7] = [
+        const OF_THE_NODE: [&str; 8] = [
             "process.roles",
             "node.id",
             "broker.id",
             "listeners",
+            "listener.security.protocol.map",
             "controller.listener.names",
             "controller.quorum.bootstrap.servers",
             "config.providers",
@@ -237,6 +238,8 @@ mod tests {
         assert!(keys.len() > 400);
         let mut refused = Vec::new();
         for (key, default) in keys {
+            // Kafka defines no default for this key.
+            let default = if key == "allow.everyone.if.no.acl.found" { "false" } else { default };
             let prefixes = [
                 "",
                 "listener.name.plaintext.",
