@@ -132,6 +132,11 @@ pub struct ListenerPlan {
 }
 
 impl ListenerPlan {
+    /// The host that the clients of the listener with this name are told.
+    pub fn advertised_host<'a>(all: &'a [Self], name: &str) -> Option<&'a str> {
+        all.iter().find(|plan| plan.name == name).map(|plan| &*plan.advertised.host)
+    }
+
     fn to_record(&self) -> BrokerEndpoint {
         BrokerEndpoint {
             name: self.name.to_owned(),
@@ -271,7 +276,10 @@ impl Node {
             id: self.id,
             incarnation: self.incarnation,
             end_points: listeners.map(ListenerPlan::to_record).collect(),
-            features: features::supported_by_broker(),
+            features: features::with_version(
+                features::supported_by_broker(),
+                crate::version::current(),
+            ),
             rack: self.config.settings.broker_rack.clone(),
             log_dirs: online.map(LogDir::directory_id).collect(),
         }

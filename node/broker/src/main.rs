@@ -7,7 +7,7 @@ use flowstone_config::{
     Config, DataEncryption, File, Loaded, LogFormat, Outside, Problems, reference,
 };
 use flowstone_host::{Root, is_dir_encrypted};
-use flowstone_runtime::{Plan, launch, probe, set_memory_limit, set_zero_copy};
+use flowstone_runtime::{Plan, launch, launch_unpinned, probe, set_memory_limit, set_zero_copy};
 use flowstone_store::{Action, StorageError};
 use flowstone_tls::{fips, fips_status};
 use rustix::fs::{FlockOperation, fcntl_lock};
@@ -25,6 +25,12 @@ use tracing_subscriber::util::SubscriberInitExt;
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
+/// `make build` and `make packages` add the commit to a version between releases (packaging/build_version.py).
+const VERSION: &str = match option_env!("FLOWSTONE_VERSION") {
+    Some(version) => version,
+    None => env!("CARGO_PKG_VERSION"),
+};
+
 /// Exit status if the configuration or the command line is wrong.
 const EXIT_USAGE: u8 = 2;
 /// Exit status after a start or stop that failed for another reason.
@@ -32,7 +38,7 @@ const EXIT_FAILED: u8 = 1;
 
 /// A Kafka-compatible event broker.
 #[derive(Parser)]
-#[command(name = "flowstoned", version, max_term_width = 100, after_help = EXAMPLES)]
+#[command(name = "flowstoned", version = VERSION, max_term_width = 100, after_help = EXAMPLES)]
 struct Command {
     /// Kafka's server.properties, with the flowstone.* keys.
     #[arg(long, short, value_name = "FILE")]
@@ -89,6 +95,7 @@ Exit status: 0 clean shutdown, 1 failure, 2 invalid configuration or command lin
 101 a bug in Flowstone.";
 
 fn main() -> ExitCode {
+    flowstone_base::version::set(VERSION);
     let command = Command::parse();
     if command.config.is_some() && command.mode.is_some() {
         let why = "--config is for a server. `flowstoned dev` and `flowstoned config` read no file: leave --config \
@@ -192,7 +199,10 @@ fn run(config: Config, dev: bool) -> anyhow::Result<()> {
         forbid_core_dumps();
     }
     let host = probe()?;
-    let cpus = cpus(&config, &host.topology.cpus)?;
+    // Under a CPU quota, other containers use the same CPUs. They would all pin their shards to the first ones.
+    let cpu_quota = host.cpu_quota.filter(|_| config.settings.cpus.is_none());
+    let cpus = cpus(&config, &host.topology.cpus[..cpu_quota.unwrap_or(host.topology.cpus.len())])?;
+    let used_cpus = if cpu_quota.is_some() { &host.topology.cpus } else { &cpus };
     let (_locks, unlocked) = lock_data(&config, dev)?;
     check_encryption(&config, &unlocked)?;
     let share = host.memory_bytes * u64::from(config.settings.memory_percent.unsigned_abs()) / 100;
@@ -201,11 +211,12 @@ fn run(config: Config, dev: bool) -> anyhow::Result<()> {
     set_memory_limit(usize::try_from(memory).unwrap_or(usize::MAX));
     set_zero_copy(config.settings.zero_copy);
     info!(
-        version = env!("CARGO_PKG_VERSION"),
+        version = VERSION,
         node = config.settings.node_id,
         roles = config.settings.process_roles.0.join(","),
         shards = cpus.len(),
-        cpus = cpus.iter().map(usize::to_string).collect::<Vec<_>>().join(","),
+        cpus = used_cpus.iter().map(usize::to_string).collect::<Vec<_>>().join(","),
+        cpu_quota,
         memory_mib = memory >> 20,
         durability = ?config.topic(None).durability,
         dirs = config.data_dirs.join(","),
@@ -216,7 +227,11 @@ fn run(config: Config, dev: bool) -> anyhow::Result<()> {
     let served = if dev { Served::Dev } else { Served::Formatted };
     let boot = Boot::new(config, cpus.len(), memory, served, unlocked);
     let shards = boot.clone();
-    launch(Plan { cpus }, move |index| shards.clone().run(index))?;
+    let run_shard = move |index| shards.clone().run(index);
+    match cpu_quota {
+        Some(_) => launch_unpinned(cpus.len(), run_shard)?,
+        None => launch(Plan { cpus }, run_shard)?,
+    }
     boot.outcome()
 }
 

@@ -300,7 +300,9 @@ impl Boot {
         if tls.is_empty() {
             return;
         }
-        let doubts = tls.doubts(&self.config, &shard.node.listeners);
+        let doubts = tls.doubts(&self.config, |name| {
+            ListenerPlan::advertised_host(&shard.node.listeners, name)
+        });
         for text in tls.warnings.iter().chain(doubts.values()) {
             warn!("TLS: {text}");
         }
@@ -476,7 +478,7 @@ fn welcome(node: &Node, metrics: Option<SocketAddr>) {
     };
     let Endpoint { host, port } = &listener.advertised;
     let dirs: Vec<String> = node.dirs.iter().map(|dir| dir.path().display().to_string()).collect();
-    let (version, dirs) = (env!("CARGO_PKG_VERSION"), dirs.join(", "));
+    let (version, dirs) = (flowstone_base::version::current(), dirs.join(", "));
     println!(
         "
   Flowstone {version} is ready. Kafka clients connect to {host}:{port}

@@ -38,6 +38,8 @@ pub struct ShardMetrics {
     pub end_history: Arc<Mutex<EndHistory>>,
     /// Recent trouble.
     pub symptoms: RefCell<Watch>,
+    /// Requests with an unsupported version, by the name of their API and that version.
+    pub refused_versions: RefCell<BTreeMap<(&'static str, i16), u64>>,
     /// By listener.
     logins: RefCell<BTreeMap<&'static str, Logins>>,
 }
@@ -103,6 +105,7 @@ impl Default for ShardMetrics {
             metadata_problems: Cell::new(0),
             end_history: Arc::default(),
             symptoms: RefCell::default(),
+            refused_versions: RefCell::default(),
         }
     }
 }
@@ -118,6 +121,14 @@ impl ShardMetrics {
             *of_api.by_error.entry(*code).or_default() += 1;
         }
         of_api.latency.took(at, at.since(began));
+    }
+
+    /// Counts a request whose version is not supported.
+    pub fn version_refused(&self, api: &'static str, version: i16) {
+        /// No API has come near this version. All beyond it count as -1, so that a client cannot add series without limit.
+        const VERSION_MAX: i16 = 31;
+        let version = if (0..=VERSION_MAX).contains(&version) { version } else { -1 };
+        *self.refused_versions.borrow_mut().entry((api, version)).or_default() += 1;
     }
 
     /// Counts a client that was authenticated on `listener`, or refused.

@@ -544,7 +544,7 @@ metrics! {
 
     // Only in Flowstone.
     Gauge "flowstone_build_info" [version]
-        "The running version, as a label; always 1." = |_, out| out.put(&[env!("CARGO_PKG_VERSION")], 1);
+        "The running version, as a label; always 1." = |_, out| out.put(&[flowstone_base::version::current()], 1);
     Gauge "flowstone_fips_approved" [module, version, certificate]
         "1 if a FIPS module with a known certificate does all cryptography; the labels name it." =
         |_, out| fips_module(out);
@@ -568,6 +568,9 @@ metrics! {
     Counter "flowstone_peer_faults_total" [shard]
         "Connections that were closed or refused because the client misbehaved." =
         |all, out| all.by_shard(out, |shard| shard.peer_faults as f64);
+    Counter "flowstone_unsupported_version_requests_total" [request, version]
+        "Requests that closed their connection because their version is not supported. `flowstone doctor` names the clients." =
+        Scrape::refused_versions;
     Counter "flowstone_accept_failures_total" []
         "Connections that could not be accepted: too many open files, most likely." =
         |all, out| out.put(&[], all.accepts_failed);

@@ -80,15 +80,24 @@ def test_a_broker_joins_and_another_one_leaves(start):
     until(lambda: has_no_throttle(flowstone, "orders"))
     assert flowstone.changes("cluster balance --measure 0") == []
 
-    flowstone("cluster drain 2")
-    until(lambda: all(2 not in (it["leader"], it["replicas"][0]) for it in partitions(flowstone, "orders")))
-    until(lambda: "INVALID_REPLICATION_FACTOR" in flowstone.run("topics create wide -r 3 --validate-only").stderr, what="the cordon")
+    def layout():
+        return [(it["leader"], it["replicas"]) for it in partitions(flowstone, "orders")]
+
+    before = layout()
+    assert [row["leader"] for row in flowstone("cluster drain 2")["elections"]] == [2, 2]
+    until(lambda: layout() == [(next(it for it in replicas if it != 2), replicas) for _, replicas in before])
+    flowstone("topics create wide -r 3 --validate-only")
+    until(lambda: [(row["drained"], row["cordoned"]) for row in flowstone("cluster brokers")] == [(True, False), (False, False), (False, False)])
+    assert "broker 2 is drained" in [row["found"] for row in flowstone("cluster health")]
+    assert flowstone.changes("partitions elect") == []
     flowstone("cluster drain 2 --undo")
-    until(lambda: Counter(it["leader"] for it in partitions(flowstone, "orders"))[2] > 0)
+    until(lambda: layout() == before)
 
     assert "nothing was changed" in flowstone.fails("cluster decommission 3", 1)
     assert flowstone("cluster decommission 3 --yes")["unregistered"] is False
     assert stored(flowstone)[3] == 0
+    until(lambda: "Broker 3 does not count, because it is cordoned" in flowstone.run("topics create wide -r 3 --validate-only").stderr)
+    assert "broker 3 is cordoned" in [row["found"] for row in flowstone("cluster health")]
     hosts[3].stop()
     wait_for_brokers(flowstone, 2)
     assert flowstone("cluster decommission 3 --yes")["unregistered"] is True
@@ -115,6 +124,35 @@ def test_a_decommission_outlasts_its_bootstrap_broker_and_moves_a_late_replica(s
             leaving.kill()
     until(lambda: [row["broker"] for row in flowstone("cluster brokers")] == [2, 4])
     until(lambda: partitions(flowstone, "late")[0]["replicas"] == [2, 4])
+
+
+def rates(flowstone, broker):
+    return {row["value"] for row in flowstone(f"configs describe --broker {broker}") if row["key"].endswith("throttled.rate")}
+
+
+def test_a_balance_keeps_the_rates_of_others_and_a_deleted_topic_leaves_none(start):
+    hosts, flowstone = start(3)
+    flowstone("topics create large --replica-assignment 2")
+    for _ in range(4):
+        fill(hosts[2].bootstrap, "large", [900_000])
+    move = [*flowstone.words, "partitions", "move", "large", "--replicas", "3", "--throttle", "1", "--wait"]
+    with subprocess.Popen(move, stdout=subprocess.DEVNULL) as moving:
+        try:
+            until(lambda: flowstone("partitions moves") and rates(flowstone, 2))
+            with subprocess.Popen([*flowstone.words, "cluster", "balance", "--measure", "0"], stderr=subprocess.PIPE, text=True) as balance:
+                is_waiting = any("keep their rate" in line for line in balance.stderr)
+                balance.kill()
+            assert (is_waiting, rates(flowstone, 2)) == (True, {"1"})
+            flowstone("topics delete large")
+            assert moving.wait() == 0
+        finally:
+            moving.kill()
+    assert rates(flowstone, 2) | rates(flowstone, 3) == set()
+
+    flowstone("topics create uneven --replica-assignment 2,2,2,2")
+    flowstone("configs set --broker 2 leader.replication.throttled.rate=7000000")
+    until(lambda: rates(flowstone, 2) and flowstone.changes("cluster balance --measure 0"))
+    until(lambda: (rates(flowstone, 2), rates(flowstone, 3)) == ({"7000000"}, set()))
 
 
 @pytest.mark.whole
@@ -151,7 +189,7 @@ def test_skewed_partitions_are_balanced_under_load_after_an_interruption(start):
     with subprocess.Popen([*flowstone.words, "cluster", "balance", "--measure", "0", "--throttle", "50kB"], stdout=subprocess.DEVNULL) as slow:
         until(lambda: flowstone("partitions moves"), pause=0.5)
         slow.kill()
-    flowstone("cluster balance --measure 1s")
+    flowstone("cluster balance --measure 1s --throttle 100MB")
     load.wait_for_acks()
     load.stop()
     flowstone("cluster balance --measure 0")

@@ -240,6 +240,17 @@ impl Scrape {
         }
     }
 
+    /// The requests with an unsupported version, of all shards together.
+    pub fn refused_versions(&self, out: &mut Series<'_>) {
+        let mut all = BTreeMap::<(&str, i16), u64>::new();
+        for (request, count) in self.shards.iter().flat_map(|shard| &shard.refused_versions) {
+            *all.entry(*request).or_default() += count;
+        }
+        for ((api, version), count) in all {
+            out.put(&[api, &version.to_string()], count);
+        }
+    }
+
     /// One figure of the clients that have quotas.
     pub fn quotas(&self, out: &mut Series<'_>, of: fn(&QuotaFigures) -> Option<f64>) {
         for used in self.shards.iter().flat_map(|shard| &shard.quotas) {
@@ -345,7 +356,12 @@ fn count(image: &Image, me: NodeId, min_isr: &dyn Fn(&str) -> usize) -> Cluster 
             all.partitions += 1;
             all.replicas += usize::from(partition.replicas.contains(&me));
             all.leaderless += usize::from(partition.leader == NodeId::NONE);
-            all.imbalanced += usize::from(partition.replicas.first() != Some(&partition.leader));
+            all.imbalanced += usize::from(
+                partition
+                    .replicas
+                    .first()
+                    .is_some_and(|first| *first != partition.leader && !image.is_drained(*first)),
+            );
             if partition.leader == me {
                 let in_sync = partition.isr.len();
                 // As in Kafka: more than there are replicas cannot be asked for.
