@@ -4,6 +4,7 @@ use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
 use std::convert::Infallible;
 use std::fmt::Display;
+use std::ops::RangeInclusive;
 use std::rc::Rc;
 use std::time::Duration;
 
@@ -52,6 +53,8 @@ pub struct Flow<N> {
     pub config: FlowConfig,
     /// Whether a partition continues when the source has deleted records that are not copied.
     pub accepts_gaps: bool,
+    /// `mode = copy`: the offsets whose records are not copied, by topic and partition of the source.
+    pub skipped: Vec<(String, i32, RangeInclusive<i64>)>,
     pub(crate) source: N,
     pub(crate) target: N,
     pub(crate) host: Rc<dyn Host>,
@@ -75,6 +78,7 @@ impl<N: Network + Clone> Flow<N> {
         Self {
             config,
             accepts_gaps: false,
+            skipped: Vec::new(),
             source,
             target,
             unused_entries: RefCell::new(host.unused_rules(&[])),
@@ -160,6 +164,7 @@ impl<N: Network + Clone> Flow<N> {
         let (tasks, every) = (Tasks::new(usize::MAX), self.config.every);
         let (source, target) = (&self.config.source, &self.config.target);
         tasks.push(self.watch_lag());
+        tasks.push(self.compare_at_gaps());
         if self.config.mode == Mode::Copy {
             tasks.push(self.commit_transactions());
         }

@@ -8,9 +8,11 @@
 
 use std::collections::BTreeMap;
 
-use flowstone_batch::{BatchHeader, batches};
-use flowstone_client::mirror::{MirrorState, marking, state_of};
+use flowstone_batch::gap_batch;
+use flowstone_client::mirror::{MirrorState, marking};
+use flowstone_client::topic_configs::fit;
 use flowstone_client::{Cluster, Configs, Error, IsolationLevel, Network, NewTopic, Topic, check};
+use flowstone_types::Offset;
 use flowstone_wire::messages::delete_records_request::{
     DeleteRecordsPartition, DeleteRecordsTopic,
 };
@@ -18,188 +20,126 @@ use flowstone_wire::messages::delete_topics_request::DeleteTopicState;
 use flowstone_wire::messages::{DeleteRecordsRequest, DeleteTopicsRequest};
 use flowstone_wire::topic_name;
 
+use crate::compare::Pair;
+use crate::failback::Forks;
 use crate::flow::Flow;
-use crate::lane::resume::{EARLIEST, LATEST, batches_from, is_same_batch};
+use crate::lane::batches::Fetched;
+use crate::lane::resume::LATEST;
+use crate::mark::{Mark, Stage};
 use crate::names::fork_topic;
+use crate::promotion::close;
+use crate::reader::{Reader, end_of};
+use crate::state::Position;
 use crate::survey::Surveyed;
+use crate::topic_configs::is_compacted;
 
-/// The ends of `flowstone.mirror.source` while an original is compared or copied into its fork topic, and while it is filled again.
-const SAVING: &str = "/saving";
-const FILLING: &str = "/filling";
-/// A fork topic keeps its records until an operator deletes it.
-const KEEPING: [(&str, &str); 3] =
-    [("cleanup.policy", "delete"), ("retention.bytes", "-1"), ("retention.ms", "-1")];
-const COPIED_BYTES_AT_ONCE: i32 = 8 << 20;
-/// Batches that only one log has, and that one comparison passes over.
-const UNSHARED_BATCHES_MAX: usize = 100;
+/// With these configs, a topic takes every batch and keeps it. The marks have the original's own values meanwhile.
+const KEEPING: [(&str, &str); 5] = [
+    ("cleanup.policy", "delete"),
+    ("max.message.bytes", "1073741824"),
+    ("retention.bytes", "-1"),
+    ("retention.ms", "-1"),
+    ("segment.bytes", "1073741824"),
+];
+const COPIED_BYTES_AT_ONCE: usize = 4 << 20;
 
-/// For each partition that has forked: the offset of the fork, and the original's end offset.
-pub type Forks = BTreeMap<i32, (i64, i64)>;
-
-impl Surveyed {
-    /// Whether `mirror return` has made the target's topic read-only, and has not ended.
-    pub fn is_half_returned(&self) -> bool {
-        let (state, origin) = state_of(&self.target_configs.own);
-        let stage = origin.strip_prefix(&self.identity);
-        state == MirrorState::Following && matches!(stage, Some(SAVING | FILLING))
-    }
-
-    /// Names an open transaction of the original in `target`, which prevents its return. A mirror topic takes no markers,
-    /// so the commit of that transaction would be acknowledged and have no effect.
-    pub async fn open_transaction(
-        &self,
-        target: &mut Cluster<impl Network>,
-    ) -> Result<Option<String>, Error> {
-        let Some(original) = self.target.as_ref().filter(|_| !self.is_half_returned()) else {
-            return Ok(None);
-        };
-        let (name, indices) = (&original.name, original.indices());
-        let ends = target.offsets(name, &indices, LATEST).await?;
-        let stable = last_stable_offsets(target, name, &indices).await?;
-        let open =
-            stable.into_iter().zip(ends.into_values()).find(|((_, stable), end)| stable < end);
-        Ok(open.map(|((index, offset), _)| format!(
-            "{name}-{index} has an open transaction from offset {offset} on. Stop its producer, and wait for transaction.timeout.ms or run `flowstone transactions abort`"
-        )))
-    }
+/// A partition of a mirror topic that is being filled.
+struct Filling<'a, N: Network> {
+    cluster: &'a mut Cluster<N>,
+    partition: (&'a str, i32),
+    mark: String,
+    progress: &'a dyn Fn(usize),
 }
 
 impl<N: Network + Clone> Flow<N> {
-    /// The offsets that `original` in the target has, and that the promoted topic has not.
-    pub async fn forks(
+    /// Makes a forked original a mirror topic. Returns the offsets that its fork topic keeps. `target` knows all topics.
+    pub(crate) async fn save_fork(
         &self,
-        source: &mut Cluster<N>,
-        target: &mut Cluster<N>,
-        promoted: &Topic,
-        original: &Topic,
-    ) -> Result<Forks, Error> {
-        let starts = target.offsets(&original.name, &original.indices(), EARLIEST).await?;
-        let ends = target.offsets(&original.name, &original.indices(), LATEST).await?;
-        let mut forks = Forks::new();
-        for ((index, start), end) in starts.into_iter().zip(ends.into_values()) {
-            if end == 0 {
-                continue;
-            }
-            if promoted.partition(index).is_err() {
-                forks.insert(index, (start, end));
-                continue;
-            }
-            let first = source.offsets(&promoted.name, &[index], EARLIEST).await?;
-            let first = first.into_values().next().unwrap_or(0).max(start);
-            if start == end {
-                // All records have expired. Without a fork, the promotion's control records begin here.
-                let next = header_from(source, promoted, index, end).await?;
-                if first == end && !next.is_some_and(|it| it.attributes.is_control()) {
-                    forks.insert(index, (start, end));
-                }
-                continue;
-            }
-            // Compares the first batch from this offset on that compaction has left in both logs.
-            let mut is_shared = async |mut offset| {
-                for _ in 0..UNSHARED_BATCHES_MAX {
-                    let ours = header_from(target, original, index, offset).await?;
-                    let theirs = header_from(source, promoted, index, offset).await?;
-                    let Some((ours, theirs)) = ours.zip(theirs) else { break };
-                    offset = ours.base_offset.max(theirs.base_offset).0;
-                    if offset <= ours.last_offset().min(theirs.last_offset()).0 {
-                        return Ok::<_, Error>(is_same_batch(&ours, &theirs));
-                    }
-                }
-                Ok(false)
-            };
-            if is_shared(end - 1).await? {
-                continue;
-            }
-            // A batch that cannot be compared counts as different, so the fork may be too early, and never too late.
-            let (mut shared, mut differs) = (first.min(end - 1), end - 1);
-            let lowest = shared;
-            while shared < differs {
-                let middle = shared + (differs - shared) / 2;
-                if is_shared(middle).await? {
-                    shared = middle + 1;
-                } else {
-                    differs = middle;
-                }
-            }
-            forks.insert(index, (if differs == lowest { start } else { differs }, end));
-        }
-        Ok(forks)
-    }
-
-    /// Makes an original without a fork a mirror topic. A producer may have written since the caller has looked for a
-    /// fork, so the original is made read-only and compared again.
-    pub async fn mark_original(
-        &self,
-        source: &mut Cluster<N>,
-        target: &mut Cluster<N>,
-        topic: &Surveyed,
-    ) -> Result<(), Error> {
-        let name = &topic.name;
-        let original = close(target, topic, &[&topic.identity, SAVING].concat()).await?;
-        if !self.forks(source, target, &topic.source, &original).await?.is_empty() {
-            return Err(Error::Invalid(format!(
-                "a producer has written to {name} meanwhile, so it has a fork"
-            )));
-        }
-        target.mark_mirror(name, &topic.identity).await
-    }
-
-    /// Makes a forked original a mirror topic. Returns the offsets that its fork topic keeps. `progress` is told the
-    /// bytes of each write.
-    pub async fn save_fork(
-        &self,
-        source: &mut Cluster<N>,
         target: &mut Cluster<N>,
         topic: &Surveyed,
         progress: &dyn Fn(usize),
     ) -> Result<Forks, Error> {
         let (name, saved_name) = (&topic.name, fork_topic(&topic.name));
-        let [saving, filling] = [SAVING, FILLING].map(|stage| [&topic.identity, stage].concat());
-        target.refresh(None).await?;
-        let saved_state = if target.topics().contains_key(&saved_name) {
-            Some(state_of(&target.topic_config(&saved_name).await?.own).0)
+        let (mut source, mut reading) = self.clients();
+        let is_overridden = |key: &str| KEEPING.iter().any(|it| it.0 == key);
+        let (saved_state, saving, mut configs) = if target.topics().contains_key(&saved_name) {
+            let own = target.topic_config(&saved_name).await?.own;
+            let (state, mark) = Mark::of(&own);
+            (Some(state), mark, own)
         } else {
-            None
+            let own = fit(&topic.target_configs.own, &topic.target_configs.effective).configs;
+            let overridden = own.clone().into_iter().filter(|it| is_overridden(&it.0)).collect();
+            let (configs, is_compacted) = (Some(overridden), is_compacted(&topic.target_configs));
+            (None, Mark { configs, is_compacted, ..topic.mark_of_copy().at(Stage::Saving) }, own)
         };
-        let is_filling = state_of(&topic.target_configs.own).1 == filling;
-        // `mark_original` may have left the mark beside the topic of an earlier fork.
-        if !topic.is_half_returned() || (!is_filling && saved_state != Some(MirrorState::Following))
+        configs.extend(KEEPING.map(|(key, value)| (key.to_owned(), value.to_owned())));
+        let (filling, is_filling) =
+            (saving.at(Stage::Filling), topic.target_mark.stage == Some(Stage::Filling));
+        // A return without a fork may have left its mark beside the topic of an earlier fork.
+        if !is_filling
+            && (topic.target_mark.stage != Some(Stage::Saving)
+                || saved_state != Some(MirrorState::Following))
         {
             check_saved_state(topic, saved_state).map_err(Error::Invalid)?;
         }
         if let Some(original) = topic.target.as_ref().filter(|_| !is_filling) {
-            let mut configs = topic.target_configs.own.clone();
-            configs.extend(KEEPING.map(|(key, value)| (key.to_owned(), value.to_owned())));
-            configs.extend(marking(&saving));
-            let new = like(original, &saved_name, configs);
+            let new = like(original, &saved_name, &configs, &saving);
             if saved_state.is_none() {
                 target.validate_topic(&new).await?;
             }
-            close(target, topic, &saving).await?;
+            let ends = close(target, name, &saving).await?;
             if saved_state.is_none() {
-                // `mark_original` has failed between its two marks.
-                if self.forks(source, target, &topic.source, original).await?.is_empty() {
-                    return target.mark_mirror(name, &topic.identity).await.map(|()| Forks::new());
+                if topic.is_half_returned() && !self.plan_return(topic).await?.recreates() {
+                    return target
+                        .mark_mirror(name, &topic.mark_of_copy().to_string())
+                        .await
+                        .map(|()| Forks::new());
                 }
                 target.create_topic(&new).await?;
             }
-            save(target, original, (&saved_name, &saving), progress).await?;
+            target.topic_soon(&saved_name).await?;
+            for (index, end) in (0..).zip(ends) {
+                let mut to = Filling {
+                    cluster: target,
+                    partition: (&saved_name, index),
+                    mark: saving.to_string(),
+                    progress,
+                };
+                self.copy_all(&mut Reader::new(&mut reading, name, index), &mut to, end).await?;
+            }
             delete_topic(target, original).await?;
         }
         let saved = target.topic_soon(&saved_name).await?;
         if !is_filling {
-            let mut configs = target.topic_config(&saved_name).await?.own;
-            configs.retain(|key, _| KEEPING.iter().all(|(kept, _)| kept != key));
-            configs.extend(self.wanted_configs(topic).into_iter().chain(marking(&filling)));
-            target.create_topic(&like(&saved, name, configs)).await?;
+            target.create_topic(&like(&saved, name, &configs, &filling)).await?;
         }
         target.topic_soon(name).await?;
         let ends = target.offsets(&saved_name, &saved.indices(), LATEST).await?;
         if saved_state.is_none_or(|state| state == MirrorState::Following) {
-            let forks = self.forks(source, target, &topic.source, &saved).await?;
-            for (index, end) in &ends {
-                let until = forks.get(index).map_or(*end, |(fork, _)| *fork);
-                copy(target, (&saved_name, *index, until), (name, &filling), progress).await?;
+            let forks = self.forks(topic, &saved).await?;
+            for (&index, &end) in &ends {
+                let until = forks.get(&index).map_or(end, |(fork, _)| *fork);
+                let mut to = Filling {
+                    cluster: target,
+                    partition: (name, index),
+                    mark: filling.to_string(),
+                    progress,
+                };
+                let mut pair = Pair(
+                    Reader::new(&mut source, &topic.source.name, index),
+                    Reader::new(&mut reading, &saved_name, index),
+                );
+                // Records beyond the fork may have replaced values of the original, and the promoted topic may have
+                // deleted keys without a trace. So the promoted topic has the right records.
+                if until > 0 && saving.is_compacted && topic.can_refill(&mut pair, until).await? {
+                    let start = pair.0.start().await?;
+                    let next =
+                        pair.1.seek(start).next().await?.filter(|it| it.0.base_offset.0 < start);
+                    to.copy(&mut pair.1, next.map_or(start, |it| end_of(&it.0)).min(until)).await?;
+                    self.copy_all(&mut pair.0, &mut to, until).await?;
+                } else {
+                    self.copy_all(&mut pair.1, &mut to, until).await?;
+                }
             }
         }
         if saved_state != Some(MirrorState::Promoted) {
@@ -207,12 +147,89 @@ impl<N: Network + Clone> Flow<N> {
         }
         let filled = target.offsets(name, &saved.indices(), LATEST).await?;
         // The promotion has aborted the transactions that were open at the fork. The original may have committed them.
-        let stable = last_stable_offsets(target, name, &saved.indices()).await?;
+        let stable = target
+            .visible_offsets(name, &saved.indices(), LATEST, IsolationLevel::ReadCommitted)
+            .await?;
         let trim = async |target: &mut _| delete_records(target, &saved_name, &stable).await;
         target.retry(target.timeout, trim).await?;
-        target.mark_mirror(name, &topic.identity).await?;
+        let mut set = saving.configs.clone().unwrap_or_else(|| {
+            // The mark is that of an earlier release. No retention is guessed.
+            configs.extend(
+                topic
+                    .source_configs
+                    .effective
+                    .clone()
+                    .into_iter()
+                    .filter(|it| !it.0.starts_with("retention.")),
+            );
+            configs.into_iter().filter(|it| is_overridden(&it.0)).collect()
+        });
+        let delete: Vec<_> =
+            KEEPING.iter().map(|it| it.0.to_owned()).filter(|key| !set.contains_key(key)).collect();
+        set.extend(marking(
+            &Mark { stage: None, configs: None, is_compacted: false, ..saving }.to_string(),
+        ));
+        target.alter_topic_configs(name, &set, &delete).await?;
+        if stable == ends {
+            delete_topic(target, &saved).await?;
+        }
         let kept = filled.into_iter().zip(ends.into_values()).filter(|((_, fork), end)| fork < end);
         Ok(kept.map(|((index, fork), end)| (index, (fork, end))).collect())
+    }
+
+    /// Copies the batches before `until`. The partition then ends there, also if the last of these batches are removed.
+    async fn copy_all(
+        &self,
+        from: &mut Reader<'_, N>,
+        to: &mut Filling<'_, N>,
+        until: i64,
+    ) -> Result<(), Error> {
+        let end = to.copy(from, until).await?;
+        if end < until {
+            if from.seek(end).next().await?.is_none() && from.start().await? < until {
+                let (topic, index) = to.partition;
+                return Err(Error::Invalid(format!(
+                    "the records for {topic}-{index} end at offset {end} instead of {until}"
+                )));
+            }
+            to.write(end, &gap_batch(Offset(until), self.host.wall_clock())).await?;
+        }
+        Ok(())
+    }
+}
+
+impl<N: Network> Filling<'_, N> {
+    /// Appends the batches that end before `until`. Returns the end offset.
+    async fn copy(&mut self, from: &mut Reader<'_, N>, until: i64) -> Result<i64, Error> {
+        let mut end = self.write(0, &bytes::Bytes::new()).await?;
+        let first = Position { offset: from.start().await?.max(end), epoch: -1 };
+        let mut read = Vec::new();
+        from.seek(first.offset);
+        loop {
+            let next = from.next().await?.filter(|it| end_of(&it.0) <= until);
+            if next.is_none() || read.len() >= COPIED_BYTES_AT_ONCE {
+                let fetched = Fetched {
+                    records: &std::mem::take(&mut read).into(),
+                    from: first,
+                    protect: None,
+                };
+                let mut at = first;
+                // After a damaged batch, only the next call has the error.
+                while let (chunks, after) =
+                    (Fetched { from: at, ..fetched }).exact().map_err(Error::Invalid)?
+                    && let Some(chunk) = chunks.first()
+                {
+                    (end, at) = (self.write(end, &chunk.bytes).await?, after);
+                }
+            }
+            let Some((_, batch)) = next else { return Ok(end) };
+            read.extend_from_slice(&batch);
+        }
+    }
+
+    async fn write(&mut self, from: i64, batches: &bytes::Bytes) -> Result<i64, Error> {
+        (self.progress)(batches.len());
+        self.cluster.write_mirrored(self.partition, &self.mark, from, batches).await
     }
 }
 
@@ -228,113 +245,13 @@ fn check_saved_state(topic: &Surveyed, state: Option<MirrorState>) -> Result<(),
     }
 }
 
-fn like(topic: &Topic, name: &str, configs: Configs) -> NewTopic {
+fn like(topic: &Topic, name: &str, configs: &Configs, mark: &Mark) -> NewTopic {
     NewTopic {
         name: name.to_owned(),
         partitions: topic.partitions.len() as i32,
         replication_factor: topic.partitions[0].replicas.len() as i16,
-        configs,
+        configs: configs.clone().into_iter().chain(marking(&mark.to_string())).collect(),
     }
-}
-
-/// Gives an original this mark, and waits until its end offsets are final. Returns its layout.
-async fn close(
-    cluster: &mut Cluster<impl Network>,
-    topic: &Surveyed,
-    mark: &str,
-) -> Result<Topic, Error> {
-    let name = &topic.name;
-    if let Some(why) = topic.open_transaction(cluster).await? {
-        return Err(Error::Invalid(why));
-    }
-    cluster.mark_mirror(name, mark).await?;
-    let original = cluster.topic_soon(name).await?;
-    for index in original.indices() {
-        // Only a leader with the mark takes this write. The response waits until all earlier records are committed.
-        cluster.write_mirrored((name, index), mark, 0, &bytes::Bytes::new()).await?;
-    }
-    Ok(original)
-}
-
-async fn last_stable_offsets(
-    cluster: &mut Cluster<impl Network>,
-    topic: &str,
-    indices: &[i32],
-) -> Result<BTreeMap<i32, i64>, Error> {
-    cluster.visible_offsets(topic, indices, LATEST, IsolationLevel::ReadCommitted).await
-}
-
-/// Copies all batches of an original that is closed.
-async fn save(
-    cluster: &mut Cluster<impl Network>,
-    original: &Topic,
-    to: (&str, &str),
-    progress: &dyn Fn(usize),
-) -> Result<(), Error> {
-    cluster.topic_soon(to.0).await?;
-    for index in original.indices() {
-        let end = cluster.offsets(&original.name, &[index], LATEST).await?.into_values().next();
-        copy(cluster, (&original.name, index, end.unwrap_or(0)), to, progress).await?;
-    }
-    Ok(())
-}
-
-/// Copies the batches of a partition that end before `until` into a mirror topic of the same cluster, from its end on.
-async fn copy(
-    cluster: &mut Cluster<impl Network>,
-    (from, index, until): (&str, i32, i64),
-    (to, mark): (&str, &str),
-    progress: &dyn Fn(usize),
-) -> Result<(), Error> {
-    let mut end = cluster.offsets(to, &[index], LATEST).await?.into_values().next().unwrap_or(0);
-    while end < until {
-        let read = cluster.retry(cluster.timeout, async |cluster| {
-            let start = cluster.offsets(from, &[index], EARLIEST).await?.into_values().next();
-            let (topic, offset) = (cluster.topic(from).await?, end.max(start.unwrap_or(0)));
-            let read = read_from(cluster, &topic, index, offset, COPIED_BYTES_AT_ONCE).await;
-            read.map(|read| (offset, read))
-        });
-        let (offset, read) = read.await?;
-        if offset >= until {
-            break;
-        }
-        if read.is_empty() {
-            return Err(Error::Invalid(format!(
-                "{from}-{index} has no batch at offset {offset}. Run the command again"
-            )));
-        }
-        let whole = batches(&read).map_while(Result::ok);
-        let wanted = whole.take_while(|(_, header, _)| header.last_offset().0 < until);
-        let length = wanted.map(|(_, _, batch)| batch.len()).sum();
-        if length == 0 {
-            break;
-        }
-        end = cluster.write_mirrored((to, index), mark, end, &read.slice(..length)).await?;
-        progress(length);
-    }
-    Ok(())
-}
-
-async fn read_from(
-    cluster: &mut Cluster<impl Network>,
-    topic: &Topic,
-    index: i32,
-    offset: i64,
-    bytes: i32,
-) -> Result<bytes::Bytes, Error> {
-    let leader =
-        topic.by_leader(&[index])?.into_keys().next().expect("one partition has one leader");
-    batches_from(cluster.node(leader).await?, (&topic.name, topic.id, index), offset, bytes).await
-}
-
-/// The header of the first batch from this offset on.
-async fn header_from(
-    cluster: &mut Cluster<impl Network>,
-    topic: &Topic,
-    index: i32,
-    offset: i64,
-) -> Result<Option<BatchHeader>, Error> {
-    Ok(BatchHeader::parse(&read_from(cluster, topic, index, offset, 1).await?).ok())
 }
 
 /// By its id, so that no other topic of this name is deleted.

@@ -9,38 +9,50 @@
 //! | `topics.rs` | finds the source's topics, prepares the target's, and gives each partition to a lane |
 //! | `lane/` | one for each pair of a source broker and a target broker: fetches, applies the field rules, writes |
 //! | `transaction.rs` | `mode = copy`: commits the records together with their progress |
-//! | `groups.rs`, `heartbeats.rs` | group offsets, checkpoints and heartbeats |
+//! | `groups/`, `acls.rs`, `heartbeats.rs` | group offsets, checkpoints, ACLs and heartbeats |
+//! | `gaps.rs` | looks for lost tombstones and markers where the source has removed offsets |
 //! | `lag.rs` | measures the lag, also while the target cannot be reached |
 //!
 //! The source's log is the only buffer: after any failure, a partition is read again from the position that the target has.
+//!
+//! `promotion.rs` and `failback.rs` change the direction of a topic. `mark.rs` has what they record in it.
 
+mod acls;
+mod compare;
 mod config;
+mod failback;
 mod flow;
 mod fork;
+mod gaps;
 mod groups;
 mod heartbeats;
 mod lag;
 mod lane;
+mod mark;
 mod names;
 pub mod operations;
 mod progress;
+mod promotion;
+mod reader;
 mod records;
 mod rights;
 mod sharing;
 mod state;
 mod survey;
 mod tasks;
+mod topic_configs;
 mod topics;
 mod transaction;
 mod translation;
 pub mod verify;
 
 pub use config::{ClusterConfig, Config, FlowConfig, Mode};
+pub use failback::{Forks, ReturnPlan};
 pub use flow::{Flow, Host};
-pub use fork::Forks;
 pub use lag::metrics;
 pub use lane::batches::{Chunk, Fetched};
 pub use names::fork_topic;
+pub use promotion::{Promoted, Promotion};
 pub use records::Progress;
 pub use state::Position;
 pub use survey::{Step, Surveyed};

@@ -1,4 +1,4 @@
-//! What an operator asks of a flow: its status, the promotion of its topics, and their return. A running mirror is not
+//! What an operator asks of a flow: its plan, its status, and its mirror topics. A running mirror is not
 //! needed for them, because all state is in the clusters.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -6,15 +6,18 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use flowstone_batch::{BatchHeader, Limits, Record, records};
-use flowstone_client::mirror::{MirrorState, state_of};
+use flowstone_client::mirror::MirrorState;
 use flowstone_client::{Cluster, Error, Network, Topic};
 use flowstone_wire::ErrorCode;
 
+use crate::compare::Pair;
 use crate::config::Mode;
-use crate::flow::{Flow, RETRY_AFTER};
-use crate::groups::{commit_forward, divided};
+use crate::flow::Flow;
+use crate::groups::divided;
 use crate::lane::resume::{EARLIEST, LATEST, batches_from};
+use crate::mark::Mark;
 use crate::progress::{Changes, ProgressReader};
+use crate::reader::Reader;
 use crate::state::Partition;
 use crate::survey::{Step, Surveyed};
 use crate::tasks::{join_all, race};
@@ -37,12 +40,55 @@ pub struct PartitionStatus {
     pub copied: Option<i64>,
     /// Why the mirror stops at that offset, if that is known.
     pub problem: Option<String>,
+    /// The offset from which the source has other records than the mirror topic, or than the topic promoted in its place.
+    pub differs_from: Option<i64>,
 }
 
 impl PartitionStatus {
     /// The offsets that the target lacks.
     pub fn lag(&self) -> i64 {
-        (self.end - self.copied.unwrap_or(self.start)).max(0)
+        (self.end - self.differs_from.or(self.copied).unwrap_or(self.start)).max(0)
+    }
+}
+
+impl Surveyed {
+    /// The offset at which the target's partition was promoted, if the source has records beyond it.
+    fn fork_of(&self, index: i32, (start, end): (i64, i64)) -> Option<i64> {
+        let mark = &self.target_mark;
+        let is_replaced =
+            self.step == Step::Promoted && mark.origin == self.identity && mark.stage.is_none();
+        mark.promoted_at(index).filter(|at| is_replaced && start.max(*at) < end)
+    }
+
+    /// An error if the source has records that its promoted copy lacks.
+    pub(crate) async fn check_source_is_quiet(
+        &self,
+        source: &mut Cluster<impl Network>,
+    ) -> Result<(), Error> {
+        let (name, indices) = (&self.source.name, self.source.led(&self.source.indices()));
+        let starts = source.offsets(name, &indices, EARLIEST).await?;
+        let ends = source.offsets(name, &indices, LATEST).await?;
+        let mut ranges = starts.into_iter().zip(ends.into_values());
+        match ranges
+            .find_map(|((index, start), end)| Some((index, self.fork_of(index, (start, end))?)))
+        {
+            Some((index, at)) => Err(Error::Invalid(self.difference(index, at))),
+            None => Ok(()),
+        }
+    }
+
+    /// The message for [`PartitionStatus::differs_from`].
+    pub fn difference(&self, index: i32, from: i64) -> String {
+        let (source, copy) = (&self.source.name, &self.name);
+        if self.step == Step::Promoted {
+            format!(
+                "{source}-{index} has records from offset {from} on that the promoted topic lacks. Stop its producers. `flowstone mirror return` saves these records"
+            )
+        } else {
+            format!(
+                "{copy}-{index} has other records than its source from offset {from} on, as after an unclean election. Delete the target's topic to copy it again"
+            )
+        }
     }
 }
 
@@ -57,7 +103,8 @@ impl<N: Network + Clone> Flow<N> {
         topic: &Surveyed,
     ) -> Result<Option<Record>, Error> {
         if topic.step == Step::Create {
-            target.validate_topic(&self.new_topic(target, topic)).await?;
+            let (new, _) = self.new_topic(target, topic).await?;
+            target.validate_topic(&new).await?;
         }
         self.check_rights_on_copy(target, &topic.name).await?;
         let Topic { name, id, .. } = &topic.source;
@@ -70,12 +117,7 @@ impl<N: Network + Clone> Flow<N> {
                 break;
             }
             if BatchHeader::parse(&batch).is_ok_and(|header| !header.attributes.is_control()) {
-                let batch = loop {
-                    match self.host.protect(name, &batch).map_err(Error::Invalid)? {
-                        Some(protected) => break protected,
-                        None => self.sleep(RETRY_AFTER).await,
-                    }
-                };
+                let batch = self.protected(name, &batch).await?;
                 if let Some(Ok(record)) =
                     records(&batch, &Limits::default()).ok().and_then(|mut all| all.next())
                 {
@@ -118,12 +160,81 @@ impl<N: Network + Clone> Flow<N> {
                     let own = route.as_ref().map_or(Ok(None), |it| it.own_progress(stored));
                     let (own, problem) = own.map_or_else(|why| (None, Some(why)), |it| (it, None));
                     let target_end = target_ends.get(&index).copied().filter(|end| *end > 0);
-                    let copied = target_end.or(own.map(|it| it.next));
-                    PartitionStatus { index, start, end, copied, problem }
+                    let promotion = route.as_ref().and_then(|it| it.promotion.get(index as usize));
+                    let shared =
+                        promotion.filter(|_| self.config.mode == Mode::Copy).map(|it| it.1);
+                    let copied = target_end.or(own.map(|it| it.next)).or(shared);
+                    let differs_from = topic.fork_of(index, (start, end));
+                    PartitionStatus { index, start, end, copied, problem, differs_from }
                 });
             all.push(partitions.collect());
         }
         Ok(all)
+    }
+
+    /// Compares the last batches of these mirror topics with their sources. Topics with a field rule are read only
+    /// `with_rules`, because their records would reach this host in clear.
+    pub async fn find_differences(
+        &self,
+        topics: &[Surveyed],
+        partitions: &mut [Vec<PartitionStatus>],
+        with_rules: bool,
+    ) -> Result<(), Error> {
+        let is_compared = |it: &Surveyed| {
+            let follows = !Mark::of(&it.target_configs.own).0.is_writable()
+                && matches!(it.step, Step::Copy | Step::Promoted);
+            follows && (with_rules || !it.is_protected())
+        };
+        let all = topics.iter().zip(partitions).filter(|(topic, _)| is_compared(topic));
+        let all: Vec<_> =
+            all.flat_map(|(topic, all)| all.iter_mut().map(move |it| (topic, it))).collect();
+        let shares = divided(&all).map(|share| async move {
+            let ((mut source, mut target), mut found) = (self.clients(), Vec::new());
+            for (topic, it) in share {
+                let mut pair = Pair(
+                    Reader::new(&mut source, &topic.source.name, it.index),
+                    Reader::new(&mut target, &topic.name, it.index),
+                );
+                found.push(
+                    pair.first_difference(it.end.min(it.copied.unwrap_or(0)), topic.is_protected())
+                        .await?,
+                );
+            }
+            Ok(found)
+        });
+        let found: Result<Vec<_>, Error> = join_all(shares, usize::MAX).await.into_iter().collect();
+        for ((_, it), from) in all.into_iter().zip(found?.concat()) {
+            it.differs_from = from.or(it.differs_from);
+        }
+        Ok(())
+    }
+
+    /// Those of these mirror topics whose sources are deleted, each with the name that its source had.
+    pub async fn without_source(&self, names: &[String]) -> Result<Vec<(String, String)>, Error> {
+        let (mut source, mut deleted) = (self.clients().0, Vec::new());
+        source.refresh(None).await?;
+        for name in names {
+            let original = self.name_in_source(name);
+            // The list also lacks a topic that the mirror may not describe.
+            if !source.topics().contains_key(&original)
+                && source
+                    .topic(&original)
+                    .await
+                    .is_err_and(|it| it.is(ErrorCode::UnknownTopicOrPartition))
+            {
+                deleted.push((name.clone(), original));
+            }
+        }
+        Ok(deleted)
+    }
+
+    fn name_in_source(&self, name: &str) -> String {
+        let config = &self.config;
+        match config.policy.origin(name) {
+            Some((from, original)) if from == config.source.label => original.to_owned(),
+            // The name was kept, or the topic is an original that has returned.
+            _ => config.policy.remote(&config.target.label, name),
+        }
     }
 
     /// Gives a problem to each of these partitions whose next batch does not pass its field rule.
@@ -159,16 +270,7 @@ impl<N: Network + Clone> Flow<N> {
     ) -> Result<Vec<String>, Error> {
         let (config, alias) = (&self.config, &self.config.source.label);
         target.refresh(None).await?;
-        let is_selected = |name: &&String| {
-            let original = config
-                .policy
-                .origin(name)
-                .filter(|(from, _)| from == alias)
-                .map(|(_, original)| original);
-            // Otherwise the name was kept, or the topic is an original that has returned.
-            let returned = config.policy.remote(&config.target.label, name);
-            config.topics.selects(original.unwrap_or(&returned))
-        };
+        let is_selected = |name: &&String| config.topics.selects(&self.name_in_source(name));
         let names: Vec<String> = target
             .topics()
             .keys()
@@ -179,10 +281,9 @@ impl<N: Network + Clone> Flow<N> {
         let (mut topics, mut sources) = (Vec::new(), BTreeSet::new());
         for (name, configs) in target.topic_configs(&names).await? {
             let configs = if is_chosen(&name) { configs? } else { configs.unwrap_or_default() };
-            let (state, origin) = state_of(&configs.own);
-            let source = origin.split('/').next().unwrap_or_default().to_owned();
-            // The origin of a restored topic is a backup, and names no cluster.
-            let is_of_cluster = origin.contains('/');
+            let (state, mark) = Mark::of(&configs.own);
+            let (source, is_of_cluster) =
+                (mark.cluster().unwrap_or(&mark.origin).to_owned(), mark.cluster().is_some());
             match state {
                 MirrorState::Following | MirrorState::Promoting => topics.push((name, source)),
                 // The topics of a lost source may all be promoted, while those of another cluster still follow.
@@ -217,43 +318,5 @@ impl<N: Network + Clone> Flow<N> {
         let mut source = self.clients().0;
         race(async { _ = source.refresh(Some(&[])).await }, self.sleep(SOURCE_ID_WITHIN)).await;
         source.id
-    }
-
-    /// Copies the offsets of all groups in these mirror topics once. Returns the groups that have members in the target,
-    /// whose offsets stay as they are. If some groups cannot be read, the others are copied before the error is returned.
-    pub async fn copy_group_offsets(
-        &self,
-        source: &mut Cluster<N>,
-        target: &mut Cluster<N>,
-        topics: &[Surveyed],
-    ) -> Result<Vec<String>, Error> {
-        if self.config.every.group_offsets.is_none() {
-            return Ok(Vec::new());
-        }
-        let mut ends = BTreeMap::new();
-        for (topic, copy) in topics.iter().filter_map(|topic| Some((topic, topic.target.as_ref()?)))
-        {
-            for (index, end) in target.offsets(&copy.name, &copy.indices(), LATEST).await? {
-                ends.insert((topic.source.name.clone(), index), (&copy.name, end));
-            }
-        }
-        let translate = |name: &_, offset: i64| {
-            ends.get(name).map(|(copy, end)| (((*copy).clone(), name.1), offset.min(*end)))
-        };
-        let (groups, failure) = self.read_groups(source, translate).await;
-        let groups = Vec::from_iter(groups);
-        let shares = divided(&groups).map(|groups| async move {
-            let (mut target, mut active) = (self.clients().1, Vec::new());
-            for (group, offsets) in groups {
-                let commit = async |target: &mut _| commit_forward(target, group, offsets).await;
-                if !target.retry(target.timeout, commit).await? {
-                    active.push(group.clone());
-                }
-            }
-            Ok(active)
-        });
-        let active: Result<Vec<_>, Error> =
-            join_all(shares, usize::MAX).await.into_iter().collect();
-        failure.map_or(Ok(active?.concat()), Err)
     }
 }

@@ -8,8 +8,10 @@ use std::time::Duration;
 use flowstone_types::{Instant, ProducerId};
 use flowstone_wire::{Uuid, uuid_from_wire};
 
+use crate::gaps::Tombstones;
 use crate::progress::Changes;
 use crate::records::Progress;
+use crate::topic_configs::Refused;
 use crate::translation::Translation;
 
 /// A topic's name, and the index of a partition.
@@ -28,6 +30,8 @@ pub struct State {
     pub addresses: [BTreeMap<i32, String>; 2],
     /// Why selected topics are not copied.
     pub refused_topics: BTreeMap<String, String>,
+    /// The partitions that wait for a comparison before they pass missing offsets.
+    pub at_gaps: BTreeSet<Name>,
     /// A request has failed, so the metadata must be read again.
     pub is_stale: bool,
     /// Batches that are queued or sent, and not answered.
@@ -81,7 +85,11 @@ pub struct Route {
     pub source_id: Uuid,
     pub target_id: Uuid,
     /// `flowstone.mirror.source` of the target.
-    pub identity: String,
+    pub mark: String,
+    /// The target's topic owns its configs and ACLs.
+    pub is_to_original: bool,
+    /// If the source was promoted in place of the target: the offsets of the promotion's control records in each partition.
+    pub promotion: Vec<(i64, i64)>,
     pub is_protected: bool,
 }
 
@@ -89,6 +97,13 @@ impl Route {
     /// The ids of both topics, as the progress has them.
     pub fn topic_ids(&self) -> (String, String) {
         (uuid_from_wire(self.source_id).to_string(), uuid_from_wire(self.target_id).to_string())
+    }
+
+    /// The offset of the next record for a target that ends at `end`. The control records of a promotion may have expired.
+    pub fn next_record(&self, index: i32, end: i64) -> i64 {
+        let control =
+            self.promotion.get(index as usize).filter(|(at, next)| (*at..*next).contains(&end));
+        control.map_or(end, |(_, next)| *next)
     }
 
     /// The stored progress, if it is of these topics. A new topic in the target is filled from the start.
@@ -141,8 +156,10 @@ pub struct Partition {
     pub translation: Translation,
     /// `max.message.bytes` of the target.
     pub batch_bytes_max: usize,
-    /// A batch of so many bytes was too large for the target. In `mode = exact`, it is the largest such batch.
-    pub refused_bytes: usize,
+    /// `mode = copy`: the target has refused a batch as too large, so no batch is sent as it was read.
+    pub splits_batches: bool,
+    pub refused: Refused,
+    pub tombstones: Tombstones,
     pub lag: Lag,
 }
 
@@ -197,7 +214,9 @@ impl Partition {
             producing: None,
             translation: Translation::default(),
             batch_bytes_max: 0,
-            refused_bytes: 0,
+            splits_batches: false,
+            refused: Refused::default(),
+            tombstones: Tombstones::default(),
             lag: Lag { since_ms: now_ms, ..Lag::default() },
         }
     }
@@ -227,6 +246,7 @@ impl Partition {
         self.lag.source_end = Some((end, now_ms));
         if self.copied.is_some_and(|copied| copied.offset >= end) {
             self.lag.complete_ms = Some(now_ms);
+            self.tombstones.complete_ms = Some(now_ms);
         }
     }
 

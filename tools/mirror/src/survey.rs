@@ -3,11 +3,12 @@
 use std::rc::Rc;
 
 use flowstone_client::mirror::{MirrorState, state_of};
-use flowstone_client::{Cluster, Configs, Error, Network, Topic, TopicConfigs};
+use flowstone_client::{Cluster, Error, Network, Topic, TopicConfigs};
 use flowstone_wire::uuid_from_wire;
 
 use crate::config::Mode;
 use crate::flow::Flow;
+use crate::mark::{Mark, Stage};
 use crate::names::{HEARTBEATS, fork_topic};
 use crate::state::Route;
 
@@ -35,6 +36,12 @@ pub struct Surveyed {
     pub rule: Option<String>,
     /// What the mirror does with it.
     pub step: Step,
+    pub(crate) source_mark: Mark,
+    pub(crate) target_mark: Mark,
+    /// The source's topic was promoted in place of a topic of the target.
+    pub(crate) returns: bool,
+    /// The target's topic owns its configs and ACLs.
+    pub(crate) is_to_original: bool,
 }
 
 /// What the mirror does with a topic.
@@ -68,28 +75,52 @@ impl Surveyed {
             target: self.name.clone(),
             source_id: self.source.id,
             target_id: self.target.as_ref()?.id,
-            identity: self.identity.clone(),
+            mark: state_of(&self.target_configs.own).1.to_owned(),
+            is_to_original: self.is_to_original,
+            promotion: if self.returns
+                && (self.shares_records() || self.target_mark.origin == self.identity)
+            {
+                self.source_mark.offsets.clone()
+            } else {
+                Vec::new()
+            },
             is_protected: self.rule.is_some(),
         }))
     }
 
-    /// The configs for the removal of records that differ, because both topics have the defaults of their brokers.
-    pub(crate) fn other_retention(&self) -> impl Iterator<Item = String> {
-        let (source, target) = (&self.source_configs, &self.target_configs);
-        ["cleanup.policy", "retention.bytes", "retention.ms"].into_iter().filter_map(|key| {
-            let (ours, theirs) = (source.effective.get(key)?, target.effective.get(key)?);
-            let are_defaults = !source.own.contains_key(key) && !target.own.contains_key(key);
-            (are_defaults && ours != theirs).then(|| format!("{key}={theirs} instead of {ours}"))
-        })
+    /// The mark that makes the target's topic a mirror topic of the source's.
+    pub(crate) fn mark_of_copy(&self) -> Mark {
+        // Between two topics whose promotions are not recorded, it stays unknown which is the original.
+        let is_known = self.target_mark.cluster().is_none()
+            && (self.target.is_some() || self.source_mark.promotion > 0);
+        Mark {
+            origin: self.identity.clone(),
+            promotion: self.source_mark.promotion,
+            is_original: self.target_mark.is_original || (self.is_to_original && is_known),
+            is_protected: self.returns && self.source_mark.is_protected,
+            ..Mark::default()
+        }
+    }
+
+    /// Whether a field rule of either direction may have changed records between the two topics.
+    pub(crate) const fn is_protected(&self) -> bool {
+        self.rule.is_some() || self.source_mark.is_protected || self.target_mark.is_protected
+    }
+
+    /// Whether the mirror has yet to add partitions to the copy.
+    pub(crate) fn lacks_partitions(&self) -> bool {
+        let count = self.source.partitions.len();
+        self.step == Step::Copy
+            && self.target.as_ref().is_some_and(|it| it.partitions.len() < count)
     }
 
     /// Whether one of the two topics is or was a mirror topic of the other.
     fn shares_records(&self) -> bool {
-        let is_copy_of = |configs: &TopicConfigs, original: &Topic| {
-            state_of(&configs.own).1.ends_with(&format!("/{}", uuid_from_wire(original.id)))
+        let is_copy_of = |mark: &Mark, original: &Topic| {
+            mark.origin.ends_with(&format!("/{}", uuid_from_wire(original.id)))
         };
-        is_copy_of(&self.target_configs, &self.source)
-            || self.target.as_ref().is_some_and(|target| is_copy_of(&self.source_configs, target))
+        is_copy_of(&self.target_mark, &self.source)
+            || self.target.as_ref().is_some_and(|target| is_copy_of(&self.source_mark, target))
     }
 
     pub(crate) fn has_policy(&self, name: &str) -> bool {
@@ -139,12 +170,20 @@ impl<N: Network + Clone> Flow<N> {
                     found.iter().flatten().find_map(|configs| configs.as_ref().err()).cloned();
                 let [source_configs, target_configs] =
                     found.map(|it| it.and_then(|it| it.clone().ok()).unwrap_or_default());
-                let (state, origin) = state_of(&source_configs.own);
-                let is_of_target =
-                    origin.split_once('/').is_some_and(|(cluster, _)| cluster == target_id);
-                let returns = is_of_target && state == MirrorState::Promoted;
-                if (is_of_target && !state.is_writable())
-                    || (only_returns && !returns && failure.is_none())
+                let ((state, source_mark), (_, target_mark)) =
+                    (Mark::of(&source_configs.own), Mark::of(&target_configs.own));
+                let is_of_target = source_mark.cluster() == Some(&target_id);
+                // A site that was rebuilt has another cluster id.
+                let names_target = source_mark.alias == config.target.alias
+                    || (only_returns && source_mark.cluster().is_some());
+                let returns = state == MirrorState::Promoted && (is_of_target || names_target);
+                let is_fenced = is_of_target && source_mark.stage == Some(Stage::Fenced);
+                // A topic whose name has the source's alias is no original.
+                let may_be_original =
+                    !source_mark.is_original && (only_returns || name == topic.name);
+                if !is_fenced
+                    && ((is_of_target && !state.is_writable())
+                        || (only_returns && !returns && failure.is_none()))
                 {
                     continue; // Its records come from the target.
                 }
@@ -157,13 +196,18 @@ impl<N: Network + Clone> Flow<N> {
                     name,
                     rule: None,
                     step: Step::Create,
+                    is_to_original: target_mark.is_original
+                        || ((returns || is_fenced) && may_be_original),
+                    source_mark,
+                    target_mark,
+                    returns,
                 };
                 let has_fork_topic = target.topics().contains_key(&fork_topic(&surveyed.name));
                 match (failure, self.rule_for(&surveyed)) {
                     (Some(error), _) => surveyed.step = Step::Unknown(error),
                     (None, Err(why)) => surveyed.step = Step::Refused(why),
                     (None, Ok(rule)) => {
-                        surveyed.step = self.step(&surveyed, returns, has_fork_topic);
+                        surveyed.step = self.step(&surveyed, has_fork_topic);
                         surveyed.rule = rule;
                     }
                 }
@@ -214,27 +258,38 @@ impl<N: Network + Clone> Flow<N> {
         }
         let (_, original) =
             policy.origin(topic).filter(|(alias, _)| *alias == config.target.label)?;
-        (config.mode == Mode::Exact && config.topics.selects(topic))
-            .then(|| (original.to_owned(), true))
+        config.topics.selects(topic).then(|| (original.to_owned(), true))
     }
 
-    fn step(&self, topic: &Surveyed, returns: bool, has_fork_topic: bool) -> Step {
+    fn step(&self, topic: &Surveyed, has_fork_topic: bool) -> Step {
         if self.config.is_in_ring(&topic.source.name) {
             return Step::Refused(RING.to_owned());
         }
         // The original is missing for a moment while its fork is saved. A whole copy would lack its protected fields.
-        if topic.is_half_returned() || (returns && has_fork_topic && topic.target.is_none()) {
+        if topic.is_half_returned() || (topic.returns && has_fork_topic && topic.target.is_none()) {
             return Step::Return;
         }
         if topic.target.is_none() {
             return Step::Create;
         }
-        let (name, (state, origin)) = (&topic.name, state_of(&topic.target_configs.own));
+        let (name, state, mark) =
+            (&topic.name, state_of(&topic.target_configs.own).0, &topic.target_mark);
+        let has_mirror_topics = topic.target_configs.effective.contains_key(MirrorState::KEY);
+        let returns = topic.returns && topic.source_mark.promotion >= mark.promotion;
+        let is_fenced = mark.stage == Some(Stage::Fenced);
         let refused =
             |why: &str| Step::Refused(format!("{name} in {} {why}", self.config.target.alias));
         match (self.config.mode, state) {
-            (Mode::Copy, MirrorState::None | MirrorState::Promoted)
-                if topic.shares_records() && !self.config.starts_at_end =>
+            // It begins at the offsets of the promotion.
+            (Mode::Copy, _)
+                if returns && !has_mirror_topics && !topic.source_mark.offsets.is_empty() =>
+            {
+                Step::Copy
+            }
+            (Mode::Copy, _)
+                if (state.is_writable() || is_fenced)
+                    && topic.shares_records()
+                    && !self.config.starts_at_end =>
             {
                 refused(
                     "shares its first records with the source, because one topic was a mirror of the other. mode = copy would double them. Set mode = exact, or exclude the topic",
@@ -242,29 +297,19 @@ impl<N: Network + Clone> Flow<N> {
             }
             (Mode::Copy, MirrorState::None | MirrorState::Promoted) => Step::Copy,
             (Mode::Copy, _) => refused("is a mirror topic. Set mode = exact"),
-            (Mode::Exact, MirrorState::Following) if origin == topic.identity => Step::Copy,
+            (Mode::Exact, _) if returns && !has_mirror_topics => refused(
+                "cannot become a mirror topic, because its cluster has none. Set mode = copy for this flow: the mirror then copies the records that were written after the promotion",
+            ),
+            (Mode::Exact, _) if returns && (state.is_writable() || is_fenced) => Step::Return,
+            (Mode::Exact, _) if mark.stage == Some(Stage::Closing) || is_fenced => Step::Promoted,
+            (Mode::Exact, MirrorState::Following) if mark.origin == topic.identity => Step::Copy,
             (Mode::Exact, MirrorState::Following) => refused(
                 "is a mirror of another topic. Perhaps the source's topic was deleted and created again. Delete the copy to mirror the new topic",
             ),
-            (Mode::Exact, MirrorState::None | MirrorState::Promoted) if returns => Step::Return,
             (Mode::Exact, MirrorState::Promoting | MirrorState::Promoted) => Step::Promoted,
             (Mode::Exact, MirrorState::None) => {
                 refused("exists and is not a mirror topic. Delete it, or exclude the topic")
             }
         }
-    }
-
-    /// The configs that the target's topic should have.
-    pub(crate) fn wanted_configs(&self, topic: &Surveyed) -> Configs {
-        let TopicConfigs { own, effective } = &topic.source_configs;
-        let mut wanted =
-            if self.config.copies_default_configs { effective.clone() } else { own.clone() };
-        wanted.retain(|key, _| self.copies_config(key));
-        wanted
-    }
-
-    /// Flowstone's own configs stay in their cluster: Apache Kafka refuses them, and some mark a mirror topic.
-    pub(crate) fn copies_config(&self, key: &str) -> bool {
-        !key.starts_with("flowstone.") && self.config.configs.selects(key)
     }
 }

@@ -1,4 +1,4 @@
-//! Follows the topics of both clusters: prepares the target's topics, gives each partition to a lane, and copies ACLs.
+//! Follows the topics of both clusters: prepares the target's topics, and gives each partition to a lane.
 
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
@@ -7,8 +7,7 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use flowstone_client::mirror::marking;
-use flowstone_client::{Acl, Cluster, Configs, Error, Network, NewTopic, Topic};
-use flowstone_types::AclOperation;
+use flowstone_client::{Cluster, Configs, Error, Network, NewTopic, Topic, TopicConfigs};
 use flowstone_wire::ErrorCode;
 
 use crate::config::Mode;
@@ -16,15 +15,11 @@ use crate::flow::{Flow, RETRY_AFTER, STOPPED_FOR};
 use crate::state::{Leaders, Name, Partition, Route, Shared};
 use crate::survey::{Step, Surveyed};
 use crate::tasks::{Tasks, race};
+use crate::topic_configs::{BATCH_LIMIT, Decision, Refused, decide, is_compacted, number};
 
-const BATCH_LIMIT: &str = "max.message.bytes";
 /// Another process has created the topic, or its new partitions.
 const DONE_BY_ANOTHER: [ErrorCode; 2] =
     [ErrorCode::TopicAlreadyExists, ErrorCode::InvalidPartitions];
-/// Kafka's numbers in an ACL.
-const TOPIC: i8 = 2;
-const LITERAL: i8 = 3;
-const ALLOW: i8 = 3;
 
 impl<N: Network + Clone> Flow<N> {
     /// Starts a task in `lanes` for each pair of leaders.
@@ -52,7 +47,7 @@ impl<N: Network + Clone> Flow<N> {
                             running.borrow_mut().remove(&leaders);
                         });
                     }
-                    self.prepare_all(&mut target, &topics).await;
+                    self.prepare_all(&mut source, &mut target, &topics).await;
                 }
                 Err(error) => {
                     self.warn(error);
@@ -67,11 +62,16 @@ impl<N: Network + Clone> Flow<N> {
         }
     }
 
-    async fn prepare_all(&self, target: &mut Cluster<N>, topics: &[Surveyed]) {
+    async fn prepare_all(
+        &self,
+        source: &mut Cluster<N>,
+        target: &mut Cluster<N>,
+        topics: &[Surveyed],
+    ) {
         let mut refused = BTreeMap::new();
         for topic in topics {
             let name = &topic.source.name;
-            let why = match self.prepare(target, topic).await {
+            let why = match self.prepare(source, target, topic).await {
                 Ok(()) => continue,
                 Err(error)
                     if error.may_pass() || DONE_BY_ANOTHER.iter().any(|it| error.is(*it)) =>
@@ -94,15 +94,20 @@ impl<N: Network + Clone> Flow<N> {
     }
 
     /// Creates the target's topic, or gives it the source's partitions and configs.
-    async fn prepare(&self, target: &mut Cluster<N>, topic: &Surveyed) -> Result<(), Error> {
+    async fn prepare(
+        &self,
+        source: &mut Cluster<N>,
+        target: &mut Cluster<N>,
+        topic: &Surveyed,
+    ) -> Result<(), Error> {
         let (name, partitions) = (&topic.name, topic.source.partitions.len());
         match &topic.step {
-            Step::Promoted | Step::Return => Ok(()),
+            Step::Return => Ok(()),
+            Step::Promoted => topic.check_source_is_quiet(source).await,
             Step::Refused(why) => Err(Error::Invalid(why.clone())),
             Step::Unknown(error) => Err(error.clone()),
             Step::Create => {
-                target.create_topic(&self.new_topic(target, topic)).await?;
-                self.log(format_args!("created topic {name} with {partitions} partitions"));
+                self.create_copy(target, topic).await?;
                 self.change(|state| state.is_stale = true);
                 Ok(())
             }
@@ -111,47 +116,80 @@ impl<N: Network + Clone> Flow<N> {
                     target.create_partitions(name, partitions as i32).await?;
                     self.change(|state| state.is_stale = true);
                 }
-                let (mut set, own) = (self.wanted_configs(topic), &topic.target_configs.own);
-                set.extend(
-                    self.batch_limit(topic).map(|it| (BATCH_LIMIT.to_owned(), it.to_string())),
-                );
-                let delete =
-                    own.keys().filter(|key| self.copies_config(key) && !set.contains_key(*key));
-                let delete: Vec<String> = delete.cloned().collect();
-                set.retain(|key, value| own.get(key) != Some(value));
-                if self.config.syncs_configs && !(set.is_empty() && delete.is_empty()) {
-                    target.alter_topic_configs(name, &set, &delete).await?;
-                    if let Some(limit) = set.get(BATCH_LIMIT) {
-                        self.log(format_args!("{name} has {BATCH_LIMIT}={limit} now"));
-                    }
-                }
-                Ok(())
+                self.sync_configs(target, topic).await.map(drop)
             }
         }
     }
 
-    /// `max.message.bytes` of a mirror topic, if it needs its own. A batch cannot be split, and may be above the source's
-    /// limit: a field rule has made it grow, or the limit was higher. So the limit of a mirror topic only rises.
-    fn batch_limit(&self, topic: &Surveyed) -> Option<usize> {
-        if self.config.mode != Mode::Exact || !self.copies_config(BATCH_LIMIT) {
-            return None;
-        }
+    /// What the mirror does with the configs of a topic that the target has.
+    fn decide_configs(&self, topic: &Surveyed) -> Decision {
         let (state, name) = (self.state.borrow(), &topic.source.name);
         let partitions = state.partitions.range((name.clone(), 0)..=(name.clone(), i32::MAX));
-        let refused = partitions.map(|(_, it)| it.borrow().refused_bytes).filter(|it| *it > 0);
-        let needed =
-            refused.map(usize::next_power_of_two).chain(limit_in(&topic.target_configs.own));
-        Some(needed.max()?.max(limit_in(&topic.source_configs.effective).unwrap_or(0)))
+        let refused = partitions.map(|(_, it)| it.borrow().refused).reduce(|a, b| Refused {
+            bytes: a.bytes.max(b.bytes),
+            timestamp: a.timestamp || b.timestamp,
+        });
+        let follows = self.config.syncs_configs && !topic.is_to_original;
+        decide(
+            &self.config,
+            &topic.source_configs,
+            &topic.target_configs,
+            follows,
+            refused.unwrap_or_default(),
+        )
+    }
+
+    pub(crate) async fn sync_configs(
+        &self,
+        target: &mut Cluster<N>,
+        topic: &Surveyed,
+    ) -> Result<Decision, Error> {
+        let decision = self.decide_configs(topic);
+        if !decision.changes.is_empty() {
+            target.alter_topic_configs(&topic.name, &decision.set, &decision.delete).await?;
+            self.log(format_args!("configs of {}: {}", topic.name, decision.changes.join("; ")));
+        }
+        Ok(decision)
+    }
+
+    /// A sentence for each config that the mirror would change in the target's topic, and for each that stays different.
+    pub async fn config_notes(
+        &self,
+        target: &mut Cluster<N>,
+        topic: &Surveyed,
+    ) -> Result<Vec<String>, Error> {
+        let decision = match topic.step {
+            Step::Create => self.new_topic(target, topic).await?.1,
+            Step::Copy | Step::Return if !topic.is_half_returned() => self.decide_configs(topic),
+            _ => Decision::default(),
+        };
+        Ok([decision.changes, decision.differences].concat())
+    }
+
+    pub(crate) async fn create_copy(
+        &self,
+        target: &mut Cluster<N>,
+        topic: &Surveyed,
+    ) -> Result<(), Error> {
+        let (new, decision) = self.new_topic(target, topic).await?;
+        target.create_topic(&new).await?;
+        let created = format!("created topic {} with {} partitions", new.name, new.partitions);
+        self.log([vec![created], decision.changes].concat().join("; "));
+        Ok(())
     }
 
     /// The topic that the target lacks.
-    pub(crate) fn new_topic(&self, target: &Cluster<N>, topic: &Surveyed) -> NewTopic {
-        let (mut configs, mut replicas) = (self.wanted_configs(topic), 2);
+    pub(crate) async fn new_topic(
+        &self,
+        target: &mut Cluster<N>,
+        topic: &Surveyed,
+    ) -> Result<(NewTopic, Decision), Error> {
+        let (mut configs, mut replicas) = (Configs::new(), 2);
         if self.config.mode == Mode::Exact {
-            configs.extend(marking(&topic.identity));
+            configs = marking(&topic.mark_of_copy().to_string());
             replicas = topic.source.partitions[0].replicas.len().max(replicas);
         }
-        NewTopic {
+        let mut new = NewTopic {
             name: topic.name.clone(),
             partitions: topic.source.partitions.len() as i32,
             replication_factor: replication_factor(
@@ -160,7 +198,17 @@ impl<N: Network + Clone> Flow<N> {
                 replicas,
             ),
             configs,
-        }
+        };
+        let effective = match target.topic_defaults(&new).await {
+            // The target's policy may demand configs.
+            Err(error) if error.is(ErrorCode::PolicyViolation) => Configs::new(),
+            defaults => defaults?,
+        };
+        let defaults = TopicConfigs { effective, ..TopicConfigs::default() };
+        let decision =
+            decide(&self.config, &topic.source_configs, &defaults, true, Refused::default());
+        new.configs.extend(decision.set.clone());
+        Ok((new, decision))
     }
 
     /// Replaces the partitions of the state. One that stays keeps its position.
@@ -182,11 +230,8 @@ impl<N: Network + Clone> Flow<N> {
                     route.target,
                     rule.unwrap_or_default()
                 ));
-                for difference in topic.other_retention() {
-                    self.log(format_args!(
-                        "warning: {} has its broker's default {difference}. To keep the same records, set use.defaults.from = source",
-                        route.target
-                    ));
+                for difference in self.decide_configs(topic).differences {
+                    self.log(format_args!("warning: {}: {difference}", route.target));
                 }
             }
             for (shared, name) in own {
@@ -225,7 +270,8 @@ impl<N: Network + Clone> Flow<N> {
         route: &Rc<Route>,
         old: &mut BTreeMap<Name, Shared>,
     ) -> Vec<(Shared, Name)> {
-        let limit = limit_in(&topic.target_configs.effective).unwrap_or(usize::MAX);
+        let limit = number(&topic.target_configs.effective, BATCH_LIMIT)
+            .map_or(usize::MAX, |it| it as usize);
         let pairs = topic.source.partitions.iter().zip(&target.partitions);
         let pairs = pairs.filter(|(it, _)| self.own_share().has(&route.source, it.index));
         let pairs = pairs.map(|(source, target)| {
@@ -247,60 +293,15 @@ impl<N: Network + Clone> Flow<N> {
             partition.leader_epoch = source.epoch;
             partition.lag.retention_ms = topic.retention_ms();
             partition.batch_bytes_max = limit;
+            let tombstones_ms = number(&topic.source_configs.effective, "delete.retention.ms");
+            partition.tombstones.retention_ms =
+                tombstones_ms.filter(|_| is_compacted(&topic.source_configs));
+            partition.tombstones.is_copy_compacted = is_compacted(&topic.target_configs);
             drop(partition);
             (shared, name)
         });
         pairs.collect()
     }
-
-    /// Copies the literal ACLs of the topics as MirrorMaker 2 does: nobody gets the right to write, and none is removed.
-    pub(crate) async fn copy_acls(&self, every: Duration) {
-        let (mut source, mut target) = self.clients();
-        let mut seen = 0;
-        loop {
-            race(self.until(|state| state.partitions.len() > seen), self.sleep(every)).await;
-            seen = self.state.borrow().partitions.len();
-            let copied = async {
-                let acls = source.acls().await?;
-                let mut wanted: BTreeSet<Acl> =
-                    acls.into_iter().filter_map(|acl| self.acl_in_target(acl)).collect();
-                if !wanted.is_empty() {
-                    wanted = &wanted - &target.acls().await?;
-                }
-                if !wanted.is_empty() {
-                    target.create_acls(&Vec::from_iter(wanted)).await?;
-                }
-                Ok::<(), Error>(())
-            };
-            if let Err(error) = copied.await {
-                self.warn(format_args!("ACLs are not copied: {error}"));
-                if error.may_pass() {
-                    seen = 0;
-                    self.sleep(STOPPED_FOR).await;
-                }
-            }
-        }
-    }
-
-    fn acl_in_target(&self, mut acl: Acl) -> Option<Acl> {
-        let allows = |operation: AclOperation| {
-            acl.permission == ALLOW && acl.operation == operation.number()
-        };
-        if (acl.resource_type, acl.pattern_type) != (TOPIC, LITERAL) || allows(AclOperation::Write)
-        {
-            return None;
-        }
-        if allows(AclOperation::All) {
-            acl.operation = AclOperation::Read.number();
-        }
-        let state = self.state.borrow();
-        let route = Rc::clone(&any_of(&state.partitions, &acl.resource_name)?.borrow().route);
-        Some(Acl { resource_name: route.target.clone(), ..acl })
-    }
-}
-
-fn limit_in(configs: &Configs) -> Option<usize> {
-    configs.get(BATCH_LIMIT)?.parse().ok()
 }
 
 /// One of a topic's partitions.

@@ -68,8 +68,8 @@ def play(plant: Node, cloud: Node, mirror: Mirror, wan: Wan) -> None:
     with wan.far.entered():
         expect("each order once, in order", expected=True, seen=ids(cloud) == list(range(2 * ORDERS)))
 
-    step("The cloud takes over.")
-    expect("records missing at the promotion", 0, mirror.rows("promote --to cloud orders")[0]["missing"])
+    step("The cloud takes over by force, so the plant's topic stays writable.")
+    expect("records missing at the promotion", 0, mirror.rows("promote --to cloud orders --force")[0]["missing"])
     with wan.far.entered():
         expect("the offset of the group billing in the cloud", ORDERS + 500, committed(cloud, "billing", "orders"))
         until(lambda: cloud.cli.run("produce orders", json.dumps({"id": 2 * ORDERS}) + "\n").returncode == 0)

@@ -63,6 +63,13 @@ impl<N: Network> Cluster<N> {
             return Err(Error::Invalid(format!("{topic} is not a read-only mirror topic")));
         }
         self.alter_topic_configs(topic, &state(MirrorState::Promoting), &[]).await?;
+        let ends = self.forget_source(topic).await?;
+        self.alter_topic_configs(topic, &state(MirrorState::Promoted), &[]).await?;
+        Ok(ends)
+    }
+
+    /// Appends the control records of a promotion to a topic that is `promoting`. Returns the offsets at which they begin.
+    pub async fn forget_source(&mut self, topic: &str) -> Result<BTreeMap<i32, i64>, Error> {
         self.forget(topic);
         let mut ends = BTreeMap::new();
         for index in self.topic(topic).await?.indices() {
@@ -71,7 +78,6 @@ impl<N: Network> Cluster<N> {
                 .await?;
             ends.insert(index, end);
         }
-        self.alter_topic_configs(topic, &state(MirrorState::Promoted), &[]).await?;
         Ok(ends)
     }
 

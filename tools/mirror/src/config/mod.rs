@@ -19,7 +19,7 @@ use keys::{Scope, Treatment};
 const TOPICS_EXCLUDED: &str = r"mm2.*\.internal, .*\.replica, __.*";
 const GROUPS_EXCLUDED: &str = "console-consumer-.*, connect-.*, __.*";
 const CONFIGS_EXCLUDED: &str = "follower.replication.throttled.replicas, leader.replication.throttled.replicas, \
-    message.timestamp.difference.max.ms, message.timestamp.type, unclean.leader.election.enable, min.insync.replicas";
+    message.timestamp.difference.max.ms, unclean.leader.election.enable, min.insync.replicas";
 
 /// A whole file.
 #[derive(Debug)]
@@ -67,7 +67,8 @@ pub struct FlowConfig {
     pub(crate) topics: Filter,
     pub(crate) groups: Filter,
     pub(crate) configs: Filter,
-    pub(crate) copies_default_configs: bool,
+    /// `use.defaults.from`, if the file sets it.
+    pub(crate) copies_default_configs: Option<bool>,
     pub(crate) copies_heartbeats: bool,
     pub(crate) syncs_configs: bool,
     pub(crate) finds_new_topics: bool,
@@ -335,6 +336,8 @@ impl FlowKeys<'_> {
         }
         let rules = format!("{source}->{target}.protect.");
         let partitions = number(self.find("offset.storage.partitions"), -1..=i32::MAX.into())?;
+        // With LogAppendTime, a copy would get new timestamps. A mirror topic keeps those of its batches.
+        let timestamps = if is_copy { ", message.timestamp.type" } else { "" };
         Ok(FlowConfig {
             source: file.cluster(source, label)?,
             target: file.cluster(target, self.text("target.cluster.alias", target))?,
@@ -346,11 +349,16 @@ impl FlowKeys<'_> {
             policy,
             topics: self.filter(self.find("topics"), "topics", TOPICS_EXCLUDED)?,
             groups: self.filter(self.find("groups"), "groups", GROUPS_EXCLUDED)?,
-            configs: self.filter(None, "config.properties", CONFIGS_EXCLUDED)?,
+            configs: self.filter(
+                None,
+                "config.properties",
+                &[CONFIGS_EXCLUDED, timestamps].concat(),
+            )?,
             copies_default_configs: choice(
                 self.find("use.defaults.from"),
-                &[("target", false), ("source", true)],
-            )?,
+                &[("target", Some(false)), ("source", Some(true))],
+            )?
+            .filter(|_| self.find("use.defaults.from").is_some()),
             copies_heartbeats: self.flag("heartbeats.replication.enabled", is_copy)?,
             syncs_configs: self.flag("sync.topic.configs.enabled", true)?,
             finds_new_topics: self.flag("refresh.topics.enabled", true)?

@@ -4,7 +4,7 @@ use std::cell::Cell;
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use flowstone_batch::BatchHeader;
+use flowstone_batch::{BatchHeader, Limits, Selection};
 use flowstone_client::{AbortedTransactions, Connection, Error, Network, check};
 use flowstone_types::Instant;
 use flowstone_wire::messages::FetchRequest;
@@ -121,7 +121,7 @@ impl<N: Network + Clone> Flow<N> {
         }
     }
 
-    /// `None` if the source has nothing new, or if the partition pauses for a schema.
+    /// `None` if the source has nothing new, or if the partition pauses for a schema or a comparison.
     fn take(
         &self,
         partition: &mut Partition,
@@ -147,6 +147,16 @@ impl<N: Network + Clone> Flow<N> {
             }
             return Ok(None);
         }
+        if let Some(why) = &partition.tombstones.refusal {
+            return Err(Error::Invalid(why.clone()));
+        }
+        if from.offset == 0 {
+            partition.tombstones.complete_ms = Some(now.0);
+        } else if partition.tombstones.may_be_missing(&records, from.offset, now.0) {
+            partition.pause(self.now(), std::time::Duration::ZERO);
+            self.change(|state| state.at_gaps.insert(partition.name()));
+            return Ok(None);
+        }
         let (dropped, written, waits) = (Cell::new(0), Cell::new(0), Cell::new(false));
         let protect = |clear: &Bytes| {
             let count = |batch: &Bytes| {
@@ -164,10 +174,33 @@ impl<N: Network + Clone> Flow<N> {
             waits.set(protected.is_none());
             protected.inspect(note).ok_or_else(String::new)
         };
+        let skipped = self.skipped.iter().filter(|(topic, index, offsets)| {
+            (topic, *index) == (&route.source, partition.index) && from.offset <= *offsets.end()
+        });
+        let skipped: Vec<_> = skipped.map(|it| &it.2).collect();
+        let skip = |batch: &Bytes| {
+            let limits = Limits::default();
+            let kept = Selection::new(batch, &limits, |it| {
+                !skipped.iter().any(|offsets| offsets.contains(&it.offset.0))
+            });
+            let kept =
+                kept.and_then(|it| it.rewrite(None, &limits)).map_err(|it| it.to_string())?;
+            if kept.is_some() {
+                self.warn(format_args!("--skip leaves out records of {}", route.source));
+            }
+            let kept = kept.unwrap_or_else(|| batch.clone());
+            if route.is_protected { protect(&kept) } else { Ok(kept) }
+        };
         let fetched = Fetched {
             records: &records,
             from,
-            protect: if route.is_protected { Some(&protect) } else { None },
+            protect: if !skipped.is_empty() {
+                Some(&skip)
+            } else if route.is_protected {
+                Some(&protect)
+            } else {
+                None
+            },
         };
         let read = match self.config.mode {
             Mode::Exact => fetched.exact(),
@@ -175,7 +208,7 @@ impl<N: Network + Clone> Flow<N> {
                 let aborted = AbortedTransactions::new(
                     data.aborted_transactions.as_deref().unwrap_or_default(),
                 );
-                if partition.refused_bytes > 0 {
+                if partition.splits_batches {
                     // The target may have another codec, so the size of a compressed batch says nothing.
                     fetched.copy_opening_above(0, aborted, partition.batch_bytes_max)
                 } else {

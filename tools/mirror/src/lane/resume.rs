@@ -43,7 +43,8 @@ impl<N: Network + Clone> Flow<N> {
             let partition = shared.borrow();
             let is_due =
                 partition.resume_at? <= now && (is_exact || (partition.writes == 0 && is_open()));
-            is_due.then(|| (shared, partition.generation))
+            (is_due && !self.state.borrow().at_gaps.contains(&partition.name()))
+                .then(|| (shared, partition.generation))
         });
         let due: Vec<_> = due.collect();
         if due.is_empty() {
@@ -62,6 +63,11 @@ impl<N: Network + Clone> Flow<N> {
             let range = (starts[at].clone()?, ends[at].clone()?);
             let end = Position { offset: copied[at].clone()?, epoch: -1 };
             if is_exact {
+                let (route, index) = (shared.borrow().route.clone(), shared.borrow().index);
+                let passes = self.accepts_gaps || route.next_record(index, end.offset) >= range.0;
+                if passes && (1..range.0).contains(&end.offset) {
+                    Box::pin(self.abort_at_gap(&route, index)).await?;
+                }
                 Ok((range, target_position(shared, end.offset, range, source, target).await?))
             } else {
                 Ok::<_, Error>((range, end))
@@ -112,7 +118,9 @@ impl<N: Network + Clone> Flow<N> {
         if partition.producing.is_none() {
             let stored = self.state.borrow().transaction.progress.get(&partition.name()).cloned();
             let progress = partition.route.own_progress(stored.as_ref()).map_err(Error::Invalid)?;
-            let start = Position { offset: range.0, epoch: -1 };
+            // An original has the records from before the promotion.
+            let promotion = partition.route.promotion.get(partition.index as usize).copied();
+            let start = Position { offset: promotion.map_or(range.0, |it| it.1), epoch: -1 };
             let copied =
                 progress.as_ref().map_or(start, |it| Position { offset: it.next, epoch: it.epoch });
             // MirrorMaker 2's progress names neither the topics' ids nor the target's offset. The first commit adds them.
@@ -123,6 +131,11 @@ impl<N: Network + Clone> Flow<N> {
             if target_end >= 0 {
                 let translation = if is_own { &mut partition.translation } else { &mut runs };
                 translation.push(Run { source: copied.offset, target: target_end, count: 0 });
+            } else {
+                // Nothing is copied yet, so a group before the first record begins with that record.
+                let shared = promotion.map_or(0, |it| it.0);
+                runs.push(Run { source: 0, target: 0, count: shared.min(end_of_copy) });
+                runs.push(Run { source: shared, target: end_of_copy, count: 0 });
             }
             let acked = if progress.is_none() && self.config.starts_at_end {
                 Position { offset: range.1, epoch: -1 }
@@ -160,6 +173,7 @@ impl<N: Network + Clone> Flow<N> {
                 return Err(Error::Invalid(lost(end, offset)));
             }
             Some(copied) if copied.offset >= start => return Ok(copied),
+            Some(it) if partition.route.next_record(partition.index, it.offset) >= start => {}
             Some(Position { offset, .. }) => {
                 let gap = format!(
                     "the source has deleted offsets {offset} to {} before they were copied",
@@ -240,7 +254,7 @@ async fn batch_at<S: Socket>(
     offset: i64,
 ) -> Result<Option<BatchHeader>, Error> {
     let header = BatchHeader::parse(&batches_from(leader, partition, offset, 1).await?).ok();
-    Ok(header.filter(|header| header.base_offset.0 <= offset))
+    Ok(header.filter(|header| header.base_offset.0 <= offset && header.count > 0))
 }
 
 /// The whole batches from this offset on: about `bytes`, and at least one. It is empty if there is none.
@@ -269,18 +283,29 @@ pub(super) async fn fetch_one<S: Socket>(
     bytes: i32,
     isolation: IsolationLevel,
 ) -> Result<PartitionData, Error> {
-    let version = leader.version::<FetchRequest>()?;
+    let response = leader
+        .call(|version| fetch_of(version, (topic, id, index), offset, bytes, isolation))
+        .await?;
+    check(|| format!("fetch of {topic}-{index}"), response.error_code, None)?;
+    let mut partitions = response.responses.into_iter().flat_map(|it| it.partitions);
+    partitions.next().ok_or_else(|| unanswered(leader))
+}
+
+/// The request for that.
+pub(crate) fn fetch_of(
+    version: i16,
+    (topic, id, index): (&str, Uuid, i32),
+    offset: i64,
+    bytes: i32,
+    isolation: IsolationLevel,
+) -> FetchRequest {
     let wanted = FetchPartition::default()
         .with_partition(index)
         .with_fetch_offset(offset)
         .with_partition_max_bytes(bytes);
-    let request = fetch_request([(Key::new(version, topic, id, index), wanted)])
+    fetch_request([(Key::new(version, topic, id, index), wanted)])
         .with_max_bytes(bytes)
-        .with_isolation_level(isolation as i8);
-    let response = leader.call_in(version, &request).await?;
-    check(|| format!("fetch of {topic}-{index}"), response.error_code, None)?;
-    let mut partitions = response.responses.into_iter().flat_map(|it| it.partitions);
-    partitions.next().ok_or_else(|| unanswered(leader))
+        .with_isolation_level(isolation as i8)
 }
 
 /// The offsets of partitions that one broker leads, in the same order.

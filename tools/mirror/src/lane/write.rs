@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use flowstone_batch::{BatchHeader, batches, sequence_plus, with_producer};
+use flowstone_batch::{BatchHeader, Limits, batches, records, sequence_plus, with_producer};
 use flowstone_client::{Connection, Error, Network, check};
 use flowstone_types::Offset;
 use flowstone_wire::messages::ProduceRequest;
@@ -79,8 +79,7 @@ impl<N: Network + Clone> Flow<N> {
                     producing.sequence = sequence_plus(producing.sequence, header.count);
                     PartitionProduceData::default().with_index(partition.index)
                 } else {
-                    let (source, from) =
-                        (partition.route.identity.clone(), Offset(partition.sent_end));
+                    let (source, from) = (partition.route.mark.clone(), Offset(partition.sent_end));
                     MirrorWrite::Batches { source, from }.to_partition(partition.index)
                 };
                 let data = data.with_records(Some(chunk.bytes.clone()));
@@ -206,9 +205,9 @@ impl<N: Network + Clone> Flow<N> {
     fn exact_failed(&self, partition: &mut Partition, chunk: &Chunk, error: &Error) {
         let sizes = batches(&chunk.bytes).map_while(Result::ok).map(|(_, _, batch)| batch.len());
         let largest = sizes.max().unwrap_or(0);
-        let pause = if error.is(ErrorCode::MessageTooLarge) && largest > partition.refused_bytes {
+        let pause = if is_too_large(error) && largest > partition.refused.bytes {
             // The next survey raises the topic's limit. If it cannot, the second refusal stops the partition.
-            partition.refused_bytes = largest;
+            partition.refused.bytes = largest;
             RETRY_AFTER * 4
         } else if error.is(ErrorCode::OutOfOrderSequenceNumber)
             || error.is(ErrorCode::PolicyViolation)
@@ -230,11 +229,16 @@ impl<N: Network + Clone> Flow<N> {
         if follows_refused && (is_refused || error.is(ErrorCode::OutOfOrderSequenceNumber)) {
             return;
         }
-        if error.is(ErrorCode::MessageTooLarge) && partition.refused_bytes == 0 {
-            // The batches are split from now on. A second refusal stops the partition.
-            partition.refused_bytes = chunk.bytes.len();
+        if try_another_way(partition, chunk, error) {
             self.warn(error);
-            partition.pause(self.now(), RETRY_AFTER);
+            partition.pause(self.now(), RETRY_AFTER * 4);
+        } else if error.is(ErrorCode::InvalidRecord)
+            || error.is(ErrorCode::InvalidTimestamp)
+            || is_too_large(error)
+        {
+            let offsets = suspect_offsets(chunk, partition.tombstones.is_copy_compacted);
+            let (topic, index) = partition.name();
+            self.stop_partition(partition, format!("{error} `flowstone mirror run --skip {topic}:{index}:{offsets}` continues without these offsets"));
         } else if is_refused || error.is(ErrorCode::InvalidRequest) {
             self.fail(partition, error);
         } else {
@@ -247,6 +251,40 @@ impl<N: Network + Clone> Flow<N> {
             state.transaction.must_abort |= !is_refused;
         });
     }
+}
+
+fn is_too_large(error: &Error) -> bool {
+    error.is(ErrorCode::MessageTooLarge) || error.is(ErrorCode::RecordListTooLarge)
+}
+
+/// `mode = copy`: splits the batches from now on, or lets the next survey raise the limit that has refused a record.
+/// Returns false if that was tried.
+fn try_another_way(partition: &mut Partition, chunk: &Chunk, error: &Error) -> bool {
+    if !is_too_large(error) {
+        return error.is(ErrorCode::InvalidTimestamp)
+            && !std::mem::replace(&mut partition.refused.timestamp, true);
+    }
+    if !std::mem::replace(&mut partition.splits_batches, true) {
+        return true;
+    }
+    // The target may decompress the batch, so its size there is only known to be above the limit.
+    let above = if error.is(ErrorCode::MessageTooLarge) { partition.batch_bytes_max } else { 0 };
+    let bytes =
+        chunk.bytes.len().max(above.min(i32::MAX as usize) + 1).max(partition.refused.bytes);
+    std::mem::replace(&mut partition.refused.bytes, bytes) < bytes
+}
+
+/// The source's offsets of a refused batch: of its first records without a key if the target needs keys, or else of all.
+fn suspect_offsets(chunk: &Chunk, needs_keys: bool) -> String {
+    let offsets = || chunk.runs.iter().flat_map(|run| run.source..run.source + run.count);
+    let all = records(&chunk.bytes, &Limits::default()).into_iter().flatten().flatten();
+    let keyless = all.zip(offsets()).skip_while(|(it, _)| it.key.is_some());
+    let mut keyless = keyless.take_while(|(it, _)| needs_keys && it.key.is_none()).map(|it| it.1);
+    let (first, last) = match keyless.next() {
+        Some(first) => (first, keyless.last().unwrap_or(first)),
+        None => (offsets().next().unwrap_or(0), chunk.end.offset - 1),
+    };
+    if first == last { first.to_string() } else { format!("{first}-{last}") }
 }
 
 /// Whether the open transaction has the partitions of these reads. Otherwise it is asked for them.

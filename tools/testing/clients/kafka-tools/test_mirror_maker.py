@@ -82,6 +82,26 @@ def test_exact_from_kafka(kafka: Broker, flowstone: Node, new_mirror: NewMirror,
     assert read.splitlines() == [*values, "after a restart", "local"]
 
 
+def test_an_original_in_kafka_gets_the_records_after_the_promotion(kafka: Broker, flowstone: Node, new_mirror: NewMirror, name: str) -> None:
+    cli, copy = Command(kafka.bootstrap), f"kafka.{name}"
+    cli(f"topics create {name} --config retention.ms=-1")
+    produce(kafka, name, ["one"])
+    mirror = new_mirror({"kafka->flowstone.enabled": "true", "mode": "exact", "use.defaults.from": "source", "config.properties.exclude": "retention.ms"})
+    mirror.start()
+    until(mirror.has_caught_up)
+    assert mirror.stop() == 0
+    assert f"{name} in kafka stays writable" in mirror.fails("promote --all", 0)
+    produce(flowstone, copy, ["two", "three"])
+    committed(flowstone, name, copy, 3)
+    back = {"flowstone->kafka.enabled": "true", "topics": copy, "sync.group.offsets.enabled": "true", "sync.group.offsets.interval.seconds": "1"}
+    assert "Set mode = copy" in new_mirror(back | {"mode": "exact"}).fails("return --all --dry-run", 2)
+    mirror = new_mirror(back | {"emit.heartbeats.enabled": "false"})
+    mirror.start()
+    until(lambda: transactions.read(kafka.bootstrap, name) == ["one", "two", "three"] and committed(kafka, name, name) == 2)
+    assert mirror.stop() == 0
+    assert cli(f"topics describe {name}")[0]["configs"]["retention.ms"] == "-1"
+
+
 def test_copy_to_kafka_with_checkpoints(kafka: Broker, flowstone: Node, new_mirror: NewMirror, name: str) -> None:
     flowstone.cli(f"topics create {name} --config retention.ms=7200000 --config flowstone.durability=written")
     values, copy = write_with_transactions(flowstone, name), f"flowstone.{name}"

@@ -137,7 +137,7 @@ def test_a_return_is_refused_while_the_original_has_an_open_transaction(sites: S
     assert transactions.read(a.bootstrap, f"mm2-fork.{name}-open.internal") == ["open"]
 
 
-def test_a_return_keeps_protected_fields_and_continues_after_a_failure(sites: Sites, new_mirror: NewMirror, name: str) -> None:
+def test_a_return_keeps_protected_fields(sites: Sites, new_mirror: NewMirror, name: str) -> None:
     (a, b), saved, rule = sites, f"mm2-fork.{name}.internal", {"topics": name, "format": "json", "keep": "id"}
     mirror = new_mirror({"mode": "exact", "b->a.enabled": "true"} | {f"a->b.protect.r.{key}": value for key, value in rule.items()})
     values = [json.dumps({"id": number, "card": "4" * 500}) for number in range(3)]
@@ -146,15 +146,9 @@ def test_a_return_keeps_protected_fields_and_continues_after_a_failure(sites: Si
     a.cli.run(f"produce {name} -p 1", values[0] + "\n")
     mirror.start()
     until(mirror.has_caught_up)
-    mirror.rows("promote --to b --all")
+    mirror.rows("promote --to b --all --keep-source-writable")
     produce(a, name, values[2:])
     until(lambda: b.cli.run(f"produce a.{name} -p 0", "new\n").returncode == 0)
-    # The new original gets the promoted topic's configs, and then refuses the old batches.
-    b.cli(f"configs set --topic a.{name} max.message.bytes=200")
-    assert "MESSAGE_TOO_LARGE" in mirror.fails("return --to a --all --yes", 4)
-    assert [row["state"] for row in mirror.rows("return --to a --all --dry-run")] == ["half returned"]
-    assert "Nothing is promoted" in mirror.fails("promote --to a --all", 1)
-    a.cli(f"configs set --topic {name} max.message.bytes=100000")
     assert [(row["partition"], row["fork"], row["fork_topic"]) for row in mirror.rows("return --to a --all --yes")] == [(0, 2, saved)]
     assert mirror.stop() == 0
     mirror.start()
@@ -324,7 +318,7 @@ def test_a_record_that_is_written_during_a_return_is_saved(sites: Sites, new_mir
         produce(a, topic, ["one"])
     mirror.start()
     until(mirror.has_caught_up)
-    mirror.rows("promote --to b --all")
+    mirror.rows("promote --to b --all --keep-source-writable")
     produce(a, forked, ["before the plan"])
     words = [*mirror.cli.words, *f"return --to a --all -c {mirror.file}".split()]
     with subprocess.Popen(words, stdin=subprocess.PIPE, stderr=subprocess.PIPE, text=True) as asking:
@@ -378,7 +372,7 @@ def test_a_promotion_waits_for_new_partitions_or_names_them(sites: Sites, new_mi
 
 
 def test_another_default_of_the_retention_is_named(sites: Sites, new_mirror: NewMirror, name: str) -> None:
-    (a, b), mirror = sites, new_mirror({"mode": "exact"})
+    (a, b), mirror = sites, new_mirror({"mode": "exact", "use.defaults.from": "target"})
     a.cli(f"topics create {name}")
     a.cli("configs set --brokers log.retention.ms=-1")
     try:

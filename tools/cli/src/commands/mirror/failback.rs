@@ -1,14 +1,14 @@
 //! `flowstone mirror return`.
 
-use anyhow::{Context, bail};
+use anyhow::{Context, bail, ensure};
 use clap::Args;
 use flowstone_client::Error;
-use flowstone_mirror::{Forks, Step, Surveyed, fork_topic};
+use flowstone_mirror::{Forks, ReturnPlan, Step, Surveyed, fork_topic};
 use indicatif::{ProgressBar, ProgressStyle};
 use serde_json::json;
 
 use super::chosen::Chosen;
-use super::{Flow, Loaded};
+use super::{Flow, Loaded, note};
 use crate::Common;
 use crate::commands::change::Confirm;
 use crate::failure::Failure;
@@ -23,6 +23,7 @@ The file must enable the flow back to the original cluster, with mode = exact. T
 records that were written after the promotion. After a forced promotion, an original may have records that
 the promoted topic lacks. They are moved into the topic mm2-fork.TOPIC.internal. For that, the original is copied,
 deleted and created again, so stop its clients first. After a failure, the same command continues.
+An original keeps its configs and ACLs. A site that was rebuilt gets the whole topic.
 
 Examples:
   flowstone mirror return -c mm2.properties --to plant --all")]
@@ -44,13 +45,13 @@ impl Return {
                 let topics = flow.survey(&mut source, &mut target).await?;
                 for topic in topics.into_iter().filter(|it| self.chosen.has(&it.name)) {
                     match topic.step {
-                        Step::Return => wanted.push((flow, topic)),
+                        _ if topic.can_return() => wanted.push((flow, topic)),
                         Step::Unknown(error) => {
                             let what = format!("the state of {} cannot be read. Nothing has returned", topic.name);
                             return Err(Failure::from(error)).context(what);
                         }
                         Step::Refused(why) => eprintln!("flowstone: {} is left as it is: {why}", topic.name),
-                        Step::Create | Step::Copy | Step::Promoted => {}
+                        Step::Create | Step::Copy | Step::Promoted | Step::Return => {}
                     }
                 }
                 for why in flow.hidden_topics(&mut source).await? {
@@ -60,22 +61,28 @@ impl Return {
             let found: Vec<_> = wanted.iter().map(|(_, topic)| &topic.name).collect();
             self.chosen.check_found(&found, "the original of a promoted topic of these flows")?;
             let (mut plan, mut is_forked) = (Table::new(&RETURN_COLUMNS), Vec::new());
+            let mut has_gaps = false;
             for (flow, topic) in &wanted {
-                let (mut source, mut target) = flow.clients();
-                let forks = match topic.target.as_ref().filter(|_| !topic.is_half_returned()) {
-                    Some(original) => Some(flow.forks(&mut source, &mut target, &topic.source, original).await?),
-                    None => None,
-                };
+                let (mut target, name) = (flow.clients().1, &topic.name);
+                let found = if topic.is_half_returned() { None } else { Some(flow.plan_return(topic).await?) };
                 let open = topic.open_transaction(&mut target).await?;
                 if let Some(why) = &open {
                     eprintln!("flowstone: {} cannot return now: {why}", topic.name);
                 }
                 let unforked = if open.is_some() { "open transaction" } else { "can return" };
-                is_forked.push(forks.as_ref().is_none_or(|forks| !forks.is_empty()));
-                match forks {
-                    Some(forks) if forks.is_empty() => push_rows(&mut plan, topic, unforked, &forks),
-                    Some(forks) => push_rows(&mut plan, topic, "forked", &forks),
-                    None => push_rows(&mut plan, topic, "half returned", &Forks::new()),
+                is_forked.push(found.as_ref().is_none_or(ReturnPlan::recreates));
+                let Some(found) = found else {
+                    push_rows(&mut plan, topic, "half returned", &Forks::new());
+                    continue;
+                };
+                push_rows(&mut plan, topic, if found.recreates() { "forked" } else { unforked }, &found.forks);
+                if found.has_deleted_keys {
+                    note(format!("{name} has keys that the promoted topic has deleted. It is created again without them"));
+                }
+                has_gaps |= !found.gaps.is_empty();
+                found.gaps.iter().for_each(note);
+                for line in flow.config_notes(&mut target, topic).await? {
+                    note(format!("{name}: {line}"));
                 }
             }
             let consequence = "Each forked topic is copied, deleted and created again without the records beyond its fork.";
@@ -93,23 +100,20 @@ impl Return {
                 let forks = forks.with_context(|| format!("{} has not returned. The same command continues", topic.name))?;
                 push_rows(&mut table, topic, "mirrored", &forks);
             }
-            Ok(table.print(common.json)?)
+            table.print(common.json)?;
+            ensure!(!has_gaps, "the topics have returned, but the mirror stops the partitions that are named above. `flowstone mirror run --accept-gap` continues them");
+            Ok(())
         })
     }
 }
 
 /// Makes an original a mirror topic. Returns the offsets that are saved in its fork topic.
 async fn give_back(flow: &Flow, topic: &Surveyed, is_forked: bool) -> Result<Forks, Error> {
-    let (mut source, mut target) = flow.clients();
-    if !is_forked {
-        return flow.mark_original(&mut source, &mut target, topic).await.map(|()| Forks::new());
-    }
     let style = ProgressStyle::with_template("{spinner} {msg}: {decimal_bytes} copied");
     let bar = ProgressBar::new_spinner()
         .with_style(style.expect("the template is right"))
         .with_message(topic.name.clone());
-    let saved =
-        flow.save_fork(&mut source, &mut target, topic, &|bytes| bar.inc(bytes as u64)).await;
+    let saved = flow.give_back(topic, is_forked, &|bytes| bar.inc(bytes as u64)).await;
     bar.finish_and_clear();
     saved
 }

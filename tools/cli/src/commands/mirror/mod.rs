@@ -157,3 +157,8 @@ impl Host for Process {
 fn log(line: &str) {
     drop(writeln!(std::io::stderr(), "{} {}", utc(clock()), line.replace(char::is_control, " ")));
 }
+
+/// Tells the operator of a command.
+fn note(line: impl AsRef<str>) {
+    eprintln!("flowstone: {}", line.as_ref().replace(char::is_control, " "));
+}

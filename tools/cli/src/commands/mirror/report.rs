@@ -83,6 +83,9 @@ impl Plan {
                         Err(error) => topic.step = Step::Refused(error.to_string()),
                     }
                 }
+                for line in loaded.events.run(flow.config_notes(&mut target, &topic))? {
+                    super::note(format!("{name}: {}: {line}", topic.name));
+                }
                 let why = problem(&topic.step);
                 problems
                     .extend(why.map(|why| format!("{name}: topic {}: {why}", topic.source.name)));
@@ -135,6 +138,11 @@ impl Status {
             }
             let mut partitions =
                 loaded.events.run(flow.status(&mut source, &mut target, &topics))?;
+            if let Err(error) =
+                loaded.events.run(flow.find_differences(&topics, &mut partitions, self.rules))
+            {
+                refused(format!("{name}: the last batches are not compared: {error}"));
+            }
             if self.rules {
                 let find = flow.find_refused_batches(&mut source, &topics, &mut partitions);
                 loaded.events.run(find)?;
@@ -143,6 +151,7 @@ impl Status {
                 for it in partitions {
                     let is_copied = matches!(topic.step, Step::Create | Step::Copy);
                     let state = match it.copied {
+                        _ if it.differs_from.is_some() => "forked",
                         Some(copied) if is_copied && copied < it.start => "gap",
                         Some(copied) if is_copied && copied > it.end => "ahead",
                         _ if is_copied && it.problem.is_some() => "stopped",
@@ -154,6 +163,9 @@ impl Status {
                             topic.source.name, it.index
                         ));
                     }
+                    if let Some(from) = it.differs_from {
+                        refused(format!("{name}: {}", topic.difference(it.index, from)));
+                    }
                     let [copied, lag] =
                         [it.copied, Some(it.lag())].map(|it| json!(it.filter(|_| is_copied)));
                     table.push([
@@ -164,6 +176,26 @@ impl Status {
                         json!(it.end),
                         copied,
                         lag,
+                    ]);
+                }
+            }
+            if flow.config.mode == Mode::Exact {
+                let deleted = async {
+                    let is_other = |name: &String| topics.iter().all(|it| it.name != *name);
+                    flow.without_source(&flow.mirror_topics(&mut target, is_other, false).await?)
+                        .await
+                };
+                let deleted =
+                    loaded.events.run(deleted).map_err(|why| refused(format!("{name}: {why}")));
+                for (_, topic) in deleted.unwrap_or_default() {
+                    table.push([
+                        json!(name),
+                        json!(topic),
+                        json!(null),
+                        json!("source deleted"),
+                        json!(null),
+                        json!(null),
+                        json!(null),
                     ]);
                 }
             }

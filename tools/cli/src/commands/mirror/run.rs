@@ -35,6 +35,23 @@ pub struct Run {
     /// Continue a partition whose source has deleted records that are not copied
     #[arg(long)]
     accept_gap: bool,
+    /// With mode = copy, leave out the records at these offsets of the source, such as orders:0:17 or orders:0:17-20
+    #[arg(long, value_name = "TOPIC:PARTITION:OFFSETS", value_parser = skipped)]
+    skip: Vec<Skipped>,
+}
+
+type Skipped = (String, i32, std::ops::RangeInclusive<i64>);
+
+fn skipped(text: &str) -> Result<Skipped, String> {
+    let parsed = || -> Option<Skipped> {
+        let (topic, rest) = text.split_once(':')?;
+        let (index, offsets) = rest.split_once(':')?;
+        let (first, last) = offsets.split_once('-').unwrap_or((offsets, offsets));
+        Some((topic.to_owned(), index.parse().ok()?, first.parse().ok()?..=last.parse().ok()?))
+    };
+    parsed()
+        .filter(|it| !it.2.is_empty())
+        .ok_or_else(|| "expected TOPIC:PARTITION:OFFSET or TOPIC:PARTITION:FIRST-LAST".to_owned())
 }
 
 impl Run {
@@ -46,6 +63,15 @@ impl Run {
         }
         for flow in &mut flows {
             flow.accepts_gaps = self.accept_gap;
+        }
+        match &mut *flows {
+            _ if self.skip.is_empty() => {}
+            [flow] if flow.config.mode == flowstone_mirror::Mode::Copy => {
+                flow.skipped.clone_from(&self.skip);
+            }
+            _ => anyhow::bail!(crate::failure::Failure::Usage(
+                "--skip needs exactly one flow, with mode = copy. Choose it with --to".to_owned()
+            )),
         }
         let stop = Arc::new(AtomicBool::new(false));
         for signal in [signal_hook::consts::SIGINT, signal_hook::consts::SIGTERM] {

@@ -12,7 +12,7 @@ use crate::failure::Failure;
 use crate::output::plain;
 
 /// The states of a partition that need a person.
-const BROKEN: [&str; 3] = ["gap", "ahead", "stopped"];
+const BROKEN: [&str; 4] = ["gap", "forked", "ahead", "stopped"];
 
 /// One topic of one flow.
 #[derive(Default)]

@@ -1,0 +1,199 @@
+//! The return: a topic becomes a mirror topic of the topic that was promoted in its place.
+//!
+//! The two topics share their records up to the offsets that the promotion has recorded, unless a comparison finds an
+//! earlier difference. `fork.rs` moves the records beyond that.
+
+use std::collections::BTreeMap;
+
+use flowstone_client::{Cluster, Error, Network, Topic};
+
+use crate::compare::Pair;
+use crate::flow::Flow;
+use crate::gaps::lacks_offsets;
+use crate::lane::resume::{EARLIEST, LATEST};
+use crate::mark::Stage;
+use crate::promotion::{close, open_transaction};
+use crate::reader::Reader;
+use crate::survey::{Step, Surveyed};
+use crate::topic_configs::is_compacted;
+
+/// For each partition that has forked: the offset of the fork, and the original's end offset.
+pub type Forks = BTreeMap<i32, (i64, i64)>;
+
+/// What a return would do with a topic.
+#[derive(Default, Debug)]
+pub struct ReturnPlan {
+    /// The records that the promoted topic lacks.
+    pub forks: Forks,
+    /// The topic has keys that the promoted topic has deleted. It is filled again without them.
+    pub has_deleted_keys: bool,
+    /// Why the mirror will stop partitions after the return.
+    pub gaps: Vec<String>,
+}
+
+impl ReturnPlan {
+    /// Whether the topic must be deleted and created again.
+    pub fn recreates(&self) -> bool {
+        self.has_deleted_keys || !self.forks.is_empty()
+    }
+}
+
+impl Surveyed {
+    /// Whether `mirror return` has begun to change the target's topic, and has not ended.
+    pub fn is_half_returned(&self) -> bool {
+        let mark = &self.target_mark;
+        (mark.origin == self.identity && matches!(mark.stage, Some(Stage::Saving | Stage::Filling)))
+            || (self.step == Step::Return && self.target.is_none())
+    }
+
+    /// Whether `mirror return` has something to do. A site that was rebuilt lacks the topic.
+    pub fn can_return(&self) -> bool {
+        self.step == Step::Return || (self.step == Step::Create && self.returns)
+    }
+
+    /// Names an open transaction of the original in `target`, which prevents its return.
+    pub async fn open_transaction(
+        &self,
+        target: &mut Cluster<impl Network>,
+    ) -> Result<Option<String>, Error> {
+        match self.target.as_ref().filter(|_| !self.is_half_returned()) {
+            Some(original) => open_transaction(target, original).await,
+            None => Ok(None),
+        }
+    }
+
+    /// Whether the promoted topic's records below `end` can replace those of a compacted original: no rule has changed them.
+    pub(crate) async fn can_refill(
+        &self,
+        pair: &mut Pair<'_, impl Network>,
+        end: i64,
+    ) -> Result<bool, Error> {
+        Ok(!self.is_protected()
+            && pair.are_equal(end).await?.unwrap_or(self.source_mark.promotion > 0))
+    }
+}
+
+impl<N: Network + Clone> Flow<N> {
+    /// Compares the target's topic with the promoted topic. Nothing is changed.
+    pub async fn plan_return(&self, topic: &Surveyed) -> Result<ReturnPlan, Error> {
+        let Some(original) = &topic.target else { return Ok(ReturnPlan::default()) };
+        let (mut source, mut target) = self.clients();
+        let (promoted, name) = (&topic.source.name, &topic.name);
+        let mut plan =
+            ReturnPlan { forks: self.forks(topic, original).await?, ..ReturnPlan::default() };
+        let starts = source.offsets(promoted, &topic.source.indices(), EARLIEST).await?;
+        let ends = target.offsets(name, &original.indices(), LATEST).await?;
+        for ((index, start), end) in starts.into_iter().zip(ends.into_values()) {
+            let fork = plan.forks.get(&index).map(|it| it.0);
+            let mut pair = Pair(
+                Reader::new(&mut source, promoted, index),
+                Reader::new(&mut target, name, index),
+            );
+            // Without numbers, only the control record tells which of two promoted topics is in use.
+            if let Some(fork) = fork
+                && topic.source_mark.promotion == topic.target_mark.promotion
+                && is_promotion(pair.1.seek(fork)).await?
+            {
+                return Err(Error::Invalid(format!(
+                    "{name} in {} was promoted after {promoted}. Run `return --to {}` instead",
+                    self.config.target.alias, self.config.source.alias
+                )));
+            }
+            let shared = fork.unwrap_or(end);
+            let recorded = topic.source_mark.offsets.get(index as usize);
+            let next = recorded.filter(|it| it.0 == shared).map_or(shared, |it| it.1);
+            if shared > 0 && next < start {
+                plan.gaps.push(format!(
+                    "{promoted}-{index} has deleted offsets {next} to {}, which {name} lacks",
+                    start - 1
+                ));
+            }
+            if is_compacted(&topic.source_configs)
+                && is_compacted(&topic.target_configs)
+                && is_thinned(&mut pair.0, next).await?
+                && let Some(offset) =
+                    self.deleted_key(&mut pair, None).await?.filter(|it| *it < shared)
+            {
+                if topic.can_refill(&mut pair, shared).await? {
+                    plan.has_deleted_keys = true;
+                } else {
+                    plan.gaps.push(format!(
+                        "{promoted}-{index} no longer has the key at offset {offset} of {name}-{index}, nor its tombstone"
+                    ));
+                }
+            }
+        }
+        Ok(plan)
+    }
+
+    /// Makes the target's topic a mirror topic. It is deleted and created again only if it `may_recreate`. Returns the
+    /// offsets that its fork topic keeps. `progress` is told the bytes of each write.
+    pub async fn give_back(
+        &self,
+        topic: &Surveyed,
+        may_recreate: bool,
+        progress: &dyn Fn(usize),
+    ) -> Result<Forks, Error> {
+        let (mut target, name, mark) = (self.clients().1, &topic.name, topic.mark_of_copy());
+        if let Some(why) = topic.open_transaction(&mut target).await? {
+            return Err(Error::Invalid(why));
+        }
+        target.refresh(None).await?;
+        if topic.step == Step::Create {
+            return self.create_copy(&mut target, topic).await.map(|()| Forks::new());
+        }
+        if may_recreate {
+            return Box::pin(self.save_fork(&mut target, topic, progress)).await;
+        }
+        // A producer may have written since the plan.
+        close(&mut target, name, &mark.at(Stage::Saving)).await?;
+        if !self.forks(topic, &target.topic(name).await?).await?.is_empty() {
+            return Err(Error::Invalid(format!(
+                "a producer has written to {name} meanwhile, so it has a fork"
+            )));
+        }
+        target.mark_mirror(name, &mark.to_string()).await.map(|()| Forks::new())
+    }
+
+    /// The offsets that `original` in the target has, and that the promoted topic has not.
+    pub(crate) async fn forks(&self, topic: &Surveyed, original: &Topic) -> Result<Forks, Error> {
+        let ((mut source, mut target), promoted) = (self.clients(), &topic.source);
+        let promoted_ends = source.offsets(&promoted.name, &promoted.indices(), LATEST).await?;
+        let mut forks = Forks::new();
+        for (index, end) in target.offsets(&original.name, &original.indices(), LATEST).await? {
+            let recorded = topic.source_mark.promoted_at(index).unwrap_or(end);
+            let limit = end.min(recorded).min(promoted_ends.get(&index).copied().unwrap_or(0));
+            let mut pair = Pair(
+                Reader::new(&mut source, &promoted.name, index),
+                Reader::new(&mut target, &original.name, index),
+            );
+            let fork = pair.first_difference(limit, topic.is_protected()).await?.unwrap_or(limit);
+            if fork < end {
+                let batch = pair.1.seek(fork).next().await?.filter(|it| it.0.count > 0);
+                forks.insert(index, (batch.map_or(fork, |it| fork.min(it.0.base_offset.0)), end));
+            }
+        }
+        Ok(forks)
+    }
+}
+
+/// Whether the next batches are those of a promotion: abort markers, and a control batch outside of transactions.
+async fn is_promotion(reader: &mut Reader<'_, impl Network>) -> Result<bool, Error> {
+    while let Some((header, _)) = reader.next().await?.filter(|it| it.0.attributes.is_control()) {
+        if !header.attributes.is_transactional() {
+            return Ok(true);
+        }
+    }
+    Ok(false)
+}
+
+/// Whether records are missing from this offset on.
+async fn is_thinned(reader: &mut Reader<'_, impl Network>, mut next: i64) -> Result<bool, Error> {
+    reader.seek(next);
+    while let Some((header, _)) = reader.next().await? {
+        if lacks_offsets(&header, &mut next) {
+            return Ok(true);
+        }
+    }
+    Ok(false)
+}

@@ -1,0 +1,160 @@
+//! What a mirror topic records about itself in `flowstone.mirror.source`. Pure.
+//!
+//! The value is `CLUSTER/TOPIC`, then the stage of an unfinished command, then a JSON object once there was a promotion.
+//! Brokers only compare it with the text in each write. So every change of it fences the processes that have not seen it.
+
+use std::fmt;
+
+use flowstone_client::Configs;
+use flowstone_client::mirror::{MirrorState, state_of};
+use serde_json::{Value, json};
+
+/// Kafka's limit for the value of a config, less some room for a stage.
+const BYTES_MAX: usize = 32_000;
+const STAGES: [(Stage, &str); 4] = [
+    (Stage::Closing, "/closing"),
+    (Stage::Fenced, "/fenced"),
+    (Stage::Saving, "/saving"),
+    (Stage::Filling, "/filling"),
+];
+
+/// Why a topic takes neither producers nor the mirror's writes.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Stage {
+    /// `promote` reads its final end offsets.
+    Closing,
+    /// `promote` has handed its producers over to the topic that the mark names.
+    Fenced,
+    /// `return` compares it, or copies it into its fork topic.
+    Saving,
+    /// `return` has created it again, and fills it.
+    Filling,
+}
+
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+pub struct Mark {
+    /// The ids of the other cluster and of the topic there.
+    pub origin: String,
+    pub stage: Option<Stage>,
+    /// The number of the latest promotion that the topic knows of. Of two promoted topics, the higher one is in use.
+    pub promotion: u32,
+    /// The alias of the source at that promotion. A site that is rebuilt has new ids, but the same alias.
+    pub alias: String,
+    /// For each partition: the offset at which the source's records end, and the offset after the promotion's control
+    /// records. Empty if they are not recorded.
+    pub offsets: Vec<(i64, i64)>,
+    /// The topic owns its configs and ACLs, whichever way the records flow.
+    pub is_original: bool,
+    /// A field rule may have changed records between the two topics.
+    pub is_protected: bool,
+    /// While a fork is saved: the topic's own values of the configs that are overridden meanwhile.
+    pub configs: Option<Configs>,
+    /// While a fork is saved: whether the topic is compacted.
+    pub is_compacted: bool,
+}
+
+impl Mark {
+    /// The state and the mark of a topic with these configs.
+    pub fn of(configs: &Configs) -> (MirrorState, Self) {
+        let (state, text) = state_of(configs);
+        let mark = Self::parse(text);
+        (state, Self { stage: mark.stage.filter(|_| !state.is_writable()), ..mark })
+    }
+
+    fn parse(text: &str) -> Self {
+        let (name, fields) = text.split_at(text.find(" {").unwrap_or(text.len()));
+        let fields: Value = serde_json::from_str(fields).unwrap_or_default();
+        let staged = STAGES.iter().find_map(|(stage, end)| Some((name.strip_suffix(end)?, *stage)));
+        let offsets: Vec<(i64, u32)> =
+            serde_json::from_value(fields["offsets"].clone()).unwrap_or_default();
+        let offsets = offsets
+            .into_iter()
+            .map(|(at, count)| (at.max(0), at.max(0).saturating_add(count.into())));
+        Self {
+            origin: staged.map_or(name, |it| it.0).to_owned(),
+            stage: staged.map(|it| it.1),
+            promotion: fields["promotion"].as_u64().unwrap_or(0).min(1 << 31) as u32,
+            alias: fields["alias"].as_str().unwrap_or_default().to_owned(),
+            offsets: offsets.collect(),
+            is_original: fields["original"] == true,
+            is_protected: fields["protected"] == true,
+            configs: serde_json::from_value(fields["configs"].clone()).ok(),
+            is_compacted: fields["compacted"] == true,
+        }
+    }
+
+    /// The id of the other cluster. The origin of a restored topic is a backup, and names no cluster.
+    pub fn cluster(&self) -> Option<&str> {
+        self.origin.split_once('/').map(|(cluster, _)| cluster)
+    }
+
+    /// The offset at which a partition was promoted. A partition that was added later shares no records.
+    pub fn promoted_at(&self, index: i32) -> Option<i64> {
+        (!self.offsets.is_empty()).then(|| self.offsets.get(index as usize).map_or(0, |it| it.0))
+    }
+
+    pub fn at(&self, stage: Stage) -> Self {
+        Self { stage: Some(stage), ..self.clone() }
+    }
+
+    /// The configs of a topic with this mark and this state.
+    pub fn with_state(&self, state: MirrorState) -> Configs {
+        Configs::from([
+            (MirrorState::KEY.to_owned(), state.name().to_owned()),
+            (MirrorState::SOURCE_KEY.to_owned(), self.to_string()),
+        ])
+    }
+}
+
+impl fmt::Display for Mark {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let stage = STAGES.iter().find(|(stage, _)| Some(*stage) == self.stage);
+        write!(f, "{}{}", self.origin, stage.map_or("", |it| it.1))?;
+        let offsets: Value =
+            self.offsets.iter().map(|(at, next)| json!([at, (next - at).max(0)])).collect();
+        let fits = offsets.to_string().len() + self.alias.len() < BYTES_MAX;
+        let fields = [
+            ("promotion", json!(self.promotion), self.promotion > 0),
+            ("alias", json!(self.alias), !self.alias.is_empty()),
+            ("offsets", offsets, fits && !self.offsets.is_empty()),
+            ("original", json!(true), self.is_original),
+            ("protected", json!(true), self.is_protected),
+            ("configs", json!(self.configs), self.configs.is_some()),
+            ("compacted", json!(true), self.is_compacted),
+        ];
+        let fields: Vec<_> = fields.into_iter().filter(|it| it.2).map(|it| (it.0, it.1)).collect();
+        if fields.is_empty() { Ok(()) } else { write!(f, " {}", Value::from_iter(fields)) }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn marks_without_a_promotion_keep_their_text() {
+        for text in ["", "c/t", "c/t/saving", "c/t/filling", "backup 7"] {
+            assert_eq!(Mark::parse(text).to_string(), text);
+        }
+        let mark = Mark::parse("c/t/filling");
+        assert_eq!(
+            (&*mark.origin, mark.stage, mark.promoted_at(0)),
+            ("c/t", Some(Stage::Filling), None)
+        );
+    }
+
+    #[test]
+    fn a_promotion_is_read_as_it_was_written() {
+        let mark = Mark::parse(
+            r#"c/t/fenced {"promotion":2,"alias":"a {","offsets":[[50,1],[0,0]],"original":true,"configs":{}}"#,
+        );
+        assert_eq!(
+            (mark.promotion, mark.is_original, &*mark.offsets),
+            (2, true, &[(50, 51), (0, 0)][..])
+        );
+        assert_eq!([0, 2].map(|index| mark.promoted_at(index)), [Some(50), Some(0)]);
+        assert_eq!(Mark::parse(&mark.to_string()), mark);
+        let wide = Mark { offsets: vec![(1 << 40, 1 << 40); 5000], ..mark.clone() };
+        assert_eq!(Mark::parse(&wide.to_string()), Mark { offsets: Vec::new(), ..mark });
+    }
+}

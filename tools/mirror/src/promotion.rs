@@ -1,0 +1,355 @@
+//! The promotion of mirror topics: the evidence that they are complete, the fence of their sources, and their record.
+//!
+//! Invariant: a topic's end offsets are in its mark before anything else is appended, so a second attempt records the same.
+
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
+use flowstone_client::mirror::{MirrorState, state_of};
+use flowstone_client::{Cluster, Configs, Error, IsolationLevel, Network, Topic};
+use flowstone_types::Instant;
+use flowstone_wire::{ErrorCode, uuid_from_wire};
+
+use crate::flow::{Flow, RETRY_AFTER};
+use crate::lane::resume::LATEST;
+use crate::mark::{Mark, Stage};
+use crate::operations::PartitionStatus;
+use crate::survey::{Step, Surveyed};
+
+/// The promotion of some topics of one flow.
+pub struct Promotion<'a, N> {
+    flow: &'a Flow<N>,
+    /// The topics, as the target names them.
+    names: Vec<String>,
+    /// Those whose sources are known.
+    topics: Vec<Surveyed>,
+    /// The sources that this promotion has made read-only, by the target's names, with their configs before that.
+    fenced: BTreeMap<String, (String, Configs)>,
+    /// The offsets at which the topics were promoted.
+    promoted: BTreeMap<String, BTreeMap<i32, i64>>,
+    /// Tells the operator.
+    note: &'a dyn Fn(String),
+}
+
+/// A partition of a promoted topic.
+#[derive(Debug)]
+pub struct Promoted {
+    /// The topic in the target.
+    pub topic: String,
+    /// The partition.
+    pub index: i32,
+    /// The offset at which the source's records end. `None` if the target lacks the partition.
+    pub at: Option<i64>,
+    /// The source's end offset, if the source answers.
+    pub source_end: Option<i64>,
+    /// The offsets of the source that the target lacks, or at which it has other records.
+    pub missing: Option<i64>,
+}
+
+impl<'a, N: Network + Clone> Promotion<'a, N> {
+    /// Nothing is changed yet.
+    pub fn new(flow: &'a Flow<N>, names: Vec<String>, note: &'a dyn Fn(String)) -> Self {
+        Self {
+            flow,
+            names,
+            topics: Vec::new(),
+            fenced: BTreeMap::new(),
+            promoted: BTreeMap::new(),
+            note,
+        }
+    }
+
+    /// Finds the sources of the topics. Returns the other selected topics.
+    pub async fn survey(&mut self) -> Result<Vec<Surveyed>, Error> {
+        let (mut source, mut target) = self.flow.clients();
+        let mut all = self.flow.survey(&mut source, &mut target).await?;
+        let is_wanted = |it: &mut Surveyed| {
+            self.names.contains(&it.name)
+                && matches!(it.step, Step::Copy | Step::Promoted)
+                && it.target_mark.origin == it.identity
+        };
+        self.topics = all.extract_if(.., is_wanted).collect();
+        Ok(all)
+    }
+
+    /// Waits until the topics have all partitions and records of their sources, and compares their last batches.
+    pub async fn catch_up(&mut self, deadline: Instant) -> Result<(), Error> {
+        let (flow, mut has_told) = (self.flow, false);
+        let (mut source, mut target) = flow.clients();
+        loop {
+            let others = self.survey().await?;
+            if let Some(name) =
+                self.names.iter().find(|name| self.topics.iter().all(|it| it.name != **name))
+            {
+                return Err(
+                    match others.into_iter().find(|it| it.name == *name).map(|it| it.step) {
+                        Some(Step::Refused(why)) => Error::Invalid(why),
+                        Some(Step::Unknown(error)) => error,
+                        Some(Step::Return) => Error::Invalid(format!(
+                            "{name} has not returned. Run `flowstone mirror return` first"
+                        )),
+                        _ => Error::Invalid(format!(
+                            "the source does not have the original of {name}"
+                        )),
+                    },
+                );
+            }
+            for topic in &self.topics {
+                source.forget(&topic.source.name);
+                target.forget(&topic.name);
+            }
+            let mut partitions = flow.status(&mut source, &mut target, &self.topics).await?;
+            let lag: i64 = partitions.iter().flatten().map(PartitionStatus::lag).sum();
+            let is_late = flow.now() >= deadline;
+            if lag == 0 || is_late {
+                flow.find_differences(&self.topics, &mut partitions, true).await?;
+            }
+            for (topic, partitions) in self.topics.iter().zip(&partitions) {
+                if let Some((index, from)) =
+                    partitions.iter().find_map(|it| Some((it.index, it.differs_from?)))
+                {
+                    return Err(Error::Invalid(topic.difference(index, from)));
+                }
+            }
+            let lack = match self.topics.iter().find(|it| it.lacks_partitions()) {
+                Some(grown) => format!("the new partitions of {}", grown.name),
+                None if lag > 0 => format!("{lag} offsets"),
+                None => return Ok(()),
+            };
+            if is_late {
+                return Err(Error::Invalid(format!(
+                    "the target lacks {lack}. Stop the source's producers, and let the mirror run"
+                )));
+            }
+            if !std::mem::replace(&mut has_told, true) {
+                (self.note)(format!("waiting for {lack}"));
+            }
+            flow.sleep(RETRY_AFTER).await;
+        }
+    }
+
+    /// Makes the sources read-only where that is possible, and waits for the records that they have taken until then.
+    pub async fn fence(&mut self, deadline: Instant) -> Result<(), Error> {
+        let (mut source, mut target) = self.flow.clients();
+        target.refresh(Some(&[])).await?;
+        for topic in &self.topics {
+            let (name, (state, mark)) = (&topic.source.name, Mark::of(&topic.source_configs.own));
+            let is_due = state.is_writable() || mark.stage == Some(Stage::Fenced);
+            let Some(copy) = topic.target.as_ref().filter(|_| is_due) else { continue };
+            let stays_writable = |why: &str| {
+                (self.note)(format!(
+                    "{name} in {} stays writable: {why}",
+                    self.flow.config.source.alias
+                ));
+            };
+            if !topic.source_configs.effective.contains_key(MirrorState::KEY) {
+                stays_writable("only Flowstone has read-only topics. Deny Write to its producers");
+                continue;
+            }
+            if let Some(why) = open_transaction(&mut source, &topic.source).await? {
+                stays_writable(&why);
+                continue;
+            }
+            let mark = Mark {
+                origin: format!(
+                    "{}/{}",
+                    target.id.as_deref().unwrap_or_default(),
+                    uuid_from_wire(copy.id)
+                ),
+                is_original: mark.is_original
+                    || (mark.cluster().is_none() && !topic.is_to_original),
+                ..mark.at(Stage::Fenced)
+            };
+            self.fenced
+                .insert(topic.name.clone(), (name.clone(), topic.source_configs.own.clone()));
+            // An operator can make a topic writable from this state.
+            let read_only = mark.with_state(MirrorState::Promoting);
+            match source.alter_topic_configs(name, &read_only, &[]).await {
+                Err(error) if !error.may_pass() => {
+                    self.fenced.remove(&topic.name);
+                    stays_writable(&error.to_string());
+                    continue;
+                }
+                altered => altered?,
+            }
+            match close(&mut source, name, &mark).await {
+                // Without Write, the check after the promotion finds a record that was under way.
+                Err(error) if error.is(ErrorCode::TopicAuthorizationFailed) => {}
+                closed => drop(closed?),
+            }
+            source.alter_topic_configs(name, &read_only, &[]).await?;
+            if let Some(why) = open_transaction(&mut source, &topic.source).await? {
+                return Err(Error::Invalid(why));
+            }
+        }
+        if self.fenced.is_empty() { Ok(()) } else { self.catch_up(deadline).await }
+    }
+
+    /// After a failure: makes the sources writable again whose copies are untouched.
+    pub async fn unfence(&mut self) {
+        let mut source = self.flow.clients().0;
+        for (name, before) in std::mem::take(&mut self.fenced).into_values() {
+            let (state, mark) = Mark::of(&before);
+            let restore = async |source: &mut Cluster<N>| {
+                let through =
+                    [(MirrorState::KEY.to_owned(), MirrorState::Promoting.name().to_owned())];
+                source.alter_topic_configs(&name, &through.into(), &[]).await?;
+                let (set, delete): (Configs, Configs) = mark
+                    .with_state(state)
+                    .into_iter()
+                    .partition(|(key, _)| before.contains_key(key));
+                source
+                    .alter_topic_configs(&name, &set, &delete.into_keys().collect::<Vec<_>>())
+                    .await
+            };
+            if source.retry(source.timeout, restore).await.is_err() || !state.is_writable() {
+                (self.note)(format!(
+                    "{name} in {} stays read-only. Run the command again",
+                    self.flow.config.source.alias
+                ));
+            }
+        }
+    }
+
+    /// Copies the configs and the groups once more, and names what the clients will find different in the target.
+    pub async fn hand_over(&self) -> Result<(), Error> {
+        let (flow, mut target) = (self.flow, self.flow.clients().1);
+        flow.hand_over_groups(&self.topics, self.note).await?;
+        for topic in &self.topics {
+            let decision = flow.sync_configs(&mut target, topic).await?;
+            for difference in decision.differences {
+                (self.note)(format!("{}: {difference}", topic.name));
+            }
+        }
+        let acls = flow.other_acls(&self.topics).await;
+        acls.unwrap_or_else(|error| vec![format!("the ACLs cannot be compared: {error}")])
+            .into_iter()
+            .for_each(self.note);
+        Ok(())
+    }
+
+    /// Promotes one topic after the other. An error names the topic that has failed.
+    pub async fn promote(&mut self) -> Result<(), (String, Error)> {
+        let mut target = self.flow.clients().1;
+        for name in &self.names {
+            let promoted = self.promote_one(&mut target, name).await;
+            let is_untouched =
+                promoted.as_ref().is_err_and(|it| it.is(ErrorCode::TopicAuthorizationFailed));
+            if !is_untouched && let Some((source, _)) = self.fenced.remove(name) {
+                (self.note)(format!(
+                    "{source} in {} is read-only now",
+                    self.flow.config.source.alias
+                ));
+            }
+            self.promoted.insert(name.clone(), promoted.map_err(|error| (name.clone(), error))?);
+        }
+        Ok(())
+    }
+
+    async fn promote_one(
+        &self,
+        target: &mut Cluster<N>,
+        name: &str,
+    ) -> Result<BTreeMap<i32, i64>, Error> {
+        let (config, topic) = (&self.flow.config, self.topics.iter().find(|it| it.name == name));
+        let (state, mut mark) = Mark::of(&target.topic_config(name).await?.own);
+        if state.is_writable() {
+            return Err(Error::Invalid(format!("{name} is not a read-only mirror topic")));
+        }
+        if state == MirrorState::Following || mark.stage.is_some() {
+            // The other topic was promoted after this one was fenced.
+            mark.promotion += u32::from(mark.stage == Some(Stage::Fenced));
+            mark.offsets.clear();
+            let ends = close(target, name, &mark.at(Stage::Closing)).await?;
+            mark = Mark {
+                stage: None,
+                promotion: mark.promotion.max(topic.map_or(0, |it| it.source_mark.promotion)) + 1,
+                alias: config.source.alias.clone(),
+                offsets: ends.into_iter().map(|end| (end, end)).collect(),
+                is_protected: mark.is_protected
+                    || topic.map_or(!config.protect.is_empty(), Surveyed::is_protected),
+                ..mark
+            };
+            target.alter_topic_configs(name, &mark.with_state(MirrorState::Promoting), &[]).await?;
+        }
+        let mut ends = target.forget_source(name).await?;
+        let nexts = target.offsets(name, &ends.keys().copied().collect::<Vec<_>>(), LATEST).await?;
+        for ((recorded, end), next) in
+            mark.offsets.iter_mut().zip(ends.values_mut()).zip(nexts.into_values())
+        {
+            (*end, recorded.1) = (recorded.0, next);
+        }
+        target.alter_topic_configs(name, &mark.with_state(MirrorState::Promoted), &[]).await?;
+        // The next command must find the promotion.
+        let deadline = self.flow.now().after(target.timeout);
+        while self.flow.now() < deadline
+            && target.topic_config(name).await.is_ok_and(|it| !state_of(&it.own).0.is_writable())
+        {
+            self.flow.sleep(flowstone_client::RETRY_EVERY).await;
+        }
+        Ok(ends)
+    }
+
+    /// The partitions of the promoted topics. The sources are asked again: one that is not fenced may have grown.
+    pub async fn result(&self) -> Vec<Promoted> {
+        let (mut source, mut target) = self.flow.clients();
+        let compared = async {
+            let mut all = self.flow.status(&mut source, &mut target, &self.topics).await?;
+            for (topic, partitions) in self.topics.iter().zip(&mut all) {
+                for it in partitions {
+                    it.copied = self
+                        .promoted
+                        .get(&topic.name)
+                        .and_then(|ends| ends.get(&it.index).copied().filter(|end| *end > 0));
+                }
+            }
+            self.flow.find_differences(&self.topics, &mut all, true).await.map(|()| all)
+        };
+        let compared =
+            compared.await.inspect_err(|error| (self.note)(error.to_string())).unwrap_or_default();
+        let mut rows = Vec::new();
+        for (name, ends) in &self.promoted {
+            let of_source = self.topics.iter().zip(&compared).find(|(it, _)| it.name == *name);
+            let of_source = of_source.map_or(&[][..], |(_, partitions)| partitions);
+            rows.extend((0..ends.len().max(of_source.len())).map(|index| Promoted {
+                topic: name.clone(),
+                index: index as i32,
+                at: ends.get(&(index as i32)).copied(),
+                source_end: of_source.get(index).map(|it| it.end),
+                missing: of_source.get(index).map(PartitionStatus::lag),
+            }));
+        }
+        rows
+    }
+}
+
+/// Gives a topic a mark that no producer and no mirror has. Returns its final end offsets.
+pub(crate) async fn close(
+    cluster: &mut Cluster<impl Network>,
+    topic: &str,
+    mark: &Mark,
+) -> Result<Vec<i64>, Error> {
+    let (mark, mut ends) = (mark.to_string(), Vec::new());
+    cluster.mark_mirror(topic, &mark).await?;
+    cluster.forget(topic);
+    for index in cluster.topic_soon(topic).await?.indices() {
+        // Only a leader with the mark takes this write. The response waits until all earlier records are committed.
+        ends.push(cluster.write_mirrored((topic, index), &mark, 0, &Bytes::new()).await?);
+    }
+    Ok(ends)
+}
+
+/// Names an open transaction. A read-only topic takes no markers, so its commit would be acknowledged and have no effect.
+pub(crate) async fn open_transaction(
+    cluster: &mut Cluster<impl Network>,
+    topic: &Topic,
+) -> Result<Option<String>, Error> {
+    let (name, indices) = (&topic.name, topic.indices());
+    let ends = cluster.offsets(name, &indices, LATEST).await?;
+    let stable =
+        cluster.visible_offsets(name, &indices, LATEST, IsolationLevel::ReadCommitted).await?;
+    let open = stable.into_iter().zip(ends.into_values()).find(|((_, stable), end)| stable < end);
+    Ok(open.map(|((index, offset), _)| format!(
+        "{name}-{index} has an open transaction from offset {offset} on. Stop its producer, and wait for transaction.timeout.ms or run `flowstone transactions abort`"
+    )))
+}

@@ -1,0 +1,151 @@
+//! Reads one partition batch by batch, for comparisons and for the copies of a return.
+//!
+//! Invariant: only the partition's end offset ends the reading. A broker that is short of memory sends empty responses.
+
+use bytes::Bytes;
+use flowstone_batch::{BatchError, BatchHeader, batches};
+use flowstone_client::{AbortedTransactions, Cluster, Error, IsolationLevel, Network, check};
+use flowstone_wire::ErrorCode;
+
+use crate::lane::resume::{EARLIEST, fetch_of};
+
+/// The first fetch at an offset gets one batch. Further fetches grow between these sizes.
+const FETCH_BYTES_MIN: i32 = 64 << 10;
+const FETCH_BYTES_MAX: i32 = 4 << 20;
+
+pub type Batch = (BatchHeader, Bytes);
+
+pub struct Reader<'a, N: Network> {
+    cluster: &'a mut Cluster<N>,
+    topic: &'a str,
+    index: i32,
+    /// With `read_committed`, aborted batches and control batches are left out.
+    pub isolation: IsolationLevel,
+    offset: i64,
+    /// The end offset in the last response.
+    end: i64,
+    fetch_bytes: i32,
+    fetched: Bytes,
+    aborted: AbortedTransactions,
+}
+
+impl<'a, N: Network> Reader<'a, N> {
+    /// It begins at the partition's start.
+    pub fn new(cluster: &'a mut Cluster<N>, topic: &'a str, index: i32) -> Self {
+        Self {
+            cluster,
+            topic,
+            index,
+            isolation: IsolationLevel::ReadUncommitted,
+            offset: 0,
+            end: i64::MAX,
+            fetch_bytes: 1,
+            fetched: Bytes::new(),
+            aborted: AbortedTransactions::default(),
+        }
+    }
+
+    pub fn seek(&mut self, offset: i64) -> &mut Self {
+        (self.offset, self.end, self.fetch_bytes, self.fetched) =
+            (offset, i64::MAX, 1, Bytes::new());
+        self
+    }
+
+    pub async fn start(&mut self) -> Result<i64, Error> {
+        offset_of(self.cluster, self.topic, self.index, EARLIEST).await
+    }
+
+    pub async fn next(&mut self) -> Result<Option<Batch>, Error> {
+        loop {
+            let first = batches(&self.fetched).next().and_then(Result::ok);
+            let Some((header, length)) = first.map(|(_, header, batch)| (header, batch.len()))
+            else {
+                if self.offset >= self.end {
+                    return Ok(None);
+                }
+                Box::pin(self.fetch()).await?;
+                continue;
+            };
+            let batch = self.fetched.split_to(length);
+            self.offset = self.offset.max(end_of(&header));
+            if self.isolation == IsolationLevel::ReadUncommitted
+                || self.aborted.is_visible(&header, &batch).map_err(|it| self.damaged(&it))?
+            {
+                return Ok(Some((header, batch)));
+            }
+        }
+    }
+
+    /// The error for the batch that was read last.
+    pub fn damaged(&self, cause: &BatchError) -> Error {
+        let (topic, cause) = (self.topic.to_owned(), cause.to_string());
+        Error::Damaged { topic, partition: self.index, offset: self.offset - 1, cause }
+    }
+
+    async fn fetch(&mut self) -> Result<(), Error> {
+        let Self { topic, index, isolation, offset, fetch_bytes, .. } = *self;
+        let what = || format!("fetch of {topic}-{index} at offset {offset}");
+        let attempt = async |cluster: &mut Cluster<N>| {
+            let layout = cluster.topic(topic).await?;
+            let leader = layout.by_leader(&[index])?.into_keys().next().expect("it has a leader");
+            let request = |version| {
+                fetch_of(version, (topic, layout.id, index), offset, fetch_bytes, isolation)
+            };
+            let response = cluster.call(leader, request).await?;
+            check(what, response.error_code, None)?;
+            let data = response.responses.into_iter().flat_map(|it| it.partitions).next();
+            let data = data.ok_or_else(|| Error::Invalid(format!("{} has no answer", what())))?;
+            if data.error_code == ErrorCode::OffsetOutOfRange as i16 {
+                return Ok(None);
+            }
+            check(what, data.error_code, None)?;
+            let end = match isolation {
+                IsolationLevel::ReadCommitted => data.last_stable_offset,
+                IsolationLevel::ReadUncommitted => data.high_watermark,
+            };
+            let records = data.records.unwrap_or_default();
+            if offset < end
+                && !batches(&records).map_while(Result::ok).any(|it| end_of(&it.1) > offset)
+            {
+                check(
+                    what,
+                    ErrorCode::RequestTimedOut as i16,
+                    Some("the broker sends no records"),
+                )?;
+            }
+            let aborted = data.aborted_transactions.unwrap_or_default();
+            Ok::<_, Error>(Some((records, end, AbortedTransactions::new(&aborted))))
+        };
+        let fetched = self.cluster.retry(self.cluster.timeout, async |cluster| {
+            let fetched = attempt(cluster).await;
+            fetched.inspect_err(|_| cluster.forget(topic))
+        });
+        if let Some(fetched) = fetched.await? {
+            (self.fetched, self.end, self.aborted) = fetched;
+            self.fetch_bytes = (fetch_bytes * 4).clamp(FETCH_BYTES_MIN, FETCH_BYTES_MAX);
+        } else {
+            let start = self.start().await?;
+            (self.offset, self.end) =
+                if start > offset { (start, i64::MAX) } else { (offset, offset) };
+        }
+        Ok(())
+    }
+}
+
+/// The offset after a batch.
+pub fn end_of(header: &BatchHeader) -> i64 {
+    header.last_offset().0.saturating_add(1)
+}
+
+/// The start offset or the end offset of one partition.
+pub async fn offset_of(
+    cluster: &mut Cluster<impl Network>,
+    topic: &str,
+    index: i32,
+    at: i64,
+) -> Result<i64, Error> {
+    let offset = cluster.offsets(topic, &[index], at).await?.remove(&index);
+    offset.ok_or_else(|| {
+        Error::Invalid(format!("the offsets of {topic}-{index} are missing in the response"))
+    })
+}

@@ -1,0 +1,211 @@
+//! Decides the configs of the target's topic, from the effective values in both clusters. Pure.
+//!
+//! Invariant: a topic that owns its configs keeps them. Only a limit that has refused the source's records is raised.
+
+use flowstone_client::topic_configs::fit;
+use flowstone_client::{Configs, TopicConfigs};
+
+use crate::config::{FlowConfig, Mode};
+
+pub const BATCH_LIMIT: &str = "max.message.bytes";
+const SEGMENT_LIMIT: &str = "segment.bytes";
+const TIME_LIMITS: [&str; 3] = [
+    "message.timestamp.after.max.ms",
+    "message.timestamp.before.max.ms",
+    "message.timestamp.difference.max.ms",
+];
+/// With a lower value, a topic keeps fewer records.
+const RETENTIONS: [&str; 4] =
+    ["delete.retention.ms", "min.compaction.lag.ms", "retention.bytes", "retention.ms"];
+/// With another value, a topic keeps other records.
+const POLICIES: [&str; 2] = ["cleanup.policy", "message.timestamp.type"];
+/// Further configs whose difference is reported even if both topics have their brokers' defaults.
+const GUARANTEES: [&str; 4] =
+    [BATCH_LIMIT, "max.compaction.lag.ms", "min.insync.replicas", "unclean.leader.election.enable"];
+
+/// What the target has refused of the source's records. Its rules are meant for new records, not for stored ones.
+#[derive(Clone, Copy, Default, Debug)]
+pub struct Refused {
+    /// The size of the largest batch that cannot be split, or 0.
+    pub bytes: usize,
+    pub timestamp: bool,
+}
+
+/// The changes of the target's topic.
+#[derive(Default, Debug)]
+pub struct Decision {
+    pub set: Configs,
+    pub delete: Vec<String>,
+    /// A sentence for each change.
+    pub changes: Vec<String>,
+    /// A sentence for each config that differs from the source's after the changes.
+    pub differences: Vec<String>,
+}
+
+/// `target` has the defaults of its cluster if the topic is new. Unless it `follows`, it keeps its configs.
+pub fn decide(
+    flow: &FlowConfig,
+    source: &TopicConfigs,
+    target: &TopicConfigs,
+    follows: bool,
+    refused: Refused,
+) -> Decision {
+    // Flowstone's own configs stay in their cluster: Apache Kafka refuses them, and some mark a mirror topic.
+    let is_copied = |key: &str| !key.starts_with("flowstone.") && flow.configs.selects(key);
+    let (mut wanted, mut decision) = (target.own.clone(), Decision::default());
+    if follows {
+        let mut copied = source.effective.clone();
+        copied.retain(|key, value| {
+            is_copied(key)
+                && (source.own.contains_key(key) || copies_default(flow, key, value, target))
+        });
+        let fitted = fit(&copied, &target.effective);
+        wanted.retain(|key, _| !is_copied(key));
+        wanted.extend(fitted.configs);
+        decision.differences = fitted.warnings;
+    }
+    for (key, least) in least_limits(flow.mode, target, refused) {
+        let is_deleted = target.own.contains_key(key) && !wanted.contains_key(key);
+        let limit = number(&wanted, key).or(number(&target.effective, key));
+        if flow.syncs_configs && is_copied(key) && limit.is_some_and(|it| it < least || is_deleted)
+        {
+            let least = least.max(number(&source.effective, key).filter(|_| follows).unwrap_or(0));
+            wanted.insert(key.to_owned(), least.to_string());
+        }
+    }
+    for (key, old) in target.own.iter().filter(|(key, _)| !wanted.contains_key(*key)) {
+        decision.changes.push(format!("{key} changes from {old} to the broker's default"));
+        decision.delete.push(key.clone());
+    }
+    for (key, new) in wanted.iter().filter(|(key, new)| target.own.get(*key) != Some(new)) {
+        decision.changes.push(match (target.own.get(key), target.effective.get(key)) {
+            (Some(old), _) => format!("{key} changes from {old} to {new}"),
+            (None, Some(default)) if default != new => format!(
+                "{key} is set, because the broker's default is {key}={default} instead of {new}"
+            ),
+            (None, _) => format!("{key} is set to {new}"),
+        });
+        decision.set.insert(key.clone(), new.clone());
+    }
+    for (key, ours) in source.effective.iter().filter(|(key, _)| !decision.delete.contains(key)) {
+        let is_set = source.own.contains_key(key) || wanted.contains_key(key);
+        let is_local = key.starts_with("flowstone.mirror.") || key.ends_with(".throttled.replicas");
+        let matters = RETENTIONS.iter().chain(&POLICIES).chain(&GUARANTEES).any(|it| it == key);
+        let theirs = wanted.get(key).or(target.effective.get(key)).filter(|it| *it != ours);
+        if let Some(theirs) = theirs.filter(|_| matters || (is_set && !is_local)) {
+            decision.differences.push(format!("the target has {key}={theirs} instead of {ours}"));
+        }
+    }
+    decision
+}
+
+/// Whether a value that the source's topic has from its broker is set on the target's topic.
+fn copies_default(flow: &FlowConfig, key: &str, value: &str, target: &TopicConfigs) -> bool {
+    let theirs = target.effective.get(key);
+    let amount = |text: &str| text.trim().parse::<u64>().unwrap_or(u64::MAX);
+    // The topic's own value hides the default to which it would fall back.
+    let is_hidden = target.own.contains_key(key);
+    match flow.copies_default_configs {
+        Some(copies) => copies && (theirs.is_some() || target.effective.is_empty()),
+        None if flow.mode == Mode::Copy => false,
+        None if RETENTIONS.contains(&key) => {
+            is_hidden || theirs.is_none_or(|it| amount(it) < amount(value))
+        }
+        None => POLICIES.contains(&key) && (is_hidden || theirs.is_none_or(|it| it != value)),
+    }
+}
+
+/// The lowest values of the limits. A raised limit stays, because another process may need it.
+fn least_limits(mode: Mode, target: &TopicConfigs, refused: Refused) -> Vec<(&'static str, i64)> {
+    let bytes = (refused.bytes > 0)
+        .then(|| refused.bytes.next_power_of_two().min(i32::MAX as usize) as i64);
+    let sizes =
+        [(BATCH_LIMIT, bytes.max(number(&target.own, BATCH_LIMIT))), (SEGMENT_LIMIT, bytes)];
+    let times = TIME_LIMITS.map(|key| {
+        let is_lifted = refused.timestamp || number(&target.own, key) == Some(i64::MAX);
+        (key, (mode == Mode::Copy && is_lifted).then_some(i64::MAX))
+    });
+    sizes.into_iter().chain(times).filter_map(|(key, least)| Some((key, least?))).collect()
+}
+
+pub fn number(configs: &Configs, key: &str) -> Option<i64> {
+    configs.get(key)?.trim().parse().ok()
+}
+
+pub fn is_compacted(configs: &TopicConfigs) -> bool {
+    configs.effective.get("cleanup.policy").is_some_and(|policy| policy.contains("compact"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::Config;
+
+    const FILE: &str = "clusters=a,b a.bootstrap.servers=a b.bootstrap.servers=b a->b.enabled=true";
+    const DEFAULTS: &str = "retention.ms=7 cleanup.policy=delete max.message.bytes=100 message.timestamp.type=CreateTime";
+
+    fn configs(text: &str) -> Configs {
+        let pairs = text.split_whitespace().filter_map(|pair| pair.split_once('='));
+        pairs.map(|(key, value)| (key.to_owned(), value.to_owned())).collect()
+    }
+
+    /// A topic is written as its own configs, a `|`, and further defaults of its broker.
+    fn decided(keys: &str, source: &str, target: &str, follows: bool, bytes: usize) -> Decision {
+        let flow = Config::parse(configs(&format!("{FILE} {keys}"))).unwrap().flows.remove(0);
+        let [source, target] = [source, target].map(|text| {
+            let (own, defaults) = text.split_once('|').unwrap_or((text, ""));
+            TopicConfigs {
+                own: configs(own),
+                effective: configs(&format!("{DEFAULTS} {defaults} {own}")),
+            }
+        });
+        decide(&flow, &source, &target, follows, Refused { bytes, timestamp: false })
+    }
+
+    #[test]
+    fn a_copy_gets_the_values_that_keep_the_same_records() {
+        let (kept, append) =
+            ("retention.ms=-1 cleanup.policy=compact", "message.timestamp.type=LogAppendTime");
+        let inherited = &*format!("|{kept}");
+        for (keys, source, target, set, differences) in [
+            ("mode=exact", inherited, "", kept, 0),
+            ("mode=exact", inherited, kept, "", 0),
+            ("mode=exact", "|retention.ms=1", "", "", 1),
+            ("mode=exact use.defaults.from=target", inherited, "", "", 2),
+            (
+                "mode=exact config.properties.exclude=retention.ms",
+                "retention.ms=-1",
+                "retention.ms=1",
+                "",
+                1,
+            ),
+            ("mode=exact", append, "", append, 0),
+            ("mode=copy", append, "", "", 1),
+            ("mode=copy", inherited, "", "", 2),
+            ("mode=copy", "message.format.version=2.8", "", "", 1),
+            (
+                "mode=exact use.defaults.from=source",
+                "|errors.deadletterqueue.group.enable=false",
+                "",
+                DEFAULTS,
+                0,
+            ),
+        ] {
+            let it = decided(keys, source, target, true, 0);
+            assert_eq!(
+                (it.set, it.delete.len(), it.differences.len()),
+                (configs(set), 0, differences),
+                "{keys} {source}"
+            );
+        }
+    }
+
+    #[test]
+    fn an_original_keeps_all_but_a_limit_that_refuses_records() {
+        for (bytes, set) in [(0, ""), (300, "max.message.bytes=512")] {
+            let it =
+                decided("mode=exact", "cleanup.policy=compact", "retention.ms=-1", false, bytes);
+            assert_eq!((it.set, it.delete), (configs(set), Vec::new()));
+        }
+    }
+}

@@ -1,0 +1,386 @@
+"""What a promotion and a return keep: records, deletions, configs, ACLs and the positions of groups."""
+
+import json
+import signal
+import tarfile
+import time
+from collections.abc import Callable, Iterator
+from pathlib import Path
+
+import pytest
+from confluent_kafka import Producer, ShareConsumer
+from harness import transactions
+from harness.broker import Flowstone
+from harness.command import PATIENT, Command
+from harness.mirror import Mirror, committed, produce
+from harness.secured import is_kafka
+from harness.until import HANG_SECONDS, until
+
+pytestmark = pytest.mark.skipif(is_kafka(), reason="both clusters are Flowstone")
+SETTINGS = {
+    "authorizer.class.name": "org.apache.kafka.metadata.authorizer.StandardAuthorizer",
+    "allow.everyone.if.no.acl.found": "true",
+    "log.cleaner.backoff.ms": "100",
+    "flowstone.shards": "1",
+}
+IDENTITY = {"replication.policy.class": "org.apache.kafka.connect.mirror.IdentityReplicationPolicy"}
+COPY = {"mode": "copy", "b->a.enabled": "false", "emit.heartbeats.enabled": "false", "offset.storage.partitions": "1"}
+COMPACTED = "-c cleanup.policy=compact -c max.compaction.lag.ms=100 -c delete.retention.ms=100"
+TODAY = int(time.time()) * 1000
+
+
+class Site(Flowstone):
+    def __init__(self, folder: Path) -> None:
+        super().__init__(folder, settings=SETTINGS)
+        self.cli = Command(self.bootstrap, *PATIENT)
+
+    def read(self, topic: str) -> list[str]:
+        return transactions.read(self.bootstrap, topic)
+
+    def configs(self, topic: str) -> dict[str, str]:
+        return {key: value for key, value in self.cli(f"topics describe {topic}")[0]["configs"].items() if not key.startswith("flowstone.mirror.")}
+
+    def acls(self, topic: str) -> list[tuple[str, str]]:
+        return sorted((row["principal"], row["permission"].lower()) for row in self.cli(f"acls list --topic {topic}") if "ANONYMOUS" not in row["principal"])
+
+    def write(self, topic: str, *records: str, timestamp: int = TODAY) -> None:
+        """Each is VALUE, KEY=VALUE, or KEY= for a tombstone. Each has its own batch, without a producer id."""
+        producer, errors = Producer({"bootstrap.servers": self.bootstrap, "batch.num.messages": 1}), []
+        for key, _, value in (record.rpartition("=") for record in records):
+            producer.produce(topic, value or None, key or None, partition=0, timestamp=timestamp, on_delivery=lambda error, _: errors.append(error))
+        assert (producer.flush(HANG_SECONDS), errors) == (0, [None] * len(records))
+
+    def table(self, topic: str) -> list[str]:
+        records = map(json.loads, self.cli.run(f"consume {topic} --from beginning --exit -f json").stdout.splitlines())
+        return [f"{record['key']}={record['value'] or ''}" for record in records]
+
+
+Sites = tuple[Site, Site]
+NewMirror = Callable[..., Mirror]
+
+
+@pytest.fixture(scope="module")
+def sites(run_folder: Path) -> Iterator[Sites]:
+    a, b = (Site(run_folder / f"failover-{alias}") for alias in "ab")
+    try:
+        yield a.start(), b.start()
+    finally:
+        a.close()
+        b.close()
+
+
+@pytest.fixture
+def new_mirror(sites: Sites, run_folder: Path, name: str) -> Iterator[NewMirror]:
+    """Makes both flows for the topics that begin with the test's name."""
+    made: list[Mirror] = []
+
+    def make(keys: dict[str, str]) -> Mirror:
+        common = {"a->b.enabled": "true", "b->a.enabled": "true", "mode": "exact", "topics": f"(a[.])?{name}(-.*)?", "group.id": f"{name}-mirror"}
+        common |= {f"{work}.interval.seconds": "1" for work in ("sync.group.offsets", "sync.topic.acls", "refresh.topics")}
+        clusters = {alias: {"bootstrap.servers": site.bootstrap} for alias, site in zip("ab", sites, strict=True)}
+        made.append(Mirror(run_folder / f"{name}-{len(made)}.properties", clusters, common | keys))
+        return made[-1]
+
+    yield make
+    for mirror in made:
+        mirror.stop(signal.SIGKILL)
+
+
+def catch_up(mirror: Mirror, *options: str) -> Mirror:
+    mirror.start(*options)
+    until(mirror.has_caught_up)
+    mirror.stop()
+    return mirror
+
+
+@pytest.mark.parametrize("forks", [False, True])
+def test_an_original_keeps_its_configs_and_acls(sites: Sites, new_mirror: NewMirror, name: str, forks: bool) -> None:
+    (a, b), own = sites, {"retention.ms": "-1", "max.message.bytes": "200"}
+    a.cli(f"topics create {name} -c retention.ms=-1")
+    a.write(name, "old" * 100)
+    mirror = catch_up(new_mirror(IDENTITY | {"a->b.config.properties.exclude": "retention.ms"}))
+    mirror.rows("promote --to b --all" + " --force" * forks)
+    a.cli(f"configs set --topic {name} max.message.bytes=200")
+    a.write(name, *["forked"] * forks)
+    b.cli(f"configs set --topic {name} retention.bytes=1000000")
+    for principal in ("ANONYMOUS", "analyst"):
+        b.cli(f"acls add --principal User:{principal} --operation All --topic {name}")
+    b.write(name, "new")
+    mirror.rows("return --to a --all --yes")
+    catch_up(mirror)
+    assert (a.acls(name), a.configs(name), a.read(name)) == ([], own, ["old" * 100, "new"])
+    mirror.rows("promote --to a --all")
+    assert [row["state"] for row in mirror.rows("plan")] == ["can return", "promoted"]
+    assert "no topic is the original" in mirror.fails("return --to a --all --yes", 2)
+    assert "retention.bytes changes from 1000000" in mirror.fails("return --to b --all", 0)
+    mirror.start()
+    until(lambda: mirror.has_logged("retention.bytes changes from 1000000"))
+
+
+def test_a_return_continues_after_a_failure(sites: Sites, new_mirror: NewMirror, name: str) -> None:
+    a, deny = sites[0], f"--principal User:ANONYMOUS --operation Delete --deny --topic mm2-fork.{name}.internal"
+    a.cli(f"topics create {name} -c retention.ms=7200000")
+    a.write(name, "one")
+    mirror = catch_up(new_mirror({"config.properties.exclude": "retention.ms"}))
+    mirror.rows("promote --to b --all --force")
+    a.write(name, "forked")
+    a.cli(f"acls add --principal User:ANONYMOUS --operation All --topic mm2-fork.{name}.internal")
+    a.cli(f"acls add {deny}")
+    assert "TOPIC_AUTHORIZATION_FAILED" in mirror.fails("return --to a --all --yes", 4)
+    assert [row["state"] for row in mirror.rows("return --to a --all --dry-run")] == ["half returned"]
+    assert "Nothing is promoted" in mirror.fails("promote --to a --all", 1)
+    a.cli(f"acls remove {deny} --yes")
+    assert [row["fork"] for row in mirror.rows("return --to a --all --yes")] == [1]
+    assert (a.configs(name), a.read(name), a.read(f"mm2-fork.{name}.internal")) == ({"retention.ms": "7200000"}, ["one"], ["forked"])
+
+
+def test_a_partition_that_the_cloud_has_emptied_has_no_fork(sites: Sites, new_mirror: NewMirror, name: str) -> None:
+    a, b = sites
+    a.cli(f"topics create {name}")
+    a.write(name, "one", "two")
+    mirror = catch_up(new_mirror(IDENTITY))
+    mirror.rows("promote --to b --all")
+    b.cli(f"topics trim {name} --before 3 --yes")
+    assert [row["fork"] for row in mirror.rows("return --to a --all --yes")] == [None]
+    b.write(name, "three")
+    catch_up(mirror)
+    assert a.read(name) == ["one", "two", "three"]
+
+
+def test_a_fork_with_equal_batch_headers_is_reported_and_saved(sites: Sites, new_mirror: NewMirror, name: str) -> None:
+    a, b = sites
+    a.cli(f"topics create {name}")
+    a.write(name, "one")
+    mirror = catch_up(new_mirror(IDENTITY))
+    mirror.rows("promote --to b --all --force")
+    a.write(name, "a1", "a2", "a3")
+    b.write(name, "b1", "b2", "b3")
+    assert [row["fork"] for row in mirror.rows("return --to a --all --dry-run")] == [1]
+    assert [row["state"] for row in mirror.rows("status --to b")] == ["forked"]
+    mirror.start()
+    until(lambda: mirror.has_logged("records from offset 1 on that the promoted topic lacks") and mirror.metric("refused_topics") == 1)
+    mirror.rows("return --to a --all --yes")
+    until(mirror.has_caught_up)
+    assert (a.read(name), a.read(f"mm2-fork.{name}.internal")) == (["one", "b1", "b2", "b3"], ["a1", "a2", "a3"])
+
+
+def test_a_copy_with_other_records_is_not_promoted(sites: Sites, new_mirror: NewMirror, name: str) -> None:
+    a, b = sites
+    a.cli(f"topics create {name}")
+    a.write(name, "one", "a2", "a3")
+    mirror = catch_up(new_mirror(IDENTITY))
+    # An unclean election in the source has the same effect.
+    source = b.cli(f"topics describe {name}")[0]["configs"]["flowstone.mirror.source"]
+    b.cli(f"topics delete {name}")
+    b.cli(f"topics create {name}")
+    b.write(name, "one", "b2", "b3")
+    b.cli(f"configs set --topic {name} flowstone.mirror.state=following flowstone.mirror.source={source}")
+    assert "other records than its source from offset 1 on" in mirror.fails("promote --to b --all", 1)
+    assert [(row["state"], row["lag"]) for row in mirror.rows("status")] == [("forked", 2)]
+    assert [row["missing"] for row in mirror.rows("promote --to b --all --force")] == [2]
+    assert [row["fork"] for row in mirror.rows("return --to a --all --dry-run")] == [1]
+
+
+def test_only_a_promotion_that_succeeds_makes_the_source_read_only(sites: Sites, new_mirror: NewMirror, name: str) -> None:
+    a, b = sites
+    a.cli(f"topics create {name}")
+    mirror = catch_up(new_mirror(IDENTITY))
+    committed(a, name, name, 0)
+    b.cli(f"acls add --principal User:other --operation All --group {name}")
+    assert "GROUP_AUTHORIZATION_FAILED" in mirror.fails("promote --to b --all", 1)
+    until(lambda: a.cli(f"topics describe {name}")[0]["configs"] == {})
+    b.cli(f"acls add --principal User:ANONYMOUS --operation All --group {name}")
+    mirror.rows("promote --to b --all")
+    assert "read-only" in a.cli.fails(f"produce {name}", 4, "forgotten\n")
+    a.cli(f"configs set --topic {name} flowstone.mirror.state=promoted")
+    until(lambda: a.cli.run(f"produce {name}", "wanted\n").returncode == 0)
+
+
+def test_a_group_that_was_reset_continues_there(sites: Sites, new_mirror: NewMirror, name: str) -> None:
+    (a, b), mirror = sites, new_mirror(IDENTITY)
+    a.cli(f"topics create {name}")
+    a.write(name, "one", "two", "three")
+    mirror.start()
+    for offset in (3, 2):
+        committed(a, name, name, offset)
+        until(lambda offset=offset: name in b.cli.run("groups list").stdout.split() and committed(b, name, name) == offset)
+    mirror.stop()
+    for group in (name, f"connect-{name}"):
+        committed(a, group, name, 1)
+    assert f"the offsets of group connect-{name} are not copied" in mirror.fails("promote --to b --all", 0)
+    assert committed(b, name, name) == 1
+
+
+def test_a_share_group_continues_where_it_was(sites: Sites, new_mirror: NewMirror, name: str) -> None:
+    a, b = sites
+
+    def first_value(site: Site) -> bytes:
+        member = ShareConsumer({"bootstrap.servers": site.bootstrap, "group.id": name})
+        member.subscribe([name])
+        try:
+            return until(lambda: list(member.poll(0.1)))[0].value()
+        finally:
+            member.close()
+
+    a.cli(f"topics create {name}")
+    a.write(name, "done", "waiting")
+    a.cli(f"configs set --group {name} share.auto.offset.reset=earliest")
+    assert first_value(a) == b"done"
+    until(lambda: a.cli.run(f"groups reset-offsets {name} --all-topics --to-offset 1 --execute").returncode == 0)
+    catch_up(new_mirror(IDENTITY)).rows("promote --to b --all")
+    assert "earliest" in b.cli.run(f"configs describe --group {name}").stdout
+    assert first_value(b) == b"waiting"
+
+
+def test_a_return_neither_revives_nor_loses_a_key(sites: Sites, new_mirror: NewMirror, name: str) -> None:
+    (a, b), forked = sites, f"{name}-forked"
+    for topic in (name, forked):
+        a.cli(f"topics create {topic} {COMPACTED}")
+        a.write(topic, "kept=1", "deleted=1")
+    mirror = catch_up(new_mirror(IDENTITY))
+    mirror.rows("promote --to b --all --force")
+    b.write(name, "deleted=", "last=1")
+    a.write(forked, "kept=2", "last=2")
+    until(lambda: b.table(name) == ["kept=1", "last=1"] and "kept=1" not in a.table(forked), pause=0.3)
+    mirror.rows("return --to a --all --yes")
+    catch_up(mirror)
+    assert (a.table(name), a.table(forked)) == (["kept=1", "last=1"], ["kept=1", "deleted=1"])
+    assert a.table(f"mm2-fork.{forked}.internal") == ["kept=2", "last=2"]
+
+
+@pytest.mark.parametrize("keys", [{}, COPY], ids=["exact", "copy"])
+def test_only_an_expired_tombstone_stops_a_compacted_partition(sites: Sites, new_mirror: NewMirror, name: str, keys: dict[str, str]) -> None:
+    (a, b), changed = sites, f"{name}-changed"
+    for topic in (name, changed):
+        a.cli(f"topics create {topic} {COMPACTED}")
+        a.write(topic, "key=1")
+    mirror = catch_up(new_mirror(IDENTITY | keys))
+    a.write(name, "key=", "last=1")
+    a.write(changed, "key=2", "key=3", "last=1")
+    until(lambda: (a.table(name), a.table(changed)) == (["last=1"], ["key=3", "last=1"]), pause=0.3)
+    mirror.start()
+    until(lambda: "key=3" in b.table(changed))
+    assert b.table(name) == ["key=1"]
+    until(lambda: mirror.has_logged(f"{name}-0 is stopped: the source has deleted the key at offset 0"))
+    mirror.stop()
+    catch_up(mirror, "--accept-gap")
+
+
+def test_an_accepted_gap_aborts_open_transactions(sites: Sites, new_mirror: NewMirror, name: str) -> None:
+    a, b = sites
+    a.cli(f"topics create {name}")
+    producer = transactions.begin(a.bootstrap, name)
+    transactions.write(producer, name, "aborted")
+    mirror = catch_up(new_mirror(IDENTITY))
+    producer.abort_transaction()
+    producer.begin_transaction()
+    transactions.write(producer, name, "committed")
+    producer.commit_transaction()
+    until(lambda: a.read(name))
+    a.cli(f"topics trim {name} --before 2 --yes")
+    catch_up(mirror, "--accept-gap")
+    assert b.read(name) == ["committed"]
+
+
+def test_a_rebuilt_site_gets_its_topics_back(sites: Sites, new_mirror: NewMirror, name: str, tmp_path: Path) -> None:
+    (a, b), lost = sites, Site(tmp_path).start()
+    try:
+        lost.cli(f"topics create {name}")
+        lost.write(name, "one")
+        first = catch_up(new_mirror({"a.bootstrap.servers": lost.bootstrap}))
+    finally:
+        lost.kill()
+    first.rows("promote --to b --all --force")
+    b.write(f"a.{name}", "two")
+    mirror = new_mirror({})
+    assert [row["topic"] for row in mirror.rows("return --to a --all")] == [name]
+    catch_up(mirror).rows("promote --to a --all")
+    a.write(name, "three")
+    mirror.rows("return --to b --all")
+    catch_up(mirror)
+    assert a.read(name) == b.read(f"a.{name}") == ["one", "two", "three"]
+
+
+def test_copied_acls_allow_no_more_than_the_source(sites: Sites, new_mirror: NewMirror, name: str) -> None:
+    name += "-x"
+    (a, b), copy, everybody = sites, f"a.{name}", f"--principal User:* --operation Read --topic {name}"
+    a.cli(f"topics create {name}")
+    for site, topic in ((a, name), (b, copy)):
+        site.cli(f"acls add --principal User:ANONYMOUS --operation All --topic {topic}")
+    a.cli(f"acls add --principal User:intern --operation All --deny --topic {name[:-1]} --prefixed")
+    a.cli(f"acls add {everybody}")
+    new_mirror({}).start()
+    until(lambda: ("User:*", "allow") in b.acls(copy))
+    assert b.acls(copy) == [("User:*", "allow"), ("User:intern", "deny")]
+    a.cli(f"acls remove {everybody} --yes")
+    until(lambda: b.acls(copy) == [("User:intern", "deny")])
+
+
+def test_the_copy_of_a_deleted_topic_is_named_and_left(sites: Sites, new_mirror: NewMirror, name: str) -> None:
+    a = sites[0]
+    for topic in (name, f"{name}-deleted"):
+        a.cli(f"topics create {topic}")
+    mirror = catch_up(new_mirror({}))
+    a.cli(f"topics delete {name}-deleted")
+    assert f"a.{name}-deleted is not promoted" in mirror.fails("promote --to b --all", 0)
+    assert [row["state"] for row in mirror.rows("status --to b")] == ["promoted", "source deleted"]
+
+
+def test_a_promoted_topic_has_each_config_or_its_difference_is_named(sites: Sites, new_mirror: NewMirror, name: str) -> None:
+    a, b = sites
+    a.cli(f"topics create {name} -c message.timestamp.type=LogAppendTime -c unclean.leader.election.enable=true")
+    mirror = catch_up(new_mirror(IDENTITY))
+    assert b.configs(name) == {"message.timestamp.type": "LogAppendTime"}
+    for command in ("plan", "promote --to b --all"):
+        assert "unclean.leader.election.enable=false instead of true" in mirror.fails(command, 0)
+
+
+def test_mode_copy_takes_stored_records_that_the_configs_refuse(sites: Sites, new_mirror: NewMirror, name: str) -> None:
+    (a, b), mirror, large = sites, new_mirror(IDENTITY | COPY), "x" * 3000
+    limits = {"old": "message.timestamp.before.max.ms=3600000", "large": "max.message.bytes=1000", "keyless": "cleanup.policy=compact"}
+    for kind, limit in limits.items():
+        a.cli(f"topics create {name}-{kind} -c retention.ms=-1")
+        a.write(f"{name}-{kind}", "a=first", large, "b=last", timestamp=1_700_000_000_000)
+        a.cli(f"configs set --topic {name}-{kind} {limit} min.compaction.lag.ms={10**15}")
+    mirror.start()
+    until(lambda: [row["lag"] for row in mirror.rows("status")][1:] == [0, 0], pause=0.3)
+    assert b.read(f"{name}-old") == b.read(f"{name}-large") == ["first", large, "last"]
+    until(lambda: mirror.has_logged(f"--skip {name}-keyless:0:1`"))
+    mirror.stop()
+    catch_up(mirror, "--skip", f"{name}-keyless:0:1")
+    until(lambda: b.read(f"{name}-keyless") == ["first", "last"])
+
+
+def test_a_group_before_the_first_copied_record_begins_with_that_record(sites: Sites, new_mirror: NewMirror, name: str) -> None:
+    a, b = sites
+    a.cli(f"topics create {name}")
+    produce(a, name, ["gone", "gone", "first"])
+    committed(a, name, name, 1)
+    a.cli(f"topics trim {name} --before 2 --yes")
+    new_mirror(IDENTITY | COPY | {"sync.group.offsets.enabled": "true"}).start()
+    until(lambda: name in b.cli.run("groups list").stdout.split())
+    assert committed(b, name, name) == 0
+
+
+def test_the_mirror_topics_of_743f2ae5_open_whole(new_mirror: NewMirror, tmp_path: Path) -> None:
+    """golden/README.md describes the two clusters."""
+    with tarfile.open(Path(__file__).parent / "golden/mirror-743f2ae5.tar.xz") as archive:
+        archive.extractall(tmp_path)
+    a, b = Site(tmp_path / "a"), Site(tmp_path / "b")
+    try:
+        keys = {"topics": ".*", "a.bootstrap.servers": a.start().bootstrap, "b.bootstrap.servers": b.start().bootstrap}
+        mirror = new_mirror(IDENTITY | keys)
+        assert b.read("following") == ["one", "committed"]
+        assert transactions.read(b.bootstrap, "following", level="read_uncommitted") == ["one", "aborted", "committed"]
+        assert "was promoted after" in mirror.fails("return --to a back --yes", 2)
+        assert [row["fork"] for row in mirror.rows("return --to a forked --yes") + mirror.rows("return --to b back")] == [1, None]
+        a.write("following", "new")
+        b.cli("configs set --topic returned retention.bytes=1000000")
+        catch_up(mirror).rows("promote --to b following")
+        expected = {"following": ["committed", "new"], "forked": ["b1", "b2", "b3"], "returned": ["b1"], "back": ["b1", "a1"]}
+        for topic, values in expected.items():
+            assert (a.read(topic), b.read(topic), a.configs(topic)) == (["one", *values], ["one", *values], {"retention.ms": "-1"})
+        assert a.read("mm2-fork.forked.internal") == ["a1", "a2", "a3"]
+    finally:
+        a.close()
+        b.close()
