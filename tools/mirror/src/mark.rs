@@ -47,6 +47,8 @@ pub struct Mark {
     pub is_original: bool,
     /// A field rule may have changed records between the two topics.
     pub is_protected: bool,
+    /// The fingerprint of the field rule that the topic was written with. It outlasts promotions and returns.
+    pub rule: String,
     /// While a fork is saved: the topic's own values of the configs that are overridden meanwhile.
     pub configs: Option<Configs>,
     /// While a fork is saved: whether the topic is compacted.
@@ -78,6 +80,7 @@ impl Mark {
             offsets: offsets.collect(),
             is_original: fields["original"] == true,
             is_protected: fields["protected"] == true,
+            rule: fields["rule"].as_str().unwrap_or_default().to_owned(),
             configs: serde_json::from_value(fields["configs"].clone()).ok(),
             is_compacted: fields["compacted"] == true,
         }
@@ -112,13 +115,14 @@ impl fmt::Display for Mark {
         write!(f, "{}{}", self.origin, stage.map_or("", |it| it.1))?;
         let offsets: Value =
             self.offsets.iter().map(|(at, next)| json!([at, (next - at).max(0)])).collect();
-        let fits = offsets.to_string().len() + self.alias.len() < BYTES_MAX;
+        let fits = offsets.to_string().len() + self.alias.len() + self.rule.len() < BYTES_MAX;
         let fields = [
             ("promotion", json!(self.promotion), self.promotion > 0),
             ("alias", json!(self.alias), !self.alias.is_empty()),
             ("offsets", offsets, fits && !self.offsets.is_empty()),
             ("original", json!(true), self.is_original),
             ("protected", json!(true), self.is_protected),
+            ("rule", json!(self.rule), !self.rule.is_empty()),
             ("configs", json!(self.configs), self.configs.is_some()),
             ("compacted", json!(true), self.is_compacted),
         ];
@@ -133,7 +137,7 @@ mod tests {
 
     #[test]
     fn marks_without_a_promotion_keep_their_text() {
-        for text in ["", "c/t", "c/t/saving", "c/t/filling", "backup 7"] {
+        for text in ["", "c/t", "c/t/saving", "c/t/filling", "backup 7", r#"c/t {"rule":"r"}"#] {
             assert_eq!(Mark::parse(text).to_string(), text);
         }
         let mark = Mark::parse("c/t/filling");

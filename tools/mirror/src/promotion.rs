@@ -216,8 +216,11 @@ impl<'a, N: Network + Clone> Promotion<'a, N> {
         let (flow, mut target) = (self.flow, self.flow.clients().1);
         flow.hand_over_groups(&self.topics, self.note).await?;
         for topic in &self.topics {
-            let decision = flow.sync_configs(&mut target, topic).await?;
-            for difference in decision.differences {
+            let differences = match flow.sync_configs(&mut target, topic).await {
+                Err(error) if !error.may_pass() => vec![error.to_string()],
+                synced => synced?.differences,
+            };
+            for difference in differences {
                 (self.note)(format!("{}: {difference}", topic.name));
             }
         }
@@ -267,6 +270,7 @@ impl<'a, N: Network + Clone> Promotion<'a, N> {
                 alias: config.source.alias.clone(),
                 offsets: ends.into_iter().map(|end| (end, end)).collect(),
                 is_protected: mark.is_protected
+                    || !mark.rule.is_empty()
                     || topic.map_or(!config.protect.is_empty(), Surveyed::is_protected),
                 ..mark
             };

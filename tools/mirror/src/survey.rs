@@ -98,13 +98,15 @@ impl Surveyed {
             promotion: self.source_mark.promotion,
             is_original: self.target_mark.is_original || (self.is_to_original && is_known),
             is_protected: self.returns && self.source_mark.is_protected,
+            rule: self.target_mark.rule.clone(),
             ..Mark::default()
         }
     }
 
     /// Whether a field rule of either direction may have changed records between the two topics.
     pub(crate) const fn is_protected(&self) -> bool {
-        self.rule.is_some() || self.source_mark.is_protected || self.target_mark.is_protected
+        let (source, target) = (&self.source_mark, &self.target_mark);
+        self.rule.is_some() || !target.rule.is_empty() || source.is_protected || target.is_protected
     }
 
     /// Whether the mirror has yet to add partitions to the copy.

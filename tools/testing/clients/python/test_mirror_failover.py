@@ -211,6 +211,7 @@ def test_a_group_that_was_reset_continues_there(sites: Sites, new_mirror: NewMir
     assert committed(b, name, name) == 1
 
 
+@pytest.mark.whole
 def test_a_share_group_continues_where_it_was(sites: Sites, new_mirror: NewMirror, name: str) -> None:
     a, b = sites
 
@@ -248,7 +249,7 @@ def test_a_return_neither_revives_nor_loses_a_key(sites: Sites, new_mirror: NewM
     assert a.table(f"mm2-fork.{forked}.internal") == ["kept=2", "last=2"]
 
 
-@pytest.mark.parametrize("keys", [{}, COPY], ids=["exact", "copy"])
+@pytest.mark.parametrize("keys", [{}, pytest.param(COPY, marks=pytest.mark.whole)], ids=["exact", "copy"])
 def test_only_an_expired_tombstone_stops_a_compacted_partition(sites: Sites, new_mirror: NewMirror, name: str, keys: dict[str, str]) -> None:
     (a, b), changed = sites, f"{name}-changed"
     for topic in (name, changed):
@@ -282,6 +283,7 @@ def test_an_accepted_gap_aborts_open_transactions(sites: Sites, new_mirror: NewM
     assert b.read(name) == ["committed"]
 
 
+@pytest.mark.whole
 def test_a_rebuilt_site_gets_its_topics_back(sites: Sites, new_mirror: NewMirror, name: str, tmp_path: Path) -> None:
     (a, b), lost = sites, Site(tmp_path).start()
     try:
@@ -335,6 +337,7 @@ def test_a_promoted_topic_has_each_config_or_its_difference_is_named(sites: Site
         assert "unclean.leader.election.enable=false instead of true" in mirror.fails(command, 0)
 
 
+@pytest.mark.whole
 def test_mode_copy_takes_stored_records_that_the_configs_refuse(sites: Sites, new_mirror: NewMirror, name: str) -> None:
     (a, b), mirror, large = sites, new_mirror(IDENTITY | COPY), "x" * 3000
     limits = {"old": "message.timestamp.before.max.ms=3600000", "large": "max.message.bytes=1000", "keyless": "cleanup.policy=compact"}
