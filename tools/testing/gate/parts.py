@@ -25,7 +25,7 @@ TESTS_AT_ONCE = 2 * len(os.sched_getaffinity(0))
 
 FIXED_INPUTS = {"FLOWSTONE_SEED": "1", "PROPTEST_RNG_SEED": "1"}
 # The scenarios of flowstone-simulator, each with the number of seeds that the gate plays unoptimised. One seed of mirror or sessions takes 15 s there.
-# The Rust tests of the simulator play the first seeds of storage, follower, broker and cluster, and a short seed of mirror in each mode.
+# The Rust tests of the simulator play the first seeds of storage, follower, broker and cluster, and a short seed of failover, and of mirror in each mode.
 GATE_SEEDS = {
     "storage": 0,
     "follower": 0,
@@ -39,6 +39,7 @@ GATE_SEEDS = {
     "transactions": 1,
     "share-group": 0,
     "groups": 1,
+    "failover": 0,
     "mirror": 0,
     "crash-points": 1,
 }

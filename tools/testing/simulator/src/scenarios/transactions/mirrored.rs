@@ -32,7 +32,7 @@ use crate::seeds::Stats;
 const FAULTS: usize = 5;
 /// Faults of a short run.
 const SHORT_FAULTS: usize = 2;
-const ONE_REPLICA: &str = "offsets.topic.replication.factor=1\nmin.insync.replicas=1\n\
+pub(super) const ONE_REPLICA: &str = "offsets.topic.replication.factor=1\nmin.insync.replicas=1\n\
     transaction.state.log.replication.factor=1\ntransaction.state.log.min.isr=1\n";
 const COMPACTED: &str = "c";
 const KEYS: u64 = 5;
@@ -40,9 +40,9 @@ const TIMEOUT: Duration = Duration::from_secs(2);
 /// Longer than the session of a mirror process, so that the other process takes over.
 const OUTAGE_MS_MAX: u64 = 13_000;
 
-type Client = Cluster<Simulated>;
+pub(super) type Client = Cluster<Simulated>;
 
-struct Process(Control);
+pub(super) struct Process(pub Control);
 
 impl Host for Process {
     fn wall_clock(&self) -> Timestamp {
@@ -189,7 +189,7 @@ fn play_with(world: &World, is_exact: bool, is_short: bool) -> Stats {
     })
 }
 
-fn list(addresses: &[SocketAddr]) -> String {
+pub(super) fn list(addresses: &[SocketAddr]) -> String {
     addresses.iter().map(ToString::to_string).collect::<Vec<_>>().join(",")
 }
 
@@ -213,7 +213,7 @@ fn config(from: &[SocketAddr], to: &[SocketAddr], is_exact: bool) -> flowstone_m
     config.expect("the keys are right").flows.remove(0)
 }
 
-fn client(addresses: &[SocketAddr]) -> Client {
+pub(super) fn client(addresses: &[SocketAddr]) -> Client {
     Cluster::new(Simulated, &list(addresses), TIMEOUT).expect("the addresses are right")
 }
 
@@ -231,7 +231,7 @@ fn start(
 }
 
 /// Repeats a call until it succeeds.
-async fn surely<T>(mut call: impl AsyncFnMut() -> Result<T, Error>) -> T {
+pub(super) async fn surely<T>(mut call: impl AsyncFnMut() -> Result<T, Error>) -> T {
     loop {
         match call().await {
             Ok(done) => return done,
@@ -272,7 +272,11 @@ async fn write_keys(mut cluster: Client, run: Rc<Run>) {
 }
 
 /// What a `read_committed` consumer gets, and whether no transaction is open.
-async fn read(cluster: &mut Client, topic: &str, index: i32) -> Result<(Vec<Record>, bool), Error> {
+pub(super) async fn read(
+    cluster: &mut Client,
+    topic: &str,
+    index: i32,
+) -> Result<(Vec<Record>, bool), Error> {
     let stable =
         cluster.visible_offsets(topic, &[index], -1, IsolationLevel::ReadCommitted).await?[&index];
     let end = cluster.offsets(topic, &[index], -1).await?[&index];

@@ -8,6 +8,7 @@
 pub(super) mod brokers;
 mod consumer;
 mod epochs;
+pub mod failover;
 pub mod mirrored;
 mod producer;
 mod table;
