@@ -76,6 +76,11 @@ pub const SCENARIOS: [Scenario; 14] = [
         play: groups::play,
     },
     Scenario {
+        name: "failover",
+        about: "promotions and returns between two clusters: a command that succeeds has lost, exposed and revived nothing",
+        play: transactions::failover::play,
+    },
+    Scenario {
         name: "mirror",
         about: "two mirror processes between two clusters: a read_committed consumer gets the same records in both",
         play: transactions::mirrored::play,
