@@ -157,6 +157,12 @@ impl Keys {
         Some(hex(&hmac_sha256(self.token.as_ref()?, text)[..TOKEN_LEN]))
     }
 
+    /// A public name of the token key. That key never rotates, so it also tells key files apart. It is empty without the key.
+    pub(crate) fn token_id(&self) -> String {
+        // No token shows these bytes of its HMAC.
+        self.token.map_or_else(String::new, |key| hex(&hmac_sha256(&key, b"id")[TOKEN_LEN..][..4]))
+    }
+
     fn secret(&self, wanted: KeyId) -> Option<&Secret> {
         self.encryption.iter().find(|(id, _)| *id == wanted).map(|(_, secret)| secret)
     }

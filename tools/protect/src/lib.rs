@@ -10,10 +10,13 @@
 
 mod avro;
 mod batch;
+mod coverage;
 mod fields;
+mod fingerprint;
 mod json;
 mod keys;
 mod paths;
+pub mod patterns;
 mod protobuf;
 mod refusal;
 mod rules;
@@ -21,7 +24,9 @@ mod schemas;
 mod value;
 mod varint;
 
-pub use batch::Protected;
+pub use batch::{Comparison, Protected};
+pub use coverage::{Coverage, Remark};
+pub use fingerprint::Fingerprint;
 pub use keys::{InvalidKeys, KeyId, Keys, NotOpened, Sealer};
 pub use refusal::{Cause, Refusal};
 pub use rules::{InvalidRules, Rule, Rules};

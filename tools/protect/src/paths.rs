@@ -25,7 +25,7 @@ pub(crate) enum Action {
 }
 
 /// One entry of `keep`, `mask`, `token` or `encrypt`.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub(crate) struct Path {
     pub text: String,
     /// `None` is `*`.
@@ -50,10 +50,15 @@ impl Path {
         for (index, mut name) in split(path, '.').into_iter().enumerate() {
             let is_array = name.ends_with("[*]");
             name = name.trim_end_matches("[*]");
-            // A path with one of these slips would match nothing, and its field would leave under a shorter `keep`.
-            let is_slip = |it: char| it.is_whitespace() || "\"'`\u{201c}\u{201d};#".contains(it);
+            // Any other character may be a wrong separator. The path would match nothing, and its field would leave under a
+            // shorter `keep`. Names such as `@timestamp` are common.
+            let is_usual = |it: char| {
+                it.is_alphanumeric()
+                    || "_-\\".contains(it)
+                    || (it == '@' && name.rfind(it) == Some(0))
+            };
             let is_special =
-                |it: &char| "*[] $".contains(*it) || (action != Action::Keep && is_slip(*it));
+                |it: &char| "*[] $".contains(*it) || (action != Action::Keep && !is_usual(*it));
             let is_plain = name.chars().filter(is_special).all(|it| split(name, it).len() == 1);
             match name {
                 "*" => names.push(None),
@@ -74,6 +79,11 @@ impl Path {
             names.clear(); // Also a value that has no fields.
         }
         Ok(Self { text: text.to_owned(), names, action })
+    }
+
+    /// Whether one of the two paths may name a field at or below the other.
+    pub(crate) fn overlaps(&self, other: &Self) -> bool {
+        self.names.iter().zip(&other.names).all(|(a, b)| a.is_none() || b.is_none() || a == b)
     }
 
     /// Of two paths to one field, a path without `*` wins. Between paths with `*`, `keep` loses.
@@ -126,6 +136,8 @@ pub(crate) struct Node {
     other: Option<Box<Node>>,
     /// The fields below a leaf, if the leaf's own action would show too much of them.
     within: Option<Box<Node>>,
+    /// The action of this leaf is for each field below it, and not for an object as a whole.
+    is_for_each_field: bool,
 }
 
 impl Node {
@@ -137,7 +149,13 @@ impl Node {
             named: BTreeMap::new(),
             other: None,
             within: None,
+            is_for_each_field: false,
         }
+    }
+
+    /// A tree that gives the same action to every field without members.
+    pub(crate) fn each_field(action: Action) -> Self {
+        Self { is_for_each_field: true, ..Self::leaf(action) }
     }
 
     /// The tree of a rule. `None` if it is too large.
@@ -202,7 +220,7 @@ impl Node {
 
     /// The action for an object as a whole. `None` if each field has its own.
     pub(crate) fn on_object(&self) -> Option<Action> {
-        (self.other.is_none() && self.action != Action::Decrypt).then_some(self.action)
+        (self.other.is_none() && !self.is_for_each_field).then_some(self.action)
     }
 
     /// The action for a field without members, which is not null.

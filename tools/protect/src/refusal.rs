@@ -11,7 +11,7 @@ use crate::{DEPTH_MAX, NotOpened, OUTPUT_BYTES_MAX, SchemaId};
 
 /// A batch that the rules do not let pass.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
-#[error("the field rules refuse the record at offset {offset}: {cause}")]
+#[error("the field rules refuse the record at offset {offset}: {cause}{}", advice(.cause))]
 pub struct Refusal {
     /// The record, or the first record of the batch.
     pub offset: Offset,
@@ -19,23 +19,25 @@ pub struct Refusal {
     pub cause: Cause,
 }
 
+const fn advice(cause: &Cause) -> &'static str {
+    if cause.is_fault_of_record() { ". Set on-error = drop to skip such records" } else { "" }
+}
+
 /// Why a record does not pass.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum Cause {
     /// The value is not in the format of the rule.
-    #[error("the value is not valid {0}. Set on-error = drop to skip such records")]
+    #[error("the value is not valid {0}")]
     Malformed(&'static str),
     /// The value is nested too deeply.
-    #[error("the value has more than {DEPTH_MAX} levels. Set on-error = drop to skip such records")]
+    #[error("the value has more than {DEPTH_MAX} levels")]
     TooDeep,
     /// The value does not have the structure that a path expects.
-    #[error(
-        "the value does not have the structure of the path `{0}`. Correct the path, or set on-error = drop to skip such records"
-    )]
+    #[error("the value does not have the structure of the path `{0}`. Check the path")]
     Structure(String),
     /// The value names a schema that the registry does not have, or a schema of another format.
     #[error(
-        "the value names a schema that the registry does not have in this format. Check schema.registry.url, or set on-error = drop to skip such records"
+        "the value names a schema that the registry does not have in this format. Check schema.registry.url"
     )]
     NoSuchSchema,
     /// `token` or `encrypt` names a field that cannot hold their text.
@@ -48,6 +50,22 @@ pub enum Cause {
         "the field `{0}` cannot be omitted: its schema requires it and gives no default. Name the field under keep or mask"
     )]
     Required(String),
+    /// The value fits its JSON schema, and the result of the rule does not.
+    #[error(
+        "consumers would refuse the result, because the field `{field}` breaks `{keyword}` of its JSON schema. Give the field another action, or set validate = false if no consumer validates"
+    )]
+    Violation {
+        /// Its path in the schema.
+        field: String,
+        /// The keyword of JSON Schema.
+        keyword: &'static str,
+    },
+    /// The record's key is not in the format of the rule.
+    #[error("the key is not in the rule's key-format, or names an unknown schema")]
+    MalformedKey,
+    /// The schema of the record's key does not allow tokens.
+    #[error("the key has a field that cannot hold a token. Set key-format = raw, or key = keep")]
+    KeyNotText,
     /// A path may mean an entry of a Protobuf map, or a part of each entry.
     #[error(
         "the registry does not say whether the field `{0}` is a map, so `key`, `value` or `*` below it has two meanings. Name single entries or the whole field, or register the schema as a .proto file with `map<K, V>`"
@@ -89,7 +107,23 @@ impl Cause {
     }
 
     /// Whether `on-error = drop` applies. A fault of the rules or of the registry would drop every record.
-    pub(crate) const fn is_fault_of_record(&self) -> bool {
-        matches!(self, Self::Malformed(_) | Self::TooDeep | Self::Structure(_) | Self::NoSuchSchema)
+    pub const fn is_fault_of_record(&self) -> bool {
+        matches!(
+            self,
+            Self::Malformed(_)
+                | Self::TooDeep
+                | Self::Structure(_)
+                | Self::NoSuchSchema
+                | Self::MalformedKey
+        )
+    }
+
+    /// The same cause, if a reader has found it in the record's key.
+    pub(crate) fn in_key(self) -> Self {
+        match self {
+            Self::NotText(_) | Self::Violation { .. } | Self::MapOrList(_) => Self::KeyNotText,
+            _ if self.is_fault_of_record() => Self::MalformedKey,
+            other => other,
+        }
     }
 }

@@ -3,16 +3,29 @@
 use std::collections::BTreeMap;
 use std::fmt;
 
-use regex::{Regex, RegexBuilder};
-
 use crate::paths::{Action, Node, Path};
+use crate::patterns::{Entry, Matcher};
 use crate::value::Format;
 
 const KEY_FILE: &str = "key.file";
 /// The keys of the schema registry's client begin so. The shell checks them.
 const REGISTRY: &str = "schema.registry.";
-const SETTINGS: [&str; 9] =
-    ["topics", "format", "keep", "mask", "token", "encrypt", "key", "headers", "on-error"];
+const SETTINGS: [&str; 12] = [
+    "topics",
+    "format",
+    "keep",
+    "mask",
+    "token",
+    "encrypt",
+    "key",
+    "key-format",
+    "headers",
+    "on-error",
+    "padding",
+    "validate",
+];
+/// Booleans, numbers, status words and most names then have one length.
+const PADDING: usize = 64;
 
 /// A key that is wrong or missing.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
@@ -28,16 +41,13 @@ pub struct InvalidRules {
 #[derive(Clone, Default)]
 pub struct Rules {
     named: Vec<(Vec<Entry>, Rule)>,
+    /// The topics that may leave without a rule. `None` allows all.
+    unchanged: Option<Vec<Entry>>,
+    pub(crate) version: u32,
+    /// The keys that decide what leaves, in one spelling.
+    pub(crate) canonical: String,
     key_file: Option<String>,
     registry: BTreeMap<String, String>,
-}
-
-/// One entry of a rule's `topics`.
-#[derive(Clone)]
-struct Entry {
-    text: String,
-    pattern: Regex,
-    in_any_case: Regex,
 }
 
 /// The keys of the registry may have a password.
@@ -53,19 +63,26 @@ pub struct Rule {
     name: String,
     /// `None` in the rule of a topic that matches several rules.
     pub(crate) format: Option<Format>,
+    pub(crate) paths: Vec<Path>,
     pub(crate) root: Node,
     /// `Omit`, `Keep` or `Token`.
     pub(crate) key: Action,
-    headers: Vec<String>,
+    /// `Some` if each field of the key gets a token.
+    pub(crate) key_format: Option<Format>,
+    pub(crate) headers: Vec<String>,
+    pub(crate) padding: usize,
     pub(crate) drops: bool,
 }
 
 static SEVERAL_RULES: Rule = Rule {
     name: String::new(),
     format: None,
+    paths: Vec::new(),
     root: Node::leaf(Action::Omit),
     key: Action::Omit,
+    key_format: None,
     headers: Vec::new(),
+    padding: 0,
     drops: false,
 };
 
@@ -76,10 +93,20 @@ impl Rules {
     ) -> Result<Self, InvalidRules> {
         let mut rules = Self::default();
         let mut settings: BTreeMap<&str, BTreeMap<&str, &str>> = BTreeMap::new();
-        for (key, value) in pairs {
-            let value = value.trim();
+        for (key, value) in BTreeMap::from_iter(pairs) {
+            let (value, invalid) = (value.trim(), |why| InvalidRules { key: key.to_owned(), why });
+            if key != KEY_FILE && !key.starts_with(REGISTRY) {
+                let mut sorted: Vec<&str> = entries(value).collect();
+                sorted.sort_unstable();
+                rules.canonical.extend([key, "=", &sorted.join(","), "\n"]);
+            }
             if key == KEY_FILE {
                 rules.key_file = Some(value.to_owned()).filter(|path| !path.is_empty());
+            } else if key == "unchanged" {
+                rules.unchanged = Some(Entry::parse_list(value).map_err(invalid)?);
+            } else if key == "version" {
+                rules.version =
+                    value.parse().map_err(|_| invalid("set it to a whole number".to_owned()))?;
             } else if let Some(key) = key.strip_prefix(REGISTRY) {
                 rules.registry.insert(key.to_owned(), value.to_owned());
             } else if let Some((name, setting)) = key.rsplit_once('.')
@@ -89,20 +116,24 @@ impl Rules {
             } else {
                 let known = SETTINGS.join(", ");
                 let why = format!("the key is unknown. A rule NAME has the keys NAME.{{{known}}}");
-                return Err(InvalidRules { key: key.to_owned(), why });
+                return Err(invalid(why));
             }
         }
         for (name, settings) in &settings {
             let invalid = |(key, why)| InvalidRules { key: format!("{name}.{key}"), why };
-            let topics = patterns(settings.get("topics").unwrap_or(&""));
+            let topics = Entry::parse_list(settings.get("topics").unwrap_or(&""));
             let topics = topics.map_err(|why| invalid(("topics", why)))?;
-            let rule = Rule::parse(name, settings).map_err(invalid)?;
-            let has = |setting| settings.get(setting).is_some_and(|value| !value.is_empty());
-            let needs_keys = has("token") || has("encrypt") || rule.key == Action::Token;
-            let needs_schemas = matches!(rule.format, Some(Format::Avro | Format::Protobuf));
-            let missing = if needs_keys && rules.key_file.is_none() {
+            if topics.is_empty() {
+                return Err(invalid((
+                    "topics",
+                    "it is missing. List the topics of the rule".to_owned(),
+                )));
+            }
+            let has_registry = rules.registry.contains_key("url");
+            let rule = Rule::parse(name, settings, has_registry).map_err(invalid)?;
+            let missing = if rule.needs_keys() && rules.key_file.is_none() {
                 Some((KEY_FILE.to_owned(), "Create the file with `flowstone mirror keygen FILE`"))
-            } else if needs_schemas && !rules.registry.contains_key("url") {
+            } else if rule.needs_schemas() && !has_registry {
                 Some((format!("{REGISTRY}url"), "Set it to the registry of the source"))
             } else {
                 None
@@ -135,20 +166,27 @@ impl Rules {
 
     /// The rule of a topic of the source. A topic that matches several rules has a rule that refuses every record.
     pub fn for_topic(&self, topic: &str) -> Option<&Rule> {
-        let matches = |entries: &[Entry]| entries.iter().any(|it| it.pattern.is_match(topic));
+        let matches = |entries: &[Entry]| entries.iter().any(|it| may_match(&it.exactly, topic));
         let mut matching = self.named.iter().filter(|(entries, _)| matches(entries));
         let (_, rule) = matching.next()?;
         Some(if matching.next().is_some() { &SEVERAL_RULES } else { rule })
     }
 
+    /// Whether `protect.unchanged` lets this topic leave without a rule.
+    pub fn allows_unchanged(&self, topic: &str) -> bool {
+        let matches = |entry: &Entry| entry.exactly.matches(topic) == Some(true);
+        self.unchanged.as_ref().is_none_or(|entries| entries.iter().any(matches))
+    }
+
     /// The entries of `topics` that match none of these topics. A misspelt name leaves a topic without its rule.
     pub fn unused(&self, topics: &[&str]) -> Vec<String> {
-        self.described(|entry| !topics.iter().any(|topic| entry.pattern.is_match(topic))).collect()
+        self.described(|entry| !topics.iter().any(|topic| may_match(&entry.exactly, topic)))
+            .collect()
     }
 
     /// An entry of `topics` that matches this topic if upper and lower case count as equal.
     pub fn in_any_case(&self, topic: &str) -> Option<String> {
-        self.described(|entry| entry.in_any_case.is_match(topic)).next()
+        self.described(|entry| may_match(&entry.in_any_case, topic)).next()
     }
 
     fn described(&self, is_wanted: impl Fn(&Entry) -> bool) -> impl Iterator<Item = String> {
@@ -158,25 +196,9 @@ impl Rules {
     }
 }
 
-/// Regular expressions for whole names, as in MirrorMaker 2's `topics`.
-fn patterns(list: &str) -> Result<Vec<Entry>, String> {
-    let pattern = |text: &str| {
-        // The topics that it was meant for would leave in clear.
-        if text.contains(|it: char| it.is_whitespace() || !it.is_ascii() || "\"';#".contains(it)) {
-            return Err(format!("`{text}` cannot match a topic. Separate names with commas"));
-        }
-        let whole = format!("^(?:{text})$");
-        let entry = Regex::new(text).and_then(|_| {
-            let in_any_case = RegexBuilder::new(&whole).case_insensitive(true).build()?;
-            Ok(Entry { text: text.to_owned(), pattern: Regex::new(&whole)?, in_any_case })
-        });
-        entry.map_err(|_| format!("`{text}` is not a regular expression"))
-    };
-    let patterns = entries(list).map(pattern).collect::<Result<Vec<_>, _>>()?;
-    if patterns.is_empty() {
-        return Err("it is missing. List the topics of the rule".to_owned());
-    }
-    Ok(patterns)
+/// A search without a result must not leave a topic without its rule.
+fn may_match(matcher: &Matcher, topic: &str) -> bool {
+    matcher.matches(topic) != Some(false)
 }
 
 fn entries(list: &str) -> impl Iterator<Item = &str> {
@@ -185,14 +207,30 @@ fn entries(list: &str) -> impl Iterator<Item = &str> {
 
 impl Rule {
     /// An error is a setting, and what is wrong with it.
-    fn parse(name: &str, settings: &BTreeMap<&str, &str>) -> Result<Self, (&'static str, String)> {
+    fn parse(
+        name: &str,
+        settings: &BTreeMap<&str, &str>,
+        has_registry: bool,
+    ) -> Result<Self, (&'static str, String)> {
         let wrong = |setting, why: &str| Err((setting, why.to_owned()));
-        let format = match settings.get("format").copied() {
-            Some("json") => Format::Json,
-            Some("json-schema") => Format::JsonSchema,
-            Some("avro") => Format::Avro,
-            Some("protobuf") => Format::Protobuf,
-            _ => return wrong("format", "set it to json, json-schema, avro or protobuf"),
+        let Ok(validates) = settings.get("validate").map_or(Ok(has_registry), |it| it.parse())
+        else {
+            return wrong("validate", "set it to true or false");
+        };
+        let named = |format: &str| match format {
+            "json" => Some(Format::Json),
+            "json-schema" => Some(if validates { Format::JsonSchema } else { Format::FramedJson }),
+            "avro" => Some(Format::Avro),
+            "protobuf" => Some(Format::Protobuf),
+            _ => None,
+        };
+        let Some(format) = settings.get("format").copied().and_then(named) else {
+            return wrong("format", "set it to json, json-schema, avro or protobuf");
+        };
+        let Ok(padding) =
+            settings.get("padding").map_or(Ok(PADDING), |it| it.parse::<u16>().map(usize::from))
+        else {
+            return wrong("padding", "set it to a number of bytes, from 0 to 65535");
         };
         let key = match settings.get("key").copied() {
             None | Some("omit") => Action::Omit,
@@ -203,6 +241,11 @@ impl Rule {
                 return wrong("key", why);
             }
             Some(_) => return wrong("key", "set it to omit, keep or token"),
+        };
+        let key_format = match settings.get("key-format").copied().unwrap_or("raw") {
+            "raw" => None,
+            text if named(text).is_some() => named(text).filter(|_| key == Action::Token),
+            _ => return wrong("key-format", "set it to raw, json, json-schema, avro or protobuf"),
         };
         let drops = match settings.get("on-error").copied() {
             None | Some("stop") => false,
@@ -237,12 +280,38 @@ impl Rule {
             return wrong("keep", "the rule has too many paths with *");
         };
         let headers = entries(settings.get("headers").unwrap_or(&"")).map(str::to_owned).collect();
-        Ok(Self { name: name.to_owned(), format: Some(format), root, key, headers, drops })
+        Ok(Self {
+            name: name.to_owned(),
+            format: Some(format),
+            paths,
+            root,
+            key,
+            key_format,
+            headers,
+            padding,
+            drops,
+        })
     }
 
     /// Its name in the configuration.
     pub fn name(&self) -> &str {
         &self.name
+    }
+
+    /// Whether it has `on-error = drop`.
+    pub const fn drops(&self) -> bool {
+        self.drops
+    }
+
+    /// Whether it reads schemas from the registry.
+    pub fn needs_schemas(&self) -> bool {
+        let mut formats = self.format.into_iter().chain(self.key_format);
+        formats.any(|format| !matches!(format, Format::Json | Format::FramedJson))
+    }
+
+    pub(crate) fn needs_keys(&self) -> bool {
+        let mut actions = self.paths.iter().map(|path| path.action).chain([self.key]);
+        actions.any(|action| matches!(action, Action::Token | Action::Encrypt))
     }
 
     /// Whether the rule can apply to its topic. The error says what to change.

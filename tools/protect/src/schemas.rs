@@ -2,13 +2,15 @@
 
 use std::collections::BTreeMap;
 
-use crate::{Cause, avro, protobuf};
+use crate::{Cause, avro, json, protobuf};
 
 /// How a value names its schema.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub enum SchemaId {
     /// The id in one registry.
     Number(u32),
+    /// The same before a key. The subject of the keys may be in another context of the registry, which has its own ids.
+    OfKey(u32),
     /// The GUID.
     Guid(u128),
 }
@@ -31,18 +33,20 @@ pub struct SchemaText {
     /// Each schema comes after the schemas that it refers to, so the schema itself is last. Avro is JSON. Protobuf is a
     /// `FileDescriptorProto` in base64, which is the registry's `format=serialized`, or the text of a `.proto` file.
     pub texts: Vec<String>,
+    /// The name by which each of the other schemas is referred to. Only JSON needs them.
+    pub names: Vec<String>,
 }
 
 #[derive(Debug)]
 pub(crate) enum Schema {
     Avro(avro::Schema),
     Protobuf(protobuf::Schema),
-    Json,
+    Json(json::Schema),
     Missing,
     Invalid(String),
 }
 
-/// Schemas by their ids.
+/// The schemas of one topic, by their ids.
 #[derive(Debug, Default)]
 pub struct Schemas(BTreeMap<SchemaId, Schema>);
 
@@ -52,10 +56,10 @@ impl Schemas {
 
     /// Notes the registry's answer. `None` means that the registry does not have the schema.
     pub fn insert(&mut self, id: SchemaId, text: Option<&SchemaText>) {
-        let schema = match text.map(|text| (&*text.schema_type, &text.texts)) {
-            Some(("AVRO", texts)) => avro::Schema::parse(texts).map(Schema::Avro),
-            Some(("PROTOBUF", texts)) => protobuf::Schema::parse(texts).map(Schema::Protobuf),
-            Some(_) => Ok(Schema::Json),
+        let schema = match text.map(|text| (&*text.schema_type, &text.texts, &text.names)) {
+            Some(("AVRO", texts, _)) => avro::Schema::parse(texts).map(Schema::Avro),
+            Some(("PROTOBUF", texts, _)) => protobuf::Schema::parse(texts).map(Schema::Protobuf),
+            Some((_, texts, names)) => json::Schema::parse(texts, names).map(Schema::Json),
             None => Ok(Schema::Missing),
         };
         self.0.insert(id, schema.unwrap_or_else(Schema::Invalid));

@@ -1,4 +1,4 @@
-//! The value of one record: the framing of the schema registry, and the reader of its format.
+//! The key or the value of one record: the framing of the schema registry, and the reader of its format.
 
 use flowstone_batch::Record;
 
@@ -7,61 +7,111 @@ use crate::paths::{Action, Node};
 use crate::schemas::Schema;
 use crate::{Cause, Keys, SchemaId, Schemas, avro, json, protobuf};
 
-/// Newer serializers may put the framing into this header, instead of before the value.
-pub(crate) const SCHEMA_HEADER: &[u8] = b"__value_schema_id";
 const NOT_FRAMED: Cause = Cause::Malformed("in the framing of a schema registry");
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Format {
     Json,
-    /// JSON in the framing of the registry. Its schema is not needed.
+    /// JSON in the framing of the registry. Its schema is not read.
+    FramedJson,
+    /// The same, and the result must fit the schema.
     JsonSchema,
     Avro,
     Protobuf,
 }
 
-/// The framing of a record's value, if a header has it.
-pub(crate) fn schema_header(record: &Record, format: Format) -> Option<&[u8]> {
-    if format == Format::Json || record.value.is_none() {
-        return None;
+impl Format {
+    pub(crate) const fn is_json(self) -> bool {
+        matches!(self, Self::Json | Self::FramedJson | Self::JsonSchema)
     }
-    record.headers.iter().filter(|(name, _)| *name == SCHEMA_HEADER).last()?.1
 }
 
-/// Appends what passes of a record's value to `out`. A tombstone passes.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Part {
+    Key,
+    Value,
+}
+
+impl Part {
+    /// Newer serializers may put the framing into a header, instead of before the bytes. Returns the name and the content.
+    pub(crate) fn framing_header(self, record: &Record) -> Option<(&[u8], Option<&[u8]>)> {
+        let wanted: &[u8] =
+            if self == Self::Key { b"__key_schema_id" } else { b"__value_schema_id" };
+        let header = record.headers.iter().filter(|(name, _)| *name == wanted).last();
+        header.filter(|(_, content)| content.is_some())
+    }
+}
+
+/// A key or a value that is not null.
+pub(crate) struct Encoded<'a> {
+    /// `None` in the format `json`.
+    pub id: Option<SchemaId>,
+    /// The message within a Protobuf schema.
+    pub indexes: Vec<usize>,
+    /// The framing, unless a header has it.
+    prefix: &'a [u8],
+    pub payload: &'a [u8],
+}
+
+impl<'a> Encoded<'a> {
+    pub(crate) fn of(
+        record: &'a Record,
+        part: Part,
+        format: Format,
+    ) -> Result<Option<Self>, Cause> {
+        let bytes = if part == Part::Key { &record.key } else { &record.value };
+        let Some(bytes) = bytes.as_deref() else { return Ok(None) };
+        if format == Format::Json {
+            return Ok(Some(Self { id: None, indexes: Vec::new(), prefix: &[], payload: bytes }));
+        }
+        let header = part.framing_header(record).and_then(|(_, content)| content);
+        let mut rest = header.unwrap_or(bytes);
+        let id = match SchemaId::read(&mut rest).ok_or(NOT_FRAMED)? {
+            SchemaId::Number(id) if part == Part::Key => SchemaId::OfKey(id),
+            id => id,
+        };
+        let indexes =
+            if format == Format::Protobuf { protobuf::indexes(&mut rest)? } else { Vec::new() };
+        let payload = match header {
+            Some(_) if rest.is_empty() => bytes,
+            Some(_) => return Err(NOT_FRAMED),
+            None => rest,
+        };
+        let prefix = &bytes[..bytes.len() - payload.len()];
+        Ok(Some(Self { id: Some(id), indexes, prefix, payload }))
+    }
+}
+
+/// What passes of a record's key or value. Null passes.
 pub(crate) fn rewrite(
-    record: &Record,
+    (record, part): (&Record, Part),
     format: Format,
     root: &Node,
     schemas: &Schemas,
     fields: &mut Fields<'_>,
-    out: &mut Vec<u8>,
-) -> Result<(), Cause> {
-    let Some(value) = record.value.as_deref() else { return Ok(()) };
-    if format == Format::Json {
-        return json::rewrite(value, root, fields, out);
-    }
-    let header = schema_header(record, format);
-    let mut rest = header.unwrap_or(value);
-    let id = SchemaId::read(&mut rest).ok_or(NOT_FRAMED)?;
-    let indexes =
-        if format == Format::Protobuf { protobuf::indexes(&mut rest)? } else { Vec::new() };
-    let payload = match header {
-        Some(_) if rest.is_empty() => value,
-        Some(_) => return Err(NOT_FRAMED),
-        None => rest,
+) -> Result<Option<Vec<u8>>, Cause> {
+    let Some(Encoded { id, indexes, prefix, payload }) = Encoded::of(record, part, format)? else {
+        return Ok(None);
     };
-    out.extend_from_slice(&value[..value.len() - payload.len()]);
-    if format == Format::JsonSchema {
-        return json::rewrite(payload, root, fields, out);
-    }
-    match (format, schemas.find(id)?) {
-        (Format::Avro, Schema::Avro(schema)) => avro::rewrite(payload, schema, root, fields, out),
-        (Format::Protobuf, Schema::Protobuf(schema)) => {
+    fields.leave(0); // A refused record ends within a field.
+    let mut bytes = Vec::with_capacity(prefix.len() + payload.len());
+    bytes.extend_from_slice(prefix);
+    let schema = id.filter(|_| format != Format::FramedJson).map(|id| schemas.find(id));
+    let out = &mut bytes;
+    match (format, schema.transpose()?) {
+        (_, None) => json::rewrite(payload, None, root, fields, out),
+        (Format::JsonSchema, Some(Schema::Json(schema))) => {
+            json::rewrite(payload, Some(schema), root, fields, out)
+        }
+        (Format::Avro, Some(Schema::Avro(schema))) => {
+            avro::rewrite(payload, schema, root, fields, out)
+        }
+        (Format::Protobuf, Some(Schema::Protobuf(schema))) => {
             protobuf::rewrite(payload, schema, &indexes, root, fields, out)
         }
         _ => Err(Cause::NoSuchSchema),
-    }
+    }?;
+    Ok(Some(bytes))
 }
 
 /// The value of a record of `topic` with its encrypted fields in clear. `None` if it has no such field.
@@ -71,17 +121,23 @@ pub fn decrypt(
     keys: &Keys,
     schemas: &Schemas,
 ) -> Result<Option<Vec<u8>>, Cause> {
-    let Some(value) = record.value.as_deref().filter(|value| has_prefix(value)) else {
+    open(record, schemas, &mut Fields::new(topic, keys))
+}
+
+pub(crate) fn open(
+    record: &Record,
+    schemas: &Schemas,
+    fields: &mut Fields<'_>,
+) -> Result<Option<Vec<u8>>, Cause> {
+    if !record.value.as_deref().is_some_and(has_prefix) {
         return Ok(None);
-    };
-    let (root, mut fields) = (Node::leaf(Action::Decrypt), Fields::new(topic, keys));
+    }
+    let root = Node::each_field(Action::Decrypt);
     // JSON is first, since it needs no registry.
-    for format in [Format::JsonSchema, Format::Json, Format::Avro, Format::Protobuf] {
-        let mut out = Vec::with_capacity(value.len());
-        match rewrite(record, format, &root, schemas, &mut fields, &mut out) {
-            Ok(()) => return Ok(Some(out)),
-            Err(cause) if cause.is_fault_of_record() => fields.leave(0),
-            Err(cause) => return Err(cause),
+    for format in [Format::FramedJson, Format::Json, Format::Avro, Format::Protobuf] {
+        match rewrite((record, Part::Value), format, &root, schemas, fields) {
+            Err(cause) if cause.is_fault_of_record() => {}
+            opened => return opened,
         }
     }
     Ok(None)

@@ -1,6 +1,6 @@
 //! An Avro schema, as far as the binary encoding depends on it.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use serde_json::Value;
 
@@ -119,6 +119,28 @@ impl Schema {
     fn push(&mut self, new: Type) -> TypeId {
         self.types.push(new);
         self.types.len() - 1
+    }
+
+    /// Whether a value can have a field with this path.
+    pub(crate) fn has(&self, names: &[Option<String>]) -> bool {
+        let mut reached = BTreeSet::from([self.root]);
+        for name in names {
+            let mut outer = std::mem::take(&mut reached);
+            while let Some(id) = outer.pop_last() {
+                match &self.types[id] {
+                    Type::Array(of) => _ = outer.insert(*of),
+                    Type::Union(branches) => outer.extend(branches),
+                    Type::Map(of) => _ = reached.insert(*of),
+                    Type::Record(fields) => {
+                        let is_named =
+                            |it: &&Field| name.as_ref().is_none_or(|name| *name == it.name);
+                        reached.extend(fields.iter().filter(is_named).map(|field| field.of));
+                    }
+                    _ => {}
+                }
+            }
+        }
+        !reached.is_empty()
     }
 
     /// Appends what stands for an omitted field: null, or else its default. `None` if it has neither.

@@ -1,6 +1,6 @@
 //! The messages of a Protobuf schema. `descriptor` and `text` read the two forms in which a registry gives a file.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
@@ -166,6 +166,26 @@ impl Schema {
             id = *outer.nested.get(*index).ok_or(MALFORMED)?;
         }
         if self.messages[id].kind == Kind::Entry { Err(MALFORMED) } else { Ok(id) }
+    }
+
+    /// Whether that message can have a field with this path.
+    pub(crate) fn has(&self, indexes: &[usize], names: &[Option<String>]) -> bool {
+        // `None` is a field without members.
+        let mut reached = BTreeSet::from([self.message(indexes).ok()]);
+        for name in names {
+            for id in std::mem::take(&mut reached).into_iter().flatten() {
+                let Message { fields, kind, .. } = &self.messages[id];
+                let named = fields.iter().filter(|(number, field)| match kind {
+                    Kind::Plain => name.as_ref().is_none_or(|name| *name == field.name),
+                    Kind::Entry | Kind::LikeEntry => **number == VALUE,
+                });
+                reached.extend(named.map(|(_, field)| match field.of {
+                    Type::Message(id) => Some(id),
+                    Type::Text | Type::Number(..) | Type::Unknown => None,
+                }));
+            }
+        }
+        !reached.is_empty()
     }
 
     pub(super) fn add_enum(&mut self, full_name: String) {

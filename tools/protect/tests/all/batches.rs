@@ -1,9 +1,10 @@
 use bytes::Bytes;
 use flowstone_batch::{BatchBuilder, BatchHeader, Codec, ControlType, EndTxnMarker, crc_ok};
-use flowstone_protect::{Cause, Keys, Protected, Refusal, Schemas};
+use flowstone_protect::{Cause, Comparison, Keys, Protected, Refusal, SchemaId, Schemas};
 use flowstone_types::{LeaderEpoch, Offset, ProducerId, Timestamp};
 
 use crate::common::{TOPIC, batch_of, keys, protect, read, rule};
+use crate::schemas::schemas;
 
 fn apply(settings: &str, batch: &Bytes) -> Result<Protected, Refusal> {
     rule(settings).apply(TOPIC, batch, &keys(), &Schemas::default())
@@ -80,4 +81,58 @@ fn damage_and_missing_keys_are_never_dropped() {
         let refused = rule(settings).apply(TOPIC, &batch, &Keys::default(), &Schemas::default());
         assert_eq!(refused.unwrap_err().cause, Cause::NoKeys);
     }
+}
+
+#[test]
+fn a_kept_key_keeps_the_header_with_its_schema() {
+    let headers = |settings, framing: &[u8]| {
+        let mut batch = BatchBuilder::new(Offset(0));
+        batch.push(Timestamp(1), Some(b"\x08anna"), None, &[("__key_schema_id", Some(framing))]);
+        read(&apply(settings, &batch.build()).unwrap().batch)[0].headers.len()
+    };
+    assert_eq!(headers("keep=a; key=keep", &[1; 17]), 1);
+    assert_eq!(headers("keep=a; key=keep", b"\0\0\0\0\x07\0"), 1);
+    assert_eq!(headers("keep=a; key=keep", b"\0\0\0\0\x07SECRET"), 0);
+    assert_eq!(headers("keep=a; key=token", &[1; 17]), 0);
+}
+
+#[test]
+fn a_key_with_a_format_has_the_token_of_its_text() {
+    let key = |format: &str, schema: &str, key: &[u8]| {
+        let mut batch = BatchBuilder::new(Offset(0));
+        batch.push(Timestamp(1), Some(key), None, &[]);
+        let schemas = schemas(SchemaId::OfKey(7), &format.to_uppercase(), vec![schema.to_owned()]);
+        let rule = rule(&format!("keep=a; key=token; key-format={format}"));
+        let applied = rule.apply(TOPIC, &batch.build(), &keys(), &schemas).map_err(|it| it.cause);
+        applied.map(|it| read(&it.batch).remove(0).key.unwrap().to_vec())
+    };
+    let token = key("raw", "", b"anna").unwrap();
+    let with = |before: &[u8], after: &[u8]| Ok([before, &token, after].concat());
+    let record = r#"{"type":"record","name":"K","fields":[{"name":"id","type":"string"}]}"#;
+    for schema in [r#""string""#, record] {
+        assert_eq!(key("avro", schema, b"\0\0\0\0\x07\x08anna"), with(b"\0\0\0\0\x07\x40", b""));
+    }
+    let message = key("protobuf", "message K { string id = 1; }", b"\0\0\0\0\x07\0\x0a\x04anna");
+    assert_eq!(message, with(b"\0\0\0\0\x07\0\x0a\x20", b""));
+    assert_eq!(key("json", "", br#"{"id":"anna"}"#), with(br#"{"id":""#, br#""}"#));
+    assert_eq!(key("avro", r#""long""#, b"\0\0\0\0\x07\x02"), Err(Cause::KeyNotText));
+    assert_eq!(key("avro", record, b"anna"), Err(Cause::MalformedKey));
+}
+
+#[test]
+fn a_copy_is_compared_with_the_result_of_the_rule() {
+    use Comparison::{Different, Dropped, Equal};
+    let (settings, none) = ("keep=a; encrypt=b, c; on-error=drop", Schemas::default());
+    let compare = |original: &[u8], copy: Option<(&str, &[u8])>| {
+        let copy = copy.map(|(settings, value)| protect(&rule(settings), value, &none).unwrap());
+        let pair = (&read(&batch_of(&[original]))[0], copy.as_ref());
+        rule(settings).compare(TOPIC, pair, &keys(), &none).unwrap()
+    };
+    let value = br#"{"a":1,"b":2,"c":3}"#;
+    assert_eq!(compare(value, Some((settings, value))), Equal);
+    assert_eq!(compare(value, Some(("keep=a; encrypt=b, c; padding=0", value))), Equal);
+    assert_eq!(compare(value, Some((settings, br#"{"a":1,"b":2,"c":4}"#))), Different);
+    assert_eq!(compare(value, Some(("keep=a, b; encrypt=c", value))), Different);
+    assert_eq!(compare(value, Some(("keep=*", value))), Different);
+    assert_eq!([compare(value, None), compare(b"broken", None)], [Different, Dropped]);
 }

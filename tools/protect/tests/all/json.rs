@@ -120,7 +120,11 @@ fn broken_and_deep_values_never_pass() {
 
 #[test]
 fn json_schema_keeps_its_framing() {
-    check("format=json-schema; keep=a", "\0\0\0\0\x07{\"a\":1,\"b\":2}", "\0\0\0\0\x07{\"a\":1}");
+    check(
+        "format=json-schema; validate=false; keep=a",
+        "\0\0\0\0\x07{\"a\":1,\"b\":2}",
+        "\0\0\0\0\x07{\"a\":1}",
+    );
     assert!(apply("format=json-schema; keep=a", r#"{"a":1}"#).is_err());
 }
 

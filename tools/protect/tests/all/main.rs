@@ -2,7 +2,11 @@
 
 mod batches;
 mod common;
+mod coverage;
+mod encryption;
+mod fingerprints;
 mod json;
+mod json_schema;
 mod planted;
 mod schemas;
 mod settings;

@@ -9,18 +9,21 @@ use serde_json::Value;
 
 use crate::common::{TOPIC, batch_of, has_secret, keys, protect, read, rule};
 
-const ID: SchemaId = SchemaId::Number(7);
+pub const ID: SchemaId = SchemaId::Number(7);
 const AVRO: &str = "format=avro; keep=id, items[*].sku, labels.env; token=customer.id; mask=customer.card:last4, code, device";
 const PROTOBUF: &str = "format=protobuf; keep=id, items[*].sku, labels.env, slots.-1.sku, pins, at; token=customer.id; mask=customer.card:last4, state, code";
 
-fn schemas(id: SchemaId, schema_type: &str, texts: Vec<String>) -> Schemas {
+pub fn schemas(id: SchemaId, schema_type: &str, texts: Vec<String>) -> Schemas {
     let mut schemas = Schemas::default();
-    schemas.insert(id, Some(&SchemaText { schema_type: schema_type.to_owned(), texts }));
+    schemas.insert(
+        id,
+        Some(&SchemaText { schema_type: schema_type.to_owned(), texts, names: Vec::new() }),
+    );
     schemas
 }
 
 /// The schemas, a value, and what leaves of it.
-fn golden(format: &str, id: SchemaId) -> (Schemas, Vec<u8>, Vec<u8>) {
+pub fn golden(format: &str, id: SchemaId) -> (Schemas, Vec<u8>, Vec<u8>) {
     let file = if format == "avro" {
         include_str!("../golden/avro.json")
     } else {

@@ -1,4 +1,4 @@
-//! The readers of the field rules: JSON, Avro and Protobuf, the schemas of the last two, key files, and encrypted fields.
+//! The readers of the field rules: JSON, Avro and Protobuf, their schemas, key files, and encrypted fields.
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
@@ -14,6 +14,7 @@ const KEYS: &str = "key.0000002a = AgICAgICAgICAgICAgICAgICAgICAgICAgICAgICAgI="
 
 /// What passes is what a filter on the tree of serde_json leaves.
 pub(crate) fn json(value: &[u8]) {
+    with_schema("json-schema", value, |schema| String::from_utf8_lossy(schema).into_owned());
     let passed = any_format("json", value, &Schemas::default());
     if let (Some(passed), Ok(tree)) = (passed, serde_json::from_slice::<Value>(value)) {
         let passed: Value = serde_json::from_slice(&passed).expect("JSON leaves");
@@ -84,7 +85,11 @@ fn first_record(batch: &Bytes) -> Option<Record> {
 /// The input is a schema, the framing, and a value.
 fn with_schema(format: &str, data: &[u8], text: impl Fn(&[u8]) -> String) {
     let Some(at) = data.windows(FRAMING.len()).position(|it| it == FRAMING) else { return };
-    let schema = SchemaText { schema_type: format.to_uppercase(), texts: vec![text(&data[..at])] };
+    let schema = SchemaText {
+        schema_type: format.to_uppercase(),
+        texts: vec![text(&data[..at])],
+        names: Vec::new(),
+    };
     let mut schemas = Schemas::default();
     schemas.insert(SchemaId::Number(7), Some(&schema));
     any_format(format, &data[at..], &schemas);

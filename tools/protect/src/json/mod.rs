@@ -1,8 +1,14 @@
 //! JSON values. serde_json decides whether a value is valid. This file then finds its spans, so that a field that is kept
 //! has the same bytes: the digits of numbers, escapes, order, and repeated names.
 
+mod schema;
+mod validation;
+
 use std::borrow::Cow;
 
+use schema::Constraints;
+pub(crate) use schema::Schema;
+use serde_json::Value;
 use serde_json::value::RawValue;
 
 use crate::fields::Fields;
@@ -11,19 +17,43 @@ use crate::{Cause, DEPTH_MAX, OUTPUT_BYTES_MAX};
 
 const MALFORMED: Cause = Cause::Malformed("JSON");
 
-/// Appends what passes of `value` to `out`.
+/// Appends what passes of `value` to `out`. If the value fits its schema, so does the result.
 pub(crate) fn rewrite(
     value: &[u8],
+    schema: Option<&Schema>,
     root: &Node,
     fields: &mut Fields<'_>,
     out: &mut Vec<u8>,
 ) -> Result<(), Cause> {
     // The error of serde_json is not used: it may quote the value.
     let text = serde_json::from_slice::<&RawValue>(value).map_err(|_| MALFORMED)?.get();
-    if (Reader { text, at: 0, fields, out }).value(root, 0)? {
-        Ok(())
-    } else {
-        Err(Cause::Malformed("JSON with fields"))
+    let start = out.len();
+    if !(Reader { text, at: 0, fields, out }).value(root, &Constraints::of(schema), 0)? {
+        return Err(Cause::Malformed("JSON with fields"));
+    }
+    let Some(schema) = schema else { return Ok(()) };
+    let violation = |text: &[u8]| {
+        schema.root().violation(&serde_json::from_slice(text).map_err(|_| MALFORMED)?, text.len())
+    };
+    match violation(&out[start..])? {
+        Some(mut found) if violation(value)?.is_none() => {
+            found.names.reverse();
+            Err(Cause::Violation { field: found.names.join("."), keyword: found.keyword })
+        }
+        _ => Ok(()),
+    }
+}
+
+/// Whether a value has a field with this path.
+pub(crate) fn has(value: &Value, names: &[Option<String>]) -> bool {
+    match (value, names) {
+        (_, []) => true,
+        (Value::Array(all), _) => all.iter().any(|it| has(it, names)),
+        (Value::Object(all), [Some(name), below @ ..]) => {
+            all.get(name).is_some_and(|it| has(it, below))
+        }
+        (Value::Object(all), [None, below @ ..]) => all.values().any(|it| has(it, below)),
+        _ => false,
     }
 }
 
@@ -37,7 +67,7 @@ struct Reader<'a, 'b> {
 
 impl<'a> Reader<'a, '_> {
     /// Reads one value below `depth` levels. Returns whether it has written anything.
-    fn value(&mut self, node: &Node, depth: usize) -> Result<bool, Cause> {
+    fn value(&mut self, node: &Node, of: &Constraints<'_>, depth: usize) -> Result<bool, Cause> {
         if self.out.len() > OUTPUT_BYTES_MAX {
             return Err(Cause::TooLarge);
         }
@@ -48,18 +78,18 @@ impl<'a> Reader<'a, '_> {
                 self.write(span);
             }
             (b'[' | b'{', _) if depth == DEPTH_MAX => return Err(Cause::TooDeep),
-            (b'[', _) => self.array(node, depth + 1)?,
-            (b'{', None) => self.object(node, depth + 1)?,
+            (b'[', _) => self.array(node, &of.for_type("array"), depth + 1)?,
+            (b'{', None) => self.object(node, &of.for_type("object"), depth + 1)?,
             (b'{', Some(Action::Token)) => return Err(Cause::Structure(node.path.clone())),
             _ => {
                 let span = self.span(depth)?;
-                return self.change(node.on_scalar()?, span);
+                return self.change(node.on_scalar()?, of, span);
             }
         }
         Ok(true)
     }
 
-    fn object(&mut self, node: &Node, depth: usize) -> Result<(), Cause> {
+    fn object(&mut self, node: &Node, of: &Constraints<'_>, depth: usize) -> Result<(), Cause> {
         self.at += 1;
         self.write("{");
         let first = self.out.len();
@@ -71,8 +101,16 @@ impl<'a> Reader<'a, '_> {
             self.write(":");
             let name = unquote(quoted)?;
             let outer = self.fields.enter(&name);
-            if !self.value(node.member(&name), depth)? {
-                self.out.truncate(start);
+            let member = of.member(&name);
+            if !self.value(node.member(&name), &member, depth)? {
+                match of.required().find(|required| *required == name) {
+                    Some(required) => {
+                        let omitted =
+                            member.omitted().ok_or_else(|| Cause::Required(required.to_owned()))?;
+                        self.write(&omitted.to_string());
+                    }
+                    None => self.out.truncate(start),
+                }
             }
             self.fields.leave(outer);
         }
@@ -81,28 +119,31 @@ impl<'a> Reader<'a, '_> {
     }
 
     /// An omitted element becomes null, so that the others keep their positions.
-    fn array(&mut self, node: &Node, depth: usize) -> Result<(), Cause> {
+    fn array(&mut self, node: &Node, of: &Constraints<'_>, depth: usize) -> Result<(), Cause> {
         self.at += 1;
         self.write("[");
-        let first = self.out.len();
+        let mut index = 0;
         while self.has_more(b']') {
-            self.write(if self.out.len() == first { "" } else { "," });
-            if !self.value(node, depth)? {
+            self.write(if index == 0 { "" } else { "," });
+            if !self.value(node, &of.element(index), depth)? {
                 self.write("null");
             }
+            index += 1;
         }
         self.write("]");
         Ok(())
     }
 
     /// Writes what takes the place of a string, a number, a boolean or an object.
-    fn change(&mut self, action: Action, span: &str) -> Result<bool, Cause> {
+    fn change(&mut self, action: Action, of: &Constraints<'_>, span: &str) -> Result<bool, Cause> {
         let changed = match (action, span.as_bytes()[0]) {
             (Action::Omit, _) => return Ok(false),
-            (Action::Encrypt, _) => Cow::Owned(quote(&self.fields.encrypt(span.as_bytes())?)),
+            (Action::Encrypt, _) => Cow::Owned(quote(&self.fields.encrypt_json(span)?)),
             (Action::Decrypt, b'"') => {
                 match self.fields.decrypt(span.trim_matches('"').as_bytes())? {
-                    Some(plain) => Cow::Owned(String::from_utf8(plain).map_err(|_| MALFORMED)?),
+                    Some(plain) => Cow::Owned(
+                        str::from_utf8(plain.trim_ascii_end()).map_err(|_| MALFORMED)?.to_owned(),
+                    ),
                     None => span.into(),
                 }
             }
@@ -116,7 +157,11 @@ impl<'a> Reader<'a, '_> {
             (_, b't' | b'f') => "false".into(),
             _ => "0".into(),
         };
-        self.write(&changed);
+        let is_mask = matches!(action, Action::Mask | Action::MaskButLastFour);
+        match is_mask.then(|| of.mask_instead_of(&changed)).flatten() {
+            Some(mask) => self.write(&mask.to_string()),
+            None => self.write(&changed),
+        }
         Ok(true)
     }
 
