@@ -38,6 +38,15 @@ groups:
         annotations:
           summary: "{{ $value }} partitions of {{ $labels.topic }} are not copied to {{ $labels.target }}"
           action: "The mirror's log names the offset and the cause."
+      - alert: FlowstoneMirrorRecordsDropped
+        # The second part finds records that were dropped before the first scrape.
+        expr: >-
+          sum by (source, target, topic) (increase(flowstone_mirror_dropped_records_total[15m]) > 0
+          or (flowstone_mirror_dropped_records_total unless flowstone_mirror_dropped_records_total offset 15m)) > 0
+        labels: {severity: warning}
+        annotations:
+          summary: "A field rule drops records of {{ $labels.topic }}, so {{ $labels.target }} lacks them"
+          action: "The mirror's log names an offset and the cause."
       - alert: FlowstoneMirrorTopicRefused
         expr: max by (source, target) (flowstone_mirror_refused_topics) > 0
         for: 2m

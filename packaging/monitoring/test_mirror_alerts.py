@@ -5,7 +5,7 @@ import re
 from pathlib import Path
 
 import mirror_board
-from test_alerts import AFTER, BEFORE, DURING, HERE, gauge, needs_promtool, promtool, series
+from test_alerts import AFTER, BEFORE, DURING, HERE, counter, gauge, needs_promtool, promtool, series
 
 RULES = HERE / "mirror-alerts.yml"
 LABELS = 'source="a", target="b", topic="t"'
@@ -16,6 +16,7 @@ REASONS = {
     "FlowstoneMirrorLag": {"flowstone_mirror_lag_seconds": (1, 600)},
     "FlowstoneMirrorRetentionNear": {"flowstone_mirror_lag_seconds": (0, 200), "flowstone_mirror_retention_left_seconds": (300, 100)},
     "FlowstoneMirrorPartitionStopped": {"flowstone_mirror_stopped": (0, 1)},
+    "FlowstoneMirrorRecordsDropped": {"flowstone_mirror_dropped_records_total": (0, 5)},
     "FlowstoneMirrorTopicRefused": {"flowstone_mirror_refused_topics": (0, 1)},
     "FlowstoneMirrorGroupOffsetsOld": {"flowstone_mirror_group_offsets_age_seconds": (60, 1000)},
 }
@@ -26,7 +27,8 @@ def case(alert: str) -> dict[str, object]:
         samples = [{"labels": f'{{alertname="{name}"}}', "value": 1} for name in alerts]
         return {"expr": 'count by (alertname) (ALERTS{alertstate="firing"})', "eval_time": f"{minute}m", "exp_samples": samples}
 
-    inputs = [series("flowstone-mirror", "host", metric, gauge(*values).ill, LABELS) for metric, values in REASONS[alert].items()]
+    course = counter if all(metric.endswith("_total") for metric in REASONS[alert]) else gauge
+    inputs = [series("flowstone-mirror", "host", metric, course(*values).ill, LABELS) for metric, values in REASONS[alert].items()]
     checks = [firing(BEFORE - 1, []), firing(BEFORE + DURING - 1, [alert]), firing(BEFORE + DURING + AFTER - 1, [])]
     return {"interval": "1m", "input_series": inputs, "promql_expr_test": checks}
 

@@ -9,9 +9,11 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use flowstone_client::{Cluster, Error, Network};
+use flowstone_protect::Fingerprint;
 use flowstone_types::{Instant, Timestamp};
 
 use crate::config::{FlowConfig, Mode};
+use crate::selection::LeftOut;
 use crate::sharing::Share;
 use crate::state::{Partition, State};
 use crate::tasks::{Signal, Tasks, beside, race};
@@ -27,7 +29,7 @@ const REPEATED_AFTER: Duration = Duration::from_mins(1);
 /// Different warnings in that time. Further warnings are left out.
 const WARNINGS_MAX: usize = 100;
 
-/// What a flow needs of its process, besides the network.
+/// What a flow needs of its process, besides the network. The provided methods are right for a process without field rules.
 pub trait Host {
     /// The time of day.
     fn wall_clock(&self) -> Timestamp;
@@ -44,6 +46,21 @@ pub trait Host {
     /// Applies the topic's field rule to one whole batch. The batch keeps its offsets. `None` while the rule waits for a
     /// schema: all flows share one thread, which must not wait.
     fn protect(&self, topic: &str, batch: &Bytes) -> Result<Option<Bytes>, String>;
+
+    /// The offset of the first record that [`Host::protect`] has dropped from this batch, and the cause.
+    fn first_drop(&self, _topic: &str, _batch: &Bytes) -> Option<String> {
+        None
+    }
+
+    /// What the rules let leave of a topic.
+    fn fingerprint(&self, _topic: &str) -> Fingerprint {
+        Fingerprint::default()
+    }
+
+    /// Equal for processes with the same rules and the same token key.
+    fn digest_of_rules(&self) -> String {
+        String::new()
+    }
 }
 
 /// Copies from one cluster to another.
@@ -58,6 +75,12 @@ pub struct Flow<N> {
     pub(crate) state: RefCell<State>,
     /// The entries of the field rules' `topics` that have never matched a selected topic.
     pub(crate) unused_entries: RefCell<Vec<String>>,
+    /// What the last survey has left out.
+    pub(crate) left_out: RefCell<Vec<LeftOut>>,
+    /// Why the flow has stopped itself.
+    pub(crate) disagreement: RefCell<Option<Error>>,
+    /// Until then, the coordinator lets no process with another file into the group.
+    pub(crate) member_until: Cell<Instant>,
     /// The partitions that this process copies. `None` until it has joined the group.
     pub(crate) share: Cell<Option<Share>>,
     /// The most processes that have shared the flow since this process last fenced those that are gone.
@@ -80,6 +103,9 @@ impl<N: Network + Clone> Flow<N> {
             unused_entries: RefCell::new(host.unused_rules(&[])),
             host,
             state: RefCell::default(),
+            left_out: RefCell::default(),
+            disagreement: RefCell::default(),
+            member_until: Cell::new(Instant(0)),
             share: Cell::new(None),
             processes_before: Cell::new(0),
             is_stopping: Cell::new(false),
@@ -90,13 +116,13 @@ impl<N: Network + Clone> Flow<N> {
     }
 
     /// Copies until [`Flow::stop`] is called. Clusters that cannot be reached are waited for. An error is a mistake in
-    /// the configuration that is found at the start.
+    /// the configuration that is found at the start, or a copy that has another field rule.
     pub async fn run(&self) -> Result<(), Error> {
         let stopped = async {
             self.until(|_| self.is_stopping.get()).await;
-            Ok(())
+            Ok(String::new())
         };
-        race(self.check_clusters(), stopped).await?;
+        let source_id = race(self.check_clusters(), stopped).await?;
         let member = RefCell::default();
         let copying = async {
             while !self.is_stopping.get() {
@@ -105,9 +131,9 @@ impl<N: Network + Clone> Flow<N> {
                 self.state.take();
             }
         };
-        beside(copying, Box::pin(self.follow_group(&member))).await;
+        beside(copying, Box::pin(self.follow_group(&member, &source_id))).await;
         race(self.leave(member.take()), self.sleep(ENDS_WITHIN)).await;
-        Ok(())
+        self.disagreement.take().map_or(Ok(()), Err)
     }
 
     /// Lets [`Flow::run`] commit what it has sent, and return.
@@ -116,7 +142,8 @@ impl<N: Network + Clone> Flow<N> {
         self.changed.notify();
     }
 
-    async fn check_clusters(&self) -> Result<(), Error> {
+    /// Returns the source's cluster id.
+    async fn check_clusters(&self) -> Result<String, Error> {
         let (mut source, mut target) = self.clients();
         loop {
             // An identity provider or a KDC that is down is no mistake either.
@@ -129,10 +156,14 @@ impl<N: Network + Clone> Flow<N> {
             match self.survey(&mut source, &mut target).await {
                 Ok(topics) => {
                     self.unused_rules().into_iter().for_each(|why| self.warn(why));
+                    self.left_out
+                        .borrow()
+                        .iter()
+                        .for_each(|it| self.log(format_args!("warning: {it}")));
                     let Some(ring) =
                         topics.iter().find(|it| self.config.is_in_ring(&it.source.name))
                     else {
-                        return Ok(());
+                        return Ok(source.id.unwrap_or_default());
                     };
                     return Err(Error::Invalid(format!(
                         "topic {}: {}",
@@ -212,12 +243,35 @@ impl<N: Network + Clone> Flow<N> {
 
     /// Logs a failure, unless the same text was logged a moment ago.
     pub(crate) fn warn(&self, text: impl Display) {
-        let (mut warned, text, now) = (self.warned.borrow_mut(), text.to_string(), self.now());
-        warned.retain(|_, at| now.since(*at) < REPEATED_AFTER);
-        if warned.len() < WARNINGS_MAX && !warned.contains_key(&text) {
+        if self.is_news(text.to_string()) {
             self.log(format_args!("warning: {text}"));
-            warned.insert(text, now);
         }
+    }
+
+    /// A field rule has dropped records of this batch. A command that only tries the rule logs nothing.
+    pub(crate) fn log_drops(&self, topic: &str, index: i32, batch: &Bytes) {
+        if self.share.get().is_some() && self.is_news(format!("drops of {topic}")) {
+            let first = self.host.first_drop(topic, batch).unwrap_or_default();
+            self.log(format_args!(
+                "warning: the field rule drops records of {topic}-{index}, {first}"
+            ));
+        }
+    }
+
+    pub(crate) fn log_wait_for_schema(&self, topic: &str) {
+        let text = format!("{topic} waits for a schema of the registry");
+        if self.share.get().is_some() && self.is_news(text.clone()) {
+            self.log(text);
+        }
+    }
+
+    /// Whether a line about this subject is due.
+    fn is_news(&self, subject: String) -> bool {
+        let (mut warned, now) = (self.warned.borrow_mut(), self.now());
+        warned.retain(|_, at| now.since(*at) < REPEATED_AFTER);
+        let is_news = warned.len() < WARNINGS_MAX && !warned.contains_key(&subject);
+        warned.extend(is_news.then_some((subject, now)));
+        is_news
     }
 
     /// Pauses a partition after an error. An error that does not pass by itself stops the partition.

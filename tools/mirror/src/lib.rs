@@ -6,6 +6,7 @@
 //! | file | task |
 //! |---|---|
 //! | `sharing.rs` | finds the share of this process among several; the other tasks begin again when it changes |
+//! | `agreement.rs` | compares the field rules of this process with those that the copies were written with |
 //! | `topics.rs` | finds the source's topics, prepares the target's, and gives each partition to a lane |
 //! | `lane/` | one for each pair of a source broker and a target broker: fetches, applies the field rules, writes |
 //! | `transaction.rs` | `mode = copy`: commits the records together with their progress |
@@ -14,6 +15,7 @@
 //!
 //! The source's log is the only buffer: after any failure, a partition is read again from the position that the target has.
 
+mod agreement;
 mod config;
 mod flow;
 mod fork;
@@ -26,6 +28,8 @@ pub mod operations;
 mod progress;
 mod records;
 mod rights;
+mod samples;
+mod selection;
 mod sharing;
 mod state;
 mod survey;
@@ -40,8 +44,10 @@ pub use flow::{Flow, Host};
 pub use fork::Forks;
 pub use lag::metrics;
 pub use lane::batches::{Chunk, Fetched};
-pub use names::fork_topic;
+pub use names::{HEARTBEATS, fork_topic};
 pub use records::Progress;
+pub use samples::sample;
+pub use selection::LeftOut;
 pub use state::Position;
 pub use survey::{Step, Surveyed};
 pub use tasks::{join_all, race};

@@ -1,5 +1,8 @@
 //! MirrorMaker 2's replication policies and filters: which topics are copied, and their names in the target.
 
+use std::collections::BTreeMap;
+
+use flowstone_protect::patterns::{entries, is_name};
 use flowstone_tls::java_regex::Pattern;
 
 /// The topic of heartbeats.
@@ -21,6 +24,8 @@ pub struct Policy {
     pub separator: String,
     /// The separator in the names of internal topics.
     pub internal_separator: String,
+    /// The aliases of the file. They may contain the separator.
+    pub aliases: Vec<String>,
 }
 
 impl Policy {
@@ -35,13 +40,26 @@ impl Policy {
 
     /// The cluster from which a topic was copied, and its name there, if its name says so.
     pub fn origin<'a>(&self, topic: &'a str) -> Option<(&'a str, &'a str)> {
-        let parts = topic.split_once(&self.separator).filter(|(_, rest)| !rest.is_empty());
-        parts.filter(|_| !self.keeps_name(topic))
+        let known = self.aliases.iter().filter_map(|alias| {
+            self.without(alias, topic).map(|rest| (&topic[..alias.len()], rest))
+        });
+        let parts =
+            known.max_by_key(|(alias, _)| alias.len()).or(topic.split_once(&self.separator));
+        parts.filter(|(_, rest)| !rest.is_empty() && !self.keeps_name(topic))
     }
 
-    /// Whether the name says that the topic's records have been in the cluster `alias`.
+    /// The topic's name in the cluster `alias`, if its name says that its records have been there.
+    pub fn name_in<'a>(&self, alias: &str, topic: &'a str) -> Option<&'a str> {
+        let (_, rest) = self.origin(topic)?;
+        self.without(alias, topic).or_else(|| self.name_in(alias, rest))
+    }
+
     pub fn has_passed(&self, alias: &str, topic: &str) -> bool {
-        self.origin(topic).is_some_and(|(from, name)| from == alias || self.has_passed(alias, name))
+        self.name_in(alias, topic).is_some()
+    }
+
+    fn without<'a>(&self, alias: &str, topic: &'a str) -> Option<&'a str> {
+        topic.strip_prefix(alias)?.strip_prefix(&self.separator).filter(|rest| !rest.is_empty())
     }
 
     pub fn is_heartbeats(&self, topic: &str) -> bool {
@@ -64,11 +82,7 @@ impl Policy {
         [alias, "checkpoints", "internal"].join(&self.internal_separator)
     }
 
-    /// Whether ordinary topics keep their names. With an empty separator, the source's alias is empty too.
-    pub const fn keeps_names(&self) -> bool {
-        self.is_identity || self.separator.is_empty()
-    }
-
+    /// With an empty separator, the source's alias is empty too.
     fn keeps_name(&self, topic: &str) -> bool {
         self.separator.is_empty() || (self.is_identity && !topic.ends_with(HEARTBEATS))
     }
@@ -79,7 +93,11 @@ impl Policy {
 pub struct Patterns {
     /// The sorted items, joined by `|`.
     pub text: String,
+    /// The file does not have the list.
+    pub is_default: bool,
     pattern: Option<Pattern>,
+    /// Each entry, with its own pattern unless it is a plain name.
+    entries: BTreeMap<String, Option<Pattern>>,
 }
 
 impl Patterns {
@@ -88,13 +106,39 @@ impl Patterns {
             list.split(',').map(str::trim).filter(|item| !item.is_empty()).collect();
         let pattern = (!items.is_empty()).then(|| Pattern::new(&items.join("|"))).transpose()?;
         items.sort_unstable();
-        Ok(Self { text: items.join("|"), pattern })
+        let entries = entries(list).into_iter().map(|entry| {
+            let own = if is_name(&entry) { None } else { Pattern::new(&entry).ok() };
+            (entry, own)
+        });
+        Ok(Self { text: items.join("|"), is_default: false, pattern, entries: entries.collect() })
     }
 
-    /// The items that are names of topics, and need not be read as regular expressions.
-    pub fn names(&self) -> impl Iterator<Item = &str> {
-        let is_legal = |it: u8| it.is_ascii_alphanumeric() || b"._-".contains(&it);
-        self.text.split('|').filter(move |item| !item.is_empty() && item.bytes().all(is_legal))
+    pub fn by_default(list: &str) -> Self {
+        let patterns = Self::parse(list).expect("a default is valid");
+        Self { is_default: true, entries: BTreeMap::new(), ..patterns }
+    }
+
+    /// Whether an entry is exactly this name.
+    pub fn names(&self, name: &str) -> bool {
+        self.entries.contains_key(name) || self.entries.contains_key(&name.replace('.', r"\."))
+    }
+
+    /// The entries that match none of these topics.
+    pub fn unmatched<T>(&self, topics: &BTreeMap<String, T>) -> Vec<&str> {
+        // In a name, a dot matches any character. An earlier entry may have the flag `(?i)`.
+        let is_like = |entry: &str, name: &str| {
+            entry.len() == name.len()
+                && entry
+                    .bytes()
+                    .zip(name.bytes())
+                    .all(|(a, b)| a == b'.' || a.eq_ignore_ascii_case(&b))
+                && self.matches(name) == Some(true)
+        };
+        let unmatched = self.entries.iter().filter(|(entry, own)| match own {
+            Some(pattern) => !topics.keys().any(|name| pattern.matches(name) == Ok(true)),
+            None => !topics.contains_key(*entry) && !topics.keys().any(|name| is_like(entry, name)),
+        });
+        unmatched.map(|(entry, _)| entry.as_str()).collect()
     }
 
     /// `None` if the search has reached its limit of steps.
@@ -112,7 +156,11 @@ pub struct Filter {
 
 impl Filter {
     pub fn selects(&self, name: &str) -> bool {
-        self.include.matches(name) == Some(true) && self.exclude.matches(name) == Some(false)
+        self.include.matches(name) == Some(true) && !self.excludes(name)
+    }
+
+    pub fn excludes(&self, name: &str) -> bool {
+        self.exclude.matches(name) != Some(false)
     }
 }
 
@@ -125,6 +173,7 @@ mod tests {
             is_identity,
             separator: separator.to_owned(),
             internal_separator: separator.to_owned(),
+            aliases: Vec::new(),
         }
     }
 

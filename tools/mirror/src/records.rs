@@ -19,6 +19,8 @@ pub struct Progress {
     pub target_end: i64,
     /// The ids of the topics in the source and in the target.
     pub topic_ids: Option<(String, String)>,
+    /// The fingerprint of the field rule. It is empty without a rule.
+    pub rule: String,
 }
 
 impl Progress {
@@ -43,6 +45,9 @@ impl Progress {
         if let Some((source, target)) = &self.topic_ids {
             (value["source_id"], value["target_id"]) = (json!(source), json!(target));
         }
+        if !self.rule.is_empty() {
+            value["rule"] = json!(self.rule);
+        }
         value.to_string().into()
     }
 
@@ -55,6 +60,7 @@ impl Progress {
             epoch: value["leader_epoch"].as_i64().and_then(|it| it.try_into().ok()).unwrap_or(-1),
             target_end: value["target_end"].as_i64().unwrap_or(-1),
             topic_ids: text("source_id").zip(text("target_id")),
+            rule: text("rule").unwrap_or_default(),
         })
     }
 }
@@ -104,11 +110,15 @@ mod tests {
         assert_eq!(Progress::partition_of("A", key), Some(("t".to_owned(), 3)));
         assert_eq!(Progress::partition_of("B", key), None);
         let theirs = Progress::parse(br#"{"offset":41}"#).unwrap();
-        assert_eq!(theirs, Progress { next: 42, epoch: -1, target_end: -1, topic_ids: None });
+        assert_eq!(
+            theirs,
+            Progress { next: 42, epoch: -1, target_end: -1, topic_ids: None, rule: String::new() }
+        );
         let ours = Progress {
             epoch: 2,
             target_end: 50,
             topic_ids: Some(("a".into(), "b".into())),
+            rule: "r".into(),
             ..theirs
         };
         assert_eq!(Progress::parse(&ours.value()), Some(ours));

@@ -72,25 +72,6 @@ impl<N: Network + Clone> Flow<N> {
         Ok(missing)
     }
 
-    /// A message for each topic that `topics` names and that the mirror may not describe. The source's metadata omits such a
-    /// topic, so no survey finds it. `source` must have made a survey.
-    pub async fn hidden_topics(&self, source: &mut Cluster<N>) -> Result<Vec<String>, Error> {
-        let (mut hidden, alias) = (Vec::new(), &self.config.source.alias);
-        for name in self.config.topics.include.names() {
-            if source.topics().contains_key(name) || self.name_in_target(name).is_none() {
-                continue;
-            }
-            match source.refresh(Some(&[name.to_owned()])).await {
-                Err(error) if error.is(ErrorCode::TopicAuthorizationFailed) => hidden.push(format!(
-                    "the mirror lacks Read on the topic {name} in {alias}. Add an ACL, or remove the name from topics"
-                )),
-                Err(error) if error.ends_connection() => return Err(error),
-                Ok(()) | Err(_) => {}
-            }
-        }
-        Ok(hidden)
-    }
-
     fn lacks(&self, operation: AclOperation, resource: &str) -> String {
         let target = &self.config.target.alias;
         format!("the mirror lacks {operation:?} on the {resource} in {target}. Add an ACL")

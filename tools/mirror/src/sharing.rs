@@ -1,8 +1,10 @@
 //! Divides the partitions of a flow among its processes, in a group on the target.
 //!
-//! This only avoids double work. Two processes that copy one partition are safe: a mirror topic skips duplicates, and in
-//! `mode = copy` a process aborts when it finds the progress of another (`transaction.rs`). So a process keeps its share
-//! while the coordinator cannot be reached.
+//! All members have the same source, topics, field rules and token key. A process writes only during its session: after
+//! that, processes with another file may have taken over.
+//!
+//! Two processes that copy one partition are safe: a mirror topic skips duplicates, and in `mode = copy` a process aborts
+//! when it finds the progress of another (`transaction.rs`).
 
 use std::cell::RefCell;
 use std::convert::Infallible;
@@ -10,6 +12,8 @@ use std::time::Duration;
 
 use bytes::{Buf, Bytes};
 use flowstone_client::{Cluster, Error, Network, check, partition_of};
+use flowstone_tls::{hex, sha256};
+use flowstone_types::Instant;
 use flowstone_wire::messages::join_group_request::JoinGroupRequestProtocol;
 use flowstone_wire::messages::leave_group_request::MemberIdentity;
 use flowstone_wire::messages::sync_group_request::SyncGroupRequestAssignment;
@@ -65,19 +69,34 @@ impl<N: Network + Clone> Flow<N> {
         self.share.get().unwrap_or(Share { rank: 0, count: 1 })
     }
 
-    pub(crate) async fn follow_group(&self, member: &RefCell<Member>) -> Infallible {
-        let mut target = self.clients().1;
+    pub(crate) fn is_member(&self) -> bool {
+        self.now() < self.member_until.get()
+    }
+
+    /// The coordinator has accepted a request that was sent at this time.
+    fn renew_session(&self, sent: Instant) {
+        self.member_until.set(sent.after(Duration::from_millis(SESSION_MS as u64)));
+        self.changed.notify();
+    }
+
+    pub(crate) async fn follow_group(
+        &self,
+        member: &RefCell<Member>,
+        source_id: &str,
+    ) -> Infallible {
+        let (mut target, protocol) = (self.clients().1, self.protocol(source_id));
         loop {
-            let Err(error) = self.be_member(&mut target, member).await;
+            let Err(error) = self.be_member(&mut target, member, &protocol).await;
             if error.is(ErrorCode::MemberIdRequired) || error.is(ErrorCode::RebalanceInProgress) {
                 continue;
             }
             if error.is(ErrorCode::UnknownMemberId) {
                 member.take();
             } else if error.is(ErrorCode::InconsistentGroupProtocol) {
+                self.change(|_| self.share.set(None));
                 let group = &self.config.group;
                 self.warn(format_args!(
-                    "waiting for MirrorMaker 2 to stop, or a mirror with another mode or other topics: it has members in the group {group}. A second file needs its own group.id and offset.storage.topic"
+                    "waiting for MirrorMaker 2 to stop, or a mirror with another source cluster, mode or key file, or other topics or field rules: it has members in the group {group}. Until then, this file is not in force. A second file needs its own group.id and offset.storage.topic"
                 ));
             } else {
                 self.warn(error);
@@ -86,11 +105,16 @@ impl<N: Network + Clone> Flow<N> {
         }
     }
 
-    /// Processes with different topics would each copy a share of theirs. The coordinator refuses a second protocol.
-    fn protocol(&self) -> StrBytes {
-        let (mode, Filter { include, exclude }) = (self.config.mode, &self.config.topics);
-        let selection = format!("{mode:?}\n{}\n{}", include.text, exclude.text);
-        string(format!("shares-{:x}", partition_of(selection.as_bytes(), i32::MAX as usize)))
+    /// Processes that differ would each copy a share in their own way. The coordinator refuses a second protocol.
+    fn protocol(&self, source_id: &str) -> StrBytes {
+        let (config, Filter { include, exclude }) = (&self.config, &self.config.topics);
+        let mode =
+            format!("{:?} {} {}", config.mode, config.isolation as i8, config.copies_heartbeats);
+        let (names, rules) =
+            (config.policy.remote(&config.source.label, ""), self.host.digest_of_rules());
+        let all =
+            [source_id, &mode, &include.text, &exclude.text, &names, &config.offsets_topic, &rules];
+        string(format!("shares-{}", hex(&sha256(all.join("\n").as_bytes())[..8])))
     }
 
     /// Joins the group, and stays a member until a request fails.
@@ -98,17 +122,18 @@ impl<N: Network + Clone> Flow<N> {
         &self,
         target: &mut Cluster<N>,
         member: &RefCell<Member>,
+        protocol: &StrBytes,
     ) -> Result<Infallible, Error> {
         let (name, what) = (&self.config.group, || format!("group {}", self.config.group));
         let (coordinator, group) = (target.coordinator(name).await?, GroupId(string(name)));
-        let protocol = JoinGroupRequestProtocol::default().with_name(self.protocol());
+        let offered = JoinGroupRequestProtocol::default().with_name(protocol.clone());
         let request = JoinGroupRequest::default()
             .with_group_id(group.clone())
             .with_session_timeout_ms(SESSION_MS)
             .with_rebalance_timeout_ms(SESSION_MS)
             .with_member_id(member.borrow().id.clone())
             .with_protocol_type(string(PROTOCOL_TYPE))
-            .with_protocols(vec![protocol]);
+            .with_protocols(vec![offered]);
         let joined = target.call(coordinator, |_| request).await?;
         if !joined.member_id.is_empty() {
             member.replace(Member { coordinator, id: joined.member_id.clone() });
@@ -131,10 +156,10 @@ impl<N: Network + Clone> Flow<N> {
         let synced = target.call(coordinator, |version| match version {
             5.. => request
                 .with_protocol_type(Some(string(PROTOCOL_TYPE)))
-                .with_protocol_name(Some(self.protocol())),
+                .with_protocol_name(Some(protocol.clone())),
             _ => request,
         });
-        let synced = synced.await?;
+        let (sent, synced) = (self.now(), synced.await?);
         check(what, synced.error_code, None)?;
         let share = Share::of_assignment(&synced.assignment)
             .ok_or_else(|| Error::Invalid(format!("{}: the assignment is not valid", what())))?;
@@ -143,14 +168,16 @@ impl<N: Network + Clone> Flow<N> {
             self.log(format_args!("this process copies share {} of {count}", rank + 1));
         }
         self.processes_before.update(|before| before.max(share.count));
-        self.changed.notify();
+        self.renew_session(sent);
         loop {
             self.sleep(HEARTBEAT_EVERY).await;
             let request = HeartbeatRequest::default()
                 .with_group_id(group.clone())
                 .with_generation_id(joined.generation_id)
                 .with_member_id(joined.member_id.clone());
+            let sent = self.now();
             check(what, target.call(coordinator, |_| request).await?.error_code, None)?;
+            self.renew_session(sent);
         }
     }
 

@@ -126,6 +126,8 @@ pub struct Partition {
     pub generation: u64,
     /// Why it is stopped.
     pub problem: Option<String>,
+    /// `mode = copy`: the fingerprint that is stored with its progress.
+    pub rule: String,
     /// The next fetch.
     pub read: Position,
     /// The end of the last write. It is below `read` if the source has deleted the offsets between.
@@ -189,6 +191,7 @@ impl Partition {
             resume_at: Some(Instant(0)),
             generation: 0,
             problem: None,
+            rule: String::new(),
             read: Position { offset: 0, epoch: -1 },
             sent_end: 0,
             copied: None,

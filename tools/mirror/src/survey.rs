@@ -11,8 +11,8 @@ use crate::flow::Flow;
 use crate::names::{HEARTBEATS, fork_topic};
 use crate::state::Route;
 
-pub const RING: &str = "the flows of this file would copy it back under the same name, without end. \
-    Exclude it from one flow, or use DefaultReplicationPolicy";
+pub const RING: &str = "the flows of this file would copy it back under the same name or a longer one, without end. \
+    Exclude it from one flow, or use DefaultReplicationPolicy with one separator, and one alias for each cluster";
 /// Topics in one DescribeConfigs request. Each has about 3 KB in the response.
 const TOPICS_AT_ONCE: usize = 1000;
 
@@ -68,7 +68,7 @@ impl Surveyed {
             target: self.name.clone(),
             source_id: self.source.id,
             target_id: self.target.as_ref()?.id,
-            identity: self.identity.clone(),
+            identity: state_of(&self.target_configs.own).1.to_owned(),
             is_protected: self.rule.is_some(),
         }))
     }
@@ -86,7 +86,7 @@ impl Surveyed {
     /// Whether one of the two topics is or was a mirror topic of the other.
     fn shares_records(&self) -> bool {
         let is_copy_of = |configs: &TopicConfigs, original: &Topic| {
-            state_of(&configs.own).1.ends_with(&format!("/{}", uuid_from_wire(original.id)))
+            state_of(&configs.own).1.contains(&format!("/{}", uuid_from_wire(original.id)))
         };
         is_copy_of(&self.target_configs, &self.source)
             || self.target.as_ref().is_some_and(|target| is_copy_of(&self.source_configs, target))
@@ -170,6 +170,7 @@ impl<N: Network + Clone> Flow<N> {
                 all.push(surveyed);
             }
         }
+        self.note_left_out(source.topics(), target.topics(), &all);
         Ok(all)
     }
 
@@ -208,8 +209,8 @@ impl<N: Network + Clone> Flow<N> {
             // With field rules, an application's topic such as `devices.heartbeats` must be selected by name.
             let is_heartbeats =
                 policy.is_heartbeats(topic) && (topic == HEARTBEATS || config.protect.is_empty());
-            let is_selected =
-                config.topics.selects(topic) || (config.copies_heartbeats && is_heartbeats);
+            let is_selected = config.topics.selects(topic)
+                || (config.copies_heartbeats && is_heartbeats && !config.topics.excludes(topic));
             return is_selected.then(|| (policy.remote(&config.source.label, topic), false));
         }
         let (_, original) =
@@ -242,7 +243,11 @@ impl<N: Network + Clone> Flow<N> {
             }
             (Mode::Copy, MirrorState::None | MirrorState::Promoted) => Step::Copy,
             (Mode::Copy, _) => refused("is a mirror topic. Set mode = exact"),
-            (Mode::Exact, MirrorState::Following) if origin == topic.identity => Step::Copy,
+            (Mode::Exact, MirrorState::Following)
+                if origin.split(" {").next() == Some(&topic.identity) =>
+            {
+                Step::Copy
+            }
             (Mode::Exact, MirrorState::Following) => refused(
                 "is a mirror of another topic. Perhaps the source's topic was deleted and created again. Delete the copy to mirror the new topic",
             ),

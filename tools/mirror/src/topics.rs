@@ -34,7 +34,7 @@ impl<N: Network + Clone> Flow<N> {
         let mut first_topics: Option<BTreeSet<String>> = None;
         loop {
             self.change(|state| state.is_stale = false);
-            match self.survey(&mut source, &mut target).await {
+            match self.survey_for_writes(&mut source, &mut target).await {
                 Ok(mut topics) => {
                     if !self.config.finds_new_topics {
                         let first = first_topics.get_or_insert_with(|| {

@@ -382,6 +382,7 @@ fn progress_of(shared: &Shared) -> Option<(Shared, Progress)> {
         epoch: producing.acked.epoch,
         target_end: producing.target_end,
         topic_ids: Some(partition.route.topic_ids()),
+        rule: partition.rule.clone(),
     };
     Some((shared.clone(), progress))
 }

@@ -3,27 +3,34 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
-use flowstone_batch::Record;
+use flowstone_batch::{ControlType, Limits, Record, batches, records};
+use flowstone_client::mirror::{MirrorState, state_of};
 use flowstone_client::{Cluster, Error, Fetcher, IsolationLevel, Network};
+use flowstone_protect::Comparison;
 
-use crate::lane::resume::{EARLIEST, LATEST};
+use crate::lane::resume::{EARLIEST, LATEST, batches_from};
 use crate::survey::Surveyed;
+
+const SEARCHED_BYTES_AT_ONCE: i32 = 1 << 20;
 
 /// The result for one partition.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Verified {
     /// The records that both clusters have and that are equal.
     pub records: u64,
+    /// The records that the target lacks because a field rule drops them.
+    pub dropped: u64,
     /// The first difference.
     pub difference: Option<String>,
 }
 
-/// Compares what `read_committed` consumers get at the offsets that both partitions have. Of a protected topic, only
-/// offsets and timestamps are compared. `progress` is told the offsets that are done, and their total.
+/// Compares what `read_committed` consumers get at the offsets that both partitions have. `compare` gets each record of
+/// the source, with that of the target. `progress` is told the offsets that are done, and their total.
 pub async fn verify<N: Network>(
     source: &mut Cluster<N>,
     target: &mut Cluster<N>,
     (topic, index): (&Surveyed, i32),
+    mut compare: impl FnMut(&Record, Option<&Record>) -> Result<Comparison, Error>,
     mut progress: impl FnMut(u64, u64),
 ) -> Result<Verified, Error> {
     let (ours, theirs) =
@@ -38,9 +45,9 @@ pub async fn verify<N: Network>(
         records: VecDeque::new(),
         end,
     });
-    // Each cluster compacts at its own time, and a field rule may drop records.
-    let (is_compacted, is_protected) = (topic.has_policy("compact"), topic.rule.is_some());
-    let mut records = 0;
+    // Each cluster compacts at its own time.
+    let is_compacted = topic.has_policy("compact");
+    let (mut records, mut dropped, mut promoted_at) = (0, 0, 0);
     let difference = loop {
         let [original, copy] = &mut sides;
         let offsets = (original.next(source).await?, copy.next(target).await?);
@@ -51,21 +58,62 @@ pub async fn verify<N: Network>(
         progress((offset - start) as u64, (end - start) as u64);
         let [original, copy] =
             sides.each_mut().map(|side| side.records.pop_front_if(|it| it.offset.0 == offset));
-        match (original, copy) {
-            (Some(a), Some(b)) if a == b || (is_protected && a.timestamp == b.timestamp) => {
+        let comparison = original.as_ref().map(|it| compare(it, copy.as_ref())).transpose()?;
+        match (comparison, &copy) {
+            (Some(Comparison::Equal), _) => records += 1,
+            (Some(Comparison::Dropped), _) => dropped += 1,
+            // No rule applies to a record that was written in the target during a failover.
+            (Some(Comparison::Different), Some(_)) if original == copy => {
+                if offset >= promoted_at {
+                    promoted_at = next_promotion(source, (topic, index), offset).await?;
+                }
+                if offset >= promoted_at {
+                    break Some(format!(
+                        "the record at offset {offset} has left without its field rule"
+                    ));
+                }
                 records += 1;
             }
-            (Some(_), Some(_)) => break Some(format!("the records at offset {offset} differ")),
-            (Some(_), None) if !is_compacted && !is_protected => {
+            (Some(Comparison::Different), Some(_)) => {
+                break Some(format!("the records at offset {offset} differ"));
+            }
+            _ if is_compacted => {}
+            (Some(Comparison::Different), None) => {
                 break Some(format!("the target lacks offset {offset}"));
             }
-            (None, Some(_)) if !is_compacted => {
-                break Some(format!("the source lacks offset {offset}"));
-            }
-            _ => {}
+            (None, _) => break Some(format!("the source lacks offset {offset}")),
         }
     };
-    Ok(Verified { records, difference })
+    Ok(Verified { records, dropped, difference })
+}
+
+/// The offset of the next promotion's control record in the source, or 0.
+async fn next_promotion(
+    source: &mut Cluster<impl Network>,
+    (topic, index): (&Surveyed, i32),
+    mut offset: i64,
+) -> Result<i64, Error> {
+    if state_of(&topic.source_configs.own).0 != MirrorState::Promoted {
+        return Ok(0);
+    }
+    let leader = source.node(topic.source.partition(index)?.leader).await?;
+    loop {
+        let (partition, from) = ((&*topic.source.name, topic.source.id, index), offset);
+        let bytes = batches_from(leader, partition, from, SEARCHED_BYTES_AT_ONCE).await?;
+        for (_, header, batch) in batches(&bytes).map_while(Result::ok) {
+            let kind = || {
+                let record = records(&bytes.slice_ref(batch), &Limits::default()).ok()?.next()?;
+                ControlType::of(&record.ok()?).ok()?
+            };
+            if header.attributes.is_control() && kind() == Some(ControlType::Promotion) {
+                return Ok(header.base_offset.0);
+            }
+            offset = header.last_offset().0.saturating_add(1);
+        }
+        if offset <= from {
+            return Ok(0);
+        }
+    }
 }
 
 async fn range(

@@ -217,6 +217,11 @@ impl Token {
         Ok(Self::new(text.ok_or("the token endpoint answered without a token")?.to_owned(), now))
     }
 
+    /// The value of the HTTP header `Authorization`.
+    pub fn authorization(&self) -> String {
+        format!("Bearer {}", self.text)
+    }
+
     fn new(text: String, now: Timestamp) -> Self {
         let ends = Jwt::read(&text).and_then(|token| time(&token.claims()?, "exp")).ok().flatten();
         let ends = ends.unwrap_or(now.0 + UNKNOWN_LIFE_MS);

@@ -9,6 +9,7 @@ mod events;
 mod group;
 pub mod http;
 mod registry;
+mod registry_login;
 mod security;
 mod socket;
 mod tokens;

@@ -3,7 +3,6 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use base64::Engine;
 use flowstone_protect::{SchemaId, SchemaText};
 use flowstone_tls::ClientTls;
 use flowstone_wire::Uuid;
@@ -11,7 +10,7 @@ use serde_json::Value;
 
 use super::describe;
 use super::http::{Call, Endpoint, escaped};
-use crate::record_json::BASE64;
+use super::registry_login::Login;
 
 const TIMEOUT: Duration = Duration::from_secs(10);
 const RESPONSE_BYTES_MAX: usize = 8 << 20;
@@ -20,23 +19,26 @@ const REFERENCES_MAX: usize = 256;
 /// The registry's `error_code` for an unknown id. Another 404 may come from a wrong URL.
 const SCHEMA_NOT_FOUND: u64 = 40403;
 
-const USER_INFO: &str = "basic.auth.user.info";
-const BEARER_TOKEN: &str = "bearer.auth.token";
+const UNKNOWN_WAIT_KEY: &str = "unknown.wait.ms";
+const UNKNOWN_WAIT: Duration = Duration::from_mins(3);
 
 /// A schema registry.
 pub struct Registry {
     servers: Vec<(Endpoint, Option<ClientTls>)>,
-    authorization: Option<String>,
+    login: Login,
+    /// How long its servers may lag behind the producers.
+    pub unknown_wait: Duration,
 }
 
 impl Registry {
     /// The registry of the keys below `schema.registry.`. `None` if they have no `url`.
     pub fn new(settings: &BTreeMap<String, String>) -> Result<Option<Self>, String> {
-        let is_known =
-            |key: &str| ["url", USER_INFO, BEARER_TOKEN].contains(&key) || key.starts_with("ssl.");
+        let known: Vec<&str> = ["url", UNKNOWN_WAIT_KEY].into_iter().chain(Login::keys()).collect();
+        let is_known = |key: &str| known.contains(&key) || key.starts_with("ssl.");
         if let Some(key) = settings.keys().find(|key| !is_known(key)) {
             return Err(format!(
-                "schema.registry.{key} is unknown. The keys are url, {USER_INFO}, {BEARER_TOKEN} and ssl.*"
+                "schema.registry.{key} is unknown. The keys are {} and ssl.*",
+                known.join(", ")
             ));
         }
         let Some(urls) = settings.get("url") else { return Ok(None) };
@@ -47,57 +49,85 @@ impl Registry {
             Ok((endpoint, tls.map_err(|why| format!("schema registry: {why}"))?))
         };
         let servers = urls.split(',').map(server).collect::<Result<_, String>>()?;
-        let basic = settings.get(USER_INFO).map(|it| format!("Basic {}", BASE64.encode(it)));
-        let bearer = settings.get(BEARER_TOKEN).map(|token| format!("Bearer {token}"));
-        Ok(Some(Self { servers, authorization: basic.or(bearer) }))
+        let wait = settings.get(UNKNOWN_WAIT_KEY).map(|ms| ms.parse().map(Duration::from_millis));
+        let unknown_wait = wait
+            .unwrap_or(Ok(UNKNOWN_WAIT))
+            .map_err(|_| format!("schema.registry.{UNKNOWN_WAIT_KEY} is not a number"))?;
+        Ok(Some(Self { servers, login: Login::new(settings)?, unknown_wait }))
     }
 
-    /// A schema with all that it refers to. `None` if the registry does not have it.
-    pub fn fetch(&self, id: SchemaId) -> Result<Option<SchemaText>, String> {
-        let path = match id {
-            SchemaId::Number(id) => format!("/schemas/ids/{id}"),
-            SchemaId::Guid(guid) => format!("/schemas/guids/{}", Uuid::from_u128(guid)),
+    /// A schema of a record of `topic`, with all that it refers to. `None` if no server has it.
+    pub fn fetch(&self, id: SchemaId, topic: &str) -> Result<Option<SchemaText>, String> {
+        // The subject selects the context of the id. With another strategy for subject names, there is no such subject.
+        let by_number = |id: u32, part: &str| {
+            let path = format!("/schemas/ids/{id}");
+            let found = self.get(&path, Some(&format!("{topic}-{part}")))?;
+            if found.is_some() { Ok(found) } else { self.get(&path, None) }
         };
-        let Some(schema) = self.get(&path)? else { return Ok(None) };
+        let found = match id {
+            SchemaId::Number(id) => by_number(id, "value"),
+            SchemaId::OfKey(id) => by_number(id, "key"),
+            SchemaId::Guid(guid) => {
+                self.get(&format!("/schemas/guids/{}", Uuid::from_u128(guid)), None)
+            }
+        };
+        let Some(schema) = found? else { return Ok(None) };
         let schema_type = schema["schemaType"].as_str().unwrap_or("AVRO").to_owned();
-        let mut texts = Vec::new();
-        self.collect(&schema, &mut BTreeSet::new(), &mut texts)?;
-        Ok(Some(SchemaText { schema_type, texts }))
+        let mut text = SchemaText { schema_type, texts: Vec::new(), names: Vec::new() };
+        self.collect(&schema, &mut BTreeSet::new(), &mut text)?;
+        Ok(Some(text))
+    }
+
+    /// The latest schema of the topic's values, if a server tells it.
+    pub fn latest(&self, topic: &str) -> Option<SchemaId> {
+        let path = format!("/subjects/{}-value/versions/latest", escaped(topic));
+        Some(SchemaId::Number(self.get(&path, None).ok()??["id"].as_u64()?.try_into().ok()?))
     }
 
     /// Appends the texts of a schema's references, and then its own.
     fn collect(
         &self,
         schema: &Value,
-        seen: &mut BTreeSet<String>,
-        texts: &mut Vec<String>,
+        seen: &mut BTreeSet<(String, String)>,
+        text: &mut SchemaText,
     ) -> Result<(), String> {
+        // A reference without a context is in the context of its schema.
+        let own = schema["subject"].as_str().and_then(|it| it.strip_prefix(":.")?.split_once(':'));
         for reference in schema["references"].as_array().into_iter().flatten() {
-            let subject = escaped(reference["subject"].as_str().unwrap_or_default());
+            let [subject, name] =
+                ["subject", "name"].map(|key| reference[key].as_str().unwrap_or_default());
+            let subject = match own.filter(|_| !subject.starts_with(":.")) {
+                Some((context, _)) => escaped(&format!(":.{context}:{subject}")),
+                None => escaped(subject),
+            };
             let version = reference["version"].as_i64().unwrap_or(-1);
             let path = format!("/subjects/{subject}/versions/{version}");
             if seen.len() == REFERENCES_MAX {
                 return Err(format!("a schema has more than {REFERENCES_MAX} references"));
             }
-            if seen.insert(path.clone()) {
-                let referred = self.get(&path)?.ok_or(format!("{path} is missing"))?;
-                self.collect(&referred, seen, texts)?;
+            if seen.insert((path.clone(), name.to_owned())) {
+                let referred = self.get(&path, None)?.ok_or(format!("{path} is missing"))?;
+                self.collect(&referred, seen, text)?;
+                text.names.push(name.to_owned());
             }
         }
-        texts.push(schema["schema"].as_str().ok_or("its response has no schema")?.to_owned());
+        text.texts.push(schema["schema"].as_str().ok_or("its response has no schema")?.to_owned());
         Ok(())
     }
 
-    /// Asks one server after the other. An error has no id, since an id is content of a record.
-    fn get(&self, path: &str) -> Result<Option<Value>, String> {
-        let authorization = self.authorization.as_deref().map(|value| ("Authorization", value));
-        let mut failure = String::new();
+    /// Asks one server after the other. A follower may lag, so `None` needs the answers of all. An error has no id, since
+    /// an id is content of a record.
+    fn get(&self, path: &str, subject: Option<&str>) -> Result<Option<Value>, String> {
+        let headers = self.login.headers()?;
+        let headers: Vec<_> = headers.iter().map(|(name, value)| (*name, value.as_str())).collect();
+        let query = subject.map(|it| format!("&subject={}", escaped(it))).unwrap_or_default();
+        let (mut failure, mut lacks_subject) = (None, false);
         for (endpoint, tls) in &self.servers {
             let ask = |format: &str| {
                 let call = Call {
                     method: "GET",
-                    target: &format!("{}{path}?{format}deleted=true", endpoint.path),
-                    headers: authorization.as_slice(),
+                    target: &format!("{}{path}?{format}deleted=true{query}", endpoint.path),
+                    headers: &headers,
                     body: &[],
                     response_bytes_max: RESPONSE_BYTES_MAX,
                     timeout: TIMEOUT,
@@ -114,14 +144,24 @@ impl Registry {
                     let json: Value = serde_json::from_slice(&response.body).unwrap_or_default();
                     match response.status {
                         200 => return Ok(Some(json)),
-                        404 if json["error_code"] == SCHEMA_NOT_FOUND => return Ok(None),
-                        status => format!("HTTP status {status}"),
+                        403 | 404 if subject.is_some() => {
+                            lacks_subject = true;
+                            continue;
+                        }
+                        404 if json["error_code"] == SCHEMA_NOT_FOUND => continue,
+                        status => {
+                            if status == 401 {
+                                self.login.refused();
+                            }
+                            format!("HTTP status {status}")
+                        }
                     }
                 }
                 Err(error) => describe(&error),
             };
-            failure = format!("{}: {why}. Check the keys schema.registry.*", endpoint.authority);
+            failure =
+                Some(format!("{}: {why}. Check the keys schema.registry.*", endpoint.authority));
         }
-        Err(failure)
+        failure.filter(|_| !lacks_subject).map_or(Ok(None), Err)
     }
 }

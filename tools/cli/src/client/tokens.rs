@@ -26,6 +26,20 @@ impl LastToken {
         Box::new(Login { client: client.clone(), last: self.clone(), begun: None })
     }
 
+    /// This token, or a new one if it is stale. No lock is held meanwhile, so that logins do not queue behind an endpoint
+    /// that does not answer.
+    pub fn fresh(&self, source: &Source) -> Result<Token, String> {
+        if let Some(token) = self.lock().as_ref().filter(|token| clock() < token.stale) {
+            return Ok(token.clone());
+        }
+        let token = fetch(source, clock())?;
+        Ok(self.lock().insert(token).clone())
+    }
+
+    pub fn forget(&self) {
+        self.lock().take();
+    }
+
     fn lock(&self) -> MutexGuard<'_, Option<Token>> {
         self.0.lock().expect("no holder panics")
     }
@@ -38,13 +52,8 @@ struct Login {
 }
 
 impl Login {
-    /// Holds no lock while it gets a token, so that logins do not queue behind an endpoint that does not answer.
     fn begin(&self) -> Result<Box<dyn Conversation>, String> {
-        if let Some(token) = self.last.lock().as_ref().filter(|token| clock() < token.stale) {
-            return Ok(self.client.conversation(token));
-        }
-        let token = fetch(&self.client.source, clock())?;
-        Ok(self.client.conversation(self.last.lock().insert(token)))
+        Ok(self.client.conversation(&self.last.fresh(&self.client.source)?))
     }
 }
 

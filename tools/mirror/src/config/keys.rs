@@ -110,6 +110,9 @@ const WITHOUT_EFFECT: &[&str] = &[
     "allow.auto.create.topics",
     "auto.commit.interval.ms",
     "check.crcs",
+    "exclude.internal.topics",
+    "partition.assignment.strategy",
+    "auto.include.jmx.reporter",
     "enable.metrics.push",
     "partitioner.",
 ];
@@ -123,6 +126,10 @@ const CLIENTS: &[&str] = &[
     "producer.",
     "admin.",
 ];
+
+/// The beginnings of comments in other languages, and of what surrounds a file in a web page or in a script. Java reads
+/// such a line as a key.
+const STRAY: &[&str] = &["//", "/*", "*/", ";", "--", "```", "~~~", "...", "<", "EOF"];
 
 /// What the mirror does with a key.
 #[derive(PartialEq, Eq, Debug)]
@@ -163,6 +170,9 @@ pub fn treatment(scope: Scope, key: &str, value: &str) -> Treatment {
         if known.contains(&class) { Treatment::WithoutEffect } else { Treatment::Refused(why) }
     };
     match (scope, key) {
+        (Scope::File, _) if key.is_empty() || STRAY.iter().any(|it| key.starts_with(it)) => {
+            Treatment::WithoutEffect
+        }
         (Scope::File, "clusters")
         | (Scope::Flow, "enabled")
         | (Scope::Cluster, "request.timeout.ms") => Treatment::Read,
@@ -211,6 +221,9 @@ pub fn treatment(scope: Scope, key: &str, value: &str) -> Treatment {
         (Scope::Cluster, _) if OF_FLOW.contains(&key) => {
             Treatment::Refused("set it alone, or behind a flow such as A->B.")
         }
+        _ if value.is_empty() || key.ends_with(',') => Treatment::Refused(
+            "this key is unknown. If the line continues a list, end the line before it with a backslash. A comment begins with #",
+        ),
         _ => Treatment::Refused("this key is unknown, or its cluster is not in `clusters`"),
     }
 }

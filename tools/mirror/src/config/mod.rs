@@ -3,6 +3,7 @@
 mod keys;
 #[cfg(test)]
 mod published;
+mod rings;
 #[cfg(test)]
 mod tests;
 
@@ -12,6 +13,7 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use flowstone_client::{Cluster, IsolationLevel, Network, addresses};
+use flowstone_protect::patterns::{check_entry, entries};
 
 use crate::names::{Filter, Patterns, Policy};
 use keys::{Scope, Treatment};
@@ -79,8 +81,8 @@ pub struct FlowConfig {
     pub(crate) group: String,
     pub(crate) offsets_topic: String,
     pub(crate) offsets_partitions: i32,
-    /// All flows of the file that copy topics under their own names with new offsets.
-    pub(crate) identity_flows: Rc<[IdentityFlow]>,
+    /// All flows of the file. In them, this list is empty.
+    all: Rc<[FlowConfig]>,
     /// How many flows share the memory of the process.
     pub(crate) flows: usize,
 }
@@ -106,19 +108,19 @@ pub(crate) struct Intervals {
     pub source_heartbeats: Option<Duration>,
 }
 
-#[derive(Debug)]
-pub(crate) struct IdentityFlow {
-    source: String,
-    target: String,
-    topics: Filter,
-}
-
 impl Config {
     /// Reads the keys of a file. The error has one line for each key that cannot be honoured.
     pub fn parse(properties: impl IntoIterator<Item = (String, String)>) -> Result<Self, String> {
         let mut file = File(BTreeMap::new());
         for (key, value) in properties {
             let earlier = file.0.insert(key.clone(), value.trim().to_owned());
+            let is_lost =
+                |it: &String| entries(it).iter().any(|entry| !entries(&value).contains(entry));
+            if is_exclusion(&key) && earlier.as_ref().is_some_and(is_lost) {
+                return Err(format!(
+                    "{key}: it is set twice, and only the last line would count. Join the lists"
+                ));
+            }
             // The topics of the first rule would leave in clear.
             if key.contains(".protect.") && earlier.is_some_and(|it| it != value.trim()) {
                 return Err(format!("{key}: it is set twice. Give each rule its own name"));
@@ -157,11 +159,13 @@ impl Config {
             let prefix = format!("{source}->{target}.protect.");
             file.0.keys().any(|key| key.starts_with(&prefix))
         };
-        let mut flows = Vec::new();
+        let (mut flows, mut in_force) = (Vec::new(), BTreeSet::new());
         for (source, target) in pairs {
             let keys = FlowKeys { file: &file, source, target };
             if keys.is_enabled()? {
-                flows.push(keys.flow()?);
+                flows.push(keys.flow(&aliases)?);
+                let found = [keys.offset_reset(), keys.exclusion("topics")];
+                in_force.extend(found.into_iter().flatten().map(|(key, _)| key.clone()));
             } else if has_rules(source, target) && !has_rules(target, source) {
                 return Err(format!(
                     "{source}->{target}.protect.*: this flow is not enabled, so its rules protect nothing"
@@ -171,16 +175,13 @@ impl Config {
         if flows.is_empty() {
             return Err("no flow is enabled: set a key such as A->B.enabled = true".to_owned());
         }
-        let identity =
-            flows.iter().filter(|flow| flow.policy.keeps_names() && flow.mode == Mode::Copy);
-        let identity = identity.map(|flow| IdentityFlow {
-            source: flow.source.alias.clone(),
-            target: flow.target.alias.clone(),
-            topics: flow.topics.clone(),
-        });
-        let (identity, count): (Rc<[_]>, _) = (identity.collect(), flows.len());
+        // These keys decide which records leave. Another key overrides them, or no flow reads them where they stand.
+        let deciding =
+            file.0.keys().filter(|key| is_exclusion(key) || key.ends_with("auto.offset.reset"));
+        without_effect.extend(deciding.filter(|key| !in_force.contains(*key)).cloned());
+        let all: Rc<[FlowConfig]> = flows.clone().into();
         for flow in &mut flows {
-            (flow.identity_flows, flow.flows) = (Rc::clone(&identity), count);
+            (flow.all, flow.flows) = (Rc::clone(&all), all.len());
         }
         Ok(Self { flows, without_effect })
     }
@@ -204,22 +205,6 @@ impl FlowConfig {
     /// Its name, such as `plant->cloud`.
     pub fn name(&self) -> String {
         format!("{}->{}", self.source.alias, self.target.alias)
-    }
-
-    /// Whether other flows of the file would copy this topic back into the source, without end.
-    pub(crate) fn is_in_ring(&self, topic: &str) -> bool {
-        if self.mode == Mode::Exact || self.policy.remote(&self.source.label, topic) != topic {
-            return false;
-        }
-        let mut reached = vec![&self.target.alias];
-        while let Some(next) = self.identity_flows.iter().find(|flow| {
-            reached.contains(&&flow.source)
-                && !reached.contains(&&flow.target)
-                && flow.topics.selects(topic)
-        }) {
-            reached.push(&next.target);
-        }
-        reached.contains(&&self.source.alias)
     }
 }
 
@@ -280,7 +265,7 @@ impl FlowKeys<'_> {
         choice(self.file.0.get_key_value(&key), &[("false", false), ("true", true)])
     }
 
-    fn flow(&self) -> Result<FlowConfig, String> {
+    fn flow(&self, aliases: &BTreeSet<&str>) -> Result<FlowConfig, String> {
         let Self { file, source, target } = *self;
         let mode = choice(self.find("mode"), &[("copy", Mode::Copy), ("exact", Mode::Exact)])?;
         let is_copy = mode == Mode::Copy;
@@ -295,7 +280,9 @@ impl FlowKeys<'_> {
             ("org.apache.kafka.connect.mirror.IdentityReplicationPolicy", true),
         ];
         let has_own = self.flag("replication.policy.internal.topic.separator.enabled", true)?;
+        let labels = [label.clone(), self.text("target.cluster.alias", target)];
         let policy = Policy {
+            aliases: aliases.iter().map(ToString::to_string).chain(labels).collect(),
             is_identity: choice(self.find("replication.policy.class"), &policies)?,
             internal_separator: if has_own { separator.clone() } else { ".".to_owned() },
             separator,
@@ -324,10 +311,7 @@ impl FlowKeys<'_> {
             ("read_uncommitted", IsolationLevel::ReadUncommitted),
         ];
         let isolation = choice(self.of_consumer("isolation.level"), &isolations)?;
-        let starts_at_end = choice(
-            self.of_consumer("auto.offset.reset"),
-            &[("earliest", false), ("latest", true)],
-        )?;
+        let starts_at_end = choice(self.offset_reset(), &[("earliest", false), ("latest", true)])?;
         if starts_at_end && !is_copy {
             return Err(
                 "auto.offset.reset: mode = exact begins at the start of each partition".to_owned()
@@ -369,7 +353,7 @@ impl FlowKeys<'_> {
             offsets_topic: self
                 .text("offset.storage.topic", &format!("mm2-offsets.{source}.internal")),
             offsets_partitions: partitions.unwrap_or(25) as i32,
-            identity_flows: Rc::from([]),
+            all: Rc::from([]),
             flows: 1,
         })
     }
@@ -384,6 +368,23 @@ impl FlowKeys<'_> {
                 .into_iter()
                 .flatten();
         names.find_map(|name| file.0.get_key_value(&name))
+    }
+
+    /// `auto.offset.reset`, only where MirrorMaker 2 reads it. Elsewhere, `latest` would skip records that MirrorMaker 2 copies.
+    fn offset_reset(&self) -> Option<Found<'_>> {
+        let Self { file, source, target } = self;
+        let scopes = [
+            format!("{source}->{target}.source"),
+            (*source).to_owned(),
+            format!("{source}->{target}"),
+        ];
+        scopes
+            .iter()
+            .find_map(|scope| file.0.get_key_value(&format!("{scope}.consumer.auto.offset.reset")))
+    }
+
+    fn exclusion(&self, what: &str) -> Option<Found<'_>> {
+        self.find(&format!("{what}.exclude")).or_else(|| self.find(&format!("{what}.blacklist")))
     }
 
     /// A key of the consumer that reads the source.
@@ -437,13 +438,23 @@ impl FlowKeys<'_> {
         let patterns = |found: Option<Found<'_>>, default| match found {
             Some((key, list)) => Patterns::parse(list)
                 .map_err(|why| format!("{key}: not a valid regular expression: {why}")),
-            None => Patterns::parse(default),
+            None => Ok(Patterns::by_default(default)),
         };
-        let exclude = self
-            .find(&format!("{what}.exclude"))
-            .or_else(|| self.find(&format!("{what}.blacklist")));
+        let exclude = self.exclusion(what);
+        if let Some((key, list)) = exclude {
+            // The id of a group may have any character, so only a comment is a mistake there.
+            let has_comment =
+                |entry: &str| entry.split_whitespace().any(|word| word.starts_with('#'));
+            for entry in entries(list).iter().filter(|it| what != "groups" || has_comment(it)) {
+                check_entry(entry).map_err(|why| format!("{key}: {why}"))?;
+            }
+        }
         Ok(Filter { include: patterns(include, ".*")?, exclude: patterns(exclude, excluded)? })
     }
+}
+
+fn is_exclusion(key: &str) -> bool {
+    key.ends_with("topics.exclude") || key.ends_with("topics.blacklist")
 }
 
 /// The first choice is the default.

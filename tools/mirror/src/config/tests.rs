@@ -105,3 +105,107 @@ fn rules_that_would_protect_nothing_stop_the_start() {
     let reversed = parse("b->a.protect.r.topics=orders");
     assert!(reversed.err().unwrap().contains("this flow is not enabled"));
 }
+
+#[test]
+fn an_exclusion_that_no_name_can_match_is_refused() {
+    for list in [
+        "payroll   # stays",
+        "payroll; hr",
+        "payroll hr",
+        "payroll\thr",
+        "payroll\u{ff0c}hr",
+        "payroll\u{200b}",
+        "'payroll'",
+        "[payroll, hr]",
+        "{payroll}",
+        "/payroll/",
+        "pay%",
+        r"pay\\.roll",
+        "^payroll$^hr$",
+        "${SECRET}",
+        "hr|pay roll",
+        r"\Qpay.*\E",
+    ] {
+        for key in ["a->b.topics.exclude", "topics.blacklist", "config.properties.exclude"] {
+            assert!(parse(&format!("{key}=x, {list}")).unwrap_err().starts_with(key), "{list}");
+        }
+    }
+    for list in [
+        r"^pay[\-\.]?roll$",
+        "(hr, payroll)",
+        r"(?i)PAY\w{4}",
+        "(?!orders).*",
+        r"\Qpay\E\p{Lower}+",
+        "pay[^ ]+ ?",
+        "(?x)payroll | hr",
+    ] {
+        let topics = flow(&format!("topics.exclude={list}")).topics;
+        assert!(!topics.selects("payroll") && topics.selects("orders"), "{list}");
+    }
+    assert!(
+        parse("groups.exclude=night shift").is_ok() && parse("groups.exclude=g # old").is_err()
+    );
+}
+
+#[test]
+fn an_exclusion_that_another_replaces_is_named() {
+    assert!(parse("topics.exclude=payroll\ntopics.exclude=hr").unwrap_err().contains("set twice"));
+    let config = parse("topics.exclude=payroll\na->b.topics.exclude=hr").unwrap();
+    assert_eq!(config.without_effect, ["topics.exclude"]);
+}
+
+#[test]
+fn latest_counts_only_where_mirror_maker_reads_it() {
+    let read = ["a.consumer.", "a->b.consumer.", "a->b.source.consumer."];
+    let ignored = [
+        "",
+        "consumer.",
+        "source.consumer.",
+        "a.",
+        "b.consumer.",
+        "a->b.consumer.override.",
+        "a->b.source.cluster.",
+    ];
+    for prefix in read.into_iter().chain(ignored) {
+        let config = parse(&format!("{prefix}auto.offset.reset=latest")).unwrap();
+        let found = [config.flows[0].starts_at_end, config.without_effect.is_empty()];
+        assert_eq!(found, [read.contains(&prefix); 2], "{prefix}");
+    }
+    assert!(
+        !flow("a->b.consumer.auto.offset.reset=latest\na.consumer.auto.offset.reset=earliest")
+            .starts_at_end
+    );
+}
+
+#[test]
+fn an_alias_may_contain_the_separator() {
+    let flow = flow(
+        "replication.policy.separator=-\nsource.cluster.alias=dc-1\ntarget.cluster.alias=dc-2",
+    );
+    assert_eq!(flow.policy.origin("dc-2-orders"), Some(("dc-2", "orders")));
+    let names = ["dc-2-orders", "dc-3-dc-2-orders", "dc-1-orders", "dc-20-orders"];
+    assert_eq!(names.map(|it| flow.policy.has_passed("dc-2", it)), [true, true, false, false]);
+    assert!(flow.policy.is_heartbeats("dc-2-dc-1-heartbeats"));
+}
+
+#[test]
+fn names_that_no_flow_can_take_apart_make_a_ring() {
+    for line in [
+        "b->a.replication.policy.separator=_",
+        "source.cluster.alias=west",
+        &format!("a->b.{IDENTITY}"),
+    ] {
+        assert!(flow(&format!("b->a.enabled=true\n{line}")).is_in_ring("orders"), "{line}");
+        assert!(
+            !flow(&format!("b->a.enabled=true\ntopics=orders\n{line}")).is_in_ring("orders"),
+            "{line}"
+        );
+    }
+}
+
+#[test]
+fn stray_lines_start_unless_they_may_continue_a_list() {
+    let config = parse("exclude.internal.topics=true\n```=\n//=a comment\n---=\nEOF=").unwrap();
+    assert_eq!(config.without_effect.len(), 5);
+    assert!(parse("topics.exclude=hr,\npayroll=").unwrap_err().contains("backslash"));
+}

@@ -154,6 +154,9 @@ impl<N: Network + Clone> Flow<N> {
             };
             let note = |batch: &Bytes| {
                 dropped.update(|all| all + count(clear).saturating_sub(count(batch)));
+                if count(batch) < count(clear) {
+                    self.log_drops(&route.source, partition.index, clear);
+                }
                 written.update(|all: usize| all + batch.len());
             };
             // Encrypted fields do not compress. The batches before this one are written, and the rest is fetched again.
@@ -184,6 +187,7 @@ impl<N: Network + Clone> Flow<N> {
             }
         };
         if read.is_err() && waits.get() {
+            self.log_wait_for_schema(&route.source);
             partition.pause(self.now(), RETRY_AFTER);
             return Ok(None);
         }

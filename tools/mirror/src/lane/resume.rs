@@ -125,6 +125,8 @@ impl<N: Network + Clone> Flow<N> {
                 translation.push(Run { source: copied.offset, target: target_end, count: 0 });
             }
             let acked = if progress.is_none() && self.config.starts_at_end {
+                let (topic, index, end) = (&partition.route.source, partition.index, range.1);
+                self.log(format_args!("{topic}-{index} begins at its end, offset {end}, because auto.offset.reset = latest"));
                 Position { offset: range.1, epoch: -1 }
             } else {
                 copied
@@ -139,6 +141,7 @@ impl<N: Network + Clone> Flow<N> {
                 is_refused: false,
                 runs,
             });
+            self.agree_with_progress(partition)?;
         }
         partition.read =
             self.first_read(partition, partition.producing.as_ref().map(|it| it.acked), range)?;

@@ -291,7 +291,7 @@ def test_a_named_topic_that_the_source_hides_is_reported(with_acls: list[brokers
     a(f"topics create {name}")
     a(f"acls add --principal User:other --operation All --topic {name}")
     until(lambda: f"lacks Read on the topic {name} in a" in mirror.cli.run(f"plan -c {mirror.file}").stderr)
-    assert "absent" not in mirror.fails("plan", 1)
+    assert [row["state"] for row in mirror.rows("plan", 1)] == ["hidden", "missing"]
     assert f"lacks Read on the topic {name} in a" in mirror.fails("status", 0)
 
 
@@ -402,7 +402,7 @@ def test_a_misspelt_rule_lets_no_topic_leave_in_clear(sites: Sites, new_mirror: 
     assert misspelt.has_logged(f"`{name}-ordres` of protect.r.topics matches no selected topic")
     assert f"{name}-orders" not in b.cli.run("topics list").stdout.lower()
     one_case = new_mirror(rule | {"a->b.protect.r.topics": f"{name}-Orders"})
-    assert [row["state"] for row in one_case.rows("plan", 1)] == ["new", "refused", "mirrored"]
+    assert [row["state"] for row in one_case.rows("plan", 1)] == ["new", "refused", "refused"]
 
 
 def test_a_registry_that_hangs_holds_up_only_its_topics(sites: Sites, new_mirror: NewMirror, name: str) -> None:
@@ -426,7 +426,7 @@ def test_the_registry_is_not_asked_for_each_batch_with_an_unknown_schema(sites: 
     a.cli(f"topics create {name}")
     produce(a, name, ["\0\0\0\0\x07\x02"] * batches, {"batch.num.messages": 1})
     with Registry({}) as registry:
-        rule = {"r.topics": name, "r.format": "avro", "r.keep": "id", "r.on-error": "drop"}
+        rule = {"r.topics": name, "r.format": "avro", "r.keep": "id", "r.on-error": "drop", "schema.registry.unknown.wait.ms": "0"}
         rule |= {"schema.registry.url": registry.url, "schema.registry.basic.auth.user.info": USER_INFO}
         mirror = new_mirror({f"a->b.protect.{key}": value for key, value in rule.items()} | {"mode": "exact"})
         mirror.start()
@@ -505,6 +505,7 @@ def test_protobuf_is_protected_by_the_schemas_of_a_registry(sites: Sites, new_mi
     a.cli.run(f"produce {name} -p 0 -f json", "".join(json.dumps({"value_base64": value}) + "\n" for value in (unknown, golden["value"])))
     with Registry(schemas) as registry:
         rule = {"r.topics": name, "r.format": "protobuf", "r.keep": "id", "r.mask": "customer.card:last4", "r.on-error": "drop"}
+        rule |= {"schema.registry.unknown.wait.ms": "0"}
         rule |= {"schema.registry.url": registry.url, "schema.registry.basic.auth.user.info": USER_INFO}
         new_mirror({f"a->b.protect.{key}": value for key, value in rule.items()} | {"mode": "exact", "emit.heartbeats.enabled": "false"}).start()
         record = json.loads(until(lambda: b.cli.run(f"consume a.{name} --from beginning --exit -f json").stdout))

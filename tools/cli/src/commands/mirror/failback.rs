@@ -53,7 +53,7 @@ impl Return {
                         Step::Create | Step::Copy | Step::Promoted => {}
                     }
                 }
-                for why in flow.hidden_topics(&mut source).await? {
+                for why in flow.left_out(&mut source).await? {
                     eprintln!("flowstone: {why}");
                 }
             }

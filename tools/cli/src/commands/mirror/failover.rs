@@ -173,8 +173,8 @@ impl Promote {
             );
         }
         if self.chosen.all {
-            let hidden = flow.hidden_topics(&mut source).await;
-            for why in hidden.unwrap_or_else(|error| vec![error.to_string()]) {
+            for why in flow.left_out(&mut source).await? {
+                ensure!(self.force || !why.is_fault, "{why}");
                 eprintln!("flowstone: {why}");
             }
         }

@@ -3,29 +3,28 @@
 mod chosen;
 mod failback;
 mod failover;
+mod process;
 mod report;
 mod run;
+mod trial;
 
 pub use report::Status;
 
-use std::cell::RefCell;
 use std::io::Write;
 use std::path::PathBuf;
 use std::rc::Rc;
 
-use bytes::Bytes;
 use clap::{Args, Subcommand};
 use flowstone_audit::utc;
 use flowstone_config::hide;
-use flowstone_mirror::{ClusterConfig, Config, Host};
+use flowstone_mirror::{ClusterConfig, Config};
 use flowstone_protect::Rules;
-use flowstone_types::Timestamp;
 
 use super::keygen::Keygen;
 use crate::Common;
 use crate::client::{Events, Polled, Security, clock, read_properties};
 use crate::failure::Failure;
-use crate::protection::Protection;
+use process::Process;
 
 type Flow = flowstone_mirror::Flow<Polled>;
 
@@ -78,6 +77,8 @@ struct File {
 struct Loaded {
     events: Rc<Events>,
     flows: Vec<Flow>,
+    /// The host of each flow, in the order of the file.
+    processes: Vec<Rc<Process>>,
     without_effect: Vec<String>,
 }
 
@@ -90,7 +91,12 @@ impl File {
         };
         let Config { flows, without_effect } =
             Config::parse(properties.into_iter().map(|it| (it.key, it.value))).map_err(wrong)?;
-        let mut loaded = Loaded { events: Events::new()?, flows: Vec::new(), without_effect };
+        let mut loaded = Loaded {
+            events: Events::new()?,
+            flows: Vec::new(),
+            processes: Vec::new(),
+            without_effect,
+        };
         for config in flows
             .into_iter()
             .filter(|flow| self.to.as_ref().is_none_or(|to| *to == flow.target.alias))
@@ -104,52 +110,14 @@ impl File {
             let (source, target) = (network(&config.source)?, network(&config.target)?);
             let rules = Rules::parse(config.protect.iter().map(|(key, value)| (&**key, &**value)));
             let rules = rules.map_err(|why| wrong(format!("{}.{why}", config.name())))?;
-            let host = Process {
-                rules: rules.clone(),
-                protection: RefCell::new(Protection::load(rules)?),
-            };
-            loaded.flows.push(Flow::new(config, source, target, Rc::new(host)));
+            let host = Rc::new(Process::new(rules)?);
+            loaded.processes.push(Rc::clone(&host));
+            loaded.flows.push(Flow::new(config, source, target, host));
         }
         if let (Some(to), []) = (&self.to, &*loaded.flows) {
             return Err(wrong(format!("no flow into {to} is enabled")).into());
         }
         Ok(loaded)
-    }
-}
-
-/// This process, as one flow sees it.
-struct Process {
-    rules: Rules,
-    protection: RefCell<Protection>,
-}
-
-impl Host for Process {
-    fn wall_clock(&self) -> Timestamp {
-        clock()
-    }
-
-    fn log(&self, line: &str) {
-        log(line);
-    }
-
-    fn rule_for(&self, topic: &str, is_compacted: bool) -> Result<Option<String>, String> {
-        if let Some(rule) = self.rules.for_topic(topic) {
-            return rule.check_topic(is_compacted).map(|()| Some(rule.name().to_owned()));
-        }
-        self.rules.in_any_case(topic).map_or(Ok(None), |entry| {
-            Err(format!(
-                "it has no field rule, because {entry} differs in upper and lower case. Give the topic a rule, or exclude it"
-            ))
-        })
-    }
-
-    fn unused_rules(&self, topics: &[&str]) -> Vec<String> {
-        self.rules.unused(topics)
-    }
-
-    fn protect(&self, topic: &str, batch: &Bytes) -> Result<Option<Bytes>, String> {
-        let protected = self.protection.borrow_mut().apply(topic, batch);
-        protected.map(|it| Some(it?.batch)).map_err(|refusal| refusal.to_string())
     }
 }
 

@@ -2,12 +2,16 @@
 
 use anyhow::{bail, ensure};
 use clap::Args;
+use flowstone_batch::Record;
+use flowstone_client::Error;
 use flowstone_mirror::verify::verify;
 use flowstone_mirror::{Mode, Step};
+use flowstone_protect::Comparison;
 use indicatif::{ProgressBar, ProgressStyle};
 use serde_json::json;
 
 use super::File;
+use super::trial::try_rules;
 use crate::Common;
 use crate::failure::Failure;
 use crate::output::Table;
@@ -18,7 +22,8 @@ const SAMPLE_CHARS_MAX: usize = 300;
 #[derive(Args, Debug)]
 #[command(after_help = "\
 The sample is the first value of a topic after its field rule.
-The exit status is 1 if a selected topic cannot be copied, if a permission is missing, or if a field rule matches no selected topic.
+The exit status is 1 if a selected or named topic cannot be copied, if a permission is missing, if a field rule matches no selected topic,
+or if a path that protects a field matches nothing while `keep` lets unnamed fields leave.
 
 Examples:
   flowstone mirror plan -c mm2.properties")]
@@ -41,7 +46,8 @@ pub struct Status {
 /// `flowstone mirror verify`.
 #[derive(Args, Debug)]
 #[command(after_help = "\
-It needs mode = exact, and reads the topics in both clusters. The exit status is 1 if they differ.
+It needs mode = exact, and reads the topics in both clusters. It applies the field rules to the source first.
+The exit status is 1 if they differ.
 
 Examples:
   flowstone mirror verify -c mm2.properties
@@ -51,6 +57,9 @@ pub struct Verify {
     file: File,
     /// Topics, as the target names them [default: all]
     topics: Vec<String>,
+    /// Under a field rule, compare only offsets and timestamps. Use it for records that an earlier rule has copied
+    #[arg(long)]
+    offsets_only: bool,
 }
 
 impl Plan {
@@ -68,12 +77,20 @@ impl Plan {
             "sample",
         ]);
         let mut problems = Vec::new();
-        for flow in &loaded.flows {
+        for (flow, process) in loaded.flows.iter().zip(&loaded.processes) {
             let ((mut source, mut target), name) = (flow.clients(), flow.config.name());
-            let topics = loaded.events.run(flow.survey(&mut source, &mut target))?;
+            let mut topics = loaded.events.run(flow.survey(&mut source, &mut target))?;
+            if let Err(error) = loaded.events.run(flow.refuse_other_rules(&mut target, &mut topics))
+            {
+                problems.push(format!("{name}: {error}"));
+            }
+            problems.extend(loaded.events.run(try_rules(
+                (&name, process),
+                &mut source,
+                &topics,
+            ))?);
             problems.extend(flow.unused_rules().iter().map(|why| format!("{name}: {why}")));
-            let mut missing = loaded.events.run(flow.hidden_topics(&mut source))?;
-            missing.extend(loaded.events.run(flow.missing_rights(&mut target))?);
+            let missing = loaded.events.run(flow.missing_rights(&mut target))?;
             problems.extend(missing.iter().map(|why| format!("{name}: {why}")));
             for mut topic in topics {
                 let mut sample = None;
@@ -97,11 +114,25 @@ impl Plan {
                     json!(sample.as_deref().map(shown)),
                 ]);
             }
+            for it in loaded.events.run(flow.left_out(&mut source))? {
+                if it.state.is_some() {
+                    let row =
+                        [Some(&*name), Some(&*it.name), None, None, it.state, None, None, None];
+                    table.push(row.map(|cell| json!(cell)));
+                }
+                if it.is_fault {
+                    problems.push(format!("{name}: {it}"));
+                } else {
+                    eprintln!("flowstone: {name}: {it}");
+                }
+            }
         }
         table.print(common.json)?;
         if !loaded.without_effect.is_empty() {
             eprintln!("flowstone: these keys have no effect: {}", loaded.without_effect.join(", "));
         }
+        let mut told = std::collections::BTreeSet::new();
+        problems.retain(|why| told.insert(why.clone()));
         ensure!(problems.is_empty(), "{}", problems.join("\n"));
         Ok(())
     }
@@ -126,10 +157,18 @@ impl Status {
         for flow in &loaded.flows {
             let ((mut source, mut target), name) = (flow.clients(), flow.config.name());
             let mut topics = loaded.events.run(flow.survey(&mut source, &mut target))?;
-            for why in loaded.events.run(flow.hidden_topics(&mut source))? {
-                refused(format!("{name}: {why}"));
+            let mut push_topic = |topic: &str, state: &str| {
+                let row = [Some(&*name), Some(topic), None, Some(state), None, None, None];
+                table.push(row.map(|cell| json!(cell)));
+            };
+            for it in loaded.events.run(flow.left_out(&mut source))? {
+                if let Some(state) = it.state {
+                    push_topic(&it.name, state);
+                    refused(format!("{name}: {it}"));
+                }
             }
             for topic in topics.extract_if(.., |topic| problem(&topic.step).is_some()) {
+                push_topic(&topic.source.name, state(&topic.step));
                 let why = problem(&topic.step).unwrap_or_default();
                 refused(format!("{name}: topic {}: {why}", topic.source.name));
             }
@@ -176,19 +215,47 @@ impl Verify {
     /// Prints a row for each partition.
     pub fn run(&self, common: &Common) -> anyhow::Result<()> {
         let loaded = self.file.load()?;
-        let mut table =
-            Table::new(&["flow", "topic", "partition", "equal_records", "compared", "difference"]);
-        let (mut missing, mut differences) = (self.topics.clone(), 0);
+        let mut table = Table::new(&[
+            "flow",
+            "topic",
+            "partition",
+            "equal_records",
+            "compared",
+            "difference",
+            "dropped_records",
+        ]);
+        let (mut missing, mut differences, mut refused) = (self.topics.clone(), 0, 0);
         let style = ProgressStyle::with_template("{bar:30} {percent}%  {msg}")
             .expect("the template is right");
-        for flow in loaded.flows.iter().filter(|flow| flow.config.mode == Mode::Exact) {
+        let flows = loaded.flows.iter().zip(&loaded.processes);
+        for (flow, process) in flows.filter(|(flow, _)| flow.config.mode == Mode::Exact) {
             let (mut source, mut target) = flow.clients();
             for topic in loaded.events.run(flow.survey(&mut source, &mut target))? {
                 let is_wanted = self.topics.is_empty() || self.topics.contains(&topic.name);
                 let Some(copy) =
                     topic.target.as_ref().filter(|_| is_wanted && topic.step == Step::Copy)
                 else {
+                    if is_wanted {
+                        let why = problem(&topic.step).inspect(|_| refused += 1);
+                        let why =
+                            why.unwrap_or_else(|| format!("its state is `{}`", state(&topic.step)));
+                        eprintln!("flowstone: {} is not compared: {why}", topic.name);
+                    }
                     continue;
+                };
+                let is_shallow = self.offsets_only && topic.rule.is_some();
+                let compare = |original: &Record, copy: Option<&Record>| match copy {
+                    _ if !is_shallow => {
+                        let (name, offset) = (&topic.source.name, original.offset);
+                        let compared =
+                            process.protection.borrow_mut().compare(name, (original, copy));
+                        compared.map_err(|why| {
+                            Error::Invalid(format!("{name}, offset {offset}: {why}"))
+                        })
+                    }
+                    Some(copy) if copy.timestamp == original.timestamp => Ok(Comparison::Equal),
+                    Some(_) => Ok(Comparison::Different),
+                    None => Ok(Comparison::Dropped),
                 };
                 missing.retain(|name| *name != topic.name);
                 for index in copy.indices().into_iter().take(topic.source.partitions.len()) {
@@ -205,11 +272,12 @@ impl Verify {
                         &mut source,
                         &mut target,
                         (&topic, index),
+                        compare,
                         progress,
                     ))?;
                     bar.finish_and_clear();
                     differences += usize::from(found.difference.is_some());
-                    let compared = if topic.rule.is_some() { "offsets" } else { "records" };
+                    let compared = if is_shallow { "offsets" } else { "records" };
                     let flow = flow.config.name();
                     table.push([
                         json!(flow),
@@ -218,6 +286,7 @@ impl Verify {
                         json!(found.records),
                         json!(compared),
                         json!(found.difference),
+                        json!(found.dropped),
                     ]);
                 }
             }
@@ -228,6 +297,7 @@ impl Verify {
         }
         table.print(common.json)?;
         ensure!(differences == 0, "{differences} partitions differ from their source");
+        ensure!(refused == 0, "{refused} selected topics cannot be compared");
         Ok(())
     }
 }

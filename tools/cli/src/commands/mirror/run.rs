@@ -40,7 +40,10 @@ pub struct Run {
 impl Run {
     /// Copies until a signal comes.
     pub fn run(&self) -> anyhow::Result<()> {
-        let Loaded { events, mut flows, without_effect } = self.file.load()?;
+        let Loaded { events, mut flows, processes, without_effect } = self.file.load()?;
+        for process in processes {
+            process.begin_to_copy();
+        }
         if !without_effect.is_empty() {
             log(&format!("these keys have no effect: {}", without_effect.join(", ")));
         }

@@ -1,0 +1,144 @@
+//! Keeps a process with an old file, or with other keys, from writing to a protected copy.
+//!
+//! The copy has the fingerprint of its field rule: in `flowstone.mirror.source`, which the broker compares at each write, or
+//! in the progress of `mode = copy`. A process that disagrees ends. If it stayed, it would keep the right ones out of the group.
+
+use flowstone_client::mirror::{MirrorState, state_of};
+use flowstone_client::{Cluster, Configs, Error, Network};
+use flowstone_wire::ErrorCode;
+use serde_json::{Map, Value};
+
+use crate::config::Mode;
+use crate::flow::Flow;
+use crate::progress::{Changes, ProgressReader};
+use crate::records::Progress;
+use crate::state::{Partition, Route};
+use crate::survey::{Step, Surveyed};
+
+/// The member of the JSON object that may end `flowstone.mirror.source`.
+const RULE: &str = "rule";
+
+impl<N: Network + Clone> Flow<N> {
+    /// A survey after which this process may write. Mirror topics get the fingerprints of its rules.
+    pub(crate) async fn survey_for_writes(
+        &self,
+        source: &mut Cluster<N>,
+        target: &mut Cluster<N>,
+    ) -> Result<Vec<Surveyed>, Error> {
+        let mut topics = self.survey(source, target).await?;
+        let mut changes = Vec::new();
+        for topic in
+            topics.iter_mut().filter(|it| it.step == Step::Copy && self.config.mode == Mode::Exact)
+        {
+            let mark = self.new_mark(topic).map_err(|why| self.disagree(why))?;
+            changes.extend(mark.map(|mark| (topic, mark)));
+        }
+        for (topic, mark) in changes {
+            let (name, own) = (&topic.name, &mut topic.target_configs.own);
+            // A promotion may have begun since the survey.
+            if state_of(&target.topic_config(name).await?.own) != state_of(own) {
+                return Err(Error::Invalid(format!("{name} has just changed, and is read again")));
+            }
+            let mark = Configs::from([(MirrorState::SOURCE_KEY.to_owned(), mark)]);
+            match target.alter_topic_configs(name, &mark, &[]).await {
+                Ok(()) => {
+                    self.log(format_args!("{name} has the fingerprint of this file now"));
+                    own.extend(mark);
+                }
+                Err(error) if error.may_pass() => return Err(error),
+                Err(error) => self.warn(format_args!(
+                    "{name} lacks the fingerprint of this file, so a process with another field rule could write to it: {error}"
+                )),
+            }
+        }
+        Ok(topics)
+    }
+
+    /// `mode = copy`: lets the next commit store the fingerprint of a partition that resumes.
+    pub(crate) fn agree_with_progress(&self, partition: &mut Partition) -> Result<(), Error> {
+        let (state, topic) = (self.state.borrow(), &partition.route.source);
+        let all = &state.transaction.progress;
+        let of_topic = all.range((topic.clone(), 0)..=(topic.clone(), i32::MAX));
+        match self.rule_after(&partition.route, of_topic.map(|(_, it)| it)) {
+            Ok(rule) => partition.rule = rule,
+            Err(why) => {
+                partition.producing = None;
+                return Err(self.disagree(why));
+            }
+        }
+        if all.get(&partition.name()).is_some_and(|it| it.rule != partition.rule) {
+            partition.copied = None;
+        }
+        Ok(())
+    }
+
+    /// Refuses the topics for which a process with this file would end.
+    pub async fn refuse_other_rules(
+        &self,
+        target: &mut Cluster<N>,
+        topics: &mut [Surveyed],
+    ) -> Result<(), Error> {
+        let mut progress = Changes::new();
+        if self.config.mode == Mode::Copy && topics.iter().any(|it| it.step == Step::Copy) {
+            match ProgressReader::default().read_to_end(target, &self.config).await {
+                Err(error) if error.is(ErrorCode::UnknownTopicOrPartition) => {}
+                read => progress = read?,
+            }
+        }
+        for topic in topics.iter_mut().filter(|it| it.step == Step::Copy) {
+            let Some(route) = topic.route() else { continue };
+            let of_topic =
+                progress.range((route.source.clone(), 0)..=(route.source.clone(), i32::MAX));
+            let checked = match self.config.mode {
+                Mode::Exact => self.new_mark(topic).map(drop),
+                Mode::Copy => {
+                    self.rule_after(&route, of_topic.filter_map(|(_, it)| it.as_ref())).map(drop)
+                }
+            };
+            if let Err(why) = checked {
+                topic.step = Step::Refused(why);
+            }
+        }
+        Ok(())
+    }
+
+    /// `flowstone.mirror.source` with the fingerprint of this file. `None` if the topic has that already.
+    fn new_mark(&self, topic: &Surveyed) -> Result<Option<String>, String> {
+        let mark = state_of(&topic.target_configs.own).1;
+        let (origin, fields) = mark.split_at(mark.find(" {").unwrap_or(mark.len()));
+        let mut fields: Map<String, Value> = serde_json::from_str(fields).unwrap_or_default();
+        let stored = fields.remove(RULE).unwrap_or_default();
+        let stored = stored.as_str().unwrap_or_default();
+        let rule = self.host.fingerprint(&topic.source.name).after(stored);
+        let rule = rule.map_err(|why| format!("{} {why}", topic.name))?;
+        if rule == stored {
+            return Ok(None);
+        }
+        fields.extend((!rule.is_empty()).then(|| (RULE.to_owned(), rule.into())));
+        Ok(Some(if fields.is_empty() {
+            origin.to_owned()
+        } else {
+            format!("{origin} {}", Value::Object(fields))
+        }))
+    }
+
+    /// The fingerprint that follows the progress of a topic. All partitions count, because a new one has no progress.
+    fn rule_after<'a>(
+        &self,
+        route: &Route,
+        progress: impl Iterator<Item = &'a Progress>,
+    ) -> Result<String, String> {
+        let (own, ids) = (self.host.fingerprint(&route.source), Some(route.topic_ids()));
+        let of_copy = progress.filter(|it| it.topic_ids == ids && !it.rule.is_empty());
+        let mut stored: Vec<&str> = of_copy.map(|it| &*it.rule).collect();
+        stored.dedup();
+        let rule = stored.into_iter().try_fold(own.to_string(), |_, stored| own.after(stored));
+        rule.map_err(|why| format!("{} {why}", route.target))
+    }
+
+    /// Ends the flow with this error.
+    fn disagree(&self, why: String) -> Error {
+        self.stop();
+        self.disagreement.borrow_mut().insert(Error::Invalid(why)).clone()
+    }
+}
