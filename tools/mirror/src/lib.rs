@@ -6,6 +6,7 @@
 //! | file | task |
 //! |---|---|
 //! | `sharing.rs` | finds the share of this process among several; the other tasks begin again when it changes |
+//! | `agreement.rs` | compares the field rules of this process with those that the copies were written with |
 //! | `topics.rs` | finds the source's topics, prepares the target's, and gives each partition to a lane |
 //! | `lane/` | one for each pair of a source broker and a target broker: fetches, applies the field rules, writes |
 //! | `transaction.rs` | `mode = copy`: commits the records together with their progress |
@@ -18,6 +19,7 @@
 //! `promotion.rs` and `failback.rs` change the direction of a topic. `mark.rs` has what they record in it.
 
 mod acls;
+mod agreement;
 mod compare;
 mod config;
 mod failback;
@@ -36,6 +38,8 @@ mod promotion;
 mod reader;
 mod records;
 mod rights;
+mod samples;
+mod selection;
 mod sharing;
 mod state;
 mod survey;
@@ -51,9 +55,11 @@ pub use failback::{Forks, ReturnPlan};
 pub use flow::{Flow, Host};
 pub use lag::metrics;
 pub use lane::batches::{Chunk, Fetched};
-pub use names::fork_topic;
+pub use names::{HEARTBEATS, fork_topic};
 pub use promotion::{Promoted, Promotion};
 pub use records::Progress;
+pub use samples::sample;
+pub use selection::LeftOut;
 pub use state::Position;
 pub use survey::{Step, Surveyed};
 pub use tasks::{join_all, race};

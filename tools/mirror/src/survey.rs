@@ -12,8 +12,8 @@ use crate::mark::{Mark, Stage};
 use crate::names::{HEARTBEATS, fork_topic};
 use crate::state::Route;
 
-pub const RING: &str = "the flows of this file would copy it back under the same name, without end. \
-    Exclude it from one flow, or use DefaultReplicationPolicy";
+pub const RING: &str = "the flows of this file would copy it back under the same name or a longer one, without end. \
+    Exclude it from one flow, or use DefaultReplicationPolicy with one separator, and one alias for each cluster";
 /// Topics in one DescribeConfigs request. Each has about 3 KB in the response.
 const TOPICS_AT_ONCE: usize = 1000;
 
@@ -216,6 +216,7 @@ impl<N: Network + Clone> Flow<N> {
                 all.push(surveyed);
             }
         }
+        self.note_left_out(source.topics(), target.topics(), &all);
         Ok(all)
     }
 
@@ -254,8 +255,8 @@ impl<N: Network + Clone> Flow<N> {
             // With field rules, an application's topic such as `devices.heartbeats` must be selected by name.
             let is_heartbeats =
                 policy.is_heartbeats(topic) && (topic == HEARTBEATS || config.protect.is_empty());
-            let is_selected =
-                config.topics.selects(topic) || (config.copies_heartbeats && is_heartbeats);
+            let is_selected = config.topics.selects(topic)
+                || (config.copies_heartbeats && is_heartbeats && !config.topics.excludes(topic));
             return is_selected.then(|| (policy.remote(&config.source.label, topic), false));
         }
         let (_, original) =
