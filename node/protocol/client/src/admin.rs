@@ -92,15 +92,25 @@ pub struct Acl {
 impl<N: Network> Cluster<N> {
     /// Creates a topic.
     pub async fn create_topic(&mut self, topic: &NewTopic) -> Result<(), Error> {
-        self.ask_for_topic(topic, false).await
+        self.ask_for_topic(topic, false).await.map(drop)
     }
 
     /// Asks whether the topic could be created.
     pub async fn validate_topic(&mut self, topic: &NewTopic) -> Result<(), Error> {
-        self.ask_for_topic(topic, true).await
+        self.ask_for_topic(topic, true).await.map(drop)
     }
 
-    async fn ask_for_topic(&mut self, topic: &NewTopic, validate_only: bool) -> Result<(), Error> {
+    /// The effective configs that a new topic of this name would have. Empty if the cluster does not tell them: before
+    /// Kafka 2.4, or without the permission DescribeConfigs.
+    pub async fn topic_defaults(&mut self, topic: &NewTopic) -> Result<Configs, Error> {
+        self.ask_for_topic(&NewTopic { configs: Configs::new(), ..topic.clone() }, true).await
+    }
+
+    async fn ask_for_topic(
+        &mut self,
+        topic: &NewTopic,
+        validate_only: bool,
+    ) -> Result<Configs, Error> {
         let configs = topic.configs.iter().map(|(key, value)| {
             CreatableTopicConfig::default().with_name(string(key)).with_value(Some(string(value)))
         });
@@ -113,13 +123,16 @@ impl<N: Network> Cluster<N> {
             .with_topics(vec![new])
             .with_validate_only(validate_only)
             .with_timeout_ms(self.timeout_ms());
-        self.call_any(|_| request).await?.topics.iter().try_for_each(|it| {
-            check(
-                || format!("creation of topic {}", topic.name),
-                it.error_code,
-                it.error_message.as_deref(),
-            )
-        })
+        let mut effective = Configs::new();
+        for it in self.call_any(|_| request).await?.topics {
+            let what = || format!("creation of topic {}", topic.name);
+            check(what, it.error_code, it.error_message.as_deref())?;
+            let configs = it.configs.into_iter().flatten();
+            effective.extend(
+                configs.filter_map(|it| Some((it.name.to_string(), it.value?.to_string()))),
+            );
+        }
+        Ok(effective)
     }
 
     /// Raises the number of a topic's partitions to `count`.

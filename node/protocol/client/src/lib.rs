@@ -19,6 +19,7 @@ mod produce;
 mod sasl;
 #[cfg(test)]
 mod tests;
+pub mod topic_configs;
 
 pub use admin::{Acl, Committed, Configs, GroupOffsets, NewTopic, TopicConfigs};
 pub use cluster::{Cluster, LAYOUT_AGE_MAX, RETRY_EVERY};

@@ -1,0 +1,94 @@
+//! Fits the configs of a topic to a cluster of another Kafka version, for the mirror and for a restore. Pure.
+
+use flowstone_config::{Range, Treatment, topic_key};
+
+use crate::Configs;
+
+/// The keys that Kafka 4.0 has removed. A cluster that has them also has the lower minimums of Kafka 3.
+const REMOVED: [&str; 3] = [
+    "message.downconversion.enable",
+    "message.format.version",
+    "message.timestamp.difference.max.ms",
+];
+
+/// Configs that the target takes.
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+pub struct Fitted {
+    /// The configs to set.
+    pub configs: Configs,
+    /// A sentence for each config that is left out or changed.
+    pub warnings: Vec<String>,
+}
+
+/// Leaves out the configs that the target does not have, and raises values to the target's minimum.
+///
+/// `target` has the effective configs of any topic in the target, such as those of [`crate::Cluster::topic_defaults`].
+/// If it is empty, the target is taken to be Kafka 4, and judges unknown keys itself.
+pub fn fit(wanted: &Configs, target: &Configs) -> Fitted {
+    let is_kafka_3 = REMOVED.iter().any(|key| target.contains_key(*key));
+    let is_flowstone = target.keys().any(|key| key.starts_with("flowstone."));
+    let mut fitted = Fitted::default();
+    for (name, value) in wanted {
+        let key = topic_key(name);
+        let is_supported = match key.map(|key| (key.treatment, key.default.text())) {
+            // No broker lists its internal keys.
+            Some((Treatment::Internal, _)) => !is_kafka_3,
+            Some((Treatment::Refused(_), default)) if is_flowstone => default == Some(value.trim()),
+            _ if target.is_empty() => !REMOVED.contains(&name.as_str()),
+            _ => target.contains_key(name),
+        };
+        if !is_supported {
+            fitted
+                .warnings
+                .push(format!("{name}={value} is left out: the target does not support it"));
+            continue;
+        }
+        let value = match (key.map(|key| &key.range), value.trim().parse::<i64>()) {
+            (Some(Range::AtLeast(least)), Ok(number)) if number < *least && !is_kafka_3 => {
+                fitted
+                    .warnings
+                    .push(format!("{name}={value} is raised to the target's minimum, {least}"));
+                least.to_string()
+            }
+            _ => value.clone(),
+        };
+        fitted.configs.insert(name.clone(), value);
+    }
+    fitted
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn configs(text: &str) -> Configs {
+        let pairs = text.split_whitespace().map(|pair| pair.split_once('=').unwrap_or((pair, "")));
+        pairs.map(|(key, value)| (key.to_owned(), value.to_owned())).collect()
+    }
+
+    #[test]
+    fn configs_fit_the_version_of_the_target() {
+        let old = "message.format.version=2.8 segment.bytes=524288";
+        let (kafka_3, kafka_4) =
+            ("message.format.version segment.bytes", "segment.bytes remote.storage.enable");
+        let (tiered, newer) =
+            ("remote.storage.enable=true", "errors.deadletterqueue.group.enable=false");
+        for (wanted, target, expected, warnings) in [
+            (old, kafka_3, old, 0),
+            (old, kafka_4, "segment.bytes=1048576", 2),
+            (old, "", "segment.bytes=1048576", 2),
+            (newer, kafka_4, "", 1),
+            (newer, "", newer, 0),
+            (tiered, kafka_4, tiered, 0),
+            (tiered, "remote.storage.enable flowstone.durability", "", 1),
+            ("internal.segment.bytes=100", kafka_4, "internal.segment.bytes=100", 0),
+        ] {
+            let fitted = fit(&configs(wanted), &configs(target));
+            assert_eq!(
+                (fitted.configs, fitted.warnings.len()),
+                (configs(expected), warnings),
+                "{wanted}"
+            );
+        }
+    }
+}
