@@ -5,8 +5,9 @@ use std::{env, fs, io};
 
 fn main() -> io::Result<()> {
     let mut modules = Vec::new();
-    for name in ["base", "broker", "replicas", "runtime", "security", "store"] {
-        let folder = Path::new("..").join(name).join("src");
+    for place in ["base", "broker", "replicas", "io/runtime", "security", "store"] {
+        let name = place.trim_start_matches("io/");
+        let folder = Path::new("..").join(place).join("src");
         println!("cargo::rerun-if-changed={}", folder.display());
         add(&folder, &format!("flowstone_{name}"), &mut modules)?;
     }
