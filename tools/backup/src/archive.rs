@@ -1,9 +1,14 @@
 //! The objects of one backup: their names, checksums and encryption.
 
+use std::collections::VecDeque;
+
 use flowstone_protect::{KeyId, Keys, NotOpened};
 use serde::{Deserialize, Serialize};
 
-use crate::{Entry, Error, Manifest, OBJECT_BYTES_MAX, Store, StoreError, sha256_hex};
+use crate::{
+    ACTIONS_AT_ONCE, Action, Entry, Error, Manifest, OBJECT_BYTES_MAX, Outcome, Started, Store,
+    StoreError, sha256_hex,
+};
 
 /// The version of the format.
 const VERSION: u32 = 1;
@@ -34,28 +39,21 @@ impl Archive {
         Self { store, keys }
     }
 
-    pub(crate) fn store(&self) -> &dyn Store {
-        &*self.store
-    }
-
     /// The number of the newest manifest, also if that manifest is missing. 0 if there is no backup.
-    pub fn newest(&self) -> Result<u64, Error> {
+    pub async fn newest(&self) -> Result<u64, Error> {
         // A manifest is written before `latest`, so `latest` is read first.
-        let mut newest = match self.latest() {
+        let latest = match self.latest().await {
             Err(error) if error.is_damage() => 0,
             latest => latest?,
         };
-        self.each_name(MANIFESTS, |name| {
-            let number = name.strip_suffix(".json").and_then(|digits| digits.parse().ok());
-            newest = newest.max(number.unwrap_or_default());
-            Ok(true)
-        })?;
-        Ok(newest)
+        let names = self.names(MANIFESTS, |_| true).await?;
+        let numbers = names.iter().filter_map(|name| name.strip_suffix(".json")?.parse().ok());
+        Ok(numbers.fold(latest, u64::max))
     }
 
     /// The number in the object `latest`.
-    pub fn latest(&self) -> Result<u64, Error> {
-        let bytes = self.get(LATEST)?;
+    pub async fn latest(&self) -> Result<u64, Error> {
+        let bytes = self.get(LATEST).await?;
         let checked = |text: &str| {
             let number = text.split(' ').next()?.parse().ok()?;
             (text == latest_text(number)).then_some(number)
@@ -64,9 +62,9 @@ impl Archive {
     }
 
     /// Reads a manifest.
-    pub fn manifest(&self, number: u64) -> Result<Manifest, Error> {
+    pub async fn manifest(&self, number: u64) -> Result<Manifest, Error> {
         let name = manifest_name(number);
-        let (bytes, damaged) = (self.get(&name)?, Error::Damaged(name.clone()));
+        let (bytes, damaged) = (self.get(&name).await?, Error::Damaged(name.clone()));
         let mut parts = bytes.splitn(2, |byte| *byte == b'\n');
         let heading = parts.next().and_then(|line| serde_json::from_slice::<Heading>(line).ok());
         let Some((heading, body)) = heading.zip(parts.next()) else { return Err(damaged) };
@@ -84,83 +82,134 @@ impl Archive {
     }
 
     /// Writes a manifest, unless one has its number. Returns whether it was written.
-    pub(crate) fn create_manifest(&self, number: u64, manifest: &Manifest) -> Result<bool, Error> {
+    pub(crate) async fn create_manifest(
+        &self,
+        number: u64,
+        manifest: &Manifest,
+    ) -> Result<bool, Error> {
         let (name, encrypted) = (manifest_name(number), self.keys.is_some());
         let body = self.seal(&name, &json_line(manifest))?;
         let sha256 = checksum(&name, VERSION, encrypted, &body);
         let heading = json_line(&Heading { version: VERSION, encrypted, sha256 });
-        Ok(self.store.create(&name, &[heading, body].concat())?)
+        let created = self.store.start(&name, Action::Create([heading, body].concat())).await?;
+        Ok(created == Outcome::Done)
     }
 
     /// Notes the newest manifest, and deletes those that are not kept.
-    pub(crate) fn set_latest(&self, number: u64) -> Result<(), Error> {
-        self.store.put(LATEST, latest_text(number).as_bytes())?;
-        self.delete_below(MANIFESTS, (number + 1).saturating_sub(MANIFESTS_KEPT))
+    pub(crate) async fn set_latest(&self, number: u64) -> Result<(), Error> {
+        self.store.start(LATEST, Action::Put(latest_text(number).into())).await?;
+        self.delete_below(MANIFESTS, (number + 1).saturating_sub(MANIFESTS_KEPT)).await
     }
 
-    /// The object of a segment or an index, with its name. It sets the hash of `entry`.
+    /// The write of a segment or an index, with its name. It sets the hash of `entry`.
     pub(crate) fn object(
         &self,
         directory: &str,
         entry: &mut Entry,
         content: &[u8],
-    ) -> Result<(String, Vec<u8>), Error> {
+    ) -> Result<(String, Action), Error> {
         let stored = self.seal(&context(directory, entry), content)?;
         entry.sha256 = sha256_hex(&stored);
-        Ok((entry.object(directory), stored))
+        Ok((entry.object(directory), Action::Put(stored)))
     }
 
-    /// The content of a segment or an index.
-    pub(crate) fn content(&self, directory: &str, entry: &Entry) -> Result<Vec<u8>, Error> {
+    /// Writes a segment or an index. Returns its entry with the hash.
+    pub(crate) async fn put(
+        &self,
+        directory: &str,
+        mut entry: Entry,
+        content: &[u8],
+    ) -> Result<Entry, Error> {
+        let (name, put) = self.object(directory, &mut entry, content)?;
+        self.store.start(&name, put).await?;
+        Ok(entry)
+    }
+
+    /// Writes or deletes objects in any order. No action is under way afterwards, also after a failure.
+    pub(crate) async fn change_all(&self, changes: Vec<(String, Action)>) -> Result<(), Error> {
+        let (mut changes, mut started, mut result) = (changes.into_iter(), VecDeque::new(), Ok(()));
+        loop {
+            let room = if result.is_ok() { ACTIONS_AT_ONCE - started.len() } else { 0 };
+            started
+                .extend(changes.by_ref().take(room).map(|(name, it)| self.store.start(&name, it)));
+            let Some(first) = started.pop_front() else { return Ok(result?) };
+            result = result.and(first.await.map(drop));
+        }
+    }
+
+    /// Starts to read a segment or an index.
+    pub(crate) fn request(&self, directory: &str, entry: &Entry) -> Started {
+        self.store.start(&entry.object(directory), Action::Get)
+    }
+
+    /// The content of a requested segment or index.
+    pub(crate) async fn content(
+        &self,
+        directory: &str,
+        entry: &Entry,
+        started: Started,
+    ) -> Result<Vec<u8>, Error> {
         let name = entry.object(directory);
-        let stored = self.get(&name)?;
+        let Outcome::Object(stored) = started.await? else { return Err(Error::Missing(name)) };
         if sha256_hex(&stored) != entry.sha256 {
             return Err(Error::Damaged(name));
         }
         self.open(&name, &context(directory, entry), stored)
     }
 
-    /// The entries of an index.
-    pub(crate) fn index(&self, directory: &str, entry: &Entry) -> Result<Vec<Entry>, Error> {
-        let entries = serde_json::from_slice(&self.content(directory, entry)?);
+    /// The entries of a requested index.
+    pub(crate) async fn listed(
+        &self,
+        directory: &str,
+        entry: &Entry,
+        started: Started,
+    ) -> Result<Vec<Entry>, Error> {
+        let entries = serde_json::from_slice(&self.content(directory, entry, started).await?);
         entries.map_err(|_| Error::Damaged(entry.object(directory)))
     }
 
-    /// Deletes the objects whose names begin with a lower number, also those that a killed writer has left.
-    pub(crate) fn delete_below(&self, directory: &str, number: u64) -> Result<(), Error> {
-        self.each_name(directory, |name| {
-            let own = name.split_once('.').filter(|(digits, _)| digits.len() == 20);
-            match own.and_then(|(digits, _)| digits.parse::<u64>().ok()) {
-                Some(own) if own >= number => Ok(false),
-                Some(_) => self.store.delete(&format!("{directory}{name}")).map(|()| true),
-                None => Ok(true),
-            }
-        })
+    /// Reads the entries of an index.
+    pub(crate) async fn index(&self, directory: &str, entry: &Entry) -> Result<Vec<Entry>, Error> {
+        self.listed(directory, entry, self.request(directory, entry)).await
     }
 
-    /// Calls `visit` with each name in a directory, until it returns false.
-    fn each_name(
+    /// Deletes the objects whose names begin with a lower number, also those that a killed writer has left.
+    pub(crate) async fn delete_below(&self, directory: &str, number: u64) -> Result<(), Error> {
+        let number_of = |name: &str| {
+            name.split_once('.').filter(|(digits, _)| digits.len() == 20)?.0.parse::<u64>().ok()
+        };
+        let names = self.names(directory, |name| number_of(name) < Some(number)).await?;
+        let own = names.iter().filter(|name| number_of(name).is_some());
+        self.change_all(own.map(|name| (format!("{directory}{name}"), Action::Delete)).collect())
+            .await
+    }
+
+    /// The names in a directory, before the first one that is not wanted.
+    async fn names(
         &self,
         directory: &str,
-        mut visit: impl FnMut(&str) -> Result<bool, StoreError>,
-    ) -> Result<(), Error> {
-        let mut token = None;
+        is_wanted: impl Fn(&str) -> bool,
+    ) -> Result<Vec<String>, Error> {
+        let (mut names, mut token) = (Vec::new(), None);
         loop {
-            let page = self.store.list(directory, token.as_deref())?;
-            for name in &page.names {
-                if !visit(name)? {
-                    return Ok(());
-                }
-            }
+            let Outcome::Page(page) = self.store.start(directory, Action::List(token)).await?
+            else {
+                unreachable!("a store answers a listing with a page");
+            };
+            let with_all = names.len() + page.names.len();
+            names.extend(page.names.into_iter().take_while(|name| is_wanted(name)));
             token = page.next;
-            if token.is_none() {
-                return Ok(());
+            if token.is_none() || names.len() < with_all {
+                return Ok(names);
             }
         }
     }
 
-    fn get(&self, name: &str) -> Result<Vec<u8>, Error> {
-        self.store.get(name)?.ok_or_else(|| Error::Missing(name.to_owned()))
+    async fn get(&self, name: &str) -> Result<Vec<u8>, Error> {
+        match self.store.start(name, Action::Get).await? {
+            Outcome::Object(bytes) => Ok(bytes),
+            _ => Err(Error::Missing(name.to_owned())),
+        }
     }
 
     /// An encrypted object begins with the id of its key.

@@ -1,4 +1,4 @@
-//! Why a backup cannot be read or written.
+//! Why a backup cannot be read or written, and why a command has failed.
 
 use flowstone_protect::KeyId;
 
@@ -54,5 +54,34 @@ impl Error {
     /// Whether the fault is in one object, so that the other objects may be whole.
     pub const fn is_damage(&self) -> bool {
         matches!(self, Self::Missing(_) | Self::Damaged(_))
+    }
+}
+
+/// Why a backup or a restore has failed.
+#[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
+pub enum CommandError {
+    /// A request to the cluster has failed.
+    #[error(transparent)]
+    Cluster(#[from] flowstone_client::Error),
+    /// The backup cannot be read or written.
+    #[error(transparent)]
+    Archive(#[from] Error),
+    /// The options do not fit the backup or the cluster.
+    #[error("{0}")]
+    Usage(String),
+    /// Records are damaged or lost.
+    #[error("{0}")]
+    Damaged(String),
+    /// Any other reason.
+    #[error("{0}")]
+    Failed(String),
+    /// An effect, and its cause.
+    #[error("{0}: {1}")]
+    Caused(String, Box<Self>),
+}
+
+impl CommandError {
+    pub(crate) fn caused(effect: impl Into<String>, cause: impl Into<Self>) -> Self {
+        Self::Caused(effect.into(), Box::new(cause.into()))
     }
 }

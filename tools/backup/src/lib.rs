@@ -1,7 +1,8 @@
-//! Backups: their format, and what is written, read and expired (docs/backup.md).
+//! Backups and restores (docs/backup.md).
 //!
-//! It has no file, socket or clock: its user provides a [`Store`] and the time. [`Writer`] takes what was read from a
-//! cluster. [`Archive`] reads a backup, and checks every object against the [`Manifest`].
+//! It has no file, socket or clock. [`run`] and [`restore`] are futures on a [`flowstone_client::Network`], a [`Store`] and
+//! a [`Host`], so they run in the command `flowstone` and in the simulator. [`Writer`] takes what was read from a cluster.
+//! [`Archive`] reads a backup, and checks every object against the [`Manifest`].
 //!
 //! Invariants: an object is stored before a manifest names it, and is deleted only after a manifest has ceased to name it.
 //! No segment, index or manifest is ever changed. So a kill at any step leaves the newest manifest whole.
@@ -9,8 +10,12 @@
 mod archive;
 mod error;
 mod expiry;
+mod gaps;
+mod host;
 mod manifest;
-mod restore;
+mod merge;
+pub mod restore;
+pub mod run;
 pub mod s3;
 mod segments;
 mod store;
@@ -18,17 +23,29 @@ mod tombstones;
 mod writer;
 
 pub use archive::{Archive, MANIFESTS_KEPT};
-pub use error::Error;
-pub use manifest::{Acl, Compaction, Entry, GroupOffset, Manifest, Partition, Place, Topic};
-pub use restore::{Cut, cut, kept_configs, raised_limits};
-pub use segments::{Segment, Segments};
-pub use store::{OBJECT_BYTES_MAX, Page, Store, StoreError};
+pub use error::{CommandError, Error};
+pub use host::{Event, Host};
+pub use manifest::{
+    Acl, Compaction, Entry, GroupOffset, Manifest, Partition, PartitionKey, Replaced, Topic,
+};
+pub use segments::{Segment, Segments, Unreadable};
+pub use store::{
+    ACTIONS_AT_ONCE, Action, OBJECT_BYTES_MAX, Outcome, Page, Started, Store, StoreError,
+};
 pub use writer::{NotAppended, Presence, Sizes, Writer};
 
+use flowstone_client::Configs;
 use flowstone_tls::hex;
-
-type Configs = std::collections::BTreeMap<String, String>;
 
 fn sha256_hex(bytes: &[u8]) -> String {
     hex(&flowstone_tls::sha256(bytes))
+}
+
+/// The first few of many items, for a message.
+pub fn abridged(items: &[String]) -> String {
+    const SHOWN_MAX: usize = 5;
+    match items.split_at_checked(SHOWN_MAX) {
+        Some((shown, more @ [_, ..])) => format!("{}; and {} more", shown.join("; "), more.len()),
+        _ => items.join("; "),
+    }
 }

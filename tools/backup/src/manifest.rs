@@ -4,7 +4,10 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use flowstone_batch::BatchHeader;
 use serde::{Deserialize, Serialize};
+
+use crate::CommandError;
 
 /// Everything that a backup has.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
@@ -38,6 +41,9 @@ pub struct Topic {
     pub replication_factor: i16,
     /// The configs that are set on the topic.
     pub configs: BTreeMap<String, String>,
+    /// The defaults of the source's brokers for its other configs. Build 743f2ae5 has not stored them.
+    #[serde(default)]
+    pub defaults: BTreeMap<String, String>,
     /// Whether its configs were never read. Its records are not fetched until then.
     #[serde(default)]
     pub lacks_configs: bool,
@@ -58,6 +64,34 @@ impl Topic {
     /// Whether the source's records may be appended. Without its configs, a missed tombstone would not be noticed.
     pub const fn takes_records(&self) -> bool {
         self.ended.is_none() && !self.lacks_configs
+    }
+
+    /// The records, bytes and times of all partitions.
+    pub fn sum(&self) -> Entry {
+        let sums: Vec<Entry> =
+            self.partitions.iter().filter_map(|it| Entry::sum(&it.entries)).collect();
+        Entry::sum(&sums).unwrap_or_default()
+    }
+
+    /// The latest time up to which the backup has all records of all partitions.
+    pub fn caught_up(&self) -> Option<i64> {
+        self.partitions.iter().map(|it| it.caught_up).min().flatten()
+    }
+
+    /// A sentence for each incomplete partition. With `until`, a partition needs only the records up to that time.
+    pub fn shortfalls(&self, until: Option<i64>) -> Vec<String> {
+        let suffices =
+            |it: &Partition| it.is_complete() || (until.is_some() && until <= it.caught_up);
+        let describe = |(index, it): (usize, &Partition)| match (it.end, it.source_end) {
+            (Some(end), Some(wanted)) => {
+                format!("{}-{index} ends at offset {end} of {wanted}", self.name)
+            }
+            (Some(end), None) => {
+                format!("the first copy of {}-{index} stopped at offset {end}", self.name)
+            }
+            (None, _) => format!("{}-{index} was never read", self.name),
+        };
+        self.partitions.iter().enumerate().filter(|(_, it)| !suffices(it)).map(describe).collect()
     }
 }
 
@@ -101,17 +135,61 @@ pub struct Acl {
 }
 
 impl Acl {
+    const TOPIC: i8 = 2;
+    const LITERAL: i8 = 3;
+    const PREFIXED: i8 = 4;
+    const DENY: i8 = 2;
+
     /// Whether it has the literal name of this topic.
     pub(crate) fn is_of_topic(&self, topic: &str) -> bool {
-        const TOPIC: i8 = 2;
-        const LITERAL: i8 = 3;
-        (self.resource_type, self.pattern_type) == (TOPIC, LITERAL) && self.resource_name == topic
+        (self.resource_type, self.pattern_type) == (Self::TOPIC, Self::LITERAL)
+            && self.resource_name == topic
+    }
+
+    /// Whether it denies something on this topic by a prefix or by the wildcard.
+    pub(crate) fn denies_by_pattern(&self, topic: &str) -> bool {
+        let is_prefix = (self.resource_type, self.pattern_type) == (Self::TOPIC, Self::PREFIXED)
+            && topic.starts_with(&self.resource_name);
+        self.permission == Self::DENY && (is_prefix || self.is_of_topic("*"))
+    }
+
+    /// The same rule for the literal name of a topic.
+    pub(crate) fn for_topic(&self, topic: &str) -> Self {
+        Self { resource_name: topic.to_owned(), pattern_type: Self::LITERAL, ..self.clone() }
     }
 }
 
-/// A partition of one generation.
+impl From<flowstone_client::Acl> for Acl {
+    fn from(acl: flowstone_client::Acl) -> Self {
+        Self {
+            resource_type: acl.resource_type,
+            resource_name: acl.resource_name,
+            pattern_type: acl.pattern_type,
+            principal: acl.principal,
+            host: acl.host,
+            operation: acl.operation,
+            permission: acl.permission,
+        }
+    }
+}
+
+impl From<Acl> for flowstone_client::Acl {
+    fn from(acl: Acl) -> Self {
+        Self {
+            resource_type: acl.resource_type,
+            resource_name: acl.resource_name,
+            pattern_type: acl.pattern_type,
+            principal: acl.principal,
+            host: acl.host,
+            operation: acl.operation,
+            permission: acl.permission,
+        }
+    }
+}
+
+/// Names a partition of a backed-up topic.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
-pub struct Place {
+pub struct PartitionKey {
     /// The key of [`Manifest::topics`].
     pub generation: u32,
     /// The partition's index.
@@ -123,6 +201,12 @@ pub struct Place {
 pub struct Partition {
     /// The offset behind the last batch. `None` before the partition was first read.
     pub end: Option<i64>,
+    /// The source's end offset when it was last asked: at the start of `--once`, or before a manifest.
+    #[serde(default)]
+    pub source_end: Option<i64>,
+    /// When its first copy began.
+    #[serde(default)]
+    pub began: Option<i64>,
     /// The leader epoch of the last batch, by which the source tells whether it still has that batch.
     pub leader_epoch: Option<i32>,
     /// Offsets that the source had deleted before they were read.
@@ -134,6 +218,35 @@ pub struct Partition {
     pub entries: Vec<Entry>,
     /// Times at which the source's log start offset was seen, and that offset. Expiry needs them.
     pub log_starts: Vec<(i64, i64)>,
+    /// The producer epoch of each producer id whose transaction is open at `end`.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub open_transactions: BTreeMap<i64, i16>,
+    /// Objects that wait for their deletion after a merge.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub replaced: Vec<Replaced>,
+}
+
+impl Partition {
+    /// The offsets that the backup lacks before the source's end. `None` if that end is not known.
+    pub fn lag(&self) -> Option<i64> {
+        Some(self.source_end?.saturating_sub(self.end.unwrap_or_default()).max(0))
+    }
+
+    /// Whether the backup has reached the source's end. Without that offset, the first copy must have ended.
+    pub fn is_complete(&self) -> bool {
+        self.lag().map_or(self.caught_up.is_some(), |lag| lag == 0)
+    }
+}
+
+/// An index that a merge has replaced.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct Replaced {
+    /// The index.
+    pub index: Entry,
+    /// Whether all objects below the index are replaced too.
+    pub with_entries: bool,
+    /// The number of the newest manifest before the merge.
+    pub manifest: u64,
 }
 
 /// A segment, or an index of entries. An index has the sums of its entries.
@@ -141,6 +254,9 @@ pub struct Partition {
 pub struct Entry {
     /// 0 is a segment. An index is one level above its entries.
     pub level: u8,
+    /// A merged segment has the level of its former index. An index has its own level once nothing in it can be merged.
+    #[serde(default)]
+    pub merged: u8,
     /// The base offset of the first batch.
     pub from: i64,
     /// The offset behind the last batch.
@@ -158,6 +274,24 @@ pub struct Entry {
 }
 
 impl Entry {
+    pub(crate) fn of_batch(header: &BatchHeader) -> Self {
+        let time = Some(header.max_timestamp.0).filter(|time| *time >= 0);
+        Self {
+            from: header.base_offset.0,
+            end: header.last_offset().0.saturating_add(1),
+            records: if header.attributes.is_control() { 0 } else { header.count.max(0) as u64 },
+            bytes: header.total_len() as u64,
+            oldest: time,
+            newest: time,
+            ..Self::default()
+        }
+    }
+
+    /// Entries of one rank are listed in one index.
+    pub(crate) fn rank(&self) -> u8 {
+        self.level.max(self.merged)
+    }
+
     /// Adds the entry that follows this one.
     pub(crate) fn extend(&mut self, next: &Self) {
         self.end = next.end;
@@ -191,7 +325,7 @@ impl Entry {
 
 impl Manifest {
     /// The directory of a partition's objects.
-    pub(crate) fn directory(&self, Place { generation, index }: Place) -> String {
+    pub(crate) fn directory(&self, PartitionKey { generation, index }: PartitionKey) -> String {
         format!("topics/{}/{generation}/{index}/", self.topics[&generation].name)
     }
 
@@ -200,24 +334,46 @@ impl Manifest {
         self.last_generation < u32::MAX && self.topics.keys().all(|it| *it <= self.last_generation)
     }
 
+    /// The generations of a topic, oldest first. There is at least one.
+    pub fn generations(&self, name: &str) -> Result<Vec<u32>, CommandError> {
+        let named = self.topics.iter().filter(|(_, topic)| topic.name == name);
+        let found: Vec<u32> = named.map(|(generation, _)| *generation).collect();
+        if found.is_empty() {
+            return Err(CommandError::Usage(format!(
+                "the backup has no topic {name}. `flowstone backup list` shows its topics"
+            )));
+        }
+        Ok(found)
+    }
+
     /// All partitions of all generations.
-    pub fn places(&self) -> Vec<Place> {
-        let places = self.topics.iter().flat_map(|(generation, topic)| {
-            (0..topic.partitions.len() as i32).map(|index| Place { generation: *generation, index })
-        });
-        places.collect()
+    pub fn partition_keys(&self) -> Vec<PartitionKey> {
+        self.topics.keys().flat_map(|generation| self.keys_of(*generation)).collect()
+    }
+
+    /// The partitions of one generation.
+    pub(crate) fn keys_of(&self, generation: u32) -> impl Iterator<Item = PartitionKey> + use<> {
+        let count = self.topics[&generation].partitions.len() as i32;
+        (0..count).map(move |index| PartitionKey { generation, index })
+    }
+
+    /// Adds a generation, whose configs are not read yet.
+    pub(crate) fn add(&mut self, topic: Topic) -> u32 {
+        self.last_generation += 1;
+        self.topics.insert(self.last_generation, Topic { lacks_configs: true, ..topic });
+        self.last_generation
     }
 
     /// One partition.
-    pub fn partition(&self, place: Place) -> &Partition {
-        &self.topics[&place.generation].partitions[place.index as usize]
+    pub fn partition(&self, key: PartitionKey) -> &Partition {
+        &self.topics[&key.generation].partitions[key.index as usize]
     }
 
     pub(crate) fn topic_mut(&mut self, generation: u32) -> &mut Topic {
         self.topics.get_mut(&generation).expect("the generation is in this manifest")
     }
 
-    pub(crate) fn partition_mut(&mut self, place: Place) -> &mut Partition {
-        &mut self.topic_mut(place.generation).partitions[place.index as usize]
+    pub(crate) fn partition_mut(&mut self, key: PartitionKey) -> &mut Partition {
+        &mut self.topic_mut(key.generation).partitions[key.index as usize]
     }
 }

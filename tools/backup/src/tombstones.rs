@@ -4,7 +4,7 @@
 
 use flowstone_batch::batches;
 
-use crate::{Compaction, Configs, Partition, Place, Topic, Writer};
+use crate::{Compaction, Configs, Partition, PartitionKey, Topic, Writer};
 
 /// Kafka's default of `delete.retention.ms`.
 const DELETE_RETENTION_MS: i64 = 24 * 3_600_000;
@@ -53,23 +53,24 @@ impl Topic {
 
 impl Writer {
     /// Notes that the backup has all records that the partition had at this time.
-    pub fn see_caught_up(&mut self, place: Place, time: i64) {
-        let caught_up = &mut self.manifest.partition_mut(place).caught_up;
+    pub fn see_caught_up(&mut self, key: PartitionKey, time: i64) {
+        let caught_up = &mut self.manifest.partition_mut(key).caught_up;
         *caught_up = Some(time).max(*caught_up);
     }
 
     /// Whether the response to a fetch at the position lacks records, and `delete.retention.ms` of a compaction has passed
-    /// since the backup had caught up. It is never so for the first copy of a partition, which would otherwise begin again
-    /// without end.
-    pub fn may_miss_tombstones(&self, place: Place, fetched: &[u8], now: i64) -> bool {
-        let partition = self.manifest.partition(place);
+    /// since the backup had caught up. A first copy counts from its beginning, but only if an earlier process began it.
+    /// Otherwise a slow copy would begin again without end.
+    pub fn may_miss_tombstones(&self, key: PartitionKey, fetched: &[u8], now: i64) -> bool {
+        let partition = self.manifest.partition(key);
         let compactions =
-            self.manifest.topics[&place.generation].known_compactions(DELETE_RETENTION_MS);
+            self.manifest.topics[&key.generation].known_compactions(DELETE_RETENTION_MS);
+        let since = partition.caught_up.or(partition.began.filter(|_| self.resumed.contains(&key)));
         let is_late = |compaction: &Compaction| {
-            let behind_ms = partition.caught_up.map(|at| now.saturating_sub(at));
+            let behind_ms = since.map(|at| now.saturating_sub(at));
             compaction.concerns(partition) && behind_ms >= Some(compaction.delete_retention_ms)
         };
-        let (mut next, _) = self.position(place);
+        let (mut next, _) = self.position(key);
         if next == 0 || !compactions.iter().any(is_late) {
             return false;
         }

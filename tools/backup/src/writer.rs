@@ -9,7 +9,7 @@ use flowstone_batch::{BatchError, batches, crc_ok};
 
 use crate::archive::json_line;
 use crate::{
-    Acl, Archive, Configs, Entry, Error, GroupOffset, Manifest, Partition, Place, Topic, hex,
+    Acl, Archive, Configs, Entry, Error, GroupOffset, Manifest, Partition, PartitionKey, Topic,
 };
 
 /// An offset that the source no longer has stays so long. A broker deletes the offsets of a topic when the topic is deleted,
@@ -70,25 +70,38 @@ pub struct Writer {
     pub(crate) archive: Archive,
     pub(crate) manifest: Manifest,
     /// The number of the newest manifest in the store.
-    number: u64,
-    sizes: Sizes,
-    buffers: BTreeMap<Place, Buffer>,
+    pub(crate) number: u64,
+    pub(crate) sizes: Sizes,
+    buffers: BTreeMap<PartitionKey, Buffer>,
     /// The names of the topics that were [`Presence::Hidden`] at the last contact.
     hidden: BTreeSet<String>,
+    /// The partitions whose first copy an earlier process has begun, and has not ended.
+    pub(crate) resumed: BTreeSet<PartitionKey>,
 }
 
 impl Writer {
     /// Continues a backup, or begins one. `from` is an older manifest that stands in for a damaged newest one.
-    pub fn open(archive: Archive, from: Option<u64>, sizes: Sizes) -> Result<Self, Error> {
-        let random_id = || hex(&flowstone_tls::random::<8>());
-        let number = archive.newest()?;
+    /// `random` tells this process from all others.
+    pub async fn open(
+        archive: Archive,
+        from: Option<u64>,
+        sizes: Sizes,
+        random: u64,
+    ) -> Result<Self, Error> {
+        let id = format!("{random:016x}");
+        let number = archive.newest().await?;
         let manifest = if number == 0 && from.is_none() {
-            archive.set_latest(0)?;
-            Manifest { id: random_id(), ..Manifest::default() }
+            archive.set_latest(0).await?;
+            Manifest { id: id.clone(), ..Manifest::default() }
         } else {
-            archive.manifest(from.unwrap_or(number))?
+            archive.manifest(from.unwrap_or(number)).await?
         };
-        let manifest = Manifest { writer: random_id(), ..manifest };
+        let manifest = Manifest { writer: id, ..manifest };
+        let is_resumed = |key: &PartitionKey| {
+            let partition = manifest.partition(*key);
+            partition.began.is_some() && partition.caught_up.is_none()
+        };
+        let resumed = manifest.partition_keys().into_iter().filter(is_resumed).collect();
         Ok(Self {
             archive,
             manifest,
@@ -96,6 +109,7 @@ impl Writer {
             sizes,
             buffers: BTreeMap::new(),
             hidden: BTreeSet::new(),
+            resumed,
         })
     }
 
@@ -149,12 +163,7 @@ impl Writer {
                     topic.ended.get_or_insert(now);
                 }
             }
-            found.unwrap_or_else(|| {
-                self.manifest.last_generation += 1;
-                let new = Topic { lacks_configs: true, ..seen };
-                self.manifest.topics.insert(self.manifest.last_generation, new);
-                self.manifest.last_generation
-            })
+            found.unwrap_or_else(|| self.manifest.add(seen))
         };
         seen.into_iter().map(see).collect()
     }
@@ -163,6 +172,8 @@ impl Writer {
     pub fn see_configs(&mut self, generation: u32, own: Configs, effective: &Configs, now: i64) {
         let topic = self.manifest.topic_mut(generation);
         topic.see_compaction(effective, now);
+        topic.defaults.clone_from(effective);
+        topic.defaults.retain(|name, _| !own.contains_key(name));
         (topic.configs, topic.lacks_configs) = (own, false);
     }
 
@@ -182,9 +193,9 @@ impl Writer {
     }
 
     /// Notes a committed offset.
-    pub fn see_group_offset(&mut self, place: Place, group: &str, offset: GroupOffset) {
-        let groups = &mut self.manifest.topic_mut(place.generation).groups;
-        groups.entry(group.to_owned()).or_default().insert(place.index, offset);
+    pub fn see_group_offset(&mut self, key: PartitionKey, group: &str, offset: GroupOffset) {
+        let groups = &mut self.manifest.topic_mut(key.generation).groups;
+        groups.entry(group.to_owned()).or_default().insert(key.index, offset);
     }
 
     /// Forgets old offsets of a topic. The caller has just seen the offsets of all groups.
@@ -195,16 +206,36 @@ impl Writer {
         });
     }
 
-    /// Ends a generation that the source's log does not continue. The topic is then copied again as a new generation.
+    /// Ends a generation that the source's log does not continue. Its successor begins at once, so that every manifest
+    /// shows the topic, and shows that its copy is incomplete.
     pub fn diverge(&mut self, generation: u32, now: i64) {
         let topic = self.manifest.topic_mut(generation);
-        (topic.id, topic.ended) = (String::new(), Some(now));
+        topic.ended = Some(now);
+        let empty = |old: &mut Partition| Partition {
+            source_end: old.source_end.take(),
+            ..Partition::default()
+        };
+        let successor = Topic {
+            name: topic.name.clone(),
+            id: std::mem::take(&mut topic.id),
+            replication_factor: topic.replication_factor,
+            partitions: topic.partitions.iter_mut().map(empty).collect(),
+            ..Topic::default()
+        };
+        self.manifest.add(successor);
+    }
+
+    /// Notes the source's end offset.
+    pub fn see_source_end(&mut self, key: PartitionKey, end: i64, now: i64) {
+        let partition = self.manifest.partition_mut(key);
+        partition.source_end = Some(end);
+        partition.began.get_or_insert(now);
     }
 
     /// The next offset to fetch, and the leader epoch of the batch before it.
-    pub fn position(&self, place: Place) -> (i64, Option<i32>) {
-        let partition = self.manifest.partition(place);
-        match self.buffers.get(&place) {
+    pub fn position(&self, key: PartitionKey) -> (i64, Option<i32>) {
+        let partition = self.manifest.partition(key);
+        match self.buffers.get(&key) {
             Some(buffer) if Some(buffer.entry.end) >= partition.end => {
                 (buffer.entry.end, Some(buffer.leader_epoch).filter(|epoch| *epoch >= 0))
             }
@@ -212,82 +243,72 @@ impl Writer {
         }
     }
 
-    /// Continues at the source's log start offset, which is above the position. Returns how many offsets were missed.
-    pub fn skip_to(&mut self, place: Place, start: i64) -> i64 {
-        let (position, _) = self.position(place);
-        assert!(start > position, "only offsets that were not read are skipped");
-        let partition = self.manifest.partition_mut(place);
-        let missed = if partition.end.is_some() { start - position } else { 0 };
-        (partition.end, partition.leader_epoch) = (Some(start), None);
-        partition.missed += missed;
-        missed
-    }
-
     /// Takes the response to a fetch at the position. Its last batch may be cut.
-    pub fn append(&mut self, place: Place, fetched: &[u8]) -> Result<(), NotAppended> {
-        self.manifest.partition_mut(place).end.get_or_insert(0);
+    pub fn append(&mut self, key: PartitionKey, fetched: &[u8]) -> Result<(), NotAppended> {
+        self.manifest.partition_mut(key).end.get_or_insert(0);
         for batch in batches(fetched) {
             let (_, header, batch) = match batch {
                 Err(BatchError::Truncated { .. }) => break,
                 batch => batch?,
             };
-            let (from, end) = (header.base_offset.0, header.last_offset().0.saturating_add(1));
+            let entry = Entry::of_batch(&header);
+            let Entry { from, end, .. } = entry;
             if !crc_ok(batch) {
                 return Err(NotAppended::Checksum(from));
             }
-            if end <= self.position(place).0 {
+            if end <= self.position(key).0 {
                 continue;
             }
-            let stored = self.manifest.partition(place).entries.last();
-            let last = self.buffers.get(&place).map(|buffer| &buffer.entry).or(stored);
+            let stored = self.manifest.partition(key).entries.last();
+            let last = self.buffers.get(&key).map(|buffer| &buffer.entry).or(stored);
             if from < last.map_or(0, |entry| entry.end) {
                 return Err(NotAppended::Diverged);
             }
-            let time = Some(header.max_timestamp.0).filter(|time| *time >= 0);
-            let records =
-                if header.attributes.is_control() { 0 } else { header.count.max(0) as u64 };
-            let bytes = batch.len() as u64;
-            let entry =
-                Entry { from, end, records, bytes, oldest: time, newest: time, ..Entry::default() };
-            let buffer = self.buffers.entry(place).and_modify(|buffer| buffer.entry.extend(&entry));
+            let open = &mut self.manifest.partition_mut(key).open_transactions;
+            if header.attributes.is_control() {
+                open.remove(&header.producer_id.0);
+            } else if header.attributes.is_transactional() && header.count > 0 {
+                open.insert(header.producer_id.0, header.producer_epoch);
+            }
+            let buffer = self.buffers.entry(key).and_modify(|buffer| buffer.entry.extend(&entry));
             let buffer = buffer.or_insert(Buffer { entry, leader_epoch: 0, bytes: Vec::new() });
             buffer.bytes.extend_from_slice(batch);
             buffer.leader_epoch = header.leader_epoch.0;
-            let largest = &mut self.manifest.topic_mut(place.generation).batch_bytes_max;
+            let largest = &mut self.manifest.topic_mut(key.generation).batch_bytes_max;
             *largest = batch.len().max(*largest);
         }
         Ok(())
     }
 
     /// Writes segments until the memory is below its limits. The caller fetches no more until this succeeds.
-    pub fn make_room(&mut self) -> Result<(), Error> {
+    pub async fn make_room(&mut self) -> Result<(), Error> {
         let mut by_size: Vec<_> =
-            self.buffers.iter().map(|(place, it)| (it.bytes.len(), *place)).collect();
+            self.buffers.iter().map(|(key, it)| (it.bytes.len(), *key)).collect();
         by_size.sort_unstable();
         let mut buffered: usize = by_size.iter().map(|(bytes, _)| bytes).sum();
-        let mut places = Vec::new();
-        while let Some((bytes, place)) = by_size.pop()
+        let mut keys = Vec::new();
+        while let Some((bytes, key)) = by_size.pop()
             && (bytes >= self.sizes.segment_bytes || buffered > self.sizes.buffered_bytes_max)
         {
             buffered -= bytes;
-            places.push(place);
+            keys.push(key);
         }
-        self.write_segments(&places)
+        self.write_segments(&keys).await
     }
 
     /// Writes everything that waits, and then a manifest. Returns its number.
-    pub fn commit(&mut self, now: i64) -> Result<u64, Error> {
+    pub async fn commit(&mut self, now: i64) -> Result<u64, Error> {
         // A free number proves nothing in an emptied location, or after another writer has deleted its older manifests.
-        match self.archive.newest()? {
+        match self.archive.newest().await? {
             newest if newest < self.number => return Err(Error::Vanished(self.number)),
             newest if newest > self.number + 1 => return Err(Error::OtherWriter),
             _ => {}
         }
-        self.write_segments(&self.buffers.keys().copied().collect::<Vec<_>>())?;
+        self.write_segments(&self.buffers.keys().copied().collect::<Vec<_>>()).await?;
         self.manifest.time = now;
-        while !self.archive.create_manifest(self.number + 1, &self.manifest)? {
+        while !self.archive.create_manifest(self.number + 1, &self.manifest).await? {
             // An earlier attempt of this writer may have succeeded without a response.
-            let existing = self.archive.manifest(self.number + 1)?;
+            let existing = self.archive.manifest(self.number + 1).await?;
             if existing.writer != self.manifest.writer {
                 return Err(Error::OtherWriter);
             }
@@ -297,56 +318,64 @@ impl Writer {
             self.number += 1;
         }
         self.number += 1;
-        self.archive.set_latest(self.number)?;
+        self.archive.set_latest(self.number).await?;
         Ok(self.number)
     }
 
-    fn write_segments(&mut self, mut places: &[Place]) -> Result<(), Error> {
-        while !places.is_empty() {
+    async fn write_segments(&mut self, mut keys: &[PartitionKey]) -> Result<(), Error> {
+        while !keys.is_empty() {
             // An object is a copy of its buffer, so only some are made at a time.
             let (mut objects, mut entries, mut bytes) = (Vec::new(), Vec::new(), 0);
             while bytes < 2 * self.sizes.segment_bytes
-                && let Some(place) = places.split_off_first()
+                && let Some(key) = keys.split_off_first()
             {
-                let buffer = &self.buffers[place];
-                let (directory, mut entry) =
-                    (self.manifest.directory(*place), buffer.entry.clone());
+                let buffer = &self.buffers[key];
+                let (directory, mut entry) = (self.manifest.directory(*key), buffer.entry.clone());
                 objects.push(self.archive.object(&directory, &mut entry, &buffer.bytes)?);
-                entries.push((*place, entry));
+                entries.push((*key, entry));
                 bytes += buffer.bytes.len();
             }
-            self.archive.store().put_all(&objects)?;
-            let written: Vec<Place> = entries.iter().map(|(place, _)| *place).collect();
-            for (place, entry) in entries {
-                let (end, leader_epoch) = self.position(place);
-                self.buffers.remove(&place);
-                let partition = self.manifest.partition_mut(place);
+            self.archive.change_all(objects).await?;
+            let written: Vec<PartitionKey> = entries.iter().map(|(key, _)| *key).collect();
+            for (key, entry) in entries {
+                let (end, leader_epoch) = self.position(key);
+                self.buffers.remove(&key);
+                let partition = self.manifest.partition_mut(key);
                 (partition.end, partition.leader_epoch) = (Some(end), leader_epoch);
                 partition.entries.push(entry);
             }
-            written.into_iter().try_for_each(|place| self.write_indexes(place))?;
+            self.write_indexes(written).await?;
         }
         Ok(())
     }
 
-    /// Replaces the last entries by an index, while enough of them have one level.
-    fn write_indexes(&mut self, place: Place) -> Result<(), Error> {
-        loop {
-            let entries = &self.manifest.partition(place).entries;
-            let level = entries.last().expect("a segment was just added").level;
-            let count = entries.iter().rev().take_while(|entry| entry.level == level).count();
-            if count < self.sizes.index_entries {
-                return Ok(());
+    /// Replaces the last entries of these partitions by an index, while enough of them have one rank.
+    async fn write_indexes(&mut self, mut keys: Vec<PartitionKey>) -> Result<(), Error> {
+        while !keys.is_empty() {
+            let (mut objects, mut changed) = (Vec::new(), Vec::new());
+            for key in keys.drain(..) {
+                let entries = &self.manifest.partition(key).entries;
+                let rank = entries.last().expect("an entry was just added").rank();
+                let count = entries.iter().rev().take_while(|entry| entry.rank() == rank).count();
+                if count >= self.sizes.index_entries {
+                    let (kept, listed) = entries.split_at(entries.len() - count);
+                    let sum = Entry::sum(listed).expect("there are some");
+                    let mut index = Entry { level: rank.saturating_add(1), merged: 0, ..sum };
+                    let directory = self.manifest.directory(key);
+                    objects.push(self.archive.object(
+                        &directory,
+                        &mut index,
+                        &json_line(&listed),
+                    )?);
+                    changed.push((key, [kept, &[index]].concat()));
+                }
             }
-            let (kept, listed) = entries.split_at(entries.len() - count);
-            let mut index = Entry {
-                level: level.saturating_add(1),
-                ..Entry::sum(listed).expect("there are some")
-            };
-            let directory = self.manifest.directory(place);
-            let (name, bytes) = self.archive.object(&directory, &mut index, &json_line(&listed))?;
-            self.archive.store().put(&name, &bytes)?;
-            self.manifest.partition_mut(place).entries = [kept, &[index]].concat();
+            self.archive.change_all(objects).await?;
+            for (key, entries) in changed {
+                self.manifest.partition_mut(key).entries = entries;
+                keys.push(key);
+            }
         }
+        Ok(())
     }
 }

@@ -2,6 +2,7 @@
 //! head and the sizes of chunks.
 
 use httparse::Status;
+use std::fmt::Write as _;
 use std::mem;
 use std::time::Duration;
 
@@ -195,6 +196,18 @@ impl Parser {
         self.body.extend_from_slice(&bytes[..read]);
         Ok(read)
     }
+}
+
+/// Escapes all but the unreserved characters of RFC 3986.
+pub fn escaped(text: &str) -> String {
+    text.bytes().fold(String::new(), |mut escaped, byte| {
+        if byte.is_ascii_alphanumeric() || b"-._~".contains(&byte) {
+            escaped.push(char::from(byte));
+        } else {
+            write!(escaped, "%{byte:02X}").expect("a string takes everything");
+        }
+        escaped
+    })
 }
 
 fn malformed(why: impl std::fmt::Display) -> HttpError {

@@ -1,7 +1,7 @@
 //! The Kafka client: API versions, authentication, metadata, retries, an idempotent producer and a fetcher.
 //!
-//! It does no I/O and reads no clock. A [`Connection`] needs a [`Socket`]: the command `flowstone` provides a
-//! blocking one, and `flowstone-links` provides one on the daemon's runtime. A [`Cluster`] opens its own connections
+//! It does no I/O and reads no clock. A [`Connection`] needs a [`Socket`]: the command `flowstone` provides one
+//! on its event loop, and `flowstone-links` provides one on the daemon's runtime. A [`Cluster`] opens its own connections
 //! and waits between attempts, so it needs a [`Network`] too.
 
 mod admin;
@@ -66,11 +66,11 @@ pub trait Network {
     fn now(&self) -> Instant;
 }
 
-/// Runs a call of this crate on a [`Socket`] and a [`Network`] that block the thread instead of yielding.
-pub fn block_on<T>(call: impl Future<Output = T>) -> T {
+/// The result of a call whose I/O never waits, such as that of a test.
+pub fn at_once<T>(call: impl Future<Output = T>) -> T {
     use std::task::{Context, Poll, Waker};
     match std::pin::pin!(call).poll(&mut Context::from_waker(Waker::noop())) {
         Poll::Ready(output) => output,
-        Poll::Pending => unreachable!("blocking I/O never yields"),
+        Poll::Pending => unreachable!("this I/O never waits"),
     }
 }

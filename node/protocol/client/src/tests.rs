@@ -42,7 +42,7 @@ impl Script {
     }
 
     fn cluster(&self) -> Cluster<Self> {
-        block_on(Cluster::connect(self.clone(), "b:1", TIMEOUT)).unwrap()
+        at_once(Cluster::connect(self.clone(), "b:1", TIMEOUT)).unwrap()
     }
 
     fn answer(&self, frame: &Bytes) -> Result<Bytes, String> {
@@ -114,7 +114,7 @@ fn produced(code: ErrorCode) -> ResponseBody {
 
 #[test]
 fn the_highest_version_of_both_is_used() {
-    let connection = block_on(Script::default().connect("b:1", TIMEOUT)).unwrap();
+    let connection = at_once(Script::default().connect("b:1", TIMEOUT)).unwrap();
     let common = |versions| connection.highest(Api::ApiVersions as i16, versions);
     assert_eq!([common(0..=9), common(1..=2), common(6..=9)], [Some(5), Some(2), None]);
     assert_eq!(connection.highest(900, 0..=9), None);
@@ -132,9 +132,9 @@ fn a_batch_is_sent_again_unchanged_to_the_new_leader() {
         Some(produced(ErrorCode::DuplicateSequenceNumber)),
     ]);
     let mut cluster = script.cluster();
-    let mut producer = block_on(Producer::new(&mut cluster, "t", Acks::All, Codec::None)).unwrap();
+    let mut producer = at_once(Producer::new(&mut cluster, "t", Acks::All, Codec::None)).unwrap();
     let records = BTreeMap::from([(0, vec![Outgoing::default()])]);
-    assert_eq!(block_on(producer.send(&mut cluster, &records)).unwrap().len(), 1);
+    assert_eq!(at_once(producer.send(&mut cluster, &records)).unwrap().len(), 1);
     let requests = script.requests.borrow();
     let bodies = requests.iter().map(|request| &request.body);
     let sent: Vec<_> = bodies.filter(|body| matches!(body, RequestBody::Produce(_))).collect();
@@ -151,7 +151,7 @@ fn retries_end_at_the_timeout_or_at_an_error_that_stays() {
         let found = vec![found.with_error_code(code as i16)];
         let response = FindCoordinatorResponse::default().with_coordinators(found);
         let script = Script::of(vec![Some(response.into()); 20]);
-        assert!(block_on(script.cluster().coordinator("g")).unwrap_err().is(code));
+        assert!(at_once(script.cluster().coordinator("g")).unwrap_err().is(code));
         assert_eq!(script.requests.borrow().len(), attempts);
     }
 }
@@ -160,9 +160,9 @@ fn retries_end_at_the_timeout_or_at_an_error_that_stays() {
 fn authentication_tells_the_session_lifetime_or_the_refusal() {
     let authenticate = |responses: Vec<ResponseBody>| {
         let script = Script::of(responses.into_iter().map(Some));
-        let connection = block_on(script.connect("b:1", TIMEOUT)).unwrap();
+        let connection = at_once(script.connect("b:1", TIMEOUT)).unwrap();
         let answer = async |message: Bytes| Ok((!message.is_empty()).then(|| message.to_vec()));
-        block_on(connection.authenticate("PLAIN", b"first".to_vec(), answer))
+        at_once(connection.authenticate("PLAIN", b"first".to_vec(), answer))
     };
     let (chosen, step) = (SaslHandshakeResponse::default, SaslAuthenticateResponse::default);
     let again = step().with_auth_bytes("again".into()).into();
@@ -180,7 +180,7 @@ fn authentication_tells_the_session_lifetime_or_the_refusal() {
 #[test]
 fn versions_in_common() {
     use flowstone_wire::messages::{HeartbeatRequest, VoteRequest};
-    let connection = block_on(Script::default().connect("b:1", TIMEOUT)).unwrap();
+    let connection = at_once(Script::default().connect("b:1", TIMEOUT)).unwrap();
     assert_eq!(connection.version::<HeartbeatRequest>(), Ok(4));
     assert_eq!(connection.version_in::<HeartbeatRequest>(0..=2), Ok(2));
     let unsupported = Error::Unsupported { address: "b:1".to_owned(), api: "Vote" };

@@ -4,16 +4,17 @@ use std::rc::Rc;
 
 use bytes::Bytes;
 use flowstone_backup::{
-    Archive, Error, Manifest, Page, Partition, Place, Presence, Sizes, Store, StoreError, Topic,
-    Writer,
+    Action, Archive, Error, Manifest, Outcome, Partition, PartitionKey, Presence, Segments, Sizes,
+    Started, Store, StoreError, Topic, Writer,
 };
 use flowstone_batch::BatchBuilder;
+use flowstone_client::at_once;
 use flowstone_protect::Keys;
 use flowstone_types::{Offset, Timestamp};
 
 /// Each batch is a segment, and two entries are an index.
 pub const TINY: Sizes = Sizes { segment_bytes: 1, buffered_bytes_max: 1000, index_entries: 2 };
-pub const FIRST: Place = Place { generation: 1, index: 0 };
+pub const FIRST: PartitionKey = PartitionKey { generation: 1, index: 0 };
 
 /// Clones share their objects. A listing has two names a page.
 #[derive(Clone, Default)]
@@ -22,6 +23,9 @@ pub struct Memory {
     /// After so many changes, one fails. The flag says whether it takes effect all the same.
     pub fault: Rc<Cell<Option<(usize, bool)>>>,
     pub keys: Option<Keys>,
+    pub writers: Rc<Cell<u64>>,
+    /// A simulated clock. Each action takes 50 ms.
+    pub now_ms: Rc<Cell<u64>>,
 }
 
 impl Memory {
@@ -30,20 +34,36 @@ impl Memory {
     }
 
     pub fn writer(&self) -> Result<Writer, Error> {
-        Writer::open(self.archive(), None, TINY)
+        self.writer_with(TINY)
+    }
+
+    pub fn writer_with(&self, sizes: Sizes) -> Result<Writer, Error> {
+        self.writers.update(|count| count + 1);
+        at_once(Writer::open(self.archive(), None, sizes, self.writers.get()))
     }
 
     pub fn manifest(&self) -> Result<Manifest, Error> {
-        self.archive().manifest(self.archive().newest()?)
+        at_once(self.archive().manifest(at_once(self.archive().newest())?))
     }
 
     /// The batches of a partition in the newest manifest.
-    pub fn read(&self, place: Place) -> Result<Vec<u8>, Error> {
+    pub fn read(&self, key: PartitionKey) -> Result<Vec<u8>, Error> {
+        self.read_in(&self.manifest()?, &[key])
+    }
+
+    /// The batches of these partitions, one after the other.
+    pub fn read_in(&self, manifest: &Manifest, keys: &[PartitionKey]) -> Result<Vec<u8>, Error> {
         let archive = self.archive();
-        let segments = archive.segments(&self.manifest()?, place, 0);
-        let segments: Result<Vec<_>, _> =
-            segments.map(|segment| segment.map(|it| it.batches)).collect();
-        Ok(segments.map_err(|failed| failed.1)?.concat())
+        let (mut segments, mut batches) = (Segments::new(&archive, manifest), Vec::new());
+        for key in keys {
+            segments.add(*key, 0);
+        }
+        for key in keys {
+            while let Some(segment) = at_once(segments.read(*key)) {
+                batches.extend_from_slice(&segment.map_err(|it| it.error)?.batches);
+            }
+        }
+        Ok(batches)
     }
 
     pub fn names(&self, part: &str) -> Vec<String> {
@@ -67,31 +87,16 @@ impl Memory {
 }
 
 impl Store for Memory {
-    fn get(&self, name: &str) -> Result<Option<Vec<u8>>, StoreError> {
-        Ok(self.objects.borrow().get(name).cloned())
-    }
-
-    fn put(&self, name: &str, bytes: &[u8]) -> Result<(), StoreError> {
-        self.change(|objects| drop(objects.insert(name.to_owned(), bytes.to_vec())))
-    }
-
-    fn create(&self, name: &str, bytes: &[u8]) -> Result<bool, StoreError> {
-        if self.objects.borrow().contains_key(name) {
-            return Ok(false);
-        }
-        self.put(name, bytes).map(|()| true)
-    }
-
-    fn delete(&self, name: &str) -> Result<(), StoreError> {
-        self.change(|objects| drop(objects.remove(name)))
-    }
-
-    fn list(&self, directory: &str, token: Option<&str>) -> Result<Page, StoreError> {
-        let objects = self.objects.borrow();
-        let names = objects.keys().filter_map(|name| name.strip_prefix(directory));
-        let names: Vec<String> =
-            names.filter(|name| Some(*name) > token).take(2).map(str::to_owned).collect();
-        Ok(Page { next: names.get(1).cloned(), names })
+    fn start(&self, name: &str, action: Action) -> Started {
+        let outcome: Result<Outcome, _> = match action {
+            Action::Get | Action::List(_) => Ok(action.apply(name, &mut self.objects.borrow_mut())),
+            _ => self.change(|objects| action.apply(name, objects)),
+        };
+        let (now_ms, end_ms) = (Rc::clone(&self.now_ms), self.now_ms.get() + 50);
+        Box::pin(async move {
+            now_ms.update(|now| now.max(end_ms));
+            outcome
+        })
     }
 }
 
@@ -122,14 +127,14 @@ pub fn see(writer: &mut Writer, id: &str, now: i64) -> u32 {
 }
 
 /// Copies a partition up to `end`, with a manifest after every third batch and at the end.
-pub fn copy(writer: &mut Writer, place: Place, end: i64, now: i64) -> Result<(), Error> {
-    writer.make_room()?; // An earlier call may have failed.
-    for base in (writer.position(place).0..end).step_by(2) {
-        writer.append(place, &batch(base)).unwrap();
-        writer.make_room()?;
+pub fn copy(writer: &mut Writer, key: PartitionKey, end: i64, now: i64) -> Result<(), Error> {
+    at_once(writer.make_room())?; // An earlier call may have failed.
+    for base in (writer.position(key).0..end).step_by(2) {
+        writer.append(key, &batch(base)).unwrap();
+        at_once(writer.make_room())?;
         if base % 6 == 4 {
-            writer.commit(now)?;
+            at_once(writer.commit(now))?;
         }
     }
-    writer.commit(now).map(drop)
+    at_once(writer.commit(now)).map(drop)
 }

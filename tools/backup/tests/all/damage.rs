@@ -1,4 +1,5 @@
 use flowstone_backup::{Error, Writer};
+use flowstone_client::at_once;
 use flowstone_protect::Keys;
 
 use crate::common::{FIRST, Memory, TINY, copy, log, see};
@@ -13,8 +14,9 @@ fn backup(keys: Option<Keys>) -> Memory {
 
 fn verify(store: &Memory) -> Result<(), Error> {
     let archive = store.archive();
-    archive.latest()?;
-    (1..=archive.newest()?).try_for_each(|number| archive.manifest(number).map(drop))?;
+    at_once(archive.latest())?;
+    (1..=at_once(archive.newest())?)
+        .try_for_each(|number| at_once(archive.manifest(number)).map(drop))?;
     store.read(FIRST).map(drop)
 }
 
@@ -48,7 +50,8 @@ fn a_backup_continues_from_an_older_manifest_only_on_request() {
     let newest = store.names("manifests/").pop().unwrap();
     store.objects.borrow_mut().remove(&newest);
     assert_eq!(store.writer().err(), Some(Error::Missing(newest)));
-    copy(&mut Writer::open(store.archive(), Some(1), TINY).unwrap(), FIRST, 12, 0).unwrap();
+    copy(&mut at_once(Writer::open(store.archive(), Some(1), TINY, 0)).unwrap(), FIRST, 12, 0)
+        .unwrap();
     assert_eq!(store.read(FIRST), Ok(log(0..12)));
 }
 

@@ -3,6 +3,9 @@
 mod common;
 mod damage;
 mod history;
+mod merge;
 mod restore;
+mod run;
 mod s3;
+mod selection;
 mod tombstones;

@@ -1,5 +1,9 @@
-use flowstone_backup::Page;
-use flowstone_backup::s3::{Credentials, Request, error_code, listing, sign};
+use flowstone_backup::s3::{
+    Bucket, Credentials, Exchange, Next, Request, error_code, listing, sign,
+};
+use flowstone_backup::{Action, Outcome, Page};
+use flowstone_client::http::Response;
+use flowstone_types::Timestamp;
 
 /// The example "GET Object" of Amazon's description of Signature Version 4.
 #[test]
@@ -41,4 +45,39 @@ fn only_a_whole_listing_is_taken() {
     }
     assert_eq!(error_code("<a>".repeat(100_000).as_bytes()), None, "the parser does not recurse");
     assert_eq!(error_code(b"<Error><Code>NoSuchKey</Code></Error>").as_deref(), Some("NoSuchKey"));
+}
+
+/// The requests of a creation that gets these statuses, each with its optional headers; and its outcome.
+fn create(bucket: &Bucket, statuses: &[u16]) -> (String, Option<Outcome>) {
+    let credentials = Credentials { id: "a".to_owned(), secret: "b".to_owned(), token: None };
+    let (action, mut requests) = (Action::Create(vec![1]), Vec::new());
+    let mut exchange = Exchange::new(bucket, "x", &action);
+    for &status in statuses {
+        let request = exchange.request(&credentials, Timestamp(0));
+        let has = |header, word| if request.headers.contains_key(header) { word } else { "" };
+        requests.push(
+            [request.method, has("if-none-match", "+if"), has("x-amz-checksum-sha256", "+sum")]
+                .concat(),
+        );
+        let body = if status == 404 { "<Error><Code>NoSuchKey</Code></Error>" } else { "" }.into();
+        if let Next::End(outcome) = exchange.take(Ok(Response { status, body })) {
+            return (requests.join(" "), outcome.ok());
+        }
+    }
+    panic!("it wants more than {requests:?}");
+}
+
+#[test]
+fn a_creation_does_without_the_headers_that_the_server_lacks() {
+    let bucket = Bucket::default();
+    for (statuses, requests, outcome) in [
+        (&[503, 412][..], "PUT+if+sum PUT+if+sum", Some(Outcome::Exists)),
+        (&[501, 404, 200], "PUT+if+sum GET PUT+sum", Some(Outcome::Done)),
+        (&[200], "GET", Some(Outcome::Exists)),
+        (&[404, 501, 200], "GET PUT+sum PUT", Some(Outcome::Done)),
+        (&[404, 501], "GET PUT", None),
+        (&[500; 9], "GET GET GET GET GET GET", None),
+    ] {
+        assert_eq!(create(&bucket, statuses), (requests.to_owned(), outcome));
+    }
 }

@@ -1,8 +1,9 @@
-use flowstone_backup::{Partition, Place, Topic, Writer};
+use flowstone_backup::{Partition, PartitionKey, Topic, Writer};
+use flowstone_client::at_once;
 
 use crate::common::{FIRST, Memory, batch, configs, copy, log, see};
 
-const SECOND: Place = Place { index: 1, ..FIRST };
+const SECOND: PartitionKey = PartitionKey { index: 1, ..FIRST };
 
 /// The values are the broker's defaults, so the topic's own configs do not have them.
 fn see_policy(writer: &mut Writer, policy: &str, retention_ms: &str, now: i64) {
@@ -81,9 +82,30 @@ fn a_generation_takes_records_once_its_configs_were_read() {
     let store = Memory::default();
     let mut writer = store.writer().unwrap();
     see(&mut writer, "a", 0);
-    writer.commit(0).unwrap();
+    at_once(writer.commit(0)).unwrap();
     assert!(!store.manifest().unwrap().topics[&1].takes_records());
     see_policy(&mut writer, "delete", "100", 0);
     see(&mut writer, "a", 0);
     assert!(writer.manifest().topics[&1].takes_records());
+}
+
+#[test]
+fn a_first_copy_that_another_process_continues_may_miss_tombstones() {
+    let store = Memory::default();
+    let mut writer = store.writer().unwrap();
+    see(&mut writer, "a", 0);
+    see_policy(&mut writer, "compact", "100", 0);
+    writer.see_source_end(FIRST, 10, 1000);
+    copy(&mut writer, FIRST, 4, 1000).unwrap();
+    let next = store.writer().unwrap();
+    assert_eq!(
+        [may_miss(&writer, 1100), may_miss(&next, 1099), may_miss(&next, 1100)],
+        [false, false, true]
+    );
+}
+
+#[test]
+fn a_compacted_topic_does_not_continue_after_deleted_offsets() {
+    assert!(!restarted("compact,delete").skip_to(FIRST, 10));
+    assert!(restarted("delete").skip_to(FIRST, 10));
 }

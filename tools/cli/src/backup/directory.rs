@@ -5,81 +5,70 @@ use std::io::{self, ErrorKind, Read, Write};
 use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
 use std::path::{Component, Path, PathBuf};
 
-use flowstone_backup::{OBJECT_BYTES_MAX, Page, Store, StoreError};
+use flowstone_backup::{Action, OBJECT_BYTES_MAX, Outcome, Page, StoreError};
 use rustix::fs::{CWD, RenameFlags, renameat_with};
 
+use super::workers::BlockingStore;
 use crate::durable::sync_parent;
 
 pub struct Directory(pub PathBuf);
 
-impl Directory {
-    /// Runs `action` on the path of an object. A name has a topic's name, which comes from a broker or a manifest.
-    fn at<T>(
-        &self,
-        name: &str,
-        action: impl FnOnce(&Path) -> io::Result<T>,
-    ) -> Result<T, StoreError> {
+impl BlockingStore for Directory {
+    fn perform(&self, name: &str, action: &Action) -> Result<Outcome, StoreError> {
+        // A name has a topic's name, which comes from a broker or a manifest.
         if !Path::new(name).components().all(|part| matches!(part, Component::Normal(_))) {
             return Err(StoreError(format!("{name:?} is not the name of an object")));
         }
         let path = self.0.join(name);
-        let done = std::path::absolute(&path).and_then(|path| action(&path));
+        let done = std::path::absolute(&path).and_then(|path| match action {
+            Action::Get => get(&path),
+            Action::Put(bytes) => {
+                write(&path, bytes, |new| fs::rename(new, &path)).map(|()| Outcome::Done)
+            }
+            Action::Create(bytes) => create(&path, bytes),
+            Action::Delete => delete(&path, name.matches('/').count()),
+            Action::List(_) => list(&path),
+        });
         done.map_err(|why| StoreError(format!("{}: {why}", path.display())))
     }
 }
 
-impl Store for Directory {
-    fn get(&self, name: &str) -> Result<Option<Vec<u8>>, StoreError> {
-        self.at(name, |path| {
-            let Some(file) = if_exists(File::open(path))? else { return Ok(None) };
-            // A longer file is damaged, and its checksum shows that.
-            let mut bytes = Vec::new();
-            file.take(OBJECT_BYTES_MAX as u64 + 1).read_to_end(&mut bytes)?;
-            Ok(Some(bytes))
-        })
-    }
+fn get(path: &Path) -> io::Result<Outcome> {
+    let Some(file) = if_exists(File::open(path))? else { return Ok(Outcome::Absent) };
+    // A longer file is damaged, and its checksum shows that.
+    let mut bytes = Vec::new();
+    file.take(OBJECT_BYTES_MAX as u64 + 1).read_to_end(&mut bytes)?;
+    Ok(Outcome::Object(bytes))
+}
 
-    fn put(&self, name: &str, bytes: &[u8]) -> Result<(), StoreError> {
-        self.at(name, |path| write(path, bytes, |new| fs::rename(new, path)))
+fn create(path: &Path, bytes: &[u8]) -> io::Result<Outcome> {
+    // NFS has hard links only, and some other file systems have none.
+    let rename = |new: &Path| Ok(renameat_with(CWD, new, CWD, path, RenameFlags::NOREPLACE)?);
+    let link = |new: &Path| match fs::hard_link(new, path) {
+        Err(error) if error.kind() != ErrorKind::AlreadyExists => rename(new),
+        linked => linked,
+    };
+    match write(path, bytes, link) {
+        Err(error) if error.kind() == ErrorKind::AlreadyExists => {
+            sync_parent(path).map(|()| Outcome::Exists)
+        }
+        written => written.map(|()| Outcome::Done),
     }
+}
 
-    fn create(&self, name: &str, bytes: &[u8]) -> Result<bool, StoreError> {
-        self.at(name, |path| {
-            // NFS has hard links only, and some other file systems have none.
-            let rename =
-                |new: &Path| Ok(renameat_with(CWD, new, CWD, path, RenameFlags::NOREPLACE)?);
-            let link = |new: &Path| match fs::hard_link(new, path) {
-                Err(error) if error.kind() != ErrorKind::AlreadyExists => rename(new),
-                linked => linked,
-            };
-            match write(path, bytes, link) {
-                Err(error) if error.kind() == ErrorKind::AlreadyExists => {
-                    sync_parent(path).map(|()| false)
-                }
-                written => written.map(|()| true),
-            }
-        })
-    }
+/// Also removes up to `depth` directories above the file, if they are empty.
+fn delete(path: &Path, depth: usize) -> io::Result<Outcome> {
+    if_exists(fs::remove_file(path))?;
+    drop(path.ancestors().skip(1).take(depth).try_for_each(fs::remove_dir));
+    Ok(Outcome::Done)
+}
 
-    fn delete(&self, name: &str) -> Result<(), StoreError> {
-        self.at(name, |path| {
-            if_exists(fs::remove_file(path))?;
-            // Only an empty directory can be removed.
-            let directories = path.ancestors().skip(1).take(name.matches('/').count());
-            drop(directories.into_iter().try_for_each(fs::remove_dir));
-            Ok(())
-        })
-    }
-
-    fn list(&self, directory: &str, _token: Option<&str>) -> Result<Page, StoreError> {
-        self.at(directory, |path| {
-            let files = if_exists(fs::read_dir(path))?.into_iter().flatten();
-            let names = files.map(|file| Ok(file?.file_name().to_string_lossy().into_owned()));
-            let mut names = names.collect::<io::Result<Vec<_>>>()?;
-            names.sort();
-            Ok(Page { names, next: None })
-        })
-    }
+fn list(path: &Path) -> io::Result<Outcome> {
+    let files = if_exists(fs::read_dir(path))?.into_iter().flatten();
+    let names = files.map(|file| Ok(file?.file_name().to_string_lossy().into_owned()));
+    let mut names = names.collect::<io::Result<Vec<_>>>()?;
+    names.sort();
+    Ok(Outcome::Page(Page { names, next: None }))
 }
 
 /// Writes a temporary file, and lets `publish` give it the name `path`.

@@ -1,12 +1,16 @@
 //! `flowstone backup list` and `flowstone backup verify`. Neither contacts a cluster.
 
 use clap::Args;
-use flowstone_backup::{Entry, Error, MANIFESTS_KEPT, Manifest, Topic};
+use flowstone_backup::{
+    Entry, Error, Event, Host, MANIFESTS_KEPT, Manifest, Partition, Segments, abridged,
+};
 use serde_json::{Value, json};
 
+use super::failure;
 use super::location::Location;
-use super::{failure, progress};
+use super::process::{BYTES, Process};
 use crate::Common;
+use crate::client::block_on;
 use crate::failure::Failure;
 use crate::output::{Table, bytes_text, done, print_json, say, time_text};
 
@@ -51,11 +55,14 @@ fn topics(manifest: &Manifest) -> Table {
         "groups",
         "missed_offsets",
         "ended",
+        "lag",
+        "complete",
+        "caught_up",
     ]);
     let mut topics: Vec<_> = manifest.topics.iter().collect();
     topics.sort_by_key(|(_, topic)| &topic.name);
     for (generation, topic) in topics {
-        let sum = sum(topic);
+        let sum = topic.sum();
         table.push([
             json!(topic.name),
             json!(generation),
@@ -66,12 +73,15 @@ fn topics(manifest: &Manifest) -> Table {
             json!(topic.groups.len()),
             json!(topic.partitions.iter().map(|it| it.missed).sum::<i64>()),
             json!(topic.ended.and_then(time_text)),
+            json!(topic.partitions.iter().map(Partition::lag).sum::<Option<i64>>()),
+            json!(topic.partitions.iter().all(Partition::is_complete)),
+            json!(topic.caught_up().and_then(time_text)),
         ]);
     }
     table
 }
 
-fn partitions(manifest: &Manifest, name: &str) -> Result<Table, Failure> {
+fn partitions(manifest: &Manifest, name: &str) -> anyhow::Result<Table> {
     let mut table = Table::new(&[
         "generation",
         "partition",
@@ -81,8 +91,12 @@ fn partitions(manifest: &Manifest, name: &str) -> Result<Table, Failure> {
         "bytes",
         "newest_record",
         "missed_offsets",
+        "source_end",
+        "lag",
+        "complete",
+        "caught_up",
     ]);
-    for generation in generations(manifest, name)? {
+    for generation in manifest.generations(name).map_err(failure)? {
         for (index, partition) in manifest.topics[&generation].partitions.iter().enumerate() {
             let sum = Entry::sum(&partition.entries);
             let start = sum.as_ref().map(|sum| sum.from).or(partition.end);
@@ -96,39 +110,19 @@ fn partitions(manifest: &Manifest, name: &str) -> Result<Table, Failure> {
                 json!(sum.bytes),
                 json!(sum.newest.and_then(time_text)),
                 json!(partition.missed),
+                json!(partition.source_end),
+                json!(partition.lag()),
+                json!(partition.is_complete()),
+                json!(partition.caught_up.and_then(time_text)),
             ]);
         }
     }
     Ok(table)
 }
 
-/// The generations of a topic, oldest first. There is at least one.
-pub fn generations(manifest: &Manifest, name: &str) -> Result<Vec<u32>, Failure> {
-    let named = manifest.topics.iter().filter(|(_, topic)| topic.name == name);
-    let found: Vec<u32> = named.map(|(generation, _)| *generation).collect();
-    if found.is_empty() {
-        return Err(Failure::Usage(format!(
-            "the backup has no topic {name}. `flowstone backup list` shows its topics"
-        )));
-    }
-    Ok(found)
-}
-
-/// The records, bytes and times of all partitions.
-pub fn sum(topic: &Topic) -> Entry {
-    let sums: Vec<Entry> =
-        topic.partitions.iter().filter_map(|it| Entry::sum(&it.entries)).collect();
-    Entry::sum(&sums).unwrap_or_default()
-}
-
-/// What an object that is damaged or missing means for a partition.
-pub fn loss(error: &Error, topic: &str, index: i32, entry: &Entry) -> String {
-    format!("{error}. It holds the offsets {} to {} of {topic}-{index}", entry.from, entry.end - 1)
-}
-
 #[derive(Args, Debug)]
 #[command(
-    after_help = "Examples:\n  flowstone backup verify /mnt/backup\n\nThe exit status is 5 if an object is damaged or missing."
+    after_help = "Examples:\n  flowstone backup verify /mnt/backup\n\nThe exit status is 5 if an object is damaged or missing, and 1 if the backup is not complete."
 )]
 pub struct Verify {
     #[command(flatten)]
@@ -148,42 +142,48 @@ impl Verify {
             }
             _ => Err(failure(error)),
         };
-        archive.latest().map(drop).or_else(|error| note(error, None))?;
+        block_on(archive.latest()).map(drop).or_else(|error| note(error, None))?;
         let kept = if self.location.manifest.is_some() { 1 } else { MANIFESTS_KEPT };
         for number in (1..=newest).rev().take(kept as usize) {
-            match archive.manifest(number) {
+            match block_on(archive.manifest(number)) {
                 Ok(manifest) => whole = whole.or(Some((number, manifest))),
                 // A backup that runs meanwhile deletes old manifests.
                 Err(Error::Missing(_))
                     if whole.is_some()
-                        && archive.newest().map_err(failure)? >= number + MANIFESTS_KEPT => {}
+                        && block_on(archive.newest()).map_err(failure)?
+                            >= number + MANIFESTS_KEPT => {}
                 Err(error) => note(error, None)?,
             }
         }
         let (number, manifest) = whole.unwrap_or_default();
-        let bar = progress(
-            manifest.topics.values().map(|topic| sum(topic).bytes).sum(),
-            "{decimal_bytes} of {decimal_total_bytes}",
-        );
+        let (process, mut reader) =
+            (Process::new(common.json, Some(BYTES)), Segments::new(&archive, &manifest));
+        process.report(Event::Planned(manifest.topics.values().map(|it| it.sum().bytes).sum()));
+        for key in manifest.partition_keys() {
+            reader.add(key, 0);
+        }
         let (mut segments, mut bytes) = (0, 0);
-        for place in manifest.places() {
-            for segment in archive.segments(&manifest, place, 0) {
-                match segment.map_err(|failed| *failed) {
-                    Ok(segment) => (segments, bytes) = (segments + 1, bytes + segment.entry.bytes),
-                    Err((entry, error)) => {
-                        let text = loss(
-                            &error,
-                            &manifest.topics[&place.generation].name,
-                            place.index,
-                            &entry,
-                        );
-                        note(error, Some(text))?;
+        for key in manifest.partition_keys() {
+            while let Some(segment) = block_on(reader.read(key)) {
+                match segment {
+                    Ok(segment) => {
+                        (segments, bytes) = (segments + 1, bytes + segment.entry.bytes);
+                        process.report(Event::Advanced(segment.entry.bytes));
+                    }
+                    Err(unreadable) => {
+                        let text =
+                            unreadable.describe(&manifest.topics[&key.generation].name, key.index);
+                        note(unreadable.error, Some(text))?;
                     }
                 }
-                bar.set_position(bytes);
             }
         }
-        bar.finish_and_clear();
+        drop(process);
+        // A generation that has ended can never catch up. Its restore checks it.
+        let current = manifest.topics.values().filter(|topic| topic.ended.is_none());
+        let mut incomplete: Vec<String> =
+            current.flat_map(|topic| topic.shortfalls(None)).collect();
+        incomplete.extend((manifest.last_generation == 0).then(|| "it has no topic".to_owned()));
         let mut lines: Vec<String> =
             damage.iter().map(|it: &Value| crate::output::plain(&it["problem"])).collect();
         lines.push(match number {
@@ -193,10 +193,14 @@ impl Verify {
                 bytes_text(bytes as f64)
             ),
         });
-        let report =
-            json!({ "manifest": number, "segments": segments, "bytes": bytes, "damage": damage });
+        let report = json!({ "manifest": number, "segments": segments, "bytes": bytes, "damage": damage, "incomplete": incomplete });
         done(common.json, &report, lines.join("\n"))?;
         if damage.is_empty() {
+            anyhow::ensure!(
+                incomplete.is_empty(),
+                "the backup is not complete: {}",
+                abridged(&incomplete)
+            );
             return Ok(());
         }
         Err(Failure::Damaged(format!("objects that are damaged or missing: {}", damage.len()))

@@ -1,17 +1,16 @@
-//! `flowstone backup`: performs what `flowstone_backup` decides, with a cluster and a directory or a bucket.
+//! `flowstone backup`: the options and the output of `flowstone_backup`, and its directory or bucket.
 
 mod directory;
-mod fetch;
 mod inspect;
 mod location;
+mod process;
 mod restore;
 mod run;
 mod s3;
-mod survey;
+mod workers;
 
 use clap::Subcommand;
-use flowstone_backup::Error;
-use indicatif::{ProgressBar, ProgressStyle};
+use flowstone_backup::{CommandError, Error};
 
 use crate::Common;
 use crate::failure::Failure;
@@ -42,7 +41,18 @@ impl Backup {
 }
 
 /// Gives an error of the backup its exit status.
-fn failure(error: Error) -> anyhow::Error {
+fn failure(error: impl Into<CommandError>) -> anyhow::Error {
+    match error.into() {
+        CommandError::Cluster(error) => Failure::from(error).into(),
+        CommandError::Archive(error) => archive_failure(error),
+        CommandError::Usage(text) => Failure::Usage(text).into(),
+        CommandError::Damaged(text) => Failure::Damaged(text).into(),
+        CommandError::Failed(text) => anyhow::Error::msg(text),
+        CommandError::Caused(effect, cause) => failure(*cause).context(effect),
+    }
+}
+
+fn archive_failure(error: Error) -> anyhow::Error {
     match error {
         Error::Missing(_) | Error::Damaged(_) => Failure::Damaged(format!(
             "{error}. `flowstone backup verify` checks all objects; --manifest selects an older manifest"
@@ -53,15 +63,4 @@ fn failure(error: Error) -> anyhow::Error {
         }
         Error::Store(_) | Error::Version(_) | Error::OtherWriter | Error::Vanished(_) => error.into(),
     }
-}
-
-/// A progress bar. It is drawn only on a terminal.
-fn progress(total: u64, text: &str) -> ProgressBar {
-    let style = ProgressStyle::with_template(&format!("{{wide_bar}} {text}, {{eta}} left"));
-    ProgressBar::new(total).with_style(style.expect("the template is right"))
-}
-
-/// Milliseconds since 1970.
-fn now() -> i64 {
-    crate::client::clock().0
 }

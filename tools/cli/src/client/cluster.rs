@@ -4,20 +4,20 @@ use std::collections::BTreeMap;
 use std::ops::{Deref, DerefMut};
 use std::time::Duration;
 
-use flowstone_client::{Error, IsolationLevel, Topic, block_on};
+use flowstone_client::{Error, IsolationLevel, Topic};
 use flowstone_wire::client::Request;
 use flowstone_wire::messages::{DescribeClusterRequest, MetadataRequest};
 use flowstone_wire::{Api, RunsOn};
 
-use super::Security;
-use super::connection::{Connection, NO_ANSWER, Tcp};
+use super::connection::{Connection, NO_ANSWER, Polled};
+use super::{Security, block_on};
 use crate::failure::{Failure, check};
 
 /// `endpoint_type` of controllers in DescribeCluster (KIP-919).
 pub const CONTROLLERS: i8 = 2;
 
 /// The cluster behind some bootstrap addresses. [`flowstone_client::Cluster`] describes its calls.
-pub struct Cluster(flowstone_client::Cluster<Tcp>);
+pub struct Cluster(flowstone_client::Cluster<Polled>);
 
 /// The registered controllers.
 pub struct Controllers {
@@ -43,8 +43,19 @@ impl Cluster {
         timeout: Duration,
         security: Security,
     ) -> Result<Self, Failure> {
-        let network = Tcp::new(security);
-        Ok(Self(block_on(flowstone_client::Cluster::connect(network, bootstrap, timeout))?))
+        let mut cluster = Self::new(bootstrap, timeout, security)?;
+        cluster.any()?;
+        Ok(cluster)
+    }
+
+    /// The same, but the first call connects.
+    pub fn new(bootstrap: &str, timeout: Duration, security: Security) -> Result<Self, Failure> {
+        Ok(Self(flowstone_client::Cluster::new(Polled::of_thread(security), bootstrap, timeout)?))
+    }
+
+    /// The client itself, whose calls run in [`block_on`].
+    pub fn into_inner(self) -> flowstone_client::Cluster<Polled> {
+        self.0
     }
 
     blocking! {
@@ -113,7 +124,7 @@ pub fn address(host: &str, port: u16) -> String {
 }
 
 impl Deref for Cluster {
-    type Target = flowstone_client::Cluster<Tcp>;
+    type Target = flowstone_client::Cluster<Polled>;
 
     fn deref(&self) -> &Self::Target {
         &self.0

@@ -1,115 +1,91 @@
-//! The I/O of `flowstone_client` on blocking sockets. They also work on a host without io_uring.
+//! Opens connections to brokers: the `Network` of `flowstone_client`.
 
-use std::cell::RefCell;
-use std::future::ready;
-use std::io::{self, Read, Write};
+use std::io;
 use std::net::{TcpStream, ToSocketAddrs};
+use std::rc::Rc;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use bytes::Bytes;
-use flowstone_client::{Error, Network, SaslError, block_on};
+use flowstone_client::{Error, Network, SaslError};
 use flowstone_types::Instant;
 
+use super::pipeline::Pipeline;
 use super::socket::Socket;
-use super::{CLIENT_ID, Security};
-use crate::failure::Failure;
+use super::wire::Wire;
+use super::{Events, Security, block_on};
 
-/// Maximum size of a response; whatever says more is no Kafka broker.
-pub const RESPONSE_BYTES_MAX: usize = 1 << 30;
-/// Why such a response is refused.
+/// Why a response is refused that is too long, or that nobody has asked for.
 pub const NOT_KAFKA: &str = "its answer is not Kafka's protocol (a TLS or HTTP port?)";
 
-/// A connection to a broker. Its calls run in [`block_on`].
-pub type Connection = flowstone_client::Connection<Frames>;
+/// A connection to a broker. Its calls run in its [`Events`].
+pub type Connection = flowstone_client::Connection<Pipeline>;
 
-/// Opens blocking connections.
-pub struct Tcp {
-    security: Security,
-    started: std::time::Instant,
+/// Opens connections to one cluster.
+#[derive(Clone)]
+pub struct Polled {
+    /// The thread's events.
+    pub events: Rc<Events>,
+    /// How the connections are secured.
+    pub security: Security,
 }
 
-impl Tcp {
-    /// Its connections are secured in this way.
-    pub fn new(security: Security) -> Self {
-        Self { security, started: std::time::Instant::now() }
+impl Polled {
+    /// The calls of its connections run in [`block_on`].
+    pub fn of_thread(security: Security) -> Self {
+        Self { events: Events::of_thread(), security }
+    }
+
+    /// Asks for the API versions and authenticates.
+    async fn begin(&self, wire: io::Result<Wire>, address: &str) -> Result<Connection, Error> {
+        let role = self.events.role;
+        let wire = wire.map_err(|error| match error.kind() {
+            io::ErrorKind::TimedOut => lost(address, role.no_answer().to_owned()),
+            _ => lost(address, describe(&error)),
+        })?;
+        let (socket, id) = (Pipeline::new(&self.events, wire), role.client_id());
+        let connection = Connection::new(socket, address, id, id).await?;
+        log_in(&connection, self).await?;
+        Ok(connection)
     }
 }
 
-impl Network for Tcp {
-    type Socket = Frames;
+impl Network for Polled {
+    type Socket = Pipeline;
 
-    fn connect(
-        &self,
-        address: &str,
-        timeout: Duration,
-    ) -> impl Future<Output = Result<Connection, Error>> {
-        let security = &self.security;
-        let stream = connect(address, timeout).and_then(|stream| secure(stream, address, security));
-        let stream = stream.map_err(|error| lost(address, describe(&error)));
-        ready(stream.and_then(|stream| begin(stream, address, security)))
+    async fn connect(&self, address: &str, timeout: Duration) -> Result<Connection, Error> {
+        let stream = self.events.connect(address, timeout).await;
+        let wire =
+            stream.and_then(|it| Wire::new(it, self.security.session(host_of(address))?, timeout));
+        Box::pin(self.begin(wire, address)).await
     }
 
     fn sleep(&self, duration: Duration) -> impl Future<Output = ()> {
-        std::thread::sleep(duration);
-        ready(())
+        self.events.sleep(duration)
     }
 
     fn now(&self) -> Instant {
-        Instant(0).after(self.started.elapsed())
-    }
-}
-
-/// A socket that carries Kafka's frames.
-pub struct Frames(RefCell<Socket>);
-
-impl Frames {
-    /// The socket, for `bench`, which drives it itself. Connections with TLS are refused.
-    pub fn into_stream(self) -> Result<TcpStream, Failure> {
-        match self.0.into_inner() {
-            Socket::Plain(stream) => Ok(stream),
-            Socket::Secured(_) => {
-                let text = "flowstone bench measures plaintext listeners only";
-                Err(Failure::Usage(text.to_owned()))
-            }
-        }
-    }
-}
-
-impl flowstone_client::Socket for Frames {
-    fn send(&self, frame: Bytes) -> impl Future<Output = Result<(), String>> {
-        ready(self.0.borrow_mut().write_all(&frame).map_err(|error| describe(&error)))
-    }
-
-    fn exchange(&self, frame: Bytes) -> impl Future<Output = Result<Bytes, String>> {
-        let mut socket = self.0.borrow_mut();
-        let response = socket.write_all(&frame).and_then(|()| read_frame(&mut socket));
-        ready(response.map_err(|error| describe(&error)))
+        self.events.now()
     }
 }
 
 /// Waits longer for responses than for the connection: a JoinGroup takes as long as the group's rebalance.
 pub fn wait_up_to(connection: &Connection, timeout: Duration) -> Result<(), Error> {
-    let set = connection.socket().0.borrow().stream().set_read_timeout(Some(timeout));
-    set.map_err(|error| lost(connection.address(), describe(&error)))
+    connection.socket().set_timeout(timeout).map_err(|cause| lost(connection.address(), cause))
 }
 
-/// Asks for the API versions and authenticates, on a socket that is connected and secured.
+/// The last step after [`connect`] and [`secure`], for a caller that tells their failures apart.
 pub fn begin(socket: Socket, address: &str, security: &Security) -> Result<Connection, Error> {
-    let frames = Frames(RefCell::new(socket));
-    let connection = block_on(Connection::new(frames, address, CLIENT_ID, CLIENT_ID))?;
-    block_on(log_in(&connection, security, async |step| step()))?;
-    Ok(connection)
+    let (stream, session) = socket.into_parts();
+    let timeout = stream.read_timeout();
+    let wire = timeout.and_then(|it| Wire::new(stream, session, it.expect("`connect` has set it")));
+    block_on(Polled::of_thread(security.clone()).begin(wire, address))
 }
 
-/// The next message of a login, or `None` after the last.
-type NextMessage = Result<Option<Vec<u8>>, String>;
-
-/// Authenticates, if the client has an account. `run` runs each step, which may wait for a token endpoint or a KDC.
-pub async fn log_in(
-    connection: &flowstone_client::Connection<impl flowstone_client::Socket>,
-    security: &Security,
-    run: impl AsyncFn(Box<dyn FnOnce() -> NextMessage + Send>) -> NextMessage,
+/// Authenticates, if the client has an account. Each step has a thread, because it may wait for a token endpoint or a KDC.
+async fn log_in(
+    connection: &Connection,
+    Polled { events, security }: &Polled,
 ) -> Result<(), Error> {
     let Some(account) = security.account() else { return Ok(()) };
     let address = connection.address();
@@ -119,7 +95,8 @@ pub async fn log_in(
     let conversation = Arc::new(Mutex::new(security.converse(account, host)));
     let answer = async |message: Bytes| {
         let conversation = Arc::clone(&conversation);
-        run(Box::new(move || conversation.lock().expect("no step panics").answer(&message))).await
+        let step = move || conversation.lock().expect("no step panics").answer(&message);
+        events.on_thread(step).await.map_err(|why| why.to_string())?
     };
     let first = answer(Bytes::new()).await.map_err(impossible)?.expect("the client begins");
     let session = connection.authenticate(account.mechanism(), first, answer).await;
@@ -132,24 +109,8 @@ pub async fn log_in(
 }
 
 /// The error of a connection that cannot be used.
-pub fn lost(address: &str, cause: String) -> Error {
+fn lost(address: &str, cause: String) -> Error {
     Error::Unreachable { address: address.to_owned(), cause }
-}
-
-/// Reads one frame, without its length.
-fn read_frame(stream: &mut Socket) -> io::Result<Bytes> {
-    let mut prefix = [0; 4];
-    stream.read_exact(&mut prefix)?;
-    let length = usize::try_from(i32::from_be_bytes(prefix)).unwrap_or(usize::MAX);
-    if length > RESPONSE_BYTES_MAX {
-        return Err(io::Error::other(NOT_KAFKA));
-    }
-    let mut frame = Vec::new();
-    stream.take(length as u64).read_to_end(&mut frame)?;
-    if frame.len() < length {
-        return Err(io::ErrorKind::UnexpectedEof.into());
-    }
-    Ok(frame.into())
 }
 
 /// Secures a connection to `address`, as far as its client has TLS.
@@ -199,11 +160,15 @@ pub fn describe(error: &io::Error) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::failure::Failure;
     use rustix::net::{self, AddressFamily, SocketType};
+    use std::io::{Read, Write};
     use std::net::{SocketAddr, TcpListener};
 
     fn open(address: &str) -> Result<Connection, Failure> {
-        Ok(block_on(Tcp::new(Security::default()).connect(address, Duration::from_mins(2)))?)
+        Ok(block_on(
+            Polled::of_thread(Security::default()).connect(address, Duration::from_mins(2)),
+        )?)
     }
 
     fn open_against(answer: &'static [u8]) -> Failure {

@@ -1,26 +1,26 @@
-//! `flowstone_client` for the commands: blocking sockets, client properties, and group membership.
+//! `flowstone_client` for the commands: sockets, client properties, and group membership.
 //!
-//! Blocking and single-threaded: a tool asks one thing at a time. Only `bench` and `mirror` (`events.rs`) have paths of
-//! their own to the sockets.
+//! All connections to brokers run in [`Events`]. Most commands ask one thing at a time, with [`block_on`].
 
 mod cluster;
 mod connection;
 mod events;
 mod group;
 pub mod http;
+mod pipeline;
 mod registry;
 mod security;
 mod socket;
 mod tokens;
+mod wire;
 
 pub use cluster::{CONTROLLERS, Cluster, address};
 pub use connection::{
-    CLOSED, Connection, NO_ANSWER, NOT_KAFKA, begin, connect, describe, secure, wait_up_to,
+    CLOSED, Connection, NO_ANSWER, NOT_KAFKA, Polled, begin, connect, describe, secure, wait_up_to,
 };
-pub use events::{Events, Polled};
+pub use events::{Events, block_on};
 pub use flowstone_client::{
     Acks, Fetcher, Header, IsolationLevel, Outgoing, Partition, Producer, Topic, addresses,
-    block_on,
 };
 pub use group::{Member, assigned, commit_without_member, committed, subscribed};
 pub use registry::Registry;

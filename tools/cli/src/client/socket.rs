@@ -1,4 +1,4 @@
-//! A blocking connection, plain or with TLS.
+//! A blocking connection, plain or with TLS, for HTTP.
 
 use std::io::{self, IoSlice, Read, Write};
 use std::net::TcpStream;
@@ -9,7 +9,7 @@ use flowstone_tls::{Refusal, Session};
 /// Bytes that are received at a time.
 const RECEIVE_BYTES: usize = 32 << 10;
 
-/// A connection to a broker.
+/// A connection that blocks.
 pub enum Socket {
     /// Without encryption.
     Plain(TcpStream),
@@ -40,18 +40,23 @@ impl Socket {
         Ok(Self::Secured(secured))
     }
 
-    /// The connection below.
-    pub fn stream(&self) -> &TcpStream {
+    /// The connection below, and its TLS session. No decrypted bytes may be unread.
+    pub fn into_parts(self) -> (TcpStream, Option<Session>) {
         match self {
-            Self::Plain(stream) => stream,
-            Self::Secured(secured) => &secured.stream,
+            Self::Plain(stream) => (stream, None),
+            Self::Secured(secured) => (secured.stream, Some(secured.session)),
         }
     }
 }
 
 /// Reads an HTTP response whose body has at most `body_bytes_max` bytes.
-pub fn read_http(mut stream: impl Read, body_bytes_max: usize) -> io::Result<Response> {
-    let (mut parser, mut bytes) = (Parser::new(body_bytes_max), vec![0; RECEIVE_BYTES]);
+pub fn read_http(stream: impl Read, body_bytes_max: usize) -> io::Result<Response> {
+    read_response(stream, &mut Parser::new(body_bytes_max))
+}
+
+/// Reads an HTTP response. The parser then tells whether the connection can be kept.
+pub fn read_response(mut stream: impl Read, parser: &mut Parser) -> io::Result<Response> {
+    let mut bytes = vec![0; RECEIVE_BYTES];
     loop {
         let response = match stream.read(&mut bytes) {
             Ok(0) => parser.end().map(Some),

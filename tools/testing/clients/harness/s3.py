@@ -1,13 +1,15 @@
-"""An S3 server on the loopback address (SeaweedFS), and a proxy with TLS before it that fails on command."""
+"""S3 on the loopback address: SeaweedFS, a proxy with TLS before it that fails on command, and a small server in memory."""
 
 import http.client
 import json
 import ssl
 import subprocess
 import threading
+import time
 from collections.abc import Iterator
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from pathlib import Path
+from urllib.parse import parse_qs, unquote, urlsplit
 
 from harness.certificates import Identity
 from harness.places import free_port
@@ -104,3 +106,61 @@ class Forward(BaseHTTPRequestHandler):
             self.wfile.write(answer[: len(answer) // 2] if fault == "half" else answer)
 
     do_GET = do_PUT = do_DELETE = forward
+
+
+class Memory(ThreadingHTTPServer):
+    """A bucket that checks no signature and lacks If-None-Match. It also plays an HTTP proxy, but answers each request itself."""
+
+    request_queue_size = 128
+
+    def __init__(self, identity: Identity | None = None, delay: float = 0) -> None:
+        super().__init__(("127.0.0.1", 0), Serve)
+        self.objects: dict[str, bytes] = {}
+        self.requests: list[tuple[str, str, dict[str, str]]] = []
+        self.client_ports: set[int] = set()
+        self.delay = delay
+        self.tls = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+        if identity:
+            self.tls.load_cert_chain(identity.certificate, identity.key)
+        threading.Thread(target=self.serve_forever, daemon=True).start()
+
+
+class Serve(BaseHTTPRequestHandler):
+    """The requests of one connection to the bucket in memory."""
+
+    server: Memory
+    protocol_version = "HTTP/1.1"
+    disable_nagle_algorithm = True
+
+    def serve(self) -> None:
+        """Answers one request."""
+        self.server.requests.append((self.command, self.path, {name.lower(): value for name, value in self.headers.items()}))
+        self.server.client_ports.add(self.client_address[1])
+        if self.command == "CONNECT":
+            self.wfile.write(b"HTTP/1.1 200 Connection established\r\n\r\n")
+            self.request = self.server.tls.wrap_socket(self.request, server_side=True)
+            self.setup()
+            return
+        status, answer = self.perform(self.rfile.read(int(self.headers.get("Content-Length", 0))))
+        time.sleep(self.server.delay)
+        self.wfile.write(f"HTTP/1.1 {status} -\r\nContent-Length: {len(answer)}\r\n\r\n".encode() + answer)
+
+    def perform(self, body: bytes) -> tuple[int, bytes]:
+        """The status and the body of the response."""
+        url, objects = urlsplit(self.path), self.server.objects
+        key = unquote(url.path).removeprefix("/" if self.headers["Host"].startswith(f"{BUCKET}.") else f"/{BUCKET}/")
+        if "If-None-Match" in self.headers:
+            return 501, b"<Error><Code>NotImplemented</Code></Error>"
+        if url.query:
+            prefix = parse_qs(url.query)["prefix"][0]
+            names = sorted(f"<Contents><Key>{name}</Key></Contents>" for name in list(objects) if name.startswith(prefix))
+            return 200, f"<ListBucketResult>{''.join(names)}</ListBucketResult>".encode()
+        if self.command == "GET":
+            return (200, objects[key]) if key in objects else (404, b"<Error><Code>NoSuchKey</Code></Error>")
+        if self.command == "PUT":
+            objects[key] = body
+        else:
+            objects.pop(key, None)
+        return 200, b""
+
+    do_GET = do_PUT = do_DELETE = do_CONNECT = serve

@@ -14,6 +14,7 @@ from harness import broker as brokers
 from harness import s3, transactions
 from harness.certificates import Authority
 from harness.command import Command
+from harness.places import REPO
 from harness.requests import fetch
 from harness.site import Site
 from harness.until import until
@@ -305,7 +306,7 @@ def test_a_topic_that_the_user_may_not_describe_is_not_taken_for_deleted(user, n
 def test_the_missing_right_on_a_named_topic_is_printed(user, name, place):
     do(user, f"topics create {name} -p 1")
     with denied(user, "Describe", name):
-        hidden, absent = user.fails(f"backup run {place} --once --topics {name},{name}-absent", 0).splitlines()
+        hidden, absent, _ = user.fails(f"backup run {place} --once --topics {name},{name}-absent", 1).splitlines()
     assert "lacks DESCRIBE" in hidden
     assert absent.endswith(f"no topic matches `{name}-absent` of --topics")
 
@@ -316,7 +317,7 @@ def test_records_wait_for_the_configs_and_a_restore_without_configs_says_so(user
     produce(user, name, ["a"])
     with denied(user, "DescribeConfigs", name):
         problems = problems_of(user, run)
-    assert "lacks the topic's configs" in user.fails(f"backup restore {place} {name} --as {name}-early --no-acls", 0)
+    assert "lacks the topic's configs" in user.fails(f"backup restore {place} {name} --as {name}-early --no-acls --allow-incomplete", 0)
     assert values(user, f"{name}-early") == []
     assert f"the records of {name} wait until its configs are read: configs of topic {name}: TOPIC_AUTHORIZATION_FAILED" in problems
     do(user, f"{run} --once")
@@ -376,6 +377,150 @@ def test_records_that_the_cluster_has_lost_stay_in_their_generation(name, place,
     for generation, expected in ((1, ["a", "b", "c"]), (2, ["a", "x"])):
         command(f"backup restore {place} {name} --generation {generation} --as copy-{generation}")
         assert values(command, f"copy-{generation}") == expected
+
+
+def test_each_entry_of_the_topic_lists_is_accounted_for(admin, name, place):
+    do(admin, f"topics create {name} -p 1")
+    run = f"backup run {place} --once"
+    assert "no topic is backed up" in admin.fails(f"{run} --topics {name}-.*", 1)
+    assert "no topic" in admin.fails(f"backup verify {place}", 1)
+    assert "no topic" in admin.fails(f"backup restore {place} --all", 1)
+    assert "no topic name can match" in admin.fails(f"{run} --exclude {name};hr", 2)
+    assert "`oders` of --topics" in admin.fails(f"{run} --topics {name},oders", 1)
+    assert [row["topic"] for row in admin(f"backup list {place}")["topics"]] == [name]
+    assert "`payrol` of --exclude" in admin.fails(f"{run} --topics {name} --exclude payrol", 0)
+
+
+def test_purged_records_are_no_failure(admin, name, place):
+    topics, run = [f"{name}-repartition", f"{name}-queue"], f"backup run {place} --once --topics {name}-.*"
+    for topic in topics:
+        do(admin, f"topics create {topic} -p 1")
+    do(admin, run)
+    for topic, option in zip(topics, ["", "--purged .*-queue"], strict=True):
+        produce(admin, topic, ["a", "b"])
+        do(admin, f"topics trim {topic} --before 1 --yes")
+        do(admin, f"{run} {option}")
+    assert [(row["missed_offsets"], row["lag"]) for row in admin(f"backup list {place}")["topics"]] == [(1, 0), (1, 0)]
+
+
+def test_an_aborted_record_stays_aborted_if_its_marker_was_missed(node, admin, name, place):
+    producer, run = fill(node, admin, name), f"backup run {place} --once --topics {name}"
+    do(admin, run)
+    producer.abort_transaction(120)
+    producer.begin_transaction()
+    transactions.write(producer, name, "next")
+    producer.commit_transaction(120)
+    committed = "--from beginning --isolation-level read_committed"
+    until(lambda: "next" in values(admin, name, committed))
+    do(admin, f"topics trim {name} -p 0 --before 9 --yes")
+    admin.fails(run, 1)
+    do(admin, f"backup restore {place} {name} --as {name}-copy")
+    assert values(admin, f"{name}-copy", committed) == ["a", "b", "c", "committed", "next"]
+
+
+def test_a_backup_that_lags_is_shown_and_is_restored_only_on_request(user, name, place):
+    run, restore = f"backup run {place} --topics {name}", f"backup restore {place} {name} --as {name}-copy --no-acls"
+    do(user, f"topics create {name} -p 1")
+    produce(user, name, ["a"])
+    do(user, f"{run} --once")
+    produce(user, name, ["b", "c"])
+    with denied(user, "Read", name):
+        problems_of(user, run)
+    assert f"{name}-0 ends at offset 1 of 3" in user.fails(restore, 1)
+    assert len(user(f"backup verify {place}", status=1)["incomplete"]) == 1
+    assert [(row["lag"], row["complete"]) for row in user(f"backup list {place} --topic {name}")["partitions"]] == [(2, False)]
+    do(user, f"{restore} --allow-incomplete")
+    assert values(user, f"{name}-copy") == ["a"]
+    assert user(f"{run} --once")["lag"] == 0
+    assert "was restored while the backup was not complete" in user.fails(restore, 1)
+
+
+def test_a_restored_topic_has_the_defaults_of_its_source(admin, name, place, new_broker):
+    source = Command(new_broker(settings={"log.cleanup.policy": "compact", "log.retention.ms": "-1"}).start().bootstrap, "--timeout", "60s")
+    do(source, f"topics create {name} -p 1")
+    do(source, f"backup run {place} --once")
+    assert "cleanup.policy=compact is set" in admin.fails(f"backup restore {place} --all", 0)
+    configs = admin(f"topics describe {name}")[0]["configs"]
+    assert {key: value for key, value in configs.items() if "mirror" not in key} == {"cleanup.policy": "compact", "retention.ms": "-1"}
+
+
+def test_a_backup_of_743f2ae5_is_restored_whole(admin, place):
+    place.mkdir()
+    subprocess.run(["tar", "-xf", REPO / "tools/cli/tests/released/backup.tar.xz", "-C", place], check=True)
+    location = f"{place}/backup --key-file {place}/backup.keys"
+    assert admin(f"backup verify {location}")["damage"] == []
+    assert "the replication factor is 1 instead of 2" in admin.fails(f"backup restore {location} --all", 0)
+    for topic, partition in (("orders", 0), ("orders", 1), ("stock", 0)):
+        read = do(admin, f"consume {topic} -p {partition} --from beginning --exit -f json --isolation-level read_committed")
+        written = (place / f"{topic}-{partition}.jsonl").read_text()
+        for found, wanted in zip(read.splitlines(), written.splitlines(), strict=True):
+            assert json.loads(found).items() >= json.loads(wanted).items()
+    assert admin("topics describe stock")[0]["configs"]["cleanup.policy"] == "compact"
+    assert [row["committed"] for row in admin("groups describe readers")["offsets"]] == [5]
+    until(lambda: [row["principal"] for row in admin("acls list --topic orders")] == ["User:billing"])
+
+
+def test_a_continuous_backup_merges_small_objects(admin, name, place):
+    run = f"backup run {place} --topics {name}"
+    do(admin, f"topics create {name} -p 1")
+    for number in range(16):
+        produce(admin, name, [number])
+        do(admin, f"{run} --once")
+    with subprocess.Popen([*admin.words, *f"{run} --interval 10ms".split()], stdout=subprocess.DEVNULL) as running:
+        try:
+            until(lambda: len(list(place.glob(f"topics/{name}/1/0/*"))) == 1)
+        finally:
+            running.terminate()
+    do(admin, f"backup restore {place} {name} --as {name}-copy")
+    assert values(admin, f"{name}-copy") == [str(number) for number in range(16)]
+
+
+@pytest.mark.parametrize("way", ["direct", "http", "https"])
+def test_s3_without_conditions_and_with_a_proxy_a_virtual_host_and_sse(admin, name, place, monkeypatch, way):
+    authority = Authority(place)
+    server = s3.Memory(authority.sign("s3", "/CN=s3", f"DNS:{s3.BUCKET}.localhost"))
+    for variable in [variable for variable in os.environ if variable.startswith("AWS_")]:
+        monkeypatch.delenv(variable)
+    for variable, value in (("AWS_ACCESS_KEY_ID", s3.ACCESS_KEY), ("AWS_SECRET_ACCESS_KEY", s3.SECRET_KEY), ("SSL_CERT_FILE", authority.certificate)):
+        monkeypatch.setenv(variable, str(value))
+    port = server.server_port
+    proxied = f"{way}://localhost:{port} --s3-virtual-host --s3-proxy http://a:b%40+@127.0.0.1:{port} --s3-sse aws:kms --s3-sse-kms-key-id k"
+    location = f"s3://{s3.BUCKET}/p --s3-endpoint {f'http://127.0.0.1:{port}' if way == 'direct' else proxied}"
+    do(admin, f"topics create {name} -p 1")
+    produce(admin, name, ["a"])
+    assert "does not support If-None-Match" in admin.fails(f"backup run {location} --once --topics {name}", 0)
+    do(admin, f"backup restore {location} {name} --as {name}-copy")
+    server.shutdown()
+    assert values(admin, f"{name}-copy") == ["a"]
+    assert "p/latest" in server.objects
+    assert len(server.client_ports) < len(server.requests) / 2
+    if way != "direct":
+        writes = [headers for method, _, headers in server.requests if method == "PUT"]
+        sse = "x-amz-server-side-encryption"
+        assert {(it["host"], it[sse], it[f"{sse}-aws-kms-key-id"]) for it in writes} == {(f"{s3.BUCKET}.localhost:{port}", "aws:kms", "k")}
+        assert server.requests[0][2]["proxy-authorization"] == "Basic YTpiQCs="
+        assert ("proxy-authorization" in writes[0]) == (way == "http")
+
+
+@pytest.mark.whole
+def test_a_restore_gets_past_a_frozen_broker_with_all_replicas(run_folder, name, place):
+    settings = {"offsets.topic.num.partitions": "1", "offsets.topic.replication.factor": "3"}
+    site = Site(run_folder / name, None, ["controller", "broker", "broker", "broker"], settings)
+    site.set_up(list(site.hosts.values()))
+    command = Command(site.brokers[-1].bootstrap, "--timeout", "60s")
+    try:
+        until(lambda: command.run(f"topics create {name} -p 3 -r 3").returncode == 0)
+        produce(command, name, ["a", "b"])
+        assert values(command, name, f"--from beginning --group {name} -n 1") == ["a"]
+        do(command, f"backup run {place} --once")
+        site.brokers[0].pause()
+        for copy in ("frozen", "fenced"):
+            do(Command(site.brokers[-1].bootstrap, "--timeout", "5s"), f"backup restore {place} {name} --as {copy}")
+            assert [len(row["replicas"]) for row in command(f"topics describe {copy}")[0]["partitions"]] == [3, 3, 3]
+            assert values(command, copy, f"--group {name}") == ["b"]
+    finally:
+        site.brokers[0].go_on()
+        site.close()
 
 
 @pytest.mark.whole

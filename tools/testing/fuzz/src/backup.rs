@@ -4,10 +4,12 @@ use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::rc::Rc;
 
+use flowstone_backup::restore::{cut, restored_configs};
 use flowstone_backup::s3::{Credentials, error_code, listing};
 use flowstone_backup::{
-    Archive, Manifest, Page, Sizes, Store, StoreError, Topic, Writer, cut, raised_limits,
+    Action, Archive, Manifest, Outcome, Segments, Sizes, Started, Store, Topic, Writer,
 };
+use flowstone_client::at_once;
 use flowstone_protect::Keys;
 use flowstone_tls::{hex, sha256};
 
@@ -22,7 +24,7 @@ const SEGMENTS_MAX: usize = 20;
 /// The input is a manifest's line, an index's line, and a segment. In the lines, `INDEX` and `SEGMENT` stand for the
 /// checksums of those objects, so that the code behind the checksums is reached.
 ///
-/// A backup that can be read can be restored, continued and expired, and its next manifest can be read.
+/// A backup that can be read can be restored, merged, continued and expired, and its next manifest can be read.
 pub(crate) fn objects(data: &[u8]) {
     let mut parts = data.splitn(3, |byte| *byte == b'\n');
     let [manifest, index, segment] = [(); 3].map(|()| parts.next().unwrap_or_default());
@@ -35,15 +37,18 @@ pub(crate) fn objects(data: &[u8]) {
 
     store.set(MANIFEST, data.to_vec());
     store.set("latest", data.to_vec());
-    drop((archive(None).latest(), archive(None).manifest(1)));
+    drop((at_once(archive(None).latest()), at_once(archive(None).manifest(1))));
     store.set(MANIFEST, with_heading(data, true));
-    assert!(archive(Keys::parse(KEYS.as_bytes()).ok()).manifest(1).is_err(), "it is not encrypted");
+    assert!(
+        at_once(archive(Keys::parse(KEYS.as_bytes()).ok()).manifest(1)).is_err(),
+        "it is not encrypted"
+    );
 
     store.set(MANIFEST, with_heading(manifest.as_bytes(), false));
-    if let Ok(manifest) = archive(None).manifest(1) {
+    if let Ok(manifest) = at_once(archive(None).manifest(1)) {
         restore(&archive(None), &manifest);
         if let Some(number) = continued(archive(None), &store.segment) {
-            archive(None).manifest(number).expect("the writer's manifest can be read");
+            at_once(archive(None).manifest(number)).expect("the writer's manifest can be read");
         }
     }
 }
@@ -51,10 +56,14 @@ pub(crate) fn objects(data: &[u8]) {
 fn restore(archive: &Archive, manifest: &Manifest) {
     let limits = [("retention.ms".to_owned(), "1".to_owned())].into();
     for topic in manifest.topics.values() {
-        drop(raised_limits(topic, &limits, NOW));
+        drop((restored_configs(topic, &limits, &BTreeMap::new(), NOW), topic.shortfalls(None)));
     }
-    for place in manifest.places() {
-        for segment in archive.segments(manifest, place, 0).take(SEGMENTS_MAX).flatten() {
+    for key in manifest.partition_keys() {
+        let mut segments = Segments::new(archive, manifest);
+        segments.add(key, 0);
+        for segment in
+            std::iter::from_fn(|| at_once(segments.read(key))).take(SEGMENTS_MAX).flatten()
+        {
             drop(cut(&segment, 5));
         }
     }
@@ -63,21 +72,22 @@ fn restore(archive: &Archive, manifest: &Manifest) {
 /// Returns the number of the last manifest that it has written.
 fn continued(archive: Archive, batches: &[u8]) -> Option<u64> {
     let sizes = Sizes { index_entries: 2, ..Sizes::default() };
-    let mut writer = Writer::open(archive, None, sizes).ok()?;
+    let mut writer = at_once(Writer::open(archive, None, sizes, 0)).ok()?;
     let before = writer.manifest().topics.len();
     writer.see_topics(
         vec![Topic { name: "\0".to_owned(), id: "\0".to_owned(), ..Topic::default() }],
         NOW,
     );
     assert_eq!(writer.manifest().topics.len(), before + 1, "a new topic replaces none");
-    for place in writer.manifest().places() {
-        drop(writer.append(place, batches));
-        writer.see_log_start(place, 1, 1000, NOW);
-        writer.forget_group_offsets(place.generation, NOW);
+    for key in writer.manifest().partition_keys() {
+        drop(at_once(writer.merge_step(key)));
+        drop(writer.append(key, batches));
+        writer.see_log_start(key, 1, 1000, NOW);
+        writer.forget_group_offsets(key.generation, NOW);
     }
-    writer.commit(NOW).ok()?;
-    writer.expire(1000, NOW + 1000).ok()?;
-    writer.commit(NOW + 1000).ok()
+    at_once(writer.commit(NOW)).ok()?;
+    at_once(writer.expire(1000, NOW + 1000)).ok()?;
+    at_once(writer.commit(NOW + 1000)).ok()
 }
 
 fn hash(bytes: &[u8]) -> String {
@@ -105,30 +115,13 @@ impl Memory {
 }
 
 impl Store for Memory {
-    fn get(&self, name: &str) -> Result<Option<Vec<u8>>, StoreError> {
+    fn start(&self, name: &str, action: Action) -> Started {
         let other =
             if name.rsplit('.').next() == Some("log") { &self.segment } else { &self.index };
-        Ok(Some(self.objects.borrow().get(name).unwrap_or(other).clone()))
-    }
-
-    fn put(&self, name: &str, bytes: &[u8]) -> Result<(), StoreError> {
-        self.set(name, bytes.to_vec());
-        Ok(())
-    }
-
-    fn create(&self, name: &str, bytes: &[u8]) -> Result<bool, StoreError> {
-        self.put(name, bytes).map(|()| true)
-    }
-
-    fn delete(&self, name: &str) -> Result<(), StoreError> {
-        self.objects.borrow_mut().remove(name);
-        Ok(())
-    }
-
-    fn list(&self, directory: &str, _: Option<&str>) -> Result<Page, StoreError> {
-        let objects = self.objects.borrow();
-        let names = objects.keys().filter_map(|name| name.strip_prefix(directory));
-        Ok(Page { names: names.map(str::to_owned).collect(), next: None })
+        Box::pin(std::future::ready(Ok(match action.apply(name, &mut self.objects.borrow_mut()) {
+            Outcome::Absent => Outcome::Object(other.clone()),
+            outcome => outcome,
+        })))
     }
 }
 

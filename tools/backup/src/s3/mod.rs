@@ -1,4 +1,8 @@
-//! The parts of S3's protocol that need no socket: credentials, Signature Version 4, and the XML of responses.
+//! S3's protocol without I/O: credentials, Signature Version 4, and the XML of responses. [`Exchange`] uses them.
+
+mod exchange;
+
+pub use exchange::{Bucket, Exchange, Next, Signed};
 
 use std::collections::BTreeMap;
 

@@ -2,15 +2,12 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use flowstone_backup::{Acl, GroupOffset, Partition, Place, Presence, Topic, Writer};
-use flowstone_client::{Committed, TopicConfigs, block_on};
+use flowstone_client::{Cluster, Committed, Error, Network, TopicConfigs, check};
 use flowstone_wire::messages::MetadataRequest;
 use flowstone_wire::messages::metadata_request::MetadataRequestTopic;
 use flowstone_wire::{ErrorCode, topic_name};
 
-use super::now;
-use crate::client::Cluster;
-use crate::failure::{Failure, check};
+use crate::{CommandError, GroupOffset, Partition, PartitionKey, Presence, Topic, Writer};
 
 /// The most topics of one Metadata or DescribeConfigs request.
 const TOPICS_PER_REQUEST: usize = 500;
@@ -24,7 +21,10 @@ pub type Generations = BTreeMap<String, u32>;
 pub type Codes = BTreeMap<String, i16>;
 
 /// Asks for topics by name, and creates none. A list of all topics leaves out those that the user may not describe.
-pub fn ask_by_name(cluster: &mut Cluster, names: &[String]) -> Result<Codes, Failure> {
+pub async fn ask_by_name(
+    cluster: &mut Cluster<impl Network>,
+    names: &[String],
+) -> Result<Codes, Error> {
     let mut codes = Codes::new();
     for names in names.chunks(TOPICS_PER_REQUEST) {
         let topics =
@@ -32,7 +32,7 @@ pub fn ask_by_name(cluster: &mut Cluster, names: &[String]) -> Result<Codes, Fai
         let request = MetadataRequest::default()
             .with_topics(Some(topics.collect()))
             .with_allow_auto_topic_creation(false);
-        let response = cluster.call_any(|_| request)?;
+        let response = cluster.call_any(|_| request).await?;
         check(|| "metadata".to_owned(), response.error_code, None)?;
         let answers = response.topics.into_iter();
         codes.extend(answers.filter_map(|it| Some((it.name?.to_string(), it.error_code))));
@@ -41,16 +41,19 @@ pub fn ask_by_name(cluster: &mut Cluster, names: &[String]) -> Result<Codes, Fai
 }
 
 /// Reads the cluster's metadata. Returns what the cluster says of the backup's topics that it does not list.
-pub fn metadata(cluster: &mut Cluster, writer: &Writer) -> Result<Codes, Failure> {
-    cluster.refresh(None)?;
+pub async fn metadata(
+    cluster: &mut Cluster<impl Network>,
+    writer: &Writer,
+) -> Result<Codes, Error> {
+    cluster.refresh(None).await?;
     let current = writer.manifest().topics.values().filter(|topic| topic.ended.is_none());
     let unlisted = current.filter(|topic| !cluster.topics().contains_key(&topic.name));
     let names: BTreeSet<String> = unlisted.map(|topic| topic.name.clone()).collect();
-    ask_by_name(cluster, &Vec::from_iter(names))
+    ask_by_name(cluster, &Vec::from_iter(names)).await
 }
 
 /// The problem of the chosen topics that are neither listed nor known to be deleted. It names the first one.
-pub fn check_unlisted(unlisted: &Codes, is_chosen: impl Fn(&str) -> bool) -> Result<(), Failure> {
+pub fn check_unlisted(unlisted: &Codes, is_chosen: impl Fn(&str) -> bool) -> Result<(), Error> {
     let mut hidden = unlisted.iter().filter(|(name, code)| **code != DELETED && is_chosen(name));
     let Some((name, code)) = hidden.next() else { return Ok(()) };
     let what = match hidden.count() {
@@ -68,18 +71,19 @@ pub fn check_unlisted(unlisted: &Codes, is_chosen: impl Fn(&str) -> bool) -> Res
 
 /// Notes the topics of the cluster's last [`metadata`].
 pub fn topics(
-    cluster: &Cluster,
+    cluster: &Cluster<impl Network>,
     unlisted: &Codes,
     writer: &mut Writer,
     is_chosen: impl Fn(&str) -> bool,
-) -> Result<Generations, flowstone_backup::Error> {
+    now: i64,
+) -> Result<Generations, crate::Error> {
     let all = cluster.topics();
     let presence = |name: &str| match unlisted.get(name) {
         Some(&DELETED) => Presence::Deleted,
         None if all.contains_key(name) => Presence::Listed,
         _ => Presence::Hidden,
     };
-    writer.see_cluster(cluster.id.as_deref().unwrap_or("unknown"), presence, now())?;
+    writer.see_cluster(cluster.id.as_deref().unwrap_or("unknown"), presence, now)?;
     let chosen = || all.values().filter(|topic| !topic.internal && is_chosen(&topic.name));
     let seen = chosen().map(|topic| Topic {
         name: topic.name.clone(),
@@ -91,28 +95,29 @@ pub fn topics(
         partitions: vec![Partition::default(); topic.partitions.len()],
         ..Topic::default()
     });
-    let generations = writer.see_topics(seen.collect(), now());
+    let generations = writer.see_topics(seen.collect(), now);
     Ok(chosen().map(|topic| topic.name.clone()).zip(generations).collect())
 }
 
 /// Notes the configs of the topics. One topic that fails does not hide the others.
-pub fn configs(
-    cluster: &mut Cluster,
+pub async fn configs(
+    cluster: &mut Cluster<impl Network>,
     writer: &mut Writer,
     generations: &Generations,
-) -> anyhow::Result<()> {
+    now: i64,
+) -> Result<(), CommandError> {
     let names: Vec<String> = generations.keys().cloned().collect();
     let (mut never_read, mut outdated) = (Ok(()), Ok(()));
     for names in names.chunks(TOPICS_PER_REQUEST) {
-        for (name, configs) in block_on(cluster.topic_configs(names)).map_err(Failure::from)? {
+        for (name, configs) in cluster.topic_configs(names).await? {
             let Some(generation) = generations.get(&name) else { continue };
-            match configs.map_err(Failure::from) {
+            match configs {
                 Ok(TopicConfigs { own, effective }) => {
-                    writer.see_configs(*generation, own, &effective, now());
+                    writer.see_configs(*generation, own, &effective, now);
                 }
                 Err(failure) if writer.manifest().topics[generation].lacks_configs => {
                     let effect = format!("the records of {name} wait until its configs are read");
-                    never_read = Err(anyhow::Error::from(failure).context(effect));
+                    never_read = Err(CommandError::caused(effect, failure));
                 }
                 Err(failure) => outdated = Err(failure.into()),
             }
@@ -121,61 +126,55 @@ pub fn configs(
     never_read.and(outdated)
 }
 
-pub fn acls(cluster: &mut Cluster, writer: &mut Writer) -> Result<(), Failure> {
-    let acls = block_on(cluster.acls())?.into_iter().map(|acl| {
-        let flowstone_client::Acl {
-            resource_type,
-            resource_name,
-            pattern_type,
-            principal,
-            host,
-            operation,
-            permission,
-        } = acl;
-        Acl { resource_type, resource_name, pattern_type, principal, host, operation, permission }
-    });
-    writer.see_acls(acls.collect());
+pub async fn acls(cluster: &mut Cluster<impl Network>, writer: &mut Writer) -> Result<(), Error> {
+    writer.see_acls(cluster.acls().await?.into_iter().map(Into::into).collect());
     Ok(())
 }
 
 /// Notes the offsets of all groups in the topics. One broker that fails does not hide the groups of the others.
-pub fn groups(
-    cluster: &mut Cluster,
+pub async fn groups(
+    cluster: &mut Cluster<impl Network>,
     writer: &mut Writer,
     generations: &Generations,
-) -> Result<(), Failure> {
+    now: i64,
+) -> Result<(), Error> {
     let (brokers, mut result): (Vec<i32>, _) = (cluster.brokers.keys().copied().collect(), Ok(()));
     for broker in brokers {
-        result = result.and(groups_of(cluster, broker, writer, generations));
+        result = result.and(groups_of(cluster, broker, writer, generations, now).await);
     }
     result?;
+    // No broker lists the groups of a partition that has no leader.
+    if let Some(offsets) = cluster.topics().get("__consumer_offsets") {
+        offsets.by_leader(&offsets.indices())?;
+    }
     for generation in generations.values() {
-        writer.forget_group_offsets(*generation, now());
+        writer.forget_group_offsets(*generation, now);
     }
     Ok(())
 }
 
-fn groups_of(
-    cluster: &mut Cluster,
+async fn groups_of(
+    cluster: &mut Cluster<impl Network>,
     broker: i32,
     writer: &mut Writer,
     generations: &Generations,
-) -> Result<(), Failure> {
+    now: i64,
+) -> Result<(), Error> {
     let mut result = Ok(());
-    for group in block_on(cluster.groups_of(broker))? {
-        let offsets = match block_on(cluster.group_offsets(broker, &group)) {
+    for group in cluster.groups_of(broker).await? {
+        let offsets = match cluster.group_offsets(broker, &group).await {
             // A share group, or a group that was just deleted.
             Err(error) if error.is(ErrorCode::GroupIdNotFound) => continue,
-            Err(refused @ flowstone_client::Error::Refused { .. }) => {
-                result = Err(refused.into());
+            Err(refused @ Error::Refused { .. }) => {
+                result = Err(refused);
                 continue;
             }
             offsets => offsets?,
         };
         for ((topic, index), Committed { offset, metadata }) in offsets {
             if let Some(generation) = generations.get(&topic).copied() {
-                let offset = GroupOffset { offset, metadata, seen: now() };
-                writer.see_group_offset(Place { generation, index }, &group, offset);
+                let offset = GroupOffset { offset, metadata, seen: now };
+                writer.see_group_offset(PartitionKey { generation, index }, &group, offset);
             }
         }
     }

@@ -1,0 +1,206 @@
+//! What a restore checks before its first change: the topics, the backup's completeness, the groups, and the authorizer.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use flowstone_client::mirror::{MirrorState, marking, state_of};
+use flowstone_client::{Cluster, Error, Network, NewTopic, check};
+use flowstone_wire::messages::{DescribeAclsRequest, ListGroupsRequest};
+use flowstone_wire::{ErrorCode, string};
+
+use super::{GAPS, INCOMPLETE, SOURCE, Target, has_members, restored_configs, unmarked};
+use crate::{CommandError, Configs, Topic, abridged};
+
+/// In a filter of ACLs, it matches all values.
+const ANY: i8 = 1;
+
+/// What is left to do for one topic.
+pub(super) struct Plan<'a> {
+    pub(super) generation: u32,
+    pub(super) topic: &'a Topic,
+    /// Its name in the cluster.
+    pub(super) name: &'a str,
+    /// Its `flowstone.mirror.source`.
+    pub(super) source: String,
+    pub(super) stage: Stage,
+}
+
+/// How far earlier attempts have come.
+pub(super) enum Stage {
+    /// The topic to create, and its differences from the source.
+    Absent(NewTopic, Vec<String>),
+    /// The end offset of each partition.
+    Begun(BTreeMap<i32, i64>),
+    Written,
+    Promoted,
+}
+
+impl Plan<'_> {
+    pub(super) const fn takes_records(&self) -> bool {
+        matches!(self.stage, Stage::Absent(..) | Stage::Begun(_))
+    }
+
+    /// The offset that earlier attempts have reached in a partition.
+    pub(super) fn written(&self, index: i32) -> i64 {
+        let Stage::Begun(ends) = &self.stage else { return 0 };
+        ends.get(&index).copied().unwrap_or_default()
+    }
+}
+
+impl<'a, N: Network> Target<'a, N> {
+    /// Returns the topics to restore, also those that an earlier attempt has begun or ended.
+    pub(super) async fn check(&mut self, chosen: Vec<u32>) -> Result<Vec<Plan<'a>>, CommandError> {
+        let (options, manifest) = (self.options, self.manifest);
+        let (mut plans, mut existing) = (Vec::new(), Vec::new());
+        for generation in chosen {
+            let name = options.new_name.as_ref().unwrap_or(&manifest.topics[&generation].name);
+            match self.plan(generation, name).await? {
+                Some(plan) => plans.push(plan),
+                None => existing.push(name.as_str()),
+            }
+        }
+        if !existing.is_empty() {
+            let names = existing.join(", ");
+            if !options.skip_existing {
+                return Err(CommandError::Usage(format!(
+                    "each of these topics exists: {names}. Delete them first, add --skip-existing, or restore one topic under another name with --as"
+                )));
+            }
+            self.host.warn(format!("these topics exist, and stay as they are: {names}"));
+        }
+        let unwritten = || plans.iter().filter(|it| it.takes_records()).map(|it| it.topic);
+        let shortfalls: Vec<String> =
+            unwritten().flat_map(|it| it.shortfalls(options.until)).collect();
+        if !shortfalls.is_empty() && !options.allow_incomplete {
+            return Err(CommandError::Failed(format!(
+                "the backup is not complete: {}. Let `flowstone backup run` catch up, or add --allow-incomplete to restore the records that it has",
+                abridged(&shortfalls)
+            )));
+        }
+        let groups: BTreeSet<&String> = unwritten().flat_map(|it| it.groups.keys()).collect();
+        if !options.no_groups && !groups.is_empty() {
+            let active = self.retry(async |cluster| active_groups(cluster).await).await?;
+            if let Some(group) = active.iter().find(|it| groups.contains(it)) {
+                return Err(has_members(group));
+            }
+        }
+        let own_acls = !options.no_acls && unwritten().any(|it| !it.acls.is_empty());
+        if own_acls || (options.all_acls && !manifest.acls.is_empty()) {
+            let acls = self.retry(async |cluster| {
+                check_authorizer(cluster).await?;
+                cluster.acls().await
+            });
+            let effect = "the backup has ACLs. Add --no-acls to restore without them";
+            let acls = acls.await.map_err(|cause| CommandError::caused(effect, cause))?;
+            self.acls = acls.into_iter().map(Into::into).collect();
+        }
+        Ok(plans)
+    }
+
+    /// `None` if the cluster has another topic of this name.
+    async fn plan(
+        &mut self,
+        generation: u32,
+        name: &'a str,
+    ) -> Result<Option<Plan<'a>>, CommandError> {
+        let (options, topic) = (self.options, &self.manifest.topics[&generation]);
+        let end = options.until.map(|time| format!(":{time}")).unwrap_or_default();
+        let mark = if topic.shortfalls(options.until).is_empty() { "" } else { INCOMPLETE };
+        let mut source = format!("{SOURCE}{}:{generation}{end}{mark}", self.manifest.id);
+        match self.new_topic(topic, name, &source).await {
+            Err(error) if error.is(ErrorCode::TopicAlreadyExists) => {}
+            Err(error) if error.is(ErrorCode::InvalidConfig) => {
+                let advice = "the target must be Flowstone. --config KEY=VALUE changes a config that it refuses, and --config KEY= leaves it out";
+                return Err(CommandError::caused(advice, error));
+            }
+            stage => return Ok(Some(Plan { generation, topic, name, source, stage: stage? })),
+        }
+        let configs = self.retry(async |cluster| cluster.topic_config(name).await).await?.own;
+        let (state, marked) = state_of(&configs);
+        if unmarked(marked) != unmarked(&source) {
+            if !state.is_writable() && marked.starts_with(SOURCE) {
+                return Err(CommandError::Usage(format!(
+                    "{name} exists as an unfinished restore of another backup, generation or --until. Repeat that command, or delete the topic"
+                )));
+            }
+            return Ok(None);
+        }
+        if marked.ends_with(GAPS) {
+            if !options.skip_damaged {
+                return Err(CommandError::Damaged(format!(
+                    "an earlier attempt has skipped objects, so {name} has gaps. Delete it to restore it again, or add --skip-damaged"
+                )));
+            }
+            source.push_str(GAPS);
+        }
+        let stage = match state {
+            MirrorState::Following => Stage::Begun(self.end_offsets(name).await?),
+            _ if marked.contains(INCOMPLETE) && !options.allow_incomplete => {
+                return Err(CommandError::Failed(format!(
+                    "{name} was restored while the backup was not complete. Delete it to restore it again, or add --allow-incomplete"
+                )));
+            }
+            MirrorState::Promoting => Stage::Written,
+            MirrorState::Promoted | MirrorState::None => Stage::Promoted,
+        };
+        Ok(Some(Plan { generation, topic, name, source, stage }))
+    }
+
+    /// A topic that the cluster would create.
+    async fn new_topic(&mut self, topic: &Topic, name: &str, source: &str) -> Result<Stage, Error> {
+        let stated = self.options.replication_factor;
+        let mut new = NewTopic {
+            name: name.to_owned(),
+            partitions: topic.partitions.len() as i32,
+            replication_factor: stated.unwrap_or(topic.replication_factor),
+            configs: Configs::new(),
+        };
+        // The controller decides: it also gives replicas to brokers that are down, which the metadata does not list.
+        let defaults = loop {
+            let may_lower = stated.is_none() && new.replication_factor > 1;
+            match self.retry(async |cluster| cluster.topic_defaults(&new).await).await {
+                Err(error) if may_lower && error.is(ErrorCode::InvalidReplicationFactor) => {
+                    new.replication_factor -= 1;
+                }
+                defaults => break defaults?,
+            }
+        };
+        let mut fitted =
+            restored_configs(topic, &defaults, &self.options.configs, self.host.wall_clock());
+        if stated.is_none() && new.replication_factor < topic.replication_factor {
+            fitted.warnings.push(format!(
+                "the replication factor is {} instead of {}, because the cluster has no more brokers for replicas",
+                new.replication_factor, topic.replication_factor
+            ));
+        }
+        new.configs = fitted.configs;
+        new.configs.extend(marking(source));
+        self.retry(async |cluster| cluster.validate_topic(&new).await).await?;
+        Ok(Stage::Absent(new, fitted.warnings))
+    }
+}
+
+/// The groups with members. A coordinator takes no offsets for them.
+async fn active_groups(cluster: &mut Cluster<impl Network>) -> Result<Vec<String>, Error> {
+    // The metadata has a dead broker until its session has expired.
+    cluster.refresh(Some(&[])).await?;
+    let mut listed = Vec::new();
+    for broker in cluster.brokers.keys().copied().collect::<Vec<_>>() {
+        let response = cluster.call(broker, |_| ListGroupsRequest::default()).await?;
+        check(|| format!("groups of broker {broker}"), response.error_code, None)?;
+        listed.extend(response.groups);
+    }
+    let active = listed.iter().filter(|it| !matches!(it.group_state.as_str(), "Empty" | "Dead"));
+    Ok(active.map(|it| it.group_id.to_string()).collect())
+}
+
+/// Asks for the ACLs of no resource. That fails without an authorizer, and without any right on the cluster.
+async fn check_authorizer(cluster: &mut Cluster<impl Network>) -> Result<(), Error> {
+    let request = DescribeAclsRequest::default()
+        .with_resource_type_filter(ANY)
+        .with_resource_name_filter(Some(string(SOURCE)))
+        .with_pattern_type_filter(ANY)
+        .with_operation(ANY)
+        .with_permission_type(ANY);
+    let response = cluster.call_any(|_| request).await?;
+    check(|| "ACLs".to_owned(), response.error_code, response.error_message.as_deref())
+}

@@ -1,0 +1,38 @@
+//! Where `--until` ends a partition.
+
+use bytes::Bytes;
+use flowstone_batch::{BatchError, Limits, Selection, batches, records};
+
+use crate::Segment;
+
+/// The part of a segment before the end of a restore.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct Cut {
+    /// Whole batches. The last one may have lost records.
+    pub batches: Bytes,
+    /// The offset of the first record that is not restored.
+    pub end: i64,
+}
+
+/// Cuts a segment before its first record with a timestamp after `until`. `None` if it has no such record.
+pub fn cut(segment: &Segment, until: i64) -> Result<Option<Cut>, BatchError> {
+    let (all, limits) = (&segment.batches, Limits::default());
+    for batch in batches(all) {
+        let (position, header, batch) = batch?;
+        if header.max_timestamp.0 <= until {
+            continue;
+        }
+        let batch = all.slice_ref(batch);
+        for record in records(&batch, &limits)? {
+            let record = record?;
+            if record.timestamp.0 > until {
+                let earlier = Selection::new(&batch, &limits, |it| it.offset < record.offset)?;
+                let rest =
+                    if earlier.is_empty() { None } else { earlier.rewrite(None, &limits)? };
+                let batches = [&all[..position], &rest.unwrap_or_default()].concat().into();
+                return Ok(Some(Cut { batches, end: record.offset.0 }));
+            }
+        }
+    }
+    Ok(None)
+}

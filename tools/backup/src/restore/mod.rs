@@ -1,0 +1,203 @@
+//! `flowstone backup restore`: writes a topic as a mirror topic, whose source is the backup, and then promotes it.
+//!
+//! Invariant: the topic refuses producers until its records, group offsets and ACLs are all restored. The end of its log is
+//! the progress, so the same command continues after a failure.
+
+mod check;
+mod configs;
+mod cut;
+mod records;
+mod topic;
+
+pub use configs::{raised_limits, restored_configs};
+pub use cut::{Cut, cut};
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use flowstone_client::mirror::state_of;
+use flowstone_client::{Cluster, Error, Network, RETRY_EVERY};
+
+use crate::{Acl, Archive, CommandError, Configs, Event, Host, Manifest, Segments, Topic};
+
+/// The beginning of a restored topic's `flowstone.mirror.source`.
+const SOURCE: &str = "backup:";
+/// A part of that config if the backup had not reached the source's end.
+const INCOMPLETE: &str = ":incomplete";
+/// The end of that config once an object was skipped. A later attempt does not read that object.
+const GAPS: &str = ":gaps";
+/// How long a request is repeated after its first failure. By default, a cluster replaces a frozen broker after 9 seconds,
+/// and a frozen follower after 30.
+const PATIENCE: Duration = Duration::from_secs(45);
+
+/// What a restore does.
+#[derive(Clone, Debug, Default)]
+pub struct Options {
+    /// The topics to restore. Without any, all that the cluster had at the time of the manifest.
+    pub topics: Vec<String>,
+    /// Another name for the only topic.
+    pub new_name: Option<String>,
+    /// The generation of the only topic.
+    pub generation: Option<u32>,
+    /// Each partition ends before its first record with a later timestamp.
+    pub until: Option<i64>,
+    /// The number of replicas, instead of the source's.
+    pub replication_factor: Option<i16>,
+    /// Configs instead of the source's. An empty value selects the target's default.
+    pub configs: Configs,
+    /// Whether it leaves out the offsets of groups.
+    pub no_groups: bool,
+    /// Whether it leaves out the ACLs of the topics.
+    pub no_acls: bool,
+    /// Whether it restores all ACLs of the source.
+    pub all_acls: bool,
+    /// Whether a damaged object leaves a gap.
+    pub skip_damaged: bool,
+    /// Whether it leaves out the topics that exist.
+    pub skip_existing: bool,
+    /// Whether it takes partitions whose backup has not reached the source's end.
+    pub allow_incomplete: bool,
+}
+
+/// A topic after its restore.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct Restored {
+    /// Its name in the cluster.
+    pub name: String,
+    /// The offset behind the restored records of each partition. Empty if an earlier attempt has written them all.
+    pub ends: BTreeMap<i32, i64>,
+    /// Whether damaged objects were skipped.
+    pub has_gaps: bool,
+}
+
+impl Options {
+    /// Restores the topics. It changes nothing unless the checks of all topics pass.
+    pub async fn run(
+        &self,
+        mut cluster: Cluster<impl Network>,
+        (archive, manifest): (&Archive, &Manifest),
+        host: &dyn Host,
+    ) -> Result<Vec<Restored>, CommandError> {
+        let chosen = self.chosen(manifest, host)?;
+        cluster.any().await?;
+        let segments = Segments::new(archive, manifest);
+        let mut target =
+            Target { options: self, manifest, host, cluster, segments, acls: BTreeSet::new() };
+        let plans = Box::pin(target.check(chosen)).await;
+        let plans = plans.map_err(|cause| CommandError::caused("nothing is restored", cause))?;
+        for plan in plans.iter().filter(|plan| plan.takes_records()) {
+            host.report(Event::Planned(plan.topic.sum().bytes));
+            for key in manifest.keys_of(plan.generation) {
+                // The last batch of an earlier attempt is read again: it may have the record at which --until ends.
+                target.segments.add(key, plan.written(key.index) - 1);
+            }
+        }
+        let mut restored = Vec::new();
+        for mut plan in plans {
+            let ends = Box::pin(target.topic(&mut plan)).await;
+            let ends = ends.map_err(|cause| {
+                CommandError::caused(format!("{} is not restored", plan.name), cause)
+            })?;
+            restored.push(Restored {
+                name: plan.name.to_owned(),
+                ends,
+                has_gaps: plan.source.ends_with(GAPS),
+            });
+        }
+        if self.all_acls {
+            target.create_acls(manifest.acls.iter().cloned().collect()).await?;
+        }
+        Ok(restored)
+    }
+
+    /// The generations to restore.
+    fn chosen(&self, manifest: &Manifest, host: &dyn Host) -> Result<Vec<u32>, CommandError> {
+        // A running backup also copies the topic of an unfinished restore.
+        let is_original = |generation: &&u32| {
+            let (state, source) = state_of(&manifest.topics[*generation].configs);
+            state.is_writable() || !source.starts_with(&format!("{SOURCE}{}:", manifest.id))
+        };
+        if self.topics.is_empty() {
+            if manifest.topics.is_empty() && (!self.all_acls || manifest.acls.is_empty()) {
+                return Err(CommandError::Failed("the backup has no topic".to_owned()));
+            }
+            let is_chosen = |generation: &&u32| {
+                let Topic { name, ended, .. } = &manifest.topics[*generation];
+                let why = match ended {
+                    Some(_) => "which the cluster had deleted or changed",
+                    None if is_original(generation) => return true,
+                    None => "which is an unfinished restore of this backup",
+                };
+                host.warn(format!("--all omits generation {generation} of {name}, {why}"));
+                false
+            };
+            return Ok(manifest.topics.keys().filter(is_chosen).copied().collect());
+        }
+        if self.topics.len() > 1 && (self.new_name.is_some() || self.generation.is_some()) {
+            return Err(CommandError::Usage(
+                "--as and --generation need exactly one topic".to_owned(),
+            ));
+        }
+        // The newest generation is no default: a producer may have created an empty topic just after the deletion.
+        let generation = |name: &String| {
+            let all = manifest.generations(name)?;
+            match (&all.iter().filter(is_original).collect::<Vec<_>>()[..], self.generation) {
+                ([only], None) => Ok(**only),
+                (_, Some(wanted)) if all.contains(&wanted) => Ok(wanted),
+                _ => Err(CommandError::Usage(format!(
+                    "the backup has the generations {all:?} of {name}. Choose one with --generation; `flowstone backup list` shows them"
+                ))),
+            }
+        };
+        let mut seen = BTreeSet::new();
+        self.topics.iter().filter(|name| seen.insert(*name)).map(generation).collect()
+    }
+}
+
+/// The cluster that a backup is restored to.
+struct Target<'a, N: Network> {
+    options: &'a Options,
+    manifest: &'a Manifest,
+    host: &'a dyn Host,
+    cluster: Cluster<N>,
+    segments: Segments<'a>,
+    /// The ACLs that the cluster had before, if any are restored.
+    acls: BTreeSet<Acl>,
+}
+
+impl<N: Network> Target<'_, N> {
+    /// Repeats a call until the cluster has had the time to replace a dead or frozen broker.
+    async fn retry<T>(
+        &mut self,
+        mut call: impl AsyncFnMut(&mut Cluster<N>) -> Result<T, Error>,
+    ) -> Result<T, Error> {
+        let mut deadline = None;
+        loop {
+            let result = Box::pin(call(&mut self.cluster)).await;
+            let may_pass =
+                |error: &Error| error.may_pass() || matches!(error, Error::UnknownBroker(_));
+            let (now, patience) =
+                (self.cluster.network().now(), PATIENCE.max(self.cluster.timeout));
+            if !result.as_ref().is_err_and(may_pass)
+                || now >= *deadline.get_or_insert(now.after(patience))
+            {
+                return result;
+            }
+            for topic in self.cluster.topics().keys().cloned().collect::<Vec<_>>() {
+                self.cluster.forget(&topic);
+            }
+            self.cluster.network().sleep(RETRY_EVERY).await;
+        }
+    }
+}
+
+/// A `flowstone.mirror.source` without the marks of missing records.
+fn unmarked(source: &str) -> &str {
+    source.trim_end_matches(GAPS).trim_end_matches(INCOMPLETE)
+}
+
+fn has_members(group: &str) -> CommandError {
+    CommandError::Failed(format!(
+        "the group {group} has members. Stop its consumers and run the command again, or add --no-groups"
+    ))
+}

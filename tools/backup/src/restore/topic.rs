@@ -1,0 +1,175 @@
+//! The steps for one topic: its creation, records, group offsets, ACLs and promotion.
+
+use std::collections::BTreeMap;
+
+use flowstone_audit::utc;
+use flowstone_client::mirror::{marking, state_of};
+use flowstone_client::{Committed, GroupOffsets, Network};
+use flowstone_types::Timestamp;
+use flowstone_wire::ErrorCode;
+
+use super::check::{Plan, Stage};
+use super::{Target, has_members, raised_limits, unmarked};
+use crate::{Acl, CommandError};
+
+/// A controller takes at most 10,000 records for one request.
+const ACLS_PER_REQUEST: usize = 1000;
+/// The operator is told if a topic's records end so long before the manifest was written.
+const STALE_AFTER_MS: i64 = 10_000;
+
+impl<N: Network> Target<'_, N> {
+    /// Restores one topic. Returns the offset behind the restored records of each partition.
+    pub(super) async fn topic(
+        &mut self,
+        plan: &mut Plan<'_>,
+    ) -> Result<BTreeMap<i32, i64>, CommandError> {
+        let (name, mut ends) = (plan.name, BTreeMap::new());
+        match plan.stage {
+            Stage::Absent(..) | Stage::Begun(_) => {
+                self.prepare(plan).await?;
+                self.warn_of_missing_records(plan);
+                ends = self.records(plan).await?;
+                if !self.options.no_groups {
+                    self.groups(plan, &ends).await?;
+                }
+                if !self.options.no_acls && !plan.topic.acls.is_empty() {
+                    self.create_acls(self.acls_of(plan)).await?;
+                }
+            }
+            Stage::Written => {
+                self.host.warn(format!("{name} was restored before, and is now made writable"));
+            }
+            Stage::Promoted => {
+                self.host.warn(format!(
+                    "{name} was restored from this backup before, and stays as it is"
+                ));
+                return Ok(ends);
+            }
+        }
+        let promoted = self.retry(async |cluster| {
+            // An attempt may have succeeded without a response.
+            let is_promoted = state_of(&cluster.topic_config(name).await?.own).0.is_writable();
+            if is_promoted { Ok(()) } else { cluster.promote(name).await.map(drop) }
+        });
+        promoted.await?;
+        Ok(ends)
+    }
+
+    /// Creates the topic, or fits the topic of an earlier attempt to a backup that has grown since.
+    async fn prepare(&mut self, plan: &Plan<'_>) -> Result<(), CommandError> {
+        let Plan { name, topic, .. } = *plan;
+        if let Stage::Absent(new, warnings) = &plan.stage {
+            match self.retry(async |cluster| cluster.create_topic(new).await).await {
+                Err(error) if error.is(ErrorCode::TopicAlreadyExists) => {}
+                created => created?,
+            }
+            self.warn_of(name, warnings);
+        }
+        let configs = self.retry(async |cluster| cluster.topic_config(name).await).await?;
+        let (_, marked) = state_of(&configs.own);
+        if unmarked(marked) != unmarked(&plan.source) {
+            let why =
+                "a client has created the topic meanwhile. Delete it, and run the command again";
+            return Err(CommandError::Usage(why.to_owned()));
+        }
+        let layout = self.retry(async |cluster| cluster.topic_soon(name).await).await?;
+        if layout.partitions.len() < topic.partitions.len() {
+            self.cluster.create_partitions(name, topic.partitions.len() as i32).await?;
+            let why = "the topic has got the backup's new partitions. Run the command again";
+            return Err(CommandError::Failed(why.to_owned()));
+        }
+        let mut changes =
+            raised_limits(topic, &configs.effective, &self.options.configs, self.host.wall_clock());
+        if marked != plan.source {
+            changes.configs.extend(marking(&plan.source));
+        }
+        if !changes.configs.is_empty() {
+            self.retry(async |cluster| {
+                cluster.alter_topic_configs(name, &changes.configs, &[]).await
+            })
+            .await?;
+        }
+        self.warn_of(name, &changes.warnings);
+        Ok(())
+    }
+
+    fn warn_of(&self, topic: &str, warnings: &[String]) {
+        for warning in warnings {
+            self.host.warn(format!("{topic}: {warning}"));
+        }
+    }
+
+    fn warn_of_missing_records(&self, Plan { name, topic, .. }: &Plan<'_>) {
+        self.warn_of("the backup is not complete", &topic.shortfalls(self.options.until));
+        for (index, partition) in topic.partitions.iter().enumerate().filter(|it| it.1.missed > 0) {
+            self.host.warn(format!(
+                "{name}-{index}: the backup lacks {} offsets, which it could not read from the source",
+                partition.missed
+            ));
+        }
+        let end = self.options.until.or(topic.ended).unwrap_or(self.manifest.time);
+        if let Some(time) = topic.caught_up().filter(|it| end.saturating_sub(*it) > STALE_AFTER_MS)
+        {
+            let time = utc(Timestamp(time));
+            self.host.warn(format!(
+                "{name}: the backup is complete up to {time}. Later records may be missing"
+            ));
+        }
+    }
+
+    /// Commits the offsets of groups, but none beyond the restored records.
+    async fn groups(
+        &mut self,
+        plan: &Plan<'_>,
+        ends: &BTreeMap<i32, i64>,
+    ) -> Result<(), CommandError> {
+        for (group, offsets) in &plan.topic.groups {
+            let offsets = offsets.iter().filter_map(|(index, it)| {
+                let offset = it.offset.min(*ends.get(index)?);
+                Some((
+                    (plan.name.to_owned(), *index),
+                    Committed { offset, metadata: it.metadata.clone() },
+                ))
+            });
+            let offsets: GroupOffsets = offsets.collect();
+            let committed = self.retry(async |cluster| {
+                let coordinator = cluster.coordinator(group).await?;
+                cluster.commit_offsets(coordinator, group, &offsets).await
+            });
+            match committed.await {
+                Err(error) if error.is(ErrorCode::UnknownMemberId) => {
+                    return Err(has_members(group));
+                }
+                committed => committed?,
+            }
+        }
+        Ok(())
+    }
+
+    /// The ACLs that name the topic. They must not allow what the source denied by a prefix or by the wildcard, so such a
+    /// rule is given to the topic too, unless the cluster applies it already.
+    fn acls_of(&self, Plan { name, topic, .. }: &Plan<'_>) -> Vec<Acl> {
+        let mut acls: Vec<Acl> = topic.acls.iter().map(|acl| acl.for_topic(name)).collect();
+        for acl in self.manifest.acls.iter().filter(|acl| acl.denies_by_pattern(&topic.name)) {
+            if acl.denies_by_pattern(name) && (self.options.all_acls || self.acls.contains(acl)) {
+                acls.push(acl.clone());
+            } else {
+                let Acl { principal, resource_name, .. } = acl;
+                self.host.warn(format!("{name} gets a DENY ACL for {principal}, which the source had for the pattern {resource_name}"));
+                acls.push(acl.for_topic(name));
+            }
+        }
+        acls
+    }
+
+    pub(super) async fn create_acls(&mut self, acls: Vec<Acl>) -> Result<(), CommandError> {
+        let mut acls: Vec<flowstone_client::Acl> = acls.into_iter().map(Into::into).collect();
+        acls.sort_by_key(|acl| acl.permission); // DENY comes before ALLOW.
+        for acls in acls.chunks(ACLS_PER_REQUEST) {
+            let created = self.retry(async |cluster| cluster.create_acls(acls).await).await;
+            let effect = "the ACLs are not restored. Add --no-acls to restore without them";
+            created.map_err(|cause| CommandError::caused(effect, cause))?;
+        }
+        Ok(())
+    }
+}

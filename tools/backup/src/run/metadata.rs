@@ -1,0 +1,76 @@
+//! Which metadata a run reads again, and what it forgets of topics and brokers that are gone.
+
+use std::collections::BTreeSet;
+
+use flowstone_client::{Error, Network};
+
+use super::problems::Subject;
+use super::{Session, survey};
+use crate::CommandError;
+
+impl<N: Network> Session<'_, N> {
+    /// Reads the cluster's metadata. It reads configs, ACLs and groups too if `all` is set, or if they have a problem.
+    pub(super) async fn survey(&mut self, all: bool) -> Result<(), CommandError> {
+        let Some(unlisted) = self.metadata().await else { return Ok(()) };
+        let (options, now) = (self.options, self.host.wall_clock());
+        let is_chosen = |name: &str| options.selection.is_chosen(name);
+        let generations =
+            survey::topics(&self.cluster, &unlisted, &mut self.writer, is_chosen, now);
+        let before = std::mem::replace(&mut self.generations, generations?);
+        self.problems.note(Subject::Topics, survey::check_unlisted(&unlisted, is_chosen));
+        let current: BTreeSet<u32> = self.generations.values().copied().collect();
+        self.goals.retain(|key, _| current.contains(&key.generation));
+        self.overdue.retain(|key, _| current.contains(&key.generation));
+        self.problems.retain(|subject| match subject {
+            Subject::Partition(key) => current.contains(&key.generation),
+            Subject::Broker(id) => self.cluster.brokers.contains_key(id),
+            _ => true,
+        });
+        let all = all || before != self.generations;
+        if all {
+            self.check_selection().await;
+        }
+        if all || self.problems.has(Subject::Configs) {
+            let began = self.now();
+            let read =
+                survey::configs(&mut self.cluster, &mut self.writer, &self.generations, now).await;
+            self.problems.note_request(Subject::Configs, read, self.is_timeout(began));
+        }
+        if !options.no_acls && (all || self.problems.has(Subject::Acls)) {
+            let began = self.now();
+            let read = survey::acls(&mut self.cluster, &mut self.writer).await;
+            self.problems.note_request(Subject::Acls, read, self.is_timeout(began));
+        }
+        if all || self.problems.has(Subject::Groups) {
+            let began = self.now();
+            let read =
+                survey::groups(&mut self.cluster, &mut self.writer, &self.generations, now).await;
+            self.problems.note_request(Subject::Groups, read, self.is_timeout(began));
+        }
+        Ok(())
+    }
+
+    /// Prints each entry of the topic lists that has no effect, unless the previous check has printed it.
+    async fn check_selection(&mut self) {
+        let selection = &self.options.selection;
+        let names = selection.unlisted_names(self.cluster.topics());
+        // The codes only improve the message.
+        let codes = survey::ask_by_name(&mut self.cluster, &names).await.unwrap_or_default();
+        let remarks = selection.remarks(self.cluster.topics(), self.writer.manifest(), &codes);
+        for remark in remarks.iter().filter(|it| !self.remarks.contains(it)) {
+            self.host.warn(remark.text.clone());
+        }
+        self.remarks = remarks;
+    }
+
+    /// [`survey::metadata`], or `None` if it has a problem.
+    async fn metadata(&mut self) -> Option<survey::Codes> {
+        let began = self.now();
+        let mut read = survey::metadata(&mut self.cluster, &self.writer).await;
+        // The connection may have led to a broker that has just ended. The next one leads to another broker.
+        if matches!(read, Err(Error::Unreachable { .. })) && !self.is_timeout(began) {
+            read = survey::metadata(&mut self.cluster, &self.writer).await;
+        }
+        self.problems.note_request(Subject::Metadata, read, self.is_timeout(began))
+    }
+}

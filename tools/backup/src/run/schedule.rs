@@ -1,0 +1,158 @@
+//! When a run reads metadata and records, writes a manifest, merges, expires, and ends.
+
+use std::time::Duration;
+
+use flowstone_client::Network;
+
+use super::problems::Subject;
+use super::{Options, Session};
+use crate::{CommandError, Error, Event, Topic, abridged};
+
+/// How often the metadata is read again while there is a problem.
+const RETRY_EVERY: Duration = Duration::from_secs(1);
+/// The pause after a round that found few records.
+const PAUSE: Duration = Duration::from_millis(250);
+/// With fewer bytes in a round, the backup is up to date.
+const ROUND_BYTES_MIN: usize = 256 << 10;
+/// How long a manifest waits for the records that the cluster had when the manifest was due.
+const CATCH_UP_MAX: Duration = Duration::from_secs(5);
+/// The longest time between two expiries.
+const EXPIRE_EVERY: Duration = Duration::from_hours(1);
+
+impl<N: Network> Session<'_, N> {
+    pub(super) async fn copy(&mut self) -> Result<(), CommandError> {
+        let Options { once, interval, .. } = *self.options;
+        self.survey(true).await?;
+        let (mut surveyed, mut committed) = (self.now(), self.now());
+        let (mut expired, mut idle_since) = (None, None);
+        while !(self.host.is_stopping() || once && self.is_complete()) {
+            let bytes = self.round().await?;
+            idle_since = (bytes == 0).then(|| idle_since.unwrap_or_else(|| self.now()));
+            let idle = idle_since.map(|since| self.elapsed(since)).unwrap_or_default();
+            if once && idle > self.cluster.timeout {
+                break;
+            }
+            // The first manifest does not wait for the interval.
+            let is_due = self.elapsed(committed) >= interval
+                || (!once && expired.is_none() && self.is_complete());
+            if !self.problems.is_empty() && self.elapsed(surveyed) >= RETRY_EVERY {
+                self.survey(false).await?;
+                surveyed = self.now();
+            }
+            if is_due {
+                self.catch_up().await?;
+                let commit = self.commit().await;
+                committed = self.now();
+                if self.problems.note_store(Subject::Manifest, commit)?
+                    && expired.is_none_or(|at| self.elapsed(at) >= EXPIRE_EVERY)
+                {
+                    self.expire().await?;
+                    expired = Some(committed);
+                }
+            }
+            let is_merging =
+                !once && self.options.merges && !self.is_behind && self.merge().await?;
+            if !is_merging && (idle > PAUSE || (!once && bytes < ROUND_BYTES_MIN)) {
+                self.cluster.network().sleep(PAUSE).await;
+            }
+        }
+        // A broker that does not answer must not delay the end. One that refuses connections does not.
+        if !once && !self.problems.has_timeout() {
+            self.catch_up().await?;
+        }
+        self.commit().await?;
+        if !once {
+            return Ok(());
+        }
+        self.expire().await?;
+        self.verdict().map_err(|cause| CommandError::caused("the backup is not complete", cause))
+    }
+
+    /// Whether `--once` has everything that it was asked for.
+    fn verdict(&mut self) -> Result<(), CommandError> {
+        if let Some(problem) = self.problems.take_first() {
+            return Err(problem);
+        }
+        let mut reasons: Vec<String> = self.topics().flat_map(|it| it.shortfalls(None)).collect();
+        if !reasons.is_empty() || !self.is_complete() {
+            reasons.insert(0, "run it again to continue".to_owned());
+        }
+        reasons.extend(self.remarks.iter().filter(|it| it.is_failure).map(|it| it.text.clone()));
+        if self.missed > 0 {
+            reasons.push(format!(
+                "it lacks {} offsets that the cluster had deleted. Run the backup more often, or raise the retention. If an application purges the topic, add the topic to --purged",
+                self.missed
+            ));
+        }
+        if reasons.is_empty() { Ok(()) } else { Err(CommandError::Failed(abridged(&reasons))) }
+    }
+
+    /// The topics that are backed up.
+    fn topics(&self) -> impl Iterator<Item = &Topic> {
+        let all = self.writer.manifest().topics.values();
+        all.filter(|topic| topic.ended.is_none() && self.generations.contains_key(&topic.name))
+    }
+
+    /// Reads all metadata and then the records, so that a manifest has the records of its new partitions and group offsets.
+    async fn catch_up(&mut self) -> Result<(), CommandError> {
+        self.survey(true).await?;
+        if !self.options.once {
+            self.renew_goals();
+        }
+        let began = self.now();
+        loop {
+            let is_stuck = self.round().await? == 0 && !self.problems.is_empty();
+            if is_stuck || self.is_complete() || self.elapsed(began) >= CATCH_UP_MAX {
+                return Ok(());
+            }
+        }
+    }
+
+    async fn commit(&mut self) -> Result<(), Error> {
+        let number = self.writer.commit(self.host.wall_clock()).await?;
+        self.problems.retain(|subject| !matches!(subject, Subject::Segments | Subject::Manifest));
+        let incomplete = self.topics().flat_map(|topic| {
+            let partitions =
+                topic.partitions.iter().enumerate().filter(|(_, it)| !it.is_complete());
+            partitions.map(|(index, it)| (topic.name.clone(), index, it.lag()))
+        });
+        let incomplete: Vec<_> = incomplete.collect();
+        let unmatched = self.remarks.iter().filter(|it| it.is_failure).count();
+        // An alert on the problems must also fire for a backup that is only slow.
+        let problems = (self.problems.len() + unmatched).max(usize::from(!incomplete.is_empty()));
+        let (topics, new_bytes) = (self.generations.len(), std::mem::take(&mut self.bytes));
+        self.host.report(Event::Manifest { number, topics, new_bytes, problems, incomplete });
+        Ok(())
+    }
+
+    /// Merges for about the time of a pause. Returns whether there is more to merge.
+    async fn merge(&mut self) -> Result<bool, CommandError> {
+        let (began, mut keys) = (self.now(), self.writer.manifest().partition_keys());
+        // Each call goes on after the partition at which the previous call ended.
+        let first = keys.partition_point(|key| Some(*key) <= self.merged_last);
+        keys.rotate_left(first);
+        for key in keys {
+            self.merged_last = Some(key);
+            loop {
+                match self.writer.merge_step(key).await {
+                    Ok(false) => break,
+                    Ok(true) if self.elapsed(began) < PAUSE => {}
+                    step => return self.problems.note_store(Subject::Merge, step.map(drop)),
+                }
+            }
+        }
+        self.problems.retain(|subject| *subject != Subject::Merge);
+        Ok(false)
+    }
+
+    async fn expire(&mut self) -> Result<(), CommandError> {
+        let Some(keep_ms) = self.options.keep_ms() else { return Ok(()) };
+        let expired = self.writer.expire(keep_ms, self.host.wall_clock()).await;
+        let topics = &self.writer.manifest().topics;
+        self.generations.retain(|_, generation| topics.contains_key(generation));
+        if let Ok(bytes @ 1..) = expired {
+            self.host.report(Event::Expired(bytes));
+        }
+        self.problems.note_store(Subject::Expiry, expired.map(drop)).map(drop)
+    }
+}
