@@ -1,4 +1,5 @@
 //! Sends a request to one broker after the other, until one gives an answer that no client would retry.
+//! A produce goes only to the leader with the newest known epoch, as with Kafka's clients (KIP-320).
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -42,6 +43,15 @@ const RETRIED: [ErrorCode; 14] = [
     ErrorCode::UnstableOffsetCommit,
 ];
 
+/// What a producer knows of a partition.
+#[derive(Clone, Copy, Default)]
+struct Route {
+    /// The newest leader epoch, and its leader.
+    newest: Option<(i32, SocketAddr)>,
+    /// The broker that has acknowledged the last batch.
+    acknowledged_by: Option<SocketAddr>,
+}
+
 /// The connections of one client.
 pub struct Brokers {
     pub client_id: &'static str,
@@ -49,6 +59,7 @@ pub struct Brokers {
     connections: BTreeMap<SocketAddr, Client>,
     /// The broker that last answered, by API key and partition.
     answered: BTreeMap<(i16, i32), usize>,
+    routes: BTreeMap<(String, i32), Route>,
     /// Whether a request without an answer may still be on its way.
     pub has_lost_request: bool,
 }
@@ -56,7 +67,14 @@ pub struct Brokers {
 impl Brokers {
     pub fn new(addresses: Rc<[SocketAddr]>) -> Self {
         let (connections, answered) = (BTreeMap::new(), BTreeMap::new());
-        Self { client_id: CLIENT_ID, addresses, connections, answered, has_lost_request: false }
+        Self {
+            client_id: CLIENT_ID,
+            addresses,
+            connections,
+            answered,
+            routes: BTreeMap::new(),
+            has_lost_request: false,
+        }
     }
 
     /// Each request tries the next broker first.
@@ -122,41 +140,61 @@ impl Brokers {
             .with_acks(-1)
             .with_timeout_ms(1_500)
             .with_topic_data(vec![data]);
-        loop {
-            let written = self.ask((version, partition), &request, |it| {
-                it.responses[0].partition_responses[0].error_code
-            });
-            let written =
-                written.await.map(|it| it.responses[0].partition_responses[0].base_offset);
-            let key = (ProduceRequest::KEY, partition);
-            let at = self.answered[&key];
-            // A former leader lacks the batches that its successor has acknowledged. Kafka's clients never go back to one.
-            if written != Err(ErrorCode::OutOfOrderSequenceNumber)
-                || self.is_leader(at, topic, partition).await
+        let key = (topic.to_owned(), partition);
+        let mut route = self.routes.get(&key).copied().unwrap_or_default();
+        let mut asked = 0;
+        let written = loop {
+            if let Some((_, leader)) = route.newest
+                && let Some(response) = self.ask_once(leader, version, &request).await
             {
-                return written;
+                let answer = &response.responses[0].partition_responses[0];
+                match ErrorCode::from_number(answer.error_code).expect("a known error") {
+                    ErrorCode::None => {
+                        route.acknowledged_by = Some(leader);
+                        break Ok(answer.base_offset);
+                    }
+                    ErrorCode::OutOfOrderSequenceNumber
+                        if self.has_gone_back(route, &key).await => {}
+                    code if RETRIED.contains(&code) => {}
+                    code => break Err(code),
+                }
             }
-            self.answered.insert(key, (at + 1) % self.addresses.len());
-            sleep(Duration::from_millis(100)).await;
-        }
+            asked = (asked + 1) % self.addresses.len();
+            sleep(Duration::from_millis(if asked == 0 { 100 } else { 1 })).await;
+            route.newest = route.newest.max(self.leader_told_by(self.addresses[asked], &key).await);
+        };
+        self.routes.insert(key, route);
+        written
     }
 
-    /// Whether all brokers name the broker at `at` as the leader.
-    async fn is_leader(&mut self, at: usize, topic: &str, partition: i32) -> bool {
-        let topic = MetadataRequestTopic::default().with_name(Some(topic_name(topic)));
-        let request = MetadataRequest::default().with_topics(Some(vec![topic]));
-        let addresses = Rc::clone(&self.addresses);
-        let host = addresses[at].ip().to_string();
-        for address in &*addresses {
-            let Some(told) = self.ask_once(*address, 9, &request).await else { return false };
-            let found = told.topics[0].partitions.iter().find(|it| it.partition_index == partition);
-            let leader = found
-                .and_then(|found| told.brokers.iter().find(|it| it.node_id == found.leader_id));
-            if leader.is_none_or(|leader| *leader.host != host) {
-                return false;
+    /// Whether the last batch may have been acknowledged in a later epoch than the newest known one. A response does not tell
+    /// its epoch, so a client can go back to a broker that led between two terms of another. No other leader may lack a batch.
+    async fn has_gone_back(&mut self, route: Route, partition: &(String, i32)) -> bool {
+        if route.newest.map(|(_, leader)| leader) == route.acknowledged_by {
+            return false;
+        }
+        for address in &*Rc::clone(&self.addresses) {
+            if self.leader_told_by(*address, partition).await > route.newest {
+                return true;
             }
         }
-        true
+        false
+    }
+
+    /// The leader epoch and the leader in one broker's metadata.
+    async fn leader_told_by(
+        &mut self,
+        broker: SocketAddr,
+        (topic, index): &(String, i32),
+    ) -> Option<(i32, SocketAddr)> {
+        let topic = MetadataRequestTopic::default().with_name(Some(topic_name(topic)));
+        let request = MetadataRequest::default()
+            .with_topics(Some(vec![topic]))
+            .with_allow_auto_topic_creation(false);
+        let told = self.ask_once(broker, 9, &request).await?;
+        let found = told.topics[0].partitions.iter().find(|it| it.partition_index == *index)?;
+        let leader = told.brokers.iter().find(|it| it.node_id == found.leader_id)?;
+        Some((found.leader_epoch, SocketAddr::new(leader.host.parse().ok()?, leader.port as u16)))
     }
 
     /// Creates a topic with three replicas.
