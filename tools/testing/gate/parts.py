@@ -39,6 +39,7 @@ GATE_SEEDS = {
     "transactions": 1,
     "share-group": 0,
     "groups": 1,
+    "backup": 1,
     "mirror": 0,
     "crash-points": 1,
 }

@@ -13,7 +13,7 @@ use crate::crash_points;
 use crate::seeds::{Crashing, Scenario};
 
 /// All of them, the cheapest first.
-pub const SCENARIOS: [Scenario; 13] = [
+pub const SCENARIOS: [Scenario; 14] = [
     Scenario {
         name: "storage",
         about: "the logs of one node, below its connections: recovery after every kind of end",
@@ -69,6 +69,11 @@ pub const SCENARIOS: [Scenario; 13] = [
         name: "groups",
         about: "a consumer group with classic members, and a streams group: one owner for each partition and task",
         play: groups::play,
+    },
+    Scenario {
+        name: "backup",
+        about: "a backup and its restore to another cluster: a command that succeeds has lost, exposed and revived nothing",
+        play: transactions::backup::play,
     },
     Scenario {
         name: "mirror",

@@ -92,6 +92,11 @@ impl Member {
         &self.witness
     }
 
+    /// Unclean elections in its cluster may lose committed records of this topic.
+    pub fn allow_loss(&self, topic: &'static str) {
+        self.witness.allow_loss(topic);
+    }
+
     /// Another machine with the same node id, and an empty disk. Only for brokers that are no controllers.
     #[must_use]
     pub fn replaced_by(&self, world: &World, machine: MachineId) -> Self {

@@ -5,6 +5,7 @@
 //! and with the group's offset; and consumers that read meanwhile have seen the same. They read from followers too.
 //! Transactions also write to a compacted topic (`table.rs`), and some producers run out of epochs (`epochs.rs`).
 
+pub mod backup;
 pub(super) mod brokers;
 mod consumer;
 mod epochs;
