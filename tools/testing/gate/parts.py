@@ -41,6 +41,7 @@ GATE_SEEDS = {
     "share-group": 0,
     "groups": 1,
     "failover": 0,
+    "backup": 1,
     "mirror": 0,
     "crash-points": 1,
 }

@@ -81,6 +81,11 @@ pub const SCENARIOS: [Scenario; 14] = [
         play: transactions::failover::play,
     },
     Scenario {
+        name: "backup",
+        about: "a backup and its restore to another cluster: a command that succeeds has lost, exposed and revived nothing",
+        play: transactions::backup::play,
+    },
+    Scenario {
         name: "mirror",
         about: "two mirror processes between two clusters: a read_committed consumer gets the same records in both",
         play: transactions::mirrored::play,
