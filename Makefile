@@ -10,7 +10,7 @@ PYTEST := $(BUILD)/clients/venv/bin/pytest -c tools/testing/clients/pytest.ini
 COMPARE := FLOWSTONED=$(or $(FLOWSTONED),$(BUILD)/dist/flowstoned) $(BUILD)/clients/venv/bin/python benches/compare
 DIST_TIME := with link-time optimisation. The first build takes about 15 minutes on two cores.
 
-.PHONY: dist help build packages packages-fips packages-test demo cluster hybrid test test-all fuzz mutants clients kill faults soak idle bench bench-quick micro flame audit cargo
+.PHONY: dist help build packages packages-fips packages-test demo cluster hybrid test test-all fuzz mutants clients kill faults soak idle bench bench-quick micro flame audit messages cargo
 .DEFAULT_GOAL := help
 
 help: ## Says what there is to make.
@@ -106,6 +106,10 @@ micro: cargo ## The pure hot parts by criterion, and the instructions of a produ
 flame: dist ## A flame graph of the broker under one row's load: ROW=produce-16k.
 	@$(SETUP) base jars python perf inferno
 	@$(COMPARE) --flame $(or $(ROW),produce-16k)
+
+messages: ## Writes the declarations of Kafka's requests and responses again. JAR= names the kafka-clients jar of another release.
+	@$(if $(JAR),,$(SETUP) jars)
+	@python3 node/protocol/messages/generate.py $(or $(JAR),$(BUILD)/clients/kafka/libs-4.4/kafka-clients-4.4.0.jar)
 
 audit: cargo ## Licences, sources and bans of all dependencies, and known vulnerabilities where their database can be reached.
 	@$(SETUP) base deny

@@ -43,7 +43,7 @@ pub fn produce_request(topic_id: Uuid, batch: &Bytes) -> ProduceRequest {
 
 /// The same as it comes off the socket, without its length prefix.
 pub fn produce_frame(batch: &Bytes) -> Bytes {
-    let request = produce_request(Uuid::from_u128(7), batch);
+    let request = produce_request(Uuid(7), batch);
     let frame = client::encode(&request, VERSION, 1, Some("micro")).expect("a request of ours");
     frame.slice(4..)
 }

@@ -2,7 +2,7 @@
 
 use crate::reader::{DecodeError, Problem, Reader};
 use crate::spec::EncodeError;
-use crate::{Message, View, varint};
+use crate::{Message, StrBytes, View, Writer, varint};
 use alloc::string::{String, ToString};
 use alloc::vec::Vec;
 use bytes::Bytes;
@@ -30,7 +30,7 @@ pub trait Field: Sized {
     fn len_min(encoding: Encoding) -> usize;
 
     /// Appends it.
-    fn write(&self, encoding: Encoding, out: &mut Vec<u8>) -> Result<(), EncodeError>;
+    fn write(&self, encoding: Encoding, out: &mut Writer) -> Result<(), EncodeError>;
 
     /// Reads it.
     fn read(encoding: Encoding, reader: &mut Reader<'_>) -> Result<Self, DecodeError>;
@@ -54,10 +54,10 @@ pub trait Nullable: Field {
     fn null_len(encoding: Encoding) -> usize;
 
     /// Appends null.
-    fn write_null(encoding: Encoding, out: &mut Vec<u8>);
+    fn write_null(encoding: Encoding, out: &mut Writer);
 
     /// Appends the value where null could have stood.
-    fn write_some(&self, encoding: Encoding, out: &mut Vec<u8>) -> Result<(), EncodeError> {
+    fn write_some(&self, encoding: Encoding, out: &mut Writer) -> Result<(), EncodeError> {
         self.write(encoding, out)
     }
 
@@ -69,11 +69,12 @@ pub trait Nullable: Field {
 }
 
 impl<T: Nullable> Field for Option<T> {
+    #[inline]
     fn len_min(encoding: Encoding) -> usize {
         T::null_len(encoding)
     }
 
-    fn write(&self, encoding: Encoding, out: &mut Vec<u8>) -> Result<(), EncodeError> {
+    fn write(&self, encoding: Encoding, out: &mut Writer) -> Result<(), EncodeError> {
         if let Some(value) = self {
             return value.write_some(encoding, out);
         }
@@ -101,15 +102,18 @@ impl<T: Nullable> Field for Option<T> {
 macro_rules! numbers {
     ($($number:ty as $kind:ident),+) => { $(
         impl Field for $number {
+            #[inline]
             fn len_min(_: Encoding) -> usize {
                 size_of::<Self>()
             }
 
-            fn write(&self, _: Encoding, out: &mut Vec<u8>) -> Result<(), EncodeError> {
-                out.extend_from_slice(&self.to_be_bytes());
+            #[inline]
+            fn write(&self, _: Encoding, out: &mut Writer) -> Result<(), EncodeError> {
+                out.put(&self.to_be_bytes());
                 Ok(())
             }
 
+            #[inline]
             fn read(_: Encoding, reader: &mut Reader<'_>) -> Result<Self, DecodeError> {
                 reader.array().map(Self::from_be_bytes)
             }
@@ -130,15 +134,18 @@ numbers!(i8 as Integer, i16 as Integer, u16 as Integer, i32 as Integer, u32 as I
 numbers!(i64 as Integer, f64 as Float);
 
 impl Field for bool {
+    #[inline]
     fn len_min(_: Encoding) -> usize {
         1
     }
 
-    fn write(&self, _: Encoding, out: &mut Vec<u8>) -> Result<(), EncodeError> {
-        out.push(u8::from(*self));
+    #[inline]
+    fn write(&self, _: Encoding, out: &mut Writer) -> Result<(), EncodeError> {
+        out.put(&[u8::from(*self)]);
         Ok(())
     }
 
+    #[inline]
     fn read(_: Encoding, reader: &mut Reader<'_>) -> Result<Self, DecodeError> {
         reader.array().map(|[byte]| byte != 0)
     }
@@ -153,15 +160,18 @@ impl Field for bool {
 }
 
 impl Field for Uuid {
+    #[inline]
     fn len_min(_: Encoding) -> usize {
         16
     }
 
-    fn write(&self, _: Encoding, out: &mut Vec<u8>) -> Result<(), EncodeError> {
-        out.extend_from_slice(&self.to_bytes());
+    #[inline]
+    fn write(&self, _: Encoding, out: &mut Writer) -> Result<(), EncodeError> {
+        out.put(&self.to_bytes());
         Ok(())
     }
 
+    #[inline]
     fn read(_: Encoding, reader: &mut Reader<'_>) -> Result<Self, DecodeError> {
         reader.array().map(Self::from_bytes)
     }
@@ -183,6 +193,7 @@ enum OldLength {
 }
 
 impl OldLength {
+    #[inline]
     const fn len(self, encoding: Encoding) -> usize {
         match self {
             _ if encoding.flexible => 1,
@@ -192,26 +203,30 @@ impl OldLength {
     }
 
     /// `None` is null: -1, or 0 in the compact notation, which writes every other length plus one.
+    #[inline]
     fn write(
         self,
         encoding: Encoding,
         len: Option<usize>,
-        out: &mut Vec<u8>,
+        out: &mut Writer,
     ) -> Result<(), EncodeError> {
         let too_long = |len: Option<usize>| EncodeError::TooLong { len: len.unwrap_or(0) };
         let length = len.map_or(Ok(-1), i32::try_from).map_err(|_| too_long(len))?;
         match self {
-            _ if encoding.flexible => varint::write((length + 1) as u32, out),
+            _ if encoding.flexible => {
+                varint::write((length as u32).wrapping_add(1), &mut out.bytes);
+            }
             Self::I16 => {
                 let length = i16::try_from(length).map_err(|_| too_long(len))?;
-                out.extend_from_slice(&length.to_be_bytes());
+                out.put(&length.to_be_bytes());
             }
-            Self::I32 => out.extend_from_slice(&length.to_be_bytes()),
+            Self::I32 => out.put(&length.to_be_bytes()),
         }
         Ok(())
     }
 
     /// The length, or `None` for null; a negative one other than -1 is null too, as Kafka reads it.
+    #[inline]
     fn read(self, encoding: Encoding, reader: &mut Reader<'_>) -> Result<Option<u32>, DecodeError> {
         if encoding.flexible {
             return Ok(reader.varint()?.checked_sub(1));
@@ -227,59 +242,79 @@ impl OldLength {
 /// Most elements of an array, and characters of a string, in an example: small, so that they nest.
 const EXAMPLE_LEN_MAX: u64 = 4;
 
-impl Field for String {
-    fn len_min(encoding: Encoding) -> usize {
-        OldLength::I16.len(encoding)
-    }
+macro_rules! text {
+    ($text:ty, $take:ident, $convert:expr) => {
+        impl Field for $text {
+            #[inline]
+            fn len_min(encoding: Encoding) -> usize {
+                OldLength::I16.len(encoding)
+            }
 
-    fn write(&self, encoding: Encoding, out: &mut Vec<u8>) -> Result<(), EncodeError> {
-        OldLength::I16.write(encoding, Some(self.len()), out)?;
-        out.extend_from_slice(self.as_bytes());
-        Ok(())
-    }
+            fn write(&self, encoding: Encoding, out: &mut Writer) -> Result<(), EncodeError> {
+                OldLength::I16.write(encoding, Some(self.len()), out)?;
+                out.put(self.as_bytes());
+                Ok(())
+            }
 
-    fn read(encoding: Encoding, reader: &mut Reader<'_>) -> Result<Self, DecodeError> {
-        Self::read_nullable(encoding, reader)?.ok_or_else(|| Problem::Null.into())
-    }
+            fn read(encoding: Encoding, reader: &mut Reader<'_>) -> Result<Self, DecodeError> {
+                Self::read_nullable(encoding, reader)?.ok_or_else(|| Problem::Null.into())
+            }
 
-    fn view(&self) -> View<'_> {
-        View::Text(self)
-    }
+            fn view(&self) -> View<'_> {
+                View::Text(self)
+            }
 
-    fn example(_: i16, draw: &mut dyn FnMut() -> u64) -> Self {
-        const LETTERS: [char; 8] = ['a', 'Z', '0', '.', '-', '_', 'ä', '界'];
-        (0..draw() % EXAMPLE_LEN_MAX).map(|_| LETTERS[(draw() % 8) as usize]).collect()
-    }
+            fn example(_: i16, draw: &mut dyn FnMut() -> u64) -> Self {
+                const LETTERS: [char; 8] = ['a', 'Z', '0', '.', '-', '_', 'ä', '界'];
+                (0..draw() % EXAMPLE_LEN_MAX)
+                    .map(|_| LETTERS[(draw() % 8) as usize])
+                    .collect::<String>()
+                    .into()
+            }
+        }
+
+        impl Nullable for $text {
+            #[inline]
+            fn null_len(encoding: Encoding) -> usize {
+                OldLength::I16.len(encoding)
+            }
+
+            fn write_null(encoding: Encoding, out: &mut Writer) {
+                OldLength::I16.write(encoding, None, out).expect("null has no length");
+            }
+
+            fn read_nullable(
+                encoding: Encoding,
+                reader: &mut Reader<'_>,
+            ) -> Result<Option<Self>, DecodeError> {
+                let Some(len) = OldLength::I16.read(encoding, reader)? else { return Ok(None) };
+                reader.name_bytes = reader.name_bytes.max(len as usize);
+                let text = $convert(reader.$take(len as usize)?);
+                Ok(Some(text.map_err(|_| Problem::NotUtf8)?))
+            }
+        }
+    };
 }
 
-impl Nullable for String {
-    fn null_len(encoding: Encoding) -> usize {
-        OldLength::I16.len(encoding)
-    }
-
-    fn write_null(encoding: Encoding, out: &mut Vec<u8>) {
-        OldLength::I16.write(encoding, None, out).expect("null has no length");
-    }
-
-    fn read_nullable(
-        encoding: Encoding,
-        reader: &mut Reader<'_>,
-    ) -> Result<Option<Self>, DecodeError> {
-        let Some(len) = OldLength::I16.read(encoding, reader)? else { return Ok(None) };
-        let bytes = reader.take(len as usize)?;
-        let text = core::str::from_utf8(bytes).map_err(|_| Problem::NotUtf8)?;
-        Ok(Some(text.to_string()))
-    }
-}
+text!(String, take, |bytes| str::from_utf8(bytes).map(ToString::to_string));
+text!(StrBytes, take_bytes, StrBytes::from_utf8);
 
 impl Field for Bytes {
+    #[inline]
     fn len_min(encoding: Encoding) -> usize {
         OldLength::I32.len(encoding)
     }
 
-    fn write(&self, encoding: Encoding, out: &mut Vec<u8>) -> Result<(), EncodeError> {
-        OldLength::I32.write(encoding, Some(self.len()), out)?;
-        out.extend_from_slice(self);
+    fn write(&self, encoding: Encoding, out: &mut Writer) -> Result<(), EncodeError> {
+        if let Some(slices) = out.replacements.next() {
+            OldLength::I32.write(encoding, Some(slices.iter().map(Self::len).sum()), out)?;
+            for slice in slices {
+                out.share(slice);
+            }
+        } else {
+            OldLength::I32.write(encoding, Some(self.len()), out)?;
+            out.share(self.clone());
+        }
         Ok(())
     }
 
@@ -297,11 +332,13 @@ impl Field for Bytes {
 }
 
 impl Nullable for Bytes {
+    #[inline]
     fn null_len(encoding: Encoding) -> usize {
         OldLength::I32.len(encoding)
     }
 
-    fn write_null(encoding: Encoding, out: &mut Vec<u8>) {
+    fn write_null(encoding: Encoding, out: &mut Writer) {
+        assert_eq!(out.replacements.len(), 0, "a byte field that is replaced is not null");
         OldLength::I32.write(encoding, None, out).expect("null has no length");
     }
 
@@ -316,11 +353,12 @@ impl Nullable for Bytes {
 }
 
 impl<T: Field> Field for Vec<T> {
+    #[inline]
     fn len_min(encoding: Encoding) -> usize {
         OldLength::I32.len(encoding)
     }
 
-    fn write(&self, encoding: Encoding, out: &mut Vec<u8>) -> Result<(), EncodeError> {
+    fn write(&self, encoding: Encoding, out: &mut Writer) -> Result<(), EncodeError> {
         OldLength::I32.write(encoding, Some(self.len()), out)?;
         self.iter().try_for_each(|element| element.write(encoding, out))
     }
@@ -339,11 +377,12 @@ impl<T: Field> Field for Vec<T> {
 }
 
 impl<T: Field> Nullable for Vec<T> {
+    #[inline]
     fn null_len(encoding: Encoding) -> usize {
         OldLength::I32.len(encoding)
     }
 
-    fn write_null(encoding: Encoding, out: &mut Vec<u8>) {
+    fn write_null(encoding: Encoding, out: &mut Writer) {
         OldLength::I32.write(encoding, None, out).expect("null has no length");
     }
 
@@ -352,20 +391,21 @@ impl<T: Field> Nullable for Vec<T> {
         reader: &mut Reader<'_>,
     ) -> Result<Option<Self>, DecodeError> {
         let Some(count) = OldLength::I32.read(encoding, reader)? else { return Ok(None) };
-        let remaining = reader.remaining();
-        // An element of no bytes would let a count stand for nothing that arrived: take it for one.
-        if count as usize > remaining / T::len_min(encoding).max(1) {
-            return Err(Problem::BadCount { count: i64::from(count), remaining }.into());
-        }
+        reader.count(count, T::len_min(encoding))?;
+        let name_bytes = reader.name_bytes;
         let mut elements =
             Self::with_capacity((count as usize).min(RESERVE_BYTES_MAX / size_of::<T>().max(1)));
-        for _ in 0..count {
+        for read in 0..count as usize {
+            if read == elements.capacity() {
+                elements.reserve_exact(count as usize - read);
+            }
             elements.push(T::read(encoding, reader)?);
+            reader.name_bytes = name_bytes;
         }
         Ok(Some(elements))
     }
 }
 
-/// An element in memory may be wider than on the wire, by its ids and its vectors: beyond this much, an
-/// array grows as its elements are read, so that one false element early on costs no more.
+/// An element in memory may be wider than on the wire, by its ids and its vectors: the rest of an
+/// array is reserved only after this much was read, so that one false element early on costs no more.
 const RESERVE_BYTES_MAX: usize = 64 * 1024;

@@ -1,7 +1,7 @@
 //! Kafka's message and record encodings, declared once: the schema macro and its bounded decoder.
 //!
-//! Separate because metadata records, coordinator records and the RPC versions which the codec crate
-//! lacks are all written in the same notation (KIP-482 for the flexible versions), and a length that
+//! Separate because metadata records, coordinator records, requests and responses
+//! are all written in the same notation (KIP-482 for the flexible versions), and a length that
 //! lies must be caught in one place. [`schema!`] declares a message; [`Message`] is what it can do.
 //!
 //! ```
@@ -34,13 +34,17 @@ mod field;
 mod macros;
 mod reader;
 mod spec;
+mod text;
 pub mod varint;
 mod view;
+mod writer;
 
 pub use field::{Encoding, Field, Nullable};
-pub use reader::{DecodeError, Problem, Reader};
-pub use spec::{EncodeError, FieldSpec, NEVER, UnknownTags, null_checked, read_tags, write_tags};
+pub use reader::{DecodeError, Limits, Problem, Reader};
+pub use spec::{EncodeError, FieldSpec, NEVER, UnknownTags, read_tags, write_tags};
+pub use text::StrBytes;
 pub use view::View;
+pub use writer::Writer;
 
 use alloc::vec::Vec;
 use bytes::Bytes;
@@ -60,6 +64,14 @@ pub trait Message: Field + Default {
 
     /// Appends this message in `version`. On an error `out` holds part of it.
     fn encode(&self, version: i16, out: &mut Vec<u8>) -> Result<(), EncodeError> {
+        let mut writer = Writer::new(core::mem::take(out));
+        let result = self.encode_to(version, &mut writer);
+        *out = writer.into_vec();
+        result
+    }
+
+    /// The same, without a copy of long byte fields.
+    fn encode_to(&self, version: i16, out: &mut Writer) -> Result<(), EncodeError> {
         if !(Self::VERSION_MIN..=Self::VERSION_MAX).contains(&version) {
             return Err(EncodeError::UnknownVersion { name: Self::NAME, version });
         }

@@ -14,8 +14,8 @@
 /// }
 /// ```
 ///
-/// Types: `bool`, `i8`, `i16`, `u16`, `i32`, `u32`, `i64`, `f64`, `Uuid`, `String`, `Bytes`, `Vec` of any,
-/// a nested struct, and `Option` of the last four. The brackets are calls on
+/// Types: `bool`, `i8`, `i16`, `u16`, `i32`, `u32`, `i64`, `f64`, `Uuid`, `String`, `StrBytes`, `Bytes`, `Vec` of any,
+/// a nested struct, and `Option` of the last five. The brackets are calls on
 /// [`FieldSpec`](crate::FieldSpec) and may be left out, as may the default (the type's own).
 /// Each struct also gets `unknown_tags`, what a newer release added.
 ///
@@ -52,6 +52,10 @@ macro_rules! schema {
     (@flexible never) => { $crate::NEVER };
     (@flexible $first:literal) => { $first };
 
+    // Most fields have no brackets. They get less code, which shortens the build.
+    (@if [] $with:tt else $without:tt) => { $without };
+    (@if [$($spec:tt)+] $with:tt else $without:tt) => { $with };
+
     (@default) => { ::core::default::Default::default() };
     (@default $default:expr) => { $default };
 
@@ -72,6 +76,7 @@ macro_rules! schema {
         }
 
         impl ::core::default::Default for $name {
+            #[inline]
             fn default() -> Self {
                 Self {
                     $( $field: $crate::schema!(@default $($default)?), )*
@@ -81,133 +86,122 @@ macro_rules! schema {
         }
 
         #[allow(
-            unused_variables,
-            unused_mut,
+            unused,
+            non_upper_case_globals,
             clippy::float_cmp,
             reason = "a struct may have no fields, no tags, or rates that are compared with their default"
         )]
-        impl $crate::Field for $name {
-            fn len_min(encoding: $crate::Encoding) -> usize {
-                let mut len = usize::from(encoding.flexible); // The count of tagged fields.
-                $( {
-                    const SPEC: $crate::FieldSpec = $crate::FieldSpec::ALWAYS $( . $($spec)+ )?;
-                    if SPEC.is_placed_in(encoding.version) {
-                        len += <$type as $crate::Field>::len_min(encoding);
-                    }
-                } )*
-                len
+        const _: () = {
+            /// Has one constant for each field.
+            struct Specs;
+
+            impl Specs {
+                $( const $field: $crate::FieldSpec =
+                    $crate::FieldSpec::named(concat!(stringify!($name), ".", stringify!($field))) $( . $($spec)+ )?; )*
             }
 
-            fn write(
-                &self,
-                encoding: $crate::Encoding,
-                out: &mut $crate::__private::Vec<u8>,
-            ) -> ::core::result::Result<(), $crate::EncodeError> {
-                let default = Self::default();
-                let version = encoding.version;
-                let mut tags = $crate::__private::Vec::new();
-                $( {
-                    const SPEC: $crate::FieldSpec = $crate::FieldSpec::ALWAYS $( . $($spec)+ )?;
-                    const PLACE: &str = concat!(stringify!($name), ".", stringify!($field));
-                    let tag = SPEC.tag_number();
-                    if !SPEC.exists_in(version) || (tag.is_some() && !encoding.flexible) {
-                        if !SPEC.is_ignorable() && self.$field != default.$field {
-                            return Err($crate::EncodeError::FieldNotInVersion { field: PLACE, version });
-                        }
-                    } else if $crate::Field::is_null(&self.$field) && !SPEC.is_nullable_in(version) {
-                        return Err($crate::EncodeError::Null { field: PLACE, version });
-                    } else if let Some(tag) = tag {
-                        if self.$field != default.$field {
-                            let mut value = $crate::__private::Vec::new();
-                            $crate::Field::write(&self.$field, encoding, &mut value)?;
-                            tags.push((tag, value));
+            impl $crate::Field for $name {
+                #[inline]
+                fn len_min(encoding: $crate::Encoding) -> usize {
+                    let mut len = usize::from(encoding.flexible); // The count of tagged fields.
+                    $( if Specs::$field.is_placed_in(encoding.version) {
+                        len += <$type as $crate::Field>::len_min(encoding);
+                    } )*
+                    len
+                }
+
+                fn write(
+                    &self,
+                    encoding: $crate::Encoding,
+                    out: &mut $crate::Writer,
+                ) -> ::core::result::Result<(), $crate::EncodeError> {
+                    let mut tags = $crate::__private::Vec::new();
+                    $( $crate::schema!(@if [$($($spec)+)?] {
+                        if Specs::$field.is_placed_in(encoding.version) {
+                            Specs::$field.write(&self.$field, encoding, out)?;
+                        } else if Specs::$field.is_compared() {
+                            let default: $type = $crate::schema!(@default $($default)?);
+                            if self.$field != default {
+                                Specs::$field.write_tagged(&self.$field, encoding, &mut tags)?;
+                            }
                         }
                     } else {
                         $crate::Field::write(&self.$field, encoding, out)?;
+                    }); )*
+                    if encoding.flexible {
+                        $crate::write_tags(tags, &self.unknown_tags, out);
                     }
-                } )*
-                if encoding.flexible {
-                    $crate::write_tags(tags, &self.unknown_tags, out);
+                    Ok(())
                 }
-                Ok(())
-            }
 
-            fn read(
-                encoding: $crate::Encoding,
-                reader: &mut $crate::Reader<'_>,
-            ) -> ::core::result::Result<Self, $crate::DecodeError> {
-                let mut message = Self::default();
-                let version = encoding.version;
-                $( {
-                    const SPEC: $crate::FieldSpec = $crate::FieldSpec::ALWAYS $( . $($spec)+ )?;
-                    if SPEC.is_placed_in(version) {
-                        message.$field = $crate::Field::read(encoding, reader)
-                            .and_then(|value| $crate::null_checked(value, SPEC, version))
-                            .map_err(|e| e.within(concat!(stringify!($name), ".", stringify!($field))))?;
-                    }
-                } )*
-                if encoding.flexible {
-                    message.unknown_tags = $crate::read_tags(reader, |tag, value| {
-                        $( {
-                            const SPEC: $crate::FieldSpec = $crate::FieldSpec::ALWAYS $( . $($spec)+ )?;
-                            if SPEC.tag_number() == Some(tag) {
-                                if !SPEC.exists_in(version) {
-                                    return Err($crate::Problem::ForeignTag(tag).into());
-                                }
-                                message.$field = $crate::Field::read(encoding, value)
-                                    .and_then(|value| $crate::null_checked(value, SPEC, version))
-                                    .map_err(|e| {
-                                        e.within(concat!(stringify!($name), ".", stringify!($field)))
-                                    })?;
-                                return Ok(true);
+                fn read(
+                    encoding: $crate::Encoding,
+                    reader: &mut $crate::Reader<'_>,
+                ) -> ::core::result::Result<Self, $crate::DecodeError> {
+                    let mut message = Self {
+                        $( $field: $crate::schema!(@if [$($($spec)+)?] {
+                            if Specs::$field.is_placed_in(encoding.version) {
+                                Specs::$field.read(encoding, reader)?
+                            } else {
+                                $crate::schema!(@default $($default)?)
                             }
-                        } )*
-                        Ok(false)
-                    })
-                    .map_err(|e| e.within(stringify!($name)))?;
-                }
-                Ok(message)
-            }
-
-            #[inline] // Only the tools compile it.
-            fn view(&self) -> $crate::View<'_> {
-                let fields = [$( (stringify!($field), $crate::Field::view(&self.$field)) ),*];
-                $crate::View::Struct(fields.into(), &self.unknown_tags)
-            }
-
-            fn example(version: i16, draw: &mut dyn FnMut() -> u64) -> Self {
-                let mut message = Self::default();
-                $( {
-                    const SPEC: $crate::FieldSpec = $crate::FieldSpec::ALWAYS $( . $($spec)+ )?;
-                    if SPEC.exists_in(version) {
-                        let value = <$type as $crate::Field>::example(version, draw);
-                        if SPEC.is_nullable_in(version) || !$crate::Field::is_null(&value) {
-                            message.$field = value;
-                        }
+                        } else {
+                            Specs::$field.read(encoding, reader)?
+                        }), )*
+                        unknown_tags: ::core::default::Default::default(),
+                    };
+                    if encoding.flexible {
+                        message.unknown_tags = $crate::read_tags(reader, &mut |tag, value| {
+                            $( $crate::schema!(@if [$($($spec)+)?] {
+                                if Specs::$field.tag_number() == Some(tag) {
+                                    message.$field = Specs::$field.read(encoding, value)?;
+                                    return Ok(true);
+                                }
+                            } else {}); )*
+                            Ok(false)
+                        })
+                        .map_err(|error| error.within(stringify!($name)))?;
                     }
-                } )*
-                message
+                    Ok(message)
+                }
+
+                #[inline] // Only the tools compile it.
+                fn view(&self) -> $crate::View<'_> {
+                    let fields = [$( (stringify!($field), $crate::Field::view(&self.$field)) ),*];
+                    $crate::View::Struct(fields.into(), &self.unknown_tags)
+                }
+
+                #[inline] // Only tests compile it.
+                fn example(version: i16, draw: &mut dyn FnMut() -> u64) -> Self {
+                    let mut message = Self::default();
+                    $( Specs::$field.example(&mut message.$field, version, draw); )*
+                    message
+                }
             }
-        }
+        };
 
         impl $crate::Nullable for $name {
+            #[inline]
             fn null_len(_: $crate::Encoding) -> usize {
                 1
             }
 
-            fn write_null(_: $crate::Encoding, out: &mut $crate::__private::Vec<u8>) {
-                out.push(0xff); // -1
+            #[inline]
+            fn write_null(_: $crate::Encoding, out: &mut $crate::Writer) {
+                out.put(&[0xff]); // -1
             }
 
+            #[inline]
             fn write_some(
                 &self,
                 encoding: $crate::Encoding,
-                out: &mut $crate::__private::Vec<u8>,
+                out: &mut $crate::Writer,
             ) -> ::core::result::Result<(), $crate::EncodeError> {
-                out.push(1);
+                out.put(&[1]);
                 $crate::Field::write(self, encoding, out)
             }
 
+            #[inline]
             fn read_nullable(
                 encoding: $crate::Encoding,
                 reader: &mut $crate::Reader<'_>,

@@ -9,17 +9,70 @@ pub struct Reader<'a> {
     rest: &'a [u8],
     /// The buffer that `rest` is a part of, where byte fields may share its memory.
     shared: Option<&'a Bytes>,
+    limits: Limits,
+    /// How much of the limits is used.
+    used: Limits,
+    /// The longest string so far in this struct and in those around it.
+    pub(crate) name_bytes: usize,
+}
+
+/// How much one message may contain.
+#[derive(Clone, Copy, Debug)]
+pub struct Limits {
+    /// Array elements and tagged fields.
+    pub elements: u64,
+    /// The sum over all arrays of their count times the longest string before them, in their struct or in one around it.
+    pub repeated_bytes: u64,
+}
+
+impl Limits {
+    /// Only the number of bytes limits the message.
+    pub const NONE: Self = Self { elements: u64::MAX, repeated_bytes: u64::MAX };
 }
 
 impl<'a> Reader<'a> {
     /// Reads from the start of `bytes`.
     pub const fn new(bytes: &'a [u8]) -> Self {
-        Self { rest: bytes, shared: None }
+        let used = Limits { elements: 0, repeated_bytes: 0 };
+        Self { rest: bytes, shared: None, limits: Limits::NONE, used, name_bytes: 0 }
     }
 
     /// Reads from the start of `bytes`. Byte fields share its memory instead of copying.
     pub fn sharing(bytes: &'a Bytes) -> Self {
-        Self { rest: bytes, shared: Some(bytes) }
+        Self { shared: Some(bytes), ..Self::new(bytes) }
+    }
+
+    /// Refuses the next message if it is beyond these limits.
+    #[must_use]
+    pub const fn within(self, limits: Limits) -> Self {
+        Self { limits, shared: self.shared, ..Self::new(self.rest) }
+    }
+
+    /// Counts array elements or tagged fields against the limits, before memory is reserved for them. Each has `len_min` bytes or more.
+    #[inline]
+    pub(crate) fn count(&mut self, count: u32, len_min: usize) -> Result<(), Problem> {
+        let (limits, remaining, elements) = (self.limits, self.rest.len(), u64::from(count));
+        // An element of no bytes would let a count stand for nothing that arrived: take it for one.
+        if elements * len_min.max(1) as u64 > remaining as u64 {
+            return Err(Problem::BadCount { count: count.into(), remaining });
+        }
+        self.used.elements += elements;
+        self.used.repeated_bytes += elements * self.name_bytes as u64;
+        if self.used.elements > limits.elements {
+            return Err(Problem::TooManyElements(limits.elements));
+        }
+        if self.used.repeated_bytes > limits.repeated_bytes {
+            return Err(Problem::LongNames(limits.repeated_bytes));
+        }
+        Ok(())
+    }
+
+    /// Reads from `part` instead of the rest, within the same limits.
+    pub(crate) fn read_part<T>(&mut self, part: &'a [u8], read: impl FnOnce(&mut Self) -> T) -> T {
+        let mut inner = Self { rest: part, name_bytes: 0, ..*self };
+        let value = read(&mut inner);
+        self.used = inner.used;
+        value
     }
 
     /// How many bytes are left.
@@ -33,6 +86,7 @@ impl<'a> Reader<'a> {
     }
 
     /// Takes the next `count` bytes.
+    #[inline]
     pub fn take(&mut self, count: usize) -> Result<&'a [u8], DecodeError> {
         let (taken, rest) = self.rest.split_at_checked(count).ok_or(Problem::EndsEarly)?;
         self.rest = rest;
@@ -40,12 +94,14 @@ impl<'a> Reader<'a> {
     }
 
     /// Takes the next `count` bytes, to keep.
+    #[inline]
     pub fn take_bytes(&mut self, count: usize) -> Result<Bytes, DecodeError> {
         let taken = self.take(count)?;
         Ok(self.shared.map_or_else(|| Bytes::copy_from_slice(taken), |all| all.slice_ref(taken)))
     }
 
     /// Takes the next `N` bytes.
+    #[inline]
     pub fn array<const N: usize>(&mut self) -> Result<[u8; N], DecodeError> {
         let (taken, rest) = self.rest.split_first_chunk::<N>().ok_or(Problem::EndsEarly)?;
         self.rest = rest;
@@ -53,6 +109,7 @@ impl<'a> Reader<'a> {
     }
 
     /// An unsigned variable-length integer.
+    #[inline]
     pub fn varint(&mut self) -> Result<u32, DecodeError> {
         let (value, len) = varint::read(self.rest).ok_or(Problem::BadVarint)?;
         self.rest = &self.rest[len..];
@@ -112,6 +169,12 @@ pub enum Problem {
         /// The bytes that were left.
         remaining: usize,
     },
+    /// More than [`Limits::elements`].
+    #[error("more than {0} array elements and tagged fields")]
+    TooManyElements(u64),
+    /// More than [`Limits::repeated_bytes`].
+    #[error("names that add up to more than {} MiB if they are repeated for each partition or other array element", .0 >> 20)]
+    LongNames(u64),
     /// Null where the version does not allow it.
     #[error("null is not allowed here")]
     Null,

@@ -1,7 +1,7 @@
 //! What a declaration says of a field, and how the tagged fields at a struct's end are written.
 
 use crate::reader::{DecodeError, Problem, Reader};
-use crate::{Field, varint};
+use crate::{Encoding, Field, Writer, varint};
 use alloc::vec::Vec;
 use bytes::Bytes;
 
@@ -11,17 +11,29 @@ pub const NEVER: i16 = i16::MAX;
 /// A field's versions and kind. Built in the declaration's brackets: `[since(2).tag(1)]`.
 #[derive(Clone, Copy, Debug)]
 pub struct FieldSpec {
+    /// `Struct.field`, for errors.
+    name: &'static str,
     first: i16,
     last: i16,
     nullable_first: i16,
     ignorable: bool,
+    is_long_text: bool,
     tag: Option<u32>,
 }
 
 impl FieldSpec {
     /// In every version, with a place of its own, nullable (where its type can be null) in all.
-    pub const ALWAYS: Self =
-        Self { first: 0, last: NEVER, nullable_first: 0, ignorable: false, tag: None };
+    pub const fn named(name: &'static str) -> Self {
+        Self {
+            name,
+            first: 0,
+            last: NEVER,
+            nullable_first: 0,
+            ignorable: false,
+            is_long_text: false,
+            tag: None,
+        }
+    }
 
     /// From this version on.
     #[must_use]
@@ -47,6 +59,12 @@ impl FieldSpec {
         Self { ignorable: true, ..self }
     }
 
+    /// A string that does not count for [`Limits::repeated_bytes`](crate::Limits::repeated_bytes).
+    #[must_use]
+    pub const fn long_text(self) -> Self {
+        Self { is_long_text: true, ..self }
+    }
+
     /// A tagged field: written only where it differs from its default.
     #[must_use]
     pub const fn tag(self, tag: u32) -> Self {
@@ -54,73 +72,155 @@ impl FieldSpec {
     }
 
     /// Whether `version` has this field.
+    #[inline]
     pub const fn exists_in(&self, version: i16) -> bool {
         self.first <= version && version <= self.last
     }
 
     /// Whether `version` has this field among the untagged ones.
+    #[inline]
     pub const fn is_placed_in(&self, version: i16) -> bool {
         self.tag.is_none() && self.exists_in(version)
     }
 
-    /// Whether null may stand here in `version`.
-    pub const fn is_nullable_in(&self, version: i16) -> bool {
-        self.nullable_first <= version
-    }
-
-    /// Whether a version without this field drops its value silently.
-    pub const fn is_ignorable(&self) -> bool {
-        self.ignorable
+    /// Whether a value other than the default matters in a version that does not have the field among the untagged ones.
+    pub const fn is_compared(&self) -> bool {
+        self.tag.is_some() || (!self.ignorable && (self.first > 0 || self.last < NEVER))
     }
 
     /// The tag's number.
     pub const fn tag_number(&self) -> Option<u32> {
         self.tag
     }
+
+    #[inline]
+    fn refuses(&self, value: &impl Field, version: i16) -> bool {
+        self.nullable_first > 0 && version < self.nullable_first && value.is_null()
+    }
+
+    /// Appends the field.
+    #[inline]
+    pub fn write(
+        &self,
+        value: &impl Field,
+        encoding: Encoding,
+        out: &mut Writer,
+    ) -> Result<(), EncodeError> {
+        if self.refuses(value, encoding.version) {
+            return Err(EncodeError::Null { field: self.name, version: encoding.version });
+        }
+        value.write(encoding, out)
+    }
+
+    /// Adds a value other than the default to the tagged fields. Without a tag in this version, it is left out or refused.
+    #[cold]
+    pub fn write_tagged(
+        &self,
+        value: &impl Field,
+        encoding: Encoding,
+        tags: &mut Vec<(u32, Vec<u8>)>,
+    ) -> Result<(), EncodeError> {
+        let version = encoding.version;
+        match self.tag.filter(|_| encoding.flexible && self.exists_in(version)) {
+            Some(tag) => {
+                let mut out = Writer::default();
+                self.write(value, encoding, &mut out)?;
+                tags.push((tag, out.into_vec()));
+                Ok(())
+            }
+            None if self.ignorable => Ok(()),
+            None => Err(EncodeError::FieldNotInVersion { field: self.name, version }),
+        }
+    }
+
+    /// Reads the field.
+    #[inline]
+    pub fn read<T: Field>(
+        &self,
+        encoding: Encoding,
+        reader: &mut Reader<'_>,
+    ) -> Result<T, DecodeError> {
+        if let Some(tag) = self.tag.filter(|_| !self.exists_in(encoding.version)) {
+            return Err(Problem::ForeignTag(tag).into());
+        }
+        let name_bytes = reader.name_bytes;
+        let value = T::read(encoding, reader).map_err(|error| error.within(self.name))?;
+        if self.is_long_text {
+            reader.name_bytes = name_bytes;
+        }
+        if self.refuses(&value, encoding.version) {
+            return Err(DecodeError { place: self.name, problem: Problem::Null });
+        }
+        Ok(value)
+    }
+
+    /// Replaces `field` by an example, if `version` has the field.
+    pub fn example<T: Field>(&self, field: &mut T, version: i16, draw: &mut dyn FnMut() -> u64) {
+        let value = self.exists_in(version).then(|| T::example(version, draw));
+        if let Some(value) = value.filter(|value| !self.refuses(value, version)) {
+            *field = value;
+        }
+    }
 }
 
-/// Tagged fields that this release does not know: kept, and written back as they came.
+/// Tagged fields that the declaration does not have: kept, and written back as they came.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct UnknownTags(pub Vec<(u32, Bytes)>);
 
+impl UnknownTags {
+    /// The value of a tag.
+    pub fn get(&self, tag: u32) -> Option<&Bytes> {
+        self.0.iter().rfind(|(other, _)| *other == tag).map(|(_, value)| value)
+    }
+
+    /// Sets the value of a tag.
+    pub fn insert(&mut self, tag: u32, value: Bytes) {
+        self.0.retain(|(other, _)| *other != tag);
+        self.0.push((tag, value));
+    }
+}
+
 /// Writes the tagged fields: count, then tag, length and bytes of each, the lowest tag first.
-pub fn write_tags(mut known: Vec<(u32, Vec<u8>)>, unknown: &UnknownTags, out: &mut Vec<u8>) {
+pub fn write_tags(mut known: Vec<(u32, Vec<u8>)>, unknown: &UnknownTags, out: &mut Writer) {
+    if known.is_empty() && unknown.0.is_empty() {
+        return out.put(&[0]);
+    }
     known.extend(unknown.0.iter().map(|(tag, value)| (*tag, value.to_vec())));
     known.sort_by_key(|(tag, _)| *tag);
-    varint::write(known.len() as u32, out);
+    varint::write(known.len() as u32, &mut out.bytes);
     for (tag, value) in known {
-        varint::write(tag, out);
-        varint::write(value.len() as u32, out);
-        out.extend_from_slice(&value);
+        varint::write(tag, &mut out.bytes);
+        varint::write(value.len() as u32, &mut out.bytes);
+        out.put(&value);
     }
 }
 
-/// Reads the tagged fields; `known` takes one that it knows, and says whether it did.
+/// Reads the value of a tag that it knows, and says whether it did.
+type KnownTags<'a> = dyn FnMut(u32, &mut Reader<'_>) -> Result<bool, DecodeError> + 'a;
+
+/// Reads the tagged fields, and returns those that `known` does not take.
 pub fn read_tags(
     reader: &mut Reader<'_>,
-    mut known: impl FnMut(u32, &mut Reader<'_>) -> Result<bool, DecodeError>,
+    known: &mut KnownTags<'_>,
 ) -> Result<UnknownTags, DecodeError> {
-    let mut unknown = Vec::new();
-    for _ in 0..reader.varint()? {
-        let tag = reader.varint()?;
-        let len = reader.varint()?;
+    let (count, mut unknown) = (reader.varint()?, Vec::new());
+    if count == 0 {
+        return Ok(UnknownTags(unknown));
+    }
+    reader.read_part(reader.rest(), |fields| fields.count(count, 1))?;
+    for _ in 0..count {
+        let (tag, len) = (reader.varint()?, reader.varint()?);
         let bytes = reader.take(len as usize)?;
-        let mut value = Reader::new(bytes);
-        if !known(tag, &mut value)? {
+        let (is_known, left) =
+            reader.read_part(bytes, |value| (known(tag, value), value.remaining()));
+        if !is_known? {
             unknown.push((tag, Bytes::copy_from_slice(bytes)));
-        } else if value.remaining() > 0 {
-            return Err(Problem::TagTooLong(value.remaining()).into());
+        } else if left > 0 {
+            return Err(Problem::TagTooLong(left).into());
         }
     }
+    unknown.sort_by_key(|(tag, _)| *tag);
     Ok(UnknownTags(unknown))
-}
-
-/// Passes on what was read, unless it is a null that `version` does not allow.
-pub fn null_checked<T: Field>(value: T, spec: FieldSpec, version: i16) -> Result<T, DecodeError> {
-    if value.is_null() && !spec.is_nullable_in(version) {
-        return Err(Problem::Null.into());
-    }
-    Ok(value)
 }
 
 /// A message that cannot be written in the version asked for.

@@ -6,6 +6,7 @@ use alloc::vec::Vec;
 pub const LEN_MAX: usize = 5;
 
 /// Appends `value`.
+#[inline]
 pub fn write(mut value: u32, out: &mut Vec<u8>) {
     while value >= 0x80 {
         out.push((value & 0x7f) as u8 | 0x80);
@@ -16,6 +17,7 @@ pub fn write(mut value: u32, out: &mut Vec<u8>) {
 
 /// Reads a value; returns it and its length in bytes. `None` where the bytes end too early, or where
 /// the value does not fit 32 bits.
+#[inline]
 pub fn read(bytes: &[u8]) -> Option<(u32, usize)> {
     let mut value: u32 = 0;
     for (place, byte) in bytes.iter().take(LEN_MAX).enumerate() {

@@ -6,7 +6,6 @@ use flowstone_audit::kept;
 use flowstone_metadata::MetadataVersion;
 use flowstone_metadata::features::{FEATURES, Feature, KRAFT_VERSION, METADATA_VERSION};
 use flowstone_wire::messages::{ApiVersionsRequest, ApiVersionsResponse};
-use flowstone_wire::release_4_4::expected_node;
 use flowstone_wire::{
     ErrorCode, FinalizedFeature, ReplyTo, RequestHeader, SupportedFeature, VersionsAnswer,
     api_versions_response,
@@ -29,8 +28,9 @@ impl Respond for ApiVersionsRequest {
             client.software.replace(Some(Box::new((kept(name), kept(version)))));
         }
         // The address of a broker may belong to another node now (KIP-1242). As in Kafka, controllers do not check that.
-        if let (Some(cluster_id), Some(node_id)) = expected_node(&request)
-            && (cluster_id, node_id) != (node.cluster_id.as_bytes(), node.id.0)
+        if let Some(cluster_id) = &request.cluster_id
+            && request.node_id != -1
+            && (cluster_id.as_bytes(), request.node_id) != (node.cluster_id.as_bytes(), node.id.0)
             && !client.on_controller_listener
         {
             let code = ErrorCode::RebootstrapRequired as i16;

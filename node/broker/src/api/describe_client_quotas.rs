@@ -54,7 +54,7 @@ fn entries(
     request: &DescribeClientQuotasRequest,
 ) -> Result<Vec<EntryData>, ApiError> {
     let component = |asked: &ComponentData| {
-        let name = asked._match.as_ref().map(ToString::to_string);
+        let name = asked.match_name.as_ref().map(ToString::to_string);
         QuotaMatch::told(asked.match_type, name).map(|named| (asked.entity_type.to_string(), named))
     };
     let components = request.components.iter().map(component).collect::<Result<Vec<_>, _>>()?;

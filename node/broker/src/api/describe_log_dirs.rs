@@ -13,7 +13,7 @@ use flowstone_wire::messages::{DescribeLogDirsRequest, DescribeLogDirsResponse};
 use flowstone_wire::symptoms::Symptoms;
 use flowstone_wire::undelete::Deleted;
 use flowstone_wire::usage::Usage;
-use flowstone_wire::{ErrorCode, mark_cordoned, string, topic_name};
+use flowstone_wire::{ErrorCode, string, topic_name};
 use std::collections::{BTreeMap, BTreeSet};
 use std::iter::once;
 use std::rc::Rc;
@@ -87,9 +87,7 @@ impl Respond for DescribeLogDirsRequest {
             if dir.failure().is_some() {
                 result.error_code = ErrorCode::KafkaStorageError as i16;
             }
-            if dir.is_cordoned() {
-                mark_cordoned(&mut result, client.version);
-            }
+            result.is_cordoned = dir.is_cordoned();
             results.push(result);
         }
         response.with_results(results)

@@ -11,7 +11,7 @@ use flowstone_coordinators::{ShareOperation, Text};
 use flowstone_partition::Isolation;
 use flowstone_share::{NO_OFFSET, Operation, Stored};
 use flowstone_types::{AclOperation, AclResource, PartitionId, Uuid};
-use flowstone_wire::share::{
+use flowstone_wire::messages::share::{
     AskedGroup, AskedTopic, DescribeShareGroupOffsetsRequest, DescribeShareGroupOffsetsResponse,
     GroupOffsets, PartitionOffset, TopicOffsets,
 };

@@ -59,7 +59,7 @@ impl Respond for MetadataRequest {
         let named: Option<Vec<Named>> = request.topics.map(|topics| {
             let named = topics.into_iter().map(|topic| match (topic.name, topic.topic_id) {
                 // An id takes precedence over a name: Java's client sends an empty name with it.
-                (Some(name), id) if id.is_nil() => Named::Name(name.to_string()),
+                (Some(name), id) if id.is_zero() => Named::Name(name.to_string()),
                 (_, id) => Named::Id(uuid_from_wire(id)),
             });
             once_each(named)
@@ -281,7 +281,7 @@ pub fn why_unknown(name: &str) -> ErrorCode {
     }
 }
 
-/// A node id, as the type of kafka-protocol's messages.
+/// A node id, as the type of the messages.
 pub fn broker_id(node: NodeId) -> BrokerId {
     BrokerId(node.0)
 }

@@ -14,7 +14,7 @@ use flowstone_security::audit::changes::change;
 use flowstone_wire::messages::{
     AddRaftVoterRequest, AddRaftVoterResponse, RemoveRaftVoterRequest, RemoveRaftVoterResponse,
 };
-use flowstone_wire::{ErrorCode, acks_when_committed, string, uuid_from_wire};
+use flowstone_wire::{ErrorCode, string, uuid_from_wire};
 use std::iter::once;
 use std::rc::Rc;
 
@@ -33,7 +33,7 @@ impl Respond for AddRaftVoterRequest {
             voter_id: request.voter_id,
             voter_directory_id: uuid_from_wire(request.voter_directory_id),
             listeners: listeners.collect(),
-            ack_when_committed: acks_when_committed(&request),
+            ack_when_committed: request.ack_when_committed,
             ..messages::AddRaftVoterRequest::default()
         });
         let (code, message) = match ask(shard, client, request).await {

@@ -8,7 +8,7 @@ use flowstone_base::refusal::Refusal;
 use flowstone_share::{CLOSE_EPOCH, OPEN_EPOCH, SessionError, Sessions};
 use flowstone_types::PartitionId;
 use flowstone_wire::by_topic;
-use flowstone_wire::share::{
+use flowstone_wire::messages::share::{
     AcknowledgeResult, AcknowledgeTopicResult, ShareAcknowledgeRequest, ShareAcknowledgeResponse,
 };
 use std::iter::once;

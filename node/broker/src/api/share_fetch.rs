@@ -16,7 +16,7 @@ use flowstone_replicas::wakes::FetchWait;
 use flowstone_runtime::{deadline, now, wall_clock};
 use flowstone_share::{Acquired, Ask, CLOSE_EPOCH, OPEN_EPOCH, Sessions};
 use flowstone_types::PartitionId;
-use flowstone_wire::share::{
+use flowstone_wire::messages::share::{
     AcquiredRecords, FetchedPartition, FetchedTopic, ShareFetchRequest, ShareFetchResponse,
 };
 use flowstone_wire::{ErrorCode, by_topic};

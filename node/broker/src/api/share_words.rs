@@ -12,7 +12,7 @@ use flowstone_share::{
     Acknowledgements, Holder, SESSION_PARTITIONS_MAX, SessionError, SessionKey, Sessions,
 };
 use flowstone_types::{AclOperation, AclResource, PartitionId};
-use flowstone_wire::share::{AcknowledgedTopic, CurrentLeader, NodeEndpoint};
+use flowstone_wire::messages::share::{AcknowledgedTopic, CurrentLeader, NodeEndpoint};
 use flowstone_wire::{ErrorCode, uuid_to_wire};
 use std::collections::BTreeMap;
 

@@ -9,10 +9,10 @@ use flowstone_coordinators::{Answer, Error, Request};
 use flowstone_metadata::features::STREAMS_VERSION;
 use flowstone_security::permissions::Permissions;
 use flowstone_types::{AclOperation, AclResource};
+use flowstone_wire::messages::streams::{DescribedStreamsGroup, DescribedTopology};
 use flowstone_wire::messages::{
     GroupId, StreamsGroupDescribeRequest, StreamsGroupDescribeResponse,
 };
-use flowstone_wire::streams::bodies::{DescribedStreamsGroup, DescribedTopology};
 use flowstone_wire::{ErrorCode, string};
 use std::collections::BTreeSet;
 

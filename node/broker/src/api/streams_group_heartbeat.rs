@@ -17,9 +17,8 @@ use flowstone_coordinators::{
 use flowstone_metadata::features::STREAMS_VERSION;
 use flowstone_security::permissions::Permissions;
 use flowstone_types::{AclOperation, AclResource};
+use flowstone_wire::messages::streams::{StatusCode, TopicInfo, Topology};
 use flowstone_wire::messages::{StreamsGroupHeartbeatRequest, StreamsGroupHeartbeatResponse};
-use flowstone_wire::streams::Imported;
-use flowstone_wire::streams::bodies::{StatusCode, TopicInfo, Topology};
 use std::iter::once;
 use std::rc::Rc;
 use tracing::warn;
@@ -65,7 +64,7 @@ impl Respond for StreamsGroupHeartbeatRequest {
                 status.status_detail = format!("{}; {why}.", status.status_detail);
             }
         }
-        Imported(response)
+        response
     }
 }
 

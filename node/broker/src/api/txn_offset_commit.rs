@@ -12,11 +12,12 @@ use flowstone_coordinators::{
 use flowstone_metadata::Topic;
 use flowstone_transactions::Version;
 use flowstone_types::{AclOperation, AclResource};
+use flowstone_wire::ErrorCode;
 use flowstone_wire::messages::txn_offset_commit_request::TxnOffsetCommitRequestTopic;
-use flowstone_wire::messages::txn_offset_commit_response::TxnOffsetCommitResponsePartition;
+use flowstone_wire::messages::txn_offset_commit_response::{
+    TxnOffsetCommitResponsePartition, TxnOffsetCommitResponseTopic,
+};
 use flowstone_wire::messages::{TxnOffsetCommitRequest, TxnOffsetCommitResponse};
-use flowstone_wire::release_4_4::{response_topic, topic_id};
-use flowstone_wire::{ErrorCode, uuid_to_wire};
 use std::rc::Rc;
 
 /// From this version on, a client retries after COORDINATOR_LOAD_IN_PROGRESS.
@@ -42,7 +43,7 @@ impl Respond for TxnOffsetCommitRequest {
         let may = |topic: &str| permissions.check(AclOperation::Read, AclResource::Topic, topic);
         let find = |asked: &TxnOffsetCommitRequestTopic| {
             allowed.as_ref().map_err(|refusal| refusal.code)?;
-            let id = (client.version >= IDS_SINCE).then(|| topic_id(asked));
+            let id = (client.version >= IDS_SINCE).then_some(asked.topic_id);
             committed_topic(&image, &may, &asked.name, id)
         };
         let mut found: Vec<_> = request.topics.iter().map(find).collect();
@@ -68,7 +69,10 @@ impl Respond for TxnOffsetCommitRequest {
                     .with_partition_index(index)
                     .with_error_code(code)
             });
-            response_topic(&asked).with_partitions(partitions.collect())
+            TxnOffsetCommitResponseTopic::default()
+                .with_name(asked.name)
+                .with_topic_id(asked.topic_id)
+                .with_partitions(partitions.collect())
         });
         TxnOffsetCommitResponse::default().with_topics(topics.collect())
     }
@@ -82,7 +86,7 @@ impl Handler for TxnOffsetCommitRequest {
         ask.transactional_id(AclOperation::Write, &request.transactional_id);
         ask.group(AclOperation::Read, &request.group_id);
         for topic in &request.topics {
-            ask.topic_or_id(AclOperation::Read, &topic.name, uuid_to_wire(topic_id(topic)));
+            ask.topic_or_id(AclOperation::Read, &topic.name, topic.topic_id);
         }
     }
 
@@ -136,7 +140,7 @@ async fn commit(
     let commit = OffsetCommit {
         version,
         group: text(&request.group_id),
-        generation: request.generation_id,
+        generation: request.generation_id_or_member_epoch,
         member: text(&request.member_id),
         instance: optional(request.group_instance_id.as_ref()),
         retention_ms: -1,

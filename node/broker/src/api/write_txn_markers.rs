@@ -14,7 +14,6 @@ use flowstone_wire::messages::write_txn_markers_response::{
     WritableTxnMarkerPartitionResult, WritableTxnMarkerResult, WritableTxnMarkerTopicResult,
 };
 use flowstone_wire::messages::{WriteTxnMarkersRequest, WriteTxnMarkersResponse};
-use flowstone_wire::transactions::transaction_version;
 use std::collections::BTreeMap;
 
 impl Respond for WriteTxnMarkersRequest {
@@ -79,7 +78,7 @@ fn marker(asked: &WritableTxnMarker) -> Result<Marker, ErrorCode> {
         epoch: asked.producer_epoch,
         coordinator_epoch: asked.coordinator_epoch,
         is_commit: asked.transaction_result,
-        bumps_epoch: transaction_version(asked) >= 2,
+        bumps_epoch: asked.transaction_version >= 2,
     })
 }
 

@@ -109,7 +109,7 @@ fn read_head(api: &PeerApi, frame: &Bytes) -> Result<(Head, Bytes), String> {
         return Err(format!("version {version} of API {key} is not supported"));
     }
     if is_flexible(key, version) {
-        read_tags(&mut reader, |_, _| Ok(false)).map_err(bad)?;
+        read_tags(&mut reader, &mut |_, _| Ok(false)).map_err(bad)?;
     }
     let body = frame.slice(frame.len() - reader.remaining()..);
     Ok((Head { key, version, correlation }, body))

@@ -49,7 +49,7 @@ pub async fn produce(
         .with_acks(-1)
         .with_timeout_ms(COMMIT_MAX.as_millis() as i32)
         .with_topic_data(vec![topic.with_partition_data(vec![data])]);
-    let response = links.to(&address).call_kafka(VERSIONS, &request, 2 * COMMIT_MAX).await;
+    let response = links.to(&address).call_in(VERSIONS, &request, 2 * COMMIT_MAX).await;
     let response = response.map_err(|error| away(error.to_string()))?;
     let answer = response.responses.first().and_then(|topic| topic.partition_responses.first());
     let code = answer.and_then(|answer| ErrorCode::from_number(answer.error_code));

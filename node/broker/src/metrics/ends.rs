@@ -42,7 +42,7 @@ pub async fn ask(shard: &Rc<Shard>, wanted: Wanted) -> ReadableEnds {
         let (done, answer) = oneshot();
         spawn(async move {
             let request = request(&partitions);
-            let answer = link.call_kafka(VERSIONS, &request, WAIT_MAX).await;
+            let answer = link.call_in(VERSIONS, &request, WAIT_MAX).await;
             let _ = done.send(answer.map(|answer| (shard, leader, answer)));
         });
         coming.push(answer);

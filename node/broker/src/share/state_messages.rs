@@ -4,7 +4,7 @@ use flowstone_base::refusal::Refusal;
 use flowstone_schema::Request;
 use flowstone_share::{Operation, StateBatch, Stored, Update};
 use flowstone_types::PartitionId;
-use flowstone_wire::share_state::{
+use flowstone_wire::messages::share_state::{
     DeletePartition, DeleteShareGroupStateRequest, DeleteShareGroupStateResponse, DeleteTopic,
     DeliveryBatch, InitializePartition, InitializeShareGroupStateRequest,
     InitializeShareGroupStateResponse, InitializeTopic, PartitionResult, PartitionState,

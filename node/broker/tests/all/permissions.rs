@@ -9,8 +9,10 @@ use flowstone_audit::constant;
 use flowstone_types::{
     AclOperation as Op, AclPattern, AclPermission, AclResource as Resource, Uuid,
 };
+use flowstone_wire::messages::share::{
+    AcknowledgedPartition, AcknowledgedTopic, AskedGroup, AskedTopic,
+};
 use flowstone_wire::messages::{self as m, GroupId};
-use flowstone_wire::share::{AcknowledgedPartition, AcknowledgedTopic, AskedGroup, AskedTopic};
 use flowstone_wire::{
     Api, Need, On, Request, RequestBody as Body, RequestHeader, ResponseBody, StrBytes, string,
     topic_name,
@@ -58,7 +60,11 @@ impl Connection {
         self.0.read_exact(&mut response).unwrap();
         let mut response = Bytes::from(response);
         response.advance(4 + usize::from(api.response_header_version(version) > 0));
-        format!("{:?}", ResponseBody::decode(api, version, &mut response).unwrap())
+        format!(
+            "{:?}",
+            ResponseBody::decode(api, version, &mut flowstone_schema::Reader::new(&response))
+                .unwrap()
+        )
     }
 
     fn add_acl(&mut self, operation: Op, resource: Resource, name: &str, host: Ipv4Addr) {
@@ -186,13 +192,12 @@ fn open_transaction(admin: &mut Connection) {
 
 /// A join with one internal topic. Only a valid join creates a group, which has the name of the topic.
 fn join_streams_group(topic: &str, is_valid: bool) -> Body {
-    use flowstone_wire::streams::Imported;
-    use flowstone_wire::streams::bodies::{
+    use flowstone_wire::messages::streams::{
         StreamsGroupHeartbeatRequest, Subtopology, TopicInfo, Topology,
     };
     let input = TopicInfo { name: topic.into(), partitions: 1, ..TopicInfo::default() };
     let only = Subtopology { repartition_source_topics: vec![input], ..Subtopology::default() };
-    Body::StreamsGroupHeartbeat(Imported(StreamsGroupHeartbeatRequest {
+    Body::StreamsGroupHeartbeat(StreamsGroupHeartbeatRequest {
         group_id: if is_valid { topic } else { "g" }.into(),
         member_id: if is_valid { "m" } else { "" }.into(),
         rebalance_timeout_ms: 60_000,
@@ -201,7 +206,7 @@ fn join_streams_group(topic: &str, is_valid: bool) -> Body {
         standby_tasks: Some(Vec::new()),
         warmup_tasks: Some(Vec::new()),
         ..StreamsGroupHeartbeatRequest::default()
-    }))
+    })
 }
 
 /// Group "g" has committed offsets, so it cannot be a share group.

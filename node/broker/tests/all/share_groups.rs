@@ -7,10 +7,10 @@ use flowstone_types::Uuid;
 use flowstone_wire::messages::alter_share_group_offsets_request::{
     AlterShareGroupOffsetsRequestPartition, AlterShareGroupOffsetsRequestTopic,
 };
-use flowstone_wire::messages::{self as m, GroupId};
-use flowstone_wire::share::{
+use flowstone_wire::messages::share::{
     AcknowledgedPartition, AcknowledgedTopic, AcknowledgementBatch, AskedGroup,
 };
+use flowstone_wire::messages::{self as m, GroupId};
 use flowstone_wire::{ErrorCode, string, topic_name, uuid_from_wire};
 use rustix::process::Signal;
 use std::net::TcpStream;

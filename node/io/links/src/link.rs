@@ -74,12 +74,11 @@ impl Link {
         request: &R,
         timeout: Duration,
     ) -> Result<R::Response, CallError> {
-        let call = async |open: &Connection| open.call_declared(request).await;
-        self.in_time(timeout, call).await
+        self.call_in(client::versions::<R>(), request, timeout).await
     }
 
-    /// The same for a message of `flowstone_wire`, in the highest of `versions` that the peer supports.
-    pub async fn call_kafka<R: client::Request>(
+    /// The same, in the highest of `versions` that the peer supports.
+    pub async fn call_in<R: Request>(
         &self,
         versions: RangeInclusive<i16>,
         request: &R,

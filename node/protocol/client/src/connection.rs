@@ -14,7 +14,7 @@ use crate::{Error, Socket, check};
 pub struct Connection<S> {
     socket: S,
     address: String,
-    pub(crate) client_id: String,
+    client_id: String,
     correlation_id: Cell<i32>,
     versions: ApiVersionsResponse,
 }
@@ -67,7 +67,7 @@ impl<S: Socket> Connection<S> {
 
     /// The highest version of `R` that both sides support.
     pub fn version<R: Request>(&self) -> Result<i16, Error> {
-        self.version_in::<R>(R::VERSIONS.min..=R::VERSIONS.max)
+        self.version_in::<R>(client::versions::<R>())
     }
 
     /// The highest of these versions of `R` that the broker supports.
@@ -122,7 +122,7 @@ impl<S: Socket> Connection<S> {
 
     /// KIP-511: a broker that does not know our version answers in version 0, with the versions that it knows.
     async fn negotiate(&self, software: &str) -> Result<ApiVersionsResponse, Error> {
-        let mut version = ApiVersionsRequest::VERSIONS.max;
+        let mut version = *client::versions::<ApiVersionsRequest>().end();
         loop {
             let mut request = ApiVersionsRequest::default();
             if version >= 3 {
@@ -167,7 +167,6 @@ impl<S: Socket> Connection<S> {
 }
 
 /// Kafka's name of a request, without `Request`.
-fn name<R>() -> &'static str {
-    let name = std::any::type_name::<R>().rsplit("::").next().unwrap_or_default();
-    name.strip_suffix("Request").unwrap_or(name)
+fn name<R: Request>() -> &'static str {
+    R::NAME.strip_suffix("Request").unwrap_or(R::NAME)
 }

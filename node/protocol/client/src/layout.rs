@@ -172,7 +172,7 @@ mod tests {
         let partition =
             |index, leader| Partition { index, leader, epoch: 0, replicas: vec![], isr: vec![] };
         let partitions = vec![partition(0, 1), partition(1, 2), partition(2, 1)];
-        let topic = Topic { name: "t".to_owned(), id: Uuid::nil(), internal: false, partitions };
+        let topic = Topic { name: "t".to_owned(), id: Uuid::ZERO, internal: false, partitions };
         let leaders = topic.by_leader(&[0, 1, 2]).unwrap();
         assert_eq!(leaders, BTreeMap::from([(1, vec![0, 2]), (2, vec![1])]));
         assert!(topic.by_leader(&[3]).unwrap_err().to_string().contains("no partition 3"));
@@ -183,7 +183,7 @@ mod tests {
         let partition =
             |index, leader| Partition { index, leader, epoch: 0, replicas: vec![], isr: vec![] };
         let partitions = vec![partition(0, 1), partition(1, -1), partition(2, 1)];
-        let topic = Topic { name: "t".to_owned(), id: Uuid::nil(), internal: false, partitions };
+        let topic = Topic { name: "t".to_owned(), id: Uuid::ZERO, internal: false, partitions };
         assert_eq!(topic.led(&[0, 1, 2, 3]), [0, 2, 3], "the last one is not known");
         assert!(topic.by_leader(&[0, 2]).is_ok());
         let failure = topic.by_leader(&[0, 1]).unwrap_err();

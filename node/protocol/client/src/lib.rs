@@ -7,7 +7,6 @@
 mod admin;
 mod cluster;
 mod connection;
-mod declared;
 mod error;
 mod fetch;
 pub mod http;

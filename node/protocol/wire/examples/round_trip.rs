@@ -10,6 +10,7 @@ use std::collections::BTreeMap;
 use std::io::{BufRead, BufWriter, Write, stdin, stdout};
 
 use bytes::Bytes;
+use flowstone_schema::Reader;
 use flowstone_wire::frame::PREFIX_LEN;
 use flowstone_wire::{Api, ReplyTo, Request, RequestHeader, ResponseBody, StrBytes, decode};
 
@@ -55,14 +56,13 @@ struct Instance {
     client_id: Option<StrBytes>,
     frame: Bytes,
     body: Bytes,
-    dropped: Bytes,
     /// By version; or why Kafka refuses.
     writes: Vec<(i16, Result<Bytes, String>)>,
 }
 
 /// A body that was read.
 enum Read {
-    Request(Request),
+    Request(Box<Request>),
     Response(ResponseBody),
 }
 
@@ -77,7 +77,7 @@ impl Instance {
             Some(hex) => Some(StrBytes::from_utf8(bytes(hex)?)?),
             None => None,
         };
-        let (frame, body, dropped) = (bytes(word()?)?, bytes(word()?)?, bytes(word()?)?);
+        let (frame, body) = (bytes(word()?)?, bytes(word()?)?);
         let mut writes = Vec::new();
         for write in words {
             let (version, body) = write.split_once('=').ok_or("no version of a write")?;
@@ -87,34 +87,20 @@ impl Instance {
             };
             writes.push((version.parse()?, body));
         }
-        Ok(Self {
-            is_request,
-            api,
-            version,
-            correlation_id,
-            client_id,
-            frame,
-            body,
-            dropped,
-            writes,
-        })
+        Ok(Self { is_request, api, version, correlation_id, client_id, frame, body, writes })
     }
 
     fn check(&self) -> Result<(), String> {
-        if !self.is_request && self.is_only_written() {
-            return Ok(());
-        }
         let read = self.read()?;
-        let want = if self.drops_unknown_tags() { &self.dropped } else { &self.body };
         let written = self.write(&read, self.version).map_err(|why| format!("REFUSED {why}"))?;
-        if written != want {
+        if written != self.body {
             return Err(format!("CHANGED to {written:02x?}"));
         }
         // What we wrote is Kafka's, so that its reader would read it as it read its own; so do we.
         if self.is_request {
             let Read::Request(request) = &read else { unreachable!("it is one") };
             let again = decode(request.encode().map_err(|error| error.to_string())?);
-            if again != Ok(request.clone()) {
+            if again.as_ref() != Ok(&**request) {
                 return Err(format!("READ OTHERWISE as {again:?}"));
             }
         }
@@ -136,25 +122,9 @@ impl Instance {
         Ok(())
     }
 
-    /// Version 5 of DescribeLogDirs is for kafka-protocol unknown; ours can be written (none of our directories is
-    /// cordoned), and nobody reads it.
-    fn is_only_written(&self) -> bool {
-        self.api == Api::DescribeLogDirs && self.version >= 5
-    }
-
-    /// Nobody asks for them where our own reader or writer stands in for kafka-protocol's.
-    fn drops_unknown_tags(&self) -> bool {
-        match self.api {
-            Api::OffsetCommit | Api::OffsetFetch => self.is_request && self.version >= 10,
-            Api::WriteTxnMarkers => self.is_request,
-            Api::Fetch | Api::ShareFetch => !self.is_request,
-            _ => false,
-        }
-    }
-
     /// What we may write where Kafka refuses. A tagged field that an older version lacks is left out of a response
-    /// (the daemon may then tell each client what it knows). A null that a version cannot say is not looked for by
-    /// kafka-protocol: these three, the handlers keep out. And tools write requests in a version that they know.
+    /// (the daemon may then tell each client what it knows). A null that a version cannot say is written all the
+    /// same: the handlers of these three APIs keep it out. And tools write requests in a version that they know.
     fn may_be_lax(&self, why: &str) -> bool {
         const LEFT_OUT: [&str; 4] =
             ["currentLeader", "divergingEpoch", "nodeEndpoints", "snapshotId"];
@@ -172,16 +142,12 @@ impl Instance {
             if request.header != header {
                 return Err(format!("HEADER is {:?}", request.header));
             }
-            return Ok(Read::Request(request));
+            return Ok(Read::Request(Box::new(request)));
         }
-        let (_, mut body) = split(self.frame.clone(), response_header(self.api, self.version));
-        if self.drops_unknown_tags() {
-            body = self.dropped.clone(); // Some of them would be kept: we send none.
-        }
-        let response = ResponseBody::decode(self.api, self.version, &mut body)?;
-        if !body.is_empty() {
-            return Err(format!("{} bytes are left", body.len()));
-        }
+        let mut body = Reader::new(&self.frame[response_header(self.api, self.version)..]);
+        let response = ResponseBody::decode(self.api, self.version, &mut body)
+            .map_err(|error| error.to_string())?;
+        body.finish("the response").map_err(|error| error.to_string())?;
         Ok(Read::Response(response))
     }
 

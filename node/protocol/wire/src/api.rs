@@ -41,8 +41,6 @@ pub struct Row {
     pub needs: &'static [Need],
     /// A short description, for the compatibility table.
     pub about: &'static str,
-    /// The shape of the body, and the first version that has it. Ascending.
-    pub(crate) shapes: &'static [(i16, &'static str)],
 }
 
 /// Kinds of listener.
@@ -182,16 +180,6 @@ impl Row {
         }
         false
     }
-
-    /// The shape of a request body of `version`, which must be supported.
-    pub(crate) fn shape(&self, version: i16) -> &'static str {
-        assert!(self.serves(version), "{} {version} is not served", self.name);
-        let (_, shape) =
-            self.shapes.iter().rfind(|(since, _)| *since <= version).unwrap_or_else(|| {
-                unreachable!("{} has a shape from version {} on", self.name, self.lowest)
-            });
-        shape
-    }
 }
 
 /// The table in docs/apis.md: every supported API, its versions, and which node answers it.
@@ -272,8 +260,6 @@ mod tests {
             assert!(row.lowest <= row.highest, "{name}");
             assert!(row.advertised_lowest <= row.lowest, "{name}");
             assert!(!row.about.is_empty() && !row.about.ends_with('.'), "{name}: a phrase");
-            assert_eq!(row.shapes[0].0, row.lowest, "{name}");
-            assert!(row.shapes.is_sorted_by(|a, b| a.0 < b.0 && b.0 <= row.highest), "{name}");
             for need in row.needs {
                 assert!(!need.any_of.is_empty(), "{name}");
                 for (operation, on) in need.any_of {

@@ -1,11 +1,11 @@
 //! The response to `ApiVersions`. Clients adapt their behaviour to it.
 
-use flowstone_types::AclOperation;
-use kafka_protocol::messages::ApiVersionsRequest;
-use kafka_protocol::messages::api_versions_response::{
+use flowstone_messages::ApiVersionsRequest;
+use flowstone_messages::api_versions_response::{
     ApiVersion, ApiVersionsResponse, FinalizedFeatureKey, SupportedFeatureKey,
 };
-use kafka_protocol::protocol::StrBytes;
+use flowstone_schema::StrBytes;
+use flowstone_types::AclOperation;
 
 use crate::ErrorCode;
 use crate::api::Listener;
@@ -114,8 +114,8 @@ pub fn api_versions_error(
     }
     let (name, version) = (&request.client_software_name, &request.client_software_version);
     let is_valid = header.version < 3 || (valid_software(name) && valid_software(version));
-    let (cluster_id, node_id) = crate::release_4_4::expected_node(request);
-    (!is_valid || cluster_id.is_some() != node_id.is_some()).then_some(ErrorCode::InvalidRequest)
+    let has_both_or_none = request.cluster_id.is_some() == (request.node_id != -1);
+    (!is_valid || !has_both_or_none).then_some(ErrorCode::InvalidRequest)
 }
 
 fn advertised(api: Api) -> ApiVersion {
@@ -144,7 +144,7 @@ fn supported_feature(feature: &SupportedFeature) -> SupportedFeatureKey {
 
 fn finalized_feature(feature: &FinalizedFeature) -> FinalizedFeatureKey {
     let mut key = FinalizedFeatureKey::default();
-    key.name = StrBytes::from_string(feature.name.clone());
+    key.name = StrBytes::from(feature.name.clone());
     key.min_version_level = feature.level;
     key.max_version_level = feature.level;
     key
@@ -246,8 +246,8 @@ mod tests {
         let header =
             RequestHeader { api: Api::ApiVersions, version, correlation_id: 1, client_id: None };
         let mut request = ApiVersionsRequest::default();
-        request.client_software_name = StrBytes::from_string(name.to_owned());
-        request.client_software_version = StrBytes::from_string(software.to_owned());
+        request.client_software_name = StrBytes::from(name.to_owned());
+        request.client_software_version = StrBytes::from(software.to_owned());
         let response = api_versions_response(&header, &request, answer);
         let reply: ReplyTo = header.reply_to();
         let mut parts = Vec::new();

@@ -1,27 +1,39 @@
 //! The client side: encodes requests and decodes responses.
 //!
-//! It does no I/O. It supports every message of kafka-protocol, because a tool may talk to other brokers than
-//! Flowstone. Decoding a response allocates no more than a small multiple of the bytes that arrived.
+//! It does no I/O. Decoding a response allocates no more than a small multiple of the bytes that arrived.
 
-mod shapes;
+use std::ops::RangeInclusive;
 
-use bytes::{Buf, BufMut, Bytes, BytesMut};
-use kafka_protocol::protocol::{Decodable, HeaderVersion};
-pub use kafka_protocol::protocol::{Message, Request};
+use bytes::{Buf, Bytes};
+use flowstone_schema::{DecodeError, Limits, Problem, Reader, read_tags};
+pub use flowstone_schema::{Message, Request};
 
-pub(crate) use shapes::response_shape;
-pub use shapes::{RequestVisitor, each_request};
-
-use crate::frame::PREFIX_LEN;
-use crate::messages::ProduceRequest;
+use crate::request::write_header;
 use crate::response::EncodeError;
-use crate::{Malformed, shape};
+pub use crate::table::each_request;
+use crate::{Api, frame};
 
-/// Maximum number of array elements and tagged fields in one response. The metadata of a million partitions with
-/// three replicas has 7 million.
-pub const RESPONSE_ELEMENTS_MAX: u32 = 1 << 24;
-/// The length prefix and the header of a request, without the text of the client id.
-const HEADER_BYTES_MAX: usize = PREFIX_LEN + 2 + 2 + 4 + 2 + 1;
+/// The metadata of a million partitions with three replicas has 7 million array elements.
+const RESPONSE_LIMITS: Limits = Limits { elements: 1 << 24, ..Limits::NONE };
+
+/// Code that runs once for each type of request.
+pub trait RequestVisitor {
+    /// Runs for the request `R`.
+    fn visit<R: Request>(&mut self);
+}
+
+/// The versions that our client sends, unless the caller names others.
+pub fn versions<R: Request>() -> RangeInclusive<i16> {
+    let highest = match Api::from_key(R::KEY) {
+        // Later versions have topic ids in place of names.
+        Some(Api::OffsetCommit | Api::OffsetFetch) => 9,
+        Some(Api::TxnOffsetCommit) => 5,
+        // Flowstone 0.1.0 leaves its own tagged fields out of DescribeLogDirs 5. Before Kafka 4.4, ApiVersions 5 costs a round trip.
+        Some(Api::DescribeLogDirs | Api::ApiVersions) => 4,
+        _ => R::VERSION_MAX,
+    };
+    R::VERSION_MIN..=highest
+}
 
 /// Encodes a request as a whole frame, with its length prefix.
 pub fn encode<R: Request>(
@@ -30,30 +42,13 @@ pub fn encode<R: Request>(
     correlation_id: i32,
     client_id: Option<&str>,
 ) -> Result<Bytes, EncodeError> {
-    let failed = |reason: String| EncodeError { what: name::<R>(), version, reason };
-    // A buffer that grows would copy the records of a Produce request again.
-    let body_bytes =
-        if R::KEY == ProduceRequest::KEY { request.compute_size(version).unwrap_or(0) } else { 0 };
-    let mut buffer =
-        BytesMut::with_capacity(HEADER_BYTES_MAX + client_id.map_or(0, str::len) + body_bytes);
-    buffer.put_i32(0); // A placeholder for the length.
-    buffer.put_i16(R::KEY);
-    buffer.put_i16(version);
-    buffer.put_i32(correlation_id);
-    match client_id.map(|id| i16::try_from(id.len()).map(|length| (length, id))) {
-        None => buffer.put_i16(-1),
-        Some(Ok((length, id))) => {
-            buffer.put_i16(length);
-            buffer.put_slice(id.as_bytes());
-        }
-        Some(Err(_)) => return Err(failed("the client id is longer than 32 KiB".to_owned())),
-    }
-    if R::header_version(version) >= 2 {
-        buffer.put_u8(0); // No tagged fields.
-    }
-    request.encode(&mut buffer, version).map_err(|error| failed(format!("{error:#}")))?;
-    patch_length(&mut buffer, 0).map_err(failed)?;
-    Ok(buffer.freeze())
+    let failed = |reason| EncodeError { what: R::NAME, version, reason };
+    let (mut out, header_version) = (frame::begin(), frame::request_header_version::<R>(version));
+    write_header((R::KEY, version, correlation_id), client_id, header_version, &mut out)
+        .map_err(failed)?;
+    request.encode_to(version, &mut out).map_err(failed)?;
+    frame::finish(&mut out).map_err(failed)?;
+    Ok(out.into_vec().into())
 }
 
 /// Why a response cannot be decoded.
@@ -65,7 +60,7 @@ pub struct ResponseError {
     /// The version of the request.
     pub version: i16,
     /// The error.
-    pub reason: String,
+    pub reason: DecodeError,
 }
 
 /// The correlation id of a response, if the frame is long enough. It tells which request this answers, and so
@@ -76,45 +71,26 @@ pub fn correlation_id(frame: &[u8]) -> Option<i32> {
 
 /// Decodes the response to an `R` that was sent in `version`. `frame` has no length prefix.
 pub fn decode<R: Request>(version: i16, mut frame: Bytes) -> Result<R::Response, ResponseError> {
-    let failed = |reason: String| ResponseError { what: name::<R>(), version, reason };
-    if frame.len() < 4 {
-        return Err(failed(format!("response of {} bytes", frame.len())));
+    let failed = |reason: DecodeError| ResponseError {
+        what: R::NAME,
+        version,
+        reason: reason.within("the response header"),
+    };
+    // The caller has already read the correlation id.
+    frame.try_get_i32().map_err(|_| failed(Problem::EndsEarly.into()))?;
+    let mut reader = Reader::sharing(&frame).within(RESPONSE_LIMITS);
+    if frame::response_header_version::<R>(version) >= 1 {
+        read_tags(&mut reader, &mut |_, _| Ok(false)).map_err(failed)?;
     }
-    frame.advance(4); // The caller has already read the correlation id.
-    if R::Response::header_version(version) >= 1 {
-        let tags = shape::walk("T", &frame).map_err(|error| failed(error.to_string()))?;
-        frame.advance(tags);
-    }
-    let body =
-        response_shape(R::KEY, version).ok_or_else(|| failed("unknown version".to_owned()))?;
-    // In a response, an array may follow records, and a shape does not tell those from a name.
-    let limits = shape::Limits { elements: RESPONSE_ELEMENTS_MAX, repeated_bytes: u64::MAX };
-    shape::walk_within(body, &frame, limits).map_err(|error| match error {
-        Malformed::TooManyElements => failed(format!("more than {RESPONSE_ELEMENTS_MAX} elements")),
-        other => failed(other.to_string()),
-    })?;
-    R::Response::decode(&mut frame, version).map_err(|error| failed(format!("{error:#}")))
-}
-
-/// Writes the length of a frame into the first four bytes of `buffer`. The frame has the bytes of `buffer` and
-/// `more` others.
-pub(crate) fn patch_length(buffer: &mut BytesMut, more: usize) -> Result<(), String> {
-    let bytes = buffer.len() - PREFIX_LEN + more;
-    let length =
-        i32::try_from(bytes).map_err(|_| format!("{bytes} bytes are not a valid frame"))?;
-    buffer[..PREFIX_LEN].copy_from_slice(&length.to_be_bytes());
-    Ok(())
-}
-
-fn name<R>() -> &'static str {
-    core::any::type_name::<R>().rsplit("::").next().unwrap_or_default()
+    R::Response::decode_from(version, &mut reader).map_err(failed)
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::frame::PREFIX_LEN;
     use crate::messages::{HeartbeatRequest, HeartbeatResponse};
-    use crate::{Api, ReplyTo, RequestBody};
+    use crate::{ReplyTo, RequestBody};
 
     #[test]
     fn both_sides_understand_each_other() {

@@ -3,6 +3,8 @@
 //! Separate because the daemon, the tools and the simulator read frames from different sources, but must refuse
 //! the same ones. A frame is an `i32` length, followed by that many bytes.
 
+use flowstone_schema::{EncodeError, Message, Writer};
+
 use crate::Api;
 
 /// Bytes of the length prefix.
@@ -77,6 +79,33 @@ fn foreign(prefix: [u8; PREFIX_LEN]) -> Option<&'static str> {
         b"SSH-" => Some("an SSH greeting"),
         _ => None,
     }
+}
+
+/// 1, or 2 if the header has tagged fields.
+pub(crate) const fn request_header_version<M: Message>(version: i16) -> i16 {
+    if version >= M::FLEXIBLE_SINCE { 2 } else { 1 }
+}
+
+/// 0, or 1 if the header has tagged fields. That of ApiVersions never has, so that a client can read it in any version (KIP-511).
+pub(crate) const fn response_header_version<M: Message>(version: i16) -> i16 {
+    if version >= M::FLEXIBLE_SINCE && M::KEY != Api::ApiVersions as i16 { 1 } else { 0 }
+}
+
+/// Begins a frame, with a placeholder for its length.
+pub(crate) fn begin() -> Writer {
+    /// Most frames are smaller, and need one allocation.
+    const USUAL_BYTES: usize = 256;
+    let mut frame = Writer::new(Vec::with_capacity(USUAL_BYTES));
+    frame.put(&[0; PREFIX_LEN]);
+    frame
+}
+
+/// Writes the length prefix. Returns the length of the whole frame.
+pub(crate) fn finish(frame: &mut Writer) -> Result<usize, EncodeError> {
+    let len = frame.written();
+    let body = i32::try_from(len - PREFIX_LEN).map_err(|_| EncodeError::TooLong { len })?;
+    frame.set_prefix(&body.to_be_bytes());
+    Ok(len)
 }
 
 #[cfg(test)]

@@ -8,7 +8,7 @@ use crate::messages::produce_request::PartitionProduceData;
 /// The first version of Produce with tagged fields.
 pub const SINCE_VERSION: i16 = 9;
 /// Far from the tags that Apache Kafka gives out.
-const TAG: i32 = 0x4653;
+const TAG: u32 = 0x4653;
 const BATCHES: u8 = 0;
 const PROMOTE: u8 = 1;
 
@@ -30,12 +30,12 @@ pub enum MirrorWrite {
 impl MirrorWrite {
     /// Whether a partition of a request has the field.
     pub fn is_in(data: &PartitionProduceData) -> bool {
-        data.unknown_tagged_fields.contains_key(&TAG)
+        data.unknown_tags.get(TAG).is_some()
     }
 
     /// Reads the field. `None` if it is missing or not valid.
     pub fn of(data: &PartitionProduceData) -> Option<Self> {
-        let mut field = &data.unknown_tagged_fields.get(&TAG)?[..];
+        let mut field = &data.unknown_tags.get(TAG)?[..];
         match field.try_get_u8().ok()? {
             BATCHES => {
                 let from = Offset(field.try_get_i64().ok()?);
@@ -57,8 +57,6 @@ impl MirrorWrite {
             }
             Self::Promote => field.put_u8(PROMOTE),
         }
-        PartitionProduceData::default()
-            .with_index(index)
-            .with_unknown_tagged_field(TAG, field.into())
+        PartitionProduceData::default().with_index(index).with_tag(TAG, field.into())
     }
 }

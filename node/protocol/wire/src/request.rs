@@ -3,13 +3,27 @@
 //! Separate from responses. An error here closes the connection: a peer that cannot send a valid request could
 //! not read an error response either. The only exception is `ApiVersions` of an unknown version (KIP-511).
 
-use bytes::{Buf, BufMut, Bytes, BytesMut};
-use kafka_protocol::protocol::StrBytes;
+use bytes::{Buf, Bytes};
+use flowstone_schema::{
+    self as schema, Encoding, Field, Limits, Reader, StrBytes, Writer, read_tags,
+};
 
 use crate::frame::FIXED_HEADER_LEN;
+use crate::messages;
 use crate::response::{EncodeError, ReplyTo};
 use crate::table::{Api, RequestBody};
-use crate::{messages, shape};
+
+/// Maximum number of array elements and tagged fields in one request. An element of three bytes may need a few
+/// hundred bytes when decoded. This limits the sum for the largest requests (256 Ki elements x 400 bytes = 100
+/// MiB). No client comes near it, as it sends one element for each partition.
+pub const ELEMENTS_MAX: u32 = 1 << 18;
+
+/// Handlers copy or hash a topic's name or a group's id for each partition. Names of up to 256 bytes cannot reach their limit.
+pub(crate) const LIMITS: Limits =
+    Limits { elements: ELEMENTS_MAX as u64, repeated_bytes: 256 * ELEMENTS_MAX as u64 };
+
+/// The client id never has the compact notation.
+const CLIENT_ID: Encoding = Encoding { version: 0, flexible: false };
 
 /// One request.
 #[derive(Clone, PartialEq, Debug)]
@@ -48,24 +62,29 @@ impl Request {
     pub fn encode(&self) -> Result<Bytes, EncodeError> {
         let RequestHeader { api, version, correlation_id, client_id } = &self.header;
         let failed = |reason| EncodeError { what: api.row().name, version: *version, reason };
-        let mut frame = BytesMut::new();
-        frame.put_i16(*api as i16);
-        frame.put_i16(*version);
-        frame.put_i32(*correlation_id);
-        match client_id {
-            None => frame.put_i16(-1),
-            Some(id) => {
-                let length = i16::try_from(id.len()).map_err(|error| failed(error.to_string()))?;
-                frame.put_i16(length);
-                frame.put_slice(id.as_bytes());
-            }
-        }
-        if api.request_header_version(*version) >= 2 {
-            frame.put_u8(0);
-        }
+        let (mut frame, header_version) = (Writer::default(), api.request_header_version(*version));
+        let ids = (*api as i16, *version, *correlation_id);
+        write_header(ids, client_id.as_deref(), header_version, &mut frame).map_err(failed)?;
         self.body.encode(*version, &mut frame).map_err(failed)?;
-        Ok(frame.freeze())
+        Ok(frame.into_vec().into())
     }
+}
+
+/// Appends the header of a request, without tagged fields.
+pub(crate) fn write_header(
+    (key, version, correlation_id): (i16, i16, i32),
+    client_id: Option<&str>,
+    header_version: i16,
+    out: &mut Writer,
+) -> Result<(), schema::EncodeError> {
+    out.put(&key.to_be_bytes());
+    out.put(&version.to_be_bytes());
+    out.put(&correlation_id.to_be_bytes());
+    client_id.map(str::to_owned).write(CLIENT_ID, out)?;
+    if header_version >= 2 {
+        out.put(&[0]);
+    }
+    Ok(())
 }
 
 /// The bytes are not a valid request. The connection must be closed.
@@ -101,54 +120,8 @@ pub enum DecodeError {
         /// The version asked for.
         version: i16,
         /// The error.
-        reason: Malformed,
+        reason: schema::DecodeError,
     },
-}
-
-/// An error in a header or body.
-#[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
-pub enum Malformed {
-    /// The bytes end within a field.
-    #[error("the bytes end within a field")]
-    Truncated,
-    /// A length or count below -1. (-1 means null.)
-    #[error("a length or count of {length}")]
-    Negative {
-        /// The length or count.
-        length: i32,
-    },
-    /// An array with more elements than there are bytes.
-    #[error("an array of {claimed} elements with {bytes_left} bytes left")]
-    Count {
-        /// The number of elements that it claims.
-        claimed: usize,
-        /// The number of bytes that are left.
-        bytes_left: usize,
-    },
-    /// More elements and tagged fields than [`shape::ELEMENTS_MAX`].
-    #[error("more than {} array elements and tagged fields", shape::ELEMENTS_MAX)]
-    TooManyElements,
-    /// Names that would take too much memory if each of their array elements had a copy.
-    #[error(
-        "names that add up to more than {} MiB if they are repeated for each partition or other array element",
-        shape::REPEATED_BYTES_MAX >> 20
-    )]
-    LongNames,
-    /// A varint of more than 32 bits.
-    #[error("a varint of more than 32 bits")]
-    Varint,
-    /// A tagged field whose length is wrong.
-    #[error("tagged field {tag} is not of the size it claims")]
-    TagSize {
-        /// Its tag.
-        tag: u32,
-    },
-    /// Text that is not UTF-8.
-    #[error("the client id is not UTF-8")]
-    ClientId,
-    /// An error of kafka-protocol's decoder, such as a null where none is allowed, or text that is not UTF-8.
-    #[error("{0}")]
-    Field(String),
 }
 
 /// Decodes a frame without its length prefix. Allocates no more than a small multiple of its size.
@@ -171,30 +144,31 @@ pub fn decode(frame: Bytes) -> Result<Request, DecodeError> {
         return Ok(Request { header, body });
     }
     let malformed = |reason| DecodeError::Malformed { api, version, reason };
-    let client_id = client_id(&mut rest, api.request_header_version(version)).map_err(malformed)?;
-    shape::walk(api.row().shape(version), &rest).map_err(malformed)?;
-    let body = RequestBody::decode(api, version, &mut rest);
-    let body = body.map_err(|error| malformed(Malformed::Field(error)))?;
+    let mut reader = Reader::sharing(&rest).within(LIMITS);
+    let client_id = client_id(&mut reader, api.request_header_version(version));
+    let client_id = client_id.map_err(|error| malformed(error.within("the request header")))?;
+    // Bytes after the body are ignored, as in Kafka.
+    let body = RequestBody::decode(api, version, &mut reader.within(LIMITS)).map_err(malformed)?;
     Ok(Request { header: RequestHeader { api, version, correlation_id, client_id }, body })
 }
 
-/// Reads the end of the header: `client_id`, which is never compact, and tagged fields from header version 2
-/// on.
-fn client_id(rest: &mut Bytes, header_version: i16) -> Result<Option<StrBytes>, Malformed> {
-    let length = shape::walk(if header_version >= 2 { "sT" } else { "s" }, rest)?;
-    let mut header = rest.split_to(length);
-    match usize::try_from(header.get_i16()) {
-        Ok(bytes) => {
-            let text = StrBytes::from_utf8(header.split_to(bytes));
-            text.map(Some).map_err(|_| Malformed::ClientId)
-        }
-        Err(_) => Ok(None),
+/// Reads the end of the header: `client_id`, and tagged fields from header version 2 on.
+fn client_id(
+    reader: &mut Reader<'_>,
+    header_version: i16,
+) -> Result<Option<StrBytes>, schema::DecodeError> {
+    let client_id = Field::read(CLIENT_ID, reader)?;
+    if header_version >= 2 {
+        read_tags(reader, &mut |_, _| Ok(false))?;
     }
+    Ok(client_id)
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use bytes::{BufMut, BytesMut};
+    use flowstone_schema::Problem;
 
     #[test]
     fn headers_are_read_as_kafka_writes_them() {
@@ -209,6 +183,8 @@ mod tests {
         assert_eq!(decode(v2).unwrap().header.client_id.as_deref(), Some("me"));
         let null = frame(12, 0, b"\xff\xff", b"\x00\x01g\x00\x00\x00\x07\x00\x01m");
         assert_eq!(decode(null).unwrap().header.client_id, None);
+        // Kafka reads every negative length as null.
+        assert_eq!(decode(frame(16, 0, b"\x80\x00", b"")).unwrap().header.client_id, None);
     }
 
     #[test]
@@ -237,11 +213,10 @@ mod tests {
 
     #[test]
     fn a_bad_client_id_is_malformed() {
-        for (id, reason) in [
-            (&b"\x00\x02\xff\xff"[..], Malformed::ClientId),
-            (b"\x7f\xff", Malformed::Truncated),
-            (b"\x80\x00", Malformed::Negative { length: -32768 }),
-        ] {
+        for (id, problem) in
+            [(&b"\x00\x02\xff\xff"[..], Problem::NotUtf8), (b"\x7f\xff", Problem::EndsEarly)]
+        {
+            let reason = schema::DecodeError { place: "the request header", problem };
             let refused = DecodeError::Malformed { api: Api::ListGroups, version: 0, reason };
             assert_eq!(decode(frame(16, 0, id, b"")), Err(refused));
         }

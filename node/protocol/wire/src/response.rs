@@ -1,10 +1,9 @@
 //! Encodes responses as byte slices.
 
-use bytes::{BufMut, Bytes, BytesMut};
+use bytes::Bytes;
 
-use crate::frame::PREFIX_LEN;
+use crate::frame;
 use crate::table::{Api, ResponseBody};
-use crate::{client, fetch};
 
 /// What is needed of a request to answer it.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -27,8 +26,8 @@ pub struct EncodeError {
     pub what: &'static str,
     /// The version of the response.
     pub version: i16,
-    /// The error of kafka-protocol.
-    pub reason: String,
+    /// The error.
+    pub reason: flowstone_schema::EncodeError,
 }
 
 impl ReplyTo {
@@ -46,38 +45,30 @@ impl ReplyTo {
         parts: &mut Vec<Bytes>,
     ) -> Result<usize, EncodeError> {
         assert_eq!(body.api(), self.api, "a response to another request");
-        let mut buffer = BytesMut::with_capacity(RESPONSE_BYTES_USUAL);
-        buffer.put_i32(0); // A placeholder for the length.
-        buffer.put_i32(self.correlation_id);
+        let mut out = frame::begin();
+        out.put(&self.correlation_id.to_be_bytes());
         if self.api.response_header_version(self.version) >= 1 {
-            buffer.put_u8(0); // No tagged fields.
+            out.put(&[0]); // No tagged fields.
         }
+        out.replace_byte_fields(records);
         let failed =
             |reason| EncodeError { what: self.api.row().name, version: self.version, reason };
-        if let ResponseBody::Fetch(fetched) = body {
-            return fetch::encode(fetched, records, self.version, buffer, parts).map_err(failed);
+        body.encode(self.version, &mut out).map_err(failed)?;
+        let bytes = frame::finish(&mut out).map_err(failed)?;
+        if matches!(self.api, Api::Fetch | Api::ShareFetch) {
+            out.into_parts(parts);
+        } else {
+            parts.push(out.into_vec().into());
         }
-        if let ResponseBody::ShareFetch(fetched) = body {
-            return fetch::share::encode(fetched, records, self.version, buffer, parts)
-                .map_err(failed);
-        }
-        body.encode(self.version, &mut buffer).map_err(failed)?;
-        client::patch_length(&mut buffer, 0).map_err(failed)?;
-        let bytes = buffer.len();
-        parts.push(buffer.freeze());
         Ok(bytes)
     }
 }
-
-/// Most responses are smaller, and need one allocation.
-const RESPONSE_BYTES_USUAL: usize = 256;
-
-const _: () = assert!(RESPONSE_BYTES_USUAL > PREFIX_LEN);
 
 #[cfg(test)]
 mod tests {
     use super::*;
     use crate::messages::{ApiVersionsResponse, HeartbeatResponse};
+    use flowstone_schema::Reader;
 
     #[test]
     fn frames_carry_length_and_number() {
@@ -104,8 +95,9 @@ mod tests {
             let row = api.row();
             // Empty arrays: a count of 0, or of 1 where 0 is null.
             let empty = u8::from(api.response_header_version(row.lowest) >= 1);
-            let mut body = Bytes::from(vec![empty; 256]);
-            let mut response = ResponseBody::decode(*api, row.lowest, &mut body).unwrap();
+            let body = [empty; 256];
+            let mut response =
+                ResponseBody::decode(*api, row.lowest, &mut Reader::new(&body)).unwrap();
             response.set_throttle_time(0x0707_0707);
             for version in row.lowest..=row.highest {
                 let (reply, mut parts) =

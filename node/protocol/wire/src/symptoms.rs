@@ -6,7 +6,7 @@ use flowstone_schema::{Message, schema};
 use crate::messages::{DescribeLogDirsRequest, DescribeLogDirsResponse};
 
 /// The tag after that of [`crate::usage`].
-const TAG: i32 = 0x4654;
+const TAG: u32 = 0x4654;
 
 /// The values of [`Symptom::kind`].
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
@@ -43,21 +43,21 @@ schema! {
 impl Symptoms {
     /// Adds the field to a request.
     pub fn ask(request: DescribeLogDirsRequest) -> DescribeLogDirsRequest {
-        request.with_unknown_tagged_field(TAG, bytes::Bytes::new())
+        request.with_tag(TAG, bytes::Bytes::new())
     }
 
     /// Whether a request has the field.
     pub fn are_asked(request: &DescribeLogDirsRequest) -> bool {
-        request.unknown_tagged_fields.contains_key(&TAG)
+        request.unknown_tags.get(TAG).is_some()
     }
 
     /// Adds the field to a response.
     pub fn answer(&self, response: DescribeLogDirsResponse) -> DescribeLogDirsResponse {
-        response.with_unknown_tagged_field(TAG, self.to_vec(0).expect("its texts are short").into())
+        response.with_tag(TAG, self.to_vec(0).expect("its texts are short").into())
     }
 
     /// `None` if the broker does not tell them.
     pub fn of(response: &DescribeLogDirsResponse) -> Option<Self> {
-        Self::decode(0, &response.unknown_tagged_fields.get(&TAG)?[..]).ok()
+        Self::decode(0, &response.unknown_tags.get(TAG)?[..]).ok()
     }
 }

@@ -1,21 +1,8 @@
 //! The two requests that brokers send each other for transactions: AddPartitionsToTxn from version 4 on, and WriteTxnMarkers.
-//!
-//! kafka-protocol lacks version 2 of WriteTxnMarkers, which adds TransactionVersion to each marker. Its message type has no
-//! field for that, so a decoded marker keeps it in a tag that cannot occur on the wire.
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use bytes::{Bytes, BytesMut};
 use flowstone_schema::{answered, schema};
-use kafka_protocol::messages::write_txn_markers_request::{
-    WritableTxnMarker, WritableTxnMarkerTopic,
-};
-use kafka_protocol::messages::{ProducerId, WriteTxnMarkersRequest};
-
-use crate::{Api, newest, topic_name};
-
-/// The tag that stands for TransactionVersion.
-const TRANSACTION_VERSION: i32 = -1;
 
 schema! {
     /// AddPartitionsToTxn of a broker.
@@ -127,87 +114,4 @@ pub fn topics_of(partitions: &BTreeMap<impl AsRef<str>, BTreeSet<i32>>) -> Vec<T
         ..TopicPartitions::default()
     });
     topics.collect()
-}
-
-/// The TransactionVersion of a decoded marker. It is 0 in version 1 of the request.
-pub fn transaction_version(marker: &WritableTxnMarker) -> i8 {
-    let tag = marker.unknown_tagged_fields.get(&TRANSACTION_VERSION);
-    tag.and_then(|tag| tag.first()).map_or(0, |version| *version as i8)
-}
-
-/// Decodes a WriteTxnMarkers of either version, whose shape was checked.
-pub(crate) fn markers(version: i16, body: &mut Bytes) -> Result<WriteTxnMarkersRequest, String> {
-    let read: MarkersRequest = newest::read(Api::WriteTxnMarkers, version, body)?;
-    let topic = |topic: TopicPartitions| {
-        WritableTxnMarkerTopic::default()
-            .with_name(topic_name(&topic.name))
-            .with_partition_indexes(topic.partitions)
-    };
-    let marker = |entry: MarkerEntry| {
-        let mut marker = WritableTxnMarker::default()
-            .with_producer_id(ProducerId(entry.producer_id))
-            .with_producer_epoch(entry.producer_epoch)
-            .with_transaction_result(entry.is_commit)
-            .with_topics(entry.topics.into_iter().map(topic).collect())
-            .with_coordinator_epoch(entry.coordinator_epoch);
-        if entry.transaction_version != 0 {
-            let version = Bytes::copy_from_slice(&entry.transaction_version.to_be_bytes());
-            marker.unknown_tagged_fields.insert(TRANSACTION_VERSION, version);
-        }
-        marker
-    };
-    Ok(WriteTxnMarkersRequest::default()
-        .with_markers(read.markers.into_iter().map(marker).collect()))
-}
-
-/// Encodes a WriteTxnMarkers of either version.
-pub(crate) fn put_markers(
-    request: &WriteTxnMarkersRequest,
-    version: i16,
-    buffer: &mut BytesMut,
-) -> Result<(), String> {
-    let topic = |topic: &WritableTxnMarkerTopic| TopicPartitions {
-        name: topic.name.to_string(),
-        partitions: topic.partition_indexes.clone(),
-        ..TopicPartitions::default()
-    };
-    let entry = |marker: &WritableTxnMarker| MarkerEntry {
-        producer_id: marker.producer_id.0,
-        producer_epoch: marker.producer_epoch,
-        is_commit: marker.transaction_result,
-        topics: marker.topics.iter().map(topic).collect(),
-        coordinator_epoch: marker.coordinator_epoch,
-        transaction_version: transaction_version(marker),
-        ..MarkerEntry::default()
-    };
-    let markers = request.markers.iter().map(entry).collect();
-    newest::put(&MarkersRequest { markers, ..MarkersRequest::default() }, version, buffer)
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_marker_keeps_its_transaction_version() {
-        let marker = [&[0, 0, 0, 0, 0, 0, 0, 7, 0, 3, 1][..], &[2, 2, b't', 2, 0, 0, 0, 4, 0]];
-        let sent = Bytes::from([&[2][..], &marker.concat(), &[0, 0, 0, 9, 2, 0, 0]].concat());
-        let request = markers(2, &mut sent.clone()).unwrap();
-        let marker = &request.markers[0];
-        assert_eq!((marker.producer_id.0, marker.producer_epoch), (7, 3));
-        assert_eq!((marker.coordinator_epoch, transaction_version(marker)), (9, 2));
-        let mut written = BytesMut::new();
-        put_markers(&request, 2, &mut written).unwrap();
-        assert_eq!(written, sent);
-    }
-
-    #[test]
-    fn version_1_has_no_transaction_version() {
-        let marker = [0, 0, 0, 0, 0, 0, 0, 7, 0, 3, 1, 1, 0, 0, 0, 9];
-        let mut sent = Bytes::from([&[2][..], &marker, &[2, 0, 0]].concat());
-        let request = crate::RequestBody::WriteTxnMarkers(markers(2, &mut sent).unwrap());
-        let mut written = BytesMut::new();
-        request.encode(1, &mut written).unwrap();
-        assert_eq!(written, [&[2][..], &marker, &[0, 0]].concat());
-    }
 }

@@ -81,7 +81,7 @@ fn tell(context: &Context, links: &Links, follower: NodeId, ids: &[PartitionId])
     let timeout = config.settings.replica_socket_timeout_ms.max(0).unsigned_abs();
     spawn(async move {
         let timeout = Duration::from_millis(timeout.into());
-        if let Err(why) = link.call_kafka(VERSIONS, &request, timeout).await {
+        if let Err(why) = link.call_in(VERSIONS, &request, timeout).await {
             debug!("cannot tell a follower of the first records of new partitions: {why}");
         }
     });

@@ -111,7 +111,7 @@ async fn offsets(
     let request = ListOffsetsRequest::default()
         .with_replica_id(BrokerId(replica.0))
         .with_topics(topics.collect());
-    let response = link.call_kafka(VERSIONS, &request, timeout).await;
+    let response = link.call_in(VERSIONS, &request, timeout).await;
     let response = response.map_err(|error| error.to_string())?;
     let mut found = Found::new();
     for topic in response.topics {

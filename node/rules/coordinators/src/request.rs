@@ -12,7 +12,7 @@ use alloc::string::String;
 use alloc::sync::Arc;
 use alloc::vec::Vec;
 use bytes::Bytes;
-use flowstone_streams_messages::DescribedStreamsGroup;
+use flowstone_messages::streams::DescribedStreamsGroup;
 use flowstone_types::{ProducerId, Uuid};
 
 /// An id or name. It is stored once and shared.

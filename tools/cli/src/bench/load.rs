@@ -249,12 +249,8 @@ mod tests {
 
     #[test]
     fn what_is_sent_is_a_request() {
-        let topic = Topic {
-            name: "t".to_owned(),
-            id: Uuid::from_u128(7),
-            internal: false,
-            partitions: vec![],
-        };
+        let topic =
+            Topic { name: "t".to_owned(), id: Uuid(7), internal: false, partitions: vec![] };
         for version in 3..=13 {
             let batch = build_batch(1000, 100, Codec::None, 1);
             let mut load =
@@ -275,12 +271,8 @@ mod tests {
 
     #[test]
     fn one_fetch_a_partition_is_under_way() {
-        let topic = Topic {
-            name: "t".to_owned(),
-            id: Uuid::from_u128(7),
-            internal: false,
-            partitions: vec![],
-        };
+        let topic =
+            Topic { name: "t".to_owned(), id: Uuid(7), internal: false, partitions: vec![] };
         let mut load = FetchLoad::new(topic, &BTreeMap::from([(3, 10)]), 12, 1 << 20);
         let mut parts = VecDeque::new();
         assert!(load.is_ready());

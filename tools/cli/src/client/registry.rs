@@ -6,7 +6,6 @@ use std::time::Duration;
 use base64::Engine;
 use flowstone_protect::{SchemaId, SchemaText};
 use flowstone_tls::ClientTls;
-use flowstone_wire::Uuid;
 use serde_json::Value;
 
 use super::describe;
@@ -56,7 +55,11 @@ impl Registry {
     pub fn fetch(&self, id: SchemaId) -> Result<Option<SchemaText>, String> {
         let path = match id {
             SchemaId::Number(id) => format!("/schemas/ids/{id}"),
-            SchemaId::Guid(guid) => format!("/schemas/guids/{}", Uuid::from_u128(guid)),
+            SchemaId::Guid(guid) => {
+                let hex = format!("{guid:032x}");
+                let groups = [&hex[..8], &hex[8..12], &hex[12..16], &hex[16..20], &hex[20..]];
+                format!("/schemas/guids/{}", groups.join("-"))
+            }
         };
         let Some(schema) = self.get(&path)? else { return Ok(None) };
         let schema_type = schema["schemaType"].as_str().unwrap_or("AVRO").to_owned();

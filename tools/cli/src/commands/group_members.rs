@@ -2,11 +2,11 @@
 
 use std::collections::BTreeMap;
 
+use flowstone_wire::messages::streams::DescribedStreamsMember;
 use flowstone_wire::messages::{
     ConsumerGroupDescribeRequest, DescribeGroupsRequest, GroupId, ShareGroupDescribeRequest,
     StreamsGroupDescribeRequest,
 };
-use flowstone_wire::streams::bodies::DescribedStreamsMember;
 use flowstone_wire::{ErrorCode, string};
 
 use crate::client::{Cluster, assigned, until};

@@ -6,11 +6,11 @@ use flowstone_wire::messages::alter_share_group_offsets_request::{
     AlterShareGroupOffsetsRequestPartition, AlterShareGroupOffsetsRequestTopic,
 };
 use flowstone_wire::messages::delete_share_group_offsets_request::DeleteShareGroupOffsetsRequestTopic;
+use flowstone_wire::messages::share::AskedGroup;
 use flowstone_wire::messages::{
     AlterShareGroupOffsetsRequest, DeleteShareGroupOffsetsRequest,
     DescribeShareGroupOffsetsRequest, GroupId,
 };
-use flowstone_wire::share::AskedGroup;
 use flowstone_wire::{string, topic_name};
 
 use crate::client::Cluster;

@@ -26,7 +26,7 @@ use flowstone_raft::control::ControlRecord;
 use flowstone_schema::{Field, Message};
 use flowstone_share::{ShareKey, ShareSnapshotValue, ShareUpdateValue};
 use flowstone_transactions::{TransactionLogKey, TransactionLogValue};
-use flowstone_wire::streams::bodies::{TaskAssignment, Topology};
+use flowstone_wire::messages::streams::{TaskAssignment, Topology};
 use serde_json::{Value, json};
 
 use super::json::to_json;

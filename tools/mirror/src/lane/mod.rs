@@ -162,7 +162,7 @@ impl Key {
         if version >= TOPIC_IDS_SINCE {
             Self((TopicName::default(), id), index)
         } else {
-            Self((flowstone_wire::topic_name(name), Uuid::nil()), index)
+            Self((flowstone_wire::topic_name(name), Uuid::ZERO), index)
         }
     }
 }

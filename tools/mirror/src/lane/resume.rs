@@ -290,7 +290,7 @@ pub(crate) async fn list_offsets<S: Socket>(
     at: i64,
     isolation: IsolationLevel,
 ) -> Result<Vec<Result<i64, Error>>, Error> {
-    let key = |(topic, index): &Name| Key::new(0, topic, Uuid::nil(), *index);
+    let key = |(topic, index): &Name| Key::new(0, topic, Uuid::ZERO, *index);
     let wanted = |name: &Name| {
         (
             key(name).0,
@@ -308,7 +308,7 @@ pub(crate) async fn list_offsets<S: Socket>(
         topic
             .partitions
             .iter()
-            .map(|it| (Key((topic.name.clone(), Uuid::nil()), it.partition_index), it))
+            .map(|it| (Key((topic.name.clone(), Uuid::ZERO), it.partition_index), it))
     });
     let answers: BTreeMap<Key, _> = answers.collect();
     let answer = |name: &Name| {

@@ -6,17 +6,13 @@ import subprocess
 
 import pytest
 
-from harness.places import BUILD, KAFKA_LIBS, REPO, RUNNER
+from harness.places import BUILD, KAFKA_4_4_LIBS, REPO, RUNNER
 from harness.tools import LOGGING, QUICK_START
 
 pytestmark = pytest.mark.timeout(300)
 
 # Of each kind and version.
 COUNT = 12
-# The one version that we write and never read: kafka-protocol's message lacks its field.
-WRITTEN_ONLY = ("response", 35, 5)
-# The first version of each API that only Kafka 4.4 has. kafka-tools/test_kafka_4_4.py uses those versions.
-SINCE_4_4 = {18: 5, 28: 6, 42: 3, 88: 1, 89: 1, 94: 0}
 
 
 @pytest.fixture(scope="module")
@@ -29,10 +25,9 @@ def round_trip():
 
 @pytest.fixture(scope="module")
 def served(round_trip):
-    """Key -> the versions of Kafka 4.3 that we serve."""
+    """Key -> the versions that we serve."""
     rows = subprocess.run([round_trip, "apis"], capture_output=True, text=True, check=True).stdout.splitlines()
-    served = {key: range(lowest, SINCE_4_4.get(key, highest + 1)) for key, lowest, highest in (map(int, row.split()) for row in rows)}
-    return {key: versions for key, versions in served.items() if versions}
+    return {key: range(lowest, highest + 1) for key, lowest, highest in (map(int, row.split()) for row in rows)}
 
 
 def test_kafkas_instances_keep_every_byte(round_trip, served):
@@ -41,7 +36,7 @@ def test_kafkas_instances_keep_every_byte(round_trip, served):
     """
     seed = int(os.environ.get("CODEC_SEED", 1))
     print(f"CODEC_SEED={seed}")
-    command = ["java", "-Xmx256m", *QUICK_START, LOGGING, "-cp", f"{RUNNER}:{KAFKA_LIBS}/*", "Instances", str(seed), str(COUNT), *map(str, served)]
+    command = ["java", "-Xmx256m", *QUICK_START, LOGGING, "-cp", f"{RUNNER}:{KAFKA_4_4_LIBS}/*", "Instances", str(seed), str(COUNT), *map(str, served)]
     with subprocess.Popen(command, stdout=subprocess.PIPE) as kafka:
         ours = subprocess.run([round_trip], stdin=kafka.stdout, capture_output=True, text=True, check=False)
     assert kafka.returncode == 0 and ours.returncode == 0, ours.stderr
@@ -58,4 +53,4 @@ def test_kafkas_instances_keep_every_byte(round_trip, served):
     assert set(seen) == {(kind, key, version) for kind in ("request", "response") for key, versions in served.items() for version in versions}
     # Each was written in the other versions, too, but for those instances that have tags of nobody's: every fourth.
     others = {key: len(versions) - 1 for key, versions in served.items()}
-    assert all(writes == others[place[1]] * COUNT * 3 // 4 for place, writes in seen.items() if place != WRITTEN_ONLY)
+    assert all(writes == others[place[1]] * COUNT * 3 // 4 for place, writes in seen.items())

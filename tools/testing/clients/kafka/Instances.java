@@ -10,10 +10,10 @@ import org.apache.kafka.common.record.internal.MemoryRecords;
 
 /**
  * Random requests and responses as Kafka's own generated classes have them: {@code Instances SEED COUNT KEY...}, COUNT of each kind and version that
- * Kafka 4.3.1 has of these APIs, its unstable versions left out. A line each,
- * {@code KIND KEY VERSION CORRELATION CLIENT FRAME BODY DROPPED WRITES...}: CLIENT is the client id or {@code null}; FRAME is header and body as some
- * client may write them (defaults that need not be told are told, unknown tagged fields among the others); BODY is what Kafka's class writes after it has read that, and DROPPED the same
- * without unknown tagged fields. WRITES are {@code VERSION=BODY}: what it writes of the instance in other versions, {@code VERSION=-WHY} where it refuses.
+ * Kafka has of these APIs, its unstable versions left out. A line each,
+ * {@code KIND KEY VERSION CORRELATION CLIENT FRAME BODY WRITES...}: CLIENT is the client id or {@code null}; FRAME is header and body as some
+ * client may write them (defaults that need not be told are told, unknown tagged fields among the others); BODY is what Kafka's class writes after it has read that.
+ * WRITES are {@code VERSION=BODY}: what it writes of the instance in other versions, {@code VERSION=-WHY} where it refuses.
  * Bytes are hexadecimal.
  */
 public final class Instances {
@@ -58,12 +58,8 @@ public final class Instances {
         }
         StringBuilder line = new StringBuilder(kind + " " + type.apiKey() + " " + version + " " + correlation + " ");
         line.append(client == null ? "null" : "=" + hex(client.getBytes(StandardCharsets.UTF_8)));
-        line.append(" ").append(hex(write(header, headerVersion))).append(hex(sent)).append(" ").append(hex(body)).append(" ");
-        if (withUnknownTags) {
-            drop(message);
-            return line.append(hex(write(message, version))).toString();
-        }
-        line.append(hex(body));
+        line.append(" ").append(hex(write(header, headerVersion))).append(hex(sent)).append(" ").append(hex(body));
+        if (withUnknownTags) return line.toString();
         for (short other = type.lowestSupportedVersion(); other <= type.highestSupportedVersion(false); other++) {
             if (other == version) continue;
             String written;
@@ -168,21 +164,5 @@ public final class Instances {
         boolean plain = random.nextBoolean();
         for (int left = length(); left > 0; left--) text.appendCodePoint(plain ? 'a' + random.nextInt(26) : "\0aé€😀".codePointAt(random.nextInt(5)));
         return text.toString();
-    }
-
-    /** Unknown tagged fields are forgotten, at every depth. */
-    static void drop(Message message) {
-        message.unknownTaggedFields().clear();
-        for (java.lang.reflect.Field field : message.getClass().getDeclaredFields()) {
-            if (java.lang.reflect.Modifier.isStatic(field.getModifiers())) continue;
-            field.setAccessible(true);
-            try {
-                Object value = field.get(message);
-                for (Object part : value instanceof Collection<?> all ? all : Collections.singletonList(value))
-                    if (part instanceof Message nested) drop(nested);
-            } catch (IllegalAccessException e) {
-                throw new IllegalStateException(e);
-            }
-        }
     }
 }

@@ -1,7 +1,7 @@
 //! Frames, requests and responses.
 
 use bytes::Bytes;
-use flowstone_wire::client::{self, Message, Request, RequestVisitor, each_request};
+use flowstone_wire::client::{self, Request, RequestVisitor, each_request};
 use flowstone_wire::frame::{
     FIXED_HEADER_LEN, PREFIX_LEN, UNAUTHENTICATED_BYTES_MAX, body_len, check_api_limit,
 };
@@ -55,8 +55,7 @@ pub(crate) fn response(data: &[u8]) {
     impl RequestVisitor for Response<'_> {
         fn visit<R: Request>(&mut self) {
             if R::KEY == self.key {
-                let known = R::Response::VERSIONS;
-                let version = known.min + self.version % (known.max - known.min + 1);
+                let version = R::VERSION_MIN + self.version % (R::VERSION_MAX - R::VERSION_MIN + 1);
                 let frame = [&[0; 4], self.rest].concat();
                 if let Err(error) = client::decode::<R>(version, frame.into()) {
                     assert_eq!(error.version, version, "{error}");
@@ -83,9 +82,6 @@ fn read(frame: Bytes) {
     }
     let written = request.encode().expect("what was read can be written");
     let again = decode(written.clone());
-    if again.is_err() && format!("{request:?}").contains("unknown_tagged_fields: {-") {
-        return; // kafka-protocol counts unknown tags above 2^31 and does not write them; nor does the daemon write requests.
-    }
     assert_eq!(again.as_ref(), Ok(&request), "it was written as {written:?}");
     assert_eq!(request.encode().as_ref(), Ok(&written));
 }

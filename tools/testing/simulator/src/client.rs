@@ -39,7 +39,7 @@ impl Client {
         version: i16,
         request: &R,
     ) -> Result<R::Response, CallError> {
-        match self.link.call_kafka(version..=version, request, self.time_limit).await {
+        match self.link.call_in(version..=version, request, self.time_limit).await {
             Err(error @ CallError::Unsupported { .. }) => panic!("a wrong request: {error}"),
             response => response,
         }

@@ -10,7 +10,9 @@ use alloc::string::{String, ToString};
 use alloc::sync::Arc;
 use alloc::vec::Vec;
 use bytes::Bytes;
-use flowstone_schema::{DecodeError, EncodeError, Encoding, Field, Message, Reader, View, schema};
+use flowstone_schema::{
+    DecodeError, EncodeError, Encoding, Field, Message, Reader, View, Writer, schema,
+};
 use flowstone_types::{Instant, PartitionId, Timestamp, Uuid};
 
 schema! {
@@ -145,8 +147,8 @@ impl Field for ClassicTag {
         1
     }
 
-    fn write(&self, encoding: Encoding, out: &mut Vec<u8>) -> Result<(), EncodeError> {
-        out.push(matches!(self, Self::Present(_)).into());
+    fn write(&self, encoding: Encoding, out: &mut Writer) -> Result<(), EncodeError> {
+        out.put(&[matches!(self, Self::Present(_)).into()]);
         match self {
             Self::Present(metadata) => metadata.write(encoding, out),
             Self::Absent | Self::Null => Ok(()),

@@ -8,7 +8,7 @@ use crate::error::{Failure, wire_code};
 use crate::request::Text;
 use alloc::string::{String, ToString};
 use alloc::vec::Vec;
-use flowstone_streams_messages::{
+use flowstone_messages::streams::{
     DescribedStreamsGroup, DescribedStreamsMember, DescribedSubtopology, DescribedTopology,
     EndpointToPartitions, TaskIds, TopicInfo, TopicPartitions,
 };

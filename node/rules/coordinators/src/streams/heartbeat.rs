@@ -18,7 +18,7 @@ use alloc::format;
 use alloc::string::ToString;
 use alloc::sync::Arc;
 use alloc::vec::Vec;
-use flowstone_streams_messages::{
+use flowstone_messages::streams::{
     Endpoint, KeyValue, Status, StatusCode, StreamsGroupHeartbeatResponse, Topology,
 };
 

@@ -15,7 +15,7 @@ use alloc::boxed::Box;
 use alloc::format;
 use alloc::vec::Vec;
 use core::convert::Infallible;
-use flowstone_streams_messages::DescribedStreamsGroup;
+use flowstone_messages::streams::DescribedStreamsGroup;
 
 impl Groups {
     pub(crate) fn streams_heartbeat(

@@ -15,8 +15,8 @@ use alloc::string::{String, ToString};
 use alloc::sync::Arc;
 use alloc::vec::Vec;
 use bytes::Bytes;
+use flowstone_messages::streams::{Endpoint, KeyValue, TaskAssignment, TaskIds, Topology};
 use flowstone_schema::{DecodeError, Message, schema};
-use flowstone_streams_messages::{Endpoint, KeyValue, TaskAssignment, TaskIds, Topology};
 use flowstone_types::{Instant, Timestamp};
 
 schema! {

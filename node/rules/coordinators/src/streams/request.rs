@@ -8,7 +8,7 @@ use crate::error::{Error, Failure};
 use crate::request::Text;
 use alloc::string::String;
 use alloc::vec::Vec;
-use flowstone_streams_messages::{
+use flowstone_messages::streams::{
     StreamsGroupHeartbeatRequest, StreamsGroupHeartbeatResponse, TaskIds, TopicInfo,
 };
 

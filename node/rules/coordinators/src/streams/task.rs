@@ -3,7 +3,7 @@
 use crate::request::Text;
 use alloc::string::ToString;
 use alloc::vec::Vec;
-use flowstone_streams_messages::{TaskAssignment, TaskIds};
+use flowstone_messages::streams::{TaskAssignment, TaskIds};
 
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub(crate) enum Role {

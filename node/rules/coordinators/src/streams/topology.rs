@@ -10,8 +10,8 @@ use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::format;
 use alloc::string::String;
 use alloc::vec::Vec;
+use flowstone_messages::streams::{Status, StatusCode, Subtopology, TopicInfo, Topology};
 use flowstone_schema::{Message, UnknownTags};
-use flowstone_streams_messages::{Status, StatusCode, Subtopology, TopicInfo, Topology};
 use flowstone_types::{is_internal_topic, valid_topic_name};
 
 /// Maximum number of tasks of a group, without standby tasks. An assignment takes about a microsecond for each.

@@ -138,7 +138,7 @@ fn a_consumer_group_of_kafka_goes_on_in_its_epoch() {
 #[test]
 fn streams_groups_are_written_as_kafka_does_and_go_on_in_their_epoch() {
     use crate::streams::{self, Thread, subtopology};
-    use flowstone_streams_messages::{CopartitionGroup, Endpoint, KeyValue, TopicInfo};
+    use flowstone_messages::streams::{CopartitionGroup, Endpoint, KeyValue, TopicInfo};
     let tags = vec![KeyValue { key: "k".into(), value: "v".into(), ..KeyValue::default() }];
     let mut topology = [subtopology("0", &["t"], &[]), subtopology("1", &[], &[])];
     topology[0].repartition_sink_topics.push("u".into());

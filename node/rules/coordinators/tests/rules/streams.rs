@@ -2,7 +2,7 @@
 
 use crate::harness::{Coordinator, GROUP};
 use flowstone_coordinators::{Answer, Failure, Request, StreamsBeat, StreamsHeartbeat};
-use flowstone_streams_messages::{
+use flowstone_messages::streams::{
     DescribedStreamsGroup, StreamsGroupHeartbeatRequest, Subtopology, TaskIds, TopicInfo, Topology,
 };
 use flowstone_types::Uuid;

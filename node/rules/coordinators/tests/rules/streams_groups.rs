@@ -8,8 +8,8 @@ use crate::streams::{
     with_topics,
 };
 use flowstone_coordinators::{DeleteGroups, Error, OffsetCommit, Record, Refusal, Request};
+use flowstone_messages::streams::{Endpoint, StreamsGroupHeartbeatRequest};
 use flowstone_random::Random;
-use flowstone_streams_messages::{Endpoint, StreamsGroupHeartbeatRequest};
 use flowstone_types::NodeId;
 use std::collections::BTreeSet;
 

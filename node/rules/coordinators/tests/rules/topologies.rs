@@ -4,7 +4,7 @@ use crate::streams::{
     Thread, add_topic, ask, describe, joining, statuses, subtopology, tasks, with_topics,
 };
 use flowstone_coordinators::{Error, StreamsBeat, TASKS_MAX};
-use flowstone_streams_messages::{CopartitionGroup, Subtopology};
+use flowstone_messages::streams::{CopartitionGroup, Subtopology};
 
 fn first_answer(topics: &[(&str, i32)], topology: &[Subtopology]) -> StreamsBeat {
     ask(&mut with_topics(topics), joining("a", topology)).expect("a valid topology")

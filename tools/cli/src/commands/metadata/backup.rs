@@ -19,7 +19,7 @@ impl Controller for Listener {
     type Error = Error;
 
     async fn call<R: Request>(&self, request: &R) -> Result<R::Response, Error> {
-        self.0.call_declared(request).await
+        self.0.call_in(self.0.version::<R>()?, request).await
     }
 }
 

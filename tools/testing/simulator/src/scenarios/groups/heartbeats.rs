@@ -4,8 +4,7 @@ use std::collections::BTreeSet;
 
 use flowstone_wire::messages::ConsumerGroupHeartbeatRequest;
 use flowstone_wire::messages::consumer_group_heartbeat_request::TopicPartitions;
-use flowstone_wire::streams::Imported;
-use flowstone_wire::streams::bodies::{
+use flowstone_wire::messages::streams::{
     StreamsGroupHeartbeatRequest, Subtopology, TaskIds, TopicInfo, Topology,
 };
 use flowstone_wire::{ErrorCode, by_topic, string, topic_name};
@@ -71,7 +70,7 @@ impl Member {
             request.process_id = Some(format!("process-{}", self.place));
             request.topology = Some(topology());
         }
-        let response = self.coordinator.ask(0, &Imported(request), |it| it.error_code).await?.0;
+        let response = self.coordinator.ask(0, &request, |it| it.error_code).await?;
         let assignment = response.active_tasks.as_deref().zip(response.standby_tasks.as_deref());
         let assignment = assignment.map(|(active, standby)| (tasks(active), tasks(standby)));
         Ok(Beat { epoch: response.member_epoch, assignment })

@@ -19,9 +19,8 @@ use std::time::Duration;
 
 use flowstone_runtime::sim::{Control, World};
 use flowstone_runtime::{now, sleep};
+use flowstone_wire::messages::streams::StreamsGroupDescribeRequest;
 use flowstone_wire::messages::{ConsumerGroupDescribeRequest, DescribeGroupsRequest, GroupId};
-use flowstone_wire::streams::Imported;
-use flowstone_wire::streams::bodies::StreamsGroupDescribeRequest;
 use flowstone_wire::{ErrorCode, string};
 
 use super::cluster::{EAGER_CLEANER, SHORT_SESSIONS, SHORT_TOMBSTONES, members_with};
@@ -244,7 +243,7 @@ impl Group {
         };
         if self.is_streams {
             let group_ids = vec![self.id.to_owned()];
-            let request = Imported(StreamsGroupDescribeRequest { group_ids, ..Default::default() });
+            let request = StreamsGroupDescribeRequest { group_ids, ..Default::default() };
             let response = brokers.ask((0, 0), &request, |it| it.groups[0].error_code).await;
             let group = &response.expect("the streams group exists").groups[0];
             return stable(&group.group_state, group.members.len(), format!("{group:?}"));

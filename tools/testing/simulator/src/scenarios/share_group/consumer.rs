@@ -7,11 +7,11 @@ use std::time::Duration;
 use flowstone_batch::{Limits, batches, records};
 use flowstone_runtime::{random_u64, sleep};
 use flowstone_types::PartitionId;
-use flowstone_wire::messages::{GroupId, ShareGroupHeartbeatRequest};
-use flowstone_wire::share::{
+use flowstone_wire::messages::share::{
     AcknowledgedPartition, AcknowledgedTopic, AcknowledgementBatch, FetchedPartition,
     ShareAcknowledgeRequest, ShareFetchRequest,
 };
+use flowstone_wire::messages::{GroupId, ShareGroupHeartbeatRequest};
 use flowstone_wire::{ErrorCode, string, topic_name, uuid_from_wire};
 
 use super::ledger::{Delivery, Fetch};

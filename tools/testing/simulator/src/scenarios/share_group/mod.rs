@@ -16,7 +16,7 @@ use flowstone_wire::messages::IncrementalAlterConfigsRequest;
 use flowstone_wire::messages::incremental_alter_configs_request::{
     AlterConfigsResource, AlterableConfig,
 };
-use flowstone_wire::share::{AskedGroup, AskedTopic, DescribeShareGroupOffsetsRequest};
+use flowstone_wire::messages::share::{AskedGroup, AskedTopic, DescribeShareGroupOffsetsRequest};
 use flowstone_wire::string;
 
 use super::transactions::brokers::{Brokers, PARTITIONS, TOPIC};

@@ -209,7 +209,7 @@ impl Producer {
             .with_producer_id(self.id)
             .with_producer_epoch(self.epoch)
             .with_group_id(group)
-            .with_generation_id(-1)
+            .with_generation_id_or_member_epoch(-1)
             .with_topics(vec![topic.with_partitions(vec![offset])]);
         let version = if self.is_version_2 { 5 } else { 4 };
         let sent =

@@ -44,7 +44,7 @@ async fn overwrite_pending(cluster: &Cluster) -> Producer {
         .with_producer_id(producer.id)
         .with_producer_epoch(producer.epoch)
         .with_group_id(GroupId(string("g")))
-        .with_generation_id(-1)
+        .with_generation_id_or_member_epoch(-1)
         .with_topics(vec![topic.with_partitions(vec![partition])]);
     cluster.have_done(5, &request, |it| it.topics[0].partitions[0].error_code).await;
     assert_eq!(cluster.commit(cluster.addresses[3], 7).await, Some(ErrorCode::None));

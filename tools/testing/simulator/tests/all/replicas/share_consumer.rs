@@ -7,11 +7,11 @@ use super::requests::{LONG_PATIENCE, code, records_in};
 use flowstone_runtime::{now, sleep};
 use flowstone_simulator::client::Client;
 use flowstone_types::PartitionId;
-use flowstone_wire::messages::{GroupId, ShareGroupHeartbeatRequest};
-use flowstone_wire::share::{
+use flowstone_wire::messages::share::{
     AcknowledgedPartition, AcknowledgedTopic, AcknowledgementBatch, AskedGroup, AskedTopic,
     DescribeShareGroupOffsetsRequest, ShareAcknowledgeRequest, ShareFetchRequest,
 };
+use flowstone_wire::messages::{GroupId, ShareGroupHeartbeatRequest};
 use flowstone_wire::{ErrorCode, string, topic_name, uuid_from_wire};
 
 /// The acknowledgement of an acquired offset that has no record.
