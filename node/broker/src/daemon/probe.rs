@@ -111,6 +111,11 @@ impl Probe {
         })
     }
 
+    /// How many connections the shard has accepted so far.
+    pub fn accepted(&self) -> u64 {
+        self.0.upgrade().map_or(0, |shard| shard.connections.counts.accepted())
+    }
+
     /// The shard's group commits so far.
     pub fn commits(&self) -> Option<CommitStats> {
         Some(self.0.upgrade()?.store.usage().commits)

@@ -83,6 +83,12 @@ impl ConnectionCounts {
         self.changed.notify_all();
     }
 
+    /// How many connections were accepted so far.
+    #[cfg(feature = "sim")]
+    pub fn accepted(&self) -> u64 {
+        self.accepted.get()
+    }
+
     /// How many connections are open.
     pub fn total(&self) -> usize {
         self.of_clients.total.get() + self.of_controllers.total.get()

@@ -105,12 +105,23 @@ impl Fetcher {
         }
         let all = self.sessions[lane].borrow_mut().remove_all();
         if all.len() > FEW_REPLICAS {
-            // The leader frees the memory of the session when the connection ends.
-            (self.links.borrow_mut()[lane], *self.sessions[lane].borrow_mut()) = Default::default();
+            self.close_session(context, lane);
         }
         for (id, _) in all {
             context.replicas.work.fetch(self.source, id);
         }
+    }
+
+    /// Lets the leader free the memory of a lane's session. The connection stays, because producers would wait for a new one.
+    fn close_session(&self, context: &Context, lane: usize) {
+        let (closing, link) =
+            (self.sessions[lane].take().close(), self.links.borrow()[lane].clone());
+        let Some((closing, link)) = closing.zip(link) else { return };
+        let settings = &context.base.view.config().settings;
+        let request = request(&context.base.node, settings, Duration::ZERO, &closing);
+        let patience = Duration::from_millis(millis(settings.replica_socket_timeout_ms));
+        // After an error, the session ends with its connection.
+        spawn(async move { drop(link.call(&request, patience).await) });
     }
 
     /// Looks at the replicas that have changed. Those that are ready and in no lane join `free`.

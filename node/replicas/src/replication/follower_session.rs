@@ -176,6 +176,11 @@ impl Session {
         self.epoch = OPENS;
     }
 
+    /// The request that ends the session. `None` if the leader keeps none.
+    pub fn close(self) -> Option<Asking> {
+        (self.id != NO_SESSION).then(|| Asking { id: self.id, epoch: CLOSES, ..Asking::default() })
+    }
+
     fn all(&self) -> Vec<(PartitionId, FetchPosition)> {
         let fetched =
             |(id, member): (&PartitionId, &Member)| Some((member.turn, *id, member.position?));

@@ -330,3 +330,29 @@ fn a_new_partition_with_a_write_is_opened_first_and_no_isr_shrinks() {
         assert!(cluster.isrs().iter().all(|isr| *isr == (3, false)), "{:?}", cluster.isrs());
     });
 }
+
+/// A producer would wait for each new connection, with its TLS handshake and its authentication.
+#[test]
+fn followers_keep_their_connections_under_load() {
+    Cluster::with(1, async |cluster| {
+        const PRODUCERS: u64 = 20;
+        cluster.create(200).await;
+        sleep(LONG).await;
+        let accepted = || cluster.probes.borrow().iter().map(Probe::accepted).sum::<u64>();
+        let before = accepted();
+        for producer in 0..PRODUCERS {
+            let mut client = cluster.connect().await;
+            spawn(async move {
+                for round in 0..20 {
+                    let index = (producer * 10 + round * 7) % 200;
+                    assert_eq!(produce(&mut client, index as i32).await, Some(ErrorCode::None));
+                    sleep(Duration::from_millis(100 + producer)).await;
+                }
+            });
+        }
+        sleep(LONG).await;
+        // Each of the two followers may open its three other connections.
+        let opened = accepted() - before - PRODUCERS;
+        assert!(opened <= 2 * 3, "{opened} new connections");
+    });
+}
