@@ -12,7 +12,7 @@ COMPARE := FLOWSTONED=$(or $(FLOWSTONED),$(BUILD)/dist/flowstoned) $(BUILD)/clie
 VERSIONED := FLOWSTONE_VERSION=$$(python3 packaging/build_version.py)
 DIST_TIME := with link-time optimisation. The first build takes about 15 minutes on two cores.
 
-.PHONY: dist help build packages packages-fips packages-test demo cluster hybrid test test-all fuzz mutants clients kill faults soak idle bench bench-quick micro flame audit cargo
+.PHONY: dist help build packages packages-fips packages-test demo cluster hybrid test test-all fuzz mutants clients kill faults soak idle bench bench-quick micro flame audit messages cargo
 .DEFAULT_GOAL := help
 
 help: ## Says what there is to make.
@@ -108,6 +108,10 @@ micro: cargo ## The pure hot parts by criterion, and the instructions of a produ
 flame: dist ## A flame graph of the broker under one row's load: ROW=produce-16k.
 	@$(SETUP) base jars python perf inferno
 	@$(COMPARE) --flame $(or $(ROW),produce-16k)
+
+messages: ## Writes the declarations of Kafka's requests and responses again. JAR= names the kafka-clients jar of another release.
+	@$(if $(JAR),,$(SETUP) jars)
+	@python3 node/protocol/messages/generate.py $(or $(JAR),$(BUILD)/clients/kafka/libs-4.4/kafka-clients-4.4.0.jar)
 
 audit: cargo ## Licences, sources and bans of all dependencies, and known vulnerabilities where their database can be reached.
 	@$(SETUP) base deny

@@ -159,7 +159,9 @@ impl Inner {
 
     async fn read_piece(self: Rc<Self>, piece: Rc<Piece>, need: Need) {
         let ((_, base, start), mut read) = (piece.key, None);
-        if Rc::strong_count(&piece) > 1 && let Some(_reading) = self.tasks.try_begin(Activity::Read) {
+        if Rc::strong_count(&piece) > 1
+            && let Some(_reading) = self.tasks.try_begin(Activity::Read)
+        {
             read = Some(self.read_window(base, start..piece.end, need).await);
         }
         read.take_if(|it| it.as_ref().is_ok_and(|it| start + (it.bytes.len() as u64) < piece.end));

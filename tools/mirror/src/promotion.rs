@@ -8,7 +8,7 @@ use bytes::Bytes;
 use flowstone_client::mirror::{MirrorState, state_of};
 use flowstone_client::{Cluster, Configs, Error, IsolationLevel, Network, Topic};
 use flowstone_types::Instant;
-use flowstone_wire::{ErrorCode, uuid_from_wire};
+use flowstone_wire::ErrorCode;
 
 use crate::flow::{Flow, RETRY_AFTER};
 use crate::lane::resume::LATEST;
@@ -151,11 +151,7 @@ impl<'a, N: Network + Clone> Promotion<'a, N> {
                 continue;
             }
             let mark = Mark {
-                origin: format!(
-                    "{}/{}",
-                    target.id.as_deref().unwrap_or_default(),
-                    uuid_from_wire(copy.id)
-                ),
+                origin: format!("{}/{}", target.id.as_deref().unwrap_or_default(), copy.id),
                 is_original: mark.is_original
                     || (mark.cluster().is_none() && !topic.is_to_original),
                 ..mark.at(Stage::Fenced)

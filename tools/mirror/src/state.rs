@@ -6,7 +6,7 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use flowstone_types::{Instant, ProducerId};
-use flowstone_wire::{Uuid, uuid_from_wire};
+use flowstone_wire::Uuid;
 
 use crate::gaps::Tombstones;
 use crate::progress::Changes;
@@ -96,7 +96,7 @@ pub struct Route {
 impl Route {
     /// The ids of both topics, as the progress has them.
     pub fn topic_ids(&self) -> (String, String) {
-        (uuid_from_wire(self.source_id).to_string(), uuid_from_wire(self.target_id).to_string())
+        (self.source_id.to_string(), self.target_id.to_string())
     }
 
     /// The offset of the next record for a target that ends at `end`. The control records of a promotion may have expired.

@@ -4,7 +4,6 @@ use std::rc::Rc;
 
 use flowstone_client::mirror::{MirrorState, state_of};
 use flowstone_client::{Cluster, Error, Network, Topic, TopicConfigs};
-use flowstone_wire::uuid_from_wire;
 
 use crate::config::Mode;
 use crate::flow::Flow;
@@ -118,9 +117,8 @@ impl Surveyed {
 
     /// Whether one of the two topics is or was a mirror topic of the other.
     fn shares_records(&self) -> bool {
-        let is_copy_of = |mark: &Mark, original: &Topic| {
-            mark.origin.ends_with(&format!("/{}", uuid_from_wire(original.id)))
-        };
+        let is_copy_of =
+            |mark: &Mark, original: &Topic| mark.origin.ends_with(&format!("/{}", original.id));
         is_copy_of(&self.target_mark, &self.source)
             || self.target.as_ref().is_some_and(|target| is_copy_of(&self.source_mark, target))
     }
@@ -190,7 +188,7 @@ impl<N: Network + Clone> Flow<N> {
                     continue; // Its records come from the target.
                 }
                 let mut surveyed = Surveyed {
-                    identity: format!("{source_id}/{}", uuid_from_wire(topic.id)),
+                    identity: format!("{source_id}/{}", topic.id),
                     source: topic.clone(),
                     source_configs,
                     target: target.topics().get(&name).cloned(),

@@ -15,7 +15,7 @@ use flowstone_wire::messages::alter_share_group_offsets_response::{
     AlterShareGroupOffsetsResponseTopic as TopicResult,
 };
 use flowstone_wire::messages::{AlterShareGroupOffsetsRequest, AlterShareGroupOffsetsResponse};
-use flowstone_wire::{ErrorCode, string, uuid_to_wire};
+use flowstone_wire::{ErrorCode, string};
 use std::collections::BTreeMap;
 use std::iter::once;
 
@@ -87,7 +87,7 @@ async fn alter(
         let mut result = TopicResult::default().with_topic_name(topic.topic_name.clone());
         for (partition, id) in topic.partitions.iter().zip(found.by_ref()) {
             let (code, message) = error_of(&id.and_then(|id| {
-                result.topic_id = uuid_to_wire(id.topic);
+                result.topic_id = id.topic;
                 outcomes[&id].clone()
             }));
             result.partitions.push(

@@ -19,7 +19,7 @@ use flowstone_wire::messages::consumer_group_describe_response::{
 use flowstone_wire::messages::{
     ConsumerGroupDescribeRequest, ConsumerGroupDescribeResponse, GroupId,
 };
-use flowstone_wire::{ErrorCode, string, topic_name, uuid_to_wire};
+use flowstone_wire::{ErrorCode, string, topic_name};
 use std::collections::BTreeSet;
 use std::rc::Rc;
 
@@ -165,7 +165,7 @@ fn member(version: i16, member: DescribedConsumer) -> Member {
 fn assignment(topics: Vec<DescribedTopic>) -> Assignment {
     let topic = |topic: DescribedTopic| {
         TopicPartitions::default()
-            .with_topic_id(uuid_to_wire(topic.id))
+            .with_topic_id(topic.id)
             .with_topic_name(topic_name(&topic.name))
             .with_partitions(topic.partitions)
     };

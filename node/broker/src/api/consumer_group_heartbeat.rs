@@ -18,7 +18,7 @@ use flowstone_security::permissions::Permissions;
 use flowstone_types::{AclOperation, AclResource};
 use flowstone_wire::messages::consumer_group_heartbeat_response::{Assignment, TopicPartitions};
 use flowstone_wire::messages::{ConsumerGroupHeartbeatRequest, ConsumerGroupHeartbeatResponse};
-use flowstone_wire::{string, uuid_from_wire, uuid_to_wire};
+use flowstone_wire::string;
 use std::collections::BTreeSet;
 use std::iter::once;
 use std::rc::Rc;
@@ -83,9 +83,9 @@ fn check(
 }
 
 fn heartbeat(client: &Client, request: ConsumerGroupHeartbeatRequest) -> ConsumerHeartbeat {
-    let owned = request.topic_partitions.map(|topics| {
-        topics.into_iter().map(|topic| (uuid_from_wire(topic.topic_id), topic.partitions)).collect()
-    });
+    let owned = request
+        .topic_partitions
+        .map(|topics| topics.into_iter().map(|topic| (topic.topic_id, topic.partitions)).collect());
     let topics = request.subscribed_topic_names.as_ref();
     ConsumerHeartbeat {
         version: client.version,
@@ -168,9 +168,8 @@ async fn resolve(
 }
 
 fn respond(beat: Beat) -> ConsumerGroupHeartbeatResponse {
-    let topic = |(id, partitions)| {
-        TopicPartitions::default().with_topic_id(uuid_to_wire(id)).with_partitions(partitions)
-    };
+    let topic =
+        |(id, partitions)| TopicPartitions::default().with_topic_id(id).with_partitions(partitions);
     let assignment = beat.assignment.map(|topics| {
         Assignment::default().with_topic_partitions(topics.into_iter().map(topic).collect())
     });

@@ -18,7 +18,7 @@ use flowstone_wire::messages::create_topics_response::{
 };
 use flowstone_wire::messages::{CreateTopicsRequest, CreateTopicsResponse};
 use flowstone_wire::undelete::Undelete;
-use flowstone_wire::{ErrorCode, string, topic_name, uuid_to_wire};
+use flowstone_wire::{ErrorCode, string, topic_name};
 use std::collections::BTreeMap;
 
 /// From this version on, the answer has the topic's configs and counts (KIP-525).
@@ -146,7 +146,7 @@ fn new_topic(topic: &CreatableTopic) -> NewTopic {
 fn succeeded(name: &str, created: &CreatedTopic) -> CreatableTopicResult {
     CreatableTopicResult::default()
         .with_name(topic_name(name))
-        .with_topic_id(uuid_to_wire(created.id))
+        .with_topic_id(created.id)
         .with_error_message(None)
 }
 

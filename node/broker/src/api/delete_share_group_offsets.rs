@@ -10,7 +10,7 @@ use flowstone_security::audit::changes::change;
 use flowstone_types::{AclOperation, AclResource, Uuid};
 use flowstone_wire::messages::delete_share_group_offsets_response::DeleteShareGroupOffsetsResponseTopic as TopicResult;
 use flowstone_wire::messages::{DeleteShareGroupOffsetsRequest, DeleteShareGroupOffsetsResponse};
-use flowstone_wire::{ErrorCode, string, uuid_to_wire};
+use flowstone_wire::{ErrorCode, string};
 use std::iter::once;
 
 impl Respond for DeleteShareGroupOffsetsRequest {
@@ -67,7 +67,7 @@ async fn delete(
         let (code, message) = error_of(&result);
         TopicResult::default()
             .with_topic_name(topic.topic_name.clone())
-            .with_topic_id(uuid_to_wire(id.unwrap_or(Uuid::ZERO)))
+            .with_topic_id(id.unwrap_or(Uuid::ZERO))
             .with_error_code(code)
             .with_error_message(message.map(string))
     });

@@ -14,7 +14,7 @@ use flowstone_security::permissions::Permissions;
 use flowstone_types::{AclOperation, AclResource, Uuid};
 use flowstone_wire::messages::delete_topics_response::DeletableTopicResult;
 use flowstone_wire::messages::{DeleteTopicsRequest, DeleteTopicsResponse};
-use flowstone_wire::{ErrorCode, string, topic_name, uuid_from_wire, uuid_to_wire};
+use flowstone_wire::{ErrorCode, string, topic_name};
 use std::rc::Rc;
 
 /// From this version on, each topic is named by its name or its id.
@@ -136,7 +136,7 @@ fn choices(version: i16, request: &DeleteTopicsRequest) -> Vec<TopicChoice> {
     if version >= IDS_SINCE {
         let topics = request.topics.iter().map(|topic| TopicChoice {
             name: topic.name.as_ref().map(|name| name.to_string()),
-            id: uuid_from_wire(topic.topic_id),
+            id: topic.topic_id,
         });
         return topics.collect();
     }
@@ -175,13 +175,13 @@ fn refused(version: i16, choice: &TopicChoice, refusal: &Refusal) -> DeletableTo
 fn named(name: Option<&str>, id: Uuid) -> DeletableTopicResult {
     DeletableTopicResult::default()
         .with_name(name.map(topic_name))
-        .with_topic_id(uuid_to_wire(id))
+        .with_topic_id(id)
         .with_error_message(None)
 }
 
 fn changes(_: &DeleteTopicsRequest, response: &DeleteTopicsResponse) -> Vec<Change> {
     let topics = response.responses.iter().map(|topic| {
-        let id = || uuid_from_wire(topic.topic_id).to_string();
+        let id = || topic.topic_id.to_string();
         let name = topic.name.as_ref().map_or_else(id, |name| name.to_string());
         change("TOPIC", &name, None, topic.error_code)
     });

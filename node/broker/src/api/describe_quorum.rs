@@ -11,7 +11,7 @@ use flowstone_wire::messages::describe_quorum_response::{
     Listener, Node, PartitionData, ReplicaState, TopicData,
 };
 use flowstone_wire::messages::{BrokerId, DescribeQuorumRequest, DescribeQuorumResponse};
-use flowstone_wire::{ErrorCode, string, uuid_to_wire};
+use flowstone_wire::{ErrorCode, string};
 use std::iter::once;
 use std::rc::Rc;
 
@@ -86,7 +86,7 @@ fn state(replica: &Replica, version: i16) -> ReplicaState {
         state.last_caught_up_timestamp = replica.last_caught_up.0;
     }
     if version >= NODES_SINCE {
-        state.replica_directory_id = uuid_to_wire(replica.replica.directory);
+        state.replica_directory_id = replica.replica.directory;
     }
     state
 }

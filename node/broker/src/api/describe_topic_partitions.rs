@@ -13,7 +13,7 @@ use flowstone_wire::messages::describe_topic_partitions_response::{
 use flowstone_wire::messages::{
     BrokerId, DescribeTopicPartitionsRequest, DescribeTopicPartitionsResponse,
 };
-use flowstone_wire::{ErrorCode, topic_name, uuid_to_wire};
+use flowstone_wire::{ErrorCode, topic_name};
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
@@ -127,7 +127,7 @@ fn handle(
         response.topics.push(
             DescribeTopicPartitionsResponseTopic::default()
                 .with_name(Some(topic_name(&name)))
-                .with_topic_id(uuid_to_wire(topic.id))
+                .with_topic_id(topic.id)
                 .with_is_internal(is_internal_topic(&name))
                 .with_topic_authorized_operations(permissions.operations(AclResource::Topic, &name))
                 .with_partitions(partitions),

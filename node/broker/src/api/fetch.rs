@@ -31,7 +31,7 @@ use flowstone_wire::messages::fetch_response::{
     PartitionData,
 };
 use flowstone_wire::messages::{BrokerId, FetchRequest, FetchResponse, ProducerId, TopicName};
-use flowstone_wire::{ErrorCode, string, uuid_from_wire, uuid_to_wire};
+use flowstone_wire::{ErrorCode, string};
 use std::future::ready;
 use std::iter::once;
 use std::rc::Rc;
@@ -97,11 +97,7 @@ fn count_use(shard: &Shard, client: &Client, response: &FetchResponse, records: 
         let slices = records.by_ref().take(topic.partitions.len()).flatten();
         let bytes = slices.map(Bytes::len).sum();
         if let Some(read) = topic.partitions.iter().find(|partition| partition.error_code == 0)
-            && let Ok(id) = shard.view.resolve(
-                &topic.topic,
-                uuid_from_wire(topic.topic_id),
-                read.partition_index,
-            )
+            && let Ok(id) = shard.view.resolve(&topic.topic, topic.topic_id, read.partition_index)
         {
             client.count_use(&shard.node.status.users, id.topic, false, bytes, wall_clock());
         }
@@ -220,7 +216,7 @@ fn tell_leaders(shard: &Shard, client: &Client, response: &mut FetchResponse) {
     }
     let mut hints = LeaderHints::new(&shard.node, shard.view.image(), client.listener);
     for topic in topics {
-        let id = uuid_from_wire(topic.topic_id);
+        let id = topic.topic_id;
         for data in topic.partitions.iter_mut().filter(|data| needs_hint(data)) {
             let (leader, epoch) =
                 hints.leader_of(PartitionId { topic: id, index: data.partition_index });
@@ -243,7 +239,7 @@ fn wanted(request: &FetchRequest) -> Vec<Wanted<PartitionKey>> {
     let topics = request.topics.iter();
     topics
         .flat_map(|topic| {
-            let (name, id) = (own(&topic.topic), uuid_from_wire(topic.topic_id));
+            let (name, id) = (own(&topic.topic), topic.topic_id);
             topic.partitions.iter().map(move |partition| Wanted {
                 key: key(&name, id, partition.partition),
                 offset: partition.fetch_offset,
@@ -266,10 +262,7 @@ fn forgotten(request: &FetchRequest) -> Vec<PartitionKey> {
     let topics = request.forgotten_topics_data.iter();
     topics
         .flat_map(|topic| {
-            topic
-                .partitions
-                .iter()
-                .map(|index| key(&topic.topic, uuid_from_wire(topic.topic_id), *index))
+            topic.partitions.iter().map(|index| key(&topic.topic, topic.topic_id, *index))
         })
         .collect()
 }
@@ -313,7 +306,7 @@ fn respond(
             _ => {
                 let topic = FetchableTopicResponse::default()
                     .with_topic(key.topic.clone())
-                    .with_topic_id(uuid_to_wire(key.topic_id));
+                    .with_topic_id(key.topic_id);
                 response.responses.push(topic.with_partitions(vec![data]));
                 last = Some(key.clone());
             }

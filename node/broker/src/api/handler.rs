@@ -15,7 +15,7 @@ use flowstone_replicas::fetch::session::{PartitionKey, Sessions};
 use flowstone_replicas::wakes::FetchWait;
 use flowstone_security::permissions::Permissions;
 use flowstone_types::{AclOperation, AclResource, Instant};
-use flowstone_wire::{Api, ApiRequest, ErrorCode, ReplyTo, ResponseBody, uuid_from_wire};
+use flowstone_wire::{Api, ApiRequest, ErrorCode, ReplyTo, ResponseBody};
 use std::future::ready;
 use std::rc::Rc;
 
@@ -299,7 +299,7 @@ impl<'a> Questions<'a> {
 
     /// The name of a topic that a request names by its id, or by its name if the id is zero.
     pub fn topic_name(&self, name: Option<&'a str>, id: flowstone_wire::Uuid) -> Option<&'a str> {
-        let id = uuid_from_wire(id);
+        let id = id;
         if id.is_zero() { name } else { self.image.topics.with_id(id).map(|topic| &*topic.name) }
     }
 

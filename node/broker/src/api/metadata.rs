@@ -18,7 +18,7 @@ use flowstone_wire::messages::metadata_response::{
     MetadataResponseBroker, MetadataResponsePartition, MetadataResponseTopic,
 };
 use flowstone_wire::messages::{BrokerId, MetadataRequest, MetadataResponse};
-use flowstone_wire::{ErrorCode, string, topic_name, uuid_from_wire, uuid_to_wire};
+use flowstone_wire::{ErrorCode, string, topic_name};
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
@@ -60,8 +60,8 @@ impl Respond for MetadataRequest {
         let named: Option<Vec<Named>> = request.topics.map(|topics| {
             let named = topics.into_iter().map(|topic| match (topic.name, topic.topic_id) {
                 // An id takes precedence over a name: Java's client sends an empty name with it.
-                (Some(name), id) if id.is_nil() => Named::Name(name.to_string()),
-                (_, id) => Named::Id(uuid_from_wire(id)),
+                (Some(name), id) if id.is_zero() => Named::Name(name.to_string()),
+                (_, id) => Named::Id(id),
             });
             once_each(named)
         });
@@ -208,7 +208,7 @@ fn refuse(named: &Named) -> MetadataResponseTopic {
         .with_name(named.name().map(topic_name));
     match named {
         Named::Name(_) => refused,
-        Named::Id(id) => refused.with_topic_id(uuid_to_wire(*id)),
+        Named::Id(id) => refused.with_topic_id(*id),
     }
 }
 
@@ -234,7 +234,7 @@ fn find(
         (None, Named::Id(id)) => MetadataResponseTopic::default()
             .with_error_code(ErrorCode::UnknownTopicId as i16)
             .with_name(None)
-            .with_topic_id(uuid_to_wire(*id)),
+            .with_topic_id(*id),
     }
 }
 
@@ -259,7 +259,7 @@ fn describe(replicas: &Replicas<'_>, version: i16, topic: &Topic) -> MetadataRes
     });
     MetadataResponseTopic::default()
         .with_name(Some(topic_name(&topic.name)))
-        .with_topic_id(uuid_to_wire(topic.id))
+        .with_topic_id(topic.id)
         .with_is_internal(is_internal_topic(&topic.name))
         .with_partitions(partitions.collect())
 }
@@ -292,7 +292,7 @@ pub fn why_unknown(name: &str) -> ErrorCode {
     }
 }
 
-/// A node id, as the type of kafka-protocol's messages.
+/// A node id, as the type of the messages.
 pub fn broker_id(node: NodeId) -> BrokerId {
     BrokerId(node.0)
 }

@@ -7,12 +7,12 @@ use flowstone_base::refusal::Refusal;
 use flowstone_coordinators::{Answer, CommitTopic, OffsetCommit, Request, TopicResult};
 use flowstone_metadata::{Image, Topic};
 use flowstone_types::{AclOperation, AclResource};
+use flowstone_wire::ErrorCode;
 use flowstone_wire::messages::offset_commit_request::OffsetCommitRequestTopic;
 use flowstone_wire::messages::offset_commit_response::{
     OffsetCommitResponsePartition, OffsetCommitResponseTopic,
 };
 use flowstone_wire::messages::{OffsetCommitRequest, OffsetCommitResponse};
-use flowstone_wire::{ErrorCode, uuid_from_wire};
 
 impl Respond for OffsetCommitRequest {
     /// Answers for every partition, once the offsets are stored. Partitions that do not exist get an error.
@@ -83,7 +83,7 @@ fn meant<'a>(
     may: &impl Fn(&str) -> Result<(), Refusal>,
     asked: &OffsetCommitRequestTopic,
 ) -> Result<&'a Topic, ErrorCode> {
-    let id = (version >= IDS_SINCE).then(|| uuid_from_wire(asked.topic_id));
+    let id = (version >= IDS_SINCE).then(|| asked.topic_id);
     committed_topic(image, may, &asked.name, id)
 }
 
@@ -128,7 +128,7 @@ mod tests {
     use flowstone_coordinators::{Error, PartitionResult};
     use flowstone_types::Uuid;
     use flowstone_wire::messages::offset_commit_request::OffsetCommitRequestPartition;
-    use flowstone_wire::{Api, ReplyTo, topic_name, uuid_to_wire};
+    use flowstone_wire::{Api, ReplyTo, topic_name};
 
     /// Each topic that a request means, and what the coordinator is asked for.
     fn read<'a>(
@@ -181,9 +181,7 @@ mod tests {
         let image = image_with("t", 1);
         let topic = |id: u128, index| {
             let one = OffsetCommitRequestPartition::default().with_partition_index(index);
-            OffsetCommitRequestTopic::default()
-                .with_topic_id(uuid_to_wire(Uuid(id)))
-                .with_partitions(vec![one])
+            OffsetCommitRequestTopic::default().with_topic_id(Uuid(id)).with_partitions(vec![one])
         };
         let topics = vec![topic(7, 0), topic(7, 4), topic(8, 0), topic(0, 0)];
         let (meant, asked) = read(10, &image, &topics);
@@ -196,7 +194,7 @@ mod tests {
         let told: Vec<_> = response
             .topics
             .iter()
-            .map(|topic| (uuid_from_wire(topic.topic_id).0, topic.partitions[0].error_code))
+            .map(|topic| (topic.topic_id.0, topic.partitions[0].error_code))
             .collect();
         assert_eq!(told, [(7, 0), (7, 3), (8, 100), (0, 100)]);
         let reply_to = ReplyTo { api: Api::OffsetCommit, version: 10, correlation_id: 1 };

@@ -23,7 +23,7 @@ use flowstone_wire::messages::offset_fetch_response::{
     OffsetFetchResponseTopic, OffsetFetchResponseTopics,
 };
 use flowstone_wire::messages::{OffsetFetchRequest, OffsetFetchResponse, TopicName};
-use flowstone_wire::{ErrorCode, string, topic_name, uuid_from_wire, uuid_to_wire};
+use flowstone_wire::{ErrorCode, string, topic_name};
 use std::collections::BTreeMap;
 use std::iter::once;
 use std::rc::Rc;
@@ -136,7 +136,7 @@ fn take_out(
     let mut left_out = Vec::new();
     for mut topic in std::mem::take(group.topics.as_mut().unwrap_or(&mut Vec::new())) {
         if version >= IDS_SINCE {
-            let Some(known) = image.topics.with_id(uuid_from_wire(topic.topic_id)) else {
+            let Some(known) = image.topics.with_id(topic.topic_id) else {
                 left_out.push((topic, ErrorCode::UnknownTopicId));
                 continue;
             };
@@ -162,7 +162,7 @@ fn tell(
     if version >= IDS_SINCE {
         found.topics.retain_mut(|topic| {
             let known = image.topics.named(&topic.name);
-            topic.topic_id = known.map_or(topic.topic_id, |known| uuid_to_wire(known.id));
+            topic.topic_id = known.map_or(topic.topic_id, |known| known.id);
             topic.name = TopicName::default();
             known.is_some()
         });
@@ -362,7 +362,7 @@ mod tests {
         for version in [7, 9, 10] {
             let topic = OffsetFetchRequestTopics::default().with_partition_indexes(vec![0]);
             let topic = match version {
-                10.. => topic.with_topic_id(uuid_to_wire(Uuid(7))),
+                10.. => topic.with_topic_id(Uuid(7)),
                 _ => topic.with_name(topic_name("t")),
             };
             let mut group = OffsetFetchRequestGroup::default().with_topics(Some(vec![topic]));
@@ -382,7 +382,7 @@ mod tests {
         let image = image_with("t", 1);
         let topic = |id: u128| {
             OffsetFetchRequestTopics::default()
-                .with_topic_id(uuid_to_wire(Uuid(id)))
+                .with_topic_id(Uuid(id))
                 .with_partition_indexes(vec![0])
         };
         let offset = |name| FetchedTopic {
@@ -402,7 +402,7 @@ mod tests {
             let group = tell(&image, 10, found(group, results), left_out);
             let topics = group.topics.iter().map(|topic| {
                 let partition = &topic.partitions[0];
-                let id = uuid_from_wire(topic.topic_id).0;
+                let id = topic.topic_id.0;
                 (id, partition.committed_offset, partition.error_code)
             });
             let topics: Vec<_> = topics.collect();

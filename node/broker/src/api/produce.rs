@@ -31,7 +31,7 @@ use flowstone_wire::messages::produce_response::{
 };
 use flowstone_wire::messages::{BrokerId, ProduceRequest, ProduceResponse};
 use flowstone_wire::symptoms::Kind::RefusedBatches;
-use flowstone_wire::{ErrorCode, string, topic_name, uuid_from_wire};
+use flowstone_wire::{ErrorCode, string, topic_name};
 use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::time::Duration;
@@ -193,7 +193,7 @@ async fn begin(
             let checked = if let Some(refusal) = &refused {
                 Err(refusal.clone())
             } else {
-                let id = uuid_from_wire(topic.topic_id);
+                let id = topic.topic_id;
                 match permissions.partition_to_write(&topic.name, id, data.index) {
                     Ok(id) => {
                         check(shard, client, id, data.records.unwrap_or_default(), &mut turn).await
@@ -349,7 +349,7 @@ fn tell_leaders(shard: &Shard, listener: &'static str, response: &mut ProduceRes
     }
     let mut hints = LeaderHints::new(&shard.node, shard.view.image(), listener);
     for topic in topics {
-        let topic_id = uuid_from_wire(topic.topic_id);
+        let topic_id = topic.topic_id;
         for answer in topic.partition_responses.iter_mut().filter(|answer| needs_hint(answer)) {
             let Ok(id) = shard.view.resolve(&topic.name, topic_id, answer.index) else { continue };
             let (leader, epoch) = hints.leader_of(id);

@@ -21,7 +21,7 @@ use flowstone_wire::messages::produce_request::PartitionProduceData;
 use flowstone_wire::messages::produce_response::{PartitionProduceResponse, TopicProduceResponse};
 use flowstone_wire::messages::{ProduceRequest, ProduceResponse};
 use flowstone_wire::mirror::MirrorWrite;
-use flowstone_wire::{ErrorCode, string, topic_name, uuid_from_wire};
+use flowstone_wire::{ErrorCode, string, topic_name};
 use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::time::Duration;
@@ -55,11 +55,7 @@ pub async fn serve(request: ProduceRequest, call: Call<'_>) -> Pending {
         for (at, data) in topic.partition_data.into_iter().enumerate() {
             let answer = PartitionProduceResponse::default().with_index(data.index);
             response.responses[topic_at].partition_responses.push(answer);
-            let id = permissions.partition_to_write(
-                &topic.name,
-                uuid_from_wire(topic.topic_id),
-                data.index,
-            );
+            let id = permissions.partition_to_write(&topic.name, topic.topic_id, data.index);
             match id.and_then(|id| check(shard, client, id, data)) {
                 Ok(write) => {
                     by_owner

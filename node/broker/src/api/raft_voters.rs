@@ -14,7 +14,7 @@ use flowstone_security::audit::changes::change;
 use flowstone_wire::messages::{
     AddRaftVoterRequest, AddRaftVoterResponse, RemoveRaftVoterRequest, RemoveRaftVoterResponse,
 };
-use flowstone_wire::{ErrorCode, acks_when_committed, string, uuid_from_wire};
+use flowstone_wire::{ErrorCode, string};
 use std::iter::once;
 use std::rc::Rc;
 
@@ -31,9 +31,9 @@ impl Respond for AddRaftVoterRequest {
             cluster_id: request.cluster_id.as_deref().map(str::to_owned),
             timeout_ms: request.timeout_ms,
             voter_id: request.voter_id,
-            voter_directory_id: uuid_from_wire(request.voter_directory_id),
+            voter_directory_id: request.voter_directory_id,
             listeners: listeners.collect(),
-            ack_when_committed: acks_when_committed(&request),
+            ack_when_committed: request.ack_when_committed,
             ..messages::AddRaftVoterRequest::default()
         });
         let (code, message) = match ask(shard, client, request).await {
@@ -76,7 +76,7 @@ impl Respond for RemoveRaftVoterRequest {
         let request = Request::RemoveRaftVoter(messages::RemoveRaftVoterRequest {
             cluster_id: request.cluster_id.map(|id| id.to_string()),
             voter_id: request.voter_id,
-            voter_directory_id: uuid_from_wire(request.voter_directory_id),
+            voter_directory_id: request.voter_directory_id,
             ..messages::RemoveRaftVoterRequest::default()
         });
         let (code, message) = match ask(shard, client, request).await {

@@ -11,7 +11,7 @@ use flowstone_wire::messages::share_group_describe_response::{
     Assignment, DescribedGroup, Member, TopicPartitions,
 };
 use flowstone_wire::messages::{GroupId, ShareGroupDescribeRequest, ShareGroupDescribeResponse};
-use flowstone_wire::{string, topic_name, uuid_to_wire};
+use flowstone_wire::{string, topic_name};
 use std::collections::BTreeSet;
 
 impl Respond for ShareGroupDescribeRequest {
@@ -72,7 +72,7 @@ async fn describe(
 fn member(member: DescribedConsumer) -> Member {
     let topic = |topic: DescribedTopic| {
         TopicPartitions::default()
-            .with_topic_id(uuid_to_wire(topic.id))
+            .with_topic_id(topic.id)
             .with_topic_name(topic_name(&topic.name))
             .with_partitions(topic.partitions)
     };

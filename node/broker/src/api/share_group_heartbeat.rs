@@ -10,7 +10,7 @@ use flowstone_runtime::spawn;
 use flowstone_types::{AclOperation, AclResource};
 use flowstone_wire::messages::share_group_heartbeat_response::{Assignment, TopicPartitions};
 use flowstone_wire::messages::{ShareGroupHeartbeatRequest, ShareGroupHeartbeatResponse};
-use flowstone_wire::{string, uuid_to_wire};
+use flowstone_wire::string;
 use std::iter::once;
 use std::rc::Rc;
 use tracing::warn;
@@ -28,7 +28,7 @@ impl Respond for ShareGroupHeartbeatRequest {
             }
         };
         let topic = |(id, partitions)| {
-            TopicPartitions::default().with_topic_id(uuid_to_wire(id)).with_partitions(partitions)
+            TopicPartitions::default().with_topic_id(id).with_partitions(partitions)
         };
         let assignment = beat.assignment.map(|topics| {
             Assignment::default().with_topic_partitions(topics.into_iter().map(topic).collect())

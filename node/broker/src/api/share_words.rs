@@ -12,8 +12,8 @@ use flowstone_share::{
     Acknowledgements, Holder, SESSION_PARTITIONS_MAX, SessionError, SessionKey, Sessions,
 };
 use flowstone_types::{AclOperation, AclResource, PartitionId};
-use flowstone_wire::share::{AcknowledgedTopic, CurrentLeader, NodeEndpoint};
-use flowstone_wire::{ErrorCode, uuid_to_wire};
+use flowstone_wire::ErrorCode;
+use flowstone_wire::messages::share::{AcknowledgedTopic, CurrentLeader, NodeEndpoint};
 use std::collections::BTreeMap;
 
 /// Kafka's limit for the member id of a share consumer: the length of a UUID.
@@ -29,7 +29,7 @@ pub fn check_member(id: Option<&str>) -> Result<&str, Refusal> {
 pub fn ask_for<'a>(group: Option<&'a str>, topics: &[AcknowledgedTopic], ask: &mut Questions<'a>) {
     ask.group(AclOperation::Read, group.unwrap_or_default());
     for topic in topics {
-        if let Some(name) = ask.topic_name(None, uuid_to_wire(topic.topic_id)) {
+        if let Some(name) = ask.topic_name(None, topic.topic_id) {
             ask.topic(AclOperation::Read, name);
         }
     }

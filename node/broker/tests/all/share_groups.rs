@@ -7,11 +7,11 @@ use flowstone_types::Uuid;
 use flowstone_wire::messages::alter_share_group_offsets_request::{
     AlterShareGroupOffsetsRequestPartition, AlterShareGroupOffsetsRequestTopic,
 };
-use flowstone_wire::messages::{self as m, GroupId};
-use flowstone_wire::share::{
+use flowstone_wire::messages::share::{
     AcknowledgedPartition, AcknowledgedTopic, AcknowledgementBatch, AskedGroup,
 };
-use flowstone_wire::{ErrorCode, string, topic_name, uuid_from_wire};
+use flowstone_wire::messages::{self as m, GroupId};
+use flowstone_wire::{ErrorCode, string, topic_name};
 use rustix::process::Signal;
 use std::net::TcpStream;
 use std::ops::RangeInclusive;
@@ -52,7 +52,7 @@ fn reset(stream: &mut TcpStream, offset: i64) -> Uuid {
     until(|| {
         call(stream, 0, &m::FindCoordinatorRequest::default().with_key(string("g")));
         let topic = call(stream, 0, &request).unwrap().responses.pop()?;
-        (topic.partitions[0].error_code == 0).then(|| uuid_from_wire(topic.topic_id))
+        (topic.partitions[0].error_code == 0).then(|| topic.topic_id)
     })
 }
 

@@ -1,26 +1,21 @@
-//! Converts between our types and those of kafka-protocol.
+//! Builds the fields of messages.
 
+use crate::{StrBytes, TopicName};
 use flowstone_types::Uuid;
-use kafka_protocol::messages::TopicName;
-use kafka_protocol::protocol::StrBytes;
 
-/// Converts an id for kafka-protocol's messages.
-pub fn uuid_to_wire(id: Uuid) -> uuid::Uuid {
-    uuid::Uuid::from_u128(id.0)
+/// An id in the form of RFC 9562, as backups and schema registries have it. Kafka's own form is that of `Display`.
+pub fn hyphenated(id: Uuid) -> String {
+    let hex = format!("{:032x}", id.0);
+    [&hex[..8], &hex[8..12], &hex[12..16], &hex[16..20], &hex[20..]].join("-")
 }
 
-/// Converts an id from kafka-protocol's messages.
-pub fn uuid_from_wire(id: uuid::Uuid) -> Uuid {
-    Uuid(id.as_u128())
-}
-
-/// Converts a text for kafka-protocol's messages. This copies. To reuse a text of another message, clone it
+/// Converts a text for a message. This copies. To reuse a text of another message, clone it
 /// instead: that only counts a reference.
 pub fn string(text: impl Into<String>) -> StrBytes {
-    StrBytes::from_string(text.into())
+    StrBytes::from(text.into())
 }
 
-/// Converts a topic name for kafka-protocol's messages.
+/// Converts a topic name for a message.
 pub fn topic_name(name: &str) -> TopicName {
     TopicName(string(name))
 }
@@ -38,17 +33,4 @@ pub fn by_topic<K: PartialEq, P, T>(
         }
     }
     topics.into_iter().map(|(key, items)| topic(key, items)).collect()
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn ids_go_there_and_back() {
-        for id in [Uuid::ZERO, Uuid::METADATA_TOPIC, Uuid(u128::MAX - 7)] {
-            assert_eq!(uuid_from_wire(uuid_to_wire(id)), id);
-            assert_eq!(uuid_to_wire(id).as_bytes(), &id.to_bytes());
-        }
-    }
 }

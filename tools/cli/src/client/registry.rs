@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use flowstone_protect::{SchemaId, SchemaText};
 use flowstone_tls::ClientTls;
-use flowstone_wire::Uuid;
+use flowstone_wire::{Uuid, hyphenated};
 use serde_json::Value;
 
 use super::describe;
@@ -68,7 +68,7 @@ impl Registry {
             SchemaId::Number(id) => by_number(id, "value"),
             SchemaId::OfKey(id) => by_number(id, "key"),
             SchemaId::Guid(guid) => {
-                self.get(&format!("/schemas/guids/{}", Uuid::from_u128(guid)), None)
+                self.get(&format!("/schemas/guids/{}", hyphenated(Uuid(guid))), None)
             }
         };
         let Some(schema) = found? else { return Ok(None) };

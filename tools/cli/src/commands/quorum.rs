@@ -14,7 +14,7 @@ use flowstone_wire::messages::{
     AddRaftVoterRequest, DescribeQuorumRequest, DescribeQuorumResponse, RemoveRaftVoterRequest,
     UnregisterControllerRequest,
 };
-use flowstone_wire::{ErrorCode, string, topic_name, uuid_from_wire, uuid_to_wire};
+use flowstone_wire::{ErrorCode, string, topic_name};
 use serde_json::json;
 
 use super::change::{Confirm, report, timeout_ms};
@@ -135,7 +135,7 @@ impl QuorumCommand {
                         .with_cluster_id(None)
                         .with_timeout_ms(timeout_ms(&cluster))
                         .with_voter_id(id)
-                        .with_voter_directory_id(uuid_to_wire(directory))
+                        .with_voter_directory_id(directory)
                         .with_listeners(listeners);
                     add_voter(&mut cluster, &request)?;
                 }
@@ -157,7 +157,7 @@ impl QuorumCommand {
                     let request = RemoveRaftVoterRequest::default()
                         .with_cluster_id(None)
                         .with_voter_id(id)
-                        .with_voter_directory_id(uuid_to_wire(voter.directory));
+                        .with_voter_directory_id(voter.directory);
                     let it = cluster.call_any(|_| request)?;
                     check(
                         || format!("controller {id}"),
@@ -217,7 +217,7 @@ impl Quorum {
             Replica {
                 id: it.replica_id.0,
                 is_voter,
-                directory: uuid_from_wire(it.replica_directory_id),
+                directory: it.replica_directory_id,
                 log_end: it.log_end_offset,
                 lag: end.saturating_sub(it.log_end_offset).max(0),
                 silent_ms: (it.last_fetch_timestamp >= 0)

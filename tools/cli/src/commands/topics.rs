@@ -12,7 +12,7 @@ use flowstone_wire::messages::delete_topics_request::DeleteTopicState;
 use flowstone_wire::messages::{
     BrokerId, CreatePartitionsRequest, CreateTopicsRequest, DeleteTopicsRequest,
 };
-use flowstone_wire::{ErrorCode, string, topic_name, uuid_from_wire};
+use flowstone_wire::{ErrorCode, string, topic_name};
 use serde_json::json;
 
 use super::change::{Confirm, fail_with_last};
@@ -178,7 +178,7 @@ impl Topics {
             }),
             Self::Delete { topics, if_exists, yes, dry_run: false } => for_each(&topics, |topic| {
                 show_users(&mut cluster, topic, yes)?;
-                let known = cluster.topics().get(topic).map(|it| uuid_from_wire(it.id));
+                let known = cluster.topics().get(topic).map(|it| it.id);
                 let deleted = delete(&mut cluster, topic, if_exists)?;
                 let answer = json!({ "topic": topic, "deleted": deleted });
                 let words = if deleted { "deleted" } else { "was not there" };
@@ -239,7 +239,7 @@ impl Create {
         for topic in response.topics {
             let what = || format!("topic {}", self.topic);
             check(what, topic.error_code, topic.error_message.as_deref())?;
-            answer["id"] = json!(uuid_from_wire(topic.topic_id).to_string());
+            answer["id"] = json!(topic.topic_id.to_string());
             answer["partitions"] = json!(topic.num_partitions);
             answer["replication_factor"] = json!(topic.replication_factor);
         }
@@ -283,7 +283,7 @@ fn list(
     let mut table = Table::new(&["topic", "partitions", "replication_factor", "internal", "id"]);
     for topic in cluster.topics().values().filter(is_listed) {
         let replicas = topic.partitions.first().map_or(0, |partition| partition.replicas.len());
-        let id = uuid_from_wire(topic.id).to_string();
+        let id = topic.id.to_string();
         table.push([
             json!(topic.name),
             json!(topic.partitions.len()),
@@ -320,7 +320,7 @@ fn describe(common: &Common, cluster: &mut Cluster, names: &[String]) -> anyhow:
                 json!(ends.get(&partition.index)),
             ]);
         }
-        let id = uuid_from_wire(topic.id).to_string();
+        let id = topic.id.to_string();
         if common.json {
             let configs: serde_json::Map<_, _> =
                 set.into_iter().map(|(key, value)| (key, json!(value))).collect();

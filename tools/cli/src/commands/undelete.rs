@@ -235,7 +235,7 @@ fn ask_controller(
     for result in cluster.call_any(|_| request)?.topics {
         let is_topic = |cluster: &mut Cluster| {
             let found = cluster.topic_soon(&topic.name);
-            found.is_ok_and(|found| flowstone_wire::uuid_from_wire(found.id) == topic.topic_id)
+            found.is_ok_and(|found| found.id == topic.topic_id)
         };
         match ErrorCode::from_number(result.error_code) {
             // A broker sends the request again if the controller fails before its answer.

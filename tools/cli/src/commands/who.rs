@@ -9,7 +9,6 @@ use clap::Args;
 use flowstone_tls::printable;
 use flowstone_types::Uuid;
 use flowstone_wire::usage::{TopicUsage, Usage, User, UserUsage};
-use flowstone_wire::uuid_from_wire;
 use serde_json::json;
 
 use super::produce::now_ms;
@@ -69,7 +68,7 @@ pub fn absent(cluster: &Cluster, topic: &Topic) -> impl Iterator<Item = i32> {
 pub fn users(cluster: &mut Cluster, topic: &Topic, json: bool) -> (Table, Option<anyhow::Error>) {
     let (mut all, mut missing) = (BTreeMap::new(), None);
     for broker in cluster.brokers.keys().copied().collect::<Vec<_>>() {
-        let topics = ask(cluster, broker, Some(uuid_from_wire(topic.id)));
+        let topics = ask(cluster, broker, Some(topic.id));
         let topics = topics.map_err(|error| missing = Some(error)).unwrap_or_default();
         for UserUsage { user, bytes, last_ms, is_connected, .. } in
             topics.into_iter().flat_map(|it| it.users)
@@ -131,10 +130,9 @@ pub fn unused(cluster: &mut Cluster, time: Duration) -> anyhow::Result<BTreeSet<
             watched.extend((since_ms <= from_ms).then_some((topic_id, broker)));
         }
     }
-    let idle = cluster.topics().values().filter(|topic| !used.contains(&uuid_from_wire(topic.id)));
-    let (known, young): (Vec<_>, Vec<_>) = idle.partition(|topic| {
-        brokers(topic).iter().all(|id| watched.contains(&(uuid_from_wire(topic.id), *id)))
-    });
+    let idle = cluster.topics().values().filter(|topic| !used.contains(&topic.id));
+    let (known, young): (Vec<_>, Vec<_>) =
+        idle.partition(|topic| brokers(topic).iter().all(|id| watched.contains(&(topic.id, *id))));
     let young = young.iter().filter(|topic| !topic.internal).count();
     if young > 0 {
         eprintln!(

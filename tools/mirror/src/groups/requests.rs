@@ -11,11 +11,11 @@ use flowstone_wire::messages::describe_configs_request::DescribeConfigsResource;
 use flowstone_wire::messages::incremental_alter_configs_request::{
     AlterConfigsResource, AlterableConfig,
 };
+use flowstone_wire::messages::share::AskedGroup;
 use flowstone_wire::messages::{
     AlterShareGroupOffsetsRequest, DescribeConfigsRequest, DescribeShareGroupOffsetsRequest,
     GroupId, IncrementalAlterConfigsRequest, ListGroupsRequest,
 };
-use flowstone_wire::share::AskedGroup;
 use flowstone_wire::{ErrorCode, by_topic, string, topic_name};
 
 use crate::mark::Mark;

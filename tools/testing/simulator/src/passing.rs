@@ -25,7 +25,7 @@ use flowstone_wire::messages::{
     CreateTopicsRequest, DeleteRecordsRequest, DeleteTopicsRequest, FetchRequest, MetadataRequest,
     ProduceRequest,
 };
-use flowstone_wire::{ErrorCode, topic_name, uuid_from_wire, uuid_to_wire};
+use flowstone_wire::{ErrorCode, topic_name};
 
 use crate::link::Link;
 use crate::records::{Style, Times, read_all};
@@ -146,7 +146,7 @@ impl Passing {
                 && let Some(response) = link.ask(12, &metadata).await
                 && self.is_done("metadata", response.topics[0].error_code, &[])
             {
-                return uuid_from_wire(response.topics[0].topic_id);
+                return response.topics[0].topic_id;
             }
             pause(50).await;
         }
@@ -156,7 +156,7 @@ impl Passing {
     async fn delete(&self, link: &mut Link, id: flowstone_types::Uuid) {
         let mut topic = DeleteTopicState::default();
         topic.name = None;
-        topic.topic_id = uuid_to_wire(id);
+        topic.topic_id = id;
         let mut request = DeleteTopicsRequest::default();
         request.topics = vec![topic];
         request.timeout_ms = 3_000;

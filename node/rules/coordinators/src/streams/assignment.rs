@@ -8,7 +8,7 @@ use crate::request::Text;
 use alloc::boxed::Box;
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::vec::Vec;
-use flowstone_streams_messages::TaskOffset;
+use flowstone_messages::streams::TaskOffset;
 
 /// A subtopology, a partition, and the sum of the offsets that the task's stores have reached.
 type Reported = (Text, i32, i64);

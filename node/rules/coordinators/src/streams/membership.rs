@@ -12,7 +12,7 @@ use crate::groups::Groups;
 use crate::request::Text;
 use alloc::format;
 use alloc::vec::Vec;
-use flowstone_streams_messages::DescribedStreamsGroup;
+use flowstone_messages::streams::DescribedStreamsGroup;
 
 impl Groups {
     pub(crate) fn streams_heartbeat(

@@ -12,8 +12,8 @@ use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::string::{String, ToString};
 use alloc::sync::Arc;
 use alloc::vec::Vec;
+use flowstone_messages::streams::{Endpoint, KeyValue, TaskAssignment, TaskIds, Topology};
 use flowstone_schema::{Message, schema};
-use flowstone_streams_messages::{Endpoint, KeyValue, TaskAssignment, TaskIds, Topology};
 
 schema! {
     /// The epoch of a streams group.

@@ -88,7 +88,7 @@ impl Asker {
         let response = self.client().await.ask(12, &request).await.expect("the broker goes on");
         let named = |topic: &flowstone_wire::messages::metadata_response::MetadataResponseTopic| {
             let name = topic.name.as_ref().expect("by name").to_string();
-            (name, flowstone_wire::uuid_from_wire(topic.topic_id))
+            (name, topic.topic_id)
         };
         response.topics.iter().map(named).collect()
     }

@@ -17,7 +17,7 @@ use flowstone_wire::messages::{
     AddRaftVoterRequest, AlterPartitionReassignmentsRequest, BrokerId, ElectLeadersRequest,
     RemoveRaftVoterRequest, UnregisterBrokerRequest,
 };
-use flowstone_wire::{ErrorCode, string, topic_name, uuid_to_wire};
+use flowstone_wire::{ErrorCode, string, topic_name};
 
 use super::member::{CONTROLLER_LISTENER, CONTROLLER_PORT, Member};
 use crate::link::Link;
@@ -220,7 +220,7 @@ impl Operator {
             .with_cluster_id(None)
             .with_timeout_ms(TIMEOUT_MS)
             .with_voter_id(voter.id)
-            .with_voter_directory_id(uuid_to_wire(voter.directory))
+            .with_voter_directory_id(voter.directory)
             .with_listeners(vec![listener]);
         until_done(link, &request, |it| it.error_code, ErrorCode::DuplicateVoter).await;
         self.voters.borrow_mut().insert(voter.id);
@@ -236,7 +236,7 @@ impl Operator {
         let request = RemoveRaftVoterRequest::default()
             .with_cluster_id(None)
             .with_voter_id(voter.id)
-            .with_voter_directory_id(uuid_to_wire(voter.directory));
+            .with_voter_directory_id(voter.directory);
         until_done(link, &request, |it| it.error_code, ErrorCode::VoterNotFound).await;
         self.voters.borrow_mut().remove(&voter.id);
     }

@@ -7,12 +7,12 @@ use std::time::Duration;
 use flowstone_batch::{Limits, batches, records};
 use flowstone_runtime::{random_u64, sleep};
 use flowstone_types::PartitionId;
-use flowstone_wire::messages::{GroupId, ShareGroupHeartbeatRequest};
-use flowstone_wire::share::{
+use flowstone_wire::messages::share::{
     AcknowledgedPartition, AcknowledgedTopic, AcknowledgementBatch, FetchedPartition,
     ShareAcknowledgeRequest, ShareFetchRequest,
 };
-use flowstone_wire::{ErrorCode, string, topic_name, uuid_from_wire};
+use flowstone_wire::messages::{GroupId, ShareGroupHeartbeatRequest};
+use flowstone_wire::{ErrorCode, string, topic_name};
 
 use super::ledger::{Delivery, Fetch};
 use super::{GROUP, LOCK, ShareGroup};
@@ -65,7 +65,7 @@ impl Consumer {
             Ok(beat) => {
                 let topics = beat.assignment.expect("a full request gets it").topic_partitions;
                 let assigned = topics.iter().flat_map(|it| {
-                    let topic = uuid_from_wire(it.topic_id);
+                    let topic = it.topic_id;
                     it.partitions.iter().map(move |index| PartitionId { topic, index: *index })
                 });
                 (self.member_epoch, self.assigned) = (beat.member_epoch, assigned.collect());

@@ -7,12 +7,12 @@ use super::requests::{LONG_PATIENCE, code, records_in};
 use flowstone_runtime::{now, sleep};
 use flowstone_simulator::client::Client;
 use flowstone_types::PartitionId;
-use flowstone_wire::messages::{GroupId, ShareGroupHeartbeatRequest};
-use flowstone_wire::share::{
+use flowstone_wire::messages::share::{
     AcknowledgedPartition, AcknowledgedTopic, AcknowledgementBatch, AskedGroup, AskedTopic,
     DescribeShareGroupOffsetsRequest, ShareAcknowledgeRequest, ShareFetchRequest,
 };
-use flowstone_wire::{ErrorCode, string, topic_name, uuid_from_wire};
+use flowstone_wire::messages::{GroupId, ShareGroupHeartbeatRequest};
+use flowstone_wire::{ErrorCode, string, topic_name};
 
 /// The acknowledgement of an acquired offset that has no record.
 const GAP: i8 = 0;
@@ -36,7 +36,7 @@ impl ShareConsumer {
         let answer = cluster.have_done(1, &request, |it| it.error_code).await;
         self.epoch = answer.member_epoch;
         let topic = answer.assignment?.topic_partitions.pop()?;
-        let id = PartitionId { topic: uuid_from_wire(topic.topic_id), index };
+        let id = PartitionId { topic: topic.topic_id, index };
         topic.partitions.contains(&index).then_some(id)
     }
 

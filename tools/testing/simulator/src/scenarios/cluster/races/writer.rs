@@ -11,7 +11,6 @@ use flowstone_runtime::{random_u64, wall_clock};
 use flowstone_types::{NodeId, Offset, PartitionId};
 use flowstone_wire::messages::ProduceRequest;
 use flowstone_wire::messages::produce_request::{PartitionProduceData, TopicProduceData};
-use flowstone_wire::uuid_to_wire;
 
 use super::{Cluster, one_in};
 use crate::client::Client;
@@ -60,7 +59,7 @@ async fn produce(cluster: &Cluster, client: &mut Client, id: PartitionId) -> Opt
         batch.push(wall_clock(), None, Some(&random_u64().to_be_bytes()), &[]);
     }
     let partition = PartitionProduceData::default().with_records(Some(batch.build()));
-    let topic = TopicProduceData::default().with_topic_id(uuid_to_wire(id.topic));
+    let topic = TopicProduceData::default().with_topic_id(id.topic);
     let request = ProduceRequest::default().with_acks(acks).with_timeout_ms(TIMEOUT_MS);
     let request = request.with_topic_data(vec![topic.with_partition_data(vec![partition])]);
     cluster.count(|stats| stats.sent += count);
