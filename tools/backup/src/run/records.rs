@@ -112,7 +112,11 @@ impl<N: Network> Session<'_, N> {
             if !topic.takes_records() {
                 continue; // The next survey begins a new generation, or reads the configs.
             }
-            let layout = self.cluster.topics().get(name).filter(|it| topic.id == it.id.to_string());
+            let layout = self
+                .cluster
+                .topics()
+                .get(name)
+                .filter(|it| topic.id == flowstone_wire::hyphenated(it.id));
             let mut by_leader = BTreeMap::<i32, Vec<i32>>::new();
             for key in self.writer.manifest().keys_of(generation) {
                 match layout

@@ -87,7 +87,7 @@ pub fn topics(
     let chosen = || all.values().filter(|topic| !topic.internal && is_chosen(&topic.name));
     let seen = chosen().map(|topic| Topic {
         name: topic.name.clone(),
-        id: topic.id.to_string(),
+        id: flowstone_wire::hyphenated(topic.id),
         replication_factor: topic
             .partitions
             .first()
