@@ -23,6 +23,8 @@ pub struct TopicSettings {
     pub topic: Arc<str>,
     /// Whether it is an internal topic.
     pub is_internal: bool,
+    /// Whether Apache Kafka keeps older records of the topic in tiered storage.
+    pub is_tiered: bool,
     /// The settings of its logs.
     pub log: Arc<LogConfig>,
     /// `min.insync.replicas`.
@@ -82,6 +84,7 @@ impl TopicSettings {
         Self {
             topic: Arc::clone(topic),
             is_internal: internal,
+            is_tiered: is_tiered(image, topic),
             log: Arc::new(log),
             min_insync_replicas: config.min_insync_replicas,
             leader_throttled: throttled(&config.leader_throttled),
@@ -154,6 +157,13 @@ fn throttled(replicas: &config::List) -> ThrottledReplicas {
 /// A topic's configs. They override those of this broker.
 pub fn topic_config(config: &Config, image: &Image, topic: &str) -> TopicConfig {
     config.topic(image.configs.get(&ConfigResource::topic(topic)).map(|set| &**set))
+}
+
+/// Only an Apache Kafka controller can have stored this config.
+fn is_tiered(image: &Image, topic: &str) -> bool {
+    let configs = image.configs.get(&ConfigResource::topic(topic));
+    let value = configs.and_then(|configs| configs.get("remote.storage.enable"));
+    value.is_some_and(|value| value.trim().eq_ignore_ascii_case("true"))
 }
 
 /// This broker's configuration, overridden by the broker configs in the metadata log. The second value lists

@@ -162,12 +162,18 @@ impl Replicas {
             return None;
         }
         let shell = Shell::new(me, id, rules(view, &settings), Rc::clone(&self.work));
-        let log = match store.open(spec, Rc::clone(&shell) as Rc<dyn Watcher>).await {
+        let opened = if settings.is_tiered {
+            Err(StorageError::Tiered)
+        } else {
+            store.open(spec, Rc::clone(&shell) as Rc<dyn Watcher>).await
+        };
+        let log = match opened {
             Ok(log) => log,
             Err(why) => {
                 self.opening.borrow_mut().remove(&id);
-                // Only lack of space or file descriptors may pass by itself. All else waits for an operator.
-                let known = self.offline.borrow_mut().insert(id, why.may_pass());
+                // Lack of space or file descriptors may pass, and a config may change. All else waits for a restart.
+                let known =
+                    self.offline.borrow_mut().insert(id, why.may_pass() || settings.is_tiered);
                 self.work.place(id);
                 if known.is_none() {
                     let topic = &*topic.name;
@@ -238,7 +244,7 @@ impl Replicas {
         self.open.borrow().get(&id).cloned()
     }
 
-    /// Replicas of broker `me` that could not be opened for lack of space or file descriptors.
+    /// Replicas of broker `me` that could not be opened for a cause that may pass.
     pub fn to_be_tried_again(&self, image: &Image, me: NodeId) -> Vec<PartitionId> {
         let mut offline = self.offline.borrow_mut();
         offline.retain(|id, _| is_assigned(image, *id, me));

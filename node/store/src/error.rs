@@ -94,6 +94,13 @@ pub enum StorageError {
         /// The answer.
         source: Arc<io::Error>,
     },
+    /// Apache Kafka keeps older records elsewhere. As a leader, this broker would announce its local start as the log start
+    /// offset, and Kafka would delete the records below it.
+    #[error(
+        "the topic has remote.storage.enable=true, and Flowstone cannot serve tiered storage. The replica's files are kept. \
+         Reassign the partition to Apache Kafka brokers, or turn tiered storage off for the topic (migration.md)"
+    )]
+    Tiered,
     /// A checkpoint or identity file is not what it should be.
     #[error("{} is damaged: {what}", path.display())]
     Damaged {
@@ -208,6 +215,7 @@ impl StorageError {
             | Self::NotRedone(_)
             | Self::Missing { .. }
             | Self::Twice { .. }
+            | Self::Tiered
             | Self::AlreadyOpen(_)
             | Self::Closed
             | Self::DiskFull(_) => false,

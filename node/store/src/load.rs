@@ -72,6 +72,7 @@ pub(crate) struct Loaded {
     pub gave_up: bool,
     /// How far it is compacted.
     pub cleaned: Checkpoint,
+    pub tombstones: cleaning::Tombstones,
 }
 
 /// Loads a partition's directory.
@@ -141,6 +142,11 @@ pub(crate) async fn load(found: &Found<'_>) -> Result<Loaded, StorageError> {
     loader.check_aborted(&mut plan).await?;
     let (active, end) = loader.segments(&mut plan).await?;
     let mut loaded = loader.finish(&plan, active, end).await?;
+    if files.iter().any(|file| file.name == names::TOMBSTONE_STATE) {
+        loaded.tombstones = cleaning::Tombstones::load(path).await?;
+    } else if loaded.opened.end == Offset::ZERO {
+        loaded.tombstones = cleaning::Tombstones::none_removed();
+    }
     if files.iter().any(|file| file.name == names::CLEANER_CHECKPOINT) {
         let Opened { epochs, end, .. } = &loaded.opened;
         loaded.cleaned = cleaning::load_checkpoint(path, epochs, *end).await?;
@@ -546,7 +552,15 @@ impl Loader<'_> {
         let Self { sealed, epochs, producers, undecided, .. } = self;
         let opened = Opened { sealed, active, start, end, epochs, producers, undecided };
         let (unstored, gave_up) = (self.unstored, self.may_cut);
-        Ok(Loaded { opened, writer, unstored, is_stored, gave_up, cleaned: Checkpoint::default() })
+        Ok(Loaded {
+            opened,
+            writer,
+            unstored,
+            is_stored,
+            gave_up,
+            cleaned: Checkpoint::default(),
+            tombstones: cleaning::Tombstones::default(),
+        })
     }
 }
 

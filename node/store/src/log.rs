@@ -358,6 +358,11 @@ impl Log {
         self.0.state.borrow().core.epochs.latest()
     }
 
+    /// Takes the log offline until the next start. Its files stay.
+    pub fn take_offline(&self, why: &StorageError) {
+        self.0.go_offline(why);
+    }
+
     /// Puts other configs in force.
     pub fn reconfigure(&self, config: Arc<LogConfig>) {
         self.0.state.borrow_mut().core.reconfigure(config);

@@ -15,7 +15,7 @@ use flowstone_runtime::local::{Permit, Semaphore, oneshot};
 use flowstone_runtime::{fs, random_bytes, random_u64, sleep, wall_clock};
 use flowstone_types::{Offset, PartitionId};
 
-use crate::cleaning::Cleaning;
+use crate::cleaning::{Cleaning, Tombstones};
 use crate::config::{LogSpec, Whereabouts};
 use crate::dir::{Claim, LogDir, Stored};
 use crate::error::{Action, StorageError};
@@ -121,32 +121,41 @@ impl Store {
             }
         }
         let stored = if exists { dir.offsets(&topic, id.index) } else { Stored::default() };
-        let load::Loaded { opened, writer, unstored, is_stored, gave_up, cleaned } = if exists {
-            let Stored { recovery_point, start, high_watermark } = stored;
-            let found = load::Found {
-                path: &path,
-                direct: shard.config.direct_io,
-                clean: dir.is_clean(&topic, id.index),
-                distrusted: dir.is_distrusted(),
-                recovery_point,
-                start,
-                high_watermark,
-                config: &config,
-            };
-            let loaded = dir.with_reserve(|| Box::pin(load::load(&found))).await;
-            if let Err(StorageError::DamagedLog { known, .. }) = loaded {
-                dir.held(&topic, id.index, known);
-                if let Err(error) = dir.checkpoint().await {
-                    tracing::warn!(%error, "offset checkpoints not written: next attempt at the next checkpoint");
+        let load::Loaded { opened, writer, unstored, is_stored, gave_up, cleaned, tombstones } =
+            if exists {
+                let Stored { recovery_point, start, high_watermark } = stored;
+                let found = load::Found {
+                    path: &path,
+                    direct: shard.config.direct_io,
+                    clean: dir.is_clean(&topic, id.index),
+                    distrusted: dir.is_distrusted(),
+                    recovery_point,
+                    start,
+                    high_watermark,
+                    config: &config,
+                };
+                let loaded = dir.with_reserve(|| Box::pin(load::load(&found))).await;
+                if let Err(StorageError::DamagedLog { known, .. }) = loaded {
+                    dir.held(&topic, id.index, known);
+                    if let Err(error) = dir.checkpoint().await {
+                        tracing::warn!(%error, "offset checkpoints not written: next attempt at the next checkpoint");
+                    }
                 }
-            }
-            loaded?
-        } else {
-            home::create(dir, &path, &topic, id.index, id.topic).await?;
-            let (opened, writer) = (Opened::empty(wall_clock()), Writer::new(Offset::ZERO));
-            let (unstored, cleaned) = (Vec::new(), Checkpoint::default());
-            load::Loaded { opened, writer, unstored, is_stored: true, gave_up: false, cleaned }
-        };
+                loaded?
+            } else {
+                home::create(dir, &path, &topic, id.index, id.topic).await?;
+                let (opened, writer) = (Opened::empty(wall_clock()), Writer::new(Offset::ZERO));
+                let (unstored, cleaned) = (Vec::new(), Checkpoint::default());
+                load::Loaded {
+                    opened,
+                    writer,
+                    unstored,
+                    is_stored: true,
+                    gave_up: false,
+                    cleaned,
+                    tombstones: Tombstones::none_removed(),
+                }
+            };
         if let Some(error) = dir.failure() {
             return Err(error);
         }
@@ -172,7 +181,7 @@ impl Store {
             partition: id,
             watcher,
             state: RefCell::new(State {
-                cleaning: Cleaning::new(cleaned),
+                cleaning: Cleaning::new(cleaned, tombstones),
                 ..State::new(core, writer, unstored, is_stored)
             }),
             tasks: Rc::default(),

@@ -93,7 +93,7 @@ impl LogDir {
 /// reserve, the unused parts of the journal, and what was deleted and only waits for its removal.
 pub(crate) async fn with_space_at_start<T>(
     dir: &Path,
-    step: impl AsyncFn() -> Result<T, StorageError>,
+    mut step: impl AsyncFnMut() -> Result<T, StorageError>,
 ) -> Result<T, StorageError> {
     match step().await {
         Err(StorageError::DiskFull(_)) => {}

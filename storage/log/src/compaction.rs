@@ -20,6 +20,7 @@ mod mapping;
 mod reader;
 pub mod swap;
 mod sweep;
+pub mod tombstone_state;
 mod transactions;
 
 use flowstone_batch::BatchError;

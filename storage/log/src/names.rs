@@ -61,6 +61,8 @@ pub const SWAP: &str = ".swap";
 pub const EPOCHS: &str = "leader-epoch-checkpoint";
 /// How far a log is compacted: see [`crate::compaction::Checkpoint`]. Kafka has no such file.
 pub const CLEANER_CHECKPOINT: &str = "flowstone-cleaner-checkpoint";
+/// In the directory of a compacted partition: which tombstones its log lacks.
+pub const TOMBSTONE_STATE: &str = "flowstone-tombstone-state";
 /// The topic id of a log.
 pub const PARTITION_METADATA: &str = "partition.metadata";
 /// Identity of a log directory.
@@ -115,8 +117,9 @@ pub fn classify(name: &str) -> Named {
         return Named::Other;
     }
     if let Some(whole) = name.strip_suffix(TEMPORARY) {
-        let is_ours = matches!(whole, EPOCHS | PARTITION_METADATA | CLEANER_CHECKPOINT)
-            || matches!(classify(whole), Named::Segment(..));
+        let is_ours =
+            matches!(whole, EPOCHS | PARTITION_METADATA | CLEANER_CHECKPOINT | TOMBSTONE_STATE)
+                || matches!(classify(whole), Named::Segment(..));
         return if is_ours { Named::Leftover } else { Named::Other };
     }
     if name.ends_with(DELETED) || name.ends_with(CLEANED) {

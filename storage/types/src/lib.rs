@@ -92,3 +92,12 @@ impl ProducerId {
     /// A producer without idempotence.
     pub const NONE: Self = Self(-1);
 }
+
+/// Which tombstones and transaction markers a compacted log lacks. It is stored with the log.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+pub struct TombstoneState {
+    /// The offset after the last one that this log, or the log that it was copied from, has removed. `None` if that is unknown.
+    pub expired_below: Option<Offset>,
+    /// The leader that the log is being copied from, until the log has all committed records.
+    pub copying_from: Option<NodeId>,
+}

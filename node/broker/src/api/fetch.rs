@@ -350,6 +350,9 @@ fn partition_data(index: i32, read: ReadResult, isolation: Isolation) -> Partiti
             .with_first_offset(aborted.first.0)
     });
     data.aborted_transactions = (isolation == Isolation::ReadCommitted).then(|| aborted.collect());
+    if let Some(expired) = read.expired {
+        expired.add_to(&mut data.unknown_tags);
+    }
     if let Some(near) = read.elsewhere {
         data.preferred_read_replica = BrokerId(near.0);
     }

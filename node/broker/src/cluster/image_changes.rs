@@ -19,6 +19,7 @@ use flowstone_replicas::replication::context::Context;
 use flowstone_replicas::traffic::add;
 use flowstone_runtime::local::{Semaphore, oneshot};
 use flowstone_runtime::{deadline, now, spawn, wall_clock, yield_now};
+use flowstone_store::StorageError;
 use flowstone_types::PartitionId;
 use std::rc::Rc;
 use std::sync::Arc;
@@ -399,6 +400,9 @@ fn reconfigure_topic(shard: &Shard, topic: &Topic) {
 
 fn reconfigure_partition(shard: &Shard, partition: &Partition) {
     if let Ok(settings) = shard.view.settings(partition.id.topic) {
+        if settings.is_tiered {
+            return partition.log.take_offline(&StorageError::Tiered);
+        }
         partition.log.reconfigure(Arc::clone(&settings.log));
         partition.reconfigure(replicas::rules(&shard.view, &settings));
         partition.throttle(shard.node.id, &settings);

@@ -84,7 +84,6 @@ impl ConnectionCounts {
     }
 
     /// How many connections were accepted so far.
-    #[cfg(feature = "sim")]
     pub fn accepted(&self) -> u64 {
         self.accepted.get()
     }

@@ -21,6 +21,7 @@ pub mod symptoms;
 mod table;
 #[cfg(test)]
 mod tests;
+pub mod tombstones;
 pub mod transactions;
 pub mod undelete;
 pub mod usage;

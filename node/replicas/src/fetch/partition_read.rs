@@ -11,6 +11,7 @@ use flowstone_base::refusal::Refusal;
 use flowstone_log::AbortedTransaction;
 use flowstone_partition::{EpochEnd, Isolation};
 use flowstone_types::{NodeId, Offset};
+use flowstone_wire::tombstones::ExpiredBelow;
 
 /// What was read from one partition.
 pub struct PartitionRead {
@@ -32,6 +33,8 @@ pub struct PartitionRead {
     pub diverging: Option<EpochEnd>,
     /// The replica that the consumer should read from instead (KIP-392).
     pub elsewhere: Option<NodeId>,
+    /// For a follower of a compacted partition that is behind.
+    pub expired: Option<ExpiredBelow>,
     /// Whether the follower is answered without records, too.
     pub has_news: bool,
     /// Whether the same read finds nothing to tell until the partition changes.
@@ -99,13 +102,21 @@ pub async fn read_partition<K>(
 ) -> Attempt {
     let traffic = &partition.traffic;
     // Most partitions of a consumer at the tail have no new records. They return without a future of their own.
-    let attempt = match check(partition, wanted, reader) {
+    let mut attempt = match check(partition, wanted, reader) {
         Ok((read, None)) => Attempt::last(Ok(read)),
         Ok((read, Some(end))) => {
             read_records(partition, wanted, (reader, end), room, read, memory).await
         }
         Err(refusal) => Attempt::last(Err(refusal)),
     };
+    if let Ok(read) = &mut attempt.result
+        && reader.is_follower()
+        && wanted.offset < read.high_watermark.0
+        && partition.log.is_compacted()
+    {
+        // After the read, because compaction may have removed a tombstone meanwhile.
+        read.expired = Some(ExpiredBelow(partition.log.tombstone_state().expired_below));
+    }
     if !matches!(attempt.again, Again::No) {
         // Counted at the last attempt.
         return attempt;
@@ -143,6 +154,7 @@ fn check<K>(
         log_start: partition.log.log_start(),
         diverging: None,
         elsewhere: None,
+        expired: None,
         has_news: false,
         is_at_rest: false,
     };

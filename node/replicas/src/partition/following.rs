@@ -1,7 +1,7 @@
 //! What a partition does while another broker leads it: it fetches, and copies what it gets.
 
 use super::Partition;
-use super::shell::{Core, EpochsOf};
+use super::shell::{Core, EpochsOf, compacted};
 use bytes::Bytes;
 use flowstone_partition::{FetchError, FetchPosition, Fetched, Fetching, LeaderRange, Role};
 use flowstone_runtime::{now, sleep, spawn};
@@ -31,7 +31,7 @@ impl Partition {
         }
         let is_refused = self.shell.run_with(records, |replica, effects| {
             let was_ready = fetching(replica) == Some(Fetching::Ready);
-            replica.log_compacted(self.log.compacted_below());
+            replica.log_compacted(compacted(&self.log));
             replica.fetched(asked, answer, &EpochsOf(&self.log), now(), effects);
             was_ready && matches!(fetching(replica), Some(Fetching::BackingOff { .. }))
         });
@@ -96,7 +96,7 @@ impl Partition {
             self.shell.raise_log_start(start);
         }
         self.shell.run(|replica, effects| {
-            replica.log_compacted(self.log.compacted_below());
+            replica.log_compacted(compacted(&self.log));
             replica.leader_range(epoch, range, effects);
         });
         self.shell.set_alarm();

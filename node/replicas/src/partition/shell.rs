@@ -13,12 +13,12 @@ use crate::wakes::Wake;
 use bytes::Bytes;
 use flowstone_base::throttles::Throttles;
 use flowstone_partition::{
-    Acks, Changes, Effect, EpochCache, EpochEnd, LogEnds, NotCommitted, On, Refused, Replica, Role,
-    Rules, WhyCopyAgain,
+    Acks, Changes, Compacted, Effect, EpochCache, EpochEnd, LogEnds, NotCommitted, On, Refused,
+    Replica, Role, Rules, WhyCopyAgain,
 };
 use flowstone_runtime::{local, now, spawn, wall_clock};
 use flowstone_store::{AppendError, CopyError, Log, StorageError, Watcher};
-use flowstone_types::{Instant, LeaderEpoch, NodeId, Offset, PartitionId};
+use flowstone_types::{Instant, LeaderEpoch, NodeId, Offset, PartitionId, TombstoneState};
 use std::cell::{Cell, OnceCell, Ref, RefCell};
 use std::fmt::Display;
 use std::rc::{Rc, Weak};
@@ -53,13 +53,15 @@ pub struct Shell {
 /// Batches to append, and the leader epoch that they may have.
 type Copying = (LeaderEpoch, Bytes);
 
-/// What to remove from the log.
+/// What to remove from the log. Other inputs wait until it is done.
 #[derive(Clone, Copy, Debug)]
 enum Cut {
     /// Everything from this offset on.
     From(Offset),
     /// Everything. The log starts anew.
     All { base: Offset, log_start: Offset },
+    /// Nothing. This state is stored with the log.
+    Nothing(TombstoneState),
 }
 
 /// Gives the replica access to the epochs of a log.
@@ -97,6 +99,7 @@ impl Shell {
         let ends =
             LogEnds { start: log.log_start(), end: log.log_end(), durable: log.durable_end() };
         let mut replica = self.replica.borrow_mut();
+        replica.log_compacted(compacted(log));
         replica.opened(ends, log.stored_high_watermark());
         log.set_high_watermark(replica.high_watermark());
         assert!(self.log.set(Rc::downgrade(log)).is_ok(), "a log is opened once");
@@ -198,6 +201,7 @@ impl Shell {
                 Effect::Append { leader_epoch } => copying = Some(leader_epoch),
                 Effect::Truncate(to) => cut = Some(Cut::From(to)),
                 Effect::StartAt { base, log_start } => cut = Some(Cut::All { base, log_start }),
+                Effect::StoreTombstoneState(state) => cut = Some(Cut::Nothing(state)),
                 Effect::CopyAgain(why) => {
                     self.with_log(|log| log_copy_again(log, why));
                     cut = Some(Cut::All { base: Offset::ZERO, log_start: Offset::ZERO });
@@ -305,6 +309,7 @@ impl Shell {
             let done = match cut {
                 Cut::From(to) => log.truncate(to).await,
                 Cut::All { base, log_start } => log.start_at(base, log_start).await,
+                Cut::Nothing(state) => log.store_tombstone_state(state).await,
             };
             // After an error the log is offline, and the replica has been told.
             this.go_on(done.is_ok().then_some((log, copying)));
@@ -392,11 +397,20 @@ impl Shell {
     }
 }
 
+/// What compaction has done to a log.
+pub(super) fn compacted(log: &Log) -> Compacted {
+    Compacted {
+        below: log.compacted_below(),
+        tombstones: log.tombstone_state(),
+        is_old: log.is_older_than_tombstones(),
+    }
+}
+
 fn log_copy_again(log: &Log, why: WhyCopyAgain) {
     let (topic, partition) = (&**log.topic(), log.id().index);
     let what = match why {
         WhyCopyAgain::MayLackTombstones => {
-            "that is not in sync yet: it is from another leader or an earlier assignment, so it may have missed tombstones"
+            "that is not in sync: it may have missed tombstones that its leader has removed"
         }
         WhyCopyAgain::MayLackReplacedRecords => {
             "whose leader lacks committed records: it may have removed records that these replaced"

@@ -4,10 +4,11 @@ use crate::partition::Partition;
 use crate::traffic::add;
 use bytes::Bytes;
 use flowstone_batch::{BatchError, BatchHeader};
-use flowstone_partition::{EpochEnd, FetchError, FetchPosition, Fetched, FetchedBatches};
+use flowstone_partition::{EpochEnd, Expired, FetchError, FetchPosition, Fetched, FetchedBatches};
 use flowstone_raft::messages::FetchedPartition;
 use flowstone_types::{LeaderEpoch, Offset};
 use flowstone_wire::ErrorCode;
+use flowstone_wire::tombstones::ExpiredBelow;
 
 /// Gives an answer to its replica. Returns the number of bytes of records.
 pub async fn take(partition: &Partition, asked: &FetchPosition, answer: FetchedPartition) -> usize {
@@ -35,8 +36,8 @@ pub async fn take(partition: &Partition, asked: &FetchPosition, answer: FetchedP
         }
     }
     let records = answer.records.unwrap_or_default();
-    let batches = match range(&records) {
-        Ok(batches) => batches,
+    let (batches, count) = match range(&records) {
+        Ok(range) => range,
         Err(why) => {
             partition.cannot_copy(asked, why);
             return 0;
@@ -51,10 +52,17 @@ pub async fn take(partition: &Partition, asked: &FetchPosition, answer: FetchedP
         epoch: LeaderEpoch(diverging.epoch),
         end: Offset(diverging.end_offset),
     });
+    let expired = match ExpiredBelow::of(&answer.unknown_tags) {
+        Some(ExpiredBelow(offset)) => offset.map_or(Expired::Unknown, Expired::Below),
+        None => Expired::Untold {
+            has_gaps: batches.is_some_and(|it| asked.offset.plus(count) < it.end),
+        },
+    };
     let fetched = Fetched {
         diverging,
         high_watermark: Offset(answer.high_watermark),
         log_start: Offset(answer.log_start_offset),
+        expired,
         batches,
     };
     let bytes = records.len();
@@ -64,10 +72,10 @@ pub async fn take(partition: &Partition, asked: &FetchPosition, answer: FetchedP
     bytes
 }
 
-/// The offsets of the whole batches. `None` if there are none.
-fn range(records: &Bytes) -> Result<Option<FetchedBatches>, BatchError> {
+/// The offsets of the whole batches, if there are any, and the number of their records.
+fn range(records: &Bytes) -> Result<(Option<FetchedBatches>, i64), BatchError> {
     let mut range: Option<FetchedBatches> = None;
-    let mut rest = &records[..];
+    let (mut rest, mut count) = (&records[..], 0);
     while !rest.is_empty() {
         let header = match BatchHeader::parse(rest) {
             Err(BatchError::Truncated { .. }) => break,
@@ -76,9 +84,9 @@ fn range(records: &Bytes) -> Result<Option<FetchedBatches>, BatchError> {
         let Some(behind) = rest.get(header.total_len()..) else { break };
         let base = range.map_or(header.base_offset, |range| range.base);
         range = Some(FetchedBatches { base, end: header.last_offset().plus(1) });
-        rest = behind;
+        (rest, count) = (behind, count + i64::from(header.count));
     }
-    Ok(range)
+    Ok((range, count))
 }
 
 #[cfg(test)]
@@ -100,7 +108,7 @@ mod tests {
         let (first, second) = (batch(5, 2), batch(7, 3));
         let both = Bytes::from([first.clone(), second].concat());
         let ends =
-            |records: &Bytes| range(records).unwrap().map(|range| (range.base.0, range.end.0));
+            |records: &Bytes| range(records).unwrap().0.map(|range| (range.base.0, range.end.0));
         assert_eq!(ends(&both), Some((5, 10)));
         assert_eq!(ends(&both.slice(..both.len() - 1)), Some((5, 7)));
         assert_eq!(ends(&first.slice(..20)), None);

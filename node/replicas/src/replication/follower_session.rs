@@ -8,6 +8,7 @@
 use flowstone_partition::FetchPosition;
 use flowstone_raft::messages::FetchedPartition;
 use flowstone_types::PartitionId;
+use flowstone_wire::tombstones::ExpiredBelow;
 use foldhash::fast::FixedState;
 use std::collections::HashMap;
 
@@ -40,6 +41,8 @@ struct Member {
     position: Option<FetchPosition>,
     /// The high watermark and the log start offset of the last answer. `None` if that was an error, or has not come.
     told: Option<(i64, i64)>,
+    /// The removed tombstones of the last answer.
+    expired: Option<ExpiredBelow>,
     /// A full request begins with the replicas that have waited longest.
     turn: u64,
     /// Whether it is in `changed`.
@@ -158,12 +161,18 @@ impl Session {
             let watermarks = (answer.high_watermark, answer.log_start_offset);
             (member.told, member.is_awaited) =
                 ((answer.error_code == 0).then_some(watermarks), false);
+            member.expired = ExpiredBelow::of(&answer.unknown_tags);
             all.push((id, Some(answer)));
         }
         for (id, _) in &asking.named {
             if let Some(member) = self.replicas.get(id).filter(|member| member.is_awaited) {
                 let unchanged = member.told.map(|(high_watermark, log_start_offset)| {
-                    FetchedPartition { high_watermark, log_start_offset, ..Default::default() }
+                    let mut answer =
+                        FetchedPartition { high_watermark, log_start_offset, ..Default::default() };
+                    if let Some(expired) = member.expired {
+                        expired.add_to(&mut answer.unknown_tags);
+                    }
+                    answer
                 });
                 all.push((*id, unchanged));
             }

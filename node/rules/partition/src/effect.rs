@@ -2,7 +2,7 @@
 
 use crate::isr::AlterPartition;
 use crate::metadata::CurrentLeader;
-use flowstone_types::{LeaderEpoch, Offset};
+use flowstone_types::{LeaderEpoch, Offset, TombstoneState};
 
 /// An action for the shell. It performs the effects in order.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -46,6 +46,8 @@ pub enum Effect<A, W> {
     },
     /// Delete the whole log, start a new one at offset 0, and call `truncated`.
     CopyAgain(WhyCopyAgain),
+    /// Store this with the log, and call `truncated`.
+    StoreTombstoneState(TombstoneState),
     /// Ask the leader (ListOffsets) where its log starts and ends, and call `leader_range`.
     AskLeaderRange(LeaderEpoch),
 }
@@ -53,7 +55,7 @@ pub enum Effect<A, W> {
 /// Why a follower gives up records that agree with the leader's.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum WhyCopyAgain {
-    /// The log is from an earlier assignment, or an unfinished copy from another leader. It could bring deleted keys back.
+    /// The leader may have removed tombstones or markers that the log lacks. The log could bring deleted keys back.
     MayLackTombstones,
     /// The uncleanly elected leader lacks committed records. Here they may have replaced older records, which the leader
     /// still has.

@@ -7,13 +7,12 @@
 //! - If a response says to truncate, nothing else in it counts (KAFKA-14704).
 //! - The log is truncated where the epochs diverge, one epoch after the other if there were several (KIP-101,
 //!   KIP-279). It is truncated to the high watermark only if no epoch is known.
-//! - A compacted log that has not been in the ISR is continued only from the leader that it was copied from. It is emptied only
-//!   after another leader has answered, because until then it may be the last copy.
 //! - Truncation also removes the epochs that begin at the new end (KAFKA-10706).
 
 use crate::effect::{Effect, WhyCopyAgain};
-use crate::metadata::{EpochCache, EpochEnd, LogEnds, Metadata};
+use crate::metadata::{EpochCache, EpochEnd, LogEnds};
 use crate::replica::{Replica, Role};
+use crate::tombstones::{Expired, Source};
 use crate::waits::On;
 use alloc::vec::Vec;
 use core::cmp::Ordering;
@@ -34,17 +33,6 @@ pub struct Follower {
     lag: Option<u64>,
 }
 
-/// Where the records of a log are from. It decides whether a leader still has all tombstones that the log needs.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) enum Source {
-    /// The log has been in the ISR. Since then, all replicas keep the tombstones behind its end.
-    Isr,
-    /// The log is being copied from this leader. Another one may have removed tombstones before the copy began.
-    Leader(NodeId),
-    /// The log is empty, or may be from an earlier assignment to this broker.
-    Unknown,
-}
-
 /// The state of a follower towards its leader.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Fetching {
@@ -61,7 +49,7 @@ pub enum Fetching {
     Appending,
     /// Not all appended records are durable yet.
     Flushing,
-    /// [`Effect::Truncate`], [`Effect::StartAt`] or [`Effect::CopyAgain`] is in progress.
+    /// [`Effect::Truncate`], [`Effect::StartAt`], [`Effect::CopyAgain`] or [`Effect::StoreTombstoneState`] is in progress.
     Truncating,
     /// [`Effect::AskLeaderRange`] is in progress.
     AskingRange,
@@ -95,6 +83,8 @@ pub struct Fetched {
     pub high_watermark: Offset,
     /// The leader's log start offset.
     pub log_start: Offset,
+    /// The tombstones and markers that the leader has removed.
+    pub expired: Expired,
     /// The batches, if there are any.
     pub batches: Option<FetchedBatches>,
 }
@@ -262,8 +252,10 @@ impl<A, W> Replica<A, W> {
         if self.may_lack_tombstones(asked.leader, answer) {
             return self.copy_again(WhyCopyAgain::MayLackTombstones, effects);
         }
-        if self.source != Source::Isr {
-            self.source = Source::Leader(asked.leader);
+        if let Some(state) = self.continue_from(asked.leader, answer) {
+            // The state must be stored before these records are, so they are fetched again.
+            effects.push(Effect::StoreTombstoneState(state));
+            return self.set_fetching(Fetching::Truncating);
         }
         if let Some(batches) = answer.batches {
             // The leader's log may start within a batch. A log without records accepts the whole batch.
@@ -288,37 +280,6 @@ impl<A, W> Replica<A, W> {
             self.follow_watermarks(effects);
             effects.push(Effect::Fetch);
         }
-    }
-
-    /// The source of the log once this metadata is applied.
-    pub(crate) fn source_after(
-        &self,
-        told: &Metadata<'_>,
-        is_new_epoch: bool,
-        epochs: &impl EpochCache,
-    ) -> Source {
-        if told.isr.contains(&self.me) {
-            return Source::Isr;
-        }
-        if self.log.start == self.log.end {
-            return Source::Unknown;
-        }
-        let has_missed = is_new_epoch && told.partition_epoch - 1 > self.partition_epoch;
-        if !has_missed || (self.source == Source::Isr && !told.adding.contains(&self.me)) {
-            return self.source;
-        }
-        // The changes that this replica has not seen may have removed it and added it again. A removal starts a leader epoch.
-        let leader = told.leader.filter(|_| epochs.latest() == Some(told.leader_epoch));
-        leader.map_or(Source::Unknown, Source::Leader)
-    }
-
-    /// Whether this log could bring deleted keys back if it is continued from `leader`. Tombstones expire only below the high
-    /// watermark, and a log that ends below it is not in the ISR.
-    fn may_lack_tombstones(&self, leader: NodeId, answer: &Fetched) -> bool {
-        ![Source::Isr, Source::Leader(leader)].contains(&self.source)
-            && self.rules.is_compacted
-            && self.log.start < self.log.end
-            && self.log.end < answer.high_watermark
     }
 
     /// [`Effect::Append`] is done. The log ends at `end`, and its last batch has this epoch.
@@ -450,15 +411,10 @@ impl<A, W> Replica<A, W> {
         self.set_fetching(Fetching::Truncating);
     }
 
-    /// Tells how far compaction has read the log. To be called before an answer of the leader that can truncate it.
-    pub const fn log_compacted(&mut self, below: Offset) {
-        self.compacted_below = below;
-    }
-
     fn truncate(&mut self, to: Offset, effects: &mut Vec<Effect<A, W>>) {
         let loses_copies =
             self.rules.is_rewritten && to < self.high_watermark && self.log.start > Offset::ZERO;
-        if loses_copies || to < self.compacted_below {
+        if loses_copies || to < self.compacted.below {
             return self.copy_again(WhyCopyAgain::MayLackReplacedRecords, effects);
         }
         if to < self.log.start {

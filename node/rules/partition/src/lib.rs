@@ -18,6 +18,7 @@
 //! | `isr.rs` | the ISR, and the AlterPartition in progress |
 //! | `progress.rs` | what the leader knows about one follower |
 //! | `follower.rs` | fetching, truncation, the follower's high watermark |
+//! | `tombstones.rs` | whether a follower may continue its compacted log |
 //! | `reads.rs` | what a consumer may read, epochs, the preferred read replica |
 //! | `rest.rs` | when a partition without traffic needs no look |
 //! | `waits.rs` | waiting requests and their deadlines |
@@ -37,6 +38,7 @@ mod reads;
 mod replica;
 mod rest;
 mod throttle;
+mod tombstones;
 mod waits;
 
 pub use confirm::Confirmation;
@@ -54,4 +56,5 @@ pub use reads::{ConsumerAnswer, ConsumerRead, Isolation};
 pub use replica::{Replica, Role, WhyOffline};
 pub use rest::Changes;
 pub use throttle::{ReplicationQuota, ThrottledReplicas, ThrottledReplicasError};
+pub use tombstones::{Compacted, Expired};
 pub use waits::{On, WaitKey};

@@ -6,9 +6,10 @@
 //! `start <= high watermark <= durable <= end`. An offline replica accepts no waiting request.
 
 use crate::effect::{Effect, NotCommitted, Refused};
-use crate::follower::{Fetching, Follower, Source};
+use crate::follower::{Fetching, Follower};
 use crate::leader::{Acks, Leader};
 use crate::metadata::{Brokers, CurrentLeader, EpochCache, LogEnds, Metadata, Rules};
+use crate::tombstones::{Compacted, Source};
 use crate::waits::{On, WaitKey, Waits};
 use alloc::vec::Vec;
 use flowstone_types::{Instant, LeaderEpoch, NodeId, Offset};
@@ -20,8 +21,7 @@ pub struct Replica<A, W> {
     pub(crate) role: Role,
     pub(crate) log: LogEnds,
     pub(crate) high_watermark: Offset,
-    /// Records below this offset may have replaced older ones in this log.
-    pub(crate) compacted_below: Offset,
+    pub(crate) compacted: Compacted,
     pub(crate) source: Source,
     /// The leader according to the latest metadata, for clients that ask the wrong broker.
     pub(crate) leader: Option<NodeId>,
@@ -78,7 +78,7 @@ impl<A, W> Replica<A, W> {
             role: Role::Offline(WhyOffline::NotOpen),
             log: LogEnds { start: Offset::ZERO, end: Offset::ZERO, durable: Offset::ZERO },
             high_watermark: Offset::ZERO,
-            compacted_below: Offset::ZERO,
+            compacted: Compacted::NOTHING,
             source: Source::Isr,
             leader: None,
             leader_epoch: LeaderEpoch::NONE,
@@ -96,6 +96,7 @@ impl<A, W> Replica<A, W> {
         assert!(log.start <= log.durable);
         assert!(log.durable <= log.end);
         self.log = log;
+        self.source = self.compacted.tombstones.copying_from.map_or(Source::Isr, Source::Leader);
         self.high_watermark = high_watermark.max(log.start).min(log.durable);
         self.role = Role::Follower(Follower::new(None, None));
     }

@@ -14,6 +14,7 @@ mod expiry;
 mod output;
 mod pass;
 mod swap;
+mod tombstones;
 
 use std::path::{Path, PathBuf};
 use std::rc::Rc;
@@ -36,6 +37,7 @@ use expiry::Expiry;
 pub use cleaner::{Cleaner, CleanerSettings, CleanerStats};
 pub(crate) use output::discard;
 pub(crate) use swap::finish_swaps;
+pub(crate) use tombstones::Tombstones;
 
 /// How long until a log that cannot be compacted is tried again.
 const UNCLEANABLE_RETRY: Duration = Duration::from_mins(10);
@@ -56,6 +58,7 @@ pub(crate) struct Cleaning {
     pass_below: Option<Offset>,
     pauses: u32,
     expiry: Expiry,
+    tombstones: Tombstones,
     /// The base offset of the first dirty segment, and the time of its first record.
     oldest_dirty: Option<(Offset, Timestamp)>,
     not_before: Instant,
@@ -65,8 +68,8 @@ pub(crate) struct Cleaning {
 
 impl Cleaning {
     /// Of a log that was opened with this checkpoint.
-    pub fn new(checkpoint: Checkpoint) -> Self {
-        Self { stored: checkpoint.first_dirty, checkpoint, ..Self::default() }
+    pub fn new(checkpoint: Checkpoint, tombstones: Tombstones) -> Self {
+        Self { stored: checkpoint.first_dirty, checkpoint, tombstones, ..Self::default() }
     }
 
     /// Notes that the log is about to lose its records from `to` on.
@@ -337,6 +340,9 @@ fn advance_expiry(log: &Inner) {
 async fn prepare_cleaning(log: &Rc<Inner>, time: Timestamp) -> Result<(), Stop> {
     let Some(config) = compaction(log) else { return Ok(()) };
     advance_expiry(log);
+    if log.state.borrow().core.end() > Offset::ZERO {
+        tombstones::store(log).await?;
+    }
     let first_dirty = log.state.borrow().first_dirty();
     if must_roll(&log.state.borrow().core, &config, first_dirty, time) {
         log.roll(time).await;

@@ -18,7 +18,7 @@ use flowstone_types::{Offset, ProducerId, Timestamp};
 use tracing::info;
 
 use super::output::{Output, discard};
-use super::{Clock, Due, Stop, advance_expiry, compaction, next_pass};
+use super::{Clock, Due, Stop, advance_expiry, compaction, next_pass, tombstones};
 use crate::error::{Action, StorageError};
 use crate::home::write_file;
 use crate::log::{Health, Inner, Log};
@@ -196,6 +196,9 @@ impl Pass<'_> {
             self.read(span, sweep, &mut write).await?;
         }
         cleaned.push(output.finish(sweep.get().end_output(), modified).await?);
+        self.check()?;
+        tombstones::expire_below(self.log, sweep.get().expired_below());
+        tombstones::store(self.log).await?;
         self.swap(group, &cleaned, sweep.get().end()).await?;
         Ok(cleaned.iter().map(|segment| segment.bytes).sum())
     }

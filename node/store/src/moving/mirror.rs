@@ -35,7 +35,8 @@ pub(super) struct Mirror {
     segments: BTreeMap<Offset, Option<u64>>,
     /// Indexes and producer snapshots.
     others: BTreeSet<(Offset, FileKind)>,
-    epochs: Option<Vec<u8>>,
+    /// The contents of the checkpoint files, by name.
+    checkpoints: BTreeMap<&'static str, Option<Vec<u8>>>,
 }
 
 /// A segment as the log has it on disk.
@@ -86,7 +87,13 @@ impl State {
 impl Mirror {
     /// An empty one at `path`, in the log directory `to`.
     pub const fn new(to: usize, path: PathBuf) -> Self {
-        Self { to, path, segments: BTreeMap::new(), others: BTreeSet::new(), epochs: None }
+        Self {
+            to,
+            path,
+            segments: BTreeMap::new(),
+            others: BTreeSet::new(),
+            checkpoints: BTreeMap::new(),
+        }
     }
 
     /// Makes a pass while the log goes on. Returns whether little is left to copy.
@@ -150,7 +157,8 @@ impl Mirror {
                 self.others.insert((base, kind));
             }
         }
-        self.copy_epochs(&from).await?;
+        self.copy_checkpoint(&from, names::EPOCHS).await?;
+        self.copy_checkpoint(&from, names::TOMBSTONE_STATE).await?;
         flush_names(&self.path).await
     }
 
@@ -232,19 +240,23 @@ impl Mirror {
         Ok(())
     }
 
-    async fn copy_epochs(&mut self, from: &Path) -> Result<(), StorageError> {
-        let file = from.join(names::EPOCHS);
-        let epochs = match fs::read(&file).await {
+    async fn copy_checkpoint(
+        &mut self,
+        from: &Path,
+        name: &'static str,
+    ) -> Result<(), StorageError> {
+        let file = from.join(name);
+        let content = match fs::read(&file).await {
             Ok(bytes) => Some(bytes),
             Err(error) if error.kind() == ErrorKind::NotFound => None,
             Err(error) => return Err(StorageError::io(Action::Read, &file)(error)),
         };
-        match &epochs {
-            same if *same == self.epochs => {}
-            Some(bytes) => write_file(&self.path, names::EPOCHS, bytes.clone()).await?,
-            None => remove(&self.path, &[names::EPOCHS.to_owned()]).await?,
+        match &content {
+            same if same == self.checkpoints.get(name).unwrap_or(&None) => {}
+            Some(bytes) => write_file(&self.path, name, bytes.clone()).await?,
+            None => remove(&self.path, &[name.to_owned()]).await?,
         }
-        self.epochs = epochs;
+        self.checkpoints.insert(name, content);
         Ok(())
     }
 

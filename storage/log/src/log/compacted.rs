@@ -3,6 +3,7 @@
 use super::Log;
 use crate::compaction::Span;
 use crate::segment::Segment;
+use flowstone_types::Timestamp;
 
 impl Log {
     /// The sealed segments, from the one with the log start on.
@@ -10,6 +11,13 @@ impl Log {
         let ends = self.sealed.iter().skip(1).map(|next| next.base).chain([self.active.base]);
         let spans = self.sealed.iter().zip(ends).map(|(it, end)| Span { segment: *it, end });
         spans.skip_while(|span| span.end <= self.start)
+    }
+
+    /// The largest timestamp in the last segment that has records, or the time of its file.
+    pub fn newest_timestamp(&self, now: Timestamp) -> Option<Timestamp> {
+        let active = self.active.describe(now);
+        let last = self.sealed.iter().chain([&active]).rfind(|segment| segment.bytes > 0)?;
+        Some(last.age_by().unwrap_or(last.modified))
     }
 
     /// Whether these are still sealed segments of the log.

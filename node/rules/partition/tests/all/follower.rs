@@ -7,6 +7,7 @@ use std::time::Duration;
 
 fn nothing(high_watermark: i64) -> Fetched {
     Fetched {
+        expired: Expired::Unknown,
         diverging: None,
         high_watermark: Offset(high_watermark),
         log_start: Offset(0),
@@ -424,6 +425,8 @@ fn an_unfinished_copy_of_a_compacted_log_begins_again_with_another_leader() {
         let mut sut = Sut::new(0, 0, &[]);
         sut.replica.reconfigure(Rules { is_compacted, ..Rules::default() }, &mut Vec::new());
         sut.apply(&out(2, 5, 20));
+        sut.fetched(&sut.position(), &nothing(11));
+        sut.truncated();
         let batches = Some(FetchedBatches { base: Offset(0), end: Offset(10) });
         sut.fetched(&sut.position(), &Fetched { batches, ..nothing(11) });
         sut.epochs.assign(LeaderEpoch(4), Offset(0));
@@ -445,7 +448,8 @@ fn a_compacted_log_is_copied_whole_from_a_leader_that_lacks_its_records() {
     for (compacted_below, effect) in [(5, Effect::Truncate(Offset(5))), (7, whole)] {
         let mut sut = Sut::following();
         sut.fetched(&sut.position(), &nothing(10));
-        sut.replica.log_compacted(Offset(compacted_below));
+        sut.replica
+            .log_compacted(Compacted { below: Offset(compacted_below), ..Compacted::NOTHING });
         assert_eq!(sut.fetched(&sut.position(), &diverging(4, 5))[0], effect);
     }
 }

@@ -7,4 +7,5 @@ mod reads;
 mod rest;
 mod support;
 mod throttle;
+mod tombstones;
 mod waits;

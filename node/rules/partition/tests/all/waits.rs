@@ -152,8 +152,13 @@ fn a_new_epoch_or_a_truncation_wakes_every_fetch() {
     assert_eq!(wakes(&sut.apply(&told(3, 8, 23, &[1, 2, 3], &[1, 2, 3]))), "e");
     sut.listen(On::HighWatermark, 'g');
     let diverging = Some(EpochEnd { epoch: LeaderEpoch(4), end: Offset(10) });
-    let answer =
-        Fetched { diverging, high_watermark: Offset(0), log_start: Offset(0), batches: None };
+    let answer = Fetched {
+        diverging,
+        high_watermark: Offset(0),
+        log_start: Offset(0),
+        expired: Expired::Unknown,
+        batches: None,
+    };
     assert_eq!(wakes(&sut.fetched(&sut.position(), &answer)), "g");
 }
 

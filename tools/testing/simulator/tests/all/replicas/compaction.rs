@@ -207,7 +207,21 @@ fn a_follower_with_an_outdated_isr_keeps_its_tombstones() {
     });
 }
 
-/// Broker 6 does not compact. Broker 4 gets the value from broker 6, and the rest of the log from broker 5.
+/// Broker 5 removes the tombstone of [`KEY`], and the leader, broker 6, does not compact. Copies are slow from then on.
+async fn delete_behind_the_leader(cluster: &Cluster) {
+    let (control, first) = (&cluster.control, cluster.members[5].machine);
+    control.hang(first, ".log.cleaned");
+    write(cluster, KEY, Some(b"value")).await;
+    for key in 0..10_u8 {
+        write(cluster, &[key], Some(&[7; 9_000])).await;
+    }
+    cluster.until("it is in a segment", async |it| has_key(it, 5)).await;
+    delete_for_good(cluster, 5).await;
+    assert!(cluster.configure(2, "follower.replication.throttled.replicas", "*").await);
+    assert!(cluster.configure(4, "follower.replication.throttled.rate", "6000").await);
+}
+
+/// Broker 4 gets the value from broker 6, and the rest of the log from broker 5.
 #[test]
 fn a_new_replica_whose_leader_changes_brings_no_deleted_key_back() {
     let properties =
@@ -218,20 +232,11 @@ fn a_new_replica_whose_leader_changes_brings_no_deleted_key_back() {
         assign(&cluster, &[6]).await;
         assign(&cluster, &[6, 5]).await;
         cluster.until("both are in sync", async |it| it.led().await.1.len() == 2).await;
-        let (control, first) = (&cluster.control, cluster.members[5].machine);
-        control.hang(first, ".log.cleaned");
-        write(&cluster, KEY, Some(b"value")).await;
-        for key in 0..10_u8 {
-            write(&cluster, &[key], Some(&[7; 9_000])).await;
-        }
-        cluster.until("it is in a segment", async |it| has_key(it, 5)).await;
-        delete_for_good(&cluster, 5).await;
-        assert!(cluster.configure(2, "follower.replication.throttled.replicas", "*").await);
-        assert!(cluster.configure(4, "follower.replication.throttled.rate", "6000").await);
+        delete_behind_the_leader(&cluster).await;
         assign(&cluster, &[6, 5, 4]).await;
         cluster.until("it has the value", async |it| has_key(it, 4)).await;
         assert!(!has(&cluster, 4, b"another key"), "its copy is not complete");
-        control.crash(first);
+        cluster.crash(6);
         cluster.until("it has caught up", async |it| has(it, 4, b"another key")).await;
         assert!(!has_key(&cluster, 4));
     });
@@ -250,5 +255,48 @@ fn a_new_replica_joins_the_isr_of_a_quiet_partition_whose_last_record_is_gone() 
         cluster.until("the tombstone expires", async |it| !has_key(it, 6)).await;
         assign(&cluster, &[6, 4]).await;
         cluster.until("it is in sync", async |it| it.led().await.1.contains(&4)).await;
+    });
+}
+
+/// No reassignment adds broker 4, and it restarts before its copy is complete. Broker 6 does not compact.
+#[test]
+fn a_restart_during_the_refill_of_a_disk_brings_no_deleted_key_back() {
+    let properties =
+        [SHORT_SESSIONS, "replica.fetch.max.bytes=10000\n", EAGER_CLEANER, SHORT_TOMBSTONES];
+    Cluster::with_properties(&properties.concat(), |cluster, _| async move {
+        assert!(cluster.configure(2, "min.insync.replicas", "1").await);
+        assert!(cluster.configure(2, "cleanup.policy", "compact").await);
+        assign(&cluster, &[6]).await;
+        assign(&cluster, &[6, 5, 4]).await;
+        cluster.until("all are in sync", async |it| it.led().await.1.len() == 3).await;
+        delete_behind_the_leader(&cluster).await;
+        crash(&cluster);
+        cluster.members[3].replace_disk(&cluster.control).await;
+        boot(&cluster);
+        cluster.until("it has the value", async |it| has_key(it, 4)).await;
+        assert!(!has(&cluster, 4, b"another key"), "its copy is not complete");
+        crash(&cluster);
+        cluster.crash(6);
+        boot(&cluster);
+        cluster.until("it has caught up", async |it| has(it, 4, b"another key")).await;
+        assert!(!has_key(&cluster, 4));
+    });
+}
+
+#[test]
+fn a_disk_that_is_restored_from_a_snapshot_brings_no_deleted_key_back() {
+    play(|cluster, _| async move {
+        let (control, machine) = (&cluster.control, cluster.members[3].machine);
+        write_and_leave(&cluster, crash).await;
+        let snapshot = control.image(machine);
+        boot(&cluster);
+        cluster.until("it is in sync", async |it| it.led().await.1.contains(&4)).await;
+        delete_for_good(&cluster, cluster.led().await.0).await;
+        crash(&cluster);
+        cluster.until("it has left", async |it| !it.led().await.1.contains(&4)).await;
+        control.insert_disk(machine, &snapshot);
+        cluster.members[3].without_history().boot(control);
+        cluster.until("it has caught up", async |it| has(it, 4, b"another key")).await;
+        assert!(!has_key(&cluster, 4));
     });
 }

@@ -1,0 +1,100 @@
+//! Stores which tombstones and markers a log lacks. Followers decide by that whether they may continue their logs.
+//!
+//! Invariant: the file is on stable storage before the swap that removes a tombstone.
+
+use std::path::Path;
+use std::rc::Rc;
+
+use flowstone_log::compaction::tombstone_state::{decode, encode};
+use flowstone_log::{Activity, names};
+use flowstone_runtime::{fs, wall_clock};
+use flowstone_types::{Offset, TombstoneState};
+use tracing::warn;
+
+use crate::error::{Action, StorageError};
+use crate::log::{Inner, Log};
+use crate::truncation::insist;
+
+/// The state of one log.
+#[derive(Clone, Copy, Default)]
+pub(crate) struct Tombstones {
+    current: TombstoneState,
+    /// What the next start would find.
+    stored: TombstoneState,
+}
+
+impl Tombstones {
+    /// Of a new log, which lacks none. The file is written only if the log is compacted.
+    pub fn none_removed() -> Self {
+        let current = TombstoneState { expired_below: Some(Offset::ZERO), copying_from: None };
+        Self { current, ..Self::default() }
+    }
+
+    /// Of the log at `path`, whose file exists.
+    pub async fn load(path: &Path) -> Result<Self, StorageError> {
+        let file = path.join(names::TOMBSTONE_STATE);
+        let bytes = fs::read(&file).await.map_err(StorageError::io(Action::Read, &file))?;
+        let stored = decode(&String::from_utf8_lossy(&bytes)).unwrap_or_else(|| {
+            warn!(file = %file.display(), "this file is damaged, and is ignored");
+            TombstoneState::default()
+        });
+        Ok(Self { current: stored, stored })
+    }
+}
+
+impl Log {
+    /// Which tombstones and markers the log lacks.
+    pub fn tombstone_state(&self) -> TombstoneState {
+        self.0.state.borrow().cleaning.tombstones.current
+    }
+
+    /// Replaces that state, for a follower. After an error the log is offline.
+    pub async fn store_tombstone_state(&self, state: TombstoneState) -> Result<(), StorageError> {
+        self.0.state.borrow_mut().cleaning.tombstones.current = state;
+        insist(&self.0, async || store(&self.0).await).await.inspect_err(|error| self.0.fail(error))
+    }
+
+    /// Whether the log is compacted, and its last records are older than `delete.retention.ms`.
+    pub fn is_older_than_tombstones(&self) -> bool {
+        let core = &self.0.state.borrow().core;
+        core.config().compaction.is_some_and(|config| {
+            let now = wall_clock();
+            core.newest_timestamp(now)
+                .is_some_and(|it| now.0.saturating_sub(it.0) > config.delete_retention_ms)
+        })
+    }
+
+    /// Whether `cleanup.policy` has `compact`.
+    pub fn is_compacted(&self) -> bool {
+        self.0.state.borrow().core.config().compaction.is_some()
+    }
+}
+
+/// Notes that a pass is about to remove tombstones or markers below `offset`.
+pub(super) fn expire_below(log: &Inner, offset: Offset) {
+    if offset > Offset::ZERO {
+        let mut state = log.state.borrow_mut();
+        // Earlier removals that nobody has noted are in the part that is compacted.
+        let first_dirty = state.first_dirty();
+        let known = &mut state.cleaning.tombstones.current.expired_below;
+        *known = Some(known.unwrap_or(first_dirty).max(offset));
+    }
+}
+
+/// Writes the file, unless it is current.
+pub(super) async fn store(log: &Rc<Inner>) -> Result<(), StorageError> {
+    let Tombstones { current, stored } = log.state.borrow().cleaning.tombstones;
+    if current == stored {
+        return Ok(());
+    }
+    let storing = log.tasks.begin(Activity::Store).await;
+    log.state.borrow().must_go_on()?;
+    let (file, current) =
+        (log.path().join(names::TOMBSTONE_STATE), log.state.borrow().cleaning.tombstones.current);
+    let written = fs::write_atomic(&file, encode(current).into_bytes()).await;
+    drop(storing);
+    log.store_sealed(); // A segment may have been sealed meanwhile.
+    written.map_err(StorageError::io(Action::Write, &file))?;
+    log.state.borrow_mut().cleaning.tombstones.stored = current;
+    Ok(())
+}
