@@ -188,8 +188,8 @@ impl LogDir {
         table.not_redone = redone.offline;
         if table.dirty {
             // Before the journal goes: from then on only this tells how far those logs reach.
-            let write =
-                || write_file(&path, names::RECOVERY_POINTS, table.recovery_points.encode());
+            let text = table.recovery_points.encode();
+            let write = async || write_file(&path, names::RECOVERY_POINTS, text.clone()).await;
             match with_space_at_start(&path, write).await {
                 Ok(()) => {}
                 Err(error) if error.may_pass() => {

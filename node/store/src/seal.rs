@@ -22,6 +22,7 @@ const LAST_ATTEMPTS: u32 = 3;
 impl Inner {
     /// Ends the active segment, as an append does, and waits until it is stored.
     pub async fn roll(self: &Rc<Self>, now: Timestamp) {
+        assert!(!self.is_suspended(), "a suspended log keeps its segments");
         let base = {
             let mut state = self.state.borrow_mut();
             let sealed = state.core.roll(now);

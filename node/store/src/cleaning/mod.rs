@@ -338,11 +338,11 @@ fn advance_expiry(log: &Inner) {
 
 /// Rolls the active segment if that is due, and reads the timestamps that the compaction lags need.
 async fn prepare_cleaning(log: &Rc<Inner>, time: Timestamp) -> Result<(), Stop> {
-    let Some(config) = compaction(log) else { return Ok(()) };
-    advance_expiry(log);
-    if log.state.borrow().core.end() > Offset::ZERO {
+    if compaction(log).is_some() && log.state.borrow().core.end() > Offset::ZERO {
         tombstones::store(log).await?;
     }
+    let Some(config) = compaction(log) else { return Ok(()) };
+    advance_expiry(log);
     let first_dirty = log.state.borrow().first_dirty();
     if must_roll(&log.state.borrow().core, &config, first_dirty, time) {
         log.roll(time).await;
