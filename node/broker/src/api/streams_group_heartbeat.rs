@@ -37,7 +37,7 @@ impl Respond for StreamsGroupHeartbeatRequest {
         }
         let group = request.group_id.clone();
         let heartbeat = StreamsHeartbeat {
-            request: request.0,
+            request,
             client_id: optional(client.id.as_ref()).unwrap_or_default(),
             client_host: host(client.address.ip()),
         };

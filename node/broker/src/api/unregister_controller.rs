@@ -40,11 +40,9 @@ fn refused(
     _: i16,
     refusal: &Refusal,
 ) -> UnregisterControllerResponse {
-    UnregisterControllerResponse {
-        error_code: refusal.code as i16,
-        error_message: Some(refusal.text()),
-        ..UnregisterControllerResponse::default()
-    }
+    UnregisterControllerResponse::default()
+        .with_error_code(refusal.code as i16)
+        .with_error_message(Some(refusal.text().into()))
 }
 
 fn changes(
