@@ -1,0 +1,40 @@
+"""A topic for which an Apache Kafka controller has stored `remote.storage.enable=true`."""
+
+import struct
+
+import pytest
+from harness.batch import batch
+from harness.broker import Kafka, chosen
+from harness.command import Command
+from harness.until import until
+
+pytestmark = pytest.mark.skipif(chosen() is Kafka, reason="Apache Kafka serves tiered storage")
+
+
+def append_topic_config(broker, *texts):
+    """Appends a ConfigRecord with this topic, key and value to the metadata log of a stopped node."""
+    segment = max((broker.data / "__cluster_metadata-0").glob("*.log"))
+    raw, position = segment.read_bytes(), 0
+    while position < len(raw):
+        base, length, epoch, _, _, _, last = struct.unpack_from(">qiibIhi", raw, position)
+        position += 12 + length
+    record = bytes([1, 4, 0, 2]) + b"".join(bytes([len(text) + 1]) + text.encode() for text in texts) + b"\0"
+    segment.write_bytes(raw + batch([record], base_offset=base + last + 1, leader_epoch=epoch))
+
+
+def test_a_tiered_replica_stays_offline_until_tiering_is_turned_off(new_broker):
+    broker = new_broker().start()
+    flowstone = Command(broker.bootstrap, "--timeout", "120s")
+    for topic in ("tiered", "local"):
+        flowstone(f"topics create {topic} -p 1")
+        assert flowstone.run(f"produce {topic}", "a\n").returncode == 0
+    broker.stop()
+    append_topic_config(broker, "tiered", "remote.storage.enable", "true")
+
+    broker.start()
+    assert flowstone.run("consume local --from beginning --exit").stdout == "a\n"
+    assert Command(broker.bootstrap, "--timeout", "2s").run("produce tiered", "b\n").returncode != 0
+    until(lambda: "partition is offline: the topic has remote.storage.enable=true" in broker.log_tail(200))
+
+    flowstone("configs set --topic tiered remote.storage.enable=false")
+    assert flowstone.run("consume tiered --from beginning --exit").stdout == "a\n"
