@@ -299,7 +299,6 @@ impl<'a> Questions<'a> {
 
     /// The name of a topic that a request names by its id, or by its name if the id is zero.
     pub fn topic_name(&self, name: Option<&'a str>, id: flowstone_wire::Uuid) -> Option<&'a str> {
-        let id = id;
         if id.is_zero() { name } else { self.image.topics.with_id(id).map(|topic| &*topic.name) }
     }
 

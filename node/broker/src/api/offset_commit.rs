@@ -83,7 +83,7 @@ fn meant<'a>(
     may: &impl Fn(&str) -> Result<(), Refusal>,
     asked: &OffsetCommitRequestTopic,
 ) -> Result<&'a Topic, ErrorCode> {
-    let id = (version >= IDS_SINCE).then(|| asked.topic_id);
+    let id = (version >= IDS_SINCE).then_some(asked.topic_id);
     committed_topic(image, may, &asked.name, id)
 }
 

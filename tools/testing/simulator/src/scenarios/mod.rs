@@ -13,7 +13,7 @@ use crate::crash_points;
 use crate::seeds::{Crashing, Scenario};
 
 /// All of them, the cheapest first.
-pub const SCENARIOS: [Scenario; 15] = [
+pub const SCENARIOS: [Scenario; 16] = [
     Scenario {
         name: "storage",
         about: "the logs of one node, below its connections: recovery after every kind of end",
