@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use flowstone_batch::gap_batch;
-use flowstone_client::{Error, Network, check};
+use flowstone_client::{Error, Network, RETRY_EVERY, check};
 use flowstone_types::{Offset, Timestamp};
 use flowstone_wire::ErrorCode;
 use flowstone_wire::messages::fetch_response::PartitionData;
@@ -27,9 +27,11 @@ pub(super) struct Goal {
 
 impl<N: Network> Session<'_, N> {
     /// Fetches from one leader after the other, while the writer has room. Returns the bytes that were taken.
+    /// It pauses if it has got none of the records that are missing.
     pub(super) async fn round(&mut self) -> Result<usize, CommandError> {
         let room = self.writer.make_room().await;
         if !self.problems.note_store(Subject::Segments, room)? {
+            self.cluster.network().sleep(RETRY_EVERY).await;
             return Ok(0);
         }
         let before = self.bytes;
@@ -63,6 +65,9 @@ impl<N: Network> Session<'_, N> {
                 let taken = self.take(key, &data, time).await;
                 self.problems.note(Subject::Partition(key), taken);
             }
+        }
+        if self.bytes == before && !self.is_complete() {
+            self.cluster.network().sleep(RETRY_EVERY).await;
         }
         Ok(self.bytes - before)
     }

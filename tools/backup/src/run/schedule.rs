@@ -52,7 +52,7 @@ impl<N: Network> Session<'_, N> {
             }
             let is_merging =
                 !once && self.options.merges && !self.is_behind && self.merge().await?;
-            if !is_merging && (idle > PAUSE || (!once && bytes < ROUND_BYTES_MIN)) {
+            if !is_merging && !once && bytes < ROUND_BYTES_MIN {
                 self.cluster.network().sleep(PAUSE).await;
             }
         }

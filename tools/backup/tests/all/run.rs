@@ -84,7 +84,6 @@ impl Broker {
                     fetch.min_bytes > 0 && fetch.max_wait_ms > 0,
                     "it waits for records that exist"
                 );
-                self.now.update(|now| now.after(Duration::from_millis(100)));
                 let (end, batches) =
                     self.fetches.borrow_mut().pop_front().unwrap_or((4, Vec::new()));
                 let data = PartitionData::default()
@@ -155,6 +154,7 @@ fn once(configs: Configs, fetches: &[(i64, Vec<u8>)]) -> (bool, u64) {
     let store = Memory::default();
     let succeeds = at_once(options.run(cluster, store.writer().unwrap(), &broker)).is_ok();
     let manifest = store.manifest().unwrap();
+    assert_eq!(manifest.topics[&1].id, "00000000-0000-0000-0000-000000000000", "as in version 1");
     let partition = manifest.partition(FIRST);
     assert_eq!([partition.is_complete(), partition.caught_up.is_some()], [succeeds; 2]);
     (succeeds, manifest.topics[&1].sum().records)

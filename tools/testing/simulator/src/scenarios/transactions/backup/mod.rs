@@ -30,6 +30,8 @@ use crate::scenarios::cluster::{Member, SHORT_SESSIONS, members_with};
 use crate::seeds::Stats;
 
 const FAULTS: usize = 4;
+/// A broker with a slow disk may take ten minutes for a controlled shutdown.
+const FAULT_WITHIN: Duration = Duration::from_mins(35);
 const PRODUCERS: [&str; 2] = ["a", "b"];
 /// A topic with two replicas and unclean elections.
 const UNCLEAN: &str = "u";
@@ -68,6 +70,7 @@ pub fn play(world: &World) -> Stats {
                 member.boot(&control);
             }
         };
+        control.set_time_limit(control.now().after(FINISHES_WITHIN));
         start(&source).await;
         Box::pin(create_topics(&from)).await;
         let mut producers = Vec::new();
@@ -108,6 +111,7 @@ pub fn play(world: &World) -> Stats {
         }
         let (first, mut stats) = (backup.bucket.snapshot(), Stats::default());
         for _ in 0..FAULTS {
+            control.set_time_limit(control.now().after(FAULT_WITHIN));
             run.until_next_commit().await;
             sleep(Duration::from_millis(random_u64() % 1_500)).await;
             stats += Box::pin(disturb(&backup, spare, &source, kinds)).await;
