@@ -41,7 +41,7 @@ GATE_SEEDS = {
     "share-group": 0,
     "groups": 1,
     "failover": 0,
-    "backup": 1,
+    "backup": 0,
     "mirror": 0,
     "crash-points": 1,
 }

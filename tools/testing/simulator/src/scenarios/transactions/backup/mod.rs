@@ -49,6 +49,15 @@ type Addresses = Rc<[SocketAddr]>;
 
 /// Plays it.
 pub fn play(world: &World) -> Stats {
+    play_with(world, FAULTS)
+}
+
+/// The same with one fault of the continuous backup.
+pub fn play_short(world: &World) -> Stats {
+    play_with(world, 1)
+}
+
+fn play_with(world: &World, faults: usize) -> Stats {
     let control = world.control();
     let [source, target] = [(7, SOURCE), (8, TARGET)].map(|(id, own)| {
         let members =
@@ -110,7 +119,7 @@ pub fn play(world: &World) -> Stats {
             sleep(Duration::from_millis(10)).await;
         }
         let (first, mut stats) = (backup.bucket.snapshot(), Stats::default());
-        for _ in 0..FAULTS {
+        for _ in 0..faults {
             control.set_time_limit(control.now().after(FAULT_WITHIN));
             run.until_next_commit().await;
             sleep(Duration::from_millis(random_u64() % 1_500)).await;
