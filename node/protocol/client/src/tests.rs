@@ -24,7 +24,7 @@ use super::*;
 
 const TIMEOUT: Duration = Duration::from_secs(1);
 
-/// All connections of a test. Clones are the same.
+/// All connections of a test, to a broker without LeaveGroup. Clones are the same.
 #[derive(Clone, Default)]
 struct Script {
     /// The next responses, except those to ApiVersions. `None` loses the connection.
@@ -54,7 +54,9 @@ impl Script {
                 key.with_min_version(api.row().lowest).with_max_version(api.row().highest)
             };
             ApiVersionsResponse::default()
-                .with_api_keys(Api::ALL.iter().map(version).collect())
+                .with_api_keys(
+                    Api::ALL.iter().filter(|api| **api != Api::LeaveGroup).map(version).collect(),
+                )
                 .into()
         } else {
             self.requests.borrow_mut().push(request);
@@ -179,10 +181,10 @@ fn authentication_tells_the_session_lifetime_or_the_refusal() {
 
 #[test]
 fn versions_in_common() {
-    use flowstone_wire::messages::{HeartbeatRequest, VoteRequest};
+    use flowstone_wire::messages::{HeartbeatRequest, LeaveGroupRequest};
     let connection = at_once(Script::default().connect("b:1", TIMEOUT)).unwrap();
     assert_eq!(connection.version::<HeartbeatRequest>(), Ok(4));
     assert_eq!(connection.version_in::<HeartbeatRequest>(0..=2), Ok(2));
-    let unsupported = Error::Unsupported { address: "b:1".to_owned(), api: "Vote" };
-    assert_eq!(connection.version::<VoteRequest>(), Err(unsupported));
+    let unsupported = Error::Unsupported { address: "b:1".to_owned(), api: "LeaveGroup" };
+    assert_eq!(connection.version::<LeaveGroupRequest>(), Err(unsupported));
 }
