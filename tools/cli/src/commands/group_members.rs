@@ -110,7 +110,7 @@ fn streams_group(cluster: &mut Cluster, node: i32, group: &str) -> Result<Option
     let mut request = StreamsGroupDescribeRequest::default();
     request.group_ids.push(group.to_owned());
     let response = cluster.call(node, |_| request)?;
-    let Some(found) = response.0.groups.into_iter().next() else { return Ok(None) };
+    let Some(found) = response.groups.into_iter().next() else { return Ok(None) };
     if !exists(group, found.error_code, found.error_message.as_deref())? {
         return Ok(None);
     }

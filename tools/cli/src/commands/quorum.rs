@@ -176,8 +176,7 @@ impl QuorumCommand {
                 let mut table = Table::new(&["node"]);
                 table.push([json!(id)]);
                 if !dry_run {
-                    let request =
-                        UnregisterControllerRequest { controller_id: id, ..Default::default() };
+                    let request = UnregisterControllerRequest::default().with_controller_id(id);
                     let it = cluster.call_any(|_| request)?;
                     check(
                         || format!("controller {id}"),
