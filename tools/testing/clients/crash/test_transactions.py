@@ -1,6 +1,6 @@
 """Transactions on three brokers, whose coordinators and leaders are killed, and of which one may be Apache Kafka."""
 
-from concurrent.futures import ThreadPoolExecutor
+from multiprocessing.pool import ThreadPool
 
 import pytest
 from confluent_kafka import Consumer, Producer, TopicPartition
@@ -80,12 +80,13 @@ def test_librdkafka_sends_offsets_after_the_coordinator_of_its_group_is_killed(c
         producer.commit_transaction(HANG_SECONDS)
         producer.begin_transaction()
 
-    pool = ThreadPoolExecutor(len(producers))
-    list(pool.map(commit, producers, timeout=HANG_SECONDS))
+    pool = ThreadPool(len(producers))  # A thread that hangs in it does not keep pytest from ending.
+    pool.map_async(commit, producers).get(HANG_SECONDS)
     lost = cluster.leader("__consumer_offsets", ord("a") % 3)
     lost.kill()
     cluster.wait_for_other_leader("__consumer_offsets", lost)
-    list(pool.map(commit, producers, timeout=HANG_SECONDS))
+    pool.map_async(commit, producers).get(HANG_SECONDS)
+    pool.close()
     # An admin client asks every broker that it is told of.
     admin = AdminClient(cluster.client)
     assert lost.number not in admin.list_topics(timeout=HANG_SECONDS).brokers

@@ -39,6 +39,7 @@ def metric(node, series):
         return float(dict(line.rsplit(" ", 1) for line in response.read().decode().splitlines())[series])
 
 
+@pytest.mark.whole
 def test_one_client_cannot_close_the_coordinators_to_others(node):
     def add_group(name):
         offsets = array([string("orders") + array([int32(0) + int64(1) + string("")])])
