@@ -51,7 +51,7 @@ pub async fn ask_partitions(
     let ask = |(id, request)| {
         let (shard, (sender, answer)) = (Rc::clone(shard), local::oneshot());
         spawn(async move {
-            drop(sender.send(ask_partition(&shard, id, request, Sender::BROKER).await))
+            drop(sender.send(ask_partition(&shard, id, request, Sender::BROKER).await));
         });
         answer
     };

@@ -52,7 +52,7 @@ fn reset(stream: &mut TcpStream, offset: i64) -> Uuid {
     until(|| {
         call(stream, 0, &m::FindCoordinatorRequest::default().with_key(string("g")));
         let topic = call(stream, 0, &request).unwrap().responses.pop()?;
-        (topic.partitions[0].error_code == 0).then(|| topic.topic_id)
+        (topic.partitions[0].error_code == 0).then_some(topic.topic_id)
     })
 }
 
