@@ -6,17 +6,14 @@
 use flowstone_client::mirror::{MirrorState, state_of};
 use flowstone_client::{Cluster, Configs, Error, Network};
 use flowstone_wire::ErrorCode;
-use serde_json::{Map, Value};
 
 use crate::config::Mode;
 use crate::flow::Flow;
+use crate::mark::Mark;
 use crate::progress::{Changes, ProgressReader};
 use crate::records::Progress;
 use crate::state::{Partition, Route};
 use crate::survey::{Step, Surveyed};
-
-/// The member of the JSON object that may end `flowstone.mirror.source`.
-const RULE: &str = "rule";
 
 impl<N: Network + Clone> Flow<N> {
     /// A survey after which this process may write. Mirror topics get the fingerprints of its rules.
@@ -104,22 +101,11 @@ impl<N: Network + Clone> Flow<N> {
 
     /// `flowstone.mirror.source` with the fingerprint of this file. `None` if the topic has that already.
     fn new_mark(&self, topic: &Surveyed) -> Result<Option<String>, String> {
-        let mark = state_of(&topic.target_configs.own).1;
-        let (origin, fields) = mark.split_at(mark.find(" {").unwrap_or(mark.len()));
-        let mut fields: Map<String, Value> = serde_json::from_str(fields).unwrap_or_default();
-        let stored = fields.remove(RULE).unwrap_or_default();
-        let stored = stored.as_str().unwrap_or_default();
-        let rule = self.host.fingerprint(&topic.source.name).after(stored);
+        let mark = &topic.target_mark;
+        let rule = self.host.fingerprint(&topic.source.name).after(&mark.rule);
         let rule = rule.map_err(|why| format!("{} {why}", topic.name))?;
-        if rule == stored {
-            return Ok(None);
-        }
-        fields.extend((!rule.is_empty()).then(|| (RULE.to_owned(), rule.into())));
-        Ok(Some(if fields.is_empty() {
-            origin.to_owned()
-        } else {
-            format!("{origin} {}", Value::Object(fields))
-        }))
+        let is_protected = mark.is_protected || !mark.rule.is_empty();
+        Ok((rule != mark.rule).then(|| Mark { is_protected, rule, ..mark.clone() }.to_string()))
     }
 
     /// The fingerprint that follows the progress of a topic. All partitions count, because a new one has no progress.

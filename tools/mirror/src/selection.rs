@@ -80,10 +80,15 @@ impl<N: Network + Clone> Flow<N> {
 }
 
 impl FlowConfig {
+    /// Whether `topics` has exactly this name.
+    pub fn names(&self, topic: &str) -> bool {
+        self.topics.include.names(topic)
+    }
+
     /// Why a topic of the source is not copied, if the operator may expect its copy.
     fn passed_over(&self, name: &str, target: &Topics) -> Option<LeftOut> {
         let (policy, filter, alias) = (&self.policy, &self.topics, &self.target.alias);
-        let is_named = filter.include.names(name);
+        let is_named = self.names(name);
         let (state, is_fault, why) = if policy.is_internal(name) {
             let why = "it is internal to Kafka or to the mirror. Remove it from topics";
             is_named.then(|| ("internal", true, why.to_owned()))?

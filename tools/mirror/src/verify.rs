@@ -3,15 +3,12 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
-use flowstone_batch::{ControlType, Limits, Record, batches, records};
-use flowstone_client::mirror::{MirrorState, state_of};
+use flowstone_batch::Record;
 use flowstone_client::{Cluster, Error, Fetcher, IsolationLevel, Network};
 use flowstone_protect::Comparison;
 
-use crate::lane::resume::{EARLIEST, LATEST, batches_from};
+use crate::lane::resume::{EARLIEST, LATEST};
 use crate::survey::Surveyed;
-
-const SEARCHED_BYTES_AT_ONCE: i32 = 1 << 20;
 
 /// The result for one partition.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -47,7 +44,10 @@ pub async fn verify<N: Network>(
     });
     // Each cluster compacts at its own time.
     let is_compacted = topic.has_policy("compact");
-    let (mut records, mut dropped, mut promoted_at) = (0, 0, 0);
+    // No rule applies to the records that were written in the target during a failover. They end at the source's promotion.
+    let ruled_from =
+        if topic.returns { topic.source_mark.promoted_at(index).unwrap_or(end) } else { 0 };
+    let (mut records, mut dropped) = (0, 0);
     let difference = loop {
         let [original, copy] = &mut sides;
         let offsets = (original.next(source).await?, copy.next(target).await?);
@@ -62,12 +62,8 @@ pub async fn verify<N: Network>(
         match (comparison, &copy) {
             (Some(Comparison::Equal), _) => records += 1,
             (Some(Comparison::Dropped), _) => dropped += 1,
-            // No rule applies to a record that was written in the target during a failover.
             (Some(Comparison::Different), Some(_)) if original == copy => {
-                if offset >= promoted_at {
-                    promoted_at = next_promotion(source, (topic, index), offset).await?;
-                }
-                if offset >= promoted_at {
+                if offset >= ruled_from {
                     break Some(format!(
                         "the record at offset {offset} has left without its field rule"
                     ));
@@ -85,35 +81,6 @@ pub async fn verify<N: Network>(
         }
     };
     Ok(Verified { records, dropped, difference })
-}
-
-/// The offset of the next promotion's control record in the source, or 0.
-async fn next_promotion(
-    source: &mut Cluster<impl Network>,
-    (topic, index): (&Surveyed, i32),
-    mut offset: i64,
-) -> Result<i64, Error> {
-    if state_of(&topic.source_configs.own).0 != MirrorState::Promoted {
-        return Ok(0);
-    }
-    let leader = source.node(topic.source.partition(index)?.leader).await?;
-    loop {
-        let (partition, from) = ((&*topic.source.name, topic.source.id, index), offset);
-        let bytes = batches_from(leader, partition, from, SEARCHED_BYTES_AT_ONCE).await?;
-        for (_, header, batch) in batches(&bytes).map_while(Result::ok) {
-            let kind = || {
-                let record = records(&bytes.slice_ref(batch), &Limits::default()).ok()?.next()?;
-                ControlType::of(&record.ok()?).ok()?
-            };
-            if header.attributes.is_control() && kind() == Some(ControlType::Promotion) {
-                return Ok(header.base_offset.0);
-            }
-            offset = header.last_offset().0.saturating_add(1);
-        }
-        if offset <= from {
-            return Ok(0);
-        }
-    }
 }
 
 async fn range(

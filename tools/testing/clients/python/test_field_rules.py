@@ -19,7 +19,7 @@ from harness.until import HANG_SECONDS, until
 pytestmark = pytest.mark.skipif(is_kafka(), reason="both clusters are Flowstone")
 WAITS = "Until then, this file is not in force"
 PERSON = {"id": 7, "schema": json.dumps({"type": "record", "name": "Person", "fields": [{"name": "id", "type": "string"}]})}
-ANNA = "\0\0\0\0\x07\x08anna"
+ANNA = "\0\0\0\0\x07\x0eannabel"
 
 
 @pytest.fixture(scope="module")
@@ -187,7 +187,7 @@ def test_the_registry_gets_the_subject_the_ids_of_confluent_cloud_and_a_new_toke
         keys = {"credentials.source": "OAUTHBEARER", "issuer.endpoint.url": issuer.url, "logical.cluster": "lsrc-1", "identity.pool.id": "pool-1"}
         keys |= dict(zip(("client.id", "client.secret"), USER_INFO.split(":"), strict=True))
         protect = {"schema.registry.url": registry.url} | {f"schema.registry.bearer.auth.{key}": value for key, value in keys.items()}
-        assert new_mirror({"format": "avro", "keep": "id"}, protect).rows("plan")[0]["sample"].endswith("anna")
+        assert new_mirror({"format": "avro", "keep": "id"}, protect).rows("plan")[0]["sample"].endswith("annabel")
         assert issuer.requests == registry.requests > 1
 
 
@@ -223,14 +223,14 @@ def test_the_json_deserializer_takes_a_protected_value(sites, new_mirror, name):
 @pytest.mark.parametrize("rule", [{"key": "keep", "keep": "id"}, {"key": "token", "key-format": "avro", "token": "id"}], ids=["keep", "token"])
 def test_the_avro_deserializer_takes_a_key_that_joins_its_field(sites, new_mirror, name, rule):
     producer = Producer({"bootstrap.servers": sites[0].bootstrap})
-    producer.produce(name, ANNA, "\x08anna", headers={"__key_schema_id": b"\1" * 17})
+    producer.produce(name, ANNA, "\x0eannabel", headers={"__key_schema_id": b"\1" * 17})
     assert producer.flush(HANG_SECONDS) == 0
     with Registry({"/schemas/ids/7": PERSON, "/schemas/guids/01010101-0101-0101-0101-010101010101": {"schema": '"string"'}}) as registry:
         mirror = new_mirror(rule | {"format": "avro"}, of_registry(registry))
         mirror.rows("plan")
         copy_all(mirror)
         key, value = deserialized(sites[1], f"a.{name}", registry, AvroDeserializer)
-    assert (value, key == "anna") == ({"id": key}, rule["key"] == "keep")
+    assert (value, key == "annabel") == ({"id": key}, rule["key"] == "keep")
 
 
 def test_the_length_of_an_encrypted_boolean_tells_nothing(sites, new_mirror, name):
@@ -281,3 +281,23 @@ def test_a_partition_that_begins_at_its_end_is_logged(sites, new_mirror, name):
     mirror = new_mirror(keys={"mode": "copy", "a.consumer.auto.offset.reset": "latest"})
     copy_all(mirror)
     assert mirror.has_logged(f"{name}-0 begins at its end, offset 1")
+
+
+@pytest.mark.parametrize(
+    ("rule", "keys", "status", "text"),
+    [
+        (None, {"topics.exclude": "payroll # stays"}, 2, "matches no name"),
+        ({"keep": "customer", "mask": "customer/email"}, {}, 2, "is not a path"),
+        (None, {"mode": "copy", "consumer.auto.offset.reset": "latest"}, 0, "no effect: consumer.auto.offset.reset"),
+        (None, {"exclude.internal.topics": "true"}, 0, "no effect: exclude.internal.topics"),
+        ({"topics": "(?!other).*", "keep": "id"}, {}, 0, "its paths are not checked"),
+    ],
+)
+def test_a_plan_judges_the_lines_of_a_file(new_mirror, rule, keys, status, text):
+    assert text in new_mirror(rule, keys=keys).fails("plan", status)
+
+
+def test_a_copy_does_not_go_back_to_an_alias_with_the_separator(sites, new_mirror, name):
+    sites[0].cli(f"topics create dc-2-{name}")
+    keys = {"mode": "copy", "topics": f".*{name}", "replication.policy.separator": "-", "target.cluster.alias": "dc-2"}
+    assert [row["state"] for row in new_mirror(keys=keys).rows("plan")] == ["new", "named as a copy"]

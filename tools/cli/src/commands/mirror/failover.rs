@@ -185,9 +185,11 @@ impl Promote {
         };
         for topic in others {
             let name = topic.source.name;
-            eprintln!(
-                "flowstone: {name} is selected and is not copied. `flowstone mirror plan` shows its state"
+            let why = format!(
+                "{name} is selected and is not copied. `flowstone mirror plan` shows its state"
             );
+            ensure!(self.force || !flow.config.names(&name), "{why}");
+            eprintln!("flowstone: {why}");
         }
         if self.chosen.all {
             for why in flow.left_out(&mut source).await? {

@@ -151,7 +151,7 @@ fn play_with(world: &World, is_exact: bool, is_short: bool) -> Stats {
                     ways().for_each(|(broker, mirror)| control.heal(broker, mirror));
                 }
                 3 => {
-                    // If this is the group's coordinator, both processes then copy the same partitions.
+                    // If this is the group's coordinator, the process loses its session, and the other takes over.
                     let broker = target[control.random() as usize % target.len()].machine;
                     control.cut(broker, mirror);
                     sleep(outage + TIMEOUT).await;
