@@ -67,6 +67,7 @@ pub enum Metadata {
         file: PathBuf,
     },
     /// List the topics, configs, users, ACLs and quotas in a backup, without secrets
+    #[command(after_help = "Examples:\n  flowstone metadata show metadata.backup")]
     Show {
         /// The file that `flowstone metadata backup` wrote
         backup: PathBuf,
