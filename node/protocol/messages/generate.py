@@ -117,7 +117,8 @@ def main(jar: Path) -> None:
     by_hand = "".join(file.read_text() for file in SOURCE.rglob("*.rs") if file.parent != GENERATED)
     apis = sorted((api for api in served if f"message {api}Request " not in by_hand), key=snake_case)
 
-    files = {"mod.rs": f"//! Written by `make messages` from {jar.stem}. Do not edit.\n\napis! {{\n" + "".join(f"    {snake_case(api)},\n" for api in apis) + "}\n"}
+    listed = "".join(f"    {snake_case(api)},\n" for api in apis)
+    files = {"mod.rs": f"//! Written by `make messages` from {jar.stem}. Do not edit.\n\napis! {{\n{listed}}}\n"}
     for api in apis:
         request, response = messages[f"{api}Request"], messages[f"{api}Response"]
         bodies = [f"\nmessage! {{\n{declare_message(message, stable_versions(request))}}}\n" for message in (request, response)]
