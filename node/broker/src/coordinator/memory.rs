@@ -1,5 +1,6 @@
 //! The coordinators' parts of `flowstone.memory.bytes`. All shards count against the same two limits.
 
+use flowstone_base::memory_plan::MemoryPlan;
 use flowstone_state_memory::{StateMemory, Usage};
 
 /// The memory of all coordinators of a node.
@@ -12,10 +13,10 @@ pub struct CoordinatorMemory {
 }
 
 impl CoordinatorMemory {
-    /// The parts of a node with so much memory.
-    pub fn of_node(memory_bytes: u64) -> Self {
-        let part = |divisor| StateMemory::new((memory_bytes / divisor) as usize);
-        Self { groups: part(8_u64), transactions: part(16) }
+    /// The parts that `plan` gives them.
+    pub fn of_node(plan: &MemoryPlan) -> Self {
+        let part = |bytes: u64| StateMemory::new(bytes as usize);
+        Self { groups: part(plan.group_bytes), transactions: part(plan.transaction_bytes) }
     }
 
     /// The figures of each part, with its label in metrics.

@@ -103,7 +103,7 @@ impl Boot {
         let mailboxes = Mutex::new(mailboxes);
         Arc::new(Self {
             audit: Way::new(&config),
-            coordinator_memory: CoordinatorMemory::of_node(memory_bytes),
+            coordinator_memory: CoordinatorMemory::of_node(&memory),
             accounts: OnceLock::new(),
             config,
             shards,
@@ -536,7 +536,14 @@ async fn stop(shard: &Rc<Shard>, served: bool) -> anyhow::Result<()> {
     if served && outcome.is_ok() {
         info!("stopped");
     }
-    shard.on_all(|shard: Rc<Shard>| async move { shard.life.set(Stage::Ended) }).await;
+    // Not with `on_all`: a shard that has ended passes no answers on.
+    for index in (0..shard.mail.count()).rev() {
+        let end = |shard: &Rc<Shard>| {
+            let life = Rc::clone(&shard.life);
+            async move { life.set(Stage::Ended) }
+        };
+        shard.call(index, end).await;
+    }
     outcome
 }
 

@@ -60,7 +60,8 @@ fn shrink_cache(shard: &Shard) {
     let (node, memory) = (&shard.node, &shard.connections.memory);
     let mut bytes = memory.response_bytes() + memory.fetches.used() + memory.windows.used();
     if node.data_shards.contains(&shard.index) {
-        let coordinators = node.memory.group_bytes + node.memory.transaction_bytes;
+        let coordinators: u64 =
+            shard.coordinators.memory.usage().iter().map(|(_, it)| it.bytes as u64).sum();
         let of_node =
             coordinators + node.session_room.bytes() + node.status.cleaner.memory() as u64;
         bytes += of_node / node.data_shards.len() as u64;
