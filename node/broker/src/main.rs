@@ -24,6 +24,9 @@ use tracing_subscriber::util::SubscriberInitExt;
 /// mimalloc returns freed memory to the system. It survives a request for more memory than there is.
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
+/// With less memory for each shard, the process uses no huge pages. The allocator takes several for each thread, and uses little
+/// of them.
+const HUGE_PAGES_FROM_BYTES: u64 = 64 << 20;
 
 /// `make build` and `make packages` add the commit to a version between releases (packaging/build_version.py).
 const VERSION: &str = match option_env!("FLOWSTONE_VERSION") {
@@ -209,6 +212,10 @@ fn run(config: Config, dev: bool) -> anyhow::Result<()> {
     let share = if dev { share.min(DEV_MEMORY_BYTES) } else { share };
     let memory = config.settings.memory_bytes.map_or(share, i64::unsigned_abs);
     set_memory_limit(usize::try_from(memory).unwrap_or(usize::MAX));
+    if memory < HUGE_PAGES_FROM_BYTES * cpus.len() as u64 {
+        // The call fails only if the kernel has no huge pages.
+        let _ = rustix::thread::disable_transparent_huge_pages(true);
+    }
     set_zero_copy(config.settings.zero_copy);
     info!(
         version = VERSION,

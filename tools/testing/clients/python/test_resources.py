@@ -18,7 +18,6 @@ from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 import pytest
-
 from harness import wire
 from harness.batch import batch, record
 from harness.broker import Flowstone
@@ -99,6 +98,10 @@ def test_consumers_that_replay_together_share_their_reads(make_node):
     assert of_process(node, "io", "read_bytes") - before < 1.2 * 400 * 100_000
 
 
+def test_all_of_many_shards_end_at_a_stop(make_node):
+    assert make_node({"flowstone.shards": "8"}).start().stop() == 0
+
+
 def test_slow_senders_take_no_threads(make_node):
     node, request = make_node().start(), produce_frame("t", [(0, batch([bytes(15_000)]))])
     with contextlib.ExitStack() as stack:
@@ -150,7 +153,7 @@ class Loads:
         self.node, self.disk, self.is_over, self.connections = node, disk, threading.Event(), []
         self.large = batch([bytes(900_000)])
         with Connection(node.port) as client:
-            for topic, count in [("calm", 2), ("busy", 2), ("wide", 100), ("keys", 2)]:
+            for topic, count in [("wide", 100), ("calm", 4), ("busy", 4), ("keys", 4)]:
                 create_topic(client, topic, count)
             wide = self.on_disk("wide", False)
             assert all(produce(client, "wide", self.large, partition=partition)[0] == 0 for _ in range(6) for partition in wide)
@@ -185,7 +188,7 @@ class Loads:
         wide = self.on_disk("wide", False)
         for number in range(500):
             offsets = [(partition, number % 6) for partition in wide[number % len(wide) :] + wide[: number % len(wide)]]
-            self.connect().send(fetch_frame("wide", offsets, has_session=number % 2 == 0) * 2)
+            self.connect().send(fetch_frame("wide", offsets if number % 4 < 2 else offsets[:1], has_session=number % 2 == 0) * 2)
         until(lambda: "does not read its response" in self.node.log.read_text())
         time.sleep(10)  # Memory that is not bounded grows meanwhile.
 
@@ -195,7 +198,7 @@ class Loads:
     def compaction(self):
         """The key map is as large as the offsets need, however few keys there are."""
         client, partition = self.connect(), self.on_disk("keys", False)[0]
-        records = batch(range(20_000), payload=b"".join(record(number, b"", int32(number)) for number in range(20_000)))
+        records = batch([b""] * 20_000, payload=b"".join(record(number, b"", int32(number)) for number in range(20_000)))
         configs = array(string(key) + string(value) for key, value in [("cleanup.policy", "compact"), ("segment.bytes", str(MIB))])
         assert all(produce(client, "keys", records, partition=partition)[0] == 0 for _ in range(60))
         client.ask(ALTER_CONFIGS, 0, array([int8(2) + string("keys") + configs]) + int8(0))
@@ -240,10 +243,12 @@ LOADS = ["frozen_disk", "stalled_consumers", "producers", "compaction", "full_co
 
 
 @pytest.mark.whole
-@pytest.mark.parametrize("names", [[name] for name in LOADS] + [LOADS], ids=[*LOADS, "together"])
-def test_resident_memory_stays_within_the_limit(disk, make_node, names):
+@pytest.mark.parametrize(("names", "shards"), [([name], 2) for name in LOADS] + [(LOADS, 2), (LOADS, 16)], ids=[*LOADS, "together", "16_shards"])
+def test_resident_memory_stays_within_the_limit(disk, make_node, names, shards):
     resource.setrlimit(resource.RLIMIT_NOFILE, (resource.getrlimit(resource.RLIMIT_NOFILE)[1],) * 2)
-    node = make_node({"socket.send.buffer.bytes": "102400", "log.cleaner.backoff.ms": "500", "offsets.topic.num.partitions": "1"})
+    node = make_node(
+        {"flowstone.shards": str(shards), "socket.send.buffer.bytes": "102400", "log.cleaner.backoff.ms": "500", "offsets.topic.num.partitions": "1"}
+    )
     node.settings |= {"log.dirs": f"{node.data},{disk / 'data'}", "cordoned.log.dirs": str(disk / "data")}
     with Connection(node.start().port) as client:  # The coordinator's log is on the healthy disk.
         until(lambda: client.ask(wire.FIND_COORDINATOR, 0, string("g")).int16() == 0 and any(node.data.glob("__consumer_offsets-*")))
