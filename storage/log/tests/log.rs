@@ -29,7 +29,7 @@ fn append_at(log: &mut Log, bytes: usize, timestamp: i64) -> Placed {
 }
 
 fn append(log: &mut Log, bytes: usize) -> Option<Sealed> {
-    append_at(log, bytes, NOW.0).sealed
+    append_at(log, bytes, NOW.0).sealed.map(|sealed| *sealed)
 }
 
 #[test]

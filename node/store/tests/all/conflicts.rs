@@ -138,7 +138,10 @@ impl Node {
 
 #[test]
 fn a_commit_waits_for_a_commit() {
-    check(async |it| it.stall(Node::commit).await, Node::commit);
+    check(
+        async |it| it.stall(Node::commit).await,
+        async |it| it.write_as(Durability::Written).await,
+    );
 }
 
 #[test]

@@ -356,7 +356,8 @@ fn on_a_full_disk_the_journal_stays_until_the_recovery_points_are_written() {
     let world = World::new(3);
     let machine = world.machine("node");
     killed(&world, machine);
-    let full = || world.fail_next(machine, DiskOperation::Space, names::RECOVERY_POINTS, 1);
+    // The second attempt follows after the journal was cut to its frames.
+    let full = || world.fail_next(machine, DiskOperation::Space, names::RECOVERY_POINTS, 2);
     full();
     for (index, log) in next_life(&world, machine).unwrap().into_iter().enumerate() {
         assert_eq!(log.unwrap(), batches_of(index));

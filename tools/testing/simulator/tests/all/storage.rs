@@ -8,7 +8,13 @@ use crate::seeds::{pass, pass_each};
 
 #[test]
 fn the_first_seeds_pass() {
-    let stats = pass(play, 0..6);
+    let mut stats = pass(play, 0..6);
+    // Groups overlap only in lives with several logs on a shard, and few seeds draw those.
+    for seed in 6..20 {
+        if stats.commits.overlapped < 10 {
+            stats.commits += pass(play, seed..seed + 1).commits;
+        }
+    }
     assert!(stats.acknowledged > 2_000, "{stats:?}");
     assert_all_taken(stats.commits, 10);
     assert!(stats.power_losses > 0, "{stats:?}");
