@@ -22,8 +22,8 @@ const SAMPLE_CHARS_MAX: usize = 300;
 #[derive(Args, Debug)]
 #[command(after_help = "\
 The sample is the first value of a topic after its field rule.
-The exit status is 1 if a selected or named topic cannot be copied, if a permission is missing, if a field rule matches no selected topic,
-or if a path that protects a field matches nothing while `keep` lets unnamed fields leave.
+The exit status is 1 if a selected or named topic cannot be copied, if a permission is missing, if a field rule matches
+no selected topic, or if a path that protects a field matches nothing while `keep` lets unnamed fields leave.
 
 Examples:
   flowstone mirror plan -c mm2.properties")]
