@@ -91,6 +91,8 @@ pub struct Route {
     /// If the source was promoted in place of the target: the offsets of the promotion's control records in each partition.
     pub promotion: Vec<(i64, i64)>,
     pub is_protected: bool,
+    /// A field rule, also an earlier one or that of the opposite flow, may have changed records that both topics have.
+    pub may_differ: bool,
 }
 
 impl Route {

@@ -84,6 +84,7 @@ impl Surveyed {
                 Vec::new()
             },
             is_protected: self.rule.is_some(),
+            may_differ: self.is_protected(),
         }))
     }
 

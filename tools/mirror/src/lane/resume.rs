@@ -15,8 +15,10 @@ use flowstone_wire::{ErrorCode, Uuid, by_topic};
 
 use super::fetch::fetch_request;
 use super::{Key, unanswered};
+use crate::compare::Pair;
 use crate::config::Mode;
 use crate::flow::Flow;
+use crate::reader::Reader;
 use crate::state::{Name, Partition, Position, Producing, Shared};
 use crate::tasks::join_all;
 use crate::translation::{Run, Translation};
@@ -68,7 +70,7 @@ impl<N: Network + Clone> Flow<N> {
                 if passes && (1..range.0).contains(&end.offset) {
                     Box::pin(self.abort_at_gap(&route, index)).await?;
                 }
-                Ok((range, target_position(shared, end.offset, range, source, target).await?))
+                Ok((range, target_position(self, shared, end.offset, range, source, target).await?))
             } else {
                 Ok::<_, Error>((range, end))
             }
@@ -211,12 +213,13 @@ pub(super) fn lost(from: i64, copied: i64) -> String {
 }
 
 /// The position of a mirror topic's partition that ends at `end`, after a comparison of its last batch with the source's.
-async fn target_position<S: Socket>(
+async fn target_position<N: Network + Clone>(
+    flow: &Flow<N>,
     shared: &Shared,
     end: i64,
     range: Range,
-    source: &Connection<S>,
-    target: &Connection<S>,
+    source: &Connection<N::Socket>,
+    target: &Connection<N::Socket>,
 ) -> Result<Position, Error> {
     let (route, index, copied) = {
         let partition = shared.borrow();
@@ -229,12 +232,20 @@ async fn target_position<S: Socket>(
     if range.0 < end && end <= range.1 {
         let original = batch_at(source, (&route.source, route.source_id, index), end - 1).await?;
         let copy = batch_at(target, (&route.target, route.target_id, index), end - 1).await?;
-        if let (Some(original), Some(copy)) = (original, copy) {
-            if !is_same_batch(&original, &copy) {
-                return Err(Error::Invalid(lost(copy.base_offset.0, end)));
+        let is_same = |(a, b): (BatchHeader, BatchHeader)| {
+            is_same_batch(&a, &b) && (route.may_differ || a.crc == b.crc)
+        };
+        if !original.zip(copy).is_some_and(is_same) {
+            let (mut source, mut target) = flow.clients();
+            let mut pair = Pair(
+                Reader::new(&mut source, &route.source, index),
+                Reader::new(&mut target, &route.target, index),
+            );
+            if let Some(from) = Box::pin(pair.first_difference(end, route.may_differ)).await? {
+                return Err(Error::Invalid(lost(from, end)));
             }
-            position.epoch = original.leader_epoch.0;
         }
+        position.epoch = original.map_or(-1, |it| it.leader_epoch.0);
     }
     Ok(position)
 }

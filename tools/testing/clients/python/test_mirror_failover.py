@@ -177,6 +177,8 @@ def test_a_copy_with_other_records_is_not_promoted(sites: Sites, new_mirror: New
     b.cli(f"configs set --topic {name} flowstone.mirror.state=following flowstone.mirror.source={source}")
     assert "other records than its source from offset 1 on" in mirror.fails("promote --to b --all", 1)
     assert [(row["state"], row["lag"]) for row in mirror.rows("status")] == [("forked", 2)]
+    mirror.start()
+    until(lambda: mirror.has_logged("the source has lost records that are copied, from offset 1 to 2"))
     assert [row["missing"] for row in mirror.rows("promote --to b --all --force")] == [2]
     assert [row["fork"] for row in mirror.rows("return --to a --all --dry-run")] == [1]
 

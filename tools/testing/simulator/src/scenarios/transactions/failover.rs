@@ -92,7 +92,7 @@ fn play_with(world: &World, brokers: i32) -> Stats {
         plant.write_orders(today).await;
         cloud.until_copy_of(plant).await;
         for round in 0..3 {
-            control.set_time_limit(now().after(Duration::from_mins(5)));
+            control.set_time_limit(now().after(Duration::from_mins(2)));
             let (old, new, commands) = (&sites[round % 2], &sites[(round + 1) % 2], flows());
             let (is_unclean, is_stale, is_down) = (brokers > 1 && chance(3), chance(3), chance(3));
             control.note(format_args!("round {round}: expires {expires}, unclean {is_unclean}, stale {is_stale}, down {is_down}"));
@@ -295,11 +295,16 @@ impl Site {
         Ok(producer.send(&mut cluster, &[(0, vec![record])].into()).await?[&0])
     }
 
-    /// Returns when consumers get the record.
+    /// Returns when consumers get a record. With `acks=1`, a change of the leader may lose the first one.
     async fn write(&self, topic: &str, key: Option<u8>, has_value: bool, timestamp: i64) {
-        let offset = surely(async || self.send(topic, key, has_value, timestamp).await).await;
-        while self.end(topic).await <= offset {
-            sleep(STEP / 10).await;
+        loop {
+            let offset = surely(async || self.send(topic, key, has_value, timestamp).await).await;
+            for _ in 0..100 {
+                if self.end(topic).await > offset {
+                    return;
+                }
+                sleep(STEP / 3).await;
+            }
         }
     }
 
