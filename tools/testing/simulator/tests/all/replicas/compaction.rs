@@ -59,7 +59,13 @@ async fn write_and_leave(cluster: &Cluster, leave: fn(&Cluster)) {
 async fn delete_for_good(cluster: &Cluster, broker: i32) {
     write(cluster, KEY, None).await;
     write(cluster, b"another key", Some(b"value")).await;
-    cluster.until("the tombstone expires", async |it| !has_key(it, broker)).await;
+    // During a swap, the segment has another name for a moment.
+    let is_gone = async |it: &Cluster| {
+        let was_gone = !has_key(it, broker);
+        sleep(Duration::from_millis(230)).await;
+        was_gone && !has_key(it, broker)
+    };
+    cluster.until("the tombstone expires", is_gone).await;
 }
 
 /// Broker 4 loses its replica, and gets it again before it has heard of the loss.
@@ -270,12 +276,17 @@ fn a_restart_during_the_refill_of_a_disk_brings_no_deleted_key_back() {
         assign(&cluster, &[6, 5, 4]).await;
         cluster.until("all are in sync", async |it| it.led().await.1.len() == 3).await;
         delete_behind_the_leader(&cluster).await;
+        assert!(cluster.configure(4, "follower.replication.throttled.rate", "1000").await);
         crash(&cluster);
+        // A replica in the ISR is not throttled.
+        cluster.until("it has left", async |it| !it.led().await.1.contains(&4)).await;
         cluster.members[3].replace_disk(&cluster.control).await;
         boot(&cluster);
         cluster.until("it has the value", async |it| has_key(it, 4)).await;
         assert!(!has(&cluster, 4, b"another key"), "its copy is not complete");
         crash(&cluster);
+        assert!(cluster.configure(4, "follower.replication.throttled.rate", "1000000").await);
+        assert!(!has_key(&cluster, 5));
         cluster.crash(6);
         boot(&cluster);
         cluster.until("it has caught up", async |it| has(it, 4, b"another key")).await;
@@ -295,7 +306,7 @@ fn a_disk_that_is_restored_from_a_snapshot_brings_no_deleted_key_back() {
         crash(&cluster);
         cluster.until("it has left", async |it| !it.led().await.1.contains(&4)).await;
         control.insert_disk(machine, &snapshot);
-        cluster.members[3].without_history().boot(control);
+        boot(&cluster);
         cluster.until("it has caught up", async |it| has(it, 4, b"another key")).await;
         assert!(!has_key(&cluster, 4));
     });
