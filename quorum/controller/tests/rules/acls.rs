@@ -144,7 +144,7 @@ fn deleting_answers_for_each_filter() {
     assert_eq!(describe_acls(&image, &pattern).unwrap_err().message, "Unknown patternFilter.");
 }
 
-/// Reference section 2.3: 10,000 records at most per user operation.
+/// 10,000 records at most per user operation.
 #[test]
 fn what_is_too_large_for_one_batch_is_refused_whole() {
     let many: Vec<_> = (0..10_001).map(|n| literal(&n.to_string())).collect();

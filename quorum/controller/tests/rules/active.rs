@@ -39,7 +39,7 @@ fn committed(controller: &mut Controller<u8>, offset: i64) -> Vec<u8> {
     answers(effects)
 }
 
-/// Reference section 2.3: a decision is answered once all its records are committed, in log order.
+/// A decision is answered once all its records are committed, in log order.
 #[test]
 fn answers_wait_for_the_commit() {
     let mut controller = controller();
@@ -93,7 +93,7 @@ fn decisions_rest_on_what_is_not_committed_yet() {
     assert_eq!(controller.committed_image().0, controller.image());
 }
 
-/// Reference section 2.3: the active controller writes a NoOpRecord every 500 ms of an idle log.
+/// The active controller writes a NoOpRecord every 500 ms of an idle log.
 #[test]
 fn an_idle_log_moves_on() {
     let settings = Settings::new(NodeId(3000));

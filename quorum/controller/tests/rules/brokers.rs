@@ -29,7 +29,7 @@ fn registration() -> BrokerRegistration {
     }
 }
 
-/// Reference section 2.3 and Apache 4.3.1's own first records: a transaction of the bootstrap records,
+/// Apache 4.3.1's own first records: a transaction of the bootstrap records,
 /// with the cluster's min.insync.replicas where ELR is on.
 #[test]
 fn an_empty_log_starts_with_the_bootstrap_records() {
@@ -85,7 +85,7 @@ fn a_broker_registers_fenced_with_the_logs_end_as_epoch() {
     assert_eq!(unfence_broker(&replaced, ME, 42).unwrap_err().kind, StaleBrokerEpoch);
 }
 
-/// Reference section 2.2, BrokerRegistration.
+/// BrokerRegistration.
 #[test]
 fn unfit_brokers_are_refused() {
     let image = cluster(&[2]);
@@ -233,7 +233,7 @@ fn a_controller_registers_once_a_start() {
     assert_eq!(register(&old, vec![]).unwrap_err().kind, UnsupportedVersion);
 }
 
-/// Reference section 2.2, AllocateProducerIds: blocks of 1000, the record holds the next id.
+/// AllocateProducerIds: blocks of 1000, the record holds the next id.
 #[test]
 fn producer_ids_are_given_in_blocks() {
     let image = cluster(&[1]);

@@ -1,4 +1,4 @@
-//! Config changes: each rule of reference section 7.2 once.
+//! Config changes: each of Kafka's rules once.
 
 use crate::common::{after, apply, broker_without_compaction, cluster, config};
 use flowstone_controller::ErrorKind::{self, *};
@@ -435,7 +435,7 @@ fn validate_only_writes_nothing() {
     assert!(decision.response[0].1.is_ok() && decision.records.is_empty());
 }
 
-/// KIP-966, reference section 4.
+/// KIP-966.
 #[test]
 fn min_insync_replicas_and_eligible_leader_replicas() {
     let key = "min.insync.replicas";

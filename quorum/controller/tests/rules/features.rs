@@ -141,7 +141,7 @@ fn everybody_must_support_the_level() {
     assert!(decide(&old_controller, &wish).is_ok(), "before 3.7-IV0 controllers do not register");
 }
 
-/// KIP-778: down only over levels that left the records as they were (reference section 2.4).
+/// KIP-778: down only over levels that left the records as they were.
 #[test]
 fn metadata_version_goes_down_only_where_nothing_is_lost() {
     let to = |from, wish, upgrade| {

@@ -1,4 +1,4 @@
-//! Brokers that register, are heard, fall silent and go (reference section 2.2).
+//! Brokers that register, are heard, fall silent and go.
 
 use crate::common::{self, Cluster, topic};
 use flowstone_controller::ErrorKind::*;
@@ -109,7 +109,7 @@ fn a_broker_amends_its_own_registration() {
     assert!(cluster.controller.image().is_active(NodeId(1)));
 }
 
-/// Section 2.6: a new incarnation leaves every ISR first, and its registration comes last; its epoch is no
+/// A new incarnation leaves every ISR first, and its registration comes last; its epoch is no
 /// larger than that record's offset.
 #[test]
 fn a_new_incarnation_leaves_every_isr_first() {
@@ -203,7 +203,7 @@ fn a_heartbeat_of_another_epoch_is_refused() {
     assert_eq!(refused.unwrap_err().kind, StaleBrokerEpoch, "as Kafka's checkBrokerEpoch");
 }
 
-/// Section 2.6: who is not heard for 9 s is fenced, and leaves every ISR before.
+/// Who is not heard for 9 s is fenced, and leaves every ISR before.
 #[test]
 fn a_silent_broker_is_fenced() {
     let mut cluster = Cluster::new(&[1, 2]);

@@ -1,4 +1,4 @@
-//! Who leads and who is in sync (reference sections 2.2 and 4, KIP-966).
+//! Who leads and who is in sync (KIP-966).
 
 use crate::common::{self, Cluster, apply, nodes, topic};
 use flowstone_controller::ErrorKind::{self, *};
@@ -29,7 +29,7 @@ pub fn three() -> (Cluster, Uuid) {
     (cluster, t)
 }
 
-/// Section 2.2, AlterPartition: each check, and which comes first.
+/// AlterPartition: each check, and which comes first.
 #[test]
 fn a_leader_is_refused_in_kafkas_order() {
     let (mut cluster, t) = three();

@@ -192,7 +192,7 @@ fn topics_are_answered_one_by_one() {
     assert_eq!(decision.records.len(), 2);
 }
 
-/// Reference section 2.3: 10,000 records at most per user operation. Nothing is built before that is
+/// 10,000 records at most per user operation. Nothing is built before that is
 /// known, or 2^31 partitions would end the process.
 #[test]
 fn what_is_too_large_for_one_batch_is_refused_whole() {

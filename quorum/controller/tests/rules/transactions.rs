@@ -26,7 +26,7 @@ fn what_one_batch_takes_is_one_batch() {
     assert_eq!(shape(&at(13, 0)), (0, true), "nothing needs no bracket");
 }
 
-/// Reference section 2.3: readers see all of it or nothing, be it the bootstrap records of a cluster
+/// Readers see all of it or nothing, be it the bootstrap records of a cluster
 /// that is formatted with more users than a batch has records.
 #[test]
 fn a_large_bootstrap_is_seen_as_a_whole() {

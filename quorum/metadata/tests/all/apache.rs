@@ -67,7 +67,7 @@ fn the_log_replays() {
     assert_eq!(image.next_producer_id, 1000);
 }
 
-/// KIP-966, reference section 4: the only replica went, so that it is eligible outside an empty ISR.
+/// KIP-966: the only replica went, so that it is eligible outside an empty ISR.
 #[test]
 fn the_end_of_the_log_is_a_controlled_shutdown() {
     let image = replayed(i64::MAX);

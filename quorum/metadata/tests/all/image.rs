@@ -342,7 +342,7 @@ fn bootstrap_records_follow_the_release() {
     assert_eq!(MetadataVersion::LATEST.to_string(), "4.3-IV0");
 }
 
-/// Reference section 2.3: one batch is what takes effect at once, 10,000 records at most.
+/// One batch is what takes effect at once, 10,000 records at most.
 #[test]
 fn too_many_records_for_one_batch_are_refused_or_cut() {
     let records = vec![MetadataRecord::from(NoOpRecord::default()); log::BATCH_RECORDS_MAX + 1];

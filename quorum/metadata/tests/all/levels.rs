@@ -14,7 +14,7 @@ use proptest::prelude::*;
 /// Written by `golden/Levels.java`.
 const APACHE: &str = include_str!("../golden/apache-4.4.0/levels.txt");
 
-/// Reference section 2.4, as Kafka's own classes have it.
+/// The levels, as Kafka's own classes have them.
 #[test]
 fn every_level_is_kafkas() {
     use std::fmt::Write;
@@ -71,7 +71,7 @@ fn every_level_is_kafkas() {
     assert_eq!(levels, ours, "no level of ours is unknown to Kafka");
 }
 
-/// Reference section 2.2: what a downgrade must not cross.
+/// What a downgrade must not cross.
 #[test]
 fn records_differ_over_any_level_that_changed_them() {
     let differ = |a, b| MetadataVersion(a).records_differ(MetadataVersion(b));

@@ -77,7 +77,7 @@ fn kafkas_name(ours: &str) -> String {
     name
 }
 
-/// Reference sections 2.3 (which version at which metadata.version) and 2.6 (the exception).
+/// Which version of a record is written at which metadata.version.
 #[test]
 fn the_metadata_version_chooses_the_record_version() {
     let at =
@@ -110,7 +110,7 @@ fn the_metadata_version_chooses_the_record_version() {
     assert_eq!(at(NoOpRecord::default().into(), "3.3"), 0);
 }
 
-/// Reference section 2.3: frame version 1; trailing bytes are an error.
+/// Frame version 1; trailing bytes are an error.
 #[test]
 fn what_is_no_record_is_refused() {
     let refused = |bytes: &[u8]| MetadataRecord::decode(bytes).unwrap_err();

@@ -11,7 +11,7 @@ fn voter_with_log() -> One {
     One::start(with_log(&[1, 2, 3], &[(1, 0), (3, 5)], 9)).0
 }
 
-/// Reference section 2.2, Vote.
+/// Vote.
 #[test]
 fn senseless_votes_are_invalid() {
     let mut one = voter_with_log();
@@ -81,7 +81,7 @@ fn a_pre_vote_is_no_vote() {
     assert_eq!(asked(&mut one, 3, 3, (3, 9), true), (Code::None, true), "any number of them");
     assert_eq!(asked(&mut one, 3, 3, (3, 8), true), (Code::None, false));
     let effects = one.request(Request::Vote(vote(2, 6, (3, 9), true)));
-    assert_eq!(saves(&effects), [saved(6, -1, -1)], "reference section 2.8, 2");
+    assert_eq!(saves(&effects), [saved(6, -1, -1)]);
 }
 
 /// KIP-996: a follower grants a pre-vote only if it has not fetched from its leader; a leader never does.
@@ -131,7 +131,7 @@ fn a_voter_counts_once() {
     assert_eq!(one.raft.state_name(), "prospective");
 }
 
-/// Reference section 2.2: a peer older than KIP-996 makes the prospective a candidate.
+/// A peer older than KIP-996 makes the prospective a candidate.
 #[test]
 fn pre_votes_are_left_out_where_a_voter_does_not_know_them() {
     let (mut one, _) = One::start(formatted(&[1, 2, 3]));

@@ -38,7 +38,7 @@ fn two_leaders_of_an_epoch_are_a_fault() {
     assert_eq!(one.raft.leader().unwrap().0, 2);
 }
 
-/// Reference section 2.2: the leader tells every voter again that has not fetched for half a fetch
+/// The leader tells every voter again that has not fetched for half a fetch
 /// time-out.
 #[test]
 fn voters_that_do_not_fetch_are_told_again_who_leads() {
@@ -131,7 +131,7 @@ fn a_leader_with_a_full_disk_hands_over() {
     assert_eq!(alone.raft.state_name(), "leader");
 }
 
-/// Reference section 2.2: the first successor stands at once, the others back off by their place.
+/// The first successor stands at once, the others back off by their place.
 #[test]
 fn successors_stand_in_order() {
     let state_after = |successors: &[i32], delay| {

@@ -11,7 +11,7 @@ fn error_of(one: &mut One, request: messages::FetchRequest) -> Code {
     Code::of(answered_fetch(&one.request(Request::Fetch(request))).error_code)
 }
 
-/// Reference section 2.2, Fetch on the metadata partition.
+/// Fetch on the metadata partition.
 #[test]
 fn senseless_fetches_are_invalid() {
     let mut one = leader();
@@ -214,7 +214,7 @@ fn a_leader_tells_where_logs_part() {
     assert_eq!(committed(&one.fetch(2, 33, 6)), NONE, "a log that parts counts for nothing");
 }
 
-/// A follower's next Fetch says what it holds: not before it is flushed (reference section 2.2).
+/// A follower's next Fetch says what it holds: not before it is flushed.
 #[test]
 fn a_follower_flushes_before_it_fetches_on() {
     let (mut one, id) = follower(formatted(&[1, 2, 3]), 4);
@@ -307,7 +307,7 @@ fn a_follower_cuts_what_its_leader_does_not_have() {
     assert_eq!(cut((0, 0)), (0, 0));
 }
 
-/// Reference section 2.8, 1: what is committed is never cut.
+/// What is committed is never cut.
 #[test]
 fn nothing_committed_is_cut() {
     let (mut one, id) = follower(with_log(&[1, 2, 3], &[(1, 0), (2, 10)], 20), 6);

@@ -118,7 +118,7 @@ fn with_snapshot() -> One {
     one
 }
 
-/// Reference section 2.2: an empty replica, one before the log's start, or one of an older epoch takes the
+/// An empty replica, one before the log's start, or one of an older epoch takes the
 /// latest snapshot.
 #[test]
 fn replicas_that_are_too_far_behind_are_told_a_snapshot() {
@@ -165,7 +165,7 @@ fn piece(epoch: i32, snapshot: SnapshotId, position: i64) -> Request {
     })
 }
 
-/// Reference section 2.2, FetchSnapshot.
+/// FetchSnapshot.
 #[test]
 fn snapshots_are_served_in_ranges() {
     let mut one = with_snapshot();
@@ -267,7 +267,7 @@ fn a_follower_takes_a_snapshot_piece_by_piece() {
     assert_eq!(committed(&effects), [40]);
     assert_eq!((one.raft.log_start(), one.raft.log_end()), (Offset(40), Offset(40)));
     assert_eq!(one.raft.quorum(), &quorum(&[1, 2]));
-    // Reference section 2.8, 5: the epoch of an empty log is its snapshot's.
+    // The epoch of an empty log is its snapshot's.
     let request = Request::Vote(vote(3, 9, (3, 39), false));
     assert_eq!(answered_vote(&one.request(request)), (Code::None, false));
 }

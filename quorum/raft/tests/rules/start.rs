@@ -1,4 +1,4 @@
-//! How a replica starts (reference section 2.1), and how it is bootstrapped (KIP-853).
+//! How a replica starts, and how it is bootstrapped (KIP-853).
 
 use crate::harness::*;
 use flowstone_raft::control::ControlRecord;
@@ -10,7 +10,7 @@ fn state_after(state: Option<QuorumState>, epochs: &[(i32, i64)], end: i64) -> (
     (one.raft.state_name(), one.raft.epoch().0)
 }
 
-/// Reference section 2.1: was leader -> resigned in the same epoch, voted for itself -> candidate, file
+/// Was leader -> resigned in the same epoch, voted for itself -> candidate, file
 /// behind the log -> unattached at the log's epoch.
 #[test]
 fn a_start_goes_by_quorum_state() {
@@ -110,7 +110,7 @@ fn every_start_of_the_only_voter_is_a_new_epoch() {
     check(Some(saved(9, 1, -1)), &[(7, 0)], 10);
 }
 
-/// Reference section 2.3: voters are told where the log does not name them yet, or this one has moved.
+/// Voters are told where the log does not name them yet, or this one has moved.
 #[test]
 fn voters_are_told_once_and_again_when_the_leader_moves() {
     let told = |quorum: QuorumHistory| {

@@ -68,7 +68,7 @@ fn supports(id: RequestId, range: Option<(i16, i16)>) -> Input {
     Input::Response { id, response }
 }
 
-/// The preconditions, and the codes that tell them (reference section 2.2, AddRaftVoter).
+/// The preconditions, and the codes that tell them (AddRaftVoter).
 #[test]
 fn changes_of_voters_have_preconditions() {
     let (mut follows, _) = follower(formatted(&[1, 2, 3]), 4);
@@ -330,7 +330,7 @@ fn an_older_leader_is_told_once() {
     assert_eq!(updates, 1);
 }
 
-/// `kraft.version` 0 to 1: every voter must have told who it is (reference section 2.2, UpdateRaftVoter).
+/// `kraft.version` 0 to 1: every voter must have told who it is (UpdateRaftVoter).
 #[test]
 fn kraft_version_rises_once_every_voter_has_told_who_it_is() {
     let stored = Stored {

@@ -185,7 +185,7 @@ def test_classic_group_in_the_first_versions(connection, topic):
 
 
 def test_init_producer_id_v0_and_its_rules(connection, topic):
-    """Section 3.2 of idempotence: sequences go up by records, a repeated batch gets its old offset, a gap is OUT_OF_ORDER_SEQUENCE."""
+    """Idempotence: sequences go up by records, a repeated batch gets its old offset, a gap is OUT_OF_ORDER_SEQUENCE."""
 
     def allot():
         reply = connection.ask(wire.INIT_PRODUCER_ID, 0, string(None) + int32(60000))
