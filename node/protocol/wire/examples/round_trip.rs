@@ -122,12 +122,17 @@ impl Instance {
         Ok(())
     }
 
-    /// What we may write where Kafka refuses. A tagged field that an older version lacks is left out of a response
+    /// What we may write where Kafka refuses. Five fields that some versions lack are left out of a response
     /// (the daemon may then tell each client what it knows). A null that a version cannot say is written all the
     /// same: the handlers of these three APIs keep it out. And tools write requests in a version that they know.
     fn may_be_lax(&self, why: &str) -> bool {
-        const LEFT_OUT: [&str; 4] =
-            ["currentLeader", "divergingEpoch", "nodeEndpoints", "snapshotId"];
+        const LEFT_OUT: [&str; 5] = [
+            "acceptableRecoveryLagLegacy",
+            "currentLeader",
+            "divergingEpoch",
+            "nodeEndpoints",
+            "snapshotId",
+        ];
         let field = |name: &&str| why.contains(&format!("non-default_{name}_"));
         let null = matches!(self.api, Api::JoinGroup | Api::DeleteTopics | Api::Metadata);
         self.is_request || LEFT_OUT.iter().any(field) || null && why == "null"
