@@ -109,7 +109,7 @@ impl Shard {
             let needs_write = state.tail.memory() > 0 && !inner.tasks.has(Activity::Write);
             drop(state);
             if needs_write {
-                inner.write_back();
+                crate::write_back::start(inner);
             }
         }
     }

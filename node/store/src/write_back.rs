@@ -75,7 +75,7 @@ impl WriteBack {
             let bytes = log.state.borrow().unwritten_bytes();
             if bytes > 0 && !log.tasks.has(Activity::Write) {
                 started += bytes;
-                log.write_back();
+                start(&log);
             }
         }
         self.ahead_bytes.set(started.saturating_sub(allowed));
@@ -112,19 +112,17 @@ pub async fn settle_all(logs: &[(Rc<Inner>, Offset)]) -> Vec<Result<(), StorageE
     outcomes
 }
 
-impl Inner {
-    /// Starts to write what is journaled to its segment.
-    pub fn write_back(self: &Rc<Self>) {
-        let (log, dir) = (self.clone(), self.dir());
-        let running = &self.shard.disks[dir].write_back.running;
-        running.set(running.get() + 1);
-        spawn(async move {
-            let end = log.state.borrow().ends.journaled();
-            if let Err(error) = log.write_up_to(end).await {
-                log.trouble(&error);
-            }
-            let running = &log.shard.disks[dir].write_back.running;
-            running.set(running.get() - 1);
-        });
-    }
+/// Starts to write what is journaled to its segment.
+pub fn start(log: &Rc<Inner>) {
+    let (log, dir) = (log.clone(), log.dir());
+    let running = &log.shard.disks[dir].write_back.running;
+    running.set(running.get() + 1);
+    spawn(async move {
+        let end = log.state.borrow().ends.journaled();
+        if let Err(error) = log.write_up_to(end).await {
+            log.trouble(&error);
+        }
+        let running = &log.shard.disks[dir].write_back.running;
+        running.set(running.get() - 1);
+    });
 }

@@ -48,7 +48,7 @@ impl Pass<'_> {
         let is_free = || log.state.borrow().cleaning.pauses == 0 && !log.is_suspended();
         log.tasks.until(|| is_free() || self.check().is_err()).await;
         let _step = self.step().await?;
-        log.begin_swap(offsets.end, mapped);
+        begin_swap(log, offsets.end, mapped);
         let _swap = log.tasks.begin(Activity::Swap).await;
         let dir = log.path();
         let to_swap = async |Segment { base, .. }: Segment| {
@@ -66,7 +66,7 @@ impl Pass<'_> {
         }
         assert!(offsets.end <= log.state.borrow().writer.base, "only sealed segments are replaced");
         to_swap(cleaned[0]).await?;
-        if let Err(error) = log.finish_swap(&old, cleaned).await {
+        if let Err(error) = finish_swap(log, &old, cleaned).await {
             log.fail(&error);
             return Err(error.into());
         }
@@ -76,49 +76,47 @@ impl Pass<'_> {
     }
 }
 
-impl Inner {
-    /// Lets the tail go below `end`.
-    fn begin_swap(&self, end: Offset, mapped: Offset) {
-        let mut state = self.state.borrow_mut();
-        state.cleaning.swapped_below = state.cleaning.swapped_below.max(mapped);
-        let written = end.min(state.ends.written());
-        while state.tail.drop_oldest(written).is_some() {}
-        let memory = state.tail.memory();
-        drop(state);
-        self.shard.tail_used(self.id, memory);
-    }
+/// Lets the tail go below `end`.
+fn begin_swap(log: &Inner, end: Offset, mapped: Offset) {
+    let mut state = log.state.borrow_mut();
+    state.cleaning.swapped_below = state.cleaning.swapped_below.max(mapped);
+    let written = end.min(state.ends.written());
+    while state.tail.drop_oldest(written).is_some() {}
+    let memory = state.tail.memory();
+    drop(state);
+    log.shard.tail_used(log.id, memory);
+}
 
-    /// The steps after the decision. Each is tried until it lacks neither space nor file descriptors.
-    async fn finish_swap(
-        &self,
-        old: &[(Offset, FileKind)],
-        cleaned: &[Segment],
-    ) -> Result<(), StorageError> {
-        let dir = self.path();
-        let flush = async || insist(self, async || flush_names(&dir).await).await;
-        let name = async |base, kind| {
-            let (from, to) = (swap_file(base, kind), segment_file(base, kind));
-            insist(self, async || rename(&dir, &from, &to).await).await
-        };
-        flush().await?;
-        for (base, kind) in old {
-            // By way of another name: removing a large file takes long, and readers wait.
-            insist(self, async || retire_file(self, *base, *kind, now()).await).await?;
-        }
-        flush().await?;
-        for segment in cleaned {
-            name(segment.base, FileKind::Log).await?;
-        }
-        flush().await?;
-        for segment in cleaned {
-            name(segment.base, FileKind::OffsetIndex).await?;
-            name(segment.base, FileKind::TimeIndex).await?;
-            if segment.has_aborted {
-                name(segment.base, FileKind::TransactionIndex).await?;
-            }
-        }
-        flush().await
+/// The steps after the decision. Each is tried until it lacks neither space nor file descriptors.
+async fn finish_swap(
+    log: &Inner,
+    old: &[(Offset, FileKind)],
+    cleaned: &[Segment],
+) -> Result<(), StorageError> {
+    let dir = log.path();
+    let flush = async || insist(log, async || flush_names(&dir).await).await;
+    let name = async |base, kind| {
+        let (from, to) = (swap_file(base, kind), segment_file(base, kind));
+        insist(log, async || rename(&dir, &from, &to).await).await
+    };
+    flush().await?;
+    for (base, kind) in old {
+        // By way of another name: removing a large file takes long, and readers wait.
+        insist(log, async || retire_file(log, *base, *kind, now()).await).await?;
     }
+    flush().await?;
+    for segment in cleaned {
+        name(segment.base, FileKind::Log).await?;
+    }
+    flush().await?;
+    for segment in cleaned {
+        name(segment.base, FileKind::OffsetIndex).await?;
+        name(segment.base, FileKind::TimeIndex).await?;
+        if segment.has_aborted {
+            name(segment.base, FileKind::TransactionIndex).await?;
+        }
+    }
+    flush().await
 }
 
 /// Ends the swaps that a crash interrupted in the partition at `path`, which has these entries. They may be Apache Kafka's.
