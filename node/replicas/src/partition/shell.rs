@@ -304,8 +304,9 @@ impl Shell {
         assert!(before.is_none(), "one truncation at a time");
         let this = self.this.upgrade().expect("it is in use");
         spawn(async move {
-            let (Cut::From(from) | Cut::All { log_start: from, .. }) = cut;
-            truncated::save(&this.work, &log, from).await;
+            if let Cut::From(from) | Cut::All { log_start: from, .. } = cut {
+                truncated::save(&this.work, &log, from).await;
+            }
             let done = match cut {
                 Cut::From(to) => log.truncate(to).await,
                 Cut::All { base, log_start } => log.start_at(base, log_start).await,
