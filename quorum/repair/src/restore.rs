@@ -65,8 +65,12 @@ pub fn configs(
     restores_credentials: bool,
 ) -> Overrides {
     let stays = |key: &str| match resource.kind {
-        // The mirror's keys say who has written the latest records.
-        ResourceKind::Topic => DELETING_KEYS.contains(&key) || key.starts_with("flowstone.mirror."),
+        // The mirror's keys say who has written the latest records, and the last key where the oldest ones are.
+        ResourceKind::Topic => {
+            DELETING_KEYS.contains(&key)
+                || key.starts_with("flowstone.mirror.")
+                || key == "remote.storage.enable"
+        }
         ResourceKind::Broker => {
             DELETING_KEYS.map(default_key).contains(&key)
                 || key.starts_with("flowstone.undelete.")

@@ -129,7 +129,9 @@ pub fn choose<'a>(sources: &'a Sources<'_>, choices: &Choices) -> Result<Selecti
                 }
             } else if is_kept(sources, id, &logs) {
                 changes.push(TopicChange::Kept(id));
-                if logs.iter().any(|it| it.may_be_newer) {
+                if sources.latest.kept.with_id(id).is_none()
+                    || logs.iter().any(|it| it.may_be_newer)
+                {
                     selection.kept.push(describe(sources, name, id, &logs).0);
                 }
             } else if evidence(sources, id, &logs) == Evidence::Unknown {
@@ -177,6 +179,8 @@ fn evidence(sources: &Sources<'_>, id: Uuid, logs: &[Found<'_>]) -> Evidence {
         return match (is_deleted_on_disks, in_use().next()) {
             (true, Some(_)) => Evidence::Contradictory,
             (true, None) => Evidence::Deleted,
+            // After a crash, damage of the last batch looks like a torn write. That batch may be the deletion.
+            (false, None) if !logs.is_empty() => Evidence::Contradictory,
             (false, _) if is_empty => Evidence::Empty,
             (false, _) => Evidence::Live,
         };
@@ -215,10 +219,11 @@ fn deleted_on(sources: &Sources<'_>, id: Uuid, logs: &[Found<'_>]) -> BTreeSet<N
 
 /// Whether a deleted topic can be undeleted after the repair.
 fn is_kept(sources: &Sources<'_>, id: Uuid, logs: &[Found<'_>]) -> bool {
-    match sources.latest.kept.with_id(id) {
-        Some(kept) => kept.released_by.is_none(),
-        None => logs.iter().any(|it| it.is_kept && it.may_be_newer),
+    if let Some(kept) = sources.latest.kept.with_id(id) {
+        return kept.released_by.is_none();
     }
+    let is_deletion_lost = sources.latest.topics.with_id(id).is_some();
+    logs.iter().any(|it| it.is_kept && (it.may_be_newer || is_deletion_lost))
 }
 
 fn candidate(sources: &Sources<'_>, name: &str, id: Uuid, logs: &[Found<'_>]) -> Candidate {

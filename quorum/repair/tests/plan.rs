@@ -581,3 +581,15 @@ fn the_plan_counts_the_records_that_expire_or_are_truncated() {
         assert_eq!((row.records, row.expired, row.truncated), (60, expired, 7), "{key}={value}");
     }
 }
+
+#[test]
+fn kept_logs_do_not_come_back_if_the_last_metadata_batch_is_lost() {
+    let mut nodes = nodes();
+    nodes[1].metadata = metadata(&cluster(&[4], &[4], 0), 2, 20);
+    add_log(&mut nodes, "t", T, (4, &[(0, 0)], 5));
+    nodes[1].kept_logs = std::mem::take(&mut nodes[1].replicas);
+    assert!(matches!(plan(None, &nodes, &[]), Err(PlanError::Ambiguous(_))));
+    let choices = Choices { topics: [("t".into(), None)].into(), ..Choices::default() };
+    let image = image_of(&flowstone_repair::plan(None, &nodes, &choices).unwrap());
+    assert_eq!((image.topics.len(), image.kept.undeletable(T).is_some()), (0, true));
+}

@@ -436,7 +436,7 @@ impl Producers {
     }
 
     /// Asks one broker after the other, until one gives the wanted response.
-    async fn ask<R: flowstone_wire::client::Request>(
+    async fn ask<R: Request>(
         &self,
         version: i16,
         request: &R,
