@@ -63,7 +63,7 @@ struct Instance {
 /// A body that was read.
 enum Read {
     Request(Box<Request>),
-    Response(ResponseBody),
+    Response(Box<ResponseBody>),
 }
 
 impl Instance {
@@ -153,7 +153,7 @@ impl Instance {
         let response = ResponseBody::decode(self.api, self.version, &mut body)
             .map_err(|error| error.to_string())?;
         body.finish("the response").map_err(|error| error.to_string())?;
-        Ok(Read::Response(response))
+        Ok(Read::Response(Box::new(response)))
     }
 
     /// The body as we write it in `version`; the header before it is held against Kafka's.

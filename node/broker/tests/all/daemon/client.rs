@@ -4,7 +4,7 @@ use super::{PATIENCE_MS, ask};
 use bytes::Bytes;
 use flowstone_batch::BatchBuilder;
 use flowstone_types::{Offset, Timestamp};
-use flowstone_wire::client::{Message, Request, decode, encode};
+use flowstone_wire::client::{Request, decode, encode};
 use flowstone_wire::messages::create_topics_request::CreatableTopic;
 use flowstone_wire::messages::fetch_request::{FetchPartition, FetchTopic};
 use flowstone_wire::messages::produce_request::{PartitionProduceData, TopicProduceData};
