@@ -95,10 +95,15 @@ impl Archive {
         Ok(created == Outcome::Done)
     }
 
-    /// Notes the newest manifest, and deletes those that are not kept.
+    /// Notes the newest manifest.
     pub(crate) async fn set_latest(&self, number: u64) -> Result<(), Error> {
         self.store.start(LATEST, Action::Put(latest_text(number).into())).await?;
-        self.delete_below(MANIFESTS, (number + 1).saturating_sub(MANIFESTS_KEPT)).await
+        Ok(())
+    }
+
+    /// Deletes the manifests that are not kept.
+    pub(crate) async fn delete_old_manifests(&self, newest: u64) -> Result<(), Error> {
+        self.delete_below(MANIFESTS, (newest + 1).saturating_sub(MANIFESTS_KEPT)).await
     }
 
     /// The write of a segment or an index, with its name. It sets the hash of `entry`.

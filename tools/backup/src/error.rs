@@ -55,6 +55,11 @@ impl Error {
     pub const fn is_damage(&self) -> bool {
         matches!(self, Self::Missing(_) | Self::Damaged(_))
     }
+
+    /// Whether no further attempt can read this object. A backup that only tidies old objects goes on without it.
+    pub(crate) const fn is_unreadable(&self) -> bool {
+        self.is_damage() || matches!(self, Self::UnknownKey(_))
+    }
 }
 
 /// Why a backup or a restore has failed.

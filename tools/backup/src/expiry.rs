@@ -91,7 +91,7 @@ impl Writer {
         if let Some(first) = entries.first_mut().filter(|it| it.merged > 0 && it.from < start) {
             let started = self.archive.request(&directory, first);
             let batches = match self.archive.content(&directory, first, started).await {
-                Err(error) if error.is_damage() => return Ok(bytes),
+                Err(error) if error.is_unreadable() => return Ok(bytes),
                 content => content?.into(),
             };
             let rest = Segment { entry: first.clone(), batches }.within(&(start..first.end));

@@ -25,8 +25,8 @@ impl Writer {
         let merged = self.merged(key, &entries[at], &mut replaced).await;
         let partition = self.manifest.partition_mut(key);
         let entry = &mut partition.entries[at];
-        // The damage is reported once, and the other indexes are merged.
-        if merged.as_ref().is_err_and(Error::is_damage) {
+        // The object is reported once, and the other indexes are merged.
+        if merged.as_ref().is_err_and(Error::is_unreadable) {
             entry.merged = entry.level;
         }
         *entry = merged?;
@@ -113,7 +113,7 @@ impl Writer {
                 indexes.map(|it| (it, self.archive.request(directory, it))).collect();
             for (index, started) in started {
                 match self.archive.listed(directory, index, started).await {
-                    Err(error) if error.is_damage() => {}
+                    Err(error) if error.is_unreadable() => {}
                     entries => listed.extend(entries?),
                 }
             }

@@ -102,9 +102,15 @@ impl<'a> Segments<'a> {
             self.read_ahead().await;
             let (_, entry, started) = self.ahead.pop_front_if(|it| it.0 == key)?;
             let directory = self.manifest.directory(key);
-            let content = async { self.archive.content(&directory, &entry, started?).await }.await;
-            if matches!(content, Err(Error::Missing(_))) && self.renew(key).await.is_some() {
-                continue;
+            let mut content =
+                async { self.archive.content(&directory, &entry, started?).await }.await;
+            if matches!(content, Err(Error::Missing(_))) {
+                match self.renew(key).await {
+                    Ok(true) => continue,
+                    // The records may be in a merged segment, so this is no damage.
+                    Err(error) if !error.is_damage() => content = Err(error),
+                    _ => {}
+                }
             }
             let unread = self.unread[&key].clone();
             self.unread.insert(key, entry.end..unread.end);
@@ -153,25 +159,30 @@ impl<'a> Segments<'a> {
     }
 
     /// A backup that runs meanwhile deletes the objects that it has merged. So this continues with the entries of the newest
-    /// manifest. `None` if those were tried already, or if they lack some unread offsets.
-    async fn renew(&mut self, key: PartitionKey) -> Option<()> {
-        let number = self.archive.newest().await.ok()?;
-        if self.renewed.replace((key, number)) == Some((key, number)) {
-            return None;
-        }
+    /// manifest. Returns false if those were tried already, or if they lack some unread offsets.
+    async fn renew(&mut self, key: PartitionKey) -> Result<bool, Error> {
+        let number = self.archive.newest().await?;
         if self.newest.as_ref().is_none_or(|(known, _)| *known != number) {
-            self.newest = Some((number, self.archive.manifest(number).await.ok()?));
+            self.newest = Some((number, self.archive.manifest(number).await?));
         }
-        let (_, newest) = self.newest.as_ref().filter(|(_, it)| it.id == self.manifest.id)?;
-        let topic = newest.topics.get(&key.generation)?;
-        let entries = topic.partitions.get(key.index as usize)?.entries.clone();
-        let unread = &self.unread[&key];
-        Entry::sum(&entries).filter(|all| all.from <= unread.start && unread.end <= all.end)?;
+        let is_tried = self.renewed.replace((key, number)) == Some((key, number));
+        let Some(entries) = self.newest_entries(key).filter(|_| !is_tried) else {
+            return Ok(false);
+        };
         self.skip(key);
         while let Some((later, entry, _)) = self.ahead.pop_back() {
             self.waiting.push_front((later, entry, None));
         }
         self.put_first(key, entries);
-        Some(())
+        Ok(true)
+    }
+
+    /// A partition's entries in the newest manifest, if they have all unread offsets.
+    fn newest_entries(&self, key: PartitionKey) -> Option<Vec<Entry>> {
+        let (_, newest) = self.newest.as_ref().filter(|(_, it)| it.id == self.manifest.id)?;
+        let topic = newest.topics.get(&key.generation)?;
+        let entries = &topic.partitions.get(key.index as usize)?.entries;
+        let (all, unread) = (Entry::sum(entries)?, &self.unread[&key]);
+        (all.from <= unread.start && unread.end <= all.end).then(|| entries.clone())
     }
 }

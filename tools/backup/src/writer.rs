@@ -96,7 +96,12 @@ impl Writer {
         } else {
             archive.manifest(from.unwrap_or(number)).await?
         };
-        let manifest = Manifest { writer: id, ..manifest };
+        let mut manifest = Manifest { writer: id, ..manifest };
+        // Build 743f2ae5 has not stored when a first copy began, so that may be long ago.
+        let partitions = manifest.topics.values_mut().flat_map(|topic| &mut topic.partitions);
+        for partition in partitions.filter(|it| it.caught_up.is_none() && !it.entries.is_empty()) {
+            partition.began.get_or_insert(0);
+        }
         let is_resumed = |key: &PartitionKey| {
             let partition = manifest.partition(*key);
             partition.began.is_some() && partition.caught_up.is_none()
@@ -296,8 +301,15 @@ impl Writer {
         self.write_segments(&keys).await
     }
 
-    /// Writes everything that waits, and then a manifest. Returns its number.
+    /// Writes everything that waits and a manifest, and deletes old manifests. Returns the new manifest's number.
     pub async fn commit(&mut self, now: i64) -> Result<u64, Error> {
+        let number = self.write_manifest(now).await?;
+        self.archive.delete_old_manifests(number).await?;
+        Ok(number)
+    }
+
+    /// As [`Self::commit`], but it deletes nothing.
+    pub(crate) async fn write_manifest(&mut self, now: i64) -> Result<u64, Error> {
         // A free number proves nothing in an emptied location, or after another writer has deleted its older manifests.
         match self.archive.newest().await? {
             newest if newest < self.number => return Err(Error::Vanished(self.number)),

@@ -14,9 +14,15 @@ impl<N: Network> Session<'_, N> {
         let Some(unlisted) = self.metadata().await else { return Ok(()) };
         let (options, now) = (self.options, self.host.wall_clock());
         let is_chosen = |name: &str| options.selection.is_chosen(name);
+        let topics = self.writer.manifest().topics.iter();
+        let existing = topics.filter(|(_, it)| it.ended.is_none() && is_chosen(&it.name));
+        let existing: Vec<u32> = existing.map(|(generation, _)| *generation).collect();
         let generations =
             survey::topics(&self.cluster, &unlisted, &mut self.writer, is_chosen, now);
         let before = std::mem::replace(&mut self.generations, generations?);
+        for generation in existing {
+            self.check_deletion(generation);
+        }
         self.problems.note(Subject::Topics, survey::check_unlisted(&unlisted, is_chosen));
         let current: BTreeSet<u32> = self.generations.values().copied().collect();
         self.goals.retain(|key, _| current.contains(&key.generation));
@@ -48,6 +54,31 @@ impl<N: Network> Session<'_, N> {
             self.problems.note_request(Subject::Groups, read, self.is_timeout(began));
         }
         Ok(())
+    }
+
+    /// If the cluster has just deleted this topic, the records that the backup has not read count as missed.
+    fn check_deletion(&mut self, generation: u32) {
+        let manifest = self.writer.manifest();
+        let topic = &manifest.topics[&generation];
+        if topic.ended.is_none() || self.options.selection.is_purged(&topic.name) {
+            return;
+        }
+        let unread = manifest.keys_of(generation).filter_map(|key| {
+            Some(
+                manifest
+                    .partition(key)
+                    .source_end?
+                    .saturating_sub(self.writer.position(key).0)
+                    .max(0),
+            )
+        });
+        if let missed @ 1.. = unread.fold(0, i64::saturating_add) {
+            self.missed = self.missed.saturating_add(missed);
+            self.host.warn(format!(
+                "{}: the cluster has deleted the topic before {missed} of its offsets were backed up",
+                topic.name
+            ));
+        }
     }
 
     /// Prints each entry of the topic lists that has no effect, unless the previous check has printed it.

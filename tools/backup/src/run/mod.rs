@@ -64,6 +64,8 @@ impl Options {
             rounds: 0,
             is_behind: false,
             merged_last: None,
+            may_merge: false,
+            has_old_manifests: false,
             bytes: 0,
             missed: 0,
         };
@@ -93,6 +95,10 @@ struct Session<'a, N: Network> {
     /// Whether the last round has left records unread. They go before any merge.
     is_behind: bool,
     merged_last: Option<PartitionKey>,
+    /// Whether a manifest was written since the store last failed. A merge frees no space without further manifests.
+    may_merge: bool,
+    /// Whether the last deletion of old manifests has failed.
+    has_old_manifests: bool,
     /// Bytes that were read since the last manifest.
     bytes: usize,
     /// Offsets that the source had deleted before this run read them.

@@ -50,8 +50,7 @@ impl<N: Network> Session<'_, N> {
                     expired = Some(committed);
                 }
             }
-            let is_merging =
-                !once && self.options.merges && !self.is_behind && self.merge().await?;
+            let is_merging = !once && self.may_merge && !self.is_behind && self.merge().await;
             if !is_merging && !once && bytes < ROUND_BYTES_MIN {
                 self.cluster.network().sleep(PAUSE).await;
             }
@@ -109,7 +108,10 @@ impl<N: Network> Session<'_, N> {
     }
 
     async fn commit(&mut self) -> Result<(), Error> {
-        let number = self.writer.commit(self.host.wall_clock()).await?;
+        self.may_merge = false;
+        let number = self.writer.write_manifest(self.host.wall_clock()).await?;
+        self.delete_old_manifests(number).await?;
+        self.may_merge = self.options.merges;
         self.problems.retain(|subject| !matches!(subject, Subject::Segments | Subject::Manifest));
         let incomplete = self.topics().flat_map(|topic| {
             let partitions =
@@ -125,8 +127,21 @@ impl<N: Network> Session<'_, N> {
         Ok(())
     }
 
-    /// Merges for about the time of a pause. Returns whether there is more to merge.
-    async fn merge(&mut self) -> Result<bool, CommandError> {
+    /// A run without merges accepts a store that forbids deletions.
+    async fn delete_old_manifests(&mut self, newest: u64) -> Result<(), Error> {
+        let deleted = self.writer.archive.delete_old_manifests(newest).await;
+        if self.options.merges {
+            return deleted;
+        }
+        let is_printed = std::mem::replace(&mut self.has_old_manifests, deleted.is_err());
+        if !is_printed && let Err(error) = deleted {
+            self.host.warn(format!("old manifests stay in the backup: {error}"));
+        }
+        Ok(())
+    }
+
+    /// Merges for about the time of a pause. Returns whether there is more to merge. No failure of a merge ends the run.
+    async fn merge(&mut self) -> bool {
         let (began, mut keys) = (self.now(), self.writer.manifest().partition_keys());
         // Each call goes on after the partition at which the previous call ended.
         let first = keys.partition_point(|key| Some(*key) <= self.merged_last);
@@ -137,12 +152,18 @@ impl<N: Network> Session<'_, N> {
                 match self.writer.merge_step(key).await {
                     Ok(false) => break,
                     Ok(true) if self.elapsed(began) < PAUSE => {}
-                    step => return self.problems.note_store(Subject::Merge, step.map(drop)),
+                    step => {
+                        self.may_merge = step.as_ref().err().is_none_or(Error::is_unreadable);
+                        let step = step.map_err(|cause| {
+                            CommandError::caused("small objects are not merged", cause)
+                        });
+                        return self.problems.note(Subject::Merge, step.map(drop));
+                    }
                 }
             }
         }
         self.problems.retain(|subject| *subject != Subject::Merge);
-        Ok(false)
+        false
     }
 
     async fn expire(&mut self) -> Result<(), CommandError> {

@@ -22,6 +22,8 @@ pub struct Memory {
     pub objects: Rc<RefCell<BTreeMap<String, Vec<u8>>>>,
     /// After so many changes, one fails. The flag says whether it takes effect all the same.
     pub fault: Rc<Cell<Option<(usize, bool)>>>,
+    /// Every such action fails.
+    pub refused: Option<Action>,
     pub keys: Option<Keys>,
     pub writers: Rc<Cell<u64>>,
     /// A simulated clock. Each action takes 50 ms.
@@ -89,6 +91,7 @@ impl Memory {
 impl Store for Memory {
     fn start(&self, name: &str, action: Action) -> Started {
         let outcome: Result<Outcome, _> = match action {
+            _ if self.refused.as_ref() == Some(&action) => Err(StoreError("refused".to_owned())),
             Action::Get | Action::List(_) => Ok(action.apply(name, &mut self.objects.borrow_mut())),
             _ => self.change(|objects| action.apply(name, objects)),
         };

@@ -1,4 +1,4 @@
-use flowstone_backup::{Error, MANIFESTS_KEPT, Partition, Sizes, Topic, Writer};
+use flowstone_backup::{Action, Error, MANIFESTS_KEPT, Partition, Sizes, Topic, Writer};
 use flowstone_client::at_once;
 use flowstone_protect::Keys;
 
@@ -77,6 +77,33 @@ fn a_reader_gets_the_records_of_its_manifest_after_a_merge_but_not_after_their_e
     writer.see_log_start(FIRST, 2, 0, 0);
     at_once(writer.expire(0, 0)).unwrap();
     assert!(matches!(store.read_in(&old, &[FIRST]), Err(Error::Missing(_))));
+}
+
+#[test]
+fn a_merged_object_is_no_damage_if_the_newest_manifest_cannot_be_found() {
+    let store = Memory::default();
+    let mut writer = backup(&store, sizes(100), 4);
+    let old = store.manifest().unwrap();
+    merge(&mut writer).unwrap();
+    let failing = Memory { refused: Some(Action::List(None)), ..store };
+    assert!(matches!(failing.read_in(&old, &[FIRST]), Err(Error::Store(_))));
+}
+
+#[test]
+fn segments_of_a_removed_key_are_reported_once_and_are_not_merged() {
+    let mut keys = Keys::generate();
+    let old = keys.ids().next().unwrap();
+    let store = Memory { keys: Some(keys.clone()), ..Memory::default() };
+    backup(&store, sizes(100), 4);
+    keys.rotate();
+    let text = keys.to_text();
+    let lines: Vec<_> = text.lines().filter(|it| !it.starts_with(&format!("key.{old}"))).collect();
+    let store = Memory { keys: Some(keys), ..store };
+    backup(&store, sizes(100), 4);
+    let newest = Memory { keys: Keys::parse(lines.join("\n").as_bytes()).ok(), ..store.clone() };
+    let mut writer = backup(&newest, sizes(100), 6);
+    assert_eq!([merge(&mut writer), merge(&mut writer)], [Err(Error::UnknownKey(old)), Ok(())]);
+    assert_eq!(store.read(FIRST), Ok(log(0..6)));
 }
 
 #[test]

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use flowstone_backup::run::Options;
-use flowstone_backup::{Event, Host};
+use flowstone_backup::{Action, Event, Host};
 use flowstone_client::{Cluster, Connection, Error, Network, Socket, at_once};
 use flowstone_types::Instant;
 use flowstone_wire::messages::api_versions_response::ApiVersion;
@@ -143,6 +143,10 @@ impl Host for Broker {
 
 /// Whether the command succeeds, and how many records the backup has.
 fn once(configs: Configs, fetches: &[(i64, Vec<u8>)]) -> (bool, u64) {
+    once_to(&Memory::default(), configs, fetches)
+}
+
+fn once_to(store: &Memory, configs: Configs, fetches: &[(i64, Vec<u8>)]) -> (bool, u64) {
     let broker = Broker {
         configs,
         fetches: RefCell::new(fetches.to_vec().into()),
@@ -151,13 +155,22 @@ fn once(configs: Configs, fetches: &[(i64, Vec<u8>)]) -> (bool, u64) {
     let cluster = Cluster::new(&broker, "b:1", Duration::from_secs(1)).unwrap();
     let options =
         Options { once: true, no_acls: true, interval: Duration::MAX, ..Options::default() };
-    let store = Memory::default();
     let succeeds = at_once(options.run(cluster, store.writer().unwrap(), &broker)).is_ok();
     let manifest = store.manifest().unwrap();
     assert_eq!(manifest.topics[&1].id, "00000000-0000-0000-0000-000000000000", "as in version 1");
     let partition = manifest.partition(FIRST);
     assert_eq!([partition.is_complete(), partition.caught_up.is_some()], [succeeds; 2]);
     (succeeds, manifest.topics[&1].sum().records)
+}
+
+#[test]
+fn a_run_without_merges_needs_no_deletions() {
+    let store = Memory::default();
+    for _ in 0..3 {
+        at_once(store.writer().unwrap().commit(0)).unwrap();
+    }
+    let store = Memory { refused: Some(Action::Delete), ..store };
+    assert_eq!(once_to(&store, &[], &[(4, log(0..4))]), (true, 4));
 }
 
 #[test]

@@ -105,6 +105,18 @@ fn a_first_copy_that_another_process_continues_may_miss_tombstones() {
 }
 
 #[test]
+fn a_first_copy_without_the_time_of_its_beginning_may_miss_tombstones() {
+    let store = Memory::default();
+    let mut writer = store.writer().unwrap();
+    see(&mut writer, "a", 0);
+    see_policy(&mut writer, "compact", "100", 0);
+    copy(&mut writer, FIRST, 4, 1000).unwrap();
+    let mut next = store.writer().unwrap();
+    next.see_source_end(FIRST, 10, 1100);
+    assert!(may_miss(&next, 1100));
+}
+
+#[test]
 fn a_compacted_topic_does_not_continue_after_deleted_offsets() {
     assert!(!restarted("compact,delete").skip_to(FIRST, 10));
     assert!(restarted("delete").skip_to(FIRST, 10));

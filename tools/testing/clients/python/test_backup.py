@@ -435,6 +435,17 @@ def test_a_backup_that_lags_is_shown_and_is_restored_only_on_request(user, name,
     assert "was restored while the backup was not complete" in user.fails(restore, 1)
 
 
+def test_a_topic_that_is_deleted_before_it_is_read_fails_the_run(user, name, place):
+    do(user, f"topics create {name} -p 1")
+    produce(user, name, ["a", "b", "c"])
+    words = [*user.words, *f"backup run {place} --once --topics {name}".split()]
+    with denied(user, "Read", name), subprocess.Popen(words, stderr=subprocess.PIPE, text=True) as running:
+        assert "TOPIC_AUTHORIZATION_FAILED" in running.stderr.readline()
+        delete(user, name)
+        assert "deleted the topic before 3 of its offsets" in running.stderr.read()
+    assert running.returncode == 1
+
+
 def test_a_restored_topic_has_the_defaults_of_its_source(admin, name, place, new_broker):
     source = Command(new_broker(settings={"log.cleanup.policy": "compact", "log.retention.ms": "-1"}).start().bootstrap, "--timeout", "60s")
     do(source, f"topics create {name} -p 1")
