@@ -112,7 +112,7 @@ impl<N: Network + Clone> Flow<N> {
                 && is_compacted(&topic.target_configs)
                 && is_thinned(&mut pair.0, next).await?
                 && let Some(offset) =
-                    self.deleted_key(&mut pair, None).await?.filter(|it| *it < shared)
+                    self.stale_key(topic, &mut pair).await?.filter(|it| *it < shared)
             {
                 if topic.can_refill(&mut pair, shared).await? {
                     plan.has_deleted_keys = true;
@@ -124,6 +124,23 @@ impl<N: Network + Clone> Flow<N> {
             }
         }
         Ok(plan)
+    }
+
+    /// The offset of a value in the target whose key the promoted topic has deleted. A field rule may have changed the keys.
+    async fn stale_key(
+        &self,
+        topic: &Surveyed,
+        pair: &mut Pair<'_, N>,
+    ) -> Result<Option<i64>, Error> {
+        let found = self.deleted_key(pair, None).await?;
+        if found.is_none() || topic.rule.is_none() {
+            return Ok(found);
+        }
+        match self.deleted_key(pair, Some(&topic.source.name)).await {
+            // A record that the rule refuses does not prevent the return.
+            Err(Error::Invalid(_)) => Ok(found),
+            ruled => ruled,
+        }
     }
 
     /// Makes the target's topic a mirror topic. It is deleted and created again only if it `may_recreate`. Returns the
@@ -167,7 +184,15 @@ impl<N: Network + Clone> Flow<N> {
                 Reader::new(&mut source, &promoted.name, index),
                 Reader::new(&mut target, &original.name, index),
             );
-            let fork = pair.first_difference(limit, topic.is_protected()).await?.unwrap_or(limit);
+            let mut fork =
+                pair.first_difference(limit, topic.is_protected()).await?.unwrap_or(limit);
+            // Without a recorded promotion, other contents before its control record may come from a field rule.
+            if fork < limit
+                && topic.source_mark.promotion == 0
+                && !is_promotion(pair.0.seek(fork)).await?
+            {
+                fork = pair.first_difference(limit, true).await?.unwrap_or(limit);
+            }
             if fork < end {
                 let batch = pair.1.seek(fork).next().await?.filter(|it| it.0.count > 0);
                 forks.insert(index, (batch.map_or(fork, |it| fork.min(it.0.base_offset.0)), end));

@@ -112,8 +112,14 @@ impl<N: Network + Clone> Flow<N> {
                     route.target
                 );
                 if !self.accepts_gaps {
+                    let advice = if route.is_to_original && route.may_differ && !route.is_protected
+                    {
+                        "Or a field rule has dropped that record. Keep the target's topic: the source may lack its protected fields"
+                    } else {
+                        "Delete the target's topic to copy it again"
+                    };
                     return Ok(Err(format!(
-                        "{why}. Delete the target's topic to copy it again. `flowstone mirror run --accept-gap` continues, and keeps such keys"
+                        "{why}. {advice}. `flowstone mirror run --accept-gap` continues, and keeps such keys"
                     )));
                 }
                 self.log(format_args!("warning: deleted keys stay in the copy: {why}"));

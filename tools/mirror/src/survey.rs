@@ -84,15 +84,17 @@ impl Surveyed {
                 Vec::new()
             },
             is_protected: self.rule.is_some(),
-            may_differ: self.is_protected(),
+            // Only a recorded promotion tells whether there was a rule.
+            may_differ: self.is_protected() || (self.returns && self.source_mark.promotion == 0),
         }))
     }
 
     /// The mark that makes the target's topic a mirror topic of the source's.
     pub(crate) fn mark_of_copy(&self) -> Mark {
-        // Between two topics whose promotions are not recorded, it stays unknown which is the original.
+        // Between two topics whose promotions are not recorded, it stays unknown which is the original. A new topic that
+        // is filled through a field rule must never pass its readers and its retention on to the clear records.
         let is_known = self.target_mark.cluster().is_none()
-            && (self.target.is_some() || self.source_mark.promotion > 0);
+            && (self.target.is_some() || (self.source_mark.promotion > 0 && self.rule.is_none()));
         Mark {
             origin: self.identity.clone(),
             promotion: self.source_mark.promotion,

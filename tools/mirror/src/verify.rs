@@ -8,6 +8,7 @@ use flowstone_client::{Cluster, Error, Fetcher, IsolationLevel, Network};
 use flowstone_protect::Comparison;
 
 use crate::lane::resume::{EARLIEST, LATEST};
+use crate::reader::Reader;
 use crate::survey::Surveyed;
 
 /// The result for one partition.
@@ -44,9 +45,12 @@ pub async fn verify<N: Network>(
     });
     // Each cluster compacts at its own time.
     let is_compacted = topic.has_policy("compact");
-    // No rule applies to the records that were written in the target during a failover. They end at the source's promotion.
-    let ruled_from =
-        if topic.returns { topic.source_mark.promoted_at(index).unwrap_or(end) } else { 0 };
+    let has_rule_back = !topic.source_mark.rule.is_empty();
+    let promotions = if topic.returns && (topic.rule.is_some() || has_rule_back) {
+        Box::pin(promotions(source, (topic, index), end)).await?
+    } else {
+        Vec::new()
+    };
     let (mut records, mut dropped) = (0, 0);
     let difference = loop {
         let [original, copy] = &mut sides;
@@ -59,17 +63,24 @@ pub async fn verify<N: Network>(
         let [original, copy] =
             sides.each_mut().map(|side| side.records.pop_front_if(|it| it.offset.0 == offset));
         let comparison = original.as_ref().map(|it| compare(it, copy.as_ref())).transpose()?;
+        // Each promotion has moved the producers to the other cluster, and the last one to the source.
+        let is_from_target = promotions.iter().filter(|at| **at > offset).count() % 2 == 1;
         match (comparison, &copy) {
             (Some(Comparison::Equal), _) => records += 1,
             (Some(Comparison::Dropped), _) => dropped += 1,
             (Some(Comparison::Different), Some(_)) if original == copy => {
-                if offset >= ruled_from {
+                if !is_from_target {
                     break Some(format!(
                         "the record at offset {offset} has left without its field rule"
                     ));
                 }
                 records += 1;
             }
+            // The rule of the opposite flow has changed or dropped the record.
+            (_, Some(copy))
+                if is_from_target
+                    && has_rule_back
+                    && original.as_ref().is_none_or(|it| it.timestamp == copy.timestamp) => {}
             (Some(Comparison::Different), Some(_)) => {
                 break Some(format!("the records at offset {offset} differ"));
             }
@@ -81,6 +92,35 @@ pub async fn verify<N: Network>(
         }
     };
     Ok(Verified { records, dropped, difference })
+}
+
+/// The offsets of the promotions in a partition of a promoted source.
+async fn promotions(
+    source: &mut Cluster<impl Network>,
+    (topic, index): (&Surveyed, i32),
+    end: i64,
+) -> Result<Vec<i64>, Error> {
+    let (mark, mut all) = (&topic.source_mark, Vec::new());
+    let last = mark.promoted_at(index);
+    if mark.is_original && mark.promotion == 0 {
+        return Ok(all); // An operator has made it writable again.
+    }
+    if topic.has_policy("compact") {
+        return Ok(vec![last.unwrap_or(end)]); // The control records may be removed.
+    }
+    let mut reader = Reader::new(source, &topic.source.name, index);
+    while let Some((header, _)) = reader.next().await?
+        && last.is_none_or(|last| header.base_offset.0 < last)
+    {
+        if header.count > 0
+            && header.attributes.is_control()
+            && !header.attributes.is_transactional()
+        {
+            all.push(header.base_offset.0);
+        }
+    }
+    all.extend(last);
+    Ok(all)
 }
 
 async fn range(

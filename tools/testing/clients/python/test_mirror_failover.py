@@ -26,6 +26,7 @@ SETTINGS = {
 IDENTITY = {"replication.policy.class": "org.apache.kafka.connect.mirror.IdentityReplicationPolicy"}
 COPY = {"mode": "copy", "b->a.enabled": "false", "emit.heartbeats.enabled": "false", "offset.storage.partitions": "1"}
 COMPACTED = "-c cleanup.policy=compact -c max.compaction.lag.ms=100 -c delete.retention.ms=100"
+CARD = '{"card":"4111"}'
 TODAY = int(time.time()) * 1000
 
 
@@ -365,6 +366,64 @@ def test_a_group_before_the_first_copied_record_begins_with_that_record(sites: S
     new_mirror(IDENTITY | COPY | {"sync.group.offsets.enabled": "true"}).start()
     until(lambda: name in b.cli.run("groups list").stdout.split())
     assert committed(b, name, name) == 0
+
+
+def masking(topic: str, keys: dict[str, str] | None = None) -> dict[str, str]:
+    rule = {"r.topics": topic, "r.format": "json", "r.keep": "*", "r.mask": "card"} | (keys or {})
+    return IDENTITY | {f"a->b.protect.{key}": value for key, value in rule.items()}
+
+
+def mark_as_743f2ae5(site: Site, topic: str) -> None:
+    """That release records neither promotions nor rules."""
+    mark = site.cli(f"topics describe {topic}")[0]["configs"]["flowstone.mirror.source"]
+    site.cli(f"configs set --topic {topic} flowstone.mirror.source={mark.split()[0]}")
+
+
+def test_a_protected_original_survives_a_failover_that_is_not_recorded(sites: Sites, new_mirror: NewMirror, name: str) -> None:
+    (a, b), values = sites, ["{}", "{}", CARD]
+    a.cli(f"topics create {name} -c retention.ms=-1")
+    a.write(name, *values)
+    mirror = catch_up(new_mirror(masking(name)))
+    mirror.rows("promote --to b --all --keep-source-writable")
+    mark_as_743f2ae5(b, name)
+    assert [row["fork"] for row in mirror.rows("return --to a --all --yes")] == [None]
+    mark_as_743f2ae5(a, name)
+    catch_up(mirror).rows("promote --to a --all")
+    b.cli(f"topics delete {name}")
+    catch_up(mirror).rows("promote --to b --all")
+    b.cli(f"configs set --topic {name} retention.ms=7200000")
+    mirror.rows("return --to a --all")
+    catch_up(mirror).rows("promote --to a --all")
+    assert (a.read(name), a.configs(name)) == (values, {"retention.ms": "-1"})
+
+
+@pytest.mark.parametrize("leaks", [False, True])
+def test_verify_excuses_only_the_clear_records_of_a_failover(sites: Sites, new_mirror: NewMirror, name: str, leaks: bool) -> None:
+    a, b = sites
+    a.cli(f"topics create {name}")
+    a.write(name, CARD)
+    mirror = new_mirror(masking(name))
+    catch_up(new_mirror(IDENTITY) if leaks else mirror).rows("promote --to b --all")
+    b.write(name, CARD)
+    mirror.rows("return --to a --all")
+    assert [row["difference"] for row in catch_up(mirror).rows("verify")] == [None]
+    mirror.rows("promote --to a --all")
+    mirror.rows("return --to b --all")
+    assert mirror.rows("verify", int(leaks))[0]["difference"] == ("the record at offset 0 has left without its field rule" if leaks else None)
+
+
+def test_a_return_compares_keys_after_their_rule(sites: Sites, new_mirror: NewMirror, name: str, tmp_path: Path) -> None:
+    a = sites[0]
+    a.cli(f"topics create {name} {COMPACTED}")
+    a.write(name, "k={}")
+    Command(None).run(f"mirror keygen {tmp_path}/keys")
+    mirror = catch_up(new_mirror(masking(name, {"r.key": "token", "key.file": f"{tmp_path}/keys"})))
+    mirror.rows("promote --to b --all")
+    mirror.rows("return --to a --all")
+    catch_up(mirror).rows("promote --to a --all")
+    a.write(name, "k={}", "k={}", "z={}")
+    until(lambda: a.table(name) == ["k={}", "z={}"], pause=0.3)
+    assert [row["state"] for row in mirror.rows("return --to b --all")] == ["mirrored"]
 
 
 def test_the_mirror_topics_of_743f2ae5_open_whole(new_mirror: NewMirror, tmp_path: Path) -> None:
