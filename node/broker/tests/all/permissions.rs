@@ -729,8 +729,8 @@ impl Rights {
 fn try_each_api(daemon: &Daemon, mut admin: Connection, rights: &Rights) {
     let created = admin.ask(create_topic("t", false));
     assert!(created.contains("error_code: 0"));
-    let id = &created.split_once("topic_id: ").unwrap().1[..36];
-    TOPIC_ID.set(Uuid(u128::from_str_radix(&id.replace('-', ""), 16).unwrap()));
+    let id = &created.split_once("topic_id: ").unwrap().1[..22];
+    TOPIC_ID.set(id.parse().unwrap());
     // Creates the group, and __consumer_offsets before it.
     while !admin.ask(request(Api::OffsetCommit, "", "")).contains("error_code: 0") {
         admin.ask(request(Api::FindCoordinator, "a group", ""));
