@@ -225,7 +225,7 @@ impl OldLength {
         Ok(())
     }
 
-    /// The length, or `None` for null; a negative one other than -1 is null too, as Kafka reads it.
+    /// The length, or `None` for null.
     #[inline]
     fn read(self, encoding: Encoding, reader: &mut Reader<'_>) -> Result<Option<u32>, DecodeError> {
         if encoding.flexible {
@@ -235,6 +235,10 @@ impl OldLength {
             Self::I16 => i32::from(i16::from_be_bytes(reader.array()?)),
             Self::I32 => i32::from_be_bytes(reader.array()?),
         };
+        if length < -1 {
+            let (count, remaining) = (length.into(), reader.remaining());
+            return Err(Problem::BadCount { count, remaining }.into());
+        }
         Ok(u32::try_from(length).ok())
     }
 }

@@ -126,7 +126,9 @@ fn counts_that_lie_are_refused_before_memory_is_reserved() {
         let problem = Problem::BadCount { count: i64::from(count), remaining: 0 };
         assert_eq!(error, DecodeError { place: "Plain.names", problem });
     }
-    assert_eq!(Plain::decode(0, &[0x80, 0, 0, 0]).unwrap_err().problem, Problem::Null);
+    let negative = Problem::BadCount { count: i32::MIN.into(), remaining: 0 };
+    assert_eq!(Plain::decode(0, &[0x80, 0, 0, 0]).unwrap_err().problem, negative);
+    assert_eq!(Plain::decode(0, &[0xff; 4]).unwrap_err().problem, Problem::Null);
 }
 
 #[test]

@@ -34,3 +34,14 @@ pub fn by_topic<K: PartialEq, P, T>(
     }
     topics.into_iter().map(|(key, items)| topic(key, items)).collect()
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_hyphenated_id_keeps_its_leading_zeros() {
+        let id = Uuid(0x0002_0304_0506_0708_090a_0b0c_0d0e_0f10);
+        assert_eq!(hyphenated(id), "00020304-0506-0708-090a-0b0c0d0e0f10");
+    }
+}

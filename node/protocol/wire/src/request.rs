@@ -189,8 +189,6 @@ mod tests {
         assert_eq!(decode(v2).unwrap().header.client_id.as_deref(), Some("me"));
         let null = frame(12, 0, b"\xff\xff", b"\x00\x01g\x00\x00\x00\x07\x00\x01m");
         assert_eq!(decode(null).unwrap().header.client_id, None);
-        // Kafka reads every negative length as null.
-        assert_eq!(decode(frame(16, 0, b"\x80\x00", b"")).unwrap().header.client_id, None);
     }
 
     #[test]
@@ -227,9 +225,11 @@ mod tests {
 
     #[test]
     fn a_bad_client_id_is_malformed() {
-        for (id, problem) in
-            [(&b"\x00\x02\xff\xff"[..], Problem::NotUtf8), (b"\x7f\xff", Problem::EndsEarly)]
-        {
+        for (id, problem) in [
+            (&b"\x00\x02\xff\xff"[..], Problem::NotUtf8),
+            (b"\x7f\xff", Problem::EndsEarly),
+            (b"\x80\x00", Problem::BadCount { count: -32768, remaining: 0 }),
+        ] {
             let reason = schema::DecodeError { place: "the request header", problem };
             let refused = DecodeError::Malformed { api: Api::ListGroups, version: 0, reason };
             assert_eq!(decode(frame(16, 0, id, b"")), Err(refused));

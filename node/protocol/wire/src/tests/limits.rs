@@ -37,7 +37,7 @@ fn counts_must_be_backed_by_bytes() {
     check::<Vec<i32>>(0, &[0, 0, 0, 2, 9, 9, 9, 9], bad(2, 4));
     check::<Option<Vec<i32>>>(0, &[0xff; 4], Ok(4));
     check::<Vec<i32>>(0, &[0x7f, 0xff, 0xff, 0xff, 9], bad(i32::MAX.into(), 1));
-    check::<Vec<i32>>(0, &[0x80, 0, 0, 0], Err(Problem::Null));
+    check::<Vec<i32>>(0, &[0x80, 0, 0, 0], bad(i32::MIN.into(), 0));
     check::<Vec<String>>(1, &[3, 2, b'a', 1], Ok(4));
     check::<Vec<String>>(1, &[0xff, 0xff, 0xff, 0xff, 0x0f], bad((u32::MAX - 1).into(), 0));
     check::<Vec<String>>(1, &[0xff, 0xff, 0xff, 0xff, 0x1f], Err(Problem::BadVarint));
