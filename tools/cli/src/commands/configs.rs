@@ -239,6 +239,16 @@ pub fn of_topics(
     topics: &[String],
     keys: &[&str],
 ) -> Result<BTreeMap<String, BTreeMap<String, String>>, Failure> {
+    of_topics_on(cluster, None, topics, keys)
+}
+
+/// The same with the defaults of one broker, or of any.
+pub fn of_topics_on(
+    cluster: &mut Cluster,
+    broker: Option<i32>,
+    topics: &[String],
+    keys: &[&str],
+) -> Result<BTreeMap<String, BTreeMap<String, String>>, Failure> {
     const TOPICS_AT_ONCE: usize = 1_000;
     let resource = DescribeConfigsResource::default()
         .with_resource_type(ResourceKind::Topic as i8)
@@ -247,7 +257,11 @@ pub fn of_topics(
     for some in topics.chunks(TOPICS_AT_ONCE) {
         let wanted = some.iter().map(|name| resource.clone().with_resource_name(string(name)));
         let request = DescribeConfigsRequest::default().with_resources(wanted.collect());
-        for result in cluster.call_any(|_| request)?.results {
+        let response = match broker {
+            Some(broker) => cluster.call(broker, |_| request)?,
+            None => cluster.call_any(|_| request)?,
+        };
+        for result in response.results {
             if result.error_code == ErrorCode::UnknownTopicOrPartition as i16 {
                 continue;
             }

@@ -261,3 +261,14 @@ def test_a_kept_topic_can_be_undeleted_after_a_repair(start, command):
     plan = cluster.repair(command)
     flowstone("topics undelete orders")
     assert (cluster.read("orders"), rows(plan["topics"], "topic", "change")) == (["a", "b"], [("orders", "kept")])
+
+
+def test_the_confirmation_shows_the_retention_of_each_broker(start):
+    cluster, flowstone = start(PAIR)
+    flowstone("configs set --brokers flowstone.repair.pending=true")
+    cluster.write("orders", "a", "b", age_days=2)
+    for short, long in ((1, 2), (2, 1)):
+        flowstone(f"configs set --broker {short} log.retention.ms=3600000")
+        flowstone(f"configs set --broker {long} log.retention.ms=-1")
+        expected = [("orders", "3600000", 2, [short])]
+        until(lambda it=expected: rows(flowstone("metadata confirm --dry-run")["deletions"], "topic", "retention_ms", "too_old", "brokers") == it)

@@ -1,6 +1,6 @@
 //! `flowstone metadata confirm`: shows what a repaired cluster is about to delete, and lets it.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write;
 use std::time::Instant;
 
@@ -12,7 +12,7 @@ use flowstone_wire::undelete::Deleted;
 use serde_json::json;
 
 use crate::Common;
-use crate::client::Cluster;
+use crate::client::{Cluster, Partition};
 use crate::commands::change::Confirm;
 use crate::commands::configs::{self, ResourceKind};
 use crate::commands::offsets::KnownOffsets;
@@ -115,6 +115,29 @@ fn waiting(cluster: &mut Cluster) -> Result<BTreeSet<i32>, Failure> {
     Ok(brokers)
 }
 
+/// The brokers that have these values of [`RETENTION_KEYS`] for a topic. Each broker has its own defaults.
+type Retentions = BTreeMap<(String, [String; 3]), Vec<i32>>;
+
+fn retentions(cluster: &mut Cluster) -> Result<Retentions, Failure> {
+    cluster.refresh(None)?;
+    let mut all = Retentions::new();
+    for id in cluster.brokers.clone().into_keys() {
+        let topics = cluster.topics().values().filter(|topic| !topic.internal);
+        let topics = topics.filter(|topic| topic.partitions.iter().any(|it| counts_for(it, &[id])));
+        let names: Vec<String> = topics.map(|topic| topic.name.clone()).collect();
+        for (name, values) in configs::of_topics_on(cluster, Some(id), &names, &RETENTION_KEYS)? {
+            let values = RETENTION_KEYS.map(|key| values.get(key).cloned().unwrap_or_default());
+            all.entry((name, values)).or_default().push(id);
+        }
+    }
+    Ok(all)
+}
+
+/// Whether a partition is listed with the retention of these brokers. The brokers of an offline partition cannot be asked.
+fn counts_for(partition: &Partition, brokers: &[i32]) -> bool {
+    partition.leader < 0 || brokers.iter().any(|id| partition.replicas.contains(id))
+}
+
 /// The topics that are compacted, are limited in size, or have records beyond `retention.ms`.
 fn deletions(cluster: &mut Cluster) -> Result<Table, Failure> {
     let mut table = Table::new(&[
@@ -124,18 +147,17 @@ fn deletions(cluster: &mut Cluster) -> Result<Table, Failure> {
         "retention_bytes",
         "records",
         "too_old",
+        "brokers",
     ]);
-    cluster.refresh(None)?;
-    let topics = cluster.topics().values().filter(|topic| !topic.internal);
-    let names: Vec<String> = topics.map(|topic| topic.name.clone()).collect();
     let mut known = KnownOffsets::default();
-    for (name, values) in configs::of_topics(cluster, &names, &RETENTION_KEYS)? {
-        let [policy, ms, bytes] =
-            RETENTION_KEYS.map(|key| values.get(key).map_or("", String::as_str));
+    for ((name, values), brokers) in retentions(cluster)? {
+        let [policy, ms, bytes] = values.each_ref().map(String::as_str);
         let limit = |text: &str| {
             text.parse::<i64>().ok().filter(|it| *it >= 0 && policy.contains("delete"))
         };
-        let partitions = cluster.topic(&name)?.indices();
+        let topic = cluster.topic(&name)?;
+        let partitions = topic.partitions.iter().filter(|it| counts_for(it, &brokers));
+        let partitions: Vec<i32> = partitions.map(|it| it.index).collect();
         let mut offsets = |at| known.ask(cluster, &name, &partitions, at);
         let (starts, ends) = (offsets(EARLIEST)?, offsets(LATEST)?);
         let young = offsets(limit(ms).map_or(EARLIEST, |ms| (now_ms() - ms).max(0)))?;
@@ -154,6 +176,7 @@ fn deletions(cluster: &mut Cluster) -> Result<Table, Failure> {
                 json!(bytes),
                 json!(records),
                 json!(old),
+                json!(brokers),
             ]);
         }
     }
