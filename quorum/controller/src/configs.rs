@@ -6,6 +6,7 @@ use crate::batch::{check_batch, refuse_all};
 use crate::error::{ApiError, ErrorKind};
 use crate::min_isr::{check_min_isr, clear_elr_for_config_change};
 use crate::mirror::check_mirror;
+use crate::repaired::REPAIR_PENDING_KEY;
 use crate::undelete::check_undelete_time;
 use crate::{Decision, repeated};
 use alloc::collections::{BTreeMap, BTreeSet};
@@ -82,7 +83,8 @@ pub fn alter_configs(
     })
 }
 
-/// Replaces all configs of a resource (AlterConfigs, deprecated by KIP-339).
+/// Replaces all configs of a resource (AlterConfigs, deprecated by KIP-339). A request that leaves out their keys neither
+/// confirms a repair nor ends a drain.
 pub fn replace_configs(
     image: &Image,
     requests: &[(ConfigResource, NewConfigs)],
@@ -94,7 +96,9 @@ pub fn replace_configs(
         check_changes(configs.iter().map(|(key, value)| (key, value.is_none())))?;
         let mut after: BTreeMap<String, Option<String>> = configs.iter().cloned().collect();
         for key in image.configs.get(resource).iter().flat_map(|configs| configs.keys()) {
-            after.entry(key.clone()).or_insert(None);
+            if ![REPAIR_PENDING_KEY, Image::DRAINED].contains(&key.as_str()) {
+                after.entry(key.clone()).or_insert(None);
+            }
         }
         Ok(after)
     })

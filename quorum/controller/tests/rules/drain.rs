@@ -2,7 +2,8 @@
 
 use crate::common::{Cluster, config, nodes, topic};
 use flowstone_controller::{
-    ConfigChange, ConfigOp, ElectionType, ErrorKind, NewTopic, Sender, alter_configs,
+    ConfigChange, ConfigOp, ElectionType, ErrorKind, NewTopic, REPAIR_PENDING_KEY, Sender,
+    alter_configs, replace_configs,
 };
 use flowstone_metadata::{ConfigResource, Image};
 use flowstone_types::{NodeId, Uuid};
@@ -62,6 +63,25 @@ fn a_drained_broker_leads_only_while_no_other_can() {
     cluster.expand(id, 0, &[1, 3]);
     cluster.pass(MOMENT);
     assert_eq!(leaders(&cluster, id, 1), [3]);
+}
+
+#[test]
+fn replacing_the_configs_of_brokers_ends_neither_a_drain_nor_a_repair() {
+    let mut cluster = Cluster::new(&[1]);
+    let (one, all) = (ConfigResource::broker(NodeId(1)), ConfigResource::all_brokers());
+    for (resource, key) in [(one, Image::DRAINED), (all, REPAIR_PENDING_KEY)] {
+        let before = cluster.controller.image().configs.get(&resource).cloned().unwrap_or_default();
+        for (name, value) in [(key, "true"), ("log.retention.ms", "5")] {
+            let others = before.iter().map(|(key, value)| (key.clone(), Some(value.clone())));
+            let request =
+                [(resource.clone(), others.chain([(name.into(), Some(value.into()))]).collect())];
+            let answers = cluster.decide(|it| {
+                replace_configs(it.image(), &request, false, &config(), Sender::Broker)
+            });
+            assert_eq!(answers[0].1, Ok(()));
+        }
+        assert_eq!(cluster.controller.image().config(&resource, key), Some("true"));
+    }
 }
 
 #[test]
