@@ -2,7 +2,7 @@
 //!
 //! Invariants: no old config deletes records. No old credential is valid again, and no new one is lost, unless the operator asks.
 
-use alloc::collections::BTreeSet;
+use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::sync::Arc;
 use flowstone_config::{Overrides, listener_key, topic_key};
 use flowstone_metadata::records::AccessControlEntryRecord as Acl;
@@ -40,17 +40,28 @@ pub fn merge(latest: &Image, backup: &Image, restores_credentials: bool) -> Imag
     let is_of_changed_user = |acl: &Acl| {
         acl.principal.strip_prefix("User:").is_some_and(|user| changed_users.contains(user))
     };
-    let is_of_newer_topic = |acl: &Acl| {
-        acl.resource_type == AclResource::Topic.number()
-            && acl.pattern_type == AclPattern::Literal.number()
-            && latest.topics.named(&acl.resource_name).is_some()
-            && backup.topics.named(&acl.resource_name).is_none()
-    };
-    let stays = |acl: &Acl| is_of_changed_user(acl) || is_of_newer_topic(acl);
+    // A topic that was created again is newer too.
+    let is_newer: BTreeMap<&str, bool> = latest
+        .topics
+        .iter()
+        .map(|it| (&*it.name, backup.topics.with_id(it.id).is_none()))
+        .collect();
+    let stays = |acl: &Acl| is_of_changed_user(acl) || is_of_newer_topics(acl, &is_newer);
     let restored = backup.acls.values().filter(|acl| !stays(acl));
     let acls = restored.chain(latest.acls.values().filter(|acl| stays(acl)));
     let acls = acls.map(|acl| (acl.id, Arc::clone(acl))).collect();
     Image { acls, ..image }
+}
+
+/// Whether an ACL matches topics that the backup lacks, and no others.
+fn is_of_newer_topics<'a>(acl: &'a Acl, is_newer: &BTreeMap<&'a str, bool>) -> bool {
+    let pattern = acl.resource_name.as_str();
+    let is_prefix = acl.pattern_type == AclPattern::Prefixed.number();
+    let matches = |name: &str| if is_prefix { name.starts_with(pattern) } else { name == pattern };
+    let mut topics = is_newer.range(pattern..).take_while(|(name, _)| matches(name)).peekable();
+    acl.resource_type == AclResource::Topic.number()
+        && topics.peek().is_some()
+        && topics.all(|(_, is_newer)| *is_newer)
 }
 
 fn users(image: &Image) -> BTreeSet<&str> {
@@ -74,6 +85,7 @@ pub fn configs(
         ResourceKind::Broker => {
             DELETING_KEYS.map(default_key).contains(&key)
                 || key.starts_with("flowstone.undelete.")
+                || [Image::DRAINED, "cordoned.log.dirs"].contains(&key)
                 || (!restores_credentials && is_credential(key))
         }
         ResourceKind::Group | ResourceKind::ClientMetrics => false,

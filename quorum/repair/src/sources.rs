@@ -80,7 +80,9 @@ impl<'a> Sources<'a> {
             position,
             salvaged_records,
             kraft_version,
-            may_be_outdated: nodes.iter().any(has_lost_changes)
+            // The inspected nodes may have been down while the other brokers got changes.
+            may_be_outdated: !choices.without.is_empty()
+                || nodes.iter().any(has_lost_changes)
                 || nodes.iter().all(|node| node.has_lost_metadata()),
             deleted: metadata.iter().flat_map(|it| &it.deleted_topics).copied().collect(),
             time: Timestamp(nodes.iter().map(|node| node.saved_at_ms).max().unwrap_or(0)),

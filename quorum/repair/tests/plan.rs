@@ -312,7 +312,39 @@ fn a_restore_keeps_topics_and_retention_and_returns_the_rest() {
 }
 
 #[test]
-fn a_restore_keeps_the_retention_of_the_brokers() {
+fn a_newer_topic_keeps_its_acls_under_an_old_name_and_under_a_prefix() {
+    let (literal, prefixed) = (3, 4);
+    let acl = |id, name: &str, pattern_type| -> MetadataRecord {
+        let (id, resource_name) = (Uuid(id), name.into());
+        AccessControlEntryRecord {
+            id,
+            resource_type: 2,
+            resource_name,
+            pattern_type,
+            ..Default::default()
+        }
+        .into()
+    };
+    let (told, mut nodes) = (cluster(&[4], &[4], 0), nodes());
+    let then = with(told.clone(), topic("tax", Uuid(501), &[5], &[5], 0));
+    let then = with(then, [acl(11, "tax", literal), acl(12, "t", prefixed)]);
+    let now = with(told, topic("tax", Uuid(502), &[5], &[5], 0));
+    let now = with(now, [acl(13, "ta", prefixed), acl(14, "ta", literal)]);
+    nodes[1].metadata = metadata(&now, 2, 20);
+    let image = image_of(&plan(Some(&backup(&then)), &nodes, &[]).unwrap());
+    assert_eq!(image.acls.values().map(|it| it.id.0).collect::<Vec<_>>(), [12, 13]);
+}
+
+#[test]
+fn a_broker_without_a_state_file_may_have_had_later_metadata() {
+    let mut nodes = nodes();
+    nodes[1].metadata = metadata(&cluster(&[4], &[4], 0), 2, 20);
+    assert!(!plan(None, &nodes, &[]).unwrap().may_be_outdated);
+    assert!(plan(None, &nodes[..2], &ids(&[5, 6, 7])).unwrap().may_be_outdated);
+}
+
+#[test]
+fn a_restore_keeps_the_retention_and_the_drains_of_the_brokers() {
     let of_broker = |broker: &str, key: &str, value: &str| {
         let (resource_name, name, value) = (broker.into(), key.into(), Some(value.into()));
         ConfigRecord { resource_type: 4, resource_name, name, value, ..Default::default() }.into()
@@ -325,6 +357,8 @@ fn a_restore_keeps_the_retention_of_the_brokers() {
         of_broker("", "log.retention.ms", "1"),
         of_broker("", "max.connections", "2"),
         of_broker("4", "log.retention.bytes", "3"),
+        of_broker("4", Image::DRAINED, "true"),
+        of_broker("4", "cordoned.log.dirs", "*"),
     ];
     let now = with(told.clone(), [of_broker("", "log.retention.ms", "-1")]);
     nodes[1].metadata = metadata(&now, 2, 20);
