@@ -150,7 +150,7 @@ async fn handle(
         client.transfers(bytes());
     }
     if !is_follower && !enforce::admit_fetch(shard, client, bytes) {
-        Box::pin(fetch::take_back(shard, plan.places, &reads)).await;
+        Box::pin(fetch::take_back(shard, plan.places, &reads, 0)).await;
         plan.places.unanswered(plan.session_id != 0);
         // As in Kafka: no partitions, and no new session.
         let session_id = if plan.incremental { plan.session_id } else { 0 };

@@ -130,6 +130,7 @@ pub async fn read(
             limits: &limits,
             results: Vec::with_capacity(places.due().len()),
             found: 0,
+            first_found: usize::MAX,
             settled: nothing_to_wait_for || yields || waiting.is_over() || now >= limits.until,
             in_turn: Vec::new(),
             lack: None,
@@ -156,9 +157,14 @@ pub async fn read(
     }
 }
 
-/// Tells the partitions that these records were not sent, for their metrics.
-pub async fn take_back(shard: &Shard, places: &Places<PartitionKey>, reads: &[ReadResult]) {
-    for (place, read) in places.due().zip(reads) {
+/// Tells the partitions from the place `first` on that their records were not sent, for their metrics.
+pub async fn take_back(
+    shard: &Shard,
+    places: &Places<PartitionKey>,
+    reads: &[ReadResult],
+    first: usize,
+) {
+    for (place, read) in places.due().zip(reads).skip(first) {
         let bytes = read.as_ref().map_or(0, |read| read.bytes as u64);
         if bytes > 0
             && let Ok(Found { id, owner }) = place.found()
@@ -226,6 +232,8 @@ struct Round<'a> {
     results: Vec<ReadResult>,
     /// Bytes of records in them.
     found: usize,
+    /// The place of the first result with records. `usize::MAX` if there is none.
+    first_found: usize,
     /// Whether the response is due now, however few bytes there are.
     settled: bool,
     /// Partitions that wait for those before them, with the number of bytes that each has.
@@ -261,6 +269,21 @@ impl Round<'_> {
         if !is_done && (!only_counts || self.settled || self.has_enough()) {
             Box::pin(self.read_rest(&limits.reader.seen(), budgets)).await;
         }
+        if self.found > limits.max_bytes {
+            // Later partitions were read before the size of the first batch was known.
+            Box::pin(self.leave_out(self.first_found + 1)).await;
+        }
+    }
+
+    /// Gives up the records of the partitions from the place `first` on.
+    async fn leave_out(&mut self, first: usize) {
+        if !self.limits.reader.is_follower() {
+            take_back(self.shard, self.places, &self.results, first).await;
+        }
+        for read in self.results[first..].iter_mut().flatten().filter(|read| read.bytes > 0) {
+            self.found -= std::mem::take(&mut read.bytes);
+            (read.parts, read.aborted, read.has_more) = (Vec::new(), Vec::new(), true);
+        }
     }
 
     /// Reads the partitions that the first pass has left.
@@ -279,14 +302,8 @@ impl Round<'_> {
         // A response gets its first batch, however long the memory takes. It gives up the records of later partitions, or fetches
         // could wait for each other.
         while let Some((place, bytes)) = self.lack.take() {
-            if !reader.is_follower() {
-                take_back(self.shard, self.places, &self.results).await;
-            }
-            for read in self.results.iter_mut().flatten().filter(|read| read.bytes > 0) {
-                (read.parts, read.aborted, read.bytes, read.has_more) =
-                    (Vec::new(), Vec::new(), 0, true);
-            }
-            (self.found, self.settled, self.memory) = (0, true, budgets.response());
+            self.leave_out(0).await;
+            (self.first_found, self.settled, self.memory) = (usize::MAX, true, budgets.response());
             self.memory = budgets.response_with(bytes).await;
             self.pass(reader, std::iter::once((place, None)), false).await;
         }
@@ -308,7 +325,7 @@ impl Round<'_> {
             let needs_watch = self.limits.is_session || !self.is_last();
             let room = Room {
                 bytes: self.limits.max_bytes.saturating_sub(self.found).saturating_sub(claimed),
-                is_empty: self.found == 0 && claimed == 0,
+                is_empty: place < self.first_found && claimed == 0,
                 is_its_turn: claimed == 0,
             };
             let claim = |has: usize| has.min(usize::try_from(wanted.max_bytes).unwrap_or(0)).max(1);
@@ -368,7 +385,12 @@ impl Round<'_> {
             Again::InTurn(has) => self.in_turn.push((place, has)),
             Again::WithMemory(bytes) => self.lack = Some((place, bytes)),
             Again::No => {
-                self.found += attempt.result.as_ref().map_or(0, |read| read.bytes);
+                if let Ok(read) = &attempt.result
+                    && read.bytes > 0
+                {
+                    self.found += read.bytes;
+                    self.first_found = self.first_found.min(place);
+                }
                 self.settled |= ends_the_wait(&attempt.result);
             }
         }

@@ -128,6 +128,34 @@ fn a_large_first_batch_does_not_yield_to_later_partitions() {
     }
 }
 
+/// KIP-74. Later partitions are read while another shard is asked for the earlier ones.
+#[test]
+fn a_large_first_batch_comes_behind_idle_partitions_and_counts_for_the_limit() {
+    let dir = fresh_dir("fetch-large-behind-idle");
+    let daemon = Daemon::dev(&dir, &["flowstone.shards=2"]);
+    let mut client = daemon.connect();
+    create_topic(&mut client, "idle", 2);
+    filled(&mut client, "large", 2, 1, 40 * KIB);
+    filled(&mut client, "small", 2, 1, 9 * KIB);
+    for large in 0..2 {
+        let all =
+            [("idle", 0, 0), ("idle", 1, 0), ("large", large, 0), ("small", 0, 0), ("small", 1, 0)];
+        for (max_bytes, small) in [(1 << 20, 9), (41 << 10, 0)] {
+            for first in [0, 2] {
+                let fetch = Fetch {
+                    from: &all[first..],
+                    max_bytes,
+                    partition_bytes: 10 << 10,
+                    ..Fetch::default()
+                };
+                let sizes: Vec<_> =
+                    fetch.ask(&mut client).iter().map(|it| it.bytes / KIB).collect();
+                assert_eq!(sizes, [0, 0, 40, small, small][first..]);
+            }
+        }
+    }
+}
+
 /// A fetch that waits for `fetch.min.bytes` sees the same records in each round.
 #[test]
 fn records_count_once_as_sent() {
