@@ -142,7 +142,7 @@ impl Inner {
                 }
                 CutEnd::Enough => {
                     out.left_out = if is_first { found.left_out } else { 0 };
-                    break true;
+                    break ahead.position + out.left_out as u64 <= self.limit(base);
                 }
                 CutEnd::NoBatch => break false,
                 CutEnd::Window(needed) => {

@@ -5,9 +5,11 @@ use std::rc::Rc;
 
 use flowstone_log::names::segment_file;
 use flowstone_log::{
-    Active, CorruptIndex, End, FileKind, Located, OffsetIndex, Scanner, TimeIndex, TransactionIndex,
+    Active, Activity, CorruptIndex, End, FileKind, Located, OffsetIndex, Scanner, TimeIndex,
+    TransactionIndex,
 };
-use flowstone_runtime::fs;
+use flowstone_runtime::local::oneshot;
+use flowstone_runtime::{fs, spawn};
 use flowstone_types::{Offset, Timestamp};
 
 use crate::error::{Action, ReadError, StorageError};
@@ -53,8 +55,27 @@ impl Inner {
         }
     }
 
-    /// Builds the indexes of a sealed segment from its batches. Of those who ask at once, one does.
+    /// Builds the indexes of a sealed segment from its batches. That goes on if the caller gives up: a large segment may take longer
+    /// than any client waits.
     pub async fn rebuild_indexes(
+        self: &Rc<Self>,
+        base: Offset,
+        bytes: u64,
+    ) -> Result<Rc<Indexes>, ReadError> {
+        let Some(reading) = self.tasks.try_begin(Activity::Read) else {
+            // The task that changes the files is the caller, or waits for it.
+            return self.rebuild_once(base, bytes).await;
+        };
+        let (log, (done, rebuilt)) = (Rc::clone(self), oneshot());
+        spawn(async move {
+            let _ = done.send(log.rebuild_once(base, bytes).await);
+            drop(reading);
+        });
+        rebuilt.await.unwrap_or(Err(ReadError::Closed))
+    }
+
+    /// Of those who ask at once, one rebuilds the indexes.
+    async fn rebuild_once(
         self: &Rc<Self>,
         base: Offset,
         bytes: u64,

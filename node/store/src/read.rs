@@ -332,14 +332,19 @@ impl Inner {
             }
             let found = cut(&window, wanted, Some(&place.segment()));
             let at = place.position + found.range.end as u64;
-            if !found.range.is_empty() || found.end == CutEnd::Enough {
+            // The caller would wait for as much memory as a damaged length says.
+            let is_within = |bytes: usize| at + bytes as u64 <= place.limit;
+            if !found.range.is_empty() || found.end == CutEnd::Enough && is_within(found.left_out) {
                 let mut out = ReadOut::nothing(wanted.from);
                 out.push(&window, &found, read.memory);
                 self.has_served(place.segment(), &(place.position..at), Some(out.next), out.bytes);
                 return Ok(Some(out));
             }
+            let is_file_short = place.position + (window.len() as u64) < end.min(place.limit);
             match found.end {
-                CutEnd::Window(bytes) if at == place.limit || at + bytes as u64 <= place.limit => {
+                CutEnd::Window(bytes)
+                    if at == place.limit || is_within(bytes) && !is_file_short =>
+                {
                     (place.position, place.is_indexed) = (at, false);
                     read_bytes = read_bytes.max(bytes + PAGE_BYTES);
                 }

@@ -5,6 +5,7 @@ use std::os::unix::fs::FileExt;
 use std::sync::{Arc, Mutex};
 
 use crate::common::*;
+use flowstone_runtime::{deadline, fs, now, sleep};
 use flowstone_store::{Durability, LogConfig, ReadError, StorageError};
 use flowstone_types::{LeaderEpoch, Offset};
 use proptest::prelude::*;
@@ -279,6 +280,61 @@ fn damage_in_a_sealed_segment_is_reported_and_the_rest_is_served() {
         assert!(matches!(error, ReadError::Corrupt { .. }), "{error}");
         let after = log.read(Offset(27), end, 1 << 20, true).await.unwrap();
         assert_eq!(numbers(&after.parts.concat()), (27..42).collect::<Vec<_>>());
+    });
+}
+
+#[test]
+fn a_batch_that_reaches_beyond_its_file_is_corrupt() {
+    for is_cut in [true, false] {
+        let folder = written(&format!("beyond-{is_cut}"), true);
+        let segment = segments(&folder).remove(0);
+        live(&folder, move |path| {
+            let segment = segment.clone();
+            async move {
+                let (_, store) = store_in(&path).await;
+                let (log, _) = open(&store, config()).await;
+                let second = batch(0, BATCH_BYTES).bytes.len() as u64;
+                log.read(Offset(20), Offset(21), 1, true).await.unwrap(); // Loads the index.
+                if is_cut {
+                    let file = std::fs::File::options().write(true).open(&segment).unwrap();
+                    file.set_len(second + 100).unwrap();
+                } else {
+                    change(&segment, second + 8, |length| length[0] = 0x40, 1);
+                }
+                let read = |from| log.read(Offset(from), Offset(21), 1 << 20, false);
+                assert_eq!(numbers(&read(0).await.unwrap().joined()), [0]);
+                assert!(matches!(read(1).await, Err(ReadError::Corrupt { .. })));
+            }
+        });
+    }
+}
+
+/// A large segment may take longer than a consumer's `request.timeout.ms`.
+#[test]
+fn an_index_is_rebuilt_although_its_reader_gives_up() {
+    live_in(1, |_, _| async {
+        let data = std::path::Path::new("/data");
+        let (dir, store) = store_in(data).await;
+        let (log, ear) = open(&store, config()).await;
+        for number in 0..COUNT {
+            append(&log, batch(number, BATCH_BYTES));
+        }
+        ear.until_durable(COUNT as i64).await;
+        store.shutdown().await.unwrap();
+        dir.close(-1).await.unwrap();
+        drop((log, store, dir));
+        let (_dir, store) = store_in(data).await;
+        let (log, _ear) = open(&store, config()).await;
+        let indexes = [0, 21].map(|base| data.join(format!("topic-0/{base:020}.timeindex")));
+        for index in &indexes {
+            fs::remove_file(index).await.unwrap();
+        }
+        let began = now();
+        log.read(Offset(10), Offset(11), 1, true).await.unwrap();
+        let (time, read) = (now().since(began), log.read(Offset(30), Offset(31), 1, true));
+        assert!(deadline(now().after(time / 3), read).await.is_none());
+        sleep(time * 10).await;
+        assert!(fs::read(&indexes[1]).await.is_ok());
     });
 }
 
