@@ -50,8 +50,8 @@ impl Rules {
 impl Hashes {
     fn of(rule: &Rule, keys: &Keys) -> Self {
         let hash = |text: &str| hex(&sha256(text.as_bytes())[..3]);
-        let of_path = |kind: &str, path: &Path| {
-            let names = path.names.iter().map(|name| name.as_deref().unwrap_or_default());
+        let of_path = |kind: &str, names: &[Option<String>]| {
+            let names = names.iter().map(|name| name.as_deref().unwrap_or_default());
             hash(&[kind].into_iter().chain(names).collect::<Vec<_>>().join("\0"))
         };
         let (mut shown, mut hidden) = (BTreeSet::new(), BTreeSet::new());
@@ -59,11 +59,22 @@ impl Hashes {
         for path in &rule.paths {
             let is_kept = path.action == Action::Keep;
             if shows(&path) {
-                shown.insert(of_path(if is_kept { "keep" } else { "last4" }, path));
+                shown.insert(of_path(if is_kept { "keep" } else { "last4" }, &path.names));
             }
             let mut others = rule.paths.iter().filter(shows).filter(|it| it.names != path.names);
             if !is_kept && others.any(|other| other.overlaps(path)) {
-                hidden.insert(of_path("hide", path));
+                hidden.insert(of_path("hide", &path.names));
+            }
+            for inner in rule.paths.iter().filter(|it| it.opens(path)) {
+                let both = [&path.names[..], &inner.names[..path.names.len()]].concat();
+                shown.insert(of_path("open", &both));
+            }
+            // The names that a `*` matches leave, also if their values do not.
+            let keeps = |it: &Path| it.action == Action::Keep && path.names.starts_with(&it.names);
+            if let Some(last) = path.names.iter().rposition(Option::is_none)
+                && !rule.paths.iter().any(keeps)
+            {
+                shown.insert(of_path("names", &path.names[..=last]));
             }
         }
         shown.extend(rule.headers.iter().map(|name| hash(&format!("header\0{name}"))));

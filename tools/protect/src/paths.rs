@@ -86,6 +86,15 @@ impl Path {
         self.names.iter().zip(&other.names).all(|(a, b)| a.is_none() || b.is_none() || a == b)
     }
 
+    /// Whether this path reaches into a field that `outer` would protect as a whole. The names within that field then leave,
+    /// and all paths with `*` apply there.
+    pub(crate) fn opens(&self, outer: &Self) -> bool {
+        outer.action != Action::Keep
+            && self.names.len() > outer.names.len()
+            && self.overlaps(outer)
+            && !outer.shields_from(self)
+    }
+
     /// Of two paths to one field, a path without `*` wins. Between paths with `*`, `keep` loses.
     fn rank(&self) -> (bool, bool, usize) {
         let named = self.names.iter().flatten().count();

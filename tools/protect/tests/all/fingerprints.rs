@@ -68,3 +68,18 @@ fn processes_agree_on_rules_and_keys_and_not_on_places() {
     assert_ne!(own, digest("r.encrypt=notes", &keys()));
     assert_ne!(own, digest("key.file=f", &Keys::generate()));
 }
+
+#[test]
+fn a_protected_path_that_shows_more_needs_a_higher_version() {
+    for (keep, mask, added, is_taken) in [
+        ("*.email", "contacts", "contacts.name", false),
+        ("*.b.c.email", "a.*.*", "*.b.c", false),
+        ("id", "card", "prices.*", false),
+        ("*.email", "contacts, contacts.name", "contacts.phone", true),
+        ("*", "contacts", "*.email", true),
+    ] {
+        let old = format!("r.keep={keep}; r.mask={mask}");
+        let new = with(&format!("{old}, {added}"), &keys());
+        assert_eq!(new.after(&with(&old, &keys()).to_string()).is_ok(), is_taken, "{added}");
+    }
+}
