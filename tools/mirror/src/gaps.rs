@@ -112,12 +112,7 @@ impl<N: Network + Clone> Flow<N> {
                     route.target
                 );
                 if !self.accepts_gaps {
-                    let advice = if route.is_to_original && route.may_differ && !route.is_protected
-                    {
-                        "Or a field rule has dropped that record. Keep the target's topic: the source may lack its protected fields"
-                    } else {
-                        "Delete the target's topic to copy it again"
-                    };
+                    let advice = route.advice;
                     return Ok(Err(format!(
                         "{why}. {advice}. `flowstone mirror run --accept-gap` continues, and keeps such keys"
                     )));
@@ -232,7 +227,8 @@ impl<N: Network + Clone> Flow<N> {
         let what = format!("{} open transactions of {}-{index}", markers.len(), route.target);
         if next - end < markers.len() as i64 {
             return Err(Error::Invalid(format!(
-                "the source may have removed the markers of {what}. Delete the target's topic to copy it again"
+                "the source may have removed the markers of {what}. {}",
+                route.advice
             )));
         }
         self.log(format_args!(

@@ -45,6 +45,8 @@ pub struct Mark {
     pub offsets: Vec<(i64, i64)>,
     /// The topic owns its configs and ACLs, whichever way the records flow.
     pub is_original: bool,
+    /// Either topic may be the original, because an earlier return was not recorded.
+    pub is_owner_unknown: bool,
     /// A field rule may have changed records between the two topics.
     pub is_protected: bool,
     /// The fingerprint of the field rule that the topic was written with. It outlasts promotions and returns.
@@ -79,6 +81,7 @@ impl Mark {
             alias: fields["alias"].as_str().unwrap_or_default().to_owned(),
             offsets: offsets.collect(),
             is_original: fields["original"] == true,
+            is_owner_unknown: fields["owner_unknown"] == true,
             is_protected: fields["protected"] == true,
             rule: fields["rule"].as_str().unwrap_or_default().to_owned(),
             configs: serde_json::from_value(fields["configs"].clone()).ok(),
@@ -121,6 +124,7 @@ impl fmt::Display for Mark {
             ("alias", json!(self.alias), !self.alias.is_empty()),
             ("offsets", offsets, fits && !self.offsets.is_empty()),
             ("original", json!(true), self.is_original),
+            ("owner_unknown", json!(true), self.is_owner_unknown),
             ("protected", json!(true), self.is_protected),
             ("rule", json!(self.rule), !self.rule.is_empty()),
             ("configs", json!(self.configs), self.configs.is_some()),

@@ -86,7 +86,8 @@ impl Surveyed {
             )
         } else {
             format!(
-                "{copy}-{index} has other records than its source from offset {from} on, as after an unclean election. Delete the target's topic to copy it again"
+                "{copy}-{index} has other records than its source from offset {from} on, as after an unclean election. {}",
+                self.advice()
             )
         }
     }

@@ -265,6 +265,8 @@ impl<'a, N: Network + Clone> Promotion<'a, N> {
                 promotion: mark.promotion.max(topic.map_or(0, |it| it.source_mark.promotion)) + 1,
                 alias: config.source.alias.clone(),
                 offsets: ends.into_iter().map(|end| (end, end)).collect(),
+                is_owner_unknown: mark.is_owner_unknown
+                    || (!mark.is_original && topic.is_some_and(|it| it.is_to_original)),
                 is_protected: mark.is_protected
                     || !mark.rule.is_empty()
                     || topic.map_or(!config.protect.is_empty(), Surveyed::is_protected),

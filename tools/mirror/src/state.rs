@@ -93,6 +93,24 @@ pub struct Route {
     pub is_protected: bool,
     /// A field rule, also an earlier one or that of the opposite flow, may have changed records that both topics have.
     pub may_differ: bool,
+    pub advice: Advice,
+}
+
+/// What an operator should do with a target's topic that cannot follow its source.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Advice {
+    Delete,
+    /// It may have the only clear records.
+    Keep,
+}
+
+impl std::fmt::Display for Advice {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str(match self {
+            Self::Delete => "Delete the target's topic to copy it again",
+            Self::Keep => "Keep the target's topic: the source may lack fields and records because of a field rule",
+        })
+    }
 }
 
 impl Route {
@@ -113,10 +131,9 @@ impl Route {
         let (source_id, target_id) = self.topic_ids();
         match stored.and_then(|it| it.topic_ids.as_ref()) {
             Some((_, id)) if *id != target_id => Ok(None),
-            Some((id, _)) if *id != source_id => Err(format!(
-                "the source's topic was deleted and created again. Delete {} in the target to copy the new topic",
-                self.target
-            )),
+            Some((id, _)) if *id != source_id => {
+                Err(format!("the source's topic was deleted and created again. {}", self.advice))
+            }
             _ => Ok(stored.cloned()),
         }
     }

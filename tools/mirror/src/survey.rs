@@ -9,7 +9,7 @@ use crate::config::Mode;
 use crate::flow::Flow;
 use crate::mark::{Mark, Stage};
 use crate::names::{HEARTBEATS, fork_topic};
-use crate::state::Route;
+use crate::state::{Advice, Route};
 
 pub const RING: &str = "the flows of this file would copy it back under the same name or a longer one, without end. \
     Exclude it from one flow, or use DefaultReplicationPolicy with one separator, and one alias for each cluster";
@@ -84,21 +84,36 @@ impl Surveyed {
                 Vec::new()
             },
             is_protected: self.rule.is_some(),
-            // Only a recorded promotion tells whether there was a rule.
-            may_differ: self.is_protected() || (self.returns && self.source_mark.promotion == 0),
+            may_differ: self.may_differ(),
+            advice: self.advice(),
         }))
+    }
+
+    /// Only a recorded promotion tells whether there was a rule.
+    const fn may_differ(&self) -> bool {
+        self.is_protected() || (self.returns && self.source_mark.promotion == 0)
+    }
+
+    pub(crate) const fn advice(&self) -> Advice {
+        let is_clear = self.target_mark.is_original || (self.is_to_original && self.rule.is_none());
+        if is_clear && self.may_differ() { Advice::Keep } else { Advice::Delete }
     }
 
     /// The mark that makes the target's topic a mirror topic of the source's.
     pub(crate) fn mark_of_copy(&self) -> Mark {
         // Between two topics whose promotions are not recorded, it stays unknown which is the original. A new topic that
         // is filled through a field rule must never pass its readers and its retention on to the clear records.
+        let is_recorded = self.source_mark.promotion > 0;
+        let is_source_a_copy =
+            is_recorded && (!self.source_mark.is_owner_unknown || self.name != self.source.name);
         let is_known = self.target_mark.cluster().is_none()
-            && (self.target.is_some() || (self.source_mark.promotion > 0 && self.rule.is_none()));
+            && (self.target.is_some() || (is_source_a_copy && self.rule.is_none()));
+        let is_original = self.target_mark.is_original || (self.is_to_original && is_known);
         Mark {
             origin: self.identity.clone(),
             promotion: self.source_mark.promotion,
-            is_original: self.target_mark.is_original || (self.is_to_original && is_known),
+            is_original,
+            is_owner_unknown: is_recorded && self.is_to_original && !is_original,
             is_protected: self.returns && self.source_mark.is_protected,
             rule: self.target_mark.rule.clone(),
             ..Mark::default()
@@ -210,8 +225,8 @@ impl<N: Network + Clone> Flow<N> {
                     (Some(error), _) => surveyed.step = Step::Unknown(error),
                     (None, Err(why)) => surveyed.step = Step::Refused(why),
                     (None, Ok(rule)) => {
-                        surveyed.step = self.step(&surveyed, has_fork_topic);
                         surveyed.rule = rule;
+                        surveyed.step = self.step(&surveyed, has_fork_topic);
                     }
                 }
                 all.push(surveyed);
@@ -307,9 +322,10 @@ impl<N: Network + Clone> Flow<N> {
             (Mode::Exact, _) if returns && (state.is_writable() || is_fenced) => Step::Return,
             (Mode::Exact, _) if mark.stage == Some(Stage::Closing) || is_fenced => Step::Promoted,
             (Mode::Exact, MirrorState::Following) if mark.origin == topic.identity => Step::Copy,
-            (Mode::Exact, MirrorState::Following) => refused(
-                "is a mirror of another topic. Perhaps the source's topic was deleted and created again. Delete the copy to mirror the new topic",
-            ),
+            (Mode::Exact, MirrorState::Following) => refused(&format!(
+                "is a mirror of another topic. Perhaps the source's topic was deleted and created again. {}",
+                topic.advice()
+            )),
             (Mode::Exact, MirrorState::Promoting | MirrorState::Promoted) => Step::Promoted,
             (Mode::Exact, MirrorState::None) => {
                 refused("exists and is not a mirror topic. Delete it, or exclude the topic")

@@ -397,6 +397,37 @@ def test_a_protected_original_survives_a_failover_that_is_not_recorded(sites: Si
     assert (a.read(name), a.configs(name)) == (values, {"retention.ms": "-1"})
 
 
+def test_a_new_copy_is_no_original_after_a_return_that_is_not_recorded(sites: Sites, new_mirror: NewMirror, name: str) -> None:
+    a, b = sites
+    a.cli(f"topics create {name} -c retention.ms=-1")
+    a.write(name, "one")
+    mirror = catch_up(new_mirror(IDENTITY))
+    mirror.rows("promote --to b --all")
+    mirror.rows("return --to a --all")
+    for site in sites:
+        mark_as_743f2ae5(site, name)
+    catch_up(mirror).rows("promote --to a --all")
+    b.cli(f"topics delete {name}")
+    catch_up(mirror).rows("promote --to b --all")
+    b.cli(f"configs set --topic {name} retention.ms=7200000")
+    mirror.rows("return --to a --all")
+    catch_up(mirror)
+    assert a.configs(name) == {"retention.ms": "-1"}
+
+
+def test_the_advice_is_to_keep_the_only_clear_records(sites: Sites, new_mirror: NewMirror, name: str) -> None:
+    a, b = sites
+    a.cli(f"topics create {name}")
+    a.write(name, CARD)
+    mirror = catch_up(new_mirror(masking(name)))
+    mirror.rows("promote --to b --all")
+    mirror.rows("return --to a --all")
+    b.cli(f"topics delete {name}")
+    b.cli(f"topics create {name}")
+    mirror.start()
+    until(lambda: mirror.has_logged("Keep the target's topic"))
+
+
 @pytest.mark.parametrize("leaks", [False, True])
 def test_verify_excuses_only_the_clear_records_of_a_failover(sites: Sites, new_mirror: NewMirror, name: str, leaks: bool) -> None:
     a, b = sites
