@@ -13,6 +13,13 @@ impl Writer {
         self.manifest.partition(key).end.map_or(0, |_| start - self.position(key).0)
     }
 
+    /// Notes the offsets of a fetch response. If both are at the position, no unknown transaction is open there.
+    pub fn see_stable_offset(&mut self, key: PartitionKey, stable: i64, high_watermark: i64) {
+        if stable == high_watermark && stable == self.position(key).0 {
+            self.manifest.partition_mut(key).knows_transactions = true;
+        }
+    }
+
     /// Continues at the source's log start offset, which is above the position. Each open transaction gets an abort marker
     /// in the gap; otherwise its producer's next commit would include it. Returns false if the generation cannot continue.
     #[must_use]
@@ -20,7 +27,11 @@ impl Writer {
         let (position, _) = self.position(key);
         assert!(start > position, "only offsets that were not read are skipped");
         self.manifest.partition_mut(key).missed += self.missed_before(key, start);
-        let open = self.manifest.partition(key).open_transactions.clone();
+        let partition = self.manifest.partition(key);
+        if !partition.knows_transactions && !partition.entries.is_empty() {
+            return false;
+        }
+        let open = partition.open_transactions.clone();
         let is_compacted = !self.manifest.topics[&key.generation].compactions.is_empty();
         if (is_compacted && position > 0) || open.len() as i64 > start - position {
             return false;

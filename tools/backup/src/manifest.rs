@@ -221,6 +221,9 @@ pub struct Partition {
     /// The producer epoch of each producer id whose transaction is open at `end`.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub open_transactions: BTreeMap<i64, i16>,
+    /// Whether `open_transactions` is complete. Build 743f2ae5 has not stored them.
+    #[serde(default)]
+    pub knows_transactions: bool,
     /// Objects that wait for their deletion after a merge.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub replaced: Vec<Replaced>,

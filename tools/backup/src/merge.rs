@@ -10,6 +10,8 @@ use crate::{
 
 /// One step reads the segments below an index of at most this level: 16 x 16 x 16 objects.
 const STEP_LEVEL_MAX: u8 = 3;
+/// Merges pause while the bytes of so many full segments wait for their deletion: 1 GiB in the whole backup.
+const REPLACED_SEGMENTS_MAX: u64 = 128;
 
 impl Writer {
     /// Deletes replaced objects, or merges one index of a partition. Returns false if there is nothing to do.
@@ -21,6 +23,9 @@ impl Writer {
         }
         let entries = &self.manifest.partition(key).entries;
         let Some(at) = entries.iter().position(|it| self.may_merge(it)) else { return Ok(false) };
+        if self.replaced_bytes() >= REPLACED_SEGMENTS_MAX * self.sizes.segment_bytes as u64 {
+            return Ok(false);
+        }
         let mut replaced = Vec::new();
         let merged = self.merged(key, &entries[at], &mut replaced).await;
         let partition = self.manifest.partition_mut(key);
@@ -32,6 +37,13 @@ impl Writer {
         *entry = merged?;
         partition.replaced.extend(replaced);
         Ok(true)
+    }
+
+    /// The bytes of the records that are stored twice.
+    fn replaced_bytes(&self) -> u64 {
+        let partitions = self.manifest.topics.values().flat_map(|topic| &topic.partitions);
+        let replaced = partitions.flat_map(|it| &it.replaced).filter(|it| it.with_entries);
+        replaced.map(|it| it.index.bytes).fold(0, u64::saturating_add)
     }
 
     const fn fits(&self, entry: &Entry) -> bool {

@@ -269,7 +269,10 @@ impl Writer {
             if from < last.map_or(0, |entry| entry.end) {
                 return Err(NotAppended::Diverged);
             }
-            let open = &mut self.manifest.partition_mut(key).open_transactions;
+            let is_first = last.is_none();
+            let partition = self.manifest.partition_mut(key);
+            partition.knows_transactions |= is_first;
+            let open = &mut partition.open_transactions;
             if header.attributes.is_control() {
                 open.remove(&header.producer_id.0);
             } else if header.attributes.is_transactional() && header.count > 0 {

@@ -201,6 +201,7 @@ impl<N: Network> Session<'_, N> {
             self.bytes += fetched.len();
             self.host.report(Event::Advanced(lag - self.lag(key)));
         }
+        self.writer.see_stable_offset(key, data.last_stable_offset, data.high_watermark);
         self.check_goals(key, data.high_watermark, time);
         if let Some(keep_ms) = self.options.keep_ms() {
             self.writer.see_log_start(key, data.log_start_offset, keep_ms, now);

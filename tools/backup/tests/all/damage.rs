@@ -99,3 +99,15 @@ fn a_backup_of_version_1_is_read() {
         assert!(store.manifest().unwrap().topics[&1].takes_records());
     }
 }
+
+#[test]
+fn a_generation_with_unknown_transactions_does_not_continue_after_a_gap() {
+    let (store, golden) = (Memory::default(), include_str!("../golden/version-1-plain.json"));
+    store.objects.replace(serde_json::from_str(golden).unwrap());
+    for (stable, high_watermark, continues) in [(8, 12, false), (14, 14, false), (12, 12, true)] {
+        let mut writer = store.writer().unwrap();
+        writer.append(FIRST, &log(10..12)).unwrap();
+        writer.see_stable_offset(FIRST, stable, high_watermark);
+        assert_eq!(writer.skip_to(FIRST, 20), continues, "{stable}");
+    }
+}

@@ -155,3 +155,14 @@ fn a_slow_store_costs_little_for_each_object() {
         assert!(store.now_ms.get() <= 1500, "{partitions} partitions: {:?}", store.now_ms);
     }
 }
+
+#[test]
+fn merges_pause_while_too_many_bytes_wait_for_their_deletion() {
+    let store = Memory::default();
+    let mut writer = backup(&store, sizes(2), 520);
+    while at_once(writer.merge_step(FIRST)).unwrap() {}
+    assert_eq!(store.names(".log").len(), 260 + 128);
+    merge(&mut writer).unwrap();
+    merge(&mut writer).unwrap();
+    assert_eq!((store.names(".log").len(), store.read(FIRST)), (130, Ok(log(0..520))));
+}

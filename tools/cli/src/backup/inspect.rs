@@ -193,7 +193,9 @@ impl Verify {
                 bytes_text(bytes as f64)
             ),
         });
-        let report = json!({ "manifest": number, "segments": segments, "bytes": bytes, "damage": damage, "incomplete": incomplete });
+        let warnings = warnings(&manifest);
+        lines.extend(warnings.iter().map(|it| format!("Warning: {it}.")));
+        let report = json!({ "manifest": number, "segments": segments, "bytes": bytes, "damage": damage, "incomplete": incomplete, "warnings": warnings });
         done(common.json, &report, lines.join("\n"))?;
         if damage.is_empty() {
             anyhow::ensure!(
@@ -206,4 +208,23 @@ impl Verify {
         Err(Failure::Damaged(format!("objects that are damaged or missing: {}", damage.len()))
             .into())
     }
+}
+
+/// The records that the backup lacks, and that no later run can add to their generation.
+fn warnings(manifest: &Manifest) -> Vec<String> {
+    let mut all = Vec::new();
+    for (generation, topic) in &manifest.topics {
+        for (index, it) in topic.partitions.iter().enumerate().filter(|(_, it)| it.missed > 0) {
+            all.push(format!(
+                "missed offsets of {}-{index} in generation {generation}: {}",
+                topic.name, it.missed
+            ));
+        }
+        if topic.ended.is_some() {
+            let describe =
+                |it| format!("generation {generation} has ended and is not complete: {it}");
+            all.extend(topic.shortfalls(None).into_iter().map(describe));
+        }
+    }
+    all
 }

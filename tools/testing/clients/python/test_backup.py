@@ -401,6 +401,7 @@ def test_purged_records_are_no_failure(admin, name, place):
         do(admin, f"topics trim {topic} --before 1 --yes")
         do(admin, f"{run} {option}")
     assert [(row["missed_offsets"], row["lag"]) for row in admin(f"backup list {place}")["topics"]] == [(1, 0), (1, 0)]
+    assert f"missed offsets of {name}-queue-0" in admin.run(f"backup verify {place}").stdout
 
 
 def test_an_aborted_record_stays_aborted_if_its_marker_was_missed(node, admin, name, place):
@@ -444,6 +445,7 @@ def test_a_topic_that_is_deleted_before_it_is_read_fails_the_run(user, name, pla
         delete(user, name)
         assert "deleted the topic before 3 of its offsets" in running.stderr.read()
     assert running.returncode == 1
+    assert "generation 1 has ended and is not complete" in user(f"backup verify {place}")["warnings"][0]
 
 
 def test_a_restored_topic_has_the_defaults_of_its_source(admin, name, place, new_broker):
