@@ -52,12 +52,8 @@ pub async fn take(partition: &Partition, asked: &FetchPosition, answer: FetchedP
         epoch: LeaderEpoch(diverging.epoch),
         end: Offset(diverging.end_offset),
     });
-    let expired = match ExpiredBelow::of(&answer.unknown_tags) {
-        Some(ExpiredBelow(offset)) => offset.map_or(Expired::Unknown, Expired::Below),
-        None => Expired::Untold {
-            has_gaps: batches.is_some_and(|it| asked.offset.plus(count) < it.end),
-        },
-    };
+    let has_gaps = batches.is_some_and(|it| asked.offset.plus(count) < it.end);
+    let expired = expired(ExpiredBelow::of(&answer.unknown_tags), has_gaps);
     let fetched = Fetched {
         diverging,
         high_watermark: Offset(answer.high_watermark),
@@ -70,6 +66,11 @@ pub async fn take(partition: &Partition, asked: &FetchPosition, answer: FetchedP
     add(&partition.traffic.replicated_in, bytes as u64);
     partition.has_received(bytes);
     bytes
+}
+
+/// A leader that does not know the offset counts as Apache Kafka, because its log may be from there.
+fn expired(told: Option<ExpiredBelow>, has_gaps: bool) -> Expired {
+    told.and_then(|it| it.0).map_or(Expired::Untold { has_gaps }, Expired::Below)
 }
 
 /// The offsets of the whole batches, if there are any, and the number of their records.
@@ -101,6 +102,12 @@ mod tests {
             builder.push(Timestamp(1), None, Some(b"value"), &[]);
         }
         builder.build()
+    }
+
+    #[test]
+    fn a_leader_with_a_log_of_apache_kafka_is_judged_as_apache_kafka() {
+        assert_eq!(expired(Some(ExpiredBelow(None)), true), Expired::Untold { has_gaps: true });
+        assert_eq!(expired(Some(ExpiredBelow(Some(Offset(7)))), true), Expired::Below(Offset(7)));
     }
 
     #[test]

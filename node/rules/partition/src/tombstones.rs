@@ -17,9 +17,7 @@ use flowstone_types::{NodeId, Offset, TombstoneState};
 pub enum Expired {
     /// It has removed none from this offset on.
     Below(Offset),
-    /// It does not know. It removes them only while all replicas are in sync.
-    Unknown,
-    /// The response lacks the field. Apache Kafka removes them after `delete.retention.ms`, whoever lacks them.
+    /// It tells no offset. Apache Kafka may have compacted its log, and removes them after `delete.retention.ms`, whoever lacks them.
     Untold {
         /// Whether compaction has removed records among the offsets of this response.
         has_gaps: bool,
@@ -102,7 +100,6 @@ impl<A, W> Replica<A, W> {
                     TombstoneState { expired_below: Some(offset), copying_from: Some(leader) };
                 self.log.end < offset && self.compacted.tombstones != later_copy
             }
-            Expired::Unknown => is_from_elsewhere,
             Expired::Untold { has_gaps } => {
                 let was_in_sync = self.compacted.tombstones.copying_from.is_none();
                 is_from_elsewhere || (was_in_sync && has_gaps && self.compacted.is_old)
@@ -125,7 +122,7 @@ impl<A, W> Replica<A, W> {
         } else if self.log.start == self.log.end {
             let expired_below = match answer.expired {
                 Expired::Below(offset) => Some(offset),
-                Expired::Unknown | Expired::Untold { .. } => None,
+                Expired::Untold { .. } => None,
             };
             TombstoneState { expired_below, copying_from: Some(leader) }
         } else {

@@ -66,7 +66,10 @@ fn an_unfinished_copy_survives_a_restart_if_the_leader_has_its_tombstones() {
         starts(10, state(Some(0), Some(3)), false, below(10)),
         Stores(state(Some(0), Some(2)))
     );
-    assert_eq!(starts(10, state(Some(0), Some(3)), false, Expired::Unknown), Empties);
+    assert_eq!(
+        starts(10, state(Some(0), Some(3)), false, Expired::Untold { has_gaps: false }),
+        Empties
+    );
 }
 
 /// The disk was restored from a snapshot.
@@ -88,5 +91,4 @@ fn a_follower_of_apache_kafka_goes_by_time() {
     assert_eq!(starts(10, unknown, false, KAFKA), Continues);
     assert_eq!(starts(10, unknown, true, Expired::Untold { has_gaps: false }), Continues);
     assert_eq!(starts(100, unknown, true, KAFKA), Continues);
-    assert_eq!(starts(10, unknown, true, Expired::Unknown), Continues);
 }
