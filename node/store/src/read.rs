@@ -381,7 +381,11 @@ impl Inner {
     async fn place(self: &Rc<Self>, offset: Offset) -> Result<SegmentPosition, ReadError> {
         let (Located { base, bytes, next }, known) = {
             let state = self.state.borrow();
-            let mut located = state.core.locate(offset);
+            let (mut located, start) = (state.core.locate(offset), state.core.start());
+            if offset < located.base.min(start) {
+                // Retention removed the segment while the read waited. The reader must not skip to the next one.
+                return Err(ReadError::OutOfRange { offset, start, end: state.readable() });
+            }
             if located.base == state.writer.base {
                 located.bytes = state.writer.position;
             }

@@ -23,10 +23,10 @@ fn the_first_seeds_pass() {
 /// Seeds that found something: 18, two flushes of a log at once, of which one failed and the other said
 /// yes; 185, a failed flush whose marker failed too; 582, zeros behind a file that recovery wrote anew;
 /// 3356, a stop that had hundreds of segments to store on a slow disk, and was given a minute; 484, a segment that
-/// expired before a full disk took the snapshot of its producers.
+/// expired before a full disk took the snapshot of its producers; 912022, a read that skipped a segment which expired meanwhile.
 #[test]
 fn the_seeds_that_found_something_pass() {
-    pass_each(play, &[18, 185, 484, 582, 3356]);
+    pass_each(play, &[18, 185, 484, 582, 3356, 912_022]);
 }
 
 #[test]
