@@ -28,7 +28,8 @@ const BESIDE: [&str; 11] = [
     "replication-offset-checkpoint",
 ];
 /// What a partition's directory has beside its segments.
-const IN_PARTITION: [&str; 2] = ["leader-epoch-checkpoint", "partition.metadata"];
+const IN_PARTITION: [&str; 3] =
+    ["leader-epoch-checkpoint", "partition.metadata", "flowstone-tombstone-state"];
 /// A segment's files.
 const OF_SEGMENT: [&str; 4] = ["log", "index", "timeindex", "txnindex"];
 
