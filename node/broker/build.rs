@@ -5,9 +5,16 @@ use std::{env, fs, io};
 
 fn main() -> io::Result<()> {
     let mut modules = Vec::new();
-    for path in
-        ["base", "broker", "replicas", "io/runtime", "security", "security-settings", "store"]
-    {
+    for path in [
+        "base",
+        "broker",
+        "replicas",
+        "io/runtime",
+        "security",
+        "security-settings",
+        "shard",
+        "store",
+    ] {
         let folder = Path::new("..").join(path).join("src");
         let name = path.trim_start_matches("io/").replace('-', "_");
         println!("cargo::rerun-if-changed={}", folder.display());

@@ -9,15 +9,9 @@ mod api;
 mod cluster;
 mod coordinator;
 mod daemon;
-mod fetch;
 mod metrics;
 mod network;
-mod quotas;
-mod shard;
-mod shard_calls;
-mod shard_mail;
 mod share;
-mod transactions;
 
 pub use daemon::log_filter;
 pub use daemon::probe::{Probe, ProbedController, ProbedReplica, ReplicaState, ShardWork};

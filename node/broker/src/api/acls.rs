@@ -2,13 +2,13 @@
 
 use super::handler::{Call, Changes, Handler, Questions, Refused, Respond};
 use crate::cluster::controller_calls::decide;
-use crate::shard::Shard;
 use flowstone_audit::{Change, constant};
 use flowstone_base::refusal::Refusal;
 use flowstone_controller::{AclFilter, Random, create_acls, delete_acls, describe_acls};
 use flowstone_metadata::records::AccessControlEntryRecord;
 use flowstone_runtime::random_u64;
 use flowstone_security::audit::changes::change;
+use flowstone_shard::shard::Shard;
 use flowstone_types::{AclOperation, AclPattern, AclPermission, AclResource};
 use flowstone_wire::messages::create_acls_request::AclCreation;
 use flowstone_wire::messages::create_acls_response::AclCreationResult;

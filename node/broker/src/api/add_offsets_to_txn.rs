@@ -3,8 +3,8 @@
 use super::handler::{Call, Changes, Handler, Questions, Refused, Respond};
 use crate::cluster::auto_create;
 use crate::coordinator::group_calls::partition_of;
-use crate::transactions::calls::{self, for_client};
 use flowstone_base::refusal::Refusal;
+use flowstone_shard::transactions::calls::{self, for_client};
 use flowstone_transactions::{Operation, Partitions, Version};
 use flowstone_types::{AclOperation, AclResource, CONSUMER_OFFSETS};
 use flowstone_wire::ErrorCode;

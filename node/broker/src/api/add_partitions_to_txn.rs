@@ -3,9 +3,9 @@
 //! Producers send versions 0 to 3. Partition leaders send the later ones, with several transactions in a request.
 
 use super::handler::{Call, Changes, Handler, Questions, Refused, Respond};
-use crate::shard::Shard;
-use crate::transactions::calls::{self, for_client};
 use flowstone_runtime::{local, spawn};
+use flowstone_shard::shard::Shard;
+use flowstone_shard::transactions::calls::{self, for_client};
 use flowstone_transactions::{Operation, Partitions, Text, Version};
 use flowstone_types::{AclOperation, AclResource, Uuid, is_internal_topic};
 use flowstone_wire::ErrorCode;

@@ -3,12 +3,12 @@
 //! The answer says that a move has begun. DescribeLogDirs shows how far it is.
 
 use super::handler::{Call, Changes, Handler, Questions, Refused, Respond};
-use crate::shard::Shard;
 use flowstone_audit::{Change, kept};
 use flowstone_base::refusal::Refusal;
 use flowstone_log::names;
 use flowstone_replicas::replicas::is_assigned;
 use flowstone_security::audit::changes::change;
+use flowstone_shard::shard::Shard;
 use flowstone_store::{LogDir, MoveError};
 use flowstone_types::{PartitionId, Uuid, valid_topic_name};
 use flowstone_wire::messages::alter_replica_log_dirs_response::{

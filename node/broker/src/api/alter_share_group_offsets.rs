@@ -2,12 +2,12 @@
 
 use super::group_words::text;
 use super::handler::{Call, Changes, Handler, Questions, Refused, Respond};
-use crate::share::state_messages::error_of;
 use crate::share::{groups, state_calls};
 use flowstone_audit::Change;
 use flowstone_base::refusal::Refusal;
 use flowstone_coordinators::{ShareAnswer, ShareOperation};
 use flowstone_security::audit::changes::change;
+use flowstone_shard::share::state_messages::error_of;
 use flowstone_share::NO_OFFSET;
 use flowstone_types::{AclOperation, AclResource, Uuid};
 use flowstone_wire::messages::alter_share_group_offsets_response::{

@@ -1,10 +1,9 @@
 //! What AlterConfigs and IncrementalAlterConfigs have in common.
 
 use super::config_resource::{self, changed_resource, is_broker};
-use super::handler::{Asks, Call, Questions};
+use super::handler::{Asks, Call, Questions, foresee};
 use crate::cluster::controller_calls::decide;
 use crate::network::tls_renewal;
-use crate::shard::Shard;
 use flowstone_audit::{Change, packed_at_least};
 use flowstone_base::references;
 use flowstone_base::refusal::Refusal;
@@ -14,6 +13,7 @@ use flowstone_config::{
 use flowstone_controller::{ApiError, Decision, Sender};
 use flowstone_metadata::{ConfigResource, Image, ResourceKind};
 use flowstone_security::audit::changes::in_parts;
+use flowstone_shard::shard::Shard;
 use flowstone_types::AclOperation;
 use flowstone_wire::{StrBytes, string};
 use std::collections::{BTreeSet, HashMap};
@@ -77,7 +77,7 @@ pub async fn refuse<R: Resource>(
         return None;
     }
     if call.permissions.needs_foresight() {
-        call.foresee(request).await;
+        foresee(call, request).await;
     }
     let asked = read(resources.iter().filter(|resource| is_broker(resource.named().0)), call).await;
     let mut answers = Answers::new();

@@ -3,7 +3,6 @@
 use super::group_words::{by_partition, check_protocol, group_id, wire};
 use super::handler::{Call, Changes, Handler, Questions, Refused, Respond};
 use crate::coordinator::group_calls::ask_partitions;
-use crate::shard::Shard;
 use flowstone_access::Question;
 use flowstone_base::refusal::Refusal;
 use flowstone_coordinators::{
@@ -12,6 +11,7 @@ use flowstone_coordinators::{
 };
 use flowstone_metadata::features::GROUP_VERSION;
 use flowstone_security::permissions::Permissions;
+use flowstone_shard::shard::Shard;
 use flowstone_types::{AclOperation, AclResource};
 use flowstone_wire::messages::consumer_group_describe_response::{
     Assignment, DescribedGroup, Member, TopicPartitions,

@@ -4,8 +4,6 @@ use super::group_words::{check_protocol, host, optional, text, wire};
 use super::handler::{Call, Changes, Handler, Questions, Refused, Respond};
 use super::name_matching::matching;
 use crate::coordinator::group_calls::{ask_group, ask_group_as};
-use crate::network::client::Client;
-use crate::shard::Shard;
 use flowstone_access::Question;
 use flowstone_base::refusal::Refusal;
 use flowstone_coordinators::{
@@ -15,6 +13,8 @@ use flowstone_coordinators::{
 use flowstone_metadata::features::GROUP_VERSION;
 use flowstone_runtime::{offload_costly, random_bytes, yield_now};
 use flowstone_security::permissions::Permissions;
+use flowstone_shard::network::client::Client;
+use flowstone_shard::shard::Shard;
 use flowstone_types::{AclOperation, AclResource};
 use flowstone_wire::messages::consumer_group_heartbeat_response::{Assignment, TopicPartitions};
 use flowstone_wire::messages::{ConsumerGroupHeartbeatRequest, ConsumerGroupHeartbeatResponse};

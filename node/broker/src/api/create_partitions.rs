@@ -1,7 +1,7 @@
 //! CreatePartitions (key 37): adds partitions to a topic.
 
 use super::handler::{Call, Changes, Handler, Questions, Refused, Respond};
-use crate::quotas::mutations::decide_within;
+use crate::cluster::mutation_quota::decide_within;
 use flowstone_audit::Change;
 use flowstone_base::refusal::Refusal;
 use flowstone_controller::{NewPartitions, Random, create_partitions_within, repeated};

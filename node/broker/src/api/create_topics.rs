@@ -3,7 +3,7 @@
 use super::handler::{Call, Changes, Handler, Questions, Refused, Respond};
 use super::{config_changes, undelete_topic};
 use crate::cluster::auto_create::topic_defaults;
-use crate::quotas::mutations::decide_within;
+use crate::cluster::mutation_quota::decide_within;
 use flowstone_audit::{Change, packed};
 use flowstone_base::refusal::Refusal;
 use flowstone_config::Config;

@@ -3,8 +3,6 @@
 
 use super::handler::{Call, Changes, Handler, Questions, Refused, Respond};
 use crate::cluster::controller_calls::decide;
-use crate::network::client::Client;
-use crate::shard::Shard;
 use bytes::Bytes;
 use flowstone_access::Question;
 use flowstone_base::node::CONTROLLER_SHARD;
@@ -21,6 +19,8 @@ use flowstone_security::delegation::Delegation;
 use flowstone_security::identity::ANONYMOUS;
 use flowstone_security::permissions::Permissions;
 use flowstone_security::principal;
+use flowstone_shard::network::client::Client;
+use flowstone_shard::shard::Shard;
 use flowstone_tls::delegation::SecretKey;
 use flowstone_types::{AclOperation, AclResource, Timestamp, Uuid};
 use flowstone_wire::messages::describe_delegation_token_response::{

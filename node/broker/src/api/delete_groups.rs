@@ -3,11 +3,11 @@
 use super::group_words::{by_partition, code, group_id};
 use super::handler::{Call, Changes, Handler, Questions, Refused, Respond};
 use crate::coordinator::group_calls::{ask_group, ask_partitions};
-use crate::shard::Shard;
 use crate::share::groups;
 use flowstone_audit::Change;
 use flowstone_coordinators::{Answer, DeleteGroups, Error, Request, Text};
 use flowstone_security::audit::changes::change;
+use flowstone_shard::shard::Shard;
 use flowstone_types::{AclOperation, AclResource};
 use flowstone_wire::ErrorCode;
 use flowstone_wire::messages::delete_groups_response::DeletableGroupResult;

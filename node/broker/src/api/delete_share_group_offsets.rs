@@ -3,10 +3,10 @@
 use super::group_words::text;
 use super::handler::{Call, Changes, Handler, Questions, Refused, Respond};
 use crate::share::groups;
-use crate::share::state_messages::error_of;
 use flowstone_audit::Change;
 use flowstone_base::refusal::Refusal;
 use flowstone_security::audit::changes::change;
+use flowstone_shard::share::state_messages::error_of;
 use flowstone_types::{AclOperation, AclResource, Uuid};
 use flowstone_wire::messages::delete_share_group_offsets_response::DeleteShareGroupOffsetsResponseTopic as TopicResult;
 use flowstone_wire::messages::{DeleteShareGroupOffsetsRequest, DeleteShareGroupOffsetsResponse};

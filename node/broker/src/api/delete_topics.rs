@@ -1,9 +1,7 @@
 //! DeleteTopics (key 20): by name, or by id since version 6.
 
 use super::handler::{Call, Changes, Handler, Questions, Refused, Respond};
-use crate::network::client::Client;
-use crate::quotas::mutations::decide_within;
-use crate::shard::Shard;
+use crate::cluster::mutation_quota::decide_within;
 use flowstone_audit::Change;
 use flowstone_base::refusal::Refusal;
 use flowstone_controller::{DeletedTopic, TopicChoice, delete_topics_within, keep_deleted};
@@ -11,6 +9,8 @@ use flowstone_metadata::Image;
 use flowstone_runtime::wall_clock;
 use flowstone_security::audit::changes::change;
 use flowstone_security::permissions::Permissions;
+use flowstone_shard::network::client::Client;
+use flowstone_shard::shard::Shard;
 use flowstone_types::{AclOperation, AclResource, Uuid};
 use flowstone_wire::messages::delete_topics_response::DeletableTopicResult;
 use flowstone_wire::messages::{DeleteTopicsRequest, DeleteTopicsResponse};

@@ -2,11 +2,11 @@
 
 use super::handler::{Call, Changes, Handler, Questions, Refused, Respond};
 use super::metadata::broker_id;
-use crate::cluster::brokers::{self, Reachable};
-use crate::network::client::Client;
 use flowstone_access::Question;
 use flowstone_base::node::Node;
 use flowstone_metadata::{ConfigResource, Image, features};
+use flowstone_shard::cluster::brokers::{self, Reachable};
+use flowstone_shard::network::client::Client;
 use flowstone_types::{AclOperation, NodeId};
 use flowstone_wire::messages::describe_cluster_response::DescribeClusterBroker;
 use flowstone_wire::messages::{DescribeClusterRequest, DescribeClusterResponse};

@@ -2,13 +2,13 @@
 
 use super::config_resource::{self, own_resource};
 use super::handler::{Call, Changes, Handler, Questions, Refused, Respond};
-use crate::network::client::Client;
 use flowstone_base::cluster_view::ClusterView;
 use flowstone_base::refusal::Refusal;
 use flowstone_config::{Described, Overrides};
 use flowstone_metadata::{ConfigResource, ResourceKind};
 use flowstone_runtime::yield_now;
 use flowstone_security::permissions::Permissions;
+use flowstone_shard::network::client::Client;
 use flowstone_types::{AclOperation, NodeId};
 use flowstone_wire::messages::describe_configs_request::DescribeConfigsResource;
 use flowstone_wire::messages::describe_configs_response::{

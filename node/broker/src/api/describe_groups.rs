@@ -3,10 +3,10 @@
 use super::group_words::{by_partition, code, group_id, wire};
 use super::handler::{Call, Changes, Handler, Questions, Refused, Respond};
 use crate::coordinator::group_calls::ask_partitions;
-use crate::shard::Shard;
 use flowstone_coordinators::{
     Answer, DescribeGroups, DescribedGroup as Group, DescribedMember, Error, Request,
 };
+use flowstone_shard::shard::Shard;
 use flowstone_types::{AclOperation, AclResource};
 use flowstone_wire::messages::describe_groups_response::{DescribedGroup, DescribedGroupMember};
 use flowstone_wire::messages::{DescribeGroupsRequest, DescribeGroupsResponse, GroupId};

@@ -2,9 +2,9 @@
 
 use super::handler::{Call, Changes, Handler, Questions, Refused, Respond};
 use crate::cluster::kept_logs;
-use crate::shard::Shard;
 use flowstone_base::refusal::Refusal;
 use flowstone_runtime::now;
+use flowstone_shard::shard::Shard;
 use flowstone_types::{CLUSTER_METADATA, Uuid};
 use flowstone_wire::messages::describe_log_dirs_response::{
     DescribeLogDirsPartition, DescribeLogDirsResult, DescribeLogDirsTopic,

@@ -1,11 +1,11 @@
 //! DescribeQuorum (key 55): the leader, voters and observers of the metadata quorum.
 
 use super::handler::{Call, Changes, Handler, Questions, Refused, Respond};
-use crate::shard::Shard;
 use flowstone_base::node::CONTROLLER_SHARD;
 use flowstone_base::refusal::Refusal;
 use flowstone_quorum::MetadataQuorum;
 use flowstone_raft::{QuorumDescription, ReplicaState as Replica};
+use flowstone_shard::shard::Shard;
 use flowstone_types::CLUSTER_METADATA;
 use flowstone_wire::messages::describe_quorum_response::{
     Listener, Node, PartitionData, ReplicaState, TopicData,

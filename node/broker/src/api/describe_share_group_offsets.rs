@@ -2,13 +2,13 @@
 
 use super::handler::{Call, Changes, Handler, Questions, Refused, Respond};
 use crate::metrics::ends;
-use crate::shard::Shard;
-use crate::share::state_messages::error_of;
 use crate::share::{groups, state_calls};
 use flowstone_access::Question;
 use flowstone_base::refusal::Refusal;
 use flowstone_coordinators::{ShareOperation, Text};
 use flowstone_partition::Isolation;
+use flowstone_shard::shard::Shard;
+use flowstone_shard::share::state_messages::error_of;
 use flowstone_share::{NO_OFFSET, Operation, Stored};
 use flowstone_types::{AclOperation, AclResource, PartitionId, Uuid};
 use flowstone_wire::messages::share::{

@@ -2,10 +2,10 @@
 
 use super::handler::{Call, Changes, Handler, Questions, Refused, Respond};
 use super::metadata::{broker_id, why_unknown};
-use crate::cluster::brokers::Replicas;
 use flowstone_access::Question;
 use flowstone_metadata::{Image, Partition, Topic};
 use flowstone_security::permissions::Permissions;
+use flowstone_shard::cluster::brokers::Replicas;
 use flowstone_types::{AclOperation, AclResource, NodeId, is_internal_topic};
 use flowstone_wire::messages::describe_topic_partitions_response::{
     Cursor, DescribeTopicPartitionsResponsePartition, DescribeTopicPartitionsResponseTopic,
@@ -192,10 +192,10 @@ fn describe(
 mod tests {
     use super::super::group_words::image_with;
     use super::*;
-    use crate::network::client::Client;
     use flowstone_base::cluster_view::ClusterView;
     use flowstone_config::Config;
     use flowstone_security::Security;
+    use flowstone_shard::network::client::Client;
     use flowstone_wire::messages::describe_topic_partitions_request::{
         Cursor as AskedCursor, TopicRequest,
     };

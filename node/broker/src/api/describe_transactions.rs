@@ -1,9 +1,9 @@
 //! DescribeTransactions (key 65): the producer, state and partitions of transactional ids.
 
 use super::handler::{Call, Changes, Handler, Questions, Refused, Respond};
-use crate::transactions::calls;
 use flowstone_access::Question;
 use flowstone_base::refusal::Refusal;
+use flowstone_shard::transactions::calls;
 use flowstone_types::{AclOperation, AclResource};
 use flowstone_wire::messages::describe_transactions_response::{TopicData, TransactionState};
 use flowstone_wire::messages::{

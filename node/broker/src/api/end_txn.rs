@@ -1,7 +1,7 @@
 //! EndTxn (key 26): commits or aborts a transaction. The answer comes once the decision is committed; the markers follow.
 
 use super::handler::{Call, Changes, Handler, Questions, Refused, Respond};
-use crate::transactions::calls::{self, for_client};
+use flowstone_shard::transactions::calls::{self, for_client};
 use flowstone_transactions::{Operation, Version};
 use flowstone_types::{AclOperation, AclResource};
 use flowstone_wire::messages::{EndTxnRequest, EndTxnResponse, ProducerId};

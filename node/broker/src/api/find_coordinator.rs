@@ -2,13 +2,14 @@
 
 use super::handler::{Call, Changes, Handler, Questions, Refused, Respond};
 use super::metadata::broker_id;
-use crate::cluster::{auto_create, brokers};
+use crate::cluster::auto_create;
 use crate::coordinator::group_calls::partition_of;
-use crate::shard::Shard;
 use crate::share::state_calls;
-use crate::transactions::calls;
 use flowstone_access::Question;
 use flowstone_base::refusal::Refusal;
+use flowstone_shard::cluster::brokers;
+use flowstone_shard::shard::Shard;
+use flowstone_shard::transactions::calls;
 use flowstone_types::{
     AclOperation, AclResource, CONSUMER_OFFSETS, NodeId, TRANSACTION_STATE, Uuid,
 };

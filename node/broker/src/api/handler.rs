@@ -1,23 +1,16 @@
 //! What the file of each API implements for its request: [`Handler`] and [`Respond`].
 
-use crate::metrics::counts::Counted;
-use crate::network::client::Client;
-use crate::network::replies::{Pending, Reply};
-use crate::quotas::enforce;
-use crate::shard::Shard;
-use bytes::Bytes;
 use flowstone_access::Question;
 use flowstone_audit::Change;
 use flowstone_base::refusal::Refusal;
 use flowstone_metadata::Image;
-use flowstone_quotas::Kind;
-use flowstone_replicas::fetch::session::{PartitionKey, Sessions};
-use flowstone_replicas::wakes::FetchWait;
-use flowstone_security::permissions::Permissions;
-use flowstone_types::{AclOperation, AclResource, Instant};
-use flowstone_wire::{Api, ApiRequest, ErrorCode, ReplyTo, ResponseBody};
+pub use flowstone_shard::api::call::{Call, Fetching};
+use flowstone_shard::api::call::{Response, without_successes};
+use flowstone_shard::network::client::Client;
+use flowstone_shard::network::replies::Pending;
+use flowstone_types::{AclOperation, AclResource};
+use flowstone_wire::ApiRequest;
 use std::future::ready;
-use std::rc::Rc;
 
 /// Makes the response to a request of this version that is refused as a whole. Like Kafka's, it has the error wherever there is
 /// room.
@@ -84,123 +77,25 @@ impl<R: Respond> Serve for R {
                 .changed(call.client, R::API, changes(&request, &response))
                 .await;
         }
-        call.reply(Response::of::<R>(response))
+        call.reply(response_to::<R>(response))
     }
 }
 
-/// A request's context.
-#[derive(Clone, Copy)]
-pub struct Call<'a> {
-    /// The shard that has received the request.
-    pub shard: &'a Rc<Shard>,
-    /// Its sender, with the version of the request.
-    pub client: &'a Client,
-    /// What the client may do.
-    pub permissions: &'a Permissions<'a>,
-    /// What the response's header needs.
-    pub reply_to: ReplyTo,
-    /// The beginning of the shard's turn in which the request was decoded.
-    pub began: Instant,
-}
-
-/// What a connection remembers from one fetch to the next.
-pub struct Fetching<'a> {
-    /// Its fetch sessions.
-    pub sessions: &'a mut Sessions<PartitionKey>,
-    /// Its share sessions.
-    pub share_sessions: &'a mut flowstone_share::Sessions,
-    /// What its fetch waits for.
-    pub waiting: &'a Rc<FetchWait>,
-}
-
-impl Call<'_> {
-    /// Has the policy answer the questions of a request. They depend on earlier answers, and on the topics, which may change
-    /// meanwhile.
-    pub async fn foresee(self, request: &dyn Asks) {
-        const ROUNDS_MAX: usize = 5;
-        for _ in 0..ROUNDS_MAX {
-            let image = self.shard.view.image();
-            if !self.permissions.foresee(request.all_questions(self.client, &image)).await {
-                return;
-            }
+/// Has the policy answer the questions of a request. They depend on earlier answers, and on the topics, which may change
+/// meanwhile.
+pub async fn foresee(call: Call<'_>, request: &dyn Asks) {
+    const ROUNDS_MAX: usize = 5;
+    for _ in 0..ROUNDS_MAX {
+        let image = call.shard.view.image();
+        if !call.permissions.foresee(request.all_questions(call.client, &image)).await {
+            return;
         }
     }
-
-    /// Throttles the client if the request has taken too much time, and encodes the response.
-    pub fn reply(self, mut response: Response) -> Pending {
-        let Self { shard, client, reply_to, began, .. } = self;
-        // Only the broker that has forwarded a request looks for another controller.
-        if client.is_forwarded && response.is_of_no_controller() {
-            client.met_no_controller.set(true);
-        }
-        let ms = enforce::charge(shard, client, &[Kind::Request], || 0);
-        if ms > 0 {
-            response.body.set_throttle_time(ms);
-        }
-        Box::pin(ready(response.encode(shard, reply_to, began)))
-    }
 }
 
-/// A response of any API.
-pub struct Response {
-    body: ResponseBody,
-    /// Its error codes without the successes. An empty list allocates nothing.
-    errors: Vec<i16>,
-}
-
-impl Response {
-    /// The response to a request of type `R`.
-    pub fn of<R: Handler>(response: R::Response) -> Self {
-        let errors = without_successes(&mut R::errors(&response));
-        Self { body: response.into(), errors }
-    }
-
-    /// Encodes and counts the response. If its version cannot express the response, that is our bug. A client may be able to
-    /// trigger it, so it closes the connection and does not stop the node.
-    pub fn encode(&self, shard: &Shard, reply_to: ReplyTo, began: Instant) -> Reply {
-        self.encode_fetch(shard, reply_to, false, Vec::new(), began)
-    }
-
-    /// The same, with the records of a Fetch response.
-    pub fn encode_fetch(
-        &self,
-        shard: &Shard,
-        reply_to: ReplyTo,
-        is_from_follower: bool,
-        records: Vec<Vec<Bytes>>,
-        began: Instant,
-    ) -> Reply {
-        let mut parts = Vec::with_capacity(1);
-        let encoded = reply_to.encode_fetch(&self.body, records, &mut parts);
-        let counted = Counted { key: reply_to.api as i16, is_from_follower };
-        shard.metrics.answered(counted, reply_to.version, &self.errors, began);
-        match encoded {
-            Ok(_) => Reply::Parts(parts),
-            Err(error) => Reply::HangUp(error.to_string()),
-        }
-    }
-
-    /// Counts a response that is not sent.
-    pub fn count(&self, shard: &Shard, reply_to: ReplyTo, began: Instant) {
-        let counted = Counted { key: reply_to.api as i16, is_from_follower: false };
-        shard.metrics.answered(counted, reply_to.version, &self.errors, began);
-    }
-
-    /// Whether the response says that this node is not the active controller. The APIs of the quorum have another error for
-    /// that, as in Kafka's `RequestChannel.Request.shouldReturnNotController`.
-    fn is_of_no_controller(&self) -> bool {
-        let has = |code: ErrorCode| self.errors.contains(&(code as i16));
-        let is_of_quorum = matches!(
-            self.body.api(),
-            Api::DescribeQuorum | Api::AddRaftVoter | Api::RemoveRaftVoter
-        );
-        has(ErrorCode::NotController) || is_of_quorum && has(ErrorCode::NotLeaderOrFollower)
-    }
-}
-
-/// Not generic, so that its code is in the program once.
-fn without_successes(codes: &mut dyn Iterator<Item = i16>) -> Vec<i16> {
-    codes.filter(|code| *code != 0).collect()
+/// The response to a request of type `R`.
+pub fn response_to<R: Handler>(response: R::Response) -> Response {
+    Response::new(response, |response| without_successes(&mut R::errors(response)))
 }
 
 /// The changes for the audit log. What the client was not allowed to do is left out, because a denial has its own line.
@@ -322,17 +217,17 @@ mod tests {
         DescribeQuorumResponse, ElectLeadersRequest, ElectLeadersResponse,
         IncrementalAlterConfigsRequest, IncrementalAlterConfigsResponse,
     };
-    use flowstone_wire::string;
+    use flowstone_wire::{ErrorCode, string};
 
     #[test]
     fn a_node_that_leads_no_more_is_no_controller() {
         let described = |code: ErrorCode| {
             let response = DescribeQuorumResponse::default().with_error_code(code as i16);
-            Response::of::<DescribeQuorumRequest>(response).is_of_no_controller()
+            response_to::<DescribeQuorumRequest>(response).is_of_no_controller()
         };
         let elected = |code: ErrorCode| {
             let response = ElectLeadersResponse::default().with_error_code(code as i16);
-            Response::of::<ElectLeadersRequest>(response).is_of_no_controller()
+            response_to::<ElectLeadersRequest>(response).is_of_no_controller()
         };
         assert!(described(ErrorCode::NotLeaderOrFollower) && described(ErrorCode::NotController));
         assert!(!elected(ErrorCode::NotLeaderOrFollower) && elected(ErrorCode::NotController));

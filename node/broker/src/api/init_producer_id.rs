@@ -4,9 +4,9 @@
 
 use super::handler::{Call, Changes, Handler, Questions, Refused, Respond};
 use crate::cluster::controller_calls::new_producer_id;
-use crate::transactions::calls::{self, for_client};
 use flowstone_access::Question;
 use flowstone_base::refusal::Refusal;
+use flowstone_shard::transactions::calls::{self, for_client};
 use flowstone_transactions::{Operation, Producer};
 use flowstone_types::{AclOperation, AclResource};
 use flowstone_wire::ErrorCode;

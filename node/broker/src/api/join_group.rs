@@ -3,10 +3,10 @@
 use super::group_words::{code, host, optional, text, wire};
 use super::handler::{Call, Changes, Handler, Questions, Refused, Respond};
 use crate::coordinator::group_calls::ask_group_as;
-use crate::network::client::Client;
 use bytes::Bytes;
 use flowstone_coordinators::{Answer, JoinGroup, JoinRefused, Joined, Protocol, Request, Text};
 use flowstone_runtime::random_bytes;
+use flowstone_shard::network::client::Client;
 use flowstone_types::{AclOperation, AclResource};
 use flowstone_wire::StrBytes;
 use flowstone_wire::messages::join_group_response::JoinGroupResponseMember;

@@ -2,10 +2,10 @@
 
 use super::handler::{Call, Changes, Handler, Questions, Refused, Respond};
 use super::name_matching::matching;
-use crate::shard::Shard;
 use flowstone_access::Question;
 use flowstone_re2::{Alphabet, translate};
 use flowstone_runtime::{offload_costly, wall_clock};
+use flowstone_shard::shard::Shard;
 use flowstone_transactions::{State, Text, Transaction};
 use flowstone_types::{AclOperation, AclResource, Timestamp};
 use flowstone_wire::messages::list_transactions_response::TransactionState;

@@ -2,15 +2,16 @@
 
 use super::handler::{Call, Changes, Handler, Questions, Refused, Respond};
 use crate::cluster::auto_create;
-use crate::cluster::brokers::{self, Reachable, Replicas};
 use crate::cluster::forward::Requester;
-use crate::cluster::{kept_logs, lost_coordinators};
-use crate::network::client::Client;
-use crate::shard::Shard;
+use crate::cluster::kept_logs;
 use flowstone_access::Question;
 use flowstone_metadata::{Image, Topic};
 use flowstone_runtime::now;
 use flowstone_security::permissions::Permissions;
+use flowstone_shard::cluster::brokers::{self, Reachable, Replicas};
+use flowstone_shard::cluster::lost_coordinators;
+use flowstone_shard::network::client::Client;
+use flowstone_shard::shard::Shard;
 use flowstone_types::{
     AclOperation, AclResource, NodeId, Uuid, is_internal_topic, valid_topic_name,
 };

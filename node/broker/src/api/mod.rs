@@ -3,16 +3,17 @@
 //! The dispatch comes from the API table in node/protocol/wire. So an advertised API does not compile until its request implements the
 //! traits of `handler.rs`.
 
-use crate::network::client::{Client, ConnectionState};
-use crate::network::replies::{Pending, Reply};
-use crate::shard::Shard;
 use flowstone_base::refusal::Refusal;
 use flowstone_controller::Sender;
 use flowstone_replicas::wakes::FetchWait;
 use flowstone_runtime::{now, turn_began};
 use flowstone_security::permissions::Permissions;
+use flowstone_shard::api::call::{Answering, Call, Fetching, Response};
+use flowstone_shard::network::client::{Client, ConnectionState};
+use flowstone_shard::network::replies::Reply;
+use flowstone_shard::shard::Shard;
 use flowstone_wire::{ReplyTo, Request, RequestBody, ResponseBody, with_request};
-use handler::{Asks, Call, Fetching, Handler, Response, Serve};
+use handler::{Asks, Handler, Serve, foresee, response_to};
 use std::pin::Pin;
 use std::rc::Rc;
 
@@ -50,7 +51,7 @@ mod describe_transactions;
 mod describe_user_scram_credentials;
 mod elect_leaders;
 mod end_txn;
-pub mod fetch;
+mod fetch;
 mod find_coordinator;
 mod group_words;
 mod list_transactions;
@@ -74,9 +75,7 @@ mod offset_commit;
 mod offset_delete;
 mod offset_fetch;
 mod offset_for_leader_epoch;
-pub mod produce;
-mod produce_mirror;
-mod produce_room;
+mod produce;
 mod raft_voters;
 mod sasl;
 mod share_acknowledge;
@@ -92,8 +91,6 @@ mod undelete_topic;
 mod unregister_broker;
 mod unregister_controller;
 mod update_features;
-
-type Answering<'a> = Pin<Box<dyn Future<Output = Pending> + 'a>>;
 
 /// Handles a request. The returned future gives the reply: at once, or, for a produce, once its records are
 /// committed.
@@ -133,12 +130,12 @@ fn answer_as<'a, R: Serve + 'a>(
             &Permissions::new(&shard.view, client, R::API.row().name, &shard.security);
         let call = Call { shard, client, permissions, reply_to, began };
         if permissions.needs_foresight() {
-            Box::pin(call.foresee(&request)).await;
+            Box::pin(foresee(call, &request)).await;
         }
         if let Some(operation) = const { R::API.row().needs_of_whole() }
             && let Err(refusal) = permissions.check_cluster(operation)
         {
-            return call.reply(Response::of::<R>(refused_as(&request, reply_to.version, &refusal)));
+            return call.reply(response_to::<R>(refused_as(&request, reply_to.version, &refusal)));
         }
         R::serve(request, call, fetching).await
     })
@@ -164,7 +161,7 @@ fn refuse_as<'a, R: Handler>(
             Ok(()) => R::refuse_forwarding(request, call).await?,
             Err(refusal) => refused_as(request, call.reply_to.version, &refusal),
         };
-        Some(Response::of::<R>(response))
+        Some(response_to::<R>(response))
     })
 }
 

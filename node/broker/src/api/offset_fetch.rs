@@ -7,13 +7,13 @@ use super::group_words::{code, text, wire};
 use super::handler::{Call, Changes, Handler, Questions, Refused, Respond};
 use crate::cluster::kept_logs;
 use crate::coordinator::group_calls::{fetch_offsets, partition_of};
-use crate::shard::Shard;
 use flowstone_access::Question;
 use flowstone_coordinators::{
     Answer, Error, FetchTopic, FetchedOffset, FetchedTopic, OffsetFetch, Text,
 };
 use flowstone_metadata::Image;
 use flowstone_runtime::{local, spawn};
+use flowstone_shard::shard::Shard;
 use flowstone_types::{AclOperation, AclResource, PartitionId, Uuid};
 use flowstone_wire::messages::offset_fetch_request::{
     OffsetFetchRequestGroup, OffsetFetchRequestTopics,

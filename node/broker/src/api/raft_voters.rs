@@ -3,14 +3,14 @@
 //! On controller listeners, the quorum itself answers them.
 
 use super::handler::{Call, Changes, Handler, Questions, Refused, Respond};
-use crate::network::client::Client;
-use crate::shard::Shard;
 use flowstone_audit::Change;
 use flowstone_base::node::CONTROLLER_SHARD;
 use flowstone_base::refusal::Refusal;
 use flowstone_raft::control::VoterEndpoint;
 use flowstone_raft::{Request, Response, messages};
 use flowstone_security::audit::changes::change;
+use flowstone_shard::network::client::Client;
+use flowstone_shard::shard::Shard;
 use flowstone_wire::messages::{
     AddRaftVoterRequest, AddRaftVoterResponse, RemoveRaftVoterRequest, RemoveRaftVoterResponse,
 };

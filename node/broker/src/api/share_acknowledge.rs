@@ -1,10 +1,10 @@
 //! ShareAcknowledge (key 79): accepts, releases, rejects or renews records of a share group (KIP-932).
 
-use super::handler::{Call, Changes, Fetching, Handler, Questions, Refused, Response, Serve};
+use super::handler::{Call, Changes, Fetching, Handler, Questions, Refused, Serve, response_to};
 use super::share_words::{Consumer, Leaders, ask_for, refusal_of};
-use crate::network::replies::Pending;
-use crate::share::state_messages::error_of;
 use flowstone_base::refusal::Refusal;
+use flowstone_shard::network::replies::Pending;
+use flowstone_shard::share::state_messages::error_of;
 use flowstone_share::{CLOSE_EPOCH, OPEN_EPOCH, SessionError, Sessions};
 use flowstone_types::PartitionId;
 use flowstone_wire::by_topic;
@@ -21,7 +21,7 @@ impl Serve for ShareAcknowledgeRequest {
                 let (error_code, error_message) = (why.code as i16, Some(why.text()));
                 ShareAcknowledgeResponse { error_code, error_message, ..Default::default() }
             });
-        call.reply(Response::of::<Self>(response))
+        call.reply(response_to::<Self>(response))
     }
 }
 

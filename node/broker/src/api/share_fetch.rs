@@ -1,19 +1,19 @@
 //! ShareFetch (key 78): acknowledges records of a share group, and acquires the next ones (KIP-932).
 
-use super::handler::{Call, Changes, Fetching, Handler, Questions, Refused, Response, Serve};
+use super::handler::{Call, Changes, Fetching, Handler, Questions, Refused, Serve, response_to};
 use super::share_words::{Consumer, Leaders, ask_for, refusal_of};
-use crate::network::replies::{Pending, Reply};
-use crate::quotas::enforce;
 use crate::share::fetch::{self, Fetch};
 use crate::share::read::{Budget, Records};
 use crate::share::sessions;
-use crate::share::state_messages::error_of;
 use bytes::Bytes;
 use flowstone_base::budget::Held;
 use flowstone_base::refusal::Refusal;
 use flowstone_quotas::Kind;
 use flowstone_replicas::wakes::FetchWait;
 use flowstone_runtime::{deadline, now, wall_clock};
+use flowstone_shard::network::replies::{Pending, Reply};
+use flowstone_shard::quotas::enforce;
+use flowstone_shard::share::state_messages::error_of;
 use flowstone_share::{Acquired, Ask, CLOSE_EPOCH, OPEN_EPOCH, Sessions};
 use flowstone_types::PartitionId;
 use flowstone_wire::messages::share::{
@@ -49,7 +49,7 @@ impl Serve for ShareFetchRequest {
         response.throttle_time_ms =
             enforce::charge(shard, client, &[Kind::Request, Kind::Fetch], bytes);
         let reply =
-            Response::of::<Self>(response).encode_fetch(shard, reply_to, false, records, began);
+            response_to::<Self>(response).encode_fetch(shard, reply_to, false, records, began);
         Box::pin(ready(match (reply, memory) {
             (Reply::Parts(parts), Some(memory)) => Reply::Fetched(parts, memory),
             (reply, _) => reply,

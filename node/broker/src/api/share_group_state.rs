@@ -3,8 +3,8 @@
 
 use super::handler::{Call, Changes, Handler, Questions, Refused, Respond};
 use crate::share::state_calls::ask_here;
-use crate::share::state_messages::{Outcome, StateRequest};
 use flowstone_base::refusal::Refusal;
+use flowstone_shard::share::state_messages::{Outcome, StateRequest};
 use flowstone_share::{Key, Text};
 use flowstone_types::PartitionId;
 use flowstone_wire::messages::{

@@ -1,13 +1,13 @@
 //! What ShareFetch and ShareAcknowledge have in common.
 
 use super::handler::{Call, Questions};
-use crate::cluster::leader_hints::LeaderHints;
 use crate::share::groups::check_enabled;
 use crate::share::sessions;
-use crate::share::settings::{Delivery, GroupSettings};
 use flowstone_access::Question;
 use flowstone_base::refusal::Refusal;
 use flowstone_coordinators::GROUP_ID_BYTES_MAX;
+use flowstone_shard::cluster::leader_hints::LeaderHints;
+use flowstone_shard::share::settings::{Delivery, GroupSettings};
 use flowstone_share::{
     Acknowledgements, Holder, SESSION_PARTITIONS_MAX, SessionError, SessionKey, Sessions,
 };

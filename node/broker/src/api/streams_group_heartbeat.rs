@@ -6,8 +6,6 @@ use super::handler::{Call, Changes, Handler, Questions, Refused, Respond};
 use crate::cluster::auto_create;
 use crate::cluster::forward::Requester;
 use crate::coordinator::group_calls::ask_group_as;
-use crate::network::client::Client;
-use crate::shard::Shard;
 use flowstone_access::Question;
 use flowstone_base::refusal::Refusal;
 use flowstone_controller::NewTopic;
@@ -16,6 +14,8 @@ use flowstone_coordinators::{
 };
 use flowstone_metadata::features::STREAMS_VERSION;
 use flowstone_security::permissions::Permissions;
+use flowstone_shard::network::client::Client;
+use flowstone_shard::shard::Shard;
 use flowstone_types::{AclOperation, AclResource};
 use flowstone_wire::messages::streams::{StatusCode, TopicInfo, Topology};
 use flowstone_wire::messages::{StreamsGroupHeartbeatRequest, StreamsGroupHeartbeatResponse};

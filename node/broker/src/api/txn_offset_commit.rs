@@ -3,14 +3,14 @@
 use super::group_words::{committed_topic, existing_offsets, optional, partition_codes, text};
 use super::handler::{Call, Changes, Handler, Questions, Refused, Respond};
 use crate::coordinator::group_calls::{ask_group_as, partition_of};
-use crate::network::client::Client;
-use crate::shard::Shard;
-use crate::transactions::calls;
-use crate::transactions::verification::{Unverified, Writer, verify};
 use flowstone_coordinators::{
     Answer, CommitTopic, OffsetCommit, Request, TopicResult, TxnOffsetCommit,
 };
 use flowstone_metadata::Topic;
+use flowstone_shard::network::client::Client;
+use flowstone_shard::shard::Shard;
+use flowstone_shard::transactions::calls;
+use flowstone_shard::transactions::verification::{Unverified, Writer, verify};
 use flowstone_transactions::Version;
 use flowstone_types::{AclOperation, AclResource};
 use flowstone_wire::ErrorCode;

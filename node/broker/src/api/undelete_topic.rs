@@ -1,12 +1,12 @@
 //! CreateTopics with the field of `flowstone topics undelete`: brings a deleted topic back.
 
-use crate::network::client::Client;
-use crate::quotas::mutations::decide_within;
-use crate::shard::Shard;
+use crate::cluster::mutation_quota::decide_within;
 use flowstone_base::refusal::Refusal;
 use flowstone_controller::{Confirmation, CreatedTopic, Decision, undelete_topic};
 use flowstone_runtime::guarded_clock;
 use flowstone_security::permissions::Permissions;
+use flowstone_shard::network::client::Client;
+use flowstone_shard::shard::Shard;
 use flowstone_types::{AclOperation, AclResource, NodeId, Timestamp};
 use flowstone_wire::messages::CreateTopicsRequest;
 use flowstone_wire::undelete::{BrokerLogs, SINCE_VERSION, Undelete};

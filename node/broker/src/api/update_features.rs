@@ -1,12 +1,12 @@
 //! UpdateFeatures (key 57): changes feature levels of the cluster (KIP-584, KIP-778).
 
 use super::handler::{Call, Changes, Handler, Questions, Refused, Respond};
-use crate::shard::Shard;
 use flowstone_audit::Change;
 use flowstone_base::node::CONTROLLER_SHARD;
 use flowstone_base::refusal::Refusal;
 use flowstone_controller::{FeatureUpdate, UpgradeType};
 use flowstone_security::audit::changes::change;
+use flowstone_shard::shard::Shard;
 use flowstone_wire::messages::update_features_response::UpdatableFeatureResult;
 use flowstone_wire::messages::{UpdateFeaturesRequest, UpdateFeaturesResponse};
 use flowstone_wire::{ErrorCode, string};

@@ -3,7 +3,7 @@
 //! Transaction coordinators send it, and so does `kafka-transactions.sh abort`.
 
 use super::handler::{Call, Changes, Handler, Questions, Refused, Respond};
-use crate::transactions::markers::write_here;
+use crate::coordinator::markers::write_here;
 use flowstone_audit::Change;
 use flowstone_log::Marker;
 use flowstone_security::audit::changes::change;

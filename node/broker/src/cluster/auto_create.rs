@@ -4,7 +4,6 @@ use super::controller_calls::decide_as;
 use super::controller_link;
 use super::controller_rpcs::ToController;
 use super::forward::{self, Requester};
-use crate::shard::Shard;
 use flowstone_base::node::Node;
 use flowstone_base::refusal::Refusal;
 use flowstone_config::Settings;
@@ -13,6 +12,7 @@ use flowstone_controller::{
     Active, Allowance, Enforcement, NewTopic, Random, TopicDefaults, create_topics_within,
 };
 use flowstone_runtime::{deadline, now, random_u64, spawn};
+use flowstone_shard::shard::Shard;
 use flowstone_types::{SHARE_GROUP_STATE, TRANSACTION_STATE, is_internal_topic};
 use flowstone_wire::frame::PREFIX_LEN;
 use flowstone_wire::messages::CreateTopicsRequest;

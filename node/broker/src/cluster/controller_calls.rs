@@ -4,13 +4,13 @@
 //! shard. The caller gets its answer once all shards of this node follow the new image.
 
 use super::controller_link::{self, NoAnswer};
-use crate::shard::Shard;
 use flowstone_base::node::CONTROLLER_SHARD;
 use flowstone_base::refusal::Refusal;
 use flowstone_controller::messages::AllocateProducerIdsRequest;
 use flowstone_controller::{Active, Decision};
 use flowstone_metadata::Image;
 use flowstone_runtime::spawn;
+use flowstone_shard::shard::Shard;
 use flowstone_types::{Offset, ProducerId};
 use flowstone_wire::ErrorCode;
 use std::rc::Rc;

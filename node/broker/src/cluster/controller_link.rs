@@ -1,7 +1,6 @@
 //! Requests of this broker to the active controller, wherever that is.
 
 use super::controller_rpcs::ToController;
-use crate::shard::Shard;
 use flowstone_base::node::CONTROLLER_SHARD;
 use flowstone_controller::messages::{
     BrokerHeartbeatRequest, BrokerRegistrationRequest, CreateTopicsRequest, EnvelopeRequest,
@@ -10,6 +9,7 @@ use flowstone_links::CallError;
 use flowstone_quorum::MetadataQuorum;
 use flowstone_runtime::{deadline, now, sleep};
 use flowstone_schema::Message;
+use flowstone_shard::shard::Shard;
 use flowstone_types::NodeId;
 use futures_lite::future::or;
 use std::future::pending;

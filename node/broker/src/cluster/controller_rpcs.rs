@@ -2,7 +2,6 @@
 //!
 //! The rules are in `flowstone_controller`.
 
-use crate::shard::Shard;
 use flowstone_base::refusal::Refusal;
 use flowstone_controller::messages::{
     AllocateProducerIdsRequest, AllocateProducerIdsResponse, AlterPartitionRequest,
@@ -20,6 +19,7 @@ use flowstone_metadata::records::{BrokerEndpoint, BrokerFeature};
 use flowstone_quorum::MetadataQuorum;
 use flowstone_runtime::{guarded_clock, now};
 use flowstone_schema::Request;
+use flowstone_shard::shard::Shard;
 use flowstone_types::{LeaderEpoch, NodeId, Offset, PartitionId, Uuid};
 use flowstone_wire::ErrorCode;
 use std::collections::BTreeMap;

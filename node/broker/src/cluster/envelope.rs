@@ -3,14 +3,14 @@
 use super::controller_rpcs::ToController;
 use super::quorum_task;
 use crate::api;
-use crate::network::client::{Client, ConnectionState};
-use crate::network::replies::Reply;
-use crate::shard::Shard;
 use bytes::Bytes;
 use flowstone_access::Claims;
 use flowstone_controller::messages::{EnvelopeRequest, EnvelopeResponse};
 use flowstone_quorum::MetadataQuorum;
 use flowstone_security::principal;
+use flowstone_shard::network::client::{Client, ConnectionState};
+use flowstone_shard::network::replies::Reply;
+use flowstone_shard::shard::Shard;
 use flowstone_wire::{self as wire, ErrorCode, RunsOn};
 use std::net::{IpAddr, SocketAddr};
 use std::rc::Rc;

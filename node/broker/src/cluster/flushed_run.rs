@@ -5,12 +5,12 @@
 //!
 //! Invariant: a topic is listed in the file, or the file is gone, before a log of that topic has a weaker durability.
 
-use super::membership::FlushedRun;
-use crate::shard::Shard;
 use flowstone_config::Durability;
 use flowstone_log::names;
 use flowstone_metadata::{ConfigResource, Delta, Image, Topic};
 use flowstone_runtime::fs;
+use flowstone_shard::cluster::membership::FlushedRun;
+use flowstone_shard::shard::Shard;
 use flowstone_types::Uuid;
 use std::collections::BTreeSet;
 use std::io;

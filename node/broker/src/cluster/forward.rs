@@ -2,9 +2,6 @@
 
 use super::controller_link::{self, NoAnswer};
 use crate::api;
-use crate::network::client::Client;
-use crate::network::replies::Reply;
-use crate::shard::Shard;
 use bytes::Bytes;
 use flowstone_access::Claims;
 use flowstone_audit::Who;
@@ -12,6 +9,9 @@ use flowstone_controller::messages::{EnvelopeRequest, EnvelopeResponse};
 use flowstone_links::CallError;
 use flowstone_runtime::{now, sleep};
 use flowstone_security::principal;
+use flowstone_shard::network::client::Client;
+use flowstone_shard::network::replies::Reply;
+use flowstone_shard::shard::Shard;
 use flowstone_wire::{Api, ErrorCode, Request, RunsOn, StrBytes};
 use std::net::IpAddr;
 use std::rc::Rc;

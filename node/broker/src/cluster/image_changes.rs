@@ -6,7 +6,6 @@
 
 use super::controller_link;
 use crate::daemon::{log_dirs, log_filter};
-use crate::shard::Shard;
 use flowstone_base::node::{CONTROLLER_SHARD, Node};
 use flowstone_base::settings;
 use flowstone_controller::told_directory;
@@ -19,6 +18,7 @@ use flowstone_replicas::replication::context::Context;
 use flowstone_replicas::traffic::add;
 use flowstone_runtime::local::{Semaphore, oneshot};
 use flowstone_runtime::{deadline, now, spawn, wall_clock, yield_now};
+use flowstone_shard::shard::Shard;
 use flowstone_store::StorageError;
 use flowstone_types::PartitionId;
 use std::rc::Rc;

@@ -4,7 +4,6 @@
 //! metadata shows the end. Until then, another broker may undelete the topic.
 
 use super::controller_link;
-use crate::shard::Shard;
 use flowstone_base::life::Stage;
 use flowstone_base::node::Node;
 use flowstone_controller::messages::AssignReplicasToDirsRequest;
@@ -14,6 +13,7 @@ use flowstone_metadata::kept::KeptTopic;
 use flowstone_replicas::replicas::is_assigned;
 use flowstone_runtime::local::Semaphore;
 use flowstone_runtime::{guarded_clock, sleep, spawn};
+use flowstone_shard::shard::Shard;
 use flowstone_store::{LogDir, missing_bytes};
 use flowstone_types::{NodeId, Uuid};
 use flowstone_wire::undelete::{Deleted, DeletedLog, DeletedTopic};

@@ -4,7 +4,6 @@
 
 use super::controller_rpcs::ToController;
 use super::{controller_link, flushed_run, kept_logs, neighbours, quorum_task};
-use crate::shard::Shard;
 use anyhow::bail;
 use flowstone_base::node::{ListenerPlan, Node};
 use flowstone_controller::messages::{
@@ -18,6 +17,7 @@ use flowstone_metadata::records::{BrokerFeature, RegisterBrokerRecord};
 use flowstone_quorum::MetadataQuorum;
 use flowstone_replicas::strays;
 use flowstone_runtime::{deadline, now, sleep, spawn};
+use flowstone_shard::shard::Shard;
 use flowstone_store::LogDir;
 use flowstone_types::Uuid;
 use flowstone_wire::ErrorCode;

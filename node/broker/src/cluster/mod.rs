@@ -4,17 +4,14 @@
 //! |---|---|
 //! | metadata comes in | `quorum_task` receives each image, and `image_changes` applies the image to the replicas |
 //! | to the active controller | `controller_link` sends requests of this broker, and `forward` those of clients |
-//! | to other brokers | `peers` sends many small calls in one request |
 //! | from other nodes | `node_apis` lists the requests, `node_requests` dispatches them to the quorum, `controller_rpcs` or `envelope` |
 //! | evidence for the controller | `neighbours` finds brokers whose process has ended, and `flushed_run` shows that a crash has lost nothing |
 //! | deleted topics | `kept_logs` reports the logs that are kept for an undelete, and removes them in the end |
 //! | within this node | `controller_calls` reaches the controller from any shard |
 //!
-//! `quorum`, `membership`, `pending_topics` and `new_logs` hold state. `quorum_task`, `membership_task`, `auto_create` and
-//! `image_changes` change that state.
+//! node/shard holds the state that these tasks change.
 
 pub mod auto_create;
-pub mod brokers;
 pub mod controller_calls;
 pub mod controller_link;
 pub mod controller_rpcs;
@@ -23,19 +20,11 @@ pub mod flushed_run;
 pub mod forward;
 pub mod image_changes;
 pub mod kept_logs;
-pub mod leader_hints;
-pub mod lost_coordinators;
-pub mod membership;
 pub mod membership_task;
+pub mod mutation_quota;
 pub mod neighbours;
-pub mod new_logs;
 pub mod node_apis;
 pub mod node_requests;
-pub mod peers;
-pub mod pending_topics;
-pub mod producer_ids;
-pub mod quorum;
 pub mod quorum_task;
 pub mod replica_dirs;
-pub mod state;
 pub mod token_sweep;

@@ -4,11 +4,11 @@
 //! heartbeats say which of them are lost. The controller fences a broker before its session times out only if the controller and
 //! the neighbours have all lost it.
 
-use crate::shard::Shard;
 use flowstone_controller::neighbours;
 use flowstone_links::{Address, Link};
 use flowstone_replicas::replication::broker_address;
 use flowstone_runtime::{local, now, sleep, spawn};
+use flowstone_shard::shard::Shard;
 use flowstone_types::NodeId;
 use futures_lite::future::or;
 use std::collections::BTreeMap;

@@ -2,10 +2,6 @@
 
 use super::controller_rpcs::ToController;
 use super::{envelope, node_apis};
-use crate::metrics::counts::Counted;
-use crate::network::client::Client;
-use crate::network::replies::Reply;
-use crate::shard::Shard;
 use bytes::Bytes;
 use flowstone_access::Question;
 use flowstone_base::node::CONTROLLER_SHARD;
@@ -23,6 +19,10 @@ use flowstone_raft::{Request as RaftRequest, Response as RaftResponse};
 use flowstone_runtime::now;
 use flowstone_schema::{Message, Reader, Request, read_tags};
 use flowstone_security::permissions::Permissions;
+use flowstone_shard::metrics::counts::Counted;
+use flowstone_shard::network::client::Client;
+use flowstone_shard::network::replies::Reply;
+use flowstone_shard::shard::Shard;
 use flowstone_types::NodeId;
 use flowstone_wire::PeerApi;
 use std::rc::Rc;

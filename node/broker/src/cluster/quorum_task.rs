@@ -1,13 +1,14 @@
 //! Takes part in the metadata quorum, and has every shard follow its images, one after the other.
 
-use super::{flushed_run, image_changes, quorum};
-use crate::shard::Shard;
+use super::{flushed_run, image_changes};
 use flowstone_base::node::{CONTROLLER_SHARD, Node};
 use flowstone_base::references;
 use flowstone_metadata::{ConfigResource, Delta, Image, MetadataRecord};
 use flowstone_quorum::{Follower, MetadataQuorum, Published};
 use flowstone_runtime::{deadline, now, sleep, spawn};
 use flowstone_security::acls::Acls;
+use flowstone_shard::cluster::quorum;
+use flowstone_shard::shard::Shard;
 use flowstone_types::Instant;
 use std::rc::Rc;
 use std::sync::Arc;

@@ -6,13 +6,13 @@
 //! follows. Without another replica that can lead, nothing changes.
 
 use super::controller_link;
-use crate::shard::Shard;
 use flowstone_controller::LOST_DIRECTORY;
 use flowstone_controller::messages::{
     AssignReplicasToDirsRequest, Directory, DirectoryPartition, DirectoryTopic,
 };
 use flowstone_metadata::Image;
 use flowstone_runtime::{now, spawn};
+use flowstone_shard::shard::Shard;
 use flowstone_store::LogState;
 use flowstone_types::{Instant, NodeId, PartitionId, Uuid};
 use flowstone_wire::ErrorCode;

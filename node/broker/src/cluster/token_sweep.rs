@@ -1,11 +1,11 @@
 //! The active controller removes delegation tokens that have ended.
 
 use super::controller_calls::decide;
-use crate::shard::Shard;
 use flowstone_base::life::Stage;
 use flowstone_controller::sweep_delegation_tokens;
 use flowstone_runtime::{guarded_clock, sleep, spawn};
 use flowstone_security::delegation::Delegation;
+use flowstone_shard::shard::Shard;
 use std::rc::Rc;
 
 /// Begins to do so, if this node is a controller with tokens.

@@ -1,11 +1,11 @@
 //! Sends requests to group coordinators on any shard.
 
-use super::runtime::Coordinators;
 use crate::cluster::quorum_task::wait_for_metadata;
-use crate::shard::Shard;
 use flowstone_coordinators::{Answer, Error, Groups, OffsetFetch, Request};
 use flowstone_metadata::Image;
 use flowstone_runtime::{local, now, sleep, spawn};
+use flowstone_shard::coordinator::runtime::Coordinators;
+use flowstone_shard::shard::Shard;
 use flowstone_state_memory::Sender;
 use flowstone_types::{CONSUMER_OFFSETS, Instant, PartitionId};
 use std::rc::Rc;

@@ -1,13 +1,4 @@
-//! The coordinators of a shard. `runtime.rs` and `log.rs` serve every kind; `groups.rs`, `transactions.rs` and
-//! `share_states.rs` connect one pure core each.
+//! The work of coordinators that needs the controller or other brokers. node/shard has the coordinators.
 
-pub mod all;
 pub mod group_calls;
-mod group_cluster;
-mod group_log;
-pub mod groups;
-mod log;
-pub mod memory;
-pub mod runtime;
-mod share_states;
-pub mod transactions;
+pub mod markers;

@@ -1,11 +1,11 @@
 //! Appends a batch of this node to a partition, whichever broker leads it.
 
-use crate::api::produce::append_own;
-use crate::cluster::brokers;
-use crate::shard::Shard;
 use bytes::Bytes;
 use flowstone_base::refusal::Refusal;
 use flowstone_links::{Address, Links};
+use flowstone_shard::api::produce::append_own;
+use flowstone_shard::cluster::brokers;
+use flowstone_shard::shard::Shard;
 use flowstone_types::PartitionId;
 use flowstone_wire::messages::ProduceRequest;
 use flowstone_wire::messages::produce_request::{PartitionProduceData, TopicProduceData};

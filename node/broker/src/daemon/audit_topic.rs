@@ -7,13 +7,13 @@
 
 use super::audit_produce::produce;
 use crate::cluster::auto_create::ensure_internal;
-use crate::shard::Shard;
 use flowstone_audit::{FileName, TAIL_BYTES, ToCopy};
 use flowstone_base::life::Stage;
 use flowstone_batch::BatchBuilder;
 use flowstone_links::Links;
 use flowstone_runtime::{Buffer, File, OpenOptions, fs, sleep, spawn, wall_clock};
 use flowstone_security::audit::Counts;
+use flowstone_shard::shard::Shard;
 use flowstone_types::{Offset, PartitionId, Uuid};
 use flowstone_wire::ErrorCode;
 use std::io;

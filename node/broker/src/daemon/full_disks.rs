@@ -1,8 +1,8 @@
 //! Lets a broker whose disk is full get its space back: it keeps a reserve, and its followers learn of deleted records.
 
-use crate::shard::Shard;
 use flowstone_base::node::CONTROLLER_SHARD;
 use flowstone_runtime::spawn;
+use flowstone_shard::shard::Shard;
 use flowstone_store::LogState;
 
 /// Called once a second.

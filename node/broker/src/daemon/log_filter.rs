@@ -14,7 +14,8 @@ const MODULES: &[&str] = include!(concat!(env!("OUT_DIR"), "/modules.rs"));
 
 const BROKER: &str = "flowstone_broker";
 /// `flowstone_broker` also names these crates, and `flowstone_broker::policy` the module `policy` in any of them.
-const PARTS: [&str; 4] = ["flowstone_base", "flowstone_replicas", SECURITY, SECURITY_SETTINGS];
+const PARTS: [&str; 5] =
+    ["flowstone_base", "flowstone_replicas", "flowstone_shard", SECURITY, SECURITY_SETTINGS];
 /// In the same way, the first of these also names the second.
 const SECURITY: &str = "flowstone_security";
 const SECURITY_SETTINGS: &str = "flowstone_security_settings";
@@ -28,9 +29,9 @@ const ALIASES: &[(&str, &str)] = &[
     ("controller_requests", "flowstone_broker::cluster::controller_rpcs"),
     ("disks", "flowstone_broker::daemon::log_dirs"),
     ("forward", "flowstone_broker::cluster::forward"),
-    ("group_log", "flowstone_broker::coordinator::group_log"),
-    ("groups", "flowstone_broker::coordinator::groups"),
-    ("groups", "flowstone_broker::coordinator::runtime"),
+    ("group_log", "flowstone_shard::coordinator::group_log"),
+    ("groups", "flowstone_shard::coordinator::groups"),
+    ("groups", "flowstone_shard::coordinator::runtime"),
     ("http", "flowstone_broker::metrics::http"),
     ("image_changes", "flowstone_broker::cluster::image_changes"),
     ("joining", "flowstone_broker::cluster::membership_task"),
@@ -39,6 +40,7 @@ const ALIASES: &[(&str, &str)] = &[
     ("replica_dirs", "flowstone_broker::cluster::replica_dirs"),
     ("start", "flowstone_broker::daemon::start"),
     ("tls::renewal", "flowstone_broker::network::tls_renewal"),
+    ("transactions::markers", "flowstone_broker::coordinator::markers"),
 ];
 
 /// Changes the filter of this process. The simulator has none.

@@ -1,11 +1,11 @@
 //! Shows the state of a shard to the simulator, which checks the rules of a cluster after each step.
 
-use crate::shard::Shard;
 use flowstone_controller::Controller;
 use flowstone_metadata::Image;
 use flowstone_partition::{Fetching, Role};
 use flowstone_replicas::partition::Partition;
 use flowstone_runtime::local;
+use flowstone_shard::shard::Shard;
 use flowstone_store::CommitStats;
 use flowstone_types::{Instant, LeaderEpoch, NodeId, Offset, PartitionId};
 use std::rc::{Rc, Weak};

@@ -9,12 +9,9 @@ use super::probe::Probe;
 use super::systemd::{self, Event};
 use super::{full_disks, log_dirs, usage_file};
 use crate::cluster::{image_changes, membership_task, quorum_task, replica_dirs, token_sweep};
-use crate::coordinator::memory::CoordinatorMemory;
+use crate::coordinator::markers;
 use crate::metrics::http;
 use crate::network::{connection_watch, listener, tls_renewal};
-use crate::shard::Shard;
-use crate::shard_mail::{self, Job, MAILBOX_JOBS_MAX, ShardMail};
-use crate::transactions::markers;
 use anyhow::{Context, anyhow, bail};
 use flowstone_base::life::Stage;
 use flowstone_base::memory_plan::MemoryPlan;
@@ -33,6 +30,9 @@ use flowstone_security::policy::decisions::Decisions;
 use flowstone_security::policy::source::Source;
 use flowstone_security::tls::load::Loaded;
 use flowstone_security::tls::stored;
+use flowstone_shard::coordinator::memory::CoordinatorMemory;
+use flowstone_shard::shard::Shard;
+use flowstone_shard::shard_mail::{self, Job, MAILBOX_JOBS_MAX, ShardMail};
 use flowstone_store::{LogDir, RouteLimits, StorageError, Store, StoreConfig, segment_files};
 use futures_lite::future::{or, poll_once};
 use std::collections::BTreeMap;
@@ -563,7 +563,7 @@ async fn drain(shard: Rc<Shard>) {
     shard.life.set(Stage::Stopping);
     shard.coordinators.resign(); // Otherwise JoinGroup requests would wait for the group's next generation.
     let until = now().after(DRAIN);
-    while shard.connections.len() > 0 && now() < until {
+    while shard.connections.count() > 0 && now() < until {
         shard.connections.for_each(|connection| connection.close_if_quiet());
         sleep(DRAIN_LOOK).await;
     }

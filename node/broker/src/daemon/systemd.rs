@@ -3,11 +3,11 @@
 //! The protocol is that of sd_notify(3): one datagram to the socket in `NOTIFY_SOCKET` for each
 //! message. Without that variable nothing is sent.
 
-use crate::shard::Shard;
 use flowstone_base::life::Stage;
 use flowstone_metadata::Partition;
 use flowstone_quorum::MetadataQuorum;
 use flowstone_runtime::{now, sleep, spawn};
+use flowstone_shard::shard::Shard;
 use flowstone_types::NodeId;
 use std::ffi::OsStr;
 use std::os::linux::net::SocketAddrExt;

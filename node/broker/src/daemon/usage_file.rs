@@ -1,8 +1,8 @@
 //! The file `flowstone-usage`, which keeps the users of topics over restarts. A crash loses the last minute.
 
-use crate::shard::Shard;
 use flowstone_base::life::Stage;
 use flowstone_runtime::{fs, offload, sleep, spawn, wall_clock};
+use flowstone_shard::shard::Shard;
 use flowstone_wire::usage::Usage;
 use std::path::PathBuf;
 use std::rc::Rc;

@@ -1,10 +1,10 @@
 //! Asks other brokers where the partitions end that they lead. A group's coordinator needs that to tell the group's lag.
 
 use super::scrape::ReadableEnds;
-use crate::shard::Shard;
 use flowstone_replicas::replication::broker_address;
 use flowstone_runtime::local::oneshot;
 use flowstone_runtime::spawn;
+use flowstone_shard::shard::Shard;
 use flowstone_types::NodeId;
 use flowstone_wire::messages::list_offsets_request::{ListOffsetsPartition, ListOffsetsTopic};
 use flowstone_wire::messages::{BrokerId, ListOffsetsRequest};

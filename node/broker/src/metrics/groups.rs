@@ -3,10 +3,10 @@
 //! Separate since a lag joins two shards, or two brokers: that of the group's coordinator and that of the partition.
 
 use super::ends::Wanted;
-use super::lag::{EndHistory, Unread};
 use super::scrape::Scrape;
 use super::text::Series;
 use flowstone_coordinators::GroupFigures;
+use flowstone_shard::metrics::lag::{EndHistory, Unread};
 use flowstone_types::{Instant, NodeId, PartitionId};
 use std::sync::Arc;
 

@@ -10,7 +10,6 @@
 use crate::daemon::systemd::is_catching_up;
 use crate::metrics;
 use crate::network::listener::bind_one;
-use crate::shard::Shard;
 use anyhow::{Context, anyhow};
 use bytes::Bytes;
 use flowstone_base::life::Stage;
@@ -21,6 +20,7 @@ use flowstone_http::Request;
 use flowstone_runtime::local::Semaphore;
 use flowstone_runtime::{Buffer, Connection, Listener, SocketOptions, deadline, now, sleep, spawn};
 use flowstone_security::tls::load::Loaded;
+use flowstone_shard::shard::Shard;
 use flowstone_tls::ServerTls;
 use flowstone_transport::{HandshakeError, Stream, Turns};
 use std::cell::{OnceCell, RefCell};

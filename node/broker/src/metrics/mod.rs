@@ -3,28 +3,25 @@
 //! Kafka's metrics have the names that the usual exporters give Kafka's MBeans, in lower case, so dashboards
 //! and alerts work unchanged. Metrics that only Flowstone has begin with `flowstone_`.
 //!
-//! Each shard keeps its own counts (`counts.rs`). A scrape collects them (`scrape.rs`) and writes the text
+//! Each shard keeps its own counts. A scrape collects them (`scrape.rs`) and writes the text
 //! (`text.rs`).
 
 mod cleaner;
-pub mod counts;
 pub mod ends;
 mod groups;
 pub mod http;
-mod lag;
 mod partitions;
 mod process;
 mod quorum;
 mod scrape;
 mod shares;
-mod symptoms;
 mod text;
 mod transactions;
 
-use crate::shard::Shard;
 use flowstone_quorum::Cause;
 use flowstone_quotas::Figures;
 use flowstone_runtime::{now, offload};
+use flowstone_shard::shard::Shard;
 use flowstone_share::AckType;
 use flowstone_transactions::State;
 use flowstone_types::{NodeId, Offset};

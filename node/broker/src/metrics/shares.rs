@@ -1,6 +1,6 @@
 //! The share partitions of a shard, and the share sessions of the broker.
 
-use crate::share::partitions::Shares;
+use flowstone_shard::share::partitions::Shares;
 use flowstone_share::AckType;
 use std::cell::Cell;
 

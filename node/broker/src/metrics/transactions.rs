@@ -1,8 +1,8 @@
 //! The transactions that a shard coordinates, and those that are open in the partitions that it leads.
 
-use crate::coordinator::transactions::Ended;
-use crate::shard::Shard;
 use flowstone_runtime::wall_clock;
+use flowstone_shard::coordinator::transactions::Ended;
+use flowstone_shard::shard::Shard;
 use flowstone_transactions::State;
 
 /// Kafka adds this to `transaction.max.timeout.ms` before it calls a transaction late.

@@ -8,15 +8,9 @@
 //!
 //! A connection moves to the shard that owns most of the partitions that it uses, unless its own work is costly.
 
-use super::client::{Client, ConnectionState};
-use super::frames::{Frame, FrameError, Frames};
-use super::open_connections::Handle;
-use super::replies::{Broken, Reply, Share};
 use super::sasl::{self, LoginError};
 use crate::api;
 use crate::cluster::{forward, node_apis, node_requests, quorum_task};
-use crate::quotas::enforce;
-use crate::shard::Shard;
 use crate::share;
 use bytes::Bytes;
 use flowstone_base::budget::{Budget, Growing, Held};
@@ -27,6 +21,13 @@ use flowstone_quotas::Kind;
 use flowstone_runtime::{Buffer, now, sleep, spawn, yield_now};
 use flowstone_security::identity::Identity;
 use flowstone_security::login::state::Login;
+use flowstone_shard::api::fetch;
+use flowstone_shard::network::client::{Client, ConnectionState};
+use flowstone_shard::network::frames::{Frame, FrameError, Frames};
+use flowstone_shard::network::open_connections::Handle;
+use flowstone_shard::network::replies::{Broken, Reply, Share};
+use flowstone_shard::quotas::enforce;
+use flowstone_shard::shard::Shard;
 use flowstone_tls::{NoRuleApplies, PrincipalRules};
 use flowstone_transport::{Detached, HandshakeError, Stream};
 use flowstone_wire::{self as wire, Api, DecodeError, PeerApi, RequestBody, ShardMemory, Wait};
@@ -298,8 +299,8 @@ async fn requests(
         let (mut of_partitions, mut is_of_follower) = (None, false);
         if let RequestBody::Fetch(fetch) = &request.body {
             let (bytes, fetches) =
-                (api::fetch::partition_memory(fetch), &shard.connections.memory.fetches);
-            is_of_follower = api::fetch::follower(fetch).is_some();
+                (fetch::partition_memory(fetch), &shard.connections.memory.fetches);
+            is_of_follower = fetch::follower(fetch).is_some();
             let is_large = !is_of_follower && (bytes > 0 || frame.len() > SMALL_BYTES_MAX);
             if is_large && (bytes > fetches.free() || !replies.is_empty()) {
                 drop(request); // The frame alone takes much less memory.

@@ -1,10 +1,10 @@
 //! Closes connections that are idle, whose client is gone, or that hold memory that others wait for. Before that, it has the
 //! cache give up memory.
 
-use super::open_connections::Handle;
-use crate::shard::Shard;
 use flowstone_base::life::Stage;
 use flowstone_runtime::{now, sleep};
+use flowstone_shard::network::open_connections::Handle;
+use flowstone_shard::shard::Shard;
 use std::rc::Rc;
 use std::time::Duration;
 use tracing::{debug, warn};

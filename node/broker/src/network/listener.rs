@@ -2,10 +2,7 @@
 //! fewest.
 
 use super::address_limits::{AddressLimits, BrokerAddresses};
-use super::client::Client;
 use super::connection::{self, Moving};
-use crate::quotas::arrivals::Arrivals;
-use crate::shard::Shard;
 use anyhow::{Context, anyhow};
 use flowstone_base::node::{Endpoint, ListenerPlan};
 use flowstone_config::{self as config, Config};
@@ -15,6 +12,9 @@ use flowstone_replicas::traffic::add;
 use flowstone_runtime::{Connection, Listener, SocketOptions, host_name, now, sleep, spawn};
 use flowstone_security::login::settings::Logins;
 use flowstone_security::login::state::Login;
+use flowstone_shard::network::client::Client;
+use flowstone_shard::quotas::arrivals::Arrivals;
+use flowstone_shard::shard::Shard;
 use rustix::io::Errno;
 use rustix::process::{Resource, getrlimit};
 use std::io::ErrorKind;

@@ -3,15 +3,15 @@
 //! A client that has not logged in holds none of the memory that the requests of others need, and has a time limit. Its large
 //! frames count in the memory for logins until they are handled.
 
-use super::client::ConnectionState;
-use super::frames::{Frame, FrameError, Frames};
-use super::partial_frames::Arrival;
-use super::replies::Reply;
 use crate::api;
-use crate::shard::Shard;
 use bytes::Bytes;
 use flowstone_runtime::{now, offload, sleep, wall_clock};
 use flowstone_security::login::state::{Answer, Login, Next, Now, Refused};
+use flowstone_shard::network::client::ConnectionState;
+use flowstone_shard::network::frames::{Frame, FrameError, Frames};
+use flowstone_shard::network::partial_frames::Arrival;
+use flowstone_shard::network::replies::Reply;
+use flowstone_shard::shard::Shard;
 use flowstone_transport::Stream;
 use flowstone_wire::messages::{SaslAuthenticateResponse, SaslHandshakeResponse};
 use flowstone_wire::{

@@ -1,13 +1,13 @@
 //! Reads keystores, truststores and revocation lists again without a restart: after SIGHUP, after a change of this broker's
 //! configs, and when a file has changed. Connections that are open keep their settings.
 
-use crate::shard::Shard;
 use flowstone_base::life::Stage;
 use flowstone_base::node::ListenerPlan;
 use flowstone_base::refusal::Refusal;
 use flowstone_config::Config;
 use flowstone_runtime::{now, sleep};
 use flowstone_security::tls::load::{self, Files, Loaded, days_until, load};
+use flowstone_shard::shard::Shard;
 use flowstone_wire::ErrorCode;
 use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;

@@ -5,14 +5,14 @@
 
 use super::leader::enter;
 use super::read::{self, Budget, READ_BYTES_MAX, Records};
-use super::settings::Delivery;
-use crate::shard::Shard;
 use flowstone_base::budget::Held;
 use flowstone_base::refusal::Refusal;
 use flowstone_replicas::fetch::memory::{Allowance, memory_for};
 use flowstone_replicas::wakes::FetchWait;
 use flowstone_runtime::local::Notify;
 use flowstone_runtime::{deadline, now, yield_now};
+use flowstone_shard::shard::Shard;
+use flowstone_shard::share::settings::Delivery;
 use flowstone_share::{Key, Text};
 use flowstone_types::{Instant, Offset, PartitionId};
 use flowstone_wire::ErrorCode;

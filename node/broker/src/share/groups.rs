@@ -1,9 +1,7 @@
 //! Asks the coordinator of a share group, and has the share coordinators initialize or delete the state of its partitions.
 
 use super::state_calls::ask_all;
-use super::state_messages::Outcome;
 use crate::coordinator::group_calls::ask_group_as;
-use crate::shard::Shard;
 use flowstone_base::cluster_view::ClusterView;
 use flowstone_base::refusal::Refusal;
 use flowstone_coordinators::{
@@ -11,6 +9,8 @@ use flowstone_coordinators::{
     wire_code,
 };
 use flowstone_metadata::features::SHARE_VERSION;
+use flowstone_shard::shard::Shard;
+use flowstone_shard::share::state_messages::Outcome;
 use flowstone_share::Operation;
 use flowstone_state_memory::Sender;
 use flowstone_types::{PartitionId, Uuid};

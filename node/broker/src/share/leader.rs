@@ -1,16 +1,16 @@
 //! The task of a share partition: loads its state, stores its changes, expires its locks, and wakes its fetches.
 
-use super::partitions::{Led, SHARE_PARTITIONS_MAX};
-use super::settings::{Delivery, GroupSettings, Reset};
 use super::state_calls::{self, may_pass};
 use crate::cluster::quorum_task::wait_for_metadata;
-use crate::shard::Shard;
 use flowstone_base::life::Stage;
 use flowstone_base::refusal::Refusal;
 use flowstone_partition::{Isolation, On, WaitKey};
 use flowstone_replicas::traffic::add;
 use flowstone_replicas::wakes::Wake;
 use flowstone_runtime::{deadline, now, sleep, spawn, wall_clock};
+use flowstone_shard::shard::Shard;
+use flowstone_shard::share::partitions::{Led, SHARE_PARTITIONS_MAX};
+use flowstone_shard::share::settings::{Delivery, GroupSettings, Reset};
 use flowstone_share::{Exhausted, Holder, Key, NO_OFFSET, Operation, SharePartition, Stored};
 use flowstone_types::{Instant, Offset, Timestamp};
 use flowstone_wire::ErrorCode;

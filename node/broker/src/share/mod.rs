@@ -4,17 +4,13 @@
 //! |---|---|
 //! | `sessions` | opens and closes share sessions, and takes acknowledgements to their partitions |
 //! | `fetch`, `read` | visit the partitions of a ShareFetch on any shard, and wait for records |
-//! | `partitions`, `leader` | the share partitions of a shard, and the task that loads and stores each |
+//! | `leader` | the task that loads and stores a share partition |
 //! | `groups` | asks the group coordinator, and changes the state that it asks for |
-//! | `state_calls`, `peers`, `state_messages` | ask share coordinators on any broker |
+//! | `state_calls` | asks share coordinators on any broker |
 
 pub mod fetch;
 pub mod groups;
 mod leader;
-pub mod partitions;
-pub mod peers;
 pub mod read;
 pub mod sessions;
-pub mod settings;
 pub mod state_calls;
-pub mod state_messages;

@@ -1,6 +1,5 @@
 //! Reads one share partition, on the shard that leads it, and acquires records of the read.
 
-use super::partitions::Led;
 use bytes::{Buf, Bytes};
 use flowstone_base::refusal::Refusal;
 use flowstone_batch::{BatchHeader, HEADER_LEN};
@@ -12,6 +11,7 @@ use flowstone_replicas::fetch::reader::Reader;
 use flowstone_replicas::fetch::session::Wanted;
 use flowstone_replicas::traffic::add;
 use flowstone_runtime::now;
+use flowstone_shard::share::partitions::Led;
 use flowstone_share::{Acquired, Ask, LogBatch};
 use flowstone_wire::ErrorCode;
 use std::collections::BTreeMap;

@@ -1,12 +1,12 @@
 //! Opens and closes the share sessions of a connection, and takes their acknowledgements to the partitions.
 
 use super::leader::find;
-use super::partitions::Led;
-use super::settings::Delivery;
-use crate::shard::Shard;
 use flowstone_base::refusal::Refusal;
 use flowstone_replicas::traffic::add;
 use flowstone_runtime::{deadline, now};
+use flowstone_shard::shard::Shard;
+use flowstone_shard::share::partitions::Led;
+use flowstone_shard::share::settings::Delivery;
 use flowstone_share::{
     AckError, Acknowledgements, Holder, Key, Session, SessionKey, Sessions, Text, Version,
 };

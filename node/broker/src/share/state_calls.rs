@@ -1,15 +1,15 @@
 //! Asks share coordinators, on any shard of this broker or on another broker.
 
-use super::peers::StateCall;
-use super::state_messages::Outcome;
 use crate::cluster::auto_create;
-use crate::coordinator::runtime::Coordinators;
-use crate::shard::Shard;
 use flowstone_base::refusal::Refusal;
 use flowstone_metadata::Image;
 use flowstone_metadata::features::SHARE_GROUPS;
 use flowstone_replicas::replication::broker_address::address;
 use flowstone_runtime::{local, now, sleep, spawn};
+use flowstone_shard::coordinator::runtime::Coordinators;
+use flowstone_shard::shard::Shard;
+use flowstone_shard::share::peers::StateCall;
+use flowstone_shard::share::state_messages::Outcome;
 use flowstone_share::{Key, Operation, ShareStates, Text};
 use flowstone_types::{Instant, PartitionId, SHARE_GROUP_STATE};
 use flowstone_wire::ErrorCode;

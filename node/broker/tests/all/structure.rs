@@ -80,10 +80,10 @@ fn names_module(text: &str, name: &str) -> bool {
 #[test]
 fn no_file_imports_itself_by_way_of_others() {
     let broker = imports_in("broker");
-    assert!(broker["shard"].contains("shard_mail"), "the imports are read");
-    assert!(broker["api"].contains("network::client"), "those of folders, too");
+    assert!(broker["network::connection"].contains("api"), "the imports are read");
+    assert!(imports_in("shard")["fetch"].contains("network::client"), "those of folders, too");
     assert!(broker["api"].contains("api::handler"), "and what a parent uses of its children");
-    for name in ["base", "broker", "replicas", "security"] {
+    for name in ["base", "broker", "replicas", "security", "shard"] {
         let left = circles(imports_in(name));
         assert!(left.is_empty(), "these files of node/{name} import each other: {left:#?}");
     }

@@ -2,11 +2,9 @@
 
 mod series;
 
-use super::counts::{Counted, Logins, OfApi};
 use super::process::{self, Process};
 use super::shares::OfShares;
 use super::transactions::OfTransactions;
-use crate::shard::Shard;
 use flowstone_base::life::Stage;
 use flowstone_base::node::{LISTENER_SHARD, Node};
 use flowstone_config::Config;
@@ -21,6 +19,8 @@ use flowstone_runtime::{
     Memory, Sent, Space, busy_nanos, guarded_clock, memory, now, offload, pinned_bytes, wall_clock,
 };
 use flowstone_security::policy::decisions;
+use flowstone_shard::metrics::counts::{Counted, Logins, OfApi};
+use flowstone_shard::shard::Shard;
 use flowstone_store::{CleaningUsage, Usage};
 use flowstone_types::{Offset, Timestamp, Uuid};
 use std::cell::OnceCell;

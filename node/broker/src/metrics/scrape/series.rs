@@ -2,7 +2,6 @@
 
 use super::{Cluster, OfPartition, OfShard, Scrape};
 use crate::cluster::node_apis;
-use crate::metrics::counts::{Counted, Logins, OfApi};
 use crate::metrics::shares::OfShares;
 use crate::metrics::text::Series;
 use crate::metrics::transactions::OfTransactions;
@@ -14,6 +13,7 @@ use flowstone_quotas::Figures as QuotaFigures;
 use flowstone_replicas::replication::broker_address;
 use flowstone_replicas::traffic::Totals;
 use flowstone_runtime::Space;
+use flowstone_shard::metrics::counts::{Counted, Logins, OfApi};
 use flowstone_types::NodeId;
 use flowstone_wire::{Api, ErrorCode};
 use std::collections::BTreeMap;

@@ -151,7 +151,7 @@ impl Connections {
     }
 
     /// How many connections are open on this shard.
-    pub fn len(&self) -> usize {
+    pub fn count(&self) -> usize {
         self.open.borrow().len()
     }
 

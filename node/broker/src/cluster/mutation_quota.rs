@@ -1,13 +1,13 @@
 //! The quota on changes of topics and partitions (KIP-599). The active controller keeps it, for the whole cluster.
 
-use crate::cluster::controller_calls::decide_as;
-use crate::network::client::Client;
-use crate::shard::Shard;
+use super::controller_calls::decide_as;
 use flowstone_base::refusal::Refusal;
 use flowstone_controller::{Active, Allowance, Decision, Enforcement};
 use flowstone_metadata::Image;
 use flowstone_runtime::now;
 use flowstone_security::principal;
+use flowstone_shard::network::client::Client;
+use flowstone_shard::shard::Shard;
 use std::rc::Rc;
 
 /// Lets the controller of this node decide, within the quota of the client. From version `strict_since` on, what exceeds the

@@ -3,7 +3,8 @@
 //! As in `produce.rs`, the writes are appended in the order of the requests, and only the response waits. It always
 //! waits for all in-sync replicas.
 
-use super::handler::{Call, Response};
+use super::call::Call;
+use super::produce_errors::counted;
 use super::produce_room;
 use crate::network::client::Client;
 use crate::network::replies::Pending;
@@ -89,7 +90,7 @@ pub async fn serve(request: ProduceRequest, call: Call<'_>) -> Pending {
                 fill(&mut response, place, outcome);
             }
         }
-        Response::of::<ProduceRequest>(response).encode(&shard, reply_to, began)
+        counted(response).encode(&shard, reply_to, began)
     })
 }
 

@@ -6,4 +6,3 @@
 pub mod arrivals;
 pub mod enforce;
 pub mod limits;
-pub mod mutations;

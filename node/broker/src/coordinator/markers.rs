@@ -1,10 +1,7 @@
 //! Writes the markers that end a transaction, in the partitions of this broker and of others.
 
-use super::peers::Codes;
 use crate::cluster::controller_calls::new_producer_id;
 use crate::cluster::kept_logs;
-use crate::coordinator::transactions::{Shell, Task};
-use crate::shard::Shard;
 use flowstone_base::node::CONTROLLER_SHARD;
 use flowstone_base::refusal::Refusal;
 use flowstone_log::Marker;
@@ -12,6 +9,9 @@ use flowstone_metadata::Image;
 use flowstone_partition::Acks;
 use flowstone_replicas::replication::broker_address::address;
 use flowstone_runtime::{deadline, now, sleep, spawn};
+use flowstone_shard::coordinator::transactions::{Shell, Task};
+use flowstone_shard::shard::Shard;
+use flowstone_shard::transactions::peers::Codes;
 use flowstone_transactions::{Markers, Partitions, Text, Version};
 use flowstone_types::{CONSUMER_OFFSETS, Instant, NodeId, PartitionId};
 use flowstone_wire::ErrorCode;
@@ -227,7 +227,7 @@ fn append(
 
 #[cfg(test)]
 mod tests {
-    use super::*;
+    use crate::transactions::*;
 
     #[test]
     fn an_unknown_partition_counts_as_deleted_only_in_a_current_image() {

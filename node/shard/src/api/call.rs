@@ -1,0 +1,122 @@
+//! A request's context, and its response.
+
+use crate::metrics::counts::Counted;
+use crate::network::client::Client;
+use crate::network::replies::{Pending, Reply};
+use crate::quotas::enforce;
+use crate::shard::Shard;
+use bytes::Bytes;
+use flowstone_quotas::Kind;
+use flowstone_replicas::fetch::session::{PartitionKey, Sessions};
+use flowstone_replicas::wakes::FetchWait;
+use flowstone_security::permissions::Permissions;
+use flowstone_types::Instant;
+use flowstone_wire::{Api, ErrorCode, ReplyTo, ResponseBody};
+use std::future::ready;
+use std::pin::Pin;
+use std::rc::Rc;
+
+/// Handles a request, and returns the future of its reply.
+pub type Answering<'a> = Pin<Box<dyn Future<Output = Pending> + 'a>>;
+
+/// A request's context.
+#[derive(Clone, Copy)]
+pub struct Call<'a> {
+    /// The shard that has received the request.
+    pub shard: &'a Rc<Shard>,
+    /// Its sender, with the version of the request.
+    pub client: &'a Client,
+    /// What the client may do.
+    pub permissions: &'a Permissions<'a>,
+    /// What the response's header needs.
+    pub reply_to: ReplyTo,
+    /// The beginning of the shard's turn in which the request was decoded.
+    pub began: Instant,
+}
+
+/// What a connection remembers from one fetch to the next.
+pub struct Fetching<'a> {
+    /// Its fetch sessions.
+    pub sessions: &'a mut Sessions<PartitionKey>,
+    /// Its share sessions.
+    pub share_sessions: &'a mut flowstone_share::Sessions,
+    /// What its fetch waits for.
+    pub waiting: &'a Rc<FetchWait>,
+}
+
+impl Call<'_> {
+    /// Throttles the client if the request has taken too much time, and encodes the response.
+    pub fn reply(self, mut response: Response) -> Pending {
+        let Self { shard, client, reply_to, began, .. } = self;
+        // Only the broker that has forwarded a request looks for another controller.
+        if client.is_forwarded && response.is_of_no_controller() {
+            client.met_no_controller.set(true);
+        }
+        let ms = enforce::charge(shard, client, &[Kind::Request], || 0);
+        if ms > 0 {
+            response.body.set_throttle_time(ms);
+        }
+        Box::pin(ready(response.encode(shard, reply_to, began)))
+    }
+}
+
+/// A response of any API.
+pub struct Response {
+    body: ResponseBody,
+    /// Its error codes without the successes. An empty list allocates nothing.
+    errors: Vec<i16>,
+}
+
+impl Response {
+    /// A response with the error codes that `errors` finds in it.
+    pub fn new<B: Into<ResponseBody>>(body: B, errors: impl FnOnce(&B) -> Vec<i16>) -> Self {
+        Self { errors: errors(&body), body: body.into() }
+    }
+
+    /// Encodes and counts the response. If its version cannot express the response, that is our bug. A client may be able to
+    /// trigger it, so it closes the connection and does not stop the node.
+    pub fn encode(&self, shard: &Shard, reply_to: ReplyTo, began: Instant) -> Reply {
+        self.encode_fetch(shard, reply_to, false, Vec::new(), began)
+    }
+
+    /// The same, with the records of a Fetch response.
+    pub fn encode_fetch(
+        &self,
+        shard: &Shard,
+        reply_to: ReplyTo,
+        is_from_follower: bool,
+        records: Vec<Vec<Bytes>>,
+        began: Instant,
+    ) -> Reply {
+        let mut parts = Vec::with_capacity(1);
+        let encoded = reply_to.encode_fetch(&self.body, records, &mut parts);
+        let counted = Counted { key: reply_to.api as i16, is_from_follower };
+        shard.metrics.answered(counted, reply_to.version, &self.errors, began);
+        match encoded {
+            Ok(_) => Reply::Parts(parts),
+            Err(error) => Reply::HangUp(error.to_string()),
+        }
+    }
+
+    /// Counts a response that is not sent.
+    pub fn count(&self, shard: &Shard, reply_to: ReplyTo, began: Instant) {
+        let counted = Counted { key: reply_to.api as i16, is_from_follower: false };
+        shard.metrics.answered(counted, reply_to.version, &self.errors, began);
+    }
+
+    /// Whether the response says that this node is not the active controller. The APIs of the quorum have another error for
+    /// that, as in Kafka's `RequestChannel.Request.shouldReturnNotController`.
+    pub fn is_of_no_controller(&self) -> bool {
+        let has = |code: ErrorCode| self.errors.contains(&(code as i16));
+        let is_of_quorum = matches!(
+            self.body.api(),
+            Api::DescribeQuorum | Api::AddRaftVoter | Api::RemoveRaftVoter
+        );
+        has(ErrorCode::NotController) || is_of_quorum && has(ErrorCode::NotLeaderOrFollower)
+    }
+}
+
+/// The codes that are errors. Not generic, so that its code is in the program once.
+pub fn without_successes(codes: &mut dyn Iterator<Item = i16>) -> Vec<i16> {
+    codes.filter(|code| *code != 0).collect()
+}

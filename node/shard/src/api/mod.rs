@@ -1,0 +1,10 @@
+//! Produce and Fetch, and what the handlers of all APIs share.
+//!
+//! `serve` returns a boxed future, because an `async fn` is compiled in the crate that awaits it.
+
+pub mod call;
+pub mod fetch;
+pub mod produce;
+pub mod produce_errors;
+mod produce_mirror;
+mod produce_room;

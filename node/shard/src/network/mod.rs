@@ -1,0 +1,9 @@
+//! A shard's connections: frames, clients, their memory, and the order of responses.
+
+pub mod client;
+pub mod client_memory;
+pub mod connection_counts;
+pub mod frames;
+pub mod open_connections;
+pub mod partial_frames;
+pub mod replies;
