@@ -1,14 +1,15 @@
 //! Sends requests through a real `flowstoned` under callgrind, one at a time: socket, handler, group commit and response.
 
-use std::fs::{self, File};
+use std::fs;
 use std::io::{Read, Write};
 use std::net::TcpStream;
 use std::path::PathBuf;
-use std::process::{Child, Command};
+use std::process::Command;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
 use bytes::Bytes;
+use flowstone_launcher::Process;
 use flowstone_micro::produce_request;
 use flowstone_wire::client::{self, Request};
 use flowstone_wire::messages::create_topics_request::CreatableTopic;
@@ -22,8 +23,6 @@ use crate::{NO_VALGRIND, callgrind};
 const CREATE_TOPICS_VERSION: i16 = 7;
 const PRODUCE_VERSION: i16 = 13;
 const FETCH_VERSION: i16 = 17;
-/// What precedes the port in the log line "ready".
-const LISTENER: &str = "PLAINTEXT://127.0.0.1:";
 /// A guard against a daemon that hangs. Under callgrind its threads take turns slowly, so a start takes many seconds.
 const PATIENCE: Duration = Duration::from_mins(10);
 const LOOK_PAUSE: Duration = Duration::from_millis(100);
@@ -41,7 +40,7 @@ pub enum Api {
 
 /// A running daemon. Dropping it ends it, and removes its data.
 pub struct Daemon {
-    process: Child,
+    process: Process,
     directory: PathBuf,
     topics: u32,
     dumps: u32,
@@ -54,11 +53,10 @@ impl Daemon {
         ensure!(program.exists(), "{} is missing: `make micro` builds it", program.display());
         let directory = program.with_file_name(format!("instructions-{}", std::process::id()));
         fs::create_dir(&directory)?;
-        let mut command = callgrind(&program, "counts");
-        command.args(["dev", "--port", "0", "--data", "data", "--set", "flowstone.shards=1"]);
-        command.args(["--set", "flowstone.metrics.listener="]);
+        let (data, keys) = (directory.join("data"), ["flowstone.metrics.listener="]);
+        let mut command = flowstone_launcher::dev(callgrind(&program, "counts"), &data, &keys);
         command.current_dir(&directory).env("TMPDIR", &directory);
-        let process = command.stderr(File::create(directory.join("log"))?).spawn();
+        let process = Process::spawn(command);
         Ok(Self { process: process.context(NO_VALGRIND)?, directory, topics: 0, dumps: 0 })
     }
 
@@ -75,20 +73,15 @@ impl Daemon {
     }
 
     fn connect(&mut self) -> Result<Broker> {
-        let port: u16 = until("flowstoned is ready", || {
-            let log = fs::read_to_string(self.directory.join("log"))?;
-            ensure!(self.process.try_wait()?.is_none(), "flowstoned has ended:\n{log}");
-            let ready = log.lines().find(|line| line.contains(r#""ready""#));
-            Ok(ready.and_then(|line| line.split_once(LISTENER)?.1.split_once(',')?.0.parse().ok()))
-        })?;
-        let socket = TcpStream::connect(("127.0.0.1", port))?;
+        let address = self.process.ready(PATIENCE)?.listener("PLAINTEXT");
+        let socket = TcpStream::connect(address.context("there is no listener PLAINTEXT")?)?;
         socket.set_read_timeout(Some(PATIENCE))?;
         Ok(Broker(socket))
     }
 
     /// The instructions since the last call.
     fn dump(&mut self) -> Result<u64> {
-        let pid = format!("--pid={}", self.process.id());
+        let pid = format!("--pid={}", self.process.pid().as_raw_nonzero());
         let mut vgdb = Command::new("vgdb");
         // It waits until the daemon runs, instead of waking the daemon by ptrace.
         vgdb.args([&pid, "--max-invoke-ms=0", "dump"]).env("TMPDIR", &self.directory);
@@ -103,8 +96,8 @@ impl Daemon {
 
 impl Drop for Daemon {
     fn drop(&mut self) {
-        let ended = self.process.kill().and_then(|()| self.process.wait());
-        if let Err(error) = ended.and_then(|_| fs::remove_dir_all(&self.directory)) {
+        let ended = self.process.kill();
+        if let Err(error) = ended.and_then(|()| Ok(fs::remove_dir_all(&self.directory)?)) {
             eprintln!("{} is left: {error}", self.directory.display());
         }
     }

@@ -1,11 +1,15 @@
 //! `flowstoned` as a child process, and the tool `flowstone` run against it.
 
-use std::io::{BufRead, BufReader, Write};
+use std::io::Write;
 use std::path::{Path, PathBuf};
-use std::process::{Child, Command, Output, Stdio};
-use std::thread;
+use std::process::{Command, Output, Stdio};
+use std::time::Duration;
 
+use flowstone_launcher::Process;
 use serde_json::Value;
+
+/// A wait that takes longer hangs.
+const PATIENCE: Duration = Duration::from_mins(2);
 
 /// The daemon that cargo built beside the tool, if it did.
 pub fn built_daemon() -> Option<PathBuf> {
@@ -28,16 +32,7 @@ pub struct Flowstone {
     pub bootstrap: String,
     /// Where `/metrics` is, of a daemon of our own that has it.
     pub http: Option<String>,
-    own: Option<Child>,
-}
-
-impl Drop for Flowstone {
-    fn drop(&mut self) {
-        if let Some(mut daemon) = self.own.take() {
-            let _ = daemon.kill();
-            let _ = daemon.wait();
-        }
-    }
+    own: Option<Process>,
 }
 
 impl Flowstone {
@@ -48,39 +43,18 @@ impl Flowstone {
 
     /// `flowstoned dev` on `dir` with these keys, once it is ready.
     pub fn start(daemon: &Path, dir: &Path, keys: &[&str]) -> Self {
-        let keys = keys.iter().chain(&["flowstone.shards=1"]);
-        let mut child = Command::new(daemon)
-            .args(["dev", "--port", "0", "--data"])
-            .arg(dir)
-            .args(keys.flat_map(|key| ["--set", key]))
-            .stdin(Stdio::null())
-            .stdout(Stdio::null())
-            .stderr(Stdio::piped())
-            .spawn()
-            .expect("the daemon starts");
-        let mut lines = BufReader::new(child.stderr.take().expect("it is piped")).lines();
-        let ready = loop {
-            let line = lines.next().expect("the daemon gets ready").expect("text");
-            let line = serde_json::from_str::<Value>(&line).unwrap_or_default();
-            if line["message"] == "ready" {
-                break line;
-            }
-        };
-        thread::spawn(move || lines.for_each(drop)); // Or its log would fill the pipe.
-        let listeners = ready["listeners"].as_str().expect("a list");
-        let clients = listeners.split(',').find_map(|one| one.strip_prefix("PLAINTEXT://"));
-        let bootstrap = clients.expect("a listener for clients").to_owned();
-        let http = ready["metrics"].as_str().and_then(|url| url.strip_prefix("http://"));
-        let http = http.and_then(|rest| rest.strip_suffix("/metrics")).map(str::to_owned);
-        Self { bootstrap, http, own: Some(child) }
+        let command = flowstone_launcher::dev(Command::new(daemon), dir, keys);
+        let mut process = Process::spawn(command).unwrap();
+        let ready = process.ready(PATIENCE).unwrap();
+        let bootstrap = ready.listener("PLAINTEXT").expect("a listener for clients").to_string();
+        Self { bootstrap, http: ready.http().map(|it| it.to_string()), own: Some(process) }
     }
 
     /// Stops the daemon in order; whether it says that all went well.
     pub fn stop(mut self) -> bool {
         let mut daemon = self.own.take().expect("a daemon of our own");
-        let pid = rustix::process::Pid::from_child(&daemon);
-        rustix::process::kill_process(pid, rustix::process::Signal::TERM).expect("it runs");
-        daemon.wait().expect("it ends").success()
+        daemon.signal(rustix::process::Signal::TERM).unwrap();
+        daemon.ends(PATIENCE).unwrap().success()
     }
 
     /// What a command line of the tool comes to.

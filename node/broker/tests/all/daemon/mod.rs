@@ -3,14 +3,14 @@
 pub mod client;
 pub mod opa;
 
-use rustix::process::{Pid, Signal, kill_process};
+use flowstone_launcher::Process;
+use rustix::process::{Pid, Signal};
 use serde_json::Value;
 use std::ffi::OsStr;
-use std::io::{BufRead, BufReader, Read, Write};
+use std::io::{Read, Write};
 use std::net::{SocketAddr, TcpStream};
 use std::path::{Path, PathBuf};
-use std::process::{Child, Command, ExitStatus, Output, Stdio};
-use std::sync::{Arc, Mutex};
+use std::process::{Command, ExitStatus, Stdio};
 use std::thread;
 use std::time::{Duration, Instant};
 
@@ -37,25 +37,9 @@ pub fn flowstoned<S: AsRef<OsStr>>(args: impl IntoIterator<Item = S>) -> Command
 }
 
 /// Runs a command that should end by itself: its status, and what it said on stderr.
-pub fn run(mut command: Command) -> (i32, String) {
-    let child = command.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap();
-    let Output { status, stderr, .. } = wait_with_output(child);
-    (status.code().unwrap_or(-1), String::from_utf8(stderr).unwrap())
-}
-
-fn wait_with_output(child: Child) -> Output {
-    let pid = Pid::from_child(&child);
-    let done = Arc::new(Mutex::new(false));
-    let watched = Arc::clone(&done);
-    thread::spawn(move || {
-        thread::sleep(PATIENCE);
-        if !*watched.lock().unwrap() {
-            let _ = kill_process(pid, Signal::KILL);
-        }
-    });
-    let output = child.wait_with_output().unwrap();
-    *done.lock().unwrap() = true;
-    output
+pub fn run(command: Command) -> (i32, String) {
+    let mut process = Process::spawn(command).unwrap();
+    (process.ends(PATIENCE).unwrap().code().unwrap_or(-1), process.said())
 }
 
 /// The line that says why a start failed: the only one that is no log line.
@@ -67,8 +51,7 @@ pub fn complaint(stderr: &str) -> String {
 
 /// A daemon that serves.
 pub struct Daemon {
-    child: Child,
-    lines: Arc<Mutex<Vec<Value>>>,
+    process: Process,
     /// Where clients connect.
     pub clients: SocketAddr,
     /// Where controllers connect, if it is one.
@@ -81,91 +64,50 @@ impl Daemon {
     /// `flowstoned dev` on `data`, on free ports and one shard, with more keys; returns once it is
     /// ready.
     pub fn dev(data: &Path, set: &[&str]) -> Self {
-        let mut command = flowstoned(["dev", "--port", "0", "--data"]);
-        command.arg(data);
-        let usual = ["flowstone.metrics.listener=127.0.0.1:0", "flowstone.shards=1"];
-        for pair in usual.iter().chain(set) {
-            command.args(["--set", pair]);
-        }
-        Self::start(command)
+        let keys = [&["flowstone.metrics.listener=127.0.0.1:0"], set].concat();
+        Self::start(flowstone_launcher::dev(flowstoned::<&str>([]), data, &keys))
     }
 
     /// `flowstoned` as `command` says; returns at once, so it has no addresses.
-    pub fn spawn(mut command: Command) -> Self {
-        let mut child = command.stderr(Stdio::piped()).stdout(Stdio::null()).spawn().unwrap();
-        let lines: Arc<Mutex<Vec<Value>>> = Arc::default();
-        let (stderr, kept) = (child.stderr.take().unwrap(), Arc::clone(&lines));
-        thread::spawn(move || {
-            for line in BufReader::new(stderr).lines().map_while(Result::ok) {
-                let value = serde_json::from_str(&line).unwrap_or(Value::String(line));
-                kept.lock().unwrap().push(value);
-            }
-        });
-        let nowhere = ([127, 0, 0, 1], 0).into();
-        Self { child, lines, clients: nowhere, controllers: nowhere, http: nowhere }
+    pub fn spawn(command: Command) -> Self {
+        let (process, nowhere) = (Process::spawn(command).unwrap(), ([127, 0, 0, 1], 0).into());
+        Self { process, clients: nowhere, controllers: nowhere, http: nowhere }
     }
 
     /// `flowstoned` as `command` says; returns once it is ready.
     pub fn start(command: Command) -> Self {
         let mut daemon = Self::spawn(command);
-        let ready = daemon.line("ready");
-        let http = ready["metrics"].as_str().unwrap();
-        let http = http.split_once("://").unwrap().1.strip_suffix("/metrics").unwrap();
-        daemon.http = http.parse().unwrap();
-        daemon.clients = daemon.listener("PLAINTEXT");
-        daemon.controllers = daemon.address_of("CONTROLLER").unwrap_or(daemon.controllers);
+        let ready = daemon.process.ready(PATIENCE).unwrap();
+        daemon.http = ready.http().unwrap();
+        daemon.clients = ready.listener("PLAINTEXT").unwrap();
+        daemon.controllers = ready.listener("CONTROLLER").unwrap_or(daemon.controllers);
         daemon
     }
 
     /// The address of this listener.
     pub fn listener(&mut self, name: &str) -> SocketAddr {
-        self.address_of(name).unwrap()
-    }
-
-    fn address_of(&mut self, name: &str) -> Option<SocketAddr> {
-        let ready = self.line("ready");
-        let mut all = ready["listeners"].as_str().unwrap().split(',');
-        let found = all.find_map(|shown| shown.strip_prefix(&format!("{name}://")));
-        found.map(|address| address.parse().unwrap())
+        self.process.ready(PATIENCE).unwrap().listener(name).unwrap()
     }
 
     /// Waits for a log line whose message begins so.
     pub fn line(&mut self, message: &str) -> Value {
-        let until = Instant::now() + PATIENCE;
-        while Instant::now() < until {
-            if let Some(line) = self.lines_with(message).into_iter().next() {
-                return line;
-            }
-            let ended = self.child.try_wait().unwrap();
-            assert!(ended.is_none(), "ended: {ended:?} {:#?}", self.lines.lock().unwrap());
-            thread::sleep(Duration::from_millis(5));
-        }
-        panic!("no line {message:?} in {:#?}", self.lines.lock().unwrap());
+        self.process.wait_for_line(message, PATIENCE).unwrap()
     }
 
     /// The log lines so far whose message begins so.
     pub fn lines_with(&self, message: &str) -> Vec<Value> {
-        let begins =
-            |line: &&Value| line["message"].as_str().is_some_and(|text| text.starts_with(message));
-        self.lines.lock().unwrap().iter().filter(begins).cloned().collect()
+        self.process.lines_with(message)
     }
 
     /// The process id.
     pub fn pid(&self) -> Pid {
-        Pid::from_child(&self.child)
+        self.process.pid()
     }
 
     /// Sends a signal, and waits for the end.
     pub fn end_by(mut self, signal: Signal) -> ExitStatus {
-        kill_process(self.pid(), signal).unwrap();
-        let until = Instant::now() + PATIENCE;
-        loop {
-            if let Some(status) = self.child.try_wait().unwrap() {
-                return status;
-            }
-            assert!(Instant::now() < until, "it does not end");
-            thread::sleep(Duration::from_millis(5));
-        }
+        self.process.signal(signal).unwrap();
+        self.process.ends(PATIENCE).unwrap()
     }
 
     /// A connection of a client.
@@ -209,13 +151,6 @@ impl Daemon {
         let (_, text) = self.http("GET", "/metrics");
         let line = text.lines().find_map(|line| line.strip_prefix(series)?.strip_prefix(' '));
         line.unwrap_or_else(|| panic!("no {series} in {text}")).parse().unwrap()
-    }
-}
-
-impl Drop for Daemon {
-    fn drop(&mut self) {
-        let _ = self.child.kill();
-        let _ = self.child.wait();
     }
 }
 

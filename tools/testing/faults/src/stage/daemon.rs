@@ -4,15 +4,15 @@
 //! a daemon that is dropped is killed, and nothing of it runs any more.
 
 use std::fs::{self, File};
-use std::io::{Read, Seek, SeekFrom};
 use std::net::{SocketAddr, TcpStream};
+use std::ops::{Deref, DerefMut};
 use std::path::{Path, PathBuf};
-use std::process::{Child, Command, ExitStatus, Stdio};
-use std::thread::sleep;
+use std::process::{Command, ExitStatus};
 use std::time::{Duration, Instant};
 
-use anyhow::{Context, bail, ensure};
-use rustix::process::{Pid, Signal, kill_process};
+use anyhow::{Context, ensure};
+use flowstone_launcher::Process;
+use rustix::process::{Pid, Signal};
 
 use super::ports::free_listener;
 
@@ -22,10 +22,6 @@ const START_MAX: Duration = Duration::from_mins(2);
 const STOP_MAX: Duration = Duration::from_mins(1);
 /// A thread in the middle of a system call stops behind it.
 const FREEZE_MAX: Duration = Duration::from_secs(10);
-/// How often the log is looked into.
-const LOOK_EVERY: Duration = Duration::from_millis(5);
-/// Last lines of a log that an error shows.
-const TAIL_LINES: usize = 20;
 
 /// How a daemon is to be started, as often as a scenario likes.
 #[derive(Clone)]
@@ -63,7 +59,7 @@ impl Launch {
 
     /// What it logged in all its starts.
     pub fn said(&self) -> String {
-        since(&self.log, 0)
+        String::from_utf8_lossy(&fs::read(&self.log).unwrap_or_default()).into_owned()
     }
 
     /// Sets a configuration key.
@@ -94,11 +90,11 @@ impl Launch {
         self
     }
 
-    fn spawn(&self) -> anyhow::Result<Child> {
+    fn spawn(&self) -> anyhow::Result<Process> {
         if let Some(folder) = self.log.parent() {
             fs::create_dir_all(folder)?;
         }
-        let log = File::options().create(true).append(true).open(&self.log)?;
+        let log = File::options().create(true).read(true).append(true).open(&self.log)?;
         let mut words = self.under.iter();
         let mut command = match words.next() {
             None => Command::new(&self.flowstoned),
@@ -117,16 +113,12 @@ impl Launch {
         for (key, value) in &self.settings {
             command.args(["--set", &format!("{key}={value}")]);
         }
-        command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(log);
-        command.spawn().with_context(|| format!("cannot start {}", self.flowstoned.display()))
+        Process::spawn_with_log(command, log)
     }
 
     /// Starts it, and does not wait until it is ready.
     pub fn begin(&self) -> anyhow::Result<Daemon> {
-        let log_from = log_len(&self.log);
-        let child = self.spawn()?;
-        let (log, address) = (self.log.clone(), self.address());
-        Ok(Daemon { child, log, log_from, address, ready_after: Duration::ZERO })
+        Ok(Daemon { process: self.spawn()?, address: self.address, ready_after: Duration::ZERO })
     }
 
     /// Starts it; returns once it says that it is ready.
@@ -140,14 +132,9 @@ impl Launch {
 
     /// Starts one that must refuse: its exit status, and what it said.
     pub fn start_refused(&self) -> anyhow::Result<(i32, String)> {
-        let log_from = log_len(&self.log);
-        let mut child = self.spawn()?;
-        let Some(status) = wait(&mut child, START_MAX)? else {
-            child.kill()?;
-            child.wait()?;
-            bail!("it started, and should have refused to:\n{}", tail(&self.log, log_from));
-        };
-        let said = tail(&self.log, log_from);
+        let mut process = self.spawn()?;
+        let status = process.ends(START_MAX).context("it started, and should have refused to")?;
+        let said = process.tail();
         ensure!(!status.success(), "it ended well, and should have refused to start:\n{said}");
         Ok((status.code().unwrap_or(-1), said))
     }
@@ -155,9 +142,7 @@ impl Launch {
 
 /// A daemon that serves.
 pub struct Daemon {
-    child: Child,
-    log: PathBuf,
-    log_from: u64,
+    process: Process,
     address: SocketAddr,
     /// From its start to its word that it is ready.
     pub ready_after: Duration,
@@ -169,15 +154,10 @@ impl Daemon {
         self.address
     }
 
-    /// Its process.
-    pub fn pid(&self) -> Pid {
-        Pid::from_child(&self.child)
-    }
-
     /// Lets its threads run on all CPUs. The first shards of all nodes are otherwise pinned to the same CPU.
     pub fn unpin(&self) -> anyhow::Result<()> {
         let all = rustix::thread::sched_getaffinity(None)?;
-        for task in fs::read_dir(format!("/proc/{}/task", self.child.id()))? {
+        for task in fs::read_dir(format!("/proc/{}/task", self.pid().as_raw_nonzero()))? {
             let thread = Pid::from_raw(task?.file_name().to_string_lossy().parse()?);
             match rustix::thread::sched_setaffinity(thread, &all) {
                 // The thread has ended, or is a worker of io_uring.
@@ -188,31 +168,9 @@ impl Daemon {
         Ok(())
     }
 
-    /// What it logged since this start.
-    pub fn said(&self) -> String {
-        since(&self.log, self.log_from)
-    }
-
     /// Waits until it says that it is ready.
     pub fn wait_until_ready(&mut self) -> anyhow::Result<()> {
-        self.wait_for("\"message\":\"ready\"", START_MAX)
-    }
-
-    /// Waits until it logged this.
-    pub fn wait_for(&mut self, text: &str, at_most: Duration) -> anyhow::Result<()> {
-        let until = Instant::now() + at_most;
-        while !self.said().contains(text) {
-            if let Some(status) = self.child.try_wait()? {
-                bail!("the daemon ended with {status}:\n{}", tail(&self.log, self.log_from));
-            }
-            if Instant::now() > until {
-                let seconds = at_most.as_secs();
-                let log = tail(&self.log, self.log_from);
-                bail!("the daemon did not say {text:?} in {seconds} s:\n{log}");
-            }
-            sleep(LOOK_EVERY);
-        }
-        Ok(())
+        self.ready(START_MAX).map(drop)
     }
 
     /// Whether it takes connections.
@@ -220,25 +178,10 @@ impl Daemon {
         TcpStream::connect_timeout(&self.address, Duration::from_secs(1)).is_ok()
     }
 
-    /// An error if it has ended by itself.
-    pub fn must_run(&mut self) -> anyhow::Result<()> {
-        match self.child.try_wait()? {
-            None => Ok(()),
-            Some(status) => {
-                bail!("the daemon ended with {status}:\n{}", tail(&self.log, self.log_from))
-            }
-        }
-    }
-
-    /// Sends it a signal.
-    pub fn signal(&self, signal: Signal) -> anyhow::Result<()> {
-        Ok(kill_process(self.pid(), signal)?)
-    }
-
     /// SIGSTOP; no thread of it runs any more when this returns.
     pub fn freeze(&self) -> anyhow::Result<()> {
         self.signal(Signal::STOP)?;
-        let tasks = format!("/proc/{}/task", self.child.id());
+        let tasks = format!("/proc/{}/task", self.pid().as_raw_nonzero());
         let until = Instant::now() + FREEZE_MAX;
         loop {
             let mut running = 0;
@@ -257,72 +200,31 @@ impl Daemon {
 
     /// SIGKILL; nothing of it runs any more when this returns.
     pub fn kill(mut self) -> anyhow::Result<()> {
-        self.child.kill()?;
-        self.child.wait()?;
-        Ok(())
-    }
-
-    /// Waits for it to end by itself; its status.
-    pub fn ends(&mut self, at_most: Duration) -> anyhow::Result<ExitStatus> {
-        match wait(&mut self.child, at_most)? {
-            Some(status) => Ok(status),
-            None => bail!("it goes on:\n{}", tail(&self.log, self.log_from)),
-        }
+        self.process.kill()
     }
 
     /// SIGTERM, and the status with which it ended.
     pub fn stop(mut self) -> anyhow::Result<ExitStatus> {
         self.signal(Signal::TERM)?;
-        match wait(&mut self.child, STOP_MAX)? {
-            Some(status) => Ok(status),
-            None => bail!("it does not stop:\n{}", tail(&self.log, self.log_from)),
-        }
+        self.ends(STOP_MAX)
     }
 }
 
-impl Drop for Daemon {
-    fn drop(&mut self) {
-        let _ = self.child.kill();
-        let _ = self.child.wait();
+impl Deref for Daemon {
+    type Target = Process;
+
+    fn deref(&self) -> &Process {
+        &self.process
+    }
+}
+
+impl DerefMut for Daemon {
+    fn deref_mut(&mut self) -> &mut Process {
+        &mut self.process
     }
 }
 
 /// Free now; should another process take it in between, the start says so.
 fn free_address() -> SocketAddr {
     free_listener().local_addr().expect("it is bound")
-}
-
-fn wait(child: &mut Child, at_most: Duration) -> anyhow::Result<Option<ExitStatus>> {
-    let until = Instant::now() + at_most;
-    loop {
-        if let Some(status) = child.try_wait()? {
-            return Ok(Some(status));
-        }
-        if Instant::now() > until {
-            return Ok(None);
-        }
-        sleep(LOOK_EVERY);
-    }
-}
-
-fn log_len(log: &Path) -> u64 {
-    fs::metadata(log).map_or(0, |found| found.len())
-}
-
-fn since(log: &Path, from: u64) -> String {
-    let mut text = Vec::new();
-    let read = File::open(log).and_then(|mut file| {
-        file.seek(SeekFrom::Start(from))?;
-        file.read_to_end(&mut text)
-    });
-    if let Err(error) = read {
-        return format!("(no log: {error})");
-    }
-    String::from_utf8_lossy(&text).into_owned()
-}
-
-fn tail(log: &Path, from: u64) -> String {
-    let text = since(log, from);
-    let lines: Vec<&str> = text.lines().collect();
-    lines[lines.len().saturating_sub(TAIL_LINES)..].join("\n")
 }
