@@ -3,8 +3,16 @@
 use std::net::SocketAddr;
 use std::time::Duration;
 
+use bytes::Bytes;
+use flowstone_batch::BatchBuilder;
 use flowstone_links::{Address, CallError, Link, Security};
+use flowstone_runtime::wall_clock;
+use flowstone_types::Offset;
 use flowstone_wire::client::Request;
+use flowstone_wire::messages::fetch_request::{FetchPartition, FetchTopic};
+use flowstone_wire::messages::produce_request::{PartitionProduceData, TopicProduceData};
+use flowstone_wire::messages::{FetchRequest, ProduceRequest};
+use flowstone_wire::topic_name;
 
 /// The usual `client.id`.
 pub const CLIENT_ID: &str = "simulator";
@@ -44,4 +52,29 @@ impl Client {
             response => response,
         }
     }
+}
+
+/// A batch with one record that has no key.
+pub fn one_record(value: &[u8]) -> Bytes {
+    let mut batch = BatchBuilder::new(Offset::ZERO);
+    batch.push(wall_clock(), None, Some(value), &[]);
+    batch.build()
+}
+
+/// Writes one batch with `acks=all` and a timeout of 3 s.
+pub fn produce_request(topic: &str, partition: i32, batch: Bytes) -> ProduceRequest {
+    let data = PartitionProduceData::default().with_index(partition).with_records(Some(batch));
+    let topic = TopicProduceData::default().with_name(topic_name(topic));
+    let topics = vec![topic.with_partition_data(vec![data])];
+    ProduceRequest::default().with_acks(-1).with_timeout_ms(3_000).with_topic_data(topics)
+}
+
+/// Reads up to 1 MiB of one partition, without a session and without waiting.
+pub fn fetch_request(topic: &str, partition: i32, offset: i64) -> FetchRequest {
+    let wanted = FetchPartition::default()
+        .with_partition(partition)
+        .with_fetch_offset(offset)
+        .with_partition_max_bytes(1 << 20);
+    let topic = FetchTopic::default().with_topic(topic_name(topic));
+    FetchRequest::default().with_topics(vec![topic.with_partitions(vec![wanted])])
 }

@@ -18,15 +18,13 @@ use flowstone_wire::messages::delete_records_request::{
     DeleteRecordsPartition, DeleteRecordsTopic,
 };
 use flowstone_wire::messages::delete_topics_request::DeleteTopicState;
-use flowstone_wire::messages::fetch_request::{FetchPartition, FetchTopic};
 use flowstone_wire::messages::metadata_request::MetadataRequestTopic;
-use flowstone_wire::messages::produce_request::{PartitionProduceData, TopicProduceData};
 use flowstone_wire::messages::{
-    CreateTopicsRequest, DeleteRecordsRequest, DeleteTopicsRequest, FetchRequest, MetadataRequest,
-    ProduceRequest,
+    CreateTopicsRequest, DeleteRecordsRequest, DeleteTopicsRequest, MetadataRequest,
 };
 use flowstone_wire::{ErrorCode, topic_name};
 
+use crate::client::{fetch_request, produce_request};
 use crate::link::Link;
 use crate::records::{Style, Times, read_all};
 use crate::workload::{code, pause};
@@ -178,15 +176,7 @@ impl Passing {
             .collect();
         life.next += count;
         let batch = STYLE.batch(ids, None);
-        let mut data = PartitionProduceData::default();
-        data.records = Some(batch.bytes.clone());
-        let mut topic = TopicProduceData::default();
-        topic.name = topic_name(TOPIC);
-        topic.partition_data = vec![data];
-        let mut request = ProduceRequest::default();
-        request.acks = -1;
-        request.timeout_ms = 3_000;
-        request.topic_data = vec![topic];
+        let request = produce_request(TOPIC, 0, batch.bytes.clone());
         loop {
             batch.sending(&mut life.history.borrow_mut());
             match link.ask(8, &request).await {
@@ -215,18 +205,7 @@ impl Passing {
         life: &Life,
         position: i64,
     ) -> Option<Vec<(i64, RecordId)>> {
-        let mut wanted = FetchPartition::default();
-        wanted.current_leader_epoch = -1;
-        wanted.fetch_offset = position;
-        wanted.partition_max_bytes = 1 << 20;
-        let mut topic = FetchTopic::default();
-        topic.topic = topic_name(TOPIC);
-        topic.partitions = vec![wanted];
-        let mut request = FetchRequest::default();
-        request.replica_id = (-1).into();
-        request.max_bytes = 1 << 20;
-        request.session_epoch = -1;
-        request.topics = vec![topic];
+        let request = fetch_request(TOPIC, 0, position);
         loop {
             if let Some(response) = link.ask(11, &request).await
                 && let Some(topic) = response.responses.first()

@@ -18,16 +18,16 @@ use flowstone_wire::messages::offset_commit_request::{
     OffsetCommitRequestPartition, OffsetCommitRequestTopic,
 };
 use flowstone_wire::messages::offset_fetch_request::OffsetFetchRequestTopic;
-use flowstone_wire::messages::produce_request::{PartitionProduceData, TopicProduceData};
 use flowstone_wire::messages::{
     CreateTopicsRequest, FindCoordinatorRequest, GroupId, InitProducerIdRequest,
-    OffsetCommitRequest, OffsetFetchRequest, ProduceRequest,
+    OffsetCommitRequest, OffsetFetchRequest,
 };
 use flowstone_wire::{ErrorCode, string, topic_name};
 
+use crate::client::produce_request;
 use crate::consumers::Consumer;
 use crate::link::Link;
-use crate::records::{Batch, Style};
+use crate::records::Style;
 use flowstone_history::{Commits, PartitionHistory, RecordId, Retention, Violation};
 
 /// The topic that all clients use.
@@ -288,7 +288,7 @@ impl Workload {
         identity: Option<(i64, i16)>,
     ) {
         let batch = self.plan.partitions[partition as usize].batch(ids, identity);
-        let request = produce_request(partition, &batch);
+        let request = produce_request(TOPIC, partition, batch.bytes.clone());
         let mut attempts = 0;
         loop {
             attempts += 1;
@@ -458,17 +458,6 @@ impl Workload {
         self.with(partition, f)
             .unwrap_or_else(|violation| panic!("{TOPIC}-{partition}: {violation}"))
     }
-}
-
-/// A produce request with this batch.
-fn produce_request(partition: i32, batch: &Batch) -> ProduceRequest {
-    let mut data = PartitionProduceData::default();
-    (data.index, data.records) = (partition, Some(batch.bytes.clone()));
-    let mut topic = TopicProduceData::default();
-    (topic.name, topic.partition_data) = (topic_name(TOPIC), vec![data]);
-    let mut request = ProduceRequest::default();
-    (request.acks, request.timeout_ms, request.topic_data) = (-1, 3_000, vec![topic]);
-    request
 }
 
 fn group(partition: i32) -> GroupId {

@@ -10,15 +10,12 @@ use std::net::SocketAddr;
 use std::rc::Rc;
 use std::time::Duration;
 
-use flowstone_batch::BatchBuilder;
 use flowstone_history::RecordId;
 use flowstone_runtime::sim::{Control, Image, Moment, World};
-use flowstone_runtime::{sleep, wall_clock};
-use flowstone_types::Offset;
+use flowstone_runtime::sleep;
 use flowstone_wire::messages::create_topics_request::CreatableTopic;
 use flowstone_wire::messages::delete_topics_request::DeleteTopicState;
 use flowstone_wire::messages::describe_configs_request::DescribeConfigsResource;
-use flowstone_wire::messages::fetch_request::{FetchPartition, FetchTopic};
 use flowstone_wire::messages::incremental_alter_configs_request::{
     AlterConfigsResource, AlterableConfig,
 };
@@ -26,15 +23,15 @@ use flowstone_wire::messages::offset_commit_request::{
     OffsetCommitRequestPartition, OffsetCommitRequestTopic,
 };
 use flowstone_wire::messages::offset_fetch_request::OffsetFetchRequestTopic;
-use flowstone_wire::messages::produce_request::{PartitionProduceData, TopicProduceData};
 use flowstone_wire::messages::{
-    CreateTopicsRequest, DeleteTopicsRequest, DescribeConfigsRequest, FetchRequest,
-    FindCoordinatorRequest, GroupId, IncrementalAlterConfigsRequest, MetadataRequest,
-    OffsetCommitRequest, OffsetFetchRequest, ProduceRequest,
+    CreateTopicsRequest, DeleteTopicsRequest, DescribeConfigsRequest, FindCoordinatorRequest,
+    GroupId, IncrementalAlterConfigsRequest, MetadataRequest, OffsetCommitRequest,
+    OffsetFetchRequest,
 };
 use flowstone_wire::{ErrorCode, string, topic_name};
 
 use super::{MOMENTS_IN_RECOVERY, Recorded, Seeds, Way};
+use crate::client::{fetch_request, one_record, produce_request};
 use crate::link::Link;
 use crate::records::read_all;
 use crate::scenarios::broker::start;
@@ -305,15 +302,8 @@ impl Asker {
     }
 
     async fn produce(&mut self, topic: u64, number: u64) -> Option<ErrorCode> {
-        let mut builder = BatchBuilder::new(Offset::ZERO);
         let id = RecordId { producer: 0, number: number as u32 };
-        builder.push(wall_clock(), None, Some(&id.value(3_000)), &[]);
-        let mut data = PartitionProduceData::default();
-        data.records = Some(builder.build());
-        let mut of_topic = TopicProduceData::default();
-        (of_topic.name, of_topic.partition_data) = (topic_name(&name(topic)), vec![data]);
-        let mut request = ProduceRequest::default();
-        (request.acks, request.timeout_ms, request.topic_data) = (-1, 3_000, vec![of_topic]);
+        let request = produce_request(&name(topic), 0, one_record(&id.value(3_000)));
         let response = self.link.ask(8, &request).await?;
         Some(code(response.responses[0].partition_responses[0].error_code))
     }
@@ -399,14 +389,7 @@ impl Asker {
     async fn records(&mut self, topic: u64) -> Vec<u64> {
         let mut all = Vec::new();
         loop {
-            let mut wanted = FetchPartition::default();
-            (wanted.current_leader_epoch, wanted.fetch_offset) = (-1, all.len() as i64);
-            wanted.partition_max_bytes = 1 << 20;
-            let mut of_topic = FetchTopic::default();
-            (of_topic.topic, of_topic.partitions) = (topic_name(&name(topic)), vec![wanted]);
-            let mut request = FetchRequest::default();
-            (request.replica_id, request.max_bytes) = ((-1).into(), 1 << 20);
-            (request.session_epoch, request.topics) = (-1, vec![of_topic]);
+            let request = fetch_request(&name(topic), 0, all.len() as i64);
             if let Some(response) = self.link.ask(11, &request).await
                 && let Some(answer) = response.responses.first().map(|topic| &topic.partitions[0])
             {

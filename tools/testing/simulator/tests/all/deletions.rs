@@ -4,19 +4,14 @@ use std::net::SocketAddr;
 use std::path::Path;
 use std::time::Duration;
 
-use flowstone_batch::BatchBuilder;
 use flowstone_broker::Served;
 use flowstone_config::Config;
 use flowstone_runtime::sim::{Control, MachineId, World};
-use flowstone_runtime::{fs, sleep, wall_clock};
-use flowstone_simulator::client::Client;
+use flowstone_runtime::{fs, sleep};
+use flowstone_simulator::client::{Client, one_record, produce_request};
 use flowstone_simulator::scenarios::broker::{run, start};
-use flowstone_types::Offset;
 use flowstone_wire::messages::create_topics_request::CreatableTopic;
-use flowstone_wire::messages::produce_request::{PartitionProduceData, TopicProduceData};
-use flowstone_wire::messages::{
-    CreateTopicsRequest, DeleteTopicsRequest, MetadataRequest, ProduceRequest,
-};
+use flowstone_wire::messages::{CreateTopicsRequest, DeleteTopicsRequest, MetadataRequest};
 use flowstone_wire::topic_name;
 
 const PATIENCE: Duration = Duration::from_secs(3);
@@ -131,14 +126,8 @@ fn a_hanging_disk_holds_up_no_later_changes() {
         };
         let hanging = ["one", "two"].into_iter().find(is_second).expect("they are spread");
         control.hang(machine, "/second/");
-        let mut builder = BatchBuilder::new(Offset::ZERO);
-        builder.push(wall_clock(), None, Some(&vec![7; 500_000]), &[]);
-        let mut data = PartitionProduceData::default();
-        data.records = Some(builder.build());
-        let mut topic = TopicProduceData::default();
-        (topic.name, topic.partition_data) = (topic_name(hanging), vec![data]);
-        let mut produce = ProduceRequest::default();
-        (produce.acks, produce.timeout_ms, produce.topic_data) = (-1, 1_000, vec![topic]);
+        let produce =
+            produce_request(hanging, 0, one_record(&vec![7; 500_000])).with_timeout_ms(1_000);
         let produced = client(address).await.ask(8, &produce).await;
         assert!(
             produced.map_or(true, |it| it.responses[0].partition_responses[0].error_code != 0),

@@ -5,14 +5,11 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use flowstone_batch::BatchBuilder;
 use flowstone_runtime::sim::{Control, DiskFaults, MachineId, World};
-use flowstone_runtime::{Buffer, connect, sleep, wall_clock};
-use flowstone_simulator::client::Client;
+use flowstone_runtime::{Buffer, connect, sleep};
+use flowstone_simulator::client::{Client, one_record, produce_request};
 use flowstone_simulator::scenarios::broker::start;
-use flowstone_types::Offset;
 use flowstone_wire::messages::create_topics_request::{CreatableTopic, CreatableTopicConfig};
-use flowstone_wire::messages::produce_request::{PartitionProduceData, TopicProduceData};
 use flowstone_wire::messages::{CreateTopicsRequest, MetadataRequest, ProduceRequest};
 use flowstone_wire::{ErrorCode, string, topic_name};
 
@@ -117,18 +114,7 @@ impl Asker {
 }
 
 fn batch(topic: &str, value: &[u8]) -> ProduceRequest {
-    let mut builder = BatchBuilder::new(Offset::ZERO);
-    builder.push(wall_clock(), None, Some(value), &[]);
-    let mut data = PartitionProduceData::default();
-    data.records = Some(builder.build());
-    let mut of_topic = TopicProduceData::default();
-    of_topic.name = topic_name(topic);
-    of_topic.partition_data = vec![data];
-    let mut request = ProduceRequest::default();
-    request.acks = -1;
-    request.timeout_ms = 60_000;
-    request.topic_data = vec![of_topic];
-    request
+    produce_request(topic, 0, one_record(value)).with_timeout_ms(60_000)
 }
 
 /// What has its place in the metadata log is written once there is space: so it must be applied, and

@@ -25,16 +25,15 @@ use flowstone_schema::Request;
 use flowstone_types::{NodeId, Offset, ProducerId};
 use flowstone_wire::messages::create_topics_request::CreatableTopic;
 use flowstone_wire::messages::elect_leaders_request::TopicPartitions;
-use flowstone_wire::messages::produce_request::{PartitionProduceData, TopicProduceData};
 use flowstone_wire::messages::{
     CreateTopicsRequest, ElectLeadersRequest, InitProducerIdRequest, MetadataRequest,
-    ProduceRequest,
 };
 use flowstone_wire::{ErrorCode, topic_name};
 
 use super::member::{CLUSTER_ID, CONTROLLER_PORT, DATA, Layout, Member, SHORT_SESSIONS};
 use super::operator::{Operator, reassignment};
 use super::{FINISHES_WITHIN, OPTIONS, PATIENT_STARTS, plan, settle, table};
+use crate::client::produce_request;
 use crate::link::Link;
 use crate::seeds::Stats;
 use crate::workload::{Plan, Workload, code, pause};
@@ -375,10 +374,7 @@ impl Producers {
         assert!(self.ids.insert(id), "producer id {id} was assigned twice");
         let mut batch = BatchBuilder::new(Offset::ZERO).producer(ProducerId(id), 0, 0);
         batch.push(wall_clock(), None, Some(b"value"), &[]);
-        let partition = PartitionProduceData::default().with_records(Some(batch.build()));
-        let topic = TopicProduceData::default().with_name(topic_name(LATE));
-        let request = ProduceRequest::default().with_acks(-1).with_timeout_ms(3_000);
-        let request = request.with_topic_data(vec![topic.with_partition_data(vec![partition])]);
+        let request = produce_request(LATE, 0, batch.build());
         let is_stored = |it: &flowstone_wire::messages::ProduceResponse| {
             it.responses[0].partition_responses[0].error_code == 0
         };

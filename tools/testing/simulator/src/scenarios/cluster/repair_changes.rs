@@ -36,10 +36,9 @@ use flowstone_wire::messages::delete_acls_request::DeleteAclsFilter;
 use flowstone_wire::messages::incremental_alter_configs_request::{
     AlterConfigsResource, AlterableConfig,
 };
-use flowstone_wire::messages::produce_request::{PartitionProduceData, TopicProduceData};
 use flowstone_wire::messages::{
     AlterUserScramCredentialsRequest, CreateAclsRequest, CreateTopicsRequest, DeleteAclsRequest,
-    DeleteTopicsRequest, IncrementalAlterConfigsRequest, ProduceRequest,
+    DeleteTopicsRequest, IncrementalAlterConfigsRequest,
 };
 use flowstone_wire::{string, topic_name};
 
@@ -48,6 +47,7 @@ use super::repair::{
     any, back_up, coin, end, inspect, install, plan_with_answers, until_it_serves,
 };
 use super::{FINISHES_WITHIN, PATIENT_STARTS, QUICK_ELECTIONS, settle};
+use crate::client::produce_request;
 use crate::link::Link;
 use crate::seeds::Stats;
 
@@ -288,10 +288,7 @@ impl Site {
         let id = self.image().topics.named(name).expect("it was created").id;
         let mut batch = BatchBuilder::new(Offset::ZERO);
         batch.push(Timestamp(wall_clock().0 - RECORD_AGE_MS), Some(b"key"), Some(b"value"), &[]);
-        let partition = PartitionProduceData::default().with_records(Some(batch.build()));
-        let topic = TopicProduceData::default().with_name(topic_name(name));
-        let request = ProduceRequest::default().with_acks(-1).with_timeout_ms(3_000);
-        let request = request.with_topic_data(vec![topic.with_partition_data(vec![partition])]);
+        let request = produce_request(name, 0, batch.build());
         let mut offsets = Vec::new();
         while offsets.len() < 2 {
             sleep(LOOK).await;

@@ -8,14 +8,13 @@ use flowstone_metadata::Image;
 use flowstone_runtime::sim::Control;
 use flowstone_runtime::{now, sleep};
 use flowstone_types::{NodeId, Offset, PartitionId, is_compacted_internal_topic};
-use flowstone_wire::messages::FetchRequest;
-use flowstone_wire::messages::fetch_request::{FetchPartition, FetchTopic};
-use flowstone_wire::{ErrorCode, topic_name};
+use flowstone_wire::ErrorCode;
 
 use super::member::Member;
 use super::operator::Operator;
 use super::table::{TABLE, Table, table_of};
 use super::witness::Witness;
+use crate::client::fetch_request;
 use crate::link::Link;
 use crate::workload::code;
 
@@ -108,13 +107,7 @@ pub async fn read(
     while from < end {
         let failed =
             |why: &str| format!("node {} at {name}-{}, {from}: {why}", member.id, id.index);
-        let partition = FetchPartition::default()
-            .with_partition(id.index)
-            .with_fetch_offset(from.0)
-            .with_partition_max_bytes(1 << 20);
-        let topic = FetchTopic::default().with_topic(topic_name(name));
-        let request =
-            FetchRequest::default().with_topics(vec![topic.with_partitions(vec![partition])]);
+        let request = fetch_request(name, id.index, from.0);
         let response = link.ask(11, &request).await.ok_or_else(|| failed("no answer"))?;
         let answer = &response.responses[0].partitions[0];
         let records = answer.records.clone().unwrap_or_default();

@@ -12,11 +12,11 @@ use bytes::Bytes;
 use flowstone_batch::{BatchBuilder, BatchHeader, ControlType, Limits, Record, records};
 use flowstone_runtime::{random_u64, wall_clock};
 use flowstone_types::{Offset, ProducerId};
+use flowstone_wire::messages::CreateTopicsRequest;
 use flowstone_wire::messages::create_topics_request::{CreatableTopic, CreatableTopicConfig};
-use flowstone_wire::messages::produce_request::{PartitionProduceData, TopicProduceData};
-use flowstone_wire::messages::{CreateTopicsRequest, ProduceRequest};
 use flowstone_wire::{ErrorCode, string, topic_name};
 
+use crate::client::produce_request;
 use crate::link::Link;
 use crate::workload::{code, pause};
 
@@ -101,12 +101,7 @@ async fn create(link: &mut Link) -> bool {
 }
 
 async fn produce(link: &mut Link, batch: Bytes) -> bool {
-    let partition = PartitionProduceData::default().with_records(Some(batch));
-    let topic = TopicProduceData::default()
-        .with_name(topic_name(TABLE))
-        .with_partition_data(vec![partition]);
-    let request =
-        ProduceRequest::default().with_acks(-1).with_timeout_ms(3_000).with_topic_data(vec![topic]);
+    let request = produce_request(TABLE, 0, batch);
     link.ask(8, &request).await.is_some_and(|response| {
         code(response.responses[0].partition_responses[0].error_code) == ErrorCode::None
     })

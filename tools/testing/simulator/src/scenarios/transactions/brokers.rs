@@ -12,14 +12,13 @@ use flowstone_wire::client::Request;
 use flowstone_wire::messages::create_topics_request::{CreatableTopic, CreatableTopicConfig};
 use flowstone_wire::messages::metadata_request::MetadataRequestTopic;
 use flowstone_wire::messages::offset_fetch_request::OffsetFetchRequestTopic;
-use flowstone_wire::messages::produce_request::{PartitionProduceData, TopicProduceData};
 use flowstone_wire::messages::{
     CreateTopicsRequest, FindCoordinatorRequest, GroupId, MetadataRequest, OffsetFetchRequest,
-    ProduceRequest, TransactionalId,
+    TransactionalId,
 };
 use flowstone_wire::{ErrorCode, string, topic_name};
 
-use crate::client::{CLIENT_ID, Client};
+use crate::client::{CLIENT_ID, Client, produce_request};
 
 pub const TOPIC: &str = "t";
 pub const PARTITIONS: i32 = 3;
@@ -131,15 +130,9 @@ impl Brokers {
         (topic, partition): (&str, i32),
         batch: Bytes,
     ) -> Result<i64, ErrorCode> {
-        let data = PartitionProduceData::default().with_index(partition).with_records(Some(batch));
-        let data = TopicProduceData::default()
-            .with_name(topic_name(topic))
-            .with_partition_data(vec![data]);
-        let request = ProduceRequest::default()
+        let request = produce_request(topic, partition, batch)
             .with_transactional_id(transactional_id)
-            .with_acks(-1)
-            .with_timeout_ms(1_500)
-            .with_topic_data(vec![data]);
+            .with_timeout_ms(1_500);
         let key = (topic.to_owned(), partition);
         let mut route = self.routes.get(&key).copied().unwrap_or_default();
         let mut asked = 0;

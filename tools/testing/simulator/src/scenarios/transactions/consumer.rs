@@ -5,11 +5,9 @@ use std::time::Duration;
 
 use flowstone_batch::{ControlType, Limits, Record, batches, records};
 use flowstone_runtime::sleep;
-use flowstone_wire::messages::FetchRequest;
-use flowstone_wire::messages::fetch_request::{FetchPartition, FetchTopic};
-use flowstone_wire::topic_name;
 
 use super::brokers::Brokers;
+use crate::client::fetch_request;
 
 /// A few batches, so that responses end inside of transactions.
 const FETCH_BYTES: i32 = 700;
@@ -64,14 +62,9 @@ impl Consumer {
                 11
             }
         };
-        let partition = FetchPartition::default()
-            .with_partition(self.partition)
-            .with_fetch_offset(self.offset)
-            .with_partition_max_bytes(FETCH_BYTES);
-        let topic = FetchTopic::default().with_topic(topic_name(self.topic));
-        let request = FetchRequest::default()
-            .with_isolation_level(1)
-            .with_topics(vec![topic.with_partitions(vec![partition])]);
+        let mut request =
+            fetch_request(self.topic, self.partition, self.offset).with_isolation_level(1);
+        request.topics[0].partitions[0].partition_max_bytes = FETCH_BYTES;
         let response = self.brokers.ask((version, self.partition), &request, |response| {
             response.responses[0].partitions[0].error_code
         });

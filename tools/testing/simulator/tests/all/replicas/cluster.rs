@@ -7,7 +7,7 @@ use std::time::Duration;
 use flowstone_batch::BatchBuilder;
 use flowstone_runtime::sim::{Control, World};
 use flowstone_runtime::{now, sleep, wall_clock};
-use flowstone_simulator::client::Client;
+use flowstone_simulator::client::{Client, produce_request};
 use flowstone_simulator::daemon_log::traced;
 use flowstone_simulator::scenarios::cluster::{Member, SHORT_SESSIONS, members_with, reassignment};
 use flowstone_types::Offset;
@@ -19,10 +19,9 @@ use flowstone_wire::messages::metadata_request::MetadataRequestTopic;
 use flowstone_wire::messages::offset_commit_request::{
     OffsetCommitRequestPartition, OffsetCommitRequestTopic,
 };
-use flowstone_wire::messages::produce_request::{PartitionProduceData, TopicProduceData};
 use flowstone_wire::messages::{
     CreateTopicsRequest, FindCoordinatorRequest, GroupId, IncrementalAlterConfigsRequest,
-    MetadataRequest, OffsetCommitRequest, OffsetFetchRequest, ProduceRequest,
+    MetadataRequest, OffsetCommitRequest, OffsetFetchRequest,
 };
 use flowstone_wire::{ErrorCode, string, topic_name};
 
@@ -228,12 +227,8 @@ impl Cluster {
     ) -> Option<ErrorCode> {
         let mut builder = BatchBuilder::new(Offset::ZERO);
         builder.push(wall_clock(), key, value, &[]);
-        let mut data = PartitionProduceData::default();
-        data.records = Some(builder.build());
-        let mut topic = TopicProduceData::default();
-        (topic.name, topic.partition_data) = (topic_name("t"), vec![data]);
-        let mut request = ProduceRequest::default();
-        (request.acks, request.timeout_ms, request.topic_data) = (acks, 1_000, vec![topic]);
+        let request =
+            produce_request("t", 0, builder.build()).with_acks(acks).with_timeout_ms(1_000);
         let mut client = Client::connect(address, PATIENCE).await.ok()?;
         let response = client.ask(8, &request).await.ok()?;
         ErrorCode::from_number(response.responses[0].partition_responses[0].error_code)

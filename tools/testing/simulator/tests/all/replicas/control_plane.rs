@@ -5,20 +5,16 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use super::cluster::{Cluster, PATIENCE};
-use flowstone_batch::BatchBuilder;
 use flowstone_runtime::sim::{NetFaults, World};
-use flowstone_runtime::{now, sleep, spawn, wall_clock};
-use flowstone_simulator::client::Client;
+use flowstone_runtime::{now, sleep, spawn};
+use flowstone_simulator::client::{Client, one_record, produce_request};
 use flowstone_simulator::scenarios::cluster::{Member, members_with};
-use flowstone_types::Offset;
 use flowstone_wire::messages::incremental_alter_configs_request::{
     AlterConfigsResource, AlterableConfig,
 };
 use flowstone_wire::messages::metadata_request::MetadataRequestTopic;
-use flowstone_wire::messages::produce_request::{PartitionProduceData, TopicProduceData};
 use flowstone_wire::messages::{
     IncrementalAlterConfigsRequest, InitProducerIdRequest, JoinGroupRequest, MetadataRequest,
-    ProduceRequest,
 };
 use flowstone_wire::{string, topic_name};
 
@@ -28,12 +24,7 @@ const MILLI: Duration = Duration::from_millis(1);
 
 /// Writes a record with `acks=1`. Returns its offset if it is acknowledged.
 async fn produce(address: SocketAddr) -> Option<i64> {
-    let mut builder = BatchBuilder::new(Offset::ZERO);
-    builder.push(wall_clock(), None, Some(b"value"), &[]);
-    let data = PartitionProduceData::default().with_records(Some(builder.build()));
-    let topic = TopicProduceData::default().with_name(topic_name("t"));
-    let topics = vec![topic.with_partition_data(vec![data])];
-    let request = ProduceRequest::default().with_acks(1).with_topic_data(topics);
+    let request = produce_request("t", 0, one_record(b"value")).with_acks(1).with_timeout_ms(0);
     let response = Client::connect(address, PATIENCE).await.ok()?.ask(8, &request).await.ok()?;
     let partition = &response.responses[0].partition_responses[0];
     (partition.error_code == 0).then_some(partition.base_offset)

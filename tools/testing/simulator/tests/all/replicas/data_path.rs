@@ -7,19 +7,14 @@ use std::time::Duration;
 
 use super::cluster::{Cluster, PATIENCE};
 use crate::log_dirs::format_others;
-use flowstone_batch::BatchBuilder;
 use flowstone_runtime::sim::{DiskFaults, DiskOperation};
-use flowstone_runtime::{File, OpenOptions, fs, now, sleep, spawn, wall_clock};
-use flowstone_simulator::client::Client;
+use flowstone_runtime::{File, OpenOptions, fs, now, sleep, spawn};
+use flowstone_simulator::client::{Client, fetch_request, one_record, produce_request};
 use flowstone_simulator::scenarios::cluster::Member;
-use flowstone_types::Offset;
 use flowstone_wire::messages::create_topics_request::{CreatableReplicaAssignment, CreatableTopic};
-use flowstone_wire::messages::fetch_request::{FetchPartition, FetchTopic};
 use flowstone_wire::messages::list_offsets_request::{ListOffsetsPartition, ListOffsetsTopic};
-use flowstone_wire::messages::produce_request::{PartitionProduceData, TopicProduceData};
 use flowstone_wire::messages::{
-    BrokerId, CreateTopicsRequest, ElectLeadersRequest, FetchRequest, ListOffsetsRequest,
-    MetadataRequest, ProduceRequest,
+    BrokerId, CreateTopicsRequest, ElectLeadersRequest, ListOffsetsRequest, MetadataRequest,
 };
 use flowstone_wire::{ErrorCode, topic_name};
 
@@ -90,13 +85,7 @@ async fn produce_value(client: &mut Client, topic: &str, index: i32, value: &[u8
 }
 
 async fn error_of_produce(client: &mut Client, topic: &str, index: i32, value: &[u8]) -> i16 {
-    let mut builder = BatchBuilder::new(Offset::ZERO);
-    builder.push(wall_clock(), None, Some(value), &[]);
-    let data =
-        PartitionProduceData::default().with_index(index).with_records(Some(builder.build()));
-    let topic = TopicProduceData::default().with_name(topic_name(topic));
-    let request = ProduceRequest::default().with_acks(-1).with_timeout_ms(1_000);
-    let request = request.with_topic_data(vec![topic.with_partition_data(vec![data])]);
+    let request = produce_request(topic, index, one_record(value)).with_timeout_ms(1_000);
     client.ask(8, &request).await.unwrap().responses[0].partition_responses[0].error_code
 }
 
@@ -276,10 +265,7 @@ fn acks_all_continues_soon_after_an_election_although_a_busy_broker_must_truncat
         let took = produce(&mut client, "t", 0).await;
         assert!(took < 250 * MILLI, "{took:?}");
         assert_eq!(cluster.led().await.1.len(), 3, "the old leader has the record too");
-        let topic = FetchTopic::default().with_topic(topic_name("t"));
-        let partition = FetchPartition::default().with_partition_max_bytes(1 << 20);
-        let fetch =
-            FetchRequest::default().with_topics(vec![topic.with_partitions(vec![partition])]);
+        let fetch = fetch_request("t", 0, 0);
         let fetched = client.ask(4, &fetch).await.unwrap();
         let records = fetched.responses[0].partitions[0].records.as_ref().unwrap();
         assert!(records.windows(5).any(|part| part == b"value"));

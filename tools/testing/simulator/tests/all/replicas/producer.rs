@@ -4,11 +4,11 @@ use super::cluster::Cluster;
 use super::requests::code;
 use flowstone_batch::BatchBuilder;
 use flowstone_runtime::wall_clock;
+use flowstone_simulator::client::produce_request;
 use flowstone_types::Offset;
 use flowstone_wire::messages::add_partitions_to_txn_request::AddPartitionsToTxnTopic;
 use flowstone_wire::messages::describe_producers_request::TopicRequest;
 use flowstone_wire::messages::describe_producers_response::ProducerState;
-use flowstone_wire::messages::produce_request::{PartitionProduceData, TopicProduceData};
 use flowstone_wire::messages::{
     AddPartitionsToTxnRequest, AddPartitionsToTxnResponse, DescribeProducersRequest, EndTxnRequest,
     InitProducerIdRequest, ProduceRequest, ProduceResponse, ProducerId, TransactionalId,
@@ -88,15 +88,9 @@ impl Producer {
         for key in keys {
             batch.push(wall_clock(), Some(key.as_bytes()), Some(value), &[]);
         }
-        let data = PartitionProduceData::default().with_index(self.partition);
-        let topic = TopicProduceData::default()
-            .with_name(topic_name("t"))
-            .with_partition_data(vec![data.with_records(Some(batch.build()))]);
-        ProduceRequest::default()
+        produce_request("t", self.partition, batch.build())
             .with_transactional_id(self.protocol.transactional_id())
-            .with_acks(-1)
             .with_timeout_ms(5_000)
-            .with_topic_data(vec![topic])
     }
 
     /// Sends a batch as often as a client would. Returns its offset.

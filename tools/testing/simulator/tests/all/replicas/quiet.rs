@@ -4,23 +4,20 @@ use std::cell::RefCell;
 use std::rc::Rc;
 use std::time::Duration;
 
-use flowstone_batch::BatchBuilder;
 use flowstone_broker::{Probe, ShardWork};
 use flowstone_runtime::sim::{Control, DiskFaults, World};
-use flowstone_runtime::{now, sleep, spawn, wall_clock};
-use flowstone_simulator::client::Client;
+use flowstone_runtime::{now, sleep, spawn};
+use flowstone_simulator::client::{Client, one_record, produce_request};
 use flowstone_simulator::scenarios::cluster::{Member, members_with};
-use flowstone_types::Offset;
 use flowstone_wire::messages::create_topics_request::{CreatableReplicaAssignment, CreatableTopic};
 use flowstone_wire::messages::delete_records_request::{
     DeleteRecordsPartition, DeleteRecordsTopic,
 };
 use flowstone_wire::messages::fetch_request::{FetchPartition, FetchTopic};
 use flowstone_wire::messages::fetch_response::PartitionData;
-use flowstone_wire::messages::produce_request::{PartitionProduceData, TopicProduceData};
 use flowstone_wire::messages::{
     BrokerId, CreateTopicsRequest, DeleteRecordsRequest, DeleteTopicsRequest, FetchRequest,
-    MetadataRequest, ProduceRequest,
+    MetadataRequest,
 };
 use flowstone_wire::{ErrorCode, topic_name};
 
@@ -139,13 +136,7 @@ impl Consumer {
 
 /// Writes a record with `acks=all`.
 async fn produce(client: &mut Client, index: i32) -> Option<ErrorCode> {
-    let mut builder = BatchBuilder::new(Offset::ZERO);
-    builder.push(wall_clock(), None, Some(b"value"), &[]);
-    let data =
-        PartitionProduceData::default().with_index(index).with_records(Some(builder.build()));
-    let topic = TopicProduceData::default().with_name(topic_name(TOPIC));
-    let request = ProduceRequest::default().with_acks(-1).with_timeout_ms(10_000);
-    let request = request.with_topic_data(vec![topic.with_partition_data(vec![data])]);
+    let request = produce_request(TOPIC, index, one_record(b"value")).with_timeout_ms(10_000);
     let response = client.ask(8, &request).await.unwrap();
     ErrorCode::from_number(response.responses[0].partition_responses[0].error_code)
 }

@@ -6,13 +6,12 @@ use std::time::Duration;
 use super::cluster::Cluster;
 use flowstone_batch::{Limits, Record, batches, records};
 use flowstone_runtime::{now, sleep};
-use flowstone_simulator::client::Client;
+use flowstone_simulator::client::{Client, fetch_request};
 use flowstone_simulator::scenarios::cluster::reassignment;
 use flowstone_wire::client::Request;
-use flowstone_wire::messages::fetch_request::{FetchPartition, FetchTopic};
+use flowstone_wire::messages::FindCoordinatorRequest;
 use flowstone_wire::messages::fetch_response::PartitionData;
-use flowstone_wire::messages::{FetchRequest, FindCoordinatorRequest};
-use flowstone_wire::{ErrorCode, string, topic_name};
+use flowstone_wire::{ErrorCode, string};
 
 /// Lines of `server.properties`: there is one coordinator of each kind.
 pub const ONE_COORDINATOR: &str = "offsets.topic.num.partitions=1\n\
@@ -111,11 +110,7 @@ impl Cluster {
 
     /// What a read_committed consumer gets from the leader, from offset 0 on.
     pub async fn fetch(&self, topic: &str) -> PartitionData {
-        let partition = FetchPartition::default().with_partition_max_bytes(1 << 20);
-        let topic = FetchTopic::default().with_topic(topic_name(topic));
-        let request = FetchRequest::default()
-            .with_isolation_level(1)
-            .with_topics(vec![topic.with_partitions(vec![partition])]);
+        let request = fetch_request(topic, 0, 0).with_isolation_level(1);
         let fetched = self.have_done(4, &request, |it| it.responses[0].partitions[0].error_code);
         fetched.await.responses.remove(0).partitions.remove(0)
     }

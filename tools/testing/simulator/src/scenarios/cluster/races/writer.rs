@@ -9,11 +9,9 @@ use flowstone_batch::BatchBuilder;
 use flowstone_runtime::sim::MachineId;
 use flowstone_runtime::{random_u64, wall_clock};
 use flowstone_types::{NodeId, Offset, PartitionId};
-use flowstone_wire::messages::ProduceRequest;
-use flowstone_wire::messages::produce_request::{PartitionProduceData, TopicProduceData};
 
 use super::{Cluster, one_in};
-use crate::client::Client;
+use crate::client::{Client, produce_request};
 use crate::workload::pause;
 
 /// The pause between two batches to one broker, at most.
@@ -58,10 +56,9 @@ async fn produce(cluster: &Cluster, client: &mut Client, id: PartitionId) -> Opt
     for _ in 0..count {
         batch.push(wall_clock(), None, Some(&random_u64().to_be_bytes()), &[]);
     }
-    let partition = PartitionProduceData::default().with_records(Some(batch.build()));
-    let topic = TopicProduceData::default().with_topic_id(id.topic);
-    let request = ProduceRequest::default().with_acks(acks).with_timeout_ms(TIMEOUT_MS);
-    let request = request.with_topic_data(vec![topic.with_partition_data(vec![partition])]);
+    let mut request =
+        produce_request("", 0, batch.build()).with_acks(acks).with_timeout_ms(TIMEOUT_MS);
+    request.topic_data[0].topic_id = id.topic;
     cluster.count(|stats| stats.sent += count);
     let response = client.ask(13, &request).await.ok()?;
     let answer = &response.responses[0].partition_responses[0];
