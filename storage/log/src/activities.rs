@@ -5,7 +5,7 @@
 
 use Activity::{
     Close, Commit, Exclusive, Flush, Move, Pass, PassStep, Read, Retention, Store, Suspend, Swap,
-    Write,
+    Tombstones, Write,
 };
 
 /// What a task does with a log.
@@ -19,6 +19,8 @@ pub enum Activity {
     Flush,
     /// Stores the indexes and the producer snapshot of sealed segments.
     Store,
+    /// Stores which tombstones the log lacks.
+    Tombstones,
     /// Reads files, and rebuilds damaged indexes.
     Read,
     /// Chooses or removes expired segments.
@@ -43,23 +45,25 @@ const COUNT: usize = Close as usize + 1;
 
 /// The activities of a row never run at once. The right one has priority: while it waits, the left one does not begin.
 const CONFLICTS: &[(Activity, Activity)] = &[
-    (Commit, Commit),     // Batches are built and acknowledged in the order of the log.
-    (Write, Write),       // Two writes may share a page.
-    (Flush, Flush),       // Of two flushes, the kernel reports an error to only one (fsyncgate).
-    (Store, Store),       // A producer snapshot proves that all earlier segments are stored.
-    (Suspend, Suspend),   // Each decides from the segments that it finds.
-    (Commit, Suspend),    // A commit would give the journal batches for files that change.
+    (Commit, Commit), // Batches are built and acknowledged in the order of the log.
+    (Write, Write),   // Two writes may share a page.
+    (Flush, Flush),   // Of two flushes, the kernel reports an error to only one (fsyncgate).
+    (Store, Store),   // A producer snapshot proves that all earlier segments are stored.
+    (Tombstones, Tombstones), // Both write the same temporary file.
+    (Suspend, Suspend), // Each decides from the segments that it finds.
+    (Commit, Suspend), // A commit would give the journal batches for files that change.
     (Retention, Suspend), // A name could belong to another segment or topic by then.
-    (PassStep, Suspend),  // The pass has checked that its records are still there.
-    (Write, Exclusive),   // A late write would reach a file that was cut, copied or renamed.
-    (Flush, Exclusive),   // A late flush would set a wrong recovery point.
-    (Store, Exclusive),   // Late indexes would describe other batches.
-    (Read, Exclusive),    // A reader relies on positions in the files.
-    (Read, Swap),         // A cleaned segment has other positions.
-    (Retention, Swap),    // Both remove segments.
-    (Pass, Move),         // A copy continues where its file of the same name ends.
-    (Close, Pass),        // The directory may belong to the next topic of this name afterwards.
-    (Close, Move),        // A move removes its future directory first.
+    (PassStep, Suspend), // The pass has checked that its records are still there.
+    (Write, Exclusive), // A late write would reach a file that was cut, copied or renamed.
+    (Flush, Exclusive), // A late flush would set a wrong recovery point.
+    (Store, Exclusive), // Late indexes would describe other batches.
+    (Tombstones, Exclusive), // A late file would be missing in the copy of a move.
+    (Read, Exclusive), // A reader relies on positions in the files.
+    (Read, Swap),     // A cleaned segment has other positions.
+    (Retention, Swap), // Both remove segments.
+    (Pass, Move),     // A copy continues where its file of the same name ends.
+    (Close, Pass),    // The directory may belong to the next topic of this name afterwards.
+    (Close, Move),    // A move removes its future directory first.
 ];
 
 /// For each activity, the bits of [`Activities::present`] that keep it from beginning.

@@ -3,7 +3,6 @@
 //! Invariant: the file is on stable storage before the swap that removes a tombstone.
 
 use std::path::Path;
-use std::rc::Rc;
 
 use flowstone_log::compaction::tombstone_state::{decode, encode};
 use flowstone_log::{Activity, names};
@@ -12,6 +11,7 @@ use flowstone_types::{Offset, TombstoneState};
 use tracing::warn;
 
 use crate::error::{Action, StorageError};
+use crate::home::write_file;
 use crate::log::{Inner, Log};
 use crate::truncation::insist;
 
@@ -82,19 +82,16 @@ pub(super) fn expire_below(log: &Inner, offset: Offset) {
 }
 
 /// Writes the file, unless it is current.
-pub(super) async fn store(log: &Rc<Inner>) -> Result<(), StorageError> {
+pub(super) async fn store(log: &Inner) -> Result<(), StorageError> {
     let Tombstones { current, stored } = log.state.borrow().cleaning.tombstones;
-    if current == stored {
+    // A write that is under way may have another state.
+    if current == stored && !log.tasks.has(Activity::Tombstones) {
         return Ok(());
     }
-    let storing = log.tasks.begin(Activity::Store).await;
+    let _storing = log.tasks.begin(Activity::Tombstones).await;
     log.state.borrow().must_go_on()?;
-    let (file, current) =
-        (log.path().join(names::TOMBSTONE_STATE), log.state.borrow().cleaning.tombstones.current);
-    let written = fs::write_atomic(&file, encode(current).into_bytes()).await;
-    drop(storing);
-    log.store_sealed(); // A segment may have been sealed meanwhile.
-    written.map_err(StorageError::io(Action::Write, &file))?;
+    let current = log.state.borrow().cleaning.tombstones.current;
+    write_file(&log.path(), names::TOMBSTONE_STATE, encode(current)).await?;
     log.state.borrow_mut().cleaning.tombstones.stored = current;
     Ok(())
 }

@@ -7,7 +7,7 @@ use crate::common::*;
 use flowstone_runtime::sim::{Control, DiskFaults, MachineId};
 use flowstone_runtime::{deadline, now, sleep, spawn, wall_clock};
 use flowstone_store::{Compaction, Durability, Log, LogConfig, LogDir, Store, StoreConfig};
-use flowstone_types::{Offset, Uuid};
+use flowstone_types::{Offset, TombstoneState, Uuid};
 
 const STALL: Duration = Duration::from_mins(1);
 const SEGMENT_BYTES: usize = 20_000;
@@ -76,6 +76,12 @@ impl Node {
         set(0.0);
     }
 
+    /// The tombstone state is stored before, so the first operation belongs to the pass itself.
+    async fn stall_pass(&self) {
+        self.store_tombstones().await;
+        self.stall(Self::clean).await;
+    }
+
     fn hang(&self, path: &str) {
         if let Some((control, machine)) = &self.disk {
             control.hang(*machine, path);
@@ -125,6 +131,11 @@ impl Node {
 
     async fn clean(&self) {
         self.store.clean(wall_clock()).await;
+    }
+
+    async fn store_tombstones(&self) {
+        let state = TombstoneState { expired_below: Some(Offset(1)), copying_from: None };
+        self.log.store_tombstone_state(state).await.unwrap();
     }
 
     async fn begin_move(&self) {
@@ -182,7 +193,7 @@ fn a_deletion_waits_for_a_truncation() {
 
 #[test]
 fn a_deletion_waits_for_a_pass() {
-    check(async |it| it.stall(Node::clean).await, Node::delete);
+    check(Node::stall_pass, Node::delete);
 }
 
 #[test]
@@ -198,6 +209,20 @@ fn a_deletion_waits_for_the_indexes_of_a_segment() {
             it.write(SEGMENT_BYTES).await;
         },
         Node::delete,
+    );
+}
+
+#[test]
+fn a_deletion_waits_for_the_tombstone_state() {
+    check(async |it| it.stall(Node::store_tombstones).await, Node::delete);
+}
+
+/// The second state is the one that the file had at first.
+#[test]
+fn a_tombstone_state_waits_for_a_tombstone_state() {
+    check(
+        async |it| it.stall(Node::store_tombstones).await,
+        async |it| it.log.store_tombstone_state(TombstoneState::default()).await.unwrap(),
     );
 }
 
@@ -234,7 +259,7 @@ fn a_swap_waits_for_retention() {
 
 #[test]
 fn a_move_waits_for_a_pass() {
-    check(async |it| it.stall(Node::clean).await, Node::begin_move);
+    check(Node::stall_pass, Node::begin_move);
 }
 
 #[test]

@@ -22,7 +22,7 @@ fn the_activities_of_a_row_exclude_each_other_and_the_right_one_has_priority() {
 #[test]
 fn commits_go_on_beside_readers_retention_compaction_and_moves() {
     let mut all = Activities::default();
-    for activity in [Read, Read, Retention, Store, Pass, PassStep] {
+    for activity in [Read, Read, Retention, Store, Tombstones, Pass, PassStep] {
         all.begin(activity);
     }
     all.ask(Swap);
@@ -31,13 +31,14 @@ fn commits_go_on_beside_readers_retention_compaction_and_moves() {
 }
 
 /// What the store's tasks wait for, each activity inside of the one before.
-const TASKS: [&[Activity]; 12] = [
+const TASKS: [&[Activity]; 13] = [
     &[Commit, Write],
     &[Commit, Flush],
     &[Write],
     &[Read],
     &[Retention, Store],
     &[Pass, Read],
+    &[Pass, Tombstones],
     &[Pass, PassStep, Swap],
     &[Suspend, Write],
     &[Suspend, Flush],
