@@ -112,7 +112,7 @@ pub async fn read_partition<K>(
     if let Ok(read) = &mut attempt.result
         && reader.is_follower()
         && wanted.offset < read.high_watermark.0
-        && partition.log.is_compacted()
+        && partition.replica().rules().is_compacted
     {
         // After the read, because compaction may have removed a tombstone meanwhile.
         read.expired = Some(ExpiredBelow(partition.log.tombstone_state().expired_below));

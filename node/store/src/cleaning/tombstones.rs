@@ -63,11 +63,6 @@ impl Log {
                 .is_some_and(|it| now.0.saturating_sub(it.0) > config.delete_retention_ms)
         })
     }
-
-    /// Whether `cleanup.policy` has `compact`.
-    pub fn is_compacted(&self) -> bool {
-        self.0.state.borrow().core.config().compaction.is_some()
-    }
 }
 
 /// Notes that a pass is about to remove tombstones or markers below `offset`.
