@@ -61,8 +61,9 @@ pub const SWAP: &str = ".swap";
 pub const EPOCHS: &str = "leader-epoch-checkpoint";
 /// How far a log is compacted: see [`crate::compaction::Checkpoint`]. Kafka has no such file.
 pub const CLEANER_CHECKPOINT: &str = "flowstone-cleaner-checkpoint";
-/// In the directory of a compacted partition: which tombstones its log lacks.
-pub const TOMBSTONE_STATE: &str = "flowstone-tombstone-state";
+/// In the directory of a compacted partition: which tombstones its log lacks. Apache Kafka and Flowstone 0.1.0 remove tombstones
+/// without updating it. The suffix makes them delete the file when they open the log, so it is never stale.
+pub const TOMBSTONE_STATE: &str = "flowstone-tombstone-state.deleted";
 /// The topic id of a log.
 pub const PARTITION_METADATA: &str = "partition.metadata";
 /// Identity of a log directory.
@@ -113,7 +114,7 @@ pub enum Named {
 
 /// Reads a file name. KRaft's snapshots (`.checkpoint`) belong to the quorum: not ours.
 pub fn classify(name: &str) -> Named {
-    if name.contains(".checkpoint") {
+    if name.contains(".checkpoint") || name == TOMBSTONE_STATE {
         return Named::Other;
     }
     if let Some(whole) = name.strip_suffix(TEMPORARY) {
@@ -215,6 +216,14 @@ mod tests {
         {
             assert_eq!(classify(other), Named::Other, "{other}");
         }
+    }
+
+    /// Kafka's `LogLoader` and all builds of 0.1.0 delete each `*.deleted` file that is no KRaft snapshot.
+    #[test]
+    fn only_programs_that_update_the_tombstone_state_keep_it() {
+        assert!(TOMBSTONE_STATE.ends_with(DELETED) && !TOMBSTONE_STATE.contains(".checkpoint"));
+        assert_eq!(classify(TOMBSTONE_STATE), Named::Other);
+        assert_eq!(classify(&format!("{TOMBSTONE_STATE}{TEMPORARY}")), Named::Leftover);
     }
 
     #[test]

@@ -3,9 +3,11 @@
 import re
 
 import pytest
+from confluent_kafka import Producer
 
 from harness.broker import Flowstone, Kafka, chosen, copy_of
 from harness.tools import metadata_tree
+from harness.until import until
 
 # A segment of a megabyte is the smallest that Kafka takes; the load of `written` fills three.
 SMALL_SEGMENTS = ("--config", "segment.bytes=1048576")
@@ -193,3 +195,16 @@ def test_directory_is_served_by_kafka(bind_tools, new_broker, written, tmp_path)
     data, name, end = written
     kafka = new_broker(kind=Kafka, data=copy_of(data, tmp_path / "data"))
     check_filled(bind_tools(kafka.start()), name, end)
+
+
+def test_kafka_deletes_the_tombstone_state(new_broker):
+    """Kafka removes tombstones without updating the file, so the file must be gone at the next upgrade."""
+    ours = new_broker(kind=Flowstone, settings={"log.cleanup.policy": "compact", "log.cleaner.backoff.ms": "100", "auto.create.topics.enable": "true"})
+    producer = Producer({"bootstrap.servers": ours.start().bootstrap})
+    producer.produce("table", key="key", value="value", partition=0)
+    state = ours.data / "table-0" / "flowstone-tombstone-state.deleted"
+    until(state.exists, what="the tombstone state")
+    ours.stop()
+    assert state.exists()
+    new_broker(kind=Kafka, data=ours.data).start()
+    until(lambda: not state.exists(), what="Kafka to open the log")

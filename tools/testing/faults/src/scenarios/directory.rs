@@ -29,7 +29,7 @@ const BESIDE: [&str; 11] = [
 ];
 /// What a partition's directory has beside its segments.
 const IN_PARTITION: [&str; 3] =
-    ["leader-epoch-checkpoint", "partition.metadata", "flowstone-tombstone-state"];
+    ["leader-epoch-checkpoint", "partition.metadata", "flowstone-tombstone-state.deleted"];
 /// A segment's files.
 const OF_SEGMENT: [&str; 4] = ["log", "index", "timeindex", "txnindex"];
 
