@@ -1,0 +1,261 @@
+//! The offset checkpoints of a log directory.
+//!
+//! Kafka keeps the offsets of all partitions of a directory in one file, so the shards share them. One shard at a time writes
+//! the files.
+
+use std::path::Path;
+use std::sync::MutexGuard;
+use std::time::Duration;
+
+use flowstone_log::{OffsetTable, decode_offsets, names};
+use flowstone_runtime::{DirEntry, now, sleep};
+use flowstone_types::Offset;
+use tracing::warn;
+
+use super::{LogDir, lock, read_text};
+use crate::error::StorageError;
+use crate::home::{self, write_file};
+use crate::redo::{Redone, drop_journal};
+use crate::reserve::with_space_at_start;
+
+/// Who waits for another's checkpoint looks again after a hundredth of the time so far, within these limits. So those who
+/// wait for a disk that hangs keep no shard busy.
+const LOOK_AGAIN_MIN: Duration = Duration::from_millis(1);
+const LOOK_AGAIN_MAX: Duration = Duration::from_secs(1);
+
+/// The content of the next checkpoint.
+#[derive(Default)]
+pub(super) struct Checkpoints {
+    recovery_points: OffsetTable,
+    starts: OffsetTable,
+    high_watermarks: OffsetTable,
+    dirty: bool,
+    writing: bool,
+    /// The number of the last checkpoint that was begun, and of the last one that was written.
+    begun: u64,
+    written: u64,
+    /// Something was forgotten that the files may still hold.
+    forgot: bool,
+    /// Journal files of earlier runs. Their records are in the segments. They go once the recovery points are written.
+    old_journal: Option<Vec<String>>,
+}
+
+/// Offsets of a partition, from the checkpoints.
+#[derive(Clone, Copy, Default)]
+pub(crate) struct Stored {
+    /// Everything below was on stable storage; `None` where no checkpoint says.
+    pub recovery_point: Option<Offset>,
+    /// The first offset that may be read.
+    pub start: Offset,
+    /// Everything below was committed.
+    pub high_watermark: Offset,
+}
+
+/// Whether there is a checkpoint to write.
+enum Begin {
+    Busy,
+    Clean,
+    Files([(&'static str, String); 3]),
+}
+
+impl Checkpoints {
+    /// Reads the files among the entries of the directory at `path`. A damaged one counts as empty: then more is scanned, and
+    /// nothing is lost.
+    pub async fn read(path: &Path, entries: &[DirEntry]) -> Result<Self, StorageError> {
+        let mut table = Self::default();
+        for (name, offsets) in [
+            (names::RECOVERY_POINTS, &mut table.recovery_points),
+            (names::LOG_STARTS, &mut table.starts),
+            (names::HIGH_WATERMARKS, &mut table.high_watermarks),
+        ] {
+            if entries.iter().any(|entry| entry.name == name) {
+                let file = path.join(name);
+                match decode_offsets(&read_text(&file).await?) {
+                    Ok(read) => *offsets = read.into(),
+                    Err(error) => {
+                        warn!(file = %file.display(), %error, "damaged offset checkpoint ignored: more segments are read");
+                    }
+                }
+            }
+        }
+        Ok(table)
+    }
+
+    /// Stores how far the replayed logs reach, and then removes the journal.
+    pub async fn replace_journal(
+        &mut self,
+        path: &Path,
+        redone: &Redone,
+    ) -> Result<(), StorageError> {
+        for ((topic, index), end) in &redone.ends {
+            self.held(topic, *index, *end);
+        }
+        if self.dirty {
+            // Before the journal goes: from then on only this tells how far those logs reach.
+            let text = self.recovery_points.encode();
+            let write = async || write_file(path, names::RECOVERY_POINTS, text.clone()).await;
+            match with_space_at_start(path, write).await {
+                Ok(()) => {}
+                Err(error) if error.may_pass() => {
+                    warn!(%error, "recovery points not written: the old journal files stay until they are");
+                    self.old_journal = Some(redone.files.clone());
+                }
+                Err(error) => return Err(error),
+            }
+        }
+        if self.old_journal.is_none() {
+            drop_journal(path, &redone.files).await?;
+        } else {
+            // A process may have been killed between the rename of a partition's directory and its flush.
+            home::flush_names(path).await?;
+        }
+        Ok(())
+    }
+
+    fn held(&mut self, topic: &str, index: i32, end: Offset) {
+        let known = self.recovery_points.get(topic, index).unwrap_or(Offset::ZERO);
+        self.dirty |= known < end;
+        self.recovery_points.set(topic, index, end.max(known));
+    }
+}
+
+impl LogDir {
+    /// Writes the checkpoints if they changed. The recovery points last: they claim most. Callers that wait share
+    /// the next checkpoint: it has all that they noted.
+    pub(crate) async fn checkpoint(&self) -> Result<(), StorageError> {
+        if let Some(error) = self.failure() {
+            return Err(error);
+        }
+        let (next, since) = (self.checkpoints().begun + 1, now());
+        let files = loop {
+            match self.begin_checkpoint(next) {
+                Begin::Clean => return Ok(()),
+                Begin::Files(files) => break files,
+                // Another task or shard is at it, perhaps with older offsets than ours.
+                Begin::Busy => {
+                    sleep((now().since(since) / 100).clamp(LOOK_AGAIN_MIN, LOOK_AGAIN_MAX)).await;
+                }
+            }
+        };
+        let result = self.write_checkpoint(files).await;
+        let mut table = self.checkpoints();
+        table.writing = false;
+        if let Err(error) = &result {
+            (table.dirty, table.forgot) = (true, true);
+            drop(table);
+            if error.is_failed_write() {
+                self.fail(error);
+            }
+        } else {
+            table.written = table.begun;
+        }
+        result
+    }
+
+    /// Writes them even if they have not changed.
+    pub(super) async fn rewrite_checkpoint(&self) -> Result<(), StorageError> {
+        self.checkpoints().dirty = true;
+        self.checkpoint().await
+    }
+
+    /// Returns once no journal file of an earlier run is left for the next start to replay.
+    pub(crate) async fn drop_old_journal(&self) -> Result<(), StorageError> {
+        while self.checkpoints().old_journal.is_some() {
+            self.rewrite_checkpoint().await?;
+        }
+        Ok(())
+    }
+
+    async fn write_checkpoint(&self, files: [(&str, String); 3]) -> Result<(), StorageError> {
+        for (name, text) in files {
+            write_file(self.path(), name, text).await?;
+        }
+        let old_journal = self.checkpoints().old_journal.clone();
+        if let Some(files) = old_journal {
+            drop_journal(self.path(), &files).await?;
+            self.checkpoints().old_journal = None;
+        }
+        Ok(())
+    }
+
+    /// Begins none if the one numbered `enough`, or a later one, was written.
+    fn begin_checkpoint(&self, enough: u64) -> Begin {
+        let mut table = self.checkpoints();
+        if table.written >= enough {
+            return Begin::Clean;
+        }
+        if table.writing {
+            return Begin::Busy;
+        }
+        if !std::mem::take(&mut table.dirty) {
+            return Begin::Clean;
+        }
+        table.writing = true;
+        table.begun += 1;
+        table.forgot = false;
+        Begin::Files([
+            // Before the log starts: a follower of `__consumer_offsets` tells by it that it loses copies of what is below them.
+            (names::HIGH_WATERMARKS, table.high_watermarks.encode()),
+            (names::LOG_STARTS, table.starts.encode()),
+            (names::RECOVERY_POINTS, table.recovery_points.encode()),
+        ])
+    }
+
+    /// What the checkpoints say of a partition.
+    pub(crate) fn offsets(&self, topic: &str, index: i32) -> Stored {
+        let table = self.checkpoints();
+        Stored {
+            recovery_point: table.recovery_points.get(topic, index),
+            start: table.starts.get(topic, index).unwrap_or(Offset::ZERO),
+            high_watermark: table.high_watermarks.get(topic, index).unwrap_or(Offset::ZERO),
+        }
+    }
+
+    /// Notes that a partition's log is known to have held everything below `end`, whatever is there now: the next
+    /// start must not take what is left for all.
+    pub(crate) fn held(&self, topic: &str, index: i32, end: Offset) {
+        self.checkpoints().held(topic, index, end);
+    }
+
+    /// Notes a partition's offsets for the next checkpoint.
+    pub(crate) fn note(
+        &self,
+        topic: &str,
+        index: i32,
+        recovery_point: Offset,
+        start: Offset,
+        high_watermark: Offset,
+    ) {
+        let mut table = self.checkpoints();
+        let changed = [
+            table.recovery_points.set(topic, index, recovery_point),
+            table.starts.set(topic, index, start),
+            table.high_watermarks.set(topic, index, high_watermark),
+        ];
+        table.dirty |= changed.contains(&true);
+    }
+
+    /// Forgets the offsets of a partition: the next one of its name must not inherit them. See
+    /// [`LogDir::is_forgotten`].
+    pub(crate) fn forget_offsets(&self, topic: &str, index: i32) {
+        let mut table = self.checkpoints();
+        let known = [
+            table.recovery_points.remove(topic, index),
+            table.starts.remove(topic, index),
+            table.high_watermarks.remove(topic, index),
+        ];
+        if known.contains(&true) {
+            (table.dirty, table.forgot) = (true, true);
+        }
+    }
+
+    /// Whether the files hold nothing either of what was forgotten; if not, a checkpoint is due.
+    pub(crate) fn is_forgotten(&self) -> bool {
+        let table = self.checkpoints();
+        !table.forgot && !table.writing
+    }
+
+    fn checkpoints(&self) -> MutexGuard<'_, Checkpoints> {
+        lock(&self.0.checkpoints)
+    }
+}
