@@ -1,5 +1,6 @@
 //! The store, on real and on simulated disks.
 
+mod acknowledgements;
 mod cache;
 mod common;
 mod compaction;
