@@ -24,6 +24,7 @@ mod producers;
 pub mod recovery;
 pub mod routing;
 mod scan;
+pub mod scheduling;
 mod segment;
 mod transactions;
 
