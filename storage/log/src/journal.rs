@@ -17,6 +17,7 @@ use core::ops::Range;
 use flowstone_types::{Offset, Uuid};
 
 mod first;
+pub mod size;
 #[cfg(test)]
 mod tests;
 mod walk;

@@ -469,8 +469,8 @@ typed_keys! {
         "Whether the memory of the cache is taken from the kernel at the start, and not when records first need it.";
     "flowstone.zero.copy" zero_copy: bool = "true", ANY, ReadOnly,
         "Whether large fetch responses on plaintext listeners are sent without a copy.";
-    "flowstone.journal.bytes" journal_bytes: i64 = "536870912", at_least(0), ReadOnly,
-        "Most disk for the journals of a log directory, in which small commits of many partitions share one write; 0 for none.";
+    "flowstone.journal.bytes" journal_bytes: i64 = "2147483648", at_least(0), ReadOnly,
+        "Most disk for the journals of a log directory, in which small commits of many partitions share one write; they grow with the load. 0 for none.";
     "flowstone.broker.disconnect.grace.ms" broker_disconnect_grace_ms: i32 = "500", at_least(1), ReadOnly,
         "Time after which the controller fences a broker that alone has lost all its connections, to the controller and to other brokers, if none comes back; broker.session.timeout.ms is the limit all the same.";
     "flowstone.undelete.ms" undelete_ms: i64 = "0", at_least(0), ClusterWide,
