@@ -4,8 +4,8 @@
 //! `CONFLICTS`. A task that runs one activity inside of another adds that to the test for deadlocks.
 
 use Activity::{
-    Close, Commit, Exclusive, Flush, Move, Pass, PassStep, Read, Retention, Store, Suspend, Swap,
-    Tombstones, Write,
+    Allocate, Close, Commit, Exclusive, Flush, Move, Pass, PassStep, Read, Retention, Store,
+    Suspend, Swap, Tombstones, Write,
 };
 
 /// What a task does with a log.
@@ -13,6 +13,8 @@ use Activity::{
 pub enum Activity {
     /// Makes waiting batches durable, in a group commit.
     Commit,
+    /// Extends the file of the active segment, or ends that segment.
+    Allocate,
     /// Writes to the active segment.
     Write,
     /// Flushes the active segment.
@@ -45,25 +47,27 @@ const COUNT: usize = Close as usize + 1;
 
 /// The activities of a row never run at once. The right one has priority: while it waits, the left one does not begin.
 const CONFLICTS: &[(Activity, Activity)] = &[
-    (Commit, Commit), // Batches are built and acknowledged in the order of the log.
-    (Write, Write),   // Two writes may share a page.
-    (Flush, Flush),   // Of two flushes, the kernel reports an error to only one (fsyncgate).
-    (Store, Store),   // A producer snapshot proves that all earlier segments are stored.
+    (Commit, Commit),     // Batches are built and acknowledged in the order of the log.
+    (Allocate, Allocate), // A late allocation would add zeros to a sealed segment.
+    (Write, Write),       // Two writes may share a page.
+    (Flush, Flush),       // Of two flushes, the kernel reports an error to only one (fsyncgate).
+    (Store, Store),       // A producer snapshot proves that all earlier segments are stored.
     (Tombstones, Tombstones), // Both write the same temporary file.
-    (Suspend, Suspend), // Each decides from the segments that it finds.
-    (Commit, Suspend), // A commit would give the journal batches for files that change.
+    (Suspend, Suspend),   // Each decides from the segments that it finds.
+    (Commit, Suspend),    // A commit would give the journal batches for files that change.
     (Retention, Suspend), // A name could belong to another segment or topic by then.
-    (PassStep, Suspend), // The pass has checked that its records are still there.
-    (Write, Exclusive), // A late write would reach a file that was cut, copied or renamed.
-    (Flush, Exclusive), // A late flush would set a wrong recovery point.
-    (Store, Exclusive), // Late indexes would describe other batches.
+    (PassStep, Suspend),  // The pass has checked that its records are still there.
+    (Allocate, Exclusive), // A late allocation would count for another file.
+    (Write, Exclusive),   // A late write would reach a file that was cut, copied or renamed.
+    (Flush, Exclusive),   // A late flush would set a wrong recovery point.
+    (Store, Exclusive),   // Late indexes would describe other batches.
     (Tombstones, Exclusive), // A late file would be missing in the copy of a move.
-    (Read, Exclusive), // A reader relies on positions in the files.
-    (Read, Swap),     // A cleaned segment has other positions.
-    (Retention, Swap), // Both remove segments.
-    (Pass, Move),     // A copy continues where its file of the same name ends.
-    (Close, Pass),    // The directory may belong to the next topic of this name afterwards.
-    (Close, Move),    // A move removes its future directory first.
+    (Read, Exclusive),    // A reader relies on positions in the files.
+    (Read, Swap),         // A cleaned segment has other positions.
+    (Retention, Swap),    // Both remove segments.
+    (Pass, Move),         // A copy continues where its file of the same name ends.
+    (Close, Pass),        // The directory may belong to the next topic of this name afterwards.
+    (Close, Move),        // A move removes its future directory first.
 ];
 
 /// For each activity, the bits of [`Activities::present`] that keep it from beginning.

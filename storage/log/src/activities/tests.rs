@@ -31,16 +31,17 @@ fn commits_go_on_beside_readers_retention_compaction_and_moves() {
 }
 
 /// What the store's tasks wait for, each activity inside of the one before.
-const TASKS: [&[Activity]; 13] = [
-    &[Commit, Write],
+const TASKS: [&[Activity]; 14] = [
+    &[Commit, Allocate, Write],
     &[Commit, Flush],
+    &[Allocate],
     &[Write],
     &[Read],
     &[Retention, Store],
     &[Pass, Read],
     &[Pass, Tombstones],
     &[Pass, PassStep, Swap],
-    &[Suspend, Write],
+    &[Suspend, Allocate, Write],
     &[Suspend, Flush],
     &[Suspend, Exclusive],
     &[Move, Suspend, Exclusive],
