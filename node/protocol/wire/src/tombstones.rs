@@ -7,19 +7,19 @@ use flowstone_types::Offset;
 /// Far from the tags that Apache Kafka gives out.
 const TAG: u32 = 0x4653;
 
-/// The offset after the last tombstone or marker that the leader has removed. `None` if the leader does not know it.
+/// The offset after the last tombstone or marker that the leader has removed. A leader that does not know it omits the field.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct ExpiredBelow(pub Option<Offset>);
+pub struct ExpiredBelow(pub Offset);
 
 impl ExpiredBelow {
     /// Adds the field to the tags of a partition.
     pub fn add_to(self, tags: &mut UnknownTags) {
-        tags.insert(TAG, self.0.map_or(-1, |offset| offset.0).to_be_bytes().to_vec().into());
+        tags.insert(TAG, self.0.0.to_be_bytes().to_vec().into());
     }
 
     /// `None` if the field is missing.
     pub fn of(tags: &UnknownTags) -> Option<Self> {
         let offset = i64::from_be_bytes(*tags.get(TAG)?.first_chunk()?);
-        Some(Self((offset >= 0).then_some(Offset(offset))))
+        (offset >= 0).then_some(Self(Offset(offset)))
     }
 }

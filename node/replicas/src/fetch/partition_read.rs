@@ -115,7 +115,7 @@ pub async fn read_partition<K>(
         && partition.replica().rules().is_compacted
     {
         // After the read, because compaction may have removed a tombstone meanwhile.
-        read.expired = Some(ExpiredBelow(partition.log.tombstone_state().expired_below));
+        read.expired = partition.log.tombstone_state().expired_below.map(ExpiredBelow);
     }
     if !matches!(attempt.again, Again::No) {
         // Counted at the last attempt.

@@ -400,11 +400,7 @@ impl Shell {
 
 /// What compaction has done to a log.
 pub(super) fn compacted(log: &Log) -> Compacted {
-    Compacted {
-        below: log.compacted_below(),
-        tombstones: log.tombstone_state(),
-        is_old: log.is_older_than_tombstones(),
-    }
+    Compacted { below: log.compacted_below(), tombstones: log.tombstone_state() }
 }
 
 fn log_copy_again(log: &Log, why: WhyCopyAgain) {

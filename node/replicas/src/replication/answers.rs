@@ -53,7 +53,12 @@ pub async fn take(partition: &Partition, asked: &FetchPosition, answer: FetchedP
         end: Offset(diverging.end_offset),
     });
     let has_gaps = batches.is_some_and(|it| asked.offset.plus(count) < it.end);
-    let expired = expired(ExpiredBelow::of(&answer.unknown_tags), has_gaps);
+    let expired = match ExpiredBelow::of(&answer.unknown_tags) {
+        Some(ExpiredBelow(offset)) => Expired::Below(offset),
+        None => {
+            Expired::Untold { has_old_gaps: has_gaps && partition.log.is_older_than_tombstones() }
+        }
+    };
     let fetched = Fetched {
         diverging,
         high_watermark: Offset(answer.high_watermark),
@@ -66,11 +71,6 @@ pub async fn take(partition: &Partition, asked: &FetchPosition, answer: FetchedP
     add(&partition.traffic.replicated_in, bytes as u64);
     partition.has_received(bytes);
     bytes
-}
-
-/// A leader that does not know the offset counts as Apache Kafka, because its log may be from there.
-fn expired(told: Option<ExpiredBelow>, has_gaps: bool) -> Expired {
-    told.and_then(|it| it.0).map_or(Expired::Untold { has_gaps }, Expired::Below)
 }
 
 /// The offsets of the whole batches, if there are any, and the number of their records.
@@ -102,12 +102,6 @@ mod tests {
             builder.push(Timestamp(1), None, Some(b"value"), &[]);
         }
         builder.build()
-    }
-
-    #[test]
-    fn a_leader_with_a_log_of_apache_kafka_is_judged_as_apache_kafka() {
-        assert_eq!(expired(Some(ExpiredBelow(None)), true), Expired::Untold { has_gaps: true });
-        assert_eq!(expired(Some(ExpiredBelow(Some(Offset(7)))), true), Expired::Below(Offset(7)));
     }
 
     #[test]

@@ -19,8 +19,9 @@ pub enum Expired {
     Below(Offset),
     /// It tells no offset. Apache Kafka may have compacted its log, and removes them after `delete.retention.ms`, whoever lacks them.
     Untold {
-        /// Whether compaction has removed records among the offsets of this response.
-        has_gaps: bool,
+        /// Whether compaction has removed records among the offsets of this response, and the follower's last records are older
+        /// than `delete.retention.ms`.
+        has_old_gaps: bool,
     },
 }
 
@@ -31,8 +32,6 @@ pub struct Compacted {
     pub below: Offset,
     /// As it is stored.
     pub tombstones: TombstoneState,
-    /// Whether the last records are older than `delete.retention.ms`.
-    pub is_old: bool,
 }
 
 impl Compacted {
@@ -40,7 +39,6 @@ impl Compacted {
     pub const NOTHING: Self = Self {
         below: Offset::ZERO,
         tombstones: TombstoneState { expired_below: None, copying_from: None },
-        is_old: false,
     };
 }
 
@@ -100,9 +98,9 @@ impl<A, W> Replica<A, W> {
                     TombstoneState { expired_below: Some(offset), copying_from: Some(leader) };
                 self.log.end < offset && self.compacted.tombstones != later_copy
             }
-            Expired::Untold { has_gaps } => {
+            Expired::Untold { has_old_gaps } => {
                 let was_in_sync = self.compacted.tombstones.copying_from.is_none();
-                is_from_elsewhere || (was_in_sync && has_gaps && self.compacted.is_old)
+                is_from_elsewhere || (was_in_sync && has_old_gaps)
             }
         }
     }

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 fn nothing(high_watermark: i64) -> Fetched {
     Fetched {
-        expired: Expired::Untold { has_gaps: false },
+        expired: Expired::Untold { has_old_gaps: false },
         diverging: None,
         high_watermark: Offset(high_watermark),
         log_start: Offset(0),

@@ -19,18 +19,18 @@ fn state(expired_below: Option<i64>, copying_from: Option<i32>) -> TombstoneStat
     }
 }
 
-const KAFKA: Expired = Expired::Untold { has_gaps: true };
+const KAFKA: Expired = Expired::Untold { has_old_gaps: true };
 
 const fn below(offset: i64) -> Expired {
     Expired::Below(Offset(offset))
 }
 
 /// A broker starts with a log that ends at `end`. Broker 2 answers its first fetch, with a high watermark of 100.
-fn starts(end: i64, tombstones: TombstoneState, is_old: bool, expired: Expired) -> Outcome {
+fn starts(end: i64, tombstones: TombstoneState, expired: Expired) -> Outcome {
     let mut sut = Sut::new(end, end, if end > 0 { &[(4, 0)] } else { &[] });
     let log = sut.replica.log();
     sut.replica = Replica::new(NodeId(1), Rules { is_compacted: true, ..Rules::default() });
-    sut.replica.log_compacted(Compacted { tombstones, is_old, ..Compacted::NOTHING });
+    sut.replica.log_compacted(Compacted { tombstones, ..Compacted::NOTHING });
     sut.replica.opened(log, log.end);
     sut.apply(&told(2, 5, 20, &[1, 2, 3], &[2, 3]));
     let answer = Fetched {
@@ -51,23 +51,20 @@ fn starts(end: i64, tombstones: TombstoneState, is_old: bool, expired: Expired) 
 #[test]
 fn a_copy_inherits_what_its_leader_has_removed() {
     let new = state(Some(0), None);
-    assert_eq!(starts(0, new, false, below(50)), Stores(state(Some(50), Some(2))));
-    assert_eq!(starts(0, new, false, KAFKA), Stores(state(None, Some(2))));
-    assert_eq!(starts(100, state(Some(50), Some(2)), false, KAFKA), Stores(state(Some(50), None)));
+    assert_eq!(starts(0, new, below(50)), Stores(state(Some(50), Some(2))));
+    assert_eq!(starts(0, new, KAFKA), Stores(state(None, Some(2))));
+    assert_eq!(starts(100, state(Some(50), Some(2)), KAFKA), Stores(state(Some(50), None)));
 }
 
 #[test]
 fn an_unfinished_copy_survives_a_restart_if_the_leader_has_its_tombstones() {
-    assert_eq!(starts(10, state(Some(50), Some(2)), false, below(50)), Continues);
-    assert_eq!(starts(10, state(Some(40), Some(2)), false, below(50)), Empties);
-    assert_eq!(starts(10, state(Some(50), Some(3)), false, below(50)), Empties);
-    assert_eq!(starts(10, state(Some(0), Some(3)), false, below(11)), Empties);
+    assert_eq!(starts(10, state(Some(50), Some(2)), below(50)), Continues);
+    assert_eq!(starts(10, state(Some(40), Some(2)), below(50)), Empties);
+    assert_eq!(starts(10, state(Some(50), Some(3)), below(50)), Empties);
+    assert_eq!(starts(10, state(Some(0), Some(3)), below(11)), Empties);
+    assert_eq!(starts(10, state(Some(0), Some(3)), below(10)), Stores(state(Some(0), Some(2))));
     assert_eq!(
-        starts(10, state(Some(0), Some(3)), false, below(10)),
-        Stores(state(Some(0), Some(2)))
-    );
-    assert_eq!(
-        starts(10, state(Some(0), Some(3)), false, Expired::Untold { has_gaps: false }),
+        starts(10, state(Some(0), Some(3)), Expired::Untold { has_old_gaps: false }),
         Empties
     );
 }
@@ -75,20 +72,15 @@ fn an_unfinished_copy_survives_a_restart_if_the_leader_has_its_tombstones() {
 /// The disk was restored from a snapshot.
 #[test]
 fn a_log_that_was_in_sync_is_emptied_if_it_lacks_a_removed_tombstone() {
-    assert_eq!(starts(49, state(Some(0), None), false, below(50)), Empties);
-    assert_eq!(starts(50, state(Some(0), None), true, below(50)), Continues);
-    assert_eq!(
-        starts(100, state(Some(0), None), true, below(200)),
-        Continues,
-        "it may be in the ISR"
-    );
+    assert_eq!(starts(49, state(Some(0), None), below(50)), Empties);
+    assert_eq!(starts(50, state(Some(0), None), below(50)), Continues);
+    assert_eq!(starts(100, state(Some(0), None), below(200)), Continues, "it may be in the ISR");
 }
 
 #[test]
 fn a_follower_of_apache_kafka_goes_by_time() {
     let unknown = state(None, None);
-    assert_eq!(starts(10, unknown, true, KAFKA), Empties);
-    assert_eq!(starts(10, unknown, false, KAFKA), Continues);
-    assert_eq!(starts(10, unknown, true, Expired::Untold { has_gaps: false }), Continues);
-    assert_eq!(starts(100, unknown, true, KAFKA), Continues);
+    assert_eq!(starts(10, unknown, KAFKA), Empties);
+    assert_eq!(starts(10, unknown, Expired::Untold { has_old_gaps: false }), Continues);
+    assert_eq!(starts(100, unknown, KAFKA), Continues);
 }

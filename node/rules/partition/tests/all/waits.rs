@@ -156,7 +156,7 @@ fn a_new_epoch_or_a_truncation_wakes_every_fetch() {
         diverging,
         high_watermark: Offset(0),
         log_start: Offset(0),
-        expired: Expired::Untold { has_gaps: false },
+        expired: Expired::Untold { has_old_gaps: false },
         batches: None,
     };
     assert_eq!(wakes(&sut.fetched(&sut.position(), &answer)), "g");
