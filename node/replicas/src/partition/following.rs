@@ -26,7 +26,7 @@ impl Partition {
 
     /// The leader has answered the fetch at `asked`. `records` has the batches.
     pub fn fetched(&self, asked: &FetchPosition, answer: &Fetched, records: Bytes) {
-        if self.shell.is_cutting() {
+        if self.shell.holds_inputs() {
             return; // The answer is outdated.
         }
         let is_refused = self.shell.run_with(records, |replica, effects| {
@@ -44,7 +44,7 @@ impl Partition {
 
     /// The fetch at `asked` failed.
     pub fn fetch_failed(&self, asked: &FetchPosition, error: FetchError) {
-        if self.shell.is_cutting() {
+        if self.shell.holds_inputs() {
             return;
         }
         self.shell.run(|replica, effects| replica.fetch_failed(asked, error, now(), effects));
@@ -84,7 +84,7 @@ impl Partition {
 
     /// The leader of `epoch` has told where its log starts and ends.
     pub fn leader_range(&self, epoch: LeaderEpoch, range: LeaderRange) {
-        if self.shell.is_cutting() {
+        if self.shell.holds_inputs() {
             return;
         }
         // A follower that waits for space has asked for this (`full_disks.rs`). The records below the start of a rewritten log

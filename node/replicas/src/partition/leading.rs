@@ -46,7 +46,7 @@ impl Partition {
         id: ChangeId,
         answer: Result<Altered, AlterPartitionError>,
     ) -> Ordering {
-        if self.shell.is_cutting() {
+        if self.shell.holds_inputs() {
             return Ordering::Equal; // It no longer leads.
         }
         let before = self.isr_len();

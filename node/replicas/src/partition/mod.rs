@@ -154,7 +154,7 @@ impl Partition {
 
     /// Whether its log is being truncated.
     pub fn is_truncating(&self) -> bool {
-        self.shell.is_cutting()
+        self.shell.holds_inputs()
     }
 
     /// The current leader epoch.

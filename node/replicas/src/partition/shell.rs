@@ -3,8 +3,8 @@
 //! `flowstone_partition` decides. Its inputs come from the store's committer, from requests, from other nodes and from
 //! the clock.
 //!
-//! Invariant: the replica gets no input before the effects of the last one are done. A truncation takes time. Until it is
-//! done, all inputs that change the replica wait.
+//! Invariant: the replica gets no input before the effects of the last one are done. An effect that needs the disk takes time.
+//! Until it is done, all inputs that change the replica wait.
 
 use super::truncated;
 use crate::fetch::watch::Watches;
@@ -18,9 +18,10 @@ use flowstone_partition::{
 };
 use flowstone_runtime::{local, now, spawn, wall_clock};
 use flowstone_store::{AppendError, CopyError, Log, StorageError, Watcher};
-use flowstone_types::{Instant, LeaderEpoch, NodeId, Offset, PartitionId, TombstoneState};
+use flowstone_types::{Instant, LeaderEpoch, NodeId, Offset, PartitionId};
 use std::cell::{Cell, OnceCell, Ref, RefCell};
 use std::fmt::Display;
+use std::pin::Pin;
 use std::rc::{Rc, Weak};
 use tracing::{info, warn};
 
@@ -41,7 +42,7 @@ pub struct Shell {
     effects: RefCell<Effects>,
     /// The log, while the partition exists. The log itself holds its watcher.
     log: OnceCell<Weak<Log>>,
-    /// Inputs that wait for the end of a truncation. `None` if there is none.
+    /// Inputs that wait for the end of disk work. `None` if there is none.
     held: RefCell<Option<Vec<Input>>>,
     /// When the shard's clock calls [`Shell::tick`].
     alarm: Cell<Instant>,
@@ -53,16 +54,8 @@ pub struct Shell {
 /// Batches to append, and the leader epoch that they may have.
 type Copying = (LeaderEpoch, Bytes);
 
-/// What to remove from the log. Other inputs wait until it is done.
-#[derive(Clone, Copy, Debug)]
-enum Cut {
-    /// Everything from this offset on.
-    From(Offset),
-    /// Everything. The log starts anew.
-    All { base: Offset, log_start: Offset },
-    /// Nothing. This state is stored with the log.
-    Nothing(TombstoneState),
-}
+/// An effect that needs the disk.
+type DiskWork = Pin<Box<dyn Future<Output = Result<(), StorageError>>>>;
 
 /// Gives the replica access to the epochs of a log.
 pub struct EpochsOf<'a>(pub &'a Log);
@@ -151,12 +144,12 @@ impl Shell {
         change(&mut self.replica.borrow_mut())
     }
 
-    /// Whether a truncation is under way.
-    pub fn is_cutting(&self) -> bool {
+    /// Whether disk work is under way, such as a truncation.
+    pub fn holds_inputs(&self) -> bool {
         self.held.borrow().is_some()
     }
 
-    /// Gives the replica an input, now or after the truncation that is under way.
+    /// Gives the replica an input, now or after the disk work that is under way.
     pub fn tell(&self, input: impl FnOnce(&mut Core, &mut Effects) + 'static) {
         if let Some(held) = &mut *self.held.borrow_mut() {
             held.push(Box::new(input));
@@ -166,7 +159,7 @@ impl Shell {
     }
 
     /// Gives the replica an input whose answer is needed at once, and performs its effects. Whoever is notified may call
-    /// this again. During a truncation, only questions may come this way.
+    /// this again. During disk work, only questions may come this way.
     pub fn run<T>(&self, input: impl FnOnce(&mut Core, &mut Effects) -> T) -> T {
         self.run_with(Bytes::new(), input)
     }
@@ -182,7 +175,7 @@ impl Shell {
             let mut replica = self.replica.borrow_mut();
             (input(&mut replica, &mut effects), replica.take_changes())
         };
-        let (mut cut, mut copying) = (None, None);
+        let (mut disk_work, mut copying) = (None, None);
         for effect in effects.drain(..) {
             match effect {
                 // The receiver may be gone. The append is done all the same.
@@ -199,22 +192,30 @@ impl Shell {
                 }
                 Effect::AskLeaderRange(epoch) => self.work.ask_range(self.id, epoch),
                 Effect::Append { leader_epoch } => copying = Some(leader_epoch),
-                Effect::Truncate(to) => cut = Some(Cut::From(to)),
-                Effect::StartAt { base, log_start } => cut = Some(Cut::All { base, log_start }),
-                Effect::StoreTombstoneState(state) => cut = Some(Cut::Nothing(state)),
+                Effect::Truncate(to) => {
+                    disk_work = self.disk_work(async move |work, log| {
+                        truncated::save(work, log, to).await;
+                        log.truncate(to).await
+                    });
+                }
+                Effect::StartAt { base, log_start } => disk_work = self.start_at(base, log_start),
+                Effect::StoreTombstoneState(state) => {
+                    disk_work =
+                        self.disk_work(async move |_, log| log.store_tombstone_state(state).await);
+                }
                 Effect::CopyAgain(why) => {
                     self.with_log(|log| log_copy_again(log, why));
-                    cut = Some(Cut::All { base: Offset::ZERO, log_start: Offset::ZERO });
+                    disk_work = self.start_at(Offset::ZERO, Offset::ZERO);
                 }
             }
         }
         self.effects.replace(effects);
         self.changed(changes);
         let copying = copying.map(|epoch| (epoch, records));
-        match (cut, copying) {
+        match (disk_work, copying) {
             (None, None) => {}
             (None, Some((epoch, records))) => self.copy(epoch, records),
-            (Some(cut), copying) => self.cut(cut, copying),
+            (Some(disk_work), copying) => self.hold_inputs(disk_work, copying),
         }
         answer
     }
@@ -297,27 +298,36 @@ impl Shell {
         });
     }
 
-    /// Removes a part of the log. Other inputs wait. `copying` has the batches to append afterwards.
-    fn cut(&self, cut: Cut, copying: Option<Copying>) {
+    /// `None` if the partition is closed.
+    fn disk_work(
+        &self,
+        perform: impl AsyncFnOnce(&Work, &Log) -> Result<(), StorageError> + 'static,
+    ) -> Option<DiskWork> {
+        let (work, log) = (Rc::clone(&self.work), self.log.get()?.upgrade()?);
+        Some(Box::pin(async move { perform(&work, &log).await }))
+    }
+
+    fn start_at(&self, base: Offset, log_start: Offset) -> Option<DiskWork> {
+        self.disk_work(async move |work, log| {
+            truncated::save(work, log, log_start).await;
+            log.start_at(base, log_start).await
+        })
+    }
+
+    /// Lets other inputs wait until `disk_work` is done. `copying` has the batches to append afterwards.
+    fn hold_inputs(&self, disk_work: DiskWork, copying: Option<Copying>) {
         let Some(log) = self.log.get().and_then(Weak::upgrade) else { return };
         let before = self.held.replace(Some(Vec::new()));
-        assert!(before.is_none(), "one truncation at a time");
+        assert!(before.is_none(), "the replica gets no input during disk work");
         let this = self.this.upgrade().expect("it is in use");
         spawn(async move {
-            if let Cut::From(from) | Cut::All { log_start: from, .. } = cut {
-                truncated::save(&this.work, &log, from).await;
-            }
-            let done = match cut {
-                Cut::From(to) => log.truncate(to).await,
-                Cut::All { base, log_start } => log.start_at(base, log_start).await,
-                Cut::Nothing(state) => log.store_tombstone_state(state).await,
-            };
+            let done = disk_work.await;
             // After an error the log is offline, and the replica has been told.
             this.go_on(done.is_ok().then_some((log, copying)));
         });
     }
 
-    /// The truncation is done. Gives the replica the inputs that came meanwhile.
+    /// The disk work is done. Gives the replica the inputs that came meanwhile.
     fn go_on(&self, done: Option<(Rc<Log>, Option<Copying>)>) {
         let held = self.held.take();
         let is_offline = matches!(self.replica().role(), Role::Offline(_));
@@ -329,7 +339,7 @@ impl Shell {
             }
             None => {}
         }
-        // They wait again if that began another truncation.
+        // They wait again if that began more disk work.
         for input in held.into_iter().flatten() {
             self.tell(input);
         }
@@ -345,7 +355,7 @@ impl Shell {
 
     /// Sees to it that [`Shell::tick`] is called in time.
     pub fn set_alarm(&self) {
-        if !self.is_cutting() {
+        if !self.holds_inputs() {
             let next = self.replica().next_deadline();
             self.ring_by(next);
         }
@@ -384,7 +394,7 @@ impl Shell {
         self.work.leadership_changed(self.id);
     }
 
-    /// Takes the replica offline, also during a truncation. Requests that wait for it fail.
+    /// Takes the replica offline, also during disk work. Requests that wait for it fail.
     pub fn end(&self, end: impl FnOnce(&mut Core, &mut Effects)) {
         if let Some(held) = &mut *self.held.borrow_mut() {
             held.clear(); // They have no effect on an offline replica.
@@ -429,7 +439,7 @@ impl Watcher for Shell {
     }
 
     fn start_raised(&self) {
-        if self.is_cutting() {
+        if self.holds_inputs() {
             return; // The next fetch tells the log start offset, and finds it.
         }
         self.with_log(|log| {
