@@ -11,11 +11,14 @@ use flowstone_replicas::replication::broker_address::address;
 use flowstone_runtime::{deadline, now, sleep, spawn};
 use flowstone_shard::coordinator::transactions::{Shell, Task};
 use flowstone_shard::shard::Shard;
-use flowstone_shard::transactions::peers::Codes;
+use flowstone_shard::transactions::peers::result_of;
 use flowstone_transactions::{Markers, Partitions, Text, Version};
 use flowstone_types::{CONSUMER_OFFSETS, Instant, NodeId, PartitionId};
-use flowstone_wire::ErrorCode;
-use flowstone_wire::transactions::{MarkerEntry, topics_of};
+use flowstone_wire::messages::ProducerId;
+use flowstone_wire::messages::write_txn_markers_request::{
+    WritableTxnMarker, WritableTxnMarkerTopic,
+};
+use flowstone_wire::{ErrorCode, topic_name};
 use std::collections::BTreeMap;
 use std::future::ready;
 use std::rc::Rc;
@@ -157,26 +160,29 @@ async fn send(
             Some(outcome) => outcome.await,
             None => Err(ErrorCode::LeaderNotAvailable),
         };
-        let codes = Codes::of(&outcome);
         for (name, indexes) in &partitions {
-            let error =
-                |index: &i32| Some((name.clone(), *index, codes.result(name, *index).err()?));
+            let error = |index: &i32| {
+                Some((name.clone(), *index, result_of(&outcome, name, *index).err()?))
+            };
             failed.extend(indexes.iter().filter_map(error));
         }
     }
     failed
 }
 
-fn entry(marker: Marker, partitions: &Partitions) -> MarkerEntry {
-    MarkerEntry {
-        producer_id: marker.producer.0,
-        producer_epoch: marker.epoch,
-        is_commit: marker.is_commit,
-        topics: topics_of(partitions),
-        coordinator_epoch: marker.coordinator_epoch,
-        transaction_version: if marker.bumps_epoch { 2 } else { 0 },
-        ..MarkerEntry::default()
-    }
+fn entry(marker: Marker, partitions: &Partitions) -> WritableTxnMarker {
+    let topics = partitions.iter().map(|(name, indexes)| {
+        WritableTxnMarkerTopic::default()
+            .with_name(topic_name(name))
+            .with_partition_indexes(indexes.iter().copied().collect())
+    });
+    WritableTxnMarker::default()
+        .with_producer_id(ProducerId(marker.producer.0))
+        .with_producer_epoch(marker.epoch)
+        .with_transaction_result(marker.is_commit)
+        .with_topics(topics.collect())
+        .with_coordinator_epoch(marker.coordinator_epoch)
+        .with_transaction_version(if marker.bumps_epoch { 2 } else { 0 })
 }
 
 /// Appends markers to partitions that this broker leads, and waits until they are committed.

@@ -22,7 +22,6 @@ mod table;
 #[cfg(test)]
 mod tests;
 pub mod tombstones;
-pub mod transactions;
 pub mod undelete;
 pub mod usage;
 

@@ -11,7 +11,8 @@ use crate::share::peers::StateCall;
 use flowstone_base::node::Node;
 use flowstone_links::Links;
 use flowstone_security::tls::Tls;
-use flowstone_wire::transactions::{AddTransaction, MarkerEntry};
+use flowstone_wire::messages::add_partitions_to_txn_request::AddPartitionsToTxnTransaction;
+use flowstone_wire::messages::write_txn_markers_request::WritableTxnMarker;
 use std::rc::Rc;
 
 /// A shard's state of its work with the controller and with other brokers.
@@ -31,9 +32,9 @@ pub struct Cluster {
     /// To brokers that are asked where their partitions end. Metrics of groups need that.
     pub to_leaders: Links,
     /// To transaction coordinators, which verify writes.
-    pub verifications: Rc<Peers<AddTransaction>>,
+    pub verifications: Rc<Peers<AddPartitionsToTxnTransaction>>,
     /// To partition leaders, which take markers.
-    pub markers: Rc<Peers<MarkerEntry>>,
+    pub markers: Rc<Peers<WritableTxnMarker>>,
     /// To share coordinators, which store the state of share partitions.
     pub share_coordinators: Rc<Peers<StateCall>>,
 }

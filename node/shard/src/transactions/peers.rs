@@ -2,38 +2,35 @@
 
 use crate::cluster::peers::{CALL_TIMEOUT, Call, Exchanged};
 use flowstone_links::Link;
-use flowstone_wire::ErrorCode;
-use flowstone_wire::transactions::{
-    AddRequest, AddTransaction, MarkerEntry, MarkersRequest, TopicErrors,
-};
+use flowstone_wire::messages::add_partitions_to_txn_request::AddPartitionsToTxnTransaction;
+use flowstone_wire::messages::write_txn_markers_request::WritableTxnMarker;
+use flowstone_wire::messages::{AddPartitionsToTxnRequest, WriteTxnMarkersRequest};
+use flowstone_wire::{ErrorCode, TopicName};
 use std::collections::BTreeMap;
+use std::ops::RangeInclusive;
 
 /// Connections of one shard to one broker, for each kind of request. A slow transaction delays only its own request.
 const CONNECTIONS: usize = 4;
 /// Partitions after which a request takes no further transaction.
 const PARTITIONS_MAX: usize = 10_000;
+/// The versions of AddPartitionsToTxn for brokers.
+const ADD_VERSIONS: RangeInclusive<i16> = 4..=5;
 
-/// The errors of one transaction's partitions, or why there are none.
-pub type Outcome = Result<Vec<TopicErrors>, ErrorCode>;
+/// The error codes of one transaction by topic and partition, or why there are none.
+pub type Outcome = Result<BTreeMap<String, BTreeMap<i32, i16>>, ErrorCode>;
 
-/// The error codes in an outcome, by topic and partition.
-pub struct Codes<'a>(Result<BTreeMap<(&'a str, i32), i16>, ErrorCode>);
+/// The result of one partition. A partition that the response leaves out has failed.
+pub fn result_of(outcome: &Outcome, topic: &str, index: i32) -> Result<(), ErrorCode> {
+    let codes = outcome.as_ref().map_err(|code| *code)?.get(topic);
+    check(*codes.and_then(|codes| codes.get(&index)).ok_or(ErrorCode::NetworkException)?)
+}
 
-impl<'a> Codes<'a> {
-    /// Indexes an outcome.
-    pub fn of(outcome: &'a Outcome) -> Self {
-        let of_topic = |topic: &'a TopicErrors| {
-            topic.partitions.iter().map(|one| ((topic.name.as_str(), one.index), one.error_code))
-        };
-        let topics = outcome.as_ref().map_err(|code| *code);
-        Self(topics.map(|topics| topics.iter().flat_map(of_topic).collect()))
-    }
-
-    /// The result of one partition. A partition that the response leaves out has failed.
-    pub fn result(&self, topic: &str, index: i32) -> Result<(), ErrorCode> {
-        let codes = self.0.as_ref().map_err(|code| *code)?;
-        check(*codes.get(&(topic, index)).ok_or(ErrorCode::NetworkException)?)
-    }
+fn codes<P>(
+    topic: &TopicName,
+    partitions: &[P],
+    code: fn(&P) -> (i32, i16),
+) -> (String, BTreeMap<i32, i16>) {
+    (topic.to_string(), partitions.iter().map(code).collect())
 }
 
 fn check(code: i16) -> Result<(), ErrorCode> {
@@ -43,7 +40,7 @@ fn check(code: i16) -> Result<(), ErrorCode> {
     }
 }
 
-impl Call for AddTransaction {
+impl Call for AddPartitionsToTxnTransaction {
     const CONNECTIONS: usize = CONNECTIONS;
     const REQUESTS_AT_ONCE: usize = CONNECTIONS;
     const ELEMENTS_MAX: usize = PARTITIONS_MAX;
@@ -54,7 +51,7 @@ impl Call for AddTransaction {
     fn class(&self) {}
 
     fn key(&self) -> String {
-        self.transactional_id.clone()
+        self.transactional_id.to_string()
     }
 
     fn elements(&self) -> usize {
@@ -62,12 +59,20 @@ impl Call for AddTransaction {
     }
 
     async fn exchange(link: &Link, transactions: Vec<Self>) -> Exchanged<Self> {
-        let request = AddRequest { transactions, ..AddRequest::default() };
-        let response = link.call(&request, CALL_TIMEOUT).await?;
+        let request = AddPartitionsToTxnRequest::default().with_transactions(transactions);
+        let response = link.call_in(ADD_VERSIONS, &request, CALL_TIMEOUT).await?;
         if let Err(code) = check(response.error_code) {
             return Ok(request.transactions.iter().map(|one| (one.key(), Err(code))).collect());
         }
-        Ok(response.results.into_iter().map(|one| (one.transactional_id, Ok(one.topics))).collect())
+        let outcomes = response.results_by_transaction.iter().map(|one| {
+            let topics = one.topic_results.iter().map(|topic| {
+                codes(&topic.name, &topic.results_by_partition, |it| {
+                    (it.partition_index, it.partition_error_code)
+                })
+            });
+            (one.transactional_id.to_string(), Ok(topics.collect()))
+        });
+        Ok(outcomes.collect())
     }
 
     fn unanswered(_: &str) -> Outcome {
@@ -75,7 +80,7 @@ impl Call for AddTransaction {
     }
 }
 
-impl Call for MarkerEntry {
+impl Call for WritableTxnMarker {
     const CONNECTIONS: usize = CONNECTIONS;
     const REQUESTS_AT_ONCE: usize = CONNECTIONS;
     const ELEMENTS_MAX: usize = PARTITIONS_MAX;
@@ -86,17 +91,23 @@ impl Call for MarkerEntry {
     fn class(&self) {}
 
     fn key(&self) -> i64 {
-        self.producer_id
+        self.producer_id.0
     }
 
     fn elements(&self) -> usize {
-        self.topics.iter().map(|topic| topic.partitions.len()).sum()
+        self.topics.iter().map(|topic| topic.partition_indexes.len()).sum()
     }
 
     async fn exchange(link: &Link, markers: Vec<Self>) -> Exchanged<Self> {
-        let request = MarkersRequest { markers, ..MarkersRequest::default() };
+        let request = WriteTxnMarkersRequest::default().with_markers(markers);
         let response = link.call(&request, CALL_TIMEOUT).await?;
-        Ok(response.results.into_iter().map(|one| (one.producer_id, Ok(one.topics))).collect())
+        let outcomes = response.markers.iter().map(|one| {
+            let topics = one.topics.iter().map(|topic| {
+                codes(&topic.name, &topic.partitions, |it| (it.partition_index, it.error_code))
+            });
+            (one.producer_id.0, Ok(topics.collect()))
+        });
+        Ok(outcomes.collect())
     }
 
     fn unanswered(_: &str) -> Outcome {

@@ -3,8 +3,7 @@
 //! With transaction version 1 the coordinator only confirms that the producer has added the partition. With version 2 it
 //! adds the partition.
 
-use super::calls;
-use super::peers::Codes;
+use super::{calls, peers};
 use crate::shard::Shard;
 use flowstone_base::refusal::Refusal;
 use flowstone_log::TransactionalWrite;
@@ -13,8 +12,11 @@ use flowstone_replicas::traffic::add;
 use flowstone_runtime::sleep;
 use flowstone_transactions::{Operation, Partitions, Producer, Text, Version, is_valid_id};
 use flowstone_types::{LeaderEpoch, PartitionId};
-use flowstone_wire::ErrorCode;
-use flowstone_wire::transactions::{AddTransaction, topics_of};
+use flowstone_wire::messages::add_partitions_to_txn_request::{
+    AddPartitionsToTxnTopic, AddPartitionsToTxnTransaction,
+};
+use flowstone_wire::messages::{ProducerId, TransactionalId};
+use flowstone_wire::{ErrorCode, string, topic_name};
 use std::future::ready;
 use std::rc::Rc;
 use std::time::Duration;
@@ -166,21 +168,23 @@ async fn ask(
     let Some(to) = address(&image, leader, &shard.node.config.inter_broker_listener) else {
         return each(&|_, _| Err(ErrorCode::CoordinatorNotAvailable));
     };
-    let transaction = AddTransaction {
-        transactional_id: transactional_id.to_owned(),
-        producer_id: producer.id.0,
-        producer_epoch: producer.epoch,
-        verify_only: version == Version::V1,
-        topics: topics_of(&partitions),
-        ..AddTransaction::default()
-    };
+    let topics = partitions.iter().map(|(name, indexes)| {
+        AddPartitionsToTxnTopic::default()
+            .with_name(topic_name(name))
+            .with_partitions(indexes.iter().copied().collect())
+    });
+    let transaction = AddPartitionsToTxnTransaction::default()
+        .with_transactional_id(TransactionalId(string(transactional_id)))
+        .with_producer_id(ProducerId(producer.id.0))
+        .with_producer_epoch(producer.epoch)
+        .with_verify_only(version == Version::V1)
+        .with_topics(topics.collect());
     let outcome = shard.cluster.verifications.send(to, transaction).await;
     if let Err(code) = &outcome {
         let by = format_args!("broker {leader}");
         shard.own_rights.note(*code as i16, by, "ClusterAction on the cluster");
     }
-    let codes = Codes::of(&outcome);
-    each(&|name, index| codes.result(name, index))
+    each(&|name, index| peers::result_of(&outcome, name, index))
 }
 
 /// What an error of the coordinator means for the write.

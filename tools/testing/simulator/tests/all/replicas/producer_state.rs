@@ -6,8 +6,11 @@ use super::requests::{ONE_COORDINATOR, code};
 use flowstone_links::{Address, Link, Security};
 use flowstone_simulator::scenarios::cluster::{EAGER_CLEANER, SHORT_SESSIONS};
 use flowstone_types::TRANSACTION_STATE;
-use flowstone_wire::ErrorCode;
-use flowstone_wire::transactions::{MarkerEntry, MarkersRequest, TopicPartitions};
+use flowstone_wire::messages::write_txn_markers_request::{
+    WritableTxnMarker, WritableTxnMarkerTopic,
+};
+use flowstone_wire::messages::{ProducerId, WriteTxnMarkersRequest};
+use flowstone_wire::{ErrorCode, topic_name};
 
 /// The cleaner keeps a producer's last batch, without its records.
 #[test]
@@ -74,12 +77,13 @@ fn a_repeated_marker_does_not_end_the_next_transaction() {
             cluster.until("it is committed", async |_| stable().await == 3).await;
             let marked = producer.state(&cluster).await.unwrap();
             assert_eq!((marked.producer_epoch, producer.epoch), (1, 1));
-            let topic =
-                TopicPartitions { name: "t".into(), partitions: vec![0], ..Default::default() };
-            let commit = MarkerEntry {
-                producer_id: producer.id.0,
+            let topic = WritableTxnMarkerTopic::default()
+                .with_name(topic_name("t"))
+                .with_partition_indexes(vec![0]);
+            let commit = WritableTxnMarker {
+                producer_id: ProducerId(producer.id.0),
                 producer_epoch: producer.epoch,
-                is_commit: true,
+                transaction_result: true,
                 topics: vec![topic],
                 coordinator_epoch: marked.coordinator_epoch,
                 transaction_version: 2,
@@ -99,14 +103,14 @@ fn a_repeated_marker_does_not_end_the_next_transaction() {
     );
 }
 
-/// Sends the leader WriteTxnMarkers in version 2, which only a link can encode.
-async fn write_marker(cluster: &Cluster, marker: &MarkerEntry) -> ErrorCode {
+/// Sends the leader WriteTxnMarkers in version 2.
+async fn write_marker(cluster: &Cluster, marker: &WritableTxnMarker) -> ErrorCode {
     let (_, leader) = cluster.broker(cluster.led().await.0).unwrap();
     let to = Address { host: leader.ip().to_string(), port: leader.port() };
-    let request = MarkersRequest { markers: vec![marker.clone()], ..Default::default() };
+    let request = WriteTxnMarkersRequest::default().with_markers(vec![marker.clone()]);
     let link = Link::new(to, "simulator", &Security::default());
     let response = link.call(&request, PATIENCE).await.unwrap();
-    code(response.results[0].topics[0].partitions[0].error_code)
+    code(response.markers[0].topics[0].partitions[0].error_code)
 }
 
 /// The coordinator still knows the epoch.
