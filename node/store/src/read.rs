@@ -224,7 +224,7 @@ impl Log {
             // Offsets are missing up to what was in memory only.
             let Wanted { below, bytes_max, at_least_one, .. } = wanted;
             match self.glance(written, below, bytes_max, at_least_one) {
-                Ok(Glance::Read(out)) if out.bytes == 0 => break Ok(ReadOut::nothing(from)),
+                Ok(Glance::Read(out)) if out.bytes == 0 => break Ok(ReadOut { next: from, ..out }),
                 Ok(Glance::Read(out)) => break Ok(out),
                 Ok(Glance::Wanted(_)) => {} // It was written meanwhile.
                 Err(error) => break Err(error),

@@ -286,8 +286,8 @@ impl Round<'_> {
         }
     }
 
-    /// Reads the partitions that the first pass has left.
-    async fn read_rest(&mut self, reader: &Reader, budgets: &ResponseBudgets) {
+    /// Reads the partitions that have waited for those before them.
+    async fn read_in_turn(&mut self, reader: &Reader) {
         while self.lack.is_none()
             && !self.in_turn.is_empty()
             && self.found < self.limits.max_bytes.max(1)
@@ -299,13 +299,25 @@ impl Round<'_> {
                 break;
             }
         }
-        // A response gets its first batch, however long the memory takes. It gives up the records of later partitions, or fetches
-        // could wait for each other.
+    }
+
+    /// Reads the partitions that the first pass has left.
+    async fn read_rest(&mut self, reader: &Reader, budgets: &ResponseBudgets) {
+        self.read_in_turn(reader).await;
+        // A response gets its first batch, however long the memory takes. It gives up the records of later partitions meanwhile, or
+        // fetches could wait for each other.
         while let Some((place, bytes)) = self.lack.take() {
             self.leave_out(0).await;
             (self.first_found, self.settled, self.memory) = (usize::MAX, true, budgets.response());
             self.memory = budgets.response_with(bytes).await;
             self.pass(reader, std::iter::once((place, None)), false).await;
+            let is_left_out =
+                |later: &usize| self.results[*later].as_ref().is_ok_and(PartitionRead::is_left_out);
+            let later = (place + 1..self.results.len()).filter(is_left_out);
+            let limit =
+                |later| usize::try_from(self.places.at(later).wanted.max_bytes).unwrap_or(0);
+            self.in_turn = later.map(|later| (later, limit(later))).collect();
+            self.read_in_turn(reader).await;
         }
     }
 

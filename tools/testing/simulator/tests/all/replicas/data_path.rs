@@ -166,7 +166,26 @@ fn requests_wait_one_second_in_all_for_a_new_log_that_hangs() {
     });
 }
 
-/// The followers have fewer connections to the leader than the topic has partitions.
+/// A consumer without a session that keeps the order of its partitions would never get the second one.
+#[test]
+fn a_first_batch_beyond_its_limit_leaves_room_for_other_partitions() {
+    Cluster::with(|cluster, _| async move {
+        let mut client = create(&cluster, "u", 2, &[4]).await;
+        produce_value(&mut client, "u", 0, &vec![7; 100_000]).await;
+        let partitions = [(0, 1), (1, 0)].map(|(index, offset)| {
+            let partition = FetchPartition::default().with_partition(index);
+            partition.with_fetch_offset(offset).with_partition_max_bytes(1_000)
+        });
+        let topic = FetchTopic::default().with_topic(topic_name("u"));
+        let fetch =
+            FetchRequest::default().with_topics(vec![topic.with_partitions(partitions.into())]);
+        let fetched = client.ask(4, &fetch).await.unwrap();
+        let bytes =
+            [0, 1].map(|at| fetched.responses[0].partitions[at].records.as_ref().unwrap().len());
+        assert!(bytes[0] > 100_000 && bytes[1] > 0, "{bytes:?}");
+    });
+}
+
 #[test]
 fn a_synchronous_producer_waits_no_longer_with_many_partitions() {
     Cluster::with(|cluster, _| async move {
