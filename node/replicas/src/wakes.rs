@@ -25,17 +25,29 @@ impl WakeUp for Notify {
     }
 }
 
-/// What a waiting fetch waits for: a change of a partition, or the end of its connection.
+/// What a waiting fetch waits for: a change of a partition, a follower's next request, or the end of its connection.
 #[derive(Default)]
 pub struct FetchWait {
     moved: Notify,
     is_over: Cell<bool>,
+    has_successor: Cell<bool>,
 }
 
 impl FetchWait {
     /// Notes that a partition has changed.
     pub fn wake(&self) {
         self.moved.notify_all();
+    }
+
+    /// Notes whether the follower has sent its next request. The fetch is then answered at once.
+    pub fn set_successor(&self, has_arrived: bool) {
+        self.has_successor.set(has_arrived);
+        self.moved.notify_all();
+    }
+
+    /// Whether the fetch may wait for records.
+    pub fn may_wait(&self) -> bool {
+        !self.is_over() && !self.has_successor.get()
     }
 
     /// The client is gone: ends the fetch.
@@ -90,7 +102,7 @@ impl WaitingFetches {
     /// Waits until `until` for a change in `changes`, or for the end of the connection.
     pub async fn wait(&self, waiting: &Rc<FetchWait>, changes: &ChangeList, until: Instant) {
         let number = self.next.replace(self.next.get() + 1);
-        if waiting.is_over() || !changes.wake_at_next(FetchKey { shard: self.shard, number }) {
+        if !waiting.may_wait() || !changes.wake_at_next(FetchKey { shard: self.shard, number }) {
             return;
         }
         self.waiting.borrow_mut().insert(number, Rc::clone(waiting));

@@ -311,6 +311,11 @@ impl Log {
         self.0.disk().room.has_room()
     }
 
+    /// If there is no room: when the log's directory last finished a write.
+    pub fn no_room_since(&self) -> Option<Instant> {
+        self.0.disk().room.full_since()
+    }
+
     /// The first offset that may be read.
     pub fn log_start(&self) -> Offset {
         self.0.state.borrow().core.start()

@@ -48,6 +48,10 @@ impl Room {
         self.used.get() < self.limit
     }
 
+    pub fn full_since(&self) -> Option<Instant> {
+        (!self.has_room()).then(|| self.moved.get())
+    }
+
     /// Returns once there is room, or `false` where the disk hangs. A caller may then overshoot by what it
     /// holds: one request.
     pub async fn wait(&self) -> bool {

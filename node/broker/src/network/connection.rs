@@ -4,7 +4,8 @@
 //! back through `replies.rs`.
 //!
 //! As in Kafka, the requests of a connection are handled one after the other. Only produce requests overlap:
-//! each is appended before the next is read, but the next does not wait for its flush.
+//! each is appended before the next is read, but the next does not wait for its flush. A follower's next request may end the
+//! wait of its fetch.
 //!
 //! A connection moves to the shard that owns most of the partitions that it uses, unless its own work is costly.
 
@@ -25,7 +26,7 @@ use flowstone_shard::api::fetch;
 use flowstone_shard::network::client::{Client, ConnectionState};
 use flowstone_shard::network::frames::{Frame, FrameError, Frames};
 use flowstone_shard::network::open_connections::Handle;
-use flowstone_shard::network::replies::{Broken, Reply, Share};
+use flowstone_shard::network::replies::{Broken, Pending, Reply, Share};
 use flowstone_shard::quotas::enforce;
 use flowstone_shard::shard::Shard;
 use flowstone_tls::{NoRuleApplies, PrincipalRules};
@@ -353,29 +354,24 @@ async fn requests(
         if row.runs_on == wire::RunsOn::Controller {
             Box::pin(quorum_task::acls_in_force(shard)).await;
         }
+        let is_pipelined =
+            matches!(&request.body, RequestBody::Fetch(it) if fetch::unanswered(it).is_some());
         let answer = api::answer(shard, state, &handle.waiting, request);
         let answer = enforce::measured(shard, has_quota, answer);
-        let reply = match row.wait {
-            Wait::Short | Wait::ForRecords => answer.await,
+        let share = Share { of_connection, of_shard };
+        match row.wait {
+            _ if is_pipelined => Box::pin(pipelined_fetch(handle, frames, answer, share)).await?,
+            Wait::Short | Wait::ForRecords => queue_reply(handle, answer.await, share)?,
             Wait::ForMembers => {
                 let answered = async { Some(answer.await) };
                 let closed = async {
                     handle.waiting.over().await;
                     None
                 };
-                or(answered, closed).await.ok_or(End::Closed)?
+                queue_reply(handle, or(answered, closed).await.ok_or(End::Closed)?, share)?;
             }
-        };
+        }
         drop(of_partitions);
-        if handle.waiting.is_over() {
-            return Err(End::Closed);
-        }
-        if let Some(held) = &mut of_shard {
-            // The frame is no longer needed. The batches of a produce are with their logs, which limit what waits for the disk.
-            held.set(REPLY_BYTES);
-        }
-        replies.push(reply, Share { of_connection, of_shard });
-        handle.rests();
         if shard.life.stage() >= Stage::Stopping {
             return Err(End::Stopping); // Queued replies are still sent.
         }
@@ -384,6 +380,37 @@ async fn requests(
             return Ok(to);
         }
     }
+}
+
+fn queue_reply(handle: &Handle, reply: Pending, mut share: Share) -> Result<(), End> {
+    if handle.waiting.is_over() {
+        return Err(End::Closed);
+    }
+    if let Some(held) = &mut share.of_shard {
+        // The frame is no longer needed. The batches of a produce are with their logs, which limit what waits for the disk.
+        held.set(REPLY_BYTES);
+    }
+    handle.replies.push(reply, share);
+    handle.rests();
+    Ok(())
+}
+
+/// Answers a fetch whose wait ends with the follower's next request. Returns once that request arrives, because a receive cannot
+/// be cancelled.
+async fn pipelined_fetch(
+    handle: &Handle,
+    frames: &mut Frames,
+    answer: impl Future<Output = Pending>,
+    share: Share,
+) -> Result<(), End> {
+    let next = async {
+        let begun = frames.next_begins(&handle.socket).await;
+        handle.waiting.set_successor(true);
+        begun
+    };
+    let (begun, queued) = zip(next, async { queue_reply(handle, answer.await, share) }).await;
+    handle.waiting.set_successor(false);
+    queued.and(begun.map_err(End::Frame))
 }
 
 /// Has the active controller answer a request. The time of this shard counts for `request_percentage`.

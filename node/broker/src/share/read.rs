@@ -61,6 +61,7 @@ pub async fn acquire(
     let wanted = Wanted {
         key: (),
         offset: from,
+        durable: from,
         max_bytes: expected.min(READ_BYTES_MAX) as i32,
         current_leader_epoch: led.leader_epoch.get().0,
         last_fetched_epoch: -1,

@@ -15,6 +15,7 @@ mod error_code;
 pub mod frame;
 pub mod mirror;
 pub mod nodes;
+pub mod pipelining;
 mod request;
 mod response;
 pub mod symptoms;

@@ -24,6 +24,8 @@ pub struct Places<K> {
     lookups: u64,
     /// Whether the partitions of a fetch without a session stay in memory after its response.
     are_kept: bool,
+    /// How many of the latest responses in a row had no records.
+    empty_responses: u8,
 }
 
 /// One partition that a connection fetches.
@@ -84,6 +86,7 @@ impl<K> Default for Places<K> {
             standpoint: None,
             lookups: 0,
             are_kept: true,
+            empty_responses: u8::MAX,
         }
     }
 }
@@ -173,6 +176,16 @@ impl<K> Places<K> {
                 place.found = Some((lookups, found.map_err(Box::new)));
             }
         }
+    }
+
+    /// Notes whether a response has records.
+    pub const fn count_response(&mut self, has_records: bool) {
+        self.empty_responses = if has_records { 0 } else { self.empty_responses.saturating_add(1) };
+    }
+
+    /// Whether one of the last `count` responses had records.
+    pub const fn had_records_in_last(&self, count: u8) -> bool {
+        self.empty_responses < count
     }
 
     /// The response is not sent. Its partitions stay due.
@@ -290,6 +303,7 @@ pub(super) mod tests {
         Wanted {
             key,
             offset,
+            durable: offset,
             max_bytes: 1,
             current_leader_epoch: -1,
             last_fetched_epoch: -1,

@@ -37,6 +37,10 @@ pub enum Reader {
         broker_epoch: i64,
         /// Whether the fetch has just arrived. Only then do its offsets say what the follower has.
         is_new: bool,
+        /// How many of its earlier fetches had no response when it sent this one.
+        unanswered: u8,
+        /// Whether one of those responses has records. This fetch would get them again, so it only tells what is durable.
+        only_reports: bool,
     },
 }
 
@@ -64,24 +68,25 @@ impl Reader {
         matches!(self, Self::Follower { .. })
     }
 
-    /// Whether it gets no records of this partition now, because replication is throttled.
+    /// Whether it gets no records of this partition now, such as under a replication throttle.
     #[inline]
     pub fn is_held_back(&self, partition: &Partition) -> bool {
         match self {
             Self::Consumer { .. } => false,
-            Self::Follower { node, .. } => partition.holds_back(*node),
+            Self::Follower { node, only_reports, .. } => {
+                *only_reports || partition.holds_back(*node)
+            }
         }
     }
 
     /// The same reader, once its request has been seen.
     #[must_use]
     pub fn seen(&self) -> Self {
-        match self {
-            Self::Consumer { .. } => self.clone(),
-            Self::Follower { node, broker_epoch, .. } => {
-                Self::Follower { node: *node, broker_epoch: *broker_epoch, is_new: false }
-            }
+        let mut seen = self.clone();
+        if let Self::Follower { is_new, .. } = &mut seen {
+            *is_new = false;
         }
+        seen
     }
 
     /// Leaves a watch at the partition, for the changes that concern this reader. It must be left before the read, so that no
@@ -140,13 +145,15 @@ impl Reader {
                     ConsumerAnswer::Next(next) => MayRead::Next(next),
                 })
             }
-            Self::Follower { node, broker_epoch, is_new } => {
+            Self::Follower { node, broker_epoch, is_new, unanswered, .. } => {
                 let told = wanted.high_watermark;
                 let fetch = FollowerFetch {
                     node: *node,
                     broker_epoch: *broker_epoch,
                     leader_epoch,
                     offset,
+                    durable: Offset(wanted.durable),
+                    unanswered: *unanswered,
                     last_fetched_epoch,
                     log_start: Offset(wanted.log_start),
                     high_watermark: (told != i64::MAX).then_some(Offset(told)),

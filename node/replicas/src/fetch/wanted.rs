@@ -7,6 +7,8 @@ pub struct Wanted<K> {
     pub key: K,
     /// First offset wanted.
     pub offset: i64,
+    /// The end of a follower's durable records. It is not above `offset`.
+    pub durable: i64,
     /// Maximum number of bytes to return from it.
     pub max_bytes: i32,
     /// The leader epoch that the consumer knows; -1 for none.
@@ -25,6 +27,7 @@ impl<K> Wanted<K> {
         Wanted {
             key: (),
             offset: self.offset,
+            durable: self.durable,
             max_bytes: self.max_bytes,
             current_leader_epoch: self.current_leader_epoch,
             last_fetched_epoch: self.last_fetched_epoch,

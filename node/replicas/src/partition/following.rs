@@ -2,6 +2,7 @@
 
 use super::Partition;
 use super::shell::{Core, EpochsOf, compacted};
+use crate::replication::work::Source;
 use bytes::Bytes;
 use flowstone_partition::{FetchError, FetchPosition, Fetched, Fetching, LeaderRange, Role};
 use flowstone_runtime::{now, sleep, spawn};
@@ -57,9 +58,18 @@ impl Partition {
         self.fetch_failed(asked, FetchError::Other);
     }
 
-    /// Whether this follower waits until the records of its last fetch are durable.
-    pub fn is_storing(&self) -> bool {
-        fetching(&self.shell.replica()) == Some(Fetching::Flushing)
+    /// The only fetcher that may fetch this replica.
+    pub fn source(&self) -> Option<Source> {
+        self.shell.source()
+    }
+
+    /// Has its fetcher look at this replica after a pause, unless the leader epoch has changed by then.
+    pub fn fetch_after(&self, pause: Duration) {
+        let (shell, epoch) = (Rc::clone(&self.shell), self.leader_epoch());
+        spawn(async move {
+            sleep(pause).await;
+            shell.fetch_again(epoch);
+        });
     }
 
     /// The leader does not know yet that it leads. It is asked again soon, for as long as `replica.fetch.backoff.ms`.
@@ -73,13 +83,8 @@ impl Partition {
         if now.since(since) >= self.shell.replica().rules().fetch_backoff {
             return self.fetch_failed(asked, FetchError::Other);
         }
-        let (shell, epoch) = (Rc::clone(&self.shell), asked.leader_epoch);
         // A leader that has many logs to open is not kept busy by these questions.
-        let pause = NEW_LEADER_PAUSE.max(now.since(since) / 2);
-        spawn(async move {
-            sleep(pause).await;
-            shell.fetch_again(epoch);
-        });
+        self.fetch_after(NEW_LEADER_PAUSE.max(now.since(since) / 2));
     }
 
     /// The leader of `epoch` has told where its log starts and ends.
@@ -116,6 +121,7 @@ impl Partition {
                 leader: replica.current_leader().leader.unwrap_or(NodeId::NONE),
                 leader_epoch: epoch,
                 offset: replica.log().end,
+                durable: replica.log().durable,
                 last_fetched_epoch: None,
                 log_start: replica.log().start,
                 high_watermark: replica.high_watermark(),
@@ -136,10 +142,7 @@ impl Partition {
 
     /// How many records this follower is behind its leader. `None` if it is no follower, or does not know.
     pub fn lag(&self) -> Option<u64> {
-        match self.shell.replica().role() {
-            Role::Follower(follower) => follower.lag(),
-            Role::Leader(_) | Role::Offline(_) => None,
-        }
+        self.shell.lag()
     }
 }
 

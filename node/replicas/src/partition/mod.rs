@@ -110,10 +110,8 @@ impl Partition {
             let metadata = metadata(me, &told, &image);
             debug!(partition = ?id, ?metadata, "applying new partition metadata");
             replica.apply(&metadata, &brokers(&image, id), &EpochsOf(&log), now(), effects);
-            if let Some(before) = fetched
-                && replica.fetch_position() != fetched
-            {
-                shell.tell_fetcher(before.leader, replica.rules());
+            if fetched.is_some() && replica.fetch_position() != fetched {
+                shell.tell_fetcher();
             }
             if led != matches!(replica.role(), Role::Leader(_)) {
                 shell.leadership_changed();

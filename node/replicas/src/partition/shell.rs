@@ -8,7 +8,7 @@
 
 use super::truncated;
 use crate::fetch::watch::Watches;
-use crate::replication::work::{Source, Work};
+use crate::replication::work::{Class, Source, Work};
 use crate::wakes::Wake;
 use bytes::Bytes;
 use flowstone_base::throttles::Throttles;
@@ -24,6 +24,9 @@ use std::fmt::Display;
 use std::pin::Pin;
 use std::rc::{Rc, Weak};
 use tracing::{info, warn};
+
+/// A follower with so many bytes that are not durable stops fetching, and leaves the directory's write buffer to other logs.
+const UNFLUSHED_BYTES_MAX: usize = 4 << 20;
 
 /// Is told whether the records of a produce are as safe as its producer wants.
 pub type Ack = local::Sender<Result<(), NotCommitted>>;
@@ -46,6 +49,8 @@ pub struct Shell {
     held: RefCell<Option<Vec<Input>>>,
     /// When the shard's clock calls [`Shell::tick`].
     alarm: Cell<Instant>,
+    /// The fetcher that was last asked to fetch this replica.
+    source: Cell<Option<Source>>,
     /// The fetches that want to know of the next change.
     pub(super) watches: RefCell<Watches>,
     pub(super) work: Rc<Work>,
@@ -82,6 +87,7 @@ impl Shell {
             log: OnceCell::new(),
             held: RefCell::default(),
             alarm: Cell::new(Instant::NEVER),
+            source: Cell::new(None),
             watches: RefCell::default(),
             work,
         })
@@ -272,7 +278,13 @@ impl Shell {
                     ));
                 }
                 self.run(|replica, effects| {
+                    let LogEnds { durable, end, .. } = replica.log();
                     replica.batches_appended(copied.end, copied.last_epoch, effects);
+                    if durable < end
+                        && log.bytes_between(durable, copied.end) >= UNFLUSHED_BYTES_MAX
+                    {
+                        replica.await_flush();
+                    }
                 });
             }
             Err(CopyError::Log(AppendError::Closed)) => {
@@ -381,12 +393,37 @@ impl Shell {
     }
 
     fn fetch_from(&self, leader: NodeId) {
-        self.tell_fetcher(leader, self.replica().rules());
+        let class = match (self.replica().rules().is_rewritten, self.lag()) {
+            (true, _) => Class::Offsets,
+            (false, None | Some(0)) => Class::Current,
+            (false, Some(_)) => Class::Behind,
+        };
+        let source = Some(Source { leader, class });
+        if source != self.source.get() {
+            self.tell_fetcher();
+            self.source.set(source);
+        }
+        self.tell_fetcher();
     }
 
-    /// Has the fetcher of `leader` look at this replica before its next request. A session keeps fetching a replica until then.
-    pub fn tell_fetcher(&self, leader: NodeId, rules: &Rules) {
-        self.work.fetch(Source { leader, of_groups: rules.is_rewritten }, self.id);
+    /// Has its fetcher look at this replica before the next request. A session keeps fetching a replica until then.
+    pub fn tell_fetcher(&self) {
+        if let Some(source) = self.source.get() {
+            self.work.fetch(source, self.id);
+        }
+    }
+
+    /// The only fetcher that may fetch this replica.
+    pub fn source(&self) -> Option<Source> {
+        self.source.get()
+    }
+
+    /// How many records this follower is behind its leader. `None` if it is no follower, or does not know.
+    pub fn lag(&self) -> Option<u64> {
+        match self.replica().role() {
+            Role::Follower(follower) => follower.lag(),
+            Role::Leader(_) | Role::Offline(_) => None,
+        }
     }
 
     /// This broker has begun or ceased to lead the partition.
@@ -399,11 +436,8 @@ impl Shell {
         if let Some(held) = &mut *self.held.borrow_mut() {
             held.clear(); // They have no effect on an offline replica.
         }
-        let fetched = self.replica().fetch_position();
         self.run(end);
-        if let Some(position) = fetched {
-            self.fetch_from(position.leader);
-        }
+        self.tell_fetcher();
         self.work.set_deadline(self.id, self.alarm.replace(Instant::NEVER), Instant::NEVER);
     }
 }
@@ -436,6 +470,7 @@ impl Watcher for Shell {
         // of an idempotent producer is recognised.
         self.work.place(self.id);
         self.tell(Replica::stalled);
+        self.tell_fetcher();
     }
 
     fn start_raised(&self) {

@@ -7,9 +7,7 @@ use super::Partition;
 use flowstone_base::settings::TopicSettings;
 use flowstone_base::throttles::Throttled;
 use flowstone_partition::Role;
-use flowstone_runtime::{sleep, spawn};
 use flowstone_types::NodeId;
-use std::rc::Rc;
 
 impl Partition {
     /// Applies the topic's configs. `me` is this broker.
@@ -57,12 +55,7 @@ impl Partition {
         let must_wait =
             self.may_be_put_off() && !is_in_isr() && self.shell.throttles().follower.is_exceeded();
         if must_wait {
-            let (shell, epoch) = (Rc::clone(&self.shell), self.leader_epoch());
-            let pause = shell.replica().rules().fetch_backoff;
-            spawn(async move {
-                sleep(pause).await;
-                shell.fetch_again(epoch);
-            });
+            self.fetch_after(self.replica().rules().fetch_backoff);
         }
         must_wait
     }

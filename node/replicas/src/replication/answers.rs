@@ -11,7 +11,7 @@ use flowstone_wire::ErrorCode;
 use flowstone_wire::tombstones::ExpiredBelow;
 
 /// Gives an answer to its replica. Returns the number of bytes of records.
-pub async fn take(partition: &Partition, asked: &FetchPosition, answer: FetchedPartition) -> usize {
+pub fn take(partition: &Partition, asked: &FetchPosition, answer: FetchedPartition) -> usize {
     let fail = |error| {
         partition.fetch_failed(asked, error);
         0
@@ -43,10 +43,6 @@ pub async fn take(partition: &Partition, asked: &FetchPosition, answer: FetchedP
             return 0;
         }
     };
-    if batches.is_some() && !partition.log.has_room() && !partition.log.room().await {
-        partition.cannot_copy(asked, "its disk does not finish earlier writes");
-        return 0;
-    }
     let diverging = &answer.diverging_epoch;
     let diverging = (diverging.epoch >= 0).then_some(EpochEnd {
         epoch: LeaderEpoch(diverging.epoch),

@@ -3,17 +3,21 @@
 //! A replica stays until it is removed. A request names only the replicas that are new or have another position, and a response
 //! only those that have news. Nothing here looks at the others, unless the leader keeps no session.
 //!
-//! Pure: it knows neither connections nor time.
+//! Invariants: an answer counts only if its request had the replica's present position. A leader that does not pipeline is not
+//! asked for a replica that flushes.
+//!
+//! Pure: it knows no connection, and time is a value.
 
+use super::pacing::{Counts, Pacing};
 use flowstone_partition::FetchPosition;
 use flowstone_raft::messages::FetchedPartition;
-use flowstone_types::PartitionId;
+use flowstone_types::{Instant, PartitionId};
+use flowstone_wire::pipelining::Pipelining;
 use flowstone_wire::tombstones::ExpiredBelow;
 use foldhash::fast::FixedState;
 use std::collections::HashMap;
+use std::time::Duration;
 
-/// A long poll for fewer replicas opens no session. It would gain little, and Apache Kafka has room for 1,000 sessions.
-const REPLICAS_MIN: usize = 8;
 /// The id of no session.
 const NO_SESSION: i32 = 0;
 /// The epoch of a full request that opens a session.
@@ -28,11 +32,14 @@ pub struct Session {
     /// The epoch of the next request.
     epoch: i32,
     replicas: HashMap<PartitionId, Member, FixedState>,
-    /// How many of them are fetched.
-    count: usize,
+    counts: Counts,
     /// The replicas that the next request names or forgets.
     changed: Vec<PartitionId>,
-    next_turn: u64,
+    /// Whether the leader must hear of one of them at once.
+    has_news: bool,
+    /// The number of the last request.
+    sent: u64,
+    pacing: Pacing,
 }
 
 #[derive(Default)]
@@ -43,17 +50,21 @@ struct Member {
     told: Option<(i64, i64)>,
     /// The removed tombstones of the last answer.
     expired: Option<ExpiredBelow>,
-    /// A full request begins with the replicas that have waited longest.
-    turn: u64,
+    /// The first request that reads at this position. A full request begins with the replicas that have waited longest.
+    since: u64,
     /// Whether it is in `changed`.
     is_changed: bool,
-    /// Whether the last request has named it, and no answer has come.
+    /// Whether it has had no answer at this position.
     is_awaited: bool,
 }
 
 /// What a request says.
 #[derive(Debug, Default, PartialEq)]
 pub struct Asking {
+    /// Counts the requests of all sessions on this connection.
+    pub number: u64,
+    /// How many earlier requests have no response yet.
+    pub unanswered: u8,
     /// The session id.
     pub id: i32,
     /// The session epoch.
@@ -75,25 +86,36 @@ impl Asking {
 }
 
 impl Session {
-    /// How many replicas are fetched.
-    pub const fn count(&self) -> usize {
-        self.count
+    pub const fn counts(&self) -> Counts {
+        self.counts
     }
 
-    /// Where a replica is fetched. `None` if it is not.
-    pub fn position(&self, id: PartitionId) -> Option<FetchPosition> {
-        self.replicas.get(&id)?.position
+    /// Where a replica is fetched. `None` if it is not, or if `asking` has asked for other records.
+    pub fn position(&self, id: PartitionId, asking: &Asking) -> Option<FetchPosition> {
+        self.replicas.get(&id).filter(|member| member.since <= asking.number)?.position
     }
 
-    /// Fetches a replica at this position from now on.
-    pub fn put(&mut self, id: PartitionId, position: FetchPosition) {
+    /// Fetches a replica at this position from now on, or no longer.
+    pub fn set(&mut self, id: PartitionId, position: Option<FetchPosition>) {
+        if position.is_none() && !self.replicas.contains_key(&id) {
+            return;
+        }
         let member = self.replicas.entry(id).or_default();
-        match member.position.replace(position) {
-            Some(before) if before == position => return,
-            Some(_) => {}
-            None => {
-                member.turn = self.next_turn;
-                (self.next_turn, self.count) = (self.next_turn + 1, self.count + 1);
+        let before = std::mem::replace(&mut member.position, position);
+        if before == position {
+            return;
+        }
+        if let Some(before) = before {
+            self.counts.replicas -= 1;
+            self.counts.flushing -= usize::from(before.is_flushing());
+        }
+        if let Some(position) = position {
+            self.counts.replicas += 1;
+            self.counts.flushing += usize::from(position.is_flushing());
+            let news = |it: FetchPosition| (it.leader_epoch, it.durable, it.log_start);
+            self.has_news |= before.map(news) != Some(news(position));
+            if before.is_none_or(|before| !position.reads_as(&before)) {
+                (member.since, member.is_awaited) = (self.sent + 1, true);
             }
         }
         if !std::mem::replace(&mut member.is_changed, true) {
@@ -101,36 +123,51 @@ impl Session {
         }
     }
 
-    /// No longer fetches a replica.
-    pub fn remove(&mut self, id: PartitionId) {
-        let Some(member) = self.replicas.get_mut(&id) else { return };
-        self.count -= usize::from(member.position.take().is_some());
-        if !std::mem::replace(&mut member.is_changed, true) {
-            self.changed.push(id);
-        }
-    }
-
-    /// Removes all replicas, and returns them.
+    /// As [`Self::reset`], but also removes all replicas, and returns them.
     pub fn remove_all(&mut self) -> Vec<(PartitionId, FetchPosition)> {
         let all = self.all();
-        for (id, _) in &all {
-            self.remove(*id);
-        }
+        *self = Self { id: self.id, sent: self.sent, ..Self::default() };
         all
     }
 
-    /// The next request. [`Self::answered`] or [`Self::failed`] follows. A short poll always opens a session, because it may be
-    /// repeated a hundred times a second.
-    pub fn ask(&mut self, is_short: bool) -> Asking {
-        let mut asking = Asking { id: self.id, epoch: self.epoch, ..Asking::default() };
+    /// When the next request is due, unless a replica changes or a response comes.
+    pub fn due(&self, now: Instant) -> Instant {
+        let Counts { replicas, flushing } = self.counts;
+        if replicas > if self.pacing.pipelines() { 0 } else { flushing } {
+            return self.pacing.due(self.counts, self.has_news, now);
+        }
+        let closes = replicas == 0 && self.epoch > OPENS && self.pacing.in_flight() == 0;
+        if closes { now } else { Instant::NEVER }
+    }
+
+    /// See [`Pacing::wait`].
+    pub fn wait(&self, usual: Duration, limit: Duration) -> Duration {
+        self.pacing.wait(self.counts, usual, limit)
+    }
+
+    /// The next request. Without replicas, it lets the leader free the session.
+    pub fn ask(&mut self) -> Asking {
+        (self.sent, self.has_news) = (self.sent + 1, false);
+        let (number, unanswered) = (self.sent, self.pacing.in_flight());
+        let mut asking =
+            Asking { number, unanswered, id: self.id, epoch: self.epoch, ..Asking::default() };
+        if self.counts.replicas == 0 {
+            *self = Self { sent: number, ..Self::default() }; // Nothing waits for the response.
+            return Asking { epoch: CLOSES, ..asking };
+        }
+        self.pacing.sent();
+        self.epoch = self.epoch.checked_add(1).unwrap_or(1);
+        let pipelines = self.pacing.pipelines();
+        let may_name = |position: &FetchPosition| pipelines || !position.is_flushing();
         for id in self.changed.drain(..) {
             let member = self.replicas.get_mut(&id).expect("it stays until it is forgotten here");
-            (member.is_changed, member.is_awaited) = (false, true);
-            if let Some(position) = member.position {
-                asking.named.push((id, position));
-            } else {
+            member.is_changed = false;
+            match member.position.filter(may_name) {
+                Some(position) => asking.named.push((id, position)),
+                None => asking.forgotten.push(id),
+            }
+            if member.position.is_none() {
                 self.replicas.remove(&id);
-                asking.forgotten.push(id);
             }
         }
         if asking.is_incremental() {
@@ -140,12 +177,17 @@ impl Session {
         for member in self.replicas.values_mut() {
             (member.told, member.is_awaited) = (None, true);
         }
-        let epoch = if self.count < REPLICAS_MIN && !is_short { CLOSES } else { OPENS };
-        Asking { id: self.id, epoch, named: self.all(), forgotten: Vec::new() }
+        let named = self.all().into_iter().filter(|(_, position)| may_name(position)).collect();
+        Asking { named, forgotten: Vec::new(), ..asking }
     }
 
-    /// The leader has answered `asking` with this session id. Returns its answers, and one for each replica that was named and is
-    /// left out: no records, and the watermarks as before.
+    /// How many responses must be handled before that to `asking`. `None` if its session has ended.
+    pub fn responses_before(&self, asking: &Asking) -> Option<u64> {
+        asking.number.checked_sub(self.sent + 1 - u64::from(self.pacing.in_flight()))
+    }
+
+    /// The leader has answered `asking` with this session id. Returns its answers, and one for each replica that has a new position
+    /// and is left out: no records, and the watermarks as before. [`Self::handled`] follows.
     pub fn answered(
         &mut self,
         asking: &Asking,
@@ -153,49 +195,64 @@ impl Session {
         answers: impl Iterator<Item = (PartitionId, FetchedPartition)>,
     ) -> Vec<Answer> {
         self.id = session_id;
-        self.epoch =
-            if session_id == NO_SESSION { OPENS } else { self.epoch.checked_add(1).unwrap_or(1) };
+        if session_id == NO_SESSION {
+            self.epoch = OPENS;
+        }
         let mut all = Vec::new();
         for (id, answer) in answers {
             let Some(member) = self.replicas.get_mut(&id) else { continue };
-            let watermarks = (answer.high_watermark, answer.log_start_offset);
-            (member.told, member.is_awaited) =
-                ((answer.error_code == 0).then_some(watermarks), false);
+            member.told = (answer.error_code == 0)
+                .then_some((answer.high_watermark, answer.log_start_offset));
             member.expired = ExpiredBelow::of(&answer.unknown_tags);
+            member.is_awaited &= member.since > asking.number;
             all.push((id, Some(answer)));
         }
         for (id, _) in &asking.named {
-            if let Some(member) = self.replicas.get(id).filter(|member| member.is_awaited) {
-                let unchanged = member.told.map(|(high_watermark, log_start_offset)| {
-                    let mut answer =
-                        FetchedPartition { high_watermark, log_start_offset, ..Default::default() };
-                    if let Some(expired) = member.expired {
-                        expired.add_to(&mut answer.unknown_tags);
-                    }
-                    answer
-                });
-                all.push((*id, unchanged));
+            if let Some(member) = self.replicas.get_mut(id)
+                && member.since <= asking.number
+                && std::mem::take(&mut member.is_awaited)
+            {
+                all.push((*id, member.unchanged()));
             }
         }
         all
     }
 
-    /// The request has failed, so nobody knows what the leader remembers. The next one replaces the session.
-    pub const fn failed(&mut self) {
-        self.epoch = OPENS;
+    /// See [`Pacing::answered`].
+    pub fn handled(
+        &mut self,
+        leader: Option<Pipelining>,
+        had_records: bool,
+        before: Counts,
+        now: Instant,
+    ) {
+        self.pacing.answered(leader, had_records, before, now);
     }
 
-    /// The request that ends the session. `None` if the leader keeps none.
-    pub fn close(self) -> Option<Asking> {
-        (self.id != NO_SESSION).then(|| Asking { id: self.id, epoch: CLOSES, ..Asking::default() })
+    /// A request has failed, so nobody knows what the leader remembers. The next one replaces the session.
+    pub fn reset(&mut self) {
+        (self.epoch, self.pacing) = (OPENS, Pacing::default());
     }
 
     fn all(&self) -> Vec<(PartitionId, FetchPosition)> {
         let fetched =
-            |(id, member): (&PartitionId, &Member)| Some((member.turn, *id, member.position?));
+            |(id, member): (&PartitionId, &Member)| Some((member.since, *id, member.position?));
         let mut all: Vec<_> = self.replicas.iter().filter_map(fetched).collect();
-        all.sort_unstable_by_key(|(turn, ..)| *turn);
+        all.sort_unstable_by_key(|(since, id, _)| (*since, *id));
         all.into_iter().map(|(_, id, position)| (id, position)).collect()
+    }
+}
+
+impl Member {
+    /// What a response says by leaving it out.
+    fn unchanged(&self) -> Option<FetchedPartition> {
+        let (high_watermark, log_start_offset) = self.told?;
+        let mut answer =
+            FetchedPartition { high_watermark, log_start_offset, ..Default::default() };
+        if let Some(expired) = self.expired {
+            expired.add_to(&mut answer.unknown_tags);
+        }
+        Some(answer)
     }
 }
 
@@ -210,15 +267,20 @@ mod tests {
     }
 
     fn put(session: &mut Session, replicas: Range<i32>, offset: i64) {
+        put_flushing(session, replicas, offset, offset);
+    }
+
+    fn put_flushing(session: &mut Session, replicas: Range<i32>, durable: i64, offset: i64) {
         let position = FetchPosition {
             leader: NodeId(1),
             leader_epoch: LeaderEpoch(0),
             offset: Offset(offset),
+            durable: Offset(durable),
             last_fetched_epoch: None,
             log_start: Offset::ZERO,
             high_watermark: Offset::ZERO,
         };
-        replicas.for_each(|index| session.put(id(index), position));
+        replicas.for_each(|index| session.set(id(index), Some(position)));
     }
 
     /// Asks, and answers with this session id for these replicas.
@@ -230,9 +292,10 @@ mod tests {
     ) -> (Asking, Vec<Answer>) {
         let mut answer = FetchedPartition::default();
         (answer.high_watermark, answer.log_start_offset, answer.error_code) = (3, 1, error_code);
-        let asking = session.ask(false);
+        let asking = session.ask();
         let answers = replicas.map(|index| (id(index), answer.clone()));
         let answers = session.answered(&asking, session_id, answers);
+        session.handled(None, false, session.counts(), Instant(0));
         (asking, answers)
     }
 
@@ -251,16 +314,16 @@ mod tests {
     fn a_request_names_only_what_has_changed() {
         let mut session = opened();
         put(&mut session, 0..10, 0);
-        let quiet = (Asking { id: 77, epoch: 1, ..Asking::default() }, Vec::new());
+        let quiet = (Asking { number: 2, id: 77, epoch: 1, ..Asking::default() }, Vec::new());
         assert_eq!(exchange(&mut session, 77, 0..0, 0), quiet);
         put(&mut session, 4..5, 5);
         put(&mut session, 10..11, 0);
-        (0..2).for_each(|index| session.remove(id(index)));
+        (0..2).for_each(|index| session.set(id(index), None));
         let (asking, _) = exchange(&mut session, 77, 10..11, 0);
         assert_eq!(named(&asking), (77, 2, vec![4, 10]));
-        assert_eq!((asking.forgotten, session.count()), (vec![id(0), id(1)], 9));
+        assert_eq!((asking.forgotten, session.counts().replicas), (vec![id(0), id(1)], 9));
         put(&mut session, 1..2, 0);
-        assert_eq!(named(&session.ask(false)), (77, 3, vec![1]), "it comes back");
+        assert_eq!(named(&session.ask()), (77, 3, vec![1]), "it comes back");
     }
 
     #[test]
@@ -279,8 +342,8 @@ mod tests {
     #[test]
     fn after_a_failure_a_full_request_replaces_the_session() {
         let mut session = opened();
-        session.ask(false);
-        session.failed();
+        session.ask();
+        session.reset();
         let (asking, answers) = exchange(&mut session, 78, 1..10, 0);
         assert_eq!(named(&asking), (77, 0, (0..10).collect()));
         assert_eq!(answers.last(), Some(&(id(0), None)));
@@ -294,20 +357,17 @@ mod tests {
             named(&exchange(&mut session, NO_SESSION, 0..10, 0).0),
             (0, 0, (0..10).collect())
         );
-        session.remove(id(0));
         put(&mut session, 0..1, 5);
-        assert_eq!(named(&session.ask(false)), (0, 0, (1..10).chain([0]).collect()));
+        assert_eq!(named(&session.ask()), (0, 0, (1..10).chain([0]).collect()));
     }
 
     #[test]
-    fn a_small_request_keeps_a_session_and_opens_none() {
+    fn a_session_without_replicas_is_closed_once() {
         let mut session = opened();
-        assert_eq!(session.remove_all().len(), 10);
-        put(&mut session, 0..2, 0);
-        assert_eq!(session.ask(false).forgotten.len(), 8);
-        session.failed();
-        assert_eq!(named(&exchange(&mut session, NO_SESSION, 0..2, 0).0), (77, -1, vec![0, 1]));
-        assert_eq!(named(&session.ask(false)), (0, -1, vec![0, 1]));
+        (0..10).for_each(|index| session.set(id(index), None));
+        assert_eq!(session.due(Instant(1)), Instant(1));
+        assert_eq!(named(&session.ask()), (77, CLOSES, vec![]));
+        assert_eq!(session.due(Instant(1)), Instant::NEVER);
     }
 
     #[test]
@@ -315,13 +375,40 @@ mod tests {
         let mut session = opened();
         session.epoch = i32::MAX;
         exchange(&mut session, 77, 0..0, 0);
-        assert_eq!(named(&session.ask(false)), (77, 1, vec![]));
+        assert_eq!(named(&session.ask()), (77, 1, vec![]));
     }
 
     #[test]
-    fn a_short_poll_opens_a_session_for_one_replica() {
-        let mut session = Session::default();
-        put(&mut session, 0..1, 0);
-        assert_eq!((session.ask(false).epoch, session.ask(true).epoch), (CLOSES, OPENS));
+    fn only_a_leader_that_pipelines_is_asked_for_a_replica_that_flushes() {
+        let mut session = opened();
+        put_flushing(&mut session, 0..1, 0, 5);
+        let asking = session.ask();
+        assert_eq!((asking.named, asking.forgotten), (vec![], vec![id(0)]));
+        session.handled(
+            Some(Pipelining { has_waited: false }),
+            false,
+            session.counts(),
+            Instant(0),
+        );
+        put_flushing(&mut session, 0..1, 2, 5);
+        assert_eq!(named(&session.ask()), (77, 2, vec![0]));
+        session.reset();
+        assert_eq!(
+            named(&session.ask()),
+            (77, 0, (1..10).collect()),
+            "it may have been downgraded"
+        );
+    }
+
+    #[test]
+    fn an_answer_counts_only_for_the_position_of_its_request() {
+        let mut session = opened();
+        let early = session.ask();
+        put(&mut session, 0..1, 5);
+        let late = session.ask();
+        assert_eq!([&early, &late].map(|it| session.position(id(0), it).is_some()), [false, true]);
+        assert_eq!([&early, &late].map(|it| session.responses_before(it)), [Some(0), Some(1)]);
+        session.reset();
+        assert_eq!(session.responses_before(&late), None);
     }
 }

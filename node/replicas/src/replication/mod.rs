@@ -7,7 +7,7 @@
 //! |---|---|
 //! | `work.rs` | what the replicas want, and when they must be looked at |
 //! | `fetcher.rs` | copies the logs of the leaders that this shard's replicas follow |
-//! | `lanes.rs` | which connection to a leader gets the next request |
+//! | `pacing.rs` | when the next request is sent, and how long it waits at the leader |
 //! | `follower_session.rs` | the replicas of one connection, and what a request and its response leave out |
 //! | `answers.rs` | gives a leader's answer to its replica |
 //! | `first_writes.rs` | tells followers which new logs to open first |
@@ -21,7 +21,7 @@ mod fetcher;
 mod first_writes;
 mod follower_session;
 mod isr_changes;
-mod lanes;
+mod pacing;
 mod ranges;
 #[cfg(test)]
 mod tests;
@@ -36,8 +36,9 @@ use flowstone_runtime::{deadline, now, spawn};
 use std::fmt::Display;
 use std::rc::Rc;
 
-/// The most connections that one shard has to one leader: the lanes for committed offsets and for other topics, and one for ranges.
-pub const CONNECTIONS_OF_A_SHARD: usize = 2 * lanes::LANES + 1;
+/// The most connections that one shard of a follower has to one leader. Flowstone 0.1.0 has so many. This release has one for each
+/// [`work::Class`], and one for ranges.
+pub const CONNECTIONS_OF_A_SHARD: usize = 9;
 
 /// Starts the tasks of a shard. They end when the node stops.
 ///

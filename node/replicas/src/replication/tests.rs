@@ -68,7 +68,7 @@ impl Broker {
     async fn fetch(&self, leader: &Self) {
         if let Some(asked) = self.partition.fetch_position() {
             let answer = leader.answer(self.id, &asked).await;
-            take(&self.partition, &asked, answer).await;
+            take(&self.partition, &asked, answer);
         }
     }
 
@@ -76,14 +76,20 @@ impl Broker {
         let wanted = Wanted {
             key: (),
             offset: asked.offset.0,
+            durable: asked.durable.0,
             max_bytes: 1 << 20,
             current_leader_epoch: asked.leader_epoch.0,
             last_fetched_epoch: asked.last_fetched_epoch.unwrap_or(LeaderEpoch::NONE).0,
             log_start: asked.log_start.0,
             high_watermark: i64::MAX,
         };
-        let reader =
-            Reader::Follower { node: follower, broker_epoch: follower.0.into(), is_new: true };
+        let reader = Reader::Follower {
+            node: follower,
+            broker_epoch: follower.0.into(),
+            is_new: true,
+            unanswered: 0,
+            only_reports: false,
+        };
         let room = Room { bytes: 1 << 20, is_empty: true, is_its_turn: true };
         let mut memory = Allowance(1 << 30);
         let read = read_partition(&self.partition, &wanted, &reader, room, &mut memory).await;
@@ -298,7 +304,7 @@ fn timing_a_leader_that_learns_of_it_later_is_asked_again_soon() {
         let [one, two] = two(&folder, &first.clone().into()).await;
         let again = Arc::new(led_by(&first, 1));
         two.apply(&again);
-        let source = super::work::Source { leader: one.id, of_groups: false };
+        let source = two.partition.source().unwrap();
         two.work.take_fetches(source);
         let asked = now();
         two.fetch(&one).await;
@@ -333,7 +339,7 @@ fn a_follower_that_cannot_copy_logs_why() {
             image = led_by(&image, 1); // A new epoch ends the pause after an error.
             two.apply(&image.clone().into());
             let before = two.work.lines.count();
-            take(&two.partition, &two.partition.fetch_position().unwrap(), answer).await;
+            take(&two.partition, &two.partition.fetch_position().unwrap(), answer);
             assert_eq!(two.work.lines.count(), before + 1, "{case}");
         }
     });

@@ -20,9 +20,19 @@ use std::time::Duration;
 pub struct Source {
     /// The leader.
     pub leader: NodeId,
-    /// Whether the partitions are those of committed offsets. Commits do not wait behind the records of other topics, and a
-    /// confirmation of their leader does not make it look at thousands of other partitions.
-    pub of_groups: bool,
+    /// Which of its partitions.
+    pub class: Class,
+}
+
+/// Replicas of different classes do not wait for each other.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub enum Class {
+    /// Replicas of neither of the other classes.
+    Current,
+    /// Replicas of committed offsets. Commits do not wait behind the records of other topics.
+    Offsets,
+    /// Replicas that lack committed records. Their responses are large, and wait for the leader's disk.
+    Behind,
 }
 
 /// The work of one shard's replicas. No list has more entries than the shard has replicas, apart from a few that new
@@ -87,12 +97,6 @@ impl Work {
     /// The next fetch from `source` may include this replica, or must no longer include it.
     pub fn fetch(&self, source: Source, id: PartitionId) {
         self.fetches.borrow_mut().entry(source).or_default().push(id);
-        self.fetches_wait.notify_all();
-    }
-
-    /// A connection to `source` is free for the next fetch.
-    pub fn fetch_on(&self, source: Source) {
-        self.fetches.borrow_mut().entry(source).or_default();
         self.fetches_wait.notify_all();
     }
 

@@ -3,8 +3,8 @@
 //! A leader that is cut off from the controller does not hear of its successor. Every possible successor is in its maximal ISR,
 //! unless that is below the minimum. So it still led at some time if each of them has fetched in its epoch after that time.
 //!
-//! A fetch that arrives now may have been sent long ago. The next one of that follower was sent after the answer to it. So a
-//! confirmation takes two fetches, which are answered at once.
+//! A fetch that arrives now may have been sent long ago. A fetch that the follower sends after the answer to it is recent. So a
+//! confirmation takes at least two fetches, which are answered at once.
 
 use crate::effect::{Effect, Refused};
 use crate::progress::Progress;
@@ -13,6 +13,9 @@ use crate::waits::On;
 use alloc::vec::Vec;
 use core::time::Duration;
 use flowstone_types::{Instant, LeaderEpoch};
+
+/// The most fetches that a follower has in flight on one connection.
+pub const FETCHES_IN_FLIGHT_MAX: usize = 4;
 
 /// A question to the followers whether they still follow.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -24,17 +27,21 @@ pub struct Confirmation {
 /// The rounds of questions that one follower has taken part in.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
 pub(crate) struct Rounds {
-    /// The latest round when its last fetch arrived.
-    seen: u64,
+    /// The latest round when each of its last fetches arrived, the newest first.
+    seen: [u64; FETCHES_IN_FLIGHT_MAX],
     /// It has fetched after this round began.
     confirmed: u64,
 }
 
 impl Rounds {
-    /// A fetch has arrived in this round. Returns whether that confirms another round.
-    pub const fn fetched(&mut self, round: u64) -> bool {
+    /// A fetch has arrived in this round. It was sent before the answers to the last `unanswered` ones. Returns whether that confirms
+    /// another round.
+    pub fn fetched(&mut self, round: u64, unanswered: u8) -> bool {
         let before = self.confirmed;
-        *self = Self { seen: round, confirmed: self.seen };
+        self.confirmed =
+            self.seen.get(usize::from(unanswered)).map_or(before, |it| before.max(*it));
+        self.seen.copy_within(..FETCHES_IN_FLIGHT_MAX - 1, 1);
+        self.seen[0] = round;
         self.confirmed > before
     }
 

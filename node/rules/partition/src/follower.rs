@@ -2,7 +2,8 @@
 //!
 //! Invariants:
 //!
-//! - The fetch offset is the end of what is durable here, because the leader counts it as held by this replica.
+//! - A fetch tells the end of what is durable here, because the leader counts it as held by this replica.
+//! - Only a response with records lets the follower fetch while it flushes. Until the flush ends, a response can only extend the log.
 //! - A response counts only if this replica still asks for the same epoch and offset (KAFKA-18991).
 //! - If a response says to truncate, nothing else in it counts (KAFKA-14704).
 //! - The log is truncated where the epochs diverge, one epoch after the other if there were several (KIP-101,
@@ -47,7 +48,7 @@ pub enum Fetching {
     },
     /// [`Effect::Append`] is in progress.
     Appending,
-    /// Not all appended records are durable yet.
+    /// It fetches again once all appended records are durable.
     Flushing,
     /// [`Effect::Truncate`], [`Effect::StartAt`], [`Effect::CopyAgain`] or [`Effect::StoreTombstoneState`] is in progress.
     Truncating,
@@ -64,14 +65,30 @@ pub struct FetchPosition {
     pub leader: NodeId,
     /// CurrentLeaderEpoch.
     pub leader_epoch: LeaderEpoch,
-    /// FetchOffset. Everything below it is durable here.
+    /// The log end offset. The leader reads from here.
     pub offset: Offset,
+    /// FetchOffset. Everything below it is durable here.
+    pub durable: Offset,
     /// LastFetchedEpoch. `None` if no batch here has an epoch.
     pub last_fetched_epoch: Option<LeaderEpoch>,
     /// LogStartOffset.
     pub log_start: Offset,
     /// HighWatermark (Fetch v18).
     pub high_watermark: Offset,
+}
+
+impl FetchPosition {
+    /// Whether the log has records that are not durable yet.
+    pub fn is_flushing(&self) -> bool {
+        self.durable < self.offset
+    }
+
+    /// Whether a response to `asked` also answers this position.
+    pub fn reads_as(&self, asked: &Self) -> bool {
+        self.leader_epoch == asked.leader_epoch
+            && self.offset == asked.offset
+            && self.last_fetched_epoch == asked.last_fetched_epoch
+    }
 }
 
 /// A Fetch response without an error.
@@ -207,6 +224,7 @@ impl<A, W> Replica<A, W> {
             leader: follower.leader?,
             leader_epoch: self.leader_epoch,
             offset: self.log.end,
+            durable: self.log.durable,
             last_fetched_epoch: follower.last_epoch,
             log_start: self.log.start,
             high_watermark: self.high_watermark,
@@ -215,11 +233,30 @@ impl<A, W> Replica<A, W> {
 
     /// Whether this replica would now send the same request as `asked`.
     fn still_asks(&self, asked: &FetchPosition) -> bool {
-        self.fetch_position().is_some_and(|now| {
-            now.leader_epoch == asked.leader_epoch
-                && now.offset == asked.offset
-                && now.last_fetched_epoch == asked.last_fetched_epoch
-        })
+        self.fetch_position().is_some_and(|now| now.reads_as(asked))
+    }
+
+    /// Stops fetching until everything in the log is durable.
+    pub fn await_flush(&mut self) {
+        if self.fetch_position().is_some_and(|position| position.is_flushing()) {
+            self.set_fetching(Fetching::Flushing);
+        }
+    }
+
+    /// Whether the leader has deleted the records by which it could tell where the logs diverge. Ours may never have been committed.
+    fn cannot_be_compared(&self, asked: &FetchPosition, answer: &Fetched) -> bool {
+        let end = self.log.end;
+        let is_known =
+            self.high_watermark >= end || asked.last_fetched_epoch == Some(asked.leader_epoch);
+        answer.log_start >= end && !is_known
+    }
+
+    /// Whether a response needs no other change of the log than an append.
+    fn only_extends(&self, asked: &FetchPosition, answer: &Fetched) -> bool {
+        answer.diverging.is_none()
+            && !self.cannot_be_compared(asked, answer)
+            && !self.may_lack_tombstones(asked.leader, answer)
+            && self.tombstones_after(asked.leader, answer) == self.compacted.tombstones
     }
 
     /// Handles a response to a Fetch.
@@ -235,6 +272,9 @@ impl<A, W> Replica<A, W> {
         if !self.still_asks(asked) {
             return;
         }
+        if self.log.durable < self.log.end && !self.only_extends(asked, answer) {
+            return self.await_flush(); // The next fetch gets this answer again.
+        }
         if let Some(theirs) = answer.diverging {
             if theirs.end < Offset::ZERO || theirs.epoch < LeaderEpoch(0) {
                 return self.back_off();
@@ -243,10 +283,7 @@ impl<A, W> Replica<A, W> {
             return self.truncate(to, effects);
         }
         let end = self.log.end;
-        let is_known =
-            self.high_watermark >= end || asked.last_fetched_epoch == Some(asked.leader_epoch);
-        if answer.log_start >= end && !is_known {
-            // The leader has deleted the records by which it could tell where the logs diverge. Ours may never have been committed.
+        if self.cannot_be_compared(asked, answer) {
             return self.skip_to(answer.log_start, effects);
         }
         if self.may_lack_tombstones(asked.leader, answer) {
@@ -294,9 +331,10 @@ impl<A, W> Replica<A, W> {
         match end.cmp(&self.log.end) {
             Ordering::Greater => {
                 follower.last_epoch = Some(last_epoch);
+                follower.fetching = Fetching::Ready;
                 self.log.end = end;
                 self.follow_watermarks(effects);
-                self.fetch_on(effects);
+                effects.push(Effect::Fetch);
             }
             Ordering::Equal => self.back_off(), // All batches had a later epoch.
             // The same, after the log was started anew for the first of them.
@@ -331,6 +369,7 @@ impl<A, W> Replica<A, W> {
             return;
         }
         match error {
+            FetchError::OffsetOutOfRange if self.log.durable < self.log.end => self.await_flush(),
             FetchError::OffsetOutOfRange => {
                 self.set_fetching(Fetching::AskingRange);
                 effects.push(Effect::AskLeaderRange(asked.leader_epoch));
@@ -483,8 +522,10 @@ impl<A, W> Replica<A, W> {
     pub(crate) fn durable_at_follower(&mut self, effects: &mut Vec<Effect<A, W>>) {
         self.follow_watermarks(effects);
         let Role::Follower(follower) = &self.role else { return };
-        if follower.fetching == Fetching::Flushing {
-            self.fetch_on(effects);
+        match follower.fetching {
+            Fetching::Flushing => self.fetch_on(effects),
+            Fetching::Ready => effects.push(Effect::Fetch),
+            _ => {}
         }
     }
 

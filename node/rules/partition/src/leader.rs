@@ -58,8 +58,12 @@ pub struct FollowerFetch {
     pub broker_epoch: i64,
     /// CurrentLeaderEpoch. `None` if the request has none.
     pub leader_epoch: Option<LeaderEpoch>,
-    /// The fetch offset, which is also the end of its log.
+    /// The end of its log. It reads from here.
     pub offset: Offset,
+    /// The end of its durable records. It is not above `offset`.
+    pub durable: Offset,
+    /// How many of its earlier fetches had no response when it sent this one.
+    pub unanswered: u8,
     /// The epoch of its last batch. `None` if it has none.
     pub last_fetched_epoch: Option<LeaderEpoch>,
     /// Its log start offset.
@@ -319,8 +323,8 @@ impl<A, W> Replica<A, W> {
         if fetch.offset < log.start || fetch.offset > log.end {
             return Err(Refused::OffsetOutOfRange);
         }
-        // A follower's high watermark cannot pass the end of its log.
-        let reachable = self.high_watermark.min(fetch.offset);
+        // A follower's high watermark cannot pass its durable records.
+        let reachable = self.high_watermark.min(fetch.durable);
         Ok(FollowerAnswer::Next(NextData {
             from: fetch.offset,
             below: log.end,
@@ -350,22 +354,23 @@ impl<A, W> Replica<A, W> {
         let before = follower.last;
         follower.fetched(LastFetch {
             at: now,
-            end: fetch.offset,
+            end: fetch.durable,
+            received: fetch.offset,
             log_start: fetch.log_start,
             broker_epoch: fetch.broker_epoch,
             leader_end: self.log.end,
         });
-        if follower.rounds.fetched(leader.round) {
+        if follower.rounds.fetched(leader.round, fetch.unanswered) {
             self.waits.ring(On::Confirmation, effects);
         }
         if before.map(|last| last.log_start) != Some(fetch.log_start) {
             self.waits.ring(On::LowWatermark, effects);
         }
         self.expand_isr(fetch.node, effects);
-        if before.is_some_and(|last| fetch.offset < last.end) {
+        if before.is_some_and(|last| fetch.durable < last.end) {
             self.waits.ring(On::LogEnd, effects); // After a late fetch, a session that rests must repeat its own.
         }
-        if before.map(|last| last.end) != Some(fetch.offset) {
+        if before.map(|last| last.end) != Some(fetch.durable) {
             self.raise_high_watermark(effects);
         }
         self.follower_reads(fetch, epochs) // The high watermark may have changed.

@@ -41,7 +41,7 @@ mod throttle;
 mod tombstones;
 mod waits;
 
-pub use confirm::Confirmation;
+pub use confirm::{Confirmation, FETCHES_IN_FLIGHT_MAX};
 pub use effect::{Effect, NotCommitted, Refused, WhyCopyAgain};
 pub use follower::{
     FetchError, FetchPosition, Fetched, FetchedBatches, Fetching, Follower, LeaderRange,

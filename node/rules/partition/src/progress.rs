@@ -21,6 +21,8 @@ pub struct Progress {
     pub last: Option<LastFetch>,
     /// The latest time at which it had all records of the leader. `None` if that was never so.
     pub caught_up: Option<Instant>,
+    /// Once its records are durable up to this offset, it was caught up at this time.
+    catching_up: Option<(Offset, Instant)>,
     pub(crate) rounds: Rounds,
 }
 
@@ -31,6 +33,8 @@ pub struct LastFetch {
     pub at: Instant,
     /// Its fetch offset. The follower holds everything below it, as its own durability mode requires.
     pub end: Offset,
+    /// The end of its log, with the records that it still flushes.
+    pub received: Offset,
     /// Its log start offset.
     pub log_start: Offset,
     /// The broker epoch in the request. -1 if there is none.
@@ -41,7 +45,7 @@ pub struct LastFetch {
 
 impl Progress {
     pub(crate) fn new(node: NodeId, broker: Option<Broker>, caught_up: Option<Instant>) -> Self {
-        Self { node, broker, last: None, caught_up, rounds: Rounds::default() }
+        Self { node, broker, last: None, caught_up, catching_up: None, rounds: Rounds::default() }
     }
 
     /// Whether a fetch with `broker_epoch` comes from an earlier run of the broker (KIP-903).
@@ -53,22 +57,29 @@ impl Progress {
 
     /// Notes a fetch. A follower is caught up if it has all records of the leader. If it has all records that
     /// existed at its previous fetch, it was caught up at that time. Without the second rule, a follower of a
-    /// busy leader would never count as caught up.
+    /// busy leader would never count as caught up. Both rules take effect once those records are durable there.
     pub(crate) fn fetched(&mut self, fetch: LastFetch) {
         if self.last.is_some_and(|last| last.broker_epoch != fetch.broker_epoch) {
             // The broker has restarted. Its earlier fetches say nothing about this process.
-            (self.last, self.caught_up) = (None, None);
+            (self.last, self.caught_up, self.catching_up) = (None, None, None);
         }
-        let caught_up = if fetch.end >= fetch.leader_end {
+        let caught_up = if fetch.received >= fetch.leader_end {
             Some(fetch.at)
         } else {
-            self.last.filter(|last| fetch.end >= last.leader_end).map(|last| last.at)
+            self.last.filter(|last| fetch.received >= last.leader_end).map(|last| last.at)
         };
-        self.caught_up = self.caught_up.max(caught_up);
+        let (earlier, latest) = (self.catching_up.take(), caught_up.map(|at| (fetch.received, at)));
+        for (offset, at) in earlier.into_iter().chain(latest) {
+            if offset <= fetch.end {
+                self.caught_up = self.caught_up.max(Some(at));
+            } else {
+                self.catching_up.get_or_insert((offset, at));
+            }
+        }
         self.last = Some(fetch);
     }
 
-    /// Its log end offset. `None` before its first fetch.
+    /// The end of its durable records. `None` before its first fetch.
     pub fn end(&self) -> Option<Offset> {
         self.last.map(|last| last.end)
     }

@@ -302,6 +302,7 @@ impl<A, W> Replica<A, W> {
     /// The disk is full. Appended records may be committed later, but their producers should not wait.
     pub fn stalled(&mut self, effects: &mut Vec<Effect<A, W>>) {
         self.waits.dismiss(NotCommitted::Stalled, effects);
+        self.await_flush();
     }
 
     /// The log failed permanently. All requests that wait, now or later, fail.

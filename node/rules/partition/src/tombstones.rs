@@ -114,8 +114,14 @@ impl<A, W> Replica<A, W> {
         if self.source != Source::Isr {
             self.source = Source::Leader(leader);
         }
+        let state = self.tombstones_after(leader, answer);
+        (core::mem::replace(&mut self.compacted.tombstones, state) != state).then_some(state)
+    }
+
+    /// The state of the log once it is continued from `leader`.
+    pub(crate) fn tombstones_after(&self, leader: NodeId, answer: &Fetched) -> TombstoneState {
         let stored = self.compacted.tombstones;
-        let state = if !self.is_behind(answer) {
+        if !self.is_behind(answer) {
             TombstoneState { copying_from: None, ..stored }
         } else if self.log.start == self.log.end {
             let expired_below = match answer.expired {
@@ -125,8 +131,6 @@ impl<A, W> Replica<A, W> {
             TombstoneState { expired_below, copying_from: Some(leader) }
         } else {
             TombstoneState { copying_from: stored.copying_from.and(Some(leader)), ..stored }
-        };
-        self.compacted.tombstones = state;
-        (state != stored).then_some(state)
+        }
     }
 }

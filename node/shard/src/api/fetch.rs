@@ -5,7 +5,7 @@
 
 use super::call::{Answering, Call, Fetching, Response, without_successes};
 use crate::cluster::leader_hints::LeaderHints;
-use crate::fetch::{self, FetchLimits};
+use crate::fetch::{self, FetchLimits, Reads};
 use crate::network::client::Client;
 use crate::network::replies::{Pending, Reply};
 use crate::quotas::enforce;
@@ -31,6 +31,7 @@ use flowstone_wire::messages::fetch_response::{
     PartitionData,
 };
 use flowstone_wire::messages::{BrokerId, FetchRequest, FetchResponse, ProducerId, TopicName};
+use flowstone_wire::pipelining::{LogEnd, Pipelining, Unanswered};
 use flowstone_wire::{ErrorCode, string};
 use std::future::ready;
 use std::iter::once;
@@ -126,11 +127,22 @@ async fn handle(
         Err(SessionError::IdNotFound) => return refuse(ErrorCode::FetchSessionIdNotFound),
         Err(SessionError::InvalidEpoch) => return refuse(ErrorCode::InvalidFetchSessionEpoch),
     };
-    let reader = reader(shard, client, &request);
+    let unanswered = unanswered(&request);
+    let only_reports = unanswered.is_some_and(|count| plan.places.had_records_in_last(count));
+    let reader = match follower(&request) {
+        Some(node) => Reader::Follower {
+            node,
+            broker_epoch: request.replica_state.replica_epoch,
+            is_new: true,
+            unanswered: unanswered.unwrap_or(0),
+            only_reports,
+        },
+        None => consumer(shard, client, &request),
+    };
     let quota = if reader.is_follower() { usize::MAX } else { client.limits.fetch_bytes_max() };
     let max_wait = Duration::from_millis(request.max_wait_ms.max(0) as u64);
     let limits = FetchLimits {
-        min_bytes: usize::try_from(request.min_bytes).unwrap_or(0),
+        min_bytes: if only_reports { 0 } else { request.min_bytes.max(0) as usize },
         until: now().after(max_wait),
         has_many_partitions: partition_memory(&request) > 0,
         max_bytes: (request.max_bytes.max(0) as usize)
@@ -143,7 +155,9 @@ async fn handle(
     // The request holds its frame, and a fetch at the tail waits.
     drop(request);
     let read = fetch::read(shard, client, permissions, waiting, plan.places, limits).await;
-    let Some((mut reads, memory)) = read else { return (Fetched::default(), None) };
+    let Some(Reads { results: mut reads, memory, has_waited }) = read else {
+        return (Fetched::default(), None);
+    };
     let bytes = || reads.iter().flatten().map(|read| read.bytes).sum();
     if !is_follower {
         client.transfers(bytes());
@@ -165,6 +179,10 @@ async fn handle(
         }
     }
     let mut fetched = respond(&mut plan, reads, isolation);
+    if unanswered.is_some() && plan.session_id != 0 {
+        plan.places.count_response(fetched.records.iter().flatten().any(|it| !it.is_empty()));
+        Pipelining { has_waited }.add_to(&mut fetched.response.unknown_tags);
+    }
     if client.version >= LEADER_HINTS_SINCE_VERSION {
         tell_leaders(shard, client, &mut fetched.response);
     }
@@ -190,11 +208,13 @@ pub fn follower(request: &FetchRequest) -> Option<NodeId> {
     (id >= 0).then_some(NodeId(id))
 }
 
-fn reader(shard: &Shard, client: &Client, request: &FetchRequest) -> Reader {
-    if let Some(node) = follower(request) {
-        let broker_epoch = request.replica_state.replica_epoch;
-        return Reader::Follower { node, broker_epoch, is_new: true };
-    }
+/// How many earlier requests had no response when this one was sent. `None` unless it is from a follower that pipelines its requests.
+pub fn unanswered(request: &FetchRequest) -> Option<u8> {
+    follower(request)?;
+    Unanswered::of(&request.unknown_tags).map(|it| it.0)
+}
+
+fn consumer(shard: &Shard, client: &Client, request: &FetchRequest) -> Reader {
     let is_near_offered =
         !request.rack_id.is_empty() && shard.view.config().settings.reads_from_near_replicas();
     Reader::Consumer {
@@ -241,7 +261,10 @@ fn wanted(request: &FetchRequest) -> Vec<Wanted<PartitionKey>> {
             let (name, id) = (own(&topic.topic), topic.topic_id);
             topic.partitions.iter().map(move |partition| Wanted {
                 key: key(&name, id, partition.partition),
-                offset: partition.fetch_offset,
+                offset: LogEnd::of(&partition.unknown_tags)
+                    .map_or(i64::MIN, |it| it.0)
+                    .max(partition.fetch_offset),
+                durable: partition.fetch_offset,
                 max_bytes: partition.partition_max_bytes,
                 current_leader_epoch: partition.current_leader_epoch,
                 last_fetched_epoch: partition.last_fetched_epoch,

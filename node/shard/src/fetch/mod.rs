@@ -56,10 +56,19 @@ pub struct FetchLimits {
     pub is_session: bool,
 }
 
+/// What a fetch has read.
+pub struct Reads {
+    /// A result for each partition that is due in the end.
+    pub results: Vec<ReadResult>,
+    /// It must live as long as the records.
+    pub memory: Held,
+    /// Whether the first round found too little.
+    pub has_waited: bool,
+}
+
 /// Reads partitions until the limits are met. Errors and diverging logs end the wait at once.
 ///
-/// Returns a result for each partition that is due in the end, and memory that must live as long as the records. Returns `None` if
-/// the client has gone.
+/// Returns `None` if the client has gone.
 pub async fn read(
     shard: &Rc<Shard>,
     client: &Client,
@@ -67,7 +76,7 @@ pub async fn read(
     waiting: &Rc<FetchWait>,
     places: &mut Places<PartitionKey>,
     mut limits: FetchLimits,
-) -> Option<(Vec<ReadResult>, Held)> {
+) -> Option<Reads> {
     let is_follower = limits.reader.is_follower();
     if is_follower && permissions.needs_foresight() {
         Box::pin(permissions.foresee([Question::cluster(AclOperation::ClusterAction)])).await;
@@ -103,7 +112,9 @@ pub async fn read(
         Ok(Found { id, owner: shard.node.owner_of(id) })
     };
     let memory = &shard.connections.memory;
-    let (budgets, mut unknown_at_first) = (memory.for_responses(is_follower), None);
+    let (budgets, mut has_waited) = (memory.for_responses(is_follower), false);
+    // A follower may know a new topic before its leader does. It pauses by itself after the error.
+    let mut unknown_at_first = is_follower.then_some(0);
     let mut yields_at =
         if limits.has_many_partitions { now().after(CROWDED_WAIT_MAX) } else { Instant::NEVER };
     loop {
@@ -131,7 +142,7 @@ pub async fn read(
             results: Vec::with_capacity(places.due().len()),
             found: 0,
             first_found: usize::MAX,
-            settled: nothing_to_wait_for || yields || waiting.is_over() || now >= limits.until,
+            settled: nothing_to_wait_for || yields || !waiting.may_wait() || now >= limits.until,
             in_turn: Vec::new(),
             lack: None,
             memory: budgets.response(),
@@ -144,10 +155,10 @@ pub async fn read(
         if round.is_last() {
             let found = places.due().filter_map(|place| place.found().ok());
             found.for_each(|found| client.touches(found.owner));
-            return Some((round.results, round.memory.held));
+            return Some(Reads { results: round.results, memory: round.memory.held, has_waited });
         }
         drop(round);
-        limits.reader = limits.reader.seen();
+        (limits.reader, has_waited) = (limits.reader.seen(), true);
         shard
             .replicas
             .work

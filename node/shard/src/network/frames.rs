@@ -120,6 +120,11 @@ impl Frames {
         self.body(connection, wanted, 0).await
     }
 
+    /// Waits for the first bytes of the next frame.
+    pub async fn next_begins(&mut self, connection: &Stream) -> Result<(), FrameError> {
+        if self.staged.is_empty() { self.receive(connection, self.last).await } else { Ok(()) }
+    }
+
     /// Waits for the next frame.
     pub async fn next(&mut self, connection: &Stream) -> Result<Frame, FrameError> {
         while self.staged.len() < PREFIX_LEN {

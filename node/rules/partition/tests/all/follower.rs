@@ -38,6 +38,7 @@ fn a_follower_asks_with_its_end_and_last_epoch() {
             leader: NodeId(2),
             leader_epoch: LeaderEpoch(5),
             offset: Offset(10),
+            durable: Offset(10),
             last_fetched_epoch: Some(LeaderEpoch(4)),
             log_start: Offset(0),
             high_watermark: Offset(5),
@@ -45,21 +46,35 @@ fn a_follower_asks_with_its_end_and_last_epoch() {
     );
 }
 
-/// The leader counts the fetch offset as this replica's own, so it is asked for only once it is
-/// durable.
 #[test]
-fn the_next_fetch_waits_for_the_flush() {
+fn a_follower_fetches_while_it_flushes_and_tells_what_is_durable() {
     let mut sut = Sut::following();
     assert_eq!(sut.fetched(&sut.position(), &batches(10, 15, 12)), [append(5)]);
     assert_eq!(sut.replica.fetch_position(), None, "while it appends");
     let mut effects = Vec::new();
     sut.replica.batches_appended(Offset(15), LeaderEpoch(5), &mut effects);
-    assert_eq!(sut.fetching(), Fetching::Flushing);
-    assert_eq!(effects, [Effect::HighWatermark(Offset(10))], "what is not flushed is not ours");
-    assert_eq!(sut.durable(14), [Effect::HighWatermark(Offset(12))]);
+    assert_eq!((sut.position().offset, sut.position().durable), (Offset(15), Offset(10)));
+    assert_eq!(
+        effects,
+        [Effect::HighWatermark(Offset(10)), Effect::Fetch],
+        "what is not flushed is not ours"
+    );
+    assert_eq!(sut.durable(14), [Effect::HighWatermark(Offset(12)), Effect::Fetch]);
+    assert_eq!(sut.position().durable, Offset(14));
     assert_eq!(sut.durable(15), [Effect::Fetch]);
     let asks = sut.position();
     assert_eq!((asks.offset, asks.last_fetched_epoch), (Offset(15), Some(LeaderEpoch(5))));
+}
+
+#[test]
+fn a_response_that_removes_records_counts_only_after_the_flush() {
+    let mut sut = Sut::following();
+    sut.fetched(&sut.position(), &batches(10, 15, 7));
+    sut.replica.batches_appended(Offset(15), LeaderEpoch(4), &mut Vec::new());
+    assert_eq!(sut.fetched(&sut.position(), &diverging(4, 12)), []);
+    assert_eq!(sut.fetching(), Fetching::Flushing);
+    assert_eq!(sut.durable(15), [Effect::Fetch]);
+    assert_eq!(sut.fetched(&sut.position(), &diverging(4, 12)), [Effect::Truncate(Offset(12))]);
 }
 
 /// Its disk is full, so it does not fetch, and its high watermark stays at 7.
@@ -69,6 +84,7 @@ fn a_follower_that_waits_for_space_gives_up_what_the_leader_has_deleted() {
     sut.fetched(&sut.position(), &batches(10, 15, 7));
     let mut effects = Vec::new();
     sut.replica.batches_appended(Offset(15), LeaderEpoch(5), &mut effects);
+    sut.replica.stalled(&mut effects);
     effects.clear();
     let range = |start| LeaderRange { start: Offset(start), end: Offset(30) };
     sut.replica.leader_range(LeaderEpoch(5), range(9), &mut effects);
@@ -85,6 +101,7 @@ fn a_follower_that_waits_for_space_adopts_the_high_watermark_of_a_leader_that_it
     let (mut sut, mut effects) = (Sut::following(), Vec::new());
     sut.fetched(&sut.position(), &batches(10, 15, 7));
     sut.replica.batches_appended(Offset(15), LeaderEpoch(5), &mut effects);
+    sut.replica.stalled(&mut effects);
     sut.replica.leader_committed(LeaderEpoch(5), Offset(9), &mut effects);
     assert_eq!(sut.high_watermark(), 9);
     sut.apply(&told(3, 6, 21, &[1, 2, 3], &[2, 3]));

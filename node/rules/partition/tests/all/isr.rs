@@ -56,6 +56,8 @@ fn fetch_of(node: i32, broker_epoch: i64, offset: i64) -> FollowerFetch {
         broker_epoch,
         leader_epoch: Some(LeaderEpoch(5)),
         offset: Offset(offset),
+        durable: Offset(offset),
+        unanswered: 0,
         last_fetched_epoch: None,
         log_start: Offset(0),
         high_watermark: None,

@@ -3,6 +3,7 @@
 mod follower;
 mod high_watermark;
 mod isr;
+mod pipelining;
 mod reads;
 mod rest;
 mod support;

@@ -10,6 +10,8 @@ fn fetch(offset: i64, last_fetched_epoch: Option<i32>) -> FollowerFetch {
         broker_epoch: 102,
         leader_epoch: Some(LeaderEpoch(5)),
         offset: Offset(offset),
+        durable: Offset(offset),
+        unanswered: 0,
         last_fetched_epoch: last_fetched_epoch.map(LeaderEpoch),
         log_start: Offset(0),
         high_watermark: None,

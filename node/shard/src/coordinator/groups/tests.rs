@@ -176,6 +176,8 @@ fn one_confirmation_counts_for_all_groups_of_a_request() {
             broker_epoch: -1,
             leader_epoch: None,
             offset: partition.log.log_end(),
+            durable: partition.log.log_end(),
+            unanswered: 0,
             last_fetched_epoch: None,
             log_start: Offset::ZERO,
             high_watermark: None,

@@ -158,6 +158,8 @@ impl Sut {
             broker_epoch,
             leader_epoch: Some(self.replica.leader_epoch()),
             offset: Offset(offset),
+            durable: Offset(offset),
+            unanswered: 0,
             last_fetched_epoch: None,
             log_start: Offset(0),
             high_watermark: None,

@@ -12,9 +12,11 @@ use flowstone_runtime::{File, OpenOptions, fs, now, sleep, spawn};
 use flowstone_simulator::client::{Client, fetch_request, one_record, produce_request};
 use flowstone_simulator::scenarios::cluster::Member;
 use flowstone_wire::messages::create_topics_request::{CreatableReplicaAssignment, CreatableTopic};
+use flowstone_wire::messages::fetch_request::{FetchPartition, FetchTopic};
 use flowstone_wire::messages::list_offsets_request::{ListOffsetsPartition, ListOffsetsTopic};
 use flowstone_wire::messages::{
-    BrokerId, CreateTopicsRequest, ElectLeadersRequest, ListOffsetsRequest, MetadataRequest,
+    BrokerId, CreateTopicsRequest, ElectLeadersRequest, FetchRequest, ListOffsetsRequest,
+    MetadataRequest,
 };
 use flowstone_wire::{ErrorCode, topic_name};
 
@@ -206,18 +208,51 @@ fn a_synchronous_producer_waits_no_longer_with_many_partitions() {
     });
 }
 
+async fn add_second_log_directories(cluster: &Cluster) {
+    let control = &cluster.control;
+    for broker in &cluster.members[3..] {
+        control.crash(broker.machine);
+        control.spawn_on(broker.machine, format_others(broker.id));
+        sleep(Duration::from_secs(1)).await;
+        broker.configured("log.dirs=/data,/second\n").boot(control);
+        cluster.until("all are in sync", async |it| it.led().await.1.len() == 3).await;
+    }
+}
+
+/// The follower gets more records than its write buffer for that directory holds.
+#[test]
+fn a_follower_with_a_hanging_disk_copies_the_partitions_of_its_other_disks() {
+    Cluster::with_properties(DEFAULT_TIMEOUTS, |cluster, _| async move {
+        add_second_log_directories(&cluster).await;
+        let mut client = create(&cluster, "u", 6, &[4, 5]).await;
+        let follower = cluster.broker(5).unwrap().0;
+        let (hanging, healthy): (Vec<i32>, Vec<i32>) = (0..6).partition(|index| {
+            !segments(&cluster, follower, |dir| dir == format!("/second/u-{index}")).is_empty()
+        });
+        cluster.control.hang(follower.machine, "/second");
+        cluster.control.keep_trace(usize::MAX);
+        let (leader, mut waits) = (cluster.broker(4).unwrap().1, Vec::new());
+        for &index in hanging.iter().cycle().take(12) {
+            let mut other = Client::connect(leader, PATIENCE).await.unwrap();
+            spawn(async move {
+                error_of_produce(&mut other, "u", index, &vec![7; 900_000]).await;
+            });
+            sleep(Duration::from_millis(150)).await;
+            waits.push(produce(&mut client, "u", healthy[0]).await);
+        }
+        waits.sort();
+        // One response waits until the disk counts as hanging.
+        assert!(waits[10].as_millis() < 100 && waits[11].as_millis() < 1_000, "{waits:?}");
+        assert!(cluster.control.trace().contains("its disk does not finish earlier writes"));
+    });
+}
+
 /// The follower's broker is not fenced, and the replica never fetches again.
 #[test]
 fn acks_all_does_not_wait_out_the_lag_time_of_a_follower_whose_log_directory_fails() {
     Cluster::with_properties(DEFAULT_TIMEOUTS, |cluster, _| async move {
         let control = &cluster.control;
-        for broker in &cluster.members[3..] {
-            control.crash(broker.machine);
-            control.spawn_on(broker.machine, format_others(broker.id));
-            sleep(Duration::from_secs(1)).await;
-            broker.configured("log.dirs=/data,/second\n").boot(control);
-            cluster.until("all are in sync", async |it| it.led().await.1.len() == 3).await;
-        }
+        add_second_log_directories(&cluster).await;
         // The new replicas go to the empty directories.
         let mut client = create(&cluster, "new", 1, &[4, 5, 6]).await;
         start_other_load(&cluster, &[4, 5, 6]).await;

@@ -80,15 +80,13 @@ fn a_repeated_marker_does_not_end_the_next_transaction() {
             let topic = WritableTxnMarkerTopic::default()
                 .with_name(topic_name("t"))
                 .with_partition_indexes(vec![0]);
-            let commit = WritableTxnMarker {
-                producer_id: ProducerId(producer.id.0),
-                producer_epoch: producer.epoch,
-                transaction_result: true,
-                topics: vec![topic],
-                coordinator_epoch: marked.coordinator_epoch,
-                transaction_version: 2,
-                ..Default::default()
-            };
+            let commit = WritableTxnMarker::default()
+                .with_producer_id(ProducerId(producer.id.0))
+                .with_producer_epoch(producer.epoch)
+                .with_transaction_result(true)
+                .with_topics(vec![topic])
+                .with_coordinator_epoch(marked.coordinator_epoch)
+                .with_transaction_version(2);
             assert_eq!(write_marker(&cluster, &commit).await, ErrorCode::None, "a harmless retry");
 
             let next = producer.write(&cluster, 0).await.unwrap();

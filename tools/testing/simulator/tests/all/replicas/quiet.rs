@@ -177,8 +177,7 @@ fn work_follows_the_writes_and_not_the_partitions() {
     };
     let (few, many) = (visits(40), visits(1_240));
     println!("visits at rest and for the writes: {few:?} and {many:?}");
-    // One visit of each partition would add 1,200, and there are ten rounds of fetches. With fewer partitions, a follower's
-    // connection without a session would look like that: it has up to 7 replicas, and each request names them all.
+    // One visit of each partition would add 1,200, and there are ten rounds of fetches.
     assert!(many[0] < few[0] + 1_200 / 4, "at rest: {few:?} and {many:?}");
     assert!(many[1] <= few[1] + few[1] / 4, "for the writes: {few:?} and {many:?}");
 }
@@ -201,11 +200,8 @@ fn no_shard_has_more_messages_on_a_larger_host() {
 
 #[test]
 fn followers_add_no_messages_on_a_larger_host() {
-    // A follower's connection with up to 7 replicas has no session. Each of them costs 4 messages in each of 10 rounds. The order
-    // in which the logs open decides whether there is such a connection.
-    const WITHOUT_SESSION: u64 = 7 * 4 * 10;
     let [few, many] = busiest(&[2, 3, 4]);
-    assert!(many[0] <= few[0] + WITHOUT_SESSION, "at rest: {few:?} and {many:?}");
+    assert!(many[0] <= few[0] + few[0] / 4, "at rest: {few:?} and {many:?}");
     assert!(many[1] <= few[1] + few[1] / 4, "for the writes: {few:?} and {many:?}");
 }
 
@@ -342,8 +338,40 @@ fn followers_keep_their_connections_under_load() {
             });
         }
         sleep(LONG).await;
-        // Each of the two followers may open its three other connections.
-        let opened = accepted() - before - PRODUCERS;
-        assert!(opened <= 2 * 3, "{opened} new connections");
+        assert_eq!(accepted() - before, PRODUCERS);
+    });
+}
+
+#[test]
+fn a_follower_fetches_while_it_flushes_and_reports_the_flush_at_once() {
+    const STEP: Duration = Duration::from_millis(50);
+    Cluster::with(1, async |cluster| {
+        cluster.create_on(&[2, 3], 1).await;
+        sleep(Duration::from_secs(1)).await;
+        let (follower, latency) = (cluster.members[2].machine, (4 * STEP, 4 * STEP));
+        let slow = DiskFaults { sync_latency: latency, latency, ..DiskFaults::default() };
+        cluster.control.set_disk_faults(follower, slow);
+        for _ in 0..3 {
+            let mut client = cluster.connect().await;
+            spawn(async move { assert_eq!(produce(&mut client, 0).await, Some(ErrorCode::None)) });
+            sleep(STEP).await;
+        }
+        let state = |leads: bool| {
+            let mut all = Vec::new();
+            for probe in &*cluster.probes.borrow() {
+                probe.replicas(|replica| all.extend(replica.state()));
+            }
+            all.into_iter().find(|it| it.leads_in.is_some() == leads).unwrap()
+        };
+        assert_eq!(
+            (state(false).end.0, state(false).durable.0, state(true).high_watermark.0),
+            (3, 0, 0)
+        );
+        cluster.control.set_disk_faults(follower, DiskFaults::default());
+        while state(false).durable.0 < 3 {
+            sleep(STEP / 50).await;
+        }
+        sleep(STEP / 10).await;
+        assert_eq!(state(true).high_watermark.0, 3, "its fetch waits for 500 ms");
     });
 }

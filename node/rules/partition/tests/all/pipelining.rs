@@ -1,0 +1,56 @@
+//! The leader of a follower that fetches while it flushes.
+
+use crate::support::{LAG, Sut};
+use flowstone_partition::{FollowerAnswer, FollowerFetch};
+use flowstone_types::{LeaderEpoch, NodeId, Offset};
+use std::time::Duration;
+
+fn fetch(sut: &mut Sut, offset: i64, durable: i64, unanswered: u8) -> FollowerAnswer {
+    let fetch = FollowerFetch {
+        node: NodeId(2),
+        broker_epoch: 102,
+        leader_epoch: Some(LeaderEpoch(5)),
+        offset: Offset(offset),
+        durable: Offset(durable),
+        unanswered,
+        last_fetched_epoch: None,
+        log_start: Offset(0),
+        high_watermark: None,
+    };
+    sut.fetch_as(&fetch).unwrap().0
+}
+
+#[test]
+fn only_durable_records_are_committed() {
+    let mut sut = Sut::leading(&[1, 2]);
+    sut.append(30);
+    let answer = fetch(&mut sut, 20, 12, 0);
+    assert!(matches!(answer, FollowerAnswer::Next(next) if next.from == Offset(20)));
+    assert_eq!(sut.high_watermark(), 12);
+    fetch(&mut sut, 20, 20, 1);
+    assert_eq!(sut.high_watermark(), 20);
+}
+
+#[test]
+fn a_follower_that_always_flushes_is_caught_up_unless_its_disk_hangs() {
+    for hangs in [false, true] {
+        let mut sut = Sut::leading(&[1, 2]);
+        for end in 15..=100 {
+            sut.now = sut.now.after(Duration::from_secs(1));
+            sut.append(end);
+            fetch(&mut sut, end - 1, if hangs { 10 } else { end - 5 }, 0);
+        }
+        let follower = sut.leader().follower(NodeId(2)).unwrap();
+        assert_eq!(follower.is_caught_up(Offset(100), sut.now, LAG), !hangs);
+    }
+}
+
+#[test]
+fn only_a_fetch_that_was_sent_after_an_answer_confirms_the_leader() {
+    let mut sut = Sut::leading(&[1, 2]);
+    let asked = sut.replica.ask_followers(&mut Vec::new()).unwrap();
+    for (unanswered, confirms) in [(0, false), (1, false), (200, false), (3, false), (3, true)] {
+        fetch(&mut sut, 10, 10, unanswered);
+        assert_eq!(sut.replica.is_confirmed(asked), Ok(confirms));
+    }
+}
