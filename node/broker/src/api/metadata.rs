@@ -6,10 +6,8 @@ use crate::cluster::forward::Requester;
 use crate::cluster::kept_logs;
 use flowstone_access::Question;
 use flowstone_metadata::{Image, Topic};
-use flowstone_runtime::now;
 use flowstone_security::permissions::Permissions;
 use flowstone_shard::cluster::brokers::{self, Reachable, Replicas};
-use flowstone_shard::cluster::lost_coordinators;
 use flowstone_shard::network::client::Client;
 use flowstone_shard::shard::Shard;
 use flowstone_types::{
@@ -113,11 +111,8 @@ impl Respond for MetadataRequest {
                     permissions.operations(AclResource::Topic, name);
             }
         }
-        // By default, only the producers of librdkafka allow the creation of the topics that they name.
-        let is_producer = client.is_producer
-            || (request.allow_auto_topic_creation && named.is_some_and(|named| !named.is_empty()));
         let mut response = MetadataResponse::default()
-            .with_brokers(brokers(shard, client, is_producer))
+            .with_brokers(brokers(shard, client))
             .with_cluster_id(Some(string(shard.node.cluster_id.clone())))
             .with_controller_id(broker_id(shard.node.id))
             .with_topics(topics);
@@ -265,15 +260,10 @@ fn describe(replicas: &Replicas<'_>, version: i16, topic: &Topic) -> MetadataRes
         .with_partitions(partitions.collect())
 }
 
-fn brokers(shard: &Shard, client: &Client, is_producer: bool) -> Vec<MetadataResponseBroker> {
-    let (image, software) = (shard.view.image(), client.software.borrow());
-    let stays_listed = |id| {
-        is_producer
-            && software.as_ref().is_some_and(|it| lost_coordinators::is_affected(&it.0, &it.1))
-            && shard.cluster.lost_coordinators.may_be_cached(id, &image, now())
-    };
-    let listed = brokers::all(&shard.node, &image, client.listener)
-        .filter(|broker| !broker.is_fenced || stays_listed(broker.id));
+fn brokers(shard: &Shard, client: &Client) -> Vec<MetadataResponseBroker> {
+    let image = shard.view.image();
+    let listed =
+        brokers::all(&shard.node, &image, client.listener).filter(|broker| !broker.is_fenced);
     let broker = |broker: Reachable| {
         MetadataResponseBroker::default()
             .with_node_id(broker_id(broker.id))

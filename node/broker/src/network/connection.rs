@@ -23,6 +23,7 @@ use flowstone_runtime::{Buffer, now, sleep, spawn, yield_now};
 use flowstone_security::identity::Identity;
 use flowstone_security::login::state::Login;
 use flowstone_shard::api::fetch;
+use flowstone_shard::cluster::lost_coordinators::may_hang_after;
 use flowstone_shard::network::client::{Client, ConnectionState};
 use flowstone_shard::network::frames::{Frame, FrameError, Frames};
 use flowstone_shard::network::open_connections::Handle;
@@ -321,6 +322,7 @@ async fn requests(
         }
         drop((frame, arrived));
         state.client.asks(&request.header);
+        handle.may_hang.set(may_hang_after(request.header.api, &state.client));
         let row = request.header.api.row();
         if state.client.on_controller_listener && row.listener == wire::Listener::Broker {
             return Err(End::ForBrokers(row.name));

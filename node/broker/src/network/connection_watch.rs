@@ -47,6 +47,11 @@ pub async fn watch(shard: Rc<Shard>) {
             } else if idle_since.is_ok_and(|since| connection.is_idle(since)) {
                 debug!(%peer, "closed an idle connection");
                 connection.close();
+            } else if connection.may_hang.get()
+                && !connection.working.get()
+                && shard.cluster.lost_coordinators.is_hanging(connection.last_used.get(), now)
+            {
+                close(connection, "librdkafka seems to wait for a lost group coordinator, and will look for the new one when it connects again");
             } else if connection.is_abandoned(now) {
                 debug!(%peer, "the client disconnected while its request was waiting");
                 connection.close();

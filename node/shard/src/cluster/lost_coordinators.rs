@@ -1,45 +1,63 @@
-//! The fenced brokers that Metadata still lists for the producers of librdkafka.
+//! Finds transactional producers of librdkafka that wait for a lost group coordinator.
 //!
 //! From 2.10 on, librdkafka ends its thread for a broker that Metadata leaves out, but keeps that broker as a cached group
-//! coordinator. `send_offsets_to_transaction` then hangs. While the broker is listed, each failed connection makes librdkafka
-//! look for the coordinator again. Other clients must not see such a broker: admin clients send some requests to all brokers.
+//! coordinator. After its next AddOffsetsToTxn, it waits for that broker. It looks for the coordinator again only when one of its
+//! connections opens or closes. So the transaction coordinator closes the connection if it stays silent after that request.
 
 use flowstone_metadata::Image;
-use flowstone_types::{CONSUMER_OFFSETS, Instant, NodeId, TRANSACTION_STATE};
-use std::cell::RefCell;
-use std::collections::BTreeMap;
+use flowstone_security::identity::Identity;
+use flowstone_types::{CONSUMER_OFFSETS, Instant, NodeId};
+use flowstone_wire::Api;
+use std::cell::{Cell, RefCell};
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 /// By default, librdkafka forgets an unused coordinator after this time (`metadata.max.age.ms`).
-const LISTED_FOR: Duration = Duration::from_mins(15);
+const CACHED_FOR: Duration = Duration::from_mins(15);
+/// A producer that does not hang usually ends its transaction after two round trips.
+const SILENCE_MAX: Duration = Duration::from_secs(4);
 /// The first release of librdkafka with the fault.
 const AFFECTED_SINCE: [u32; 2] = [2, 10];
 
-/// Since when each fenced broker is fenced, as far as this shard has seen.
+/// The fencing of brokers, as far as this shard has seen it.
 #[derive(Default)]
-pub struct LostCoordinators(RefCell<BTreeMap<NodeId, Instant>>);
+pub struct LostCoordinators {
+    fenced: RefCell<BTreeSet<NodeId>>,
+    last_loss: Cell<Option<Instant>>,
+}
 
 impl LostCoordinators {
     /// Notes the fenced brokers of a new image.
     pub fn follow(&self, image: &Image, now: Instant) {
         let fenced = image.brokers.iter().filter(|(_, broker)| broker.fenced);
-        self.0.replace_with(|known| {
-            fenced.map(|(id, _)| (*id, known.get(id).copied().unwrap_or(now))).collect()
-        });
+        let before = self.fenced.replace(fenced.map(|(id, _)| *id).collect());
+        if !self.fenced.borrow().is_subset(&before)
+            && image.brokers.len() > 1
+            && image.topics.named(CONSUMER_OFFSETS).is_some()
+        {
+            self.last_loss.set(Some(now));
+        }
     }
 
-    /// Whether a transactional producer may still take this fenced broker for the coordinator of its group.
-    pub fn may_be_cached(&self, id: NodeId, image: &Image, now: Instant) -> bool {
-        let offsets = image.topics.named(CONSUMER_OFFSETS);
-        self.0.borrow().get(&id).is_some_and(|since| now.since(*since) < LISTED_FOR)
-            && image.topics.named(TRANSACTION_STATE).is_some()
-            && offsets
-                .is_some_and(|topic| topic.partitions().any(|(_, it)| it.replicas.contains(&id)))
+    /// Whether a producer seems to hang that has sent nothing since a request for which [`may_hang_after`] holds.
+    pub fn is_hanging(&self, silent_since: Instant, now: Instant) -> bool {
+        now.since(silent_since) >= SILENCE_MAX
+            && self
+                .last_loss
+                .get()
+                .is_some_and(|at| (SILENCE_MAX..CACHED_FOR).contains(&now.since(at)))
     }
 }
 
+/// Whether the client goes on to a cached group coordinator after this request, and has the fault.
+#[inline]
+pub fn may_hang_after(api: Api, client: &Identity) -> bool {
+    matches!(api, Api::AddOffsetsToTxn)
+        && client.software.borrow().as_ref().is_some_and(|it| is_affected(&it.0, &it.1))
+}
+
 /// Whether the software that ApiVersions names may have the fault. Bindings have their own names and version numbers.
-pub fn is_affected(name: &str, version: &str) -> bool {
+fn is_affected(name: &str, version: &str) -> bool {
     if name == "librdkafka" {
         let numbers = version.trim_start_matches('v').split('.');
         return numbers.map(|it| it.parse().unwrap_or(u32::MAX)).ge(AFFECTED_SINCE);

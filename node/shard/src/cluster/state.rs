@@ -27,7 +27,7 @@ pub struct Cluster {
     pub pending_topics: PendingTopics,
     /// New partitions whose logs requests wait for.
     pub new_logs: NewLogs,
-    /// Fenced brokers that some clients must still be told of.
+    /// Fenced brokers that producers may still take for group coordinators.
     pub lost_coordinators: LostCoordinators,
     /// To brokers that are asked where their partitions end. Metrics of groups need that.
     pub to_leaders: Links,

@@ -11,7 +11,7 @@ use flowstone_security::login::state::Login;
 use flowstone_tls::printable;
 use flowstone_types::{Timestamp, Uuid};
 use flowstone_wire::usage::User;
-use flowstone_wire::{Api, RequestHeader, string};
+use flowstone_wire::{RequestHeader, string};
 use std::cell::Cell;
 use std::fmt::Display;
 use std::net::SocketAddr;
@@ -36,8 +36,6 @@ pub struct Client {
     pub met_no_controller: Cell<bool>,
     /// Whether the connection has sent a JoinGroup.
     pub has_joined_group: Cell<bool>,
-    /// Whether the connection has sent a Produce or a TxnOffsetCommit.
-    pub is_producer: bool,
     /// Its quotas.
     pub limits: Limits,
     uses: Uses,
@@ -106,7 +104,6 @@ impl Client {
             identity: Identity::new(address, listener, on_controller_listener),
             met_no_controller: Cell::new(false),
             has_joined_group: Cell::new(false),
-            is_producer: false,
             limits: Limits::default(),
             uses: Uses::default(),
             habit: Cell::default(),
@@ -122,7 +119,6 @@ impl Client {
             self.uses = Uses::default();
         }
         self.version = header.version;
-        self.is_producer |= matches!(header.api, Api::Produce | Api::TxnOffsetCommit);
         self.asked.set((header.api as i16, header.correlation_id));
     }
 
@@ -231,7 +227,7 @@ mod tests {
     fn nothing_of_a_frame_is_kept() {
         let frame = Bytes::from(b"me, and a megabyte of records".to_vec());
         let header = RequestHeader {
-            api: Api::Produce,
+            api: flowstone_wire::Api::Produce,
             version: 9,
             correlation_id: 1,
             client_id: StrBytes::from_utf8(frame.slice(..2)).ok(),

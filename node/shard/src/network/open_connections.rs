@@ -37,6 +37,8 @@ pub struct Handle {
     pub working: Cell<bool>,
     /// Whether the request waits for records, or for other members of the group.
     pub awaits_others: Cell<bool>,
+    /// Whether the client may wait for a lost group coordinator after its last request.
+    pub may_hang: Cell<bool>,
     /// The request that is arriving in pieces.
     pub arrival: Rc<Arrival>,
     /// What its request waits for.
@@ -56,6 +58,7 @@ impl Handle {
             last_used: Cell::new(now()),
             working: Cell::new(false),
             awaits_others: Cell::new(false),
+            may_hang: Cell::new(false),
             arrival: Rc::default(),
             waiting: Rc::default(),
             replies: Replies::default(),

@@ -90,6 +90,7 @@ def test_librdkafka_sends_offsets_after_the_coordinator_of_its_group_is_killed(c
     # An admin client asks every broker that it is told of.
     admin = AdminClient(cluster.client)
     assert lost.number not in admin.list_topics(timeout=HANG_SECONDS).brokers
+    assert lost.number not in admin.list_topics("orders", HANG_SECONDS).brokers
     assert admin.list_consumer_groups().result().errors == []
 
 
