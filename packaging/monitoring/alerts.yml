@@ -106,7 +106,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "The {{ $labels.kind }} of {{ $labels.instance }} take more than half of their memory"
-          action: "From two thirds on, the largest users cannot grow, and a failover adds more. Delete unused groups, lower transactional.id.expiration.ms, or raise flowstone.memory.bytes."
+          action: "From two thirds on, the largest users cannot grow, and a failover adds more. Delete unused groups, lower transactional.id.expiration.ms, or raise flowstone.memory.groups.percent, flowstone.memory.transactions.percent or flowstone.memory.bytes."
       - alert: FlowstoneUnderReplicated
         expr: kafka_server_replicamanager_underreplicatedpartitions{job="flowstone"} > 0
         for: 5m

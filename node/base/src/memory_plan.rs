@@ -5,11 +5,22 @@
 /// The memory of a shard that has only the metadata log.
 const CONTROLLER_BYTES_MAX: u64 = 32 << 20;
 
+/// `flowstone.memory.groups.percent` and `flowstone.memory.transactions.percent`.
+#[derive(Clone, Copy, Default, Debug)]
+pub struct CoordinatorPercents {
+    /// For groups.
+    pub groups: f64,
+    /// For transactional ids.
+    pub transactions: f64,
+}
+
 /// The most bytes of each use.
 #[derive(Clone, Copy, Debug)]
 pub struct MemoryPlan {
     /// Of the node: groups, their offsets, and the state of share groups.
     pub group_bytes: u64,
+    /// Of the node: the growth of existing groups while `group_bytes` has no room for it.
+    pub group_reserve_bytes: u64,
     /// Of the node: transactional ids.
     pub transaction_bytes: u64,
     /// Of the node: the key maps of the log cleaner.
@@ -36,23 +47,36 @@ pub struct MemoryPlan {
 
 impl MemoryPlan {
     /// Divides `total` bytes over the shards with partitions, and the controller's own shard if that is one of `shards`.
-    pub fn of_node(total: u64, data_shards: usize, shards: usize) -> Self {
+    pub fn of_node(
+        total: u64,
+        data_shards: usize,
+        shards: usize,
+        percents: CoordinatorPercents,
+    ) -> Self {
         let share = (total / shards as u64).min(CONTROLLER_BYTES_MAX);
         let controller_bytes = if data_shards < shards { share } else { 0 };
         let shard_bytes = (total - controller_bytes) / data_shards as u64;
+        let part = |percent: f64| total * (percent * 100.0).round() as u64 / 10_000;
+        let (group_bytes, transaction_bytes) = (part(percents.groups), part(percents.transactions));
+        let group_reserve_bytes = group_bytes / 8;
+        // The other shares add up to 23/32. They shrink alike if the cache would keep less than 1/16.
+        let left = total / 16 * 15 - group_bytes - group_reserve_bytes - transaction_bytes;
+        let of_node = total.min(left / 23 * 32);
+        let of_shard = shard_bytes.min(of_node / data_shards as u64);
         Self {
-            group_bytes: total / 8,
-            transaction_bytes: total / 16,
-            cleaner_bytes: total / 16,
-            session_bytes: total / 32 * 3,
+            group_bytes,
+            group_reserve_bytes,
+            transaction_bytes,
+            cleaner_bytes: of_node / 16,
+            session_bytes: of_node / 32 * 3,
             shard_bytes,
             controller_bytes,
-            arriving_bytes: shard_bytes / 8,
-            request_bytes: shard_bytes / 32 * 3,
-            fetch_bytes: shard_bytes / 16,
-            window_bytes: shard_bytes / 32,
-            response_bytes: shard_bytes / 16 * 3,
-            reserve_bytes: shard_bytes / 32,
+            arriving_bytes: of_shard / 8,
+            request_bytes: of_shard / 32 * 3,
+            fetch_bytes: of_shard / 16,
+            window_bytes: of_shard / 32,
+            response_bytes: of_shard / 16 * 3,
+            reserve_bytes: of_shard / 32,
         }
     }
 
@@ -74,7 +98,8 @@ mod tests {
     #[test]
     fn the_controllers_own_shard_is_within_the_memory_limit() {
         for (total, shards) in [(64 << 20, 2), (8 << 30, 8)] {
-            let plan = MemoryPlan::of_node(total, shards - 1, shards);
+            let plan =
+                MemoryPlan::of_node(total, shards - 1, shards, CoordinatorPercents::default());
             let all =
                 (plan.bytes_of_shard(true) * (shards - 1) + plan.bytes_of_shard(false)) as u64;
             assert!((total * 99 / 100..=total).contains(&all), "{all} of {total}");
@@ -83,9 +108,18 @@ mod tests {
 
     #[test]
     fn all_shares_together_leave_a_sixteenth_for_the_cache() {
-        let it = MemoryPlan::of_node(256 << 20, 4, 4);
-        let of_node = it.group_bytes + it.transaction_bytes + it.cleaner_bytes + it.session_bytes;
-        let of_requests = it.arriving_bytes + it.request_bytes + it.fetch_bytes + it.window_bytes;
-        assert!(of_node + 4 * (of_requests + it.all_response_bytes()) <= 240 << 20);
+        for (groups, transactions, mib) in [(12.5, 6.25, 16), (10.0, 50.0, 128), (59.0, 1.0, 2)] {
+            let it =
+                MemoryPlan::of_node(256 << 20, 4, 4, CoordinatorPercents { groups, transactions });
+            assert_eq!(it.transaction_bytes >> 20, mib);
+            let of_node = it.group_bytes
+                + it.group_reserve_bytes
+                + it.transaction_bytes
+                + it.cleaner_bytes
+                + it.session_bytes;
+            let of_requests =
+                it.arriving_bytes + it.request_bytes + it.fetch_bytes + it.window_bytes;
+            assert!(of_node + 4 * (of_requests + it.all_response_bytes()) <= 240 << 20);
+        }
     }
 }

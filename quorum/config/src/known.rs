@@ -278,6 +278,12 @@ mod tests {
     }
 
     #[test]
+    fn the_coordinators_leave_memory_for_requests() {
+        assert!(load("flowstone.memory.transactions.percent=47.5").is_ok());
+        assert!(load("flowstone.memory.transactions.percent=48").is_err());
+    }
+
+    #[test]
     fn the_former_name_of_the_token_key_counts_unless_the_new_one_is_set() {
         let key = "delegation.token.secret.key";
         for (more, want) in [(String::new(), "old"), (format!("{key}=new"), "new")] {

@@ -14,7 +14,7 @@ use crate::metrics::http;
 use crate::network::{connection_watch, listener, tls_renewal};
 use anyhow::{Context, anyhow, bail};
 use flowstone_base::life::Stage;
-use flowstone_base::memory_plan::MemoryPlan;
+use flowstone_base::memory_plan::{CoordinatorPercents, MemoryPlan};
 use flowstone_base::node::{Endpoint, LISTENER_SHARD, ListenerPlan, Node, Served, data_shards};
 use flowstone_config::Config;
 use flowstone_quorum::MetadataQuorum;
@@ -91,7 +91,12 @@ impl Boot {
         served: Served,
         unlocked: BTreeMap<PathBuf, StorageError>,
     ) -> Arc<Self> {
-        let memory = MemoryPlan::of_node(memory_bytes, data_shards(&config, shards).len(), shards);
+        let percents = CoordinatorPercents {
+            groups: config.settings.memory_groups_percent,
+            transactions: config.settings.memory_transactions_percent,
+        };
+        let memory =
+            MemoryPlan::of_node(memory_bytes, data_shards(&config, shards).len(), shards, percents);
         let (mut mailers, mut starts, mut mailboxes) = (Vec::new(), Vec::new(), Vec::new());
         for _ in 0..shards {
             let (mailer, jobs) = mailbox(MAILBOX_JOBS_MAX);

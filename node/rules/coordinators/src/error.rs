@@ -103,7 +103,7 @@ pub(crate) fn group_too_large() -> Failure {
 }
 
 pub(crate) fn coordinator_full() -> Failure {
-    let message = "The coordinator has no more memory for this group (flowstone.memory.bytes).";
+    let message = "The coordinator has no more memory for this group (flowstone.memory.groups.percent of flowstone.memory.bytes).";
     Failure::new(Error::CoordinatorNotAvailable, message)
 }
 

@@ -110,7 +110,7 @@ pub enum Error {
     FencedStateEpoch,
     /// COORDINATOR_NOT_AVAILABLE.
     #[error(
-        "The share coordinator has no memory for this group. Delete unused groups, or raise flowstone.memory.bytes."
+        "The share coordinator has no memory for this group. Delete unused groups, or raise flowstone.memory.groups.percent or flowstone.memory.bytes."
     )]
     Full,
     /// COORDINATOR_NOT_AVAILABLE.

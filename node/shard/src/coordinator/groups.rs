@@ -211,7 +211,7 @@ impl Shell {
     fn warn_of_memory(&self, group: &str) {
         self.context.peer_log.line(|left_out| {
             let group = flowstone_audit::kept(group);
-            warn!(?group, left_out, "a group cannot grow: its client, or groups with similar names, have used up their memory for groups. Delete unused groups, or raise flowstone.memory.bytes");
+            warn!(?group, left_out, "a group cannot grow: its client, or groups with similar names, have used up their memory for groups. Delete unused groups, or raise flowstone.memory.groups.percent or flowstone.memory.bytes");
         });
     }
 

@@ -77,11 +77,13 @@ impl ClientMemory {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use flowstone_base::memory_plan::CoordinatorPercents;
     use flowstone_replicas::fetch::memory::DISK_READ_BYTES_MIN;
 
     #[test]
     fn consumers_that_do_not_read_leave_memory_for_followers() {
-        let memory = ClientMemory::new(&MemoryPlan::of_node(64 << 20, 2, 2));
+        let memory =
+            ClientMemory::new(&MemoryPlan::of_node(64 << 20, 2, 2, CoordinatorPercents::default()));
         let to_follower = || memory.for_responses(true).response().allow(1 << 20).bytes();
         assert_eq!(to_follower(), 1 << 20, "consumers hold nothing");
         let mut unread = Vec::new();

@@ -40,7 +40,7 @@ pub async fn ask(shard: &Rc<Shard>, id: &str, operation: Operation) -> Result<Re
     answer.map_err(code_of)
 }
 
-const FULL: &str = "its client, or ids with similar names, have used up their memory for transactions. Reuse transactional ids, lower transactional.id.expiration.ms, or raise flowstone.memory.bytes";
+const FULL: &str = "its client, or ids with similar names, have used up their memory for transactions. Reuse transactional ids, lower transactional.id.expiration.ms, or raise flowstone.memory.transactions.percent or flowstone.memory.bytes";
 const TOO_MANY_PARTITIONS: &str = "its transaction has too many partitions. Commit more often";
 
 /// What an answer says of one partition of the request.

@@ -465,6 +465,10 @@ typed_keys! {
         "Most memory for caches, requests, responses, coordinators and compaction together; flowstone.memory.percent of the host or cgroup where not set.";
     "flowstone.memory.percent" memory_percent: i32 = "25", between(1, 80), ReadOnly,
         "Share of the host's or cgroup's memory for caches and requests, where flowstone.memory.bytes is not set.";
+    "flowstone.memory.groups.percent" memory_groups_percent: f64 = "12.5", real(1.0, 59.0), ReadOnly,
+        "Share of flowstone.memory.bytes for groups, their offsets and the state of share groups.";
+    "flowstone.memory.transactions.percent" memory_transactions_percent: f64 = "6.25", real(1.0, 59.0), ReadOnly,
+        "Share of flowstone.memory.bytes for transactional ids. With flowstone.memory.groups.percent, it may be at most 60.";
     "flowstone.memory.pretouch" memory_pretouch: bool = "false", ANY, ReadOnly,
         "Whether the memory of the cache is taken from the kernel at the start, and not when records first need it.";
     "flowstone.zero.copy" zero_copy: bool = "true", ANY, ReadOnly,

@@ -58,6 +58,7 @@ pub(crate) fn check(settings: &Settings, layers: &Layers, is_dev: bool) -> Resul
     replication(layers, &mut found);
     access(settings, &protocols, &mut found);
     audit_topic(settings, &mut found);
+    coordinator_memory(settings, &mut found);
     keys_of_clients(layers, &protocols, &mut found);
     log_filter(layers, &mut found);
     if settings.metrics_tls && protocols.iter().any(|(name, _)| name == METRICS_LISTENER) {
@@ -99,6 +100,18 @@ pub(crate) fn check(settings: &Settings, layers: &Layers, is_dev: bool) -> Resul
         bootstrap_servers,
         metrics_address,
     })
+}
+
+/// Checks that the coordinators leave memory for requests and responses.
+fn coordinator_memory(settings: &Settings, found: &mut Found) {
+    const PERCENT_MAX: f64 = 60.0;
+    let sum = settings.memory_groups_percent + settings.memory_transactions_percent;
+    if sum > PERCENT_MAX {
+        let text = format!(
+            "flowstone.memory.groups.percent and flowstone.memory.transactions.percent add up to {sum}, but may be at most {PERCENT_MAX}: lower one, and raise flowstone.memory.bytes instead"
+        );
+        found.push(("flowstone.memory.transactions.percent", text));
+    }
 }
 
 /// Checks the keys of the authorizer.
