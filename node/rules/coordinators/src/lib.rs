@@ -63,17 +63,18 @@ pub use config::{
     PENDING_OFFSETS_MAX, PROTOCOLS_MAX, REMOVAL_BYTES_MAX, STEP_LOOKS_MAX,
 };
 pub use consumer::{
-    Assignment, AssignmentJob, Beat, ConsumerGroupCurrentMemberAssignmentValue,
-    ConsumerGroupMemberMetadataValue, ConsumerGroupMetadataValue,
-    ConsumerGroupRegularExpressionValue, ConsumerGroupTargetAssignmentMemberValue,
-    ConsumerGroupTargetAssignmentMetadataValue, ConsumerHeartbeat, DescribedConsumer,
-    DescribedConsumerGroup, DescribedTopic, EntryKey, JOIN_EPOCH, LEAVE_EPOCH, PATTERN_BYTES_MAX,
-    Pattern, ResolvedRegex, STATIC_LEAVE_EPOCH, TopicPartitions, topic_hash,
+    Beat, ConsumerGroupCurrentMemberAssignmentValue, ConsumerGroupMemberMetadataValue,
+    ConsumerGroupMetadataValue, ConsumerGroupRegularExpressionValue,
+    ConsumerGroupTargetAssignmentMemberValue, ConsumerGroupTargetAssignmentMetadataValue,
+    ConsumerHeartbeat, DescribedConsumer, DescribedConsumerGroup, DescribedTopic, EntryKey,
+    JOIN_EPOCH, LEAVE_EPOCH, PATTERN_BYTES_MAX, Pattern, ResolvedRegex, STATIC_LEAVE_EPOCH,
+    TopicPartitions, topic_hash,
 };
 pub use error::{Error, Failure, Refusal, wire_code};
 pub use figures::GroupFigures;
 pub use groups::{Batching, Effect, Groups, Input, RequestId};
 pub use load::{Loading, ReplayError, Replayed};
+pub use modern::{Assignment, AssignmentJob};
 pub use partition::partition_for;
 pub use records::{
     GroupMetadataKey, GroupMetadataValue, MemberMetadata, OffsetCommitKey, OffsetCommitValue,

@@ -2,11 +2,11 @@
 
 use crate::changes::Step;
 use crate::classic::{ClassicGroup, growth_of, problem_of};
-use crate::consumer::{Assignment, Beat, Consumer, ConsumerHeartbeat, JOIN_EPOCH, ResolvedRegex};
+use crate::consumer::{Beat, Consumer, ConsumerHeartbeat, JOIN_EPOCH, ResolvedRegex};
 use crate::error::{Error, Failure};
 use crate::group::{Group, Kind};
 use crate::groups::{Effect, Groups, RequestId, turn};
-use crate::modern::{Draft, GroupType};
+use crate::modern::{Assignment, Draft, GroupType};
 use crate::records;
 use crate::request::{
     Answer, Heartbeat, JoinGroup, JoinRefused, LeaveGroup, Leaving, SyncGroup, Text,
@@ -174,8 +174,17 @@ impl Groups {
 
     pub(crate) fn assigned(&mut self, assignment: Assignment, step: &mut Step<'_>) {
         let key = assignment.group().clone();
-        if let Some(Kind::Consumer(_)) = self.kind(&key) {
-            self.update::<Consumer>(&key, step, |draft| draft.assigned(assignment));
+        match self.kind(&key) {
+            Some(Kind::Consumer(_)) => {
+                self.update::<Consumer>(&key, step, |draft| draft.assigned(assignment));
+            }
+            Some(Kind::Streams(_)) => {
+                self.update::<Streams>(&key, step, |draft| draft.assigned(assignment));
+            }
+            Some(Kind::Share(_)) => {
+                self.update::<Share>(&key, step, |draft| draft.assigned(assignment));
+            }
+            Some(Kind::Classic(_)) | None => {}
         }
     }
 

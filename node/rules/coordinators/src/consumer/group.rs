@@ -1,6 +1,5 @@
 //! The state of a consumer group, and counts over its members.
 
-use super::assignment::Snapshot;
 use super::member::{Member, Metadata};
 use crate::assignors::Assignor;
 use crate::classic::ClassicGroup;
@@ -14,7 +13,7 @@ use crate::request::{OffsetCommit, Text};
 use crate::tallies::{Counts, Subscriptions, TopicNames, adjust, changed};
 use alloc::boxed::Box;
 use alloc::collections::BTreeMap;
-use alloc::sync::{Arc, Weak};
+use alloc::sync::Arc;
 use flowstone_types::{PartitionId, Timestamp};
 
 pub(crate) type ConsumerGroup = ModernGroup<Consumer>;
@@ -35,8 +34,6 @@ pub(crate) struct Consumer {
 #[derive(Clone, Default, Debug)]
 pub(crate) struct Values {
     pub(super) regexes: Arc<BTreeMap<Text, Resolved>>,
-    /// The assignment that the shell is computing, for as long as the shell has it.
-    pub(super) assigning: Weak<Snapshot>,
 }
 
 /// The topics of a regular expression.

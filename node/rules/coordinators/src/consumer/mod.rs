@@ -23,7 +23,6 @@ mod records;
 mod request;
 mod target;
 
-pub use assignment::{Assignment, AssignmentJob};
 pub(crate) use group::{Consumer, ConsumerGroup};
 pub(crate) use hash::metadata_hash;
 pub use hash::topic_hash;

@@ -3,6 +3,7 @@
 //! The records are the difference between the two, so the log and the memory cannot disagree. The previous values
 //! also undo a change that fails halfway, or that the log refuses.
 
+use super::assignment::Snapshot;
 use super::{GroupType, MemberOf, ModernGroup};
 use crate::changes::Step;
 use crate::cluster::Cluster;
@@ -15,7 +16,7 @@ use crate::memory::Footprint;
 use crate::request::Text;
 use crate::tallies::unreleased_instance;
 use alloc::collections::{BTreeMap, BTreeSet};
-use alloc::sync::Arc;
+use alloc::sync::{Arc, Weak};
 use alloc::vec::Vec;
 use flowstone_state_memory::StateMemory;
 use flowstone_types::Now;
@@ -47,6 +48,7 @@ pub(crate) struct Draft<'a, T: GroupType> {
 pub(crate) struct Previous<T: GroupType> {
     pub epochs: Epochs,
     pub values: T::Values,
+    assigning: Weak<Snapshot>,
     /// The members that were touched. `None` stands for one that did not exist.
     pub members: BTreeMap<Text, Option<MemberOf<T>>>,
 }
@@ -56,6 +58,7 @@ impl<T: GroupType> Previous<T> {
     pub fn restore(self, group: &mut ModernGroup<T>) {
         group.counts.restore(&group.values, &self.values);
         (group.epochs, group.values) = (self.epochs, self.values);
+        group.assigning = self.assigning;
         for (id, member) in self.members {
             group.put(&id, member);
         }
@@ -72,6 +75,7 @@ impl<'a, T: GroupType> Draft<'a, T> {
         let previous = Previous {
             epochs: group.epochs,
             values: group.values.clone(),
+            assigning: Weak::clone(&group.assigning),
             members: BTreeMap::new(),
         };
         let (cluster, now, memory) = (step.cluster, step.now, &server.memory);
@@ -154,32 +158,6 @@ impl<'a, T: GroupType> Draft<'a, T> {
         Ok(false)
     }
 
-    /// Whether the group epoch lacks its target assignment, and the last one is older than the assignment interval.
-    pub fn is_target_due(&self) -> bool {
-        let epochs = &self.group.epochs;
-        epochs.assignment != epochs.group
-            && !epochs.was_assigned_within(self.settings.assignment_interval_ms, self.now)
-    }
-
-    /// Sets the target assignment of `epoch`. Without memory for more partitions, the members keep their old targets.
-    pub fn set_targets(&mut self, epoch: i32, targets: Vec<(Text, BTreeSet<T::Item>)>) {
-        let partitions: usize = targets.iter().map(|(_, target)| target.len()).sum();
-        let more = partitions.saturating_sub(self.group.partitions());
-        if more > 0 && !self.has_memory_for(more * ModernGroup::<T>::PARTITION_BYTES) {
-            return;
-        }
-        for (id, target) in targets {
-            let member = self.member(&id);
-            if member.target.as_deref() != Some(&target) {
-                let member = Member { target: Some(Arc::new(target)), ..member.clone() };
-                self.put(&id, Some(member));
-            }
-        }
-        self.group.reserved = 0;
-        self.group.epochs.assignment = epoch;
-        self.group.epochs.assigned_at = self.now.wall;
-    }
-
     /// Whether the response to a member that was `before` must have its assignment. Any response may be lost, so all have
     /// the assignment until the member reports it as `owned`.
     pub fn must_tell(&mut self, id: &str, before: &MemberOf<T>, owned: Option<&[T::Item]>) -> bool {
@@ -212,7 +190,12 @@ impl<'a, T: GroupType> Draft<'a, T> {
             self.put(id, None);
         }
         if !removed.is_empty() {
-            self.group.reserved = if self.group.members().is_empty() { 0 } else { partitions };
+            if self.group.members().is_empty() {
+                (self.group.reserved, self.group.orphaned) = (0, BTreeSet::new());
+            } else {
+                self.group.reserved = partitions;
+                self.group.orphaned.extend(removed.iter().flat_map(Member::target).cloned());
+            }
             T::removed(self, &removed);
         }
     }

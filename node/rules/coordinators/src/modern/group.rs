@@ -4,10 +4,12 @@
 //! passes through states that never existed. For example, two members may own a partition until a later record is read.
 
 use super::GroupType;
+use super::assignment::Snapshot;
 use crate::members::{Epochs, Member, Profile};
 use crate::request::Text;
 use crate::tallies::{Statics, adjust};
 use alloc::collections::{BTreeMap, BTreeSet};
+use alloc::sync::Weak;
 use flowstone_state_memory::{entry_bytes, node_bytes, text_bytes};
 use flowstone_types::{Instant, Timestamp};
 
@@ -28,6 +30,10 @@ pub(crate) struct ModernGroup<T: GroupType> {
     targeted: usize,
     /// The number of partitions before members left. They keep their memory, so that the other members can always take over.
     pub(super) reserved: usize,
+    /// The targets of the members that have left since the last assignment.
+    pub(super) orphaned: BTreeSet<T::Item>,
+    /// The assignment that the shell is computing, for as long as the shell has it.
+    pub(super) assigning: Weak<Snapshot>,
     /// No timeout of a member is earlier than this.
     pub wake: Instant,
 }
@@ -53,6 +59,8 @@ impl<T: GroupType> ModernGroup<T> {
             owned: 0,
             targeted: 0,
             reserved: 0,
+            orphaned: BTreeSet::new(),
+            assigning: Weak::new(),
             wake: Instant::NEVER,
         }
     }

@@ -3,10 +3,12 @@
 //! `group` holds the state. All decisions change it through a `draft`, from which `records` derives the records. Each type of
 //! group supplies the rest as a [`GroupType`] and a [`Format`].
 
+mod assignment;
 mod draft;
 mod group;
 mod records;
 
+pub use assignment::{Assignment, AssignmentJob};
 pub(crate) use draft::{Draft, Previous, Settings};
 pub(crate) use group::{MemberOf, ModernGroup};
 pub(crate) use records::{Format, Key, OwnRecords, RecordTypes};
@@ -25,9 +27,9 @@ pub(crate) trait GroupType: Default + Debug + 'static {
     /// Kafka's name of the type.
     const NAME: &'static str;
     /// What a member has said about itself.
-    type Metadata: Profile + Clone + Default + PartialEq + Debug;
+    type Metadata: Profile + Clone + Default + PartialEq + Debug + Send + Sync;
     /// What is assigned: a partition or a task.
-    type Item: Ord + Clone + Debug;
+    type Item: Ord + Clone + Debug + Send + Sync;
     /// The values of the group as a whole. Each change copies them, so a copy must be cheap.
     type Values: Clone + Default + Debug;
     /// The configs that only this type has.

@@ -1,14 +1,11 @@
 //! ShareGroupHeartbeat: members join, get their partitions, or leave.
 
-use super::assignor;
-use super::group::{Current, Draft, Member, Metadata, Partitions};
+use super::group::{Current, Draft, Member, Metadata};
 use super::request::{Initialize, ShareHeartbeat};
 use crate::consumer::{Beat, JOIN_EPOCH, LEAVE_EPOCH, by_topic, metadata_hash};
 use crate::error::Failure;
 use alloc::collections::BTreeSet;
 use alloc::sync::Arc;
-use alloc::vec::Vec;
-use flowstone_types::PartitionId;
 
 impl Draft<'_> {
     pub fn heartbeat(
@@ -103,38 +100,6 @@ impl Draft<'_> {
         let epochs = &mut self.group.epochs;
         epochs.group = self.previous.epochs.group;
         epochs.raise(epochs.metadata_hash, self.now);
-    }
-
-    /// Computes the target assignment of the group epoch, unless the last one is younger than `share.assignment.interval.ms`.
-    fn update_target(&mut self) {
-        if !self.is_target_due() {
-            return;
-        }
-        let members: Vec<_> = self.group.members().iter().collect();
-        let mut targets = alloc::vec![Partitions::new(); members.len()];
-        for name in self.group.counts.subscriptions.topics() {
-            let Some(topic) = self.cluster.topic(name).map(|topic| topic.id) else { continue };
-            let Some(state) = self.group.values.topics.get(&topic) else { continue };
-            let partition = |index| PartitionId { topic, index };
-            let (mut places, mut subscribers) = (Vec::new(), Vec::new());
-            for (place, (_, member)) in members.iter().enumerate() {
-                if member.metadata.topics.contains(name) {
-                    let had = member
-                        .target
-                        .iter()
-                        .flat_map(|all| all.range(partition(0)..=partition(i32::MAX)));
-                    let previous = had.map(|it| it.index).collect();
-                    subscribers.push(assignor::Subscriber { previous, load: targets[place].len() });
-                    places.push(place);
-                }
-            }
-            let assigned = assignor::assign(&state.initialized, &subscribers);
-            for (place, indexes) in places.into_iter().zip(assigned) {
-                targets[place].extend(indexes.into_iter().map(partition));
-            }
-        }
-        let targets = self.group.members().keys().cloned().zip(targets).collect();
-        self.set_targets(self.group.epochs.group, targets);
     }
 
     /// Gives a member its target, without the topics that it has left since.

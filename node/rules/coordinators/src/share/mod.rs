@@ -5,6 +5,7 @@
 //!
 //! Invariant: only a partition with state is assigned.
 
+mod assignment;
 mod assignor;
 mod group;
 mod heartbeat;

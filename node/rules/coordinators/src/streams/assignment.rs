@@ -1,12 +1,12 @@
 //! Gives the assignor the members of a streams group, with their tasks and the state on their disks.
 
-use super::group::Draft;
+use super::group::{Draft, Member};
 use super::sticky::{TaskHolder, TaskSet, assign_tasks};
 use super::task::{Role, Task};
 use super::topology::{Configured, Stored, TASKS_MAX};
 use crate::request::Text;
-use alloc::boxed::Box;
 use alloc::collections::{BTreeMap, BTreeSet};
+use alloc::sync::Arc;
 use alloc::vec::Vec;
 use flowstone_messages::streams::TaskOffset;
 
@@ -14,9 +14,9 @@ use flowstone_messages::streams::TaskOffset;
 type Reported = (Text, i32, i64);
 
 /// The last task offsets of each member. As in Kafka, they are not in the log.
-#[derive(Default, Debug)]
+#[derive(Clone, Default, Debug)]
 pub(super) struct TaskOffsets {
-    by_member: BTreeMap<Text, Box<[Reported]>>,
+    by_member: BTreeMap<Text, Arc<[Reported]>>,
     bytes: usize,
 }
 
@@ -37,7 +37,7 @@ impl Draft<'_> {
             let (subtopology, _) = stored.places.get_key_value(&*it.subtopology_id)?;
             Some((subtopology.clone(), it.partition, it.offset))
         });
-        let reported: Box<[Reported]> = known.take(TASKS_MAX).collect();
+        let reported: Arc<[Reported]> = known.take(TASKS_MAX).collect();
         let bytes = size_of_val(&*reported);
         self.group.counts.task_offsets.remove(id);
         if self.has_memory_for(bytes) {
@@ -47,48 +47,60 @@ impl Draft<'_> {
         }
     }
 
-    pub(super) fn assign(
-        &self,
-        stored: &Stored,
-        configured: &Configured,
-    ) -> Vec<(Text, BTreeSet<Task>)> {
-        let ids: Vec<&Text> = configured.tasks.keys().collect();
-        let set = |(id, count): (&Text, &i32)| TaskSet {
-            count: *count as usize,
-            is_stateful: stored
-                .subtopology(id)
-                .is_some_and(|it| !it.state_changelog_topics.is_empty()),
-        };
-        let sets: Vec<_> = configured.tasks.iter().map(set).collect();
-        let mut processes = BTreeMap::new();
-        let mut holders = Vec::new();
-        for (id, member) in self.group.members() {
-            let next = processes.len();
-            let process = *processes.entry(&member.metadata.process_id).or_insert(next);
-            let mut holder = TaskHolder { process, ..TaskHolder::default() };
-            for task in member.target() {
-                let Ok(set) = ids.binary_search(&&task.subtopology) else { continue };
-                let is_active = task.role == Role::Active;
-                let list = if is_active { &mut holder.active } else { &mut holder.standby };
-                list.push((set, task.partition as usize));
-            }
-            let reported = self.group.counts.task_offsets.by_member.get(id);
-            for (subtopology, partition, offset) in reported.into_iter().flatten() {
-                let Ok(set) = ids.binary_search(&subtopology) else { continue };
-                holder.offsets.push(((set, *partition as usize), *offset));
-            }
-            holders.push(holder);
-        }
+    /// Begins the target assignment of the group epoch.
+    pub(super) fn begin_assignment(&mut self, stored: Arc<Stored>, configured: Arc<Configured>) {
         let standbys = usize::try_from(self.config.standby_replicas).unwrap_or(0);
-        let task = |role, (set, partition): (usize, usize)| Task {
-            role,
-            subtopology: ids[set].clone(),
-            partition: partition as i32,
-        };
-        let targets = assign_tasks(&sets, &holders, standbys).into_iter().map(|holder| {
-            let active = holder.active.into_iter().map(|it| task(Role::Active, it));
-            active.chain(holder.standby.into_iter().map(|it| task(Role::Standby, it))).collect()
+        let offsets = self.group.counts.task_offsets.clone();
+        let tasks: usize = configured.tasks.values().map(|count| *count as usize).sum();
+        let size = tasks * (1 + standbys)
+            + self.group.members().len()
+            + offsets.bytes / size_of::<Reported>();
+        self.run_assignor(size, move |members| {
+            assign(members, &stored, &configured, &offsets, standbys)
         });
-        self.group.members().keys().cloned().zip(targets).collect()
     }
+}
+
+fn assign(
+    members: &[(Text, Member)],
+    stored: &Stored,
+    configured: &Configured,
+    offsets: &TaskOffsets,
+    standbys: usize,
+) -> Vec<BTreeSet<Task>> {
+    let ids: Vec<&Text> = configured.tasks.keys().collect();
+    let set = |(id, count): (&Text, &i32)| TaskSet {
+        count: *count as usize,
+        is_stateful: stored.subtopology(id).is_some_and(|it| !it.state_changelog_topics.is_empty()),
+    };
+    let sets: Vec<_> = configured.tasks.iter().map(set).collect();
+    let mut processes = BTreeMap::new();
+    let mut holders = Vec::new();
+    for (id, member) in members {
+        let next = processes.len();
+        let process = *processes.entry(&member.metadata.process_id).or_insert(next);
+        let mut holder = TaskHolder { process, ..TaskHolder::default() };
+        for task in member.target() {
+            let Ok(set) = ids.binary_search(&&task.subtopology) else { continue };
+            let is_active = task.role == Role::Active;
+            let list = if is_active { &mut holder.active } else { &mut holder.standby };
+            list.push((set, task.partition as usize));
+        }
+        let reported = offsets.by_member.get(id);
+        for (subtopology, partition, offset) in reported.into_iter().flat_map(|all| all.iter()) {
+            let Ok(set) = ids.binary_search(&subtopology) else { continue };
+            holder.offsets.push(((set, *partition as usize), *offset));
+        }
+        holders.push(holder);
+    }
+    let task = |role, (set, partition): (usize, usize)| Task {
+        role,
+        subtopology: ids[set].clone(),
+        partition: partition as i32,
+    };
+    let targets = assign_tasks(&sets, &holders, standbys).into_iter().map(|holder| {
+        let active = holder.active.into_iter().map(|it| task(Role::Active, it));
+        active.chain(holder.standby.into_iter().map(|it| task(Role::Standby, it))).collect()
+    });
+    targets.collect()
 }

@@ -142,16 +142,22 @@ impl Draft<'_> {
     }
 
     /// Computes the target assignment of the group epoch. Returns the config that delays it, if one does.
-    fn update_target(&mut self, stored: &Stored, configured: &Configured) -> Option<&'static str> {
+    fn update_target(
+        &mut self,
+        stored: &Arc<Stored>,
+        configured: &Arc<Configured>,
+    ) -> Option<&'static str> {
         let epochs = self.group.epochs;
         if epochs.assignment == epochs.group {
             return None;
         } else if self.now.clock < self.group.values.delayed_until {
             return Some("initial rebalance delay");
-        } else if !self.is_target_due() {
+        } else if epochs.was_assigned_within(self.settings.assignment_interval_ms, self.now) {
             return Some("assignment interval");
         }
-        self.set_targets(epochs.group, self.assign(stored, configured));
+        if self.is_target_due() {
+            self.begin_assignment(Arc::clone(stored), Arc::clone(configured));
+        }
         None
     }
 

@@ -240,11 +240,7 @@ fn the_heartbeat_of_a_waiting_member_looks_up_no_topic() {
 
 #[test]
 fn the_shell_computes_a_large_assignment_while_the_group_changes() {
-    let finish = |c: &mut Coordinator| {
-        assert_eq!(c.jobs.len(), 1);
-        let assignment = c.jobs.remove(0).compute();
-        c.input(Input::Assigned(assignment));
-    };
+    let finish = Coordinator::finish_job;
     let of_instance = |request| ConsumerHeartbeat { instance: Some("i".into()), ..request };
     let mut c = with_topic(6_000);
     assert!(Consumer::join_with(&mut c, of_instance(joining("old", &["t"]))).owned.is_empty());

@@ -42,6 +42,13 @@ pub struct Coordinator {
 const WALL_START: i64 = 1_700_000_000_000;
 
 impl Coordinator {
+    /// Computes the one assignment that the shell was asked for.
+    pub fn finish_job(&mut self) {
+        assert_eq!(self.jobs.len(), 1);
+        let assignment = self.jobs.remove(0).compute();
+        self.input(Input::Assigned(assignment));
+    }
+
     pub fn new() -> Self {
         Self::with(Config::default())
     }

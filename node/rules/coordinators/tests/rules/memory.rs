@@ -158,3 +158,20 @@ fn a_classic_group_beyond_the_limit_rebalances() {
     assert_eq!(joined.generation, 2);
     c.sync_all(&[joined]);
 }
+
+#[test]
+fn a_group_without_memory_for_added_partitions_rebalances_the_others() {
+    let mut c = coordinator(&StateMemory::default());
+    let [mut a, mut b] = ["a", "b"].map(|id| Consumer::join(&mut c, id, &["t"]));
+    settle(&mut c, &mut [&mut a, &mut b]);
+    let mut c = c.reloaded(config(&StateMemory::new(1)));
+    c.cluster.add("t", TOPIC_ID, 500);
+    c.beat(beat("b", -1)).unwrap();
+    a.beat(&mut c).unwrap();
+    let epoch = a.epoch;
+    a.beat(&mut c).unwrap();
+    assert_eq!((a.epoch, a.indexes()), (epoch, (0..50).collect::<Vec<_>>()));
+    let mut c = c.reloaded(config(&StateMemory::new(LIMIT)));
+    a.beat(&mut c).unwrap();
+    assert_eq!(a.indexes().len(), 500);
+}

@@ -263,3 +263,17 @@ fn a_member_that_misses_several_responses_keeps_its_epoch_and_its_interval() {
         assert!(lost.assignment.is_some());
     }
 }
+
+#[test]
+fn the_shell_computes_a_large_assignment() {
+    let mut c = Coordinator::new();
+    c.cluster.add("t", TOPIC_ID, 6_000);
+    let (first, initialize) = beat(&mut c, "m", 0).unwrap();
+    done(&mut c, &initialize.unwrap());
+    for _ in 0..2 {
+        assert_eq!(beat(&mut c, "m", first.epoch).unwrap().0.assignment, None);
+    }
+    c.finish_job();
+    beat(&mut c, "m", first.epoch).unwrap();
+    assert_eq!(assignments(&mut c)["m"].len(), 6_000);
+}

@@ -279,3 +279,14 @@ fn tasks_return_to_the_process_with_their_most_recent_state() {
         assert_eq!(all.iter().map(|it| it.active[0].partitions.clone()).collect::<Vec<_>>(), had);
     }
 }
+
+#[test]
+fn the_shell_computes_a_large_assignment() {
+    let mut c = with_topics(&[("t", 6_000)]);
+    let mut thread = Thread::join(&mut c, joining("a", &[subtopology("0", &["t"], &[])]));
+    thread.beat(&mut c);
+    assert!(thread.active.is_empty());
+    c.finish_job();
+    thread.beat(&mut c);
+    assert_eq!(tasks(&thread.active).len(), 6_000);
+}
