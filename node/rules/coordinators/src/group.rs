@@ -24,6 +24,8 @@ pub(crate) struct Group {
     pub last_write: WriteId,
     /// The group's part of the node's memory.
     pub charge: Charge,
+    /// What it has of the reserve, in addition.
+    pub borrowed: Charge,
 }
 
 #[derive(Debug)]
@@ -43,6 +45,7 @@ impl Group {
             offsets: Offsets::default(),
             last_write: WriteId::LOADED,
             charge: Charge::default(),
+            borrowed: Charge::default(),
         }
     }
 

@@ -14,6 +14,8 @@ pub(crate) struct Footprint {
     pub members: usize,
     /// For the offsets and the group's entry.
     rest: usize,
+    /// The part of both that is from the reserve. `None` for a group that does not exist yet.
+    borrowed: Option<usize>,
     /// Who causes the change.
     sender: Sender,
 }
@@ -22,9 +24,10 @@ impl Footprint {
     /// A change that no client has asked for counts for the client that last enlarged the group.
     fn of(id: &str, group: Option<&Group>, sender: Sender) -> Self {
         let entry = entry_bytes::<(Text, Group)>() + text_bytes(id);
-        group.map_or(Self { members: 0, rest: entry, sender }, |group| Self {
+        group.map_or(Self { members: 0, rest: entry, borrowed: None, sender }, |group| Self {
             members: group.kind.bytes(),
             rest: entry + group.offsets.bytes(),
+            borrowed: Some(group.borrowed.bytes()),
             sender: if sender == Sender::BROKER { group.charge.sender() } else { sender },
         })
     }
@@ -41,7 +44,12 @@ impl Footprint {
         members: usize,
         effects: &mut Vec<Effect>,
     ) -> bool {
-        let fits = memory.admits(self.owner(id), self.rest + self.members, self.rest + members);
+        let (owner, before, after) =
+            (self.owner(id), self.rest + self.members, self.rest + members);
+        let fits = match self.borrowed {
+            Some(borrowed) => memory.admits_with_reserve(owner, before, after, borrowed),
+            None => memory.admits(owner, before, after),
+        };
         if !fits {
             effects.push(Effect::OutOfMemory { group: id.clone() });
         }
@@ -66,7 +74,12 @@ impl Groups {
     pub(crate) fn recount(&mut self, id: &str) {
         if let Some(group) = self.by_id.get_mut(id) {
             let now = Footprint::of(id, Some(group), self.sender);
-            self.config.memory.count(&mut group.charge, now.owner(id), now.members + now.rest);
+            self.config.memory.count_with_reserve(
+                &mut group.charge,
+                &mut group.borrowed,
+                now.owner(id),
+                now.members + now.rest,
+            );
         }
     }
 

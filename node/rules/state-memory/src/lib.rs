@@ -4,6 +4,8 @@
 //! of the connection and of the user and address that last enlarged it. An account may hold only a multiple of the memory that
 //! is still free. So the largest accounts are refused first, and they always leave memory for smaller ones.
 //!
+//! A reserve has its own accounts. It is for the growth of items that exist, so a flood of new items cannot take it.
+//!
 //! Counting never fails, so stored state always loads. The counters are atomic, because all shards share them.
 
 #![no_std]
@@ -34,6 +36,7 @@ struct Counters {
     used: AtomicUsize,
     refusals: AtomicUsize,
     accounts: Box<[AtomicUsize]>,
+    reserve: Option<StateMemory>,
 }
 
 /// What metrics tell of a [`StateMemory`].
@@ -136,28 +139,57 @@ impl Drop for Charge {
 impl StateMemory {
     /// Nothing is in use yet.
     pub fn new(limit: usize) -> Self {
+        Self::with_reserve(limit, 0)
+    }
+
+    /// The same, with `reserve` more bytes for the growth of existing items.
+    pub fn with_reserve(limit: usize, reserve: usize) -> Self {
         Self(Some(Arc::new(Counters {
             limit,
             ceiling: AtomicUsize::new(limit),
             used: AtomicUsize::new(0),
             refusals: AtomicUsize::new(0),
             accounts: (0..ACCOUNTS).map(|_| AtomicUsize::new(0)).collect(),
+            reserve: (reserve > 0).then(|| Self::new(reserve)),
         })))
     }
 
     /// Whether an item may go from `before` to `after` bytes. The item counts twice, so that an account's largest items are
     /// refused first.
     pub fn admits(&self, owner: Owner<'_>, before: usize, after: usize) -> bool {
+        let fits = self.fits(owner, before, after);
+        if let Some(counters) = self.0.as_ref().filter(|_| !fits) {
+            counters.refusals.fetch_add(1, Relaxed);
+        }
+        fits
+    }
+
+    /// The same for an item that may use the reserve, and has `borrowed` of its bytes from there.
+    pub fn admits_with_reserve(
+        &self,
+        owner: Owner<'_>,
+        before: usize,
+        after: usize,
+        borrowed: usize,
+    ) -> bool {
+        after <= before
+            || self.reserve().is_some_and(|it| it.fits(owner, borrowed, borrowed + after - before))
+            || self.admits(owner, before.saturating_sub(borrowed), after)
+    }
+
+    fn reserve(&self) -> Option<&Self> {
+        self.0.as_ref()?.reserve.as_ref()
+    }
+
+    fn fits(&self, owner: Owner<'_>, before: usize, after: usize) -> bool {
         let Some(counters) = self.0.as_ref().filter(|_| after > before) else { return true };
         let more = after - before;
         let free =
             counters.ceiling.load(Relaxed).saturating_sub(counters.used.load(Relaxed) + more);
-        let fits = owner.accounts().into_iter().zip(MULTIPLES).all(|(account, multiple)| {
+        owner.accounts().into_iter().zip(MULTIPLES).all(|(account, multiple)| {
             let held = counters.accounts[usize::from(account)].load(Relaxed);
             held + more + after <= free.saturating_mul(multiple)
-        });
-        counters.refusals.fetch_add(usize::from(!fits), Relaxed);
-        fits
+        })
     }
 
     /// Notes that an item has `bytes` now. An item that has grown belongs to `owner` from now on.
@@ -175,6 +207,23 @@ impl StateMemory {
         *charge = Charge { memory: self.clone(), bytes, accounts, sender };
     }
 
+    /// The same for an item that may use the reserve. It returns what it has `borrowed` as soon as it fits without.
+    pub fn count_with_reserve(
+        &self,
+        charge: &mut Charge,
+        borrowed: &mut Charge,
+        owner: Owner<'_>,
+        bytes: usize,
+    ) {
+        let own = charge.bytes();
+        if let Some(reserve) = self.reserve().filter(|_| own > 0 && !self.fits(owner, own, bytes)) {
+            reserve.count(borrowed, owner, bytes - own);
+        } else {
+            self.count(charge, owner, bytes);
+            *borrowed = Charge::default();
+        }
+    }
+
     /// A coordinator has loaded its state, perhaps beyond the limit. Small accounts must still be able to grow, or a failover
     /// would stop all new consumers.
     pub fn keep_headroom(&self) {
@@ -186,7 +235,7 @@ impl StateMemory {
     /// The figures now.
     pub fn usage(&self) -> Usage {
         self.0.as_ref().map_or_else(Usage::default, |counters| Usage {
-            bytes: counters.used.load(Relaxed),
+            bytes: counters.used.load(Relaxed) + self.reserve().map_or(0, |it| it.usage().bytes),
             bytes_max: counters.limit,
             refusals: counters.refusals.load(Relaxed),
         })
@@ -282,6 +331,26 @@ mod tests {
         assert!(memory.admits(large, 70_000, 70_000));
         assert!(memory.admits(owner("g-2", 1, 1), 0, 1_000));
         assert_eq!(memory.usage().refusals, 1);
+    }
+
+    #[test]
+    fn the_reserve_is_limited_and_is_returned() {
+        let (memory, item) = (StateMemory::with_reserve(LIMIT, 10_000), owner("g", 1, 1));
+        let (mut charge, mut borrowed) = (counted(&memory, item, 100), Charge::default());
+        let flood = counted(&memory, item, LIMIT);
+        while memory.admits_with_reserve(
+            item,
+            100 + borrowed.bytes(),
+            200 + borrowed.bytes(),
+            borrowed.bytes(),
+        ) {
+            let bytes = 200 + borrowed.bytes();
+            memory.count_with_reserve(&mut charge, &mut borrowed, item, bytes);
+        }
+        assert_eq!((charge.bytes(), borrowed.bytes()), (100, 6_600));
+        drop(flood);
+        memory.count_with_reserve(&mut charge, &mut borrowed, item, 6_700);
+        assert_eq!((borrowed.bytes(), memory.usage().bytes), (0, 6_700));
     }
 
     #[test]

@@ -15,8 +15,13 @@ pub struct CoordinatorMemory {
 impl CoordinatorMemory {
     /// The parts that `plan` gives them.
     pub fn of_node(plan: &MemoryPlan) -> Self {
-        let part = |bytes: u64| StateMemory::new(bytes as usize);
-        Self { groups: part(plan.group_bytes), transactions: part(plan.transaction_bytes) }
+        Self {
+            groups: StateMemory::with_reserve(
+                plan.group_bytes as usize,
+                plan.group_reserve_bytes as usize,
+            ),
+            transactions: StateMemory::new(plan.transaction_bytes as usize),
+        }
     }
 
     /// The figures of each part, with its label in metrics.

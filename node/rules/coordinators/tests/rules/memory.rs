@@ -175,3 +175,15 @@ fn a_group_without_memory_for_added_partitions_rebalances_the_others() {
     a.beat(&mut c).unwrap();
     assert_eq!(a.indexes().len(), 500);
 }
+
+/// The other groups are those of the same connection, and no two have similar names.
+#[test]
+fn an_existing_group_gets_members_and_partitions_while_new_groups_are_refused() {
+    let mut c = coordinator(&StateMemory::with_reserve(LIMIT, LIMIT / 8));
+    let mut a = Consumer::join(&mut c, "a", &["t"]);
+    assert!((1..5_000).any(|length| c.commit(commit(&"x".repeat(length), "t", 1)).is_some()));
+    c.cluster.add("t", TOPIC_ID, 200);
+    let mut b = Consumer::join(&mut c, "b", &["t"]);
+    settle(&mut c, &mut [&mut a, &mut b]);
+    assert_eq!((a.indexes().len(), b.indexes().len()), (100, 100));
+}
