@@ -141,7 +141,7 @@ async fn stored(led: &Led, version: Version) -> Result<(), Refusal> {
 /// Kafka's error for acknowledgements that are refused.
 pub fn refusal_of(error: AckError) -> Refusal {
     let code = match error {
-        AckError::Malformed => ErrorCode::InvalidRequest,
+        AckError::Malformed | AckError::NotDelivered => ErrorCode::InvalidRequest,
         AckError::NotAcquired | AckError::RenewalDisabled => ErrorCode::InvalidRecordState,
     };
     Refusal::new(code, error.to_string())

@@ -34,6 +34,9 @@ pub enum AckError {
         "The acknowledgement batches must be in order, with one valid type for each batch or for each offset."
     )]
     Malformed,
+    /// INVALID_REQUEST.
+    #[error("The acknowledged offsets are past the acquired records.")]
+    NotDelivered,
     /// INVALID_RECORD_STATE.
     #[error(
         "The member has not acquired these records, or their lock has expired (share.record.lock.duration.ms)."
@@ -91,6 +94,9 @@ impl SharePartition {
         now: Instant,
     ) -> Result<(), AckError> {
         for (offsets, kind) in acknowledgements.runs() {
+            if offsets.end > self.spans.end() && self.in_flight() > 0 {
+                return Err(AckError::NotDelivered);
+            }
             let mut spans = self.spans.overlapping(offsets.clone());
             if offsets.end > self.spans.end() || !spans.all(|span| span.state.is_held_by(holder)) {
                 return Err(AckError::NotAcquired);

@@ -74,7 +74,7 @@ fn acknowledgements_take_effect_together_or_not_at_all() {
     fetch(&mut sut, &log, ANNA, 10);
     fetch(&mut sut, &log, BEN, 10);
     assert_eq!(ack(&mut sut, ANNA, 5..11, AckType::Accept), Err(AckError::NotAcquired));
-    assert_eq!(ack(&mut sut, BEN, 15..21, AckType::Accept), Err(AckError::NotAcquired));
+    assert_eq!(ack(&mut sut, BEN, 15..21, AckType::Accept), Err(AckError::NotDelivered));
     assert_eq!(sut.take_update(), None);
     let each = Acknowledgements::read([(0, 4, &[1, 2, 1, 3, 0][..])], false).unwrap();
     sut.acknowledge(ANNA, &each, &LIMITS, at(0)).unwrap();

@@ -145,7 +145,7 @@ impl Consumer {
                     ledger.borrow_mut().confirmed(*delivery, *kind == RELEASE, broker);
                 }
             }
-            ErrorCode::InvalidRecordState => {
+            ErrorCode::InvalidRecordState | ErrorCode::InvalidRequest => {
                 ended().for_each(|place| ledger.borrow_mut().end_refused(place));
             }
             _ => return None,
