@@ -210,6 +210,7 @@ fn alter_one(
         check_cordoned(image, resource, &key, value.as_deref(), (config, sender))?;
         if !same {
             check_compaction(image, resource, &key, value.as_deref())?;
+            check_dead_letter_topic(image, resource, &key, value.as_deref())?;
             check_undelete_time(image, &key, value.as_deref())?;
         }
         match &value {
@@ -251,6 +252,37 @@ fn alter_one(
     }
     records.append(&mut changes);
     Ok(())
+}
+
+/// Refuses a dead-letter topic that brokers would not write, because its records would be lost unnoticed.
+fn check_dead_letter_topic(
+    image: &Image,
+    resource: &ConfigResource,
+    key: &str,
+    value: Option<&str>,
+) -> Result<(), ApiError> {
+    let topic = value.unwrap_or_default().trim();
+    if resource.kind != ResourceKind::Group
+        || key != "errors.deadletterqueue.topic.name"
+        || topic.is_empty()
+    {
+        return Ok(());
+    }
+    let level = features::SHARE_VERSION_DEAD_LETTERS;
+    let message = if topic.starts_with("__") {
+        format!("{key}: DLQ topic name must not start with '__'")
+    } else if let Some(id) = image.broker_without(features::DEAD_LETTERS) {
+        format!(
+            "{key}: broker {id} does not support dead-letter topics. Upgrade it, or unregister it if it is gone."
+        )
+    } else if image.feature(features::SHARE_VERSION) < level {
+        format!(
+            "{key} needs a higher feature level. Run: flowstone features upgrade share.version={level}"
+        )
+    } else {
+        return Ok(());
+    };
+    Err(ApiError::new(ErrorKind::InvalidConfig, message))
 }
 
 /// Whether the resource can have configs. Groups and subscriptions need not exist yet.

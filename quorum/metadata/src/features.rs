@@ -19,6 +19,8 @@ pub const GROUP_VERSION: &str = "group.version";
 pub const STREAMS_VERSION: &str = "streams.version";
 /// The feature of share groups (KIP-932).
 pub const SHARE_VERSION: &str = "share.version";
+/// The level of [`SHARE_VERSION`] with dead-letter topics (KIP-1191).
+pub const SHARE_VERSION_DEAD_LETTERS: i16 = 2;
 
 /// A level of `metadata.version`.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
@@ -214,7 +216,6 @@ const fn feature(name: &'static str, defaults: &'static [MetadataVersion]) -> Fe
 pub const FEATURES: &[Feature] = &[
     feature(ELR_VERSION, &[MetadataVersion::V4_1_IV0]),
     feature(GROUP_VERSION, &[MetadataVersion::V4_0_IV0]),
-    // Level 2 only lets a group ask for a dead-letter topic (KIP-1191), with a config that Flowstone refuses.
     feature(SHARE_VERSION, &[MetadataVersion::V4_2_IV0, MetadataVersion::V4_4_IV0]),
     feature(STREAMS_VERSION, &[MetadataVersion::V4_2_IV1]),
     feature(TRANSACTION_VERSION, &[MetadataVersion::V4_0_IV2; 2]),
@@ -253,6 +254,9 @@ pub const MIRROR: &str = "flowstone.mirror";
 /// Flowstone's brokers list this if they serve share groups.
 pub const SHARE_GROUPS: &str = "flowstone.share.groups";
 
+/// Flowstone's brokers list this if they write dead-letter topics. Flowstone 0.1.0 accepts their `share.version`, but writes none.
+pub const DEAD_LETTERS: &str = "flowstone.dead.letters";
+
 /// Flowstone's brokers list this if they coordinate streams groups.
 pub const STREAMS_GROUPS: &str = "flowstone.streams.groups";
 
@@ -264,6 +268,7 @@ pub const UNDELETE: &str = "flowstone.undelete";
 const OWN_FEATURES: &[(&str, i16)] = &[
     (COMPACTION, 1),
     (CONSUMER_GROUPS, 1),
+    (DEAD_LETTERS, 1),
     (MIRROR, 1),
     (SHARE_GROUPS, 1),
     (STREAMS_GROUPS, 1),

@@ -76,16 +76,28 @@ pub async fn wait_for(shard: &Shard, names: impl Iterator<Item = String>) {
     }
 }
 
-/// Creates an internal topic, if it does not exist. The active controller asks its ACLs about this node's own principal.
+/// Creates an internal topic, if it does not exist.
 pub async fn ensure_internal(shard: &Rc<Shard>, name: &str) -> Result<(), Refusal> {
+    ensure(shard, name, &[]).await
+}
+
+/// Creates a topic with further `configs`, if it does not exist. The active controller asks its ACLs about this node's own principal.
+pub async fn ensure(
+    shard: &Rc<Shard>,
+    name: &str,
+    configs: &[(&str, &str)],
+) -> Result<(), Refusal> {
     if shard.view.image().topics.named(name).is_some() {
         return Ok(());
     }
     let failed = |why: &str| {
         Refusal::new(ErrorCode::CoordinatorNotAvailable, format!("cannot create {name}: {why}"))
     };
-    let request = request(describe(&shard.node.config.settings, name));
-    let response = controller_link::ask(shard, request).await;
+    let mut topic = describe(&shard.node.config.settings, name);
+    topic
+        .configs
+        .extend(configs.iter().map(|&(key, value)| (key.to_owned(), Some(value.to_owned()))));
+    let response = controller_link::ask(shard, request(topic)).await;
     let response = response.map_err(|error| failed(&error.to_string()))?;
     let code = response.topics.first().map_or(0, |topic| topic.error_code);
     shard.own_rights.note(code, "the active controller", "Create on the cluster");

@@ -25,6 +25,7 @@ pub mod mutation_quota;
 pub mod neighbours;
 pub mod node_apis;
 pub mod node_requests;
+pub mod own_produce;
 pub mod quorum_task;
 pub mod replica_dirs;
 pub mod token_sweep;

@@ -5,8 +5,8 @@
 //!
 //! The copy makes no line for each batch. Another broker logs this node's login, and its access once in an interval.
 
-use super::audit_produce::produce;
 use crate::cluster::auto_create::ensure_internal;
+use crate::cluster::own_produce::produce;
 use flowstone_audit::{FileName, TAIL_BYTES, ToCopy};
 use flowstone_base::life::Stage;
 use flowstone_batch::BatchBuilder;

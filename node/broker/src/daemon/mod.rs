@@ -2,7 +2,6 @@
 //!
 //! Begin at `start.rs`. It builds each shard and starts the tasks of all other folders.
 
-pub mod audit_produce;
 pub mod audit_topic;
 pub mod full_disks;
 pub mod log_dirs;

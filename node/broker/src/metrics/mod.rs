@@ -436,6 +436,14 @@ metrics! {
     Counter "flowstone_share_delivery_limit_records_total" []
         "Records that share groups have given up after share.delivery.count.limit deliveries." =
         |all, out| out.put(&[], all.shares(|of| of.exhausted));
+    Counter "kafka_server_sharegroupmetrics_deadletterqueuerecordcount_total" [group]
+        "Records written to the dead-letter topic of a share group." = |all, out| all.dead_letters(out, |of| of.written);
+    Counter "kafka_server_sharegroupmetrics_deadletterqueuetotalproducerequests_total" [group]
+        "Attempts to append a batch to a dead-letter topic." = |all, out| all.dead_letters(out, |of| of.requests);
+    Counter "kafka_server_sharegroupmetrics_deadletterqueuefailedproducerequests_total" [group]
+        "Writes to a dead-letter topic that were given up." = |all, out| all.dead_letters(out, |of| of.failures);
+    Counter "flowstone_share_dead_letters_dropped_total" [group]
+        "Records that were archived although their dead letter could not be written." = |all, out| all.dead_letters(out, |of| of.dropped);
     Counter "kafka_server_sharegroupmetrics_recordacknowledgements_total" [acktype]
         "Records that share consumers have acknowledged." =
         |all, out| AckType::ALL[1..].iter().for_each(|kind| out.put(&[&format!("{kind:?}")], all.shares(|of| of.acknowledged[*kind as usize])));

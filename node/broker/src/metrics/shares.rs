@@ -1,8 +1,10 @@
 //! The share partitions of a shard, and the share sessions of the broker.
 
+use flowstone_shard::share::dead_letters::DeadLetterCounts;
 use flowstone_shard::share::partitions::Shares;
-use flowstone_share::AckType;
+use flowstone_share::{AckType, Text};
 use std::cell::Cell;
+use std::collections::BTreeMap;
 
 /// One shard's figures.
 pub struct OfShares {
@@ -18,6 +20,8 @@ pub struct OfShares {
     pub expired: u64,
     /// Records that were archived at their delivery limit.
     pub exhausted: u64,
+    /// Dead letters, by group.
+    pub dead_letters: BTreeMap<Text, DeadLetterCounts>,
 }
 
 impl OfShares {
@@ -32,6 +36,7 @@ impl OfShares {
             acknowledged: shares.acknowledged.each_ref().map(Cell::get),
             expired: shares.expired.get(),
             exhausted: shares.exhausted.get(),
+            dead_letters: shares.dead_letters.counts.borrow().clone(),
         }
     }
 }

@@ -1,5 +1,6 @@
 //! The task of a share partition: loads its state, stores its changes, expires its locks, and wakes its fetches.
 
+use super::dead_letters;
 use super::state_calls::{self, may_pass};
 use crate::cluster::quorum_task::wait_for_metadata;
 use flowstone_base::life::Stage;
@@ -64,7 +65,11 @@ pub fn enter(
 async fn run(shard: Rc<Shard>, led: Rc<Led>) {
     match load(&shard, &led).await {
         Ok(state_epoch) => {
-            let Err(why) = or(watch(&shard, &led), store(&shard, &led, state_epoch)).await;
+            let Err(why) = or(
+                watch(&shard, &led),
+                or(store(&shard, &led, state_epoch), dead_letters::run(&shard, &led)),
+            )
+            .await;
             led.end(why);
         }
         Err(why) => {
@@ -225,7 +230,10 @@ async fn watch(shard: &Rc<Shard>, led: &Led) -> Result<Infallible, Refusal> {
         }
         let state = led.with(|core| (core.next_expiry(), core.version()))?;
         let (expiry, version) = state.expect("it was loaded");
-        if led.users.borrow().is_empty() && expiry == Instant::NEVER && version == led.stored.get()
+        if led.users.borrow().is_empty()
+            && expiry == Instant::NEVER
+            && version == led.stored.get()
+            && led.with(|core| core.has_dead_letters())? == Some(false)
         {
             return Err(ErrorCode::NotLeaderOrFollower.into());
         }

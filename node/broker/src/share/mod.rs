@@ -5,9 +5,11 @@
 //! | `sessions` | opens and closes share sessions, and takes acknowledgements to their partitions |
 //! | `fetch`, `read` | visit the partitions of a ShareFetch on any shard, and wait for records |
 //! | `leader` | the task that loads and stores a share partition |
+//! | `dead_letters` | writes the dead-letter topic of a share partition |
 //! | `groups` | asks the group coordinator, and changes the state that it asks for |
 //! | `state_calls` | asks share coordinators on any broker |
 
+mod dead_letters;
 pub mod fetch;
 pub mod groups;
 mod leader;

@@ -1,11 +1,14 @@
 //! Reads one share partition, on the shard that leads it, and acquires records of the read.
 
 use bytes::{Buf, Bytes};
+use flowstone_base::budget::Held;
 use flowstone_base::refusal::Refusal;
 use flowstone_batch::{BatchHeader, HEADER_LEN};
 use flowstone_log::AbortedTransaction;
 use flowstone_partition::Isolation;
-use flowstone_replicas::fetch::memory::{Allowance, DISK_READ_BYTES_MIN};
+use flowstone_replicas::fetch::memory::{
+    Allowance, DISK_READ_BYTES_MIN, ResponseBudgets, memory_for,
+};
 use flowstone_replicas::fetch::partition_read::{Again, Room, read_partition};
 use flowstone_replicas::fetch::reader::Reader;
 use flowstone_replicas::fetch::session::Wanted;
@@ -58,16 +61,7 @@ pub async fn acquire(
     let records = budget.ask.records_max.min(delivery.limits.in_flight_max) as usize;
     let expected =
         records.saturating_mul(led.record_bytes.get()).saturating_add(DISK_READ_BYTES_MIN);
-    let wanted = Wanted {
-        key: (),
-        offset: from,
-        durable: from,
-        max_bytes: expected.min(READ_BYTES_MAX) as i32,
-        current_leader_epoch: led.leader_epoch.get().0,
-        last_fetched_epoch: -1,
-        log_start: -1,
-        high_watermark: i64::MAX,
-    };
+    let wanted = wanted(led, from, expected.min(READ_BYTES_MAX));
     let reader = Reader::Consumer { isolation: delivery.isolation, rack: None, racks: None };
     let room = Room { bytes: budget.bytes, is_empty: budget.is_empty, is_its_turn: true };
     let attempt = read_partition(&led.partition, &wanted, &reader, room, memory).await;
@@ -108,6 +102,59 @@ pub async fn acquire(
     budget.bytes = budget.bytes.saturating_sub(sent.len());
     budget.is_empty &= sent.is_empty();
     Ok(Records { parts: slice(read.parts, sent), acquired })
+}
+
+/// Reads about `bytes` of committed batches from the offset `from` on, without acquiring them. Also returns the offset up to
+/// which the log has no other records, which is above `from`, and the memory of the batches.
+pub async fn copy(
+    led: &Led,
+    from: i64,
+    bytes: usize,
+    budgets: &ResponseBudgets,
+) -> Result<(Bytes, i64, Held), Refusal> {
+    let reader =
+        Reader::Consumer { isolation: Isolation::ReadUncommitted, rack: None, racks: None };
+    let (room, mut needed) = (Room { bytes, is_empty: true, is_its_turn: true }, memory_for(bytes));
+    loop {
+        let mut memory = budgets.response_with(needed).await;
+        let attempt = read_partition(
+            &led.partition,
+            &wanted(led, from, bytes),
+            &reader,
+            room,
+            &mut memory.allow(0),
+        )
+        .await;
+        if let Again::WithMemory(lack) = attempt.again {
+            needed += lack;
+            continue;
+        }
+        let read = attempt.result?;
+        add(&led.partition.traffic.unsent, read.bytes as u64);
+        let end = match list_batches(&read.parts, &[])?.0.last() {
+            Some(last) => last.offsets.end,
+            None if read.has_more => from,
+            None => read.high_watermark.0,
+        };
+        if end <= from {
+            // The high watermark of a new leader may be behind.
+            return Err(ErrorCode::OffsetNotAvailable.into());
+        }
+        return Ok((read.parts.concat().into(), end, memory.held));
+    }
+}
+
+fn wanted(led: &Led, offset: i64, bytes: usize) -> Wanted<()> {
+    Wanted {
+        key: (),
+        offset,
+        durable: offset,
+        max_bytes: bytes as i32,
+        current_leader_epoch: led.leader_epoch.get().0,
+        last_fetched_epoch: -1,
+        log_start: -1,
+        high_watermark: i64::MAX,
+    }
 }
 
 /// The batches in `parts`, and the byte positions of their beginnings and of their end. A header may be in several parts.

@@ -101,7 +101,7 @@ pub async fn acknowledge(
         async move {
             let (led, version) = applied?;
             let late = || Err(ErrorCode::CoordinatorNotAvailable.into());
-            deadline(until, stored(&led, version)).await.unwrap_or_else(late)
+            deadline(until, led.until_stored(version)).await.unwrap_or_else(late)
         }
     };
     let items = partitions.into_iter().map(|(id, it)| (id, (Text::clone(group), it)));
@@ -128,14 +128,6 @@ fn apply(
     let version = applied?.unwrap_or(Err(AckError::NotAcquired)).map_err(refusal_of)?;
     led.changed.notify_all();
     Ok((led, version))
-}
-
-async fn stored(led: &Led, version: Version) -> Result<(), Refusal> {
-    while led.stored.get() < version {
-        led.with(|_| ())?;
-        led.settled.notified().await;
-    }
-    Ok(())
 }
 
 /// Kafka's error for acknowledgements that are refused.

@@ -111,7 +111,8 @@ impl SharePartition {
                 match kind {
                     AckType::Accept => span.set(State::Acknowledged),
                     AckType::Release => span.release(limits, &mut self.exhausted),
-                    AckType::Reject | AckType::Gap => span.set(State::Archived),
+                    AckType::Reject => span.give_up(limits, true),
+                    AckType::Gap => span.set(State::Archived),
                     AckType::Renew => {
                         span.state = State::Acquired { holder, until: now.after(limits.lock) };
                     }

@@ -96,7 +96,7 @@ impl SharePartition {
     }
 
     /// Archives the available offsets of `range`. Returns whether there were any.
-    fn archive(&mut self, range: Range<i64>) -> bool {
+    pub(crate) fn archive(&mut self, range: Range<i64>) -> bool {
         if range.is_empty() {
             return false;
         }

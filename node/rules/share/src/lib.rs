@@ -17,6 +17,8 @@ extern crate alloc;
 mod acknowledgements;
 mod acquire;
 mod coordinator;
+mod dead_letter_batch;
+mod dead_letters;
 mod partition;
 mod records;
 mod sessions;
@@ -26,6 +28,10 @@ mod state;
 pub use acknowledgements::{AckError, AckType, Acknowledgements};
 pub use acquire::{Acquired, Ask, BATCH_OVERSHOOT_MAX, LogBatch};
 pub use coordinator::{BATCHES_MAX, Config, Error, Log, Operation, Prune, ShareStates, Turn};
+pub use dead_letter_batch::{DEAD_LETTER_BATCH_BYTES, DeadLetterBatch, DeadLetterSource};
+pub use dead_letters::{
+    Cause, DeadLetterRetries, DeadLetterTopicError, DeadLetterTopicRules, DeadLetters,
+};
 pub use partition::{Exhausted, Holder, Limits, SharePartition, Version};
 pub use records::{ReplayError, ShareKey, ShareSnapshotValue, ShareUpdateValue, StateBatch};
 pub use sessions::{

@@ -38,9 +38,11 @@ pub struct Limits {
     pub in_flight_max: i64,
     /// `share.renew.acknowledge.enable`.
     pub may_renew: bool,
+    /// Whether `errors.deadletterqueue.topic.name` is set and in effect.
+    pub has_dead_letter_topic: bool,
 }
 
-/// Records that were archived because they reached `share.delivery.count.limit`.
+/// Records that were given up because they reached `share.delivery.count.limit`.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Exhausted {
     /// Their number.
@@ -77,7 +79,8 @@ impl SharePartition {
                 span.deliveries = batch.delivery_count.max(0);
                 span.state = match batch.delivery_state {
                     ACKNOWLEDGED => State::Acknowledged,
-                    ARCHIVING | ARCHIVED => State::Archived,
+                    ARCHIVING => State::Archiving { is_rejected: false },
+                    ARCHIVED => State::Archived,
                     _ => State::Available,
                 };
             }
@@ -110,7 +113,9 @@ impl SharePartition {
     pub fn next_expiry(&self) -> Instant {
         let ends = self.spans.iter().filter_map(|span| match span.state {
             State::Acquired { until, .. } => Some(until),
-            State::Available | State::Acknowledged | State::Archived => None,
+            State::Available | State::Acknowledged | State::Archiving { .. } | State::Archived => {
+                None
+            }
         });
         ends.min().unwrap_or(Instant::NEVER)
     }
@@ -141,9 +146,14 @@ impl SharePartition {
         count
     }
 
-    /// Notes the log start offset. The records below it are deleted, whatever their state.
+    /// Notes the log start offset. The records below it are deleted, whatever their state, but still get their dead letters.
     pub fn follow_log_start(&mut self, log_start: i64) {
-        if log_start > self.spans.start() {
+        let deleted = self.spans.start()..log_start;
+        if self.spans.overlapping(deleted.clone()).any(|span| span.state.is_archiving()) {
+            if self.archive(deleted) {
+                self.changed();
+            }
+        } else if !deleted.is_empty() {
             self.spans.raise_start(log_start);
             self.changed();
         }
@@ -197,15 +207,26 @@ impl Span {
         (self.state, self.is_dirty) = (state, true);
     }
 
+    /// Ends the delivery of records that were not processed.
+    pub(crate) fn give_up(&mut self, limits: &Limits, is_rejected: bool) {
+        self.set(if limits.has_dead_letter_topic {
+            State::Archiving { is_rejected }
+        } else {
+            State::Archived
+        });
+    }
+
     pub(crate) fn release(&mut self, limits: &Limits, exhausted: &mut Option<Exhausted>) {
         let is_last = self.deliveries >= limits.deliveries_max;
-        self.set(if is_last { State::Archived } else { State::Available });
         if is_last {
+            self.give_up(limits, false);
             let (first_offset, last_offset) = (self.first, self.end - 1);
             let all = exhausted.get_or_insert(Exhausted { records: 0, first_offset, last_offset });
             all.records += self.len();
             all.first_offset = all.first_offset.min(first_offset);
             all.last_offset = all.last_offset.max(last_offset);
+        } else {
+            self.set(State::Available);
         }
     }
 
@@ -215,6 +236,7 @@ impl Span {
             // A delivery is stored when it has ended.
             State::Acquired { .. } => (AVAILABLE, self.deliveries - 1),
             State::Acknowledged => (ACKNOWLEDGED, self.deliveries),
+            State::Archiving { .. } => (ARCHIVING, self.deliveries),
             State::Archived => (ARCHIVED, self.deliveries),
         };
         StateBatch {

@@ -60,7 +60,7 @@ schema! {
         first_offset: i64,
         /// The last offset.
         last_offset: i64,
-        /// 0 for available, 2 for acknowledged, 4 for archived.
+        /// 0 for available, 2 for acknowledged, 3 for archiving, 4 for archived.
         delivery_state: i8,
         /// How often the records were delivered.
         delivery_count: i16,

@@ -17,6 +17,10 @@ pub(crate) enum State {
         until: Instant,
     },
     Acknowledged,
+    /// Its dead letter is not committed yet. The cause is not stored, so `is_rejected` is false after a load.
+    Archiving {
+        is_rejected: bool,
+    },
     /// Rejected, delivered too often, or not for consumers.
     Archived,
 }
@@ -24,6 +28,10 @@ pub(crate) enum State {
 impl State {
     pub fn is_done(self) -> bool {
         matches!(self, Self::Acknowledged | Self::Archived)
+    }
+
+    pub fn is_archiving(self) -> bool {
+        matches!(self, Self::Archiving { .. })
     }
 
     pub fn is_held_by(self, holder: Holder) -> bool {

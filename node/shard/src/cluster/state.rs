@@ -31,6 +31,8 @@ pub struct Cluster {
     pub lost_coordinators: LostCoordinators,
     /// To brokers that are asked where their partitions end. Metrics of groups need that.
     pub to_leaders: Links,
+    /// To the leaders of dead-letter topics.
+    pub to_dead_letter_topics: Links,
     /// To transaction coordinators, which verify writes.
     pub verifications: Rc<Peers<AddPartitionsToTxnTransaction>>,
     /// To partition leaders, which take markers.
@@ -50,6 +52,10 @@ impl Cluster {
             new_logs: NewLogs::default(),
             lost_coordinators: LostCoordinators::default(),
             to_leaders: Links::new(format!("broker-{}-metrics", node.id), &tls.to_brokers),
+            to_dead_letter_topics: Links::new(
+                format!("broker-{}-dead-letters", node.id),
+                &tls.to_brokers,
+            ),
             verifications: Peers::new(&format!("broker-{}-verify", node.id), &tls.to_brokers),
             share_coordinators: Peers::new(&format!("broker-{}-share", node.id), &tls.to_brokers),
             markers: Peers::new(&format!("broker-{}-markers", node.id), &tls.to_brokers),

@@ -1,8 +1,9 @@
 //! The share partitions of a shard, and its fetches that wait for records.
 //!
-//! A share partition exists while a share session uses it, or until its last change is stored. So the number of sessions
+//! A share partition exists while a share session uses it, or until its dead letters and its last change are stored. So the number of sessions
 //! limits them, and an empty group has none that a reset of its offsets could outdate.
 
+use super::dead_letters::DeadLetterWrites;
 use super::settings::Delivery;
 use flowstone_base::peer_log::PeerLog;
 use flowstone_base::refusal::Refusal;
@@ -40,6 +41,8 @@ pub struct Shares {
     pub exhausted: Cell<u64>,
     /// Limits the log lines about them.
     pub exhausted_log: PeerLog,
+    /// The writes to dead-letter topics.
+    pub dead_letters: DeadLetterWrites,
 }
 
 /// One share partition, for as long as no other broker has led its partition.
@@ -138,6 +141,15 @@ impl Led {
             self.blocked_until.set(version);
             self.changed.notify_all();
         }
+    }
+
+    /// Waits until the share coordinator has `version`.
+    pub async fn until_stored(&self, version: Version) -> Result<(), Refusal> {
+        while self.stored.get() < version {
+            self.with(|_| ())?;
+            self.settled.notified().await;
+        }
+        Ok(())
     }
 
     /// Where the next read begins. `None` if no record can be acquired now.

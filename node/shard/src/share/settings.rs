@@ -2,6 +2,7 @@
 
 use flowstone_config::{Config, Overrides, duration_ms};
 use flowstone_coordinators::ShareConfig;
+use flowstone_metadata::features::{SHARE_VERSION, SHARE_VERSION_DEAD_LETTERS};
 use flowstone_metadata::{ConfigResource, Image, ResourceKind};
 use flowstone_partition::Isolation;
 use flowstone_share::Limits;
@@ -30,6 +31,7 @@ pub enum Reset {
 /// The configs of one group.
 pub struct GroupSettings<'a> {
     server: &'a Config,
+    image: &'a Image,
     own: Option<&'a Overrides>,
 }
 
@@ -37,7 +39,7 @@ impl<'a> GroupSettings<'a> {
     /// Looks the group up.
     pub fn of(server: &'a Config, image: &'a Image, group: &str) -> Self {
         let resource = ConfigResource { kind: ResourceKind::Group, name: group.to_owned() };
-        Self { server, own: image.configs.get(&resource).map(|set| -> &Overrides { set }) }
+        Self { server, image, own: image.configs.get(&resource).map(|set| -> &Overrides { set }) }
     }
 
     fn number(&self, name: &str, default: i32) -> i32 {
@@ -74,12 +76,24 @@ impl<'a> GroupSettings<'a> {
                 .number("share.partition.max.record.locks", server.share_locks)
                 .into(),
             may_renew: !self.text("share.renew.acknowledge.enable").eq_ignore_ascii_case("false"),
+            has_dead_letter_topic: !self.dead_letter_topic().is_empty()
+                && self.image.feature(SHARE_VERSION) >= SHARE_VERSION_DEAD_LETTERS,
         };
         let isolation = match self.text("share.isolation.level") {
             "read_committed" => Isolation::ReadCommitted,
             _ => Isolation::ReadUncommitted,
         };
         Delivery { limits, isolation }
+    }
+
+    /// `errors.deadletterqueue.topic.name`. It is empty if the group has none.
+    pub fn dead_letter_topic(&self) -> &str {
+        self.text("errors.deadletterqueue.topic.name")
+    }
+
+    /// `errors.deadletterqueue.copy.record.enable`.
+    pub fn copies_dead_letters(&self) -> bool {
+        self.text("errors.deadletterqueue.copy.record.enable").eq_ignore_ascii_case("true")
     }
 
     /// `share.auto.offset.reset`.

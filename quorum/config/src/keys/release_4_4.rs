@@ -1,4 +1,4 @@
-//! The keys that Kafka 4.4 has added, and that have no effect here or are refused.
+//! The keys that Kafka 4.4 has added, except the server keys that have an effect.
 //!
 //! Separate because those of topics and groups are described only while they are set. Tools copy what is described to other
 //! clusters, and older nodes refuse these keys.
@@ -9,7 +9,6 @@ use super::{
 };
 
 const STREAMS: &str = "streams groups use the sticky assignor, without warm-up tasks and rack tags";
-const DEAD_LETTERS: &str = "dead-letter topics (KIP-1191) are not supported";
 const DECOMPRESSED: &str = "the decompressed size of a batch has a fixed limit";
 const TOKENS: &str = "only sasl.oauthbearer.expected.audience and sasl.oauthbearer.expected.issuer decide which tokens are valid";
 
@@ -44,12 +43,6 @@ other_keys! {
         "group.streams.topology.description.plugin.class" Class = none, ANY, ReadOnly,
             "Java class that keeps the descriptions of topologies.";
     }
-    Treatment::NotNeeded(DEAD_LETTERS) => {
-        "errors.deadletterqueue.auto.create.topics.enable" Boolean = "false", ANY, ClusterWide,
-            "Whether a missing dead-letter topic is created.";
-        "errors.deadletterqueue.topic.name.prefix" String = "dlq.", ANY, ClusterWide,
-            "Prefix that the names of dead-letter topics must have.";
-    }
     Treatment::NotNeeded(TIERED_OFF) => {
         "log.remote.copy.lag.ms" Long = "0", at_least(-1), ClusterWide,
             "Age at which a segment is copied to remote storage.";
@@ -76,7 +69,7 @@ other_keys! {
 other_keys! {
     /// The topic keys.
     TOPIC;
-    Treatment::NotNeeded(DEAD_LETTERS) => {
+    Treatment::Used => {
         "errors.deadletterqueue.group.enable" Boolean = "false", ANY, ClusterWide,
             "Whether share groups may use the topic as a dead-letter topic.";
     }
@@ -115,9 +108,9 @@ other_keys! {
         "streams.rack.aware.assignment.tags" List = "", ANY, ClusterWide,
             "Client tags by which standby tasks are spread.";
     }
-    Treatment::Refused(DEAD_LETTERS) => {
+    Treatment::Used => {
         "errors.deadletterqueue.topic.name" String = "", ANY, ClusterWide,
-            "Topic for the records that the share group gives up.";
+            "Dead-letter topic for the records that the share group rejects or gives up; needs share.version 2.";
         "errors.deadletterqueue.copy.record.enable" Boolean = "false", ANY, ClusterWide,
             "Whether the dead-letter topic gets keys and values too.";
     }

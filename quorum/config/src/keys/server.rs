@@ -432,6 +432,10 @@ typed_keys! {
     "group.share.max.partition.max.record.locks" share_locks_max: i32 =
         "4000", between(2000, 10_000), ReadOnly,
         "Highest number of record locks that a share group may set.";
+    "errors.deadletterqueue.auto.create.topics.enable" dead_letter_auto_create: bool = "false", ANY, ClusterWide,
+        "Whether a missing dead-letter topic is created.";
+    "errors.deadletterqueue.topic.name.prefix" dead_letter_prefix: String = "dlq.", ANY, ClusterWide,
+        "Prefix that the names of dead-letter topics must have.";
     "group.share.max.share.sessions" share_sessions_max: i32 =
         "2000", at_least(1), ReadOnly,
         "Most share sessions on one broker.";

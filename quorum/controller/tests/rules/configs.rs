@@ -491,3 +491,19 @@ fn large_requests_are_refused_as_a_whole() {
     };
     assert!(large.response.iter().all(|(_, answer)| refused(answer)));
 }
+
+#[test]
+fn a_dead_letter_topic_needs_the_feature_level_and_new_brokers() {
+    let group = || ConfigResource { kind: ResourceKind::Group, name: "g".into() };
+    let topic = |name| [set("errors.deadletterqueue.topic.name", name)];
+    refused(group(), &topic("__t"), InvalidConfig, "must not start with '__'");
+    refused(group(), &topic("dlq.t"), InvalidConfig, "share.version=2");
+    let mut image = image();
+    let level =
+        FeatureLevelRecord { name: "share.version".into(), feature_level: 2, ..Default::default() };
+    apply(&mut image, [level.into()]);
+    assert_eq!(alter(&image, group(), &topic("dlq.t")).records.len(), 1);
+    apply(&mut image, [broker_without_compaction(9)]);
+    assert_eq!(alter(&image, group(), &topic("dlq.t")).records, []);
+    assert_eq!(alter(&image, group(), &topic("")).records.len(), 1);
+}

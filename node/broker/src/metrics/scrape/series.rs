@@ -14,6 +14,7 @@ use flowstone_replicas::replication::broker_address;
 use flowstone_replicas::traffic::Totals;
 use flowstone_runtime::Space;
 use flowstone_shard::metrics::counts::{Counted, Logins, OfApi};
+use flowstone_shard::share::dead_letters::DeadLetterCounts;
 use flowstone_types::NodeId;
 use flowstone_wire::{Api, ErrorCode};
 use std::collections::BTreeMap;
@@ -42,6 +43,17 @@ impl Scrape {
     /// One figure of share groups, added up over the shards.
     pub fn shares(&self, of: impl Fn(&OfShares) -> u64) -> u64 {
         self.shards.iter().map(|shard| of(&shard.shares)).sum()
+    }
+
+    /// One counter of dead letters for each group.
+    pub fn dead_letters(&self, out: &mut Series<'_>, of: impl Fn(&DeadLetterCounts) -> u64) {
+        let mut sums = BTreeMap::<&str, u64>::new();
+        for (group, counts) in self.shards.iter().flat_map(|shard| &shard.shares.dead_letters) {
+            *sums.entry(group).or_default() += of(counts);
+        }
+        for (group, sum) in sums {
+            out.put(&[group], sum);
+        }
     }
 
     /// One figure of transactions, added up over the shards.

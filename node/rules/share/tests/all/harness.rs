@@ -12,6 +12,7 @@ pub const LIMITS: Limits = Limits {
     deliveries_max: 5,
     in_flight_max: 100,
     may_renew: true,
+    has_dead_letter_topic: false,
 };
 
 pub fn at(seconds: u64) -> Instant {

@@ -41,7 +41,6 @@ pub async fn produce(
     })?;
     drop(image);
     let address = Address { host: broker.endpoint.host, port: broker.endpoint.port };
-    links.retain(|known| *known == address);
     let data = PartitionProduceData::default().with_index(id.index).with_records(Some(batch));
     let topic = TopicProduceData::default().with_name(topic_name(name));
     let request = ProduceRequest::default()
@@ -50,7 +49,11 @@ pub async fn produce(
         .with_timeout_ms(COMMIT_MAX.as_millis() as i32)
         .with_topic_data(vec![topic.with_partition_data(vec![data])]);
     let response = links.to(&address).call_in(VERSIONS, &request, 2 * COMMIT_MAX).await;
-    let response = response.map_err(|error| away(error.to_string()))?;
+    let response = response.map_err(|error| {
+        // The broker may have left or moved.
+        links.retain(|known| *known != address);
+        away(error.to_string())
+    })?;
     let answer = response.responses.first().and_then(|topic| topic.partition_responses.first());
     let code = answer.and_then(|answer| ErrorCode::from_number(answer.error_code));
     let code = code.unwrap_or(ErrorCode::UnknownServerError);
