@@ -122,7 +122,12 @@ impl Consumer {
     ) -> Option<()> {
         let ledger = &self.group.ledger;
         let decided: Vec<_> = got.iter().map(|delivery| (*delivery, decide(delivery))).collect();
-        let ended = || decided.iter().filter(|(_, kind)| *kind != RELEASE).map(|(it, _)| it.place);
+        let ended = || {
+            decided
+                .iter()
+                .filter(|(_, kind)| *kind != RELEASE)
+                .map(|(it, kind)| (it.place, *kind == REJECT))
+        };
         let batch = |&(Delivery { place: (_, offset), .. }, kind)| AcknowledgementBatch {
             first_offset: offset,
             last_offset: offset,
@@ -136,7 +141,7 @@ impl Consumer {
             topics: topics(partition, decided.iter().map(batch).collect()),
             ..Default::default()
         };
-        ended().for_each(|place| ledger.borrow_mut().ending(place));
+        ended().for_each(|(place, is_rejection)| ledger.borrow_mut().ending(place, is_rejection));
         let response = client.ask(2, &request).await.ok()?;
         has_session(response.error_code)?;
         match code(response.responses[0].partitions[0].error_code) {
@@ -146,7 +151,9 @@ impl Consumer {
                 }
             }
             ErrorCode::InvalidRecordState | ErrorCode::InvalidRequest => {
-                ended().for_each(|place| ledger.borrow_mut().end_refused(place));
+                ended().for_each(|(place, is_rejection)| {
+                    ledger.borrow_mut().end_refused(place, is_rejection);
+                });
             }
             _ => return None,
         }

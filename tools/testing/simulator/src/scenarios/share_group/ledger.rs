@@ -3,6 +3,8 @@
 //! - A record is not delivered after an acceptance or a rejection that a broker has confirmed.
 //! - After a confirmed release, a record has a higher delivery count. No count is above the limit.
 //! - Each committed record is accepted or rejected, or has used up its deliveries. No other record is delivered.
+//! - With a dead-letter topic, each record that was not accepted has a dead letter with its value. A record that was neither
+//!   rejected nor used up has none.
 //!
 //! As in Kafka, a leader that has not heard of its successor still hands out records, though it confirms no acknowledgement.
 //! It serves no new session. So a confirmation binds the broker that gave it, and all sessions that begin later.
@@ -53,7 +55,15 @@ struct History {
     count_max: i16,
     /// Acceptances and rejections that were sent and not refused.
     ends: usize,
+    /// The rejections among them.
+    rejections: usize,
     confirmations: Vec<Confirmation>,
+}
+
+impl History {
+    const fn may_be_used_up(&self) -> bool {
+        self.count_max + UNSEEN_MAX >= DELIVERIES_MAX
+    }
 }
 
 #[derive(Default)]
@@ -95,12 +105,14 @@ impl Ledger {
     }
 
     /// An acceptance or a rejection is sent.
-    pub fn ending(&mut self, place: Place) {
+    pub fn ending(&mut self, place: Place, is_rejection: bool) {
+        self.history(place).rejections += usize::from(is_rejection);
         self.history(place).ends += 1;
     }
 
     /// The broker has answered that it has no effect.
-    pub fn end_refused(&mut self, place: Place) {
+    pub fn end_refused(&mut self, place: Place, is_rejection: bool) {
+        self.history(place).rejections -= usize::from(is_rejection);
         self.history(place).ends -= 1;
     }
 
@@ -111,6 +123,23 @@ impl Ledger {
 
     fn history(&mut self, place: Place) -> &mut History {
         self.records.get_mut(&place).expect("it was delivered")
+    }
+
+    /// Checks the dead-letter topic at the end. `letters` has the source and the value of each of its records.
+    pub fn judge_dead_letters(&self, letters: &[(Place, usize)]) {
+        for (place, transaction) in letters {
+            let history = self.records.get(place);
+            let is_right = history.is_some_and(|it| {
+                it.transaction == *transaction && (it.rejections > 0 || it.may_be_used_up())
+            });
+            assert!(is_right, "the record at {place:?} has a wrong dead letter: {history:?}");
+        }
+        for (place, history) in self.records.iter().filter(|(_, it)| it.ends == it.rejections) {
+            assert!(
+                letters.contains(&(*place, history.transaction)),
+                "the record at {place:?} has no dead letter: {history:?}"
+            );
+        }
     }
 
     /// The checks at the end. `committed` has the transaction of each committed record, by partition.
@@ -124,8 +153,10 @@ impl Ledger {
             );
         }
         for (place, history) in &self.records {
-            let is_used_up = history.count_max + UNSEEN_MAX >= DELIVERIES_MAX;
-            assert!(history.ends > 0 || is_used_up, "the record at {place:?} is lost: {history:?}");
+            assert!(
+                history.ends > 0 || history.may_be_used_up(),
+                "the record at {place:?} is lost: {history:?}"
+            );
         }
     }
 }

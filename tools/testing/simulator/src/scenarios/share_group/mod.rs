@@ -3,6 +3,7 @@
 //! Its consumers accept, reject and release records, let locks expire, and lose their connections. `ledger.rs` has the rules.
 
 mod consumer;
+mod dead_letters;
 mod ledger;
 
 use std::cell::{Cell, RefCell};
@@ -38,6 +39,7 @@ pub fn play(world: &World) -> Stats {
 #[derive(Default)]
 pub(super) struct ShareGroup {
     ledger: RefCell<Ledger>,
+    has_dead_letter_topic: Cell<bool>,
     is_over: Cell<bool>,
 }
 
@@ -62,14 +64,20 @@ impl ShareGroup {
         let config = |(name, value): (&'static str, &'static str)| {
             AlterableConfig::default().with_name(string(name)).with_value(Some(string(value)))
         };
-        let configs =
-            [("share.auto.offset.reset", "earliest"), ("share.isolation.level", "read_committed")];
+        let mut configs = vec![
+            ("share.auto.offset.reset", "earliest"),
+            ("share.isolation.level", "read_committed"),
+        ];
+        let mut brokers = Brokers::new(Rc::clone(to));
+        if !control.random().is_multiple_of(4) {
+            configs.extend(dead_letters::prepare(&mut brokers).await);
+            self.has_dead_letter_topic.set(true);
+        }
         let resource = AlterConfigsResource::default()
             .with_resource_type(GROUP_RESOURCE)
             .with_resource_name(string(GROUP))
-            .with_configs(configs.map(config).into());
+            .with_configs(configs.into_iter().map(config).collect());
         let request = IncrementalAlterConfigsRequest::default().with_resources(vec![resource]);
-        let mut brokers = Brokers::new(Rc::clone(to));
         let altered = brokers.ask((1, 0), &request, |it| it.responses[0].error_code).await;
         altered.expect("the configs are valid");
         for number in 0..CONSUMERS {
@@ -78,7 +86,8 @@ impl ShareGroup {
     }
 
     /// Waits until the group has no lag. `committed` has the transaction of each committed record, by partition.
-    pub async fn judge(&self, mut brokers: Brokers, committed: &[Vec<usize>]) {
+    pub async fn judge(&self, connect: impl Fn() -> Brokers, committed: &[Vec<usize>]) {
+        let mut brokers = connect();
         let partitions = (0..PARTITIONS).collect();
         let topic = AskedTopic { name: TOPIC.into(), partitions, ..Default::default() };
         let group =
@@ -95,5 +104,9 @@ impl ShareGroup {
         }
         self.is_over.set(true);
         self.ledger.borrow().judge(committed);
+        if self.has_dead_letter_topic.get() {
+            let letters = dead_letters::read(connect).await;
+            self.ledger.borrow().judge_dead_letters(&letters);
+        }
     }
 }

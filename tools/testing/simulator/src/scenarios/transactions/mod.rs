@@ -7,7 +7,7 @@
 
 pub mod backup;
 pub(super) mod brokers;
-mod consumer;
+pub(super) mod consumer;
 mod epochs;
 pub mod failover;
 pub mod mirrored;
@@ -140,7 +140,7 @@ pub(super) fn play_beside(world: &World, group: Option<Rc<ShareGroup>>) -> Stats
             partitions.push(live);
         }
         if let Some(group) = group {
-            group.judge(brokers(), &partitions).await;
+            group.judge(brokers, &partitions).await;
         }
         let transactions = run.transactions.take();
         for (number, offset) in judge(&transactions, &partitions).into_iter().enumerate() {

@@ -1,0 +1,50 @@
+//! The dead-letter topic of the group.
+
+use flowstone_batch::Record;
+use flowstone_wire::messages::UpdateFeaturesRequest;
+use flowstone_wire::messages::update_features_request::FeatureUpdateKey;
+use flowstone_wire::string;
+
+use super::ledger::Place;
+use crate::scenarios::transactions::brokers::Brokers;
+use crate::scenarios::transactions::consumer::Consumer;
+
+const TOPIC: &str = "dlq.t";
+/// Fewer than the source has, so that two leaders write to one of them.
+const PARTITIONS: i32 = 2;
+
+/// Creates the topic. Returns the configs for the group.
+pub async fn prepare(brokers: &mut Brokers) -> [(&'static str, &'static str); 2] {
+    brokers.create(TOPIC, PARTITIONS, &[("errors.deadletterqueue.group.enable", "true")]).await;
+    let level =
+        FeatureUpdateKey::default().with_feature(string("share.version")).with_max_version_level(2);
+    let request = UpdateFeaturesRequest::default().with_feature_updates(vec![level]);
+    brokers.ask((2, 0), &request, |it| it.error_code).await.expect("all nodes support the level");
+    [
+        ("errors.deadletterqueue.topic.name", TOPIC),
+        ("errors.deadletterqueue.copy.record.enable", "true"),
+    ]
+}
+
+/// The source and the value of each dead letter.
+pub async fn read(brokers: impl Fn() -> Brokers) -> Vec<(Place, usize)> {
+    let mut letters = Vec::new();
+    for partition in 0..PARTITIONS {
+        let mut consumer = Consumer::new(brokers(), TOPIC, partition);
+        consumer.read_to_end().await;
+        for (record, transaction) in consumer.read.iter().zip(consumer.transactions()) {
+            let source = number(record, "__dlq.errors.partition").expect("a header") as i32;
+            assert_eq!(source % PARTITIONS, partition, "a dead letter is in a wrong partition");
+            letters.push((
+                (source, number(record, "__dlq.errors.offset").expect("a header")),
+                transaction,
+            ));
+        }
+    }
+    letters
+}
+
+fn number(record: &Record, header: &str) -> Option<i64> {
+    let (_, value) = record.headers.iter().find(|(name, _)| *name == header.as_bytes())?;
+    str::from_utf8(value?).ok()?.parse().ok()
+}
