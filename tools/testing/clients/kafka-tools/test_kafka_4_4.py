@@ -3,8 +3,10 @@
 import subprocess
 
 import pytest
+from confluent_kafka import Producer
+from harness import dead_letters
 from harness.broker import Flowstone, kafka_command
-from harness.command import Command
+from harness.command import PATIENT, Command
 from harness.places import KAFKA_4_4_LIBS, KAFKA_LIBS
 from harness.tools import LOGGING, MAINS, QUICK_START
 from harness.until import HANG_SECONDS, until
@@ -18,6 +20,10 @@ def tool(name, *words):
     """All that a tool of Kafka 4.4 prints."""
     command = ["java", *QUICK_START, LOGGING, "-cp", f"{KAFKA_4_4_LIBS}/*", MAINS[name], *map(str, words)]
     return subprocess.run(command, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True, timeout=HANG_SECONDS, check=False).stdout
+
+
+def kafka_4_4(node):
+    return [word.replace(str(KAFKA_LIBS), str(KAFKA_4_4_LIBS)) for word in kafka_command(node.properties)]
 
 
 @pytest.fixture(scope="module")
@@ -48,7 +54,7 @@ def test_kafka_goes_on_with_a_streams_group(node, run_folder):
         Command(node.bootstrap)(f"topics create app-{topic} --partitions {PARTITIONS}")
     app = WordCount(run_folder, node.bootstrap, "app", "streams", KAFKA_4_4_LIBS)
     flowstone = node.command()
-    kafka = [word.replace(str(KAFKA_LIBS), str(KAFKA_4_4_LIBS)) for word in kafka_command(node.properties)]
+    kafka = kafka_4_4(node)
     try:
         for command in kafka, flowstone, None:
             app.send(30)
@@ -63,3 +69,37 @@ def test_kafka_goes_on_with_a_streams_group(node, run_folder):
         app.kill()
     assert "Empty" in tool("kafka-streams-groups", "--bootstrap-server", node.bootstrap, "--describe", "--group", "app", "--state")
     assert "successful" in tool("kafka-streams-groups", "--bootstrap-server", node.bootstrap, "--delete", "--group", "app")
+
+
+@pytest.mark.parametrize("program", ["flowstone", "kafka"])
+def test_rejected_and_exhausted_records_get_dead_letters(new_broker, program):
+    node = new_broker(kind=Flowstone, properties=True, settings={"errors.deadletterqueue.auto.create.topics.enable": "true"})
+    tool("kafka-storage", "format", "-t", "MkU3OEVBNTcwNTJENDM2Qk", "-c", node.properties, "--standalone")
+    if program == "kafka":
+        node.command = kafka_4_4(node).copy
+    admin, producer = Command(node.start().bootstrap, *PATIENT), Producer({"bootstrap.servers": node.bootstrap})
+    admin("topics create jobs --partitions 4")
+    admin("topics create dlq.reject --partitions 2")
+    admin("configs set --topic dlq.reject errors.deadletterqueue.group.enable=true max.message.bytes=2000")
+    for value in b"small", b"large" * 1000:
+        producer.produce("jobs", value, key=b"key", partition=3, headers={"own": b"header"})
+    producer.flush(HANG_SECONDS)
+    for group, deliveries, config in ("reject", 2, "errors.deadletterqueue.copy.record.enable=true"), ("release", 4, "share.delivery.count.limit=2"):
+        admin(f"configs set --group {group} share.auto.offset.reset=earliest errors.deadletterqueue.topic.name=dlq.{group} {config}")
+        tool(
+            "kafka-console-share-consumer",
+            "--bootstrap-server",
+            node.bootstrap,
+            "--topic",
+            "jobs",
+            "--group",
+            group,
+            f"--{group}",
+            "--max-messages",
+            deliveries,
+        )
+    first, second = (dead_letters.headers("jobs", 3, offset, "reject", 1, dead_letters.REJECTED) for offset in (0, 1))
+    assert dead_letters.read(node.bootstrap, "dlq.reject", 2, partition=1) == [(b"key", b"small", first), (None, None, second)]
+    exhausted = [(None, None, dead_letters.headers("jobs", 3, offset, "release", 2, dead_letters.EXHAUSTED)) for offset in (0, 1)]
+    assert dead_letters.read(node.bootstrap, "dlq.release", 2) == exhausted
+    assert "must not start with '__'" in admin.run("configs set --group reject errors.deadletterqueue.topic.name=__dlq").stderr

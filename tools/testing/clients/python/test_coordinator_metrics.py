@@ -1,4 +1,4 @@
-"""The coordinators' memory, the lag in seconds, and share records at their delivery limit, as an operator sees them."""
+"""The coordinators' memory, the lag in seconds, share records at their delivery limit, and dead letters, as an operator sees them."""
 
 import itertools
 import urllib.request
@@ -6,8 +6,9 @@ import urllib.request
 import pytest
 from confluent_kafka import AcknowledgeType, Consumer, Producer, ShareConsumer, TopicPartition
 from confluent_kafka.admin import AdminClient, AlterConfigOpType, ConfigEntry, ConfigResource
-from harness import wire
+from harness import dead_letters, wire
 from harness.broker import Kafka, chosen
+from harness.command import PATIENT, Command
 from harness.places import free_port
 from harness.transactions import begin, write
 from harness.until import HANG_SECONDS, until
@@ -85,3 +86,36 @@ def test_a_share_record_at_its_delivery_limit_is_counted_and_logged(node):
         assert metric(node, "flowstone_share_delivery_limit_records_total") == given_up
     member.close()
     until(lambda: "records have reached share.delivery.count.limit" in node.log.read_text(), what="the warning")
+
+
+def test_dead_letters_are_written_or_counted_as_dropped(node):
+    flowstone, producer = Command(node.bootstrap, *PATIENT), Producer({"bootstrap.servers": node.bootstrap, "compression.type": "zstd"})
+    configure = "configs set --group workers share.auto.offset.reset=earliest errors.deadletterqueue.topic.name=dlq.orders"
+    assert "share.version=2" in flowstone.run(configure).stderr
+    flowstone("features upgrade share.version=2 --yes")
+    flowstone(f"{configure} errors.deadletterqueue.copy.record.enable=true")
+    member = ShareConsumer({"bootstrap.servers": node.bootstrap, "group.id": "workers", "share.acknowledgement.mode": "explicit"})
+    member.subscribe(["orders"])
+    kinds = {b"accept": AcknowledgeType.ACCEPT, b"release": AcknowledgeType.RELEASE}
+
+    def is_done_below(offset):
+        for message in member.poll(0.1):
+            member.acknowledge(message, kinds.get(bytes(message.value()), AcknowledgeType.REJECT))
+        member.commit_sync()
+        return f'"committed":{offset},' in flowstone.run("groups describe workers --json").stdout.replace(" ", "")
+
+    until(lambda: is_done_below(1), what="the archiving without a topic")
+    until(lambda: "the dead-letter topic does not exist" in node.log.read_text(), what="the error")
+    flowstone("configs set --broker 1 errors.deadletterqueue.auto.create.topics.enable=true")
+    large = b"x" * 900_000
+    for value in b"accept", b"release", large:
+        producer.produce("orders", value, key=b"key")
+    producer.flush(HANG_SECONDS)
+    until(lambda: is_done_below(4), what="the archiving")
+    member.close()
+    assert dead_letters.read(node.bootstrap, "dlq.orders", 2) == [
+        (b"key", b"release", dead_letters.headers("orders", 0, 2, "workers", 5, dead_letters.EXHAUSTED)),
+        (b"key", large, dead_letters.headers("orders", 0, 3, "workers", 1, dead_letters.REJECTED)),
+    ]
+    assert metric(node, 'kafka_server_sharegroupmetrics_deadletterqueuerecordcount_total{group="workers"}') == 2
+    assert metric(node, 'flowstone_share_dead_letters_dropped_total{group="workers"}') == 1

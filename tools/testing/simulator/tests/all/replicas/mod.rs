@@ -12,6 +12,7 @@ mod producer_state;
 mod quiet;
 mod requests;
 mod share_consumer;
+mod share_dead_letters;
 mod share_groups;
 mod snapshots;
 mod transactions;
