@@ -187,14 +187,14 @@ bring_node() {
 
 bring_go() {
   command -v go >/dev/null || { say "no go on this machine: the Go clients are left out"; return; }
-  local stamp=go-$(sum_of "$here"/go/*.* "$here"/go/delayed/*)
+  local stamp=go-$(sum_of "$here"/go/*.* "$here"/go/*/*)
   done_before "$stamp" && return
   # No download of another toolchain: a Go that is too old leaves these clients out.
   export GOTOOLCHAIN=local
   (cd "$here/go" && go list -m >/dev/null 2>&1) || { say "$(go version) is older than go.mod asks: the Go clients are left out"; return; }
   say "Go clients into $clients/go"
   mkdir -p "$clients/go"
-  (cd "$here/go" && go test -c -o "$clients/go/smoke.test" . && go build -o "$clients/go/delayed" ./delayed)
+  (cd "$here/go" && go test -c -o "$clients/go/smoke.test" . && go build -o "$clients/go/" ./delayed ./steered)
   mark_done "$stamp"
 }
 

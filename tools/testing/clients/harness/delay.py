@@ -5,6 +5,7 @@ import queue
 import socket
 import threading
 import time
+import weakref
 
 
 class Delay:
@@ -12,6 +13,8 @@ class Delay:
 
     def __init__(self, seconds: float) -> None:
         self.seconds = seconds
+        self.clients: weakref.WeakSet[socket.socket] = weakref.WeakSet()
+        self.lock = threading.Lock()
         self.listener = socket.create_server(("127.0.0.1", 0))
         self.port = self.listener.getsockname()[1]
         self.bootstrap = f"127.0.0.1:{self.port}"
@@ -23,6 +26,13 @@ class Delay:
         self.listener.shutdown(socket.SHUT_RDWR)
         self.listener.close()
 
+    def cut(self) -> None:
+        """Closes all connections. The responses that are on their way are lost."""
+        with self.lock:
+            for client in self.clients:
+                with contextlib.suppress(OSError):
+                    client.shutdown(socket.SHUT_RDWR)
+
     def accept(self, broker_port: int) -> None:
         with contextlib.suppress(OSError):
             while True:
@@ -30,6 +40,8 @@ class Delay:
 
     def serve(self, client: socket.socket, broker_port: int) -> None:
         responses: queue.SimpleQueue[tuple[float, bytes]] = queue.SimpleQueue()
+        with self.lock:
+            self.clients.add(client)
 
         def pass_requests(broker: socket.socket) -> None:
             with contextlib.suppress(OSError):
