@@ -6,6 +6,7 @@
 use alloc::borrow::Cow;
 use alloc::string::String;
 use alloc::vec::Vec;
+use core::fmt::Write;
 
 /// One key with its value.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -72,6 +73,24 @@ pub fn parse(text: &str) -> Result<Vec<Property>, BadEscape> {
         logical.clear();
     }
     Ok(properties)
+}
+
+/// One line in ASCII, which [`parse`] and Java read as this key and value.
+pub fn line(key: &str, value: &str) -> String {
+    let mut line = String::new();
+    for (text, special, end) in [(key, "\\=:#! ", '='), (value, "\\", '\n')] {
+        for (at, c) in text.char_indices() {
+            if (c.is_ascii_graphic() || (c == ' ' && at > 0)) && !special.contains(c) {
+                line.push(c);
+            } else {
+                for unit in c.encode_utf16(&mut [0; 2]) {
+                    write!(line, "\\u{unit:04x}").expect("a string takes all");
+                }
+            }
+        }
+        line.push(end);
+    }
+    line
 }
 
 /// Splits the text into lines, which end with `\n`, `\r` or both.

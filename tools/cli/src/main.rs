@@ -210,6 +210,9 @@ enum Command {
     Bench(commands::bench::Bench),
     /// Print a shell's completion script
     Completions(commands::completions::Completions),
+    /// Start a node from the variables of a container, for the image
+    #[command(hide = true)]
+    Container(commands::container::Container),
     /// Write the manual pages, for packages
     #[command(hide = true)]
     ManPages(commands::completions::ManPages),
@@ -283,6 +286,7 @@ fn main() -> ExitCode {
         Command::Size(size) => size.run(&common),
         Command::Bench(bench) => bench.run(&common),
         Command::Completions(completions) => completions.run::<Cli>(),
+        Command::Container(container) => container.run(&common),
         Command::ManPages(pages) => pages.run::<Cli>(),
     };
     match result.map_err(Failure::of_client) {

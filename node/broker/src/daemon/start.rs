@@ -474,6 +474,10 @@ fn announce(shard: &Shard, metrics: Option<SocketAddr>, took: Duration) {
         ?took,
         "ready"
     );
+    // The container image sets it to the words that Testcontainers waits for in Kafka's log.
+    if let Ok(line) = std::env::var("FLOWSTONE_READY_LINE") {
+        info!("{line}");
+    }
 }
 
 /// Tells a user at a terminal how to go on.

@@ -63,7 +63,19 @@ pub fn credential(text: &str) -> Result<UserScramCredentialRecord, String> {
         }
         (None, None) => return Err("password is missing".to_owned()),
     };
-    Ok(UserScramCredentialRecord {
+    Ok(record(user, number, made))
+}
+
+/// The credential of a password, which may have any characters. `mechanism` is the name of one of [`MECHANISMS`].
+pub fn of_password(mechanism: &str, user: &str, password: &str) -> UserScramCredentialRecord {
+    let named = MECHANISMS.into_iter().find(|(known, _)| known.name() == mechanism);
+    let (mechanism, number) = named.expect("a SCRAM mechanism");
+    let iterations = NonZeroU32::new(ITERATIONS).expect("it is 4096");
+    record(user, number, Credential::new(mechanism, password, nonce().as_bytes(), iterations))
+}
+
+fn record(user: &str, number: i8, made: Credential) -> UserScramCredentialRecord {
+    UserScramCredentialRecord {
         name: user.to_owned(),
         mechanism: number,
         salt: made.salt.into(),
@@ -71,7 +83,7 @@ pub fn credential(text: &str) -> Result<UserScramCredentialRecord, String> {
         server_key: made.server_key.into(),
         iterations: made.iterations as i32,
         ..UserScramCredentialRecord::default()
-    })
+    }
 }
 
 #[cfg(test)]

@@ -13,6 +13,7 @@ use flowstone_log::{MetaProperties, names};
 use flowstone_metadata::MetadataVersion;
 use flowstone_metadata::features::{KRAFT_VERSION, METADATA_VERSION};
 use flowstone_metadata::format::{Endpoint, Format as Contents, InitialControllers};
+use flowstone_metadata::records::UserScramCredentialRecord;
 use flowstone_types::{NodeId, Timestamp, Uuid};
 use serde_json::json;
 
@@ -38,7 +39,7 @@ one of --standalone, --initial-controllers and --no-initial-controllers.";
 const INFO_EXAMPLES: &str = "Examples:\n  flowstone info -c server.properties";
 
 /// Format a node's log directories, before its first start.
-#[derive(Args, Debug)]
+#[derive(Args, Debug, Default)]
 #[command(after_help = FORMAT_EXAMPLES)]
 pub struct Format {
     /// The cluster's id: `flowstone random-uuid` makes one. With --ignore-formatted, the default is that of the formatted
@@ -94,8 +95,33 @@ impl Format {
         let credentials: Result<_, _> =
             self.add_scram.iter().map(|text| credential(text)).collect();
         let credentials = credentials.map_err(|why| anyhow!("--add-scram: {why}"))?;
-        let config = load(&self.config)?;
-        let dirs = directories(&config);
+        self.write(common, &load(&self.config)?, credentials)
+    }
+
+    /// Leaves formatted directories as they are. A controller without `voters` that is not alone joins a running quorum.
+    pub fn of_new_directories(
+        cluster_id: String,
+        voters: Option<InitialControllers>,
+        is_alone: bool,
+    ) -> Self {
+        Self {
+            cluster_id: Some(cluster_id),
+            standalone: voters.is_none() && is_alone,
+            no_initial_controllers: voters.is_none() && !is_alone,
+            initial_controllers: voters,
+            ignore_formatted: true,
+            ..Self::default()
+        }
+    }
+
+    /// Writes the files of the node with this configuration.
+    pub fn write(
+        &self,
+        common: &Common,
+        config: &Config,
+        credentials: Vec<UserScramCredentialRecord>,
+    ) -> anyhow::Result<()> {
+        let dirs = directories(config);
         let metas = dirs.iter().map(|dir| read_meta(dir)).collect::<anyhow::Result<Vec<_>>>()?;
         let known = metas.iter().flatten().next().map(|meta| meta.cluster_id.clone());
         let cluster_id = self.cluster_id.clone().or(known).ok_or_else(|| {
@@ -104,7 +130,7 @@ impl Format {
             )
         })?;
         // The voters are stored in the first directory. They stay as they are if that is formatted.
-        let voter = if metas[0].is_some() { None } else { self.voter(&config)? };
+        let voter = if metas[0].is_some() { None } else { self.voter(config)? };
         let (version, features) = self.levels(config.static_voters.is_empty())?;
         let node_id = NodeId(config.settings.node_id);
         let own_id = self.initial_controllers.as_ref().and_then(|list| list.directory_of(node_id));
@@ -113,7 +139,7 @@ impl Format {
         for (dir, meta) in dirs.iter().zip(metas) {
             let known = meta.as_ref().and_then(|meta| meta.directory_id);
             if let Some(meta) = &meta {
-                self.check_formatted(dir, meta, &cluster_id, &config)?;
+                self.check_formatted(dir, meta, &cluster_id, config)?;
             }
             fresh.push(meta.is_none());
             let known = known.or_else(|| own_id.filter(|_| ids.is_empty()));
@@ -426,7 +452,8 @@ pub fn own_host_name() -> String {
     rustix::system::uname().nodename().to_string_lossy().into_owned()
 }
 
-fn cluster_id(text: &str) -> Result<String, String> {
+/// Checks a cluster id.
+pub fn cluster_id(text: &str) -> Result<String, String> {
     let valid =
         |c: char| c.is_ascii_alphanumeric() || matches!(c, '-' | '_' | '=' | '+' | '/' | '.');
     if text.is_empty() || !text.chars().all(valid) {

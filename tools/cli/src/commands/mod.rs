@@ -9,6 +9,7 @@ pub mod cluster;
 pub mod completions;
 pub mod configs;
 pub mod consume;
+pub mod container;
 mod decrypt;
 pub mod disk;
 pub mod doctor;

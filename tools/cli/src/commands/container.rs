@@ -1,0 +1,139 @@
+//! `flowstone container`: the start of a node in the image. It writes the configuration, formats at the first start, and
+//! becomes `flowstoned`.
+
+use std::fs;
+use std::io::Write;
+use std::os::unix::fs::{MetadataExt, OpenOptionsExt};
+use std::os::unix::process::CommandExt;
+use std::path::{Path, PathBuf};
+use std::process::Command;
+
+use anyhow::{Context, bail};
+use clap::Args;
+use flowstone_config::{Config, File};
+use flowstone_container::{Files, Plan, is_standalone};
+use flowstone_log::names;
+use flowstone_metadata::format::InitialControllers;
+use rustix::fs::{Access, access};
+use rustix::io::Errno;
+
+use super::add_scram;
+use super::format::{self, Format};
+use crate::failure::Failure;
+use crate::outside::OUTSIDE;
+use crate::{Common, random};
+
+/// `flowstone container`.
+#[derive(Args, Debug)]
+pub struct Container {
+    /// The file that gets the node's configuration
+    #[arg(long, value_name = "FILE")]
+    write: PathBuf,
+}
+
+impl Container {
+    /// Returns only if the node cannot start.
+    pub fn run(&self, common: &Common) -> anyhow::Result<()> {
+        let environment = std::env::vars_os().map(|(name, value)| {
+            (name.to_string_lossy().into_owned(), value.to_string_lossy().into_owned())
+        });
+        let plan = flowstone_container::plan(environment, &Disk).map_err(Failure::Usage)?;
+        for warning in &plan.warnings {
+            eprintln!("flowstone: {warning}");
+        }
+        let (name, text) = (self.write.display().to_string(), plan.settings.text());
+        let file = File { name: &name, bytes: text.as_bytes() };
+        let loaded = Config::load_with(Some(file), &[], OUTSIDE).map_err(|problems| {
+            let lines: Vec<_> = problems.0.iter().map(|it| plan.settings.explain(it)).collect();
+            Failure::Usage(format!("the configuration cannot be used:\n  {}", lines.join("\n  ")))
+        })?;
+        let mut options = fs::File::options();
+        let file = options.write(true).create(true).truncate(true).mode(0o600).open(&self.write);
+        file.and_then(|mut file| file.write_all(text.as_bytes()))
+            .with_context(|| format!("cannot write {name}; mount a tmpfs at its directory"))?;
+        check_owner(Path::new(&loaded.config.metadata_dir))?;
+        format_if_new(common, &plan, &loaded.config)?;
+        let daemon = std::env::current_exe()?.with_file_name("flowstoned");
+        let error = Command::new(&daemon).arg("--config").arg(&self.write).exec();
+        Err(error).with_context(|| format!("cannot run {}", daemon.display()))
+    }
+}
+
+/// Volumes often belong to root, or to the user of another image.
+fn check_owner(dir: &Path) -> anyhow::Result<()> {
+    let lock = dir.join(names::LOCK);
+    let Some(path) = lock.ancestors().find(|path| path.exists()) else { return Ok(()) };
+    if access(path, Access::WRITE_OK) == Err(Errno::ACCESS) {
+        let (owner, user) = (fs::metadata(path)?.uid(), rustix::process::getuid().as_raw());
+        bail!(
+            "{} belongs to user {owner}, and this container runs as user {user}. Run it with `--user {owner}` (`user: \"{owner}\"` \
+             in Compose), or run `chown -R {user}` on the volume",
+            path.display()
+        );
+    }
+    Ok(())
+}
+
+fn format_if_new(common: &Common, plan: &Plan, config: &Config) -> anyhow::Result<()> {
+    let dirs = format::examine(config);
+    let known = dirs.iter().find_map(|dir| Some((&dir.path, &dir.meta.as_ref()?.cluster_id)));
+    if let (Some((path, known)), Some(required)) = (known, &plan.required_cluster_id)
+        && known != required
+    {
+        bail!("CLUSTER_ID is {required}, but {} belongs to cluster {known}", path.display());
+    }
+    // The node itself reports a directory that cannot be read, and may serve without it.
+    let is_new = |dir: &format::Directory| {
+        dir.path.join(names::META_PROPERTIES).try_exists().is_ok_and(|exists| !exists)
+    };
+    if !dirs.iter().any(is_new) {
+        return Ok(());
+    }
+    let id = known.map(|(_, id)| id).or(plan.required_cluster_id.as_ref());
+    let id = match id.or(plan.new_cluster_id.as_ref()) {
+        Some(id) => {
+            format::cluster_id(id).map_err(|why| Failure::Usage(format!("CLUSTER_ID: {why}")))?
+        }
+        None => random::uuid()?.to_string(),
+    };
+    let is_dynamic_voter = config.roles.controller && config.static_voters.is_empty();
+    let voters = plan.initial_controllers.as_deref().filter(|_| is_dynamic_voter);
+    let voters = voters
+        .map(str::parse::<InitialControllers>)
+        .transpose()
+        .context("KAFKA_INITIAL_CONTROLLERS")?;
+    let is_alone = is_standalone(config, &format::own_host_name());
+    if is_dynamic_voter && plan.initial_controllers.is_none() && !is_alone {
+        eprintln!(
+            "flowstone: this controller waits for a running quorum. To start a new one, set KAFKA_CONTROLLER_QUORUM_VOTERS or \
+             KAFKA_INITIAL_CONTROLLERS"
+        );
+    }
+    let users = plan.users.iter();
+    let users = users.map(|it| add_scram::of_password(it.mechanism.name(), &it.name, &it.password));
+    Format::of_new_directories(id, voters, is_alone).write(common, config, users.collect())
+}
+
+/// The container's file system.
+struct Disk;
+
+impl Files for Disk {
+    fn read(&self, path: &str) -> Result<Vec<u8>, String> {
+        flowstone_host::read_secrets(path)
+    }
+
+    fn list(&self, dir: &str) -> Result<Vec<String>, String> {
+        let entries = fs::read_dir(dir).map_err(|why| why.to_string())?;
+        let names = entries.map(|it| it.map(|it| it.file_name().to_string_lossy().into_owned()));
+        names.collect::<Result<_, _>>().map_err(|why| why.to_string())
+    }
+
+    fn exists(&self, path: &str) -> bool {
+        fs::exists(path).unwrap_or(true)
+    }
+
+    fn is_volume(&self, path: &str) -> bool {
+        let mounts = fs::read_to_string("/proc/self/mounts").unwrap_or_default();
+        mounts.lines().any(|line| line.split(' ').nth(1) == Some(path))
+    }
+}

@@ -1,0 +1,130 @@
+//! Turns the variables of the images apache/kafka, confluentinc/cp-kafka and bitnami/kafka into a `server.properties`, and
+//! decides how the node is formatted.
+//!
+//! Pure: the caller provides the variables and the files. No message has the value of a variable, which may be a secret.
+
+mod bitnami;
+mod defaults;
+mod secrets;
+mod settings;
+#[cfg(test)]
+mod tests;
+mod variables;
+
+use flowstone_config::{Config, Endpoint, SaslMechanism, properties};
+
+pub use settings::Settings;
+use variables::Variables;
+
+/// The places at which the images take a `server.properties`. The first file that exists counts.
+const MOUNTED_FILES: [&str; 5] = [
+    "/etc/flowstone/server.properties",
+    "/mnt/shared/config/server.properties",
+    "/etc/kafka/docker/server.properties",
+    bitnami::SERVER_PROPERTIES,
+    "/opt/bitnami/kafka/config/server.properties",
+];
+/// The cluster id of apache/kafka without `CLUSTER_ID`. Compose files with several nodes rely on a common default.
+const SHARED_CLUSTER_ID: &str = "5L6g3nShT-eMCtK--X86sw";
+
+/// The file system of the container.
+pub trait Files {
+    /// The content of a file, or why it cannot be read.
+    fn read(&self, path: &str) -> Result<Vec<u8>, String>;
+    /// The names in a directory, or why it cannot be read.
+    fn list(&self, dir: &str) -> Result<Vec<String>, String>;
+    /// False only if the path is known not to exist.
+    fn exists(&self, path: &str) -> bool;
+    /// Whether a volume is mounted at exactly this path.
+    fn is_volume(&self, path: &str) -> bool;
+}
+
+/// How the node starts.
+pub struct Plan {
+    /// Its configuration.
+    pub settings: Settings,
+    /// `CLUSTER_ID`. Formatted directories must have it too.
+    pub required_cluster_id: Option<String>,
+    /// The cluster id if none is required and no directory is formatted. `None` means a random one.
+    pub new_cluster_id: Option<String>,
+    /// The voters of a new dynamic quorum, as for `flowstone format --initial-controllers`.
+    pub initial_controllers: Option<String>,
+    /// The users that a new cluster starts with.
+    pub users: Vec<ScramUser>,
+    /// Warnings for the log.
+    pub warnings: Vec<String>,
+}
+
+/// A SCRAM credential.
+pub struct ScramUser {
+    /// SCRAM-SHA-256 or SCRAM-SHA-512.
+    pub mechanism: SaslMechanism,
+    /// The user.
+    pub name: String,
+    /// The password.
+    pub password: String,
+}
+
+/// Translates the environment. An error names the variable or the file, and says what to do.
+pub fn plan(
+    environment: impl IntoIterator<Item = (String, String)>,
+    files: &dyn Files,
+) -> Result<Plan, String> {
+    let (mut variables, mut warnings) = (Variables::new(environment), Vec::new());
+    let mut settings = mounted(files)?;
+    let is_bitnami = variables.are_bitnamis();
+    variables.take_keys(&mut settings);
+    variables.check_jvm_options(&mut settings)?;
+    let is_alone = settings.get("process.roles").is_none();
+    defaults::listeners(&mut settings);
+    if is_alone {
+        defaults::single_node(&mut settings, &mut warnings)?;
+    }
+    if is_alone || is_bitnami {
+        defaults::single_replicas(&mut settings);
+    }
+    defaults::log_dir(&mut settings, files);
+    secrets::stores(&mut variables, &mut settings, files)?;
+    let mut users = secrets::scram_users(&mut variables, &mut settings, files)?;
+    bitnami::mounted_files(&mut variables, &mut settings, files)?;
+    if is_bitnami {
+        bitnami::tls(&mut variables, &mut settings, files)?;
+        users.extend(bitnami::sasl(&mut variables, &mut settings, files, &mut warnings)?);
+    }
+    let mut take = |name| variables.take_or_read(name, files);
+    let required_cluster_id = take("CLUSTER_ID")?;
+    let new_cluster_id = take("KAFKA_CLUSTER_ID")?
+        .or(take("KAFKA_KRAFT_CLUSTER_ID")?)
+        .or_else(|| (!is_alone).then(|| SHARED_CLUSTER_ID.to_owned()));
+    let initial_controllers = take("KAFKA_INITIAL_CONTROLLERS")?;
+    warnings.extend(variables.finish(&mut settings));
+    Ok(Plan { settings, required_cluster_id, new_cluster_id, initial_controllers, users, warnings })
+}
+
+/// Whether this node is the only controller that a dynamic quorum names. Any other controller must not start a quorum of its own.
+pub fn is_standalone(config: &Config, host_name: &str) -> bool {
+    let [(host, port)] = config.bootstrap_servers.as_slice() else { return false };
+    let own = || config.controller_listeners.iter().chain(&config.advertised);
+    let has_port = |it: &Endpoint| it.port == *port;
+    let is_own_host = [host_name, "localhost", "127.0.0.1"].contains(&host.as_str())
+        || own().any(|it| it.host.as_ref() == Some(host));
+    config.roles.controller && config.static_voters.is_empty() && is_own_host && own().any(has_port)
+}
+
+fn mounted(files: &dyn Files) -> Result<Settings, String> {
+    let mut settings = Settings::default();
+    if let Some(path) = MOUNTED_FILES.into_iter().find(|path| files.exists(path)) {
+        let bytes = files.read(path).map_err(|why| format!("cannot read {path}: {why}"))?;
+        let all = properties::parse(&properties::decode(&bytes));
+        for it in all.map_err(|why| format!("{path}: {why}"))? {
+            settings.set(&it.key, &it.value, &format!("{path}:{}", it.line));
+        }
+    }
+    Ok(settings)
+}
+
+/// The text of a file that `variable` names, without its last line end.
+fn read_text(files: &dyn Files, path: &str, variable: &str) -> Result<String, String> {
+    let bytes = files.read(path).map_err(|why| format!("{variable}: cannot read {path}: {why}"))?;
+    Ok(properties::decode(&bytes).trim_end_matches(['\r', '\n']).to_owned())
+}

@@ -1,0 +1,173 @@
+use flowstone_config::File;
+
+use super::*;
+
+/// Paths with their content. A volume has the content `volume`.
+struct Mounted<'a>(&'a [(&'a str, &'a str)]);
+
+impl Files for Mounted<'_> {
+    fn read(&self, path: &str) -> Result<Vec<u8>, String> {
+        let found = self.0.iter().find(|it| it.0 == path);
+        found.map(|it| it.1.as_bytes().to_vec()).ok_or_else(|| "no such file".to_owned())
+    }
+
+    fn list(&self, dir: &str) -> Result<Vec<String>, String> {
+        let names = self.0.iter().filter_map(|it| it.0.strip_prefix(dir)?.strip_prefix('/'));
+        Ok(names.map(str::to_owned).collect())
+    }
+
+    fn exists(&self, path: &str) -> bool {
+        self.read(path).is_ok()
+    }
+
+    fn is_volume(&self, path: &str) -> bool {
+        self.0.contains(&(path, "volume"))
+    }
+}
+
+const KRAFT: &str = "KAFKA_PROCESS_ROLES=broker,controller|KAFKA_NODE_ID=1|KAFKA_CONTROLLER_LISTENER_NAMES=CONTROLLER|\
+                     KAFKA_LISTENERS=PLAINTEXT://:9092,CONTROLLER://:9093|KAFKA_CONTROLLER_QUORUM_VOTERS=1@a:9093";
+const SASL: &str = "KAFKA_LISTENER_SECURITY_PROTOCOL_MAP=CONTROLLER:PLAINTEXT,PLAINTEXT:SASL_PLAINTEXT|\
+                    KAFKA_SASL_MECHANISM_INTER_BROKER_PROTOCOL=PLAIN";
+
+/// `variables` are separated by `|`.
+fn planned(variables: &str, files: &[(&str, &str)]) -> Result<Plan, String> {
+    let pairs = variables.split('|').filter_map(|it| it.split_once('='));
+    plan(pairs.map(|(name, value)| (name.to_owned(), value.to_owned())), &Mounted(files))
+}
+
+fn loaded(variables: &str, files: &[(&str, &str)]) -> Result<Config, String> {
+    let settings = planned(variables, files)?.settings;
+    let loaded = Config::load(Some(File { name: "file", bytes: settings.text().as_bytes() }), &[]);
+    loaded.map(|it| it.config).map_err(|problems| settings.explain(&problems.0[0]))
+}
+
+fn value(variables: &str, files: &[(&str, &str)], key: &str) -> String {
+    planned(variables, files).unwrap().settings.get(key).unwrap_or_default().to_owned()
+}
+
+fn for_bitnami(variables: &str) -> String {
+    variables.replace("KAFKA_", "KAFKA_CFG_")
+}
+
+#[test]
+fn without_variables_the_node_is_a_cluster_on_localhost() {
+    let config = loaded("PATH=/bin", &[]).unwrap();
+    assert_eq!(config.advertised[0].host.as_deref(), Some("localhost"));
+    assert_eq!(config.static_voters, [(1, "127.0.0.1".to_owned(), 9093)]);
+    assert_eq!(config.server_text("offsets.topic.replication.factor"), Some("1"));
+    assert_eq!(planned("", &[]).unwrap().new_cluster_id, None);
+}
+
+#[test]
+fn a_cluster_keeps_kafkas_replication_and_shares_a_cluster_id() {
+    assert_eq!(value(KRAFT, &[], "offsets.topic.replication.factor"), "");
+    assert_eq!(planned(KRAFT, &[]).unwrap().new_cluster_id.unwrap(), SHARED_CLUSTER_ID);
+}
+
+#[test]
+fn one_broker_with_zookeeper_gets_a_controller_on_a_free_port() {
+    let variables = "KAFKA_ZOOKEEPER_CONNECT=z:2181|KAFKA_BROKER_ID=0|KAFKA_ADVERTISED_LISTENERS=PLAINTEXT://a:9093";
+    assert_eq!(loaded(variables, &[]).unwrap().static_voters, [(0, "127.0.0.1".to_owned(), 9094)]);
+}
+
+#[test]
+fn a_refusal_names_the_variable_and_no_secret() {
+    for variables in [
+        "KAFKA_NUM_PARTITIONS=many",
+        "KAFKA_SSL_CLIENT_AUHT=secret",
+        "KAFKA_TLS_CLIENT_AUTH=secret",
+        "KAFKA_AUTHORISER_CLASS_NAME=secret",
+        "KAFKA_PRINCIPAL_BUILDER_CLASS=com.example.Builder",
+        "KAFKA_OPTS=-Xmx1g -Djavax.net.ssl.trustStorePassword=secret",
+        "KAFKA_ZOOKEEPER_CONNECT=z:2181|KAFKA_BROKER_ID=2",
+        "KAFKA_ZOOKEEPER_CONNECT=z:2181|KAFKA_OFFSETS_TOPIC_REPLICATION_FACTOR=3",
+        "KAFKA_SSL_KEY_CREDENTIALS=missing|KAFKA_LISTENERS=SSL://:9092",
+        "KAFKA_MOUNTED_CONF_DIR=/config",
+        "FLOWSTONE_SCRAM_NODE_USER=nodes",
+    ] {
+        let why = loaded(variables, &[]).unwrap_err();
+        assert!(why.starts_with(variables.split('=').next().unwrap()), "{why}");
+        assert!(!why.replace("/secrets/", "").contains("secret"), "{why}");
+    }
+    assert!(loaded("", &[("/docker-entrypoint-initdb.d/acls.sh", "")]).is_err());
+}
+
+#[test]
+fn variables_without_an_effect_are_named_once() {
+    let variables = "KAFKA_HEAP_OPTS=-Xmx1g|JMX_PORT=1|KAFKA_SASL_PASSWORD=x|HOME=/|KAFKA_SSL_SERVICE_HOST=h|KAFKA_SSL_PORT=tcp://h:1";
+    loaded(variables, &[]).unwrap();
+    let warnings = planned(variables, &[]).unwrap().warnings.concat();
+    assert!(warnings.ends_with(": JMX_PORT, KAFKA_HEAP_OPTS, KAFKA_SASL_PASSWORD"), "{warnings}");
+}
+
+#[test]
+fn names_and_values_are_read_as_the_images_read_them() {
+    let key = "listener.name.sasl_ssl.scram-sha-256.sasl.jaas.config";
+    for name in ["SASL__SSL_SCRAM___SHA___256", "SASL_SSL_SCRAM-SHA-256", "SASL_SSL_SCRAM_SHA_256"]
+    {
+        let variables = format!(
+            "KAFKA_LISTENERS=SASL_SSL://:1|KAFKA_LISTENER_NAME_{name}_SASL_JAAS_CONFIG=a \\\n  b;\n"
+        );
+        assert_eq!(value(&variables, &[], key), "a b;");
+    }
+    let config = loaded("KAFKA_BROKER_RACK=\u{e4}\nnode.id=7", &[]).unwrap();
+    assert_eq!(config.server_text("broker.rack"), Some("\u{e4}\nnode.id=7"));
+    let jaas = "KAFKA_OPTS=-Xmx1g -Djava.security.auth.login.config=/jaas";
+    assert_eq!(value(jaas, &[], "flowstone.jaas.file"), "/jaas");
+}
+
+#[test]
+fn variables_override_a_mounted_file() {
+    let file =
+        [("/mnt/shared/config/server.properties", "\u{feff}num.partitions=2\r\nbroker.rack=a\r\n")];
+    assert_eq!(value("KAFKA_BROKER_RACK=b", &file, "broker.rack"), "b");
+    assert_eq!(value("", &file, "num.partitions"), "2");
+}
+
+#[test]
+fn the_data_is_where_the_volume_is() {
+    let dir = |files: &[(&str, &str)]| value(KRAFT, files, "log.dirs");
+    assert_eq!(dir(&[]), "/var/lib/kafka/data");
+    assert_eq!(dir(&[("/bitnami", "volume")]), "/bitnami/kafka/data");
+    let formatted = ("/tmp/kafka-logs/meta.properties", "");
+    assert_eq!(dir(&[("/bitnami", "volume"), formatted]), "/tmp/kafka-logs");
+}
+
+#[test]
+fn only_the_one_named_controller_starts_a_dynamic_quorum() {
+    let starts = |servers: &str| {
+        let variables = KRAFT.replace("VOTERS=1@a:9093", &format!("BOOTSTRAP_SERVERS={servers}"));
+        is_standalone(&loaded(&variables, &[]).unwrap(), "a")
+    };
+    let servers = ["a:9093", "localhost:9093", "b:9093", "a:9094", "a:9093,b:9093"];
+    assert_eq!(servers.map(starts), [true, true, false, false, false]);
+}
+
+#[test]
+fn bitnamis_users_get_plain_and_scram() {
+    let variables = for_bitnami(&format!("{KRAFT}|{SASL}"))
+        + "|KAFKA_CLIENT_USERS=user,b|KAFKA_CLIENT_PASSWORDS_FILE=/passwords";
+    let files = [("/passwords", "x\"y,z\r\n")];
+    loaded(&variables, &files).unwrap();
+    let plan = planned(&variables, &files).unwrap();
+    let jaas = plan.settings.get("listener.name.plaintext.plain.sasl.jaas.config").unwrap();
+    assert!(jaas.ends_with(r#"password="x\"y" user_b="z" user_user="x\"y";"#), "{jaas}");
+    assert_eq!((plan.users.len(), plan.warnings.len()), (4, 0));
+}
+
+#[test]
+fn only_a_file_for_bitnami_gets_its_default_user() {
+    let variables = format!("{KRAFT}|{SASL}");
+    let plan = planned(&for_bitnami(&variables), &[]).unwrap();
+    assert!(plan.warnings.concat().contains("default password"));
+    let plan = planned(&for_bitnami(&variables), &[(bitnami::SERVER_PROPERTIES, "")]).unwrap();
+    assert!(plan.users.is_empty());
+    let plan = planned(&(variables + "|KAFKA_CFG_NUM_PARTITIONS=2"), &[]).unwrap();
+    assert!(plan.users.is_empty() && !plan.settings.text().contains("bitnami"));
+}
+
+#[test]
+fn bitnamis_tls_requires_client_certificates() {
+    assert_eq!(value("KAFKA_CFG_LISTENERS=SSL://:9092", &[], "ssl.client.auth"), "required");
+}
