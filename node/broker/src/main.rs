@@ -1,5 +1,7 @@
 //! `flowstoned`: the command line of the Flowstone broker, and the checks before it starts.
 
+mod dev_cluster;
+
 use anyhow::{Context, anyhow, bail};
 use clap::{Args, CommandFactory, Parser, Subcommand};
 use flowstone_broker::{Boot, Served, log_filter};
@@ -48,6 +50,9 @@ struct Command {
     config: Option<PathBuf>,
     #[command(flatten)]
     set: Set,
+    /// Shuts down when the parent process ends, as the nodes of `dev --nodes` do.
+    #[arg(long, hide = true)]
+    stop_with_parent: bool,
     #[command(subcommand)]
     mode: Option<Mode>,
 }
@@ -63,10 +68,13 @@ struct Set {
 enum Mode {
     /// Runs a node without a configuration file: broker and controller in one. Formats its data directory itself.
     Dev {
-        /// The log directory.
-        #[arg(long, value_name = "DIR", default_value = "flowstone-data")]
-        data: PathBuf,
-        /// Port for clients, on localhost. 0 takes a free port.
+        /// The directory for the data. Default: flowstone-data, or flowstone-cluster for several nodes.
+        #[arg(long, value_name = "DIR")]
+        data: Option<PathBuf>,
+        /// Runs a cluster of so many nodes on this host, each as a process of its own.
+        #[arg(long, value_name = "COUNT", default_value_t = 1, value_parser = clap::value_parser!(u16).range(1..=9))]
+        nodes: u16,
+        /// Port for clients, on localhost. Further nodes take the next ports. 0 takes free ports.
         #[arg(long, value_name = "PORT", default_value_t = 9092)]
         port: u16,
         #[command(flatten)]
@@ -89,6 +97,7 @@ enum Mode {
 const EXAMPLES: &str = "\
 Examples:
   flowstoned dev                                  try it: data in ./flowstone-data, port 9092
+  flowstoned dev --nodes 3                        a cluster on ports 9092 to 9094
   flowstoned dev --port 0 --set num.partitions=4
   flowstone format --standalone -t $(flowstone random-uuid) -c server.properties
   flowstoned --config server.properties
@@ -105,6 +114,10 @@ fn main() -> ExitCode {
                    out, or the subcommand; single keys can be given to dev with --set KEY=VALUE";
         return fail(EXIT_USAGE, &anyhow!(why));
     }
+    if command.stop_with_parent {
+        use rustix::process::{Signal, set_parent_process_death_signal};
+        set_parent_process_death_signal(Some(Signal::TERM)).expect("the signal is valid");
+    }
     let (loaded, dev) = match command.mode {
         Some(Mode::Config { markdown, .. }) => {
             let text = if markdown { reference::markdown() } else { reference::text() };
@@ -113,8 +126,20 @@ fn main() -> ExitCode {
         Some(Mode::ManPage) => {
             return printed(clap_mangen::Man::new(Command::command()).render(&mut io::stdout()));
         }
-        Some(Mode::Dev { data, port, set }) => {
+        Some(Mode::Dev { data, nodes, port, set }) => {
             let set = [command.set.set, set.set].concat();
+            if nodes > 1 {
+                let data = data.as_deref().unwrap_or(Path::new("flowstone-cluster"));
+                let memory_bytes = DEV_MEMORY_BYTES;
+                return run_cluster(&dev_cluster::Options {
+                    data,
+                    nodes,
+                    port,
+                    memory_bytes,
+                    set: &set,
+                });
+            }
+            let data = data.unwrap_or_else(|| "flowstone-data".into());
             (Config::dev(&data.to_string_lossy(), port, &set), true)
         }
         None => match load(command.config.as_deref(), &command.set.set) {
@@ -147,6 +172,16 @@ fn main() -> ExitCode {
     match run(config, dev) {
         Ok(()) => ExitCode::SUCCESS,
         Err(why) => fail(EXIT_FAILED, &why),
+    }
+}
+
+fn run_cluster(options: &dev_cluster::Options<'_>) -> ExitCode {
+    if let Err(why) = fips_status() {
+        return fail(fips::EXIT_UNUSABLE, &anyhow!("{why}"));
+    }
+    match dev_cluster::run(options) {
+        Ok(()) => ExitCode::SUCCESS,
+        Err(why) => fail(if why.is::<Problems>() { EXIT_USAGE } else { EXIT_FAILED }, &why),
     }
 }
 
