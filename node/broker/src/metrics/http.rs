@@ -271,15 +271,22 @@ async fn request(stream: &Stream, mut buffer: Buffer) -> Option<Result<Request, 
     }
 }
 
+/// Whether a replica of a partition or of the metadata log has yet to catch up.
+async fn is_behind(shard: Option<&Rc<Shard>>) -> bool {
+    let Some(shard) = shard else { return true };
+    let lacks_metadata = |shard: Rc<Shard>| {
+        std::future::ready(shard.cluster.quorum.replica().is_some_and(|it| !it.was_current()))
+    };
+    is_catching_up(shard) || shard.on_all(lacks_metadata).await.contains(&true)
+}
+
 async fn answer(asked: &Request, status: &Status) -> Answer {
     let shard = status.0.get();
     let stage = shard.map_or(Stage::Starting, |shard| shard.life.stage());
     match asked.path.as_str() {
         "/healthz" => Answer::text(OK, "ok\n"),
         "/readyz" => match stage {
-            Stage::Ready
-                if asked.query == "insync" && shard.is_some_and(|it| is_catching_up(it)) =>
-            {
+            Stage::Ready if asked.query == "insync" && is_behind(shard).await => {
                 Answer::text(UNAVAILABLE, "replicas are not in sync\n")
             }
             Stage::Ready => Answer::text(OK, "ready\n"),
