@@ -33,6 +33,11 @@ impl Table {
         self.rows.len()
     }
 
+    /// The names of the columns, and the rows.
+    pub fn cells(&self) -> (&[&str], &[Vec<Value>]) {
+        (self.columns, &self.rows)
+    }
+
     /// The rows as JSON objects.
     pub fn to_json(&self) -> Value {
         let object = |row: &Vec<Value>| {

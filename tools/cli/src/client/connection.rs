@@ -54,6 +54,9 @@ impl Network for Polled {
     type Socket = Pipeline;
 
     async fn connect(&self, address: &str, timeout: Duration) -> Result<Connection, Error> {
+        if let Some(cause) = self.events.avoided.borrow().get(address) {
+            return Err(Error::Invalid(format!("the broker cannot be reached: {cause}")));
+        }
         let stream = self.events.connect(address, timeout).await;
         let wire =
             stream.and_then(|it| Wire::new(it, self.security.session(host_of(address))?, timeout));

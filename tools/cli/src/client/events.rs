@@ -3,6 +3,7 @@
 //! One thread runs one future, and polls it after each event. So timers and sockets need no wakers.
 
 use std::cell::{Cell, RefCell};
+use std::collections::BTreeMap;
 use std::future::poll_fn;
 use std::io;
 use std::net::TcpStream;
@@ -62,6 +63,8 @@ pub struct Events {
     next_timer: Cell<Instant>,
     /// Other threads write to it when their work is done.
     doorbell: Arc<OwnedFd>,
+    /// See [`Events::avoid`].
+    pub(super) avoided: RefCell<BTreeMap<String, String>>,
 }
 
 struct Woken(AtomicBool);
@@ -91,9 +94,15 @@ impl Events {
             role,
             started: std::time::Instant::now(),
             wires: RefCell::default(),
+            avoided: RefCell::default(),
             next_timer: Cell::new(Instant::NEVER),
             doorbell: Arc::new(eventfd(0, EventfdFlags::CLOEXEC | EventfdFlags::NONBLOCK)?),
         }))
+    }
+
+    /// From now on, a connection to one of these addresses fails at once with its cause, and is not retried.
+    pub fn avoid(&self, causes: BTreeMap<String, String>) {
+        *self.avoided.borrow_mut() = causes;
     }
 
     /// Runs a future that uses these events.

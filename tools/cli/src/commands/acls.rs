@@ -89,6 +89,17 @@ pub struct Acl {
     pub host: String,
 }
 
+impl Acl {
+    /// Whether its pattern matches a resource with this name.
+    pub fn covers(&self, name: &str) -> bool {
+        if self.pattern == AclPattern::Prefixed.number() {
+            name.starts_with(&self.name)
+        } else {
+            self.name == "*" || self.name == name
+        }
+    }
+}
+
 impl Acls {
     /// Does it.
     pub fn run(self, common: &Common) -> anyhow::Result<()> {
@@ -205,7 +216,8 @@ fn keep_accepted<'a>(
     failures
 }
 
-fn table<'a>(acls: impl IntoIterator<Item = &'a Acl>) -> Table {
+/// ACLs as rows.
+pub fn table<'a>(acls: impl IntoIterator<Item = &'a Acl>) -> Table {
     fn name<T: Debug>(number: i8, known: fn(i8) -> Option<T>) -> Value {
         json!(known(number).map_or_else(|| number.to_string(), |value| format!("{value:?}")))
     }

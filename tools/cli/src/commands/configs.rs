@@ -187,9 +187,6 @@ fn print(
     configs: &[DescribeConfigsResourceResult],
     documentation: bool,
 ) -> anyhow::Result<()> {
-    let source = |config: &DescribeConfigsResourceResult| {
-        SOURCES.get(config.config_source as usize).copied().unwrap_or("unknown")
-    };
     let value = |config: &DescribeConfigsResourceResult| match &config.value {
         _ if config.is_sensitive => json!("(secret)"),
         value => json!(value.as_deref()),
@@ -455,6 +452,11 @@ pub fn change_via(
 /// The broker that must be asked.
 fn owner(kind: ResourceKind, name: &str) -> Option<i32> {
     if kind == ResourceKind::Broker { name.parse().ok() } else { None }
+}
+
+/// Where the value of a config comes from.
+pub fn source(config: &DescribeConfigsResourceResult) -> &'static str {
+    SOURCES.get(config.config_source as usize).copied().unwrap_or("unknown")
 }
 
 fn describe_name(kind: ResourceKind, name: &str) -> String {

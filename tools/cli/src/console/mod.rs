@@ -1,4 +1,4 @@
-//! `flowstone console`: a web page for the first look at an incident.
+//! `flowstone console`: the cluster in a browser.
 //!
 //! Each page is made by an ordinary Kafka client, which only reads. `access` decides who that client is. The pages have
 //! no script, and load nothing from other hosts.
@@ -7,10 +7,11 @@ mod access;
 mod history;
 pub mod http;
 mod pages;
+mod reach;
+mod search;
 
 use std::net::{SocketAddr, TcpListener, ToSocketAddrs};
 use std::path::PathBuf;
-use std::sync::Mutex;
 use std::thread;
 use std::time::Duration;
 
@@ -19,11 +20,10 @@ use clap::Args;
 use flowstone_wire::ErrorCode;
 use serde_json::json;
 
-use crate::client::{Cluster, Security};
+use crate::Common;
+use crate::client::Security;
 use crate::commands::mirror;
-use crate::failure::Failure;
 use crate::output::done;
-use crate::{Common, doctor};
 use access::Access;
 use history::History;
 use http::{Request, Response};
@@ -39,8 +39,6 @@ Any other address needs --tls-config. Each user then gives their own SCRAM or PL
 
 /// Requests that are served at a time. Further connections wait.
 const CONNECTIONS_MAX: usize = 32;
-/// How long a broker may take to answer. A page must appear while brokers are paused, too.
-const ANSWER_TIME_MAX: Duration = Duration::from_secs(2);
 /// The pause after a failed accept, such as one at the limit of open files.
 const ACCEPT_RETRY: Duration = Duration::from_millis(100);
 
@@ -65,8 +63,7 @@ struct Site<'a> {
     access: Access,
     history: History,
     mirrors: Option<mirror::Status>,
-    /// The brokers that served at the last look. The console goes on when its bootstrap broker is lost.
-    serving: Mutex<Vec<String>>,
+    brokers: reach::Brokers,
 }
 
 impl Console {
@@ -84,7 +81,7 @@ impl Console {
             access,
             history: History::default(),
             mirrors,
-            serving: Mutex::default(),
+            brokers: reach::Brokers::default(),
         };
         thread::scope(|scope| {
             for _ in 0..CONNECTIONS_MAX {
@@ -123,7 +120,7 @@ impl Site<'_> {
             return pages::style();
         }
         let security = self.access.security(self.common, request, kept);
-        match security.and_then(|security| self.connect(security)) {
+        match security.and_then(|security| self.brokers.connect(self.common, &security)) {
             Err(failure)
                 if failure.is(ErrorCode::SaslAuthenticationFailed)
                     && !self.access.has_own_login() =>
@@ -136,27 +133,13 @@ impl Site<'_> {
         }
     }
 
-    /// A new client, and the node ids of the brokers that serve.
-    fn connect(&self, security: Security) -> Result<(Cluster, Vec<i32>), Failure> {
-        let mut addresses = self.serving.lock().expect("no panic").clone();
-        addresses.push(self.common.bootstrap().to_owned());
-        let timeout = self.common.timeout.min(ANSWER_TIME_MAX);
-        let mut cluster = Cluster::connect(&addresses.join(","), timeout, security)?;
-        cluster.refresh(None)?;
-        let brokers = doctor::brokers(&mut cluster)?;
-        let serving = brokers.into_iter().filter(doctor::Broker::serves);
-        let (ids, addresses) = serving.map(|it| (it.id, it.address)).unzip();
-        *self.serving.lock().expect("no panic") = addresses;
-        Ok((cluster, ids))
-    }
-
     /// Keeps the history of the traffic, also while nobody looks. A failure leaves a gap, and the next page shows it.
     fn sample(&self) {
         let Ok(security) = self.common.security() else { return };
         for pause in
             std::iter::once(history::GAP_MIN).chain(std::iter::repeat(history::SAMPLE_EVERY))
         {
-            if let Ok((mut cluster, serving)) = self.connect(security.clone()) {
+            if let Ok((mut cluster, serving)) = self.brokers.connect(self.common, &security) {
                 self.history.sample(&mut cluster, &serving, |_| true);
             }
             thread::sleep(pause);

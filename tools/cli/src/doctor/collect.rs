@@ -198,6 +198,13 @@ fn parse_service(text: &str) -> Option<Service> {
 
 /// The brokers, the quorum and the topics. Fails only if the brokers cannot be listed.
 pub fn ask_availability(cluster: &mut Cluster) -> Result<ClusterFacts, Failure> {
+    availability(cluster, commands::quorum::describe_settled)
+}
+
+/// Asks for the state of the quorum.
+type Describe = fn(&mut Cluster) -> Result<commands::quorum::Quorum, Failure>;
+
+fn availability(cluster: &mut Cluster, describe: Describe) -> Result<ClusterFacts, Failure> {
     cluster.refresh(None)?;
     let id = cluster.id.clone();
     let mut facts = ClusterFacts { id, brokers: brokers(cluster)?, ..ClusterFacts::default() };
@@ -206,7 +213,7 @@ pub fn ask_availability(cluster: &mut Cluster) -> Result<ClusterFacts, Failure> 
     let mut note = |what: &str, failure: &Failure| {
         unanswered.push(format!("{what}: {}", reason(failure)));
     };
-    match quorum(cluster) {
+    match quorum(cluster, describe) {
         Ok(quorum) => facts.quorum = Some(quorum),
         Err(failure) => {
             // Only a leader answers this. Without one, the broker waits for it.
@@ -231,12 +238,16 @@ pub fn ask_availability(cluster: &mut Cluster) -> Result<ClusterFacts, Failure> 
 
 /// Only the quorum, from a dedicated controller.
 pub fn ask_quorum(controller: &mut Cluster) -> Result<ClusterFacts, Failure> {
-    Ok(ClusterFacts { quorum: Some(quorum(controller)?), ..ClusterFacts::default() })
+    Ok(ClusterFacts {
+        quorum: Some(quorum(controller, commands::quorum::describe_settled)?),
+        ..ClusterFacts::default()
+    })
 }
 
 /// What [`ask_availability`] gives, and the brokers' configs, their log directories, the ACLs, and as many groups as `groups_time` allows.
 pub fn ask(cluster: &mut Cluster, groups_time: Duration) -> Result<ClusterFacts, Failure> {
-    let mut facts = ask_availability(cluster)?;
+    // The diagnosis allows a voter a long silence, so it need not wait for the next fetch of each.
+    let mut facts = availability(cluster, commands::quorum::describe)?;
     let mut unanswered = std::mem::take(&mut facts.unanswered);
     let mut note = |what: &str, failure: &Failure| {
         unanswered.push(format!("{what}: {}", reason(failure)));
@@ -266,7 +277,7 @@ pub fn ask(cluster: &mut Cluster, groups_time: Duration) -> Result<ClusterFacts,
 }
 
 /// All brokers, and whether each answers. The cluster's metadata must be fresh.
-pub fn brokers(cluster: &mut Cluster) -> Result<Vec<Broker>, Failure> {
+fn brokers(cluster: &mut Cluster) -> Result<Vec<Broker>, Failure> {
     let mut brokers: Vec<Broker> = cluster
         .brokers
         .values()
@@ -302,8 +313,8 @@ pub fn brokers(cluster: &mut Cluster) -> Result<Vec<Broker>, Failure> {
     Ok(brokers)
 }
 
-fn quorum(cluster: &mut Cluster) -> Result<Quorum, Failure> {
-    let quorum = commands::quorum::describe_settled(cluster)?;
+fn quorum(cluster: &mut Cluster, describe: Describe) -> Result<Quorum, Failure> {
+    let quorum = describe(cluster)?;
     let voters = quorum.voters().map(|it| Voter {
         id: it.id,
         host: it.listener.as_ref().map(|(host, _)| host.clone()),

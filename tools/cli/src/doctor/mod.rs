@@ -20,7 +20,7 @@ mod security;
 mod target;
 
 pub use bundle::write as write_bundle;
-pub use collect::{Sources, ask, ask_availability, ask_quorum, brokers, collect};
+pub use collect::{Sources, ask, ask_availability, ask_quorum, collect};
 pub use health::{can_stop, health};
 pub use nodes::ask as ask_nodes;
 pub use target::{Target, of_node};

@@ -1,7 +1,11 @@
 """`flowstone console` shows the cluster, and only to those who may see it."""
 
+import html
 import json
+import os
+import re
 import shutil
+import signal
 import subprocess
 import time
 from urllib.parse import quote
@@ -11,6 +15,7 @@ from confluent_kafka import Consumer, Producer, TopicPartition
 from harness.broker import Kafka, chosen
 from harness.command import Command
 from harness.console import console, get
+from harness.dev_cluster import dev_cluster
 from harness.mirror import Mirror
 from harness.site import Site
 from harness.until import until
@@ -44,7 +49,8 @@ def shows(url, *texts):
 
 
 def pages(url, topic, group):
-    return [f"{url}groups?filter={topic}", f"{url}group?name={quote(group)}", f"{url}records?topic={topic}", f"{url}topics?filter={quote(MARKUP)}"]
+    names = [f"groups?filter={topic}", f"group?name={quote(group)}", f"records?topic={topic}", f"topics?filter={quote(MARKUP)}"]
+    return [url + it for it in [*names, f"search?name={topic}&text=script", f"clients?name={topic}"]]
 
 
 def test_pages_show_lag_in_time_and_markup_as_text(marked):
@@ -53,7 +59,7 @@ def test_pages_show_lag_in_time_and_markup_as_text(marked):
     shows(f"{url}topics?filter={topic}", f"topic?name={topic}", "in sync")
     shows(f"{url}topic?name={topic}", f"records?topic={topic}&amp;partition=1")
     shows(f"{url}groups?filter={topic}", "No consumers", ">2 h ")
-    assert shows(f"{url}records?topic={topic}&offset=1", r"\xff").count(ESCAPED) == 6
+    assert shows(f"{url}records?topic={topic}&offset=1", "0xff").count(ESCAPED) == 6
     for page in pages(url, topic, group):
         assert "<script" not in shows(page, ESCAPED)
     for page in [url, *pages(url, topic, group)]:
@@ -61,6 +67,16 @@ def test_pages_show_lag_in_time_and_markup_as_text(marked):
     shows(f"{url}groups?filter={topic}", r"\u{202e}")
     shows(f"{url}topic?name=missing", "UNKNOWN_TOPIC_OR_PARTITION")
     assert get(f"{url}other")[0] == 404
+
+
+def test_a_topic_has_a_search_and_effective_configs(marked):
+    url, topic, _ = marked
+    for query, count in {f"key={quote(MARKUP)}": 3, "key=script": 0, "text=Script": 0, "from=-150m": 2, "from=-150m&until=-90m": 1, "from=-1m": 0}.items():
+        shows(f"{url}search?name={topic}&{query}", f"<b>{count} match", "The search is complete")
+    shows(f"{url}search?name={topic}&from=noon", "noon is not a time")
+    shows(f"{url}search?name={topic}&text=&next=x", "This link is damaged")
+    shows(f"{url}configs?name={topic}", "retention.ms", "default")
+    shows(f"{url}broker?id=1", "process.roles")
 
 
 def test_the_token_is_needed_and_other_addresses_need_tls(broker):
@@ -100,6 +116,65 @@ def test_a_browser_runs_no_markup(marked, tmp_path):
 
 
 @pytest.mark.whole
+@needs_chromium
+def test_a_browser_searches_a_million_records(new_broker, tmp_path):
+    broker = new_broker().start()
+    flowstone = Command(broker.bootstrap)
+    flowstone("topics create orders -p 6 --timeout 60s")
+    note, marked = json.dumps(MARKUP), range(7, 1_000_000, 16_000)
+    lines = "".join(f'order-{at}|{{"id":{at},"note":{note if at in marked else "null"}}}\n' for at in range(1_000_000))
+    subprocess.run(["kcat", "-b", broker.bootstrap, "-P", "-t", "orders", "-K", "|"], input=lines, text=True, check=True)
+    with console(flowstone) as url:
+        found, links = [], [f"search?name=orders&text={quote('<script>')}"]
+        while links:
+            document = in_browser(url + html.unescape(links[0]), tmp_path)
+            assert " - Flowstone</title>" in document
+            assert "<img" not in document
+            found += map(int, re.findall(r'\n  "id": (\d+),\n  "note": "&lt;script', document))
+            links = re.findall(r'href="([^"]+)">Continue', document)
+        assert "The search is complete" in document
+        assert sorted(found) == list(marked)
+
+
+@pytest.mark.whole
+@pytest.mark.skipif(chosen() is Kafka, reason="the cluster is Flowstone's")
+def test_a_move_and_the_acls_of_a_topic_are_shown(tmp_path):
+    acls = ["--set=authorizer.class.name=org.apache.kafka.metadata.authorizer.StandardAuthorizer", "--set=super.users=User:ANONYMOUS"]
+    with dev_cluster(tmp_path, *acls) as (addresses, _), console(flowstone := Command(addresses, "--timeout", "120s")) as url:
+        flowstone("topics create orders --replica-assignment 1")
+        assert flowstone.run("produce orders", ("x" * 10_000 + "\n") * 2000).returncode == 0
+        flowstone("acls add --principal User:other --operation Read --topic ord")
+        flowstone("acls add --principal User:shop --operation Read --topic ord --prefixed")
+        assert "User:other" not in shows(f"{url}clients?name=orders", "User:shop", "flowstone-cli")
+        flowstone("partitions move orders --replicas 2 --throttle 10kB --yes")
+        shows(f"{url}moves", "Moves in progress: 1", "<td>1</td><td>2</td>", " of 20.0 MB")
+
+
+@pytest.mark.timing
+@pytest.mark.skipif(chosen() is Kafka, reason="the cluster is Flowstone's")
+@pytest.mark.parametrize("paused", [[1], [2], [3], [1, 2]])
+def test_the_first_page_takes_under_three_seconds_with_paused_brokers(tmp_path, paused):
+    with dev_cluster(tmp_path) as (addresses, _), console(flowstone := Command(addresses)) as url:
+        flowstone("topics create orders -p 3")
+        flowstone.run("produce orders", "a\nb\n")
+        flowstone.run("consume orders --group billing --from beginning -n 1")
+        shows(url, "3 of 3", '<a href="group?name=billing">')
+        pids = [int((tmp_path / f"node{node}/pid").read_text()) for node in paused]
+        for pid in pids:
+            os.kill(pid, signal.SIGSTOP)
+        try:
+            for _ in range(5):
+                began = time.monotonic()
+                assert f"{3 - len(paused)} of 3" in get(url)[1]
+                took = time.monotonic() - began
+                print(f"{took:.2f} s")
+                assert took < 3
+        finally:
+            for pid in pids:
+                os.kill(pid, signal.SIGCONT)
+
+
+@pytest.mark.whole
 @pytest.mark.skipif(chosen() is Kafka, reason="the nodes of a site are Flowstone's")
 def test_the_first_page_names_a_lost_broker_and_a_lost_quorum(run_folder, name):
     site = Site(run_folder / name, None, ["controller", "broker", "broker"])
@@ -110,7 +185,7 @@ def test_the_first_page_names_a_lost_broker_and_a_lost_quorum(run_folder, name):
         with console(flowstone) as url:
             shows(url, "2 of 2")
             site.hosts[3].kill()
-            shows(url, "broker 3 is fenced", "orders-1", "1 of 2")
+            shows(url, '"broker?id=3">broker 3</a> is fenced', '"topic?name=orders">orders-1<', "1 of 2")
             site.hosts[1].kill()
             shows(url, "no controller is active")
     finally:

@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
 use flowstone_wire::messages::ListGroupsRequest;
+use flowstone_wire::messages::list_groups_response::ListedGroup;
 use maud::{Markup, html};
 
 use super::View;
@@ -98,9 +99,8 @@ fn state(name: &str, positions: &[Position]) -> Markup {
     }
 }
 
-/// All groups.
-#[expect(clippy::unnecessary_wraps, reason = "all pages have one type")]
-pub fn list(view: &mut View<'_>) -> Result<Markup, Failure> {
+/// The groups of all brokers by name, and why some are missing.
+fn listed(view: &mut View<'_>) -> (BTreeMap<String, ListedGroup>, Vec<Failure>) {
     let (mut groups, mut failures) = (BTreeMap::new(), Vec::new());
     for broker in view.serving.clone() {
         let listed = view.cluster.call(broker, |_| ListGroupsRequest::default()).and_then(|it| {
@@ -109,6 +109,13 @@ pub fn list(view: &mut View<'_>) -> Result<Markup, Failure> {
         });
         failures.extend(listed.err());
     }
+    (groups, failures)
+}
+
+/// All groups.
+#[expect(clippy::unnecessary_wraps, reason = "all pages have one type")]
+pub fn list(view: &mut View<'_>) -> Result<Markup, Failure> {
+    let (groups, failures) = listed(view);
     let wanted = view.asked("filter").trim();
     let groups: Vec<_> = groups.into_iter().filter(|(name, _)| name.contains(wanted)).collect();
     let ((shown, pages), began) = (paged(view, &groups), Instant::now());
@@ -117,11 +124,52 @@ pub fn list(view: &mut View<'_>) -> Result<Markup, Failure> {
             (began.elapsed() < OFFSETS_TIME_MAX).then(|| positions(&mut view.cluster, name));
         asked.and_then(Result::ok).unwrap_or_default()
     });
-    let mut all: Vec<Vec<Position>> = all.collect();
-    measure(view, all.iter_mut().flatten().collect());
+    let all = all.collect();
+    let table = table(view, shown, all);
     Ok(html! {
         div.title { h1 { "Groups" } (filter(view)) }
         @for why in &failures { (failure(why)) }
+        (table)
+        @if groups.is_empty() { p.note { "There is no such group that you may describe." } }
+        (pages)
+    })
+}
+
+/// The groups that have committed offsets of a topic, with their lag in that topic.
+pub fn of_topic(view: &mut View<'_>, topic: &str) -> Markup {
+    let ((groups, failures), began) = (listed(view), Instant::now());
+    let (mut shown, mut all, mut unknown) = (Vec::new(), Vec::new(), 0_usize);
+    // Share groups commit no offsets.
+    for (name, group) in
+        groups.into_iter().filter(|(_, it)| !it.group_type.eq_ignore_ascii_case("share"))
+    {
+        let asked =
+            (began.elapsed() < OFFSETS_TIME_MAX).then(|| positions(&mut view.cluster, &name));
+        let Some(Ok(mut positions)) = asked else {
+            unknown += 1;
+            continue;
+        };
+        positions.retain(|it| it.place.0 == topic);
+        if !positions.is_empty() {
+            shown.push((name, group));
+            all.push(positions);
+        }
+    }
+    html! {
+        @for why in &failures { (failure(why)) }
+        @if shown.is_empty() { p.note { "No group with committed offsets of this topic was found." } } @else { (table(view, &shown, all)) }
+        @if unknown > 0 { p.note { "Groups whose offsets could not be read in time: " (count(unknown)) } }
+    }
+}
+
+/// `all` has the positions of each group.
+fn table(
+    view: &mut View<'_>,
+    shown: &[(String, ListedGroup)],
+    mut all: Vec<Vec<Position>>,
+) -> Markup {
+    measure(view, all.iter_mut().flatten().collect());
+    html! {
         table {
             tr { th { "Group" } th { "State" } th { "Type" } th.n { "Partitions" } th.n { "Lag in records" } th.n { "Lag in time" } }
             @for ((name, group), positions) in shown.iter().zip(&all) {
@@ -136,9 +184,7 @@ pub fn list(view: &mut View<'_>) -> Result<Markup, Failure> {
                 }
             }
         }
-        @if groups.is_empty() { p.note { "There is no such group that you may describe." } }
-        (pages)
-    })
+    }
 }
 
 /// One group, with the largest lags first.

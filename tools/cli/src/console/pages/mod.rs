@@ -1,11 +1,16 @@
 //! The pages. maud escapes the markup in every value, and `inert` the invisible characters of the whole page, so names and records stay text.
 
 mod chart;
+mod clients;
+mod configs;
+mod field;
 mod groups;
 mod mirrors;
+mod moves;
 mod overview;
 mod parts;
 mod records;
+mod search;
 mod topics;
 
 use maud::{DOCTYPE, Markup, html};
@@ -66,6 +71,11 @@ pub fn respond(
         "topics" => ("Topics", topics::list),
         "topic" => ("Topics", topics::one),
         "records" => ("Topics", records::page),
+        "search" => ("Topics", search::page),
+        "clients" => ("Topics", clients::page),
+        "configs" => ("Topics", configs::of_topic),
+        "broker" => ("Overview", configs::of_broker),
+        "moves" => ("Moves", moves::page),
         "groups" => ("Groups", groups::list),
         "group" => ("Groups", groups::one),
         "mirrors" => ("Mirrors", mirrors::page),
@@ -97,7 +107,7 @@ pub fn respond(
                 header {
                     b { "Flowstone" }
                     nav {
-                        @for (title, link) in [("Overview", "./"), ("Topics", "topics"), ("Groups", "groups"), ("Mirrors", "mirrors")] {
+                        @for (title, link) in [("Overview", "./"), ("Topics", "topics"), ("Groups", "groups"), ("Moves", "moves"), ("Mirrors", "mirrors")] {
                             a href=(link) aria-current=[(title == section).then_some("page")] { (title) }
                         }
                     }

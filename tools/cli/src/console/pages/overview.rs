@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use maud::{Markup, html};
 
-use super::parts::{UNKNOWN, advice, badge, bytes, count, known, span, tile};
+use super::parts::{UNKNOWN, advice, badge, bytes, count, known, link, span, tile};
 use super::{View, chart};
 use crate::client::Partition;
 use crate::commands::quorum::SILENCE_MS_MAX;
@@ -14,11 +14,12 @@ use crate::failure::Failure;
 use crate::finding::{Finding, State};
 
 /// How long the page looks at consumer groups.
-const GROUPS_TIME_MAX: Duration = Duration::from_secs(1);
+const GROUPS_TIME_MAX: Duration = Duration::from_millis(500);
 
 /// The page.
 pub fn page(view: &mut View<'_>) -> Result<Markup, Failure> {
-    let facts = doctor::ask(&mut view.cluster, GROUPS_TIME_MAX)?;
+    let mut facts = doctor::ask(&mut view.cluster, GROUPS_TIME_MAX)?;
+    facts.topics.sort_by_key(|it| it.internal); // A finding names only the first few partitions.
     view.history.sample(&mut view.cluster, &view.serving, |_| true);
     let rates = view.history.of_topics(view.cluster.topics().values().filter(|it| !it.internal));
     let findings = doctor::diagnose_cluster(&facts);
@@ -30,7 +31,7 @@ pub fn page(view: &mut View<'_>) -> Result<Markup, Failure> {
         }
         @for Finding { check, state, found, advice: to_do } in &bad {
             div class={ "finding " (state.name()) } {
-                p { (badge(state.name(), fault(check))) " " b { (found) } }
+                p { (badge(state.name(), fault(check))) " " b { (linked(&facts, check, found)) } }
                 @if !to_do.is_empty() { p { (advice(to_do)) } }
             }
         }
@@ -48,6 +49,43 @@ pub fn page(view: &mut View<'_>) -> Result<Markup, Failure> {
             ul { @for it in good { li { (it.check) ": " (it.found) } } }
         }
     })
+}
+
+/// The text of a finding, with links. It is a list, and each item begins with its subject.
+fn linked(facts: &ClusterFacts, check: &str, found: &str) -> Markup {
+    let (mut rest, mut parts) = (found, Vec::new());
+    while !rest.is_empty() {
+        if let Some((length, target)) = subject(facts, check, rest) {
+            parts.push(html! { a href=(target) { (&rest[..length]) } });
+            rest = &rest[length..];
+        }
+        let (item, others) = rest.split_at(rest.find(", ").map_or(rest.len(), |at| at + 2));
+        parts.push(html! { (item) });
+        rest = others;
+    }
+    html! { @for part in parts { (part) } }
+}
+
+/// The length of the group, broker, topic or partition that `text` begins with, and its page.
+fn subject(facts: &ClusterFacts, check: &str, text: &str) -> Option<(usize, String)> {
+    if check == "consumer groups" {
+        let begins = |name: &&str| text.strip_prefix(*name).is_some_and(|it| it.starts_with(": "));
+        let name = facts.groups.iter().map(|it| it.name.as_str()).filter(begins).max()?;
+        return Some((name.len(), link("group", &[("name", name)])));
+    }
+    let mut words = text.split([' ', ',', ':']);
+    let (first, second) = (words.next()?, words.next().unwrap_or_default());
+    let both = first.len() + 1 + second.len();
+    let (length, topic) = match first {
+        "broker" => return second.parse::<i32>().ok().map(|id| (both, format!("broker?id={id}"))),
+        "topic" => (both, second),
+        _ => (first.len(), first.rsplit_once('-').filter(|it| it.1.parse::<i32>().is_ok())?.0),
+    };
+    facts
+        .topics
+        .iter()
+        .any(|it| it.name == topic)
+        .then(|| (length, link("topic", &[("name", topic)])))
 }
 
 /// What it means that this check fails.
@@ -122,7 +160,7 @@ fn brokers(facts: &ClusterFacts) -> Markup {
             @for broker in brokers {
                 @let Held { leaders, replicas, out_of_sync } = held.get(&broker.id).copied().unwrap_or_default();
                 tr {
-                    td { (broker.id) }
+                    td { a href={ "broker?id=" (broker.id) } { (broker.id) } }
                     td { (state(facts, broker)) }
                     td { (facts.version(broker.id).unwrap_or(UNKNOWN)) }
                     td { (broker.address) }

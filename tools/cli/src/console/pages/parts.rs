@@ -3,7 +3,7 @@
 use maud::{Markup, html};
 
 use super::View;
-use crate::output::bytes_text;
+use crate::output::{Table, bytes_text, plain};
 
 /// The rows of one page.
 const ROWS_MAX: usize = 100;
@@ -78,6 +78,20 @@ pub fn failure(failure: &impl std::fmt::Display) -> Markup {
     let text = failure.to_string();
     let (what, to_do) = text.split_once('\n').unwrap_or((&text, ""));
     html! { div.finding.wrong { p { b { (what) } } p { (advice(to_do)) } } }
+}
+
+/// The first rows of a command's table, or a note if it has none.
+pub fn rows(table: &Table, if_empty: &str) -> Markup {
+    let (columns, rows) = table.cells();
+    html! {
+        @if rows.is_empty() { p.note { (if_empty) } } @else {
+            table.rows {
+                tr { @for name in columns { th { (name.replace('_', " ")) } } }
+                @for row in rows.iter().take(ROWS_MAX) { tr { @for cell in row { td { (plain(cell)) } } } }
+            }
+        }
+        @if rows.len() > ROWS_MAX { p.note { (count(rows.len() - ROWS_MAX)) " more rows are not shown." } }
+    }
 }
 
 /// A field that filters a list by name.

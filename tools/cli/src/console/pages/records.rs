@@ -1,12 +1,12 @@
 //! The records of one partition.
 
-use std::fmt::Write;
 use std::time::Duration;
 
 use flowstone_batch::Record;
 use maud::{Markup, html};
 
 use super::View;
+use super::field::field;
 use super::parts::{count, link};
 use crate::client::{Fetcher, IsolationLevel, block_on};
 use crate::failure::Failure;
@@ -19,6 +19,8 @@ const RECORDS_MAX: usize = 25;
 const FETCHES_MAX: usize = 10;
 /// What is shown of a key, a value or a header.
 const BYTES_MAX: usize = 2_048;
+/// The same on the page of a single record.
+const SINGLE_BYTES_MAX: usize = 256 << 10;
 /// The headers that are shown of a record.
 const HEADERS_MAX: usize = 20;
 
@@ -32,7 +34,8 @@ pub fn page(view: &mut View<'_>) -> Result<Markup, Failure> {
         )
     };
     let (start, end) = (offset(survey::START)?, offset(survey::END)?);
-    let page = RECORDS_MAX as i64;
+    let is_single = !view.asked("single").is_empty();
+    let (wanted, page) = (if is_single { 1 } else { RECORDS_MAX }, RECORDS_MAX as i64);
     let from = view
         .asked("offset")
         .replace(',', "")
@@ -45,14 +48,13 @@ pub fn page(view: &mut View<'_>) -> Result<Markup, Failure> {
         Fetcher::new(topic.name.clone(), [(index, from)].into(), IsolationLevel::ReadUncommitted);
     let mut records: Vec<Record> = Vec::new();
     for _ in 0..FETCHES_MAX {
-        if records.len() < RECORDS_MAX && fetcher.positions[&index] < end {
+        if records.len() < wanted && fetcher.positions[&index] < end {
             let fetched = block_on(fetcher.poll(&mut *view.cluster, Duration::ZERO, |_| ()))?;
-            records.extend(
-                fetched.into_iter().flat_map(|it| it.records).take(RECORDS_MAX - records.len()),
-            );
+            records
+                .extend(fetched.into_iter().flat_map(|it| it.records).take(wanted - records.len()));
         }
     }
-    let next = records.get(RECORDS_MAX - 1).map_or(fetcher.positions[&index], |it| it.offset.0 + 1);
+    let next = records.get(wanted - 1).map_or(fetcher.positions[&index], |it| it.offset.0 + 1);
     let at = |offset: i64| {
         link(
             "records",
@@ -63,6 +65,7 @@ pub fn page(view: &mut View<'_>) -> Result<Markup, Failure> {
             ],
         )
     };
+    let rows: Vec<_> = records.iter().map(|it| row(&topic.name, index, it, is_single)).collect();
     Ok(html! {
         div.title {
             h1 { a href=(link("topic", &[("name", &topic.name)])) { (topic.name) } }
@@ -74,21 +77,7 @@ pub fn page(view: &mut View<'_>) -> Result<Markup, Failure> {
             }
         }
         p.note { "The partition starts at " (count(start)) " and ends at " (count(end)) ". Records of aborted transactions are shown too." }
-        table.records {
-            tr { th.n { "Offset" } th { "Time" } th { "Key" } th { "Value" } th { "Headers" } }
-            @for record in &records {
-                tr {
-                    td.n { (count(record.offset.0)) }
-                    td { (time_text(record.timestamp.0).unwrap_or_default()) }
-                    td { (field(record.key.as_deref())) }
-                    td { (field(record.value.as_deref())) }
-                    td {
-                        @for (key, value) in record.headers.iter().take(HEADERS_MAX) { div { (field(Some(key))) "=" (field(value)) } }
-                        @if record.headers.len() > HEADERS_MAX { span.note { (record.headers.len() - HEADERS_MAX) " more" } }
-                    }
-                }
-            }
-        }
+        (table(&rows))
         p.pages {
             @if from > start { a href=(at(start)) { "First" } a href=(at(from - page)) { "Earlier" } }
             @if next < end { a href=(at(next)) { "Later" } a href=(at(end - page)) { "Latest" } }
@@ -96,37 +85,35 @@ pub fn page(view: &mut View<'_>) -> Result<Markup, Failure> {
     })
 }
 
-fn field(bytes: Option<&[u8]>) -> Markup {
+/// A table of such rows as [`row`] makes.
+pub fn table<'a>(rows: impl IntoIterator<Item = &'a Markup>) -> Markup {
     html! {
-        @if let Some(bytes) = bytes {
-            code { (text(&bytes[..bytes.len().min(BYTES_MAX)])) }
-            @if bytes.len() > BYTES_MAX { " " span.note { "and " (count(bytes.len() - BYTES_MAX)) " more bytes" } }
-        } @else {
-            span.note { "null" }
+        table.records {
+            tr { th.n { "Partition" } th.n { "Offset" } th { "Time" } th { "Key" } th { "Value" } th { "Headers" } }
+            @for row in rows { (row) }
         }
     }
 }
 
-/// UTF-8 as it is. Other bytes, control characters, and those that change the direction of text are escaped.
-fn text(bytes: &[u8]) -> String {
-    let mut text = String::new();
-    for chunk in bytes.utf8_chunks() {
-        text.push_str(&crate::output::inert(chunk.valid()));
-        for byte in chunk.invalid() {
-            write!(text, "\\x{byte:02x}").expect("it is a string");
+/// One record. Its offset links to the page that has this record alone.
+pub fn row(topic: &str, partition: i32, record: &Record, is_single: bool) -> Markup {
+    let (index, offset) = (partition.to_string(), record.offset.0.to_string());
+    let single = link(
+        "records",
+        &[("topic", topic), ("partition", &index), ("offset", &offset), ("single", "1")],
+    );
+    let bytes_max = if is_single { SINGLE_BYTES_MAX } else { BYTES_MAX };
+    html! {
+        tr.single[is_single] {
+            td.n { (partition) }
+            td.n { a href=(single) { (count(record.offset.0)) } }
+            td { (time_text(record.timestamp.0).unwrap_or_default()) }
+            td { (field(record.key.as_deref(), bytes_max)) }
+            td { (field(record.value.as_deref(), bytes_max)) }
+            td {
+                @for (key, value) in record.headers.iter().take(HEADERS_MAX) { div { (field(Some(key), BYTES_MAX)) "=" (field(value, BYTES_MAX)) } }
+                @if record.headers.len() > HEADERS_MAX { span.note { (record.headers.len() - HEADERS_MAX) " more" } }
+            }
         }
-    }
-    text
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn any_bytes_are_shown_as_text() {
-        let shown = field(Some(b"<b>\xc3\xa4\n\0\xff\xe2\x80\xae")).into_string();
-        assert_eq!(shown, "<code>&lt;b&gt;\u{e4}\n\\u{0}\\xff\\u{202e}</code>");
-        assert!(field(Some(&[b'a'; 3000])).into_string().contains("952 more bytes"));
     }
 }

@@ -5,10 +5,9 @@ use std::collections::BTreeMap;
 
 use maud::{Markup, html};
 
-use super::parts::{badge, bytes, count, failure, filter, known, link, paged, tile};
+use super::parts::{badge, bytes, count, filter, known, link, paged, tile};
 use super::{View, chart};
 use crate::client::{Partition, Topic};
-use crate::commands::configs::{self, ResourceKind};
 use crate::commands::partitions::Place;
 use crate::failure::Failure;
 use crate::survey;
@@ -61,10 +60,14 @@ pub fn list(view: &mut View<'_>) -> Result<Markup, Failure> {
     let (sizes, wanted) = (sizes(view), view.asked("filter").trim());
     let mut topics: Vec<&Topic> =
         view.cluster.topics().values().filter(|it| it.name.contains(wanted)).collect();
+    let broker = view.asked("broker").parse::<i32>().ok();
+    if let Some(id) = broker {
+        topics.retain(|topic| topic.partitions.iter().any(|it| it.replicas.contains(&id)));
+    }
     topics.sort_by_cached_key(|topic| (Reverse(Health::of_topic(topic)), topic.internal));
     let (shown, pages) = paged(view, &topics);
     Ok(html! {
-        div.title { h1 { "Topics" } (filter(view)) }
+        div.title { h1 { "Topics" @if let Some(id) = broker { " on broker " (id) } } (filter(view)) }
         table {
             tr { th { "Topic" } th { "State" } th.n { "Partitions" } th.n { "Replicas" } th.n { "Size" } th.n { "Records a second" } th {} }
             @for topic in shown {
@@ -91,13 +94,12 @@ pub fn one(view: &mut View<'_>) -> Result<Markup, Failure> {
     let is_it = |name: &str| name == topic.name;
     let ends = view.history.sample(&mut view.cluster, &view.serving, is_it);
     let starts = survey::offsets(&mut view.cluster, &view.serving, is_it, survey::START);
-    let configs = configs::set_values(&mut view.cluster, ResourceKind::Topic, &topic.name);
     let (sizes, rates) = (sizes(view), view.history.of_topics([&topic]));
     let mut partitions: Vec<&Partition> = topic.partitions.iter().collect();
     partitions.sort_by_key(|it| Reverse(Health::of(it)));
     let (shown, pages) = paged(view, &partitions);
     Ok(html! {
-        div.title { h1 { (topic.name) } (Health::of_topic(&topic).badge()) }
+        (title(&topic, "topic"))
         div.tiles {
             (tile("Partitions", &count(partitions.len()), ""))
             (tile("Size of one replica", &size_of(&sizes, &topic), ""))
@@ -125,11 +127,17 @@ pub fn one(view: &mut View<'_>) -> Result<Markup, Failure> {
             }
         }
         (pages)
-        h2 { "Configs" }
-        @match configs {
-            Ok(set) if set.is_empty() => p.note { "The topic has the defaults of the brokers." },
-            Ok(set) => table { @for (key, value) in set { tr { td { code { (key) } } td { (value) } } } },
-            Err(why) => (failure(&why)),
-        }
     })
+}
+
+/// The name of a topic, and the links to its pages. `current` is the name of the page that shows it.
+pub fn title(topic: &Topic, current: &str) -> Markup {
+    html! {
+        div.title { h1 { (topic.name) } (Health::of_topic(topic).badge()) }
+        p.tabs {
+            @for (page, title) in [("topic", "Partitions"), ("search", "Search"), ("clients", "Clients"), ("configs", "Configs")] {
+                a href=(link(page, &[("name", &topic.name)])) aria-current=[(page == current).then_some("page")] { (title) }
+            }
+        }
+    }
 }

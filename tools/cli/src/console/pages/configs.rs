@@ -1,0 +1,48 @@
+//! The effective configs of a topic and of a broker.
+
+use maud::{Markup, html};
+
+use super::parts::{UNKNOWN, badge};
+use super::{View, topics};
+use crate::commands::configs::{ResourceKind, describe, source};
+use crate::failure::Failure;
+
+/// The page of a topic's configs.
+pub fn of_topic(view: &mut View<'_>) -> Result<Markup, Failure> {
+    let topic = view.topic(view.asked("name"))?;
+    let table = table(view, ResourceKind::Topic, &topic.name)?;
+    Ok(html! { (topics::title(&topic, "configs")) (table) })
+}
+
+/// The page of a broker.
+pub fn of_broker(view: &mut View<'_>) -> Result<Markup, Failure> {
+    let id = view.asked("id").parse::<i32>();
+    let id = id.map_err(|_| Failure::Usage("The id of a broker is a number.".to_owned()))?;
+    let has_replica = |it: &crate::client::Partition| it.replicas.contains(&id);
+    let held = view.cluster.topics().values().filter(|it| it.partitions.iter().any(has_replica));
+    let (held, serves) = (held.count(), view.serving.contains(&id));
+    let table = serves.then(|| table(view, ResourceKind::Broker, &id.to_string())).transpose()?;
+    Ok(html! {
+        div.title { h1 { "Broker " (id) } (if serves { badge("ok", "serving") } else { badge("wrong", "not serving") }) }
+        p { a href={ "topics?broker=" (id) } { "Topics with a replica on this broker: " (held) } }
+        @if let Some(table) = table { h2 { "Configs" } (table) }
+    })
+}
+
+/// All keys with the sources of their values. The defaults are last.
+fn table(view: &mut View<'_>, kind: ResourceKind, name: &str) -> Result<Markup, Failure> {
+    let mut all = describe(&mut view.cluster, kind, name, None, false)?;
+    all.sort_by_cached_key(|it| (it.config_source, it.name.to_string()));
+    Ok(html! {
+        table.configs {
+            tr { th { "Key" } th { "Value" } th { "Source" } }
+            @for it in &all {
+                tr {
+                    td { code { (&*it.name) } }
+                    td { @if it.is_sensitive { span.note { "secret" } } @else { (it.value.as_deref().unwrap_or(UNKNOWN)) } }
+                    td { @if source(it) == "default" { span.note { "default" } } @else { (badge("ok", source(it))) } }
+                }
+            }
+        }
+    })
+}

@@ -1,0 +1,93 @@
+//! Connects the client of a page. A broker that does not answer costs a page one short wait.
+
+use std::collections::BTreeMap;
+use std::sync::Mutex;
+use std::time::Duration;
+
+use flowstone_client::{Error, Network};
+use flowstone_mirror::join_all;
+
+use crate::Common;
+use crate::client::{Cluster, Polled, Security, addresses, block_on};
+use crate::failure::Failure;
+
+/// How long a broker may take to answer.
+const ANSWER_TIME_MAX: Duration = Duration::from_secs(2);
+/// The same for a first contact, and for all requests while a broker is silent. The first page then waits for at most three
+/// answers that do not come: of that broker, of the active controller, and of a group's coordinator.
+const SHORT_TIME_MAX: Duration = Duration::from_millis(700);
+/// The brokers that are tried at a time.
+const PROBES_MAX: usize = 64;
+
+/// The addresses of the brokers at the last page. The console goes on when its bootstrap broker is lost.
+#[derive(Default)]
+pub struct Brokers(Mutex<Vec<String>>);
+
+/// The addresses that were tried for one page.
+struct Probes {
+    network: Polled,
+    timeout: Duration,
+    answering: Vec<String>,
+    /// With the cause for each.
+    silent: BTreeMap<String, String>,
+}
+
+impl Brokers {
+    /// A new client with the metadata of all topics, and the node ids of the brokers that answer.
+    pub fn connect(
+        &self,
+        common: &Common,
+        security: &Security,
+    ) -> Result<(Cluster, Vec<i32>), Failure> {
+        let mut probes = Probes {
+            network: Polled::of_thread(security.clone()),
+            timeout: common.timeout.min(SHORT_TIME_MAX),
+            answering: Vec::new(),
+            silent: BTreeMap::new(),
+        };
+        probes.network.events.avoid(BTreeMap::new());
+        let (known, bootstrap) =
+            (self.0.lock().expect("no panic").clone(), addresses(common.bootstrap())?);
+        let long = common.timeout.min(ANSWER_TIME_MAX);
+        probes.add(if known.is_empty() { &bootstrap } else { &known })?;
+        if probes.answering.is_empty() {
+            // The network may be slow, or the brokers may have new addresses.
+            (probes.timeout, probes.silent) = (long, BTreeMap::new());
+            probes.add(&[known, bootstrap].concat())?;
+        }
+        if probes.answering.is_empty() {
+            let (address, cause) = probes.silent.pop_first().expect("an address was tried");
+            return Err(Failure::Unreachable { address, cause });
+        }
+        let timeout = if probes.silent.is_empty() { long } else { probes.timeout };
+        let mut cluster = Cluster::connect(&probes.answering.join(","), timeout, security.clone())?;
+        cluster.refresh(None)?;
+        let all: Vec<String> = cluster.brokers.values().map(|it| it.address.clone()).collect();
+        probes.add(&all)?;
+        *self.0.lock().expect("no panic") = all;
+        let serving = cluster.brokers.values().filter(|it| probes.answering.contains(&it.address));
+        let serving = serving.map(|it| it.id).collect();
+        probes.network.events.avoid(probes.silent);
+        Ok((cluster, serving))
+    }
+}
+
+impl Probes {
+    /// Tries the new ones of these addresses at the same time. Fails if the login is refused and no broker has accepted it.
+    fn add(&mut self, addresses: &[String]) -> Result<(), Error> {
+        let is_new = |it: &&String| !self.answering.contains(it) && !self.silent.contains_key(*it);
+        let new: Vec<&String> = addresses.iter().filter(is_new).collect();
+        let attempts = new.iter().map(|address| self.network.connect(address, self.timeout));
+        let (results, mut refusal) = (block_on(join_all(attempts, PROBES_MAX)), None);
+        for (address, result) in new.into_iter().zip(results) {
+            match result {
+                Ok(_) => self.answering.push(address.clone()),
+                Err(Error::Unreachable { cause, .. }) => {
+                    self.silent.insert(address.clone(), cause);
+                }
+                Err(error) => refusal = Some(error),
+            }
+        }
+        refusal.filter(|_| self.answering.is_empty()).map_or(Ok(()), Err)
+    }
+}
