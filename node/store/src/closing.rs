@@ -127,7 +127,9 @@ impl Inner {
     async fn close_cleanly(self: Rc<Self>) -> Result<(), StorageError> {
         let is_taken =
             |state: &State| state.pending.is_empty() || !matches!(state.health, Health::Online);
-        self.until(|state| is_taken(state) && self.tasks.may_begin(Activity::Commit)).await;
+        let is_idle =
+            || self.tasks.may_begin(Activity::Commit) && !self.tasks.has(Activity::Allocate);
+        self.until(|state| is_taken(state) && is_idle()).await;
         let result = match self.state.borrow().health {
             Health::Online => Ok(()),
             Health::Full => Err(StorageError::DiskFull(self.path().to_path_buf())),

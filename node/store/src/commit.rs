@@ -5,36 +5,46 @@
 //!
 //! The journal's lane makes its group durable with one write. The segments are written later (`write_back.rs`). The two other
 //! lanes write each log to its segment, all in one submission, so that the kernel merges their flushes. While one of these
-//! groups is flushed, the other is built and written.
+//! groups is flushed, the other is built and written. A log whose file is not ready joins a later group (`preparation.rs`).
 //!
 //! Invariants: a batch is reported durable only when its log's durability mode is met. A log is in one group at a time. A
 //! failed write or flush takes its log directory offline.
 
 mod group;
+mod preparation;
 
 use std::cell::{Cell, RefCell};
 use std::rc::Rc;
 use std::time::Duration;
 
 use flowstone_log::Activity;
-use flowstone_log::routing::{DiskTotals, Route, RouteLimits, Router};
-use flowstone_runtime::{deadline, local::Notify, now, spawn};
+use flowstone_log::routing::{DiskTotals, Route, Router};
+use flowstone_runtime::local::{Notify, Semaphore};
+use flowstone_runtime::{deadline, now, spawn};
 use flowstone_types::Instant;
 
+use crate::config::StoreConfig;
 use crate::disk::Disk;
 use crate::journal::Journal;
 use crate::log::Inner;
+use group::Member;
+use preparation::Preparations;
 
 pub(crate) use group::GroupPart;
 
 /// The route of each lane. More lanes to the segments would only make the groups smaller.
 const LANES: [Route; 3] = [Route::Journal, Route::Segments, Route::Segments];
+/// Logs that do one kind of work on their files at once. Group commits need the rest of the kernel's workers.
+const PREPARED_AT_ONCE: usize = 48;
 /// How long until a write that found no space is tried again.
 const FULL_RETRY: Duration = Duration::from_millis(500);
 
 /// The queues and lanes of one log directory.
 pub struct Committer {
     pub journal: Rc<Journal>,
+    /// Held while space is allocated ahead.
+    pub allocating: Semaphore,
+    preparations: Preparations,
     router: RefCell<Router>,
     to_journal: Queue,
     to_segments: Queue,
@@ -56,6 +66,8 @@ struct Running {
 #[derive(Default)]
 struct Queue {
     logs: RefCell<Vec<Rc<Inner>>>,
+    /// Logs that an earlier group has left to a preparation, which has ended.
+    prepared: RefCell<Vec<Member>>,
     wake: Notify,
 }
 
@@ -104,10 +116,13 @@ impl std::ops::AddAssign for CommitStats {
 
 impl Committer {
     /// Starts a committer with its journal. It runs until [`Committer::stop`].
-    pub fn start(journal: Rc<Journal>, limits: RouteLimits) -> Rc<Self> {
+    pub fn start(journal: Rc<Journal>, config: &StoreConfig) -> Rc<Self> {
+        let at_once = config.open_files_max.div_ceil(2 * LANES.len()).min(PREPARED_AT_ONCE);
         let committer = Rc::new(Self {
             journal,
-            router: RefCell::new(Router::new(limits, now())),
+            allocating: Semaphore::new(at_once),
+            preparations: Preparations::new(at_once),
+            router: RefCell::new(Router::new(config.routing, now())),
             to_journal: Queue::default(),
             to_segments: Queue::default(),
             full: RefCell::default(),
@@ -156,9 +171,10 @@ impl Committer {
         *self.stats.borrow()
     }
 
-    /// When the oldest running group began. A disk that hangs never ends the group, so [`Committer::stats`] does not show it.
+    /// When the oldest running group or preparation began. A disk that hangs never ends the group, so [`Committer::stats`] does not show it.
     pub fn running_since(&self) -> Option<Instant> {
-        self.running.iter().filter_map(Cell::get).map(|group| group.since).min()
+        let groups = self.running.iter().filter_map(Cell::get).map(|group| group.since);
+        groups.chain(self.preparations.oldest()).min()
     }
 
     fn route(&self, log: &Inner) -> Route {
@@ -178,16 +194,21 @@ impl Committer {
     }
 
     async fn run(self: Rc<Self>, lane: usize) {
-        let (route, mut logs) = (LANES[lane], Vec::new());
+        let (route, mut logs, mut members) = (LANES[lane], Vec::new(), Vec::new());
+        let queue = self.queue_of(route);
         loop {
-            let woken = self.queue_of(route).wake.notified();
-            match route {
-                Route::Journal => self.take_for_journal(&mut logs),
-                Route::Segments => self.take_for_segments(&mut logs),
+            let woken = queue.wake.notified();
+            if route == Route::Journal {
+                self.retry_full();
             }
-            if !logs.is_empty() {
-                self.commit(lane, &logs).await;
-                logs.clear();
+            if route == Route::Journal || self.may_write_segments() {
+                self.take(route, &mut logs);
+                members.append(&mut queue.prepared.borrow_mut());
+            }
+            if !logs.is_empty() || !members.is_empty() {
+                self.running[lane].set(Some(Running { since: now(), logs: 0 }));
+                Self::build(route, &mut logs, &mut members);
+                self.commit(lane, &mut members).await;
             } else if self.stopped.get() {
                 return;
             } else if route == Route::Journal {
@@ -198,8 +219,8 @@ impl Committer {
         }
     }
 
-    /// Takes the journal's next group. A log whose batches have become too many for the journal changes its queue.
-    fn take_for_journal(&self, logs: &mut Vec<Rc<Inner>>) {
+    /// Queues the logs that found no space, once their time has come.
+    fn retry_full(&self) {
         if self.retry_at.get() != Instant::NEVER && now() >= self.retry_at.get() {
             self.retry_at.set(Instant::NEVER);
             for log in self.full.take() {
@@ -207,52 +228,49 @@ impl Committer {
                 if is_in_group { self.retry(log) } else { self.queue(log) }
             }
         }
-        std::mem::swap(logs, &mut self.to_journal.logs.borrow_mut());
+    }
+
+    /// Takes the logs of a queue. One whose batches have become too many for the journal changes its queue.
+    fn take(&self, route: Route, logs: &mut Vec<Rc<Inner>>) {
+        std::mem::swap(logs, &mut self.queue_of(route).logs.borrow_mut());
         logs.retain(|log| group::may_commit(log));
-        for log in logs.extract_if(.., |log| self.route(log) == Route::Segments) {
+        for log in logs.extract_if(.., |log| route == Route::Journal && self.route(log) != route) {
             self.queue(log);
         }
     }
 
-    /// Takes the next group for the segments. A second group costs the disk another flush. So it begins only under load, and once
-    /// it has as many logs as the first.
-    fn take_for_segments(&self, logs: &mut Vec<Rc<Inner>>) {
-        let mut queued = self.to_segments.logs.borrow_mut();
-        let Some(log) = queued.first() else { return };
+    /// Whether a group for the segments may begin. A second group costs the disk another flush. So it begins only under load, and
+    /// once it has as many logs as the first.
+    fn may_write_segments(&self) -> bool {
+        let (queued, prepared) =
+            (self.to_segments.logs.borrow(), self.to_segments.prepared.borrow());
+        let Some(log) = queued.first().or(prepared.first().map(|it| &it.log)) else { return false };
         let is_loaded = log.disk().room.used() as u64 >= log.shard.config.routing.backlog_bytes;
         let lanes = LANES.iter().zip(&self.running);
         let first = lanes
             .filter(|(route, _)| **route == Route::Segments)
             .find_map(|(_, group)| group.get());
-        if first.is_some_and(|first| !is_loaded || queued.len() < first.logs) {
-            return;
-        }
-        std::mem::swap(logs, &mut queued);
-        logs.retain(|log| group::may_commit(log));
+        first.is_none_or(|first| is_loaded && queued.len() + prepared.len() >= first.logs)
     }
 
-    async fn commit(&self, lane: usize, logs: &[Rc<Inner>]) {
-        let (began, overlaps) = (now(), self.running_since().is_some());
+    async fn commit(&self, lane: usize, members: &mut Vec<Member>) {
+        let began = self.running[lane].take().expect("the lane has built a group").since;
+        let Some(Member { log, .. }) = members.first() else { return };
         // A log may move to another directory as soon as its part of the group has ended.
-        let (shard, disk) = (&logs[0].shard, logs[0].disk());
-        self.running[lane].set(Some(Running { since: began, logs: logs.len() }));
-        for log in logs {
-            group::begin(log);
-        }
-        for log in logs {
-            log.report(); // In memory mode, what was appended since the last group.
-        }
+        let (shard, at, logs) = (log.shard.clone(), log.dir(), members.len());
+        let (disk, overlaps) = (&shard.disks[at], self.running.iter().any(|it| it.get().is_some()));
+        self.running[lane].set(Some(Running { since: began, logs }));
         let files_at_once = shard.config.open_files_max.div_ceil(LANES.len());
         match LANES[lane] {
-            Route::Journal => self.through_journal(logs, files_at_once).await,
-            Route::Segments => self.in_segments(logs, files_at_once).await,
+            Route::Journal => self.through_journal(members, files_at_once).await,
+            Route::Segments => self.in_segments(members, files_at_once).await,
         }
         self.running[lane].set(None);
         let ended = now();
         let nanos = ended.since(began).as_nanos() as u64;
         *self.stats.borrow_mut() += CommitStats {
             groups: 1,
-            logs: logs.len() as u64,
+            logs: logs as u64,
             overlapped: u64::from(overlaps),
             nanos,
             nanos_max: nanos,

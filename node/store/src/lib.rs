@@ -8,6 +8,7 @@
 //! memory, later from disk. `cleaning/` compacts the sealed segments. Each task holds a guard of `tasks.rs`.
 
 mod ahead;
+mod allocation;
 mod by_time;
 mod caches;
 mod changed;

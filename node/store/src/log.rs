@@ -17,6 +17,7 @@ use flowstone_types::{Instant, LeaderEpoch, Offset, PartitionId, Timestamp, Uuid
 
 use crate::cleaning::Cleaning;
 use crate::commit::{Committer, GroupPart};
+use crate::dir::LogDir;
 use crate::disk::Disk;
 use crate::ends::Ends;
 use crate::error::{AppendError, StorageError};
@@ -119,6 +120,8 @@ pub(crate) struct Writer {
     pub built: u64,
     /// Bytes of disk it has.
     pub allocated: u64,
+    /// The disk has refused the last step, so nothing is allocated ahead.
+    pub is_space_short: bool,
     /// Whether its file is there, durably.
     pub created: bool,
 }
@@ -130,7 +133,14 @@ impl Writer {
 
     /// At the end of a file of `bytes`.
     pub const fn at(base: Offset, bytes: u64, created: bool) -> Self {
-        Self { base, position: bytes, built: bytes, allocated: bytes, created }
+        Self {
+            base,
+            position: bytes,
+            built: bytes,
+            allocated: bytes,
+            is_space_short: false,
+            created,
+        }
     }
 }
 
@@ -491,6 +501,11 @@ impl Inner {
         self.dir.get()
     }
 
+    /// What all shards share of its log directory.
+    pub fn log_dir(&self) -> &LogDir {
+        &self.shard.config.dirs[self.dir()]
+    }
+
     /// Its own directory.
     pub fn path(&self) -> Rc<Path> {
         self.path.borrow().clone()
@@ -586,7 +601,7 @@ impl Inner {
 
     /// Why its directory is offline, if it is.
     pub fn dir_failure(&self) -> Option<StorageError> {
-        self.shard.config.dirs[self.dir()].failure()
+        self.log_dir().failure()
     }
 
     /// Tells the watcher if the durable end moved.

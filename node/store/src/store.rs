@@ -87,7 +87,7 @@ impl Store {
     pub fn new(config: StoreConfig) -> Self {
         let journal =
             |dir: &LogDir| Journal::new(dir.clone(), config.direct_io, config.journal_bytes);
-        let start = |dir| Committer::start(journal(dir), config.routing);
+        let start = |dir| Committer::start(journal(dir), &config);
         let committers = config.dirs.iter().map(start).collect();
         Self(Rc::new(Shard {
             committers,
@@ -185,7 +185,7 @@ impl Shard {
     /// A committer for one log of a directory.
     pub fn new_committer(&self, at: usize) -> Rc<Committer> {
         let (dir, direct_io) = (self.config.dirs[at].clone(), self.config.direct_io);
-        Committer::start(Journal::new(dir, direct_io, 0), self.config.routing)
+        Committer::start(Journal::new(dir, direct_io, 0), &self.config)
     }
 
     /// A write or flush in a log directory failed, unless it was for want of space: all its logs go offline, those of

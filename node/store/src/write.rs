@@ -1,14 +1,13 @@
 //! Writes one log's batches to its segments, and ends segments.
 //!
 //! Separate from the group commit, which decides when a log is written. Invariants: a log has one write at a
-//! time. Pages are built in the order of the log, and stay in memory until they are in their segment. Disk space is
-//! allocated before a batch is acknowledged, so a full disk refuses batches and loses none.
+//! time. Pages are built in the order of the log, and stay in memory until they are in their segment.
 
 use std::rc::Rc;
 
 use bytes::Bytes;
 use flowstone_log::{Activity, Durability, FileKind, Sealed, names};
-use flowstone_runtime::{Buffer, File, PAGE_BYTES, turn_began};
+use flowstone_runtime::{Buffer, PAGE_BYTES, turn_began};
 use flowstone_types::Offset;
 
 use crate::error::{Action, StorageError};
@@ -19,13 +18,6 @@ use crate::tail::{Run, Waiting};
 
 /// Bytes of one run, unless a single batch is larger: the largest pooled buffer.
 pub const WRITE_BYTES_MAX: usize = 1 << 20;
-/// First piece of disk a segment takes, and the largest step in which it grows by doubling: little
-/// for a log that trickles, few extents for one that streams.
-const GROW_BYTES_MIN: u64 = 16 << 10;
-const GROW_BYTES_MAX: u64 = 32 << 20;
-/// The first piece of a log that is committed apart. The metadata log can go on for hours in it after the disk is full, so
-/// the node still learns who leads its partitions.
-const GROW_APART_BYTES_MIN: u64 = 4 << 20;
 
 /// How far a write goes before it returns.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -128,7 +120,7 @@ impl Inner {
     pub fn build_now(&self) -> Option<Run> {
         let mut state = self.state.borrow_mut();
         let Next::Batches(count, bytes) = state.next() else { return None };
-        if !state.writer.created || state.writer.built + bytes as u64 > state.writer.allocated {
+        if !state.has_space_for(bytes as u64) {
             return None;
         }
         let before = state.page_in_memory()?;
@@ -200,52 +192,13 @@ impl Inner {
         Ok(buffer.freeze().slice(..in_page))
     }
 
-    /// Takes disk for `bytes` more of the segment, and for some beyond; makes its file where there is
-    /// none.
-    async fn take_disk(&self, bytes: u64) -> Result<(), StorageError> {
-        let (base, from, end) = {
-            let state = self.state.borrow();
-            (state.writer.base, state.writer.allocated, state.writer.built + bytes)
-        };
-        let path = self.log_path(base);
-        let file = self.shard.file(self, base, true).await?;
-        if !self.state.borrow().writer.created {
-            self.keep_names().await?;
-            self.state.borrow_mut().writer.created = true;
-        }
-        if end <= from {
-            return Ok(());
-        }
-        let is_lent = self.shard.config.dirs[self.dir()].reserve().is_lent();
-        if is_lent && !self.is_apart() && !self.state.borrow().truncations.is_cutting() {
-            return Err(StorageError::DiskFull(path));
-        }
-        let page = PAGE_BYTES as u64;
-        let end = end.next_multiple_of(page);
-        let segment_bytes = u64::from(self.state.borrow().core.config().segment_bytes);
-        let least = if self.is_apart() { GROW_APART_BYTES_MIN } else { GROW_BYTES_MIN };
-        let step = if is_lent { 0 } else { from.clamp(least, GROW_BYTES_MAX) };
-        let target = (from + step).min(segment_bytes.next_multiple_of(page)).max(end);
-        let allocated = match allocate(&file, from, target).await {
-            // Little space left: just what is needed, then.
-            Err(error) if crate::error::out_of_space(&error) && target > end => {
-                allocate(&file, from, end).await
-            }
-            allocated => allocated,
-        };
-        let allocated = allocated.map_err(StorageError::io(Action::Allocate, &path))?;
-        self.state.borrow_mut().writer.allocated = allocated;
-        Ok(())
-    }
-
     /// Makes the names of the log's files durable. A file's name must be there before anything in it is acknowledged:
     /// nothing that is journaled is put into a directory that a later topic of this name may have.
     pub async fn keep_names(&self) -> Result<(), StorageError> {
         if self.state.borrow().is_home_durable {
             return flush_names(&self.path()).await;
         }
-        let dir = &self.shard.config.dirs[self.dir()];
-        make_durable(dir, &self.path(), self.partition.topic).await?;
+        make_durable(self.log_dir(), &self.path(), self.partition.topic).await?;
         self.state.borrow_mut().is_home_durable = true;
         Ok(())
     }
@@ -416,6 +369,7 @@ impl Inner {
     /// later segment, this one is whole. Where the next one begins later, it must end with its batches, too: behind zeros,
     /// recovery takes missing offsets for lost ones.
     async fn end_segment(self: &Rc<Self>, sealed: &Rc<Sealed>) -> Result<(), StorageError> {
+        let _allocating = self.tasks.begin(Activity::Allocate).await;
         self.write().await?;
         let needs_flush = {
             let state = self.state.borrow();
@@ -503,14 +457,5 @@ impl Health {
         if matches!(self, Self::Full) {
             *self = Self::Online;
         }
-    }
-}
-
-async fn allocate(file: &File, from: u64, to: u64) -> std::io::Result<u64> {
-    match file.allocate(from, to - from).await {
-        Ok(()) => Ok(to),
-        // A file system without fallocate: writes extend the file, page by page, zeros included.
-        Err(error) if error.kind() == std::io::ErrorKind::Unsupported => Ok(u64::MAX),
-        Err(error) => Err(error),
     }
 }

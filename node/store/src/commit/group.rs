@@ -7,6 +7,7 @@ use flowstone_log::journal::checksum;
 use flowstone_log::routing::Route;
 use flowstone_runtime::spawn;
 
+use super::preparation::prepare;
 use super::{CommitStats, Committer};
 use crate::error::{Action, StorageError};
 use crate::gather::gather_bounded;
@@ -29,6 +30,26 @@ pub(crate) struct GroupPart {
     is_report_due: bool,
 }
 
+/// A log in a group.
+pub(super) struct Member {
+    pub log: Rc<Inner>,
+    /// Its new batches. Without any, earlier ones may need a write or a flush.
+    pub run: Option<Run>,
+    /// Of those batches, if the group is for the journal.
+    checksum: Option<u32>,
+}
+
+impl Member {
+    pub fn new(log: Rc<Inner>, run: Option<Run>, route: Route) -> Self {
+        if run.is_none() {
+            log.state.borrow_mut().has_all();
+        }
+        // Now, while the processor's cache still has the batches.
+        let for_journal = run.as_ref().filter(|_| route == Route::Journal);
+        Self { log, checksum: for_journal.map(|run| checksum(run.batches())), run }
+    }
+}
+
 impl Committer {
     /// In memory mode, a batch is reported when its group begins. If another group is running, this reports it earlier. That takes
     /// a task, because the watcher is the one that appends.
@@ -42,29 +63,32 @@ impl Committer {
         }
     }
 
-    /// Commits a group with one write. What the journal does not take goes to the segments.
-    pub(super) async fn through_journal(&self, logs: &[Rc<Inner>], files_at_once: usize) {
-        let (mut pieces, mut direct) = (Vec::with_capacity(logs.len()), Vec::new());
-        let mut sort = |log: &Rc<Inner>, run: Option<Run>| match run {
-            Some(run) if log.state.borrow().may_journal(&run) => {
-                // Now, while the processor's cache still has the batches.
-                let checksum = checksum(run.batches());
-                pieces.push(Piece { log: log.clone(), run, checksum });
-            }
-            None if !is_due(log) => self.end(log, Route::Journal),
-            Some(_) | None => direct.push(log.clone()),
-        };
-        let mut need_disk = Vec::new();
-        for log in logs {
+    /// Begins the commits of `logs`, and adds those to `members` whose batches can be built at once.
+    pub(super) fn build(route: Route, logs: &mut Vec<Rc<Inner>>, members: &mut Vec<Member>) {
+        for log in &*logs {
+            begin(log);
+        }
+        for log in logs.iter().chain(members.iter().map(|member| &member.log)) {
+            log.report(); // In memory mode, what was appended since the last group.
+        }
+        for log in logs.drain(..) {
             match log.build_now() {
-                Some(run) => sort(log, Some(run)),
-                None => need_disk.push(log.clone()),
+                None if !log.state.borrow().pending.is_empty() => spawn(prepare(log, route)),
+                run => members.push(Member::new(log, run, route)),
             }
         }
-        if !need_disk.is_empty() {
-            let built = gather_bounded(need_disk.clone(), files_at_once, build_or_wait);
-            for (log, run) in need_disk.iter().zip(built.await) {
-                sort(log, run);
+    }
+
+    /// Commits a group with one write. What the journal does not take goes to the segments.
+    pub(super) async fn through_journal(&self, members: &mut Vec<Member>, files_at_once: usize) {
+        let (mut pieces, mut direct) = (Vec::with_capacity(members.len()), Vec::new());
+        for Member { log, run, checksum } in members.drain(..) {
+            match run.zip(checksum) {
+                Some((run, checksum)) if log.state.borrow().may_journal(&run) => {
+                    pieces.push(Piece { log, run, checksum });
+                }
+                None if !is_due(&log) => self.end(&log, Route::Journal),
+                Some(_) | None => direct.push(log),
             }
         }
         if !pieces.is_empty() && !self.journaled(&pieces).await {
@@ -77,10 +101,11 @@ impl Committer {
         }
     }
 
-    /// Commits a group in its segments. No log's write waits for the build or the flush of another.
-    pub(super) async fn in_segments(&self, logs: &[Rc<Inner>], files_at_once: usize) {
-        let commit = |log: Rc<Inner>| async move {
-            let is_built = log.build_now().is_some() || build_or_wait(log.clone()).await.is_some();
+    /// Commits a group in its segments. No log's write waits for the flush of another.
+    pub(super) async fn in_segments(&self, members: &mut Vec<Member>, files_at_once: usize) {
+        let logs: Vec<_> = members.iter().map(|member| member.log.clone()).collect();
+        let commit = |Member { log, run, .. }| async move {
+            let is_built = run.is_some();
             if !is_built && !is_due(&log) {
                 return None;
             }
@@ -88,8 +113,8 @@ impl Committer {
             while is_built && has_room() && log.build_now().is_some() {}
             write_or_wait(&log).await
         };
-        let written = gather_bounded(logs.to_vec(), files_at_once, commit).await;
-        self.end_in_segments(logs, written);
+        let written = gather_bounded(std::mem::take(members), files_at_once, commit).await;
+        self.end_in_segments(&logs, written);
     }
 
     /// Makes these pieces durable by the journal, if it takes them.
@@ -143,6 +168,9 @@ impl Committer {
         state.assert_invariants();
         let bytes = std::mem::take(&mut state.group.bytes) as u64;
         log.disk().room.give(std::mem::take(&mut state.room_in_flight));
+        if bytes > 0 {
+            log.allocate_ahead(&state, bytes);
+        }
         let memory = state.tail.memory();
         let has_more =
             !state.pending.is_empty() || (state.unflushed.is_due && state.ends.is_flush_needed());
@@ -164,22 +192,11 @@ pub(super) fn may_commit(log: &Inner) -> bool {
     state.group.is_queued
 }
 
-pub(super) fn begin(log: &Inner) {
+fn begin(log: &Inner) {
     let group = &mut log.state.borrow_mut().group;
     let guard = log.tasks.try_begin(Activity::Commit).expect("the log may commit");
     assert!(group.guard.replace(guard).is_none(), "a log is in one group at a time");
     group.is_queued = false;
-}
-
-/// Builds the pages of what waits. If that fails, the log waits for space or goes offline.
-async fn build_or_wait(log: Rc<Inner>) -> Option<Run> {
-    let built = log.build().await;
-    match &built {
-        Ok(Some(_)) => {}
-        Ok(None) => log.state.borrow_mut().has_all(),
-        Err(error) => log.trouble(error),
-    }
-    built.ok().flatten()
 }
 
 /// Writes what is built, and returns whether it was flushed, too. If that fails, the log waits for space or goes offline.

@@ -1,5 +1,6 @@
 //! One test for each conflict between the tasks of a log: the disk holds up the first task, and the second one must wait.
 
+use std::cell::Cell;
 use std::rc::Rc;
 use std::time::Duration;
 
@@ -43,6 +44,10 @@ fn check(
     }
 }
 
+fn stuck(chance: f64) -> DiskFaults {
+    DiskFaults { stuck: chance, stuck_for: STALL, ..DiskFaults::default() }
+}
+
 impl Node {
     async fn start(disk: Option<(Control, MachineId)>) -> (LogDir, Self) {
         let one = LogDir::open("/one", Uuid(1)).await.unwrap();
@@ -65,10 +70,9 @@ impl Node {
 
     /// The same, and the disk holds up the task's first operation.
     async fn stall(&self, task: impl AsyncFn(&Self) + 'static) {
-        let set = |stuck| {
+        let set = |chance| {
             if let Some((control, machine)) = &self.disk {
-                let faults = DiskFaults { stuck, stuck_for: STALL, ..DiskFaults::default() };
-                control.set_disk_faults(*machine, faults);
+                control.set_disk_faults(*machine, stuck(chance));
             }
         };
         set(1.0);
@@ -80,6 +84,23 @@ impl Node {
     async fn stall_pass(&self) {
         self.store_tombstones().await;
         self.stall(Self::clean).await;
+    }
+
+    /// A write leaves so little space that more is allocated ahead, and the disk holds that up.
+    async fn stall_allocation(&self) {
+        self.log.reconfigure(LogConfig { segment_bytes: 100_000, ..*self.log.config() }.into());
+        if let Some((control, machine)) = self.disk.clone() {
+            // In the same step as the commit: the allocation may be the next task that runs.
+            let (ear, end) = (self.ear.clone(), self.log.log_end().0);
+            let is_stalled = Cell::new(false);
+            control.clone().after_each_step(move || {
+                if ear.durable.get() > end && !is_stalled.replace(true) {
+                    control.set_disk_faults(machine, stuck(1.0));
+                }
+            });
+        }
+        self.write(30_000).await;
+        self.stall(async |_| {}).await;
     }
 
     fn hang(&self, path: &str) {
@@ -174,6 +195,21 @@ fn a_flush_waits_for_a_flush() {
 #[test]
 fn a_deletion_waits_for_a_commit() {
     check(async |it| it.stall(Node::commit).await, Node::delete);
+}
+
+#[test]
+fn the_end_of_a_segment_waits_for_an_allocation() {
+    check(Node::stall_allocation, async |it| it.write(90_000).await);
+}
+
+#[test]
+fn a_shutdown_waits_for_an_allocation() {
+    check(Node::stall_allocation, async |it| it.store.shutdown().await.unwrap());
+}
+
+#[test]
+fn a_deletion_waits_for_an_allocation() {
+    check(Node::stall_allocation, Node::delete);
 }
 
 #[test]

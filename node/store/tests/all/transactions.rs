@@ -231,7 +231,7 @@ fn retention_frees_a_full_disk_on_which_a_marker_waits() {
             sleep(Duration::from_secs(5)).await;
             control.set_capacity(machine, Some(control.disk_used(machine)));
             let mut large = BatchBuilder::new(Offset(9)).leader_epoch(LeaderEpoch(0));
-            large.push(wall_clock(), None, Some(&vec![0; 5 << 20]), &[]);
+            large.push(wall_clock(), None, Some(&vec![0; 8 << 20]), &[]);
             copy(&[large.build(), marker(10, 1, ControlType::Abort)]).unwrap();
             ear.until(|ear| ear.stalled.get()).await;
             log.set_high_watermark(log.durable_end());
