@@ -3,15 +3,12 @@
 //! The segment is read in pieces (`read_cache.rs`), several at once. A batch may span pieces. Anything unusual, such as
 //! damage, ends the read-ahead; `read.rs` then reads that place again and reports what it finds.
 
-use std::cell::Cell;
 use std::collections::VecDeque;
 use std::ops::Range;
 use std::rc::Rc;
-use std::time::Duration;
 
 use flowstone_batch::HEADER_LEN;
 use flowstone_log::{Cut, CutEnd, Wanted, cut, cut_first};
-use flowstone_runtime::local::{Permit, Semaphore};
 use flowstone_runtime::{PAGE_BYTES, now};
 use flowstone_types::{Instant, Offset};
 
@@ -26,38 +23,6 @@ const PIECE_BYTES: usize = 512 << 10;
 const AHEAD_BYTES_MAX: usize = 4 << 20;
 /// The most readers of a shard whose positions are remembered. Others find theirs by the index.
 pub(crate) const CURSORS_MAX: usize = 4096;
-
-/// Reads of one kind that a shard has under way in a log directory.
-const READS_AT_ONCE: usize = 16;
-/// The same while the shard writes there. More would delay the writes of commits.
-const READS_BESIDE_WRITES: usize = 2;
-/// For how long after a write was seen the lower limit holds.
-const WRITES_EXPECTED_FOR: Duration = Duration::from_millis(200);
-
-/// Limits the reads of one kind in a log directory.
-pub struct ReadTurns {
-    all: Semaphore,
-    beside_writes: Semaphore,
-    writes_until: Cell<Instant>,
-}
-
-impl ReadTurns {
-    pub fn new() -> Self {
-        let (all, beside_writes) =
-            (Semaphore::new(READS_AT_ONCE), Semaphore::new(READS_BESIDE_WRITES));
-        Self { all, beside_writes, writes_until: Cell::default() }
-    }
-
-    /// Waits until a read of `log` may begin. The read lasts until the result is dropped.
-    pub async fn acquire(&self, log: &Inner) -> (Permit, Option<Permit>) {
-        let turn = self.all.acquire().await;
-        if log.disk().room.used() > 0 {
-            self.writes_until.set(now().after(WRITES_EXPECTED_FOR));
-        }
-        let is_beside_writes = now() < self.writes_until.get();
-        (turn, if is_beside_writes { Some(self.beside_writes.acquire().await) } else { None })
-    }
-}
 
 /// Where readers continue in a segment.
 #[derive(Clone)]

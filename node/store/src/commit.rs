@@ -27,6 +27,7 @@ use crate::config::StoreConfig;
 use crate::disk::Disk;
 use crate::journal::Journal;
 use crate::log::Inner;
+use crate::tail::Run;
 use group::Member;
 use preparation::Preparations;
 
@@ -260,6 +261,9 @@ impl Committer {
         let (shard, at, logs) = (log.shard.clone(), log.dir(), members.len());
         let (disk, overlaps) = (&shard.disks[at], self.running.iter().any(|it| it.get().is_some()));
         self.running[lane].set(Some(Running { since: began, logs }));
+        let bytes = members.iter().filter_map(|it| it.run.as_ref()).map(Run::len).sum();
+        // The metadata log is written twice a second on an idle node, too. That must not slow down a replay.
+        let _committing = (!log.is_apart()).then(|| shard.config.dirs[at].drive().commit(bytes));
         let files_at_once = shard.config.open_files_max.div_ceil(LANES.len());
         match LANES[lane] {
             Route::Journal => self.through_journal(members, files_at_once).await,

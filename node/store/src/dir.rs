@@ -14,6 +14,7 @@ use flowstone_runtime::{fs, spawn};
 use flowstone_types::Uuid;
 use tracing::{error, info, warn};
 
+use crate::drive::Drive;
 use crate::error::{Action, StorageError};
 use crate::home::{self, write_file};
 use crate::load::remove;
@@ -42,6 +43,7 @@ struct Shared {
     /// The write or flush that failed, after which nothing here is believed or written any more.
     failure: OnceLock<StorageError>,
     cordoned: AtomicBool,
+    drive: Drive,
     reserve: Reserve,
     kept: KeptLogs,
     checkpoints: Mutex<Checkpoints>,
@@ -115,6 +117,11 @@ impl LogDir {
     /// Its own id (KIP-858); zero for one that was offline from the start and does not tell it.
     pub fn directory_id(&self) -> Uuid {
         self.0.directory_id
+    }
+
+    /// The scheduler of its drive.
+    pub(crate) fn drive(&self) -> &Drive {
+        &self.0.drive
     }
 
     /// The space that it holds back.

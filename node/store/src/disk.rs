@@ -6,12 +6,13 @@ use std::path::PathBuf;
 use flowstone_runtime::local::Semaphore;
 use flowstone_types::Instant;
 
-use crate::ahead::ReadTurns;
 use crate::room::Room;
 use crate::write_back::WriteBack;
 
 /// Logs opened at once, and logs closed or deleted at once: enough to keep a disk busy, few enough files and buffers.
 pub const AT_ONCE: usize = 32;
+/// Reads of one kind that a shard has in flight or in the scheduler. So a shard with many readers leaves turns to the others.
+const READS_AT_ONCE: usize = 16;
 
 /// One shard's part of a log directory.
 pub struct Disk {
@@ -21,8 +22,8 @@ pub struct Disk {
     /// The same for logs that a write waits for.
     pub opening_first: Semaphore,
     pub deleting: Semaphore,
-    pub reading: ReadTurns,
-    pub reading_ahead: ReadTurns,
+    pub reading: Semaphore,
+    pub reading_ahead: Semaphore,
     /// Held by the log that is copied here from another log directory.
     pub receiving: Semaphore,
     /// Held by the task that compacts its logs.
@@ -54,8 +55,8 @@ impl Disk {
             opening: Semaphore::new(AT_ONCE),
             opening_first: Semaphore::new(AT_ONCE),
             deleting: Semaphore::new(AT_ONCE),
-            reading: ReadTurns::new(),
-            reading_ahead: ReadTurns::new(),
+            reading: Semaphore::new(READS_AT_ONCE),
+            reading_ahead: Semaphore::new(READS_AT_ONCE),
             receiving: Semaphore::new(1),
             cleaning: Semaphore::new(1),
             cleaned_at: Cell::default(),

@@ -6,6 +6,7 @@
 use std::path::{Path, PathBuf};
 
 use bytes::Bytes;
+use flowstone_log::scheduling::Class;
 use flowstone_log::{FileKind, encode_partition_metadata, names};
 use flowstone_runtime::{Buffer, File, OpenOptions, fs};
 use flowstone_types::{Offset, Uuid};
@@ -29,6 +30,7 @@ pub(crate) async fn create(
         if !dir.is_forgotten() {
             dir.checkpoint().await?;
         }
+        let _turn = dir.drive().turn(Class::Background, 0).await;
         fs::create_dir_all(path).await.map_err(StorageError::io(Action::Make, path))?;
         write_partition_metadata(path, id).await
     };

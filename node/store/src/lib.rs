@@ -20,6 +20,7 @@ mod copy;
 mod dir;
 mod discard;
 mod disk;
+mod drive;
 mod ends;
 mod epochs;
 mod error;

@@ -6,6 +6,7 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use flowstone_log::scheduling::Class;
 use flowstone_log::{Activity, Cut, CutEnd, Located, Wanted, cut, old_format};
 use flowstone_runtime::{Buffer, PAGE_BYTES, now};
 use flowstone_types::{Instant, Offset};
@@ -417,10 +418,11 @@ impl Inner {
         let position = positions.start;
         let page = position - position % PAGE_BYTES as u64;
         let (skip, wanted) = ((position - page) as usize, (positions.end - page) as usize);
-        let turn = match need {
-            Need::Now => self.disk().reading.acquire(self).await,
-            Need::Later => self.disk().reading_ahead.acquire(self).await,
+        let (permits, class) = match need {
+            Need::Now => (&self.disk().reading, Class::Fetch),
+            Need::Later => (&self.disk().reading_ahead, Class::ReadAhead),
         };
+        let turn = (permits.acquire().await, self.log_dir().drive().turn(class, wanted).await);
         self.shard.shrink_cache();
         let (result, buffer) = file.read_at(Buffer::for_read(wanted), page).await;
         drop(turn);

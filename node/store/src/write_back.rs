@@ -9,6 +9,7 @@ use std::collections::VecDeque;
 use std::rc::Rc;
 
 use flowstone_log::Activity;
+use flowstone_log::scheduling::Class;
 use flowstone_runtime::spawn;
 use flowstone_types::Offset;
 
@@ -107,9 +108,18 @@ pub async fn settle_all(logs: &[(Rc<Inner>, Offset)]) -> Vec<Result<(), StorageE
         };
         let next = logs[outcomes.len()..].iter().take(LOGS_AT_ONCE).take_while(fits);
         let next: Vec<_> = next.cloned().collect();
-        outcomes.extend(gather(next, |(log, end)| log.settle(end)).await);
+        outcomes.extend(gather(next, |(log, end)| settle_in_turn(log, end)).await);
     }
     outcomes
+}
+
+async fn settle_in_turn(log: Rc<Inner>, end: Offset) -> Result<(), StorageError> {
+    if log.state.borrow().ends.flushed() >= end {
+        return Ok(());
+    }
+    let bytes = log.state.borrow().unwritten_bytes() as usize;
+    let _turn = log.log_dir().drive().turn(Class::Flush, bytes).await;
+    log.clone().settle(end).await
 }
 
 /// Starts to write what is journaled to its segment.

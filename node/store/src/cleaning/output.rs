@@ -60,7 +60,8 @@ impl<'a> Output<'a> {
         let mut pages = std::mem::replace(&mut self.buffer, Buffer::with_capacity(self.step));
         let bytes = pages.len().next_multiple_of(PAGE_BYTES);
         pages.extend_with_zeros(bytes);
-        let written = self.file.write_at(vec![pages.freeze()], self.position).await;
+        let drive = self.pass.log.log_dir().drive();
+        let written = drive.write_in_steps(&self.file, pages.freeze(), self.position).await;
         written.map_err(StorageError::io(Action::Write, &self.path))?;
         self.pass.log.shard.config.cleaner.count(0, bytes);
         self.position += bytes as u64;

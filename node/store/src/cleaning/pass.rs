@@ -10,6 +10,7 @@ use flowstone_log::compaction::{
     Backlog, Checkpoint, Cleaned, Fed, KeyMap, Mapping, Rules, Span, SpanReader, Stage, Sweep,
     groups,
 };
+use flowstone_log::scheduling::Class;
 use flowstone_log::{Activity, FileKind, ProducerState, names};
 use flowstone_runtime::{
     Buffer, File, OpenOptions, PAGE_BYTES, Yielder, deadline, fs, now, offload, random_bytes,
@@ -23,9 +24,6 @@ use crate::error::{Action, StorageError};
 use crate::home::write_file;
 use crate::log::{Health, Inner, Log};
 use crate::tasks::Guard;
-
-/// How much is read at once, unless a single batch is larger: the largest pooled buffer.
-const WINDOW_BYTES: usize = 1 << 20;
 
 /// A pass under way.
 pub(super) struct Pass<'a> {
@@ -253,8 +251,9 @@ impl Pass<'_> {
         self.pace().await?;
         let page = position - position % PAGE_BYTES as u64;
         let (skip, left) = ((position - page) as usize, (span.segment.bytes - page) as usize);
-        let buffer = Buffer::with_capacity((skip + bytes).max(left.min(WINDOW_BYTES)));
-        let turn = self.log.disk().reading.acquire(self.log).await;
+        let drive = self.log.log_dir().drive();
+        let buffer = Buffer::with_capacity((skip + bytes).max(left.min(drive.step_bytes())));
+        let turn = drive.turn(Class::Background, buffer.capacity()).await;
         let (result, buffer) = file.read_at(buffer, page).await;
         drop(turn);
         let path = self.log.log_path(span.segment.base);

@@ -9,6 +9,7 @@ use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use flowstone_log::scheduling::Class;
 use flowstone_log::{FileKind, names};
 use flowstone_runtime::{Buffer, File, OpenOptions, PAGE_BYTES, fs, sleep};
 use flowstone_types::Offset;
@@ -48,7 +49,7 @@ struct Original {
     is_stored: bool,
 }
 
-/// Whether a pass waits for the throttle.
+/// Whether a pass waits for the throttle, and for its turns at the drives.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Pace {
     Throttled,
@@ -217,13 +218,22 @@ impl Mirror {
         for (step, at) in (1..).zip((first_page..original.bytes).step_by(STEP_BYTES as usize)) {
             self.wait_for_throttle(log, pace).await?;
             let len = STEP_BYTES.min(original.bytes - at) as usize;
+            let turn = match pace {
+                Pace::Throttled => Some(log.log_dir().drive().turn(Class::Background, len).await),
+                Pace::AtOnce => None,
+            };
             let (read, mut buffer) = source.read_at(Buffer::with_capacity(len), at).await;
+            drop(turn);
             let whole =
                 |read| if read < len { Err(ErrorKind::UnexpectedEof.into()) } else { Ok(()) };
             read.and_then(whole).map_err(StorageError::io(Action::Read, &from))?;
             buffer.truncate(len);
             buffer.extend_with_zeros(len.next_multiple_of(PAGE_BYTES));
-            let written = copy.write_at(vec![buffer.freeze()], at).await;
+            let (drive, pages) = (log.shard.config.dirs[self.to].drive(), buffer.freeze());
+            let written = match pace {
+                Pace::Throttled => drive.write_in_steps(&copy, pages, at).await,
+                Pace::AtOnce => copy.write_at(vec![pages], at).await,
+            };
             written.map_err(StorageError::io(Action::Write, &to))?;
             if u64::is_multiple_of(step, STEPS_UNFLUSHED) {
                 copy.datasync().await.map_err(StorageError::io(Action::Flush, &to))?;
