@@ -23,7 +23,7 @@ pub struct StoreConfig {
     pub memory_bytes: usize,
     /// Bytes of batches written or waiting to be, at which [`crate::Log::room`] makes wait.
     pub waiting_bytes_max: usize,
-    /// Bytes of disk for the journal of each log directory, of this shard; 0 for none.
+    /// Bytes of disk for the journals of all shards in each log directory; 0 for none.
     pub journal_bytes: u64,
     /// Which writes go to the journal.
     pub routing: RouteLimits,
@@ -54,7 +54,7 @@ impl StoreConfig {
             // A group of 4 MiB takes about 2 ms to write and flush, one of 16 MiB 7 ms (measured on
             // virtio NVMe); twice the former keeps the disk busy while acks leave.
             waiting_bytes_max: 8 << 20,
-            journal_bytes: 512 << 20,
+            journal_bytes: 2 << 30,
             routing: RouteLimits::default(),
             open_files_max: SEGMENT_FILES_MAX,
             retention_check_ms: 300_000,

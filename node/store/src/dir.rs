@@ -17,6 +17,7 @@ use tracing::{error, info, warn};
 use crate::drive::Drive;
 use crate::error::{Action, StorageError};
 use crate::home::{self, write_file};
+use crate::journal::JournalSizes;
 use crate::load::remove;
 use crate::redo::redo;
 use crate::reserve::{Reserve, with_space_at_start};
@@ -44,6 +45,7 @@ struct Shared {
     failure: OnceLock<StorageError>,
     cordoned: AtomicBool,
     drive: Drive,
+    journal_sizes: JournalSizes,
     reserve: Reserve,
     kept: KeptLogs,
     checkpoints: Mutex<Checkpoints>,
@@ -122,6 +124,11 @@ impl LogDir {
     /// The scheduler of its drive.
     pub(crate) fn drive(&self) -> &Drive {
         &self.0.drive
+    }
+
+    /// The space that its journals take.
+    pub(crate) fn journal_sizes(&self) -> &JournalSizes {
+        &self.0.journal_sizes
     }
 
     /// The space that it holds back.

@@ -1,7 +1,8 @@
 //! The journal of one committer: one write makes small groups of many logs durable.
 //!
 //! A group of thirty small batches for sixteen logs costs sixteen writes and sixteen flushes in their segments,
-//! and one write here. The segments are written later, in large pieces. Four files take turns.
+//! and one write here. The segments are written later, in large pieces. The files take turns. When half of the journal
+//! is used, it gets another file (`journal/growth.rs`), or its full files are emptied.
 //!
 //! Invariants:
 //! - A file is used again only when all its batches are flushed in their segments. Each use begins with an empty frame,
@@ -10,10 +11,12 @@
 //! - Once segments are removed, no file keeps a copy of their records for long: see `journal/erase.rs`.
 //! - Frames overwrite blocks that were written and flushed before, so a synchronous write changes no metadata.
 //!
-//! The journal is optional. While it has no room (a file is being prepared, the disk is full, all four files wait for
+//! The journal is optional. While it has no room (a file is being prepared, the disk is full, all files wait for
 //! their segments), groups go to their segments directly.
 
 mod erase;
+mod frames;
+mod growth;
 pub(crate) mod pieces;
 
 use std::cell::{Cell, RefCell};
@@ -24,13 +27,11 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use flowstone_log::journal::{
-    Content, FRAME_ALIGN_BYTES, FRAME_HEAD_BYTES, Place, Stamp, seal_frame,
-};
-use flowstone_log::names;
-use flowstone_runtime::local::Notify;
+use flowstone_log::journal::Stamp;
+use flowstone_log::journal::size::Demand;
+use flowstone_runtime::local::{Notify, Semaphore};
 use flowstone_runtime::{
-    Buffer, File, OpenOptions, PAGE_BYTES, deadline, fs, now, random_u64, sleep, spawn,
+    Buffer, File, PAGE_BYTES, deadline, fs, now, random_u64, sleep, spawn, turn_began,
 };
 use flowstone_types::{Instant, Offset, PartitionId};
 
@@ -41,26 +42,19 @@ use crate::log::{Health, Inner};
 use crate::tail::Run;
 use crate::write_back::settle_all;
 use erase::Erasure;
+use frames::{frame, framed_bytes, split};
 
-const _: () = assert!(FRAME_ALIGN_BYTES == PAGE_BYTES, "a frame is whole pages");
+pub(crate) use growth::JournalSizes;
 
-/// Files that take turns: one is written to, the others become free meanwhile.
-const FILES: usize = 4;
 /// So many groups go to their segments before a journal is made: a node without load needs none.
 const GROUPS_BEFORE: u32 = 8;
-/// A file is filled with zeros in steps ahead of its writer: the first, and the largest.
-const STEP_BYTES_MIN: u64 = 1 << 20;
-const STEP_BYTES_MAX: u64 = 16 << 20;
-/// Bytes of a frame, as long as no single run is larger.
-const FRAME_BYTES: usize = 1 << 20;
-/// A run of that many bytes goes into a frame with its own pages, uncopied; copying a shorter one costs
-/// less than writing the rest of its pages.
-const PAGED_BYTES_MIN: usize = 8 << 10;
+/// Zeros of one write.
+const ZERO_STEP_BYTES: u64 = 256 << 10;
 /// How long until logs that could not be flushed are tried again.
 const EMPTY_RETRY: Duration = Duration::from_secs(1);
 /// How long a shutdown waits for a file to be emptied for a log that is truncated.
 const CLOSE_PATIENCE: Duration = Duration::from_secs(10);
-/// How long until the next attempt to make or extend a file for which there was no space.
+/// How long until the next attempt to make a file for which there was no space.
 const PREPARE_RETRY: Duration = Duration::from_mins(1);
 
 /// What is journaled of one log: its run, and from where on it is new.
@@ -75,10 +69,10 @@ pub(crate) struct Piece {
 pub(crate) struct Journal {
     dir: LogDir,
     direct_io: bool,
-    /// Largest size of one file; 0 for no journal.
-    file_bytes_max: u64,
-    /// The same, as far as there was space.
-    file_bytes: Cell<u64>,
+    /// The limit for all journals of the directory; 0 for no journal.
+    dir_bytes_max: u64,
+    /// Held while the logs of a file are flushed. Most logs of the next file then need no flush.
+    settling: Semaphore,
     prepared_bytes: Cell<u64>,
     books: RefCell<Books>,
     changed: Notify,
@@ -89,8 +83,12 @@ struct Books {
     files: Vec<JournalFile>,
     current: usize,
     groups: u32,
+    demand: Demand,
+    /// Whether the last group has fitted.
+    had_room: bool,
+    appended_bytes: u64,
     preparing: bool,
-    /// The disk was full: no file is made or extended before.
+    /// The disk was full: no file is made before.
     prepare_at: Instant,
     erasure: Erasure,
     /// Deleted logs that a file still names, by partition.
@@ -112,8 +110,8 @@ struct JournalFile {
     generation: u64,
     frames: u64,
     position: u64,
-    /// Bytes that were written before.
-    prepared: u64,
+    /// Its size.
+    bytes: u64,
     /// The end of the frames of this use and of earlier ones. Zeros follow.
     used: u64,
     /// Its frames are to be overwritten with zeros before its next use.
@@ -126,14 +124,13 @@ struct JournalFile {
 }
 
 impl Journal {
-    /// A journal of up to `bytes` in `dir`; its files are made when they are needed.
-    pub fn new(dir: LogDir, direct_io: bool, bytes: u64) -> Rc<Self> {
-        let file_bytes = bytes / FILES as u64 / PAGE_BYTES as u64 * PAGE_BYTES as u64;
+    /// A journal in `dir`. Its files are made when they are needed.
+    pub fn new(dir: LogDir, direct_io: bool, dir_bytes_max: u64) -> Rc<Self> {
         Rc::new(Self {
             dir,
             direct_io,
-            file_bytes_max: file_bytes,
-            file_bytes: Cell::new(file_bytes),
+            dir_bytes_max,
+            settling: Semaphore::new(1),
             prepared_bytes: Cell::new(0),
             books: RefCell::default(),
             changed: Notify::new(),
@@ -147,7 +144,7 @@ impl Journal {
 
     /// Whether it may have files.
     pub const fn is_enabled(&self) -> bool {
-        self.file_bytes_max > 0
+        self.dir_bytes_max > 0
     }
 
     /// The size of its files, which were filled with zeros.
@@ -157,18 +154,27 @@ impl Journal {
 
     /// Whether these fit now. Starts to make room for later ones where it is short.
     pub fn has_room(self: &Rc<Self>, pieces: &[Piece]) -> bool {
-        let bytes = split(pieces).map(|pieces| Layout::of(pieces).all).sum::<usize>() as u64;
-        if self.file_bytes.get() < self.file_bytes_max && now() >= self.books.borrow().prepare_at {
-            self.file_bytes.set(self.file_bytes_max); // There may be space again.
+        let (bytes, mut books) = (framed_bytes(pieces), self.books.borrow_mut());
+        books.groups = books.groups.saturating_add(1);
+        if books.closed || books.groups <= GROUPS_BEFORE {
+            return false;
         }
-        let file_bytes = self.file_bytes.get();
-        let (fits, to_empty, prepare) = self.books.borrow_mut().room(bytes, file_bytes);
-        // A spawned task runs at once and borrows the books.
-        if let Some(full) = to_empty {
-            self.empty(full, Duration::ZERO);
+        books.demand.add(bytes, turn_began());
+        let fits = books.choose_file(bytes);
+        books.had_room = fits;
+        if fits && !books.is_half_full() {
+            return true;
         }
-        if prepare {
-            self.prepare();
+        let could_fit = books.files.iter().any(|file| PAGE_BYTES as u64 + bytes <= file.bytes);
+        let (count, in_use) = (books.files.len(), fits.then_some(books.current));
+        drop(books);
+        let grows_in_time = self.grow() && fits;
+        if could_fit && !grows_in_time {
+            for at in (0..count).filter(|at| Some(*at) != in_use) {
+                if !self.books.borrow().files[at].logs.is_empty() {
+                    self.empty(at, Duration::ZERO);
+                }
+            }
         }
         fits
     }
@@ -196,6 +202,7 @@ impl Journal {
         let written = file.write_at(parts, at).await;
         let mut books = self.books.borrow_mut();
         books.appending = false;
+        books.appended_bytes += bytes as u64;
         let (current, is_to_empty) =
             (books.current, std::mem::take(&mut books.empties_after_append));
         books.files[current].used = books.files[current].used.max(at + bytes as u64);
@@ -228,7 +235,7 @@ impl Journal {
                 && now() >= closing.get_or_insert_with(now).after(CLOSE_PATIENCE);
             !is_late && log.state.borrow().goes_on()
         };
-        self.release_while(|file| file.logs.contains_key(&log.id), is_wanted).await
+        self.release_while(|file| file.oldest_segments.contains_key(&log.id), is_wanted).await
     }
 
     /// Returns once a replay writes nothing to the segments of this log below `end`, which are sealed. The log may go on.
@@ -304,98 +311,23 @@ impl Journal {
             return;
         }
         for file in files {
-            if let Err(error) = fs::remove_file(&file.path).await {
-                tracing::warn!(path = %file.path.display(), %error, "journal file not removed: the next start removes it");
-            }
+            remove(&file.path).await;
         }
     }
 
-    /// Extends the current file; or makes another one, where there is none or where it is full.
-    fn prepare(self: &Rc<Self>) {
-        {
-            let mut books = self.books.borrow_mut();
-            if books.preparing || now() < books.prepare_at {
-                return;
-            }
-            books.preparing = true;
+    async fn write_zeros(&self, file: &File, from: u64, to: u64) -> io::Result<()> {
+        let step = to.saturating_sub(from).min(ZERO_STEP_BYTES) as usize;
+        let mut zeros = Buffer::with_capacity(step);
+        zeros.extend_with_zeros(step);
+        let zeros = zeros.freeze();
+        for at in (from..to).step_by(ZERO_STEP_BYTES as usize) {
+            let pages = zeros.slice(..step.min((to - at) as usize));
+            self.dir.drive().write_in_steps(file, pages, at).await?;
         }
-        let journal = self.clone();
-        spawn(async move {
-            let result = journal.prepare_step().await;
-            journal.books.borrow_mut().preparing = false;
-            journal.changed.notify_all();
-            if let Err(error) = result {
-                journal.give_way(error);
-            }
-        });
-    }
-
-    async fn prepare_step(&self) -> io::Result<()> {
-        let growing = {
-            let books = self.books.borrow();
-            let current = books.files.get(books.current);
-            let growing = current.filter(|file| file.prepared < self.file_bytes.get());
-            growing.map(|file| (books.current, file.path.clone(), file.prepared))
-        };
-        if let Some((index, path, from)) = growing {
-            let prepared = self.fill(&path, from).await?;
-            if let Some(file) = self.books.borrow_mut().files.get_mut(index) {
-                file.prepared = prepared;
-            }
-            return Ok(());
-        }
-        let path = self.dir().join(names::journal(random_u64()));
-        let added = self.add(&path).await;
-        if added.is_err()
-            && let Err(error) = fs::remove_file(&path).await
-            && error.kind() != io::ErrorKind::NotFound
-        {
-            tracing::warn!(path = %path.display(), %error, "journal file not removed: the next start removes it");
-        }
-        added
-    }
-
-    fn options(&self) -> OpenOptions {
-        OpenOptions { create: true, write: true, direct: self.direct_io, ..OpenOptions::default() }
-    }
-
-    /// Makes a file of the journal.
-    async fn add(&self, path: &Path) -> io::Result<()> {
-        let prepared = self.fill(path, 0).await?;
-        fs::sync_dir(self.dir()).await?;
-        let file = File::open(path, OpenOptions { dsync: true, ..self.options() }).await?;
-        let generation = begin(&file).await?;
-        self.books.borrow_mut().files.push(JournalFile {
-            path: path.to_owned(),
-            file,
-            generation,
-            frames: 1,
-            position: PAGE_BYTES as u64,
-            prepared,
-            used: PAGE_BYTES as u64,
-            is_to_erase: false,
-            logs: BTreeMap::new(),
-            oldest_segments: BTreeMap::new(),
-            emptying: false,
-        });
         Ok(())
     }
 
-    /// Writes zeros, flushed, to the next step of a file; returns where that ends.
-    async fn fill(&self, path: &Path, from: u64) -> io::Result<u64> {
-        let zeros = File::open(path, self.options()).await?;
-        let to = (from + step(from)).min(self.file_bytes.get());
-        zeros.allocate(from, to - from).await.or_else(|error| match error.kind() {
-            io::ErrorKind::Unsupported => Ok(()),
-            _ => Err(error),
-        })?;
-        write_zeros(&zeros, from, to).await?;
-        zeros.sync().await?;
-        self.prepared_bytes.set(self.prepared_bytes.get() + to - from);
-        Ok(to)
-    }
-
-    /// A file could not be made or extended: the journal stays as large as it is, until that is tried again.
+    /// A file could not be made or used again.
     fn give_way(&self, error: io::Error) {
         let dir = self.dir().display();
         if passes(&error) {
@@ -403,11 +335,6 @@ impl Journal {
         } else {
             tracing::error!(%dir, %error, "cannot write to the journal");
             self.dir.fail(&StorageError::io(Action::Write, self.dir())(error));
-        }
-        let mut books = self.books.borrow_mut();
-        books.prepare_at = now().after(PREPARE_RETRY);
-        if let Some(smallest) = books.files.iter().map(|file| file.prepared).min() {
-            self.file_bytes.set(smallest);
         }
     }
 
@@ -434,7 +361,9 @@ impl Journal {
                     Some(file) => file.logs.values().cloned().collect(),
                     None => return, // Closed.
                 };
+                let settling = journal.settling.acquire().await;
                 let settled = settle_all(&logs).await;
+                drop(settling);
                 if journal.books.borrow().closed {
                     return;
                 }
@@ -491,7 +420,7 @@ impl Journal {
         // Behind the new first frame, which makes the old frames void: a gap among them would look like damage.
         if let (Ok(generation), Some(to)) = (&begun, erase_to) {
             let generation = *generation;
-            begun = write_zeros(&file, PAGE_BYTES as u64, to).await.map(|()| generation);
+            begun = self.write_zeros(&file, PAGE_BYTES as u64, to).await.map(|()| generation);
         }
         self.changed.notify_all();
         let mut books = self.books.borrow_mut();
@@ -520,30 +449,30 @@ impl Journal {
 }
 
 impl Books {
-    /// Whether `bytes` fit into the current file, having gone on to a free one where it is full; a file to
-    /// be emptied; and whether to prepare more.
-    fn room(&mut self, bytes: u64, file_bytes: u64) -> (bool, Option<usize>, bool) {
-        if self.closed || PAGE_BYTES as u64 + bytes > file_bytes {
-            return (false, None, false);
-        }
-        if self.files.is_empty() {
-            self.groups += 1;
-            return (false, None, self.groups > GROUPS_BEFORE);
-        }
-        let mut to_empty = None;
-        let current = &self.files[self.current];
-        if current.position + bytes > file_bytes || current.is_to_erase && current.emptying {
-            to_empty = Some(self.current);
-            let is_free = |file: &JournalFile| file.logs.is_empty() && !file.emptying;
-            match self.files.iter().position(is_free) {
-                Some(free) => self.current = free,
-                None => return (false, to_empty, self.files.len() < FILES),
-            }
-        }
-        let file = &self.files[self.current];
-        let (needed, prepared) = (file.position + bytes, file.prepared);
-        let is_short = prepared < file_bytes && needed + step(prepared) / 2 > prepared;
-        (!file.emptying && needed <= prepared, to_empty, is_short)
+    /// The size of all files.
+    fn bytes(&self) -> u64 {
+        self.files.iter().map(|file| file.bytes).sum()
+    }
+
+    /// Stays in the current file if `bytes` fit, or goes on to the next free file that takes them. Returns whether they fit.
+    fn choose_file(&mut self, bytes: u64) -> bool {
+        let chosen = (self.current..self.files.len()).chain(0..self.current).find(|at| {
+            let file = &self.files[*at];
+            let is_open = !file.emptying && (*at == self.current || file.logs.is_empty());
+            is_open && file.position + bytes <= file.bytes
+        });
+        self.current = chosen.unwrap_or(self.current);
+        chosen.is_some()
+    }
+
+    /// Whether more than half of the journal is used, and not being emptied.
+    fn is_half_full(&self) -> bool {
+        let used = |(at, file): (usize, &JournalFile)| match at {
+            _ if file.emptying || file.logs.is_empty() => 0,
+            _ if at == self.current => file.position,
+            _ => file.bytes,
+        };
+        self.files.iter().enumerate().map(used).sum::<u64>() > self.bytes() / 2
     }
 }
 
@@ -561,110 +490,10 @@ async fn begin(file: &File) -> io::Result<u64> {
     Ok(generation)
 }
 
-async fn write_zeros(file: &File, from: u64, to: u64) -> io::Result<()> {
-    let step = to.saturating_sub(from).min(STEP_BYTES_MIN) as usize;
-    let mut zeros = Buffer::with_capacity(step);
-    zeros.extend_with_zeros(step);
-    let zeros = zeros.freeze();
-    for at in (from..to).step_by(STEP_BYTES_MIN as usize) {
-        file.write_at(vec![zeros.slice(..step.min((to - at) as usize))], at).await?;
-    }
-    Ok(())
-}
-
-/// Bytes that a file with `prepared` bytes is extended by.
-fn step(prepared: u64) -> u64 {
-    prepared.clamp(STEP_BYTES_MIN, STEP_BYTES_MAX)
-}
-
-/// Cuts pieces into frames' worth.
-fn split(mut left: &[Piece]) -> impl Iterator<Item = &[Piece]> {
-    std::iter::from_fn(move || {
-        let (mut bytes, mut count) = (0, 0);
-        for piece in left {
-            let next = piece.place().head_bytes() + piece.run.pages.len();
-            if count > 0 && bytes + next > FRAME_BYTES {
-                break;
-            }
-            (bytes, count) = (bytes + next, count + 1);
-        }
-        let (these, rest) = left.split_at(count);
-        left = rest;
-        (count > 0).then_some(these)
-    })
-}
-
-/// Where in a frame its parts end.
-struct Layout {
-    /// The frame's head and those of its entries.
-    heads: usize,
-    /// The small runs, copied behind them; and that, in whole pages.
-    copied: usize,
-    padded: usize,
-    /// The pages of the large runs.
-    all: usize,
-}
-
-impl Layout {
-    fn of(pieces: &[Piece]) -> Self {
-        let heads: usize = pieces.iter().map(|piece| piece.place().head_bytes()).sum();
-        let heads = FRAME_HEAD_BYTES + heads;
-        let (mut copied, mut pages) = (heads, 0);
-        for Piece { run, .. } in pieces {
-            if run.len() < PAGED_BYTES_MIN {
-                copied += run.len();
-            } else {
-                pages += run.pages.len();
-            }
-        }
-        let padded = copied.next_multiple_of(PAGE_BYTES);
-        Self { heads, copied, padded, all: padded + pages }
-    }
-}
-
-/// Adds a frame of these pieces, whole pages, to `parts`.
-fn frame(pieces: &[Piece], stamp: Stamp, parts: &mut Vec<Bytes>) {
-    let Layout { heads, copied, padded, all } = Layout::of(pieces);
-    let mut head = Buffer::with_capacity(padded);
-    head.extend_with_zeros(FRAME_HEAD_BYTES);
-    let (mut copied_at, mut paged_at) = (heads, padded);
-    for piece in pieces {
-        let Run { start, pages_at, pages, .. } = &piece.run;
-        let at = if piece.run.len() < PAGED_BYTES_MIN {
-            copied_at += piece.run.len();
-            copied_at - piece.run.len()
-        } else {
-            paged_at += pages.len();
-            paged_at - pages.len() + (start - pages_at) as usize
-        };
-        let (bytes, end) = (at..at + piece.run.len(), piece.run.next);
-        let content = Content { bytes, checksum: piece.checksum, end };
-        piece.place().write_head(&content, |part| head.extend_from_slice(part));
-    }
-    let (small, large): (Vec<_>, Vec<_>) =
-        pieces.iter().map(|piece| &piece.run).partition(|run| run.len() < PAGED_BYTES_MIN);
-    for run in small {
-        head.extend_from_slice(run.batches());
-    }
-    head.extend_with_zeros(padded);
-    seal_frame(
-        &mut head[..heads],
-        if all > padded { all } else { copied },
-        stamp,
-        pieces.len() as u32,
-    );
-    parts.push(head.freeze());
-    parts.extend(large.into_iter().map(|run| run.pages.clone()));
-}
-
-impl Piece {
-    fn place(&self) -> Place<'_> {
-        Place {
-            topic_id: self.log.partition.topic,
-            topic: &self.log.topic,
-            index: self.log.partition.index,
-            segment: self.run.segment,
-            position: self.run.start,
-        }
+async fn remove(path: &Path) {
+    if let Err(error) = fs::remove_file(path).await
+        && error.kind() != io::ErrorKind::NotFound
+    {
+        tracing::warn!(path = %path.display(), %error, "journal file not removed: the next start removes it");
     }
 }

@@ -20,8 +20,8 @@ use flowstone_config::Config;
 use flowstone_quorum::MetadataQuorum;
 use flowstone_replicas::store_room::StoreRoom;
 use flowstone_runtime::{
-    Mailbox, Mailer, guarded_clock, hangups, mailbox, now, open_files_max, shard_count, sleep,
-    spawn, termination,
+    Mailbox, Mailer, guarded_clock, hangups, mailbox, now, open_files_max, sleep, spawn,
+    termination,
 };
 use flowstone_security::audit::Way;
 use flowstone_security::audit::writer::Writer;
@@ -180,7 +180,7 @@ impl Boot {
             memory_bytes: node.memory.bytes_of_shard(node.data_shards.contains(&index)),
             waiting_bytes_max: usual.waiting_bytes_max.min(node.memory.request_bytes as usize),
             open_files_max: segment_files(open_files_max(), self.shards),
-            journal_bytes: self.config.settings.journal_bytes as u64 / shard_count() as u64,
+            journal_bytes: self.config.settings.journal_bytes as u64,
             retention_check_ms: self.config.settings.log_retention_check_interval_ms,
             checkpoint_ms: i64::from(self.config.settings.recovery_checkpoint_interval_ms),
             high_watermark_checkpoint_ms: self

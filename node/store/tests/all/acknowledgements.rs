@@ -19,12 +19,6 @@ async fn commit((log, ear): &(Log, Rc<Ear>), bytes: usize) {
     ear.until_durable(append(log, batch(0, bytes)).last_offset.0 + 1).await;
 }
 
-/// The bytes of the files in a directory that have `part` in their names.
-async fn file_bytes(dir: &Path, part: &str) -> u64 {
-    let files = fs::read_dir(dir).await.unwrap();
-    files.iter().filter(|file| file.name.contains(part)).map(|file| file.len).sum()
-}
-
 /// The stores of several shards in one log directory, with one log each.
 async fn shards(count: i32) -> Vec<(Store, (Log, Rc<Ear>))> {
     let (dir, mut shards) = (LogDir::open(DATA, Uuid(77)).await.unwrap(), Vec::new());
@@ -96,7 +90,7 @@ fn the_only_busy_shard_of_64_flushes_no_segment_for_its_journal() {
         if shard > 0 {
             return;
         }
-        let (_dir, store) = store_with(Path::new(DATA), |it| it.journal_bytes /= 64).await;
+        let (_dir, store) = store_in(Path::new(DATA)).await;
         let mut logs = Vec::new();
         for index in 0..50 {
             logs.push(open_at(&store, "topic", index, LogConfig::default()).await);

@@ -644,19 +644,20 @@ fn a_journal_that_found_no_space_is_used_and_grows_later() {
                     let is_journal =
                         |path: &Path| path.to_string_lossy().contains("flowstone-journal-");
                     let files = control.files(machine).into_iter();
-                    files.filter(|(path, _)| is_journal(path)).map(|(_, bytes)| bytes.len()).max()
+                    files.filter(|(path, _)| is_journal(path)).map(|it| it.1.len()).sum::<usize>()
                 };
-                assert_eq!(fill(30).await, Some(1 << 20));
+                assert_eq!(fill(30).await, 1 << 20);
                 if is_refused_a_write {
                     control.fail_next(machine, DiskOperation::Space, "flowstone-journal-", 1);
                 } else {
                     control.set_capacity(machine, Some(control.disk_used(machine) + (700 << 10)));
                 }
-                assert_eq!(fill(60).await, Some(1 << 20));
+                // A file that was refused a write rests for a minute, so another one is made.
+                assert_eq!(fill(60).await, (1 + usize::from(is_refused_a_write)) << 20);
                 control.set_capacity(machine, None);
                 sleep(Duration::from_mins(2)).await;
                 let journaled = store.usage().commits.journaled;
-                assert!(fill(100).await > Some(1 << 20));
+                assert!(fill(200).await > 2 << 20);
                 assert!(store.usage().commits.journaled > journaled + 50);
             }
         });

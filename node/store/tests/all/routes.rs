@@ -27,6 +27,17 @@ async fn warm_store() -> (Store, Vec<(Log, Rc<Ear>)>) {
     (store, logs)
 }
 
+/// Gives the store an empty journal that takes all batches of a test, so that it neither grows nor is reused meanwhile.
+async fn grow_journal(store: &Store) {
+    let (log, ear) = open_at(store, "burst", 0, LogConfig::default()).await;
+    let batch = batch(0, 250_000);
+    while file_bytes(Path::new(DATA), flowstone_log::names::JOURNAL).await < 64 << 20 {
+        ear.until_durable(append(&log, batch.clone()).last_offset.0 + 1).await;
+    }
+    log.truncate(log.log_start()).await.unwrap();
+    sleep(100 * PAUSE).await;
+}
+
 /// Appends a batch to each log, and waits until all are durable.
 async fn round(logs: &[(Log, Rc<Ear>)], bytes: usize) {
     for (log, _) in logs {
@@ -53,6 +64,7 @@ async fn written_at(logs: &[(Log, Rc<Ear>)], position: u64) -> usize {
 fn medium_batches_are_written_once_under_load_and_journaled_without() {
     live_in(1, |control, machine| async move {
         let (store, logs) = warm_store().await;
+        grow_journal(&store).await;
         let latency = (Duration::from_millis(10), Duration::from_millis(12));
         control.set_disk_faults(machine, DiskFaults { latency, ..DiskFaults::default() });
         // The share of the bytes that the journal takes in half a second.
@@ -143,7 +155,8 @@ fn journaled_batches_of_an_offline_log_are_evicted_without_a_write() {
 #[test]
 fn logs_that_fill_at_the_same_time_are_written_back_one_after_the_other() {
     live_in(1, |_, _| async {
-        let (_store, logs) = warm_store().await;
+        let (store, logs) = warm_store().await;
+        grow_journal(&store).await;
         let mut written = 0;
         for _ in 0..(2 << 20) / MEDIUM_BYTES {
             round(&logs, MEDIUM_BYTES).await;

@@ -219,6 +219,12 @@ pub fn append(log: &Log, batch: Checked) -> Appended {
     log.append(batch, Origin::Client, LeaderEpoch(0), wall_clock()).unwrap()
 }
 
+/// The bytes of the files in a directory that have `part` in their names.
+pub async fn file_bytes(dir: &Path, part: &str) -> u64 {
+    let files = flowstone_runtime::fs::read_dir(dir).await.unwrap();
+    files.iter().filter(|file| file.name.contains(part)).map(|file| file.len).sum()
+}
+
 /// Everything in the log, read as a consumer would; checks that it is whole batches in order.
 pub async fn read_all(log: &Log, bytes_max: usize) -> Vec<u8> {
     let (mut all, mut next) = (Vec::new(), log.log_start());

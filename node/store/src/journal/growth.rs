@@ -1,0 +1,132 @@
+//! Adds files to a journal, as `flowstone_log::journal::size` decides.
+//!
+//! Invariant: a file has its whole size before its first frame. Extending it would lock the file against commits, and make each
+//! of them flush the file system's own log.
+
+use std::collections::BTreeMap;
+use std::io;
+use std::path::Path;
+use std::rc::Rc;
+use std::sync::Mutex;
+use std::time::Duration;
+
+use flowstone_log::journal::size::Limits;
+use flowstone_log::names;
+use flowstone_runtime::{
+    File, OpenOptions, PAGE_BYTES, deadline, fs, now, random_u64, shard_count, shard_index, spawn,
+};
+
+use super::{Journal, JournalFile, PREPARE_RETRY, ZERO_STEP_BYTES, begin, remove};
+use crate::dir::lock;
+
+/// Zeros are written this many times as fast as frames. The journal doubles when half of it is left, so 2 would be just in time.
+const ZEROS_FACTOR: u64 = 4;
+/// The longest pause between two steps of zeros: 8 MiB a second.
+const ZEROS_PAUSE_MAX: Duration = Duration::from_millis(32);
+/// Zeros between two flushes. One large flush would delay commits.
+const UNFLUSHED_BYTES_MAX: u64 = 32 * ZERO_STEP_BYTES;
+
+/// The sizes of the journals of a log directory, by shard.
+#[derive(Default)]
+pub(crate) struct JournalSizes(Mutex<BTreeMap<usize, u64>>);
+
+impl JournalSizes {
+    /// Counts the next file of this shard's journal, which has `bytes`. Returns the file's size.
+    fn next_file(&self, limits: Limits, bytes: u64) -> Option<u64> {
+        let mut sizes = lock(&self.0);
+        sizes.remove(&shard_index());
+        let file = limits.next_file(bytes, sizes.values().copied());
+        sizes.insert(shard_index(), bytes + file.unwrap_or(0));
+        file
+    }
+}
+
+impl Journal {
+    /// Begins to make another file if the load needs one. Returns whether one is being made.
+    pub(super) fn grow(self: &Rc<Self>) -> bool {
+        let mut books = self.books.borrow_mut();
+        let logs = books.files.iter().map(|file| file.logs.len()).max().unwrap_or(0);
+        if !books.preparing && books.bytes() < books.demand.bytes(logs) && now() >= books.prepare_at
+        {
+            books.preparing = true;
+            spawn(self.clone().add_file());
+        }
+        books.preparing
+    }
+
+    async fn add_file(self: Rc<Self>) {
+        let path = self.dir().join(names::journal(random_u64()));
+        let made = self.make_file(&path).await.unwrap_or_else(|error| {
+            self.give_way(error);
+            None
+        });
+        if made.is_none() {
+            remove(&path).await;
+            self.books.borrow_mut().prepare_at = now().after(PREPARE_RETRY);
+        }
+        let mut books = self.books.borrow_mut();
+        books.files.extend(made);
+        books.preparing = false;
+        lock(&self.dir.journal_sizes().0).insert(shard_index(), books.bytes());
+        self.changed.notify_all();
+    }
+
+    /// `None` if the journal is at its limit, or closes.
+    async fn make_file(&self, path: &Path) -> io::Result<Option<JournalFile>> {
+        let space = fs::space(self.dir()).await?;
+        let limits = Limits::new(self.dir_bytes_max, space.total, shard_count());
+        let bytes = self.dir.journal_sizes().next_file(limits, self.books.borrow().bytes());
+        // Segments need the last of the space.
+        let Some(bytes) = bytes.filter(|bytes| *bytes <= space.usable / 2) else { return Ok(None) };
+        let options = OpenOptions {
+            create: true,
+            write: true,
+            direct: self.direct_io,
+            ..OpenOptions::default()
+        };
+        let zeros = File::open(path, options).await?;
+        zeros.allocate(0, bytes).await.or_else(|error| match error.kind() {
+            io::ErrorKind::Unsupported => Ok(()),
+            _ => Err(error),
+        })?;
+        let appended = self.books.borrow().appended_bytes;
+        for from in (0..bytes).step_by(ZERO_STEP_BYTES as usize) {
+            self.pause_until_appended(appended + from / ZEROS_FACTOR).await;
+            if self.books.borrow().closed {
+                return Ok(None);
+            }
+            let to = bytes.min(from + ZERO_STEP_BYTES);
+            self.write_zeros(&zeros, from, to).await?;
+            self.prepared_bytes.update(|prepared| prepared + to - from);
+            if to == bytes || to.is_multiple_of(UNFLUSHED_BYTES_MAX) {
+                zeros.sync().await?;
+            }
+        }
+        drop(zeros);
+        fs::sync_dir(self.dir()).await?;
+        let file = File::open(path, OpenOptions { dsync: true, ..options }).await?;
+        Ok(Some(JournalFile {
+            path: path.to_owned(),
+            generation: begin(&file).await?,
+            file,
+            frames: 1,
+            position: PAGE_BYTES as u64,
+            bytes,
+            used: PAGE_BYTES as u64,
+            is_to_erase: false,
+            logs: BTreeMap::new(),
+            oldest_segments: BTreeMap::new(),
+            emptying: false,
+        }))
+    }
+
+    /// Under load, this returns just after a commit: the moment that is furthest from the next one.
+    async fn pause_until_appended(&self, bytes: u64) {
+        let until = now().after(ZEROS_PAUSE_MAX);
+        let is_early = || {
+            let books = self.books.borrow();
+            books.had_room && books.appended_bytes < bytes
+        };
+        while is_early() && deadline(until, self.changed.notified()).await.is_some() {}
+    }
+}
