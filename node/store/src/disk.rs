@@ -38,9 +38,8 @@ pub struct Disk {
     /// A task does its housekeeping now.
     pub is_kept: Cell<bool>,
     pub next_retention: Cell<Instant>,
-    pub next_checkpoint: Cell<Instant>,
-    /// When the next checkpoint is due if `has_new_high_watermarks` is set.
-    pub next_high_watermarks: Cell<Instant>,
+    /// When the shard last noted its offsets for a checkpoint.
+    pub noted_at: Cell<Option<Instant>>,
     /// The high watermark of a replicated partition has moved since the last checkpoint.
     pub has_new_high_watermarks: Cell<bool>,
     /// A checkpoint is due with the next tick.
@@ -65,8 +64,7 @@ impl Disk {
             retired: RefCell::default(),
             is_kept: Cell::default(),
             next_retention: Cell::default(),
-            next_checkpoint: Cell::default(),
-            next_high_watermarks: Cell::default(),
+            noted_at: Cell::default(),
             has_new_high_watermarks: Cell::default(),
             checkpoint_due: Cell::default(),
         }

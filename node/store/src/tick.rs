@@ -17,6 +17,8 @@ use crate::disk::Disk;
 use crate::log::Inner;
 use crate::store::Store;
 
+/// The time between two ticks of a shard.
+const TICK: Duration = Duration::from_secs(1);
 /// How long a tick waits for the disks. Later ticks leave out a disk that has not answered by then.
 const DISK_PATIENCE: Duration = Duration::from_secs(10);
 /// How long until what could not be removed is tried again.
@@ -76,18 +78,30 @@ impl Store {
             shard.unstored.borrow_mut().extract_if(.., |log| log.dir() == at).collect();
         unstored.iter().for_each(Inner::store_sealed);
         self.begin_cleaning(at, time);
-        let stores_high_watermarks =
-            disk.has_new_high_watermarks.get() && began >= disk.next_high_watermarks.get();
-        if began >= disk.next_checkpoint.get()
-            || disk.checkpoint_due.take()
-            || stores_high_watermarks
+        self.note_for_checkpoint(at, began);
+        if shard.config.dirs[at].take_due_checkpoint(began) {
+            self.checkpoint(at).await;
+        }
+    }
+
+    /// Notes this shard's offsets if they are due, or if another shard is about to write the checkpoints.
+    fn note_for_checkpoint(&self, at: usize, now: Instant) {
+        let (config, disk) = (&self.shard().config, &self.shard().disks[at]);
+        let mut pause = millis(config.checkpoint_ms);
+        if disk.has_new_high_watermarks.get() {
+            pause = pause.min(millis(config.high_watermark_checkpoint_ms));
+        }
+        if disk.checkpoint_due.get() {
+            pause = pause.min(TICK);
+        }
+        if disk.checkpoint_due.take()
+            || disk.noted_at.get().is_none_or(|last| now.since(last) >= pause)
+            || config.dirs[at].is_checkpoint_due(now.after(TICK))
         {
             disk.has_new_high_watermarks.set(false);
-            let pause = millis(shard.config.high_watermark_checkpoint_ms);
-            disk.next_high_watermarks.set(began.after(pause));
-            disk.next_checkpoint.set(began.after(millis(shard.config.checkpoint_ms)));
+            disk.noted_at.set(Some(now));
             self.note_changed(at);
-            self.checkpoint(at).await;
+            config.dirs[at].plan_checkpoint(pause);
         }
     }
 

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use flowstone_log::{OffsetTable, decode_offsets, names};
 use flowstone_runtime::{DirEntry, now, sleep};
-use flowstone_types::Offset;
+use flowstone_types::{Instant, Offset};
 use tracing::warn;
 
 use super::{LogDir, lock, read_text};
@@ -23,13 +23,23 @@ use crate::reserve::with_space_at_start;
 const LOOK_AGAIN_MIN: Duration = Duration::from_millis(1);
 const LOOK_AGAIN_MAX: Duration = Duration::from_secs(1);
 
+/// In the order in which they are written. The high watermarks come before the log starts: a follower of `__consumer_offsets`
+/// tells by them that it loses copies of what is below the starts. The recovery points are last, because they claim most.
+const FILES: [&str; 3] = [names::HIGH_WATERMARKS, names::LOG_STARTS, names::RECOVERY_POINTS];
+const ALL: [bool; 3] = [true; 3];
+
 /// The content of the next checkpoint.
 #[derive(Default)]
 pub(super) struct Checkpoints {
     recovery_points: OffsetTable,
     starts: OffsetTable,
     high_watermarks: OffsetTable,
-    dirty: bool,
+    /// Which of [`FILES`] have changed.
+    dirty: [bool; 3],
+    /// When the timer last began a checkpoint.
+    timed_at: Option<Instant>,
+    /// When the timer begins the next one.
+    due_at: Option<Instant>,
     writing: bool,
     /// The number of the last checkpoint that was begun, and of the last one that was written.
     begun: u64,
@@ -55,7 +65,7 @@ pub(crate) struct Stored {
 enum Begin {
     Busy,
     Clean,
-    Files([(&'static str, String); 3]),
+    Files(Vec<(&'static str, String)>),
 }
 
 impl Checkpoints {
@@ -90,7 +100,7 @@ impl Checkpoints {
         for ((topic, index), end) in &redone.ends {
             self.held(topic, *index, *end);
         }
-        if self.dirty {
+        if self.dirty.contains(&true) {
             // Before the journal goes: from then on only this tells how far those logs reach.
             let text = self.recovery_points.encode();
             let write = async || write_file(path, names::RECOVERY_POINTS, text.clone()).await;
@@ -114,13 +124,37 @@ impl Checkpoints {
 
     fn held(&mut self, topic: &str, index: i32, end: Offset) {
         let known = self.recovery_points.get(topic, index).unwrap_or(Offset::ZERO);
-        self.dirty |= known < end;
+        if known < end {
+            self.dirty = ALL;
+        }
         self.recovery_points.set(topic, index, end.max(known));
     }
 }
 
 impl LogDir {
-    /// Writes the checkpoints if they changed. The recovery points last: they claim most. Callers that wait share
+    /// Has the timer begin a checkpoint at most `pause` after its last one.
+    pub(crate) fn plan_checkpoint(&self, pause: Duration) {
+        let mut table = self.checkpoints();
+        let at = table.timed_at.map_or(Instant::default(), |last| last.after(pause));
+        table.due_at = Some(at.min(table.due_at.unwrap_or(at)));
+    }
+
+    /// Whether a checkpoint is planned for `time` or earlier.
+    pub(crate) fn is_checkpoint_due(&self, time: Instant) -> bool {
+        self.checkpoints().due_at.is_some_and(|at| at <= time)
+    }
+
+    /// The same, but only one caller gets `true`. That one writes the checkpoint.
+    pub(crate) fn take_due_checkpoint(&self, now: Instant) -> bool {
+        let mut table = self.checkpoints();
+        let is_due = table.due_at.take_if(|at| *at <= now).is_some();
+        if is_due {
+            table.timed_at = Some(now);
+        }
+        is_due
+    }
+
+    /// Writes the checkpoints that have changed. Callers that wait share
     /// the next checkpoint: it has all that they noted.
     pub(crate) async fn checkpoint(&self) -> Result<(), StorageError> {
         if let Some(error) = self.failure() {
@@ -141,7 +175,7 @@ impl LogDir {
         let mut table = self.checkpoints();
         table.writing = false;
         if let Err(error) = &result {
-            (table.dirty, table.forgot) = (true, true);
+            (table.dirty, table.forgot) = (ALL, true);
             drop(table);
             if error.is_failed_write() {
                 self.fail(error);
@@ -154,7 +188,7 @@ impl LogDir {
 
     /// Writes them even if they have not changed.
     pub(super) async fn rewrite_checkpoint(&self) -> Result<(), StorageError> {
-        self.checkpoints().dirty = true;
+        self.checkpoints().dirty = ALL;
         self.checkpoint().await
     }
 
@@ -166,7 +200,7 @@ impl LogDir {
         Ok(())
     }
 
-    async fn write_checkpoint(&self, files: [(&str, String); 3]) -> Result<(), StorageError> {
+    async fn write_checkpoint(&self, files: Vec<(&str, String)>) -> Result<(), StorageError> {
         for (name, text) in files {
             write_file(self.path(), name, text).await?;
         }
@@ -187,18 +221,19 @@ impl LogDir {
         if table.writing {
             return Begin::Busy;
         }
-        if !std::mem::take(&mut table.dirty) {
+        let dirty = std::mem::take(&mut table.dirty);
+        if !dirty.contains(&true) {
             return Begin::Clean;
         }
         table.writing = true;
         table.begun += 1;
         table.forgot = false;
-        Begin::Files([
-            // Before the log starts: a follower of `__consumer_offsets` tells by it that it loses copies of what is below them.
-            (names::HIGH_WATERMARKS, table.high_watermarks.encode()),
-            (names::LOG_STARTS, table.starts.encode()),
-            (names::RECOVERY_POINTS, table.recovery_points.encode()),
-        ])
+        // The first checkpoint also replaces files that are damaged.
+        let dirty = if table.written == 0 { ALL } else { dirty };
+        let Checkpoints { high_watermarks, starts, recovery_points, .. } = &mut *table;
+        let files = FILES.into_iter().zip([high_watermarks, starts, recovery_points]).zip(dirty);
+        let changed = files.filter(|(_, is_dirty)| *is_dirty);
+        Begin::Files(changed.map(|((name, offsets), _)| (name, offsets.encode())).collect())
     }
 
     /// What the checkpoints say of a partition.
@@ -228,11 +263,11 @@ impl LogDir {
     ) {
         let mut table = self.checkpoints();
         let changed = [
-            table.recovery_points.set(topic, index, recovery_point),
-            table.starts.set(topic, index, start),
             table.high_watermarks.set(topic, index, high_watermark),
+            table.starts.set(topic, index, start),
+            table.recovery_points.set(topic, index, recovery_point),
         ];
-        table.dirty |= changed.contains(&true);
+        table.dirty = std::array::from_fn(|at| table.dirty[at] || changed[at]);
     }
 
     /// Forgets the offsets of a partition: the next one of its name must not inherit them. See
@@ -245,7 +280,7 @@ impl LogDir {
             table.high_watermarks.remove(topic, index),
         ];
         if known.contains(&true) {
-            (table.dirty, table.forgot) = (true, true);
+            (table.dirty, table.forgot) = (ALL, true);
         }
     }
 

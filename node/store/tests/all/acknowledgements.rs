@@ -118,7 +118,8 @@ fn the_shards_of_a_directory_share_its_checkpoints() {
                 sleep(Duration::from_millis(125)).await;
                 let text = fs::read(&Path::new(DATA).join(names::HIGH_WATERMARKS)).await.unwrap();
                 let stored = flowstone_log::decode_offsets(&String::from_utf8_lossy(&text));
-                assert!(stored.unwrap()[&("topic".to_owned(), index as i32)].0 >= second - 5);
+                let stored = stored.unwrap()[&("topic".to_owned(), index as i32)];
+                assert!(stored.0 >= second - 5, "shard {index} has {stored} in second {second}");
             }
         }
         let trace = control.trace();
