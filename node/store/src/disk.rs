@@ -1,6 +1,7 @@
 //! What a shard keeps for each log directory. It is separate for each, so that a disk that hangs blocks its own logs only.
 
 use std::cell::{Cell, RefCell};
+use std::collections::BTreeSet;
 use std::path::PathBuf;
 
 use flowstone_runtime::local::Semaphore;
@@ -24,6 +25,8 @@ pub struct Disk {
     pub deleting: Semaphore,
     pub reading: Semaphore,
     pub reading_ahead: Semaphore,
+    /// The logs with a read that hangs.
+    pub hanging_reads: RefCell<BTreeSet<u64>>,
     /// Held by the log that is copied here from another log directory.
     pub receiving: Semaphore,
     /// Held by the task that compacts its logs.
@@ -56,6 +59,7 @@ impl Disk {
             deleting: Semaphore::new(AT_ONCE),
             reading: Semaphore::new(READS_AT_ONCE),
             reading_ahead: Semaphore::new(READS_AT_ONCE),
+            hanging_reads: RefCell::default(),
             receiving: Semaphore::new(1),
             cleaning: Semaphore::new(1),
             cleaned_at: Cell::default(),

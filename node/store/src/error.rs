@@ -174,6 +174,9 @@ pub enum StorageError {
         /// Another one.
         other: PathBuf,
     },
+    /// A read from the disk of this log does not end.
+    #[error("reads of {} hang: fetches of records that are not in memory fail until the disk answers. Check the disk", .0.display())]
+    ReadHangs(PathBuf),
     /// The partition is open already.
     #[error("{} is open already", .0.display())]
     AlreadyOpen(PathBuf),
@@ -216,6 +219,7 @@ impl StorageError {
             | Self::Missing { .. }
             | Self::Twice { .. }
             | Self::Tiered
+            | Self::ReadHangs(_)
             | Self::AlreadyOpen(_)
             | Self::Closed
             | Self::DiskFull(_) => false,

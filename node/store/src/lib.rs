@@ -25,6 +25,7 @@ mod ends;
 mod epochs;
 mod error;
 mod gather;
+mod hanging_reads;
 mod home;
 mod indexes;
 mod journal;

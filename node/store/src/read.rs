@@ -18,7 +18,7 @@ use crate::read_cache::{Need, Window};
 /// Smallest and largest first read from disk: less costs as much, and more is read in pieces (`ahead.rs`). A single batch
 /// may need more.
 pub(crate) const READ_BYTES_MIN: usize = 64 << 10;
-const READ_BYTES_MAX: usize = 1 << 20;
+pub(crate) const READ_BYTES_MAX: usize = 1 << 20;
 
 /// One line about damage per log in this time: a consumer asks for a corrupt batch again and again.
 const DAMAGE_TOLD_EVERY: Duration = Duration::from_mins(1);
@@ -116,7 +116,7 @@ fn is_indexed_at(window: &[u8], from: Offset) -> bool {
 }
 
 /// What memory has of a read.
-enum Glance {
+pub(crate) enum Glance {
     /// All of it.
     Read(ReadOut),
     /// Nothing: this is on disk.
@@ -177,7 +177,7 @@ impl Log {
     }
 
     /// What memory has of a read.
-    fn glance(
+    pub(crate) fn glance(
         &self,
         from: Offset,
         below: Offset,
@@ -426,6 +426,7 @@ impl Inner {
         self.shard.shrink_cache();
         let (result, buffer) = file.read_at(Buffer::for_read(wanted), page).await;
         drop(turn);
+        self.log_dir().drive().count_read();
         if self.is_closed() {
             return Err(ReadError::Closed); // Its path may be another log's by now.
         }

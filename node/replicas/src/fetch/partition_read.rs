@@ -206,7 +206,7 @@ async fn read_records<K>(
     }
     let (mut next, mut bytes_max) = (from, most.min(memory.record_bytes()));
     let mut records = loop {
-        let records = match log.read(next, end, bytes_max, false).await {
+        let records = match log.read_for_fetch(next, end, bytes_max).await {
             Ok(records) if records.has_empty_batch && !reader.is_follower() => {
                 Box::pin(for_consumer(log, records, end, bytes_max)).await
             }

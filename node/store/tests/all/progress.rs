@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use crate::common::*;
 use flowstone_batch::{BatchBuilder, Checked};
-use flowstone_runtime::sim::World;
+use flowstone_runtime::sim::{DiskFaults, World};
 use flowstone_runtime::{deadline, now, sleep, spawn, wall_clock};
 use flowstone_store::{LogConfig, LogDir, LogState, Store};
 use flowstone_types::{Offset, ProducerId};
@@ -149,6 +149,41 @@ fn the_memory_mode_does_not_wait_for_the_disk() {
             append(&log, batch(0, 100));
             sleep(Duration::from_secs(1)).await;
             assert_eq!(ear.durable.get(), end);
+        }
+    });
+}
+
+/// A fetch holds memory that fetches from healthy disks need.
+#[test]
+fn fetches_give_up_a_disk_that_hangs_and_return_to_it() {
+    live_in(1, |control, machine| async move {
+        let mut logs = Vec::new();
+        // The first batch of each log is on disk only, and the second in memory.
+        for end in 1..=2 {
+            let (_dir, store) = eager().await;
+            logs.clear();
+            for index in 0..6 {
+                let (log, ear) = open_at(&store, "topic", index, LogConfig::default()).await;
+                append(&log, batch(0, 100));
+                ear.until_durable(end).await;
+                logs.push(log);
+            }
+        }
+        let fetch = async |at: usize, from| {
+            let began = now();
+            let read = logs[at].read_for_fetch(Offset(from), Offset(2), 1 << 20).await;
+            (read.is_ok_and(|read| read.bytes > 0), now().since(began).as_secs())
+        };
+        let faults = DiskFaults::default();
+        control.set_disk_faults(machine, DiskFaults { stuck: 1.0, ..faults });
+        for (at, seconds) in [5, 5, 5, 5, 0, 0].into_iter().enumerate() {
+            assert_eq!(fetch(at, 0).await, (false, seconds));
+            assert_eq!([fetch(at, 0).await, fetch(at, 1).await], [(false, 0), (true, 0)]);
+        }
+        control.set_disk_faults(machine, DiskFaults::default());
+        sleep(faults.stuck_for).await;
+        for at in 0..logs.len() {
+            assert_eq!(fetch(at, 0).await, (true, 0));
         }
     });
 }

@@ -1,0 +1,69 @@
+//! Keeps a log directory that hangs from taking the memory of fetch responses.
+//!
+//! A fetch holds its memory while it reads, and all directories share that memory. So a fetch gives up a read that hangs. One
+//! read for the log goes on without a response. Until it ends, fetches that need that log's files fail at once.
+
+use std::pin::pin;
+use std::time::Duration;
+
+use flowstone_log::Activity;
+use flowstone_runtime::{deadline, now, spawn};
+use flowstone_types::Offset;
+
+use crate::error::{ReadError, StorageError};
+use crate::log::Log;
+use crate::read::{Glance, READ_BYTES_MAX, ReadOut};
+
+/// A read hangs after this many seconds without progress. They are counted one by one, so a pause of the process is only one.
+const HANGS_AFTER_SECONDS: u32 = 5;
+/// With hanging reads of this many logs of a shard, fetches do not try the other logs of the directory.
+const HANGING_LOGS_MAX: usize = 4;
+
+impl Log {
+    /// As [`Log::read`], with no batch above `bytes_max`. Fails if the disk hangs. Records in memory are served in any case.
+    pub async fn read_for_fetch(
+        &self,
+        from: Offset,
+        below: Offset,
+        bytes_max: usize,
+    ) -> Result<ReadOut, ReadError> {
+        match self.glance(from, below, bytes_max, false)? {
+            Glance::Read(out) => Ok(out),
+            Glance::Wanted(_) => Box::pin(self.read_unless_hanging(from, below, bytes_max)).await,
+        }
+    }
+
+    async fn read_unless_hanging(
+        &self,
+        from: Offset,
+        below: Offset,
+        bytes_max: usize,
+    ) -> Result<ReadOut, ReadError> {
+        let (log, at) = (&self.0, self.0.dir());
+        let (hanging, drive) = (&log.disk().hanging_reads, log.log_dir().drive());
+        let is_refused =
+            || hanging.borrow().contains(&log.id) || hanging.borrow().len() >= HANGING_LOGS_MAX;
+        let (mut read, mut seconds) = (pin!(self.read(from, below, bytes_max, false)), 0);
+        while !is_refused() && seconds < HANGS_AFTER_SECONDS {
+            let reads = drive.reads();
+            if let Some(read) = deadline(now().after(Duration::from_secs(1)), read.as_mut()).await {
+                return read;
+            }
+            // A drive with a long queue does not hang.
+            let is_queued = drive.reads() > reads && log.tasks.may_begin(Activity::Read);
+            seconds = if is_queued { 0 } else { seconds + 1 };
+        }
+        let error = StorageError::ReadHangs(log.path().to_path_buf());
+        if !is_refused() {
+            log.damage.tell(|left_out| tracing::warn!(left_out, "{error}"));
+            hanging.borrow_mut().insert(log.id);
+            let log = self.clone();
+            spawn(async move {
+                // The next fetch reports an error.
+                let _ = log.read(from, below, bytes_max.min(READ_BYTES_MAX), false).await;
+                log.0.shard.disks[at].hanging_reads.borrow_mut().remove(&log.0.id);
+            });
+        }
+        Err(error.into())
+    }
+}
