@@ -252,6 +252,7 @@ fn run(config: Config, dev: bool) -> anyhow::Result<()> {
         let _ = rustix::thread::disable_transparent_huge_pages(true);
     }
     set_zero_copy(config.settings.zero_copy);
+    configure_io(&config);
     info!(
         version = VERSION,
         node = config.settings.node_id,
@@ -275,6 +276,18 @@ fn run(config: Config, dev: bool) -> anyhow::Result<()> {
         None => launch(Plan { cpus }, run_shard)?,
     }
     boot.outcome()
+}
+
+fn configure_io(config: &Config) {
+    use flowstone_config::IoMode;
+    use flowstone_runtime::{Io, set_disks, set_io};
+    set_io(match config.settings.io {
+        IoMode::Auto => Io::Auto,
+        IoMode::Uring => Io::Uring,
+        IoMode::Epoll => Io::Epoll,
+    });
+    let dirs = config.all_dirs().chain([&config.settings.audit_dir]);
+    set_disks(dirs.filter(|dir| !dir.is_empty()).map(PathBuf::from).collect());
 }
 
 /// Keeps secrets out of core dumps. The kernel ignores the limit if `kernel.core_pattern` names a program; the filter then leaves

@@ -52,6 +52,6 @@ pub use providers::{Outside, References, resolve_references};
 pub use sasl::{JAAS, SaslMechanism, mechanism_key};
 pub use secrets::hide;
 pub use value::{
-    CleanupPolicy, CompressedCheck, CompressionType, DataEncryption, Durability, Kind, List,
-    LogFormat, MirrorState, Range, TimestampType, Value, duration_ms,
+    CleanupPolicy, CompressedCheck, CompressionType, DataEncryption, Durability, IoMode, Kind,
+    List, LogFormat, MirrorState, Range, TimestampType, Value, duration_ms,
 };

@@ -457,6 +457,15 @@ choices! {
         /// Those that the kernel encrypts.
         Required = "required",
     }
+    /// `flowstone.io`: how sockets and files are used.
+    IoMode {
+        /// io_uring, or epoll where that is refused.
+        Auto = "auto",
+        /// io_uring only.
+        Uring = "uring",
+        /// epoll, and threads for files.
+        Epoll = "epoll",
+    }
     /// `flowstone.log.format`.
     LogFormat {
         /// Human on a terminal, otherwise JSON.

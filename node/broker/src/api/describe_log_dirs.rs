@@ -10,7 +10,7 @@ use flowstone_wire::messages::describe_log_dirs_response::{
     DescribeLogDirsPartition, DescribeLogDirsResult, DescribeLogDirsTopic,
 };
 use flowstone_wire::messages::{DescribeLogDirsRequest, DescribeLogDirsResponse};
-use flowstone_wire::symptoms::Symptoms;
+use flowstone_wire::symptoms::{Kind, Symptom, Symptoms};
 use flowstone_wire::undelete::Deleted;
 use flowstone_wire::usage::Usage;
 use flowstone_wire::{ErrorCode, string, topic_name};
@@ -111,7 +111,18 @@ async fn symptoms(shard: &Rc<Shard>) -> Symptoms {
     let mut all: Vec<_> = shard.on_all(recent).await.into_iter().flatten().collect();
     all.sort_by_key(|it| (it.kind, it.subject.clone(), it.age_seconds));
     all.dedup_by(|a, b| (a.kind, &a.subject) == (b.kind, &b.subject));
+    all.push(io_choice(shard.node.id.0));
     Symptoms { all, ..Symptoms::default() }
+}
+
+fn io_choice(broker: i32) -> Symptom {
+    let io = flowstone_runtime::io_in_use();
+    let (kind, text) = match (io.refusal, io.name) {
+        (Some(why), _) => (Kind::UringRefused, why.to_string()),
+        (None, "epoll") => (Kind::IoAsWanted, "epoll, because flowstone.io=epoll".to_owned()),
+        (None, _) => (Kind::IoAsWanted, "io_uring".to_owned()),
+    };
+    Symptom { kind: kind as i8, subject: format!("broker {broker}"), text, ..Symptom::default() }
 }
 
 /// The shard's logs without the metadata log. Kafka leaves that out too, because it belongs to the quorum.

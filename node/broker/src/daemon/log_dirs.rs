@@ -7,7 +7,6 @@ use crate::cluster::flushed_run;
 use anyhow::{Context, bail, ensure};
 use bytes::Bytes;
 use flowstone_base::memory_plan::MemoryPlan;
-use flowstone_base::node::Served;
 use flowstone_base::node::{ListenerPlan, Node, Status};
 use flowstone_base::session_room::SessionRoom;
 use flowstone_base::volumes::Volume;
@@ -31,11 +30,10 @@ pub async fn open(
     unlocked: &BTreeMap<PathBuf, StorageError>,
     shards: usize,
     memory: MemoryPlan,
-    served: Served,
     listeners: Vec<ListenerPlan>,
 ) -> anyhow::Result<Node> {
     let mut opened = Vec::new();
-    let node = open_each(config, unlocked, shards, memory, served, listeners, &mut opened).await;
+    let node = open_each(config, unlocked, shards, memory, listeners, &mut opened).await;
     if node.is_err() {
         leave_as_they_were(&opened).await;
     }
@@ -56,7 +54,6 @@ async fn open_each(
     unlocked: &BTreeMap<PathBuf, StorageError>,
     shards: usize,
     memory: MemoryPlan,
-    served: Served,
     listeners: Vec<ListenerPlan>,
     all: &mut Vec<LogDir>,
 ) -> anyhow::Result<Node> {
@@ -126,7 +123,7 @@ async fn open_each(
     cordon(&dirs, config);
     let online = dirs.iter().chain([&metadata_dir]).filter(|dir| dir.failure().is_none());
     let online: BTreeSet<&Path> = online.map(LogDir::path).collect();
-    let direct_io = direct_io(config, served, &online).await?;
+    let direct_io = direct_io(config, &online).await?;
     let status = Status::default();
     status.cleaner.reconfigure(flowstone_base::settings::cleaner(&config.settings, &memory));
     Ok(Node {
@@ -270,28 +267,24 @@ async fn make(path: &Path) -> io::Result<()> {
     Ok(())
 }
 
-/// Whether to use direct I/O. It is off if the configuration says so, or if `dev` runs on a file system without
-/// it.
-async fn direct_io(
-    config: &Config,
-    served: Served,
-    dirs: &BTreeSet<&Path>,
-) -> anyhow::Result<bool> {
+/// Whether to use direct I/O. It is off if the configuration says so, or if a file system lacks it.
+async fn direct_io(config: &Config, dirs: &BTreeSet<&Path>) -> anyhow::Result<bool> {
     let mut direct = !config.settings.data_buffered;
     for path in dirs {
         let space =
             fs::space(path).await.with_context(|| format!("cannot inspect {}", path.display()))?;
         let (dir, kind) = (path.display(), space.kind);
         info!(%dir, file_system = kind, usable_mib = space.usable >> 20, "data directory");
+        if matches!(kind, "tmpfs" | "ramfs") {
+            warn!(
+                "{dir} is on {kind}: its records take memory, and are lost when the host or the container stops. Put log.dirs on a disk"
+            );
+        }
         if !direct || fs::supports_direct(path).await? {
             continue;
         }
-        ensure!(
-            served == Served::Dev,
-            "{dir} is on {kind}, which cannot do direct I/O (O_DIRECT): put log.dirs on ext4 or XFS"
-        );
         warn!(
-            "{dir} is on {kind}, which cannot do direct I/O: using the page cache; data is flushed as often as with direct I/O"
+            "{dir} is on {kind}, which cannot do direct I/O: all log directories use the page cache, which is as durable but slower. Put log.dirs on ext4 or XFS"
         );
         direct = false;
     }

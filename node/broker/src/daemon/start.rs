@@ -246,15 +246,7 @@ impl Boot {
             log_dirs::format_if_new(&self.config, &plans).await?;
         }
         let node = Arc::new(
-            log_dirs::open(
-                &self.config,
-                &self.unlocked,
-                self.shards,
-                self.memory,
-                self.served,
-                plans,
-            )
-            .await?,
+            log_dirs::open(&self.config, &self.unlocked, self.shards, self.memory, plans).await?,
         );
         for start in &self.starts[1..] {
             assert!(start.send(Some(Arc::clone(&node))).is_ok(), "the first mail of an empty box");

@@ -20,7 +20,7 @@ mod transactions;
 
 use flowstone_quorum::Cause;
 use flowstone_quotas::Figures;
-use flowstone_runtime::{now, offload};
+use flowstone_runtime::{io_in_use, now, offload};
 use flowstone_shard::shard::Shard;
 use flowstone_share::AckType;
 use flowstone_transactions::State;
@@ -550,6 +550,9 @@ metrics! {
     // Only in Flowstone.
     Gauge "flowstone_build_info" [version]
         "The running version, as a label; always 1." = |_, out| out.put(&[flowstone_base::version::current()], 1);
+    Gauge "flowstone_io_info" [io, cause]
+        "Whether the node uses uring or epoll, and the cause of epoll; always 1." =
+        |_, out| out.put(&[io_in_use().name, io_in_use().cause], 1);
     Gauge "flowstone_fips_approved" [module, version, certificate]
         "1 if a FIPS module with a known certificate does all cryptography; the labels name it." =
         |_, out| fips_module(out);

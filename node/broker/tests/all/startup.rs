@@ -365,7 +365,7 @@ fn the_log_filter_takes_the_usual_levels_and_modules_that_exist() {
         ("warning", ""),
         ("WARN,flowstone_store::dir=debug", ""),
         ("flowstone=warn", ""),
-        ("glommio=error", ""),
+        ("rustls=error", ""),
         // A node starts whatever it logs.
         ("flowstone_broker::complaints=info", "there is no module flowstone_broker::complaints"),
         ("flowstone_storage=debug", "there is no module flowstone_storage"),

@@ -1,6 +1,7 @@
 //! Starts the shards of a process, after checking that they can run on this machine.
 
 mod cgroups;
+mod io_choice;
 mod probe;
 pub(crate) mod topology;
 
@@ -9,9 +10,10 @@ use std::io;
 use std::sync::mpsc::{self, Sender};
 use std::thread::{self, JoinHandle};
 
-use probe::explain;
+pub(crate) use io_choice::ring_if_chosen;
+pub use io_choice::{Io, IoInUse, io_in_use, set_io};
+pub(crate) use probe::NO_THREAD;
 pub use probe::{Host, Limits, ProbeError, probe};
-pub(crate) use probe::{NO_THREAD, patiently};
 pub use topology::Topology;
 
 use crate::ring;
@@ -56,15 +58,17 @@ where
     let mut shards = Vec::with_capacity(count);
     for (index, cpu) in cpus.into_iter().enumerate() {
         let shard = open_shard(index, count, cpu, main.clone());
-        shards.push(shard.map_err(|error| {
-            let why = match error.raw_os_error() {
-                Some(_) => explain(error, count).to_string(),
-                // The error explains itself.
-                None => error.to_string(),
-            };
-            io::Error::other(format!("shard {index}: {why}"))
+        shards.push(shard.map_err(|error| match error.downcast::<ProbeError>() {
+            Ok(refusal) => io::Error::other(format!(
+                "{refusal}. With flowstone.io=auto, the node starts without io_uring, and is slower"
+            )),
+            Err(error) if error.raw_os_error() == Some(libc::EAGAIN) => {
+                io::Error::other(format!("shard {index}: {NO_THREAD}"))
+            }
+            Err(error) => io::Error::other(format!("shard {index}: {error}")),
         })?);
     }
+    io_choice::announce(count);
     let threads: Vec<_> = shards
         .into_iter()
         .map(|(thread, start)| {

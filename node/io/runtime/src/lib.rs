@@ -1,10 +1,10 @@
-//! Shards, tasks, timers, files, sockets and mailboxes, on glommio and io_uring. A simulated back end offers
+//! Shards, tasks, timers, files, sockets and mailboxes, on io_uring or epoll. A simulated back end offers
 //! the same.
 //!
 //! This is the only crate that touches the outside world. Everything above it is the same code in production
 //! and in the simulator. Two back ends have the same interface:
 //!
-//! - `ring`: a glommio executor and an io_uring of our own for each shard.
+//! - `ring`: the kernel, through an io_uring or an epoll for each shard.
 //! - `sim` (feature `sim`): one thread, a seed, virtual time, simulated sockets and disks.
 //!
 //! Invariants of both:
@@ -14,9 +14,6 @@
 //! - Bytes that were sent never change, however long the kernel refers to their pages.
 //! - A write that was begun is completed.
 //! - A spawned task is never cancelled.
-//!
-//! Limit: one task may wait for some 32 000 things at once. glommio counts a task's wakers in an `i16` and
-//! panics beyond that. Spawn more tasks instead.
 
 /// Runs the first expression on the real back end, and the second in a simulation.
 macro_rules! world {
@@ -56,13 +53,17 @@ pub mod sim;
 
 pub use file::{DirEntry, File, OpenOptions, Space, fs};
 pub use guarded_clock::guarded_clock;
-pub use launch::{Host, Limits, Plan, ProbeError, Topology, launch, launch_unpinned, probe};
+pub use launch::{
+    Host, Io, IoInUse, Limits, Plan, ProbeError, Topology, io_in_use, launch, launch_unpinned,
+    probe, set_io,
+};
 pub use mail::{Mailbox, Mailer, mailbox};
 pub use memory::{
     Buffer, Memory, PAGE_BYTES, fit_buffers, memory, pinned_bytes, set_memory_limit, set_zero_copy,
     touch_memory,
 };
 pub use net::{Connection, Detached, Listener, Sent, SocketOptions, Traffic, connect, host_name};
+pub use ring::set_disks;
 pub use task::{
     busy_nanos, deadline, hangups, now, offload, offload_costly, open_files_max, random_bytes,
     random_u64, shard_count, shard_index, sleep, sleep_until, spawn, termination, turn_began,

@@ -13,8 +13,8 @@ use signal_hook::consts::SIGHUP;
 
 use crate::ring;
 
-/// Starts a task on this shard. It cannot be cancelled, because cancelling a pending glommio task leaks it. A
-/// task that should stop must watch a flag or a queue. The task does not run before the caller yields.
+/// Starts a task on this shard. It cannot be cancelled. A task that should stop must watch a flag or a queue.
+/// The task does not run before the caller yields.
 pub fn spawn(task: impl Future<Output = ()> + 'static) {
     world!(ring::spawn(task), crate::sim::spawn(task));
 }

@@ -13,10 +13,10 @@ use std::sync::atomic::{AtomicUsize, Ordering::SeqCst};
 use std::time::Duration;
 
 use bytes::Bytes;
-use common::{on_one_shard, on_shards};
+use common::{Folder, on_one_shard, on_shards, skipped};
 use flowstone_runtime::{
-    File, OpenOptions, Plan, deadline, launch, mailbox, now, offload, probe, shard_index, sleep,
-    spawn, termination, yield_now,
+    File, Io, OpenOptions, Plan, deadline, fs, io_in_use, launch, mailbox, now, offload, probe,
+    set_disks, set_io, shard_index, sleep, spawn, termination, yield_now,
 };
 use rustix::process::{Resource, Rlimit, setrlimit};
 
@@ -29,6 +29,13 @@ fn in_a_child(name: &str) -> Output {
 
 fn is_child() -> bool {
     std::env::var_os("FLOWSTONE_CHILD").is_some()
+}
+
+/// If io_uring is refused here, says that the test is skipped.
+fn lacks_uring() -> bool {
+    on_one_shard(|| async {});
+    let refusal = io_in_use().refusal;
+    refusal.inspect(|why| skipped(&format!("it needs io_uring, but {why}"))).is_some()
 }
 
 fn check_success(name: &str) {
@@ -110,19 +117,23 @@ fn limit(resource: Resource, value: u64) {
     setrlimit(resource, Rlimit { current: value, maximum: value }).unwrap();
 }
 
-/// Linux allows 8 MiB of locked memory by default. With 3 MiB the rings of one process fit, and those of the one before
+/// Linux allows 8 MiB of locked memory by default. With 4 MiB the rings of one process fit, and those of the one before
 /// it, which was killed and whose memory the kernel has not back yet, do not fit beside them.
 #[test]
-fn sixteen_shards_start_right_after_a_kill() {
-    let name = "sixteen_shards_start_right_after_a_kill";
+fn uring_starts_on_sixteen_shards_right_after_a_kill() {
+    let name = "uring_starts_on_sixteen_shards_right_after_a_kill";
     if is_child() {
-        limit(Resource::Memlock, 3 << 20);
+        set_io(Io::Uring);
+        limit(Resource::Memlock, 4 << 20);
         return on_shards(16, |index| async move {
             if index == 0 {
                 println!("all have started");
             }
             std::future::pending::<()>().await;
         });
+    }
+    if lacks_uring() {
+        return;
     }
     for _ in 0..10 {
         let mut child = of_an_ordinary_user(name, 64_016);
@@ -136,51 +147,127 @@ fn sixteen_shards_start_right_after_a_kill() {
 }
 
 #[test]
-fn a_limit_that_no_patience_helps_is_named_with_its_remedy() {
-    let name = "a_limit_that_no_patience_helps_is_named_with_its_remedy";
+fn uring_shrinks_with_little_locked_memory_and_yields_to_epoll_with_none() {
+    let name = "uring_shrinks_with_little_locked_memory_and_yields_to_epoll_with_none";
     if is_child() {
-        limit(Resource::Memlock, 1 << 20);
-        // Not every kernel counts rings as locked memory. This ring takes 3 MiB.
-        let counts_rings = io_uring::IoUring::new(1 << 15).is_err();
-        let started = launch(Plan { cpus: vec![0; 16] }, |_| async {});
-        if counts_rings {
-            let error = started.unwrap_err().to_string();
-            assert!(error.contains("1024 KiB") && error.contains("LimitMEMLOCK=16M"), "{error}");
-        } else {
-            started.unwrap();
+        set_io(Io::Uring);
+        limit(Resource::Memlock, 64 << 10);
+        on_shards(2, |_| async {
+            // More operations at once than such a ring holds.
+            let (done, mut all_done) = mailbox(400);
+            for done in vec![done; 400] {
+                spawn(
+                    async move { done.send(fs::read("/dev/null".as_ref()).await.is_ok()).unwrap() },
+                );
+            }
+            for _ in 0..400 {
+                assert!(all_done.recv().await);
+            }
+        });
+        limit(Resource::Memlock, 0);
+        // Not every kernel counts rings as locked memory.
+        if io_uring::IoUring::new(1).is_err() {
+            check_refusal("LimitMEMLOCK=1M", "locked_memory");
         }
-        limit(Resource::Memlock, 64 << 10); // Too little on every kernel.
-        return println!("{}", probe().unwrap_err());
+    } else if !rustix::process::geteuid().is_root() {
+        skipped("it needs root, to become a user without other processes");
+    } else if !lacks_uring() {
+        let output = of_an_ordinary_user(name, 64_017).output().unwrap();
+        assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
     }
-    let output = of_an_ordinary_user(name, 64_017).output().unwrap();
-    assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
-    let output = String::from_utf8(output.stdout).unwrap();
-    assert!(output.contains("64 KiB") && output.contains("LimitMEMLOCK="), "{output}");
+}
+
+/// Checks that `Io::Uring` does not start, and that `Io::Auto` does. Both name the cause.
+fn check_refusal(words: &str, cause: &str) {
+    set_io(Io::Uring);
+    let error = launch(Plan { cpus: vec![0] }, |_| async {}).unwrap_err().to_string();
+    assert!(error.contains(words) && error.contains("flowstone.io=auto"), "{error}");
+    set_io(Io::Auto);
+    on_one_shard(|| sleep(Duration::from_micros(10)));
+    assert_eq!((io_in_use().name, io_in_use().cause), ("epoll", cause));
+}
+
+#[test]
+fn epoll_sleeps_on_a_kernel_without_exact_waits() {
+    if !is_child() {
+        return check_success("epoll_sleeps_on_a_kernel_without_exact_waits");
+    }
+    forbid(libc::SYS_epoll_pwait2);
+    set_io(Io::Epoll);
+    on_one_shard(|| async {
+        sleep(Duration::from_millis(3)).await;
+        assert_eq!(offload(|| 7).await, 7);
+    });
+    assert_eq!((io_in_use().name, io_in_use().cause), ("epoll", "configured"));
+}
+
+/// A pipe to which nobody writes does not open, as no file does on a disk that hangs.
+#[test]
+fn a_disk_that_hangs_takes_no_thread_of_another() {
+    const MANY: usize = 2_000;
+    if !is_child() {
+        return check_success("a_disk_that_hangs_takes_no_thread_of_another");
+    }
+    probe().unwrap(); // It raises the limit of open files.
+    let (hanging, healthy) = (Folder::new("hanging"), Folder::new("healthy"));
+    set_disks(vec![hanging.path().to_owned(), healthy.path().to_owned()]);
+    let (pipe, file) = (hanging.join("pipe"), healthy.join("file"));
+    assert!(Command::new("mkfifo").arg(&pipe).status().unwrap().success());
+    on_one_shard(move || async move {
+        let (done, mut all_done) = mailbox(MANY);
+        for number in 0..MANY {
+            let (pipe, done) = (pipe.clone(), done.clone());
+            spawn(async move {
+                if number % 10 == 0 {
+                    fs::sync_dir(&pipe).await.unwrap_err();
+                } else {
+                    // With `create`, io_uring gives the call to a worker.
+                    let options = OpenOptions { create: true, ..OpenOptions::default() };
+                    File::open(&pipe, options).await.unwrap();
+                }
+                done.send(()).unwrap();
+            });
+        }
+        yield_now().await;
+        fs::write_atomic(&file, b"written".to_vec()).await.unwrap();
+        assert_eq!(all_done.try_recv(), None);
+        let _writer = std::fs::File::options().read(true).write(true).open(&pipe).unwrap();
+        for _ in 0..MANY {
+            all_done.recv().await;
+        }
+    });
 }
 
 /// Vendors bring io_uring to kernels that say an older version.
 #[test]
-fn the_ring_decides_and_not_the_kernels_version() {
+fn uring_is_used_whatever_the_kernels_version() {
     if !is_child() {
-        return check_success("the_ring_decides_and_not_the_kernels_version");
+        if !lacks_uring() {
+            check_success("uring_is_used_whatever_the_kernels_version");
+        }
+        return;
     }
     const UNAME26: libc::c_ulong = 0x0002_0000;
     // SAFETY: it changes what uname says to this process.
     assert!(unsafe { libc::personality(UNAME26) } >= 0);
     assert!(probe().unwrap().kernel.starts_with("2.6."));
+    on_one_shard(|| async {});
+    assert_eq!(io_in_use().name, "uring");
 }
 
-/// A sandbox that allows io_uring_setup and not the other two calls.
+/// A sandbox may forbid only one of the three calls.
 #[test]
-fn each_call_of_io_uring_is_tried() {
+fn uring_needs_each_of_its_calls() {
     if let Ok(call) = std::env::var("FLOWSTONE_FORBID") {
         forbid(call.parse().unwrap());
-        let error = probe().unwrap_err().to_string();
-        return assert!(error.contains("forbidden by a sandbox"), "{error}");
+        return check_refusal("forbidden by a sandbox", "seccomp");
     }
-    for call in [libc::SYS_io_uring_enter, libc::SYS_io_uring_register] {
+    if lacks_uring() {
+        return;
+    }
+    for call in [libc::SYS_io_uring_setup, libc::SYS_io_uring_enter, libc::SYS_io_uring_register] {
         let mut child = Command::new(std::env::current_exe().unwrap());
-        child.args(["each_call_of_io_uring_is_tried", "--exact", "--nocapture"]);
+        child.args(["uring_needs_each_of_its_calls", "--exact", "--nocapture"]);
         let output = child.env("FLOWSTONE_FORBID", call.to_string()).output().unwrap();
         assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
     }
@@ -256,20 +343,19 @@ fn process_cpu() -> Duration {
     Duration::new(time.tv_sec as u64, time.tv_nsec as u32)
 }
 
-/// Defect 3 and 4 of glommio 0.9.0 leak what is cancelled; we cancel nothing, so nothing may leak.
 #[test]
 fn tasks_leave_no_memory_behind() {
     if !is_child() {
         return check_success("tasks_leave_no_memory_behind");
     }
     on_one_shard(|| async {
-        spawn_many(20_000).await; // The allocator's and the slabs' high-water mark.
-        let before = resident_bytes();
+        spawn_many(20_000).await; // The slabs' high-water mark.
+        let before = allocated_bytes();
         for _ in 0..5 {
             spawn_many(20_000).await;
         }
-        let grown = resident_bytes().saturating_sub(before);
-        assert!(grown < 4 << 20, "{grown} bytes more after 100 000 tasks");
+        let grown = allocated_bytes().saturating_sub(before);
+        assert!(grown < 1 << 20, "{grown} bytes more after 100 000 tasks");
     });
 }
 
@@ -288,7 +374,9 @@ async fn spawn_many(count: usize) {
     }
 }
 
-fn resident_bytes() -> usize {
-    let statm = std::fs::read_to_string("/proc/self/statm").unwrap();
-    statm.split_whitespace().nth(1).unwrap().parse::<usize>().unwrap() * 4096
+/// Resident memory would also depend on when the allocator returns free pages.
+fn allocated_bytes() -> usize {
+    // SAFETY: it takes no argument.
+    let info = unsafe { libc::mallinfo2() };
+    info.uordblks + info.hblkhd
 }

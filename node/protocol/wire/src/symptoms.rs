@@ -20,6 +20,10 @@ pub enum Kind {
     RefusedBatches = 2,
     /// A client sends a request version that is not supported.
     RefusedVersion = 3,
+    /// The broker uses epoll, because io_uring is refused.
+    UringRefused = 4,
+    /// No trouble: the broker uses io_uring, or the epoll that it is configured to use.
+    IoAsWanted = 5,
 }
 
 schema! {

@@ -23,8 +23,8 @@ pub use topic_and_group::TopicConfig;
 use crate::log_filter::LogFilter;
 use crate::value::{
     ANY, CLIENT_MATCH, CleanupPolicy, CompressedCheck, CompressionType, DataEncryption, Durability,
-    GZIP_LEVEL, Kind, LOG_FILTER, List, LogFormat, MirrorState, NON_EMPTY, OFFSET_RESET, Range,
-    THROTTLED, TimestampType, Value, at_least, between, real,
+    GZIP_LEVEL, IoMode, Kind, LOG_FILTER, List, LogFormat, MirrorState, NON_EMPTY, OFFSET_RESET,
+    Range, THROTTLED, TimestampType, Value, at_least, between, real,
 };
 
 /// A configuration key.

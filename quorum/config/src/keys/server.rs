@@ -1,9 +1,9 @@
 //! The server keys that have an effect. They are the fields of [`Settings`].
 
 use super::{
-    ANY, CompressedCheck, DataEncryption, Durability, Fallback, GZIP_LEVEL, Key, Kind, LOG_FILTER,
-    List, LogFilter, LogFormat, NON_EMPTY, Range, Treatment, Updates, Value, at_least, between,
-    fallback, other_keys, real, typed_keys,
+    ANY, CompressedCheck, DataEncryption, Durability, Fallback, GZIP_LEVEL, IoMode, Key, Kind,
+    LOG_FILTER, List, LogFilter, LogFormat, NON_EMPTY, Range, Treatment, Updates, Value, at_least,
+    between, fallback, other_keys, real, typed_keys,
 };
 use alloc::string::String;
 use alloc::vec::Vec;
@@ -475,6 +475,8 @@ typed_keys! {
         "Share of flowstone.memory.bytes for transactional ids. With flowstone.memory.groups.percent, it may be at most 60.";
     "flowstone.memory.pretouch" memory_pretouch: bool = "false", ANY, ReadOnly,
         "Whether the memory of the cache is taken from the kernel at the start, and not when records first need it.";
+    "flowstone.io" io: IoMode = "auto", Range::OneOf(IoMode::NAMES), ReadOnly,
+        "uring needs io_uring to start; epoll is as durable but slower; auto takes epoll, with a warning, where io_uring is refused.";
     "flowstone.zero.copy" zero_copy: bool = "true", ANY, ReadOnly,
         "Whether large fetch responses on plaintext listeners are sent without a copy.";
     "flowstone.journal.bytes" journal_bytes: i64 = "2147483648", at_least(0), ReadOnly,
@@ -521,7 +523,7 @@ typed_keys! {
         "any", Range::OneOf(DataEncryption::NAMES), ReadOnly,
         "With required, the daemon refuses to start if a log directory is not on an encrypted disk (LUKS) with ext4 or XFS.";
     "flowstone.data.buffered" data_buffered: bool = "false", ANY, ReadOnly,
-        "Buffered instead of direct I/O, for file systems without it; only with flowstoned dev.";
+        "Buffered instead of direct I/O, even where the file system has direct I/O; only with flowstoned dev.";
 }
 
 other_keys! {

@@ -72,7 +72,8 @@ pub(crate) fn check(settings: &Settings, layers: &Layers, is_dev: bool) -> Resul
         found.push(("flowstone.drained", text.to_owned()));
     }
     if settings.data_buffered && !is_dev {
-        let text = "flowstone.data.buffered is for flowstoned dev: a server needs direct I/O";
+        let text =
+            "flowstone.data.buffered is for flowstoned dev: a server uses direct I/O where it can";
         found.push(("flowstone.data.buffered", text.to_owned()));
     }
     let metrics_address = match settings.metrics_listener.as_str() {

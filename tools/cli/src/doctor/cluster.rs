@@ -25,6 +25,7 @@ pub fn check(cluster: &ClusterFacts) -> Vec<Finding> {
     let mut findings = of_brokers(cluster);
     findings.extend([offline(cluster), groups(cluster), preferred_leaders(cluster)]);
     findings.extend(SYMPTOMS.iter().filter_map(|rule| symptoms(cluster, rule)));
+    findings.extend(io_choice(cluster));
     findings.extend(old_clients(cluster));
     findings.extend(super::nodes::check(cluster, State::Warning));
     findings.extend(controllers(cluster, CONTROLLER_SILENCE_MS_MAX));
@@ -80,6 +81,25 @@ fn symptoms(
         all.iter().map(|it| format!("{}: {} ({} s ago)", it.subject, it.text, it.age_seconds));
     let evidence: Vec<_> = lines.map(|line| line.replace(char::is_control, " ")).collect();
     (!evidence.is_empty()).then(|| judge(check, State::Warning, &evidence, "", advice))
+}
+
+/// Whether the brokers use io_uring. `None` if no broker tells.
+fn io_choice(cluster: &ClusterFacts) -> Option<Finding> {
+    let of = |kind: Kind| cluster.symptoms.iter().filter(move |it| it.kind == kind as i8);
+    let texts = |kind| {
+        let mut texts: Vec<_> = of(kind).map(|it| it.text.replace(char::is_control, " ")).collect();
+        texts.sort();
+        texts.dedup();
+        texts.join("; ")
+    };
+    let refused = of(Kind::UringRefused).map(|it| format!("{} uses epoll", it.subject));
+    let evidence: Vec<_> = refused.map(|line| line.replace(char::is_control, " ")).collect();
+    let (as_wanted, causes) = (texts(Kind::IoAsWanted), texts(Kind::UringRefused));
+    let advice = format!(
+        "epoll is as durable as io_uring, but slower. The cause: {causes}. To keep epoll, set flowstone.io=epoll."
+    );
+    (!evidence.is_empty() || !as_wanted.is_empty())
+        .then(|| judge("I/O", State::Warning, &evidence, &as_wanted, &advice))
 }
 
 fn pending_repair(cluster: &ClusterFacts) -> Option<Finding> {

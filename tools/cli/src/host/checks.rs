@@ -65,13 +65,13 @@ fn kernel(root: &Root) -> Finding {
     let wrong = |advice| Finding::new(CHECK, State::Wrong, format!("Linux {release}"), advice);
     if text.contains("Ubuntu") {
         return wrong(
-            "flowstoned cannot start: it needs the io_uring of Linux 6.1. On Ubuntu 22.04, install linux-generic-hwe-22.04, or the newest kernel for your cloud.",
+            "With flowstone.io=uring, flowstoned cannot start: it needs the io_uring of Linux 6.1. On Ubuntu 22.04, install linux-generic-hwe-22.04, or the newest kernel for your cloud.",
         );
     }
     // Red Hat brings what we need to its 5.14 kernel, since release 9.3.
     if version < (5, 14) || version == (5, 14) && release.contains(".el9") && build < 362 {
         return wrong(
-            "flowstoned cannot start: it needs the io_uring of Linux 6.1 or RHEL 9.3. Install a newer kernel.",
+            "With flowstone.io=uring, flowstoned cannot start: it needs the io_uring of Linux 6.1 or RHEL 9.3. Install a newer kernel.",
         );
     }
     let why = format!(
@@ -145,7 +145,9 @@ fn locked_memory(root: &Root) -> Finding {
     let found = format!("{} KiB for {owner}", bytes >> 10);
     let too_little = bytes < (shards * LOCKED_BYTES_PER_SHARD).max(LOCKED_BYTES_MIN);
     if too_little && !limits.is_daemon {
-        let advice = format!("flowstoned cannot start: io_uring needs locked memory. {remedy}");
+        let advice = format!(
+            "flowstoned gets small rings, which are slower, or no io_uring at all. {remedy}"
+        );
         return Finding::new(CHECK, State::Wrong, found, &advice);
     }
     let advice =

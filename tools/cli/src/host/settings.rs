@@ -215,11 +215,11 @@ pub fn check_io_uring(root: &Root) -> Finding {
         (setting, IoUringGroup::Other(group)) => {
             let then = if setting == "1" { "" } else { ", and set kernel.io_uring_disabled to 1" };
             format!(
-                "flowstoned cannot start. io_uring is for the group {group}: `sudo usermod -aG {group} {SERVICE}`{then}."
+                "With flowstone.io=uring, flowstoned cannot start. io_uring is for the group {group}: `sudo usermod -aG {group} {SERVICE}`{then}."
             )
         }
         (_, IoUringGroup::Nobody | IoUringGroup::Service(_)) => {
-            "flowstoned cannot start. `flowstone host tune` allows io_uring.".to_owned()
+            "With flowstone.io=uring, flowstoned cannot start. `flowstone host tune` allows io_uring.".to_owned()
         }
     };
     Finding::new(CHECK, State::Wrong, found, &advice)

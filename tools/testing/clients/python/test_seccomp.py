@@ -37,7 +37,7 @@ def test_a_node_serves_and_recovers_under_the_shipped_profile(new_broker):
 def test_a_filter_without_io_uring_is_named_as_the_cause(tmp_path, errno):
     profile = json.loads(PROFILE.read_text().replace('"io_uring_setup"', '"clone3"')) | {"defaultErrnoRet": errno}
     (tmp_path / "default.json").write_text(json.dumps(profile))
-    words = [*UNDER, tmp_path / "default.json", FLOWSTONED, "dev", "--data", tmp_path / "data", "--port", "0"]
+    words = [*UNDER, tmp_path / "default.json", FLOWSTONED, "dev", "--data", tmp_path / "data", "--port", "0", "--set", "flowstone.io=uring"]
     done = subprocess.run(words, capture_output=True, text=True, check=False)
     assert done.returncode == 1
     assert "flowstoned: io_uring is forbidden by a sandbox (seccomp)" in done.stderr

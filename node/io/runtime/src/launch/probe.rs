@@ -10,7 +10,6 @@ use rustix::thread::CapabilitySet;
 
 use super::cgroups::ControlGroups;
 use super::topology::Topology;
-use crate::ring;
 
 /// Linux 6.1 has everything that is needed: io_uring with DEFER_TASKRUN. Some vendors add it to older kernels.
 /// So the version is not checked; it only explains why a ring could not be opened.
@@ -19,10 +18,7 @@ const KERNEL_MIN: (u32, u32) = (6, 1);
 /// sandbox forbids it.
 const IO_URING_SINCE: (u32, u32) = (5, 1);
 
-/// Locked memory below which glommio refuses to start.
-const MEMLOCK_BYTES_MIN: u64 = 512 << 10;
-
-/// Locked memory to ask for, for each shard. Its rings take some 170 KiB if the kernel counts them. The rings
+/// Locked memory to ask for, for each shard. Its ring takes some 140 KiB if the kernel counts it. The rings
 /// of a killed process still count for a while. The limit applies to all processes of a user together.
 const MEMLOCK_BYTES_PER_SHARD: u64 = 1 << 20;
 
@@ -65,7 +61,7 @@ pub struct Limits {
     pub locked_memory: Option<u64>,
 }
 
-/// Why this process cannot run here. Each is printed as one line that says what to do.
+/// Why this process cannot run here, or not with io_uring. Each is printed as one line that says what to do.
 #[derive(Debug, thiserror::Error)]
 pub enum ProbeError {
     /// The ring lacks a feature, and the kernel is older than Linux 6.1.
@@ -147,8 +143,8 @@ pub fn probe() -> Result<Host, ProbeError> {
     let topology = Topology::read()
         .map_err(|error| ProbeError::Other { what: "reading the CPU affinity", error })?;
     let shards = topology.cpus.len();
-    let limits = Limits { open_files: raise_open_files()?, locked_memory: locked_memory(shards)? };
-    patiently(ring::open_ring).map_err(|error| explain(error, shards))?;
+    let locked_memory = getrlimit(Resource::Memlock).current;
+    let limits = Limits { open_files: raise_open_files()?, locked_memory };
     let groups = ControlGroups::of_process();
     let (memory_bytes, cpu_quota) = (memory_bytes(&groups), groups.cpu_quota(shards));
     Ok(Host { kernel: release(), topology, limits, memory_bytes, cpu_quota })
@@ -180,14 +176,21 @@ fn version(release: &str) -> Option<(u32, u32)> {
     Some((numbers.next()?.ok()?, numbers.next()?.ok()?))
 }
 
-/// Explains why the rings or the thread of a shard could not be created. `shards` is their number.
+/// Explains why the ring of a shard could not be created. `shards` is their number.
 pub fn explain(error: io::Error, shards: usize) -> ProbeError {
     let disabled = fs::read_to_string("/proc/sys/kernel/io_uring_disabled").unwrap_or_default();
-    let limit = getrlimit(Resource::Memlock).current.filter(|_| !may_lock_any_memory());
-    match explain_on(error, disabled.trim().parse().unwrap_or(0), limit, shards, release()) {
+    let disabled = if is_enter_forbidden() { 0 } else { disabled.trim().parse().unwrap_or(0) };
+    match explain_on(error, disabled, locked_memory_max(), shards, release()) {
         ProbeError::IoUringMissing if has_seccomp_filter() => ProbeError::IoUringHidden,
         explained => explained,
     }
+}
+
+/// `kernel.io_uring_disabled` refuses only new rings. If this call is refused too, a sandbox is the cause.
+fn is_enter_forbidden() -> bool {
+    // SAFETY: there is no such descriptor, and no pointer is passed.
+    unsafe { libc::syscall(libc::SYS_io_uring_enter, -1, 0, 0, 0, 0_usize, 0_usize) };
+    io::Error::last_os_error().raw_os_error() == Some(libc::EPERM)
 }
 
 fn has_seccomp_filter() -> bool {
@@ -221,9 +224,14 @@ fn explain_on(
 }
 
 /// Asks for more than the current limit, because other processes of the user may hold part of it.
-fn too_little_locked(limit: u64, shards: usize) -> ProbeError {
+pub fn too_little_locked(limit: u64, shards: usize) -> ProbeError {
     let need = (shards as u64 * MEMLOCK_BYTES_PER_SHARD).max(2 * limit);
     ProbeError::LockedMemory { limit, need_mib: need.div_ceil(1 << 20) }
+}
+
+/// The limit of locked memory, if one applies to this process.
+pub fn locked_memory_max() -> Option<u64> {
+    getrlimit(Resource::Memlock).current.filter(|_| !may_lock_any_memory())
 }
 
 /// With CAP_IPC_LOCK, the kernel does not count locked memory.
@@ -244,13 +252,6 @@ fn raise_open_files() -> Result<Option<u64>, ProbeError> {
         ProbeError::Other { what: "raising the limit of open files", error: error.into() }
     })?;
     Ok(maximum)
-}
-
-fn locked_memory(shards: usize) -> Result<Option<u64>, ProbeError> {
-    match getrlimit(Resource::Memlock).current {
-        Some(bytes) if bytes < MEMLOCK_BYTES_MIN => Err(too_little_locked(bytes, shards)),
-        limit => Ok(limit),
-    }
 }
 
 /// The machine's memory, or the limit of a control group if that is lower.

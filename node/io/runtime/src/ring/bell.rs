@@ -1,7 +1,7 @@
 //! Wakes a shard from other threads, with a flag and an eventfd. The eventfd is written only while the shard
 //! sleeps.
 //!
-//! No other thread ever holds a task's waker, because glommio's wakers are not safe there. It rings the bell,
+//! No other thread ever holds a task's waker, because it works only on its shard. It rings the bell,
 //! and the shard then checks what there is to do.
 
 use std::io;

@@ -1,87 +1,118 @@
-//! Creates glommio's executor with few resources. It only schedules tasks; its rings are not used.
+//! The tasks of a shard, and the queue of those that can run.
 //!
-//! Separate because the kernel counts the memory of all rings of a user against RLIMIT_MEMLOCK, by default 8
-//! MiB. glommio 0.9.0 panics if that is not enough, and takes much more than it needs.
+//! Invariants: tasks run in the order in which they were woken. A task is dropped only when it has returned. A waker is a
+//! number and owns nothing, so it costs nothing to clone and may outlive its task. It works only on its shard's thread.
 
-use std::fs;
-use std::io;
-use std::os::fd::RawFd;
+use std::cell::{Cell, RefCell};
+use std::collections::VecDeque;
+use std::pin::Pin;
 use std::ptr;
-use std::sync::{Mutex, PoisonError};
-use std::time::Duration;
+use std::task::{Context, RawWaker, RawWakerVTable, Waker};
 
-use glommio::{GlommioError, LocalExecutor, LocalExecutorBuilder, Placement, PoolPlacement};
-use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
+use slab::Slab;
 
-use super::uring::Uring;
-use crate::launch::patiently;
+use super::shard::current;
 
-/// Locked memory for glommio's three rings, two pages each, and for a fourth that the first executor of a
-/// process opens briefly. glommio panics if there is none for the fourth.
-const GLOMMIO_RINGS_BYTES: u64 = 64 << 10;
+type Work = Pin<Box<dyn Future<Output = ()>>>;
 
-const IORING_UNREGISTER_BUFFERS: u32 = 1;
-
-/// Opens the rings of this thread's shard, and creates its executor with glommio's rings.
-pub(super) fn open_rings(preempt_timer: Duration) -> io::Result<(Uring, LocalExecutor)> {
-    // Only one thread at a time, because `leaving_room` briefly changes a limit of the process.
-    static TURN: Mutex<()> = Mutex::new(());
-    let _turn = TURN.lock().unwrap_or_else(PoisonError::into_inner);
-    let uring = patiently(|| leaving_room(Uring::new))?;
-    Ok((uring, make_executor(preempt_timer)?))
+pub(super) struct Executor {
+    shard: u16,
+    tasks: RefCell<Slab<Task>>,
+    /// Each task is in it at most once.
+    runnable: RefCell<VecDeque<usize>>,
+    spawned: Cell<u16>,
+    has_stopped: Cell<bool>,
 }
 
-/// Runs `open` with a lower limit, so that it fails if it would leave no locked memory for [`make_executor`].
-fn leaving_room<T>(open: impl FnOnce() -> io::Result<T>) -> io::Result<T> {
-    let limit = getrlimit(Resource::Memlock);
-    let Some(bytes) = limit.current else { return open() };
-    let lower = Rlimit { current: Some(bytes.saturating_sub(GLOMMIO_RINGS_BYTES)), ..limit };
-    setrlimit(Resource::Memlock, lower)?;
-    let opened = open();
-    setrlimit(Resource::Memlock, limit)?;
-    opened
+struct Task {
+    /// `None` while it runs.
+    work: Option<Work>,
+    /// Tells it from earlier tasks in its slot. If two are equal, an old waker causes a needless poll.
+    generation: u16,
+    is_woken: bool,
 }
 
-fn make_executor(preempt_timer: Duration) -> io::Result<LocalExecutor> {
-    let executor = LocalExecutorBuilder::new(Placement::Unbound)
-        .name("flowstone")
-        // 0 gives the minimum, which is 64 KiB.
-        .io_memory(0)
-        // No threads for blocking work.
-        .blocking_thread_pool_placement(PoolPlacement::Custom(Vec::new()))
-        .ring_depth(8)
-        .preempt_timer(preempt_timer)
-        .make()
-        .map_err(|error| match error {
-            GlommioError::IoError(error) => error,
-            other => io::Error::other(format!("glommio: {other}")),
-        })?;
-    unregister_buffers();
-    Ok(executor)
-}
+impl Executor {
+    pub(super) fn new(shard: usize) -> Self {
+        let (tasks, runnable, spawned, has_stopped) = Default::default();
+        Self { shard: shard as u16, tasks, runnable, spawned, has_stopped }
+    }
 
-/// Unlocks the buffers that glommio registers with each of its rings. Only glommio's own I/O would use them.
-/// They take 64 KiB each, or 2 MiB in a large page.
-fn unregister_buffers() {
-    // Without /proc, they stay locked, and the limit must be higher.
-    let Ok(descriptors) = fs::read_dir("/proc/self/fd") else { return };
-    for entry in descriptors.flatten() {
-        let is_ring = fs::read_link(entry.path())
-            .is_ok_and(|target| target.as_os_str() == "anon_inode:[io_uring]");
-        let number = entry.file_name().to_str().and_then(|name| name.parse::<RawFd>().ok());
-        if let Some(fd) = number.filter(|_| is_ring) {
-            let (buffers, count) = (ptr::null::<libc::iovec>(), 0);
-            // SAFETY: no argument is passed. For our own rings, which have no buffers, the kernel returns an
-            // error and does nothing.
-            unsafe {
-                libc::syscall(
-                    libc::SYS_io_uring_register,
-                    fd,
-                    IORING_UNREGISTER_BUFFERS,
-                    buffers,
-                    count,
-                )
-            };
+    pub(super) fn spawn(&self, work: Work) {
+        let generation = self.spawned.replace(self.spawned.get().wrapping_add(1));
+        let task = Task { work: Some(work), generation, is_woken: true };
+        self.runnable.borrow_mut().push_back(self.tasks.borrow_mut().insert(task));
+    }
+
+    /// Runs each task once that can run now. Tasks that these wake wait for the next round.
+    pub(super) fn run_round(&self) {
+        let count = self.runnable.borrow().len();
+        for _ in 0..count {
+            if self.has_stopped() {
+                return;
+            }
+            let slot = self.runnable.borrow_mut().pop_front().expect("it was counted");
+            self.run(slot);
         }
+    }
+
+    /// Whether all tasks wait.
+    pub(super) fn is_idle(&self) -> bool {
+        self.runnable.borrow().is_empty()
+    }
+
+    /// No task runs after the current one.
+    pub(super) fn stop(&self) {
+        self.has_stopped.set(true);
+    }
+
+    pub(super) fn has_stopped(&self) -> bool {
+        self.has_stopped.get()
+    }
+
+    fn run(&self, slot: usize) {
+        let (mut work, generation) = {
+            let task = &mut self.tasks.borrow_mut()[slot];
+            task.is_woken = false;
+            (task.work.take().expect("tasks do not run within each other"), task.generation)
+        };
+        let id = (slot << 32) | (usize::from(generation) << 16) | usize::from(self.shard);
+        // SAFETY: the functions of the table never follow the pointer, and touch only the state of the calling thread.
+        let waker = unsafe { Waker::new(ptr::without_provenance(id), &WAKER) };
+        if work.as_mut().poll(&mut Context::from_waker(&waker)).is_ready() {
+            self.tasks.borrow_mut().remove(slot);
+            return;
+        }
+        let task = &mut self.tasks.borrow_mut()[slot];
+        task.work = Some(work);
+        // A task that yields goes behind all tasks that it has woken.
+        if task.is_woken {
+            self.runnable.borrow_mut().push_back(slot);
+        }
+    }
+
+    fn wake(&self, id: usize) {
+        let (slot, generation, shard) = (id >> 32, (id >> 16) as u16, id as u16);
+        assert_eq!(shard, self.shard, "a waker stays on its shard");
+        if let Some(task) = self.tasks.borrow_mut().get_mut(slot)
+            && task.generation == generation
+            && !std::mem::replace(&mut task.is_woken, true)
+            && task.work.is_some()
+        {
+            self.runnable.borrow_mut().push_back(slot);
+        }
+    }
+}
+
+static WAKER: RawWakerVTable = RawWakerVTable::new(clone_waker, wake, wake, drop);
+
+fn clone_waker(id: *const ()) -> RawWaker {
+    RawWaker::new(id, &WAKER)
+}
+
+fn wake(id: *const ()) {
+    // There is none while the thread of a shard ends.
+    if let Some(shard) = current() {
+        shard.executor.wake(id.addr());
     }
 }

@@ -1,20 +1,20 @@
-//! Files on the io_uring.
+//! Operations on files.
 
 use std::ffi::CString;
 use std::io;
 use std::mem::MaybeUninit;
-use std::os::fd::{AsRawFd, FromRawFd, IntoRawFd, OwnedFd};
+use std::os::fd::{AsRawFd, FromRawFd, IntoRawFd, OwnedFd, RawFd};
 use std::os::unix::ffi::OsStrExt;
 use std::path::Path;
 use std::rc::Rc;
 
 use bytes::Bytes;
-use io_uring::{opcode, squeue, types};
 
-use super::offload::ask_disk;
+use super::call::{Call, FileCall};
+use super::disks::{Lane, disk_of, disks};
 use super::op::{Operation, Orphan, Step, at_once, submit, submit_detached};
 use super::parts::Parts;
-use super::shard::on_a_shard;
+use super::shard::current;
 use crate::file::OpenOptions;
 use crate::memory::{Buffer, PAGE_BYTES};
 
@@ -27,17 +27,18 @@ const READ_BYTES_MAX: usize = 1 << 30;
 #[derive(Clone)]
 pub(crate) struct File(Rc<Descriptor>);
 
-/// A file descriptor that is closed through the ring. The last close of a large deleted file frees its blocks,
+/// A file descriptor that is closed by another thread. The last close of a large deleted file frees its blocks,
 /// which takes the file system milliseconds.
 struct Descriptor {
     // `None` only after drop or close.
     fd: Option<OwnedFd>,
     is_direct: bool,
+    disk: usize,
 }
 
 impl Descriptor {
-    fn fd(&self) -> types::Fd {
-        types::Fd(self.owned().as_raw_fd())
+    fn fd(&self) -> RawFd {
+        self.owned().as_raw_fd()
     }
 
     fn owned(&self) -> &OwnedFd {
@@ -48,9 +49,9 @@ impl Descriptor {
 impl Drop for Descriptor {
     fn drop(&mut self) {
         if let Some(fd) = self.fd.take()
-            && on_a_shard()
+            && current().is_some()
         {
-            submit_detached(Close::new(fd));
+            submit_detached(Close::new(fd, self.disk));
         }
     }
 }
@@ -63,9 +64,10 @@ impl File {
         flags |= if options.create_new { libc::O_EXCL } else { 0 };
         flags |= if options.direct { libc::O_DIRECT } else { 0 };
         flags |= if options.dsync { libc::O_DSYNC } else { 0 };
+        let disk = disk_of(path);
         let path = CString::new(path.as_os_str().as_bytes())?;
-        let fd = submit(Open { path, flags, opened: None }).await.opened.expect("done")?;
-        Ok(Self(Rc::new(Descriptor { fd: Some(fd), is_direct: options.direct })))
+        let fd = submit(Open { path, disk, flags, opened: None }).await.opened.expect("done")?;
+        Ok(Self(Rc::new(Descriptor { fd: Some(fd), is_direct: options.direct, disk })))
     }
 
     pub(crate) async fn read_at(&self, buffer: Buffer, offset: u64) -> (io::Result<usize>, Buffer) {
@@ -92,11 +94,11 @@ impl File {
     }
 
     pub(crate) async fn datasync(&self) -> io::Result<()> {
-        self.run(Change::Sync(types::FsyncFlags::DATASYNC)).await
+        self.run(Change::Sync { only_data: true }).await
     }
 
     pub(crate) async fn sync(&self) -> io::Result<()> {
-        self.run(Change::Sync(types::FsyncFlags::empty())).await
+        self.run(Change::Sync { only_data: false }).await
     }
 
     pub(crate) async fn allocate(&self, offset: u64, len: u64) -> io::Result<()> {
@@ -111,7 +113,7 @@ impl File {
         // IORING_OP_FTRUNCATE came with Linux 6.9, which is newer than the oldest supported kernel. The thread
         // gets its own descriptor, because ours may be closed while it works.
         let file = std::fs::File::from(self.0.owned().try_clone()?);
-        ask_disk(move || file.set_len(len)).await
+        disks()[self.0.disk].directories.ask(move || file.set_len(len)).await
     }
 
     pub(crate) async fn len(&self) -> io::Result<u64> {
@@ -128,12 +130,13 @@ impl File {
             return Ok(());
         };
         let fd = descriptor.fd.take().expect("drop and close are the end");
-        submit(Close::new(fd)).await.result
+        submit(Close::new(fd, descriptor.disk)).await.result
     }
 }
 
 struct Open {
     path: CString,
+    disk: usize,
     flags: i32,
     opened: Option<io::Result<OwnedFd>>,
 }
@@ -142,11 +145,12 @@ impl Operation for Open {
     // It may create the file. The descriptor is closed with the orphan.
     const ORPHAN: Orphan = Orphan::Finish;
 
-    fn entry(&mut self) -> squeue::Entry {
-        opcode::OpenAt::new(types::Fd(libc::AT_FDCWD), self.path.as_ptr())
-            .flags(self.flags)
-            .mode(MODE)
-            .build()
+    fn call(&mut self) -> Call {
+        Call::File(FileCall::Open { path: self.path.as_ptr(), flags: self.flags, mode: MODE })
+    }
+
+    fn lane(&self) -> Option<Lane> {
+        Some(Lane { disk: self.disk, is_transfer: false })
     }
 
     fn advance(&mut self, result: io::Result<u32>) -> Step {
@@ -167,13 +171,17 @@ struct Read {
 impl Operation for Read {
     const ORPHAN: Orphan = Orphan::Cancel;
 
-    fn entry(&mut self) -> squeue::Entry {
+    fn call(&mut self) -> Call {
         let done = *self.result.as_ref().expect("an error is the end");
         let want = at_once((self.buffer.capacity() - done).min(READ_BYTES_MAX));
         // SAFETY: `done` is within the buffer.
         let to = unsafe { self.buffer.start().add(done) };
         let offset = self.offset + done as u64;
-        opcode::Read::new(self.file.fd(), to, want as u32).offset(offset).build()
+        Call::File(FileCall::Read { fd: self.file.fd(), to, len: want as u32, offset })
+    }
+
+    fn lane(&self) -> Option<Lane> {
+        Some(Lane { disk: self.file.disk, is_transfer: true })
     }
 
     fn advance(&mut self, result: io::Result<u32>) -> Step {
@@ -207,12 +215,14 @@ struct Write {
 impl Operation for Write {
     const ORPHAN: Orphan = Orphan::Finish;
 
-    fn entry(&mut self) -> squeue::Entry {
-        let (start, count) = self.parts.vectors();
-        opcode::Writev::new(self.file.fd(), start, count as u32)
-            .offset(self.offset)
-            .rw_flags(self.flags)
-            .build()
+    fn call(&mut self) -> Call {
+        let (vectors, count) = self.parts.vectors();
+        let (fd, offset, flags) = (self.file.fd(), self.offset, self.flags);
+        Call::File(FileCall::Write { fd, vectors, count: count as u32, offset, flags })
+    }
+
+    fn lane(&self) -> Option<Lane> {
+        Some(Lane { disk: self.file.disk, is_transfer: true })
     }
 
     fn advance(&mut self, result: io::Result<u32>) -> Step {
@@ -234,7 +244,7 @@ impl Operation for Write {
 /// An operation that changes a file but carries no data.
 #[derive(Clone, Copy)]
 enum Change {
-    Sync(types::FsyncFlags),
+    Sync { only_data: bool },
     Allocate { offset: u64, len: u64 },
 }
 
@@ -247,20 +257,23 @@ struct Simple {
 impl Operation for Simple {
     const ORPHAN: Orphan = Orphan::Finish;
 
-    fn entry(&mut self) -> squeue::Entry {
-        match self.change {
-            Change::Sync(flags) => opcode::Fsync::new(self.file.fd()).flags(flags).build(),
-            Change::Allocate { offset, len } => {
-                opcode::Fallocate::new(self.file.fd(), len).offset(offset).build()
-            }
-        }
+    fn call(&mut self) -> Call {
+        let fd = self.file.fd();
+        Call::File(match self.change {
+            Change::Sync { only_data } => FileCall::Sync { fd, only_data },
+            Change::Allocate { offset, len } => FileCall::Allocate { fd, offset, len },
+        })
+    }
+
+    fn lane(&self) -> Option<Lane> {
+        Some(Lane { disk: self.file.disk, is_transfer: false })
     }
 
     fn may_repeat(&self, error: i32) -> bool {
         match self.change {
             Change::Allocate { .. } => true,
             // An interrupted one said neither yes nor no.
-            Change::Sync(_) => error == libc::EINTR,
+            Change::Sync { .. } => error == libc::EINTR,
         }
     }
 
@@ -279,11 +292,12 @@ struct Status {
 impl Operation for Status {
     const ORPHAN: Orphan = Orphan::Finish;
 
-    fn entry(&mut self) -> squeue::Entry {
-        opcode::Statx::new(self.file.fd(), c"".as_ptr(), self.statx.as_mut_ptr().cast())
-            .flags(libc::AT_EMPTY_PATH)
-            .mask(libc::STATX_SIZE)
-            .build()
+    fn call(&mut self) -> Call {
+        Call::File(FileCall::Size { fd: self.file.fd(), to: self.statx.as_mut_ptr() })
+    }
+
+    fn lane(&self) -> Option<Lane> {
+        Some(Lane { disk: self.file.disk, is_transfer: false })
     }
 
     fn advance(&mut self, result: io::Result<u32>) -> Step {
@@ -293,21 +307,26 @@ impl Operation for Status {
 }
 
 struct Close {
-    fd: i32,
+    fd: RawFd,
+    disk: usize,
     result: io::Result<()>,
 }
 
 impl Close {
-    fn new(fd: OwnedFd) -> Self {
-        Self { fd: fd.into_raw_fd(), result: Ok(()) }
+    fn new(fd: OwnedFd, disk: usize) -> Self {
+        Self { fd: fd.into_raw_fd(), disk, result: Ok(()) }
     }
 }
 
 impl Operation for Close {
     const ORPHAN: Orphan = Orphan::Finish;
 
-    fn entry(&mut self) -> squeue::Entry {
-        opcode::Close::new(types::Fd(self.fd)).build().flags(squeue::Flags::ASYNC)
+    fn call(&mut self) -> Call {
+        Call::File(FileCall::Close { fd: self.fd })
+    }
+
+    fn lane(&self) -> Option<Lane> {
+        Some(Lane { disk: self.disk, is_transfer: false })
     }
 
     fn may_repeat(&self, _error: i32) -> bool {

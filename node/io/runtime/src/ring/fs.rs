@@ -8,7 +8,7 @@ use std::time::UNIX_EPOCH;
 
 use flowstone_types::Timestamp;
 
-use super::offload::ask_disk;
+use super::disks::{disk_of, disks};
 use super::unlink;
 use crate::file::{DirEntry, Space};
 
@@ -17,8 +17,8 @@ async fn at<T: Send + 'static>(
     path: &Path,
     work: impl FnOnce(&Path) -> io::Result<T> + Send + 'static,
 ) -> io::Result<T> {
-    let path = path.to_owned();
-    ask_disk(move || work(&path)).await
+    let (disk, path) = (disk_of(path), path.to_owned());
+    disks()[disk].directories.ask(move || work(&path)).await
 }
 
 pub(crate) async fn create_dir_all(path: &Path) -> io::Result<()> {
@@ -117,6 +117,7 @@ fn kind(magic: u64) -> &'static str {
         0xef53 => "ext4",
         0x5846_5342 => "xfs",
         0x0102_1994 => "tmpfs",
+        0x8584_58f6 => "ramfs",
         0x9123_683e => "btrfs",
         0x794c_7630 => "overlayfs",
         0xf2f5_2010 => "f2fs",

@@ -178,9 +178,7 @@ impl Letterboxes {
     }
 
     fn remove(&self, index: usize) {
-        let letterbox = self.0.borrow_mut().remove(index);
-        // After the borrow, because dropping a waker may end its task.
-        drop(letterbox);
+        self.0.borrow_mut().remove(index);
     }
 
     /// Called after the bell rang: wakes the tasks whose mailbox has mail. A shard has only a handful of
@@ -194,10 +192,5 @@ impl Letterboxes {
                 waiter.wake();
             }
         }
-    }
-
-    /// Removes all waiters, without dropping their wakers.
-    pub(super) fn forget(&self) {
-        std::mem::forget(self.0.take());
     }
 }

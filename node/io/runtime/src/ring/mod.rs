@@ -1,9 +1,12 @@
-//! The real back end. A glommio executor only schedules tasks. An io_uring of our own does everything else:
-//! sockets, files, timers, and wake-ups from other threads.
+//! The real back end. An operation on a socket or a file (`op.rs`) is a series of calls (`call.rs`). io_uring performs them,
+//! or epoll and threads where io_uring is refused.
 //!
 //! Read `shard.rs` first: it has the main loop.
 
 pub(crate) mod bell;
+mod call;
+mod disks;
+mod epoll;
 mod executor;
 mod file;
 pub(crate) mod fs;
@@ -22,6 +25,7 @@ mod timer;
 mod unlink;
 mod uring;
 
+pub use disks::set_disks;
 pub(crate) use file::File;
 pub(crate) use host_name::host_name;
 pub(crate) use mail::{Mailbox, Mailer, mailbox};
@@ -33,4 +37,3 @@ pub(crate) use shard::{
 };
 pub(crate) use signal::termination;
 pub(crate) use timer::sleep_until;
-pub(crate) use uring::open_ring;

@@ -1,4 +1,4 @@
-//! Sockets on the io_uring.
+//! Operations on sockets.
 
 mod loans;
 mod records;
@@ -14,7 +14,6 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use io_uring::{opcode, squeue, types};
 use rustix::net::{
     AddressFamily, RecvFlags, Shutdown, SocketFlags, SocketType, bind, getpeername, getsockname,
     listen, recv, shutdown, socket_with, sockopt,
@@ -22,6 +21,7 @@ use rustix::net::{
 
 use self::send_zc::InKernel;
 pub(crate) use self::send_zc::held_bytes as send_zc_bytes;
+use super::call::{Call, SocketCall};
 use super::op::{Notified, Operation, Orphan, Step, at_once, submit};
 use super::parts::Parts;
 use crate::memory::Buffer;
@@ -32,9 +32,6 @@ const BACKLOG: u32 = 4096;
 
 /// Maximum size of one send. The kernel copies the bytes during the shard's turn, while other tasks wait.
 const SEND_BYTES_MAX: usize = 256 << 10;
-
-/// Has the notification of a `SEND_ZC` tell whether the kernel copied. Linux 6.2 has this flag.
-const SEND_ZC_REPORT_USAGE: u16 = 1 << 3;
 
 /// Maximum size of one receive.
 const RECEIVE_BYTES_MAX: usize = 1 << 30;
@@ -108,11 +105,8 @@ struct Accept {
 impl Operation for Accept {
     const ORPHAN: Orphan = Orphan::Cancel;
 
-    fn entry(&mut self) -> squeue::Entry {
-        let nowhere = std::ptr::null_mut();
-        opcode::Accept::new(types::Fd(self.listener.as_raw_fd()), nowhere, nowhere.cast())
-            .flags(libc::SOCK_CLOEXEC)
-            .build()
+    fn call(&mut self) -> Call {
+        Call::Socket(self.listener.as_raw_fd(), SocketCall::Accept)
     }
 
     fn advance(&mut self, result: io::Result<u32>) -> Step {
@@ -173,9 +167,9 @@ struct Connect {
 impl Operation for Connect {
     const ORPHAN: Orphan = Orphan::Cancel;
 
-    fn entry(&mut self) -> squeue::Entry {
+    fn call(&mut self) -> Call {
         let address = (&raw const *self.address).cast();
-        opcode::Connect::new(types::Fd(self.socket.as_raw_fd()), address, self.len).build()
+        Call::Socket(self.socket.as_raw_fd(), SocketCall::Connect { address, len: self.len })
     }
 
     fn advance(&mut self, result: io::Result<u32>) -> Step {
@@ -343,16 +337,15 @@ struct Receive {
 impl Operation for Receive {
     const ORPHAN: Orphan = Orphan::Cancel;
 
-    fn entry(&mut self) -> squeue::Entry {
-        self.socket.has_more.set(false);
+    fn call(&mut self) -> Call {
+        let has_arrived = self.socket.has_more.replace(false);
         let held = self.buffer.len();
-        // Without MSG_WAITALL: after 128 short receives of one operation, the kernel would block a worker thread in it.
         let (Want::Some { upto } | Want::All { upto }) = self.want;
         let want = at_once((upto - held).min(RECEIVE_BYTES_MAX));
         // SAFETY: `held` is within the buffer.
         let to = unsafe { self.buffer.start().add(held) };
-        let fd = types::Fd(self.socket.fd.as_raw_fd());
-        opcode::Recv::new(fd, to, want as u32).build()
+        let call = SocketCall::Receive { to, len: want as u32, has_arrived };
+        Call::Socket(self.socket.fd.as_raw_fd(), call)
     }
 
     fn advance(&mut self, result: io::Result<u32>) -> Step {
@@ -418,20 +411,12 @@ impl Operation for Send {
     // A partly sent frame cannot be taken back, and the connection is useless after it.
     const ORPHAN: Orphan = Orphan::Cancel;
 
-    fn entry(&mut self) -> squeue::Entry {
+    fn call(&mut self) -> Call {
         let (start, count) = self.parts.vectors();
         self.message.msg_iov = start;
         self.message.msg_iovlen = count;
-        // With MSG_WAITALL, the kernel continues after a short send.
-        let flags = (libc::MSG_NOSIGNAL | libc::MSG_WAITALL) as u32;
-        let (fd, message) = (types::Fd(self.sending.0.fd.as_raw_fd()), &raw const self.message);
-        if self.in_kernel.is_some() {
-            return opcode::SendMsgZc::new(fd, message)
-                .flags(flags)
-                .ioprio(SEND_ZC_REPORT_USAGE)
-                .build();
-        }
-        opcode::SendMsg::new(fd, message).flags(flags).build()
+        let (message, is_zero_copy) = (&raw const self.message, self.in_kernel.is_some());
+        Call::Socket(self.sending.0.fd.as_raw_fd(), SocketCall::Send { message, is_zero_copy })
     }
 
     fn kept(&self) -> Option<Rc<dyn Notified>> {

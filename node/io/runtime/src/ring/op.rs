@@ -17,10 +17,10 @@ use std::pin::Pin;
 use std::rc::Rc;
 use std::task::{Context, Poll, Waker};
 
-use io_uring::types::Timespec;
-use io_uring::{opcode, squeue};
 use slab::Slab;
 
+use super::call::{Call, FileCall, Submission};
+use super::disks::{Lane, Lanes};
 use super::shard::{Shard, shard};
 
 /// One operation of the kernel. It may need several submissions.
@@ -30,7 +30,12 @@ pub(super) trait Operation: Any {
 
     /// The next submission. Its pointers must go to memory that this value owns and that does not move with the
     /// value. (The value moves once, into its slot, before the first call.)
-    fn entry(&mut self) -> squeue::Entry;
+    fn call(&mut self) -> Call;
+
+    /// The limit that it counts against, if it waits for a disk.
+    fn lane(&self) -> Option<Lane> {
+        None
+    }
 
     /// Takes the result of the last submission.
     fn advance(&mut self, result: io::Result<u32>) -> Step;
@@ -68,7 +73,7 @@ pub(super) fn at_once(bytes: usize) -> usize {
 /// What to do after a completion.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum Step {
-    /// Submit [`Operation::entry`] again.
+    /// Submit [`Operation::call`] again.
     Again,
     /// The operation is complete.
     Done,
@@ -86,8 +91,11 @@ pub(super) enum Orphan {
 /// Submits `operation`. The future returns it once it is complete.
 pub(super) fn submit<T: Operation>(operation: T) -> InFlight<T> {
     let shard = shard();
-    let key = shard.ops.borrow_mut().insert(Box::new(operation), T::ORPHAN);
-    shard.push_op(key);
+    let lane = operation.lane();
+    let key = shard.ops.borrow_mut().insert(Box::new(operation), T::ORPHAN, lane);
+    if lane.is_none_or(|lane| shard.ops.borrow_mut().lanes.enter(lane, key)) {
+        shard.push_op(key);
+    }
     InFlight { key, shard, kind: PhantomData }
 }
 
@@ -142,31 +150,27 @@ impl Key {
         Self { index: user_data as u32, generation: (user_data >> 32) as u32 }
     }
 
-    fn user_data(self) -> u64 {
+    pub(super) fn user_data(self) -> u64 {
         (u64::from(self.generation) << 32) | u64::from(self.index)
     }
 }
 
-/// Marks the completions of cancellations, which are ignored. No key has this value, because generations end
-/// before it.
-const CANCELLATION: u64 = u64::MAX;
+/// Generations end before this, so that no key is `u64::MAX`.
 const GENERATIONS: u32 = u32::MAX;
 
 /// How often an operation is repeated while the kernel answers EAGAIN or EINTR.
 const RETRIES_MAX: u8 = 100;
-
-/// The pause before an operation is repeated for which the kernel could not create a worker thread.
-static PAUSE: Timespec = Timespec::new().nsec(50_000_000);
 
 struct Slot {
     operation: Box<dyn ErasedOperation>,
     generation: u32,
     retries: u8,
     orphan: Orphan,
+    lane: Option<Lane>,
     owner: Owner,
     /// Whether the shard cancelled it.
     is_cancelled: bool,
-    /// Whether the current submission is only a timer: the [`PAUSE`] before the next real one.
+    /// Whether the current submission is only a timer: the pause before the next real one.
     is_pausing: bool,
     /// The error with which a test ends the last submission.
     #[cfg(test)]
@@ -184,7 +188,7 @@ enum Owner {
 
 /// [`Operation`] without its constant, so that one slab can hold all kinds.
 trait ErasedOperation: Any {
-    fn entry(&mut self) -> squeue::Entry;
+    fn call(&mut self) -> Call;
     fn advance(&mut self, result: io::Result<u32>) -> Step;
     fn leaves_more(&mut self);
     fn kept(&self) -> Option<Rc<dyn Notified>>;
@@ -196,8 +200,8 @@ trait ErasedOperation: Any {
 }
 
 impl<T: Operation> ErasedOperation for T {
-    fn entry(&mut self) -> squeue::Entry {
-        Operation::entry(self)
+    fn call(&mut self) -> Call {
+        Operation::call(self)
     }
 
     fn advance(&mut self, result: io::Result<u32>) -> Step {
@@ -221,6 +225,9 @@ impl<T: Operation> ErasedOperation for T {
 #[derive(Default)]
 pub(super) struct Ops {
     slots: Slab<Slot>,
+    lanes: Lanes<Key>,
+    /// The operation that takes the place of the last completed one in its lane. The shard submits it.
+    pub(super) admitted: Option<Key>,
     /// One for each notification that is to come, by the key of its operation.
     kept: HashMap<u64, Vec<Rc<dyn Notified>>>,
     generation: u32,
@@ -245,7 +252,12 @@ pub(super) enum After {
 }
 
 impl Ops {
-    fn insert(&mut self, operation: Box<dyn ErasedOperation>, orphan: Orphan) -> Key {
+    fn insert(
+        &mut self,
+        operation: Box<dyn ErasedOperation>,
+        orphan: Orphan,
+        lane: Option<Lane>,
+    ) -> Key {
         self.generation = (self.generation + 1) % GENERATIONS;
         let generation = self.generation;
         let owner = Owner::Waiting(None);
@@ -254,6 +266,7 @@ impl Ops {
             generation,
             retries: 0,
             orphan,
+            lane,
             owner,
             is_cancelled: false,
             is_pausing: false,
@@ -269,22 +282,22 @@ impl Ops {
     }
 
     /// The next submission of an operation.
-    pub(super) fn entry(&mut self, key: Key) -> squeue::Entry {
+    pub(super) fn submission(&mut self, key: Key) -> Submission {
         let slot = self.slot(key).expect("submitted by its future or by `completed`: it lives");
+        let (disk, is_retry) = (slot.lane.map_or(0, |lane| lane.disk), slot.retries > 0);
+        let of = |call| Submission { id: key.user_data(), call, disk, is_retry };
         if slot.is_pausing {
-            return opcode::Timeout::new(&raw const PAUSE).build().user_data(key.user_data());
+            return of(Call::File(FileCall::Pause));
         }
         #[cfg(test)]
         if let Some(error) = super::shim::before(slot.operation.name()) {
             slot.bent = Some(error);
-            return opcode::Nop::new().build().user_data(key.user_data());
+            return of(Call::File(FileCall::Nothing));
         }
-        let entry = slot.operation.entry();
+        let call = slot.operation.call();
         #[cfg(test)]
         super::shim::after();
-        // After EAGAIN or EINTR, the kernel should wait in a worker thread.
-        let flags = if slot.retries > 0 { squeue::Flags::ASYNC } else { squeue::Flags::empty() };
-        entry.flags(flags).user_data(key.user_data())
+        of(call)
     }
 
     fn take_done(&mut self, key: Key, waker: &Waker) -> Option<Box<dyn ErasedOperation>> {
@@ -344,10 +357,6 @@ impl Ops {
 
     /// Handles a completion.
     pub(super) fn completed(&mut self, user_data: u64, result: i32) -> After {
-        if user_data == CANCELLATION {
-            // Whether it was in time shows in the completion of the cancelled operation.
-            return After::Nothing;
-        }
         let key = Key::from_user_data(user_data);
         let slot = self.slot(key).expect("one completion per submission");
         #[cfg(test)]
@@ -369,17 +378,15 @@ impl Ops {
             return After::Pause(key);
         }
         let result = u32::try_from(result).map_err(|_| io::Error::from_raw_os_error(error));
-        match slot.operation.advance(result) {
-            Step::Again if !slot.is_cancelled => After::Resubmit(key),
-            Step::Again | Step::Done => match &mut slot.owner {
-                Owner::Waiting(waker) => {
-                    let waker = waker.take();
-                    slot.owner = Owner::Done;
-                    waker.map_or(After::Nothing, After::Wake)
-                }
-                Owner::Nobody => After::Drop(self.slots.remove(key.index as usize).operation),
-                Owner::Done => unreachable!("done operations are not submitted"),
-            },
+        if slot.operation.advance(result) == Step::Again && !slot.is_cancelled {
+            return After::Resubmit(key);
+        }
+        let (lane, owner) = (slot.lane, std::mem::replace(&mut slot.owner, Owner::Done));
+        self.admitted = lane.and_then(|lane| self.lanes.leave(lane));
+        match owner {
+            Owner::Waiting(waker) => waker.map_or(After::Nothing, After::Wake),
+            Owner::Nobody => After::Drop(self.slots.remove(key.index as usize).operation),
+            Owner::Done => unreachable!("done operations are not submitted"),
         }
     }
 
@@ -402,16 +409,9 @@ impl Ops {
     }
 }
 
-/// The submission that cancels an operation.
-pub(super) fn cancellation(key: Key) -> squeue::Entry {
-    opcode::AsyncCancel::new(key.user_data()).build().user_data(CANCELLATION)
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    use io_uring::types;
 
     /// Wants two bytes in all, and says through its counter whether it is alive.
     struct TwoBytes<const FINISH: bool>(u32, #[expect(dead_code, reason = "counted")] Rc<()>);
@@ -419,8 +419,8 @@ mod tests {
     impl<const FINISH: bool> Operation for TwoBytes<FINISH> {
         const ORPHAN: Orphan = if FINISH { Orphan::Finish } else { Orphan::Cancel };
 
-        fn entry(&mut self) -> squeue::Entry {
-            opcode::Fsync::new(types::Fd(0)).build()
+        fn call(&mut self) -> Call {
+            Call::File(FileCall::Nothing)
         }
 
         fn advance(&mut self, result: io::Result<u32>) -> Step {
@@ -432,7 +432,7 @@ mod tests {
     fn insert<const FINISH: bool>(ops: &mut Ops) -> (u64, Key, Rc<()>) {
         let alive = Rc::new(());
         let operation = Box::new(TwoBytes::<FINISH>(0, Rc::clone(&alive)));
-        let key = ops.insert(operation, TwoBytes::<FINISH>::ORPHAN);
+        let key = ops.insert(operation, TwoBytes::<FINISH>::ORPHAN, None);
         (key.user_data(), key, alive)
     }
 
@@ -479,7 +479,6 @@ mod tests {
             let mut ops = Ops::default();
             let (name, key, alive) = insert::<false>(&mut ops);
             assert!(matches!(ops.abandon(key), Abandoned::Cancel));
-            assert!(matches!(ops.completed(CANCELLATION, -libc::ENOENT), After::Nothing));
             assert_eq!(Rc::strong_count(&alive), 2, "the kernel may still write to it");
             assert!(matches!(ops.completed(name, last), After::Drop(_)));
             assert_eq!(Rc::strong_count(&alive), 1);

@@ -1,53 +1,29 @@
 //! The main loop of a shard, and everything that belongs to one shard.
 //!
-//! glommio is only the scheduler: it keeps the run queue, polls tasks and creates wakers. Its rings, timers and
-//! sockets are not used.
-//!
-//! A task of ours, the pump, runs in turn with the others. Between two polls of the pump, every runnable task
-//! has run once. If no task ran in between, all of them wait for the outside world, and the pump sleeps. It
-//! sleeps in the system call that also submits everything that was queued. So a turn costs one call, and
-//! sleeping costs no extra call.
-//!
-//! glommio's own parking can lose a wake-up: it may sleep although the run queue is not empty. The pump
-//! normally prevents parking. If it happens all the same, a heartbeat timer wakes glommio within [`HEARTBEAT`].
+//! The loop runs the tasks in rounds. When all tasks wait, it takes a turn: it submits the calls that they have queued, and
+//! sleeps until one completes or a timer is due. With io_uring, a turn is one system call.
 
-use std::cell::{Cell, RefCell};
+use std::cell::{Cell, RefCell, RefMut};
 use std::future::Future;
 use std::io;
-use std::mem::ManuallyDrop;
-use std::pin::Pin;
 use std::sync::{Arc, OnceLock};
-use std::task::{Context, Poll};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use flowstone_types::{Instant, Timestamp};
-use glommio::LocalExecutor;
-use io_uring::{cqueue, opcode, squeue, types};
 use tracing::warn;
 
 use super::bell::Bell;
-use super::executor::open_rings;
+use super::call::{Call, Completion, Driver, FileCall, Remark};
+use super::epoll::Epoll;
+use super::executor::Executor;
 use super::mail::Letterboxes;
-use super::op::{After, Key, Operation, Ops, Orphan, Step, cancellation, submit_detached};
+use super::op::{After, Key, Operation, Ops, Orphan, Step, submit_detached};
 use super::signal;
 use super::timer::Timers;
 use super::uring::Uring;
-use crate::launch::NO_THREAD;
+use crate::launch::{NO_THREAD, ring_if_chosen};
 use crate::local::Notify;
 use crate::memory::reserve_for_shard;
-use crate::task::yield_now;
-
-/// Limits a sleep of glommio itself (defect 1 of 0.9.0). It costs nothing, because glommio checks its timers
-/// only when it parks.
-const HEARTBEAT: Duration = Duration::from_millis(5);
-
-/// Timers are set 5, 10, ... ms ahead. If the defect occurs again before the first one is set anew, there is a
-/// second, and so on.
-const HEARTBEATS: u32 = 8;
-
-/// glommio's own time slice. The pump makes it unnecessary. It is long, because the defect occurs only when it
-/// ends.
-const PREEMPT_TIMER: Duration = Duration::from_hours(1);
 
 /// Queued entries are submitted after this time, even if tasks keep the shard busy.
 const SUBMIT_DELAY_MAX: Duration = Duration::from_micros(100);
@@ -66,7 +42,10 @@ const DRAIN_MAX: Duration = Duration::from_secs(5);
 pub(super) struct Shard {
     index: usize,
     count: usize,
-    uring: RefCell<ManuallyDrop<Uring>>,
+    /// `None` once the shard has ended.
+    driver: RefCell<Option<Box<dyn Driver>>>,
+    pub(super) has_uring: bool,
+    pub(super) executor: Executor,
     pub(super) ops: RefCell<Ops>,
     pub(super) timers: Timers,
     pub(super) letterboxes: Letterboxes,
@@ -75,12 +54,8 @@ pub(super) struct Shard {
     pub(super) terminated: Notify,
     /// Whether the signal listener has this shard's bell.
     pub(super) hears_signals: Cell<bool>,
-    /// The number of task polls so far, without the pump.
-    polls: Cell<u64>,
-    /// When the pump last read the clock.
+    /// When the loop last read the clock.
     turn_began: Cell<Instant>,
-    /// Set when `main` has returned. No task is polled after that.
-    has_ended: Cell<bool>,
     /// When the last warning about missing kernel workers was logged.
     no_worker_said: Cell<Option<Instant>>,
 }
@@ -99,9 +74,9 @@ pub(super) fn is_current(shard: &Shard) -> bool {
     SHARD.get().is_some_and(|here| std::ptr::eq(here, shard))
 }
 
-/// Whether this thread runs a shard.
-pub(super) fn on_a_shard() -> bool {
-    SHARD.get().is_some()
+/// The shard of this thread, if it runs one.
+pub(super) fn current() -> Option<&'static Shard> {
+    SHARD.get()
 }
 
 pub(crate) fn shard_index() -> usize {
@@ -144,44 +119,24 @@ pub(crate) fn fill_random(bytes: &mut [u8]) {
 }
 
 pub(crate) fn spawn(task: impl Future<Output = ()> + 'static) {
-    // `spawn_local` would poll the task at once, while the caller may hold a borrow that the task needs.
-    let (task, queue) = (Counted { task, shard: shard() }, glommio::TaskQueueHandle::default());
-    glommio::spawn_local_into(task, queue).expect("an executor has a default queue").detach();
-}
-
-/// Counts how often a task is polled.
-struct Counted<F> {
-    task: F,
-    shard: &'static Shard,
-}
-
-impl<F: Future> Future for Counted<F> {
-    type Output = F::Output;
-
-    fn poll(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<F::Output> {
-        if self.shard.has_ended.get() {
-            return Poll::Pending;
-        }
-        self.shard.polls.set(self.shard.polls.get() + 1);
-        // SAFETY: `task` is pinned because `self` is. It is never moved out, and `Counted` has no `Drop`.
-        unsafe { self.map_unchecked_mut(|counted| &mut counted.task) }.poll(context)
-    }
+    shard().executor.spawn(Box::pin(task));
 }
 
 /// A shard that has its kernel resources, but no task yet.
 pub(crate) struct Opened {
     shard: &'static Shard,
-    executor: LocalExecutor,
 }
 
 impl Opened {
-    /// Opens the rings and reserves the memory of shard `index` of `count`. The shard must run on this thread.
+    /// Opens the ring or epoll, and reserves the memory of shard `index` of `count`. The shard must run on this thread.
     pub(crate) fn open(index: usize, count: usize) -> io::Result<Self> {
-        Self::open_with(PREEMPT_TIMER, index, count)
-    }
-
-    fn open_with(preempt_timer: Duration, index: usize, count: usize) -> io::Result<Self> {
-        let (uring, executor) = open_rings(preempt_timer)?;
+        let bell = Arc::new(Bell::new()?);
+        let uring = ring_if_chosen(count, Uring::new).map_err(io::Error::other)?;
+        let has_uring = uring.is_some();
+        let driver: Box<dyn Driver> = match uring {
+            Some(uring) => Box::new(uring),
+            None => Box::new(Epoll::new(&bell)?),
+        };
         reserve_for_shard(count).map_err(|error| {
             io::Error::other(format!(
                 "no address space for this shard's share of flowstone.memory.bytes: {error}; lower it, or \
@@ -191,69 +146,62 @@ impl Opened {
         let shard = Box::leak(Box::new(Shard {
             index,
             count,
-            uring: RefCell::new(ManuallyDrop::new(uring)),
+            driver: RefCell::new(Some(driver)),
+            has_uring,
+            executor: Executor::new(index),
             ops: RefCell::default(),
             timers: Timers::default(),
             letterboxes: Letterboxes::default(),
-            bell: Arc::new(Bell::new()?),
+            bell,
             terminated: Notify::new(),
             hears_signals: Cell::new(false),
-            polls: Cell::new(0),
             turn_began: Cell::new(now()),
-            has_ended: Cell::new(false),
             no_worker_said: Cell::new(None),
         }));
-        Ok(Self { shard, executor })
+        Ok(Self { shard })
     }
 
     /// Runs `main` on this thread until it returns. Tasks that still exist then are abandoned. Their kernel
     /// operations are ended first.
     pub(crate) fn run<Fut: Future<Output = ()> + 'static>(self, main: impl FnOnce(usize) -> Fut) {
-        let Self { shard, executor } = self;
+        let Self { shard } = self;
         SHARD.set(Some(shard));
-        executor.run(async move {
-            for heartbeat in 1..=HEARTBEATS {
-                glommio::spawn_local(async move {
-                    loop {
-                        glommio::timer::sleep(HEARTBEAT * heartbeat).await;
-                    }
-                })
-                .detach();
-            }
+        if shard.has_uring {
             submit_detached(Doorbell { bell: Arc::clone(&shard.bell), rings: Box::new(0) });
-            let main = main(shard.index);
-            spawn(async move {
-                main.await;
-                shard.has_ended.set(true);
-            });
-            pump(shard).await;
-            shard.end();
+        }
+        let main = main(shard.index);
+        spawn(async move {
+            main.await;
+            shard.executor.stop();
         });
-    }
-}
-
-async fn pump(shard: &'static Shard) {
-    let mut completions = Vec::new();
-    let mut polls = shard.polls.get();
-    let mut entered = now();
-    loop {
-        // Every runnable task runs once.
-        yield_now().await;
-        if shard.has_ended.get() {
-            return;
-        }
-        let ran = shard.polls.get() != polls;
-        polls = shard.polls.get();
-        let is_late = || shard.read_clock().since(entered) >= SUBMIT_DELAY_MAX;
-        if !ran || is_late() || shard.uring.borrow_mut().is_crowded() {
-            shard.turn(!ran, &mut completions);
-            entered = shard.turn_began.get();
-        }
-        // Otherwise, the tasks that just ran may have woken others. Their entries are submitted together.
+        shard.serve();
+        shard.end();
     }
 }
 
 impl Shard {
+    fn serve(&self) {
+        let mut completions = Vec::new();
+        let mut entered = self.read_clock();
+        loop {
+            self.executor.run_round();
+            if self.executor.has_stopped() {
+                return;
+            }
+            let is_late = self.read_clock().since(entered) >= SUBMIT_DELAY_MAX;
+            let is_idle = self.executor.is_idle();
+            // Otherwise, the tasks that were just woken run first. Their calls are submitted together.
+            if is_idle || is_late || self.driver().is_crowded() {
+                self.turn(is_idle, &mut completions);
+                entered = self.turn_began.get();
+            }
+        }
+    }
+
+    fn driver(&self) -> RefMut<'_, Box<dyn Driver>> {
+        RefMut::map(self.driver.borrow_mut(), |driver| driver.as_mut().expect("the shard runs"))
+    }
+
     fn read_clock(&self) -> Instant {
         self.turn_began.set(now());
         self.turn_began.get()
@@ -261,18 +209,17 @@ impl Shard {
 
     /// Submits queued entries, takes completions, and wakes the tasks concerned. If `idle`, sleeps until there
     /// is something to do.
-    fn turn(&self, idle: bool, completions: &mut Vec<cqueue::Entry>) {
+    fn turn(&self, idle: bool, completions: &mut Vec<Completion>) {
         let due = self.timers.next_at();
         if idle && self.bell.fall_asleep() {
             // No task has run since the clock was read.
             let sleep = due.map_or(SLEEP_MAX, |at| at.since(self.turn_began.get()).min(SLEEP_MAX));
-            self.enter(Some(sleep));
+            self.driver().enter(Some(sleep), completions);
             self.bell.wake_up();
-        } else if self.uring.borrow_mut().wants_enter() {
-            self.enter(None);
+        } else {
+            self.driver().enter(None, completions);
         }
-        self.uring.borrow_mut().reap(completions);
-        for completion in &*completions {
+        for completion in completions.drain(..) {
             self.completed(completion);
         }
         self.timers.fire(self.read_clock());
@@ -284,28 +231,24 @@ impl Shard {
         }
     }
 
-    fn enter(&self, wait: Option<Duration>) {
-        let entered = self.uring.borrow_mut().enter(wait);
-        // This is not the error of an operation. The ring itself is broken, and so is the shard.
-        entered.unwrap_or_else(|error| panic!("io_uring_enter: {error}"));
-    }
-
-    fn completed(&self, completion: &cqueue::Entry) {
-        let (user_data, result, flags) =
-            (completion.user_data(), completion.result(), completion.flags());
-        if cqueue::notif(flags) {
-            let kept = self.ops.borrow_mut().notification(user_data);
-            // The highest bit is IORING_NOTIF_USAGE_ZC_COPIED.
-            kept.inspect(|kept| kept.notified(result < 0));
-            return;
+    fn completed(&self, Completion { id, result, remark }: Completion) {
+        let mut ops = self.ops.borrow_mut();
+        match remark {
+            Remark::None => {}
+            Remark::LeavesMore => ops.leaves_more(id),
+            Remark::NotificationFollows => ops.expect_notification(id),
+            Remark::Notification { was_copied } => {
+                let kept = ops.notification(id);
+                drop(ops);
+                kept.inspect(|kept| kept.notified(was_copied));
+                return;
+            }
         }
-        if cqueue::more(flags) {
-            self.ops.borrow_mut().expect_notification(user_data);
+        let (after, admitted) = (ops.completed(id, result), ops.admitted.take());
+        drop(ops);
+        if let Some(key) = admitted {
+            self.push_op(key);
         }
-        if cqueue::sock_nonempty(flags) {
-            self.ops.borrow_mut().leaves_more(user_data);
-        }
-        let after = self.ops.borrow_mut().completed(user_data, result);
         match after {
             After::Nothing => {}
             After::Wake(waker) => waker.wake(),
@@ -328,16 +271,15 @@ impl Shard {
 
     /// Queues the next submission of an operation.
     pub(super) fn push_op(&self, key: Key) {
-        let entry = self.ops.borrow_mut().entry(key);
+        let submission = self.ops.borrow_mut().submission(key);
         // SAFETY: an operation owns what its entries point to. It stays in its slot until its last completion
         // was taken (see `op.rs`).
-        unsafe { self.uring.borrow_mut().push(entry) }
+        unsafe { self.driver().push(submission) }
     }
 
     /// Queues the cancellation of an operation.
     pub(super) fn push_cancel(&self, key: Key) {
-        // SAFETY: a cancellation has no pointers.
-        unsafe { self.uring.borrow_mut().push(cancellation(key)) }
+        self.driver().cancel(key.user_data());
     }
 
     /// Ends the shard: cancels operations that wait for the outside world, completes writes, and closes the
@@ -352,26 +294,22 @@ impl Shard {
         }
         self.bell.ring_to_end();
         while self.ops.borrow().in_flight() > 0 && now() < until {
-            self.enter(Some(Duration::from_millis(10)));
-            self.uring.borrow_mut().reap(&mut completions);
-            for completion in &completions {
+            self.driver().enter(Some(Duration::from_millis(10)), &mut completions);
+            for completion in completions.drain(..) {
                 self.completed(completion);
             }
         }
-        // Wakers must not be dropped after the executor is gone. Tasks that are pending now stay pending.
-        self.timers.forget();
-        self.letterboxes.forget();
         if self.ops.borrow().in_flight() == 0 {
-            // SAFETY: only the shard's thread uses the ring, and it no longer does.
-            unsafe { ManuallyDrop::drop(&mut self.uring.borrow_mut()) };
+            self.driver.take();
         }
+        // A disk that hangs may still use their memory.
         std::mem::forget(self.ops.take());
         // Values dropped from here on find no shard to submit to.
         SHARD.set(None);
     }
 }
 
-/// Waits repeatedly for another thread to ring the bell.
+/// Waits repeatedly for another thread to ring the bell. epoll watches the bell itself.
 struct Doorbell {
     bell: Arc<Bell>,
     rings: Box<u64>,
@@ -380,46 +318,18 @@ struct Doorbell {
 impl Operation for Doorbell {
     const ORPHAN: Orphan = Orphan::Finish;
 
-    fn entry(&mut self) -> squeue::Entry {
+    fn call(&mut self) -> Call {
         let to = (&raw mut *self.rings).cast();
-        opcode::Read::new(types::Fd(self.bell.fd()), to, size_of::<u64>() as u32).build()
+        Call::File(FileCall::Read {
+            fd: self.bell.fd(),
+            to,
+            len: size_of::<u64>() as u32,
+            offset: 0,
+        })
     }
 
     fn advance(&mut self, result: io::Result<u32>) -> Step {
         result.unwrap_or_else(|error| panic!("the eventfd of a shard: {error}"));
         if self.bell.is_ending() { Step::Done } else { Step::Again }
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::{mailbox, sleep};
-
-    /// Defect 1 of glommio 0.9.0: where its preempt timer fires before the first task of a round,
-    /// the executor parks although tasks are runnable, until something outside happens. A timer
-    /// that is always about to fire makes it do so often: without the heartbeats this hangs in 9 of
-    /// 12 runs.
-    #[test]
-    fn a_parked_executor_with_runnable_tasks_goes_on() {
-        let (done, was_done) = std::sync::mpsc::channel();
-        std::thread::spawn(move || {
-            let opened = Opened::open_with(Duration::from_micros(50), 0, 1).unwrap();
-            opened.run(|_| async move {
-                let (mailer, mut mailbox) = mailbox(1);
-                for round in 0..5000 {
-                    let mailer = mailer.clone();
-                    spawn(async move {
-                        yield_now().await;
-                        mailer.send(round).unwrap();
-                    });
-                    assert_eq!(mailbox.recv().await, round);
-                    sleep(Duration::from_micros(10)).await;
-                }
-            });
-            done.send(()).unwrap();
-        });
-        let in_time = was_done.recv_timeout(Duration::from_secs(20));
-        assert_eq!(in_time, Ok(()), "the shard hangs");
     }
 }

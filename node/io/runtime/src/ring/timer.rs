@@ -39,11 +39,6 @@ impl Timers {
             waker.wake();
         }
     }
-
-    /// Removes all timers without dropping their wakers.
-    pub(super) fn forget(&self) {
-        std::mem::forget(self.waiting.take());
-    }
 }
 
 /// Returns at `at`.
@@ -84,9 +79,7 @@ impl Future for Sleep {
 impl Drop for Sleep {
     fn drop(&mut self) {
         if let Some((shard, number)) = self.armed {
-            let waker = shard.timers.waiting.borrow_mut().remove(&(self.at, number));
-            // After the borrow, because dropping the last waker of a task may run code.
-            drop(waker);
+            shard.timers.waiting.borrow_mut().remove(&(self.at, number));
         }
     }
 }

@@ -1,20 +1,27 @@
 //! The io_uring of a shard: submits entries and takes completions with one system call.
 //!
-//! Separate because this is the only file that knows the flags of the crate `io-uring`. All opcodes, here and
-//! in the users of `op.rs`, exist since Linux 6.1.
+//! Separate because this is the only file that knows the crate `io-uring`. All opcodes exist since Linux 6.1.
 
 use std::collections::VecDeque;
 use std::io;
 use std::mem::size_of;
+use std::ptr::null_mut;
 use std::time::Duration;
 
-use io_uring::types::{SubmitArgs, Timespec};
-use io_uring::{IoUring, Probe, cqueue, opcode, squeue};
+use io_uring::types::{Fd, FsyncFlags, SubmitArgs, Timespec};
+use io_uring::{IoUring, cqueue, opcode, squeue};
 
-/// Maximum number of entries that one call submits. More entries in one turn cost a second call.
-const SUBMISSIONS: u32 = 1024;
-/// Number of completions that fit. The kernel keeps further ones (IORING_FEAT_NODROP) until there is room.
-const COMPLETIONS: u32 = 4 * SUBMISSIONS;
+use super::call::{Call, Completion, Driver, FileCall, PAUSE, Remark, SocketCall, Submission};
+use super::disks::workers_max;
+
+/// Room for completions. The kernel keeps further ones (IORING_FEAT_NODROP) until there is room.
+const COMPLETIONS_PER_ENTRY: u32 = 4;
+
+/// Marks the completions of cancellations, which are ignored. No operation has this id.
+const CANCELLATION: u64 = u64::MAX;
+
+/// Has the notification of a `SEND_ZC` tell whether the kernel copied. Linux 6.2 has this flag.
+const SEND_ZC_REPORT_USAGE: u16 = 1 << 3;
 
 const ENTER_GETEVENTS: u32 = 1;
 const ENTER_EXT_ARG: u32 = 1 << 3;
@@ -34,16 +41,15 @@ pub(super) struct Uring {
 ///
 /// Each of the three system calls is tried once. This also creates a kernel worker for this thread. File
 /// operations need one, and the kernel keeps the last worker of a thread.
-pub(crate) fn open_ring() -> io::Result<IoUring> {
+fn open_ring(entries: u32) -> io::Result<IoUring> {
     let mut ring = IoUring::builder()
         .setup_single_issuer()
         .setup_defer_taskrun()
         .setup_taskrun_flag()
         .setup_submit_all()
-        .setup_cqsize(COMPLETIONS)
+        .setup_cqsize(COMPLETIONS_PER_ENTRY * entries)
         .dontfork()
-        .build(SUBMISSIONS)?;
-    ring.submitter().register_probe(&mut Probe::new())?;
+        .build(entries)?;
     // ASYNC passes the operation to a worker.
     let no_op = opcode::Nop::new().build().flags(squeue::Flags::ASYNC);
     // SAFETY: a no-op has no pointers.
@@ -60,23 +66,58 @@ pub(crate) fn open_ring() -> io::Result<IoUring> {
     if done.result() < 0 {
         return Err(io::Error::from_raw_os_error(-done.result()));
     }
+    // The default is four for each CPU. Workers are created when they are needed.
+    ring.submitter().register_iowq_max_workers(&mut [workers_max() as u32, 0])?;
     Ok(ring)
 }
 
+impl Driver for Uring {
+    unsafe fn push(&mut self, submission: Submission) {
+        let entry = match submission.call {
+            Call::Socket(fd, call) => socket_entry(Fd(fd), call),
+            Call::File(call) => file_entry(call),
+        };
+        // After EAGAIN or EINTR, the kernel should wait in a worker thread.
+        let flags = if submission.is_retry { squeue::Flags::ASYNC } else { squeue::Flags::empty() };
+        // SAFETY: the caller guarantees it.
+        unsafe { self.queue(entry.flags(flags).user_data(submission.id)) }
+    }
+
+    fn cancel(&mut self, id: u64) {
+        // SAFETY: a cancellation has no pointers.
+        unsafe { self.queue(opcode::AsyncCancel::new(id).build().user_data(CANCELLATION)) }
+    }
+
+    fn is_crowded(&mut self) -> bool {
+        let queue = self.ring.submission();
+        !self.backlog.is_empty() || queue.len() > queue.capacity() / 2
+    }
+
+    fn enter(&mut self, wait: Option<Duration>, into: &mut Vec<Completion>) {
+        if wait.is_some() || self.wants_enter() {
+            // This is not the error of an operation. The ring itself is broken, and so is the shard.
+            self.submit(wait).unwrap_or_else(|error| panic!("io_uring_enter: {error}"));
+        }
+        let done = self.ring.completion().filter(|entry| entry.user_data() != CANCELLATION);
+        into.extend(done.map(|entry| completion(&entry)));
+    }
+}
+
 impl Uring {
-    pub(super) fn new() -> io::Result<Self> {
-        let ring = open_ring()?;
+    /// A ring that submits up to `entries` with one system call.
+    pub(super) fn new(entries: u32) -> io::Result<Self> {
+        let ring = open_ring(entries)?;
         let no_iowait = ring.params().is_feature_no_iowait();
         let wait_flags =
             ENTER_GETEVENTS | ENTER_EXT_ARG | if no_iowait { ENTER_NO_IOWAIT } else { 0 };
         Ok(Self { ring, backlog: VecDeque::new(), wait_flags })
     }
 
-    /// Queues an entry for the next [`Uring::enter`].
+    /// Queues an entry for the next [`Uring::submit`].
     ///
     /// # Safety
     /// What the entry points to must stay valid until its completion was taken.
-    pub(super) unsafe fn push(&mut self, entry: squeue::Entry) {
+    unsafe fn queue(&mut self, entry: squeue::Entry) {
         if self.backlog.is_empty() {
             // SAFETY: the caller guarantees it.
             if unsafe { self.ring.submission().push(&entry) }.is_ok() {
@@ -93,20 +134,15 @@ impl Uring {
         self.backlog.push_back(entry);
     }
 
-    /// Whether so many entries are queued that they should be submitted now.
-    pub(super) fn is_crowded(&mut self) -> bool {
-        !self.backlog.is_empty() || self.ring.submission().len() > SUBMISSIONS as usize / 2
-    }
-
     /// Whether a call has anything to do: entries to submit, or completions to run.
-    pub(super) fn wants_enter(&mut self) -> bool {
+    fn wants_enter(&mut self) -> bool {
         let queue = self.ring.submission();
         !queue.is_empty() || queue.taskrun() || queue.cq_overflow() || !self.backlog.is_empty()
     }
 
     /// Submits all entries, and runs what has completed. With `wait`, sleeps until something has, for at most
     /// that time.
-    pub(super) fn enter(&mut self, wait: Option<Duration>) -> io::Result<()> {
+    fn submit(&mut self, wait: Option<Duration>) -> io::Result<()> {
         self.refill();
         let has_completions = !self.ring.completion().is_empty();
         let wait =
@@ -151,10 +187,66 @@ impl Uring {
             self.backlog.pop_front();
         }
     }
+}
 
-    /// Moves the completions into `into`, which is emptied first.
-    pub(super) fn reap(&mut self, into: &mut Vec<cqueue::Entry>) {
-        into.clear();
-        into.extend(self.ring.completion());
+fn socket_entry(fd: Fd, call: SocketCall) -> squeue::Entry {
+    // With MSG_WAITALL, the kernel continues after a short send.
+    const SEND_FLAGS: u32 = (libc::MSG_NOSIGNAL | libc::MSG_WAITALL) as u32;
+    match call {
+        SocketCall::Accept => {
+            opcode::Accept::new(fd, null_mut(), null_mut()).flags(libc::SOCK_CLOEXEC).build()
+        }
+        SocketCall::Connect { address, len } => opcode::Connect::new(fd, address, len).build(),
+        // Without MSG_WAITALL: after 128 short receives of one operation, the kernel would block a worker thread in it.
+        SocketCall::Receive { to, len, .. } => opcode::Recv::new(fd, to, len).build(),
+        SocketCall::Send { message, is_zero_copy: false } => {
+            opcode::SendMsg::new(fd, message).flags(SEND_FLAGS).build()
+        }
+        SocketCall::Send { message, is_zero_copy: true } => opcode::SendMsgZc::new(fd, message)
+            .flags(SEND_FLAGS)
+            .ioprio(SEND_ZC_REPORT_USAGE)
+            .build(),
+        SocketCall::Writable => opcode::PollAdd::new(fd, libc::POLLOUT as u32).build(),
     }
+}
+
+fn file_entry(call: FileCall) -> squeue::Entry {
+    static TIMEOUT: Timespec = Timespec::new().nsec(PAUSE.subsec_nanos());
+    match call {
+        FileCall::Open { path, flags, mode } => {
+            opcode::OpenAt::new(Fd(libc::AT_FDCWD), path).flags(flags).mode(mode).build()
+        }
+        FileCall::Read { fd, to, len, offset } => {
+            opcode::Read::new(Fd(fd), to, len).offset(offset).build()
+        }
+        FileCall::Write { fd, vectors, count, offset, flags } => {
+            opcode::Writev::new(Fd(fd), vectors, count).offset(offset).rw_flags(flags).build()
+        }
+        FileCall::Sync { fd, only_data } => {
+            let flags = if only_data { FsyncFlags::DATASYNC } else { FsyncFlags::empty() };
+            opcode::Fsync::new(Fd(fd)).flags(flags).build()
+        }
+        FileCall::Allocate { fd, offset, len } => {
+            opcode::Fallocate::new(Fd(fd), len).offset(offset).build()
+        }
+        FileCall::Size { fd, to } => opcode::Statx::new(Fd(fd), c"".as_ptr(), to.cast())
+            .flags(libc::AT_EMPTY_PATH)
+            .mask(libc::STATX_SIZE)
+            .build(),
+        FileCall::Close { fd } => opcode::Close::new(Fd(fd)).build().flags(squeue::Flags::ASYNC),
+        FileCall::Pause => opcode::Timeout::new(&raw const TIMEOUT).build(),
+        #[cfg(test)]
+        FileCall::Nothing => opcode::Nop::new().build(),
+    }
+}
+
+fn completion(entry: &cqueue::Entry) -> Completion {
+    let remark = match entry.flags() {
+        // The highest bit is IORING_NOTIF_USAGE_ZC_COPIED.
+        flags if cqueue::notif(flags) => Remark::Notification { was_copied: entry.result() < 0 },
+        flags if cqueue::more(flags) => Remark::NotificationFollows,
+        flags if cqueue::sock_nonempty(flags) => Remark::LeavesMore,
+        _ => Remark::None,
+    };
+    Completion { id: entry.user_data(), result: entry.result(), remark }
 }

@@ -104,6 +104,22 @@ fn a_large_message_of_many_parts_passes_a_small_window() {
     });
 }
 
+#[test]
+fn a_receive_and_a_send_wait_on_one_socket() {
+    const BYTES: usize = 16 << 20;
+    on_one_shard(|| async {
+        let (client, server) = pair().await;
+        let sender = server.clone();
+        spawn(async move { sender.send(vec![vec![7; BYTES].into()]).await.unwrap() });
+        spawn(async move {
+            client.send(vec![Bytes::from_static(b"a")]).await.unwrap();
+            receive(&client, BYTES).await;
+            client.send(vec![Bytes::from_static(b"b")]).await.unwrap();
+        });
+        assert_eq!(receive(&server, 2).await, b"ab");
+    });
+}
+
 /// `socket.send.buffer.bytes`: what is asked for holds for the connections that are accepted.
 #[test]
 fn a_send_buffer_is_as_small_as_asked_for() {

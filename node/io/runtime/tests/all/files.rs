@@ -95,8 +95,7 @@ impl Drop for Watched {
     }
 }
 
-/// dataplane rule: dropping a write's future neither frees its memory early nor loses the write
-/// (glommio's lost 100 of 100 that were not submitted yet).
+/// dataplane rule: dropping a write's future neither frees its memory early nor loses the write.
 #[test]
 fn a_dropped_write_is_still_written() {
     on_one_shard(|| async {

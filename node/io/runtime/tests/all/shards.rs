@@ -1,11 +1,13 @@
 //! Shards, tasks, time and mail of the real back end, started as the daemon starts them.
 
 use std::fs::File;
+use std::future::poll_fn;
 use std::path::Path;
 use std::pin::pin;
 use std::process::Command;
 use std::sync::atomic::{AtomicUsize, Ordering::SeqCst};
 use std::sync::{Arc, Mutex};
+use std::task::{Poll, Waker};
 use std::time::Duration;
 
 use crate::common::{on_one_shard, on_shards, poll_once};
@@ -84,6 +86,27 @@ fn a_new_task_does_not_run_before_its_starter_yields() {
         assert_eq!(runs.load(SeqCst), 0);
         yield_now().await;
         assert_eq!(runs.load(SeqCst), 1);
+    });
+}
+
+#[test]
+fn a_task_is_polled_once_for_many_wakes_and_not_for_those_of_an_ended_task() {
+    on_one_shard(|| async {
+        let wakers = Arc::new(Mutex::new(Vec::new()));
+        for outcome in [Poll::Ready(()), Poll::Pending] {
+            let wakers = Arc::clone(&wakers);
+            spawn(poll_fn(move |context| {
+                wakers.lock().unwrap().push(context.waker().clone());
+                outcome
+            }));
+            yield_now().await;
+        }
+        for (task, polls) in [(0, 2), (1, 3)] {
+            let waker: Waker = wakers.lock().unwrap()[task].clone();
+            vec![waker; 100_000].into_iter().for_each(Waker::wake);
+            yield_now().await;
+            assert_eq!(wakers.lock().unwrap().len(), polls);
+        }
     });
 }
 

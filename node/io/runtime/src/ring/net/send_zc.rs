@@ -19,6 +19,7 @@ use crate::memory::shard_share;
 use crate::net::Sent;
 use crate::ring::op::{Notified, submit};
 use crate::ring::parts::Parts;
+use crate::ring::shard::shard;
 
 /// The size of one send. The kernel reports on each as a whole.
 const STEP_BYTES: usize = 512 << 10;
@@ -83,7 +84,8 @@ pub(super) fn is_worthwhile(socket: &Socket, parts: &[Bytes]) -> bool {
 }
 
 fn is_possible(socket: &Socket) -> bool {
-    HELD.get() < shard_share() / HELD_SHARE
+    shard().has_uring
+        && HELD.get() < shard_share() / HELD_SHARE
         && socket.reports.pause.is_over()
         && PAUSE.with(Pause::is_over)
 }
@@ -150,14 +152,17 @@ mod tests {
     use super::super::Connection;
     use super::*;
     use crate::{Plan, launch, offload, sleep};
-    use std::io::Read;
+    use std::io::{Read, Write};
     use std::net::{TcpListener, TcpStream};
     use std::time::Duration;
 
     /// Over loopback, the kernel takes the operation, copies, and reports that.
     #[test]
-    fn bytes_are_held_until_the_report_and_a_copy_ends_the_attempts() {
+    fn uring_holds_bytes_until_the_report_and_a_copy_ends_the_attempts() {
         let test = |_| async {
+            if !shard().has_uring {
+                return io::stderr().write_all(b"\nSKIPPED: SEND_ZC needs io_uring\n").unwrap();
+            }
             let listener = TcpListener::bind("127.0.0.1:0").unwrap();
             let mut client = TcpStream::connect(listener.local_addr().unwrap()).unwrap();
             let Connection(socket) = Connection::new(listener.accept().unwrap().0.into()).unwrap();

@@ -15,7 +15,6 @@ use std::rc::Rc;
 use std::sync::Once;
 
 use bytes::{Buf, Bytes};
-use io_uring::{opcode, squeue, types};
 use rustix::net::{SendAncillaryBuffer, SendFlags, getpeername, sendmsg};
 use tracing::info;
 
@@ -25,6 +24,7 @@ use super::socket_table::SocketTable;
 use super::{SEND_BYTES_MAX, Sending, Socket, shut_down};
 use crate::memory::{Lent, has_cache};
 use crate::net::Sent;
+use crate::ring::call::{Call, SocketCall};
 use crate::ring::op::{Operation, Orphan, Step, submit};
 use crate::yield_now;
 
@@ -328,8 +328,8 @@ struct Writable {
 impl Operation for Writable {
     const ORPHAN: Orphan = Orphan::Cancel;
 
-    fn entry(&mut self) -> squeue::Entry {
-        opcode::PollAdd::new(types::Fd(self.socket.fd.as_raw_fd()), libc::POLLOUT as u32).build()
+    fn call(&mut self) -> Call {
+        Call::Socket(self.socket.fd.as_raw_fd(), SocketCall::Writable)
     }
 
     fn advance(&mut self, result: io::Result<u32>) -> Step {

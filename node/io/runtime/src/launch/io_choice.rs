@@ -1,0 +1,112 @@
+//! Chooses between io_uring and epoll, and keeps the reason.
+
+use std::io;
+use std::sync::{Mutex, OnceLock, PoisonError};
+
+use tracing::{info, warn};
+
+use super::probe::{ProbeError, explain, locked_memory_max, patiently, too_little_locked};
+
+/// Calls that a ring submits at once. More calls in one turn cost a second system call.
+const ENTRIES_MAX: u64 = 1024;
+/// A smaller ring takes no less memory: two pages.
+const ENTRIES_MIN: u64 = 32;
+/// Twice the locked memory of an entry. The other half is for the rings of a process that was just killed.
+const LOCKED_BYTES_PER_ENTRY: u64 = 256;
+
+static WANTED: Mutex<Io> = Mutex::new(Io::Auto);
+/// Why a shard got no ring. The shards after it do not try.
+static REFUSAL: OnceLock<ProbeError> = OnceLock::new();
+
+/// How shards should perform I/O.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Io {
+    /// With io_uring, or with epoll where io_uring is refused. This is the default.
+    Auto,
+    /// With io_uring, or not at all.
+    Uring,
+    /// With epoll, and threads for files.
+    Epoll,
+}
+
+/// How the shards of this process perform I/O.
+#[derive(Clone, Copy, Debug)]
+pub struct IoInUse {
+    /// `uring`, or `epoll` if any shard uses that.
+    pub name: &'static str,
+    /// The cause of `epoll` in one word. Empty with `uring`.
+    pub cause: &'static str,
+    /// Why io_uring was refused, with the remedy.
+    pub refusal: Option<&'static ProbeError>,
+}
+
+/// Sets how the shards that start from now on perform I/O.
+pub fn set_io(io: Io) {
+    *WANTED.lock().unwrap_or_else(PoisonError::into_inner) = io;
+}
+
+fn wanted() -> Io {
+    *WANTED.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+/// What was chosen, once the shards have started.
+pub fn io_in_use() -> IoInUse {
+    use ProbeError as E;
+    let refusal = REFUSAL.get();
+    let cause = match refusal {
+        None if wanted() == Io::Epoll => "configured",
+        None => return IoInUse { name: "uring", cause: "", refusal },
+        Some(E::Kernel { .. } | E::IoUringMissing | E::IoUringTooOld) => "kernel",
+        Some(E::IoUringDisabled { .. }) => "sysctl",
+        Some(E::IoUringForbidden | E::IoUringHidden) => "seccomp",
+        Some(E::IoUringDenied) => "security_module",
+        Some(E::LockedMemory { .. }) => "locked_memory",
+        Some(E::NoMemory | E::NoThread | E::OpenFiles { .. } | E::Other { .. }) => "other",
+    };
+    IoInUse { name: "epoll", cause, refusal }
+}
+
+/// Opens the ring for one of `shards` shards. `open` takes its number of entries. Returns `None` if the shard is to use epoll.
+pub(crate) fn ring_if_chosen<T>(
+    shards: usize,
+    open: fn(u32) -> io::Result<T>,
+) -> Result<Option<T>, ProbeError> {
+    if io_in_use().name == "epoll" {
+        return Ok(None);
+    }
+    let opened = match entries_that_fit(shards) {
+        // Waiting would not help. But not every kernel counts rings as locked memory.
+        ..ENTRIES_MIN => open(ENTRIES_MIN as u32),
+        entries => patiently(|| open(1 << entries.ilog2())),
+    };
+    match opened {
+        Ok(ring) => Ok(Some(ring)),
+        Err(error) if wanted() == Io::Uring => Err(explain(error, shards)),
+        Err(error) => {
+            REFUSAL.get_or_init(|| explain(error, shards));
+            Ok(None)
+        }
+    }
+}
+
+fn entries_that_fit(shards: usize) -> u64 {
+    let bytes = locked_memory_max().unwrap_or(u64::MAX) / shards as u64;
+    (bytes / LOCKED_BYTES_PER_ENTRY).min(ENTRIES_MAX)
+}
+
+/// Logs the choice.
+pub(super) fn announce(shards: usize) {
+    let IoInUse { name: io, cause, refusal } = io_in_use();
+    if let Some(why) = refusal {
+        warn!(io, cause, "using epoll, which is as durable as io_uring but slower; {why}");
+    } else if wanted() == Io::Epoll {
+        info!(io, cause, "using epoll, because flowstone.io=epoll; io_uring is faster");
+    } else if let Some(limit) = locked_memory_max()
+        && entries_that_fit(shards) < ENTRIES_MAX
+    {
+        let why = too_little_locked(limit, shards);
+        warn!(io, "using io_uring with small rings, which are slower under load; {why}");
+    } else {
+        info!(io, "using io_uring");
+    }
+}
