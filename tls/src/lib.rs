@@ -11,7 +11,6 @@
 mod certificates;
 mod crypto;
 pub mod fips;
-mod hello;
 mod identity;
 pub mod java_regex;
 mod names;
@@ -30,5 +29,5 @@ pub use names::{Names, OtherNames};
 pub use principal_rules::{InvalidRules, NoRuleApplies, PrincipalRules};
 pub use refusal::Refusal;
 pub use sasl::{account, credentials, delegation, jaas, kerberos, oauth, plain, scram};
-pub use session::{Agreed, Session};
+pub use session::{Agreed, Opened, RECORD_BYTES_MAX, Session, record_bytes};
 pub use settings::{ClientTls, ServerTls, Settings, SettingsError, cas_of_host};

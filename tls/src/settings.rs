@@ -4,15 +4,15 @@
 //! Sessions that exist keep their settings.
 
 use crate::certificates::store::{self, StoreError};
-use crate::hello::{self, Hello};
 use crate::identity::{Identities, Identity};
 use crate::names::Names;
 use crate::refusal::Refusal;
 use crate::session::Session;
+use crate::session::hello::{self, Hello};
 use crate::trust::{Clients, Lists, Role, Servers, Trusted};
 use crate::{crypto, fips};
 use flowstone_types::Timestamp;
-use rustls::client::Resumption;
+use rustls::client::{Resumption, UnbufferedClientConnection};
 use rustls::crypto::CryptoProvider;
 use rustls::pki_types::{ServerName, UnixTime};
 use rustls::server::danger::ClientCertVerifier;
@@ -20,10 +20,7 @@ use rustls::server::{
     NoServerSessionStorage, ServerSessionMemoryCache, StoresServerSessions, WebPkiClientVerifier,
 };
 use rustls::time_provider::TimeProvider;
-use rustls::{
-    ClientConfig, ClientConnection, ServerConfig, SupportedCipherSuite, SupportedProtocolVersion,
-    version,
-};
+use rustls::{ClientConfig, ServerConfig, SupportedCipherSuite, SupportedProtocolVersion, version};
 use std::io;
 use std::sync::Arc;
 use std::time::Duration;
@@ -195,6 +192,7 @@ impl ServerTls {
                 .with_cert_resolver(key.clone());
             config.ignore_client_order = true; // As Java's servers do.
             config.require_ems = fips::IS_BUILD; // FIPS 140-3 approves TLS 1.2 only with it.
+            config.enable_secret_extraction = true; // The session encrypts its records itself.
             assert_eq!(config.fips(), fips::IS_BUILD);
             config.session_storage = Arc::clone(&sessions);
             if mandatory.is_some() {
@@ -251,6 +249,7 @@ impl ClientTls {
         };
         config.resumption = Resumption::disabled(); // So that the server's certificate is checked each time.
         config.require_ems = fips::IS_BUILD;
+        config.enable_secret_extraction = true; // The session encrypts its records itself.
         assert_eq!(config.fips(), fips::IS_BUILD);
         Ok(Self { config: Arc::new(config), certificate_ends, warnings })
     }
@@ -259,7 +258,7 @@ impl ClientTls {
     pub fn connect(&self, host: &str) -> Result<Session, Refusal> {
         let invalid = || Refusal::Failed(format!("`{host}` is neither a host name nor an address"));
         let name = ServerName::try_from(host.to_owned()).map_err(|_| invalid())?;
-        Ok(Session::new(ClientConnection::new(Arc::clone(&self.config), name)?.into()))
+        Session::connecting(UnbufferedClientConnection::new(Arc::clone(&self.config), name)?)
     }
 }
 
@@ -444,7 +443,7 @@ impl TimeProvider for Clock {
 }
 
 #[cfg(test)]
-mod tests {
+pub(crate) mod tests {
     use super::*;
     use rustls::pki_types::{CertificateDer, PrivateKeyDer};
     use rustls::sign::{CertifiedKey, SingleCertAndKey};
@@ -455,7 +454,14 @@ mod tests {
         Ok(text.replace("TEST KEY", "PRIVATE KEY").into_bytes())
     }
 
-    fn with<T>(values: &[(&str, &str)], make: impl Fn(&Settings<'_>) -> T) -> T {
+    pub fn configs(
+        client: &ClientTls,
+        server: &ServerTls,
+    ) -> (Arc<ClientConfig>, Arc<ServerConfig>) {
+        (Arc::clone(&client.config), Arc::clone(&server.config))
+    }
+
+    pub fn with<T>(values: &[(&str, &str)], make: impl Fn(&Settings<'_>) -> T) -> T {
         let value = |key: &str| {
             let found = values.iter().find(|(name, _)| *name == key);
             found.map(|(_, value)| (*value).to_owned())

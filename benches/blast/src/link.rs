@@ -77,8 +77,7 @@ impl Link {
     /// What is written to the socket for these bytes.
     pub fn sealed(&mut self, plain: &Bytes) -> Result<Bytes> {
         let Some(tls) = &mut self.tls else { return Ok(plain.clone()) };
-        // Each record of 16 KiB grows by less than 32 bytes.
-        let mut sealed = Vec::with_capacity(plain.len() + plain.len() / 512 + 32);
+        let mut sealed = Vec::new();
         if !plain.is_empty() {
             tls.send(&[IoSlice::new(plain)])?;
         }

@@ -2,8 +2,8 @@
 
 use super::{back_end, random};
 
-pub(super) const NONCE_LEN: usize = 12;
-pub(super) const TAG_LEN: usize = 16;
+pub const NONCE_LEN: usize = 12;
+pub const TAG_LEN: usize = 16;
 
 /// AES-256-GCM with random nonces. One key may seal at most 2^32 messages (NIST SP 800-38D, section 8.3).
 pub struct AesGcm(back_end::GcmKey);

@@ -19,6 +19,14 @@ pub enum Cipher {
     Rc2,
 }
 
+/// The ciphers of TLS records.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Aead {
+    Aes128Gcm,
+    Aes256Gcm,
+    ChaCha20Poly1305,
+}
+
 /// Why data was not decrypted.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum NotDecrypted {

@@ -8,6 +8,8 @@ compile_error!("flowstone-tls needs one of the features ring and fips");
 
 mod aes_gcm;
 mod algorithms;
+#[cfg(any(test, feature = "fips"))]
+mod libcrypto_aead;
 #[cfg(feature = "fips")]
 mod loading;
 #[cfg(feature = "fips")]
@@ -22,14 +24,12 @@ use self::openssl as back_end;
 use self::ring as back_end;
 use crate::fips::{Status, Unusable};
 pub use aes_gcm::AesGcm;
-pub(crate) use algorithms::{Cipher, Hash, NotDecrypted};
+pub(crate) use aes_gcm::{NONCE_LEN, TAG_LEN};
+pub(crate) use algorithms::{Aead, Cipher, Hash, NotDecrypted};
 pub(crate) use back_end::{
-    KEYS, decrypt, digest, hmac, own_signing_key, pbkdf2, prepare_libcrypto,
+    KEYS, RecordKey, decrypt, digest, hmac, own_signing_key, pbkdf2, prepare_libcrypto, provider,
 };
-use rustls::crypto::{CipherSuiteCommon, CryptoProvider};
-use rustls::{SupportedCipherSuite, Tls12CipherSuite};
 use std::num::NonZeroU32;
-use std::sync::LazyLock;
 use subtle::ConstantTimeEq;
 
 /// In the FIPS build, the first call loads the module and tests it. A program calls this before anything else of this
@@ -37,41 +37,6 @@ use subtle::ConstantTimeEq;
 pub fn fips_status() -> Result<Status<'static>, &'static Unusable> {
     back_end::module().map(Status)
 }
-
-/// TLS: cipher suites, key exchange, signatures and random numbers.
-pub(crate) fn provider() -> CryptoProvider {
-    let cipher_suites = CIPHER_SUITES.clone();
-    CryptoProvider { cipher_suites, ..back_end::provider() }
-}
-
-/// TLS 1.3 changes its keys after 2^24 records. TLS 1.2 cannot, so rustls would end the connection. As with Java, it goes
-/// on instead.
-static CIPHER_SUITES: LazyLock<Vec<SupportedCipherSuite>> = LazyLock::new(|| {
-    let suites = back_end::provider().cipher_suites.into_iter();
-    let unlimited = |suite| match suite {
-        SupportedCipherSuite::Tls12(Tls12CipherSuite {
-            common,
-            prf_provider,
-            kx,
-            sign,
-            aead_alg,
-        }) => {
-            let CipherSuiteCommon { suite, hash_provider, .. } = *common;
-            let common =
-                CipherSuiteCommon { suite, hash_provider, confidentiality_limit: u64::MAX };
-            let suite = Tls12CipherSuite {
-                common,
-                prf_provider: *prf_provider,
-                kx: *kx,
-                sign,
-                aead_alg: *aead_alg,
-            };
-            SupportedCipherSuite::Tls12(Box::leak(Box::new(suite))) // Once in a process.
-        }
-        SupportedCipherSuite::Tls13(_) => suite,
-    };
-    suites.map(unlimited).collect()
-});
 
 /// Compares secrets in a time that depends on their lengths only.
 pub fn equal(a: &[u8], b: &[u8]) -> bool {
@@ -109,16 +74,6 @@ pub fn random<const N: usize>() -> [u8; N] {
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn a_connection_with_tls_1_2_has_no_last_record() {
-        let limit = |suite: &SupportedCipherSuite| match suite {
-            SupportedCipherSuite::Tls12(suite) => Some(suite.common.confidentiality_limit),
-            SupportedCipherSuite::Tls13(_) => None,
-        };
-        let limits: Vec<u64> = provider().cipher_suites.iter().filter_map(limit).collect();
-        assert_eq!(limits, vec![u64::MAX; if crate::fips::IS_BUILD { 4 } else { 6 }]);
-    }
 
     /// The answers are those of Python's `hmac` and `hashlib`.
     #[test]

@@ -2,6 +2,7 @@
 
 use super::aes_gcm::{NONCE_LEN, TAG_LEN};
 use super::algorithms::{Cipher, Hash, NotDecrypted};
+pub use super::libcrypto_aead::RecordKey;
 use super::loading;
 use super::signatures::named;
 use crate::fips::{Module, Unusable};

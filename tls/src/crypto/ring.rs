@@ -1,7 +1,7 @@
 //! The default back end: `ring`, and the ciphers of keystores that it lacks.
 
 use super::aes_gcm::{NONCE_LEN, TAG_LEN};
-use super::algorithms::{Cipher, Hash, NotDecrypted};
+use super::algorithms::{Aead, Cipher, Hash, NotDecrypted};
 use crate::fips::{Module, Unusable};
 use cbc::cipher::block_padding::Pkcs7;
 use cbc::cipher::{BlockCipherDecrypt, BlockModeDecrypt, KeyInit, KeyIvInit};
@@ -122,10 +122,7 @@ impl GcmKey {
 
     /// Encrypts `data` in place. Returns the tag.
     pub fn seal(&self, nonce: [u8; NONCE_LEN], context: &[u8], data: &mut [u8]) -> [u8; TAG_LEN] {
-        let (nonce, context) =
-            (aead::Nonce::assume_unique_for_key(nonce), aead::Aad::from(context));
-        let tag = self.0.seal_in_place_separate_tag(nonce, context, data);
-        tag.expect("the data is below 64 GiB").as_ref().try_into().expect("a tag has 16 bytes")
+        seal(&self.0, nonce, context, data)
     }
 
     /// Decrypts data that ends with its tag.
@@ -137,6 +134,49 @@ impl GcmKey {
         data.truncate(bytes);
         Some(data)
     }
+}
+
+/// The key of one direction of a TLS connection.
+pub struct RecordKey(aead::LessSafeKey);
+
+impl RecordKey {
+    pub fn new(cipher: Aead, key: &[u8]) -> Self {
+        let algorithm = match cipher {
+            Aead::Aes128Gcm => &aead::AES_128_GCM,
+            Aead::Aes256Gcm => &aead::AES_256_GCM,
+            Aead::ChaCha20Poly1305 => &aead::CHACHA20_POLY1305,
+        };
+        Self(aead::LessSafeKey::new(
+            aead::UnboundKey::new(algorithm, key).expect("it is for this cipher"),
+        ))
+    }
+
+    /// Encrypts `data` in place. Returns the tag.
+    pub fn seal(
+        &mut self,
+        nonce: [u8; NONCE_LEN],
+        context: &[u8],
+        data: &mut [u8],
+    ) -> [u8; TAG_LEN] {
+        seal(&self.0, nonce, context, data)
+    }
+
+    /// Decrypts data that ends with its tag, in place. Returns whether it is authentic.
+    pub fn open(&mut self, nonce: [u8; NONCE_LEN], context: &[u8], tagged: &mut [u8]) -> bool {
+        let nonce = aead::Nonce::assume_unique_for_key(nonce);
+        self.0.open_in_place(nonce, aead::Aad::from(context), tagged).is_ok()
+    }
+}
+
+fn seal(
+    key: &aead::LessSafeKey,
+    nonce: [u8; NONCE_LEN],
+    context: &[u8],
+    data: &mut [u8],
+) -> [u8; TAG_LEN] {
+    let nonce = aead::Nonce::assume_unique_for_key(nonce);
+    let tag = key.seal_in_place_separate_tag(nonce, aead::Aad::from(context), data);
+    tag.expect("the data is below 64 GiB").as_ref().try_into().expect("a tag has 16 bytes")
 }
 
 pub fn fill_random(bytes: &mut [u8]) {

@@ -54,8 +54,12 @@ struct Client {
 
 impl Client {
     fn connect(daemon: &Daemon, identity: Option<&str>) -> Self {
+        Self::handshake(daemon.connect(), identity)
+    }
+
+    fn handshake(stream: TcpStream, identity: Option<&str>) -> Self {
         let session = client(identity).connect("localhost").unwrap();
-        let mut client = Self { stream: daemon.connect(), session, plain: Vec::new() };
+        let mut client = Self { stream, session, plain: Vec::new() };
         client.send();
         while client.session.is_handshaking() && client.receive() {}
         client
@@ -308,8 +312,7 @@ fn metrics_need_tls_from_other_hosts_and_the_password() {
         let request = format!("GET {path} HTTP/1.1\r\nauthorization: basic {login}\r\n\r\n");
         let mut plain = Vec::new();
         if has_tls {
-            let session = client(None).connect("localhost").unwrap();
-            let mut client = Client { stream, session, plain };
+            let mut client = Client::handshake(stream, None);
             client.session.send(&[IoSlice::new(request.as_bytes())]).unwrap();
             client.send();
             while client.receive() {}

@@ -4,10 +4,10 @@
 //! a shard goes on with its other connections while thousands of clients connect.
 
 use crate::patience::within;
-use crate::secured::{RECORD_BYTES_MAX, Secured};
+use crate::secured::Secured;
 use flowstone_runtime::local::Semaphore;
 use flowstone_runtime::{Buffer, Connection, PAGE_BYTES, now, offload};
-use flowstone_tls::{Refusal, Session};
+use flowstone_tls::{RECORD_BYTES_MAX, Refusal, Session};
 use std::io;
 use std::time::Duration;
 use thiserror::Error;
@@ -73,7 +73,7 @@ async fn talk(socket: &Connection, tls: &Secured, turns: &Turns) -> Result<(), H
     loop {
         patience.wait(send(socket, &mut session)).await??;
         if !session.is_handshaking() {
-            tls.put_session(session, decrypted);
+            tls.put_session(session, &decrypted);
             return Ok(());
         }
         let room = if socket.has_more() { RECORD_BYTES_MAX } else { PAGE_BYTES };
@@ -140,7 +140,7 @@ async fn read_on(socket: &Connection) {
 }
 
 #[cfg(test)]
-mod tests {
+pub mod tests {
     use super::*;
     use flowstone_runtime::sim::World;
     use flowstone_runtime::{Listener, connect, local, sleep, spawn};
@@ -155,9 +155,7 @@ mod tests {
         Ok(content.replace("TEST KEY", "PRIVATE KEY").into_bytes())
     }
 
-    /// Thousands of clients that connect at once wait longer than a handshake may take.
-    #[test]
-    fn who_waits_for_a_turn_is_served_and_who_has_left_costs_nothing() {
+    pub fn sides() -> (ServerTls, ClientTls) {
         let value = |key: &str| match key {
             "ssl.keystore.location" => Some("client.pem".to_owned()),
             "ssl.truststore.location" => Some("ca.pem".to_owned()),
@@ -166,8 +164,13 @@ mod tests {
         };
         let clock = || Timestamp(1_800_000_000_000);
         let settings = Settings { value: &value, read: &read, revocation_lists: &[], clock };
-        let tls = ServerTls::new(&settings, "").unwrap();
-        let to_server = ClientTls::new(&settings, "").unwrap();
+        (ServerTls::new(&settings, "").unwrap(), ClientTls::new(&settings, "").unwrap())
+    }
+
+    /// Thousands of clients that connect at once wait longer than a handshake may take.
+    #[test]
+    fn who_waits_for_a_turn_is_served_and_who_has_left_costs_nothing() {
+        let (tls, to_server) = sides();
         let world = World::new(1);
         let (server, client) = (world.machine("server"), world.machine("client"));
         let address = SocketAddr::new(world.address(server), 9093);

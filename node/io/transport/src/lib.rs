@@ -4,6 +4,7 @@
 //! needs its [`Stream::handshake`].
 
 mod handshake;
+mod incoming;
 mod patience;
 mod secured;
 mod stream;

@@ -3,17 +3,16 @@
 //! Invariants: no borrow of the session lasts over an `.await`, so a receiver and a sender share it. Bytes that were
 //! received and not yet taken are no more than two records.
 
+use crate::incoming::{Incoming, KEPT_BYTES_MAX};
 use crate::patience::within;
 use bytes::{Buf, Bytes};
 use flowstone_runtime::{Buffer, Connection, PAGE_BYTES};
-use flowstone_tls::{Refusal, Session};
-use std::cell::{Cell, RefCell};
+use flowstone_tls::{RECORD_BYTES_MAX, Refusal, Session};
+use std::cell::RefCell;
 use std::collections::VecDeque;
-use std::io::{self, IoSlice, Write};
+use std::io::{self, IoSlice};
 use std::time::Duration;
 
-/// The most bytes of a TLS record: 16 KiB, with what encryption adds in any version.
-pub const RECORD_BYTES_MAX: usize = (16 << 10) + 256 + 5;
 /// What encryption adds to each record at most, with the cipher suites of TLS 1.2 and 1.3 that `flowstone_tls` has.
 const RECORD_OVERHEAD: usize = 32;
 /// And at least: a header and a tag.
@@ -21,8 +20,6 @@ const RECORD_OVERHEAD_MIN: usize = 5 + 16;
 /// A send is encrypted in pieces of this size. The connection holds no more than one piece in encrypted form. It is a
 /// multiple of 16 KiB, so that all records are full.
 pub const PIECE_BYTES: usize = 128 << 10;
-/// While so many bytes of a frame are missing, whole pieces of it are received.
-const LARGE_BYTES_MIN: usize = 4 * RECORD_BYTES_MAX;
 /// The most encrypted bytes that are received at a time.
 const RECEIVE_BYTES_MAX: usize = 256 << 10;
 /// How long a peer may take to accept the end of the stream. It does not need it.
@@ -32,45 +29,20 @@ const END_MAX: Duration = Duration::from_millis(100);
 pub struct Secured {
     /// `None` while a step of its handshake is computed elsewhere.
     session: RefCell<Option<Box<Session>>>,
-    /// Decrypted bytes that were not taken yet.
-    rest: RefCell<Rest>,
-    /// The peer has said that nothing follows.
-    is_closed: Cell<bool>,
+    incoming: RefCell<Incoming>,
 }
 
-#[derive(Default)]
-struct Rest {
-    bytes: Vec<u8>,
-    taken: usize,
-}
-
-/// How many encrypted bytes to receive at a time.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-enum Wanted {
-    Exactly(usize),
-    Upto(usize),
-}
-
-/// What to receive while this many decrypted bytes are missing. Each receive costs a turn of the shard, so it should bring
-/// as much as possible.
-fn plan(missing: usize, has_more: bool) -> Wanted {
-    if missing >= LARGE_BYTES_MIN {
-        // So many are still to come for sure: the session holds less than a record.
-        return Wanted::Exactly((missing - RECORD_BYTES_MAX).min(RECEIVE_BYTES_MAX));
-    }
-    let encrypted = missing + (missing / RECORD_BYTES_MAX + 1) * RECORD_OVERHEAD;
-    // With the beginning of the next frame, probably. What has come is received at once, so that the buffer is not held for
-    // long. Otherwise, a small response comes with its length: a buffer has at least a page.
-    Wanted::Upto(encrypted.max(if has_more { RECORD_BYTES_MAX } else { PAGE_BYTES }))
+/// Up to how many encrypted bytes to receive, the `held` ones included, if `expected` bytes of data will come. Each receive
+/// costs a turn of the shard, so it should bring as much as possible. But a receive that may wait gets only a page.
+fn plan(held: usize, expected: usize, has_more: bool) -> usize {
+    // A frame ends with a short record. So there are up to twice as many records as full ones.
+    let encrypted = expected + 2 * expected.div_ceil(RECORD_BYTES_MAX) * RECORD_OVERHEAD;
+    encrypted.clamp(if has_more { KEPT_BYTES_MAX } else { held + PAGE_BYTES }, RECEIVE_BYTES_MAX)
 }
 
 impl Secured {
     pub fn new(session: Session) -> Self {
-        Self {
-            session: RefCell::new(Some(Box::new(session))),
-            rest: RefCell::default(),
-            is_closed: Cell::new(false),
-        }
+        Self { session: RefCell::new(Some(Box::new(session))), incoming: RefCell::default() }
     }
 
     /// Gives the session away for a step of its handshake.
@@ -79,10 +51,9 @@ impl Secured {
     }
 
     /// Takes it back, with what was decrypted meanwhile.
-    pub fn put_session(&self, session: Box<Session>, decrypted: Vec<u8>) {
-        self.is_closed.set(session.is_closed());
+    pub fn put_session(&self, mut session: Box<Session>, decrypted: &[u8]) {
+        self.incoming.replace(Incoming::of(decrypted, &session.take_partial()));
         self.session.replace(Some(session));
-        self.rest.borrow_mut().bytes.extend(decrypted);
     }
 
     fn with_session<T>(&self, act: impl FnOnce(&mut Session) -> T) -> T {
@@ -98,72 +69,51 @@ impl Secured {
     }
 
     pub fn has_more(&self) -> bool {
-        !self.rest.borrow().is_empty()
+        self.incoming.borrow().has_more()
     }
 
-    /// The most bytes that can be taken once `unread` more are decrypted, with the part of a record that the session holds.
+    /// The most bytes that can be taken once `unread` more are received.
     pub fn decrypted_at_most(&self, unread: usize) -> usize {
-        let rest = self.rest.borrow();
-        let encrypted = unread + self.with_session(|session| session.held_bytes());
+        let incoming = self.incoming.borrow();
+        let encrypted = unread + incoming.encrypted().len();
         let overhead = encrypted.div_ceil(RECORD_BYTES_MAX) * RECORD_OVERHEAD_MIN;
-        rest.bytes.len() - rest.taken + encrypted.saturating_sub(overhead)
+        incoming.data().len() + encrypted.saturating_sub(overhead)
     }
 
     pub async fn recv_upto(
         &self,
         socket: &Connection,
         mut buffer: Buffer,
-        mut upto: usize,
-    ) -> (io::Result<usize>, Buffer) {
-        let had = buffer.len();
-        loop {
-            self.rest.borrow_mut().fill(&mut buffer, upto);
-            let (got, room) = (buffer.len() - had, upto - buffer.len());
-            let has_more = socket.has_more();
-            // What has come is taken together, while whole records fit.
-            let goes_on = has_more && room >= RECORD_BYTES_MAX;
-            if self.is_closed.get() || got > 0 && !goes_on {
-                return (Ok(got), buffer);
-            }
-            let received = if has_more {
-                let room = room.clamp(RECORD_BYTES_MAX, RECEIVE_BYTES_MAX);
-                self.pull(socket, Wanted::Upto(room), &mut buffer, upto).await
-            } else {
-                let received;
-                (received, buffer) = self.wait(socket, buffer, upto).await;
-                upto = upto.min(buffer.capacity());
-                received
-            };
-            match received {
-                Ok(bytes) if bytes > 0 => {}
-                // The next receive says it again. Frames have lengths, so a cut stream is noticed.
-                _ if got > 0 => return (Ok(got), buffer),
-                ended => return (ended, buffer),
-            }
-        }
-    }
-
-    /// Receives once, and decrypts. A connection that waits holds one buffer, no larger than it needs: it receives into
-    /// that of the caller, and decrypts into a new one.
-    async fn wait(
-        &self,
-        socket: &Connection,
-        buffer: Buffer,
         upto: usize,
     ) -> (io::Result<usize>, Buffer) {
         let had = buffer.len();
-        let mut waiting = buffer;
-        if waiting.capacity() > had + PAGE_BYTES {
-            let smaller = Buffer::with_capacity(had + PAGE_BYTES);
-            let larger = std::mem::replace(&mut waiting, smaller);
-            waiting.extend_from_slice(&larger);
-        }
-        let upto = upto.min(waiting.capacity());
-        let (received, encrypted) = socket.recv_upto(waiting, upto).await;
-        let mut buffer = Buffer::with_capacity(encrypted.capacity());
-        buffer.extend_from_slice(&encrypted[..had]);
-        let decrypted = self.decrypt(&encrypted[had..], &mut buffer, upto);
-        (received.and_then(|bytes| decrypted.map(|()| bytes)), buffer)
+        let outcome = loop {
+            let filled = self.fill(&mut buffer, upto);
+            let (got, room) = (buffer.len() - had, upto - buffer.len());
+            // What has come is taken together, while whole records fit.
+            let goes_on = socket.has_more() && room >= RECORD_BYTES_MAX;
+            if filled.is_err() || got > 0 && !goes_on {
+                break filled;
+            }
+            let received = if socket.has_more() {
+                self.pull(socket, room).await
+            } else {
+                // A connection that waits holds only one buffer.
+                let (staged, capacity) = (buffer.to_vec(), buffer.capacity());
+                drop(buffer);
+                let received = self.pull(socket, 0).await;
+                buffer = Buffer::with_capacity(capacity);
+                buffer.extend_from_slice(&staged);
+                received
+            };
+            if !matches!(received, Ok(1..)) {
+                break received.map(drop);
+            }
+        };
+        self.incoming.borrow_mut().shrink();
+        // The next receive reports an error again. Frames have lengths, so a cut stream is noticed.
+        let got = buffer.len() - had;
+        (if got > 0 { Ok(got) } else { outcome.map(|()| 0) }, buffer)
     }
 
     pub async fn recv_exact(
@@ -172,53 +122,36 @@ impl Secured {
         mut buffer: Buffer,
         want: usize,
     ) -> (io::Result<()>, Buffer) {
-        loop {
-            self.rest.borrow_mut().fill(&mut buffer, want);
-            let missing = want.saturating_sub(buffer.len());
-            if missing == 0 {
-                return (Ok(()), buffer);
+        let outcome = loop {
+            let filled = self.fill(&mut buffer, want);
+            if filled.is_err() || buffer.len() >= want {
+                break filled;
             }
-            if self.is_closed.get() {
-                return (Err(io::ErrorKind::UnexpectedEof.into()), buffer);
-            }
-            match self.pull(socket, plan(missing, socket.has_more()), &mut buffer, want).await {
-                Ok(0) => return (Err(io::ErrorKind::UnexpectedEof.into()), buffer),
+            match self.pull(socket, want - buffer.len()).await {
+                Ok(0) => break Err(io::ErrorKind::UnexpectedEof.into()),
                 Ok(_) => {}
-                Err(error) => return (Err(error), buffer),
+                Err(error) => break Err(error),
             }
-        }
-    }
-
-    /// Receives encrypted bytes into a buffer of their own, and decrypts them.
-    async fn pull(
-        &self,
-        socket: &Connection,
-        wanted: Wanted,
-        buffer: &mut Buffer,
-        upto: usize,
-    ) -> io::Result<usize> {
-        let (received, encrypted) = match wanted {
-            Wanted::Exactly(bytes) => {
-                let room = Buffer::with_capacity(bytes);
-                let (received, encrypted) = socket.recv_exact(room, bytes).await;
-                (received.map(|()| bytes), encrypted)
-            }
-            Wanted::Upto(bytes) => socket.recv_upto(Buffer::with_capacity(bytes), bytes).await,
         };
-        let received = received?;
-        self.decrypt(&encrypted, buffer, upto)?;
-        Ok(received)
+        self.incoming.borrow_mut().shrink();
+        (outcome, buffer)
     }
 
-    /// Decrypts into `buffer` up to `upto` bytes in all, and keeps the rest.
-    fn decrypt(&self, encrypted: &[u8], buffer: &mut Buffer, upto: usize) -> io::Result<()> {
-        let rest = &mut self.rest.borrow_mut().bytes;
-        let mut plain = Plain { buffer, upto, rest };
-        self.with_session(|session| {
-            session.receive(encrypted, &mut plain).map_err(failed)?;
-            self.is_closed.set(session.is_closed());
-            Ok(())
-        })
+    fn fill(&self, buffer: &mut Buffer, upto: usize) -> io::Result<()> {
+        self.with_session(|session| self.incoming.borrow_mut().fill(session, buffer, upto))
+            .map_err(failed)
+    }
+
+    /// Receives encrypted bytes once. Returns 0 at the end of the stream.
+    async fn pull(&self, socket: &Connection, expected: usize) -> io::Result<usize> {
+        let incoming = self.incoming.take();
+        if self.with_session(|session| session.is_closed()) {
+            return Ok(0);
+        }
+        let upto = plan(incoming.encrypted().len(), expected, socket.has_more());
+        let (received, buffer) = socket.recv_upto(incoming.into_room(upto), upto).await;
+        self.incoming.replace(Incoming::received(buffer));
+        received
     }
 
     pub async fn send(&self, socket: &Connection, parts: Vec<Bytes>) -> io::Result<()> {
@@ -255,8 +188,7 @@ fn encrypt(session: &mut Session, parts: &mut VecDeque<Bytes>) -> io::Result<Byt
             parts.pop_front();
         }
     }
-    let records = bytes / (16 << 10) + 1;
-    let mut encrypted = Vec::with_capacity(bytes + records * RECORD_OVERHEAD);
+    let mut encrypted = Vec::new();
     let slices: Vec<_> = piece.iter().map(|part| IoSlice::new(part)).collect();
     session.send(&slices).map_err(failed)?;
     session.take_outgoing(&mut encrypted);
@@ -267,57 +199,64 @@ fn failed(refusal: Refusal) -> io::Error {
     io::Error::new(io::ErrorKind::InvalidData, refusal)
 }
 
-impl Rest {
-    fn is_empty(&self) -> bool {
-        self.taken == self.bytes.len()
-    }
-
-    /// Moves bytes to `buffer`, up to `upto` in all.
-    fn fill(&mut self, buffer: &mut Buffer, upto: usize) {
-        if self.is_empty() {
-            return;
-        }
-        let left = &self.bytes[self.taken..];
-        let fits = left.len().min(upto - buffer.len());
-        buffer.extend_from_slice(&left[..fits]);
-        self.taken += fits;
-        if self.is_empty() {
-            *self = Self::default(); // An idle connection holds no memory for it.
-        }
-    }
-}
-
-/// Takes decrypted bytes: first into the buffer, the others into the rest.
-struct Plain<'a> {
-    buffer: &'a mut Buffer,
-    upto: usize,
-    rest: &'a mut Vec<u8>,
-}
-
-impl Write for Plain<'_> {
-    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        let (fits, others) = bytes.split_at(bytes.len().min(self.upto - self.buffer.len()));
-        self.buffer.extend_from_slice(fits);
-        self.rest.extend_from_slice(others);
-        Ok(bytes.len())
-    }
-
-    fn flush(&mut self) -> io::Result<()> {
-        Ok(())
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::handshake::tests::sides;
+    use crate::handshake::{Turns, perform};
+    use flowstone_runtime::{Listener, connect, launch_unpinned, spawn};
 
-    /// A length of four bytes must not be received alone, and no more may be waited for than is sure to come.
+    /// A length of four bytes must not be received alone, and an idle connection has only a page.
     #[test]
     fn a_receive_brings_as_much_as_possible() {
-        assert_eq!(plan(4, false), Wanted::Upto(PAGE_BYTES));
-        assert_eq!(plan(4, true), Wanted::Upto(RECORD_BYTES_MAX));
-        assert_eq!(plan(16_000, false), Wanted::Upto(16_000 + RECORD_OVERHEAD));
-        assert_eq!(plan(17_000, true), Wanted::Upto(17_000 + 2 * RECORD_OVERHEAD));
-        assert_eq!(plan(100 << 20, true), Wanted::Exactly(RECEIVE_BYTES_MAX));
+        assert_eq!(plan(0, 0, false), PAGE_BYTES);
+        assert_eq!(plan(0, 4, false), PAGE_BYTES);
+        assert_eq!(plan(0, 4, true), KEPT_BYTES_MAX);
+        assert_eq!(plan(16_000, 4, false), 16_000 + PAGE_BYTES);
+        assert_eq!(plan(9, 17_000, false), 17_000 + 4 * RECORD_OVERHEAD);
+        assert_eq!(plan(0, 100 << 20, true), RECEIVE_BYTES_MAX);
+    }
+
+    #[test]
+    fn data_arrives_in_receives_of_any_size_and_little_is_kept() {
+        const SIZES: [usize; 7] = [1, 16_384, 300_000, 4, 40_000, 16_385, 4_096];
+        let test = |_| async {
+            let (server, client) = sides();
+            let all: Bytes = (0..2_000_000_u32).map(|at| (at % 251) as u8).collect();
+            let listener = Listener::bind("127.0.0.1:0".parse().unwrap()).await.unwrap();
+            let to_server = connect(listener.local_addr()).await.unwrap();
+            let (socket, mut unsent) = (to_server.clone(), all.clone());
+            spawn(async move {
+                let tls = Secured::new(client.connect("localhost").unwrap());
+                perform(&socket, &tls, &Turns::default()).await.unwrap();
+                for size in SIZES.into_iter().rev().cycle().take(50) {
+                    tls.send(&socket, vec![unsent.split_to(size.min(unsent.len()))]).await.unwrap();
+                }
+                tls.with_session(Session::close);
+                tls.send(&socket, vec![Bytes::new()]).await.unwrap();
+            });
+            let (socket, tls) = (listener.accept().await.unwrap(), Secured::new(server.accept()));
+            perform(&socket, &tls, &Turns::default()).await.unwrap();
+            let mut got = Vec::new();
+            for (turn, size) in SIZES.into_iter().cycle().enumerate() {
+                let mut buffer = Buffer::with_capacity(1 + size);
+                buffer.extend_from_slice(b">");
+                buffer = if turn % 2 == 0 {
+                    tls.recv_upto(&socket, buffer, 1 + size).await.1
+                } else {
+                    tls.recv_exact(&socket, buffer, 1 + size).await.1
+                };
+                assert!(
+                    buffer.len() <= 1 + size && tls.incoming.borrow().capacity() <= KEPT_BYTES_MAX
+                );
+                match buffer.strip_prefix(b">").unwrap() {
+                    [] => break,
+                    data => got.extend_from_slice(data),
+                }
+            }
+            assert!(got == all && tls.with_session(|session| session.is_closed()));
+            assert_eq!(tls.incoming.borrow().capacity(), 0);
+        };
+        launch_unpinned(1, test).unwrap();
     }
 }

@@ -283,6 +283,29 @@ def test_the_first_key_exchange_of_the_client_is_taken(node, version, groups, ag
     assert shown.count("ClientHello") == 1
 
 
+@pytest.mark.parametrize("options", ["-tls1_3", "-tls1_3 -record_padding 4096", "-tls1_2"])
+def test_openssl_updates_keys_and_resumes_its_session(node, tmp_path, options):
+    """s_client takes a line with K or k as the command to update its key. K also asks for a new key of the broker."""
+    output, session = tmp_path / "output", tmp_path / "session"
+    words = ["stdbuf", "-o0", "openssl", "s_client", "-connect", f"127.0.0.1:{node.tls}", *options.split(), "-msg"]
+    has_updates = "-tls1_3" in options
+
+    def enter(client, line, answer):
+        before = output.read_bytes().count(answer)
+        client.stdin.write(line)
+        until(lambda: output.read_bytes().count(answer) > before, what=repr(answer))
+
+    api_versions = struct.pack(">ihh4sh", 10, 18, 0, b"<id>", -1)
+    for option, handshake in (("-sess_out", b"New, "), ("-sess_in", b"Reused, ")):
+        with output.open("wb") as file, subprocess.Popen([*words, option, session], stdin=subprocess.PIPE, stdout=file, stderr=file, bufsize=0) as client:
+            enter(client, api_versions, b"<id>")
+            for command in (b"K\n", b"k\n", b"K\n") if has_updates else ():
+                enter(client, command, b"KEYUPDATE")
+                enter(client, api_versions, b"<id>")
+        assert handshake in output.read_bytes()
+        assert output.read_bytes().count(b"<<< TLS 1.3, Handshake [length 0005], KeyUpdate") == (2 if has_updates else 0)
+
+
 def served_by(node):
     """The certificate that clients of the listener SSL get."""
     words = ["openssl", "s_client", "-connect", f"127.0.0.1:{node.tls}", "-showcerts"]

@@ -17,6 +17,7 @@ mod mirror;
 mod mutate;
 mod quorum;
 mod store;
+mod tls;
 mod wire;
 
 pub use bytes_in::pieces;
@@ -206,6 +207,7 @@ pub const TARGETS: &[Target] = &[
         backup::objects,
     ),
     target_of("s3", "the XML of S3, and a credentials file", (512, 16 * KIB), 64 * KIB, backup::s3),
+    target_of("tls", "TLS records, encrypted or not", (64, MIB), 32 * KIB, tls::records),
     target_of("config", "server.properties", (KIB, MIB), 64 * KIB, config::properties),
     target_of(
         "group_records",

@@ -17,7 +17,7 @@ const SEED: u64 = 1;
 fn copies(target: &str) -> u64 {
     match target {
         "config" | "mirror_config" => 10,
-        "store" | "json" | "avro" | "protobuf" | "mirror_fetch" | "backup" => 60,
+        "store" | "json" | "avro" | "protobuf" | "mirror_fetch" | "backup" | "tls" => 60,
         _ => 200,
     }
 }
@@ -89,7 +89,7 @@ macro_rules! targets {
 
 targets! {
     frame, request, response, batch, inflate, segment, journal, index, producers, checkpoint, store, raft, control, metadata, snapshot,
-    json, avro, protobuf, key_file, encrypted, mirror_config, mirror_progress, mirror_fetch, backup, s3,
+    json, avro, protobuf, key_file, encrypted, mirror_config, mirror_progress, mirror_fetch, backup, s3, tls,
     config, group_records, group_requests,
 }
 

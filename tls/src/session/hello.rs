@@ -71,9 +71,3 @@ impl Hello {
         offered.unwrap_or_default().iter().find(is_ours).is_some_and(|first| !QUICK.contains(first))
     }
 }
-
-impl std::fmt::Debug for Hello {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("Hello").field("bytes", &self.received.len()).finish_non_exhaustive()
-    }
-}
