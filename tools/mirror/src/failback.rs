@@ -27,6 +27,11 @@ pub struct ReturnPlan {
     pub forks: Forks,
     /// The topic has keys that the promoted topic has deleted. It is filled again without them.
     pub has_deleted_keys: bool,
+    /// Producers have written clear keys to a copy whose keys are tokens. No later tombstone would delete them, so the topic
+    /// is filled again with their tokens.
+    pub has_clear_keys: bool,
+    /// Names a key of each partition that keeps a value which the promoted topic has changed or deleted.
+    pub stale_keys: Vec<String>,
     /// Why the mirror will stop partitions after the return.
     pub gaps: Vec<String>,
 }
@@ -34,7 +39,7 @@ pub struct ReturnPlan {
 impl ReturnPlan {
     /// Whether the topic must be deleted and created again.
     pub fn recreates(&self) -> bool {
-        self.has_deleted_keys || !self.forks.is_empty()
+        self.has_deleted_keys || self.has_clear_keys || !self.forks.is_empty()
     }
 }
 
@@ -108,39 +113,64 @@ impl<N: Network + Clone> Flow<N> {
                     start - 1
                 ));
             }
-            if is_compacted(&topic.source_configs)
-                && is_compacted(&topic.target_configs)
-                && is_thinned(&mut pair.0, next).await?
-                && let Some(offset) =
-                    self.stale_key(topic, &mut pair).await?.filter(|it| *it < shared)
-            {
-                if topic.can_refill(&mut pair, shared).await? {
-                    plan.has_deleted_keys = true;
-                } else {
-                    plan.gaps.push(format!(
-                        "{promoted}-{index} no longer has the key at offset {offset} of {name}-{index}, nor its tombstone"
-                    ));
-                }
+            if is_compacted(&topic.source_configs) && is_compacted(&topic.target_configs) {
+                Box::pin(self.compare_keys((topic, index), &mut pair, (shared, next), &mut plan))
+                    .await?;
             }
         }
         Ok(plan)
     }
 
-    /// The offset of a value in the target whose key the promoted topic has deleted. A field rule may have changed the keys.
-    async fn stale_key(
+    /// Adds the keys of a compacted partition to the plan. Both topics have the offsets below `shared`, and the promoted
+    /// topic's own records begin at `next`.
+    async fn compare_keys(
         &self,
-        topic: &Surveyed,
+        (topic, index): (&Surveyed, i32),
         pair: &mut Pair<'_, N>,
-    ) -> Result<Option<i64>, Error> {
-        let found = self.deleted_key(pair, None).await?;
-        if found.is_none() || topic.rule.is_none() {
-            return Ok(found);
+        (shared, next): (i64, i64),
+        plan: &mut ReturnPlan,
+    ) -> Result<(), Error> {
+        let (promoted, name) = (&topic.source.name, &topic.name);
+        let route = topic.route().expect("the target has the topic");
+        let clear_from =
+            topic.target_mark.promoted_at(index).filter(|_| self.has_token_keys(topic));
+        if let Some(from) = clear_from {
+            plan.has_clear_keys |= has_records(pair.1.seek(from), shared).await?;
         }
-        match self.deleted_key(pair, Some(&topic.source.name)).await {
-            // A record that the rule refuses does not prevent the return.
-            Err(Error::Invalid(_)) => Ok(found),
-            ruled => ruled,
+        let stops = is_thinned(&mut pair.0, next).await?;
+        if (stops || clear_from.is_some())
+            && let Some(offset) =
+                self.deleted_key(pair, (&route, index), clear_from).await?.filter(|it| *it < shared)
+        {
+            if topic.can_refill(pair, shared).await? {
+                plan.has_deleted_keys = true;
+            } else {
+                let list = if stops { &mut plan.gaps } else { &mut plan.stale_keys };
+                list.push(format!(
+                    "{promoted}-{index} no longer has the key at offset {offset} of {name}-{index}, nor its tombstone"
+                ));
+            }
         }
+        if self.opposite.is_none() && !topic.source_mark.rule.is_empty() {
+            self.warn(format_args!(
+                "{promoted} was written with a field rule that this file lacks, or whose key file cannot be read. If its keys are tokens, their changes do not reach {name}"
+            ));
+        }
+        if let Some(offset) = self.key_changed_as_token(pair, &route, next).await? {
+            plan.stale_keys.push(format!(
+                "a client of {promoted}-{index} has changed or deleted the token of the key at offset {offset} of {name}-{index}. That key keeps its old value"
+            ));
+        }
+        Ok(())
+    }
+
+    /// Whether the target's topic is a compacted copy with tokens as keys, and the source has the clear keys.
+    pub(crate) fn has_token_keys(&self, topic: &Surveyed) -> bool {
+        let (source, target) = (&topic.source_mark, &topic.target_mark);
+        self.host.tokenises_keys(&topic.source.name)
+            && is_compacted(&topic.target_configs)
+            && source.rule.is_empty()
+            && !(target.rule.is_empty() || target.is_original)
     }
 
     /// Makes the target's topic a mirror topic. It is deleted and created again only if it `may_recreate`. Returns the
@@ -206,6 +236,16 @@ impl<N: Network + Clone> Flow<N> {
 async fn is_promotion(reader: &mut Reader<'_, impl Network>) -> Result<bool, Error> {
     while let Some((header, _)) = reader.next().await?.filter(|it| it.0.attributes.is_control()) {
         if !header.attributes.is_transactional() {
+            return Ok(true);
+        }
+    }
+    Ok(false)
+}
+
+/// Whether a producer's record comes before offset `end`.
+async fn has_records(reader: &mut Reader<'_, impl Network>, end: i64) -> Result<bool, Error> {
+    while let Some((header, _)) = reader.next().await?.filter(|it| it.0.base_offset.0 < end) {
+        if header.count > 0 && !header.attributes.is_control() {
             return Ok(true);
         }
     }

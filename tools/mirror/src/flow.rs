@@ -48,6 +48,16 @@ pub trait Host {
     /// schema: all flows share one thread, which must not wait.
     fn protect(&self, topic: &str, batch: &Bytes) -> Result<Option<Bytes>, String>;
 
+    /// Whether the topic's field rule has `key = token`.
+    fn tokenises_keys(&self, _topic: &str) -> bool {
+        false
+    }
+
+    /// As [`Host::protect`], but only the keys change, and no record is dropped.
+    fn protect_keys(&self, _topic: &str, batch: &Bytes) -> Result<Option<Bytes>, String> {
+        Ok(Some(batch.clone()))
+    }
+
     /// The offset of the first record that [`Host::protect`] has dropped from this batch, and the cause.
     fn first_drop(&self, _topic: &str, _batch: &Bytes) -> Option<String> {
         None
@@ -72,6 +82,8 @@ pub struct Flow<N> {
     pub accepts_gaps: bool,
     /// `mode = copy`: the offsets whose records are not copied, by topic and partition of the source.
     pub skipped: Vec<(String, i32, RangeInclusive<i64>)>,
+    /// The field rules of the opposite flow. After a failover, they tell what the promoted topic has got of its original.
+    pub opposite: Option<Rc<dyn Host>>,
     pub(crate) source: N,
     pub(crate) target: N,
     pub(crate) host: Rc<dyn Host>,
@@ -102,6 +114,7 @@ impl<N: Network + Clone> Flow<N> {
             config,
             accepts_gaps: false,
             skipped: Vec::new(),
+            opposite: None,
             source,
             target,
             unused_entries: RefCell::new(host.unused_rules(&[])),

@@ -23,6 +23,7 @@ use flowstone_wire::topic_name;
 use crate::compare::Pair;
 use crate::failback::Forks;
 use crate::flow::Flow;
+use crate::keys::View;
 use crate::lane::batches::Fetched;
 use crate::lane::resume::LATEST;
 use crate::mark::{Mark, Stage};
@@ -48,6 +49,7 @@ struct Filling<'a, N: Network> {
     cluster: &'a mut Cluster<N>,
     partition: (&'a str, i32),
     mark: String,
+    view: View<'a>,
     progress: &'a dyn Fn(usize),
 }
 
@@ -70,7 +72,16 @@ impl<N: Network + Clone> Flow<N> {
             let own = fit(&topic.target_configs.own, &topic.target_configs.effective).configs;
             let overridden = own.clone().into_iter().filter(|it| is_overridden(&it.0)).collect();
             let (configs, is_compacted) = (Some(overridden), is_compacted(&topic.target_configs));
-            (None, Mark { configs, is_compacted, ..topic.mark_of_copy().at(Stage::Saving) }, own)
+            let offsets = if self.has_token_keys(topic) {
+                topic.target_mark.offsets.clone()
+            } else {
+                Vec::new()
+            };
+            (
+                None,
+                Mark { offsets, configs, is_compacted, ..topic.mark_of_copy().at(Stage::Saving) },
+                own,
+            )
         };
         configs.extend(KEEPING.map(|(key, value)| (key.to_owned(), value.to_owned())));
         let (filling, is_filling) =
@@ -103,6 +114,7 @@ impl<N: Network + Clone> Flow<N> {
                     cluster: target,
                     partition: (&saved_name, index),
                     mark: saving.to_string(),
+                    view: View::Stored,
                     progress,
                 };
                 self.copy_all(&mut Reader::new(&mut reading, name, index), &mut to, end).await?;
@@ -123,6 +135,9 @@ impl<N: Network + Clone> Flow<N> {
                     cluster: target,
                     partition: (name, index),
                     mark: filling.to_string(),
+                    view: saving.promoted_at(index).map_or(View::Stored, |from| {
+                        View::Tokens(&*self.host, &topic.source.name, from)
+                    }),
                     progress,
                 };
                 let mut pair = Pair(
@@ -135,7 +150,8 @@ impl<N: Network + Clone> Flow<N> {
                     let start = pair.0.start().await?;
                     let next =
                         pair.1.seek(start).next().await?.filter(|it| it.0.base_offset.0 < start);
-                    to.copy(&mut pair.1, next.map_or(start, |it| end_of(&it.0)).min(until)).await?;
+                    to.copy(self, &mut pair.1, next.map_or(start, |it| end_of(&it.0)).min(until))
+                        .await?;
                     self.copy_all(&mut pair.0, &mut to, until).await?;
                 } else {
                     self.copy_all(&mut pair.1, &mut to, until).await?;
@@ -167,7 +183,14 @@ impl<N: Network + Clone> Flow<N> {
         let delete: Vec<_> =
             KEEPING.iter().map(|it| it.0.to_owned()).filter(|key| !set.contains_key(key)).collect();
         set.extend(marking(
-            &Mark { stage: None, configs: None, is_compacted: false, ..saving }.to_string(),
+            &Mark {
+                stage: None,
+                offsets: Vec::new(),
+                configs: None,
+                is_compacted: false,
+                ..saving
+            }
+            .to_string(),
         ));
         target.alter_topic_configs(name, &set, &delete).await?;
         if stable == ends {
@@ -184,7 +207,7 @@ impl<N: Network + Clone> Flow<N> {
         to: &mut Filling<'_, N>,
         until: i64,
     ) -> Result<(), Error> {
-        let end = to.copy(from, until).await?;
+        let end = to.copy(self, from, until).await?;
         if end < until {
             if from.seek(end).next().await?.is_none() && from.start().await? < until {
                 let (topic, index) = to.partition;
@@ -198,9 +221,14 @@ impl<N: Network + Clone> Flow<N> {
     }
 }
 
-impl<N: Network> Filling<'_, N> {
+impl<N: Network + Clone> Filling<'_, N> {
     /// Appends the batches that end before `until`. Returns the end offset.
-    async fn copy(&mut self, from: &mut Reader<'_, N>, until: i64) -> Result<i64, Error> {
+    async fn copy(
+        &mut self,
+        flow: &Flow<N>,
+        from: &mut Reader<'_, N>,
+        until: i64,
+    ) -> Result<i64, Error> {
         let mut end = self.write(0, &bytes::Bytes::new()).await?;
         let first = Position { offset: from.start().await?.max(end), epoch: -1 };
         let mut read = Vec::new();
@@ -222,8 +250,8 @@ impl<N: Network> Filling<'_, N> {
                     (end, at) = (self.write(end, &chunk.bytes).await?, after);
                 }
             }
-            let Some((_, batch)) = next else { return Ok(end) };
-            read.extend_from_slice(&batch);
+            let Some(batch) = next else { return Ok(end) };
+            read.extend_from_slice(&flow.viewed(from, &batch, self.view).await?);
         }
     }
 

@@ -4,15 +4,11 @@
 //! Compaction keeps both for `delete.retention.ms`. A partition that may be further behind passes missing offsets only
 //! after a comparison of its keys with the source's.
 
-use std::collections::BTreeMap;
-use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
 use std::rc::Rc;
 
 use bytes::Bytes;
-use flowstone_batch::{
-    BatchBuilder, BatchHeader, ControlType, EndTxnMarker, Limits, NO_SEQUENCE, batches, records,
-};
-use flowstone_client::{Cluster, Error, IsolationLevel, Network, check};
+use flowstone_batch::{BatchBuilder, BatchHeader, ControlType, EndTxnMarker, NO_SEQUENCE, batches};
+use flowstone_client::{Cluster, Error, Network, check};
 use flowstone_types::{Offset, ProducerId};
 use flowstone_wire::messages::DescribeProducersRequest;
 use flowstone_wire::messages::describe_producers_request::TopicRequest;
@@ -21,13 +17,11 @@ use flowstone_wire::topic_name;
 
 use crate::compare::Pair;
 use crate::config::Mode;
-use crate::flow::{Flow, RETRY_AFTER};
+use crate::flow::Flow;
 use crate::lane::resume::LATEST;
 use crate::reader::{Reader, end_of, offset_of};
 use crate::state::{Route, Shared};
 
-/// Keys that are compared in one pass over both partitions: about 32 MiB.
-const KEYS_AT_ONCE: usize = 1 << 20;
 /// A comparison counts for at least this long, so that a partition with short-lived tombstones makes progress.
 const COMPARED_FOR_MS: i64 = 60_000;
 
@@ -105,8 +99,7 @@ impl<N: Network + Clone> Flow<N> {
                 Reader::new(&mut source, &route.source, index),
                 Reader::new(&mut target, &route.target, index),
             );
-            let rule = route.is_protected.then_some(&*route.source);
-            if let Some(offset) = self.deleted_key(&mut pair, rule).await? {
+            if let Some(offset) = self.deleted_key(&mut pair, (&route, index), None).await? {
                 let why = format!(
                     "the source has deleted the key at offset {offset} of {}-{index}, and delete.retention.ms has removed the tombstone before it was copied",
                     route.target
@@ -121,78 +114,6 @@ impl<N: Network + Clone> Flow<N> {
             }
         }
         Ok(Ok(end))
-    }
-
-    /// The offset of a value in the copy whose key the source no longer has. `rule` names the source's topic if its keys
-    /// pass a field rule. Values that the source's retention may have deleted do not count.
-    pub(crate) async fn deleted_key(
-        &self,
-        Pair(source, copy): &mut Pair<'_, N>,
-        rule: Option<&str>,
-    ) -> Result<Option<i64>, Error> {
-        let (hasher, limits) = (BuildHasherDefault::<DefaultHasher>::default(), Limits::default());
-        let is_exact = self.config.mode == Mode::Exact;
-        if !is_exact && source.start().await? > 0 {
-            return Ok(None);
-        }
-        let mut lowest = Some(0);
-        while let Some(low) = lowest {
-            // The offset of the last value of each key whose hash is from `low` to `high`.
-            let (mut values, mut high) = (BTreeMap::new(), u64::MAX);
-            copy.seek(source.start().await?).isolation = IsolationLevel::ReadCommitted;
-            while let Some((_, batch)) = copy.next().await? {
-                for record in records(&batch, &limits).map_err(|it| copy.damaged(&it))? {
-                    let record = record.map_err(|it| copy.damaged(&it))?;
-                    let hash = record.key.map(|key| hasher.hash_one(key));
-                    let Some(hash) = hash.filter(|it| (low..=high).contains(it)) else { continue };
-                    match record.value {
-                        Some(_) => values.insert(hash, record.offset.0),
-                        None => values.remove(&hash),
-                    };
-                    if values.len() > KEYS_AT_ONCE {
-                        high = values.pop_last().expect("it is full").0 - 1;
-                    }
-                }
-            }
-            copy.isolation = IsolationLevel::ReadUncommitted;
-            // A record at the same offset is the same record, also if a field rule has changed its key.
-            let mut offsets: Vec<_> =
-                values.iter().filter(|_| is_exact).map(|(hash, at)| (*at, *hash)).collect();
-            offsets.sort_unstable();
-            source.seek(0);
-            while !values.is_empty()
-                && let Some((_, mut batch)) = source.next().await?
-            {
-                if let Some(topic) = rule {
-                    batch = self.protected(topic, &batch).await?;
-                }
-                for record in records(&batch, &limits).map_err(|it| source.damaged(&it))? {
-                    let record = record.map_err(|it| source.damaged(&it))?;
-                    let same = offsets.binary_search_by_key(&record.offset.0, |it| it.0).ok();
-                    let hashes =
-                        [same.map(|at| offsets[at].1), record.key.map(|key| hasher.hash_one(key))];
-                    for hash in hashes.iter().flatten() {
-                        values.remove(hash);
-                    }
-                }
-            }
-            let start = source.start().await?;
-            if let Some(offset) = values.into_values().filter(|offset| *offset >= start).min() {
-                return Ok(Some(offset));
-            }
-            lowest = high.checked_add(1);
-        }
-        Ok(None)
-    }
-
-    /// A batch after the topic's field rule. Waits for the rule's schemas.
-    pub(crate) async fn protected(&self, topic: &str, batch: &Bytes) -> Result<Bytes, Error> {
-        loop {
-            match self.host.protect(topic, batch).map_err(Error::Invalid)? {
-                Some(protected) => return Ok(protected),
-                None => self.sleep(RETRY_AFTER).await,
-            }
-        }
     }
 
     /// Aborts the open transactions of a mirror topic whose markers the source may have removed. The abort markers take

@@ -11,7 +11,7 @@
 //! | `lane/` | one for each pair of a source broker and a target broker: fetches, applies the field rules, writes |
 //! | `transaction.rs` | `mode = copy`: commits the records together with their progress |
 //! | `groups/`, `acls.rs`, `heartbeats.rs` | group offsets, checkpoints, ACLs and heartbeats |
-//! | `gaps.rs` | looks for lost tombstones and markers where the source has removed offsets |
+//! | `gaps.rs`, `keys.rs` | look for lost tombstones and markers where the source has removed offsets |
 //! | `lag.rs` | measures the lag, also while the target cannot be reached |
 //!
 //! The source's log is the only buffer: after any failure, a partition is read again from the position that the target has.
@@ -28,6 +28,7 @@ mod fork;
 mod gaps;
 mod groups;
 mod heartbeats;
+mod keys;
 mod lag;
 mod lane;
 mod mark;

@@ -41,7 +41,7 @@ pub struct Mark {
     /// The alias of the source at that promotion. A site that is rebuilt has new ids, but the same alias.
     pub alias: String,
     /// For each partition: the offset at which the source's records end, and the offset after the promotion's control
-    /// records. Empty if they are not recorded.
+    /// records. Empty if they are not recorded. While a fork is saved: the offsets from which its keys get their tokens.
     pub offsets: Vec<(i64, i64)>,
     /// The topic owns its configs and ACLs, whichever way the records flow.
     pub is_original: bool,

@@ -118,7 +118,7 @@ impl<N: Network + Clone> Flow<N> {
                 break;
             }
             if BatchHeader::parse(&batch).is_ok_and(|header| !header.attributes.is_control()) {
-                let batch = self.protected(name, &batch).await?;
+                let batch = self.with_schemas(name, || self.host.protect(name, &batch)).await?;
                 if let Some(Ok(record)) =
                     records(&batch, &Limits::default()).ok().and_then(|mut all| all.next())
                 {

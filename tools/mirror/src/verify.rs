@@ -76,6 +76,16 @@ pub async fn verify<N: Network>(
                 }
                 records += 1;
             }
+            // A return has given the key its token.
+            (Some(Comparison::Different), Some(copy))
+                if is_from_target
+                    && is_compacted
+                    && original.as_ref().is_some_and(|it| {
+                        *it == Record { key: it.key.clone(), ..copy.clone() }
+                    }) =>
+            {
+                records += 1;
+            }
             // The rule of the opposite flow has changed or dropped the record.
             (_, Some(copy))
                 if is_from_target

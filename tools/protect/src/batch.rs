@@ -49,6 +49,42 @@ impl Rule {
         self.rewrite(batch, schemas, self.drops, Fields::new(topic, keys))
     }
 
+    /// Whether the rule has `key = token`.
+    pub fn tokenises_keys(&self) -> bool {
+        self.key == Action::Token
+    }
+
+    /// Applies the rule only to the keys of a batch. A key that does not pass stays. **The result must not leave its site.**
+    pub fn apply_to_keys(
+        &self,
+        topic: &str,
+        batch: &Bytes,
+        keys: &Keys,
+        schemas: &Schemas,
+    ) -> Result<Bytes, Cause> {
+        let header = BatchHeader::parse(batch)?;
+        if !crc_ok(batch) {
+            return Err(Cause::Checksum);
+        }
+        if header.attributes.is_control() || header.count == 0 {
+            return Ok(batch.clone());
+        }
+        let (mut rewriter, mut fields) = (Rewriter::new(&header)?, Fields::new(topic, keys));
+        for record in records(batch, &Limits::default())? {
+            let record = record?;
+            let key = match self.key_of(&record, schemas, &mut fields) {
+                Err(cause) if cause.is_fault_of_record() => None,
+                key => key?,
+            };
+            let key = key.as_deref().or(record.key.as_deref());
+            rewriter.push(&record, key, record.value.as_deref(), record.headers.iter());
+            if rewriter.held_bytes() > OUTPUT_BYTES_MAX {
+                return Err(Cause::TooLarge);
+            }
+        }
+        Ok(rewriter.finish())
+    }
+
     /// The first record of a batch that does not pass, also with `on-error = drop`.
     pub fn first_refusal(
         &self,
@@ -144,16 +180,24 @@ impl Rule {
         let format = self.format.ok_or(Cause::SeveralRules)?;
         fields.padding = self.padding;
         let value = value::rewrite((record, Part::Value), format, &self.root, schemas, fields)?;
-        let key = match (self.key_format, &record.key) {
-            (_, None) => None,
-            (None, Some(key)) => fields.change(self.key, key)?,
+        Ok(Changed { key: self.key_of(record, schemas, fields)?, value })
+    }
+
+    fn key_of(
+        &self,
+        record: &Record,
+        schemas: &Schemas,
+        fields: &mut Fields<'_>,
+    ) -> Result<Option<Vec<u8>>, Cause> {
+        match (self.key_format, &record.key) {
+            (_, None) => Ok(None),
+            (None, Some(key)) => fields.change(self.key, key),
             (Some(format), _) => {
                 let root = Node::each_field(Action::Token);
                 value::rewrite((record, Part::Key), format, &root, schemas, fields)
-                    .map_err(Cause::in_key)?
+                    .map_err(Cause::in_key)
             }
-        };
-        Ok(Changed { key, value })
+        }
     }
 
     /// The headers that leave. No consumer can read a key or a value without the header that has its framing. That header

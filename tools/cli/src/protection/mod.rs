@@ -57,6 +57,22 @@ impl Protection {
         }
     }
 
+    /// The same for the keys alone.
+    pub fn apply_to_keys(&mut self, topic: &str, batch: &Bytes) -> Result<Option<Bytes>, Cause> {
+        let Some(rule) = self.rules.for_topic(topic) else { return Ok(Some(batch.clone())) };
+        self.lookups.tick();
+        loop {
+            match rule.apply_to_keys(topic, batch, &self.keys, self.lookups.schemas(topic)) {
+                Err(Cause::SchemasNeeded(ids)) => {
+                    if !self.lookups.fetch_soon(topic, &ids, rule.drops())? {
+                        return Ok(None);
+                    }
+                }
+                applied => return applied.map(Some),
+            }
+        }
+    }
+
     /// The first record that [`Self::apply`] has just dropped from this batch.
     pub fn first_drop(&mut self, topic: &str, batch: &Bytes) -> Option<String> {
         let (rule, schemas) = (self.rules.for_topic(topic)?, self.lookups.schemas(topic));

@@ -61,7 +61,7 @@ impl Return {
             let found: Vec<_> = wanted.iter().map(|(_, topic)| &topic.name).collect();
             self.chosen.check_found(&found, "the original of a promoted topic of these flows")?;
             let (mut plan, mut is_forked) = (Table::new(&RETURN_COLUMNS), Vec::new());
-            let mut has_gaps = false;
+            let (mut has_gaps, mut has_stale_keys) = (false, false);
             for (flow, topic) in &wanted {
                 let (mut target, name) = (flow.clients().1, &topic.name);
                 let found = if topic.is_half_returned() { None } else { Some(flow.plan_return(topic).await?) };
@@ -79,8 +79,12 @@ impl Return {
                 if found.has_deleted_keys {
                     note(format!("{name} has keys that the promoted topic has deleted. It is created again without them"));
                 }
+                if found.has_clear_keys {
+                    note(format!("{name} has clear keys from the failover, which no tombstone of the mirror would delete. It is created again with their tokens"));
+                }
                 has_gaps |= !found.gaps.is_empty();
-                found.gaps.iter().for_each(note);
+                has_stale_keys |= !found.stale_keys.is_empty();
+                found.gaps.iter().chain(&found.stale_keys).for_each(note);
                 for line in flow.config_notes(&mut target, topic).await? {
                     note(format!("{name}: {line}"));
                 }
@@ -102,6 +106,7 @@ impl Return {
             }
             table.print(common.json)?;
             ensure!(!has_gaps, "the topics have returned, but the mirror stops the partitions that are named above. `flowstone mirror run --accept-gap` continues them");
+            ensure!(!has_stale_keys, "the topics have returned, but the partitions that are named above have outdated keys. Write or delete these keys again in the original");
             Ok(())
         })
     }

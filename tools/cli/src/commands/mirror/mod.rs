@@ -97,9 +97,13 @@ impl File {
             processes: Vec::new(),
             without_effect,
         };
-        for config in flows
-            .into_iter()
-            .filter(|flow| self.to.as_ref().is_none_or(|to| *to == flow.target.alias))
+        let process = |config: &flowstone_mirror::FlowConfig| {
+            let rules = Rules::parse(config.protect.iter().map(|(key, value)| (&**key, &**value)));
+            let rules = rules.map_err(|why| wrong(format!("{}.{why}", config.name())))?;
+            Process::new(rules).map(Rc::new)
+        };
+        for config in
+            flows.iter().filter(|flow| self.to.as_ref().is_none_or(|to| *to == flow.target.alias))
         {
             let network = |cluster: &ClusterConfig| {
                 let security = Security::of(&cluster.security, &self.config);
@@ -108,11 +112,17 @@ impl File {
                 Ok::<_, Failure>(Polled { events: Rc::clone(&loaded.events), security })
             };
             let (source, target) = (network(&config.source)?, network(&config.target)?);
-            let rules = Rules::parse(config.protect.iter().map(|(key, value)| (&**key, &**value)));
-            let rules = rules.map_err(|why| wrong(format!("{}.{why}", config.name())))?;
-            let host = Rc::new(Process::new(rules)?);
+            let host = process(config)?;
             loaded.processes.push(Rc::clone(&host));
-            loaded.flows.push(Flow::new(config, source, target, host));
+            let mut flow = Flow::new(config.clone(), source, target, host);
+            let opposite = flows.iter().find(|it| {
+                (&it.source.alias, &it.target.alias) == (&config.target.alias, &config.source.alias)
+            });
+            // Its key file may be only at the other site.
+            if let Some(Ok(host)) = opposite.filter(|it| !it.protect.is_empty()).map(process) {
+                flow.opposite = Some(host);
+            }
+            loaded.flows.push(flow);
         }
         if let (Some(to), []) = (&self.to, &*loaded.flows) {
             return Err(wrong(format!("no flow into {to} is enabled")).into());

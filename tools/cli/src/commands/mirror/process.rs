@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 
 use bytes::Bytes;
 use flowstone_mirror::{HEARTBEATS, Host};
-use flowstone_protect::{Coverage, Fingerprint, Rules};
+use flowstone_protect::{Coverage, Fingerprint, Rule, Rules};
 use flowstone_types::Timestamp;
 
 use super::log;
@@ -72,6 +72,17 @@ impl Host for Process {
             }
         }
         Ok(protected.map(|it| it.batch))
+    }
+
+    fn tokenises_keys(&self, topic: &str) -> bool {
+        self.rules.for_topic(topic).is_some_and(Rule::tokenises_keys)
+    }
+
+    fn protect_keys(&self, topic: &str, batch: &Bytes) -> Result<Option<Bytes>, String> {
+        self.protection
+            .borrow_mut()
+            .apply_to_keys(topic, batch)
+            .map_err(|why| format!("keys of {topic}: {why}"))
     }
 
     fn first_drop(&self, topic: &str, batch: &Bytes) -> Option<String> {

@@ -1,0 +1,246 @@
+//! Compares the keys of a compacted partition in two clusters.
+//!
+//! With `key = token`, a key has two forms, and a tombstone deletes only its own form. With `on-error = drop`, a copy
+//! lacks keys that nobody has deleted.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
+use std::time::Duration;
+
+use bytes::Bytes;
+use flowstone_batch::{BatchError, Limits, Record, Selection, records};
+use flowstone_client::{Error, IsolationLevel, Network};
+
+use crate::compare::Pair;
+use crate::config::Mode;
+use crate::flow::{Flow, Host, RETRY_AFTER};
+use crate::reader::{Batch, Reader};
+use crate::state::Route;
+
+/// Keys that are compared in one pass over both partitions: about 32 MiB.
+const KEYS_AT_ONCE: usize = 1 << 20;
+/// How long a field rule waits for a schema. It is longer than the default of `schema.registry.unknown.wait.ms`.
+const SCHEMA_WITHIN: Duration = Duration::from_mins(4);
+
+/// The offset of the last value of each key, by the key's hash.
+type Values = BTreeMap<u64, i64>;
+
+/// How the records of the target count in a comparison.
+#[derive(Clone, Copy)]
+pub(crate) enum View<'a> {
+    Stored,
+    /// From this offset on, with the tokens that the rule of this topic makes of their keys.
+    Tokens(&'a dyn Host, &'a str, i64),
+    /// Below this offset, without those that the rule of this topic drops.
+    Passed(&'a dyn Host, &'a str, i64),
+}
+
+impl<N: Network + Clone> Flow<N> {
+    /// The offset of a value in the target whose key the source has deleted. From offset `clear_from` on, the target has
+    /// keys that will get their tokens.
+    pub(crate) async fn deleted_key(
+        &self,
+        pair: &mut Pair<'_, N>,
+        (route, index): (&Route, i32),
+        clear_from: Option<i64>,
+    ) -> Result<Option<i64>, Error> {
+        let view =
+            clear_from.map_or(View::Stored, |from| View::Tokens(&*self.host, &route.source, from));
+        let Some(found) = self.missing_key(pair, route, view).await? else { return Ok(None) };
+        let Some(opposite) = self.opposite.as_deref().filter(|_| route.is_to_original) else {
+            return Ok(Some(found));
+        };
+        let promoted_at = route.promotion.get(index as usize).map_or(i64::MAX, |it| it.0);
+        match self
+            .missing_key(pair, route, View::Passed(opposite, &route.target, promoted_at))
+            .await
+        {
+            // A record that the rule refuses shows that the copy had another rule.
+            Err(Error::Invalid(_)) => Ok(Some(found)),
+            Ok(None) => {
+                self.warn(format_args!(
+                    "{}-{index} keeps the records that its field rule has dropped, such as offset {found}. If a client has deleted their keys in {}, delete them again",
+                    route.target, self.config.source.alias
+                ));
+                Ok(None)
+            }
+            passed => passed,
+        }
+    }
+
+    /// The offset of a value in the target whose key the source has in neither form. Values that the source's retention
+    /// may have deleted do not count.
+    async fn missing_key(
+        &self,
+        Pair(source, copy): &mut Pair<'_, N>,
+        route: &Route,
+        view: View<'_>,
+    ) -> Result<Option<i64>, Error> {
+        let is_exact = self.config.mode == Mode::Exact;
+        if !is_exact && source.start().await? > 0 {
+            return Ok(None);
+        }
+        let tokens = self.host.tokenises_keys(&route.source).then_some(View::Tokens(
+            &*self.host,
+            &route.source,
+            0,
+        ));
+        let mut lowest = Some(0);
+        while let Some(low) = lowest {
+            let mut values;
+            (values, lowest) = self.values(copy.seek(source.start().await?), view, low).await?;
+            // A record at the same offset is the same record, also if a field rule has changed its key.
+            let mut offsets: Vec<_> =
+                values.iter().filter(|_| is_exact).map(|(hash, at)| (*at, *hash)).collect();
+            offsets.sort_unstable();
+            source.seek(0);
+            while !values.is_empty()
+                && let Some(batch) = source.next().await?
+            {
+                for form in [View::Stored].into_iter().chain(tokens) {
+                    self.each_key(source, &batch, form, |hash, record| {
+                        values.remove(&hash);
+                        if let Ok(same) = offsets.binary_search_by_key(&record.offset.0, |it| it.0)
+                        {
+                            values.remove(&offsets[same].1);
+                        }
+                    })
+                    .await?;
+                }
+            }
+            let start = source.start().await?;
+            if let Some(offset) = values.into_values().filter(|offset| *offset >= start).min() {
+                return Ok(Some(offset));
+            }
+        }
+        Ok(None)
+    }
+
+    /// The offset of a value in an original whose key the promoted topic has changed or deleted only as a token, at offset
+    /// `from` or later. That change does not reach the clear key.
+    pub(crate) async fn key_changed_as_token(
+        &self,
+        Pair(promoted, original): &mut Pair<'_, N>,
+        route: &Route,
+        from: i64,
+    ) -> Result<Option<i64>, Error> {
+        let Some(opposite) = self.opposite.as_deref().filter(|it| it.tokenises_keys(&route.target))
+        else {
+            return Ok(None);
+        };
+        let (tokens, mut lowest) = (View::Tokens(opposite, &route.target, 0), Some(0));
+        while let Some(low) = lowest {
+            let mut values;
+            (values, lowest) = self.values(original.seek(0), tokens, low).await?;
+            let mut changed = BTreeSet::new();
+            promoted.seek(from).isolation = IsolationLevel::ReadCommitted;
+            while let Some(batch) = promoted.next().await? {
+                self.each_key(promoted, &batch, tokens, |hash, _| _ = values.remove(&hash)).await?;
+                self.each_key(promoted, &batch, View::Stored, |hash, _| {
+                    changed.extend(values.contains_key(&hash).then_some(hash));
+                })
+                .await?;
+            }
+            promoted.isolation = IsolationLevel::ReadUncommitted;
+            if let Some(offset) = changed.iter().filter_map(|hash| values.get(hash)).min() {
+                return Ok(Some(*offset));
+            }
+        }
+        Ok(None)
+    }
+
+    /// The committed values of the keys with the lowest hashes from `low` on, and the first hash that had no room.
+    async fn values(
+        &self,
+        reader: &mut Reader<'_, N>,
+        view: View<'_>,
+        low: u64,
+    ) -> Result<(Values, Option<u64>), Error> {
+        let (mut values, mut next) = (Values::new(), None::<u64>);
+        reader.isolation = IsolationLevel::ReadCommitted;
+        let read = async {
+            while let Some(batch) = reader.next().await? {
+                self.each_key(reader, &batch, view, |hash, record| {
+                    if record.value.is_none() {
+                        values.remove(&hash);
+                    } else if low <= hash && next.is_none_or(|next| hash < next) {
+                        values.insert(hash, record.offset.0);
+                    }
+                    if values.len() > KEYS_AT_ONCE {
+                        next = values.pop_last().map(|it| it.0);
+                    }
+                })
+                .await?;
+            }
+            Ok::<_, Error>(())
+        };
+        let read = read.await;
+        reader.isolation = IsolationLevel::ReadUncommitted;
+        read.map(|()| (values, next))
+    }
+
+    /// Visits the records with a key in the batch that was read last, with the hash of that key.
+    async fn each_key(
+        &self,
+        reader: &Reader<'_, N>,
+        batch: &Batch,
+        view: View<'_>,
+        mut visit: impl FnMut(u64, &Record),
+    ) -> Result<(), Error> {
+        let batch = self.viewed(reader, batch, view).await?;
+        for record in records(&batch, &Limits::default()).map_err(|it| reader.damaged(&it))? {
+            let record = record.map_err(|it| reader.damaged(&it))?;
+            if let Some(key) = &record.key {
+                visit(BuildHasherDefault::<DefaultHasher>::default().hash_one(key), &record);
+            }
+        }
+        Ok(())
+    }
+
+    /// The batch that was read last, in this view.
+    pub(crate) async fn viewed(
+        &self,
+        reader: &Reader<'_, N>,
+        (header, batch): &Batch,
+        view: View<'_>,
+    ) -> Result<Bytes, Error> {
+        match view {
+            View::Tokens(host, topic, from) if header.base_offset.0 >= from => {
+                self.with_schemas(topic, || host.protect_keys(topic, batch)).await
+            }
+            View::Passed(host, topic, end) if header.base_offset.0 < end => {
+                let passed = self.with_schemas(topic, || host.protect(topic, batch)).await?;
+                at_offsets_of(batch, &passed).map_err(|it| reader.damaged(&it))
+            }
+            View::Stored | View::Tokens(..) | View::Passed(..) => Ok(batch.clone()),
+        }
+    }
+
+    /// Repeats a call of a field rule while the rule waits for a schema.
+    pub(crate) async fn with_schemas(
+        &self,
+        topic: &str,
+        apply: impl Fn() -> Result<Option<Bytes>, String>,
+    ) -> Result<Bytes, Error> {
+        let deadline = self.now().after(SCHEMA_WITHIN);
+        while self.now() < deadline {
+            match apply().map_err(Error::Invalid)? {
+                Some(batch) => return Ok(batch),
+                None => self.sleep(RETRY_AFTER).await,
+            }
+        }
+        Err(Error::Invalid(format!(
+            "the field rule of {topic} has not got its schemas. Check the schema registry"
+        )))
+    }
+}
+
+/// The records of `batch` at whose offsets `other` has a record.
+fn at_offsets_of(batch: &Bytes, other: &Bytes) -> Result<Bytes, BatchError> {
+    let limits = Limits::default();
+    let offsets = records(other, &limits)?.map(|record| record.map(|it| it.offset));
+    let offsets = offsets.collect::<Result<BTreeSet<_>, _>>()?;
+    let kept = Selection::new(batch, &limits, |it| offsets.contains(&it.offset))?
+        .rewrite(None, &limits)?;
+    Ok(kept.unwrap_or_else(|| batch.clone()))
+}
