@@ -1,8 +1,13 @@
 //! The promotion of mirror topics: the evidence that they are complete, the fence of their sources, and their record.
 //!
-//! Invariant: a topic's end offsets are in its mark before anything else is appended, so a second attempt records the same.
+//! Invariants:
+//!
+//! - A topic's end offsets are in its mark before anything else is appended, so a second attempt records the same.
+//! - A promotion leaves an odd number of control records, also if its requests were repeated. `verify` counts them to find
+//!   the cluster in which a record was written.
 
 use std::collections::BTreeMap;
+use std::ops::Range;
 
 use bytes::Bytes;
 use flowstone_client::mirror::{MirrorState, state_of};
@@ -14,6 +19,7 @@ use crate::flow::{Flow, RETRY_AFTER};
 use crate::lane::resume::LATEST;
 use crate::mark::{Mark, Stage};
 use crate::operations::PartitionStatus;
+use crate::reader::{Reader, offset_of};
 use crate::survey::{Step, Surveyed};
 
 /// The promotion of some topics of one flow.
@@ -276,10 +282,11 @@ impl<'a, N: Network + Clone> Promotion<'a, N> {
         }
         let mut ends = target.forget_source(name).await?;
         let nexts = target.offsets(name, &ends.keys().copied().collect::<Vec<_>>(), LATEST).await?;
-        for ((recorded, end), next) in
-            mark.offsets.iter_mut().zip(ends.values_mut()).zip(nexts.into_values())
+        for ((recorded, end), (index, next)) in
+            mark.offsets.iter_mut().zip(ends.values_mut()).zip(nexts)
         {
-            (*end, recorded.1) = (recorded.0, next);
+            (*end, recorded.1) =
+                (recorded.0, Box::pin(make_odd(target, (name, index), recorded.0..next)).await?);
         }
         target.alter_topic_configs(name, &mark.with_state(MirrorState::Promoted), &[]).await?;
         // The next command must find the promotion.
@@ -323,6 +330,24 @@ impl<'a, N: Network + Clone> Promotion<'a, N> {
         }
         rows
     }
+}
+
+/// Adds a control record to the `offsets` of a promotion that has an even number of them. Returns the offset after them.
+async fn make_odd(
+    cluster: &mut Cluster<impl Network>,
+    (topic, index): (&str, i32),
+    mut offsets: Range<i64>,
+) -> Result<i64, Error> {
+    while offsets.end - offsets.start > 1 {
+        let found =
+            Reader::new(cluster, topic, index).seek(offsets.start).promotions(offsets.end).await?;
+        if found.is_empty() || found.len() % 2 == 1 {
+            break;
+        }
+        cluster.write_promotion((topic, index)).await?;
+        offsets.end = offset_of(cluster, topic, index, LATEST).await?;
+    }
+    Ok(offsets.end)
 }
 
 /// Gives a topic a mark that no producer and no mirror has. Returns its final end offsets.

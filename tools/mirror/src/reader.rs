@@ -76,6 +76,20 @@ impl<'a, N: Network> Reader<'a, N> {
         }
     }
 
+    /// The offsets of the control records of promotions, from here to `end`.
+    pub async fn promotions(&mut self, end: i64) -> Result<Vec<i64>, Error> {
+        let mut all = Vec::new();
+        while let Some((header, _)) = self.next().await?.filter(|it| it.0.base_offset.0 < end) {
+            if header.count > 0
+                && header.attributes.is_control()
+                && !header.attributes.is_transactional()
+            {
+                all.push(header.base_offset.0);
+            }
+        }
+        Ok(all)
+    }
+
     /// The error for the batch that was read last.
     pub fn damaged(&self, cause: &BatchError) -> Error {
         let (topic, cause) = (self.topic.to_owned(), cause.to_string());

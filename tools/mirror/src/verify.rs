@@ -110,25 +110,16 @@ async fn promotions(
     (topic, index): (&Surveyed, i32),
     end: i64,
 ) -> Result<Vec<i64>, Error> {
-    let (mark, mut all) = (&topic.source_mark, Vec::new());
+    let mark = &topic.source_mark;
     let last = mark.promoted_at(index);
     if mark.is_original && mark.promotion == 0 {
-        return Ok(all); // An operator has made it writable again.
+        return Ok(Vec::new()); // An operator has made it writable again.
     }
     if topic.has_policy("compact") {
         return Ok(vec![last.unwrap_or(end)]); // The control records may be removed.
     }
-    let mut reader = Reader::new(source, &topic.source.name, index);
-    while let Some((header, _)) = reader.next().await?
-        && last.is_none_or(|last| header.base_offset.0 < last)
-    {
-        if header.count > 0
-            && header.attributes.is_control()
-            && !header.attributes.is_transactional()
-        {
-            all.push(header.base_offset.0);
-        }
-    }
+    let mut all =
+        Reader::new(source, &topic.source.name, index).promotions(last.unwrap_or(i64::MAX)).await?;
     all.extend(last);
     Ok(all)
 }

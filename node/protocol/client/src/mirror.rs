@@ -73,12 +73,14 @@ impl<N: Network> Cluster<N> {
         self.forget(topic);
         let mut ends = BTreeMap::new();
         for index in self.topic(topic).await?.indices() {
-            let end = self
-                .write_until_taken((topic, index), &MirrorWrite::Promote, &Bytes::new())
-                .await?;
-            ends.insert(index, end);
+            ends.insert(index, self.write_promotion((topic, index)).await?);
         }
         Ok(ends)
+    }
+
+    /// The same for one partition.
+    pub async fn write_promotion(&mut self, to: (&str, i32)) -> Result<i64, Error> {
+        self.write_until_taken(to, &MirrorWrite::Promote, &Bytes::new()).await
     }
 
     async fn write_until_taken(

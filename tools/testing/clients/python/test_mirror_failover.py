@@ -428,13 +428,16 @@ def test_the_advice_is_to_keep_the_only_clear_records(sites: Sites, new_mirror: 
     until(lambda: mirror.has_logged("Keep the target's topic"))
 
 
-@pytest.mark.parametrize("leaks", [False, True])
-def test_verify_excuses_only_the_clear_records_of_a_failover(sites: Sites, new_mirror: NewMirror, name: str, leaks: bool) -> None:
+@pytest.mark.parametrize(("leaks", "retries"), [(False, False), (True, False), (True, True)])
+def test_verify_excuses_only_the_clear_records_of_a_failover(sites: Sites, new_mirror: NewMirror, name: str, leaks: bool, retries: bool) -> None:
     a, b = sites
     a.cli(f"topics create {name}")
     a.write(name, CARD)
     mirror = new_mirror(masking(name))
     catch_up(new_mirror(IDENTITY) if leaks else mirror).rows("promote --to b --all")
+    if retries:
+        b.cli(f"configs set --topic {name} flowstone.mirror.state=promoting")
+        mirror.rows("promote --to b --all --force")
     b.write(name, CARD)
     mirror.rows("return --to a --all")
     assert [row["difference"] for row in catch_up(mirror).rows("verify")] == [None]
