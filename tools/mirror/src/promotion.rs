@@ -33,6 +33,8 @@ pub struct Promotion<'a, N> {
     fenced: BTreeMap<String, (String, Configs)>,
     /// The offsets at which the topics were promoted.
     promoted: BTreeMap<String, BTreeMap<i32, i64>>,
+    /// The operator says that the topics own their configs and ACLs.
+    pub are_originals: bool,
     /// Tells the operator.
     note: &'a dyn Fn(String),
 }
@@ -61,6 +63,7 @@ impl<'a, N: Network + Clone> Promotion<'a, N> {
             topics: Vec::new(),
             fenced: BTreeMap::new(),
             promoted: BTreeMap::new(),
+            are_originals: false,
             note,
         }
     }
@@ -265,6 +268,10 @@ impl<'a, N: Network + Clone> Promotion<'a, N> {
             // The other topic was promoted after this one was fenced.
             mark.promotion += u32::from(mark.stage == Some(Stage::Fenced));
             mark.offsets.clear();
+            // Release 0.1.0 gave a returned original the same mark as a copy. Only the source tells them apart.
+            let may_have_returned = mark.promotion == 0
+                && mark.rule.is_empty()
+                && !config.policy.has_passed(&config.source.label, name);
             let ends = close(target, name, &mark.at(Stage::Closing)).await?;
             mark = Mark {
                 stage: None,
@@ -272,13 +279,26 @@ impl<'a, N: Network + Clone> Promotion<'a, N> {
                 alias: config.source.alias.clone(),
                 offsets: ends.into_iter().map(|end| (end, end)).collect(),
                 is_owner_unknown: mark.is_owner_unknown
-                    || (!mark.is_original && topic.is_some_and(|it| it.is_to_original)),
+                    || (!mark.is_original
+                        && topic.map_or(may_have_returned, |it| it.is_to_original)),
                 is_protected: mark.is_protected
                     || !mark.rule.is_empty()
                     || topic.map_or(!config.protect.is_empty(), Surveyed::is_protected),
                 ..mark
             };
             target.alter_topic_configs(name, &mark.with_state(MirrorState::Promoting), &[]).await?;
+        }
+        if self.are_originals && mark.rule.is_empty() {
+            (mark.is_original, mark.is_owner_unknown) = (true, false);
+        } else if self.are_originals {
+            (self.note)(format!(
+                "{name} was written with a field rule, so --original does not apply to it"
+            ));
+        } else if mark.is_owner_unknown {
+            (self.note)(format!(
+                "nothing shows whether {name} in {} is the original, so both sides may keep their own configs and ACLs. Add --original when you promote the original",
+                config.target.alias
+            ));
         }
         let mut ends = target.forget_source(name).await?;
         let nexts = target.offsets(name, &ends.keys().copied().collect::<Vec<_>>(), LATEST).await?;

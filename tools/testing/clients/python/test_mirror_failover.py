@@ -397,7 +397,8 @@ def test_a_protected_original_survives_a_failover_that_is_not_recorded(sites: Si
     assert (a.read(name), a.configs(name)) == (values, {"retention.ms": "-1"})
 
 
-def test_a_new_copy_is_no_original_after_a_return_that_is_not_recorded(sites: Sites, new_mirror: NewMirror, name: str) -> None:
+@pytest.mark.parametrize("is_forced", [False, pytest.param(True, marks=pytest.mark.whole)])
+def test_a_new_copy_is_no_original_after_a_return_that_is_not_recorded(sites: Sites, new_mirror: NewMirror, name: str, is_forced: bool) -> None:
     a, b = sites
     a.cli(f"topics create {name} -c retention.ms=-1")
     a.write(name, "one")
@@ -406,13 +407,19 @@ def test_a_new_copy_is_no_original_after_a_return_that_is_not_recorded(sites: Si
     mirror.rows("return --to a --all")
     for site in sites:
         mark_as_743f2ae5(site, name)
-    catch_up(mirror).rows("promote --to a --all")
+    catch_up(mirror)
+    if not is_forced:
+        mirror.rows("promote --to a --all")
     b.cli(f"topics delete {name}")
+    if is_forced:
+        mirror.rows("promote --to a --all --force")
     catch_up(mirror).rows("promote --to b --all")
     b.cli(f"configs set --topic {name} retention.ms=7200000")
     mirror.rows("return --to a --all")
     catch_up(mirror)
     assert a.configs(name) == {"retention.ms": "-1"}
+    mirror.rows("promote --to a --all --original")
+    assert "retention.ms changes from 7200000" in mirror.fails("return --to b --all", 0)
 
 
 def test_the_advice_is_to_keep_the_only_clear_records(sites: Sites, new_mirror: NewMirror, name: str) -> None:

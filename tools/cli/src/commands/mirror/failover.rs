@@ -38,6 +38,9 @@ pub struct Promote {
     /// Leave the source's topics writable, as for a drill. --force does so too
     #[arg(long)]
     keep_source_writable: bool,
+    /// Record that these topics are the originals, as in a rebuilt site. Their copies then get their configs and ACLs
+    #[arg(long)]
+    original: bool,
     /// How long to wait for a lag of 0
     #[arg(long, value_name = "TIME", default_value = "1m", value_parser = units::duration)]
     wait: Duration,
@@ -71,6 +74,7 @@ impl Promote {
                     }
                 }
                 let mut promotion = Promotion::new(flow, names, &note);
+                promotion.are_originals = self.original;
                 if asks_source && result.is_ok() {
                     result = self.tolerate(flow, self.prepare(&mut promotion, deadline).await);
                 }
